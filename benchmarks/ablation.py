@@ -46,10 +46,10 @@ from omni.runtime.threads import torch_threads
 from omni.storage.layout import RunPaths
 from omni.storage.stage import FIT
 from omni.storage.store import Store
+from omni.tracking.interface import WindowTracker
 from omni.tracking.predictor import TrackPredictor
 from omni.tracking.trackers.field_alone import FieldAloneTracker
 from omni.tracking.trackers.flow_alone import FlowAloneTracker
-from omni.tracking.trackers.interface import Tracker
 from omni.tracking.trackers.interpolated import InterpolatingTracker
 from omni.tracking.visibility.rules import VisibilityRules
 
@@ -111,7 +111,7 @@ class Ablation:
     ) -> Row:
         """Track the queries of a mode, and compute `METRICS`."""
         flow = FlowTracker(self.store, config.tracking, device=self.device)
-        tracker: Tracker
+        tracker: WindowTracker
         if field is None:
             tracker = FlowAloneTracker(flow)
         elif source == "field":

@@ -35,7 +35,7 @@ from omni.field.model.field import Field
 from omni.field.model.volume import HashVolume, VoxelGrid
 from omni.field.reader import FieldReader, Seeds
 from omni.field.training.objective import make_update, term_weights
-from omni.field.training.sampling import Batch, count_rays
+from omni.field.training.sampling import RayBatch, count_rays
 from omni.geometry.coords import processing_size
 from omni.preprocess.descriptors import load_feature_extractor
 from omni.preprocess.flow.pairs import schedule_pairs
@@ -163,7 +163,7 @@ def make_field(config: Config, num_frames: int, size: Size) -> Field:
     return field.to(DEVICE)
 
 
-def make_batch(config: Config, num_frames: int, size: Size) -> Batch:
+def make_batch(config: Config, num_frames: int, size: Size) -> RayBatch:
     """Create a training batch on the device."""
     *matched, pixels = count_rays(config.sampling, size)
     count = sum(matched)
@@ -171,7 +171,7 @@ def make_batch(config: Config, num_frames: int, size: Size) -> Batch:
     def make(*shape: int, dtype: torch.dtype = torch.float32) -> Tensor:
         return torch.zeros(num_frames, *shape, dtype=dtype, device=DEVICE)
 
-    return Batch(
+    return RayBatch(
         index=make(count + pixels, dtype=torch.long),
         xy=make(count + pixels, 2),
         jitter=make(count + pixels),

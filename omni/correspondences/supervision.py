@@ -24,7 +24,7 @@ from omni.runtime.chunking import AdaptiveChunker
 from omni.runtime.progress import Progress, no_progress, progress_bar
 from omni.storage.store import Store
 
-__all__ = ["build_supervision", "sample_queries", "track_fully", "track_samples"]
+__all__ = ["build_supervision", "sample_track_starts", "track_fully", "track_samples"]
 
 PINNED_FRACTION = 0.25
 """Fraction of the supervision made up of pinned tracks, which would otherwise rarely be sampled."""
@@ -81,7 +81,7 @@ def build_supervision(
     return Supervision(LongTracks.concatenate(parts), split.held_out)
 
 
-def sample_queries(
+def sample_track_starts(
     store: Store, config: Config, where_flow_fails: bool = False, count: int | None = None
 ) -> tuple[np.ndarray, np.ndarray]:
     """Sample points in every third frame, more of them on moving regions and objects.
@@ -110,8 +110,8 @@ def track_samples(
 ) -> LongTracks:
     """Compute the long tracks of a window with `sampling.tracker`.
 
-    The points of `sample_queries` are tracked first. Further tracks then start where these leave
-    gaps, because a query is only as accurate as the tracks around it.
+    The points of `sample_track_starts` are tracked first. Further tracks then start where these
+    leave gaps, because a query is only as accurate as the tracks around it.
 
     Args:
         store: Preprocessed video, or a window of it.
@@ -121,7 +121,7 @@ def track_samples(
             weighs them against optical flow.
     """
     count = _count_queries(store, config.sampling.num_tracks / (1 + FIRST_SET_FRACTION))
-    starts, points = sample_queries(store, config, count=math.ceil(FIRST_SET_FRACTION * count))
+    starts, points = sample_track_starts(store, config, count=math.ceil(FIRST_SET_FRACTION * count))
     rng = np.random.default_rng([config.seed % 2**32, 1])
     imported = None if matches is None else ImportedStep(matches, store)
     if imported is not None:

@@ -44,11 +44,11 @@ from omni.tracking.edits.explanation import Explanation, explain_track
 from omni.tracking.edits.log import EditLog, check_edits
 from omni.tracking.edits.predictor import CorrectedPredictor
 from omni.tracking.grid import Frames, check_stride, make_default_queries, select_grid
-from omni.tracking.pixel_flow import compute_flows
+from omni.tracking.interface import WindowTracker
+from omni.tracking.pixel_flow import iter_pixel_flows
 from omni.tracking.predictor import TrackPredictor
 from omni.tracking.trackers.field_alone import FieldAloneTracker
 from omni.tracking.trackers.flow_alone import FlowAloneTracker
-from omni.tracking.trackers.interface import Tracker
 from omni.tracking.trackers.interpolated import InterpolatingTracker
 from omni.tracking.visibility.lost_tracks import warn_about_lost_tracks
 from omni.tracking.visibility.rules import VisibilityRules
@@ -231,7 +231,7 @@ class Run:
         # The path is absolute because tracks can outlive the working directory.
         return ProtectedInputs(run=self.folder.absolute()).check_output
 
-    def _make_tracker(self, field: MotionField | None) -> Tracker:
+    def _make_tracker(self, field: MotionField | None) -> WindowTracker:
         """Return the tracker for the source of the tracks, or else the one that needs no fit."""
         if field is not None and self.config.output.source == "field":
             return FieldAloneTracker(field.chain, self.store.size)
@@ -405,7 +405,7 @@ class Run:
         """
         check_frames([source, target], self.store.num_frames)
         tracker = self.pixel_predictor(1, exact)
-        (flow,) = compute_flows(tracker, self.store.region, source, [target])
+        (flow,) = iter_pixel_flows(tracker, self.store.region, source, [target])
         return flow
 
     @validate_arguments

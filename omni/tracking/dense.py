@@ -21,10 +21,9 @@ from torch import Tensor
 from omni.geometry.coords import REFERENCE_SIDE_PX, inside, locate_pixels, tolerance_scale
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.runtime.progress import Progress, no_progress
-from omni.tracking.estimate import TrackEstimate
+from omni.tracking.interface import TrackEstimate, WindowTracker
 from omni.tracking.predictor import Block, Points, TrackPredictor
 from omni.tracking.trackers.field_alone import FieldAloneTracker
-from omni.tracking.trackers.interface import Tracker
 from omni.tracking.visibility.rules import VisibilityRules
 
 __all__ = ["DensePredictor"]
@@ -53,8 +52,8 @@ NUM_JUDGED_FRAMES = 8
 """Number of frames in which cells are judged. They are fixed, so that a track does not depend on
 which other times are requested."""
 
-MAX_BAND_POSITIONS = 2**21
-"""Points of the lattice times frames of a window in one band of rows."""
+MAX_STRIP_POSITIONS = 2**21
+"""Points of the lattice times frames of a window in one strip of rows."""
 
 _CELL_POINTS = (0, 0), (2, 0), (0, 2), (2, 2), (1, 1)
 """The corners and the center (x, y) of a cell, in half sides."""
@@ -63,7 +62,7 @@ _BLENDED = "visible", "visibility", "confidence", "sigma", "aspect", "correlatio
 
 
 @dataclass
-class _Band:
+class _Strip:
     """The pixels of some rows of a frame, divided into cells.
 
     Attributes:
@@ -97,7 +96,7 @@ class DensePredictor(TrackPredictor):
 
     def __init__(
         self,
-        tracker: Tracker,
+        tracker: WindowTracker,
         rules: VisibilityRules,
         chunk: int,
         output_guard: Callable[[Path], None] | None = None,
@@ -118,18 +117,18 @@ class DensePredictor(TrackPredictor):
         self._origin, self._spacing, self._last = torch.from_numpy(vectors).to(device)
         self._width, self._scale = int(last[0]) + 1, tolerance_scale(region.size)
         frames, side = max(map(len, self.tracker.windows.spans)), max(self._sides, default=1)
-        rows = side * max(1, MAX_BAND_POSITIONS // (frames * self._width * side))
-        self._top, self._band_height = region.corner[1] + origin[1], rows * spacing
+        rows = side * max(1, MAX_STRIP_POSITIONS // (frames * self._width * side))
+        self._top, self._strip_height = region.corner[1] + origin[1], rows * spacing
 
     def _list_batches(self, queries: np.ndarray) -> Iterator[slice]:
-        """Divide queries (N, 3) into bands of rows that end with the largest cells."""
-        bands = (queries[:, 1] - np.float32(self._top)) // np.float32(self._band_height)
-        changes = np.flatnonzero((np.diff(queries[:, 0]) != 0) | (np.diff(bands) != 0)) + 1
+        """Divide queries (N, 3) into strips of rows that end with the largest cells."""
+        strips = (queries[:, 1] - np.float32(self._top)) // np.float32(self._strip_height)
+        changes = np.flatnonzero((np.diff(queries[:, 0]) != 0) | (np.diff(strips) != 0)) + 1
         bounds = [0, *changes.tolist(), len(queries)] if len(queries) else []
         return (slice(start, stop) for start, stop in pairwise(bounds))
 
-    def _start(self, queries: np.ndarray, home: int, progress: Progress) -> _Band:
-        """Subdivide the pixels (N, 3) of a band, and start its nodes in their window."""
+    def _start(self, queries: np.ndarray, home: int, progress: Progress) -> _Strip:
+        """Subdivide the pixels (N, 3) of a strip, and start its nodes in their window."""
         device, time = self.tracker.device, queries[0, 0]
         xy = self.store.region.to_processing(torch.from_numpy(queries).to(device)[:, [2, 1]])
         position = ((xy - self._origin) / self._spacing * 1024).round() / 1024  # exact on nodes
@@ -176,19 +175,19 @@ class DensePredictor(TrackPredictor):
             if not len(pending := pending[~fits]):
                 break
         progress(len(xy))
-        return _Band(Points.concatenate(nodes), self._to_pixels(keys), torch.cat(cells), cell, xy)
+        return _Strip(Points.concatenate(nodes), self._to_pixels(keys), torch.cat(cells), cell, xy)
 
-    def _hand_over(self, points: _Band, window: int, successor: int) -> _Band:
+    def _hand_over(self, points: _Strip, window: int, successor: int) -> _Strip:
         return replace(points, nodes=super()._hand_over(points.nodes, window, successor))
 
     def _track_blocks(
-        self, points: _Band, blocks: list[Block], times: np.ndarray, check_appearance: bool
+        self, points: _Strip, blocks: list[Block], times: np.ndarray, check_appearance: bool
     ) -> Iterator[TrackEstimate]:
-        """Track the nodes of a band in one window, and interpolate the pixels of each block."""
-        band, (_, columns, window, batch, home) = points, blocks[0]
-        nodes = self.track_points(band.nodes, window, home, times[columns], check_appearance)
-        motion, cell_xy = nodes.xy - band.node_xy[:, None], band.node_xy[band.cells]
-        torn = _measure_error(motion[band.cells], cell_xy) > TEAR_PX * self._scale
+        """Track the nodes of a strip in one window, and interpolate the pixels of each block."""
+        strip, (_, columns, window, batch, home) = points, blocks[0]
+        nodes = self.track_points(strip.nodes, window, home, times[columns], check_appearance)
+        motion, cell_xy = nodes.xy - strip.node_xy[:, None], strip.node_xy[strip.cells]
+        torn = _measure_error(motion[strip.cells], cell_xy) > TEAR_PX * self._scale
         # A corner that has left the frame says nothing about the visibility of a pixel within it.
         informative = (nodes.visibility > 0) + 1e-6
         values = informative * torch.stack(
@@ -200,12 +199,12 @@ class DensePredictor(TrackPredictor):
         values = values.transpose(0, 1).contiguous()
         for block in blocks:
             rows = slice(block.rows.start - batch.start, block.rows.stop - batch.start)
-            cell, xy = band.cell[rows], band.xy[rows]
-            corners, weight = band.cells[cell, :4].T, _weight_corners(xy, cell_xy[cell])
+            cell, xy = strip.cell[rows], strip.xy[rows]
+            corners, weight = strip.cells[cell, :4].T, _weight_corners(xy, cell_xy[cell])
             nearest = corners.gather(0, weight.max(0, keepdim=True).indices)[0]
             if window == home and isinstance(self.tracker, FieldAloneTracker):
                 moved = self.tracker.move_pixels(
-                    band.nodes.state, home, corners, weight, xy, times[columns]
+                    strip.nodes.state, home, corners, weight, xy, times[columns]
                 )
             else:
                 moved = _blend(motion, corners, weight)

@@ -10,7 +10,7 @@ from omni.runtime.progress import Progress, progress_bar
 from omni.runtime.threads import chunk_slices
 from omni.tracking.edits.predictor import CorrectedPredictor
 
-__all__ = ["compute_flows"]
+__all__ = ["iter_pixel_flows"]
 
 _MAX_VECTORS = 1 << 27
 """Number of flow vectors, 9 bytes each, that are held at once. More targets take another pass."""
@@ -19,7 +19,7 @@ _MAX_CORRECTED_POSITIONS = 1 << 22
 """Number of positions to which manual corrections are applied at once."""
 
 
-def compute_flows(
+def iter_pixel_flows(
     predictor: CorrectedPredictor, region: Region, source: float, targets: Sequence[float]
 ) -> Iterator[Flow]:
     """Yield the flow from the frame `source`, whose pixels `predictor` tracks, to each target."""

@@ -22,8 +22,7 @@ from omni.runtime.chunking import AdaptiveChunker
 from omni.runtime.memory import require_memory
 from omni.runtime.progress import Progress, fractional_progress, no_progress
 from omni.runtime.threads import chunk_slices
-from omni.tracking.estimate import TrackEstimate
-from omni.tracking.trackers.interface import Tracker
+from omni.tracking.interface import TrackEstimate, WindowTracker
 from omni.tracking.visibility.rules import Origins, VisibilityRules
 
 __all__ = ["UNREACHED", "Block", "Points", "TrackPredictor"]
@@ -87,7 +86,7 @@ class TrackPredictor:
 
     def __init__(
         self,
-        tracker: Tracker,
+        tracker: WindowTracker,
         rules: VisibilityRules,
         chunk: int,
         output_guard: Callable[[Path], None] | None = None,

@@ -9,9 +9,11 @@ import numpy as np
 import torch
 
 from omni.config import Config, to_yaml
+from omni.field.model.field import Field
+from omni.field.model.volume import activate
 from omni.field.motion import MotionField
 from omni.field.training.trainer import Trainer
-from omni.geometry.coords import pixel_centers, processing_size, rescale
+from omni.geometry.coords import normalize, pixel_centers, processing_size, rescale
 from omni.io.tracks.api import Tracks
 from omni.runtime.memory import release_pages
 from omni.runtime.threads import raise_if_canceled
@@ -20,9 +22,8 @@ from omni.storage.store import Store
 from omni.viz.images import depth_to_image, error_to_image, flow_to_image, side_by_side
 from omni.viz.tensorboard_log import TensorBoardWriter, format_yaml_block
 from omni.viz.tracks import draw_tracks
-from omni.viz.volume import draw_depth_slice
 
-__all__ = ["Summaries", "format_summary_table"]
+__all__ = ["Summaries", "draw_depth_slice", "format_summary_table"]
 
 RENDER_SIDE_PX = 256
 """Short side of the rendered color and depth."""
@@ -32,6 +33,8 @@ FLOW_SIDE_PX = 128
 
 SLICE_SIDE_PX = 512
 """Longest side of a slice of the volume."""
+
+CHECKER_SIZE_PX = 8
 
 MAX_ANIMATED_TRACKS = 400
 
@@ -160,3 +163,18 @@ def _iter_frames(store: Store) -> Iterator[np.ndarray]:
 
 def _resize(image: np.ndarray, size: tuple[int, int]) -> np.ndarray:
     return cv2.resize(np.asarray(image), size[::-1], interpolation=cv2.INTER_AREA)
+
+
+@torch.no_grad()
+def draw_depth_slice(field: Field, knot: int, max_side: int) -> np.ndarray:
+    """Draw the color and opacity at one depth knot over a checkerboard, as (h, w, 3) uint8."""
+    extent = field.bijection.planes.boxes[knot, 2:].cpu().numpy()
+    width, height = np.ceil(extent * min(1, max_side / extent.max())).astype(int).tolist()
+    square = (normalize(pixel_centers((height, width)), (height, width)) + 1) / 2
+    points = torch.from_numpy(np.insert(square, 2, knot, -1)).to(field.gain.device)
+    density, color = (values.cpu().numpy() for values in activate(field.volume(points)))
+    is_last = knot == len(field.bijection.bands) - 1  # every ray ends there
+    alpha = 1.0 if is_last else 1 - np.exp(-density[..., None])
+    row, column = (np.arange(side) // CHECKER_SIZE_PX % 2 for side in (height, width))
+    checker = 0.7 + 0.2 * (row[:, None] != column)[..., None]
+    return np.rint(255 * (alpha * color.clip(0, 1) + (1 - alpha) * checker)).astype(np.uint8)

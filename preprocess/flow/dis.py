@@ -15,7 +15,7 @@ import cv2
 import numpy as np
 
 from omni.preprocess.flow.blockmatch import block_match
-from omni.preprocess.flow.frame import Frame
+from omni.preprocess.flow.frame import Frame, Size
 from omni.preprocess.flow.photoconsistency import PhotoConsistency
 from omni.preprocess.flow.provider import ImagePair
 from omni.preprocess.flow.smoothing import smooth_flow
@@ -24,8 +24,7 @@ from omni.preprocess.flow.warp import median_filter_flow, resize_flow
 
 __all__ = ["DisFlow", "SearchFlow", "sharpen_flow"]
 
-Size = tuple[int, int]
-Frames = tuple[Frame, Frame]
+FramePair = tuple[Frame, Frame]
 
 # Image scales, relative to the input frames.
 _INITIAL_SCALES = (0.35, 0.5)
@@ -162,14 +161,14 @@ def sharpen_flow(
     return np.ascontiguousarray(flow[:height, :width])
 
 
-def _sharpen(frames: Frames, consistency: PhotoConsistency, flow: np.ndarray) -> np.ndarray:
+def _sharpen(frames: FramePair, consistency: PhotoConsistency, flow: np.ndarray) -> np.ndarray:
     """Refine from coarse to fine, propagate flow up to motion boundaries, and refine again."""
     flow = consistency.propagate(_refine_coarse_to_fine(frames, flow))
     flow = consistency.with_radius(1).propagate(flow, NARROW_WINDOW_PENALTY)
     return refine_flow(*frames, median_filter_flow(flow, 3))
 
 
-def _initialize_flow(frames: Frames, flow_init: np.ndarray | None) -> np.ndarray:
+def _initialize_flow(frames: FramePair, flow_init: np.ndarray | None) -> np.ndarray:
     """Run DIS, and smooth the `(h, w, 2)` flow wherever that barely raises the photometric cost.
 
     With `flow_init`, a quick search suffices because textureless areas are already filled in.
@@ -181,13 +180,15 @@ def _initialize_flow(frames: Frames, flow_init: np.ndarray | None) -> np.ndarray
     return PhotoConsistency(*frames).choose([flow, smooth], [0, _SMOOTHED_FLOW_PENALTY])
 
 
-def _initialize_from_draft(frames: Frames, draft: np.ndarray) -> np.ndarray:
+def _initialize_from_draft(frames: FramePair, draft: np.ndarray) -> np.ndarray:
     """Use a draft as the initial flow, restoring details lost to downsampling by a quick search."""
     flow = _run_dis(frames, draft, *_QUICK_SEARCH)
     return PhotoConsistency(*frames).choose([flow, draft], [0, _SMOOTHED_FLOW_PENALTY])
 
 
-def _run_dis(frames: Frames, flow_init: np.ndarray | None, stride: int, steps: int) -> np.ndarray:
+def _run_dis(
+    frames: FramePair, flow_init: np.ndarray | None, stride: int, steps: int
+) -> np.ndarray:
     """Compute `(h, w, 2)` flow with OpenCV's DIS, starting from `flow_init` if given."""
     # Do not reuse the object: OpenCV keeps the initial flow for later calls that pass none, and
     # crashes if their image size differs.
@@ -201,7 +202,7 @@ def _run_dis(frames: Frames, flow_init: np.ndarray | None, stride: int, steps: i
     return _zero_nonfinite(search.calc(frames[0].gray, frames[1].gray, start))  # type: ignore[arg-type]
 
 
-def _refine_coarse_to_fine(frames: Frames, flow: np.ndarray) -> np.ndarray:
+def _refine_coarse_to_fine(frames: FramePair, flow: np.ndarray) -> np.ndarray:
     """Refine `(h, w, 2)` flow on downscaled images, to correct errors of several pixels."""
     flow = _rescale_flow(
         frames[0], _smooth_multiscale(frames, flow, SMOOTHING_SCALES), REFINEMENT_SCALE
@@ -209,7 +210,7 @@ def _refine_coarse_to_fine(frames: Frames, flow: np.ndarray) -> np.ndarray:
     return _rescale_flow(frames[0], median_filter_flow(refine_flow(*frames, flow), 5), 1)
 
 
-def _smooth_multiscale(frames: Frames, flow: np.ndarray, scales: Sequence[float]) -> np.ndarray:
+def _smooth_multiscale(frames: FramePair, flow: np.ndarray, scales: Sequence[float]) -> np.ndarray:
     """Smooth the flow at each scale in turn, and return it at the last scale."""
     for scale in scales:
         flow = median_filter_flow(
@@ -225,7 +226,7 @@ def _rescale_flow(frame: Frame, flow: np.ndarray, scale: float) -> np.ndarray:
 
 
 def _smooth_flow(
-    frames: Frames,
+    frames: FramePair,
     flow: np.ndarray,
     fixed_point_iterations: int,
     sor_iterations: int,
@@ -241,7 +242,7 @@ def _smooth_flow(
     return _zero_nonfinite(smooth_flow(smooth1, smooth2, flow, *settings))
 
 
-def _pad_frames(image1: np.ndarray, image2: np.ndarray) -> tuple[Frames, Size]:
+def _pad_frames(image1: np.ndarray, image2: np.ndarray) -> tuple[FramePair, Size]:
     """Pad both images to the minimum size for DIS; return them and the added (rows, columns)."""
     height, width = image1.shape[:2]
     pad = max(0, _MIN_SIDE_PX - height), max(0, _MIN_SIDE_PX - width)

@@ -5,7 +5,7 @@ from functools import cached_property
 import cv2
 import numpy as np
 
-__all__ = ["Frame", "matching_features"]
+__all__ = ["Frame", "Size", "matching_features"]
 
 Size = tuple[int, int]
 

@@ -158,7 +158,7 @@ def _register(
 
 def _fit_rigid(
     registration: "_Registration", guess: np.ndarray, shifts: np.ndarray, own: np.ndarray
-) -> "_Fit":
+) -> "_OutlineFit":
     """Fit a rigid motion, starting from the flow, the nearest of (K, 2) shifts, and rest.
 
     The (M,) edges that are the region's `own` count more than those that may be an occluder's.
@@ -175,7 +175,7 @@ def _fit_rigid(
 
 
 @dataclass(frozen=True)
-class _Fit:
+class _OutlineFit:
     """(B,) motion parameters, and the (M,) distances that they leave between the outlines."""
 
     parameters: np.ndarray
@@ -231,7 +231,7 @@ class _Registration:
         )
         return parameters
 
-    def fit(self, start: np.ndarray, count: int, weights: np.ndarray | float = 1.0) -> _Fit:
+    def fit(self, start: np.ndarray, count: int, weights: np.ndarray | float = 1.0) -> _OutlineFit:
         """Fit the first `count` of (B,) parameters, with optional (M,) weights of the points."""
         parameters, prior = start.copy(), np.r_[0, 0, np.full(count - 2, RIDGE)]
         for scale in SEARCH_SCALES_PX:
@@ -251,7 +251,7 @@ class _Registration:
                 np.einsum("ma,mb->ab", weighted, design) + RIDGE * np.eye(count),
                 np.einsum("mb,m->b", weighted, residual) - prior * parameters[:count],
             )
-        return _Fit(parameters, self._match(parameters)[2])
+        return _OutlineFit(parameters, self._match(parameters)[2])
 
     def find_own_edges(self, flow: np.ndarray) -> np.ndarray:
         """Return an (M,) mask of the outline points that the flow outside does not explain."""

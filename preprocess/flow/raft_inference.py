@@ -11,7 +11,7 @@ from torch import Tensor
 
 from omni.config import FlowConfig
 from omni.errors import OmniError
-from omni.preprocess.flow.checkpoints import convert_raft_names
+from omni.preprocess.flow.raft_weights import convert_raft_names
 from omni.preprocess.flow.tensors import resize, resize_flow
 from omni.preprocess.pretrained.raft import MIN_SIDE_PX, FlowNetwork
 from omni.preprocess.pretrained.weights import Weights, read_weights, wrap_load_errors

@@ -7,10 +7,10 @@ from pathlib import Path
 
 from omni.config import FlowConfig
 from omni.errors import OmniError
-from omni.preprocess.flow.checkpoints import detect_network
 from omni.preprocess.flow.dis import DisFlow, SearchFlow
 from omni.preprocess.flow.provider import FlowProvider
 from omni.preprocess.flow.raft import RaftFlow
+from omni.preprocess.flow.raft_weights import detect_network
 from omni.preprocess.parallel import worker_count
 from omni.preprocess.pretrained.weights import Weights, find_weights, weights_digest
 

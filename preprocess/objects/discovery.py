@@ -21,8 +21,8 @@ from omni.preprocess.objects.proposals import (
     propose_objects,
 )
 from omni.preprocess.objects.regions import (
-    dilate,
-    erode,
+    dilate_square,
+    erode_square,
     fraction_inside,
     resize_mask,
     split_regions,
@@ -146,8 +146,8 @@ def _find_unexplained_regions(
     """Return the moving regions outside `known` by key frame; none without lasting motion."""
     regions, is_decisive = {}, []
     for t, frame in evidence.items():
-        moving = frame.moving & ~np.any([dilate(masks[t], 2) for masks in known], 0)
-        found = split_regions(dilate(erode(moving, 1), 1))
+        moving = frame.moving & ~np.any([dilate_square(masks[t], 2) for masks in known], 0)
+        found = split_regions(dilate_square(erode_square(moving, 1), 1))
         regions[t] = sorted(found, key=frame.prominence, reverse=True)
         is_decisive.append(any(frame.decisive[r].mean() >= MIN_DECISIVE_FRACTION for r in found))
     return regions if any(map(all, pairwise(is_decisive))) else {}
@@ -160,7 +160,7 @@ def _trim(
     new = proposal.mask & ~np.any([masks[proposal.t] for masks in followed], 0)
     if fraction_inside(proposal.mask, new) > 0.9:
         return proposal
-    new &= np.any(split_regions(dilate(erode(new, 1), 1)), 0)
+    new &= np.any(split_regions(dilate_square(erode_square(new, 1), 1)), 0)
     if fraction_inside(new, evidence.moving) < MIN_MOVING_FRACTION:
         return None
     return Proposal(proposal.t, new, proposal.score * fraction_inside(proposal.mask, new) ** 0.5)

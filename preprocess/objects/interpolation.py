@@ -11,7 +11,7 @@ from itertools import pairwise
 import cv2
 import numpy as np
 
-from omni.preprocess.objects.regions import dilate, fraction_inside, split_regions
+from omni.preprocess.objects.regions import dilate_square, fraction_inside, split_regions
 from omni.preprocess.objects.segmenter import Course, FrameMask, Segmenter
 from omni.storage.codec import decode_flow, upsample_map
 from omni.storage.store import Store
@@ -61,7 +61,7 @@ class MaskInterpolator:
                     limit = (
                         MAX_SPLIT_DISAGREEMENT_FRACTION if is_split else MAX_DISAGREEMENT_FRACTION
                     )
-                    if fraction_inside(either, ~dilate(both, 1)) <= limit:
+                    if fraction_inside(either, ~dilate_square(both, 1)) <= limit:
                         maps[t] = (first + second) / 2
                     else:
                         *recent, anchor = (memorize(k, s) for s in nearest if objects[k][s].any())

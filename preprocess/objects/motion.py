@@ -16,7 +16,7 @@ from dataclasses import dataclass
 import cv2
 import numpy as np
 
-from omni.preprocess.objects.regions import dilate, erode, split_regions
+from omni.preprocess.objects.regions import dilate_square, erode_square, split_regions
 from omni.storage.codec import CONSISTENCY_BY_CODE, decode_flow, upsample_map
 from omni.storage.store import Store
 
@@ -90,7 +90,10 @@ class MotionEvidence:
         crosses the whole frame, and slides sideways along the parallax of the static scene.
         """
         crossed = [mask[0].any() and mask[-1].any(), mask[:, 0].any() and mask[:, -1].any()]
-        if not any(crossed) or not len(static := self.velocity[~dilate(self.moving | mask, 3)]):
+        if not any(crossed):
+            return False
+        static = self.velocity[~dilate_square(self.moving | mask, 3)]
+        if not len(static):
             return False
         u, v = np.median(self.velocity[mask], 0)
         along, across = np.quantile(abs(static @ [[u, -v], [v, u]]), 0.95, axis=0)
@@ -132,10 +135,10 @@ class MotionDetector:
             confirmed |= agreed & np.logical_or.reduce([pair.confirmed for pair in pairs])
             decisive |= np.logical_and.reduce([pair.decisive for pair in pairs])
         kept = np.zeros_like(moving)
-        for region in split_regions(dilate(erode(moving, 1), 1)):
+        for region in split_regions(dilate_square(erode_square(moving, 1), 1)):
             if confirmed[region].mean() >= MIN_CONFIRMED_FRACTION:
                 kept |= region
-        moving &= dilate(kept, 3)
+        moving &= dilate_square(kept, 3)
         return MotionEvidence(moving, confirmed & moving, decisive & moving, velocity)
 
     def _measure_pair(self, k: int, source: int, target: int) -> MotionEvidence | None:
@@ -202,7 +205,7 @@ def _fit_static_scene(
 
 def _is_attached(region: np.ndarray, parallax: np.ndarray, reliable: np.ndarray) -> bool:
     """Return whether a region's parallax continues around it, as that of a static surface does."""
-    around = parallax[dilate(region, 4) & ~dilate(region, 1) & reliable]
+    around = parallax[dilate_square(region, 4) & ~dilate_square(region, 1) & reliable]
     return len(around) > 0 and bool(np.quantile(around, 0.75) > 0.25 * np.median(parallax[region]))
 
 

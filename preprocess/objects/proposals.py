@@ -6,7 +6,12 @@ import cv2
 import numpy as np
 
 from omni.preprocess.objects.motion import MAX_VELOCITY_DIFFERENCE, MotionEvidence
-from omni.preprocess.objects.regions import dilate, fraction_inside, resize_mask, split_regions
+from omni.preprocess.objects.regions import (
+    dilate_square,
+    fraction_inside,
+    resize_mask,
+    split_regions,
+)
 from omni.preprocess.objects.segmenter import Segmenter
 
 __all__ = ["Proposal", "is_member", "move_alike", "move_together", "propose_objects"]
@@ -81,7 +86,7 @@ def propose_objects(
             else:
                 parts.append(part)
         if split_regions(mask):
-            moving = evidence.moving & dilate(mask, 8)
+            moving = evidence.moving & dilate_square(mask, 8)
             agreement = fraction_inside(mask | moving, mask & moving)
             score = quality * agreement**2 * evidence.prominence(mask) ** 0.5
             proposals.append(Proposal(t, mask, score))
@@ -96,7 +101,7 @@ def _is_group(
 ) -> bool:
     """Return whether a mask contains a better candidate that does not move with the rest of it."""
     for part, part_quality in candidates:
-        rest = mask & ~dilate(part, 1)
+        rest = mask & ~dilate_square(part, 1)
         if (
             part_quality > quality
             and is_member(part, mask)
@@ -118,7 +123,7 @@ def _select_parts(
     candidates: list[tuple[np.ndarray, float]], region: np.ndarray, moving: np.ndarray
 ) -> list[tuple[np.ndarray, float]]:
     """Greedily select the (mask, quality) candidates that explain the most of a region."""
-    value = np.where(moving, dilate(region, 3), -STATIC_PIXEL_COST)
+    value = np.where(moving, dilate_square(region, 3), -STATIC_PIXEL_COST)
     parts = []
     while candidates:
         gains = [value[mask].sum() * quality for mask, quality in candidates]
@@ -133,9 +138,9 @@ def move_together(first: np.ndarray, second: np.ndarray, evidence: MotionEvidenc
     """Return whether two (r, c) masks mostly overlap, or touch and move alike where they do."""
     if max(fraction_inside(first, second), fraction_inside(second, first)) > 0.5:
         return True
-    if not (dilate(first, 2) & second).any():
+    if not (dilate_square(first, 2) & second).any():
         return False
-    return move_alike(first & dilate(second, 8), second & dilate(first, 8), evidence)
+    return move_alike(first & dilate_square(second, 8), second & dilate_square(first, 8), evidence)
 
 
 def move_alike(first: np.ndarray, second: np.ndarray, evidence: MotionEvidence) -> bool:

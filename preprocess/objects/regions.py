@@ -5,13 +5,20 @@ from collections.abc import Mapping
 import cv2
 import numpy as np
 
-__all__ = ["dilate", "erode", "fraction_inside", "merge_labels", "resize_mask", "split_regions"]
+__all__ = [
+    "dilate_square",
+    "erode_square",
+    "fraction_inside",
+    "merge_labels",
+    "resize_mask",
+    "split_regions",
+]
 
 MIN_AREA_FRACTION = 0.002
 """Smallest region that is worth segmenting, as a fraction of the frame."""
 
 
-def dilate(mask: np.ndarray, radius: int) -> np.ndarray:
+def dilate_square(mask: np.ndarray, radius: int) -> np.ndarray:
     """Grow a bool mask by `radius` pixels along both axes."""
     return cv2.dilate(mask.astype(np.uint8), np.ones((2 * radius + 1,) * 2, np.uint8)) > 0
 
@@ -24,9 +31,9 @@ def split_regions(mask: np.ndarray) -> list[np.ndarray]:
     return [labels == k + 1 for k in order if areas[k] >= MIN_AREA_FRACTION * mask.size]
 
 
-def erode(mask: np.ndarray, radius: int) -> np.ndarray:
+def erode_square(mask: np.ndarray, radius: int) -> np.ndarray:
     """Shrink a bool mask by `radius` pixels along both axes."""
-    return ~dilate(~mask, radius)
+    return ~dilate_square(~mask, radius)
 
 
 def fraction_inside(mask: np.ndarray, other: np.ndarray) -> float:

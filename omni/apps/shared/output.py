@@ -14,7 +14,12 @@ from omni.io.images.display import DisplayTransform
 from omni.io.images.levels import saturate_cast, white_level
 from omni.io.images.numbering import format_frame_path, warn_about_leftovers
 from omni.io.images.reading import IMAGE_SUFFIXES, is_premultiplied
-from omni.io.images.transfer import HDR_TRANSFERS, compress_highlights, from_linear, to_linear
+from omni.io.images.transfer_functions import (
+    HDR_TRANSFERS,
+    compress_highlights,
+    from_linear,
+    to_linear,
+)
 from omni.io.images.writing import describe_header, write_image
 from omni.io.video.audio import AudioTrack, Excerpt, plan_audio
 from omni.io.video.decoding import VideoInfo, decode_frames

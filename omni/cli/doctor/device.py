@@ -28,7 +28,7 @@ from omni.field.checkpoint import load_field
 from omni.field.model.encodings import GridEncoding, TcnnGridEncoding
 from omni.field.motion import MotionField
 from omni.field.training.objective import make_update, term_weights
-from omni.field.training.sampling import Batch
+from omni.field.training.sampling import RayBatch
 from omni.field.training.trainer import Trainer
 from omni.field.training.update import CapturedUpdate
 from omni.geometry.coords import length
@@ -187,7 +187,7 @@ class _Comparison:
             field = load_field(trainer.path, store.num_frames, store.size, device)[0]
             tracks.append(MotionField.single(store, field).track(self.queries).xy)
             update = make_update(field.requires_grad_(), config.optim)
-            moved = Batch(*(value.to(device) for value in vars(batch).values()))
+            moved = RayBatch(*(value.to(device) for value in vars(batch).values()))
             weights = term_weights(config.loss, 1.0)
             losses.append(update.compute_gradients(moved, weights)[0]["total"])
             groups = (group["params"] for group in update.optimizer.param_groups)

@@ -21,7 +21,7 @@ import torch
 
 from omni.config import Config
 from omni.correspondences.imported.named import NAMED_TRACKERS, NamedTracker
-from omni.correspondences.supervision import sample_queries
+from omni.correspondences.supervision import sample_track_starts
 from omni.errors import OmniError, short_repr
 from omni.geometry.coords import length, processing_size, resize_frame, tolerance_scale
 from omni.geometry.region import Region
@@ -201,7 +201,9 @@ def _track_windows(
     key = hash_tracker_inputs(tracker, store, config)
     size = processing_size(store.region.extent, min(*store.region.extent, MAX_SHORT_SIDE_PX))
     region = store.region if video is None else replace(store.region, size=size)
-    samples = [sample_queries(select_window(store, window), config, True) for window in windows]
+    samples = [
+        sample_track_starts(select_window(store, window), config, True) for window in windows
+    ]
     block = max((len(frames) for frames, _ in samples), default=0)
     shape = block * min(len(windows), 2), store.num_frames
     tracks, queries = np.full((*shape, 2), np.nan, np.float32), np.zeros((shape[0], 3), np.float32)

@@ -96,7 +96,7 @@ class Verdict:
 
 
 @dataclass(frozen=True)
-class _Links:
+class _ImportedLinks:
     """The links of imported tracks.
 
     Attributes:
@@ -250,7 +250,7 @@ def estimate_scale(tracks: Tracks, store: Store) -> tuple[np.ndarray, np.ndarray
     return factors, errors
 
 
-def _measure_links(tracks: Tracks, store: Store, max_pairs: int) -> _Links:
+def _measure_links(tracks: Tracks, store: Store, max_pairs: int) -> _ImportedLinks:
     """Compare tracks with up to `max_pairs` of the forward flows."""
     graph, unit = FlowGraph(store), tolerance_scale(store.size)
     xy, point = (
@@ -279,4 +279,4 @@ def _measure_links(tracks: Tracks, store: Store, max_pairs: int) -> _Links:
         parts.append((rows.astype(np.int32), frames, *offsets, *measures))
         graph.release()
     row, frames, *others = map(np.concatenate, zip(*parts, strict=True))
-    return _Links(row, frames.T, *others)
+    return _ImportedLinks(row, frames.T, *others)

@@ -109,7 +109,7 @@ def triangulate(
     """
     prior = points[:, PARALLAX].copy()
     for robust_scale in np.geomspace(*ROBUST_SCALE_RANGE_PX, REFINEMENT_ITERATIONS):
-        residuals = _Residuals.compute(points, cameras, observed, weight, robust_scale)
+        residuals = _ReprojectionErrors.compute(points, cameras, observed, weight, robust_scale)
         jacobian = residuals.point_jacobian(cameras)
         normal, rhs = residuals.point_normal_equations(jacobian, points[:, PARALLAX] - prior)
         points = _update_points(points, np.linalg.solve(normal, rhs[..., None])[..., 0])
@@ -128,7 +128,7 @@ def make_affine_cameras(motion: GlobalAffineMotion) -> np.ndarray:
 
 
 @dataclass(frozen=True)
-class _Residuals:
+class _ReprojectionErrors:
     """Robustly weighted reprojection errors of N points in T frames.
 
     Attributes:
@@ -227,7 +227,7 @@ def _bundle_adjust(
         # Rescale parallax to the unit variance that its prior assumes. The cameras compensate.
         scale = np.append(np.ones(3), max(float(np.std(points[:, PARALLAX])), 1e-9))
         points, active = points / scale, active * scale
-        residuals = _Residuals.compute(
+        residuals = _ReprojectionErrors.compute(
             points, active, observed[:, keyframes], weight[:, keyframes], robust_scale
         )
         points, active = _schur_step(points, active, residuals)
@@ -243,7 +243,7 @@ def _bundle_adjust(
             keyframes[after]
         ]
         for robust_scale in np.geomspace(*ROBUST_SCALE_RANGE_PX, REFINEMENT_ITERATIONS):
-            residuals = _Residuals.compute(
+            residuals = _ReprojectionErrors.compute(
                 points, active, observed[:, batch], weight[:, batch], robust_scale
             )
             normal, rhs = residuals.camera_normal_equations(residuals.camera_jacobian(points))
@@ -253,7 +253,7 @@ def _bundle_adjust(
 
 
 def _schur_step(
-    points: np.ndarray, cameras: np.ndarray, residuals: _Residuals
+    points: np.ndarray, cameras: np.ndarray, residuals: _ReprojectionErrors
 ) -> tuple[np.ndarray, np.ndarray]:
     """Take one joint Gauss-Newton step on points (N, 4) and cameras (T, 3, 4).
 

@@ -18,7 +18,7 @@ from omni.field.model.bijection import Bijection
 from omni.field.model.field import MIN_TRAINED_WEIGHT, Field
 from omni.field.training import losses
 from omni.field.training.optimizer import make_optimizer
-from omni.field.training.sampling import Batch, Residuals
+from omni.field.training.sampling import RayBatch, Residuals
 from omni.field.training.schedules import ramp
 from omni.field.training.update import Update
 from omni.geometry.coords import tolerance_scale
@@ -45,7 +45,7 @@ def term_weights(config: LossConfig, fraction: float) -> dict[str, float]:
 
 
 def _sum_losses(
-    field: Field, batch: Batch, weights: Mapping[str, float | Tensor]
+    field: Field, batch: RayBatch, weights: Mapping[str, float | Tensor]
 ) -> tuple[Tensor, dict[str, Tensor], Residuals]:
     terms, residuals = compute_losses(field, batch)
     total = torch.stack([weights[name] * term for name, term in terms.items()]).sum()
@@ -53,7 +53,7 @@ def _sum_losses(
     return field.num_frames * total, terms | {"total": total}, residuals
 
 
-def compute_losses(field: Field, batch: Batch) -> tuple[dict[str, Tensor], Residuals]:
+def compute_losses(field: Field, batch: RayBatch) -> tuple[dict[str, Tensor], Residuals]:
     """Render a batch, and compare it with the measured correspondences and colors.
 
     Returns:

@@ -28,7 +28,7 @@ from omni.storage.codec import FLOW_SCALE, NO_FLOW, unpack_consistency
 from omni.storage.store import Store
 
 __all__ = [
-    "Batch",
+    "RayBatch",
     "Correspondences",
     "RaySampler",
     "Residuals",
@@ -81,7 +81,7 @@ class Correspondences(NamedTuple):
 
 
 @dataclass
-class Batch:
+class RayBatch:
     """The rays of one step: those on tracks, then those on flow, then P rays on pixels.
 
     Attributes:
@@ -282,7 +282,7 @@ class RaySampler(Sampler):
         gaps = (self._pairs[:, 1] - self._pairs[:, 0]).abs()
         self._pair_weights = ((self._pairs[:, 0] == self._source) / gaps.sqrt()).cumsum(1)
 
-    def draw(self, fraction: float = 1.0) -> Batch:
+    def draw(self, fraction: float = 1.0) -> RayBatch:
         """Draw a training batch, in the same way throughout the fit."""
         num_tracks, num_flows, num_pixels = self.counts
         parts = zip(self._tracks.draw(num_tracks), self._draw_flow(num_flows), strict=True)
@@ -290,7 +290,7 @@ class RaySampler(Sampler):
         tile, x, y = self._draw_pixels("color", COLOR_TILE_PX, num_pixels)
         index = torch.cat([matches.example, tile], 1)
         pixel = (self._source * self._size[0] + y) * self._size[1] + x
-        return Batch(
+        return RayBatch(
             index=index,
             xy=torch.cat([matches.xy, torch.stack([x, y], -1) + 0.5], 1),
             jitter=self._draw_uniform(*index.shape) - 0.5,
@@ -302,7 +302,7 @@ class RaySampler(Sampler):
             probe=(self._draw_uniform(*matches.target.shape) * len(index)).long(),
         )
 
-    def record_residuals(self, batch: Batch, residuals: Residuals) -> None:
+    def record_residuals(self, batch: RayBatch, residuals: Residuals) -> None:
         """Update the hard mining statistics with the errors of a batch."""
         errors = [residuals.position / HARDEST_ERROR_PX, residuals.color / HARDEST_COLOR_ERROR]
         valid = torch.cat([batch.weight, torch.ones_like(residuals.color)], 1) > 0

@@ -10,7 +10,7 @@ import numpy as np
 from PIL import Image, ImageCms
 
 from omni.io.images.levels import saturate_cast, white_level
-from omni.io.images.transfer import to_linear
+from omni.io.images.transfer_functions import to_linear
 
 __all__ = ["SRGB", "Profile", "convert_cmyk", "parse_cicp", "parse_metadata"]
 

@@ -35,7 +35,7 @@ from omni.tracking.motion_maps import (
     compute_motion_vectors,
     compute_smart_vectors,
 )
-from omni.tracking.pixel_flow import compute_flows
+from omni.tracking.pixel_flow import iter_pixel_flows
 from omni.tracking.visibility.lost_tracks import warn_about_lost_tracks
 
 __all__ = ["convert", "export", "export_flow", "export_maps"]
@@ -352,7 +352,7 @@ def export_flow(
         )
     make_folder(pattern.parent)
     tracker = opened.pixel_predictor(1, exact)
-    flows = compute_flows(tracker, store.region, reference, times.tolist())
+    flows = iter_pixel_flows(tracker, store.region, reference, times.tolist())
     for path, flow in zip(paths, flows, strict=True):
         flow.save(path, visible_only)
     warn_about_leftovers(pattern, numbers)

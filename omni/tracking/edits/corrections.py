@@ -98,7 +98,7 @@ class Corrections:
     Attributes:
         edits: Edits in chronological order.
         cache: Most recently computed pinned tracks, keyed by their keypoints and times. It avoids
-            recomputing them for every band of a dense export and after unrelated edits.
+            recomputing them for every strip of a dense export and after unrelated edits.
     """
 
     edits: Sequence[Edit] = ()

@@ -1,4 +1,4 @@
-"""The two ways to locate a query in other frames, which the setting `output.source` chooses.
+"""The ways to locate a query in other frames, among which the setting `output.source` chooses.
 
-`fused` refines the tracks from optical flow with `field_step`. `field_alone` reads only the field.
+Each implements `omni.tracking.interface.WindowTracker`; `omni.tracking` describes them.
 """

@@ -16,7 +16,7 @@ from omni.field.reader import Seeds
 from omni.geometry.coords import tolerance_scale
 from omni.geometry.records import ArrayRecord
 from omni.runtime.progress import Progress
-from omni.tracking.estimate import TrackEstimate
+from omni.tracking.interface import TrackEstimate
 from omni.tracking.visibility.rules import VISIBLE_PROBABILITY
 
 __all__ = ["FieldAloneTracker"]
@@ -31,7 +31,7 @@ class _State(ArrayRecord):
 
 
 class FieldAloneTracker:
-    """A `Tracker` that maps query rays through the canonical volume, with isotropic errors.
+    """A `WindowTracker` that maps query rays through the canonical volume, with isotropic errors.
 
     Args:
         chain: Fields of the windows.

@@ -20,7 +20,7 @@ from omni.geometry.coords import REFERENCE_SIDE_PX
 from omni.geometry.records import ArrayRecord
 from omni.runtime.progress import Progress
 from omni.runtime.threads import chunk_slices
-from omni.tracking.estimate import TrackEstimate
+from omni.tracking.interface import TrackEstimate
 
 __all__ = ["FlowAloneTracker", "flag_visible"]
 
@@ -54,7 +54,7 @@ class _State(ArrayRecord):
 
 
 class FlowAloneTracker:
-    """A `Tracker` that runs a flow tracker through the whole video, which is its only window."""
+    """A `WindowTracker` that runs a `FlowTracker` with the whole video as its only window."""
 
     start_share = 1.0
 

@@ -1,8 +1,8 @@
 """The tracks of a fitted run: its long tracks, interpolated and combined with the field.
 
-`omni.tracking.interpolation` and `field_step` give a position in each frame of a window. This
+`omni.tracking.interpolation` and `field_weights` give a position in each frame of a window. This
 module adds the uncertainty and the times between frames, leads tracks from window to window, and
-applies `omni.tracking.alignment` and `linking` to those that are too smooth or lost.
+applies `omni.tracking.patch_alignment` and `linking` to those that are too smooth or lost.
 
 Shapes: N queries, M requested times, F frames. Positions are in processing pixels, and `_PX`
 constants apply at a 256 px short side.
@@ -45,8 +45,7 @@ from omni.runtime.progress import Progress
 from omni.runtime.threads import chunk_slices
 from omni.storage.store import Store
 from omni.storage.window import select_window
-from omni.tracking.alignment import PatchAligner
-from omni.tracking.estimate import TrackEstimate
+from omni.tracking.interface import TrackEstimate
 from omni.tracking.interpolation import Anchors, TrackInterpolator
 from omni.tracking.linking import (
     Appearance,
@@ -56,7 +55,8 @@ from omni.tracking.linking import (
     TrackLinker,
     find_descriptor_basis,
 )
-from omni.tracking.trackers.field_step import measure_contradiction, weight_field
+from omni.tracking.patch_alignment import PatchAligner
+from omni.tracking.trackers.field_weights import measure_contradiction, weight_field
 from omni.tracking.visibility.rules import VISIBLE_PROBABILITY
 
 __all__ = ["SIGMA_COEFFICIENTS", "InterpolatingTracker", "compute_sigma"]
@@ -68,8 +68,8 @@ SUPPORT_SOFTNESS = 0.12
 """Scale of the logistic function that turns the support into a probability."""
 
 SIGMA_COEFFICIENTS = (1.53, 0.31, 0.42, 0.37, 0.1, 0.42)
-"""Factor and exponents of sigma as a product of `_Frames.terms`. They are fitted to generated clips
-by `scripts/calibrate_field.py`."""
+"""Factor and exponents of sigma as a product of `_FrameTracks.terms`. They are fitted to generated
+clips by `scripts/calibrate_field.py`."""
 
 LINK_SIGMA_PX = 5.0
 """Standard deviation of a re-detected position, about a third of the spacing of the features."""
@@ -122,7 +122,7 @@ class _State(ArrayRecord):
     links: Links | None = None
 
 
-class _Frames(NamedTuple):
+class _FrameTracks(NamedTuple):
     """Tracks in whole frames.
 
     Attributes:
@@ -163,7 +163,7 @@ class _Window(NamedTuple):
 
 
 class InterpolatingTracker:
-    """A `Tracker` that runs on the device of the field.
+    """A `WindowTracker` that runs on the device of the field.
 
     Args:
         chain: Fields of the windows.
@@ -392,7 +392,9 @@ class InterpolatingTracker:
         reliable = error < AGREEMENT_RADIUS_PX * self._scale
         return torch.from_numpy(moved).to(self.device), torch.from_numpy(reliable).to(self.device)
 
-    def _track_frames(self, state: _State, window: int, home: int, frames: np.ndarray) -> _Frames:
+    def _track_frames(
+        self, state: _State, window: int, home: int, frames: np.ndarray
+    ) -> _FrameTracks:
         """Track queries to ascending frames (F,) of a window."""
         local = frames - self.windows.spans[window].start
         interpolator, linker, _ = self._get_window(window)
@@ -429,7 +431,7 @@ class InterpolatingTracker:
         lengths = torch.stack([tracks.sigma, tracks.scatter[:2].sum(0).sqrt(), distance])
         others = torch.stack([elapsed.clamp(min=1).float().log(), 1 - visibility])
         terms = torch.cat([(lengths / self._scale + MIN_TERM_PX).log(), others])
-        return _Frames(
+        return _FrameTracks(
             xy,
             visibility,
             terms,
@@ -463,7 +465,7 @@ def _load_window(
 
 
 def compute_sigma(terms: Tensor) -> Tensor:
-    """Return sigma (...) at a 256 px short side, given `_Frames.terms` (5, ...)."""
+    """Return sigma (...) at a 256 px short side, given `_FrameTracks.terms` (5, ...)."""
     factor, *exponents = SIGMA_COEFFICIENTS
     weighted = [exponent * term for exponent, term in zip(exponents, terms, strict=True)]
     return factor * torch.stack(weighted).sum(0).exp()

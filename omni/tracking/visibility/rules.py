@@ -27,7 +27,7 @@ from omni.geometry.coords import inside, locate_pixels, tolerance_scale
 from omni.geometry.records import ArrayRecord
 from omni.geometry.region import Region
 from omni.io.tracks.api import Tracks
-from omni.tracking.estimate import TrackEstimate
+from omni.tracking.interface import TrackEstimate
 from omni.tracking.visibility.contradiction import AppearanceCheck
 
 __all__ = [

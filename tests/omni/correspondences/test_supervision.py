@@ -65,7 +65,9 @@ def test_tracks_that_fill_gaps_land_on_a_thin_moving_object(write_store, tmp_pat
     """The object covers 0.4% of the frame, and lies between the first tracks."""
     grid = pixel_centers((96, 128), 12).reshape(-1, 2)
     first = np.ones(len(grid), int), grid.astype(np.float32) + np.float32([2, 0])
-    monkeypatch.setattr("omni.correspondences.supervision.sample_queries", lambda *_, **__: first)
+    monkeypatch.setattr(
+        "omni.correspondences.supervision.sample_track_starts", lambda *_, **__: first
+    )
     frames, xy = np.uint8(pan(9, 0, 0))[..., None].repeat(3, -1), pixel_centers((96, 128))
     masks = [(abs(xy[..., 0] - 31 - 4 * t) < 1) & (abs(xy[..., 1] - 48) < 12) for t in range(9)]
     frames[np.array(masks)] = 250, 240, 40

@@ -70,7 +70,7 @@ def test_dense_tracks_are_those_of_sparse_queries(predictor, pixels, scene):
 
 
 def test_bands_give_the_same_tracks_from_few_queries(predictor, pixels, monkeypatch):
-    monkeypatch.setattr("omni.tracking.dense.MAX_BAND_POSITIONS", 1)
+    monkeypatch.setattr("omni.tracking.dense.MAX_STRIP_POSITIONS", 1)
     dense, asked = make_dense(predictor), []
     start = dense.tracker.start
     monkeypatch.setattr(dense.tracker, "start", lambda *a: asked.append(len(a[1])) or start(*a))

@@ -5,7 +5,7 @@ import pytest
 import torch
 
 from omni.geometry.coords import pixel_centers
-from omni.tracking.alignment import PatchAligner
+from omni.tracking.patch_alignment import PatchAligner
 
 STEPS = np.random.default_rng(0).normal(0, 0.6, (9, 2))
 PATH = torch.tensor((24, 20) + np.vstack([(0, 0), STEPS.cumsum(0)]), dtype=torch.float32)[None]

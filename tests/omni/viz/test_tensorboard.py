@@ -23,10 +23,9 @@ from tensorboard.backend.event_processing.plugin_event_accumulator import EventA
 
 from omni.config import Config, to_yaml
 from omni.errors import OmniError
-from omni.viz.summaries import Summaries, format_summary_table
+from omni.viz.summaries import Summaries, draw_depth_slice, format_summary_table
 from omni.viz.tensorboard_log import TensorBoardWriter, format_yaml_block
 from omni.viz.tensorboard_server import serve_tensorboard
-from omni.viz.volume import draw_depth_slice
 
 REPORT = {"stages": {"fit": {"seconds": 1.23456, "peak_memory_mb": 3}}}
 SERVE = (

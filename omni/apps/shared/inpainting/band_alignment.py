@@ -14,7 +14,7 @@ import cv2
 import numpy as np
 import torch
 
-from omni.apps.shared.inpainting.footage import CACHED_FRAMES, Alignment, Footage, Hole
+from omni.apps.shared.inpainting.footage import CACHED_FRAMES, Footage, Hole, HoleAlignment
 from omni.apps.shared.inpainting.spatial import spread
 from omni.field import MotionField
 from omni.geometry.coords import length, make_coarse_grid, remap_image
@@ -125,7 +125,7 @@ class HoleBands:
 
     def align(
         self, sources: Sequence[int], labels: np.ndarray, filled: np.ndarray | None = None
-    ) -> Iterator[Alignment]:
+    ) -> Iterator[HoleAlignment]:
         """Move each cell with its band in `labels` (R, C) to the `sources` in the volume.
 
         For an inpainted source, `filled` (h, w) gives the bands that have replaced its mask.
@@ -141,7 +141,7 @@ class HoleBands:
             seen = np.where(seen == count, labels, seen)
             tolerance = SAME_MOTION_CELLS + SAME_SPEED_CELLS * abs(s - self.hole.t)
             visible = length(self._move_cells(s, seen) - xy) < tolerance
-            yield Alignment(s, xy, visible | (seen > labels), False)
+            yield HoleAlignment(s, xy, visible | (seen > labels), False)
 
     def _find_depths(self) -> np.ndarray:
         """Return the depth (B, rows, columns) of each band's surface at the coarse grid.

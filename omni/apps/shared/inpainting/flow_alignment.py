@@ -9,7 +9,7 @@ from functools import lru_cache
 import cv2
 import numpy as np
 
-from omni.apps.shared.inpainting.footage import CACHED_FRAMES, Alignment, Footage, Hole
+from omni.apps.shared.inpainting.footage import CACHED_FRAMES, Footage, Hole, HoleAlignment
 from omni.apps.shared.inpainting.spatial import spread
 from omni.correspondences import FlowGraph
 from omni.geometry.coords import inside, length, pixel_centers, remap_image
@@ -46,7 +46,7 @@ class FlowAligner:
         self._get_static = lru_cache(CACHED_FRAMES)(self._find_static)
         self._get_plane = lru_cache(CACHED_FRAMES)(self._fit_plane)
 
-    def align_by_chain(self, hole: Hole, sources: Sequence[int]) -> Iterator[Alignment]:
+    def align_by_chain(self, hole: Hole, sources: Sequence[int]) -> Iterator[HoleAlignment]:
         """Follow the completed flow to frames on one side of a hole's frame, nearest first."""
         t, xy, visible = hole.t, hole.grid, np.ones_like(hole.cells)
         for source in sources:
@@ -58,15 +58,15 @@ class FlowAligner:
                 xy = xy + motion
                 cycle = motion + remap_image(self._get_flow(s, t), xy / FLOW_SPACING_CELLS)
                 t, visible = s, visible & (length(cycle) < MAX_CYCLE_ERROR_CELLS)
-            yield Alignment(source, xy, visible, True)
+            yield HoleAlignment(source, xy, visible, True)
 
-    def align_by_plane(self, hole: Hole, sources: Sequence[int]) -> Iterator[Alignment]:
+    def align_by_plane(self, hole: Hole, sources: Sequence[int]) -> Iterator[HoleAlignment]:
         """Follow the dominant motion, which reaches any frame of the shot without much drift."""
         for s in sources:
             if (homography := self._get_plane(hole.t, s)) is not None:
                 xy = cv2.perspectiveTransform(hole.grid, homography)
                 static = remap_image(self._get_static(s), xy / FLOW_SPACING_CELLS) > 0
-                yield Alignment(s, xy, static, True)
+                yield HoleAlignment(s, xy, static, True)
 
     def _track(self, t: int, s: int, grid: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Return the positions of a grid (R, C, 2) in frame `s`, and their confidence (R, C)."""

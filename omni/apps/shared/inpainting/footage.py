@@ -17,7 +17,7 @@ from omni.geometry.coords import pixel_centers, remap_image, tolerance_scale
 from omni.geometry.labels import dilate
 from omni.geometry.region import Region
 
-__all__ = ["CACHED_FRAMES", "Alignment", "Footage", "Hole", "Images"]
+__all__ = ["CACHED_FRAMES", "HoleAlignment", "Footage", "Hole", "Images"]
 
 Images = Sequence[np.ndarray] | Mapping[int, np.ndarray] | np.ndarray
 
@@ -29,7 +29,7 @@ CACHED_FRAMES = 100
 
 
 @dataclass(frozen=True)
-class Alignment:
+class HoleAlignment:
     """A proposal of where the cells in and around a hole are in another frame.
 
     Attributes:

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 import cv2
 import numpy as np
 
-from omni.apps.shared.inpainting.footage import Alignment, Hole
+from omni.apps.shared.inpainting.footage import Hole, HoleAlignment
 from omni.apps.shared.inpainting.known_objects import KnownObjects
 from omni.apps.shared.inpainting.spatial import spread
 from omni.geometry.coords import inside, length, remap_image
@@ -67,7 +67,7 @@ class Fusion:
         self.hole, self.footage, self._objects = hole, hole.footage, objects
         self.covered = np.zeros_like(hole.cells)
         self._candidates: list[_Candidate] = []
-        self._skipped: list[tuple[Alignment, np.ndarray]] = []
+        self._skipped: list[tuple[HoleAlignment, np.ndarray]] = []
         colors, unmasked = self.footage.get_colors(hole.t), ~self.footage.get_masked(hole.t)
         self._contrast = (
             float(cv2.meanStdDev(colors, mask=unmasked.view(np.uint8))[1].mean()) or 1.0
@@ -79,7 +79,7 @@ class Fusion:
         """Mask (R, C) of the cells of the hole that have no candidate."""
         return self.hole.cells & ~self.covered
 
-    def add_sources(self, alignments: Iterable[Alignment], wanted: np.ndarray) -> None:
+    def add_sources(self, alignments: Iterable[HoleAlignment], wanted: np.ndarray) -> None:
         """Take alignments until they have shown most of the cells `wanted` (R, C)."""
         min_gain = MIN_GAIN_FRACTION * wanted.sum()
         for alignment in alignments:
@@ -102,7 +102,9 @@ class Fusion:
                 return
             self._add_source(*self._skipped.pop(np.argmax(gains)))
 
-    def add_completed(self, alignment: Alignment, frame: np.ndarray, wanted: np.ndarray) -> None:
+    def add_completed(
+        self, alignment: HoleAlignment, frame: np.ndarray, wanted: np.ndarray
+    ) -> None:
         """Offer an inpainted frame (H, W, 3) for the cells `wanted` (R, C)."""
         valid = alignment.visible & inside(alignment.xy, self.footage.size)
         valid = self._drop_misplaced(alignment, valid)
@@ -129,7 +131,7 @@ class Fusion:
                 total += weight
         return image / np.maximum(total, 1e-9)[..., None], total > 0, hole.to_pixels(by_flow > 0.5)
 
-    def _drop_misplaced(self, alignment: Alignment, valid: np.ndarray) -> np.ndarray:
+    def _drop_misplaced(self, alignment: HoleAlignment, valid: np.ndarray) -> np.ndarray:
         """Remove from a mask (R, C) the cells that would show an object where it is not."""
         for objects in self._objects:
             valid = valid & ~objects.find_misplaced(self.hole, alignment)
@@ -151,7 +153,7 @@ class Fusion:
         weights = np.maximum(weights - MIN_WEIGHT * weights.max(0), 0)
         return weights / (weights.sum(0) + 1e-30)
 
-    def _add_source(self, alignment: Alignment, valid: np.ndarray) -> None:
+    def _add_source(self, alignment: HoleAlignment, valid: np.ndarray) -> None:
         s, xy = alignment.source, alignment.xy
         colors = self.footage.get_colors(s)
         if alignment.by_flow:  # flow drifts, whereas the field was fitted to the colors
@@ -174,7 +176,7 @@ class Fusion:
 
     def _add(
         self,
-        alignment: Alignment,
+        alignment: HoleAlignment,
         frame: np.ndarray,
         colors: np.ndarray,
         xy: np.ndarray,

@@ -13,7 +13,7 @@ from typing import NamedTuple
 import cv2
 import numpy as np
 
-from omni.apps.shared.inpainting.footage import CACHED_FRAMES, Alignment, Footage, Hole
+from omni.apps.shared.inpainting.footage import CACHED_FRAMES, Footage, Hole, HoleAlignment
 from omni.correspondences import FlowGraph
 from omni.geometry.coords import length, remap_image, transform_points
 from omni.geometry.labels import dilate, resize_nearest
@@ -58,7 +58,7 @@ def find_other_objects(store: Store, t: int, mask: np.ndarray) -> np.ndarray:
     return labels * is_other[labels]
 
 
-class _Step(NamedTuple):
+class _ObjectMotion(NamedTuple):
     """An object's motion (3, 3) to an adjacent frame, and how far its parts deviate from that."""
 
     matrix: np.ndarray
@@ -82,7 +82,7 @@ class KnownObjects:
         self._get_grown = lru_cache(CACHED_FRAMES)(self._grow_labels)
         self._get_step = cache(self._fit_step)
 
-    def find_misplaced(self, hole: Hole, alignment: Alignment) -> np.ndarray:
+    def find_misplaced(self, hole: Hole, alignment: HoleAlignment) -> np.ndarray:
         """Mark the cells (R, C) that an alignment takes from an object that is not at them."""
         found = remap_image(self._get_grown(alignment.source), alignment.xy, 0, cv2.INTER_NEAREST)
         misplaced = np.zeros_like(hole.cells)
@@ -111,7 +111,7 @@ class KnownObjects:
         grown = cv2.dilate(labels, np.ones((2 * radius + 1,) * 2, np.uint8))
         return np.where(labels > 0, labels, grown)
 
-    def _follow(self, label: int, source: int, target: int) -> _Step | None:
+    def _follow(self, label: int, source: int, target: int) -> _ObjectMotion | None:
         """Chain the motion of an object between two frames; return None if it is unknown.
 
         While the object is hidden, it keeps its last motion.
@@ -123,9 +123,11 @@ class KnownObjects:
             if (step := self._get_step(label, t, t + direction) or step) is None:
                 return None
             matrix, variance = step.matrix @ matrix, variance + step.deviation**2
-        return _Step(matrix, TOLERANCE_CELLS + variance**0.5 + DRIFT_CELLS * abs(target - source))
+        return _ObjectMotion(
+            matrix, TOLERANCE_CELLS + variance**0.5 + DRIFT_CELLS * abs(target - source)
+        )
 
-    def _fit_step(self, label: int, t: int, s: int) -> _Step | None:
+    def _fit_step(self, label: int, t: int, s: int) -> _ObjectMotion | None:
         """Estimate the motion of an object from frame `t` to `s`, by its flow or its outline.
 
         Flow tends to miss small, fast objects, whereas an occlusion displaces the centroid.
@@ -149,13 +151,13 @@ class KnownObjects:
             )
             if shifted < flowed + MIN_OVERLAP_GAIN:
                 return by_flow
-        return _Step(shift, 0.0)
+        return _ObjectMotion(shift, 0.0)
 
     def _is_on(self, label: int, t: int, xy: np.ndarray) -> np.ndarray:
         """Test whether positions (N, 2) of frame `t` are on an object."""
         return remap_image(self._get_labels(t), xy[None], 0, cv2.INTER_NEAREST)[0] == label
 
-    def _fit_flow(self, label: int, t: int, s: int, start: np.ndarray) -> _Step | None:
+    def _fit_flow(self, label: int, t: int, s: int, start: np.ndarray) -> _ObjectMotion | None:
         """Fit a similarity to the reliable flow of points (N, 2) that stay on an object."""
         footage = self._footage
         end, confidence = self._graph.compose(t, s, footage.to_processing(start))
@@ -172,4 +174,4 @@ class KnownObjects:
             if similarity is not None:
                 matrix[:2] = similarity
         residuals = length(transform_points(matrix, start) - end)
-        return _Step(matrix, float(np.percentile(residuals, 80)))
+        return _ObjectMotion(matrix, float(np.percentile(residuals, 80)))

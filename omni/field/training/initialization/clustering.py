@@ -9,7 +9,11 @@ Shapes: T frames, N tracks. Positions are in pixels at a 256 px short side.
 
 import numpy as np
 
-from omni.field.training.initialization.homography import fit_homographies, project, to_matrices
+from omni.field.training.initialization.homography import (
+    apply_homographies,
+    fit_homographies,
+    to_matrices,
+)
 
 __all__ = ["UNASSIGNED", "cluster_tracks"]
 
@@ -100,8 +104,10 @@ class _MotionSearch:
         motion = to_matrices(
             fit_homographies(self.xy[..., members], self.weight[:, members], iterations)
         )
-        canonical = project(np.linalg.inv(motion)[self.query_frames], self.queries[..., None])
-        squared = np.square(project(motion, canonical[..., 0].T) - self.xy).sum(1)
+        canonical = apply_homographies(
+            np.linalg.inv(motion)[self.query_frames], self.queries[..., None]
+        )
+        squared = np.square(apply_homographies(motion, canonical[..., 0].T) - self.xy).sum(1)
         score = (self.frame_weight / (1 + squared / self.tolerance)).sum(0)
         same_object = self.objects == np.bincount(self.objects[members]).argmax()
         return np.where(same_object, score, OTHER_OBJECT_FACTOR * score)

@@ -9,7 +9,11 @@ import numpy as np
 from scipy.spatial import cKDTree
 
 from omni.field.training.initialization.clustering import UNASSIGNED, cluster_tracks
-from omni.field.training.initialization.homography import fit_homographies, project, to_matrices
+from omni.field.training.initialization.homography import (
+    apply_homographies,
+    fit_homographies,
+    to_matrices,
+)
 
 __all__ = ["MotionGroup", "group_tracks"]
 
@@ -106,7 +110,7 @@ def _measure_mismatch(
     xy: np.ndarray, weight: np.ndarray, members: np.ndarray, motion: np.ndarray
 ) -> np.ndarray:
     """Return the distance (N,) of each track from a group, in position and in velocity."""
-    points = project(np.linalg.inv(to_matrices(motion)), xy)
+    points = apply_homographies(np.linalg.inv(to_matrices(motion)), xy)
     start = points[weight.argmax(0), :, np.arange(weight.shape[1])]
     neighbors = min(NUM_NEIGHBORS, len(members))
     distance = np.mean(cKDTree(start[members]).query(start, [*range(1, neighbors + 1)])[0], 1)
@@ -118,7 +122,7 @@ def _measure_mismatch(
 def _describe_group(
     xy: np.ndarray, weight: np.ndarray, members: np.ndarray, label: int, motion: np.ndarray
 ) -> MotionGroup:
-    points = project(np.linalg.inv(to_matrices(motion)), xy[..., members])
+    points = apply_homographies(np.linalg.inv(to_matrices(motion)), xy[..., members])
     weight = weight[:, None, members] + 1e-9
     deviation = points - (weight * points).sum(0) / weight.sum(0)
     residual = float(np.average(np.linalg.norm(deviation, axis=1).clip(max=8), None, weight[:, 0]))

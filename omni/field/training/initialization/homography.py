@@ -15,7 +15,7 @@ from scipy.ndimage import gaussian_filter1d
 
 from omni.runtime.kernels import as_input, kernel
 
-__all__ = ["fit_homographies", "project", "to_matrices"]
+__all__ = ["apply_homographies", "fit_homographies", "to_matrices"]
 
 MIN_HOMOGENEOUS_SCALE = 0.02
 """Lower bound on the divisor of a homography. Points beyond a plane's horizon are not mirrored."""
@@ -42,7 +42,7 @@ SCALE_RANGE = (0.25, 4.0)
 """Bounds on the singular values of the linear part."""
 
 
-def project(homographies: np.ndarray, points: np.ndarray) -> np.ndarray:
+def apply_homographies(homographies: np.ndarray, points: np.ndarray) -> np.ndarray:
     """Apply homographies (T, 3, 3) to points (T, 2, N) or (2, N), giving (T, 2, N)."""
     homographies = homographies.astype(points.dtype)
     mapped = homographies[..., :2] @ points + homographies[..., 2:]
@@ -66,9 +66,9 @@ def fit_homographies(xy: np.ndarray, weight: np.ndarray, iterations: int) -> np.
     parameters = np.pad(_chain_affine(xy, weight).reshape(-1, 6), ((0, 0), (0, 2)))
     for _ in range(iterations):
         homographies = to_matrices(parameters)
-        back = project(np.linalg.inv(homographies), xy)
+        back = apply_homographies(np.linalg.inv(homographies), xy)
         canonical = np.einsum("tcn,tn->cn", back, robust) / robust.sum(0)
-        predicted = project(homographies, canonical)
+        predicted = apply_homographies(homographies, canonical)
         residual = xy - predicted
         robust = weight / (1 + np.square(residual).sum(1)) + 1e-9
         jacobian = _compute_jacobian(parameters, canonical, predicted)

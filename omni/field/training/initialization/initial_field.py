@@ -13,7 +13,7 @@ from omni.field.model.bijection import Bijection
 from omni.field.model.field import Field
 from omni.field.training.initialization.depth_maps import DepthTracks, estimate_depth_map
 from omni.field.training.initialization.fusion import find_occupied_knots, fuse_depth_maps
-from omni.field.training.initialization.homography import project, to_matrices
+from omni.field.training.initialization.homography import apply_homographies, to_matrices
 from omni.field.training.initialization.pseudo_depth import PseudoDepth, estimate_pseudo_depth
 from omni.field.training.initialization.transfer import transfer_volume
 from omni.field.training.initialization.warm_start import warm_start
@@ -101,7 +101,7 @@ def _make_bijection(pseudo_depth: PseudoDepth, size: tuple[int, int], config: Co
         points = np.percentile(group.points[best, :, np.arange(len(best))], (0.5, 99.5), axis=0)
         if knots.stop == num_knots:  # every ray ends in this band
             to_plane = np.linalg.inv(to_matrices(group.motion))
-            points = np.vstack([points, *project(to_plane, corners).mT])
+            points = np.vstack([points, *apply_homographies(to_plane, corners).mT])
         low, high = np.clip([points.min(0), points.max(0)], -radius, radius)
         extent = np.maximum(high - low + 2 * MARGIN_PX, MIN_EXTENT_PX)
         to_pixels = [1, 1, scale, 1, 1, scale, 1 / scale, 1 / scale]

@@ -31,7 +31,7 @@ so they then need less memory than a training step."""
 
 
 @dataclass
-class _Batch:
+class _VoxelBatch:
     """Canonical points (S, T, N, 3), and the values (S, T, N, 4) of the voxels there."""
 
     canonical: Tensor
@@ -48,14 +48,14 @@ class _VolumeSampler(Sampler):
         super().__init__([count], config.seed, field.gain.device)
 
     @torch.no_grad()
-    def draw(self, fraction: float = 1.0) -> _Batch:
+    def draw(self, fraction: float = 1.0) -> _VoxelBatch:
         field, (height, width) = self._field, self._field.size
         x, y, jitter = self._draw_uniform(3, field.num_frames, *self.counts)
         frames = torch.arange(field.num_frames, device=x.device)[:, None]
         rays = field.cast(torch.stack([x * width, y * height], -1), frames, jitter - 0.5)
-        return _Batch(rays.canonical, field.volume(rays.canonical))
+        return _VoxelBatch(rays.canonical, field.volume(rays.canonical))
 
-    def record_residuals(self, batch: _Batch, residuals: None) -> None:
+    def record_residuals(self, batch: _VoxelBatch, residuals: None) -> None:
         """Do nothing, because all rays are drawn uniformly."""
 
 
@@ -67,7 +67,7 @@ def transfer_volume(field: Field, config: Config) -> HashVolume:
     device = field.gain.device
     volume = HashVolume(len(field.bijection.bands), config.model, device).to(device)
 
-    def compute_loss(batch: _Batch, scalars: object) -> tuple[Tensor, dict[str, Tensor], None]:
+    def compute_loss(batch: _VoxelBatch, scalars: object) -> tuple[Tensor, dict[str, Tensor], None]:
         total = (volume(batch.canonical) - batch.target).abs().sum()
         return total, {"total": total}, None
 

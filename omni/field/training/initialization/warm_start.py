@@ -42,8 +42,8 @@ CURRICULUM_FRACTION = 0.4
 
 
 @dataclass
-class _Batch:
-    """`Correspondences`, with the `jitter` and the `probe` (T, N) of a rendered `Batch`."""
+class _CorrespondenceBatch:
+    """`Correspondences`, with the `jitter` and the `probe` (T, N) of a rendered `RayBatch`."""
 
     track: Tensor
     xy: Tensor
@@ -65,14 +65,14 @@ class _CurriculumSampler(Sampler):
         self._num_frames = tracks.xy.shape[1]
         self.miners["tracks"] = self._tracks.miner
 
-    def draw(self, fraction: float = 1.0) -> _Batch:
+    def draw(self, fraction: float = 1.0) -> _CorrespondenceBatch:
         max_gap = 1 + int(self._num_frames * (fraction / CURRICULUM_FRACTION) ** 2)
         matches = self._tracks.draw(self.counts[0], max_gap)
         depth, time = self._draw_uniform(2, *matches.example.shape)
         jitter = DEPTH_JITTER_KNOTS * (2 * depth - 1)
-        return _Batch(*matches, jitter, (time * self._num_frames).long())
+        return _CorrespondenceBatch(*matches, jitter, (time * self._num_frames).long())
 
-    def record_residuals(self, batch: _Batch, residuals: Tensor) -> None:
+    def record_residuals(self, batch: _CorrespondenceBatch, residuals: Tensor) -> None:
         self._tracks.miner.record(batch.track, residuals / HARDEST_ERROR_PX, batch.weight > 0)
 
 
@@ -100,7 +100,7 @@ def warm_start(
     frames = torch.arange(num_frames, device=depth.device)[:, None]
 
     def compute_loss(
-        batch: _Batch, scalars: Mapping[str, float | Tensor]
+        batch: _CorrespondenceBatch, scalars: Mapping[str, float | Tensor]
     ) -> tuple[Tensor, dict[str, Tensor], Tensor]:
         z = bijection.bands.shift(depth.take(batch.track), batch.jitter)
         canonical = bijection(torch.cat([batch.xy, z[..., None]], -1), frames)

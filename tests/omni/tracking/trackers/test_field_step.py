@@ -6,7 +6,7 @@ import torch
 from omni.correspondences.interface import IMPORTED, OWN
 from omni.field.reader import WindowTracks
 from omni.tracking.interpolation import Interpolation
-from omni.tracking.trackers.field_step import measure_contradiction, weight_field
+from omni.tracking.trackers.field_weights import measure_contradiction, weight_field
 
 
 def fill(value, *shape):

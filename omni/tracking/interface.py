@@ -1,18 +1,24 @@
-"""Tracks on a tracker's device, as they pass from the tracker through the rules of visibility.
+"""The interface through which `TrackPredictor` runs a tracker, and the tracks that it returns.
 
-Shapes: N queries, M requested times. Positions are in processing pixels.
+Shapes: N queries, M requested times. Positions are in processing pixels. Times are frames of the
+whole video and stay on the host, whereas everything else is on the tracker's device.
 """
 
 from dataclasses import dataclass
-from typing import Self
+from typing import Protocol, Self, TypeVar
 
+import numpy as np
 import torch
 from torch import Tensor
 
 from omni.correspondences.interface import STATIC
+from omni.field.windows import Windows
 from omni.geometry.records import ArrayRecord
+from omni.runtime.progress import Progress
 
-__all__ = ["TrackEstimate"]
+__all__ = ["TrackEstimate", "WindowTracker"]
+
+_State = TypeVar("_State", bound=ArrayRecord)
 
 
 @dataclass
@@ -54,3 +60,29 @@ class TrackEstimate(ArrayRecord):
         sources = sigma.new_full((*sigma.shape, 2), STATIC, dtype=torch.uint8)
         positions = xy[:, None].expand(*sigma.shape, 2)
         return cls(positions, no, zero, zero, sigma, zero + 1, zero, sources, no, ~no)
+
+
+class WindowTracker(Protocol[_State]):
+    """Locates queries at other times, one window at a time.
+
+    A track must depend on its own query alone, and not on which other times are requested. What a
+    tracker knows of its queries within one window is their state, a record with one row each.
+
+    Attributes:
+        windows: The parts of the video in which it works.
+        device: Device of its tensors.
+        start_share: Approximate fraction of its work that `start` does.
+    """
+
+    windows: Windows
+    device: torch.device
+    start_share: float
+
+    def start(self, window: int, xy: Tensor, times: np.ndarray, progress: Progress) -> _State:
+        """Return the state of queries (N, 2) at times (N,) of a window, and report them as done."""
+
+    def hand_over(self, state: _State, window: int, successor: int) -> _State:
+        """Continue the tracks of a window in the one that `Windows.find_next` gives."""
+
+    def track(self, state: _State, window: int, home: int, times: np.ndarray) -> TrackEstimate:
+        """Track queries from the window `home` to times (M,) of the one that they have reached."""
