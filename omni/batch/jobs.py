@@ -28,7 +28,7 @@ from pydantic import BaseModel, TypeAdapter, ValidationError
 
 from omni.batch.predictions import Experiment, predict_clip
 from omni.config import load_config
-from omni.correspondences.imported.calling import resolve_tracker
+from omni.correspondences.external_tracker import resolve_tracker
 from omni.errors import BusyError, OmniError, reject_options
 from omni.io.protection import ProtectedInputs
 from omni.pipeline.inputs import default_folder

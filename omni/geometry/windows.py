@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from math import ceil
 
-__all__ = ["count_shared_frames", "split_into_windows"]
+__all__ = ["split_into_windows"]
 
 OVERLAP_FRACTION = 0.2
 """Fraction of a window that it shares with the next one."""
@@ -22,7 +22,7 @@ def split_into_windows(
         frames: Consecutive frames to cover.
         max_frames: Largest length of a window, or a function that returns it given the window's
             first frame.
-        overlap: Whether adjacent windows share frames; see `count_shared_frames`.
+        overlap: Whether adjacent windows share frames; see `_count_shared_frames`.
 
     Examples:
         >>> split_into_windows(range(100), 50)
@@ -37,7 +37,7 @@ def split_into_windows(
             windows.append(range(start, frames.stop))
             break
         # Equal lengths avoid a short last window.
-        shared = count_shared_frames(longest) if overlap else 0
+        shared = _count_shared_frames(longest) if overlap else 0
         count = ceil((remaining - shared) / (longest - shared))
         step = max(shared, ceil((remaining - shared) / count))
         windows.append(range(start, start + step + shared))
@@ -45,6 +45,6 @@ def split_into_windows(
     return windows
 
 
-def count_shared_frames(num_frames: int) -> int:
+def _count_shared_frames(num_frames: int) -> int:
     """Return how many frames a window of up to `num_frames` shares with the next one."""
     return max(round(OVERLAP_FRACTION * num_frames), min(MIN_OVERLAP_FRAMES, num_frames // 2))

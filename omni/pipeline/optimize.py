@@ -10,7 +10,7 @@ import numpy as np
 import torch
 
 from omni.config import Config
-from omni.correspondences.imported.calling import TrackerFunction
+from omni.correspondences.external_tracker import TrackerFunction
 from omni.correspondences.imported.conversion import Layout, Matches, MatchesOrder
 from omni.errors import OmniError, reject_options
 from omni.geometry.queries import QueryOrder

@@ -1,7 +1,7 @@
 """The tracks of another tracker, which `omni.correspondences.steps.imported` uses.
 
-`calling` runs a tracker on omni's queries, `named` loads the published ones, and `adapters` gives
-them omni's conventions. `conversion` reads tracks from a file instead. `verification` compares the
-tracks with optical flow, and `transfer` estimates the motion of a point
+`named` loads the published trackers, and `adapters` gives them omni's conventions, so that
+`omni.correspondences.external_tracker` can run them. `conversion` reads tracks from a file instead.
+`verification` compares the tracks with optical flow, and `transfer` estimates the motion of a point
 between them.
 """

@@ -11,7 +11,7 @@ import numpy as np
 import torch
 
 from omni.config import Config
-from omni.correspondences.imported.calling import (
+from omni.correspondences.external_tracker import (
     TrackerFunction,
     describe_tracker,
     discard_batches,

@@ -198,7 +198,7 @@ READS = {
 @pytest.mark.parametrize("read", READS)
 def test_each_window_is_loaded_at_most_twice(long_run, read, tmp_path, monkeypatch):
     loads, load_field, read_tracks = Counter(), progress.load_field, WindowResults.read
-    monkeypatch.setattr("omni.tracking.dense.MAX_BAND_POSITIONS", 2**12)  # several bands
+    monkeypatch.setattr("omni.tracking.dense.MAX_STRIP_POSITIONS", 2**12)  # several strips
     monkeypatch.setattr(
         progress, "load_field", lambda path, *a: loads.update([path]) or load_field(path, *a)
     )

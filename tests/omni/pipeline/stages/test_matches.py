@@ -15,7 +15,7 @@ from PIL import Image
 
 import omni
 from omni.cli import main
-from omni.correspondences.imported import calling
+from omni.correspondences import external_tracker
 from omni.correspondences.imported.conversion import Layout
 from omni.errors import OmniError
 from omni.geometry.coords import inside, pixel_centers
@@ -210,7 +210,7 @@ def test_a_tracks_object_is_imported_at_its_own_size(run, save):
 
 
 def test_a_tracker_resumes_after_a_failure_and_is_not_called_again(run, monkeypatch):
-    monkeypatch.setattr(calling, "MAX_BATCH_QUERIES", 100)
+    monkeypatch.setattr(external_tracker, "MAX_BATCH_QUERIES", 100)
     calls = []
 
     def tracker(video, queries):
@@ -249,7 +249,7 @@ def test_the_tracks_of_another_model_are_never_reused(run):
 
 
 def test_a_long_video_is_tracked_in_overlapping_windows(video, run, monkeypatch):
-    monkeypatch.setattr(calling, "MAX_WINDOW_FRAMES", 5)
+    monkeypatch.setattr(external_tracker, "MAX_WINDOW_FRAMES", 5)
     frames, spans = np.stack([Image.open(path) for path in sorted(video.iterdir())]), []
 
     def tracker(video, queries):
@@ -274,7 +274,7 @@ def test_a_long_video_is_tracked_in_overlapping_windows(video, run, monkeypatch)
     ],
 )
 def test_calls_shrink_when_memory_runs_out(video, run, monkeypatch, fits, expected):
-    monkeypatch.setattr(calling, "MIN_WINDOW_FRAMES", 5)
+    monkeypatch.setattr(external_tracker, "MIN_WINDOW_FRAMES", 5)
     frames, calls = np.stack([Image.open(path) for path in sorted(video.iterdir())]), []
 
     def tracker(video, queries):
@@ -324,7 +324,7 @@ def test_trackers_are_found_by_module_or_entry_point(tmp_path, monkeypatch):
     (info := tmp_path / "mine-1.dist-info").mkdir()
     (info / "METADATA").write_text("Name: mine\nVersion: 1\n")
     (info / "entry_points.txt").write_text("[omni.trackers]\nmine = my_tracker:track\n")
-    resolve = partial(calling.resolve_tracker, device=torch.device("cpu"))
+    resolve = partial(external_tracker.resolve_tracker, device=torch.device("cpu"))
     assert resolve("my_tracker:track") is resolve("mine")
     with pytest.raises(OmniError, match="give bootstapir, tapir, cotracker3, mine or module"):
         resolve("cotracker3_online")
