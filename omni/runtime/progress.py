@@ -142,7 +142,7 @@ class _RunProgress:
         self._windows, self._reused_windows = 1, 0
         for step in self._steps:
             if step.is_open and step.unit == "windows" and step.total:
-                self._windows, self._reused_windows = step.total, step.initial
+                self._windows, self._reused_windows = int(step.total), int(step.initial)
 
     def _predict_remaining(self) -> float:
         """Scale the current phase by its own rate, and later ones by that of the run so far."""
@@ -165,6 +165,7 @@ class _RunProgress:
             per_step = seconds / (self._reused_windows + pending)
             left += per_step * (pending - len(steps))
             for step in steps:
+                assert step.total  # the others were left out
                 done += per_step * (step.n - step.initial) / step.total
                 if step.is_open:  # others are finished, or have stopped early
                     left += per_step * max(0, 1 - step.n / step.total)
