@@ -1,4 +1,4 @@
-from .batch.cluster import Cluster as Cluster
+from .cluster.api import Cluster as Cluster
 from .config import Config as Config
 from .config import load_config as load_config
 from .correspondences.imported.adapters import CoTrackerAdapter as CoTrackerAdapter

@@ -3,12 +3,13 @@
 A command is a function whose parameters are its options. To take a shared option, annotate a
 parameter with one of these types. A parameter that is annotated with a dataclass stands for all of
 its fields, which the `Attributes:` section of the dataclass describes. The `Args:` section of the
-command's docstring describes its own options, and replaces the help of a shared one.
+command's docstring describes its own options, and replaces the help of a shared one. `--help`
+shows the fields of a dataclass apart if it has the class variable `heading`.
 """
 
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Literal
+from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal
 
 from tyro.conf import UseAppendAction, arg
 
@@ -17,7 +18,7 @@ from omni.errors import OmniError, reject_options
 if TYPE_CHECKING:
     import numpy as np
 
-    from omni.batch.cluster import Cluster
+    from omni.cluster.api import Cluster
 
 PRESETS_HELP = (
     "Presets: default (for a GPU), cpu (lower resolution), draft (fastest, less accurate), "
@@ -153,8 +154,7 @@ class ClusterOptions:
     """Where jobs run, and the resources of each.
 
     Attributes:
-        engine: Run on this machine, on an existing Ray cluster, or as a Slurm job array (default:
-            local).
+        engine: Run on this machine, on an existing Ray cluster, or as Slurm jobs (default: local).
         jobs: Number of cluster jobs at once (default: as many as fit on Ray, 8 on Slurm).
         address: Address of the Ray cluster (default: detected).
         gpus_per_job: GPUs per cluster job (default: 1 with device=cuda or if the Ray cluster has
@@ -166,6 +166,8 @@ class ClusterOptions:
         partition: Slurm partition (default: set by the cluster).
     """
 
+    heading: ClassVar[str] = "cluster"
+
     engine: Literal["local", "ray", "slurm"] | None = None
     jobs: int | None = None
     address: Annotated[str | None, arg(metavar="ADDRESS")] = None
@@ -175,34 +177,22 @@ class ClusterOptions:
     time: Annotated[str | None, arg(metavar="DURATION")] = None
     partition: Annotated[str | None, arg(metavar="NAME")] = None
 
-    def open(self) -> "Cluster | None":
-        """Return the cluster that shares the work on one video, or None for this machine.
+    def to_cluster(self) -> "Cluster":
+        """Return the cluster that the options describe.
 
         Raises:
             OmniError: An option is invalid, or does not apply to the engine.
         """
-        if self.engine in (None, "local"):
-            reject_options("--engine is neither ray nor slurm", **vars(self) | {"engine": None})
-            return None
-        from omni.batch.cluster import Cluster
+        from omni.cluster.api import Cluster
 
-        return Cluster(**vars(self) | {"jobs": self.jobs or 0})
+        return Cluster(**vars(self) | {"engine": self.engine or "local", "jobs": self.jobs or 0})
 
-    def to_batch_arguments(self) -> dict[str, Any]:
-        """Return the arguments `jobs`, `engine`, `address` and `resources` of `run_batch`.
-
-        Raises:
-            OmniError: An option is invalid, or does not apply to the engine.
-        """
-        from omni.batch.resources import Resources
-        from omni.batch.schedulers import check_engine
-
-        jobs, engine = self.jobs or 0, self.engine or "local"
-        resources = Resources(
-            self.gpus_per_job, self.cpus_per_job, self.memory_per_job, self.time, self.partition
-        )
-        check_engine(jobs, engine, self.address, resources)
-        return dict(jobs=jobs, engine=engine, address=self.address, resources=resources)
+    def to_remote_cluster(self) -> "Cluster | None":
+        """Like `to_cluster`, but return None for this machine, whose cores a video uses anyway."""
+        if self.engine in ("ray", "slurm"):
+            return self.to_cluster()
+        reject_options("--engine is neither ray nor slurm", **vars(self) | {"engine": None})
+        return None
 
 
 @dataclass(frozen=True)

@@ -18,6 +18,7 @@ from typing import Any
 import numpy as np
 from tqdm import tqdm
 
+from omni.cluster.api import Cluster
 from omni.config import Config, DataConfig, DescriptorConfig, ObjectConfig
 from omni.io.masks import is_partial
 from omni.io.video.source import VideoSource
@@ -34,7 +35,6 @@ from omni.preprocess.pretrained.weights import Weights, published_name
 from omni.preprocess.sensor_pattern import remove_sensor_pattern
 from omni.preprocess.shots import find_cuts
 from omni.runtime.device import choose_device
-from omni.runtime.executor import Executor
 from omni.runtime.files import require_disk_space
 from omni.runtime.memory import available_memory
 from omni.runtime.progress import progress_bar
@@ -99,7 +99,7 @@ class Job:
     ):
         self.source, self.store, self.config, self.labels = source, store, config, labels
         self.progress = progress
-        self.cluster: Executor | None = None
+        self.cluster: Cluster | None = None
         self.region = source.region(config.data.resolution)
         self.size = self.region.size
         flow_region = source.region(config.flow.resolution or config.data.resolution)

@@ -165,6 +165,7 @@ def write_flow(job: Job) -> None:
             remote = None
             if job.cluster:
                 remote = RemoteFlow(job.cluster, job.provider, job.config, job.flow_size)
+                stack.enter_context(remote.executor)
             compute_flows(
                 frames,
                 job.size,

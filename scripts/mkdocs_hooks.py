@@ -48,9 +48,11 @@ def render_commands() -> Iterator[str]:
             yield f"### omni {command.__name__}"
             yield read_description(command)
             yield "\n".join(["```sh", *list_examples(command), "```"])
-            options = list_options(command).values()
-            rows = [(format_syntax(option), describe_option(option)) for option in options]
-            yield format_table(("Argument", "Description"), rows)
+            listed = sorted(list_options(command).values(), key=lambda option: bool(option.heading))
+            for heading, options in groupby(listed, lambda option: option.heading):
+                rows = [(format_syntax(option), describe_option(option)) for option in options]
+                column = f"{heading.capitalize()} option" if heading else "Argument"
+                yield format_table((column, "Description"), rows)
 
 
 def format_syntax(option: Option) -> str:

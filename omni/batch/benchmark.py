@@ -12,11 +12,10 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Literal
 
-from omni.batch.engines import run_batch
 from omni.batch.jobs import Batch, Task, read_outcomes, write_batch
 from omni.batch.predictions import METHODS, PredictionCache, define_experiment
-from omni.batch.resources import Resources
-from omni.batch.schedulers import Engine, check_engine
+from omni.batch.supervisor import run_batch
+from omni.cluster.api import Cluster
 from omni.config import Config, load_config, preset_for
 from omni.errors import OmniError
 from omni.evaluation.datasets import Clip, load_clips, resize_clip
@@ -47,10 +46,7 @@ def run_benchmark(
     resize: tuple[int, int] | None = None,
     reuse: Literal["none", "preprocess", "fit"] = "none",
     keep: Literal["tracks", "all"] = "all",
-    jobs: int = 0,
-    engine: Engine = "local",
-    address: str | None = None,
-    resources: Resources | None = None,
+    cluster: Cluster | None = None,
 ) -> dict[str, Any]:
     """Score methods against ground truth, computing only the predictions that are not cached.
 
@@ -66,10 +62,7 @@ def run_benchmark(
         resize: (H, W) to resize the videos to before tracking.
         reuse: Last stage to keep even if another version of the code computed it.
         keep: With `tracks`, the flow and checkpoint of finished clips are deleted.
-        jobs: Number of clips processed at once; see `run_batch`.
-        engine: Where the workers run.
-        address: Address of the Ray cluster.
-        resources: Resources that each job requests.
+        cluster: Where the clips are processed, and how many at once; by default on this machine.
 
     Returns:
         The contents of `results.json` as a dictionary. Clips that fail during processing are
@@ -80,7 +73,6 @@ def run_benchmark(
     """
     if not datasets:
         raise OmniError("no dataset given: pass a TAP-Vid pickle or a folder of clips")
-    check_engine(jobs, engine, address, resources or Resources())
     if masks and resize:
         raise OmniError("--masks needs the videos at their original size: omit --resize")
     settings, version = load_config(config or preset_for(overrides), overrides), code_revision()
@@ -114,7 +106,7 @@ def run_benchmark(
         batch = Batch([*pending.values()], "benchmark", keep=keep, experiment=asdict(experiment))
         folder = out / f"_batch-{batch.token}"  # concurrent commands can share `out`
         write_batch(folder, batch)
-        run_batch(folder, jobs, engine, address, resources)
+        run_batch(folder, cluster)
         for name, outcome in zip(pending, read_outcomes(batch), strict=True):
             if caches[name].list_missing():
                 failed[name] = outcome.message or f"see {RunPaths(Path(outcome.clip.run)).log}"

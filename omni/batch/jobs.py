@@ -37,6 +37,7 @@ from omni.preprocess.objects.clicks import Click
 from omni.runtime.files import make_folder, read_json, remove, write_atomic
 from omni.runtime.hashing import digest
 from omni.runtime.memory import available_memory
+from omni.runtime.progress import log_progress, redirect_progress
 from omni.runtime.threads import torch_threads
 from omni.storage.layout import RunPaths
 from omni.storage.lock import is_locked, lock_run
@@ -57,7 +58,7 @@ __all__ = [
 
 log = logging.getLogger(__name__)
 
-Command = Literal["track", "optimize", "benchmark"]
+BatchCommand = Literal["track", "optimize", "benchmark"]
 
 POLL_INTERVAL_SECONDS = 2.0
 """Delay before a worker checks locked clips or the free memory again."""
@@ -109,7 +110,7 @@ class Batch:
     """
 
     clips: list[Task]
-    command: Command = "optimize"
+    command: BatchCommand = "optimize"
     config: str | None = None
     overrides: list[str] = field(default_factory=list)
     tracker: str | None = None
@@ -119,7 +120,7 @@ class Batch:
     experiment: dict[str, Any] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        if self.command not in get_args(Command):
+        if self.command not in get_args(BatchCommand):
             raise OmniError(f"invalid --command {self.command}: use track or optimize")
         if self.command != "optimize":
             reject_options("only --command optimize uses a trained tracker", tracker=self.tracker)
@@ -364,7 +365,11 @@ def _attempt_clip(batch: Batch, clip: Task, threads: int, wait_for_stale: bool) 
                 return True
             _write_record(batch, clip, "started", tries)
             start = time.monotonic()
-            message = _run_command(batch, clip, threads)
+            try:
+                message = _run_command(batch, clip, threads)
+            except KeyboardInterrupt:  # such as Slurm's time limit, which must not use up a try
+                _write_record(batch, clip, "started", tries - 1)
+                raise
             if not message and batch.keep == "tracks":
                 _remove_intermediates(folder)
             elapsed = time.monotonic() - start
@@ -444,7 +449,7 @@ def _wait_for_memory() -> None:
 
 @contextmanager
 def _redirect_log(path: Path) -> Iterator[None]:
-    """Redirect all log records of this process to a file."""
+    """Redirect all log records and progress bars of this process to a file."""
     root, handler = logging.getLogger(), logging.FileHandler(path, encoding="utf-8")
     handler.setFormatter(logging.Formatter("%(asctime)s %(message)s"))
     package = logging.getLogger("omni")
@@ -452,7 +457,8 @@ def _redirect_log(path: Path) -> Iterator[None]:
     root.handlers[:] = [handler]
     package.setLevel(logging.INFO)  # a worker's logging is not configured
     try:
-        yield
+        with redirect_progress(log_progress):
+            yield
     finally:
         root.handlers[:] = previous_handlers
         package.setLevel(level)

@@ -37,8 +37,8 @@ def batch(
         command: Command to run on each video (default: optimize).
         tracker: Supervise each fit with a trained point tracker, such as bootstapir; see
             `omni optimize --help`.
-        jobs: Number of videos processed at once (default: one per GPU of this machine; on the
-            CPU or a cluster, half the number of CPU cores).
+        jobs: Number of videos processed at once (default: one per GPU of this machine, or else half
+            its cores; as many as fit on Ray; 8 on Slurm).
         keep: Files to keep. With tracks, the flow and checkpoint of finished runs are deleted
             (default: all).
         retries: Number of times to retry a video that fails (default: 1).
@@ -48,7 +48,6 @@ def batch(
         omni batch "videos/*.mp4" -o runs --jobs 4
         omni batch status runs
     """
-    from omni.batch.engines import run_batch
     from omni.batch.jobs import (
         format_json,
         format_summary,
@@ -56,6 +55,7 @@ def batch(
         read_batch,
         read_outcomes,
     )
+    from omni.batch.supervisor import run_batch
     from omni.io.video.media import expand_video_glob
 
     if videos and str(videos[0]) == "status":
@@ -75,7 +75,7 @@ def batch(
         outcomes = read_outcomes(read_batch(videos[1]))
         print(format_json(outcomes) if json else format_summary(outcomes))
         return
-    out, engine = out or Path("runs"), cluster.to_batch_arguments()
+    out, machines = out or Path("runs"), cluster.to_cluster()
     paths = [video for pattern in videos for video in expand_video_glob(pattern)]
     planned = plan_batch(
         paths,
@@ -87,7 +87,7 @@ def batch(
         keep=keep or "all",
         retries=1 if retries is None else retries,
     )
-    run_batch(out, **engine)
+    run_batch(out, machines)
     outcomes = read_outcomes(planned)
     print(format_json(outcomes) if json else format_summary(outcomes))
     if any(outcome.state != "done" for outcome in outcomes):

@@ -61,8 +61,8 @@ def benchmark(
             affected stage, preprocess keeps the optical flow and features, and fit also keeps the
             fitted motion field.
         keep: Files to keep. With tracks, the flow and checkpoint of finished clips are deleted.
-        jobs: Number of clips processed at once (default: one per GPU of this machine; on the
-            CPU or a cluster, half the number of CPU cores).
+        jobs: Number of clips processed at once (default: one per GPU of this machine, or else half
+            its cores; as many as fit on Ray; 8 on Slurm).
         json: Print JSON instead of tables.
 
     Examples:
@@ -87,7 +87,7 @@ def benchmark(
         resize=resize,
         reuse=reuse,
         keep=keep,
-        **cluster.to_batch_arguments(),
+        cluster=cluster.to_cluster(),
     )
     print(dumps(record, indent=1) if json else format_results(record))
     print(f"wrote {out / 'results.json'}", file=sys.stderr)

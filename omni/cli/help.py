@@ -3,8 +3,10 @@
 import inspect
 import re
 import textwrap
+from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
-from typing import Annotated
+from inspect import Parameter
+from typing import Annotated, Any
 
 from tyro.conf import FlagCreatePairsOff, arg
 
@@ -44,12 +46,19 @@ def format_overview(groups: Mapping[str, Sequence[Callable[..., None]]]) -> str:
 def expose_command(command: Callable[..., None]) -> Callable[..., None]:
     """Wrap a command in a function that tells tyro the options, their help and the description."""
 
-    def wrapper(*args: object, **kwargs: object) -> None:
-        call_command(command, signature.bind(*args, **kwargs).arguments)
+    def call(values: dict[str, Any]) -> None:
+        for heading in groups:
+            values |= values.pop(heading)
+        call_command(command, values)
 
-    parameters = list(map(_expose_option, list_options(command).values()))
-    vars(wrapper)["__signature__"] = signature = inspect.Signature(parameters)
-    wrapper.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
+    groups = defaultdict[str, list[Parameter]](list)
+    for option in list_options(command).values():
+        groups[option.heading].append(_expose_option(option))
+    parameters = groups.pop("", [])
+    for heading, members in groups.items():  # tyro gives each nested constructor a box
+        group: Any = Annotated[dict, arg(constructor=_make_function(members, dict))]
+        parameters.append(Parameter(heading, Parameter.KEYWORD_ONLY, annotation=group))
+    wrapper = _make_function(parameters, call)
     wrapper.__doc__ = "\n\n".join(
         # Tyro removes line breaks unless the lines are indented.
         textwrap.fill(text, _TEXT_WIDTH_COLUMNS, subsequent_indent="  ", break_on_hyphens=False)
@@ -58,10 +67,23 @@ def expose_command(command: Callable[..., None]) -> Callable[..., None]:
     return wrapper
 
 
-def _expose_option(option: Option) -> inspect.Parameter:
+def _make_function(
+    parameters: Sequence[Parameter], consume: Callable[[dict[str, Any]], Any]
+) -> Callable[..., Any]:
+    """Create a function with the given parameters that passes its arguments on by name."""
+
+    def function(*args: object, **kwargs: object) -> Any:
+        return consume(signature.bind(*args, **kwargs).arguments)
+
+    vars(function)["__signature__"] = signature = inspect.Signature(parameters)
+    function.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
+    return function
+
+
+def _expose_option(option: Option) -> Parameter:
     """Annotate a parameter with its help, and keep empty defaults such as None out of the help."""
     parameter = option.parameter
-    markers: list[object] = [arg(help=option.help)]
+    markers: list[object] = [arg(help=option.help, prefix_name=False)]
     if parameter.default is False:  # A switch that is off needs no --no- form.
         markers += [FlagCreatePairsOff, arg(help_behavior_hint="")]
     elif parameter.default in (None, "", ()) and not option.repeatable:

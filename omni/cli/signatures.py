@@ -24,6 +24,7 @@ class Option:
         metavar: Placeholder for the value; empty to let tyro choose one.
         help: Description on one line; empty if there is none.
         repeatable: Whether each occurrence adds one value, as with `--set`.
+        heading: Name of the group under which the help shows it, such as `cluster`; or empty.
     """
 
     parameter: inspect.Parameter
@@ -33,6 +34,7 @@ class Option:
     metavar: str
     help: str
     repeatable: bool
+    heading: str
 
 
 def list_options(command: Callable[..., Any]) -> dict[str, Option]:
@@ -62,11 +64,13 @@ def _list_options(owner: Callable[..., Any], replaced: Mapping[str, str]) -> dic
         if is_dataclass(parameter.annotation):
             options |= _list_options(cast(type, parameter.annotation), descriptions)
         else:
-            options[name] = _read_option(parameter, descriptions.get(name))
+            options[name] = _read_option(
+                parameter, descriptions.get(name), getattr(owner, "heading", "")
+            )
     return options
 
 
-def _read_option(parameter: inspect.Parameter, description: str | None) -> Option:
+def _read_option(parameter: inspect.Parameter, description: str | None, heading: str) -> Option:
     if parameter.annotation is parameter.empty:
         has_type = parameter.default not in (parameter.empty, None)
         parameter = parameter.replace(annotation=type(parameter.default) if has_type else str)
@@ -91,6 +95,7 @@ def _read_option(parameter: inspect.Parameter, description: str | None) -> Optio
         metavar=settings.get("metavar", ""),
         help=description or settings.get("help", ""),
         repeatable=UseAppendAction in metadata,
+        heading=heading,
     )
 
 

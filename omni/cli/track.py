@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Annotated, Literal
+from typing import Annotated, ClassVar, Literal
 
 from tyro.conf import arg
 
@@ -30,13 +30,10 @@ NewRunFolder = Annotated[
 
 
 @dataclass(frozen=True)
-class SupervisionOptions:
+class MatchesOptions:
     """Another tracker's tracks to fit. The fields are arguments of `omni.optimize`.
 
     Attributes:
-        tracker: Supervise the fit with a trained point tracker: bootstapir (recommended), tapir or
-            cotracker3 (non-commercial), which are downloaded on first use; a Python function of
-            video and queries; or an entry point of omni.trackers. The run keeps the result.
         matches: Supervise the fit with a file (.npz) of another tracker's tracks (default: the
             imported tracks that the run already has). `none` drops them.
         matches_size: Size of the frames that the positions of --matches refer to, or 1 1 if they
@@ -47,42 +44,19 @@ class SupervisionOptions:
             frame numbers in the file, or else the processed frames).
     """
 
-    tracker: Annotated[str | None, arg(metavar="NAME|MODULE:FUNCTION")] = None
+    heading: ClassVar[str] = "matches"
+
     matches: Path | None = None
     matches_size: FrameSize = None
     matches_order: Literal["ntxy", "ntyx", "tnxy", "tnyx"] | None = None
     matches_frames: FrameRange = ""
 
 
-def optimize(
-    video: VideoPath,
-    /,
-    *,
-    out: NewRunFolder = None,
-    inputs: RunOptions,
-    queries: QueryOptions,
-    supervision: SupervisionOptions,
-    refit_with_edits: bool = False,
-    dense: bool = False,
-    frame: FrameNumbers = (),
-    every: int | None = None,
-    grid: int | None = None,
-    label: int | None = None,
-    all_arrays: bool = False,
-    cluster: ClusterOptions,
-) -> None:
-    """Track points through a video with the full pipeline.
+@dataclass(frozen=True)
+class DenseOptions:
+    """The tracks of every pixel.
 
-    Computes optical flow, fits a canonical volume to the video, and writes tracks.npz and
-    overlay.mp4 to a run folder, which the other commands read. Tracks a grid of points by default.
-    Run the same command again to resume after an interruption.
-
-    Args:
-        refit_with_edits: Fit a second motion field that also learns from pins, the positions
-            corrected in `omni view` or with `omni edit --pin`, so that they can affect distant
-            tracks. Later commands use this fit until one of its pins is changed or removed; the
-            first fit is kept. Even without this option, a pin corrects its own track and nearby
-            ones.
+    Attributes:
         dense: Also write the track of every pixel of the first frame to dense.npz in the run
             folder. `omni export --dense` has more options.
         frame: With --dense, the frame numbers whose pixels are tracked (default: the first frame).
@@ -92,6 +66,46 @@ def optimize(
             binary --masks or the first --object.
         all_arrays: With --dense, also write the probabilities and error ellipses, and sigma in
             single precision: 29 bytes per position instead of 11.
+    """
+
+    heading: ClassVar[str] = "dense"
+
+    dense: bool = False
+    frame: FrameNumbers = ()
+    every: int | None = None
+    grid: int | None = None
+    label: int | None = None
+    all_arrays: bool = False
+
+
+def optimize(
+    video: VideoPath,
+    /,
+    *,
+    out: NewRunFolder = None,
+    inputs: RunOptions,
+    queries: QueryOptions,
+    tracker: Annotated[str | None, arg(metavar="NAME|MODULE:FUNCTION")] = None,
+    refit_with_edits: bool = False,
+    matches: MatchesOptions,
+    dense: DenseOptions,
+    cluster: ClusterOptions,
+) -> None:
+    """Track points through a video with the full pipeline.
+
+    Computes optical flow, fits a canonical volume to the video, and writes tracks.npz and
+    overlay.mp4 to a run folder, which the other commands read. Tracks a grid of points by default.
+    Run the same command again to resume after an interruption.
+
+    Args:
+        tracker: Supervise the fit with a trained point tracker: bootstapir (recommended), tapir or
+            cotracker3 (non-commercial), which are downloaded on first use; a Python function of
+            video and queries; or an entry point of omni.trackers. The run keeps the result.
+        refit_with_edits: Fit a second motion field that also learns from pins, the positions
+            corrected in `omni view` or with `omni edit --pin`, so that they can affect distant
+            tracks. Later commands use this fit until one of its pins is changed or removed; the
+            first fit is kept. Even without this option, a pin corrects its own track and nearby
+            ones.
         engine: Compute the flow and fit the windows on this machine, on an existing Ray
             cluster, or as Slurm jobs (default: local).
 
@@ -104,31 +118,25 @@ def optimize(
         from omni.pipeline import optimize as stages
         from omni.pipeline.outputs.dense_file import DenseFile, warn_if_outdated
 
-    executor = cluster.open()
+    machines = cluster.to_remote_cluster()
     video = _resolve_video(video)
     arguments = inputs.to_arguments()
-    dense_file = DenseFile(frame, every, grid, label, all_arrays)
-    if dense:
+    dense_file = DenseFile(dense.frame, dense.every, dense.grid, dense.label, dense.all_arrays)
+    if dense.dense:
         dense_file.check(video, out, inputs.config, arguments["overrides"])
     else:
-        reject_options(
-            "--dense is not given",
-            frame=frame,
-            every=every,
-            grid=grid,
-            label=label,
-            all_arrays=all_arrays,
-        )
+        reject_options("--dense is not given", **vars(dense))
     run = stages.optimize(
         video,
         run=out,
         **arguments,
-        **vars(supervision),
+        **vars(matches),
+        tracker=tracker,
         queries=queries.select(),
         refit=refit_with_edits,
-        cluster=executor,
+        cluster=machines,
     )
-    if dense:
+    if dense.dense:
         print(f"dense tracks {dense_file.write(run)}")
     warn_if_outdated(run)
     print(f"tracks       {run.paths.tracks}")
@@ -210,7 +218,8 @@ def fit(
     from omni.pipeline import optimize as stages
     from omni.pipeline.outputs.dense_file import warn_if_outdated
 
-    warn_if_outdated(stages.fit(run, config=config, overrides=overrides, cluster=cluster.open()))
+    machines = cluster.to_remote_cluster()
+    warn_if_outdated(stages.fit(run, config=config, overrides=overrides, cluster=machines))
 
 
 def _resolve_video(video: Path) -> Path:

@@ -9,6 +9,7 @@ from typing import TypeAlias
 import numpy as np
 import torch
 
+from omni.cluster.api import Cluster
 from omni.config import Config
 from omni.correspondences.external_tracker import TrackerFunction
 from omni.correspondences.imported.conversion import Layout, Matches, MatchesOrder
@@ -33,7 +34,6 @@ from omni.pipeline.stages.preprocessing import preprocess, start_run
 from omni.preprocess.objects.clicks import Objects
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.device import has_unusable_gpu
-from omni.runtime.executor import Executor
 from omni.runtime.files import remove
 from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
@@ -57,7 +57,7 @@ def run_stages(
     other: OtherTracker,
     refit: bool,
     previews: bool,
-    cluster: Executor | None,
+    cluster: Cluster | None,
 ) -> Run:
     """Run the stages of `optimize` in order; see there for the arguments.
 
@@ -109,7 +109,7 @@ def optimize(
     matches_frames: str = "",
     order: QueryOrder = "tyx",
     previews: bool = True,
-    cluster: Executor | None = None,
+    cluster: Cluster | None = None,
 ) -> Run:
     """Preprocess a video, compute its long tracks, fit its field, and export the tracks.
 
@@ -177,7 +177,7 @@ def track(
     objects: Objects = (),
     order: QueryOrder = "tyx",
     previews: bool = True,
-    cluster: Executor | None = None,
+    cluster: Cluster | None = None,
 ) -> Run:
     """Track points by chaining optical flow, without fitting a motion field.
 
@@ -252,7 +252,7 @@ def fit(
     config: Config | str | None = None,
     overrides: Sequence[str] = (),
     refit: bool = False,
-    cluster: Executor | None = None,
+    cluster: Cluster | None = None,
 ) -> Run:
     """Fit the motion field of a preprocessed run, resuming from its checkpoint if possible.
 
@@ -316,7 +316,7 @@ def _open_arguments(
     return inputs
 
 
-def _finish_preprocessing(run: Run, saved: Config, cluster: Executor | None) -> Store:
+def _finish_preprocessing(run: Run, saved: Config, cluster: Cluster | None) -> Store:
     """Complete the preprocessing that other commands left pending, which would outdate a fit."""
     if not run.store.pending:
         return run.store
@@ -328,7 +328,7 @@ def _finish_preprocessing(run: Run, saved: Config, cluster: Executor | None) -> 
     return preprocess(Inputs(run.folder, run.config, video), saved, cluster=cluster)
 
 
-def _refit(folder: Path, config: Config, cluster: Executor | None) -> None:
+def _refit(folder: Path, config: Config, cluster: Cluster | None) -> None:
     """Fit a second field to a fitted run and its pins."""
     run = Run(folder, config)
     pins = [edit for edit in run.edits.active if edit.kind == "pin"]

@@ -1,73 +1,113 @@
-"""The interface through which stages hand tasks to other processes and machines."""
+"""The base of the executors whose tasks run in other processes: local, Ray and Slurm jobs."""
 
+import logging
 import pickle
+import signal
+import time
 import traceback
 from abc import ABC, abstractmethod
 from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import chdir
+from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
+from omni.errors import OmniError
 from omni.runtime.memory import retain_freed_memory
-from omni.runtime.signals import interruptible
-from omni.runtime.threads import run_tasks, torch_threads
+from omni.runtime.signals import Interrupted, interruptible
+from omni.runtime.tasks import POLL_SECONDS, ThreadExecutor, raise_if_canceled
+from omni.runtime.threads import torch_threads
 
-__all__ = ["Executor", "Result", "execute", "unpack_outcome"]
+__all__ = ["QUEUE_CHECK_SECONDS", "SAVE_SECONDS", "Call", "JobExecutor", "LostJobError", "Outcome"]
 
-Result = TypeVar("Result")
+log = logging.getLogger(__name__)
+
+QUEUE_CHECK_SECONDS = 30.0
+"""Interval at which a cluster is asked why a job is waiting."""
+
+SAVE_SECONDS = 20.0
+"""Time that a canceled job on a cluster gets to save its state."""
+
+Outcome = bytes | BaseException
+"""The pickled result of a task, or its exception."""
 
 
-class Executor(ABC):
-    """Runs functions on machines that share the file system; see `omni.Cluster`.
+class LostJobError(OmniError):
+    """A job ended without an outcome, because it crashed or its machine was lost."""
 
-    A stage calls `call` from `jobs` threads. Without an executor, it calls the function itself.
+
+@dataclass(frozen=True)
+class Call:
+    """A task in the form in which it is sent to a job.
 
     Attributes:
-        jobs: Number of tasks to run at once, which is known after `connect`.
-        queued: Whether each task waits in a scheduler's queue, so that only long ones pay off.
+        function: Pickled function without arguments. Ray would make its arrays read-only.
+        threads: Number of cores of the job.
+        directory: Directory to which the paths of the task are relative.
     """
 
-    jobs: int
-    queued: bool
+    function: bytes
+    threads: int
+    directory: Path
+
+    def run(self) -> Outcome:
+        """Run the task in this process. A stop signal interrupts it."""
+        retain_freed_memory()
+        # With absolute paths, the nodes need not share the working directory.
+        directory = self.directory if self.directory.is_dir() else Path.cwd()
+        try:
+            with interruptible(once=True), chdir(directory), torch_threads(self.threads):
+                return pickle.dumps(pickle.loads(self.function)())
+        except (Exception, KeyboardInterrupt) as error:
+            error.add_note(f"In a job:\n{traceback.format_exc()}")
+            return error
+
+
+class JobExecutor(ThreadExecutor, ABC):
+    """Runs each task as a job in another process, which a thread of this process attends.
+
+    Tasks and their results must be picklable, and a task must be safe to repeat. The job of a
+    canceled task receives a stop signal. A future raises the exception of its task, `LostJobError`,
+    or `OmniError` if its job cannot start or was stopped by someone else.
+
+    Attributes:
+        jobs: Number of tasks that run at once.
+        threads: Number of cores of each.
+    """
+
+    def __init__(self, jobs: int, threads: int):
+        super().__init__(jobs)
+        self.jobs, self.threads = jobs, threads
+        self._reported_reasons = {""}
+
+    def submit(self, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future:
+        """Schedule `function(*args, **kwargs)`."""
+        return super().submit(self._attend, partial(function, *args, **kwargs))
+
+    def _attend(self, function: Callable[[], Any]) -> Any:
+        raise_if_canceled()
+        outcome = self._run_job(Call(pickle.dumps(function, 4), self.threads, Path.cwd()))
+        if isinstance(outcome, bytes):
+            return pickle.loads(outcome)
+        raise_if_canceled()
+        if isinstance(outcome, Interrupted):
+            name = signal.Signals(outcome.number).name
+            raise OmniError(f"a job was stopped by {name}: run the same command again to continue")
+        raise outcome
 
     @abstractmethod
-    def connect(self, folder: Path, device: str) -> None:
-        """Prepare for the tasks of the run in `folder`, whose setting `device` is given.
+    def _run_job(self, call: Call) -> Outcome:
+        """Return `call.run()` from another process, and stop that if the task `is_canceled`."""
 
-        Raises:
-            OmniError: The machines are unreachable or lack the requested resources.
-        """
-
-    @abstractmethod
-    def call(self, function: Callable[..., Result], *args: Any, gpu: bool = True) -> Result:
-        """Return `function(*args)`, computed elsewhere. All of these must be picklable.
-
-        Args:
-            function: Function that can be repeated or resumed if its machine is lost.
-            args: Its arguments.
-            gpu: Whether the function can use a GPU.
-
-        Raises:
-            OmniError: The function raised it, or its job failed.
-        """
-
-
-def execute(threads: int, task: bytes) -> bytes:
-    """Run the pickled `(function, args)` in a worker; return the input of `unpack_outcome`."""
-    retain_freed_memory()
-    try:
-        with interruptible(), torch_threads(threads):
-            function, args = pickle.loads(task)
-            # As a task, it rounds exactly as it would in a thread of the caller.
-            (result,) = run_tasks(lambda args: function(*args), [args], 1)
-            return pickle.dumps((result, None))
-    except (Exception, KeyboardInterrupt) as error:
-        error.add_note(f"In a worker:\n{traceback.format_exc()}")
-        return pickle.dumps((None, error))
-
-
-def unpack_outcome(outcome: bytes) -> Any:
-    """Return the result of the function that `execute` ran, or raise its exception."""
-    result, error = pickle.loads(outcome)
-    if error is not None:
-        raise error
-    return result
+    def _wait(self, is_done: Callable[[float], bool], explain_wait: Callable[[], str]) -> None:
+        """Wait until `is_done(timeout)` or the task is canceled, and log why a job is queued."""
+        checked = time.monotonic()
+        while not is_done(POLL_SECONDS):
+            raise_if_canceled()
+            if time.monotonic() - checked >= QUEUE_CHECK_SECONDS:
+                checked, reason = time.monotonic(), explain_wait()
+                if reason not in self._reported_reasons:
+                    self._reported_reasons.add(reason)
+                    log.warning("%s", reason)

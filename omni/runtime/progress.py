@@ -22,6 +22,7 @@ __all__ = [
     "Progress",
     "format_duration",
     "fractional_progress",
+    "log_progress",
     "no_progress",
     "progress_bar",
     "redirect_progress",
@@ -245,6 +246,11 @@ def progress_bar(
         return _factories[-1](title, total, done, unit)
     if _is_interactive():
         return _make_bar(desc=title, total=total, initial=done, unit=f" {unit}")
+    return log_progress(title, total, done, unit)
+
+
+def log_progress(title: str, total: int | None, done: int, unit: str) -> tqdm:
+    """Create a `progress_bar` that writes lines to the log."""
     if time.monotonic() - _ThrottledLog.last_logged > min(
         FIRST_LOG_INTERVAL_SECONDS, LOG_INTERVAL_SECONDS
     ):

@@ -29,17 +29,20 @@ class Interrupted(KeyboardInterrupt):
 
 
 @contextmanager
-def interruptible() -> Iterator[None]:
+def interruptible(once: bool = False) -> Iterator[None]:
     """Convert stop signals to exceptions within the block.
 
     Python swallows exceptions in finalizers, and some libraries do so during import. A scheduler
     sends its signal only once, so the signal is delivered again if the exception is garbage
     collected while the block is still running.
 
+    Args:
+        once: Whether to ignore further signals, which would interrupt the cleanup after the first.
+
     Raises:
         Interrupted: A stop signal arrived.
     """
-    exited = threading.Event()
+    exited, raised = threading.Event(), threading.Event()
 
     def redeliver(number: signal.Signals) -> None:
         if not exited.wait(REDELIVERY_DELAY_SECONDS):
@@ -47,6 +50,7 @@ def interruptible() -> Iterator[None]:
 
     def on_swallowed(number: int) -> None:
         """Schedule the signal again, because its exception was discarded."""
+        raised.clear()
         if not exited.is_set():
             threading.Thread(target=redeliver, args=(number,), daemon=True).start()
 
@@ -56,6 +60,9 @@ def interruptible() -> Iterator[None]:
         return error
 
     def interrupt(number: int, frame: object) -> None:
+        if once and raised.is_set():
+            return
+        raised.set()
         # No local variable: the traceback would keep the exception alive and delay its finalizer.
         raise attach_finalizer(Interrupted(number))
 

@@ -3,32 +3,27 @@
 NumPy, OpenCV, PyTorch and the kernels release the GIL, so tasks run in parallel. Within a task,
 PyTorch and OpenCV use one thread, because their rounding depends on the number of threads.
 
-Tasks may start tasks of their own. All of them share the cores of the outermost call: a task gives
-up its core while it waits, so cores that the outer tasks leave idle go to the inner ones.
+Tasks may start tasks of their own, for which each has an equal share of the cores.
 """
 
 import os
 import threading
-from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Sized
-from concurrent.futures import CancelledError, Future, ThreadPoolExecutor, wait
-from contextlib import contextmanager, nullcontext
-from contextvars import ContextVar, copy_context
-from dataclasses import dataclass
+from contextlib import contextmanager
+from contextvars import ContextVar
 from itertools import islice
 from typing import Any
 
 from omni.runtime.cores import is_forked
 from omni.runtime.memory import available_memory
+from omni.runtime.tasks import ThreadExecutor, map_tasks, raise_if_canceled
 
 __all__ = [
-    "cancel_on",
+    "as_task",
     "chunk_slices",
     "count_threads",
-    "is_canceled",
     "map_in_order",
     "no_background_tasks",
-    "raise_if_canceled",
     "run_in_slices",
     "run_tasks",
     "set_torch_threads",
@@ -39,20 +34,8 @@ __all__ = [
 MIN_ITEMS_PER_THREAD = 256
 """With fewer items per thread, contention for the GIL outweighs the gain from parallelism."""
 
-_SIGNAL_POLL_SECONDS = 0.2
-"""Longest wait for a task. On Windows, Ctrl-C does not interrupt waiting."""
-
-
-@dataclass(frozen=True)
-class _Scope:
-    """What a task shares with the calls around it: their cores, and whether each has ended."""
-
-    size: int
-    cores: threading.Semaphore
-    canceled: tuple[threading.Event, ...] = ()
-
-
-_scope: ContextVar[_Scope | None] = ContextVar("scope", default=None)
+_task_cores = ContextVar("task_cores", default=0)
+"""Number of cores of the current task, or 0 outside of one."""
 _may_work_ahead = ContextVar("may_work_ahead", default=True)
 _opencv_lock = threading.RLock()
 _opencv_limits: list[int] = []
@@ -72,8 +55,7 @@ def count_threads(bytes_per_task: int = 1) -> int:
 def _count_cores() -> int:
     import torch
 
-    scope = _scope.get()
-    return scope.size if scope else torch.get_num_threads()
+    return _task_cores.get() or torch.get_num_threads()
 
 
 def run_in_slices(
@@ -132,8 +114,7 @@ def run_tasks(
 ) -> Generator[Any, None, None]:
     """Yield `work(item)` for each item in order, computing up to `threads` of them at once.
 
-    If a task fails, or the consumer stops or is interrupted, the running tasks are canceled and
-    awaited; see `is_canceled`.
+    See `map_tasks` for failures and interruptions.
 
     Args:
         work: Thread-safe function of an item.
@@ -144,81 +125,38 @@ def run_tasks(
     """
     import torch
 
-    outer, canceled, size = _scope.get(), threading.Event(), max(threads, _count_cores())
-    shared = outer or _Scope(size, threading.Semaphore(size))
-    scope = _Scope(shared.size, shared.cores, (*shared.canceled, canceled))
+    threads = max(1, min(threads, len(items))) if isinstance(items, Sized) else threads
+    cores = max(1, _count_cores() // threads)
 
-    def run(item: Any, has_core: bool = False) -> Any:
-        _scope.set(scope)
-        with nullcontext() if has_core else scope.cores:
-            raise_if_canceled()
+    def run(item: Any) -> Any:
+        raise_if_canceled()
+        with as_task(cores):
             return work(item)
 
-    if threads == 1 or (isinstance(items, Sized) and len(items) < 2):
+    if threads == 1:
         for item in items:
-            with torch_threads(1), single_threaded_opencv():
-                result = copy_context().run(run, item, outer is not None)
-            yield result
+            yield run(item)
         return
-    remaining, pending = iter(items), deque[Future]()
-    pool = ThreadPoolExecutor(threads, initializer=_limit_new_thread)
-    with single_threaded_opencv():
-        try:
-            while True:
-                for item in islice(remaining, ahead and ahead - len(pending)):
-                    pending.append(pool.submit(copy_context().run, run, item))
-                if not pending:
-                    return
-                while not pending[0].done():
-                    with _lend_core(outer):
-                        wait([pending[0]], None if outer else _SIGNAL_POLL_SECONDS)
-                yield pending.popleft().result()
-        finally:
-            canceled.set()
-            with _lend_core(outer):
-                pool.shutdown(cancel_futures=True)
-            # The workers have also changed the count that new threads start with.
-            torch.set_num_threads(torch.get_num_threads())
-
-
-def is_canceled() -> bool:
-    """Return whether the result of the current task is no longer wanted.
-
-    Signals only reach the main thread, so long tasks must check this regularly.
-    """
-    scope = _scope.get()
-    return scope is not None and any(event.is_set() for event in scope.canceled)
-
-
-def raise_if_canceled() -> None:
-    """End the current task with `CancelledError` if it `is_canceled`."""
-    if is_canceled():
-        raise CancelledError
+    try:
+        with single_threaded_opencv(), ThreadExecutor(threads, initializer=_limit_thread) as pool:
+            yield from map_tasks(pool, run, items, ahead)
+    finally:
+        # The threads have also changed the count that new threads start with.
+        torch.set_num_threads(torch.get_num_threads())
 
 
 @contextmanager
-def cancel_on(event: threading.Event, cores: int) -> Iterator[None]:
-    """Run the block as a task that has `cores` cores, and `is_canceled` once `event` is set."""
-    token = _scope.set(_Scope(cores, threading.Semaphore(cores - 1), (event,)))
+def as_task(cores: int) -> Iterator[None]:
+    """Run the block with one thread of PyTorch and OpenCV, and `cores` cores for its own tasks."""
+    token = _task_cores.set(cores)
     try:
-        yield
+        with torch_threads(1), single_threaded_opencv():
+            yield
     finally:
-        _scope.reset(token)
+        _task_cores.reset(token)
 
 
-@contextmanager
-def _lend_core(scope: _Scope | None) -> Iterator[None]:
-    """Let other tasks use the core of the current one, if any, within the block."""
-    if scope:
-        scope.cores.release()
-    try:
-        yield
-    finally:
-        if scope:
-            scope.cores.acquire()
-
-
-def _limit_new_thread() -> None:
+def _limit_thread() -> None:
     import torch
 
     torch.get_num_threads()  # otherwise the first operation would reset the thread's count

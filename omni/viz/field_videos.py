@@ -5,7 +5,7 @@ import numpy as np
 from omni.field.motion import MotionField
 from omni.geometry.coords import processing_size
 from omni.runtime.progress import progress_bar
-from omni.runtime.threads import raise_if_canceled
+from omni.runtime.tasks import raise_if_canceled
 from omni.storage.layout import RunPaths
 from omni.storage.store import Store
 from omni.viz.images import depth_to_image

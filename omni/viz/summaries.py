@@ -16,7 +16,7 @@ from omni.field.training.trainer import Trainer
 from omni.geometry.coords import normalize, pixel_centers, processing_size, rescale
 from omni.io.tracks.api import Tracks
 from omni.runtime.memory import release_pages
-from omni.runtime.threads import raise_if_canceled
+from omni.runtime.tasks import raise_if_canceled
 from omni.storage.codec import decode_flow
 from omni.storage.store import Store
 from omni.viz.images import depth_to_image, error_to_image, flow_to_image, side_by_side

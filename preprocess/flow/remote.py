@@ -2,11 +2,12 @@
 
 import math
 from collections.abc import Callable, Sequence
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any
 
 import numpy as np
 
+from omni.cluster.api import Cluster
 from omni.config import Config, FlowConfig
 from omni.errors import OmniError
 from omni.preprocess.flow.dis import DisFlow, SearchFlow
@@ -14,8 +15,8 @@ from omni.preprocess.flow.foreground import ForegroundFlow
 from omni.preprocess.flow.provider import FlowProvider
 from omni.preprocess.flow.registry import resolve_provider
 from omni.runtime.device import choose_device
-from omni.runtime.executor import Executor
 from omni.runtime.memory import available_memory
+from omni.runtime.tasks import map_tasks
 from omni.runtime.threads import count_threads, run_tasks, torch_threads
 
 __all__ = ["RemoteFlow"]
@@ -27,7 +28,7 @@ QUEUED_TASK_PIXELS = 1 << 24
 BYTES_PER_PIXEL = 48
 """Memory for two images, the initial and the final flow, and their serialized copies."""
 
-Estimate = Callable[..., list[np.ndarray]]
+_FlowFunction = Callable[..., list[np.ndarray]]
 """Function of a provider and further arguments that returns the flows of one batch of pairs."""
 
 
@@ -35,39 +36,43 @@ class RemoteFlow:
     """Calls copies of a flow provider on a cluster.
 
     Args:
-        executor: Connected cluster.
+        cluster: Connected cluster.
         provider: The provider that this machine would use.
         config: Settings from which the workers load a network or a plugin.
         size: (h, w) at which flow is computed.
 
     Attributes:
+        executor: Executor of the tasks, which the caller shuts down.
         batch: Number of pairs per task, a multiple of the provider's batch.
         workers: Number of tasks to run at once, whose data fits into this machine's memory.
     """
 
     def __init__(
-        self, executor: Executor, provider: FlowProvider, config: Config, size: tuple[int, int]
+        self, cluster: Cluster, provider: FlowProvider, config: Config, size: tuple[int, int]
     ):
-        self._executor = executor
-        self._gpu = not isinstance(provider, DisFlow | SearchFlow | ForegroundFlow)
-        self._provider = (provider.name, config.flow, config.device) if self._gpu else provider
-        pixels = QUEUED_TASK_PIXELS if executor.queued else TASK_PIXELS
+        gpu = not isinstance(provider, DisFlow | SearchFlow | ForegroundFlow)
+        self._provider = (provider.name, config.flow, config.device) if gpu else provider
+        self.executor = cluster.open_executor(gpu)
+        pixels = QUEUED_TASK_PIXELS if cluster.queued else TASK_PIXELS
         self.batch = provider.batch * math.ceil(pixels / math.prod(size) / provider.batch)
         task_bytes = BYTES_PER_PIXEL * self.batch * math.prod(size)
-        self.workers = max(1, min(executor.jobs, available_memory() // 2 // task_bytes))
+        self.workers = max(1, min(self.executor.jobs, available_memory() // 2 // task_bytes))
 
-    def map(self, estimate: Estimate, batches: Sequence[tuple[Any, ...]]) -> list[list[np.ndarray]]:
+    def map(
+        self, estimate: _FlowFunction, batches: Sequence[tuple[Any, ...]]
+    ) -> list[list[np.ndarray]]:
         """Return `estimate(provider, *batch)` for each batch, computed in one task.
 
         Raises:
             OmniError: The task failed, or the worker has other weights than this machine.
         """
-        return self._executor.call(_run_task, self._provider, estimate, batches, gpu=self._gpu)
+        (flows,) = map_tasks(self.executor, partial(_run_task, self._provider, estimate), [batches])
+        return flows
 
 
 def _run_task(
     provider: FlowProvider | tuple[str, FlowConfig, str],
-    estimate: Estimate,
+    estimate: _FlowFunction,
     batches: Sequence[tuple],
 ) -> list[list[np.ndarray]]:
     """Run a task with a provider, or with the arguments of `_load_provider`."""

@@ -11,7 +11,8 @@ import numpy as np
 
 from omni.geometry.coords import resize_frame
 from omni.geometry.windows import split_into_windows
-from omni.runtime.threads import raise_if_canceled, run_tasks, torch_threads
+from omni.runtime.tasks import raise_if_canceled
+from omni.runtime.threads import run_tasks, torch_threads
 
 if TYPE_CHECKING:  # torch takes seconds to import, and a static scene does not need it
     from omni.preprocess.pretrained.sam2 import Embedding, Sam2

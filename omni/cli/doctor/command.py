@@ -24,7 +24,7 @@ def doctor(
     device: Device = None,
     overrides: Overrides = (),
 ) -> None:
-    """Check the installation, a run folder, a GPU or a trained tracker, and suggest fixes.
+    """Check the installation, a run folder, a GPU or a tracker.
 
     The exit code is 1 if there is a problem.
 

@@ -31,7 +31,7 @@ from omni.runtime.device import release_device_memory
 from omni.runtime.memory import is_out_of_memory
 from omni.runtime.progress import progress_bar
 from omni.runtime.signals import Interrupted, handle_stop_signals
-from omni.runtime.threads import is_canceled, raise_if_canceled
+from omni.runtime.tasks import is_canceled, raise_if_canceled
 from omni.storage.lock import require_lock
 
 __all__ = ["MAX_ROLLBACKS", "CheckpointFile", "TrainingLoop"]

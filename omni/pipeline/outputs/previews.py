@@ -23,7 +23,8 @@ from omni.pipeline.run import Run
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.files import make_folder
 from omni.runtime.progress import progress_bar, with_progress
-from omni.runtime.threads import count_threads, raise_if_canceled, run_tasks
+from omni.runtime.tasks import raise_if_canceled
+from omni.runtime.threads import count_threads, run_tasks
 from omni.storage.lock import lock_run
 from omni.storage.report import record_stage
 from omni.tracking.edits.explanation import Explanation, explain_track

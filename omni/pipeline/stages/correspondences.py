@@ -5,12 +5,12 @@ The fit learns from these tracks, and every query is interpolated between them.
 
 import torch
 
+from omni.cluster.api import Cluster
 from omni.config import Config
 from omni.correspondences.long_tracks import LongTracks
 from omni.correspondences.supervision import track_samples
 from omni.pipeline.stages.matches import load_matches
 from omni.pipeline.stages.runner import locate_results, run_stage
-from omni.runtime.executor import Executor
 from omni.storage.results import Arrays, WindowResults
 from omni.storage.stage import LONG_TRACKS
 from omni.storage.store import Store
@@ -19,7 +19,7 @@ __all__ = ["compute_long_tracks", "locate_long_tracks"]
 
 
 def compute_long_tracks(
-    store: Store, config: Config, cluster: Executor | None = None
+    store: Store, config: Config, cluster: Cluster | None = None
 ) -> WindowResults[LongTracks]:
     """Complete the long tracks of a preprocessed video; see `run_stage`."""
     return run_stage(LONG_TRACKS, _track_window, store, config, cluster, LongTracks.from_arrays)

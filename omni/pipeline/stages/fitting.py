@@ -8,6 +8,7 @@ from typing import Any
 
 import torch
 
+from omni.cluster.api import Cluster
 from omni.config import Config
 from omni.correspondences.long_tracks import LongTracks
 from omni.correspondences.supervision import build_supervision
@@ -24,7 +25,6 @@ from omni.field.training.trainer import Trainer
 from omni.io.tracks.api import Tracks
 from omni.pipeline.stages.workers import run_windows
 from omni.runtime.device import choose_device
-from omni.runtime.executor import Executor
 from omni.runtime.files import make_folder, remove, remove_others
 from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
@@ -46,7 +46,7 @@ def fit_field(
     store: Store,
     config: Config,
     long_tracks: WindowResults[LongTracks],
-    cluster: Executor | None = None,
+    cluster: Cluster | None = None,
 ) -> None:
     """Complete the fit of a run unless it is up to date, and record the stage in its report.
 
@@ -70,7 +70,7 @@ def refit_field(
     long_tracks: WindowResults[LongTracks],
     pins: Sequence[Edit],
     pinned: Tracks,
-    cluster: Executor | None = None,
+    cluster: Cluster | None = None,
 ) -> None:
     """Complete a second fit, which the corrected tracks `pinned` of some pins also supervise.
 
@@ -83,7 +83,7 @@ def refit_field(
     EditLog(folder).overwrite(pins)  # Recording the pins activates the refit.
 
 
-def _complete(fit: "Fit", store: Store, cluster: Executor | None) -> None:
+def _complete(fit: "Fit", store: Store, cluster: Cluster | None) -> None:
     name = FIT.name if fit.pinned is None else "refit"
     if read_fit_progress(fit.checkpoint, fit.key)[1]:
         log.info("the %s is up to date", name)
@@ -135,7 +135,7 @@ class Fit:
         return Trainer(window, config, path, device, supervision, self.key, self.windows)
 
     def run(
-        self, store: Store, device: torch.device, cluster: Executor | None = None
+        self, store: Store, device: torch.device, cluster: Cluster | None = None
     ) -> dict[str, Any]:
         """Train the unfinished windows; see `run_windows` for the arguments.
 

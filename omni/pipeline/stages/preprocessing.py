@@ -6,6 +6,7 @@ from contextlib import ExitStack, contextmanager
 
 import numpy as np
 
+from omni.cluster.api import Cluster
 from omni.config import Config
 from omni.io.protection import record_inputs
 from omni.pipeline.estimate import Work, show_estimate
@@ -13,7 +14,6 @@ from omni.pipeline.inputs import Inputs
 from omni.preprocess.job import Job
 from omni.preprocess.objects.clicks import cache_clicked_masks
 from omni.preprocess.pipeline import compute_flow, find_objects
-from omni.runtime.executor import Executor
 from omni.runtime.files import make_folder, remove
 from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
@@ -36,7 +36,7 @@ class Preprocessing:
     """
 
     def __init__(
-        self, inputs: Inputs, cluster: Executor | None, outputs: Sequence[Work], cutouts: bool
+        self, inputs: Inputs, cluster: Cluster | None, outputs: Sequence[Work], cutouts: bool
     ):
         self._inputs, self._cutouts = inputs, cutouts
         self._job: Job | None = None
@@ -81,7 +81,7 @@ class Preprocessing:
 def start_run(
     inputs: Inputs,
     saved: Config,
-    cluster: Executor | None = None,
+    cluster: Cluster | None = None,
     outputs: Sequence[Work] = (),
     cutouts: bool = True,
 ) -> Iterator[Preprocessing]:
@@ -116,7 +116,7 @@ def start_run(
 
 
 def preprocess(
-    inputs: Inputs, saved: Config, cutouts: bool = True, cluster: Executor | None = None
+    inputs: Inputs, saved: Config, cutouts: bool = True, cluster: Cluster | None = None
 ) -> Store:
     """Run both parts of the preprocessing; see `start_run` for the arguments and the errors."""
     with start_run(inputs, saved, cluster, cutouts=cutouts) as preprocessing:

@@ -7,11 +7,11 @@ from typing import Any, TypeVar
 
 import torch
 
+from omni.cluster.api import Cluster
 from omni.config import Config
 from omni.field.windows import plan_windows
 from omni.pipeline.stages.workers import run_windows
 from omni.runtime.device import choose_device
-from omni.runtime.executor import Executor
 from omni.storage.lock import lock_run
 from omni.storage.report import record_stage
 from omni.storage.results import Arrays, WindowResults
@@ -35,7 +35,7 @@ def run_stage(
     compute: WindowFunction,
     store: Store,
     config: Config,
-    cluster: Executor | None = None,
+    cluster: Cluster | None = None,
     decode: Callable[[Arrays], Any] = dict,
 ) -> WindowResults[Any]:
     """Compute in parallel the windows that are not up to date, and record the stage in the report.

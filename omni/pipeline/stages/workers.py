@@ -1,21 +1,22 @@
 """Process the windows of a video concurrently, in worker processes or on a cluster."""
 
-from collections.abc import Callable, Sequence
-from contextlib import nullcontext
+from collections.abc import Callable, Iterator, Sequence
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import Any
 
 import torch
 
+from omni.cluster.api import Cluster
 from omni.config import Config
 from omni.pipeline.estimate import estimate_window_memory
 from omni.runtime.cores import count_usable_cores
 from omni.runtime.device import choose_device
-from omni.runtime.executor import Executor
 from omni.runtime.memory import available_memory
+from omni.runtime.processes import ProcessExecutor, can_start_workers
 from omni.runtime.progress import progress_bar
-from omni.runtime.threads import count_threads, run_tasks, torch_threads
-from omni.runtime.workers import use_workers
+from omni.runtime.tasks import map_tasks
+from omni.runtime.threads import as_task, count_threads, torch_threads
 from omni.storage.lock import borrow_lock, read_lock
 from omni.storage.store import Store
 
@@ -25,9 +26,6 @@ WindowTask = Callable[[Store, torch.device, int], None]
 """Picklable function of the whole store, a device and the index of a window, which saves its
 result. It can be repeated if its machine is lost."""
 
-_WORKER_MODULES = "omni.pipeline.stages.fitting", "torch._dynamo"
-"""Modules that a worker imports while it is idle. The first optimizer would import the second."""
-
 
 def run_windows(
     task: WindowTask,
@@ -36,7 +34,7 @@ def run_windows(
     store: Store,
     config: Config,
     device: torch.device,
-    cluster: Executor | None,
+    cluster: Cluster | None,
     folder: Path,
 ) -> None:
     """Run a task for each pending window, as many at once as the cores and the memory allow.
@@ -57,34 +55,42 @@ def run_windows(
         Interrupted: A stop signal was received. The running tasks are awaited first.
         OmniError: A task raised it, or its job failed.
     """
-    with torch_threads(config.threads or torch.get_num_threads()):
+    count, device_name = len(windows), config.device if cluster else str(device)
+    arguments = task, store.run.absolute(), device_name, folder.absolute(), read_lock(folder)
+    work = partial(_process_window, *arguments)
+    show = bool(cluster) or count > 1  # the forecast also counts the windows by this bar
+    with (
+        torch_threads(config.threads or torch.get_num_threads()),
+        progress_bar("windows", count, count - len(pending), "windows", show) as bar,
+    ):
         if cluster:
             cluster.connect(store.run, config.device)
-            jobs, name = cluster.jobs, config.device
+            with cluster.open_executor() as executor:
+                for _ in map_tasks(executor, work, pending):
+                    bar.update()
+            return
+        window_bytes = estimate_window_memory(config, max(map(len, windows)), store.size)
+        jobs = _count_jobs(len(pending), window_bytes) if device.type == "cpu" else 1
+        if jobs > 1 and can_start_workers():
+            workers = _reuse_workers(jobs, max(1, count_threads() // jobs))
+            finished: Iterator[None] = map_tasks(workers, work, pending)
         else:
-            window_bytes = estimate_window_memory(config, max(map(len, windows)), store.size)
-            jobs = _count_jobs(len(pending), window_bytes) if device.type == "cpu" else 1
-            name = str(device)
-        arguments = task, store.run.absolute(), name, folder.absolute(), read_lock(folder)
-        local = use_workers(jobs - 1, max(1, count_threads() // jobs), _WORKER_MODULES)
-        count, show = len(windows), bool(cluster) or len(windows) > 1
-        with (
-            nullcontext(cluster) if cluster else local as executor,
-            progress_bar("windows", count, count - len(pending), "windows", show) as bar,
-        ):
+            finished = map(work, pending)
+        for _ in finished:
+            bar.update()
 
-            def submit(index: int) -> None:
-                executor.call(_process_window, *arguments, index)
-                bar.update()
 
-            list(run_tasks(submit, pending, jobs))
+@lru_cache(1)
+def _reuse_workers(jobs: int, threads: int) -> ProcessExecutor:
+    """Return an executor that stays open, so that the next stage finds its workers running."""
+    return ProcessExecutor([None] * (jobs - 1), threads, take_part=True)
 
 
 def _process_window(
     task: WindowTask, run: Path, device: str, folder: Path, owner: Any, index: int
 ) -> None:
     """Run a task in any process, under the lock that `owner` holds on `folder`."""
-    with borrow_lock(folder, owner):
+    with borrow_lock(folder, owner), as_task(count_threads()):
         task(Store(run), choose_device(device), index)
 
 

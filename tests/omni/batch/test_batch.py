@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 from commands import FAST_OPTIONS, OMNI, run_cli, write_clip
 
-from omni.batch.engines import run_batch
 from omni.batch.jobs import plan_batch, read_batch, read_outcomes, run_worker
+from omni.batch.supervisor import run_batch
 from omni.errors import OmniError
 from omni.storage.lock import lock_run
 
@@ -132,7 +132,7 @@ def test_keep_tracks_deletes_intermediate_files(videos, tmp_path):
 def test_missing_weights_stop_a_batch_before_any_clip(videos, tmp_path):
     batch = plan_batch(videos, tmp_path / "runs", overrides=["descriptors.provider=dinov2"])
     with pytest.raises(OmniError, match="dinov2 weights could not be downloaded"):
-        run_batch(tmp_path / "runs", 1)
+        run_batch(tmp_path / "runs")
     assert not any(Path(clip.run).exists() for clip in batch.clips)
 
 
@@ -268,3 +268,15 @@ def test_a_batch_calls_its_tracker_and_logs_each_video(videos, tmp_path, monkeyp
     (outcome,) = read_outcomes(batch)
     assert "was called" in outcome.message
     assert "estimate for 6 frames" in Path(outcome.clip.run, "log.txt").read_text()
+
+
+def test_an_interruption_does_not_use_up_a_try(videos, tmp_path, monkeypatch):
+    def interrupt(*_, **__):
+        raise KeyboardInterrupt
+
+    batch = plan_batch(videos[:1], tmp_path / "runs", command="track", retries=0)
+    monkeypatch.setattr("omni.batch.jobs.track", interrupt)
+    for _ in range(2):
+        with pytest.raises(KeyboardInterrupt):
+            run_worker(tmp_path / "runs", 1)
+    assert read_outcomes(batch)[0].state == "waiting"

@@ -50,6 +50,13 @@ def test_help_shows_no_python_literals(help_texts):
             assert word not in text, (name, word)
 
 
+def test_help_shows_groups_of_options_apart(help_texts):
+    for name in ("optimize", "fit", "batch", "benchmark"):
+        assert "--partition NAME" in help_texts[name].partition("cluster options")[2]
+    parts = ["--tracker", "matches options", "--matches-size", "dense options", "--all-arrays"]
+    assert sorted(parts, key=help_texts["optimize"].index) == parts
+
+
 @pytest.mark.parametrize("name", COMMANDS)
 def test_help_describes_every_option_and_its_examples_parse(name, help_texts, record_calls):
     command, calls = COMMANDS[name], record_calls(name)

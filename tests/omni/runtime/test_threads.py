@@ -4,9 +4,9 @@ import cv2
 import pytest
 import torch
 
+from omni.runtime.tasks import is_canceled
 from omni.runtime.threads import (
     MIN_ITEMS_PER_THREAD,
-    is_canceled,
     map_in_order,
     run_in_slices,
     torch_threads,
@@ -98,12 +98,12 @@ def test_a_slow_item_does_not_idle_the_other_threads_and_few_are_taken_ahead():
 
 
 @pytest.mark.parametrize("outer", [1, 2, 6])
-def test_nested_tasks_use_all_cores_and_no_more(outer):
+def test_nested_tasks_share_the_cores(outer):
     barrier, slots = threading.Barrier(3, timeout=20), threading.Semaphore(3)
 
     def inner(item):
         assert slots.acquire(blocking=False)
-        if outer < 3:
+        if outer == 1:
             barrier.wait()
         threading.Event().wait(0.002)
         slots.release()
@@ -113,12 +113,13 @@ def test_nested_tasks_use_all_cores_and_no_more(outer):
     assert list(results) == [[0, 1, 2]] * outer
 
 
-def test_a_failure_cancels_and_awaits_the_running_tasks():
+@pytest.mark.parametrize("failing", [0, 1])
+def test_any_failure_cancels_and_awaits_the_running_tasks(failing):
     started, stopped = threading.Barrier(2, timeout=20), []
 
     def work(item):
         started.wait()
-        if item == 0:
+        if item == failing:
             raise MemoryError
         while not is_canceled():
             threading.Event().wait(0.001)
@@ -126,7 +127,7 @@ def test_a_failure_cancels_and_awaits_the_running_tasks():
 
     with pytest.raises(MemoryError):
         list(map_in_order(work, range(2)))
-    assert stopped == [1] and not is_canceled()
+    assert stopped == [1 - failing] and not is_canceled()
 
 
 def fail(rows):

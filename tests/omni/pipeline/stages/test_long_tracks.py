@@ -12,7 +12,7 @@ from omni.errors import DamagedError, OmniError
 from omni.pipeline.outputs.quality import assess_quality
 from omni.pipeline.stages import correspondences
 from omni.pipeline.stages.fitting import fit_field
-from omni.runtime import workers
+from omni.runtime import processes
 
 SETTINGS = """model.window=4 optim.steps=1 optim.warm_start_steps=0 sampling.num_tracks=40
 sampling.tracker=chains device=cpu threads=1 output.render_frames=1 output.render_side=16""".split()
@@ -142,7 +142,7 @@ def test_other_stages_only_read_the_tracks_and_a_fit_computes_missing_ones(run, 
 
 @pytest.mark.slow
 def test_one_worker_process_serves_both_stages_with_the_same_tracks(run, finished, monkeypatch):
-    track, started, start = correspondences.track_samples, [], workers._Worker.__init__
+    track, used, send = correspondences.track_samples, [], processes._Worker.run
 
     def wait_for_worker(*args):
         """Keep this process busy until the worker has saved the other window."""
@@ -154,8 +154,8 @@ def test_one_worker_process_serves_both_stages_with_the_same_tracks(run, finishe
 
     shutil.rmtree(run.paths.long_tracks)
     monkeypatch.setattr(correspondences, "track_samples", wait_for_worker)
-    monkeypatch.setattr(workers._Worker, "__init__", lambda *a: started.append(a) or start(*a))
+    monkeypatch.setattr(processes._Worker, "run", lambda *a: used.append(a[0].pool) or send(*a))
     monkeypatch.setattr("omni.pipeline.stages.workers._count_jobs", lambda *_: 2)
     omni.fit(open_run(run.folder, "threads=2"))
-    assert len(started) == 1
+    assert len(used) == 2 and used[0] is used[1]
     np.testing.assert_equal(read_files(run), read_files(finished))

@@ -1,4 +1,4 @@
-"""Resources that each job of a batch requests from a cluster."""
+"""Resources that each job requests from a cluster."""
 
 import math
 import re
@@ -47,6 +47,12 @@ class Resources:
                 f"invalid --time {self.time}: use at least {MIN_TIME_LIMIT_MINUTES} minutes, "
                 "written as 90m, 4h or [D-]HH:MM:SS"
             )
+
+    def count_gpus(self, device: str, available: bool) -> float:
+        """Count the GPUs of a job, given the setting `device` and whether the cluster has any."""
+        if self.gpus is not None:
+            return self.gpus
+        return int(available if device == "auto" else device.startswith("cuda"))
 
     @property
     def memory_mib(self) -> int:

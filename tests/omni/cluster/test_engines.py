@@ -3,6 +3,7 @@
 import os
 import shutil
 import sys
+import time
 from pathlib import Path
 
 import numpy as np
@@ -10,19 +11,19 @@ import pytest
 import torch
 from commands import FAST_OPTIONS, write_clip
 
-from omni.batch import engines, schedulers
-from omni.batch.cluster import Cluster
-from omni.batch.engines import run_batch
+from omni.batch import supervisor
 from omni.batch.jobs import plan_batch
-from omni.batch.resources import Resources
+from omni.batch.supervisor import run_batch
 from omni.cli.main import main
+from omni.cluster.api import Cluster
 from omni.errors import OmniError
+from omni.runtime.executor import JobExecutor
 
 
 @pytest.fixture
 def runs(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(engines, "_PROGRESS_INTERVAL_SECONDS", 0.05)
+    monkeypatch.setattr(supervisor, "_PROGRESS_INTERVAL_SECONDS", 0.05)
     plan_batch(
         [Path("a.mp4"), Path("b.mp4")], Path("runs"), overrides=["descriptors.provider=none"]
     )
@@ -42,27 +43,30 @@ def ray():
 @pytest.mark.parametrize(
     ("resources", "expected"),
     [
-        (Resources(), {"CPU": 2, "GPU": 1}),
-        (Resources(0.5, 1, "64M"), {"CPU": 1, "GPU": 0.5, "memory": 64 << 20}),
-        (Resources(gpus=0), {"CPU": 1}),
+        ({}, {"CPU": 2, "GPU": 1}),
+        (
+            {"gpus_per_job": 0.5, "cpus_per_job": 1, "memory_per_job": "64M"},
+            {"CPU": 1, "GPU": 0.5, "memory": 64 << 20},
+        ),
+        ({"gpus_per_job": 0}, {"CPU": 1}),
     ],
 )
-def test_ray_assigns_the_requested_resources(ray, runs, monkeypatch, resources, expected):
-    def check(directory, runs, threads):
-        assert ray.get_runtime_context().get_assigned_resources() == expected
-        assert threads == expected["CPU"]
-        (directory / "checked").touch()
-
-    monkeypatch.setattr(engines, "_run_ray_worker", check)
-    run_batch(runs, 2, "ray", resources=resources)
-    assert Path("checked").exists()
+def test_ray_assigns_the_requested_resources(ray, runs, resources, expected):
+    cluster = Cluster("ray", jobs=2, **resources)
+    cluster.connect(runs, "auto")
+    expression = "__import__('ray').get_runtime_context().get_assigned_resources()"
+    with cluster.open_executor() as executor:
+        assert executor.submit(eval, expression).result() == expected  # Ray cannot import tests
+        assert executor.threads == expected["CPU"]
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("excess", [{"gpus": 2}, {"cpus": 3}, {"memory": "99T"}])
+@pytest.mark.parametrize(
+    "excess", [{"gpus_per_job": 2}, {"cpus_per_job": 3}, {"memory_per_job": "99T"}]
+)
 def test_a_request_that_fits_no_ray_node_is_rejected(ray, runs, excess):
     with pytest.raises(OmniError, match="no Ray node .* nodes have 2 CPUs, 1 GPUs"):
-        run_batch(runs, 1, "ray", resources=Resources(**excess))
+        run_batch(runs, Cluster("ray", **excess))
 
 
 @pytest.mark.slow
@@ -79,13 +83,13 @@ def test_one_video_on_a_cluster_gives_the_local_tracks(engine, request, runs, mo
     request.getfixturevalue("ray") if engine == "ray" else pytest.importorskip("submitit")
     if engine == "slurm" and shutil.which("srun"):
         pytest.skip("would submit real jobs")
-    tasks, call = [], Cluster.call
+    tasks, submit = [], JobExecutor.submit
 
-    def count_call(self, function, *args, **kwargs):
-        tasks.append(function.__name__)
-        return call(self, function, *args, **kwargs)
+    def count_task(self, work, item):
+        tasks.append(work.func.__name__)
+        return submit(self, work, item)
 
-    monkeypatch.setattr(Cluster, "call", count_call)
+    monkeypatch.setattr(JobExecutor, "submit", count_task)
     write_clip(Path("a.mp4").absolute(), 0, 6)
     settings = "device=cpu model.window=4 flow.max_gap=1 optim.steps=3 optim.warm_start_steps=3"
     command = ["optimize", "a.mp4", *FAST_OPTIONS, *(f"--set={s}" for s in settings.split())]
@@ -112,7 +116,7 @@ def slurm(runs, tmp_path, monkeypatch):
     if sys.platform == "win32":
         pytest.skip("needs a POSIX shell")
     monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
-    monkeypatch.setattr(schedulers, "QUEUE_CHECK_SECONDS", 0)
+    monkeypatch.setattr("omni.runtime.executor.QUEUE_CHECK_SECONDS", 0)
 
     def install(**scripts):
         for name, script in scripts.items():
@@ -141,22 +145,50 @@ def test_a_job_of_one_video_that_cannot_start_is_reported(slurm, runs):
     cluster = Cluster("slurm", gpus_per_job=1)
     cluster.connect(runs, "auto")
     slurm(squeue="echo PartitionTimeLimit")
-    with pytest.raises(OmniError, match="PartitionTimeLimit"):
-        cluster.call(abs, -1, gpu=False)
+    with cluster.open_executor(gpu=False) as executor:
+        with pytest.raises(OmniError, match="PartitionTimeLimit"):
+            executor.submit(abs, -1).result()
     assert Path("canceled").exists() and "gres" not in Path("submitted").read_text()
     assert not list(runs.glob("slurm-*"))
-    slurm(sbatch="echo invalid partition >&2; exit 1")
-    with pytest.raises(OmniError, match="Slurm rejected"):
-        cluster.call(abs, -1)
 
 
-def test_slurm_failures_are_reported(slurm, runs):
-    slurm(sacct="echo 'JobID|State'; echo '7|OUT_OF_MEMORY'")
-    with pytest.raises(OmniError, match="OUT_OF_MEMORY"):
-        run_batch(runs, 1, "slurm")
+@pytest.mark.parametrize(("state", "submissions"), [("OUT_OF_MEMORY", 3), ("CANCELLED by 5", 1)])
+def test_failed_slurm_jobs_are_replaced_unless_canceled(
+    slurm, runs, monkeypatch, state, submissions
+):
+    monkeypatch.setattr("submitit.Job._results_timeout_s", 0)
+    slurm(sacct=f"echo 'JobID|State'; echo '7|{state}'")
+    with pytest.raises(OmniError, match=state):
+        run_batch(runs, Cluster("slurm", jobs=1))
+    assert len(list(runs.glob("slurm-*"))) == submissions
+
+
+def test_a_rejected_slurm_job_is_reported(slurm, runs):
     slurm(sbatch="echo invalid partition >&2; exit 1")
     with pytest.raises(OmniError, match="Slurm rejected .*invalid partition"):
-        run_batch(runs, 1, "slurm")
+        run_batch(runs, Cluster("slurm", jobs=1))
+
+
+REACH_TIME_LIMIT_ONCE = """
+import pathlib, signal
+if not pathlib.Path("saved").exists():
+    try:
+        signal.raise_signal(signal.SIGUSR2)
+    finally:
+        pathlib.Path("saved").touch()
+pathlib.Path("resumed").touch()
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform == "win32" or shutil.which("srun"), reason="runs jobs locally")
+def test_a_slurm_job_saves_its_state_and_is_requeued(runs):
+    pytest.importorskip("submitit")
+    cluster = Cluster("slurm")
+    cluster.connect(runs, "cpu")
+    with cluster.open_executor() as executor:
+        executor.submit(exec, REACH_TIME_LIMIT_ONCE).result()
+    assert Path("saved").exists() and Path("resumed").exists()
 
 
 @pytest.mark.parametrize(
@@ -182,24 +214,31 @@ def test_invalid_options_leave_the_previous_batch_unchanged(runs, capsys, option
 
 def test_the_api_rejects_unknown_choices(runs):
     with pytest.raises(OmniError, match="--engine"):
-        run_batch(runs, 1, "Ray")
+        Cluster("Ray")
     for name in "command", "keep":
         with pytest.raises(OmniError, match=f"--{name}"):
             plan_batch([Path("a.mp4")], runs, **{name: "other"})
 
 
+def crash(runs, threads):
+    os._exit(3)
+
+
 @pytest.mark.slow
 def test_workers_that_cannot_start_are_not_restarted_forever(runs, monkeypatch):
-    monkeypatch.setattr(engines, "_run_local_worker", divmod)  # raises TypeError in the worker
-    with pytest.raises(OmniError, match="exit code 1"):
-        run_batch(runs, jobs=1)
+    monkeypatch.setattr(supervisor, "run_worker", crash)
+    with pytest.raises(OmniError, match="a worker process ended"):
+        run_batch(runs, Cluster(jobs=1))
 
 
 def record_gpu_and_crash_once(runs, threads):
     with open(runs / f"gpu-{os.environ['CUDA_VISIBLE_DEVICES']}", "a") as file:
         is_first = file.tell() == 0
         file.write("x")
-    sys.exit(int(is_first))
+    if is_first:
+        os._exit(1)
+    while sum(len(path.read_text()) for path in runs.glob("gpu-*")) < 4:
+        time.sleep(0.1)
 
 
 @pytest.mark.slow
@@ -207,8 +246,8 @@ def test_each_gpu_gets_one_worker_that_keeps_it_after_a_crash(runs, monkeypatch)
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "4,6")
     monkeypatch.setattr(torch.cuda, "is_available", lambda: True)
     monkeypatch.setattr(torch.cuda, "device_count", lambda: 2)
-    monkeypatch.setattr(engines, "_prefetch_weights", lambda batch: None)
-    monkeypatch.setattr(engines, "_run_local_worker", record_gpu_and_crash_once)
-    run_batch(runs, jobs=0)
+    monkeypatch.setattr(supervisor, "_prefetch_weights", lambda batch: None)
+    monkeypatch.setattr(supervisor, "run_worker", record_gpu_and_crash_once)
+    run_batch(runs)
     starts = {path.name: len(path.read_text()) for path in runs.glob("gpu-*")}
     assert starts == {"gpu-4": 2, "gpu-6": 2} and os.environ["CUDA_VISIBLE_DEVICES"] == "4,6"

@@ -1,0 +1,108 @@
+"""Start the workers of a batch, show their progress, and replace those that crash.
+
+Each worker is a task that runs `omni.batch.jobs.run_worker`, and so claims its own clips.
+"""
+
+import logging
+import math
+import time
+from concurrent.futures import FIRST_COMPLETED, wait
+from pathlib import Path
+
+from omni.batch.jobs import Batch, read_batch, read_outcomes, run_worker
+from omni.cluster.api import Cluster
+from omni.config import load_config
+from omni.errors import OmniError
+from omni.runtime.executor import QUEUE_CHECK_SECONDS, JobExecutor, LostJobError
+from omni.runtime.progress import progress_bar
+from omni.runtime.tasks import TaskGroup
+from omni.storage.layout import RunPaths
+from omni.storage.settings import resolve_settings
+
+__all__ = ["run_batch"]
+
+log = logging.getLogger(__name__)
+
+_PROGRESS_INTERVAL_SECONDS = 1.0
+"""Interval between updates of the progress bar."""
+
+_FINISH_SECONDS = 5.0
+"""Time that workers get to notice the end of the batch. Those still queued are then canceled."""
+
+
+def run_batch(runs: Path, cluster: Cluster | None = None) -> None:
+    """Run a batch until every clip is done or has failed.
+
+    Args:
+        runs: Folder of the batch, written by `omni.batch.jobs.plan_batch`.
+        cluster: Where the workers run, and how many; by default on this machine.
+
+    Raises:
+        OmniError: The cluster cannot provide the resources, all workers have failed, or the engine
+            or explicitly requested descriptor weights are unavailable.
+    """
+    runs, cluster = Path(runs), cluster or Cluster()
+    batch = read_batch(runs)
+    _prefetch_weights(batch)
+    cluster.connect(runs, _read_device(batch), max_jobs=len(batch.clips))
+    with cluster.open_executor() as executor:
+        _supervise_workers(executor, runs, batch)
+
+
+def _supervise_workers(executor: JobExecutor, runs: Path, batch: Batch) -> None:
+    """Keep the executor's jobs running until one of them finds no clip left."""
+    # A crash uses up a try of a clip. More crashes without a finished clip have another cause.
+    restarts = max_restarts = executor.jobs * (batch.retries + 1)
+    settled, last_active = 0, time.monotonic()
+    with TaskGroup(executor) as group, progress_bar("videos", len(batch.clips), 0, "videos") as bar:
+        workers = {group.submit(run_worker, runs, executor.threads) for _ in range(executor.jobs)}
+        while True:
+            ended, workers = wait(workers, _PROGRESS_INTERVAL_SECONDS, FIRST_COMPLETED)
+            states = [outcome.state for outcome in read_outcomes(batch)]
+            if advance := states.count("done") + states.count("failed") - settled:
+                bar.update(advance)
+                settled, restarts = settled + advance, max_restarts
+            if "running" in states:
+                last_active = time.monotonic()
+            elif time.monotonic() - last_active > QUEUE_CHECK_SECONDS:
+                log.warning("waiting for a job to start: no video is being processed")
+                last_active = math.inf
+            errors = [error for worker in ended if (error := worker.exception())]
+            if len(errors) < len(ended):
+                wait(workers, _FINISH_SECONDS)
+                return
+            for error in errors:
+                if isinstance(error, LostJobError) and restarts:
+                    restarts -= 1
+                    workers.add(group.submit(run_worker, runs, executor.threads))
+            if not workers:
+                raise errors[0]
+
+
+def _read_device(batch: Batch) -> str:
+    """Return the setting `device` of a batch."""
+    if batch.command == "benchmark":
+        return batch.experiment["settings"]["device"]
+    return load_config(batch.config or "", batch.overrides).device
+
+
+def _prefetch_weights(batch: Batch) -> None:
+    """Download descriptor, segmentation and default flow weights if the batch has new clips.
+
+    Workers log to files, where the user would see neither the download nor the offline warning.
+    """
+    from omni.preprocess.descriptors import descriptor_weights
+    from omni.preprocess.objects.stage import segmentation_weights
+
+    waiting = (
+        Path(outcome.clip.run) for outcome in read_outcomes(batch) if outcome.state == "waiting"
+    )
+    folder = next((run for run in waiting if not RunPaths(run).manifest.is_file()), None)
+    if folder is None or batch.command not in ("track", "optimize"):  # others ignore `config`
+        return
+    try:
+        config = resolve_settings(folder, batch.config, batch.overrides)
+    except OmniError:  # the settings may name a device that only the workers have
+        return
+    descriptor_weights(config.descriptors)
+    segmentation_weights(config.objects)

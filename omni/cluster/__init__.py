@@ -1,0 +1,1 @@
+"""Executors on Ray and Slurm, and `Cluster`, which describes where jobs run."""

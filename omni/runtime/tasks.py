@@ -1,0 +1,117 @@
+"""Run tasks on any `concurrent.futures.Executor`, and stop them when their results are not needed.
+
+The standard interface can only cancel a task that has not started. A task of a `ThreadExecutor`
+can also see that it `is_canceled` while it runs, and so save its state and end early.
+"""
+
+from collections import deque
+from collections.abc import Callable, Generator, Iterable
+from concurrent.futures import CancelledError, Executor, Future, ThreadPoolExecutor, wait
+from contextvars import ContextVar, copy_context
+from itertools import islice
+from typing import Any, Self
+
+__all__ = [
+    "POLL_SECONDS",
+    "TaskGroup",
+    "ThreadExecutor",
+    "is_canceled",
+    "map_tasks",
+    "raise_if_canceled",
+]
+
+POLL_SECONDS = 0.2
+"""Longest uninterrupted wait for a task. On Windows, Ctrl-C does not interrupt waiting."""
+
+_groups: ContextVar[tuple["TaskGroup", ...]] = ContextVar("groups", default=())
+"""The group of the current task, and those of the tasks that started it."""
+
+
+def map_tasks(
+    executor: Executor, work: Callable[[Any], Any], items: Iterable[Any], ahead: int | None = None
+) -> Generator[Any, None, None]:
+    """Yield `work(item)` for each item in order.
+
+    As soon as any task fails, or the consumer stops or is interrupted, the other tasks are
+    canceled and awaited.
+
+    Args:
+        executor: Executor that runs the tasks. It stays open.
+        work: Function of an item.
+        items: Items, which are taken in the consumer's thread.
+        ahead: Maximum number of items taken but not yielded. None takes all of them at once.
+
+    >>> with ThreadExecutor(2) as executor:
+    ...     list(map_tasks(executor, abs, [-1, 2, -3]))
+    [1, 2, 3]
+    """
+    remaining, pending = iter(items), deque[Future]()
+    with TaskGroup(executor) as group:
+        while True:
+            for item in islice(remaining, ahead and ahead - len(pending)):
+                pending.append(group.submit(work, item))
+            if not pending:
+                return
+            while not wait([pending[0]], POLL_SECONDS).done:
+                if group.first_error:
+                    raise group.first_error
+            yield pending.popleft().result()
+
+
+class TaskGroup:
+    """Tasks that are canceled and awaited at the end of a `with` block.
+
+    Attributes:
+        canceled: Whether the block has ended.
+        first_error: Exception of the first task that failed, if any.
+    """
+
+    def __init__(self, executor: Executor):
+        self.canceled = False
+        self.first_error: BaseException | None = None
+        self._executor, self._unfinished = executor, set[Future]()
+
+    def submit(self, function: Callable[..., Any], *args: Any) -> Future:
+        """Schedule `function(*args)` on the executor."""
+        token = _groups.set((*_groups.get(), self))
+        try:
+            future = self._executor.submit(function, *args)
+        finally:
+            _groups.reset(token)
+        self._unfinished.add(future)
+        future.add_done_callback(self._record_end)
+        return future
+
+    def _record_end(self, future: Future) -> None:
+        self._unfinished.discard(future)
+        if not future.cancelled() and self.first_error is None:
+            self.first_error = future.exception()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.canceled = True
+        wait([future for future in self._unfinished.copy() if not future.cancel()])
+
+
+class ThreadExecutor(ThreadPoolExecutor):
+    """A thread pool whose tasks inherit the context variables of the code that submits them."""
+
+    def submit(self, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future:
+        """Schedule `function(*args, **kwargs)`."""
+        return super().submit(copy_context().run, function, *args, **kwargs)
+
+
+def is_canceled() -> bool:
+    """Return whether the result of the current task is no longer wanted.
+
+    Signals only reach the main thread, so long tasks must check this regularly.
+    """
+    return any(group.canceled for group in _groups.get())
+
+
+def raise_if_canceled() -> None:
+    """End the current task with `CancelledError` if it `is_canceled`."""
+    if is_canceled():
+        raise CancelledError
