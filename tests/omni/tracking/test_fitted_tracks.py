@@ -132,7 +132,7 @@ def test_a_tiny_object_without_long_tracks_is_followed_on_demand(write_store, tm
     store = write_store(tmp_path, frames, pairs, flows)
     files = compute_long_tracks(store, CONFIG)
     tracks = files.read(0)
-    files.write(0, tracks.subset(length(tracks.xy.numpy() - path).min(1) > 6))
+    files.write(0, tracks.subset(length(tracks.xy.numpy() - path).min(1) > 6).to_arrays())
     run, queries = fit_run(store, CONFIG), [(0, 81, 61), (0, 150, 200)]
     chained.clear()
     interpolated = run.pixel_predictor(exact=True).tracks(np.array(queries))

@@ -92,7 +92,7 @@ def test_paint_passes_behind_an_occluder(store, fields, windows, first_flow_fram
 
 def test_frames_are_reported_in_which_much_paint_returns_by_way_of_flow(store, fields):
     """The square hides much of the paint in all shared frames, which are 4 to 6."""
-    painter = make_painter(store, make_paint(np.s_[36:90, 80:116]), fields=fields)
+    painter = make_painter(store, make_paint(np.s_[36:90, 72:108]), fields=fields)
     assert list(painter.find_flow_frames()) == [7, 8, 9]
 
 

@@ -218,9 +218,9 @@ def test_resumed_training_gives_identical_weights(script, clips, tmp_path):
     with pytest.MonkeyPatch.context() as patch:
         patch.setitem(train.__globals__, "CHECKPOINT_INTERVAL_STEPS", 4)
         whole = train(clips, steps=10)
-        train(clips, steps=10, checkpoint=tmp_path / "selection.safetensors")
-    assert torch.load(tmp_path / "selection.safetensors", weights_only=True)["step"] == 8
-    resumed = train(clips, steps=10, checkpoint=tmp_path / "selection.safetensors")
+        train(clips, steps=10, checkpoint=tmp_path / "selection.pt")
+    assert torch.load(tmp_path / "selection.pt", weights_only=True)["step"] == 8
+    resumed = train(clips, steps=10, checkpoint=tmp_path / "selection.pt")
     for tensor, other in zip(whole.parameters(), resumed.parameters(), strict=True):
         assert torch.equal(tensor, other)
 

@@ -18,9 +18,10 @@ from omni.apps.stabilize import stabilize_preview
 from omni.errors import OmniError
 from omni.io.tracks.api import Tracks
 from omni.io.tracks.queries import read_queries
+from omni.pipeline.outputs.covering import cover_video
 from omni.pipeline.outputs.exports import export, export_maps
 from omni.pipeline.outputs.previews import draw
-from omni.pipeline.queries import cover_video, parse_points
+from omni.pipeline.queries import parse_points
 
 
 def read_source_frames(run):
