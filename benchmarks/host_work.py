@@ -45,7 +45,7 @@ STAGES = {
     "segmentation": (stages, "write_objects"),
     "long tracks": (optimize, "compute_long_tracks"),
     "fit": (optimize, "fit_field"),
-    "export": (optimize, "export"),
+    "export": (optimize, "write_tracks"),
     "previews": (optimize, "visualize"),
     "whole run": (optimize, "run_stages"),
 }

@@ -116,7 +116,7 @@ def optimize(
     """
     with pause_garbage_collection():
         from omni.pipeline import optimize as stages
-        from omni.pipeline.outputs.dense_file import DenseFile, warn_if_outdated
+        from omni.pipeline.outputs.track_files import DenseFile, warn_if_outdated
 
     machines = cluster.to_remote_cluster()
     video = _resolve_video(video)
@@ -161,7 +161,7 @@ def track(
     """
     with pause_garbage_collection():
         from omni.pipeline import optimize as stages
-        from omni.pipeline.outputs.dense_file import warn_if_outdated
+        from omni.pipeline.outputs.track_files import warn_if_outdated
 
     run = stages.track(
         _resolve_video(video), run=out, **inputs.to_arguments(), queries=queries.select()
@@ -187,7 +187,7 @@ def preprocess(
         omni preprocess clip.mp4 -o runs/clip
     """
     from omni.pipeline.optimize import preprocess_video
-    from omni.pipeline.outputs.dense_file import warn_if_outdated
+    from omni.pipeline.outputs.track_files import warn_if_outdated
 
     run = preprocess_video(_resolve_video(video), run=out, **inputs.to_arguments())
     warn_if_outdated(run)
@@ -216,7 +216,7 @@ def fit(
         omni fit runs/clip --set optim.steps=2000
     """
     from omni.pipeline import optimize as stages
-    from omni.pipeline.outputs.dense_file import warn_if_outdated
+    from omni.pipeline.outputs.track_files import warn_if_outdated
 
     machines = cluster.to_remote_cluster()
     warn_if_outdated(stages.fit(run, config=config, overrides=overrides, cluster=machines))

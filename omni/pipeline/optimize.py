@@ -22,10 +22,10 @@ from omni.io.video.arrays import VideoData
 from omni.pipeline.estimate import Work
 from omni.pipeline.inputs import Inputs, locate_video, open_inputs
 from omni.pipeline.loading import open_preprocessed
-from omni.pipeline.outputs.exports import export
 from omni.pipeline.outputs.flow_tracks import write_flow_tracks, write_preliminary_tracks
 from omni.pipeline.outputs.previews import visualize
 from omni.pipeline.outputs.quality import log_quality, record_quality
+from omni.pipeline.outputs.track_files import write_tracks
 from omni.pipeline.run import Run
 from omni.pipeline.stages.correspondences import compute_long_tracks
 from omni.pipeline.stages.fitting import fit_field, refit_field
@@ -78,8 +78,7 @@ def run_stages(
         fit_field(store, config, long_tracks, cluster)
         # 4. Tracks: tracks.npz
         run = Run(folder, config)
-        export(run, None, queries, edits=False)
-        remove(run.paths.preliminary)
+        write_tracks(run, queries)
         if previews or refit:  # they take a while longer
             log.info("the tracks are ready: %s", run.paths.tracks)
         if refit:
@@ -281,8 +280,11 @@ def fit(
         if RunPaths(Path(run)).config.is_file():
             saved = keep_preprocessing_settings(saved, resolve_settings(Path(run)), overrides)
         opened = open_preprocessed(Path(run), saved)
-    device = str(opened.device)  # fails before an unavailable device is saved
-    settings = saved if cluster else replace(saved, device=device)  # jobs choose their own
+    # An unavailable device or cluster must fail before the settings are saved.
+    settings = replace(saved, device=str(opened.device))
+    if cluster:
+        cluster.connect(opened.folder, saved.device)
+        settings = saved  # its jobs choose their own device
     with lock_run(opened.folder):
         save_settings(opened.folder, saved)  # an interrupted command resumes with them
         store = _finish_preprocessing(opened, saved, cluster)

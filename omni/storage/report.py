@@ -5,7 +5,7 @@ import logging
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -17,7 +17,7 @@ from omni.runtime.files import describe_file, read_json, write_atomic
 from omni.storage.layout import RunPaths
 
 __all__ = [
-    "is_current_output",
+    "read_output_key",
     "read_report",
     "record_estimate",
     "record_output",
@@ -53,24 +53,29 @@ class _StageReport(_Record):
     summary: list[str] = []
 
 
+class _Output(_Record):
+    key: str
+    file: dict[str, int]
+
+
 class _Report(_Record):
     """The entries that run summaries rely on. Stages may record others."""
 
     stages: dict[str, _StageReport]
-    outputs: dict[str, dict[str, Any]] = {}
+    outputs: dict[str, _Output] = {}
 
 
 @contextmanager
 def record_stage(run: Path, stage: str, key: str = "") -> Iterator[dict[str, Any]]:
     """Record the block's wall time, CPU time and peak memory under `stage` in `report.json`.
 
-    Entries added to the yielded dict are stored too. A resumable stage gives its `key`: its times
-    accumulate until the key changes. A write failure is only logged, so that read-only runs remain
-    usable.
+    The CPU time includes local worker processes, and the memory does not. Entries added to the
+    yielded dict are stored too. A resumable stage gives its `key`: its times accumulate until the
+    key changes. A write failure is only logged, so that read-only runs remain usable.
     """
     import torch
 
-    start, cpu_start = time.monotonic(), time.process_time()
+    start, cpu_start = time.monotonic(), _measure_cpu_seconds()
     record: dict[str, Any] = {"key": key} if key else {}
     try:
         with _record_peak_memory(record):
@@ -83,7 +88,7 @@ def record_stage(run: Path, stage: str, key: str = "") -> Iterator[dict[str, Any
             previous = {}
         record["peak_memory_mb"] = max(record["peak_memory_mb"], previous.get("peak_memory_mb", 0))
         record["seconds"] = round(previous.get("seconds", 0) + time.monotonic() - start, 2)
-        cpu_seconds = previous.get("cpu_seconds", 0) + time.process_time() - cpu_start
+        cpu_seconds = previous.get("cpu_seconds", 0) + max(0, _measure_cpu_seconds() - cpu_start)
         record["cpu_seconds"] = round(cpu_seconds, 2)
         if torch.cuda.is_available():
             peaks = map(torch.cuda.max_memory_allocated, range(torch.cuda.device_count()))
@@ -107,10 +112,10 @@ def record_output(path: Path, key: str) -> None:
     _write_report(path.parent, report)
 
 
-def is_current_output(path: Path, key: str) -> bool:
-    """Return whether `record_output` has the given key for a file, and the file is unchanged."""
-    output = read_report(path.parent).get("outputs", {}).get(path.name, {})
-    return output.get("key") == key and path.is_file() and output.get("file") == describe_file(path)
+def read_output_key(path: Path) -> str:
+    """Return the key that `record_output` has for a file, or "" if it is unknown or has changed."""
+    output = read_report(path.parent).get("outputs", {}).get(path.name)
+    return output["key"] if output and output["file"] == describe_file(path) else ""
 
 
 def record_estimate(run: Path, estimate: dict[str, object]) -> None:
@@ -132,6 +137,18 @@ def reset_timing(run: Path, stage: str) -> None:
     report = read_report(run)
     if report and report["stages"].pop(stage, None):
         _write_report(run, report)
+
+
+def _measure_cpu_seconds() -> float:
+    """Return the CPU time of this process and of its children, whether they run or have ended."""
+    process = psutil.Process()
+    ended = process.cpu_times()
+    seconds = time.process_time() + ended.children_user + ended.children_system
+    for child in process.children():
+        with suppress(psutil.Error):  # it has just ended
+            times = child.cpu_times()
+            seconds += times.user + times.system
+    return seconds
 
 
 @contextmanager

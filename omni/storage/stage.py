@@ -91,4 +91,5 @@ FIT = Stage("fit", (LONG_TRACKS,), ("model", "sampling", "loss", "optim", "flow.
 
 # Tracks of queries, without and with the fit.
 CHAINS = Stage("chains", (*PREPROCESSING, MATCHES), ("data.fps", "tracking"))
-DENSE = Stage("dense", (CHAINS, FIT), ("output.source", "output.chunk"))
+TRACKS = Stage("tracks", (CHAINS, FIT), ("output.source",))
+DENSE = Stage("dense", (TRACKS,), ("output.frame", "output.chunk"))

@@ -263,7 +263,7 @@ class TrainingLoop(Generic[_Sampler]):
         try:
             state = load_checkpoint(path)
         except DamagedError:
-            log.warning("%s is damaged; restarting the %s", path, self.title)
+            log.warning("%s is damaged; restarting the %s of its window", path, self.title)
             return None
         if state["key"] != header["key"]:
             log.warning("inputs or settings have changed; restarting the %s", self.title)

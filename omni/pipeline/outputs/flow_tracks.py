@@ -15,7 +15,7 @@ from omni.pipeline.run import Run
 from omni.runtime.progress import progress_bar
 from omni.runtime.provenance import code_revision
 from omni.storage.layout import RunPaths
-from omni.storage.report import is_current_output, record_output, record_stage
+from omni.storage.report import read_output_key, record_output, record_stage
 from omni.storage.settings import apply_thread_limit
 from omni.storage.stage import CHAINS
 from omni.storage.store import Store
@@ -64,7 +64,7 @@ def write_flow_tracks(run: Run, queries: Queries = None) -> None:
     """Write the tracks from chained flow to `chains.npz`, unless that file is up to date."""
     path, points = run.paths.chains, run.queries(queries)
     key = CHAINS.key(run.store.keys, run.config, code_revision(), points.tolist())
-    if is_current_output(path, key):
+    if read_output_key(path) == key:
         log.info("the tracks from optical flow are up to date")
         return
     apply_thread_limit(run.config)

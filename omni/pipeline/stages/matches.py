@@ -36,7 +36,7 @@ from omni.runtime.device import choose_device
 from omni.runtime.files import remove
 from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
-from omni.storage.report import is_current_output, record_output, record_stage, reset_timing
+from omni.storage.report import read_output_key, record_output, record_stage, reset_timing
 from omni.storage.stage import MATCHES
 from omni.storage.store import Store
 
@@ -120,7 +120,7 @@ def _import_from_tracker(
     path, device = RunPaths(store.run).matches, choose_device(config.device)
     tracker = resolve_tracker(other.tracker, device)
     key = hash_tracker_inputs(tracker, store, config)
-    if other.matches is None and is_current_output(path, key):  # "none" asks for a new call
+    if other.matches is None and read_output_key(path) == key:  # "none" asks for a new call
         log.info("reusing the tracks of %s", describe_tracker(tracker))
         return
     tracks = run_tracker(tracker, store, config, device, video)

@@ -6,7 +6,9 @@ import numpy as np
 
 import omni
 from omni.io.tracks.api import Tracks
+from omni.pipeline.loading import open_preprocessed
 from omni.pipeline.outputs.covering import cover_with_long_tracks
+from omni.pipeline.outputs.track_files import warn_if_outdated
 from omni.pipeline.stages.fitting import Fit
 from scripts.synthetic.clip import make_clip
 
@@ -31,6 +33,9 @@ def test_tracks_are_previewed_before_the_fit_and_announced_after_it(tmp_path, mo
     assert list(run.folder.glob("*.npz")) == [run.paths.tracks]
     assert str(run.paths.tracks) in announced[0]
     np.testing.assert_equal(Tracks.load(run.paths.tracks).arrays, run.tracks(grid).arrays)
+    for steps, is_outdated in (3, False), (4, True):
+        warn_if_outdated(open_preprocessed(run.folder, None, [f"optim.steps={steps}"]))
+        assert ("tracks.npz is from an earlier state" in caplog.text) == is_outdated
     covered = cover_with_long_tracks(run, 16, run.tracks(grid[:1]))
     for t in (0, 4):
         cells = covered.tracks[covered.visible[:, t], t] // 16

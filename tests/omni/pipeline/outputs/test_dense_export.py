@@ -18,7 +18,7 @@ import omni
 from omni.evaluation.truth import load_truth
 from omni.geometry.coords import pixel_centers
 from omni.io.tracks.registry import FORMATS
-from omni.pipeline.outputs.dense_file import DenseFile, warn_if_outdated
+from omni.pipeline.outputs.track_files import DenseFile, warn_if_outdated
 from omni.tracking.dense import DensePredictor
 from omni.tracking.edits.corrections import Edit
 

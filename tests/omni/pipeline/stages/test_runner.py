@@ -2,6 +2,9 @@
 
 import os
 import shutil
+import subprocess
+import sys
+from subprocess import PIPE
 
 import numpy as np
 import pytest
@@ -9,7 +12,7 @@ from sliding_square import make_video
 
 import omni
 from omni.pipeline.stages.runner import run_stage
-from omni.storage.report import read_report
+from omni.storage.report import read_report, record_stage
 from omni.storage.stage import FIT, FRAMES, Stage
 from omni.storage.store import Store
 
@@ -64,3 +67,22 @@ def test_only_the_missing_window_is_computed(store):
     first = run(store)
     (store.run / "brightness" / "0001.npz").unlink()
     assert list_recomputed(first, run(store)) == [1]
+
+
+@pytest.mark.parametrize("arrays", [{"times": np.ones(4)}, {"names": np.array(["a"])}])
+def test_arrays_that_would_not_be_read_back_are_refused(store, arrays):
+    with pytest.raises(ValueError, match=next(iter(arrays))):
+        run_stage(BRIGHTNESS, lambda *_: arrays, store, omni.load_config("cpu"))
+
+
+def test_cpu_time_includes_other_processes(tmp_path):
+    busy = "import time\nwhile time.process_time() < 0.5: pass\nprint(flush=True)\ninput()"
+    with subprocess.Popen(
+        [sys.executable, "-c", "input()\n" + busy], stdin=PIPE, stdout=PIPE
+    ) as job:
+        with record_stage(tmp_path, "work"):
+            job.stdin.write(b"\n")
+            job.stdin.flush()
+            job.stdout.readline()
+        job.communicate(b"\n")
+    assert read_report(tmp_path)["stages"]["work"]["cpu_seconds"] > 0.3

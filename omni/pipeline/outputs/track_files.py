@@ -1,24 +1,33 @@
-"""The file `dense.npz`, which `omni optimize --dense` adds to the run folder."""
+"""The files `tracks.npz` and `dense.npz`, which `omni optimize` writes into the run folder."""
 
 import logging
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from omni.io.tracks.queries import Queries
 from omni.io.video.source import open_configured_video
 from omni.pipeline.inputs import default_folder
 from omni.pipeline.outputs.exports import export
 from omni.pipeline.run import Run
-from omni.storage.report import is_current_output, record_output
+from omni.runtime.files import remove
+from omni.storage.report import read_output_key, record_output
 from omni.storage.settings import resolve_settings
-from omni.storage.stage import DENSE
+from omni.storage.stage import DENSE, TRACKS
 from omni.tracking.grid import check_every, check_label, check_stride
 
-__all__ = ["DenseFile", "warn_if_outdated"]
+__all__ = ["DenseFile", "warn_if_outdated", "write_tracks"]
 
 DENSE_NAME = "dense.npz"
 
 log = logging.getLogger(__name__)
+
+
+def write_tracks(run: Run, queries: Queries) -> None:
+    """Write `tracks.npz`, without manual corrections, in place of the preliminary tracks."""
+    export(run, None, queries, edits=False)
+    record_output(run.paths.tracks, TRACKS.key(run.store.keys, run.config))
+    remove(run.paths.preliminary)
 
 
 @dataclass(frozen=True)
@@ -67,11 +76,12 @@ class DenseFile:
 
 
 def warn_if_outdated(run: Run) -> None:
-    """Warn if a run has the file `DENSE_NAME`, and it is not up to date."""
-    path = run.folder / DENSE_NAME
-    if path.is_file() and not is_current_output(path, DENSE.key(run.store.keys, run.config)):
-        log.warning(
-            "%s is from an earlier state of the run, whose frames, inputs or fit have changed: "
-            "write it again with `omni optimize --dense`",
-            path,
-        )
+    """Warn about each of the two files whose inputs or settings have changed since."""
+    files = (run.paths.tracks, TRACKS, ""), (run.folder / DENSE_NAME, DENSE, " --dense")
+    for path, stage, option in files:
+        if (key := read_output_key(path)) and key != stage.key(run.store.keys, run.config):
+            log.warning(
+                "%s is from an earlier state of the run, whose frames, inputs or settings have "
+                "changed: write it again with `omni optimize%s`",
+                *(path, option),
+            )
