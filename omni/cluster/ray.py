@@ -35,7 +35,7 @@ class RayExecutor(JobExecutor):
         self._remote = ray.remote(
             num_cpus=request["CPU"],
             num_gpus=request["GPU"],
-            memory=request["memory"] or None,
+            memory=request["memory"],
             max_retries=MAX_RESTARTS,
         )(Call.run)
 
