@@ -165,7 +165,7 @@ class Run:
 
     @property
     def fitted(self) -> LoadedFit | None:
-        """The field with its number of training steps and its key, or None without a fit.
+        """The field with its number of training steps and its checkpoint, or None without a fit.
 
         This is the refit if corrections are enabled and all of its pins are still active.
         """
