@@ -1,6 +1,6 @@
 """Measure what `optimize` gains from another tracker, on queries that this tracker never saw.
 
-    python benchmarks/trained_tracker.py -o benchmarks/results/trained_tracker.json
+    python benchmarks/trained_tracker.py -o trained_tracker.json
 
 The trackers are stand-ins. `noisy` returns the ground truth with 1 px of noise per axis, and random
 positions for 5% of it. `random` returns random walks that start at the queries.
