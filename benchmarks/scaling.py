@@ -1,6 +1,6 @@
 """Time `omni optimize` on one core and on several, and check that the tracks are the same.
 
-    python benchmarks/scaling.py VIDEO --ray -o benchmarks/results/scaling.json
+    python benchmarks/scaling.py VIDEO --ray -o scaling.json
 
 Run it on an idle Linux or Windows machine. The defaults split 32 frames into two windows.
 """
