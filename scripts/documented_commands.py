@@ -20,9 +20,11 @@ from contextlib import chdir, redirect_stderr, redirect_stdout
 from pathlib import Path
 from urllib.request import urlopen
 
+import torch
 from PIL import Image, ImageDraw
 
 from omni.cli.main import main as run_cli
+from omni.correspondences.external_tracker import resolve_tracker
 from omni.errors import OmniError
 from omni.io.video.writing import write_video
 from omni.preprocess.pretrained.weights import find_weights
@@ -95,6 +97,11 @@ def find_missing_requirement(code: str) -> str | None:
         return "a cluster"
     if "Adapter(" in code:
         return "a trained tracker"
+    if named := re.search(r"--tracker (bootstapir|tapir|cotracker3)\b", code):
+        try:
+            resolve_tracker(named[1], torch.device("cpu"))
+        except OmniError:
+            return f"the packages and weights of {named[1]}"
     if code.startswith("omni points"):
         try:
             find_weights("dinov2")
