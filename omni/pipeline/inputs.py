@@ -47,7 +47,7 @@ _DEFAULT_RUNS_FOLDER = Path("runs")
 
 @dataclass(frozen=True)
 class Inputs:
-    """What a command computes a run from.
+    """The validated inputs and settings of a run.
 
     Attributes:
         folder: Run folder, which need not exist.
