@@ -101,6 +101,13 @@ def run_benchmark(
     make_folder(out)
     pending = {name: tasks[name] for name, cache in caches.items() if cache.list_missing()}
     log.info("clips: %d cached, %d to compute", len(caches) - len(pending), len(pending))
+    if outdated := {stage for name in pending for stage in caches[name].outdated}:
+        stage = "preprocess" if "preprocess" in outdated else "fit"
+        log.warning(
+            "the source code of the stage %s has changed, so it is computed again: if its results "
+            "cannot have changed, stop and add --reuse %s",
+            *(stage, stage),
+        )
     failed = {}
     if pending:
         batch = Batch([*pending.values()], "benchmark", keep=keep, experiment=asdict(experiment))
@@ -147,4 +154,6 @@ def _score_clip(name: str, cache: PredictionCache) -> Iterator[Row]:
             current = cache.experiment.code
             reused = [stage for stage in times["seconds"] if cache.code[stage] != current[stage]]
             scores = evaluate(tracks, cache.truth, mode)
-            yield {"clip": name, "method": method, **scores, **times, "reused": reused}
+            path = cache.locate(method, mode).relative_to(cache.folder.parent).as_posix()
+            origin = {"reused": reused, "code": cache.code, "tracks": path}
+            yield {"clip": name, "method": method, **scores, **times, **origin}

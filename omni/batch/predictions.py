@@ -14,14 +14,14 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
-from importlib import import_module
-from pathlib import Path
+from pathlib import Path, PurePath
 from typing import Any, cast, get_args
 
 import numpy as np
 import torch
 from pydantic import TypeAdapter, ValidationError
 
+import omni.preprocess
 from omni.config import Config, parse_config
 from omni.config.merging import to_dict
 from omni.errors import OmniError
@@ -55,17 +55,25 @@ __all__ = [
     "predict_tracks",
 ]
 
-FITTED_METHODS = ("optimize", "field")
+FITTED_METHODS = ("optimize", "dense", "field")
 METHODS = (*FITTED_METHODS, "track", *get_args(Method))
 
-_PREPROCESS_SOURCES = ("geometry", "storage", "io", "preprocess")
-_FIT_SOURCES = (*_PREPROCESS_SOURCES, "correspondences", "field", "pipeline.stages")
-_STAGE_SOURCES = {
-    "preprocess": _PREPROCESS_SOURCES,
-    "fit": _FIT_SOURCES,
-    "predict": (*_FIT_SOURCES, "runtime", "tracking", "evaluation", "pipeline"),
+_UNHASHED_SOURCES = ("apps", "cli", "config", "viewer", "viz")
+_PREDICT_SOURCES = ("tracking", "evaluation", "pipeline/outputs", "pipeline/run.py")
+_FIT_SOURCES = (
+    "correspondences",
+    "field",
+    "pipeline/optimize.py",
+    "pipeline/stages/correspondences.py",
+    "pipeline/stages/fitting.py",
+)
+_IGNORED_SOURCES = {
+    "preprocess": (*_UNHASHED_SOURCES, *_PREDICT_SOURCES, *_FIT_SOURCES),
+    "fit": (*_UNHASHED_SOURCES, *_PREDICT_SOURCES),
+    "predict": _UNHASHED_SOURCES,
 }
-"""Packages of omni whose files can change each stage's result. "fit" includes the long tracks."""
+"""Paths within omni that cannot change each stage's result. All others, such as a new module, can.
+"fit" includes the long tracks. The settings are hashed by their values instead."""
 
 _FIT_SETTINGS = ("seed", "model", "sampling", "loss", "optim")
 """Settings that do not affect the methods without a fit."""
@@ -125,7 +133,7 @@ def define_experiment(
         "descriptors": weights.name if weights else "none",
         "objects": segmentation.name if segmentation else "none",
     }
-    code = {stage: _hash_sources(packages) for stage, packages in _STAGE_SOURCES.items()}
+    code = {stage: _hash_sources(ignored) for stage, ignored in _IGNORED_SOURCES.items()}
     return Experiment(
         to_dict(config),
         [*dict.fromkeys(methods)],
@@ -136,16 +144,22 @@ def define_experiment(
     )
 
 
-def _hash_sources(packages: Sequence[str]) -> str:
-    files = {file for package in packages for file in _find_sources(package)}
+def _hash_sources(ignored: Sequence[str]) -> str:
+    sources = _find_sources().items()
+    files = (file for name, file in sources if not any(map(name.is_relative_to, ignored)))
     return digest(sorted(digest_files(*files)))
 
 
-def _find_sources(package: str) -> list[Path]:
-    """List the source and data files of a package of omni."""
+def _find_sources() -> dict[PurePath, Path]:
+    """Find the source and data files of omni, by their paths within the installed package."""
     # In a checkout, `omni.preprocess` lies outside the folder of `omni`.
-    folder = Path(import_module(f"omni.{package}").__path__[0])
-    return [file for file in folder.rglob("*") if file.suffix in _SOURCE_SUFFIXES]
+    folders = {"": Path(omni.__path__[0]), "preprocess": Path(omni.preprocess.__path__[0])}
+    return {
+        PurePath(name, file.relative_to(folder)): file
+        for name, folder in folders.items()
+        for file in folder.rglob("*")
+        if file.suffix in _SOURCE_SUFFIXES
+    }
 
 
 class PredictionCache:
@@ -160,6 +174,8 @@ class PredictionCache:
 
     Attributes:
         code: Hash of the code behind each stage, which is older than the experiment's if reused.
+        outdated: The stages "preprocess" and "fit", if other code computed them and they are not
+            reused.
         input_key: Hash of the inputs and settings of preprocessing.
 
     Raises:
@@ -178,6 +194,11 @@ class PredictionCache:
         provenance = _read_provenance(folder)
         reused = {stage: provenance[stage] for stage in experiment.reuse if stage in provenance}
         self.code = experiment.code | reused
+        self.outdated = [
+            stage
+            for stage in ("preprocess", "fit")
+            if provenance.get(stage, self.code[stage]) != self.code[stage]
+        ]
         settings = {k: v for k, v in experiment.settings.items() if k not in ("threads", "device")}
         self._fit_settings = [settings.pop(name) for name in _FIT_SETTINGS]
         settings["flow"] = settings["flow"] | {"workers": 0, "provider": ""}  # see `resolved`
@@ -229,11 +250,27 @@ def predict_tracks(run: Run, method: str, query_points: np.ndarray) -> Tracks:
     """
     if method == "optimize":
         return run.tracks(query_points)
+    if method == "dense":
+        return _predict_dense(run, query_points)
     if method == "field":
         return run.tracks(query_points, source="field")
     if method == "track":
         return run.without_fit().predictor.tracks(query_points)
     return predict_baseline(run.store, query_points, cast(Method, method))
+
+
+def _predict_dense(run: Run, query_points: np.ndarray) -> Tracks:
+    """Move each query (N, 3) like the dense track of the pixel that contains it."""
+    size, frames = run.store.video_size, np.rint(query_points[:, 0]).astype(int)
+    y, x = np.minimum(query_points[:, 1:].astype(int), np.subtract(size, 1)).T
+    masks = {t: np.zeros(size, np.uint8) for t in np.unique(frames).tolist()}
+    for t, mask in masks.items():
+        mask[y[frames == t], x[frames == t]] = 1
+    # `Run.dense` returns each pixel once, in this order.
+    _, rows = np.unique(np.column_stack([frames, y, x]), axis=0, return_inverse=True)
+    pixels = run.dense(list(masks), masks=masks).subset(rows)
+    offset = (query_points - pixels.query_points)[:, None, :0:-1]
+    return replace(pixels, tracks=pixels.tracks + offset, query_points=query_points)
 
 
 def predict_queries(
@@ -315,7 +352,7 @@ def _update_fit(run: Run, cache: PredictionCache) -> None:
 
 
 def _list_fit_files(paths: RunPaths) -> list[Path]:
-    return [paths.long_tracks, paths.checkpoint, paths.windows]
+    return [paths.long_tracks, paths.warm_start, paths.checkpoint, paths.windows]
 
 
 def _predict(run: Run, cache: PredictionCache, method: str, mode: Mode) -> None:

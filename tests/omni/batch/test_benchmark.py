@@ -3,6 +3,7 @@
 import json
 import pickle
 from collections import Counter
+from pathlib import PurePath
 
 import numpy as np
 import pytest
@@ -10,7 +11,7 @@ import pytest
 from omni.batch import benchmark, predictions
 from omni.batch.benchmark import run_benchmark
 from omni.batch.jobs import run_worker
-from omni.batch.predictions import METHODS
+from omni.batch.predictions import METHODS, predict_tracks
 from omni.cli import main
 from omni.errors import OmniError
 from omni.geometry.coords import grid_queries
@@ -66,8 +67,19 @@ def test_command_scores_an_official_pickle(clip, tmp_path, capsys):
     for row in rows:
         assert row["delta_16"] > 0.7 and f"{100 * row['AJ']:.1f}" in table
         assert row["cpu_seconds"]["preprocess"] > 0
-        assert ("fit" in row["cpu_seconds"]) == (row["method"] in ("optimize", "field"))
+        assert ("fit" in row["cpu_seconds"]) == (row["method"] in ("optimize", "dense", "field"))
     assert not list(tmp_path.rglob("*.mp4"))
+
+
+def test_dense_predictions_move_each_query_like_its_pixel(plate_run):
+    """The queries are unordered, share a pixel, and touch the corner of the frame."""
+    queries = np.float32([[5, 40.25, 70.75], [0, 96, 128], [5, 40.5, 70.5], [0, 35.9, 55.1]])
+    tracks, pixels = predict_tracks(plate_run, "dense", queries), plate_run.dense(5).to_images()
+    np.testing.assert_array_equal(tracks.query_points, queries)
+    np.testing.assert_allclose(tracks.tracks[2], pixels["tracks"][40, 70], atol=1e-3)
+    steps = (np.arange(8) - queries[:, :1])[..., None] * [[[3, 1]], [[-2, -1]], [[3, 1]], [[3, 1]]]
+    np.testing.assert_allclose(tracks.tracks, queries[:, None, :0:-1] + steps, atol=1)
+    np.testing.assert_allclose(tracks.tracks[0] - tracks.tracks[2], [[0.25, -0.25]] * 8, atol=1e-4)
 
 
 def test_only_missing_work_is_done(measure, tmp_path, monkeypatch):
@@ -91,6 +103,7 @@ def test_masks_and_flow_of_an_earlier_command_are_not_inherited(measure, clip, t
     assert measure()["results"][0]["TC"] == row["TC"]
 
 
+@pytest.mark.slow
 def test_changed_video_is_tracked_again(measure, tmp_path):
     before = measure()["means"][0]["delta_avg"]
     arrays = dict(np.load(path := tmp_path / "data" / "tiny.npz"))
@@ -108,24 +121,41 @@ def test_changed_video_is_tracked_again(measure, tmp_path):
 )
 @pytest.mark.slow
 def test_code_change_recomputes_a_stage_unless_reused(
-    measure, tmp_path, monkeypatch, stage, output, method
+    measure, tmp_path, monkeypatch, caplog, stage, output, method
 ):
     measure(methods=[method])
     path = tmp_path / "tiny" / output
     written = path.stat().st_mtime_ns
     for changed in (stage, "predict"):
-        monkeypatch.setitem(predictions._STAGE_SOURCES, changed, ("cli",))
+        monkeypatch.setitem(predictions._IGNORED_SOURCES, changed, ("io",))
     assert measure(methods=[method], reuse=stage)["results"][0]["reused"] == [stage]
-    assert path.stat().st_mtime_ns == written
+    assert path.stat().st_mtime_ns == written and "--reuse" not in caplog.text
     assert measure(methods=[method])["results"][0]["reused"] == []
-    assert path.stat().st_mtime_ns > written
+    assert path.stat().st_mtime_ns > written and f"--reuse {stage}" in caplog.text
 
 
-def test_every_hashed_package_has_files():
-    """A name that is outdated after a move would let cached results survive code changes."""
-    for packages in predictions._STAGE_SOURCES.values():
-        for package in packages:
-            assert predictions._find_sources(package), package
+@pytest.mark.parametrize(
+    ("source", "first_stage"),
+    [
+        ("preprocess/flow/dis.py", 0),
+        ("runtime/kernels.py", 0),
+        ("pipeline/stages/preprocessing.py", 0),
+        ("correspondences/selection/network.safetensors", 1),
+        ("pipeline/optimize.py", 1),
+        ("tracking/dense.py", 2),
+        ("viewer/app.py", 3),
+    ],
+)
+def test_a_source_file_outdates_its_stage_and_the_later_ones(
+    source, first_stage, tmp_path, monkeypatch
+):
+    sources, ignored = predictions._find_sources(), predictions._IGNORED_SOURCES.values()
+    monkeypatch.setattr(predictions, "_find_sources", lambda: sources)
+    before = list(map(predictions._hash_sources, ignored))
+    (tmp_path / "edited").write_bytes(sources[PurePath(source)].read_bytes() + b" ")
+    sources[PurePath(source)] = tmp_path / "edited"
+    after = map(predictions._hash_sources, ignored)
+    assert list(map(str.__ne__, before, after)) == [stage >= first_stage for stage in range(3)]
 
 
 def test_resized_video_is_scored_against_the_original_truth(measure, tmp_path):
@@ -133,6 +163,7 @@ def test_resized_video_is_scored_against_the_original_truth(measure, tmp_path):
     assert Store(tmp_path / "tiny").video_size == (64, 48)
 
 
+@pytest.mark.slow
 def test_means_weight_clips_equally_and_exclude_failures(measure, clip, tmp_path):
     for name in ("other", "bad"):
         clip.save_clip(tmp_path / "data" / f"{name}.npz", points=30)
@@ -150,6 +181,7 @@ def test_frame_selection_is_refused_before_any_work(measure, tmp_path):
     assert not (tmp_path / "tiny").exists()
 
 
+@pytest.mark.slow
 def test_clips_without_queries_are_reported(measure, tmp_path, caplog):
     arrays = dict(np.load(tmp_path / "data" / "tiny.npz"))
     np.savez(tmp_path / "data" / "occluded.npz", **arrays | {"visible": arrays["visible"] & False})
