@@ -1,5 +1,6 @@
 """Shared fixtures: a tiny video whose motion is known exactly, as frames, flows and a store."""
 
+import gc
 import logging
 import signal
 from dataclasses import dataclass
@@ -21,9 +22,13 @@ from omni.preprocess.flow.pairs import schedule_pairs
 from omni.preprocess.flow.tensors import upload
 from omni.preprocess.pretrained import weights as published
 from omni.preprocess.pretrained.weights import cached_weights, read_weights
+from omni.runtime.memory import retain_freed_memory
 from omni.storage.codec import PairMaps, decode_flow, encode_flow, pack_consistency
 from omni.storage.manifest import serialize_timeline
 from omni.storage.store import Store
+
+collect_ignore = ["simulated/sitecustomize.py", "simulated/systems.py"]
+"""Modules that the search for doctests must not import, because that starts a simulation."""
 
 THRESHOLD = 1.5
 SIGMA = (0.25, 0.6)
@@ -31,8 +36,24 @@ SIGMA = (0.25, 0.6)
 
 
 @pytest.fixture(scope="session", autouse=True)
-def one_thread():
+def fast_process():
+    """Use one thread and the allocator settings of the command line, and never wait for a disk."""
     torch.set_num_threads(1)
+    retain_freed_memory()
+    gc.freeze()  # every full collection would visit all imported libraries and collected tests
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("os.fsync", lambda descriptor: None)
+        yield
+    gc.unfreeze()
+
+
+@pytest.fixture(scope="session", autouse=True)
+def small_summaries():
+    """Shrink the images for TensorBoard, which otherwise take longer than a tiny fit."""
+    with pytest.MonkeyPatch.context() as patch:
+        for name, side in {"RENDER_SIDE_PX": 48, "FLOW_SIDE_PX": 24, "SLICE_SIDE_PX": 96}.items():
+            patch.setattr(f"omni.viz.summaries.{name}", side)
+        yield
 
 
 @pytest.fixture(autouse=True)

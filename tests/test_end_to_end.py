@@ -1,10 +1,12 @@
-"""Run the shipped configuration from the command line, and use its results."""
+"""Run the shipped configuration from the command line, and use its results.
+
+The pretrained networks are hidden here. `make accuracy` and `make readme` run with them.
+"""
 
 import json
 import shutil
 import socket
 import subprocess
-import sys
 import time
 import urllib.error
 import urllib.parse
@@ -20,6 +22,7 @@ from commands import OMNI, run_cli
 from PIL import Image
 
 import omni
+from omni.io.video.source import open_video
 
 
 @pytest.fixture(scope="module")
@@ -40,9 +43,7 @@ def clip(tmp_path_factory):
 def finished(clip, tmp_path_factory):
     run = tmp_path_factory.mktemp("runs") / "clip"
     # Only the exported grid differs from the defaults, to suit the small frames.
-    arguments = ["optimize", str(clip), "-o", str(run), "--set", "output.grid=8"]
-    result = subprocess.run([*OMNI, *arguments], capture_output=True, text=True, timeout=900)
-    assert result.returncode == 0, result.stderr
+    assert run_cli("optimize", clip, "-o", run, "--set", "output.grid=8") == 0
     return run
 
 
@@ -54,7 +55,7 @@ def test_optimize_recovers_the_known_motion(finished):
     assert tracks.visible[inner, 4].mean() > 0.8
     assert tracks.tracks.shape == (96, 8, 2)
     for name in ("overlay.mp4", "color.mp4", "depth.mp4"):
-        assert len(iio.imread(finished / name, plugin="pyav")) >= 4
+        assert len(list(open_video(finished / name))) >= 4
     report = json.loads((finished / "report.json").read_text())
     stages = "preprocess preliminary long_tracks fit export quality visualize"
     assert sorted(report["stages"]) == sorted(stages.split())
@@ -203,13 +204,6 @@ def test_invalid_input_gives_one_line_and_exit_code_2(make, reason, tmp_path, ca
     assert len(lines) == 1 and lines[0].startswith("omni: ")
     assert reason in lines[0]
     assert not (tmp_path / "run" / "store").exists()
-
-
-def test_help_is_quick_to_load_and_needs_no_torch():
-    script = "import sys, omni.cli\nassert 'torch' not in sys.modules and 'cv2' not in sys.modules"
-    assert subprocess.run([sys.executable, "-c", script]).returncode == 0
-    result = subprocess.run([*OMNI, "--help"], capture_output=True, text=True)
-    assert result.returncode == 0 and "optimize" in result.stdout
 
 
 @pytest.fixture(autouse=True)

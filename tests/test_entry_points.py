@@ -39,7 +39,13 @@ TRUTH = np.array([(30.5 - 2 * t, 20.5 - t) for t in range(4)])
 MASK = np.pad(np.ones((16, 16), np.uint8), ((16, 16), (24, 24)))
 CORNERS = np.array([[0.0, 0], [10, 0], [10, 10], [0, 10]])
 GRID = np.stack(np.meshgrid(np.arange(20.5, 45, 4), np.arange(18.5, 30, 4)), -1)
-SETTINGS = ["threads=1", "flow.workers=1", "optim.steps=4", "optim.warm_start_steps=10"]
+SETTINGS = [
+    "threads=1",
+    "flow.workers=1",
+    "data.resolution=0",
+    "optim.steps=4",
+    "optim.warm_start_steps=10",
+]
 SETTINGS += ["sampling.num_tracks=200", "output.render_frames=1", "output.render_side=16"]
 SMALL_MLP = ["model.conditioner=mlp", "model.couplings=3", "model.hidden=16", "model.code_dim=4"]
 QUICK = {"config": "draft", "overrides": SETTINGS}
@@ -76,7 +82,7 @@ def tapir(video, queries):
 
 
 CALLS = {
-    "track_points": lambda f, c: f(VIDEO, QUERY, **QUICK),
+    "track_points": lambda f, c: f(VIDEO, QUERY, fit=False, **QUICK),
     "optimize": lambda f, c: f(VIDEO, c.out, **QUICK, previews=False),
     "track": lambda f, c: f(VIDEO, c.out, **QUICK, previews=False),
     "fit": lambda f, c: f(c.run.folder, overrides=SMALL_MLP),
@@ -183,8 +189,13 @@ def shared_run(tmp_path_factory):
     return run
 
 
+@pytest.fixture(scope="module")
+def tracks(shared_run):
+    return shared_run.dense(0, 8)
+
+
 @pytest.fixture
-def context(shared_run, tmp_path):
+def context(shared_run, tracks, tmp_path):
     """A copy of the run that has loaded nothing, and other inputs."""
     run = omni.Run(shutil.copytree(shared_run.folder, tmp_path / "run"), shared_run.config)
     mask, paint, out = tmp_path / "mask.png", tmp_path / "paint.png", tmp_path / "out"
@@ -192,7 +203,6 @@ def context(shared_run, tmp_path):
     Image.fromarray(np.dstack([255 * MASK] * 4)).save(paint)
     out.mkdir()
     points = NamedTracks(["a"], TRUTH[None], np.ones((1, 4), bool), np.ones((1, 4)), np.arange(4.0))
-    tracks = shared_run.dense(0, 8)
     return SimpleNamespace(run=run, out=out, mask=mask, paint=paint, tracks=tracks, points=points)
 
 
@@ -365,6 +375,7 @@ print(run.store.num_frames, *np.rint(flow))
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="other systems do not fork")
+@pytest.mark.slow
 def test_a_forked_worker_returns_a_run_after_its_parent_has_used_threads(context):
     command = [sys.executable, "-c", FORK, context.run.video.path, context.out]
     result = subprocess.run(command, capture_output=True, text=True, timeout=300)

@@ -27,7 +27,7 @@ def test_other_folders_are_not_subpackages(name):
 
 
 def test_public_names_resolve():
-    assert all(getattr(omni, name) is not None for name in omni.__all__)
+    assert all(getattr(omni, name).__name__ == name and name in dir(omni) for name in omni.__all__)
     assert not hasattr(omni, "missing")
 
 

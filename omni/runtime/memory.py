@@ -64,12 +64,12 @@ def release_pages(arrays: Iterable["np.ndarray"]) -> None:
 @contextmanager
 def pause_garbage_collection() -> Iterator[None]:
     """Suspend the cyclic collector while a large library is imported, which it slows by a fifth."""
-    was_enabled = gc.isenabled()
+    was_enabled, num_modules = gc.isenabled(), len(sys.modules)
     gc.disable()
     try:
         yield
     finally:
-        if not gc.get_freeze_count():
+        if len(sys.modules) > num_modules and not gc.get_freeze_count():  # counting is slow
             # This moves the new objects to the oldest generation, which saves two passes over them.
             gc.freeze()
             gc.unfreeze()

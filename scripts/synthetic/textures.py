@@ -151,12 +151,11 @@ def blobs(rng: np.random.Generator, background: tuple, colors: list, count: int 
     for _ in range(count):
         center, radius = rng.random(2), 0.02 + 0.07 * rng.random() ** 2
         x, y = ((axis - value + 0.5) % 1 - 0.5 for value in center)
-        distance = np.sqrt(x**2 + y[:, None] ** 2)
-        coverage = np.clip((radius - distance) * TEXTURE_SIZE_PX / 2 + 0.5, 0, 1)
-        touched = coverage > 0
-        weight = coverage[touched][:, None]
+        rows, columns = box = np.ix_(*(abs(d) < radius + 2 / TEXTURE_SIZE_PX for d in (y, x)))
+        distance = np.sqrt(x[columns] ** 2 + y[rows] ** 2)
+        weight = np.clip((radius - distance) * TEXTURE_SIZE_PX / 2 + 0.5, 0, 1)[..., None]
         color = np.array(colors[rng.integers(len(colors))])
-        image[touched] = image[touched] * (1 - weight) + color * weight
+        image[box] = image[box] * (1 - weight) + color * weight
     return Texture.from_image(image * (1 + 0.07 * _fractal_noise(rng, 0.9)[..., None]))
 
 

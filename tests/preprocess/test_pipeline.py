@@ -166,7 +166,7 @@ def test_only_affected_stages_are_recomputed(clip, finished, tmp_path):
     prepare(clip, run, make_config(cycle_threshold=1.0), progress=False)
     second = modification_times()
     assert {n for n in second if second[n] != first[n]} == {"evidence"}
-    prepare(clip, run, make_config(cycle_threshold=1.0, max_gap=2), progress=False)
+    prepare(clip, run, make_config(cycle_threshold=1.0, max_gap=1), progress=False)
     third = modification_times()
     assert {n for n in third if third[n] != second[n]} == {"flow", "evidence"}
 
@@ -282,7 +282,7 @@ def test_no_flow_crosses_a_cut(tmp_path):
     other = write_clip(tmp_path / "b", 5, seed=7)
     for path in sorted(other.iterdir()):
         path.rename(clip / f"1{path.name}")
-    store = prepare(clip, tmp_path / "run", make_config(), progress=False)
+    store = prepare(clip, tmp_path / "run", DRAFT, progress=False)
     assert store.meta("frames")["cuts"] == [5]
     assert ((store.pairs < 5).all(axis=1) | (store.pairs >= 5).all(axis=1)).all()
 
@@ -393,6 +393,7 @@ def test_patch_count_is_bounded_for_any_aspect_ratio(dinov2, tmp_path, size):
     assert np.isfinite(tracks).all()
 
 
+@pytest.mark.slow
 def test_frames_between_the_described_ones_repeat_their_descriptors(clip, dinov2, tmp_path):
     settings = DescriptorConfig(weights=str(dinov2), stride=4)
     config = replace(make_config(max_gap=1), descriptors=settings)

@@ -69,6 +69,7 @@ def test_other_video_is_unchanged(tmp_path, kind):
     assert remove_sensor_pattern(video) is video
 
 
+@pytest.mark.slow
 def test_dark_pan_is_tracked_through_the_pattern(tmp_path):
     video = record(tmp_path, 0.1 * pan(4) + PATTERNS["pixels"] + PATTERNS["columns"] / 2)
     settings = ["data.resolution=0", "threads=1", "flow.workers=1"]

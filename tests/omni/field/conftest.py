@@ -33,6 +33,6 @@ def tiny_config(request, small_config, neural_config):
     return override(
         config,
         model=dict(bands=2, grid_nodes=8, hidden=8, hash_levels=2, hash_log2_size=10),
-        sampling=dict(track_rays=32, color_rays=64),
+        sampling=dict(num_tracks=200, track_rays=32, color_rays=64),
         optim=dict(warm_start_steps=3),
     )

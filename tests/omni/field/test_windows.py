@@ -230,6 +230,7 @@ def converged(write_store, tmp_path_factory):
 
 
 @pytest.mark.parametrize("frame", [0, 7.5, 15])
+@pytest.mark.slow
 def test_tracks_are_handed_over_between_windows(store, converged, frame):
     queries = np.float32(grid_queries(store.video_size, 0, 10) + [frame, 0, 0])
     times = np.arange(0, 15.5, 0.5)

@@ -5,16 +5,20 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+from footage import pan
 
 import omni
 from omni.config import load_config
 from omni.geometry.region import Region
 from omni.pipeline.estimate import estimate_run
-from scripts.synthetic.clip import make_clip
 
 RESULTS = Path(__file__).parents[3] / "benchmarks" / "results"
 FULL_HD = Region((1080, 1920), (0, 0), (1080, 1920), (256, 455))
 OPTIMIZE = "flow", "preliminary", "objects", "fit", "export", "previews"
+
+
+def make_video(num_frames, height, width):
+    return pan(num_frames)[:, :height, :width, None].repeat(3, -1).astype(np.uint8)
 
 
 @pytest.fixture
@@ -43,10 +47,25 @@ def test_estimate_agrees_with_a_recorded_run(estimate):
         assert estimate(240, work=work).seconds == pytest.approx(expected, rel=0.35), work
 
 
-def test_a_long_video_needs_more_time_but_no_more_memory(estimate):
-    short, long = estimate(2000), estimate(20000)
+@pytest.mark.parametrize("preset", ["draft", "cpu", "default"])  # the others pair all frames
+def test_a_long_video_needs_more_time_but_no_more_memory(estimate, preset):
+    short, long = estimate(2000, preset), estimate(20000, preset)
     assert 7 < long.seconds / short.seconds < 10.5 and 7 < long.disk / short.disk < 10.5
     assert long.memory == pytest.approx(short.memory, rel=0.1)
+
+
+def test_more_cores_save_time_less_than_in_proportion_and_need_more_memory(estimate):
+    one, two, eight = (estimate(1000, cores=cores) for cores in (1, 2, 8))
+    assert 1.4 < one.seconds / two.seconds < 2 and 3 < one.seconds / eight.seconds < 8
+    assert one.memory < two.memory < eight.memory and one.disk == eight.disk
+
+
+def test_cores_speed_up_the_training_only_if_there_is_a_window_for_each(estimate):
+    def measure_speedup(num_frames):
+        one, two = (estimate(num_frames, work=["fit"], cores=cores) for cores in (1, 2))
+        return one.phases[-1]["warm start"] / two.phases[-1]["warm start"]
+
+    assert measure_speedup(100) == 1 and 1.4 < measure_speedup(200) < 2
 
 
 def test_the_papers_settings_on_a_cpu_are_announced_to_take_hours(estimate):
@@ -54,7 +73,7 @@ def test_the_papers_settings_on_a_cpu_are_announced_to_take_hours(estimate):
 
 
 def test_disk_space_of_the_flow_is_that_of_its_files(tmp_path):
-    video = make_clip("demo", 6, (64, 96)).video
+    video = make_video(6, 64, 96)
     run = omni.track(video, tmp_path, "draft", ["data.resolution=0"], previews=False)
     stored = sum(path.stat().st_size for path in run.store.folder.glob("*.npy"))
     estimate = estimate_run(run.config, len(video), run.store.region, ["flow"])
@@ -63,13 +82,13 @@ def test_disk_space_of_the_flow_is_that_of_its_files(tmp_path):
 
 def test_flow_threads_are_limited_by_memory(tmp_path, monkeypatch, caplog):
     monkeypatch.setattr("omni.preprocess.job.available_memory", lambda: 0)
-    video, settings = make_clip("demo", 2, (32, 48)).video, ["data.resolution=0", "flow.workers=2"]
+    video, settings = make_video(2, 32, 48), ["data.resolution=0", "flow.workers=2"]
     omni.track(video, tmp_path, "draft", settings, previews=False)
     assert "flow threads: using 1" in caplog.text
 
 
 def test_preliminary_tracks_precede_the_objects_and_are_removed(tmp_path, monkeypatch):
-    video = np.stack([np.roll(make_clip("demo", 2, (32, 48)).video[0], t, 1) for t in range(3)])
+    video = np.stack([np.roll(make_video(1, 32, 48)[0], t, 1) for t in range(3)])
     settings = ["data.resolution=0", "descriptors.provider=none", "objects.cutouts=0"]
     masks, queries = np.zeros(video.shape[:3], np.uint8), np.array([[1, 16.5, 20.5]])
     masks[:, :4, :4] = 1

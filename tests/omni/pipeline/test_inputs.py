@@ -51,6 +51,7 @@ def test_invalid_input_creates_no_files(tmp_path, arguments, message, capsys):
     assert sorted(tmp_path.rglob("*")) == before
 
 
+@pytest.mark.slow
 def test_other_video_is_rejected_and_modified_video_is_tracked_again(tmp_path, capsys):
     first = write_clip(tmp_path / "a" / "clip.mp4", 1)
     second = write_clip(tmp_path / "b" / "clip.mp4", 2)

@@ -26,7 +26,8 @@ def test_tracks_are_previewed_before_the_fit_and_announced_after_it(tmp_path, mo
     )
     caplog.set_level(logging.INFO, "omni")
     settings = ["data.resolution=0", "objects.provider=none", "output.grid=8"]
-    settings += ["optim.warm_start_steps=3", "optim.steps=3"]
+    settings += ["optim.warm_start_steps=3", "optim.steps=3", "flow.max_gap=1"]
+    settings += ["sampling.num_tracks=200"]
     run = omni.optimize(make_clip("demo", 5, (48, 64)).video, tmp_path / "run", "cpu", settings)
     grid = run.queries()
     assert before_fit == ["preliminary.npz"]

@@ -83,12 +83,6 @@ def test_track_points_refuses_options_that_it_cannot_honor():
         omni.track_points(VIDEO, fit=False, matches="other.npz")
 
 
-def test_every_public_name_can_be_imported():
-    assert {"optimize", "fit", "Run"} <= set(dir(omni))
-    for name in omni.__all__:
-        assert getattr(omni, name).__name__ == name
-
-
 def track_quickly(video, queries):
     return omni.track_points(video, queries, "txy", False, config="draft", overrides=SETTINGS)
 
@@ -103,6 +97,7 @@ def test_a_batch_gives_the_tracks_of_each_video():
         track_quickly([VIDEO] * 3, queries)
 
 
+@pytest.mark.slow
 def test_the_videos_of_a_list_may_differ_in_length_and_queries(tmp_path):
     np.save(tmp_path / "short.npy", VIDEO[:2])
     batch = track_quickly([VIDEO, VIDEO[:2]], [[[0, 40, 30]], [[0, 40, 30], [1, 60, 50]]])

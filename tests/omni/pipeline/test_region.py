@@ -83,6 +83,7 @@ def test_a_region_that_does_not_fit_is_refused(run, tmp_path, rectangle):
         preprocess_video(video, tmp_path / "run", "cpu", [*SETTINGS, f"data.region={rectangle}"])
 
 
+@pytest.mark.slow
 def test_dense_export_covers_only_the_region(run, tmp_path):
     export(run, tmp_path / "dense.npz", dense=True, grid=4)
     images = omni.Tracks.load(tmp_path / "dense.npz").to_images()

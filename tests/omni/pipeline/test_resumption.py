@@ -32,7 +32,7 @@ from omni.storage.store import Store
 
 SETTINGS = (
     "data.resolution=0 descriptors.provider=none threads=1 flow.workers=1 optim.steps=3 "
-    "optim.warm_start_steps=3 flow.pairs=exhaustive "
+    "optim.warm_start_steps=3 flow.pairs=exhaustive sampling.num_tracks=100 "
     "output.grid=16 output.render_side=16 output.render_frames=1"
 ).split()
 FRAMES = np.stack([np.dstack([frame[:32, :48]] * 3) for frame in pan(4)]).astype(np.uint8)
@@ -132,11 +132,11 @@ def read_status():
 
 
 def list_interruption_cases():
-    """Yield every combination of command and video, of which all but two are marked slow."""
+    """Yield every combination of command and video, of which all but one are marked slow."""
     for line in COMMANDS:
         command = line.split()[0]
         for video in VIDEOS:
-            is_quick = command in ("optimize", "stabilize") and video == "clip.mp4"
+            is_quick = command == "optimize" and video == "clip.mp4"
             marks = () if is_quick else pytest.mark.slow
             yield pytest.param(line, video, marks=marks, id=f"{command}-{video}")
 
@@ -155,6 +155,7 @@ def test_command_interrupted_in_every_stage_gives_the_uninterrupted_result(line,
     assert work["fit"] == (3 if "fit" in COMMANDS[line] else 0)
 
 
+@pytest.mark.slow
 def test_status_and_warnings_at_each_stage_of_a_run(caplog):
     measure = "measure --points 0,16,24 -o out/points.csv"
     assert read_status() == (False, False)
@@ -192,6 +193,7 @@ def test_run_folder_resumes_the_preprocessing_of_another_command(stage):
     assert read_status() == (True, False)
 
 
+@pytest.mark.slow
 def test_a_fit_first_computes_the_pending_cutouts():
     Path("masks").mkdir()
     for t in range(3):
@@ -245,6 +247,7 @@ def test_run_is_read_on_its_own_device(monkeypatch):
     assert omni.load(RUN, "auto").device.type == "cuda"
 
 
+@pytest.mark.slow
 def test_device_option_overrides_an_unavailable_device_setting(caplog, capsys):
     preprocess_video("clip", RUN)
     (RUN / "config.yaml").write_text(to_yaml(resolve_settings(RUN, None, ["device=cuda:99"])))
@@ -259,6 +262,7 @@ def test_device_option_overrides_an_unavailable_device_setting(caplog, capsys):
         assert "'abacus' is not one of" in capsys.readouterr().err, line
 
 
+@pytest.mark.slow
 def test_array_gives_the_tracks_of_the_same_frames_on_disk():
     expected = omni.Tracks.load(omni.track("clip").paths.chains).tracks
     path = omni.track(FRAMES[:3], None, "cpu", SETTINGS).paths.chains

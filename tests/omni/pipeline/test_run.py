@@ -114,7 +114,7 @@ def test_training_uses_one_thread_and_restores_the_thread_count(run, small_confi
         return step(trainer)
 
     monkeypatch.setattr(Trainer, "train_step", counted)
-    config = load_config(small_config, ["device=cpu", "optim.warm_start_steps=2", "optim.steps=2"])
+    config = load_config(small_config, TINY_SETTINGS)
     before = torch.get_num_threads()
     torch.set_num_threads(3)
     try:
@@ -158,7 +158,7 @@ def test_imported_tracks_guide_a_fit_whose_flows_are_inconsistent(
 
 
 def test_fit_restarts_only_when_the_matches_change(run, scene, small_config, tmp_path):
-    config = load_config(small_config, ["device=cpu", "optim.warm_start_steps=2", "optim.steps=2"])
+    config = load_config(small_config, TINY_SETTINGS)
     checkpoint = run / "checkpoint.safetensors"
 
     def fitted_again():
@@ -182,7 +182,7 @@ def clip(scene, tmp_path_factory):
     return folder
 
 
-TINY_SETTINGS = "optim.warm_start_steps=2 optim.steps=2".split()
+TINY_SETTINGS = "optim.warm_start_steps=2 optim.steps=2 sampling.num_tracks=200".split()
 TINY_SETTINGS += "device=cpu threads=1 flow.provider=dis flow.workers=1".split()
 TINY_SETTINGS += "data.resolution=0 output.render_frames=1 output.render_side=16".split()
 
@@ -274,7 +274,7 @@ def test_the_masks_of_a_run_are_kept_until_others_are_given(clip, scene, tmp_pat
 def test_output_settings_apply_without_a_new_fit(optimized, clip, tmp_path):
     run = shutil.copytree(optimized[0].folder, tmp_path / "run")
     fitted = (run / "checkpoint.safetensors").read_bytes()
-    again = omni.optimize(clip, run, None, ["output.grid=24", "output.frame=2"])
+    again = omni.optimize(clip, run, None, ["output.grid=24", "output.frame=2"], previews=False)
     assert (run / "checkpoint.safetensors").read_bytes() == fitted
     queries = grid_queries(again.store.video_size, 2, 24)
     np.testing.assert_array_equal(Tracks.load(run / "tracks.npz").query_points, queries)
@@ -282,17 +282,17 @@ def test_output_settings_apply_without_a_new_fit(optimized, clip, tmp_path):
     np.testing.assert_array_equal(omni.load(run, "cpu").at(1.5).query_points, queries)
 
 
+@pytest.mark.slow
 def test_flow_tracks_are_recomputed_only_when_outdated(clip, tmp_path):
-    path = track(clip, tmp_path / "run", "cpu", TINY_SETTINGS).paths.chains
+    def write(*settings):
+        return track(clip, tmp_path / "run", None, settings, previews=False).paths.chains
+
+    path = write(*TINY_SETTINGS, "flow.max_gap=1")
     first, written = path.read_bytes(), path.stat().st_mtime_ns
-    assert (
-        track(clip, path.parent, None, ["optim.steps=7"]).paths.chains.stat().st_mtime_ns == written
-    )
+    assert write("optim.steps=7").stat().st_mtime_ns == written
     path.write_bytes(first[:-9])
-    assert track(clip, path.parent).paths.chains.read_bytes() == first
-    assert (
-        Tracks.load(track(clip, path.parent, None, ["data.fps=7"]).paths.chains).timeline.fps == 7
-    )
+    assert write().read_bytes() == first
+    assert Tracks.load(write("data.fps=7")).timeline.fps == 7
 
 
 def snapshot_files(folder):
@@ -376,6 +376,7 @@ def test_missing_run_gives_one_line_and_creates_no_folder(command, tmp_path, cap
     assert sorted(tmp_path.rglob("*")) == before
 
 
+@pytest.mark.slow
 def test_overlay_is_independent_of_precomputed_tracks(run):
     opened, overlays = omni.load(run, "cpu"), set()
     for tracks in (None, opened.dense(0, opened.config.output.grid), opened.dense(2, 20)):

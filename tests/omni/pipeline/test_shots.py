@@ -1,23 +1,25 @@
 """Videos with cuts get a separate grid of tracks in each shot."""
 
 import numpy as np
+from footage import pan
 
 from omni.io.tracks.api import Tracks
 from omni.io.video.writing import write_video
 from omni.pipeline.optimize import track
 from omni.tracking.grid import MIN_SHOT_FRAMES
-from scripts.synthetic.clip import make_clip
 
 SETTINGS = "data.resolution=0 threads=1 flow.workers=1 flow.max_gap=1 output.grid=8"
 
 
 def test_each_long_shot_gets_its_own_grid(tmp_path):
-    size, counts = (48, 64), (MIN_SHOT_FRAMES, MIN_SHOT_FRAMES + 2)
-    scenes = zip(("demo", "cloth"), counts, strict=True)
-    shots = [make_clip(scene, count, size, 1).video for scene, count in scenes]
-    write_video(tmp_path / "clip.mp4", np.concatenate(shots), 24.0, 10)
-    settings = [*SETTINGS.split(), "descriptors.provider=none"]
-    path = track(tmp_path / "clip.mp4", tmp_path / "run", "cpu", settings).paths.chains
+    counts = MIN_SHOT_FRAMES, MIN_SHOT_FRAMES + 2
+    shots = [pan(counts[0], 1, 0)[:, :48, :64] / 2, pan(counts[1], 0, 1)[:, -48:, -64:]]
+    frames = np.concatenate(shots).astype(np.uint8)[..., None].repeat(3, -1)
+    write_video(tmp_path / "clip.mp4", frames, 24.0, 10)
+    settings = SETTINGS.split()
+    path = track(
+        tmp_path / "clip.mp4", tmp_path / "run", "draft", settings, previews=False
+    ).paths.chains
     tracks = Tracks.load(path)
     first, other = np.unique(tracks.query_points[:, 0]).astype(int)
     assert first == 0 and other == counts[0] + counts[1] // 2

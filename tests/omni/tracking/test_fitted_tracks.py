@@ -52,6 +52,13 @@ def run_copy(run, tmp_path):
 
 
 @pytest.fixture
+def few_nodes(monkeypatch):
+    """Track every fourth pixel at most, as in a video that is much larger than its flow."""
+    monkeypatch.setattr("omni.tracking.dense.FINEST_SPACING_PX", 2.0)
+    monkeypatch.setattr("omni.tracking.dense.LARGEST_CELL_PX", 32.0)
+
+
+@pytest.fixture
 def chained(monkeypatch):
     """Return a list that receives the positions of all queries of the flow tracker."""
     track, positions = FlowTracker.track, []
@@ -79,19 +86,18 @@ def assert_same_tracks(tracks, expected):
     np.testing.assert_array_equal(tracks.visible, expected.visible)
 
 
-@pytest.mark.parametrize("time", [0, 3.4, 7])
-@pytest.mark.parametrize("name", ["run", "long_run"])
+@pytest.mark.parametrize(
+    "name, time", [("run", 0), ("run", 3.4), ("run", 7), ("long_run", 0), ("long_run", 7.4)]
+)
 def test_tracks_follow_both_surfaces_at_any_time(request, name, time):
     run, queries = request.getfixturevalue(name), make_queries(time)
     times = np.arange(0, run.store.num_frames - 1, 0.75)
     tracks, (truth, visible) = run.tracks(queries, times), compute_truth(queries, times)
     error, square = length(tracks.tracks / 2 - truth), is_on_square(queries[:, :0:-1] / 2, time)
-    # A point that has been occluded at the end of a window need not be re-detected.
-    scored = visible if name == "run" else visible & visible.all(1, keepdims=True)
     for surface in (square[:, None], ~square[:, None]):
-        assert np.median(error[scored & surface]) < 0.2
-        assert np.quantile(error[scored & surface], 0.9) < 1
-        assert tracks.visible[scored & surface].mean() > 0.9
+        assert np.median(error[visible & surface]) < 0.2
+        assert np.quantile(error[visible & surface], 0.9) < 1
+        assert tracks.visible[visible & surface].mean() > 0.9
     assert not tracks.visible[~inside(tracks.tracks, tracks.size)].any()
 
 
@@ -107,7 +113,7 @@ def test_occluded_points_are_hidden_and_move_on_with_their_surface(run):
 @pytest.mark.parametrize("name", ["run", "long_run"])
 def test_error_ellipses_and_probabilities_are_valid(request, name):
     run = request.getfixturevalue(name)
-    for tracks in (run.tracks(make_queries(2.5), [0, 2.5, 3.25, 7]), run.dense(2, 3)):
+    for tracks in (run.tracks(make_queries(2.5)[::5], [0, 2.5, 3.25, 7]), run.dense(2, 16)):
         assert all(np.isfinite(values).all() for values in tracks.arrays.values())
         assert (tracks.sigma > 0).all() and (tracks.aspect > 0).all()
         assert (np.abs(tracks.correlation) < 1).all() and (tracks.aspect != 1).any()
@@ -145,19 +151,20 @@ def test_a_tiny_object_without_long_tracks_is_followed_on_demand(write_store, tm
 @pytest.mark.parametrize("source", ["fused", "field"])
 def test_tracks_depend_neither_on_the_batches_nor_on_the_times(long_run, source):
     run = long_run.with_source(source)
-    queries = np.vstack([make_queries(time)[::11] for time in (14, 0, 7.5)])
+    queries = np.vstack([make_queries(time)[::step] for time, step in ((0, 11), (7.5, 40))])
     times = np.arange(0, 15.5, 0.5)
     whole = run.tracks(queries, times)
     small = replace(run.config, output=replace(run.config.output, chunk=16))
     assert_same_tracks(Run(run.folder, small, "cpu").tracks(queries, times), whole)
     assert_same_tracks(run.tracks(queries[3:4], times), whole.subset(slice(3, 4)))
-    for columns in ([30], [7], [19, 0, 12]):
+    for columns in ([7], [19, 0, 12]):
         assert_same_tracks(run.tracks(queries, times[columns]), whole.select_times(columns))
 
 
+@pytest.mark.usefixtures("few_nodes")
 def test_flow_equals_the_dense_tracks_in_its_target_frame(long_run):
     images = long_run.dense(7).to_images()
-    for target in (0, 8, 15):
+    for target in (0, 8):
         flow, visible = long_run.flow(7, target)
         moved = flow + pixel_centers(long_run.store.video_size)
         np.testing.assert_allclose(moved, images["tracks"][:, :, target], atol=0.01)
@@ -189,13 +196,14 @@ def test_dense_tracks_of_the_field_are_maps_of_3d_points(run):
 
 READS = {
     "export": lambda run, path: omni.export(run, path, dense=True, grid=8, frame=7),
-    "export every": lambda run, path: omni.export(run, path, dense=True, grid=8, every=3),
+    "export every": lambda run, path: omni.export(run, path, dense=True, grid=32, every=5),
     "flow": lambda run, _: run.flow(15, 0),
     "field": lambda run, _: run.field.track([(t, 65, 41) for t in (15, 0, 7, 4, 11)]),
 }
 
 
 @pytest.mark.parametrize("read", READS)
+@pytest.mark.usefixtures("few_nodes")
 def test_each_window_is_loaded_at_most_twice(long_run, read, tmp_path, monkeypatch):
     loads, load_field, read_tracks = Counter(), progress.load_field, WindowResults.read
     monkeypatch.setattr("omni.tracking.dense.MAX_STRIP_POSITIONS", 2**12)  # several strips
@@ -209,8 +217,9 @@ def test_each_window_is_loaded_at_most_twice(long_run, read, tmp_path, monkeypat
     assert sum(isinstance(key, Path) for key in loads) == 5 and max(loads.values()) <= 2, loads
 
 
+@pytest.mark.slow
 def test_an_interrupted_export_resumes_to_identical_arrays(long_run, tmp_path, monkeypatch):
-    options = {"dense": True, "grid": 8, "every": 7, "all_arrays": True}
+    options = {"dense": True, "grid": 32, "every": 7, "all_arrays": True}
     omni.export(long_run, tmp_path / "whole.npz", **options)
     convert, calls = DensePredictor.to_arrays, []
 

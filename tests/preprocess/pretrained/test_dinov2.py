@@ -48,6 +48,7 @@ def test_invalid_parameters_are_rejected(tmp_path, fault):
         load_extractor(state, tmp_path)
 
 
+@pytest.mark.slow
 def test_published_weights_give_the_reference_descriptors(published_weights, tmp_path):
     extractor = load_extractor(published_weights("dinov2"), tmp_path)
     y, x = np.mgrid[:224, :224]

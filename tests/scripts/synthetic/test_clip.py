@@ -21,10 +21,14 @@ SIZE = (72, 96)
 FRAMES = 8
 
 
-FAST_SCENES = "demo", "cloth", "blocks", "walk"
-ALL_SCENES = [
-    name if name in FAST_SCENES else pytest.param(name, marks=pytest.mark.slow) for name in SCENES
-]
+FAST_SCENES = "demo", "walk"
+
+
+def select_scenes(*names):
+    return [n if n in FAST_SCENES else pytest.param(n, marks=pytest.mark.slow) for n in names]
+
+
+ALL_SCENES = select_scenes(*SCENES)
 
 
 @cache
@@ -80,7 +84,7 @@ def test_flow_is_the_displacement_of_tracks_and_valid_where_they_stay_visible(na
     assert np.abs(clip.flow_fwd).max() > 0.3, "nothing moves"
 
 
-@pytest.mark.parametrize("name", ["demo", "cloth", "bars", "blocks"])
+@pytest.mark.parametrize("name", select_scenes("demo", "cloth", "bars", "blocks"))
 def test_visible_tracks_keep_their_color(name):
     """Shading and shadows change colors slowly, interpolation blurs: hence the median."""
     clip = cached_clip(name)
@@ -97,7 +101,7 @@ def test_visible_tracks_keep_their_color(name):
     )
 
 
-@pytest.mark.parametrize("name", ["bars", "demo", "cloth", "blocks"])
+@pytest.mark.parametrize("name", select_scenes("demo", "cloth", "bars", "blocks"))
 def test_occlusion_matches_the_segmentation(name):
     """Background points must be occluded exactly where the segmentation shows an object."""
     clip = cached_clip(name)
@@ -122,12 +126,14 @@ def test_occlusion_matches_the_segmentation(name):
     assert not visible[outside].any()
 
 
+@pytest.mark.slow
 def test_same_seed_gives_the_same_bytes_and_another_seed_another_clip():
     first, repeated, other = (make_clip("bars", 2, (32, 48), seed) for seed in (5, 5, 6))
     assert first.video.tobytes() == repeated.video.tobytes()
     assert (first.video != other.video).mean() > 0.5
 
 
+@pytest.mark.slow
 def test_motion_blur_changes_the_frames_but_not_the_flow():
     sharp, default, blurred = (
         make_clip("blocks", 2, SIZE, 3, shutter) for shutter in (0.0, None, 0.9)
@@ -222,6 +228,7 @@ def test_unknown_scene_and_single_frame_are_rejected():
         make_clip("demo", frames=1)
 
 
+@pytest.mark.slow
 def test_make_demo_writes_a_matching_video_and_ground_truth(tmp_path, monkeypatch):
     script = str(ROOT / "scripts" / "make_demo.py")
     options = ["--frames", "5", "--size", "48x64"]

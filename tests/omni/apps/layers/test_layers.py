@@ -24,7 +24,8 @@ from omni.pipeline.optimize import preprocess_video
 
 COUNT = 10
 SETTINGS = """
-    data.resolution=0 threads=1 flow.workers=1 flow.max_gap=4 descriptors.provider=none
+    data.resolution=0 threads=1 flow.workers=1 flow.max_gap=4 flow.provider=search
+    descriptors.provider=none
     optim.warm_start_steps=20 optim.steps=4 sampling.num_tracks=600 model.window=7
     output.grid=32 output.render_frames=1 output.render_side=16
 """.split()
@@ -90,6 +91,7 @@ def test_ffmpeg_composites_sequences_and_prores_into_the_source(run, exported, t
     assert all(b"ap4h" in path.read_bytes() for path in tmp_path.glob("*.mov"))
 
 
+@pytest.mark.slow
 def test_the_background_equals_the_removal(run, exported, tmp_path):
     options = "--masks", run.folder.parent / "masks.npy", "--with-shadow"
     assert run_cli("inpaint", run.folder, *options, "-o", tmp_path / "####.png") == 0
@@ -129,7 +131,7 @@ def test_the_order_follows_the_depths_of_the_field(run, monkeypatch):
     assert find_order() == expected[::-1]
 
 
-@pytest.mark.parametrize("fitted", [True, False])
+@pytest.mark.parametrize("fitted", [pytest.param(True, marks=pytest.mark.slow), False])
 def test_the_shadow_is_found_and_given_to_its_object(run, fitted):
     found = add_shadows(run if fitted else run.without_fit(), dict(enumerate(LABELS)))
     added = np.array(list(found.values())) * (LABELS == 0)
@@ -148,6 +150,7 @@ def test_a_detached_shadow_is_kept_and_a_passing_dark_region_is_not(run):
     assert found[detached].all() and not found[passing].any()
 
 
+@pytest.mark.slow
 def test_a_brighter_shot_is_no_evidence_of_shadow(tmp_path):
     frames = np.concatenate([FRAMES[:5], 255 - FRAMES[5:, ::-1, ::-1] // 2])
     run = make_run(tmp_path, frames, LABELS, settings=["flow.max_gap=1"])
@@ -167,7 +170,14 @@ def test_deep_formats_in_a_region_without_a_fit(kind, format, tmp_path, caplog):
         "float": (4 * light, 4 * light),
     }[kind]
     suffix = "exr" if kind == "float" else "png"
-    run = make_run(tmp_path, frames, LABELS[:3], suffix, kind, ["data.region=4,4,120,88"])
+    run = make_run(
+        tmp_path,
+        frames,
+        LABELS[:3],
+        suffix,
+        kind,
+        ["data.region=4,4,120,88"],
+    )
     manifest = export_layers(run.folder, tmp_path / "out", format=format, with_shadow=True)
     assert [layer["label"] for layer in manifest["layers"]] == [0, 5, 2]
     assert "no canonical images" in caplog.text and "objects 5 and 2" in caplog.text
@@ -183,6 +193,7 @@ def test_deep_formats_in_a_region_without_a_fit(kind, format, tmp_path, caplog):
 
 
 @pytest.mark.parametrize("encoding", ["libx264 -pix_fmt yuv420p", "png -pix_fmt rgba"])
+@pytest.mark.slow
 def test_prores_layers_of_a_video_file(run, encoding, tmp_path):
     video, masks = tmp_path / "clip.mov", tmp_path / "masks.npy"
     frames = run.folder.parent / "clip" / "%d.png"
@@ -233,6 +244,7 @@ def test_layers_of_another_export_are_refused_and_kept(run, name, tmp_path):
     assert {path for path in tmp_path.rglob("*") if path.is_file()} == files
 
 
+@pytest.mark.slow
 def test_an_interrupted_export_is_repeated_beside_other_files(run, exported, tmp_path, capsys):
     out = shutil.copytree(exported, tmp_path / "out")
     (out / "layers.json").rename(out / "object_5_graded.mov")

@@ -60,8 +60,8 @@ def test_uniform_masks_are_rejected(plate_run, tmp_path, value, message):
 
 
 def test_matte_recovers_fractional_coverage(monkeypatch):
+    monkeypatch.setattr("numba.config.DISABLE_JIT", True)  # the import would compile for a minute
     pytest.importorskip("pymatting")
-    monkeypatch.setattr("numba.config.DISABLE_JIT", True)  # it would compile for minutes
     y, x = np.mgrid[:250, :70]
     disc = ((y - 120) ** 2 + (x - 35) ** 2 < 20**2).astype(np.float32)
     covered = cv2.GaussianBlur(disc, (0, 0), 1)

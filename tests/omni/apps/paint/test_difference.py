@@ -29,7 +29,7 @@ def save_and_load(image, quality):
     return cv2.imdecode(encoded, cv2.IMREAD_COLOR)[..., ::-1]
 
 
-@pytest.mark.parametrize("quality", [None, 75, 50])
+@pytest.mark.parametrize("quality", [None, pytest.param(75, marks=pytest.mark.slow), 50])
 @pytest.mark.parametrize("shift", SHIFTS)
 def test_only_the_edits_are_found(shift, quality):
     copy = SHIFTS[shift].astype(float)

@@ -72,7 +72,13 @@ def compute_iou(painter, paint, t):
 
 
 @pytest.mark.parametrize(
-    "windows, first_flow_frame, device", [(0, None, "cpu"), (1, 1, "cpu"), (2, None, "cuda")]
+    "windows, first_flow_frame, device",
+    [
+        (0, None, "cpu"),
+        (1, 1, "cpu"),
+        (2, None, "cpu"),
+        pytest.param(2, None, "cuda", marks=pytest.mark.slow),
+    ],
 )
 def test_paint_passes_behind_an_occluder(store, fields, windows, first_flow_frame, device):
     """Points that are hidden in the frames that two windows share return by way of flow.
@@ -90,10 +96,18 @@ def test_paint_passes_behind_an_occluder(store, fields, windows, first_flow_fram
     assert list(painter.find_flow_frames()) == list(range(first_flow_frame or 10, 10))
 
 
-def test_frames_are_reported_in_which_much_paint_returns_by_way_of_flow(store, fields):
-    """The square hides much of the paint in all shared frames, which are 4 to 6."""
-    painter = make_painter(store, make_paint(np.s_[36:90, 72:108]), fields=fields)
-    assert list(painter.find_flow_frames()) == [7, 8, 9]
+def test_frames_are_reported_in_which_much_paint_returns_by_way_of_flow(store, fields, monkeypatch):
+    """The square hides a part of the paint in all shared frames, which are 4 to 6.
+
+    That part is 31%, 51% and 56% of the paint that is visible in frames 7 to 9.
+    """
+    painter = make_painter(store, make_paint(np.s_[36:90, 80:116]), fields=fields)
+    reported = painter.find_flow_frames()
+    monkeypatch.setattr("omni.apps.paint.painting.REPORTED_FLOW_FRACTION", -1)
+    fractions = painter.find_flow_frames()
+    assert all(0.15 < fractions[t] < 0.6 for t in (7, 8, 9))
+    assert all(fractions[t] < 0.1 for t in range(1, 7))
+    assert reported and reported == {t: part for t, part in fractions.items() if part > 0.25}
 
 
 def test_paint_across_two_surfaces_moves_with_both(store, fields):

@@ -3,6 +3,7 @@
 import re
 import shlex
 import subprocess
+from functools import partial
 
 import av
 import imageio_ffmpeg
@@ -27,6 +28,8 @@ BEEP = """-f lavfi -i "aevalsrc='sin(6000*t)*between(t,0.24,0.28)':s=48000:d=0.4
 TAGS = "-vf setparams=colorspace={}:color_primaries={}:color_trc={}"
 BT709, HLG = TAGS.format(*["bt709"] * 3), TAGS.format("bt2020nc", "bt2020", "arib-std-b67")
 VARIABLE = """-vf "setpts='if(lt(N,7),N,2*N-7)'" -fps_mode passthrough"""
+
+slow_case = partial(pytest.param, marks=pytest.mark.slow)
 
 
 @pytest.fixture(autouse=True)
@@ -85,21 +88,21 @@ def assert_same_colors(name, out):
     ("suffix", "options"),
     [
         ("mp4", "-pix_fmt yuv420p"),
-        ("mp4", f"-pix_fmt yuvj420p {BT709}"),
+        slow_case("mp4", f"-pix_fmt yuvj420p {BT709}"),
         ("mp4", f"-pix_fmt yuv420p10le {HLG}"),
-        ("mov", f"-pix_fmt yuv420p10le -c:v libx265 {HLG}"),
+        slow_case("mov", f"-pix_fmt yuv420p10le -c:v libx265 {HLG}"),
         ("mp4", f"-pix_fmt yuv422p {VARIABLE}"),
-        ("mkv", f"-pix_fmt yuv420p {VARIABLE}"),
+        slow_case("mkv", f"-pix_fmt yuv420p {VARIABLE}"),
         ("mp4", "-pix_fmt yuv444p -vf crop=63:47"),
         ("mp4", "-pix_fmt yuv420p -vf setsar=4/3"),
-        ("mkv", "-pix_fmt yuv420p -vf setsar=4/3 -c:a aac"),
+        slow_case("mkv", "-pix_fmt yuv420p -vf setsar=4/3 -c:a aac"),
         ("mp4", "-pix_fmt yuv420p -output_ts_offset 1.4"),
-        ("mp4", "-pix_fmt yuv420p -vf setpts=PTS+3 -fps_mode passthrough"),
-        ("mov", f"-pix_fmt yuv422p10le -c:v prores_ks -c:a pcm_s24le {BT709}"),
+        slow_case("mp4", "-pix_fmt yuv420p -vf setpts=PTS+3 -fps_mode passthrough"),
+        slow_case("mov", f"-pix_fmt yuv422p10le -c:v prores_ks -c:a pcm_s24le {BT709}"),
         ("mov", f"-pix_fmt yuva444p10le -c:v prores_ks {BT709}"),
         ("mkv", "-pix_fmt gray16le -c:v ffv1 -c:a flac"),
-        ("mkv", "-pix_fmt bgra -c:v ffv1"),
-        ("mkv", "-pix_fmt gbrp12le -c:v ffv1"),
+        slow_case("mkv", "-pix_fmt bgra -c:v ffv1"),
+        slow_case("mkv", "-pix_fmt gbrp12le -c:v ffv1"),
         ("webm", f"-pix_fmt yuva420p {BT709},crop=63:47"),
     ],
 )

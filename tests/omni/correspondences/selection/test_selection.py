@@ -213,6 +213,7 @@ def test_training_selects_the_best_candidate_and_predicts_its_error(script, clip
     assert 0.45 < within < 0.95, "the target quantile is 72%"
 
 
+@pytest.mark.slow
 def test_resumed_training_gives_identical_weights(script, clips, tmp_path):
     train = script["train"]
     with pytest.MonkeyPatch.context() as patch:
@@ -225,6 +226,7 @@ def test_resumed_training_gives_identical_weights(script, clips, tmp_path):
         assert torch.equal(tensor, other)
 
 
+@pytest.mark.slow
 def test_training_averages_the_weights_of_its_second_half(script, clips):
     history = []
 

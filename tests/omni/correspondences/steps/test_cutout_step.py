@@ -88,6 +88,7 @@ def test_dense_tracks_and_explanations_use_the_cutout(run):
     assert run.explain(QUERIES[0].tolist()).source[-1] == "object cutout"
 
 
+@pytest.mark.slow
 def test_interrupted_cutout_resumes_to_the_same_flow(run, clip, tmp_path, monkeypatch):
     shutil.copytree(run.folder, tmp_path / "run", ignore=shutil.ignore_patterns("cutouts"))
     with pytest.raises(DamagedError, match="cutouts"):

@@ -47,6 +47,9 @@ GRADIENTS = {
 }
 """Parameters that each loss trains: couplings by axis, the volume's outputs, and the exposure."""
 
+NO_INPUTS = {"long_tracks": ""}
+"""Keys of the stages before the fit, which learns from exact tracks here."""
+
 PIXELS = pixel_centers(SIZE)
 QUERIES = grid_queries((2 * SIZE[0], 2 * SIZE[1]), 2, 6)
 TRUTH, VISIBLE = compute_truth(QUERIES[:, :0:-1] / 2, QUERIES[:, 0])
@@ -76,7 +79,16 @@ def fit(store, tmp_path_factory):
     return fit
 
 
-@pytest.fixture(params=presets())
+def list_distinct_presets():
+    """Return the presets, without those whose fit differs from another's only in `REDUCED`."""
+    configs = {preset: override(load_config(preset), **REDUCED) for preset in presets()}
+    distinct = {FIT.key(NO_INPUTS, config): preset for preset, config in configs.items()}
+    # The components of omnimotion-cpu are those of the default preset.
+    slow = {"omnimotion-cpu": pytest.mark.slow}
+    return [pytest.param(preset, marks=slow.get(preset, ())) for preset in distinct.values()]
+
+
+@pytest.fixture(params=list_distinct_presets())
 def trained(request, fit):
     return fit(request.param)
 

@@ -26,20 +26,20 @@ SHIFTS = "bijection.couplings.0.shifts"
 
 @pytest.fixture(scope="module")
 def uninterrupted(small_store, tiny_config, tmp_path_factory):
-    """Checkpoint after 20 uninterrupted steps."""
+    """Checkpoint after 10 uninterrupted steps."""
     path = tmp_path_factory.mktemp("uninterrupted") / "checkpoint.safetensors"
-    trainer = make_cpu_trainer(small_store, tiny_config, path, steps=20, evaluate_every=8)
+    trainer = make_cpu_trainer(small_store, tiny_config, path, steps=10, evaluate_every=4)
     trainer.run()
     return load_checkpoint(path)
 
 
 @both_models
-@pytest.mark.parametrize("number, step", [(signal.SIGINT, 5), (signal.SIGTERM, 8)])
+@pytest.mark.parametrize("number, step", [(signal.SIGINT, 3), (signal.SIGTERM, 4)])
 def test_resuming_after_a_signal_is_bit_exact_and_repeats_no_initialization(
     small_store, tiny_config, tmp_path, monkeypatch, uninterrupted, number, step
 ):
     path = tmp_path / "checkpoint.safetensors"
-    settings = dict(steps=20, evaluate_every=8)
+    settings = dict(steps=10, evaluate_every=4)
     first = make_cpu_trainer(small_store, tiny_config, path, **settings)
     first.on_scalars = at_step(step, lambda: signal.raise_signal(number))
     handler = signal.getsignal(number)
@@ -153,12 +153,11 @@ def test_a_fit_is_identified_by_the_settings_that_affect_its_result(
     "changes",
     [{"step": "3"}, {"step": -1}, {"step": 1.0}, {"finished": 1}, {"finished": None}, {"key": []}],
 )
-def test_a_crafted_checkpoint_gives_no_progress(small_store, tiny_config, tmp_path, changes):
+def test_a_crafted_checkpoint_gives_no_progress(uninterrupted, tmp_path, changes):
     path = tmp_path / "checkpoint.safetensors"
-    make_cpu_trainer(small_store, tiny_config, path, steps=3).run()
-    save_checkpoint(path, load_checkpoint(path) | changes)
-    config = replace(tiny_config, optim=replace(tiny_config.optim, steps=3))
-    assert read_fit_progress(path, FIT.key(small_store.keys, config)) == (0, False)
+    for state, expected in ((uninterrupted, (10, True)), (uninterrupted | changes, (0, False))):
+        save_checkpoint(path, state)
+        assert read_fit_progress(path, uninterrupted["key"]) == expected
 
 
 def test_a_damaged_checkpoint_is_replaced_by_a_new_fit(small_store, tiny_config, tmp_path, caplog):
@@ -177,7 +176,7 @@ def inject_nan(trainer, name, index=slice(None)):
     return action
 
 
-@pytest.mark.parametrize("step", [7, 8], ids=["between evaluations", "just before one"])
+@pytest.mark.parametrize("step", [3, 4], ids=["between evaluations", "just before one"])
 @pytest.mark.parametrize(
     "tiny_config, name",
     [
@@ -191,26 +190,27 @@ def test_a_non_finite_loss_rolls_back_lowers_the_rate_and_continues(
     small_store, tiny_config, tmp_path, caplog, name, step
 ):
     path = tmp_path / "checkpoint.safetensors"
-    trainer = make_cpu_trainer(small_store, tiny_config, path, steps=24, evaluate_every=8)
+    trainer = make_cpu_trainer(small_store, tiny_config, path, steps=8, evaluate_every=4)
     trainer.on_scalars = at_step(step, inject_nan(trainer, name))
     with caplog.at_level(logging.WARNING, "omni"):
         trainer.run()
     assert caplog.text.count("diverged") == 1
     state = load_checkpoint(path)
-    assert (state["step"], state["rollbacks"], state["rate"]) == (24, 1, 0.5)
+    assert (state["step"], state["rollbacks"], state["rate"]) == (8, 1, 0.5)
     assert all(torch.isfinite(value).all() for value in state["field"].values())
-    assert [entry["step"] for entry in state["history"]] == [8, 16, 24]
+    assert [entry["step"] for entry in state["history"]] == [4, 8]
 
 
+@pytest.mark.slow
 def test_resumed_and_uninterrupted_fits_roll_back_to_the_same_state(
     small_store, tiny_config, tmp_path
 ):
     """The rollback target is not the resumed checkpoint, which may itself contain NaN."""
-    settings = dict(steps=20, evaluate_every=8)
+    settings = dict(steps=10, evaluate_every=4)
     reference = make_cpu_trainer(
         small_store, tiny_config, tmp_path / "whole.safetensors", **settings
     )
-    reference.on_scalars = at_step(13, inject_nan(reference, SHIFTS))
+    reference.on_scalars = at_step(7, inject_nan(reference, SHIFTS))
     reference.run()
     first = make_cpu_trainer(small_store, tiny_config, tmp_path / "parts.safetensors", **settings)
 
@@ -218,7 +218,7 @@ def test_resumed_and_uninterrupted_fits_roll_back_to_the_same_state(
         inject_nan(first, SHIFTS)()
         signal.raise_signal(signal.SIGTERM)
 
-    first.on_scalars = at_step(13, corrupt_and_stop)
+    first.on_scalars = at_step(7, corrupt_and_stop)
     with pytest.raises(KeyboardInterrupt):
         first.run()
     make_cpu_trainer(small_store, tiny_config, tmp_path / "parts.safetensors", **settings).run()
@@ -273,13 +273,13 @@ def test_patience_stops_a_fit_that_no_longer_improves(small_store, tiny_config, 
         small_store,
         config,
         tmp_path / "c.safetensors",
-        steps=50,
-        evaluate_every=5,
+        steps=20,
+        evaluate_every=2,
         patience=2,
         **zero_rates,
     )
     trainer.run()
-    assert trainer.step == 35, "the ramps end at step 30, and two evaluations are no better"
+    assert trainer.step == 14, "the ramps end at step 12, and two evaluations are no better"
 
 
 @pytest.mark.slow

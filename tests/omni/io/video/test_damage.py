@@ -81,6 +81,7 @@ def test_damage_after_the_selection_counts_only_if_it_is_inherited(tmp_path, cap
     assert open_video(damaged, stop=5).damaged_frames.tolist() == [False] * 4 + [True]
 
 
+@pytest.mark.slow
 def test_store_records_the_damage_among_the_processed_frames(tmp_path):
     intact, damaged = write_clips(tmp_path, "mp4", H264, 6)
     settings = ["data.start=1", "data.stride=3", "descriptors.provider=none", "flow.workers=1"]

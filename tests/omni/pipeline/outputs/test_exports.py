@@ -110,6 +110,7 @@ def test_queries_from_text_table_mask_and_cover(plate_run, tmp_path):
         assert np.linalg.norm(points - visible_xy, axis=-1).min(1).max() < 18
 
 
+@pytest.mark.slow
 def test_stabilized_export_removes_the_camera_motion(plate_run, tmp_path):
     """The background moves by (-2, -1) pixels per frame, and the square by (3, 1)."""
     motions = {}

@@ -69,6 +69,7 @@ def test_an_object_is_judged_from_its_first_appearance_to_its_last(assess):
 
 
 @pytest.mark.parametrize("broken, t", [((), 0), (range(12), 0), (range(4), 11)])
+@pytest.mark.slow
 def test_an_object_with_one_mask_is_judged_in_the_other_frames(assess, broken, t):
     labels = np.full((12, 48, 64), 255, np.uint8)
     labels[t], labels[t, 10:16, 10:16] = 0, 3

@@ -208,6 +208,7 @@ def test_changes_are_undone_and_redone_in_order(small_store, tmp_path):
         edits.add(Edit("pin", (0.0, 1.5, 2.5), 1, x=1e4, y=1))
 
 
+@pytest.mark.slow
 def test_undo_and_redo_agree_with_a_two_stack_model(small_store, tmp_path):
     folder = shutil.copytree(small_store.run, tmp_path / "run")
 

@@ -105,7 +105,7 @@ def measure_background_drift(paths, visible, shake, model):
 @pytest.mark.parametrize("model", ["translation", "similarity", "affine", "perspective"])
 @pytest.mark.parametrize("center", [(310, 240), (0, 240)], ids=["centered", "at the side"])
 def test_a_large_densely_tracked_foreground_is_ignored(model, center):
-    grid, t = make_grid(20), np.arange(16)
+    grid, t = make_grid(40), np.arange(16)
     distance = length(grid - center)
     on_object = distance < np.quantile(distance, 0.45)
     swaying = grid[on_object, None] + np.outer(np.sin(t / 3), (10, 0))

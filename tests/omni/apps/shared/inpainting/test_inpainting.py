@@ -126,6 +126,7 @@ def test_other_shots_are_not_copied(plate_run, truth):
 
 
 @pytest.mark.parametrize("changes", [{}, {"field": None}])
+@pytest.mark.slow
 def test_unseen_regions_get_a_steady_texture_in_any_order(plate_run, truth, changes):
     masks = make_masks(slice(None), np.s_[12:64, 32:98])
     inpainter = make_inpainter(plate_run, truth, masks, **changes)

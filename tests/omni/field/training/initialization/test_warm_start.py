@@ -4,7 +4,7 @@ import signal
 
 import pytest
 import torch
-from training_helpers import both_models, diff_states, make_cpu_trainer
+from training_helpers import diff_states, make_cpu_trainer
 
 from omni.field.checkpoint import load_checkpoint
 from omni.field.training import loop
@@ -43,10 +43,14 @@ def kill(_):
     raise SystemExit  # unlike a signal, this leaves no time to save
 
 
-@both_models
+def terminate(_):
+    signal.raise_signal(signal.SIGTERM)
+
+
 @pytest.mark.parametrize(
-    "stop, error, resumed_step",
-    [(kill, SystemExit, 6), (lambda _: signal.raise_signal(signal.SIGTERM), Interrupted, 7)],
+    "tiny_config, stop, error, resumed_step",
+    [("grids", kill, SystemExit, 6), ("networks", terminate, Interrupted, 7)],
+    indirect=["tiny_config"],
 )
 def test_a_stopped_warm_start_resumes_and_gives_the_same_fit(
     small_store, tiny_config, tmp_path, watch, stop, error, resumed_step
