@@ -1,15 +1,18 @@
 """Compute the GPU memory that each preset needs, by counting the bytes of its live tensors.
 
     python benchmarks/gpu_memory.py --frames 50 100 -o gpu_memory.json
+    python benchmarks/gpu_memory.py --tracker bootstapir tapir cotracker3
 
 No GPU is needed. omni's own code runs on the simulated CUDA device of the tests, with tensors that
 have a size but no values. All activations count as float32, and attention as a fused kernel. The
 CUDA context, the workspaces of libraries and the allocator's fragmentation are not counted.
 
-The weights of DINOv2 and SAM 2 are downloaded if a preset uses them.
+The weights of DINOv2 and SAM 2 are downloaded if a preset uses them. With `--tracker`, the table
+is that of one call of each trained tracker instead, whose code and weights are downloaded too.
 """
 
 import argparse
+import itertools
 import math
 import sys
 import tempfile
@@ -25,10 +28,12 @@ import numpy as np
 import torch
 from record import format_markdown, write_record
 from torch import Tensor
+from torch.fx.experimental import _config
 from torch.utils._pytree import tree_leaves, tree_map_only
 from torchvision.models import optical_flow
 
 from omni.config import Config, FlowConfig, load_config
+from omni.correspondences.imported.named import NAMED_TRACKERS, NamedTracker
 from omni.field.handover import BATCH_POSITIONS
 from omni.field.model.bijection import Bijection
 from omni.field.model.field import Field
@@ -52,6 +57,10 @@ import devices
 TYPICAL_KNOTS = 14
 TYPICAL_VOXELS_PER_PIXEL = 10
 """Size of a field, which is not known before its initialization."""
+
+TRACKER_FRAME_SIZE = (480, 854)
+TRACKER_CALLS = ((100, 512), (100, 128), (50, 128))
+"""Numbers of frames and queries."""
 
 PRESETS = ("draft", "cpu", "default", "omnimotion-cpu", "omnimotion")
 
@@ -235,20 +244,38 @@ def measure_preset(config: Config, num_frames: int, video_size: Size) -> dict[st
     return networks | field | {"peak": max(sum(networks.values()), sum(field.values()))}
 
 
+def measure_tracker(name: str, num_frames: int, num_queries: int) -> int:
+    """Return the peak bytes of one call of a trained tracker, with its weights."""
+    video = np.zeros((num_frames, *TRACKER_FRAME_SIZE, 3), np.uint8)
+    # Boolean masks have no values either, so they count as selecting everything.
+    with _config.patch(meta_nonzero_assume_all_nonzero=True), count_bytes() as meter:
+        NamedTracker(name, DEVICE)(video, np.ones((num_queries, 3), np.float32))
+    return meter.peak
+
+
+def to_gigabytes(sizes: dict[str, int]) -> dict[str, float]:
+    """Convert numbers of bytes for the table."""
+    return {name: round(size / 1e9, 1) for name, size in sizes.items()}
+
+
 def main() -> None:
-    """Print the memory of each preset and stage in GB."""
+    """Print the memory of each preset and stage, or of each tracker and size of a call, in GB."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--config", nargs="+", default=PRESETS, help="presets or YAML files")
     parser.add_argument("--frames", type=int, nargs="+", default=[100], help="lengths of the video")
     parser.add_argument("--size", type=int, nargs=2, default=(1080, 1920), metavar=("H", "W"))
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE")
+    parser.add_argument("--tracker", nargs="+", choices=NAMED_TRACKERS, help="trained trackers")
     parser.add_argument("-o", "--out", type=Path, help="JSON to write")
     options, rows = parser.parse_args(), []
-    for preset in options.config:
-        for count in options.frames:
+    if options.tracker:
+        for count, queries in TRACKER_CALLS:
+            sizes = {name: measure_tracker(name, count, queries) for name in options.tracker}
+            rows.append({"frames": count, "queries": queries, **to_gigabytes(sizes)})
+    else:
+        for preset, count in itertools.product(options.config, options.frames):
             stages = measure_preset(load_config(preset, options.set), count, tuple(options.size))
-            gigabytes = {name: round(size / 1e9, 1) for name, size in stages.items()}
-            rows.append({"preset": preset, "frames": count, **gigabytes})
+            rows.append({"preset": preset, "frames": count, **to_gigabytes(stages)})
     print(format_markdown(list(rows[0]), [list(row.values()) for row in rows]))
     if options.out:
         write_record(options.out, results=rows)

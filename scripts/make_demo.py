@@ -17,6 +17,8 @@ from scripts.synthetic.clip import SyntheticClip, make_clip
 from scripts.synthetic.scenes import SCENES
 
 FPS = 24.0
+CRF = 8
+"""Quality of the video, which is nearly lossless."""
 QUERY_STRIDE_PX = 16
 """Spacing of the ground-truth query grid."""
 
@@ -29,10 +31,15 @@ def parse_size(text: str) -> tuple[int, int]:
     return height, width
 
 
+def choose_query_frames(num_frames: int) -> list[int]:
+    """Return four evenly spaced frames, or fewer in a very short clip."""
+    last = num_frames - 1
+    return sorted({0, last // 3, 2 * last // 3, last})
+
+
 def make_queries(clip: SyntheticClip) -> np.ndarray:
     """Return (N, 3) queries (t, y, x) on a grid in four evenly spaced frames."""
-    last = len(clip.video) - 1
-    frames = sorted({0, last // 3, 2 * last // 3, last})
+    frames = choose_query_frames(len(clip.video))
     return np.concatenate([grid_queries(clip.size, frame, QUERY_STRIDE_PX) for frame in frames])
 
 
@@ -50,7 +57,7 @@ def main() -> None:
     tracks, visible = clip.track(queries)
     arguments.out.mkdir(parents=True, exist_ok=True)
     video = arguments.out / f"{clip.name}.mp4"
-    write_video(video, clip.video, FPS, crf=8)
+    write_video(video, clip.video, FPS, crf=CRF)
     np.savez_compressed(
         arguments.out / f"{clip.name}_truth.npz",
         tracks=tracks.astype(np.float32),

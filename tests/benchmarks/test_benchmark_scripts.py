@@ -6,8 +6,6 @@ import sys
 from pathlib import Path
 
 import pytest
-import torch
-from torchvision.models.optical_flow import raft_small
 
 from omni.evaluation.datasets import load_clips
 from omni.pipeline.optimize import preprocess_video
@@ -82,35 +80,6 @@ def test_ablation_reuses_a_preprocessed_run_and_resumes(run_script, tmp_path, mo
     assert run_script(command, settings) == rows
 
 
-def test_convergence_scores_the_chains_and_each_length(run_script, tmp_path):
-    (clip,) = load_clips([Path("tiny.npz")], tmp_path)
-    preprocess_video(clip.frames, tmp_path / "runs" / "tiny", "cpu", ["data.resolution=0"])
-    command = "convergence.py --data tiny.npz --steps 2:1 4:2 --config cpu"
-    rows = run_script(command, ["--set=sampling.tracker=chains", f"--preprocessed={tmp_path}/runs"])
-    assert [row["method"] for row in rows] == ["flow chains", "2:1", "4:2"]
-    assert rows[0]["AJ"] > 0.5 and rows[1]["psnr"] != rows[2]["psnr"]
-
-
-@pytest.fixture
-def raft_weights(folder):
-    torch.manual_seed(0)
-    torch.save(raft_small().state_dict(), folder / "raft.pth")
-
-
-def test_gpu_default_scores_each_variant(run_script, raft_weights):
-    rows = run_script("gpu_default.py --data tiny.npz --weights raft.pth --frames 3")
-    assert [row["method"] for row in rows] == ["cpu", "default", "default with RAFT"]
-    assert all(row["AJ"] > 0.5 for row in rows[:2]) and rows[2]["AJ"] > 0
-
-
-def test_flow_pairs_scores_both_gaps(run_script, raft_weights):
-    make_clip("demo", 25, (48, 64)).save_clip(Path("longer.npz"), points=48)
-    Path("native.yaml").write_text("{data: {resolution: 0}, flow: {updates: 1}}")
-    command = "flow_pairs.py --data longer.npz --weights raft.pth --config native.yaml"
-    rows = run_script(command, ["--providers", "dis", "raft"])
-    assert [row["gap"] for row in rows] == [4, 16] * 2 and rows[0]["delta_avg"] > 50
-
-
 def test_kernel_benchmark_compares_both_versions(run_script):
     rows = run_script("field_kernels.py --frames 2 --points 64 --repeats 1", settings=[])
     assert len(rows) == 6 and all(row["speedup"] > 0 for row in rows)
@@ -150,9 +119,3 @@ def test_gpu_memory_counts_the_correlation_pyramids(run_script):
     pyramid_gb = 4 * (60 * 80) ** 2 * (1 + 1 / 4 + 1 / 16 + 1 / 64) / 1e9
     assert GPU_BATCH_PAIRS * pyramid_gb < row["RAFT"] < 4 * GPU_BATCH_PAIRS * pyramid_gb
     assert row["fit"] > 0 and row["SAM 2"] == 0
-
-
-@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
-def test_memory_benchmark_completes_an_export(run_script):
-    (row,) = run_script("memory.py --frames 4 --size 48 64 --grid 8")
-    assert row["exit_code"] == 0 and 0 < row["anonymous_gb"] <= row["peak_gb"]

@@ -1,0 +1,7 @@
+"""The accuracy check behind `make accuracy`.
+
+clips     generates and assembles the videos with their ground truth
+suites    declares the groups of clips, and tracks them with `omni benchmark`
+figures   reduces the scores to figures, and compares them with the recorded ones
+tables    formats that comparison, and the tables of the documents
+"""

@@ -1,0 +1,253 @@
+"""Declare the groups of clips that are scored, and track them with the `cpu` preset.
+
+WORK/clips/                 generated and assembled clips
+WORK/SUITE/                 output folder of `omni benchmark`, with a run for each clip
+WORK/SUITE-seedK/           the same for another seed, to measure the noise
+WORK/SUITE-HASH/            the same for other settings
+"""
+
+import json
+import os
+import shutil
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Literal
+
+from benchmarks.accuracy.clips import GeneratedClip, assemble_full_length
+from omni.batch.benchmark import run_benchmark
+from omni.cluster.api import Cluster
+from omni.errors import OmniError
+from omni.evaluation.metrics import Mode
+from omni.evaluation.scores import Row
+from omni.runtime.cores import count_usable_cores
+from omni.runtime.files import atomic_path, make_folder, read_json, remove, write_atomic
+from omni.runtime.hashing import digest
+from omni.storage.layout import RunPaths
+
+__all__ = ["SUITES", "Reuse", "Suite", "Workspace", "track_suite"]
+
+Reuse = Literal["none", "preprocess", "fit"]
+
+PRESET = "cpu"
+FITTED = "optimize", "dense", "field"
+UNFITTED = "track", "mft"
+OCCLUSION_METRICS = "AJ", "delta_avg", "OA", "delta_reappeared", "delta_occluded"
+
+DEMO = GeneratedClip("demo", 32, (192, 256), num_queries=256)
+"""The video of `make demo`."""
+
+SHAKE = GeneratedClip("shake", 12, (288, 320), num_queries=256)
+"""Fast, blurred objects, which get cutouts, and hide and reveal points within a few frames."""
+
+FULL_LENGTH_CLIPS = """
+    bike-packing breakdance camel dog gold-fish horsejump-high india libby paragliding-launch
+    parkour
+""".split()
+DAVIS_CLIPS = sorted(
+    [*FULL_LENGTH_CLIPS, "car-shadow", "drift-straight", "judo", "motocross-jump", "scooter-black"]
+)
+
+
+@dataclass(frozen=True)
+class Workspace:
+    """The folders and the cache policy of one check.
+
+    Attributes:
+        work: Folder for the clips and the runs.
+        data: Folder of the datasets, or None for the generated clips alone.
+        reuse: Last stage to keep even if other code computed it.
+        settings: Overrides of the preset for all suites.
+    """
+
+    work: Path
+    data: Path | None = None
+    reuse: Reuse = "none"
+    settings: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True)
+class Suite:
+    """A group of clips whose scores are averaged.
+
+    Attributes:
+        name: Name of its folder, and on the command line.
+        title: Name in the tables.
+        generated: Its clip, unless it has `folders`.
+        folders: Its dataset within the data folder, or the two that `assemble_full_length` joins.
+        metrics: Keys of `figures.METRICS`.
+        methods: Methods of `omni benchmark`.
+        modes: Query modes.
+        settings: Overrides of the preset.
+        clips: Names of its clips in that dataset. A mean of other clips would not be comparable.
+        num_seeds: Number of seeds, including 0, on which the noise is measured.
+        repeated: Names of the clips that get the other seeds; empty selects all.
+        variant_of: Name of an earlier suite with the same clip, whose preprocessing it shares.
+    """
+
+    name: str
+    title: str
+    generated: GeneratedClip | None = None
+    folders: Sequence[str] = ()
+    metrics: Sequence[str] = OCCLUSION_METRICS
+    methods: Sequence[str] = FITTED
+    modes: Sequence[Mode] = ("given",)
+    settings: Sequence[str] = ()
+    clips: Sequence[str] = ()
+    num_seeds: int = 6
+    repeated: Sequence[str] = ()
+    variant_of: str = ""
+
+
+SUITES = (
+    Suite("demo", "Demo, one window", DEMO),
+    Suite(
+        "two_windows",
+        "Demo, two windows",
+        DEMO,
+        settings=["model.window=18"],
+        variant_of="demo",
+    ),
+    # Tolerances scale with the resolution, so only this suite runs them as a GPU's preset does.
+    Suite("384_rows", "Fast objects, 384 rows", SHAKE, settings=["data.resolution=384"]),
+    Suite(
+        "davis",
+        "DAVIS",
+        folders=["davis"],
+        metrics=("AJ", "delta_avg", "OA", "TC", "delta_reappeared", "within 2 sigma"),
+        methods=(*FITTED, *UNFITTED),
+        modes=("first", "strided"),
+        clips=DAVIS_CLIPS,
+        num_seeds=2,
+        repeated=("breakdance", "dog", "libby", "parkour"),
+    ),
+    Suite(
+        "full_length",
+        "DAVIS, last frame",
+        folders=["davis", "davis_rest"],
+        metrics=("last AJ", "last delta_avg", "last OA", "hidden ends"),
+        modes=("first",),
+        clips=FULL_LENGTH_CLIPS,
+        num_seeds=2,
+        repeated=("dog", "horsejump-high", "libby"),
+    ),
+    Suite(
+        "synthetic",
+        "Synthetic",
+        folders=["synthetic/dev"],
+        metrics=(*OCCLUSION_METRICS, "within 2 sigma"),
+        methods=(*FITTED, *UNFITTED),
+        clips=("curtain", "dash", "fence", "stack", "tumble"),
+        num_seeds=2,
+        repeated=("dash", "fence"),
+    ),
+    Suite(
+        "animals",
+        "Animal joints",
+        folders=["real"],
+        metrics=("delta_seg", "delta_3px"),
+        methods=(*FITTED, *UNFITTED),
+        clips=("camel", "dog", "horsejump-high"),
+        num_seeds=2,
+        repeated=("horsejump-high",),
+    ),
+)
+
+
+def track_suite(suite: Suite, workspace: Workspace, seed: int = 0) -> list[Row]:
+    """Track the clips of a suite as far as they are not cached, and score them.
+
+    Args:
+        suite: Clips, methods and settings.
+        workspace: Folders and cache policy.
+        seed: Seed of the long tracks and the fit. Any but 0 selects only the repeated clips.
+
+    Returns:
+        The rows of `run_benchmark`, whose entry `tracks` is the full path of the prediction. The
+        entry `dataset` is the folder of the clips.
+
+    Raises:
+        OmniError: A dataset is missing, or a clip failed.
+    """
+    out = _locate_runs(workspace.work, suite.name, seed, workspace.settings)
+    dataset, clips = (
+        _prepare_dataset(suite, workspace, seed),
+        (seed and suite.repeated) or suite.clips,
+    )
+    if original := _locate_original_runs(suite, workspace, seed):
+        for run in original.glob("*/"):
+            if RunPaths(run).is_run and (not clips or run.name in clips):
+                _copy_run(run, out / run.name)
+    record = run_benchmark(
+        [dataset],
+        out,
+        PRESET,
+        ["device=cpu", f"seed={seed}", *suite.settings, *workspace.settings],
+        clips=clips,
+        methods=suite.methods,
+        modes=suite.modes,
+        reuse=workspace.reuse,
+        cluster=Cluster(jobs=count_usable_cores()),
+    )
+    for name, reason in record["failed"].items():
+        raise OmniError(f"the clip {name} of {suite.name} failed: {reason}")
+    return [row | {"tracks": out / row["tracks"], "dataset": dataset} for row in record["results"]]
+
+
+def _prepare_dataset(suite: Suite, workspace: Workspace, seed: int) -> Path:
+    if suite.generated:
+        return suite.generated.write(workspace.work / "clips", seed)
+    dataset, *rests = (workspace.data / folder for folder in suite.folders)
+    if rests:
+        folder = workspace.work / "clips" / suite.name
+        for name in suite.clips:
+            assemble_full_length(dataset / name, rests[0] / name, folder / name)
+        return folder
+    return dataset
+
+
+def _locate_runs(work: Path, name: str, seed: int, settings: Sequence[str] = ()) -> Path:
+    """Return a folder for each variant, because a run holds only one set of flows and one fit."""
+    parts = name, f"seed{seed}" if seed else "", digest(*settings) if settings else ""
+    return work / "-".join(filter(None, parts))
+
+
+def _locate_original_runs(suite: Suite, workspace: Workspace, seed: int) -> Path | None:
+    """Return the folder of the runs that a variant starts from, if it has any."""
+    if workspace.settings:
+        return _locate_runs(workspace.work, suite.name, seed)
+    if suite.variant_of:
+        return _locate_runs(workspace.work, suite.variant_of, seed)
+    return _locate_runs(workspace.work, suite.name, 0) if seed and not suite.generated else None
+
+
+def _copy_run(original: Path, run: Path) -> None:
+    """Start a run as a copy, so that it computes only the stages whose settings differ.
+
+    An existing run is kept, unless other code or another video has since changed the original.
+    """
+    source, version = RunPaths(original), _identify_run(original)
+    if version in (_identify_run(run), read_json(run / "original.json")):
+        return
+
+    def copy_file(path: str, copy: str) -> None:
+        # Finished arrays are large, and are never changed in place.
+        if path.endswith(".npy") and not path.endswith(".partial.npy"):
+            with suppress(OSError):
+                return os.link(path, copy)
+        shutil.copyfile(path, copy)
+
+    remove(run)
+    make_folder(run.parent)
+    with atomic_path(run) as temporary:
+        ignore = shutil.ignore_patterns(source.lock.name, source.log.name)
+        shutil.copytree(original, temporary, copy_function=copy_file, ignore=ignore)
+        write_atomic(temporary / "original.json", json.dumps(version).encode())
+
+
+def _identify_run(run: Path) -> list[object]:
+    """Return the identity of a run's video, and the hashes of the code behind its stages."""
+    paths = RunPaths(run)
+    manifest, provenance = (read_json(path) or {} for path in (paths.manifest, paths.provenance))
+    return [manifest.get("source"), provenance.get("preprocess"), provenance.get("fit")]
