@@ -14,8 +14,15 @@ DEMO := runs/demo
 # One thread per worker: torch's thread pools would compete for the cores.
 PYTEST := OMP_NUM_THREADS=1 $(BIN)/python -m pytest -q
 PARALLEL := -n 2 --dist loadfile
+QUICK := $(PYTEST) -m "not slow and not simulated"
+CORE_TESTS := $(addprefix tests/omni/,correspondences field pipeline tracking) tests/test_end_to_end.py
 
-.PHONY: demo test test-all docs lint fresh newest faults weights clean
+# The package as the wheel lays it out, in which omni.preprocess is a real folder.
+WHEEL := build/installed
+TYPES := types-linux types-win32 types-darwin
+
+.PHONY: demo test test-core test-others test-smoke test-all accuracy docs lint style imports \
+	$(TYPES) wheel readme fresh newest faults weights clean
 
 # Render a clip with known motion, track it, and print the accuracy.
 demo: .venv/runtime.stamp
@@ -24,30 +31,68 @@ demo: .venv/runtime.stamp
 	$(BIN)/python scripts/demo_report.py $(DEMO)
 
 # Doctests, the quick tests of every package, and one end-to-end run.
+# They run in two halves, because each xdist worker would import and collect everything.
 test: weights
-	$(PYTEST) --doctest-modules omni preprocess scripts/synthetic
-	$(PYTEST) $(PARALLEL) -m "not slow and not simulated"
+	$(MAKE) --jobs 2 --keep-going test-core test-others
+
+test-core: .venv/dev.stamp
+	$(QUICK) $(CORE_TESTS)
+
+test-others: .venv/dev.stamp
+	$(QUICK) $(addprefix --ignore=,$(CORE_TESTS)) --doctest-modules tests omni preprocess scripts/synthetic
+
+# One test of each slow kind: kill and resume, browser, Ray, simulated CUDA, simulated Windows.
+test-smoke: weights
+	$(PYTEST) $(PARALLEL) -rs \
+		tests/faults/test_interruption.py::test_killed_moved_and_corrupted_run_resumes_to_identical_tracks \
+		"tests/omni/viewer/test_browser.py::test_click_scrub_pin_and_undo[view]" \
+		"tests/omni/cluster/test_engines.py::test_one_video_on_a_cluster_gives_the_local_tracks[ray]"
+	$(PYTEST) $(PARALLEL) -rs \
+		"tests/simulated/test_devices.py::test_sparse_and_dense_tracks_on_cuda_equal_those_on_the_cpu[cuda:1-fused]" \
+		"tests/simulated/test_systems.py::test_killed_run_resumes_immediately_and_matches_linux[win]"
 
 # Adds the exhaustive fault, format and simulation suites. The simulated device needs fresh processes.
 test-all: test
 	$(PYTEST) $(PARALLEL) -m "slow and not simulated"
 	$(PYTEST) $(PARALLEL) -m simulated
 
+# Arguments of `make accuracy`, which the environment must not set by accident.
+DATA :=
+REUSE :=
+OPTIONS :=
+
+# Fail if the cpu preset tracks worse than recorded. DATA=FOLDER adds real clips, REUSE=preprocess or
+# REUSE=fit keeps those stages after a change, and OPTIONS=--help lists the other options.
+accuracy: .venv/runtime.stamp
+	$(BIN)/python -m benchmarks.accuracy $(if $(DATA),--data "$(DATA)") $(if $(REUSE),--reuse $(REUSE)) $(OPTIONS)
+
 # Build the documentation site in build/site.
 docs: .venv/docs.stamp
 	$(BIN)/mkdocs build --strict
 
-# Imports and types are checked on the wheel's layout, in which omni.preprocess is a real folder.
-lint: .venv/dev.stamp
+lint: style imports $(TYPES)
+
+style: .venv/dev.stamp
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/codespell
-	rm -rf build/installed
-	$(INSTALL) --no-deps --target build/installed .
-	cd build/installed && ../../$(BIN)/lint-imports ../../pyproject.toml --no-cache
-	cd build/installed && for system in linux win32 darwin; do \
-		../../$(BIN)/mypy --config-file ../../pyproject.toml --platform $$system \
-		--cache-dir ../../.mypy_cache/$$system || exit 1; done
+
+imports: wheel
+	cd $(WHEEL) && ../../$(BIN)/lint-imports ../../pyproject.toml --no-cache
+
+$(TYPES): types-%: wheel
+	cd $(WHEEL) && ../../$(BIN)/mypy --config-file ../../pyproject.toml --platform $* \
+		--cache-dir ../../.mypy_cache/$*
+
+wheel: .venv/dev.stamp
+	rm -rf $(WHEEL)
+	$(INSTALL) --no-deps --target $(WHEEL) .
+
+# Run the commands of the README on the built wheel, with the dependencies in .venv.
+readme: wheel weights
+	rm -rf build/readme
+	PYTHONPATH="$(abspath $(WHEEL))" $(BIN)/python scripts/documented_commands.py README.md \
+		--folder build/readme
 
 # Install the wheel without extras in a new environment, and run every documented command.
 FRESH := build/fresh
@@ -81,9 +126,14 @@ weights: .venv/dev.stamp
 	$(INSTALL) -e .
 	touch $@
 
-.venv/docs.stamp .venv/dev.stamp: .venv/%.stamp: pyproject.toml constraints.txt | .venv/pyvenv.cfg
-	$(INSTALL) -e ".[$*]"
-	touch $@
+# Each extra includes the smaller ones.
+.venv/docs.stamp: pyproject.toml constraints.txt | .venv/pyvenv.cfg
+	$(INSTALL) -e ".[docs]"
+	touch .venv/runtime.stamp $@
+
+.venv/dev.stamp: pyproject.toml constraints.txt | .venv/pyvenv.cfg
+	$(INSTALL) -e ".[dev]"
+	touch .venv/runtime.stamp .venv/docs.stamp $@
 
 clean:
 	rm -rf .venv build $(DEMO)

@@ -2,9 +2,9 @@
 
     python scripts/documented_commands.py README.md docs/how-to/*.md --folder build/examples
 
-Code blocks run in order and in this process, with reduced settings. Servers are started, asked for
-a page and stopped. A Python block whose title is a file name is saved as that file instead. The
-exit code is 1 if an example fails.
+Code blocks, and the commands in the last column of a table, run in order and in this process, with
+reduced settings. Servers are started, asked for a page and stopped. A Python block whose title is a
+file name is saved as that file instead. The exit code is 1 if an example fails.
 """
 
 import argparse
@@ -23,6 +23,7 @@ from urllib.request import urlopen
 import torch
 from PIL import Image, ImageDraw
 
+import omni
 from omni.cli.main import main as run_cli
 from omni.correspondences.external_tracker import resolve_tracker
 from omni.errors import OmniError
@@ -41,6 +42,7 @@ FAST_SETTINGS = (
     "output.render_side=32",
 )
 CONFIGURABLE_COMMANDS = ("optimize", "track", "batch")
+EXAMPLE = re.compile(r"^```(sh|python)\n(.*?)^```|\| `(omni [^`\n]+)` \|$", re.S | re.M)
 TUTORIAL_PATHS = {"runs/demo/demo.mp4": "clip.mp4", "runs/demo/run": "runs/clip"}
 """Substitutions that let the tutorial share the run of the other documents."""
 
@@ -55,6 +57,7 @@ def main() -> None:
     for tutorial_path, shared_path in TUTORIAL_PATHS.items():
         text = text.replace(tutorial_path, shared_path)
     examples = dict.fromkeys(extract_examples(text))
+    print(f"omni is imported from {Path(omni.__file__).parent}", flush=True)
     write_inputs(options.folder)
     for name, code in re.findall(r'^```python title="(\w+\.py)"\n(.*?)^```', text, re.S | re.M):
         (options.folder / name).write_text(code, encoding="utf-8")
@@ -65,14 +68,14 @@ def main() -> None:
 
 
 def extract_examples(text: str) -> Iterator[tuple[str, str]]:
-    """Yield (language, code) for each Python block and each `omni` command in a shell block."""
-    for language, block in re.findall(r"^```(sh|python)\n(.*?)^```", text, re.S | re.M):
+    """Yield (language, code) for each Python block, and each `omni` command of a block or table."""
+    for language, block, cell in EXAMPLE.findall(text):
         if language == "python":
             yield language, block
             continue
-        for line in block.replace("\\\n", " ").splitlines():
+        for line in (block or cell).replace("\\\n", " ").splitlines():
             if line.startswith("omni "):
-                yield language, shlex.join(shlex.split(line, comments=True))
+                yield "sh", shlex.join(shlex.split(line, comments=True))
 
 
 def write_inputs(folder: Path) -> None:
