@@ -161,7 +161,7 @@ def record_figures(
         if key not in noise:
             raise OmniError(f"the noise of {describe_figure(key)} is unknown: add --noise")
         code = {stage: rows[key.suite][0]["code"][stage] for stage in ("preprocess", "fit")}
-        figures[key] = Figure(round(value, 3), round(noise[key], 3), commit, code)
+        figures[key] = Figure(round(value, 5), round(noise[key], 3), commit, code)
     write_figures(
         RECORD, dict(sorted(figures.items(), key=lambda item: names.index(item[0].suite)))
     )

@@ -120,7 +120,6 @@ SUITES = (
         modes=("first", "strided"),
         clips=DAVIS_CLIPS,
         num_seeds=2,
-        repeated=("breakdance", "dog", "libby", "parkour"),
     ),
     Suite(
         "full_length",
@@ -140,7 +139,6 @@ SUITES = (
         methods=(*FITTED, *UNFITTED),
         clips=("curtain", "dash", "fence", "stack", "tumble"),
         num_seeds=2,
-        repeated=("dash", "fence"),
     ),
     Suite(
         "animals",
