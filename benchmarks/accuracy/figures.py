@@ -153,21 +153,20 @@ def estimate_noise(suite: Suite, seeds: Sequence[Sequence[Row]]) -> dict[Key, fl
     """Estimate the standard deviation of each figure between seeds.
 
     Clips are independent, so their variances add up. That of a clip is the figure's variance when
-    only this clip changes its seed. The clips that were repeated stand for the others.
+    only this clip changes its seed. Two seeds of many clips thus give a usable estimate.
 
     Args:
         suite: Suite of the rows.
-        seeds: Rows of `track_suite` for each seed. The first has all clips, and the others the
-            same subset.
+        seeds: Rows of `track_suite` for each seed.
     """
     noise = {}
     for key in _list_keys(suite):
         first, *others = ({row["clip"]: row for row in _select(rows, key)} for rows in seeds)
         variances = []
-        for clip in others[0]:
+        for clip in first:
             variants = (first | {clip: rows[clip]} for rows in (first, *others))
             variances.append(variance(METRICS[key.metric].compute([*v.values()]) for v in variants))
-        noise[key] = math.sqrt(len(first) * fmean(variances))
+        noise[key] = math.sqrt(sum(variances))
     return noise
 
 

@@ -82,7 +82,6 @@ class Suite:
         settings: Overrides of the preset.
         clips: Names of its clips in that dataset. A mean of other clips would not be comparable.
         num_seeds: Number of seeds, including 0, on which the noise is measured.
-        repeated: Names of the clips that get the other seeds; empty selects all.
         variant_of: Name of an earlier suite with the same clip, whose preprocessing it shares.
     """
 
@@ -96,7 +95,6 @@ class Suite:
     settings: Sequence[str] = ()
     clips: Sequence[str] = ()
     num_seeds: int = 6
-    repeated: Sequence[str] = ()
     variant_of: str = ""
 
 
@@ -129,7 +127,6 @@ SUITES = (
         modes=("first",),
         clips=FULL_LENGTH_CLIPS,
         num_seeds=2,
-        repeated=("dog", "horsejump-high", "libby"),
     ),
     Suite(
         "synthetic",
@@ -148,7 +145,6 @@ SUITES = (
         methods=(*FITTED, *UNFITTED),
         clips=("camel", "dog", "horsejump-high"),
         num_seeds=2,
-        repeated=("horsejump-high",),
     ),
 )
 
@@ -159,7 +155,7 @@ def track_suite(suite: Suite, workspace: Workspace, seed: int = 0) -> list[Row]:
     Args:
         suite: Clips, methods and settings.
         workspace: Folders and cache policy.
-        seed: Seed of the long tracks and the fit. Any but 0 selects only the repeated clips.
+        seed: Seed of the long tracks and the fit.
 
     Returns:
         The rows of `run_benchmark`, whose entry `tracks` is the full path of the prediction. The
@@ -169,20 +165,17 @@ def track_suite(suite: Suite, workspace: Workspace, seed: int = 0) -> list[Row]:
         OmniError: A dataset is missing, or a clip failed.
     """
     out = _locate_runs(workspace.work, suite.name, seed, workspace.settings)
-    dataset, clips = (
-        _prepare_dataset(suite, workspace, seed),
-        (seed and suite.repeated) or suite.clips,
-    )
+    dataset = _prepare_dataset(suite, workspace, seed)
     if original := _locate_original_runs(suite, workspace, seed):
         for run in original.glob("*/"):
-            if RunPaths(run).is_run and (not clips or run.name in clips):
+            if RunPaths(run).is_run:
                 _copy_run(run, out / run.name)
     record = run_benchmark(
         [dataset],
         out,
         PRESET,
         ["device=cpu", f"seed={seed}", *suite.settings, *workspace.settings],
-        clips=clips,
+        clips=suite.clips,
         methods=suite.methods,
         modes=suite.modes,
         reuse=workspace.reuse,

@@ -64,8 +64,8 @@ def test_the_noise_of_one_clip_is_its_standard_deviation():
 
 
 def test_the_noise_of_a_mean_falls_with_the_root_of_the_number_of_clips():
-    """Two of four clips are repeated, and have a standard deviation of the root of 2."""
-    seeds = [make_rows(a=0.5, b=0.6, c=0.7, d=0.8), make_rows(a=0.52, c=0.68)]
+    """Each of four clips has a standard deviation of the root of 2."""
+    seeds = [make_rows(a=0.5, b=0.6, c=0.7, d=0.8), make_rows(a=0.52, b=0.62, c=0.68, d=0.82)]
     assert estimate_noise(ONE_FIGURE, seeds) == {KEY: pytest.approx(math.sqrt(2 / 4))}
 
 
