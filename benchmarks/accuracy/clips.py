@@ -13,7 +13,7 @@ from omni.runtime.archives import read_arrays
 from omni.runtime.files import make_folder, read_json, remove, write_atomic
 from omni.runtime.hashing import digest, digest_files
 from scripts import synthetic
-from scripts.make_demo import CRF, FPS, choose_query_frames
+from scripts.make_demo import FPS, choose_query_frames
 from scripts.synthetic.clip import make_clip
 
 __all__ = ["GeneratedClip", "assemble_full_length"]
@@ -32,12 +32,14 @@ class GeneratedClip:
         size: Frame size (H, W).
         num_queries: Number of random pixels that are queried in each of four frames. A regular grid
             would coincide with the nodes of the dense tracks, and miss their interpolation.
+        crf: Quality of the video. Only 0, which is lossless, gives the same frames every time.
     """
 
     scene: str
     num_frames: int
     size: tuple[int, int]
     num_queries: int
+    crf: int = 0
 
     def write(self, parent: Path, seed: int) -> Path:
         """Render the clip into a folder of `parent` unless it is up to date, and return the folder.
@@ -47,7 +49,7 @@ class GeneratedClip:
         """
         folder = parent / f"{self.scene}-{self.size[0]}-seed{seed}"
         sources = [Path(__file__), *sorted(Path(synthetic.__file__).parent.glob("*.py"))]
-        key = digest(asdict(self), FPS, CRF, digest_files(*sources))
+        key = digest(asdict(self), FPS, digest_files(*sources))
         if read_json(folder / "key.json") == key:
             return folder
         remove(folder)
@@ -58,7 +60,7 @@ class GeneratedClip:
         truth = {"tracks": tracks, "visible": visible, "query_points": queries, "size": self.size}
         np.savez(folder / f"{self.scene}.npz", **truth)
         video = _dither(clip.video, seed) if seed else clip.video
-        write_video(folder / f"{self.scene}.mp4", video, FPS, crf=CRF)
+        write_video(folder / f"{self.scene}.mp4", video, FPS, crf=self.crf)
         write_atomic(folder / "key.json", json.dumps(key).encode())
         return folder
 

@@ -25,6 +25,7 @@ from omni.runtime.cores import count_usable_cores
 from omni.runtime.files import atomic_path, make_folder, read_json, remove, write_atomic
 from omni.runtime.hashing import digest
 from omni.storage.layout import RunPaths
+from scripts.make_demo import CRF
 
 __all__ = ["SUITES", "Reuse", "Suite", "Workspace", "track_suite"]
 
@@ -35,7 +36,7 @@ FITTED = "optimize", "dense", "field"
 UNFITTED = "track", "mft"
 OCCLUSION_METRICS = "AJ", "delta_avg", "OA", "delta_reappeared", "delta_occluded"
 
-DEMO = GeneratedClip("demo", 32, (192, 256), num_queries=256)
+DEMO = GeneratedClip("demo", 32, (192, 256), num_queries=256, crf=CRF)
 """The video of `make demo`."""
 
 SHAKE = GeneratedClip("shake", 12, (288, 320), num_queries=256)
@@ -108,7 +109,9 @@ SUITES = (
         variant_of="demo",
     ),
     # Tolerances scale with the resolution, so only this suite runs them as a GPU's preset does.
-    Suite("384_rows", "Fast objects, 384 rows", SHAKE, settings=["data.resolution=384"]),
+    Suite(
+        "384_rows", "Fast objects, 384 rows", SHAKE, settings=["data.resolution=384"], num_seeds=12
+    ),
     Suite(
         "davis",
         "DAVIS",
