@@ -7,6 +7,7 @@ deviation between seeds, from which its tolerance follows.
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass
+from functools import cache
 from pathlib import Path
 from statistics import fmean, variance
 from typing import NamedTuple
@@ -17,7 +18,7 @@ from pydantic import TypeAdapter, ValidationError
 from benchmarks.accuracy.suites import Suite
 from benchmarks.record import write_record
 from omni.errors import OmniError
-from omni.evaluation.metrics import compute_tapvid_metrics, sample_queries
+from omni.evaluation.metrics import Mode, compute_tapvid_metrics, sample_queries
 from omni.evaluation.scores import Row
 from omni.evaluation.truth import load_truth
 from omni.geometry.coords import rescale
@@ -77,15 +78,21 @@ def _pool_ends(rows: Sequence[Row]) -> list[np.ndarray]:
     Returns:
         The predicted positions (N, 2) at 256 x 256 and visibility (N,), then the true ones.
     """
-    ends = []
-    for row in rows:
-        truth = sample_queries(load_truth(row["dataset"] / row["clip"] / "truth.npz"), row["mode"])
-        tracks, known = Tracks.load(row["tracks"]), truth.annotated[:, -1]
-        ends.append([])
-        for source in (tracks, truth):
-            xy = rescale(source.tracks[known, -1], source.size, (256, 256))
-            ends[-1] += [xy, source.visible[known, -1]]
+    ends = (
+        _read_ends(row["tracks"], row["dataset"] / row["clip"] / "truth.npz", row["mode"])
+        for row in rows
+    )
     return [np.concatenate(arrays) for arrays in zip(*ends, strict=True)]
+
+
+@cache  # every metric, and every variant of `estimate_noise`, pools the same files
+def _read_ends(tracks_path: Path, truth_path: Path, mode: Mode) -> list[np.ndarray]:
+    truth, ends = sample_queries(load_truth(truth_path), mode), []
+    known = truth.annotated[:, -1]
+    for source in (Tracks.load(tracks_path), truth):
+        xy = rescale(source.tracks[known, -1], source.size, (256, 256))
+        ends += [xy, source.visible[known, -1]]
+    return ends
 
 
 def _score_ends(name: str) -> Callable[[Sequence[Row]], float]:
@@ -194,9 +201,10 @@ def read_figures(path: Path) -> dict[Key, Figure]:
     """
     if not path.exists():
         return {}
+    schema = TypeAdapter(Figure)
     try:
         return {
-            Key(*(row[name] for name in Key._fields)): TypeAdapter(Figure).validate_python(row)
+            Key(*(row[name] for name in Key._fields)): schema.validate_python(row)
             for row in read_json(path)["results"]
         }
     except (KeyError, TypeError, ValidationError):

@@ -17,6 +17,7 @@ from typing import Literal
 
 from benchmarks.accuracy.clips import GeneratedClip, assemble_full_length
 from omni.batch.benchmark import run_benchmark
+from omni.batch.predictions import FITTED_METHODS
 from omni.cluster.api import Cluster
 from omni.errors import OmniError
 from omni.evaluation.metrics import Mode
@@ -32,8 +33,7 @@ __all__ = ["SUITES", "Reuse", "Suite", "Workspace", "track_suite"]
 Reuse = Literal["none", "preprocess", "fit"]
 
 PRESET = "cpu"
-FITTED = "optimize", "dense", "field"
-UNFITTED = "track", "mft"
+UNFITTED_METHODS = "track", "mft"
 OCCLUSION_METRICS = "AJ", "delta_avg", "OA", "delta_reappeared", "delta_occluded"
 
 DEMO = GeneratedClip("demo", 32, (192, 256), num_queries=256, crf=CRF)
@@ -91,7 +91,7 @@ class Suite:
     generated: GeneratedClip | None = None
     folders: Sequence[str] = ()
     metrics: Sequence[str] = OCCLUSION_METRICS
-    methods: Sequence[str] = FITTED
+    methods: Sequence[str] = FITTED_METHODS
     modes: Sequence[Mode] = ("given",)
     settings: Sequence[str] = ()
     clips: Sequence[str] = ()
@@ -117,7 +117,7 @@ SUITES = (
         "DAVIS",
         folders=["davis"],
         metrics=("AJ", "delta_avg", "OA", "TC", "delta_reappeared", "within 2 sigma"),
-        methods=(*FITTED, *UNFITTED),
+        methods=(*FITTED_METHODS, *UNFITTED_METHODS),
         modes=("first", "strided"),
         clips=DAVIS_CLIPS,
         num_seeds=2,
@@ -136,7 +136,7 @@ SUITES = (
         "Synthetic",
         folders=["synthetic/dev"],
         metrics=(*OCCLUSION_METRICS, "within 2 sigma"),
-        methods=(*FITTED, *UNFITTED),
+        methods=(*FITTED_METHODS, *UNFITTED_METHODS),
         clips=("curtain", "dash", "fence", "stack", "tumble"),
         num_seeds=2,
     ),
@@ -145,7 +145,7 @@ SUITES = (
         "Animal joints",
         folders=["real"],
         metrics=("delta_seg", "delta_3px"),
-        methods=(*FITTED, *UNFITTED),
+        methods=(*FITTED_METHODS, *UNFITTED_METHODS),
         clips=("camel", "dog", "horsejump-high"),
         num_seeds=2,
     ),

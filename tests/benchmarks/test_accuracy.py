@@ -84,7 +84,7 @@ def test_only_a_loss_beyond_the_noise_fails(metric, noise, passing, failing):
 
 
 def test_the_ends_of_full_length_clips_are_pooled(tmp_path):
-    """Of three visible ends, one is exact, one is 3 px off, and one is reported as occluded."""
+    """Of three visible ends, one has no error, one is 3 px off, and one is reported occluded."""
     clips = tmp_path / "clips"
     rows, ends = [], {"a": [(0, True), (3, True), (50, True)], "b": [(0, False)]}
     for name, points in ends.items():

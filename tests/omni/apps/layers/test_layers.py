@@ -170,14 +170,7 @@ def test_deep_formats_in_a_region_without_a_fit(kind, format, tmp_path, caplog):
         "float": (4 * light, 4 * light),
     }[kind]
     suffix = "exr" if kind == "float" else "png"
-    run = make_run(
-        tmp_path,
-        frames,
-        LABELS[:3],
-        suffix,
-        kind,
-        ["data.region=4,4,120,88"],
-    )
+    run = make_run(tmp_path, frames, LABELS[:3], suffix, kind, ["data.region=4,4,120,88"])
     manifest = export_layers(run.folder, tmp_path / "out", format=format, with_shadow=True)
     assert [layer["label"] for layer in manifest["layers"]] == [0, 5, 2]
     assert "no canonical images" in caplog.text and "objects 5 and 2" in caplog.text
