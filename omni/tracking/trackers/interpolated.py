@@ -408,6 +408,10 @@ class InterpolatingTracker:
         position, visibility = weight_field(
             tracks, field, field_sigma, error, state.contradiction * state.ceiling, self._scale
         )
+        blind = state.ceiling <= MIN_HANDOVER_VISIBILITY
+        if state.anchors.own is not None:
+            blind &= state.anchors.distance[:, -1].isinf()
+        position, visibility = (v.masked_fill(blind[:, None], 1) for v in (position, visibility))
         xy = tracks.xy.lerp(field.xy, (position * (elapsed > 0))[..., None])
         support = tracks.support.lerp(field.visibility, visibility)
         visibility = ((support - VISIBLE_SUPPORT) / SUPPORT_SOFTNESS).sigmoid()
