@@ -38,6 +38,7 @@ from omni.field.motion import MotionField
 from omni.field.progress import load_windows
 from omni.field.training.initialization import initial_field
 from omni.field.training.initialization.pseudo_depth import PseudoDepth, estimate_pseudo_depth
+from omni.field.windows import plan_windows
 from omni.pipeline.stages.correspondences import compute_long_tracks, locate_long_tracks
 from omni.pipeline.stages.fitting import Fit
 from omni.runtime.device import choose_device
@@ -100,7 +101,8 @@ class Ablation:
         long_tracks = compute_long_tracks(store, config)
         start = time.process_time()
         with torch_threads(1):
-            fit = Fit(config, checkpoint.absolute(), long_tracks, FIT.key(store.keys, config))
+            windows, key = plan_windows(store, config), FIT.key(store.keys, config)
+            fit = Fit(config, checkpoint.absolute(), windows, long_tracks, key)
             for index in range(len(fit.windows)):
                 fit.make_trainer(store, device, index).run()
         seconds = round(time.process_time() - start, 1)
@@ -118,7 +120,7 @@ class Ablation:
             tracker = FieldAloneTracker(field.chain, self.store.size)
         else:
             files = locate_long_tracks(self.store, config)
-            tracker = InterpolatingTracker(field.chain, files.read, self.store, flow.for_window)
+            tracker = InterpolatingTracker(field.chain, files.read, self.store)
         rules = VisibilityRules(flow.scene, None, tracker.device)
         predictor = TrackPredictor(tracker, rules, config.output.chunk)
         tracks = predict_queries(predictor.tracks, self.store, self.clip.truth, mode)

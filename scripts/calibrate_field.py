@@ -2,7 +2,7 @@
 
     python scripts/calibrate_field.py --work runs/field_calibration
 
-Fits the clips and prints new values for `SIGMA_COEFFICIENTS` of the field alone and of the default
+Fits the clips and prints new coefficients for the sigma of the field alone and of the default
 tracks, with the fractions of the errors that they cover. No evaluation clip is used. The same
 command reuses finished fits, so use another folder after changing how the field is fitted.
 
@@ -20,7 +20,7 @@ from omni.field import motion
 from omni.geometry.coords import inside, tolerance_scale
 from omni.pipeline.loading import load
 from omni.runtime.progress import no_progress
-from omni.tracking.trackers import interpolated
+from omni.tracking.fusion import Fusion
 
 CLIP_SETTINGS = ["objects.provider=none", "descriptors.provider=none"]
 """Neither network adds accuracy on these clips, and together they triple the time."""
@@ -43,17 +43,17 @@ def main() -> None:
     recipes = [clip for clip in FIELD_CLIPS if not options.clips or clip.name in options.clips]
     folders = make_clips(recipes, options, fitted=True)
     trackers = (
-        (motion, collect_errors, ONE_SIGMA),
-        (interpolated, collect_default_errors, TWO_SIGMAS),
+        ("omni.field.motion", motion.SIGMA_COEFFICIENTS, collect_errors, ONE_SIGMA),
+        ("omni.tracking.fusion", Fusion.sigma_coefficients, collect_default_errors, TWO_SIGMAS),
     )
-    for module, collect, target in trackers:
+    for module, shipped, collect, target in trackers:
         terms, errors = map(np.concatenate, zip(*map(collect, folders), strict=True))
         calibrated = fit_coefficients(terms, errors, target)
-        for name, values in (("shipped", module.SIGMA_COEFFICIENTS), ("calibrated", calibrated)):
+        for name, values in (("shipped", shipped), ("calibrated", calibrated)):
             ratio = errors / compute_sigma(values, terms)[:, None]
             coverage = (f"{(ratio < k).mean():.1%} within {k} sigma" for k in (1, 2))
             print(f"{name}:", ", ".join(coverage))
-        print(f"{module.__name__}.SIGMA_COEFFICIENTS = {calibrated}")
+        print(f"{module}: {calibrated}")
 
 
 def collect_default_errors(folder: Path) -> tuple[np.ndarray, np.ndarray]:

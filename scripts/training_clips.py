@@ -38,6 +38,7 @@ __all__ = [
     "HELD_OUT_CLIPS",
     "DIS_CLIPS",
     "FIELD_CLIPS",
+    "LINK_CLIPS",
     "RAFT_CLIPS",
     "Recipe",
     "add_arguments",
@@ -186,6 +187,9 @@ FIELD_CLIPS = [
     *_make_alternating("walk outdoors mixed wheels", 510, frames=24, stride=2),
 ]
 """Clips for calibrating the sigma of the field."""
+
+LINK_CLIPS = _make_alternating("crowd mixed blocks outdoors bars mixed", 520, frames=56)
+"""Clips for calibrating the sigma of re-detections, which need long occlusions."""
 
 
 def main() -> None:

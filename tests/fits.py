@@ -5,9 +5,10 @@ from dataclasses import replace
 import torch
 
 from omni.config import Config
-from omni.correspondences.supervision import track_samples
+from omni.correspondences.segments import plan_segments, track_segment
 from omni.correspondences.tracker import FlowTracker
 from omni.field.motion import MotionField
+from omni.field.windows import plan_windows
 from omni.pipeline.loading import open_preprocessed
 from omni.pipeline.run import Run
 from omni.pipeline.stages.correspondences import compute_long_tracks
@@ -21,10 +22,17 @@ from omni.tracking.trackers.interpolated import InterpolatingTracker
 from omni.tracking.visibility.rules import VisibilityRules
 
 
+def track_samples(store, config, matches=None):
+    """Compute the long tracks of a video as one segment, without storing them."""
+    (segment,) = plan_segments(store.span, [store.span], 0)
+    return track_segment(FlowTracker(store, matches=matches), config, segment, []).tracks
+
+
 def plan_fit(store, config, checkpoint, device="cpu"):
     """Compute the long tracks on a device, and return the fit that learns from them."""
     long_tracks = compute_long_tracks(store, replace(config, device=str(device)))
-    return Fit(config, checkpoint.absolute(), long_tracks, FIT.key(store.keys, config))
+    windows = plan_windows(store, config)
+    return Fit(config, checkpoint.absolute(), windows, long_tracks, FIT.key(store.keys, config))
 
 
 def make_trainer(store, config, checkpoint, device):
@@ -54,8 +62,8 @@ def make_predictor(store, field=None, chunk=4096, source="fused", flow=None):
     elif source == "field":
         tracker = FieldAloneTracker(field.chain, store.size)
     else:
-        tracks = track_samples(store, Config(), torch.device("cpu"))
-        tracker = InterpolatingTracker(field.chain, lambda _: tracks, store, flow.for_window)
+        tracks = track_samples(store, Config())
+        tracker = InterpolatingTracker(field.chain, lambda _: tracks, store)
     return TrackPredictor(tracker, VisibilityRules(flow.scene, flow.matches, tracker.device), chunk)
 
 

@@ -42,6 +42,9 @@ DEMO = GeneratedClip("demo", 32, (192, 256), num_queries=256, crf=CRF)
 SHAKE = GeneratedClip("shake", 12, (288, 320), num_queries=256)
 """Fast, blurred objects, which get cutouts, and hide and reveal points within a few frames."""
 
+CROWD = GeneratedClip("crowd", 64, (72, 96), num_queries=256)
+"""A long shot in miniature: passers-by hide the points, which the camera also loses from view."""
+
 FULL_LENGTH_CLIPS = """
     bike-packing breakdance camel dog gold-fish horsejump-high india libby paragliding-launch
     parkour
@@ -111,6 +114,15 @@ SUITES = (
     # Tolerances scale with the resolution, so only this suite runs them as a GPU's preset does.
     Suite(
         "384_rows", "Fast objects, 384 rows", SHAKE, settings=["data.resolution=384"], num_seeds=12
+    ),
+    Suite(
+        "long_shot",
+        "Passers-by, four segments",
+        CROWD,
+        settings=[
+            *("sampling.segment=20", "model.window=24", "sampling.num_tracks=1500"),
+            *("objects.provider=none", "descriptors.provider=none"),
+        ],
     ),
     Suite(
         "davis",

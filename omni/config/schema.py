@@ -185,7 +185,11 @@ class SamplingConfig:
     """
 
     num_tracks: Annotated[Int, Field(ge=1, le=1 << 20)] = 6000
-    """Largest number of long tracks per window. Queries are interpolated between them."""
+    """Largest number of long tracks that start in a segment. Queries are interpolated between
+    them."""
+    segment: Annotated[Int, Field(ge=4, le=1000)] = 100
+    """Largest number of frames through which the long tracks are chained at once, which bounds the
+    memory. They continue from segment to segment through the whole shot."""
     tracker: Literal["full", "chains"] = "full"
     """Source of the long tracks. full is the complete tracker, with its selection network, scene
     reconstruction, re-detection and cutouts; chains only links flows, as OmniMotion does."""
@@ -245,21 +249,18 @@ class OptimConfig:
 
 @settings_section("tracking.")
 class TrackingConfig:
-    """The flow tracker. Changing these settings repeats neither preprocessing nor the fit.
-
-    A fitted run needs it only for the queries that no long track explains.
-    """
+    """The flow tracker. Only `redetection` also applies to the long tracks, and repeats the fit."""
 
     confidence_threshold: Annotated[Float, Field(ge=0, le=1)] = 0.3
-    """Confidence above which a point is flagged visible. Ignored after a fit."""
+    """Confidence above which a point is flagged visible."""
     visibility_threshold: Annotated[Float, Field(ge=0, le=1)] = 0.8
     """Visibility probability above which a point is flagged visible even at low confidence; 1
-    disables this rule. Ignored after a fit."""
+    disables this rule."""
     smoothing: Annotated[Float, Field(ge=1e-3, le=1e3)] = 0.2
     """Weight of the acceleration penalty on tracks. Larger values remove more jitter but round off
     sharp turns."""
     redetection: StrictBool = True
-    """Re-detect lost points by their DINOv2 features, if the run has them."""
+    """Re-detect points that have been lost for long, by their colors and their DINOv2 features."""
     reconstruction: StrictBool = True
     """Reconstruct the static scene to track background points through occlusions. If false, the
     background is modeled by global affine motion, which is faster but ignores parallax."""

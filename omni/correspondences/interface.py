@@ -15,6 +15,7 @@ from omni.geometry.region import Region
 
 __all__ = [
     "AGREEMENT_RADIUS_PX",
+    "BRIDGING_SOURCES",
     "CAMERA",
     "CONFIDENCE_RADIUS_PX",
     "CUTOUT",
@@ -52,6 +53,9 @@ sources of a fitted run."""
 OWN, CAMERA, STATIC, NODE, REDETECTED, CUTOUT, IMPORTED, LONG_TRACKS, FIELD = range(
     len(TRACK_SOURCES)
 )
+
+BRIDGING_SOURCES = CUTOUT, IMPORTED, REDETECTED
+"""Sources that can cross the frames in which whole-frame flow fails."""
 
 AGREEMENT_RADIUS_PX = 3.0
 """Distance within which two positions are the same hypothesis, at a 256 px short side."""

@@ -3,18 +3,20 @@
 Shapes: M tracks, T frames. Positions are in processing pixels.
 """
 
-from dataclasses import dataclass
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
 from typing import Self
 
+import numpy as np
 import torch
 from torch import Tensor
 
 from omni.correspondences.interface import TRACK_SOURCES
 from omni.geometry.coords import inside, tolerance_scale
+from omni.geometry.gaps import find_known_neighbors
 from omni.geometry.records import ArrayRecord
-from omni.storage.results import Arrays
 
-__all__ = ["MAX_VALUE_PX", "LongTracks", "Supervision"]
+__all__ = ["MAX_VALUE_PX", "UNKNOWN_SIGMA_PX", "LongTracks", "Supervision"]
 
 MIN_CONFIDENCE = 0.02
 """Confidence below which a position does not supervise the field."""
@@ -22,8 +24,8 @@ MIN_CONFIDENCE = 0.02
 MAX_VALUE_PX = 1e6
 """Upper bound on the magnitude of a position or a standard deviation."""
 
-_FILE_DTYPES = {"tracks": "<f4", "sigma": "<f4", "confidence": "<f4", "source": "|u1"}
-"""Names and data types of the fields of `LongTracks` in a file."""
+UNKNOWN_SIGMA_PX = 100.0
+"""Standard deviation of a position to which a point was not tracked."""
 
 
 @dataclass
@@ -34,38 +36,60 @@ class LongTracks(ArrayRecord):
         xy: (M, T, 2) positions.
         sigma: (M, T) standard deviations in pixels.
         confidence: (M, T) probability that the point is visible and its position is right. It is
-            1 only in the frame in which a sampled track starts.
+            1 only in a frame from which the point was tracked.
         source: (M, T) uint8 origin of each position, as an index into `TRACK_SOURCES`.
+        link_variance: (M, T) running total of the variances of a track's re-detections. Its
+            difference between two frames is the variance that they add to the displacement.
+        ids: (M,) int64 numbers, which identify a track throughout the video.
     """
 
     xy: Tensor
     sigma: Tensor
     confidence: Tensor
     source: Tensor
+    link_variance: Tensor
+    ids: Tensor
 
     @classmethod
-    def from_arrays(cls, arrays: Arrays) -> Self:
-        """Restore the result of `to_arrays`, given the (T,) indices `times` of the frames.
+    def from_positions(cls, xy: Tensor, sigma: Tensor, confidence: Tensor, source: Tensor) -> Self:
+        """Create tracks that were never re-detected, and number them from 0."""
+        return cls(xy, sigma, confidence, source, torch.zeros_like(sigma), torch.arange(len(xy)))
 
-        Raises:
-            KeyError: An array is missing.
-            ValueError: The arrays, which are untrusted, are not valid tracks.
+    @classmethod
+    def assemble(cls, parts: Sequence[tuple[Self, np.ndarray]], num_frames: int) -> Self:
+        """Join parts of tracks by their IDs, which ascend in the result.
+
+        Where a track has no part, it keeps its nearest position, with a confidence of 0.
+
+        Args:
+            parts: Tracks, each with the ascending indices that its frames have in the result.
+            num_frames: Number of frames of the result.
         """
-        if any(arrays[name].dtype != dtype for name, dtype in _FILE_DTYPES.items()):
-            raise ValueError("the long tracks have other data types")
-        tracks = cls(*(torch.tensor(arrays[name]) for name in _FILE_DTYPES))
-        if not tracks._is_plausible(len(arrays["times"])):
-            raise ValueError("the long tracks have invalid shapes or values")
-        return tracks
+        ids = torch.cat([tracks.ids for tracks, _ in parts]).unique()
+        joined = parts[0][0].subset(slice(0))
+        for name, values in vars(joined).items():
+            if name != "ids":
+                table = values.new_zeros(len(ids), num_frames, *values.shape[2:])
+                for tracks, columns in parts:
+                    rows = torch.searchsorted(ids, tracks.ids)[:, None]
+                    table[rows, torch.from_numpy(columns)] = getattr(tracks, name)
+                setattr(joined, name, table)
+        joined.ids = ids
+        missing = joined.sigma == 0
+        before, after = find_known_neighbors(~missing.numpy())
+        nearest = torch.arange(len(ids))[:, None], np.where(before < 0, after, before)
+        joined.xy, joined.link_variance = joined.xy[nearest], joined.link_variance[nearest]
+        joined.sigma[missing] = UNKNOWN_SIGMA_PX
+        return joined
 
-    def to_arrays(self) -> Arrays:
-        """Return the arrays of a file, which `docs/data_format.md` describes."""
-        arrays = (values.numpy() for values in vars(self).values())
-        return dict(zip(_FILE_DTYPES, arrays, strict=True))
+    def select_frames(self, columns: slice | np.ndarray) -> Self:
+        """Select frames by their index."""
+        per_frame = {k: values[:, columns] for k, values in vars(self).items() if k != "ids"}
+        return replace(self, **per_frame)
 
     @property
     def starts(self) -> Tensor:
-        """(M,) frame in which each track starts."""
+        """(M,) frame in which each track is most certain, usually the one it was tracked from."""
         return self.confidence.argmax(1)
 
     @property
@@ -73,18 +97,18 @@ class LongTracks(ArrayRecord):
         """(M, T) mask of the positions that are more likely right than not."""
         return self.confidence > 0.5
 
-    def _is_plausible(self, num_frames: int) -> bool:
-        """Return whether untrusted tracks have valid shapes and ranges, and a start each."""
+    def is_plausible(self, num_frames: int) -> bool:
+        """Return whether untrusted tracks have valid shapes and ranges."""
         shape = (*self.xy.shape[:1], num_frames)
         return bool(
             self.xy.shape == (*shape, 2)
             and self.sigma.shape == self.confidence.shape == self.source.shape == shape
-            and len(self.xy)
+            and (self.link_variance.shape, self.ids.shape) == (shape, shape[:1])
             and (self.xy.abs() < MAX_VALUE_PX).all()
             and ((self.sigma > 0) & (self.sigma < MAX_VALUE_PX)).all()
-            and (self.confidence >= 0).all()
+            and ((self.confidence >= 0) & (self.confidence <= 1)).all()
             and (self.source < len(TRACK_SOURCES)).all()
-            and (self.confidence.amax(1) == 1).all()
+            and self.link_variance.isfinite().all()
         )
 
     def compute_weights(self, size: tuple[int, int]) -> Tensor:
@@ -93,7 +117,8 @@ class LongTracks(ArrayRecord):
         Doubtful positions keep some weight, because they are all that is known of fast limbs.
         """
         usable = (self.confidence > MIN_CONFIDENCE) & inside(self.xy, size)
-        deviation = (1 + (self.sigma / tolerance_scale(size)).square()).sqrt()
+        linked = self.link_variance - self.link_variance.gather(1, self.starts[:, None])
+        deviation = (1 + (self.sigma.square() + linked.abs()) / tolerance_scale(size) ** 2).sqrt()
         return (usable * self.confidence / deviation).sqrt()
 
     def hold_out(self, fraction: float, seed: int) -> "Supervision":

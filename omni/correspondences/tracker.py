@@ -5,6 +5,7 @@ To add a step, write a class with the method `Step.refine`, and list it in `Flow
 Shapes: N points, T frames. Positions are in processing pixels.
 """
 
+from collections.abc import Callable
 from dataclasses import replace
 from functools import cached_property
 
@@ -13,13 +14,13 @@ import torch
 
 from omni.config import TrackingConfig
 from omni.correspondences.interface import FrameQueries, Selection, Step
+from omni.correspondences.redetection import Redetector
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.correspondences.selection.network import SelectionNetwork, load_default_network
 from omni.correspondences.selection.selector import select_tracks
 from omni.correspondences.smoothing import Trajectories, smooth_positions
 from omni.correspondences.steps.cutouts import CutoutStep, ObjectTracker
 from omni.correspondences.steps.imported import ImportedStep
-from omni.correspondences.steps.redetection import RedetectionStep
 from omni.io.tracks.api import Tracks
 from omni.runtime.progress import Progress, no_progress
 from omni.storage.store import Store
@@ -34,7 +35,7 @@ class FlowTracker:
         store: Preprocessed frames and flows.
         settings: Tracking settings. Defaults to `TrackingConfig()`.
         matches: Another tracker's tracks in original pixels, if any.
-        device: Device of the selection network and of re-detection. Defaults to the CPU.
+        device: Device of the selection network. Defaults to the CPU.
         network: Selection network on that device. Defaults to the shipped one.
 
     Attributes:
@@ -51,25 +52,26 @@ class FlowTracker:
     ):
         self.store, self.settings, self.matches = store, settings or TrackingConfig(), matches
         self.device, self._network = device or torch.device("cpu"), network
-        self.scene = SceneAnalysis(store, self.settings.reconstruction)
+        self.scene, self._video = SceneAnalysis(store, self.settings.reconstruction), store
 
     def for_window(self, window: Store) -> "FlowTracker":
         """Return the same tracker for a result of `select_window` on its store."""
         if window is self.store:
             return self
-        return FlowTracker(window, self.settings, self.matches, self.device, self._network)
+        tracker = FlowTracker(window, self.settings, self.matches, self.device, self._network)
+        tracker._video = self._video
+        return tracker
 
     @cached_property
     def steps(self) -> list[Step]:
         """The steps that refine the selected tracks, in order, without those that lack input."""
-        store, steps = self.store, list[Step]()
-        if self.settings.redetection and len(store.described_frames):
-            steps.append(RedetectionStep(store, self.scene.flow_graph, self.device))
-        if self.objects:
-            steps.append(CutoutStep(self.objects))
-        if self.matches is not None:
-            steps.append(ImportedStep(self.matches, store))
-        return steps
+        steps = CutoutStep(self.objects) if self.objects else None, self.imported
+        return [step for step in steps if step is not None]
+
+    @cached_property
+    def imported(self) -> ImportedStep | None:
+        """The step that weighs another tracker's tracks against the flow, if there are any."""
+        return None if self.matches is None else ImportedStep(self.matches, self.store)
 
     def track(self, queries: FrameQueries, progress: Progress = no_progress) -> Selection:
         """Estimate the position of each query in every frame, without smoothing.
@@ -83,6 +85,18 @@ class FlowTracker:
         for step in self.steps:
             step.refine(queries, tracks)
         return tracks
+
+    def redetect(
+        self, entry: FrameQueries, tracks: Selection, track: Callable[[FrameQueries], Selection]
+    ) -> np.ndarray:
+        """Re-detect lost tracks in place, if the settings allow it; see `Redetector.link`."""
+        if not self.settings.redetection:
+            return np.zeros_like(tracks.sigma)
+        return self._redetector.link(entry, tracks, track)
+
+    @cached_property
+    def _redetector(self) -> Redetector:
+        return Redetector(self._video, np.array(self.store.span))
 
     def track_smoothly(self, queries: FrameQueries, progress: Progress = no_progress) -> Selection:
         """Apply `track` and then `smooth`."""

@@ -85,7 +85,7 @@ class WindowTracks(ArrayRecord):
         depth: (N, M) depths.
         visibility: (N, M) probability that the point is visible.
         occluder: (N, M) depth of the surface that covers most of the point, or NaN if none does.
-        residual: (N, M) rendering error at the position, in noise levels.
+        residual: (N, M) rendering error at the position, in noise levels; 0 outside the frame.
     """
 
     xy: Tensor
@@ -173,29 +173,38 @@ class FieldReader(nn.Module):
     @torch.no_grad()
     def track(self, seeds: Seeds, patch: Tensor, times: Tensor) -> WindowTracks:
         """Track points to times (M,), given their appearance `patch` from `observe_patch`."""
-        xy, time, depth = (values[:, None] for values in seeds)
-        # The patch is small enough to move affinely, so its center and two neighbors give it.
-        moved = self.move(Seeds(self._surround(xy, PATCH_SPACING_PX)[:3], time, depth), times)
-        path, right, down = moved[..., :2].contiguous()
-        x, y = self.offsets.T[..., None, None, None]
-        paths = path.addcmul(x, right - path).addcmul_(y, down - path)
+        around = self._surround(seeds.xy, PATCH_SPACING_PX)[:3]
+        canonical = self.to_canonical(Seeds(around, seeds.time, seeds.depth))
+        moved = self.field.bijection.inverse(canonical[0, :, None], times)
+        # Rays are the main cost, and there is nothing to see outside the frame.
+        rows, columns = cells = inside(moved[..., :2], self.field.size).nonzero(as_tuple=True)
+        path, times = moved[rows, columns, :2], times[columns]
         rays, posterior, residual = self.compare(path, times)
-        returned = self.field.bijection.inverse(rays.canonical, time)[..., :2]
-        foreign = posterior * ((returned - xy).norm(dim=-1) > SAME_POINT_PX * self._scale)
+        returned = self.field.bijection.inverse(rays.canonical, seeds.time[rows])[..., :2]
+        miss = (returned - seeds.xy[rows]).norm(dim=-1)
+        foreign = posterior * (miss > SAME_POINT_PX * self._scale)
         covered = foreign.sum(0)
-        patch = patch.transpose(0, 1)
-        difference = (self.observe(paths, times) - patch[:, :, None]).abs().mean(-1)
-        tolerance = PATCH_TOLERANCE * self._look_up_noise(times)
-        change = difference.median(0).values / (tolerance + patch.std(0).mean(-1, keepdim=True))
+        # The patch is small enough to move affinely, so its center and two neighbors give it.
+        right, down = self.field.bijection.inverse(canonical[1:, rows], times)[..., :2] - path
+        x, y = self.offsets.T[..., None, None]
+        colors = self.observe(path.addcmul(x, right).addcmul_(y, down), times)
+        red, green, blue = (colors - patch.transpose(0, 1).index_select(1, rows)).abs_().unbind(-1)
+        tolerance = PATCH_TOLERANCE * self._look_up_noise(times) + patch.std(1).mean(-1)[rows]
+        change = (red + green + blue).median(0).values / (3 * tolerance)
         evidence = covered + APPEARANCE_WEIGHT * change
-        visibility = ((OCCLUSION_THRESHOLD - evidence) / VISIBILITY_SOFTNESS).sigmoid()
         occluder = rays.depth.gather(0, foreign.max(0, keepdim=True).indices)[0]
+
+        def scatter(values: Tensor, fill: float) -> Tensor:
+            return values.new_full(moved.shape[:2], fill).index_put_(cells, values)
+
         return WindowTracks(
-            xy=path,
-            depth=moved[0, ..., 2],
-            visibility=visibility * inside(path, self.field.size),
-            occluder=occluder.masked_fill(covered < 0.5, torch.nan),
-            residual=residual,
+            xy=moved[..., :2].contiguous(),
+            depth=moved[..., 2],
+            visibility=scatter(
+                ((OCCLUSION_THRESHOLD - evidence) / VISIBILITY_SOFTNESS).sigmoid(), 0
+            ),
+            occluder=scatter(occluder.masked_fill(covered < 0.5, torch.nan), torch.nan),
+            residual=scatter(residual, 0),
         )
 
     @torch.no_grad()
@@ -209,8 +218,11 @@ class FieldReader(nn.Module):
         probes = torch.arange(count, device=seeds.xy.device) * last // (count - 1)
         xy, time, depth = (values[:, None] for values in seeds)
         path = self.move(Seeds(xy, time, depth), probes)[..., :2]
-        residual, in_frame = self.compare(path, probes)[2], inside(path, self.field.size)
-        along = ((in_frame * residual).sum(1) + at_query) / (in_frame.sum(1) + 1)
+        in_frame = inside(path, self.field.size)
+        cells = in_frame.nonzero(as_tuple=True)
+        residual = self.compare(path[cells], probes[cells[1]])[2]
+        total = residual.new_zeros(in_frame.shape).index_put_(cells, residual).sum(1)
+        along = (total + at_query) / (in_frame.sum(1) + 1)
         return torch.maximum(along, QUERY_ERROR_WEIGHT * at_query)
 
     def _look_up_noise(self, times: Tensor) -> Tensor:

@@ -6,7 +6,6 @@ zoom, and the surfaces that appear and deform. No window crosses a cut.
 
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
-from functools import partial
 from itertools import pairwise
 from typing import TypeVar
 
@@ -19,7 +18,7 @@ from omni.geometry.windows import split_into_windows
 from omni.preprocess.global_motion import estimate_global_motion
 from omni.storage.store import Store
 
-__all__ = ["Windows", "measure_change", "plan_windows"]
+__all__ = ["Windows", "measure_change", "plan_windows", "split_by_change"]
 
 MAX_PAN_FRAME_SIDES = 1.5
 """Distance that the view may travel within a window, in frame widths or heights."""
@@ -44,18 +43,29 @@ _Points = TypeVar("_Points")
 
 def plan_windows(store: Store, config: Config) -> list[range]:
     """List the frames of each window in temporal order. Shots of a single frame get no window."""
-    motion = estimate_global_motion(store, config.flow.cycle_threshold)
-    change = measure_change(store)
-
-    def count_frames(stop: int, start: int) -> int:
-        frames = slice(start, min(stop, start + config.model.window))
-        return _count_coverable_frames(motion[frames], change[frames])
-
     windows = []
     for start, stop in pairwise([0, *store.meta("frames")["cuts"], store.num_frames]):
         if stop - start > 1:
-            windows += split_into_windows(range(start, stop), partial(count_frames, stop))
-    return windows or [store.span]
+            parts = split_by_change(store, config, range(start, stop), config.model.window)
+            windows += [range(start + part.start, start + part.stop) for part in parts]
+    return windows or [range(store.num_frames)]
+
+
+def split_by_change(
+    store: Store, config: Config, frames: Sequence[int], max_frames: int
+) -> list[range]:
+    """Split frames of one shot into overlapping parts, in each of which the scene changes little.
+
+    Returns:
+        The indices into `frames` of each part, which has at most `max_frames` of them.
+    """
+    motion = estimate_global_motion(store, config.flow.cycle_threshold)[frames]
+    change = measure_change(store)[frames]
+
+    def count_frames(start: int) -> int:
+        return _count_coverable_frames(motion[start:][:max_frames], change[start:][:max_frames])
+
+    return split_into_windows(range(len(frames)), count_frames)
 
 
 def measure_change(store: Store) -> np.ndarray:

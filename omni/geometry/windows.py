@@ -16,7 +16,9 @@ needs several, to see a point that is occluded in some, or else the motion of it
 def split_into_windows(
     frames: range, max_frames: int | Callable[[int], int], overlap: bool = True
 ) -> list[range]:
-    """List the frames of each window in temporal order. No frame is in more than two windows.
+    """List the frames of each window in temporal order.
+
+    Both ends of the windows increase strictly, and no frame is in more than two windows.
 
     Args:
         frames: Consecutive frames to cover.
@@ -30,19 +32,22 @@ def split_into_windows(
         >>> split_into_windows(range(10), 4, overlap=False)
         [range(0, 4), range(4, 7), range(7, 10)]
     """
-    windows, start = [], frames.start
-    while (remaining := frames.stop - start) > 0:
-        longest = max_frames(start) if callable(max_frames) else max_frames
-        if remaining <= longest:
-            windows.append(range(start, frames.stop))
-            break
+
+    def get_limit(start: int) -> int:
+        return max_frames(start) if callable(max_frames) else max_frames
+
+    windows, start, covered = [], frames.start, 0
+    while (remaining := frames.stop - start) > (longest := get_limit(start) if remaining else 0):
         # Equal lengths avoid a short last window.
         shared = _count_shared_frames(longest) if overlap else 0
         count = ceil((remaining - shared) / (longest - shared))
-        step = max(shared, ceil((remaining - shared) / count))
-        windows.append(range(start, start + step + shared))
-        start += step
-    return windows
+        stop = start + max(covered, shared, ceil((remaining - shared) / count)) + shared
+        windows.append(range(start, stop))
+        # A much shorter successor, as in a whip pan, must still have room for its other neighbor.
+        while shared > 1 and get_limit(stop - shared) < shared + min(shared, frames.stop - stop):
+            shared -= 1
+        start, covered = stop - shared, shared
+    return [*windows, range(start, frames.stop)] if remaining else windows
 
 
 def _count_shared_frames(num_frames: int) -> int:

@@ -69,7 +69,7 @@ BYTES = {
 PROCESS_BYTES = 1 << 30
 """Memory of a process with its libraries and one batch of tracks."""
 
-TRACKS_PER_FRAME = 130
+TRACKS_PER_FRAME = 185
 """Number of long tracks that start per frame, unless `sampling.num_tracks` limits them."""
 
 SCALING_EXPONENT = 0.8

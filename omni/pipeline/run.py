@@ -16,11 +16,11 @@ import numpy as np
 import torch
 
 from omni.config import Config, TrackSource
-from omni.correspondences.long_tracks import LongTracks
 from omni.correspondences.tracker import FlowTracker
 from omni.errors import OmniError
 from omni.field.motion import MotionField
 from omni.field.progress import LoadedFit, load_fit
+from omni.field.windows import plan_windows
 from omni.geometry.queries import QueryOrder, check_frames, check_times, convert_queries
 from omni.io.flo import Flow
 from omni.io.mask_arrays import MaskSource
@@ -29,14 +29,13 @@ from omni.io.tracks.api import Tracks
 from omni.io.tracks.queries import Queries, apply_order, read_queries
 from omni.io.video.source import VideoSource
 from omni.pipeline.inputs import open_source_video
-from omni.pipeline.stages.correspondences import locate_long_tracks
+from omni.pipeline.stages.correspondences import LongTrackFiles, locate_long_tracks
 from omni.pipeline.stages.matches import load_matches
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.device import choose_device
 from omni.runtime.isolation import isolate_methods
 from omni.storage.layout import RunPaths
 from omni.storage.report import read_report
-from omni.storage.results import WindowResults
 from omni.storage.stage import FIT
 from omni.storage.store import Store
 from omni.tracking.dense import DensePredictor
@@ -159,7 +158,7 @@ class Run:
         return self._cached("matches", lambda: load_matches(self.folder))
 
     @property
-    def long_tracks(self) -> WindowResults[LongTracks]:
+    def long_tracks(self) -> LongTrackFiles:
         """The files of the long tracks, which may be missing."""
         return self._cached("long_tracks", lambda: locate_long_tracks(self.store, self.config))
 
@@ -236,11 +235,9 @@ class Run:
         if field is not None and self.config.output.source == "field":
             return FieldAloneTracker(field.chain, self.store.size)
         if field is not None:
-            files = self.long_tracks
-            if list(files.windows) == list(field.chain.windows.spans) and not files.list_missing():
-                return InterpolatingTracker(
-                    field.chain, files.read, self.store, self.flow_tracker.for_window
-                )
+            spans, files = field.chain.windows.spans, self.long_tracks
+            if plan_windows(self.store, self.config) == list(spans) and not files.list_missing():
+                return InterpolatingTracker(field.chain, files.read, self.store)
             log.warning(
                 "the fit of %s or its long tracks are incomplete or out of date, so tracks come "
                 "from optical flow alone, which is slower: run `omni fit %s`",
@@ -417,10 +414,10 @@ class Run:
             exact: Whether to track every point as a sparse query, regardless of speed.
         """
         predictor = self.predictor
-        tracker = predictor.sparse.tracker
-        tracker = tracker.without_flow() if isinstance(tracker, InterpolatingTracker) else tracker
-        arguments = tracker, predictor.rules, predictor.sparse.chunk, self._output_guard
-        dense = TrackPredictor(*arguments) if exact else DensePredictor(*arguments, stride)
+        if exact:
+            return predictor
+        tracker, chunk = predictor.sparse.tracker, predictor.sparse.chunk
+        dense = DensePredictor(tracker, predictor.rules, chunk, self._output_guard, stride)
         reopen = partial(Run.pixel_predictor, copy.copy(self), stride, exact)
         return CorrectedPredictor(
             predictor.sparse, predictor.field, predictor.corrections, dense, reopen

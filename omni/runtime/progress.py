@@ -22,6 +22,7 @@ __all__ = [
     "Progress",
     "format_duration",
     "fractional_progress",
+    "limit_progress",
     "log_progress",
     "no_progress",
     "progress_bar",
@@ -296,6 +297,24 @@ def fractional_progress(progress: Progress, count: int) -> Callable[[float], Non
         if increment := round(done * count) - reported:
             reported += increment
             progress(increment)
+
+    return advance
+
+
+def limit_progress(progress: Progress, count: int) -> Progress:
+    """Adapt `progress` to ignore what exceeds an estimated number of items.
+
+    >>> done = []
+    >>> advance = limit_progress(done.append, 4)
+    >>> advance(3), advance(3), done
+    (None, None, [3, 1])
+    """
+
+    def advance(increment: int) -> None:
+        nonlocal count
+        increment = max(0, min(increment, count))
+        count -= increment
+        progress(increment)
 
     return advance
 

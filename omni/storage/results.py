@@ -4,7 +4,7 @@ The files are untrusted. One that is damaged or has another key counts as missin
 """
 
 import io
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -65,7 +65,7 @@ class WindowResults(Generic[_Result]):
     """
 
     folder: Path
-    windows: Sequence[range]
+    windows: Sequence[Sequence[int]]
     key: str
     decode: Callable[[Arrays], _Result]
 
@@ -103,15 +103,15 @@ class WindowResults(Generic[_Result]):
         """List the indices of the windows that `read` would refuse."""
         return [index for index in range(len(self.windows)) if self._load(index) is None]
 
-    def remove_other_windows(self) -> None:
-        """Delete the files that an earlier plan with more windows has left.
+    def remove_other_windows(self, outdated: Collection[int] = ()) -> None:
+        """Delete the files that an earlier plan with more windows has left, and the `outdated`.
 
         Raises:
             OmniError: The folder is a file, or a link to files that may not be the run's.
         """
         if self.folder.is_symlink() or self.folder.is_file():
             raise OmniError(f"{self.folder} is a link or a file instead of a folder: remove it")
-        planned = [self._locate(index).path for index in range(len(self.windows))]
+        planned = [self._locate(k).path for k in range(len(self.windows)) if k not in outdated]
         remove_others(self.folder, "[0-9]" * 4 + ".npz", planned)
 
     def _locate(self, index: int) -> ArrayFile:

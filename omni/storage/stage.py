@@ -85,7 +85,7 @@ MATCHES = Stage("matches")
 LONG_TRACKS = Stage(
     "long_tracks",
     (EVIDENCE, CHAINED, DESCRIPTORS, CUTOUTS, MATCHES),
-    ("seed", "sampling.num_tracks", "sampling.tracker"),
+    ("seed", "sampling.num_tracks", "sampling.segment", "sampling.tracker", "tracking.redetection"),
 )
 FIT = Stage("fit", (LONG_TRACKS,), ("model", "sampling", "loss", "optim", "flow.cycle_threshold"))
 

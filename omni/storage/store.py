@@ -412,7 +412,7 @@ class Store:
         return len(self.frames)
 
     @property
-    def span(self) -> range:
+    def span(self) -> Sequence[int]:
         """Indices that the frames have in the whole video; see `omni.storage.window`."""
         return range(self.num_frames)
 

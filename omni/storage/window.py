@@ -1,4 +1,4 @@
-"""A range of a store's frames, presented as a video of its own."""
+"""Some of a store's frames, presented as a video of its own."""
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
@@ -7,32 +7,37 @@ import numpy as np
 
 from omni.geometry.cutout import Cutout
 from omni.geometry.timeline import Timeline
-from omni.storage.codec import PairMaps
+from omni.storage.codec import COARSE_SPACING_PX, PairMaps
 from omni.storage.store import Store
 
 __all__ = ["select_window"]
 
 
-def select_window(store: Store, span: range) -> Store:
-    """Return a read-only view of at least two consecutive frames, which are renumbered from 0."""
+def select_window(store: Store, span: Sequence[int]) -> Store:
+    """Return a read-only view of at least two ascending frames, which are renumbered from 0.
+
+    The frames are consecutive, except that they may skip the cutaways of their shot.
+    """
+    consecutive = range(span[0], span[-1] + 1)
+    span = consecutive if len(consecutive) == len(span) else span
     return store if span == store.span else _StoreWindow(store, span)
 
 
 class _StoreWindow(Store):
     """The frames `span` of a store, with a copy of the flows between them."""
 
-    def __init__(self, parent: Store, span: range):
+    def __init__(self, parent: Store, span: Sequence[int]):
         self.run, self.folder, self.manifest = parent.run, parent.folder, parent.manifest
-        self._parent, self._span, self._maps = parent, span, {}
+        self._parent, self._span, self._arrays, self._maps = parent, span, {}, {}
         self._pair_indices = np.flatnonzero(np.isin(parent.pairs, span).all(1))
 
     @property
-    def span(self) -> range:
+    def span(self) -> Sequence[int]:
         return self._span
 
     @property
     def pairs(self) -> np.ndarray:
-        return self._parent.pairs[self._pair_indices] - self.span.start
+        return np.searchsorted(self.span, self._parent.pairs[self._pair_indices])
 
     @property
     def shots(self) -> np.ndarray:
@@ -45,16 +50,16 @@ class _StoreWindow(Store):
     @property
     def timeline(self) -> Timeline:
         timeline = self._parent.timeline.at(np.array(self.span))
-        return replace(timeline, times=timeline.times - self.span.start)
+        return replace(timeline, times=np.arange(len(self.span), dtype=timeline.times.dtype))
 
     def open_cutouts(self) -> list[tuple[Cutout, Store]]:
         cutouts = []
         for cutout, store in self._parent.open_cutouts():
-            kept = range(*np.searchsorted(cutout.frames, [self.span.start, self.span.stop]))
+            kept = np.flatnonzero(np.isin(cutout.frames, self.span))
             if len(kept) > 1:
-                frames = cutout.frames[kept] - self.span.start
+                frames = np.searchsorted(self.span, cutout.frames[kept])
                 part = Cutout(cutout.label, frames, cutout.corners[kept], cutout.zoom[kept])
-                cutouts.append((part, select_window(store, kept)))
+                cutouts.append((part, select_window(store, kept.tolist())))
         return cutouts
 
     def load_or_compute(
@@ -65,19 +70,31 @@ class _StoreWindow(Store):
         compute: Callable[[], Sequence[np.ndarray]],
         is_valid: Callable[..., bool] = lambda *arrays: True,
     ) -> Sequence[np.ndarray]:
-        name = f"window-{self.span.start}-{self.span.stop}-{name}"
-        return super().load_or_compute(name, settings, shapes, compute, is_valid)
+        name = f"window-{self.span[0]}-{self.span[-1] + 1}-{name}"
+        return super().load_or_compute(name, [settings, len(self.span)], shapes, compute, is_valid)
 
     def release(self) -> None:
         self._parent.release()
 
     def _load_array(self, name: str) -> np.ndarray:
-        return self._parent._load_array(name)[self.span.start : self.span.stop]
+        values = self._parent._load_array(name)
+        if isinstance(self.span, range):
+            return values[self.span.start : self.span.stop]
+        if name not in self._arrays:
+            self._arrays[name] = values[self.span]
+        return self._arrays[name]
 
     def _load_pair_maps(self, name: str) -> PairMaps:
         if name not in self._maps:
-            maps = self._parent._load_pair_maps(name)
-            parts = [maps.values[maps.starts[k] : maps.starts[k + 1]] for k in self._pair_indices]
-            self._maps[name] = PairMaps(np.concatenate(parts), self.pairs, self.size)
+            maps, pairs, (height, width) = self._parent._load_pair_maps(name), self.pairs, self.size
+            values = np.empty_like(
+                maps.values, shape=(PairMaps.layout(pairs, self.size)[-1], *maps.values.shape[1:])
+            )
+            copy = PairMaps(values, pairs, self.size)
+            for k, original in enumerate(map(maps.__getitem__, self._pair_indices)):
+                if original.shape != copy[k].shape:  # frames around a cutaway have become adjacent
+                    original = original.repeat(COARSE_SPACING_PX, 0).repeat(COARSE_SPACING_PX, 1)
+                copy[k][:] = original[:height, :width]
+            self._maps[name] = copy
             self.release()
         return self._maps[name]

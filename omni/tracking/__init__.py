@@ -3,7 +3,7 @@
 A tracker locates queries in other frames, one window at a time. There are three:
 
 - `trackers.interpolated`, the default after a fit, combines the `interpolation` of the long tracks
-  with the field's own track (`trackers.field_weights`). `linking` re-detects lost points.
+  with the field's own track (`fusion`). It only reads them, and chains no flow.
 - `trackers.field_alone` reads the track from the field.
 - `trackers.flow_alone` chains optical flow, which needs no fit.
 

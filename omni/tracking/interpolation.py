@@ -1,4 +1,4 @@
-"""Interpolate the long tracks of one window at any query, without optical flow.
+"""Interpolate the long tracks at any query, without optical flow.
 
 1. Each of the nearest long tracks proposes a path: the query moves with that track, and the field
    turns and stretches the offset between the two.
@@ -7,27 +7,30 @@
 4. The point is visible if the tracks that are seen at this position lead back to the query.
 
 Shapes: N queries, L long tracks, K neighbors, T frames of the window, M requested frames. Positions
-are in processing pixels, and frames count from the start of the window. `_PX` constants apply at a
-256 px short side. Neighbors and coordinates come first in intermediate results, because operations
-along a short last axis are several times slower.
+are in processing pixels. Frames count from the start of the video in the public methods, and from
+that of the window elsewhere. `_PX` constants apply at a 256 px short side. Neighbors and
+coordinates come first in intermediate results, because a short last axis is much slower.
 """
 
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 import numpy as np
 import torch
+import torch.nn.functional as F
 from scipy.spatial import cKDTree
 from torch import Tensor
 
-from omni.correspondences.long_tracks import LongTracks
+from omni.correspondences.long_tracks import MAX_VALUE_PX, UNKNOWN_SIGMA_PX, LongTracks
 from omni.field.reader import FieldReader, Seeds
 from omni.geometry.bilinear import sample_video
 from omni.geometry.coords import locate_pixels, pixel_centers, tolerance_scale
 from omni.geometry.records import ArrayRecord
 from omni.geometry.subsampling import evenly_spaced_indices
+from omni.tracking.fusion import Estimate
 
-__all__ = ["Interpolation", "Anchors", "TrackInterpolator", "find_nearest", "look_up_labels"]
+__all__ = ["Interpolation", "Neighbors", "TrackInterpolator"]
 
 NUM_CANDIDATES = 24
 """Number of long tracks whose proposals are compared with the query's patch."""
@@ -40,6 +43,9 @@ OTHER_LABEL_PX = 4.0
 
 UNCONFIDENT_PX = 3.0
 """Distance that is added per unit of `-log(confidence)` of a track in the query's frame."""
+
+MAX_PENALTY_PX = 16.0
+"""Sum of both beyond which a track is not considered."""
 
 DISTANCE_SCALE_PX = 5.0
 """Distance over which the weight of a track falls by a factor of e."""
@@ -56,8 +62,9 @@ MAX_COLOR_ERROR = 30.0
 COLOR_WEIGHT = 4.0
 """Log of the factor by which a weight falls if the color error is twice the lowest one."""
 
-UNEXPLAINED_ERROR = 1.0
-"""Color error, in noise levels, above which a proposal does not preserve the patch."""
+LOST_VOTE = 0.1
+"""Vote of a track with a confidence of 0, which a few re-detected ones must outweigh. The fourth
+root of the confidence is added, because a doubtful track is nearly as good as a sure one."""
 
 MODE_RADIUS_PX = 5.0
 """Distance within which proposals support each other."""
@@ -86,8 +93,8 @@ RETURN_RADIUS_PX = 4.0
 RETURN_RADIUS_GROWTH = 0.5
 """Growth of that radius per pixel of the witness's distance, which allows for deformation."""
 
-RETURN_WEIGHT = 0.5
-"""Weight of the witnesses in the visibility. The rest is the confidence of the neighbors."""
+RETURN_WEIGHT = 0.3
+"""Weight of the witnesses in the visibility. The rest is the confidence of the inliers."""
 
 NUM_DEPTH_FRAMES = 8
 """Number of frames in which the depth of a long track is matched with the field's motion."""
@@ -103,79 +110,74 @@ MAX_DISTANCES = 2**21
 
 
 @dataclass
-class Anchors(ArrayRecord):
-    """Queries with the long tracks that they follow. They do not depend on the requested frames.
+class Neighbors(ArrayRecord):
+    """Queries with the long tracks that they follow through the whole video.
 
     Attributes:
         frame: (N,) frame of each query.
         xy: (N, 2) its position.
-        index: (N, K) rows of its long tracks.
-        distance: (N, K) their distances from it, with the penalties for labels and confidence.
-        error: (N, K) color errors of their proposals near the query, in gray levels.
-        own: Tracks of the queries themselves as one more proposal, which is the last in `distance`
-            and `error`; see `TrackInterpolator.add_own_tracks`.
+        index: (N, K) rows of its long tracks in the current window.
+        weight: (N, K) their weights, which sum to 1.
+        offset: (N, K, 2) offsets from them to the query, in its frame.
+        local: (N, K, 2) the same in the frames from which the window's Jacobians are measured.
+        link_variance: (N, K) their `LongTracks.link_variance` in the query's frame.
     """
 
     frame: Tensor
     xy: Tensor
     index: Tensor
-    distance: Tensor
-    error: Tensor
-    own: LongTracks | None = None
-
-    def weight_long_tracks(self) -> Tensor:
-        """Return the weights (N, K) of the long tracks, which sum to 1."""
-        count = self.index.shape[1]
-        return _weight_proposals(self.distance[:, :count], self.error[:, :count])
-
-    def follow_own_tracks(self, rows: Tensor, tracks: LongTracks) -> None:
-        """Make the queries `rows` (n,) follow the given tracks alone, in place."""
-        for name, values in vars(self.own).items():
-            values[rows] = getattr(tracks, name)
-        self.distance[rows, :-1], self.distance[rows, -1], self.error[rows, -1] = torch.inf, 0, 0
-        self.error[rows, :-1] = MAX_COLOR_ERROR
+    weight: Tensor
+    offset: Tensor
+    local: Tensor
+    link_variance: Tensor
 
 
 class Interpolation(NamedTuple):
-    """Interpolated tracks in M frames, with the evidence for them.
+    """Interpolated tracks in M frames.
 
     Attributes:
-        xy: (N, M, 2) positions.
-        support: (N, M) evidence in [0, 1] that the point is visible there.
-        sigma: (N, M) mean standard deviation of the long tracks that give the position.
+        estimate: Their positions, with the mean variance of the long tracks that give them.
         scatter: (3, N, M) second moments xx, yy and xy of the proposals around the position.
+        link_variance: (N, M) variance that re-detections have added since the query.
         source: (N, M) source of the position of the most influential long track.
     """
 
-    xy: Tensor
-    support: Tensor
-    sigma: Tensor
+    estimate: Estimate
     scatter: Tensor
+    link_variance: Tensor
     source: Tensor
 
 
 class TrackInterpolator:
-    """Tracks any point of a window by the long tracks around it, on the device of the field.
+    """Tracks any point through a window by the long tracks around it, on the device of the field.
 
     Args:
-        tracks: Long tracks of the window.
+        tracks: Long tracks in the window, with ascending IDs.
+        span: Frames of the window.
         reader: Field and frames of the window.
         labels: (T, h, w) uint8 object labels of the window, or None.
     """
 
     @torch.no_grad()
-    def __init__(self, tracks: LongTracks, reader: FieldReader, labels: np.ndarray | None):
-        self._video, self._noise, self._size = reader.frames, reader.noise, reader.field.size
+    def __init__(
+        self, tracks: LongTracks, span: range, reader: FieldReader, labels: np.ndarray | None
+    ):
+        self._video, self._size, self._span = reader.frames, reader.field.size, span
         self._scale, device = tolerance_scale(self._size), reader.frames.device
         self._labels = None if labels is None else torch.from_numpy(labels).to(device)
-        xy, self._confidence = tracks.xy.to(device), tracks.confidence.to(device)
-        self._sigma, self._source = tracks.sigma.to(device), tracks.source.to(device)
-        starts = tracks.starts.to(device)
+        # One more track, which rests at the origin unseen, stands for all that have ended.
+        self._ids, self._ended = tracks.ids, len(tracks)
+        tables = tracks.xy, tracks.confidence, tracks.sigma, tracks.source, tracks.link_variance
+        xy, self._confidence, self._sigma, self._source, self._link_variance = (
+            torch.cat([values, torch.zeros_like(values[:1])]).to(device) for values in tables
+        )
+        self._sigma[-1], starts = UNKNOWN_SIGMA_PX, self._confidence.argmax(1)
         origins = xy[torch.arange(len(xy), device=device), starts]
-        self._track_labels = look_up_labels(self._labels, starts, origins)
+        self._track_labels = _look_up_labels(self._labels, starts, origins)
         depth = _match_depth(reader, xy, self._confidence, origins, starts)
         self._xy = xy.permute(2, 0, 1).contiguous()
         self._jacobian = _differentiate(reader, Seeds(origins, starts, depth))
+        self._jacobian[:, -1] = torch.eye(2, device=device).view(4, 1)
         self._patch = self._scale * reader.offsets
         self._gaps = torch.tensor([[-gap for gap in PATCH_GAPS], PATCH_GAPS], device=device)
         cell = WITNESS_CELL_PX * self._scale
@@ -183,89 +185,86 @@ class TrackInterpolator:
             (int(self._size[0] // cell) + 1, int(self._size[1] // cell) + 1)
         )
         self._cells, self._witnesses = torch.from_numpy(centers).to(device), dict[int, Tensor]()
+        self._home = span, self._xy
 
-    def anchor(self, frame: Tensor, xy: Tensor) -> Anchors:
-        """Choose and weight the long tracks of queries (N, 2) in frames (N,)."""
-        distance, index = self._find_candidates(frame, xy)
-        frames = self._list_patch_frames(frame)[0]
-        local = self._find_offsets(frame, xy, index.T)[1].mT[:, None, None]
-        paths = _propose(self._xy[:, index, frames], self._jacobian[:, index, frames], local)
-        error = self._compare_patches(frame, xy, paths.movedim(0, -1).contiguous())
-        best = _weight_proposals(distance, error).topk(min(NUM_NEIGHBORS, index.shape[1])).indices
-        index, distance, error = (values.gather(1, best) for values in (index, distance, error))
-        return Anchors(frame, xy, index, distance, error)
+    def find_neighbors(self, frame: Tensor, xy: Tensor) -> Neighbors:
+        """Choose and weight the long tracks of queries (N, 2) in frames (N,) of this window."""
+        column = frame - self._span.start
+        distance, index = self._find_candidates(column, xy)
+        offset = xy.T[..., None] - self._xy[:, index, column[:, None]]
+        local = _solve(self._jacobian[:, index, column[:, None]], offset)
+        error = self._compare_patches(column, xy, index, local)
+        lowest = error.amin(1, keepdim=True)
+        score = -distance / DISTANCE_SCALE_PX - COLOR_WEIGHT * (error - lowest) / (lowest + 1)
+        score, best = score.topk(min(NUM_NEIGHBORS, index.shape[1]))
+        kept = torch.arange(len(xy), device=xy.device)[:, None], best
+        offset, local, index = offset.movedim(0, -1)[kept], local.movedim(0, -1)[kept], index[kept]
+        link_variance = self._link_variance[index, column[:, None]]
+        return Neighbors(frame, xy, index, score.softmax(1), offset, local, link_variance)
 
-    def find_unexplained(self, queries: Anchors) -> Tensor:
-        """Return a mask (N,) of the queries whose patch no proposal preserves."""
-        return queries.error.amin(1) > UNEXPLAINED_ERROR * 255 * self._noise[queries.frame]
+    def adopt(self, queries: Neighbors, previous: "TrackInterpolator") -> Neighbors:
+        """Find the long tracks of queries that come from the adjacent window."""
+        old = previous._span
+        leaving = old[0] if old.start > self._span.start else old[-1]
+        entering = min(max(leaving, self._span[0]), self._span[-1])  # the same, but for a cutaway
+        index = self._match_rows(previous._ids).to(queries.index.device)[queries.index]
+        ended, cell = index == self._ended, (slice(None), queries.index, leaving - old.start)
+        start, local = previous._xy[cell] * ended, queries.local.movedim(-1, 0)
+        offset = _propose(start, previous._jacobian[cell], local)
+        local = _solve(self._jacobian[:, index, entering - self._span.start], offset)
+        return replace(queries, index=index, local=local.movedim(0, -1))
 
-    def add_own_tracks(self, queries: Anchors, rows: Tensor, tracks: LongTracks | None) -> Anchors:
-        """Let the tracks of the queries `rows` (n,) themselves, if any, compete with the others."""
-        xy, shape = queries.xy, (len(queries), len(self._video))
-        # The other queries get a proposal without weight, far from any that has some.
-        empty = xy.new_zeros(shape), xy.new_zeros(shape), self._source.new_zeros(shape)
-        own = LongTracks(xy.new_full((*shape, 2), -10.0 * max(self._size)), *empty)
-        distance, error = xy.new_full((len(xy), 1), torch.inf), queries.error[:, :1].clone()
-        if tracks is not None:
-            for name, values in vars(own).items():
-                values[rows] = getattr(tracks, name).to(xy.device)
-            frames = self._list_patch_frames(queries.frame[rows])[0]
-            paths = own.xy[rows[:, None], frames]
-            error[rows] = self._compare_patches(queries.frame[rows], xy[rows], paths)
-            distance[rows] = 0
-        distance, error = (
-            torch.hstack([queries.distance, distance]),
-            torch.hstack([queries.error, error]),
-        )
-        return replace(queries, distance=distance, error=error, own=own)
+    def locate_tracks(
+        self, span: range, read: Callable[[range], LongTracks]
+    ) -> tuple[range, Tensor]:
+        """Return another window, and the positions (2, L, T) that the tracks have in it."""
+        if span == self._span:
+            return span, self._xy
+        if span != (home := self._home)[0]:
+            tracks = read(span)
+            xy = torch.full((self._ended + 1, len(span), 2), MAX_VALUE_PX)
+            xy[self._match_rows(tracks.ids)[:-1]] = tracks.xy
+            self._home = home = span, xy.permute(2, 0, 1).contiguous().to(self._xy.device)
+        return home
 
-    def interpolate(self, queries: Anchors, frames: np.ndarray) -> Interpolation:
-        """Track queries to frames (M,), at a cost that is proportional to their number."""
+    def interpolate(
+        self, queries: Neighbors, frames: np.ndarray, origins: tuple[range, Tensor]
+    ) -> Interpolation:
+        """Track queries to frames (M,), given the result of `locate_tracks` for their window."""
+        frames = frames - self._span.start
         columns, index = torch.from_numpy(frames).to(queries.xy.device), queries.index.T
-        offset, local = self._find_offsets(queries.frame, queries.xy, index)
 
         def read(values: Tensor) -> Tensor:
             """Gather (..., K, N, M) from a table (..., L, T)."""
             rows = values.index_select(-1, columns).index_select(-2, index.flatten())
             return rows.unflatten(-2, index.shape)
 
-        paths = _propose(read(self._xy), read(self._jacobian), local[..., None])
-        confidence, sigma, source = map(read, (self._confidence, self._sigma, self._source))
-        if (own := queries.own) is not None:
-            paths = torch.cat([paths, own.xy[None, :, columns].movedim(-1, 0)], 1)
-            offset = torch.cat([offset, torch.zeros_like(offset[:, :1])], 1)
-            confidence = torch.cat([confidence, own.confidence[None, :, columns]])
-            sigma = torch.cat([sigma, own.sigma[None, :, columns]])
-            source = torch.cat([source, own.source[None, :, columns]])
-        weight = _weight_proposals(queries.distance, queries.error).T[..., None]
-        votes, share = weight * (1 + confidence), torch.full_like(weight[0], RETURN_WEIGHT)
-        if own is not None:
-            # No witness lies on a surface that only the query's own track follows.
-            share *= 1 - weight[-1]
-            # One flow chain is noisier than a vote, so it moves the point only if it fits best.
-            better = queries.error[:, -1] < queries.error[:, :-1].amin(1)
-            votes[-1] *= better[:, None]
+        offset, local = (v.permute(2, 1, 0)[..., None] for v in (queries.offset, queries.local))
+        paths = _propose(read(self._xy), read(self._jacobian), local)
+        confidence, weight = read(self._confidence), queries.weight.T[..., None]
+        votes = weight * (LOST_VOTE + confidence.sqrt().sqrt())
         inliers = _weight_inliers(paths / (MODE_RADIUS_PX * self._scale), votes)
-        xy = _fit_affine(paths, inliers, offset[..., None] / self._scale)
-        at_query = columns == queries.frame[:, None]
+        xy = _fit_affine(paths, inliers, offset / self._scale)
+        at_query = columns + self._span.start == queries.frame[:, None]
         xy = torch.where(at_query, queries.xy.T[..., None], xy)
-        returns = self._check_return(queries, xy, frames, columns)
-        support = torch.lerp((weight * confidence).sum(0), returns, share)
+        returns = self._check_return(queries, xy, frames, *origins)
+        support = torch.lerp((inliers * confidence).sum(0), returns, RETURN_WEIGHT)
         (dx, dy), votes = paths - xy[:, None], votes / votes.sum(0)
-        return Interpolation(
-            xy=xy.movedim(0, -1),
-            support=support.masked_fill(at_query, 1),
-            sigma=(inliers * sigma).sum(0),
-            scatter=torch.stack([(votes * v).sum(0) for v in (dx * dx, dy * dy, dx * dy)]),
-            source=source.gather(0, inliers.max(0, keepdim=True).indices)[0],
-        )
+        scatter = torch.stack([(votes * v).sum(0) for v in (dx * dx, dy * dy, dx * dy)])
+        variance, leader = (inliers * read(self._sigma)).sum(0).square(), inliers.max(0).indices.T
+        cells = index.gather(0, leader).T, columns
+        linked = self._link_variance[cells] - queries.link_variance.gather(1, leader.T)
+        estimate = Estimate(xy.movedim(0, -1), variance, support.masked_fill(at_query, 1))
+        return Interpolation(estimate, scatter, linked.abs(), self._source[cells])
+
+    def _match_rows(self, ids: Tensor) -> Tensor:
+        """Return the rows (L' + 1,) of another window's tracks (L',), and of its ended ones."""
+        rows = torch.searchsorted(self._ids, ids).clamp(max=self._ended - 1)
+        return F.pad(rows.where(self._ids[rows] == ids, self._ended), (0, 1), value=self._ended)
 
     def _find_candidates(self, frame: Tensor, xy: Tensor) -> tuple[Tensor, Tensor]:
         """Return the penalized distances and the rows (N, candidates) of the nearest tracks."""
-        count, labels = (
-            min(NUM_CANDIDATES, len(self._sigma)),
-            look_up_labels(self._labels, frame, xy),
-        )
+        count, labels = min(NUM_CANDIDATES, self._ended), _look_up_labels(self._labels, frame, xy)
         distance = xy.new_empty(len(xy), count)
         index = frame.new_empty(len(xy), count)
         groups = 256 * frame + labels
@@ -273,42 +272,34 @@ class TrackInterpolator:
             t, label = divmod(group, 256)
             penalty = -UNCONFIDENT_PX * (self._confidence[:, t] + 1e-6).log()
             penalty += OTHER_LABEL_PX * (self._track_labels != label)
-            x, y = self._xy[..., t] / self._scale
+            # Most tracks of a long shot are not in view.
+            limit = penalty.kthvalue(count).values.clamp(min=MAX_PENALTY_PX)
+            usable = (penalty <= limit).nonzero()[:, 0]
+            (x, y), penalty = self._xy[:, usable, t] / self._scale, penalty[usable]
             for rows in (groups == group).nonzero()[:, 0].split(MAX_DISTANCES // len(x) + 1):
                 query_x, query_y = xy[rows].T[..., None] / self._scale
                 cost = (query_x - x).square_().add_((query_y - y).square_()).sqrt_().add_(penalty)
-                distance[rows], index[rows] = cost.topk(count, largest=False)
+                distance[rows], nearest = cost.topk(count, largest=False)
+                index[rows] = usable[nearest]
         return distance, index
 
-    def _find_offsets(self, frame: Tensor, xy: Tensor, index: Tensor) -> tuple[Tensor, Tensor]:
-        """Return the offsets (2, K, N) from tracks (K, N) to their queries.
-
-        Returns:
-            The offsets in the query's frame, and in the frame in which each track starts.
-        """
-        x, y = offset = xy.T[:, None] - self._xy[:, index, frame]
-        a, b, c, d = self._jacobian[:, index, frame]
-        return offset, torch.stack([d * x - b * y, a * y - c * x]) / (a * d - b * c)
-
-    def _list_patch_frames(self, frame: Tensor) -> tuple[Tensor, Tensor]:
-        """Return the frames (2, gaps, N, 1) before and after queries (N,), and which exist."""
-        frames = (frame + self._gaps[..., None])[..., None]
-        return frames.clamp(0, len(self._video) - 1), (frames >= 0) & (frames < len(self._video))
-
-    def _compare_patches(self, frame: Tensor, xy: Tensor, paths: Tensor) -> Tensor:
-        """Return the color error (N, K) of proposals (2, gaps, N, K, 2) in `_list_patch_frames`.
+    def _compare_patches(self, frame: Tensor, xy: Tensor, index: Tensor, local: Tensor) -> Tensor:
+        """Return the color error (N, K) of the proposals of tracks (N, K) at offsets (2, N, K).
 
         Only the better direction in time counts, because the point may be occluded in the other.
         """
-        (frames, exists), error = self._list_patch_frames(frame), torch.zeros_like(paths[..., 0])
+        frames = (frame + self._gaps[..., None])[..., None]
+        exists = (frames >= 0) & (frames < len(self._video))
+        ways = exists.flatten(1).any(1)  # nothing precedes the first frame
+        frames, exists = frames[ways].clamp(0, len(self._video) - 1), exists[ways]
+        cells = slice(None), index, frames
+        paths = _propose(self._xy[cells], self._jacobian[cells], local[:, None, None])
+        paths, error = paths.movedim(0, -1).contiguous(), torch.zeros_like(paths[0])
         patch = sample_video(self._video, xy + self._patch[:, None], frame)
         support = ((patch - patch[0]).abs().mean(-1) / -PATCH_COLOR_SCALE).softmax(0)
         for offset, color, weight in zip(self._patch, patch, support, strict=True):
-            red, green, blue = (
-                (sample_video(self._video, paths + offset, frames) - color[:, None])
-                .abs_()
-                .unbind(-1)
-            )
+            difference = sample_video(self._video, paths + offset, frames) - color[:, None]
+            red, green, blue = difference.abs_().unbind(-1)
             error += weight[:, None] * ((red + green + blue) / 3).clamp_(max=MAX_COLOR_ERROR)
         count = exists.sum(1)
         error = (error * exists).sum(1) / count.clamp(min=1)
@@ -317,7 +308,7 @@ class TrackInterpolator:
         return error.masked_fill(~usable, MAX_COLOR_ERROR).amin(0)
 
     def _check_return(
-        self, queries: Anchors, xy: Tensor, frames: np.ndarray, columns: Tensor
+        self, queries: Neighbors, xy: Tensor, frames: np.ndarray, home: range, origins: Tensor
     ) -> Tensor:
         """Return the fraction (N, M) of the tracks at positions (2, N, M) that lead back."""
         rows, cells = self._cells.shape[:2]
@@ -327,11 +318,11 @@ class TrackInterpolator:
         table = torch.cat([self._list_witnesses(t) for t in frames.tolist()])
         first = torch.arange(len(frames), device=xy.device) * rows
         index = table.index_select(0, ((first + row) * cells + column).flatten())
-        index = len(self._video) * index.T.reshape(-1, *row.shape)
-        x, y = self._xy.flatten(1)
-        now, then = index + columns, index + queries.frame[:, None]
+        index, columns = index.T.reshape(-1, *row.shape), torch.from_numpy(frames).to(xy.device)
+        (x, y), now = self._xy.flatten(1), len(self._span) * index + columns
         dx, dy = x.take(now) - xy[0], y.take(now) - xy[1]
         distance = (dx * dx + dy * dy).sqrt_() / self._scale
+        (x, y), then = origins.flatten(1), len(home) * index + queries.frame[:, None] - home.start
         dx, dy = dx - (x.take(then) - queries.xy[:, :1]), dy - (y.take(then) - queries.xy[:, 1:])
         radius = self._scale * (RETURN_RADIUS_PX + RETURN_RADIUS_GROWTH * distance)
         returns = 1 / (1 + ((dx * dx + dy * dy) / radius.square()).square())
@@ -343,7 +334,7 @@ class TrackInterpolator:
             confidence, cells = self._confidence[:, t], self._cells.flatten(0, 1)
             count = min(NUM_WITNESSES, len(confidence))
             seen = confidence.topk(max(count, int((confidence > MIN_WITNESS_CONFIDENCE).sum())))
-            nearest = find_nearest(self._xy[:, seen.indices, t].T, cells, count)
+            nearest = _find_nearest(self._xy[:, seen.indices, t].T, cells, count)
             self._witnesses[t] = seen.indices[nearest]
         return self._witnesses[t]
 
@@ -384,12 +375,10 @@ def _propose(xy: Tensor, jacobian: Tensor, offset: Tensor) -> Tensor:
     return xy.addcmul(jacobian[::2], offset[0]).addcmul_(jacobian[1::2], offset[1])
 
 
-def _weight_proposals(distance: Tensor, error: Tensor) -> Tensor:
-    """Return weights (N, K) that sum to 1, given the distances and the color errors (N, K)."""
-    lowest = error.amin(1, keepdim=True)
-    return (-distance / DISTANCE_SCALE_PX - COLOR_WEIGHT * (error - lowest) / (lowest + 1)).softmax(
-        1
-    )
+def _solve(jacobian: Tensor, offset: Tensor) -> Tensor:
+    """Transform offsets (2, ...) by the inverses of Jacobians (4, ...)."""
+    (a, b, c, d), (x, y) = jacobian, offset
+    return torch.stack([d * x - b * y, a * y - c * x]) / (a * d - b * c)
 
 
 def _weight_inliers(paths: Tensor, votes: Tensor) -> Tensor:
@@ -424,7 +413,7 @@ def _fit_affine(paths: Tensor, weight: Tensor, offset: Tensor) -> Tensor:
     return paths[:, 0] + (weight * (1 - p * u - q * v) * (paths - paths[:, :1])).sum(1)
 
 
-def find_nearest(points: Tensor, queries: Tensor, count: int) -> Tensor:
+def _find_nearest(points: Tensor, queries: Tensor, count: int) -> Tensor:
     """Return the rows (N, count) of the points (L, 2) nearest to queries (N, 2), in order."""
     if points.device.type == "cpu":
         return torch.from_numpy(cKDTree(points.numpy()).query(queries, range(1, count + 1))[1])
@@ -433,7 +422,7 @@ def find_nearest(points: Tensor, queries: Tensor, count: int) -> Tensor:
     return torch.cat([distance.topk(count, largest=False).indices for distance in distances])
 
 
-def look_up_labels(labels: Tensor | None, frames: Tensor | int, xy: Tensor) -> Tensor:
+def _look_up_labels(labels: Tensor | None, frames: Tensor | int, xy: Tensor) -> Tensor:
     """Return the labels (N,) of a video (T, h, w) at positions (N, 2), or 0 without labels."""
     if labels is None:
         return xy.new_zeros(len(xy), dtype=torch.uint8)

@@ -13,6 +13,8 @@ Shapes: N queries, M frames, P samples of a patch. Positions are in processing p
 8-bit gray levels. `_PX` constants apply at a 256 px short side.
 """
 
+from copy import copy
+
 import torch
 from torch import Tensor
 
@@ -72,9 +74,16 @@ class PatchAligner:
             by_flow: (N, M, 2) the same according to the long tracks alone.
             seen: (N, M) mask of the visible positions.
         """
-        aligned = self.align(frames, xy)
-        errors = (self._sample(frames, path) - self._template for path in (xy, aligned))
-        before, after = (((e.square().mean(-1) + MIN_MISMATCH**2) * seen).sum(1) for e in errors)
+        rows, columns = cells = seen.nonzero(as_tuple=True)
+        part, frames, start = copy(self), frames[columns, None], xy[cells][:, None]
+        for name in ("_template", "_gradient", "_inverse"):  # one row for each visible position
+            setattr(part, name, getattr(self, name)[rows])
+        end = part.align(frames, start)
+        errors = xy.new_zeros(*seen.shape, 2)
+        residuals = part._sample(frames, torch.cat([start, end], 1)) - part._template
+        errors[cells] = residuals.square().mean(-1) + MIN_MISMATCH**2
+        before, after = errors.sum(1).T
+        aligned = xy.index_put(cells, end[:, 0])
         explained, (low, high) = (before - after) / (before + 1e-6), EXPLAINED_FRACTIONS
         shifts, offsets = (
             ((path - xy) * seen[..., None]).flatten(1) for path in (aligned, by_flow)

@@ -242,6 +242,23 @@ def _make_blank_scene(size: tuple[int, int], rng: np.random.Generator) -> Scene:
     return Scene(camera, background, tuple(objects))
 
 
+def _make_crowd_scene(size: tuple[int, int], rng: np.random.Generator) -> Scene:
+    """Create a scene with a swaying camera, and passers-by that hide each point again and again."""
+    camera = Camera(size, rotation=Motion(waves=(((0, 0.1, 0), 50, 0), ((0.04, 0, 0), 37, 0))))
+    passers = tuple(
+        Ellipsoid(
+            textures.blobs(rng, color, [CREAM, NAVY, GOLD]),
+            Motion((0, 0.1, depth), waves=(((0.9 * depth, 0, 0), period, phase),)),
+            UPRIGHT,
+            1,
+            radii=Motion((0.13 * depth, 0.32 * depth, 0.2)),
+        )
+        for color, depth, period, phase in ((RED, 3.2, 110, -1.0), (TEAL, 3.8, 140, 1.8))
+    )
+    wall = textures.stones(rng, ROCK)
+    return Scene(camera, make_room(wall, textures.planks(rng, WOOD)), passers)
+
+
 SCENES: dict[str, Callable[[tuple[int, int], np.random.Generator], Scene]] = {
     "demo": _make_demo_scene,
     "cloth": _make_cloth_scene,
@@ -249,6 +266,7 @@ SCENES: dict[str, Callable[[tuple[int, int], np.random.Generator], Scene]] = {
     "shake": _make_shake_scene,
     "blocks": _make_blocks_scene,
     "blank": _make_blank_scene,
+    "crowd": _make_crowd_scene,
     "mixed": make_mixed_scene,
     "tripod": make_tripod_scene,
     "walk": make_walk_scene,

@@ -122,7 +122,7 @@ class ResumeReader(Reader):
         )
         write_run(self.folder / "run")
         store = Store.open(self.folder / "run")
-        fit = Fit(config, self.path, compute_long_tracks(store, config), "key")
+        fit = Fit(config, self.path, [store.span], compute_long_tracks(store, config), "key")
         self.trainer = fit.make_trainer(store, torch.device("cpu"))
         self.initial_state = self.trainer.state()
         self.trainer._is_stopped = lambda: self.trainer.step == 1

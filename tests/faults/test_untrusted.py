@@ -251,7 +251,8 @@ store = Store.open(sys.argv[1])
 config = load_config("cpu", ["optim.steps=2", "optim.warm_start_steps=0",
                              "sampling.color_rays=%s" % sys.argv[3]])
 files = compute_long_tracks(store, config)
-trainer = Fit(config, Path(sys.argv[2]), files, "key").make_trainer(store, torch.device("cpu"))
+fit = Fit(config, Path(sys.argv[2]), [store.span], files, "key")
+trainer = fit.make_trainer(store, torch.device("cpu"))
 def limit_memory(megabytes):
     used = int(Path("/proc/self/statm").read_text().split()[0]) * resource.getpagesize()
     resource.setrlimit(resource.RLIMIT_AS, (used + (megabytes << 20), resource.RLIM_INFINITY))
@@ -259,7 +260,7 @@ limit_memory(200)
 trainer.run()
 limit_memory(4000)  # freed memory still occupies address space, which oneDNN's JIT needs
 field, flow = MotionField.single(store, trainer.field), FlowTracker(store)
-tracker = InterpolatingTracker(field.chain, files.read, store, flow.for_window)
+tracker = InterpolatingTracker(field.chain, files.read, store)
 predictor = TrackPredictor(tracker, VisibilityRules(flow.scene, None, tracker.device), 1 << 14)
 points = grid_queries(store.video_size, 0, 1)
 predictor.tracks(points[::50])

@@ -284,13 +284,11 @@ def count_waits(work):
 
 
 def test_synchronizations_do_not_grow_with_the_query_frames(run, monkeypatch):
-    for name, value in ("MAX_CONFIDENCE", 2), ("MIN_VISIBILITY", -1):  # re-detect every point
-        monkeypatch.setattr(f"omni.correspondences.steps.redetection.{name}", value)
     monkeypatch.setattr("omni.correspondences.selection.network.GPU_BATCH_POSITIONS", 6)
     run = run.without_fit()
     one = count_waits(lambda: run.tracks([[0, 20, 30]]))
     assert count_waits(lambda: run.tracks([[t, 20, 30] for t in range(6)])) == one
-    assert any("redetection" in line for _, line in WAITS)
+    assert any("network" in line for _, line in WAITS)
 
 
 @pytest.mark.parametrize("source", ["fused", "field"])

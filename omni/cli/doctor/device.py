@@ -31,6 +31,7 @@ from omni.field.training.objective import make_update, term_weights
 from omni.field.training.sampling import RayBatch
 from omni.field.training.trainer import Trainer
 from omni.field.training.update import CapturedUpdate
+from omni.field.windows import plan_windows
 from omni.geometry.coords import length
 from omni.pipeline.stages.correspondences import compute_long_tracks
 from omni.pipeline.stages.fitting import Fit
@@ -175,7 +176,8 @@ class _Comparison:
     def _fit(self, config: Config, device: torch.device, name: str) -> Trainer:
         store, config = self.store, replace(config, device=str(device))
         long_tracks, key = compute_long_tracks(store, config), FIT.key(store.keys, config)
-        trainer = Fit(config, self.folder / name, long_tracks, key).make_trainer(store, device)
+        fit = Fit(config, self.folder / name, plan_windows(store, config), long_tracks, key)
+        trainer = fit.make_trainer(store, device)
         trainer.run()
         return trainer
 

@@ -92,6 +92,7 @@ class FlowGraph:
         self.gaps = sorted({abs(target - source) for source, target in self._index})
         self._masks = None if store.masks is None else store.masks[frames]
         self._sigma = {int(gap): line for gap, line in store.meta("evidence")["sigma"].items()}
+        self._times = store.span[frames]  # a window may skip a cutaway
 
     def has_pair(self, source: int, target: int) -> bool:
         """Return whether the flow between two frames is stored in both directions."""
@@ -175,9 +176,8 @@ class FlowGraph:
         start, (_, width), spacing = self._consistency.locate(forward)
         row, column = self.locate_pixels(xy)
         code = self._consistency.values[start + row // spacing * width + column // spacing]
-        coefficients = np.array(
-            [self._sigma[abs(target - source)] for source in sources], np.float32
-        )
+        gaps = (abs(self._times[target] - self._times[source]) for source in sources)
+        coefficients = np.array([self._sigma[gap] for gap in gaps], np.float32)
         sigma = coefficients[:, :1] + coefficients[:, 1:] * error
         return FlowLinks(target_xy, error, sigma, stretch, CONSISTENCY_BY_CODE.occluded[code])
 

@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import numpy as np
 
+from omni.field.windows import plan_windows
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.io.tracks.api import Tracks
 from omni.pipeline.queries import MAX_SEED_FRAMES
@@ -57,9 +58,8 @@ def cover_with_long_tracks(run: Run, stride: int, initial: Tracks) -> Tracks:
     """
     store, region, threshold = run.store, run.store.region, run.config.tracking.confidence_threshold
     rows: dict[tuple[int, ...], np.ndarray] = {}  # x, y, sigma and confidence (T, 4)
-    files = run.long_tracks
-    for index, span in enumerate(files.windows):
-        long = files.read(index).hold_out(run.config.sampling.held_out, run.config.seed).training
+    for index, span in enumerate(plan_windows(store, run.config)):
+        long = run.long_tracks.read(span)
         frames = slice(span.start, span.stop)
         xy, confidence = region.to_original(long.xy.numpy()), long.confidence.numpy()
         values = np.dstack([xy, long.sigma.numpy() / region.scale, confidence])

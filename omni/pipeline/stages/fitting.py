@@ -10,7 +10,6 @@ import torch
 
 from omni.cluster.api import Cluster
 from omni.config import Config
-from omni.correspondences.long_tracks import LongTracks
 from omni.correspondences.supervision import build_supervision
 from omni.errors import OmniError
 from omni.field.progress import (
@@ -22,14 +21,15 @@ from omni.field.progress import (
 from omni.field.training.held_out import read_held_out_errors
 from omni.field.training.loop import MAX_ROLLBACKS
 from omni.field.training.trainer import Trainer
+from omni.field.windows import plan_windows
 from omni.io.tracks.api import Tracks
+from omni.pipeline.stages.correspondences import LongTrackFiles
 from omni.pipeline.stages.workers import run_windows
 from omni.runtime.device import choose_device
 from omni.runtime.files import make_folder, remove, remove_others
 from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
 from omni.storage.report import record_stage
-from omni.storage.results import WindowResults
 from omni.storage.stage import FIT
 from omni.storage.store import Store
 from omni.storage.window import select_window
@@ -45,7 +45,7 @@ log = logging.getLogger(__name__)
 def fit_field(
     store: Store,
     config: Config,
-    long_tracks: WindowResults[LongTracks],
+    long_tracks: LongTrackFiles,
     cluster: Cluster | None = None,
 ) -> None:
     """Complete the fit of a run unless it is up to date, and record the stage in its report.
@@ -60,14 +60,15 @@ def fit_field(
         Interrupted: A stop signal was received. Every window in training is saved first.
         OmniError: The run is locked or not writable, the device is unavailable, or a job failed.
     """
-    checkpoint = RunPaths(store.run.absolute()).checkpoint
-    _complete(Fit(config, checkpoint, long_tracks, FIT.key(store.keys, config)), store, cluster)
+    checkpoint, key = RunPaths(store.run.absolute()).checkpoint, FIT.key(store.keys, config)
+    fit = Fit(config, checkpoint, plan_windows(store, config), long_tracks, key)
+    _complete(fit, store, cluster)
 
 
 def refit_field(
     store: Store,
     config: Config,
-    long_tracks: WindowResults[LongTracks],
+    long_tracks: LongTrackFiles,
     pins: Sequence[Edit],
     pinned: Tracks,
     cluster: Cluster | None = None,
@@ -79,7 +80,8 @@ def refit_field(
     folder = RunPaths(store.run.absolute()).refit
     key = FIT.key(store.keys, config, *map(asdict, pins))
     pinned = replace(pinned, output_guard=None)  # the guard cannot be sent to other processes
-    _complete(Fit(config, RunPaths(folder).checkpoint, long_tracks, key, pinned), store, cluster)
+    checkpoint, windows = RunPaths(folder).checkpoint, plan_windows(store, config)
+    _complete(Fit(config, checkpoint, windows, long_tracks, key, pinned), store, cluster)
     EditLog(folder).overwrite(pins)  # Recording the pins activates the refit.
 
 
@@ -105,21 +107,18 @@ class Fit:
     Attributes:
         config: Settings of the fit.
         checkpoint: Absolute path of the first window's file; see `window_path` for the others.
-        long_tracks: Stored long tracks of the windows.
+        windows: Frames of each window.
+        long_tracks: Stored long tracks of the video.
         key: Key of the fit.
         pinned: Corrected tracks that pass through the pins of a refit.
     """
 
     config: Config
     checkpoint: Path
-    long_tracks: WindowResults[LongTracks]
+    windows: Sequence[range]
+    long_tracks: LongTrackFiles
     key: str
     pinned: Tracks | None = None
-
-    @property
-    def windows(self) -> Sequence[range]:
-        """Frames of each window."""
-        return self.long_tracks.windows
 
     def make_trainer(self, store: Store, device: torch.device, index: int = 0) -> Trainer:
         """Read the long tracks of a window, and initialize its field unless it is saved.
@@ -128,8 +127,9 @@ class Fit:
             DamagedError: The long tracks are missing, damaged or out of date.
         """
         config, path = self.config, window_path(self.checkpoint, index)
-        window = select_window(store, self.windows[index])
-        supervision = build_supervision(self.long_tracks.read(index), window, config, self.pinned)
+        span = self.windows[index]
+        window = select_window(store, span)
+        supervision = build_supervision(self.long_tracks.read(span), window, config, self.pinned)
         if index:
             make_folder(path.parent)
         return Trainer(window, config, path, device, supervision, self.key, self.windows)

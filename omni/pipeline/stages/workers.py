@@ -36,6 +36,7 @@ def run_windows(
     device: torch.device,
     cluster: Cluster | None,
     folder: Path,
+    unit: str = "windows",
 ) -> None:
     """Run a task for each pending window, as many at once as the cores and the memory allow.
 
@@ -50,6 +51,7 @@ def run_windows(
         device: Device to compute on. The jobs of a cluster choose theirs by `config.device`.
         cluster: Cluster to use instead of this machine.
         folder: Folder whose lock, if this process holds it, the tasks borrow.
+        unit: Name of the windows in the progress bar.
 
     Raises:
         Interrupted: A stop signal was received. The running tasks are awaited first.
@@ -61,7 +63,7 @@ def run_windows(
     show = bool(cluster) or count > 1  # the forecast also counts the windows by this bar
     with (
         torch_threads(config.threads or torch.get_num_threads()),
-        progress_bar("windows", count, count - len(pending), "windows", show) as bar,
+        progress_bar(unit, count, count - len(pending), unit, show) as bar,
     ):
         if cluster:
             cluster.connect(store.run, config.device)

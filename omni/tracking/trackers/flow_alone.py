@@ -11,7 +11,7 @@ from scipy.ndimage import median_filter
 from torch import Tensor
 
 from omni.config import TrackingConfig
-from omni.correspondences.interface import CUTOUT, IMPORTED, FrameQueries, Selection
+from omni.correspondences.interface import BRIDGING_SOURCES, IMPORTED, FrameQueries, Selection
 from omni.correspondences.selection.error_model import compute_error_features
 from omni.correspondences.smoothing import Trajectories, interpolate_frames
 from omni.correspondences.tracker import FlowTracker
@@ -67,11 +67,11 @@ class FlowAloneTracker:
         flow = self._flow
         queries = FrameQueries.from_times(times, xy.numpy(), flow.scene.flow_graph)
         tracks = flow.track(queries, progress)
+        link_variance = flow.redetect(queries, tracks, flow.track)
         path = flow.fit_trajectories(queries, tracks)
-        shift = xy.numpy() - path.at_per_point(times)
-        return _State(
-            times, shift, path.control, tracks, self._predict_ellipses(queries, tracks, path)
-        )
+        ellipses = self._predict_ellipses(queries, tracks, path)
+        ellipses[..., 0] = np.sqrt(ellipses[..., 0] ** 2 + np.abs(link_variance))
+        return _State(times, xy.numpy() - path.at_per_point(times), path.control, tracks, ellipses)
 
     def hand_over(self, state: _State, window: int, successor: int) -> _State:
         """Return the state, which already covers every frame."""
@@ -88,8 +88,7 @@ class FlowAloneTracker:
         visible = interpolate_frames(flag_visible(tracks, self._flow.settings), times) > 0.5
         source = tracks.source[:, np.rint(times).astype(int)]
         unverified = visible & (source[..., 0] != IMPORTED)
-        # Cutouts and other trackers can cross the frames in which whole-frame flow fails.
-        bridged = np.isin(source[..., 0], (CUTOUT, IMPORTED))
+        bridged = np.isin(source[..., 0], BRIDGING_SOURCES)
         arrays = xy.astype(np.float32), visible, *values, source, unverified, bridged
         return TrackEstimate(*map(torch.from_numpy, arrays))
 

@@ -4,19 +4,17 @@ import shutil
 
 import numpy as np
 import pytest
-import torch
+from fits import track_samples
 from footage import pan
 
 from omni.config import Config, SamplingConfig
 from omni.correspondences.flow.chain_tracks import track_chains
 from omni.correspondences.interface import MIN_SIGMA_PX
-from omni.correspondences.supervision import build_supervision, track_samples
+from omni.correspondences.supervision import build_supervision
 from omni.geometry.coords import pixel_centers
 from omni.geometry.timeline import Timeline
 from omni.io.tracks.api import Tracks
 from omni.storage.store import Store
-
-CPU = torch.device("cpu")
 
 
 @pytest.mark.parametrize("tracker", ["full", "chains"])
@@ -24,7 +22,7 @@ def test_long_tracks_match_both_surfaces_where_visible(small_store, scene, track
     if tracker == "chains":
         monkeypatch.delattr("omni.correspondences.tracker.FlowTracker.track")
     config = Config(sampling=SamplingConfig(tracker=tracker))
-    tracks = track_samples(small_store, config, CPU)
+    tracks = track_samples(small_store, config)
     xy, visible = tracks.xy.numpy(), tracks.is_confident.numpy()
     frames = tracks.confidence.argmax(1)
     queries = [(track[t], t) for track, t in zip(xy, frames.tolist(), strict=True)]
@@ -55,7 +53,7 @@ def test_long_tracks_start_throughout_the_video(write_store, scene, tmp_path):
             pairs += [(t, t + 1), (t + 1, t)]
     frames = np.zeros((count, *scene.size, 3), np.uint8)
     flows = {pair: np.zeros((*scene.size, 2), np.float32) for pair in pairs}
-    tracks = track_samples(write_store(tmp_path, frames, pairs, flows), Config(), CPU)
+    tracks = track_samples(write_store(tmp_path, frames, pairs, flows), Config())
     assert tracks.is_confident.any(0).all()
     first, last = tracks.confidence[:, :10].any(1), tracks.confidence[:, 10:].any(1)
     assert not (first & last).any()
@@ -65,16 +63,14 @@ def test_tracks_that_fill_gaps_land_on_a_thin_moving_object(write_store, tmp_pat
     """The object covers 0.4% of the frame, and lies between the first tracks."""
     grid = pixel_centers((96, 128), 12).reshape(-1, 2)
     first = np.ones(len(grid), int), grid.astype(np.float32) + np.float32([2, 0])
-    monkeypatch.setattr(
-        "omni.correspondences.supervision.sample_track_starts", lambda *_, **__: first
-    )
+    monkeypatch.setattr("omni.correspondences.seeding.sample_track_starts", lambda *_, **__: first)
     frames, xy = np.uint8(pan(9, 0, 0))[..., None].repeat(3, -1), pixel_centers((96, 128))
     masks = [(abs(xy[..., 0] - 31 - 4 * t) < 1) & (abs(xy[..., 1] - 48) < 12) for t in range(9)]
     frames[np.array(masks)] = 250, 240, 40
     pairs = [(i, j) for i in range(9) for j in range(9) if abs(i - j) == 1]
     flows = {(i, j): np.float32(masks[i][..., None] * [4 * (j - i), 0]) for i, j in pairs}
     config = Config(sampling=SamplingConfig(num_tracks=90, tracker="chains"))
-    tracks = track_samples(write_store(tmp_path, frames, pairs, flows), config, CPU)
+    tracks = track_samples(write_store(tmp_path, frames, pairs, flows), config)
     on_object = np.abs(np.diff(tracks.xy, axis=1) - (4, 0)).max((1, 2)) < 0.5
     assert not on_object[: len(grid)].any() and 0 < on_object[len(grid) :].mean() < 0.5
 
@@ -97,7 +93,7 @@ def test_imported_tracks_add_long_tracks(small_store, scene):
     config = Config(sampling=SamplingConfig(num_tracks=20))
     path = np.stack([scene.track(np.array([[8.0, 18.0]]), 0, t) for t in range(6)], 1)
     matches = make_tracks(small_store, path, np.ones((1, 6), bool), np.full((1, 6), np.nan))
-    plain, guided = (track_samples(small_store, config, CPU, m) for m in (None, matches))
+    plain, guided = (track_samples(small_store, config, m) for m in (None, matches))
     assert len(guided.xy) == len(plain.xy) + 1
     assert np.abs(guided.xy.numpy() - path).max((1, 2)).min() < 0.3
 
@@ -106,7 +102,7 @@ def test_pinned_tracks_are_oversampled_and_never_held_out(small_store):
     positions, flags = np.full((2, small_store.num_frames, 2), 5.0), small_store.num_frames * [True]
     visible = np.array([flags, flags])
     pinned = make_tracks(small_store, positions, visible, np.zeros(visible.shape))
-    tracks = track_samples(small_store, Config(), CPU)
+    tracks = track_samples(small_store, Config())
     supervision = build_supervision(tracks, small_store, Config(), pinned)
     training, held_out = (
         (tracks.xy == 5).all((1, 2)) for tracks in (supervision.training, supervision.held_out)

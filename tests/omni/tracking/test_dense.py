@@ -19,7 +19,7 @@ def predictor(fitted):
 
 
 def make_dense(predictor, stride=1):
-    return DensePredictor(predictor.tracker.without_flow(), predictor.rules, 4096, stride=stride)
+    return DensePredictor(predictor.tracker, predictor.rules, 4096, stride=stride)
 
 
 @pytest.fixture(scope="module", autouse=True)

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 from fits import fit_run
 from footage import pan
-from sliding_square import compute_truth, is_on_square, make_video
+from sliding_square import SIZE, compute_truth, get_velocity, is_on_square, make_video
 
 import omni
 from omni.config import load_config
@@ -18,11 +18,11 @@ from omni.correspondences.tracker import FlowTracker
 from omni.field import progress
 from omni.geometry.coords import grid_queries, inside, length, pixel_centers
 from omni.pipeline.run import Run
-from omni.pipeline.stages.correspondences import compute_long_tracks
-from omni.storage.results import WindowResults
+from omni.preprocess.flow.pairs import schedule_pairs
 from omni.storage.store import Store
 from omni.tracking.dense import DensePredictor
 from omni.tracking.edits.corrections import Edit
+from omni.tracking.trackers import interpolated
 
 SETTINGS = "threads=1 optim.steps=4 optim.warm_start_steps=0 sampling.num_tracks=300"
 CONFIG = load_config("default", SETTINGS.split())
@@ -39,9 +39,9 @@ def run(write_store, tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def long_run(write_store, tmp_path_factory):
-    """A run of 16 frames in five windows."""
+    """A run of 16 frames in five windows and two segments."""
     store = write_store(tmp_path_factory.mktemp("five"), *make_video(16))
-    run = fit_run(store, load_config(CONFIG, ["model.window=5", "sampling.num_tracks=150"]))
+    run = fit_run(store, load_config(CONFIG, ["model.window=5", "sampling.segment=10"]))
     assert len(run.field.list_volumes()) == 5
     return run
 
@@ -121,14 +121,14 @@ def test_error_ellipses_and_probabilities_are_valid(request, name):
         assert (tracks.confidence <= tracks.visibility + 1e-6).all()
 
 
-def test_long_tracks_replace_the_flow_tracker(run, chained, tmp_path):
-    run.tracks([SQUARE, BACKGROUND])
+def test_queries_never_chain_flow(long_run, chained, tmp_path):
+    long_run.tracks(grid_queries((128, 192), 0, 10))
     for exact in (False, True):
-        omni.export(run, tmp_path / "d.npz", dense=True, grid=4, exact=exact)
+        omni.export(long_run, tmp_path / "d.npz", dense=True, grid=16, exact=exact)
     assert not chained
 
 
-def test_a_tiny_object_without_long_tracks_is_followed_on_demand(write_store, tmp_path, chained):
+def test_a_tiny_object_gets_long_tracks_of_its_own(write_store, tmp_path):
     frames, xy = np.uint8(pan(6, 0, 0) / 2)[..., None].repeat(3, -1), pixel_centers((96, 128))
     path = np.array([(30.5 + 6 * t, 40.5 + 2 * t) for t in range(6)])
     masks = np.stack([length(xy - center) < 4 for center in path])
@@ -136,16 +136,23 @@ def test_a_tiny_object_without_long_tracks_is_followed_on_demand(write_store, tm
     pairs = [(i, j) for i in range(6) for j in range(6) if abs(i - j) in (1, 2)]
     flows = {(i, j): np.float32(masks[i][..., None] * (path[j] - path[i])) for i, j in pairs}
     store = write_store(tmp_path, frames, pairs, flows)
-    files = compute_long_tracks(store, CONFIG)
-    tracks = files.read(0)
-    files.write(0, tracks.subset(length(tracks.xy.numpy() - path).min(1) > 6).to_arrays())
-    run, queries = fit_run(store, CONFIG), [(0, 81, 61), (0, 150, 200)]
-    chained.clear()
-    interpolated = run.pixel_predictor(exact=True).tracks(np.array(queries))
-    assert length(interpolated.tracks[0, -1] / 2 - path[-1]) > 10 and not chained
-    tracks = run.tracks(queries)
+    tracks = fit_run(store, CONFIG).tracks([(0, 81, 61), (0, 150, 200)])
     assert length(tracks.tracks[0] / 2 - path).max() < 1 and tracks.visible.all()
-    assert chained == [path[0].tolist()]
+
+
+@pytest.mark.parametrize("frame", [0, 15])
+def test_a_point_that_is_hidden_at_a_handover_reappears_in_dense_tracks(long_run, frame):
+    tracks, end = long_run.dense(frame, 6), 15 - frame
+    truth, visible = compute_truth(tracks.query_points, np.arange(16))
+    shared = [long_run.field.chain.windows.find_shared(k, 1) for k in range(4)]
+    hidden = visible[:, end] & np.any([~visible[:, frames].any(1) for frames in shared], 0)
+    right = tracks.visible[:, end] & (length(tracks.tracks / 2 - truth)[:, end] < 2)
+    assert hidden.sum() > 40 and right[hidden].mean() > 0.8
+
+
+def test_exact_dense_tracks_are_sparse_queries(long_run):
+    dense = long_run.dense(7, 16, exact=True)
+    np.testing.assert_equal(dense.arrays, long_run.tracks(dense.query_points).arrays)
 
 
 @pytest.mark.parametrize("source", ["fused", "field"])
@@ -205,13 +212,13 @@ READS = {
 @pytest.mark.parametrize("read", READS)
 @pytest.mark.usefixtures("few_nodes")
 def test_each_window_is_loaded_at_most_twice(long_run, read, tmp_path, monkeypatch):
-    loads, load_field, read_tracks = Counter(), progress.load_field, WindowResults.read
+    loads, load_field, load_tracks = Counter(), progress.load_field, interpolated.TrackInterpolator
     monkeypatch.setattr("omni.tracking.dense.MAX_STRIP_POSITIONS", 2**12)  # several strips
     monkeypatch.setattr(
         progress, "load_field", lambda path, *a: loads.update([path]) or load_field(path, *a)
     )
     monkeypatch.setattr(
-        WindowResults, "read", lambda files, k: loads.update([k]) or read_tracks(files, k)
+        interpolated, "TrackInterpolator", lambda *a: loads.update([a[1]]) or load_tracks(*a)
     )
     READS[read](Run(long_run.folder, long_run.config, "cpu"), tmp_path / "d.npz")
     assert sum(isinstance(key, Path) for key in loads) == 5 and max(loads.values()) <= 2, loads
@@ -261,9 +268,10 @@ def test_missing_long_tracks_fall_back_to_flow_with_a_warning(run_copy, chained,
 @pytest.fixture(scope="module")
 def cutaway_run(write_store, tmp_path_factory):
     """A run of nine frames, of which frame 4 is a shot of its own."""
-    frames, pairs, flows = make_video(9)
+    frames = make_video(9)[0]
     frames[4] = frames[4, ::-1, ::-1, ::-1].copy()
-    pairs = [pair for pair in pairs if 4 not in pair]
+    pairs = [tuple(p) for p in schedule_pairs(9, "log", 2, np.arange(9) == 4).tolist()]
+    flows = {(i, j): np.float32((j - i) * get_velocity(pixel_centers(SIZE), i)) for i, j in pairs}
     store = write_store(tmp_path_factory.mktemp("cutaway"), frames, pairs, flows)
     store.meta("frames").update(cuts=[4, 5], shots=[0, 1, 0])
     store.update_manifest(stages=store.manifest["stages"])

@@ -33,7 +33,9 @@ def make_scene(order):
     visible = inside(paths, SIZE) & (find_surface(paths, TIMES, order) == surface)
     arrays = paths, np.where(TIMES == start, 0.25, 0.3), visible
     source = torch.zeros(visible.shape, dtype=torch.uint8)
-    tracks = LongTracks(*(torch.from_numpy(np.float32(values)) for values in arrays), source)
+    tracks = LongTracks.from_positions(
+        *(torch.from_numpy(np.float32(values)) for values in arrays), source
+    )
     return tracks, 255 * np.eye(3, dtype=np.uint8)[surfaces], surfaces, surface[:, 0]
 
 

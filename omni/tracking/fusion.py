@@ -1,0 +1,129 @@
+"""Combine the two sources of a fitted run's tracks: the long tracks and the field.
+
+Long tracks are accurate on textured surfaces that enough of them lie on. The field also knows thin
+structures, textureless planes and occluded points, but only of surfaces that it renders well.
+
+- Where both agree, they are averaged. The better the rendering, the more the visibility is that
+  of the field.
+- Where they disagree, the field wins if it renders the track well and confident long tracks do not
+  contradict it. It never replaces a confident position of another tracker.
+
+Shapes: N points, M frames. Positions are in processing pixels.
+"""
+
+from dataclasses import dataclass
+from typing import NamedTuple
+
+import torch
+from torch import Tensor
+
+from omni.correspondences.interface import AGREEMENT_RADIUS_PX
+from omni.field.motion import WELL_RENDERED_ERROR
+
+__all__ = ["Estimate", "Fused", "Fusion"]
+
+
+class Estimate(NamedTuple):
+    """Tracks according to one source.
+
+    Attributes:
+        xy: (N, M, 2) positions.
+        variance: (N, M) their variances per axis.
+        support: (N, M) evidence in [0, 1] that the point is visible there.
+    """
+
+    xy: Tensor
+    variance: Tensor
+    support: Tensor
+
+
+class Fused(NamedTuple):
+    """Tracks according to both sources.
+
+    Attributes:
+        xy: (N, M, 2) positions.
+        visibility: (N, M) probability that the point is visible.
+        field_weight: (N, M) weight of the field in the positions.
+        sigma_terms: (5, N, M) values in which the log of sigma is linear: the logs of the long
+            tracks' sigma, their scatter, the distance between the sources and the elapsed time,
+            and the probability of occlusion.
+    """
+
+    xy: Tensor
+    visibility: Tensor
+    field_weight: Tensor
+    sigma_terms: Tensor
+
+
+@dataclass(frozen=True)
+class Fusion:
+    """The rule that combines the sources. Lengths apply at a 256 px short side.
+
+    Attributes:
+        scale: Processing pixels per pixel of these lengths; see `tolerance_scale`.
+        agreement_px: Distance within which the sources are averaged.
+        well_rendered: Rendering error, in noise levels, at which the visibility of the field then
+            has half of the weight.
+        max_error: Sum of that error and the contradiction up to which the field wins elsewhere.
+        visible_support: Support at which a point is as likely visible as not.
+        support_softness: Scale of the logistic function that turns support into a probability.
+        min_term_px: Length that is added to the terms of sigma, none of which can vouch for a
+            position alone.
+        sigma_coefficients: Factor and exponents of sigma as a product of its terms. They are fitted
+            to generated clips by `scripts/calibrate_field.py`.
+    """
+
+    scale: float
+    agreement_px: float = AGREEMENT_RADIUS_PX
+    well_rendered: float = WELL_RENDERED_ERROR
+    max_error: float = 1.3
+    visible_support: float = 0.55
+    support_softness: float = 0.12
+    min_term_px: float = 0.02
+    sigma_coefficients: tuple[float, ...] = (1.53, 0.31, 0.42, 0.37, 0.1, 0.42)
+
+    def measure_contradiction(self, tracks: Estimate, field_xy: Tensor) -> Tensor:
+        """Return the fraction (N,) of well-supported positions that the field (N, M, 2) misses."""
+        far = (field_xy - tracks.xy).norm(dim=-1) >= self.agreement_px * self.scale
+        # The high power leaves only the frames in which the long tracks are nearly certain.
+        return (far * tracks.support**4).sum(1) / (tracks.support.sum(1) + 1e-6)
+
+    def combine(
+        self,
+        tracks: Estimate,
+        field: Estimate,
+        error: Tensor,
+        contradiction: Tensor,
+        imported: Tensor,
+        scatter: Tensor,
+        elapsed: Tensor,
+    ) -> Fused:
+        """Combine the estimates of the long tracks and of the field.
+
+        Args:
+            tracks: Estimate of the long tracks.
+            field: Estimate of the field.
+            error: (N, 1) rendering error along the field's tracks, in noise levels.
+            contradiction: (N, 1) result of `measure_contradiction`.
+            imported: (N, M) mask of the positions that come from another tracker.
+            scatter: (N, M) mean squared distance of the long tracks' proposals from their estimate.
+            elapsed: (N, M) number of frames since the query.
+        """
+        distance = (field.xy - tracks.xy).norm(dim=-1) / self.scale
+        agree, sigma = distance < self.agreement_px, tracks.variance.sqrt()
+        wins = (error + contradiction < self.max_error) & ~(imported & (tracks.support > 0.5))
+        weight = torch.where(agree, sigma / (sigma + field.variance.sqrt()), wins) * (elapsed > 0)
+        trust = torch.where(agree, 1 / (1 + (error / self.well_rendered) ** 2), wins)
+        support = tracks.support.lerp(field.support, trust)
+        visibility = ((support - self.visible_support) / self.support_softness).sigmoid()
+        # Beyond the radius, one source has failed, which says no more about the other.
+        distance, scatter = distance.clamp(max=self.agreement_px), scatter.sqrt() / self.scale
+        logs = [(v + self.min_term_px).log() for v in (sigma / self.scale, scatter, distance)]
+        terms = torch.stack([*logs, elapsed.clamp(min=1).log(), 1 - visibility])
+        return Fused(tracks.xy.lerp(field.xy, weight[..., None]), visibility, weight, terms)
+
+    def predict_sigma(self, terms: Tensor) -> Tensor:
+        """Return sigma (N, M) in processing pixels, given `Fused.sigma_terms`."""
+        factor, *exponents = self.sigma_coefficients
+        weighted = [exponent * term for exponent, term in zip(exponents, terms, strict=True)]
+        return factor * self.scale * torch.stack(weighted).sum(0).exp()

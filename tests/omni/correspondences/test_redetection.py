@@ -1,0 +1,170 @@
+"""Re-detection of a square that vanishes and reappears, with synthetic features."""
+
+from typing import NamedTuple
+
+import numpy as np
+import pytest
+from fits import fit_run, make_predictor
+
+from omni.config import TrackingConfig, load_config
+from omni.correspondences.interface import REDETECTED, FrameQueries
+from omni.correspondences.tracker import FlowTracker
+from omni.geometry.coords import length, pixel_centers
+from omni.storage.codec import encode_descriptors
+from omni.storage.store import UNKNOWN_LABEL, Store
+
+SIZE, FRAMES, CHANNELS, CELL_PX, RADIUS_PX = (64, 96), np.arange(33), 48, 4, 12
+OFFSETS = np.array([(-3, -3), (0, 0), (5, 2)])
+"""Positions of the queries relative to the center of a square."""
+
+
+class Square(NamedTuple):
+    """A square in front of a static background. All squares have the same features."""
+
+    center: tuple[int, int]
+    frames: range
+    speed_px: int = 1
+    label: int = 1
+    paint: int = 1
+
+    def locate(self, offsets, times):
+        """Return the positions (N, T, 2) of offsets (N, 2) from the center."""
+        elapsed = np.asarray(times)[:, None] - self.frames.start
+        return offsets[:, None] + self.center + elapsed * (self.speed_px, 0)
+
+    def find_offsets(self, xy, t):
+        """Return the offsets of positions (..., 2), and a mask of those that show the square."""
+        offsets = xy - self.locate(np.zeros((1, 2)), [t])[0, 0]
+        return offsets, (np.abs(offsets) < RADIUS_PX).all(-1) & (t in self.frames)
+
+
+BEFORE, AFTER = Square((16, 16), range(4)), Square((56, 48), range(24, 33))
+
+
+def make_texture(xy, seed, channels, scale_px):
+    """Return random waves (..., C), which are alike for positions (..., 2) within `scale_px`."""
+    rng = np.random.default_rng(seed)
+    return np.cos(xy @ rng.normal(size=(2, channels)) / scale_px + rng.uniform(0, 7, channels))
+
+
+def render(squares, t, xy, channels, scale_px):
+    image = make_texture(xy, 0, channels, scale_px)
+    for square in squares:
+        offsets, mask = square.find_offsets(xy, t)
+        image[mask] = make_texture(
+            offsets[mask], square.paint if channels == 3 else 1, channels, scale_px
+        )
+    return image
+
+
+def write_scene(write_store, folder, squares, features=True):
+    """Write a store with the frames, exact flows, labels and features of squares."""
+    count, xy, cells = len(FRAMES), pixel_centers(SIZE), CELL_PX * pixel_centers((16, 24))
+    frames = np.uint8([127 + 100 * render(squares, t, xy, 3, 3) for t in range(count)])
+    labels, speed = np.zeros((2, count, *SIZE), np.uint8)
+    for square in squares:
+        for t in square.frames:
+            mask = square.find_offsets(xy, t)[1]
+            labels[t, mask], speed[t, mask] = square.label, square.speed_px
+    pairs = [p for t in range(1, count) for p in ((t - 1, t), (t, t - 1))]
+    flows = {(i, j): np.float32(speed[i, ..., None] * np.array([j - i, 0])) for i, j in pairs}
+    store = write_store(folder, frames, pairs, flows)
+    maps = [render(squares, t, cells, CHANNELS, 8).transpose(2, 0, 1) for t in range(count)]
+    arrays = {"masks": labels}
+    if features:
+        arrays["descriptors"] = np.stack([*map(encode_descriptors, maps)])
+    for name, values in arrays.items():
+        with store.stage(name, name, {name: (values.shape, values.dtype)}, count) as stage:
+            stage.arrays[name][:] = values
+            stage.meta["network"] = "waves"
+    return Store.open(folder)
+
+
+def make_queries(square, t):
+    return np.insert(2.0 * square.locate(OFFSETS, [t])[:, 0, ::-1], 0, t, axis=1)
+
+
+def measure_error(tracks, square):
+    """Return the error (N, frames of the square) in processing pixels; inf where not visible."""
+    error = length(tracks.tracks[:, square.frames] / 2 - square.locate(OFFSETS, square.frames))
+    return np.where(tracks.visible[:, square.frames], error, np.inf)
+
+
+@pytest.fixture
+def track(write_store, tmp_path_factory):
+    """Return a function that tracks points of the first of some squares, without a fit."""
+
+    def track(*squares, features=True, **settings):
+        store = write_scene(write_store, tmp_path_factory.mktemp("scene"), squares, features)
+        predictor = make_predictor(store, flow=FlowTracker(store, TrackingConfig(**settings)))
+        return predictor.tracks(make_queries(squares[0], squares[0].frames[1]))
+
+    return track
+
+
+@pytest.mark.parametrize(
+    "first, second", [(BEFORE, AFTER), (AFTER, BEFORE._replace(frames=range(8)))]
+)
+def test_a_patch_places_a_point_after_a_long_occlusion(track, first, second):
+    tracks = track(first, second)
+    assert measure_error(tracks, second)[:, 1:-1].max() < 0.5 and not tracks.visible[:, 10:22].any()
+    assert (tracks.sigma[:, second.frames] > 2 * tracks.sigma[:, first.frames].max()).all()
+
+
+def test_neighbors_place_a_point_whose_colors_have_changed_with_a_larger_sigma(
+    write_store, tmp_path
+):
+    variances = []
+    for paint in (1, 2):
+        store = write_scene(
+            write_store, tmp_path / str(paint), [BEFORE, AFTER._replace(paint=paint)]
+        )
+        flow, points = FlowTracker(store), make_queries(BEFORE, 1)
+        queries = FrameQueries.from_points(points, store.region, flow.scene.flow_graph)
+        tracks = flow.track(queries)
+        variances.append(flow.redetect(queries, tracks, flow.track)[:, -1])
+        assert length(tracks.xy[:, -1:] - AFTER.locate(OFFSETS, FRAMES[-1:])).max() < 2
+        assert (tracks.source[:, -1, 0] == REDETECTED).all()
+    assert (variances[1] > 2 * variances[0]).all()
+
+
+def test_without_features_a_point_is_found_only_where_it_is_expected(track):
+    resting, back = BEFORE._replace(speed_px=0), Square((19, 18), AFTER.frames, speed_px=0)
+    assert measure_error(track(resting, back, features=False), back)[:, 1:].max() < 0.5
+    assert not track(resting, AFTER, features=False).visible[:, AFTER.frames].any()
+
+
+OTHERS = {
+    "seen beside it": [BEFORE, Square((40, 48), range(33))],
+    "another object": [BEFORE, AFTER._replace(label=2)],
+    "too soon": [BEFORE._replace(frames=range(17)), AFTER],
+    "in one probe frame": [BEFORE, AFTER._replace(frames=range(26, 31))],
+    "next on a conveyor": [BEFORE._replace(center=(84, 48)), AFTER._replace(center=(12, 48))],
+}
+
+
+@pytest.mark.parametrize("case", OTHERS)
+def test_a_point_is_not_linked_to_a_look_alike(track, case):
+    assert not (measure_error(track(*OTHERS[case]), OTHERS[case][1]) < 12).any()
+
+
+def test_a_point_is_linked_to_a_surface_whose_label_is_unknown(track):
+    assert measure_error(track(BEFORE, AFTER._replace(label=UNKNOWN_LABEL)), AFTER)[:, -1].max() < 1
+
+
+def test_the_setting_switches_it_off(track):
+    assert not track(BEFORE, AFTER, redetection=False).visible[:, AFTER.frames].any()
+
+
+@pytest.mark.parametrize("enabled", [True, False])
+def test_queries_of_a_fitted_run_follow_the_links_of_the_long_tracks(
+    write_store, tmp_path, enabled
+):
+    """The square reappears two segments later."""
+    settings = "threads=1 optim.steps=2 optim.warm_start_steps=0 sampling.num_tracks=250"
+    settings += f" sampling.segment=14 model.window=20 tracking.redetection={enabled}"
+    store = write_scene(write_store, tmp_path, [BEFORE, AFTER])
+    run, queries = fit_run(store, load_config("default", settings.split())), make_queries(BEFORE, 1)
+    sources = run.predictor.select(queries).source[:, -2]
+    assert (sources == REDETECTED).any(1).tolist() == [enabled] * len(queries)
+    assert (measure_error(run.tracks(queries), AFTER)[:, -2] < 1).tolist() == [enabled] * 3

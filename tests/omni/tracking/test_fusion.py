@@ -1,0 +1,42 @@
+"""The rule that combines interpolated long tracks with the tracks of the field."""
+
+import pytest
+import torch
+
+from omni.tracking.fusion import Estimate, Fusion
+
+
+def fill(value, *shape):
+    return torch.full((1, 5, *shape), float(value))
+
+
+def combine(offset, error, support=0.6, field_support=1.0, imported=False):
+    """Combine long tracks at x = 50 with a track of the field that is `offset` pixels away."""
+    fusion, tracks = Fusion(scale=1), Estimate(fill(50, 2), fill(0.5**2), fill(support))
+    field = Estimate(tracks.xy + torch.tensor([offset, 0]), fill(1.5**2), fill(field_support))
+    trust = torch.tensor([[error]]), fusion.measure_contradiction(tracks, field.xy)[:, None]
+    return fusion.combine(tracks, field, *trust, fill(imported).bool(), fill(0), fill(1))
+
+
+def test_tracks_that_agree_are_averaged_in_favor_of_the_more_certain_one():
+    torch.testing.assert_close(combine(offset=2, error=3.0).xy[..., 0], fill(50.5))
+
+
+@pytest.mark.parametrize(
+    ("options", "field_wins"),
+    [
+        ({"error": 0.4}, True),
+        ({"error": 1.2}, False),
+        ({"error": 0.4, "support": 0.99}, False),
+        ({"error": 0.4, "imported": True}, False),
+        ({"error": 1.2, "support": 0.1, "field_support": 0.1}, True),
+        ({"error": 3.0, "support": 0.1, "field_support": 0.1}, False),
+    ],
+)
+def test_the_rendering_error_settles_a_disagreement(options, field_wins):
+    assert (combine(offset=20, **options).xy[..., 0] == (70 if field_wins else 50)).all()
+
+
+def test_only_a_well_rendered_track_can_hide_a_point_that_long_tracks_see():
+    well, badly = (combine(0, error, 0.9, field_support=0.0).visibility for error in (0.3, 5.0))
+    assert well.max() < 0.1 and badly.min() > 0.9
