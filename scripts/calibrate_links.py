@@ -2,8 +2,9 @@
 
     python scripts/calibrate_links.py --work runs/link_calibration
 
-Tracks their queries with optical flow, and prints new values for
-`LINK_SIGMA_PX` with the fractions of the errors that they cover. No evaluation clip is used.
+Few points are lost for long enough in a short clip, so every query is declared lost and sought
+again. Prints new values for `LINK_SIGMA_PX`, with the fractions of the errors that the shipped ones
+cover. No evaluation clip is used.
 """
 
 import argparse
@@ -13,7 +14,7 @@ import numpy as np
 from training_clips import LINK_CLIPS, add_arguments, make_clips, read_truth
 
 from omni.correspondences.interface import FrameQueries
-from omni.correspondences.redetection import LINK_SIGMA_PX
+from omni.correspondences.redetection import LINK_SIGMA_PX, MIN_OCCLUSION_FRAMES
 from omni.geometry.coords import tolerance_scale
 from omni.pipeline.loading import open_preprocessed
 
@@ -45,8 +46,10 @@ def collect_errors(folder: Path) -> tuple[np.ndarray, np.ndarray]:
     region, scale = flow.store.region, tolerance_scale(flow.store.size)
     points = FrameQueries.from_points(np.float32(queries), region, flow.scene.flow_graph)
     tracks = flow.track_smoothly(points)
+    tracks.confidence[:] = 0
     variance = np.abs(flow.redetect(points, tracks, flow.track_smoothly))
-    scored = (variance > 0) & (tracks.confidence > 0.5)
+    elapsed = np.abs(np.arange(flow.store.num_frames) - points.frames[:, None])
+    scored = (variance > 0) & (tracks.confidence > 0.5) & (elapsed > MIN_OCCLUSION_FRAMES)
     errors = np.abs(tracks.xy - region.to_processing(truth))
     return np.sqrt(variance[scored]) / scale, errors[scored] / scale
 

@@ -188,8 +188,8 @@ FIELD_CLIPS = [
 ]
 """Clips for calibrating the sigma of the field."""
 
-LINK_CLIPS = _make_alternating("crowd mixed blocks outdoors bars mixed", 520, frames=56)
-"""Clips for calibrating the sigma of re-detections, which need long occlusions."""
+LINK_CLIPS = _make_alternating("crowd mixed blocks outdoors", 520, frames=32, flow="search")
+"""Clips for calibrating the sigma of re-detections, which hardly depends on the flow."""
 
 
 def main() -> None:

@@ -35,7 +35,7 @@ from omni.storage.store import UNKNOWN_LABEL, Store
 
 __all__ = ["LINK_SIGMA_PX", "Redetector", "find_last_sightings"]
 
-LINK_SIGMA_PX = {"neighbors": 4.0, "patch": 1.0}
+LINK_SIGMA_PX = {"neighbors": 3.5, "patch": 2.0}
 """Standard deviation of a link, by what has placed it. `scripts/calibrate_links.py` fits both."""
 
 MIN_OCCLUSION_FRAMES = 16

@@ -32,6 +32,9 @@ CONTRAST_FRACTION = 0.1
 MIN_COLOR_LIKELIHOOD = 1e-3
 """Likelihood of a sample with the wrong color. If all are wrong, the density alone decides."""
 
+MIN_POSTERIOR = 0.01
+"""Probability of being the visible sample below which one is not tested as an occluder."""
+
 SAME_POINT_PX = 3.0
 """Distance within which a sample maps back to the query, at a 256 px short side. Such a sample
 lies on the same surface, so it does not occlude the query."""
@@ -180,9 +183,7 @@ class FieldReader(nn.Module):
         rows, columns = cells = inside(moved[..., :2], self.field.size).nonzero(as_tuple=True)
         path, times = moved[rows, columns, :2], times[columns]
         rays, posterior, residual = self.compare(path, times)
-        returned = self.field.bijection.inverse(rays.canonical, seeds.time[rows])[..., :2]
-        miss = (returned - seeds.xy[rows]).norm(dim=-1)
-        foreign = posterior * (miss > SAME_POINT_PX * self._scale)
+        foreign = posterior * self._find_foreign(rays, posterior, Seeds(*(v[rows] for v in seeds)))
         covered = foreign.sum(0)
         # The patch is small enough to move affinely, so its center and two neighbors give it.
         right, down = self.field.bijection.inverse(canonical[1:, rows], times)[..., :2] - path
@@ -224,6 +225,14 @@ class FieldReader(nn.Module):
         total = residual.new_zeros(in_frame.shape).index_put_(cells, residual).sum(1)
         along = (total + at_query) / (in_frame.sum(1) + 1)
         return torch.maximum(along, QUERY_ERROR_WEIGHT * at_query)
+
+    def _find_foreign(self, rays: Rays, posterior: Tensor, seeds: Seeds) -> Tensor:
+        """Return a mask (S, N) of the visible samples that do not map back to their points (N,)."""
+        foreign = posterior > MIN_POSTERIOR
+        _, rows = cells = foreign.nonzero(as_tuple=True)
+        returned = self.field.bijection.inverse(rays.canonical[cells], seeds.time[rows])[:, :2]
+        miss = (returned - seeds.xy.index_select(0, rows)).norm(dim=-1)
+        return foreign.index_put_(cells, miss > SAME_POINT_PX * self._scale)
 
     def _look_up_noise(self, times: Tensor) -> Tensor:
         """Return the noise level at each time. Indexing with a scalar would wait for a GPU."""

@@ -44,6 +44,12 @@ FIELD_COARSENING = 2
 """Factor on both for the field alone, which maps every pixel itself and takes only their depths and
 visibility from the nodes."""
 
+TOLERANCE_SIGMAS = 0.2
+"""Error that is tolerated anyway, in sigmas of a cell's best node. More nodes would track noise."""
+
+MAX_VISIBILITY_CONFLICT = 0.25
+"""Fraction of the frames in which an occluder's edge may divide a cell of the two largest sizes."""
+
 TEAR_PX = 2.0
 """Error of a center at which its cell has torn at that time, at a 256 px short side. Its pixels
 then move with their nearest corners, because nothing lies between two surfaces."""
@@ -157,14 +163,19 @@ class DensePredictor(TrackPredictor):
                 nodes.append(self.start_points(new_xy, np.full(len(new), time), home, no_progress))
                 if side:
                     tracks = self.track_points(nodes[-1], home, home, frames, False)
-                    paths.append(torch.dstack([tracks.xy - new_xy[:, None], tracks.visible]))
+                    motion = tracks.xy - new_xy[:, None]
+                    paths.append(torch.dstack([motion, tracks.visible, tracks.sigma]))
             ordered = keys.sort()
             rows = ordered.indices[torch.searchsorted(ordered.values, wanted)]
             fits = torch.ones_like(pending, dtype=torch.bool)
             if side:
                 node_xy, tracked = self._to_pixels(wanted), torch.cat(paths)[rows]
                 error, seen = _measure_error(tracked[..., :2], node_xy), tracked[..., 2].mean(1)
-                fits = ((error * seen).sum(1) <= self._tolerance * self._scale * seen.sum(1))[index]
+                limit = TOLERANCE_SIGMAS * tracked[..., 3].amin(1)
+                excess = error - limit.clamp(min=self._tolerance * self._scale)
+                fits = ((excess * seen).sum(1) <= 0)[index]
+                if side in self._sides[:2]:
+                    fits &= ((seen % 1 > 0).float().mean(1) <= MAX_VISIBILITY_CONFLICT)[index]
                 if labels is not None:
                     own = labels[locate_pixels(xy[pending], self.store.size)]
                     fits &= (

@@ -44,9 +44,6 @@ OTHER_LABEL_PX = 4.0
 UNCONFIDENT_PX = 3.0
 """Distance that is added per unit of `-log(confidence)` of a track in the query's frame."""
 
-MAX_PENALTY_PX = 16.0
-"""Sum of both beyond which a track is not considered."""
-
 DISTANCE_SCALE_PX = 5.0
 """Distance over which the weight of a track falls by a factor of e."""
 
@@ -272,15 +269,11 @@ class TrackInterpolator:
             t, label = divmod(group, 256)
             penalty = -UNCONFIDENT_PX * (self._confidence[:, t] + 1e-6).log()
             penalty += OTHER_LABEL_PX * (self._track_labels != label)
-            # Most tracks of a long shot are not in view.
-            limit = penalty.kthvalue(count).values.clamp(min=MAX_PENALTY_PX)
-            usable = (penalty <= limit).nonzero()[:, 0]
-            (x, y), penalty = self._xy[:, usable, t] / self._scale, penalty[usable]
-            for rows in (groups == group).nonzero()[:, 0].split(MAX_DISTANCES // len(x) + 1):
-                query_x, query_y = xy[rows].T[..., None] / self._scale
-                cost = (query_x - x).square_().add_((query_y - y).square_()).sqrt_().add_(penalty)
-                distance[rows], nearest = cost.topk(count, largest=False)
-                index[rows] = usable[nearest]
+            # As a third coordinate, a penalty counts about half at the distance of a neighbor.
+            tracks = torch.column_stack([self._xy[..., t].T / self._scale, 2 * penalty])
+            points = xy[rows := (groups == group).nonzero()[:, 0]] / self._scale
+            index[rows] = nearest = _find_nearest(tracks[:-1], F.pad(points, (0, 1)), count)
+            distance[rows] = (tracks[nearest, :2] - points[:, None]).norm(dim=-1) + penalty[nearest]
         return distance, index
 
     def _compare_patches(self, frame: Tensor, xy: Tensor, index: Tensor, local: Tensor) -> Tensor:
@@ -315,10 +308,12 @@ class TrackInterpolator:
         row, column = locate_pixels(
             xy.movedim(0, -1) / (WITNESS_CELL_PX * self._scale), (rows, cells)
         )
-        table = torch.cat([self._list_witnesses(t) for t in frames.tolist()])
-        first = torch.arange(len(frames), device=xy.device) * rows
-        index = table.index_select(0, ((first + row) * cells + column).flatten())
-        index, columns = index.T.reshape(-1, *row.shape), torch.from_numpy(frames).to(xy.device)
+        cell, columns = (row * cells + column).T, torch.from_numpy(frames).to(xy.device)
+        tables = map(self._list_witnesses, frames.tolist())
+        index = torch.stack(
+            [table.index_select(0, k) for table, k in zip(tables, cell, strict=True)]
+        )
+        index = index.permute(2, 1, 0).contiguous()
         (x, y), now = self._xy.flatten(1), len(self._span) * index + columns
         dx, dy = x.take(now) - xy[0], y.take(now) - xy[1]
         distance = (dx * dx + dy * dy).sqrt_() / self._scale
@@ -388,8 +383,11 @@ def _weight_inliers(paths: Tensor, votes: Tensor) -> Tensor:
     """
     x, y = paths
     cost = torch.zeros_like(votes)
-    for other_x, other_y, vote in zip(x, y, votes, strict=True):
-        cost.addcmul_(((x - other_x).square_() + (y - other_y).square_()).add_(1).log_(), vote)
+    for k in range(1, len(votes)):  # each pair once
+        dx, dy = x[k:] - x[:-k], y[k:] - y[:-k]
+        loss = dx.square_().addcmul_(dy, dy).add_(1).log_()
+        cost[k:].addcmul_(loss, votes[:-k])
+        cost[:-k].addcmul_(loss, votes[k:])
     center = paths.gather(1, cost.min(0).indices.expand(2, 1, -1, -1))
     for _ in range(MODE_ITERATIONS):
         inliers = votes / (1 + (paths - center).square_().sum(0)).square_()
@@ -414,7 +412,7 @@ def _fit_affine(paths: Tensor, weight: Tensor, offset: Tensor) -> Tensor:
 
 
 def _find_nearest(points: Tensor, queries: Tensor, count: int) -> Tensor:
-    """Return the rows (N, count) of the points (L, 2) nearest to queries (N, 2), in order."""
+    """Return the rows (N, count) of the points (L, D) nearest to queries (N, D), in order."""
     if points.device.type == "cpu":
         return torch.from_numpy(cKDTree(points.numpy()).query(queries, range(1, count + 1))[1])
     parts = queries.split(MAX_DISTANCES // len(points) + 1)
