@@ -264,7 +264,7 @@ def fit(
         overrides: Settings of the form `section.key=value`, with the same restrictions.
         refit: Whether to fit a second field that is also supervised by manually pinned tracks. It
             is used instead of the first fit until one of those pins is undone.
-        cluster: An `omni.Cluster` that tracks and fits the windows.
+        cluster: An `omni.Cluster` that tracks the shots and fits the windows.
 
     Returns:
         The fitted run.

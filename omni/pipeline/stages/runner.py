@@ -3,7 +3,6 @@
 import logging
 from collections.abc import Callable
 from functools import partial
-from typing import Any, TypeVar
 
 import torch
 
@@ -19,15 +18,13 @@ from omni.storage.stage import Stage
 from omni.storage.store import Store
 from omni.storage.window import select_window
 
-__all__ = ["WindowFunction", "locate_results", "run_stage"]
+__all__ = ["WindowFunction", "run_stage"]
 
 log = logging.getLogger(__name__)
 
 WindowFunction = Callable[[Store, Config, torch.device], Arrays]
 """Computes the arrays of one window, given as a store whose frames are numbered from 0. It may run
 in another process."""
-
-_Result = TypeVar("_Result")
 
 
 def run_stage(
@@ -36,8 +33,7 @@ def run_stage(
     store: Store,
     config: Config,
     cluster: Cluster | None = None,
-    decode: Callable[[Arrays], Any] = dict,
-) -> WindowResults[Any]:
+) -> WindowResults[Arrays]:
     """Compute in parallel the windows that are not up to date, and record the stage in the report.
 
     Args:
@@ -46,7 +42,6 @@ def run_stage(
         store: Preprocessed video.
         config: Settings of the run.
         cluster: Cluster to use instead of this machine.
-        decode: Function that validates the arrays of a file; see `WindowResults`.
 
     Returns:
         The stored results of all windows.
@@ -55,7 +50,8 @@ def run_stage(
         Interrupted: A stop signal was received. The finished windows are kept.
         OmniError: The run is locked or not writable, the device is unavailable, or a job failed.
     """
-    results = locate_results(stage, store, config, decode)
+    folder, key = store.run.absolute() / stage.name, stage.key(store.keys, config)
+    results: WindowResults[Arrays] = WindowResults(folder, plan_windows(store, config), key, dict)
     if not (pending := results.list_missing()):
         log.info("the %s stage is up to date", stage.name.replace("_", " "))
         return results
@@ -67,17 +63,9 @@ def run_stage(
     return results
 
 
-def locate_results(
-    stage: Stage, store: Store, config: Config, decode: Callable[[Arrays], _Result]
-) -> WindowResults[_Result]:
-    """Return the files that `run_stage` writes, which need not exist."""
-    folder, key = store.run.absolute() / stage.name, stage.key(store.keys, config)
-    return WindowResults(folder, plan_windows(store, config), key, decode)
-
-
 def _compute_window(
     compute: WindowFunction,
-    results: WindowResults[Any],
+    results: WindowResults[Arrays],
     config: Config,
     store: Store,
     device: torch.device,

@@ -29,7 +29,7 @@ result. It can be repeated if its machine is lost."""
 
 def run_windows(
     task: WindowTask,
-    windows: Sequence[range],
+    windows: Sequence[Sequence[int]],
     pending: Sequence[int],
     store: Store,
     config: Config,

@@ -141,7 +141,7 @@ class InterpolatingTracker:
             tracks = self._interpolate(entered, successor, np.array([frame])).estimate
             xy, seen = tracks.xy[:, 0], tracks.support[:, 0] > self.fusion.visible_support
             points = self._chain.start(successor, xy, torch.full((len(xy),), frame))
-            points.error += ~seen * self.fusion.max_error  # it has found the occluder
+            entered.contradiction = torch.where(seen, 0.0, torch.inf)  # it may be on an occluder
         entered.entry_frame, entered.entry_xy = torch.full_like(state.entry_frame, frame), xy
         entered.points, entered.alignment = points, (seen & inside(xy, self._size)).float()
         return self._probe(entered, successor)

@@ -1,4 +1,4 @@
-"""Long tracks that continue from segment to segment, past an occluder and a cutaway."""
+"""Long tracks that continue from segment to segment, past an occluder."""
 
 import numpy as np
 import pytest

@@ -8,6 +8,7 @@ from omni.geometry.coords import grid_queries, length
 from omni.tracking.dense import DensePredictor
 from omni.tracking.edits.corrections import Corrections, Edit
 from omni.tracking.edits.predictor import CorrectedPredictor
+from omni.tracking.interface import TrackEstimate
 
 TIMES = np.arange(6)
 FRAME = 2
@@ -96,6 +97,21 @@ def test_a_labeled_pixel_between_the_corners_is_tracked_itself(predictor, monkey
     monkeypatch.setattr(type(store), "labels", labels)
     dense = make_dense(predictor).tracks(query)
     np.testing.assert_allclose(dense.sigma, predictor.tracks(query).sigma, rtol=1e-4)
+
+
+def test_the_edge_of_an_occluder_is_resolved_where_the_motion_is_smooth(predictor, monkeypatch):
+    def track(state, window, home, times):
+        """Leave the points in place, and hide those to the right of an edge."""
+        xy = state.neighbors.xy
+        tracks = TrackEstimate.stay(xy, xy.new_full((len(xy), len(times)), 0.1))
+        tracks.visible = (xy[:, :1] < edge / 2).expand_as(tracks.sigma)
+        tracks.visibility = 0.1 + 0.8 * tracks.visible
+        return tracks
+
+    monkeypatch.setattr(predictor.tracker, "track", track)
+    queries = np.array([(FRAME, 20.5, x + 0.5) for x in range(40)])
+    for edge in range(17, 25):
+        assert abs(make_dense(predictor).tracks(queries).visible[:, 0].sum() - edge) <= 1
 
 
 def test_corrections_apply_to_interpolated_pixels(predictor):

@@ -12,7 +12,7 @@ from omni.pipeline.outputs.quality import assess_quality
 from omni.pipeline.stages import correspondences
 from omni.pipeline.stages.fitting import fit_field
 
-SETTINGS = """model.window=4 sampling.segment=4 optim.steps=1 optim.warm_start_steps=0 
+SETTINGS = """model.window=4 sampling.segment=4 optim.steps=1 optim.warm_start_steps=0
 sampling.num_tracks=40 sampling.tracker=chains device=cpu threads=1
 output.render_frames=1 output.render_side=16""".split()
 FILES = ["0000.npz", "0001.npz", "0002.npz"]
