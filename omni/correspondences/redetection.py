@@ -174,6 +174,8 @@ class Redetector:
         appeared = gap & ((new.confidence > 0.5) | (np.arange(seen.shape[1]) == start[:, None]))
         taken = gap & (appeared[:, ::step].cumsum(1)[:, ::step] > 0)
         first = rows, np.arange(seen.shape[1])[::step][appeared[:, ::step].argmax(1)]
+        edge = seen & (sightings == sightings[rows, start, None] + (step < 0))  # where it vanished
+        last_xy = np.where(edge.any(1)[:, None], old.xy[rows, edge.argmax(1)], last_xy)
         jump = np.abs(new.xy[first] - last_xy) / self._store.size[::-1]
         holds = (meets > np.maximum(found.sum(1) / 2, 1)) & (jump < MAX_JUMP).all(1)
         return taken & (holds & (conflict <= MAX_CONFLICT * seen.sum(1)))[:, None]

@@ -65,7 +65,7 @@ class PartialStage:
         self.meta: dict[str, Any] = {}
         self.done = self._checksums > 0
         for item in np.flatnonzero(self.done).tolist():
-            self.done[item] = self._checksums[item] == self._compute_checksum(item)
+            self.done[item] = self._is_intact(item)
 
     @property
     def _state_path(self) -> Path:
@@ -104,6 +104,11 @@ class PartialStage:
             checksum = zlib.crc32(np.ascontiguousarray(array[index]).data, checksum)
         return 1 + checksum
 
+    def _is_intact(self, item: int) -> bool:
+        checksum = self._compute_checksum(item)
+        release_pages(self.arrays.values())  # or checking all items would load the whole stage
+        return bool(self._checksums[item] == checksum)
+
     def mark_done(self, item: int) -> None:
         """Mark `item` as finished. Call this after writing it to every array."""
         self._checksums[item] = self._compute_checksum(item)
@@ -132,7 +137,7 @@ class PartialStage:
             DamagedError: An item changed after it was marked as finished.
         """
         written = np.flatnonzero(self._checksums).tolist()
-        damaged = any(self._checksums[item] != self._compute_checksum(item) for item in written)
+        damaged = not all(map(self._is_intact, written))
         self.release()
         if damaged:
             raise DamagedError(

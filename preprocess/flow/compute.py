@@ -18,6 +18,7 @@ from omni.preprocess.flow.static_background import StaticBackground
 from omni.preprocess.flow.tensors import compose, download, upload
 from omni.preprocess.flow.warp import resize_flow
 from omni.preprocess.parallel import run_items
+from omni.runtime.memory import release_pages
 from omni.runtime.threads import chunk_slices, torch_threads
 from omni.storage.codec import FLOW_SCALE, PairMaps, decode_flow, encode_flow
 from omni.storage.partial import PartialStage
@@ -116,6 +117,7 @@ def compute_flows(
                 guess = stored if composed is None else composed
                 stored = outlines.fill_flat_regions(source, target, stored, guess)
             flow[k][:] = encode_flow(stored[:: flow.spacing[k], :: flow.spacing[k]])
+        release_pages(video for video in (frames, originals) if video is not None)
 
     source = remote or provider
     run_items(stage, levels_by_gap(pairs), compute_group, source.workers, bar, source.batch)

@@ -140,6 +140,7 @@ OTHERS = {
     "too soon": [BEFORE._replace(frames=range(17)), AFTER],
     "in one probe frame": [BEFORE, AFTER._replace(frames=range(26, 31))],
     "next on a conveyor": [BEFORE._replace(center=(84, 48)), AFTER._replace(center=(12, 48))],
+    "on a fast conveyor": [Square((58, 48), range(4), 9), AFTER._replace(center=(12, 48))],
 }
 
 
