@@ -42,7 +42,7 @@ DEMO = GeneratedClip("demo", 32, (192, 256), num_queries=256, crf=CRF)
 SHAKE = GeneratedClip("shake", 12, (288, 320), num_queries=256)
 """Fast, blurred objects, which get cutouts, and hide and reveal points within a few frames."""
 
-CROWD = GeneratedClip("crowd", 64, (72, 96), num_queries=256)
+CROWD = GeneratedClip("crowd", 48, (64, 80), num_queries=128)
 """A long shot in miniature: passers-by hide the points, which the camera also loses from view."""
 
 FULL_LENGTH_CLIPS = """
@@ -117,10 +117,11 @@ SUITES = (
     ),
     Suite(
         "long_shot",
-        "Passers-by, four segments",
+        "Passers-by, three segments",
         CROWD,
         settings=[
-            *("sampling.segment=20", "model.window=24", "sampling.num_tracks=1500"),
+            *("sampling.segment=20", "model.window=20", "sampling.num_tracks=800"),
+            *("optim.steps=30", "optim.warm_start_steps=30"),
             *("objects.provider=none", "descriptors.provider=none"),
         ],
     ),
