@@ -202,7 +202,7 @@ class Redetector:
             described = self._move_to_described_frames(points)
             for source in np.unique(described.frames[described.frames >= 0]):
                 wanted = searched & (described.frames == source)[:, None]
-                for probe in np.flatnonzero(wanted.any(0)):
+                for probe in np.flatnonzero(wanted.any(0)).tolist():
                     rows, target = np.flatnonzero(wanted[:, probe]), targets[probe]
                     fit = self._features.move(source, target, described.xy[rows], labels[rows])
                     cells = rows[good := fit[2] > MIN_SUPPORT], probe

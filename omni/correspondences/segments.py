@@ -273,7 +273,7 @@ class _SpanTracker:
         packed = np.dstack(values).astype(np.float32)
         packed[~(np.abs(packed) < MAX_VALUE_PX).all(-1)] = 0, 0, UNKNOWN_SIGMA_PX, 0  # diverged
         arrays = packed[..., :2], packed[..., 2], packed[..., 3], tracks.source[..., 0]
-        return LongTracks(*map(torch.tensor, (*arrays, link_variance)), torch.arange(len(packed)))
+        return LongTracks(*map(torch.tensor, (*arrays, link_variance, np.arange(len(packed)))))
 
 
 def _make_lost(xy: np.ndarray) -> Selection:

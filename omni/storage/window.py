@@ -91,7 +91,7 @@ class _StoreWindow(Store):
                 maps.values, shape=(PairMaps.layout(pairs, self.size)[-1], *maps.values.shape[1:])
             )
             copy = PairMaps(values, pairs, self.size)
-            for k, original in enumerate(map(maps.__getitem__, self._pair_indices)):
+            for k, original in enumerate(map(maps.__getitem__, self._pair_indices.tolist())):
                 if original.shape != copy[k].shape:  # frames around a cutaway have become adjacent
                     original = original.repeat(COARSE_SPACING_PX, 0).repeat(COARSE_SPACING_PX, 1)
                 copy[k][:] = original[:height, :width]

@@ -117,8 +117,10 @@ class Fusion:
         support = tracks.support.lerp(field.support, trust)
         visibility = ((support - self.visible_support) / self.support_softness).sigmoid()
         # Beyond the radius, one source has failed, which says no more about the other.
-        distance, scatter = distance.clamp(max=self.agreement_px), scatter.sqrt() / self.scale
-        logs = [(v + self.min_term_px).log() for v in (sigma / self.scale, scatter, distance)]
+        lengths = torch.stack([sigma, scatter.sqrt()]) / self.scale
+        lengths = lengths.clamp(max=self.agreement_px).where(wins & (visibility > 0.5), lengths)
+        distance = distance.clamp(max=self.agreement_px)
+        logs = [(length + self.min_term_px).log() for length in (*lengths, distance)]
         terms = torch.stack([*logs, elapsed.clamp(min=1).log(), 1 - visibility])
         return Fused(tracks.xy.lerp(field.xy, weight[..., None]), visibility, weight, terms)
 

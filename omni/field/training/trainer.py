@@ -62,7 +62,7 @@ class Trainer(TrainingLoop[RaySampler]):
     ):
         self.store, self.config, self.path, self.supervision = store, config, path, supervision
         self.on_images: Callable[[Trainer], None] = lambda trainer: None
-        start, windows = time.monotonic(), windows or [store.span]
+        start, windows = time.monotonic(), windows or [range(store.num_frames)]
         window = windows.index(store.span)
         header = {
             "key": key,

@@ -37,6 +37,16 @@ def test_the_rendering_error_settles_a_disagreement(options, field_wins):
     assert (combine(offset=20, **options).xy[..., 0] == (70 if field_wins else 50)).all()
 
 
+def test_lost_long_tracks_do_not_blur_a_point_that_the_field_sees():
+    fusion, lost = Fusion(scale=1), Estimate(fill(50, 2), fill(100**2), fill(0))
+    cues = fill(0.4), fill(0), fill(False).bool(), fill(100**2), fill(10)
+    seen, hidden = (
+        fusion.combine(lost, Estimate(fill(90, 2), fill(1), fill(k)), *cues) for k in (1, 0)
+    )
+    assert seen.visibility.min() > 0.9 and fusion.predict_sigma(seen.sigma_terms).max() < 8
+    assert fusion.predict_sigma(hidden.sigma_terms).min() > 40
+
+
 def test_only_a_well_rendered_track_can_hide_a_point_that_long_tracks_see():
     well, badly = (combine(0, error, 0.9, field_support=0.0).visibility for error in (0.3, 5.0))
     assert well.max() < 0.1 and badly.min() > 0.9

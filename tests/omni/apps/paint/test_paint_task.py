@@ -1,5 +1,7 @@
 """Painting a run. In `plate_run`, a 30 px square moves by (3, 1) per frame."""
 
+from dataclasses import replace
+
 import numpy as np
 import pytest
 from PIL import Image
@@ -48,10 +50,8 @@ def test_paint_moves_with_its_surface_and_preserves_other_pixels(
 
 
 def test_paint_reports_the_frames_that_fall_back_to_flow(plate_run, monkeypatch, caplog):
-    monkeypatch.setattr(
-        "omni.tracking.trackers.interpolated.weight_field",
-        lambda tracks, *_: (0 * tracks.support, 0 * tracks.support),
-    )
+    tracker = plate_run.predictor.sparse.tracker
+    monkeypatch.setattr(tracker, "fusion", replace(tracker.fusion, agreement_px=0, max_error=0))
     image = np.zeros((HEIGHT, WIDTH, 4), np.uint8)
     image[30:40, 50:60] = 255
     paint(plate_run, {0: image})

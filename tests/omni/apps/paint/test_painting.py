@@ -81,10 +81,7 @@ def compute_iou(painter, paint, t):
     ],
 )
 def test_paint_passes_behind_an_occluder(store, fields, windows, first_flow_frame, device):
-    """Points that are hidden in the frames that two windows share return by way of flow.
-
-    A fit that lacks a window is not used at all.
-    """
+    """A fit that lacks a window is not used at all."""
     paint = make_paint(IN_ITS_PATH)
     with simulated() if device == "cuda" else nullcontext():
         fitted = [deepcopy(field).to(device) for field in fields[:windows]]
@@ -96,18 +93,14 @@ def test_paint_passes_behind_an_occluder(store, fields, windows, first_flow_fram
     assert list(painter.find_flow_frames()) == list(range(first_flow_frame or 10, 10))
 
 
-def test_frames_are_reported_in_which_much_paint_returns_by_way_of_flow(store, fields, monkeypatch):
+def test_paint_that_is_hidden_at_a_handover_returns(store, fields):
     """The square hides a part of the paint in all shared frames, which are 4 to 6.
 
     That part is 31%, 51% and 56% of the paint that is visible in frames 7 to 9.
     """
-    painter = make_painter(store, make_paint(np.s_[36:90, 80:116]), fields=fields)
-    reported = painter.find_flow_frames()
-    monkeypatch.setattr("omni.apps.paint.painting.REPORTED_FLOW_FRACTION", -1)
-    fractions = painter.find_flow_frames()
-    assert all(0.15 < fractions[t] < 0.6 for t in (7, 8, 9))
-    assert all(fractions[t] < 0.1 for t in range(1, 7))
-    assert reported and reported == {t: part for t, part in fractions.items() if part > 0.25}
+    paint = make_paint(np.s_[36:90, 80:116])
+    painter = make_painter(store, paint, fields=fields)
+    assert min(compute_iou(painter, paint, t) for t in (7, 8, 9)) > 0.85
 
 
 def test_paint_across_two_surfaces_moves_with_both(store, fields):
