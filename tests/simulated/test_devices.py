@@ -14,12 +14,13 @@ import numpy as np
 import pytest
 import torch
 from commands import run_cli
-from fits import get_field, make_trainer
+from fits import fit_run, get_field, make_trainer
 from footage import pan
 from random_weights import make_dinov2
 from safetensors.torch import save_file
 from simulated import devices as simulation
 from simulated.devices import MEMORY_BYTES, WAITS, simulated
+from sliding_square import make_video
 from torch.func import functional_call
 from torchvision.models.optical_flow import raft_large, raft_small
 from tqdm import tqdm
@@ -304,6 +305,15 @@ def test_synchronizations_do_not_grow_with_the_pixels(run, source, exact, monkey
     parts = pixels[::7], pixels[::7].repeat(7, 0) if exact else pixels
     few, many = (count_waits(partial(predictor.tracks, part)) for part in parts)
     assert many == few and many
+
+
+def test_tracks_pass_through_segments_and_windows_on_the_device(write_store, tmp_path):
+    settings = "model.window=5 sampling.segment=5 sampling.num_tracks=100"
+    settings += " threads=1 device=cpu optim.steps=1 optim.warm_start_steps=0"
+    run = fit_run(write_store(tmp_path, *make_video(8)), load_config("cpu", settings.split()))
+    queries = [(0, 65, 41), (7, 20, 150), (1.5, 110, 100)]
+    on_device = omni.Run(run.folder, run.config, "cuda:1").tracks(queries)
+    np.testing.assert_allclose(on_device.tracks, run.tracks(queries).tracks, atol=0.05)
 
 
 def test_mapping_points_copies_nothing_to_the_host(run):

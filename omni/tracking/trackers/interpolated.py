@@ -54,7 +54,7 @@ class _State(ArrayRecord):
     """Queries in one window.
 
     Attributes:
-        home: (N,) their own window, which is the same for all, on the host.
+        home: (N,) their own window, which is the same for all.
         time: (N,) times of the queries.
         shift: (N, 2) offsets of the queries from their tracks, if they lie between frames.
         neighbors: The long tracks that they follow.
@@ -65,7 +65,7 @@ class _State(ArrayRecord):
         alignment: (N,) extent to which their patches are aligned along their tracks.
     """
 
-    home: np.ndarray
+    home: Tensor
     time: Tensor
     shift: Tensor
     neighbors: Neighbors
@@ -114,7 +114,7 @@ class InterpolatingTracker:
         size = BATCH_POSITIONS[self.device.type] // 32  # each compares patches at many positions
         find, zero = self._get_interpolator(window).find_neighbors, torch.zeros_like(xy[:, 0])
         neighbors = Neighbors.concatenate(list(map(find, frames.split(size), xy.split(size))))
-        query = np.full(len(xy), window), time.to(self.device), torch.zeros_like(xy)
+        query = torch.full_like(frames, window), time.to(self.device), torch.zeros_like(xy)
         state = _State(*query, neighbors, points, frames, xy, zero, zero + 1)
         state = self._probe(state, window)
         for t in np.unique(np.floor(times[between])):
@@ -234,7 +234,7 @@ class InterpolatingTracker:
 
     def _interpolate(self, state: _State, window: int, frames: np.ndarray) -> Interpolation:
         interpolator = self._get_interpolator(window)
-        origins = interpolator.locate_tracks(self.windows.spans[state.home[0]], self._read)
+        origins = interpolator.locate_tracks(self.windows.spans[int(state.home[0])], self._read)
         return interpolator.interpolate(state.neighbors, frames, origins)
 
     def _combine(
