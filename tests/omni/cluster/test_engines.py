@@ -95,7 +95,7 @@ def test_one_video_on_a_cluster_gives_the_local_tracks(engine, request, runs, mo
     command = ["optimize", "a.mp4", *FAST_OPTIONS, *(f"--set={s}" for s in settings.split())]
     main([*command, "-o", "local"])
     main([*command, "-o", "spread", "--engine", engine, "--jobs", "2"])
-    assert tasks == ["_run_task"] + ["_process_window"] * 4  # flow, then two stages of two windows
+    assert tasks == ["_run_task"] + ["_process_window"] * 3  # flow, one shot and two windows
     with np.load("local/tracks.npz") as local, np.load("spread/tracks.npz") as spread:
         for name in ("tracks", "sigma"):
             np.testing.assert_array_equal(spread[name], local[name])
