@@ -20,6 +20,7 @@ from omni.correspondences.selection.candidates import (
 )
 from omni.correspondences.selection.network import SelectionNetwork
 from omni.correspondences.selection.nodes import NUM_NEIGHBORS, find_neighbors, make_node_grid
+from omni.correspondences.selection.small_motion import resolve_small_motion
 from omni.runtime.progress import Progress, fractional_progress, no_progress
 from omni.runtime.threads import chunk_slices, run_in_slices
 
@@ -54,8 +55,11 @@ def select_tracks(
     scene.reconstructions.get_for_frames(np.unique(queries.frames))
 
     def select(rows: slice) -> Selection:
-        batches = _chain_and_gather(scene, queries.subset(rows), progress)
-        return Selection.concatenate([network.select(*batch) for batch in batches])
+        batches = []
+        for candidates, features in _chain_and_gather(scene, queries.subset(rows), progress):
+            batches.append(network.select(candidates, features))
+            resolve_small_motion(batches[-1], candidates, scene.store.frames)
+        return Selection.concatenate(batches)
 
     parts = run_in_slices(select, len(queries), _count_chained_points(scene), THREAD_BYTES)
     return Selection.concatenate(parts)
