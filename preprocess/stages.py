@@ -68,6 +68,7 @@ def write_frames(job: Job) -> None:
                 frames[t] = image
                 stage.mark_done(t)
                 bar.update()
+        stage.meta["fixed_pattern"] = job.enhanced_source.media is not job.source.media
         stage.meta["cuts"] = cuts = job.find_cuts(frames)
         stage.meta["shots"] = assign_shot_ids(frames, cuts)
 

@@ -112,7 +112,7 @@ def select_suites(names: Sequence[str] | None, data: Path | None) -> list[Suite]
     Raises:
         OmniError: A suite needs the data folder, and that or its dataset is missing.
     """
-    suites = [s for s in SUITES if (s.name in names if names else data or s.generated)]
+    suites = [s for s in SUITES if (s.name in names if names else data or s.in_short_form)]
     for suite in suites:
         if suite.folders and data is None:
             raise OmniError(f"the suite {suite.name} needs datasets: give their folder with --data")

@@ -5,6 +5,7 @@ import shutil
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
+import cv2
 import numpy as np
 
 from omni.evaluation.truth import load_truth
@@ -33,6 +34,7 @@ class GeneratedClip:
         num_queries: Number of random pixels that are queried in each of four frames. A regular grid
             would coincide with the nodes of the dense tracks, and miss their interpolation.
         crf: Quality of the video. Only 0, which is lossless, gives the same frames every time.
+        corners: Whether to query the strongest corners instead, as a compositor would.
     """
 
     scene: str
@@ -40,6 +42,7 @@ class GeneratedClip:
     size: tuple[int, int]
     num_queries: int
     crf: int = 0
+    corners: bool = False
 
     def write(self, parent: Path, seed: int) -> Path:
         """Render the clip into a folder of `parent` unless it is up to date, and return the folder.
@@ -55,7 +58,7 @@ class GeneratedClip:
         remove(folder)
         make_folder(folder)
         clip = make_clip(self.scene, self.num_frames, self.size)
-        queries = self._draw_queries()
+        queries = self._find_corners(clip.video) if self.corners else self._draw_queries()
         tracks, visible = clip.track(queries)
         truth = {"tracks": tracks, "visible": visible, "query_points": queries, "size": self.size}
         np.savez(folder / f"{self.scene}.npz", **truth)
@@ -69,6 +72,15 @@ class GeneratedClip:
         frames = np.repeat(choose_query_frames(self.num_frames), self.num_queries)
         pixels = np.random.default_rng(0).integers(self.size, size=(len(frames), 2))
         return np.column_stack([frames, pixels + 0.5]).astype(np.float32)
+
+    def _find_corners(self, video: np.ndarray) -> np.ndarray:
+        """Return (N, 3) queries (t, y, x) at Shi-Tomasi corners."""
+        queries = []
+        for t in choose_query_frames(self.num_frames):
+            gray = cv2.cvtColor(video[t], cv2.COLOR_RGB2GRAY)
+            xy = cv2.goodFeaturesToTrack(gray, self.num_queries, 0.01, len(gray) / 25, blockSize=7)
+            queries += [(t, y + 0.5, x + 0.5) for x, y in xy.reshape(-1, 2)]
+        return np.array(queries, np.float32)
 
 
 def _dither(video: np.ndarray, seed: int) -> np.ndarray:

@@ -114,6 +114,8 @@ _PERCENTAGES = "AJ delta_avg OA delta_reappeared delta_occluded delta_seg delta_
 METRICS = {
     **{name: Metric(_average(lambda row, name=name: row[name])) for name in _PERCENTAGES},
     "TC": Metric(_average(lambda row: row["TC"], 1), 0.03, sign=-1, digits=2),
+    "median px": Metric(_average(lambda row: row["median_px"], 1), 0.02, sign=-1, digits=2),
+    "p90 px": Metric(_average(lambda row: row["p90_px"], 1), 0.1, sign=-1, digits=2),
     "within 2 sigma": Metric(_average(lambda row: row["sigma"]["within_2"])),
     # One point changes these by about 1, and the count by 1.
     **{f"last {name}": Metric(_score_ends(name), 2) for name in ("AJ", "delta_avg", "OA")},

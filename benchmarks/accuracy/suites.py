@@ -45,6 +45,9 @@ SHAKE = GeneratedClip("shake", 12, (288, 320), num_queries=256)
 CROWD = GeneratedClip("crowd", 48, (64, 80), num_queries=128)
 """A long shot in miniature: passers-by hide the points, which the camera also loses from view."""
 
+CLOTH = GeneratedClip("cloth", 16, (1080, 1920), num_queries=128, crf=18, corners=True)
+"""A waving cloth behind a passing ball, at the size of the videos that users bring."""
+
 FULL_LENGTH_CLIPS = """
     bike-packing breakdance camel dog gold-fish horsejump-high india libby paragliding-launch
     parkour
@@ -87,6 +90,7 @@ class Suite:
         clips: Names of its clips in that dataset. A mean of other clips would not be comparable.
         num_seeds: Number of seeds, including 0, on which the noise is measured.
         variant_of: Name of an earlier suite with the same clip, whose preprocessing it shares.
+        slow: Whether it belongs to the long form, although it needs no dataset.
     """
 
     name: str
@@ -100,6 +104,12 @@ class Suite:
     clips: Sequence[str] = ()
     num_seeds: int = 6
     variant_of: str = ""
+    slow: bool = False
+
+    @property
+    def in_short_form(self) -> bool:
+        """Whether it is checked without the data folder."""
+        return bool(self.generated) and not self.slow
 
 
 SUITES = (
@@ -124,6 +134,15 @@ SUITES = (
             *("optim.steps=30", "optim.warm_start_steps=30"),
             *("objects.provider=none", "descriptors.provider=none"),
         ],
+    ),
+    Suite(
+        "1080p",
+        "Cloth, 1080p",
+        CLOTH,
+        metrics=("median px", "p90 px", "AJ"),
+        methods=(*FITTED_METHODS, "track", "lk"),
+        num_seeds=2,
+        slow=True,
     ),
     Suite(
         "davis",

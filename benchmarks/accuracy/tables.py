@@ -20,6 +20,7 @@ METHOD_NAMES = {
     "field": "field",
     "track": "no fit",
     "mft": "mft",
+    "lk": "Lucas-Kanade",
 }
 METHOD_TITLES = {
     "optimize": "`omni optimize`",
@@ -27,6 +28,7 @@ METHOD_TITLES = {
     "field": "its field alone (`--source field`)",
     "track": "`omni track` (skips the field)",
     "mft": "`mft` baseline",
+    "lk": "OpenCV's Lucas-Kanade",
 }
 _SUITES = {suite.name: suite for suite in SUITES}
 _TABLE = re.compile(r"(<!-- accuracy:(\w+) -->\n).*?(<!-- /accuracy -->)", re.DOTALL)
@@ -112,6 +114,16 @@ def _format_summary(figures: Figures) -> str:
     return format_markdown(columns, lines)
 
 
+def _format_precision(figures: Figures) -> str:
+    """Format the README's table of errors in original pixels."""
+    lines = []
+    for method in ("optimize", "dense", "track", "lk"):
+        keys = [Key("1080p", "given", metric, method) for metric in _SUITES["1080p"].metrics]
+        lines.append([METHOD_TITLES[method], *_format_figures(figures, keys)])
+    columns = "Method", "Median error (px)", "90th percentile (px)", "Average Jaccard"
+    return format_markdown(columns, lines)
+
+
 def _format_suites(names: Sequence[str], figures: Figures) -> str:
     """Format all figures of suites that have the same metrics, followed by their commit."""
     suites, lines, commits = [_SUITES[name] for name in names], [], set[str]()
@@ -128,6 +140,7 @@ def _format_suites(names: Sequence[str], figures: Figures) -> str:
 
 _TABLES: dict[str, Callable[[Figures], str]] = {
     "summary": _format_summary,
-    "generated": partial(_format_suites, [suite.name for suite in SUITES if suite.generated]),
-    **{suite.name: partial(_format_suites, [suite.name]) for suite in SUITES if suite.folders},
+    "precision": _format_precision,
+    "generated": partial(_format_suites, [suite.name for suite in SUITES if suite.in_short_form]),
+    **{s.name: partial(_format_suites, [s.name]) for s in SUITES if not s.in_short_form},
 }

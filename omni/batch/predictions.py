@@ -26,6 +26,7 @@ from omni.config import Config, parse_config
 from omni.config.merging import to_dict
 from omni.errors import OmniError
 from omni.evaluation.baselines import Method, predict_baseline
+from omni.evaluation.lucas_kanade import track_lucas_kanade
 from omni.evaluation.metrics import Mode, sample_queries
 from omni.evaluation.truth import Truth, load_truth
 from omni.geometry.coords import rescale
@@ -56,7 +57,7 @@ __all__ = [
 ]
 
 FITTED_METHODS = ("optimize", "dense", "field")
-METHODS = (*FITTED_METHODS, "track", *get_args(Method))
+METHODS = (*FITTED_METHODS, "track", *get_args(Method), "lk")
 
 _UNHASHED_SOURCES = ("apps", "cli", "config", "viewer", "viz")
 _PREDICT_SOURCES = ("tracking", "evaluation", "pipeline/outputs", "pipeline/run.py")
@@ -256,6 +257,8 @@ def predict_tracks(run: Run, method: str, query_points: np.ndarray) -> Tracks:
         return run.tracks(query_points, source="field")
     if method == "track":
         return run.without_fit().predictor.tracks(query_points)
+    if method == "lk":
+        return track_lucas_kanade(run.video, query_points)
     return predict_baseline(run.store, query_points, cast(Method, method))
 
 

@@ -249,8 +249,10 @@ class OptimConfig:
 
 @settings_section("tracking.")
 class TrackingConfig:
-    """The flow tracker. Only `redetection` also applies to the long tracks, and repeats the fit."""
+    """Queries. After a fit, only `refinement` and `redetection` apply; the latter repeats it."""
 
+    refinement: StrictBool = True
+    """Refine tracks to a fraction of a pixel in the original frames, which needs the video."""
     confidence_threshold: Annotated[Float, Field(ge=0, le=1)] = 0.3
     """Confidence above which a point is flagged visible."""
     visibility_threshold: Annotated[Float, Field(ge=0, le=1)] = 0.8

@@ -60,7 +60,8 @@ def evaluate(prediction: Tracks, truth: Truth, mode: Mode) -> dict[str, Any]:
     """Compute all metrics that the ground truth supports.
 
     `AJ`, `delta_avg`, `OA`, `TC`, and `delta_D` and `jaccard_D` for each threshold D, are computed
-    at 256 x 256. `delta_3px` and `delta_seg` are computed at the ground-truth resolution.
+    at 256 x 256. `delta_3px` and `delta_seg` are computed at the ground-truth resolution, as are
+    `median_px` and `p90_px`, two percentiles of the errors of the visible entries.
 
     `delta_reappeared` is `delta_avg` over visible entries that an occlusion or an exit from the
     frame separates from the query. `delta_occluded` is `delta_avg` over occluded entries inside the
@@ -105,6 +106,9 @@ def evaluate(prediction: Tracks, truth: Truth, mode: Mode) -> dict[str, Any]:
         )
     result["delta_3px"] = position_accuracy(native, true, truth.visible, scored, 3.0)
     result["delta_seg"] = segment_delta(native, true, truth.visible, scored, truth.mask_area)
+    errors = np.linalg.norm(native - true, axis=-1)[truth.visible & scored]
+    for name, percent in (("median_px", 50), ("p90_px", 90)):
+        result[name] = float(np.percentile(errors, percent)) if len(errors) else None
     true_at_prediction_size = rescale(true, truth.size, prediction.size)
     result["sigma"] = sigma_calibration(
         prediction.tracks,

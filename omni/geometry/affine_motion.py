@@ -88,6 +88,10 @@ class GlobalAffineMotion:
         x, y = stabilized[:, None, :, 0], stabilized[:, None, :, 1]
         return np.stack([a * x + b * y for a, b in to_frames.transpose(1, 2, 0)[..., None]], -1)
 
+    def jacobians(self, frames: np.ndarray) -> np.ndarray:
+        """Return the float32 linear maps (N, T, 2, 2) of offsets from frames (N,) to all frames."""
+        return self.propagate_offsets(np.tile(np.eye(2), (len(frames), 1, 1)), frames).mT
+
     def _apply_maps(self, xy: np.ndarray, maps: np.ndarray) -> np.ndarray:
         x, y = np.moveaxis(normalize(np.asarray(xy, np.float64), self.size), -1, 0)
         moved = [a * x + b * y + c for a, b, c in maps.transpose(1, 2, 0)]

@@ -4,24 +4,25 @@
 over y), and `correlation` is the correlation coefficient of the x and y errors.
 """
 
+from typing import Any
+
 import numpy as np
-from numpy.typing import ArrayLike
+
+from omni.geometry.coords import Array
 
 __all__ = ["covariance", "decompose_covariance", "standard_deviations"]
 
 
-def covariance(sigma: ArrayLike, aspect: ArrayLike, correlation: ArrayLike) -> np.ndarray:
+def covariance(sigma: Array, aspect: Array, correlation: Array) -> Array:
     """Build covariance matrices (..., 2, 2) from parameters of shape (...).
 
     >>> covariance(5, 7, 0.5).round(6).tolist()
     [[49.0, 3.5], [3.5, 1.0]]
     """
-    std_y = np.asarray(sigma) * np.sqrt(2 / (1 + np.square(aspect)))
+    std_y = sigma * (2 / (1 + aspect**2)) ** 0.5
     std_x = std_y * aspect
     cov_xy = std_x * std_y * correlation
-    return np.stack(
-        [np.stack([std_x * std_x, cov_xy], -1), np.stack([cov_xy, std_y * std_y], -1)], -1
-    )
+    return _stack([_stack([std_x * std_x, cov_xy], -1), _stack([cov_xy, std_y * std_y], -1)], -1)
 
 
 def standard_deviations(matrices: np.ndarray) -> np.ndarray:
@@ -29,13 +30,20 @@ def standard_deviations(matrices: np.ndarray) -> np.ndarray:
     return np.sqrt(matrices.diagonal(axis1=-2, axis2=-1))
 
 
-def decompose_covariance(matrices: np.ndarray) -> np.ndarray:
+def decompose_covariance(matrices: Array) -> Array:
     """Convert covariances (..., 2, 2) to sigma, aspect and correlation, stacked as (3, ...).
 
     >>> decompose_covariance(covariance(5, 7, 0.5)).round(6).tolist()
     [5.0, 7.0, 0.5]
     """
-    std_x, std_y = np.moveaxis(standard_deviations(matrices), -1, 0).clip(1e-12)
-    return np.stack(
-        [np.hypot(std_x, std_y) / np.sqrt(2), std_x / std_y, matrices[..., 0, 1] / (std_x * std_y)]
-    )
+    xx, yy = (matrices[..., k, k].clip(1e-24) for k in range(2))
+    std_x, std_y = xx**0.5, yy**0.5
+    return _stack([((xx + yy) / 2) ** 0.5, std_x / std_y, matrices[..., 0, 1] / (std_x * std_y)], 0)
+
+
+def _stack(parts: list[Any], axis: int) -> Any:
+    if isinstance(parts[0], np.ndarray | np.generic | float):
+        return np.stack(parts, axis)
+    import torch  # reading a file of tracks does not need it
+
+    return torch.stack(parts, axis)

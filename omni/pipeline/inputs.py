@@ -22,6 +22,7 @@ from omni.io.tracks.queries import Queries, read_queries
 from omni.io.video.arrays import VideoData, convert_frames
 from omni.io.video.source import VideoSource, open_configured_video
 from omni.preprocess.objects.clicks import Objects, resolve_masks
+from omni.preprocess.sensor_pattern import remove_sensor_pattern
 from omni.runtime.files import atomic_path, make_folder, read_json, remove
 from omni.storage.layout import RunPaths
 from omni.storage.manifest import read_source_record
@@ -38,6 +39,7 @@ __all__ = [
     "locate_video",
     "open_inputs",
     "open_source_video",
+    "open_tracked_video",
 ]
 
 log = logging.getLogger(__name__)
@@ -241,12 +243,15 @@ def find_other_video(source: VideoSource, folder: Path) -> str | None:
     return None if same_path else name
 
 
-def open_source_video(folder: Path, video: Path | str | None = None) -> VideoSource:
+def open_source_video(
+    folder: Path, video: Path | str | None = None, remedy: str = "--video"
+) -> VideoSource:
     """Open the source video of a run and verify its fingerprint.
 
     Args:
         folder: Run folder.
         video: Path of the video, if it has moved.
+        remedy: What an error recommends to give that path with.
 
     Raises:
         OmniError: The video is missing, or differs from the one that was preprocessed.
@@ -260,11 +265,24 @@ def open_source_video(folder: Path, video: Path | str | None = None) -> VideoSou
         if video:
             raise
         raise OmniError(
-            f"the video of {folder} is not at {path}: give its new path with --video"
+            f"the video of {folder} is not at {path}: give its new path with {remedy}"
         ) from None
     if record.get("fingerprint", source.fingerprint) != source.fingerprint:
-        raise OmniError(f"{path} is not the video of {folder}: give the original with --video")
+        raise OmniError(f"{path} is not the video of {folder}: give the original with {remedy}")
     return source
+
+
+def open_tracked_video(folder: Path, video: VideoSource | None = None) -> VideoSource:
+    """Open a run's video, unless it is given, without any pattern that preprocessing removed.
+
+    Raises:
+        OmniError: The video is missing, or differs from the one that was preprocessed.
+    """
+    remedy = f"`omni preprocess VIDEO -o {folder}`, which keeps all results"
+    video = video or open_source_video(folder, remedy=remedy)
+    if Store(folder).meta("frames").get("fixed_pattern"):
+        return remove_sensor_pattern(video.contrast_enhanced())
+    return video
 
 
 def _warn_if_time_is_last(source: VideoSource) -> None:

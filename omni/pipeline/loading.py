@@ -12,7 +12,7 @@ from omni.field.checkpoint import load_checkpoint
 from omni.field.progress import load_windows
 from omni.io.protection import ProtectedInputs
 from omni.io.video.source import VideoSource
-from omni.pipeline.inputs import check_output_frame, default_folder
+from omni.pipeline.inputs import check_output_frame, default_folder, open_source_video
 from omni.pipeline.run import Run
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.device import choose_device
@@ -29,7 +29,7 @@ log = logging.getLogger(__name__)
 def load(
     run: Run | Path | str,
     device: torch.device | str | None = None,
-    video: VideoSource | None = None,
+    video: VideoSource | Path | str | None = None,
 ) -> Run:
     """Open a preprocessed run without changing its folder.
 
@@ -40,10 +40,11 @@ def load(
         run: The run folder, or an open run to read again.
         device: Compute device (auto, cpu, cuda, cuda:N or mps). Defaults to the run's setting, or
             to auto if that device is unavailable.
-        video: The source video, if it is already open.
+        video: The source video, if it is already open, or its path if it has moved.
 
     Raises:
-        OmniError: The run is missing, not preprocessed or damaged, or the device is unavailable.
+        OmniError: The run is missing, not preprocessed or damaged, the device is unavailable, or
+            `video` is not its video.
     """
     device = None if device is None else str(device)
     folder = run.folder if isinstance(run, Run) else Path(run)
@@ -53,6 +54,8 @@ def load(
         config = load_windows(paths.checkpoint, state, store, torch.device("cpu"))[1]
     else:
         config = resolve_settings(folder)
+    if isinstance(video, Path | str):
+        video = open_source_video(folder, video, "the argument `video`")
     opened = Run(folder, config, inference_device(config, device), video)
     if opened.fitted is None:
         log.warning("%s has no fit: only tracks from optical flow are available", folder)

@@ -77,7 +77,7 @@ def run_stages(
         # 3. Field: checkpoint.safetensors
         fit_field(store, config, long_tracks, cluster)
         # 4. Tracks: tracks.npz
-        run = Run(folder, config)
+        run = Run(folder, config, video=inputs.video)
         write_tracks(run, queries)
         if previews or refit:  # they take a while longer
             log.info("the tracks are ready: %s", run.paths.tracks)
@@ -207,7 +207,7 @@ def track(
         if "preliminary" in preprocessing.work:
             write_preliminary_tracks(store, inputs.config, inputs.points)
         preprocessing.find_objects()
-        opened = Run(inputs.folder, inputs.config)
+        opened = Run(inputs.folder, inputs.config, video=inputs.video)
         unfitted = opened.without_fit()  # the folder may hold an earlier fit
         write_flow_tracks(unfitted, queries)
         remove(opened.paths.preliminary)

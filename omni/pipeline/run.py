@@ -28,7 +28,7 @@ from omni.io.protection import ProtectedInputs
 from omni.io.tracks.api import Tracks
 from omni.io.tracks.queries import Queries, apply_order, read_queries
 from omni.io.video.source import VideoSource
-from omni.pipeline.inputs import open_source_video
+from omni.pipeline.inputs import open_source_video, open_tracked_video
 from omni.pipeline.stages.correspondences import LongTrackFiles, locate_long_tracks
 from omni.pipeline.stages.matches import load_matches
 from omni.runtime.arguments import validate_arguments
@@ -38,7 +38,7 @@ from omni.storage.layout import RunPaths
 from omni.storage.report import read_report
 from omni.storage.stage import FIT
 from omni.storage.store import Store
-from omni.tracking.dense import DensePredictor
+from omni.tracking.dense import make_grid_predictor
 from omni.tracking.edits.explanation import Explanation, explain_track
 from omni.tracking.edits.log import EditLog, check_edits
 from omni.tracking.edits.predictor import CorrectedPredictor
@@ -46,6 +46,8 @@ from omni.tracking.grid import Frames, check_stride, make_default_queries, selec
 from omni.tracking.interface import WindowTracker
 from omni.tracking.pixel_flow import iter_pixel_flows
 from omni.tracking.predictor import TrackPredictor
+from omni.tracking.refinement.original_frames import OriginalFrames
+from omni.tracking.refinement.refiner import Refiner
 from omni.tracking.trackers.field_alone import FieldAloneTracker
 from omni.tracking.trackers.flow_alone import FlowAloneTracker
 from omni.tracking.trackers.interpolated import InterpolatingTracker
@@ -209,15 +211,28 @@ class Run:
             check_edits(edits, self.store)
 
         def make_predictor() -> CorrectedPredictor:
-            tracker, flow = self._make_tracker(field), self.flow_tracker
+            tracker = self._cached((output.source, field), lambda: self._make_tracker(field))
+            flow = self.flow_tracker
             rules = VisibilityRules(flow.scene, flow.matches, tracker.device)
-            sparse = TrackPredictor(tracker, rules, output.chunk, self._output_guard)
+            refines = self.config.tracking.refinement and not isinstance(tracker, FieldAloneTracker)
+            refiner = Refiner(self.original_frames, self.device) if refines else None
+            sparse = TrackPredictor(tracker, rules, output.chunk, self._output_guard, refiner)
             # The copy has an empty cache, so that the predictor does not refer to itself.
             reopen = partial(getattr, copy.copy(self), "predictor")
             return CorrectedPredictor(sparse, field, reopen=reopen)
 
-        key = output.source, field, self._corrected
+        key = output.source, field, self._corrected, self.config.tracking.refinement
         return self._cached(key, make_predictor).with_corrections(edits)
+
+    @property
+    def original_frames(self) -> OriginalFrames:
+        """The frames in which tracks are refined. The first query decodes them for all others."""
+        opener = partial(open_tracked_video, self.folder.absolute(), self._video)
+        return self._cached("originals", lambda: OriginalFrames(opener, self.store.region))
+
+    @original_frames.setter
+    def original_frames(self, frames: OriginalFrames) -> None:
+        self._cache["originals"] = frames
 
     @property
     def flow_tracker(self) -> FlowTracker:
@@ -275,6 +290,11 @@ class Run:
         if not self._corrected or not self.edits.active:
             return self
         return self._make_view(self.config, corrected=False)
+
+    def unrefined(self) -> "Run":
+        """Return a view of this run whose tracks are not refined, and need no video."""
+        tracking = replace(self.config.tracking, refinement=False)
+        return self._make_view(replace(self.config, tracking=tracking))
 
     def without_fit(self) -> "Run":
         """Return a view of this run whose tracks come from optical flow alone."""
@@ -416,8 +436,7 @@ class Run:
         predictor = self.predictor
         if exact:
             return predictor
-        tracker, chunk = predictor.sparse.tracker, predictor.sparse.chunk
-        dense = DensePredictor(tracker, predictor.rules, chunk, self._output_guard, stride)
+        dense = make_grid_predictor(predictor.sparse, stride)
         reopen = partial(Run.pixel_predictor, copy.copy(self), stride, exact)
         return CorrectedPredictor(
             predictor.sparse, predictor.field, predictor.corrections, dense, reopen

@@ -7,9 +7,9 @@ A tracker locates queries in other frames, one window at a time. There are three
 - `trackers.field_alone` reads the track from the field.
 - `trackers.flow_alone` chains optical flow, which needs no fit.
 
-`predictor` validates queries, leads them through a tracker's windows, has `visibility.rules` decide
-where they are visible, and returns `Tracks`. `dense` does so for every pixel of a frame, and
-`edits` wraps both to apply manual corrections.
+`predictor` validates queries, leads them through a tracker's windows, applies the `refinement` in
+the original frames, has `visibility.rules` decide where they are visible, and returns `Tracks`.
+`dense` does so for every pixel of a frame, and `edits` wraps both to apply manual corrections.
 """
 
 import lazy_loader

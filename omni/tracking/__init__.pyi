@@ -4,3 +4,7 @@ from .edits.pin_influence import ControlPoints as ControlPoints
 from .edits.predictor import CorrectedPredictor as CorrectedPredictor
 from .grid import check_label as check_label
 from .grid import get_labels as get_labels
+from .interface import TrackEstimate as TrackEstimate
+from .refinement.alignment import PatchAligner as PatchAligner
+from .refinement.alignment import PatchPose as PatchPose
+from .refinement.alignment import Sampler as Sampler

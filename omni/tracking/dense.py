@@ -1,89 +1,97 @@
-"""Track all pixels of a frame by adaptive subdivision, on the tracker's device.
+"""Track all pixels of a frame by interpolating between the nodes of a lattice.
 
-The frame is divided into square cells, whose four corners and center are tracked as ordinary
-queries. If one affine motion explains all five tracks, the pixels of the cell are interpolated
-bilinearly. Otherwise the cell is split into four, down to the spacing of the lattice. A pixel's
-track is therefore either that of a nearby sparse query or close to it.
+1. The frame is divided into square cells. The node at the center of each is an ordinary query.
+2. Each pixel has an anchor: the node of its cell or, if the nodes around it move apart, the one
+   that `omni.tracking.surface_choice` rates best.
+3. A pixel is interpolated bilinearly between the four nodes around it, its corners, which leaves no
+   seams. A corner on another surface is replaced by the affine motion of the anchor, because
+   nothing lies between two surfaces.
 
-Shapes: N pixels, C cells, Q nodes, M times. Nodes are the points of the lattice that are tracked,
-and a lattice position (x, y) counts its spacings. Other positions are in processing pixels.
+Shapes: N pixels, C cells, Q nodes, K nodes around a cell, M times. Lattice positions (x, y) count
+cells. Other positions are in processing pixels. `_PX` constants apply at a 256 px short side.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from itertools import pairwise
-from pathlib import Path
 
 import numpy as np
 import torch
+import torch.nn.functional as F
 from torch import Tensor
 
 from omni.geometry.coords import REFERENCE_SIDE_PX, inside, locate_pixels, tolerance_scale
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.runtime.progress import Progress, no_progress
-from omni.tracking.interface import TrackEstimate, WindowTracker
+from omni.tracking.interface import TrackEstimate
 from omni.tracking.predictor import Block, Points, TrackPredictor
+from omni.tracking.surface_choice import SurfaceCosts
 from omni.tracking.trackers.field_alone import FieldAloneTracker
-from omni.tracking.visibility.rules import VisibilityRules
 
-__all__ = ["DensePredictor"]
+__all__ = ["DensePredictor", "make_grid_predictor"]
 
-LARGEST_CELL_PX = 8.0
-"""Approximate side of the first cells in processing pixels, at a 256 px short side. An object that
-passes between their corners and centers is found only if it has a label."""
+CELL_PX = 2.9
+"""Largest side of a cell. An object between the nodes is found only if it has a label."""
 
-FINEST_SPACING_PX = 0.5
-"""Approximate spacing of the lattice in processing pixels. It bounds the cost of videos that are
-much larger than their flow."""
+MIN_CELL_SCALE = 0.55
+"""Factor to which cells shrink in smaller frames. Finer ones would exceed the flow's resolution."""
 
-TOLERANCE_PX = 0.2
-"""Mean error of a center's visible positions up to which its cell is interpolated, in processing
-pixels at a 256 px short side."""
+REACH_CELLS = 2
+"""Distance within which a pixel looks for its anchor, and by which an outline can thus move."""
 
-FIELD_COARSENING = 2
-"""Factor on both for the field alone, which maps every pixel itself and takes only their depths and
-visibility from the nodes."""
+TEAR_PX = 1.0
+"""Distance from the affine motion of one node beyond which another is on a different surface."""
 
-TOLERANCE_SIGMAS = 0.2
-"""Error that is tolerated anyway, in sigmas of a cell's best node. More nodes would track noise."""
+TEAR_GROWTH = 0.2
+"""Growth of that distance per pixel between the nodes, which allows for deformation."""
 
-MAX_VISIBILITY_CONFLICT = 0.25
-"""Fraction of the frames in which an occluder's edge may divide a cell of the two largest sizes."""
+LONE_COST = 4.0
+"""Added to the cost of one or two nodes that move unlike all others, which is mostly an error."""
 
-TEAR_PX = 2.0
-"""Error of a center at which its cell has torn at that time, at a 256 px short side. Its pixels
-then move with their nearest corners, because nothing lies between two surfaces."""
+NUM_JUDGED_FRAMES = 4
+"""Number of frames of a window that tell surfaces apart, beside those of `SurfaceCosts`. They are
+fixed, so that a track does not depend on which other times are requested."""
 
-NUM_JUDGED_FRAMES = 8
-"""Number of frames in which cells are judged. They are fixed, so that a track does not depend on
-which other times are requested."""
+MAX_STRIP_POSITIONS = 2**19
+"""Number of nodes times frames of a window in one strip of rows."""
 
-MAX_STRIP_POSITIONS = 2**21
-"""Points of the lattice times frames of a window in one strip of rows."""
+MAX_STRIP_PIXELS = 2**20
+"""Number of pixels in one strip."""
 
-_CELL_POINTS = (0, 0), (2, 0), (0, 2), (2, 2), (1, 1)
-"""The corners and the center (x, y) of a cell, in half sides."""
+_CORNERS = (0, 0), (1, 0), (0, 1), (1, 1)
 
 _BLENDED = "visible", "visibility", "confidence", "sigma", "aspect", "correlation"
 
 
 @dataclass
 class _Strip:
-    """The pixels of some rows of a frame, divided into cells.
+    """The pixels of some rows of a frame, in G groups that share their anchor and their corners.
 
     Attributes:
         nodes: The Q tracked points.
         node_xy: (Q, 2) their positions.
-        cells: (C, 5) nodes of each cell. A single node counts as a cell without extent.
-        cell: (N,) cell of each pixel.
+        anchor: (G,) node of each group.
+        corners: (G, 4) its corners, or its anchor in place of those on other surfaces.
+        top_left: (G, 2) position of the first corner, which may be outside the frame.
+        group: (N,) group of each pixel.
         xy: (N, 2) positions of the pixels.
     """
 
     nodes: Points
     node_xy: Tensor
-    cells: Tensor
-    cell: Tensor
+    anchor: Tensor
+    corners: Tensor
+    top_left: Tensor
+    group: Tensor
     xy: Tensor
+
+
+def make_grid_predictor(sparse: TrackPredictor, stride: int = 1) -> TrackPredictor:
+    """Return a `DensePredictor`, or `sparse` itself if the grid is no finer than the nodes."""
+    region = sparse.store.region
+    scale = max(min(region.size) / REFERENCE_SIDE_PX, MIN_CELL_SCALE)
+    side = int(CELL_PX * scale / (stride * region.scale))
+    return DensePredictor(sparse, stride, side) if side > 1 else sparse
 
 
 class DensePredictor(TrackPredictor):
@@ -93,100 +101,100 @@ class DensePredictor(TrackPredictor):
     frame should be in row-major order.
 
     Args:
-        tracker: Locates the nodes.
-        rules: Decides their visibility.
-        chunk: Number of nodes to process at once.
-        output_guard: See `TrackPredictor`.
+        sparse: Predictor whose tracker, rules and refiner give the tracks of the nodes.
         stride: Spacing of the grids in original pixels; see `Region.grid_queries`.
+        side: Side of a cell in points of these grids.
     """
 
-    def __init__(
-        self,
-        tracker: WindowTracker,
-        rules: VisibilityRules,
-        chunk: int,
-        output_guard: Callable[[Path], None] | None = None,
-        stride: int = 1,
-    ):
-        super().__init__(tracker, rules, chunk, output_guard)
+    def __init__(self, sparse: TrackPredictor, stride: int, side: int):
+        parts = sparse.tracker, sparse.rules, sparse.chunk, sparse.output_guard, sparse.refiner
+        super().__init__(*parts)
         region, device = self.store.region, self.tracker.device
-        coarsening = FIELD_COARSENING if isinstance(tracker, FieldAloneTracker) else 1
-        finest, self._tolerance = coarsening * FINEST_SPACING_PX, coarsening * TOLERANCE_PX
-        spacing = stride * max(1, round(finest / (stride * region.scale)))
-        extent = np.array(region.extent[::-1])
-        origin = np.minimum(stride, extent) / 2
-        last = (np.ceil((extent - origin) / stride) - 1) * stride // spacing
-        largest = LARGEST_CELL_PX * min(region.extent) / REFERENCE_SIDE_PX / spacing
-        self._sides = [2**k for k in range(round(np.log2(largest)), 0, -1)]
-        to_processing = np.array(region.size[::-1]) / extent
-        vectors = np.array([origin * to_processing, spacing * to_processing, last], np.float32)
-        self._origin, self._spacing, self._last = torch.from_numpy(vectors).to(device)
-        self._width, self._scale = int(last[0]) + 1, tolerance_scale(region.size)
-        frames, side = max(map(len, self.tracker.windows.spans)), max(self._sides, default=1)
-        rows = side * max(1, MAX_STRIP_POSITIONS // (frames * self._width * side))
-        self._top, self._strip_height = region.corner[1] + origin[1], rows * spacing
+        self._side, self._scale = side, tolerance_scale(region.size)
+        cells = np.divide(region.extent[::-1], self._side * stride)
+        # The last cell has no node if its center is outside the frame.
+        vectors = np.array([region.size[::-1] / cells, np.rint(cells).clip(1) - 1], np.float32)
+        self._spacing, self._last = torch.from_numpy(vectors).to(device)
+        self._corners, self._width = self._last.new_tensor(_CORNERS), int(cells[0]) + 2
+        self._around = _make_offsets(2 * REACH_CELLS + 1, device).flatten(0, 1)
+        frames = max(map(len, self.tracker.windows.spans))
+        rows = min(MAX_STRIP_POSITIONS // frames, MAX_STRIP_PIXELS // self._side**2) // self._width
+        self._strip_height = max(1, rows) * self._side * stride
 
     def _list_batches(self, queries: np.ndarray) -> Iterator[slice]:
-        """Divide queries (N, 3) into strips of rows that end with the largest cells."""
-        strips = (queries[:, 1] - np.float32(self._top)) // np.float32(self._strip_height)
+        """Divide queries (N, 3) into strips of whole cells."""
+        strips = (queries[:, 1] - self.store.region.corner[1]) // self._strip_height
         changes = np.flatnonzero((np.diff(queries[:, 0]) != 0) | (np.diff(strips) != 0)) + 1
         bounds = [0, *changes.tolist(), len(queries)] if len(queries) else []
         return (slice(start, stop) for start, stop in pairwise(bounds))
 
     def _start(self, queries: np.ndarray, home: int, progress: Progress) -> _Strip:
-        """Subdivide the pixels (N, 3) of a strip, and start its nodes in their window."""
-        device, time = self.tracker.device, queries[0, 0]
+        """Start the nodes around the pixels (N, 3) of a strip, and group the pixels."""
+        device, time, span = self.tracker.device, queries[0, 0], self.tracker.windows.spans[home]
         xy = self.store.region.to_processing(torch.from_numpy(queries).to(device)[:, [2, 1]])
-        position = ((xy - self._origin) / self._spacing * 1024).round() / 1024  # exact on nodes
-        span, labels = self.tracker.windows.spans[home], self._load_labels(time)
-        frames = span.start + evenly_spaced_indices(len(span), NUM_JUDGED_FRAMES).astype(float)
-        nodes, paths = list[Points](), list[Tensor]()
-        keys, cells = xy.new_empty(0, dtype=torch.long), list[Tensor]()
-        cell, pending = (
-            torch.empty_like(xy[:, 0], dtype=torch.long),
-            torch.arange(len(xy), device=device),
+        position = xy / self._spacing
+        cells, cell = self._encode(position).unique(return_inverse=True)
+        lattice = self._decode(cells)[:, None] + self._around
+        keys, around = self._encode(self._clamp(lattice)).unique(return_inverse=True)
+        node_xy = (self._decode(keys) + 0.5) * self._spacing
+        nodes = self.start_points(node_xy, np.full(len(keys), time), home, no_progress)
+
+        refiner = self.load_refiner()
+        read = refiner.frames.read_colors if refiner else self.store.frames.__getitem__
+        costs = SurfaceCosts(self.store, read, round(time), span, device)
+        frames = np.r_[
+            costs.frames, span.start + evenly_spaced_indices(len(span), NUM_JUDGED_FRAMES)
+        ]
+        judged = self._map_chunks(
+            nodes, lambda part: self.tracker.track(part.state, home, home, frames.astype(float))
         )
-        for side in (*self._sides, 0):
-            if side:
-                corner, points = (
-                    position[pending] // side * side,
-                    torch.tensor(_CELL_POINTS) * side // 2,
-                )
-            else:
-                corner, points = position[pending].round(), torch.zeros(5, 2)
-            first, index = self._encode(corner).unique(return_inverse=True)
-            wanted = self._encode(self._decode(first)[:, None] + points.to(device))
-            new = wanted.unique()
-            new = new[~torch.isin(new, keys)]
-            if len(new):
-                keys, new_xy = torch.cat([keys, new]), self._to_pixels(new)
-                nodes.append(self.start_points(new_xy, np.full(len(new), time), home, no_progress))
-                if side:
-                    tracks = self.track_points(nodes[-1], home, home, frames, False)
-                    motion = tracks.xy - new_xy[:, None]
-                    paths.append(torch.dstack([motion, tracks.visible, tracks.sigma]))
-            ordered = keys.sort()
-            rows = ordered.indices[torch.searchsorted(ordered.values, wanted)]
-            fits = torch.ones_like(pending, dtype=torch.bool)
-            if side:
-                node_xy, tracked = self._to_pixels(wanted), torch.cat(paths)[rows]
-                error, seen = _measure_error(tracked[..., :2], node_xy), tracked[..., 2].mean(1)
-                limit = TOLERANCE_SIGMAS * tracked[..., 3].amin(1)
-                excess = error - limit.clamp(min=self._tolerance * self._scale)
-                fits = ((excess * seen).sum(1) <= 0)[index]
-                if side in self._sides[:2]:
-                    fits &= ((seen % 1 > 0).float().mean(1) <= MAX_VISIBILITY_CONFLICT)[index]
-                if labels is not None:
-                    own = labels[locate_pixels(xy[pending], self.store.size)]
-                    fits &= (
-                        labels[locate_pixels(node_xy, self.store.size)][index] == own[:, None]
-                    ).all(1)
-            cell[pending[fits]] = index[fits] + sum(map(len, cells))
-            cells.append(rows)
-            if not len(pending := pending[~fits]):
-                break
+        own = around[:, len(self._around) // 2]
+        apart = self._measure_tears(judged, node_xy, own, around).mean(2) > 1
+        anchors = own[:, None, None].repeat(1, self._side, self._side)
+        if (contested := apart.any(1)).any():
+            penalty = torch.where((lattice == self._clamp(lattice)).all(2), 0, torch.inf)
+            penalty += LONE_COST * (~apart & ((~apart).sum(1, keepdim=True) < 3))
+            anchors[contested] = self._choose(costs, judged, around[contested], penalty[contested])
+        anchor = anchors[cell, *locate_pixels(position.frac() * self._side, (self._side,) * 2)]
+
+        labels, node_labels = (
+            costs.labels[locate_pixels(v, self.store.size)] for v in (xy, node_xy)
+        )
+        missed = (labels != node_labels[anchor]).nonzero()[:, 0]
+        missed = missed[(node_labels[around[cell[missed]]] != labels[missed, None]).all(1)]
+        if len(missed):  # each pixel of an object without a node becomes one
+            added = self.start_points(xy[missed], np.full(len(missed), time), home, no_progress)
+            nodes, node_xy = Points.concatenate([nodes, added]), torch.cat([node_xy, xy[missed]])
+            anchor[missed] = len(keys) + torch.arange(len(missed), device=device)
+
+        pairs, group = (self._encode(position + 0.5) * len(nodes) + anchor).unique(
+            return_inverse=True
+        )
+        first, anchor = self._decode(pairs // len(nodes)) - 1, pairs % len(nodes)
+        corners = torch.searchsorted(
+            keys, self._encode(self._clamp(first[:, None] + self._corners))
+        )
+        tears = self._measure_tears(judged, node_xy, anchor.clamp(max=len(keys) - 1), corners)
+        corners = corners.where(
+            (tears.mean(2) <= 1) & (anchor < len(keys))[:, None], anchor[:, None]
+        )
+        used, rows = torch.column_stack([anchor, corners]).unique(return_inverse=True)
         progress(len(xy))
-        return _Strip(Points.concatenate(nodes), self._to_pixels(keys), torch.cat(cells), cell, xy)
+        groups = rows[:, 0], rows[:, 1:], (first + 0.5) * self._spacing
+        return _Strip(nodes.subset(used), node_xy[used], *groups, group.int(), xy)
+
+    def _choose(
+        self, costs: SurfaceCosts, nodes: TrackEstimate, around: Tensor, penalty: Tensor
+    ) -> Tensor:
+        """Return the best (C, side, side) of the nodes (C, K) around cells, for each pixel."""
+        count, (rated, rows) = 2 * REACH_CELLS + 1, around.unique(return_inverse=True)
+        offsets = _make_offsets(count * self._side, around.device) * self._spacing / self._side
+        tiles = costs.rate(nodes.subset(rated), offsets).view(
+            -1, count, self._side, count, self._side
+        )
+        x, y = (REACH_CELLS - self._around).long().T  # the cell as each of its nodes sees it
+        best = tiles[rows, y, :, x].add_(penalty[..., None, None]).min(1).indices
+        return around.gather(1, best.flatten(1)).view_as(best)
 
     def _hand_over(self, points: _Strip, window: int, successor: int) -> _Strip:
         return replace(points, nodes=super()._hand_over(points.nodes, window, successor))
@@ -197,77 +205,88 @@ class DensePredictor(TrackPredictor):
         """Track the nodes of a strip in one window, and interpolate the pixels of each block."""
         strip, (_, columns, window, batch, home) = points, blocks[0]
         nodes = self.track_points(strip.nodes, window, home, times[columns], check_appearance)
-        motion, cell_xy = nodes.xy - strip.node_xy[:, None], strip.node_xy[strip.cells]
-        torn = _measure_error(motion[strip.cells], cell_xy) > TEAR_PX * self._scale
-        # A corner that has left the frame says nothing about the visibility of a pixel within it.
-        informative = (nodes.visibility > 0) + 1e-6
-        values = informative * torch.stack(
-            [
-                informative.new_ones(()).expand_as(informative),
-                *(getattr(nodes, name) for name in _BLENDED),
-            ]
+        # The probabilities place the edge of an occluder between nodes; flags alone would zigzag.
+        soft = replace(
+            nodes, visible=(nodes.visibility - 0.5).abs().add(0.01) * (nodes.visible * 2 - 1)
         )
-        values = values.transpose(0, 1).contiguous()
+        values = [torch.ones_like(nodes.sigma), *(getattr(soft, name) for name in _BLENDED)]
+        # A corner that has left the frame says nothing about the visibility of a pixel within it.
+        table = torch.stack(values) * ((nodes.visibility > 0) + 1e-6)
         for block in blocks:
             rows = slice(block.rows.start - batch.start, block.rows.stop - batch.start)
-            cell, xy = strip.cell[rows], strip.xy[rows]
-            corners, weight = strip.cells[cell, :4].T, _weight_corners(xy, cell_xy[cell])
-            nearest = corners.gather(0, weight.max(0, keepdim=True).indices)[0]
+            xy, (groups, group) = strip.xy[rows], strip.group[rows].unique(return_inverse=True)
+            paths, cells = self._track_corners(strip, nodes, groups)
+            x, y = ((xy - strip.top_left[groups][group]) / self._spacing).clamp(0, 1).T
+            weight = torch.stack([(1 - x) * (1 - y), x * (1 - y), (1 - x) * y, x * y], 1)
+            anchor = strip.anchor[groups][group]
             if window == home and isinstance(self.tracker, FieldAloneTracker):
+                sources = anchor, strip.corners[groups][group], weight
                 moved = self.tracker.move_pixels(
-                    strip.nodes.state, home, corners, weight, xy, times[columns]
+                    strip.nodes.state, home, *sources, xy, times[columns]
                 )
             else:
-                moved = _blend(motion, corners, weight)
-                pixel, column = torn[cell].nonzero().unbind(1)
-                moved[pixel, column] = motion[nearest[pixel], column]
-                moved += xy[:, None]
-            blended = _blend(values, corners, weight + 1e-4)
-            arrays = dict(zip(_BLENDED, (blended[:, 1:] / blended[:, :1]).unbind(1), strict=True))
+                moved = _blend(paths, group, weight)
+            total, *sums = (_blend(v.take(cells), group, weight + 1e-4) for v in table)
+            arrays = {name: v.div_(total) for name, v in zip(_BLENDED, sums, strict=True)}
             in_frame = inside(moved, self.store.size)
-            arrays["visible"] = (arrays["visible"] > 0.5) & in_frame
+            arrays["visible"] = (arrays["visible"] > 0) & in_frame
             arrays |= {name: arrays[name] * in_frame for name in ("visibility", "confidence")}
-            others = {
-                name: getattr(nodes, name)[nearest] for name in ("source", "unverified", "bridged")
-            }
-            yield TrackEstimate(xy=moved, **arrays, **others)
+            for name in ("jacobian", "source", "unverified", "bridged"):
+                arrays[name] = getattr(nodes, name).index_select(0, anchor)
+            yield TrackEstimate(xy=moved, **arrays)
+
+    def _track_corners(
+        self, strip: _Strip, nodes: TrackEstimate, groups: Tensor
+    ) -> tuple[Tensor, Tensor]:
+        """Return the paths (G, 4, M, 2) of the corners of groups, and where each comes from.
+
+        That is an index (G, 4, M) into the flattened nodes and times.
+        """
+        anchor, corners, count = strip.anchor[groups], strip.corners[groups], nodes.xy.shape[1]
+        joined = self._measure_tears(nodes, strip.node_xy, anchor, corners) <= 1
+        xy = strip.top_left[groups, None] + self._corners * self._spacing
+        own, anchored = (_extend(nodes, strip.node_xy, k, xy) for k in (corners, anchor[:, None]))
+        source = corners[..., None].where(joined, anchor[:, None, None])
+        cells = source * count + torch.arange(count, device=source.device)
+        return own.where(joined, anchored).movedim(0, -1).contiguous(), cells
+
+    def _measure_tears(
+        self, nodes: TrackEstimate, node_xy: Tensor, rows: Tensor, others: Tensor
+    ) -> Tensor:
+        """Return how many tolerances (G, K, M) nodes (G, K) are off the motion of nodes (G,)."""
+        xy = node_xy[others]
+        dx, dy = _extend(nodes, node_xy, rows[:, None], xy) - nodes.xy[others].movedim(-1, 0)
+        distance = (xy - node_xy[rows, None]).norm(dim=-1, keepdim=True)
+        return (dx * dx + dy * dy).sqrt_() / (TEAR_PX * self._scale + TEAR_GROWTH * distance)
+
+    def _clamp(self, lattice: Tensor) -> Tensor:
+        return lattice.clamp(min=0).minimum(self._last)
 
     def _encode(self, lattice: Tensor) -> Tensor:
-        """Return the indices (...) of whole lattice positions (..., 2), clamped to the lattice."""
-        x, y = torch.minimum(lattice.clamp(min=0), self._last).long().unbind(-1)
+        """Return the indices (...) of the cells at non-negative lattice positions (..., 2)."""
+        x, y = lattice.long().unbind(-1)
         return y * self._width + x
 
     def _decode(self, keys: Tensor) -> Tensor:
         return torch.stack([keys % self._width, keys // self._width], -1).float()
 
-    def _to_pixels(self, keys: Tensor) -> Tensor:
-        return self._origin + self._decode(keys) * self._spacing
 
-    def _load_labels(self, time: float) -> Tensor | None:
-        """Return the object labels (h, w) at a time. No pixel is interpolated across them."""
-        labels = self.store.labels
-        return None if labels is None else torch.tensor(labels[round(time)]).to(self.tracker.device)
+def _make_offsets(side: int, device: torch.device) -> Tensor:
+    """Return the offsets (side, side, 2) of the points of a unit grid from its center."""
+    ticks = torch.arange(side, device=device) - (side - 1) / 2
+    return torch.dstack(torch.meshgrid(ticks, ticks, indexing="xy"))
 
 
-def _weight_corners(xy: Tensor, cell_xy: Tensor) -> Tensor:
-    """Return the bilinear weights (4, N) of the corners of cells (N, 5, 2) at positions (N, 2)."""
-    low, high = cell_xy[:, 0], cell_xy[:, 3]
-    x, y = ((xy - low) / (high - low).clamp(min=1e-6)).clamp(0, 1).T
-    return torch.stack([(1 - x) * (1 - y), x * (1 - y), (1 - x) * y, x * y])
+def _extend(nodes: TrackEstimate, node_xy: Tensor, rows: Tensor, xy: Tensor) -> Tensor:
+    """Return the paths (2, G, K, M) of points (G, K, 2) that move with the nodes (G, K or 1)."""
+    dx, dy = (xy - node_xy[rows]).movedim(-1, 0)[..., None]
+    by_x, by_y = nodes.jacobian[rows].permute(4, 3, 0, 1, 2).contiguous()
+    return nodes.xy[rows].movedim(-1, 0).contiguous().addcmul(by_x, dx).addcmul_(by_y, dy)
 
 
-def _measure_error(motion: Tensor, cell_xy: Tensor) -> Tensor:
-    """Return how far (C, M) the displacements (C, 5, M, 2) of cells (C, 5, 2) are from affine."""
-    weight = _weight_corners(cell_xy[:, 4], cell_xy).T[..., None, None]
-    miss = (weight * motion[:, :4]).sum(1) - motion[:, 4]
-    twist = (motion[:, 0] + motion[:, 3] - motion[:, 1] - motion[:, 2]) / 4
-    return torch.hypot(*(miss.square() + twist.square()).sqrt().unbind(-1))
-
-
-def _blend(values: Tensor, corners: Tensor, weight: Tensor) -> Tensor:
-    """Sum the rows `corners` (4, N) of values (Q, ...) with weights (4, N), giving (N, ...)."""
-    rows, weight = values.flatten(1), weight[..., None]
-    total = rows.index_select(0, corners[0]).mul_(weight[0])
-    for index, share in zip(corners[1:], weight[1:], strict=True):
-        total.addcmul_(rows.index_select(0, index), share)
-    return total.view(-1, *values.shape[1:])
+def _blend(values: Tensor, group: Tensor, weight: Tensor) -> Tensor:
+    """Sum the corners of the rows `group` (N,) of values (G, 4, ...) with weights (N, 4)."""
+    index = 4 * group[:, None] + torch.arange(4, device=group.device)
+    table = values.view(4 * len(values), -1)
+    total = F.embedding_bag(index, table, mode="sum", per_sample_weights=weight)
+    return total.view(-1, *values.shape[2:])

@@ -16,7 +16,13 @@ from omni.field.windows import Windows
 from omni.geometry.records import ArrayRecord
 from omni.runtime.progress import Progress
 
-__all__ = ["TrackEstimate", "WindowTracker"]
+__all__ = ["JACOBIAN_STEP_PX", "MAX_ANISOTROPY", "TrackEstimate", "WindowTracker"]
+
+JACOBIAN_STEP_PX = 4.0
+"""Half-width of the central differences that give Jacobians, at a 256 px short side."""
+
+MAX_ANISOTROPY = 4.0
+"""Largest sum of the ratio of a Jacobian's singular values and its reciprocal."""
 
 _State = TypeVar("_State", bound=ArrayRecord)
 
@@ -27,6 +33,7 @@ class TrackEstimate(ArrayRecord):
 
     Attributes:
         xy: (N, M, 2) positions.
+        jacobian: (N, M, 2, 2) their derivatives by the position of the query.
         visible: (N, M) flags.
         visibility: (N, M) probability that the point is visible.
         confidence: (N, M) probability that it is visible and correctly located.
@@ -39,6 +46,7 @@ class TrackEstimate(ArrayRecord):
     """
 
     xy: Tensor
+    jacobian: Tensor
     visible: Tensor
     visibility: Tensor
     confidence: Tensor
@@ -59,7 +67,8 @@ class TrackEstimate(ArrayRecord):
         zero, no = torch.zeros_like(sigma), torch.zeros_like(sigma, dtype=torch.bool)
         sources = sigma.new_full((*sigma.shape, 2), STATIC, dtype=torch.uint8)
         positions = xy[:, None].expand(*sigma.shape, 2)
-        return cls(positions, no, zero, zero, sigma, zero + 1, zero, sources, no, ~no)
+        identity = torch.eye(2, device=xy.device).expand(*sigma.shape, 2, 2)
+        return cls(positions, identity, no, zero, zero, sigma, zero + 1, zero, sources, no, ~no)
 
 
 class WindowTracker(Protocol[_State]):

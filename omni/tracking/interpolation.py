@@ -29,6 +29,7 @@ from omni.geometry.coords import locate_pixels, pixel_centers, tolerance_scale
 from omni.geometry.records import ArrayRecord
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.tracking.fusion import Estimate
+from omni.tracking.interface import JACOBIAN_STEP_PX, MAX_ANISOTROPY
 
 __all__ = ["Interpolation", "Neighbors", "TrackInterpolator"]
 
@@ -96,12 +97,6 @@ RETURN_WEIGHT = 0.3
 NUM_DEPTH_FRAMES = 8
 """Number of frames in which the depth of a long track is matched with the field's motion."""
 
-JACOBIAN_STEP_PX = 4.0
-"""Half-width of the central differences of the field, about the distance to a neighbor."""
-
-MAX_ANISOTROPY = 4.0
-"""Largest sum of the ratio of a Jacobian's singular values and its reciprocal."""
-
 MAX_DISTANCES = 2**21
 """Number of distances between points and tracks that are held at once."""
 
@@ -117,6 +112,7 @@ class Neighbors(ArrayRecord):
         weight: (N, K) their weights, which sum to 1.
         offset: (N, K, 2) offsets from them to the query, in its frame.
         local: (N, K, 2) the same in the frames from which the window's Jacobians are measured.
+        axes: (N, K, 2, 2) unit steps along x and y in the query's frame, as columns in those too.
         link_variance: (N, K) their `LongTracks.link_variance` in the query's frame.
     """
 
@@ -126,6 +122,7 @@ class Neighbors(ArrayRecord):
     weight: Tensor
     offset: Tensor
     local: Tensor
+    axes: Tensor
     link_variance: Tensor
 
 
@@ -134,12 +131,14 @@ class Interpolation(NamedTuple):
 
     Attributes:
         estimate: Their positions, with the mean variance of the long tracks that give them.
+        jacobian: (N, M, 2, 2) derivatives of the positions by the query.
         scatter: (3, N, M) second moments xx, yy and xy of the proposals around the position.
         link_variance: (N, M) variance that re-detections have added since the query.
         source: (N, M) source of the position of the most influential long track.
     """
 
     estimate: Estimate
+    jacobian: Tensor
     scatter: Tensor
     link_variance: Tensor
     source: Tensor
@@ -197,7 +196,9 @@ class TrackInterpolator:
         kept = torch.arange(len(xy), device=xy.device)[:, None], best
         offset, local, index = offset.movedim(0, -1)[kept], local.movedim(0, -1)[kept], index[kept]
         link_variance = self._link_variance[index, column[:, None]]
-        return Neighbors(frame, xy, index, score.softmax(1), offset, local, link_variance)
+        identity = torch.eye(2, device=xy.device)
+        axes = _solve(self._jacobian[:, index, column[:, None], None], identity).movedim(0, 2)
+        return Neighbors(frame, xy, index, score.softmax(1), offset, local, axes, link_variance)
 
     def adopt(self, queries: Neighbors, previous: "TrackInterpolator") -> Neighbors:
         """Find the long tracks of queries that come from the adjacent window."""
@@ -207,9 +208,13 @@ class TrackInterpolator:
         index = self._match_rows(previous._ids).to(queries.index.device)[queries.index]
         ended, cell = index == self._ended, (slice(None), queries.index, leaving - old.start)
         start, local = previous._xy[cell] * ended, queries.local.movedim(-1, 0)
-        offset = _propose(start, previous._jacobian[cell], local)
-        local = _solve(self._jacobian[:, index, entering - self._span.start], offset)
-        return replace(queries, index=index, local=local.movedim(0, -1))
+        before, after = (
+            previous._jacobian[cell],
+            self._jacobian[:, index, entering - self._span.start],
+        )
+        local = _solve(after, _propose(start, before, local)).movedim(0, -1)
+        axes = _solve(after[..., None], _transform(before[..., None], queries.axes.movedim(2, 0)))
+        return replace(queries, index=index, local=local, axes=axes.movedim(0, 2))
 
     def locate_tracks(
         self, span: range, read: Callable[[range], LongTracks]
@@ -237,14 +242,17 @@ class TrackInterpolator:
             return rows.unflatten(-2, index.shape)
 
         offset, local = (v.permute(2, 1, 0)[..., None] for v in (queries.offset, queries.local))
-        paths = _propose(read(self._xy), read(self._jacobian), local)
+        paths = _propose(read(self._xy), jacobians := read(self._jacobian), local)
         confidence, weight = read(self._confidence), queries.weight.T[..., None]
         votes = weight * (LOST_VOTE + confidence.sqrt().sqrt())
         inliers = _weight_inliers(paths / (MODE_RADIUS_PX * self._scale), votes)
-        xy = _fit_affine(paths, inliers, offset / self._scale)
+        xy, slope = _fit_affine(paths, inliers, offset / self._scale)
+        axes, jacobians = queries.axes.permute(3, 2, 1, 0)[..., None], jacobians.mul_(inliers)
+        jacobian = torch.stack([_transform(jacobians, axis).sum(1) for axis in axes], 1)
+        jacobian = _replace_degenerate((jacobian - slope / self._scale).flatten(0, 1))
         at_query = columns + self._span.start == queries.frame[:, None]
         xy = torch.where(at_query, queries.xy.T[..., None], xy)
-        returns = self._check_return(queries, xy, frames, *origins)
+        returns = self._check_return(queries, xy, frames, columns, *origins)
         support = torch.lerp((inliers * confidence).sum(0), returns, RETURN_WEIGHT)
         (dx, dy), votes = paths - xy[:, None], votes / votes.sum(0)
         scatter = torch.stack([(votes * v).sum(0) for v in (dx * dx, dy * dy, dx * dy)])
@@ -252,7 +260,8 @@ class TrackInterpolator:
         cells = index.gather(0, leader).T, columns
         linked = self._link_variance[cells] - queries.link_variance.gather(1, leader.T)
         estimate = Estimate(xy.movedim(0, -1), variance, support.masked_fill(at_query, 1))
-        return Interpolation(estimate, scatter, linked.abs(), self._source[cells])
+        jacobian = jacobian.movedim(0, -1).unflatten(2, (2, 2))
+        return Interpolation(estimate, jacobian, scatter, linked.abs(), self._source[cells])
 
     def _match_rows(self, ids: Tensor) -> Tensor:
         """Return the rows (L' + 1,) of another window's tracks (L',), and of its ended ones."""
@@ -301,14 +310,20 @@ class TrackInterpolator:
         return error.masked_fill(~usable, MAX_COLOR_ERROR).amin(0)
 
     def _check_return(
-        self, queries: Neighbors, xy: Tensor, frames: np.ndarray, home: range, origins: Tensor
+        self,
+        queries: Neighbors,
+        xy: Tensor,
+        frames: np.ndarray,
+        columns: Tensor,
+        home: range,
+        origins: Tensor,
     ) -> Tensor:
         """Return the fraction (N, M) of the tracks at positions (2, N, M) that lead back."""
         rows, cells = self._cells.shape[:2]
         row, column = locate_pixels(
             xy.movedim(0, -1) / (WITNESS_CELL_PX * self._scale), (rows, cells)
         )
-        cell, columns = (row * cells + column).T, torch.from_numpy(frames).to(xy.device)
+        cell = (row * cells + column).T
         tables = map(self._list_witnesses, frames.tolist())
         index = torch.stack(
             [table.index_select(0, k) for table, k in zip(tables, cell, strict=True)]
@@ -357,9 +372,12 @@ def _differentiate(reader: FieldReader, seeds: Seeds) -> Tensor:
     for t in torch.arange(reader.field.num_frames, device=device):
         moved = reader.field.bijection.inverse(canonical, t)[..., :2]
         columns.append((moved[:2] - moved[2:]).permute(2, 0, 1).flatten(0, 1) / (2 * step))
-    a, b, c, d = jacobian = torch.stack(columns, -1)
-    # Where the field collapses or mirrors a surface, it has not learned its motion.
-    identity = torch.tensor([1.0, 0, 0, 1], device=device)[:, None, None]
+    return _replace_degenerate(torch.stack(columns, -1))
+
+
+def _replace_degenerate(jacobian: Tensor) -> Tensor:
+    """Replace the Jacobians (4, N, M) that collapse or mirror a surface, as no real motion does."""
+    (a, b, c, d), identity = jacobian, jacobian.new_tensor([1, 0, 0, 1])[:, None, None]
     return torch.where(
         jacobian.square().sum(0) < MAX_ANISOTROPY * (a * d - b * c), jacobian, identity
     )
@@ -368,6 +386,11 @@ def _differentiate(reader: FieldReader, seeds: Seeds) -> Tensor:
 def _propose(xy: Tensor, jacobian: Tensor, offset: Tensor) -> Tensor:
     """Add to positions (2, ...) the offsets (2, ...) transformed by Jacobians (4, ...)."""
     return xy.addcmul(jacobian[::2], offset[0]).addcmul_(jacobian[1::2], offset[1])
+
+
+def _transform(jacobian: Tensor, offset: Tensor) -> Tensor:
+    """Transform offsets (2, ...) by Jacobians (4, ...)."""
+    return (jacobian[::2] * offset[0]).addcmul_(jacobian[1::2], offset[1])
 
 
 def _solve(jacobian: Tensor, offset: Tensor) -> Tensor:
@@ -396,19 +419,19 @@ def _weight_inliers(paths: Tensor, votes: Tensor) -> Tensor:
     return inliers
 
 
-def _fit_affine(paths: Tensor, weight: Tensor, offset: Tensor) -> Tensor:
-    """Regress proposals (2, K, N, M) on the tracks' offsets (2, K, N, 1), and evaluate that at 0.
+def _fit_affine(paths: Tensor, weight: Tensor, offset: Tensor) -> tuple[Tensor, Tensor]:
+    """Regress proposals (2, K, N, M) on offsets (2, K, N, 1), with weights (K, N, M) that sum to 1.
 
-    The weights (K, N, M) sum to 1. The result (2, N, M) includes the deformation that the field
-    lacks.
+    Returns the value (2, N, M) at 0, and the slope (2, 2, N, M), which the field has missed.
     """
     mean = (weight * offset).sum(1)
     u, v = offset - mean[:, None]
     uu, vv = ((weight * w * w).sum(0) + AFFINE_RIDGE_PX2 for w in (u, v))
     uv = (weight * u * v).sum(0)
-    determinant = uu * vv - uv * uv
-    p, q = (vv * mean[0] - uv * mean[1]) / determinant, (uu * mean[1] - uv * mean[0]) / determinant
-    return paths[:, 0] + (weight * (1 - p * u - q * v) * (paths - paths[:, :1])).sum(1)
+    weighted = (paths - paths[:, :1]).mul_(weight)  # small numbers keep their precision
+    moments = torch.stack([(weighted * w).sum(1) for w in (u, v)])
+    slope = _solve(torch.stack([uu, uv, uv, vv]), moments).transpose(0, 1)
+    return paths[:, 0] + weighted.sum(1) - (slope * mean).sum(1), slope
 
 
 def _find_nearest(points: Tensor, queries: Tensor, count: int) -> Tensor:

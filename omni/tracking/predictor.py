@@ -16,6 +16,7 @@ from torch import Tensor
 from omni.correspondences.interface import Selection
 from omni.geometry.queries import check_queries, check_times
 from omni.geometry.records import ArrayRecord
+from omni.geometry.splines import weight_frames
 from omni.io.tracks.api import Tracks
 from omni.io.tracks.data import ARRAY_DTYPES
 from omni.runtime.chunking import AdaptiveChunker
@@ -23,6 +24,7 @@ from omni.runtime.memory import require_memory
 from omni.runtime.progress import Progress, fractional_progress, no_progress
 from omni.runtime.threads import chunk_slices
 from omni.tracking.interface import TrackEstimate, WindowTracker
+from omni.tracking.refinement.refiner import Refiner
 from omni.tracking.visibility.rules import Origins, VisibilityRules
 
 __all__ = ["UNREACHED", "Block", "Points", "TrackPredictor"]
@@ -65,9 +67,16 @@ class Block(NamedTuple):
 
 @dataclass
 class Points(ArrayRecord):
-    """Queries that have reached a window, with the state that their tracker keeps there."""
+    """Queries that have reached a window.
+
+    Attributes:
+        origins: Where they start.
+        shift: (N, 2) offsets of the queries from their refined tracks, if they lie between frames.
+        state: What their tracker keeps in that window.
+    """
 
     origins: Origins
+    shift: Tensor
     state: Any
 
 
@@ -79,6 +88,7 @@ class TrackPredictor:
         rules: Decides the visibility.
         chunk: Number of points to process at once.
         output_guard: Check that the returned tracks apply to a path before saving to it.
+        refiner: Refines the tracks in the original video, if they are to be refined.
 
     Attributes:
         store: The preprocessed video.
@@ -90,15 +100,20 @@ class TrackPredictor:
         rules: VisibilityRules,
         chunk: int,
         output_guard: Callable[[Path], None] | None = None,
+        refiner: Refiner | None = None,
     ):
         self.tracker, self.rules, self.store = tracker, rules, rules.scene.store
-        self._chunker, self._output_guard = AdaptiveChunker(chunk, tracker.device), output_guard
-        self._batch_size = chunk
+        self._chunker, self.output_guard = AdaptiveChunker(chunk, tracker.device), output_guard
+        self._batch_size, self.refiner = chunk, refiner
 
     @property
     def chunk(self) -> int:
         """Number of points processed at once; halved whenever memory runs out."""
         return self._chunker.size
+
+    def load_refiner(self) -> Refiner | None:
+        """Return the refiner, if there is one and `OriginalFrames.load` finds its video."""
+        return self.refiner if self.refiner and self.refiner.frames.load() else None
 
     def tracks(
         self,
@@ -129,7 +144,8 @@ class TrackPredictor:
             query_points=queries,
             size=self.store.video_size,
             timeline=self.store.timeline.at(times),
-            output_guard=self._output_guard,
+            output_guard=self.output_guard,
+            refined=self.load_refiner() is not None,
         )
 
     def select(self, query_points: np.ndarray, progress: Progress = no_progress) -> Selection:
@@ -319,6 +335,7 @@ class TrackPredictor:
         def start_chunk(rows: slice) -> Points:
             state = self.tracker.start(home, xy[rows], times[rows], progress)
             origins = Origins(torch.from_numpy(times[rows]).to(xy.device), xy[rows].clone())
+            points = Points(origins, torch.zeros_like(origins.xy), state)
             between = np.flatnonzero(times[rows] % 1)
             for frame in np.unique(nearest := np.rint(times[rows][between])):
                 # Colors exist only in whole frames.
@@ -327,7 +344,13 @@ class TrackPredictor:
                     state.subset(group), home, home, np.array([frame], float)
                 )
                 origins.xy[group] = moved.xy[:, 0]
-            return Points(origins, state)
+                if refiner := self.load_refiner():
+                    own, column = np.unique(times[rows][group].astype(float), return_inverse=True)
+                    # To pass through the query, first move the patch, and then bend the track.
+                    for offset in (origins.xy, points.shift):
+                        path = self._track_refined(refiner, points.subset(group), home, home, own)
+                        offset[group] += xy[rows][group] - path.xy[np.arange(len(group)), column]
+            return points
 
         return Points.concatenate(self._chunker.map(start_chunk, len(xy)))
 
@@ -340,13 +363,35 @@ class TrackPredictor:
         requested, nearest = torch.from_numpy(columns.reshape(2, -1)).to(self.tracker.device)
 
         def track_chunk(part: Points) -> TrackEstimate:
-            estimate = self.tracker.track(part.state, window, home, all_times)
+            if refiner := self.load_refiner():
+                estimate = self._track_refined(refiner, part, window, home, all_times)
+            else:
+                estimate = self.tracker.track(part.state, window, home, all_times)
             in_frames = estimate.xy[:, nearest] if check_appearance else None
             if not np.array_equal(times, all_times):
                 estimate = estimate.select_times(requested)
             return self.rules.apply(part.origins, times, estimate, in_frames)
 
         return self._map_chunks(points, track_chunk)
+
+    def _track_refined(
+        self, refiner: Refiner, points: Points, window: int, home: int, times: np.ndarray
+    ) -> TrackEstimate:
+        """Track points to ascending times (M,), along a spline through their refined positions."""
+        origins, device = points.origins, self.tracker.device
+        frames, weights = weight_frames(self.tracker.windows.spans[window], times, device)
+        all_times, columns = np.unique(np.r_[frames, times], return_inverse=True)
+        both = self.tracker.track(points.state, window, home, all_times)
+        whole, requested = torch.from_numpy(columns).to(device).split([len(frames), len(times)])
+        tracks = refiner.refine(origins.frame, origins.xy, frames, both.select_times(whole))
+        if not np.array_equal(frames, times):
+            shares = weights.clamp(min=0) / weights.clamp(min=0).sum(1, keepdim=True)
+            ellipses = {
+                k: getattr(tracks, k) @ shares.T for k in ("sigma", "aspect", "correlation")
+            }
+            tracks = replace(both.select_times(requested), xy=weights @ tracks.xy, **ellipses)
+        near_query = (1 - origins.measure_elapsed(times)).clamp(min=0)[..., None]
+        return replace(tracks, xy=tracks.xy + near_query * points.shift[:, None])
 
     def _stay(self, queries: np.ndarray, times: np.ndarray) -> TrackEstimate:
         """Return the tracks of queries (N, 3) at times (M,) that they cannot be followed to."""

@@ -5,6 +5,7 @@ import json
 import subprocess
 import sys
 import tempfile
+import threading
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -73,14 +74,19 @@ class RunApi:
 
     @property
     def run(self) -> Run:
-        """The run, reloaded whenever its fit changes on disk."""
+        """The run, reloaded whenever its fit changes, and unrefined until its video is decoded."""
         paths = RunPaths(self.folder)
         files = paths.checkpoint, paths.windows, RunPaths(paths.refit).edit_log
         mtimes = tuple(file.stat().st_mtime if file.exists() else 0.0 for file in files)
         if self._run is None or mtimes != self._fit_mtimes:
-            self._fit_mtimes, self._run = mtimes, load(self.folder)
+            previous, self._fit_mtimes, self._run = self._run, mtimes, load(self.folder)
+            self._unrefined = self._run.unrefined()
             self._retracked.clear()
-        return self._run
+            if previous is not None:
+                self._run.original_frames = previous.original_frames
+            elif self._run.config.tracking.refinement:  # no click should wait for this
+                threading.Thread(target=self._run.original_frames.load, daemon=True).start()
+        return self._run if self._run.original_frames.settled else self._unrefined
 
     def info(self) -> dict[str, Any]:
         """Return the run's metadata.
@@ -177,6 +183,8 @@ class RunApi:
         name = f"tracks{file_format.suffixes[0] if file_format.suffixes else '.txt'}"
         if file_format.is_folder:
             raise OmniError(f"{format} is a folder and cannot be downloaded: use `omni export`")
+        if self.run.saved_config.tracking.refinement:
+            self.run.original_frames.load()  # unlike a click, a file is worth the wait
         with tempfile.TemporaryDirectory() as folder:
             path = Path(folder) / name
             export(self._select_source(source), path, _to_queries(points), format=format)

@@ -162,8 +162,9 @@ def compute_strain_maps(
     _check_grid(points, run.store.video_size)
     step, processed = float(points[0, 1, 0] - points[0, 0, 0]), run.store.region.contains(points)
     queries = np.insert(points[processed][:, ::-1], 0, reference, axis=1)
+    # The matcher refines these tracks itself, with the larger patches that strain needs.
     with progress_bar("tracking the grid", len(queries), unit="tracks") as bar:
-        tracks = run.predictor.tracks(queries, progress=bar.update)
+        tracks = run.unrefined().predictor.tracks(queries, progress=bar.update)
     gray_frames = [
         cv2.cvtColor(frame, cv2.COLOR_RGB2GRAY) for frame in run.video.contrast_enhanced()
     ]

@@ -60,7 +60,7 @@ class PaintRenderer:
                 layers.append(PaintLayer.from_colors(index, image[..., :3], alpha, black))
             self._preview = Painter(run, layers, max_tracks=PREVIEW_TRACKS)
             self._inputs, self._accurate = inputs, Future[Painter]()
-            arguments = run.folder, layers, self._accurate
+            arguments = run, layers, self._accurate
             threading.Thread(target=self._build_painter, args=arguments, daemon=True).start()
         is_final = self._accurate.done()
         painter = self._accurate.result() if is_final else self._preview
@@ -69,12 +69,12 @@ class PaintRenderer:
         rgba = np.dstack([premultiplied[..., :3] / np.maximum(alpha, 1e-3), 255 * alpha])
         return np.rint(rgba).clip(0, 255).astype(np.uint8), is_final
 
-    def _build_painter(
-        self, folder: Path, layers: list[PaintLayer], result: Future[Painter]
-    ) -> None:
+    def _build_painter(self, shown: Run, layers: list[PaintLayer], result: Future[Painter]) -> None:
         with self._tracking_lock:  # jobs that wait here are canceled by the next stroke
             if result.set_running_or_notify_cancel():
                 try:
-                    result.set_result(Painter(load(folder), layers))
+                    run = load(shown)  # threads must not share a predictor
+                    run.original_frames = shown.original_frames
+                    result.set_result(Painter(run, layers))
                 except Exception as error:  # `render` raises it, instead of waiting forever
                     result.set_exception(error)

@@ -84,6 +84,8 @@ class TrackData:
         compact: Whether only `tracks`, `visible` and `sigma` are known, as in a dense file, where
             `sigma` is float16. The other arrays are then read-only constants that take no memory
             and are never saved: NaN for the probabilities, and the defaults for the error's shape.
+        refined: Whether the tracks were refined in the frames of the original video. They are not
+            if `tracking.refinement` is off, the video is missing, or the source is the field alone.
     """
 
     tracks: np.ndarray
@@ -98,6 +100,7 @@ class TrackData:
     correlation: np.ndarray = field(default_factory=lambda: np.zeros((), np.float32))
     output_guard: Callable[[Path], None] | None = field(default=None, compare=False)
     compact: bool = False
+    refined: bool = False
 
     def __post_init__(self) -> None:
         if self.compact:
@@ -138,6 +141,7 @@ class TrackData:
             "query_points": np.asarray(self.query_points, np.float32),
             "size": np.asarray(self.size, np.int64),
             **_timeline_arrays(self.timeline),
+            "refined": np.array(self.refined),
             "format_version": np.array(FORMAT_VERSION, np.int64),
         }
 
@@ -286,7 +290,8 @@ class TrackData:
             name: np.concatenate([getattr(part, name) for part in parts])
             for name in (*ARRAY_DTYPES, "query_points")
         }
-        return replace(parts[0], **arrays, compact=any(part.compact for part in parts))
+        compact, refined = any(p.compact for p in parts), all(p.refined for p in parts)
+        return replace(parts[0], **arrays, compact=compact, refined=refined)
 
     @classmethod
     def from_fields(cls, **fields: Any) -> Self:
@@ -340,6 +345,7 @@ class TrackData:
             query_points=points.astype(np.float32, copy=False),
             size=parse_frame_size(path, data["size"]),
             timeline=read_timeline(path, data, tracks.shape[1]),
+            refined=np.array_equal(data.get("refined", False), True),
         )
 
 

@@ -44,6 +44,7 @@ def build_metadata(tracks: TrackData) -> dict[str, Any]:
         "height": height,
         "fps": None if np.isnan(tracks.fps) else tracks.fps,
         "frames": numbers[[0, -1] if len(numbers) else []].astype(float).tolist(),
+        "refined": tracks.refined,
         "convention": CONVENTION,
     }
 

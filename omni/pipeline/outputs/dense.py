@@ -95,7 +95,8 @@ def write_dense(
     )
     # The fit in use may be the refit, unfinished, or without its long tracks.
     tracker = run.fitted and (run.fitted.key, run.fitted.step), type(predictor.sparse.tracker)
-    request = checksums, staged_times.tolist(), grid.stride, exact
+    refined = predictor.sparse.load_refiner() is not None
+    request = checksums, staged_times.tolist(), grid.stride, exact, refined
     key = DENSE.key(store.keys, run.config, code_revision(), str(tracker), request)
     folder = path.with_name(f".{path.name}.partial")
     try:
@@ -115,6 +116,7 @@ def write_dense(
                             query_points=queries,
                             size=store.video_size,
                             timeline=timeline,
+                            refined=refined,
                         ),
                         steps,
                         dtypes,
@@ -203,7 +205,9 @@ def _transform_batches(
     with progress_bar("transforming", count, unit="tracks") as bar:
         mapped: dict[str, Any] = _map_batches(transform(), folder)
     # The transform may have changed the size or the timeline.
-    return Tracks.from_fields(**mapped, size=batch.size, timeline=batch.timeline)
+    return Tracks.from_fields(
+        **mapped, size=batch.size, timeline=batch.timeline, refined=batch.refined
+    )
 
 
 def _keep_shape(transform: Callable[[Tracks], Tracks], tracks: Tracks) -> Tracks:

@@ -76,4 +76,5 @@ def write_flow_tracks(run: Run, queries: Queries = None) -> None:
         if len(points):
             record["visible"] = round(float(tracks.visible.mean()), 4)
             record["median_sigma"] = round(float(np.median(tracks.sigma)), 3)
-    record_output(path, key)
+    if tracks.refined == run.config.tracking.refinement:  # or else the video may come back
+        record_output(path, key)

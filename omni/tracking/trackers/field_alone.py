@@ -64,6 +64,7 @@ class FieldAloneTracker:
         visible = tracks.visibility > VISIBLE_PROBABILITY
         return TrackEstimate(
             xy=tracks.xy,
+            jacobian=torch.eye(2, device=self.device).expand(*sigma.shape, 2, 2),  # never refined
             visible=visible,
             visibility=tracks.visibility,
             confidence=tracks.visibility * estimate_inlier_probability(sigma, self._size),
@@ -80,6 +81,7 @@ class FieldAloneTracker:
         self,
         state: _State,
         home: int,
+        anchor: Tensor,
         corners: Tensor,
         weight: Tensor,
         xy: Tensor,
@@ -92,8 +94,9 @@ class FieldAloneTracker:
         Args:
             state: Queries around the pixels, all at one time.
             home: Window of that time.
-            corners: (4, n) rows of the queries around each pixel.
-            weight: (4, n) their weights.
+            anchor: (n,) row of a query on the surface of each pixel.
+            corners: (n, 4) rows of the queries around it.
+            weight: (n, 4) their weights.
             xy: (n, 2) positions of the pixels.
             times: (M,) times.
 
@@ -101,12 +104,10 @@ class FieldAloneTracker:
             (n, M, 2) positions.
         """
         reader, depths = self._chain.get_reader(home), state.points.depth[corners]
-        nearest = depths.gather(0, weight.max(0, keepdim=True).indices)
-        near, far = reader.field.bijection.bands.find_limits(nearest)
-        weight = weight * (
-            (depths > near - 0.5) & (depths < far + 0.5)
-        )  # nothing lies between bands
-        depth = (weight * depths).sum(0) / weight.sum(0)
+        own = state.points.depth[anchor, None]
+        near, far = reader.field.bijection.bands.find_limits(own)
+        in_band = (depths > near - 0.5) & (depths < far + 0.5)  # nothing lies between bands
+        depth = (weight * depths.where(in_band, own)).sum(1)
         canonical = reader.to_canonical(Seeds(xy, state.points.time[0], depth))
         local = self._chain.to_window(torch.from_numpy(times), home)
         moved = [reader.field.bijection.inverse(canonical, t)[:, :2] for t in local]

@@ -11,16 +11,18 @@ from scipy.ndimage import median_filter
 from torch import Tensor
 
 from omni.config import TrackingConfig
+from omni.correspondences.flow.chaining import chain_flows, complete_chains
 from omni.correspondences.interface import BRIDGING_SOURCES, IMPORTED, FrameQueries, Selection
 from omni.correspondences.selection.error_model import compute_error_features
+from omni.correspondences.selection.selector import THREAD_BYTES
 from omni.correspondences.smoothing import Trajectories, interpolate_frames
 from omni.correspondences.tracker import FlowTracker
 from omni.field.windows import Windows
-from omni.geometry.coords import REFERENCE_SIDE_PX
+from omni.geometry.coords import REFERENCE_SIDE_PX, length, tolerance_scale
 from omni.geometry.records import ArrayRecord
 from omni.runtime.progress import Progress
-from omni.runtime.threads import chunk_slices
-from omni.tracking.interface import TrackEstimate
+from omni.runtime.threads import chunk_slices, run_in_slices
+from omni.tracking.interface import JACOBIAN_STEP_PX, MAX_ANISOTROPY, TrackEstimate
 
 __all__ = ["FlowAloneTracker", "flag_visible"]
 
@@ -33,6 +35,13 @@ MAX_BATCH_POSITIONS = 2**16
 MAX_BATCH_POINTS = 1024
 """Maximum number of points whose error features are computed at once."""
 
+MAX_CHAINED_POSITIONS = 2**17
+"""Maximum number of points times frames whose Jacobians a thread computes at once."""
+
+MAX_BENDING = 0.4
+"""Gap between the midpoints of two opposite pairs of chains, relative to their distance from the
+query, up to which they lie on one surface."""
+
 
 @dataclass
 class _State(ArrayRecord):
@@ -44,6 +53,7 @@ class _State(ArrayRecord):
         control: (N, T + 2, 2) control points of these tracks.
         tracks: The tracks before smoothing.
         ellipses: (N, T, 3) sigma, aspect and correlation.
+        jacobian: (N, T, 2, 2) derivatives of the tracks by their queries.
     """
 
     time: np.ndarray
@@ -51,6 +61,7 @@ class _State(ArrayRecord):
     control: np.ndarray
     tracks: Selection
     ellipses: np.ndarray
+    jacobian: np.ndarray
 
 
 class FlowAloneTracker:
@@ -71,7 +82,8 @@ class FlowAloneTracker:
         path = flow.fit_trajectories(queries, tracks)
         ellipses = self._predict_ellipses(queries, tracks, path)
         ellipses[..., 0] = np.sqrt(ellipses[..., 0] ** 2 + np.abs(link_variance))
-        return _State(times, xy.numpy() - path.at_per_point(times), path.control, tracks, ellipses)
+        shift, jacobian = xy.numpy() - path.at_per_point(times), self._differentiate(queries)
+        return _State(times, shift, path.control, tracks, ellipses, jacobian)
 
     def hand_over(self, state: _State, window: int, successor: int) -> _State:
         """Return the state, which already covers every frame."""
@@ -86,11 +98,33 @@ class FlowAloneTracker:
         per_frame = tracks.visibility, tracks.confidence, *np.moveaxis(state.ellipses, -1, 0)
         values = [interpolate_frames(array, times).astype(np.float32) for array in per_frame]
         visible = interpolate_frames(flag_visible(tracks, self._flow.settings), times) > 0.5
-        source = tracks.source[:, np.rint(times).astype(int)]
+        nearest = np.rint(times).astype(int)
+        source, jacobian = tracks.source[:, nearest], state.jacobian[:, nearest]
         unverified = visible & (source[..., 0] != IMPORTED)
         bridged = np.isin(source[..., 0], BRIDGING_SOURCES)
-        arrays = xy.astype(np.float32), visible, *values, source, unverified, bridged
+        arrays = xy.astype(np.float32), jacobian, visible, *values, source, unverified, bridged
         return TrackEstimate(*map(torch.from_numpy, arrays))
+
+    def _differentiate(self, queries: FrameQueries) -> np.ndarray:
+        """Return Jacobians (N, T, 2, 2), from four flow chains around each query.
+
+        Where these are not on one surface, the global motion stands in for them.
+        """
+        scene, store = self._flow.scene, self._flow.store
+        step, axes = JACOBIAN_STEP_PX * tolerance_scale(store.size), np.eye(2, dtype=np.float32)
+
+        def differentiate(rows: slice) -> np.ndarray:
+            frames, xy = queries.frames[rows], queries.xy[rows] + step * np.r_[axes, -axes][:, None]
+            chains = chain_flows(scene.flow_graph, np.tile(frames, 4), xy.reshape(-1, 2))
+            after, before = complete_chains(chains, scene.camera).reshape(2, 2, len(frames), -1, 2)
+            local = np.moveaxis(after - before, 0, -1) / (2 * step)
+            affine = length(np.subtract(*(after + before))) < MAX_BENDING * step
+            affine &= np.square(local).sum((2, 3)) < MAX_ANISOTROPY * np.linalg.det(local)
+            return np.where(affine[..., None, None], local, scene.camera.jacobians(frames))
+
+        size = max(1, MAX_CHAINED_POSITIONS // store.num_frames)
+        parts = run_in_slices(differentiate, len(queries), size, THREAD_BYTES)
+        return np.concatenate(parts, dtype=np.float32)
 
     def _predict_ellipses(
         self, queries: FrameQueries, tracks: Selection, path: Trajectories

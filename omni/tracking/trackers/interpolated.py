@@ -1,7 +1,7 @@
 """The tracks of a fitted run: its long tracks, interpolated and combined with the field.
 
 `omni.tracking.interpolation` and `fusion` give a position in each frame. This module reads both
-sources window by window, and adds the times between frames and `omni.tracking.patch_alignment`.
+sources window by window, and adds the times between frames.
 
 Shapes: N queries, M requested times, F frames. Positions are in processing pixels.
 """
@@ -28,16 +28,15 @@ from omni.field.handover import FieldPoints, WindowChain
 from omni.field.motion import predict_sigma
 from omni.field.reader import NUM_PROBE_FRAMES, Seeds
 from omni.field.windows import Windows
-from omni.geometry.coords import inside, tolerance_scale
+from omni.geometry.coords import tolerance_scale
 from omni.geometry.records import ArrayRecord
-from omni.geometry.splines import catmull_rom_weights
+from omni.geometry.splines import weight_frames
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.runtime.progress import Progress
 from omni.storage.store import Store
 from omni.tracking.fusion import Estimate, Fused, Fusion
 from omni.tracking.interface import TrackEstimate
 from omni.tracking.interpolation import Interpolation, Neighbors, TrackInterpolator
-from omni.tracking.patch_alignment import PatchAligner
 from omni.tracking.visibility.rules import VISIBLE_PROBABILITY
 
 __all__ = ["InterpolatingTracker"]
@@ -62,7 +61,6 @@ class _State(ArrayRecord):
         entry_frame: (N,) frame of the query, or the one in which the previous window ends.
         entry_xy: (N, 2) positions there.
         contradiction: (N,) extent to which the long tracks have contradicted the field so far.
-        alignment: (N,) extent to which their patches are aligned along their tracks.
     """
 
     home: Tensor
@@ -73,7 +71,6 @@ class _State(ArrayRecord):
     entry_frame: Tensor
     entry_xy: Tensor
     contradiction: Tensor
-    alignment: Tensor
 
 
 class InterpolatingTracker:
@@ -115,11 +112,11 @@ class InterpolatingTracker:
         find, zero = self._get_interpolator(window).find_neighbors, torch.zeros_like(xy[:, 0])
         neighbors = Neighbors.concatenate(list(map(find, frames.split(size), xy.split(size))))
         query = torch.full_like(frames, window), time.to(self.device), torch.zeros_like(xy)
-        state = _State(*query, neighbors, points, frames, xy, zero, zero + 1)
+        state = _State(*query, neighbors, points, frames, xy, zero)
         state = self._probe(state, window)
         for t in np.unique(np.floor(times[between])):
             rows = between[np.floor(times[between]) == t]
-            near, weights = self._weight_frames(window, times[rows])
+            near, weights = weight_frames(span, times[rows], self.device)
             path = self._track_frames(state.subset(rows), window, near)[1].xy
             state.shift[rows] = points.xy[rows] - (weights[..., None] * path).sum(1)
         progress(len(xy))
@@ -133,8 +130,7 @@ class InterpolatingTracker:
         entered = replace(state, neighbors=neighbors)
         if self.windows.find_shared(window, step):
             frame = self.windows.spans[window][::step][-1]
-            fused = self._track_frames(state, window, np.array([frame]))[1]
-            xy, seen = fused.xy[:, 0], fused.visibility[:, 0] > VISIBLE_PROBABILITY
+            xy = self._track_frames(state, window, np.array([frame]))[1].xy[:, 0]
             points = self._chain.hand_over(state.points, window, successor)
         else:  # no field crosses a cutaway, so it starts again where the long tracks lead
             frame = self.windows.spans[successor][::step][0]
@@ -143,13 +139,12 @@ class InterpolatingTracker:
             points = self._chain.start(successor, xy, torch.full((len(xy),), frame))
             entered.contradiction = torch.where(seen, 0.0, torch.inf)  # it may be on an occluder
         entered.entry_frame, entered.entry_xy = torch.full_like(state.entry_frame, frame), xy
-        entered.points, entered.alignment = points, (seen & inside(xy, self._size)).float()
-        return self._probe(entered, successor)
+        return self._probe(replace(entered, points=points), successor)
 
     @torch.no_grad()
     def track(self, state: _State, window: int, home: int, times: np.ndarray) -> TrackEstimate:
         """Track the queries to times (M,). Between frames, they follow a Catmull-Rom spline."""
-        frames, weights = self._weight_frames(window, times)
+        frames, weights = weight_frames(self.windows.spans[window], times, self.device)
         time, span = torch.from_numpy(times).to(state.time), self.windows.spans[window]
         nearest = np.searchsorted(frames, np.rint(times).clip(span[0], span[-1]))
         nearest = torch.from_numpy(nearest).to(self.device)
@@ -173,6 +168,7 @@ class InterpolatingTracker:
             visible = visibility > VISIBLE_PROBABILITY
             return TrackEstimate(
                 xy=xy,
+                jacobian=tracks.jacobian[:, nearest],
                 visible=visible,
                 visibility=visibility,
                 confidence=visibility * estimate_inlier_probability(sigma, self._size),
@@ -195,7 +191,7 @@ class InterpolatingTracker:
         return self._track_frames(state, window, frames)[1].sigma_terms
 
     def _probe(self, state: _State, window: int) -> _State:
-        """Judge the field and the alignment in fixed frames, whichever times are requested."""
+        """Judge the field in fixed frames, whichever times are requested."""
         span, reader = self.windows.spans[window], self._chain.get_reader(window)
         probes = evenly_spaced_indices(len(span), NUM_PROBE_FRAMES)
         columns = torch.from_numpy(probes).to(self.device)
@@ -204,14 +200,7 @@ class InterpolatingTracker:
             tracks = self._interpolate(batch, window, span.start + probes)
             xy = reader.move(Seeds(*(v[:, None] for v in batch.points.seeds)), columns)[..., :2]
             contradiction = self.fusion.measure_contradiction(tracks.estimate, xy)
-            batch = replace(batch, contradiction=contradiction.maximum(batch.contradiction))
-            # The field's own visibility would cost more than all the rest.
-            fused = self._combine(batch, tracks, xy, tracks.estimate.support, columns + span.start)
-            compared = (fused.visibility > VISIBLE_PROBABILITY) & inside(fused.xy, self._size)
-            compared &= columns + span.start != batch.entry_frame[:, None]
-            aligner = self._make_aligner(batch, window)
-            alignment = aligner.judge(columns, fused.xy, tracks.estimate.xy, compared)
-            return replace(batch, alignment=batch.alignment * alignment)
+            return replace(batch, contradiction=contradiction.maximum(batch.contradiction))
 
         return state.map_batches(probe_batch, BATCH_POSITIONS[self.device.type] // len(probes))
 
@@ -223,11 +212,6 @@ class InterpolatingTracker:
         times = torch.from_numpy(frames).to(self.device)
         field = self._chain.track(state.points, window, window, frames)
         fused = self._combine(state, tracks, field.xy, field.visibility, times)
-        if len(rows := state.alignment.nonzero()[:, 0]):
-            aligner = self._make_aligner(state.subset(rows), window)
-            aligned = aligner.align(times - self.windows.spans[window].start, fused.xy[rows])
-            share = state.alignment[rows, None] * (fused.visibility[rows] > VISIBLE_PROBABILITY)
-            fused.xy[rows] = fused.xy[rows].lerp(aligned, share[..., None])
         # Two fields differ slightly, so a window takes over from the position of the previous one.
         at_entry = (times == state.entry_frame[:, None])[..., None]
         return tracks, fused._replace(xy=state.entry_xy[:, None].where(at_entry, fused.xy))
@@ -247,18 +231,6 @@ class InterpolatingTracker:
         field = Estimate(xy, sigma.square(), visibility)
         cues = tracks.source == IMPORTED, tracks.scatter[:2].sum(0), elapsed.float()
         return self.fusion.combine(tracks.estimate, field, error, contradiction, *cues)
-
-    def _make_aligner(self, state: _State, window: int) -> PatchAligner:
-        frame = state.entry_frame - self.windows.spans[window].start
-        return PatchAligner(self._chain.get_reader(window).frames, frame, state.entry_xy)
-
-    def _weight_frames(self, window: int, times: np.ndarray) -> tuple[np.ndarray, Tensor]:
-        """Return the frames (F,) on which times (M,) depend, and their weights (M, F)."""
-        span = self.windows.spans[window]
-        index, weights = catmull_rom_weights(torch.from_numpy(times - span.start), len(span))
-        matrix = weights.new_zeros(len(times), len(span)).scatter_add_(1, index, weights)
-        used = np.flatnonzero(matrix.any(0))
-        return used + span.start, matrix[:, used].float().to(self.device)
 
 
 def _load_interpolator(

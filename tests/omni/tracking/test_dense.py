@@ -5,7 +5,7 @@ import pytest
 from fits import make_predictor
 
 from omni.geometry.coords import grid_queries, length
-from omni.tracking.dense import DensePredictor
+from omni.tracking.dense import make_grid_predictor
 from omni.tracking.edits.corrections import Corrections, Edit
 from omni.tracking.edits.predictor import CorrectedPredictor
 from omni.tracking.interface import TrackEstimate
@@ -19,22 +19,10 @@ def predictor(fitted):
     return make_predictor(fitted.trainer.store, fitted.field)
 
 
-def make_dense(predictor, stride=1):
-    return DensePredictor(predictor.tracker, predictor.rules, 4096, stride=stride)
-
-
-@pytest.fixture(scope="module", autouse=True)
-def cells_of_eight_pixels():
-    """Give the small test video the cells of a 256 px one."""
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("omni.tracking.dense.LARGEST_CELL_PX", 40.0)
-        yield
-
-
 @pytest.fixture(scope="module")
 def pixels(predictor):
     """Track all pixels of the original video, which is twice the processing size."""
-    return make_dense(predictor).tracks(grid_queries(predictor.store.video_size, FRAME, 1))
+    return make_grid_predictor(predictor).tracks(grid_queries(predictor.store.video_size, FRAME, 1))
 
 
 def test_pixels_move_with_their_layer(pixels, scene):
@@ -63,7 +51,10 @@ def test_dense_tracks_are_those_of_sparse_queries(predictor, pixels, scene):
     dense = pixels.subset(slice(None, None, 3))
     sparse = predictor.tracks(dense.query_points)
     square = scene.on_square(dense.query_points[:, :0:-1] / 2, FRAME)
-    close = length(dense.tracks - sparse.tracks) < 1
+    xy = dense.query_points[:, :0:-1] / 2
+    truth = 2 * np.stack([scene.track(xy, FRAME, t) for t in TIMES], 1)
+    # At an outline, a pixel may choose its surface better than a query does.
+    close = (length(dense.tracks - [sparse.tracks, truth]) < 1).any(0)
     for surface in (square, ~square):
         assert close[sparse.visible & surface[:, None]].mean() > 0.97
     assert (dense.visible == sparse.visible).mean() > 0.97
@@ -71,8 +62,8 @@ def test_dense_tracks_are_those_of_sparse_queries(predictor, pixels, scene):
 
 
 def test_bands_give_the_same_tracks_from_few_queries(predictor, pixels, monkeypatch):
-    monkeypatch.setattr("omni.tracking.dense.MAX_STRIP_POSITIONS", 1)
-    dense, asked = make_dense(predictor), []
+    monkeypatch.setattr("omni.tracking.dense.MAX_STRIP_POSITIONS", 600)
+    dense, asked = make_grid_predictor(predictor), []
     start = dense.tracker.start
     monkeypatch.setattr(dense.tracker, "start", lambda *a: asked.append(len(a[1])) or start(*a))
     assert len(dense.plan(pixels.query_points, TIMES)) > 1
@@ -84,7 +75,7 @@ def test_bands_give_the_same_tracks_from_few_queries(predictor, pixels, monkeypa
 @pytest.mark.parametrize("frame, stride", [(FRAME, 3), (0.5, 2), (5, 100)])
 def test_any_grid_and_time_is_supported(predictor, frame, stride):
     queries, times = grid_queries(predictor.store.video_size, frame, stride), np.array([3.5])
-    dense = make_dense(predictor, stride).tracks(queries, times)
+    dense = make_grid_predictor(predictor, stride).tracks(queries, times)
     sparse = predictor.tracks(queries, times)
     assert np.quantile(length(dense.tracks - sparse.tracks), 0.95) < 1
 
@@ -95,7 +86,7 @@ def test_a_labeled_pixel_between_the_corners_is_tracked_itself(predictor, monkey
     labels[FRAME, 1, 1] = 1
     predictor.tracks(query)  # loads the long tracks without the labels
     monkeypatch.setattr(type(store), "labels", labels)
-    dense = make_dense(predictor).tracks(query)
+    dense = make_grid_predictor(predictor).tracks(query)
     np.testing.assert_allclose(dense.sigma, predictor.tracks(query).sigma, rtol=1e-4)
 
 
@@ -111,12 +102,12 @@ def test_the_edge_of_an_occluder_is_resolved_where_the_motion_is_smooth(predicto
     monkeypatch.setattr(predictor.tracker, "track", track)
     queries = np.array([(FRAME, 20.5, x + 0.5) for x in range(40)])
     for edge in range(17, 25):
-        assert abs(make_dense(predictor).tracks(queries).visible[:, 0].sum() - edge) <= 1
+        assert abs(make_grid_predictor(predictor).tracks(queries).visible[:, 0].sum() - edge) <= 1
 
 
 def test_corrections_apply_to_interpolated_pixels(predictor):
     query = (float(FRAME), 21.5, 45.5)
     corrections = Corrections([Edit("hide", query, 3, 4)])
-    corrected = CorrectedPredictor(predictor, None, corrections, make_dense(predictor))
+    corrected = CorrectedPredictor(predictor, None, corrections, make_grid_predictor(predictor))
     visible = corrected.tracks(np.array([query]), np.array([1, 3])).visible
     assert visible.tolist() == [[True, False]]

@@ -54,8 +54,7 @@ def run_copy(run, tmp_path):
 @pytest.fixture
 def few_nodes(monkeypatch):
     """Track every fourth pixel at most, as in a video that is much larger than its flow."""
-    monkeypatch.setattr("omni.tracking.dense.FINEST_SPACING_PX", 2.0)
-    monkeypatch.setattr("omni.tracking.dense.LARGEST_CELL_PX", 32.0)
+    monkeypatch.setattr("omni.tracking.dense.CELL_PX", 8.0)
 
 
 @pytest.fixture

@@ -1,21 +1,29 @@
 """Track points all over the scene, from which the motion of the camera is estimated."""
 
+from dataclasses import replace
 from weakref import WeakKeyDictionary
 
 import numpy as np
+import torch
 
 from omni.apps.shared.camera.alignment import ShotTracks
 from omni.apps.shared.camera.dominant_motion import weigh_dominant_motion
 from omni.correspondences import STRICT, FlowGraph, chain_flows
 from omni.geometry.coords import pixel_centers
+from omni.pipeline import Run
 from omni.preprocess import find_overlay
 from omni.runtime.progress import fractional_progress, progress_bar
+from omni.runtime.threads import chunk_slices
 from omni.storage.store import Store
+from omni.tracking import CorrectedPredictor, TrackEstimate
 
 __all__ = ["track_scene"]
 
 MAX_CHAINS = 4000
 """Maximum number of flow chains used to estimate the camera motion of a shot."""
+
+MAX_REFINED_CHAINS = 500
+"""Number of those on the background that are refined. Their lower sigma lets them lead the fit."""
 
 MAX_SEEDS = 12000
 """Approximate maximum number of flow chains in the whole video."""
@@ -26,19 +34,20 @@ SEED_STRIDE_FRAMES = 8
 CHAIN_NOISE_PX = 0.25
 """Typical error of a chain, in processing pixels."""
 
-_scenes: WeakKeyDictionary[Store, dict[int, ShotTracks]] = WeakKeyDictionary()
+_scenes: WeakKeyDictionary[CorrectedPredictor, dict[int, ShotTracks]] = WeakKeyDictionary()
 
 
-def track_scene(store: Store) -> dict[int, ShotTracks]:
-    """Chain flows over every shot and identify the tracks on its background.
+def track_scene(run: Run) -> dict[int, ShotTracks]:
+    """Chain flows over every shot, and identify and refine the tracks on its background.
 
-    The result is cached for as long as the store is open, which is until `Run.reload`.
+    The result is cached until `Run.reload`.
     """
-    if store in _scenes:
-        return _scenes[store]
+    store, predictor = run.store, run.uncorrected().without_fit().predictor
+    if predictor in _scenes:
+        return _scenes[predictor]
     region, shots, rng = store.region, store.shots, np.random.default_rng(0)
     segments = np.split(np.arange(len(shots)), np.flatnonzero(np.diff(shots)) + 1)
-    xy, visible, sigma = _chain_grids(
+    starts, xy, visible, sigma = _chain_grids(
         store, np.concatenate([segment[::SEED_STRIDE_FRAMES] for segment in segments])
     )
     if (overlay := find_overlay(store.frames)) is not None:  # Overlays show no camera motion.
@@ -47,22 +56,49 @@ def track_scene(store: Store) -> dict[int, ShotTracks]:
     scene = {}
     for shot in np.unique(shots).tolist():
         rows = np.flatnonzero(visible[:, shots == shot].sum(1) > 1)
-        selection = np.ix_(rng.permutation(rows)[:MAX_CHAINS], shots == shot)
+        selection = np.ix_(rows := rng.permutation(rows)[:MAX_CHAINS], shots == shot)
+        weights = weigh_dominant_motion(xy[selection], visible[selection], CHAIN_NOISE_PX)
+        rows = rows[weights > weights.max(initial=0) / 2][:MAX_REFINED_CHAINS]
+        with progress_bar("refining", len(rows), unit="tracks") as bar:
+            for batch in (rows[part] for part in chunk_slices(len(rows), MAX_REFINED_CHAINS // 5)):
+                chains = (values[batch] for values in (starts, xy, visible, sigma))
+                xy[batch], sigma[batch] = _refine(predictor, *chains)
+                bar.update(len(batch))
         scene[shot] = ShotTracks(
             region.to_original(xy[selection]),
             visible[selection],
             np.where(visible[selection], sigma[selection] / region.scale, np.inf),
-            weigh_dominant_motion(xy[selection], visible[selection], CHAIN_NOISE_PX),
+            weights,
         )
-    _scenes[store] = scene
+    _scenes[predictor] = scene
     return scene
 
 
-def _chain_grids(store: Store, frames: np.ndarray) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+def _refine(
+    predictor: CorrectedPredictor,
+    starts: np.ndarray,
+    xy: np.ndarray,
+    visible: np.ndarray,
+    sigma: np.ndarray,
+) -> tuple[np.ndarray, np.ndarray]:
+    """Return the refined positions and sigma of chains from `_chain_grids` on the background."""
+    if (refiner := predictor.sparse.load_refiner()) is None:
+        return xy, sigma
+    queries = np.arange(len(starts)), starts
+    arrays = {"xy": xy, "visible": visible, "jacobian": predictor.scene.camera.jacobians(starts)}
+    coarse = TrackEstimate.stay(origins := torch.from_numpy(xy[queries]), torch.from_numpy(sigma))
+    coarse = replace(coarse, **{name: torch.from_numpy(v) for name, v in arrays.items()})
+    fine = refiner.refine(torch.from_numpy(starts), origins, np.arange(xy.shape[1]), coarse)
+    fine.sigma[queries] = fine.sigma.amin(1)  # a chain's start is at least as precise as its rest
+    return fine.xy.numpy(), fine.sigma.numpy()
+
+
+def _chain_grids(store: Store, frames: np.ndarray) -> tuple[np.ndarray, ...]:
     """Chain flows from a grid of points in each of the frames.
 
     Returns:
-        Positions (N, T, 2), a mask (N, T) of the strictly cycle-consistent ones, and sigma (N, T).
+        The frames (N,) in which they start, their positions (N, T, 2), a mask (N, T) of the
+            strictly cycle-consistent ones, and sigma (N, T).
     """
     area = store.size[0] * store.size[1]
     stride = max(4, int(np.ceil(np.sqrt(area * len(frames) / MAX_SEEDS))))
@@ -71,4 +107,5 @@ def _chain_grids(store: Store, frames: np.ndarray) -> tuple[np.ndarray, np.ndarr
     with progress_bar("long tracks", len(queries[0]), unit="tracks") as bar:
         report = fractional_progress(bar.update, len(queries[0]))
         chains = chain_flows(FlowGraph(store), *queries, report)
-    return chains.xy.swapaxes(0, 1), chains.level.T == STRICT, chains.sigma.T.clip(CHAIN_NOISE_PX)
+    sigma = chains.sigma.T.clip(CHAIN_NOISE_PX)
+    return queries[0], chains.xy.swapaxes(0, 1), chains.level.T == STRICT, sigma

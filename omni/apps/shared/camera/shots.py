@@ -79,7 +79,7 @@ def select_shot_tracks(
                 "the shot at frame %g has no target points or mask: stabilizing its background",
                 start,
             )
-        tracks = track_scene(store)[shot]
+        tracks = track_scene(run)[shot]
         # The requested frame may be blank, as at the start of a fade.
         counts = tracks.visible.sum(0)
         usable = np.flatnonzero(counts >= MIN_REFERENCE_FRACTION * counts.max())

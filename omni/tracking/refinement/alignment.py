@@ -1,0 +1,171 @@
+"""Locate square patches in other images, under an affine deformation and a change of exposure.
+
+Robust Gauss-Newton steps maximize the posterior of shift and shape. The prior holds a patch in
+place where it has no texture, and along an edge.
+
+Sources: Baker and Matthews, "Lucas-Kanade 20 Years On", IJCV 2004, with the gradients of the
+template; the zero-mean normalized differences of Pan et al., Experimental Mechanics 2013.
+
+Shapes: N patches, P samples of a patch. Values are in 8-bit gray levels.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+import torch
+from torch import Tensor
+
+from omni.geometry.records import ArrayRecord
+
+__all__ = ["PatchAligner", "PatchPose", "Sampler"]
+
+Sampler = Callable[[Tensor, Tensor], tuple[Tensor, Tensor]]
+"""Maps affine transforms (N, 2, 3) and homogeneous offsets (3, P) to the gray levels (N, P) at the
+transformed offsets, and to weights (N, P) that are 1 within the image and 0 outside."""
+
+SHAPE_SIGMA = 0.05
+"""Prior standard deviation of the relative change of each entry of a Jacobian."""
+
+NOISE_GRAY_LEVELS = 1.0
+"""Noise that is assumed in addition to the residuals."""
+
+ROUNDING_GRAY_LEVELS = 0.5
+"""Residual that rounding alone can cause."""
+
+SAMPLES_PER_OBSERVATION = 20.0
+"""Number of samples that count as one, because blur and compression correlate their errors."""
+
+OUTLIER_RESIDUAL = 2.0
+"""Residual that halves the weight of a sample, in mean absolute residuals."""
+
+
+@dataclass
+class PatchPose(ArrayRecord):
+    """The positions and shapes of patches in an image, in the units of its `Sampler`.
+
+    Attributes:
+        xy: (N, 2) centers.
+        jacobian: (N, 2, 2) linear maps from offsets in the templates to offsets in the image.
+        covariance: (N, 2, 2) covariances of the centers.
+    """
+
+    xy: Tensor
+    jacobian: Tensor
+    covariance: Tensor
+
+
+class PatchAligner:
+    """Aligns patches of one size. Each result depends on its own patch alone.
+
+    Args:
+        radius: Number of samples on each side of the center.
+        window: Standard deviation of their Gaussian weights in samples; may be infinite.
+        device: Device of all tensors.
+
+    Attributes:
+        side: Number of samples along each side.
+        offsets: (3, P) their homogeneous offsets from the center.
+    """
+
+    def __init__(self, radius: int, window: float, device: torch.device):
+        ticks = torch.arange(-radius - 1.0, radius + 2, device=device)
+        x, y = torch.meshgrid(ticks, ticks, indexing="xy")
+        self._padded, self.side = torch.stack([x, y, torch.ones_like(x)]), 2 * radius + 1
+        self.offsets = self._padded[:, 1:-1, 1:-1].flatten(1)
+        self._window = (self.offsets[:2].square().sum(0) / (-2 * window**2)).exp()
+        # The unknowns are the affine transform by rows, the gain and the bias.
+        row = [SHAPE_SIGMA**-2, SHAPE_SIGMA**-2, 0]
+        self._precision = torch.tensor([*row, *row, 1, 1e-3], device=device).diag()
+
+    def cut(self, sample: Sampler, xy: Tensor, spacing: Tensor) -> Tensor:
+        """Return templates (N, 9, P) around positions (N, 2), with samples `spacing` (N,) apart.
+
+        They hold the derivatives of the patch by the eight unknowns, and the samples' weights.
+        """
+        linear = spacing[:, None, None] * torch.eye(2, device=xy.device)
+        samples = sample(torch.dstack([linear, xy]), self._padded.flatten(1))
+        patch, inside = (values.unflatten(1, self._padded.shape[1:]) for values in samples)
+        along_x = patch[:, 1:-1, 2:] - patch[:, 1:-1, :-2]
+        along_y = patch[:, 2:, 1:-1] - patch[:, :-2, 1:-1]
+        templates = patch.new_empty(len(patch), 9, len(self._window))
+        torch.mul(along_x.flatten(1)[:, None], self.offsets / 2, out=templates[:, :3])
+        torch.mul(along_y.flatten(1)[:, None], self.offsets / 2, out=templates[:, 3:6])
+        center = patch[:, 1:-1, 1:-1].flatten(1)
+        templates[:, 6], templates[:, 7] = center - center.mean(1, keepdim=True), 1
+        templates[:, 8] = self._window * (inside[:, 2:, 2:] * inside[:, :-2, :-2]).flatten(1)
+        return templates
+
+    def align(
+        self, templates: Tensor, sample: Sampler, prior: PatchPose, steps: int
+    ) -> tuple[PatchPose, Tensor]:
+        """Locate templates in an image.
+
+        Args:
+            templates: Result of `cut`.
+            sample: Reads the image.
+            prior: Initial poses, with invertible Jacobians and covariances.
+            steps: Number of Gauss-Newton steps, at least 1.
+
+        Returns:
+            The posterior, and the zero-mean normalized cross-correlation (N,) at its mean.
+        """
+        basis, window, axes = templates[:, :8], templates[:, 8], prior.jacobian
+        precision = self._precision.repeat(len(basis), 1, 1)
+        precision[:, 2::3, 2::3] = axes.mT @ _solve(prior.covariance, axes)
+        transform = start = torch.dstack([axes, prior.xy])
+        total, residual, weight = basis.new_zeros(len(basis), 8, 1), None, window
+        shifts = torch.eye(8, device=axes.device)[:, 2::3].expand(len(basis), 8, 2)
+        for _ in range(steps):
+            values, inside = sample(transform, self.offsets)
+            window = window * inside  # a sample that came and went would prevent convergence
+            weight = window if residual is None else window * _weight_inliers(residual, weight)
+            share = weight / (weight.sum(1, keepdim=True) + 1e-6)
+            (template, contrast), (values, other) = (
+                _center(v, share) for v in (basis[:, 6], values)
+            )
+            difference = template.addcmul_(values, -(contrast / other).sqrt())
+            # At first, much of the difference is misalignment rather than noise.
+            noise = _dot(share, (difference / 2 if residual is None else residual).square())
+            variance = SAMPLES_PER_OBSERVATION * (noise + NOISE_GRAY_LEVELS**2)
+            weighted = basis * (weight / variance)[:, None]
+            hessian = precision.baddbmm(weighted, basis.mT)
+            gradient = (difference[:, None] @ weighted.mT).mT - precision @ total
+            change, spread = _solve(hessian, torch.cat([gradient, shifts], 2)).split([1, 2], 2)
+            total[:, :6] += change[:, :6]
+            transform = start + axes @ total[:, :6].view(-1, 2, 3)
+            residual = difference - (change.mT @ basis)[:, 0]
+        assert residual is not None
+        error = _dot(window, residual.square()) / (window.sum(1, keepdim=True) + 1e-6)
+        correlation = 1 - (error + ROUNDING_GRAY_LEVELS**2) / (2 * contrast)
+        covariance = axes @ spread[:, 2::3] @ axes.mT
+        return PatchPose(transform[..., 2], transform[..., :2], covariance), correlation[:, 0]
+
+
+def _solve(matrices: Tensor, right: Tensor) -> Tensor:
+    """Solve positive definite systems (N, K, K) for (N, K, R) by Gauss-Jordan elimination.
+
+    For many tiny systems, this is faster than `torch.linalg.solve`, and it never waits for a GPU.
+    """
+    system = torch.cat([matrices, right], 2).permute(1, 2, 0).contiguous()
+    for k in range(len(system)):
+        column, system = system[:, :1], system[:, 1:]
+        row = system[k] / column[k]
+        system.addcmul_(column, row, value=-1)[k] = row
+    return system.permute(2, 0, 1).contiguous()
+
+
+def _weight_inliers(residual: Tensor, weight: Tensor) -> Tensor:
+    """Return the Cauchy weights (N, P) of residuals, given the weights that they were fitted by."""
+    scale = _dot(weight, residual.abs()) / (weight.sum(1, keepdim=True) + 1e-6)
+    relative = residual / (OUTLIER_RESIDUAL * (scale + ROUNDING_GRAY_LEVELS))
+    return relative.square_().add_(1).reciprocal_()
+
+
+def _center(values: Tensor, share: Tensor) -> tuple[Tensor, Tensor]:
+    """Return values (N, P) without their weighted mean, and their positive variance (N, 1)."""
+    values = values - _dot(share, values)
+    return values, _dot(share, values.square()) + 0.01
+
+
+def _dot(first: Tensor, second: Tensor) -> Tensor:
+    return (first * second).sum(1, keepdim=True)

@@ -1,0 +1,153 @@
+"""Rate how well the pixels near a motion boundary move with each of the nodes around them.
+
+A pixel that moves with a node keeps its color along that node's affine motion. One color is weak
+evidence, so the errors are averaged without crossing the edges of the image. Where they decide
+nothing, as on plain surfaces, a pixel prefers a near node of its own color and object.
+
+Source: Hosni et al., "Fast Cost-Volume Filtering for Visual Correspondence and Beyond", TPAMI 2013.
+
+Shapes: Q nodes, F compared frames, S x S pixels around a node. Positions are in processing pixels,
+and colors and costs in 8-bit gray levels. `_PX` constants apply at a 256 px short side.
+"""
+
+from collections.abc import Callable
+
+import numpy as np
+import torch
+from torch import Tensor
+
+from omni.geometry.bilinear import sample_video
+from omni.geometry.coords import locate_pixels, rescale, tolerance_scale
+from omni.runtime.threads import chunk_slices
+from omni.storage.store import Store
+from omni.tracking.interface import TrackEstimate
+
+__all__ = ["SurfaceCosts"]
+
+FRAME_GAPS = (1, 3, 9)
+"""Gaps, in both directions, to the compared frames. Short ones occlude the fewest pixels, and the
+long one separates surfaces that move slowly."""
+
+MAX_COLOR_ERROR = 20.0
+"""Error beyond which a pixel is simply wrong or occluded."""
+
+OCCLUDED_ERROR = 5.0
+"""The same limit in the frames that hide the node, if there are frames in only one direction."""
+
+HIDDEN_WEIGHT = 0.1
+"""Weight of a frame that hides the node, to which one that shows it adds 1."""
+
+FILTER_RADIUS_PX = 1.0
+"""Radius of the guided filter."""
+
+EDGE_CONTRAST = 5.0
+"""Contrast above which it preserves an edge."""
+
+DISTANCE_COST = 1.0
+"""Cost of each pixel of distance from the node, at a 256 px short side."""
+
+CONTRAST_COST = 0.1
+"""Cost of each gray level by which a pixel differs from the node, up to twice `MAX_COLOR_ERROR`."""
+
+LABEL_COST = 2.0
+"""Cost of a node on another object. It is low, because masks are coarser than the pixels."""
+
+BATCH_PIXELS = {"cpu": 2**16, "cuda": 2**22, "mps": 2**22}
+"""Number of pixels that are rated at once, by device type."""
+
+
+class SurfaceCosts:
+    """Compares the pixels of one frame with the frames around it.
+
+    Args:
+        store: Preprocessed video.
+        read_colors: Returns the uint8 RGB colors of the processed region in a frame, at any size.
+        frame: Index of the frame.
+        span: Frames to which its nodes can be tracked.
+        device: Device of all tensors.
+
+    Attributes:
+        frames: (1 + F,) the frame itself, and then those with which it is compared.
+        labels: (h, w) labels of its objects, which are 0 if there are none.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        read_colors: Callable[[int], np.ndarray],
+        frame: int,
+        span: range,
+        device: torch.device,
+    ):
+        ways = [[frame + step * gap for gap in FRAME_GAPS] for step in (-1, 1)]
+        ways = [
+            [t for t in way if t in span and store.shots[t] == store.shots[frame]] for way in ways
+        ]
+        # A single frame says little, unless the window has no more.
+        ways = [way for way in ways if way and len(way) >= min(2, max(map(len, ways)))]
+        self.frames, self._counts = np.concatenate([[frame], *ways]), list(map(len, ways))
+        self._video = torch.from_numpy(np.stack([read_colors(t) for t in self.frames])).to(device)
+        brightness = store.frames[self.frames].mean((1, 2, 3)) + 1
+        self._gains, self._size = (brightness[0] / brightness).tolist(), store.size
+        labels = np.zeros(store.size, np.uint8) if store.labels is None else store.labels[frame]
+        self.labels, self._scale = torch.tensor(labels).to(device), tolerance_scale(store.size)
+
+    def rate(self, nodes: TrackEstimate, offsets: Tensor) -> Tensor:
+        """Return the costs (Q, S, S) of pixels on a grid of offsets (S, S, 2) from nodes.
+
+        The tracks of the nodes must start with the times `frames`.
+        """
+        ticks = offsets[0, :, 0]
+        radius = max(FILTER_RADIUS_PX * self._scale, 1.01 * float(ticks[1] - ticks[0]))
+        box = ((ticks - ticks[:, None]).abs() <= radius).float()
+        box /= box.sum(1, keepdim=True)
+        size = max(1, BATCH_PIXELS[offsets.device.type] // len(ticks) ** 2)
+        parts = (nodes.subset(rows) for rows in chunk_slices(len(nodes), size))
+        costs = torch.cat([self._rate_batch(part, offsets, box) for part in parts])
+        return costs.add_(offsets.norm(dim=-1), alpha=DISTANCE_COST / self._scale)
+
+    def _rate_batch(self, nodes: TrackEstimate, offsets: Tensor, box: Tensor) -> Tensor:
+        colors, center = self._sample(nodes, 0, offsets), nodes.xy[:, 0, None, None]
+        contrast = _to_gray((colors - self._sample(nodes, 0, 0 * offsets[:1, :1])).abs_())
+        excused = ~nodes.visible & (len(self._counts) == 1)
+        errors, limits = [], torch.where(excused, OCCLUDED_ERROR, MAX_COLOR_ERROR)
+        for column in range(1, len(self.frames)):
+            difference = colors.sub(self._sample(nodes, column, offsets), alpha=self._gains[column])
+            errors.append(_to_gray(difference.abs_()).minimum(limits[:, column, None, None]))
+        costs = CONTRAST_COST * contrast.clamp_(max=2 * MAX_COLOR_ERROR)[None]
+        if errors:
+            weights = (nodes.visible[:, 1 : len(self.frames)].T + HIDDEN_WEIGHT)[..., None, None]
+            ways = zip(
+                *(v.split(self._counts) for v in (torch.stack(errors), weights)), strict=True
+            )
+            costs = costs + torch.stack([(e * w).sum(0) / w.sum(0) for e, w in ways])
+        if self.labels.any():
+            own, labels = (self.labels[locate_pixels(center + v, self._size)] for v in (0, offsets))
+            costs += LABEL_COST * (own != labels)
+        # Only the better direction in time counts, because the pixel may be occluded in the other.
+        return _filter_guided(costs, _to_gray(colors), box).amin(0)
+
+    def _sample(self, nodes: TrackEstimate, column: int, offsets: Tensor) -> Tensor:
+        """Return the colors (Q, S, S, 3) to which the nodes move offsets in one of the frames."""
+        affine = torch.cat([nodes.jacobian[:, column].mT, nodes.xy[:, column, None]], 1)
+        affine = rescale(affine, self._size, (self._video.shape[1], self._video.shape[2]))
+        xy = torch.dstack([offsets, torch.ones_like(offsets[..., 0])]).flatten(0, 1) @ affine
+        colors = sample_video(self._video, xy, torch.tensor(column, device=xy.device))
+        return colors.unflatten(1, offsets.shape[:2])
+
+
+def _to_gray(colors: Tensor) -> Tensor:
+    red, green, blue = colors.unbind(-1)
+    return (red + green).add_(blue).div_(3)
+
+
+def _filter_guided(values: Tensor, guide: Tensor, box: Tensor) -> Tensor:
+    """Apply the guided filter to images (..., Q, S, S), given a moving mean as a matrix (S, S)."""
+
+    def average(images: Tensor) -> Tensor:
+        return box @ images @ box.T
+
+    center, mean = average(guide), average(values)
+    variance = average(guide * guide) - center * center + EDGE_CONTRAST**2
+    slope = (average(values * guide) - center * mean) / variance
+    return average(slope) * guide + average(mean - slope * center)

@@ -1,0 +1,26 @@
+"""Motion below a pixel keeps its size without refinement, and noise alone moves nothing."""
+
+import cv2
+import numpy as np
+import pytest
+from footage import SIZE, pan
+
+from omni.geometry.coords import grid_queries, length, pixel_centers
+from omni.pipeline.optimize import track
+
+SETTINGS = "tracking.refinement=false objects.provider=none descriptors.provider=none".split()
+
+
+@pytest.mark.parametrize("shifts", [0.06 * np.arange(6), 0.3 * np.sin(np.arange(6))])
+def test_creep_and_vibration_are_tracked_and_the_ground_rests(shifts, tmp_path):
+    pixels, ground = pixel_centers(SIZE), pan(1)[0]
+    on_disk = length(pixels - (60, 48))[..., None] < 24
+    maps = (np.float32(pixels - 0.5 - on_disk * (shift, 0)) for shift in shifts)
+    frames = np.stack([cv2.remap(ground, xy, None, cv2.INTER_LANCZOS4) for xy in maps])
+    frames += np.random.default_rng(0).normal(0, 1, frames.shape)
+    queries, settings = grid_queries(SIZE, 0, 6), [*SETTINGS, "data.resolution=96"]
+    run = track(np.uint8(frames.clip(0, 255)), tmp_path, "cpu", settings, queries=queries)
+    motion = np.load(run.paths.chains)["tracks"] - queries[:, None, :0:-1]
+    distance = length(queries[:, :0:-1] - (60, 48))
+    assert motion[distance < 16, :, 0] @ shifts / (shifts @ shifts) == pytest.approx(1, abs=0.25)
+    assert length(motion[distance > 36]).mean() < 0.01

@@ -1,0 +1,77 @@
+"""The refiner on frames with an analytic texture, given tracks with a known error."""
+
+from dataclasses import replace
+
+import numpy as np
+import pytest
+import torch
+
+from omni.geometry.coords import length, pixel_centers
+from omni.io.video.source import open_video
+from omni.tracking.interface import TrackEstimate
+from omni.tracking.refinement.original_frames import OriginalFrames
+from omni.tracking.refinement.refiner import Refiner
+
+SIZE, SCALE, CENTER = (192, 256), 0.25, np.array([128, 96])
+PIXELS, RNG = pixel_centers(SIZE), np.random.default_rng(0)
+POINTS, ERRORS = CENTER + RNG.uniform(-20, 20, (60, 2)), RNG.normal(0, 0.7, (60, 2))
+WAVES, PHASES = RNG.normal(size=(2, 40)) * np.geomspace(0.05, 0.5, 40), RNG.uniform(0, 7, 40)
+SHIFT, IDENTITY = np.array([3.3, -1.6]), np.eye(2)
+
+
+def texture(xy):
+    return 120 + 7 * np.sin(xy @ WAVES + PHASES).sum(-1)
+
+
+@pytest.fixture
+def refine(tmp_path):
+    def refine(first, second, prior, jacobian=IDENTITY, sigma=1.4, visible=True):
+        """Return the positions and the estimate of POINTS in a second image."""
+        noisy = np.stack([first, second]) + np.random.default_rng(1).normal(0, 1, (2, *SIZE))
+        np.save(tmp_path / "frames.npy", np.rint(noisy).clip(0, 255).astype(np.uint8))
+        video = open_video(tmp_path / "frames.npy")
+        frames = OriginalFrames(lambda: video, video.region(48))
+        assert frames.load()
+        origins, xy = (torch.tensor(v * SCALE).float() for v in (POINTS, prior))
+        tracks = TrackEstimate.stay(xy, torch.full((len(xy), 1), sigma * SCALE))
+        linear = torch.tensor(jacobian).float() @ tracks.jacobian
+        tracks = replace(tracks, jacobian=linear, visible=tracks.visible | visible)
+        starts, refiner = torch.zeros(len(xy), dtype=torch.long), Refiner(frames, xy.device)
+        found = refiner.refine(starts, origins, np.array([1]), tracks)
+        return found.xy[:, 0].numpy() / SCALE, found
+
+    return refine
+
+
+@pytest.mark.parametrize(
+    "zoom, angle, gain", [(1, 0, 1), (1.2, 0.8, 0.6), (2.6, 0, 1.1), (0.5, 2, 1)]
+)
+def test_a_textured_patch_is_found_to_a_tenth_of_a_pixel(refine, zoom, angle, gain):
+    linear = zoom * np.array([[np.cos(angle), -np.sin(angle)], [np.sin(angle), np.cos(angle)]])
+    second = gain * texture((PIXELS - CENTER - SHIFT) @ np.linalg.inv(linear).T + CENTER)
+    truth = (POINTS - CENTER) @ linear.T + CENTER + SHIFT
+    xy, found = refine(texture(PIXELS), second, truth + ERRORS, 1.03 * linear)
+    error, sigma = length(xy - truth), found.sigma[:, 0].numpy() / SCALE
+    assert np.median(error) < 0.1 * max(zoom, 1) and np.median(sigma) < 0.3 * max(zoom, 1)
+    assert (error < 2.45 * sigma).mean() > 0.95
+
+
+@pytest.mark.parametrize("case", ["plain", "covered", "hidden"])
+def test_a_track_without_evidence_keeps_its_position_and_sigma(refine, case):
+    first = np.full(SIZE, 90) if case == "plain" else texture(PIXELS)
+    second = texture(PIXELS[..., ::-1] + 900) if case == "covered" else first
+    xy, found = refine(first, second, POINTS + ERRORS, visible=case != "hidden")
+    np.testing.assert_allclose(xy, POINTS + ERRORS, atol=1e-3)
+    np.testing.assert_allclose(found.sigma / SCALE, 1.4, rtol=1e-3)
+
+
+def test_stripes_correct_and_narrow_only_the_direction_across_them(refine):
+    first, second = (texture((PIXELS - shift) * (1, 0)) for shift in (0, SHIFT))
+    xy, found = refine(first, second, POINTS + SHIFT + ERRORS)
+    across, along = np.median(np.abs(xy - POINTS - SHIFT - ERRORS * (0, 1)), 0)
+    assert across < 0.05 and along < 0.1 and found.aspect.median() < 0.3
+
+
+def test_creep_is_found_although_the_track_is_certain_of_rest(refine):
+    xy, _ = refine(texture(PIXELS), texture(PIXELS - (0.2, 0)), POINTS, sigma=0.01)
+    assert (xy - POINTS).mean(0) == pytest.approx((0.2, 0), abs=0.03)
