@@ -40,12 +40,12 @@ from omni.field.training.initialization import initial_field
 from omni.field.training.initialization.pseudo_depth import PseudoDepth, estimate_pseudo_depth
 from omni.field.windows import plan_windows
 from omni.pipeline.stages.correspondences import compute_long_tracks, locate_long_tracks
+from omni.pipeline.stages.fit_key import hash_fit
 from omni.pipeline.stages.fitting import Fit
 from omni.runtime.device import choose_device
 from omni.runtime.hashing import digest
 from omni.runtime.threads import torch_threads
 from omni.storage.layout import RunPaths
-from omni.storage.stage import FIT
 from omni.storage.store import Store
 from omni.tracking.interface import WindowTracker
 from omni.tracking.predictor import TrackPredictor
@@ -101,7 +101,7 @@ class Ablation:
         long_tracks = compute_long_tracks(store, config)
         start = time.process_time()
         with torch_threads(1):
-            windows, key = plan_windows(store, config), FIT.key(store.keys, config)
+            windows, key = plan_windows(store, config), hash_fit(store, config)
             fit = Fit(config, checkpoint.absolute(), windows, long_tracks, key)
             for index in range(len(fit.windows)):
                 fit.make_trainer(store, device, index).run()

@@ -17,5 +17,6 @@ from .pipeline.outputs.exports import export_maps as export_maps
 from .pipeline.outputs.previews import visualize as visualize
 from .pipeline.points import track_points as track_points
 from .pipeline.run import Run as Run
+from .storage.options import DensePixels as DensePixels
 
 __version__: str

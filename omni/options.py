@@ -118,11 +118,14 @@ class RunOptions:
             numbered in its file name, or to the first processed frame if the name has no number.
             `none` drops the run's masks or clicks and returns to automatic objects.
         frames: Frames to process, such as 1001-1096, or 1001-1096x2 for every second one. Image
-            sequences use the numbers in their file names; videos start at 0 (default: all).
+            sequences use the numbers in their file names; videos start at 0 (default: those of
+            the run, or `all`).
         region: Process only this rectangle, in pixels. Results still use full-frame coordinates
-            (default: the whole frame).
+            (default: that of the run, or `all`).
         colorspace: Encoding of input with more than 8 bits. Linear input is converted to display
-            values before tracking (default: auto).
+            values before tracking (default: that of the run, or auto).
+        reset: Return options that the run remembers to their defaults: `all`, or names such as
+            frames, points, masks, dense or config.
     """
 
     config: ConfigSource = None
@@ -132,9 +135,10 @@ class RunOptions:
     frames: FrameRange = ""
     region: Region = ""
     colorspace: Literal["auto", "display", "linear"] | None = None
+    reset: Names = ()
 
     def to_arguments(self) -> dict[str, Any]:
-        """Return the arguments `config`, `overrides`, `masks` and `objects` of `omni.optimize`.
+        """Return the arguments of `omni.optimize` that these options stand for.
 
         Raises:
             OmniError: `--set` changes a setting whose own option is also given.
@@ -145,8 +149,9 @@ class RunOptions:
             if value := getattr(self, name):
                 if f"data.{name}" in keys:
                     raise OmniError(f"--set data.{name} is also given: leave out --{name}")
-                overrides.append(f"data.{name}={value}")
-        return dict(config=self.config, overrides=overrides, masks=self.masks, objects=self.objects)
+                overrides.append(f"data.{name}={'' if value == 'all' else value}")
+        names = "config", "masks", "objects", "reset"
+        return {"overrides": overrides} | {name: getattr(self, name) for name in names}
 
 
 @dataclass(frozen=True)

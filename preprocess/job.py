@@ -6,7 +6,6 @@ A stage is computed again only if its key has changed or its files are damaged; 
 
 import logging
 import math
-import os
 import zlib
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -32,10 +31,10 @@ from omni.preprocess.flow.raft import RaftFlow
 from omni.preprocess.flow.registry import can_reuse_flow, resolve_provider
 from omni.preprocess.objects.stage import segmentation_weights
 from omni.preprocess.pretrained.weights import Weights, published_name
-from omni.preprocess.sensor_pattern import remove_sensor_pattern
+from omni.preprocess.sensor_pattern import has_fixed_layer, remove_sensor_pattern
 from omni.preprocess.shots import find_cuts
 from omni.runtime.device import choose_device
-from omni.runtime.files import require_disk_space
+from omni.runtime.files import record_path, require_disk_space
 from omni.runtime.memory import available_memory
 from omni.runtime.progress import progress_bar
 from omni.storage.codec import PairMaps
@@ -63,6 +62,8 @@ Labels = dict[int, np.ndarray]
 _PROGRESS_UNITS = dict.fromkeys(("frames", "masks", "descriptors", "objects"), "frames")
 _PROGRESS_UNITS |= dict.fromkeys(("flow", "evidence", "chained"), "pairs")
 
+_REPAIRS = "fill_flat_regions", "zero_static_background", "detect_overlays"
+
 StageWriter = Callable[[PartialStage, tqdm], None]
 """Writes the arrays of a stage and advances its progress bar."""
 
@@ -80,6 +81,7 @@ class Job:
         region: Processed region of the video.
         size: Processing size (h, w).
         flow_size: (h, w) at which flow is computed.
+        skipped_repairs: Settings of the flow's automatic repairs that are switched off.
         keys: Key of each stage by name; empty if the stage is skipped.
         provider: Flow provider; None if the flow is finished.
         extractor: Feature extractor; None if the descriptors are finished or skipped.
@@ -104,7 +106,10 @@ class Job:
         self.size = self.region.size
         flow_region = source.region(config.flow.resolution or config.data.resolution)
         self.flow_size = max(self.size, flow_region.size)
-        self.keys = {"frames": FRAMES.key({}, config, source.fingerprint, source.crop, self.size)}
+        corrected = " without its pattern" * config.data.remove_fixed_pattern
+        self._video_key = source.fingerprint + corrected, source.crop
+        self.skipped_repairs = [name for name in _REPAIRS if not getattr(config.flow, name)]
+        self.keys = {"frames": FRAMES.key({}, config, *self._video_key, self.size)}
         self.keys["masks"] = self._masks_key()
         self.provider = self._select_provider()
         provider = self.provider.name if self.provider else self._finished_provider()
@@ -127,8 +132,13 @@ class Job:
 
     @cached_property
     def enhanced_source(self) -> VideoSource:
-        """The video with its contrast enhanced and its sensor pattern removed, where needed."""
-        return remove_sensor_pattern(self.source.contrast_enhanced())
+        """The video with its contrast enhanced if needed, and its sensor pattern removed if set."""
+        video = self.source.contrast_enhanced()
+        return remove_sensor_pattern(video) if self.config.data.remove_fixed_pattern else video
+
+    def has_two_layers(self) -> bool:
+        """Return whether a fixed layer remains in front of, or behind, a moving one."""
+        return not self.config.data.remove_fixed_pattern and has_fixed_layer(self.enhanced_source)
 
     def _select_provider(self) -> FlowProvider | None:
         """Load the flow provider, or return None if the stored flow can be reused."""
@@ -172,7 +182,7 @@ class Job:
         return ""
 
     def _flow_key(self, provider: str) -> str:
-        return FLOW.key(self.keys, self.config, provider, self.flow_size)
+        return FLOW.key(self.keys, self.config, provider, self.flow_size, *self.skipped_repairs)
 
     def _evidence_key(self, provider: str) -> str:
         sigma = SENSOR_NOISE_PX, load_calibration(provider, [1, 2, 4, 8, 16, 32])
@@ -196,8 +206,7 @@ class Job:
         return self._hash_descriptors(weights.name if weights else self._finished_descriptors())
 
     def _hash_descriptors(self, name: str | None) -> str:
-        video = self.source.fingerprint, self.source.crop
-        return DESCRIPTORS.key(self.keys, self.config, video, name) if name else ""
+        return DESCRIPTORS.key(self.keys, self.config, self._video_key, name) if name else ""
 
     def _plan_objects(self) -> tuple[str, Weights | None]:
         """Return the key of the segmentation stage, and SAM 2's weights if it still needs them."""
@@ -266,12 +275,13 @@ class Job:
     def record_plan(self) -> None:
         """Record the video and the planned stages, so that any command can resume the work."""
         source = self.source
+        relative, full = record_path(source.path, self.store.run)
         self.update_manifest(
             planned=sorted(name for name, key in self.keys.items() if key),
             source={
                 "name": source.path.name,
-                "place": source.path_hash,
-                "path": _relative_path(source.path, self.store.folder.parent),
+                "path": relative,
+                "full_path": full,
                 "fingerprint": source.fingerprint,
                 "levels": None if source.levels is None else str(source.levels),
             },
@@ -352,6 +362,10 @@ class CutoutJob(Job):
         """The video itself."""
         return self.source
 
+    def has_two_layers(self) -> bool:
+        """Leave that to the whole video."""
+        return False
+
     def _select_provider(self) -> FlowProvider | None:
         provider = super()._select_provider()
         if isinstance(provider, DisFlow):  # networks need batches of one size
@@ -378,11 +392,3 @@ def _hide_info_messages() -> Iterator[None]:
 def _checksum_masks(labels: Labels) -> list[list[int]]:
     """Return `[frame index, CRC-32]` for each mask."""
     return [[t, zlib.crc32(np.ascontiguousarray(labels[t]).data)] for t in sorted(labels)]
-
-
-def _relative_path(path: Path, folder: Path) -> str:
-    """Express `path` relative to `folder` if possible, so that both can be moved together."""
-    try:
-        return os.path.relpath(path.absolute(), folder.absolute())
-    except ValueError:  # different drives on Windows
-        return str(path.absolute())

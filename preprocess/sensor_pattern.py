@@ -3,7 +3,8 @@
 In dark, thermal and endoscopic video, this pattern can be the strongest fine detail, and flow locks
 onto it. It differs from the detail of a static scene in one way only: it stays in place where the
 coarse image moves. It is therefore detected and estimated only where coarse flow shows motion, and
-a static background keeps all of its detail.
+a static background keeps all of its detail. Static ground under moving light or haze looks the
+same, so the pattern is removed only on request.
 
 Source: Hardie et al., "Scene-Based Nonuniformity Correction with Video Sequences and
 Registration", Applied Optics 2000.
@@ -16,11 +17,12 @@ from dataclasses import dataclass, replace
 import cv2
 import numpy as np
 
-from omni.geometry.coords import inside, length
+from omni.geometry.coords import inside, length, resize_frame
 from omni.io.video.source import VideoSource
 from omni.preprocess.flow.warp import pixel_grid, resize_flow, sample
+from omni.preprocess.regular_pattern import find_regular_pattern
 
-__all__ = ["remove_sensor_pattern"]
+__all__ = ["has_fixed_layer", "remove_sensor_pattern"]
 
 logger = logging.getLogger(__name__)
 
@@ -31,7 +33,7 @@ NUM_BURSTS = 3
 """Number of bursts, which are spread over the video."""
 
 MAX_SIDE_PX = 540
-"""Short side up to which the pattern is estimated. Finer detail does not reach the flow."""
+"""Short side up to which the pattern is estimated. Finer detail is removed altogether."""
 
 DETECTION_SIDE_PX = 256
 """Short side up to which the pattern is detected. It does no harm if it averages out there."""
@@ -53,6 +55,9 @@ MIN_MOTION_VOTE = 0.3
 
 MIN_MOVING_FRACTION = 0.01
 """Fraction of all sampled pixels that must have moved."""
+
+MIN_MOVING_BEHIND_PATTERN = 0.4
+"""The same in one pair behind a regular pattern. Less may be an object in front of a tiled wall."""
 
 MIN_EXCESS_CORRELATION = 0.1
 """Median amount by which moving windows must correlate better in place than along the flow."""
@@ -87,28 +92,51 @@ class _Motion:
     moving: np.ndarray
 
 
+def has_fixed_layer(video: VideoSource) -> bool:
+    """Return whether fine detail stays in place where the coarse image moves.
+
+    Raises:
+        OmniError: A frame cannot be decoded.
+    """
+    images, pairs = _read_samples(video)
+    small = [_shrink(image, DETECTION_SIDE_PX) for image in images]
+    if not pairs or min(small[0].shape[:2]) < 2 * WINDOW_PX:
+        return False
+    if regular := find_regular_pattern(small):  # it may be too strong for any motion to show
+        motions = _find_motion(
+            [_to_gray(image * regular[0] - regular[1]) for image in small], pairs
+        )
+        if max(motion.moving.mean() for motion in motions) > MIN_MOVING_BEHIND_PATTERN:
+            return True
+    return (
+        _has_pattern(list(map(_to_gray, small)), pairs)
+        and _estimate_irregular_pattern(images, pairs) is not None
+    )
+
+
 def remove_sensor_pattern(video: VideoSource) -> VideoSource:
-    """Return the video without its sensor pattern, or `video` itself if it shows none.
+    """Return the video without a fixed pattern or, with a warning, `video` itself if it has none.
 
     Only the processed region is corrected.
 
     Raises:
         OmniError: A frame cannot be decoded.
     """
-    images, pairs = _read_samples(video)
-    if not _has_pattern([_to_gray(_shrink(i, DETECTION_SIDE_PX)) for i in images], pairs):
+    (images, pairs), region = _read_samples(video), video.region(0)
+    regular = find_regular_pattern(images)
+    gain, offset = regular or (np.float32(1), np.float32(0))
+    irregular = _estimate_irregular_pattern([image * gain - offset for image in images], pairs)
+    if regular is None and irregular is None:
+        logger.warning("data.remove_fixed_pattern is set, but %s shows none", video.path.name)
         return video
-    estimate = _estimate_pattern(images, pairs)
-    if _measure_presence(estimate, images) < MIN_PRESENCE:
-        return video
-    logger.info("%s has a pattern that is fixed to the sensor: removing it", video.path.name)
-    region, pattern = video.region(0), np.zeros((*video.size, 3), np.float32)
-    region.crop(pattern)[:] = cv2.resize(
-        estimate, region.extent[::-1], interpolation=cv2.INTER_AREA
-    )
+    total = offset if irregular is None else offset + irregular
 
     def subtract(frames: Iterator[np.ndarray]) -> Iterator[np.ndarray]:
-        return (cv2.subtract(frame, pattern, dtype=cv2.CV_8U) for frame in frames)
+        for frame in map(np.copy, frames):
+            # Refinement would lock onto any pattern that is finer than the estimate.
+            clean = np.rint(_shrink(region.crop(frame), MAX_SIDE_PX) * gain - total).clip(0, 255)
+            region.crop(frame)[:] = resize_frame(clean.astype(np.uint8), region.extent)
+            yield frame
 
     corrected = video.derive(np.arange(len(video)), video.size, subtract, video.fingerprint)
     return replace(corrected, crop=video.crop)
@@ -132,8 +160,6 @@ def _read_samples(video: VideoSource) -> tuple[list[np.ndarray], list[tuple[int,
 
 def _has_pattern(grays: Sequence[np.ndarray], pairs: Sequence[tuple[int, int]]) -> bool:
     """Return whether fine detail stays in place where the coarse image moves."""
-    if not pairs or min(grays[0].shape) < 2 * WINDOW_PX:
-        return False
     details = [gray - _blur(gray, BLUR_SIGMA_PX) for gray in grays]
     correlations = []
     for motion in _find_motion(_without_constant_detail(grays), pairs):
@@ -154,12 +180,16 @@ def _has_pattern(grays: Sequence[np.ndarray], pairs: Sequence[tuple[int, int]]) 
     return bool(excess > MIN_EXCESS_CORRELATION and np.median(in_place) <= limit)
 
 
-def _estimate_pattern(images: Sequence[np.ndarray], pairs: Sequence[tuple[int, int]]) -> np.ndarray:
-    """Estimate the `(h, w, 3)` float32 pattern, which is zero where nothing moves.
+def _estimate_irregular_pattern(
+    images: Sequence[np.ndarray], pairs: Sequence[tuple[int, int]]
+) -> np.ndarray | None:
+    """Estimate the `(h, w, 3)` float32 pattern, which is zero where nothing moves, if any.
 
     The pattern at a pixel is what it shows beyond what other pixels show of the same scene point.
     These have a pattern too, so the estimate is iterated.
     """
+    if not pairs or min(images[0].shape[:2]) < 2 * WINDOW_PX:
+        return None
     pairs = [*pairs, *((j, i) for i, j in pairs)]
     pattern = np.zeros(images[0].shape, np.float32)
     grays = _without_constant_detail(list(map(_to_gray, images)))
@@ -171,7 +201,7 @@ def _estimate_pattern(images: Sequence[np.ndarray], pairs: Sequence[tuple[int, i
                 # A full step would oscillate, because both pixels correct the same difference.
                 pattern[..., channel] += 0.7 * _keep_detail(_median_residual(planes, motions))
         grays = [_to_gray(image - pattern) for image in images]
-    return pattern
+    return pattern if _measure_presence(pattern, images) >= MIN_PRESENCE else None
 
 
 def _measure_presence(pattern: np.ndarray, images: Sequence[np.ndarray]) -> float:

@@ -68,7 +68,7 @@ def write_frames(job: Job) -> None:
                 frames[t] = image
                 stage.mark_done(t)
                 bar.update()
-        stage.meta["fixed_pattern"] = job.enhanced_source.media is not job.source.media
+        stage.meta["two_layers"] = job.has_two_layers()
         stage.meta["cuts"] = cuts = job.find_cuts(frames)
         stage.meta["shots"] = assign_shot_ids(frames, cuts)
 
@@ -156,8 +156,11 @@ def write_flow(job: Job) -> None:
         assert job.provider is not None  # None only if the flow is already finished
         background = outlines = None
         if not isinstance(job.provider, RaftFlow):  # a GPU would wait for these host corrections
-            background = StaticBackground(job.store.frames, shots)
-            outlines = OutlineMotion(job.store.frames)
+            flow, video = job.config.flow, job.store.frames
+            background = StaticBackground(
+                video, shots, flow.zero_static_background, flow.detect_overlays
+            )
+            outlines = OutlineMotion(video) if flow.fill_flat_regions else None
         with ExitStack() as stack:
             frames, *originals = (
                 stack.enter_context(_open_frames(job, size)) for size in job.list_flow_sizes()
@@ -179,7 +182,7 @@ def write_flow(job: Job) -> None:
                 remote,
             )
         metadata = {"provider": job.provider.name, "size": job.size}
-        stage.meta.update(pairs=pairs.tolist(), **metadata)
+        stage.meta.update(pairs=pairs.tolist(), skipped_repairs=job.skipped_repairs, **metadata)
 
     job.run_stage("flow", job.pair_offsets(shots), fill)
     if job.store.manifest.pop("draft", None):

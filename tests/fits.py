@@ -12,9 +12,9 @@ from omni.field.windows import plan_windows
 from omni.pipeline.loading import open_preprocessed
 from omni.pipeline.run import Run
 from omni.pipeline.stages.correspondences import compute_long_tracks
+from omni.pipeline.stages.fit_key import hash_fit
 from omni.pipeline.stages.fitting import Fit
 from omni.pipeline.stages.matches import OtherTracker, import_matches
-from omni.storage.stage import FIT
 from omni.tracking.predictor import TrackPredictor
 from omni.tracking.trackers.field_alone import FieldAloneTracker
 from omni.tracking.trackers.flow_alone import FlowAloneTracker
@@ -32,7 +32,7 @@ def plan_fit(store, config, checkpoint, device="cpu"):
     """Compute the long tracks on a device, and return the fit that learns from them."""
     long_tracks = compute_long_tracks(store, replace(config, device=str(device)))
     windows = plan_windows(store, config)
-    return Fit(config, checkpoint.absolute(), windows, long_tracks, FIT.key(store.keys, config))
+    return Fit(config, checkpoint.absolute(), windows, long_tracks, hash_fit(store, config))
 
 
 def make_trainer(store, config, checkpoint, device):

@@ -394,7 +394,12 @@ def _run_command(batch: Batch, clip: Task, threads: int) -> str:
                 command = (
                     track if batch.command == "track" else partial(optimize, tracker=batch.tracker)
                 )
-                command(*inputs, queries=clip.queries or None, objects=clip.objects.split())
+                given: dict[str, Any] = {
+                    "queries": clip.queries or None,
+                    "objects": clip.objects.split(),
+                }
+                # The list and the settings of the batch say in full what is to be tracked.
+                command(*inputs, **given, reset=["frames", "region", "queries"])
     except OmniError as error:
         return str(error)
     except Exception as error:  # one clip must not stop the others

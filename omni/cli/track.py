@@ -97,6 +97,9 @@ def optimize(
     overlay.mp4 to a run folder, which the other commands read. Tracks a grid of points by default.
     Run the same command again to resume after an interruption.
 
+    A run remembers its options, except those of the cluster, until you give them anew or --reset
+    them. The defaults below are those of a new run.
+
     Args:
         tracker: Supervise the fit with a trained point tracker: bootstapir (recommended), tapir or
             cotracker3 (non-commercial), which are downloaded on first use; a Python function of
@@ -116,15 +119,14 @@ def optimize(
     """
     with pause_garbage_collection():
         from omni.pipeline import optimize as stages
-        from omni.pipeline.outputs.track_files import DenseFile, warn_if_outdated
+        from omni.pipeline.outputs.track_files import DENSE_NAME, warn_if_outdated
+        from omni.storage.options import DensePixels, SavedOptions
 
     machines = cluster.to_remote_cluster()
     video = _resolve_video(video)
     arguments = inputs.to_arguments()
-    dense_file = DenseFile(dense.frame, dense.every, dense.grid, dense.label, dense.all_arrays)
-    if dense.dense:
-        dense_file.check(video, out, inputs.config, arguments["overrides"])
-    else:
+    pixels = DensePixels(list(dense.frame), dense.every, dense.grid, dense.label, dense.all_arrays)
+    if not dense.dense:
         reject_options("--dense is not given", **vars(dense))
     run = stages.optimize(
         video,
@@ -135,10 +137,11 @@ def optimize(
         queries=queries.select(),
         refit=refit_with_edits,
         cluster=machines,
+        dense=dense.dense and pixels,
     )
-    if dense.dense:
-        print(f"dense tracks {dense_file.write(run)}")
     warn_if_outdated(run)
+    if SavedOptions.read(run.folder).dense:
+        print(f"dense tracks {run.folder / DENSE_NAME}")
     print(f"tracks       {run.paths.tracks}")
     print(f"overlay      {run.paths.overlay}")
     if num_edits := len(run.edits.active):

@@ -4,6 +4,7 @@ import dataclasses
 import difflib
 import json
 from collections.abc import Iterable, Iterator
+from operator import attrgetter
 from typing import Any
 
 from pydantic import TypeAdapter, ValidationError
@@ -12,7 +13,7 @@ from omni.config.schema import Config, Term
 from omni.config.validation import explain_error
 from omni.errors import OmniError, short_repr
 
-__all__ = ["SETTING_TYPES", "merge_settings", "to_dict"]
+__all__ = ["SETTING_TYPES", "flatten_settings", "merge_settings", "to_dict"]
 
 
 def _iter_setting_types(section: Any, prefix: str = "") -> Iterator[tuple[str, Any]]:
@@ -29,6 +30,16 @@ SETTING_TYPES = dict(_iter_setting_types(Config))
 def to_dict(config: Any) -> dict:
     """Convert a config or one of its sections to a nested dict of JSON values."""
     return json.loads(json.dumps(dataclasses.asdict(config)))
+
+
+def flatten_settings(config: Config) -> dict[str, Any]:
+    """Return the value of every setting by its dotted key.
+
+    >>> flatten_settings(Config())["data.stride"]
+    1
+    """
+    keys = (key for key, kind in SETTING_TYPES.items() if not dataclasses.is_dataclass(kind))
+    return {key: attrgetter(key)(config) for key in keys}
 
 
 def merge_settings(layers: Iterable[tuple[str, Any]]) -> Config:

@@ -69,6 +69,9 @@ class DataConfig:
     fps: Annotated[Float, Field(ge=0, le=1e6)] = 0.0
     """Capture rate in frames per second, for image sequences or slow motion; 0 uses the rate stored
     in the video."""
+    remove_fixed_pattern: StrictBool = False
+    """Remove detail that stays in place while the image moves, such as the pattern of a sensor or
+    of a fiber bundle. It would also remove static ground under moving light or haze."""
 
 
 @settings_section("flow.")
@@ -106,6 +109,14 @@ class FlowConfig:
     chain: StrictBool = False
     """Supervise the fit with chained adjacent flow where direct flow is unreliable. Requires
     flow.pairs=exhaustive."""
+    fill_flat_regions: StrictBool = True
+    """Move enclosed regions of one color with their outlines. Switch it off if such an outline is
+    that of a shadow, a light or a window."""
+    zero_static_background: StrictBool = True
+    """Set the flow to zero on the unchanged background of a static camera. Switch it off for very
+    faint, slow motion."""
+    detect_overlays: StrictBool = True
+    """Treat uniform regions that never change as bars or logos, which rest and hide the scene."""
 
 
 @settings_section("descriptors.")

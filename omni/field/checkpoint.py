@@ -21,6 +21,7 @@ from omni.errors import DamagedError, OmniError
 from omni.field.model.field import Field
 from omni.runtime.files import write_atomic
 from omni.runtime.memory import is_out_of_memory, require_memory
+from omni.runtime.seeding import PrivateGenerator
 
 __all__ = [
     "FORMAT_VERSION",
@@ -161,7 +162,8 @@ def load_field(
             declared = Field.like(weights, num_frames, size, config.model).state_dict()
         if not all(_has_same_layout(weights[name], value) for name, value in declared.items()):
             raise ValueError("the weights do not match the settings")
-        field = Field.like(weights, num_frames, size, config.model, device)
+        with PrivateGenerator():
+            field = Field.like(weights, num_frames, size, config.model, device)
         field.load_state_dict(weights)
         field.validate()
     return field.to(device).requires_grad_(False), config, state["step"]

@@ -8,6 +8,7 @@ import torch
 
 __all__ = ["ArrayRecord"]
 
+_Index = slice | np.ndarray | torch.Tensor | tuple[torch.Tensor, ...]
 _Record = TypeVar("_Record", bound="ArrayRecord")
 
 
@@ -26,7 +27,7 @@ class ArrayRecord:
         """Return the number of rows."""
         return len(next(iter(vars(self).values())))
 
-    def subset(self, index: slice | np.ndarray | torch.Tensor) -> Self:
+    def subset(self, index: _Index) -> Self:
         """Select rows of every field, recursing into nested records and preserving None."""
 
         def select(values: Any) -> Any:
@@ -35,6 +36,14 @@ class ArrayRecord:
         return type(self)(
             *(None if field is None else select(field) for field in vars(self).values())
         )
+
+    def assign(self, index: _Index, other: Self) -> None:
+        """Overwrite in place the rows that `subset` would select."""
+        for values, new in zip(vars(self).values(), vars(other).values(), strict=True):
+            if isinstance(values, ArrayRecord):
+                values.assign(index, new)
+            else:
+                values[index] = new
 
     @classmethod
     def concatenate(cls, parts: Sequence[Self]) -> Self:

@@ -11,6 +11,7 @@ from PIL import Image
 
 from omni.errors import OmniError
 from omni.geometry.labels import resize_labels
+from omni.io.color_masks import PALETTE, convert_colors
 from omni.io.images.levels import reduce_to_8bit
 from omni.io.images.numbering import parse_frame_numbers
 from omni.io.images.reading import (
@@ -59,7 +60,8 @@ def load_masks(path: Path | str, source: VideoSource) -> dict[int, np.ndarray]:
 
     Palette images hold labels, with 255 for unknown. So do gray images, unless they have only one
     foreground value apart from soft edges and compression artifacts; that object gets label 1.
-    Masks of another resolution are resized.
+    In color images, each color is an object; see `convert_colors`. Masks of another
+    resolution are resized.
 
     Args:
         path: A folder of masks, a single mask, or a video or stack with one mask per frame.
@@ -83,7 +85,7 @@ def load_masks(path: Path | str, source: VideoSource) -> dict[int, np.ndarray]:
         raw = {}
         for index, file in files.items():
             raw[index] = read_mask(file)
-            check_mask_size(f"mask {file}", raw[index][0].shape, source.size)
+            check_mask_size(f"mask {file}", raw[index][0].shape[:2], source.size)
             if len(raw) == 1:
                 _require_mask_memory(path, len(files), raw[index][0].shape, source)
         lossy = any(file.suffix.lower() in _LOSSY_SUFFIXES for file in files.values())
@@ -133,10 +135,8 @@ def write_labels(path: Path, labels: np.ndarray) -> None:
     Raises:
         OmniError: The file cannot be written.
     """
-    index = np.arange(256)[:, None]
-    palette = sum(((index >> (3 * k + np.arange(3))) & 1) << (7 - k) for k in range(8))
     image, buffer = Image.fromarray(labels), io.BytesIO()
-    image.putpalette(np.asarray(palette, np.uint8).tobytes())
+    image.putpalette(PALETTE.tobytes())
     image.save(buffer, "PNG")
     write_atomic(path, buffer.getvalue())
 
@@ -145,8 +145,8 @@ def _require_mask_memory(
     path: Path, count: int, shape: tuple[int, ...], source: VideoSource
 ) -> None:
     """Raise `OmniError` if `count` masks of `shape` cannot be decoded and resized in memory."""
-    # Each pixel takes up to 2 bytes decoded, and 1 as a label.
-    required_bytes = 3 * count * max(shape[0] * shape[1], source.size[0] * source.size[1])
+    # Each pixel takes up to 3 bytes decoded, and 1 as a label.
+    required_bytes = 4 * count * max(shape[0] * shape[1], source.size[0] * source.size[1])
     require_memory(required_bytes, f"reading the masks in {path}", "give masks of fewer frames")
 
 
@@ -184,7 +184,7 @@ def _read_mask_video(path: Path, source: VideoSource) -> dict[int, tuple[np.ndar
     masks = {}
     for position, frame in zip(positions, frames, strict=True):
         if position in source.frames:
-            values = extract_mask(frame, path)
+            values = extract_mask(frame)
             if values.dtype == np.float32:  # arrays of other integer types
                 values = np.rint(values.clip(0, 65535)).astype(np.uint16)
             masks[source.frames.index(position)] = values, False
@@ -299,9 +299,19 @@ def _convert_to_labels(
 
     Args:
         path: Source of the masks, for messages.
-        masks: (H, W) values and whether they are palette indices, keyed by frame index.
+        masks: (H, W) values or (H, W, 3) colors, and whether they are palette indices, by frame.
         tolerance: Expected compression error, as a fraction of the maximum value.
     """
+    if any(mask.ndim == 3 for mask, _ in masks.values()):  # an empty one among them is gray
+        colors = {
+            index: PALETTE[mask]
+            if indexed
+            else reduce_to_8bit(np.dstack([mask] * 3))
+            if mask.ndim == 2
+            else mask
+            for index, (mask, indexed) in masks.items()
+        }
+        return convert_colors(path, colors, 2 * 255 * tolerance)
     gray = [mask for mask, indexed in masks.values() if not indexed]
     if (
         gray

@@ -11,9 +11,10 @@ from pathlib import Path
 
 import numpy as np
 
-from omni.config import Config, load_config
+from omni.config import Config, DataConfig, load_config
 from omni.errors import DamagedError, OmniError
 from omni.geometry.queries import check_queries
+from omni.geometry.timeline import Timeline
 from omni.io.images.numbering import list_sequence_files
 from omni.io.mask_arrays import MaskSource
 from omni.io.protection import ProtectedInputs
@@ -23,9 +24,10 @@ from omni.io.video.arrays import VideoData, convert_frames
 from omni.io.video.source import VideoSource, open_configured_video
 from omni.preprocess.objects.clicks import Objects, resolve_masks
 from omni.preprocess.sensor_pattern import remove_sensor_pattern
-from omni.runtime.files import atomic_path, make_folder, read_json, remove
+from omni.runtime.files import atomic_path, find_recorded, make_folder, read_json, remove
 from omni.storage.layout import RunPaths
 from omni.storage.manifest import read_source_record
+from omni.storage.options import SavedOptions
 from omni.storage.settings import resolve_settings
 from omni.storage.stage import CUTOUTS, FLOW, OBJECTS, Stage
 from omni.storage.store import Store
@@ -38,8 +40,10 @@ __all__ = [
     "is_preprocessed",
     "locate_video",
     "open_inputs",
+    "open_run_video",
     "open_source_video",
     "open_tracked_video",
+    "warn_about_changed_files",
 ]
 
 log = logging.getLogger(__name__)
@@ -59,6 +63,7 @@ class Inputs:
         sources: The masks and queries as passed in, for `record_inputs`.
         objects: The clicks that the masks were made from, if any.
         points: (N, 3) validated queries, if there are any.
+        options: What the run remembers from now on. None keeps what it has.
     """
 
     folder: Path
@@ -68,6 +73,12 @@ class Inputs:
     sources: dict[str, object] = field(default_factory=dict)
     objects: Objects = ()
     points: np.ndarray | None = None
+    options: SavedOptions | None = None
+
+    @property
+    def timeline(self) -> Timeline:
+        """The selected frames."""
+        return (self.video or Store(self.folder)).timeline
 
 
 def default_folder(video: Path | str, run: Path | str | None) -> Path:
@@ -124,8 +135,28 @@ def locate_video(video: VideoData, run: Path | str | None) -> Iterator[tuple[Pat
         raise
 
 
+def open_run_video(path: Path, folder: Path, config: Config) -> VideoSource | None:
+    """Open the video of a new or existing run, or return None if it is gone but not needed.
+
+    Logs a warning if it has changed since the run was made.
+
+    Raises:
+        OmniError: The video is unreadable, or the folder holds the run of another video.
+    """
+    if _can_resume_without_video(path, folder, config):
+        return None
+    source = open_configured_video(path, config.data)
+    if other := find_other_video(source, folder):
+        raise OmniError(
+            f"{folder} holds the run of another video, {other}, not of {source.path}: choose "
+            "another folder with -o"
+        )
+    _warn_if_time_is_last(source)
+    return source
+
+
 def open_inputs(
-    video: Path | str,
+    video: VideoSource | Path | str,
     folder: Path,
     config: Config,
     masks: MaskSource = None,
@@ -136,7 +167,7 @@ def open_inputs(
     """Open a video and its masks, and validate the other inputs against it.
 
     Args:
-        video: Video file, folder of frames or pattern.
+        video: Video file, folder of frames or pattern, or a result of `open_run_video`.
         folder: Run folder, which need not exist.
         config: Settings of the run.
         masks: Object masks of some or all frames, or "none" to drop those of the run.
@@ -149,27 +180,23 @@ def open_inputs(
             holds the run of another video.
     """
     weights = config.flow.weights, config.descriptors.weights
-    ProtectedInputs(video, masks, queries, matches, *weights).check_run_folders(folder)
-    path = Path(video)
-    if _can_resume_without_video(path, folder, config):
+    path = video.path if isinstance(video, VideoSource) else Path(video)
+    ProtectedInputs(path, masks, queries, matches, *weights).check_run_folders(folder)
+    source = video if isinstance(video, VideoSource) else open_run_video(path, folder, config)
+    timeline = (source or Store(folder)).timeline
+    region = source.region(config.data.resolution) if source else Store(folder).region
+    check_output_frame(config, len(timeline.times))
+    points = queries
+    if isinstance(points, Path | str):
+        points = read_queries(points, timeline, region.video)[0]
+    if points is not None:
+        check_queries(points, len(timeline.times), region)
+    if source is None:
         if masks is not None or objects:
             option = "--object" if objects else "--masks"
             raise OmniError(f"{path} does not exist, but {option} needs it: restore the video")
         log.warning("%s no longer exists: using the frames stored in %s", path, folder)
-        return Inputs(folder, config, None)
-    source = open_configured_video(path, config.data)
-    if other := find_other_video(source, folder):
-        raise OmniError(
-            f"{folder} holds the run of another video, {other}, not of {source.path}: choose "
-            "another folder with -o, or delete the existing run folder"
-        )
-    _warn_if_time_is_last(source)
-    check_output_frame(config, source.num_frames)
-    points = queries
-    if isinstance(points, Path | str):
-        points = read_queries(points, source.timeline, source.size)[0]
-    if points is not None:
-        check_queries(points, source.num_frames, source.region(config.data.resolution))
+        return Inputs(folder, config, None, points=points)
     labels: dict[int, np.ndarray] | None
     if str(masks) == "none" and not objects:
         masks, labels = None, {}
@@ -230,17 +257,41 @@ def _can_resume_without_video(video: Path, folder: Path, config: Config) -> bool
 
 
 def find_other_video(source: VideoSource, folder: Path) -> str | None:
-    """Return the name of a run's video, unless that is `source` or an earlier version of it."""
+    """Return the name of a run's video, unless that is `source` or an earlier version of it.
+
+    A video is recognized by its content wherever it is, and a new version, which is announced, by
+    its place.
+    """
     recorded = read_source_record(folder)
     name = recorded.get("name")
     if not isinstance(name, str) or recorded.get("fingerprint") == source.fingerprint:
         return None
     if "video" not in read_json(RunPaths(folder).manifest):
         return None  # no frames were ever stored, so there is no work to lose
-    same_path = (
-        name == source.path.name and recorded.get("place", source.path_hash) == source.path_hash
-    )
-    return None if same_path else name
+    with suppress(OmniError):  # the fingerprint covers the frames that the run has selected
+        open_source_video(folder, source.path)
+        return None
+    if os.path.realpath(source.path) not in map(os.path.realpath, _list_video_paths(folder)):
+        return name
+    log.warning("%s has changed on disk: computing %s again", source.path, folder)
+    return None
+
+
+def _list_video_paths(folder: Path) -> list[Path]:
+    record = read_source_record(folder)
+    return find_recorded([record.get("path"), record.get("full_path")], folder)
+
+
+def warn_about_changed_files(folder: Path) -> None:
+    """Warn if the masks or the imported tracks of a run are no longer those on disk."""
+    options = SavedOptions.read(folder)
+    for name, file in (("masks", options.masks), ("matches", options.matches)):
+        if file and file.has_changed(folder):
+            log.warning(
+                "%s has changed on disk, but %s still uses the old content: give it to "
+                "`omni optimize` with --%s",
+                *(file.find(folder), folder, name),
+            )
 
 
 def open_source_video(
@@ -256,23 +307,26 @@ def open_source_video(
     Raises:
         OmniError: The video is missing, or differs from the one that was preprocessed.
     """
-    record = read_source_record(folder)
-    recorded_path = record.get("path", record.get("name", ""))
-    path = Path(video or folder / str(recorded_path))
-    try:
-        source = open_configured_video(path, resolve_settings(folder).data)
-    except OmniError:
-        if video:
-            raise
-        raise OmniError(
-            f"the video of {folder} is not at {path}: give its new path with {remedy}"
-        ) from None
-    if record.get("fingerprint", source.fingerprint) != source.fingerprint:
-        raise OmniError(f"{path} is not the video of {folder}: give the original with {remedy}")
-    return source
+    paths = [Path(video)] if video else _list_video_paths(folder) or [folder]
+    problem = f"the video of {folder} is not at {paths[0]}: give its new path with {remedy}"
+    for path in paths:
+        try:
+            source = open_configured_video(path, resolve_settings(folder).data)
+        except OmniError:
+            if video:
+                raise
+            continue
+        if read_source_record(folder).get("fingerprint") in (None, source.fingerprint):
+            return source
+        change = "" if video else "has changed on disk, and "
+        problem = f"{path} {change}is not the video of {folder}: give the original with {remedy}"
+        break
+    raise OmniError(problem)
 
 
-def open_tracked_video(folder: Path, video: VideoSource | None = None) -> VideoSource:
+def open_tracked_video(
+    folder: Path, data: DataConfig, video: VideoSource | None = None
+) -> VideoSource:
     """Open a run's video, unless it is given, without any pattern that preprocessing removed.
 
     Raises:
@@ -280,7 +334,7 @@ def open_tracked_video(folder: Path, video: VideoSource | None = None) -> VideoS
     """
     remedy = f"`omni preprocess VIDEO -o {folder}`, which keeps all results"
     video = video or open_source_video(folder, remedy=remedy)
-    if Store(folder).meta("frames").get("fixed_pattern"):
+    if data.remove_fixed_pattern:
         return remove_sensor_pattern(video.contrast_enhanced())
     return video
 

@@ -12,11 +12,17 @@ from omni.field.checkpoint import load_checkpoint
 from omni.field.progress import load_windows
 from omni.io.protection import ProtectedInputs
 from omni.io.video.source import VideoSource
-from omni.pipeline.inputs import check_output_frame, default_folder, open_source_video
+from omni.pipeline.inputs import (
+    check_output_frame,
+    default_folder,
+    open_source_video,
+    warn_about_changed_files,
+)
 from omni.pipeline.run import Run
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.device import choose_device
 from omni.storage.layout import RunPaths
+from omni.storage.report import announce_other_versions
 from omni.storage.settings import apply_thread_limit, inference_device, resolve_settings
 from omni.storage.store import Store
 
@@ -57,6 +63,8 @@ def load(
     if isinstance(video, Path | str):
         video = open_source_video(folder, video, "the argument `video`")
     opened = Run(folder, config, inference_device(config, device), video)
+    announce_other_versions(folder)
+    warn_about_changed_files(folder)
     if opened.fitted is None:
         log.warning("%s has no fit: only tracks from optical flow are available", folder)
     if "cutouts" in opened.store.pending:

@@ -16,16 +16,23 @@ from omni.correspondences.imported.conversion import Layout, Matches, MatchesOrd
 from omni.errors import OmniError, reject_options
 from omni.geometry.queries import QueryOrder
 from omni.io.mask_arrays import MaskSource
-from omni.io.tracks.api import Tracks
 from omni.io.tracks.queries import Queries, apply_order
 from omni.io.video.arrays import VideoData
 from omni.pipeline.estimate import Work
-from omni.pipeline.inputs import Inputs, locate_video, open_inputs
+from omni.pipeline.inputs import (
+    Inputs,
+    locate_video,
+    open_inputs,
+    open_run_video,
+    warn_about_changed_files,
+)
 from omni.pipeline.loading import open_preprocessed
 from omni.pipeline.outputs.flow_tracks import write_flow_tracks, write_preliminary_tracks
-from omni.pipeline.outputs.previews import visualize
-from omni.pipeline.outputs.quality import log_quality, record_quality
-from omni.pipeline.outputs.track_files import write_tracks
+from omni.pipeline.outputs.logs import update_logs
+from omni.pipeline.outputs.previews import update_previews
+from omni.pipeline.outputs.quality import log_quality, read_quality, record_quality
+from omni.pipeline.outputs.track_files import check_dense, write_dense_tracks, write_tracks
+from omni.pipeline.remembering import Memory, Options
 from omni.pipeline.run import Run
 from omni.pipeline.stages.correspondences import compute_long_tracks
 from omni.pipeline.stages.fitting import fit_field, refit_field
@@ -37,9 +44,10 @@ from omni.runtime.device import has_unusable_gpu
 from omni.runtime.files import remove
 from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
+from omni.storage.options import DensePixels
+from omni.storage.report import announce_other_versions
 from omni.storage.settings import keep_preprocessing_settings, resolve_settings, save_settings
 from omni.storage.store import Store
-from omni.tracking.visibility.lost_tracks import warn_about_lost_tracks
 
 __all__ = ["Video", "fit", "optimize", "preprocess_video", "run_stages", "track"]
 
@@ -51,14 +59,7 @@ Video: TypeAlias = VideoData | Run
 _FIXED_SETTINGS_REASON = "an open Run keeps its settings (pass its folder to change them)"
 
 
-def run_stages(
-    inputs: Inputs,
-    queries: Queries,
-    other: OtherTracker,
-    refit: bool,
-    previews: bool,
-    cluster: Cluster | None,
-) -> Run:
+def run_stages(inputs: Inputs, options: Options, previews: bool, cluster: Cluster | None) -> Run:
     """Run the stages of `optimize` in order; see there for the arguments.
 
     Each stage leaves its result in the run folder, and is skipped if that is up to date.
@@ -72,21 +73,28 @@ def run_stages(
             write_preliminary_tracks(store, config, inputs.points)
         store = preprocessing.find_objects()
         # 2. Correspondences: matches.npz, long_tracks/
-        import_matches(store, config, other, inputs.video)
+        import_matches(store, config, options.other, inputs.video)
+        warn_about_changed_files(folder)
         long_tracks = compute_long_tracks(store, config, cluster)
         # 3. Field: checkpoint.safetensors
         fit_field(store, config, long_tracks, cluster)
         # 4. Tracks: tracks.npz
         run = Run(folder, config, video=inputs.video)
-        write_tracks(run, queries)
-        if previews or refit:  # they take a while longer
+        write_tracks(run, options.queries)
+        if previews or options.refit or options.dense:  # they take a while longer
             log.info("the tracks are ready: %s", run.paths.tracks)
-        if refit:
+        if options.refit:
             _refit(folder, config, cluster)
+        elif {"refit", "refit-with-edits", "all"} & set(options.reset):
+            remove(RunPaths(run.paths.refit).edit_log)  # deactivates the refit
         # 5. Quality summary and previews: report.json, overlay.mp4, tensorboard/
-        quality = record_quality(run)
+        quality = read_quality(run) or record_quality(run)
         if previews:
-            visualize(run, inputs.video, precomputed=Tracks.load(run.paths.tracks))
+            update_previews(run, inputs.video, run.paths.tracks)
+        else:
+            update_logs(run)
+    if options.dense:  # 6. dense.npz, which has a lock and an estimate of its own
+        write_dense_tracks(run, options.dense)
     log_quality(quality)
     return run
 
@@ -109,11 +117,13 @@ def optimize(
     order: QueryOrder = "tyx",
     previews: bool = True,
     cluster: Cluster | None = None,
+    dense: DensePixels | bool = False,
+    reset: Sequence[str] = (),
 ) -> Run:
     """Preprocess a video, compute its long tracks, fit its field, and export the tracks.
 
-    The first three stages resume after an interruption, and are skipped if they are up to date.
-    `tracks.npz` and the preview videos are always rewritten.
+    Every stage and output is skipped if it is up to date, and long ones resume if interrupted.
+    A run remembers all arguments that determine its results, and logs those that it reuses.
 
     Args:
         video: Video file, folder of frames or pattern; or a NumPy array or torch tensor of shape
@@ -129,7 +139,7 @@ def optimize(
         matches: Another tracker's `Tracks`, or a file of them, to supervise the fit and correct
             all tracks. None keeps the run's imported tracks, and "none" drops them.
         queries: (N, 3) points (t, y, x), or a CSV or .npz file of points, whose tracks are written
-            to `tracks.npz`. Defaults to a grid.
+            to `tracks.npz`. Defaults to those of the run, or else to a grid.
         refit: Whether to fit a second field that is also supervised by manual pins; see `fit`.
         objects: One point (t, y, x) or box (t, y0, x0, y1, x1) per object, instead of `masks`.
             SAM 2 segments them and assigns the labels 1, 2, ... in this order.
@@ -147,6 +157,9 @@ def optimize(
         order: Convention of an array of queries; see `Run.tracks`.
         previews: Whether to write the preview videos and preliminary tracks.
         cluster: An `omni.Cluster` that computes the optical flow, the long tracks and the fit.
+        dense: Whether to write every pixel of the first frame, or other pixels, to `dense.npz`.
+        reset: Remembered options to return to their defaults: "all", or some of "config", "frames",
+            "region", "colorspace", "fps", "masks", "queries", "matches", "refit" and "dense".
 
     Returns:
         The finished run, which can track any point of any frame.
@@ -156,13 +169,17 @@ def optimize(
     """
     queries = apply_order(queries, order)
     other = OtherTracker(matches, tracker, Layout(matches_size, matches_order, matches_frames))
-    inputs = _open_arguments(video, run, config, overrides, masks, objects, queries, other)
+    pixels = DensePixels() if dense is True else dense or None
+    given = Options(config, overrides, masks, objects, queries, other, refit, pixels, reset)
+    inputs, options = _open_arguments(
+        video, run, given, ["masks", "queries", "matches", "refit", "dense"]
+    )
     if inputs.config.device == "auto" and has_unusable_gpu():
         log.warning(
             "found an NVIDIA GPU, but torch %s cannot use it: get a CUDA build from pytorch.org",
             torch.__version__,
         )
-    return run_stages(inputs, queries, other, refit, previews, cluster)
+    return run_stages(inputs, options, previews, cluster)
 
 
 @validate_arguments
@@ -177,6 +194,7 @@ def track(
     order: QueryOrder = "tyx",
     previews: bool = True,
     cluster: Cluster | None = None,
+    reset: Sequence[str] = (),
 ) -> Run:
     """Track points by chaining optical flow, without fitting a motion field.
 
@@ -186,12 +204,13 @@ def track(
         config: Settings, preset name or YAML file; see `optimize` for the default.
         overrides: Settings of the form `section.key=value`, applied last.
         masks: Object masks; see `optimize`.
-        queries: (N, 3) points (t, y, x), or a CSV or .npz file of points. Defaults to a grid.
+        queries: (N, 3) points (t, y, x), or a CSV or .npz file of points; see `optimize`.
         objects: One point (t, y, x) or box (t, y0, x0, y1, x1) per object, instead of `masks`.
             SAM 2 segments them and assigns the labels 1, 2, ... in this order.
         order: Convention of an array of queries; see `Run.tracks`.
         previews: Whether to write the preview videos and preliminary tracks.
         cluster: An `omni.Cluster` that computes the optical flow.
+        reset: Remembered options to return to their defaults; see `optimize`.
 
     Returns:
         The run, which can track any point. The tracks of the queries are in `run.paths.chains`.
@@ -200,7 +219,8 @@ def track(
         OmniError: An input or setting is invalid, a resource is unavailable, or the run is locked.
     """
     queries = apply_order(queries, order)
-    inputs = _open_arguments(video, run, config, overrides, masks, objects, queries, OtherTracker())
+    given = Options(config, overrides, masks, objects, queries, reset=reset)
+    inputs, options = _open_arguments(video, run, given, ["masks", "queries"])
     outputs: list[Work] = ["chains", "previews"] if previews else ["chains"]
     with start_run(inputs, inputs.config, cluster, outputs) as preprocessing:
         store = preprocessing.compute_flow()
@@ -209,14 +229,13 @@ def track(
         preprocessing.find_objects()
         opened = Run(inputs.folder, inputs.config, video=inputs.video)
         unfitted = opened.without_fit()  # the folder may hold an earlier fit
-        write_flow_tracks(unfitted, queries)
+        write_flow_tracks(unfitted, options.queries)
         remove(opened.paths.preliminary)
-        tracks = Tracks.load(opened.paths.chains)
-        if queries is not None:
-            warn_about_lost_tracks(tracks, unfitted.predictor.rules)
-        quality = record_quality(unfitted)
+        quality = read_quality(unfitted) or record_quality(unfitted)
         if previews:
-            visualize(unfitted, inputs.video, None if queries is None else tracks, tracks)
+            update_previews(
+                unfitted, inputs.video, opened.paths.chains, options.queries is not None
+            )
     log_quality(quality)
     return opened
 
@@ -230,6 +249,7 @@ def preprocess_video(
     masks: Path | str | None = None,
     objects: Objects = (),
     cutouts: bool = True,
+    reset: Sequence[str] = (),
 ) -> Run:
     """Compute and store frames, masks, optical flow and consistency maps.
 
@@ -239,10 +259,10 @@ def preprocess_video(
     Raises:
         OmniError: An input or setting is invalid, a resource is unavailable, or the run is locked.
     """
-    folder = Path(run)
-    settings = resolve_settings(folder, config, overrides)
-    preprocess(open_inputs(video, folder, settings, masks, objects=objects), settings, cutouts)
-    return Run(folder, settings)
+    given = Options(config, overrides, masks, objects, reset=reset)
+    inputs, _ = _open_arguments(video, run, given, ["masks"])
+    preprocess(inputs, inputs.config, cutouts)
+    return Run(inputs.folder, inputs.config)
 
 
 @validate_arguments
@@ -276,7 +296,7 @@ def fit(
         reject_options(_FIXED_SETTINGS_REASON, config=config, set=overrides)
         opened, saved = run, run.saved_config
     else:
-        saved = resolve_settings(Path(run), config, overrides)
+        saved = Memory(Path(run), Options(config, overrides), []).config
         if RunPaths(Path(run)).config.is_file():
             saved = keep_preprocessing_settings(saved, resolve_settings(Path(run)), overrides)
         opened = open_preprocessed(Path(run), saved)
@@ -292,40 +312,43 @@ def fit(
         fit_field(store, settings, compute_long_tracks(store, settings, cluster), cluster)
         if refit:
             _refit(opened.folder, settings, cluster)
+        update_logs(Run(opened.folder, saved, "cpu"))
     return opened
 
 
 def _open_arguments(
-    video: Video,
-    run: Run | Path | str | None,
-    config: Config | str | None,
-    overrides: Sequence[str],
-    masks: MaskSource,
-    objects: Objects,
-    queries: Queries,
-    other: OtherTracker,
-) -> Inputs:
-    """Resolve the settings, open the video and validate all inputs before any work starts."""
+    video: Video, run: Run | Path | str | None, given: Options, groups: Sequence[str]
+) -> tuple[Inputs, Options]:
+    """Add what the run remembers (see `Memory`), and validate all inputs before any work starts."""
     if isinstance(video, Run):
         video, run = video.video.path, video if run is None else run
     if isinstance(run, Run):
         run.reload()  # its files are about to change
         run = run.folder
     with locate_video(video, run) as (path, folder):
-        settings = resolve_settings(folder, config, overrides)
-        inputs = open_inputs(path, folder, settings, masks, queries, other.matches, objects)
-        other.check(inputs.video)
-    return inputs
+        announce_other_versions(folder)
+        memory = Memory(folder, given, groups)
+        source = open_run_video(path, folder, memory.config)
+        timeline = (source or Store(folder)).timeline
+        options = memory.recall(timeline, source is not None)
+        files = options.masks, options.queries, options.other.matches
+        inputs = open_inputs(source or path, folder, memory.config, *files, options.objects)
+        options.other.check(source)
+        if options.dense:
+            check_dense(options.dense, inputs)
+    return memory.update(options, inputs), options
 
 
 def _finish_preprocessing(run: Run, saved: Config, cluster: Cluster | None) -> Store:
-    """Complete the preprocessing that other commands left pending, which would outdate a fit."""
-    if not run.store.pending:
-        return run.store
+    """Complete the preprocessing that is pending or from another version, and outdates a fit."""
+    warn_about_changed_files(run.folder)
+    is_pending = announce_other_versions(run.folder) or run.store.pending
     try:
         video = run.video
     except OmniError:
         log.warning("the video of %s has moved or changed: fitting what is stored", run.folder)
+        return run.store
+    if not is_pending:
         return run.store
     return preprocess(Inputs(run.folder, run.config, video), saved, cluster=cluster)
 

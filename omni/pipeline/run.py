@@ -7,7 +7,7 @@
 import copy
 import logging
 from collections.abc import Callable
-from dataclasses import asdict, replace
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Literal, TypeVar, cast
@@ -30,13 +30,13 @@ from omni.io.tracks.queries import Queries, apply_order, read_queries
 from omni.io.video.source import VideoSource
 from omni.pipeline.inputs import open_source_video, open_tracked_video
 from omni.pipeline.stages.correspondences import LongTrackFiles, locate_long_tracks
+from omni.pipeline.stages.fit_key import hash_fit
 from omni.pipeline.stages.matches import load_matches
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.device import choose_device
 from omni.runtime.isolation import isolate_methods
 from omni.storage.layout import RunPaths
 from omni.storage.report import read_report
-from omni.storage.stage import FIT
 from omni.storage.store import Store
 from omni.tracking.dense import make_grid_predictor
 from omni.tracking.edits.explanation import Explanation, explain_track
@@ -179,7 +179,7 @@ class Run:
             return None
 
         def load() -> LoadedFit | None:
-            key = FIT.key(self.store.keys, self.config, *map(asdict, pins))
+            key = hash_fit(self.store, self.config, pins)
             return load_fit(path, key, self.store, self.device)
 
         return self._cached(path, load)
@@ -227,7 +227,7 @@ class Run:
     @property
     def original_frames(self) -> OriginalFrames:
         """The frames in which tracks are refined. The first query decodes them for all others."""
-        opener = partial(open_tracked_video, self.folder.absolute(), self._video)
+        opener = partial(open_tracked_video, self.folder.absolute(), self.config.data, self._video)
         return self._cached("originals", lambda: OriginalFrames(opener, self.store.region))
 
     @original_frames.setter

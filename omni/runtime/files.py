@@ -19,12 +19,14 @@ __all__ = [
     "atomic_path",
     "describe_file",
     "file_crc32",
+    "find_recorded",
     "format_bytes",
     "is_intact",
     "make_folder",
     "make_write_error",
     "read_json",
     "reject_folder",
+    "record_path",
     "remove",
     "remove_others",
     "replace",
@@ -269,3 +271,19 @@ def format_bytes(count: float) -> str:
     ('2.5 MB', '0.3 GB')
     """
     return f"{count / 1e9:.1f} GB" if count >= 1e8 else f"{count / 1e6:.1f} MB"
+
+
+def record_path(path: Path, folder: Path) -> list[str]:
+    """Return a path relative to a folder and in full, so that it survives a move of either."""
+    full = os.path.join(os.path.realpath(path.parent), path.name)
+    try:
+        return [Path(os.path.relpath(full, os.path.realpath(folder))).as_posix(), full]
+    except ValueError:  # different drives on Windows
+        return [full, full]
+
+
+def find_recorded(recorded: Iterable[object], folder: Path) -> list[Path]:
+    """Return the distinct places to which an untrusted result of `record_path` may refer."""
+    names = (name for name in recorded if isinstance(name, str) and "\0" not in name)
+    base = Path(os.path.realpath(folder))
+    return list(dict.fromkeys(Path(os.path.normpath(base / name)) for name in names))

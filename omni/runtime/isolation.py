@@ -1,7 +1,7 @@
 """The boundary of the public API, at which omni's global state replaces that of its caller.
 
 Within a public call, torch and NumPy have their default modes. After it, and between the items of
-an iterator that it returns, the caller has its own modes, random numbers and thread count back.
+an iterator that it returns, the caller has its own modes and thread count back.
 Only the outermost call does this, so public functions can call each other cheaply.
 """
 
@@ -90,8 +90,6 @@ class _ProcessState:
     def _replace(self) -> None:
         import torch
 
-        # Layers draw their initial weights from the CPU's generator. Nothing uses that of a GPU.
-        self._restore.callback(torch.set_rng_state, torch.get_rng_state())
         try:
             precision = torch.get_float32_matmul_precision()
         except RuntimeError:  # the caller has set it for single backends

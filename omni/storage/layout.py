@@ -24,6 +24,7 @@ class RunPaths:
         tracks: Tracks exported after the fit.
         plate: Copy of the video for the viewer.
         inputs: Paths of the masks, queries and matches that the run was given.
+        options: Options that the run remembers, besides its settings.
         report: Timings and statistics of the stages.
         lock: Lock held by the process that writes the run.
         tensorboard: Folder of the TensorBoard event files.
@@ -56,6 +57,7 @@ class RunPaths:
         self.tracks = folder / "tracks.npz"
         self.plate = folder / "plate.mp4"
         self.inputs = folder / "inputs.json"
+        self.options = folder / "options.json"
         self.report = folder / "report.json"
         self.lock = folder / "lock"
         self.tensorboard = folder / "tensorboard"

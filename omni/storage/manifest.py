@@ -64,6 +64,7 @@ class _FlowMeta(_Record):
     provider: str
     pairs: list[_IndexPair]
     size: _IndexPair
+    skipped_repairs: list[str] = []
 
 
 class _ConsistencyMeta(_Record):

@@ -12,11 +12,13 @@ from typing import Annotated, Any
 import psutil
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
+import omni
 from omni.errors import OmniError
 from omni.runtime.files import describe_file, read_json, write_atomic
 from omni.storage.layout import RunPaths
 
 __all__ = [
+    "announce_other_versions",
     "read_output_key",
     "read_report",
     "record_estimate",
@@ -44,6 +46,7 @@ class _HeldOutErrors(_Record):
 
 class _StageReport(_Record):
     seconds: float
+    version: str = ""
     cpu_seconds: float = 0
     peak_memory_mb: float
     held_out: list[_HeldOutErrors] = []
@@ -51,6 +54,7 @@ class _StageReport(_Record):
     reliable: float = 0
     frames: dict[str, float] = {}
     summary: list[str] = []
+    warnings: list[str] = []
 
 
 class _Output(_Record):
@@ -86,6 +90,7 @@ def record_stage(run: Path, stage: str, key: str = "") -> Iterator[dict[str, Any
         previous = stages.get(stage, {})
         if not key or previous.get("key") != key:
             previous = {}
+        record["version"] = previous.get("version", "") if previous else omni.__version__
         record["peak_memory_mb"] = max(record["peak_memory_mb"], previous.get("peak_memory_mb", 0))
         record["seconds"] = round(previous.get("seconds", 0) + time.monotonic() - start, 2)
         cpu_seconds = previous.get("cpu_seconds", 0) + max(0, _measure_cpu_seconds() - cpu_start)
@@ -99,6 +104,19 @@ def record_stage(run: Path, stage: str, key: str = "") -> Iterator[dict[str, Any
                 _write_report(run, report)
             except OmniError as error:
                 log.warning("%s", error)
+
+
+def announce_other_versions(run: Path) -> bool:
+    """Log which other versions of omni made a run's stored stages, and return whether any did."""
+    stages = read_report(run).get("stages", {}).values()
+    versions = {stage.get("version", "") for stage in stages if "key" in stage} - {omni.__version__}
+    if versions:
+        log.warning(
+            "%s has results of omni version %.80s, and this is %s: `omni optimize` and `omni fit` "
+            "compute again the stages whose code has changed, and keep the others",
+            *(run, " and ".join(sorted(v or "(unknown)" for v in versions)), omni.__version__),
+        )
+    return bool(versions)
 
 
 def record_output(path: Path, key: str) -> None:

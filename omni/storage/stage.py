@@ -1,6 +1,6 @@
 """The stages of a run, and the rule that tells whether a stored result is up to date.
 
-A stage declares the stages that it reads and the settings that it uses. Their hash is its *key*.
+A stage declares the stages that it reads, its settings and its version. Their hash is its *key*.
 Every result is stored with its key, and is up to date if it is intact and its key is the current
 one. A change thus outdates exactly the stages that depend on it. File dates play no part.
 
@@ -31,6 +31,7 @@ class Stage:
         name: Name of its files, and of its entry in `report.json`.
         inputs: Stages whose results it reads.
         settings: Settings that it uses, such as "sampling.num_tracks", or whole sections.
+        version: Version of its code. Raise it whenever the same inputs give another result.
 
     Examples:
         >>> stage = Stage("brightness", inputs=(FRAMES,), settings=("seed",))
@@ -43,6 +44,7 @@ class Stage:
     name: str
     inputs: tuple["Stage", ...] = ()
     settings: tuple[str, ...] = ()
+    version: int = 1
 
     def key(self, keys: Mapping[str, str], config: Config | None, *arguments: object) -> str:
         """Hash everything that determines the result.
@@ -55,7 +57,8 @@ class Stage:
         """
         inputs = [keys[s.name] if s.name in keys else s.key(keys, config) for s in self.inputs]
         settings = [_read_setting(config, name) for name in self.settings]
-        return digest(self.name, inputs, settings, arguments)
+        name = self.name if self.version == 1 else f"{self.name} {self.version}"
+        return digest(name, inputs, settings, arguments)
 
 
 def _read_setting(config: Config | None, name: str) -> object:
@@ -81,7 +84,7 @@ PREPROCESSING = FRAMES, MASKS, DESCRIPTORS, FLOW, EVIDENCE, CHAINED, OBJECTS, CU
 TRACKER = Stage("tracker", (FRAMES,), ("seed", "sampling.num_tracks"))
 MATCHES = Stage("matches")
 
-# Optimization. The pins of a refit are arguments of its key.
+# Optimization. `omni.pipeline.stages.fit_key` adds the windows, and the pins of a refit.
 LONG_TRACKS = Stage(
     "long_tracks",
     (EVIDENCE, CHAINED, DESCRIPTORS, CUTOUTS, MATCHES),
@@ -92,4 +95,8 @@ FIT = Stage("fit", (LONG_TRACKS,), ("model", "sampling", "loss", "optim", "flow.
 # Tracks of queries, without and with the fit.
 CHAINS = Stage("chains", (*PREPROCESSING, MATCHES), ("data.fps", "tracking"))
 TRACKS = Stage("tracks", (CHAINS, FIT), ("output.source",))
-DENSE = Stage("dense", (TRACKS,), ("output.frame", "output.chunk"))
+DENSE = Stage("dense", (TRACKS,), ("output.frame",))
+QUALITY = Stage("quality", (TRACKS,))
+PREVIEWS = Stage(
+    "previews", (TRACKS,), ("output.grid", "output.render_side", "output.render_frames")
+)

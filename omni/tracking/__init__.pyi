@@ -8,3 +8,4 @@ from .interface import TrackEstimate as TrackEstimate
 from .refinement.alignment import PatchAligner as PatchAligner
 from .refinement.alignment import PatchPose as PatchPose
 from .refinement.alignment import Sampler as Sampler
+from .refinement.refiner import Templates as Templates

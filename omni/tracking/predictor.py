@@ -24,7 +24,7 @@ from omni.runtime.memory import require_memory
 from omni.runtime.progress import Progress, fractional_progress, no_progress
 from omni.runtime.threads import chunk_slices
 from omni.tracking.interface import TrackEstimate, WindowTracker
-from omni.tracking.refinement.refiner import Refiner
+from omni.tracking.refinement.refiner import Refiner, Templates, list_key_frames
 from omni.tracking.visibility.rules import Origins, VisibilityRules
 
 __all__ = ["UNREACHED", "Block", "Points", "TrackPredictor"]
@@ -73,11 +73,13 @@ class Points(ArrayRecord):
         origins: Where they start.
         shift: (N, 2) offsets of the queries from their refined tracks, if they lie between frames.
         state: What their tracker keeps in that window.
+        templates: Those with which their refinement enters it; None in their own window.
     """
 
     origins: Origins
     shift: Tensor
     state: Any
+    templates: Templates | None = None
 
 
 class TrackPredictor:
@@ -312,10 +314,18 @@ class TrackPredictor:
 
     def _hand_over(self, points: Any, window: int, successor: int) -> Any:
         """Continue a result of `_start` in the next window."""
-        return self._map_chunks(
-            points,
-            lambda part: replace(part, state=self.tracker.hand_over(part.state, window, successor)),
-        )
+        span, step = self.tracker.windows.spans[window], 1 if successor > window else -1
+
+        def hand_over_chunk(part: Points) -> Points:
+            templates = None
+            if refiner := self.load_refiner():
+                templates = self._refine(refiner, part, window, np.array([span[::step][-1]]))[1][
+                    step
+                ]
+            state = self.tracker.hand_over(part.state, window, successor)
+            return replace(part, state=state, templates=templates)
+
+        return self._map_chunks(points, hand_over_chunk)
 
     def _track_blocks(
         self,
@@ -380,18 +390,37 @@ class TrackPredictor:
         """Track points to ascending times (M,), along a spline through their refined positions."""
         origins, device = points.origins, self.tracker.device
         frames, weights = weight_frames(self.tracker.windows.spans[window], times, device)
-        all_times, columns = np.unique(np.r_[frames, times], return_inverse=True)
-        both = self.tracker.track(points.state, window, home, all_times)
-        whole, requested = torch.from_numpy(columns).to(device).split([len(frames), len(times)])
-        tracks = refiner.refine(origins.frame, origins.xy, frames, both.select_times(whole))
+        tracks = self._refine(refiner, points, window, frames)[0]
         if not np.array_equal(frames, times):
             shares = weights.clamp(min=0) / weights.clamp(min=0).sum(1, keepdim=True)
             ellipses = {
                 k: getattr(tracks, k) @ shares.T for k in ("sigma", "aspect", "correlation")
             }
-            tracks = replace(both.select_times(requested), xy=weights @ tracks.xy, **ellipses)
+            between = self.tracker.track(points.state, window, home, times)
+            tracks = replace(between, xy=weights @ tracks.xy, **ellipses)
         near_query = (1 - origins.measure_elapsed(times)).clamp(min=0)[..., None]
         return replace(tracks, xy=tracks.xy + near_query * points.shift[:, None])
+
+    def _refine(
+        self, refiner: Refiner, points: Points, window: int, frames: np.ndarray
+    ) -> tuple[TrackEstimate, dict[int, Templates]]:
+        """Apply `Refiner.refine` to ascending frames (F,), by way of the window's key frames."""
+        windows, queries = (
+            self.tracker.windows,
+            Templates.at_queries(points.origins.frame, points.origins.xy),
+        )
+        latest, span = (
+            queries if points.templates is None else points.templates,
+            windows.spans[window],
+        )
+        visited = np.r_[frames, latest.frame.cpu().numpy()].clip(span[0], span[-1])
+        all_frames = np.union1d(frames, list_key_frames(visited.min(), visited.max()))
+        home = int(windows.find(float(points.origins.time[0])))
+        coarse = self.tracker.track(points.state, window, home, all_frames.astype(float))
+        tracks, ends = refiner.refine(queries, latest, all_frames, coarse)
+        return tracks.select_times(
+            torch.from_numpy(all_frames.searchsorted(frames)).to(self.tracker.device)
+        ), ends
 
     def _stay(self, queries: np.ndarray, times: np.ndarray) -> TrackEstimate:
         """Return the tracks of queries (N, 3) at times (M,) that they cannot be followed to."""

@@ -9,6 +9,7 @@ import numpy as np
 import torch
 
 from omni.config import Config, to_yaml
+from omni.config.merging import flatten_settings
 from omni.field.model.field import Field
 from omni.field.model.volume import activate
 from omni.field.motion import MotionField
@@ -49,11 +50,12 @@ class Summaries:
         folder: The run's `tensorboard` folder.
         config: Run configuration, which is logged as text.
         step: Step at which training resumes. Existing events of later steps are discarded.
+        suffix: End of the name of the new event file.
     """
 
-    def __init__(self, folder: Path, config: Config, step: int | None = None):
-        self.writer = TensorBoardWriter(folder, purge_step=step + 1 if step else step)
-        self.config = config
+    def __init__(self, folder: Path, config: Config, step: int | None = None, suffix: str = ""):
+        self.writer = TensorBoardWriter(folder, step + 1 if step else step, suffix)
+        self.config, self._name = config, "/".join(folder.resolve().parts[-3:-1])
 
     def __enter__(self) -> "Summaries":
         return self
@@ -96,23 +98,37 @@ class Summaries:
             "field/surface", vertices.reshape(-1, 3), rendered.reshape(-1, 3), step
         )
 
-    def log_results(self, step: int, store: Store, tracks: Tracks, report: dict[str, Any]) -> None:
-        """Log a track animation, the configuration and the report of a finished run."""
+    def log_tracks(self, step: int, store: Store, tracks: Tracks) -> None:
+        """Log an animation of tracks."""
         stride = -(-len(tracks.tracks) // MAX_ANIMATED_TRACKS)
         subset = tracks.subset(slice(None, None, stride))
         drawn, count = draw_tracks(_iter_frames(store), subset), store.num_frames
         self.writer.add_animation(
             "tracks/animation", drawn, count, step, store.timeline.playback_fps
         )
+
+    def log_results(self, step: int, report: dict[str, Any], quality: dict[str, Any]) -> None:
+        """Log the settings and final scores of a run, and its quality record unless it is empty."""
+        stages = report.get("stages", {})
+        scores = {"final/seconds": sum(record["seconds"] for record in stages.values())}
+        if windows := stages.get("fit", {}).get("held_out"):
+            scores["final/held_out_median_px"] = max(errors["median"] for errors in windows)
+            scores["final/held_out_within_1px"] = min(errors["within_1px"] for errors in windows)
+        if quality:
+            scores["final/reliable"] = quality.get("reliable", 0)
+            scores["final/warnings"] = len(quality.get("warnings", ()))
+            self._log_quality(step, quality)
+        self.writer.add_hparams(flatten_settings(self.config), self._name)
+        self.writer.add_scalars(scores, step)
         self.writer.add_text("run/config", format_yaml_block(to_yaml(self.config)), step)
         self.writer.add_text("run/summary", format_summary_table(report), step)
 
-    def log_quality(self, step: int, quality: dict[str, Any]) -> None:
+    def _log_quality(self, step: int, quality: dict[str, Any]) -> None:
         """Log the summary and the reliable fractions in a report's stage `quality`."""
         lines = [f"- {line}" for line in quality.get("summary", [])]
         self.writer.add_text("quality/summary", "\n".join(lines), step)
         rows = [f"| {frame} | {value:.0%} |" for frame, value in quality.get("frames", {}).items()]
-        table = ["| frame | tracked reliably |", "|---|---|", *rows]
+        table = ["| frame | reliable |", "|---|---|", *rows]
         self.writer.add_text("quality/frames", "\n".join(table), step)
         self.writer.add_scalars({"quality/reliable": quality.get("reliable", 0)}, step)
 

@@ -1,11 +1,12 @@
 """Write TensorBoard event files.
 
-Only built-in dashboards are used (Scalars, Images, Text, Mesh), so any TensorBoard can show them.
+Only built-in dashboards are used (Scalars, Images, Text, Mesh, HParams).
 """
 
 import sys
 import time
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -18,9 +19,10 @@ from tensorboard.compat.proto.summary_pb2 import Summary
 from omni.errors import OmniError
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.io.images.encoding import encode_image
+from omni.runtime.files import remove_others
 from omni.viz.animation import encode_animation
 
-__all__ = ["TensorBoardWriter", "format_yaml_block", "has_event_files"]
+__all__ = ["TensorBoardWriter", "format_yaml_block", "has_event_files", "remove_event_files"]
 
 _MAX_POINTS = 20_000
 _JPEG_QUALITY = 90
@@ -39,12 +41,13 @@ class TensorBoardWriter:
         folder: Log folder. It is created if necessary.
         purge_step: Step at which training resumes. Existing events from this step on are hidden, so
             that curves do not overlap. None appends to them.
+        suffix: End of the name of the new event file.
 
     Raises:
         OmniError: The folder is not writable.
     """
 
-    def __init__(self, folder: Path | str, purge_step: int | None = None):
+    def __init__(self, folder: Path | str, purge_step: int | None = None, suffix: str = ""):
         from torch.utils.tensorboard import SummaryWriter  # only after the marker above
 
         try:
@@ -54,7 +57,9 @@ class TensorBoardWriter:
                 # to mark one too, or the mark of the resumed one would be ignored.
                 purge_step = 0
             _wait_for_new_name(Path(folder))
-            self._writer = SummaryWriter(str(folder), purge_step=purge_step, flush_secs=10)
+            self._writer = SummaryWriter(
+                str(folder), purge_step=purge_step, flush_secs=10, filename_suffix=suffix
+            )
         except OSError as error:
             raise OmniError(
                 f"cannot write TensorBoard files to {folder} ({error.strerror}): "
@@ -96,6 +101,14 @@ class TensorBoardWriter:
     def add_text(self, tag: str, markdown: str, step: int = 0) -> None:
         """Log Markdown text."""
         self._writer.add_text(tag, markdown, step)
+
+    def add_hparams(self, values: Mapping[str, bool | float | str], name: str) -> None:
+        """Log settings to the HParams dashboard, which shows them beside the latest scalars."""
+        from tensorboard.plugins.hparams.summary_v2 import hparams_pb
+
+        # `SummaryWriter.add_hparams` would add a run, and hide the values of other runs.
+        writer: Any = self._writer.file_writer
+        writer.add_summary(hparams_pb(values, trial_id=name))
 
     def add_point_cloud(
         self, tag: str, vertices: np.ndarray, colors: np.ndarray, step: int
@@ -144,6 +157,12 @@ def _wait_for_new_name(folder: Path) -> None:
 def format_yaml_block(text: str) -> str:
     """Wrap YAML text in a Markdown code block."""
     return f"```yaml\n{text.rstrip()}\n```"
+
+
+def remove_event_files(folder: Path, suffix: str = "") -> None:
+    """Remove the event files with a suffix, except any that a TensorBoard on Windows holds open."""
+    with suppress(OSError):
+        remove_others(folder, f"events.out.tfevents.*{suffix}", [])
 
 
 def has_event_files(folder: Path) -> bool:

@@ -65,6 +65,12 @@ _SINGLE_FRAME_TOLERANCE = 2.0
 _MAX_MOVING_ERROR_RATIO = 0.7
 """A region has moved if its flow reduces the photometric error below this fraction."""
 
+_MAX_TEXTURE_ERROR_RATIO, _TEXTURE_NOISE_GRAY_LEVELS = 0.7, 0.05
+"""The same for the fine detail in a window, and the error that is added against rounding."""
+
+_MAX_FAINT_GRAY_LEVELS = 8.0
+"""Largest amplitude of the detail that can pass for unchanged background while it moves."""
+
 _MAX_CACHED_FRAMES = 48
 """Number of cached segmentations, enough to span a long-range frame pair."""
 
@@ -75,12 +81,16 @@ class StaticBackground:
     Args:
         frames: `(T, h, w, 3)` uint8 RGB frames.
         shots: `(T,)` shot ID of each frame.
+        scenery: Whether to look for the background of a static camera.
+        overlays: Whether to look for bars, borders and logos.
     """
 
-    def __init__(self, frames: np.ndarray, shots: np.ndarray):
-        self._overlay = find_overlay(frames)
+    def __init__(
+        self, frames: np.ndarray, shots: np.ndarray, scenery: bool = True, overlays: bool = True
+    ):
+        self._frames, self._overlay = frames, find_overlay(frames) if overlays else None
         backgrounds = dict[int, _BackgroundModel]()
-        for shot in np.unique(shots).tolist():
+        for shot in np.unique(shots).tolist() if scenery else ():
             shot_frames = np.flatnonzero(shots == shot)
             samples = np.unique(
                 np.linspace(0, len(shot_frames) - 1, _NUM_MEDIAN_FRAMES).astype(int)
@@ -99,7 +109,8 @@ class StaticBackground:
         """Return a copy of `flow` that is zero on overlays and on the static background.
 
         The background is only affected while the camera is static. Subpixel flow on textured
-        background is preserved, because it may be real vibration or strain.
+        background is preserved, because it may be real vibration or strain. So is flow that
+        follows a faint texture, such as that of water or of cells.
 
         Args:
             source: Index of the source frame.
@@ -113,6 +124,8 @@ class StaticBackground:
             static = static | (
                 before.background & ~subpixel & ~_find_moving_regions(before, after, flow)
             )
+        if static.any():
+            static = static & ~_follows_texture(self._frames[[source, target]], flow, static)
         return np.where(static[..., None], np.float32(0), flow)
 
 
@@ -123,6 +136,23 @@ class _Segmentation:
     gray: np.ndarray
     textured: np.ndarray
     background: np.ndarray
+
+
+def _follows_texture(frames: np.ndarray, flow: np.ndarray, static: np.ndarray) -> np.ndarray:
+    """Return where `(h, w)` the flow explains the detail of two frames clearly better than rest.
+
+    Only the pixels `static` count, and none near a strong edge, which the filters spread.
+    """
+    first, second = (_high_pass(_blur_to_gray(frame)) for frame in frames)
+    faint = np.maximum(np.abs(first), np.abs(second)) < _MAX_FAINT_GRAY_LEVELS
+    inner = cv2.erode(_as_uint8(faint), np.ones((11, 11), np.uint8)) & static
+    # Both errors are taken at the flow's target. At its source, an occluder would refute rest too.
+    arrived = sample(second, flow)
+    moving, resting = (
+        _local_mean(inner * (np.abs(arrived - v).clip(max=1) + _TEXTURE_NOISE_GRAY_LEVELS))
+        for v in (first, sample(first, flow))
+    )
+    return moving + 1e-3 < _MAX_TEXTURE_ERROR_RATIO * resting
 
 
 def _find_moving_regions(

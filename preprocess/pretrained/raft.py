@@ -10,6 +10,8 @@ import torch.nn.functional as F
 from torch import Tensor, nn
 from torchvision.models import optical_flow
 
+from omni.runtime.seeding import PrivateGenerator
+
 __all__ = ["MIN_SIDE_PX", "FlowNetwork"]
 
 MIN_SIDE_PX = 128
@@ -33,7 +35,8 @@ class FlowNetwork(nn.Module):
 
     def __init__(self, state: dict[str, Tensor], variant: str):
         super().__init__()
-        self.raft = getattr(optical_flow, f"raft_{variant}")(weights=None)
+        with PrivateGenerator():
+            self.raft = getattr(optical_flow, f"raft_{variant}")(weights=None)
         self.raft.load_state_dict(state)
         self._hidden_channels = self.raft.update_block.hidden_state_size
 

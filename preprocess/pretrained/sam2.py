@@ -25,6 +25,7 @@ from omni.geometry.coords import resize_frame
 from omni.preprocess.pretrained.common import IMAGENET_MEAN, IMAGENET_STD, transpose_linear_weights
 from omni.preprocess.pretrained.sam2_memory import Memory, encode_masks, find_objects
 from omni.preprocess.pretrained.weights import read_weights, wrap_load_errors
+from omni.runtime.seeding import PrivateGenerator
 from omni.runtime.threads import chunk_slices
 
 __all__ = ["Embedding", "Sam2"]
@@ -213,7 +214,8 @@ def _load_network(weights: Path, side: int) -> torch.nn.Module:
         settings["vision_config"]["backbone_feature_sizes"] = [[side // k] * 2 for k in (4, 8, 16)]
         settings["memory_attention_rope_feat_sizes"] = [side // 16] * 2
         config = Sam2VideoConfig.from_dict(settings)
-        with no_init_weights():  # random values would take a second, only to be replaced
+        # Random values would take a second, only to be replaced. A few are drawn anyway.
+        with no_init_weights(), PrivateGenerator():
             network: torch.nn.Module = Sam2VideoModel(config)
         network.load_state_dict(read_weights(weights))
     transpose_linear_weights(network)

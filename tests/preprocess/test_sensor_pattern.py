@@ -9,7 +9,7 @@ from footage import SIZE, pan
 
 import omni
 from omni.io.video.source import open_video
-from omni.preprocess.sensor_pattern import remove_sensor_pattern
+from omni.preprocess.sensor_pattern import has_fixed_layer, remove_sensor_pattern
 
 _RNG = np.random.default_rng(1)
 PATTERNS = {
@@ -56,7 +56,7 @@ def test_static_background_is_kept_beside_a_moving_object(tmp_path):
 
 
 @pytest.mark.parametrize("kind", ["pan", "static", "haze", "fast object"])
-def test_other_video_is_unchanged(tmp_path, kind):
+def test_other_video_has_no_fixed_layer(tmp_path, kind):
     scene = pan(8) if kind == "pan" else pan(8, 0, 0)[:, ::-1].copy()
     if kind == "static":
         scene += PATTERNS["pixels"]
@@ -66,13 +66,35 @@ def test_other_video_is_unchanged(tmp_path, kind):
         elif kind == "fast object":
             scene[t, 30:60, 10 * t : 30 + 10 * t] = 10
     video = record(tmp_path, scene)
-    assert remove_sensor_pattern(video) is video
+    assert not has_fixed_layer(video)
+
+
+@pytest.mark.parametrize("period, attenuates", [(4.3, True), (6.1, True), (3.7, False)])
+def test_a_strong_honeycomb_is_detected_and_removed(tmp_path, period, attenuates):
+    (y, x), angles, scene = np.indices(SIZE), 0.2 + np.arange(3) * np.pi / 3, 0.6 * pan(6) + 30
+    comb = sum(np.cos(2 * np.pi / period * (x * np.cos(a) + y * np.sin(a))) for a in angles) / 6
+    video = record(tmp_path, scene * (1 + 0.7 * comb) if attenuates else scene + 80 * comb)
+    assert has_fixed_layer(video)
+    assert (decode(remove_sensor_pattern(video)) - scene)[:, 8:-8, 8:-8].std() < 2.5
+
+
+def test_ground_under_moving_light_rests_and_the_summary_names_the_setting(tmp_path):
+    light = np.stack([cv2.GaussianBlur(frame, (0, 0), 4) for frame in pan(6, 2, 0)]) / 150
+    video = record(tmp_path, (120 + 3 * PATTERNS["pixels"]) * light)
+    run = omni.track(video.path, tmp_path / "run", "draft", ["data.resolution=0"], previews=False)
+    assert np.median(np.ptp(np.load(run.paths.chains)["tracks"][..., 0], axis=1)) < 0.5
+    assert "data.remove_fixed_pattern" in run.report["stages"]["quality"]["warnings"][0]
 
 
 @pytest.mark.slow
 def test_dark_pan_is_tracked_through_the_pattern(tmp_path):
     video = record(tmp_path, 0.1 * pan(4) + PATTERNS["pixels"] + PATTERNS["columns"] / 2)
-    settings = ["data.resolution=0", "threads=1", "flow.workers=1"]
+    settings = [
+        "data.resolution=0",
+        "threads=1",
+        "flow.workers=1",
+        "data.remove_fixed_pattern=true",
+    ]
     queries = np.array([[0, y, x] for y in (35, 60) for x in (50, 90)], np.float32)
     found = omni.track_points(video.path, queries, config="draft", overrides=settings, fit=False)
     truth = queries[:, None, :0:-1] - np.arange(4)[:, None] * [2, 1]

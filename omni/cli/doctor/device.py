@@ -34,12 +34,12 @@ from omni.field.training.update import CapturedUpdate
 from omni.field.windows import plan_windows
 from omni.geometry.coords import length
 from omni.pipeline.stages.correspondences import compute_long_tracks
+from omni.pipeline.stages.fit_key import hash_fit
 from omni.pipeline.stages.fitting import Fit
 from omni.preprocess.flow.raft import RaftFlow
 from omni.preprocess.flow.registry import resolve_provider
 from omni.preprocess.pipeline import prepare
 from omni.preprocess.pretrained.weights import find_weights
-from omni.storage.stage import FIT
 from omni.storage.store import Store
 
 __all__ = ["check_device"]
@@ -175,7 +175,7 @@ class _Comparison:
 
     def _fit(self, config: Config, device: torch.device, name: str) -> Trainer:
         store, config = self.store, replace(config, device=str(device))
-        long_tracks, key = compute_long_tracks(store, config), FIT.key(store.keys, config)
+        long_tracks, key = compute_long_tracks(store, config), hash_fit(store, config)
         fit = Fit(config, self.folder / name, plan_windows(store, config), long_tracks, key)
         trainer = fit.make_trainer(store, device)
         trainer.run()

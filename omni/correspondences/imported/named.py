@@ -24,6 +24,7 @@ from omni.preprocess.pretrained.weights import (
     wrap_load_errors,
 )
 from omni.runtime.isolation import isolate
+from omni.runtime.seeding import PrivateGenerator
 
 __all__ = ["NAMED_TRACKERS", "NamedTracker"]
 
@@ -111,7 +112,8 @@ class NamedTracker:
 
     @cached_property
     def _adapter(self) -> TapirAdapter | CoTrackerAdapter:
-        name, path, model = self.__name__, self._weights.path, self._recipe.build(self._module)
+        with PrivateGenerator():
+            name, path, model = self.__name__, self._weights.path, self._recipe.build(self._module)
         with wrap_load_errors(path, name, f"delete the file and run `omni weights get {name}`"):
             model.get_submodule(self._recipe.submodule).load_state_dict(read_weights(path))
         return self._recipe.adapter(model.to(self._device).eval())

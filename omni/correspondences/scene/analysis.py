@@ -64,19 +64,23 @@ class SceneAnalysis:
     @cached_property
     def overlay(self) -> np.ndarray:
         """(h, w) mask of static overlays: letterbox bars, borders and logos."""
-        mask = find_overlay(self.store.frames)
+        mask = find_overlay(self.store.frames) if self._uses("detect_overlays") else None
         return np.zeros(self.store.size, bool) if mask is None else mask
 
     def is_flat(self, frames: np.ndarray, xy: np.ndarray) -> np.ndarray:
         """Return an (N,) mask of the positions (N, 2) in `frames` (N,) that are in flat regions."""
         flat = np.zeros(len(xy), bool)
         rows, columns = self.flow_graph.locate_pixels(xy)
-        for t in np.unique(frames):
+        for t in np.unique(frames) if self._uses("fill_flat_regions") else ():
             mask = np.zeros(self.store.size, bool)
             for region in find_flat_regions(self.store.frames[t]):
                 mask[region.pixels[:, 1], region.pixels[:, 0]] = True
             flat |= (frames == t) & mask[rows, columns]
         return flat
+
+    def _uses(self, repair: str) -> bool:
+        """Return whether a setting of the section `flow` was on during preprocessing."""
+        return repair not in self.store.meta("flow").get("skipped_repairs", ())
 
     @cached_property
     def _contrast(self) -> np.ndarray:

@@ -32,6 +32,7 @@ from omni.correspondences.selection.candidates import Candidates
 from omni.correspondences.selection.error_model import ErrorModel
 from omni.geometry.coords import length
 from omni.geometry.robust import gaussian
+from omni.runtime.seeding import PrivateGenerator
 
 __all__ = ["SELECTOR_WEIGHTS_PATH", "SelectionNetwork", "load_default_network"]
 
@@ -118,7 +119,8 @@ class SelectionNetwork(nn.Module):
         """Load a `.safetensors` file into a frozen network on the CPU."""
         state = load_file(path)
         width, num_features = state["encoder.0.weight"].shape
-        network = cls(num_features, width)
+        with PrivateGenerator():
+            network = cls(num_features, width)
         network.load_state_dict(state)
         return network.eval().requires_grad_(False)
 

@@ -17,7 +17,7 @@ from PIL import Image, ImageOps
 
 from omni.errors import OmniError, wrap_errors
 from omni.io.images.display import DisplayTransform, drop_alpha
-from omni.io.images.levels import saturate_cast, white_level
+from omni.io.images.levels import reduce_to_8bit, saturate_cast, white_level
 from omni.io.images.numbering import infer_pattern, natural_key, replace_numbers
 from omni.io.images.profiles import Profile, convert_cmyk, parse_metadata
 from omni.runtime.memory import require_memory
@@ -366,10 +366,11 @@ def read_mask(path: Path) -> tuple[np.ndarray, bool]:
     """Decode a mask: the labels of a palette image, else as `extract_mask` does.
 
     Returns:
-        `(H, W)` uint8 or uint16 values, oriented as displayed, and whether they are labels.
+        `(H, W)` uint8 or uint16 values or `(H, W, 3)` uint8 colors, oriented as displayed, and
+        whether they are labels.
 
     Raises:
-        OmniError: The file cannot be decoded or is in color.
+        OmniError: The file cannot be decoded.
     """
     with _open_image(path) as image:
         if isinstance(image, Image.Image) and image.mode == "P" and _holds_labels(image):
@@ -377,14 +378,13 @@ def read_mask(path: Path) -> tuple[np.ndarray, bool]:
     values = read_layer(path)
     if values.dtype == np.float32:
         values = saturate_cast(np.nan_to_num(values).clip(0, 1) * 255, np.dtype(np.uint8))
-    return extract_mask(values, path), False
+    return extract_mask(values), False
 
 
-def extract_mask(image: np.ndarray, path: Path) -> np.ndarray:
+def extract_mask(image: np.ndarray) -> np.ndarray:
     """Return the mask `(H, W)` in an RGB(A) image: its binarized alpha, or else its gray values.
 
-    Raises:
-        OmniError: The image, read from `path`, is opaque and in color.
+    An opaque image in color is returned as `(H, W, 3)` uint8.
     """
     if image.shape[2] == 4:
         alpha, white = image[..., 3], white_level(image.dtype)
@@ -395,7 +395,7 @@ def extract_mask(image: np.ndarray, path: Path) -> np.ndarray:
     if np.ptp(colors, axis=-1).max() > _MAX_TINT_FRACTION * max(
         float(colors.max()), white_level(image.dtype) / 4
     ):
-        raise OmniError(f"mask {path} is a color image: save it as indexed, gray or with alpha")
+        return np.ascontiguousarray(reduce_to_8bit(colors))
     return colors[..., 1].copy()
 
 

@@ -8,7 +8,6 @@ is the input's own label (`shot.1001.exr` is frame 1001). An *index* counts the 
 
 import hashlib
 import logging
-import os
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 from itertools import compress, islice
@@ -73,11 +72,6 @@ class VideoSource:
     def path(self) -> Path:
         """The file, folder or pattern."""
         return self.media.path
-
-    @property
-    def path_hash(self) -> str:
-        """Hash of the absolute path, which identifies the input without revealing its location."""
-        return hashlib.sha256(os.fsencode(self.path.absolute())).hexdigest()[:16]
 
     @property
     def num_frames(self) -> int:

@@ -96,7 +96,7 @@ def write_dense(
     # The fit in use may be the refit, unfinished, or without its long tracks.
     tracker = run.fitted and (run.fitted.key, run.fitted.step), type(predictor.sparse.tracker)
     refined = predictor.sparse.load_refiner() is not None
-    request = checksums, staged_times.tolist(), grid.stride, exact, refined
+    request = checksums, staged_times.tolist(), grid.stride, exact, refined, run.config.output.chunk
     key = DENSE.key(store.keys, run.config, code_revision(), str(tracker), request)
     folder = path.with_name(f".{path.name}.partial")
     try:

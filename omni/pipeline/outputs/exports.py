@@ -129,7 +129,7 @@ def export(
     if file_format.name == "shape_of_motion":  # the writer would notice only after the tracking
         _check_frame_pairs(selected.frames, store.num_frames, times, transform)
     make_folder(path.parent)
-    with record_stage(opened.folder, "export"):
+    with record_stage(opened.folder, "export") as record:
         if dense:
             write_dense(opened, selected, path, exact, times, transform, all_arrays, **options)
             return loaded
@@ -142,7 +142,9 @@ def export(
             points = opened.queries(queries, grid)
         if names and len(names) != len(points):
             raise OmniError(f"there are {len(names)} names for {len(points)} tracks: give one each")
-        tracks, manual_names = _track_corrected(opened, points, times, warn=queries is not None)
+        tracks, manual_names = _track_corrected(opened, points, times)
+        rules = opened.predictor.rules
+        record["lost_tracks"] = [] if queries is None else warn_about_lost_tracks(tracks, rules)
         if covering:
             tracks = cover_video(opened, stride, tracks)
         if (names := names or manual_names) and file_format.supports("names"):
@@ -181,13 +183,12 @@ def _check_frame_pairs(
 
 
 def _track_corrected(
-    run: Run, points: np.ndarray, times: np.ndarray | None, warn: bool
+    run: Run, points: np.ndarray, times: np.ndarray | None
 ) -> tuple[Tracks, Sequence[str] | None]:
     """Track (N, 3) queries without the rejected ones, and with those that a split adds.
 
     Returns:
-        The tracks, and the N names that were given by edits, or None if there is none. With `warn`,
-        lost tracks are also logged.
+        The tracks, and the N names that were given by edits, or None if there is none.
     """
     corrections = run.predictor.corrections
     active_points, names = (
@@ -196,8 +197,6 @@ def _track_corrected(
     )
     with progress_bar("export", len(active_points), unit="tracks") as bar:
         tracks = run.predictor.tracks(active_points, times, bar.update)
-    if warn:
-        warn_about_lost_tracks(tracks, run.predictor.rules)
     return tracks, names if any(names) else None
 
 

@@ -11,15 +11,16 @@ from omni.correspondences.flow.graph import FlowGraph
 from omni.correspondences.interface import MIN_SIGMA_PX, FrameQueries
 from omni.io.tracks.api import Tracks
 from omni.io.tracks.queries import Queries
+from omni.pipeline.outputs.keys import has_tracks, record_tracks
 from omni.pipeline.run import Run
 from omni.runtime.progress import progress_bar
-from omni.runtime.provenance import code_revision
 from omni.storage.layout import RunPaths
-from omni.storage.report import read_output_key, record_output, record_stage
+from omni.storage.report import record_stage
 from omni.storage.settings import apply_thread_limit
 from omni.storage.stage import CHAINS
 from omni.storage.store import Store
 from omni.tracking.grid import make_default_queries
+from omni.tracking.visibility.lost_tracks import warn_about_lost_tracks
 from omni.tracking.visibility.rules import VISIBLE_PROBABILITY
 
 __all__ = ["write_flow_tracks", "write_preliminary_tracks"]
@@ -63,18 +64,18 @@ def write_preliminary_tracks(store: Store, config: Config, queries: np.ndarray |
 def write_flow_tracks(run: Run, queries: Queries = None) -> None:
     """Write the tracks from chained flow to `chains.npz`, unless that file is up to date."""
     path, points = run.paths.chains, run.queries(queries)
-    key = CHAINS.key(run.store.keys, run.config, code_revision(), points.tolist())
-    if read_output_key(path) == key:
+    run, request = run.uncorrected().without_fit(), points.astype(np.float32).tolist()
+    if has_tracks(run, path, CHAINS, request):
         log.info("the tracks from optical flow are up to date")
         return
     apply_thread_limit(run.config)
     with record_stage(run.folder, "chains") as record:
-        predictor = run.uncorrected().without_fit().predictor
         with progress_bar("chaining flow", len(points), unit="tracks") as bar:
-            tracks = predictor.tracks(points, None, bar.update)
+            tracks = run.predictor.tracks(points, None, bar.update)
         replace(tracks, output_guard=None).save(path)  # the guard protects this very file
         if len(points):
             record["visible"] = round(float(tracks.visible.mean()), 4)
             record["median_sigma"] = round(float(np.median(tracks.sigma)), 3)
-    if tracks.refined == run.config.tracking.refinement:  # or else the video may come back
-        record_output(path, key)
+        lost = [] if queries is None else warn_about_lost_tracks(tracks, run.predictor.rules)
+        record["lost_tracks"] = lost
+    record_tracks(run, path, CHAINS, request)

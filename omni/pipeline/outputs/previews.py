@@ -3,6 +3,7 @@
 import logging
 import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from operator import call
 from pathlib import Path
 from typing import Literal
@@ -19,6 +20,8 @@ from omni.pipeline.inputs import open_source_video
 from omni.pipeline.loading import as_run, protect_inputs
 from omni.pipeline.outputs.covering import cover_video, cover_with_long_tracks
 from omni.pipeline.outputs.exports import export
+from omni.pipeline.outputs.keys import hash_output
+from omni.pipeline.outputs.logs import update_logs
 from omni.pipeline.run import Run
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.files import make_folder
@@ -26,15 +29,15 @@ from omni.runtime.progress import progress_bar, with_progress
 from omni.runtime.tasks import raise_if_canceled
 from omni.runtime.threads import count_threads, run_tasks
 from omni.storage.lock import lock_run
-from omni.storage.report import record_stage
+from omni.storage.report import read_output_key, record_output, record_stage
+from omni.storage.stage import PREVIEWS
 from omni.tracking.edits.explanation import Explanation, explain_track
 from omni.tracking.grid import choose_grid_stride
 from omni.viz.field_videos import render_videos
 from omni.viz.key_frames import draw_key_frames
-from omni.viz.summaries import Summaries
 from omni.viz.tracks import draw_tracks, value_colors
 
-__all__ = ["Coloring", "draw", "explain", "read_display_frames", "visualize"]
+__all__ = ["Coloring", "draw", "explain", "read_display_frames", "update_previews", "visualize"]
 
 Coloring = Literal["track", "sigma", "speed", "visibility"]
 
@@ -97,9 +100,29 @@ def visualize(
     return opened
 
 
+def update_previews(
+    run: Run, video: VideoSource | None, file: Path, draw_all: bool = False
+) -> None:
+    """Call `visualize` with the tracks of a file in the run, unless all results are up to date.
+
+    With `draw_all`, these tracks are drawn. Otherwise they only save time, if they are the grid.
+    """
+    paths, edits = run.paths, list(map(vars, run.edits.track_edits))
+    key = hash_output(run, PREVIEWS, edits, draw_all and read_output_key(file))
+    videos = [paths.overlay, *[paths.plate] * (video is not None)]
+    videos += [paths.color_video, paths.depth_video] if run.fitted else []
+    if all(read_output_key(path) == key for path in videos) and update_logs(run):
+        log.info("the previews are up to date")
+        return
+    tracks = Tracks.load(file)
+    visualize(run, video, tracks if draw_all else None, tracks)
+    for path in filter(Path.is_file, videos):
+        record_output(path, key)
+
+
 def _write_previews(run: Run, video: VideoSource | None, tracks: Tracks) -> None:
     """Write the independent files of `visualize` in parallel."""
-    store, output, fitted, report = run.store, run.config.output, run.fitted, run.report
+    store, output, fitted = run.store, run.config.output, run.fitted
     fps, frames = store.timeline.playback_fps, read_display_frames(run, video)
 
     def write_plate() -> None:
@@ -117,15 +140,7 @@ def _write_previews(run: Run, video: VideoSource | None, tracks: Tracks) -> None
         if fitted:
             render_videos(fitted.field, store, output.render_side, output.render_frames)
 
-    def write_logs() -> None:
-        if (quality := report.get("stages", {}).get("quality")) or fitted:
-            with Summaries(run.paths.tensorboard, run.config) as summaries:
-                if fitted:
-                    summaries.log_results(fitted.step, store, tracks, report)
-                if quality:
-                    summaries.log_quality(fitted.step if fitted else 0, quality)
-
-    tasks = [write_plate, write_overlay, write_field_videos, write_logs]
+    tasks = [write_plate, write_overlay, write_field_videos, partial(update_logs, run, tracks)]
     list(run_tasks(call, tasks, min(len(tasks), count_threads())))
 
 

@@ -1,22 +1,25 @@
 """The files `tracks.npz` and `dense.npz`, which `omni optimize` writes into the run folder."""
 
 import logging
-from collections.abc import Sequence
-from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
+import numpy as np
+
+from omni.errors import OmniError
 from omni.io.tracks.queries import Queries
-from omni.io.video.source import open_configured_video
-from omni.pipeline.inputs import default_folder
+from omni.pipeline.inputs import Inputs
 from omni.pipeline.outputs.exports import export
+from omni.pipeline.outputs.keys import has_tracks, record_tracks
 from omni.pipeline.run import Run
 from omni.runtime.files import remove
-from omni.storage.report import read_output_key, record_output
-from omni.storage.settings import resolve_settings
-from omni.storage.stage import DENSE, TRACKS
+from omni.storage.options import DensePixels
+from omni.storage.report import read_output_key
+from omni.storage.stage import DENSE, MASKS, PREVIEWS, TRACKS, Stage
+from omni.storage.store import Store
 from omni.tracking.grid import check_every, check_label, check_stride
 
-__all__ = ["DenseFile", "warn_if_outdated", "write_tracks"]
+__all__ = ["DENSE_NAME", "check_dense", "warn_if_outdated", "write_dense_tracks", "write_tracks"]
 
 DENSE_NAME = "dense.npz"
 
@@ -24,64 +27,55 @@ log = logging.getLogger(__name__)
 
 
 def write_tracks(run: Run, queries: Queries) -> None:
-    """Write `tracks.npz`, without manual corrections, in place of the preliminary tracks."""
-    export(run, None, queries, edits=False)
-    record_output(run.paths.tracks, TRACKS.key(run.store.keys, run.config))
+    """Update `tracks.npz`, without manual corrections, in place of the preliminary tracks."""
+    _update(run, None, TRACKS, run.queries(queries).astype(np.float32).tolist(), queries=queries)
     remove(run.paths.preliminary)
 
 
-@dataclass(frozen=True)
-class DenseFile:
-    """The pixels and arrays that the file holds; see `export` for the other attributes.
+def write_dense_tracks(run: Run, pixels: DensePixels) -> Path:
+    """Update `dense.npz`, without manual corrections, and return its path."""
+    options = vars(pixels) | {"frame": list(map(run.store.timeline.index, pixels.frame)) or None}
+    _update(run, run.folder / DENSE_NAME, DENSE, options, dense=True, **options)
+    return run.folder / DENSE_NAME
 
-    Attributes:
-        numbers: Source frame numbers of the pixels; empty for the default frame.
-    """
 
-    numbers: Sequence[int] = ()
-    every: int | None = None
-    grid: int | None = None
-    label: int | None = None
-    all_arrays: bool = False
+def _update(run: Run, out: Path | None, stage: Stage, request: object, **options: Any) -> None:
+    run, path = run.uncorrected(), out or run.paths.tracks
+    if has_tracks(run, path, stage, request):
+        log.info("%s is up to date", path)
+        return
+    export(run, out, **options)
+    record_tracks(run, path, stage, request)
 
-    def check(
-        self, video: Path, folder: Path | None, config: str | None, overrides: Sequence[str]
-    ) -> None:
-        """Raise `OmniError` for an invalid selection, before `optimize` gets these arguments."""
-        check_every(self.every, len(self.numbers))
-        check_stride(self.grid)
-        check_label("--label", self.label)
-        if self.numbers:
-            settings = resolve_settings(default_folder(video, folder), config, overrides)
-            timeline = open_configured_video(video, settings.data).timeline
-            for number in self.numbers:
-                timeline.index(number)
 
-    def write(self, run: Run) -> Path:
-        """Write the tracks, without manual corrections, and return the path of the file."""
-        path = run.folder / DENSE_NAME
-        export(
-            run,
-            path,
-            dense=True,
-            frame=[run.store.timeline.index(number) for number in self.numbers] or None,
-            every=self.every,
-            grid=self.grid,
-            label=self.label,
-            all_arrays=self.all_arrays,
-            edits=False,
+def check_dense(pixels: DensePixels, inputs: Inputs) -> None:
+    """Raise `OmniError` for a selection that `write_dense_tracks` would refuse after the fit."""
+    check_every(pixels.every, len(pixels.frame))
+    check_stride(pixels.grid)
+    check_label("--label", pixels.label)
+    if len(set(map(inputs.timeline.index, pixels.frame))) < len(pixels.frame):
+        raise OmniError("the frames are repeated: give each --frame once")
+    if pixels.label is None or (inputs.masks is None and Store(inputs.folder).has(MASKS.name)):
+        return
+    objects = inputs.config.objects
+    labels = list(range(objects.limit + 1)) if objects.provider != "none" else []
+    if inputs.masks:
+        labels = sorted({0}.union(*(np.unique(mask).tolist() for mask in inputs.masks.values())))
+    if pixels.label not in labels:
+        raise OmniError(
+            f"no object can have --label {pixels.label} (possible: "
+            f"{', '.join(map(str, labels)) or 'none'}): choose another, or give --masks or --object"
         )
-        record_output(path, DENSE.key(run.store.keys, run.config))
-        return path
 
 
 def warn_if_outdated(run: Run) -> None:
-    """Warn about each of the two files whose inputs or settings have changed since."""
+    """Warn about the outputs of `omni optimize` whose inputs or settings have changed since."""
     files = (run.paths.tracks, TRACKS, ""), (run.folder / DENSE_NAME, DENSE, " --dense")
-    for path, stage, option in files:
-        if (key := read_output_key(path)) and key != stage.key(run.store.keys, run.config):
+    for path, stage, option in (*files, (run.paths.color_video, PREVIEWS, "")):
+        key = read_output_key(path)
+        if key and not key.startswith(stage.key(run.store.keys, run.config)):
             log.warning(
                 "%s is from an earlier state of the run, whose frames, inputs or settings have "
                 "changed: write it again with `omni optimize%s`",
-                *(path, option),
+                *("each preview video" if stage == PREVIEWS else path, option),
             )

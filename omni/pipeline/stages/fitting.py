@@ -2,7 +2,7 @@
 
 import logging
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass, replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -24,18 +24,20 @@ from omni.field.training.trainer import Trainer
 from omni.field.windows import plan_windows
 from omni.io.tracks.api import Tracks
 from omni.pipeline.stages.correspondences import LongTrackFiles
+from omni.pipeline.stages.fit_key import hash_fit
 from omni.pipeline.stages.workers import run_windows
 from omni.runtime.device import choose_device
 from omni.runtime.files import make_folder, remove, remove_others
 from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
-from omni.storage.report import record_stage
-from omni.storage.stage import FIT
+from omni.storage.report import record_stage, reset_timing
+from omni.storage.stage import FIT, QUALITY
 from omni.storage.store import Store
 from omni.storage.window import select_window
 from omni.tracking.edits.corrections import Edit
 from omni.tracking.edits.log import EditLog
 from omni.viz.summaries import Summaries
+from omni.viz.tensorboard_log import remove_event_files
 
 __all__ = ["Fit", "fit_field", "refit_field"]
 
@@ -60,7 +62,7 @@ def fit_field(
         Interrupted: A stop signal was received. Every window in training is saved first.
         OmniError: The run is locked or not writable, the device is unavailable, or a job failed.
     """
-    checkpoint, key = RunPaths(store.run.absolute()).checkpoint, FIT.key(store.keys, config)
+    checkpoint, key = RunPaths(store.run.absolute()).checkpoint, hash_fit(store, config)
     fit = Fit(config, checkpoint, plan_windows(store, config), long_tracks, key)
     _complete(fit, store, cluster)
 
@@ -78,7 +80,7 @@ def refit_field(
     See `fit_field` for the other arguments and the errors.
     """
     folder = RunPaths(store.run.absolute()).refit
-    key = FIT.key(store.keys, config, *map(asdict, pins))
+    key = hash_fit(store, config, pins)
     pinned = replace(pinned, output_guard=None)  # the guard cannot be sent to other processes
     checkpoint, windows = RunPaths(folder).checkpoint, plan_windows(store, config)
     _complete(Fit(config, checkpoint, windows, long_tracks, key, pinned), store, cluster)
@@ -97,6 +99,7 @@ def _complete(fit: "Fit", store: Store, cluster: Cluster | None) -> None:
         record_stage(store.run, name, fit.key) as record,
     ):
         remove(RunPaths(RunPaths(store.run).refit).edit_log)  # Deactivate the previous refit.
+        reset_timing(store.run, QUALITY.name)  # It describes the previous fit.
         record.update(fit.run(store, device, cluster))
 
 
@@ -166,6 +169,8 @@ class Fit:
             first, last = store.timeline.numbers[[span[0], span[-1]]]
             log.info("window %d of %d: frames %g to %g", index + 1, len(self.windows), first, last)
         step = self._read_step(index)
+        if not step:
+            remove_event_files(self._get_log_folder(index))
         with Summaries(self._get_log_folder(index), self.config, step) as summaries:
             trainer = self.make_trainer(store, device, index)
             trainer.on_scalars, trainer.on_images = summaries.log_scalars, summaries.log_images

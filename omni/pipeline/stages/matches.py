@@ -36,6 +36,7 @@ from omni.runtime.device import choose_device
 from omni.runtime.files import remove
 from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
+from omni.storage.options import InputFile, SavedOptions
 from omni.storage.report import read_output_key, record_output, record_stage, reset_timing
 from omni.storage.stage import MATCHES
 from omni.storage.store import Store
@@ -107,6 +108,11 @@ def import_matches(
             remove(path)
             discard_batches(store)
             reset_timing(folder, MATCHES.name)
+        if other.matches is not None or other.tracker is not None:
+            options = SavedOptions.read(folder)
+            options.matches = InputFile.describe(other.matches, folder)
+            options.tracker = other.tracker if isinstance(other.tracker, str) else ""
+            options.write(folder)
         if (stored := load_matches(folder)) is not None:
             with record_stage(folder, MATCHES.name) as record:
                 record |= _report(stored, store)

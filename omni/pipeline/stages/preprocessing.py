@@ -103,6 +103,8 @@ def start_run(
         preprocessing = Preprocessing(inputs, cluster, outputs, cutouts)
         # Only now, because settings whose weights are unavailable must not replace a run's.
         save_settings(folder, saved)
+        if inputs.options is not None:
+            inputs.options.write(folder)
         if video is not None and np.isnan(video.timeline.fps):
             log.info(
                 "the frame rate is unknown: to get times in seconds, add --set data.fps=24 with "

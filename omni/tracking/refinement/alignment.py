@@ -27,7 +27,7 @@ SHAPE_SIGMA = 0.05
 """Prior standard deviation of the relative change of each entry of a Jacobian."""
 
 NOISE_GRAY_LEVELS = 1.0
-"""Noise that is assumed in addition to the residuals."""
+"""Noise that any video is assumed to have."""
 
 ROUNDING_GRAY_LEVELS = 0.5
 """Residual that rounding alone can cause."""
@@ -107,11 +107,12 @@ class PatchAligner:
             steps: Number of Gauss-Newton steps, at least 1.
 
         Returns:
-            The posterior, and the zero-mean normalized cross-correlation (N,) at its mean.
+            The posterior, and the zero-mean normalized cross-correlation (N,) at its mean. That
+            disregards `NOISE_GRAY_LEVELS`, or a faint patch could never match well.
         """
         basis, window, axes = templates[:, :8], templates[:, 8], prior.jacobian
         precision = self._precision.repeat(len(basis), 1, 1)
-        precision[:, 2::3, 2::3] = axes.mT @ _solve(prior.covariance, axes)
+        precision[:, 2::3, 2::3] = stiffness = axes.mT @ _solve(prior.covariance, axes)
         transform = start = torch.dstack([axes, prior.xy])
         total, residual, weight = basis.new_zeros(len(basis), 8, 1), None, window
         shifts = torch.eye(8, device=axes.device)[:, 2::3].expand(len(basis), 8, 2)
@@ -134,9 +135,13 @@ class PatchAligner:
             total[:, :6] += change[:, :6]
             transform = start + axes @ total[:, :6].view(-1, 2, 3)
             residual = difference - (change.mT @ basis)[:, 0]
+            # Tracks have heavy tails: the farther a patch has moved, the less its prior holds it.
+            distance = total[:, 2::3].mT @ stiffness @ total[:, 2::3]
+            precision[:, 2::3, 2::3] = stiffness / (1 + distance)
         assert residual is not None
         error = _dot(window, residual.square()) / (window.sum(1, keepdim=True) + 1e-6)
-        correlation = 1 - (error + ROUNDING_GRAY_LEVELS**2) / (2 * contrast)
+        error = (error - NOISE_GRAY_LEVELS**2).clamp(min=0) + ROUNDING_GRAY_LEVELS**2
+        correlation = 1 - error / (2 * contrast)
         covariance = axes @ spread[:, 2::3] @ axes.mT
         return PatchPose(transform[..., 2], transform[..., :2], covariance), correlation[:, 0]
 

@@ -1,13 +1,19 @@
 """Align each query's patch along its track, from the processing size to the original size.
 
-Every frame is compared with the query's own, so errors do not accumulate, and a result depends
-neither on other queries nor on other frames. The posterior of a level is the prior of the next, so
-a position keeps the result of the finest level that matches, or stays as it is if none does.
+The posterior of a level is the prior of the next, so a position keeps the result of the finest
+level that matches, or stays as it is if none does.
+
+Appearance changes, so the template is renewed in fixed key frames. It does not drift as long as the
+query's own patch still matches there, because each renewal is aligned with that too. A result
+depends neither on other queries nor on which other frames are requested.
+
+Source: Matthews, Ishikawa and Baker, "The Template Update Problem", TPAMI 2004.
 
 Shapes: N queries, F frames, n positions.
 """
 
-from dataclasses import replace
+from dataclasses import dataclass, replace
+from typing import Self
 
 import numpy as np
 import torch
@@ -15,20 +21,22 @@ from torch import Tensor
 
 from omni.geometry.coords import inside, rescale
 from omni.geometry.covariance import covariance, decompose_covariance
+from omni.geometry.records import ArrayRecord
 from omni.tracking.interface import TrackEstimate
 from omni.tracking.refinement.alignment import PatchAligner, PatchPose
 from omni.tracking.refinement.original_frames import NUM_EXTRA_LEVELS, OriginalFrames
 
-__all__ = ["Refiner"]
+__all__ = ["Refiner", "Templates", "list_key_frames"]
 
 PATCH_RADIUS = 7
-"""Number of samples on each side of a patch's center, one per pixel of its level."""
+"""Number of samples on each side of a patch's center, one per pixel of its level, or per processing
+pixel if the video is enlarged."""
 
 WINDOW_SIGMA = 5.0
 """Standard deviation of their weights, in samples."""
 
-FINAL_STEPS = 2
-"""Number of Gauss-Newton steps at the original size. The other levels take one each."""
+MIN_STEPS, MIN_FINAL_STEPS = 4, 2
+"""Gauss-Newton steps in all, and at the original size. The other levels take one each."""
 
 TYPICAL_ERROR = 0.5
 """Error of most positions, in sigmas. Sigma is larger, because it also covers the heavy tails."""
@@ -42,8 +50,40 @@ MODEL_SIGMA_PX = 0.04
 CORRELATIONS = 0.92, 0.98
 """Range of correlations over which the result of a level fades in."""
 
+KEY_FRAME_INTERVAL = 16
+"""Frames between two renewals. The first is at least half as far from the query."""
+
+MIN_RENEWAL_GAIN = 0.5
+"""Fraction of the variance that the alignment must remove, for a position to give a template."""
+
 BATCH_POSITIONS = {"cpu": 2**10, "cuda": 2**14, "mps": 2**14}
 """Number of positions that are aligned at once, by device type. Each takes about 40 kB."""
+
+
+@dataclass
+class Templates(ArrayRecord):
+    """The places from which the patches of N points are cut, in processing pixels.
+
+    Attributes:
+        frame: (N,) frames.
+        refined: The points in these frames, with their Jacobians since the query.
+        coarse: The same before refinement.
+    """
+
+    frame: Tensor
+    refined: PatchPose
+    coarse: PatchPose
+
+    @classmethod
+    def at_queries(cls, frame: Tensor, xy: Tensor) -> Self:
+        """Create the first templates of queries (N, 2) in frames (N,)."""
+        identity = torch.eye(2, device=xy.device).repeat(len(xy), 1, 1)
+        return cls(frame, *[PatchPose(xy, identity, 0 * identity)] * 2)
+
+
+def list_key_frames(first: int, last: int) -> np.ndarray:
+    """Return the frames from `first` to `last` in which templates are renewed."""
+    return np.arange(first + -first % KEY_FRAME_INTERVAL, last + 1, KEY_FRAME_INTERVAL)
 
 
 class Refiner:
@@ -58,66 +98,103 @@ class Refiner:
         self._aligner = PatchAligner(PATCH_RADIUS, WINDOW_SIGMA, device)
 
     def refine(
-        self, starts: Tensor, origins: Tensor, frames: np.ndarray, tracks: TrackEstimate
-    ) -> TrackEstimate:
-        """Return tracks with new positions, Jacobians and error ellipses where they are visible.
+        self, queries: Templates, latest: Templates, frames: np.ndarray, tracks: TrackEstimate
+    ) -> tuple[TrackEstimate, dict[int, Templates]]:
+        """Refine the positions, Jacobians and error ellipses of tracks where they are visible.
 
         Args:
-            starts: (N,) frames of the queries.
-            origins: (N, 2) their positions in processing pixels.
-            frames: (F,) integer frame indices.
-            tracks: Tracks in these frames, on the same device as the queries.
+            queries: Result of `Templates.at_queries`, on the device of the tracks.
+            latest: The same, or the templates with which an earlier call ended.
+            frames: (F,) ascending frame indices, including the key frames on the way.
+            tracks: Tracks in these frames.
+
+        Returns:
+            The refined tracks, and the templates that they end with in the directions 1 and -1.
         """
-        region, targets = self.frames.region, torch.from_numpy(frames).to(starts)
-        at_query = targets == starts[:, None]
-        xy, jacobian = (
-            origins[:, None].where(at_query[..., None], tracks.xy),
-            tracks.jacobian.clone(),
+        targets = torch.from_numpy(frames).to(queries.frame)
+        elapsed, ends = targets - queries.frame[:, None], {}
+        xy = queries.refined.xy[:, None].where(elapsed[..., None] == 0, tracks.xy)
+        coarse = PatchPose(
+            xy, tracks.jacobian, covariance(tracks.sigma, tracks.aspect, tracks.correlation)
         )
-        ellipses = torch.stack([tracks.sigma / region.scale, tracks.aspect, tracks.correlation])
-        # Frame by frame, a batch touches few pages of the video.
-        cells = (tracks.visible & inside(xy, region.size) & ~at_query).T.nonzero()
-        for batch in filter(len, cells.split(BATCH_POSITIONS[self._device.type])):
-            column, row = batch.T
-            origin, prior = (
-                rescale(v, region.size, region.extent) for v in (origins[row], xy[row, column])
+        fine = PatchPose(*(values.clone() for values in vars(coarse).values()))
+        usable = tracks.visible & inside(xy, self.frames.region.size)
+        for step in (1, -1):
+            ends[step] = current = latest.subset(torch.arange(len(xy), device=xy.device))
+            order, is_key = np.arange(len(frames))[::step], frames % KEY_FRAME_INTERVAL == 0
+            pending = usable & (step * elapsed > 0)
+            renews = torch.from_numpy(is_key).to(xy.device) & (
+                2 * step * elapsed >= KEY_FRAME_INTERVAL
             )
-            pose = prior, jacobian[row, column], covariance(*ellipses[:, row, column])
-            inputs = [v.to(self._device) for v in (starts[row], origin, targets[column], *pose)]
-            found = self._locate(inputs[0], inputs[1], inputs[2], PatchPose(*inputs[3:]))
-            xy[row, column] += rescale(found.xy.to(xy) - prior, region.extent, region.size)
-            jacobian[row, column] = found.jacobian.to(xy)
-            ellipses[:, row, column] = decompose_covariance(found.covariance).to(xy)
-        sigma, aspect, correlation = ellipses
-        shape = {"aspect": aspect, "correlation": correlation}
-        return replace(tracks, xy=xy, jacobian=jacobian, sigma=sigma * region.scale, **shape)
+            renews &= step * (targets - latest.frame[:, None]) > 0  # windows overlap
+            for part in np.split(order, np.flatnonzero(is_key[order]) + 1):
+                columns = torch.from_numpy(part.copy()).to(targets)
+                # Frame by frame, a batch touches few pages of the video, and the key frame is last.
+                for batch in filter(
+                    len, pending[:, columns].T.nonzero().split(BATCH_POSITIONS[self._device.type])
+                ):
+                    cells = rows, column = batch[:, 1], columns[batch[:, 0]]
+                    track, t = coarse.subset(cells), targets[column]
+                    found, gain = self._follow(current.subset(rows), t, track)
+                    if (again := renews[cells] & (current.frame != queries.frame)[rows]).any():
+                        exact, more = self._follow(
+                            queries.subset(rows[again]), t[again], found.subset(again)
+                        )
+                        found.assign(again, exact)
+                        gain[again] = gain[again].maximum(more)
+                    fine.assign(cells, found)
+                    renewed = renews[cells] & (gain > MIN_RENEWAL_GAIN)
+                    current.assign(rows[renewed], Templates(t, found, track).subset(renewed))
+        sigma, aspect, correlation = decompose_covariance(fine.covariance)
+        ellipses = {"sigma": sigma, "aspect": aspect, "correlation": correlation}
+        return replace(tracks, xy=fine.xy, jacobian=fine.jacobian, **ellipses), ends
+
+    def _follow(
+        self, templates: Templates, frames: Tensor, track: PatchPose
+    ) -> tuple[PatchPose, Tensor]:
+        """Find n templates in frames (n,); also return the fractions (n,) of variance removed."""
+        region, start, home = self.frames.region, templates.refined, track.xy.device
+        # The track probably still has the error that it had at the template.
+        offset = start.xy - templates.coarse.xy
+        origin, xy = (rescale(v, region.size, region.extent) for v in (start.xy, track.xy + offset))
+        jacobian = track.jacobian @ torch.linalg.inv_ex(templates.coarse.jacobian)[0]
+        spread = TYPICAL_ERROR**2 * track.covariance + MIN_PRIOR_PX**2 * torch.eye(2, device=home)
+        prior = PatchPose(*(v.to(self._device) for v in (xy, jacobian, spread / region.scale**2)))
+        located = self._locate(
+            prior, *(v.to(self._device) for v in (templates.frame, origin, frames))
+        )
+        found = PatchPose(*(values.to(home) for values in vars(located).values()))
+        posterior = found.covariance * region.scale**2
+        gain = (1 - _trace(posterior) / _trace(spread)).clamp(0, 1)
+        confirmed = (gain[:, None] / MIN_RENEWAL_GAIN).clamp(max=1)
+        shift = rescale(found.xy - xy, region.extent, region.size) + confirmed * offset
+        total = posterior / TYPICAL_ERROR**2 + found.jacobian @ start.covariance @ found.jacobian.mT
+        # Alignment cannot make a track less certain than it was, except by moving it.
+        excess = _trace(total) / (_trace(track.covariance) + shift.square().sum(1))
+        total = total / excess.clamp(min=1)[:, None, None]
+        return PatchPose(track.xy + shift, found.jacobian @ start.jacobian, total), gain
 
     def _locate(
-        self, starts: Tensor, origins: Tensor, frames: Tensor, track: PatchPose
+        self, pose: PatchPose, starts: Tensor, origins: Tensor, frames: Tensor
     ) -> PatchPose:
-        """Find points (n, 2) of frames (n,) in other frames (n,), in original pixels."""
+        """Find points (n, 2) of frames (n,) in others (n,) from a prior, in original pixels."""
         read, identity = self.frames.read_tiles, torch.eye(2, device=self._device)
-        floor = (MIN_PRIOR_PX / self.frames.region.scale) ** 2 * identity
-        pose = replace(track, covariance=TYPICAL_ERROR**2 * track.covariance + floor)
         # Where a surface appears larger, it is read from a coarser level, which is as sharp.
-        octaves = (track.jacobian.square().sum((1, 2)) / 2).log2() / 2
+        octaves = (pose.jacobian.square().sum((1, 2)) / 2).log2() / 2
         octaves = octaves.round().clamp(-NUM_EXTRA_LEVELS, NUM_EXTRA_LEVELS).long()
-        for level in range(self.frames.processing_level, -1, -1):
+        for level in range(top := self.frames.processing_level, -1, -1):
             source, target = level - octaves.clamp(max=0), level + octaves.clamp(min=0)
-            aligner, spacing = self._aligner, 2.0**source
+            aligner, spacing = self._aligner, 2.0**source / max(1, self.frames.region.scale)
             found, correlation = aligner.align(
                 aligner.cut(read(starts, source, origins, aligner.side + 5), origins, spacing),
                 read(frames, target, pose.xy, 2 * aligner.side),  # room to turn, stretch and move
                 replace(pose, jacobian=pose.jacobian * spacing[:, None, None]),
-                steps=1 if level else FINAL_STEPS,
+                steps=1 if level else max(MIN_FINAL_STEPS, MIN_STEPS - top),
             )
             found.jacobian = found.jacobian / spacing[:, None, None]
             found.covariance += (MODEL_SIGMA_PX * 2.0 ** target[:, None, None]) ** 2 * identity
             pose = _fade(pose, found, correlation)
-        # Alignment cannot make a track less certain than it was, except by moving it.
-        limit = _trace(track.covariance) + (pose.xy - track.xy).square().sum(1)
-        factor = (limit / _trace(pose.covariance)).clamp(max=TYPICAL_ERROR**-2)
-        return replace(pose, covariance=pose.covariance * factor[:, None, None])
+        return pose
 
 
 def _fade(prior: PatchPose, found: PatchPose, correlation: Tensor) -> PatchPose:

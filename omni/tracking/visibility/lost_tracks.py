@@ -19,31 +19,30 @@ log = logging.getLogger(__name__)
 MIN_REPORTED_TIMES = 2
 """Number of lost positions from which a track is reported. One is common next to an occlusion."""
 
-MAX_REPORTED_TRACKS = 3
-"""Number of tracks that a warning names."""
+MAX_NAMED_TRACKS, MAX_DESCRIBED_TRACKS = 3, 1000
+"""Numbers of tracks that a warning names, and that are described for the report."""
 
 
-def warn_about_lost_tracks(tracks: Tracks, rules: VisibilityRules) -> None:
-    """Log a warning that names the tracks that are contradicted or vanish at once, if any."""
+def warn_about_lost_tracks(tracks: Tracks, rules: VisibilityRules) -> list[str]:
+    """Log how many tracks are contradicted or vanish at once, if any, and describe each of them."""
     queries, times = tracks.query_points, tracks.timeline.times
     lost = rules.find_contradicted(queries, times, tracks.tracks, is_lost(tracks))
     lost |= _find_vanished(tracks, rules.scene)
-    counts = lost.sum(1)
-    if not (count := (counts >= np.clip(len(times) - 1, 1, MIN_REPORTED_TIMES)).sum()):
-        return
-    examples = [
-        f"{','.join(f'{value:g}' for value in queries[row])} in frames "
+    rows = np.flatnonzero(lost.sum(1) >= np.clip(len(times) - 1, 1, MIN_REPORTED_TIMES)).tolist()
+    if rows:
+        log.warning(
+            "%d of %d tracks (%s) are hidden or lost: their appearance contradicts the query, or "
+            "they vanish right after it. `omni view` shows and corrects them",
+            len(rows),
+            len(queries),
+            ", ".join(f"#{row}" for row in rows[:MAX_NAMED_TRACKS])
+            + ", ..." * (len(rows) > MAX_NAMED_TRACKS),
+        )
+    return [
+        f"#{row} at {','.join(f'{value:g}' for value in queries[row])} in frames "
         + rules.scene.store.timeline.format_frames(np.rint(times[lost[row]]).astype(int).tolist())
-        for row in np.argsort(-counts, kind="stable")[: min(count, MAX_REPORTED_TRACKS)]
+        for row in rows[:MAX_DESCRIBED_TRACKS]
     ]
-    log.warning(
-        "%d of %d tracks are lost or covered, and are marked as not visible (%s). Their "
-        "appearance contradicts the query, or they vanish right after it: pin them in "
-        "`omni view`, or run `omni optimize` with --tracker bootstapir",
-        count,
-        len(queries),
-        "; ".join(examples + ["..."] * int(count > len(examples))),
-    )
 
 
 def _find_vanished(tracks: Tracks, scene: SceneAnalysis) -> np.ndarray:

@@ -21,9 +21,9 @@ from omni.field.progress import load_windows, read_fit_progress
 from omni.field.training.held_out import read_held_out_errors
 from omni.field.windows import Windows, measure_change, plan_windows
 from omni.geometry.coords import grid_queries, length, pixel_centers
+from omni.pipeline.stages.fit_key import hash_fit
 from omni.pipeline.stages.fitting import Fit
 from omni.runtime.threads import torch_threads
-from omni.storage.stage import FIT
 from omni.storage.window import select_window
 
 SETTINGS = "model.window=8 optim.steps=4 optim.warm_start_steps=0 sampling.num_tracks=300"
@@ -195,7 +195,7 @@ def open_windows(store, folder, **changes):
 
 def assert_same_fit(store, folder):
     assert sorted(p.relative_to(folder).as_posix() for p in folder.rglob("*.safetensors")) == FILES
-    assert read_fit_progress(folder / FILES[0], FIT.key(store.keys, CONFIG)) == (12, True)
+    assert read_fit_progress(folder / FILES[0], hash_fit(store, CONFIG)) == (12, True)
     for name in FILES:
         assert diff_states(load_checkpoint(folder / name), load_checkpoint(store.run / name)) == []
 
@@ -260,7 +260,7 @@ def test_derivatives_of_derivatives_are_right_across_windows(store):
 
 
 def test_every_window_reports_its_own_held_out_error(store):
-    errors = read_held_out_errors(store.run / FILES[0], FIT.key(store.keys, CONFIG))
+    errors = read_held_out_errors(store.run / FILES[0], hash_fit(store, CONFIG))
     histories = [load_checkpoint(store.run / name)["history"] for name in FILES]
     assert [entry["window"] for entry in errors] == [0, 1, 2]
     assert [entry["mean"] for entry in errors] == [history[-1]["mean"] for history in histories]
@@ -270,7 +270,7 @@ def test_every_window_reports_its_own_held_out_error(store):
 def test_windows_resume_exactly_in_any_order_and_repeat_no_step(store, tmp_path):
     with pytest.raises(KeyboardInterrupt):
         fit(store, tmp_path, windows=(2, 0), stop_at=(0, 2))
-    assert read_fit_progress(tmp_path / FILES[0], FIT.key(store.keys, CONFIG)) == (6, False)
+    assert read_fit_progress(tmp_path / FILES[0], hash_fit(store, CONFIG)) == (6, False)
     assert open_windows(store, tmp_path).frames == range(8)
     assert fit(store, tmp_path) == [(0, 3), (0, 4), *((1, step) for step in range(1, 5))]
     assert_same_fit(store, tmp_path)
@@ -321,7 +321,7 @@ def test_a_damaged_window_is_reported_and_only_its_window_is_refitted(store, tmp
     assert open_windows(store, run).frames == range(8)
     *_, finding = diagnose_pipeline(run)
     assert finding.status == "problem" and "0001.safetensors" in str(finding)
-    assert not read_fit_progress(run / FILES[0], FIT.key(store.keys, CONFIG))[1]
+    assert not read_fit_progress(run / FILES[0], hash_fit(store, CONFIG))[1]
     assert fit(store, run) == [(1, step) for step in range(1, 5)]
     assert_same_fit(store, run)
 

@@ -25,9 +25,9 @@ from omni.io.video.writing import write_video
 from omni.pipeline.inputs import is_preprocessed
 from omni.pipeline.opening import locate_run, open_run
 from omni.pipeline.optimize import preprocess_video
+from omni.pipeline.stages.fit_key import hash_fit
 from omni.storage.layout import RunPaths
 from omni.storage.settings import resolve_settings
-from omni.storage.stage import FIT
 from omni.storage.store import Store
 
 SETTINGS = (
@@ -127,7 +127,7 @@ def read_status():
     """Return whether the preprocessing and the fit are finished and up to date."""
     if not is_preprocessed(RUN, open_video("clip")):
         return False, False
-    key = FIT.key(Store(RUN).keys, resolve_settings(RUN))
+    key = hash_fit(Store(RUN), resolve_settings(RUN))
     return True, read_fit_progress(RunPaths(RUN).checkpoint, key)[1]
 
 

@@ -11,11 +11,10 @@ from omni.apps.shared.camera.dominant_motion import weigh_dominant_motion
 from omni.correspondences import STRICT, FlowGraph, chain_flows
 from omni.geometry.coords import pixel_centers
 from omni.pipeline import Run
-from omni.preprocess import find_overlay
 from omni.runtime.progress import fractional_progress, progress_bar
 from omni.runtime.threads import chunk_slices
 from omni.storage.store import Store
-from omni.tracking import CorrectedPredictor, TrackEstimate
+from omni.tracking import CorrectedPredictor, Templates, TrackEstimate
 
 __all__ = ["track_scene"]
 
@@ -50,7 +49,7 @@ def track_scene(run: Run) -> dict[int, ShotTracks]:
     starts, xy, visible, sigma = _chain_grids(
         store, np.concatenate([segment[::SEED_STRIDE_FRAMES] for segment in segments])
     )
-    if (overlay := find_overlay(store.frames)) is not None:  # Overlays show no camera motion.
+    if (overlay := predictor.scene.overlay).any():  # Overlays show no camera motion.
         x, y = xy[np.arange(len(xy)), visible.argmax(1)].astype(int).T
         visible[overlay[y.clip(0, store.size[0] - 1), x.clip(0, store.size[1] - 1)]] = False
     scene = {}
@@ -88,7 +87,8 @@ def _refine(
     arrays = {"xy": xy, "visible": visible, "jacobian": predictor.scene.camera.jacobians(starts)}
     coarse = TrackEstimate.stay(origins := torch.from_numpy(xy[queries]), torch.from_numpy(sigma))
     coarse = replace(coarse, **{name: torch.from_numpy(v) for name, v in arrays.items()})
-    fine = refiner.refine(torch.from_numpy(starts), origins, np.arange(xy.shape[1]), coarse)
+    templates = Templates.at_queries(torch.from_numpy(starts), origins)
+    fine, _ = refiner.refine(templates, templates, np.arange(xy.shape[1]), coarse)
     fine.sigma[queries] = fine.sigma.amin(1)  # a chain's start is at least as precise as its rest
     return fine.xy.numpy(), fine.sigma.numpy()
 

@@ -20,6 +20,7 @@ from omni.field.training.initialization.warm_start import warm_start
 from omni.field.training.loop import CheckpointFile
 from omni.geometry.coords import tolerance_scale
 from omni.runtime.progress import progress_bar, with_progress
+from omni.runtime.seeding import PrivateGenerator
 from omni.runtime.threads import map_in_order
 
 __all__ = ["initialize_field"]
@@ -66,7 +67,6 @@ def initialize_field(
         The field and the uint8 pseudo-depth (T, h, w) of every pixel, on that device.
     """
     size = frames.shape[1], frames.shape[2]
-    torch.default_generator.manual_seed(config.seed)  # `torch.manual_seed` would reseed GPUs too
     pseudo_depth = estimate_pseudo_depth(tracks, frames, objects, config)
     bijection = _make_bijection(pseudo_depth, size, config).to(device)
     depth = torch.from_numpy(pseudo_depth.depth).to(device)
@@ -93,7 +93,8 @@ def initialize_field(
 def _make_bijection(pseudo_depth: PseudoDepth, size: tuple[int, int], config: Config) -> Bijection:
     """Create a bijection that moves each band like its plane."""
     scale, num_knots = tolerance_scale(size), pseudo_depth.knots[-1].stop
-    bijection = Bijection(len(pseudo_depth.weight), num_knots, config.model)
+    with PrivateGenerator(config.seed):
+        bijection = Bijection(len(pseudo_depth.weight), num_knots, config.model)
     bands, planes, radius = bijection.bands, bijection.planes, MAX_RADIUS * max(size) / scale
     corners = (np.array([(0, 0), (1, 0), (0, 1), (1, 1)]) * size[::-1] / scale).T
     for group, knots in zip(pseudo_depth.groups, pseudo_depth.knots, strict=True):

@@ -15,6 +15,7 @@ from omni.field.training.loop import TrainingLoop
 from omni.field.training.optimizer import make_adam
 from omni.field.training.sampling import Sampler, count_rays
 from omni.field.training.update import Update
+from omni.runtime.seeding import PrivateGenerator
 
 __all__ = ["transfer_volume"]
 
@@ -65,7 +66,8 @@ def transfer_volume(field: Field, config: Config) -> HashVolume:
     This takes too few steps to need a checkpoint.
     """
     device = field.gain.device
-    volume = HashVolume(len(field.bijection.bands), config.model, device).to(device)
+    with PrivateGenerator(config.seed):
+        volume = HashVolume(len(field.bijection.bands), config.model, device).to(device)
 
     def compute_loss(batch: _VoxelBatch, scalars: object) -> tuple[Tensor, dict[str, Tensor], None]:
         total = (volume(batch.canonical) - batch.target).abs().sum()

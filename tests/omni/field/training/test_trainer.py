@@ -15,6 +15,7 @@ from omni.field.checkpoint import load_checkpoint, save_checkpoint
 from omni.field.progress import read_fit_progress
 from omni.field.training.loop import MAX_ROLLBACKS
 from omni.geometry.coords import grid_queries, inside
+from omni.pipeline.stages.fit_key import hash_fit
 from omni.preprocess.flow.pairs import schedule_pairs
 from omni.runtime.signals import Interrupted
 from omni.storage.stage import FIT
@@ -139,13 +140,13 @@ def test_a_fit_is_identified_by_the_settings_that_affect_its_result(
     make_cpu_trainer(small_store, tiny_config, path, steps=3).run()
     config = replace(tiny_config, optim=replace(tiny_config.optim, steps=3))
     same = replace(config, threads=3, optim=replace(config.optim, checkpoint_seconds=7.0))
-    assert read_fit_progress(path, FIT.key(small_store.keys, same)) == (3, True)
+    assert read_fit_progress(path, hash_fit(small_store, same)) == (3, True)
     for other in (
         replace(config, seed=1),
         replace(config, model=replace(config.model, bands=3)),
         replace(config, flow=replace(config.flow, cycle_threshold=2.0)),
     ):
-        assert read_fit_progress(path, FIT.key(small_store.keys, other)) == (0, False)
+        assert read_fit_progress(path, hash_fit(small_store, other)) == (0, False)
     assert read_fit_progress(path, FIT.key(small_store.keys, config, "other tracks")) == (0, False)
 
 

@@ -18,7 +18,8 @@ import omni
 from omni.evaluation.truth import load_truth
 from omni.geometry.coords import pixel_centers
 from omni.io.tracks.registry import FORMATS
-from omni.pipeline.outputs.track_files import DenseFile, warn_if_outdated
+from omni.pipeline.outputs.track_files import warn_if_outdated, write_dense_tracks
+from omni.storage.options import DensePixels
 from omni.tracking.dense import DensePredictor
 from omni.tracking.edits.corrections import Edit
 
@@ -62,7 +63,7 @@ def test_omni_reads_back_its_dense_export(run, entry):
 
 
 def test_dense_tracks_of_an_earlier_state_are_reported_and_kept(run, caplog):
-    path = DenseFile(grid=16).write(run)
+    path = write_dense_tracks(run, DensePixels(grid=16))
     os.utime(path, (0, 0))
     warn_if_outdated(run)
     assert not caplog.messages

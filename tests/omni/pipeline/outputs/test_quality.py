@@ -1,4 +1,4 @@
-"""The quality summary names what is lost, and a remedy."""
+"""The quality summary states facts, and warns only on evidence of a fault."""
 
 import json
 import shutil
@@ -10,17 +10,21 @@ from tensorboard.backend.event_processing.event_accumulator import EventAccumula
 
 import omni
 from omni.config import Config
-from omni.pipeline.outputs.quality import log_quality, record_quality
+from omni.pipeline.outputs.probes import place_probes
+from omni.pipeline.outputs.quality import log_quality, record_quality, summarize_quality
 from omni.pipeline.run import Run
+from scripts.synthetic.clip import make_clip
 
 
 @pytest.fixture
 def assess(write_store, tmp_path, monkeypatch):
     """Assess a static clip of frames 1001 to 1012, whose flow is inconsistent in a region."""
 
-    def assess(broken=(), region=np.s_[:], labels=None, black=(), damaged=()):
+    def assess(broken=(), region=np.s_[:], labels=None, black=(), damaged=(), painted=None):
         frames = np.repeat(pan(12, 0, 0)[:, :48, :64, None], 3, -1).astype(np.uint8)
         frames[list(black)] = 0
+        if painted is not None:
+            frames[painted] = 255, 0, 0
         pairs = [(i, j) for i in range(12) for j in range(12) if abs(i - j) == 1]
         flows = {pair: np.zeros((48, 64, 2), np.float32) for pair in pairs}
         for pair in pairs:
@@ -30,7 +34,7 @@ def assess(write_store, tmp_path, monkeypatch):
         monkeypatch.setattr(type(store), "labels", labels)
         monkeypatch.setattr(type(store), "damaged_frames", np.isin(range(12), damaged))
         monkeypatch.setattr(Run, "store", store)
-        return record_quality(Run(tmp_path, Config(device="cpu")))
+        return record_quality(Run(tmp_path, Config(device="cpu")).unrefined())
 
     return assess
 
@@ -42,8 +46,7 @@ def test_good_result_gives_no_warning(assess, caplog):
 
 def test_a_background_that_flow_loses_for_good_is_reported(assess, caplog, tmp_path):
     log_quality(record := assess(broken=range(5, 12)))
-    assert record["lost_objects"] == [0] and "--tracker bootstapir" in caplog.text
-    assert record["frames"]["1004"] == 1 and record["frames"]["1012"] == 0
+    assert record["objects"]["0"]["visible"] < 0.5 and "optical flow fails" in record["warnings"][0]
     assert json.loads((tmp_path / "report.json").read_text())["stages"]["quality"] == record
 
 
@@ -52,28 +55,36 @@ def test_a_frame_at_which_all_tracks_end_is_named(assess, caplog):
     assert "tracks end before frames 1006" in caplog.text
 
 
-def test_an_object_whose_confident_points_stay_behind_is_lost(assess, caplog):
+def test_points_that_stay_behind_warn_only_if_their_appearance_changes(assess, caplog):
     labels = np.zeros((12, 48, 64), np.uint8)
     labels[:, 30:40, 40:50] = 5
     for t in range(12):  # the flow is 0 everywhere, and consistent
         labels[t, 10:18, 10 + 2 * t : 18 + 2 * t] = 3
-    log_quality(record := assess(labels=labels))
-    assert record["objects"] == {"0": 1, "3": 0, "5": 1} and record["lost_objects"] == [3]
-    assert "object 3 0% (lost)" in caplog.text and "data.resolution" in record["suggestion"]
+    assert not assess(labels=labels)["warnings"], "the mask may be wrong"
+    log_quality(record := assess(labels=labels, painted=labels == 3))
+    assert "100% on object 3" in caplog.text and "data.resolution" in record["suggestion"]
+    assert record["objects"]["5"]["visible"] == 1 and len(record["warnings"]) == 1
 
 
-def test_an_object_is_judged_from_its_first_appearance_to_its_last(assess):
-    labels = np.zeros((12, 48, 64), np.uint8)
-    labels[4:9, 10:20, 10:20] = 3
-    assert assess(labels=labels)["objects"]["3"] == 1
-
-
-@pytest.mark.parametrize("broken, t", [((), 0), (range(12), 0), (range(4), 11)])
-@pytest.mark.slow
-def test_an_object_with_one_mask_is_judged_in_the_other_frames(assess, broken, t):
-    labels = np.full((12, 48, 64), 255, np.uint8)
-    labels[t], labels[t, 10:16, 10:16] = 0, 3
-    assert assess(broken, labels=labels)["objects"]["3"] == (not broken)
+@pytest.mark.parametrize("has_masks", [True, False])
+def test_true_tracks_do_not_warn_unless_an_object_is_left_behind(tmp_path, has_masks):
+    clip = make_clip("demo", 16, (72, 96))
+    inputs = "draft", ["data.resolution=144"], clip.segmentation if has_masks else None
+    run = omni.track(clip.video, tmp_path, *inputs, previews=False)
+    queries = place_probes(run.store, np.ones(16, bool))
+    xy, visible = clip.track(queries)
+    tracks = omni.Tracks(
+        np.float32(xy), visible, *[np.float32(visible)] * 3, queries, clip.size, run.store.timeline
+    )
+    record, ball = summarize_quality(run, tracks), clip.segmentation[*queries.astype(int).T] == 2
+    assert not record["warnings"] and record["suggestion"] is None and record["reliable"] > 0.97
+    if has_masks:  # the ball turns, and rolls out of the frame
+        outside = ((xy[ball, -1] < 0) | (xy[ball, -1] > (96, 72))).any(1).mean()
+        fate = record["objects"]["2"]
+        assert fate["visible"] == round(visible[ball, -1].mean(), 3) < 0.7
+        assert fate["left_frame"] == round(outside, 3)
+    tracks.tracks[ball], tracks.visible[ball] = queries[ball, None, :0:-1], True
+    assert "another appearance" in summarize_quality(run, tracks)["warnings"][0]
 
 
 def test_a_black_video_is_not_tracked(assess, caplog):
@@ -90,7 +101,7 @@ def test_blank_and_damaged_frames_are_named_and_count_as_untracked(assess, caplo
 @pytest.mark.slow
 def test_fitted_run_reports_its_quality_and_convergence(plate_run, tmp_path):
     record = plate_run.report["stages"]["quality"]
-    assert record["converged"] and record["reliable"] > 0.8 and not record["lost_objects"]
+    assert record["converged"] and record["reliable"] > 0.8 and not record["warnings"]
     assert list(record["objects"]) == ["0", "1"]
     tags = EventAccumulator(str(plate_run.paths.tensorboard)).Reload().Tags()
     assert "quality/reliable" in tags["scalars"]

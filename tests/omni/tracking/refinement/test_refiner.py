@@ -10,7 +10,7 @@ from omni.geometry.coords import length, pixel_centers
 from omni.io.video.source import open_video
 from omni.tracking.interface import TrackEstimate
 from omni.tracking.refinement.original_frames import OriginalFrames
-from omni.tracking.refinement.refiner import Refiner
+from omni.tracking.refinement.refiner import Refiner, Templates
 
 SIZE, SCALE, CENTER = (192, 256), 0.25, np.array([128, 96])
 PIXELS, RNG = pixel_centers(SIZE), np.random.default_rng(0)
@@ -37,7 +37,8 @@ def refine(tmp_path):
         linear = torch.tensor(jacobian).float() @ tracks.jacobian
         tracks = replace(tracks, jacobian=linear, visible=tracks.visible | visible)
         starts, refiner = torch.zeros(len(xy), dtype=torch.long), Refiner(frames, xy.device)
-        found = refiner.refine(starts, origins, np.array([1]), tracks)
+        queries = Templates.at_queries(starts, origins)
+        found, _ = refiner.refine(queries, queries, np.array([1]), tracks)
         return found.xy[:, 0].numpy() / SCALE, found
 
     return refine
@@ -75,3 +76,27 @@ def test_stripes_correct_and_narrow_only_the_direction_across_them(refine):
 def test_creep_is_found_although_the_track_is_certain_of_rest(refine):
     xy, _ = refine(texture(PIXELS), texture(PIXELS - (0.2, 0)), POINTS, sigma=0.01)
     assert (xy - POINTS).mean(0) == pytest.approx((0.2, 0), abs=0.03)
+
+
+@pytest.mark.parametrize("change, bound", [(0.016, 0.4), (0, 0.06)])
+def test_renewal_follows_a_changing_surface_and_does_not_drift_on_a_constant_one(
+    tmp_path, change, bound
+):
+    times, (first, other) = np.arange(100), (texture(PIXELS + k) - 120 for k in (0, 900))
+    frames = [np.cos(change * t) * first + np.sin(change * t) * other + 120 for t in times]
+    noise = np.random.default_rng(1).normal(0, 2, np.shape(frames))
+    np.save(tmp_path / "frames.npy", np.uint8((frames + noise).clip(0, 255)))
+    video = open_video(tmp_path / "frames.npy")
+    refiner = Refiner(OriginalFrames(lambda: video, video.region(96)), torch.device("cpu"))
+    assert refiner.frames.load()
+    queries = Templates.at_queries(
+        torch.zeros(60, dtype=torch.long), torch.tensor(POINTS / 2).float()
+    )
+    drifting = torch.tensor(POINTS[:, None] + 0.04 * times[:, None] * ERRORS[:, None]).float() / 2
+    tracks = TrackEstimate.stay(queries.refined.xy, torch.full((60, 100), 1.5))
+    tracks = replace(tracks, xy=drifting, visible=~tracks.visible)
+    found = refiner.refine(queries, queries, times, tracks)[0].xy
+    assert np.median(length(2 * found[:, -1].numpy() - POINTS)) < bound
+    latest = refiner.refine(queries, queries, times[:50], tracks.select_times(slice(50)))[1][1]
+    rest = refiner.refine(queries, latest, times[40:], tracks.select_times(slice(40, None)))[0].xy
+    np.testing.assert_allclose(rest[:, 10:], found[:, 50:], atol=1e-3)

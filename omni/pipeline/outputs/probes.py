@@ -1,0 +1,169 @@
+"""Track points all over a video, and compare the visible positions with the frames.
+
+A point that is not visible proves nothing: it may be covered, have turned away, or be lost. Only a
+position that the tracker takes for visible can be shown to be wrong, by its appearance.
+
+Shapes: N points, T frames.
+"""
+
+from dataclasses import dataclass
+
+import cv2
+import numpy as np
+from scipy.ndimage import binary_erosion
+
+from omni.correspondences.scene.analysis import SceneAnalysis
+from omni.geometry.bilinear import sample_colors
+from omni.geometry.coords import length, pixel_centers, tolerance_scale
+from omni.io.tracks.api import Tracks
+from omni.storage.store import UNKNOWN_LABEL, Store
+from omni.tracking.visibility.rules import VisibilityRules, is_lost
+
+__all__ = ["Probes", "judge_tracks", "measure_areas", "place_probes"]
+
+NUM_OBJECT_POINTS, NUM_BACKGROUND_POINTS = 64, 128
+"""Numbers of points that start together. The background includes the objects without a mask."""
+
+NUM_BACKGROUND_FRAMES = 3
+"""Number of frames in which they start on the background, besides the first of each shot, because a
+pan carries them out of view."""
+
+MASK_MARGIN_PX = 2
+"""Margin along the outline of a mask in which no point starts, because it may miss the object."""
+
+MASK_TOLERANCE_PX = 4
+"""Distance from the masks within which a point is on an object, at a 256 px short side."""
+
+MIN_COLOR_CHANGE = 20
+"""Change, in gray levels, that contradicts a point off the masks, which may be wrong too."""
+
+FLOW_GAPS = 1, 4, 16
+"""Frames from the query at which a position is compared with the one that the flow gives."""
+
+MIN_FLOW_DISTANCE_PX = 3.0
+"""Distance beyond which these are two different positions, at a 256 px short side."""
+
+MIN_ERROR_RATIO, MIN_ERROR_EXCESS = 2.0, 3.0
+"""Factor, and further gray levels, by which the flow's position must match the query better."""
+
+
+@dataclass(frozen=True)
+class Probes:
+    """Tracks with the evidence against them.
+
+    Attributes:
+        tracks: The tracks in every frame.
+        labels: (N,) object on which each starts, or 0 for the background.
+        claimed: (N, T) positions that the tracker took for visible, without the queries. This
+            includes those that were then hidden because of their appearance.
+        contradicted: (N, T) those among them whose appearance contradicts the query.
+    """
+
+    tracks: Tracks
+    labels: np.ndarray
+    claimed: np.ndarray
+    contradicted: np.ndarray
+
+
+def place_probes(store: Store, usable: np.ndarray) -> np.ndarray:
+    """Return queries (N, 3) on each object and the background, in the `usable` frames (T,).
+
+    An object gets them where half of its usual area is first seen.
+    """
+    areas, parts = measure_areas(store) * usable[:, None], [np.empty((0, 3), np.float32)]
+    areas[:, 0] += areas[:, UNKNOWN_LABEL]
+    for label in np.flatnonzero(areas[:, :UNKNOWN_LABEL].any(0)).tolist():
+        area = areas[:, label]
+        frames = np.flatnonzero(area >= np.median(area[area > 0]) / 2)
+        firsts = np.unique(store.shots[frames], return_index=True)[1]
+        spread = len(frames) * np.arange(NUM_BACKGROUND_FRAMES) // NUM_BACKGROUND_FRAMES
+        for t in frames[[0] if label else np.union1d(firsts, spread)].tolist():
+            parts.append(store.region.make_queries(t, _spread_points(store, label, t)))
+    return np.concatenate(parts)
+
+
+def judge_tracks(tracks: Tracks, rules: VisibilityRules) -> Probes:
+    """Compare tracks that cover every frame with the video, whichever tracker made them."""
+    store, locate = rules.scene.store, rules.scene.flow_graph.locate_pixels
+    queries, times = tracks.query_points, tracks.timeline.times
+    starts, origins = np.rint(queries[:, 0]).astype(int), store.region.query_positions(queries)
+    visible = tracks.visible & (times != starts[:, None])
+    connected = rules.scene.components == rules.scene.components[starts, None]
+    tested = visible | (is_lost(tracks) & connected)
+    contradicted = rules.find_contradicted(queries, times, tracks.tracks, tested)
+    labels, patches = np.zeros(len(queries), int), np.zeros((len(queries), 9, 3), np.float32)
+    for t in np.unique(starts).tolist():
+        rows = starts == t
+        labels[rows] = _load_labels(store, t)[locate(origins[rows])] % UNKNOWN_LABEL
+        patches[rows] = _sample_patches(store.frames[t], origins[rows])
+        contradicted[rows] |= _find_better_matches(
+            rules.scene, t, tracks.subset(rows), patches[rows]
+        )
+    kernel = np.ones(
+        (2 * round(MASK_TOLERANCE_PX * tolerance_scale(store.size)) + 1,) * 2, np.uint8
+    )
+    for t in store.span:
+        shown = _load_labels(store, t)
+        for label in set(labels[visible[:, t]].tolist()) - {0}:
+            if label in shown:  # or else segmentation has lost the object
+                rows = np.flatnonzero(visible[:, t] & (labels == label))
+                xy = store.region.to_processing(tracks.tracks[rows, t])
+                near = cv2.dilate((shown != 0).view(np.uint8), kernel)[locate(xy)]
+                change = np.abs((_sample_patches(store.frames[t], xy) - patches[rows]).mean(1)).max(
+                    1
+                )
+                contradicted[rows, t] |= (near == 0) & (change > MIN_COLOR_CHANGE)
+        store.release()
+    return Probes(tracks, labels, visible | contradicted, contradicted)
+
+
+def _find_better_matches(
+    scene: SceneAnalysis, start: int, tracks: Tracks, patches: np.ndarray
+) -> np.ndarray:
+    """Return the visible positions (N, T) of tracks whose patch is clearly somewhere else.
+
+    This reveals a point that stays behind on a surface of similar colors. It counts as wrong from
+    such a frame on, until the flow confirms it again.
+    """
+    store, graph, scale = scene.store, scene.flow_graph, tolerance_scale(scene.store.size)
+    xy, wrong = store.region.to_processing(tracks.tracks), np.zeros_like(tracks.visible)
+    for t, step in ((start + k * gap, k) for k in (-1, 1) for gap in FLOW_GAPS):
+        if t in store.span and graph.has_pair(start, t):
+            moved, cycle_error = graph.advect(start, t, xy[:, start])
+            own, other = (
+                np.abs(_sample_patches(store.frames[t], v) - patches).mean((1, 2))
+                for v in (xy[:, t], moved)
+            )
+            apart = length(moved - xy[:, t]) > MIN_FLOW_DISTANCE_PX * scale
+            better = own > MIN_ERROR_RATIO * other + MIN_ERROR_EXCESS
+            decided = tracks.visible[:, t] & (cycle_error < scale) & (better | ~apart)
+            wrong[decided, t::step] = apart[decided, None]
+    return wrong & tracks.visible
+
+
+def measure_areas(store: Store) -> np.ndarray:
+    """Count the pixels (T, 256) of each label in each frame."""
+    areas = np.zeros((store.num_frames, UNKNOWN_LABEL + 1), int)
+    for t in store.span:
+        areas[t] = np.bincount(_load_labels(store, t).ravel(), minlength=UNKNOWN_LABEL + 1)
+        store.release()
+    return areas
+
+
+def _spread_points(store: Store, label: int, t: int) -> np.ndarray:
+    """Return positions (N, 2) on an object or on the background of a frame."""
+    mask = _load_labels(store, t) % UNKNOWN_LABEL == label
+    interior = binary_erosion(mask, iterations=MASK_MARGIN_PX)
+    xy = pixel_centers(store.size)[interior if interior.any() else mask]
+    count = min(NUM_OBJECT_POINTS if label else NUM_BACKGROUND_POINTS, len(xy))
+    return np.random.default_rng(t).choice(xy, count, replace=False)
+
+
+def _sample_patches(frame: np.ndarray, xy: np.ndarray) -> np.ndarray:
+    """Return the colors (N, 9, 3) of the 3 x 3 pixels around positions (N, 2)."""
+    return sample_colors(frame, xy, pixel_centers((3, 3)).reshape(-1, 2) - 1.5).astype(np.float32)
+
+
+def _load_labels(store: Store, t: int) -> np.ndarray:
+    """Return the labels (h, w) of a frame, which are 0 in a run without objects."""
+    return np.zeros(store.size, np.uint8) if store.labels is None else store.labels[t]
