@@ -46,7 +46,7 @@ STAGES = {
     "long tracks": (optimize, "compute_long_tracks"),
     "fit": (optimize, "fit_field"),
     "export": (optimize, "write_tracks"),
-    "previews": (optimize, "visualize"),
+    "previews": (optimize, "update_previews"),
     "whole run": (optimize, "run_stages"),
 }
 """The function that performs each stage. Flow and consistency include those of the cutouts."""

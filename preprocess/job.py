@@ -166,7 +166,7 @@ class Job:
             return MASKS.key(self.keys, self.config, checksums) if checksums else ""
         if self.store.has("masks") and self.store.has("frames", self.keys["frames"]):
             logger.info(
-                "reusing the run's masks or clicks (`omni preprocess --masks none` drops them)"
+                "reusing the run's stored masks (`omni preprocess --reset masks` drops them)"
             )
             return self.store.keys["masks"]
         if self.store.has("masks"):
@@ -275,13 +275,12 @@ class Job:
     def record_plan(self) -> None:
         """Record the video and the planned stages, so that any command can resume the work."""
         source = self.source
-        relative, full = record_path(source.path, self.store.run)
         self.update_manifest(
             planned=sorted(name for name, key in self.keys.items() if key),
             source={
                 "name": source.path.name,
-                "path": relative,
-                "full_path": full,
+                "place": source.path_hash,
+                "path": record_path(source.path, self.store.run),
                 "fingerprint": source.fingerprint,
                 "levels": None if source.levels is None else str(source.levels),
             },

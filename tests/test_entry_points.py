@@ -318,7 +318,7 @@ def test_overlapping_calls_in_threads_restore_the_state():
     def outlast():
         finish.set()
         thread.join()
-        return torch.rand(1).dtype
+        return torch.ones(1).dtype
 
     with unusual_state():
         cv2.setRNGSeed(123)

@@ -271,15 +271,11 @@ def find_other_video(source: VideoSource, folder: Path) -> str | None:
     with suppress(OmniError):  # the fingerprint covers the frames that the run has selected
         open_source_video(folder, source.path)
         return None
-    if os.path.realpath(source.path) not in map(os.path.realpath, _list_video_paths(folder)):
+    beside = os.path.realpath(find_recorded(recorded.get("path"), folder))
+    if os.path.realpath(source.path) != beside and recorded.get("place") != source.path_hash:
         return name
     log.warning("%s has changed on disk: computing %s again", source.path, folder)
     return None
-
-
-def _list_video_paths(folder: Path) -> list[Path]:
-    record = read_source_record(folder)
-    return find_recorded([record.get("path"), record.get("full_path")], folder)
 
 
 def warn_about_changed_files(folder: Path) -> None:
@@ -307,21 +303,22 @@ def open_source_video(
     Raises:
         OmniError: The video is missing, or differs from the one that was preprocessed.
     """
-    paths = [Path(video)] if video else _list_video_paths(folder) or [folder]
-    problem = f"the video of {folder} is not at {paths[0]}: give its new path with {remedy}"
-    for path in paths:
-        try:
-            source = open_configured_video(path, resolve_settings(folder).data)
-        except OmniError:
-            if video:
-                raise
-            continue
-        if read_source_record(folder).get("fingerprint") in (None, source.fingerprint):
-            return source
+    record = read_source_record(folder)
+    path = Path(video or find_recorded(record.get("path", record.get("name", "")), folder))
+    try:
+        source = open_configured_video(path, resolve_settings(folder).data)
+    except OmniError:
+        if video:
+            raise
+        raise OmniError(
+            f"the video of {folder} is not at {path}: give its new path with {remedy}"
+        ) from None
+    if record.get("fingerprint", source.fingerprint) != source.fingerprint:
         change = "" if video else "has changed on disk, and "
-        problem = f"{path} {change}is not the video of {folder}: give the original with {remedy}"
-        break
-    raise OmniError(problem)
+        raise OmniError(
+            f"{path} {change}is not the video of {folder}: give the original with {remedy}"
+        )
+    return source
 
 
 def open_tracked_video(

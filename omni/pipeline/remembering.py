@@ -209,7 +209,7 @@ class Memory:
         texts["matches"] = f"--tracker {saved.tracker}" if saved.tracker else "--matches"
         for name in texts:
             if file := getattr(saved, name):
-                texts[name] = f"--{name} {Path(file.paths[0]).name}"
+                texts[name] = f"--{name} {Path(file.path).name}"
         texts["matches"] *= RunPaths(self._folder).matches.is_file()
         texts["refit"] = "--refit-with-edits" * saved.refit
         return texts | {"dense": _format_dense(saved.dense) if saved.dense else ""}

@@ -273,17 +273,16 @@ def format_bytes(count: float) -> str:
     return f"{count / 1e9:.1f} GB" if count >= 1e8 else f"{count / 1e6:.1f} MB"
 
 
-def record_path(path: Path, folder: Path) -> list[str]:
-    """Return a path relative to a folder and in full, so that it survives a move of either."""
+def record_path(path: Path, folder: Path) -> str:
+    """Express a path relative to a folder if possible, so that both can be moved together."""
     full = os.path.join(os.path.realpath(path.parent), path.name)
     try:
-        return [Path(os.path.relpath(full, os.path.realpath(folder))).as_posix(), full]
+        return Path(os.path.relpath(full, os.path.realpath(folder))).as_posix()
     except ValueError:  # different drives on Windows
-        return [full, full]
+        return full
 
 
-def find_recorded(recorded: Iterable[object], folder: Path) -> list[Path]:
-    """Return the distinct places to which an untrusted result of `record_path` may refer."""
-    names = (name for name in recorded if isinstance(name, str) and "\0" not in name)
-    base = Path(os.path.realpath(folder))
-    return list(dict.fromkeys(Path(os.path.normpath(base / name)) for name in names))
+def find_recorded(recorded: object, folder: Path) -> Path:
+    """Return the absolute path that an untrusted result of `record_path` stands for."""
+    name = str(recorded).replace("\0", "")
+    return Path(os.path.normpath(os.path.join(os.path.realpath(folder), name)))

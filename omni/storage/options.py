@@ -4,6 +4,7 @@
 """
 
 import logging
+import os
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -39,11 +40,11 @@ class InputFile(BaseModel):
     """A file or folder that a run was given.
 
     Attributes:
-        paths: Its location; see `record_path`.
+        path: Its location; see `record_path`.
         checksum: Hash of its content at that time.
     """
 
-    paths: Annotated[list[str], Field(min_length=1)]
+    path: str
     checksum: str
 
     @classmethod
@@ -51,11 +52,11 @@ class InputFile(BaseModel):
         """Record an argument of a command, unless it is no existing path."""
         if not isinstance(value, Path | str) or not Path(value).exists():
             return None
-        return cls(paths=record_path(Path(value), run), checksum=_hash_content(Path(value)))
+        return cls(path=record_path(Path(value), run), checksum=_hash_content(Path(value)))
 
     def find(self, run: Path) -> Path | None:
         """Return its path, if it still exists."""
-        return next((path for path in find_recorded(self.paths, run) if path.exists()), None)
+        return path if os.path.exists(path := find_recorded(self.path, run)) else None
 
     def has_changed(self, run: Path) -> bool:
         """Return whether it exists with another content."""

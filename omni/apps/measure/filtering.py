@@ -106,20 +106,22 @@ def _filter_even(track: np.ndarray, cutoff: float) -> np.ndarray:
     margin = min(len(track) - 1, round(1 / cutoff))
     # The filter starts with zero velocity, which would slow down a short segment.
     trend = np.linspace(track[0], track[-1], len(track))
-    padded = _pad_signal(track - trend, max(MIN_SEGMENT_FRAMES, margin // 2), margin)
+    # Within less than a period, the curvature of a cubic at its ends is mostly amplified noise.
+    degree = 3 if cutoff * len(track) >= 1 else 2
+    padded = _pad_signal(track - trend, max(MIN_SEGMENT_FRAMES, margin // 2), margin, degree)
     return trend + sosfiltfilt(sections, padded, 0, padtype=None)[margin:-margin]
 
 
-def _pad_signal(track: np.ndarray, fitted: int, margin: int) -> np.ndarray:
+def _pad_signal(track: np.ndarray, fitted: int, margin: int, degree: int) -> np.ndarray:
     """Extend positions (T, 2) by `margin` samples at both ends.
 
-    Odd reflection alone would force the acceleration to 0 at the ends, so the curvature of the
-    outermost `fitted` samples is added.
+    Odd reflection alone would force the acceleration to 0 at the ends, so the curvature of a
+    polynomial through the outermost `fitted` samples is added.
     """
     ends = []
     for signal in (track[::-1], track):
         last = np.arange(-min(fitted, len(track)) + 1, 1)
-        curvature = np.polynomial.polynomial.polyfit(last, signal[last - 1], 3)[2]
+        curvature = np.polynomial.polynomial.polyfit(last, signal[last - 1], degree)[2]
         ahead = np.arange(1, margin + 1)[:, None]
         ends.append(2 * signal[-1] - signal[-2 : -margin - 2 : -1] + 2 * curvature * ahead**2)
     return np.concatenate([ends[0][::-1], track, ends[1]])

@@ -8,6 +8,7 @@ is the input's own label (`shot.1001.exr` is frame 1001). An *index* counts the 
 
 import hashlib
 import logging
+import os
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 from itertools import compress, islice
@@ -72,6 +73,11 @@ class VideoSource:
     def path(self) -> Path:
         """The file, folder or pattern."""
         return self.media.path
+
+    @property
+    def path_hash(self) -> str:
+        """Hash of the resolved path, which identifies the input without revealing its location."""
+        return hashlib.sha256(os.fsencode(os.path.realpath(self.path))).hexdigest()[:16]
 
     @property
     def num_frames(self) -> int:

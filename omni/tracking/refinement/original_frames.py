@@ -66,6 +66,10 @@ class OriginalFrames:
         self._frames: np.ndarray | None = None
         self._lock, self._resident = threading.Lock(), set[int]()
 
+    def __reduce__(self) -> tuple[type, tuple]:
+        """Let a copy decode the video again."""
+        return OriginalFrames, (self._open_video, self.region)
+
     def load(self) -> bool:
         """Decode the video unless that was tried before, and return whether it is available.
 

@@ -98,7 +98,7 @@ def test_masks_are_reused_until_they_are_dropped(caplog):
     automatic = preprocess_video("clip", "run", "draft", SETTINGS).store.manifest["stages"]
     preprocess_video("clip", "run", masks="balls.png")
     assert run_cli("preprocess", "clip", "-o", "run") == 0
-    assert caplog.text.count("reusing the run's masks") == 1
+    assert caplog.text.count("--masks balls.png") == 1
     caplog.clear()
     for options in (["--masks", "none"], []):
         assert run_cli("preprocess", "clip", "-o", "run", *options) == 0

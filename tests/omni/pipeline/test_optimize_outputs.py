@@ -22,7 +22,7 @@ def test_tracks_are_previewed_before_the_fit_and_announced_after_it(tmp_path, mo
 
     monkeypatch.setattr(Fit, "run", record)
     monkeypatch.setattr(
-        "omni.pipeline.optimize.visualize", lambda *_, **__: announced.append(caplog.text)
+        "omni.pipeline.optimize.update_previews", lambda *_, **__: announced.append(caplog.text)
     )
     caplog.set_level(logging.INFO, "omni")
     settings = ["data.resolution=0", "objects.provider=none", "output.grid=8"]

@@ -120,7 +120,9 @@ def test_points_and_masks_stay_in_their_frames_when_all_frames_are_selected(capl
     rerun("--frames all", "run/../renamed.npy")
     tracks, truth = np.load("run/tracks.npz")["tracks"], [[(32 - 2 * t, 17 - t) for t in range(5)]]
     np.testing.assert_allclose(tracks, truth, atol=0.3)
-    assert np.load("run/dense.npz")["tracks"].shape == (24, 5, 2) and "on disk" not in caplog.text
+    assert (
+        np.load("run/dense.npz")["tracks"].shape == (24, 5, 2) and "has changed" not in caplog.text
+    )
     assert (omni.load("run").store.masks == 1).sum((1, 2)).tolist() == [0, 100, 0, 0, 0]
 
 

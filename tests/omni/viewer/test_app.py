@@ -53,7 +53,7 @@ def test_query_matches_python_api(client, plate_run):
     assert (info["height"], info["width"]) == (96, 128)
     assert info["numbers"][0] == 1001 and info["labels"] == [0, 1]
     header, samples = decode_tracks(client.get("/query?run=a/run&points=0,35,55;3,80,90.5"))
-    expected = omni.load(plate_run.folder, "cpu").tracks(np.array([[0, 35, 55], [3, 80, 90.5]]))
+    expected = omni.load(client.folder, "cpu").tracks([[0, 35, 55], [3, 80, 90.5]])
     np.testing.assert_allclose(samples[..., :2], expected.tracks, atol=1e-4)
     np.testing.assert_array_equal(samples[..., 2] > 0, expected.visible)
     assert [track["label"] for track in header] == [1, 0]

@@ -432,8 +432,9 @@ def test_invalid_masks_raise_clear_errors(tmp_path):
     check_error(lambda: load_masks(masks, source), "no mask in .*m belongs")
     save_indexed(masks / "1.png", make_labels(0)[:20, :40])
     check_error(lambda: load_masks(masks, source), "1.png", "40x20", "96x64")
-    Image.fromarray(make_numbered_frame(1)).save(masks / "1.png")
-    check_error(lambda: load_masks(masks, source), "1.png is a color image")
+    photo = np.random.default_rng(0).integers(256, size=(*SIZE, 3), dtype=np.uint8)
+    Image.fromarray(photo).save(masks / "1.png")
+    check_error(lambda: load_masks(masks, source), "color image without uniform areas")
     (masks / "1.png").write_bytes(b"x")
     check_error(lambda: load_masks(masks, source), "1.png cannot be read")
 

@@ -20,8 +20,8 @@ from omni.geometry.coords import pixel_centers
 from omni.io.tracks.registry import FORMATS
 from omni.pipeline.outputs.track_files import warn_if_outdated, write_dense_tracks
 from omni.storage.options import DensePixels
-from omni.tracking.dense import DensePredictor
 from omni.tracking.edits.corrections import Edit
+from omni.tracking.predictor import TrackPredictor
 
 SIZE = (48, 64)
 
@@ -66,7 +66,7 @@ def test_dense_tracks_of_an_earlier_state_are_reported_and_kept(run, caplog):
     path = write_dense_tracks(run, DensePixels(grid=16))
     os.utime(path, (0, 0))
     warn_if_outdated(run)
-    assert not caplog.messages
+    assert "dense.npz" not in caplog.text
     run.store.manifest["stages"]["flow"]["key"] = "other"
     warn_if_outdated(run)
     assert "dense.npz" in caplog.text and path.exists()
@@ -133,7 +133,7 @@ def test_scattered_queries_are_not_arranged_as_images(run):
 @pytest.mark.parametrize("change", ["nothing", "frame", "edit", "damage"])
 def test_interrupted_export_reuses_only_valid_blocks(run, tmp_path, monkeypatch, change):
     monkeypatch.setattr("omni.tracking.predictor.MAX_BLOCK_POSITIONS", 6 * 4)
-    original, calls = DensePredictor.to_arrays, []
+    original, calls = TrackPredictor.to_arrays, []
 
     def track_or_stop(self, *arguments):
         calls.append(None)
@@ -141,7 +141,7 @@ def test_interrupted_export_reuses_only_valid_blocks(run, tmp_path, monkeypatch,
             raise KeyboardInterrupt
         return original(self, *arguments)
 
-    monkeypatch.setattr(DensePredictor, "to_arrays", track_or_stop)
+    monkeypatch.setattr(TrackPredictor, "to_arrays", track_or_stop)
     with pytest.raises(KeyboardInterrupt):
         omni.export(run, "d.npz", dense=True, grid=16)
     assert not (tmp_path / "d.npz").exists()
@@ -171,7 +171,7 @@ def test_resumed_export_applies_only_its_own_transform(run, tmp_path, monkeypatc
 
     with pytest.raises(omni.OmniError, match="transform"):
         omni.export(run, "d.npz", dense=True, grid=16, transform=fail_in_last_batch)
-    monkeypatch.setattr(DensePredictor, "to_arrays", None)  # every block must be reused
+    monkeypatch.setattr(TrackPredictor, "to_arrays", None)  # every block must be reused
     omni.export(run, "d.npz", dense=True, grid=16, transform=shift and make_shift(shift))
     written = omni.Tracks.load("d.npz")
     np.testing.assert_allclose(written.tracks, expected.tracks + (shift or 0), atol=1e-3)

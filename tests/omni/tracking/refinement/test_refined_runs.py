@@ -102,8 +102,6 @@ def test_the_video_is_decoded_once_for_all_queries(run, monkeypatch, tmp_path):
 @pytest.mark.parametrize("changed", [False, True])
 def test_without_its_video_a_run_warns_once_and_its_advice_works(run, tmp_path, caplog, changed):
     folder, queries = shutil.copytree(run.folder, tmp_path / "run"), make_queries(0)
-    preprocess_video(shutil.copy(run.video.path, tmp_path), folder)
-    (tmp_path / "clip.npy").unlink()
     if changed:
         np.save(tmp_path / "clip.npy", np.load(run.video.path)[::-1])
     moved = omni.load(folder)

@@ -52,9 +52,9 @@ def test_lost_ball_is_not_visible_and_is_reported(source, field, store, caplog):
     error = np.linalg.norm(tracks.tracks[0] - 2 * BALL, axis=-1)
     assert (error < 2.5 * tracks.sigma[0]).all() and tracks.sigma[1].max() < 2
     assert not predictor.tracks(QUERIES[:1], np.array([2.6, 1.2])).visible.any()
-    warn_about_lost_tracks(tracks, predictor.rules)
+    assert warn_about_lost_tracks(tracks, predictor.rules) == ["#0 at 0,81,41 in frames 1-4"]
     (message,) = caplog.messages
-    assert "1 of 2" in message and "0,81,41 in frames 1-4" in message
+    assert "1 of 2 tracks (#0)" in message
     assert (
         "appearance"
         in explain_track(CorrectedPredictor(predictor, field), QUERIES[0]).invisible_reason[3]
@@ -71,10 +71,10 @@ def test_point_that_vanishes_at_once_is_reported(store, caplog, monkeypatch, rea
     labels = np.zeros(store.frames.shape[:3], np.uint8)
     labels[1:] = 2 if reason == "covered" else 255
     monkeypatch.setattr(type(store), "labels", labels)
-    warn_about_lost_tracks(
+    lost = warn_about_lost_tracks(
         tracks.select_times(np.arange(3)) if reason == "few times" else tracks, predictor.rules
     )
-    assert ("0,150,200 in frames 1-4" in caplog.text) if reason is None else not caplog.messages
+    assert ("0,150,200 in frames 1-4" in lost[0]) if reason is None else not caplog.messages
 
 
 def test_pins_restore_the_frames_in_which_they_bring_the_track_back(store):

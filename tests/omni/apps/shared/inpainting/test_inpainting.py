@@ -95,7 +95,7 @@ def test_frames_that_the_field_explains_badly_are_reported(plate_run, caplog):
     run, mask = omni.load(plate_run.folder), make_masks([3], np.s_[68:84, 20:40])[3]
     (planes,) = (module for module in run.field.modules() if isinstance(module, PlaneCoupling))
     planes.motion[3, :, 2] += 8  # the horizontal shift of every band
-    list(inpaint(run, {3: mask, 6: mask}))
+    list(inpaint(run, {3: mask}))
     assert "optical flow" in caplog.messages[-1] and ": 1004 (" in caplog.messages[-1]
 
 
