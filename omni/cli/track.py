@@ -127,7 +127,7 @@ def optimize(
     arguments = inputs.to_arguments()
     pixels = DensePixels(list(dense.frame), dense.every, dense.grid, dense.label, dense.all_arrays)
     if not dense.dense:
-        reject_options("--dense is not given", **vars(dense))
+        reject_options("--dense is not given in this command", **vars(dense))
     run = stages.optimize(
         video,
         run=out,

@@ -13,7 +13,7 @@ from omni.geometry.coords import Array
 __all__ = ["covariance", "decompose_covariance", "standard_deviations"]
 
 
-def covariance(sigma: Array, aspect: Array, correlation: Array) -> Array:
+def covariance(sigma: Array, aspect: Array | float, correlation: Array | float) -> Array:
     """Build covariance matrices (..., 2, 2) from parameters of shape (...).
 
     >>> covariance(5, 7, 0.5).round(6).tolist()

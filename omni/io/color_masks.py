@@ -49,7 +49,7 @@ def convert_colors(
     colors = _find_colors(path, masks.values(), tolerance)
     background = next((color for color in colors if max(color) <= tolerance), colors[0])
     colors = [background, *sorted(set(colors) - {background}, reverse=True)]
-    distance, labels = cKDTree(PALETTE).query(colors)
+    distance, labels = cKDTree(PALETTE).query(np.array(colors))
     labels = (
         np.arange(len(colors)) if np.any(distance) or any(background) else np.array(labels)
     ).astype(np.uint8)

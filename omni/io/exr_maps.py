@@ -23,7 +23,11 @@ def check_exr_pattern(pattern: Path) -> None:
 
 
 def write_maps(
-    pattern: Path, numbers: np.ndarray, maps: Iterator[dict[str, np.ndarray]], half: bool = False
+    pattern: Path,
+    numbers: np.ndarray,
+    maps: Iterator[dict[str, np.ndarray]],
+    half: bool = False,
+    refined: bool | None = None,
 ) -> list[Path]:
     """Write one EXR file per frame, each atomically.
 
@@ -33,6 +37,7 @@ def write_maps(
         maps: For each frame, (H, W) arrays keyed by channel name.
         half: Store 16-bit floats. These are precise enough for motion vectors, but not for absolute
             positions in large frames.
+        refined: `Tracks.refined` of maps that come from tracks, for the attribute `omni/refined`.
 
     Returns:
         The paths of the written files.
@@ -41,10 +46,10 @@ def write_maps(
         OmniError: The pattern is invalid, or a file cannot be written.
     """
     check_exr_pattern(pattern)
-    written = []
+    written, attributes = [], {} if refined is None else {"omni/refined": int(refined)}
     for number, channels in zip(np.rint(numbers).astype(int).tolist(), maps, strict=True):
         written.append(format_frame_path(pattern, number))
         pixels = np.stack(list(channels.values()), -1).astype(np.float32)
-        write_image(written[-1], pixels, names=tuple(channels), half=half)
+        write_image(written[-1], pixels, names=tuple(channels), half=half, attributes=attributes)
     warn_about_leftovers(pattern, numbers)
     return written

@@ -31,6 +31,7 @@ from omni.storage.options import SavedOptions
 from omni.storage.settings import resolve_settings
 from omni.storage.stage import CUTOUTS, FLOW, OBJECTS, Stage
 from omni.storage.store import Store
+from omni.tracking.edits.log import EditLog
 
 __all__ = [
     "Inputs",
@@ -152,6 +153,15 @@ def open_run_video(path: Path, folder: Path, config: Config) -> VideoSource | No
             "another folder with -o"
         )
     _warn_if_time_is_last(source)
+    if (
+        read_source_record(folder).get("fingerprint") != source.fingerprint
+        and EditLog(folder).active
+    ):
+        log.warning(
+            "the manual corrections of %s were made on other frames, and keep their frame indices: "
+            "check or undo them in `omni view`",
+            folder,
+        )
     return source
 
 
@@ -281,12 +291,11 @@ def find_other_video(source: VideoSource, folder: Path) -> str | None:
 def warn_about_changed_files(folder: Path) -> None:
     """Warn if the masks or the imported tracks of a run are no longer those on disk."""
     options = SavedOptions.read(folder)
-    for name, file in (("masks", options.masks), ("matches", options.matches)):
+    for file in (options.masks, options.matches):
         if file and file.has_changed(folder):
             log.warning(
-                "%s has changed on disk, but %s still uses the old content: give it to "
-                "`omni optimize` with --%s",
-                *(file.find(folder), folder, name),
+                "%s has changed on disk, but %s still uses the old content: run `omni optimize`",
+                *(file.find(folder), folder),
             )
 
 

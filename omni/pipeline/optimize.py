@@ -1,7 +1,8 @@
 """The sequences of stages: `optimize`, its parts `preprocess_video` and `fit`, and `track`."""
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 from pathlib import Path
 from typing import TypeAlias
@@ -14,7 +15,7 @@ from omni.config import Config
 from omni.correspondences.external_tracker import TrackerFunction
 from omni.correspondences.imported.conversion import Layout, Matches, MatchesOrder
 from omni.errors import OmniError, reject_options
-from omni.geometry.queries import QueryOrder
+from omni.geometry.queries import QueryOrder, check_queries
 from omni.io.mask_arrays import MaskSource
 from omni.io.tracks.queries import Queries, apply_order
 from omni.io.video.arrays import VideoData
@@ -40,7 +41,7 @@ from omni.pipeline.stages.matches import OtherTracker, import_matches
 from omni.pipeline.stages.preprocessing import preprocess, start_run
 from omni.preprocess.objects.clicks import Objects
 from omni.runtime.arguments import validate_arguments
-from omni.runtime.device import has_unusable_gpu
+from omni.runtime.device import choose_device, has_unusable_gpu
 from omni.runtime.files import remove
 from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
@@ -74,7 +75,6 @@ def run_stages(inputs: Inputs, options: Options, previews: bool, cluster: Cluste
         store = preprocessing.find_objects()
         # 2. Correspondences: matches.npz, long_tracks/
         import_matches(store, config, options.other, inputs.video)
-        warn_about_changed_files(folder)
         long_tracks = compute_long_tracks(store, config, cluster)
         # 3. Field: checkpoint.safetensors
         fit_field(store, config, long_tracks, cluster)
@@ -172,7 +172,7 @@ def optimize(
     pixels = DensePixels() if dense is True else dense or None
     given = Options(config, overrides, masks, objects, queries, other, refit, pixels, reset)
     inputs, options = _open_arguments(
-        video, run, given, ["masks", "queries", "matches", "refit", "dense"]
+        video, run, given, ["masks", "queries", "matches", "refit", "dense"], cluster
     )
     if inputs.config.device == "auto" and has_unusable_gpu():
         log.warning(
@@ -220,7 +220,7 @@ def track(
     """
     queries = apply_order(queries, order)
     given = Options(config, overrides, masks, objects, queries, reset=reset)
-    inputs, options = _open_arguments(video, run, given, ["masks", "queries"])
+    inputs, options = _open_arguments(video, run, given, ["masks", "queries"], cluster)
     outputs: list[Work] = ["chains", "previews"] if previews else ["chains"]
     with start_run(inputs, inputs.config, cluster, outputs) as preprocessing:
         store = preprocessing.compute_flow()
@@ -317,7 +317,11 @@ def fit(
 
 
 def _open_arguments(
-    video: Video, run: Run | Path | str | None, given: Options, groups: Sequence[str]
+    video: Video,
+    run: Run | Path | str | None,
+    given: Options,
+    groups: Sequence[str],
+    cluster: Cluster | None = None,
 ) -> tuple[Inputs, Options]:
     """Add what the run remembers (see `Memory`), and validate all inputs before any work starts."""
     if isinstance(video, Run):
@@ -332,11 +336,26 @@ def _open_arguments(
         timeline = (source or Store(folder)).timeline
         options = memory.recall(timeline, source is not None)
         files = options.masks, options.queries, options.other.matches
+        if source and given.queries is None and isinstance(options.queries, np.ndarray):
+            with _blame_memory("queries"):
+                check_queries(options.queries, len(source), source.region(0))
         inputs = open_inputs(source or path, folder, memory.config, *files, options.objects)
         options.other.check(source)
         if options.dense:
-            check_dense(options.dense, inputs)
+            with nullcontext() if given.dense else _blame_memory("dense"):
+                check_dense(options.dense, inputs)
+        if cluster is None and any(text.startswith("device") for text in given.overrides):
+            choose_device(memory.config.device)
     return memory.update(options, inputs), options
+
+
+@contextmanager
+def _blame_memory(option: str) -> Iterator[None]:
+    """Add to an `OmniError` that it concerns an option of an earlier command."""
+    try:
+        yield
+    except OmniError as error:
+        raise OmniError(f"{error} (the run remembers this: add --reset {option})") from None
 
 
 def _finish_preprocessing(run: Run, saved: Config, cluster: Cluster | None) -> Store:

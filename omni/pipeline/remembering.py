@@ -17,6 +17,7 @@ import numpy as np
 
 from omni.config import Config, load_config, preset_for, presets
 from omni.config.merging import flatten_settings
+from omni.correspondences.imported.conversion import Layout
 from omni.errors import OmniError
 from omni.geometry.timeline import Timeline
 from omni.io.mask_arrays import MaskSource
@@ -24,9 +25,11 @@ from omni.io.tracks.queries import Queries
 from omni.pipeline.inputs import Inputs
 from omni.pipeline.stages.matches import OtherTracker
 from omni.preprocess.objects.clicks import Click, Objects
+from omni.runtime.files import find_recorded
 from omni.storage.layout import RunPaths
 from omni.storage.options import DensePixels, InputFile, SavedOptions
 from omni.storage.settings import resolve_settings
+from omni.storage.store import Store
 
 __all__ = ["Memory", "Options"]
 
@@ -113,27 +116,34 @@ class Memory:
         """Return the given options with the remembered ones, for the frames of this command.
 
         Raises:
-            OmniError: A remembered point or object lies in a frame that is no longer selected.
+            OmniError: A remembered point or object lies in a frame that is no longer selected, or
+                remembered masks are gone.
         """
         saved, folder, changes = self._saved, self._folder, dict[str, Any]()
         if "masks" in self._reset:
             changes["masks"] = "none"
         elif "masks" in self._reused and has_video:  # without a file, the stored masks apply
             changes["masks"] = saved.masks and saved.masks.find(folder)
+            if saved.masks and not changes["masks"]:
+                self._check_stored_masks(find_recorded(saved.masks.path, folder))
             changes["objects"] = _to_indices(saved.objects, timeline, "object")
         if "queries" in self._reused and saved.queries and saved.queries.has_changed(folder):
             changes["queries"] = saved.queries.find(folder)
         elif "queries" in self._reused and saved.points:
-            changes["queries"] = np.array(_to_indices(saved.points, timeline, "points"), np.float32)
+            option = "queries" if saved.queries else "points"
+            changes["queries"] = np.array(_to_indices(saved.points, timeline, option), np.float32)
         elif isinstance(self._given.queries, Path | str) and str(self._given.queries) == "none":
             changes["queries"] = None
         if "matches" in self._reset:
             changes["other"] = replace(self._given.other, matches="none")
+        elif "matches" in self._reused and saved.matches and saved.matches.has_changed(folder):
+            changes["other"] = OtherTracker(saved.matches.find(folder), None, Layout(*saved.layout))
         changes |= {
             name: getattr(saved, name) for name in ("refit", "dense") if name in self._reused
         }
         options = replace(self._given, **changes)
-        for file, value in ((saved.masks, options.masks), (saved.queries, options.queries)):
+        values = options.masks, options.queries, options.other.matches
+        for file, value in zip((saved.masks, saved.queries, saved.matches), values, strict=True):
             now = InputFile.describe(value, folder)
             if file and now and file.find(folder) == now.find(folder) and file.has_changed(folder):
                 log.warning("%s has changed on disk: using the new content", value)
@@ -168,6 +178,15 @@ class Memory:
         for name in self._replaced & {"refit", "dense"}:
             setattr(saved, name, getattr(options, name))
         return replace(inputs, options=saved)
+
+    def _check_stored_masks(self, missing: Path) -> None:
+        """Raise `OmniError` unless the masks in the store can stand in for a missing file."""
+        stored = replace(resolve_settings(self._folder).data, fps=self.config.data.fps)
+        if stored != self.config.data or not Store(self._folder).has("masks"):
+            raise OmniError(
+                f"the masks {missing} no longer exist, but these frames need them: give their new "
+                "path with --masks, or add --reset masks"
+            )
 
     def _recall_settings(self) -> tuple[Config, list[str], list[str]]:
         """Return the settings, and as options those that are reused and those that are dropped."""
@@ -238,7 +257,7 @@ def _map_times(rows: list[list[float]], old: np.ndarray, new: np.ndarray) -> lis
 
 def _to_indices(rows: list[list[float]], timeline: Timeline, option: str) -> list[list[float]]:
     rows = _map_times(rows, timeline.positions, timeline.times)
-    if any(np.isnan(t) or (option != "points" and t % 1) for t, *_ in rows):
+    if any(np.isnan(t) or (option in ("object", "masks") and t % 1) for t, *_ in rows):
         raise OmniError(
             f"the run remembers --{option} outside the frames {timeline.describe()}: give "
             f"--{option} again, or --reset {option}"

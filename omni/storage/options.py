@@ -8,7 +8,7 @@ import os
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Annotated, Self
+from typing import Annotated, Literal, Self
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
@@ -69,6 +69,7 @@ class SavedOptions(BaseModel):
     Points and objects start with a position in the whole video instead of a frame index, so that
     they stay in their frames if others are selected. `points` also holds the content of `queries`.
     `mask_position` does the same for a single mask image, whose name need not number its frame.
+    `layout` is the size, the order and the frames of `matches`.
     """
 
     model_config = ConfigDict(allow_inf_nan=False)
@@ -79,6 +80,11 @@ class SavedOptions(BaseModel):
     queries: InputFile | None = None
     points: list[Annotated[list[float], Field(min_length=3, max_length=3)]] = []
     matches: InputFile | None = None
+    layout: tuple[tuple[int, int] | None, Literal["ntxy", "ntyx", "tnxy", "tnyx"] | None, str] = (
+        None,
+        None,
+        "",
+    )
     tracker: str = ""
     refit: bool = False
     dense: DensePixels | None = None

@@ -16,6 +16,7 @@ from omni.field.motion import MotionField
 from omni.field.training.trainer import Trainer
 from omni.geometry.coords import normalize, pixel_centers, processing_size, rescale
 from omni.io.tracks.api import Tracks
+from omni.runtime.hashing import digest
 from omni.runtime.memory import release_pages
 from omni.runtime.tasks import raise_if_canceled
 from omni.storage.codec import decode_flow
@@ -55,7 +56,7 @@ class Summaries:
 
     def __init__(self, folder: Path, config: Config, step: int | None = None, suffix: str = ""):
         self.writer = TensorBoardWriter(folder, step + 1 if step else step, suffix)
-        self.config, self._name = config, "/".join(folder.resolve().parts[-3:-1])
+        self.config, self._name = config, folder.resolve().parent.name
 
     def __enter__(self) -> "Summaries":
         return self
@@ -118,7 +119,9 @@ class Summaries:
             scores["final/reliable"] = quality.get("reliable", 0)
             scores["final/warnings"] = len(quality.get("warnings", ()))
             self._log_quality(step, quality)
-        self.writer.add_hparams(flatten_settings(self.config), self._name)
+        # The dashboard averages the runs of one name, which a copied or moved folder would share.
+        settings = flatten_settings(self.config)
+        self.writer.add_hparams(settings, f"{self._name} {digest(settings, scores):.6}")
         self.writer.add_scalars(scores, step)
         self.writer.add_text("run/config", format_yaml_block(to_yaml(self.config)), step)
         self.writer.add_text("run/summary", format_summary_table(report), step)

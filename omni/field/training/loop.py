@@ -266,7 +266,7 @@ class TrainingLoop(Generic[_Sampler]):
             log.warning("%s is damaged; restarting the %s of its window", path, self.title)
             return None
         if state["key"] != header["key"]:
-            log.warning("inputs or settings have changed; restarting the %s", self.title)
+            log.warning("code, inputs or settings have changed; restarting the %s", self.title)
             return None
         if state["window"] != header["window"]:
             return None

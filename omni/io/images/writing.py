@@ -49,6 +49,7 @@ def write_image(
     names: tuple[str, ...] = (),
     half: bool = False,
     premultiplied: bool = False,
+    attributes: dict[str, int] | None = None,
 ) -> None:
     """Write an image atomically, in the format given by its extension.
 
@@ -59,6 +60,7 @@ def write_image(
         names: Channel names. Defaults to gray, RGB or RGBA.
         half: Store 16-bit floats.
         premultiplied: Whether the colors are multiplied by alpha, as they must be for EXR.
+        attributes: Further entries of the header.
 
     Raises:
         OmniError: The file cannot be written.
@@ -77,6 +79,8 @@ def write_image(
         spec.attribute("oiio:UnassociatedAlpha", int(straight))
     if like is not None and like.suffix.lower() == path.suffix.lower():
         _copy_header(spec, like)
+    for name, value in (attributes or {}).items():
+        spec.attribute(name, value)
     with atomic_path(path) as temporary:
         output = oiio.ImageOutput.create(str(temporary))
         if not (output and output.open(str(temporary), spec) and output.write_image(image)):

@@ -295,7 +295,7 @@ def export_maps(
         return write_maps(pattern, store.timeline.numbers, compute_motion_vectors(store), half=True)
     opened = as_run(run, device).with_source(source)
     if kind == "smartvector":
-        maps = compute_smart_vectors(opened.predictor, down)
+        maps, refined = compute_smart_vectors(opened.predictor, down), None
     else:
         frame, region = reference or 0, opened.store.region
         check_frames([frame], opened.store.num_frames)
@@ -303,12 +303,15 @@ def export_maps(
         points = region.grid_queries(frame, stride)
         with progress_bar("tracking the grid", len(points), unit="tracks") as bar:
             tracks = opened.pixel_predictor(stride).tracks(points, None, bar.update)
+        refined = tracks.refined
         if kind == "stmap_back":
             maps = compute_inverse_stmaps(tracks, stride, region)
         else:
             maps = compute_dense_maps(tracks, stride, kind, region)
     with progress_bar(kind, opened.store.num_frames, unit="frames") as bar:
-        return write_maps(pattern, opened.store.timeline.numbers, with_progress(maps, bar.update))
+        return write_maps(
+            pattern, opened.store.timeline.numbers, with_progress(maps, bar.update), refined=refined
+        )
 
 
 @validate_arguments

@@ -11,7 +11,8 @@ from typing import Any
 
 import numpy as np
 
-from omni.geometry.coords import REFERENCE_SIDE_PX
+from omni.geometry.bilinear import sample_colors
+from omni.geometry.coords import REFERENCE_SIDE_PX, pixel_centers
 from omni.io.tracks.api import Tracks
 from omni.pipeline.outputs.keys import hash_output
 from omni.pipeline.outputs.probes import Probes, judge_tracks, measure_areas, place_probes
@@ -31,6 +32,9 @@ an occlusion."""
 MAX_WRONG_OBJECT, MAX_WRONG_BACKGROUND = 0.4, 0.04
 """Fractions of wrong tracks above which there is a warning. The second is lower, because an object
 without a mask is only a part of the background."""
+
+MIN_FRAME_CORRELATION = 0.5
+"""Correlation of a frame with a warped neighbor below which the flow has only fitted noise."""
 
 MIN_FITTED_FRACTION = 0.8
 """Fraction of the held-out positions that a converged field reproduces within 3 px."""
@@ -67,10 +71,14 @@ def summarize_quality(run: Run, tracks: Tracks) -> dict[str, Any]:
     store, probes = run.store, judge_tracks(tracks, run.predictor.rules)
     faults = {"blank": run.predictor.scene.blank_frames, "damaged": store.damaged_frames}
     usable = ~(faults["blank"] | faults["damaged"])
-    frames, objects = _rate_frames(probes) * usable, _count_fates(probes, store, usable)
+    unmatched = _find_unmatched(run, usable)
+    frames, objects = (
+        _rate_frames(probes) * (usable & ~unmatched),
+        _count_fates(probes, store, usable),
+    )
     fit = run.report.get("stages", {}).get("fit", {}) if run.fitted else {}
     converged, verdict = _judge_fit(fit, store)
-    remedies = dict(_find_problems(run, objects, faults))
+    remedies = dict(_find_problems(run, objects, faults, unmatched))
     if converged is False:
         remedies[verdict] = _suggest_for_fit(run, fit.get("diverged", False))
     lines = [
@@ -137,12 +145,15 @@ def _state_facts(objects: dict[int, dict[str, float]], store: Store) -> Iterator
 
 
 def _find_problems(
-    run: Run, objects: dict[int, dict[str, float]], faults: dict[str, np.ndarray]
+    run: Run,
+    objects: dict[int, dict[str, float]],
+    faults: dict[str, np.ndarray],
+    unmatched: np.ndarray,
 ) -> Iterator[tuple[str, str]]:
-    """Yield each warning about the video or its tracks with a remedy; `faults` holds masks (T,)."""
+    """Yield each warning about the video or its tracks with a remedy, given masks (T,)."""
     store = run.store
     remedies = {
-        "blank": "nothing is tracked in the blank frames: leave them out with --frames",
+        "blank": "nothing is tracked in blank frames: choose a range without them with --frames",
         "damaged": "use an intact copy of the video, or leave the damaged frames out with --frames",
     }
     if faults["blank"].all():
@@ -170,6 +181,28 @@ def _find_problems(
         numbers = _join([f"{number:.0f}" for number in store.timeline.numbers[breaks]])
         warning = f"tracks end before frames {numbers}, where optical flow fails"
         yield warning, _suggest_for_tracks(run, list(wrong))
+    if unmatched.any():
+        ranges = store.timeline.format_frames(np.flatnonzero(unmatched).tolist())
+        warning = f"optical flow fails in frames {_join(ranges.split(', '))}"
+        yield warning, "they resemble no adjacent frame: check them for noise, flashes and blur"
+
+
+def _find_unmatched(run: Run, usable: np.ndarray) -> np.ndarray:
+    """Return the usable frames (T,) that match no neighbor along the flow, however consistent."""
+    store, graph = run.store, run.predictor.flow_graph
+    xy, center = (
+        pixel_centers(store.size, 1 + min(store.size) // 48).reshape(-1, 2),
+        np.zeros((1, 2)),
+    )
+    best = np.full(store.num_frames, np.nan)
+    for t in np.flatnonzero(usable[:-1] & usable[1:]).tolist():
+        if graph.has_pair(t, t + 1):
+            pairs = zip(store.frames[t : t + 2], (xy, graph.advect(t, t + 1, xy)[0]), strict=True)
+            a, b = (v - v.mean(0) for v in (sample_colors(*pair, center) for pair in pairs))
+            correlation = (np.sum(a * b) + 1) / (np.sqrt(np.sum(a * a) * np.sum(b * b)) + 1)
+            best[t : t + 2] = np.fmax(best[t : t + 2], correlation)
+            store.release()
+    return best < MIN_FRAME_CORRELATION
 
 
 def _name(label: int) -> str:

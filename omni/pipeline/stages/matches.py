@@ -111,6 +111,7 @@ def import_matches(
         if other.matches is not None or other.tracker is not None:
             options = SavedOptions.read(folder)
             options.matches = InputFile.describe(other.matches, folder)
+            options.layout = other.layout.size, other.layout.order, other.layout.frames
             options.tracker = other.tracker if isinstance(other.tracker, str) else ""
             options.write(folder)
         if (stored := load_matches(folder)) is not None:

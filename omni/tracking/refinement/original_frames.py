@@ -133,7 +133,8 @@ class OriginalFrames:
     def _pack(self, image: np.ndarray) -> np.ndarray:
         """Concatenate the levels and the chroma of an RGB frame."""
         planes = cv2.cvtColor(self.region.crop(image), cv2.COLOR_RGB2YCrCb)
-        level, parts = planes[..., 0].astype(np.float32), []
+        level: np.ndarray = planes[..., 0].astype(np.float32)
+        parts = []
         for _ in range(self.num_levels):
             parts.append(cv2.convertScaleAbs(cv2.GaussianBlur(level, (3, 3), BLUR_SIGMA_PX)))
             level = cv2.pyrDown(level)

@@ -111,6 +111,10 @@ def test_imported_tracks_are_remembered_announced_and_reset(name, caplog):
     caplog.clear()
     rerun()
     assert " ".join(IMPORTS[name].split()[:2]) in caplog.text and Path("run/matches.npz").exists()
+    if name == "matches":
+        omni.Tracks.load("other.npz").subset(slice(20)).save("other.npz")
+        rerun()
+        assert "other.npz has changed" in caplog.text and len(omni.load("run").matches.tracks) == 20
     rerun(f"--reset {name}")
     assert not Path("run/matches.npz").exists()
 
@@ -134,13 +138,35 @@ def test_another_preset_keeps_the_frames_and_names_the_settings_that_it_drops(ca
 
 
 @pytest.mark.parametrize(
-    "options", ["--frames 3-4", "--reset point", "--dense --label 2", "--dense --frame 1 1"]
+    "options",
+    [
+        "--frames 3-4",
+        "--region 0,0,28,32",
+        "--set device=cuda:99",
+        "--reset point",
+        "--dense --label 2",
+        "--dense --frame 1 1",
+    ],
 )
 def test_a_bad_option_is_refused_before_anything_changes(options):
     before = SavedOptions.read(Path("run")), Path("run/config.yaml").read_text()
     with pytest.raises(SystemExit, match="2"):
         rerun(f"{options} --set seed=3")
     assert (SavedOptions.read(Path("run")), Path("run/config.yaml").read_text()) == before
+
+
+def test_masks_that_are_gone_are_kept_until_other_frames_need_them(capsys):
+    os.remove("mask.png")
+    rerun()
+    with pytest.raises(SystemExit):
+        rerun("--frames all")
+    assert "no longer exist" in capsys.readouterr().err and omni.load("run").store.has("masks")
+
+
+def test_corrections_of_other_frames_are_announced(caplog):
+    main("edit run --pin 0,16,30:2,14,27".split())
+    main("preprocess clip.npy -o run --frames all".split())
+    assert "were made on other frames" in caplog.text
 
 
 def list_versions():

@@ -20,9 +20,13 @@ from scripts.synthetic.clip import make_clip
 def assess(write_store, tmp_path, monkeypatch):
     """Assess a static clip of frames 1001 to 1012, whose flow is inconsistent in a region."""
 
-    def assess(broken=(), region=np.s_[:], labels=None, black=(), damaged=(), painted=None):
+    def assess(
+        broken=(), region=np.s_[:], labels=None, black=(), damaged=(), painted=None, noise=()
+    ):
         frames = np.repeat(pan(12, 0, 0)[:, :48, :64, None], 3, -1).astype(np.uint8)
         frames[list(black)] = 0
+        for t in noise:
+            frames[t] = np.random.default_rng(t).integers(256, size=(48, 64, 1))
         if painted is not None:
             frames[painted] = 255, 0, 0
         pairs = [(i, j) for i in range(12) for j in range(12) if abs(i - j) == 1]
@@ -85,6 +89,12 @@ def test_true_tracks_do_not_warn_unless_an_object_is_left_behind(tmp_path, has_m
         assert fate["left_frame"] == round(outside, 3)
     tracks.tracks[ball], tracks.visible[ball] = queries[ball, None, :0:-1], True
     assert "another appearance" in summarize_quality(run, tracks)["warnings"][0]
+
+
+def test_frames_of_noise_warn_although_their_flow_is_consistent(assess):
+    record = assess(noise=range(9, 12))
+    assert "optical flow fails in frames 1010-1012" in record["warnings"]
+    assert record["reliable"] == 0.75
 
 
 def test_a_black_video_is_not_tracked(assess, caplog):
