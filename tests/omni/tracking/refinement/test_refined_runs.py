@@ -1,5 +1,6 @@
 """Refined tracks of a run that is processed at a quarter of its video's size."""
 
+import importlib
 import shutil
 import threading
 
@@ -140,3 +141,21 @@ def test_the_background_is_stabilized_by_refined_tracks(run):
 def test_the_lucas_kanade_baseline_follows_points_in_both_directions(run):
     tracks = track_lucas_kanade(run.video, make_queries(2))
     assert (np.median(measure_errors(tracks), 0) < 0.4).all() and tracks.visible.mean() > 0.8
+
+
+@pytest.mark.simulated
+@pytest.mark.parametrize("fitted", [True, False])
+def test_refinement_on_cuda_equals_that_on_the_cpu(run, fitted, monkeypatch, request):
+    def track(device):
+        opened = omni.load(run, device) if fitted else omni.load(run, device).without_fit()
+        assert opened.device.type == device
+        return opened.tracks(make_queries(0.5), [1.5, 4]), opened.dense(0, 2)
+
+    monkeypatch.setattr("omni.tracking.refinement.refiner.KEY_FRAME_INTERVAL", 2)
+    monkeypatch.syspath_prepend(request.config.rootpath / "tests" / "simulated")
+    expected = track("cpu")
+    with importlib.import_module("devices").simulated():
+        for found, reference in zip(track("cuda"), expected, strict=True):
+            assert (
+                found.refined and np.quantile(length(found.tracks - reference.tracks), 0.98) < 0.01
+            )
