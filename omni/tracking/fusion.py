@@ -77,7 +77,7 @@ class Fusion:
     agreement_px: float = AGREEMENT_RADIUS_PX
     well_rendered: float = WELL_RENDERED_ERROR
     max_error: float = 1.3
-    visible_support: float = 0.55
+    visible_support: float = 0.5
     support_softness: float = 0.12
     min_term_px: float = 0.02
     sigma_coefficients: tuple[float, ...] = (1.53, 0.31, 0.42, 0.37, 0.1, 0.42)
