@@ -180,7 +180,7 @@ class MaskReader(ImageReader):
         from omni.io.images.reading import read_mask
 
         mask, _ = read_mask(self.path)
-        assert mask.ndim == 2 and mask.dtype in (np.uint8, np.uint16)
+        assert mask.shape[2:] in ((), (3,)) and mask.dtype in (np.uint8, np.uint16)
 
 
 class HighDepthImageReader(Reader):
