@@ -12,6 +12,7 @@ import damage
 import kills
 import pytest
 
+import omni
 from omni.errors import OmniError
 from omni.io.tracks.api import Tracks
 from omni.io.video.source import open_video
@@ -98,7 +99,9 @@ def test_run_resumes_without_video_after_preprocessing(reference, tmp_path):
     assert result.returncode == 2 and "does not exist" in result.stderr
     result = kills.run_to_completion(video, run)
     assert result.returncode == 0 and "no longer exists" in result.stderr
-    assert have_identical_tracks(run, uninterrupted)
+    tracks = omni.Tracks.load(run / "tracks.npz")
+    expected = omni.load(uninterrupted).unrefined().tracks(tracks.query_points)
+    assert not tracks.refined and (tracks.tracks == expected.tracks).all()
 
 
 def test_frame_deleted_during_reading_raises_clear_error(tmp_path):

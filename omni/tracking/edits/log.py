@@ -243,6 +243,8 @@ class EditLog:
         """
         saved = {edit.first: k for k, edit in enumerate(self.active) if edit.kind == "mask"}
         masks = {t: read_mask(path)[0] for t, path in self.image_paths("mask").items()}
+        for t in (t for t, mask in masks.items() if mask.ndim > 2):
+            raise OmniError(f"{self.image_paths('mask')[t]} is in color: undo it in `omni view`")
         unseen = {label for mask in masks.values() for label in np.unique(mask).tolist()}
         for t in sorted(masks, key=saved.__getitem__):
             unseen -= {0, UNKNOWN_LABEL, *np.unique(masks[t]).tolist()}

@@ -47,7 +47,7 @@ def decode_tracks(response):
     return header, np.frombuffer(data, "<f4").reshape(len(header), -1, 8)
 
 
-def test_query_matches_python_api(client, plate_run):
+def test_query_matches_python_api(client):
     assert client.get("/runs").json == {"runs": ["a/run"]}
     info = client.get("/info?run=a/run").json
     assert (info["height"], info["width"]) == (96, 128)
@@ -70,8 +70,8 @@ def test_serves_stored_tracks_frames_and_exports(client):
 
 
 @pytest.mark.parametrize("source", ["field", "flow"])
-def test_clicked_stored_and_exported_tracks_come_from_the_chosen_source(client, plate_run, source):
-    run = omni.load(plate_run.folder, "cpu")
+def test_clicked_stored_and_exported_tracks_come_from_the_chosen_source(client, source):
+    run = omni.load(client.folder, "cpu")
     view = run.without_fit() if source == "flow" else run.with_source("field")
     fused = Tracks.load(client.folder / "tracks.npz")
     expected = view.tracks(fused.query_points).tracks
