@@ -1,5 +1,6 @@
 """Tell whether an output in the run folder is up to date; see `omni.storage.stage`."""
 
+from functools import cache
 from pathlib import Path
 
 from omni.pipeline.run import Run
@@ -10,11 +11,13 @@ from omni.storage.stage import Stage
 
 __all__ = ["has_tracks", "hash_output", "record_tracks"]
 
+_read_revision = cache(code_revision)  # a commit during a command does not change the loaded code
+
 
 def hash_output(run: Run, stage: Stage, *request: object) -> str:
     """Return the key of a stage, followed by a hash of the fit in use, the code and the request."""
     fit = run.fitted and (run.fitted.key, run.fitted.step)
-    return f"{stage.key(run.store.keys, run.config)}-{digest(fit, code_revision(), request)}"
+    return f"{stage.key(run.store.keys, run.config)}-{digest(fit, _read_revision(), request)}"
 
 
 def has_tracks(run: Run, path: Path, stage: Stage, request: object) -> bool:

@@ -283,6 +283,6 @@ def test_field_only_tracks_require_a_fit(small_store):
 def test_a_preset_without_weights_fails_and_leaves_a_finished_run_unchanged(plate_run, tmp_path):
     folder = shutil.copytree(plate_run.folder, tmp_path / "run")
     with pytest.raises(omni.OmniError, match="could not be downloaded"):
-        omni.optimize(plate_run.video.path, folder, "omnimotion-cpu")
+        omni.optimize(plate_run.video.path, folder, "omnimotion-cpu", masks="none")
     for name in ("config.yaml", "manifest.json"):
         assert (folder / name).read_bytes() == (plate_run.folder / name).read_bytes()

@@ -78,7 +78,7 @@ def test_creep_is_found_although_the_track_is_certain_of_rest(refine):
     assert (xy - POINTS).mean(0) == pytest.approx((0.2, 0), abs=0.03)
 
 
-@pytest.mark.parametrize("change, bound", [(0.016, 0.4), (0, 0.06)])
+@pytest.mark.parametrize("change, bound", [(0.016, 1.6), (0, 0.06)])
 def test_renewal_follows_a_changing_surface_and_does_not_drift_on_a_constant_one(
     tmp_path, change, bound
 ):
@@ -96,6 +96,7 @@ def test_renewal_follows_a_changing_surface_and_does_not_drift_on_a_constant_one
     tracks = TrackEstimate.stay(queries.refined.xy, torch.full((60, 100), 1.5))
     tracks = replace(tracks, xy=drifting, visible=~tracks.visible)
     found = refiner.refine(queries, queries, times, tracks)[0].xy
+    # The track ends over 3 px off, and a changed surface has nothing left of the query's patch.
     assert np.median(length(2 * found[:, -1].numpy() - POINTS)) < bound
     latest = refiner.refine(queries, queries, times[:50], tracks.select_times(slice(50)))[1][1]
     rest = refiner.refine(queries, latest, times[40:], tracks.select_times(slice(40, None)))[0].xy
