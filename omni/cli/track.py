@@ -97,7 +97,7 @@ def optimize(
     overlay.mp4 to a run folder, which the other commands read. Tracks a grid of points by default.
     Run the same command again to resume after an interruption.
 
-    A run remembers its options, except those of the cluster, until you give them anew or --reset
+    A run remembers its options, except those of the cluster, until you replace them or --reset
     them. The defaults below are those of a new run.
 
     Args:

@@ -1,6 +1,6 @@
 """The one rule for the options of a second command on the same run.
 
-A run remembers every option that determines a result, and reuses it until a command gives it anew
+A run remembers every option that determines a result, and reuses it until a command replaces it
 or resets it. One line says what is reused and what is dropped. An option is remembered together
 with those that qualify it, as `--grid` does `--dense`. Where a command runs is not remembered.
 

@@ -19,7 +19,7 @@ from omni.tracking import PatchAligner, PatchPose, Sampler
 __all__ = ["SubsetMatcher"]
 
 MAX_ROUNDS, STEPS_PER_ROUND = 7, 2
-"""Limit on the Gauss-Newton steps. Each round starts anew, so that no prior biases the result."""
+"""Limit on the Gauss-Newton steps. Each round restarts, so that no prior biases the result."""
 
 CONVERGENCE_PX = 0.02
 """Motion in a round below which a subset has converged."""
