@@ -8,6 +8,6 @@ from .pretrained.sam2 import Sam2 as Sam2
 from .pretrained.weights import find_weights as find_weights
 from .pretrained.weights import optional_weights as optional_weights
 from .pretrained.weights import published_name as published_name
-from .sensor_pattern import remove_sensor_pattern as remove_sensor_pattern
+from .sensor_pattern import enhance_video as enhance_video
 from .shots import assign_shot_ids as assign_shot_ids
 from .shots import find_cuts as find_cuts

@@ -31,7 +31,7 @@ from omni.preprocess.flow.raft import RaftFlow
 from omni.preprocess.flow.registry import can_reuse_flow, resolve_provider
 from omni.preprocess.objects.stage import segmentation_weights
 from omni.preprocess.pretrained.weights import Weights, published_name
-from omni.preprocess.sensor_pattern import has_fixed_layer, remove_sensor_pattern
+from omni.preprocess.sensor_pattern import enhance_video, has_fixed_layer
 from omni.preprocess.shots import find_cuts
 from omni.runtime.device import choose_device
 from omni.runtime.files import record_path, require_disk_space
@@ -62,8 +62,6 @@ Labels = dict[int, np.ndarray]
 _PROGRESS_UNITS = dict.fromkeys(("frames", "masks", "descriptors", "objects"), "frames")
 _PROGRESS_UNITS |= dict.fromkeys(("flow", "evidence", "chained"), "pairs")
 
-_REPAIRS = "fill_flat_regions", "zero_static_background", "detect_overlays"
-
 StageWriter = Callable[[PartialStage, tqdm], None]
 """Writes the arrays of a stage and advances its progress bar."""
 
@@ -81,7 +79,6 @@ class Job:
         region: Processed region of the video.
         size: Processing size (h, w).
         flow_size: (h, w) at which flow is computed.
-        skipped_repairs: Settings of the flow's automatic repairs that are switched off.
         keys: Key of each stage by name; empty if the stage is skipped.
         provider: Flow provider; None if the flow is finished.
         extractor: Feature extractor; None if the descriptors are finished or skipped.
@@ -106,9 +103,7 @@ class Job:
         self.size = self.region.size
         flow_region = source.region(config.flow.resolution or config.data.resolution)
         self.flow_size = max(self.size, flow_region.size)
-        corrected = " without its pattern" * config.data.remove_fixed_pattern
-        self._video_key = source.fingerprint + corrected, source.crop
-        self.skipped_repairs = [name for name in _REPAIRS if not getattr(config.flow, name)]
+        self._video_key = source.fingerprint, source.crop
         self.keys = {"frames": FRAMES.key({}, config, *self._video_key, self.size)}
         self.keys["masks"] = self._masks_key()
         self.provider = self._select_provider()
@@ -133,8 +128,7 @@ class Job:
     @cached_property
     def enhanced_source(self) -> VideoSource:
         """The video with its contrast enhanced if needed, and its sensor pattern removed if set."""
-        video = self.source.contrast_enhanced()
-        return remove_sensor_pattern(video) if self.config.data.remove_fixed_pattern else video
+        return enhance_video(self.source, self.config.data, self.store.run)
 
     def has_two_layers(self) -> bool:
         """Return whether a fixed layer remains in front of, or behind, a moving one."""
@@ -182,7 +176,7 @@ class Job:
         return ""
 
     def _flow_key(self, provider: str) -> str:
-        return FLOW.key(self.keys, self.config, provider, self.flow_size, *self.skipped_repairs)
+        return FLOW.key(self.keys, self.config, provider, self.flow_size)
 
     def _evidence_key(self, provider: str) -> str:
         sigma = SENSOR_NOISE_PX, load_calibration(provider, [1, 2, 4, 8, 16, 32])

@@ -13,16 +13,21 @@ Registration", Applied Optics 2000.
 import logging
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
+from pathlib import Path
 
 import cv2
 import numpy as np
 
+from omni.config import DataConfig
 from omni.geometry.coords import inside, length, resize_frame
 from omni.io.video.source import VideoSource
 from omni.preprocess.flow.warp import pixel_grid, resize_flow, sample
 from omni.preprocess.regular_pattern import find_regular_pattern
+from omni.storage.layout import RunPaths
+from omni.storage.results import ArrayFile
+from omni.storage.stage import FIXED_PATTERN
 
-__all__ = ["has_fixed_layer", "remove_sensor_pattern"]
+__all__ = ["enhance_video", "has_fixed_layer", "remove_sensor_pattern"]
 
 logger = logging.getLogger(__name__)
 
@@ -114,32 +119,59 @@ def has_fixed_layer(video: VideoSource) -> bool:
     )
 
 
-def remove_sensor_pattern(video: VideoSource) -> VideoSource:
-    """Return the video without a fixed pattern or, with a warning, `video` itself if it has none.
-
-    Only the processed region is corrected.
+def enhance_video(video: VideoSource, data: DataConfig, run: Path) -> VideoSource:
+    """Return a video as a run tracks it: with enough contrast and, if set, without its pattern.
 
     Raises:
         OmniError: A frame cannot be decoded.
     """
-    (images, pairs), region = _read_samples(video), video.region(0)
-    regular = find_regular_pattern(images)
-    gain, offset = regular or (np.float32(1), np.float32(0))
-    irregular = _estimate_irregular_pattern([image * gain - offset for image in images], pairs)
-    if regular is None and irregular is None:
-        logger.warning("data.remove_fixed_pattern is set, but %s shows none", video.path.name)
+    video = video.contrast_enhanced()
+    return remove_sensor_pattern(video, RunPaths(run).store) if data.remove_fixed_pattern else video
+
+
+def remove_sensor_pattern(video: VideoSource, cache: Path) -> VideoSource:
+    """Return the video without a fixed pattern, or `video` itself if it has none.
+
+    Only the processed region is corrected. The estimate is kept in the folder `cache`, and the call
+    that computes it warns if there is no pattern.
+
+    Raises:
+        OmniError: A frame cannot be decoded.
+    """
+    region, key = video.region(0), FIXED_PATTERN.key({}, None, video.fingerprint, video.crop)
+    file = ArrayFile(cache / f"{FIXED_PATTERN.name}.npz", key)
+    shape = 2, *_shrink(np.zeros(region.extent, np.uint8), MAX_SIDE_PX).shape, 3
+    pattern = file.load().get("pattern")
+    if pattern is None or pattern.shape != shape or not np.isfinite(pattern).all():
+        pattern = _estimate_pattern(video)
+        file.try_save({"pattern": pattern})
+    gain, offset = pattern
+    if (gain == 1).all() and not offset.any():
         return video
-    total = offset if irregular is None else offset + irregular
 
     def subtract(frames: Iterator[np.ndarray]) -> Iterator[np.ndarray]:
         for frame in map(np.copy, frames):
             # Refinement would lock onto any pattern that is finer than the estimate.
-            clean = np.rint(_shrink(region.crop(frame), MAX_SIDE_PX) * gain - total).clip(0, 255)
+            clean = np.rint(_shrink(region.crop(frame), MAX_SIDE_PX) * gain - offset).clip(0, 255)
             region.crop(frame)[:] = resize_frame(clean.astype(np.uint8), region.extent)
             yield frame
 
     corrected = video.derive(np.arange(len(video)), video.size, subtract, video.fingerprint)
     return replace(corrected, crop=video.crop)
+
+
+def _estimate_pattern(video: VideoSource) -> np.ndarray:
+    """Return the gain and the offset `(2, h, w, 3)` that correct each pixel of the samples."""
+    images, pairs = _read_samples(video)
+    regular = find_regular_pattern(images)
+    gain, offset = pattern = np.empty((2, *images[0].shape), np.float32)
+    gain[:], offset[:] = regular or (1, 0)
+    irregular = _estimate_irregular_pattern([image * gain - offset for image in images], pairs)
+    if irregular is not None:
+        offset += irregular
+    elif regular is None:
+        logger.warning("data.remove_fixed_pattern is set, but %s shows none", video.path.name)
+    return pattern
 
 
 def _read_samples(video: VideoSource) -> tuple[list[np.ndarray], list[tuple[int, int]]]:

@@ -38,6 +38,7 @@ from omni.runtime.threads import chunk_slices, count_threads, map_in_order, run_
 from omni.storage.codec import FLOW_SCALE, PairMaps, encode_descriptors, pack_consistency
 from omni.storage.manifest import serialize_timeline
 from omni.storage.partial import PartialStage
+from omni.storage.stage import REPAIRS
 from omni.storage.store import UNKNOWN_LABEL
 
 __all__ = [
@@ -182,7 +183,8 @@ def write_flow(job: Job) -> None:
                 remote,
             )
         metadata = {"provider": job.provider.name, "size": job.size}
-        stage.meta.update(pairs=pairs.tolist(), skipped_repairs=job.skipped_repairs, **metadata)
+        skipped = [name for name in REPAIRS if not getattr(job.config.flow, name)]
+        stage.meta.update(pairs=pairs.tolist(), skipped_repairs=skipped, **metadata)
 
     job.run_stage("flow", job.pair_offsets(shots), fill)
     if job.store.manifest.pop("draft", None):

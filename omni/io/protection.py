@@ -16,7 +16,7 @@ from omni.errors import OmniError
 from omni.io.images.numbering import compile_pattern, format_frame_path
 from omni.io.images.reading import IMAGE_SUFFIXES
 from omni.io.video.source import open_configured_video
-from omni.runtime.files import read_json, write_atomic
+from omni.runtime.files import read_json, record_path, write_atomic
 from omni.storage.layout import RUN_ENTRIES, RunPaths
 from omni.storage.report import read_report
 
@@ -122,8 +122,7 @@ def record_inputs(run: Path, inputs: Mapping[str, object]) -> None:
     for role, value in inputs.items():
         for path in map(_resolve, _select_paths([value])):
             if path != folder / "masks":  # the viewer must be able to save its masks again
-                same_drive = path.drive == folder.drive
-                paths[role] = os.path.relpath(path, folder) if same_drive else str(path)
+                paths[role] = record_path(path, folder)
     if recorded | paths != recorded:
         write_atomic(RunPaths(run).inputs, json.dumps(recorded | paths, indent=1).encode())
 

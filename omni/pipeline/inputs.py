@@ -23,7 +23,7 @@ from omni.io.tracks.queries import Queries, read_queries
 from omni.io.video.arrays import VideoData, convert_frames
 from omni.io.video.source import VideoSource, open_configured_video
 from omni.preprocess.objects.clicks import Objects, resolve_masks
-from omni.preprocess.sensor_pattern import remove_sensor_pattern
+from omni.preprocess.sensor_pattern import enhance_video
 from omni.runtime.files import atomic_path, find_recorded, make_folder, read_json, remove
 from omni.storage.layout import RunPaths
 from omni.storage.manifest import read_source_record
@@ -340,9 +340,7 @@ def open_tracked_video(
     """
     remedy = f"`omni preprocess VIDEO -o {folder}`, which keeps all results"
     video = video or open_source_video(folder, remedy=remedy)
-    if data.remove_fixed_pattern:
-        return remove_sensor_pattern(video.contrast_enhanced())
-    return video
+    return enhance_video(video, data, folder) if data.remove_fixed_pattern else video
 
 
 def _warn_if_time_is_last(source: VideoSource) -> None:

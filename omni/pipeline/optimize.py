@@ -84,8 +84,8 @@ def run_stages(inputs: Inputs, options: Options, previews: bool, cluster: Cluste
         if previews or options.refit or options.dense:  # they take a while longer
             log.info("the tracks are ready: %s", run.paths.tracks)
         if options.refit:
-            _refit(folder, config, cluster)
-        elif {"refit", "refit-with-edits", "all"} & set(options.reset):
+            _refit(run, cluster)
+        elif options.resets("refit"):
             remove(RunPaths(run.paths.refit).edit_log)  # deactivates the refit
         # 5. Quality summary and previews: report.json, overlay.mp4, tensorboard/
         quality = read_quality(run) or record_quality(run)
@@ -311,7 +311,7 @@ def fit(
         opened.reload()  # the caller's run may have read files that are about to change
         fit_field(store, settings, compute_long_tracks(store, settings, cluster), cluster)
         if refit:
-            _refit(opened.folder, settings, cluster)
+            _refit(Run(opened.folder, settings), cluster)
         update_logs(Run(opened.folder, saved, "cpu"))
     return opened
 
@@ -372,12 +372,14 @@ def _finish_preprocessing(run: Run, saved: Config, cluster: Cluster | None) -> S
     return preprocess(Inputs(run.folder, run.config, video), saved, cluster=cluster)
 
 
-def _refit(folder: Path, config: Config, cluster: Cluster | None) -> None:
+def _refit(run: Run, cluster: Cluster | None) -> None:
     """Fit a second field to a fitted run and its pins."""
-    run = Run(folder, config)
     pins = [edit for edit in run.edits.active if edit.kind == "pin"]
     if not pins:
         log.info("skipping the refit: no track has been corrected with a pin")
         return
     pinned = run.tracks(np.array([pin.query for pin in pins]))
-    refit_field(run.store, config, run.long_tracks, pins, pinned, cluster)
+    refit_field(run.store, run.config, run.long_tracks, pins, pinned, cluster)
+    originals = run.original_frames
+    run.reload()  # it may have read an earlier refit
+    run.original_frames = originals

@@ -68,6 +68,10 @@ class Options:
     dense: DensePixels | None = None
     reset: Sequence[str] = ()
 
+    def resets(self, group: str) -> bool:
+        """Return whether `reset` includes a group of options, by any of its names."""
+        return "all" in self.reset or group in map(_GROUPS.get, self.reset)
+
 
 class Memory:
     """Completes the options of a command from those of its run, and logs which it reuses.
@@ -91,7 +95,7 @@ class Memory:
             if _GROUPS.get(name) not in known:
                 names = ", ".join(key for key, group in _GROUPS.items() if group in known)
                 raise OmniError(f"cannot reset {name!r:.40} with this command: use all, {names}")
-        reset = set(known) if "all" in given.reset else {_GROUPS[name] for name in given.reset}
+        reset = set(filter(given.resets, known))
         is_given = {
             "masks": given.masks is not None or given.objects,
             "queries": given.queries is not None,

@@ -57,8 +57,7 @@ class Stage:
         """
         inputs = [keys[s.name] if s.name in keys else s.key(keys, config) for s in self.inputs]
         settings = [_read_setting(config, name) for name in self.settings]
-        name = self.name if self.version == 1 else f"{self.name} {self.version}"
-        return digest(name, inputs, settings, arguments)
+        return digest(self.name, self.version, inputs, settings, arguments)
 
 
 def _read_setting(config: Config | None, name: str) -> object:
@@ -68,11 +67,17 @@ def _read_setting(config: Config | None, name: str) -> object:
     return {key: entry for key, entry in asdict(value).items() if key not in _NEUTRAL_SETTINGS}
 
 
+REPAIRS = "fill_flat_regions", "zero_static_background", "detect_overlays"
+"""Settings of the section `flow` that switch its automatic repairs."""
+
 # Preprocessing. The video, the masks and the names of the networks are arguments of these keys.
-FRAMES = Stage("frames")
+FIXED_PATTERN = Stage("fixed_pattern")
+FRAMES = Stage("frames", (FIXED_PATTERN,), ("data.remove_fixed_pattern",))
 MASKS = Stage("masks", (FRAMES,))
-DESCRIPTORS = Stage("descriptors", (), ("descriptors.stride",))
-FLOW = Stage("flow", (FRAMES,), ("flow.pairs", "flow.max_gap"))
+DESCRIPTORS = Stage(
+    "descriptors", (FIXED_PATTERN,), ("data.remove_fixed_pattern", "descriptors.stride")
+)
+FLOW = Stage("flow", (FRAMES,), tuple(f"flow.{name}" for name in ("pairs", "max_gap", *REPAIRS)))
 EVIDENCE = Stage("evidence", (FLOW, MASKS), ("flow.cycle_threshold", "flow.appearance_threshold"))
 CHAINED = Stage("chained", (EVIDENCE,))
 OBJECTS = Stage("objects", (EVIDENCE,), ("objects.limit",))

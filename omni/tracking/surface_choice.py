@@ -18,6 +18,7 @@ from torch import Tensor
 
 from omni.geometry.bilinear import sample_video
 from omni.geometry.coords import locate_pixels, rescale, tolerance_scale
+from omni.geometry.guided_filter import make_guided_filter
 from omni.runtime.threads import chunk_slices
 from omni.storage.store import Store
 from omni.tracking.interface import TrackEstimate
@@ -124,8 +125,9 @@ class SurfaceCosts:
         if self.labels.any():
             own, labels = (self.labels[locate_pixels(center + v, self._size)] for v in (0, offsets))
             costs += LABEL_COST * (own != labels)
+        smooth = make_guided_filter(_to_gray(colors), lambda v: box @ v @ box.T, EDGE_CONTRAST)
         # Only the better direction in time counts, because the pixel may be occluded in the other.
-        return _filter_guided(costs, _to_gray(colors), box).amin(0)
+        return smooth(costs).amin(0)
 
     def _sample(self, nodes: TrackEstimate, column: int, offsets: Tensor) -> Tensor:
         """Return the colors (Q, S, S, 3) to which the nodes move offsets in one of the frames."""
@@ -139,15 +141,3 @@ class SurfaceCosts:
 def _to_gray(colors: Tensor) -> Tensor:
     red, green, blue = colors.unbind(-1)
     return (red + green).add_(blue).div_(3)
-
-
-def _filter_guided(values: Tensor, guide: Tensor, box: Tensor) -> Tensor:
-    """Apply the guided filter to images (..., Q, S, S), given a moving mean as a matrix (S, S)."""
-
-    def average(images: Tensor) -> Tensor:
-        return box @ images @ box.T
-
-    center, mean = average(guide), average(values)
-    variance = average(guide * guide) - center * center + EDGE_CONTRAST**2
-    slope = (average(values * guide) - center * mean) / variance
-    return average(slope) * guide + average(mean - slope * center)

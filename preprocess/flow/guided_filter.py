@@ -1,7 +1,4 @@
-"""Average an image locally without crossing the edges of a guide image.
-
-Source: He, Sun and Tang, Guided Image Filtering, TPAMI 2013.
-"""
+"""`omni.geometry.guided_filter` in compiled loops, because each flow applies it about 30 times."""
 
 import cv2
 import numpy as np

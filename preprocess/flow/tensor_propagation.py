@@ -3,9 +3,12 @@
 A CPU runs the compiled loops of `omni.preprocess.flow.photoconsistency` several times as fast.
 """
 
+from functools import partial
+
 import torch
 from torch import Tensor
 
+from omni.geometry.guided_filter import make_guided_filter
 from omni.preprocess.flow.frame import RGB_TO_OPPONENT
 from omni.preprocess.flow.guided_filter import GUIDE_EPSILON
 from omni.preprocess.flow.matching import MAX_COLOR_COST_GRAY_LEVELS, MAX_GRADIENT_COST_GRAY_LEVELS
@@ -35,9 +38,8 @@ class TensorPhotoConsistency:
 
     def __init__(self, source: Tensor, target: Tensor, radius: int):
         self._source, self._target = _compute_features(source), _compute_features(target)
-        self._guide, self._radius = self._source[:, :1], radius
-        self._mean = box_mean(self._guide, radius)
-        self._variance = box_mean(self._guide**2, radius) - self._mean**2 + GUIDE_EPSILON
+        average = partial(box_mean, radius=radius)
+        self._filter = make_guided_filter(self._source[:, :1], average, GUIDE_EPSILON**0.5)
 
     def choose(self, flow: Tensor, alternative: Tensor) -> Tensor:
         """Return the `(B, 2, h, w)` flow, with the alternative wherever that costs less."""
@@ -59,16 +61,13 @@ class TensorPhotoConsistency:
 
     def _compute_costs(self, flows: list[Tensor]) -> Tensor:
         """Return the `(B, K, h, w)` costs of K flows in gray levels, after the guided filter."""
-        height, guide, radius = self._guide.shape[-2], self._guide, self._radius
-        ends = torch.stack(flows, 2) + centers_like(guide)[:, :, None]
-        warped = sample(self._target, ends.flatten(2, 3)).unflatten(2, (len(flows), height))
+        ends = torch.stack(flows, 2) + centers_like(self._source)[:, :, None]
+        warped = sample(self._target, ends.flatten(2, 3)).unflatten(2, (len(flows), -1))
         difference = warped.sub_(self._source[:, :, None]).abs_()
         color, gradient = (difference[:, ::2] + difference[:, 1::2]).unbind(1)
         cost = color.clamp(max=2 * MAX_COLOR_COST_GRAY_LEVELS).div_(4)
         cost.add_(gradient.clamp(max=2 * MAX_GRADIENT_COST_GRAY_LEVELS), alpha=0.5)
-        mean = box_mean(cost, radius)
-        slope = (box_mean(cost * guide, radius) - self._mean * mean) / self._variance
-        return box_mean(slope, radius) * guide + box_mean(mean - slope * self._mean, radius)
+        return self._filter(cost)
 
 
 def _compute_features(images: Tensor) -> Tensor:

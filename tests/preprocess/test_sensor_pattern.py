@@ -33,14 +33,26 @@ def decode(video):
 @pytest.mark.parametrize("kind", PATTERNS)
 def test_pattern_is_removed(tmp_path, kind):
     scene, pattern = 0.15 * pan(6), PATTERNS[kind]
-    remainder = decode(remove_sensor_pattern(record(tmp_path, scene + pattern))) - scene
+    remainder = decode(remove_sensor_pattern(record(tmp_path, scene + pattern), tmp_path)) - scene
     assert remainder.mean(0)[8:-8, 8:-8].std() < 0.4 * pattern.std()
+
+
+def test_the_pattern_is_estimated_once_for_each_video(tmp_path):
+    video, file = (
+        record(tmp_path, 0.15 * pan(6) + PATTERNS["pixels"]),
+        tmp_path / "fixed_pattern.npz",
+    )
+    first, written = decode(remove_sensor_pattern(video, tmp_path)), file.stat().st_mtime_ns
+    assert np.array_equal(decode(remove_sensor_pattern(video, tmp_path)), first)
+    assert file.stat().st_mtime_ns == written
+    clean = record(tmp_path, 0.15 * pan(6))
+    assert np.abs(decode(remove_sensor_pattern(clean, tmp_path)) - decode(clean)).mean() < 0.5
 
 
 def test_only_the_processed_region_is_corrected(tmp_path):
     scene = 0.15 * pan(6)
     video = replace(record(tmp_path, scene + PATTERNS["pixels"]), crop=(48, 0, 80, 96))
-    corrected = decode(remove_sensor_pattern(video))
+    corrected = decode(remove_sensor_pattern(video, tmp_path))
     assert np.array_equal(corrected[..., :48], decode(video)[..., :48])
     assert (corrected - scene).mean(0)[8:-8, 56:-8].std() < 1.2
 
@@ -50,7 +62,7 @@ def test_static_background_is_kept_beside_a_moving_object(tmp_path):
     for t in range(8):
         scene[t, 24:72, 10 + 2 * t : 58 + 2 * t] = 0.2 * pan(1)[0, 48:, 80:]
     video = record(tmp_path, scene + PATTERNS["pixels"])
-    corrected = decode(remove_sensor_pattern(video))
+    corrected = decode(remove_sensor_pattern(video, tmp_path))
     assert np.abs(corrected - decode(video))[..., 96:].mean() < 0.05
     assert (corrected - scene).mean(0)[32:64, 30:52].std() < 1.5
 
@@ -75,7 +87,7 @@ def test_a_strong_honeycomb_is_detected_and_removed(tmp_path, period, attenuates
     comb = sum(np.cos(2 * np.pi / period * (x * np.cos(a) + y * np.sin(a))) for a in angles) / 6
     video = record(tmp_path, scene * (1 + 0.7 * comb) if attenuates else scene + 80 * comb)
     assert has_fixed_layer(video)
-    assert (decode(remove_sensor_pattern(video)) - scene)[:, 8:-8, 8:-8].std() < 2.5
+    assert (decode(remove_sensor_pattern(video, tmp_path)) - scene)[:, 8:-8, 8:-8].std() < 2.5
 
 
 def test_ground_under_moving_light_rests_and_the_summary_names_the_setting(tmp_path):

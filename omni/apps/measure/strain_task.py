@@ -24,7 +24,7 @@ from omni.geometry.queries import check_frames
 from omni.io.exr_maps import check_exr_pattern, write_maps
 from omni.io.video.previews import check_preview_path, write_preview
 from omni.pipeline import Run, locate_run, open_run, protect_inputs, unpack_run
-from omni.preprocess import remove_sensor_pattern
+from omni.preprocess import enhance_video
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.files import write_atomic
 from omni.runtime.progress import progress_bar, with_progress
@@ -166,8 +166,7 @@ def compute_strain_maps(
     # The matcher refines these tracks itself, with the larger patches that strain needs.
     with progress_bar("tracking the grid", len(queries), unit="tracks") as bar:
         tracks = run.unrefined().predictor.tracks(queries, progress=bar.update)
-    video = run.video.contrast_enhanced()
-    video = remove_sensor_pattern(video) if run.config.data.remove_fixed_pattern else video
+    video = enhance_video(run.video, run.config.data, run.folder)
     gray_frames = [cv2.cvtColor(frame, cv2.COLOR_RGB2GRAY) for frame in video]
     matcher = SubsetMatcher(gray_frames[reference], points.reshape(-1, 2), SUBSET_SIZE_PX)
 

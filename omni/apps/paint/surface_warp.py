@@ -16,6 +16,7 @@ from scipy.ndimage import grey_closing
 from omni.apps.paint.mesh import blur
 from omni.apps.paint.surfaces import Surface
 from omni.geometry.coords import inside, pixel_centers, remap_image, tolerance_scale
+from omni.geometry.guided_filter import make_guided_filter
 from omni.geometry.rasterization import rasterize_mesh
 from omni.pipeline import Run
 from omni.runtime.threads import chunk_slices
@@ -211,17 +212,11 @@ class SurfaceWarper:
 def _filter_guided(
     values: np.ndarray, image: np.ndarray, valid: np.ndarray, sigma: float
 ) -> np.ndarray:
-    """Smooth the valid values (h, w) within the edges of a uint8 image (h, w, 3).
-
-    Source: He et al., "Guided Image Filtering", 2013, averaged over the color channels.
-    """
+    """Smooth the valid values (h, w) within the edges of a uint8 image (h, w, 3)."""
     weight = np.dstack([valid.astype(np.float32)] * 3)
     total, guide = blur(weight, sigma) + 1e-9, image.astype(np.float32)
 
     def average(array: np.ndarray) -> np.ndarray:
         return blur(array * weight, sigma) / total
 
-    mean_guide, mean = average(guide), average(values[..., None])
-    variance = average(guide**2) - mean_guide**2 + EDGE_CONTRAST_GRAY_LEVELS**2
-    slope = (average(guide * values[..., None]) - mean_guide * mean) / variance
-    return (average(slope) * guide + average(mean - slope * mean_guide)).mean(-1)
+    return make_guided_filter(guide, average, EDGE_CONTRAST_GRAY_LEVELS)(values[..., None]).mean(-1)

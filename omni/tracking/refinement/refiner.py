@@ -12,6 +12,7 @@ Source: Matthews, Ishikawa and Baker, "The Template Update Problem", TPAMI 2004.
 Shapes: N queries, F frames, n positions.
 """
 
+from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import Self
 
@@ -127,27 +128,32 @@ class Refiner:
                 2 * step * elapsed >= KEY_FRAME_INTERVAL
             )
             renews &= step * (targets - latest.frame[:, None]) > 0  # windows overlap
-            for part in np.split(order, np.flatnonzero(is_key[order]) + 1):
-                columns = torch.from_numpy(part.copy()).to(targets)
-                # Frame by frame, a batch touches few pages of the video, and the key frame is last.
-                for batch in filter(
-                    len, pending[:, columns].T.nonzero().split(BATCH_POSITIONS[self._device.type])
-                ):
-                    cells = rows, column = batch[:, 1], columns[batch[:, 0]]
-                    track, t = coarse.subset(cells), targets[column]
-                    found, gain = self._follow(current.subset(rows), t, track)
-                    if (again := renews[cells] & (current.frame != queries.frame)[rows]).any():
-                        exact, more = self._follow(
-                            queries.subset(rows[again]), t[again], found.subset(again)
-                        )
-                        found.assign(again, exact)
-                        gain[again] = gain[again].maximum(more)
-                    fine.assign(cells, found)
-                    renewed = renews[cells] & (gain > MIN_RENEWAL_GAIN)
-                    current.assign(rows[renewed], Templates(t, found, track).subset(renewed))
+            for cells in self._list_batches(pending, order, is_key):
+                rows, t, track = cells[0], targets[cells[1]], coarse.subset(cells)
+                found, gain = self._follow(current.subset(rows), t, track)
+                if (again := renews[cells] & (current.frame != queries.frame)[rows]).any():
+                    first = queries.subset(rows[again])
+                    exact, more = self._follow(first, t[again], found.subset(again))
+                    found.assign(again, exact)
+                    gain[again] = gain[again].maximum(more)
+                fine.assign(cells, found)
+                renewed = renews[cells] & (gain > MIN_RENEWAL_GAIN)
+                current.assign(rows[renewed], Templates(t, found, track).subset(renewed))
         sigma, aspect, correlation = decompose_covariance(fine.covariance)
         ellipses = {"sigma": sigma, "aspect": aspect, "correlation": correlation}
         return replace(tracks, xy=fine.xy, jacobian=fine.jacobian, **ellipses), ends
+
+    def _list_batches(
+        self, pending: Tensor, order: np.ndarray, is_key: np.ndarray
+    ) -> Iterator[tuple[Tensor, Tensor]]:
+        """Yield the rows and columns of a mask (N, F), with its columns in an order (F,).
+
+        Frame by frame, a batch touches few pages of the video. None continues past a key frame.
+        """
+        for part in np.split(order, np.flatnonzero(is_key[order]) + 1):
+            columns = torch.from_numpy(part.copy()).to(pending.device)
+            batches = pending[:, columns].T.nonzero().split(BATCH_POSITIONS[self._device.type])
+            yield from ((batch[:, 1], columns[batch[:, 0]]) for batch in batches if len(batch))
 
     def _follow(
         self, templates: Templates, frames: Tensor, track: PatchPose

@@ -175,7 +175,7 @@ def list_versions():
     return {file.name: file.stat().st_mtime_ns for file in files}
 
 
-def test_only_an_output_that_is_missing_or_asked_anew_is_written():
+def test_only_an_output_that_is_missing_or_changed_is_written():
     before = list_versions()
     rerun()
     assert list_versions() == before
