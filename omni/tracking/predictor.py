@@ -23,6 +23,7 @@ from omni.runtime.chunking import AdaptiveChunker
 from omni.runtime.memory import require_memory
 from omni.runtime.progress import Progress, fractional_progress, no_progress
 from omni.runtime.threads import chunk_slices
+from omni.tracking.extrapolation import TextureHulls, add_extrapolation_error
 from omni.tracking.interface import TrackEstimate, WindowTracker
 from omni.tracking.refinement.refiner import Refiner, Templates, list_key_frames
 from omni.tracking.visibility.rules import Origins, VisibilityRules
@@ -72,12 +73,14 @@ class Points(ArrayRecord):
     Attributes:
         origins: Where they start.
         shift: (N, 2) offsets of the queries from their refined tracks, if they lie between frames.
+        extrapolation: (N,) their distances from texture; see `TextureHulls.measure_distance`.
         state: What their tracker keeps in that window.
         templates: Those with which their refinement enters it; None in their own window.
     """
 
     origins: Origins
     shift: Tensor
+    extrapolation: Tensor
     state: Any
     templates: Templates | None = None
 
@@ -107,6 +110,7 @@ class TrackPredictor:
         self.tracker, self.rules, self.store = tracker, rules, rules.scene.store
         self._chunker, self.output_guard = AdaptiveChunker(chunk, tracker.device), output_guard
         self._batch_size, self.refiner = chunk, refiner
+        self._hulls = TextureHulls(self.store.frames)
 
     @property
     def chunk(self) -> int:
@@ -341,11 +345,13 @@ class TrackPredictor:
 
     def start_points(self, xy: Tensor, times: np.ndarray, home: int, progress: Progress) -> Points:
         """Start queries (N, 2), in processing pixels, at times (N,) of their window."""
+        distance = self._hulls.measure_distance(np.rint(times).astype(int), xy.cpu().numpy())
+        extrapolation = torch.from_numpy(distance).to(xy.device)
 
         def start_chunk(rows: slice) -> Points:
             state = self.tracker.start(home, xy[rows], times[rows], progress)
             origins = Origins(torch.from_numpy(times[rows]).to(xy.device), xy[rows].clone())
-            points = Points(origins, torch.zeros_like(origins.xy), state)
+            points = Points(origins, torch.zeros_like(origins.xy), extrapolation[rows], state)
             between = np.flatnonzero(times[rows] % 1)
             for frame in np.unique(nearest := np.rint(times[rows][between])):
                 # Colors exist only in whole frames.
@@ -380,6 +386,9 @@ class TrackPredictor:
             in_frames = estimate.xy[:, nearest] if check_appearance else None
             if not np.array_equal(times, all_times):
                 estimate = estimate.select_times(requested)
+            estimate = add_extrapolation_error(
+                estimate, part.origins.xy, part.extrapolation, self.store.size
+            )
             return self.rules.apply(part.origins, times, estimate, in_frames)
 
         return self._map_chunks(points, track_chunk)

@@ -1,0 +1,86 @@
+"""The uncertainty of queries that no texture surrounds, as on a green screen or in a clear sky.
+
+Within the convex hull of a frame's texture, motion is measured or interpolated. Outside, it is
+extrapolated, and the sources of a track agree only because they share that guess. A backdrop may
+rest as well as move with the object before it, so its error is a part of its own displacement.
+
+Shapes: N queries, M times, E edges of a hull. Positions are in processing pixels.
+"""
+
+from dataclasses import replace
+from functools import cache
+
+import cv2
+import numpy as np
+import torch
+from scipy.spatial import ConvexHull
+from torch import Tensor
+
+from omni.correspondences.interface import estimate_inlier_probability
+from omni.geometry.coords import tolerance_scale
+from omni.tracking.interface import TrackEstimate
+
+__all__ = ["TextureHulls", "add_extrapolation_error"]
+
+BLUR_SIGMA_PX = 1.5
+"""Smoothing that removes the noise, at a 256 px short side."""
+
+MIN_GRADIENT = 1.0
+"""Gradient above which a color channel has texture, in gray levels per pixel of that size."""
+
+REACH_PX = 3.0
+"""Distance up to which texture determines the motion around it."""
+
+MAX_RELATIVE_ERROR = 0.5
+"""Limit on sigma as a fraction of the displacement, at which rest lies within two sigmas."""
+
+
+class TextureHulls:
+    """The convex hulls of the texture in `(T, h, w, 3)` uint8 frames, computed on first use."""
+
+    def __init__(self, frames: np.ndarray):
+        self._find_edges = cache(lambda t: _find_edges(frames[t]))
+
+    def measure_distance(self, frames: np.ndarray, xy: np.ndarray) -> np.ndarray:
+        """Return how far (N,) points (N, 2) of frames (N,) lie outside, in radii of the hull."""
+        distance = np.zeros(len(xy), np.float32)
+        for t in np.unique(frames).tolist():
+            (a, b, c), (x, y) = self._find_edges(t), xy[frames == t].T[..., None]
+            distance[frames == t] = (a * x + b * y + c).max(1, initial=0)
+        return distance
+
+
+def add_extrapolation_error(
+    tracks: TrackEstimate, origins: Tensor, distance: Tensor, size: tuple[int, int]
+) -> TrackEstimate:
+    """Raise the sigma of tracks, and lower their confidence, where their motion is extrapolated.
+
+    Args:
+        tracks: Tracks at M times.
+        origins: (N, 2) positions of their queries.
+        distance: (N,) result of `TextureHulls.measure_distance`.
+        size: Processing size (h, w).
+    """
+    displacement = (tracks.xy - origins[:, None]).norm(dim=-1)
+    sigma = distance.clamp(max=MAX_RELATIVE_ERROR)[:, None] * displacement
+    return replace(
+        tracks,
+        sigma=torch.maximum(sigma, tracks.sigma),
+        aspect=tracks.aspect.masked_fill(sigma > tracks.sigma, 1),
+        correlation=tracks.correlation.masked_fill(sigma > tracks.sigma, 0),
+        confidence=tracks.confidence.minimum(estimate_inlier_probability(sigma, size)),
+    )
+
+
+def _find_edges(frame: np.ndarray) -> np.ndarray:
+    """Return the lines (3, E) around a frame's texture, which are 1 at one radius outside."""
+    scale = tolerance_scale(frame.shape[:2])
+    smooth = cv2.GaussianBlur(frame.astype(np.float32), (0, 0), BLUR_SIGMA_PX * scale)
+    dx, dy = (cv2.Sobel(smooth, -1, *axes, scale=scale / 8) for axes in ((1, 0), (0, 1)))
+    textured = ~cv2.inRange(dx * dx + dy * dy, np.zeros(3), np.full(3, MIN_GRADIENT**2))
+    if not textured.any():
+        return np.array([[0], [0], [np.inf]])
+    outlines = cv2.findContours(textured, cv2.RETR_EXTERNAL, cv2.CHAIN_APPROX_SIMPLE)[0]
+    reach = REACH_PX * scale * np.array([(1, 1), (1, -1), (-1, 1), (-1, -1)])
+    hull = ConvexHull((cv2.convexHull(np.concatenate(outlines)) + 0.5 + reach).reshape(-1, 2))
+    return hull.equations.T / np.sqrt(hull.volume / np.pi)
