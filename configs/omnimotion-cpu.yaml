@@ -10,6 +10,8 @@ flow:
   cycle_threshold: 3.0
   appearance_threshold: 0.5
   chain: true
+  fill_flat_regions: false
+  zero_static_background: false
 descriptors: {provider: dinov2}
 sampling: {tracker: chains, flow_rays: 128}
 optim: {warm_start_steps: 400, steps: 200}

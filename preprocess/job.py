@@ -139,6 +139,9 @@ class Job:
         if self.store.has("flow") and can_reuse_flow(self.config.flow, self._finished_provider()):
             if self.store.has("flow", self._flow_key(self._finished_provider())):
                 return None
+        return self._load_provider()
+
+    def _load_provider(self) -> FlowProvider:
         return resolve_provider(self.config.flow, self.device)
 
     def list_flow_sizes(self) -> list[tuple[int, int]]:
@@ -345,6 +348,7 @@ class CutoutJob(Job):
             descriptors=DescriptorConfig(provider="none"),
             objects=ObjectConfig(provider="none"),
         )
+        self._parent_provider = parent.provider
         with _hide_info_messages():  # every cutout would announce the same networks again
             super().__init__(video, Store.create(folder), config, None, parent.progress)
         if parent.cluster and not parent.cluster.queued:  # too little work to wait in a queue
@@ -359,8 +363,8 @@ class CutoutJob(Job):
         """Leave that to the whole video."""
         return False
 
-    def _select_provider(self) -> FlowProvider | None:
-        provider = super()._select_provider()
+    def _load_provider(self) -> FlowProvider:
+        provider = self._parent_provider or super()._load_provider()
         if isinstance(provider, DisFlow):  # networks need batches of one size
             return ForegroundFlow(DisFlow(provider.workers, sharpen_distant=False))
         return provider

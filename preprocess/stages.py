@@ -25,7 +25,6 @@ from omni.preprocess.consistency.sigma import estimate_sigma_coefficients
 from omni.preprocess.descriptors import group_frames
 from omni.preprocess.flow.compute import compute_flows, levels_by_gap
 from omni.preprocess.flow.outlines import OutlineMotion
-from omni.preprocess.flow.raft import RaftFlow
 from omni.preprocess.flow.remote import RemoteFlow
 from omni.preprocess.flow.static_background import StaticBackground
 from omni.preprocess.flow.tensors import centers_like, upload
@@ -155,13 +154,11 @@ def write_flow(job: Job) -> None:
 
     def fill(stage: PartialStage, bar: tqdm) -> None:
         assert job.provider is not None  # None only if the flow is already finished
-        background = outlines = None
-        if not isinstance(job.provider, RaftFlow):  # a GPU would wait for these host corrections
-            flow, video = job.config.flow, job.store.frames
-            background = StaticBackground(
-                video, shots, flow.zero_static_background, flow.detect_overlays
-            )
-            outlines = OutlineMotion(video) if flow.fill_flat_regions else None
+        flow, video = job.config.flow, job.store.frames
+        background = StaticBackground(
+            video, shots, flow.zero_static_background, flow.detect_overlays
+        )
+        outlines = OutlineMotion(video) if flow.fill_flat_regions else None
         with ExitStack() as stack:
             frames, *originals = (
                 stack.enter_context(_open_frames(job, size)) for size in job.list_flow_sizes()

@@ -80,7 +80,7 @@ class FlowConfig:
 
     provider: str = "auto"
     """Optical flow method: dis, raft, search (a fast, coarse DIS), or a plugin name. auto selects
-    raft if `weights` is set, otherwise dis."""
+    raft on a GPU or if `weights` is set, and dis on a CPU or if RAFT cannot be downloaded."""
     weights: str = ""
     """Path of a RAFT checkpoint from its authors or from torchvision, .pth or .safetensors. The
     size is detected from the file. Empty downloads torchvision's weights."""

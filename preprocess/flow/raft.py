@@ -242,9 +242,8 @@ def _sharpen_batch(
     def rescale(flow: Tensor, scale: float) -> Tensor:
         return resize_flow(flow, (max(2, round(scale * height)), max(2, round(scale * width))))
 
-    *_, smoothness = STRONG_SMOOTHING
     for scale in SMOOTHING_SCALES:
-        flow = median_filter(refinement.smooth(rescale(flow, scale), smoothness), 3)
+        flow = median_filter(refinement.smooth(rescale(flow, scale), *STRONG_SMOOTHING), 3)
     flow = rescale(flow, REFINEMENT_SCALE)
     flow = resize_flow(median_filter(refinement.refine(flow), 5), (height, width))
     flow = wide.propagate(flow)

@@ -12,7 +12,13 @@ from omni.preprocess.flow.provider import FlowProvider
 from omni.preprocess.flow.raft import RaftFlow
 from omni.preprocess.flow.raft_weights import detect_network
 from omni.preprocess.parallel import worker_count
-from omni.preprocess.pretrained.weights import Weights, find_weights, weights_digest
+from omni.preprocess.pretrained.weights import (
+    Weights,
+    find_weights,
+    optional_weights,
+    published_name,
+    weights_digest,
+)
 
 __all__ = ["ENTRY_POINTS", "can_reuse_flow", "resolve_provider"]
 
@@ -39,7 +45,8 @@ _RAFT_NAME = re.compile(
 def resolve_provider(config: FlowConfig, device: str) -> FlowProvider:
     """Create the provider that `config.provider` names, with its network on torch device `device`.
 
-    `auto` is RAFT if `config.weights` is set, and otherwise DIS on any device.
+    `auto` is RAFT on a GPU, or if `config.weights` is set. It is DIS on a CPU and, with a warning,
+    if RAFT's weights cannot be downloaded.
 
     Raises:
         OmniError: The provider is unknown, or its weights are unavailable, invalid or unused.
@@ -47,15 +54,9 @@ def resolve_provider(config: FlowConfig, device: str) -> FlowProvider:
     if config.provider not in (*_CLASSICAL, *_WITH_RAFT):
         return _load_plugin(config, device)
     workers = worker_count(config.workers)
-    weights = _select_weights(config)
+    weights = _select_weights(config, device)
     if weights is None:
         _reject_unused_weights(config)
-        tunes_raft = (config.raft, config.updates) != (FlowConfig.raft, FlowConfig.updates)
-        if config.provider == "auto" and tunes_raft:
-            raise OmniError(
-                "flow.raft and flow.updates have no effect because flow.provider=auto uses DIS: "
-                "set flow.provider=raft to use RAFT"
-            )
         logger.info("flow: DIS%s", ", search only" * (config.provider == "search"))
         return _CLASSICAL.get(config.provider, DisFlow)(workers)
     from omni.preprocess.flow.raft_inference import RaftInference  # imports torch
@@ -70,7 +71,7 @@ def can_reuse_flow(config: FlowConfig, name: str) -> bool:
     """Check whether finished flow from the provider called `name` satisfies `config`.
 
     No weights are needed, so a run can continue on another machine. Without `config.weights`,
-    `auto` accepts flow from DIS and from either size of RAFT.
+    `auto` accepts flow from DIS and from RAFT, on whichever device it was computed.
     """
     if config.provider not in _WITH_RAFT:
         accepted = name == config.provider or name.startswith(f"{config.provider}-")
@@ -80,11 +81,12 @@ def can_reuse_flow(config: FlowConfig, name: str) -> bool:
     auto = config.provider == "auto"
     stored = _RAFT_NAME.match(name)
     if stored is None:
-        return auto and name == DisFlow.name and not config.weights
+        return auto and name == DisFlow.name and not config.weights and not _tunes_raft(config)
     if stored.group("updates", "resolution") != (f"{config.updates}", f"{config.raft_resolution}"):
         return False
     if not config.weights:
-        return auto or stored["size"] == config.raft
+        was_given = not name.startswith(published_name(f"raft-{stored['size']}"))
+        return (auto and was_given) or stored["size"] == config.raft
     if not Path(config.weights).is_file():
         logger.warning(
             "flow.weights %s is missing: reusing the stored flow from %s", config.weights, name
@@ -101,13 +103,26 @@ def _reject_unused_weights(config: FlowConfig) -> None:
         )
 
 
-def _select_weights(config: FlowConfig) -> Weights | None:
+def _select_weights(config: FlowConfig, device: str) -> Weights | None:
     """Find the weights for a built-in provider; return None if it runs without a network."""
     if config.provider in _CLASSICAL:
         return None
     if config.weights:
         return find_weights(detect_network(Path(config.weights)), config.weights)
-    return None if config.provider == "auto" else find_weights(f"raft-{config.raft}")
+    if config.provider == "raft":
+        return find_weights(f"raft-{config.raft}")
+    if not device.startswith("cpu"):
+        return optional_weights(f"raft-{config.raft}")
+    if _tunes_raft(config):
+        raise OmniError(
+            "flow.raft and flow.updates have no effect because flow.provider=auto uses DIS on a "
+            "CPU: set flow.provider=raft to use RAFT"
+        )
+    return None
+
+
+def _tunes_raft(config: FlowConfig) -> bool:
+    return (config.raft, config.updates) != (FlowConfig.raft, FlowConfig.updates)
 
 
 def _load_plugin(config: FlowConfig, device: str) -> FlowProvider:

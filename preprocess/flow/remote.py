@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from functools import lru_cache, partial
 from typing import Any
 
@@ -13,6 +14,7 @@ from omni.errors import OmniError
 from omni.preprocess.flow.dis import DisFlow, SearchFlow
 from omni.preprocess.flow.foreground import ForegroundFlow
 from omni.preprocess.flow.provider import FlowProvider
+from omni.preprocess.flow.raft import RaftFlow
 from omni.preprocess.flow.registry import resolve_provider
 from omni.runtime.device import choose_device
 from omni.runtime.memory import available_memory
@@ -51,7 +53,11 @@ class RemoteFlow:
         self, cluster: Cluster, provider: FlowProvider, config: Config, size: tuple[int, int]
     ):
         gpu = not isinstance(provider, DisFlow | SearchFlow | ForegroundFlow)
-        self._provider = (provider.name, config.flow, config.device) if gpu else provider
+        # `auto` could mean something else on a worker.
+        flow = (
+            replace(config.flow, provider="raft") if isinstance(provider, RaftFlow) else config.flow
+        )
+        self._provider = (provider.name, flow, config.device) if gpu else provider
         self.executor = cluster.open_executor(gpu)
         pixels = QUEUED_TASK_PIXELS if cluster.queued else TASK_PIXELS
         self.batch = provider.batch * math.ceil(pixels / math.prod(size) / provider.batch)

@@ -19,7 +19,7 @@ __all__ = ["smooth_flow"]
 
 BRIGHTNESS_WEIGHT = np.float32(0.25)
 GRADIENT_WEIGHT = np.float32(2.5)
-_RELAXATION = np.float32(1.6)
+RELAXATION = np.float32(1.6)
 DAMPING = np.float32(0.01)  # also the squared gradient below which constraints are not normalized
 EPSILON_SQUARED = np.float32(1e-6)  # of the Charbonnier penalties
 
@@ -168,6 +168,6 @@ def _relax(
         sum_u = a * other[0, left] + b * other[0, right] + c * other[0, up] + d * other[0, down]
         sum_v = a * other[1, left] + b * other[1, right] + c * other[1, up] + d * other[1, down]
         u, v, coupling = own[0, i], own[1, i], equations[4, i]
-        u += _RELAXATION * ((sum_u + equations[2, i] - coupling * v) * equations[0, i] - u)
-        v += _RELAXATION * ((sum_v + equations[3, i] - coupling * u) * equations[1, i] - v)
+        u += RELAXATION * ((sum_u + equations[2, i] - coupling * v) * equations[0, i] - u)
+        v += RELAXATION * ((sum_v + equations[3, i] - coupling * u) * equations[1, i] - v)
         own[0, i], own[1, i] = u, v

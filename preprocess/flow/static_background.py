@@ -124,8 +124,9 @@ class StaticBackground:
             static = static | (
                 before.background & ~subpixel & ~_find_moving_regions(before, after, flow)
             )
-        if static.any():
-            static = static & ~_follows_texture(self._frames[[source, target]], flow, static)
+        if not static.any():
+            return flow.copy()
+        static = static & ~_follows_texture(self._frames[[source, target]], flow, static)
         return np.where(static[..., None], np.float32(0), flow)
 
 

@@ -34,8 +34,6 @@ from omni.preprocess.flow.tensors import (
 __all__ = ["TensorRefinement"]
 
 _AXES = (-1, -2)
-# Conjugate gradients need fewer of both than the over-relaxation of `smooth_flow`.
-_SMOOTHING_REWEIGHTINGS, _SMOOTHING_CG_ITERATIONS = 3, 4
 
 
 class TensorRefinement:
@@ -55,11 +53,13 @@ class TensorRefinement:
         self._sigmas = [variational.ILLUMINATION_SIGMA_PX * noise for noise, _ in statistics]
         self._noise, self._contrast = source.new_tensor(statistics).T[..., None, None, None]
 
-    def smooth(self, flow: Tensor, smoothness: float) -> Tensor:
+    def smooth(self, flow: Tensor, reweightings: int, sweeps: int, smoothness: float) -> Tensor:
         """Smooth `(B, 2, r, c)` flow with a convex energy, at any resolution.
 
         Args:
             flow: Flow around which the data term is linearized.
+            reweightings: Number of times that the robust weights are computed.
+            sweeps: Number of SOR sweeps for each set of weights.
             smoothness: Weight of the total variation of the flow, at full contrast.
         """
         size = flow.shape[-2], flow.shape[-1]
@@ -71,7 +71,7 @@ class TensorRefinement:
         t = torch.cat([change, *_differentiate(change)], 1)
         normalization = 1 / (x * x + y * y + float(smoothing.DAMPING))
         epsilon, update = float(smoothing.EPSILON_SQUARED), torch.zeros_like(flow)
-        for _ in range(_SMOOTHING_REWEIGHTINGS):
+        for _ in range(reweightings):
             residual = t + x * update[:, :1] + y * update[:, 1:]
             error, current = normalization * residual**2, flow + update
             brightness = float(smoothing.BRIGHTNESS_WEIGHT) * (error[:, :1] + epsilon).rsqrt()
@@ -87,7 +87,7 @@ class TensorRefinement:
             weights = diffusivity[..., :-1], diffusivity[..., :-1, :]
             rhs = -_add_laplacian(gradient + float(smoothing.DAMPING) * update, current, weights)
             diagonal = diagonal + float(smoothing.DAMPING)
-            update = update + _solve(diagonal, coupling, weights, rhs, _SMOOTHING_CG_ITERATIONS)
+            update = update + _relax(diagonal, coupling, weights, rhs, sweeps)
         return flow + update
 
     def refine(self, flow: Tensor) -> Tensor:
@@ -171,19 +171,58 @@ def _add_laplacian(total: Tensor, values: Tensor, weights: Sequence[Tensor]) -> 
     return total
 
 
+def _spread_weights(weights: Sequence[Tensor]) -> tuple[list[Tensor], Tensor]:
+    """Return the weights of each pixel's left, right, upper and lower neighbor, and their sum."""
+    across, down = F.pad(weights[0], (1, 1)), F.pad(weights[1], (0, 0, 1, 1))
+    couplings = [across[..., :-1], across[..., 1:], down[..., :-1, :], down[..., 1:, :]]
+    return couplings, couplings[0] + couplings[1] + couplings[2] + couplings[3]
+
+
+def _make_unknowns(like: Tensor) -> tuple[Tensor, list[Tensor]]:
+    """Return zeros, and views of their four neighbors.
+
+    Views and updates in place keep the number of operations low, each of which costs host time.
+    """
+    padded = F.pad(torch.zeros_like(like), (1, 1, 1, 1))
+    rows, columns = padded[..., 1:-1, :], padded[..., 1:-1]
+    neighbors = [rows[..., :-2], rows[..., 2:], columns[..., :-2, :], columns[..., 2:, :]]
+    return rows[..., 1:-1], neighbors
+
+
+def _relax(
+    diagonal: Tensor, coupling: Tensor, weights: Sequence[Tensor], rhs: Tensor, sweeps: int
+) -> Tensor:
+    """Take the red-black SOR sweeps of `smooth_flow` on each pair's `NormalEquations`.
+
+    They stop far from convergence, so another solver would smooth differently.
+    """
+    (couplings, degree), (solution, neighbors) = _spread_weights(weights), _make_unknowns(rhs)
+    red = centers_like(rhs).sum(1, keepdim=True) % 2
+    rates, inverse = (
+        [float(smoothing.RELAXATION) * v for v in (red, 1 - red)],
+        1 / (diagonal + degree),
+    )
+    couplings, rhs, goal = [w * inverse for w in couplings], rhs * inverse, torch.empty_like(rhs)
+    (u, v), (goal_u, goal_v), (by_v, by_u) = (
+        values.split(1, 1) for values in (solution, goal, -coupling * inverse)
+    )
+    for rate in rates * sweeps:
+        goal.copy_(rhs)
+        for weight, neighbor in zip(couplings, neighbors, strict=True):
+            goal.addcmul_(weight, neighbor)
+        u.lerp_(goal_u.addcmul_(by_v, v), rate)
+        v.lerp_(goal_v.addcmul_(by_u, u), rate)
+    return solution
+
+
 def _solve(
     diagonal: Tensor, coupling: Tensor, weights: Sequence[Tensor], rhs: Tensor, iterations: int
 ) -> Tensor:
     """Solve each pair's `NormalEquations` by preconditioned conjugate gradients."""
-    across, down = F.pad(weights[0], (1, 1)), F.pad(weights[1], (0, 0, 1, 1))
-    couplings = across[..., :-1], across[..., 1:], down[..., :-1, :], down[..., 1:, :]
-    degree = couplings[0] + couplings[1] + couplings[2] + couplings[3]
+    couplings, degree = _spread_weights(weights)
     precondition, diagonal = _make_preconditioner(diagonal, degree), diagonal + degree
-    # Views and updates in place keep the number of operations low, each of which costs host time.
-    padded = F.pad(torch.zeros_like(rhs), (1, 1, 1, 1))
-    rows, columns = padded[..., 1:-1, :], padded[..., 1:-1]
-    neighbors = rows[..., :-2], rows[..., 2:], columns[..., :-2, :], columns[..., 2:, :]
-    solution, direction, residual = torch.zeros_like(rhs), rows[..., 1:-1], rhs.contiguous()
+    direction, neighbors = _make_unknowns(rhs)
+    solution, residual = torch.zeros_like(rhs), rhs.contiguous()
     previous_energy = rhs.new_ones(())
     for _ in range(iterations):
         descent = precondition(residual)

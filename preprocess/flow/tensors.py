@@ -7,6 +7,7 @@ Disable cuDNN around the filters, because it may round their inputs to 10 bits.
 import math
 from collections.abc import Sequence
 from functools import lru_cache
+from itertools import compress, cycle, islice
 
 import cv2
 import numpy as np
@@ -87,8 +88,19 @@ def resize(images: Tensor, size: tuple[int, int], mode: str = "bilinear") -> Ten
     """Resize images to `size` (h, w). `mode` is used to enlarge them; shrinking averages."""
     if images.shape[-2:] == size:
         return images
-    shrinks = size[1] < images.shape[-1]
-    return F.interpolate(images, size, mode="bilinear" if shrinks else mode, antialias=shrinks)
+    if size[1] >= images.shape[-1]:
+        return F.interpolate(images, size, mode=mode)
+    # PyTorch's filters for shrinking are wider than a pixel, and would blur thin objects away.
+    rows, columns = (_upload_overlaps(images.shape[k], size[k], images.device) for k in (-2, -1))
+    with torch.autocast(images.device.type, enabled=False):
+        return rows @ images @ columns.T
+
+
+@lru_cache(32)
+def _upload_overlaps(old: int, new: int, device: torch.device) -> Tensor:
+    """Return the fraction `(new, old)` of each new pixel that each old one covers."""
+    covered = np.clip(np.linspace(0, old, new + 1)[:, None] - np.arange(old), 0, 1)
+    return torch.tensor(np.diff(covered, axis=0) * new / old, dtype=torch.float32, device=device)
 
 
 def resize_flow(flow: Tensor, size: tuple[int, int]) -> Tensor:
@@ -132,14 +144,29 @@ def gaussian_blur(images: Tensor, sigmas: Sequence[float]) -> Tensor:
 
 
 def median_filter(images: Tensor, window: int) -> Tensor:
-    """Take the median of 3 or 5 pixels along the rows, and then along the columns."""
+    """Take the median over square windows of an odd side, replicating the border.
+
+    `torch.median` is several times as slow for millions of short lists.
+    """
     for axis in (-1, -2):
-        a, b, c, *others = _pad(images, window // 2, axis).unfold(axis, window, 1).unbind(-1)
-        if others:  # neither the least nor the greatest of four values is the median of five
-            d, e = others
-            a, b = a.minimum(b).maximum(d.minimum(e)), a.maximum(b).minimum(d.maximum(e))
-        images = c.clamp(a.minimum(b), a.maximum(b))
-    return images
+        images = _pad(images, window // 2, axis)
+    for axis in (-1, -2):
+        images = _sort(torch.stack(images.unfold(axis, window, 1).unbind(-1)))
+    # With sorted rows and columns, two corners of a window are known to lie beyond its median.
+    num_below = np.outer(*[np.arange(1, window + 1)] * 2).ravel() - 1
+    possible = np.maximum(num_below, num_below[::-1]) <= window**2 // 2
+    candidates = torch.stack(list(compress(images.flatten(0, 1).unbind(), possible)))
+    return _sort(candidates)[len(candidates) // 2]
+
+
+def _sort(values: Tensor) -> Tensor:
+    """Sort along a short first axis in place, by odd-even transposition."""
+    neighbors = [(values[first:-1:2], values[first + 1 :: 2]) for first in (0, 1)]
+    for lower, upper in islice(cycle(neighbors), len(values)):
+        least = lower.minimum(upper)
+        upper.clamp_(min=lower)
+        lower.copy_(least)
+    return values
 
 
 def mix_channels(images: Tensor, matrix: Sequence[Sequence[float]]) -> Tensor:

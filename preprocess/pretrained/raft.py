@@ -78,7 +78,9 @@ class FlowNetwork(nn.Module):
         hidden = _to_channels_last(hidden)
         cells = [_ConditionedGru(gru, context) for gru in update.recurrent_block.children()]
         for _ in range(updates):
-            correlation = raft.corr_block.index_pyramid(origin + flow)
+            # This samples one image per pair and cell, and cuDNN rejects more than 65,535.
+            with torch.backends.cudnn.flags(enabled=False):
+                correlation = raft.corr_block.index_pyramid(origin + flow)
             motion = update.motion_encoder(_to_channels_last(flow), _to_channels_last(correlation))
             for cell in cells:
                 hidden = cell.step(hidden, motion)

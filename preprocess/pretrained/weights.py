@@ -233,7 +233,7 @@ def _define_dinov2(size_mb: int, source: HubSource) -> Published:
 
 
 def _define_raft(size_mb: int, url: str) -> Published:
-    purpose, fallback = "optical flow", "optical flow will be computed by DIS alone"
+    purpose, fallback = "optical flow", "optical flow will be computed by DIS on the CPU"
     source = UrlSource(url, digest=url.removesuffix(".pth").rpartition("-")[2])
     return Published(purpose, "BSD-3-Clause", size_mb, source, fallback, "flow.weights")
 
