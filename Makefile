@@ -101,6 +101,7 @@ fresh:
 	rm -rf $(FRESH)
 	$(PYTHON) -m venv $(FRESH)
 	$(FRESH_PYTHON) $(PIP) install --no-compile -c constraints-newest.txt .
+	$(FRESH_PYTHON) scripts/repair_opencv.py
 	$(FRESH_PYTHON) scripts/documented_commands.py README.md docs/tutorial.md docs/how-to/*.md \
 		--folder $(FRESH)/work
 
@@ -124,15 +125,18 @@ weights: .venv/dev.stamp
 
 .venv/runtime.stamp: pyproject.toml constraints.txt | .venv/pyvenv.cfg
 	$(INSTALL) -e .
+	$(BIN)/python scripts/repair_opencv.py
 	touch $@
 
 # Each extra includes the smaller ones.
 .venv/docs.stamp: pyproject.toml constraints.txt | .venv/pyvenv.cfg
 	$(INSTALL) -e ".[docs]"
+	$(BIN)/python scripts/repair_opencv.py
 	touch .venv/runtime.stamp $@
 
 .venv/dev.stamp: pyproject.toml constraints.txt | .venv/pyvenv.cfg
 	$(INSTALL) -e ".[dev]"
+	$(BIN)/python scripts/repair_opencv.py
 	touch .venv/runtime.stamp .venv/docs.stamp $@
 
 clean:

@@ -1,11 +1,10 @@
 # conda env create -f environment.yml && conda activate omni
+# docs/installation.md covers tiny-cuda-nn, and machines without a GPU or without libGL.
 name: omni
-channels: [conda-forge]
+channels: [conda-forge, nodefaults]
 dependencies:
-  - python >=3.11
+  - python =3.11  # the version for which constraints.txt was resolved
   - pip
-  # Optional, CUDA only: faster canonical grids. The same configuration runs without it.
-  # - tiny-cuda-nn
   - pip:
       - -c constraints.txt
-      - -e .[dev]
+      - -e .

@@ -32,20 +32,18 @@ from torch.fx.experimental import _config
 from torch.utils._pytree import tree_leaves, tree_map_only
 from torchvision.models import optical_flow
 
+from omni.cli.doctor.workload import make_batch, make_field
 from omni.config import Config, FlowConfig, load_config
 from omni.correspondences.imported.named import NAMED_TRACKERS, NamedTracker
 from omni.field.handover import BATCH_POSITIONS
-from omni.field.model.bijection import Bijection
-from omni.field.model.field import Field
-from omni.field.model.volume import HashVolume, VoxelGrid
 from omni.field.reader import FieldReader, Seeds
 from omni.field.training.objective import make_update, term_weights
-from omni.field.training.sampling import RayBatch, count_rays
 from omni.geometry.coords import processing_size
 from omni.preprocess.descriptors import load_feature_extractor
 from omni.preprocess.flow.pairs import schedule_pairs
 from omni.preprocess.flow.raft import RaftFlow
 from omni.preprocess.flow.raft_inference import MAX_CACHED_FRAMES, RaftInference, choose_input_size
+from omni.preprocess.flow.registry import wants_raft
 from omni.preprocess.objects.segmenter import MAX_WINDOW_FRAMES
 from omni.preprocess.pretrained.sam2 import Sam2
 from omni.preprocess.pretrained.weights import Weights, find_weights
@@ -53,10 +51,6 @@ from omni.storage.codec import PairMaps
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "tests" / "simulated"))
 import devices
-
-TYPICAL_KNOTS = 14
-TYPICAL_VOXELS_PER_PIXEL = 10
-"""Size of a field, which is not known before its initialization."""
 
 TRACKER_FRAME_SIZE = (480, 854)
 TRACKER_CALLS = ((100, 512), (100, 128), (50, 128))
@@ -160,44 +154,11 @@ def measure_sam2(num_objects: int) -> int:
     return meter.peak
 
 
-def make_field(config: Config, num_frames: int, size: Size) -> Field:
-    """Create a field of typical size on the device."""
-    model = config.model
-    volume = (
-        HashVolume(TYPICAL_KNOTS, model)
-        if model.volume == "hash"
-        else VoxelGrid(TYPICAL_KNOTS, TYPICAL_VOXELS_PER_PIXEL * math.prod(size))
-    )
-    field = Field(size, model.samples, Bijection(num_frames, TYPICAL_KNOTS, model), volume)
-    return field.to(DEVICE)
-
-
-def make_batch(config: Config, num_frames: int, size: Size) -> RayBatch:
-    """Create a training batch on the device."""
-    *matched, pixels = count_rays(config.sampling, size)
-    count = sum(matched)
-
-    def make(*shape: int, dtype: torch.dtype = torch.float32) -> Tensor:
-        return torch.zeros(num_frames, *shape, dtype=dtype, device=DEVICE)
-
-    return RayBatch(
-        index=make(count + pixels, dtype=torch.long),
-        xy=make(count + pixels, 2),
-        jitter=make(count + pixels),
-        target=make(count, dtype=torch.long),
-        target_xy=make(count, 2),
-        weight=make(count),
-        depth=make(pixels),
-        color=make(pixels, 3),
-        probe=make(count, dtype=torch.long),
-    )
-
-
 def measure_fit(config: Config, num_frames: int, size: Size) -> int:
     """Return the peak bytes of fitting one window, without its training data."""
     with count_bytes() as meter:
-        field = make_field(config, num_frames, size)
-        field_bytes, batch = meter.live, make_batch(config, num_frames, size)
+        field = make_field(config, num_frames, size, DEVICE)
+        field_bytes, batch = meter.live, make_batch(config, field)
         update = make_update(field, config.optim)
         update.compute_gradients(batch, term_weights(config.loss, 1.0))
     # The field has two Adam moments. All three are copied for rollbacks, and again for saving.
@@ -207,7 +168,9 @@ def measure_fit(config: Config, num_frames: int, size: Size) -> int:
 def measure_tracks(config: Config, num_frames: int, size: Size) -> int:
     """Return the peak bytes of reading one batch of tracks from the field of a window."""
     with count_bytes() as meter:
-        reader = FieldReader(make_field(config, num_frames, size), np.zeros((1, *size, 3), "u1"))
+        reader = FieldReader(
+            make_field(config, num_frames, size, DEVICE), np.zeros((1, *size, 3), "u1")
+        )
         count = BATCH_POSITIONS[DEVICE.type] // num_frames
         xy, times = torch.zeros(count, 2, device=DEVICE), torch.arange(num_frames, device=DEVICE)
         seeds = Seeds(xy, times.new_zeros(count), xy[:, 0])
@@ -227,7 +190,7 @@ def measure_preset(config: Config, num_frames: int, video_size: Size) -> dict[st
     size = processing_size(video_size, config.data.resolution)
     window = min(num_frames, config.model.window), size
     flow, raft_bytes = config.flow, 0
-    if flow.provider == "raft" or flow.weights:
+    if wants_raft(flow, on_gpu=True):
         batch_bytes, frame_bytes = measure_raft(flow.raft, flow.raft_resolution, video_size)
         raft_bytes = batch_bytes + min(num_frames, MAX_CACHED_FRAMES) * frame_bytes
     networks = {

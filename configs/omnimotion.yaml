@@ -1,4 +1,4 @@
-# OmniMotion (Wang et al., ICCV 2023) at the paper's size, for a GPU. See docs/method.md.
+# Closest to OmniMotion (Wang et al., ICCV 2023), for a GPU. docs/method.md lists the differences.
 data: {resolution: 480}
 flow:
   provider: raft

@@ -13,9 +13,13 @@ that `import omni` and `omni --help` do not load torch.
 import lazy_loader
 
 from omni._checkout import register_sibling_packages
+from omni._namespace import SharedPath
+from omni.runtime.opencv import explain_opencv_errors
 
 __version__ = "0.1.0"
 
 register_sibling_packages()
+__path__ = SharedPath(__name__, __path__)
 
 __getattr__, __dir__, __all__ = lazy_loader.attach_stub(__name__, __file__)
+__getattr__ = explain_opencv_errors()(__getattr__)

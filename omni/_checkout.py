@@ -22,4 +22,4 @@ class _SiblingFinder(MetaPathFinder):
 def register_sibling_packages() -> None:
     """Make the two sibling folders importable. Does nothing in an installed wheel."""
     if not (_PACKAGE_FOLDER / "preprocess").is_dir():
-        sys.meta_path.append(_SiblingFinder())
+        sys.meta_path.insert(0, _SiblingFinder())  # before any other folder named `omni`

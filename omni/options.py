@@ -22,11 +22,18 @@ if TYPE_CHECKING:
 
 PRESETS_HELP = (
     "Presets: default (for a GPU), cpu (lower resolution), draft (fastest, less accurate), "
-    "omnimotion (OmniMotion as published by Wang et al., 2023, for a GPU), omnimotion-cpu (the "
-    "same, scaled down)."
+    "omnimotion (exhaustive RAFT flow and networks, closest to Wang et al., 2023; for a GPU), "
+    "omnimotion-cpu (its flow with RAFT-small, and grids)."
 )
 
 # Options that mean the same in every command.
+Previews = Annotated[
+    bool,
+    arg(
+        help="Skip the preview videos and the preliminary tracks, which saves about 0.3 s per "
+        "frame of 1080p. `omni visualize` writes the videos later."
+    ),
+]
 VideoPath = Annotated[
     Path,
     arg(metavar="VIDEO", help="Video file, folder of frames, or pattern such as shot.####.exr."),

@@ -1,6 +1,7 @@
 """Import behavior and declared dependencies. `make lint` checks the layers with import-linter."""
 
 import ast
+import os
 import re
 import subprocess
 import sys
@@ -10,10 +11,14 @@ from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
+import yaml
+from packaging.requirements import Requirement
 
 import omni
+from omni.correspondences.imported.named import NAMED_TRACKERS
 
 REPO = Path(__file__).resolve().parents[1]
+PROJECT = tomllib.loads((REPO / "pyproject.toml").read_text(encoding="utf-8"))["project"]
 
 
 @pytest.mark.parametrize("name", ["preprocess", "configs"])
@@ -66,11 +71,83 @@ def normalize(requirement):
 
 
 def test_every_imported_package_is_declared():
-    project = tomllib.loads((REPO / "pyproject.toml").read_text(encoding="utf-8"))["project"]
-    extras = project["optional-dependencies"]
+    extras = PROJECT["optional-dependencies"]
     optional = [item for name in extras.keys() - {"dev", "docs"} for item in extras[name]]
-    declared = set(map(normalize, project["dependencies"] + optional))
+    declared = set(map(normalize, PROJECT["dependencies"] + optional))
+    declared |= {"tinycudann", "opencv-python-headless"}  # see docs/installation.md
     providers = packages_distributions() | {"rerun": ["rerun-sdk"]}  # installed via a .pth file
     imported = {name.split(".")[0] for name in list_imports()} - {"omni", *sys.stdlib_module_names}
     for name in imported:
         assert declared & set(map(normalize, providers.get(name, [name]))), name
+
+
+def test_the_metadata_suits_a_package_index():
+    groups = PROJECT["dependencies"], *PROJECT["optional-dependencies"].values()
+    assert not any(Requirement(text).url for group in groups for text in group)
+    assert not re.search(r"\]\((?!https:)", PROJECT["readme"]["text"])
+
+
+def test_an_extra_has_what_the_trackers_need():
+    needed = {name for recipe in NAMED_TRACKERS.values() for name in recipe.requirements.values()}
+    assert needed == set(map(normalize, PROJECT["optional-dependencies"]["trackers"]))
+
+
+def test_the_conda_environment_has_no_extras():
+    *_, packages = yaml.safe_load((REPO / "environment.yml").read_text())["dependencies"]
+    assert "-e ." in packages["pip"]
+
+
+def run_python(folder, *arguments):
+    """Run Python in a folder whose packages come before the installed ones."""
+    options = {"cwd": folder, "env": os.environ | {"PYTHONPATH": str(folder)}, "text": True}
+    return subprocess.run([sys.executable, *arguments], capture_output=True, **options)
+
+
+def write_files(folder, files):
+    for name, text in files.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text(text)
+
+
+def test_a_namespace_package_of_the_same_name_stays_importable(tmp_path):
+    names = "omni/kit/app.py", "extension/omni/kit/window.py", "extension/omni/isaac/__init__.py"
+    write_files(tmp_path, dict.fromkeys([*names, "old/omni/__init__.py", "old/omni/gone.py"], ""))
+    script = (
+        "import importlib.util, sys, omni.kit.app\n"
+        "sys.path += ['extension', 'old']\n"
+        "import omni.isaac, omni.kit.window\n"
+        "assert omni.load_config('cpu') and not importlib.util.find_spec('omni.gone')"
+    )
+    assert not run_python(tmp_path, "-c", script).stderr
+
+
+BROKEN_OPENCV = {
+    "cv2/__init__.py": "raise ImportError('libGL.so.1: cannot open shared object file')"
+}
+
+
+@pytest.mark.parametrize(
+    ("arguments", "code"),
+    [
+        (["-m", "omni.cli", "optimize", "clip.mp4"], 2),
+        (["-m", "omni.cli", "doctor"], 1),
+        (["-c", "import omni\ntry: omni.load\nexcept omni.OmniError as error: print(error)"], 0),
+    ],
+    ids=["optimize", "doctor", "python"],
+)
+def test_a_missing_libgl_gives_one_message_with_the_remedy(tmp_path, arguments, code):
+    write_files(tmp_path, BROKEN_OPENCV)
+    result = run_python(tmp_path, *arguments)
+    said = result.stdout + result.stderr
+    assert result.returncode == code and "Traceback" not in said and said.count("libGL") == 1
+    assert re.search("pip uninstall -y opencv-python.* install opencv-python-headless", said)
+
+
+@pytest.mark.parametrize("broken", [False, True])
+def test_make_replaces_only_an_opencv_that_does_not_load(tmp_path, broken):
+    write_files(
+        tmp_path, {"pip.py": "import sys; print(*sys.argv)"} | (BROKEN_OPENCV if broken else {})
+    )
+    result = run_python(tmp_path, REPO / "scripts" / "repair_opencv.py")
+    assert not result.returncode
+    assert bool(re.search(r"uninstall .*\n.* opencv-python-headless==\d", result.stdout)) == broken

@@ -103,6 +103,7 @@ class Batch:
         config: Preset name or YAML file. None selects a preset for the device.
         overrides: Settings of the form `section.key=value`.
         tracker: Value of `--tracker` for `optimize`, or None.
+        previews: Whether to write the preview videos.
         keep: With `tracks`, the flow and checkpoint of finished clips are deleted.
         retries: Number of times that a failed clip is retried.
         token: Identifier of this invocation. Failures of earlier invocations are retried.
@@ -114,6 +115,7 @@ class Batch:
     config: str | None = None
     overrides: list[str] = field(default_factory=list)
     tracker: str | None = None
+    previews: bool = True
     keep: Literal["tracks", "all"] = "all"
     retries: int = 1
     token: str = field(default_factory=lambda: secrets.token_hex(8))
@@ -135,7 +137,9 @@ class Batch:
             return self.token  # A benchmark has its own cache and lists only missing clips.
         threads = ("threads=", "flow.workers=")
         settings = [text for text in self.overrides if not text.startswith(threads)]
-        return digest(self.command, asdict(clip), self._config_text, settings, self.tracker)
+        return digest(
+            self.command, asdict(clip), self._config_text, settings, self.tracker, self.previews
+        )
 
     @cached_property
     def _config_text(self) -> str | None:
@@ -397,6 +401,7 @@ def _run_command(batch: Batch, clip: Task, threads: int) -> str:
                 given: dict[str, Any] = {
                     "queries": clip.queries or None,
                     "objects": clip.objects.split(),
+                    "previews": batch.previews,
                 }
                 # The list and the settings of the batch say in full what is to be tracked.
                 command(*inputs, **given, reset=["frames", "region", "queries"])

@@ -13,6 +13,7 @@ from omni.batch.jobs import Batch, read_batch, read_outcomes, run_worker
 from omni.cluster.api import Cluster
 from omni.config import load_config
 from omni.errors import OmniError
+from omni.runtime.device import choose_device
 from omni.runtime.executor import QUEUE_CHECK_SECONDS, JobExecutor, LostJobError
 from omni.runtime.progress import progress_bar
 from omni.runtime.tasks import TaskGroup
@@ -92,6 +93,7 @@ def _prefetch_weights(batch: Batch) -> None:
     Workers log to files, where the user would see neither the download nor the offline warning.
     """
     from omni.preprocess.descriptors import descriptor_weights
+    from omni.preprocess.flow.registry import flow_weights
     from omni.preprocess.objects.stage import segmentation_weights
 
     waiting = (
@@ -104,5 +106,8 @@ def _prefetch_weights(batch: Batch) -> None:
         config = resolve_settings(folder, batch.config, batch.overrides)
     except OmniError:  # the settings may name a device that only the workers have
         return
+    flow_weights(
+        config.flow, choose_device("auto").type if config.device == "auto" else config.device
+    )
     descriptor_weights(config.descriptors)
     segmentation_weights(config.objects)

@@ -16,6 +16,7 @@ from omni.cli.help import expose_command, format_overview, list_examples
 from omni.cli.repeats import merge_repeated_options
 from omni.errors import OmniError
 from omni.runtime.memory import is_out_of_memory, retain_freed_memory
+from omni.runtime.opencv import explain_opencv_errors
 from omni.runtime.signals import interruptible
 
 __all__ = ["main"]
@@ -41,7 +42,7 @@ def main(args: list[str] | None = None) -> None:
         sys.stdout.reconfigure(errors="backslashreplace")
     args = sys.argv[1:] if args is None else args
     try:
-        with interruptible():
+        with interruptible(), explain_opencv_errors():
             _dispatch(args)
     except OmniError as error:
         _exit_with_error(error, 2)

@@ -15,6 +15,7 @@ from omni.options import (
     FrameSize,
     OptionalOutput,
     Overrides,
+    Previews,
     QueryOptions,
     RunFolder,
     RunOptions,
@@ -87,6 +88,7 @@ def optimize(
     queries: QueryOptions,
     tracker: Annotated[str | None, arg(metavar="NAME|MODULE:FUNCTION")] = None,
     refit_with_edits: bool = False,
+    previews: Previews = True,
     matches: MatchesOptions,
     dense: DenseOptions,
     cluster: ClusterOptions,
@@ -136,14 +138,16 @@ def optimize(
         tracker=tracker,
         queries=queries.select(),
         refit=refit_with_edits,
+        previews=None if previews else False,
         cluster=machines,
         dense=dense.dense and pixels,
     )
     warn_if_outdated(run)
-    if SavedOptions.read(run.folder).dense:
+    if (saved := SavedOptions.read(run.folder)).dense:
         print(f"dense tracks {run.folder / DENSE_NAME}")
     print(f"tracks       {run.paths.tracks}")
-    print(f"overlay      {run.paths.overlay}")
+    if saved.previews:
+        print(f"overlay      {run.paths.overlay}")
     if num_edits := len(run.edits.active):
         print(f"corrections  {num_edits}, not included in tracks.npz: `omni export` applies them")
     print(f"report       {run.paths.report}")
@@ -151,7 +155,13 @@ def optimize(
 
 
 def track(
-    video: VideoPath, /, *, out: NewRunFolder = None, inputs: RunOptions, queries: QueryOptions
+    video: VideoPath,
+    /,
+    *,
+    out: NewRunFolder = None,
+    inputs: RunOptions,
+    queries: QueryOptions,
+    previews: Previews = True,
 ) -> None:
     """Track points faster by chaining optical flow, without fitting.
 
@@ -167,7 +177,11 @@ def track(
         from omni.pipeline.outputs.track_files import warn_if_outdated
 
     run = stages.track(
-        _resolve_video(video), run=out, **inputs.to_arguments(), queries=queries.select()
+        _resolve_video(video),
+        run=out,
+        **inputs.to_arguments(),
+        queries=queries.select(),
+        previews=None if previews else False,
     )
     warn_if_outdated(run)
     print(run.paths.chains)

@@ -256,6 +256,9 @@ class OptimConfig:
     has its final weight; 0 disables early stopping."""
     checkpoint_seconds: Annotated[Float, Field(ge=0, le=1e9)] = 60.0
     """Seconds between checkpoints."""
+    cuda_graphs: StrictBool = True
+    """Run each step as a CUDA graph, which saves most kernel launches. Switch it off if a capture
+    fails; the fit resumes from its checkpoint."""
 
 
 @settings_section("tracking.")

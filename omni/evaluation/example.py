@@ -4,9 +4,9 @@ import cv2
 import numpy as np
 
 from omni.evaluation.truth import Truth
-from omni.geometry.coords import inside, length
+from omni.geometry.coords import inside, length, pixel_centers
 
-__all__ = ["render_example", "track_example"]
+__all__ = ["mask_example", "render_example", "track_example"]
 
 PAN_PX = (1.5, 0.4)
 """Motion (x, y) of the camera per frame."""
@@ -46,6 +46,13 @@ def render_example(frames: int = 12, size: tuple[int, int] = (96, 128)) -> np.nd
         color, alpha = np.dsplit(cv2.warpAffine(disk, roll, (width, height)), [3])
         video[t] = (alpha * color + (1 - alpha) * behind).clip(0, 255).round()
     return video
+
+
+def mask_example(frames: int, size: tuple[int, int]) -> np.ndarray:
+    """Return the true masks (T, H, W) of the disk in `render_example(frames, size)`."""
+    center, radius = _place_disk(size)
+    centers = (_move_layers(frames, size)[1] @ [*center, 1])[:, None, None, :2] + 0.5
+    return length(pixel_centers(size) - centers) < radius
 
 
 def track_example(queries: np.ndarray, frames: int, size: tuple[int, int]) -> Truth:

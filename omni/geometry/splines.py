@@ -89,7 +89,8 @@ def evaluate_spline(table: Tensor, index: Tensor, weights: Tensor) -> Tensor:
     >>> evaluate_spline(table, *catmull_rom_weights(torch.tensor([1.5]), 3)).item()
     15.0
     """
-    return torch.einsum("bk,bk...->b...", weights, table[index])
+    # The gradient of a matrix product would be an outer product, which torch 2.14 has to compile.
+    return (weights.reshape(*weights.shape, *[1] * (table.ndim - 1)) * table[index]).sum(1)
 
 
 def clamp_inclusive(values: Tensor, last: int | Tensor) -> Tensor:

@@ -1,28 +1,34 @@
 """The cost model: the time, peak memory and disk space of a run, from its settings and its size.
 
-The times are those of a typical core. The progress display corrects them by the measured rate.
+The times are those of a reference core, with which a short probe compares this machine. The
+progress display then corrects them by the measured rate.
 """
 
 import logging
 import math
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import cache
 from pathlib import Path
 from typing import Literal
 
+import numpy as np
 import torch
 
-from omni.config import Config
+from omni.config import Config, FlowConfig
 from omni.field.training.sampling import count_rays
-from omni.geometry.coords import processing_size
+from omni.geometry.coords import REFERENCE_SIDE_PX, processing_size
 from omni.geometry.region import Region
 from omni.preprocess.flow.pairs import schedule_pairs
 from omni.preprocess.flow.provider import FLOW_BYTES_PER_PIXEL
+from omni.preprocess.flow.registry import wants_raft
+from omni.runtime.device import choose_device
 from omni.runtime.files import format_bytes
 from omni.runtime.memory import available_memory
 from omni.runtime.progress import Phase, format_duration, show_run_progress
-from omni.runtime.threads import count_threads
+from omni.runtime.threads import count_threads, torch_threads
 from omni.storage.codec import PairMaps
 from omni.storage.report import read_report, record_estimate
 from omni.tracking.grid import choose_grid_stride
@@ -40,10 +46,10 @@ SECONDS = {
     "dis": 1.8,  # per megapixel of a pair
     "search": 0.25,  # per megapixel of a pair
     "raft": 2.0,  # per megapixel of a pair and update; a third for RAFT-small
+    "transfer": 0.3,  # per megapixel of a pair, for the host's part of flow on a GPU
     "evidence": 0.1,  # per megapixel of a pair
     "descriptors": 0.3,  # per described frame
     "objects": 1.1,  # per frame, on a typical video
-    "cutouts": 0.25,  # per frame and unit of `objects.cutouts`, on a typical video
     "chains": 6e-6,  # per point and frame
     "full": 1.1e-4,  # per point and frame of the full tracker
     "export": 4e-5,  # per point and frame
@@ -72,11 +78,34 @@ PROCESS_BYTES = 1 << 30
 TRACKS_PER_FRAME = 185
 """Number of long tracks that start per frame, unless `sampling.num_tracks` limits them."""
 
+CUTOUT_FRACTION = 0.4
+"""Fraction of the cutouts that `objects.cutouts` allows which a typical video needs."""
+
 SCALING_EXPONENT = 0.8
 """Work is faster on several cores by their number to this power."""
 
 GPU_SPEEDUP = 30.0
 """Assumed speed of networks on a GPU relative to one thread. It has not been measured."""
+
+PROBE_SECONDS = 0.004
+"""Time of one round of `_measure_slowness` on the reference core."""
+
+
+@dataclass(frozen=True)
+class _Rates:
+    """Wall-clock time per second of `SECONDS` on one core, on all `cores`, and on the device."""
+
+    core: float
+    cores: int
+    on_gpu: bool
+
+    @property
+    def host(self) -> float:
+        return self.core / self.cores**SCALING_EXPONENT
+
+    @property
+    def device(self) -> float:
+        return 1 / GPU_SPEEDUP if self.on_gpu else self.host
 
 
 @dataclass(frozen=True)
@@ -116,7 +145,7 @@ def show_estimate(
     Raises:
         OmniError: The report cannot be written.
     """
-    estimate = estimate_run(config, num_frames, region, work, num_queries)
+    estimate = estimate_run(config, num_frames, region, work, num_queries, _measure_slowness())
     log.info(
         "rough estimate for %d frames at %dx%d on this machine: %s, %s of memory, %s on disk%s",
         *(num_frames, *region.size[::-1], format_duration(estimate.seconds)),
@@ -141,6 +170,7 @@ def estimate_run(
     region: Region,
     work: Sequence[Work],
     num_queries: int | None = None,
+    slowness: float = 1.0,
 ) -> Estimate:
     """Estimate the cost of some parts of a run from scratch, for a video without cuts.
 
@@ -150,12 +180,11 @@ def estimate_run(
         region: Sizes of the source and of the processed frames.
         work: Parts to include, in the order of execution.
         num_queries: Number of points to track. Defaults to that of the grid.
+        slowness: Time of a core relative to the reference core.
     """
-    cores = config.threads or count_threads()
-    on_gpu = torch.cuda.is_available() if config.device == "auto" else config.device != "cpu"
-    # Wall-clock time per second of the table
-    host = 1 / cores**SCALING_EXPONENT
-    device = 1 / GPU_SPEEDUP if on_gpu else host
+    kind = choose_device("auto").type if config.device == "auto" else config.device
+    rates = _Rates(slowness, config.threads or count_threads(), kind != "cpu")
+    host, device = rates.host, rates.device
 
     if num_queries is None:
         stride = choose_grid_stride(config.output, region.extent, num_frames)
@@ -166,11 +195,11 @@ def estimate_run(
     encoding = SECONDS["encoding"] * source_pixels / 1e6 * host
 
     parts = {
-        "flow": _estimate_flow(config, num_frames, region, cores, host, device),
+        "flow": _estimate_flow(config, num_frames, region, rates),
         "preliminary": Estimate([{"preliminary tracks": SECONDS["chains"] * positions * host}]),
-        "objects": _estimate_objects(config, num_frames, region.size, host, device),
+        "objects": _estimate_objects(config, num_frames, region.size, rates),
         "chains": Estimate([{"chaining flow": SECONDS["full"] * positions * host}], tracks_disk),
-        "fit": _estimate_fit(config, num_frames, region.size, cores, on_gpu),
+        "fit": _estimate_fit(config, num_frames, region.size, rates),
         "export": Estimate([{"export": SECONDS["export"] * positions * device}], tracks_disk),
         "previews": Estimate(
             [{"plate.mp4": encoding / 2, "overlay.mp4": encoding}],
@@ -197,27 +226,56 @@ def estimate_window_memory(config: Config, num_frames: int, size: tuple[int, int
     return round(PROCESS_BYTES + flow_bytes + num_frames * frame_bytes)
 
 
-def _estimate_flow(
-    config: Config, num_frames: int, region: Region, cores: int, host: float, device: float
-) -> Estimate:
-    """Estimate the preprocessing of the whole frames. Other providers count as DIS."""
+@cache
+def _measure_slowness() -> float:
+    """Time the matrix products and the array operations of one core against `PROBE_SECONDS`."""
+    values, rounds = np.random.default_rng(0).random((384, 384), np.float32), []
+    matrix, index = torch.from_numpy(values), (values * (values.size - 1)).astype(int)
+    with torch_threads(1):
+        for _ in range(10):  # the fastest is that of a warm, undisturbed core
+            start = time.perf_counter()
+            matrix.mm(matrix)
+            np.hypot(values.take(index), values.cumsum(1))
+            rounds.append(time.perf_counter() - start)
+    return min(rounds) / PROBE_SECONDS
+
+
+def _estimate_pair(flow: FlowConfig, pixels: int, extent: tuple[int, int], rates: _Rates) -> float:
+    """Estimate the seconds of one flow of `pixels` in a video of `extent`. Plugins count as DIS."""
+    seconds = SECONDS["search" if flow.provider == "search" else "dis"] * pixels / 1e6
+    if not wants_raft(flow, rates.on_gpu):
+        return seconds * rates.host
+    updates = flow.updates / 3 if flow.raft == "small" else flow.updates
+    seconds += (
+        SECONDS["raft"] * updates * math.prod(processing_size(extent, flow.raft_resolution)) / 1e6
+    )
+    return seconds * rates.device + rates.on_gpu * SECONDS["transfer"] * pixels / 1e6 * rates.host
+
+
+def _estimate_flow(config: Config, num_frames: int, region: Region, rates: _Rates) -> Estimate:
+    """Estimate the preprocessing of the whole frames."""
     flow, pixels = config.flow, math.prod(region.size)
     pairs = schedule_pairs(num_frames, flow.pairs, flow.max_gap)
     flow_size = processing_size(region.extent, flow.resolution or config.data.resolution)
     flow_pixels = max(pixels, math.prod(flow_size))
-    per_pair = SECONDS["search" if flow.provider == "search" else "dis"]
-    per_pair *= flow_pixels / 1e6
-    if flow.provider == "raft" or flow.weights:
-        raft_pixels = math.prod(processing_size(region.extent, flow.raft_resolution))
-        updates = flow.updates / 3 if flow.raft == "small" else flow.updates
-        per_pair = (per_pair + SECONDS["raft"] * updates * raft_pixels / 1e6) * device
-    else:
-        per_pair *= host
+    per_pair = _estimate_pair(flow, flow_pixels, region.extent, rates)
     described = 0 if config.descriptors.provider == "none" else num_frames
-    checking = SECONDS["evidence"] * len(pairs) * pixels / 1e6 * host
+    checking = SECONDS["evidence"] * len(pairs) * pixels / 1e6 * rates.device
     phases = [
-        {"frames": 2 * SECONDS["decoding"] * num_frames * math.prod(region.video) / 1e6},
-        {"descriptors": SECONDS["descriptors"] * described / config.descriptors.stride * device},
+        {
+            "frames": 2
+            * SECONDS["decoding"]
+            * num_frames
+            * math.prod(region.video)
+            / 1e6
+            * rates.core
+        },
+        {
+            "descriptors": SECONDS["descriptors"]
+            * described
+            / config.descriptors.stride
+            * rates.device
+        },
         {"flow": per_pair * len(pairs)},
         {"evidence": checking},
         {"chained": checking if flow.chain else 0},
@@ -225,34 +283,37 @@ def _estimate_flow(
     # Each flow vector takes four bytes, and its consistency one.
     flow_disk = (9 if flow.chain else 5) * PairMaps.layout(pairs, region.size)[-1]
     disk = 3 * pixels * num_frames + flow_disk + BYTES["descriptors"] * described
-    return Estimate(phases, disk, FLOW_BYTES_PER_PIXEL * flow_pixels * (flow.workers or cores))
+    return Estimate(
+        phases, disk, FLOW_BYTES_PER_PIXEL * flow_pixels * (flow.workers or rates.cores)
+    )
 
 
 def _estimate_objects(
-    config: Config, num_frames: int, size: tuple[int, int], host: float, device: float
+    config: Config, num_frames: int, size: tuple[int, int], rates: _Rates
 ) -> Estimate:
     """Estimate the segmentation and the cutouts of a video with a typical number of objects."""
     if config.objects.provider == "none":
         return Estimate([])
-    cutouts = num_frames * config.objects.cutouts
+    cutouts, side = num_frames * config.objects.cutouts, min(REFERENCE_SIDE_PX, *size)
+    pairs = schedule_pairs(num_frames, config.flow.pairs, config.flow.max_gap)
+    per_cutout = len(pairs) * _estimate_pair(config.flow, side**2, (side, side), rates)
     phases = [
-        {"objects": SECONDS["objects"] * num_frames * device},
-        {"cutout flow": SECONDS["cutouts"] * cutouts * host},
+        {"objects": SECONDS["objects"] * num_frames * rates.device},
+        {"cutout flow": CUTOUT_FRACTION * config.objects.cutouts * per_cutout},
     ]
     disk = num_frames * math.prod(size) + BYTES["cutouts"] * cutouts
     return Estimate(phases, disk, BYTES["objects"])
 
 
 def _estimate_fit(
-    config: Config, num_frames: int, size: tuple[int, int], cores: int, on_gpu: bool
+    config: Config, num_frames: int, size: tuple[int, int], rates: _Rates
 ) -> Estimate:
     """Estimate the long tracks and the fit, if no pan shortens a window."""
     model, optim = config.model, config.optim
     length, windows = min(num_frames, model.window), math.ceil(num_frames / model.window)
     memory = estimate_window_memory(config, length, size)
-    jobs = 1 if on_gpu else max(1, min(windows, cores, available_memory() // memory))
-    host = 1 / cores**SCALING_EXPONENT
-    training = 1 / GPU_SPEEDUP if on_gpu else 1 / jobs**SCALING_EXPONENT
+    jobs = 1 if rates.on_gpu else max(1, min(windows, rates.cores, available_memory() // memory))
+    host, training = rates.host, replace(rates, cores=jobs).device
 
     per_sample = SECONDS["sample"]
     if model.conditioner == "mlp":

@@ -60,12 +60,12 @@ Video: TypeAlias = VideoData | Run
 _FIXED_SETTINGS_REASON = "an open Run keeps its settings (pass its folder to change them)"
 
 
-def run_stages(inputs: Inputs, options: Options, previews: bool, cluster: Cluster | None) -> Run:
+def run_stages(inputs: Inputs, options: Options, cluster: Cluster | None) -> Run:
     """Run the stages of `optimize` in order; see there for the arguments.
 
     Each stage leaves its result in the run folder, and is skipped if that is up to date.
     """
-    folder, config = inputs.folder, inputs.config
+    folder, config, previews = inputs.folder, inputs.config, options.previews
     outputs: list[Work] = ["fit", "export", "previews"] if previews else ["fit", "export"]
     with start_run(inputs, config, cluster, outputs) as preprocessing:
         # 1. Frames, optical flow and objects: store/
@@ -115,7 +115,7 @@ def optimize(
     matches_order: MatchesOrder | None = None,
     matches_frames: str = "",
     order: QueryOrder = "tyx",
-    previews: bool = True,
+    previews: bool | None = None,
     cluster: Cluster | None = None,
     dense: DensePixels | bool = False,
     reset: Sequence[str] = (),
@@ -155,11 +155,12 @@ def optimize(
         matches_frames: Their source frame numbers, as FIRST-LAST or FIRST-LASTxSTEP. Defaults to
             those that they state, or else to the processed frames.
         order: Convention of an array of queries; see `Run.tracks`.
-        previews: Whether to write the preview videos and preliminary tracks.
+        previews: Whether to write the preview videos and preliminary tracks. A new run does.
         cluster: An `omni.Cluster` that computes the optical flow, the long tracks and the fit.
         dense: Whether to write every pixel of the first frame, or other pixels, to `dense.npz`.
         reset: Remembered options to return to their defaults: "all", or some of "config", "frames",
-            "region", "colorspace", "fps", "masks", "queries", "matches", "refit" and "dense".
+            "region", "colorspace", "fps", "masks", "queries", "matches", "refit", "dense" and
+            "previews".
 
     Returns:
         The finished run, which can track any point of any frame.
@@ -170,16 +171,18 @@ def optimize(
     queries = apply_order(queries, order)
     other = OtherTracker(matches, tracker, Layout(matches_size, matches_order, matches_frames))
     pixels = DensePixels() if dense is True else dense or None
-    given = Options(config, overrides, masks, objects, queries, other, refit, pixels, reset)
+    given = Options(
+        config, overrides, masks, objects, queries, other, refit, pixels, reset, previews
+    )
     inputs, options = _open_arguments(
-        video, run, given, ["masks", "queries", "matches", "refit", "dense"], cluster
+        video, run, given, ["masks", "queries", "matches", "refit", "dense", "previews"], cluster
     )
     if inputs.config.device == "auto" and has_unusable_gpu():
         log.warning(
             "found an NVIDIA GPU, but torch %s cannot use it: get a CUDA build from pytorch.org",
             torch.__version__,
         )
-    return run_stages(inputs, options, previews, cluster)
+    return run_stages(inputs, options, cluster)
 
 
 @validate_arguments
@@ -192,7 +195,7 @@ def track(
     queries: Queries = None,
     objects: Objects = (),
     order: QueryOrder = "tyx",
-    previews: bool = True,
+    previews: bool | None = None,
     cluster: Cluster | None = None,
     reset: Sequence[str] = (),
 ) -> Run:
@@ -208,7 +211,7 @@ def track(
         objects: One point (t, y, x) or box (t, y0, x0, y1, x1) per object, instead of `masks`.
             SAM 2 segments them and assigns the labels 1, 2, ... in this order.
         order: Convention of an array of queries; see `Run.tracks`.
-        previews: Whether to write the preview videos and preliminary tracks.
+        previews: Whether to write the preview videos and preliminary tracks. A new run does.
         cluster: An `omni.Cluster` that computes the optical flow.
         reset: Remembered options to return to their defaults; see `optimize`.
 
@@ -219,9 +222,9 @@ def track(
         OmniError: An input or setting is invalid, a resource is unavailable, or the run is locked.
     """
     queries = apply_order(queries, order)
-    given = Options(config, overrides, masks, objects, queries, reset=reset)
-    inputs, options = _open_arguments(video, run, given, ["masks", "queries"], cluster)
-    outputs: list[Work] = ["chains", "previews"] if previews else ["chains"]
+    given = Options(config, overrides, masks, objects, queries, reset=reset, previews=previews)
+    inputs, options = _open_arguments(video, run, given, ["masks", "queries", "previews"], cluster)
+    outputs: list[Work] = ["chains", "previews"] if options.previews else ["chains"]
     with start_run(inputs, inputs.config, cluster, outputs) as preprocessing:
         store = preprocessing.compute_flow()
         if "preliminary" in preprocessing.work:
@@ -232,7 +235,7 @@ def track(
         write_flow_tracks(unfitted, options.queries)
         remove(opened.paths.preliminary)
         quality = read_quality(unfitted) or record_quality(unfitted)
-        if previews:
+        if options.previews:
             update_previews(
                 unfitted, inputs.video, opened.paths.chains, options.queries is not None
             )

@@ -50,8 +50,12 @@ _GROUPS = {
     },
     **{"set": "config", "object": "masks", "objects": "masks", "points": "queries"},
     **{"tracker": "matches", "refit-with-edits": "refit"},
+    **{"previews": "previews", "no-previews": "previews"},
 }
 """For each name that can be reset, the group of options that replace each other."""
+
+_PLAIN_GROUPS = {"refit", "dense", "previews"}
+"""Groups whose value is saved as it is."""
 
 
 @dataclass(frozen=True)
@@ -67,6 +71,7 @@ class Options:
     refit: bool = False
     dense: DensePixels | None = None
     reset: Sequence[str] = ()
+    previews: bool | None = None
 
     def resets(self, group: str) -> bool:
         """Return whether `reset` includes a group of options, by any of its names."""
@@ -79,7 +84,7 @@ class Memory:
     Args:
         folder: Run folder, which need not exist.
         given: Options of the command.
-        groups: Those of masks, queries, matches, refit and dense that the command takes.
+        groups: Those of masks, queries, matches, refit, dense and previews that the command takes.
 
     Attributes:
         config: Settings of the command.
@@ -102,6 +107,7 @@ class Memory:
             "matches": given.other.matches is not None or given.other.tracker,
             "refit": given.refit,
             "dense": given.dense,
+            "previews": given.previews is not None,
         }
         self._reset = {group for group in reset if not is_given.get(group)}
         self._replaced = {group for group in groups if is_given[group] or group in reset}
@@ -142,9 +148,8 @@ class Memory:
             changes["other"] = replace(self._given.other, matches="none")
         elif "matches" in self._reused and saved.matches and saved.matches.has_changed(folder):
             changes["other"] = OtherTracker(saved.matches.find(folder), None, Layout(*saved.layout))
-        changes |= {
-            name: getattr(saved, name) for name in ("refit", "dense") if name in self._reused
-        }
+        changes["previews"] = self._given.previews is not False
+        changes |= {name: getattr(saved, name) for name in _PLAIN_GROUPS & set(self._reused)}
         options = replace(self._given, **changes)
         values = options.masks, options.queries, options.other.matches
         for file, value in zip((saved.masks, saved.queries, saved.matches), values, strict=True):
@@ -179,7 +184,7 @@ class Memory:
             saved.queries = InputFile.describe(options.queries, self._folder)
             rows = [] if points is None else points.reshape(-1, 3).tolist()
             saved.points = _map_times(rows, timeline.times, timeline.positions)
-        for name in self._replaced & {"refit", "dense"}:
+        for name in self._replaced & _PLAIN_GROUPS:
             setattr(saved, name, getattr(options, name))
         return replace(inputs, options=saved)
 
@@ -235,6 +240,7 @@ class Memory:
                 texts[name] = f"--{name} {Path(file.path).name}"
         texts["matches"] *= RunPaths(self._folder).matches.is_file()
         texts["refit"] = "--refit-with-edits" * saved.refit
+        texts["previews"] = "--no-previews" * (not saved.previews)
         return texts | {"dense": _format_dense(saved.dense) if saved.dense else ""}
 
 

@@ -7,6 +7,7 @@ from functools import cache
 from typing import TYPE_CHECKING
 
 from omni.errors import OmniError
+from omni.runtime.memory import is_out_of_memory
 
 if TYPE_CHECKING:
     import torch
@@ -14,6 +15,7 @@ if TYPE_CHECKING:
 __all__ = [
     "assign_gpus",
     "choose_device",
+    "find_kernel_fault",
     "free_device_memory",
     "has_unusable_gpu",
     "release_device_memory",
@@ -26,7 +28,7 @@ def choose_device(name: str, cpu_option: str = "--set device=cpu") -> "torch.dev
     """Return the torch device called `name`; a GPU includes its index.
 
     Args:
-        name: One of auto (CUDA if available, otherwise the CPU), cpu, cuda, cuda:N or mps (an
+        name: One of auto (CUDA if it works, otherwise the CPU), cpu, cuda, cuda:N or mps (an
             Apple GPU, which logs a warning that it is untested).
         cpu_option: The option that error messages suggest for selecting the CPU.
 
@@ -36,7 +38,7 @@ def choose_device(name: str, cpu_option: str = "--set device=cpu") -> "torch.dev
     import torch
 
     if name == "auto":
-        name = "cuda" if torch.cuda.is_available() else "cpu"
+        return _choose_working_device()
     try:
         device = torch.device(name)
     except RuntimeError:
@@ -48,7 +50,10 @@ def choose_device(name: str, cpu_option: str = "--set device=cpu") -> "torch.dev
     if device.type == "mps":
         if not torch.backends.mps.is_available():
             raise OmniError(f"no Apple GPU (mps) is available: use {cpu_option}")
-        _warn_about_mps()
+        _warn_once(
+            "device mps is untested: check it with `omni doctor --gpu --device mps`. If an "
+            "operation is missing, set the environment variable PYTORCH_ENABLE_MPS_FALLBACK=1"
+        )
         return torch.device("mps", 0)
     if not torch.cuda.is_available():
         raise OmniError(f"no CUDA device is available: use {cpu_option}, or a CUDA build of torch")
@@ -56,15 +61,48 @@ def choose_device(name: str, cpu_option: str = "--set device=cpu") -> "torch.dev
     if index >= torch.cuda.device_count():
         last = torch.cuda.device_count() - 1
         raise OmniError(f"device {name} does not exist: choose one of cuda:0 to cuda:{last}")
+    if fault := find_kernel_fault(index):
+        raise OmniError(f"{': '.join(fault)}, or use {cpu_option}")
     return torch.device("cuda", index)
 
 
+def _choose_working_device() -> "torch.device":
+    """Return the current GPU, or another one, or the CPU. Warn about each GPU that is skipped."""
+    import torch
+
+    if torch.cuda.is_available():
+        for index in (torch.cuda.current_device(), *range(torch.cuda.device_count())):
+            if not (fault := find_kernel_fault(index)):
+                return torch.device("cuda", index)
+            _warn_once(f"{': '.join(fault)}. Continuing without this GPU")
+    return torch.device("cpu")
+
+
+def find_kernel_fault(index: int) -> tuple[str, str] | None:
+    """Run one kernel on a CUDA device; if that fails, return the problem and its remedy.
+
+    `torch.cuda.is_available` asks only the driver, and each build of torch omits some GPUs.
+    """
+    import torch
+
+    try:
+        torch.ones(1, device=f"cuda:{index}").add_(1)
+    except RuntimeError as error:
+        if is_out_of_memory(error):  # the work itself handles that
+            return None
+        reason, remedy = str(error).partition("\n")[0], "check it with nvidia-smi"
+        if "kernel image" in reason:
+            major, minor = torch.cuda.get_device_capability(index)
+            build = "CUDA 12.6 (cu126)" if (major, minor) < (7, 5) else "the newest CUDA"
+            remedy = f"for sm_{major}{minor}, install the build for {build} from pytorch.org"
+        gpu = f"cuda:{index}, {torch.cuda.get_device_name(index)}"
+        return f"torch {torch.__version__} cannot use {gpu} ({reason})", remedy
+    return None
+
+
 @cache
-def _warn_about_mps() -> None:
-    log.warning(
-        "device mps is untested: check it with `omni doctor --gpu --device mps`. If an operation "
-        "is not implemented, set the environment variable PYTORCH_ENABLE_MPS_FALLBACK=1"
-    )
+def _warn_once(message: str) -> None:
+    log.warning(message)
 
 
 def assign_gpus(
@@ -112,7 +150,12 @@ def release_device_memory(device: "torch.device") -> None:
     import torch
 
     if device.type == "cuda":
-        torch.cuda.empty_cache()
+        try:
+            torch.cuda.empty_cache()
+        except RuntimeError as error:
+            # Before pytorch#180395, a failed graph capture leaves the allocator unable to do this.
+            if "captures_underway" not in str(error):
+                raise
     elif device.type == "mps":
         torch.mps.empty_cache()
 

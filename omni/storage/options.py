@@ -87,6 +87,7 @@ class SavedOptions(BaseModel):
     )
     tracker: str = ""
     refit: bool = False
+    previews: bool = True
     dense: DensePixels | None = None
 
     @classmethod

@@ -19,7 +19,7 @@ from operator import attrgetter
 from omni.config import Config
 from omni.runtime.hashing import digest
 
-_NEUTRAL_SETTINGS = {"checkpoint_seconds", "workers"}
+_NEUTRAL_SETTINGS = {"checkpoint_seconds", "cuda_graphs", "workers"}
 """Settings that change no result, although the rest of their section does."""
 
 

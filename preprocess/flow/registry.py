@@ -20,7 +20,7 @@ from omni.preprocess.pretrained.weights import (
     weights_digest,
 )
 
-__all__ = ["ENTRY_POINTS", "can_reuse_flow", "resolve_provider"]
+__all__ = ["ENTRY_POINTS", "can_reuse_flow", "flow_weights", "resolve_provider", "wants_raft"]
 
 logger = logging.getLogger(__name__)
 
@@ -54,9 +54,14 @@ def resolve_provider(config: FlowConfig, device: str) -> FlowProvider:
     if config.provider not in (*_CLASSICAL, *_WITH_RAFT):
         return _load_plugin(config, device)
     workers = worker_count(config.workers)
-    weights = _select_weights(config, device)
+    weights = flow_weights(config, device)
     if weights is None:
         _reject_unused_weights(config)
+        if config.provider == "auto" and device == "cpu" and _tunes_raft(config):
+            raise OmniError(
+                "flow.raft and flow.updates have no effect because flow.provider=auto uses DIS on "
+                "a CPU: set flow.provider=raft to use RAFT"
+            )
         logger.info("flow: DIS%s", ", search only" * (config.provider == "search"))
         return _CLASSICAL.get(config.provider, DisFlow)(workers)
     from omni.preprocess.flow.raft_inference import RaftInference  # imports torch
@@ -103,22 +108,24 @@ def _reject_unused_weights(config: FlowConfig) -> None:
         )
 
 
-def _select_weights(config: FlowConfig, device: str) -> Weights | None:
-    """Find the weights for a built-in provider; return None if it runs without a network."""
-    if config.provider in _CLASSICAL:
+def wants_raft(config: FlowConfig, on_gpu: bool) -> bool:
+    """Return whether the settings select RAFT, provided that its weights are available."""
+    return config.provider == "raft" or (
+        config.provider == "auto" and (on_gpu or bool(config.weights))
+    )
+
+
+def flow_weights(config: FlowConfig, device: str) -> Weights | None:
+    """Return RAFT's weights, downloading them if necessary, or None if another method is used.
+
+    Raises:
+        OmniError: They were explicitly requested, and are unavailable or invalid.
+    """
+    if not wants_raft(config, device != "cpu"):
         return None
     if config.weights:
         return find_weights(detect_network(Path(config.weights)), config.weights)
-    if config.provider == "raft":
-        return find_weights(f"raft-{config.raft}")
-    if not device.startswith("cpu"):
-        return optional_weights(f"raft-{config.raft}")
-    if _tunes_raft(config):
-        raise OmniError(
-            "flow.raft and flow.updates have no effect because flow.provider=auto uses DIS on a "
-            "CPU: set flow.provider=raft to use RAFT"
-        )
-    return None
+    return (optional_weights if config.provider == "auto" else find_weights)(f"raft-{config.raft}")
 
 
 def _tunes_raft(config: FlowConfig) -> bool:

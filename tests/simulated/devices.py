@@ -47,9 +47,9 @@ INDEXING_OPS = {"index", "index_put", "index_put_", "_index_put_impl_"}
 
 
 class State(threading.local):
-    """Per-thread state: the current device, the last used device and the graph being captured."""
+    """Per thread: the current device, the last used one, the stream and the captured graph."""
 
-    current, last, graph = 0, 0, None
+    current, last, stream, graph = 0, 0, None, None
 
 
 STATE = State()
@@ -167,6 +167,8 @@ def _dispatch(func, args, kwargs):
     if index is None and not cuda_tensors:
         return execute(func, args, kwargs, None)
     _check_devices(name, args, kwargs, tensors, index)
+    if name == "bmm" and args[0].shape[-1] == 1:
+        raise RuntimeError("torch 2.14 needs a C compiler for a batch of outer products")
     if "device" in kwargs:
         kwargs = {**kwargs, "device": torch.device("cpu")}
     if generator := Generator.instances.get(getattr(kwargs.get("generator"), "_cdata", None)):
@@ -330,10 +332,20 @@ class Graph:
 
 
 @contextmanager
-def _capture(graph):
-    graph.index, STATE.graph = STATE.current, graph
+def _select_stream(stream):
+    before, STATE.stream = STATE.stream, stream
     try:
         yield
+    finally:
+        STATE.stream = before
+
+
+@contextmanager
+def _capture(graph, stream=None):
+    graph.index, STATE.graph = STATE.current, graph
+    try:
+        with _select_stream(stream or Stream()):
+            yield
     finally:
         STATE.graph = None
         for storage, before in graph.backups.values():
@@ -419,7 +431,7 @@ def _make_driver_stubs():
         "synchronize": lambda device=None: _record_wait("synchronize"),
         "Stream": Stream,
         "current_stream": lambda device=None: stream,
-        "stream": lambda stream: nullcontext(),
+        "stream": _select_stream,
         "is_current_stream_capturing": stream.is_capturing,
         "device": _select_device,
         "CUDAGraph": Graph,

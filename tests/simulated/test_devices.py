@@ -39,7 +39,7 @@ from omni.pipeline.optimize import preprocess_video
 from omni.preprocess.descriptors import load_feature_extractor
 from omni.preprocess.flow.registry import resolve_provider
 from omni.preprocess.pretrained.weights import Weights
-from omni.runtime.device import _warn_about_mps, choose_device
+from omni.runtime.device import _warn_once, choose_device
 from omni.storage.settings import resolve_settings
 from omni.storage.store import Store
 from omni.viewer.app import Application
@@ -371,18 +371,49 @@ def test_flow_stays_on_the_host_if_device_memory_is_short(
     assert trainer.train_step() and not trainer.update.capture_failed
 
 
-def test_auto_uses_raft_only_with_weights_and_reuses_it_on_the_cpu(weights, clip, tmp_path):
-    def provider(run, *settings):
-        config = load_config(
-            "cpu",
-            [*SMALL_SETTINGS, "flow.provider=auto", "flow.workers=2", "flow.max_gap=1", *settings],
-        )
-        preprocess_video(clip, tmp_path / run, config)
-        return Store.open(tmp_path / run).meta("flow")["provider"]
+def test_default_uses_raft_on_the_device_and_reuses_it_on_the_cpu(
+    weights, clip, tmp_path, monkeypatch
+):
+    published = {"raft-large": weights["raft-small"]}
+    monkeypatch.setattr("omni.preprocess.pretrained.weights.cached_weights", published.get)
+    monkeypatch.setattr("omni.preprocess.objects.cutouts.MIN_UNRELIABLE_FRACTION", 0)
+    for name in ("raft.sharpen_flow", "dis._run_dis"):
+        monkeypatch.delattr(f"omni.preprocess.flow.{name}")
+    save_masks(tmp_path)
+    settings = "data.stop=4 data.resolution=0 flow.updates=1 flow.pairs=exhaustive".split()
+    for device in ("cuda:1", "cpu"):
+        arguments = "default", [*settings, f"device={device}"], tmp_path / "masks.npy"
+        store = preprocess_video(clip, tmp_path / "run", *arguments).store
+    (cutout,) = map(Store.open, store.file("cutouts").iterdir())
+    for part in (store, cutout):
+        assert part.meta("flow")["provider"].startswith("raft-") and len(part.pairs) == 4 * 3
 
-    assert provider("plain", "device=cuda") == "dis-wide"
-    raft = provider("run", "device=cuda:1", f"flow.weights={weights['raft-small'].path}")
-    assert raft.startswith("raft-small-") and provider("run", "device=cpu") == raft
+
+def test_default_falls_back_to_dis_without_the_weights(caplog):
+    assert resolve_provider(FlowConfig(), "cpu").name == "dis-wide" and not caplog.text
+    assert resolve_provider(FlowConfig(), "cuda:0").name == "dis-wide"
+    assert "computed by DIS" in caplog.text and "omni weights get raft-large" in caplog.text
+    with pytest.raises(OmniError, match="raft-large"):
+        resolve_provider(FlowConfig("raft"), "cuda:0")
+
+
+@pytest.mark.parametrize(("broken", "chosen"), [({0}, "cuda:1"), ({0, 1}, "cpu")])
+def test_a_gpu_without_kernels_is_avoided(broken, chosen, monkeypatch, caplog, capsys):
+    def execute(func, args, kwargs, index):
+        if index in broken:
+            raise RuntimeError(
+                "CUDA error: no kernel image is available for execution\nFor debugging"
+            )
+        return func(*args, **kwargs)
+
+    monkeypatch.setattr(simulation, "execute", execute)
+    monkeypatch.setattr(torch.cuda, "get_device_capability", lambda index: (6, 1))
+    _warn_once.cache_clear()
+    assert str(choose_device("auto")) == str(choose_device("auto")) == chosen
+    assert caplog.text.count("cu126") == len(broken)
+    with pytest.raises(OmniError, match="no kernel image.*sm_61.*device=cpu"):
+        choose_device("cuda:0")
+    assert run_cli("doctor") == 1 and capsys.readouterr().out.count("cu126") == len(broken)
 
 
 def test_raft_large_is_refined_on_cuda_like_on_the_cpu(clip, tmp_path, monkeypatch):
@@ -422,8 +453,11 @@ def test_the_omnimotion_presets_run_on_cuda(preset, weights, clip, tmp_path, tin
 class FakeTcnnEncoding(torch.nn.Module):
     """Stub for tiny-cuda-nn's encoding, which uses the current device and stores only `params`.
 
-    Like the real one, it has half-precision output unless another `dtype` is requested.
+    Like the real one, it has half-precision output unless another `dtype` is requested, and it
+    synchronizes to allocate a memory arena on each new stream.
     """
+
+    arenas = set()
 
     def __init__(self, inputs, settings, dtype=torch.float16):
         super().__init__()
@@ -433,6 +467,9 @@ class FakeTcnnEncoding(torch.nn.Module):
 
     def forward(self, x):
         assert x.get_device() == torch.cuda.current_device()
+        if simulation.STATE.stream not in self.arenas:
+            torch.cuda.synchronize()
+            self.arenas.add(simulation.STATE.stream)
         return functional_call(self._grid[0], {"params": self.params}, x).to(self._dtype)
 
 
@@ -441,6 +478,7 @@ def tinycudann(monkeypatch):
     module = ModuleType("tinycudann")
     module.__spec__, module.Encoding = ModuleSpec("tinycudann", None), FakeTcnnEncoding
     monkeypatch.setitem(sys.modules, "tinycudann", module)
+    FakeTcnnEncoding.arenas.clear()
 
 
 def test_tiny_cuda_nn_training_rolls_back_resumes_and_loads(small_store, tmp_path, tinycudann):
@@ -454,6 +492,7 @@ def test_tiny_cuda_nn_training_rolls_back_resumes_and_loads(small_store, tmp_pat
     resumed = make_trainer(small_store, config, path, torch.device("cuda:1"))
     resumed.run()
     assert resumed.step == 4
+    assert not trainer.update.capture_failed and len(FakeTcnnEncoding.arenas) == 2
     encodings = [
         load_field(path, small_store.num_frames, small_store.size, device)[0].volume.encoding
         for device in map(torch.device, ("cuda", "cpu"))
@@ -510,7 +549,7 @@ def test_unsupported_devices_are_rejected(name, message, monkeypatch):
 def test_mps_is_only_used_on_request_and_warns_once(monkeypatch, caplog):
     monkeypatch.setattr(torch.backends.mps, "is_available", lambda: True)
     monkeypatch.setattr(torch.cuda, "is_available", lambda: False)
-    _warn_about_mps.cache_clear()
+    _warn_once.cache_clear()
     assert choose_device("auto").type == "cpu" and not caplog.text
     assert choose_device("mps").type == choose_device("mps").type == "mps"
     assert caplog.text.count("mps is untested") == 1
@@ -530,7 +569,9 @@ def doctor(monkeypatch, capsys):
     settings = "sampling.num_tracks=100 sampling.color_rays=64 model.bands=2"
     settings += " optim.warm_start_steps=2 optim.steps=2 flow.workers=1"
     monkeypatch.setattr(device_check, "SETTINGS", device_check.SETTINGS + settings.split())
-    for name, value in {"CLIP_FRAMES": 4, "CLIP_SIZE": (48, 64), "TIMED_STEPS": 1}.items():
+    sizes = {"CLIP_SIZE": (48, 64), "VIDEO_SIZE": (96, 128), "GPU_BATCH_PAIRS": 1}
+    monkeypatch.setattr("omni.preprocess.pretrained.sam2.GPU_INPUT_SIDE_PX", 256)
+    for name, value in (sizes | {"CLIP_FRAMES": 4, "WINDOW_FRAMES": 3, "TIMED_STEPS": 1}).items():
         monkeypatch.setattr(device_check, name, value)
     monkeypatch.setattr("omni.cli.doctor.machine._command_succeeds", lambda *command: True)
 
@@ -545,14 +586,15 @@ def count_lines(lines, pattern):
     return sum(bool(re.match(pattern, line)) for line in lines)
 
 
-def test_doctor_accepts_a_correct_device(doctor, tinycudann, weights):
+def test_doctor_accepts_a_correct_device(doctor, tinycudann, weights, sam2):
     path = weights["raft-small"].path
     code, lines = doctor("--device=cuda:1", f"--set=flow.weights={path}", "--set=flow.updates=2")
     assert code == 0, [line for line in lines if line.startswith("problem")]
     assert count_lines(lines, "ok .*: gradients differ by") == 3  # two fits and tiny-cuda-nn
     assert count_lines(lines, "ok .*: CUDA graph captured") == 2
     assert count_lines(lines, "ok RAFT: flows differ by") == 1
-    assert count_lines(lines, "ok .*peak memory 1 MB") == 3
+    assert count_lines(lines, "ok (preset default|preset omnimotion|DINOv2|SAM 2):") == 4
+    assert count_lines(lines, "ok .*peak memory 1 MB") == 7
 
 
 def test_doctor_finds_wrong_values_and_continues_after_a_crash(doctor, monkeypatch):

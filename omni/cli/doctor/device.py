@@ -10,20 +10,23 @@ import traceback
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
+from itertools import pairwise
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+import cv2
 import numpy as np
 import torch
 from torch import Tensor
 
 from omni.cli.doctor.findings import Finding
-from omni.config import Config, FlowConfig, load_config
+from omni.cli.doctor.workload import make_batch, make_field
+from omni.config import Config, FlowConfig, ModelConfig, ObjectConfig, load_config
 from omni.correspondences.flow.graph import FlowGraph
 from omni.correspondences.interface import FrameQueries
 from omni.correspondences.tracker import FlowTracker
 from omni.errors import OmniError
-from omni.evaluation.example import render_example
+from omni.evaluation.example import mask_example, render_example
 from omni.field.checkpoint import load_field
 from omni.field.model.encodings import GridEncoding, TcnnGridEncoding
 from omni.field.motion import MotionField
@@ -32,20 +35,30 @@ from omni.field.training.sampling import RayBatch
 from omni.field.training.trainer import Trainer
 from omni.field.training.update import CapturedUpdate
 from omni.field.windows import plan_windows
-from omni.geometry.coords import length
+from omni.geometry.coords import length, processing_size
 from omni.pipeline.stages.correspondences import compute_long_tracks
 from omni.pipeline.stages.fit_key import hash_fit
 from omni.pipeline.stages.fitting import Fit
-from omni.preprocess.flow.raft import RaftFlow
+from omni.preprocess.descriptors import load_feature_extractor
+from omni.preprocess.flow.provider import ImagePair
+from omni.preprocess.flow.raft import GPU_BATCH_PAIRS, RaftFlow
 from omni.preprocess.flow.registry import resolve_provider
 from omni.preprocess.pipeline import prepare
-from omni.preprocess.pretrained.weights import find_weights
+from omni.preprocess.pretrained.sam2 import Sam2
+from omni.preprocess.pretrained.weights import Weights, find_weights
+from omni.runtime.memory import is_out_of_memory
 from omni.storage.store import Store
 
 __all__ = ["check_device"]
 
 CLIP_FRAMES = 8
 CLIP_SIZE = (96, 128)
+
+VIDEO_SIZE = (480, 1152)
+"""Frames of the checks at full size. A cinema format gives the largest batches."""
+
+WINDOW_FRAMES = ModelConfig.window
+PRESETS = "default", "omnimotion"
 
 SETTINGS = """
     device=cpu data.resolution=0 flow.provider=dis descriptors.provider=none objects.provider=none
@@ -83,13 +96,17 @@ FIT_TOLERANCE = (1.5, 0.1)
 FLOW_TOLERANCE = (0.05, 0.1)
 """Allowed mean difference of half-precision flow: a fraction of its length, and pixels."""
 
+MIN_COSINE, MIN_IOU = 0.99, 0.9
+"""Required agreement of half-precision descriptors with the CPU's, and of masks with the truth."""
+
 ADVICE = "use --set device=cpu for now, and paste this output into a bug report"
+MEMORY_ADVICE = "a run halves the batches of RAFT and of the fit, but stops in the other networks"
 
 _CPU = torch.device("cpu")
 
 
 def check_device(device: torch.device, overrides: Sequence[str] = ()) -> Iterator[Finding]:
-    """Run the tracker, two fits and RAFT on a device and on the CPU, and report the differences.
+    """Run the tracker, the fits and the networks on a device, and compare them with the CPU.
 
     A check that crashes yields a problem, and the others still run.
 
@@ -110,14 +127,24 @@ def check_device(device: torch.device, overrides: Sequence[str] = ()) -> Iterato
             "tracker": comparison.check_tracker,
             **{name: partial(comparison.check_fit, name) for name in MODELS},
             "tiny-cuda-nn": partial(_check_tiny_cuda_nn, device),
-            "RAFT": partial(comparison.check_flow, flow),
+            **{f"preset {name}": partial(_check_full_step, name, device) for name in PRESETS},
+            "RAFT": partial(_check_flow, flow, device),
+            "DINOv2": partial(_check_descriptors, device),
+            "SAM 2": partial(_check_segmentation, device),
         }
         for name, check in checks.items():
             try:
                 for finding in check():
                     yield replace(finding, message=f"{name}: {finding.message}")
+            except _MissingWeights as error:
+                yield Finding(
+                    "note", f"{name}: not checked, because {error.args[0]}", error.args[1]
+                )
             except Exception as error:  # drivers and extensions can raise any exception
-                yield Finding("problem", f"{name}: {_describe_crash(error)}", ADVICE)
+                if is_out_of_memory(error):
+                    yield Finding("note", f"{name}: out of memory", MEMORY_ADVICE)
+                else:
+                    yield Finding("problem", f"{name}: {_describe_crash(error)}", ADVICE)
 
 
 @dataclass
@@ -128,14 +155,9 @@ class _Comparison:
     folder: Path
 
     @cached_property
-    def video(self) -> np.ndarray:
-        """Frames (T, H, W, 3) of the clip."""
-        return render_example(CLIP_FRAMES, CLIP_SIZE)
-
-    @cached_property
     def store(self) -> Store:
         """The preprocessed clip."""
-        np.save(path := self.folder / "clip.npy", self.video)
+        np.save(path := self.folder / "clip.npy", render_example(CLIP_FRAMES, CLIP_SIZE))
         return prepare(path, self.folder / "run", load_config("", SETTINGS), progress=False)
 
     @property
@@ -198,33 +220,84 @@ class _Comparison:
         yield _compare_tensors("gradients", gradients[0], gradients[1], MAX_GRADIENT_ERROR)
         yield _compare_tracks("tracks of one checkpoint", tracks[0], tracks[1])
 
-    def check_flow(self, config: FlowConfig) -> Iterator[Finding]:
-        """Compare RAFT's refined flow for a batch of two pairs, one with an initial flow."""
-        if not config.weights:
-            try:
-                find_weights(f"raft-{config.raft}")
-            except OmniError as error:
-                reason, _, remedy = str(error).rpartition("): ")
-                yield Finding("note", f"not checked, because {reason})", remedy)
-                return
-        _reset_peak_memory(self.device)
-        video, flows, seconds = self.video, [], []
-        flow_init = np.ones((*CLIP_SIZE, 2), np.float32)
-        pairs = [(video[0], video[1], None), (video[1], video[3], flow_init)]
-        for device in (self.device, _CPU):
-            provider = resolve_provider(config, str(device))
-            assert isinstance(provider, RaftFlow)
-            provider.refines_on_host = False  # so that both devices run the same code
-            if device != _CPU:
-                provider.estimate_batch(pairs)  # the first call loads the kernels
-            start = time.perf_counter()
-            flows.append(np.stack(provider.estimate_batch(pairs)))
-            seconds.append(time.perf_counter() - start)
-        distance, (fraction, margin) = length(flows[0] - flows[1]).mean(), FLOW_TOLERANCE
-        limit = fraction * length(flows[1]).mean() + margin
-        yield _judge(distance <= limit, f"flows differ by {distance:.2g} px (limit {limit:.2g})")
-        speed = f"{seconds[0]:.2f} s for two pairs (CPU {seconds[1]:.2f}) with {provider.name}"
-        yield Finding("ok", speed + _describe_memory(self.device))
+
+def _check_full_step(preset: str, device: torch.device) -> Iterator[Finding]:
+    """Take one step on a whole window of a preset, because some kernels fail only at that size."""
+    config = load_config(preset)
+    _reset_peak_memory(device)
+    field = make_field(
+        config, WINDOW_FRAMES, processing_size(VIDEO_SIZE, config.data.resolution), device
+    )
+    batch, update = make_batch(config, field), make_update(field, config.optim)
+    is_finite = bool(update(batch, term_weights(config.loss, 1.0), 1.0)[2])
+    message = (
+        f"a step of {WINDOW_FRAMES} x {batch.xy.shape[1]} rays is {'not ' * (not is_finite)}finite"
+    )
+    yield _judge(is_finite, message + _describe_memory(device))
+
+
+def _check_flow(config: FlowConfig, device: torch.device) -> Iterator[Finding]:
+    """Compare the last refined flow of a full batch of RAFT, which has an initial flow."""
+    if not config.weights:
+        _require_weights(f"raft-{config.raft}")
+    _reset_peak_memory(device)
+    size = processing_size(VIDEO_SIZE, config.raft_resolution)
+    video, flows, seconds = render_example(2 * GPU_BATCH_PAIRS, size), [], []
+    pairs: list[ImagePair] = [(first, second, None) for first, second in pairwise(video)]
+    pairs.append((video[0], video[1], np.ones((*size, 2), np.float32)))
+    for name in (str(device), "cpu"):
+        provider = resolve_provider(config, name)
+        assert isinstance(provider, RaftFlow)
+        provider.refines_on_host = False  # so that both devices run the same code
+        if name != "cpu":
+            provider.estimate(*pairs[0])  # the first call loads the kernels
+        start, batch = time.perf_counter(), pairs[-provider.batch :]
+        flows.append(provider.estimate_batch(batch)[-1])
+        seconds.append((time.perf_counter() - start) / len(batch))
+    distance, (fraction, margin) = length(flows[0] - flows[1]).mean(), FLOW_TOLERANCE
+    limit = fraction * length(flows[1]).mean() + margin
+    yield _judge(distance <= limit, f"flows differ by {distance:.2g} px (limit {limit:.2g})")
+    speed = f"{seconds[0]:.2f} s per pair of {size[1]}x{size[0]} (CPU {seconds[1]:.2f})"
+    yield Finding("ok", f"{speed} with {provider.name}{_describe_memory(device)}")
+
+
+def _check_descriptors(device: torch.device) -> Iterator[Finding]:
+    """Compare the last descriptors of a full batch of DINOv2."""
+    weights = _require_weights("dinov2")
+    _reset_peak_memory(device)
+    extractor, reference = (load_feature_extractor(weights, name) for name in (str(device), "cpu"))
+    video = render_example(extractor.batch, VIDEO_SIZE)
+    actual, expected = extractor.extract_batch(list(video))[-1], reference.extract(video[-1])
+    similarity = (actual.astype(np.float32) * expected).sum(0).min()
+    message = f"the lowest cosine of two descriptors is {similarity:.4f} (limit {MIN_COSINE})"
+    yield _judge(similarity >= MIN_COSINE, message + _describe_memory(device))
+
+
+def _check_segmentation(device: torch.device) -> Iterator[Finding]:
+    """Score the masks of SAM 2 for a click on the clip's disk, and for a full batch of objects."""
+    weights, (height, width) = _require_weights("sam2"), VIDEO_SIZE
+    _reset_peak_memory(device)
+    network, truth = Sam2(weights.path, device), mask_example(CLIP_FRAMES, VIDEO_SIZE)[:2]
+    first, second = map(network.embed, render_example(CLIP_FRAMES, VIDEO_SIZE)[:2])
+    mask = network.segment(first, [np.argwhere(truth[0]).mean(0)[::-1].tolist()])
+    memories = [[network.memorize(first, mask)]] * ObjectConfig.limit
+    logits = network.track(second, memories, memories)[0][-1]
+    masks = np.stack([mask, cv2.resize(logits, (width, height)) > 0])
+    iou = (masks & truth).sum() / (masks | truth).sum()
+    message = f"a prompted and a tracked mask have an IoU of {iou:.3f} (limit {MIN_IOU})"
+    yield _judge(iou >= MIN_IOU, message + _describe_memory(device))
+
+
+class _MissingWeights(Exception):
+    """A check cannot run. The arguments are the reason and the remedy."""
+
+
+def _require_weights(network: str) -> Weights:
+    try:
+        return find_weights(network)
+    except OmniError as error:
+        reason, _, remedy = str(error).rpartition("): ")
+        raise _MissingWeights(f"{reason})", remedy) from None
 
 
 def _check_tiny_cuda_nn(device: torch.device) -> Iterator[Finding]:

@@ -13,17 +13,16 @@ from pathlib import Path
 from omni.cli.doctor.findings import Finding
 from omni.errors import short_reason
 from omni.runtime.cores import count_usable_cores
-from omni.runtime.device import has_unusable_gpu
+from omni.runtime.device import find_kernel_fault, has_unusable_gpu
 from omni.runtime.memory import available_memory
+from omni.runtime.opencv import find_opencv_packages, format_repair
 
 __all__ = ["examine_machine"]
 
 _PACKAGES = "omni-motion torch torchvision numpy scipy av pillow tensorboard tyro"
-_OPENCV_PACKAGES = (
-    "opencv-python",
-    "opencv-python-headless",
-    "opencv-contrib-python",
-    "opencv-contrib-python-headless",
+_INSTALL_TINY_CUDA_NN = (
+    "pip install --no-build-isolation "
+    '"git+https://github.com/NVlabs/tiny-cuda-nn/#subdirectory=bindings/torch"'
 )
 _LOW_DISK_BYTES = 5e9
 _LOW_MEMORY_BYTES = 3e9
@@ -32,18 +31,23 @@ _LOW_MEMORY_BYTES = 3e9
 def examine_machine(folder: Path) -> Generator[Finding, None, bool]:
     """Yield findings on package versions, OpenCV, GPUs, memory and the disk that holds `folder`.
 
-    The generator's return value is whether PyTorch can be imported.
+    The generator's return value is whether OpenCV and PyTorch can be imported.
     """
     yield _check_versions()
-    yield _check_opencv()
+    yield (opencv := _check_opencv())
+    if opencv.status == "ok" and len(packages := find_opencv_packages()) > 1:
+        names = ", ".join(map(" ".join, packages.items()))
+        message = f"OpenCV is installed {len(packages)} times ({names})"
+        yield Finding("problem", f"{message}: they overwrite each other's files", format_repair())
     torch_problem = _check_torch()
     if torch_problem is None:
         yield from _check_gpus()
+        yield _check_tiny_cuda_nn()
     else:
         yield torch_problem
     yield _check_memory()
     yield _check_disk(folder)
-    return torch_problem is None
+    return torch_problem is None and opencv.status == "ok"
 
 
 def _check_versions() -> Finding:
@@ -62,26 +66,12 @@ def _installed_version(name: str) -> str | None:
 
 
 def _check_opencv() -> Finding:
-    installed = [
-        f"{name} {_installed_version(name)}"
-        for name in _OPENCV_PACKAGES
-        if _installed_version(name)
-    ]
-    if len(installed) > 1:
-        names = " ".join(item.split()[0] for item in installed)
-        return Finding(
-            "problem",
-            f"OpenCV is installed {len(installed)} times ({', '.join(installed)}): they overwrite "
-            "each other's files",
-            f"pip uninstall -y {names} && pip install opencv-python",
-        )
-    repair = "pip install --force-reinstall opencv-python"
     try:
         import cv2
 
         cv2.DISOpticalFlow.create(cv2.DISOPTICAL_FLOW_PRESET_MEDIUM)
     except (ImportError, AttributeError) as error:
-        return Finding("problem", f"OpenCV does not work ({error})", repair)
+        return Finding("problem", f"OpenCV does not work ({short_reason(error)})", format_repair())
     return Finding("ok", f"OpenCV {cv2.__version__} with DIS optical flow")
 
 
@@ -108,17 +98,28 @@ def _check_gpus() -> Iterator[Finding]:
             yield Finding("note", "no CUDA device", "the cpu preset is used")
         return
     for index in range(torch.cuda.device_count()):
+        if fault := find_kernel_fault(index):
+            yield Finding("problem", *fault)
+            continue
         properties = torch.cuda.get_device_properties(index)
         free, total = (size / 2**30 for size in torch.cuda.mem_get_info(index))
         message = f"cuda:{index} {properties.name}, {free:.1f} of {total:.1f} GiB free"
         advice = "other programs use its memory: see nvidia-smi" if free < total / 2 else ""
         yield Finding("note" if advice else "ok", message, advice)
+
+
+def _check_tiny_cuda_nn() -> Finding:
+    import torch
+
     if importlib.util.find_spec("tinycudann") is None:
-        yield Finding("note", "tiny-cuda-nn is not installed", "optional; see environment.yml")
-    elif not _command_succeeds(sys.executable, "-c", "import tinycudann"):
-        yield Finding("problem", "tiny-cuda-nn does not import", "build it for this GPU and torch")
-    else:
-        yield Finding("ok", "tiny-cuda-nn")
+        advice = f"optional, for hash grids on CUDA: {_INSTALL_TINY_CUDA_NN}"
+        return Finding("note", "tiny-cuda-nn is not installed", advice)
+    if not torch.cuda.is_available():
+        return Finding("note", "tiny-cuda-nn is installed, but needs a CUDA device")
+    if not _command_succeeds(sys.executable, "-c", "import tinycudann"):
+        advice = f"build it for this GPU and torch: {_INSTALL_TINY_CUDA_NN} --force-reinstall"
+        return Finding("problem", "tiny-cuda-nn does not import", advice)
+    return Finding("ok", "tiny-cuda-nn")
 
 
 def _command_succeeds(*command: str) -> bool:

@@ -3,6 +3,8 @@
 from collections.abc import Iterator
 from pathlib import Path
 
+import torch
+
 from omni.cli.doctor.findings import Finding, run_check
 from omni.errors import DamagedError
 from omni.field.checkpoint import load_checkpoint
@@ -21,7 +23,8 @@ def diagnose_pipeline(run: Path | None = None) -> Iterator[Finding]:
     """
     repair = "pip install --force-reinstall av, and check the free disk space"
     yield run_check("H.264 encoding and decoding", check_codecs, repair)
-    yield from map(_check_weights, ["dinov2", "sam2"])  # used by the `auto` settings
+    networks = ["dinov2", "sam2", *["raft-large"] * torch.cuda.is_available()]
+    yield from map(_check_weights, networks)  # used by the `auto` settings
     if run is None:
         return
     complete = "is complete, every checksum matches"

@@ -92,7 +92,7 @@ class NamedTracker:
         if missing := [required[key] for key in required if importlib.util.find_spec(key) is None]:
             raise OmniError(
                 f"--tracker {name} needs {' and '.join(missing)}: "
-                f"run `pip install {' '.join(missing)}`"
+                f"run `pip install {' '.join(missing)}`, or install omni with its extra `trackers`"
             )
         _warn_about_license(name)
         find_code(name)

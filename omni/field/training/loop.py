@@ -72,7 +72,7 @@ class TrainingLoop(Generic[_Sampler]):
         sampler: Source of the batches, on the device of the model.
         update: Optimization step.
         schedule: Function that gives the scalar inputs of the loss at a fraction of the steps.
-        optim: Intervals of the evaluations and the checkpoints.
+        optim: Intervals of the evaluations and the checkpoints, and whether to use graphs.
         checkpoint: File of the state. Without one, an interrupted loop starts again.
 
     Attributes:
@@ -215,8 +215,8 @@ class TrainingLoop(Generic[_Sampler]):
 
     def _make_update(self) -> Update | CapturedUpdate:
         """Return the update function for the current optimizer state."""
-        update = self._eager_update
-        return CapturedUpdate(update) if self.device.type == "cuda" else update
+        captures = self.device.type == "cuda" and self.optim.cuda_graphs
+        return CapturedUpdate(self._eager_update) if captures else self._eager_update
 
     def _all_finite(self, result: dict[str, float]) -> bool:
         """Return whether the metrics and all parameters are finite."""

@@ -7,11 +7,13 @@ Capturing them in a CUDA graph removes that overhead.
 import logging
 from collections.abc import Callable, Mapping
 from dataclasses import replace
+from functools import cache
 from typing import Any
 
 import torch
 from torch import Tensor
 
+from omni.errors import short_reason
 from omni.runtime.memory import is_out_of_memory
 
 __all__ = ["CapturedUpdate", "Loss", "Update"]
@@ -160,7 +162,11 @@ class CapturedUpdate:
             torch.cuda.synchronize()
             if is_out_of_memory(error):  # the loop retries with a smaller batch
                 raise
-            log.info("CUDA graph capture failed (%s); using eager mode", error)
+            log.warning(
+                "CUDA graph capture failed (%s); using eager mode. If CUDA errors follow, repeat "
+                "the command with --set optim.cuda_graphs=false",
+                short_reason(error),
+            )
             return False
         finally:
             self._restore_snapshot(before)
@@ -182,18 +188,19 @@ class CapturedUpdate:
         for group in optimizer.param_groups:
             group["lr"] = torch.tensor(float(group["base"] * rate), device=device)
         inputs = self._batch, self._scalars
-        stream = torch.cuda.Stream()
+        stream = _get_capture_stream(device)
         stream.wait_stream(torch.cuda.current_stream())
+        # This block also restores the current stream, which a failed capture may not.
         with torch.cuda.stream(stream):
             for _ in range(WARMUP_STEPS):
                 _, _, is_finite = self.update.compute_gradients(*inputs)
                 self.update.apply(is_finite)
+            optimizer.zero_grad(set_to_none=True)
+            with torch.cuda.graph(graph := torch.cuda.CUDAGraph(), stream=stream):
+                self._results = self.update.compute_gradients(*inputs)
+                self.update.apply(self._results[2])
         torch.cuda.current_stream().wait_stream(stream)
-        optimizer.zero_grad(set_to_none=True)
-        self._graph = torch.cuda.CUDAGraph()
-        with torch.cuda.graph(self._graph):
-            self._results = self.update.compute_gradients(*inputs)
-            self.update.apply(self._results[2])
+        self._graph = graph
 
     def _take_snapshot(self) -> Snapshot:
         """Copy all parameters and their optimizer state, which is empty before the first update."""
@@ -218,6 +225,16 @@ class CapturedUpdate:
             parameter.copy_(value)
             for name, moment in state.get(parameter, {}).items():
                 moment.copy_(moments[name]) if name in moments else moment.zero_()
+
+
+@cache
+def _get_capture_stream(device: torch.device) -> torch.cuda.Stream:
+    """Return the one stream of a device on which all updates are warmed up and captured.
+
+    tiny-cuda-nn keeps a memory arena for each stream for good. Growing one synchronizes the device,
+    which would invalidate a capture.
+    """
+    return torch.cuda.Stream(device)
 
 
 def _list_shapes(batch: Any) -> list[torch.Size]:

@@ -39,6 +39,7 @@ EXAMPLES = {
     "queries": "--queries points.csv",
     "points": "--points 1,10,20",
     "refit-with-edits": "--refit-with-edits",
+    "previews": "--no-previews",
     "dense": "--dense --frame 1 --every 2 --grid 4 --label 1 --all-arrays",
 }
 IMPORTS = {
@@ -75,7 +76,7 @@ def moved_project(first, tmp_path, monkeypatch):
 def test_the_examples_cover_every_option_that_determines_a_result():
     exempt = {"video", "out", "reset", *(field.name for field in fields(ClusterOptions))}
     flags = {option.flag for name, option in list_options(optimize).items() if name not in exempt}
-    assert flags <= set(" ".join((EXAMPLES | IMPORTS).values()).split())
+    assert flags <= set(" ".join((EXAMPLES | IMPORTS).values()).replace("--no-", "--").split())
 
 
 @pytest.mark.parametrize("name", EXAMPLES)
@@ -86,7 +87,14 @@ def test_an_option_is_remembered_announced_and_reset(name, monkeypatch, caplog):
         inputs.options.write(inputs.folder)
         dense = options.dense and json.dumps(vars(options.dense))
         seen.append(
-            (inputs.config, [*(inputs.masks or ())], str(inputs.points), options.refit, dense)
+            (
+                inputs.config,
+                [*(inputs.masks or ())],
+                str(inputs.points),
+                options.refit,
+                dense,
+                options.previews,
+            )
         )
         return omni.Run(inputs.folder, inputs.config)
 
@@ -229,3 +237,11 @@ def test_tensorboard_shows_only_the_latest_fit_with_its_settings():
     assert parse_session_start_info_plugin_data(content).hparams["optim.steps"].number_value == 4
     shown = *events.Scalars("final/reliable"), *events.Images("tracks/animation")
     assert [event.step for event in shown] == [4, 4]
+
+
+@pytest.mark.parametrize("command", ["optimize", "track"])
+def test_no_previews_writes_no_video(command, capsys):
+    for path in Path("run").glob("*.mp4"):
+        path.unlink()
+    main(f"{command} clip.npy -o run --no-previews".split())
+    assert not list(Path("run").rglob("*.mp4")) and "overlay" not in capsys.readouterr().out

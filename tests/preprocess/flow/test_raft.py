@@ -7,6 +7,7 @@ from flow_images import FixedNetwork, make_texture, translate
 
 from omni.config import load_config
 from omni.preprocess import pipeline
+from omni.preprocess.flow import tensors
 from omni.preprocess.flow.raft import RaftFlow
 from omni.storage.codec import decode_flow
 
@@ -78,10 +79,14 @@ def test_predictions_are_refined_to_subpixel_accuracy_despite_a_change_of_exposu
 def preprocess_pan(provider, folder, monkeypatch):
     """Preprocess five 128 x 192 frames that move 6 px each, at half that size."""
     frames = [make_texture((128, 256))[:, 6 * t : 6 * t + 192] for t in range(5)]
-    np.save(folder / "pan.npy", frames)
+    return preprocess(frames, provider, folder, monkeypatch)
+
+
+def preprocess(frames, provider, folder, monkeypatch):
+    np.save(folder / "clip.npy", frames)
     monkeypatch.setattr("omni.preprocess.job.resolve_provider", lambda *_: provider)
     settings = ["data.resolution=64", "descriptors.provider=none", "objects.provider=none"]
-    return pipeline.prepare(folder / "pan.npy", folder / "run", load_config("cpu", settings))
+    return pipeline.prepare(folder / "clip.npy", folder / "run", load_config("cpu", settings))
 
 
 def test_the_network_sees_the_frames_at_its_own_resolution(tmp_path, monkeypatch):
@@ -123,3 +128,39 @@ def test_tiny_and_blank_frames_give_finite_flow(make_provider, size):
     blank = np.zeros((*size, 3), np.uint8)
     flow = make_provider(FixedNetwork(0, 0)).estimate(blank, blank)
     np.testing.assert_allclose(flow, np.zeros((*size, 2)), atol=1e-3)
+
+
+@pytest.mark.parametrize(
+    ("on_device", "on_host"),
+    [
+        (lambda x: tensors.median_filter(x, 3), lambda x: cv2.medianBlur(x, 3)),
+        (lambda x: tensors.median_filter(x, 5), lambda x: cv2.medianBlur(x, 5)),
+        (
+            lambda x: tensors.resize(x, (14, 22)),
+            lambda x: cv2.resize(x, (22, 14), interpolation=cv2.INTER_AREA),
+        ),
+    ],
+    ids=["median 3", "median 5", "shrinking"],
+)
+def test_the_filters_of_a_device_equal_those_of_opencv(on_device, on_host):
+    image = np.random.default_rng(0).random((20, 31, 3), np.float32)
+    (result,) = tensors.download(on_device(tensors.upload([image], "cpu")))
+    np.testing.assert_allclose(result, on_host(image), atol=1e-5)
+
+
+def test_both_refinements_give_the_same_flow():
+    first, second, truth = make_pan(6)
+    provider = RaftFlow(FixedNetwork(*cv2.GaussianBlur(truth, (0, 0), 6)))
+    expected, provider.refines_on_host = provider.estimate(first, second), False
+    difference = np.linalg.norm(provider.estimate(first, second) - expected, axis=-1)
+    assert np.median(difference[OBJECT]) < 0.05 and np.mean(difference > 1) < 0.005
+
+
+def test_a_flat_object_moves_and_a_plain_wall_rests(make_provider, tmp_path, monkeypatch):
+    frames = np.tile(make_texture((64, 192)), (4, 1, 1, 1))
+    frames[:, :, 110:] = 120
+    for t, frame in enumerate(frames):
+        frame[12:52, 10 + 5 * t : 60 + 5 * t] = 250, 20, 20
+    store = preprocess(frames, make_provider(FixedNetwork(0, 2)), tmp_path, monkeypatch)
+    flow = decode_flow(store.flow[store.pairs.tolist().index([0, 1])])
+    assert np.abs(flow[20:44, 18:52] - (5, 0)).max() < 0.3 and not flow[:, 130:].any()

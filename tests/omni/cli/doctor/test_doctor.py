@@ -18,10 +18,10 @@ def test_doctor_finds_a_second_opencv_and_a_damaged_run(small_store, tmp_path):
     flow = bytearray((run / "store" / "flow.npy").read_bytes())
     flow[-5] ^= 1
     (run / "store" / "flow.npy").write_bytes(flow)
-    extra = tmp_path / "site" / "opencv_python_headless-9.9.dist-info"
+    extra = tmp_path / "site" / "opencv_contrib_python-9.9.dist-info"
     extra.mkdir(parents=True)
     (extra / "METADATA").write_text(
-        "Metadata-Version: 2.1\nName: opencv-python-headless\nVersion: 9.9"
+        "Metadata-Version: 2.1\nName: opencv-contrib-python\nVersion: 9.9"
     )
     paths = os.pathsep.join([str(tmp_path / "site"), os.environ.get("PYTHONPATH", "")])
     result = subprocess.run(
@@ -60,5 +60,5 @@ def test_doctor_reports_broken_torch_and_continues(monkeypatch, tmp_path):
 def test_doctor_passes_on_this_machine():
     result = subprocess.run([*OMNI, "doctor"], capture_output=True, text=True)
     assert result.returncode == 0, result.stdout + result.stderr
-    for what in ("torch", "OpenCV", "H.264", "of memory available", "GB free at"):
+    for what in ("torch", "OpenCV", "H.264", "of memory available", "GB free at", "tiny-cuda-nn"):
         assert what in result.stdout

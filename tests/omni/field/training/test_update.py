@@ -3,12 +3,13 @@ from dataclasses import replace
 import pytest
 import torch
 from fits import make_trainer
-from simulated.devices import Graph, simulated
+from simulated.devices import STATE, Graph, simulated
 from torch.profiler import ProfilerActivity, profile
 from training_helpers import CPU, both_models, diff_states, make_cpu_trainer
 
 from omni.field.training.objective import term_weights
 from omni.field.training.update import CapturedUpdate
+from omni.storage.stage import FIT
 
 pytestmark = pytest.mark.usefixtures("short_transfer")
 
@@ -79,7 +80,7 @@ def test_a_non_finite_batch_changes_nothing(trainers):
 def test_a_broken_graph_falls_back_to_eager_mode(trainers, monkeypatch, caplog, fault):
     """The check must also work early in the warm-up, when the learning rate is tiny."""
 
-    def refuse(graph):
+    def refuse(graph, stream):
         raise RuntimeError("operation not permitted when stream is capturing")
 
     if fault == "refuses":
@@ -97,10 +98,33 @@ def test_a_broken_graph_falls_back_to_eager_mode(trainers, monkeypatch, caplog, 
 
 
 @pytest.mark.simulated
+@pytest.mark.parametrize("graphs", [True, False])
+def test_a_fit_survives_a_capture_that_breaks_the_allocator(
+    small_store, tiny_config, tmp_path, caplog, graphs
+):
+    """Older versions of torch also stay on the stream of the failed capture."""
+
+    def empty_cache():
+        raise RuntimeError("captures_underway.empty() INTERNAL ASSERT FAILED")
+
+    def invalidate(graph, stream):
+        torch.cuda.empty_cache, STATE.stream = empty_cache, stream
+        raise RuntimeError("operation failed due to a previous error during capture")
+
+    config = replace(tiny_config, optim=replace(tiny_config.optim, cuda_graphs=graphs))
+    with simulated():  # it restores both functions
+        torch.cuda.graph = invalidate
+        trainer = make_trainer(small_store, config, tmp_path / "c", torch.device("cuda:1"))
+        assert trainer.train_step() and STATE.stream is None
+    assert ("optim.cuda_graphs=false" in caplog.text) == graphs
+    assert FIT.key({}, config) == FIT.key({}, tiny_config)
+
+
+@pytest.mark.simulated
 def test_a_capture_without_enough_memory_is_tried_again_with_smaller_batches(trainers, monkeypatch):
     trainer, capture = trainers[0], torch.cuda.graph
 
-    def fail(graph):
+    def fail(graph, stream):
         monkeypatch.setattr(torch.cuda, "graph", capture)
         raise torch.OutOfMemoryError("CUDA out of memory")
 
