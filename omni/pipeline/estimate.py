@@ -87,7 +87,7 @@ SCALING_EXPONENT = 0.8
 GPU_SPEEDUP = 30.0
 """Assumed speed of networks on a GPU relative to one thread. It has not been measured."""
 
-PROBE_SECONDS = 0.004
+PROBE_SECONDS = 0.0032
 """Time of one round of `_measure_slowness` on the reference core."""
 
 

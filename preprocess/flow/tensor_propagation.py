@@ -9,7 +9,6 @@ import torch
 from torch import Tensor
 
 from omni.geometry.guided_filter import make_guided_filter
-from omni.preprocess.flow.frame import RGB_TO_OPPONENT
 from omni.preprocess.flow.guided_filter import GUIDE_EPSILON
 from omni.preprocess.flow.matching import MAX_COLOR_COST_GRAY_LEVELS, MAX_GRADIENT_COST_GRAY_LEVELS
 from omni.preprocess.flow.photoconsistency import GRADIENT_CELL_PX, PROPAGATION_STEPS_PX
@@ -22,6 +21,7 @@ from omni.preprocess.flow.tensors import (
     resize,
     sample,
     shift,
+    to_gray,
 )
 
 __all__ = ["TensorPhotoConsistency"]
@@ -63,7 +63,7 @@ class TensorPhotoConsistency:
         """Return the `(B, K, h, w)` costs of K flows in gray levels, after the guided filter."""
         ends = torch.stack(flows, 2) + centers_like(self._source)[:, :, None]
         warped = sample(self._target, ends.flatten(2, 3)).unflatten(2, (len(flows), -1))
-        difference = warped.sub_(self._source[:, :, None]).abs_()
+        difference = warped.round_().sub_(self._source[:, :, None]).abs_()
         color, gradient = (difference[:, ::2] + difference[:, 1::2]).unbind(1)
         cost = color.clamp(max=2 * MAX_COLOR_COST_GRAY_LEVELS).div_(4)
         cost.add_(gradient.clamp(max=2 * MAX_GRADIENT_COST_GRAY_LEVELS), alpha=0.5)
@@ -71,13 +71,13 @@ class TensorPhotoConsistency:
 
 
 def _compute_features(images: Tensor) -> Tensor:
-    """Compute `matching_features` as `(B, 4, h, w)`, without their offset and rounding."""
-    colors = mix_channels(images, [RGB_TO_OPPONENT[0].tolist(), [0.5, 0, -0.5]])
+    """Compute `matching_features` as `(B, 4, h, w)`, without their offset."""
+    gray, chroma = to_gray(images), mix_channels(images, [[0.5, 0, -0.5]])
     gradients = [
-        filter_axis(filter_axis(colors[:, :1], (-1, 0, 1), along), (0.25, 0.5, 0.25), across)
+        filter_axis(filter_axis(gray, (-1, 0, 1), along), (0.25, 0.5, 0.25), across)
         for along, across in ((-1, -2), (-2, -1))
     ]
-    return torch.cat([colors, *gradients], 1)
+    return torch.cat([gray, torch.cat([chroma, *gradients], 1).floor_().clamp_(-128, 127)], 1)
 
 
 def _extrapolate_neighbors(flow: Tensor, distance: int) -> list[Tensor]:

@@ -28,6 +28,7 @@ from omni.preprocess.flow.tensors import (
     mix_channels,
     resize,
     shift,
+    to_gray,
     warp,
 )
 
@@ -50,6 +51,7 @@ class TensorRefinement:
             gaussian_blur(mix_channels(images, RGB_TO_OPPONENT.tolist()), [BLUR_SIGMA_PX])
             for images in (source, target)
         ]
+        self._grays = [gaussian_blur(to_gray(v) / 255, [BLUR_SIGMA_PX]) for v in (source, target)]
         self._sigmas = [variational.ILLUMINATION_SIGMA_PX * noise for noise, _ in statistics]
         self._noise, self._contrast = source.new_tensor(statistics).T[..., None, None, None]
 
@@ -63,7 +65,7 @@ class TensorRefinement:
             smoothness: Weight of the total variation of the flow, at full contrast.
         """
         size = flow.shape[-2], flow.shape[-1]
-        first, second = (resize(colors[:, :1], size) / 255 for colors in self._colors)
+        first, second = (resize(gray, size) for gray in self._grays)
         warped = warp(second, flow)
         mean, change = (first + warped) / 2, warped - first
         # Channels: the constancy of the brightness, and of its x and y derivatives.
@@ -121,7 +123,10 @@ class TensorRefinement:
         warped = self._extract_texture(warp(colors, flow, "bicubic"))
         mean, t = (warped + texture) / 2, warped - texture
         t = t - box_mean(t, variational.EXPOSURE_WINDOW_PX // 2)
-        x, y = (filter_axis(mean, variational.DERIVATIVE[0].tolist(), axis) for axis in _AXES)
+        x, y = (
+            filter_axis(mean, variational.DERIVATIVE[0].tolist(), axis, "replicate")
+            for axis in _AXES
+        )
         diagonal, coupling, gradient = _sum_products(x, y, x, y, t)
         strength = box_mean(diagonal.sum(1, keepdim=True), 1)
         weight = 1 / (1 + strength / variational.GRADIENT_SATURATION**2)
@@ -135,7 +140,7 @@ class TensorRefinement:
 
 def _differentiate(images: Tensor) -> list[Tensor]:
     """Return the differences of opposite neighbors along x and y."""
-    return [filter_axis(images, (-1, 0, 1), axis) for axis in _AXES]
+    return [filter_axis(images, (-1, 0, 1), axis, "replicate") for axis in _AXES]
 
 
 def _sum_products(wx: Tensor, wy: Tensor, x: Tensor, y: Tensor, t: Tensor) -> tuple[Tensor, ...]:
@@ -239,15 +244,14 @@ def _solve(
 
 def _make_preconditioner(diagonal: Tensor, degree: Tensor) -> Callable[[Tensor], Tensor]:
     """Return the function that sums the Jacobi steps of a residual over several pyramid levels."""
-    rows, columns, areas = _stack_levels(*diagonal.shape[-2:], diagonal.device)
+    *matrices, areas = _stack_levels(*diagonal.shape[-2:], diagonal.device)
     fine = (1 / (diagonal + degree)).flatten(0, 1)
-    shorten, widen = rows.expand(len(fine), -1, -1), columns.expand(len(fine), -1, -1)
-    heighten, narrow = shorten.mT, widen.mT
+    shorten, narrow, heighten, widen = (matrix.expand(len(fine), -1, -1) for matrix in matrices)
     data, smoothness = (
         shorten.bmm(values.expand_as(diagonal).flatten(0, 1)).bmm(narrow)
         for values in (diagonal, degree)
     )
-    inverse = areas / (data + smoothness / areas.clamp(min=1))
+    inverse = (areas > 0) / (data + smoothness / areas.clamp(min=1))
 
     def precondition(residual: Tensor) -> Tensor:
         planes = residual.flatten(0, 1)
@@ -264,23 +268,26 @@ def _dot(first: Tensor, second: Tensor) -> Tensor:
 
 @lru_cache(16)
 def _stack_levels(height: int, width: int, device: torch.device) -> tuple[Tensor, ...]:
-    """Return matrices that reduce the rows and columns of an image to all coarse levels at once.
+    """Return matrices that reduce an image to all coarse levels at once, and that enlarge those.
 
-    Each level is a block on the diagonal of their product with an image. The third result holds
-    the number of pixels that each entry of that product stands for, and zero in the other blocks.
+    They are the left and the right factor of both. Each level is a block on the diagonal of the
+    reduced image. The last result holds the number of pixels that each entry of that image stands
+    for, and zero in the other blocks.
     """
     levels = PRECONDITIONER_LEVELS[1:]
-    rows, columns = ([_make_reduction(side, n) for n in levels] for side in (height, width))
-    areas = [np.full((len(r), len(c)), 4**n) for r, c, n in zip(rows, columns, levels, strict=True)]
-    matrices = np.vstack(rows), np.vstack(columns), block_diag(*areas)
+    rows, columns = ([_make_resampling(side, n) for n in levels] for side in (height, width))
+    blocks = zip(rows, columns, levels, strict=True)
+    areas = block_diag(*(np.full((r.shape[1], c.shape[1]), 4**n) for r, c, n in blocks))
+    (shorten, heighten), (narrow, widen) = np.hstack(rows), np.hstack(columns)
+    matrices = shorten, narrow.T, heighten.T, widen, areas
     return tuple(torch.tensor(matrix, dtype=torch.float32, device=device) for matrix in matrices)
 
 
-def _make_reduction(side: int, level: int) -> np.ndarray:
-    """Return the matrix that reduces an axis of `side` pixels to a level of a Gaussian pyramid."""
-    matrix: np.ndarray = np.eye(side, dtype=np.float32)
-    taps = np.array([[1], [4], [6], [4], [1]]) / 16
+def _make_resampling(side: int, level: int) -> np.ndarray:
+    """Return `level` steps of `cv2.pyrDown`, and of `cv2.pyrUp` transposed, as (2, n, side)."""
+    down = up = np.eye(side)
     for _ in range(level):
-        matrix = cv2.filter2D(matrix, -1, taps, borderType=cv2.BORDER_REFLECT)[::2]
-    # Its transpose must enlarge a constant to a constant, or the borders converge slowly.
-    return matrix / matrix.sum(0) / 2**level
+        count = len(down)
+        down = np.hstack([cv2.pyrDown(column[:, None]) for column in down.T])
+        up = np.array([cv2.pyrUp(unit[None])[0, :count] for unit in np.eye(len(down))]) @ up
+    return np.stack([down, up])

@@ -4,7 +4,6 @@ Images are float32 `(B, C, h, w)`. Flows and positions are `(B, 2, h, w)` in pix
 Disable cuDNN around the filters, because it may round their inputs to 10 bits.
 """
 
-import math
 from collections.abc import Sequence
 from functools import lru_cache
 from itertools import compress, cycle, islice
@@ -16,6 +15,7 @@ import torch.nn.functional as F
 from torch import Tensor
 
 from omni.geometry.coords import normalize, pixel_centers
+from omni.preprocess.flow.frame import RGB_TO_OPPONENT
 
 __all__ = [
     "box_mean",
@@ -31,6 +31,7 @@ __all__ = [
     "resize_flow",
     "sample",
     "shift",
+    "to_gray",
     "upload",
     "warp",
 ]
@@ -116,10 +117,17 @@ def shift(images: Tensor, step: int, axis: int) -> Tensor:
     return _pad(images, abs(step), axis).narrow(axis, abs(step) + step, images.shape[axis])
 
 
-def filter_axis(images: Tensor, taps: Sequence[float], axis: int) -> Tensor:
-    """Correlate images with an odd number of `taps` along `axis` (-1 or -2)."""
+def filter_axis(
+    images: Tensor, taps: Sequence[float], axis: int, border: str = "reflect"
+) -> Tensor:
+    """Correlate images with an odd number of `taps` along `axis` (-1 or -2).
+
+    The `border` is "reflect", as is OpenCV's default, or "replicate".
+    """
     kernel = _upload_taps(tuple(taps), images.shape[1], axis, images.device)
-    return F.conv2d(_pad(images, len(taps) // 2, axis), kernel, groups=len(kernel))
+    radius = len(taps) // 2
+    padded = _pad(images, radius, axis, border if radius < images.shape[axis] else "replicate")
+    return F.conv2d(padded, kernel, groups=len(kernel))
 
 
 @lru_cache(64)
@@ -139,7 +147,7 @@ def gaussian_blur(images: Tensor, sigmas: Sequence[float]) -> Tensor:
     if len(set(sigmas)) > 1:
         parts = zip(images.split(1), sigmas, strict=True)
         return torch.cat([gaussian_blur(image, [sigma]) for image, sigma in parts])
-    taps = cv2.getGaussianKernel(2 * math.ceil(3 * sigmas[0]) + 1, sigmas[0]).ravel().tolist()
+    taps = cv2.getGaussianKernel(round(8 * sigmas[0] + 1) | 1, sigmas[0]).ravel().tolist()
     return filter_axis(filter_axis(images, taps, -1), taps, -2)
 
 
@@ -175,6 +183,11 @@ def mix_channels(images: Tensor, matrix: Sequence[Sequence[float]]) -> Tensor:
     return torch.stack([r * red + g * green + b * blue for r, g, b in matrix], 1)
 
 
-def _pad(images: Tensor, count: int, axis: int) -> Tensor:
+def to_gray(images: Tensor) -> Tensor:
+    """Convert RGB images to `(B, 1, h, w)` whole gray levels."""
+    return mix_channels(images, RGB_TO_OPPONENT[:1].tolist()).round_()
+
+
+def _pad(images: Tensor, count: int, axis: int, border: str = "replicate") -> Tensor:
     padding = (count, count, 0, 0) if axis == -1 else (0, 0, count, count)
-    return F.pad(images, padding, mode="replicate")
+    return F.pad(images, padding, mode=border)

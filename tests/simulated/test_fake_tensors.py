@@ -14,8 +14,9 @@ from torchvision.models.optical_flow import raft_large
 
 from omni.cli.doctor.workload import make_batch, make_field
 from omni.config import load_config
+from omni.field.model.encodings import _frequencies
 from omni.field.training.objective import compute_losses
-from omni.geometry.coords import processing_size
+from omni.geometry.coords import _cached_tensor, processing_size
 from omni.preprocess.flow.raft import GPU_BATCH_PAIRS
 from omni.preprocess.flow.raft_inference import choose_input_size
 from omni.preprocess.pretrained.raft import FlowNetwork
@@ -41,6 +42,12 @@ class Recorder(TorchDispatchMode):
         return func(*args, **(kwargs or {}))
 
 
+def clear_cached_tensors():
+    """Keep fake tensors apart from those of the other tests."""
+    _frequencies.cache_clear()
+    _cached_tensor.cache_clear()
+
+
 @contextmanager
 def make_fake(module, device, autocast=False):
     """Replace the tensors of a module by fake ones, and yield `Recorder.inputs`."""
@@ -52,9 +59,11 @@ def make_fake(module, device, autocast=False):
                         fake = torch.empty(real.shape, dtype=real.dtype, device=device)
                         tensors[name] = fake.requires_grad_(real.requires_grad)
         torch.set_autocast_enabled("cuda", autocast)  # `torch.autocast` asks for a driver
+        clear_cached_tensors()
         try:
             yield recorder.inputs
         finally:
+            clear_cached_tensors()
             torch.set_autocast_enabled("cuda", False)
 
 
