@@ -1,4 +1,4 @@
-"""Decide whether a point is visible. Every tracker, predictor and edit does so through this module.
+"""The rules of visibility that all trackers share, and that apply after a tracker's own judgment.
 
 The rules apply in this order:
 
@@ -9,6 +9,8 @@ The rules apply in this order:
    query. It is then not visible and has a large sigma. Its confidence is 0 although its visibility
    is not, because it may well be in view somewhere else.
 4. Manual edits override all of this.
+
+Dense tracks interpolate the results of the rules 1 to 3 between their nodes.
 
 Shapes: N queries, T frames, M times, S keypoints. Queries are (t, y, x) in original pixels.
 """
