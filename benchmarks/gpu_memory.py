@@ -104,6 +104,8 @@ def count_bytes() -> Iterator[Meter]:
     meter = Meter()
     with (
         devices.simulated(),
+        # Boolean masks have no values either, so they count as selecting everything.
+        _config.patch(meta_nonzero_assume_all_nonzero=True),
         patch.object(devices, "execute", meter.execute),
         patch.object(torch.nn.functional, "scaled_dot_product_attention", _attend),
     ):
@@ -210,8 +212,7 @@ def measure_preset(config: Config, num_frames: int, video_size: Size) -> dict[st
 def measure_tracker(name: str, num_frames: int, num_queries: int) -> int:
     """Return the peak bytes of one call of a trained tracker, with its weights."""
     video = np.zeros((num_frames, *TRACKER_FRAME_SIZE, 3), np.uint8)
-    # Boolean masks have no values either, so they count as selecting everything.
-    with _config.patch(meta_nonzero_assume_all_nonzero=True), count_bytes() as meter:
+    with count_bytes() as meter:
         NamedTracker(name, DEVICE)(video, np.ones((num_queries, 3), np.float32))
     return meter.peak
 

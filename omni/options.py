@@ -27,7 +27,7 @@ PRESETS_HELP = (
 )
 
 # Options that mean the same in every command.
-Previews = Annotated[
+NoPreviews = Annotated[
     bool,
     arg(
         help="Skip the preview videos and the preliminary tracks, which saves about 0.3 s per "

@@ -27,8 +27,8 @@ from omni.preprocess.flow.dis import DisFlow, SearchFlow
 from omni.preprocess.flow.foreground import ForegroundFlow
 from omni.preprocess.flow.pairs import schedule_pairs
 from omni.preprocess.flow.provider import FLOW_BYTES_PER_PIXEL, FlowProvider
-from omni.preprocess.flow.raft import RaftFlow
-from omni.preprocess.flow.registry import can_reuse_flow, resolve_provider
+from omni.preprocess.flow.raft import GPU_BATCH_PAIRS, RaftFlow
+from omni.preprocess.flow.registry import can_reuse_flow, resolve_provider, settle_provider
 from omni.preprocess.objects.stage import segmentation_weights
 from omni.preprocess.pretrained.weights import Weights, published_name
 from omni.preprocess.sensor_pattern import enhance_video, has_fixed_layer
@@ -75,7 +75,7 @@ class Job:
         config: Settings of the run.
         labels: Given masks; see `prepare`.
         progress: Whether to show progress bars.
-        cluster: Cluster that estimates the flow, if any.
+        cluster: Connected cluster that estimates the flow, if any.
         region: Processed region of the video.
         size: Processing size (h, w).
         flow_size: (h, w) at which flow is computed.
@@ -95,10 +95,10 @@ class Job:
         config: Config,
         labels: Labels | None,
         progress: bool,
+        cluster: Cluster | None = None,
     ):
         self.source, self.store, self.config, self.labels = source, store, config, labels
-        self.progress = progress
-        self.cluster: Cluster | None = None
+        self.progress, self.cluster = progress, cluster
         self.region = source.region(config.data.resolution)
         self.size = self.region.size
         flow_region = source.region(config.flow.resolution or config.data.resolution)
@@ -142,7 +142,13 @@ class Job:
         return self._load_provider()
 
     def _load_provider(self) -> FlowProvider:
-        return resolve_provider(self.config.flow, self.device)
+        if self.cluster is None:
+            return resolve_provider(self.config.flow, self.device)
+        flow = settle_provider(self.config.flow, self.cluster.has_gpus)
+        provider = resolve_provider(flow, self.device)
+        if isinstance(provider, RaftFlow) and self.cluster.has_gpus:
+            provider.batch = GPU_BATCH_PAIRS
+        return provider
 
     def list_flow_sizes(self) -> list[tuple[int, int]]:
         """List the frame sizes that flow is computed from: `flow_size`, and RAFT's if larger."""
@@ -348,11 +354,13 @@ class CutoutJob(Job):
             descriptors=DescriptorConfig(provider="none"),
             objects=ObjectConfig(provider="none"),
         )
-        self._parent_provider = parent.provider
+        # A cutout is too little work to wait in a queue.
+        cluster = None if parent.cluster and parent.cluster.queued else parent.cluster
+        self._parent_provider = parent.provider if cluster is parent.cluster else None
+        if cluster is None and self._parent_provider is None:  # it may not be the video's choice
+            config = replace(config, flow=settle_provider(config.flow, parent.device != "cpu"))
         with _hide_info_messages():  # every cutout would announce the same networks again
-            super().__init__(video, Store.create(folder), config, None, parent.progress)
-        if parent.cluster and not parent.cluster.queued:  # too little work to wait in a queue
-            self.cluster = parent.cluster
+            super().__init__(video, Store.create(folder), config, None, parent.progress, cluster)
 
     @cached_property
     def enhanced_source(self) -> VideoSource:

@@ -23,7 +23,10 @@ RUN_FILE = re.compile(
 )
 ENTRY_POINT_GROUPS = {"omni.tracks", "omni.flow", "omni.trackers"}
 FLAGS = {
-    name: {"help", *(option.flag.removeprefix("--") for option in list_options(command).values())}
+    name: {
+        "help",
+        *(re.sub("^--(no-)?", "", option.flag) for option in list_options(command).values()),
+    }
     for name, command in find_commands().items()
 }
 

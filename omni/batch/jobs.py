@@ -137,9 +137,7 @@ class Batch:
             return self.token  # A benchmark has its own cache and lists only missing clips.
         threads = ("threads=", "flow.workers=")
         settings = [text for text in self.overrides if not text.startswith(threads)]
-        return digest(
-            self.command, asdict(clip), self._config_text, settings, self.tracker, self.previews
-        )
+        return digest(self.command, asdict(clip), self._config_text, settings, self.tracker)
 
     @cached_property
     def _config_text(self) -> str | None:

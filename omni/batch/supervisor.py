@@ -12,13 +12,10 @@ from pathlib import Path
 from omni.batch.jobs import Batch, read_batch, read_outcomes, run_worker
 from omni.cluster.api import Cluster
 from omni.config import load_config
-from omni.errors import OmniError
-from omni.runtime.device import choose_device
 from omni.runtime.executor import QUEUE_CHECK_SECONDS, JobExecutor, LostJobError
 from omni.runtime.progress import progress_bar
 from omni.runtime.tasks import TaskGroup
 from omni.storage.layout import RunPaths
-from omni.storage.settings import resolve_settings
 
 __all__ = ["run_batch"]
 
@@ -44,8 +41,8 @@ def run_batch(runs: Path, cluster: Cluster | None = None) -> None:
     """
     runs, cluster = Path(runs), cluster or Cluster()
     batch = read_batch(runs)
-    _prefetch_weights(batch)
     cluster.connect(runs, _read_device(batch), max_jobs=len(batch.clips))
+    _prefetch_weights(batch, cluster.has_gpus)
     with cluster.open_executor() as executor:
         _supervise_workers(executor, runs, batch)
 
@@ -87,7 +84,7 @@ def _read_device(batch: Batch) -> str:
     return load_config(batch.config or "", batch.overrides).device
 
 
-def _prefetch_weights(batch: Batch) -> None:
+def _prefetch_weights(batch: Batch, on_gpu: bool) -> None:
     """Download descriptor, segmentation and default flow weights if the batch has new clips.
 
     Workers log to files, where the user would see neither the download nor the offline warning.
@@ -102,12 +99,8 @@ def _prefetch_weights(batch: Batch) -> None:
     folder = next((run for run in waiting if not RunPaths(run).manifest.is_file()), None)
     if folder is None or batch.command not in ("track", "optimize"):  # others ignore `config`
         return
-    try:
-        config = resolve_settings(folder, batch.config, batch.overrides)
-    except OmniError:  # the settings may name a device that only the workers have
-        return
-    flow_weights(
-        config.flow, choose_device("auto").type if config.device == "auto" else config.device
-    )
+    # The presets of both devices need the same networks, and choosing one would occupy a GPU.
+    config = load_config(batch.config or "", batch.overrides)
+    flow_weights(config.flow, on_gpu)
     descriptor_weights(config.descriptors)
     segmentation_weights(config.objects)

@@ -7,7 +7,7 @@ from typing import Annotated, Literal
 from tyro.conf import arg
 
 from omni.errors import OmniError, reject_options
-from omni.options import ClusterOptions, ConfigSource, OptionalOutput, Overrides, Previews
+from omni.options import ClusterOptions, ConfigSource, NoPreviews, OptionalOutput, Overrides
 
 __all__ = ["batch"]
 
@@ -19,7 +19,7 @@ def batch(
     out: Annotated[OptionalOutput, arg(metavar="RUNS")] = None,
     command: Literal["track", "optimize"] | None = None,
     tracker: Annotated[str | None, arg(metavar="NAME|MODULE:FUNCTION")] = None,
-    previews: Previews = True,
+    no_previews: NoPreviews = False,
     cluster: ClusterOptions,
     keep: Literal["tracks", "all"] | None = None,
     retries: int | None = None,
@@ -67,7 +67,7 @@ def batch(
             out=out,
             command=command,
             tracker=tracker,
-            no_previews=not previews,
+            no_previews=no_previews,
             **vars(cluster),
             keep=keep,
             retries=retries,
@@ -86,7 +86,7 @@ def batch(
         config=config,
         overrides=list(overrides),
         tracker=tracker,
-        previews=previews,
+        previews=not no_previews,
         keep=keep or "all",
         retries=1 if retries is None else retries,
     )

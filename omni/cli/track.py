@@ -13,9 +13,9 @@ from omni.options import (
     FrameNumbers,
     FrameRange,
     FrameSize,
+    NoPreviews,
     OptionalOutput,
     Overrides,
-    Previews,
     QueryOptions,
     RunFolder,
     RunOptions,
@@ -88,7 +88,7 @@ def optimize(
     queries: QueryOptions,
     tracker: Annotated[str | None, arg(metavar="NAME|MODULE:FUNCTION")] = None,
     refit_with_edits: bool = False,
-    previews: Previews = True,
+    no_previews: NoPreviews = False,
     matches: MatchesOptions,
     dense: DenseOptions,
     cluster: ClusterOptions,
@@ -138,7 +138,7 @@ def optimize(
         tracker=tracker,
         queries=queries.select(),
         refit=refit_with_edits,
-        previews=None if previews else False,
+        previews=False if no_previews else None,
         cluster=machines,
         dense=dense.dense and pixels,
     )
@@ -161,7 +161,7 @@ def track(
     out: NewRunFolder = None,
     inputs: RunOptions,
     queries: QueryOptions,
-    previews: Previews = True,
+    no_previews: NoPreviews = False,
 ) -> None:
     """Track points faster by chaining optical flow, without fitting.
 
@@ -181,7 +181,7 @@ def track(
         run=out,
         **inputs.to_arguments(),
         queries=queries.select(),
-        previews=None if previews else False,
+        previews=False if no_previews else None,
     )
     warn_if_outdated(run)
     print(run.paths.chains)

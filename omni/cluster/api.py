@@ -61,6 +61,7 @@ class Cluster:
         gpus, memory = self.gpus_per_job, self.memory_per_job
         self._resources = Resources(gpus, self.cpus_per_job, memory, self.time, self.partition)
         self._connected: tuple[Path, str, int] | None = None
+        self._has_gpus = False
         if self.engine not in get_args(Engine):
             raise OmniError(f"invalid --engine {self.engine}: use local, ray or slurm")
         if not isinstance(self.jobs, int) or self.jobs < 0:
@@ -82,6 +83,11 @@ class Cluster:
     def queued(self) -> bool:
         """Whether each task waits in a scheduler's queue, so that only long ones pay off."""
         return self.engine == "slurm"
+
+    @property
+    def has_gpus(self) -> bool:
+        """Whether its jobs get a GPU, after `connect`."""
+        return self._has_gpus
 
     def connect(self, folder: Path, device: str, max_jobs: int = 0) -> None:
         """Contact the cluster, and choose the number of jobs and the resources of each.
@@ -116,6 +122,7 @@ class Cluster:
         gpu_count = torch.cuda.device_count() if torch.cuda.is_available() else 0
         gpus = assign_gpus(device, self.jobs, cpu_jobs, gpu_count, visible)[: max_jobs or None]
         threads = self.cpus_per_job or max(1, cores // len(gpus))
+        self._has_gpus = any(gpus) or device not in ("auto", "cpu")
         return lambda gpu: ProcessExecutor(gpus, threads)
 
     def _plan_ray(self, folder: Path, device: str, max_jobs: int) -> _ExecutorFactory:
@@ -125,6 +132,7 @@ class Cluster:
         limit = _apply_limit(self.jobs, max_jobs)
         request, slots = connect_ray(self.address, self._resources, device, limit)
         jobs = limit if self.jobs else slots  # a cluster may grow to run the jobs asked for
+        self._has_gpus = bool(request["GPU"])
         return lambda gpu: RayExecutor(jobs, request if gpu else request | {"GPU": 0}, folder)
 
     def _plan_slurm(self, folder: Path, device: str, max_jobs: int) -> _ExecutorFactory:
@@ -134,6 +142,7 @@ class Cluster:
         jobs = _apply_limit(self.jobs or SLURM_DEFAULT_JOBS, max_jobs)
         with_gpu = plan_slurm_jobs(jobs, self._resources, device)
         without_gpu = with_gpu | {"slurm_gres": None}
+        self._has_gpus = bool(with_gpu["slurm_gres"])
         return lambda gpu: SlurmExecutor(jobs, with_gpu if gpu else without_gpu, folder)
 
 

@@ -17,6 +17,7 @@ from scipy.spatial import ConvexHull
 from torch import Tensor
 
 from omni.correspondences.interface import estimate_inlier_probability
+from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.geometry.coords import tolerance_scale
 from omni.tracking.interface import TrackEstimate
 
@@ -28,18 +29,18 @@ BLUR_SIGMA_PX = 1.5
 MIN_GRADIENT = 1.0
 """Gradient above which a color channel has texture, in gray levels per pixel of that size."""
 
-REACH_PX = 3.0
-"""Distance up to which texture determines the motion around it."""
+WINDOW_RADIUS_PX = 4
+"""Radius over which the squared gradient is averaged, so that no peak of the noise counts."""
 
 MAX_RELATIVE_ERROR = 0.5
 """Limit on sigma as a fraction of the displacement, at which rest lies within two sigmas."""
 
 
 class TextureHulls:
-    """The convex hulls of the texture in `(T, h, w, 3)` uint8 frames, computed on first use."""
+    """The convex hull of the texture in each frame of a video, computed on first use."""
 
-    def __init__(self, frames: np.ndarray):
-        self._find_edges = cache(lambda t: _find_edges(frames[t]))
+    def __init__(self, scene: SceneAnalysis):
+        self._find_edges = cache(lambda t: _find_edges(scene.store.frames[t], scene.overlay))
 
     def measure_distance(self, frames: np.ndarray, xy: np.ndarray) -> np.ndarray:
         """Return how far (N,) points (N, 2) of frames (N,) lie outside, in radii of the hull."""
@@ -72,15 +73,18 @@ def add_extrapolation_error(
     )
 
 
-def _find_edges(frame: np.ndarray) -> np.ndarray:
+def _find_edges(frame: np.ndarray, overlay: np.ndarray) -> np.ndarray:
     """Return the lines (3, E) around a frame's texture, which are 1 at one radius outside."""
     scale = tolerance_scale(frame.shape[:2])
     smooth = cv2.GaussianBlur(frame.astype(np.float32), (0, 0), BLUR_SIGMA_PX * scale)
     dx, dy = (cv2.Sobel(smooth, -1, *axes, scale=scale / 8) for axes in ((1, 0), (0, 1)))
-    textured = ~cv2.inRange(dx * dx + dy * dy, np.zeros(3), np.full(3, MIN_GRADIENT**2))
+    energy, window = dx * dx + dy * dy, (2 * round(WINDOW_RADIUS_PX * scale) + 1,) * 2
+    # The edge of a bar or a logo says nothing about the scene.
+    energy[cv2.dilate(overlay.astype(np.uint8), np.ones(window, np.uint8), iterations=2) > 0] = 0
+    textured = ~cv2.inRange(cv2.blur(energy, window), np.zeros(3), np.full(3, MIN_GRADIENT**2))
     if not textured.any():
         return np.array([[0], [0], [np.inf]])
     outlines = cv2.findContours(textured, cv2.RETR_EXTERNAL, cv2.CHAIN_APPROX_SIMPLE)[0]
-    reach = REACH_PX * scale * np.array([(1, 1), (1, -1), (-1, 1), (-1, -1)])
-    hull = ConvexHull((cv2.convexHull(np.concatenate(outlines)) + 0.5 + reach).reshape(-1, 2))
+    corners = cv2.convexHull(np.concatenate(outlines)) + np.array([(0, 0), (0, 1), (1, 0), (1, 1)])
+    hull = ConvexHull(corners.reshape(-1, 2))
     return hull.equations.T / np.sqrt(hull.volume / np.pi)

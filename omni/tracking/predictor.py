@@ -110,7 +110,7 @@ class TrackPredictor:
         self.tracker, self.rules, self.store = tracker, rules, rules.scene.store
         self._chunker, self.output_guard = AdaptiveChunker(chunk, tracker.device), output_guard
         self._batch_size, self.refiner = chunk, refiner
-        self._hulls = TextureHulls(self.store.frames)
+        self._hulls = TextureHulls(rules.scene)
 
     @property
     def chunk(self) -> int:

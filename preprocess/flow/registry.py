@@ -2,6 +2,7 @@
 
 import logging
 import re
+from dataclasses import replace
 from importlib.metadata import entry_points
 from pathlib import Path
 
@@ -20,7 +21,14 @@ from omni.preprocess.pretrained.weights import (
     weights_digest,
 )
 
-__all__ = ["ENTRY_POINTS", "can_reuse_flow", "flow_weights", "resolve_provider", "wants_raft"]
+__all__ = [
+    "ENTRY_POINTS",
+    "can_reuse_flow",
+    "flow_weights",
+    "resolve_provider",
+    "settle_provider",
+    "wants_raft",
+]
 
 logger = logging.getLogger(__name__)
 
@@ -54,10 +62,11 @@ def resolve_provider(config: FlowConfig, device: str) -> FlowProvider:
     if config.provider not in (*_CLASSICAL, *_WITH_RAFT):
         return _load_plugin(config, device)
     workers = worker_count(config.workers)
-    weights = flow_weights(config, device)
+    weights = flow_weights(config, device != "cpu")
     if weights is None:
         _reject_unused_weights(config)
-        if config.provider == "auto" and device == "cpu" and _tunes_raft(config):
+        tunes_raft = (config.raft, config.updates) != (FlowConfig.raft, FlowConfig.updates)
+        if config.provider == "auto" and device == "cpu" and tunes_raft:
             raise OmniError(
                 "flow.raft and flow.updates have no effect because flow.provider=auto uses DIS on "
                 "a CPU: set flow.provider=raft to use RAFT"
@@ -86,7 +95,7 @@ def can_reuse_flow(config: FlowConfig, name: str) -> bool:
     auto = config.provider == "auto"
     stored = _RAFT_NAME.match(name)
     if stored is None:
-        return auto and name == DisFlow.name and not config.weights and not _tunes_raft(config)
+        return auto and name == DisFlow.name and not config.weights
     if stored.group("updates", "resolution") != (f"{config.updates}", f"{config.raft_resolution}"):
         return False
     if not config.weights:
@@ -115,21 +124,24 @@ def wants_raft(config: FlowConfig, on_gpu: bool) -> bool:
     )
 
 
-def flow_weights(config: FlowConfig, device: str) -> Weights | None:
+def flow_weights(config: FlowConfig, on_gpu: bool) -> Weights | None:
     """Return RAFT's weights, downloading them if necessary, or None if another method is used.
 
     Raises:
         OmniError: They were explicitly requested, and are unavailable or invalid.
     """
-    if not wants_raft(config, device != "cpu"):
+    if not wants_raft(config, on_gpu):
         return None
     if config.weights:
         return find_weights(detect_network(Path(config.weights)), config.weights)
     return (optional_weights if config.provider == "auto" else find_weights)(f"raft-{config.raft}")
 
 
-def _tunes_raft(config: FlowConfig) -> bool:
-    return (config.raft, config.updates) != (FlowConfig.raft, FlowConfig.updates)
+def settle_provider(config: FlowConfig, on_gpu: bool) -> FlowConfig:
+    """Replace `auto` by its choice for a kind of device, which may be that of another machine."""
+    if config.provider != "auto":
+        return config
+    return replace(config, provider="raft" if flow_weights(config, on_gpu) else "dis")
 
 
 def _load_plugin(config: FlowConfig, device: str) -> FlowProvider:

@@ -13,7 +13,7 @@ from omni.pipeline.outputs.exports import export
 from omni.pipeline.outputs.keys import has_tracks, record_tracks
 from omni.pipeline.run import Run
 from omni.runtime.files import remove
-from omni.storage.options import DensePixels
+from omni.storage.options import DensePixels, SavedOptions
 from omni.storage.report import read_output_key
 from omni.storage.stage import DENSE, MASKS, PREVIEWS, TRACKS, Stage
 from omni.storage.store import Store
@@ -71,7 +71,8 @@ def check_dense(pixels: DensePixels, inputs: Inputs) -> None:
 def warn_if_outdated(run: Run) -> None:
     """Warn about the outputs of `omni optimize` whose inputs or settings have changed since."""
     files = (run.paths.tracks, TRACKS, ""), (run.folder / DENSE_NAME, DENSE, " --dense")
-    for path, stage, option in (*files, (run.paths.color_video, PREVIEWS, "")):
+    reset = " --reset previews" * (not SavedOptions.read(run.folder).previews)
+    for path, stage, option in (*files, (run.paths.color_video, PREVIEWS, reset)):
         key = read_output_key(path)
         if key and not key.startswith(stage.key(run.store.keys, run.config)):
             log.warning(

@@ -43,10 +43,9 @@ class Preprocessing:
         self._pending = set[str]()
         if inputs.video is not None:
             store = Store.create(inputs.folder)
-            self._job = Job(inputs.video, store, inputs.config, inputs.masks, progress=True)
             if cluster:
                 cluster.connect(store.run, inputs.config.device)
-                self._job.cluster = cluster
+            self._job = Job(inputs.video, store, inputs.config, inputs.masks, True, cluster)
             self._pending = self._job.check_resources() - (set() if cutouts else {"cutouts"})
         self.work = _list_work(self._pending, outputs, RunPaths(inputs.folder).checkpoint.is_file())
 

@@ -246,7 +246,7 @@ def test_each_gpu_gets_one_worker_that_keeps_it_after_a_crash(runs, monkeypatch)
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "4,6")
     monkeypatch.setattr(torch.cuda, "is_available", lambda: True)
     monkeypatch.setattr(torch.cuda, "device_count", lambda: 2)
-    monkeypatch.setattr(supervisor, "_prefetch_weights", lambda batch: None)
+    monkeypatch.setattr(supervisor, "_prefetch_weights", lambda *_: None)
     monkeypatch.setattr(supervisor, "run_worker", record_gpu_and_crash_once)
     run_batch(runs)
     starts = {path.name: len(path.read_text()) for path in runs.glob("gpu-*")}

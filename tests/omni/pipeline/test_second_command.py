@@ -76,7 +76,7 @@ def moved_project(first, tmp_path, monkeypatch):
 def test_the_examples_cover_every_option_that_determines_a_result():
     exempt = {"video", "out", "reset", *(field.name for field in fields(ClusterOptions))}
     flags = {option.flag for name, option in list_options(optimize).items() if name not in exempt}
-    assert flags <= set(" ".join((EXAMPLES | IMPORTS).values()).replace("--no-", "--").split())
+    assert flags <= set(" ".join((EXAMPLES | IMPORTS).values()).split())
 
 
 @pytest.mark.parametrize("name", EXAMPLES)

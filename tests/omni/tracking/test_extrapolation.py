@@ -5,22 +5,26 @@ import pytest
 from footage import pan
 
 import omni
+from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.geometry.coords import pixel_centers
 from omni.tracking.extrapolation import TextureHulls
 
 
-def add_noise(frames):
-    noise = np.random.default_rng(0).normal(0, 1, frames.shape)
+def add_noise(frames, sigma):
+    noise = np.random.default_rng(0).normal(0, sigma, frames.shape)
     return np.rint(frames + noise).clip(0, 255).astype(np.uint8)
 
 
-def test_a_plain_backdrop_is_right_or_unsure_and_its_object_is_sure(tmp_path):
+@pytest.mark.parametrize(("noise", "bars"), [(1, 0), (4, 0), (1, 8)])
+def test_a_plain_backdrop_is_right_or_unsure_and_its_object_is_sure(tmp_path, noise, bars):
     frames = np.full((4, 96, 128, 3), (60.0, 180, 70))
     for t, frame in enumerate(frames):
         frame[32:64, 20 + 4 * t : 52 + 4 * t] = pan(1)[0, :32, :32, None]
-    queries = [(0, 48, 36), (0, 10, 40), (0, 48, 100), (0, 85, 80)]
+    frames = add_noise(frames, noise)
+    frames[:, :bars] = frames[:, 96 - bars :] = 0
+    queries = [(0, 48, 36), (0, 12, 40), (0, 48, 100), (0, 85, 80)]
     run = omni.track(
-        add_noise(frames), tmp_path, "draft", ["data.resolution=0"], queries=queries, previews=False
+        frames, tmp_path, "draft", ["data.resolution=0"], queries=queries, previews=False
     )
     tracks = omni.Tracks.load(run.paths.chains)
     moved, sigma = tracks.tracks[:, -1] - tracks.tracks[:, 0], tracks.sigma[:, -1]
@@ -29,8 +33,12 @@ def test_a_plain_backdrop_is_right_or_unsure_and_its_object_is_sure(tmp_path):
 
 
 @pytest.mark.parametrize("contrast", [1, 0.3])
-def test_neither_texture_nor_a_plain_object_on_it_is_extrapolated(contrast):
-    frames = contrast * pan(1)[..., None].repeat(3, -1)
+def test_neither_texture_nor_a_plain_object_on_it_is_extrapolated(write_store, tmp_path, contrast):
+    frames = contrast * pan(2)[..., None].repeat(3, -1)
     frames[0, 20:70, 30:100] = 200
-    xy = pixel_centers(frames.shape[1:3]).reshape(-1, 2)
-    assert not TextureHulls(add_noise(frames)).measure_distance(np.zeros(len(xy), int), xy).any()
+    xy = pixel_centers(frames.shape[1:3])
+    flows = dict.fromkeys([(0, 1), (1, 0)], 0 * xy)
+    hulls = TextureHulls(
+        SceneAnalysis(write_store(tmp_path, add_noise(frames, 1), [*flows], flows))
+    )
+    assert hulls.measure_distance(np.zeros(xy.size // 2, int), xy.reshape(-1, 2)).max() == 0
