@@ -13,7 +13,7 @@ import torch
 from omni.field.model.bijection import Bijection
 from omni.field.model.field import OCCUPANCY_CELL_PX
 from omni.field.model.volume import DENSITY_GAIN, VoxelGrid
-from omni.field.training.initialization.depth_maps import DepthTracks
+from omni.field.training.initialization.depth_maps import MAX_POINTS, DepthTracks
 from omni.geometry.coords import make_coarse_grid, pixel_centers, remap_image, tolerance_scale
 
 __all__ = ["find_occupied_knots", "fuse_depth_maps"]
@@ -29,9 +29,6 @@ MAX_VOXELS_PER_PIXEL = 16
 
 GRID_SPACING_VOXELS = 8
 """Spacing of the voxels at which the motion is evaluated exactly."""
-
-MAX_POINTS = 2**18
-"""Number of such points that are mapped at once."""
 
 OPACITY_RANGE = (0.01, 0.98)
 """Bounds on the initial opacity, within which it still receives a gradient."""
