@@ -169,7 +169,12 @@ INSTANCES = {
 NEED_WEIGHTS = {"find_points": "dinov2", "save_points": "dinov2", "segment_video": "sam2"}
 """Calls that fail without these weights, which must leave the state unchanged too."""
 
-ONLY_CALLED_BY_STAGES = {"Cluster.connect", "Cluster.open_executor", "Cluster.queued"}
+ONLY_CALLED_BY_STAGES = {
+    "Cluster.connect",
+    "Cluster.has_gpus",
+    "Cluster.open_executor",
+    "Cluster.queued",
+}
 
 POSITIONS = {
     "track_points": lambda tracks: tracks.tracks[0],

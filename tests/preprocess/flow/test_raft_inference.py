@@ -188,7 +188,7 @@ def test_unused_weights_are_rejected(weights, provider):
 
 
 def test_raft_settings_are_rejected_where_auto_selects_dis():
-    with pytest.raises(OmniError, match="DIS: set flow.provider=raft"):
+    with pytest.raises(OmniError, match="DIS on a CPU: set flow.provider=raft"):
         resolve_provider(FlowConfig(raft="small"), "cpu")
 
 
