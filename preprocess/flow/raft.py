@@ -41,6 +41,7 @@ from omni.preprocess.flow.tensors import download, median_filter, resize_flow, u
 from omni.preprocess.flow.variational import compute_noise_factor
 from omni.runtime.device import release_device_memory
 from omni.runtime.memory import is_out_of_memory
+from omni.runtime.threads import chunk_slices
 
 __all__ = ["Network", "RaftFlow"]
 
@@ -53,8 +54,12 @@ because RAFT hardly departs from the flow of a warp, and so cannot correct its g
 DISTANT_QUANTILE = 0.99
 """Quantile of the initial flow that is compared, because its maximum is usually an outlier."""
 
-GPU_BATCH_PAIRS = 8
-"""Initial batch size on a GPU, which is halved whenever memory runs out."""
+GPU_BATCH_PAIRS = 16
+"""Initial batch size on a GPU, which is halved whenever memory runs out. The refinement of a batch
+costs the host thousands of kernel launches, whatever its size."""
+
+NETWORK_BATCH_PAIRS = 8
+"""Number of these pairs that RAFT sees at once, because its correlation pyramids are large."""
 
 
 class Network(Protocol):
@@ -199,8 +204,9 @@ class RaftFlow:
         for rows in distant:
             targets[rows] = warp(targets[rows], start[rows], "bicubic").clamp(0, 255)
             start[rows] = 0
-        predicted = self.network.predict(sources, targets, start, [pair.keys for pair in pairs])
-        flow = resize_flow(predicted, (height, width))
+        keys, parts = [pair.keys for pair in pairs], chunk_slices(len(pairs), NETWORK_BATCH_PAIRS)
+        predicted = [self.network.predict(sources[k], targets[k], start[k], keys[k]) for k in parts]
+        flow = resize_flow(torch.cat(predicted), (height, width))
         for rows in distant:
             flow[rows] += warp(initial[rows], flow[rows])
         if self.refines_on_host:

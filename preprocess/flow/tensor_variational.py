@@ -212,8 +212,8 @@ def _relax(
         values.split(1, 1) for values in (solution, goal, -coupling * inverse)
     )
     for rate in rates * sweeps:
-        goal.copy_(rhs)
-        for weight, neighbor in zip(couplings, neighbors, strict=True):
+        torch.addcmul(rhs, couplings[0], neighbors[0], out=goal)
+        for weight, neighbor in zip(couplings[1:], neighbors[1:], strict=True):
             goal.addcmul_(weight, neighbor)
         u.lerp_(goal_u.addcmul_(by_v, v), rate)
         v.lerp_(goal_v.addcmul_(by_u, u), rate)

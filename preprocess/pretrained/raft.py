@@ -66,7 +66,7 @@ class FlowNetwork(nn.Module):
             updates: Number of recurrent updates, at least 1.
         """
         raft, update = self.raft, self.raft.update_block
-        raft.corr_block.corr_pyramid = []  # free the previous pyramid before building the next
+        raft.corr_block.corr_pyramid = []  # a call that ran out of memory leaves one behind
         with torch.autocast(context.device.type, enabled=False):  # subpixel peaks need float32
             raft.corr_block.build_pyramid(features1, features2)
         hidden, context = (
@@ -85,6 +85,7 @@ class FlowNetwork(nn.Module):
             for cell in cells:
                 hidden = cell.step(hidden, motion)
             flow = flow + update.flow_head(hidden).float()
+        raft.corr_block.corr_pyramid = []  # the refinement needs its memory
         stride = _FEATURE_STRIDE_PX
         if raft.mask_predictor is None:
             return stride * F.interpolate(

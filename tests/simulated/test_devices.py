@@ -589,7 +589,7 @@ def doctor(monkeypatch, capsys):
     settings = "sampling.num_tracks=100 sampling.color_rays=64 model.bands=2"
     settings += " optim.warm_start_steps=2 optim.steps=2 flow.workers=1"
     monkeypatch.setattr(device_check, "SETTINGS", device_check.SETTINGS + settings.split())
-    sizes = {"CLIP_SIZE": (48, 64), "VIDEO_SIZE": (96, 128), "GPU_BATCH_PAIRS": 1}
+    sizes = {"CLIP_SIZE": (48, 64), "VIDEO_SIZE": (96, 128), "GPU_BATCH_PAIRS": 2}
     monkeypatch.setattr("omni.preprocess.pretrained.sam2.GPU_INPUT_SIDE_PX", 256)
     for name, value in (sizes | {"CLIP_FRAMES": 4, "WINDOW_FRAMES": 3, "TIMED_STEPS": 1}).items():
         monkeypatch.setattr(device_check, name, value)

@@ -17,7 +17,7 @@ from omni.config import load_config
 from omni.field.model.encodings import _frequencies
 from omni.field.training.objective import compute_losses
 from omni.geometry.coords import _cached_tensor, processing_size
-from omni.preprocess.flow.raft import GPU_BATCH_PAIRS
+from omni.preprocess.flow.raft import NETWORK_BATCH_PAIRS
 from omni.preprocess.flow.raft_inference import choose_input_size
 from omni.preprocess.pretrained.raft import FlowNetwork
 
@@ -73,10 +73,10 @@ def test_raft_keeps_large_batches_from_cudnn(video_size):
     size = [-(-side // 8) * 8 for side in size]
     network = FlowNetwork(raft_large().state_dict(), CONFIG.flow.raft).eval()
     with make_fake(network, CUDA, autocast=True) as inputs, torch.no_grad():
-        images = torch.empty(GPU_BATCH_PAIRS, 3, *size, device=CUDA)
+        images = torch.empty(NETWORK_BATCH_PAIRS, 3, *size, device=CUDA)
         features, context = network.encode(images), network.encode_context(images)
         flow = network(features, features, context, None, CONFIG.flow.updates)
-    assert flow.shape == (GPU_BATCH_PAIRS, 2, *size) and flow.dtype == torch.float32
+    assert flow.shape == (NETWORK_BATCH_PAIRS, 2, *size) and flow.dtype == torch.float32
     assert {tensor.dtype for tensor in inputs["convolution"]} == {torch.float16}
     assert "cudnn_grid_sampler" not in inputs
     assert all(len(t) > 2**16 and t.dtype == torch.float32 for t in inputs["grid_sampler_2d"])

@@ -242,7 +242,7 @@ def _check_flow(config: FlowConfig, device: torch.device) -> Iterator[Finding]:
         _require_weights(f"raft-{config.raft}")
     _reset_peak_memory(device)
     size = processing_size(VIDEO_SIZE, config.raft_resolution)
-    video, flows, seconds = render_example(2 * GPU_BATCH_PAIRS, size), [], []
+    video, flows, seconds = render_example(GPU_BATCH_PAIRS, size), [], []
     pairs: list[ImagePair] = [(first, second, None) for first, second in pairwise(video)]
     pairs.append((video[0], video[1], np.ones((*size, 2), np.float32)))
     for name in (str(device), "cpu"):

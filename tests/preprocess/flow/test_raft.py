@@ -109,7 +109,8 @@ def test_a_blurred_motion_boundary_is_restored(make_provider):
     assert before.mean() > 0.4 and after.mean() < 0.05
 
 
-def test_pairs_of_a_batch_do_not_affect_each_other(make_provider):
+def test_pairs_of_a_batch_do_not_affect_each_other(make_provider, monkeypatch):
+    monkeypatch.setattr("omni.preprocess.flow.raft.NETWORK_BATCH_PAIRS", 2)
     clean = make_texture((48, 64))
     noisy = np.uint8(np.clip(clean + np.random.default_rng(0).normal(0, 25, clean.shape), 0, 255))
     pairs = [
