@@ -309,7 +309,8 @@ def test_synchronizations_do_not_grow_with_the_pixels(run, source, exact, monkey
     # The colors take a second look in any frame that has a suspect, so keep these frames the same.
     parts = pixels[::7], pixels[::7].repeat(7, 0) if exact else pixels
     few, many = (
-        count_waits(partial(predictor.tracks, part, check_appearance=exact)) for part in parts
+        count_waits(partial(predictor.uncorrected.tracks, part, check_appearance=exact))
+        for part in parts
     )
     assert many == few and many
 
