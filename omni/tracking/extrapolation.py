@@ -81,10 +81,10 @@ def _find_edges(frame: np.ndarray, overlay: np.ndarray) -> np.ndarray:
     energy, window = dx * dx + dy * dy, (2 * round(WINDOW_RADIUS_PX * scale) + 1,) * 2
     # The edge of a bar or a logo says nothing about the scene.
     energy[cv2.dilate(overlay.astype(np.uint8), np.ones(window, np.uint8), iterations=2) > 0] = 0
-    textured = ~cv2.inRange(cv2.blur(energy, window), np.zeros(3), np.full(3, MIN_GRADIENT**2))
-    if not textured.any():
+    plain = cv2.inRange(cv2.blur(energy, window), np.zeros(3), np.full(3, MIN_GRADIENT**2))
+    if plain.all():
         return np.array([[0], [0], [np.inf]])
-    outlines = cv2.findContours(textured, cv2.RETR_EXTERNAL, cv2.CHAIN_APPROX_SIMPLE)[0]
+    outlines = cv2.findContours(255 - plain, cv2.RETR_EXTERNAL, cv2.CHAIN_APPROX_SIMPLE)[0]
     corners = cv2.convexHull(np.concatenate(outlines)) + np.array([(0, 0), (0, 1), (1, 0), (1, 1)])
     hull = ConvexHull(corners.reshape(-1, 2))
     return hull.equations.T / np.sqrt(hull.volume / np.pi)

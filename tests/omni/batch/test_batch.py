@@ -122,6 +122,7 @@ def test_keep_tracks_deletes_intermediate_files(videos, tmp_path):
         "config.yaml",
         "log.txt",
         "manifest.json",
+        "options.json",
         "outcome.json",
         "overlay.mp4",
         "plate.mp4",
