@@ -59,10 +59,16 @@ def test_interrupted_run_resumes_to_identical_tracks(reference, tmp_path, stage,
     assert have_identical_tracks(run, uninterrupted)
 
 
-def test_killed_moved_and_corrupted_run_resumes_to_identical_tracks(reference, tmp_path):
+def test_killed_moved_and_corrupted_run_resumes_to_identical_tracks(
+    reference, tmp_path, monkeypatch
+):
     """Combine changed timestamps, moved folders and one flipped bit in the flow."""
-    clip, uninterrupted, seconds = reference
-    assert kills.kill_once(clip, tmp_path / "a", "fit", 0.5 * seconds["fit"], signal.SIGKILL)[0]
+    clip, uninterrupted, _ = reference
+    # A measured delay would outlast the run if the machine was busier for the reference.
+    monkeypatch.setitem(
+        kills.STAGE_STARTED, "fit", lambda run: (run / "checkpoint.safetensors").exists()
+    )
+    assert kills.kill_once(clip, tmp_path / "a", "fit", 0, signal.SIGKILL)[0]
     video, run = tmp_path / "elsewhere" / "clip", tmp_path / "elsewhere" / "run"
     shutil.copytree(clip, video)
     (tmp_path / "a").rename(run)
