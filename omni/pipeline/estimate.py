@@ -261,21 +261,11 @@ def _estimate_flow(config: Config, num_frames: int, region: Region, rates: _Rate
     per_pair = _estimate_pair(flow, flow_pixels, region.extent, rates)
     described = 0 if config.descriptors.provider == "none" else num_frames
     checking = SECONDS["evidence"] * len(pairs) * pixels / 1e6 * rates.device
+    decoding = 2 * SECONDS["decoding"] * num_frames * math.prod(region.video) / 1e6
+    describing = SECONDS["descriptors"] * described / config.descriptors.stride
     phases = [
-        {
-            "frames": 2
-            * SECONDS["decoding"]
-            * num_frames
-            * math.prod(region.video)
-            / 1e6
-            * rates.core
-        },
-        {
-            "descriptors": SECONDS["descriptors"]
-            * described
-            / config.descriptors.stride
-            * rates.device
-        },
+        {"frames": decoding * rates.core},
+        {"descriptors": describing * rates.device},
         {"flow": per_pair * len(pairs)},
         {"evidence": checking},
         {"chained": checking if flow.chain else 0},

@@ -203,10 +203,8 @@ def _relax(
     """
     (couplings, degree), (solution, neighbors) = _spread_weights(weights), _make_unknowns(rhs)
     red = centers_like(rhs).sum(1, keepdim=True) % 2
-    rates, inverse = (
-        [float(smoothing.RELAXATION) * v for v in (red, 1 - red)],
-        1 / (diagonal + degree),
-    )
+    rates = [float(smoothing.RELAXATION) * color for color in (red, 1 - red)]
+    inverse = 1 / (diagonal + degree)
     couplings, rhs, goal = [w * inverse for w in couplings], rhs * inverse, torch.empty_like(rhs)
     (u, v), (goal_u, goal_v), (by_v, by_u) = (
         values.split(1, 1) for values in (solution, goal, -coupling * inverse)
