@@ -14,7 +14,7 @@ from scipy.ndimage import gaussian_filter1d
 
 from omni.geometry.coords import length
 
-__all__ = ["FlatRegion", "find_flat_regions"]
+__all__ = ["FlatRegion", "find_flat_regions", "square_gradient"]
 
 MAX_GRADIENT = 1.5
 """Largest color gradient of a flat pixel after denoising, in gray levels per pixel."""
@@ -78,13 +78,18 @@ class FlatRegion:
     normals: np.ndarray
 
 
+def square_gradient(image: np.ndarray) -> np.ndarray:
+    """Return the squared length `(h, w, C)` of the gradient, per pixel, of a float32 image."""
+    dx, dy = (cv2.Sobel(image, -1, *axes, scale=1 / 8) for axes in ((1, 0), (0, 1)))
+    return dx * dx + dy * dy
+
+
 def find_flat_regions(frame: np.ndarray) -> list[FlatRegion]:
     """Find the enclosed regions of one color in an `(h, w, 3)` uint8 RGB frame."""
     # Noise and compression disturb the saturation most, which has little weight in YCrCb.
     image = cv2.medianBlur(cv2.cvtColor(np.asarray(frame), cv2.COLOR_RGB2YCrCb), 3)
     smooth = cv2.GaussianBlur(image.astype(np.float32), (0, 0), 1.2)
-    dx, dy = (cv2.Sobel(smooth, -1, *axes, scale=1 / 8) for axes in ((1, 0), (0, 1)))
-    flat = cv2.inRange(dx * dx + dy * dy, np.zeros(3), np.full(3, MAX_GRADIENT**2))
+    flat = cv2.inRange(square_gradient(smooth), np.zeros(3), np.full(3, MAX_GRADIENT**2))
     _, labels, stats, _ = cv2.connectedComponentsWithStats(flat, connectivity=4)
     coarse = cv2.blur(smooth[..., 0], (5, 5))
     areas, seen, regions = stats[:, cv2.CC_STAT_AREA], np.zeros(flat.shape, bool), []

@@ -93,7 +93,7 @@ def _write_cutouts(job: Job) -> None:
         hash_cutout(cutout, job.store): cutout
         for cutout in plan_cutouts(job.store, job.config.objects.cutouts)
     }
-    side = choose_cutout_side(job.store)
+    side = choose_cutout_side(job.store.size)
     for number, (name, cutout) in enumerate(cutouts.items(), 1):
         logger.info("cutout %d of %d: object %d", number, len(cutouts), cutout.label)
         render = partial(render_cutout, cutout, job.store)

@@ -140,12 +140,9 @@ def remove_sensor_pattern(video: VideoSource, cache: Path) -> VideoSource:
     """
     region, key = video.region(0), FIXED_PATTERN.key({}, None, video.fingerprint, video.crop)
     file = ArrayFile(cache / f"{FIXED_PATTERN.name}.npz", key)
-    shape = 2, *_shrink(np.zeros(region.extent, np.uint8), MAX_SIDE_PX).shape, 3
-    pattern = file.load().get("pattern")
-    if pattern is None or pattern.shape != shape or not np.isfinite(pattern).all():
-        pattern = _estimate_pattern(video)
-        file.try_save({"pattern": pattern})
-    gain, offset = pattern
+    shape = *_shrink(np.zeros(region.extent, np.uint8), MAX_SIDE_PX).shape, 3
+    shapes = {"gain": shape, "offset": shape}
+    gain, offset = file.load_or_compute(shapes, lambda: _estimate_pattern(video))
     if (gain == 1).all() and not offset.any():
         return video
 
@@ -160,18 +157,18 @@ def remove_sensor_pattern(video: VideoSource, cache: Path) -> VideoSource:
     return replace(corrected, crop=video.crop)
 
 
-def _estimate_pattern(video: VideoSource) -> np.ndarray:
-    """Return the gain and the offset `(2, h, w, 3)` that correct each pixel of the samples."""
+def _estimate_pattern(video: VideoSource) -> tuple[np.ndarray, np.ndarray]:
+    """Return the gain and the offset `(h, w, 3)` that correct each pixel of the samples."""
     images, pairs = _read_samples(video)
     regular = find_regular_pattern(images)
-    gain, offset = pattern = np.empty((2, *images[0].shape), np.float32)
+    gain, offset = np.empty((2, *images[0].shape), np.float32)
     gain[:], offset[:] = regular or (1, 0)
     irregular = _estimate_irregular_pattern([image * gain - offset for image in images], pairs)
     if irregular is not None:
         offset += irregular
     elif regular is None:
         logger.warning("data.remove_fixed_pattern is set, but %s shows none", video.path.name)
-    return pattern
+    return gain, offset
 
 
 def _read_samples(video: VideoSource) -> tuple[list[np.ndarray], list[tuple[int, int]]]:

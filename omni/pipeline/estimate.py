@@ -19,11 +19,12 @@ import torch
 
 from omni.config import Config, FlowConfig
 from omni.field.training.sampling import count_rays
-from omni.geometry.coords import REFERENCE_SIDE_PX, processing_size
+from omni.geometry.coords import processing_size
 from omni.geometry.region import Region
 from omni.preprocess.flow.pairs import schedule_pairs
 from omni.preprocess.flow.provider import FLOW_BYTES_PER_PIXEL
 from omni.preprocess.flow.registry import wants_raft
+from omni.preprocess.objects.cutouts import choose_cutout_side
 from omni.runtime.device import choose_device
 from omni.runtime.files import format_bytes
 from omni.runtime.memory import available_memory
@@ -284,7 +285,7 @@ def _estimate_objects(
     """Estimate the segmentation and the cutouts of a video with a typical number of objects."""
     if config.objects.provider == "none":
         return Estimate([])
-    cutouts, side = num_frames * config.objects.cutouts, min(REFERENCE_SIDE_PX, *size)
+    cutouts, side = num_frames * config.objects.cutouts, choose_cutout_side(size)
     pairs = schedule_pairs(num_frames, config.flow.pairs, config.flow.max_gap)
     per_cutout = len(pairs) * _estimate_pair(config.flow, side**2, (side, side), rates)
     phases = [

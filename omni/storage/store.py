@@ -267,26 +267,12 @@ class Store:
     ) -> Sequence[np.ndarray]:
         """Load float arrays derived from the stages, or compute and cache them.
 
-        The cache is ignored if it is corrupt, or if a stage or `settings` has changed.
-
-        Args:
-            name: Name of the cache file, without extension.
-            settings: Other inputs of the computation, as a JSON-serializable value.
-            shapes: Expected shape of each array by name; -1 allows any length.
-            compute: Function that returns the arrays in the order of `shapes`.
-            is_valid: Further check of the cached arrays, which are untrusted.
+        The file `name` is ignored if a stage has changed, or `settings`: the other inputs of the
+        computation, as a JSON-serializable value. See `ArrayFile.load_or_compute` for the rest.
         """
         key = Stage(name, PREPROCESSING).key(self.keys, None, settings)
         file = ArrayFile(self.folder / f"{name}.npz", key)
-        with suppress(KeyError, ValueError):
-            cached = file.load()
-            arrays = [cached[array_name].reshape(shape) for array_name, shape in shapes.items()]
-            finite = all(array.dtype.kind == "f" and np.isfinite(array).all() for array in arrays)
-            if finite and is_valid(*arrays):
-                return arrays
-        computed = compute()
-        file.try_save(dict(zip(shapes, computed, strict=True)))
-        return computed
+        return file.load_or_compute(shapes, compute, is_valid)
 
     def release(self) -> None:
         """Release the resident memory of the mapped arrays; see `release_pages`."""

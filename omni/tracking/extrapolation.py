@@ -19,6 +19,7 @@ from torch import Tensor
 from omni.correspondences.interface import estimate_inlier_probability
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.geometry.coords import tolerance_scale
+from omni.preprocess.flat_regions import square_gradient
 from omni.tracking.interface import TrackEstimate
 
 __all__ = ["TextureHulls", "add_extrapolation_error"]
@@ -77,8 +78,8 @@ def _find_edges(frame: np.ndarray, overlay: np.ndarray) -> np.ndarray:
     """Return the lines (3, E) around a frame's texture, which are 1 at one radius outside."""
     scale = tolerance_scale(frame.shape[:2])
     smooth = cv2.GaussianBlur(frame.astype(np.float32), (0, 0), BLUR_SIGMA_PX * scale)
-    dx, dy = (cv2.Sobel(smooth, -1, *axes, scale=scale / 8) for axes in ((1, 0), (0, 1)))
-    energy, window = dx * dx + dy * dy, (2 * round(WINDOW_RADIUS_PX * scale) + 1,) * 2
+    energy = square_gradient(smooth) * scale**2
+    window = (2 * round(WINDOW_RADIUS_PX * scale) + 1,) * 2
     # The edge of a bar or a logo says nothing about the scene.
     energy[cv2.dilate(overlay.astype(np.uint8), np.ones(window, np.uint8), iterations=2) > 0] = 0
     plain = cv2.inRange(cv2.blur(energy, window), np.zeros(3), np.full(3, MIN_GRADIENT**2))

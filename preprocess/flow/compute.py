@@ -39,7 +39,7 @@ def compute_flows(
     provider: FlowProvider,
     stage: PartialStage,
     bar: tqdm,
-    background: StaticBackground | None = None,
+    background: StaticBackground,
     outlines: OutlineMotion | None = None,
     shots: np.ndarray | None = None,
     draft: Mapping[tuple[int, int], np.ndarray] | None = None,
@@ -58,7 +58,7 @@ def compute_flows(
         provider: Flow method.
         stage: Stage that receives the flow and records progress.
         bar: Progress bar, advanced once per pair.
-        background: If given, the flow of static pixels is set to zero.
+        background: Static pixels, whose flow is set to zero.
         outlines: If given, regions of one color get the motion of their outlines.
         shots: `(T,)` shot ID of each frame, or None for a single shot.
         draft: Encoded flows of a draft run by (source, target), at any resolution. They speed up
@@ -109,9 +109,7 @@ def compute_flows(
             estimated = list(chain.from_iterable(remote.map(_estimate, batches)))
         for k, values in zip(group, estimated, strict=True):
             source, target = pairs[k].tolist()
-            stored = resize_flow(values, size)
-            if background is not None:
-                stored = background.zero_static_flow(source, target, stored)
+            stored = background.zero_static_flow(source, target, resize_flow(values, size))
             if outlines is not None and outlines.has_regions(source):
                 composed = compose_shorter_flows(source, target)
                 guess = stored if composed is None else composed

@@ -53,9 +53,9 @@ CONTEXT_FRAMES = 32
 its frames use it."""
 
 
-def choose_cutout_side(store: Store) -> int:
-    """Return the side of a store's cutouts in pixels: 256, or less for smaller frames."""
-    return min(REFERENCE_SIDE_PX, *store.size)
+def choose_cutout_side(size: tuple[int, int]) -> int:
+    """Return the side of the cutouts in pixels: 256, or less for a smaller processing `size`."""
+    return min(REFERENCE_SIDE_PX, *size)
 
 
 def plan_cutouts(store: Store, max_per_frame: int) -> list[Cutout]:
@@ -79,7 +79,7 @@ def plan_cutouts(store: Store, max_per_frame: int) -> list[Cutout]:
             hard = unreliable[frames, label] > MIN_UNRELIABLE_FRACTION * probed[frames, label]
             kept = _select_frames(frames, hard)
             corners = np.array([boxes[t] for t in kept.tolist()])
-            cutout = _fit_crop(label, kept, corners, choose_cutout_side(store))
+            cutout = _fit_crop(label, kept, corners, choose_cutout_side(store.size))
             candidates.append((failures / len(frames), cutout))
     cutouts, budget = [], max_per_frame * store.num_frames
     for _, cutout in sorted(candidates, key=lambda candidate: -candidate[0]):
@@ -170,7 +170,7 @@ def render_cutout(
         images: The (H, W, 3) uint8 source frames `cutout.frames`, at their original size.
     """
     assert store.objects is not None
-    side, background = choose_cutout_side(store), _average_color(cutout, store)
+    side, background = choose_cutout_side(store.size), _average_color(cutout, store)
     margin = max(1, round(MASK_MARGIN_PX * min(store.size) / REFERENCE_SIDE_PX))
     kernel = np.ones((2 * margin + 1,) * 2, np.uint8)
     for index, (t, image) in enumerate(zip(cutout.frames, images, strict=True)):
