@@ -88,7 +88,7 @@ SCALING_EXPONENT = 0.8
 GPU_SPEEDUP = 30.0
 """Assumed speed of networks on a GPU relative to one thread. It has not been measured."""
 
-PROBE_SECONDS = 0.0032
+PROBE_SECONDS = 0.00047
 """Time of one round of `_measure_slowness` on the reference core."""
 
 
@@ -230,10 +230,11 @@ def estimate_window_memory(config: Config, num_frames: int, size: tuple[int, int
 @cache
 def _measure_slowness() -> float:
     """Time the matrix products and the array operations of one core against `PROBE_SECONDS`."""
-    values, rounds = np.random.default_rng(0).random((384, 384), np.float32), []
+    values, rounds = np.random.default_rng(0).random((160, 160), np.float32), []
     matrix, index = torch.from_numpy(values), (values * (values.size - 1)).astype(int)
     with torch_threads(1):
-        for _ in range(10):  # the fastest is that of a warm, undisturbed core
+        # A round is much shorter than a time slice, so that the fastest one is undisturbed.
+        for _ in range(100):
             start = time.perf_counter()
             matrix.mm(matrix)
             np.hypot(values.take(index), values.cumsum(1))

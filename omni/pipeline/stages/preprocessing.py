@@ -3,6 +3,7 @@
 import logging
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
+from dataclasses import replace
 
 import numpy as np
 
@@ -11,6 +12,7 @@ from omni.config import Config
 from omni.io.protection import record_inputs
 from omni.pipeline.estimate import Work, show_estimate
 from omni.pipeline.inputs import Inputs
+from omni.preprocess.flow.dis import DisFlow
 from omni.preprocess.job import Job
 from omni.preprocess.objects.clicks import cache_clicked_masks
 from omni.preprocess.pipeline import compute_flow, find_objects
@@ -33,6 +35,7 @@ class Preprocessing:
 
     Attributes:
         work: Parts that the command will compute, including its `outputs`.
+        config: Settings of that work, with DIS as the flow provider if `auto` has chosen it.
     """
 
     def __init__(
@@ -40,13 +43,15 @@ class Preprocessing:
     ):
         self._inputs, self._cutouts = inputs, cutouts
         self._job: Job | None = None
-        self._pending = set[str]()
+        self._pending, self.config = set[str](), inputs.config
         if inputs.video is not None:
             store = Store.create(inputs.folder)
             if cluster:
                 cluster.connect(store.run, inputs.config.device)
             self._job = Job(inputs.video, store, inputs.config, inputs.masks, True, cluster)
             self._pending = self._job.check_resources() - (set() if cutouts else {"cutouts"})
+            if isinstance(self._job.provider, DisFlow):
+                self.config = replace(self.config, flow=replace(self.config.flow, provider="dis"))
         self.work = _list_work(self._pending, outputs, RunPaths(inputs.folder).checkpoint.is_file())
 
     def compute_flow(self) -> Store:
@@ -96,7 +101,7 @@ def start_run(
     Raises:
         OmniError: The run is locked or not writable, or weights or disk space are unavailable.
     """
-    folder, config, video = inputs.folder, inputs.config, inputs.video
+    folder, video = inputs.folder, inputs.video
     make_folder(folder)
     with lock_run(folder), ExitStack() as display:
         preprocessing = Preprocessing(inputs, cluster, outputs, cutouts)
@@ -110,6 +115,7 @@ def start_run(
                 "the actual rate"
             )
         if video is not None and (work := preprocessing.work):
+            config = preprocessing.config
             region = video.region(config.data.resolution)
             count = None if inputs.points is None else len(inputs.points)
             display.enter_context(show_estimate(folder, config, len(video), region, work, count))
