@@ -19,7 +19,7 @@ from omni.options import (
 
 __all__ = ["benchmark"]
 
-Method = Literal["optimize", "dense", "field", "track", "mft", "chain", "direct"]
+Method = Literal["optimize", "dense", "field", "track", "mft", "chain", "direct", "lk"]
 Mode = Literal["first", "strided", "given"]
 
 CONFIG_HELP = f"Preset or YAML file (default: a preset that suits the device). {PRESETS_HELP}"
@@ -52,8 +52,8 @@ def benchmark(
         out: Folder for the runs and results.json (default: runs/benchmark/DATASET-CONFIG).
         clips: Names or wildcard patterns of the clips to score (default: all).
         methods: Trackers to score: the commands optimize and track, the dense tracks of a fitted
-            run (dense), its motion field alone (field), and the methods of `omni baseline` (mft,
-            chain, direct).
+            run (dense), its motion field alone (field), the methods of `omni baseline` (mft,
+            chain, direct), and OpenCV's Lucas-Kanade (lk).
         modes: Query modes: each point's first visible frame (first), every fifth frame (strided),
             or the dataset's own queries (given).
         masks: Use the ground-truth object masks as input, to measure an upper bound.

@@ -38,7 +38,7 @@ def test_printed_coefficients_calibrate_the_field(load_script, tmp_path, monkeyp
     options = ["--workers=1", f"--work={tmp_path}", *(f"--set={text}" for text in settings)]
     monkeypatch.setattr(sys, "argv", ["", *options])
     load_script()["main"]()
-    printed = capsys.readouterr().out.split("SIGMA_COEFFICIENTS = ")[1]
+    printed = capsys.readouterr().out.split("omni.field.motion: ")[1]
     coefficients = ast.literal_eval(printed.splitlines()[0])
     monkeypatch.setattr("omni.field.motion.SIGMA_COEFFICIENTS", coefficients)
     run = omni.load(tmp_path / recipe.name / "run", "cpu")

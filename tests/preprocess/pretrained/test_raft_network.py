@@ -87,13 +87,21 @@ def test_fixed_network_gives_the_reference_flow(variant):
 
 
 @pytest.mark.slow
-def test_mixed_precision_keeps_correlation_exact(network):
+def test_mixed_precision_keeps_correlation_exact(network, monkeypatch):
+    block, dtypes = network.raft.corr_block, set()
+    index_pyramid = block.index_pyramid
+
+    def record_dtypes(positions):
+        dtypes.update(level.dtype for level in block.corr_pyramid)
+        return index_pyramid(positions)
+
+    monkeypatch.setattr(block, "index_pyramid", record_dtypes)
     first, second = make_images(1), make_images(1).flip(-1)
     with torch.no_grad():
         exact = predict(network, first, second)
         with torch.autocast("cpu", torch.bfloat16):
             mixed = predict(network, first, second)
-    assert network.raft.corr_block.corr_pyramid[0].dtype == mixed.dtype == torch.float32
+    assert dtypes == {mixed.dtype} == {torch.float32}
     assert 0 < (mixed - exact).abs().mean() < 0.05 * exact.abs().mean()
 
 
