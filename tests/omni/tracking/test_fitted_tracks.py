@@ -225,7 +225,8 @@ def test_each_window_is_loaded_at_most_twice(long_run, read, tmp_path, monkeypat
 
 @pytest.mark.slow
 def test_an_interrupted_export_resumes_to_identical_arrays(long_run, tmp_path, monkeypatch):
-    options = {"dense": True, "grid": 2, "every": 7, "all_arrays": True}
+    monkeypatch.setattr("omni.tracking.dense.CELL_PX", 32.0)  # so that this grid is interpolated
+    options = {"dense": True, "grid": 16, "every": 7, "all_arrays": True}
     omni.export(long_run, tmp_path / "whole.npz", **options)
     convert, calls = DensePredictor.to_arrays, []
 
