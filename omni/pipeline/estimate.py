@@ -23,6 +23,7 @@ from omni.geometry.coords import processing_size
 from omni.geometry.region import Region
 from omni.preprocess.flow.pairs import schedule_pairs
 from omni.preprocess.flow.provider import FLOW_BYTES_PER_PIXEL
+from omni.preprocess.flow.raft import choose_input_size
 from omni.preprocess.flow.registry import wants_raft
 from omni.preprocess.objects.cutouts import choose_cutout_side
 from omni.runtime.device import choose_device
@@ -248,9 +249,8 @@ def _estimate_pair(flow: FlowConfig, pixels: int, extent: tuple[int, int], rates
     if not wants_raft(flow, rates.on_gpu):
         return seconds * rates.host
     updates = flow.updates / 3 if flow.raft == "small" else flow.updates
-    seconds += (
-        SECONDS["raft"] * updates * math.prod(processing_size(extent, flow.raft_resolution)) / 1e6
-    )
+    input_pixels = math.prod(choose_input_size(extent, flow.raft_resolution))
+    seconds += SECONDS["raft"] * updates * input_pixels / 1e6
     return seconds * rates.device + rates.on_gpu * SECONDS["transfer"] * pixels / 1e6 * rates.host
 
 

@@ -14,6 +14,7 @@ Source: Teed and Deng, RAFT: Recurrent All-Pairs Field Transforms for Optical Fl
 
 import hashlib
 import logging
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 from threading import Lock
@@ -43,7 +44,7 @@ from omni.runtime.device import release_device_memory
 from omni.runtime.memory import is_out_of_memory
 from omni.runtime.threads import chunk_slices
 
-__all__ = ["Network", "RaftFlow"]
+__all__ = ["Network", "RaftFlow", "choose_input_size"]
 
 logger = logging.getLogger(__name__)
 
@@ -54,12 +55,30 @@ because RAFT hardly departs from the flow of a warp, and so cannot correct its g
 DISTANT_QUANTILE = 0.99
 """Quantile of the initial flow that is compared, because its maximum is usually an outlier."""
 
+MAX_ENLARGEMENT = 2.0
+"""Largest factor by which images are enlarged. RAFT matches features at 1/8 resolution, which is
+too coarse for the objects in a small image."""
+
+MAX_ASPECT_RATIO = 2.5
+"""Aspect ratio above which images get fewer rows, as memory grows with the square of the area."""
+
 GPU_BATCH_PAIRS = 16
 """Initial batch size on a GPU, which is halved whenever memory runs out. The refinement of a batch
 costs the host thousands of kernel launches, whatever its size."""
 
 NETWORK_BATCH_PAIRS = 8
 """Number of these pairs that RAFT sees at once, because its correlation pyramids are large."""
+
+
+def choose_input_size(size: tuple[int, int], resolution: int) -> tuple[int, int]:
+    """Return the (h, w) at which RAFT sees images of `size`, for a short side of `resolution`.
+
+    >>> [choose_input_size(size, 480) for size in [(1080, 1920), (256, 256), (100, 150)]]
+    [(480, 853), (480, 480), (200, 300)]
+    """
+    side = max(min(size), math.sqrt(math.prod(size) / MAX_ASPECT_RATIO))
+    scale = min(resolution / side, MAX_ENLARGEMENT)
+    return max(1, round(scale * size[0])), max(1, round(scale * size[1]))
 
 
 class Network(Protocol):

@@ -1,7 +1,6 @@
 """Run the RAFT network on batches of image pairs, at its own resolution."""
 
 import logging
-import math
 from collections import OrderedDict
 from collections.abc import Sequence
 
@@ -11,35 +10,18 @@ from torch import Tensor
 
 from omni.config import FlowConfig
 from omni.errors import OmniError
+from omni.preprocess.flow.raft import choose_input_size
 from omni.preprocess.flow.raft_weights import convert_raft_names
 from omni.preprocess.flow.tensors import resize, resize_flow
 from omni.preprocess.pretrained.raft import MIN_SIDE_PX, FlowNetwork
 from omni.preprocess.pretrained.weights import Weights, read_weights, wrap_load_errors
 
-__all__ = ["RaftInference", "choose_input_size"]
+__all__ = ["RaftInference"]
 
 logger = logging.getLogger(__name__)
 
-MAX_ENLARGEMENT = 2.0
-"""Largest factor by which images are enlarged. RAFT matches features at 1/8 resolution, which is
-too coarse for the objects in a small image."""
-
-MAX_ASPECT_RATIO = 2.5
-"""Aspect ratio above which images get fewer rows, as memory grows with the square of the area."""
-
 MAX_CACHED_FRAMES = 64
 """Number of frames whose features are kept for later pairs: 0.8 GB for RAFT-large at 480 x 854."""
-
-
-def choose_input_size(size: tuple[int, int], resolution: int) -> tuple[int, int]:
-    """Return the (h, w) at which RAFT sees images of `size`, for a short side of `resolution`.
-
-    >>> [choose_input_size(size, 480) for size in [(1080, 1920), (256, 256), (100, 150)]]
-    [(480, 853), (480, 480), (200, 300)]
-    """
-    side = max(min(size), math.sqrt(math.prod(size) / MAX_ASPECT_RATIO))
-    scale = min(resolution / side, MAX_ENLARGEMENT)
-    return max(1, round(scale * size[0])), max(1, round(scale * size[1]))
 
 
 class RaftInference:
@@ -110,7 +92,7 @@ class RaftInference:
         if not self._half_precision:
             raise OmniError(
                 f"RAFT gives flow that is not finite with {self._path} on {self.device}: set "
-                "flow.weights to another file, or use flow.provider=dis"
+                "flow.weights to another file, or clear it and use flow.provider=dis"
             )
         logger.warning("RAFT overflowed in half precision: continuing in single precision")
         self._half_precision = False

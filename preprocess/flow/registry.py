@@ -24,6 +24,7 @@ from omni.preprocess.pretrained.weights import (
 __all__ = [
     "ENTRY_POINTS",
     "can_reuse_flow",
+    "describe_provider",
     "flow_weights",
     "resolve_provider",
     "settle_provider",
@@ -142,6 +143,15 @@ def settle_provider(config: FlowConfig, on_gpu: bool) -> FlowConfig:
     if config.provider != "auto":
         return config
     return replace(config, provider="raft" if flow_weights(config, on_gpu) else "dis")
+
+
+def describe_provider(config: FlowConfig, provider: FlowProvider) -> FlowConfig:
+    """Return settings that name a loaded provider, whatever `auto` or the weights have chosen."""
+    if raft := _RAFT_NAME.match(provider.name):
+        return replace(
+            config, provider="raft", raft="small" if raft["size"] == "small" else "large"
+        )
+    return replace(config, provider="dis") if isinstance(provider, DisFlow) else config
 
 
 def _load_plugin(config: FlowConfig, device: str) -> FlowProvider:

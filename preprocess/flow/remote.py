@@ -2,7 +2,6 @@
 
 import math
 from collections.abc import Callable, Sequence
-from dataclasses import replace
 from functools import lru_cache, partial
 from typing import Any
 
@@ -14,8 +13,7 @@ from omni.errors import OmniError
 from omni.preprocess.flow.dis import DisFlow, SearchFlow
 from omni.preprocess.flow.foreground import ForegroundFlow
 from omni.preprocess.flow.provider import FlowProvider
-from omni.preprocess.flow.raft import RaftFlow
-from omni.preprocess.flow.registry import resolve_provider
+from omni.preprocess.flow.registry import describe_provider, resolve_provider
 from omni.runtime.device import choose_device
 from omni.runtime.memory import available_memory
 from omni.runtime.tasks import map_tasks
@@ -53,10 +51,7 @@ class RemoteFlow:
         self, cluster: Cluster, provider: FlowProvider, config: Config, size: tuple[int, int]
     ):
         gpu = not isinstance(provider, DisFlow | SearchFlow | ForegroundFlow)
-        # `auto` could mean something else on a worker.
-        flow = (
-            replace(config.flow, provider="raft") if isinstance(provider, RaftFlow) else config.flow
-        )
+        flow = describe_provider(config.flow, provider)  # `auto` could differ on a worker
         self._provider = (provider.name, flow, config.device) if gpu else provider
         self.executor = cluster.open_executor(gpu)
         pixels = QUEUED_TASK_PIXELS if cluster.queued else TASK_PIXELS

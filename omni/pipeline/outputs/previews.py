@@ -3,6 +3,7 @@
 import logging
 import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 from operator import call
 from pathlib import Path
@@ -68,6 +69,8 @@ def visualize(
 ) -> Run:
     """Write `overlay.mp4`, TensorBoard logs and, for a fitted run, color and depth videos.
 
+    It also writes `plate.mp4`, the viewer's copy of the video, if that is missing.
+
     Args:
         run: Open run or run folder.
         video: Source video, if it is already open or has moved. If it cannot be found, the run's
@@ -89,6 +92,9 @@ def visualize(
         folder = opened.folder
         if isinstance(video, Path | str):
             video = open_source_video(folder, video)
+        elif video is None and not opened.paths.plate.is_file():
+            with suppress(OmniError):
+                video = opened.video
         if tracks is not None:
             tracks = _rescale_to_video(_thin(tracks), opened)
         if opened.fitted and not opened.paths.tracks.is_file():

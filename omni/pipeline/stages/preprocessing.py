@@ -12,7 +12,7 @@ from omni.config import Config
 from omni.io.protection import record_inputs
 from omni.pipeline.estimate import Work, show_estimate
 from omni.pipeline.inputs import Inputs
-from omni.preprocess.flow.dis import DisFlow
+from omni.preprocess.flow.registry import describe_provider
 from omni.preprocess.job import Job
 from omni.preprocess.objects.clicks import cache_clicked_masks
 from omni.preprocess.pipeline import compute_flow, find_objects
@@ -35,7 +35,7 @@ class Preprocessing:
 
     Attributes:
         work: Parts that the command will compute, including its `outputs`.
-        config: Settings of that work, with DIS as the flow provider if `auto` has chosen it.
+        config: Settings of that work, which name the flow provider that was loaded.
     """
 
     def __init__(
@@ -50,8 +50,9 @@ class Preprocessing:
                 cluster.connect(store.run, inputs.config.device)
             self._job = Job(inputs.video, store, inputs.config, inputs.masks, True, cluster)
             self._pending = self._job.check_resources() - (set() if cutouts else {"cutouts"})
-            if isinstance(self._job.provider, DisFlow):
-                self.config = replace(self.config, flow=replace(self.config.flow, provider="dis"))
+            if self._job.provider:
+                flow = describe_provider(self.config.flow, self._job.provider)
+                self.config = replace(self.config, flow=flow)
         self.work = _list_work(self._pending, outputs, RunPaths(inputs.folder).checkpoint.is_file())
 
     def compute_flow(self) -> Store:

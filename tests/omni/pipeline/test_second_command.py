@@ -240,8 +240,10 @@ def test_tensorboard_shows_only_the_latest_fit_with_its_settings():
 
 
 @pytest.mark.parametrize("command", ["optimize", "track"])
-def test_no_previews_writes_no_video(command, capsys):
+def test_no_previews_leaves_the_videos_to_visualize(command, capsys):
     for path in Path("run").glob("*.mp4"):
         path.unlink()
     main(f"{command} clip.npy -o run --no-previews".split())
     assert not list(Path("run").rglob("*.mp4")) and "overlay" not in capsys.readouterr().out
+    main(["visualize", "run"])
+    assert Path("run/overlay.mp4").is_file() and Path("run/plate.mp4").is_file()
