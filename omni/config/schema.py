@@ -88,7 +88,7 @@ class FlowConfig:
     """Size of the torchvision RAFT model to use if `weights` is empty."""
     updates: Annotated[Int, Field(ge=1, le=1000)] = 12
     """Number of RAFT iterations per frame pair. Run time is proportional to it. With too few, RAFT
-    can miss a large motion in both directions alike, which no check detects."""
+    can miss a large motion, and the wrong tracks may still have a small sigma."""
     raft_resolution: Annotated[Int, Field(ge=16, le=4096)] = 480
     """Short side of RAFT's input in pixels. Smaller frames are enlarged, by at most a factor of 2.
     Memory grows with the fourth power."""
