@@ -31,8 +31,9 @@ from omni.config import Config, LossConfig, TrackSource, load_config
 from omni.config.merging import to_dict
 from omni.correspondences.long_tracks import LongTracks
 from omni.correspondences.tracker import FlowTracker
+from omni.evaluation.choices import Mode
 from omni.evaluation.datasets import Clip
-from omni.evaluation.metrics import Mode, evaluate
+from omni.evaluation.metrics import evaluate
 from omni.field.checkpoint import load_checkpoint
 from omni.field.motion import MotionField
 from omni.field.progress import load_windows

@@ -14,8 +14,9 @@ from unittest.mock import patch
 
 from runner import Row, run_benchmark
 
-from omni.batch.predictions import FITTED_METHODS, METHODS, predict_queries, predict_tracks
+from omni.batch.predictions import predict_queries, predict_tracks
 from omni.config import Config, FlowConfig
+from omni.evaluation.choices import FITTED_METHODS, METHODS
 from omni.evaluation.datasets import Clip
 from omni.evaluation.metrics import evaluate
 from omni.pipeline.optimize import fit, preprocess_video

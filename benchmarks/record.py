@@ -14,17 +14,27 @@ __all__ = ["format_markdown", "write_record"]
 def write_record(path: Path, results: Sequence[object], **metadata: object) -> None:
     """Write results as JSON, one per line, with the commit, the command line and the machine.
 
+    Records are published, so the command line omits the folders of this machine.
+
     Args:
         path: File to write atomically. Its folder is created if necessary.
         results: Rows of measurements. All numbers must be finite.
         **metadata: Additional entries, such as the settings.
     """
-    header = {"commit": code_revision(), "command": sys.argv[1:], "machine": describe_machine()}
+    command = [_drop_folders(argument) for argument in sys.argv[1:]]
+    header = {"commit": code_revision(), "command": command, "machine": describe_machine()}
     entries = [f' "{key}": {json.dumps(value)}' for key, value in (header | metadata).items()]
     rows = ",\n".join(f"  {json.dumps(row, allow_nan=False)}" for row in results)
     text = ",\n".join([*entries, f' "results": [\n{rows}\n ]'])
     path.parent.mkdir(parents=True, exist_ok=True)
     write_atomic(path, f"{{\n{text}\n}}\n".encode())
+
+
+def _drop_folders(argument: str) -> str:
+    """Reduce a path that is absolute or leaves the working folder to its name, also after `=`."""
+    option, equals, value = argument.rpartition("=")
+    path = Path(value)
+    return option + equals + path.name if path.anchor or ".." in path.parts else argument
 
 
 def format_markdown(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> str:

@@ -18,7 +18,8 @@ from pydantic import TypeAdapter, ValidationError
 from benchmarks.accuracy.suites import Suite
 from benchmarks.record import write_record
 from omni.errors import OmniError
-from omni.evaluation.metrics import Mode, compute_tapvid_metrics, sample_queries
+from omni.evaluation.choices import Mode
+from omni.evaluation.metrics import compute_tapvid_metrics, sample_queries
 from omni.evaluation.scores import Row
 from omni.evaluation.truth import load_truth
 from omni.geometry.coords import rescale

@@ -17,10 +17,9 @@ from typing import Literal
 
 from benchmarks.accuracy.clips import GeneratedClip, assemble_full_length
 from omni.batch.benchmark import run_benchmark
-from omni.batch.predictions import FITTED_METHODS
 from omni.cluster.api import Cluster
 from omni.errors import OmniError
-from omni.evaluation.metrics import Mode
+from omni.evaluation.choices import FITTED_METHODS, Mode
 from omni.evaluation.scores import Row
 from omni.runtime.cores import count_usable_cores
 from omni.runtime.files import atomic_path, make_folder, read_json, remove, write_atomic

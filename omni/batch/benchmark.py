@@ -13,13 +13,14 @@ from pathlib import Path
 from typing import Any, Literal
 
 from omni.batch.jobs import Batch, Task, read_outcomes, write_batch
-from omni.batch.predictions import METHODS, PredictionCache, define_experiment
+from omni.batch.predictions import PredictionCache, define_experiment
 from omni.batch.supervisor import run_batch
 from omni.cluster.api import Cluster
 from omni.config import Config, load_config, preset_for
 from omni.errors import OmniError
+from omni.evaluation.choices import METHODS, Mode
 from omni.evaluation.datasets import Clip, load_clips, resize_clip
-from omni.evaluation.metrics import Mode, evaluate
+from omni.evaluation.metrics import evaluate
 from omni.evaluation.scores import Row, average_rows
 from omni.io.protection import ProtectedInputs
 from omni.runtime.files import make_folder, remove, write_atomic

@@ -25,9 +25,10 @@ import omni.preprocess
 from omni.config import Config, parse_config
 from omni.config.merging import to_dict
 from omni.errors import OmniError
-from omni.evaluation.baselines import Method, predict_baseline
+from omni.evaluation.baselines import predict_baseline
+from omni.evaluation.choices import FITTED_METHODS, METHODS, Baseline, Mode
 from omni.evaluation.lucas_kanade import track_lucas_kanade
-from omni.evaluation.metrics import Mode, sample_queries
+from omni.evaluation.metrics import sample_queries
 from omni.evaluation.truth import Truth, load_truth
 from omni.geometry.coords import rescale
 from omni.io.masks import load_masks
@@ -46,8 +47,6 @@ from omni.storage.report import reset_timing
 from omni.storage.store import Store
 
 __all__ = [
-    "FITTED_METHODS",
-    "METHODS",
     "Experiment",
     "PredictionCache",
     "define_experiment",
@@ -55,9 +54,6 @@ __all__ = [
     "predict_queries",
     "predict_tracks",
 ]
-
-FITTED_METHODS = ("optimize", "dense", "field")
-METHODS = (*FITTED_METHODS, "track", *get_args(Method), "lk")
 
 _UNHASHED_SOURCES = ("apps", "cli", "config", "viewer", "viz")
 _PREDICT_SOURCES = ("tracking", "evaluation", "pipeline/outputs", "pipeline/run.py")
@@ -259,7 +255,7 @@ def predict_tracks(run: Run, method: str, query_points: np.ndarray) -> Tracks:
         return run.without_fit().predictor.tracks(query_points)
     if method == "lk":
         return track_lucas_kanade(run.video, query_points)
-    return predict_baseline(run.store, query_points, cast(Method, method))
+    return predict_baseline(run.store, query_points, cast(Baseline, method))
 
 
 def _predict_dense(run: Run, query_points: np.ndarray) -> Tracks:

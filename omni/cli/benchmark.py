@@ -3,10 +3,11 @@
 import sys
 from json import dumps
 from pathlib import Path
-from typing import Annotated, Literal, get_args
+from typing import Annotated, Literal
 
 from tyro.conf import arg
 
+from omni.evaluation.choices import METHODS, Method, Mode
 from omni.options import (
     PRESETS_HELP,
     ClusterOptions,
@@ -19,9 +20,6 @@ from omni.options import (
 
 __all__ = ["benchmark"]
 
-Method = Literal["optimize", "dense", "field", "track", "mft", "chain", "direct", "lk"]
-Mode = Literal["first", "strided", "given"]
-
 CONFIG_HELP = f"Preset or YAML file (default: a preset that suits the device). {PRESETS_HELP}"
 
 
@@ -31,7 +29,7 @@ def benchmark(
     *,
     out: OptionalOutput = None,
     clips: Names = (),
-    methods: Annotated[tuple[Method, ...], arg(metavar="METHOD ...")] = get_args(Method),
+    methods: Annotated[tuple[Method, ...], arg(metavar="METHOD ...")] = METHODS,
     modes: Annotated[tuple[Mode, ...], arg(metavar="MODE ...")] = ("first", "strided"),
     config: Annotated[ConfigSource, arg(help=CONFIG_HELP)] = None,
     overrides: Overrides = (),

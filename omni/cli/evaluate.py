@@ -1,9 +1,10 @@
 """Commands that score tracks and compute baselines."""
 
-from typing import Annotated, Literal
+from typing import Annotated
 
 from tyro.conf import arg
 
+from omni.evaluation.choices import Baseline, Mode
 from omni.options import OptionalOutput, OutputFile, QueryOptions, RunFolder, TracksFile
 
 __all__ = ["baseline", "evaluate"]
@@ -13,7 +14,7 @@ def evaluate(
     prediction: TracksFile,
     truth: Annotated[str, arg(metavar="TRUTH")],
     /,
-    mode: Literal["first", "strided", "given"] = "given",
+    mode: Mode = "given",
     out: OptionalOutput = None,
 ) -> None:
     """Score tracks against ground truth with the TAP-Vid metrics.
@@ -53,7 +54,7 @@ def baseline(
     /,
     *,
     out: Annotated[OutputFile, arg(metavar="FILE.npz")],
-    method: Literal["direct", "chain", "mft"] = "mft",
+    method: Baseline = "mft",
     queries: QueryOptions,
 ) -> None:
     """Track points with a simple optical flow baseline.

@@ -14,21 +14,20 @@ Unlike `chain_flows`, they merge no candidates and never sweep back. Shapes: N p
 
 from collections import deque
 from collections.abc import Iterator
-from typing import Literal, get_args
+from typing import get_args
 
 import numpy as np
 
 from omni.correspondences.flow.chaining import LOST, OUTWARD_SWEEPS, STRICT, Chains, sweep_chains
 from omni.correspondences.flow.graph import FlowGraph
 from omni.errors import OmniError
+from omni.evaluation.choices import Baseline
 from omni.geometry.coords import inside
 from omni.geometry.queries import check_queries
 from omni.io.tracks.api import Tracks
 from omni.storage.store import Store
 
-__all__ = ["Method", "make_tracks", "predict_baseline"]
-
-Method = Literal["direct", "chain", "mft"]
+__all__ = ["make_tracks", "predict_baseline"]
 
 _MAX_ERROR_PX = 1.5
 """Maximum forward-backward error of a visible point, in processing pixels."""
@@ -41,7 +40,7 @@ _SIGMA_PER_ERROR = 0.6
 """Increase of the standard deviation per pixel of forward-backward error."""
 
 
-def predict_baseline(store: Store, query_points: np.ndarray, method: Method) -> Tracks:
+def predict_baseline(store: Store, query_points: np.ndarray, method: Baseline) -> Tracks:
     """Track queries forward and backward in time through the stored flows.
 
     A candidate is occluded if it starts from an occluded position, leaves the frame, or fails the
@@ -61,8 +60,10 @@ def predict_baseline(store: Store, query_points: np.ndarray, method: Method) -> 
     Raises:
         OmniError: The method is unknown, or the queries are malformed or outside the video.
     """
-    if method not in get_args(Method):
-        raise OmniError(f"baseline {method!r} is unknown: use one of {', '.join(get_args(Method))}")
+    if method not in get_args(Baseline):
+        raise OmniError(
+            f"baseline {method!r} is unknown: use one of {', '.join(get_args(Baseline))}"
+        )
     query_points = check_queries(query_points, store.num_frames, store.region)
     frames = np.rint(query_points[:, 0]).astype(int)
     xy = store.region.to_processing(query_points[:, :0:-1])
@@ -110,7 +111,7 @@ def make_tracks(
 class _LinkSelector:
     """Extends chains by their best link. Visible states are `STRICT`, and all others `LOST`."""
 
-    def __init__(self, chains: Chains, graph: FlowGraph, frames: np.ndarray, method: Method):
+    def __init__(self, chains: Chains, graph: FlowGraph, frames: np.ndarray, method: Baseline):
         self._chains, self._graph, self._frames, self._method = chains, graph, frames, method
         queried = np.unique(frames).tolist() if method == "direct" else []
         self._predecessors = {

@@ -12,11 +12,12 @@ al. 2023) for temporal coherence, BADJA (Biggs et al. 2018) as evaluated by PIPs
 """
 
 import dataclasses
-from typing import Any, Literal, get_args
+from typing import Any, get_args
 
 import numpy as np
 
 from omni.errors import OmniError
+from omni.evaluation.choices import Mode
 from omni.evaluation.truth import Truth
 from omni.geometry.coords import inside, rescale
 from omni.geometry.covariance import standard_deviations
@@ -24,7 +25,6 @@ from omni.io.tracks.api import Tracks
 
 __all__ = [
     "THRESHOLDS_PX",
-    "Mode",
     "compute_tapvid_metrics",
     "evaluate",
     "format_scores",
@@ -38,14 +38,6 @@ __all__ = [
     "temporal_coherence",
     "visibility_calibration",
 ]
-
-Mode = Literal["first", "strided", "given"]
-"""Query mode.
-
-- `first`: query each track in its first visible frame, and score the later frames.
-- `strided`: query each track in every fifth frame where it is visible, and score all other frames.
-- `given`: use the queries of the ground truth, and score all other frames.
-"""
 
 THRESHOLDS_PX = (1, 2, 4, 8, 16)
 """Distance thresholds of TAP-Vid, in pixels at 256 x 256."""

@@ -147,7 +147,8 @@ def show_estimate(
     Raises:
         OmniError: The report cannot be written.
     """
-    estimate = estimate_run(config, num_frames, region, work, num_queries, _measure_slowness())
+    slowness = _measure_slowness()
+    estimate = estimate_run(config, num_frames, region, work, num_queries, slowness)
     log.info(
         "rough estimate for %d frames at %dx%d on this machine: %s, %s of memory, %s on disk%s",
         *(num_frames, *region.size[::-1], format_duration(estimate.seconds)),
@@ -159,6 +160,7 @@ def show_estimate(
         "seconds": round(estimate.seconds, 1),
         "peak_memory_mb": round(estimate.memory / 2**20),
         "disk_mb": round(estimate.disk / 2**20),
+        "slowness": round(slowness, 2),
         "steps": steps,
     }
     record_estimate(folder, record)

@@ -11,9 +11,10 @@ import pytest
 from omni.batch import benchmark, predictions
 from omni.batch.benchmark import run_benchmark
 from omni.batch.jobs import run_worker
-from omni.batch.predictions import METHODS, predict_tracks
+from omni.batch.predictions import predict_tracks
 from omni.cli import main
 from omni.errors import OmniError
+from omni.evaluation.choices import METHODS
 from omni.geometry.coords import grid_queries
 from omni.storage.store import Store
 from scripts.synthetic.clip import make_clip
