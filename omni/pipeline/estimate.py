@@ -10,7 +10,6 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
-from functools import cache
 from pathlib import Path
 from typing import Literal
 
@@ -43,22 +42,23 @@ Work = Literal["flow", "preliminary", "objects", "chains", "fit", "export", "pre
 """A part of a run. `flow` includes the frames and the descriptors, and `fit` the long tracks."""
 
 SECONDS = {
-    "decoding": 0.015,  # per megapixel of the source
-    "encoding": 0.06,  # per megapixel of the source, with drawing
-    "dis": 1.8,  # per megapixel of a pair
-    "search": 0.25,  # per megapixel of a pair
-    "raft": 2.0,  # per megapixel of a pair and update; a third for RAFT-small
-    "transfer": 0.3,  # per megapixel of a pair, for the host's part of flow on a GPU
-    "evidence": 0.1,  # per megapixel of a pair
-    "descriptors": 0.3,  # per described frame
-    "objects": 1.1,  # per frame, on a typical video
-    "chains": 6e-6,  # per point and frame
-    "full": 1.1e-4,  # per point and frame of the full tracker
-    "export": 4e-5,  # per point and frame
-    "initial volume": 1.9,  # per megapixel of a frame
-    "window": 8.0,  # to set up, evaluate and save a fit
-    "sample": 1.1e-6,  # per sample of a training step
-    "weight": 2e-10,  # per sample and weight of the conditioner MLPs
+    "decoding": 0.018,  # per megapixel of the source
+    "encoding": 0.2,  # per megapixel of the source, with drawing
+    "dis": 3.9,  # per megapixel of a pair
+    "search": 0.5,  # per megapixel of a pair
+    "raft": 4.0,  # per megapixel of a pair and update; a third for RAFT-small
+    "transfer": 0.6,  # per megapixel of a pair, for the host's part of flow on a GPU
+    "evidence": 0.15,  # per megapixel of a pair
+    "descriptors": 0.6,  # per described frame
+    "objects": 1.7,  # per frame, on a typical video
+    "chains": 3e-5,  # per point and frame
+    "full": 2.9e-4,  # per point and frame of the full tracker
+    "export": 1.2e-4,  # per point and frame, with refinement
+    "quality": 0.2,  # per frame
+    "initial volume": 4.0,  # per megapixel of a frame
+    "window": 17.0,  # to set up, evaluate and save a fit
+    "sample": 2.3e-6,  # per sample of a training step
+    "weight": 4e-10,  # per sample and weight of the conditioner MLPs
 }
 """Time of one unit of each kind of work on one thread. RAFT and the MLPs are rough guesses."""
 
@@ -80,17 +80,25 @@ PROCESS_BYTES = 1 << 30
 TRACKS_PER_FRAME = 185
 """Number of long tracks that start per frame, unless `sampling.num_tracks` limits them."""
 
+LONG_SHOT_FACTOR = 2.5
+"""Relative cost per frame of the long tracks in a shot of several segments. These overlap, inherit
+each other's tracks, and are passed through twice."""
+
 CUTOUT_FRACTION = 0.4
 """Fraction of the cutouts that `objects.cutouts` allows which a typical video needs."""
 
 SCALING_EXPONENT = 0.8
 """Work is faster on several cores by their number to this power."""
 
-GPU_SPEEDUP = 30.0
+GPU_SPEEDUP = 60.0
 """Assumed speed of networks on a GPU relative to one thread. It has not been measured."""
 
-PROBE_SECONDS = 0.00047
-"""Time of one round of `_measure_slowness` on the reference core."""
+PROBE_SECONDS = 0.00053
+"""Time of one round of `_measure_slowness` on the reference core, a 2 GHz Xeon."""
+
+PROBE_FRACTION, MAX_PROBE_SECONDS = 0.005, 2.0
+"""Fraction of a run's time that the probe takes, and its limit. A longer probe is more reliable,
+because a virtual core can run at half its speed for a second."""
 
 
 @dataclass(frozen=True)
@@ -147,7 +155,8 @@ def show_estimate(
     Raises:
         OmniError: The report cannot be written.
     """
-    slowness = _measure_slowness()
+    nominal = estimate_run(config, num_frames, region, work, num_queries).seconds
+    slowness = _measure_slowness(min(PROBE_FRACTION * nominal, MAX_PROBE_SECONDS))
     estimate = estimate_run(config, num_frames, region, work, num_queries, slowness)
     log.info(
         "rough estimate for %d frames at %dx%d on this machine: %s, %s of memory, %s on disk%s",
@@ -197,14 +206,17 @@ def estimate_run(
     tracks_disk = BYTES["stored position"] * positions
     source_pixels = num_frames * math.prod(region.video)
     encoding = SECONDS["encoding"] * source_pixels / 1e6 * host
+    chaining = {"chaining flow": SECONDS["full"] * positions * host}
+    export = {"export": SECONDS["export"] * positions * device}
+    quality = {"quality": SECONDS["quality"] * num_frames * rates.core}
 
     parts = {
         "flow": _estimate_flow(config, num_frames, region, rates),
         "preliminary": Estimate([{"preliminary tracks": SECONDS["chains"] * positions * host}]),
         "objects": _estimate_objects(config, num_frames, region.size, rates),
-        "chains": Estimate([{"chaining flow": SECONDS["full"] * positions * host}], tracks_disk),
+        "chains": Estimate([chaining, quality], tracks_disk),
         "fit": _estimate_fit(config, num_frames, region.size, rates),
-        "export": Estimate([{"export": SECONDS["export"] * positions * device}], tracks_disk),
+        "export": Estimate([export, quality], tracks_disk),
         "previews": Estimate(
             [{"plate.mp4": encoding / 2, "overlay.mp4": encoding}],
             BYTES["previews"] * source_pixels,
@@ -230,14 +242,13 @@ def estimate_window_memory(config: Config, num_frames: int, size: tuple[int, int
     return round(PROCESS_BYTES + flow_bytes + num_frames * frame_bytes)
 
 
-@cache
-def _measure_slowness() -> float:
-    """Time the matrix products and the array operations of one core against `PROBE_SECONDS`."""
+def _measure_slowness(seconds: float) -> float:
+    """Time one core relative to the reference core, on which the probe would take `seconds`."""
     values, rounds = np.random.default_rng(0).random((160, 160), np.float32), []
     matrix, index = torch.from_numpy(values), (values * (values.size - 1)).astype(int)
     with torch_threads(1):
         # A round is much shorter than a time slice, so that the fastest one is undisturbed.
-        for _ in range(100):
+        for _ in range(max(10, round(seconds / PROBE_SECONDS))):
             start = time.perf_counter()
             matrix.mm(matrix)
             np.hypot(values.take(index), values.cumsum(1))
@@ -315,15 +326,16 @@ def _estimate_fit(
     per_sample *= num_frames * training
     track_rays, flow_rays, color_rays = count_rays(config.sampling, size)
     samples = model.samples * (2 * (track_rays + flow_rays) + color_rays)
+    warm_samples = 8 * track_rays  # with the pseudo-depth
     tracks = min(config.sampling.num_tracks, TRACKS_PER_FRAME * length)
+    per_track = SECONDS[config.sampling.tracker] * num_frames * host
+    if num_frames > config.sampling.segment:
+        per_track *= LONG_SHOT_FACTOR
     pixels = num_frames * math.prod(size)
     phases = [
-        {"long tracks": SECONDS[config.sampling.tracker] * tracks * num_frames * host},
+        {"long tracks": per_track * tracks},
         {
-            "warm start": per_sample
-            * optim.warm_start_steps
-            * 8
-            * track_rays,  # with the pseudo-depth
+            "warm start": per_sample * optim.warm_start_steps * warm_samples,
             "initial volume": SECONDS["initial volume"] * pixels / 1e6 * host,
             "fit": per_sample * optim.steps * samples + SECONDS["window"] * windows * host,
         },

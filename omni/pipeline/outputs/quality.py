@@ -17,6 +17,7 @@ from omni.io.tracks.api import Tracks
 from omni.pipeline.outputs.keys import hash_output
 from omni.pipeline.outputs.probes import Probes, judge_tracks, measure_areas, place_probes
 from omni.pipeline.run import Run
+from omni.runtime.progress import progress_bar
 from omni.storage.report import record_stage
 from omni.storage.stage import QUALITY
 from omni.storage.store import Store
@@ -50,7 +51,8 @@ def record_quality(run: Run) -> dict[str, Any]:
     """Assess a run, and return the record that is written to `report.json` as `stages.quality`."""
     with record_stage(run.folder, QUALITY.name, hash_output(run, QUALITY)) as record:
         queries = place_probes(run.store, ~run.predictor.scene.blank_frames)
-        record |= summarize_quality(run, run.predictor.sparse.tracks(queries))
+        with progress_bar("quality", len(queries), unit="tracks") as bar:
+            record |= summarize_quality(run, run.predictor.sparse.tracks(queries, None, bar.update))
     return record
 
 

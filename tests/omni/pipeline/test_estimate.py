@@ -35,14 +35,14 @@ def estimate(monkeypatch):
 def test_estimate_agrees_with_a_recorded_run(estimate):
     recorded = json.loads((RESULTS / "large_video.json").read_text(encoding="utf-8"))
     (measured,), seconds = recorded["results"], recorded["stage_seconds"]
-    whole = estimate(240, work=[*OPTIMIZE, "chains"])  # that run also wrote chains.npz
+    whole = estimate(240)
     assert whole.seconds == pytest.approx(measured["seconds"], rel=0.25)
     assert whole.disk == pytest.approx(measured["disk_mb"] * 2**20, rel=0.25)
     assert whole.memory == pytest.approx(measured["peak_memory_mb"] * 2**20, rel=0.35)
     for work, expected in {
-        ("flow", "preliminary", "objects"): seconds["preprocess"],
+        ("flow", "preliminary", "objects"): seconds["preprocess"] + seconds["preliminary"],
         ("fit",): seconds["long_tracks"] + seconds["fit"],
-        ("export", "previews"): seconds["export"] + seconds["visualize"],
+        ("export", "previews"): seconds["export"] + seconds["quality"] + seconds["visualize"],
     }.items():
         assert estimate(240, work=work).seconds == pytest.approx(expected, rel=0.35), work
 
