@@ -360,7 +360,8 @@ def _predict(run: Run, cache: PredictionCache, method: str, mode: Mode) -> None:
     tracks = predict_queries(partial(predict_tracks, run, method), run.store, cache.truth, mode)
     elapsed = {"seconds": time.monotonic() - start, "cpu_seconds": time.process_time() - cpu_start}
     report = run.report.get("stages", {})
-    stages = ("preprocess", "fit") if method in FITTED_METHODS else ("preprocess",)
+    needed = {"preprocess": method != "lk", "fit": method in FITTED_METHODS}
+    stages = [stage for stage, is_needed in needed.items() if is_needed]
     times = {
         clock: {stage: report.get(stage, {}).get(clock) for stage in stages}
         | {"predict": round(seconds, 2)}

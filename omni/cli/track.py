@@ -96,8 +96,8 @@ def optimize(
     """Track points through a video with the full pipeline.
 
     Computes optical flow, fits a canonical volume to the video, and writes tracks.npz and
-    overlay.mp4 to a run folder, which the other commands read. Tracks a grid of points by default.
-    Run the same command again to resume after an interruption.
+    overlay.mp4 to a run folder, which the other commands read. Tracks a grid of points by default;
+    the overlay always shows a grid. Run the same command again to resume after an interruption.
 
     A run remembers its options, except those of the cluster, until you replace them or --reset
     them. The defaults below are those of a new run.

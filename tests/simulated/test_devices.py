@@ -421,7 +421,9 @@ def test_default_falls_back_to_dis_without_the_weights(caplog):
         resolve_provider(FlowConfig("raft"), "cuda:0")
 
 
-def test_the_estimate_after_a_fallback_is_that_of_dis(clip, tmp_path):
+def test_the_estimate_after_a_fallback_is_that_of_dis(clip, tmp_path, monkeypatch):
+    monkeypatch.setattr("omni.pipeline.estimate._measure_slowness", lambda _: 1.0)
+
     def estimate(provider):
         config = load_config("default", ["device=cuda:0", f"flow.provider={provider}"])
         with start_run(open_inputs(clip, tmp_path / provider, config), config):

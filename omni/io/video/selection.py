@@ -59,7 +59,7 @@ def select_by_number(media: Media, text: str) -> range:
         available = f"{numbers[0]:g} to {numbers[-1]:g}"
         raise OmniError(
             f"the range {text} selects fewer than 2 frames: {media.path} has frames {available}; "
-            "choose a range within them"
+            "choose a range with at least two of them"
         )
     selection = range(positions[0], positions[-1] + 1, positions[1] - positions[0])
     if list(selection) != positions:

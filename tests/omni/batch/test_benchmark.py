@@ -67,7 +67,7 @@ def test_command_scores_an_official_pickle(clip, tmp_path, capsys):
     assert Counter(row["method"] for row in rows) == dict.fromkeys(METHODS, 2)
     for row in rows:
         assert row["delta_16"] > 0.7 and f"{100 * row['AJ']:.1f}" in table
-        assert row["cpu_seconds"]["preprocess"] > 0
+        assert (row["cpu_seconds"].get("preprocess", 0) > 0) == (row["method"] != "lk")
         assert ("fit" in row["cpu_seconds"]) == (row["method"] in ("optimize", "dense", "field"))
     assert not list(tmp_path.rglob("*.mp4"))
 
