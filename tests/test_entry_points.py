@@ -93,7 +93,6 @@ CALLS = {
     "visualize": lambda f, c: f(c.run),
     "Run.at": lambda f, c: f(c.run, 1.5, QUERY),
     "Run.dense": lambda f, c: f(c.run, 0, 8),
-    "Run.explain": lambda f, c: f(c.run, QUERY[0]),
     "Run.flow": lambda f, c: f(c.run, 0, 2),
     "Run.reload": lambda f, c: f(c.run),
     "Run.tracks": lambda f, c: f(c.run, QUERY),

@@ -23,7 +23,7 @@ Command = Callable[..., None]
 
 CORE_COMMANDS: dict[str, list[Command]] = {
     "Track": [track.optimize, track.track, track.preprocess, track.fit, batch.batch],
-    "View and correct": [view.view, view.visualize, view.board, view.explain, view.edit],
+    "View and correct": [view.view, view.visualize, view.board, view.edit],
     "Export": [export.export, export.convert],
     "Edit video": [],
     "Measure": [],

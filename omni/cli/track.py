@@ -87,7 +87,6 @@ def optimize(
     inputs: RunOptions,
     queries: QueryOptions,
     tracker: Annotated[str | None, arg(metavar="NAME|MODULE:FUNCTION")] = None,
-    refit_with_edits: bool = False,
     no_previews: NoPreviews = False,
     matches: MatchesOptions,
     dense: DenseOptions,
@@ -106,11 +105,6 @@ def optimize(
         tracker: Supervise the fit with a trained point tracker: bootstapir (recommended), tapir or
             cotracker3 (non-commercial), which are downloaded on first use; a Python function of
             video and queries; or an entry point of omni.trackers. The run keeps the result.
-        refit_with_edits: Fit a second motion field that also learns from pins, the positions
-            corrected in `omni view` or with `omni edit --pin`, so that they can affect distant
-            tracks. Later commands use this fit until one of its pins is changed or removed; the
-            first fit is kept. Even without this option, a pin corrects its own track and nearby
-            ones.
         engine: Compute the flow and fit the windows on this machine, on an existing Ray
             cluster, or as Slurm jobs (default: local).
 
@@ -137,7 +131,6 @@ def optimize(
         **vars(matches),
         tracker=tracker,
         queries=queries.select(),
-        refit=refit_with_edits,
         previews=False if no_previews else None,
         cluster=machines,
         dense=dense.dense and pixels,

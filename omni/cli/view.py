@@ -10,7 +10,7 @@ from omni.errors import OmniError, reject_options
 from omni.options import Device, MovedVideo, OptionalOutput, RunFolder
 from omni.storage.layout import RunPaths
 
-__all__ = ["board", "edit", "explain", "view", "visualize"]
+__all__ = ["board", "edit", "view", "visualize"]
 
 Host = Annotated[str, arg(metavar="ADDRESS")]
 
@@ -122,34 +122,6 @@ def board(run: RunFolder, /, port: int = 6006, host: Host = "127.0.0.1") -> None
     _exit_immediately()
 
 
-def explain(
-    run: RunFolder,
-    /,
-    point: Annotated[str, arg(metavar="T,Y,X")],
-    out: OptionalOutput = None,
-    device: Device = None,
-) -> None:
-    """Show how one track was computed, to diagnose errors.
-
-    Prints, for each range of frames, which method supplied the position, how confident it is, and
-    why the point is not visible. Also writes close-ups of the point in key frames.
-
-    Args:
-        point: Point to track, as frame index (0 is the first processed frame), y and x in pixels.
-        out: Output PNG for the close-ups (default: RUN/explained.png).
-
-    Examples:
-        omni explain runs/clip --point 0,240,320
-    """
-    from omni.pipeline.outputs import previews
-    from omni.pipeline.queries import parse_points
-
-    (query,) = parse_points([point]).tolist()
-    image_path = out or run / "explained.png"
-    print(previews.explain(run, query, out=image_path, device=device))
-    print(image_path)
-
-
 def edit(
     run: RunFolder,
     /,
@@ -168,7 +140,7 @@ def edit(
 
     Args:
         pin: Correct a track, as START:TARGET. The track started at the point START is forced to
-            pass through the point TARGET.
+            pass through the point TARGET. Other tracks do not change.
         reject: Exclude the track of this point from exports.
         name: Name the track of this point.
         undo: Undo the last change.

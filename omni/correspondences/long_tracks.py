@@ -51,11 +51,6 @@ class LongTracks(ArrayRecord):
     ids: Tensor
 
     @classmethod
-    def from_positions(cls, xy: Tensor, sigma: Tensor, confidence: Tensor, source: Tensor) -> Self:
-        """Create tracks that were never re-detected, and number them from 0."""
-        return cls(xy, sigma, confidence, source, torch.zeros_like(sigma), torch.arange(len(xy)))
-
-    @classmethod
     def assemble(cls, parts: Sequence[tuple[Self, np.ndarray]], num_frames: int) -> Self:
         """Join parts of tracks by their IDs, which ascend in the result.
 

@@ -37,11 +37,10 @@ log = logging.getLogger(__name__)
 
 
 class LoadedFit(NamedTuple):
-    """A fitted field, its number of training steps over all windows, its checkpoint and its key."""
+    """A fitted field, its number of training steps over all windows, and its key."""
 
     field: MotionField
     step: int
-    checkpoint: Path
     key: str
 
 
@@ -102,7 +101,7 @@ def load_fit(checkpoint: Path, key: str, store: Store, device: torch.device) -> 
     fitted, problem = None, "belongs to other frames and is not used"
     if state["frames_key"] == store.keys["frames"]:
         field, config, step, finished = load_windows(checkpoint, state, store, device)
-        fitted = LoadedFit(field, step, checkpoint, state["key"])
+        fitted = LoadedFit(field, step, state["key"])
         if finished and fitted.key == key:
             return fitted
         problem = "is out of date because its inputs or settings changed"

@@ -36,7 +36,7 @@ from omni.pipeline.outputs.track_files import check_dense, write_dense_tracks, w
 from omni.pipeline.remembering import Memory, Options
 from omni.pipeline.run import Run
 from omni.pipeline.stages.correspondences import compute_long_tracks
-from omni.pipeline.stages.fitting import fit_field, refit_field
+from omni.pipeline.stages.fitting import fit_field
 from omni.pipeline.stages.matches import OtherTracker, import_matches
 from omni.pipeline.stages.preprocessing import preprocess, start_run
 from omni.preprocess.objects.clicks import Objects
@@ -81,12 +81,8 @@ def run_stages(inputs: Inputs, options: Options, cluster: Cluster | None) -> Run
         # 4. Tracks: tracks.npz
         run = Run(folder, config, video=inputs.video)
         write_tracks(run, options.queries)
-        if previews or options.refit or options.dense:  # they take a while longer
+        if previews or options.dense:  # they take a while longer
             log.info("the tracks are ready: %s", run.paths.tracks)
-        if options.refit:
-            _refit(run, cluster)
-        elif options.resets("refit"):
-            remove(RunPaths(run.paths.refit).edit_log)  # deactivates the refit
         # 5. Quality summary and previews: report.json, overlay.mp4, tensorboard/
         quality = read_quality(run) or record_quality(run)
         if previews:
@@ -108,7 +104,6 @@ def optimize(
     masks: MaskSource = None,
     matches: Matches = None,
     queries: Queries = None,
-    refit: bool = False,
     objects: Objects = (),
     tracker: TrackerFunction | str | None = None,
     matches_size: tuple[int, int] | None = None,
@@ -140,7 +135,6 @@ def optimize(
             all tracks. None keeps the run's imported tracks, and "none" drops them.
         queries: (N, 3) points (t, y, x), or a CSV or .npz file of points, whose tracks are written
             to `tracks.npz`. Defaults to those of the run, or else to a grid.
-        refit: Whether to fit a second field that is also supervised by manual pins; see `fit`.
         objects: One point (t, y, x) or box (t, y0, x0, y1, x1) per object, instead of `masks`.
             SAM 2 segments them and assigns the labels 1, 2, ... in this order.
         tracker: Tracker to call for such tracks, on queries that omni chooses: "bootstapir"
@@ -159,7 +153,7 @@ def optimize(
         cluster: An `omni.Cluster` that computes the optical flow, the long tracks and the fit.
         dense: Whether to write every pixel of the first frame, or other pixels, to `dense.npz`.
         reset: Remembered options to return to their defaults: "all", or some of "config", "frames",
-            "region", "colorspace", "fps", "masks", "queries", "matches", "refit", "dense" and
+            "region", "colorspace", "fps", "masks", "queries", "matches", "dense" and
             "previews".
 
     Returns:
@@ -171,11 +165,9 @@ def optimize(
     queries = apply_order(queries, order)
     other = OtherTracker(matches, tracker, Layout(matches_size, matches_order, matches_frames))
     pixels = DensePixels() if dense is True else dense or None
-    given = Options(
-        config, overrides, masks, objects, queries, other, refit, pixels, reset, previews
-    )
+    given = Options(config, overrides, masks, objects, queries, other, pixels, reset, previews)
     inputs, options = _open_arguments(
-        video, run, given, ["masks", "queries", "matches", "refit", "dense", "previews"], cluster
+        video, run, given, ["masks", "queries", "matches", "dense", "previews"], cluster
     )
     if inputs.config.device == "auto" and has_unusable_gpu():
         log.warning(
@@ -273,7 +265,6 @@ def fit(
     run: Run | Path | str,
     config: Config | str | None = None,
     overrides: Sequence[str] = (),
-    refit: bool = False,
     cluster: Cluster | None = None,
 ) -> Run:
     """Fit the motion field of a preprocessed run, resuming from its checkpoint if possible.
@@ -285,8 +276,6 @@ def fit(
         config: Settings, preset name or YAML file. Defaults to the run's saved settings. It is not
             allowed with an open run and must not change the preprocessing.
         overrides: Settings of the form `section.key=value`, with the same restrictions.
-        refit: Whether to fit a second field that is also supervised by manually pinned tracks. It
-            is used instead of the first fit until one of those pins is undone.
         cluster: An `omni.Cluster` that tracks the shots and fits the windows.
 
     Returns:
@@ -313,8 +302,6 @@ def fit(
         store = _finish_preprocessing(opened, saved, cluster)
         opened.reload()  # the caller's run may have read files that are about to change
         fit_field(store, settings, compute_long_tracks(store, settings, cluster), cluster)
-        if refit:
-            _refit(Run(opened.folder, settings), cluster)
         update_logs(Run(opened.folder, saved, "cpu"))
     return opened
 
@@ -373,16 +360,3 @@ def _finish_preprocessing(run: Run, saved: Config, cluster: Cluster | None) -> S
     if not is_pending:
         return run.store
     return preprocess(Inputs(run.folder, run.config, video), saved, cluster=cluster)
-
-
-def _refit(run: Run, cluster: Cluster | None) -> None:
-    """Fit a second field to a fitted run and its pins."""
-    pins = [edit for edit in run.edits.active if edit.kind == "pin"]
-    if not pins:
-        log.info("skipping the refit: no track has been corrected with a pin")
-        return
-    pinned = run.tracks(np.array([pin.query for pin in pins]))
-    refit_field(run.store, run.config, run.long_tracks, pins, pinned, cluster)
-    originals = run.original_frames
-    run.reload()  # it may have read an earlier refit
-    run.original_frames = originals

@@ -66,7 +66,7 @@ def track_points(
             "call omni.optimize(video, run, cluster=...) with a run folder that they share"
         )
     stage = optimize if fit else track
-    allowed = signature(stage).parameters.keys() - {"run", "previews", "refit", "dense", "reset"}
+    allowed = signature(stage).parameters.keys() - {"run", "previews", "dense", "reset"}
     if unknown := options.keys() - allowed:
         raise OmniError(f"track_points with fit={fit} does not take {', '.join(sorted(unknown))}")
     if isinstance(video, Run):

@@ -44,17 +44,14 @@ _VIDEO_SETTINGS = {
 """Settings of the section `data` that describe the video, and thus outlast a change of preset."""
 
 _GROUPS = {
-    **{
-        name: name
-        for name in ("config", *_VIDEO_SETTINGS, "masks", "queries", "matches", "dense", "refit")
-    },
+    **{name: name for name in ("config", *_VIDEO_SETTINGS, "masks", "queries", "matches", "dense")},
     **{"set": "config", "object": "masks", "objects": "masks", "points": "queries"},
-    **{"tracker": "matches", "refit-with-edits": "refit"},
+    **{"tracker": "matches"},
     **{"previews": "previews", "no-previews": "previews"},
 }
 """For each name that can be reset, the group of options that replace each other."""
 
-_PLAIN_GROUPS = {"refit", "dense", "previews"}
+_PLAIN_GROUPS = {"dense", "previews"}
 """Groups whose value is saved as it is."""
 
 
@@ -68,7 +65,6 @@ class Options:
     objects: Objects = ()
     queries: Queries = None
     other: OtherTracker = OtherTracker()
-    refit: bool = False
     dense: DensePixels | None = None
     reset: Sequence[str] = ()
     previews: bool | None = None
@@ -84,7 +80,7 @@ class Memory:
     Args:
         folder: Run folder, which need not exist.
         given: Options of the command.
-        groups: Those of masks, queries, matches, refit, dense and previews that the command takes.
+        groups: Those of masks, queries, matches, dense and previews that the command takes.
 
     Attributes:
         config: Settings of the command.
@@ -105,7 +101,6 @@ class Memory:
             "masks": given.masks is not None or given.objects,
             "queries": given.queries is not None,
             "matches": given.other.matches is not None or given.other.tracker,
-            "refit": given.refit,
             "dense": given.dense,
             "previews": given.previews is not None,
         }
@@ -239,7 +234,6 @@ class Memory:
             if file := getattr(saved, name):
                 texts[name] = f"--{name} {Path(file.path).name}"
         texts["matches"] *= RunPaths(self._folder).matches.is_file()
-        texts["refit"] = "--refit-with-edits" * saved.refit
         texts["previews"] = "--no-previews" * (not saved.previews)
         return texts | {"dense": _format_dense(saved.dense) if saved.dense else ""}
 

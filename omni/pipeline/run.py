@@ -39,7 +39,6 @@ from omni.storage.layout import RunPaths
 from omni.storage.report import read_report
 from omni.storage.store import Store
 from omni.tracking.dense import make_grid_predictor
-from omni.tracking.edits.explanation import Explanation, explain_track
 from omni.tracking.edits.log import EditLog, check_edits
 from omni.tracking.edits.predictor import CorrectedPredictor
 from omni.tracking.grid import Frames, check_stride, make_default_queries, select_grid
@@ -166,20 +165,13 @@ class Run:
 
     @property
     def fitted(self) -> LoadedFit | None:
-        """The field with its number of training steps and its checkpoint, or None without a fit.
-
-        This is the refit if corrections are enabled and all of its pins are still active.
-        """
-        edits = self.edits.active if self._corrected else ()
-        pins = EditLog(self.paths.refit).active if edits else []
-        if not set(pins) <= set(edits):
-            pins = []
-        path = (RunPaths(self.paths.refit) if pins else self.paths).checkpoint
+        """The field with its number of training steps and its key, or None without a fit."""
+        path = self.paths.checkpoint
         if not self._uses_fit or (path not in self._cache and not path.is_file()):
             return None
 
         def load() -> LoadedFit | None:
-            key = hash_fit(self.store, self.config, pins)
+            key = hash_fit(self.store, self.config)
             return load_fit(path, key, self.store, self.device)
 
         return self._cached(path, load)
@@ -188,7 +180,7 @@ class Run:
     def field(self) -> MotionField:
         """The fitted field, which maps points between any two times and renders color and depth.
 
-        Manual corrections affect it only through a refit.
+        Manual corrections do not affect it.
 
         Raises:
             OmniError: The run has no fit.
@@ -450,19 +442,6 @@ class Run:
             OmniError: The video has moved or its contents have changed.
         """
         return self._video or self._cached("video", lambda: open_source_video(self.folder))
-
-    @validate_arguments
-    def explain(self, query: np.ndarray, order: QueryOrder = "tyx") -> Explanation:
-        """Report the source, confidence and visibility of the track of one query; see `tracks`.
-
-        Examples:
-            >>> print(run.explain((0, 120, 200)))  # doctest: +SKIP
-        """
-        if query.size != 3:
-            raise OmniError(f"the query must be three numbers, not of shape {query.shape}")
-        return explain_track(
-            self.predictor, convert_queries(query.reshape(1, 3), order)[0].tolist()
-        )
 
     @validate_arguments
     def velocity(

@@ -20,7 +20,6 @@ class RunPaths:
         checkpoint: State of the fit's first window.
         warm_start: State of that window's warm start, until the checkpoint exists.
         windows: Folder of the states of the other windows.
-        refit: Folder of a second fit, which is also supervised by manual pins.
         tracks: Tracks exported after the fit.
         plate: Copy of the video for the viewer.
         inputs: Paths of the masks, queries and matches that the run was given.
@@ -53,7 +52,6 @@ class RunPaths:
         self.checkpoint = folder / "checkpoint.safetensors"
         self.warm_start = folder / "checkpoint.warm.safetensors"
         self.windows = folder / "windows"
-        self.refit = folder / "refit"
         self.tracks = folder / "tracks.npz"
         self.plate = folder / "plate.mp4"
         self.inputs = folder / "inputs.json"

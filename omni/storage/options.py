@@ -86,7 +86,6 @@ class SavedOptions(BaseModel):
         "",
     )
     tracker: str = ""
-    refit: bool = False
     previews: bool = True
     dense: DensePixels | None = None
 

@@ -89,7 +89,7 @@ PREPROCESSING = FRAMES, MASKS, DESCRIPTORS, FLOW, EVIDENCE, CHAINED, OBJECTS, CU
 TRACKER = Stage("tracker", (FRAMES,), ("seed", "sampling.num_tracks"))
 MATCHES = Stage("matches")
 
-# Optimization. `omni.pipeline.stages.fit_key` adds the windows, and the pins of a refit.
+# Optimization. `omni.pipeline.stages.fit_key` adds the windows.
 LONG_TRACKS = Stage(
     "long_tracks",
     (EVIDENCE, CHAINED, DESCRIPTORS, CUTOUTS, MATCHES),

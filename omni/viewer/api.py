@@ -28,6 +28,7 @@ from omni.preprocess.objects.clicks import Click
 from omni.storage.layout import RunPaths
 from omni.storage.store import UNKNOWN_LABEL, Store
 from omni.tracking.edits.corrections import compute_review_priority
+from omni.tracking.edits.explanation import explain_track
 from omni.tracking.edits.log import parse_edit
 from omni.viewer.frames import DisplayFrames, encode_jpeg
 from omni.viewer.renderers import LayerKind, LayerRenderer, load_renderer
@@ -53,7 +54,7 @@ class RunApi:
 
     Queries use the latest checkpoint, even while a fit is running, or optical flow alone if there
     is no checkpoint yet. A `source` is `fused`, `field`, `flow` (without the fit), `auto` for the
-    run's default, or `uncorrected` for the default without corrections and refit. Methods raise
+    run's default, or `uncorrected` for the default without corrections. Methods raise
     `OmniError` for invalid frames, queries, sources and edits.
 
     Args:
@@ -76,7 +77,7 @@ class RunApi:
     def run(self) -> Run:
         """The run, reloaded whenever its fit changes, and unrefined until its video is decoded."""
         paths = RunPaths(self.folder)
-        files = paths.checkpoint, paths.windows, RunPaths(paths.refit).edit_log
+        files = paths.checkpoint, paths.windows
         mtimes = tuple(file.stat().st_mtime if file.exists() else 0.0 for file in files)
         if self._run is None or mtimes != self._fit_mtimes:
             previous, self._fit_mtimes, self._run = self._run, mtimes, load(self.folder)
@@ -161,7 +162,7 @@ class RunApi:
 
     def explain(self, point: list[float], source: str) -> dict[str, Any]:
         """Report for each frame how the position of a (t, y, x) query was chosen."""
-        explanation = self._select_source(source).explain(np.array(point))
+        explanation = explain_track(self._select_source(source).predictor, point)
         return {
             "source": explanation.source.tolist(),
             "runnerUp": explanation.runner_up.tolist(),
@@ -172,7 +173,7 @@ class RunApi:
     def render_key_frames(self, point: list[float], source: str) -> bytes:
         """Return a JPEG of crops around the track of a (t, y, x) query in its key frames."""
         frames = map(self.frames.get_array, range(self.store.num_frames))
-        explanation = self._select_source(source).explain(np.array(point))
+        explanation = explain_track(self._select_source(source).predictor, point)
         return encode_jpeg(draw_key_frames(explanation, frames))
 
     def export_tracks(

@@ -44,10 +44,7 @@ def find_runs(folder: Path, limit: int = _MAX_RUNS) -> dict[str, Path]:
 
 
 def find_tensorboard_runs(context: "TBContext") -> dict[str, Path]:
-    """Return the folders of the omni runs that TensorBoard currently lists, by its names for them.
-
-    A run with a refit has two names, because the refit has its own event files.
-    """
+    """Return the folders of the omni runs that TensorBoard lists now, by its names for them."""
     from tensorboard.context import RequestContext
 
     if context.multiplexer is not None:  # the Python loader, which --logdir_spec always uses
@@ -63,13 +60,12 @@ def find_tensorboard_runs(context: "TBContext") -> dict[str, Path]:
 
 
 def _find_logging_run(log_folder: Path) -> Path | None:
-    """Return the run whose fit or refit writes its event files to `log_folder`, if there is one."""
+    """Return the run whose fit writes its event files to `log_folder`, if there is one."""
     # The log folder can be a link into a run, or a link from a run to another disk.
     for path in (log_folder.absolute(), log_folder.resolve()):
-        for run in path.parents[:2]:
-            paths = RunPaths(run)
-            if path in (paths.tensorboard, RunPaths(paths.refit).tensorboard) and _is_run(run):
-                return run.resolve()
+        run = path.parent
+        if path == RunPaths(run).tensorboard and _is_run(run):
+            return run.resolve()
     return None
 
 

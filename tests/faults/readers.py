@@ -303,11 +303,12 @@ class ReportReader(Reader):
 class EditsReader(Reader):
     def make(self):
         from omni.tracking.edits.corrections import Edit
-        from omni.tracking.edits.log import EditLog
 
         query = (0.0, 3.0, 4.0)
-        EditLog(self.folder).overwrite([Edit("pin", query, 2, 0, 5.0, 6.0), Edit("reject", query)])
-        (self.path,) = self.folder.glob("*.json")
+        edits = Edit("pin", query, 2, 0, 5.0, 6.0), Edit("reject", query)
+        change = {"edits": [vars(edit) for edit in edits], "made": "", "undone": False}
+        self.path = self.folder / "edits.json"
+        self.path.write_text(json.dumps({"version": 2, "changes": [change]}, indent=1))
         return [self.path.read_bytes()]
 
     def read(self):

@@ -112,12 +112,6 @@ class ReconstructionCache:
         self._reconstruct(chain(*spans))
         return np.array([[self._scenes[span] for span in row] for row in spans])
 
-    def get(self, frame: int, max_frames: float = np.inf) -> "Reconstruction":
-        """Return the reconstruction of a frame's shot, limited to about `max_frames` around it."""
-        span = self._find_span(frame, max_frames)
-        self._reconstruct([span])
-        return self._scenes[span]
-
     def _reconstruct(self, spans: Iterable[tuple[int, int]]) -> None:
         """Load or compute the missing reconstructions of the spans (first, end) in parallel."""
         if missing := [span for span in dict.fromkeys(spans) if span not in self._scenes]:
@@ -235,7 +229,7 @@ class Reconstruction:
         Returns:
             (N, 1 + NUM_NEIGHBOR_HYPOTHESES) indices of the chosen paths.
         """
-        color_error = self.compute_color_error(paths, xy[np.arange(len(xy)), frames], frames)
+        color_error = self._compute_color_error(paths, xy[np.arange(len(xy)), frames], frames)
         deviation = (
             length(paths - xy[:, None])
             * (REFERENCE_SIDE_PX / min(self.size))
@@ -256,7 +250,7 @@ class Reconstruction:
             )
         return np.stack(kept, 1)
 
-    def compute_color_error(
+    def _compute_color_error(
         self, paths: np.ndarray, xy: np.ndarray, frames: np.ndarray
     ) -> np.ndarray:
         """Compute the mean color error (N, D) of paths (N, D, T, 2) against queries (N, 2)."""

@@ -93,7 +93,7 @@ def write_dense(
         *(path, f"{count:,}", len(checksums), "s" * (len(checksums) > 1), len(times)),
         format_bytes(output_bytes),
     )
-    # The fit in use may be the refit, unfinished, or without its long tracks.
+    # The fit in use may be unfinished or without its long tracks.
     tracker = run.fitted and (run.fitted.key, run.fitted.step), type(predictor.sparse.tracker)
     refined = predictor.sparse.load_refiner() is not None
     request = checksums, staged_times.tolist(), grid.stride, exact, refined, run.config.output.chunk

@@ -1,8 +1,8 @@
-"""Render track overlays, videos of the field and track explanations for a run."""
+"""Render track overlays and videos of the field for a run."""
 
 import logging
 import math
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from operator import call
@@ -12,7 +12,6 @@ from typing import Literal
 import numpy as np
 
 from omni.errors import OmniError
-from omni.io.images.encoding import write_png
 from omni.io.tracks.api import Tracks
 from omni.io.video.previews import check_preview_path, write_preview
 from omni.io.video.source import VideoSource
@@ -25,20 +24,17 @@ from omni.pipeline.outputs.keys import hash_output
 from omni.pipeline.outputs.logs import update_logs
 from omni.pipeline.run import Run
 from omni.runtime.arguments import validate_arguments
-from omni.runtime.files import make_folder
 from omni.runtime.progress import progress_bar, with_progress
 from omni.runtime.tasks import raise_if_canceled
 from omni.runtime.threads import count_threads, run_tasks
 from omni.storage.lock import lock_run
 from omni.storage.report import read_output_key, record_output, record_stage
 from omni.storage.stage import PREVIEWS
-from omni.tracking.edits.explanation import Explanation, explain_track
 from omni.tracking.grid import choose_grid_stride
 from omni.viz.field_videos import render_videos
-from omni.viz.key_frames import draw_key_frames
 from omni.viz.tracks import draw_tracks, value_colors
 
-__all__ = ["Coloring", "draw", "explain", "read_display_frames", "update_previews", "visualize"]
+__all__ = ["Coloring", "draw", "read_display_frames", "update_previews", "visualize"]
 
 Coloring = Literal["track", "sigma", "speed", "visibility"]
 
@@ -212,38 +208,6 @@ def draw(
         panels.append(draw_tracks(frames, panel_tracks, trail, colors, numbered))
     images = (np.concatenate(row, axis=1) for row in zip(*panels, strict=True))
     write_preview(Path(out), images, store.timeline.playback_fps, store.timeline.numbers)
-
-
-@validate_arguments
-def explain(
-    run: Run | Path | str,
-    query: Sequence[float],
-    out: Path | str | None = None,
-    device: str | None = None,
-) -> Explanation:
-    """Report how a track was computed, and optionally draw close-ups of its key frames.
-
-    Args:
-        run: Open run or run folder.
-        query: Point (t, y, x) to track.
-        out: PNG file for the close-ups. None writes nothing.
-        device: Compute device (auto, cpu, cuda, cuda:N or mps). Defaults to the run's setting.
-
-    Raises:
-        OmniError: The run cannot be loaded, the query is outside the video, or `out` is not
-            writable.
-    """
-    if out is not None:
-        protect_inputs(out, run)
-    opened = as_run(run, device)
-    if out is not None and Path(out).suffix.lower() != ".png":
-        raise OmniError(f"cannot write {out}: the explanation is a PNG image, so use NAME.png")
-    explanation = explain_track(opened.predictor, query)
-    if out is not None:
-        make_folder(Path(out).parent)
-        image = draw_key_frames(explanation, read_display_frames(opened))
-        write_png(Path(out), image)
-    return explanation
 
 
 def _thin(tracks: Tracks) -> Tracks:

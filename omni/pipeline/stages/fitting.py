@@ -2,7 +2,7 @@
 
 import logging
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -22,24 +22,21 @@ from omni.field.training.held_out import read_held_out_errors
 from omni.field.training.loop import MAX_ROLLBACKS
 from omni.field.training.trainer import Trainer
 from omni.field.windows import plan_windows
-from omni.io.tracks.api import Tracks
 from omni.pipeline.stages.correspondences import LongTrackFiles
 from omni.pipeline.stages.fit_key import hash_fit
 from omni.pipeline.stages.workers import run_windows
 from omni.runtime.device import choose_device
-from omni.runtime.files import make_folder, remove, remove_others
+from omni.runtime.files import make_folder, remove_others
 from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
 from omni.storage.report import record_stage, reset_timing
 from omni.storage.stage import FIT, QUALITY
 from omni.storage.store import Store
 from omni.storage.window import select_window
-from omni.tracking.edits.corrections import Edit
-from omni.tracking.edits.log import EditLog
 from omni.viz.summaries import Summaries
 from omni.viz.tensorboard_log import remove_event_files
 
-__all__ = ["Fit", "fit_field", "refit_field"]
+__all__ = ["Fit", "fit_field"]
 
 log = logging.getLogger(__name__)
 
@@ -63,42 +60,12 @@ def fit_field(
         OmniError: The run is locked or not writable, the device is unavailable, or a job failed.
     """
     checkpoint, key = RunPaths(store.run.absolute()).checkpoint, hash_fit(store, config)
-    fit = Fit(config, checkpoint, plan_windows(store, config), long_tracks, key)
-    _complete(fit, store, cluster)
-
-
-def refit_field(
-    store: Store,
-    config: Config,
-    long_tracks: LongTrackFiles,
-    pins: Sequence[Edit],
-    pinned: Tracks,
-    cluster: Cluster | None = None,
-) -> None:
-    """Complete a second fit, which the corrected tracks `pinned` of some pins also supervise.
-
-    See `fit_field` for the other arguments and the errors.
-    """
-    folder = RunPaths(store.run.absolute()).refit
-    key = hash_fit(store, config, pins)
-    pinned = replace(pinned, output_guard=None)  # the guard cannot be sent to other processes
-    checkpoint, windows = RunPaths(folder).checkpoint, plan_windows(store, config)
-    _complete(Fit(config, checkpoint, windows, long_tracks, key, pinned), store, cluster)
-    EditLog(folder).overwrite(pins)  # Recording the pins activates the refit.
-
-
-def _complete(fit: "Fit", store: Store, cluster: Cluster | None) -> None:
-    name = FIT.name if fit.pinned is None else "refit"
-    if read_fit_progress(fit.checkpoint, fit.key)[1]:
-        log.info("the %s is up to date", name)
+    if read_fit_progress(checkpoint, key)[1]:
+        log.info("the fit is up to date")
         return
-    device = choose_device(fit.config.device)
-    with (
-        lock_run(store.run),
-        lock_run(fit.checkpoint.parent),
-        record_stage(store.run, name, fit.key) as record,
-    ):
-        remove(RunPaths(RunPaths(store.run).refit).edit_log)  # Deactivate the previous refit.
+    fit = Fit(config, checkpoint, plan_windows(store, config), long_tracks, key)
+    device = choose_device(config.device)
+    with lock_run(store.run), record_stage(store.run, FIT.name, key) as record:
         reset_timing(store.run, QUALITY.name)  # It describes the previous fit.
         record.update(fit.run(store, device, cluster))
 
@@ -113,7 +80,6 @@ class Fit:
         windows: Frames of each window.
         long_tracks: Stored long tracks of the video.
         key: Key of the fit.
-        pinned: Corrected tracks that pass through the pins of a refit.
     """
 
     config: Config
@@ -121,7 +87,6 @@ class Fit:
     windows: Sequence[range]
     long_tracks: LongTrackFiles
     key: str
-    pinned: Tracks | None = None
 
     def make_trainer(self, store: Store, device: torch.device, index: int = 0) -> Trainer:
         """Read the long tracks of a window, and initialize its field unless it is saved.
@@ -132,7 +97,7 @@ class Fit:
         config, path = self.config, window_path(self.checkpoint, index)
         span = self.windows[index]
         window = select_window(store, span)
-        supervision = build_supervision(self.long_tracks.read(span), window, config, self.pinned)
+        supervision = build_supervision(self.long_tracks.read(span), config)
         if index:
             make_folder(path.parent)
         return Trainer(window, config, path, device, supervision, self.key, self.windows)

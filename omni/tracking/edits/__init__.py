@@ -1,6 +1,6 @@
 """Manual corrections of tracks, and the explanations that guide them.
 
 `predictor` wraps a predictor with the edits of `corrections`. `pins` leads a track through its
-pins, and `pin_influence` moves its surroundings along. `explanation` reports how a track came
-about.
+pins, and `control_points` makes the warps of paint, masks and motion vectors follow that track.
+`explanation` tells the viewer how a track came about.
 """

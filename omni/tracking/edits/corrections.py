@@ -1,7 +1,7 @@
 """Apply manual corrections to predicted tracks.
 
 An edit identifies its track by the query (t, y, x). A pin gives the point's true position in
-another frame; see `omni.tracking.edits.pins`.
+another frame, and changes no other track; see `omni.tracking.edits.pins`.
 
 Shapes: N points, T times, S keypoints. Positions are in original pixels.
 """
@@ -15,9 +15,7 @@ import numpy as np
 from scipy.ndimage import gaussian_filter1d
 
 from omni.geometry.coords import length
-from omni.geometry.region import Region
 from omni.io.tracks.api import Tracks
-from omni.tracking.edits.pin_influence import PIN_INFLUENCE_FRAMES, propagate_pin
 from omni.tracking.edits.pins import PinnedTrack
 from omni.tracking.visibility.rules import set_visible
 
@@ -25,6 +23,9 @@ __all__ = ["EDIT_KINDS", "Corrections", "Edit", "compute_review_priority", "matc
 
 QUERY_TOLERANCE_PX = 0.5
 """Distance below which two queries in the same frame identify the same track."""
+
+PIN_INFLUENCE_FRAMES = 4.0
+"""Standard deviation of the time over which a pin is expected to improve its track."""
 
 Query = tuple[float, float, float]
 """A point (t, y, x)."""
@@ -97,29 +98,24 @@ class Corrections:
 
     Attributes:
         edits: Edits in chronological order.
-        cache: Most recently computed pinned tracks, keyed by their keypoints and times. It avoids
-            recomputing them for every strip of a dense export and after unrelated edits.
+        cache: The latest result for each pinned query, with its keypoints and times. It avoids
+            recomputing a pinned track for every request and after unrelated edits.
     """
 
     edits: Sequence[Edit] = ()
-    cache: dict[tuple[bytes, bytes], PinnedTrack] = field(default_factory=dict)
+    cache: dict[Query, tuple[tuple[bytes, bytes], PinnedTrack]] = field(default_factory=dict)
 
-    def apply(
-        self, tracks: Tracks, solver: PinSolver, region: Region, frames: np.ndarray
-    ) -> Tracks:
+    def apply(self, tracks: Tracks, solver: PinSolver) -> Tracks:
         """Return corrected tracks without modifying the input; rejected ones become invisible.
 
         Args:
             tracks: Uncorrected tracks, which must include every frame.
             solver: Function that computes a track through its pins.
-            region: Processed region of the video.
-            frames: (T, h, w, 3) uint8 frames of that region.
         """
         if not self.edits:
             return tracks
-        pinned_tracks, corrected = self.solve_pins(tracks.timeline.times, solver), deepcopy(tracks)
-        for pinned in pinned_tracks.values():
-            propagate_pin(corrected, pinned, region, frames)
+        corrected = deepcopy(tracks)
+        pinned_tracks = self.solve_pins(tracks.timeline.times, solver, tracks.query_points)
         for query, pinned in pinned_tracks.items():
             for name, values in corrected.arrays.items():
                 values[match_query(tracks.query_points, query)] = pinned.corrected.arrays[name]
@@ -127,13 +123,20 @@ class Corrections:
             _apply_visibility_edit(corrected, edit)
         return corrected
 
-    def solve_pins(self, times: np.ndarray, solver: PinSolver) -> dict[Query, PinnedTrack]:
-        """Compute every pinned track at times (T,), keyed by its query."""
-        pinned, previous = dict[Query, PinnedTrack](), self.cache.copy()
-        self.cache.clear()
+    def solve_pins(
+        self, times: np.ndarray, solver: PinSolver, query_points: np.ndarray | None = None
+    ) -> dict[Query, PinnedTrack]:
+        """Compute the pinned tracks among queries (N, 3), or all of them, at times (T,)."""
+        pinned = {}
         for query, keypoints in self._group_pins().items():
-            key = keypoints.tobytes(), times.tobytes()
-            pinned[query] = self.cache[key] = previous.get(key) or solver(keypoints, times)
+            if query_points is not None and not match_query(query_points, query).any():
+                continue
+            inputs = keypoints.tobytes(), times.tobytes()
+            cached_inputs, track = self.cache.get(query, (None, None))
+            if track is None or cached_inputs != inputs:
+                track = solver(keypoints, times)
+                self.cache[query] = inputs, track
+            pinned[query] = track
         return pinned
 
     def is_rejected(self, query_points: np.ndarray) -> np.ndarray:
@@ -174,7 +177,7 @@ class Corrections:
 
 
 def compute_review_priority(tracks: Tracks) -> np.ndarray:
-    """TrackEstimate how much a pin would help in each frame of each track.
+    """Estimate how much a pin would help in each frame of each track.
 
     Returns:
         (N, T) probability that the point is visible but mislocated, smoothed over time because a

@@ -3,10 +3,8 @@
 Shapes: T frames, S keypoints.
 """
 
-from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
-from itertools import groupby
 
 import numpy as np
 
@@ -19,23 +17,18 @@ from omni.tracking.edits.predictor import CorrectedPredictor
 
 __all__ = ["Explanation", "explain_track"]
 
-PINNED_NEIGHBOR = "pinned neighbor"
-"""Source name for positions that were moved by the pin of a nearby track."""
-
 JUMP_THRESHOLD_FRACTION = 0.04
 """Change in per-frame displacement that counts as a jump, as a fraction of the short side."""
-
-TABLE_HEADER = "frames", "source", "runner-up", "visibility", "confidence", "sigma", "notes"
 
 
 @dataclass(frozen=True)
 class Explanation:
-    """One track and the decisions behind it. Printing it gives a table.
+    """One track and the decisions behind it, as the viewer shows them.
 
     Attributes:
         track: Track of one point in every frame.
         source: (T,) source of each position, such as "flow chain" or "field at depth 3".
-        runner_up: (T,) name of the second-best source.
+        runner_up: (T,) name of the second-best source; empty where there is none.
         invisible_reason: (T,) reason why the point is not visible; empty where it is visible.
         pins: (T,) mask of the frames in which the point was pinned.
     """
@@ -72,31 +65,6 @@ class Explanation:
         ranked += evenly_spaced_indices(len(self.source), 3).tolist()
         return sorted(list(dict.fromkeys(map(int, ranked)))[:max_frames])
 
-    def __str__(self) -> str:
-        """Format a table with one row per range of frames that share a source and notes."""
-        track, numbers = self.track, self.track.timeline.numbers
-        rows, notes = [TABLE_HEADER], map(self._format_notes, range(len(numbers)))
-        states = zip(self.source, notes, strict=True)
-        for (source, note), group in groupby(enumerate(states), lambda item: item[1]):
-            frames = [t for t, _ in group]
-            first, last = (f"{numbers[t]:g}" for t in (frames[0], frames[-1]))
-            runner_up = Counter(self.runner_up[frames].tolist()).most_common(1)[0][0]
-            percentages = (
-                f"{100 * v[0, frames].mean():.0f}%" for v in (track.visibility, track.confidence)
-            )
-            sigma = f"{track.sigma[0, frames].mean():.2f} px"
-            span = first if first == last else f"{first}-{last}"
-            rows.append((span, source, runner_up, *percentages, sigma, note))
-        widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-        lines = [zip(row, widths, strict=True) for row in rows]
-        return "\n".join("  ".join(f"{text:{n}}" for text, n in line).rstrip() for line in lines)
-
-    def _format_notes(self, t: int) -> str:
-        """Describe any pin, jump or reason for invisibility in frame `t`."""
-        notes = "pin" * bool(self.pins[t]), "jump" * bool(self.jumps[t])
-        reason = f"not visible: {self.invisible_reason[t]}" if self.invisible_reason[t] else ""
-        return ", ".join(filter(None, (*notes, reason)))
-
 
 def explain_track(predictor: CorrectedPredictor, query: Sequence[float]) -> Explanation:
     """Track one query (t, y, x), and report the decisions in each frame.
@@ -106,19 +74,18 @@ def explain_track(predictor: CorrectedPredictor, query: Sequence[float]) -> Expl
     """
     track, sparse = predictor.tracks(np.array([query])), predictor.sparse
     points, frames = track.query_points, np.arange(sparse.store.num_frames)
-    pinned = [v for key, v in predictor.track_pinned().items() if match_query(points, key)[0]]
-    if pinned:
-        unedited, override = pinned[0].corrected, pinned[0].source_override
+    if pinned := predictor.track_pinned(points):
+        unedited, uses_supporters = pinned[0].corrected, pinned[0].uses_supporters
         keypoints, index = pinned[0].keypoints, pinned[0].keypoint_index
     else:
-        unedited, keypoints, index = sparse.tracks(points), points, np.zeros_like(frames)
-        override = np.where((track.tracks != unedited.tracks)[0].any(1), PINNED_NEIGHBOR, "")
+        unedited, uses_supporters = sparse.tracks(points), np.zeros(len(frames), bool)
+        keypoints, index = points, np.zeros_like(frames)
     best, second, visibility, occluder = (v[index, frames] for v in _trace(predictor, keypoints))
     edits = [edit for edit in predictor.corrections.edits if match_query(points, edit.query)[0]]
     return Explanation(
         track=track,
-        source=np.where(override == "", best, override),
-        runner_up=np.where(override == "", second, best),
+        source=np.where(uses_supporters, "supporters", best),
+        runner_up=np.where(uses_supporters, best, second),
         invisible_reason=sparse.rules.name_reasons(track, unedited, visibility, occluder),
         pins=np.isin(frames, [edit.first for edit in edits if edit.kind == "pin"]),
     )

@@ -252,10 +252,6 @@ class EditLog:
                 masks[t] = np.where(masks[t] == 0, np.uint8(UNKNOWN_LABEL), masks[t])
         return masks
 
-    def overwrite(self, edits: Sequence[Edit]) -> None:
-        """Replace the whole history with one change, such as the pins that a refit used."""
-        self._save([Change(tuple(edits))])
-
     def _move_in_history(self, undone: bool) -> bool:
         """Undo one change, or redo one if `undone` is False; return whether there was one."""
         if not self._path.exists():

@@ -15,16 +15,12 @@ original pixels unless noted. `_FRACTION` constants are relative to the region's
 """
 
 from collections.abc import Callable
-from copy import deepcopy
 from dataclasses import dataclass, replace
 
 import numpy as np
 
-from omni.correspondences.interface import CAMERA, SOURCES
-from omni.correspondences.scene.reconstruction import Reconstruction
 from omni.geometry.coords import REFERENCE_SIDE_PX, length
 from omni.geometry.region import Region
-from omni.geometry.splines import piecewise_linear
 from omni.io.tracks.api import Tracks
 from omni.tracking.predictor import TrackPredictor
 from omni.tracking.visibility.rules import hide_outside
@@ -53,16 +49,6 @@ STEP_VARIANCE_FLOOR = 1e-3
 CONFIDENCE_FLOOR = 0.01
 """Keeps the odds that a step is wrong finite."""
 
-MAX_STATIC_COST = 5.0
-"""Cost below which a pinned point counts as static. The cost is the static path's additional color
-error in gray levels, plus its position error in pixels at a 256 px short side."""
-
-RELIABLE_CONFIDENCE = 0.9
-"""Confidence above which a position is used to test the static path."""
-
-RELIABLE_WINDOW_FRAMES = 3
-"""Maximum time from a keypoint at which a position is used to test the static path."""
-
 
 @dataclass(frozen=True)
 class PinnedTrack:
@@ -73,15 +59,15 @@ class PinnedTrack:
         corrected: The track through all pins.
         keypoints: (S, 3) positions (t, y, x) of the query, then of the pins.
         keypoint_index: (T,) index of the keypoint whose track provides confidence and visibility.
-        source_override: (T,) "supporters" or "camera motion" where these determine the position
-            instead of that keypoint's track; empty elsewhere.
+        uses_supporters: (T,) mask of the times at which supporters determine the position instead
+            of that keypoint's track.
     """
 
     original: Tracks
     corrected: Tracks
     keypoints: np.ndarray
     keypoint_index: np.ndarray
-    source_override: np.ndarray
+    uses_supporters: np.ndarray
 
 
 def track_through_pins(
@@ -92,9 +78,7 @@ def track_through_pins(
     tracks = track_with_supporters(
         keypoints, lambda points: predictor.tracks(points, times, check_appearance=False), region
     )
-    joined = join_at_pins(tracks, len(keypoints), region)
-    reconstruction = predictor.rules.scene.reconstructions.get(round(keypoints[0, 0]))
-    pinned = snap_to_static_scene(joined, reconstruction, region)
+    pinned = join_at_pins(tracks, len(keypoints), region)
     # Colors are compared only now, because pins move the positions between them.
     predictor.rules.mark_contradicted_by_all(pinned.corrected, keypoints)
     return pinned
@@ -165,18 +149,15 @@ def join_at_pins(tracks: Tracks, num_keypoints: int, region: Region) -> PinnedTr
         keypoint_index[start:end] = pair[odds[pair, start:end].argmin(0)]
         # Mark the frames in which supporters have more than half of the weight.
         uses_supporters[start + 1 : end] = (weight[pair].sum(0) * step_variance)[:-1, 0] < 0.5
-    corrected = {
+    arrays = {
         name: array[keypoint_index, np.arange(len(keypoint_index))][None]
         for name, array in tracks.arrays.items()
     }
-    original, override = tracks.subset(slice(0, 1)), np.where(uses_supporters, "supporters", "")
-    return PinnedTrack(
-        original,
-        _replace_positions(replace(original, **corrected), path, region),
-        keypoints,
-        keypoint_index,
-        override,
-    )
+    arrays["tracks"] = path[None].astype(np.float32)
+    original = tracks.subset(slice(0, 1))
+    corrected = replace(original, **arrays)
+    hide_outside(corrected, region)
+    return PinnedTrack(original, corrected, keypoints, keypoint_index, uses_supporters)
 
 
 def _weight_supporters(offset: np.ndarray, own: np.ndarray) -> np.ndarray:
@@ -200,85 +181,3 @@ def _weight_supporters(offset: np.ndarray, own: np.ndarray) -> np.ndarray:
     return used / (
         closure_error**2 * (1 + length(offset).min(1) / SUPPORTER_HALF_WEIGHT_PX * closure_error**3)
     )
-
-
-def snap_to_static_scene(
-    pinned: PinnedTrack, reconstruction: Reconstruction, region: Region
-) -> PinnedTrack:
-    """Replace a pinned track by its reprojection if the point appears to be static.
-
-    `pinned` is returned as is if the uncorrected track already passes within one pixel of every
-    pin, at a 256 px short side. Such pins confirm the track, so there is nothing to gain, and a
-    slowly moving point could pass the static test and lose its real motion.
-    """
-    corrected, times = pinned.corrected, pinned.corrected.timeline.times
-    frames, key_frames = (
-        np.arange(len(reconstruction.cameras)),
-        np.rint(pinned.keypoints[:, 0]).astype(int),
-    )
-    frame_index, xy = np.searchsorted(times, frames), region.query_positions(pinned.keypoints)
-    original, path = (
-        region.to_processing(track.tracks[0, frame_index]) for track in (pinned.original, corrected)
-    )
-    if length(original[key_frames] - xy)[1:].max(initial=0) < min(region.size) / REFERENCE_SIDE_PX:
-        return pinned
-    static_path = fit_static_path(
-        reconstruction, path, corrected.confidence[0, frame_index], key_frames, xy
-    )
-    if static_path is None:
-        return pinned
-    corrected = _replace_positions(
-        corrected, region.to_original(piecewise_linear(times, frames, static_path)), region
-    )
-    return replace(
-        pinned, corrected=corrected, source_override=np.full(len(times), SOURCES[CAMERA])
-    )
-
-
-def fit_static_path(
-    reconstruction: Reconstruction,
-    path: np.ndarray,
-    confidence: np.ndarray,
-    frames: np.ndarray,
-    xy: np.ndarray,
-) -> np.ndarray | None:
-    """Triangulate a point from its keypoints and test whether it belongs to the static scene.
-
-    The test passes if the reprojection is close to the reliable positions and its color error is
-    not much higher than that of the alternative path.
-
-    Args:
-        reconstruction: Reconstruction of the static scene.
-        path: (T, 2) alternative path in processing pixels.
-        confidence: (T,) confidence of that path.
-        frames: (S,) frames of the keypoints, starting with the query.
-        xy: (S, 2) keypoint positions in processing pixels.
-
-    Returns:
-        The (T, 2) static path through the keypoints, or None if the point appears to move.
-    """
-    times, known = np.arange(len(path)), np.zeros((1, len(path)), bool)
-    known[0, frames], scale = True, min(reconstruction.size) / REFERENCE_SIDE_PX
-    # Keypoints get full weight even while the camera pauses.
-    unweighted = replace(reconstruction, weights=reconstruction.weights > 0)
-    # Take the first depth hypothesis, which is triangulated from the keypoints.
-    static = unweighted.static_hypotheses(path[None], known, np.zeros(known.shape), frames[:1])[
-        0, :, 0
-    ]
-    residual = xy - static[frames]
-    static += piecewise_linear(times, np.sort(frames), residual[np.argsort(frames)])
-    near = (np.abs(times[:, None] - frames).min(1) <= RELIABLE_WINDOW_FRAMES) & (
-        confidence > RELIABLE_CONFIDENCE
-    )
-    near[frames] = True
-    position_error = (length(residual).max() + length(static - path)[near].mean()) / scale
-    paths = np.stack([static, path])[None].repeat(len(xy), 0)
-    static_error, moving_error = reconstruction.compute_color_error(paths, xy, frames).mean(0)
-    return static if static_error - moving_error + position_error < MAX_STATIC_COST else None
-
-
-def _replace_positions(track: Tracks, path: np.ndarray, region: Region) -> Tracks:
-    """Return a single track with new positions (T, 2), invisible where they leave the region."""
-    moved = replace(deepcopy(track), tracks=path[None].astype(np.float32))
-    hide_outside(moved, region)
-    return moved

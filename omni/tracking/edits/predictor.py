@@ -16,8 +16,8 @@ from omni.geometry.queries import check_times
 from omni.io.tracks.api import Tracks
 from omni.runtime.isolation import isolate_methods
 from omni.runtime.progress import Progress, no_progress
-from omni.tracking.edits.corrections import Corrections, Edit, Query
-from omni.tracking.edits.pin_influence import ControlPoints
+from omni.tracking.edits.control_points import ControlPoints
+from omni.tracking.edits.corrections import Corrections, Edit
 from omni.tracking.edits.pins import PinnedTrack, track_through_pins
 from omni.tracking.predictor import TrackPredictor
 
@@ -95,16 +95,16 @@ class CorrectedPredictor:
 
     def apply_corrections(self, tracks: Tracks) -> Tracks:
         """Return a corrected copy of uncorrected tracks, which must include every frame."""
-        return self.corrections.apply(tracks, self._solver, self.region, self.sparse.store.frames)
+        return self.corrections.apply(tracks, self._solver)
 
-    def track_pinned(self) -> dict[Query, PinnedTrack]:
-        """Return the tracks that have pins, in every frame and keyed by their queries."""
+    def track_pinned(self, query_points: np.ndarray | None = None) -> list[PinnedTrack]:
+        """Return the pinned tracks among queries (N, 3), or all of them, in every frame."""
         frames = np.arange(float(self.sparse.store.num_frames))
-        return self.corrections.solve_pins(frames, self._solver)
+        return list(self.corrections.solve_pins(frames, self._solver, query_points).values())
 
     def control_points(self) -> ControlPoints:
         """Return the pinned tracks as control points for warps, in processing pixels."""
-        pinned = self.track_pinned().values()
+        pinned = self.track_pinned()
         return ControlPoints.from_pinned(pinned, self.region, self.sparse.store.num_frames)
 
     def select(self, query_points: np.ndarray, progress: Progress = no_progress) -> Selection:

@@ -30,7 +30,8 @@ export async function showExplanation() {
 
 function describe({ source, runnerUp, occlusionReason, pinned }, frame) {
   if (pinned[frame]) return "Pinned manually.";
-  const text = `Source: ${source[frame]} (runner-up: ${runnerUp[frame]}).`;
+  const alternative = runnerUp[frame] ? ` (runner-up: ${runnerUp[frame]})` : "";
+  const text = `Source: ${source[frame]}${alternative}.`;
   return occlusionReason[frame] ? `${text} Not visible: ${occlusionReason[frame]}.` : text;
 }
 

@@ -1,4 +1,4 @@
-"""Long-range supervision from the tracker, imported tracks and pins."""
+"""Long-range supervision from the tracker and imported tracks."""
 
 import shutil
 
@@ -10,7 +10,6 @@ from footage import pan
 from omni.config import Config, SamplingConfig
 from omni.correspondences.flow.chain_tracks import track_chains
 from omni.correspondences.interface import MIN_SIGMA_PX
-from omni.correspondences.supervision import build_supervision
 from omni.geometry.coords import pixel_centers
 from omni.geometry.timeline import Timeline
 from omni.io.tracks.api import Tracks
@@ -96,16 +95,3 @@ def test_imported_tracks_add_long_tracks(small_store, scene):
     plain, guided = (track_samples(small_store, config, m) for m in (None, matches))
     assert len(guided.xy) == len(plain.xy) + 1
     assert np.abs(guided.xy.numpy() - path).max((1, 2)).min() < 0.3
-
-
-def test_pinned_tracks_are_oversampled_and_never_held_out(small_store):
-    positions, flags = np.full((2, small_store.num_frames, 2), 5.0), small_store.num_frames * [True]
-    visible = np.array([flags, flags])
-    pinned = make_tracks(small_store, positions, visible, np.zeros(visible.shape))
-    tracks = track_samples(small_store, Config())
-    supervision = build_supervision(tracks, small_store, Config(), pinned)
-    training, held_out = (
-        (tracks.xy == 5).all((1, 2)) for tracks in (supervision.training, supervision.held_out)
-    )
-    assert 0.2 < training.float().mean() < 0.3
-    assert len(held_out) and not held_out.any()

@@ -56,6 +56,6 @@ def make_tracks(count=600):
     tracks, visible = compute_truth(xy, start)
     sigma = np.where(TIMES == start[:, None], 0.25, 0.3)
     arrays = (torch.from_numpy(np.float32(values)) for values in (tracks, sigma, visible))
-    return LongTracks.from_positions(
-        *arrays, torch.zeros(visible.shape, dtype=torch.uint8)
-    ), is_on_flag(xy, start)
+    source = torch.zeros(visible.shape, dtype=torch.uint8)
+    link_variance, ids = torch.zeros(visible.shape), torch.arange(len(visible))
+    return LongTracks(*arrays, source, link_variance, ids), is_on_flag(xy, start)

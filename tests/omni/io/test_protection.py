@@ -47,7 +47,6 @@ INPUTS = {
 MODES = {
     "export": [{}, {"map": "stmap"}],
     "measure": [{"queries": Path("points.csv")}, {"strain": True}],
-    "explain": [{"point": "0,5,5"}],
     "points": [{"action": "save"}],
 }
 """Further arguments; optional inputs are tried with the first set."""

@@ -60,7 +60,6 @@ def test_every_function_of_queries_accepts_their_order_and_a_batch(small_store, 
     ):
         assert tracks.query_points.tolist() == native
     np.testing.assert_array_equal(run.velocity(QUERIES, [1], "txy"), run.velocity(native, [1]))
-    assert str(run.explain(QUERIES[0, 0], "txy")) == str(run.explain(native[0]))
     with pytest.raises(omni.OmniError, match=r"\(2, 2, 3\)"):
         run.tracks([native, native])
     with pytest.raises(omni.OmniError, match="order"):

@@ -257,7 +257,7 @@ def test_device_option_overrides_an_unavailable_device_setting(caplog, capsys):
     omni.load(RUN)
     assert "'cuda:99' is unavailable" in caplog.text
     editing = [line for line in COMMANDS if "-o out" in line]
-    for line in *editing, "export -o t.npz", "visualize", "explain --point 0,9,9":
+    for line in *editing, "export -o t.npz", "visualize":
         with pytest.raises(SystemExit):
             run_command(f"{line} --device abacus", RUN)
         assert "'abacus' is not one of" in capsys.readouterr().err, line

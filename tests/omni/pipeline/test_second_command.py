@@ -38,7 +38,6 @@ EXAMPLES = {
     "object": "--object 1,10,20",
     "queries": "--queries points.csv",
     "points": "--points 1,10,20",
-    "refit-with-edits": "--refit-with-edits",
     "previews": "--no-previews",
     "dense": "--dense --frame 1 --every 2 --grid 4 --label 1 --all-arrays",
 }
@@ -91,7 +90,6 @@ def test_an_option_is_remembered_announced_and_reset(name, monkeypatch, caplog):
                 inputs.config,
                 [*(inputs.masks or ())],
                 str(inputs.points),
-                options.refit,
                 dense,
                 options.previews,
             )

@@ -35,7 +35,7 @@ def root(tmp_path, monkeypatch):
     root = tmp_path.resolve()
     for name in ("all/a", "all/b", "home/private", "scratch/c"):
         add_run(root / name)
-    for name in ("all/b/refit/tensorboard", "all/classifier/tensorboard", "all/a/notes"):
+    for name in ("all/b/other/tensorboard", "all/classifier/tensorboard", "all/a/notes"):
         add_events(root / name)
     (root / "links").mkdir()
     (root / "links/first").symlink_to("../all/a")
@@ -70,7 +70,7 @@ def open_tab(context):
         ("--logdir ../links", {"first/tensorboard": "all/a", "logs": "all/b"}),
         ("--logdir ../all/a", {"tensorboard": "all/a"}),
         ("--logdir ../all/a/tensorboard", {".": "all/a"}),
-        ("--logdir ../all/b", {"refit/tensorboard": "all/b", "tensorboard": "all/b"}),
+        ("--logdir ../all/b", {"tensorboard": "all/b"}),
         ("--logdir ../scratch", {"c/tensorboard": "scratch/c"}),
         ("--logdir ../all/classifier", {}),
         ("--logdir_spec shown:../all/a", {"shown/tensorboard": "all/a"}),

@@ -12,7 +12,6 @@ from omni.correspondences.scene.reconstruction import Reconstruction
 from omni.geometry.affine_motion import GlobalAffineMotion
 from omni.runtime.threads import torch_threads
 from omni.storage.store import Store
-from omni.tracking.edits.pins import fit_static_path
 
 SIZE = (96, 128)
 FRAMES = 60
@@ -94,24 +93,6 @@ def test_depth_is_chosen_by_color_error(projections, static_scene):
     assert matched <= triangulated and matched < 3
 
 
-def test_two_keypoints_determine_a_static_path(projections, static_scene):
-    """The camera moves sideways, so a keypoint 20 px lower implies a moving point."""
-    frames = np.array([10, 50])
-    in_frame = ((projections > 2) & (projections < np.subtract(SIZE[::-1], 2))).all((1, 2))
-    points = projections[300:][in_frame[300:]]
-    assert len(points) > 5
-
-    def fit_path(keypoints):
-        straight = (np.interp(np.arange(FRAMES), frames, axis) for axis in keypoints.T)
-        path = np.stack(list(straight), -1).astype(np.float32)
-        return fit_static_path(static_scene, path, np.zeros(FRAMES), frames, keypoints)
-
-    for point in points:
-        error = np.abs(fit_path(point[frames]) - point)
-        assert np.median(error) < 0.5 and np.quantile(error, 0.9) < 2
-        assert fit_path(point[frames] + [[0, 0], [0, 20]]) is None
-
-
 def test_static_camera_gives_constant_positions():
     rng = np.random.default_rng(0)
     xy = rng.uniform(0, 96, (50, 1, 2)).repeat(FRAMES, 1).astype(np.float32)
@@ -125,16 +106,16 @@ def test_reconstruction_is_cached_in_the_run(small_store, tmp_path):
     """It is recomputed if the file is corrupted or the flow has changed."""
     store = Store(shutil.copytree(small_store.run, tmp_path / "run"))
     file = store.folder / f"structure-0-{store.num_frames}.npz"
-    first = SceneAnalysis(store).reconstructions.get(0)
+    first = SceneAnalysis(store).reconstructions.get_for_frames(np.array([0]))[0, 0]
     written = file.read_bytes()
     file.write_bytes(written[:-100])
     for _ in range(2):
-        reloaded = SceneAnalysis(store).reconstructions.get(0)
+        reloaded = SceneAnalysis(store).reconstructions.get_for_frames(np.array([0]))[0, 0]
         assert np.array_equal(reloaded.cameras, first.cameras)
         assert np.array_equal(reloaded.points, first.points)
         assert file.read_bytes() == written
     store.manifest["stages"]["flow"]["key"] = "other"
-    SceneAnalysis(store).reconstructions.get(0)
+    SceneAnalysis(store).reconstructions.get_for_frames(np.array([0]))[0, 0]
     assert file.read_bytes() != written
 
 

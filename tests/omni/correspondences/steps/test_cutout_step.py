@@ -17,6 +17,7 @@ from omni.errors import DamagedError
 from omni.preprocess import pipeline
 from omni.storage.partial import PartialStage
 from omni.storage.store import Store
+from omni.tracking.edits.explanation import explain_track
 
 NUM_FRAMES, SIDE_PX, SPEED_PX = 16, 20, 7
 WALL = slice(48, 80)
@@ -85,7 +86,7 @@ def test_track_does_not_depend_on_other_queries(run):
 
 def test_dense_tracks_and_explanations_use_the_cutout(run):
     assert np.median(error_after_occlusion(run.pixel_predictor(1).tracks(QUERIES))) < 1
-    assert run.explain(QUERIES[0].tolist()).source[-1] == "object cutout"
+    assert explain_track(run.predictor, QUERIES[0].tolist()).source[-1] == "object cutout"
 
 
 @pytest.mark.slow

@@ -15,7 +15,6 @@ from omni.apps.paint import paint
 from omni.errors import OmniError
 from omni.geometry.coords import length, pixel_centers
 from omni.io.tracks.api import Tracks
-from omni.pipeline.optimize import fit
 from omni.pipeline.outputs.exports import export
 from omni.storage.lock import lock_run
 from omni.tracking.edits.corrections import Edit
@@ -39,18 +38,21 @@ def position_at(tracks, row, t):
     return tracks.tracks[row, t]
 
 
-def test_pin_moves_its_track_and_neighbors_on_the_same_surface(run_copy):
-    queries = ON_SQUARE, NEIGHBOR, ON_BACKGROUND, (0.0, 35.0, 90.0)
-    before = track_points(run_copy, *queries)
-    x, y = (position_at(before, 0, 6) + [4, 3]).tolist()
-    run_copy.edits.add(Edit("pin", ON_SQUARE, 6, x=x, y=y))
-    after = track_points(run_copy, *queries)
-    assert np.abs(position_at(after, 0, 6) - [x, y]).max() < 0.5
-    np.testing.assert_allclose(position_at(after, 0, 0), position_at(before, 0, 0), atol=0.01)
-    moved = position_at(after, 1, 6) - position_at(before, 1, 6)
-    assert moved @ [4, 3] > 5 and np.linalg.norm(moved) < 5.1, "the neighbor moves too"
-    for row in (2, 3):
-        np.testing.assert_allclose(after.tracks[row], before.tracks[row], atol=0.3)
+@pytest.mark.parametrize("fitted", [True, False])
+def test_pin_corrects_only_its_own_track_until_it_is_undone(run_copy, fitted):
+    run = run_copy if fitted else run_copy.without_fit()
+    queries = ON_SQUARE, NEIGHBOR, ON_BACKGROUND
+    before = track_points(run, *queries)
+    for offset in ([4, 3], [-5, 2]):  # the second pin replaces the first
+        x, y = (position_at(before, 0, 6) + offset).tolist()
+        run.edits.add(Edit("pin", ON_SQUARE, 6, x=x, y=y))
+        after = track_points(run, *queries)
+        np.testing.assert_allclose(after.tracks[0, [0, 6]], [(55, 35), (x, y)], atol=0.01)
+        for name, values in after.arrays.items():
+            np.testing.assert_array_equal(values[1:], before.arrays[name][1:], name)
+    assert run.edits.undo() and run.edits.undo()
+    for name, values in track_points(run, *queries).arrays.items():
+        np.testing.assert_array_equal(values, before.arrays[name], name)
 
 
 def test_pin_in_the_query_frame_moves_the_whole_track(run_copy):
@@ -164,29 +166,6 @@ def test_names_stay_with_their_tracks(run_copy, tmp_path):
     assert list(names.values()) == ["tail", "paw", "track_2"]
 
 
-@pytest.mark.slow
-def test_refit_is_used_while_its_pins_are_active(plate_run, tmp_path):
-    folder = shutil.copytree(plate_run.folder, tmp_path / "run")
-    run, points = omni.load(folder, "cpu"), np.array([ON_SQUARE, ON_BACKGROUND], np.float32)
-    before, fitted = run.tracks(points), (folder / "checkpoint.safetensors").read_bytes()
-    x, y = (position_at(before, 0, 6) + [5, 4]).tolist()
-    run.edits.add(Edit("pin", ON_SQUARE, 6, x=x, y=y))
-    fit(folder, refit=True)
-    refitted = omni.load(folder, "cpu")
-    assert refitted.fitted.checkpoint == folder / "refit" / "checkpoint.safetensors"
-    assert (folder / "checkpoint.safetensors").read_bytes() == fitted
-    run.edits.undo()
-    for opened in (run, refitted, omni.load(folder, "cpu")):
-        assert (opened.tracks(points).tracks == before.tracks).all()
-    run.edits.redo()
-    assert (run.tracks(points).tracks == refitted.tracks(points).tracks).all()
-    assert run.fitted.checkpoint.parent.name == "refit"
-    (folder / "refit" / "edits.json").unlink()  # Simulate a kill just before the refit finishes.
-    assert run.fitted.checkpoint.parent == folder
-    fit(folder, refit=True)
-    assert run.fitted.checkpoint.parent.name == "refit"
-
-
 def test_changes_are_undone_and_redone_in_order(small_store, tmp_path):
     edits = EditLog(shutil.copytree(small_store.run, tmp_path / "run"))
     one, two, three = (Edit("hide", (0.0, 1.5, 2.5), first, 3) for first in range(3))
@@ -245,7 +224,8 @@ def test_edits_can_be_added_while_the_run_is_locked(small_store, tmp_path):
 
 def test_edits_outside_the_video_are_rejected(run_copy):
     for edit in (Edit("pin", ON_SQUARE, 90, x=5, y=5), Edit("reject", (0.0, 500.0, 5.0))):
-        run_copy.edits.overwrite([edit])
+        log = {"version": 2, "changes": [{"edits": [vars(edit)]}]}
+        run_copy.paths.edit_log.write_text(json.dumps(log))
         with pytest.raises(OmniError, match="outside"):
             track_points(run_copy, ON_SQUARE)
 

@@ -1,4 +1,4 @@
-"""Manual pins and their effect on nearby tracks."""
+"""The path of a track through its manual pins."""
 
 from dataclasses import replace
 
@@ -8,20 +8,11 @@ import pytest
 from omni.geometry.region import Region
 from omni.geometry.timeline import Timeline
 from omni.io.tracks.api import Tracks
-from omni.tracking.edits.corrections import Corrections, Edit, compute_review_priority
+from omni.tracking.edits.corrections import compute_review_priority
 from omni.tracking.edits.pins import join_at_pins, track_with_supporters
 
 T = 21
 FULL_FRAME = Region((256, 256), (0, 0), (256, 256), (256, 256))
-
-
-def apply_pin(corrections, tracks, pin_tracks, edge=0):
-    """Apply one pin, in black frames whose first column has the gray level `edge`."""
-    frames = np.zeros((T, 256, 256, 3), np.uint8)
-    frames[:, :, 0] = edge
-    return corrections.apply(
-        tracks, lambda *_: join_at_pins(pin_tracks, 2, FULL_FRAME), FULL_FRAME, frames
-    )
 
 
 def make_tracks(x, confidence, queries):
@@ -72,68 +63,13 @@ def test_closure_error_goes_to_the_least_confident_frames():
     np.testing.assert_allclose(result.corrected.tracks[0, :6, 0], truth[:6], atol=3)
 
 
-def test_pin_does_not_move_a_track_that_only_crosses_the_wrong_path():
-    """After frame 10 the neighbor diverges, and returns to the wrong path for a single frame."""
-    frames, confident = np.arange(T), np.full(T, 0.95)
-    lost, confidence = 1.0 * frames, np.where(frames <= 10, 0.99, 0.1)
-    pin_tracks = make_tracks(
-        [lost, lost + 200], [confidence, 1.09 - confidence], [(0, 0), (T - 1, T + 199)]
-    )
-    other = lost + 2 + np.where(frames == T - 2, 0, 10 * np.maximum(frames - 10, 0))
-    tracks = make_tracks([lost, other], [confidence, confident], [(0, 0), (0, 2)])
-    corrections = Corrections([Edit("pin", (0, 50, 0), T - 1, x=T + 199, y=50)])
-    result = apply_pin(corrections, tracks, pin_tracks).tracks
-    np.testing.assert_allclose(result[0, 11:, 0], lost[11:] + 200, atol=5)
-    np.testing.assert_array_equal(result[1, 11:], tracks.tracks[1, 11:])
-
-
-@pytest.mark.parametrize("speed", [0, 1])
-def test_pin_propagates_only_after_common_motion(speed):
-    """Both are lost after frame 10. If they were static until then, one may be background."""
-    frames = np.arange(T)
-    lost, confidence = 1.0 * speed * frames, np.where(frames <= 10, 0.99, 0.1)
-    end = lost[-1] + 200
-    pin_tracks = make_tracks(
-        [lost, lost + 200], [confidence, 1.09 - confidence], [(0, 0), (T - 1, end)]
-    )
-    tracks = make_tracks([lost, lost + 2], [confidence, confidence], [(0, 0), (0, 2)])
-    corrections = Corrections([Edit("pin", (0, 50, 0), T - 1, x=end, y=50)])
-    result = apply_pin(corrections, tracks, pin_tracks).tracks
-    np.testing.assert_allclose(result[1, -3:, 0] - lost[-3:], 202 if speed else 2, atol=5)
-
-
-@pytest.mark.parametrize("edge, end", [(0, 202), (40, T + 1)])
-def test_pin_does_not_propagate_across_an_edge(edge, end):
-    """Both tracks move with the background, but only the pinned point lies on the object."""
-    background, confident = np.arange(T, dtype=float), np.full(T, 0.9)
-    pin_tracks = make_tracks(
-        [background, 10 * background], [confident, confident + 0.09], [(0, 0), (T - 1, 200)]
-    )
-    tracks = make_tracks([background, background + 2], [confident, confident], [(0, 0), (0, 2)])
-    corrections = Corrections([Edit("pin", (0, 50, 0), T - 1, x=200, y=50)])
-    result = apply_pin(corrections, tracks, pin_tracks, edge)
-    np.testing.assert_allclose(result.tracks[:, -1, 0], [200, end], atol=0.1)
-
-
-def test_distant_pin_does_not_move_a_track_with_zero_confidence():
-    lost = np.arange(T, dtype=float)
-    confidence = 1.0 * (lost <= 10)
-    pin_tracks = make_tracks(
-        [lost, lost + 200], [confidence, 1 - confidence], [(0, 0), (T - 1, T + 199)]
-    )
-    tracks = make_tracks([lost, lost + 40], [confidence, confidence], [(0, 0), (0, 40)])
-    corrections = Corrections([Edit("pin", (0, 50, 0), T - 1, x=T + 199, y=50)])
-    result = apply_pin(corrections, tracks, pin_tracks).tracks
-    np.testing.assert_array_equal(result[1], tracks.tracks[1])
-
-
 def test_point_moves_with_the_supporter_that_connects_query_and_pin():
     """The point is on a rod that slides along its axis, so its flow is confidently zero."""
     truth, confident = 200 * np.linspace(0, 1, T) ** 3, np.full(T, 0.99)
     wall, gripper = (np.full(T, 10.0), confident), (truth + 40, confident)
     result = join_end_pin((np.zeros(T), confident), (np.full(T, 200.0), confident), wall, gripper)
     np.testing.assert_allclose(result.corrected.tracks[0, :, 0], truth, atol=0.5)
-    assert result.source_override.tolist() == ["", *["supporters"] * (T - 2), ""]
+    assert result.uses_supporters.tolist() == [False, *[True] * (T - 2), False]
 
 
 @pytest.mark.parametrize("drift_px", [3, 40])
@@ -146,7 +82,7 @@ def test_pendulum_pinned_after_one_period_does_not_stick_to_the_wall(drift_px):
     starts = [(0, 100), (T - 1, 100), *((0, at) for at in wall)]
     result = join_at_pins(make_tracks(x, confidence, starts), 2, FULL_FRAME)
     np.testing.assert_allclose(result.corrected.tracks[0, :, 0], swing, atol=0.01)
-    assert not result.source_override.any()
+    assert not result.uses_supporters.any()
 
 
 @pytest.mark.parametrize("frames", [(9,), (9, 2), (9, 20, 0, 10, 3)])

@@ -5,7 +5,7 @@ import numpy as np
 
 from omni.apps.shared.masks.propagation import MaskPropagator
 from omni.apps.shared.masks.refinement import refine_logits
-from omni.tracking.edits.pin_influence import ControlPoints
+from omni.tracking.edits.control_points import ControlPoints
 
 
 def iou(predicted, truth):
