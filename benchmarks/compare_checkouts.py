@@ -24,16 +24,13 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import numpy as np
-from record import format_markdown, write_record
+from record import REPO, code_revision, format_markdown, write_record
 from runner import Row
 
 from omni.errors import OmniError
 from omni.evaluation.datasets import Clip, load_clips
 from omni.evaluation.metrics import evaluate, sample_queries
 from omni.io.tracks.api import Tracks
-from omni.runtime.provenance import code_revision
-
-REPO = Path(__file__).resolve().parents[1]
 
 
 def main(arguments: Sequence[str] | None = None) -> None:

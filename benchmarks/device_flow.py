@@ -45,7 +45,8 @@ def score_clip(clip: Clip, config: Config, options: argparse.Namespace) -> Itera
         load = load_device_provider if flow == "raft-device" else resolve_provider
         with patch("omni.preprocess.job.resolve_provider", load):
             folder = options.runs / flow / clip.name
-            run = preprocess_video(clip.frames, folder, config, [*settings, "device=cpu"])
+            overrides = [*settings, "device=cpu"]
+            run = preprocess_video(clip.frames, folder, config=config, overrides=overrides)
         for method in options.methods:
             track = partial(predict_tracks, fit(run) if method in FITTED_METHODS else run, method)
             for mode in ("first", "strided"):

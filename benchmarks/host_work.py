@@ -137,7 +137,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(ignore_cleanup_errors=True)))
         folder /= "run"
         if options.preprocess:
-            preprocess_video(options.video, folder, load_config(options.config, settings))
+            preprocess_video(options.video, folder, config=load_config(options.config, settings))
         else:
             optimize.optimize(options.video, folder, options.config, settings)
         store = Store.open(folder)

@@ -91,8 +91,8 @@ def score_kinematics(name: str, folder: Path) -> dict[str, float]:
     run = clip.with_suffix("")
     if not clip.is_file():
         write_video(clip, iter(render(scene, count).video), rate, crf=4)
-    preprocess_video(clip, run, config)
-    fit(run, config)
+    preprocess_video(clip, run, config=config)
+    fit(run, config=config)
     # The ground truth is expressed in the view of the first frame.
     reference_camera = Camera(FRAME_SIZE, rotation=Motion(CAMERA_PAN.start))
 

@@ -1,14 +1,32 @@
 """Write benchmark results as JSON files and Markdown tables."""
 
 import json
+import subprocess
 import sys
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
+from omni import __version__
 from omni.runtime.files import write_atomic
-from omni.runtime.provenance import code_revision, describe_machine
+from omni.runtime.machine import describe_machine
 
-__all__ = ["format_markdown", "write_record"]
+__all__ = ["REPO", "code_revision", "format_markdown", "write_record"]
+
+REPO = Path(__file__).resolve().parents[1]
+
+
+def code_revision() -> str:
+    """Return `git describe` of this checkout, or the release version without Git."""
+    if not (REPO / ".git").exists():  # Git would search upward and find another repository
+        return __version__
+    command = ["git", "describe", "--always", "--dirty"]
+    try:
+        result = subprocess.run(
+            command, cwd=REPO, capture_output=True, encoding="utf-8", check=True
+        )
+    except (OSError, subprocess.CalledProcessError):
+        return __version__
+    return result.stdout.strip()
 
 
 def write_record(path: Path, results: Sequence[object], **metadata: object) -> None:

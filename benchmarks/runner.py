@@ -153,7 +153,7 @@ def preprocess_clip(clip: Clip, cache: Path, config: Config) -> Path:
     relevant = [settings[name] for name in ("data", "flow", "descriptors", "objects", "device")]
     folder = cache / f"{clip.name}-{digest(str(clip.frames.resolve()), *relevant)}"
     if not Store(folder).has("evidence"):
-        preprocess_video(clip.frames, folder, config)
+        preprocess_video(clip.frames, folder, config=config)
     return folder
 
 
@@ -166,7 +166,7 @@ def fit_clip(
     folder = _clone_run(base, cache / f"{clip.name}-{key}")
     if tracker is not None:
         import_matches(Store.open(folder), config, OtherTracker(tracker=tracker))
-    fit(folder, config)
+    fit(folder, config=config)
     return load(folder, config.device)
 
 

@@ -22,6 +22,7 @@ import numpy as np
 import torch
 from tqdm import tqdm
 
+from benchmarks.record import code_revision
 from omni.config import Config, load_config
 from omni.config.merging import to_dict
 from omni.errors import OmniError
@@ -29,7 +30,6 @@ from omni.io.video.writing import write_video
 from omni.pipeline.optimize import fit, preprocess_video
 from omni.runtime.cores import count_usable_cores
 from omni.runtime.files import read_json, write_atomic
-from omni.runtime.provenance import code_revision
 from scripts.synthetic.clip import make_clip
 from scripts.synthetic.degradation import degrade_clip
 
@@ -255,7 +255,7 @@ def build_clip(recipe: Recipe, work: Path, config: Config, fitted: bool) -> None
     torch.set_num_threads(1)
     folder = prepare_clip(recipe, work, config)
     if fitted:
-        fit(folder / "run", config)
+        fit(folder / "run", config=config)
 
 
 def prepare_clip(recipe: Recipe, work: Path, config: Config) -> Path:
@@ -289,7 +289,7 @@ def prepare_clip(recipe: Recipe, work: Path, config: Config) -> Path:
         np.savez(partial, queries=queries, tracks=tracks, visible=visible)
         partial.rename(truth)
     config = replace(config, flow=replace(config.flow, provider=recipe.flow))
-    preprocess_video(video, folder / "run", config)
+    preprocess_video(video, folder / "run", config=config)
     return folder
 
 

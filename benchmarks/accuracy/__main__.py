@@ -4,7 +4,7 @@
     python -m benchmarks.accuracy --data DATA                  also real clips, in hours
     python -m benchmarks.accuracy --data DATA --reuse fit      after a change to the queries alone
 
-Results are cached by the source code of their stage, so the same command resumes. The exit code is
+Results are cached until the source code changes, so the same command resumes. The exit code is
 1 if a figure has fallen by more than its tolerance or is not recorded. See docs/benchmark.md.
 """
 
@@ -17,6 +17,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import get_args
 
+from benchmarks.accuracy.cache import Reuse
 from benchmarks.accuracy.figures import (
     Figure,
     Key,
@@ -26,19 +27,18 @@ from benchmarks.accuracy.figures import (
     read_figures,
     write_figures,
 )
-from benchmarks.accuracy.suites import PRESET, SUITES, Reuse, Suite, Workspace, track_suite
+from benchmarks.accuracy.suites import PRESET, SUITES, Suite, Workspace, track_suite
 from benchmarks.accuracy.tables import describe_figure, fill_tables, format_comparison
+from benchmarks.record import REPO, code_revision
 from omni.config import load_config
 from omni.errors import OmniError
 from omni.evaluation.scores import Row
 from omni.preprocess.pretrained.weights import find_weights
 from omni.runtime.files import write_atomic
-from omni.runtime.provenance import code_revision
 from omni.runtime.signals import interruptible
 
 log = logging.getLogger("omni.accuracy")
 
-REPO = Path(__file__).resolve().parents[2]
 RECORD = REPO / "benchmarks" / "results" / "accuracy.json"
 DOCUMENTS = REPO / "README.md", REPO / "docs" / "results.md"
 NETWORKS = "dinov2", "sam2"

@@ -6,15 +6,18 @@ WORK/SUITE-seedK/           the same for another seed, to measure the noise
 WORK/SUITE-HASH/            the same for other settings
 """
 
-import json
-import os
-import shutil
 from collections.abc import Sequence
-from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Literal
 
+from benchmarks.accuracy.cache import (
+    Reuse,
+    copy_run,
+    discard_outdated,
+    hash_sources,
+    read_hashes,
+    watch_sources,
+)
 from benchmarks.accuracy.clips import GeneratedClip, assemble_full_length
 from omni.batch.benchmark import run_benchmark
 from omni.cluster.api import Cluster
@@ -22,14 +25,12 @@ from omni.errors import OmniError
 from omni.evaluation.choices import FITTED_METHODS, Mode
 from omni.evaluation.scores import Row
 from omni.runtime.cores import count_usable_cores
-from omni.runtime.files import atomic_path, make_folder, read_json, remove, write_atomic
+from omni.runtime.files import remove
 from omni.runtime.hashing import digest
 from omni.storage.layout import RunPaths
 from scripts.make_demo import CRF
 
-__all__ = ["SUITES", "Reuse", "Suite", "Workspace", "track_suite"]
-
-Reuse = Literal["none", "preprocess", "fit"]
+__all__ = ["SUITES", "Suite", "Workspace", "track_suite"]
 
 PRESET = "cpu"
 UNFITTED_METHODS = "track", "mft"
@@ -65,12 +66,14 @@ class Workspace:
         data: Folder of the datasets, or None for the generated clips alone.
         reuse: Last stage to keep even if other code computed it.
         settings: Overrides of the preset for all suites.
+        code: Hash of the source code at the start of the check.
     """
 
     work: Path
     data: Path | None = None
     reuse: Reuse = "none"
     settings: tuple[str, ...] = ()
+    code: str = field(default_factory=hash_sources)
 
 
 @dataclass(frozen=True)
@@ -193,31 +196,41 @@ def track_suite(suite: Suite, workspace: Workspace, seed: int = 0) -> list[Row]:
 
     Returns:
         The rows of `run_benchmark`, whose entry `tracks` is the full path of the prediction. The
-        entry `dataset` is the folder of the clips.
+        entry `dataset` is the folder of the clips, `code` has the hash of the source code behind
+        each stage, and `reused` lists the stages that other code computed.
 
     Raises:
-        OmniError: A dataset is missing, or a clip failed.
+        OmniError: A dataset is missing, a clip failed, or the source code changed meanwhile.
     """
     out = _locate_runs(workspace.work, suite.name, seed, workspace.settings)
     dataset = _prepare_dataset(suite, workspace, seed)
     if original := _locate_original_runs(suite, workspace, seed):
         for run in original.glob("*/"):
             if RunPaths(run).is_run:
-                _copy_run(run, out / run.name)
-    record = run_benchmark(
-        [dataset],
-        out,
-        PRESET,
-        ["device=cpu", f"seed={seed}", *suite.settings, *workspace.settings],
-        clips=suite.clips,
-        methods=suite.methods,
-        modes=suite.modes,
-        reuse=workspace.reuse,
-        cluster=Cluster(jobs=count_usable_cores()),
-    )
+                copy_run(run, out / run.name)
+    names = [suite.generated.scene] if suite.generated else suite.clips
+    runs = [out / name for name in names]
+    for run in runs:
+        if discard_outdated(run, workspace.code, workspace.reuse):
+            remove(out / "_clips")  # omni's code also unpacks the frames and the ground truth
+    with watch_sources(runs, workspace.code):
+        record = run_benchmark(
+            [dataset],
+            out,
+            config=PRESET,
+            overrides=["device=cpu", f"seed={seed}", *suite.settings, *workspace.settings],
+            clips=names,
+            methods=suite.methods,
+            modes=suite.modes,
+            cluster=Cluster(jobs=count_usable_cores()),
+        )
     for name, reason in record["failed"].items():
         raise OmniError(f"the clip {name} of {suite.name} failed: {reason}")
-    return [row | {"tracks": out / row["tracks"], "dataset": dataset} for row in record["results"]]
+    for row in record["results"]:
+        hashes = read_hashes(out / row["clip"])
+        reused = [stage for stage in row["seconds"] if hashes[stage] != workspace.code]
+        row.update(tracks=out / row["tracks"], dataset=dataset, code=hashes, reused=reused)
+    return record["results"]
 
 
 def _prepare_dataset(suite: Suite, workspace: Workspace, seed: int) -> Path:
@@ -245,34 +258,3 @@ def _locate_original_runs(suite: Suite, workspace: Workspace, seed: int) -> Path
     if suite.variant_of:
         return _locate_runs(workspace.work, suite.variant_of, seed)
     return _locate_runs(workspace.work, suite.name, 0) if seed and not suite.generated else None
-
-
-def _copy_run(original: Path, run: Path) -> None:
-    """Start a run as a copy, so that it computes only the stages whose settings differ.
-
-    An existing run is kept, unless other code or another video has since changed the original.
-    """
-    source, version = RunPaths(original), _identify_run(original)
-    if version in (_identify_run(run), read_json(run / "original.json")):
-        return
-
-    def copy_file(path: str, copy: str) -> None:
-        # Finished arrays are large, and are never changed in place.
-        if path.endswith(".npy") and not path.endswith(".partial.npy"):
-            with suppress(OSError):
-                return os.link(path, copy)
-        shutil.copyfile(path, copy)
-
-    remove(run)
-    make_folder(run.parent)
-    with atomic_path(run) as temporary:
-        ignore = shutil.ignore_patterns(source.lock.name, source.log.name)
-        shutil.copytree(original, temporary, copy_function=copy_file, ignore=ignore)
-        write_atomic(temporary / "original.json", json.dumps(version).encode())
-
-
-def _identify_run(run: Path) -> list[object]:
-    """Return the identity of a run's video, and the hashes of the code behind its stages."""
-    paths = RunPaths(run)
-    manifest, provenance = (read_json(path) or {} for path in (paths.manifest, paths.provenance))
-    return [manifest.get("source"), provenance.get("preprocess"), provenance.get("fit")]

@@ -1,6 +1,6 @@
 """Benchmark trackers on datasets: load the clips, predict as a batch, and score.
 
-OUT/results.json   scores, times, settings, code version and machine
+OUT/results.json   scores, times, settings, release version and machine
 OUT/NAME/          run folder of each clip; see `omni.batch.predictions`
 OUT/_clips/        unpacked and resized videos
 """
@@ -12,6 +12,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Literal
 
+import omni
 from omni.batch.jobs import Batch, Task, read_outcomes, write_batch
 from omni.batch.predictions import PredictionCache, define_experiment
 from omni.batch.supervisor import run_batch
@@ -24,28 +25,25 @@ from omni.evaluation.metrics import evaluate
 from omni.evaluation.scores import Row, average_rows
 from omni.io.protection import ProtectedInputs
 from omni.runtime.files import make_folder, remove, write_atomic
-from omni.runtime.provenance import code_revision, describe_machine
+from omni.runtime.machine import describe_machine
 from omni.storage.layout import RunPaths
 
 __all__ = ["run_benchmark"]
 
 log = logging.getLogger(__name__)
 
-_REUSED_STAGES = {"none": (), "preprocess": ("preprocess",), "fit": ("preprocess", "fit")}
-
 
 def run_benchmark(
     datasets: Sequence[Path],
     out: Path,
+    *,
     config: Config | str | None = None,
     overrides: Sequence[str] = (),
-    *,
     clips: Sequence[str] = (),
     methods: Sequence[str] = METHODS,
     modes: Sequence[Mode] = ("first", "strided"),
     masks: bool = False,
     resize: tuple[int, int] | None = None,
-    reuse: Literal["none", "preprocess", "fit"] = "none",
     keep: Literal["tracks", "all"] = "all",
     cluster: Cluster | None = None,
 ) -> dict[str, Any]:
@@ -61,7 +59,6 @@ def run_benchmark(
         modes: Query modes.
         masks: Whether to use the ground-truth object masks as input.
         resize: (H, W) to resize the videos to before tracking.
-        reuse: Last stage to keep even if another version of the code computed it.
         keep: With `tracks`, the flow and checkpoint of finished clips are deleted.
         cluster: Where the clips are processed, and how many at once; by default on this machine.
 
@@ -76,7 +73,7 @@ def run_benchmark(
         raise OmniError("no dataset given: pass a TAP-Vid pickle or a folder of clips")
     if masks and resize:
         raise OmniError("--masks needs the videos at their original size: omit --resize")
-    settings, version = load_config(config or preset_for(overrides), overrides), code_revision()
+    settings = load_config(config or preset_for(overrides), overrides)
     config_file = config if isinstance(config, str) and Path(config).is_file() else None
     inputs = [*datasets, config_file, settings.flow.weights, settings.descriptors.weights]
     ProtectedInputs(*inputs).check_folders([out], ["_clips", "results.json"])
@@ -88,7 +85,7 @@ def run_benchmark(
     if resize:
         selected = [resize_clip(clip, resize, out / "_clips") for clip in selected]
     tasks = {clip.name: _make_task(clip, out, masks) for clip in selected}
-    experiment = define_experiment(settings, methods, modes, _REUSED_STAGES[reuse])
+    experiment = define_experiment(settings, methods, modes)
     caches = {
         name: PredictionCache(experiment, task.video, task.queries, task.masks, Path(task.run))
         for name, task in tasks.items()
@@ -102,13 +99,6 @@ def run_benchmark(
     make_folder(out)
     pending = {name: tasks[name] for name, cache in caches.items() if cache.list_missing()}
     log.info("clips: %d cached, %d to compute", len(caches) - len(pending), len(pending))
-    if outdated := {stage for name in pending for stage in caches[name].outdated}:
-        stage = "preprocess" if "preprocess" in outdated else "fit"
-        log.warning(
-            "the source code of the stage %s has changed, so it is computed again: if its results "
-            "cannot have changed, stop and add --reuse %s",
-            *(stage, stage),
-        )
     failed = {}
     if pending:
         batch = Batch([*pending.values()], "benchmark", keep=keep, experiment=asdict(experiment))
@@ -122,7 +112,7 @@ def run_benchmark(
             remove(folder)
     rows = [row for name in caches if name not in failed for row in _score_clip(name, caches[name])]
     record = {
-        "commit": version,
+        "version": omni.__version__,
         "machine": describe_machine(),
         "datasets": [dataset.resolve().name for dataset in datasets],
         "config": experiment.settings,
@@ -152,9 +142,6 @@ def _score_clip(name: str, cache: PredictionCache) -> Iterator[Row]:
     for method, mode in cache.list_required():
         if prediction := cache.load(method, mode):
             tracks, times = prediction
-            current = cache.experiment.code
-            reused = [stage for stage in times["seconds"] if cache.code[stage] != current[stage]]
             scores = evaluate(tracks, cache.truth, mode)
             path = cache.locate(method, mode).relative_to(cache.folder.parent).as_posix()
-            origin = {"reused": reused, "code": cache.code, "tracks": path}
-            yield {"clip": name, "method": method, **scores, **times, **origin}
+            yield {"clip": name, "method": method, **scores, **times, "tracks": path}

@@ -1,12 +1,10 @@
 """Compute and cache the predictions of a benchmark on one clip.
 
-    RUN/predictions/METHOD-MODE-KEY.npz    tracks; KEY hashes inputs, settings, weights and code
+    RUN/predictions/METHOD-MODE-KEY.npz    tracks
     RUN/predictions/METHOD-MODE-KEY.json   time per stage
-    RUN/provenance.json                    hashes of the code and inputs behind the store and fit
 
-A run folder normally keeps finished work across code changes, and keeps masks and `auto` choices
-from earlier commands. A measurement must not depend on that history, so this module discards
-whatever a run in an empty folder would not reproduce.
+KEY hashes the inputs, the settings, the weights, and the versions of the stages and of omni. It
+needs no stored stage, so a prediction stays valid after the flow and the fit are deleted.
 """
 
 import json
@@ -14,14 +12,13 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
-from pathlib import Path, PurePath
+from pathlib import Path
 from typing import Any, cast, get_args
 
 import numpy as np
 import torch
-from pydantic import TypeAdapter, ValidationError
 
-import omni.preprocess
+import omni
 from omni.config import Config, parse_config
 from omni.config.merging import to_dict
 from omni.errors import OmniError
@@ -33,18 +30,16 @@ from omni.evaluation.truth import Truth, load_truth
 from omni.geometry.coords import rescale
 from omni.io.masks import load_masks
 from omni.io.tracks.api import Tracks
-from omni.io.video.source import open_configured_video
-from omni.pipeline.inputs import open_inputs
-from omni.pipeline.optimize import fit
+from omni.io.video.source import VideoSource, open_configured_video
+from omni.pipeline.optimize import fit, preprocess_video
 from omni.pipeline.run import Run
-from omni.pipeline.stages.preprocessing import preprocess
 from omni.runtime.device import choose_device
-from omni.runtime.files import make_folder, read_json, remove, write_atomic
+from omni.runtime.files import make_folder, read_json, write_atomic
 from omni.runtime.hashing import digest, digest_files
 from omni.runtime.threads import torch_threads
 from omni.storage.layout import RunPaths
-from omni.storage.report import reset_timing
-from omni.storage.store import Store
+from omni.storage.stage import CHAINS, DENSE
+from omni.storage.store import UNKNOWN_LABEL, Store
 
 __all__ = [
     "Experiment",
@@ -55,27 +50,8 @@ __all__ = [
     "predict_tracks",
 ]
 
-_UNHASHED_SOURCES = ("apps", "cli", "config", "viewer", "viz")
-_PREDICT_SOURCES = ("tracking", "evaluation", "pipeline/outputs", "pipeline/run.py")
-_FIT_SOURCES = (
-    "correspondences",
-    "field",
-    "pipeline/optimize.py",
-    "pipeline/stages/correspondences.py",
-    "pipeline/stages/fitting.py",
-)
-_IGNORED_SOURCES = {
-    "preprocess": (*_UNHASHED_SOURCES, *_PREDICT_SOURCES, *_FIT_SOURCES),
-    "fit": (*_UNHASHED_SOURCES, *_PREDICT_SOURCES),
-    "predict": _UNHASHED_SOURCES,
-}
-"""Paths within omni that cannot change each stage's result. All others, such as a new module, can.
-"fit" includes the long tracks. The settings are hashed by their values instead."""
-
 _FIT_SETTINGS = ("seed", "model", "sampling", "loss", "optim")
-"""Settings that do not affect the methods without a fit."""
-
-_SOURCE_SUFFIXES = (".py", ".json", ".safetensors")
+"""Settings that do not affect the methods without a fit. The fit's key covers them."""
 
 
 @dataclass(frozen=True)
@@ -88,16 +64,12 @@ class Experiment:
         modes: Query modes.
         resolved: The `device` type, and the `flow`, `descriptors` and `objects` providers with
             their weights.
-        code: Hash of the source code of each stage.
-        reuse: Stages to keep even if other code computed them.
     """
 
     settings: dict[str, Any]
     methods: list[str]
     modes: list[Mode]
     resolved: dict[str, str]
-    code: dict[str, str]
-    reuse: list[str]
 
     @cached_property
     def config(self) -> Config:
@@ -105,10 +77,8 @@ class Experiment:
         return parse_config(self.settings, "the benchmark")
 
 
-def define_experiment(
-    config: Config, methods: Sequence[str], modes: Sequence[Mode], reuse: Sequence[str]
-) -> Experiment:
-    """Resolve the `auto` settings and hash the source code; see `Experiment` for the arguments.
+def define_experiment(config: Config, methods: Sequence[str], modes: Sequence[Mode]) -> Experiment:
+    """Resolve the `auto` settings; see `Experiment` for the arguments.
 
     Raises:
         OmniError: No method or mode, an unknown one, or the device or weights are unavailable.
@@ -130,33 +100,7 @@ def define_experiment(
         "descriptors": weights.name if weights else "none",
         "objects": segmentation.name if segmentation else "none",
     }
-    code = {stage: _hash_sources(ignored) for stage, ignored in _IGNORED_SOURCES.items()}
-    return Experiment(
-        to_dict(config),
-        [*dict.fromkeys(methods)],
-        [*dict.fromkeys(modes)],
-        resolved,
-        code,
-        [*reuse],
-    )
-
-
-def _hash_sources(ignored: Sequence[str]) -> str:
-    sources = _find_sources().items()
-    files = (file for name, file in sources if not any(map(name.is_relative_to, ignored)))
-    return digest(sorted(digest_files(*files)))
-
-
-def _find_sources() -> dict[PurePath, Path]:
-    """Find the source and data files of omni, by their paths within the installed package."""
-    # In a checkout, `omni.preprocess` lies outside the folder of `omni`.
-    folders = {"": Path(omni.__path__[0]), "preprocess": Path(omni.preprocess.__path__[0])}
-    return {
-        PurePath(name, file.relative_to(folder)): file
-        for name, folder in folders.items()
-        for file in folder.rglob("*")
-        if file.suffix in _SOURCE_SUFFIXES
-    }
+    return Experiment(to_dict(config), [*dict.fromkeys(methods)], [*dict.fromkeys(modes)], resolved)
 
 
 class PredictionCache:
@@ -168,12 +112,6 @@ class PredictionCache:
         truth: Path of the ground truth, from which the queries are drawn.
         masks: Folder of input masks; empty for none.
         folder: Run folder, which need not exist.
-
-    Attributes:
-        code: Hash of the code behind each stage, which is older than the experiment's if reused.
-        outdated: The stages "preprocess" and "fit", if other code computed them and they are not
-            reused.
-        input_key: Hash of the inputs and settings of preprocessing.
 
     Raises:
         OmniError: The video or ground truth is unreadable, or their lengths differ.
@@ -188,27 +126,19 @@ class PredictionCache:
                 f"{len(source)} frames are read from {video}, but its ground truth has {length}: "
                 "use the whole clip, without data.start, data.stop, data.stride or data.frames"
             )
-        provenance = _read_provenance(folder)
-        reused = {stage: provenance[stage] for stage in experiment.reuse if stage in provenance}
-        self.code = experiment.code | reused
-        self.outdated = [
-            stage
-            for stage in ("preprocess", "fit")
-            if provenance.get(stage, self.code[stage]) != self.code[stage]
-        ]
-        settings = {k: v for k, v in experiment.settings.items() if k not in ("threads", "device")}
-        self._fit_settings = [settings.pop(name) for name in _FIT_SETTINGS]
+        ignored = "threads", "device", *_FIT_SETTINGS
+        settings = {k: v for k, v in experiment.settings.items() if k not in ignored}
         settings["flow"] = settings["flow"] | {"workers": 0, "provider": ""}  # see `resolved`
         files = sorted(Path(masks).iterdir()) if masks else []
         labels = [file.name for file in files], digest_files(*files)
-        self.input_key = digest(source.fingerprint, settings, experiment.resolved, labels)
+        self._input_key = digest(source.fingerprint, settings, experiment.resolved, labels)
 
     def locate(self, method: str, mode: Mode) -> Path:
         """Return the path of a prediction, which may not exist yet."""
         points = sample_queries(self.truth, mode).query_points.tolist()
-        fitted = (self.code["fit"], self._fit_settings) if method in FITTED_METHODS else ()
-        code = self.code["preprocess"], self.code["predict"]
-        key = digest(self.input_key, code, fitted, points, self.truth.size)
+        stage = DENSE if method in FITTED_METHODS else CHAINS
+        arguments = omni.__version__, self._input_key, points, self.truth.size
+        key = stage.key({}, self.experiment.config, *arguments)
         return RunPaths(self.folder).predictions / f"{method}-{mode}-{key}.npz"
 
     def load(self, method: str, mode: Mode) -> tuple[Tracks, dict[str, Any]] | None:
@@ -285,12 +215,13 @@ def predict_queries(
 
 
 def predict_clip(experiment: Experiment, video: str, truth: str, masks: str, folder: Path) -> None:
-    """Compute the missing predictions of a clip, running only the stages that they need.
+    """Compute the missing predictions of a clip, and fit it only if one of them needs that.
 
     The caller holds the lock of the run folder. See `PredictionCache` for the arguments.
 
     Raises:
-        OmniError: Invalid input, or the run folder holds another video or imported matches.
+        OmniError: Invalid input, or the run folder holds another video, imported matches or the
+            flow of other weights.
     """
     cache, config = PredictionCache(experiment, video, truth, masks, folder), experiment.config
     if RunPaths(folder).matches.exists():
@@ -299,59 +230,42 @@ def predict_clip(experiment: Experiment, video: str, truth: str, masks: str, fol
     config = replace(config, flow=replace(config.flow, workers=config.flow.workers or threads))
     missing = cache.list_missing()
     with torch_threads(threads):
-        _update_store(config, cache, video, masks)
-        run = Run(folder, config).uncorrected()
+        run = _preprocess_clip(experiment, config, video, masks, folder).uncorrected()
         for method, mode in missing:
             if method not in FITTED_METHODS:
                 _predict(run, cache, method, mode)
         if remaining := [pair for pair in missing if pair[0] in FITTED_METHODS]:
-            _update_fit(run, cache)
+            fit(run)
             for method, mode in remaining:
                 _predict(run, cache, method, mode)
 
 
-def _update_store(config: Config, cache: PredictionCache, video: str, masks: str) -> None:
-    """Discard outdated preprocessing, and compute the missing part."""
-    folder, code, previous = cache.folder, cache.code, _read_provenance(cache.folder)
-    # First, because it refuses the run of another video before anything is discarded.
-    inputs = open_inputs(video, folder, config)
-    if masks and inputs.video:  # unlike a user's masks, the ground truth may have no objects
-        inputs = replace(inputs, masks=load_masks(masks, inputs.video), sources={"masks": masks})
-    if previous.get("preprocess", code["preprocess"]) != code["preprocess"]:
-        paths = RunPaths(folder)
-        for path in (*_list_fit_files(paths), paths.manifest, paths.store, paths.report):
-            remove(path)
-    store = Store.create(folder)
-    if previous.get("predict") != code["predict"]:
-        for path in store.folder.glob("*.npz"):  # intermediate results of tracking
-            remove(path)
-    stages = store.manifest["stages"]
-    outdated = {"masks"} & stages.keys() if not masks else set()
-    if "flow" in stages and store.meta("flow")["provider"] != cache.experiment.resolved["flow"]:
-        outdated.add("flow")
-    if cache.experiment.resolved["objects"] == "none" and not masks:
-        outdated |= {"objects"} & stages.keys()  # preprocessing would keep them without weights
-    for name in outdated:
-        del stages[name]
-        store.update_manifest()
-    _update_provenance(folder, preprocess=code["preprocess"], predict=code["predict"])
-    preprocess(inputs, config)
+def _preprocess_clip(
+    experiment: Experiment, config: Config, video: str, masks: str, folder: Path
+) -> Run:
+    """Preprocess a clip as in an empty folder, whatever `auto` chose for an earlier command."""
+    from omni.preprocess.flow.registry import resolve_provider, settle_provider
+
+    device = choose_device(config.device)
+    config = replace(config, flow=settle_provider(config.flow, device.type != "cpu"))
+    if masks:  # unlike a user's masks, the ground truth may have no objects
+        has_objects = _shows_objects(masks, open_configured_video(video, config.data))
+    else:
+        has_objects = experiment.resolved["objects"] != "none"
+    if not has_objects:
+        masks = ""
+        config = replace(config, objects=replace(config.objects, provider="none"))
+    run = preprocess_video(video, folder, config=config, masks=masks or None, reset=["all"])
+    # A run keeps RAFT's flow even if the settings no longer name the weights that computed it.
+    stored = run.store.meta("flow")["provider"]
+    if stored != resolve_provider(config.flow, str(device)).name:
+        raise OmniError(f"{folder} holds the flow of {stored}: choose another folder with -o")
+    return run
 
 
-def _update_fit(run: Run, cache: PredictionCache) -> None:
-    """Discard an outdated fit, and start or resume the current one."""
-    code = cache.code["fit"]
-    if _read_provenance(run.folder).get("fit", code) != code:
-        for path in _list_fit_files(run.paths):
-            remove(path)
-        reset_timing(run.folder, "long_tracks")
-        reset_timing(run.folder, "fit")
-    _update_provenance(run.folder, fit=code)
-    fit(run)
-
-
-def _list_fit_files(paths: RunPaths) -> list[Path]:
-    return [paths.long_tracks, paths.warm_start, paths.checkpoint, paths.windows]
+def _shows_objects(masks: str, source: VideoSource) -> bool:
+    frames = load_masks(masks, source).values()
+    return any(((labels != 0) & (labels != UNKNOWN_LABEL)).any() for labels in frames)
 
 
 def _predict(run: Run, cache: PredictionCache, method: str, mode: Mode) -> None:
@@ -373,17 +287,3 @@ def _predict(run: Run, cache: PredictionCache, method: str, mode: Mode) -> None:
                 by_stage["fit"] + report.get("long_tracks", {}).get(clock, 0), 2
             )
     cache.save(method, mode, tracks, times)
-
-
-def _read_provenance(folder: Path) -> dict[str, str]:
-    """Read the hashes behind a run's stages; return {} if they are missing or invalid."""
-    try:
-        return TypeAdapter(dict[str, str]).validate_python(read_json(RunPaths(folder).provenance))
-    except ValidationError:
-        return {}
-
-
-def _update_provenance(folder: Path, **hashes: str) -> None:
-    write_atomic(
-        RunPaths(folder).provenance, json.dumps(_read_provenance(folder) | hashes).encode()
-    )

@@ -35,7 +35,6 @@ def benchmark(
     overrides: Overrides = (),
     masks: bool = False,
     resize: FrameSize = None,
-    reuse: Literal["none", "preprocess", "fit"] = "none",
     keep: Literal["tracks", "all"] = "all",
     cluster: ClusterOptions,
     json: bool = False,
@@ -56,9 +55,6 @@ def benchmark(
             or the dataset's own queries (given).
         masks: Use the ground-truth object masks as input, to measure an upper bound.
         resize: Resize the videos before tracking. The TAP-Vid protocol uses 256 256.
-        reuse: Cached stages to keep after a change to omni's source code. none recomputes every
-            affected stage, preprocess keeps the optical flow and features, and fit also keeps the
-            fitted motion field.
         keep: Files to keep. With tracks, the flow and checkpoint of finished clips are deleted.
         jobs: Number of clips processed at once (default: one per GPU of this machine, or else half
             its cores; as many as fit on Ray; 8 on Slurm).
@@ -84,7 +80,6 @@ def benchmark(
         modes=modes,
         masks=masks,
         resize=resize,
-        reuse=reuse,
         keep=keep,
         cluster=cluster.to_cluster(),
     )

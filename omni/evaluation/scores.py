@@ -58,8 +58,6 @@ def format_results(record: dict[str, Any]) -> str:
             ", with ground-truth masks as input" if record["masks"] else ""
         )
         sections += [title, _format_table(means, ("mode", "method", "clips"), metrics)]
-    if reused := sorted({stage for row in rows for stage in row["reused"]}):
-        sections.append(f"Reused from another version of the code: {', '.join(reused)}")
     sections += [
         f"{clip} failed and is excluded: {reason}" for clip, reason in record["failed"].items()
     ]

@@ -36,7 +36,6 @@ class RunPaths:
         depth_video: Pseudo-depth rendered from the field.
         outcome: Result of the run's batch job.
         log: Log of the run's batch job.
-        provenance: Hashes of the source code that computed a benchmark run.
         predictions: Folder of the tracks predicted for a benchmark.
     """
 
@@ -68,7 +67,6 @@ class RunPaths:
         self.depth_video = folder / "depth.mp4"
         self.outcome = folder / "outcome.json"
         self.log = folder / "log.txt"
-        self.provenance = folder / "provenance.json"
         self.predictions = folder / "predictions"
 
     @property

@@ -1,4 +1,4 @@
-"""The accuracy check: its figures, tolerances, verdicts, records and cache."""
+"""The accuracy check: its figures, tolerances, verdicts and records."""
 
 import json
 import math
@@ -7,9 +7,8 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-import omni
 from benchmarks.accuracy import __main__ as command
-from benchmarks.accuracy.clips import GeneratedClip, assemble_full_length
+from benchmarks.accuracy.clips import assemble_full_length
 from benchmarks.accuracy.figures import (
     Figure,
     Key,
@@ -18,10 +17,8 @@ from benchmarks.accuracy.figures import (
     has_fallen,
     read_figures,
 )
-from benchmarks.accuracy.suites import SUITES, Workspace, track_suite
+from benchmarks.accuracy.suites import SUITES
 from benchmarks.accuracy.tables import fill_tables
-from omni.batch import predictions
-from omni.batch.jobs import run_worker
 from omni.errors import OmniError
 from omni.evaluation.truth import load_truth
 from omni.io.tracks.api import Tracks
@@ -166,25 +163,3 @@ def test_the_check_does_not_run_without_its_networks_data_or_record(tmp_path, mo
     command.RECORD.write_text(json.dumps({"results": [{"suite": "demo"}]}))
     with pytest.raises(OmniError, match="damaged"):
         command.main([])
-
-
-@pytest.mark.slow
-def test_variants_share_the_preprocessing_and_keep_the_original_fit(tmp_path, monkeypatch):
-    monkeypatch.setattr("omni.batch.benchmark.run_batch", lambda folder, _: run_worker(folder, 1))
-    clip, workspace = GeneratedClip("demo", 5, (32, 48), num_queries=4), Workspace(tmp_path)
-    tiny = "optim.steps=2 optim.warm_start_steps=2 sampling.num_tracks=100 flow.max_gap=1".split()
-    tiny += ["data.resolution=0"]
-    one = replace(SUITE["demo"], generated=clip, methods=["field"], settings=tiny)
-    two = replace(one, name="two", settings=[*tiny, "model.window=4"], variant_of="demo")
-    trial = replace(workspace, settings=("data.resolution=16",))
-    variants = (one, workspace), (two, workspace), (one, trial)
-    rows = [track_suite(*variant) for variant in variants]
-    first, second, third = (omni.load(row["tracks"].parents[1]) for (row,) in rows)
-    assert first.store.file("flow").samefile(second.store.file("flow"))
-    assert [len(run.field.list_volumes()) for run in (first, second)] == [1, 2]
-    assert (first.store.size, third.store.size) == ((32, 48), (16, 24))
-    del first, second, third
-    monkeypatch.setitem(predictions._IGNORED_SOURCES, "preprocess", ("io",))  # as after an edit
-    rows[1] = track_suite(two, workspace)
-    monkeypatch.setattr("omni.batch.benchmark.run_batch", lambda *_: pytest.fail("not cached"))
-    assert track_suite(two, workspace) == rows[1], "an outdated original must not replace it"

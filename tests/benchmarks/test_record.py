@@ -1,8 +1,10 @@
 """The files in which benchmarks record their results."""
 
 import json
+import subprocess
 
-from benchmarks.record import write_record
+import omni
+from benchmarks.record import code_revision, write_record
 
 
 def test_the_command_keeps_its_settings_but_not_the_folders_of_this_machine(tmp_path, monkeypatch):
@@ -12,3 +14,13 @@ def test_the_command_keeps_its_settings_but_not_the_folders_of_this_machine(tmp_
     write_record(tmp_path / "speed.json", [{"seconds": 1}])
     record = json.loads((tmp_path / "speed.json").read_text(encoding="utf-8"))
     assert record["command"] == [*portable, "clip.mp4", "data", "--set=flow.weights=raft.pth"]
+
+
+def test_the_revision_ignores_an_enclosing_repository(tmp_path, monkeypatch):
+    git = ["git", "-C", str(tmp_path), "-c", "user.name=a", "-c", "user.email=a@example.org"]
+    for command in ("init", "commit --allow-empty -m first", "tag -a mine -m mine"):
+        subprocess.run([*git, *command.split()], check=True, capture_output=True)
+    (tmp_path / "unpacked").mkdir()
+    for folder, expected in ((tmp_path / "unpacked", omni.__version__), (tmp_path, "mine")):
+        monkeypatch.setattr("benchmarks.record.REPO", folder)
+        assert code_revision() == expected

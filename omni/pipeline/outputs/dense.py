@@ -18,6 +18,7 @@ from typing import Any
 
 import numpy as np
 
+import omni
 from omni.errors import OmniError
 from omni.geometry.queries import check_times
 from omni.io.tracks.api import Tracks
@@ -33,7 +34,6 @@ from omni.runtime.files import (
 )
 from omni.runtime.memory import release_pages
 from omni.runtime.progress import progress_bar
-from omni.runtime.provenance import code_revision
 from omni.runtime.threads import chunk_slices
 from omni.storage.lock import lock_run
 from omni.storage.partial import PartialStage
@@ -97,7 +97,7 @@ def write_dense(
     tracker = run.fitted and (run.fitted.key, run.fitted.step), type(predictor.sparse.tracker)
     refined = predictor.sparse.load_refiner() is not None
     request = checksums, staged_times.tolist(), grid.stride, exact, refined, run.config.output.chunk
-    key = DENSE.key(store.keys, run.config, code_revision(), str(tracker), request)
+    key = DENSE.key(store.keys, run.config, omni.__version__, str(tracker), request)
     folder = path.with_name(f".{path.name}.partial")
     try:
         with lock_run(folder):

@@ -1,23 +1,20 @@
 """Tell whether an output in the run folder is up to date; see `omni.storage.stage`."""
 
-from functools import cache
 from pathlib import Path
 
+import omni
 from omni.pipeline.run import Run
 from omni.runtime.hashing import digest
-from omni.runtime.provenance import code_revision
 from omni.storage.report import read_output_key, record_output
 from omni.storage.stage import Stage
 
 __all__ = ["has_tracks", "hash_output", "record_tracks"]
 
-_read_revision = cache(code_revision)  # a commit during a command does not change the loaded code
-
 
 def hash_output(run: Run, stage: Stage, *request: object) -> str:
-    """Return the key of a stage, followed by a hash of the fit in use, the code and the request."""
+    """Return the key of a stage, and a hash of the fit in use, the release and the request."""
     fit = run.fitted and (run.fitted.key, run.fitted.step)
-    return f"{stage.key(run.store.keys, run.config)}-{digest(fit, _read_revision(), request)}"
+    return f"{stage.key(run.store.keys, run.config)}-{digest(fit, omni.__version__, request)}"
 
 
 def has_tracks(run: Run, path: Path, stage: Stage, request: object) -> bool:

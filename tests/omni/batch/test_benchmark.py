@@ -3,11 +3,12 @@
 import json
 import pickle
 from collections import Counter
-from pathlib import PurePath
+from dataclasses import replace
 
 import numpy as np
 import pytest
 
+import omni
 from omni.batch import benchmark, predictions
 from omni.batch.benchmark import run_benchmark
 from omni.batch.jobs import run_worker
@@ -39,7 +40,11 @@ def measure(clip, tmp_path, monkeypatch):
     def run(*overrides, **options):
         options = {"methods": ["chain"], "modes": ["given"]} | options
         return run_benchmark(
-            [tmp_path / "data"], tmp_path, "cpu", [*SETTINGS, *overrides], **options
+            [tmp_path / "data"],
+            tmp_path,
+            config="cpu",
+            overrides=[*SETTINGS, *overrides],
+            **options,
         )
 
     return run
@@ -112,51 +117,36 @@ def test_changed_video_is_tracked_again(measure, tmp_path):
     assert measure()["means"][0]["delta_avg"] < before - 0.1
 
 
-@pytest.mark.parametrize(
-    ("stage", "output", "method"),
-    [
-        ("preprocess", "store/flow.npy", "chain"),
-        ("fit", "checkpoint.safetensors", "field"),
-        ("fit", "long_tracks/0000.npz", "field"),
-    ],
-)
 @pytest.mark.slow
-def test_code_change_recomputes_a_stage_unless_reused(
-    measure, tmp_path, monkeypatch, caplog, stage, output, method
+def test_new_versions_and_fit_settings_outdate_predictions_but_keep_the_flow(
+    measure, tmp_path, monkeypatch
 ):
-    measure(methods=[method])
-    path = tmp_path / "tiny" / output
-    written = path.stat().st_mtime_ns
-    for changed in (stage, "predict"):
-        monkeypatch.setitem(predictions._IGNORED_SOURCES, changed, ("io",))
-    assert measure(methods=[method], reuse=stage)["results"][0]["reused"] == [stage]
-    assert path.stat().st_mtime_ns == written and "--reuse" not in caplog.text
-    assert measure(methods=[method])["results"][0]["reused"] == []
-    assert path.stat().st_mtime_ns > written and f"--reuse {stage}" in caplog.text
+    def count_predictions(*overrides):
+        assert not measure(*overrides, methods=["chain", "field"])["failed"]
+        return [len(list(tmp_path.rglob(f"{name}-*.npz"))) for name in ("chain", "field")]
+
+    assert count_predictions() == [1, 1]
+    flow = Store(tmp_path / "tiny").file("flow")
+    written = flow.stat().st_mtime_ns
+    monkeypatch.setattr(omni, "__version__", "99.0")
+    assert count_predictions() == [2, 2]
+    monkeypatch.setattr(predictions, "DENSE", replace(predictions.DENSE, version=99))
+    assert count_predictions() == [2, 3]
+    assert count_predictions("optim.steps=2") == [2, 4]
+    assert flow.stat().st_mtime_ns == written
 
 
-@pytest.mark.parametrize(
-    ("source", "first_stage"),
-    [
-        ("preprocess/flow/dis.py", 0),
-        ("runtime/kernels.py", 0),
-        ("pipeline/stages/preprocessing.py", 0),
-        ("correspondences/selection/network.safetensors", 1),
-        ("pipeline/optimize.py", 1),
-        ("tracking/dense.py", 2),
-        ("viewer/app.py", 3),
-    ],
-)
-def test_a_source_file_outdates_its_stage_and_the_later_ones(
-    source, first_stage, tmp_path, monkeypatch
-):
-    sources, ignored = predictions._find_sources(), predictions._IGNORED_SOURCES.values()
-    monkeypatch.setattr(predictions, "_find_sources", lambda: sources)
-    before = list(map(predictions._hash_sources, ignored))
-    (tmp_path / "edited").write_bytes(sources[PurePath(source)].read_bytes() + b" ")
-    sources[PurePath(source)] = tmp_path / "edited"
-    after = map(predictions._hash_sources, ignored)
-    assert list(map(str.__ne__, before, after)) == [stage >= first_stage for stage in range(3)]
+def test_ground_truth_masks_may_be_empty(measure, tmp_path):
+    arrays = dict(np.load(path := tmp_path / "data" / "tiny.npz"))
+    np.savez(path, **arrays | {"segmentation": np.zeros((4, *SIZE), np.uint8)})
+    assert measure(masks=True)["results"][0]["delta_16"] > 0.7
+
+
+def test_flow_of_another_variant_of_the_provider_is_not_scored(measure, tmp_path, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr("omni.preprocess.flow.dis.DisFlow.name", "dis-tuned")
+        assert measure()["results"]
+    assert "holds the flow of dis-tuned" in measure()["failed"]["tiny"]
 
 
 def test_resized_video_is_scored_against_the_original_truth(measure, tmp_path):
