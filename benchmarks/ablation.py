@@ -160,7 +160,7 @@ def make_constant_depth(
 def compute_psnr(field: MotionField, store: Store) -> float:
     """Compute the PSNR, in dB, of the field's rendering of every eighth frame."""
     errors = (
-        field.render(t, store.size)[0].cpu().numpy() - store.frames[t] / np.float32(255)
+        field.render(t, size=store.size)[0].cpu().numpy() - store.frames[t] / np.float32(255)
         for t in range(0, store.num_frames, 8)
         if field.covers(t)
     )

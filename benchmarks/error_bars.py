@@ -47,7 +47,11 @@ def score_clip(clip: Clip, config: Config, options: argparse.Namespace) -> Itera
         )
         pairs = [group[:2] for group in groups]
         return measure_kinematics(
-            points, Plane.from_image_size(run.store.video_size), 0, pairs, groups
+            points,
+            Plane.from_image_size(run.store.video_size),
+            cutoff=0,
+            distances=pairs,
+            angles=groups,
         )[0]
 
     estimated, true = measure(tracks.tracks), measure(truth.tracks[usable])

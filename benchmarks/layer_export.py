@@ -17,7 +17,7 @@ import numpy as np
 from record import format_markdown, write_record
 
 import omni
-from omni.apps.layers import export_layers
+from omni.apps.layers import layers
 
 
 def composite_layers(folder: Path, manifest: dict) -> np.ndarray:
@@ -36,7 +36,7 @@ def composite_layers(folder: Path, manifest: dict) -> np.ndarray:
 def score_export(run: Path, out: Path, format: str, with_shadow: bool) -> dict[str, object]:
     """Export a run's layers into the folder `out`, and return its row of results."""
     start = time.process_time()
-    manifest = export_layers(run, out, format=format, with_shadow=with_shadow)
+    manifest = layers(run, out, format=format, with_shadow=with_shadow)
     seconds = time.process_time() - start
     pairs = zip(composite_layers(out, manifest), omni.load(run).video.native_frames(), strict=True)
     scores = [cv2.PSNR(*pair) for pair in pairs]

@@ -15,7 +15,7 @@ import cv2
 import numpy as np
 from record import format_markdown, write_record
 
-from omni.apps.measure import measure_points, measure_strain
+from omni.apps.measure import measure
 from omni.config import load_config
 from omni.io.video.writing import write_video
 from omni.pipeline.optimize import fit, preprocess_video, track
@@ -105,8 +105,14 @@ def score_kinematics(name: str, folder: Path) -> dict[str, float]:
     )
     table = run / "measured.csv"
     names = ["end", "pivot", "ground"]
-    columns = measure_points(
-        run, table, points, names, angles=["end,pivot,ground"], frequencies=["end"], still="camera"
+    columns = measure(
+        run,
+        table,
+        queries=points,
+        names=names,
+        angle=["end,pivot,ground"],
+        frequency=["end"],
+        still="camera",
     )
     times, step = np.arange(count), 1e-2
     paths = np.array([[project(end, t + k * step) for k in (-1, 0, 1)] for t in times])
@@ -166,7 +172,7 @@ def score_strain(name: str, folder: Path) -> dict[str, float]:
     if not (run / "chains.npz").is_file():
         np.save(clip, np.stack(frames))
         track(clip, run, "cpu", SETTINGS)
-    strain = measure_strain(run, run / "strain.npz", (40, 30, 176, 132), tensor="small")
+    strain = measure(run, run / "strain.npz", strain=True, region="40,30,176,132", tensor="small")
     xx, xy = strain["xx"][-1], strain["xy"][-1]
     spread = {"deviation 1e-4": round(1e4 * float(np.nanstd(xx)), 2)}
     if not amount:

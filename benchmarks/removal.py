@@ -21,7 +21,7 @@ import cv2
 import numpy as np
 from runner import Row, fit_clip, run_benchmark
 
-from omni.apps.remove import inpaint
+from omni.apps.remove import inpaint_frames
 from omni.config import Config
 from omni.evaluation.datasets import Clip
 from omni.geometry.coords import length, pixel_centers, remap_image
@@ -52,7 +52,7 @@ def score_clip(clip: Clip, config: Config, options: argparse.Namespace) -> Itera
             cv2.imwrite(str(path), frame[..., ::-1])
     run = fit_clip(replace(clip, frames=folder), options.runs, config)
     methods = {
-        "omni": (result.image for result in inpaint(run, dict(enumerate(masks)))),
+        "omni": (result.image for result in inpaint_frames(run, dict(enumerate(masks)))),
         "cv2.inpaint": (
             cv2.inpaint(frame, mask.astype(np.uint8), 5, cv2.INPAINT_TELEA)
             for frame, mask in zip(video, masks, strict=True)

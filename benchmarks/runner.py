@@ -166,8 +166,8 @@ def fit_clip(
     folder = _clone_run(base, cache / f"{clip.name}-{key}")
     if tracker is not None:
         import_matches(Store.open(folder), config, OtherTracker(tracker=tracker))
-    fit(folder, config=config)
-    return load(folder, config.device)
+    fit(folder, config)
+    return load(folder, device=config.device)
 
 
 def _clone_run(folder: Path, target: Path) -> Path:

@@ -33,7 +33,7 @@ import numpy as np
 from record import format_markdown, write_record
 from scipy.ndimage import gaussian_filter1d
 
-from omni.apps.stabilize import stabilize_video
+from omni.apps.stabilize import stabilize
 from omni.pipeline.optimize import preprocess_video
 
 SHORT_SIDE_PX = 360
@@ -133,7 +133,7 @@ def compare_methods(video: Path, options: argparse.Namespace) -> list[dict]:
             ]
             flow = partial(preprocess_video, folder / "input", run, preset, settings)
             out = folder / name / "####.png"
-            render = partial(stabilize_video, run, out, smooth=str(window), crop=True)
+            render = partial(stabilize, run, out, smooth=str(window), crop=True)
             seconds[name] = time_once(folder / f"{preset}.json", flow) + time_cpu(render)
     frames = {name: read_frames(folder / name) for name in seconds}
     zooms = {name: measure_zoom(frames["input"], frames[name]) for name in seconds}

@@ -1,3 +1,5 @@
+from .cli.export import export as export
+from .cli.export import export_maps as export_maps
 from .cluster.api import Cluster as Cluster
 from .config import Config as Config
 from .config import load_config as load_config
@@ -12,8 +14,6 @@ from .pipeline.loading import load as load
 from .pipeline.optimize import fit as fit
 from .pipeline.optimize import optimize as optimize
 from .pipeline.optimize import track as track
-from .pipeline.outputs.exports import export as export
-from .pipeline.outputs.exports import export_maps as export_maps
 from .pipeline.outputs.previews import visualize as visualize
 from .pipeline.points import track_points as track_points
 from .pipeline.run import Run as Run

@@ -4,7 +4,8 @@ A command is a function whose parameters are its options. To take a shared optio
 parameter with one of these types. A parameter that is annotated with a dataclass stands for all of
 its fields, which the `Attributes:` section of the dataclass describes. The `Args:` section of the
 command's docstring describes its own options, and replaces the help of a shared one. `--help`
-shows the fields of a dataclass apart if it has the class variable `heading`.
+shows the fields of a dataclass apart if it has the class variable `heading`. A parameter of the
+type `tyro.conf.Suppress[...]` is for Python only.
 """
 
 from dataclasses import dataclass
@@ -110,7 +111,7 @@ class QueryOptions:
         """
         from omni.pipeline.queries import parse_points
 
-        if self.queries and self.points:
+        if self.queries is not None and self.points:
             raise OmniError("--queries and --points cannot be combined: give one of them")
         return parse_points(self.points) if self.points else self.queries
 

@@ -58,7 +58,7 @@ def main() -> None:
 
 def collect_default_errors(folder: Path) -> tuple[np.ndarray, np.ndarray]:
     """Do `collect_errors` for the default tracks of a clip's first window, with terms (M, 5)."""
-    run, (queries, truth, _) = load(folder / "run", "cpu"), read_truth(folder)
+    run, (queries, truth, _) = load(folder / "run", device="cpu"), read_truth(folder)
     region, tracker = run.store.region, run.predictor.sparse.tracker
     frames = np.array(tracker.windows.spans[0], float)
     rows = np.isin(queries[:, 0], frames)
@@ -79,7 +79,7 @@ def collect_errors(folder: Path) -> tuple[np.ndarray, np.ndarray]:
         The terms (M, 3) in which the log of sigma is linear, and the absolute errors (M, 2) in
         pixels at a 256 px short side.
     """
-    run, (queries, truth, _) = load(folder / "run", "cpu"), read_truth(folder)
+    run, (queries, truth, _) = load(folder / "run", device="cpu"), read_truth(folder)
     store, tracks = run.store, run.field.track(queries)
     elapsed = np.abs(np.arange(store.num_frames) - queries[:, :1])
     scored = inside(truth, store.video_size) & (elapsed > 0) & np.isfinite(tracks.depth)

@@ -72,7 +72,9 @@ def illustrate_tracks() -> Frames:
     """Show the clip, the depth that its field renders, and its track overlay."""
     frames, field = read_frames(), omni.load("run").field
     size = frames[0].shape[:2]
-    depth = np.concatenate([field.render(t, size)[1].cpu().numpy() for t in range(len(frames))])
+    depth = np.concatenate(
+        [field.render(t, size=size)[1].cpu().numpy() for t in range(len(frames))]
+    )
     depth_images = np.split(depth_to_image(depth), len(frames))  # with one color scale
     return join_panels(frames, depth_images, read_frames("run/overlay.mp4"))
 

@@ -74,7 +74,7 @@ def test_finished_run_is_not_refitted_and_can_be_relocated(finished, clip):
 
 
 def test_fitted_float32_field_is_invertible(finished):
-    field = omni.load(finished, "cpu").field
+    field = omni.load(finished, device="cpu").field
     assert next(field.parameters()).dtype == torch.float32
     xy = torch.rand(500, 2, generator=torch.Generator().manual_seed(0)) * torch.tensor([96, 64])
     queries = np.column_stack([np.full(len(xy), 3), xy.flip(1)])

@@ -88,11 +88,11 @@ CALLS = {
     "fit": lambda f, c: f(c.run.folder, overrides=SMALL_MLP),
     "load": lambda f, c: f(c.run.folder),
     "load_config": lambda f, c: f("draft"),
-    "export": lambda f, c: f(c.run.folder, c.out / "tracks.npz", QUERY),
+    "export": lambda f, c: f(c.run.folder, c.out / "tracks.npz", queries=QUERY),
     "export_maps": lambda f, c: f(c.run, c.out / "map.####.exr", "stmap", grid=8),
     "visualize": lambda f, c: f(c.run),
     "Run.at": lambda f, c: f(c.run, 1.5, QUERY),
-    "Run.dense": lambda f, c: f(c.run, 0, 8),
+    "Run.dense": lambda f, c: f(c.run, 0, stride=8),
     "Run.flow": lambda f, c: f(c.run, 0, 2),
     "Run.reload": lambda f, c: f(c.run),
     "Run.tracks": lambda f, c: f(c.run, QUERY),
@@ -120,30 +120,29 @@ CALLS = {
     "TapirAdapter.__call__": lambda f, c: omni.TapirAdapter(tapir)(VIDEO, QUERY),
     "track_named_points": lambda f, c: f(c.run),
     "find_points": lambda f, c: f(c.run.folder, c.run.folder),
-    "label_frames": lambda f, c: f(c.run, c.out, 2),
+    "label_frames": lambda f, c: f(c.run, c.out, count=2),
     "save_points": lambda f, c: f(c.run, c.out / "points.json"),
-    "export_layers": lambda f, c: f(c.run, c.out, c.mask),
-    "propagate": lambda f, c: f(c.run, {0: MASK}),
-    "propagate_masks": lambda f, c: f(c.run, c.out, c.mask),
-    "segment_video": lambda f, c: f(c.run, c.out),
+    "layers": lambda f, c: f(c.run, c.out, masks=c.mask),
+    "propagate_masks": lambda f, c: f(c.run, {0: MASK}),
+    "propagate": lambda f, c: f(c.run, c.out, masks=c.mask),
+    "segment": lambda f, c: f(c.run, c.out),
     "measure_kinematics": lambda f, c: f(c.points, Plane.from_image_size(SIZE)),
-    "measure_points": lambda f, c: f(c.run, c.out / "points.csv", QUERY),
-    "compute_strain_maps": lambda f, c: f(c.run, GRID, 0, 24),
-    "measure_strain": lambda f, c: f(c.run, c.out / "strain.npz", step=4, window=24),
+    "measure": lambda f, c: f(c.run, c.out / "points.csv", queries=QUERY),
+    "compute_strain_maps": lambda f, c: f(c.run, GRID, reference=0, window=24),
     "Plane.from_image_size": lambda f, c: f(SIZE),
     "Plane.from_rectangle": lambda f, c: f(CORNERS, (1, 1), "m"),
     "Plane.locate": lambda f, c: f(Plane.from_image_size(SIZE), TRUTH),
     "Plane.with_axis": lambda f, c: f(Plane.from_image_size(SIZE), *CORNERS[:2]),
     "Plane.with_scale": lambda f, c: f(Plane.from_image_size(SIZE), CORNERS[:2], 1, "m"),
-    "paint": lambda f, c: f(c.run, {0: np.dstack([255 * MASK] * 4)}),
-    "paint_video": lambda f, c: f(c.run, c.out / "paint.####.png", c.paint),
+    "paint_frames": lambda f, c: f(c.run, {0: np.dstack([255 * MASK] * 4)}),
+    "paint": lambda f, c: f(c.run, c.out / "paint.####.png", image=c.paint),
     "add_shadows": lambda f, c: f(c.run, dict.fromkeys(range(4), MASK)),
-    "inpaint": lambda f, c: f(c.run, dict.fromkeys(range(4), MASK)),
-    "inpaint_video": lambda f, c: f(c.run, c.out / "clean.####.png", c.mask),
+    "inpaint_frames": lambda f, c: f(c.run, dict.fromkeys(range(4), MASK)),
+    "inpaint": lambda f, c: f(c.run, c.out / "clean.####.png", masks=c.mask),
     "estimate_transforms": lambda f, c: f(c.run),
-    "stabilize": lambda f, c: f(c.run, Transforms.identity(4)),
+    "stabilize_frames": lambda f, c: f(c.run, Transforms.identity(4)),
     "stabilize_preview": lambda f, c: f(c.run, c.tracks, list(VIDEO)),
-    "stabilize_video": lambda f, c: f(c.run, c.out / "stable.####.png"),
+    "stabilize": lambda f, c: f(c.run, c.out / "stable.####.png"),
     "Transforms.apply": lambda f, c: f(Transforms.identity(4), TRUTH[None]),
     "Transforms.apply_to_tracks": lambda f, c: f(Transforms.identity(4), c.tracks),
     "Transforms.compute_source_xy": lambda f, c: f(Transforms.identity(4), 1, SIZE),
@@ -165,7 +164,7 @@ INSTANCES = {
     "TapirAdapter": lambda c: omni.TapirAdapter(tapir),
 }
 
-NEED_WEIGHTS = {"find_points": "dinov2", "save_points": "dinov2", "segment_video": "sam2"}
+NEED_WEIGHTS = {"find_points": "dinov2", "save_points": "dinov2", "segment": "sam2"}
 """Calls that fail without these weights, which must leave the state unchanged too."""
 
 ONLY_CALLED_BY_STAGES = {
@@ -195,7 +194,7 @@ def shared_run(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def tracks(shared_run):
-    return shared_run.dense(0, 8)
+    return shared_run.dense(0, stride=8)
 
 
 @pytest.fixture

@@ -1,7 +1,8 @@
 """Collect the commands of the core and of the applications.
 
 A command is a function; `omni.options` explains its parameters. Its docstring has a summary, an
-optional description, `Args:`, and finally `Examples:` with one shell command per line.
+optional description, `Args:`, and finally `Examples:` with one shell command per line. With
+`omni.command.public_command`, the same function belongs to the Python API.
 
 An application is a package `omni/apps/NAME/` whose `command.py` lists its commands under a heading
 of `omni --help`, which may be a new one: `COMMANDS = {"Edit video": [paint]}`.
@@ -19,7 +20,7 @@ from omni.errors import OmniError
 
 __all__ = ["find_command_groups", "find_commands"]
 
-Command = Callable[..., None]
+Command = Callable[..., object]
 
 CORE_COMMANDS: dict[str, list[Command]] = {
     "Track": [track.optimize, track.track, track.preprocess, track.fit, batch.batch],

@@ -43,7 +43,7 @@ def evaluate(
         pickle_path = truth.rpartition(":")[0] if ".pkl:" in truth else None
         ProtectedInputs(prediction, truth, pickle_path).check_output(out)
     ground_truth = load_truth(truth)
-    scores = score(Tracks.load(prediction, ground_truth.size), ground_truth, mode)
+    scores = score(Tracks.load(prediction, size=ground_truth.size), ground_truth, mode)
     if out is not None:
         write_atomic(out, json.dumps(scores, indent=1).encode())
     print(format_scores(scores))

@@ -1,13 +1,16 @@
 """Commands that write tracks and motion maps for other programs."""
 
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
-from tyro.conf import arg
+from tyro.conf import Suppress, arg
 
-from omni.errors import reject_options
+from omni.command import print_result, public_command
+from omni.errors import OmniError, reject_options
 from omni.options import (
     Device,
     FormatOptions,
@@ -20,48 +23,21 @@ from omni.options import (
 )
 
 if TYPE_CHECKING:
-    from omni import Run, Tracks
+    import numpy as np
 
-__all__ = ["convert", "export"]
+    from omni import Run, Tracks
+    from omni.io.tracks.queries import Queries
+
+__all__ = ["convert", "export", "export_maps"]
 
 MapKind = Literal["stmap", "stmap_back", "motion", "smartvector", "sigma", "visibility"]
 
 
-def export(
-    run: RunFolder,
-    /,
-    *,
-    out: OutputFile,
-    queries: QueryOptions,
-    frame: FrameNumbers = (),
-    every: int | None = None,
-    grid: int | None = None,
-    masks: Path | None = None,
-    label: int | None = None,
-    cover: bool = False,
-    dense: bool = False,
-    all_arrays: bool = False,
-    exact: bool = False,
-    times: Annotated[tuple[float, ...], arg(metavar="T ...")] = (),
-    stabilize: bool = False,
-    map: MapKind | None = None,
-    reference: int | None = None,
-    v_down: bool = False,
-    formatting: FormatOptions,
-    edits: bool = True,
-    source: Literal["auto", "fused", "field"] = "auto",
-    device: Device = None,
-) -> None:
-    """Export tracks, flow or motion maps for another program.
+@dataclass(frozen=True)
+class TrackOptions:
+    """Which grid points are exported, and how they are tracked.
 
-    Tracks a grid of points by default. Frame numbers (--frame, --reference) are those of the
-    source, such as 1001 for shot.1001.exr. The frame index T counts processed frames from 0.
-
-    Args:
-        out: Output file. The extension selects the format: .npz, .csv, .parquet, .zarr, .nk (Nuke),
-            .txt (3DEqualizer), .py (Blender), .db (COLMAP), .h5 (DeepLabCut), .pkl (TAP-Vid), .rrd
-            (Rerun) or .usdc (USD). With --map, use NAME.####.exr. NAME.####.flo writes the flow
-            from the --reference frame to every frame, in the Middlebury format.
+    Attributes:
         frame: Frame numbers in which the grid is placed (default: the first frame). Cuts in the
             video are detected automatically, and without --dense each shot after a cut gets its own
             grid by default.
@@ -81,6 +57,61 @@ def export(
         times: Frame indices at which to output positions. They may be fractional, such as 2.5
             (default: every frame).
         stabilize: Remove the camera motion from the positions, relative to the first frame.
+    """
+
+    frame: FrameNumbers = ()
+    every: int | None = None
+    grid: int | None = None
+    masks: Path | None = None
+    label: int | None = None
+    cover: bool = False
+    dense: bool = False
+    all_arrays: bool = False
+    exact: bool = False
+    times: Annotated[tuple[float, ...], arg(metavar="T ...")] = ()
+    stabilize: bool = False
+
+    @property
+    def placement(self) -> dict[str, Any]:
+        """The options that place the grid, which are None unless they are given."""
+        frame = self.frame or None
+        return {"frame": frame, "every": self.every, "masks": self.masks, "label": self.label}
+
+    def select_times(self) -> "np.ndarray | None":
+        """Return the (T,) output times, or None for every frame."""
+        import numpy as np
+
+        return np.asarray(self.times, np.float32) if self.times else None
+
+
+@public_command
+def export(
+    run: RunFolder,
+    /,
+    out: OutputFile,
+    *,
+    queries: QueryOptions,
+    tracking: TrackOptions,
+    map: MapKind | None = None,
+    reference: int | None = None,
+    v_down: bool = False,
+    formatting: FormatOptions,
+    edits: bool = True,
+    source: Literal["auto", "fused", "field"] = "auto",
+    device: Device = None,
+    order: Suppress[Literal["tyx", "txy"]] = "tyx",
+    transform: Suppress[Callable[["Tracks"], "Tracks"] | None] = None,
+) -> list[Path]:
+    """Export tracks, flow or motion maps for another program.
+
+    Tracks a grid of points by default. Frame numbers (--frame, --reference) are those of the
+    source, such as 1001 for shot.1001.exr. The frame index T counts processed frames from 0.
+
+    Args:
+        out: Output file. The extension selects the format: .npz, .csv, .parquet, .zarr, .nk (Nuke),
+            .txt (3DEqualizer), .py (Blender), .db (COLMAP), .h5 (DeepLabCut), .pkl (TAP-Vid), .rrd
+            (Rerun) or .usdc (USD). With --map, use NAME.####.exr. NAME.####.flo writes the flow
+            from the --reference frame to every frame, in the Middlebury format.
         map: Write one EXR map per frame instead of tracks. stmap warps each frame onto the
             reference frame, and stmap_back does the reverse. motion holds vectors to the adjacent
             frames, and smartvector to more distant frames. sigma is the position uncertainty and
@@ -92,6 +123,16 @@ def export(
         edits: Apply the manual corrections from `omni view` and `omni edit`.
         source: Tracking method. fused combines the run's long tracks with its fitted motion field,
             field uses the field alone, and auto uses the setting output.source.
+        order: In Python only, the convention of an array of queries; see `Run.tracks`.
+        transform: In Python only, a function applied to the tracks before they are written. It must
+            keep their number and times, and may be called on batches of compact tracks.
+
+    Returns:
+        The paths of the written files.
+
+    Raises:
+        OmniError: An option is invalid, the format or its library is unavailable, the run cannot be
+            loaded, or a file cannot be written.
 
     Examples:
         omni export runs/clip -o tracks.csv --grid 16
@@ -100,88 +141,139 @@ def export(
         omni export runs/clip -o "flow/####.flo"
         omni export runs/clip -o "maps/st.####.exr" --map stmap
     """
-    import numpy as np
-
-    from omni.pipeline.loading import load
+    from omni.io.tracks.queries import apply_order
+    from omni.pipeline.loading import as_run, protect_inputs
     from omni.pipeline.outputs import exports
-    from omni.storage.store import Store
 
-    def to_index(number: int) -> int:
-        return Store.open(run).timeline.index(number)
+    def select_tracker(loaded: "Run") -> "Run":
+        return (loaded if edits else loaded.uncorrected()).with_source(source)
 
-    options = formatting.to_arguments()
-    track_options: dict[str, Any] = {
-        **vars(queries),
-        "frame": frame,
-        "every": every,
-        "masks": masks,
-        "label": label,
-        "cover": cover,
-        "dense": dense,
-        "all_arrays": all_arrays,
-        "stabilize": stabilize,
-    }
-    sample_times = np.asarray(times, np.float32) if times else None
+    track_options = {**vars(queries), **vars(tracking), "transform": transform, **vars(formatting)}
+    protect_inputs(out, run, queries.queries, tracking.masks, formatting.images)
     if map is not None:
-        reject_options(
-            "--map writes images, not tracks",
-            **track_options,
-            exact=exact,
-            times=times,
-            no_edits=not edits,
-            **options,
-        )
-        paths = exports.export_maps(
+        unused = track_options | {"grid": None}
+        reject_options("--map writes images, not tracks", **unused, no_edits=not edits)
+        start = None if reference is None else _to_index(run, reference)
+        paths = exports.export_motion_maps(
             run,
             out,
-            kind=map,
-            reference=None if reference is None else to_index(reference),
-            grid=grid,
+            map,
+            reference=start,
+            grid=tracking.grid,
             down=v_down,
             source=source,
             device=device,
         )
-        print(f"{paths[0]} to {paths[-1].name}")
-        return
-    if out.suffix.lower() == ".flo" and not formatting.format:
-        reject_options(
-            ".flo files hold the flow of every pixel of the --reference frame",
-            **track_options,
-            grid=grid,
-            v_down=v_down,
-            **options | {"visible_only": False},
-        )
-        opened = load(run, device).with_source(source)
-        opened = opened if edits else opened.uncorrected()
-        start = 0 if reference is None else to_index(reference)
+    elif out.suffix.lower() == ".flo" and not formatting.format:
+        unused = track_options | dict.fromkeys(["exact", "times", "visible_only"])
+        reason = ".flo files hold the flow of every pixel of the --reference frame"
+        reject_options(reason, **unused, v_down=v_down)
+        start = 0 if reference is None else _to_index(run, reference)
         paths = exports.export_flow(
-            opened, out, start, sample_times, formatting.visible_only, exact
+            select_tracker(as_run(run, device)),
+            out,
+            start,
+            times=tracking.select_times(),
+            visible_only=formatting.visible_only,
+            exact=tracking.exact,
         )
-        print(f"{paths[0]} to {paths[-1].name}" if paths[1:] else paths[0])
-        return
-    reject_options("map options need --map", reference=reference, v_down=v_down)
-    loaded = load(run, device) if stabilize else None
-    exports.export(
-        loaded or run,
-        out,
-        queries=queries.select(),
-        frame=[to_index(number) for number in frame] or None,
-        every=every,
-        grid=grid,
-        masks=masks,
-        dense=dense,
-        all_arrays=all_arrays,
-        exact=exact,
-        times=sample_times,
-        label=label,
-        covering=cover,
-        transform=_make_stabilizer(loaded) if loaded else None,
-        edits=edits,
-        source=source,
-        device=device,
-        **options,
-    )
-    print(out)
+    else:
+        reject_options("map options need --map", reference=reference, v_down=v_down)
+        points = apply_order(queries.select(), order)
+        _check_track_options(out, points, tracking, formatting)
+        loaded = as_run(run, device)
+        if transform:
+            reject_options("a transform is given", stabilize=tracking.stabilize)
+        elif tracking.stabilize:
+            transform = _make_stabilizer(loaded)
+        _write_tracks(select_tracker(loaded), out, points, tracking, formatting, transform)
+        paths = [out]
+    print_result(f"{paths[0]} to {paths[-1].name}" if map or paths[1:] else paths[0])
+    return paths
+
+
+def export_maps(
+    run: "Run | Path | str", out: Path | str, kind: MapKind, **options: Any
+) -> list[Path]:
+    """Write one EXR map per frame, as `export(run, out, map=kind, **options)` does."""
+    return export(run, out, map=kind, **options)
+
+
+def _to_index(run: "Run | Path", number: int) -> int:
+    """Return the index of a source frame number, without loading the run's fit."""
+    from omni.storage.store import Store
+
+    store = Store.open(run) if isinstance(run, Path) else run.store
+    return store.timeline.index(number)
+
+
+def _check_track_options(
+    out: Path, queries: "Queries", tracking: TrackOptions, formatting: FormatOptions
+) -> None:
+    """Raise `OmniError` for options that contradict each other or the format of `out`."""
+    from omni.io.tracks.registry import check_replaceable, find_format
+    from omni.tracking.grid import check_stride
+
+    _check_names(formatting.names)
+    if tracking.dense:
+        reason = "--dense tracks the pixels of a grid"
+        reject_options(reason, queries=queries, cover=tracking.cover, names=formatting.names)
+    else:
+        reject_options("--exact applies only to --dense exports", exact=tracking.exact)
+    if tracking.cover:
+        reject_options("--cover looks for points in every frame", times=tracking.times)
+    if queries is not None:
+        grid = None if tracking.cover else tracking.grid
+        reject_options("explicit points replace the grid", **tracking.placement, grid=grid)
+    check_stride(tracking.grid)
+    check_replaceable(out, formatting.format)
+    file_format = find_format(out, formatting.format)
+    file_format.writer()  # Fail early if an optional library is missing.
+    file_format.check_options(**formatting.to_arguments())
+    if not tracking.dense or file_format.dense_arrays != "either":
+        reject_options(
+            "only dense .npz and .zarr files omit arrays", all_arrays=tracking.all_arrays
+        )
+
+
+def _write_tracks(
+    run: "Run",
+    out: Path,
+    queries: "Queries",
+    tracking: TrackOptions,
+    formatting: FormatOptions,
+    transform: "Callable[[Tracks], Tracks] | None",
+) -> None:
+    """Write the tracks of the queries, or of the grid that the options select."""
+    from omni.io.tracks.registry import find_format
+    from omni.pipeline.outputs.exports import export_dense, export_tracks, place_grid
+
+    frames = [run.store.timeline.index(number) for number in tracking.frame] or None
+    stride = tracking.grid or (1 if tracking.dense else run.config.output.grid)
+    grid = place_grid(run, stride, **tracking.placement | {"frame": frames})
+    if find_format(out, formatting.format).name == "shape_of_motion":
+        # The writer would notice only after the tracking.
+        reason = "Shape of Motion reads tracks between the pixels of all pairs of frames"
+        reject_options(reason, times=tracking.times, stabilize=transform)
+        if sorted(grid.frames) != list(range(run.store.num_frames)):
+            raise OmniError(f"{reason}: give --every 1, without --frame, --points or --queries")
+    options = formatting.to_arguments()
+    options.update(times=tracking.select_times(), transform=transform)
+    if tracking.dense:
+        export_dense(
+            run, out, grid, exact=tracking.exact, all_arrays=tracking.all_arrays, **options
+        )
+    else:
+        is_placed = any(value is not None for value in tracking.placement.values())
+        points = grid if is_placed else queries
+        export_tracks(run, out, points, stride=tracking.grid, cover=tracking.cover, **options)
+
+
+def _check_names(names: Sequence[str]) -> None:
+    """Raise `OmniError` if the track names are not unique."""
+    for name, count in Counter(names).items():
+        if name and count > 1:
+            raise OmniError(f"{count} tracks are named {name!r}: give unique --names")
 
 
 def _make_stabilizer(run: "Run") -> "Callable[[Tracks], Tracks]":
@@ -195,8 +287,9 @@ def _make_stabilizer(run: "Run") -> "Callable[[Tracks], Tracks]":
     return lambda tracks: estimate().apply_to_tracks(tracks)
 
 
+@public_command
 def convert(
-    tracks: TracksFile, /, *, out: OutputFile, size: FrameSize = None, formatting: FormatOptions
+    tracks: TracksFile, /, out: OutputFile, *, size: FrameSize = None, formatting: FormatOptions
 ) -> None:
     """Convert a file of tracks to another format.
 
@@ -205,11 +298,22 @@ def convert(
         out: Output file. The extension selects the format; see `omni export --help`.
         size: Frame size in pixels, if the input file does not record it.
 
+    Raises:
+        OmniError: The format or its library is unavailable, or a file cannot be read or written.
+
     Examples:
         omni convert runs/clip/tracks.npz -o tracks.csv
         omni convert cotracker.npz -o tracker.nk --size 1080 1920
     """
-    from omni.pipeline.outputs import exports
+    from omni.io.protection import ProtectedInputs
+    from omni.io.tracks.api import Tracks
+    from omni.io.tracks.registry import find_format
 
-    exports.convert(tracks, out, size=size, **formatting.to_arguments())
-    print(out)
+    ProtectedInputs(tracks, formatting.images).check_output(out)
+    find_format(out, formatting.format).writer()
+    _check_names(formatting.names)
+    loaded = Tracks.load(tracks, size=size)
+    if loaded.size != size:
+        reject_options(f"{tracks} already records the frame size {loaded.size}", size=size)
+    loaded.save(out, **formatting.to_arguments())
+    print_result(out)

@@ -31,7 +31,7 @@ Get started:
 `omni --version` shows the installed version."""
 
 
-def format_overview(groups: Mapping[str, Sequence[Callable[..., None]]]) -> str:
+def format_overview(groups: Mapping[str, Sequence[Callable[..., Any]]]) -> str:
     """Format `omni --help` from the commands of each titled group."""
     sections = []
     for title, commands in groups.items():
@@ -43,7 +43,7 @@ def format_overview(groups: Mapping[str, Sequence[Callable[..., None]]]) -> str:
     return "\n\n".join([_HEADER, *sections, _FOOTER])
 
 
-def expose_command(command: Callable[..., None]) -> Callable[..., None]:
+def expose_command(command: Callable[..., Any]) -> Callable[..., None]:
     """Wrap a command in a function that tells tyro the options, their help and the description."""
 
     def call(values: dict[str, Any]) -> None:
@@ -94,12 +94,12 @@ def _expose_option(option: Option) -> Parameter:
     )
 
 
-def read_description(command: Callable[..., None]) -> str:
+def read_description(command: Callable[..., Any]) -> str:
     """Return the summary and description of a command: its docstring up to the first section."""
-    return re.split(r"\n+(?:Args|Examples):\n", inspect.getdoc(command) or "")[0]
+    return re.split(r"\n+(?:Args|Returns|Raises|Examples):\n", inspect.getdoc(command) or "")[0]
 
 
-def list_examples(command: Callable[..., None]) -> list[str]:
+def list_examples(command: Callable[..., Any]) -> list[str]:
     """List the shell commands in the final `Examples:` section of a command's docstring."""
     section = (inspect.getdoc(command) or "").partition("\nExamples:\n")[2]
     return [line.strip() for line in section.splitlines()]

@@ -14,6 +14,7 @@ from omni import __version__
 from omni.cli.commands import find_command_groups, find_commands
 from omni.cli.help import expose_command, format_overview, list_examples
 from omni.cli.repeats import merge_repeated_options
+from omni.command import printing_results
 from omni.errors import OmniError
 from omni.runtime.memory import is_out_of_memory, retain_freed_memory
 from omni.runtime.opencv import explain_opencv_errors
@@ -42,7 +43,7 @@ def main(args: list[str] | None = None) -> None:
         sys.stdout.reconfigure(errors="backslashreplace")
     args = sys.argv[1:] if args is None else args
     try:
-        with interruptible(), explain_opencv_errors():
+        with interruptible(), explain_opencv_errors(), printing_results():
             _dispatch(args)
     except OmniError as error:
         _exit_with_error(error, 2)

@@ -9,7 +9,7 @@ from omni.errors import OmniError
 __all__ = ["merge_repeated_options"]
 
 
-def merge_repeated_options(command: Callable[..., None], args: Sequence[str]) -> list[str]:
+def merge_repeated_options(command: Callable[..., object], args: Sequence[str]) -> list[str]:
     """Rewrite the arguments of `command` so that each list option occurs once, with all its values.
 
     Raises:
@@ -44,7 +44,7 @@ def merge_repeated_options(command: Callable[..., None], args: Sequence[str]) ->
     return [*merged, *args[end:]]
 
 
-def _map_spellings(command: Callable[..., None]) -> dict[str, Option]:
+def _map_spellings(command: Callable[..., object]) -> dict[str, Option]:
     """Map every spelling to its option, omitting those that the parser accumulates itself."""
     spellings: dict[str, Option] = {}
     for option in list_options(command).values():

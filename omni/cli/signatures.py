@@ -7,7 +7,7 @@ from dataclasses import dataclass, is_dataclass
 from types import NoneType, UnionType
 from typing import Annotated, Any, Literal, Union, cast, get_args, get_origin
 
-from tyro.conf import UseAppendAction
+from tyro.conf import Suppress, UseAppendAction
 
 __all__ = ["Option", "call_command", "list_options"]
 
@@ -39,7 +39,7 @@ class Option:
 
 def list_options(command: Callable[..., Any]) -> dict[str, Option]:
     """Return the options of a command by parameter name, with each group replaced by its fields."""
-    return _list_options(command, {})
+    return _list_options(inspect.unwrap(command), {})  # `public_command` hides the groups
 
 
 def call_command(command: Callable[..., Any], values: Mapping[str, Any]) -> Any:
@@ -63,7 +63,7 @@ def _list_options(owner: Callable[..., Any], replaced: Mapping[str, str]) -> dic
     for name, parameter in inspect.signature(owner, eval_str=True).parameters.items():
         if is_dataclass(parameter.annotation):
             options |= _list_options(cast(type, parameter.annotation), descriptions)
-        else:
+        elif Suppress not in get_args(parameter.annotation):
             options[name] = _read_option(
                 parameter, descriptions.get(name), getattr(owner, "heading", "")
             )

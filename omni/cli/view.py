@@ -6,6 +6,7 @@ from typing import Annotated, Literal, NoReturn
 
 from tyro.conf import UseAppendAction, arg
 
+from omni.command import print_result, public_command
 from omni.errors import OmniError, reject_options
 from omni.options import Device, MovedVideo, OptionalOutput, RunFolder
 from omni.storage.layout import RunPaths
@@ -37,10 +38,12 @@ def view(
     _exit_immediately()
 
 
+@public_command
 def visualize(
     run: RunFolder,
     /,
     out: OptionalOutput = None,
+    *,
     video: MovedVideo = None,
     color: Literal["track", "sigma", "speed", "visibility"] | None = None,
     trail: int | None = None,
@@ -69,8 +72,14 @@ def visualize(
     Examples:
         omni visualize runs/clip -o speed.mp4 --color speed --trail 20
     """
+    import numpy as np
+
     from omni.apps import stabilize as stabilization
+    from omni.io.video.previews import check_preview_path, write_preview
+    from omni.pipeline.inputs import open_source_video
+    from omni.pipeline.loading import load, protect_inputs
     from omni.pipeline.outputs import previews
+    from omni.viz.tracks import draw_tracks, value_colors
 
     if out is None:
         reject_options(
@@ -84,21 +93,27 @@ def visualize(
             tracks=tracks,
         )
         previews.visualize(run, device=device)
-        print(RunPaths(run).overlay)
+        print_result(RunPaths(run).overlay)
         return
-    previews.draw(
-        run,
-        out,
-        video=video,
-        color=color or "track",
-        trail=12 if trail is None else trail,
-        transform=stabilization.stabilize_preview if stabilize else None,
-        numbered=numbers,
-        compare=compare,
-        tracks=tracks,
-        device=device,
-    )
-    print(out)
+    trail = 12 if trail is None else trail
+    if trail < 0:
+        raise OmniError(f"invalid --trail {trail}: give a number of frames, or 0 for no trail")
+    protect_inputs(out, run, video, compare, tracks)
+    check_preview_path(out)
+    opened = load(run, device=device)
+    source = None if video is None else open_source_video(opened.folder, video)
+    files = [tracks] if compare is None else [tracks, compare]
+    panels = []
+    for drawn in [previews.select_drawn_tracks(opened, file, numbers) for file in files]:
+        frames = previews.read_display_frames(opened, source)
+        if stabilize:
+            drawn, frames = stabilization.stabilize_preview(opened, drawn, frames)
+        colors = None if color is None or color == "track" else value_colors(drawn, color)
+        panels.append(draw_tracks(frames, drawn, trail, colors, numbers))
+    images = (np.concatenate(row, axis=1) for row in zip(*panels, strict=True))
+    timeline = opened.store.timeline
+    write_preview(out, images, timeline.playback_fps, timeline.numbers)
+    print_result(out)
 
 
 def board(run: RunFolder, /, port: int = 6006, host: Host = "127.0.0.1") -> None:

@@ -3,7 +3,7 @@
 import importlib.util
 import os
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass
 from pathlib import Path
 from typing import Literal, get_args
 
@@ -49,6 +49,7 @@ class Cluster:
     """
 
     engine: Engine = "local"
+    _: KW_ONLY
     jobs: int = 0
     address: str | None = None
     gpus_per_job: float | None = None

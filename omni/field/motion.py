@@ -225,7 +225,7 @@ class MotionField(nn.Module):
         weight, depth, canonical, color, label = (v.view(*shape, *v.shape[1:]) for v in samples)
         return Surfaces(weight, depth, canonical, color, label, error.view(shape))
 
-    def render(self, time: float, size: tuple[int, int] | None = None) -> tuple[Tensor, Tensor]:
+    def render(self, time: float, *, size: tuple[int, int] | None = None) -> tuple[Tensor, Tensor]:
         """Render the processed region of the video at one time.
 
         Args:
@@ -255,7 +255,7 @@ class MotionField(nn.Module):
 
     @torch.no_grad()
     def track(
-        self, query_points: ArrayLike, times: ArrayLike | None = None, order: QueryOrder = "tyx"
+        self, query_points: ArrayLike, times: ArrayLike | None = None, *, order: QueryOrder = "tyx"
     ) -> FieldTracks:
         """Track queries (N, 3) as (t, y, x) to times (M,), which default to every frame.
 

@@ -27,7 +27,7 @@ class Flow(NamedTuple):
     flow: np.ndarray
     visible: np.ndarray
 
-    def save(self, path: Path | str, visible_only: bool = False) -> None:
+    def save(self, path: Path | str, *, visible_only: bool = False) -> None:
         """Write the flow atomically as a Middlebury `.flo` file.
 
         Args:

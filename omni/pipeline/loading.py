@@ -34,6 +34,7 @@ log = logging.getLogger(__name__)
 @validate_arguments
 def load(
     run: Run | Path | str,
+    *,
     device: torch.device | str | None = None,
     video: VideoSource | Path | str | None = None,
 ) -> Run:
@@ -84,11 +85,11 @@ def as_run(run: Run | Path | str, device: str | None = None) -> Run:
         OmniError: The run cannot be loaded, or it is already open on a different device.
     """
     if not isinstance(run, Run):
-        return load(run, device)
+        return load(run, device=device)
     if device is not None and choose_device(device, "--device cpu") != run.device:
         raise OmniError(
             f"device {device!r} was requested, but the run is already open on {run.device}: "
-            f"omit the device, or reopen the run with omni.load(folder, {device!r})"
+            f"omit the device, or reopen the run with omni.load(folder, device={device!r})"
         )
     return run
 

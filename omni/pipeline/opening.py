@@ -42,15 +42,12 @@ def unpack_run(
     return run, video, device
 
 
-def locate_run(
-    path: Path | str, video: Path | str | None, warn: bool = True
-) -> tuple[Path, VideoSource]:
+def locate_run(path: Path | str, video: Path | str | None) -> tuple[Path, VideoSource]:
     """Return the run folder, which need not exist, and the video. Nothing is written.
 
     Args:
         path: A run folder, or a video file, folder of frames or pattern.
         video: New location of a run folder's video.
-        warn: Whether to log a warning if a video is given and its run covers only part of it.
 
     Raises:
         OmniError: The video is unreadable, or the run belongs to another video.
@@ -71,8 +68,7 @@ def locate_run(
             f"{folder} holds the run of another video, {other}: run `omni optimize {first} -o RUN` "
             "with a new folder, then give that folder"
         )
-    if warn:
-        _warn_if_partial(folder, source, data)
+    _warn_if_partial(folder, source, data)
     return folder, source
 
 
@@ -140,4 +136,4 @@ def open_run(
     if not is_run:
         store = Store.open(folder)
         fit_field(store, config, compute_long_tracks(store, config))
-    return load(folder, config.device, source)
+    return load(folder, device=config.device, video=source)

@@ -307,7 +307,7 @@ class Run:
 
     @validate_arguments
     def queries(
-        self, points: Queries = None, stride: int | None = None, order: QueryOrder = "tyx"
+        self, points: Queries = None, *, stride: int | None = None, order: QueryOrder = "tyx"
     ) -> np.ndarray:
         """Load query points, or make the default grid.
 
@@ -332,6 +332,7 @@ class Run:
         self,
         query_points: np.ndarray,
         times: np.ndarray | None = None,
+        *,
         source: TrackSource | Literal["auto"] = "auto",
         order: QueryOrder = "tyx",
     ) -> Tracks:
@@ -358,6 +359,7 @@ class Run:
     def dense(
         self,
         frame: Frames = None,
+        *,
         stride: int = 1,
         exact: bool = False,
         every: int | None = None,
@@ -394,10 +396,10 @@ class Run:
             self.store, lambda: self.video, stride, frame, first, every, masks, label
         )
         queries = np.concatenate([points for _, points in grid])
-        return self.pixel_predictor(stride, exact).tracks(queries)
+        return self.pixel_predictor(stride, exact=exact).tracks(queries)
 
     @validate_arguments
-    def flow(self, source: float, target: float, exact: bool = False) -> Flow:
+    def flow(self, source: float, target: float, *, exact: bool = False) -> Flow:
         """Compute the flow and visibility between any two frames, at the video's resolution.
 
         Args:
@@ -413,12 +415,12 @@ class Run:
             >>> run.flow(20, 0).save("backward.flo")  # doctest: +SKIP
         """
         check_frames([source, target], self.store.num_frames)
-        tracker = self.pixel_predictor(1, exact)
+        tracker = self.pixel_predictor(1, exact=exact)
         (flow,) = iter_pixel_flows(tracker, self.store.region, source, [target])
         return flow
 
     @validate_arguments
-    def pixel_predictor(self, stride: int = 1, exact: bool = False) -> CorrectedPredictor:
+    def pixel_predictor(self, stride: int = 1, *, exact: bool = False) -> CorrectedPredictor:
         """Return the fastest predictor for points of `Region.grid_queries(frame, stride)`.
 
         Args:
@@ -445,7 +447,7 @@ class Run:
 
     @validate_arguments
     def velocity(
-        self, query_points: np.ndarray, times: np.ndarray, order: QueryOrder = "tyx"
+        self, query_points: np.ndarray, times: np.ndarray, *, order: QueryOrder = "tyx"
     ) -> np.ndarray:
         """Compute the velocities of tracked points, by central differences within the video.
 
@@ -467,7 +469,7 @@ class Run:
 
     @validate_arguments
     def at(
-        self, time: float, query_points: np.ndarray | None = None, order: QueryOrder = "tyx"
+        self, time: float, query_points: np.ndarray | None = None, *, order: QueryOrder = "tyx"
     ) -> Tracks:
         """Locate points at a single time.
 

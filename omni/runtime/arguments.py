@@ -29,6 +29,7 @@ _REQUIREMENT_BY_ERROR_TYPE = {
     "string_type": "must be a string",
     "path_type": "must be a path",
     "list_type": "must be a list",
+    "tuple_type": "must be a list",
     "dict_type": "must be a dict",
     "missing": "is missing",
     "too_long": "has too many items",
@@ -36,22 +37,25 @@ _REQUIREMENT_BY_ERROR_TYPE = {
 }
 
 
-def validate_arguments(function: Callable[P, R]) -> Callable[P, R]:
+def validate_arguments(
+    function: Callable[P, R], *, signature: inspect.Signature | None = None
+) -> Callable[P, R]:
     """Convert the arguments of a public function to their annotated types, and `isolate` it.
 
     Nested lists and tensors become arrays, NumPy scalars become numbers, and strings and paths are
     interchangeable. A wrong type, an invalid choice or a non-finite scalar raises `OmniError`.
     Shapes and ranges are left to the function, as are arguments with quoted annotations.
+    `signature` replaces that of a function that takes `*args` and `**kwargs`.
     """
-    signature = inspect.signature(function)
+    declared = signature or inspect.signature(function)
 
     @functools.wraps(function)
     def validated(*args: P.args, **kwargs: P.kwargs) -> R:
         # Unlike `pydantic.validate_call`, this names an invalid positional argument, and leaves
         # errors inside the function and the TypeError of a missing argument as they are.
-        bound = signature.bind(*args, **kwargs)
+        bound = declared.bind(*args, **kwargs)
         for name, value in bound.arguments.items():
-            adapter = _make_adapter(signature.parameters[name].annotation)
+            adapter = _make_adapter(declared.parameters[name].annotation)
             try:
                 bound.arguments[name] = adapter.validate_python(value)
             except ValidationError as error:
@@ -141,7 +145,10 @@ def _translate_hint(hint: Any) -> Any:
     if origin in (Sequence, Iterable):
         items = GenericAlias(list, _translate_hint(members[0]))
         return Annotated[items, BeforeValidator(_to_list)]
-    if origin in (Mapping, tuple) and ... not in members:
+    if origin is tuple and ... in members:
+        items = GenericAlias(tuple, (_translate_hint(members[0]), ...))
+        return Annotated[items, BeforeValidator(lambda v: (v,) if isinstance(v, Real) else v)]
+    if origin in (Mapping, tuple):
         container = dict if origin is Mapping else tuple
         return GenericAlias(container, tuple(map(_translate_hint, members)))
     if origin is Literal or hint in (Any, NoneType, bool, Path):

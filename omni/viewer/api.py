@@ -21,7 +21,7 @@ from omni.io.masks import is_partial
 from omni.io.tracks.api import Tracks
 from omni.io.tracks.registry import FORMATS, find_format
 from omni.pipeline.loading import load
-from omni.pipeline.outputs.exports import export
+from omni.pipeline.outputs.exports import export_tracks
 from omni.pipeline.queries import lookup_labels
 from omni.pipeline.run import Run
 from omni.preprocess.objects.clicks import Click
@@ -188,7 +188,7 @@ class RunApi:
             self.run.original_frames.load()  # unlike a click, a file is worth the wait
         with tempfile.TemporaryDirectory() as folder:
             path = Path(folder) / name
-            export(self._select_source(source), path, _to_queries(points), format=format)
+            export_tracks(self._select_source(source), path, _to_queries(points), format=format)
             return name, path.read_bytes()
 
     def apply_change(self, change: Any) -> dict[str, Any]:

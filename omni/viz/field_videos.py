@@ -37,7 +37,7 @@ def render_videos(field: MotionField, store: Store, side: int, max_frames: int) 
             raise_if_canceled()
             color, depth = np.zeros((*size, 3), np.float32), np.zeros(size, np.float32)
             if field.covers(time):
-                color, depth = (image.cpu().numpy() for image in field.render(time, size))
+                color, depth = (image.cpu().numpy() for image in field.render(time, size=size))
                 depth /= field.list_bands(time)[-1].far  # volumes differ in their depth range
             colors.append((color * 255).round().astype(np.uint8))
             depths.append(depth)

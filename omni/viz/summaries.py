@@ -77,7 +77,7 @@ class Summaries:
         store, step, shrink = trainer.store, trainer.step, 1 if trainer.finished else 2
         field, frame = MotionField.single(store, trainer.field), store.num_frames // 2
         size = processing_size(store.size, min(RENDER_SIDE_PX // shrink, *store.size))
-        color, depth = (image.cpu().numpy() for image in field.render(frame, size))
+        color, depth = (image.cpu().numpy() for image in field.render(frame, size=size))
         observed = _resize(store.frames[frame], size)
         rendered = (255 * color).round().astype(np.uint8)
         error = np.abs(observed.astype(np.float32) - rendered).mean(-1)

@@ -14,10 +14,10 @@ import pytest
 import torch
 from fits import make_trainer
 
+from omni import export
 from omni.cli.main import main
 from omni.errors import BusyError, DamagedError, OmniError
 from omni.evaluation.truth import load_truth
-from omni.pipeline.outputs.exports import export
 from omni.runtime.archives import read_arrays
 from omni.runtime.files import atomic_path, write_atomic
 from omni.storage import lock

@@ -41,7 +41,7 @@ def test_printed_coefficients_calibrate_the_field(load_script, tmp_path, monkeyp
     printed = capsys.readouterr().out.split("omni.field.motion: ")[1]
     coefficients = ast.literal_eval(printed.splitlines()[0])
     monkeypatch.setattr("omni.field.motion.SIGMA_COEFFICIENTS", coefficients)
-    run = omni.load(tmp_path / recipe.name / "run", "cpu")
+    run = omni.load(tmp_path / recipe.name / "run", device="cpu")
     queries, truth, _ = read_truth(tmp_path / recipe.name)
     tracks = run.field.track(queries)
     scored = inside(truth, run.store.video_size) & (np.arange(4) != queries[:, :1])

@@ -27,7 +27,7 @@ from tqdm import tqdm
 from werkzeug.test import Client
 
 import omni
-from omni.apps.layers import export_layers
+from omni.apps.layers import layers
 from omni.cli.doctor import device as device_check
 from omni.config import FlowConfig, load_config
 from omni.errors import OmniError
@@ -118,7 +118,9 @@ def run(request, clip, weights, tmp_path_factory):
 @pytest.fixture(scope="module")
 def on_cpu(run, tmp_path_factory):
     """Open a copy of the run on the CPU."""
-    return omni.load(shutil.copytree(run.folder, tmp_path_factory.mktemp("copy") / "run"), "cpu")
+    return omni.load(
+        shutil.copytree(run.folder, tmp_path_factory.mktemp("copy") / "run"), device="cpu"
+    )
 
 
 def assert_tracks_close(tracks, expected):
@@ -160,7 +162,7 @@ def test_applications_run_on_cuda(run, command, tmp_path, monkeypatch):
 def test_layers_and_shadows_are_exported_on_cuda(run, tmp_path):
     save_masks(tmp_path)
     options = {"with_shadow": True, "device": str(run.device)}
-    manifest = export_layers(run.folder, tmp_path / "out", tmp_path / "masks.npy", **options)
+    manifest = layers(run.folder, tmp_path / "out", masks=tmp_path / "masks.npy", **options)
     assert [len(layer["canonical"]) for layer in manifest["layers"]] == [1, 1]
 
 
@@ -186,7 +188,7 @@ def test_the_motion_field_on_cuda_equals_that_on_the_cpu(run, on_cpu):
         moved = field(xy, 0, [[3], [4.5]])
         assert moved.device == field.device
         tracks = field.track([[0, 16, 14], [2.5, 30, 50]], [1, 3.5])
-        values = [moved, *field.render(1.5, (12, 16)), *field.cast(xy, 2)]
+        values = [moved, *field.render(1.5, size=(12, 16)), *field.cast(xy, 2)]
         results.append([[value.detach().cpu() for value in values], vars(tracks)])
     torch.testing.assert_close(*results, atol=TOLERANCE_PX, rtol=0.01, equal_nan=True)
 
@@ -194,13 +196,13 @@ def test_the_motion_field_on_cuda_equals_that_on_the_cpu(run, on_cpu):
 def test_points_are_handed_over_between_windows_on_cuda(clip, tmp_path):
     settings = [*SMALL_SETTINGS, "device=cuda:1", "descriptors.provider=none", "model.window=4"]
     run = omni.optimize(clip, tmp_path / "run", "cpu", [*settings, "optim.steps=1"])
-    queries, on_cpu = [[0, 16, 14], [5, 30, 50]], omni.load(run.folder, "cpu")
+    queries, on_cpu = [[0, 16, 14], [5, 30, 50]], omni.load(run.folder, device="cpu")
     assert len(run.field.list_volumes()) == 2
     tracks, expected = (field.track(queries).xy for field in (run.field, on_cpu.field))
     np.testing.assert_allclose(tracks, expected, atol=TOLERANCE_PX)
     np.testing.assert_allclose(run.field([14, 16], 0, 5).cpu(), expected[0, 5], atol=TOLERANCE_PX)
     assert_tracks_close(run.tracks(queries), on_cpu.tracks(queries))
-    dense, reference = run.dense(5, 4), on_cpu.dense(5, 4)
+    dense, reference = run.dense(5, stride=4), on_cpu.dense(5, stride=4)
     # Rounding can change which long tracks are consulted.
     difference = np.abs(dense.tracks - reference.tracks)
     assert np.quantile(difference, 0.99) < TOLERANCE_PX and difference.max() < 0.2
@@ -281,7 +283,7 @@ def test_the_field_accepts_double_precision_arguments(small_store, preset, tmp_p
     )
     field.track(np.array([[0.5, 20, 30]]), np.array([1, 2.5]))
     moved = field(torch.tensor([30.0, 20]).double(), np.array(0.5), 3)
-    assert moved.dtype == field.render(1.5, (4, 4))[0].dtype == torch.float32
+    assert moved.dtype == field.render(1.5, size=(4, 4))[0].dtype == torch.float32
 
 
 def count_waits(work):
@@ -307,7 +309,7 @@ def test_synchronizations_do_not_grow_with_the_pixels(run, source, exact, monkey
     """Both calls fit in one batch."""
     for module in ("tracking.trackers.interpolated", "field.handover"):
         monkeypatch.setattr(f"omni.{module}.BATCH_POSITIONS", {"cuda": 2**20})
-    predictor = run.with_source(source).pixel_predictor(1, exact)
+    predictor = run.with_source(source).pixel_predictor(1, exact=exact)
     pixels = run.store.region.grid_queries(0, 1)
     # The colors take a second look in any frame that has a suspect, so keep these frames the same.
     parts = pixels[::7], pixels[::7].repeat(7, 0) if exact else pixels
@@ -481,7 +483,7 @@ def test_the_omnimotion_presets_run_on_cuda(preset, weights, clip, tmp_path, tin
     run = omni.optimize(clip, tmp_path / "run", preset, overrides)
     assert run.field.device == torch.device("cuda:1") and len(run.store.chained) == 4 * 3
     tracks = omni.Tracks.load(run.folder / "tracks.npz")
-    expected = omni.load(run.folder, "cpu").field.track(tracks.query_points).xy
+    expected = omni.load(run.folder, device="cpu").field.track(tracks.query_points).xy
     np.testing.assert_allclose(tracks.tracks, expected, atol=TOLERANCE_PX)
 
 

@@ -150,7 +150,7 @@ def test_batch_expands_a_glob_and_keeps_only_tracks(system, clip, linux_run, tmp
         "batch", tmp_path / "clips" / "*", "-o", runs, *options, "--config", "cpu", *TINY_SETTINGS
     )
     assert output == "2 videos: 2 done\n"
-    flow_run = omni.load(linux_run, "cpu").without_fit()
+    flow_run = omni.load(linux_run, device="cpu").without_fit()
     expected = flow_run.tracks(flow_run.queries()).to_bytes()
     for run in (runs / "clips-a", runs / "clips-b"):
         assert (run / "chains.npz").read_bytes() == expected

@@ -59,7 +59,7 @@ def save_points(run: Run | Path | str, path: Path | str) -> None:
 
 @validate_arguments
 def find_points(
-    video: Path | str, like: Path | str, frames: Sequence[int] | None = None
+    video: Path | str, like: Path | str, *, frames: Sequence[int] | None = None
 ) -> list[tuple[Edit, bool]]:
     """Locate the keypoints of a reference in another video and add them to its run.
 
@@ -110,7 +110,7 @@ def find_points(
 
 
 @validate_arguments
-def label_frames(run: Run | Path | str, project: Path | str, count: int = 20) -> Path:
+def label_frames(run: Run | Path | str, project: Path | str, *, count: int = 20) -> Path:
     """Export frames and their named points as DeepLabCut training data.
 
     Args:

@@ -1,6 +1,6 @@
 """Split a video into RGBA objects and a clean background.
 
-`task` removes the objects to get the background, and separates them from it by `matting`. Their
+`writing` removes the objects to get the background, and separates them from it by `matting`. Their
 order comes from `depth_order`, and their canonical images from `object_surfaces`.
 """
 

@@ -1,1 +1,1 @@
-from .task import export_layers as export_layers
+from .command import layers as layers

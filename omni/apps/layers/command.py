@@ -1,20 +1,22 @@
 """The command `omni layers`."""
 
 from pathlib import Path
-from typing import Literal
+from typing import Any, Literal
 
 from omni.apps.shared.messages import print_unseen
 from omni.apps.shared.options import MaskModeOptions, OutputFolder, RunOrVideo
+from omni.command import print_result, public_command
 from omni.options import Device, MovedVideo, Objects
 
-__all__ = ["COMMANDS"]
+__all__ = ["COMMANDS", "layers"]
 
 
+@public_command
 def layers(
     run: RunOrVideo,
     /,
-    *,
     out: OutputFolder,
+    *,
     masks: Path | None = None,
     objects: Objects = (),
     label: int | None = None,
@@ -23,7 +25,7 @@ def layers(
     mask_mode: MaskModeOptions,
     video: MovedVideo = None,
     device: Device = None,
-) -> None:
+) -> dict[str, Any]:
     """Split a video into RGBA objects and a clean background.
 
     Compositing the layers in the printed order, from back to front, reproduces the video.
@@ -38,28 +40,43 @@ def layers(
         format: PNG or EXR sequences, or ProRes 4444 videos. auto is EXR for floating-point sources
             and PNG otherwise.
 
+    Returns:
+        The contents of `layers.json`, whose entry `layers` lists the layers from back to front.
+        A layer's `in_front_of` lists the objects that occlusions show to be behind it; the order
+        of other objects is a guess, about which a warning is logged.
+        `unseen_fraction` is the fraction of the masked pixels that no frame reveals.
+
+    Raises:
+        OmniError: There are no objects, the masks are empty or nearly full, the label is unknown,
+            the output would overwrite an input, layers of another export would remain in the
+            folder, or a file cannot be read or written.
+
     Examples:
         omni layers clip.mp4 -o layers
         omni layers runs/clip --object 0,240,400 --with-shadow --format prores -o layers
     """
-    from omni.apps.layers.task import MANIFEST_NAME, export_layers
+    from omni.apps.layers.writing import MANIFEST_NAME, check_folder, plan_background, write_layers
+    from omni.apps.shared.masks.annotations import select_objects
+    from omni.pipeline import locate_run
 
-    manifest = export_layers(
-        run,
-        out,
-        masks=masks,
-        objects=objects,
-        label=label,
-        with_shadow=with_shadow,
-        format=format,
-        static_mask=mask_mode.is_static(),
-        video=video,
-        device=device,
+    static_mask = mask_mode.is_static()
+    check_folder(out, run, masks, video)
+    folder, source = locate_run(run, video)
+    if format == "auto":
+        format = "exr" if next(source.native_frames()).dtype.kind == "f" else "png"
+    known_labels = [label] if label is not None else range(1, len(objects) + 1) or None
+    background = plan_background(out, source, format, known_labels)
+    opened, labels, others = select_objects(
+        run, folder, source, masks, objects, label, static_mask, device, default_to_all=True
+    )
+    manifest = write_layers(
+        opened, out, background, labels, others, format=format, with_shadow=with_shadow
     )
     for layer in manifest["layers"]:
-        print(f"{layer['name']:<12}{out / layer['path']}")
-    print(f"{'manifest':<12}{out / MANIFEST_NAME}")
+        print_result(f"{layer['name']:<12}{out / layer['path']}")
+    print_result(f"{'manifest':<12}{out / MANIFEST_NAME}")
     print_unseen(out, manifest["unseen_fraction"])
+    return manifest
 
 
 COMMANDS = {"Edit video": [layers]}

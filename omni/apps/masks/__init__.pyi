@@ -1,3 +1,3 @@
-from .propagation import propagate as propagate
+from .command import propagate as propagate
+from .command import segment as segment
 from .propagation import propagate_masks as propagate_masks
-from .segmentation import segment_video as segment_video

@@ -1,16 +1,23 @@
 """The commands `omni segment` and `omni propagate`."""
 
+import logging
+from importlib.util import find_spec
 from pathlib import Path
 
 from omni.apps.shared.options import OutputFolder, RunOrVideo
+from omni.command import print_result, public_command
+from omni.errors import OmniError
 from omni.options import Device, MovedVideo, Objects
 
-__all__ = ["COMMANDS"]
+__all__ = ["COMMANDS", "propagate", "segment"]
+
+log = logging.getLogger(__name__)
 
 
+@public_command
 def segment(
-    run: RunOrVideo, /, out: OutputFolder, video: MovedVideo = None, device: Device = None
-) -> None:
+    run: RunOrVideo, /, out: OutputFolder, *, video: MovedVideo = None, device: Device = None
+) -> list[int]:
     """Find the moving objects and write their masks.
 
     Needs no annotation. The output can be passed to --masks, and the numbers in the preview to
@@ -19,24 +26,46 @@ def segment(
     Args:
         out: Output folder, which receives one indexed PNG per frame and preview.mp4.
 
+    Returns:
+        The labels of the objects, which are those of its masks or clicks if the run has any.
+
+    Raises:
+        OmniError: SAM 2 is unavailable, the output would overwrite an input, or a file cannot be
+            read or written.
+
     Examples:
         omni segment clip.mp4 -o labels
     """
-    from omni.apps.masks.segmentation import PREVIEW_NAME, segment_video
+    from omni.apps.masks.segmentation import PREVIEW_NAME, write_objects
+    from omni.pipeline import locate_run, open_run, protect_inputs
+    from omni.storage.stage import OBJECTS
 
-    labels = segment_video(run, out, video=video, device=device)
-    print(f"masks    {out}")
-    print(f"preview  {out / PREVIEW_NAME}")
+    for name in ("*.png", PREVIEW_NAME):
+        protect_inputs(out / name, run, video)
+    if out.is_file():
+        raise OmniError(f"{out} is a file: give a folder for the labels with -o")
+    folder, source = locate_run(run, video)
+    store = open_run(run, source, OBJECTS, device).store
+    if store.masks is not None:
+        log.info("writing the objects that were selected for %s with --masks or --object", folder)
+    labels = write_objects(out, store, source)
+    print_result(f"masks    {out}")
+    print_result(f"preview  {out / PREVIEW_NAME}")
     if labels:
-        print(f"labels   {', '.join(map(str, labels))}")
+        print_result(f"labels   {', '.join(map(str, labels))}")
     else:
-        print("no moving objects were found: select one with `omni propagate --object T,Y,X`")
+        print_result(
+            "no moving objects were found: select one with `omni propagate --object T,Y,X`"
+        )
+    return labels
 
 
+@public_command
 def propagate(
     run: RunOrVideo,
     /,
     out: OutputFolder,
+    *,
     masks: Path | None = None,
     objects: Objects = (),
     unknown: int | None = None,
@@ -55,23 +84,35 @@ def propagate(
             label).
         matte: Also write soft alpha mattes as EXR files, for hair and motion blur.
 
+    Raises:
+        OmniError: The masks are missing or uniform, the output would overwrite an input, `matte` is
+            set without pymatting installed, or a file cannot be read or written.
+
     Examples:
         omni propagate runs/clip --masks mask.png -o masks
         omni propagate clip.mp4 --object 0,240,400 --object 12,50,80,200,160 -o masks
     """
-    from omni.apps.masks.propagation import propagate_masks
+    from omni.apps.masks.propagation import list_object_labels, write_masks
+    from omni.apps.shared.masks.annotations import describe_origin, read_viewer_masks
+    from omni.apps.shared.masks.video import propagate_labels
+    from omni.pipeline import locate_run, protect_inputs
+    from omni.preprocess import resolve_masks
+    from omni.tracking import check_label
 
-    propagate_masks(
-        run,
-        out,
-        masks=masks,
-        objects=objects,
-        unknown=unknown,
-        matte=matte,
-        video=video,
-        device=device,
-    )
-    print(out)
+    check_label("--unknown", unknown)
+    protect_inputs(out / "*.png", run, masks, video)
+    if matte:
+        for directory in (out, *(path for path in out.glob("*") if path.name.isdigit())):
+            protect_inputs(directory / "*.exr", run, masks, video)
+    if matte and find_spec("pymatting") is None:
+        raise OmniError('--matte requires pymatting: pip install "omni-motion[matting]"')
+    folder, source = locate_run(run, video)
+    annotated = resolve_masks(masks, objects, source, folder, device) or read_viewer_masks(folder)
+    object_labels = list_object_labels(annotated, describe_origin(masks, folder))
+    enhanced = source.contrast_enhanced()
+    propagated = propagate_labels(folder, enhanced, annotated, unknown, device)
+    write_masks(out, enhanced, propagated, object_labels if matte else [])
+    print_result(out)
 
 
 COMMANDS = {"Edit video": [segment, propagate]}

@@ -1,7 +1,7 @@
 """Measure the kinematics of points and the strain of surfaces.
 
-`measure_points` and `measure_strain` work from file to file. `measure_kinematics` computes the
-same columns from any `NamedTracks` in a `Plane`, and `compute_strain_maps` the maps of an open run.
+`measure` works from file to file. `measure_kinematics` computes the same columns from any
+`NamedTracks` in a `Plane`, and `compute_strain_maps` the maps of an open run.
 """
 
 import lazy_loader

@@ -63,6 +63,7 @@ class NamedTracks:
 def measure_kinematics(
     points: NamedTracks,
     plane: Plane,
+    *,
     cutoff: float | None = None,
     distances: Sequence[Sequence[str]] = (),
     angles: Sequence[Sequence[str]] = (),

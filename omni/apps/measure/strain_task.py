@@ -17,13 +17,15 @@ from omni.apps.measure.deformation import (
     window_radius,
 )
 from omni.apps.measure.drawing import draw_heatmap
+from omni.apps.measure.options import StrainOptions
 from omni.apps.shared.tables import TABLE_SUFFIXES, write_table
 from omni.errors import OmniError
 from omni.geometry.coords import pixel_centers
 from omni.geometry.queries import check_frames
 from omni.io.exr_maps import check_exr_pattern, write_maps
 from omni.io.video.previews import check_preview_path, write_preview
-from omni.pipeline import Run, locate_run, open_run, protect_inputs, unpack_run
+from omni.io.video.selection import parse_region
+from omni.pipeline import Run, locate_run, open_run, protect_inputs
 from omni.preprocess import enhance_video
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.files import write_atomic
@@ -39,42 +41,16 @@ MIN_ZNCC = 0.8
 """Minimum zero-mean normalized cross-correlation of a valid match."""
 
 
-@validate_arguments
 def measure_strain(
-    run: Run | Path | str,
-    out: Path | str,
-    region: tuple[int, int, int, int] | None = None,
-    reference: int = 0,
-    step: int = 8,
-    window: int = 40,
-    tensor: StrainMeasure = "green-lagrange",
-    video: Path | str | None = None,
-    device: str | None = None,
+    run: Path, out: Path, options: StrainOptions, video: Path | None, device: str | None
 ) -> dict[str, np.ndarray]:
-    """Measure and write the displacement and strain of a surface in every frame.
-
-    Args:
-        run: Open run, run folder, or a video whose run is opened or created.
-        out: Output data (`.npz`, `.csv`, `.parquet`), per-frame maps (`NAME.####.exr`), or a video
-            or image sequence with a heatmap of the major principal strain.
-        region: Left, top, width and height of the area in pixels. Defaults to the whole frame.
-        reference: Index of the undeformed frame.
-        step: Spacing of the measurement grid in pixels.
-        window: Side length of the strain window in pixels.
-        tensor: Strain measure, `green-lagrange` or `small`.
-        video: Path of the source video, if it has moved since the run was created.
-        device: `auto`, `cpu`, `cuda`, `cuda:N` or `mps`. Defaults to the run's setting.
-
-    Returns:
-        (T, R, C) maps by name, on a grid of R rows and C columns; see `compute_strain_maps`.
-
-    Raises:
-        OmniError: An option is invalid, the video has only one frame, or a file cannot be read or
-            written.
-    """
-    run, video, device = unpack_run(run, video, device)
+    """Write the displacement and strain of a surface, and return (T, R, C) maps; see `measure`."""
+    region = parse_region(options.region) if options.region else None
+    step = 8 if options.step is None else options.step
+    window = 40 if options.window is None else options.window
+    tensor: StrainMeasure = options.tensor or "green-lagrange"
     protect_inputs(out, run, video)
-    out, suffix = Path(out), Path(out).suffix.lower()
+    suffix = out.suffix.lower()
     for option, value in (("step", step), ("window", window)):
         if value < 1:
             raise OmniError(f"invalid --{option} {value}: use a positive whole number of pixels")
@@ -83,7 +59,7 @@ def measure_strain(
     elif suffix not in (*TABLE_SUFFIXES, ".npz"):
         check_preview_path(out)
     _, source = locate_run(run, video)
-    check_frames([reference], source.num_frames)
+    reference = 0 if options.reference is None else source.timeline.index(options.reference)
     points = _make_grid(region, source.size, step)
     if len(source) < 2:
         raise OmniError(f"{source.path} has one frame: measuring strain needs at least two")
@@ -91,7 +67,10 @@ def measure_strain(
     with progress_bar("strain", len(source), unit="frames") as bar:
         per_frame = list(
             with_progress(
-                compute_strain_maps(opened, points, reference, window, tensor), bar.update
+                compute_strain_maps(
+                    opened, points, reference=reference, window=window, tensor=tensor
+                ),
+                bar.update,
             )
         )
     maps = {name: np.stack([frame_maps[name] for frame_maps in per_frame]) for name in per_frame[0]}
@@ -137,6 +116,7 @@ def measure_strain(
 def compute_strain_maps(
     run: Run,
     points: np.ndarray,
+    *,
     reference: int,
     window: int,
     tensor: StrainMeasure = "green-lagrange",

@@ -1,2 +1,2 @@
-from .painting import paint as paint
-from .task import paint_video as paint_video
+from .command import paint as paint
+from .painting import paint_frames as paint_frames

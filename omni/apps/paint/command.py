@@ -3,16 +3,19 @@
 from pathlib import Path
 
 from omni.apps.shared.options import EncodingOptions, OutputVideo, RunOrVideo
+from omni.command import print_result, public_command
+from omni.errors import reject_options
 from omni.options import Device, MovedVideo
 
-__all__ = ["COMMANDS"]
+__all__ = ["COMMANDS", "paint"]
 
 
+@public_command
 def paint(
     run: RunOrVideo,
     /,
-    *,
     out: OutputVideo,
+    *,
     image: Path | None = None,
     frame: int | None = None,
     keep_light: bool = False,
@@ -36,24 +39,39 @@ def paint(
         layer: Write only the paint, with alpha, instead of compositing it over the video.
         rigid: Keep the paint flat, for signs and screens: each patch moves by one homography.
 
+    Raises:
+        OmniError: An image does not match the video, nothing is painted, a shot has no image, or a
+            file cannot be read or written.
+
     Examples:
         omni paint runs/clip --image logo.png --frame 0 -o painted.mp4
     """
-    from omni.apps.paint.task import paint_video
+    import numpy as np
 
-    paint_video(
-        run,
-        out,
-        images=image,
-        frame=frame,
-        keep_light=keep_light,
-        layer=layer,
-        rigid=rigid,
-        video=video,
-        **vars(encoding),
-        device=device,
+    from omni.apps.paint.inputs import check_shots, read_key_frames
+    from omni.apps.paint.key_frames import extract_paint_layers
+    from omni.apps.paint.painting import Painter
+    from omni.apps.shared.output import EditOutput, check_output_format
+    from omni.pipeline import locate_run, open_run, protect_inputs
+    from omni.runtime.progress import progress_bar, with_progress
+
+    if image is None:
+        reject_options("no --image is given", frame=frame)
+    protect_inputs(out, run, image, video)
+    check_output_format(out, layer, codec=encoding.codec, crf=encoding.crf)
+    folder, source = locate_run(run, video)
+    key_frames = read_key_frames(image, frame, folder, source)
+    painted = extract_paint_layers(key_frames, source)  # validate before the slow tracking
+    check_shots(key_frames, folder, source)
+    adds_color = any(np.ptp(paint_layer.layer[..., :3], axis=2).any() for paint_layer in painted)
+    output = EditOutput(
+        out, source, "layer" if layer else "edited", encoding.codec, encoding.crf, adds_color
     )
-    print(out)
+    painter = Painter(open_run(run, source, device=device), painted, rigid)
+    frames = painter.render_video(keep_light, layer)
+    with progress_bar("painting", len(source), unit="frames") as bar:
+        output.write(with_progress(frames, bar.update))
+    print_result(out)
 
 
 COMMANDS = {"Edit video": [paint]}

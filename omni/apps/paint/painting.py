@@ -21,7 +21,7 @@ from omni.pipeline import Run
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.threads import map_in_order
 
-__all__ = ["Painter", "composite_over", "paint"]
+__all__ = ["Painter", "composite_over", "paint_frames"]
 
 log = logging.getLogger(__name__)
 
@@ -39,9 +39,10 @@ MAX_GAIN = 4.0
 
 
 @validate_arguments
-def paint(
+def paint_frames(
     run: Run,
     images: Mapping[int, np.ndarray],
+    *,
     keep_light: bool = False,
     layer: bool = False,
     rigid: bool = False,
@@ -70,7 +71,7 @@ def paint(
     Examples:
         >>> edited = next(iter(run.video)).copy()  # doctest: +SKIP
         >>> edited[100:150, 200:260] = 255, 0, 0  # doctest: +SKIP
-        >>> frames = list(paint(run, {0: edited}))  # doctest: +SKIP
+        >>> frames = list(paint_frames(run, {0: edited}))  # doctest: +SKIP
     """
     for frame, image in images.items():
         if not np.isfinite(image).all():
@@ -104,7 +105,7 @@ class Painter:
         }
 
     def render_video(self, keep_light: bool = False, layer: bool = False) -> Iterator[np.ndarray]:
-        """Render all frames of the run's video, in parallel and in order; see `paint`."""
+        """Render all frames of the run's video, in parallel and in order; see `paint_frames`."""
         video = self._run.video
 
         def render_frame(item: tuple[int, np.ndarray]) -> np.ndarray:

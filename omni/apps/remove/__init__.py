@@ -1,7 +1,7 @@
 """Remove objects from a video.
 
-`arrays` works on masks in memory, and `task` from file to file. The method, which layer export uses
-too, is in `omni.apps.shared.inpainting`.
+`arrays` works on masks in memory, and `command` from file to file. The method, which layer export
+uses too, is in `omni.apps.shared.inpainting`.
 """
 
 import lazy_loader

@@ -12,12 +12,12 @@ from omni.io.mask_arrays import Masks, prepare_masks
 from omni.pipeline import Run
 from omni.runtime.arguments import validate_arguments
 
-__all__ = ["InpaintedFrame", "add_shadows", "inpaint"]
+__all__ = ["InpaintedFrame", "add_shadows", "inpaint_frames"]
 
 
 @validate_arguments
-def inpaint(
-    run: Run, masks: Masks, frames: Iterable[int] | None = None, others: Masks | None = None
+def inpaint_frames(
+    run: Run, masks: Masks, *, frames: Iterable[int] | None = None, others: Masks | None = None
 ) -> Iterator[InpaintedFrame]:
     """Remove masked objects by filling them in from other frames, surface by surface.
 
@@ -39,7 +39,7 @@ def inpaint(
         OmniError: A mask or frame index is invalid, or the video cannot be read.
 
     Examples:
-        >>> images = [frame.image for frame in inpaint(run, masks)]  # doctest: +SKIP
+        >>> images = [frame.image for frame in inpaint_frames(run, masks)]  # doctest: +SKIP
     """
     holes = prepare_masks(masks, run.store, labels=False)
     kept = prepare_masks(others, run.store) if others else None
@@ -50,7 +50,7 @@ def inpaint(
 
 @validate_arguments
 def add_shadows(run: Run, masks: Masks) -> Mapping[int, np.ndarray]:
-    """Extend masks to the shadows that their objects cast, for example before `inpaint`.
+    """Extend masks to the shadows that their objects cast, for example before `inpaint_frames`.
 
     A shadow is found where other frames of the shot show the same surface lit.
 

@@ -1,19 +1,25 @@
 """The command `omni inpaint`."""
 
+import logging
+from functools import cache
 from pathlib import Path
 
 from omni.apps.shared.messages import print_unseen
 from omni.apps.shared.options import EncodingOptions, MaskModeOptions, OutputVideo, RunOrVideo
+from omni.command import public_command
 from omni.options import Device, MovedVideo, Objects
 
-__all__ = ["COMMANDS"]
+__all__ = ["COMMANDS", "inpaint"]
+
+log = logging.getLogger(__name__)
 
 
+@public_command
 def inpaint(
     run: RunOrVideo,
     /,
-    *,
     out: OutputVideo,
+    *,
     masks: Path | None = None,
     objects: Objects = (),
     label: int | None = None,
@@ -24,7 +30,7 @@ def inpaint(
     encoding: EncodingOptions,
     video: MovedVideo = None,
     device: Device = None,
-) -> None:
+) -> float:
     """Remove an object, filling it in from other frames.
 
     Frame numbers (--plate) are those of the source: 1001 for shot.1001.exr, or counted from 0 in a
@@ -42,27 +48,58 @@ def inpaint(
         plate: Write only the frame with this number, as a still image (a clean plate). -o must then
             name one image file, such as plate.png or plate.exr.
 
+    Returns:
+        The fraction of masked pixels that no frame reveals. Their texture is synthesized.
+
+    Raises:
+        OmniError: The masks are missing, empty or nearly full, the frame does not exist, or a file
+            cannot be read or written.
+
     Examples:
         omni inpaint clip.mp4 --object 0,240,400 -o clean.mp4
         omni inpaint runs/clip --masks mask.png -o clean.mp4
     """
-    from omni.apps.remove.task import inpaint_video
+    import numpy as np
 
-    unseen_fraction = inpaint_video(
-        run,
-        out,
-        masks=masks,
-        objects=objects,
-        label=label,
-        holes=holes,
-        plate=plate,
-        video=video,
-        **vars(encoding),
-        with_shadow=with_shadow,
-        static_mask=mask_mode.is_static(),
-        device=device,
+    from omni.apps.shared.inpainting.removal import Removal
+    from omni.apps.shared.masks.annotations import select_objects
+    from omni.apps.shared.masks.shadows import label_shadows
+    from omni.apps.shared.output import EditOutput, check_output_format
+    from omni.pipeline import locate_run, protect_inputs
+    from omni.runtime.progress import progress_bar, with_progress
+
+    static_mask = mask_mode.is_static()
+    protect_inputs(out, run, masks, video)
+    check_output_format(out, holes, plate is not None, encoding.codec, encoding.crf)
+    folder, source = locate_run(run, video)
+    indices = range(len(source)) if plate is None else [source.timeline.index(plate)]
+    still = None if plate is None else indices[0]
+
+    @cache
+    def plan_output() -> EditOutput:
+        """Report conversions and encoder errors after input errors, but before the fit."""
+        return EditOutput(
+            out, source, "holes" if holes else "edited", encoding.codec, encoding.crf, still=still
+        )
+
+    opened, labels, others = select_objects(
+        run, folder, source, masks, objects, label, static_mask, device, on_validated=plan_output
     )
-    print_unseen(out, unseen_fraction)
+    object_masks = label_shadows(opened, labels) if with_shadow else labels
+    if plate is None and len(object_masks) < len(source):
+        num_unmasked = len(source) - len(object_masks)
+        log.warning(
+            "%d of %d frames have no mask and are left unchanged", num_unmasked, len(source)
+        )
+    removal = Removal(opened, object_masks, others)
+    frames = (
+        np.dstack([result.image, ~result.unseen]) if holes else result.image
+        for result in removal.render(indices)
+    )
+    with progress_bar("inpainting", len(indices), unit="frames") as bar:
+        plan_output().write(with_progress(frames, bar.update))
+    print_unseen(out, removal.unseen_fraction)
+    return removal.unseen_fraction
 
 
 COMMANDS = {"Edit video": [inpaint]}

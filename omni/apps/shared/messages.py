@@ -4,6 +4,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from omni.command import print_result
+
 if TYPE_CHECKING:
     from omni.io.video.source import VideoSource
 
@@ -21,7 +23,9 @@ def format_percent(fraction: float) -> str:
 
 def print_unseen(out: Path, fraction: float) -> None:
     """Print the fraction of the masked area that had to be synthesized."""
-    print(f"{out}: {format_percent(fraction)} of the masked area is not visible in any frame")
+    print_result(
+        f"{out}: {format_percent(fraction)} of the masked area is not visible in any frame"
+    )
 
 
 def describe_frames(video: "VideoSource", fractions: Mapping[int, float]) -> str:

@@ -65,14 +65,3 @@ class MaskModeOptions:
                 "--static-mask and --track-mask contradict each other: give one of them"
             )
         return self.static_mask if self.static_mask or self.track_mask else None
-
-
-def to_frame_index(run: Path, video: Path | None, number: int | None) -> int | None:
-    """Convert a command's source frame number, if given, to the index that the Python API takes.
-
-    Raises:
-        OmniError: The video cannot be read, or it has no such frame.
-    """
-    from omni.pipeline import locate_run
-
-    return None if number is None else locate_run(run, video, warn=False)[1].timeline.index(number)

@@ -1,7 +1,7 @@
 """Stabilize a video on its background, an object or points.
 
 `estimate_transforms` fits `Transforms` to tracks, which can be smoothed and cropped, and
-`stabilize` renders them. `stabilize_video` does all of this from file to file.
+`stabilize_frames` renders them. `stabilize` does all of this from file to file.
 """
 
 import lazy_loader

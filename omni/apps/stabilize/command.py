@@ -6,17 +6,20 @@ from typing import Annotated, Literal
 from tyro.conf import arg
 
 from omni.apps.shared.messages import format_percent
-from omni.apps.shared.options import EncodingOptions, RunOrVideo, to_frame_index
+from omni.apps.shared.options import EncodingOptions, RunOrVideo
+from omni.command import print_result, public_command
+from omni.errors import OmniError, reject_options
 from omni.options import Device, MovedVideo, Objects, OutputFile, QueryOptions
 
-__all__ = ["COMMANDS"]
+__all__ = ["COMMANDS", "stabilize"]
 
 
+@public_command
 def stabilize(
     run: RunOrVideo,
     /,
-    *,
     out: OutputFile,
+    *,
     masks: Path | None = None,
     objects: Objects = (),
     label: int | None = None,
@@ -28,7 +31,7 @@ def stabilize(
     encoding: EncodingOptions,
     video: MovedVideo = None,
     device: Device = None,
-) -> None:
+) -> float:
     """Stabilize a video on the background, an object or points.
 
     Locks onto the background unless --object, --masks, --label, --points or --queries selects a
@@ -49,28 +52,62 @@ def stabilize(
             seconds (1s).
         crop: Zoom in to hide the empty borders instead of filling them from other frames.
 
+    Returns:
+        The fraction of output pixels that remain black because no frame covers them.
+
+    Raises:
+        OmniError: Options conflict, the masks or frame do not exist, there are too few points, or a
+            file cannot be read or written.
+
     Examples:
         omni stabilize clip.mp4 -o steady.mp4 --smooth 1s --crop
         omni stabilize runs/clip -o locked.mp4 --masks face.png
     """
-    from omni.apps.stabilize.task import stabilize_video
+    import numpy as np
 
-    unfilled = stabilize_video(
-        run,
-        out,
-        masks=masks,
-        objects=objects,
-        label=label,
-        queries=queries.select(),
-        frame=to_frame_index(run, video, frame),
-        model=model,
-        smooth=smooth,
-        crop=crop,
-        video=video,
-        **vars(encoding),
-        device=device,
+    from omni.apps.shared.output import EditOutput
+    from omni.apps.stabilize import task
+    from omni.apps.stabilize.estimation import estimate_transforms
+    from omni.pipeline import locate_run, protect_inputs
+    from omni.preprocess import resolve_masks
+
+    given = queries.select()
+    if given is not None:
+        reject_options("the points already select the target", label=label, object=objects)
+    protect_inputs(out, run, masks, given, video)
+    task.check_output(out, model, encoding)
+    if masks is not None and given is not None:
+        raise OmniError("--masks and --points both select the stabilization target: use only one")
+    folder, source = locate_run(run, video)
+    index = None if frame is None else source.timeline.index(frame)
+    is_table = out.suffix.lower() in task.TRANSFORM_SUFFIXES
+    output = None if is_table else EditOutput(out, source, "warped", encoding.codec, encoding.crf)
+    window = task.parse_window(smooth, source.timeline)
+    label_maps = resolve_masks(masks, objects, source, folder, device)
+
+    opened, points = task.open_target(
+        run, source, queries=given, label_maps=label_maps, label=label, frame=index, device=device
     )
-    print(f"{out}: {format_percent(unfilled)} of the pixels remain unfilled" if unfilled else out)
+    if index is None:
+        index = 0 if points is None else int(points[0, 0])
+    transforms = estimate_transforms(opened, frame=index, model=model, query_points=points)
+    if window:
+        times = source.timeline.seconds * source.timeline.fps
+        transforms = transforms.smooth(
+            window, source.size, times=times if np.isfinite(times).all() else None
+        )
+    if crop:
+        transforms = transforms.crop(source.size)
+
+    if output is None:
+        task.write_transforms(out, transforms, source)
+        unfilled = 0.0
+    else:
+        unfilled = task.write_frames(output, opened, transforms, fill=not crop)
+    print_result(
+        f"{out}: {format_percent(unfilled)} of the pixels remain unfilled" if unfilled else out
+    )
+    return unfilled
 
 
 COMMANDS = {"Edit video": [stabilize]}

@@ -19,6 +19,7 @@ __all__ = ["estimate_transforms", "fit_transforms"]
 @validate_arguments
 def estimate_transforms(
     run: Run,
+    *,
     frame: int = 0,
     model: MotionModel = "perspective",
     query_points: np.ndarray | None = None,

@@ -25,15 +25,15 @@ from omni.runtime.spooling import spool_frames
 from omni.runtime.threads import map_in_order
 from omni.storage.store import Store
 
-__all__ = ["stabilize", "stabilize_preview"]
+__all__ = ["stabilize_frames", "stabilize_preview"]
 
 CACHED_BACKGROUNDS = 128
 """Number of frames whose static pixels are kept. It covers the sources of a frame's borders."""
 
 
 @validate_arguments
-def stabilize(
-    run: Run, transforms: Transforms, fill: bool = True, alpha: bool = False
+def stabilize_frames(
+    run: Run, transforms: Transforms, *, fill: bool = True, alpha: bool = False
 ) -> Iterator[tuple[np.ndarray, np.ndarray]]:
     """Render the stabilized video.
 
@@ -52,7 +52,7 @@ def stabilize(
 
     Examples:
         >>> transforms = estimate_transforms(run).smooth(24, run.video.size)  # doctest: +SKIP
-        >>> frames = [frame for frame, _ in stabilize(run, transforms)]  # doctest: +SKIP
+        >>> frames = [frame for frame, _ in stabilize_frames(run, transforms)]  # doctest: +SKIP
     """
     if len(transforms.matrices) != run.store.num_frames:
         raise OmniError(
@@ -88,7 +88,10 @@ def stabilize_preview(
 
     Borders stay black, and positions outside the source frame become NaN.
     """
-    size, transforms = run.store.video_size, estimate_transforms(run, run.store.num_frames // 2)
+    size, transforms = (
+        run.store.video_size,
+        estimate_transforms(run, frame=run.store.num_frames // 2),
+    )
     warped = (transforms.warp_frame(t, frame)[0] for t, frame in enumerate(frames))
     stabilized_xy = transforms.apply(tracks.tracks.astype(np.float64)).astype(np.float32)
     in_frame = inside(tracks.tracks, size)[..., None]

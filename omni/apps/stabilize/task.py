@@ -1,97 +1,49 @@
-"""The `omni stabilize` task: write a stabilized video or its transforms."""
+"""The steps of `omni stabilize`: find the target, and write the video or its transforms."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 import numpy as np
 
 from omni.apps.shared.camera.motion_models import MotionModel
 from omni.apps.shared.masks.annotations import open_labeled_run
+from omni.apps.shared.options import EncodingOptions
 from omni.apps.shared.output import EditOutput, check_output_format
 from omni.apps.shared.tables import write_table
-from omni.apps.stabilize.estimation import estimate_transforms
-from omni.apps.stabilize.rendering import stabilize
+from omni.apps.stabilize.rendering import stabilize_frames
 from omni.apps.stabilize.transforms import Transforms
-from omni.errors import OmniError, reject_options
+from omni.errors import OmniError
 from omni.geometry.coords import transform_points
-from omni.geometry.queries import check_frames
 from omni.geometry.timeline import Timeline
 from omni.io.tracks.cornerpin import format_corner_pin
 from omni.io.tracks.queries import Queries
 from omni.io.video.source import VideoSource
 from omni.pipeline import (
     Run,
-    locate_run,
     object_queries,
     open_run,
-    protect_inputs,
     require_label,
-    unpack_run,
 )
-from omni.preprocess import Objects, resolve_masks
-from omni.runtime.arguments import validate_arguments
 from omni.runtime.files import make_folder, write_atomic
 from omni.runtime.progress import progress_bar, with_progress
 from omni.storage.stage import FIT, FLOW
 
-__all__ = ["stabilize_video"]
+__all__ = [
+    "TRANSFORM_SUFFIXES",
+    "check_output",
+    "open_target",
+    "parse_window",
+    "write_frames",
+    "write_transforms",
+]
 
 TRANSFORM_SUFFIXES = (".csv", ".parquet", ".nk")
 """Output extensions for which the transforms are written instead of a video."""
 
 
-@validate_arguments
-def stabilize_video(
-    run: Run | Path | str,
-    out: Path | str,
-    masks: Path | str | None = None,
-    label: int | None = None,
-    queries: Queries = None,
-    frame: int | None = None,
-    model: MotionModel = "similarity",
-    smooth: str = "",
-    crop: bool = False,
-    video: Path | str | None = None,
-    codec: str | None = None,
-    crf: int | None = None,
-    device: str | None = None,
-    objects: Objects = (),
-) -> float:
-    """Stabilize a video on the background, a masked object or tracked points.
-
-    Args:
-        run: Open run, run folder, or a video whose run is opened or created.
-        out: Output video file, or image sequence pattern `NAME.####.EXT`. With `.csv`, `.parquet`
-            or `.nk` (Nuke CornerPin2D), the transforms are written instead.
-        masks: Mask file, folder or video that selects the object to stabilize on.
-        label: Mask label of the object. Defaults to all masked objects.
-        queries: Points (t, y, x) to stabilize on, as an alternative to `masks`.
-        frame: Index of the reference frame. Defaults to the first frame with a mask or points, or
-            else the first frame.
-        model: Motion model to remove.
-        smooth: Smooth the camera path instead of locking it, over a window in frames (`24`) or
-            seconds (`1s`).
-        crop: Zoom in until no border is visible, instead of filling borders from other frames.
-        video: Path of the source video, if it has moved since the run was created.
-        codec: `h264`, `hevc`, `prores`, `ffv1` or `vp9`. The default depends on the source and the
-            output extension.
-        crf: Constant rate factor for `h264`, `hevc` and `vp9`. 0 is lossless; the default is 16.
-        device: `auto`, `cpu`, `cuda`, `cuda:N` or `mps`. Defaults to the run's setting.
-        objects: One point (t, y, x) or box (t, y0, x0, y1, x1) per object, instead of `masks`.
-            SAM 2 segments them and assigns the labels 1, 2, ... in this order.
-
-    Returns:
-        The fraction of output pixels that remain black because no frame covers them.
-
-    Raises:
-        OmniError: Options conflict, the masks or frame do not exist, there are too few points, or a
-            file cannot be read or written.
-    """
-    run, video, device = unpack_run(run, video, device)
-    if queries is not None:
-        reject_options("the points already select the target", label=label, object=objects)
-    protect_inputs(out, run, masks, queries, video)
-    out, is_table = Path(out), Path(out).suffix.lower() in TRANSFORM_SUFFIXES
+def check_output(out: Path, model: MotionModel, encoding: EncodingOptions) -> None:
+    """Raise `OmniError` if the format of `out` cannot hold the model or take the encoding."""
+    is_table = out.suffix.lower() in TRANSFORM_SUFFIXES
     if is_table and model == "warp":
         raise OmniError(
             "--model warp is non-rigid and cannot be exported as .csv, .parquet or .nk: use "
@@ -99,38 +51,42 @@ def stabilize_video(
             "sequence"
         )
     if not is_table:
-        check_output_format(out, codec=codec, crf=crf)
-    elif codec is not None or crf is not None:
+        check_output_format(out, codec=encoding.codec, crf=encoding.crf)
+    elif encoding.codec is not None or encoding.crf is not None:
         raise OmniError(f"--codec and --crf apply only to video files: omit them for {out}")
-    if masks is not None and queries is not None:
-        raise OmniError("--masks and --points both select the stabilization target: use only one")
-    folder, source = locate_run(run, video)
-    output = None if is_table else EditOutput(out, source, "warped", codec, crf)
-    window = _parse_window(smooth, source.timeline)
-    check_frames([frame or 0], source.num_frames)
-    label_maps = resolve_masks(masks, objects, source, folder, device)
+
+
+def open_target(
+    run: Path,
+    source: VideoSource,
+    *,
+    queries: Queries,
+    label_maps: Mapping[int, np.ndarray] | None,
+    label: int | None,
+    frame: int | None,
+    device: str | None,
+) -> tuple[Run, np.ndarray | None]:
+    """Complete the run, and return it with (N, 3) points on the target, or None for the background.
+
+    Raises:
+        OmniError: The label does not exist, or the object is not in the frame of index `frame`.
+    """
     if label_maps is not None:
         require_label(label_maps.values(), label)
     elif label is not None:
         open_labeled_run(run, source, label, device)
-    tracks_object = any(option is not None for option in (label_maps, label, queries))
-    opened = open_run(run, source, FIT if tracks_object else FLOW, device=device)
-    points = None if queries is None else opened.queries(queries)
-    if label_maps is not None or label is not None:
-        points = object_queries(opened, label_maps, label, frame)
-    if frame is None:
-        frame = 0 if points is None else int(points[0, 0])
-    transforms = estimate_transforms(opened, frame, model, points)
-    if window:
-        times = source.timeline.seconds * source.timeline.fps
-        transforms = transforms.smooth(
-            window, source.size, times if np.isfinite(times).all() else None
-        )
-    transforms = transforms.crop(source.size) if crop else transforms
-    if output is None:
-        _write_transforms(out, transforms, source)
-        return 0.0
-    rendered, uncovered_fraction = stabilize(opened, transforms, fill=not crop, alpha=True), 0.0
+    elif queries is None:
+        return open_run(run, source, FLOW, device=device), None
+    opened = open_run(run, source, FIT, device=device)
+    if queries is not None:
+        return opened, opened.queries(queries)
+    return opened, object_queries(opened, label_maps, label, frame)
+
+
+def write_frames(output: EditOutput, run: Run, transforms: Transforms, fill: bool) -> float:
+    """Write the stabilized video, and return the fraction of its pixels that no frame covers."""
+    source = run.video
+    rendered, uncovered_fraction = stabilize_frames(run, transforms, fill=fill, alpha=True), 0.0
 
     def render_frames() -> Iterator[np.ndarray]:
         nonlocal uncovered_fraction
@@ -143,7 +99,7 @@ def stabilize_video(
     return uncovered_fraction
 
 
-def _parse_window(text: str, timeline: Timeline) -> float:
+def parse_window(text: str, timeline: Timeline) -> float:
     """Convert a duration such as `24` or `1s` to frames. An empty string gives 0.
 
     Raises:
@@ -163,7 +119,7 @@ def _parse_window(text: str, timeline: Timeline) -> float:
     return span
 
 
-def _write_transforms(out: Path, transforms: Transforms, source: VideoSource) -> None:
+def write_transforms(out: Path, transforms: Transforms, source: VideoSource) -> None:
     """Write the transforms as a table of matrices or as a Nuke CornerPin2D node."""
     (height, width), timeline = source.size, source.timeline
     if out.suffix.lower() == ".nk":

@@ -113,7 +113,7 @@ class Transforms(Alignment):
 
     @validate_arguments
     def smooth(
-        self, frames: float, size: tuple[int, int], times: np.ndarray | None = None
+        self, frames: float, size: tuple[int, int], *, times: np.ndarray | None = None
     ) -> "Transforms":
         """Return transforms that follow a smoothed camera path between cuts.
 

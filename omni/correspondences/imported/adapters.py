@@ -8,7 +8,7 @@ Shapes: N queries, T frames.
 
 import hashlib
 import inspect
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass
 from typing import Any
 
 import numpy as np
@@ -65,6 +65,7 @@ class TapirAdapter(_Adapter):
         OmniError: `size` is not a square whose side is a positive multiple of 8.
     """
 
+    _: KW_ONLY
     size: tuple[int, int] = (256, 256)
 
     def __post_init__(self) -> None:

@@ -25,7 +25,7 @@ class Tracks(TrackData):
 
     @classmethod
     @validate_arguments
-    def load(cls, path: Path | str, size: tuple[int, int] | None = None) -> Self:
+    def load(cls, path: Path | str, *, size: tuple[int, int] | None = None) -> Self:
         """Load sparse or dense tracks from an `.npz` file of omni, CoTracker, TAPIR or MoSca.
 
         CoTracker's arrays are `pred_tracks` (T, N, 2), `pred_visibility` (T, N) and `queries`

@@ -61,7 +61,7 @@ def write_dense(
     all_arrays: bool = False,
     **options: Any,
 ) -> None:
-    """Track the points of a grid and save them; see `export` for the arguments.
+    """Track the points of a grid and save them; see `omni.export` for the arguments.
 
     Logs the size first. The blocks of an interrupted call are reused if nothing that determines
     them has changed.
@@ -69,7 +69,7 @@ def write_dense(
     Raises:
         OmniError: The file cannot be written, the disk is full, or another process is writing it.
     """
-    store, predictor = run.store, run.pixel_predictor(grid.stride, exact)
+    store, predictor = run.store, run.pixel_predictor(grid.stride, exact=exact)
     times = check_times(store.timeline.times if times is None else times, store.num_frames)
     file_format = find_format(path, options.get("format", ""))
     dtypes = ARRAY_DTYPES if all_arrays or file_format.dense_arrays == "all" else COMPACT_DTYPES

@@ -1,6 +1,8 @@
-"""Export the tracks and dense motion maps of a run for other programs."""
+"""Export the tracks and dense motion maps of a run for other programs.
 
-from collections import Counter
+`omni.export` describes the options. Whoever passes a path first checks it with `protect_inputs`.
+"""
+
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -10,24 +12,21 @@ import numpy as np
 
 from omni.config import TrackSource
 from omni.errors import OmniError, reject_options
-from omni.geometry.queries import QueryOrder, check_frames, check_times
+from omni.geometry.queries import check_frames, check_times
 from omni.io.exr_maps import check_exr_pattern, write_maps
 from omni.io.images.numbering import format_frame_path, warn_about_leftovers
-from omni.io.mask_arrays import MaskSource
 from omni.io.protection import ProtectedInputs
 from omni.io.tracks.api import Tracks
-from omni.io.tracks.queries import Queries, apply_order, read_queries
+from omni.io.tracks.queries import Queries, read_queries
 from omni.io.tracks.registry import check_replaceable, default_track_names, find_format
-from omni.pipeline.loading import as_run, open_preprocessed, protect_inputs
+from omni.pipeline.loading import as_run, open_preprocessed
 from omni.pipeline.outputs.covering import cover_video
 from omni.pipeline.outputs.dense import write_dense
 from omni.pipeline.run import Run
-from omni.runtime.arguments import validate_arguments
 from omni.runtime.files import make_folder
 from omni.runtime.progress import progress_bar, with_progress
-from omni.storage.layout import RunPaths
 from omni.storage.report import record_stage
-from omni.tracking.grid import Frames, check_stride, select_grid
+from omni.tracking.grid import Frames, Grid, check_stride, select_grid
 from omni.tracking.motion_maps import (
     MapKind,
     compute_dense_maps,
@@ -38,148 +37,76 @@ from omni.tracking.motion_maps import (
 from omni.tracking.pixel_flow import iter_pixel_flows
 from omni.tracking.visibility.lost_tracks import warn_about_lost_tracks
 
-__all__ = ["convert", "export", "export_flow", "export_maps"]
+__all__ = [
+    "export_dense",
+    "export_flow",
+    "export_motion_maps",
+    "export_own_tracks",
+    "export_tracks",
+    "place_grid",
+]
 
 
-@validate_arguments
-def export(
-    run: Run | Path | str,
-    path: Path | str | None,
-    queries: Queries = None,
-    frame: Frames = None,
-    grid: int | None = None,
-    dense: bool = False,
-    exact: bool = False,
+def place_grid(run: Run, stride: int, *, frame: Frames = None, **selection: Any) -> Grid:
+    """Place a grid in the frames of these indices; `select_grid` takes the `selection`."""
+    default_frame = run.config.output.frame
+    return select_grid(run.store, lambda: run.video, stride, frame, default_frame, **selection)
+
+
+def export_tracks(
+    run: Run,
+    path: Path,
+    queries: Queries | Grid = None,
+    *,
+    stride: int | None = None,
     times: np.ndarray | None = None,
-    label: int | None = None,
-    covering: bool = False,
+    cover: bool = False,
     transform: Callable[[Tracks], Tracks] | None = None,
-    edits: bool = True,
-    source: TrackSource | Literal["auto"] = "auto",
-    device: str | None = None,
-    every: int | None = None,
-    masks: MaskSource = None,
-    order: QueryOrder = "tyx",
-    all_arrays: bool = False,
     **options: Any,
-) -> Run:
-    """Track points and write them in the format that the file extension selects.
+) -> None:
+    """Track points, or else the default grid, and write them with the `options` of `Tracks.save`.
 
-    Args:
-        run: Open run or run folder. A run without a fit tracks with optical flow alone.
-        path: Output file. None updates `tracks.npz` in the run folder.
-        queries: (N, 3) points (t, y, x), or a CSV or .npz file of points. Defaults to a grid.
-        frame: Index or indices of the frames of the grid. See `Run.queries` for the default.
-        grid: Grid spacing in original pixels. Defaults to `output.grid`, or to 1 with `dense`.
-        dense: Whether to write the tracks of `Run.dense`. They are streamed to disk, and an
-            interrupted export resumes.
-        exact: With `dense`, whether to track every pixel as a sparse query; see `Run.dense`.
-        times: (T,) output times in frames, which may be fractional. Defaults to every frame.
-        label: Mask value of the object to which the grid is restricted.
-        covering: Whether to add points in other frames to cover newly visible areas.
-        transform: Function applied to the tracks before they are written, for example to remove the
-            camera motion. It must keep their number and times, and may be called on batches.
-        edits: Whether to apply manual corrections. Rejected tracks are omitted (or marked as not
-            visible with `dense`), and a split adds a track.
-        source: Source of the tracks; see `Run.with_source`.
-        device: Compute device (auto, cpu, cuda, cuda:N or mps). Defaults to the run's setting.
-        every: Also place the grid in every k-th frame after `frame`.
-        masks: Masks to which the grid is restricted; see `Run.dense`.
-        order: Convention of an array of queries; see `Run.tracks`.
-        all_arrays: Whether a dense .npz or .zarr file holds every array. By default, it holds
-            compact tracks (see `Tracks`), and `transform` receives those.
-        **options: Format options for `Tracks.save`.
-
-    Returns:
-        The run.
-
-    Raises:
-        OmniError: An argument is invalid, the format or its library is unavailable, the run cannot
-            be loaded, or the file cannot be written.
+    `stride` is the spacing in pixels of the default grid and of the points that `cover` adds.
+    Rejected tracks are omitted, and a split adds a track.
     """
-    queries, names = apply_order(queries, order), _check_names(options.get("names"))
-    placement: dict[str, Any] = {"frame": frame, "every": every, "masks": masks, "label": label}
-    if dense:
-        reject_options(
-            "--dense tracks the pixels of a grid", queries=queries, cover=covering, names=names
-        )
-    else:
-        reject_options("--exact applies only to --dense exports", exact=exact)
-    if covering:
-        reject_options("--cover looks for points in every frame", times=times)
-    if queries is not None:
-        reject_options(
-            "explicit points replace the grid", **placement, grid=None if covering else grid
-        )
-    check_stride(grid)
-    path = _check_output(run, path, queries, masks, options)
-    file_format = find_format(path, options.get("format", ""))
-    file_format.writer()  # Fail early if an optional library is missing.
-    file_format.check_options(**options)
-    if not dense or file_format.dense_arrays != "either":
-        reject_options("only dense .npz and .zarr files omit arrays", all_arrays=all_arrays)
-
-    loaded = as_run(run, device)
-    opened = (loaded if edits else loaded.uncorrected()).with_source(source)
-    store, output = opened.store, opened.config.output
-    stride = grid or (1 if dense else output.grid)
-    selected = select_grid(
-        store, lambda: opened.video, stride, default_frame=output.frame, **placement
-    )
-    if file_format.name == "shape_of_motion":  # the writer would notice only after the tracking
-        _check_frame_pairs(selected.frames, store.num_frames, times, transform)
+    names = options.get("names")
     make_folder(path.parent)
-    with record_stage(opened.folder, "export") as record:
-        if dense:
-            write_dense(opened, selected, path, exact, times, transform, all_arrays, **options)
-            return loaded
+    with record_stage(run.folder, "export") as record:
         if isinstance(queries, Path | str):
-            points, file_names = read_queries(queries, store.timeline, store.video_size)
+            points, file_names = read_queries(queries, run.store.timeline, run.store.video_size)
             names = names or file_names
-        elif queries is None and any(value is not None for value in placement.values()):
-            points = np.concatenate([frame_points for _, frame_points in selected])
+        elif isinstance(queries, Grid):
+            points = np.concatenate([frame_points for _, frame_points in queries])
         else:
-            points = opened.queries(queries, grid)
+            points = run.queries(queries, stride=stride)
         if names and len(names) != len(points):
             raise OmniError(f"there are {len(names)} names for {len(points)} tracks: give one each")
-        tracks, manual_names = _track_corrected(opened, points, times)
-        rules = opened.predictor.rules
-        record["lost_tracks"] = [] if queries is None else warn_about_lost_tracks(tracks, rules)
-        if covering:
-            tracks = cover_video(opened, stride, tracks)
+        tracks, manual_names = _track_corrected(run, points, times)
+        is_grid, rules = queries is None or isinstance(queries, Grid), run.predictor.rules
+        record["lost_tracks"] = [] if is_grid else warn_about_lost_tracks(tracks, rules)
+        if cover:
+            tracks = cover_video(run, stride or run.config.output.grid, tracks)
+        file_format = find_format(path, options.get("format", ""))
         if (names := names or manual_names) and file_format.supports("names"):
             options["names"] = _assign_names(points, names, tracks)
         tracks = transform(tracks) if transform else tracks
-        # The path was checked above, and may be the tracks.npz that the run itself writes.
+        # The path may be the tracks.npz that the run itself writes.
         replace(tracks, output_guard=None).save(path, **options)
-    return loaded
 
 
-def _check_output(
-    run: Run | Path | str,
-    path: Path | str | None,
-    queries: Queries,
-    masks: MaskSource,
-    options: dict[str, Any],
-) -> Path:
-    """Return the file that `export` writes; raise `OmniError` if it must not be replaced."""
-    if path is None:
-        path = RunPaths(run.folder if isinstance(run, Run) else Path(run)).tracks
-        ProtectedInputs(queries).check_folders([path.parent], [path.name])
-    else:
-        protect_inputs(path, run, queries, masks, options.get("images"))
-    check_replaceable(Path(path), options.get("format", ""))
-    return Path(path)
+def export_own_tracks(run: Run, queries: Queries = None) -> None:
+    """Write the run's `tracks.npz`, without manual corrections, unless it is an input."""
+    path = run.paths.tracks
+    ProtectedInputs(queries).check_folders([path.parent], [path.name])
+    check_replaceable(path, "")
+    export_tracks(run.uncorrected(), path, queries)
 
 
-def _check_frame_pairs(
-    frames: Sequence[float], num_frames: int, times: np.ndarray | None, transform: object
-) -> None:
-    """Raise `OmniError` unless the tracks lead from the pixels of every frame to every frame."""
-    reason = "Shape of Motion reads tracks between the pixels of all pairs of frames"
-    reject_options(reason, times=times, stabilize=transform)
-    if sorted(frames) != list(range(num_frames)):
-        raise OmniError(f"{reason}: give --every 1, without --frame, --points or --queries")
+def export_dense(run: Run, path: Path, grid: Grid, **options: Any) -> None:
+    """Stream the tracks of a grid to a file with the `options` of `write_dense`."""
+    make_folder(path.parent)
+    with record_stage(run.folder, "export"):
+        write_dense(run, grid, path, **options)
 
 
 def _track_corrected(
@@ -200,15 +127,6 @@ def _track_corrected(
     return tracks, names if any(names) else None
 
 
-@validate_arguments
-def _check_names(names: Sequence[str] | None) -> Sequence[str] | None:
-    """Return the track names as a list; raise `OmniError` if they are not unique."""
-    for name, count in Counter(names or ()).items():
-        if name and count > 1:
-            raise OmniError(f"{count} tracks are named {name!r}: give unique --names")
-    return names
-
-
 def _assign_names(points: np.ndarray, names: Sequence[str], tracks: Tracks) -> list[str]:
     """Match the names of (N, 3) queries to their tracks; added tracks get default names."""
     names_by_query: dict[tuple[float, ...], list[str]] = {}
@@ -223,62 +141,22 @@ def _assign_names(points: np.ndarray, names: Sequence[str], tracks: Tracks) -> l
     ]
 
 
-@validate_arguments
-def convert(
-    tracks: Path | str, path: Path | str, size: tuple[int, int] | None = None, **options: Any
-) -> None:
-    """Convert a file of tracks to another format.
-
-    Args:
-        tracks: Tracks (.npz) from omni, CoTracker, TAPIR or MoSca.
-        path: Output file, whose extension selects the format.
-        size: Frame size (H, W), if the input does not record it.
-        **options: Format options for `Tracks.save`.
-
-    Raises:
-        OmniError: The format or its library is unavailable, or a file cannot be read or written.
-    """
-    ProtectedInputs(tracks, options.get("images")).check_output(path)
-    find_format(Path(path), options.get("format", "")).writer()
-    _check_names(options.get("names"))
-    loaded = Tracks.load(tracks, size)
-    if loaded.size != size:
-        reject_options(f"{tracks} already records the frame size {loaded.size}", size=size)
-    loaded.save(path, **options)
-
-
-@validate_arguments
-def export_maps(
-    run: Run | Path | str,
-    pattern: Path | str,
+def export_motion_maps(
+    run: Run | Path,
+    pattern: Path,
     kind: MapKind,
-    reference: int | None = None,
-    grid: int | None = None,
-    down: bool = False,
-    source: TrackSource | Literal["auto"] = "auto",
-    device: str | None = None,
+    *,
+    reference: int | None,
+    grid: int | None,
+    down: bool,
+    source: TrackSource | Literal["auto"],
+    device: str | None,
 ) -> list[Path]:
-    """Write one EXR map per frame for compositing; see `omni.tracking.motion_maps`.
+    """Write one EXR map per frame, and return the paths; see `omni.tracking.motion_maps`.
 
-    Args:
-        run: Open run or run folder.
-        pattern: `NAME.####.exr` or `NAME.%04d.exr`, filled with the source's frame numbers.
-        kind: Type of map.
-        reference: Index of the reference frame. Defaults to the first frame.
-        grid: Spacing in original pixels of the tracks from which maps are interpolated. Defaults to
-            about one pixel at the processing resolution. Motion and smart vectors use no tracks.
-        down: Whether the vertical component of smart vectors points down instead of up.
-        source: Source of the tracks; see `Run.with_source`.
-        device: Compute device (auto, cpu, cuda, cuda:N or mps). Defaults to the run's setting.
-
-    Returns:
-        The paths of the written files.
-
-    Raises:
-        OmniError: An argument is invalid, the run cannot be loaded, or a file cannot be written.
+    Maps are interpolated from tracks that start in the frame of index `reference`, `grid` pixels
+    apart. The default is about one pixel at the processing resolution.
     """
-    protect_inputs(pattern, run)
-    pattern = Path(pattern)
     check_exr_pattern(pattern)
     check_stride(grid)
     if kind in ("motion", "smartvector"):
@@ -291,7 +169,7 @@ def export_maps(
     make_folder(pattern.parent)
     if kind == "motion":
         reject_options("the motion map copies stored optical flow", device=device)
-        store = (run if isinstance(run, Run) else open_preprocessed(Path(run))).store
+        store = (run if isinstance(run, Run) else open_preprocessed(run)).store
         return write_maps(pattern, store.timeline.numbers, compute_motion_vectors(store), half=True)
     opened = as_run(run, device).with_source(source)
     if kind == "smartvector":
@@ -314,36 +192,17 @@ def export_maps(
         )
 
 
-@validate_arguments
 def export_flow(
-    run: Run | Path | str,
-    pattern: Path | str,
-    reference: int = 0,
-    times: np.ndarray | None = None,
-    visible_only: bool = False,
-    exact: bool = False,
+    run: Run,
+    pattern: Path,
+    reference: int,
+    *,
+    times: np.ndarray | None,
+    visible_only: bool,
+    exact: bool,
 ) -> list[Path]:
-    """Write the flow from one frame to others as Middlebury files; see `Run.flow`.
-
-    Args:
-        run: Open run or run folder.
-        pattern: `NAME.####.flo`, filled with the source frame number of each target, or a plain
-            file name for a single target.
-        reference: Index of the frame in which the flow starts.
-        times: (T,) indices of the target frames. Defaults to every frame.
-        visible_only: Whether to mark the pixels that are not visible in the target as unknown.
-        exact: Whether to track every pixel as a sparse query; see `Run.dense`.
-
-    Returns:
-        The paths of the written files.
-
-    Raises:
-        OmniError: An argument is invalid, the run cannot be loaded, or a file cannot be written.
-    """
-    protect_inputs(pattern, run)
-    opened, pattern = as_run(run), Path(pattern)
-    store = opened.store
-    check_frames([reference], store.num_frames)
+    """Write the flow from the frame of index `reference` as .flo files, and return their paths."""
+    store = run.store
     times = check_times(np.arange(store.num_frames) if times is None else times, store.num_frames)
     numbers = store.timeline.at(times).numbers
     paths = [format_frame_path(pattern, number) for number in numbers]
@@ -353,9 +212,9 @@ def export_flow(
             "whole frames, or NAME.flo with a single one of --times"
         )
     make_folder(pattern.parent)
-    tracker = opened.pixel_predictor(1, exact)
+    tracker = run.pixel_predictor(1, exact=exact)
     flows = iter_pixel_flows(tracker, store.region, reference, times.tolist())
     for path, flow in zip(paths, flows, strict=True):
-        flow.save(path, visible_only)
+        flow.save(path, visible_only=visible_only)
     warn_about_leftovers(pattern, numbers)
     return paths

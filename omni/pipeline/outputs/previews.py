@@ -2,24 +2,23 @@
 
 import logging
 import math
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from operator import call
 from pathlib import Path
-from typing import Literal
 
 import numpy as np
 
 from omni.errors import OmniError
 from omni.io.tracks.api import Tracks
-from omni.io.video.previews import check_preview_path, write_preview
+from omni.io.video.previews import write_preview
 from omni.io.video.source import VideoSource
 from omni.io.video.writing import write_video
 from omni.pipeline.inputs import open_source_video
 from omni.pipeline.loading import as_run, protect_inputs
 from omni.pipeline.outputs.covering import cover_video, cover_with_long_tracks
-from omni.pipeline.outputs.exports import export
+from omni.pipeline.outputs.exports import export_own_tracks
 from omni.pipeline.outputs.keys import hash_output
 from omni.pipeline.outputs.logs import update_logs
 from omni.pipeline.run import Run
@@ -32,16 +31,9 @@ from omni.storage.report import read_output_key, record_output, record_stage
 from omni.storage.stage import PREVIEWS
 from omni.tracking.grid import choose_grid_stride
 from omni.viz.field_videos import render_videos
-from omni.viz.tracks import draw_tracks, value_colors
+from omni.viz.tracks import draw_tracks
 
-__all__ = ["Coloring", "draw", "read_display_frames", "update_previews", "visualize"]
-
-Coloring = Literal["track", "sigma", "speed", "visibility"]
-
-PreviewTransform = Callable[
-    [Run, Tracks, Iterable[np.ndarray]], tuple[Tracks, Iterable[np.ndarray]]
-]
-"""Maps the tracks and (H, W, 3) frames of a run to those that are drawn."""
+__all__ = ["read_display_frames", "select_drawn_tracks", "update_previews", "visualize"]
 
 NUM_OVERLAY_TRACKS = 800
 """Approximate limit on the tracks drawn per frame."""
@@ -94,7 +86,7 @@ def visualize(
         if tracks is not None:
             tracks = _rescale_to_video(_thin(tracks), opened)
         if opened.fitted and not opened.paths.tracks.is_file():
-            export(opened, None, edits=False)
+            export_own_tracks(opened)
         with record_stage(folder, "visualize"):
             if tracks is None:
                 tracks = _compute_overlay_tracks(opened, NUM_OVERLAY_TRACKS, precomputed, True)
@@ -152,62 +144,21 @@ def _until_canceled(frames: Iterable[np.ndarray]) -> Iterator[np.ndarray]:
         yield frame
 
 
-@validate_arguments
-def draw(
-    run: Run | Path | str,
-    out: Path | str,
-    video: Path | str | None = None,
-    color: Coloring = "track",
-    trail: int = 12,
-    transform: PreviewTransform | None = None,
-    numbered: bool = False,
-    compare: Path | str | None = None,
-    tracks: Path | str | None = None,
-    device: str | None = None,
-) -> None:
-    """Draw tracks on a run's video and write the result to a file.
-
-    Args:
-        run: Open run or run folder.
-        out: Output `.mp4`, `.gif` or `.webp` file, or a sequence such as `NAME.####.png`.
-        video: Path of the source video, if it has moved.
-        color: Quantity that determines the colors. "track" gives each track its own color.
-        trail: Length of the trails in frames; 0 disables them.
-        transform: Function applied before drawing, for example to remove the camera motion.
-        numbered: Whether to label each point with its track index.
-        compare: File of another tracker's tracks to show side by side.
-        tracks: File of the tracks to draw. Defaults to a grid of points, with more added where new
-            areas come into view.
-        device: Compute device (auto, cpu, cuda, cuda:N or mps). Defaults to the run's setting.
+def select_drawn_tracks(run: Run, file: Path | None, numbered: bool) -> Tracks:
+    """Return as many tracks as can be drawn on the run's video, from a file or else from a grid.
 
     Raises:
-        OmniError: An input is unreadable or does not match the video, or `out` is not writable.
+        OmniError: The file is unreadable or does not match the video.
     """
-    if trail < 0:
-        raise OmniError(f"invalid --trail {trail}: give a number of frames, or 0 for no trail")
-    protect_inputs(out, run, video, compare, tracks)
-    check_preview_path(Path(out))
-    opened = as_run(run, device)
-    source = None if video is None else open_source_video(opened.folder, video)
-    store, size = opened.store, opened.store.video_size
-    track_sets = [
-        _compute_overlay_tracks(opened, NUM_LABELED_TRACKS if numbered else NUM_OVERLAY_TRACKS)
-        if tracks is None
-        else Tracks.load(tracks, size)
-    ]
-    if compare is not None:
-        track_sets.append(Tracks.load(compare, size))
+    if file is None:
+        tracks = _compute_overlay_tracks(
+            run, NUM_LABELED_TRACKS if numbered else NUM_OVERLAY_TRACKS
+        )
+    else:
+        tracks = Tracks.load(file, size=run.store.video_size)
     if not numbered:  # the numbers are the indices in the file
-        track_sets = list(map(_thin, track_sets))
-    panels = []
-    for panel_tracks in [_rescale_to_video(track_set, opened) for track_set in track_sets]:
-        frames = read_display_frames(opened, source)
-        if transform is not None:
-            panel_tracks, frames = transform(opened, panel_tracks, frames)
-        colors = None if color == "track" else value_colors(panel_tracks, color)
-        panels.append(draw_tracks(frames, panel_tracks, trail, colors, numbered))
-    images = (np.concatenate(row, axis=1) for row in zip(*panels, strict=True))
-    write_preview(Path(out), images, store.timeline.playback_fps, store.timeline.numbers)
+        tracks = _thin(tracks)
+    return _rescale_to_video(tracks, run)
 
 
 def _thin(tracks: Tracks) -> Tracks:

@@ -2,20 +2,20 @@
 
 import logging
 from pathlib import Path
-from typing import Any
 
 import numpy as np
 
 from omni.errors import OmniError
 from omni.io.tracks.queries import Queries
 from omni.pipeline.inputs import Inputs
-from omni.pipeline.outputs.exports import export
+from omni.pipeline.loading import protect_inputs
+from omni.pipeline.outputs.exports import export_dense, export_own_tracks, place_grid
 from omni.pipeline.outputs.keys import has_tracks, record_tracks
 from omni.pipeline.run import Run
 from omni.runtime.files import remove
 from omni.storage.options import DensePixels, SavedOptions
 from omni.storage.report import read_output_key
-from omni.storage.stage import DENSE, MASKS, PREVIEWS, TRACKS, Stage
+from omni.storage.stage import DENSE, MASKS, PREVIEWS, TRACKS
 from omni.storage.store import Store
 from omni.tracking.grid import check_every, check_label, check_stride
 
@@ -28,24 +28,28 @@ log = logging.getLogger(__name__)
 
 def write_tracks(run: Run, queries: Queries) -> None:
     """Update `tracks.npz`, without manual corrections, in place of the preliminary tracks."""
-    _update(run, None, TRACKS, run.queries(queries).astype(np.float32).tolist(), queries=queries)
+    run, points = run.uncorrected(), run.queries(queries).astype(np.float32).tolist()
+    if has_tracks(run, run.paths.tracks, TRACKS, points):
+        log.info("%s is up to date", run.paths.tracks)
+    else:
+        export_own_tracks(run, queries)
+        record_tracks(run, run.paths.tracks, TRACKS, points)
     remove(run.paths.preliminary)
 
 
 def write_dense_tracks(run: Run, pixels: DensePixels) -> Path:
     """Update `dense.npz`, without manual corrections, and return its path."""
-    options = vars(pixels) | {"frame": list(map(run.store.timeline.index, pixels.frame)) or None}
-    _update(run, run.folder / DENSE_NAME, DENSE, options, dense=True, **options)
-    return run.folder / DENSE_NAME
-
-
-def _update(run: Run, out: Path | None, stage: Stage, request: object, **options: Any) -> None:
-    run, path = run.uncorrected(), out or run.paths.tracks
-    if has_tracks(run, path, stage, request):
+    run, path = run.uncorrected(), run.folder / DENSE_NAME
+    frames = list(map(run.store.timeline.index, pixels.frame)) or None
+    request = vars(pixels) | {"frame": frames}
+    if has_tracks(run, path, DENSE, request):
         log.info("%s is up to date", path)
-        return
-    export(run, out, **options)
-    record_tracks(run, path, stage, request)
+        return path
+    protect_inputs(path, run)
+    grid = place_grid(run, pixels.grid or 1, frame=frames, every=pixels.every, label=pixels.label)
+    export_dense(run, path, grid, all_arrays=pixels.all_arrays)
+    record_tracks(run, path, DENSE, request)
+    return path
 
 
 def check_dense(pixels: DensePixels, inputs: Inputs) -> None:

@@ -2,11 +2,16 @@
 
 import sys
 import textwrap
+from pathlib import Path
 
+import numpy as np
 import pytest
 from commands import run_cli
 
-from omni import apps
+from omni import OmniError, apps
+from omni.apps.shared.options import EncodingOptions, OutputVideo, RunOrVideo
+from omni.command import public_command
+from omni.options import Device, MovedVideo, Names, Objects, QueryOptions
 
 TOY = '''
     from __future__ import annotations
@@ -69,3 +74,43 @@ def test_invalid_application_is_reported(toy, capsys, source, fact):
     assert run_cli("--help") == 2
     (line,) = capsys.readouterr().err.splitlines()
     assert toy.name in line and fact in line
+
+
+@public_command
+def echo(
+    run: RunOrVideo,
+    /,
+    out: OutputVideo,
+    *,
+    queries: QueryOptions,
+    encoding: EncodingOptions,
+    objects: Objects = (),
+    names: Names = (),
+    video: MovedVideo = None,
+    device: Device = None,
+):
+    return locals()
+
+
+def test_python_passes_plain_values_for_the_options_of_groups():
+    received = echo("clip", "a.mp4", crf=np.int64(3), queries=[[0, 1, 2]], objects=[(0, 4, 5)])
+    assert (received["run"], received["out"]) == (Path("clip"), Path("a.mp4"))
+    assert received["encoding"] == EncodingOptions(crf=3)
+    assert received["queries"].select().tolist() == [[0, 1, 2]]
+    assert received["objects"] == [[0, 4, 5]]
+
+
+def test_an_open_run_supplies_its_folder_video_and_device(plate_run):
+    received = echo(plate_run, "a.mp4")
+    assert received["run"] == plate_run.folder
+    assert (received["video"], received["device"]) == (plate_run.video.path, str(plate_run.device))
+
+
+def test_invalid_python_arguments_are_named():
+    for name, value in {"codec": "gif", "crf": 1.5, "names": "hip", "queries": [[0], []]}.items():
+        with pytest.raises(OmniError, match=f"^{name} must"):
+            echo("clip", "a.mp4", **{name: value})
+    with pytest.raises(TypeError, match="quality"):
+        echo("clip", "a.mp4", quality=3)
+    with pytest.raises(TypeError, match="positional"):
+        echo("clip", "a.mp4", "points.csv")

@@ -228,7 +228,7 @@ def test_raw_cotracker_and_tapir_outputs_are_loaded(tmp_path):
     }
     np.savez(tmp_path / "cotracker.npz", **cotracker)
     for name in ("tapir", "cotracker"):
-        tracks = Tracks.load(tmp_path / f"{name}.npz", (30, 40))
+        tracks = Tracks.load(tmp_path / f"{name}.npz", size=(30, 40))
         np.testing.assert_allclose(tracks.tracks, positions, atol=1e-5)
         assert (tracks.visible == visible).all() and tracks.size == (30, 40), name
         expected = [

@@ -200,7 +200,7 @@ def test_cast_returns_the_surfaces_from_front_to_back(field, store):
 
 
 def test_render_reproduces_the_frames_and_their_depth_at_any_size_and_time(field, store):
-    color, depth = field.render(8, SIZE)
+    color, depth = field.render(8, size=SIZE)
     assert_close(color, store.frames[8] / 255)
     assert_close(depth, ~is_on_square(pixel_centers(SIZE), 8))
     color, depth = field.render(1.25)
@@ -248,9 +248,9 @@ INVALID_CALLS = {
     "casting without a field": lambda field: field.cast(SQUARE, 14),
     "rendering after the video": lambda field: field.render(17),
     "rendering without a time": lambda field: field.render(None),
-    "an empty image": lambda field: field.render(0, (0, 4)),
-    "a number as the size": lambda field: field.render(0, 4),
-    "a fractional size": lambda field: field.render(0, (2.5, 4)),
+    "an empty image": lambda field: field.render(0, size=(0, 4)),
+    "a number as the size": lambda field: field.render(0, size=4),
+    "a fractional size": lambda field: field.render(0, size=(2.5, 4)),
     "selecting without a field": lambda field: field.select_volume(14),
     "bands without a field": lambda field: field.list_bands(14),
     "a query outside the frame": lambda field: field.track([[0, 500, 5]]),

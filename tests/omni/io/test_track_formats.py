@@ -628,18 +628,18 @@ def test_files_of_mosca_are_read_without_their_depth_and_queries(tmp_path):
     xyz = np.arange(18, dtype=np.float32).reshape(3, 2, 3)
     flags = np.array([[0, 1], [1, 1], [1, 0]], bool)
     np.savez_compressed(tmp_path / "t.npz", tracks=xyz, visibility=flags, queries=np.zeros((1, 3)))
-    tracks = Tracks.load(tmp_path / "t.npz", (20, 20))
+    tracks = Tracks.load(tmp_path / "t.npz", size=(20, 20))
     assert tracks.tracks[1].tolist() == [[3, 4], [9, 10], [15, 16]]
     assert tracks.visible[1].tolist() == [True, True, False]
     assert tracks.query_points.tolist() == [[1, 7, 6], [0, 4, 3]]
     np.savez(tmp_path / "t.npz", tracks=xyz, visibility=flags.T)
     with pytest.raises(OmniError, match="MoSca"):
-        Tracks.load(tmp_path / "t.npz", (20, 20))
+        Tracks.load(tmp_path / "t.npz", size=(20, 20))
 
 
 def test_mosca_refuses_a_selection_of_times(tmp_path):
     np.savez(tmp_path / "t.npz", tracks=np.ones((3, 2, 2)), visibility=np.ones((3, 2), bool))
-    tracks = Tracks.load(tmp_path / "t.npz", (20, 20)).select_times([2, 0])
+    tracks = Tracks.load(tmp_path / "t.npz", size=(20, 20)).select_times([2, 0])
     with pytest.raises(OmniError, match="--times"):
         tracks.save(tmp_path / "out.npz", format="mosca")
 

@@ -18,12 +18,12 @@ QUERY = [[0, 30.5, 12.5]]
 def run(small_store, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     shutil.copytree(small_store.run, "run")
-    return omni.load("run", torch.device("cpu"))
+    return omni.load("run", device=torch.device("cpu"))
 
 
 @pytest.mark.parametrize("queries", [QUERY, torch.tensor(QUERY, requires_grad=True)])
 def test_export_accepts_lists_and_tensors(run, scene, queries):
-    omni.export(run, "a.npz", queries, times=range(1, 3))
+    omni.export(run, "a.npz", queries=queries, times=range(1, 3))
     expected = [2 * scene.track(np.array([6.25, 15.25]), 0, t) for t in (1, 2)]
     np.testing.assert_allclose(omni.Tracks.load("a.npz").tracks[0], expected, atol=0.5)
 
@@ -46,10 +46,10 @@ def test_config_file_may_be_a_path(tmp_path):
         (lambda run: run.dense(stride=1.5), "stride must be an integer"),
         (lambda run: run.dense(frame=6), "no frame 6"),
         (lambda run: omni.fit(run, "cpu"), "keeps its settings"),
-        (lambda run: omni.export(run, "a.csv", QUERY, names="a"), "names must be a list"),
+        (lambda run: omni.export(run, "a.csv", queries=QUERY, names="a"), "names must be a list"),
         (lambda _: omni.track("a.mp4", overrides="seed=1"), "overrides must be a list"),
         (lambda _: omni.load(None), "run must be .*a path"),
-        (lambda _: omni.load("run", "gpu"), "not one of auto"),
+        (lambda _: omni.load("run", device="gpu"), "not one of auto"),
         (lambda _: omni.load_config(omni.Config(flow=FlowConfig(pairs="all"))), "flow.pairs"),
         (lambda _: descriptor_weights(DescriptorConfig("none", "a.pth")), "does not use"),
     ],

@@ -10,7 +10,7 @@ from commands import run_cli
 from PIL import Image
 
 import omni
-from omni.apps.masks import propagate
+from omni.apps.masks import propagate_masks
 from omni.apps.shared.masks.video import make_flow_propagator
 from omni.batch.jobs import read_task_list
 from omni.io.masks import load_masks
@@ -165,7 +165,7 @@ def test_viewer_clicks_in_different_frames_are_propagated_to_all(sam2):
     api = RunApi(preprocess_video("clip", "run", "draft", SETTINGS).folder)
     api.select_object("0,28,30", 1, remove=False)
     api.select_object("2,68,90", 2, remove=False)
-    assert_both_balls(list(propagate(api.run, api.run.edits.read_masks())))
+    assert_both_balls(list(propagate_masks(api.run, api.run.edits.read_masks())))
     preview = make_flow_propagator(api.run, api.run.edits.read_masks()).preview(
         2
     )  # from flow alone

@@ -49,9 +49,9 @@ def test_no_queries_give_no_tracks(fit):
 
 
 def test_every_function_of_queries_accepts_their_order_and_a_batch(small_store, tmp_path):
-    run = omni.load(shutil.copytree(small_store.run, tmp_path / "run"), "cpu")
+    run = omni.load(shutil.copytree(small_store.run, tmp_path / "run"), device="cpu")
     native = [[0, 30.5, 40.5], [2, 12.5, 20.75]]
-    omni.export(run, tmp_path / "t.npz", QUERIES, order="txy")
+    omni.export(run, tmp_path / "t.npz", queries=QUERIES, order="txy")
     for tracks in (
         omni.Tracks.load(tmp_path / "t.npz"),
         run.tracks([native]),
@@ -59,7 +59,8 @@ def test_every_function_of_queries_accepts_their_order_and_a_batch(small_store, 
         run.at(1, QUERIES, order="txy"),
     ):
         assert tracks.query_points.tolist() == native
-    np.testing.assert_array_equal(run.velocity(QUERIES, [1], "txy"), run.velocity(native, [1]))
+    velocity = run.velocity(QUERIES, [1], order="txy")
+    np.testing.assert_array_equal(velocity, run.velocity(native, [1]))
     with pytest.raises(omni.OmniError, match=r"\(2, 2, 3\)"):
         run.tracks([native, native])
     with pytest.raises(omni.OmniError, match="order"):

@@ -4,14 +4,14 @@ import numpy as np
 import pytest
 
 import omni
-from omni.apps.masks import propagate
-from omni.apps.paint import paint
+from omni import export
+from omni.apps.masks import propagate_masks
+from omni.apps.paint import paint_frames
 from omni.errors import OmniError
 from omni.geometry.region import Region
 from omni.io.video.writing import write_video
 from omni.pipeline.loading import load
 from omni.pipeline.optimize import preprocess_video
-from omni.pipeline.outputs.exports import export
 from scripts.synthetic.clip import make_clip
 
 SIZE = (96, 128)
@@ -30,7 +30,7 @@ def run(clip, tmp_path_factory):
     write_video(folder / "clip.mp4", clip.video, 24.0, 10)
     rectangle = f"data.region={','.join(map(str, REGION_XYWH))}"
     preprocess_video(folder / "clip.mp4", folder / "run", "cpu", [*SETTINGS, rectangle])
-    return load(folder / "run", "cpu")
+    return load(folder / "run", device="cpu")
 
 
 def test_region_coordinates_round_trip():
@@ -62,7 +62,7 @@ def test_a_point_outside_is_refused(run):
 def test_painting_keeps_the_frame_size_and_pixels_outside_the_region(run, clip):
     painted = np.asarray(clip.video[0]).copy()
     painted[40:56, 60:80] = 255, 0, 0
-    frames = list(paint(run, {0: painted}))
+    frames = list(paint_frames(run, {0: painted}))
     assert frames[-1].shape == (*SIZE, 3)
     originals = list(run.video.native_frames())
     np.testing.assert_array_equal(frames[-1][:, :36], originals[-1][:, :36])
@@ -72,7 +72,7 @@ def test_painting_keeps_the_frame_size_and_pixels_outside_the_region(run, clip):
 def test_masks_are_propagated_within_the_region(run):
     labels = np.zeros(SIZE, np.uint8)
     labels[40:56, 60:80] = 7
-    propagated = list(propagate(run, {0: labels}))
+    propagated = list(propagate_masks(run, {0: labels}))
     assert propagated[-1].shape == SIZE and (propagated[-1] == 7).any()
 
 

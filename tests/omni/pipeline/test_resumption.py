@@ -245,7 +245,7 @@ def test_run_is_read_on_its_own_device(monkeypatch):
     monkeypatch.setattr(torch.cuda, "device_count", lambda: 1)
     monkeypatch.setattr("omni.runtime.device.find_kernel_fault", lambda index: None)
     assert omni.load(RUN).device.type == open_run(*locate_run(RUN, None)).device.type == "cpu"
-    assert omni.load(RUN, "auto").device.type == "cuda"
+    assert omni.load(RUN, device="auto").device.type == "cuda"
 
 
 @pytest.mark.slow

@@ -15,7 +15,8 @@ import torch
 from fits import import_into, make_predictor
 
 import omni
-from omni.apps.paint import paint
+from omni import export
+from omni.apps.paint import paint_frames
 from omni.cli import main
 from omni.config import load_config, to_yaml
 from omni.errors import OmniError
@@ -26,7 +27,6 @@ from omni.io.tracks.api import Tracks
 from omni.io.video.source import open_video
 from omni.pipeline.loading import load
 from omni.pipeline.optimize import fit, track
-from omni.pipeline.outputs.exports import export
 from omni.storage import lock
 from omni.storage.store import Store
 
@@ -139,7 +139,7 @@ def fit_error(run, scene, config):
     """Fit a run and return the field's mean error on visible points, in original pixels."""
     fit(run, config)
     truth = exact_tracks(scene)
-    predicted = load(run, "cpu").field.track(truth.query_points)
+    predicted = load(run, device="cpu").field.track(truth.query_points)
     return np.linalg.norm(predicted.xy - truth.tracks, axis=-1)[truth.visible].mean()
 
 
@@ -232,7 +232,7 @@ def test_optimize_loads_settings_and_field_and_takes_the_lock_once(optimized):
 
 def test_optimize_and_load_return_equivalent_runs(optimized):
     opened, _ = optimized
-    loaded = omni.load(opened.folder, "cpu")
+    loaded = omni.load(opened.folder, device="cpu")
     assert loaded.config == opened.config and loaded.fitted.step == opened.fitted.step == 2
     queries = opened.queries()
     for tracks in (opened.tracks(queries), loaded.tracks(queries)):
@@ -279,7 +279,7 @@ def test_output_settings_apply_without_a_new_fit(optimized, clip, tmp_path):
     queries = grid_queries(again.store.video_size, 2, 24)
     np.testing.assert_array_equal(Tracks.load(run / "tracks.npz").query_points, queries)
     assert load_config(str(run / "config.yaml")).output.grid == 24
-    np.testing.assert_array_equal(omni.load(run, "cpu").at(1.5).query_points, queries)
+    np.testing.assert_array_equal(omni.load(run, device="cpu").at(1.5).query_points, queries)
 
 
 @pytest.mark.slow
@@ -317,8 +317,8 @@ def test_deleting_a_run_object_unmaps_its_files_immediately(clip, tmp_path, weig
     gc.disable()
     try:
         run = omni.optimize(clip, tmp_path, "cpu", settings)
-        run.dense(0, 2)
-        list(paint(run, {0: np.full((*run.video.size, 4), 255, np.uint8)}))
+        run.dense(0, stride=2)
+        list(paint_frames(run, {0: np.full((*run.video.size, 4), 255, np.uint8)}))
         assert list_mapped_files()
         del run
         assert not list_mapped_files()
@@ -357,7 +357,7 @@ def test_run_with_an_unavailable_device_can_be_read(optimized, tmp_path):
     run = shutil.copytree(optimized[0].folder, tmp_path / "run")
     settings = replace(optimized[0].config, device="nowhere")
     (run / "config.yaml").write_text(to_yaml(settings))
-    omni.load(run, "cpu")
+    omni.load(run, device="cpu")
     main(["baseline", str(run), "-o", str(tmp_path / "mft.npz")])
     with pytest.raises(OmniError, match="'nowhere' is not one of"):
         fit(run)
@@ -378,8 +378,12 @@ def test_missing_run_gives_one_line_and_creates_no_folder(command, tmp_path, cap
 
 @pytest.mark.slow
 def test_overlay_is_independent_of_precomputed_tracks(run):
-    opened, overlays = omni.load(run, "cpu"), set()
-    for tracks in (None, opened.dense(0, opened.config.output.grid), opened.dense(2, 20)):
+    opened, overlays = omni.load(run, device="cpu"), set()
+    for tracks in (
+        None,
+        opened.dense(0, stride=opened.config.output.grid),
+        opened.dense(2, stride=20),
+    ):
         omni.visualize(opened, precomputed=tracks)
         overlays.add((run / "overlay.mp4").read_bytes())
     assert len(overlays) == 1
@@ -396,4 +400,4 @@ def test_run_without_a_fit_uses_optical_flow(run, tmp_path, caplog):
     main(["visualize", str(run), "-o", str(tmp_path / "v.mp4")])
     main(["visualize", str(run)])
     assert len(open_video(run / "overlay.mp4")) == len(open_video(tmp_path / "v.mp4")) == 6
-    assert len(omni.load(run, "cpu").dense(0, stride=8).tracks) == 48
+    assert len(omni.load(run, device="cpu").dense(0, stride=8).tracks) == 48

@@ -7,11 +7,11 @@ import numpy as np
 import pytest
 
 import omni
+from omni.cli.view import visualize
 from omni.evaluation.metrics import evaluate
 from omni.evaluation.truth import load_truth
 from omni.geometry.timeline import Timeline
 from omni.io.tracks.queries import read_queries
-from omni.pipeline.outputs.previews import draw
 
 SIZE = (48, 64)
 
@@ -56,13 +56,13 @@ def test_queries_keep_their_source_frame_and_place(tmp_path, suffix, stated, pro
 
 
 def test_run_converts_queries_and_refuses_to_draw_other_frames(small_store, tmp_path):
-    run = omni.load(shutil.copytree(small_store.run, tmp_path / "run"), "cpu")
+    run = omni.load(shutil.copytree(small_store.run, tmp_path / "run"), device="cpu")
     make_tracks(video(2, 8)).save(path := tmp_path / "q.npz")
-    omni.export(run, tmp_path / "t.npz", path)
+    omni.export(run, tmp_path / "t.npz", queries=path)
     assert omni.Tracks.load(tmp_path / "t.npz").query_points.tolist() == [[4, 10, 20]]
     assert run.queries(path).tolist() == [[4, 10, 20]]
     with pytest.raises(omni.OmniError, match="2 to 7"):
-        draw(run, tmp_path / "v.mp4", tracks=path)
+        visualize(run.folder, tmp_path / "v.mp4", tracks=path)
 
 
 def test_evaluation_refuses_only_frames_that_are_known_to_differ(tmp_path):

@@ -112,7 +112,7 @@ def test_occluded_points_are_hidden_and_move_on_with_their_surface(run):
 @pytest.mark.parametrize("name", ["run", "long_run"])
 def test_error_ellipses_and_probabilities_are_valid(request, name):
     run = request.getfixturevalue(name)
-    for tracks in (run.tracks(make_queries(2.5)[::5], [0, 2.5, 3.25, 7]), run.dense(2, 16)):
+    for tracks in (run.tracks(make_queries(2.5)[::5], [0, 2.5, 3.25, 7]), run.dense(2, stride=16)):
         assert all(np.isfinite(values).all() for values in tracks.arrays.values())
         assert (tracks.sigma > 0).all() and (tracks.aspect > 0).all()
         assert (np.abs(tracks.correlation) < 1).all() and (tracks.aspect != 1).any()
@@ -141,7 +141,7 @@ def test_a_tiny_object_gets_long_tracks_of_its_own(write_store, tmp_path):
 
 @pytest.mark.parametrize("frame", [0, 15])
 def test_a_point_that_is_hidden_at_a_handover_reappears_in_dense_tracks(long_run, frame):
-    tracks, end = long_run.dense(frame, 6), 15 - frame
+    tracks, end = long_run.dense(frame, stride=6), 15 - frame
     truth, visible = compute_truth(tracks.query_points, np.arange(16))
     shared = [long_run.field.chain.windows.find_shared(k, 1) for k in range(4)]
     hidden = visible[:, end] & np.any([~visible[:, frames].any(1) for frames in shared], 0)
@@ -150,7 +150,7 @@ def test_a_point_that_is_hidden_at_a_handover_reappears_in_dense_tracks(long_run
 
 
 def test_exact_dense_tracks_are_sparse_queries(long_run):
-    dense = long_run.dense(7, 16, exact=True)
+    dense = long_run.dense(7, stride=16, exact=True)
     np.testing.assert_equal(dense.arrays, long_run.tracks(dense.query_points).arrays)
 
 
@@ -247,11 +247,11 @@ def test_an_interrupted_export_resumes_to_identical_arrays(long_run, tmp_path, m
 
 
 def test_dense_export_with_a_pin_equals_the_dense_tracks(run_copy, tmp_path):
-    unpinned, query = run_copy.dense(0, 8), (0.0, 68.0, 44.0)
+    unpinned, query = run_copy.dense(0, stride=8), (0.0, 68.0, 44.0)
     run_copy.edits.add(Edit("pin", query, 5, x=90.0, y=72.0))
     omni.export(run_copy, tmp_path / "d.npz", dense=True, grid=8, times=[5, 2], all_arrays=True)
     written = omni.Tracks.load(tmp_path / "d.npz")
-    assert_same_tracks(written, run_copy.dense(0, 8).select_times([5, 2]))
+    assert_same_tracks(written, run_copy.dense(0, stride=8).select_times([5, 2]))
     (row,) = np.flatnonzero((written.query_points == query).all(1))
     np.testing.assert_allclose(written.tracks[row, 0], (90, 72), atol=0.01)
     np.testing.assert_allclose(unpinned.tracks[row, 5], (84, 68), atol=1)
@@ -294,7 +294,7 @@ def test_tracks_continue_where_their_shot_resumes(cutaway_run, frame, caplog):
 @pytest.mark.parametrize("source", ["fused", "field"])
 def test_a_query_in_a_shot_of_one_frame_is_visible_only_there(cutaway_run, source):
     run = cutaway_run.with_source(source)
-    for tracks in (run.tracks([(4, 65, 41)]), run.dense(4, 16)):
+    for tracks in (run.tracks([(4, 65, 41)]), run.dense(4, stride=16)):
         assert (tracks.visible == (np.arange(9) == 4)).all() and np.isfinite(tracks.sigma).all()
         assert length(tracks.tracks - tracks.query_points[:, None, :0:-1]).max() < 1e-3
 

@@ -10,9 +10,9 @@ import numpy as np
 import OpenImageIO as oiio
 import pytest
 
+from omni import export_maps
 from omni.geometry.coords import inside, pixel_centers
 from omni.geometry.region import Region
-from omni.pipeline.outputs.exports import export_maps
 from omni.tracking import Edit
 from omni.tracking.motion_maps import compute_inverse_stmaps, compute_smart_vectors
 

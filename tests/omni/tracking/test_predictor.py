@@ -239,7 +239,7 @@ def test_invalid_query_is_reported_with_its_index(predictor, query, message):
 
 
 def test_rendered_frame_resembles_the_input(fitted):
-    color, depth = (image.detach().numpy() for image in fitted.field.render(3, (24, 32)))
+    color, depth = (image.detach().numpy() for image in fitted.field.render(3, size=(24, 32)))
     observed = fitted.trainer.store.frames[3] / 255
     assert color.shape == (24, 32, 3) and depth.shape == (24, 32)
     assert np.abs(color - observed).mean() < 0.9 * np.abs(observed - observed.mean((0, 1))).mean()
@@ -247,7 +247,7 @@ def test_rendered_frame_resembles_the_input(fitted):
 
 
 def test_the_square_lies_in_front_of_the_background(fitted, scene):
-    depth = fitted.field.render(2, scene.size)[1].detach().numpy()
+    depth = fitted.field.render(2, size=scene.size)[1].detach().numpy()
     square = scene.on_square(pixel_centers(scene.size).astype(np.float64), 2)
     assert depth[square].mean() < depth[~square].mean() - 0.1
 

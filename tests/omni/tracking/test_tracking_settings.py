@@ -67,7 +67,7 @@ def test_disabled_reconstruction_uses_global_affine_motion(store):
 
 def test_settings_change_the_tracks_but_not_the_fit(store):
     configs = Config(device="cpu"), Config(device="cpu", tracking=TrackingConfig(smoothing=100.0))
-    before, after = (Run(store.run, config).dense(0, 8) for config in configs)
+    before, after = (Run(store.run, config).dense(0, stride=8) for config in configs)
     assert np.abs(before.tracks - after.tracks).max() > 0.01
     assert FIT.key(store.keys, configs[0]) == FIT.key(store.keys, configs[1])
 

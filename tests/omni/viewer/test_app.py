@@ -53,7 +53,7 @@ def test_query_matches_python_api(client):
     assert (info["height"], info["width"]) == (96, 128)
     assert info["numbers"][0] == 1001 and info["labels"] == [0, 1]
     header, samples = decode_tracks(client.get("/query?run=a/run&points=0,35,55;3,80,90.5"))
-    expected = omni.load(client.folder, "cpu").tracks([[0, 35, 55], [3, 80, 90.5]])
+    expected = omni.load(client.folder, device="cpu").tracks([[0, 35, 55], [3, 80, 90.5]])
     np.testing.assert_allclose(samples[..., :2], expected.tracks, atol=1e-4)
     np.testing.assert_array_equal(samples[..., 2] > 0, expected.visible)
     assert [track["label"] for track in header] == [1, 0]
@@ -71,7 +71,7 @@ def test_serves_stored_tracks_frames_and_exports(client):
 
 @pytest.mark.parametrize("source", ["field", "flow"])
 def test_clicked_stored_and_exported_tracks_come_from_the_chosen_source(client, source):
-    run = omni.load(client.folder, "cpu")
+    run = omni.load(client.folder, device="cpu")
     view = run.without_fit() if source == "flow" else run.with_source("field")
     fused = Tracks.load(client.folder / "tracks.npz")
     expected = view.tracks(fused.query_points).tracks

@@ -120,7 +120,7 @@ def test_click_scrub_pin_and_undo(page):
     wait_until_idle(page)
     ((t, y, x),) = url_queries(page)
     assert t == 0 and abs(x - 55) < 0.3 and abs(y - 35) < 0.3
-    track = omni.load(page.run, "cpu").tracks(np.array([[t, y, x]]))
+    track = omni.load(page.run, device="cpu").tracks(np.array([[t, y, x]]))
     keys.press("End")
     assert page.locator("#number").text_content().startswith("Frame 1008, t,y,x 7,")
     keys.press("ArrowLeft")
@@ -231,7 +231,7 @@ def test_bulk_group_color_and_reject(page):
 
 @standalone_and_in_tensorboard
 def test_select_explain_and_review_a_stored_track(page):
-    (query,) = omni.load(page.run, "cpu").store.region.grid_queries(0, 24)[[7]].tolist()
+    (query,) = omni.load(page.run, device="cpu").store.region.grid_queries(0, 24)[[7]].tolist()
     page.tab.mouse.click(*to_screen(page, query[2] + 0.5, query[1]))
     assert url_queries(page) == [tuple(query)], "the click must not create a new query"
     page.wait_for_function(
@@ -369,7 +369,7 @@ def test_pin_while_a_fit_is_running(page):
     finally:
         fit.terminate()
         fit.wait()
-    track = omni.load(page.run, "cpu").tracks(np.array([pin.query]))
+    track = omni.load(page.run, device="cpu").tracks(np.array([pin.query]))
     np.testing.assert_allclose(track.tracks[0, 7], [pin.x, pin.y], atol=0.5)
 
 

@@ -12,6 +12,7 @@ from omni.apps.shared.masks.logos import covers_static_logo
 from omni.apps.shared.masks.video import propagate_labels
 from omni.errors import OmniError
 from omni.geometry.labels import PackedLabels
+from omni.io.mask_arrays import MaskSource
 from omni.io.video.source import VideoSource
 from omni.pipeline import Run, open_run, require_label
 from omni.preprocess import Objects, resolve_masks
@@ -19,7 +20,13 @@ from omni.storage.stage import FLOW, OBJECTS
 from omni.storage.store import UNKNOWN_LABEL
 from omni.tracking import EditLog, get_labels
 
-__all__ = ["list_viewer_images", "open_labeled_run", "read_viewer_masks", "select_objects"]
+__all__ = [
+    "describe_origin",
+    "list_viewer_images",
+    "open_labeled_run",
+    "read_viewer_masks",
+    "select_objects",
+]
 
 MAX_MASKED_FRACTION = 0.9
 """Masks that cover more of the frame are rejected, because too little background remains."""
@@ -48,6 +55,12 @@ def read_viewer_masks(folder: Path) -> dict[int, np.ndarray]:
     return EditLog(folder).read_masks()
 
 
+def describe_origin(masks: MaskSource, folder: Path) -> str:
+    """Say for a message where masks come from: a path, arrays, or else the run `folder`."""
+    origin = folder if masks is None else masks
+    return f"in {origin}" if isinstance(origin, Path | str) else "in the given arrays"
+
+
 def open_labeled_run(path: Path | str, video: VideoSource, label: int, device: str | None) -> Run:
     """Preprocess a run without fitting it, and check that it has an object with this label.
 
@@ -63,7 +76,7 @@ def select_objects(
     run: Path | str,
     folder: Path,
     source: VideoSource,
-    masks: Path | str | None,
+    masks: MaskSource,
     objects: Objects,
     label: int | None,
     static_mask: bool | None,
@@ -75,7 +88,7 @@ def select_objects(
 
     `folder` and `source` are the result of `locate_run`. With `default_to_all`, an empty selection
     stands for all of the run's objects. `on_validated` is called before the fit and the tracking.
-    See `inpaint_video` for the other arguments.
+    See `omni inpaint` for the other arguments.
 
     Returns:
         The run; (H, W) uint8 labels by frame index, which are 0 outside the selected objects; and
@@ -98,7 +111,7 @@ def select_objects(
     masked_fraction = float(np.mean([(labels > 0).mean() for labels in selected.values()]))
     if not 0 < masked_fraction < MAX_MASKED_FRACTION:
         problem = "cover nearly everything" if masked_fraction else "are empty"
-        origin = "from --object" if objects else f"in {masks or folder}"
+        origin = "from --object" if objects else describe_origin(masks, folder)
         raise OmniError(f"the masks {origin} {problem}: mask only the objects")
     on_validated()
     opened = open_run(run, source, device=device)  # first, so that it caches the propagated masks

@@ -20,7 +20,7 @@ KEYPOINTS = {"nose": (35.0, 50.0), "ear": (28.0, 62.0), "paw": (45.0, 66.0), "fl
 
 @pytest.fixture
 def named_run(plate_run, tmp_path):
-    run = omni.load(shutil.copytree(plate_run.folder, tmp_path / "clip"), "cpu")
+    run = omni.load(shutil.copytree(plate_run.folder, tmp_path / "clip"), device="cpu")
     shutil.copytree(plate_run.folder.parent / "plate", tmp_path / "plate")
     run.edits.add(
         *(Edit("name", (0.0, *position), text=name) for name, position in KEYPOINTS.items())
@@ -35,7 +35,7 @@ def test_labels_are_written_in_deeplabcut_format(named_run, tmp_path):
     named_run.edits.add(
         Edit("hide", (0.0, 35.0, 50.0), 3, 3), Edit("pin", (0.0, 80.0, 20.0), 3, x=9, y=70)
     )
-    folder = label_frames(named_run, project, 4)
+    folder = label_frames(named_run, project, count=4)
     assert folder == project / "labeled-data" / "clip"
     table = pd.read_csv(folder / "CollectedData_Anna.csv", header=[0, 1, 2], index_col=[0, 1, 2])
     pd.testing.assert_frame_equal(
@@ -64,10 +64,10 @@ def test_named_points_are_transferred_to_another_run(named_run, weights_of_the_u
         preprocess_video(tmp_path / "plate", tmp_path / name, "cpu", settings)
     EditLog(tmp_path / "one").add(*named_run.edits.active)
     save_points(tmp_path / "one", tmp_path / "points.json")
-    label_frames(tmp_path / "one", tmp_path / "project", 3)
+    label_frames(tmp_path / "one", tmp_path / "project", count=3)
     edits = EditLog(tmp_path / "other")
     for like in (tmp_path / "one", tmp_path / "points.json", tmp_path / "project"):
-        matches = find_points(tmp_path / "other", like, [0])
+        matches = find_points(tmp_path / "other", like, frames=[0])
         assert [edit.text for edit, _ in matches] == list(KEYPOINTS)
         positions = np.array([edit.query[1:] for edit, _ in matches])
         errors = np.linalg.norm(positions - list(KEYPOINTS.values()), axis=1)
@@ -88,6 +88,6 @@ def test_points_need_descriptors_and_names(named_run, plate_run, tmp_path):
         find_points(plate_run.folder, named_run.folder)
     for frames, fact in (([], "frames"), ([8], "frame 8")):
         with pytest.raises(OmniError, match=fact):
-            find_points(plate_run.folder, named_run.folder, frames)
+            find_points(plate_run.folder, named_run.folder, frames=frames)
     with pytest.raises(OmniError, match="omni view"):
         label_frames(plate_run, tmp_path / "project")

@@ -11,7 +11,7 @@ from footage import SIZE, ffmpeg, linear, pan, write_plate
 from PIL import Image
 
 import omni
-from omni.apps.layers import export_layers
+from omni.apps.layers import layers
 from omni.apps.layers.object_surfaces import (
     find_object_surfaces,
     render_canonical_image,
@@ -86,7 +86,7 @@ def assert_psnr(images, expected, decibels, peak=255):
 
 def test_ffmpeg_composites_sequences_and_prores_into_the_source(run, exported, tmp_path):
     assert_psnr(composite_with_ffmpeg(exported, "-start_number", 1001), FRAMES, 44)
-    export_layers(run, tmp_path, format="prores")
+    layers(run, tmp_path, format="prores")
     assert_psnr(composite_with_ffmpeg(tmp_path), FRAMES, 38)
     assert all(b"ap4h" in path.read_bytes() for path in tmp_path.glob("*.mov"))
 
@@ -171,7 +171,7 @@ def test_deep_formats_in_a_region_without_a_fit(kind, format, tmp_path, caplog):
     }[kind]
     suffix = "exr" if kind == "float" else "png"
     run = make_run(tmp_path, frames, LABELS[:3], suffix, kind, ["data.region=4,4,120,88"])
-    manifest = export_layers(run.folder, tmp_path / "out", format=format, with_shadow=True)
+    manifest = layers(run.folder, tmp_path / "out", format=format, with_shadow=True)
     assert [layer["label"] for layer in manifest["layers"]] == [0, 5, 2]
     assert "no canonical images" in caplog.text and "objects 5 and 2" in caplog.text
     assert not any(layer["in_front_of"] for layer in manifest["layers"])
@@ -193,7 +193,7 @@ def test_prores_layers_of_a_video_file(run, encoding, tmp_path):
     ffmpeg("-start_number", 1001, "-i", frames, "-frames:v", 3, "-c:v", *encoding.split(), video)
     np.save(masks, LABELS[:3])
     preprocess_video(video, tmp_path / "run", "cpu", SETTINGS)
-    export_layers(tmp_path / "run", tmp_path / "out", masks, format="prores")
+    layers(tmp_path / "run", tmp_path / "out", masks=masks, format="prores")
     decoded = ffmpeg("-i", video, "-f", "rawvideo", "-pix_fmt", "rgb24", "-")
     assert_psnr(composite_with_ffmpeg(tmp_path / "out").ravel(), np.frombuffer(decoded, "u1"), 38)
 
@@ -206,7 +206,7 @@ def test_bad_selections_fail_before_any_work(run, masks, label, message, tmp_pat
     monkeypatch.chdir(tmp_path)
     np.save("masks.npy", masks)
     with pytest.raises(omni.OmniError, match=message):
-        export_layers(run.folder.parent / "clip", "out", "masks.npy", label=label)
+        layers(run.folder.parent / "clip", "out", masks="masks.npy", label=label)
     assert [path.name for path in tmp_path.iterdir()] == ["masks.npy"]
 
 
@@ -214,7 +214,7 @@ def test_bad_selections_fail_before_any_work(run, masks, label, message, tmp_pat
 def test_an_input_among_the_layers_is_protected(run, name, tmp_path):
     video = shutil.copytree(run.folder.parent / "clip", tmp_path / name)
     with pytest.raises(omni.OmniError, match="the input"):
-        export_layers(video, tmp_path)
+        layers(video, tmp_path)
 
 
 @pytest.mark.parametrize(
@@ -233,7 +233,7 @@ def test_layers_of_another_export_are_refused_and_kept(run, name, tmp_path):
         path.parent.mkdir(exist_ok=True)
         path.touch()
     with pytest.raises(omni.OmniError, match="another export"):
-        export_layers(run.folder, tmp_path)
+        layers(run.folder, tmp_path)
     assert {path for path in tmp_path.rglob("*") if path.is_file()} == files
 
 

@@ -34,7 +34,7 @@ def test_masks_track_the_object_and_are_named_after_the_frames(plate_run, tmp_pa
     for t in (0, 7):
         write_labels(tmp_path / NAMES[t], 3 * masks[t])
     out = tmp_path / "out"
-    propagate_masks(plate_run, out, tmp_path, unknown=255)
+    propagate(plate_run, out, masks=tmp_path, unknown=255)
     assert sorted(path.name for path in out.iterdir()) == NAMES
     for t, name in enumerate(NAMES):
         predicted = Image.open(out / name)
@@ -45,7 +45,7 @@ def test_masks_track_the_object_and_are_named_after_the_frames(plate_run, tmp_pa
         assert iou((labels == 3) & known, truth & known) > (0.85 if t in (0, 7) else 0.75)
     # The cached result is reused without the weights.
     monkeypatch.setattr("huggingface_hub.constants.HF_HUB_CACHE", str(tmp_path / "empty"))
-    propagate_masks(plate_run.folder, tmp_path / "again", tmp_path, unknown=255)
+    propagate(plate_run.folder, tmp_path / "again", masks=tmp_path, unknown=255)
     for name in NAMES:
         assert (tmp_path / "again" / name).read_bytes() == (out / name).read_bytes()
 
@@ -54,9 +54,9 @@ def test_masks_track_the_object_and_are_named_after_the_frames(plate_run, tmp_pa
 def test_uniform_masks_are_rejected(plate_run, tmp_path, value, message):
     write_labels(tmp_path / NAMES[0], np.full((96, 128), value, np.uint8))
     with pytest.raises(OmniError, match=message):
-        propagate_masks(plate_run.folder, tmp_path / "out", tmp_path / NAMES[0])
+        propagate(plate_run.folder, tmp_path / "out", masks=tmp_path / NAMES[0])
     with pytest.raises(OmniError, match="the input"):
-        propagate_masks(plate_run.folder, tmp_path, tmp_path / NAMES[0])
+        propagate(plate_run.folder, tmp_path, masks=tmp_path / NAMES[0])
 
 
 def test_matte_recovers_fractional_coverage(monkeypatch):
@@ -74,7 +74,7 @@ def test_matte_recovers_fractional_coverage(monkeypatch):
 def test_a_run_takes_masks_of_0_and_255_at_any_resolution(plate_run, scale, blur):
     labels = plate_run.store.labels
     mask = cv2.blur(255 * labels[0].repeat(scale, 0).repeat(scale, 1), (blur, blur))
-    first, second = islice(propagate(plate_run, {0: mask}), 2)
+    first, second = islice(propagate_masks(plate_run, {0: mask}), 2)
     assert (first != labels[0]).sum() <= 12 and (second != labels[1]).sum() < 150
 
 
@@ -91,4 +91,4 @@ def test_a_run_takes_masks_of_0_and_255_at_any_resolution(plate_run, scale, blur
 )
 def test_invalid_arrays_are_rejected(plate_run, masks, fact):
     with pytest.raises(OmniError, match=fact):
-        propagate(plate_run, masks)
+        propagate_masks(plate_run, masks)

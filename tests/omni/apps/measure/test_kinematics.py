@@ -48,7 +48,12 @@ def test_pendulum_speed_angle_acceleration_and_frequency(rate):
     t, angle, paths = make_pendulum(rate, 1.0, 3)
     points = make_tracks(paths, rate, np.random.default_rng(0))
     columns, cutoff = measure_kinematics(
-        points, PLANE, None, [["a", "b"]], [["a", "b", "c"]], ["a"]
+        points,
+        PLANE,
+        cutoff=None,
+        distances=[["a", "b"]],
+        angles=[["a", "b", "c"]],
+        frequencies=["a"],
     )
     inner, omega = slice(rate // 6, -rate // 6), 2 * np.pi
     angular_velocity = np.radians(30) * omega * np.cos(omega * t)
@@ -69,7 +74,9 @@ def test_pendulum_speed_angle_acceleration_and_frequency(rate):
 
 def test_speed_is_the_central_difference_of_the_positions():
     _, _, paths = make_pendulum(30, 1.0, 2)
-    columns, _ = measure_kinematics(make_tracks(paths, 30, np.random.default_rng(1)), PLANE, 6.0)
+    columns, _ = measure_kinematics(
+        make_tracks(paths, 30, np.random.default_rng(1)), PLANE, cutoff=6.0
+    )
     x, y = columns["a_x_mm"], columns["a_y_mm"]
     expected = np.hypot(x[2:] - x[:-2], y[2:] - y[:-2]) * 15
     np.testing.assert_allclose(columns["a_speed_mm_per_s"][1:-1], expected)
@@ -80,7 +87,7 @@ def test_derivatives_do_not_span_occlusions():
     points = make_tracks(paths, 10)
     points.visible[0, 12] = False
     paths[0, 12] = 1e6  # the position of an occluded point is ignored
-    columns, _ = measure_kinematics(points, Plane.from_image_size(SIZE), 0.0)
+    columns, _ = measure_kinematics(points, Plane.from_image_size(SIZE), cutoff=0.0)
     empty = np.flatnonzero(np.isnan(columns["a_speed_px_per_s"]))
     assert empty.tolist() == [0, 11, 12, 13, 29]
     np.testing.assert_allclose(columns["a_velocity_y_px_per_s"][1:11], -10)
@@ -92,7 +99,9 @@ def test_angle_sign_is_robust_to_noise_near_collinearity(start, noise):
     degrees = np.linspace(start + noise, 90, 30)
     end = 200 + 50 * np.stack([np.cos(np.radians(degrees)), np.sin(np.radians(degrees))], -1)
     paths = np.stack([end, np.full_like(end, 200), np.broadcast_to([250.0, 200], end.shape)])
-    columns, _ = measure_kinematics(make_tracks(paths, 30), PLANE, 0.0, angles=[["a", "b", "c"]])
+    columns, _ = measure_kinematics(
+        make_tracks(paths, 30), PLANE, cutoff=0.0, angles=[["a", "b", "c"]]
+    )
     np.testing.assert_allclose(columns["a_b_c_angle_deg"], degrees, atol=1e-6)
 
 
@@ -102,7 +111,7 @@ def test_angles_are_unwrapped_and_start_between_0_and_180():
         end = 200 + 50 * np.stack([np.cos(radians), direction * np.sin(radians)], -1)
         paths = np.stack([end, np.full_like(end, 200), np.broadcast_to([250.0, 200], end.shape)])
         columns, _ = measure_kinematics(
-            make_tracks(paths, 30), PLANE, 0.0, angles=[["a", "b", "c"]]
+            make_tracks(paths, 30), PLANE, cutoff=0.0, angles=[["a", "b", "c"]]
         )
         angles = columns["a_b_c_angle_deg"]
         assert angles[0] == pytest.approx(30) and angles[-1] == pytest.approx(-690)
@@ -116,7 +125,9 @@ def test_standard_errors_match_a_simulation():
     paths = 100 + 3.0 * np.arange(60)[None, :, None] + SIGMA * errors
     names = [f"p{k}" for k in range(count)]
     points = make_tracks(paths, 10, names=names)
-    columns, _ = measure_kinematics(points, Plane.from_image_size(SIZE), 2.0, [["p0", "p1"]])
+    columns, _ = measure_kinematics(
+        points, Plane.from_image_size(SIZE), cutoff=2.0, distances=[["p0", "p1"]]
+    )
     for column, truth in (("speed", 30 * np.sqrt(2)), ("velocity_x", 30.0), ("x", 190.0)):
         unit = "px_per_s" if column != "x" else "px"
         values = np.array([columns[f"{name}_{column}_{unit}"][30] for name in names])
@@ -172,7 +183,7 @@ def test_invalid_measurements_are_rejected(call, message):
 def test_tracking_jump_increases_the_local_error():
     xy = np.zeros((2, 30, 2)) + np.arange(30)[:, None]
     xy[1, 15] += 4
-    columns, _ = measure_kinematics(make_tracks(xy, 30), PLANE, 0)
+    columns, _ = measure_kinematics(make_tracks(xy, 30), PLANE, cutoff=0)
     smooth, jumping = columns["a_speed_se_mm_per_s"], columns["b_speed_se_mm_per_s"]
     assert np.allclose(smooth[1:-1], smooth[1])
     assert np.isclose(jumping[5], smooth[5])
@@ -194,7 +205,7 @@ def test_anisotropic_time_varying_errors_match_a_simulation():
     points = replace(points, names=names, sigma=sigma, aspect=0.3 / y, correlation=0.15 / y)
     groups = np.reshape(names, (-1, 3))
     plane = PLANE.with_axis(np.zeros(2), np.array([2.0, 1]))
-    columns, _ = measure_kinematics(points, plane, 0, groups[:, :2], groups)
+    columns, _ = measure_kinematics(points, plane, cutoff=0, distances=groups[:, :2], angles=groups)
     for quantity, t in (("x", 20), ("y", 20), ("distance", 20), ("angle", 20), ("speed", 10)):
         error_columns = [name for name in columns if f"_{quantity}_se_" in name][::3]
         spread = np.std([columns[name.replace("_se_", "_")][t] for name in error_columns])
@@ -208,7 +219,7 @@ def test_occluded_errors_do_not_affect_visible_frames():
     points.visible[:, 12:16] = False
     lost = replace(points, sigma=np.where(points.visible, SIGMA, 50))
     baseline, errors = (
-        measure_kinematics(tracks, PLANE, 3.0)[0]["a_x_se_mm"] for tracks in (points, lost)
+        measure_kinematics(tracks, PLANE, cutoff=3.0)[0]["a_x_se_mm"] for tracks in (points, lost)
     )
     np.testing.assert_array_equal(errors, baseline)
     assert np.isnan(errors[12:16]).all() and np.isfinite(errors[:12]).all()
@@ -231,7 +242,7 @@ UNEVEN_TIMES = {
 
 def measure_line(x, times, cutoff):
     points = replace(make_tracks(np.stack([x, 0 * x], -1)[None], 1), times=times)
-    return measure_kinematics(points, Plane.from_image_size(SIZE), cutoff)
+    return measure_kinematics(points, Plane.from_image_size(SIZE), cutoff=cutoff)
 
 
 @pytest.mark.parametrize("cutoff", [0, None, 6])
@@ -258,19 +269,21 @@ def test_the_cutoff_and_errors_hold_on_both_sides_of_a_rate_change():
 @pytest.mark.parametrize("cutoff", [13, 100, -1, 1e-9, np.nan, np.inf])
 def test_a_cutoff_that_cannot_be_applied_is_rejected(cutoff):
     with pytest.raises(OmniError, match="12.03 Hz" if np.isfinite(cutoff) else "cutoff"):
-        measure_kinematics(make_tracks(make_pendulum(30, 1.0, 1)[2], 30), PLANE, cutoff)
+        measure_kinematics(make_tracks(make_pendulum(30, 1.0, 1)[2], 30), PLANE, cutoff=cutoff)
 
 
 def test_short_segments_are_reported_as_unfiltered():
     points = make_tracks(make_pendulum(30, 1.0, 1)[2], 30)
     points.visible[:, 5] = False
-    (columns, cutoff) = measure_kinematics(points, PLANE, 3)
-    (raw, _) = measure_kinematics(points, PLANE, 0)
+    (columns, cutoff) = measure_kinematics(points, PLANE, cutoff=3)
+    (raw, _) = measure_kinematics(points, PLANE, cutoff=0)
     assert cutoff == 3 and columns["a_filtered"].tolist() == [0] * 6 + [1] * 24
     for name in ("a_x_mm", "a_speed_se_mm_per_s"):
         np.testing.assert_array_equal(columns[name][:5], raw[name][:5])
     points.visible[:, ::5] = False
-    assert measure_kinematics(points, PLANE, 3)[1] == measure_kinematics(points, PLANE)[1] == 0
+    assert (
+        measure_kinematics(points, PLANE, cutoff=3)[1] == measure_kinematics(points, PLANE)[1] == 0
+    )
 
 
 @pytest.mark.parametrize(
@@ -285,5 +298,8 @@ def test_short_segments_are_reported_as_unfiltered():
 def test_names_cannot_overwrite_columns(names, distances, message):
     with pytest.raises(OmniError, match=message):
         measure_kinematics(
-            make_tracks(np.ones((len(names), 9, 2)), 30, names=names), PLANE, 0, distances
+            make_tracks(np.ones((len(names), 9, 2)), 30, names=names),
+            PLANE,
+            cutoff=0,
+            distances=distances,
         )

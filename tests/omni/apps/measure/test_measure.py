@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 from footage import SIZE
 
-from omni.apps.measure import compute_strain_maps, measure_points, measure_strain
+from omni.apps.measure import compute_strain_maps, measure
 from omni.cli.main import main
 from omni.errors import OmniError
 from omni.pipeline.optimize import track
@@ -47,10 +47,10 @@ def test_speeds_are_relative_to_the_background_and_calibrated(plate_run, tmp_pat
 
 
 def test_motion_is_relative_to_a_masked_object_in_a_calibrated_plane(plate_run, tmp_path):
-    columns = measure_points(
+    columns = measure(
         plate_run.folder,
         tmp_path / "m.csv",
-        [[0, 80, 20]],
+        queries=[[0, 80, 20]],
         plane="0,10,10:0,10,110:0,90,110:0,90,10=200x160mm",
         axis="0,90,10:0,10,10",
         still=plate_run.folder.parent / "masks",
@@ -69,7 +69,9 @@ def test_extension_selects_the_output_format(plate_run, tmp_path, name):
 @pytest.mark.slow
 def test_pure_translation_has_no_strain(plate_run, tmp_path):
     for name in ("s.npz", "s.csv", "s.####.exr", "s.####.png"):
-        measure_strain(plate_run.folder, tmp_path / name, (0, 73, 60, 23), step=2, window=8)
+        measure(
+            plate_run.folder, tmp_path / name, strain=True, region="0,73,60,23", step=2, window=8
+        )
     with np.load(tmp_path / "s.npz", allow_pickle=False) as maps:
         assert maps["xx"].shape == (8, *maps["points"].shape[:2])
         assert np.nanmedian(np.abs(maps["xx"][3])) < 0.002
@@ -113,20 +115,20 @@ def test_invalid_options_exit_with_a_message(plate_run, tmp_path, capsys, option
 
 def test_unsupported_extension_is_rejected(plate_run, tmp_path):
     with pytest.raises(OmniError, match=r"\.mp4, \.gif"):
-        measure_strain(plate_run.folder, tmp_path / "s.txt")
+        measure(plate_run.folder, tmp_path / "s.txt", strain=True)
 
 
 def test_the_api_rejects_invalid_options(plate_run, tmp_path):
     with pytest.raises(OmniError, match="tensor"):
-        measure_strain(plate_run.folder, tmp_path / "s.npz", tensor="linear")
-    with pytest.raises(OmniError, match="frame 1003"):
-        measure_strain(plate_run.folder, tmp_path / "s.npz", reference=1003)
+        measure(plate_run.folder, tmp_path / "s.npz", strain=True, tensor="linear")
+    with pytest.raises(OmniError, match="1001 to 1008"):
+        measure(plate_run.folder, tmp_path / "s.npz", strain=True, reference=3)
     grid = np.stack(np.meshgrid([20.5, 24.5, 28.5], [20.5, 24.5, 28.5]), -1)
     for points in (grid[0], grid - 10, grid + 0.5, grid.swapaxes(0, 1)):
         with pytest.raises(OmniError, match="points"):
-            compute_strain_maps(plate_run, points, 0, 8)
+            compute_strain_maps(plate_run, points, reference=0, window=8)
     with pytest.raises(OmniError, match="--frequency"):
-        measure_points(plate_run.folder, tmp_path / "m.png", [[0, 9, 9]], frequencies=["a"])
+        measure(plate_run.folder, tmp_path / "m.png", queries=[[0, 9, 9]], frequency=["a"])
 
 
 @pytest.mark.slow
@@ -137,7 +139,7 @@ def test_speed_is_constant_across_a_missing_file(tmp_path):
     for t in (0, 1, 2, 4, 5):
         cv2.imwrite(str(tmp_path / f"frames/{t:04d}.png"), surface[:, 2 * t : 2 * t + 64])
     track(tmp_path / "frames", tmp_path / "run", "draft")
-    measure_points(tmp_path / "run", tmp_path / "m.csv", [[0, 32, 40]], ["a"], cutoff=0.2)
+    measure(tmp_path / "run", tmp_path / "m.csv", queries=[[0, 32, 40]], names=["a"], cutoff=0.2)
     np.testing.assert_allclose(
         read_table(tmp_path / "m.csv")["a_speed_px_per_frame"][1:-1], 2, 0.07
     )

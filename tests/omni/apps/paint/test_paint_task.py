@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 from PIL import Image
 
-from omni.apps.paint import paint, paint_video
+from omni.apps.paint import paint, paint_frames
 from omni.errors import OmniError
 from omni.io.video.source import open_video
 from tests.footage import pan
@@ -34,12 +34,12 @@ def test_paint_moves_with_its_surface_and_preserves_other_pixels(
     color[patch], alpha[patch] = (255, 0, 255), 255
     if transparent:
         write_png(tmp_path / "shot.1001.png", color, alpha)
-        paint_video(
-            plate_run.folder, tmp_path / "o.####.png", tmp_path / "shot.1001.png", rigid=True
+        paint(
+            plate_run.folder, tmp_path / "o.####.png", image=tmp_path / "shot.1001.png", rigid=True
         )
         frames = [np.array(Image.open(tmp_path / f"o.{1001 + t}.png")) for t in range(8)]
     else:
-        frames = list(paint(plate_run, {0: color}))
+        frames = list(paint_frames(plate_run, {0: color}))
     for t in (0, 7):
         painted = frames[t]
         moved_patch = np.s_[32 + t : 38 + t, 52 + 3 * t : 58 + 3 * t]
@@ -54,7 +54,7 @@ def test_paint_reports_the_frames_that_fall_back_to_flow(plate_run, monkeypatch,
     monkeypatch.setattr(tracker, "fusion", replace(tracker.fusion, agreement_px=0, max_error=0))
     image = np.zeros((HEIGHT, WIDTH, 4), np.uint8)
     image[30:40, 50:60] = 255
-    paint(plate_run, {0: image})
+    paint_frames(plate_run, {0: image})
     assert "1002-1008" in caplog.text
 
 
@@ -63,7 +63,7 @@ def test_layer_output_is_transparent_outside_the_paint(plate_run, source_frames,
     alpha[30:40, 50:60] = 128
     write_png(tmp_path / "edit.png", np.full((HEIGHT, WIDTH, 3), 200, np.uint8), alpha)
     out = tmp_path / "layer.####.png"
-    paint_video(plate_run.folder, out, tmp_path / "edit.png", frame=1003, layer=True)
+    paint(plate_run.folder, out, image=tmp_path / "edit.png", frame=1003, layer=True)
     layer = np.array(Image.open(tmp_path / "layer.1003.png"))
     assert (layer[..., 3] == alpha).all() and (layer[35, 55, :3] == 200).all()
 
@@ -79,7 +79,7 @@ def test_layer_output_is_transparent_outside_the_paint(plate_run, source_frames,
 def test_invalid_paint_image_is_rejected(plate_run, source_frames, tmp_path, size, frame, message):
     write_png(tmp_path / "edit.png", source_frames[0][: size[0], : size[1]])
     with pytest.raises(OmniError, match=message):
-        paint_video(plate_run.folder, tmp_path / "o.mp4", tmp_path / "edit.png", frame)
+        paint(plate_run.folder, tmp_path / "o.mp4", image=tmp_path / "edit.png", frame=frame)
 
 
 def test_unpainted_shot_is_rejected_before_tracking(tmp_path):
@@ -87,7 +87,7 @@ def test_unpainted_shot_is_rejected_before_tracking(tmp_path):
     np.save(tmp_path / "two.npy", np.concatenate([first, second]).astype(np.uint8))
     write_png(tmp_path / "edit.png", np.zeros((96, 96, 3), np.uint8))
     with pytest.raises(OmniError, match="shot .* frame 8"):
-        paint_video(tmp_path / "two.npy", tmp_path / "o.mp4", tmp_path / "edit.png", 0)
+        paint(tmp_path / "two.npy", tmp_path / "o.mp4", image=tmp_path / "edit.png", frame=0)
 
 
 @pytest.mark.parametrize(
@@ -103,4 +103,4 @@ def test_unpainted_shot_is_rejected_before_tracking(tmp_path):
 )
 def test_invalid_paint_array_is_rejected(plate_run, images, fact):
     with pytest.raises(OmniError, match=fact):
-        paint(plate_run, images)
+        paint_frames(plate_run, images)

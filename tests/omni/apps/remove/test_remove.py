@@ -5,7 +5,7 @@ import numpy as np
 import pytest
 from PIL import Image
 
-from omni.apps.remove import inpaint, inpaint_video
+from omni.apps.remove import inpaint, inpaint_frames
 from omni.errors import OmniError
 from omni.geometry.labels import dilate
 from omni.io.video.source import open_video
@@ -24,7 +24,7 @@ def source_frames(plate_run):
 @pytest.mark.slow
 def test_inpainting_recovers_the_background(plate_run, source_frames, tmp_path):
     """The square is removed; the ground truth is the panning background."""
-    inpaint_video(plate_run.folder, tmp_path / "o.####.png", plate_run.folder.parent / "masks")
+    inpaint(plate_run.folder, tmp_path / "o.####.png", masks=plate_run.folder.parent / "masks")
     background = [np.dstack([frame, frame, 255 - frame]) for frame in pan(8).astype(np.uint8)]
     before, after = [], []
     for t in (0, 7):
@@ -45,12 +45,12 @@ def test_inpainting_recovers_the_background(plate_run, source_frames, tmp_path):
         for t in range(8)
     ]
     np.save(tmp_path / "masks.npy", np.stack(masks) > 0)
-    inpaint_video(plate_run.folder, tmp_path / "still.png", tmp_path / "masks.npy", plate=1008)
+    inpaint(plate_run.folder, tmp_path / "still.png", masks=tmp_path / "masks.npy", plate=1008)
     assert (np.array(Image.open(tmp_path / "still.png")) == inpainted).all()
 
     # A mask of the first frame only is propagated to the requested frame.
     first = plate_run.folder.parent / "masks" / "shot.1001.png"
-    inpaint_video(plate_run.folder, tmp_path / "propagated.png", first, plate=1008)
+    inpaint(plate_run.folder, tmp_path / "propagated.png", masks=first, plate=1008)
     inside = cv2.erode(mask, np.ones((9, 9))) > 0
     error, original_error = (
         np.abs(image[inside].astype(float) - inpainted[inside]).mean()
@@ -63,12 +63,12 @@ def test_inpainting_recovers_the_background(plate_run, source_frames, tmp_path):
 def test_empty_or_full_masks_are_rejected(plate_run, tmp_path, value, message):
     Image.fromarray(np.full((HEIGHT, WIDTH), value, np.uint8)).save(tmp_path / "shot.1001.png")
     with pytest.raises(OmniError, match=message):
-        inpaint_video(plate_run.folder, tmp_path / "o.mp4", tmp_path / "shot.1001.png")
+        inpaint(plate_run.folder, tmp_path / "o.mp4", masks=tmp_path / "shot.1001.png")
 
 
 def test_a_static_mask_stays_in_place(plate_run, source_frames, tmp_path):
     mask, out = plate_run.folder.parent / "masks" / "shot.1001.png", tmp_path / "still.png"
-    inpaint_video(plate_run.folder, out, mask, plate=1008, static_mask=True)
+    inpaint(plate_run.folder, out, masks=mask, plate=1008, static_mask=True)
     changed = np.argwhere((np.array(Image.open(out)) != source_frames[7]).any(-1))
     np.testing.assert_allclose([changed.min(0), changed.max(0)], [[20, 40], [49, 69]], atol=2)
 
@@ -87,7 +87,7 @@ def test_an_object_that_passes_is_not_copied_into_the_hole(known_to, tmp_path):
     stored, given = (masks, None) if known_to == "run" else (None, masks)
     settings = ["data.resolution=0", "flow.resolution=0", "flow.workers=1", "threads=1"]
     preprocess_video(clip, tmp_path / "run", "draft", settings, masks=stored)
-    inpaint_video(tmp_path / "run", tmp_path / "out" / "#.png", given, label=2)
+    inpaint(tmp_path / "run", tmp_path / "out" / "#.png", masks=given, label=2)
     result = np.array([cv2.imread(str(tmp_path / "out" / f"{t}.png")) for t in range(8)], int)
     is_red = result[..., 2] - result[..., 1] > 60
     assert is_red[labels == 1].mean() > 0.97
@@ -98,7 +98,7 @@ def test_an_object_that_passes_is_not_copied_into_the_hole(known_to, tmp_path):
 def test_input_errors_come_before_notes_on_the_output(source_frames, tmp_path, caplog):
     np.save(tmp_path / "clip.npy", source_frames)
     with pytest.raises(OmniError, match="absent"):
-        inpaint_video(tmp_path / "clip.npy", tmp_path / "o.mp4", tmp_path / "absent.png")
+        inpaint(tmp_path / "clip.npy", tmp_path / "o.mp4", masks=tmp_path / "absent.png")
     assert "chroma" not in caplog.text
 
 
@@ -108,8 +108,11 @@ def test_a_static_mask_that_covers_everything_is_rejected_before_fitting(source_
     masks[0, :48] = masks[1, 48:] = True
     np.save(tmp_path / "masks.npy", masks)
     with pytest.raises(OmniError, match="nearly every"):
-        inpaint_video(
-            tmp_path / "clip.npy", tmp_path / "o.mp4", tmp_path / "masks.npy", static_mask=True
+        inpaint(
+            tmp_path / "clip.npy",
+            tmp_path / "o.mp4",
+            masks=tmp_path / "masks.npy",
+            static_mask=True,
         )
 
 
@@ -118,4 +121,4 @@ def test_a_static_mask_that_covers_everything_is_rejected_before_fitting(source_
 )
 def test_frames_outside_the_video_are_rejected_by_the_call(plate_run, masked, frames, fact):
     with pytest.raises(OmniError, match=fact):
-        inpaint(plate_run, {masked: np.eye(96, 128)}, frames)
+        inpaint_frames(plate_run, {masked: np.eye(96, 128)}, frames=frames)

@@ -12,10 +12,10 @@ import pytest
 import tifffile
 from PIL import Image, ImageCms
 
-from omni.apps.paint.task import paint_video
-from omni.apps.remove.task import inpaint_video
+from omni.apps.paint import paint
+from omni.apps.remove import inpaint
 from omni.apps.shared.output import EditOutput
-from omni.apps.stabilize.task import stabilize_video
+from omni.apps.stabilize import stabilize
 from omni.cli import main
 from omni.errors import OmniError
 from omni.io.video.media import expand_video_glob
@@ -276,7 +276,7 @@ def test_hdr_reference_white_is_one_in_exr(transfer, white):
     assert np.allclose(decode_samples("00.exr", "gbrpf32le", np.float32), 1, atol=0.01)
 
 
-@pytest.mark.parametrize("command", [paint_video, inpaint_video, stabilize_video])
+@pytest.mark.parametrize("command", [paint, inpaint, stabilize])
 def test_invalid_options_are_rejected_before_reading_the_source(command):
     for out, options, message in [
         ("x.mp4", {"codec": "prores"}, "cannot hold prores"),

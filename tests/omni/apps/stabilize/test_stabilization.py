@@ -10,7 +10,7 @@ from footage import SIZE
 from PIL import Image
 
 from omni.apps.shared.camera import scene
-from omni.apps.stabilize import Transforms, estimate_transforms, stabilize, stabilize_video
+from omni.apps.stabilize import Transforms, estimate_transforms, stabilize, stabilize_frames
 from omni.cli.main import main
 from omni.errors import OmniError
 from omni.geometry.coords import length
@@ -23,12 +23,17 @@ from scripts.synthetic.clip import make_clip
 @pytest.mark.parametrize(
     ("call", "fact"),
     [
-        (lambda run: estimate_transforms(run, -1), "frame -1"),
+        (lambda run: estimate_transforms(run, frame=-1), "frame -1"),
         (lambda run: estimate_transforms(run, model="rigid"), "model"),
-        (lambda run: estimate_transforms(run, 0, "affine", [[0, 35, 55]]), "--model affine"),
-        (lambda run: stabilize(run, Transforms.identity(3)), "3 frames"),
+        (
+            lambda run: estimate_transforms(
+                run, frame=0, model="affine", query_points=[[0, 35, 55]]
+            ),
+            "--model affine",
+        ),
+        (lambda run: stabilize_frames(run, Transforms.identity(3)), "3 frames"),
         (lambda run: Transforms.identity(3).smooth(0, SIZE), "0 frames"),
-        (lambda run: stabilize_video(run.folder, "out.csv", frame=1003), "frame 1003"),
+        (lambda run: stabilize(run.folder, "out.csv", frame=3), "1001 to 1008"),
     ],
 )
 def test_invalid_arguments_are_rejected(plate_run, call, fact):
@@ -39,8 +44,8 @@ def test_invalid_arguments_are_rejected(plate_run, call, fact):
 def test_the_scene_is_tracked_once_for_the_transforms_and_the_borders(plate_run, monkeypatch):
     run, chain_grids, calls = load(plate_run.folder), scene._chain_grids, []
     monkeypatch.setattr(scene, "_chain_grids", lambda *args: calls.append(1) or chain_grids(*args))
-    transforms = estimate_transforms(run.without_fit(), 0, "translation")
-    frames, missing = zip(*stabilize(run, transforms), strict=True)
+    transforms = estimate_transforms(run.without_fit(), frame=0, model="translation")
+    frames, missing = zip(*stabilize_frames(run, transforms), strict=True)
     assert len(calls) == 1 and not missing[7][60:].any()
     assert np.abs(frames[7].astype(int) - frames[0])[60:].mean() < 4
 
@@ -54,10 +59,12 @@ def test_every_shot_of_a_run_is_stabilized(tmp_path, caplog):
         frame = 250 * noise[shot][y : y + 64, x : x + 80] + np.roll((80, 120, 170), shot)
         Image.fromarray(frame.clip(0, 255).astype(np.uint8)).save(tmp_path / f"{t}.png")
     run = preprocess_video(tmp_path, tmp_path / "run", "draft")
-    positions = estimate_transforms(run, 11, "similarity").apply(40.0 - shake)
+    positions = estimate_transforms(run, frame=11, model="similarity").apply(40.0 - shake)
     np.testing.assert_allclose(positions, 40 - shake[[0, 11, 14]][shots], atol=0.3)
     queries = np.array([[2, 30, 40], [16, 30, 40]], np.float32)
-    positions = estimate_transforms(run, 2, "translation", queries).apply(40.0 - shake)
+    positions = estimate_transforms(run, frame=2, model="translation", query_points=queries).apply(
+        40.0 - shake
+    )
     np.testing.assert_allclose(positions, 40 - shake[[2, 9, 16]][shots], atol=0.5)
     assert "the shot at frame 9 has no target" in caplog.text
 
@@ -90,12 +97,14 @@ def test_transforms_are_written_for_tables_and_for_nuke(plate_run, tmp_path):
     with pytest.raises(SystemExit):
         main([*command, "--model", "warp"])
     with pytest.raises(OmniError, match="--smooth .*soon"):
-        stabilize_video(plate_run.folder, tmp_path / "x.mp4", smooth="soon")
+        stabilize(plate_run.folder, tmp_path / "x.mp4", smooth="soon")
 
 
 @pytest.mark.slow
 def test_lost_target_is_reported_and_recovered_with_pins(plate_run, tmp_path, caplog):
-    estimate_transforms(plate_run, 0, "similarity", object_queries(plate_run, None, 1))
+    estimate_transforms(
+        plate_run, frame=0, model="similarity", query_points=object_queries(plate_run, None, 1)
+    )
     assert "is lost" not in caplog.text
     make_clip("shake", 8, (96, 128), 9001).save_clip(tmp_path / "clip.npz")
     clip, folder = np.load(tmp_path / "clip.npz"), tmp_path / "run"
@@ -107,7 +116,9 @@ def test_lost_target_is_reported_and_recovered_with_pins(plate_run, tmp_path, ca
 
     def measure_drift():
         caplog.clear()
-        transforms = estimate_transforms(load(folder), 0, "translation", query)
+        transforms = estimate_transforms(
+            load(folder), frame=0, model="translation", query_points=query
+        )
         return length(transforms.apply(truth) - truth[:, :1]).max()
 
     assert measure_drift() > 8 and re.search(

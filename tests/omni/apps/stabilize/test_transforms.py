@@ -25,7 +25,7 @@ def test_smoothing_preserves_steady_motion_despite_dropped_frames(degrees, zoom)
     tilt = np.array([[1.1, 0.1, 0], [0, 1, 0], [2e-4, -1e-4, 1]])
     to_center, back = from_shifts([(-320, -240), (320, 240)]).matrices
     path = from_shifts(np.outer(times, (3, -1))).matrices @ make_roll(times, degrees, zoom)
-    smooth = from_matrices(path @ back @ tilt @ to_center).smooth(24, (480, 640), times)
+    smooth = from_matrices(path @ back @ tilt @ to_center).smooth(24, (480, 640), times=times)
     assert np.abs(smooth.output_matrices - np.eye(3)).max() < 1e-6
 
 

@@ -53,12 +53,12 @@ def test_models_that_would_give_wrong_tracks_are_refused():
     with pytest.raises(OmniError, match="cotracker3_offline"):
         CoTrackerAdapter(Online())
     with pytest.raises(OmniError, match="square"):
-        TapirAdapter(tapir, (256, 512))
+        TapirAdapter(tapir, size=(256, 512))
 
 
 def test_other_weights_have_another_cache_key():
     model = torch.nn.Linear(2, 2)
     key = TapirAdapter(model).cache_key
-    assert TapirAdapter(model).cache_key == key != TapirAdapter(model, (512, 512)).cache_key
+    assert TapirAdapter(model).cache_key == key != TapirAdapter(model, size=(512, 512)).cache_key
     model.bias.data += 1
     assert TapirAdapter(model).cache_key != key

@@ -132,7 +132,7 @@ def test_either_conditioner_works_with_the_other_volume(fit, settings):
 def test_the_volume_renders_the_frames_with_the_flag_in_front(trained):
     field = MotionField.single(trained.store, trained.field)
     with torch.no_grad():
-        color, depth = (image.numpy() for image in field.render(5, SIZE))
+        color, depth = (image.numpy() for image in field.render(5, size=SIZE))
     flag, background = field.list_bands(5)
     assert np.abs(255 * color - trained.store.frames[5]).mean() < 10
     assert ((depth < flag.far + 0.5) == is_on_flag(PIXELS, 5)).mean() > 0.92

@@ -29,7 +29,7 @@ SIZE = (48, 64)
 @pytest.fixture
 def run(small_store, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    return omni.load(shutil.copytree(small_store.run, "run"), "cpu")
+    return omni.load(shutil.copytree(small_store.run, "run"), device="cpu")
 
 
 def test_file_holds_the_tracks_of_python_and_every_command_reads_it(run, scene, caplog):
@@ -37,7 +37,7 @@ def test_file_holds_the_tracks_of_python_and_every_command_reads_it(run, scene, 
         assert run_cli("export", "run", "-o", "d.npz", "--dense", "--grid", 4, "--every", 3) == 0
     assert "384 tracks" in caplog.text
     tracks = omni.Tracks.load("d.npz")
-    np.testing.assert_allclose(tracks.tracks, run.dense([0, 3], 4).tracks, atol=1e-3)
+    np.testing.assert_allclose(tracks.tracks, run.dense([0, 3], stride=4).tracks, atol=1e-3)
     images = tracks.to_images(3)
     assert images["mask"].shape == (12, 16) and images["mask"].all()
     truth = 2 * scene.track(pixel_centers(SIZE, 4) / 2, 3, 1)
@@ -53,7 +53,7 @@ def test_file_holds_the_tracks_of_python_and_every_command_reads_it(run, scene, 
 def test_omni_reads_back_its_dense_export(run, entry):
     path = f"dense{(entry.suffixes or ['.npz'])[0]}"
     omni.export(run, path, dense=True, grid=16, every=3, format=entry.name)
-    expected = run.dense([0, 3], 16)
+    expected = run.dense([0, 3], stride=16)
     for read in [load_truth, omni.Tracks.load][: 1 + (entry.read_as == "tracks")]:
         result = read(path)
         assert result.size == SIZE
@@ -152,7 +152,7 @@ def test_interrupted_export_reuses_only_valid_blocks(run, tmp_path, monkeypatch,
     frame = int(change == "frame")
     omni.export(run, "d.npz", frame=frame, dense=True, grid=16)
     assert len(calls) - 3 == {"nothing": 1, "damage": 2}.get(change, 3)
-    written, expected = omni.Tracks.load("d.npz"), run.dense(frame, 16)
+    written, expected = omni.Tracks.load("d.npz"), run.dense(frame, stride=16)
     np.testing.assert_allclose(written.tracks, expected.tracks, atol=1e-3)
     np.testing.assert_array_equal(written.visible, expected.visible)
     assert sorted(path.name for path in tmp_path.iterdir()) == ["d.npz", "run"]
@@ -161,7 +161,7 @@ def test_interrupted_export_reuses_only_valid_blocks(run, tmp_path, monkeypatch,
 @pytest.mark.parametrize("shift", [None, 7])
 def test_resumed_export_applies_only_its_own_transform(run, tmp_path, monkeypatch, shift):
     monkeypatch.setattr("omni.pipeline.outputs.dense.POSITIONS_PER_BATCH", 6 * 5)
-    expected = run.dense(0, 16)
+    expected = run.dense(0, stride=16)
 
     def make_shift(offset):
         return lambda tracks: replace(tracks, tracks=tracks.tracks + offset)

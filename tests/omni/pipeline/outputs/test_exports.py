@@ -14,13 +14,12 @@ from footage import SIZE
 from PIL import Image
 
 import omni
-from omni.apps.stabilize import stabilize_preview
+from omni import export, export_maps
+from omni.cli.view import visualize
 from omni.errors import OmniError
 from omni.io.tracks.api import Tracks
 from omni.io.tracks.queries import read_queries
 from omni.pipeline.outputs.covering import cover_video
-from omni.pipeline.outputs.exports import export, export_maps
-from omni.pipeline.outputs.previews import draw
 from omni.pipeline.queries import parse_points
 
 
@@ -48,7 +47,7 @@ def mean_difference(first, second, where):
 @pytest.mark.parametrize("kind", ["stmap", "stmap_back"])
 @pytest.mark.slow
 def test_stmap_warps_between_a_frame_and_the_reference(plate_run, tmp_path, kind):
-    written = export_maps(plate_run.folder, tmp_path / "st.####.exr", kind, 2, grid=2)
+    written = export_maps(plate_run.folder, tmp_path / "st.####.exr", kind, reference=1003, grid=2)
     assert [path.name for path in written] == [f"st.{1001 + t}.exr" for t in range(8)]
     frames = read_source_frames(plate_run)
     for t in (0, 7):
@@ -82,21 +81,21 @@ def test_sigma_and_visibility_maps_have_one_channel(plate_run, tmp_path):
         (values,) = read_exr(written[4]).values()
         assert values.shape == SIZE and values.min() >= 0
     with pytest.raises(OmniError, match="1003.* 0 to 7"):
-        export_maps(plate_run.folder, tmp_path / "s.#.exr", "sigma", reference=1003)
+        export_maps(plate_run.folder, tmp_path / "s.#.exr", "sigma", reference=3)
     with pytest.raises(OmniError, match="not an EXR sequence pattern"):
         export_maps(plate_run.folder, tmp_path / "one.exr", "sigma")
 
 
 def test_queries_from_text_table_mask_and_cover(plate_run, tmp_path):
     (tmp_path / "q.csv").write_text("name,t,y,x\nnose,0,30,40\n'tail',3,50,60.5\n")
-    export(plate_run.folder, tmp_path / "a.csv", tmp_path / "q.csv")
+    export(plate_run.folder, tmp_path / "a.csv", queries=tmp_path / "q.csv")
     text = (tmp_path / "a.csv").read_text()
     assert ",nose," in text and ",1008," in text
     from_table, _ = read_queries(tmp_path / "q.csv")
     np.testing.assert_array_equal(parse_points(["0,30,40", "3,50,60.5"]), from_table)
     with pytest.raises(OmniError, match="invalid points"):
         parse_points(["0,30"])
-    export(plate_run.folder, tmp_path / "object.npz", label=1, grid=6, frame=2)
+    export(plate_run.folder, tmp_path / "object.npz", label=1, grid=6, frame=1003)
     on_object = Tracks.load(tmp_path / "object.npz")
     motion = on_object.tracks[:, 7] - on_object.tracks[:, 0]
     assert len(on_object.tracks) == 25 and np.abs(np.median(motion, 0) - [21, 7]).max() < 1
@@ -134,17 +133,19 @@ def test_invalid_options_fail_before_the_camera_motion_is_estimated(plate_run, m
     assert run_cli("export", plate_run.folder, "-o", "t.npz", "--stabilize", "--exact") == 2
 
 
-def test_frames_are_indices_in_python_and_source_numbers_in_commands(plate_run, tmp_path, capsys):
+def test_frames_are_source_numbers_and_only_the_command_line_prints(plate_run, tmp_path, capsys):
     path = tmp_path / "t.npz"
-    assert export(plate_run, path, frame=3, grid=40) is plate_run
+    assert export(plate_run, path, frame=1004, grid=40) == [path]
+    assert not capsys.readouterr().out
     expected = path.read_bytes()
     assert (Tracks.load(path).query_points[:, 0] == 3).all()
     assert run_cli("export", plate_run.folder, "-o", path, "--frame", 1004, "--grid", 40) == 0
     assert path.read_bytes() == expected
+    assert capsys.readouterr().out == f"{path}\n"
     assert run_cli("export", plate_run.folder, "-o", path, "--frame", 3) == 2
     assert "1001 to 1008" in capsys.readouterr().err
-    with pytest.raises(OmniError, match="0 to 7"):
-        export(plate_run, path, frame=1004)
+    with pytest.raises(OmniError, match="1001 to 1008"):
+        export(plate_run, path, frame=3)
 
 
 def test_times_beyond_the_video_are_refused(plate_run, tmp_path):
@@ -157,8 +158,8 @@ def test_times_beyond_the_video_are_refused(plate_run, tmp_path):
     "name, options",
     [
         ("o.mp4", {"color": "speed", "compare": "tracks"}),
-        ("o.gif", {"transform": stabilize_preview}),
-        ("o.webp", {"color": "sigma", "numbered": True}),
+        ("o.gif", {"stabilize": True}),
+        ("o.webp", {"color": "sigma", "numbers": True}),
         ("o.####.png", {"video": "plate", "trail": 0}),
     ],
 )
@@ -168,7 +169,7 @@ def test_previews_are_written_in_each_format(plate_run, tmp_path, name, options)
         options = options | {"compare": plate_run.folder / "tracks.npz"}
     if "video" in options:
         options = options | {"video": plate_run.folder.parent / "plate"}
-    draw(plate_run.folder, tmp_path / name, **options)
+    visualize(plate_run.folder, tmp_path / name, **options)
     paths = sorted(tmp_path.iterdir())
     assert len(paths) == (8 if "#" in name else 1)
     if name.endswith("png"):
@@ -225,8 +226,8 @@ def test_unknown_extension_and_unwritable_path_give_one_line(plate_run, tmp_path
     [
         ("a.npz", {"dense": True, "queries": np.zeros((1, 3))}, "queries"),
         ("a.npz", {"queries": np.zeros((1, 3)), "label": 1, "every": 2}, "every, --label"),
-        ("a.csv", {"dense": True, "covering": True, "max_sigma": 0.0}, "cover"),
-        ("a.npz", {"covering": True, "times": np.array([0, 1])}, "times"),
+        ("a.csv", {"dense": True, "cover": True, "max_sigma": 0.0}, "cover"),
+        ("a.npz", {"cover": True, "times": np.array([0, 1])}, "times"),
     ],
 )
 def test_arguments_without_effect_are_refused_before_any_work(tmp_path, name, arguments, named):
@@ -238,7 +239,7 @@ def test_arguments_without_effect_are_refused_before_any_work(tmp_path, name, ar
 def test_invalid_output_is_reported_before_any_work(tmp_path):
     for message, write in {
         "NAME.####.exr": lambda: export_maps(tmp_path, tmp_path / "m.png", "visibility"),
-        "unsupported preview output": lambda: draw(tmp_path, tmp_path / "o.foo"),
+        "unsupported preview output": lambda: visualize(tmp_path, tmp_path / "o.foo"),
         "stride is 0": lambda: export(tmp_path, tmp_path / "a.npz", grid=0),
     }.items():
         with pytest.raises(OmniError, match=message):
@@ -252,7 +253,7 @@ def test_drawing_on_another_video_is_rejected(plate_run, tmp_path):
     for index in range(3):
         Image.new("RGB", SIZE[::-1]).save(other / f"{index}.png")
     with pytest.raises(OmniError, match="is not the video of"):
-        draw(plate_run.folder, tmp_path / "o.mp4", video=other)
+        visualize(plate_run.folder, tmp_path / "o.mp4", video=other)
 
 
 def test_query_tables_from_common_programs_are_read(tmp_path):

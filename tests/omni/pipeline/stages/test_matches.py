@@ -182,7 +182,7 @@ def test_tracks_that_are_visible_in_one_frame_only_are_refused(run, save):
 def test_inverted_flags_are_named(run, save):
     with pytest.raises(OmniError, match="inverted"):
         import_into(run, save(TRACKS, ~VISIBLE))
-    tracks = omni.Tracks.load(save(), SIZE)
+    tracks = omni.Tracks.load(save(), size=SIZE)
     with pytest.raises(OmniError, match="inverted"):
         import_into(run, replace(tracks, visible=~tracks.visible))
 
@@ -204,7 +204,7 @@ def test_random_tracks_are_refused(run, save, walk):
 
 
 def test_a_tracks_object_is_imported_at_its_own_size(run, save):
-    tracks = omni.Tracks.load(save(), SIZE)
+    tracks = omni.Tracks.load(save(), size=SIZE)
     import_into(run, replace(tracks, tracks=3 * tracks.tracks, size=(288, 384)))
     np.testing.assert_allclose(run.matches.tracks, TRACKS, atol=1e-3)
 

@@ -11,11 +11,11 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 import omni
-from omni.apps.paint import paint
+from omni import export
+from omni.apps.paint import paint_frames
 from omni.errors import OmniError
 from omni.geometry.coords import length, pixel_centers
 from omni.io.tracks.api import Tracks
-from omni.pipeline.outputs.exports import export
 from omni.storage.lock import lock_run
 from omni.tracking.edits.corrections import Edit
 from omni.tracking.edits.log import EditLog, parse_edit
@@ -27,7 +27,7 @@ ON_SQUARE, NEIGHBOR, ON_BACKGROUND = (0.0, 35.0, 55.0), (0.0, 36.0, 56.0), (0.0,
 def run_copy(plate_run, tmp_path):
     """Copy the shared run and its video, so that a test can modify them."""
     shutil.copytree(plate_run.folder.parent / "plate", tmp_path / "plate")
-    return omni.load(shutil.copytree(plate_run.folder, tmp_path / "run"), "cpu")
+    return omni.load(shutil.copytree(plate_run.folder, tmp_path / "run"), device="cpu")
 
 
 def track_points(run, *queries):
@@ -75,11 +75,13 @@ def test_tracks_are_rejected_hidden_shown_and_split(run_copy, tmp_path):
 
     x, y = position_at(first, 0, 5).tolist()
     run_copy.edits.add(Edit("split", ON_SQUARE, 5, x=x, y=y))
-    export(run_copy, tmp_path / "split.npz", np.array([ON_SQUARE, ON_BACKGROUND], np.float32))
+    export(
+        run_copy, tmp_path / "split.npz", queries=np.array([ON_SQUARE, ON_BACKGROUND], np.float32)
+    )
     split = Tracks.load(tmp_path / "split.npz")
     assert split.visible.sum(1).tolist() == [5, 8, 3], "the new track starts at the split"
     np.testing.assert_allclose(split.query_points[2], [5, y, x], rtol=1e-5)
-    export(run_copy, tmp_path / "other.npz", np.array([ON_BACKGROUND], np.float32))
+    export(run_copy, tmp_path / "other.npz", queries=np.array([ON_BACKGROUND], np.float32))
     assert len(Tracks.load(tmp_path / "other.npz").tracks) == 1, "another track was split"
     assert length(position_at(split, 2, 7) - position_at(first, 0, 7)) < 0.5
     run_copy.edits.add(Edit("pin", (5.0, y, x), 7, x=x + 4, y=y + 3))
@@ -89,7 +91,9 @@ def test_tracks_are_rejected_hidden_shown_and_split(run_copy, tmp_path):
 
     run_copy.edits.add(Edit("reject", ON_SQUARE))
     assert not track_points(run_copy, ON_SQUARE).visible.any()
-    export(run_copy, tmp_path / "sparse.npz", np.array([ON_SQUARE, ON_BACKGROUND], np.float32))
+    export(
+        run_copy, tmp_path / "sparse.npz", queries=np.array([ON_SQUARE, ON_BACKGROUND], np.float32)
+    )
     kept = Tracks.load(tmp_path / "sparse.npz").query_points[:, 0].tolist()
     assert kept == [0, 5], "the rejected track is omitted, but its split-off part remains"
 
@@ -99,11 +103,11 @@ def test_corrections_apply_to_all_outputs_and_undo_restores_them(run_copy, tmp_p
     points = np.array([ON_SQUARE, NEIGHBOR, ON_BACKGROUND], np.float32)
 
     def compute_outputs():
-        export(run_copy.folder, tmp_path / "sparse.npz", points)
+        export(run_copy.folder, tmp_path / "sparse.npz", queries=points)
         export(run_copy.folder, tmp_path / "dense.npz", dense=True, grid=2)
         painted = np.zeros((96, 128, 4), np.uint8)
         painted[30:40, 50:60] = 255, 0, 0, 255
-        layers = np.stack(list(paint(run_copy, {0: painted}, layer=True)))
+        layers = np.stack(list(paint_frames(run_copy, {0: painted}, layer=True)))
         files = [(tmp_path / f"{name}.npz").read_bytes() for name in ("sparse", "dense")]
         return files, layers, run_copy.at(6.5, points).tracks
 
@@ -122,7 +126,7 @@ def test_corrections_apply_to_all_outputs_and_undo_restores_them(run_copy, tmp_p
     at_origin, at_pin = length(pixels - position) < 4, length(pixels - [x, y]) < 1.5
     assert alpha[at_origin].mean() > 0.9 and not alpha[at_pin].any()
     assert pinned_alpha[at_origin].mean() < 0.5 < pinned_alpha[at_pin].max(), "the paint moves too"
-    export(run_copy.folder, tmp_path / "sparse.npz", points, edits=False)
+    export(run_copy.folder, tmp_path / "sparse.npz", queries=points, edits=False)
     assert (tmp_path / "sparse.npz").read_bytes() == files[0]
 
     run_copy.edits.undo()
@@ -158,7 +162,7 @@ def test_names_stay_with_their_tracks(run_copy, tmp_path):
     table = tmp_path / "q.csv"
     table.write_text("t,y,x,name\n0,35,55,nose\n0,80,100,tail\n0,35,90,paw\n")
     run_copy.edits.add(Edit("reject", ON_SQUARE), Edit("split", ON_BACKGROUND, 5, x=95, y=80))
-    export(run_copy.folder, tmp_path / "t.csv", table)
+    export(run_copy.folder, tmp_path / "t.csv", queries=table)
     rows = [line.split(",") for line in (tmp_path / "t.csv").read_text().splitlines()]
     header = next(row for row in rows if "track" in row)
     column, track = header.index("name"), header.index("track")

@@ -18,7 +18,7 @@ ON_SQUARE = (0.0, 35.0, 55.0)
 def run(plate_run, tmp_path):
     """Copy the shared run and its video, so that tests can edit it."""
     shutil.copytree(plate_run.folder.parent / "plate", tmp_path / "plate")
-    return omni.load(shutil.copytree(plate_run.folder, tmp_path / "run"), "cpu")
+    return omni.load(shutil.copytree(plate_run.folder, tmp_path / "run"), device="cpu")
 
 
 def test_explanation_reports_source_and_invisibility(run):

@@ -131,7 +131,8 @@ def test_a_click_does_not_wait_for_the_video(run, monkeypatch):
 def test_the_background_is_stabilized_by_refined_tracks(run):
     fine, coarse = (
         np.abs(
-            estimate_transforms(view, 0, "translation").matrices[:, :2, 2] @ (1, 1j) + TIMES * PAN
+            estimate_transforms(view, frame=0, model="translation").matrices[:, :2, 2] @ (1, 1j)
+            + TIMES * PAN
         ).max()
         for view in (run, run.unrefined())
     )
@@ -147,9 +148,11 @@ def test_the_lucas_kanade_baseline_follows_points_in_both_directions(run):
 @pytest.mark.parametrize("fitted", [True, False])
 def test_refinement_on_cuda_equals_that_on_the_cpu(run, fitted, monkeypatch, request):
     def track(device):
-        opened = omni.load(run, device) if fitted else omni.load(run, device).without_fit()
+        opened = (
+            omni.load(run, device=device) if fitted else omni.load(run, device=device).without_fit()
+        )
         assert opened.device.type == device
-        return opened.tracks(make_queries(0.5), [1.5, 4]), opened.dense(0, 2)
+        return opened.tracks(make_queries(0.5), [1.5, 4]), opened.dense(0, stride=2)
 
     monkeypatch.setattr("omni.tracking.refinement.refiner.KEY_FRAME_INTERVAL", 2)
     monkeypatch.syspath_prepend(request.config.rootpath / "tests" / "simulated")

@@ -12,7 +12,7 @@ import pytest
 from simulated.devices import simulated
 
 import omni
-from omni.apps.remove import inpaint
+from omni.apps.remove import inpaint_frames
 from omni.apps.shared.inpainting.blur import match_blur
 from omni.apps.shared.inpainting.inpainter import Inpainter, find_extra_sources
 from omni.apps.shared.inpainting.seam import blend_seam
@@ -62,7 +62,7 @@ def test_a_moving_object_behind_the_mask_is_completed(plate_run, truth, dtype, s
 @pytest.mark.parametrize("box", [np.s_[40:64, 66:92], np.s_[20:57, 46:86]], ids=["part", "whole"])
 def test_a_known_object_behind_the_mask_is_completed(plate_run, truth, box):
     mask = make_masks([3], box)[3]
-    (result,) = inpaint(plate_run, {3: mask}, [3])
+    (result,) = inpaint_frames(plate_run, {3: mask}, frames=[3])
     square = mask & (plate_run.store.labels[3] > 0)
     assert measure_error(result.image, truth[3], square) < 4
 
@@ -81,7 +81,7 @@ def test_a_highlight_does_not_flatten_the_fill_of_linear_footage(fill, side):
 def test_a_full_temporary_folder_is_reported(plate_run, monkeypatch):
     monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(free=1000))
     with pytest.raises(omni.OmniError, match="TMPDIR"):
-        next(inpaint(plate_run, {0: np.eye(96, 128)}))
+        next(inpaint_frames(plate_run, {0: np.eye(96, 128)}))
 
 
 def test_flow_replaces_a_missing_fit(plate_run, truth):
@@ -95,14 +95,14 @@ def test_frames_that_the_field_explains_badly_are_reported(plate_run, caplog):
     run, mask = omni.load(plate_run.folder), make_masks([3], np.s_[68:84, 20:40])[3]
     (planes,) = (module for module in run.field.modules() if isinstance(module, PlaneCoupling))
     planes.motion[3, :, 2] += 8  # the horizontal shift of every band
-    list(inpaint(run, {3: mask}))
+    list(inpaint_frames(run, {3: mask}))
     assert "optical flow" in caplog.messages[-1] and ": 1004 (" in caplog.messages[-1]
 
 
 def test_frames_that_are_mostly_synthesized_are_reported(plate_run, caplog):
     masks = make_masks(range(8), np.s_[66:, :70])
     masks[0, :20, 40:70] = True  # other frames reveal this part
-    list(inpaint(plate_run, dict(enumerate(masks)), [0, 3]))
+    list(inpaint_frames(plate_run, dict(enumerate(masks)), frames=[0, 3]))
     assert re.search(r"synthesized.*1001, 1004 \(worst\D*1004", caplog.text)
 
 
@@ -172,7 +172,9 @@ def test_sources_beyond_the_window_are_found(plate_run, truth, tmp_path):
 def test_removal_runs_on_a_simulated_cuda_device(plate_run, truth):
     mask = make_masks([3], np.s_[40:64, 66:92])[3]
     with simulated():
-        (result,) = inpaint(omni.load(plate_run.folder, "cuda:1"), {3: mask}, [3])
+        (result,) = inpaint_frames(
+            omni.load(plate_run.folder, device="cuda:1"), {3: mask}, frames=[3]
+        )
     assert measure_error(result.image, truth[3], mask) < 4
 
 

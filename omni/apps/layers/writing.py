@@ -1,4 +1,4 @@
-"""The `omni layers` task: write each object and the clean background as RGBA layers."""
+"""Write each object and the clean background as RGBA layers."""
 
 import json
 import logging
@@ -10,7 +10,7 @@ from itertools import combinations
 from os import SEEK_END
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import IO, Any, Literal
+from typing import IO, Any
 
 import numpy as np
 
@@ -24,22 +24,19 @@ from omni.apps.layers.object_surfaces import (
 )
 from omni.apps.shared.inpainting.inpainter import InpaintedFrame
 from omni.apps.shared.inpainting.removal import Removal
-from omni.apps.shared.masks.annotations import select_objects
 from omni.apps.shared.masks.shadows import label_shadows
 from omni.apps.shared.output import EditOutput
 from omni.errors import OmniError
-from omni.geometry.labels import find_bounding_box
+from omni.geometry.labels import PackedLabels, find_bounding_box
 from omni.io.images.levels import saturate_cast, white_level
 from omni.io.images.numbering import format_frame_path
 from omni.io.images.writing import write_image
 from omni.io.video.source import VideoSource
-from omni.pipeline import Run, locate_run, protect_inputs, unpack_run
-from omni.preprocess import Objects
-from omni.runtime.arguments import validate_arguments
+from omni.pipeline import Run, protect_inputs
 from omni.runtime.files import make_folder, make_write_error, report_read_errors, write_atomic
 from omni.runtime.progress import progress_bar, with_progress
 
-__all__ = ["MANIFEST_NAME", "export_layers"]
+__all__ = ["MANIFEST_NAME", "check_folder", "plan_background", "write_layers"]
 
 MANIFEST_NAME = "layers.json"
 CANONICAL_FOLDER = "canonical"
@@ -50,75 +47,45 @@ _LAYER_FILE = re.compile(r"(?:background|object_(?P<label>\d+))\.(?:mov|[-\d]+\.
 log = logging.getLogger(__name__)
 
 
-@validate_arguments
-def export_layers(
-    run: Run | Path | str,
-    out: Path | str,
-    masks: Path | str | None = None,
-    objects: Objects = (),
-    label: int | None = None,
-    with_shadow: bool = False,
-    format: Literal["auto", "png", "exr", "prores"] = "auto",
-    static_mask: bool | None = None,
-    video: Path | str | None = None,
-    device: str | None = None,
-) -> dict[str, Any]:
-    """Split a video into RGBA objects and a clean background, whose composite reproduces it.
-
-    Args:
-        run: Open run, run folder, or a video whose run is opened or created.
-        out: Output folder. It receives the layers, their canonical images and `layers.json`.
-        masks: A single mask, which is propagated to all frames, or a folder or video of masks. Each
-            label becomes a layer. Defaults to the masks drawn in the viewer, or else to the run's
-            objects.
-        objects: One point (t, y, x) or box (t, y0, x0, y1, x1) per object, instead of `masks`.
-        label: Export only this object, and leave the others in the background.
-        with_shadow: Move each object's shadow from the background to the object's layer.
-        format: PNG or EXR sequences, or ProRes 4444. `auto` is EXR for floating-point sources and
-            PNG otherwise.
-        static_mask: True keeps the masks in place and False tracks them. By default, a single mask
-            over a fixed logo is detected and kept static.
-        video: Path of the source video, if it has moved since the run was created.
-        device: `auto`, `cpu`, `cuda`, `cuda:N` or `mps`. Defaults to the run's setting.
-
-    Returns:
-        The contents of `layers.json`, whose entry `layers` lists the layers from back to front.
-        A layer's `in_front_of` lists the objects that occlusions show to be behind it; the order
-        of other objects is a guess, about which a warning is logged.
-        `unseen_fraction` is the fraction of the masked pixels that no frame reveals.
+def plan_background(
+    out: Path, source: VideoSource, format: str, labels: Collection[int] | None
+) -> EditOutput:
+    """Return the output of the background, given the `labels` of the objects if they are known.
 
     Raises:
-        OmniError: There are no objects, the masks are empty or nearly full, the label is unknown,
-            the output would overwrite an input, layers of another export would remain in the
-            folder, or a file cannot be read or written.
+        OmniError: The format cannot be written, or layers of another export would remain in `out`.
     """
-    out = Path(out)
-    run, video, device = unpack_run(run, video, device)
-    _check_folder(out, run, masks, video)
-    folder, source = locate_run(run, video)
+    _reject_stale_layers(out, source, format, labels)
+    return EditOutput(out / _make_path(BACKGROUND, format), source, "holes", _CODECS[format])
+
+
+def write_layers(
+    run: Run,
+    out: Path,
+    background: EditOutput,
+    labels: PackedLabels,
+    others: PackedLabels | None,
+    *,
+    format: str,
+    with_shadow: bool,
+) -> dict[str, Any]:
+    """Write the layers of the result of `select_objects`, and return the manifest."""
+    source = run.video
     dtype = next(source.native_frames()).dtype
-    if format == "auto":
-        format = "exr" if dtype.kind == "f" else "png"
-    known_labels = [label] if label is not None else range(1, len(objects) + 1) or None
-    _reject_stale_layers(out, source, format, known_labels)
-    background = EditOutput(out / _make_path(BACKGROUND, format), source, "holes", _CODECS[format])
-    opened, labels, others = select_objects(
-        run, folder, source, masks, objects, label, static_mask, device, default_to_all=True
-    )
     if num_unmasked := len(source) - len(labels):
         log.warning("%d of %d frames have no mask and hold no objects", num_unmasked, len(source))
-    motion = opened.predictor.field
-    surfaces = [] if motion is None else find_object_surfaces(motion, opened.store.region, labels)
+    motion = run.predictor.field
+    surfaces = [] if motion is None else find_object_surfaces(motion, run.store.region, labels)
     if not surfaces:
         log.warning(
-            "%s has no fitted field, so there are no canonical images: run `omni fit`", folder
+            "%s has no fitted field, so there are no canonical images: run `omni fit`", run.folder
         )
     behind = _order_objects(labels, surfaces)
     order = list(behind)
-    stills = [_describe_canonical(opened, surface, format) for surface in surfaces]
+    stills = [_describe_canonical(run, surface, format) for surface in surfaces]
     _reject_stale_layers(out, source, format, order, [out / still["path"] for still in stills])
-    owners = label_shadows(opened, labels) if with_shadow else labels
-    removal = Removal(opened, owners, others)
+    owners = label_shadows(run, labels) if with_shadow else labels
+    removal = Removal(run, owners, others)
     entries: dict[int, dict[str, Any]] = {
         k: {"name": _name_layer(k), "label": k, "path": _make_path(k, format), "canonical": []}
         for k in (BACKGROUND, *order)
@@ -144,7 +111,7 @@ def export_layers(
                     images = map(partial(spool.read, k), range(len(source)))
                     output.write(with_progress(images, bar.update))
                 for surface, still in with_progress(zip(surfaces, stills, strict=True), bar.update):
-                    _write_canonical(out / still["path"], opened, surface, labels, spool, dtype)
+                    _write_canonical(out / still["path"], run, surface, labels, spool, dtype)
                     entries[surface.label]["canonical"].append(still)
     except OSError as error:
         raise make_write_error(out, error) from None
@@ -256,7 +223,7 @@ def _describe_canonical(run: Run, surface: ObjectSurface, format: str) -> dict[s
     return {"path": path, "first_frame": first, "last_frame": last}
 
 
-def _check_folder(out: Path, run: Path | str, *inputs: object) -> None:
+def check_folder(out: Path, run: Path | str, *inputs: object) -> None:
     """Protect the inputs from every layer that may be written, before the labels are known."""
     folders = [CANONICAL_FOLDER, _name_layer(BACKGROUND)]
     folders += [path.name for path in out.glob("object_*") if path.is_dir()]

@@ -1,0 +1,66 @@
+"""The options of the two modes of `omni measure`."""
+
+from dataclasses import dataclass
+from typing import Annotated, Literal
+
+from tyro.conf import arg
+
+from omni.options import Names, Rate, Region
+
+__all__ = ["KinematicsOptions", "StrainOptions"]
+
+
+@dataclass(frozen=True)
+class KinematicsOptions:
+    """What is measured on points, and in which coordinates.
+
+    Attributes:
+        names: Point names, one per point, for use in --distance, --angle and --frequency.
+        distance: Measure the distance between two named points, such as hip,knee.
+        angle: Measure the angle at the middle of three named points, such as hip,knee,ankle.
+        frequency: Measure the oscillation frequency of these named points.
+        scale: Calibrate with a known distance between two points: 0,100,50:0,100,450=42mm.
+        plane: Correct for perspective with a rectangle of known size. Give its four corners in
+            order, starting at the top left, and a size such as 210x297mm.
+        axis: Define the coordinate system by its origin and a point on the positive x axis
+            (default: x points right and y points up from the bottom-left corner of the frame, or of
+            the --plane rectangle).
+        still: Motion to subtract before measuring. Use `--still camera` to measure relative to the
+            background when the camera moves, or give an object's masks, a point on it or a box
+            T,Y0,X0,Y1,X1 to measure relative to that object (default: subtract nothing).
+        fps: Capture frame rate, if it differs from the playback rate, as in slow motion.
+        cutoff: Cutoff of the low-pass filter in Hz; 0 disables it (default: estimated from the
+            tracking noise).
+    """
+
+    names: Names = ()
+    distance: Annotated[tuple[str, ...], arg(metavar="NAME,NAME ...")] = ()
+    angle: Annotated[tuple[str, ...], arg(metavar="NAME,NAME,NAME ...")] = ()
+    frequency: Names = ()
+    scale: Annotated[str, arg(metavar="POINT:POINT=LENGTH")] = ""
+    plane: Annotated[str, arg(metavar="POINT:POINT:POINT:POINT=SIZE")] = ""
+    axis: Annotated[str, arg(metavar="POINT:POINT")] = ""
+    still: Annotated[str, arg(metavar="camera|PATH|T,Y,X")] = ""
+    fps: Rate = None
+    cutoff: Rate = None
+
+
+@dataclass(frozen=True)
+class StrainOptions:
+    """Where and how strain is measured.
+
+    Attributes:
+        region: With --strain, the rectangle to measure, in pixels (default: the whole frame).
+        reference: With --strain, the frame number of the undeformed state (default: the first).
+        step: With --strain, the spacing of the measured points in pixels (default: 8).
+        window: With --strain, the side length in pixels of the square around each point over which
+            strain is computed. Larger windows reduce noise but blur detail (default: 40).
+        tensor: With --strain, the strain measure: Green-Lagrange or the small-strain approximation
+            (default: green-lagrange).
+    """
+
+    region: Region = ""
+    reference: int | None = None
+    step: int | None = None
+    window: int | None = None
+    tensor: Literal["green-lagrange", "small"] | None = None

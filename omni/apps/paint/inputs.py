@@ -1,0 +1,58 @@
+"""Read the images of `omni paint`, and check that they cover every shot."""
+
+from collections.abc import Collection
+from pathlib import Path
+
+import cv2
+import numpy as np
+
+from omni.apps.paint.key_frames import read_key_frame
+from omni.apps.shared.masks.annotations import list_viewer_images
+from omni.errors import OmniError
+from omni.io.images.reading import list_images, read_layer
+from omni.io.masks import match_files_to_frames
+from omni.io.video.source import VideoSource
+from omni.pipeline import is_preprocessed
+from omni.storage.store import Store, assign_shots
+
+__all__ = ["check_shots", "read_key_frames"]
+
+
+def read_key_frames(
+    path: Path | None, frame: int | None, folder: Path, source: VideoSource
+) -> dict[int, np.ndarray]:
+    """Read the images of `--image`, or else the paint drawn in the viewer, by frame index."""
+    if path is None:
+        return {t: read_layer(file) for t, file in list_viewer_images(folder, "paint").items()}
+    files = list_images(path) if path.is_dir() else [path]
+    if not all(file.is_file() for file in files):
+        raise OmniError(f"--image {path} does not exist: pass an image file or a folder of images")
+    if frame is not None and len(files) > 1:
+        raise OmniError(
+            f"--frame applies to a single image, but {path} contains {len(files)}: omit "
+            "--frame and put the frame numbers in the file names"
+        )
+    frames = (
+        match_files_to_frames(files, source) if frame is None else [source.timeline.index(frame)]
+    )
+    return {t: read_key_frame(file, source) for t, file in zip(frames, files, strict=True)}
+
+
+def check_shots(painted: Collection[int], folder: Path, source: VideoSource) -> None:
+    """Raise `OmniError` if a shot contains none of the `painted` frame indices."""
+    if is_preprocessed(folder, source):
+        shots = Store.open(folder).shots
+    else:
+        from omni.preprocess import assign_shot_ids, find_cuts
+
+        thumbnails = np.stack([cv2.resize(frame, (96, 64)) for frame in source])
+        cuts = find_cuts(thumbnails)
+        shots = assign_shots(cuts, assign_shot_ids(thumbnails, cuts), len(source))
+    unpainted = np.flatnonzero(~np.isin(shots, shots[list(painted)]))
+    if len(unpainted):
+        number = source.timeline.numbers[unpainted[0]]
+        raise OmniError(
+            f"the shot starting at frame {number:g} has no painted image, and paint cannot "
+            "cross a cut: add an image for that shot (an unedited frame leaves it "
+            "unchanged)"
+        )

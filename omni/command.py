@@ -1,0 +1,99 @@
+"""Let one function serve both as a command and in the Python API.
+
+Like the modules that define commands, this one imports no numerical library until a call.
+"""
+
+import functools
+import inspect
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import fields, is_dataclass
+from inspect import Parameter
+from pathlib import Path
+from typing import Annotated, Any, TypeVar, get_args, get_origin
+
+__all__ = ["print_result", "printing_results", "public_command"]
+
+R = TypeVar("R")
+
+_is_printing = ContextVar("is_printing", default=False)
+
+
+def public_command(function: Callable[..., R]) -> Callable[..., R]:
+    """Decorate a command so that Python calls it with one keyword for each option.
+
+    A group of options is replaced by its fields. The arguments are converted and the call is
+    isolated as by `validate_arguments`. `run` may be an open `Run`; a command with the options
+    `video` and `device` receives it as its folder, video and device.
+    """
+    declared = inspect.signature(function, eval_str=True)
+    groups: dict[str, Any] = {}
+    parameters: list[Parameter] = []
+    for name, parameter in declared.parameters.items():
+        if is_dataclass(parameter.annotation):
+            groups[name] = parameter.annotation
+            members = inspect.signature(groups[name], eval_str=True).parameters.values()
+            parameters += [member.replace(kind=Parameter.KEYWORD_ONLY) for member in members]
+        else:
+            parameters.append(parameter)
+    signature = declared.replace(parameters=parameters)
+
+    def call_with_groups(*args: Any, **kwargs: Any) -> R:
+        from omni.pipeline import unpack_run
+
+        bound = signature.bind(*args, **kwargs)
+        bound.apply_defaults()
+        values = bound.arguments
+        if {"run", "video", "device"} <= values.keys():
+            unpacked = unpack_run(values["run"], values["video"], values["device"])
+            values["run"], values["video"], values["device"] = unpacked
+        options = bound.kwargs
+        for name, group in groups.items():
+            options[name] = group(**{item.name: options.pop(item.name) for item in fields(group)})
+        return function(*bound.args, **options)
+
+    @functools.wraps(function)
+    def command(*args: Any, **kwargs: Any) -> R:
+        from omni.runtime.arguments import validate_arguments
+
+        accepted = signature.replace(parameters=list(map(_accept_python_values, parameters)))
+        return validate_arguments(call_with_groups, signature=accepted)(*args, **kwargs)
+
+    vars(command)["__signature__"] = signature
+    return command
+
+
+def _accept_python_values(parameter: Parameter) -> Parameter:
+    """Give a parameter its plain type, with the values that a command line cannot express."""
+    import numpy as np
+
+    from omni.io.mask_arrays import Masks
+    from omni.pipeline import Run
+    from omni.preprocess import Objects
+
+    wider_types = {
+        "run": Run | Path,
+        "queries": Path | np.ndarray | None,
+        "masks": Path | np.ndarray | Masks | None,
+        "objects": Objects,
+    }
+    hint = parameter.annotation
+    kind = get_args(hint)[0] if get_origin(hint) is Annotated else hint
+    return parameter.replace(annotation=wider_types.get(parameter.name, kind))
+
+
+def print_result(line: object) -> None:
+    """Print a line on the command line, but not in a call from Python."""
+    if _is_printing.get():
+        print(line)
+
+
+@contextmanager
+def printing_results() -> Iterator[None]:
+    """Let `print_result` print within the block."""
+    token = _is_printing.set(True)
+    try:
+        yield
+    finally:
+        _is_printing.reset(token)
