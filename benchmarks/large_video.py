@@ -1,4 +1,4 @@
-"""Process a long, large video from scratch, and compare its cost with omni's estimate.
+"""Process a long, large video from scratch, and measure its time, memory and disk space.
 
     python benchmarks/large_video.py clip.mp4 -o large_video.json
 
@@ -20,7 +20,6 @@ from record import format_markdown, write_record
 
 from omni.io.video.source import open_video
 from omni.io.video.writing import write_video
-from omni.storage.layout import RunPaths
 from omni.storage.report import read_report
 
 POLL_SECONDS = 0.25
@@ -34,17 +33,15 @@ def build_video(clip: Path, path: Path, count: int, size: tuple[int, int]) -> No
     write_video(path, resized, 24, fast=True)
 
 
-def measure_run(video: Path, run: Path, overrides: list[str]) -> dict[str, float | None]:
-    """Run `omni optimize`, and return its cost and the time at which the first tracks existed."""
+def measure_run(video: Path, run: Path, overrides: list[str]) -> dict[str, float]:
+    """Run `omni optimize`, and return its time, peak memory and disk space."""
     command = [sys.executable, "-m", "omni.cli", "optimize", str(video), "-o", str(run)]
-    paths, start, peak, first = RunPaths(run), time.monotonic(), 0, None
+    start, peak = time.monotonic(), 0
     process = psutil.Popen([*command, "--config=cpu", *(f"--set={item}" for item in overrides)])
     while process.poll() is None:
         with suppress(psutil.NoSuchProcess):
             family = [process, *process.children(recursive=True)]
             peak = max(peak, sum(member.memory_info().rss for member in family))
-        if first is None and paths.preliminary.exists():
-            first = round(time.monotonic() - start, 1)
         time.sleep(POLL_SECONDS)
     if process.returncode:
         sys.exit("omni optimize failed")
@@ -52,7 +49,6 @@ def measure_run(video: Path, run: Path, overrides: list[str]) -> dict[str, float
         "seconds": round(time.monotonic() - start, 1),
         "peak_memory_mb": round(peak / 2**20),
         "disk_mb": round(sum(f.stat().st_size for f in run.rglob("*") if f.is_file()) / 2**20),
-        "preliminary_seconds": first,
     }
 
 
@@ -73,12 +69,10 @@ def main() -> None:
         build_video(options.clip, folder / "video.mp4", options.frames, tuple(options.size))
         measured = measure_run(folder / "video.mp4", folder / "run", options.set)
         report = read_report(folder / "run")
-    estimate = report["estimate"]
-    rows = [(name, value, estimate.get(name)) for name, value in measured.items()]
-    print(format_markdown(["", "measured", "estimated"], rows))
+    print(format_markdown(["", "measured"], list(measured.items())))
     if options.out:
         stages = {name: stage["seconds"] for name, stage in report["stages"].items()}
-        write_record(options.out, results=[measured], estimate=estimate, stage_seconds=stages)
+        write_record(options.out, results=[measured], stage_seconds=stages)
 
 
 if __name__ == "__main__":

@@ -31,8 +31,8 @@ PRESETS_HELP = (
 NoPreviews = Annotated[
     bool,
     arg(
-        help="Skip the preview videos and the preliminary tracks, which saves about 0.3 s per "
-        "frame of 1080p. `omni visualize` writes the videos later."
+        help="Skip the preview videos, which saves about 0.3 s per frame of 1080p. "
+        "`omni visualize` writes the videos later."
     ),
 ]
 VideoPath = Annotated[

@@ -19,7 +19,6 @@ from omni.geometry.queries import QueryOrder, check_queries
 from omni.io.mask_arrays import MaskSource
 from omni.io.tracks.queries import Queries, apply_order
 from omni.io.video.arrays import VideoData
-from omni.pipeline.estimate import Work
 from omni.pipeline.inputs import (
     Inputs,
     locate_video,
@@ -28,7 +27,7 @@ from omni.pipeline.inputs import (
     warn_about_changed_files,
 )
 from omni.pipeline.loading import open_preprocessed
-from omni.pipeline.outputs.flow_tracks import write_flow_tracks, write_preliminary_tracks
+from omni.pipeline.outputs.flow_tracks import write_flow_tracks
 from omni.pipeline.outputs.logs import update_logs
 from omni.pipeline.outputs.previews import update_previews
 from omni.pipeline.outputs.quality import log_quality, read_quality, record_quality
@@ -43,6 +42,7 @@ from omni.preprocess.objects.clicks import Objects
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.device import choose_device, has_unusable_gpu
 from omni.runtime.files import remove
+from omni.runtime.progress import StageProgress
 from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
 from omni.storage.options import DensePixels
@@ -66,31 +66,45 @@ def run_stages(inputs: Inputs, options: Options, cluster: Cluster | None) -> Run
     Each stage leaves its result in the run folder, and is skipped if that is up to date.
     """
     folder, config, previews = inputs.folder, inputs.config, options.previews
-    outputs: list[Work] = ["fit", "export", "previews"] if previews else ["fit", "export"]
-    with start_run(inputs, config, cluster, outputs) as preprocessing:
+    names = ["flow", "objects", "long tracks", "fit", "tracks"]
+    if previews:
+        names.append("previews")
+    if options.dense:
+        names.append("dense tracks")
+    stages = StageProgress(names)
+    with start_run(inputs, config, cluster) as preprocessing:
         # 1. Frames, optical flow and objects: store/
-        store = preprocessing.compute_flow()
-        if "preliminary" in preprocessing.work:
-            write_preliminary_tracks(store, config, inputs.points)
-        store = preprocessing.find_objects()
+        with stages.show("flow"):
+            preprocessing.compute_flow()
+        with stages.show("objects"):
+            store = preprocessing.find_objects()
         # 2. Correspondences: matches.npz, long_tracks/
         import_matches(store, config, options.other, inputs.video)
-        long_tracks = compute_long_tracks(store, config, cluster)
+        with stages.show("long tracks"):
+            long_tracks = compute_long_tracks(store, config, cluster)
         # 3. Field: checkpoint.safetensors
-        fit_field(store, config, long_tracks, cluster)
+        with stages.show("fit"):
+            fit_field(store, config, long_tracks, cluster)
         # 4. Tracks: tracks.npz
         run = Run(folder, config, video=inputs.video)
-        write_tracks(run, options.queries)
-        if previews or options.dense:  # they take a while longer
-            log.info("the tracks are ready: %s", run.paths.tracks)
-        # 5. Quality summary and previews: report.json, overlay.mp4, tensorboard/
-        quality = read_quality(run) or record_quality(run)
+        with stages.show("tracks"):
+            write_tracks(run, options.queries)
+            if previews or options.refit or options.dense:  # they take a while longer
+                log.info("the tracks are ready: %s", run.paths.tracks)
+            if options.refit:
+                _refit(run, cluster)
+            elif options.resets("refit"):
+                remove(RunPaths(run.paths.refit).edit_log)  # deactivates the refit
+            # 5. Quality summary and previews: report.json, overlay.mp4, tensorboard/
+            quality = read_quality(run) or record_quality(run)
         if previews:
-            update_previews(run, inputs.video, run.paths.tracks)
+            with stages.show("previews"):
+                update_previews(run, inputs.video, run.paths.tracks)
         else:
             update_logs(run)
-    if options.dense:  # 6. dense.npz, which has a lock and an estimate of its own
-        write_dense_tracks(run, options.dense)
+    if options.dense:  # 6. dense.npz, which has a lock of its own
+        with stages.show("dense tracks"):
+            write_dense_tracks(run, options.dense)
     log_quality(quality)
     return run
 
@@ -149,7 +163,7 @@ def optimize(
         matches_frames: Their source frame numbers, as FIRST-LAST or FIRST-LASTxSTEP. Defaults to
             those that they state, or else to the processed frames.
         order: Convention of an array of queries; see `Run.tracks`.
-        previews: Whether to write the preview videos and preliminary tracks. A new run does.
+        previews: Whether to write the preview videos. A new run does.
         cluster: An `omni.Cluster` that computes the optical flow, the long tracks and the fit.
         dense: Whether to write every pixel of the first frame, or other pixels, to `dense.npz`.
         reset: Remembered options to return to their defaults: "all", or some of "config", "frames",
@@ -203,7 +217,7 @@ def track(
         objects: One point (t, y, x) or box (t, y0, x0, y1, x1) per object, instead of `masks`.
             SAM 2 segments them and assigns the labels 1, 2, ... in this order.
         order: Convention of an array of queries; see `Run.tracks`.
-        previews: Whether to write the preview videos and preliminary tracks. A new run does.
+        previews: Whether to write the preview videos. A new run does.
         cluster: An `omni.Cluster` that computes the optical flow.
         reset: Remembered options to return to their defaults; see `optimize`.
 
@@ -216,21 +230,23 @@ def track(
     queries = apply_order(queries, order)
     given = Options(config, overrides, masks, objects, queries, reset=reset, previews=previews)
     inputs, options = _open_arguments(video, run, given, ["masks", "queries", "previews"], cluster)
-    outputs: list[Work] = ["chains", "previews"] if options.previews else ["chains"]
-    with start_run(inputs, inputs.config, cluster, outputs) as preprocessing:
-        store = preprocessing.compute_flow()
-        if "preliminary" in preprocessing.work:
-            write_preliminary_tracks(store, inputs.config, inputs.points)
-        preprocessing.find_objects()
+    names = ["flow", "objects", "tracks"]
+    stages = StageProgress([*names, "previews"] if options.previews else names)
+    with start_run(inputs, inputs.config, cluster) as preprocessing:
+        with stages.show("flow"):
+            preprocessing.compute_flow()
+        with stages.show("objects"):
+            preprocessing.find_objects()
         opened = Run(inputs.folder, inputs.config, video=inputs.video)
         unfitted = opened.without_fit()  # the folder may hold an earlier fit
-        write_flow_tracks(unfitted, options.queries)
-        remove(opened.paths.preliminary)
-        quality = read_quality(unfitted) or record_quality(unfitted)
+        with stages.show("tracks"):
+            write_flow_tracks(unfitted, options.queries)
+            quality = read_quality(unfitted) or record_quality(unfitted)
         if options.previews:
-            update_previews(
-                unfitted, inputs.video, opened.paths.chains, options.queries is not None
-            )
+            with stages.show("previews"):
+                update_previews(
+                    unfitted, inputs.video, opened.paths.chains, options.queries is not None
+                )
     log_quality(quality)
     return opened
 

@@ -1,8 +1,8 @@
 """Progress reporting: a bar in terminals and notebooks, periodic log lines elsewhere.
 
-Each step of a command opens a `progress_bar`. Within `show_run_progress`, the steps are not shown
-on their own, but feed one display with the remaining time of the whole run. That display and the
-worker processes both take over the bars with `redirect_progress`.
+Each step of a command opens a `progress_bar`. Within `StageProgress.show`, the steps are not shown
+on their own, but feed the one bar of their stage. Stages and worker processes both take over the
+bars with `redirect_progress`.
 """
 
 import io
@@ -11,32 +11,27 @@ import sys
 import threading
 import time
 import warnings
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, redirect_stderr
 from typing import Any, TypeVar
 
 from tqdm import tqdm
+from tqdm.contrib import DummyTqdmFile
 
 __all__ = [
-    "Phase",
     "Progress",
-    "format_duration",
+    "StageProgress",
     "fractional_progress",
     "limit_progress",
     "log_progress",
     "no_progress",
     "progress_bar",
     "redirect_progress",
-    "show_run_progress",
     "with_progress",
 ]
 
 Progress = Callable[[int], object]
 """Callback that receives the number of items finished since the last call, like `tqdm.update`."""
-
-Phase = Mapping[str, float]
-"""Expected seconds of steps that may overlap, by the title of their bars and summed over windows.
-A phase ends when a step of a later one starts."""
 
 _BarFactory = Callable[[str, int | None, int, str], tqdm]
 
@@ -48,10 +43,7 @@ FIRST_LOG_INTERVAL_SECONDS = 5.0
 """Shorter minimum time before the first line of a new bar, which announces the task."""
 REFRESH_INTERVAL_SECONDS = 0.5
 
-PRIOR_FRACTION = 0.1
-"""Fraction of the planned work after which the measured speed counts as much as the planned one."""
-MIN_PRIOR_SECONDS = 10.0
-"""Lower bound on that work, so that loading or compiling does not distort a short run."""
+_STAGE_FORMAT = "{desc:<16} |{bar}| {elapsed}{postfix}"
 
 _LOG_FORMAT = "{desc}: {n_fmt} of {total_fmt} {unit}, {elapsed} so far, about {remaining} left"
 
@@ -77,101 +69,89 @@ class _ThrottledLog(io.TextIOBase):
 
 
 class _Step(tqdm):
-    """A bar that only counts, for the display of a run."""
+    """A bar that only counts, for the display of its stage."""
 
     def __init__(self, title: str, total: int | None, done: int, unit: str):
         super().__init__(total=total, initial=done, disable=True)
         self.desc, self.unit, self.initial, self.is_open = title, unit, done, True
         self.postfix, self._count_lock = None, threading.Lock()
+        self._opened_at = self._updated_at = time.monotonic()
 
     def update(self, n: float | None = 1) -> None:
         with self._count_lock:
             self.n += n or 0
+            self._updated_at = time.monotonic()
         super().update(n)
 
     def close(self) -> None:
         self.is_open = False
 
     def describe(self) -> str:
-        """Return the title and the count, such as `flow: 3 of 150 pairs`."""
-        count = f"{self.n} of {self.total}" if self.total else self.n
-        return f"{self.desc}: {count} {self.unit}" + (f" ({self.postfix})" if self.postfix else "")
+        """Return the title and the count, such as `flow: 3 of 150 pairs (01:38 left)`."""
+        done = self.n
+        text = f"{done} of {self.total} {self.unit}" if self.total else f"{done} {self.unit}"
+        if self.total and self.initial < done < self.total:
+            seconds_per_item = (self._updated_at - self._opened_at) / (done - self.initial)
+            text += f" ({tqdm.format_interval(seconds_per_item * (self.total - done))} left)"
+        if self.postfix:
+            text += f", {self.postfix}"
+        return text if self.desc == self.unit else f"{self.desc}: {text}"
 
 
-class _RunProgress:
-    """The steps of a run so far, from which its remaining time is predicted.
+class _StageStatus:
+    """The steps of a running stage, which any thread may open."""
 
-    Steps repeat for each window. A bar around them with the unit `windows` tells how often.
-    """
-
-    def __init__(self, phases: Sequence[Phase]):
-        self._phases, self._created = phases, time.monotonic()
+    def __init__(self, label: str):
+        self.label = label
+        self._started_at = time.monotonic()
         self._steps: list[_Step] = []
-        self._lock = threading.Lock()
-        self._fraction = 0.0
-        self._current, self._start = -1, self._created  # the phase in progress
-        self._windows, self._reused_windows = 1, 0  # of that phase
-        self._spent = self._planned = 0.0  # seconds of the earlier phases
 
     def open_step(self, title: str, total: int | None, done: int, unit: str) -> _Step:
-        """Register a step that starts now. It need not be part of the plan."""
         step = _Step(title, total, done, unit)
-        with self._lock:
-            for index in range(self._current + 1, len(self._phases)):
-                if title in self._phases[index]:
-                    self._start_phase(index)
-                    break
-            self._steps.append(step)
+        self._steps.append(step)
         return step
 
-    def describe(self) -> tuple[float, str]:
-        """Return the finished fraction of the run, which never falls, and a line of text."""
-        with self._lock:
-            elapsed, remaining = time.monotonic() - self._created, self._predict_remaining()
-            steps = [step.describe() for step in self._steps if step.is_open]
-            if not steps:
-                steps = [f"after {self._steps[-1].desc}" if self._steps else "starting"]
-        self._fraction = min(0.99, max(self._fraction, elapsed / (elapsed + remaining + 1e-9)))
-        times = f"{tqdm.format_interval(elapsed)} so far, about {format_duration(remaining)} left"
-        return self._fraction, f"{times} | {', '.join(steps)}"
+    def draw(self, bar: tqdm) -> None:
+        """Fill the bar by the oldest open step, so that it does not jump between steps."""
+        if steps := self._list_open_steps():
+            oldest = steps[0]
+            bar.n = min(1, oldest.n / oldest.total) if oldest.total else 0
+        bar.set_postfix_str(", ".join(step.describe() for step in steps))
 
-    def _start_phase(self, index: int) -> None:
-        now = time.monotonic()
-        if self._current >= 0:
-            self._spent += now - self._start
-            self._planned += self._measure_phase()[0]
-        self._current, self._start = index, now
-        self._windows, self._reused_windows = 1, 0
-        for step in self._steps:
-            if step.is_open and step.unit == "windows" and step.total:
-                self._windows, self._reused_windows = int(step.total), int(step.initial)
+    def write_line(self) -> None:
+        elapsed = tqdm.format_interval(time.monotonic() - self._started_at)
+        steps = "".join(f", {step.describe()}" for step in self._list_open_steps())
+        log.info("%s: %s so far%s", self.label, elapsed, steps)
 
-    def _predict_remaining(self) -> float:
-        """Scale the current phase by its own rate, and later ones by that of the run so far."""
-        totals = [sum(phase.values()) for phase in self._phases]
-        if self._current < 0:
-            return sum(totals)
-        elapsed, (done, left) = time.monotonic() - self._start, self._measure_phase()
-        prior = max(PRIOR_FRACTION * sum(totals), MIN_PRIOR_SECONDS)
-        slowdown = (self._spent + elapsed + prior) / (self._planned + done + prior)
-        prior = max(PRIOR_FRACTION * (done + left), MIN_PRIOR_SECONDS)
-        own_slowdown = (elapsed + slowdown * prior) / (done + prior)
-        return own_slowdown * left + slowdown * sum(totals[self._current + 1 :])
+    def _list_open_steps(self) -> list[_Step]:
+        """List the two oldest. More would not fit on a line."""
+        return [step for step in self._steps if step.is_open][:2]
 
-    def _measure_phase(self) -> tuple[float, float]:
-        """Return the planned seconds of the current phase's work done in this run, and left."""
-        done = left = 0.0
-        for title, seconds in self._phases[self._current].items():
-            steps = [step for step in self._steps if step.desc == title and step.total]
-            pending = max(self._windows - self._reused_windows, len(steps))
-            per_step = seconds / (self._reused_windows + pending)
-            left += per_step * (pending - len(steps))
-            for step in steps:
-                assert step.total  # the others were left out
-                done += per_step * (step.n - step.initial) / step.total
-                if step.is_open:  # others are finished, or have stopped early
-                    left += per_step * max(0, 1 - step.n / step.total)
-        return done, left
+
+class StageProgress:
+    """One numbered progress bar for each stage of a command, such as `3/6 long tracks`.
+
+    Args:
+        names: Stages in the order of execution.
+    """
+
+    def __init__(self, names: Sequence[str]):
+        self._names = list(names)
+
+    @contextmanager
+    def show(self, name: str) -> Iterator[None]:
+        """Show a stage's bar, which every `progress_bar` of a thread or worker in the block feeds.
+
+        Without a terminal or notebook, or within `redirect_progress`, a line is logged at the start
+        and then every `LOG_INTERVAL_SECONDS`.
+
+        Raises:
+            ValueError: `name` is not one of the stages.
+        """
+        status = _StageStatus(f"{self._names.index(name) + 1}/{len(self._names)} {name}")
+        display = _draw_stage if _is_interactive() and not _factories else _log_stage
+        with display(status), redirect_progress(status.open_step):
+            yield
 
 
 @contextmanager
@@ -182,51 +162,6 @@ def redirect_progress(factory: _BarFactory) -> Iterator[None]:
         yield
     finally:
         _factories.remove(factory)
-
-
-@contextmanager
-def show_run_progress(phases: Sequence[Phase]) -> Iterator[_RunProgress]:
-    """Show one display for all progress bars that any thread opens within the block.
-
-    Args:
-        phases: Expected work in the order of execution. Phases may be skipped.
-    """
-    run, finished = _RunProgress(phases), threading.Event()
-    bar: tqdm | None = None
-
-    def show() -> None:
-        while not finished.wait(REFRESH_INTERVAL_SECONDS if bar else LOG_INTERVAL_SECONDS):
-            fraction, text = run.describe()
-            if bar:
-                bar.n = fraction
-                bar.set_description_str(text)
-            else:
-                log.info("%.0f%%, %s", 100 * fraction, text)
-
-    def clear(record: logging.LogRecord) -> bool:
-        """Clear the line for a message. The next refresh draws the bar below it."""
-        if bar:
-            bar.clear()
-        return True
-
-    with ExitStack() as stack:
-        if _is_interactive():
-            layout = "{percentage:3.0f}%|{bar:12}| {desc}"
-            bar = stack.enter_context(_make_bar(total=1, bar_format=layout, dynamic_ncols=True))
-            for handler in logging.getLogger().handlers:
-                handler.addFilter(clear)
-                stack.callback(handler.removeFilter, clear)
-        thread = threading.Thread(target=show, daemon=True)
-        thread.start()
-        try:
-            with redirect_progress(run.open_step):
-                yield run
-        finally:
-            finished.set()
-            thread.join()
-        if bar:
-            bar.n = 1
-            bar.set_description_str(f"done in {format_duration(bar.format_dict['elapsed'])}")
 
 
 def progress_bar(
@@ -319,15 +254,53 @@ def limit_progress(progress: Progress, count: int) -> Progress:
     return advance
 
 
-def format_duration(seconds: float) -> str:
-    """Round a duration to the precision of an estimate.
+@contextmanager
+def _draw_stage(status: _StageStatus) -> Iterator[None]:
+    # A fixed width keeps the bar still while the text changes. Widgets only accept a plain {bar}.
+    layout = _STAGE_FORMAT if _in_notebook() else _STAGE_FORMAT.replace("{bar}", "{bar:10}")
+    with _make_bar(desc=status.label, total=1, bar_format=layout, dynamic_ncols=True) as bar:
+        with _write_above_bars(), _repeat(lambda: status.draw(bar), REFRESH_INTERVAL_SECONDS):
+            yield
+        bar.n = 1
+        bar.set_postfix_str("done")
 
-    >>> [format_duration(seconds) for seconds in (0.2, 660, 7200)]
-    ['1 s', '11 min', '2.0 h']
-    """
-    if seconds >= 5400:
-        return f"{seconds / 3600:.1f} h"
-    return f"{max(1, round(seconds))} s" if seconds < 90 else f"{seconds / 60:.0f} min"
+
+@contextmanager
+def _log_stage(status: _StageStatus) -> Iterator[None]:
+    log.info("%s", status.label)
+    with _repeat(status.write_line, LOG_INTERVAL_SECONDS):
+        yield
+
+
+@contextmanager
+def _repeat(action: Callable[[], None], seconds: float) -> Iterator[None]:
+    """Call `action` periodically during the block, also while no step advances."""
+    finished = threading.Event()
+
+    def loop() -> None:
+        while not finished.wait(seconds):
+            action()
+
+    thread = threading.Thread(target=loop, daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        finished.set()
+        thread.join()
+
+
+@contextmanager
+def _write_above_bars() -> Iterator[None]:
+    """Give log messages and warnings on stderr lines of their own, above the bars."""
+    stderr = sys.stderr
+    above: Any = DummyTqdmFile(stderr)
+    with redirect_stderr(above), ExitStack() as stack:
+        for handler in logging.getLogger().handlers:
+            if isinstance(handler, logging.StreamHandler) and handler.stream is stderr:
+                handler.setStream(above)
+                stack.callback(handler.setStream, stderr)
+        yield
 
 
 def _make_bar(**options: Any) -> tqdm:

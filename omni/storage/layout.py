@@ -14,7 +14,6 @@ class RunPaths:
         manifest: Source video and preprocessing stages; see `omni.storage.manifest`.
         store: Folder of the frames, flows and consistency maps.
         matches: Tracks imported from another tracker.
-        preliminary: Quick tracks from chained flow, which are deleted when better ones exist.
         chains: Tracks from optical flow alone.
         long_tracks: Folder of the long tracks that supervise the fit, with one file per window.
         checkpoint: State of the fit's first window.
@@ -45,7 +44,6 @@ class RunPaths:
         self.manifest = folder / "manifest.json"
         self.store = folder / "store"
         self.matches = folder / "matches.npz"
-        self.preliminary = folder / "preliminary.npz"
         self.chains = folder / "chains.npz"
         self.long_tracks = folder / "long_tracks"
         self.checkpoint = folder / "checkpoint.safetensors"

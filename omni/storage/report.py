@@ -21,7 +21,6 @@ __all__ = [
     "announce_other_versions",
     "read_output_key",
     "read_report",
-    "record_estimate",
     "record_output",
     "record_stage",
     "reset_timing",
@@ -134,16 +133,6 @@ def read_output_key(path: Path) -> str:
     """Return the key that `record_output` has for a file, or "" if it is unknown or has changed."""
     output = read_report(path.parent).get("outputs", {}).get(path.name)
     return output["key"] if output and output["file"] == describe_file(path) else ""
-
-
-def record_estimate(run: Path, estimate: dict[str, object]) -> None:
-    """Store the expected cost of the latest command as `estimate` in `report.json`.
-
-    Raises:
-        OmniError: The report cannot be written.
-    """
-    report = {"stages": {}} | read_report(run) | {"estimate": estimate}
-    _write_report(run, report)
 
 
 def reset_timing(run: Path, stage: str) -> None:

@@ -110,14 +110,7 @@ class WindowResults(Generic[_Result]):
 
         Raises:
             OmniError: The file cannot be written, or the lock on the run was lost.
-            ValueError: An array has a reserved name, or is neither numeric nor boolean.
         """
-        for name, values in arrays.items():
-            if name in ("key", "times") or np.asarray(values).dtype.kind not in "biuf":
-                raise ValueError(
-                    f"cannot store {name!r} in {self.folder}: return arrays of numbers or flags, "
-                    "with other names than 'key' and 'times'"
-                )
         require_lock(self.folder.parent)
         make_folder(self.folder)
         self._locate(index).save({**arrays, "times": np.array(self.windows[index])})

@@ -126,12 +126,12 @@ class RunApi:
         run, paths = self._select_source(source), RunPaths(self.folder)
         default = self._list_sources()[0]
         source = default if source in ("auto", "uncorrected") else source
-        candidates = (default, paths.tracks), ("flow", paths.chains), ("", paths.preliminary)
+        candidates = (default, paths.tracks), ("flow", paths.chains)
         written = next(((name, path) for name, path in candidates if path.is_file()), None)
         if written is None:
             return _NO_TRACKS
         tracks = _limit_tracks(Tracks.load(written[1]))
-        if source != (written[0] or source):  # preliminary tracks stand in for any source
+        if source != written[0]:
             cached = self._retracked.get(source)
             if cached is None or not np.array_equal(cached.query_points, tracks.query_points):
                 self._retracked[source] = run.predictor.sparse.tracks(tracks.query_points)

@@ -36,15 +36,12 @@ from omni.field.model.encodings import GridEncoding, TcnnGridEncoding, make_grid
 from omni.field.training.loop import TrainingLoop
 from omni.field.training.update import CapturedUpdate
 from omni.io.video.source import open_video
-from omni.pipeline.inputs import open_inputs
 from omni.pipeline.optimize import preprocess_video
-from omni.pipeline.stages.preprocessing import start_run
 from omni.preprocess.descriptors import load_feature_extractor
 from omni.preprocess.flow.registry import resolve_provider
 from omni.preprocess.job import Job
 from omni.preprocess.pretrained.weights import Weights
 from omni.runtime.device import _warn_once, choose_device
-from omni.storage.report import read_report
 from omni.storage.settings import resolve_settings
 from omni.storage.store import Store
 from omni.viewer.app import Application
@@ -421,17 +418,6 @@ def test_default_falls_back_to_dis_without_the_weights(caplog):
     assert "computed by DIS" in caplog.text and "omni weights get raft-large" in caplog.text
     with pytest.raises(OmniError, match="raft-large"):
         resolve_provider(FlowConfig("raft"), "cuda:0")
-
-
-def test_the_estimate_after_a_fallback_is_that_of_dis(clip, tmp_path, monkeypatch):
-    monkeypatch.setattr("omni.pipeline.estimate._measure_slowness", lambda _: 1.0)
-
-    def estimate(provider):
-        config = load_config("default", ["device=cuda:0", f"flow.provider={provider}"])
-        with start_run(open_inputs(clip, tmp_path / provider, config), config):
-            return read_report(tmp_path / provider)["estimate"]
-
-    assert estimate("auto") == estimate("dis")
 
 
 @pytest.mark.parametrize(("broken", "chosen"), [({0}, "cuda:1"), ({0, 1}, "cpu")])

@@ -12,7 +12,6 @@ from omni.pipeline.loading import protect_inputs
 from omni.pipeline.outputs.exports import export_dense, export_own_tracks, place_grid
 from omni.pipeline.outputs.keys import has_tracks, record_tracks
 from omni.pipeline.run import Run
-from omni.runtime.files import remove
 from omni.storage.options import DensePixels, SavedOptions
 from omni.storage.report import read_output_key
 from omni.storage.stage import DENSE, MASKS, PREVIEWS, TRACKS

@@ -2,5 +2,5 @@
 
 In order: `preprocessing`, `matches`, `correspondences` and `fitting`. Each takes the results of
 earlier ones as values, writes its own to the run folder, and skips what is up to date; see
-`omni.storage.stage`. `runner` does all of that for a function of one window.
+`omni.storage.stage`. `workers` processes the windows of a stage in parallel.
 """

@@ -1,22 +1,20 @@
 """The preprocessing stage: frames, optical flow and objects, computed by `omni.preprocess`."""
 
 import logging
-from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
-from dataclasses import replace
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 import numpy as np
 
 from omni.cluster.api import Cluster
 from omni.config import Config
 from omni.io.protection import record_inputs
-from omni.pipeline.estimate import Work, show_estimate
 from omni.pipeline.inputs import Inputs
-from omni.preprocess.flow.registry import describe_provider
 from omni.preprocess.job import Job
 from omni.preprocess.objects.clicks import cache_clicked_masks
 from omni.preprocess.pipeline import compute_flow, find_objects
 from omni.runtime.files import make_folder, remove
+from omni.runtime.progress import StageProgress
 from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
 from omni.storage.report import record_stage
@@ -32,28 +30,18 @@ class Preprocessing:
     """The pending preprocessing of a locked run, in two parts between which points can be tracked.
 
     `start_run` creates it, which checks the weights and the disk space but changes no stage.
-
-    Attributes:
-        work: Parts that the command will compute, including its `outputs`.
-        config: Settings of that work, which name the flow provider that was loaded.
     """
 
-    def __init__(
-        self, inputs: Inputs, cluster: Cluster | None, outputs: Sequence[Work], cutouts: bool
-    ):
+    def __init__(self, inputs: Inputs, cluster: Cluster | None, cutouts: bool):
         self._inputs, self._cutouts = inputs, cutouts
         self._job: Job | None = None
-        self._pending, self.config = set[str](), inputs.config
+        self._pending = set[str]()
         if inputs.video is not None:
             store = Store.create(inputs.folder)
             if cluster:
                 cluster.connect(store.run, inputs.config.device)
             self._job = Job(inputs.video, store, inputs.config, inputs.masks, True, cluster)
-            self._pending = self._job.check_resources() - (set() if cutouts else {"cutouts"})
-            if self._job.provider:
-                flow = describe_provider(self.config.flow, self._job.provider)
-                self.config = replace(self.config, flow=flow)
-        self.work = _list_work(self._pending, outputs, RunPaths(inputs.folder).checkpoint.is_file())
+            self._pending = self._job.check_resources()
 
     def compute_flow(self) -> Store:
         """Complete the stages up to the consistency maps."""
@@ -62,8 +50,6 @@ class Preprocessing:
             return Store.open(inputs.folder)
         if inputs.objects and inputs.masks:
             cache_clicked_masks(inputs.masks, inputs.objects, self._job.source, inputs.folder)
-        if self._pending:
-            remove(paths.preliminary)
         if "frames" in self._pending:
             remove(paths.plate)  # the viewer's copy of the frames
         with record_stage(inputs.folder, "preprocess", self._job.keys["flow"]):
@@ -87,16 +73,14 @@ def start_run(
     inputs: Inputs,
     saved: Config,
     cluster: Cluster | None = None,
-    outputs: Sequence[Work] = (),
     cutouts: bool = True,
 ) -> Iterator[Preprocessing]:
-    """Lock a run folder, plan its preprocessing, and show the progress of the block.
+    """Lock a run folder, and plan its preprocessing.
 
     Args:
         inputs: Video, masks and settings.
         saved: Settings to save, without those that apply only to the current command.
         cluster: Cluster that computes the optical flow.
-        outputs: Work after preprocessing, which the estimate includes.
         cutouts: Whether to compute the flow of the individual objects.
 
     Raises:
@@ -104,8 +88,8 @@ def start_run(
     """
     folder, video = inputs.folder, inputs.video
     make_folder(folder)
-    with lock_run(folder), ExitStack() as display:
-        preprocessing = Preprocessing(inputs, cluster, outputs, cutouts)
+    with lock_run(folder):
+        preprocessing = Preprocessing(inputs, cluster, cutouts)
         # Only now, because settings whose weights are unavailable must not replace a run's.
         save_settings(folder, saved)
         if inputs.options is not None:
@@ -115,11 +99,6 @@ def start_run(
                 "the frame rate is unknown: to get times in seconds, add --set data.fps=24 with "
                 "the actual rate"
             )
-        if video is not None and (work := preprocessing.work):
-            config = preprocessing.config
-            region = video.region(config.data.resolution)
-            count = None if inputs.points is None else len(inputs.points)
-            display.enter_context(show_estimate(folder, config, len(video), region, work, count))
         yield preprocessing
 
 
@@ -127,18 +106,9 @@ def preprocess(
     inputs: Inputs, saved: Config, cutouts: bool = True, cluster: Cluster | None = None
 ) -> Store:
     """Run both parts of the preprocessing; see `start_run` for the arguments and the errors."""
+    stages = StageProgress(["flow", "objects"])
     with start_run(inputs, saved, cluster, cutouts=cutouts) as preprocessing:
-        preprocessing.compute_flow()
-        return preprocessing.find_objects()
-
-
-def _list_work(pending: set[str], outputs: Sequence[Work], has_fit: bool) -> list[Work]:
-    """List the parts of a command. Preliminary tracks are written if better ones take long."""
-    segments = pending & {"objects", "cutouts"}
-    fits = "fit" in outputs and (pending or not has_fit)
-    parts: dict[Work, object] = {
-        "flow": pending - segments,
-        "preliminary": "previews" in outputs and (segments or fits),
-        "objects": segments,
-    }
-    return [*(name for name, is_needed in parts.items() if is_needed), *outputs]
+        with stages.show("flow"):
+            preprocessing.compute_flow()
+        with stages.show("objects"):
+            return preprocessing.find_objects()

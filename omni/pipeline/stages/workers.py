@@ -1,5 +1,6 @@
 """Process the windows of a video concurrently, in worker processes or on a cluster."""
 
+import math
 from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache, partial
 from pathlib import Path
@@ -9,7 +10,8 @@ import torch
 
 from omni.cluster.api import Cluster
 from omni.config import Config
-from omni.pipeline.estimate import estimate_window_memory
+from omni.field.training.sampling import count_rays
+from omni.preprocess.flow.pairs import schedule_pairs
 from omni.runtime.cores import count_usable_cores
 from omni.runtime.device import choose_device
 from omni.runtime.memory import available_memory
@@ -17,10 +19,17 @@ from omni.runtime.processes import ProcessExecutor, can_start_workers
 from omni.runtime.progress import progress_bar
 from omni.runtime.tasks import map_tasks
 from omni.runtime.threads import as_task, count_threads, torch_threads
+from omni.storage.codec import PairMaps
 from omni.storage.lock import borrow_lock, read_lock
 from omni.storage.store import Store
 
-__all__ = ["WindowTask", "run_windows"]
+__all__ = ["WindowTask", "estimate_window_memory", "run_windows"]
+
+PROCESS_BYTES = 1 << 30
+"""Memory of a process with its libraries and one batch of tracks."""
+
+WINDOW_BYTES_PER_PIXEL = 32
+"""Memory of the depth maps, the sampler and the volume, per pixel of a window's frames."""
 
 WindowTask = Callable[[Store, torch.device, int], None]
 """Picklable function of the whole store, a device and the index of a window, which saves its
@@ -60,7 +69,7 @@ def run_windows(
     count, device_name = len(windows), config.device if cluster else str(device)
     arguments = task, store.run.absolute(), device_name, folder.absolute(), read_lock(folder)
     work = partial(_process_window, *arguments)
-    show = bool(cluster) or count > 1  # the forecast also counts the windows by this bar
+    show = bool(cluster) or count > 1
     with (
         torch_threads(config.threads or torch.get_num_threads()),
         progress_bar(unit, count, count - len(pending), unit, show) as bar,
@@ -80,6 +89,17 @@ def run_windows(
             finished = map(work, pending)
         for _ in finished:
             bar.update()
+
+
+def estimate_window_memory(config: Config, num_frames: int, size: tuple[int, int]) -> int:
+    """Estimate the peak bytes of a process that tracks and fits `num_frames` of `size` (h, w)."""
+    model = config.model
+    pairs = schedule_pairs(num_frames, config.flow.pairs, config.flow.max_gap)
+    flow_bytes = 10 * PairMaps.layout(pairs, size)[-1]
+    samples = 2 * model.samples * sum(count_rays(config.sampling, size))
+    width = model.hidden * (model.layers + 1) if model.conditioner == "mlp" else 8
+    frame_bytes = WINDOW_BYTES_PER_PIXEL * math.prod(size) + 8 * samples * model.couplings * width
+    return round(PROCESS_BYTES + flow_bytes + num_frames * frame_bytes)
 
 
 @lru_cache(1)

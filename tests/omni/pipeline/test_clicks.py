@@ -106,11 +106,11 @@ def test_masks_are_reused_until_they_are_dropped(caplog):
         assert Store.open("run").manifest["stages"] == automatic
 
 
-def test_log_reports_one_estimate_and_the_number_of_objects(caplog):
+def test_log_reports_each_stage_once_and_the_number_of_objects(caplog):
     caplog.set_level("INFO", "omni")
     np.save("masks.npy", [true_labels(t) for t in range(NUM_FRAMES)])
     preprocess_video("clip", "run", "cpu", SETTINGS, masks="masks.npy")
-    assert caplog.text.count("rough estimate") == 1
+    assert caplog.messages.count("1/2 flow") == caplog.messages.count("2/2 objects") == 1
     assert "selected objects found: 2" in caplog.text
     assert "cutout 1 of" in caplog.text and caplog.text.count("flow: DIS") == 1
 

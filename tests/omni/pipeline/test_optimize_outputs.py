@@ -1,4 +1,4 @@
-"""The tracks that `optimize` writes before and after the fit."""
+"""The tracks that `optimize` writes."""
 
 import logging
 
@@ -9,18 +9,11 @@ from omni.io.tracks.api import Tracks
 from omni.pipeline.loading import open_preprocessed
 from omni.pipeline.outputs.covering import cover_with_long_tracks
 from omni.pipeline.outputs.track_files import warn_if_outdated
-from omni.pipeline.stages.fitting import Fit
 from scripts.synthetic.clip import make_clip
 
 
-def test_tracks_are_previewed_before_the_fit_and_announced_after_it(tmp_path, monkeypatch, caplog):
-    fit, before_fit, announced = Fit.run, [], []
-
-    def record(*arguments, **options):
-        before_fit.extend(path.name for path in (tmp_path / "run").glob("*.npz"))
-        return fit(*arguments, **options)
-
-    monkeypatch.setattr(Fit, "run", record)
+def test_tracks_are_announced_before_the_previews(tmp_path, monkeypatch, caplog):
+    announced = []
     monkeypatch.setattr(
         "omni.pipeline.optimize.update_previews", lambda *_, **__: announced.append(caplog.text)
     )
@@ -30,7 +23,6 @@ def test_tracks_are_previewed_before_the_fit_and_announced_after_it(tmp_path, mo
     settings += ["sampling.num_tracks=200"]
     run = omni.optimize(make_clip("demo", 5, (48, 64)).video, tmp_path / "run", "cpu", settings)
     grid = run.queries()
-    assert before_fit == ["preliminary.npz"]
     assert list(run.folder.glob("*.npz")) == [run.paths.tracks]
     assert str(run.paths.tracks) in announced[0]
     np.testing.assert_equal(Tracks.load(run.paths.tracks).arrays, run.tracks(grid).arrays)

@@ -1,7 +1,9 @@
 import io
 import logging
 import math
+import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
 import pytest
@@ -30,42 +32,81 @@ def clock(monkeypatch):
     return clock
 
 
-def test_remaining_time_follows_the_measured_rate_and_drops_skipped_steps(clock):
-    with progress.show_run_progress([{"flow": 200}, {"objects": 500}, {"fit": 100}]) as run:
-        assert run._predict_remaining() == 800
-        with progress.progress_bar("flow", 20, done=10) as bar:
-            assert run._predict_remaining() == 700, "half of the flow is reused"
-            clock.now = 300
-            bar.update(10)
-        assert 1.5 * 600 < run._predict_remaining() <= 3 * 600, "three times slower than planned"
-        with progress.progress_bar("fit", 4):
-            assert 100 < run._predict_remaining() <= 300, "there were no objects"
-        assert run._predict_remaining() == 0, "the fit stopped early"
+STAGES = progress.StageProgress(["flow", "fit"])
 
 
-@pytest.mark.parametrize("planned", [500, 2000, 8000])
-def test_time_left_of_resumed_windows_approaches_the_true_one(clock, planned):
-    """Six of ten windows are left. Two run at once, and each takes 400 s."""
-    with (
-        progress.show_run_progress([{"flow": 100}, {"fit": planned}]) as run,
-        progress.progress_bar("windows", 10, 4, "windows"),
-    ):
-        for _ in range(2):
-            with progress.progress_bar("fit", 4) as one, progress.progress_bar("fit", 4) as other:
-                clock.now += 400
-                one.update(4), other.update(4)
-                assert "fit: 4 of 4 items, fit: 4 of 4" in run.describe()[1]
-        assert run._predict_remaining() == pytest.approx(400, rel=0.15)
-
-
-def test_a_terminal_shows_one_bar_that_names_the_step(monkeypatch):
+def open_terminal(monkeypatch):
     terminal = io.StringIO()
     monkeypatch.setattr(terminal, "isatty", lambda: True)
     monkeypatch.setattr("sys.stderr", terminal)
     monkeypatch.setattr(progress, "REFRESH_INTERVAL_SECONDS", 0.001)
-    with progress.show_run_progress([{"flow": 9}]), progress.progress_bar("flow", 2):
-        deadline = time.monotonic() + 30
-        while "flow: 0 of 2" not in terminal.getvalue():
-            assert time.monotonic() < deadline
-            time.sleep(0.001)
-    assert terminal.getvalue().count("\n") == 1 and "100%" in terminal.getvalue()
+    return terminal
+
+
+def read_screen(terminal):
+    """Return the visible lines, in which text after a carriage return overwrites earlier text."""
+    lines = []
+    for written in terminal.getvalue().removesuffix("\n").split("\n"):
+        line = ""
+        for text in written.split("\r"):
+            line = text + line[len(text) :]
+        lines.append(line.rstrip())
+    return lines
+
+
+def wait_until(condition):
+    deadline = time.monotonic() + 30
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.001)
+
+
+def test_steps_of_all_threads_share_one_bar_that_follows_the_oldest(monkeypatch):
+    terminal = open_terminal(monkeypatch)
+    with STAGES.show("fit"), progress.progress_bar("windows", 4, 2, "windows"):
+        with ThreadPoolExecutor() as pool:
+            pool.submit(progress.progress_bar, "warm start", 9, 1, "steps").result()
+        wait_until(lambda: "2 of 4 windows, warm start: 1 of 9 steps" in terminal.getvalue())
+        assert "|#####     |" in read_screen(terminal)[0]
+    (line,) = read_screen(terminal)
+    assert line.startswith("2/2 fit") and line.endswith("done")
+
+
+def test_messages_appear_above_the_bar_and_a_failed_stage_is_not_done(monkeypatch):
+    terminal = open_terminal(monkeypatch)
+    handler = logging.StreamHandler()
+    monkeypatch.setattr(logging.getLogger(), "handlers", [handler])
+    with pytest.raises(KeyboardInterrupt), STAGES.show("flow"):
+        logging.getLogger("omni").warning("logged")
+        print("printed", file=sys.stderr)
+        raise KeyboardInterrupt
+    *messages, bar = read_screen(terminal)
+    assert messages == ["logged", "printed"]
+    assert bar.startswith("1/2 flow") and "done" not in bar
+    assert handler.stream is sys.stderr is terminal
+
+
+def test_without_a_terminal_a_short_stage_logs_one_line(caplog, capsys):
+    caplog.set_level(logging.INFO, "omni")
+    for name in "flow", "fit":
+        with STAGES.show(name), progress.progress_bar("step", 3) as bar:
+            bar.update(3)
+    assert caplog.messages == ["1/2 flow", "2/2 fit"] and "\r" not in capsys.readouterr().err
+
+
+def test_time_left_of_a_resumed_step_follows_from_its_new_items(clock, caplog, monkeypatch):
+    caplog.set_level(logging.INFO, "omni")
+    monkeypatch.setattr(progress, "LOG_INTERVAL_SECONDS", 0.001)
+    with STAGES.show("flow"), progress.progress_bar("evidence", 20, 10, "pairs") as bar:
+        clock.now = 30
+        bar.update(2)
+        expected = "1/2 flow: 00:30 so far, evidence: 12 of 20 pairs (02:00 left)"
+        wait_until(lambda: expected in caplog.messages)
+
+
+def test_a_stage_of_a_batch_stays_off_the_terminal(caplog, monkeypatch):
+    caplog.set_level(logging.INFO, "omni")
+    terminal = open_terminal(monkeypatch)
+    with progress.redirect_progress(progress.log_progress), STAGES.show("fit"):
+        pass
+    assert caplog.messages == ["2/2 fit"] and not terminal.getvalue()
