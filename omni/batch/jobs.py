@@ -328,16 +328,15 @@ def run_worker(runs: Path, threads: int) -> None:
         runs: Folder of the batch.
         threads: Number of CPU threads that this worker may use.
     """
-    batch, progressed = read_batch(runs), True
+    batch = read_batch(runs)
     unwritable = set[Task]()
     while remaining := [
         clip for clip in batch.clips if clip not in unwritable and not _is_settled(batch, clip)
     ]:
-        # Detecting another machine's stale lock takes a minute, so do it only when idle.
-        wait_for_stale, progressed = not progressed, False
+        progressed = False
         for clip in remaining:
             try:
-                progressed |= _attempt_clip(batch, clip, threads, wait_for_stale)
+                progressed |= _attempt_clip(batch, clip, threads)
             except OmniError as error:  # The failure cannot be recorded in the run folder.
                 log.error("%s: %s", clip.video, error)
                 unwritable.add(clip)
@@ -352,12 +351,12 @@ def _is_settled(batch: Batch, clip: Task) -> bool:
     return record.state == "done" or (record.state == "failed" and record.tries > batch.retries)
 
 
-def _attempt_clip(batch: Batch, clip: Task, threads: int, wait_for_stale: bool) -> bool:
+def _attempt_clip(batch: Batch, clip: Task, threads: int) -> bool:
     """Process a clip if it needs work; return False if another worker has locked it."""
     folder = Path(clip.run)
     _wait_for_memory()
     try:
-        with lock_run(folder, wait_for_stale), _redirect_log(RunPaths(folder).log):
+        with lock_run(folder), _redirect_log(RunPaths(folder).log):
             if _is_settled(batch, clip):
                 return True
             tries = _read_record(batch, clip).tries + 1

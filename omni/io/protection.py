@@ -104,7 +104,7 @@ class ProtectedInputs:
                 continue
             # These are written before anything that identifies the folder as a run.
             paths = RunPaths(folder)
-            early = [paths.lock, paths.log]
+            early = [paths.lock, paths.lock_owner, paths.soft_lock, paths.log]
             early += [paths.report] if read_report(folder).get("stages") else []
             for path in _list_folder(folder):
                 reserved = _fold(path.name) in RUN_ENTRIES and path not in early

@@ -25,6 +25,8 @@ class RunPaths:
         options: Options that the run remembers, besides its settings.
         report: Timings and statistics of the stages.
         lock: Lock held by the process that writes the run.
+        lock_owner: Identity of that process.
+        soft_lock: Replaces `lock` on a file system without locks.
         tensorboard: Folder of the TensorBoard event files.
         edit_log: History of the manual corrections.
         edit_images: Folder of the paint layers and masks drawn in the viewer.
@@ -55,6 +57,8 @@ class RunPaths:
         self.options = folder / "options.json"
         self.report = folder / "report.json"
         self.lock = folder / "lock"
+        self.lock_owner = folder / "lock.owner"
+        self.soft_lock = folder / "lock.soft"
         self.tensorboard = folder / "tensorboard"
         self.edit_log = folder / "edits.json"
         self.edit_images = folder / "edits"

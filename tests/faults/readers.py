@@ -332,26 +332,6 @@ class PointsReader(Reader):
         KeypointSet.load(self.path).find(np.ones((8, 6, 6), np.float32), (0, 0, 60, 60))
 
 
-class LockReader(Reader):
-    def make(self):
-        from omni.storage import lock
-
-        lock.STALE_AFTER_SECONDS, lock.TAKEOVER_DELAY_SECONDS = 0.001, 0.0
-        self.path = self.folder / "lock"
-        return [
-            json.dumps({**lock._make_owner_record(), "pid": pid}).encode() for pid in (1, 1 << 22)
-        ]
-
-    def read(self):
-        from omni.storage.lock import lock_run
-
-        try:
-            with lock_run(self.folder):
-                assert self.path.exists()
-        finally:
-            self.path.unlink(missing_ok=True)
-
-
 READERS = {
     "tracks": TracksReader,
     "queries": QueriesReader,
@@ -367,7 +347,6 @@ READERS = {
     "report": ReportReader,
     "edits": EditsReader,
     "points": PointsReader,
-    "lock": LockReader,
     "image": ImageReader,
     "mask": MaskReader,
     "plate": HighDepthImageReader,

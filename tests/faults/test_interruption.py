@@ -17,6 +17,7 @@ from omni.errors import OmniError
 from omni.io.tracks.api import Tracks
 from omni.io.video.source import open_video
 from omni.runtime.signals import Interrupted, interruptible
+from omni.storage.lock import is_locked
 
 pytestmark = [
     pytest.mark.slow,
@@ -54,7 +55,7 @@ def test_interrupted_run_resumes_to_identical_tracks(reference, tmp_path, stage,
     assert killed and not (run / "tracks.npz").exists(), (seconds, output)
     last = f"omni: stopped by {name}; run the same command again to continue"
     assert output.strip().splitlines()[-1] == last
-    assert not (run / "lock").exists()
+    assert not is_locked(run)
     assert kills.run_to_completion(clip, run).returncode == 0
     assert have_identical_tracks(run, uninterrupted)
 

@@ -34,7 +34,6 @@ from omni.io.video.writing import write_video
 from omni.pipeline.inputs import default_folder
 from omni.runtime import memory
 from omni.runtime.archives import read_arrays
-from omni.storage import lock
 from omni.storage.store import Store
 
 CPU = torch.device("cpu")
@@ -220,10 +219,8 @@ def test_masks_and_tracks_that_do_not_fit_in_memory_are_refused(tmp_path, monkey
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform == "win32", reason="requires SIGALRM")
 @pytest.mark.parametrize("name", readers.READERS)
-def test_fuzzed_files_load_or_raise_clear_error(name, tmp_path, monkeypatch):
+def test_fuzzed_files_load_or_raise_clear_error(name, tmp_path):
     """For 20,000 inputs per reader, run `python tests/faults/fuzz.py`."""
-    for constant in ("STALE_AFTER_SECONDS", "TAKEOVER_DELAY_SECONDS"):
-        monkeypatch.setattr(lock, constant, getattr(lock, constant))
     (tmp_path / "work").mkdir()
     result = fuzz.fuzz(name, 30, tmp_path / "work")
     assert result["inputs"] >= 30 and fuzz.count_failures(result) == 0, result["examples"]

@@ -137,7 +137,7 @@ def test_killed_run_resumes_immediately_and_matches_linux(resumed_run, linux_run
     assert re.search(r"^tracks .*run.tracks\.npz$", output, re.MULTILINE)
     assert (run / "tracks.npz").read_bytes() == (linux_run / "tracks.npz").read_bytes()
     assert not [path for path in run.rglob("*") if INVALID_WINDOWS_NAME.search(path.name)]
-    assert not [path for path in run.rglob("*") if ".tmp" in path.name or path.name == "lock"]
+    assert not [path for path in run.rglob("*") if ".tmp" in path.name or path.match("lock.*")]
     stages = json.loads((run / "report.json").read_text(encoding="utf-8"))["stages"]
     assert all(100 < stage["peak_memory_mb"] < 5000 for stage in stages.values())
 

@@ -11,6 +11,7 @@ from omni.field.checkpoint import load_checkpoint
 from omni.field.progress import read_windows, window_path
 from omni.io.video.writing import check_codecs
 from omni.storage.layout import RunPaths
+from omni.storage.lock import is_locked
 from omni.storage.store import Store
 
 __all__ = ["diagnose_pipeline"]
@@ -34,9 +35,8 @@ def diagnose_pipeline(run: Path | None = None) -> Iterator[Finding]:
         yield run_check(f"checkpoint of {run} {complete}", lambda: _check_fit(checkpoint))
     else:
         yield Finding("note", f"{run} is not fitted yet", "run `omni optimize` or `omni fit`")
-    if RunPaths(run).lock.exists():
-        advice = "another process is using the run or was killed; the file identifies it"
-        yield Finding("note", f"{run / 'lock'} exists", advice)
+    if is_locked(run):
+        yield Finding("note", f"{run} is in use by another process", "check again when it ends")
 
 
 def _check_fit(checkpoint: Path) -> None:

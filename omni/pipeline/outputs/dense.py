@@ -35,6 +35,7 @@ from omni.runtime.files import (
 from omni.runtime.memory import release_pages
 from omni.runtime.progress import progress_bar
 from omni.runtime.threads import chunk_slices
+from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
 from omni.storage.partial import PartialStage
 from omni.storage.stage import DENSE
@@ -130,8 +131,11 @@ def write_dense(
     except OSError as error:
         raise make_write_error(path, error) from None
     finally:
-        with suppress(OSError):  # not empty if the export is unfinished
-            folder.rmdir()
+        with suppress(OSError):
+            # Any other file belongs to an unfinished export, or to one that is running.
+            if set(folder.iterdir()) <= {RunPaths(folder).lock}:
+                RunPaths(folder).lock.unlink(missing_ok=True)
+                folder.rmdir()
 
 
 def _lay_out(dtypes: Mapping[str, str], count: int, num_times: int) -> dict[str, tuple]:

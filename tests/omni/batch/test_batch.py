@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 from commands import FAST_OPTIONS, OMNI, run_cli, write_clip
+from locks import lock_in_other_process
 
 from omni.batch.jobs import plan_batch, read_batch, read_outcomes, run_worker
 from omni.batch.supervisor import run_batch
 from omni.errors import OmniError
-from omni.storage.lock import lock_run
 
 CORRUPT_CLIPS = (3, 7)
 
@@ -117,7 +117,8 @@ def test_keep_tracks_deletes_intermediate_files(videos, tmp_path):
     process = start_batch([video_list], tmp_path / "runs", "--keep", "tracks")
     printed, errors = process.communicate(timeout=200)
     assert process.returncode == 0, printed + errors
-    assert sorted(path.name for path in (tmp_path / "runs" / "first").iterdir()) == [
+    names = {path.name for path in (tmp_path / "runs" / "first").iterdir()}
+    assert sorted(names - {"lock"}) == [
         "chains.npz",
         "config.yaml",
         "log.txt",
@@ -214,7 +215,7 @@ def test_unwritable_run_folder_does_not_stop_other_clips(tmp_path, videos):
 def test_clip_of_a_killed_worker_is_waiting(tmp_path, videos):
     batch = plan_batch(videos[:1], tmp_path / "runs")
     clip = batch.clips[0]
-    with lock_run(Path(clip.run)):
+    with lock_in_other_process(clip.run):
         record = {
             "key": batch.hash_task(clip),
             "token": batch.token,
@@ -223,8 +224,6 @@ def test_clip_of_a_killed_worker_is_waiting(tmp_path, videos):
         }
         (Path(clip.run) / "outcome.json").write_text(json.dumps(record))
         assert read_outcomes(batch)[0].state == "running"
-        stale_lock = json.loads((Path(clip.run) / "lock").read_text()) | {"pid": 1 << 22}
-    (Path(clip.run) / "lock").write_text(json.dumps(stale_lock))
     assert read_outcomes(batch)[0].state == "waiting"
 
 

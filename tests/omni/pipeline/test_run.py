@@ -28,6 +28,7 @@ from omni.io.video.source import open_video
 from omni.pipeline.loading import load
 from omni.pipeline.optimize import fit, track
 from omni.storage import lock
+from omni.storage.lock import is_locked
 from omni.storage.store import Store
 
 
@@ -238,7 +239,7 @@ def test_optimize_and_load_return_equivalent_runs(optimized):
     for tracks in (opened.tracks(queries), loaded.tracks(queries)):
         assert tracks.to_bytes() == (opened.folder / "tracks.npz").read_bytes()
     assert opened.report == loaded.report
-    assert not (opened.folder / "lock").exists()
+    assert not is_locked(opened.folder)
 
 
 def test_invalid_output_frame_is_rejected_without_changing_the_run(optimized, clip, tmp_path):

@@ -16,6 +16,7 @@ from PIL import Image
 import omni
 from omni.io.video.writing import write_video
 from omni.pipeline.optimize import preprocess_video
+from omni.storage.lock import is_locked
 from omni.tracking.edits.log import EditLog
 
 pytestmark = pytest.mark.slow
@@ -356,7 +357,7 @@ def test_pin_while_a_fit_is_running(page):
     fit = subprocess.Popen(command, stderr=subprocess.DEVNULL)
     try:
         page.wait_for_timeout(100)
-        while not (page.run / "lock").exists():
+        while not is_locked(page.run):
             assert fit.poll() is None
             page.wait_for_timeout(100)
         page.tab.mouse.click(*to_screen(page, 55, 35))
