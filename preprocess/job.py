@@ -23,7 +23,7 @@ from omni.io.masks import is_partial
 from omni.io.video.source import VideoSource
 from omni.preprocess.consistency.sigma import SENSOR_NOISE_PX, load_calibration
 from omni.preprocess.descriptors import FeatureExtractor, descriptor_weights, load_feature_extractor
-from omni.preprocess.flow.dis import DisFlow, SearchFlow
+from omni.preprocess.flow.dis import DisFlow
 from omni.preprocess.flow.foreground import ForegroundFlow
 from omni.preprocess.flow.pairs import schedule_pairs
 from omni.preprocess.flow.provider import FLOW_BYTES_PER_PIXEL, FlowProvider
@@ -265,11 +265,6 @@ class Job:
         """Drop stages made from other inputs, so that an interrupted run never mixes the two."""
         stages = self.store.manifest["stages"]
         outdated = [n for n, key in self.keys.items() if n in stages and stages[n]["key"] != key]
-        if "flow" in outdated and self._finished_provider() == SearchFlow.name:
-            # Keep a record of the draft flow, which initializes the full-quality flow.
-            manifest = self.store.manifest
-            inputs = [manifest["source"]["fingerprint"], *manifest["video"].get("region", ())]
-            manifest["draft"] = stages["flow"] | {"of": inputs}
         for name in outdated:
             del stages[name]
         if outdated:

@@ -32,7 +32,6 @@ from omni.preprocess.job import Job
 from omni.preprocess.objects.stage import load_segmentation_network, write_object_labels
 from omni.preprocess.parallel import NETWORK_THREAD_BYTES, run_items, worker_count
 from omni.preprocess.shots import assign_shot_ids, find_dissolves
-from omni.runtime.files import is_intact
 from omni.runtime.threads import chunk_slices, count_threads, map_in_order, run_tasks, torch_threads
 from omni.storage.codec import FLOW_SCALE, PairMaps, encode_descriptors, pack_consistency
 from omni.storage.manifest import serialize_timeline
@@ -163,7 +162,6 @@ def write_flow(job: Job) -> None:
             frames, *originals = (
                 stack.enter_context(_open_frames(job, size)) for size in job.list_flow_sizes()
             )
-            priors = background, outlines, shots, _load_draft_flows(job)
             remote = None
             if job.cluster:
                 remote = RemoteFlow(job.cluster, job.provider, job.config, job.flow_size)
@@ -175,7 +173,9 @@ def write_flow(job: Job) -> None:
                 job.provider,
                 stage,
                 bar,
-                *priors,
+                background,
+                outlines,
+                shots,
                 next(iter(originals), None),
                 remote,
             )
@@ -184,25 +184,6 @@ def write_flow(job: Job) -> None:
         stage.meta.update(pairs=pairs.tolist(), skipped_repairs=skipped, **metadata)
 
     job.run_stage("flow", job.pair_offsets(shots), fill)
-    if job.store.manifest.pop("draft", None):
-        job.store.update_manifest()
-
-
-def _load_draft_flows(job: Job) -> dict[tuple[int, int], np.ndarray]:
-    """Load adjacent draft flows by (source, target), if they match this video and crop."""
-    record = job.store.manifest.get("draft", {})
-    if record.get("of") != [job.source.fingerprint, *(job.source.crop or ())]:
-        return {}
-    ((name, file),) = record["files"].items()
-    path = job.store.folder / name
-    if not is_intact(path, file["bytes"], file["crc32"]):
-        return {}
-    flow = np.load(path, mmap_mode="r", allow_pickle=False)
-    pairs, size = record["meta"]["pairs"], record["meta"]["size"]
-    maps = PairMaps(flow, np.array(pairs).reshape(-1, 2), tuple(size))
-    if len(maps.values) != maps.starts[-1]:
-        return {}
-    return {(i, j): values for (i, j), values in zip(pairs, maps, strict=True) if abs(i - j) == 1}
 
 
 @contextmanager

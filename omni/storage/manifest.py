@@ -126,15 +126,11 @@ class _Manifest(_Record):
     crc32: int
     stages: dict[str, _StageRecord]
     planned: list[str] = []
-    draft: dict[str, Any] = {}
-    """Record of a superseded draft flow stage, which initializes the final flow."""
 
     @model_validator(mode="after")
     def _check_stage_metadata(self) -> Self:
         for name in self.stages.keys() & _META_BY_STAGE.keys():
             _META_BY_STAGE[name].model_validate(self.stages[name].meta)
-        if self.draft:
-            _FlowMeta.model_validate(_StageRecord.model_validate(self.draft).meta)
         return self
 
 

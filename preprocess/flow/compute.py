@@ -1,13 +1,12 @@
 """Compute the flow of all scheduled frame pairs, in order of increasing gap."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from itertools import chain, pairwise
 
 import numpy as np
 import torch
 from tqdm import tqdm
 
-from omni.preprocess.flow.dis import DisFlow
 from omni.preprocess.flow.exposure import match_exposure
 from omni.preprocess.flow.outlines import OutlineMotion
 from omni.preprocess.flow.pairs import composition_path
@@ -20,7 +19,7 @@ from omni.preprocess.flow.warp import resize_flow
 from omni.preprocess.parallel import run_items
 from omni.runtime.memory import release_pages
 from omni.runtime.threads import chunk_slices, torch_threads
-from omni.storage.codec import FLOW_SCALE, PairMaps, decode_flow, encode_flow
+from omni.storage.codec import FLOW_SCALE, PairMaps, encode_flow
 from omni.storage.partial import PartialStage
 
 __all__ = ["compute_flows", "levels_by_gap"]
@@ -42,7 +41,6 @@ def compute_flows(
     background: StaticBackground,
     outlines: OutlineMotion | None = None,
     shots: np.ndarray | None = None,
-    draft: Mapping[tuple[int, int], np.ndarray] | None = None,
     originals: np.ndarray | None = None,
     remote: RemoteFlow | None = None,
 ) -> None:
@@ -61,8 +59,6 @@ def compute_flows(
         background: Static pixels, whose flow is set to zero.
         outlines: If given, regions of one color get the motion of their outlines.
         shots: `(T,)` shot ID of each frame, or None for a single shot.
-        draft: Encoded flows of a draft run by (source, target), at any resolution. They speed up
-            `DisFlow`, and other providers ignore them.
         originals: The frames at a higher resolution, for the network of a `RaftFlow`.
         remote: Copies of the provider on a cluster, which are used instead of it.
     """
@@ -90,14 +86,9 @@ def compute_flows(
             return first, second, flow_init
         return first, match_exposure(first, second, flow_init), flow_init
 
-    def load_draft(k: int) -> np.ndarray | None:
-        stored = (draft or {}).get(tuple(pairs[k].tolist()))
-        return None if stored is None else resize_flow(decode_flow(stored), frames.shape[1:3])
-
     def prepare_batch(batch: Sequence[int]) -> tuple:
-        drafts = list(map(load_draft, batch)) if draft and isinstance(provider, DisFlow) else None
         images = None if originals is None else [np.asarray(originals[pairs[k]]) for k in batch]
-        return list(map(prepare_pair, batch)), drafts, images
+        return list(map(prepare_pair, batch)), images
 
     def compute_group(group: Sequence[int]) -> None:
         if remote is None:
@@ -124,12 +115,9 @@ def compute_flows(
 def _estimate(
     provider: FlowProvider,
     pairs: Sequence[ImagePair],
-    drafts: Sequence[np.ndarray | None] | None,
     originals: Sequence[np.ndarray] | None,
 ) -> list[np.ndarray]:
     """Estimate the flows of one batch, with the further inputs that the provider can use."""
-    if drafts is not None and isinstance(provider, DisFlow):
-        return [provider.estimate(*pair, draft) for pair, draft in zip(pairs, drafts, strict=True)]
     if originals is not None and isinstance(provider, RaftFlow):
         return provider.estimate_batch(pairs, originals)
     return provider.estimate_batch(pairs)

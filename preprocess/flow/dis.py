@@ -70,7 +70,6 @@ class DisFlow:
         image1: np.ndarray,
         image2: np.ndarray,
         flow_init: np.ndarray | None = None,
-        draft: np.ndarray | None = None,
     ) -> np.ndarray:
         """Estimate the `(h, w, 2)` float32 flow from `image1` to `image2`, in pixels.
 
@@ -78,8 +77,6 @@ class DisFlow:
             image1: `(h, w, 3)` uint8 RGB source frame.
             image2: Target frame of the same shape.
             flow_init: `(h, w, 2)` initial flow for distant frames, or None for adjacent frames.
-            draft: Optional `(h, w, 2)` result of `SearchFlow` for the same adjacent frames. It
-                speeds up the initial search; block matching still runs.
         """
         height, width = image1.shape[:2]
         frames, pad = _pad_frames(image1, image2)
@@ -89,11 +86,7 @@ class DisFlow:
                 block_match(*(frame.image for frame in frames)),
                 _BLOCK_MATCH_PENALTY,
             )
-            initial = (
-                _initialize_flow(frames, None)
-                if draft is None
-                else _initialize_from_draft(frames, _pad(draft, pad))
-            )
+            initial = _initialize_flow(frames, None)
         else:
             alternative, penalty = _pad(flow_init, pad), 0.0
             initial = _initialize_flow(frames, alternative)
@@ -178,12 +171,6 @@ def _initialize_flow(frames: FramePair, flow_init: np.ndarray | None) -> np.ndar
     flow = _run_dis(frames, None, *_THOROUGH_SEARCH)
     smooth = _rescale_flow(frames[0], _smooth_multiscale(frames, flow, _INITIAL_SCALES), 1)
     return PhotoConsistency(*frames).choose([flow, smooth], [0, _SMOOTHED_FLOW_PENALTY])
-
-
-def _initialize_from_draft(frames: FramePair, draft: np.ndarray) -> np.ndarray:
-    """Use a draft as the initial flow, restoring details lost to downsampling by a quick search."""
-    flow = _run_dis(frames, draft, *_QUICK_SEARCH)
-    return PhotoConsistency(*frames).choose([flow, draft], [0, _SMOOTHED_FLOW_PENALTY])
 
 
 def _run_dis(

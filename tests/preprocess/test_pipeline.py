@@ -20,7 +20,6 @@ from torchvision.models.optical_flow import raft_small
 from omni.config import Config, DataConfig, DescriptorConfig, FlowConfig, ObjectConfig
 from omni.errors import OmniError
 from omni.preprocess.descriptors import descriptor_weights, load_feature_extractor
-from omni.preprocess.flow.dis import DisFlow
 from omni.preprocess.flow.registry import resolve_provider
 from omni.preprocess.pipeline import prepare
 from omni.preprocess.pretrained import weights as published
@@ -171,36 +170,6 @@ def test_only_affected_stages_are_recomputed(clip, finished, tmp_path):
     assert {n for n in third if third[n] != second[n]} == {"flow", "evidence"}
 
 
-@pytest.mark.slow
-def test_draft_initializes_adjacent_flow_even_after_an_interruption(clip, tmp_path, monkeypatch):
-    initial_flows, estimate, run = [], DisFlow.estimate, tmp_path / "run"
-
-    def recording_estimate(self, first, second, start=None, draft=None):
-        if len(initial_flows) == 5:
-            initial_flows.append(None)
-            raise KeyboardInterrupt
-        initial_flows.append(draft if start is None else start)
-        return estimate(self, first, second, start, draft)
-
-    prepare(clip, run, DRAFT, progress=False)
-    monkeypatch.setattr(DisFlow, "estimate", recording_estimate)
-    with pytest.raises(KeyboardInterrupt):
-        prepare(clip, run, make_config(workers=1, pairs="sparse"), progress=False)
-    store = prepare(clip, run, make_config(workers=1, pairs="sparse"), progress=False)
-    assert len(initial_flows) > 18 and sum(start is None for start in initial_flows) == 1, (
-        "only the interruption"
-    )
-    assert (
-        initial_flows[0].shape == (60, 80, 2)
-        and 1.5 < abs(np.median(initial_flows[0][..., 0])) < 2.5
-    )
-    assert store.meta("flow")["provider"] == "dis-wide" and "draft" not in store.manifest
-    prepare(write_clip(tmp_path / "other", speed=3), run, DRAFT, progress=False)
-    before = len(initial_flows)
-    prepare(clip, run, make_config(workers=1, pairs="sparse"), progress=False)
-    assert initial_flows[before] is None, "the draft belongs to another video"
-
-
 def test_full_run_recovers_a_small_fast_object_that_the_draft_missed(tmp_path):
     video = write_clip(tmp_path / "frames", 2, speed=0)
     patch = np.kron(np.random.default_rng(1).integers(0, 2, (4, 4, 3)), np.full((3, 3, 1), 255))
@@ -219,12 +188,11 @@ def test_full_run_recovers_a_small_fast_object_that_the_draft_missed(tmp_path):
     assert error(make_config(resolution=60)) < 0.5
 
 
-@pytest.mark.slow
-def test_uncropped_draft_is_not_used_for_a_cropped_run(clip, tmp_path):
-    region = replace(make_config(max_gap=1), data=DataConfig(resolution=40, region="30,10,48,40"))
-    prepare(clip, tmp_path / "run", DRAFT, progress=False)
-    prepare(clip, tmp_path / "run", region, progress=False)
-    prepare(clip, tmp_path / "fresh", region, progress=False)
+def test_an_earlier_draft_does_not_change_the_flow(tmp_path):
+    video = write_clip(tmp_path / "frames", 3)
+    prepare(video, tmp_path / "run", DRAFT, progress=False)
+    for name in ("run", "fresh"):
+        prepare(video, tmp_path / name, make_config(), progress=False)
     assert read_files(tmp_path / "run") == read_files(tmp_path / "fresh")
 
 
