@@ -1,20 +1,12 @@
-"""Read another tracker's tracks, and refuse those that are in another coordinate system."""
+"""Read another tracker's tracks, and refuse those that do not fit the video or its flow."""
 
-from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Literal
 
 import numpy as np
 
-from omni.correspondences.imported.verification import (
-    Verdict,
-    align_frames,
-    count_contradictions,
-    estimate_scale,
-    verify_tracks,
-)
+from omni.correspondences.imported.verification import Verdict, verify_tracks
 from omni.errors import OmniError
 from omni.geometry.coords import inside, length
 from omni.geometry.subsampling import evenly_spaced_indices
@@ -44,10 +36,6 @@ MatchesOrder = Literal["ntxy", "ntyx", "tnxy", "tnyx"]
 """Order of the axes of points (n) and frames (t), and of the coordinates."""
 
 
-COMMON_SIZES = (256, 256), (384, 512), (512, 512)
-"""Frame sizes (H, W) at which trained trackers run."""
-
-
 MAX_OUTSIDE_FRACTION = 0.1
 """Fraction of the tracks that may be visible only outside the frame."""
 
@@ -56,27 +44,17 @@ MIN_AGREEING_FRACTION = 0.5
 """Fraction of the compared tracks that must agree with confident flow."""
 
 
-MIN_CONTRADICTED_TRACKS = 5
-"""Number of contradicted tracks that are needed to tell that a conversion is missing."""
-
-
-SCALE_TOLERANCE = 0.05
-"""Relative difference from the motion of confident flow, beyond the noise, that is accepted."""
-
-
-MIN_VISIBLE_FRACTION = 0.3
-"""Visible fraction of the positions inside the frame below which the flags may be inverted."""
-
-
 MAX_TRACKS = 2**16
 """Number of tracks to which larger files, such as dense ones, are thinned."""
 
 
-MAX_SAMPLED_TRACKS = 1000
-"""Number of tracks on which conversions are tried."""
-
-
 _INVERSION_ADVICE = "if its flags are inverted, save them as `occluded` in place of `visible`"
+
+_LAYOUT_ADVICE = (
+    "give the size of the frames that the tracker saw with --matches-size HEIGHT WIDTH, the order "
+    "of the file's axes with --matches-order (ntxy, ntyx, tnxy or tnyx), or its frames with "
+    f"--matches-frames FIRST-LAST; {_INVERSION_ADVICE}"
+)
 
 
 @dataclass(frozen=True)
@@ -142,47 +120,20 @@ def read_matches(
             "add --matches-size 1 1"
         )
     if (outside := _measure_outside(tracks)) > MAX_OUTSIDE_FRACTION:
-        fitting = [
-            str(other)
-            for other in _list_geometries(layout, size)
-            if _measure_outside(_convert(name, data, other, timeline, size)) <= MAX_OUTSIDE_FRACTION
-        ]
-        with _suspect_inversion(name, tracks):
-            raise OmniError(
-                f"{outside:.0%} of the tracks in {name} lie outside the video's "
-                f"{size[1]}x{size[0]} pixels: give the size of the frames that the tracker saw "
-                "with --matches-size HEIGHT WIDTH, or positions (y, x) with --matches-order ntyx"
-                + (f" (they fit with {fitting[0]})" if fitting else "")
-            )
+        raise OmniError(
+            f"{outside:.0%} of the tracks in {name} lie outside the video's "
+            f"{size[1]}x{size[0]} pixels: {_LAYOUT_ADVICE}"
+        )
     return tracks
 
 
-def check_against_flow(matches: Matches, layout: Layout, tracks: Tracks, store: Store) -> None:
+def check_against_flow(matches: Matches, tracks: Tracks, store: Store) -> None:
     """Compare the result `tracks` of `read_matches` with a preprocessed video.
 
     Raises:
-        OmniError: They have another scale, axis order or time, or contradict confident flow.
+        OmniError: They contradict confident flow, or none is visible in two frames.
     """
-    with _suspect_inversion(_describe(matches), tracks):
-        _check_conversions(matches, layout, tracks, store)
-        advice = "check --matches-size, --matches-order and --matches-frames"
-        require_agreement(verify_tracks(tracks, store), _describe(matches), advice)
-
-
-@contextmanager
-def _suspect_inversion(name: str, tracks: Tracks) -> Iterator[None]:
-    """Name inverted flags as a likely cause of a refusal if few positions in view are visible."""
-    try:
-        yield
-    except OmniError as error:
-        # TAP-Vid and others write (0, 0) for occluded points.
-        flags = tracks.visible[inside(tracks.tracks, tracks.size) & tracks.tracks.any(-1)]
-        if flags.sum() >= MIN_VISIBLE_FRACTION * len(flags):
-            raise
-        raise OmniError(
-            f"{name} marks {1 - flags.mean():.0%} of its positions inside the frame as hidden: "
-            f"{_INVERSION_ADVICE}. If they are right, {error}"
-        ) from None
+    require_agreement(verify_tracks(tracks, store), _describe(matches), _LAYOUT_ADVICE)
 
 
 def _read_arrays(matches: Matches) -> dict[str, np.ndarray]:
@@ -204,9 +155,8 @@ def _convert(
     layout: Layout,
     timeline: Timeline,
     size: tuple[int, int],
-    limit: int = MAX_TRACKS,
 ) -> Tracks:
-    """Convert up to `limit` of the tracks in `data` to original pixels and source frame numbers."""
+    """Convert up to `MAX_TRACKS` tracks of `data` to original pixels and source frame numbers."""
     order = layout.order or "ntxy"
     arrays = {key: data[key] for key in ARRAY_DTYPES if key in data}
     if order.startswith("tn"):
@@ -218,7 +168,7 @@ def _convert(
         arrays["query_points"] = first_visible_queries(arrays["tracks"], arrays["visible"])
     arrays["size"] = np.asarray(layout.size or data.get("size", size))
     tracks = Tracks.from_arrays(name, data | arrays)
-    tracks = tracks.subset(evenly_spaced_indices(count, limit)).resized(size)
+    tracks = tracks.subset(evenly_spaced_indices(count, MAX_TRACKS)).resized(size)
     if layout.frames:
         numbers = parse_frame_range(layout.frames, reversible=True)
         if len(numbers) != num_frames:
@@ -247,87 +197,6 @@ def _measure_outside(tracks: Tracks) -> float:
     visible = tracks.visible & np.isfinite(tracks.tracks).all(-1)
     within = visible & inside(tracks.tracks, tracks.size)
     return float(1 - within.any(1).sum() / max(1, visible.any(1).sum()))
-
-
-def _list_geometries(layout: Layout, size: tuple[int, int]) -> Iterator[Layout]:
-    """Yield the layouts with other common sizes, with or without swapped coordinates."""
-    order = layout.order or "ntxy"
-    swapped: MatchesOrder = order[:2] + order[:1:-1]  # type: ignore[assignment]
-    multiples = [(round(size[0] * k), round(size[1] * k)) for k in (1, 0.5, 2)]
-    yield replace(layout, order=swapped)
-    for other in filter(min, [*COMMON_SIZES, *multiples]):
-        yield replace(layout, size=other)
-        yield replace(layout, size=other, order=swapped)
-
-
-def _list_timings(layout: Layout, tracks: Tracks) -> Iterator[Layout]:
-    """Yield the layouts in which time is shifted, reversed, scaled or on the other axis."""
-    numbers, order = tracks.timeline.numbers.astype(int), layout.order or "ntxy"
-    first, step, count = int(numbers[0]), int(np.median(np.diff(numbers))), len(numbers)
-    ranges = [(first + shift * step, step) for shift in (-1, 1, -2, 2)]
-    for start, stride in [*ranges, (int(numbers[-1]), -step), (first, 2 * step), (0, 1)]:
-        text = f"{start}-{start + (count - 1) * stride}" + f"x{abs(stride)}" * (abs(stride) > 1)
-        if stride:
-            yield replace(layout, frames=text)
-    if len(tracks.tracks) == count:
-        yield replace(layout, order=order[1::-1] + order[2:])  # type: ignore[arg-type]
-
-
-def _check_conversions(matches: Matches, layout: Layout, tracks: Tracks, store: Store) -> None:
-    """Raise `OmniError` if another layout removes most of the contradictions with optical flow."""
-    name, data, size = _describe(matches), _read_arrays(matches), store.video_size
-    stated = np.asarray(layout.size or data.get("size", size)).ravel()
-
-    def count(other: Layout) -> tuple[int, int, int]:
-        converted = _convert(name, data, other, store.timeline, size, MAX_SAMPLED_TRACKS)
-        if _measure_outside(converted) > MAX_OUTSIDE_FRACTION and other != layout:
-            return 0, 0, 0
-        scale = (stated / (other.size or stated))[::-1]
-        return count_contradictions(align_frames(converted, store.timeline), store, scale)
-
-    agreeing, contradicted, num_tracks = count(layout)
-    others = [*_list_geometries(layout, size), *_list_timings(layout, tracks)]
-    best, lowest = None, contradicted / max(1, agreeing + contradicted) / 3
-    for other in others if num_tracks >= MIN_CONTRADICTED_TRACKS else ():
-        right, wrong, _ = count(other)
-        if right > agreeing / 4 and (rate := (wrong + 1) / (right + wrong)) < lowest:
-            best, lowest = other, rate
-    scaled = _estimate_size(name, data, layout, store)
-    if best is not None:
-        # Where the motion accelerates, a shift in time resembles another scale.
-        ambiguous = scaled is not None and best.frames != layout.frames
-        raise OmniError(
-            f"the tracks in {name} have another scale, axis order or time than the video: "
-            f"confident optical flow contradicts {contradicted / (agreeing + contradicted):.0%} of "
-            f"their motion, but {lowest:.0%} after a conversion. Add {best}"
-            + f", or about {scaled} if the tracker saw resized frames"
-            * ambiguous
-        )
-    if scaled is not None:
-        raise OmniError(
-            f"the tracks in {name} have another scale than the video: they move as confident "
-            f"optical flow does with {scaled}. Add this, or the exact size that the tracker saw"
-        )
-
-
-def _estimate_size(
-    name: str, data: dict[str, np.ndarray], layout: Layout, store: Store
-) -> Layout | None:
-    """Return a layout with another frame size if only that makes the tracks move as flow does."""
-    size = store.video_size
-    stated, other = np.asarray(layout.size or data.get("size", size)).ravel(), layout
-    # Misplaced tracks are compared with the flow of other pixels, so the estimate is repeated.
-    for _ in range(4):
-        tracks = _convert(name, data, other, store.timeline, size, MAX_SAMPLED_TRACKS)
-        factors, errors = estimate_scale(align_frames(tracks, store.timeline), store)
-        if (np.abs(factors - 1) < SCALE_TOLERANCE + 3 * errors).all():
-            fits = other != layout and _measure_outside(tracks) <= MAX_OUTSIDE_FRACTION
-            return other if fits else None
-        height, width = np.rint(factors[::-1] * (other.size or stated)).astype(int).tolist()
-        if factors.min() < 0.2 or not 0 < min(height, width) <= max(height, width) < 1 << 16:
-            break
-        other = replace(layout, size=(height, width))
-    return None
 
 
 def require_agreement(verdict: Verdict, name: str, advice: str) -> None:

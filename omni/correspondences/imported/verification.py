@@ -28,8 +28,6 @@ __all__ = [
     "Verdict",
     "align_frames",
     "compare_patches",
-    "count_contradictions",
-    "estimate_scale",
     "sample_patches",
     "verify_tracks",
 ]
@@ -57,15 +55,6 @@ MIN_SIGMA_PX = 0.25
 
 MAX_PAIRS_PER_FRAME = 3
 """Number of flows per frame that are compared, however many are stored."""
-
-MAX_SAMPLED_PAIRS = 48
-"""Number of flows that `count_contradictions` uses."""
-
-MIN_MOTION_PX = 4.0
-"""Flow along an axis from which a link reveals the scale of that axis."""
-
-MIN_SCALED_TRACKS = 20
-"""Number of moving tracks that are needed to estimate a scale."""
 
 _MEDIAN_LINK_SIGMAS = float(np.sqrt(4 * np.log(2)))
 """Median distance between two positions that each have unit Gaussian noise per axis."""
@@ -103,7 +92,6 @@ class _ImportedLinks:
         row: Index of each link's track.
         frames: (2, n) source and target frames.
         deviation: (n, 2) offset from the flow's position, in pixels at a 256 px short side.
-        motion: (n, 2) the flow, in the same unit.
         confident: Whether the flow is cycle consistent.
         better: 1 where the flow preserves the colors clearly better, -1 where the track does.
     """
@@ -111,7 +99,6 @@ class _ImportedLinks:
     row: np.ndarray
     frames: np.ndarray
     deviation: np.ndarray
-    motion: np.ndarray
     confident: np.ndarray
     better: np.ndarray
 
@@ -189,7 +176,7 @@ def _judge_tracks(tracks: Tracks, point: np.ndarray, store: Store) -> list[np.nd
         A float mask (M, T) of the rejected positions, and an array of the numbers of compared and
         agreeing points and the noise at a 256 px short side, which is 0 if it is unknown.
     """
-    links = _measure_links(tracks, store, MAX_PAIRS_PER_FRAME * store.num_frames)
+    links = _measure_links(tracks, store)
     distance, gap = length(links.deviation), links.frames[1] - links.frames[0]
     noise = [
         float(np.median(distance[usable])) / _MEDIAN_LINK_SIGMAS
@@ -212,46 +199,8 @@ def _judge_tracks(tracks: Tracks, point: np.ndarray, store: Store) -> list[np.nd
     return [(rejected[point] | (by_position < -1)).astype(np.float16), statistics]
 
 
-def count_contradictions(tracks: Tracks, store: Store, scale: np.ndarray) -> tuple[int, int, int]:
-    """Count the links that agree, those that are contradicted, and the tracks of the latter.
-
-    Args:
-        tracks: Result of `align_frames`.
-        store: Preprocessed video, of whose flows a sample is used.
-        scale: Factors (x, y) by which the tracks were enlarged. The tolerance follows them, so that
-            shrinking tracks does not hide their noise.
-    """
-    links = _measure_links(tracks, store, MAX_SAMPLED_PAIRS)
-    close = length(links.deviation / scale) < TOLERANCE_RANGE_PX[0]
-    contradicted = links.confident & ~close & (links.better > 0)
-    agreeing = int((links.confident & close).sum())
-    return agreeing, int(contradicted.sum()), len(np.unique(links.row[contradicted]))
-
-
-def estimate_scale(tracks: Tracks, store: Store) -> tuple[np.ndarray, np.ndarray]:
-    """Estimate by how much the motion of aligned tracks exceeds that of confident flow.
-
-    Returns:
-        The factors (x, y) and their standard errors. An axis without enough motion has those of the
-        other axis. If both lack it, the errors are infinite.
-    """
-    links = _measure_links(tracks, store, MAX_SAMPLED_PAIRS)
-    results = np.array([(1, np.inf)] * 2)
-    for axis, (motion, deviation) in enumerate(zip(links.motion.T, links.deviation.T, strict=True)):
-        moving = links.confident & (np.abs(motion) > MIN_MOTION_PX)
-        # The links of one track are not independent.
-        count = len(np.unique(links.row[moving]))
-        # Where the tracks often preserve the colors better, the flow is at fault.
-        by_flow, by_track = ((links.better[moving] == sign).sum() for sign in (1, -1))
-        if count >= MIN_SCALED_TRACKS and 4 * by_track <= by_flow:
-            low, middle, high = np.quantile(deviation[moving] / motion[moving], (0.25, 0.5, 0.75))
-            results[axis] = 1 + middle, (high - low) / np.sqrt(count)
-    factors, errors = np.where(np.isinf(results[:, 1:]), results[::-1], results).T
-    return factors, errors
-
-
-def _measure_links(tracks: Tracks, store: Store, max_pairs: int) -> _ImportedLinks:
-    """Compare tracks with up to `max_pairs` of the forward flows."""
+def _measure_links(tracks: Tracks, store: Store) -> _ImportedLinks:
+    """Compare tracks with a sample of the forward flows."""
     graph, unit = FlowGraph(store), tolerance_scale(store.size)
     xy, point = (
         store.region.to_processing(tracks.tracks),
@@ -262,7 +211,8 @@ def _measure_links(tracks: Tracks, store: Store, max_pairs: int) -> _ImportedLin
     pairs = pairs[usable.any(0)[pairs].all(1)]
     pairs = pairs[np.lexsort([pairs[:, 0], pairs[:, 1] - pairs[:, 0]])]
     empty = np.zeros(0, np.int8)
-    parts: list[tuple[np.ndarray, ...]] = [(empty, *[empty.reshape(0, 2)] * 3, empty > 0, empty)]
+    parts: list[tuple[np.ndarray, ...]] = [(empty, *[empty.reshape(0, 2)] * 2, empty > 0, empty)]
+    max_pairs = MAX_PAIRS_PER_FRAME * store.num_frames
     for source, target in pairs[evenly_spaced_indices(len(pairs), max_pairs)].tolist():
         same = point[:, source] == point[:, target]
         rows = np.flatnonzero(usable[:, source] & usable[:, target] & same)
@@ -274,9 +224,9 @@ def _measure_links(tracks: Tracks, store: Store, max_pairs: int) -> _ImportedLin
         by_flow, by_track = compare_patches(patches, sample_patches(store.frames[source], start))
         better = (by_track > 2 * by_flow + COLOR_NOISE) * 1 - (by_flow > 2 * by_track + COLOR_NOISE)
         frames = np.tile(np.array([source, target], np.int32), (len(rows), 1))
-        offsets = (end - moved) / unit, (moved - start) / unit
+        deviation = (end - moved) / unit
         measures = error < CONFIDENT_ERROR_PX * unit, better.astype(np.int8)
-        parts.append((rows.astype(np.int32), frames, *offsets, *measures))
+        parts.append((rows.astype(np.int32), frames, deviation, *measures))
         graph.release()
     row, frames, *others = map(np.concatenate, zip(*parts, strict=True))
     return _ImportedLinks(row, frames.T, *others)

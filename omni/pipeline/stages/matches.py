@@ -91,7 +91,7 @@ def import_matches(
         video: Source video, whose frames a tracker receives instead of the stored ones.
 
     Raises:
-        OmniError: The tracks are unreadable, have another scale, axis order or time, or contradict
+        OmniError: The tracks are unreadable, lie outside the video in space or time, or contradict
             confident optical flow; or the tracker fails. The run keeps the tracks that it had.
     """
     folder, path = store.run, RunPaths(store.run).matches
@@ -99,7 +99,7 @@ def import_matches(
         if is_given(other.matches):
             ProtectedInputs(other.matches).check_folders([folder], [path.name])
             tracks = read_matches(other.matches, other.layout, store.timeline, store.video_size)
-            check_against_flow(other.matches, other.layout, tracks, store)
+            check_against_flow(other.matches, tracks, store)
             record_inputs(folder, {"matches": other.matches})
             replace(tracks, output_guard=None).save(path)
         elif other.tracker is not None:

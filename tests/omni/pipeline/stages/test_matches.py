@@ -1,6 +1,5 @@
 """Imported tracks and trackers, on a small ball that bounces too fast for optical flow."""
 
-import re
 import shutil
 import sys
 from dataclasses import replace
@@ -149,26 +148,18 @@ def test_outliers_are_counted_and_noise_is_measured(run, save):
     ],
     ids=["256", "half", "normalized", "yx", "yx inside", "time first", "reversed"],
 )
-def test_a_refusal_names_the_option_that_converts_the_file(run, save, tracks, visible, layout):
+def test_a_file_of_another_layout_is_refused_until_converted(run, save, tracks, visible, layout):
     before = read_files(run)
-    with pytest.raises(OmniError, match=str(layout)):
+    (option,) = (name for name, value in vars(layout).items() if value)
+    with pytest.raises(OmniError, match=f"--matches-{option}"):
         import_into(run, save(tracks, visible))
     assert read_files(run) == before
     import_into(run, save(tracks, visible), layout=layout)
     assert ball_error(run).max() < 2
 
 
-@pytest.mark.parametrize("scale", [(0.8, 0.8), (0.88, 0.88), (0.8, 1)])
-def test_an_uncommon_scale_is_estimated(run, save, scale):
-    noise = np.random.default_rng(0).normal(0, 0.3, TRACKS.shape)
-    with pytest.raises(OmniError, match="--matches-size") as refusal:
-        import_into(run, save(TRACKS * scale + noise))
-    size = [int(side) for side in re.findall(r"size (\d+) (\d+)", str(refusal.value))[0]]
-    np.testing.assert_allclose(size, np.multiply(SIZE, scale[::-1]), rtol=0.05)
-
-
 @pytest.mark.parametrize("seed", range(3))
-def test_noise_is_not_taken_for_a_scale(run, save, seed):
+def test_noisy_tracks_are_accepted(run, save, seed):
     noise = np.random.default_rng(seed).normal(0, 1.2, TRACKS.shape)
     import_into(run, save((TRACKS + noise)[:: 1 + 2 * seed], VISIBLE[:: 1 + 2 * seed]))
     assert run.matches is not None
@@ -191,7 +182,7 @@ def test_tracks_of_another_size_are_refused_before_any_work(video, save, tmp_pat
     command = ["optimize", str(video), "-o", str(tmp_path / "new"), "--matches"]
     with pytest.raises(SystemExit) as stopped:
         main([*command, str(save(TRACKS * [2, 256 / 96]))])
-    assert stopped.value.code == 2 and "--matches-size 256 256" in capsys.readouterr().err
+    assert stopped.value.code == 2 and "--matches-size" in capsys.readouterr().err
     assert not (tmp_path / "new").exists()
 
 
@@ -199,7 +190,7 @@ def test_tracks_of_another_size_are_refused_before_any_work(video, save, tmp_pat
 def test_random_tracks_are_refused(run, save, walk):
     rng = np.random.default_rng(0)
     walks = TRACKS[:, :1] + rng.normal(0, 4, TRACKS.shape).cumsum(1)
-    with pytest.raises(OmniError, match="agree"):
+    with pytest.raises(OmniError, match="agree.*--matches-size.*-order.*-frames"):
         import_into(run, save(walks if walk else rng.uniform(0, 96, TRACKS.shape)))
 
 
