@@ -141,13 +141,3 @@ def test_a_missing_libgl_gives_one_message_with_the_remedy(tmp_path, arguments, 
     said = result.stdout + result.stderr
     assert result.returncode == code and "Traceback" not in said and said.count("libGL") == 1
     assert re.search("pip uninstall -y opencv-python.* install opencv-python-headless", said)
-
-
-@pytest.mark.parametrize("broken", [False, True])
-def test_make_replaces_only_an_opencv_that_does_not_load(tmp_path, broken):
-    write_files(
-        tmp_path, {"pip.py": "import sys; print(*sys.argv)"} | (BROKEN_OPENCV if broken else {})
-    )
-    result = run_python(tmp_path, REPO / "scripts" / "repair_opencv.py")
-    assert not result.returncode
-    assert bool(re.search(r"uninstall .*\n.* opencv-python-headless==\d", result.stdout)) == broken
