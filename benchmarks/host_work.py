@@ -139,7 +139,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
         if options.preprocess:
             preprocess_video(options.video, folder, config=load_config(options.config, settings))
         else:
-            optimize.optimize(options.video, folder, options.config, settings)
+            optimize.optimize(options.video, folder, config=options.config, overrides=settings)
         store = Store.open(folder)
         provider, pairs = store.meta("flow")["provider"], len(store.pairs)
     rows = [

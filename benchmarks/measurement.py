@@ -171,7 +171,7 @@ def score_strain(name: str, folder: Path) -> dict[str, float]:
     run = clip.with_suffix("")
     if not (run / "chains.npz").is_file():
         np.save(clip, np.stack(frames))
-        track(clip, run, "cpu", SETTINGS)
+        track(clip, run, config="cpu", overrides=SETTINGS)
     strain = measure(run, run / "strain.npz", strain=True, region="40,30,176,132", tensor="small")
     xx, xy = strain["xx"][-1], strain["xy"][-1]
     spread = {"deviation 1e-4": round(1e4 * float(np.nanstd(xx)), 2)}

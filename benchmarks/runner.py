@@ -23,9 +23,8 @@ from omni.correspondences.external_tracker import TrackerFunction, describe_trac
 from omni.errors import OmniError
 from omni.evaluation.datasets import Clip, load_clips
 from omni.pipeline.loading import load
-from omni.pipeline.optimize import fit, preprocess_video
+from omni.pipeline.optimize import optimize, preprocess_video
 from omni.pipeline.run import Run
-from omni.pipeline.stages.matches import OtherTracker, import_matches
 from omni.runtime.files import make_folder, read_json, write_atomic
 from omni.runtime.hashing import digest
 from omni.storage.store import Store
@@ -164,9 +163,7 @@ def fit_clip(
     base = preprocess_clip(clip, cache, config)
     key = digest(base.name, to_dict(config), *([describe_tracker(tracker)] if tracker else []))
     folder = _clone_run(base, cache / f"{clip.name}-{key}")
-    if tracker is not None:
-        import_matches(Store.open(folder), config, OtherTracker(tracker=tracker))
-    fit(folder, config)
+    optimize(clip.frames, folder, config=config, tracker=tracker, previews=False)
     return load(folder, device=config.device)
 
 

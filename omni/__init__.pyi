@@ -1,5 +1,6 @@
 from .cli.export import export as export
 from .cli.export import export_maps as export_maps
+from .cli.view import visualize as visualize
 from .cluster.api import Cluster as Cluster
 from .config import Config as Config
 from .config import load_config as load_config
@@ -14,9 +15,8 @@ from .pipeline.loading import load as load
 from .pipeline.optimize import fit as fit
 from .pipeline.optimize import optimize as optimize
 from .pipeline.optimize import track as track
-from .pipeline.outputs.previews import visualize as visualize
 from .pipeline.points import track_points as track_points
+from .pipeline.request import Request as Request
 from .pipeline.run import Run as Run
-from .storage.options import DensePixels as DensePixels
 
 __version__: str

@@ -28,16 +28,12 @@ PRESETS_HELP = (
 )
 
 # Options that mean the same in every command.
-NoPreviews = Annotated[
+Overwrite = Annotated[
     bool,
     arg(
-        help="Skip the preview videos, which saves about 0.3 s per frame of 1080p. "
-        "`omni visualize` writes the videos later."
+        help="Discard results that were made with an option that is now left out, and manual "
+        "corrections that were made on other frames. Stages that are up to date are still reused."
     ),
-]
-VideoPath = Annotated[
-    Path,
-    arg(metavar="VIDEO", help="Video file, folder of frames, or pattern such as shot.####.exr."),
 ]
 RunFolder = Annotated[
     Path, arg(metavar="RUN", help="Run folder created by `omni optimize` or `omni track`.")
@@ -54,8 +50,7 @@ ConfigSource = Annotated[
     str | None,
     arg(
         metavar="NAME|FILE",
-        help="Preset or YAML file (default: the run's saved settings; for a new run, a preset that "
-        f"suits the device). {PRESETS_HELP}",
+        help=f"Preset or YAML file (default: a preset that suits the device). {PRESETS_HELP}",
     ),
 ]
 Overrides = Annotated[
@@ -76,6 +71,21 @@ Objects = Annotated[
         "Repeat the option for more objects, which get the labels 1, 2, and so on.",
     ),
 ]
+QueriesFile = Annotated[
+    Path | None,
+    arg(
+        help="File of points to track: a CSV table with the columns t, y, x and optionally name, "
+        "or an .npz file with the array query_points."
+    ),
+]
+Points = Annotated[
+    tuple[str, ...],
+    arg(
+        metavar="T,Y,X ...",
+        help="Points to track, each as frame index (0 is the first processed frame), y and x in "
+        "pixels.",
+    ),
+]
 
 # Options that have the same form in every command, which describes them itself.
 OutputFile = Annotated[Path, arg(aliases=["-o"], metavar="FILE")]
@@ -86,22 +96,16 @@ FrameNumbers = Annotated[tuple[int, ...], arg(metavar="N ...")]
 FrameSize = Annotated[tuple[int, int] | None, arg(metavar="HEIGHT WIDTH")]
 Region = Annotated[str, arg(metavar="X,Y,W,H")]
 Names = Annotated[tuple[str, ...], arg(metavar="NAME ...")]
+TrackerName = Annotated[str | None, arg(metavar="NAME|MODULE:FUNCTION")]
 Rate = Annotated[float | None, arg(metavar="RATE")]
 
 
 @dataclass(frozen=True)
 class QueryOptions:
-    """The points to track.
+    """The points to track."""
 
-    Attributes:
-        queries: File of points to track: a CSV table with the columns t, y, x and optionally name,
-            or an .npz file with the array query_points.
-        points: Points to track, each as frame index (0 is the first processed frame), y and x in
-            pixels.
-    """
-
-    queries: Path | None = None
-    points: Annotated[tuple[str, ...], arg(metavar="T,Y,X ...")] = ()
+    queries: QueriesFile = None
+    points: Points = ()
 
     def select(self) -> "np.ndarray | Path | None":
         """Return the parsed `--points`, the `--queries` file, or None if neither is given.
@@ -109,57 +113,11 @@ class QueryOptions:
         Raises:
             OmniError: Both options are given, or a point is malformed.
         """
-        from omni.pipeline.queries import parse_points
+        from omni.geometry.queries import parse_points
 
         if self.queries is not None and self.points:
             raise OmniError("--queries and --points cannot be combined: give one of them")
         return parse_points(self.points) if self.points else self.queries
-
-
-@dataclass(frozen=True)
-class RunOptions:
-    """The settings of a run, its objects, and the part of the video that it covers.
-
-    Attributes:
-        masks: Object masks that keep tracks on their objects: a folder, a video or one image
-            (default: the masks that the run already has). A single image belongs to the frame
-            numbered in its file name, or to the first processed frame if the name has no number.
-            `none` drops the run's masks or clicks and returns to automatic objects.
-        frames: Frames to process, such as 1001-1096, or 1001-1096x2 for every second one. Image
-            sequences use the numbers in their file names; videos start at 0 (default: those of
-            the run, or `all`).
-        region: Process only this rectangle, in pixels. Results still use full-frame coordinates
-            (default: that of the run, or `all`).
-        colorspace: Encoding of input with more than 8 bits. Linear input is converted to display
-            values before tracking (default: that of the run, or auto).
-        reset: Return options that the run remembers to their defaults: `all`, or names such as
-            frames, points, masks, dense or config.
-    """
-
-    config: ConfigSource = None
-    overrides: Overrides = ()
-    masks: Path | None = None
-    objects: Objects = ()
-    frames: FrameRange = ""
-    region: Region = ""
-    colorspace: Literal["auto", "display", "linear"] | None = None
-    reset: Names = ()
-
-    def to_arguments(self) -> dict[str, Any]:
-        """Return the arguments of `omni.optimize` that these options stand for.
-
-        Raises:
-            OmniError: `--set` changes a setting whose own option is also given.
-        """
-        overrides = list(self.overrides)
-        keys = {text.partition("=")[0].strip() for text in overrides}
-        for name in ("frames", "region", "colorspace"):
-            if value := getattr(self, name):
-                if f"data.{name}" in keys:
-                    raise OmniError(f"--set data.{name} is also given: leave out --{name}")
-                overrides.append(f"data.{name}={'' if value == 'all' else value}")
-        names = "config", "masks", "objects", "reset"
-        return {"overrides": overrides} | {name: getattr(self, name) for name in names}
 
 
 @dataclass(frozen=True)

@@ -18,7 +18,7 @@ import numpy as np
 from tqdm import tqdm
 
 from omni.cluster.api import Cluster
-from omni.config import Config, DataConfig, DescriptorConfig, ObjectConfig
+from omni.config import Config, DataConfig, DescriptorConfig, FlowConfig, ObjectConfig
 from omni.io.masks import is_partial
 from omni.io.video.source import VideoSource
 from omni.preprocess.consistency.sigma import SENSOR_NOISE_PX, load_calibration
@@ -52,7 +52,7 @@ from omni.storage.stage import (
 )
 from omni.storage.store import Store
 
-__all__ = ["CutoutJob", "Job", "Labels"]
+__all__ = ["CutoutJob", "Job", "Labels", "hash_frames"]
 
 logger = logging.getLogger(__name__)
 
@@ -66,6 +66,12 @@ StageWriter = Callable[[PartialStage, tqdm], None]
 """Writes the arrays of a stage and advances its progress bar."""
 
 
+def hash_frames(source: VideoSource, config: Config) -> str:
+    """Return the key of the stored frames of a video."""
+    size = source.region(config.data.resolution).size
+    return FRAMES.key({}, config, source.fingerprint, source.crop, size)
+
+
 class Job:
     """The inputs of one call of `prepare`, and the keys and array shapes of its stages.
 
@@ -73,9 +79,10 @@ class Job:
         source: Video to preprocess.
         store: Store to write.
         config: Settings of the run.
-        labels: Given masks; see `prepare`.
+        labels: Given masks, which may be empty. None stands for the stored masks of these frames.
         progress: Whether to show progress bars.
         cluster: Connected cluster that estimates the flow, if any.
+        flow_provider: What `flow.provider=auto` stands for, if that has already been chosen.
         region: Processed region of the video.
         size: Processing size (h, w).
         flow_size: (h, w) at which flow is computed.
@@ -96,15 +103,16 @@ class Job:
         labels: Labels | None,
         progress: bool,
         cluster: Cluster | None = None,
+        flow_provider: str = "",
     ):
         self.source, self.store, self.config, self.labels = source, store, config, labels
-        self.progress, self.cluster = progress, cluster
+        self.progress, self.cluster, self.flow_provider = progress, cluster, flow_provider
         self.region = source.region(config.data.resolution)
         self.size = self.region.size
         flow_region = source.region(config.flow.resolution or config.data.resolution)
         self.flow_size = max(self.size, flow_region.size)
         self._video_key = source.fingerprint, source.crop
-        self.keys = {"frames": FRAMES.key({}, config, *self._video_key, self.size)}
+        self.keys = {"frames": hash_frames(source, config)}
         self.keys["masks"] = self._masks_key()
         self.provider = self._select_provider()
         provider = self.provider.name if self.provider else self._finished_provider()
@@ -122,7 +130,7 @@ class Job:
 
     @cached_property
     def device(self) -> str:
-        """Device for the networks, resolved lazily so that finished runs do not require it."""
+        """Device for the networks."""
         return str(choose_device(self.config.device))
 
     @cached_property
@@ -134,19 +142,24 @@ class Job:
         """Return whether a fixed layer remains in front of, or behind, a moving one."""
         return not self.config.data.remove_fixed_pattern and has_fixed_layer(self.enhanced_source)
 
+    @cached_property
+    def _flow_settings(self) -> FlowConfig:
+        """The settings of the flow, with the provider that `auto` stands for."""
+        on_gpu = self.cluster.has_gpus if self.cluster else self.device != "cpu"
+        return settle_provider(self.config.flow, on_gpu, self.flow_provider)
+
     def _select_provider(self) -> FlowProvider | None:
         """Load the flow provider, or return None if the stored flow can be reused."""
-        if self.store.has("flow") and can_reuse_flow(self.config.flow, self._finished_provider()):
+        if self.store.has("flow") and can_reuse_flow(
+            self._flow_settings, self._finished_provider()
+        ):
             if self.store.has("flow", self._flow_key(self._finished_provider())):
                 return None
         return self._load_provider()
 
     def _load_provider(self) -> FlowProvider:
-        if self.cluster is None:
-            return resolve_provider(self.config.flow, self.device)
-        flow = settle_provider(self.config.flow, self.cluster.has_gpus)
-        provider = resolve_provider(flow, self.device)
-        if isinstance(provider, RaftFlow) and self.cluster.has_gpus:
+        provider = resolve_provider(self._flow_settings, self.device)
+        if isinstance(provider, RaftFlow) and self.cluster and self.cluster.has_gpus:
             provider.batch = GPU_BATCH_PAIRS
         return provider
 
@@ -163,26 +176,11 @@ class Job:
         return self.store.meta("flow").get("provider", "")
 
     def _masks_key(self) -> str:
-        """Return the key of the given masks or, if none are given, of the stored ones."""
-        if self.labels is not None:
-            checksums = _checksum_masks(self.labels)
-            return MASKS.key(self.keys, self.config, checksums) if checksums else ""
-        if self.store.has("masks") and self.store.has("frames", self.keys["frames"]):
-            logger.info(
-                "reusing the run's stored masks (`omni preprocess --reset masks` drops them)"
-            )
+        """Return the key of the given masks or, for None, of the stored ones."""
+        if self.labels is None:
             return self.store.keys["masks"]
-        if self.store.has("masks"):
-            logger.warning(
-                "the frames changed, so the stored masks are dropped: "
-                "pass --masks or --object again"
-            )
-        elif "masks" in self.store.pending:
-            logger.warning(
-                "the run was interrupted before its masks were stored: "
-                "pass --masks or --object again"
-            )
-        return ""
+        checksums = _checksum_masks(self.labels)
+        return MASKS.key(self.keys, self.config, checksums) if checksums else ""
 
     def _flow_key(self, provider: str) -> str:
         return FLOW.key(self.keys, self.config, provider, self.flow_size)
@@ -289,8 +287,8 @@ class Job:
         if any(self.store.manifest.get(name) != value for name, value in entries.items()):
             self.store.update_manifest(**entries)
 
-    def check_resources(self) -> set[str]:
-        """Check disk space, limit the flow threads to fit in memory, and name the pending stages.
+    def check_resources(self) -> None:
+        """Check the disk space, and limit the flow threads to fit in memory.
 
         Cuts are not known yet. They only remove pairs, so the space is an upper bound.
         """
@@ -310,7 +308,6 @@ class Job:
         if self.provider and allowed < self.provider.workers:
             logger.warning("not enough memory for all flow threads: using %d", allowed)
             self.provider.workers = allowed
-        return {name for name, key in self.keys.items() if key and not done[name]}
 
     def run_stage(self, name: str, items: int | Sequence[int], fill: StageWriter) -> None:
         """Run `fill` inside the stage `name`, unless it is finished.
@@ -352,10 +349,11 @@ class CutoutJob(Job):
         # A cutout is too little work to wait in a queue.
         cluster = None if parent.cluster and parent.cluster.queued else parent.cluster
         self._parent_provider = parent.provider if cluster is parent.cluster else None
-        if cluster is None and self._parent_provider is None:  # it may not be the video's choice
-            config = replace(config, flow=settle_provider(config.flow, parent.device != "cpu"))
+        chosen = parent.flow_provider if cluster is parent.cluster else ""
         with _hide_info_messages():  # every cutout would announce the same networks again
-            super().__init__(video, Store.create(folder), config, None, parent.progress, cluster)
+            super().__init__(
+                video, Store.create(folder), config, {}, parent.progress, cluster, chosen
+            )
 
     @cached_property
     def enhanced_source(self) -> VideoSource:

@@ -42,8 +42,7 @@ def prepare(
         video: An open video, or the path of a video or image sequence.
         run: Run folder, created if missing.
         config: Settings; `data`, `flow`, `descriptors`, `objects` and `device` are used.
-        masks: Object labels for some or all frames, or a path to load them from. None keeps
-            previously stored masks, and an empty dict drops them.
+        masks: Object labels for some or all frames, or a path to load them from.
         progress: Whether to show progress bars on a terminal.
         cutouts: Whether to compute the flow of the objects' cutouts, or to leave it pending.
 
@@ -56,7 +55,7 @@ def prepare(
     """
     source = video if isinstance(video, VideoSource) else open_configured_video(video, config.data)
     labels = load_masks(masks, source) if isinstance(masks, Path | str) else masks
-    job = Job(source, Store.create(run), config, labels, progress)
+    job = Job(source, Store.create(run), config, labels or {}, progress)
     job.check_resources()
     compute_flow(job)
     find_objects(job, cutouts)

@@ -60,7 +60,7 @@ def format_syntax(option: Option) -> str:
     if not option.flag:
         return f"`{option.parameter.name.upper()}`"
     if option.parameter.default is True:
-        return f"`{option.flag}`, `--no-{option.flag[2:]}`"
+        return f"`--no-{option.flag[2:]}`"
     flags = ", ".join(f"`{flag}`" for flag in (*option.aliases, option.flag))
     return flags if list_choices(option.kind) else f"{flags} {option.metavar}"
 
@@ -72,7 +72,9 @@ def describe_option(option: Option) -> str:
         description += f" Choices: {', '.join(f'`{choice}`' for choice in choices)}."
     if default is option.parameter.empty:
         return f"{description} **Required.**"
-    return f"{description} Default: `{default}`." if default else description
+    return (
+        f"{description} Default: `{default}`." if default and default is not True else description
+    )
 
 
 def list_choices(kind: object) -> list[str]:

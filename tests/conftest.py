@@ -308,4 +308,6 @@ def plate_run(tmp_path_factory):
         "output.grid=24",
     ]
     masks = folder / "masks"
-    return omni.optimize(folder / "plate", folder / "run", "cpu", settings, masks=masks)
+    return omni.optimize(
+        folder / "plate", folder / "run", config="cpu", overrides=settings, masks=masks
+    )

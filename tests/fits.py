@@ -4,17 +4,22 @@ from dataclasses import replace
 
 import torch
 
-from omni.config import Config
+from omni.config import Config, load_config
+from omni.correspondences.imported.conversion import Layout
 from omni.correspondences.segments import plan_segments, track_segment
 from omni.correspondences.tracker import FlowTracker
 from omni.field.motion import MotionField
 from omni.field.windows import plan_windows
 from omni.pipeline.loading import open_preprocessed
+from omni.pipeline.request import Request
 from omni.pipeline.run import Run
+from omni.pipeline.saved_request import SavedRequest, write_request
 from omni.pipeline.stages.correspondences import compute_long_tracks
 from omni.pipeline.stages.fit_key import hash_fit
-from omni.pipeline.stages.fitting import Fit
-from omni.pipeline.stages.matches import OtherTracker, import_matches
+from omni.pipeline.stages.fitting import Fit, fit_field
+from omni.pipeline.stages.matches import import_matches
+from omni.storage.settings import save_settings
+from omni.storage.store import Store
 from omni.tracking.predictor import TrackPredictor
 from omni.tracking.trackers.field_alone import FieldAloneTracker
 from omni.tracking.trackers.flow_alone import FlowAloneTracker
@@ -67,8 +72,23 @@ def make_predictor(store, field=None, chunk=4096, source="fused", flow=None):
     return TrackPredictor(tracker, VisibilityRules(flow.scene, flow.matches, tracker.device), chunk)
 
 
-def import_into(run, matches=None, tracker=None, **layout):
+def import_into(run, matches=None, tracker=None, layout=None):
     """Import another tracker's tracks into an open run or a run folder."""
     run = run if isinstance(run, Run) else open_preprocessed(run)
-    import_matches(run.store, run.config, OtherTracker(matches, tracker, **layout))
+    options = {f"matches_{name}": value for name, value in vars(layout or Layout()).items()}
+    import_matches(run.store, run.config, Request(matches=matches, tracker=tracker, **options))
     run.reload()
+
+
+def fit_store(folder, config):
+    """Run the stages of `omni fit` on a store that was written without a video."""
+    save_settings(folder, config)
+    store = Store.open(folder)
+    fit_field(store, config, compute_long_tracks(store, config))
+
+
+def start_run(video, folder, preset, settings):
+    """Leave a run that stopped before its first stage, which an application then continues."""
+    folder.mkdir(parents=True, exist_ok=True)
+    save_settings(folder, load_config(preset, settings))
+    write_request(folder, SavedRequest(video, Request(config=preset, overrides=tuple(settings))))

@@ -19,27 +19,33 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, field
-from functools import cached_property, partial
+from functools import cached_property
 from pathlib import Path
 from typing import Any, Literal, get_args
 
 import torch
 from pydantic import BaseModel, TypeAdapter, ValidationError
 
+import omni
 from omni.batch.predictions import Experiment, predict_clip
 from omni.config import load_config
 from omni.correspondences.external_tracker import resolve_tracker
-from omni.errors import BusyError, OmniError, reject_options
+from omni.errors import BusyError, OmniError
+from omni.io.images.numbering import list_sequence_files
 from omni.io.protection import ProtectedInputs
-from omni.pipeline.inputs import default_folder
+from omni.pipeline.discarding import check_discards
+from omni.pipeline.inputs import open_inputs
 from omni.pipeline.optimize import optimize, track
+from omni.pipeline.request import Request
+from omni.pipeline.saved_request import convert_options, read_request
+from omni.pipeline.videos import default_folder
 from omni.preprocess.objects.clicks import Click
-from omni.runtime.files import make_folder, read_json, remove, write_atomic
+from omni.runtime.files import describe_file, make_folder, read_json, remove, write_atomic
 from omni.runtime.hashing import digest
 from omni.runtime.memory import available_memory
 from omni.runtime.progress import log_progress, redirect_progress
 from omni.runtime.threads import torch_threads
-from omni.storage.layout import RunPaths
+from omni.storage.layout import FILE_OPTIONS, RunPaths
 from omni.storage.lock import is_locked, lock_run
 
 __all__ = [
@@ -77,7 +83,7 @@ class Task:
     """The inputs of one clip in a batch.
 
     Attributes:
-        video: Path of the video.
+        video: Path of the video, or of the run folder if that is continued.
         run: Path of the run folder.
         masks: Path of the object masks, or empty.
         queries: Path of the query file, or empty.
@@ -100,10 +106,8 @@ class Batch:
     Attributes:
         clips: Clips to process.
         command: Command to run. For `benchmark`, each clip's `queries` is its ground truth.
-        config: Preset name or YAML file. None selects a preset for the device.
-        overrides: Settings of the form `section.key=value`.
-        tracker: Value of `--tracker` for `optimize`, or None.
-        previews: Whether to write the preview videos.
+        options: Attributes of `Request` that all clips share.
+        overwrite: Whether options of a run's saved request may be left out at any cost.
         keep: With `tracks`, the flow and checkpoint of finished clips are deleted.
         retries: Number of times that a failed clip is retried.
         token: Identifier of this invocation. Failures of earlier invocations are retried.
@@ -112,10 +116,8 @@ class Batch:
 
     clips: list[Task]
     command: BatchCommand = "optimize"
-    config: str | None = None
-    overrides: list[str] = field(default_factory=list)
-    tracker: str | None = None
-    previews: bool = True
+    options: dict[str, Any] = field(default_factory=dict)
+    overwrite: bool = False
     keep: Literal["tracks", "all"] = "all"
     retries: int = 1
     token: str = field(default_factory=lambda: secrets.token_hex(8))
@@ -124,8 +126,6 @@ class Batch:
     def __post_init__(self) -> None:
         if self.command not in get_args(BatchCommand):
             raise OmniError(f"invalid --command {self.command}: use track or optimize")
-        if self.command != "optimize":
-            reject_options("only --command optimize uses a trained tracker", tracker=self.tracker)
         if self.keep not in ("tracks", "all"):
             raise OmniError(f"invalid --keep {self.keep}: use tracks or all")
         if not isinstance(self.retries, int) or self.retries < 0:
@@ -136,14 +136,18 @@ class Batch:
         if self.command == "benchmark":
             return self.token  # A benchmark has its own cache and lists only missing clips.
         threads = ("threads=", "flow.workers=")
-        settings = [text for text in self.overrides if not text.startswith(threads)]
-        return digest(self.command, asdict(clip), self._config_text, settings, self.tracker)
+        settings = [text for text in self.request.overrides if not text.startswith(threads)]
+        return digest(self.command, asdict(clip), {**self.options, "overrides": settings})
 
     @cached_property
-    def _config_text(self) -> str | None:
-        """Contents of the settings file, so that edits are detected, or the preset name."""
-        path = Path(self.config or "")
-        return path.read_text(encoding="utf-8") if path.is_file() else self.config
+    def request(self) -> Request:
+        """The options that all clips share."""
+        return Request(**convert_options(self.options))
+
+    def list_options(self, clip: Task) -> dict[str, Any]:
+        """Return all attributes of `Request` that are given for a clip."""
+        own = {"masks": clip.masks, "queries": clip.queries, "frames": clip.frames}
+        return self.request.update(convert_options({**own, "objects": clip.objects.split()})).given
 
 
 @dataclass(frozen=True)
@@ -164,7 +168,11 @@ class Outcome:
 
 
 class _Record(BaseModel):
-    """Contents of `outcome.json`. `key` and `token` identify the task and the invocation."""
+    """Contents of `outcome.json`.
+
+    `key` and `token` identify the task and the invocation. `files` is the result of `_hash_files`
+    when the clip was done.
+    """
 
     key: str
     token: str
@@ -172,6 +180,7 @@ class _Record(BaseModel):
     tries: int
     message: str = ""
     seconds: float = 0.0
+    files: str = ""
 
 
 _BATCH_SCHEMA = TypeAdapter(Batch)
@@ -205,9 +214,8 @@ def read_task_list(path: Path, runs: Path) -> list[Task]:
         values = {name: (row.get(name) or "").strip() for name in allowed}
         for name in ("video", "masks", "queries"):
             values[name] = str(path.parent / values[name]) if values[name] else ""
-        values["run"] = str(
-            runs / (values["run"] or _make_run_name(values["video"], values["frames"]))
-        )
+        default = _locate_run(Path(values["video"]), runs, values["frames"])
+        values["run"] = str(runs / values["run"] if values["run"] else default)
         if None in row:
             raise OmniError(f"a row of {path} has too many cells: quote values that contain commas")
         for text in values["objects"].split():
@@ -220,18 +228,19 @@ def plan_batch(videos: Sequence[Path], runs: Path, **settings: Any) -> Batch:
     """Validate a batch and save it for the workers.
 
     Args:
-        videos: Video paths, or one CSV file for `read_task_list`.
+        videos: Video paths or run folders to continue, or one CSV file for `read_task_list`.
         runs: Parent of the run folders, in which the batch is saved.
         **settings: Further attributes of `Batch`.
 
     Raises:
-        OmniError: The settings or the list are invalid, or two clips have the same run folder.
+        OmniError: The settings or the list are invalid, two clips have the same run folder, or a
+            clip needs `overwrite`.
     """
     videos, runs = [Path(video) for video in videos], Path(runs)
     if len(videos) == 1 and videos[0].suffix.lower() == ".csv":
         clips = read_task_list(videos[0], runs)
     else:
-        clips = [Task(str(video), str(runs / _make_run_name(video))) for video in videos]
+        clips = [Task(str(video), str(_locate_run(video, runs))) for video in videos]
     if not clips:
         raise OmniError("no videos given: pass video paths or a CSV list of videos")
     owners: dict[str, Task] = {}
@@ -242,16 +251,53 @@ def plan_batch(videos: Sequence[Path], runs: Path, **settings: Any) -> Batch:
                 f"{clip.run}: pass a CSV list with a different name for each in the column run"
             )
     batch = Batch(clips, **settings)
-    load_config(batch.config or "", batch.overrides)  # fail here, not in every queued job
-    if batch.tracker:
-        resolve_tracker(batch.tracker, torch.device("cpu"))  # downloads it, and loads no model
+    request = batch.request
+    load_config(request.config or "", request.overrides)  # fail here, not in every queued job
+    if request.tracker:
+        resolve_tracker(request.tracker, torch.device("cpu"))  # downloads it, and loads no model
     paths = [path for clip in clips for path in (clip.video, clip.masks, clip.queries)]
-    config_file = batch.config if Path(batch.config or "").is_file() else None
-    protected = ProtectedInputs(*videos, *paths, config_file)
+    paths = [path for path in (*map(str, videos), *paths) if not RunPaths(Path(path)).is_run]
+    config_file = request.config if Path(str(request.config)).is_file() else None
+    protected = ProtectedInputs(*paths, config_file)
     protected.check_folders([runs], [_BATCH_FILE])
     protected.check_run_folders(*map(Path, owners))
+    for clip in clips:
+        _review_run(batch, clip)
     write_batch(runs, batch)
     return batch
+
+
+def _review_run(batch: Batch, clip: Task) -> None:
+    """Reopen a finished clip whose files have changed, and refuse to discard work by accident."""
+    paths, record = RunPaths(Path(clip.run)), _read_record(batch, clip)
+    if record.state == "done":
+        if record.files == _hash_files(batch, clip):
+            return
+        remove(paths.outcome)
+    if not paths.is_run or batch.overwrite or batch.command == "benchmark":
+        return
+    continues = clip.video == clip.run
+    video, options = None if continues else Path(clip.video), batch.list_options(clip)
+    try:
+        # This machine need not have the device of the jobs.
+        inputs = open_inputs(
+            batch.command, video, paths.folder, options, continues=continues, device="cpu"
+        )
+    except OmniError:  # its job reports that, without stopping the others
+        return
+    check_discards(inputs)
+
+
+def _hash_files(batch: Batch, clip: Task) -> str:
+    """Hash the release, and the content of the request, the inputs and the tracks of a clip."""
+    paths = RunPaths(Path(clip.run))
+    files = [paths.request, paths.chains if batch.command == "track" else paths.tracks]
+    if saved := read_request(paths.folder):
+        for value in (saved.video, *saved.request.select(FILE_OPTIONS).values()):
+            if isinstance(value, Path | str):
+                path = Path(value)
+                files += sorted(path.glob("[!.]*")) if path.is_dir() else list_sequence_files(path)
+    return digest(omni.__version__, list(map(describe_file, files)))
 
 
 def write_batch(folder: Path, batch: Batch) -> None:
@@ -264,9 +310,11 @@ def write_batch(folder: Path, batch: Batch) -> None:
     write_atomic(folder / _BATCH_FILE, json.dumps(asdict(batch), indent=1).encode())
 
 
-def _make_run_name(video: Path | str, frames: str = "") -> str:
+def _locate_run(video: Path, runs: Path, frames: str = "") -> Path:
+    if RunPaths(video).is_run:
+        return video
     name = default_folder(video, None).name
-    return f"{name}-{frames}" if frames else name
+    return runs / (f"{name}-{frames}" if frames else name)
 
 
 def read_batch(runs: Path) -> Batch:
@@ -382,26 +430,16 @@ def _attempt_clip(batch: Batch, clip: Task, threads: int) -> bool:
 
 def _run_command(batch: Batch, clip: Task, threads: int) -> str:
     """Run the batch's command on a clip; return the error message, or "" on success."""
-    settings = [f"flow.workers={threads}", *batch.overrides]
-    if clip.frames:
-        settings.append(f"data.frames={clip.frames}")
-    inputs = (clip.video, clip.run, batch.config, settings, clip.masks or None)
+    options = batch.list_options(clip)
+    options["overrides"] = [f"flow.workers={threads}", *options.get("overrides", ())]
     try:
         with torch_threads(threads):
             if batch.command == "benchmark":
                 experiment = Experiment(**batch.experiment)
                 predict_clip(experiment, clip.video, clip.queries, clip.masks, Path(clip.run))
             else:
-                command = (
-                    track if batch.command == "track" else partial(optimize, tracker=batch.tracker)
-                )
-                given: dict[str, Any] = {
-                    "queries": clip.queries or None,
-                    "objects": clip.objects.split(),
-                    "previews": batch.previews,
-                }
-                # The list and the settings of the batch say in full what is to be tracked.
-                command(*inputs, **given, reset=["frames", "region", "queries"])
+                command = track if batch.command == "track" else optimize
+                command(clip.video, clip.run, overwrite=batch.overwrite, **options)
     except OmniError as error:
         return str(error)
     except Exception as error:  # one clip must not stop the others
@@ -425,6 +463,7 @@ def _write_record(
         tries=tries,
         message=message,
         seconds=round(seconds, 1),
+        files=_hash_files(batch, clip) if state == "done" else "",
     )
     # Unlike pydantic's encoder, json accepts the surrogates of undecodable file names.
     text = json.dumps(record.model_dump(), indent=1)

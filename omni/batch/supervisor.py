@@ -81,7 +81,7 @@ def _read_device(batch: Batch) -> str:
     """Return the setting `device` of a batch."""
     if batch.command == "benchmark":
         return batch.experiment["settings"]["device"]
-    return load_config(batch.config or "", batch.overrides).device
+    return load_config(batch.request.config or "", batch.request.overrides).device
 
 
 def _prefetch_weights(batch: Batch, on_gpu: bool) -> None:
@@ -100,7 +100,7 @@ def _prefetch_weights(batch: Batch, on_gpu: bool) -> None:
     if folder is None or batch.command not in ("track", "optimize"):  # others ignore `config`
         return
     # The presets of both devices need the same networks, and choosing one would occupy a GPU.
-    config = load_config(batch.config or "", batch.overrides)
+    config = load_config(batch.request.config or "", batch.request.overrides)
     flow_weights(config.flow, on_gpu)
     descriptor_weights(config.descriptors)
     segmentation_weights(config.objects)

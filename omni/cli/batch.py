@@ -2,12 +2,18 @@
 
 import sys
 from pathlib import Path
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
 from tyro.conf import arg
 
+from omni.cli.signatures import Fields
 from omni.errors import OmniError, reject_options
-from omni.options import ClusterOptions, ConfigSource, NoPreviews, OptionalOutput, Overrides
+from omni.options import (
+    ClusterOptions,
+    OptionalOutput,
+    Overwrite,
+)
+from omni.pipeline.request import Request, format_option
 
 __all__ = ["batch"]
 
@@ -18,26 +24,22 @@ def batch(
     *,
     out: Annotated[OptionalOutput, arg(metavar="RUNS")] = None,
     command: Literal["track", "optimize"] | None = None,
-    tracker: Annotated[str | None, arg(metavar="NAME|MODULE:FUNCTION")] = None,
-    no_previews: NoPreviews = False,
+    overwrite: Overwrite = False,
     cluster: ClusterOptions,
     keep: Literal["tracks", "all"] | None = None,
     retries: int | None = None,
-    config: ConfigSource = None,
-    overrides: Overrides = (),
     json: bool = False,
+    **options: Annotated[Any, Fields(Request, ("config", "overrides", "previews", "tracker"))],
 ) -> None:
     """Process many videos in parallel, locally or on a cluster.
 
     Run the same command again to resume. `omni batch status RUNS` reports the progress.
 
     Args:
-        videos: Videos, or one CSV file with the column video and optionally run, masks, objects,
-            queries and frames.
+        videos: Videos, run folders to continue with their saved options, or one CSV file with the
+            column video and optionally run, masks, objects, queries and frames.
         out: Parent folder of the run folders (default: runs).
         command: Command to run on each video (default: optimize).
-        tracker: Supervise each fit with a trained point tracker, such as bootstapir; see
-            `omni optimize --help`.
         jobs: Number of videos processed at once (default: one per GPU of this machine, or else half
             its cores; as many as fit on Ray; 8 on Slurm).
         keep: Files to keep. With tracks, the flow and checkpoint of finished runs are deleted
@@ -66,13 +68,11 @@ def batch(
             "omni batch status only reports progress",
             out=out,
             command=command,
-            tracker=tracker,
-            no_previews=no_previews,
+            overwrite=overwrite,
             **vars(cluster),
             keep=keep,
             retries=retries,
-            config=config,
-            set=overrides,
+            **{format_option(name).removeprefix("--"): True for name in options},
         )
         outcomes = read_outcomes(read_batch(videos[1]))
         print(format_json(outcomes) if json else format_summary(outcomes))
@@ -83,10 +83,8 @@ def batch(
         paths,
         out,
         command=command or "optimize",
-        config=config,
-        overrides=list(overrides),
-        tracker=tracker,
-        previews=not no_previews,
+        options=options,
+        overwrite=overwrite,
         keep=keep or "all",
         retries=1 if retries is None else retries,
     )

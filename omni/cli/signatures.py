@@ -3,13 +3,13 @@
 import inspect
 import re
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, is_dataclass
+from dataclasses import dataclass, is_dataclass, replace
 from types import NoneType, UnionType
-from typing import Annotated, Any, Literal, Union, cast, get_args, get_origin
+from typing import Annotated, Any, ForwardRef, Literal, Union, cast, get_args, get_origin
 
 from tyro.conf import Suppress, UseAppendAction
 
-__all__ = ["Option", "call_command", "list_options"]
+__all__ = ["Fields", "Option", "call_command", "list_options"]
 
 
 @dataclass(frozen=True)
@@ -37,6 +37,19 @@ class Option:
     heading: str
 
 
+@dataclass(frozen=True)
+class Fields:
+    """Annotates `**options`, which then receives those fields of a dataclass that are given.
+
+    Attributes:
+        owner: The dataclass. Its class variable `headings` lists the fields of each heading.
+        names: The fields that are options of the command.
+    """
+
+    owner: Any
+    names: tuple[str, ...]
+
+
 def list_options(command: Callable[..., Any]) -> dict[str, Option]:
     """Return the options of a command by parameter name, with each group replaced by its fields."""
     return _list_options(inspect.unwrap(command), {})  # `public_command` hides the groups
@@ -48,6 +61,10 @@ def call_command(command: Callable[..., Any], values: Mapping[str, Any]) -> Any:
     for name, parameter in inspect.signature(command, eval_str=True).parameters.items():
         if is_dataclass(parameter.annotation):
             keywords[name] = call_command(cast(type, parameter.annotation), values)
+        elif parameter.kind is parameter.VAR_KEYWORD:
+            for key, option in _list_fields(parameter, {}).items():
+                if key in values and values[key] != option.parameter.default:
+                    keywords[key] = values[key]
         elif name in values and parameter.kind is parameter.POSITIONAL_ONLY:
             positional.append(values[name])
         elif name in values:
@@ -63,6 +80,8 @@ def _list_options(owner: Callable[..., Any], replaced: Mapping[str, str]) -> dic
     for name, parameter in inspect.signature(owner, eval_str=True).parameters.items():
         if is_dataclass(parameter.annotation):
             options |= _list_options(cast(type, parameter.annotation), descriptions)
+        elif parameter.kind is parameter.VAR_KEYWORD:
+            options |= _list_fields(parameter, descriptions)
         elif Suppress not in get_args(parameter.annotation):
             options[name] = _read_option(
                 parameter, descriptions.get(name), getattr(owner, "heading", "")
@@ -70,10 +89,22 @@ def _list_options(owner: Callable[..., Any], replaced: Mapping[str, str]) -> dic
     return options
 
 
+def _list_fields(parameter: inspect.Parameter, replaced: Mapping[str, str]) -> dict[str, Option]:
+    """List the options of a parameter that is annotated with `Fields`."""
+    _, fields = get_args(parameter.annotation)
+    options = _list_options(fields.owner, replaced)
+    for heading, names in fields.owner.headings.items():
+        options |= {name: replace(options[name], heading=heading) for name in names}
+    return {name: options[name] for name in fields.names}
+
+
 def _read_option(parameter: inspect.Parameter, description: str | None, heading: str) -> Option:
     if parameter.annotation is parameter.empty:
         has_type = parameter.default not in (parameter.empty, None)
         parameter = parameter.replace(annotation=type(parameter.default) if has_type else str)
+    match get_args(parameter.annotation):
+        case ForwardRef(), on_command_line:  # Python accepts more than text can express
+            parameter = parameter.replace(annotation=on_command_line)
     hint = parameter.annotation
     kind, *metadata = get_args(hint) if get_origin(hint) is Annotated else (hint,)
     if get_origin(kind) in (Union, UnionType):

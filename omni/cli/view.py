@@ -76,15 +76,14 @@ def visualize(
 
     from omni.apps import stabilize as stabilization
     from omni.io.video.previews import check_preview_path, write_preview
-    from omni.pipeline.inputs import open_source_video
     from omni.pipeline.loading import load, protect_inputs
     from omni.pipeline.outputs import previews
+    from omni.pipeline.videos import open_source_video
     from omni.viz.tracks import draw_tracks, value_colors
 
     if out is None:
         reject_options(
             "without -o FILE, the run's overlay.mp4 is redrawn with default settings",
-            video=video,
             color=color,
             trail=trail,
             stabilize=stabilize,
@@ -92,7 +91,7 @@ def visualize(
             compare=compare,
             tracks=tracks,
         )
-        previews.visualize(run, device=device)
+        previews.write_previews(load(run, device=device, video=video))
         print_result(RunPaths(run).overlay)
         return
     trail = 12 if trail is None else trail
@@ -166,7 +165,7 @@ def edit(
         omni edit runs/clip --pin 0,240,320:35,260,410 --name 0,240,320:nose
         omni edit runs/clip --undo
     """
-    from omni.pipeline.queries import parse_points
+    from omni.geometry.queries import parse_points
     from omni.tracking.edits.corrections import Edit
     from omni.tracking.edits.log import EditLog
 

@@ -108,7 +108,7 @@ class Redetector:
         self._described, self._scale = store.described_frames, tolerance_scale(store.size)
         self._features, columns = None, np.flatnonzero(np.isin(frames, self._described))
         if store.descriptors is not None and len(columns):
-            self._features = FeatureMatcher(store.descriptors, store.labels, store.size)
+            self._features = FeatureMatcher(store.descriptors, store.tracked_labels, store.size)
         else:
             columns = np.arange(len(frames))
         count = min(-(-len(frames) // PROBE_INTERVAL_FRAMES) + 1, MAX_PROBES)
@@ -235,6 +235,6 @@ class Redetector:
         return moved
 
     def _look_up_labels(self, frames: np.ndarray, xy: np.ndarray) -> np.ndarray:
-        if (labels := self._store.labels) is None:
+        if (labels := self._store.tracked_labels) is None:
             return np.zeros(xy.shape[:-1], np.uint8)
         return np.asarray(labels[frames, *self._graph.locate_pixels(xy)])

@@ -3,7 +3,7 @@
 Shapes: N queries, T times. Queries are (t, y, x) in frames and original pixels.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Literal
 
 import numpy as np
@@ -13,7 +13,14 @@ from omni.geometry.coords import inside
 from omni.geometry.region import Region
 from omni.runtime.arguments import validate_arguments
 
-__all__ = ["QueryOrder", "check_frames", "check_queries", "check_times", "convert_queries"]
+__all__ = [
+    "QueryOrder",
+    "check_frames",
+    "check_queries",
+    "check_times",
+    "convert_queries",
+    "parse_points",
+]
 
 QueryOrder = Literal["tyx", "txy"]
 """Convention of queries: omni's (t, y, x), or CoTracker's (t, x, y) with integer pixel centers."""
@@ -96,3 +103,25 @@ def check_times(times: np.ndarray, num_frames: int) -> np.ndarray:
             f"frames 0 to {num_frames - 1}"
         )
     return times
+
+
+def parse_points(texts: Sequence[str]) -> np.ndarray:
+    """Parse strings of the form `t,y,x` into (N, 3) float32 queries.
+
+    Raises:
+        OmniError: A string does not consist of three finite numbers.
+
+    Examples:
+        >>> parse_points(["0,120.5,80.5"]).tolist()
+        [[0.0, 120.5, 80.5]]
+    """
+    try:
+        points = np.array([[float(value) for value in text.split(",")] for text in texts])
+        if points.shape[1:] != (3,) or not np.isfinite(points).all():
+            raise ValueError
+    except ValueError:
+        raise OmniError(
+            f"invalid points {' '.join(texts)[:80]!r}: write each as T,Y,X (frame index, then "
+            "y and x in pixels), such as 0,240.5,200.5"
+        ) from None
+    return points.astype(np.float32)

@@ -4,7 +4,6 @@ Two paths are the same if they share an inode, or if they resolve to names that 
 or Unicode normalization. This holds on every file system, so commands behave alike on all of them.
 """
 
-import json
 import os
 import unicodedata
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
@@ -16,11 +15,11 @@ from omni.errors import OmniError
 from omni.io.images.numbering import compile_pattern, format_frame_path
 from omni.io.images.reading import IMAGE_SUFFIXES
 from omni.io.video.source import open_configured_video
-from omni.runtime.files import read_json, record_path, write_atomic
-from omni.storage.layout import RUN_ENTRIES, RunPaths
+from omni.runtime.files import read_json
+from omni.storage.layout import FILE_OPTIONS, RUN_ENTRIES, RunPaths
 from omni.storage.report import read_report
 
-__all__ = ["ProtectedInputs", "record_inputs"]
+__all__ = ["ProtectedInputs"]
 
 _RELATIVE_PATHS = RunPaths(Path())
 
@@ -112,30 +111,19 @@ class ProtectedInputs:
                     raise _conflict(folder, f"would overwrite {path}, which is not part of a run")
 
 
-def record_inputs(run: Path, inputs: Mapping[str, object]) -> None:
-    """Save input paths by role in `RUN/inputs.json`, so that later commands protect them too.
-
-    Raises:
-        OmniError: The file cannot be written.
-    """
-    recorded, paths, folder = _read_mapping(RunPaths(run).inputs), {}, _resolve(run)
-    for role, value in inputs.items():
-        for path in map(_resolve, _select_paths([value])):
-            if path != folder / "masks":  # the viewer must be able to save its masks again
-                paths[role] = record_path(path, folder)
-    if recorded | paths != recorded:
-        write_atomic(RunPaths(run).inputs, json.dumps(recorded | paths, indent=1).encode())
-
-
 def _conflict(out: Path, problem: str) -> OmniError:
     return OmniError(f"writing to {out} {problem}: choose another output with -o")
 
 
 def _find_run_inputs(run: Path, out: Path) -> Iterator[Path]:
-    """Yield the existing video, masks, queries, matches and weights of a run."""
+    """Yield the existing video, the other input files and the weights of a run."""
     source = _read_mapping(RunPaths(run).manifest).get("source")
     video = source.get("path") if isinstance(source, dict) else None
-    for path in _select_paths([video, *_read_mapping(RunPaths(run).inputs).values()]):
+    options = _read_mapping(RunPaths(run).request).get("options")
+    given = map(options.get, FILE_OPTIONS) if isinstance(options, dict) else ()
+    for path in _select_paths([video, *given]):
+        if path == Path("masks"):  # the viewer must be able to save its masks again
+            continue
         # The two differ if the run is reached through a symbolic link.
         locations = [run / path, Path(os.path.abspath(run / path))]
         if path in _select_paths([video]) and not any(map(_list_files, locations)):

@@ -1,9 +1,8 @@
 """Compute a run stage by stage, and read it through `Run`.
 
-Start at `optimize.run_stages`, which calls the `stages` in order. From the bottom up: `inputs`
-validates the arguments, `stages` compute the results, `run` tracks points with them, `loading`
-opens runs, and `outputs` writes files from them. `opening` completes the stages that an application
-needs.
+Start at `method.run_stages`, which calls the `stages` in order. A `request` says what to compute,
+`inputs` validates it, and `optimize` carries it out. `run` tracks points with the results, and
+`outputs` writes files from them. `opening` completes the stages that an application needs.
 """
 
 import lazy_loader

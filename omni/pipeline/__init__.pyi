@@ -1,4 +1,3 @@
-from .inputs import is_preprocessed as is_preprocessed
 from .loading import as_run as as_run
 from .loading import load as load
 from .loading import protect_inputs as protect_inputs
@@ -8,6 +7,6 @@ from .opening import unpack_run as unpack_run
 from .optimize import preprocess_video as preprocess_video
 from .outputs.previews import read_display_frames as read_display_frames
 from .queries import object_queries as object_queries
-from .queries import parse_points as parse_points
 from .queries import require_label as require_label
 from .run import Run as Run
+from .videos import is_preprocessed as is_preprocessed

@@ -1,354 +1,300 @@
-"""Open and validate the inputs of a command before anything is written."""
+"""Complete the request of a command, and open and validate its inputs. Nothing is written."""
 
-import hashlib
 import logging
 import os
-import re
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 
-from omni.config import Config, DataConfig, load_config
+from omni.cluster.api import Cluster
+from omni.config import Config, load_config, preset_for, presets
 from omni.errors import DamagedError, OmniError
-from omni.geometry.queries import check_queries
-from omni.geometry.timeline import Timeline
+from omni.geometry.queries import check_queries, parse_points
 from omni.io.images.numbering import list_sequence_files
-from omni.io.mask_arrays import MaskSource
 from omni.io.protection import ProtectedInputs
-from omni.io.tracks.api import Tracks
-from omni.io.tracks.queries import Queries, read_queries
-from omni.io.video.arrays import VideoData, convert_frames
-from omni.io.video.source import VideoSource, open_configured_video
-from omni.preprocess.objects.clicks import Objects, resolve_masks
-from omni.preprocess.sensor_pattern import enhance_video
-from omni.runtime.files import atomic_path, find_recorded, make_folder, read_json, remove
+from omni.io.tracks.queries import read_queries
+from omni.io.video.source import VideoSource
+from omni.pipeline.request import OPTIONS, Command, Request, format_option
+from omni.pipeline.saved_request import IN_MEMORY, SavedRequest, read_request
+from omni.pipeline.stages.matches import check_matches, has_matches
+from omni.pipeline.videos import open_run_video
+from omni.preprocess.flow.registry import settle_provider
+from omni.preprocess.job import hash_frames
+from omni.preprocess.objects.clicks import resolve_masks
+from omni.runtime.device import choose_device
 from omni.storage.layout import RunPaths
-from omni.storage.manifest import read_source_record
-from omni.storage.options import SavedOptions
-from omni.storage.settings import resolve_settings
-from omni.storage.stage import CUTOUTS, FLOW, OBJECTS, Stage
+from omni.storage.settings import read_settings
 from omni.storage.store import Store
-from omni.tracking.edits.log import EditLog
+from omni.tracking.grid import check_every, check_label, check_output_frame, check_stride
 
-__all__ = [
-    "Inputs",
-    "check_output_frame",
-    "default_folder",
-    "find_other_video",
-    "is_preprocessed",
-    "locate_video",
-    "open_inputs",
-    "open_run_video",
-    "open_source_video",
-    "open_tracked_video",
-    "warn_about_changed_files",
-]
+__all__ = ["Inputs", "open_inputs"]
 
 log = logging.getLogger(__name__)
-
-_DEFAULT_RUNS_FOLDER = Path("runs")
 
 
 @dataclass(frozen=True)
 class Inputs:
-    """The validated inputs and settings of a run.
+    """The validated inputs and settings of a command.
 
     Attributes:
+        command: Command that was given.
         folder: Run folder, which need not exist.
-        config: Settings.
+        saved: Request to save in the run.
+        continues: Whether that is the run's earlier request with some changes.
+        config: Settings of this command.
+        saved_config: The same without those that apply to this command only.
         video: Source video, or None if it no longer exists but the run is fully preprocessed.
-        masks: (H, W) uint8 labels by frame index. None keeps the run's masks; {} drops them.
-        sources: The masks and queries as passed in, for `record_inputs`.
-        objects: The clicks that the masks were made from, if any.
-        points: (N, 3) validated queries, if there are any.
-        options: What the run remembers from now on. None keeps what it has.
+        cluster: Connected cluster, if one is used.
+        masks: (H, W) uint8 labels by frame index, or None if the stored masks stand in for them.
+        points: (N, 3) queries (t, y, x), or None for the grid.
+        keeps_matches: Whether the stored imported tracks stand in for their file or tracker.
     """
 
+    command: Command
     folder: Path
+    saved: SavedRequest
+    continues: bool
     config: Config
+    saved_config: Config
     video: VideoSource | None
+    cluster: Cluster | None = None
     masks: dict[int, np.ndarray] | None = None
-    sources: dict[str, object] = field(default_factory=dict)
-    objects: Objects = ()
     points: np.ndarray | None = None
-    options: SavedOptions | None = None
+    keeps_matches: bool = False
 
     @property
-    def timeline(self) -> Timeline:
-        """The selected frames."""
-        return (self.video or Store(self.folder)).timeline
+    def request(self) -> Request:
+        """The options of the command, with those that it takes from the run."""
+        return self.saved.request
 
+    @property
+    def frames_key(self) -> str:
+        """Key of the frames that the command processes."""
+        if self.video is None:
+            return Store(self.folder).keys["frames"]
+        return hash_frames(self.video, self.config)
 
-def default_folder(video: Path | str, run: Path | str | None) -> Path:
-    """Return `run` if given, otherwise a folder in `runs/` named after the video's path.
-
-    For a video outside the working directory, only its name and parent folder are used.
-
-    Examples:
-        >>> default_folder("shots/010/plate.####.exr", None).name
-        'shots-010-plate'
-    """
-    if run is not None:
-        return Path(run)
-    path = Path(video).absolute()
-    cwd = Path.cwd()
-    parts = path.relative_to(cwd).parts if path.is_relative_to(cwd) else path.parts[-2:]
-    stem = re.sub(r"[#%*?].*", "", Path(parts[-1]).stem) if parts else ""
-    names = (re.sub(r"[^\w.-]+", "_", name).strip(". -_") for name in (*parts[:-1], stem))
-    return _DEFAULT_RUNS_FOLDER / ("-".join(name for name in names if name) or "video")
-
-
-@contextmanager
-def locate_video(video: VideoData, run: Path | str | None) -> Iterator[tuple[Path, Path]]:
-    """Yield the path of a video and its run folder; save frames as `RUN/array-HASH.npy`.
-
-    Validate the remaining inputs inside the block: if it fails, a newly saved copy is removed.
-    The copy lets the run be resumed, reopened and edited like that of any other file.
-
-    Raises:
-        OmniError: The frames are invalid or cannot be saved.
-    """
-    if isinstance(video, str | os.PathLike):
-        yield Path(video), default_folder(Path(video), run)
-        return
-    frames = convert_frames(video)
-    checksum = hashlib.sha256(f"{frames.shape} {frames.dtype}".encode())
-    checksum.update(frames.data)
-    name = f"array-{checksum.hexdigest()[:12]}.npy"
-    folder = default_folder(name, run)
-    path = folder / name
-    had_folder, had_copy = folder.exists(), path.exists()
-    if not had_copy:
-        make_folder(folder)
-        with atomic_path(path) as temporary:
-            np.save(temporary, frames)
-    try:
-        yield path, folder
-    except OmniError:
-        with suppress(OSError):
-            if not had_copy:
-                remove(path)
-            if not had_folder:
-                folder.rmdir()
-        raise
-
-
-def open_run_video(path: Path, folder: Path, config: Config) -> VideoSource | None:
-    """Open the video of a new or existing run, or return None if it is gone but not needed.
-
-    Logs a warning if it has changed since the run was made.
-
-    Raises:
-        OmniError: The video is unreadable, or the folder holds the run of another video.
-    """
-    if _can_resume_without_video(path, folder, config):
-        return None
-    source = open_configured_video(path, config.data)
-    if other := find_other_video(source, folder):
-        raise OmniError(
-            f"{folder} holds the run of another video, {other}, not of {source.path}: choose "
-            "another folder with -o"
-        )
-    _warn_if_time_is_last(source)
-    if (
-        read_source_record(folder).get("fingerprint") != source.fingerprint
-        and EditLog(folder).active
-    ):
-        log.warning(
-            "the manual corrections of %s were made on other frames, and keep their frame indices: "
-            "check or undo them in `omni view`",
-            folder,
-        )
-    return source
+    @property
+    def keeps_frames(self) -> bool:
+        """Whether the run has already stored these frames."""
+        try:
+            return Store(self.folder).keys["frames"] == self.frames_key
+        except DamagedError:
+            return False
 
 
 def open_inputs(
-    video: VideoSource | Path | str,
+    command: Command,
+    video: Path | None,
     folder: Path,
-    config: Config,
-    masks: MaskSource = None,
-    queries: Queries = None,
-    matches: Tracks | Path | str | None = None,
-    objects: Objects = (),
+    options: Mapping[str, Any],
+    *,
+    continues: bool = False,
+    cluster: Cluster | None = None,
+    device: str | None = None,
 ) -> Inputs:
-    """Open a video and its masks, and validate the other inputs against it.
+    """Resolve the settings of a command, open its video, and validate the other inputs against it.
 
     Args:
-        video: Video file, folder of frames or pattern, or a result of `open_run_video`.
+        command: Command that was given.
+        video: Video file, folder of frames or pattern. None stands for that of the run.
         folder: Run folder, which need not exist.
-        config: Settings of the run.
-        masks: Object masks of some or all frames, or "none" to drop those of the run.
-        queries: Points to track.
-        matches: Tracks from another tracker, whose file is only protected from being overwritten.
-        objects: Clicked objects, as an alternative to `masks`.
+        options: The attributes of `Request` that were given.
+        continues: Whether the others come from the saved request, instead of having defaults.
+        cluster: Cluster to use instead of this machine.
+        device: Compute device of this command only.
 
     Raises:
-        OmniError: An input is missing, unreadable or inconsistent with the video, or the folder
-            holds the run of another video.
+        OmniError: An input or setting is missing, invalid or inconsistent with the video, a
+            resource is unavailable, or the folder holds the run of another video.
     """
-    weights = config.flow.weights, config.descriptors.weights
-    path = video.path if isinstance(video, VideoSource) else Path(video)
-    ProtectedInputs(path, masks, queries, matches, *weights).check_run_folders(folder)
-    source = video if isinstance(video, VideoSource) else open_run_video(path, folder, config)
-    timeline = (source or Store(folder)).timeline
-    region = source.region(config.data.resolution) if source else Store(folder).region
-    check_output_frame(config, len(timeline.times))
-    points = queries
-    if isinstance(points, Path | str):
-        points = read_queries(points, timeline, region.video)[0]
-    if points is not None:
-        check_queries(points, len(timeline.times), region)
-    if source is None:
-        if masks is not None or objects:
-            option = "--object" if objects else "--masks"
-            raise OmniError(f"{path} does not exist, but {option} needs it: restore the video")
-        log.warning("%s no longer exists: using the frames stored in %s", path, folder)
-        return Inputs(folder, config, None, points=points)
-    labels: dict[int, np.ndarray] | None
-    if str(masks) == "none" and not objects:
-        masks, labels = None, {}
-    else:
-        labels = resolve_masks(masks, objects, source, folder, config.device)
-    sources: dict[str, object] = {"masks": masks, "queries": queries}
-    return Inputs(folder, config, source, labels, sources, objects, points)
-
-
-def check_output_frame(config: Config, num_frames: int) -> None:
-    """Raise `OmniError` if the setting `output.frame` is outside the video."""
-    if config.output.frame >= num_frames:
-        raise OmniError(
-            f"output.frame is {config.output.frame}, but the frame indices are 0 to "
-            f"{num_frames - 1}: change it with --set output.frame=INDEX"
-        )
-
-
-def is_preprocessed(folder: Path, video: VideoSource | None = None, needs: Stage = FLOW) -> bool:
-    """Return whether a folder holds intact preprocessing, of `video` if that is given.
-
-    Args:
-        folder: Run folder, which need not exist.
-        video: Video to compare the stored frames with.
-        needs: FLOW for all planned stages except the cutouts, which only tracking needs. CUTOUTS
-            includes those, and OBJECTS requires object labels even if they were not planned.
-
-    Raises:
-        OmniError: The run was written in an unsupported format.
-    """
-    recorded = read_source_record(folder).get("fingerprint")
-    if video is not None and recorded not in (None, video.fingerprint):
-        return False
-    try:
-        store = Store(folder)
-        if store.pending - (set() if needs == CUTOUTS else {CUTOUTS.name}):
-            return False
-        store.check()
-    except DamagedError:
-        return False
-    return needs != OBJECTS or store.has(OBJECTS.name)
-
-
-def _can_resume_without_video(video: Path, folder: Path, config: Config) -> bool:
-    """Return whether the video is gone but was fully preprocessed with the same settings."""
-    paths = RunPaths(folder)
-    if video.exists() or list_sequence_files(video) or not paths.config.is_file():
-        return False
-    saved = load_config(str(paths.config))
-    return (
-        all(
-            getattr(saved, k) == getattr(config, k)
-            for k in ("data", "flow", "descriptors", "objects")
-        )
-        and read_source_record(folder).get("name") == video.name
-        and is_preprocessed(folder, needs=CUTOUTS)
-    )
-
-
-def find_other_video(source: VideoSource, folder: Path) -> str | None:
-    """Return the name of a run's video, unless that is `source` or an earlier version of it.
-
-    A video is recognized by its content wherever it is, and a new version, which is announced, by
-    its place.
-    """
-    recorded = read_source_record(folder)
-    name = recorded.get("name")
-    if not isinstance(name, str) or recorded.get("fingerprint") == source.fingerprint:
-        return None
-    if "video" not in read_json(RunPaths(folder).manifest):
-        return None  # no frames were ever stored, so there is no work to lose
-    with suppress(OmniError):  # the fingerprint covers the frames that the run has selected
-        open_source_video(folder, source.path)
-        return None
-    beside = os.path.realpath(find_recorded(recorded.get("path"), folder))
-    if os.path.realpath(source.path) != beside and recorded.get("place") != source.path_hash:
-        return name
-    log.warning("%s has changed on disk: computing %s again", source.path, folder)
-    return None
-
-
-def warn_about_changed_files(folder: Path) -> None:
-    """Warn if the masks or the imported tracks of a run are no longer those on disk."""
-    options = SavedOptions.read(folder)
-    for file in (options.masks, options.matches):
-        if file and file.has_changed(folder):
-            log.warning(
-                "%s has changed on disk, but %s still uses the old content: run `omni optimize`",
-                *(file.find(folder), folder),
+    previous = read_request(folder)
+    if previous is None:
+        if continues or video is None:
+            raise OmniError(
+                f"{RunPaths(folder).request} is missing or damaged: give the video and all "
+                f"options, as in `omni optimize VIDEO -o {folder} [options]`"
             )
+        previous = SavedRequest(video, Request())
+    request = _complete_request(command, previous.request, options, continues)
+    inherited = request.given.keys() - options.keys()
+
+    preset = ""
+    if request.config is None:
+        preset = previous.preset or preset_for([f"device={device}"] if device else request.settings)
+    saved_config = _load_settings(folder, request, preset, inherited)
+    config = replace(saved_config, device=device or saved_config.device)
+
+    path, weights = video or previous.video, (config.flow.weights, config.descriptors.weights)
+    protected = ProtectedInputs(path, request.masks, request.queries, request.matches, *weights)
+    protected.check_run_folders(folder)
+    source = open_run_video(path, folder, config)
+    check_output_frame(config, (source or Store(folder)).num_frames)
+
+    if cluster:
+        cluster.connect(folder, config.device)
+    on_gpu = cluster.has_gpus if cluster else choose_device(config.device).type != "cpu"
+    flow_provider = ""
+    if config.flow.provider == "auto" and not config.flow.weights:
+        flow_provider = settle_provider(config.flow, on_gpu, previous.flow_provider).provider
+
+    saved = SavedRequest(path, request, preset, flow_provider)
+    inputs = Inputs(command, folder, saved, continues, config, saved_config, source, cluster)
+    if command in ("track", "optimize"):
+        inputs = replace(inputs, points=_read_points(inputs, inherited))
+    if command != "preprocess" and request.imports_tracks:
+        inputs = replace(inputs, keeps_matches=_check_import(inputs, options))
+    inputs = replace(inputs, masks=_read_masks(inputs, previous.request, inherited))
+    if command == "optimize" and request.dense:
+        _check_dense(inputs)
+    _warn_if_renumbered(inputs, inherited)
+    return inputs
 
 
-def open_source_video(
-    folder: Path, video: Path | str | None = None, remedy: str = "--video"
-) -> VideoSource:
-    """Open the source video of a run and verify its fingerprint.
+def _complete_request(
+    command: Command, saved: Request, options: Mapping[str, Any], continues: bool
+) -> Request:
+    """Take the options that are not given from the saved request, or from the defaults."""
+    if not continues:
+        # The options of later stages cannot change the result of this command.
+        saved = replace(saved, **Request().select(OPTIONS[command]))
+    request = saved.update(options)
+    request.check()
+    return request
 
-    Args:
-        folder: Run folder.
-        video: Path of the video, if it has moved.
-        remedy: What an error recommends to give that path with.
 
-    Raises:
-        OmniError: The video is missing, or differs from the one that was preprocessed.
-    """
-    record = read_source_record(folder)
-    path = Path(video or find_recorded(record.get("path", record.get("name", "")), folder))
+def _load_settings(
+    folder: Path, request: Request, preset: str, inherited: Collection[str]
+) -> Config:
+    base = request.config or preset
+    if "config" in inherited and base not in presets() and _is_gone(base):
+        stored = read_settings(folder)
+        _check_substitute("config", base, folder, is_stored=stored is not None)
+        base = stored or base
+    return load_config(base, request.settings)
+
+
+def _read_points(inputs: Inputs, inherited: Collection[str]) -> np.ndarray | None:
+    request, video = inputs.request, inputs.video
+    timeline = (video or Store(inputs.folder)).timeline
+    region = video.region(inputs.config.data.resolution) if video else Store(inputs.folder).region
+    points = parse_points(request.points) if request.points else request.queries
+    if isinstance(points, Path | str):
+        if "queries" in inherited and _is_gone(points):
+            _check_substitute("queries", points, inputs.folder, is_stored=False)
+        points = read_queries(points, timeline, region.video)[0]
+    if points is None:
+        return None
     try:
-        source = open_configured_video(path, resolve_settings(folder).data)
-    except OmniError:
-        if video:
-            raise
+        return check_queries(points, len(timeline.times), region)
+    except OmniError as error:
+        for name in {"queries", "points"}.intersection(inherited):
+            raise OmniError(f"the saved --{name} of {inputs.folder}: {error}") from None
+        raise
+
+
+def _check_import(inputs: Inputs, options: Collection[str]) -> bool:
+    """Check the origin of the imported tracks, and return whether the stored ones stand in."""
+    request, folder = inputs.request, inputs.folder
+    name = "matches" if request.tracker is None else "tracker"
+    if name not in options:
+        is_stored = has_matches(folder, request, inputs.frames_key, inputs.config)
+        if name == "tracker" and is_stored:
+            return True
+        if name == "tracker" and ":" in str(request.tracker):
+            raise OmniError(
+                f"{folder} needs new tracks from its tracker, but omni runs no code that only a "
+                f"run folder names: add --tracker {request.tracker!s:.200} if you trust it"
+            )
+        if request.tracker == IN_MEMORY or _is_gone(request.matches):
+            _check_substitute(name, getattr(request, name), folder, is_stored)
+            return True
+    check_matches(request, inputs.video)
+    return False
+
+
+def _read_masks(
+    inputs: Inputs, previous: Request, inherited: Collection[str]
+) -> dict[int, np.ndarray] | None:
+    request, folder = inputs.request, inputs.folder
+    if inputs.video is None:
+        if _identify_masks(request) != _identify_masks(previous):
+            raise OmniError(
+                f"{inputs.saved.video} does not exist, but a change of --masks or --object needs "
+                "it: restore the video"
+            )
+        return None
+    if "masks" in inherited and _is_gone(request.masks):
+        is_stored = inputs.keeps_frames and Store(folder).has("masks")
+        _check_substitute("masks", request.masks, folder, is_stored)
+        return None
+    device = inputs.config.device
+    return resolve_masks(request.masks, request.objects, inputs.video, folder, device) or {}
+
+
+def _identify_masks(request: Request) -> tuple[object, ...]:
+    masks = request.masks
+    name = os.path.realpath(masks) if isinstance(masks, Path | str) else type(masks)
+    return name, *request.objects
+
+
+def _is_gone(value: object) -> bool:
+    """Return whether an option names a file, folder or pattern that does not exist."""
+    if not isinstance(value, Path | str):
+        return False
+    return not os.path.exists(value) and not list_sequence_files(Path(value))
+
+
+def _check_substitute(name: str, value: object, folder: Path, is_stored: bool) -> None:
+    """Raise `OmniError` for a saved input that is gone, unless the run has stored what it needs."""
+    option = format_option(name)
+    if not is_stored:
+        problem = "was given in Python" if value == IN_MEMORY else f"is no longer at {value}"
         raise OmniError(
-            f"the video of {folder} is not at {path}: give its new path with {remedy}"
-        ) from None
-    if record.get("fingerprint", source.fingerprint) != source.fingerprint:
-        change = "" if video else "has changed on disk, and "
-        raise OmniError(
-            f"{path} {change}is not the video of {folder}: give the original with {remedy}"
+            f"the saved {option} of {folder} {problem}, but this command needs it: give {option} "
+            f"again, or drop it with `omni optimize VIDEO -o {folder} [options]`"
         )
-    return source
+    if value != IN_MEMORY:
+        log.warning("%s no longer exists: using what %s has stored of it", value, folder)
 
 
-def open_tracked_video(
-    folder: Path, data: DataConfig, video: VideoSource | None = None
-) -> VideoSource:
-    """Open a run's video, unless it is given, without any pattern that preprocessing removed.
+def _check_dense(inputs: Inputs) -> None:
+    """Raise `OmniError` for a selection of pixels that would be refused only after the fit."""
+    request, timeline = inputs.request, (inputs.video or Store(inputs.folder)).timeline
+    check_every(request.every, len(request.frame))
+    check_stride(request.grid)
+    check_label("--label", request.label)
+    if len(set(map(timeline.index, request.frame))) < len(request.frame):
+        raise OmniError("the frames are repeated: give each --frame once")
+    if request.label is None or inputs.masks is None:
+        return
+    objects = inputs.config.objects
+    labels = list(range(objects.limit + 1)) if objects.provider != "none" else []
+    if inputs.masks:
+        labels = sorted({0}.union(*(np.unique(mask).tolist() for mask in inputs.masks.values())))
+    if request.label not in labels:
+        raise OmniError(
+            f"no object can have --label {request.label} (possible: "
+            f"{', '.join(map(str, labels)) or 'none'}): choose another, or give --masks or --object"
+        )
 
-    Raises:
-        OmniError: The video is missing, or differs from the one that was preprocessed.
-    """
-    remedy = f"`omni preprocess VIDEO -o {folder}`, which keeps all results"
-    video = video or open_source_video(folder, remedy=remedy)
-    return enhance_video(video, data, folder) if data.remove_fixed_pattern else video
 
-
-def _warn_if_time_is_last(source: VideoSource) -> None:
-    """Announce the axis order of an array whose frames are so narrow that it may be (H, W, T)."""
-    shape = len(source.media), *source.size
-    if source.path.suffix.lower() in (".npy", ".npz") and shape[2] < min(shape[:2]):
+def _warn_if_renumbered(inputs: Inputs, inherited: Collection[str]) -> None:
+    """Warn if saved options hold frame indices, which now stand for other source frames."""
+    names = [name for name in ("masks", "objects", "queries", "points") if name in inherited]
+    if not names or inputs.video is None:
+        return
+    try:
+        old, new = Store.open(inputs.folder).timeline, inputs.video.timeline
+    except OmniError:  # there are no results to compare with
+        return
+    if any(a != b for a, b in zip(old.numbers, new.numbers, strict=False)):
         log.warning(
-            "reading the array as %d frames of height %d and width %d. If its last axis is time, "
-            "as in MATLAB, move that axis first",
-            *shape,
+            "the frame indices in the saved %s now count the frames %s instead of %s",
+            " and ".join(map(format_option, names)),
+            new.describe(),
+            old.describe(),
         )

@@ -12,19 +12,18 @@ from omni.field.checkpoint import load_checkpoint
 from omni.field.progress import load_windows
 from omni.io.protection import ProtectedInputs
 from omni.io.video.source import VideoSource
-from omni.pipeline.inputs import (
-    check_output_frame,
+from omni.pipeline.run import Run
+from omni.pipeline.videos import (
     default_folder,
     open_source_video,
-    warn_about_changed_files,
 )
-from omni.pipeline.run import Run
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.device import choose_device
 from omni.storage.layout import RunPaths
 from omni.storage.report import announce_other_versions
 from omni.storage.settings import apply_thread_limit, inference_device, resolve_settings
 from omni.storage.store import Store
+from omni.tracking.grid import check_output_frame
 
 __all__ = ["as_run", "load", "open_preprocessed", "protect_inputs"]
 
@@ -65,13 +64,12 @@ def load(
         video = open_source_video(folder, video, "the argument `video`")
     opened = Run(folder, config, inference_device(config, device), video)
     announce_other_versions(folder)
-    warn_about_changed_files(folder)
     if opened.fitted is None:
         log.warning("%s has no fit: only tracks from optical flow are available", folder)
     if "cutouts" in opened.store.pending:
         log.warning(
             "the objects have no optical flow of their own yet: for more accurate tracks, run "
-            "`omni preprocess VIDEO -o %s`",
+            "`omni preprocess %s`",
             folder,
         )
     apply_thread_limit(config)

@@ -4,24 +4,23 @@ import logging
 from dataclasses import replace
 from pathlib import Path
 
-from omni.config import DataConfig
+from omni.config import Config, DataConfig
 from omni.errors import OmniError
-from omni.io.protection import ProtectedInputs
+from omni.field.progress import read_fit_progress
 from omni.io.video.media import expand_video_glob
 from omni.io.video.source import VideoSource, open_configured_video
-from omni.pipeline.inputs import (
-    Inputs,
-    check_output_frame,
+from omni.pipeline.inputs import open_inputs
+from omni.pipeline.loading import load
+from omni.pipeline.optimize import execute
+from omni.pipeline.run import Run
+from omni.pipeline.stages.correspondences import locate_long_tracks
+from omni.pipeline.stages.fit_key import hash_fit
+from omni.pipeline.videos import (
     default_folder,
     find_other_video,
     is_preprocessed,
     open_source_video,
 )
-from omni.pipeline.loading import load
-from omni.pipeline.run import Run
-from omni.pipeline.stages.correspondences import compute_long_tracks
-from omni.pipeline.stages.fitting import fit_field
-from omni.pipeline.stages.preprocessing import preprocess
 from omni.runtime.device import choose_device
 from omni.storage.layout import RunPaths
 from omni.storage.settings import apply_thread_limit, inference_device, resolve_settings
@@ -118,22 +117,36 @@ def open_run(
     if device:
         choose_device(device, "--device cpu")  # the settings would suggest --set instead
     config = resolve_settings(folder, None, [f"device={device}"] if device else [])
-    saved = replace(config, device=resolve_settings(folder).device)
-    if needs == OBJECTS:
-        if config.objects.provider == "none":
+    device = inference_device(config, device)
+    fits = needs == FIT and not is_run
+    is_ready = is_preprocessed(folder, source, CUTOUTS if needs == FIT else needs)
+    if not is_ready or (fits and not _is_fitted(folder, config)):
+        options = {}
+        if needs == OBJECTS and config.objects.provider == "none":
             # Later commands would drop the labels of a run whose settings ask for none. Cutouts
-            # stay off so that no track changes.
-            saved = replace(saved, objects=replace(saved.objects, provider="auto", cutouts=0))
-        config = replace(config, objects=replace(saved.objects, provider="sam2"))
-    config = replace(config, device=inference_device(config, device))
-    if not is_preprocessed(folder, source, CUTOUTS if needs == FIT else needs):
-        ProtectedInputs(source.path).check_run_folders(folder)
-        check_output_frame(config, len(source))
-        preprocess(Inputs(folder, config, source), saved, cutouts=needs == FIT)
-    if needs != FIT:
-        apply_thread_limit(config)
-        return Run(folder, config, video=source)
-    if not is_run:
-        store = Store.open(folder)
-        fit_field(store, config, compute_long_tracks(store, config))
-    return load(folder, device=config.device, video=source)
+            # stay off so that the fit remains valid.
+            options["overrides"] = "objects.provider=auto", "objects.cutouts=0"
+        inputs = open_inputs(
+            "fit" if fits else "preprocess",
+            source.path,
+            folder,
+            options,
+            continues=RunPaths(folder).is_run,
+            device=device,
+        )
+        if needs == OBJECTS:  # `auto` would do without SAM 2
+            objects = replace(inputs.config.objects, provider="sam2")
+            inputs = replace(inputs, config=replace(inputs.config, objects=objects))
+        config = execute(inputs, cutouts=needs == FIT).config
+    if needs == FIT:
+        return load(folder, device=device, video=source)
+    apply_thread_limit(config)
+    return Run(folder, config, device, source)
+
+
+def _is_fitted(folder: Path, config: Config) -> bool:
+    """Return whether the long tracks and the fit of a preprocessed run are up to date."""
+    store = Store.open(folder)
+    if locate_long_tracks(store, config).list_missing():
+        return False
+    return read_fit_progress(RunPaths(folder).checkpoint, hash_fit(store, config))[1]

@@ -2,7 +2,6 @@
 
 import gc
 from collections.abc import Sequence
-from inspect import signature
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -15,6 +14,7 @@ from omni.geometry.queries import QueryOrder
 from omni.io.tracks.api import TrackBatch, Tracks
 from omni.io.tracks.queries import Queries, apply_order
 from omni.pipeline.optimize import Video, optimize, track
+from omni.pipeline.request import OPTIONS
 from omni.pipeline.run import Run
 from omni.runtime.arguments import validate_arguments
 from omni.storage.layout import RunPaths
@@ -26,6 +26,7 @@ __all__ = ["track_points"]
 def track_points(
     video: Video | Sequence[Path | str],
     queries: Queries | Sequence[np.ndarray] = None,
+    *,
     order: QueryOrder = "tyx",
     fit: bool = True,
     **options: Any,
@@ -45,7 +46,7 @@ def track_points(
             for CoTracker's (t, x, y) with that center at (0, 0). The result has omni's convention
             in both cases, and `Tracks.to_torch` converts it to CoTracker's.
         fit: Whether to fit the motion field, as `optimize` does. False is faster, like `track`.
-        **options: Other arguments of `optimize` or, without a fit, of `track`, such as `config`,
+        **options: Attributes of `omni.Request` that `track` takes, such as `config`,
             `overrides`, `masks`, `objects`, `matches` and `tracker`. A batch takes no masks,
             objects or matches. A `cluster` needs a shared folder, and thus `optimize`.
 
@@ -65,10 +66,9 @@ def track_points(
             "track_points works in a temporary folder that the nodes of a cluster cannot read: "
             "call omni.optimize(video, run, cluster=...) with a run folder that they share"
         )
-    stage = optimize if fit else track
-    allowed = signature(stage).parameters.keys() - {"run", "previews", "dense", "reset"}
+    allowed = {*OPTIONS["track"], "cluster"} - {"previews"}
     if unknown := options.keys() - allowed:
-        raise OmniError(f"track_points with fit={fit} does not take {', '.join(sorted(unknown))}")
+        raise OmniError(f"track_points does not take {', '.join(sorted(unknown))}")
     if isinstance(video, Run):
         raise OmniError("a Run is already processed: call its method `tracks`")
     if (videos := _split_videos(video)) is None:

@@ -1,6 +1,6 @@
-"""Select points to track: from text, or on a masked object."""
+"""Select points to track on a masked object."""
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 
 import numpy as np
 
@@ -14,7 +14,6 @@ from omni.tracking.grid import get_labels
 __all__ = [
     "lookup_labels",
     "object_queries",
-    "parse_points",
     "require_label",
     "select_object_masks",
 ]
@@ -24,28 +23,6 @@ MAX_SEED_FRAMES = 6
 
 NUM_OBJECT_POINTS = 200
 """Number of points sampled on an object in its reference frame."""
-
-
-def parse_points(texts: Sequence[str]) -> np.ndarray:
-    """Parse strings of the form `t,y,x` into (N, 3) float32 queries.
-
-    Raises:
-        OmniError: A string does not consist of three finite numbers.
-
-    Examples:
-        >>> parse_points(["0,120.5,80.5"]).tolist()
-        [[0.0, 120.5, 80.5]]
-    """
-    try:
-        points = np.array([[float(value) for value in text.split(",")] for text in texts])
-        if points.shape[1:] != (3,) or not np.isfinite(points).all():
-            raise ValueError
-    except ValueError:
-        raise OmniError(
-            f"invalid points {' '.join(texts)[:80]!r}: write each as T,Y,X (frame index, then "
-            "y and x in pixels), such as 0,240.5,200.5"
-        ) from None
-    return points.astype(np.float32)
 
 
 def lookup_labels(run: Run, queries: np.ndarray) -> np.ndarray:

@@ -28,10 +28,10 @@ from omni.io.protection import ProtectedInputs
 from omni.io.tracks.api import Tracks
 from omni.io.tracks.queries import Queries, apply_order, read_queries
 from omni.io.video.source import VideoSource
-from omni.pipeline.inputs import open_source_video, open_tracked_video
 from omni.pipeline.stages.correspondences import LongTrackFiles, locate_long_tracks
 from omni.pipeline.stages.fit_key import hash_fit
 from omni.pipeline.stages.matches import load_matches
+from omni.pipeline.videos import open_source_video, open_tracked_video
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.device import choose_device
 from omni.runtime.isolation import isolate_methods
@@ -118,6 +118,13 @@ class Run:
         """Read the files again when they are next used, because another command changed them."""
         self._cache.clear()
 
+    def adopt(self, newer: "Run") -> None:
+        """Take over the settings and the video with which a command has continued this run."""
+        if newer.saved_config != self.saved_config:
+            self.config = self.saved_config = newer.saved_config
+        self._video = newer._video
+        self.reload()
+
     def _cached(self, key: object, compute: Callable[[], _Value]) -> _Value:
         if key not in self._cache:
             self._cache[key] = compute()
@@ -148,7 +155,7 @@ class Run:
         store = Store.open(self.folder)
         if store.pending - {"cutouts"}:
             log.warning(
-                "preprocessing is unfinished (%s): run `omni preprocess VIDEO -o %s`",
+                "preprocessing is unfinished (%s): run `omni preprocess %s`",
                 *(", ".join(sorted(store.pending)), self.folder),
             )
         return store
@@ -200,7 +207,7 @@ class Run:
         fitted, edits = self.fitted, self.edits.track_edits if self._corrected else ()
         field, output = fitted.field if fitted else None, self.config.output
         if edits:
-            check_edits(edits, self.store)
+            check_edits(edits, self.store.num_frames, self.store.region)
 
         def make_predictor() -> CorrectedPredictor:
             tracker = self._cached((output.source, field), lambda: self._make_tracker(field))

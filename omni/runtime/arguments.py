@@ -16,7 +16,7 @@ from pydantic import BeforeValidator, FiniteFloat, PlainValidator, TypeAdapter, 
 from omni.errors import OmniError, short_repr
 from omni.runtime.isolation import isolate
 
-__all__ = ["describe_problems", "validate_arguments"]
+__all__ = ["convert_argument", "describe_problems", "validate_arguments"]
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -55,14 +55,19 @@ def validate_arguments(
         # errors inside the function and the TypeError of a missing argument as they are.
         bound = declared.bind(*args, **kwargs)
         for name, value in bound.arguments.items():
-            adapter = _make_adapter(declared.parameters[name].annotation)
-            try:
-                bound.arguments[name] = adapter.validate_python(value)
-            except ValidationError as error:
-                raise OmniError(_explain_argument(name, error)) from None
+            hint = declared.parameters[name].annotation
+            bound.arguments[name] = convert_argument(name, value, hint)
         return function(*bound.args, **bound.kwargs)
 
     return isolate(validated)
+
+
+def convert_argument(name: str, value: Any, hint: Any) -> Any:
+    """Convert one value to a type as `validate_arguments` does, or raise `OmniError`."""
+    try:
+        return _make_adapter(hint).validate_python(value)
+    except ValidationError as error:
+        raise OmniError(_explain_argument(name, error)) from None
 
 
 def describe_problems(problems: Sequence[Mapping[str, Any]]) -> str:

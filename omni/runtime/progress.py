@@ -16,7 +16,6 @@ from contextlib import ExitStack, contextmanager, redirect_stderr
 from typing import Any, TypeVar
 
 from tqdm import tqdm
-from tqdm.contrib import DummyTqdmFile
 
 __all__ = [
     "Progress",
@@ -293,6 +292,8 @@ def _repeat(action: Callable[[], None], seconds: float) -> Iterator[None]:
 @contextmanager
 def _write_above_bars() -> Iterator[None]:
     """Give log messages and warnings on stderr lines of their own, above the bars."""
+    from tqdm.contrib import DummyTqdmFile  # imports tqdm.auto, whose warning `_make_bar` hides
+
     stderr = sys.stderr
     above: Any = DummyTqdmFile(stderr)
     with redirect_stderr(above), ExitStack() as stack:

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-__all__ = ["RUN_ENTRIES", "RunPaths"]
+__all__ = ["FILE_OPTIONS", "RUN_ENTRIES", "RunPaths"]
 
 
 class RunPaths:
@@ -20,9 +20,9 @@ class RunPaths:
         warm_start: State of that window's warm start, until the checkpoint exists.
         windows: Folder of the states of the other windows.
         tracks: Tracks exported after the fit.
+        dense: Tracks of every pixel.
         plate: Copy of the video for the viewer.
-        inputs: Paths of the masks, queries and matches that the run was given.
-        options: Options that the run remembers, besides its settings.
+        request: The options of the run, as they were given.
         report: Timings and statistics of the stages.
         lock: Lock held by the process that writes the run.
         lock_owner: Identity of that process.
@@ -52,9 +52,9 @@ class RunPaths:
         self.warm_start = folder / "checkpoint.warm.safetensors"
         self.windows = folder / "windows"
         self.tracks = folder / "tracks.npz"
+        self.dense = folder / "dense.npz"
         self.plate = folder / "plate.mp4"
-        self.inputs = folder / "inputs.json"
-        self.options = folder / "options.json"
+        self.request = folder / "request.json"
         self.report = folder / "report.json"
         self.lock = folder / "lock"
         self.lock_owner = folder / "lock.owner"
@@ -75,8 +75,12 @@ class RunPaths:
     def is_run(self) -> bool:
         """Whether the folder holds a run, finished or not."""
         # A folder of frames may have an unrelated manifest.json.
-        return self.manifest.is_file() and (self.config.is_file() or self.store.is_dir())
+        has_record = self.manifest.is_file() or self.request.is_file()
+        return has_record and (self.config.is_file() or self.store.is_dir())
 
 
 RUN_ENTRIES = tuple(path.name for key, path in vars(RunPaths(Path())).items() if key != "folder")
 """Names of the files and folders of a run that omni may replace or delete."""
+
+FILE_OPTIONS = "config", "masks", "queries", "matches"
+"""Options in `request.json` that can name an input, by its path relative to the run."""

@@ -199,7 +199,7 @@ def read_manifest(run: Path) -> dict[str, Any]:
     except ValueError:
         valid = False
     if not valid:
-        raise DamagedError(f"{path} is damaged: run `omni optimize VIDEO -o {run}` to rebuild it")
+        raise DamagedError(f"{path} is damaged: run `omni optimize {run}` to rebuild it")
     return manifest
 
 

@@ -2,10 +2,10 @@
 
 import logging
 from collections.abc import Sequence
-from dataclasses import asdict, replace
 from pathlib import Path
 
 from omni.config import Config, load_config, preset_for, to_yaml
+from omni.config.merging import flatten_settings
 from omni.errors import OmniError
 from omni.runtime.device import choose_device
 from omni.runtime.files import write_atomic
@@ -15,7 +15,7 @@ from omni.storage.layout import RunPaths
 __all__ = [
     "apply_thread_limit",
     "inference_device",
-    "keep_preprocessing_settings",
+    "read_settings",
     "resolve_settings",
     "save_settings",
 ]
@@ -67,38 +67,18 @@ def resolve_settings(
     return load_config(config, overrides)
 
 
+def read_settings(folder: Path) -> Config | None:
+    """Read a run's `config.yaml`, or return None if it is missing or damaged."""
+    try:
+        return load_config(str(RunPaths(folder).config))
+    except OmniError:
+        return None
+
+
 def save_settings(folder: Path, config: Config) -> None:
-    """Write a run's `config.yaml`; raise `OmniError` if it cannot be written."""
+    """Write a run's `config.yaml`, and log what changes; raise `OmniError` if that fails."""
+    old, new = flatten_settings(read_settings(folder) or config), flatten_settings(config)
+    changes = [f"{key} from {old[key]!r} to {new[key]!r}" for key in new if new[key] != old[key]]
+    if changes:
+        log.info("changing the settings of %s: %s", folder, ", ".join(changes))
     write_atomic(RunPaths(folder).config, to_yaml(config).encode())
-
-
-def keep_preprocessing_settings(
-    requested: Config, stored: Config, overrides: Sequence[str]
-) -> Config:
-    """Return the `requested` settings of a fit with the run's `stored` preprocessing settings.
-
-    Raises:
-        OmniError: An override or a non-default value asks for different preprocessing.
-    """
-    # The fit also reads cycle_threshold, and the number of workers does not affect the flow.
-    flow = replace(
-        stored.flow, cycle_threshold=requested.flow.cycle_threshold, workers=requested.flow.workers
-    )
-    merged = replace(
-        requested,
-        data=stored.data,
-        flow=flow,
-        descriptors=stored.descriptors,
-        objects=stored.objects,
-    )
-    explicit = {text.partition("=")[0].strip() for text in overrides}
-    wanted, actual, defaults = asdict(requested), asdict(merged), asdict(Config())
-    for section in ("data", "flow", "descriptors", "objects"):
-        for name, value in wanted[section].items():
-            key, used = f"{section}.{name}", actual[section][name]
-            if value != used and (key in explicit or value != defaults[section][name]):
-                raise OmniError(
-                    f"a fit cannot apply {key}={value} because the run was preprocessed with "
-                    f"{used!r}: use `omni optimize VIDEO -o RUN` with these settings"
-                )
-    return merged

@@ -32,6 +32,7 @@ class Stage:
         inputs: Stages whose results it reads.
         settings: Settings that it uses, such as "sampling.num_tracks", or whole sections.
         version: Version of its code. Raise it whenever the same inputs give another result.
+        indirect: Settings that reach its key by way of the arguments, such as the selected frames.
 
     Examples:
         >>> stage = Stage("brightness", inputs=(FRAMES,), settings=("seed",))
@@ -45,6 +46,7 @@ class Stage:
     inputs: tuple["Stage", ...] = ()
     settings: tuple[str, ...] = ()
     version: int = 1
+    indirect: tuple[str, ...] = ()
 
     def key(self, keys: Mapping[str, str], config: Config | None, *arguments: object) -> str:
         """Hash everything that determines the result.
@@ -59,6 +61,14 @@ class Stage:
         settings = [_read_setting(config, name) for name in self.settings]
         return digest(self.name, self.version, inputs, settings, arguments)
 
+    def depends_on(self, setting: str) -> bool:
+        """Return whether a setting, such as "optim.steps", can change the result."""
+        if setting.rpartition(".")[2] in _NEUTRAL_SETTINGS:
+            return False
+        names = *self.settings, *self.indirect
+        uses_it = any(f"{setting}.".startswith(f"{name}.") for name in names)
+        return uses_it or any(stage.depends_on(setting) for stage in self.inputs)
+
 
 def _read_setting(config: Config | None, name: str) -> object:
     value = attrgetter(name)(config)
@@ -70,17 +80,33 @@ def _read_setting(config: Config | None, name: str) -> object:
 REPAIRS = "fill_flat_regions", "zero_static_background", "detect_overlays"
 """Settings of the section `flow` that switch its automatic repairs."""
 
+_SELECTION = "resolution", "start", "stop", "stride", "frames", "region", "colorspace"
+_PROVIDER = "provider", "weights", "raft", "updates", "raft_resolution", "resolution"
+
 # Preprocessing. The video, the masks and the names of the networks are arguments of these keys.
 FIXED_PATTERN = Stage("fixed_pattern")
-FRAMES = Stage("frames", (FIXED_PATTERN,), ("data.remove_fixed_pattern",))
+FRAMES = Stage(
+    "frames",
+    (FIXED_PATTERN,),
+    ("data.remove_fixed_pattern",),
+    indirect=tuple(f"data.{name}" for name in _SELECTION),
+)
 MASKS = Stage("masks", (FRAMES,))
 DESCRIPTORS = Stage(
-    "descriptors", (FIXED_PATTERN,), ("data.remove_fixed_pattern", "descriptors.stride")
+    "descriptors",
+    (FIXED_PATTERN,),
+    ("data.remove_fixed_pattern", "descriptors.stride"),
+    indirect=("descriptors",),
 )
-FLOW = Stage("flow", (FRAMES,), tuple(f"flow.{name}" for name in ("pairs", "max_gap", *REPAIRS)))
+FLOW = Stage(
+    "flow",
+    (FRAMES,),
+    tuple(f"flow.{name}" for name in ("pairs", "max_gap", *REPAIRS)),
+    indirect=tuple(f"flow.{name}" for name in _PROVIDER),
+)
 EVIDENCE = Stage("evidence", (FLOW, MASKS), ("flow.cycle_threshold", "flow.appearance_threshold"))
-CHAINED = Stage("chained", (EVIDENCE,))
-OBJECTS = Stage("objects", (EVIDENCE,), ("objects.limit",))
+CHAINED = Stage("chained", (EVIDENCE,), indirect=("flow.chain",))
+OBJECTS = Stage("objects", (EVIDENCE,), ("objects.limit",), indirect=("objects.provider",))
 GIVEN_OBJECTS = Stage("objects", (MASKS, FLOW))  # replaces OBJECTS if there are masks
 CUTOUTS = Stage("cutouts", (OBJECTS, EVIDENCE), ("objects.cutouts",))
 PREPROCESSING = FRAMES, MASKS, DESCRIPTORS, FLOW, EVIDENCE, CHAINED, OBJECTS, CUTOUTS
@@ -98,7 +124,12 @@ LONG_TRACKS = Stage(
 FIT = Stage("fit", (LONG_TRACKS,), ("model", "sampling", "loss", "optim", "flow.cycle_threshold"))
 
 # Tracks of queries, without and with the fit.
-CHAINS = Stage("chains", (*PREPROCESSING, MATCHES), ("data.fps", "tracking"))
+CHAINS = Stage(
+    "chains",
+    (*PREPROCESSING, MATCHES),
+    ("data.fps", "tracking"),
+    indirect=("output.grid", "output.frame"),
+)
 TRACKS = Stage("tracks", (CHAINS, FIT), ("output.source",))
 DENSE = Stage("dense", (TRACKS,), ("output.frame",))
 QUALITY = Stage("quality", (TRACKS,))

@@ -108,19 +108,20 @@ class Store:
         """
         run = self.run
         if not _REQUIRED_STAGES <= self.manifest["stages"].keys():
+            operands = run if RunPaths(run).is_run else f"VIDEO -o {run}"
             raise OmniError(
-                f"{run} holds no finished preprocessing: run `omni preprocess VIDEO -o {run}` first"
+                f"{run} holds no finished preprocessing: run `omni preprocess {operands}` first"
             )
         for stage in self.manifest["stages"]:
             if not self.has(stage):
                 raise DamagedError(
                     f"{self.file(stage)} is missing or damaged (its checksum differs): "
-                    f"run `omni optimize VIDEO -o {run}` to rebuild it"
+                    f"run `omni optimize {run}` to rebuild it"
                 )
         if not describes_arrays(self.manifest, self._load_array):
             raise DamagedError(
                 f"{run / 'manifest.json'} does not describe the arrays in {self.folder}: "
-                f"delete the manifest and run `omni optimize VIDEO -o {run}` to rebuild the store"
+                f"delete the manifest and run `omni optimize {run}` to rebuild the store"
             )
 
     @classmethod
@@ -328,6 +329,11 @@ class Store:
     def labels(self) -> np.ndarray | None:
         """Labels (T, h, w) by which users select objects: `objects`, or else `masks`."""
         return self.masks if self.objects is None else self.objects
+
+    @property
+    def tracked_labels(self) -> np.ndarray | None:
+        """The `labels` that the long tracks respect, whose key has no objects without cutouts."""
+        return self.labels if "cutouts" in self.manifest["stages"] else self.masks
 
     @property
     def described_frames(self) -> np.ndarray:

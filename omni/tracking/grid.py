@@ -7,7 +7,7 @@ from pathlib import Path
 
 import numpy as np
 
-from omni.config import OutputConfig
+from omni.config import Config, OutputConfig
 from omni.errors import OmniError
 from omni.geometry.coords import rescale
 from omni.geometry.queries import check_frames
@@ -23,6 +23,7 @@ __all__ = [
     "Grid",
     "check_every",
     "check_label",
+    "check_output_frame",
     "check_stride",
     "choose_grid_stride",
     "get_labels",
@@ -204,3 +205,12 @@ def check_label(name: str, value: int | None) -> None:
     """Raise `OmniError` if the argument `name` is given and does not fit in an 8-bit mask."""
     if value is not None and not 0 <= value <= 255:
         raise OmniError(f"{name} must be a label from 0 to 255, not {value}")
+
+
+def check_output_frame(config: Config, num_frames: int) -> None:
+    """Raise `OmniError` if the setting `output.frame` is outside the video."""
+    if config.output.frame >= num_frames:
+        raise OmniError(
+            f"output.frame is {config.output.frame}, but the frame indices are 0 to "
+            f"{num_frames - 1}: change it with --set output.frame=INDEX"
+        )

@@ -43,10 +43,8 @@ optionally followed by a hyphen and an identifier of its settings and weights.
 
 _CLASSICAL: dict[str, type[DisFlow | SearchFlow]] = {"dis": DisFlow, "search": SearchFlow}
 
-_WITH_RAFT = ("auto", "raft")
-
 _RAFT_NAME = re.compile(
-    r"raft-(?P<size>large|small)-(?P<digest>[0-9a-f]+)"
+    r"raft-(large|small)-(?P<digest>[0-9a-f]+)"
     r"-(?P<updates>\d+)updates-(?P<resolution>\d+)px"
 )
 
@@ -60,20 +58,15 @@ def resolve_provider(config: FlowConfig, device: str) -> FlowProvider:
     Raises:
         OmniError: The provider is unknown, or its weights are unavailable, invalid or unused.
     """
-    if config.provider not in (*_CLASSICAL, *_WITH_RAFT):
+    config = settle_provider(config, device != "cpu")
+    if config.provider not in (*_CLASSICAL, "raft"):
         return _load_plugin(config, device)
     workers = worker_count(config.workers)
     weights = flow_weights(config, device != "cpu")
     if weights is None:
         _reject_unused_weights(config)
-        tunes_raft = (config.raft, config.updates) != (FlowConfig.raft, FlowConfig.updates)
-        if config.provider == "auto" and device == "cpu" and tunes_raft:
-            raise OmniError(
-                "flow.raft and flow.updates have no effect because flow.provider=auto uses DIS on "
-                "a CPU: set flow.provider=raft to use RAFT"
-            )
         logger.info("flow: DIS%s", ", search only" * (config.provider == "search"))
-        return _CLASSICAL.get(config.provider, DisFlow)(workers)
+        return _CLASSICAL[config.provider](workers)
     from omni.preprocess.flow.raft_inference import RaftInference  # imports torch
 
     label = weights.network.replace("raft", "RAFT")
@@ -85,23 +78,21 @@ def resolve_provider(config: FlowConfig, device: str) -> FlowProvider:
 def can_reuse_flow(config: FlowConfig, name: str) -> bool:
     """Check whether finished flow from the provider called `name` satisfies `config`.
 
-    No weights are needed, so a run can continue on another machine. Without `config.weights`,
-    `auto` accepts flow from DIS and from RAFT, on whichever device it was computed.
+    No weights are needed, so a run can continue on another machine. `config` is a result of
+    `settle_provider`.
     """
-    if config.provider not in _WITH_RAFT:
+    if config.provider != "raft":
         accepted = name == config.provider or name.startswith(f"{config.provider}-")
         if accepted and config.provider in _CLASSICAL:
             _reject_unused_weights(config)
         return accepted
-    auto = config.provider == "auto"
     stored = _RAFT_NAME.match(name)
     if stored is None:
-        return auto and name == DisFlow.name and not config.weights
+        return False
     if stored.group("updates", "resolution") != (f"{config.updates}", f"{config.raft_resolution}"):
         return False
     if not config.weights:
-        was_given = not name.startswith(published_name(f"raft-{stored['size']}"))
-        return (auto and was_given) or stored["size"] == config.raft
+        return name.startswith(published_name(f"raft-{config.raft}"))
     if not Path(config.weights).is_file():
         logger.warning(
             "flow.weights %s is missing: reusing the stored flow from %s", config.weights, name
@@ -138,11 +129,24 @@ def flow_weights(config: FlowConfig, on_gpu: bool) -> Weights | None:
     return (optional_weights if config.provider == "auto" else find_weights)(f"raft-{config.raft}")
 
 
-def settle_provider(config: FlowConfig, on_gpu: bool) -> FlowConfig:
-    """Replace `auto` by its choice for a kind of device, which may be that of another machine."""
+def settle_provider(config: FlowConfig, on_gpu: bool, chosen: str = "") -> FlowConfig:
+    """Replace `auto` by the provider that was `chosen` earlier, or else by that for a device.
+
+    Raises:
+        OmniError: RAFT's settings are changed, but DIS is chosen for a CPU.
+    """
     if config.provider != "auto":
         return config
-    return replace(config, provider="raft" if flow_weights(config, on_gpu) else "dis")
+    if config.weights:
+        return replace(config, provider="raft")
+    provider = chosen or ("raft" if flow_weights(config, on_gpu) else "dis")
+    tunes_raft = (config.raft, config.updates) != (FlowConfig.raft, FlowConfig.updates)
+    if provider == "dis" and tunes_raft and not on_gpu:
+        raise OmniError(
+            "flow.raft and flow.updates have no effect because flow.provider=auto uses DIS on "
+            "a CPU: set flow.provider=raft to use RAFT"
+        )
+    return replace(config, provider=provider)
 
 
 def describe_provider(config: FlowConfig, provider: FlowProvider) -> FlowConfig:
@@ -171,7 +175,7 @@ def _load_plugin(config: FlowConfig, device: str) -> FlowProvider:
                 ) from error
             logger.info("flow: %s (%s) on %s", provider.name, plugin.value, device)
             return provider
-    known = [*sorted([*_CLASSICAL, *_WITH_RAFT]), *sorted(plugins.names)]
+    known = [*sorted([*_CLASSICAL, "auto", "raft"]), *sorted(plugins.names)]
     raise OmniError(
         f"unknown flow provider {name!r}: set flow.provider to one of {', '.join(known)}, or "
         f"install a plugin that provides it (entry point group {ENTRY_POINTS})"

@@ -68,7 +68,9 @@ def test_trained_tracker_scores_each_stand_in(run_script):
 
 def test_ablation_reuses_a_preprocessed_run_and_resumes(run_script, tmp_path, monkeypatch):
     (clip,) = load_clips([Path("tiny.npz")], tmp_path)
-    preprocess_video(clip.frames, tmp_path / "runs" / "tiny", "cpu", ["data.resolution=0"])
+    preprocess_video(
+        clip.frames, tmp_path / "runs" / "tiny", config="cpu", overrides=["data.resolution=0"]
+    )
     command = "ablation.py --data tiny.npz --variants full --modes first given"
     settings = [*TINY_SETTINGS, f"--preprocessed={tmp_path / 'runs'}", f"--runs={tmp_path / 'new'}"]
     rows = run_script(command, settings)

@@ -286,7 +286,7 @@ class NameReader(Reader):
 
     def __call__(self, plan):
         from omni.io.images.reading import list_images
-        from omni.pipeline.inputs import default_folder
+        from omni.pipeline.videos import default_folder
 
         name = os.fsdecode(mutate_file(self.seeds, plan)[:200].replace(b"\x00", b""))
         runs_folder = self.folder / "runs"

@@ -226,7 +226,7 @@ class ManifestReader(Reader):
         if store.has("frames"):
             schedule_pairs(4, "log", 2, store.shots)
         if store.has("flow"):
-            can_reuse_flow(FlowConfig(), store.meta("flow")["provider"])
+            can_reuse_flow(FlowConfig("raft"), store.meta("flow")["provider"])
 
 
 class ArrayReader(ManifestReader):

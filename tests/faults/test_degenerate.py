@@ -109,7 +109,7 @@ def test_a_degenerate_video_finishes_with_finite_output(name, tmp_path):
     images = VIDEOS[name]()
     for t, image in enumerate(images):
         iio.imwrite(frames / f"{t}.png", image)
-    run = omni.optimize(frames, tmp_path / "run", "cpu", SETTINGS)
+    run = omni.optimize(frames, tmp_path / "run", config="cpu", overrides=SETTINGS)
     tracks = omni.Tracks.load(run.folder / "tracks.npz")
     height, width = images[0].shape[:2]
     assert tracks.tracks.shape[1:] == (len(images), 2) and len(tracks.tracks) > 0

@@ -31,7 +31,7 @@ from omni.io.tracks.api import Tracks
 from omni.io.video import decoding
 from omni.io.video.source import open_video
 from omni.io.video.writing import write_video
-from omni.pipeline.inputs import default_folder
+from omni.pipeline.videos import default_folder
 from omni.runtime import memory
 from omni.runtime.archives import read_arrays
 from omni.storage.store import Store

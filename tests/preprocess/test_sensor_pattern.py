@@ -93,7 +93,13 @@ def test_a_strong_honeycomb_is_detected_and_removed(tmp_path, period, attenuates
 def test_ground_under_moving_light_rests_and_the_summary_names_the_setting(tmp_path):
     light = np.stack([cv2.GaussianBlur(frame, (0, 0), 4) for frame in pan(6, 2, 0)]) / 150
     video = record(tmp_path, (120 + 3 * PATTERNS["pixels"]) * light)
-    run = omni.track(video.path, tmp_path / "run", "draft", ["data.resolution=0"], previews=False)
+    run = omni.track(
+        video.path,
+        tmp_path / "run",
+        config="draft",
+        overrides=["data.resolution=0"],
+        previews=False,
+    )
     assert np.median(np.ptp(np.load(run.paths.chains)["tracks"][..., 0], axis=1)) < 0.5
     assert "data.remove_fixed_pattern" in run.report["stages"]["quality"]["warnings"][0]
 

@@ -109,7 +109,7 @@ def run(request, clip, weights, tmp_path_factory):
     """Optimize a run on a simulated device."""
     settings = [f"device={request.param}", f"descriptors.weights={weights['dinov2'].path}"]
     folder = tmp_path_factory.mktemp("run") / "run"
-    return omni.optimize(clip, folder, "cpu", [*SMALL_SETTINGS, *settings])
+    return omni.optimize(clip, folder, config="cpu", overrides=[*SMALL_SETTINGS, *settings])
 
 
 @pytest.fixture(scope="module")
@@ -192,7 +192,9 @@ def test_the_motion_field_on_cuda_equals_that_on_the_cpu(run, on_cpu):
 
 def test_points_are_handed_over_between_windows_on_cuda(clip, tmp_path):
     settings = [*SMALL_SETTINGS, "device=cuda:1", "descriptors.provider=none", "model.window=4"]
-    run = omni.optimize(clip, tmp_path / "run", "cpu", [*settings, "optim.steps=1"])
+    run = omni.optimize(
+        clip, tmp_path / "run", config="cpu", overrides=[*settings, "optim.steps=1"]
+    )
     queries, on_cpu = [[0, 16, 14], [5, 30, 50]], omni.load(run.folder, device="cpu")
     assert len(run.field.list_volumes()) == 2
     tracks, expected = (field.track(queries).xy for field in (run.field, on_cpu.field))
@@ -392,8 +394,9 @@ def test_default_uses_raft_on_the_device_and_reuses_it_on_the_cpu(
     save_masks(tmp_path)
     settings = "data.stop=4 data.resolution=0 flow.updates=1 flow.pairs=exhaustive".split()
     for device in ("cuda:1", "cpu"):
-        arguments = "default", [*settings, f"device={device}"], tmp_path / "masks.npy"
-        store = preprocess_video(clip, tmp_path / "run", *arguments).store
+        options = {"overrides": [*settings, f"device={device}"], "masks": tmp_path / "masks.npy"}
+        store = preprocess_video(clip, tmp_path / "run", **options).store
+        assert resolve_settings(store.run).descriptors.stride == 1, "the preset of the GPU stays"
     (cutout,) = map(Store.open, store.file("cutouts").iterdir())
     for part in (store, cutout):
         assert part.meta("flow")["provider"].startswith("raft-") and len(part.pairs) == 4 * 3
@@ -466,7 +469,7 @@ def test_the_omnimotion_presets_run_on_cuda(preset, weights, clip, tmp_path, tin
     settings += " model.hidden=8 model.hash_log2_size=10" * (preset == "omnimotion")
     files = weights["raft-small"].path, weights["dinov2"].path
     overrides = [*settings.split(), f"flow.weights={files[0]}", f"descriptors.weights={files[1]}"]
-    run = omni.optimize(clip, tmp_path / "run", preset, overrides)
+    run = omni.optimize(clip, tmp_path / "run", config=preset, overrides=overrides)
     assert run.field.device == torch.device("cuda:1") and len(run.store.chained) == 4 * 3
     tracks = omni.Tracks.load(run.folder / "tracks.npz")
     expected = omni.load(run.folder, device="cpu").field.track(tracks.query_points).xy

@@ -83,7 +83,8 @@ def find_points(
         descriptors = resolve_settings(folder).descriptors
         if descriptors.provider == "auto":  # not optional here: fail before preprocessing
             find_weights("dinov2", descriptors.weights)
-        preprocess_video(source.path, folder)  # also adds missing descriptors
+        # Continuing a run also adds its missing descriptors.
+        preprocess_video(folder if RunPaths(folder).is_run else source.path, folder)
     run, like = load(folder, video=source), Path(like)
     if frames is not None and not frames:
         raise OmniError("there are no frames to search: give at least one, or None for all")

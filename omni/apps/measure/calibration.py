@@ -7,7 +7,7 @@ import numpy as np
 from omni.apps.measure.plane import Plane
 from omni.apps.shared.camera.alignment import Alignment
 from omni.errors import OmniError
-from omni.pipeline import parse_points
+from omni.geometry.queries import parse_points
 
 __all__ = ["calibrate"]
 

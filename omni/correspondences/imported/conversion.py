@@ -23,13 +23,12 @@ __all__ = [
     "Matches",
     "MatchesOrder",
     "check_against_flow",
-    "is_given",
     "read_matches",
     "require_agreement",
 ]
 
 Matches = Tracks | Path | str | None
-"""Tracks, a file of tracks, "none" to drop those of a run, or None to keep them."""
+"""Tracks or a file of tracks, if there are any."""
 
 
 MatchesOrder = Literal["ntxy", "ntyx", "tnxy", "tnyx"]
@@ -77,11 +76,6 @@ class Layout:
         """Format the command-line options."""
         values = {**vars(self), "size": " ".join(map(str, self.size or ()))}
         return " ".join(f"--matches-{name} {value}" for name, value in values.items() if value)
-
-
-def is_given(matches: Matches) -> bool:
-    """Return whether the argument holds tracks, rather than keeping or dropping those of a run."""
-    return isinstance(matches, Tracks) or (matches is not None and str(matches) != "none")
 
 
 def _describe(matches: Matches) -> str:

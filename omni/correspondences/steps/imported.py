@@ -76,7 +76,7 @@ class ImportedStep:
 
     def __init__(self, tracks: Tracks, store: Store):
         tracks = verify_tracks(tracks, store).tracks
-        self._frames, self._labels, self._size = store.frames, store.labels, store.size
+        self._frames, self._labels, self._size = store.frames, store.tracked_labels, store.size
         self._unit = tolerance_scale(store.size)
         xy, sigma = store.region.to_processing(tracks.tracks), tracks.sigma
         self._tracked, self._point = np.isfinite(sigma), np.isinf(sigma).cumsum(1, np.int32)

@@ -15,10 +15,9 @@ from omni.errors import OmniError, reject_options
 from omni.geometry.queries import check_frames, check_times
 from omni.io.exr_maps import check_exr_pattern, write_maps
 from omni.io.images.numbering import format_frame_path, warn_about_leftovers
-from omni.io.protection import ProtectedInputs
 from omni.io.tracks.api import Tracks
 from omni.io.tracks.queries import Queries, read_queries
-from omni.io.tracks.registry import check_replaceable, default_track_names, find_format
+from omni.io.tracks.registry import default_track_names, find_format
 from omni.pipeline.loading import as_run, open_preprocessed
 from omni.pipeline.outputs.covering import cover_video
 from omni.pipeline.outputs.dense import write_dense
@@ -41,7 +40,6 @@ __all__ = [
     "export_dense",
     "export_flow",
     "export_motion_maps",
-    "export_own_tracks",
     "export_tracks",
     "place_grid",
 ]
@@ -90,16 +88,8 @@ def export_tracks(
         if (names := names or manual_names) and file_format.supports("names"):
             options["names"] = _assign_names(points, names, tracks)
         tracks = transform(tracks) if transform else tracks
-        # The path may be the tracks.npz that the run itself writes.
+        # The caller has checked the path.
         replace(tracks, output_guard=None).save(path, **options)
-
-
-def export_own_tracks(run: Run, queries: Queries = None) -> None:
-    """Write the run's `tracks.npz`, without manual corrections, unless it is an input."""
-    path = run.paths.tracks
-    ProtectedInputs(queries).check_folders([path.parent], [path.name])
-    check_replaceable(path, "")
-    export_tracks(run.uncorrected(), path, queries)
 
 
 def export_dense(run: Run, path: Path, grid: Grid, **options: Any) -> None:

@@ -11,7 +11,7 @@ from omni.pipeline.outputs.keys import hash_output
 from omni.pipeline.outputs.quality import read_quality
 from omni.pipeline.run import Run
 from omni.runtime.hashing import digest
-from omni.storage.stage import PREVIEWS
+from omni.storage.stage import TRACKS
 from omni.viz.summaries import Summaries
 from omni.viz.tensorboard_log import remove_event_files
 
@@ -48,8 +48,12 @@ def update_logs(run: Run, tracks: Tracks | None = None) -> bool:
                 raise
         return write is not None
 
-    step, state = fitted.step if fitted else 0, hash_output(run, PREVIEWS)
+    # The release is no part of these keys, because `omni fit` could not replace what it removes.
+    step, output = fitted.step if fitted else 0, hash_output(run, TRACKS)
+    state = output.stage, output.fit
     key = digest(state, to_yaml(run.config), quality.get("summary"))
     update("results", key, lambda summaries: summaries.log_results(step, run.report, quality))
+    if tracks is not None:
+        remove_event_files(folder, ".tracks-*")
     animate = None if tracks is None else lambda s: s.log_tracks(step, run.store, tracks)
     return not fitted or update("tracks", digest(state), animate)

@@ -15,25 +15,21 @@ from omni.io.tracks.api import Tracks
 from omni.io.video.previews import write_preview
 from omni.io.video.source import VideoSource
 from omni.io.video.writing import write_video
-from omni.pipeline.inputs import open_source_video
-from omni.pipeline.loading import as_run, protect_inputs
 from omni.pipeline.outputs.covering import cover_video, cover_with_long_tracks
-from omni.pipeline.outputs.exports import export_own_tracks
-from omni.pipeline.outputs.keys import hash_output
+from omni.pipeline.outputs.keys import OutputKey, hash_output, read_key
 from omni.pipeline.outputs.logs import update_logs
 from omni.pipeline.run import Run
-from omni.runtime.arguments import validate_arguments
 from omni.runtime.progress import progress_bar, with_progress
 from omni.runtime.tasks import raise_if_canceled
 from omni.runtime.threads import count_threads, run_tasks
 from omni.storage.lock import lock_run
-from omni.storage.report import read_output_key, record_output, record_stage
+from omni.storage.report import record_output, record_stage
 from omni.storage.stage import PREVIEWS
 from omni.tracking.grid import choose_grid_stride
 from omni.viz.field_videos import render_videos
 from omni.viz.tracks import draw_tracks
 
-__all__ = ["read_display_frames", "select_drawn_tracks", "update_previews", "visualize"]
+__all__ = ["read_display_frames", "select_drawn_tracks", "update_previews", "write_previews"]
 
 NUM_OVERLAY_TRACKS = 800
 """Approximate limit on the tracks drawn per frame."""
@@ -47,75 +43,66 @@ MAX_DRAWN_TRACKS = 5000
 log = logging.getLogger(__name__)
 
 
-@validate_arguments
-def visualize(
-    run: Run | Path | str,
-    video: VideoSource | Path | str | None = None,
-    tracks: Tracks | None = None,
-    precomputed: Tracks | None = None,
-    device: str | None = None,
-) -> Run:
+def write_previews(run: Run, video: VideoSource | None = None, file: Path | None = None) -> None:
     """Write `overlay.mp4`, TensorBoard logs and, for a fitted run, color and depth videos.
 
-    It also writes `plate.mp4`, the viewer's copy of the video, if that is missing.
-
     Args:
-        run: Open run or run folder.
-        video: Source video, if it is already open or has moved. If it cannot be found, the run's
-            stored frames are used.
-        tracks: Tracks to draw. Defaults to a grid of points, with more added where new areas come
-            into view.
-        precomputed: Uncorrected tracks of this run, which are reused if they are those of the
-            default grid.
-        device: Compute device (auto, cpu, cuda, cuda:N or mps). Defaults to the run's setting.
-
-    Returns:
-        The run.
+        run: The run.
+        video: Source video, which is also copied to `plate.mp4` for the viewer. By default, that
+            happens only if the copy is missing. The stored frames stand in for a missing video.
+        file: File of tracks in the run. Without a fit, its chosen points are drawn instead of a
+            grid. Otherwise it only saves time, if it holds the default grid.
 
     Raises:
-        OmniError: The run cannot be loaded, is locked, or is not writable.
+        OmniError: The run is locked or not writable.
     """
-    opened = as_run(run, device)
-    with lock_run(opened.folder):
-        folder = opened.folder
-        if isinstance(video, Path | str):
-            video = open_source_video(folder, video)
-        elif video is None and not opened.paths.plate.is_file():
+    with lock_run(run.folder):
+        if video is None and not run.paths.plate.is_file():
             with suppress(OmniError):
-                video = opened.video
-        if tracks is not None:
-            tracks = _rescale_to_video(_thin(tracks), opened)
-        if opened.fitted and not opened.paths.tracks.is_file():
-            export_own_tracks(opened)
-        with record_stage(folder, "visualize"):
-            if tracks is None:
-                tracks = _compute_overlay_tracks(opened, NUM_OVERLAY_TRACKS, precomputed, True)
-            _write_previews(opened, video, tracks)
-    return opened
+                video = run.video
+        key, tracks = _hash_previews(run, file), Tracks.load(file) if file else None
+        with record_stage(run.folder, "visualize"):
+            if tracks is not None and key.queries:
+                tracks = _thin(tracks)
+            else:
+                tracks = _compute_overlay_tracks(run, NUM_OVERLAY_TRACKS, tracks, True)
+            _write_files(run, video, tracks)
+        for path in filter(Path.is_file, _list_videos(run, video)):
+            record_output(path, str(key))
 
 
-def update_previews(
-    run: Run, video: VideoSource | None, file: Path, draw_all: bool = False
-) -> None:
-    """Call `visualize` with the tracks of a file in the run, unless all results are up to date.
-
-    With `draw_all`, these tracks are drawn. Otherwise they only save time, if they are the grid.
-    """
-    paths, edits = run.paths, list(map(vars, run.edits.track_edits))
-    key = hash_output(run, PREVIEWS, edits, draw_all and read_output_key(file))
-    videos = [paths.overlay, *[paths.plate] * (video is not None)]
-    videos += [paths.color_video, paths.depth_video] if run.fitted else []
-    if all(read_output_key(path) == key for path in videos) and update_logs(run):
+def update_previews(run: Run, video: VideoSource | None, file: Path) -> None:
+    """Call `write_previews`, unless its results are up to date, or show the run's valid fit."""
+    key = _hash_previews(run, file)
+    if read_key(run.paths.overlay).outranks(key):
+        log.info(
+            "%s shows the fit: draw these tracks with `omni visualize %s --tracks %s -o FILE`",
+            *(run.paths.overlay, run.folder, file),
+        )
+    elif all(read_key(path) == key for path in _list_videos(run, video)) and update_logs(run):
         log.info("the previews are up to date")
-        return
-    tracks = Tracks.load(file)
-    visualize(run, video, tracks if draw_all else None, tracks)
-    for path in filter(Path.is_file, videos):
-        record_output(path, key)
+    else:
+        write_previews(run, video, file)
 
 
-def _write_previews(run: Run, video: VideoSource | None, tracks: Tracks) -> None:
-    """Write the independent files of `visualize` in parallel."""
+def _hash_previews(run: Run, file: Path | None) -> OutputKey:
+    """Return the key of the videos, which has queries if the points of `file` are drawn."""
+    tracks = read_key(file) if file and not run.fitted else OutputKey()
+    edits = list(map(vars, run.edits.track_edits))
+    return hash_output(run, PREVIEWS, "" if tracks.is_grid else tracks.queries, edits)
+
+
+def _list_videos(run: Run, video: VideoSource | None) -> list[Path]:
+    videos = [run.paths.overlay]
+    if video is not None:
+        videos.append(run.paths.plate)
+    if run.fitted:
+        videos += [run.paths.color_video, run.paths.depth_video]
+    return videos
+
+
+def _write_files(run: Run, video: VideoSource | None, tracks: Tracks) -> None:
+    """Write the independent files of `write_previews` in parallel."""
     store, output, fitted = run.store, run.config.output, run.fitted
     fps, frames = store.timeline.playback_fps, read_display_frames(run, video)
 

@@ -14,7 +14,7 @@ import numpy as np
 from omni.geometry.bilinear import sample_colors
 from omni.geometry.coords import REFERENCE_SIDE_PX, pixel_centers
 from omni.io.tracks.api import Tracks
-from omni.pipeline.outputs.keys import hash_output
+from omni.pipeline.outputs.keys import OutputKey, hash_output
 from omni.pipeline.outputs.probes import Probes, judge_tracks, measure_areas, place_probes
 from omni.pipeline.run import Run
 from omni.runtime.progress import progress_bar
@@ -22,7 +22,7 @@ from omni.storage.report import record_stage
 from omni.storage.stage import QUALITY
 from omni.storage.store import Store
 
-__all__ = ["log_quality", "read_quality", "record_quality", "summarize_quality"]
+__all__ = ["log_quality", "read_quality", "summarize_quality", "update_quality"]
 
 log = logging.getLogger(__name__)
 
@@ -47,23 +47,40 @@ MAX_LISTED = 6
 """Number of objects, frame ranges or cuts that the summary names."""
 
 
-def record_quality(run: Run) -> dict[str, Any]:
-    """Assess a run, and return the record that is written to `report.json` as `stages.quality`."""
-    with record_stage(run.folder, QUALITY.name, hash_output(run, QUALITY)) as record:
-        queries = place_probes(run.store, ~run.predictor.scene.blank_frames)
-        with progress_bar("quality", len(queries), unit="tracks") as bar:
-            record |= summarize_quality(run, run.predictor.sparse.tracks(queries, None, bar.update))
+def update_quality(run: Run) -> dict[str, Any]:
+    """Assess a run unless that is up to date, and return `stages.quality` of `report.json`.
+
+    A view without the run's fit is assessed too, but does not replace the record of that fit.
+    """
+    key, (recorded, record) = hash_output(run, QUALITY), _read_record(run)
+    if recorded == key:
+        return record
+    if recorded.outranks(key):
+        return _assess(run)
+    with record_stage(run.folder, QUALITY.name, str(key)) as record:
+        record |= _assess(run)
     return record
 
 
 def read_quality(run: Run) -> dict[str, Any]:
-    """Return the result of `record_quality` if it is up to date, or else an empty dict."""
+    """Return the recorded summary if it describes the run and its fit, or else an empty dict."""
+    key, (recorded, record) = hash_output(run, QUALITY), _read_record(run)
+    return record if (recorded.stage, recorded.fit) == (key.stage, key.fit) else {}
+
+
+def _read_record(run: Run) -> tuple[OutputKey, dict[str, Any]]:
     record = run.report.get("stages", {}).get(QUALITY.name, {})
-    return record if "summary" in record and record.get("key") == hash_output(run, QUALITY) else {}
+    return OutputKey.parse(record.get("key") if "summary" in record else ""), record
+
+
+def _assess(run: Run) -> dict[str, Any]:
+    queries = place_probes(run.store, ~run.predictor.scene.blank_frames)
+    with progress_bar("quality", len(queries), unit="tracks") as bar:
+        return summarize_quality(run, run.predictor.sparse.tracks(queries, None, bar.update))
 
 
 def log_quality(record: dict[str, Any]) -> None:
-    """Log the summary of `record_quality`, as a warning if it has any."""
+    """Log the summary of `update_quality`, as a warning if it has any."""
     level = logging.WARNING if record.get("warnings") else logging.INFO
     log.log(level, "quality: %s", "\n  ".join(record["summary"]))
 

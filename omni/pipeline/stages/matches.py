@@ -4,7 +4,7 @@ A run keeps them in `matches.npz`, in original pixels and with their source fram
 """
 
 import logging
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
@@ -21,56 +21,40 @@ from omni.correspondences.external_tracker import (
 )
 from omni.correspondences.imported.conversion import (
     Layout,
-    Matches,
     check_against_flow,
-    is_given,
     read_matches,
     require_agreement,
 )
 from omni.correspondences.imported.verification import verify_tracks
-from omni.errors import OmniError, reject_options
-from omni.io.protection import ProtectedInputs, record_inputs
+from omni.errors import OmniError
 from omni.io.tracks.api import Tracks
 from omni.io.video.source import VideoSource
+from omni.pipeline.request import Request
+from omni.pipeline.saved_request import IN_MEMORY
 from omni.runtime.device import choose_device
-from omni.runtime.files import remove
 from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
-from omni.storage.options import InputFile, SavedOptions
-from omni.storage.report import read_output_key, record_output, record_stage, reset_timing
-from omni.storage.stage import MATCHES
+from omni.storage.report import read_output_key, record_output, record_stage
+from omni.storage.stage import MATCHES, TRACKER
 from omni.storage.store import Store
 
-__all__ = ["OtherTracker", "import_matches", "load_matches"]
+__all__ = ["check_matches", "has_matches", "import_matches", "load_matches"]
 
 log = logging.getLogger(__name__)
 
 
-@dataclass(frozen=True)
-class OtherTracker:
-    """Where the imported tracks of a run come from. By default, it keeps those that it has.
+def check_matches(request: Request, video: VideoSource | None) -> None:
+    """Make the checks of `import_matches` that need no preprocessing, and raise its errors."""
+    if request.tracker is not None:
+        resolve_tracker(request.tracker, torch.device("cpu"))  # loads no model yet
+    elif video is not None:
+        read_matches(request.matches, _get_layout(request), video.timeline, video.size)
 
-    Attributes:
-        matches: Tracks to import; see `Matches`.
-        tracker: Tracker to call instead, unless the run has the tracks of its `cache_key`.
-        layout: How to read `matches`.
-    """
 
-    matches: Matches = None
-    tracker: TrackerFunction | str | None = None
-    layout: Layout = Layout()
-
-    def check(self, video: VideoSource | None) -> None:
-        """Make the checks of `import_matches` that need no preprocessing, and raise its errors."""
-        if is_given(self.matches):
-            reject_options("--matches already gives the tracks", tracker=self.tracker)
-            if video is not None:
-                read_matches(self.matches, self.layout, video.timeline, video.size)
-        else:
-            options = {f"matches_{name}": value for name, value in vars(self.layout).items()}
-            reject_options("no tracks are given with --matches", **options)
-        if self.tracker is not None:
-            resolve_tracker(self.tracker, torch.device("cpu"))  # loads no model yet
+def has_matches(folder: Path, request: Request, frames_key: str, config: Config) -> bool:
+    """Return whether a run has imported tracks from the file or tracker that a request names."""
+    origin = _hash_origin(request, frames_key, config)
+    return read_output_key(RunPaths(folder).matches).startswith(origin)
 
 
 def load_matches(folder: Path) -> Tracks | None:
@@ -80,57 +64,65 @@ def load_matches(folder: Path) -> Tracks | None:
 
 
 def import_matches(
-    store: Store, config: Config, other: OtherTracker, video: VideoSource | None = None
+    store: Store,
+    config: Config,
+    request: Request,
+    video: VideoSource | None = None,
+    keep: bool = False,
 ) -> None:
-    """Replace, drop or keep the imported tracks of a run, and report on them.
+    """Import the tracks of a request's file or tracker, and report on them.
 
     Args:
         store: Preprocessed video.
         config: Settings of the run.
-        other: Origin of the tracks.
+        request: Request with `matches` or a `tracker`.
         video: Source video, whose frames a tracker receives instead of the stored ones.
+        keep: Whether to use the tracks that the run has; see `has_matches`.
 
     Raises:
         OmniError: The tracks are unreadable, lie outside the video in space or time, or contradict
             confident optical flow; or the tracker fails. The run keeps the tracks that it had.
     """
     folder, path = store.run, RunPaths(store.run).matches
+    origin = _hash_origin(request, store.keys["frames"], config)
     with lock_run(folder):
-        if is_given(other.matches):
-            ProtectedInputs(other.matches).check_folders([folder], [path.name])
-            tracks = read_matches(other.matches, other.layout, store.timeline, store.video_size)
-            check_against_flow(other.matches, tracks, store)
-            record_inputs(folder, {"matches": other.matches})
+        if keep:
+            log.info("the imported tracks are up to date")
+        elif request.tracker is not None:
+            tracker = resolve_tracker(request.tracker, choose_device(config.device))
+            _import_from_tracker(tracker, origin, store, config, video)
+        else:
+            layout = _get_layout(request)
+            tracks = read_matches(request.matches, layout, store.timeline, store.video_size)
+            check_against_flow(request.matches, tracks, store)
             replace(tracks, output_guard=None).save(path)
-        elif other.tracker is not None:
-            _import_from_tracker(store, config, other, video)
-        elif other.matches is not None:
-            remove(path)
-            discard_batches(store)
-            reset_timing(folder, MATCHES.name)
-        if other.matches is not None or other.tracker is not None:
-            options = SavedOptions.read(folder)
-            options.matches = InputFile.describe(other.matches, folder)
-            options.layout = other.layout.size, other.layout.order, other.layout.frames
-            options.tracker = other.tracker if isinstance(other.tracker, str) else ""
-            options.write(folder)
-        if (stored := load_matches(folder)) is not None:
-            with record_stage(folder, MATCHES.name) as record:
-                record |= _report(stored, store)
+            record_output(path, origin)
+        with record_stage(folder, MATCHES.name) as record:
+            record |= _report(Tracks.load(path), store)
+
+
+def _get_layout(request: Request) -> Layout:
+    return Layout(request.matches_size, request.matches_order, request.matches_frames)
+
+
+def _hash_origin(request: Request, frames_key: str, config: Config) -> str:
+    """Hash what a saved request tells about imported tracks, without its file or its code."""
+    source = request.matches if request.tracker is None else request.tracker
+    name = Path(source).name if isinstance(source, Path | str) else IN_MEMORY
+    if request.tracker is None:
+        return MATCHES.key({}, config, name, frames_key, vars(_get_layout(request)))
+    return TRACKER.key({"frames": frames_key}, config, name)
 
 
 def _import_from_tracker(
-    store: Store, config: Config, other: OtherTracker, video: VideoSource | None
+    tracker: TrackerFunction, origin: str, store: Store, config: Config, video: VideoSource | None
 ) -> None:
     """Call a tracker and save its tracks, unless they are up to date."""
-    assert other.tracker is not None
-    path, device = RunPaths(store.run).matches, choose_device(config.device)
-    tracker = resolve_tracker(other.tracker, device)
-    key = hash_tracker_inputs(tracker, store, config)
-    if other.matches is None and read_output_key(path) == key:  # "none" asks for a new call
+    path, key = RunPaths(store.run).matches, origin + hash_tracker_inputs(tracker, store, config)
+    if read_output_key(path) == key:
         log.info("reusing the tracks of %s", describe_tracker(tracker))
         return
-    tracks = run_tracker(tracker, store, config, device, video)
+    tracks = run_tracker(tracker, store, config, choose_device(config.device), video)
     try:
         advice = "check its coordinates, or leave out --tracker"
         require_agreement(verify_tracks(tracks, store), describe_tracker(tracker), advice)
@@ -155,7 +147,7 @@ def _report(tracks: Tracks, store: Store) -> dict[str, float | None]:
     if len(missing):
         log.warning(
             "the imported tracks cover %d of %d frames, and the other frames (%.60s) use optical "
-            "flow alone: give --matches or --tracker again to cover them",
+            "flow alone: give --matches with all frames to cover them",
             *(store.num_frames - len(missing), store.num_frames),
             store.timeline.format_frames(missing.tolist()),
         )

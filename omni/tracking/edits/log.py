@@ -17,6 +17,7 @@ from pydantic import BaseModel, BeforeValidator, Field, StrictBool, ValidationEr
 
 from omni.errors import OmniError
 from omni.geometry.queries import check_queries
+from omni.geometry.region import Region
 from omni.io.images.encoding import write_png
 from omni.io.images.reading import read_mask
 from omni.io.masks import write_labels
@@ -182,7 +183,8 @@ class EditLog:
         except (TypeError, ValueError) as error:
             raise OmniError(f"invalid edit: {error}") from None
         edits = tuple(map(parse_edit, json.loads(serialized)))
-        check_edits(edits, Store.open(self._run))
+        store = Store.open(self._run)
+        check_edits(edits, store.num_frames, store.region)
         for edit in edits:
             if edit.kind in IMAGE_KINDS and not (self._image_folder / edit.text).is_file():
                 raise OmniError(f"{self._image_folder / edit.text} is missing: draw it again")
@@ -277,11 +279,11 @@ class EditLog:
         write_atomic(self._path, json.dumps(data, indent=1).encode())
 
 
-def check_edits(edits: Sequence[Edit], store: Store) -> None:
+def check_edits(edits: Sequence[Edit], num_frames: int, region: Region) -> None:
     """Raise `OmniError` if an edit is outside the video, as when copied from another run."""
-    last = store.num_frames - 1
+    last = num_frames - 1
     if not all(0 <= edit.first <= last and edit.last >= 0 for edit in edits):
         raise OmniError(f"a correction is outside the video: use frame indices 0 to {last}")
     points = [edit.query for edit in edits if edit.kind not in IMAGE_KINDS]
     points += [edit.target for edit in edits if edit.kind in ("pin", "split")]
-    check_queries(np.array(points).reshape(-1, 3), store.num_frames, store.region)
+    check_queries(np.array(points).reshape(-1, 3), num_frames, region)

@@ -123,16 +123,18 @@ def test_keep_tracks_deletes_intermediate_files(videos, tmp_path):
         "config.yaml",
         "log.txt",
         "manifest.json",
-        "options.json",
         "outcome.json",
         "overlay.mp4",
         "plate.mp4",
         "report.json",
+        "request.json",
     ]
 
 
 def test_missing_weights_stop_a_batch_before_any_clip(videos, tmp_path):
-    batch = plan_batch(videos, tmp_path / "runs", overrides=["descriptors.provider=dinov2"])
+    batch = plan_batch(
+        videos, tmp_path / "runs", options={"overrides": ["descriptors.provider=dinov2"]}
+    )
     with pytest.raises(OmniError, match="dinov2 weights could not be downloaded"):
         run_batch(tmp_path / "runs")
     assert not any(Path(clip.run).exists() for clip in batch.clips)
@@ -170,34 +172,22 @@ def test_damaged_outcome_resets_a_clip(tmp_path, videos, fields):
     assert read_outcomes(batch)[0].state == "waiting"
 
 
-def test_changed_settings_reset_a_finished_clip(tmp_path, videos):
-    runs = tmp_path / "runs"
-    batch = plan_batch(videos[:1], runs, command="track")
-    (clip,) = batch.clips
-    (folder := Path(clip.run)).mkdir()
-    record = {"key": batch.hash_task(clip), "token": "x", "state": "done", "tries": 1}
-    (folder / "outcome.json").write_text(json.dumps(record))
-    assert read_outcomes(batch)[0].state == "done"
-    more_threads = plan_batch(videos[:1], runs, command="track", overrides=["threads=3"])
-    assert read_outcomes(more_threads)[0].state == "done"
-    other = plan_batch(videos[:1], runs, command="track", overrides=["flow.max_gap=4"])
-    assert read_outcomes(other)[0].state == "waiting"
+def test_a_finished_clip_is_reopened_by_any_change_but_that_of_the_threads(tmp_path, videos):
+    def plan(*overrides):
+        options = {"config": str(settings), "overrides": overrides, "previews": False}
+        batch = plan_batch(videos[:1], runs, command="track", options=options)
+        return read_outcomes(batch)[0]
 
-
-def test_changed_settings_file_resets_a_finished_clip(tmp_path, videos):
-    settings = tmp_path / "my.yaml"
-    settings.write_text("seed: 1")
-    batch = plan_batch(videos[:1], tmp_path / "runs", config=str(settings))
-    clip = batch.clips[0]
-    Path(clip.run).mkdir()
-    record = {"key": batch.hash_task(clip), "token": "", "state": "done", "tries": 1}
-    (Path(clip.run) / "outcome.json").write_text(json.dumps(record))
-    assert read_outcomes(batch)[0].state == "done"
-    settings.write_text("seed: 2")
-    assert (
-        read_outcomes(plan_batch(videos[:1], tmp_path / "runs", config=str(settings)))[0].state
-        == "waiting"
-    )
+    runs, settings = tmp_path / "runs", tmp_path / "my.yaml"
+    for resolution in (24, 32):
+        settings.write_text(f"data: {{resolution: {resolution}}}")
+        assert plan().state == "waiting"
+        run_worker(runs, 1)
+    assert plan().state == plan("threads=3").state == "done"
+    assert plan("flow.max_gap=4").state == "waiting"
+    assert run_cli("track", plan().clip.run, "--points", "0,9,9") == 0
+    with pytest.raises(OmniError, match="--points"):
+        plan()
 
 
 @pytest.mark.slow
@@ -260,14 +250,16 @@ def test_a_batch_calls_its_tracker_and_logs_each_video(videos, tmp_path, monkeyp
     (tmp_path / "broken.py").write_text("def track(video, queries): raise KeyError('was called')")
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "path", sys.path[:])
-    settings = dict(config="draft", overrides=["data.resolution=32"], retries=0)
+    settings = dict(config="draft", overrides=["data.resolution=32"])
     with pytest.raises(OmniError, match="unknown --tracker"):
-        plan_batch(videos[:1], tmp_path / "runs", tracker="unheard", **settings)
-    batch = plan_batch(videos[:1], tmp_path / "runs", tracker="broken:track", **settings)
+        plan_batch(videos[:1], tmp_path / "runs", options={"tracker": "unheard"})
+    batch = plan_batch(
+        videos[:1], tmp_path / "runs", options={**settings, "tracker": "broken:track"}, retries=0
+    )
     run_worker(tmp_path / "runs", 1)
     (outcome,) = read_outcomes(batch)
     assert "was called" in outcome.message
-    assert "estimate for 6 frames" in Path(outcome.clip.run, "log.txt").read_text()
+    assert "1/7 flow" in Path(outcome.clip.run, "log.txt").read_text()
 
 
 def test_an_interruption_does_not_use_up_a_try(videos, tmp_path, monkeypatch):

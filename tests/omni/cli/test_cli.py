@@ -14,7 +14,7 @@ from omni.cli import main
 from omni.cli.commands import find_command_groups, find_commands
 from omni.cli.help import list_examples
 from omni.cli.signatures import list_options
-from omni.options import ClusterOptions, QueryOptions, RunOptions
+from omni.options import ClusterOptions
 
 COMMANDS = find_commands()
 TRACKING_COMMANDS = ("optimize", "track", "export", "baseline")
@@ -100,10 +100,10 @@ def test_shared_options_have_the_same_form(help_texts):
 @pytest.mark.parametrize(
     ("line", "expected"),
     [
-        ("track v --points a b -o r --points c", {"queries": QueryOptions(points=tuple("abc"))}),
-        ("track --points=a v --points=b", {"queries": QueryOptions(points=("a", "b"))}),
-        ("track --set a=1 v --set b=2", {"inputs": RunOptions(overrides=("a=1", "b=2"))}),
-        ("track --config cpu v --config cpu", {"inputs": RunOptions(config="cpu")}),
+        ("track v --points a b -o r --points c", {"points": tuple("abc")}),
+        ("track --points=a v --points=b", {"points": ("a", "b")}),
+        ("track --set a=1 v --set b=2", {"overrides": ("a=1", "b=2")}),
+        ("track --config cpu v --config cpu", {"config": "cpu"}),
         ("fit r --jobs 2 --time 9m --jobs=2", {"cluster": ClusterOptions(jobs=2, time="9m")}),
         ("export r --times -1 2 -o t --times 3", {"times": (-1, 2, 3)}),
         ("measure r -o t --angle a --names n --angle b", {"angle": ("a", "b"), "names": ("n",)}),

@@ -96,7 +96,7 @@ def template(scene, tmp_path_factory):
     for name in ("points.csv", "first.csv"):
         (root / name).write_text("t,y,x\n0,10,10\n")
     inputs = {"masks": root / "masks", "queries": root / "first.csv"}
-    tracks = omni.track(root / "frames", root / "run", "draft", **inputs).paths.chains
+    tracks = omni.track(root / "frames", root / "run", config="draft", **inputs).paths.chains
     for name in ("other.npz", "truth.npz"):
         shutil.copy(tracks, root / name)
     return root
@@ -207,7 +207,7 @@ def test_new_run_keeps_unrelated_files(name):
     Path(name).parent.mkdir(exist_ok=True)
     Path(name).write_text("seed: 1\n")
     with pytest.raises(OmniError, match="not part of a run"):
-        omni.track("in.mp4", ".", "config.yaml" if name == "config.yaml" else "draft")
+        omni.track("in.mp4", ".", config="config.yaml" if name == "config.yaml" else "draft")
 
 
 def test_tracks_of_a_run_protect_it_after_pickling(monkeypatch):
@@ -220,7 +220,7 @@ def test_tracks_of_a_run_protect_it_after_pickling(monkeypatch):
 
 
 def test_renamed_video_is_recognized_by_content():
-    preprocess_video("in.mp4", "movie", "draft")
+    preprocess_video("in.mp4", "movie", config="draft")
     Path("in.mp4").rename("new.mp4")
     Path("frames").rename("new")
     for run, out in (("movie", "new.mp4"), ("run", "new"), ("run", "new/####.png")):

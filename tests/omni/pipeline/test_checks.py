@@ -45,7 +45,7 @@ def test_config_file_may_be_a_path(tmp_path):
         (lambda run: run.dense(stride=0), "stride is 0"),
         (lambda run: run.dense(stride=1.5), "stride must be an integer"),
         (lambda run: run.dense(frame=6), "no frame 6"),
-        (lambda run: omni.fit(run, "cpu"), "keeps its settings"),
+        (lambda run: omni.fit(run, config="cpu"), "keeps its settings"),
         (lambda run: omni.export(run, "a.csv", queries=QUERY, names="a"), "names must be a list"),
         (lambda _: omni.track("a.mp4", overrides="seed=1"), "overrides must be a list"),
         (lambda _: omni.load(None), "run must be .*a path"),
@@ -64,7 +64,7 @@ def test_fit_keeps_preprocessing_settings_and_applies_the_others(run, small_conf
     run.paths.config.write_text(to_yaml(stored))
     for config, overrides in (None, ["data.frames="]), (None, ["flow.max_gap=2"]), ("draft", []):
         with pytest.raises(omni.OmniError, match="a fit cannot apply"):
-            omni.fit("run", config, overrides)
-    omni.fit("run", small_config, ["optim.steps=1"])
+            omni.fit("run", config=config, overrides=overrides)
+    omni.fit("run", config=small_config, overrides=["optim.steps=1"])
     omni.fit("run", overrides=["output.grid=5"])
     assert omni.load("run").config == replace(stored, output=replace(stored.output, grid=5))

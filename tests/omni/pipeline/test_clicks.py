@@ -7,6 +7,7 @@ import cv2
 import numpy as np
 import pytest
 from commands import run_cli
+from fits import start_run
 from PIL import Image
 
 import omni
@@ -16,7 +17,6 @@ from omni.batch.jobs import read_task_list
 from omni.io.masks import load_masks
 from omni.io.video.source import open_video
 from omni.pipeline.optimize import preprocess_video
-from omni.storage.settings import save_settings
 from omni.storage.store import Store
 from omni.tracking.edits.log import EditLog
 from omni.viewer.api import RunApi
@@ -81,7 +81,7 @@ def workspace(tmp_path, monkeypatch):
         ("stabilize -o out.mp4 --masks empty.png", "empty.png are empty"),
         ("measure -o out.csv --points 0,1,1 --still empty.png", "empty.png are empty"),
         ("track --masks balls.png --region 64,0,64,40", "inside the processed region"),
-        ("track --masks none --object 0,28,30", "cannot be combined"),
+        ("track --masks balls.png --object 0,28,30", "cannot be combined"),
         ("segment -o out", "omni weights get sam2"),
         ("segment -o clip", "would overwrite the input"),
     ],
@@ -93,23 +93,10 @@ def test_errors_come_before_any_work(capsys, line, message):
     assert not [*Path().rglob("*.npy"), *Path().rglob("config.yaml"), *Path().glob("out*")]
 
 
-def test_masks_are_reused_until_they_are_dropped(caplog):
-    caplog.set_level("INFO", "omni")
-    automatic = preprocess_video("clip", "run", "draft", SETTINGS).store.manifest["stages"]
-    preprocess_video("clip", "run", masks="balls.png")
-    assert run_cli("preprocess", "clip", "-o", "run") == 0
-    assert caplog.text.count("--masks balls.png") == 1
-    caplog.clear()
-    for options in (["--masks", "none"], []):
-        assert run_cli("preprocess", "clip", "-o", "run", *options) == 0
-        assert "--masks" not in caplog.text
-        assert Store.open("run").manifest["stages"] == automatic
-
-
 def test_log_reports_each_stage_once_and_the_number_of_objects(caplog):
     caplog.set_level("INFO", "omni")
     np.save("masks.npy", [true_labels(t) for t in range(NUM_FRAMES)])
-    preprocess_video("clip", "run", "cpu", SETTINGS, masks="masks.npy")
+    preprocess_video("clip", "run", config="cpu", overrides=SETTINGS, masks="masks.npy")
     assert caplog.messages.count("1/2 flow") == caplog.messages.count("2/2 objects") == 1
     assert "selected objects found: 2" in caplog.text
     assert "cutout 1 of" in caplog.text and caplog.text.count("flow: DIS") == 1
@@ -153,16 +140,16 @@ def test_objects_clicked_in_different_frames_are_propagated_to_all(sam2):
 @pytest.mark.slow
 def test_run_with_clicks_labels_all_frames_and_resumes_without_the_network(sam2, monkeypatch):
     settings, objects = [*SETTINGS, "objects.cutouts=0"], np.array([(0, 28, 30), (2, 68, 90)])
-    store = preprocess_video("clip", "run", "cpu", settings, objects=objects).store
+    store = preprocess_video("clip", "run", config="cpu", overrides=settings, objects=objects).store
     assert_both_balls(list(map(store.labels_to_video_size, store.objects)))
     monkeypatch.delattr("omni.preprocess.pretrained.sam2._load_network")
     for again in (objects, ()):
-        assert preprocess_video("clip", "run", objects=again).store.manifest == store.manifest
+        assert preprocess_video("run", objects=again).store.manifest == store.manifest
 
 
 @pytest.mark.slow
 def test_viewer_clicks_in_different_frames_are_propagated_to_all(sam2):
-    api = RunApi(preprocess_video("clip", "run", "draft", SETTINGS).folder)
+    api = RunApi(preprocess_video("clip", "run", config="draft", overrides=SETTINGS).folder)
     api.select_object("0,28,30", 1, remove=False)
     api.select_object("2,68,90", 2, remove=False)
     assert_both_balls(list(propagate_masks(api.run, api.run.edits.read_masks())))
@@ -175,7 +162,7 @@ def test_viewer_clicks_in_different_frames_are_propagated_to_all(sam2):
 @pytest.mark.slow
 def test_segment_labels_a_draft_run_and_keeps_its_tracks(sam2, capsys):
     write_frames(range(6))
-    before = preprocess_video("clip", "run", "draft").tracks([[0, 28, 30]])
+    before = preprocess_video("clip", "run", config="draft").tracks([[0, 28, 30]])
     assert run_cli("segment", "run", "-o", "out") == 0
     assert "labels   1, 2" in capsys.readouterr().out
     masks = load_masks("out", open_video("clip"))
@@ -198,8 +185,7 @@ def test_segment_labels_a_draft_run_and_keeps_its_tracks(sam2, capsys):
 @pytest.mark.slow
 def test_segment_reports_a_static_scene_and_defers_the_cutouts(sam2, capsys):
     write_frames([0] * NUM_FRAMES)
-    Path("runs/clip").mkdir(parents=True)
-    save_settings(Path("runs/clip"), omni.load_config("cpu", SETTINGS))
+    start_run(Path("clip"), Path("runs/clip"), "cpu", SETTINGS)
     assert run_cli("segment", "clip", "-o", "out") == 0
     assert "no moving objects" in capsys.readouterr().out
     assert run_cli("layers", "clip", "-o", "layers") == 2

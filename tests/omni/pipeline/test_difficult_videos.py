@@ -19,7 +19,7 @@ def track(video, folder, xy, **settings):
     np.savez(folder / "queries.npz", query_points=queries.astype(np.float32))
     overrides = [*SETTINGS, *(f"{name}={value}" for name, value in settings.items())]
     path = omni.track(
-        video, folder / "run", "cpu", overrides, queries=folder / "queries.npz"
+        video, folder / "run", config="cpu", overrides=overrides, queries=folder / "queries.npz"
     ).paths.chains
     return Tracks.load(path)
 

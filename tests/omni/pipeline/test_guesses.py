@@ -9,7 +9,7 @@ from omni.errors import OmniError
 from omni.io.masks import load_masks
 from omni.io.video.arrays import convert_frames
 from omni.io.video.source import open_video
-from omni.pipeline.inputs import open_inputs
+from omni.pipeline.videos import open_run_video
 
 
 def write_images(folder, stems):
@@ -34,7 +34,7 @@ def test_only_three_frames_of_three_channels_are_announced(caplog, count):
 @pytest.mark.parametrize(("shape", "announced"), [((64, 96, 32), True), ((32, 64, 96), False)])
 def test_an_array_that_may_end_with_time_is_announced(tmp_path, caplog, shape, announced):
     np.save(tmp_path / "video.npy", np.zeros(shape, np.uint8))
-    open_inputs(tmp_path / "video.npy", tmp_path / "run", Config())
+    open_run_video(tmp_path / "video.npy", tmp_path / "run", Config())
     assert ("last axis is time" in caplog.text) == announced
 
 

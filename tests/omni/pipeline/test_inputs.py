@@ -7,7 +7,7 @@ from PIL import Image
 
 from omni.cli import main
 from omni.io.tracks.api import Tracks
-from omni.pipeline.inputs import default_folder
+from omni.pipeline.videos import default_folder
 
 
 @pytest.fixture(autouse=True)

@@ -6,29 +6,26 @@ import numpy as np
 
 import omni
 from omni.io.tracks.api import Tracks
-from omni.pipeline.loading import open_preprocessed
 from omni.pipeline.outputs.covering import cover_with_long_tracks
-from omni.pipeline.outputs.track_files import warn_if_outdated
 from scripts.synthetic.clip import make_clip
 
 
 def test_tracks_are_announced_before_the_previews(tmp_path, monkeypatch, caplog):
     announced = []
     monkeypatch.setattr(
-        "omni.pipeline.optimize.update_previews", lambda *_, **__: announced.append(caplog.text)
+        "omni.pipeline.method.update_previews", lambda *_, **__: announced.append(caplog.text)
     )
     caplog.set_level(logging.INFO, "omni")
     settings = ["data.resolution=0", "objects.provider=none", "output.grid=8"]
     settings += ["optim.warm_start_steps=3", "optim.steps=3", "flow.max_gap=1"]
     settings += ["sampling.num_tracks=200"]
-    run = omni.optimize(make_clip("demo", 5, (48, 64)).video, tmp_path / "run", "cpu", settings)
+    run = omni.optimize(
+        make_clip("demo", 5, (48, 64)).video, tmp_path / "run", config="cpu", overrides=settings
+    )
     grid = run.queries()
     assert list(run.folder.glob("*.npz")) == [run.paths.tracks]
     assert str(run.paths.tracks) in announced[0]
     np.testing.assert_equal(Tracks.load(run.paths.tracks).arrays, run.tracks(grid).arrays)
-    for steps, is_outdated in (3, False), (4, True):
-        warn_if_outdated(open_preprocessed(run.folder, None, [f"optim.steps={steps}"]))
-        assert ("tracks.npz is from an earlier state" in caplog.text) == is_outdated
     covered = cover_with_long_tracks(run, 16, run.tracks(grid[:1]))
     for t in (0, 4):
         cells = covered.tracks[covered.visible[:, t], t] // 16

@@ -71,7 +71,9 @@ def test_every_function_of_queries_accepts_their_order_and_a_batch(small_store, 
 def test_stages_accept_and_return_runs(tmp_path):
     mask = np.zeros(VIDEO.shape[:3], bool)
     mask[:, 24:48, 32:64] = True
-    run = omni.track(VIDEO, tmp_path / "run", "draft", SETTINGS, masks=mask, previews=False)
+    run = omni.track(
+        VIDEO, tmp_path / "run", config="draft", overrides=SETTINGS, masks=mask, previews=False
+    )
     assert run.fitted is None and run.store.labels.max() == 1
     assert omni.fit(run) is run and run.fitted and omni.fit(run.folder).fitted
     assert omni.optimize(run, previews=False).folder == omni.load(run).folder == run.folder

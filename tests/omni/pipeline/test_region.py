@@ -29,7 +29,9 @@ def run(clip, tmp_path_factory):
     folder = tmp_path_factory.mktemp("region")
     write_video(folder / "clip.mp4", clip.video, 24.0, 10)
     rectangle = f"data.region={','.join(map(str, REGION_XYWH))}"
-    preprocess_video(folder / "clip.mp4", folder / "run", "cpu", [*SETTINGS, rectangle])
+    preprocess_video(
+        folder / "clip.mp4", folder / "run", config="cpu", overrides=[*SETTINGS, rectangle]
+    )
     return load(folder / "run", device="cpu")
 
 
@@ -80,7 +82,9 @@ def test_masks_are_propagated_within_the_region(run):
 def test_a_region_that_does_not_fit_is_refused(run, tmp_path, rectangle):
     video = run.folder.parent / "clip.mp4"
     with pytest.raises(OmniError, match="region"):
-        preprocess_video(video, tmp_path / "run", "cpu", [*SETTINGS, f"data.region={rectangle}"])
+        preprocess_video(
+            video, tmp_path / "run", config="cpu", overrides=[*SETTINGS, f"data.region={rectangle}"]
+        )
 
 
 @pytest.mark.slow

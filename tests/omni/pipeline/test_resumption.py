@@ -10,22 +10,24 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 import torch
+from fits import start_run
 from footage import pan
 from PIL import Image
 from tqdm import tqdm
 
 import omni
 from omni.cli import main
-from omni.config import load_config, to_yaml
+from omni.config import to_yaml
 from omni.errors import OmniError
 from omni.field.progress import read_fit_progress
 from omni.io.video.arrays import convert_frames
 from omni.io.video.source import open_video
 from omni.io.video.writing import write_video
-from omni.pipeline.inputs import is_preprocessed
+from omni.pipeline.inputs import open_inputs
 from omni.pipeline.opening import locate_run, open_run
-from omni.pipeline.optimize import preprocess_video
+from omni.pipeline.optimize import execute, preprocess_video
 from omni.pipeline.stages.fit_key import hash_fit
+from omni.pipeline.videos import is_preprocessed
 from omni.storage.layout import RunPaths
 from omni.storage.settings import resolve_settings
 from omni.storage.store import Store
@@ -44,7 +46,7 @@ COMMANDS = {
     "preprocess -o runs/clip --masks mask.png --set flow.chain=true": [
         *("frames", "masks", "flow", "evidence", "chained")
     ],
-    "track": [*PREPROCESSING, "chaining flow", "plate.mp4"],
+    "track": [*PREPROCESSING, "export", "plate.mp4"],
     "optimize": [
         *PREPROCESSING,
         "long tracks",
@@ -85,11 +87,13 @@ def workspace(tmp_path, monkeypatch):
     mask[10:20, 18:30] = 255
     Image.fromarray(mask).save("mask.png")
     Image.fromarray(np.dstack([mask] * 4)).save("layer.png")
-    (RUN / "config.yaml").write_text(to_yaml(load_config("cpu", SETTINGS)))
+    start_run(Path("clip"), RUN, "cpu", SETTINGS)
 
 
 def run_command(line, video):
     command, *options = line.split()
+    if command in ("preprocess", "track", "optimize"):
+        options += ["--config=cpu", *(f"--set={setting}" for setting in SETTINGS)]
     main([command, str(video), *options])
 
 
@@ -173,7 +177,7 @@ def test_status_and_warnings_at_each_stage_of_a_run(caplog):
     assert omni.load(RUN).fitted.step == 3 and "the fit of" not in caplog.text
     assert read_status() == (True, True)
 
-    preprocess_video("clip", RUN, None, ["optim.steps=4"])
+    preprocess_video(RUN, overrides=["optim.steps=4"])
     assert read_status() == (True, False)
     assert omni.load(RUN).fitted.step == 3 and "out of date" in caplog.text
 
@@ -198,7 +202,8 @@ def test_a_fit_first_computes_the_pending_cutouts():
     Path("masks").mkdir()
     for t in range(3):
         shutil.copy("mask.png", f"masks/{t:04d}.png")
-    assert preprocess_video("clip", RUN, masks="masks", cutouts=False).store.pending == {"cutouts"}
+    inputs = open_inputs("preprocess", None, RUN, {"masks": "masks"}, continues=True)
+    assert execute(inputs, cutouts=False).store.pending == {"cutouts"}
     omni.fit(RUN)
     assert not omni.load(RUN).store.pending
     open_run(*locate_run(RUN, None))
@@ -214,14 +219,14 @@ def test_options_of_one_command_or_view_are_not_saved():
 
 
 def test_pattern_picks_up_new_frames_and_masks():
-    preprocess_video("clip/####.png", RUN)
+    run_command("preprocess", "clip/####.png")
     save_frames(FRAMES)
-    store = preprocess_video("clip/####.png", RUN, masks="mask.png").store
+    store = preprocess_video(RUN, masks="mask.png").store
     assert store.num_frames == 4 and np.count_nonzero(store.masks[0]) == 120
     shutil.rmtree("clip")
-    assert preprocess_video("clip/####.png", RUN).store.num_frames == 4
-    with pytest.raises(OmniError, match="--masks needs it"):
-        preprocess_video("clip/####.png", RUN, masks="mask.png")
+    assert preprocess_video(RUN).store.num_frames == 4
+    with pytest.raises(OmniError, match="--masks or --object needs it"):
+        preprocess_video(RUN, masks="layer.png")
 
 
 def test_unrelated_manifest_does_not_make_frames_a_run():
@@ -230,16 +235,16 @@ def test_unrelated_manifest_does_not_make_frames_a_run():
 
 
 def test_lack_of_disk_space_keeps_finished_stages_and_settings(monkeypatch):
-    preprocess_video("clip", RUN)
+    preprocess_video(RUN)
     monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(free=0))
     with pytest.raises(OmniError, match="not enough disk space"):
-        preprocess_video("clip", RUN, None, ["data.resolution=16"])
+        preprocess_video(RUN, overrides=["data.resolution=16"])
     run = omni.load(RUN)
     assert run.store.size == (32, 48) and run.config.data.resolution == 0
 
 
 def test_run_is_read_on_its_own_device(monkeypatch):
-    preprocess_video("clip", RUN, None, ["device=cpu"])
+    preprocess_video(RUN, overrides=["device=cpu"])
     monkeypatch.setattr(torch.cuda, "is_available", lambda: True)
     monkeypatch.setattr(torch.cuda, "current_device", lambda: 0)
     monkeypatch.setattr(torch.cuda, "device_count", lambda: 1)
@@ -250,7 +255,7 @@ def test_run_is_read_on_its_own_device(monkeypatch):
 
 @pytest.mark.slow
 def test_device_option_overrides_an_unavailable_device_setting(caplog, capsys):
-    preprocess_video("clip", RUN)
+    preprocess_video(RUN)
     (RUN / "config.yaml").write_text(to_yaml(resolve_settings(RUN, None, ["device=cuda:99"])))
     run_command("export -o out/tracks.npz --device cpu", RUN)
     assert "cuda:99" not in caplog.text
@@ -265,10 +270,10 @@ def test_device_option_overrides_an_unavailable_device_setting(caplog, capsys):
 
 @pytest.mark.slow
 def test_array_gives_the_tracks_of_the_same_frames_on_disk():
-    expected = omni.Tracks.load(omni.track("clip").paths.chains).tracks
-    path = omni.track(FRAMES[:3], None, "cpu", SETTINGS).paths.chains
+    expected = omni.Tracks.load(omni.track(RUN).paths.chains).tracks
+    path = omni.track(FRAMES[:3], None, config="cpu", overrides=SETTINGS).paths.chains
     np.testing.assert_array_equal(omni.Tracks.load(path).tracks, expected)
-    run = omni.optimize(torch.tensor(FRAMES[:3]).permute(0, 3, 1, 2) / 255)
+    run = omni.optimize(torch.tensor(FRAMES[:3]).permute(0, 3, 1, 2) / 255, overrides=SETTINGS)
     assert run.folder == path.parent and run.fitted.step == 3
     with pytest.raises(OmniError, match="another video"):
         omni.track(FRAMES[1:], run.folder)

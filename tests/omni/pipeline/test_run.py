@@ -4,7 +4,6 @@ import gc
 import shutil
 import subprocess
 import sys
-from collections import Counter
 from dataclasses import replace
 
 import imageio.v3 as iio
@@ -12,7 +11,7 @@ import numpy as np
 import psutil
 import pytest
 import torch
-from fits import import_into, make_predictor
+from fits import fit_store, import_into, make_predictor
 
 import omni
 from omni import export
@@ -27,7 +26,7 @@ from omni.io.tracks.api import Tracks
 from omni.io.video.source import open_video
 from omni.pipeline.loading import load
 from omni.pipeline.optimize import fit, track
-from omni.storage import lock
+from omni.pipeline.outputs.previews import write_previews
 from omni.storage.lock import is_locked
 from omni.storage.store import Store
 
@@ -119,8 +118,8 @@ def test_training_uses_one_thread_and_restores_the_thread_count(run, small_confi
     before = torch.get_num_threads()
     torch.set_num_threads(3)
     try:
-        fit(run, config)
-        fit(run, replace(config, seed=1, threads=2))
+        fit_store(run, config)
+        fit_store(run, replace(config, seed=1, threads=2))
         assert counts == [1] * 4 and torch.get_num_threads() == 3
     finally:
         torch.set_num_threads(before)
@@ -138,7 +137,7 @@ def inconsistent_run(scene, write_store, tmp_path_factory):
 
 def fit_error(run, scene, config):
     """Fit a run and return the field's mean error on visible points, in original pixels."""
-    fit(run, config)
+    fit_store(run, config)
     truth = exact_tracks(scene)
     predicted = load(run, device="cpu").field.track(truth.query_points)
     return np.linalg.norm(predicted.xy - truth.tracks, axis=-1)[truth.visible].mean()
@@ -164,7 +163,7 @@ def test_fit_restarts_only_when_the_matches_change(run, scene, small_config, tmp
 
     def fitted_again():
         before = checkpoint.stat().st_mtime_ns if checkpoint.exists() else None
-        fit(run, config)
+        fit_store(run, config)
         return checkpoint.stat().st_mtime_ns != before
 
     assert fitted_again() and not fitted_again()
@@ -198,41 +197,14 @@ def test_optimize_takes_matches_from_the_command_line(clip, scene, tmp_path):
     assert Tracks.load(tmp_path / "run" / "tracks.npz").tracks.shape[1:] == (6, 2)
 
 
-def count_calls(monkeypatch, owner, name, calls):
-    """Wrap a function so that each call increments `calls[name]`."""
-    function = getattr(owner, name)
-
-    def counted(*args, **kwargs):
-        calls[name] += 1
-        return function(*args, **kwargs)
-
-    monkeypatch.setattr(owner, name, counted)
-
-
 @pytest.fixture(scope="module")
 def optimized(clip, tmp_path_factory):
-    """Return a finished run, and counts of the loading and locking calls that it made."""
-    calls = {group: Counter() for group in ("run", "stages")}
-    with pytest.MonkeyPatch.context() as patch:
-        count_calls(patch, omni.storage.settings, "load_config", calls["run"])
-        count_calls(patch, omni.field.progress, "load_windows", calls["run"])
-        count_calls(patch, lock, "_acquire", calls["run"])
-        count_calls(patch, omni.pipeline.inputs, "load_config", calls["stages"])
-        opened = omni.optimize(
-            clip, tmp_path_factory.mktemp("optimized") / "run", None, TINY_SETTINGS
-        )
-    return opened, calls
-
-
-def test_optimize_loads_settings_and_field_and_takes_the_lock_once(optimized):
-    _, calls = optimized
-    once = ("load_config", "load_windows", "_acquire")
-    assert calls["run"] == dict.fromkeys(once, 1)
-    assert not calls["stages"]
+    folder = tmp_path_factory.mktemp("optimized") / "run"
+    return omni.optimize(clip, folder, overrides=TINY_SETTINGS)
 
 
 def test_optimize_and_load_return_equivalent_runs(optimized):
-    opened, _ = optimized
+    opened = optimized
     loaded = omni.load(opened.folder, device="cpu")
     assert loaded.config == opened.config and loaded.fitted.step == opened.fitted.step == 2
     queries = opened.queries()
@@ -243,12 +215,12 @@ def test_optimize_and_load_return_equivalent_runs(optimized):
 
 
 def test_invalid_output_frame_is_rejected_without_changing_the_run(optimized, clip, tmp_path):
-    run = shutil.copytree(optimized[0].folder, tmp_path / "run")
+    run = shutil.copytree(optimized.folder, tmp_path / "run")
     before = {path: path.stat().st_mtime_ns for path in run.rglob("*") if path.is_file()}
     for call in (
-        lambda: omni.optimize(clip, run, None, ["output.frame=200"]),
-        lambda: omni.track(clip, run, None, ["output.frame=6"]),
-        lambda: fit(run, None, ["output.frame=200"]),
+        lambda: omni.optimize(clip, run, overrides=["output.frame=200"]),
+        lambda: omni.track(clip, run, overrides=["output.frame=6"]),
+        lambda: fit(run, overrides=["output.frame=200"]),
     ):
         with pytest.raises(OmniError, match=r"output\.frame .* 0 to 5"):
             call()
@@ -256,26 +228,10 @@ def test_invalid_output_frame_is_rejected_without_changing_the_run(optimized, cl
     assert before == after
 
 
-@pytest.mark.slow
-def test_the_masks_of_a_run_are_kept_until_others_are_given(clip, scene, tmp_path):
-    folder = tmp_path / "masks"
-    folder.mkdir()
-    xy = np.stack(np.meshgrid(np.arange(32) + 0.5, np.arange(24) + 0.5), -1)
-    for t in range(scene.num_frames):
-        square = scene.on_square(xy, t).astype(np.uint8)
-        iio.imwrite(folder / f"{t}.png", square.repeat(2, 0).repeat(2, 1))
-    run = tmp_path / "run"
-    first = omni.optimize(clip, run, None, TINY_SETTINGS, masks=folder)
-    fitted, masks = (run / "checkpoint.safetensors").read_bytes(), np.array(first.store.masks)
-    again = omni.optimize(clip, run, None, TINY_SETTINGS)
-    assert (run / "checkpoint.safetensors").read_bytes() == fitted
-    np.testing.assert_array_equal(again.store.masks, masks)
-
-
 def test_output_settings_apply_without_a_new_fit(optimized, clip, tmp_path):
-    run = shutil.copytree(optimized[0].folder, tmp_path / "run")
+    run = shutil.copytree(optimized.folder, tmp_path / "run")
     fitted = (run / "checkpoint.safetensors").read_bytes()
-    again = omni.optimize(clip, run, None, ["output.grid=24", "output.frame=2"], previews=False)
+    again = omni.optimize(run, overrides=["output.grid=24", "output.frame=2"], previews=False)
     assert (run / "checkpoint.safetensors").read_bytes() == fitted
     queries = grid_queries(again.store.video_size, 2, 24)
     np.testing.assert_array_equal(Tracks.load(run / "tracks.npz").query_points, queries)
@@ -286,9 +242,11 @@ def test_output_settings_apply_without_a_new_fit(optimized, clip, tmp_path):
 @pytest.mark.slow
 def test_flow_tracks_are_recomputed_only_when_outdated(clip, tmp_path):
     def write(*settings):
-        return track(clip, tmp_path / "run", None, settings, previews=False).paths.chains
+        return track(
+            clip, tmp_path / "run", overrides=[*TINY_SETTINGS, *settings], previews=False
+        ).paths.chains
 
-    path = write(*TINY_SETTINGS, "flow.max_gap=1")
+    path = write()
     first, written = path.read_bytes(), path.stat().st_mtime_ns
     assert write("optim.steps=7").stat().st_mtime_ns == written
     path.write_bytes(first[:-9])
@@ -317,7 +275,7 @@ def test_deleting_a_run_object_unmaps_its_files_immediately(clip, tmp_path, weig
 
     gc.disable()
     try:
-        run = omni.optimize(clip, tmp_path, "cpu", settings)
+        run = omni.optimize(clip, tmp_path, config="cpu", overrides=settings)
         run.dense(0, stride=2)
         list(paint_frames(run, {0: np.full((*run.video.size, 4), 255, np.uint8)}))
         assert list_mapped_files()
@@ -330,14 +288,14 @@ def test_deleting_a_run_object_unmaps_its_files_immediately(clip, tmp_path, weig
 @pytest.mark.slow
 def test_tracking_avoids_slow_imports(optimized):
     """Each of these modules would add about half a second to every command."""
-    script = f"import sys, omni; omni.load({str(optimized[0].folder)!r}).tracks([[0, 20, 20]]); "
+    script = f"import sys, omni; omni.load({str(optimized.folder)!r}).tracks([[0, 20, 20]]); "
     script += "print({'sympy', 'scipy.signal', 'torch._dynamo', 'av'} & sys.modules.keys())"
     process = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True)
     assert process.stdout.strip() == "set()", process.stderr
 
 
 def test_export_reads_the_run_and_changes_nothing_in_it(optimized, tmp_path):
-    run = shutil.copytree(optimized[0].folder, tmp_path / "run")
+    run = shutil.copytree(optimized.folder, tmp_path / "run")
     before = snapshot_files(run)
     export(run, tmp_path / "out.npz")
     assert snapshot_files(run) == before
@@ -346,7 +304,7 @@ def test_export_reads_the_run_and_changes_nothing_in_it(optimized, tmp_path):
 
 def test_export_succeeds_if_the_report_is_not_writable(optimized, tmp_path, caplog):
     """This is the case in a read-only run folder."""
-    run = shutil.copytree(optimized[0].folder, tmp_path / "run")
+    run = shutil.copytree(optimized.folder, tmp_path / "run")
     (run / "report.json").unlink()
     (run / "report.json").mkdir()
     export(run, tmp_path / "out.npz")
@@ -355,13 +313,13 @@ def test_export_succeeds_if_the_report_is_not_writable(optimized, tmp_path, capl
 
 
 def test_run_with_an_unavailable_device_can_be_read(optimized, tmp_path):
-    run = shutil.copytree(optimized[0].folder, tmp_path / "run")
-    settings = replace(optimized[0].config, device="nowhere")
+    run = shutil.copytree(optimized.folder, tmp_path / "run")
+    settings = replace(optimized.config, device="nowhere")
     (run / "config.yaml").write_text(to_yaml(settings))
     omni.load(run, device="cpu")
     main(["baseline", str(run), "-o", str(tmp_path / "mft.npz")])
     with pytest.raises(OmniError, match="'nowhere' is not one of"):
-        fit(run)
+        fit(run, overrides=["device=nowhere"])
 
 
 @pytest.mark.parametrize("command", ["visualize", "export", "fit", "baseline"])
@@ -385,7 +343,9 @@ def test_overlay_is_independent_of_precomputed_tracks(run):
         opened.dense(0, stride=opened.config.output.grid),
         opened.dense(2, stride=20),
     ):
-        omni.visualize(opened, precomputed=tracks)
+        if tracks:
+            tracks.save(run / "other.npz")
+        write_previews(opened, file=tracks and run / "other.npz")
         overlays.add((run / "overlay.mp4").read_bytes())
     assert len(overlays) == 1
 

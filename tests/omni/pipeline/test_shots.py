@@ -18,7 +18,7 @@ def test_each_long_shot_gets_its_own_grid(tmp_path):
     write_video(tmp_path / "clip.mp4", frames, 24.0, 10)
     settings = SETTINGS.split()
     path = track(
-        tmp_path / "clip.mp4", tmp_path / "run", "draft", settings, previews=False
+        tmp_path / "clip.mp4", tmp_path / "run", config="draft", overrides=settings, previews=False
     ).paths.chains
     tracks = Tracks.load(path)
     first, other = np.unique(tracks.query_points[:, 0]).astype(int)

@@ -24,7 +24,12 @@ def test_a_plain_backdrop_is_right_or_unsure_and_its_object_is_sure(tmp_path, no
     frames[:, :bars] = frames[:, 96 - bars :] = 0
     queries = [(0, 48, 36), (0, 12, 40), (0, 48, 100), (0, 85, 80)]
     run = omni.track(
-        frames, tmp_path, "draft", ["data.resolution=0"], queries=queries, previews=False
+        frames,
+        tmp_path,
+        config="draft",
+        overrides=["data.resolution=0"],
+        queries=queries,
+        previews=False,
     )
     tracks = omni.Tracks.load(run.paths.chains)
     moved, sigma = tracks.tracks[:, -1] - tracks.tracks[:, 0], tracks.sigma[:, -1]

@@ -79,7 +79,9 @@ def test_settings_invalidate_cached_tracks(tmp_path):
         Image.fromarray(frame.astype(np.uint8)).save(video / f"{t}.png")
 
     def count_visible(*settings):
-        omni.track(video, tmp_path / "run", "draft", ["data.resolution=0", *settings])
+        omni.track(
+            video, tmp_path / "run", config="draft", overrides=["data.resolution=0", *settings]
+        )
         return Tracks.load(tmp_path / "run" / "chains.npz").visible[:, 1:].sum()
 
     assert count_visible() > 0

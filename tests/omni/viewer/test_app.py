@@ -107,7 +107,7 @@ def test_frames_update_after_preprocessing(plate_run, tmp_path):
     def preprocess(change):
         for path in video.iterdir():
             change(Image.open(path)).save(path)
-        preprocess_video(video, folder, "cpu", settings)
+        preprocess_video(video, folder, config="cpu", overrides=settings)
 
     def served_frame_matches_video():
         image = Image.open(io.BytesIO(client.get("/frame?run=run&frame=0").data))

@@ -501,7 +501,9 @@ def test_runs_of_different_length_and_size_share_a_timeline(page, tmp_path):
     for number in range(1004, 1011):
         image = Image.open(tmp_path / "plate" / f"shot.{min(number, 1008)}.png")
         image.resize((64, 48)).save(tmp_path / "half" / f"shot.{number}.png")
-    preprocess_video(tmp_path / "half", tmp_path / "small", "draft", ["flow.workers=1"])
+    preprocess_video(
+        tmp_path / "half", tmp_path / "small", config="draft", overrides=["flow.workers=1"]
+    )
     page.select_option("#compare-run", "small")  # waits until the list of runs is updated
     wait_for_text(page, "#compare-pane .notice", "1004 to 1010")
     assert page.get_attribute("#time", "max") == "9"

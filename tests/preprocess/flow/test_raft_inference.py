@@ -12,8 +12,9 @@ from torchvision.models.optical_flow import raft_small
 from omni.config import FlowConfig
 from omni.errors import OmniError
 from omni.preprocess.flow.raft import RaftFlow, choose_input_size
-from omni.preprocess.flow.registry import can_reuse_flow, resolve_provider
+from omni.preprocess.flow.registry import can_reuse_flow, resolve_provider, settle_provider
 from omni.preprocess.flow.tensors import download, upload
+from omni.preprocess.pretrained.weights import published_name
 
 
 @pytest.fixture(scope="module")
@@ -152,7 +153,7 @@ def test_user_weights_take_precedence_over_cached_weights(offline, weights, capl
     assert first.startswith("raft-small-") and "RAFT-small, cache weights" in log
     second, log = resolve(raft="small", weights=str(weights))
     assert second.startswith("raft-small-") and second != first and "given weights" in log
-    assert can_reuse_flow(FlowConfig("raft", raft="small"), first)
+    assert not can_reuse_flow(FlowConfig("raft", raft="small"), second)
     assert not can_reuse_flow(FlowConfig("raft", weights=str(weights), raft="small"), first)
 
 
@@ -172,11 +173,11 @@ def test_batched_flow_matches_individual_pairs(weights):
 
 @pytest.mark.parametrize("provider", ["auto", "raft"])
 def test_given_weights_select_raft(weights, provider):
-    config = FlowConfig(provider, weights=str(weights))
+    config = settle_provider(FlowConfig(provider, weights=str(weights)), on_gpu=False)
     name = resolve_provider(config, "cpu").name
     assert name.startswith("raft-small-") and can_reuse_flow(config, name)
     assert not can_reuse_flow(config, "dis-wide")
-    assert not can_reuse_flow(FlowConfig(provider, weights=str(weights), updates=20), name)
+    assert not can_reuse_flow(replace(config, updates=20), name)
     assert not can_reuse_flow(replace(config, raft_resolution=256), name)
 
 
@@ -191,10 +192,9 @@ def test_raft_settings_are_rejected_where_auto_selects_dis():
         resolve_provider(FlowConfig(raft="small"), "cpu")
 
 
-def test_auto_keeps_finished_flow_of_either_kind():
-    assert can_reuse_flow(FlowConfig("auto"), "raft-large-0123abcd-12updates-480px")
-    assert can_reuse_flow(FlowConfig("auto"), "dis-wide")
-    assert not can_reuse_flow(FlowConfig("auto"), "search")
+def test_finished_flow_is_kept_only_for_its_own_provider():
+    assert can_reuse_flow(FlowConfig("raft"), f"{published_name('raft-large')}-12updates-480px")
+    assert not can_reuse_flow(FlowConfig("dis"), "search")
     assert not can_reuse_flow(
         FlowConfig("raft", raft="small"), "raft-large-0123abcd-12updates-480px"
     )
@@ -206,7 +206,7 @@ def test_auto_keeps_finished_flow_of_either_kind():
 def test_stored_flow_is_reused_with_a_warning_if_its_weights_are_missing(
     tmp_path, caplog, provider
 ):
-    flow = FlowConfig(provider, weights=str(tmp_path / "gone.pth"))
+    flow = settle_provider(FlowConfig(provider, weights=str(tmp_path / "gone.pth")), on_gpu=False)
     assert can_reuse_flow(flow, "raft-small-0123abcd-12updates-480px")
     assert "gone.pth" in caplog.text and "raft-small-0123abcd" in caplog.text
     assert not can_reuse_flow(flow, "dis-wide")

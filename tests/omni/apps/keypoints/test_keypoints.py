@@ -61,7 +61,7 @@ def test_named_points_are_transferred_to_another_run(named_run, weights_of_the_u
     settings = ["data.resolution=0", "threads=1", "flow.workers=1", "flow.max_gap=8"]
     settings.append(f"descriptors.weights={weights_of_the_user['dinov2'].path}")
     for name in ("one", "other"):
-        preprocess_video(tmp_path / "plate", tmp_path / name, "cpu", settings)
+        preprocess_video(tmp_path / "plate", tmp_path / name, config="cpu", overrides=settings)
     EditLog(tmp_path / "one").add(*named_run.edits.active)
     save_points(tmp_path / "one", tmp_path / "points.json")
     label_frames(tmp_path / "one", tmp_path / "project", count=3)

@@ -47,7 +47,9 @@ def make_run(folder, frames, labels, suffix="png", kind="uint8", settings=()):
         write_plate(folder / "clip" / f"{1001 + t}.{suffix}", frame, kind)
     masks = folder / "masks.npy"
     np.save(masks, labels)
-    preprocess_video(folder / "clip", folder / "run", "cpu", [*SETTINGS, *settings], masks=masks)
+    preprocess_video(
+        folder / "clip", folder / "run", config="cpu", overrides=[*SETTINGS, *settings], masks=masks
+    )
     return omni.load(folder / "run")
 
 
@@ -192,7 +194,7 @@ def test_prores_layers_of_a_video_file(run, encoding, tmp_path):
     frames = run.folder.parent / "clip" / "%d.png"
     ffmpeg("-start_number", 1001, "-i", frames, "-frames:v", 3, "-c:v", *encoding.split(), video)
     np.save(masks, LABELS[:3])
-    preprocess_video(video, tmp_path / "run", "cpu", SETTINGS)
+    preprocess_video(video, tmp_path / "run", config="cpu", overrides=SETTINGS)
     layers(tmp_path / "run", tmp_path / "out", masks=masks, format="prores")
     decoded = ffmpeg("-i", video, "-f", "rawvideo", "-pix_fmt", "rgb24", "-")
     assert_psnr(composite_with_ffmpeg(tmp_path / "out").ravel(), np.frombuffer(decoded, "u1"), 38)

@@ -138,7 +138,7 @@ def test_speed_is_constant_across_a_missing_file(tmp_path):
     (tmp_path / "frames").mkdir()
     for t in (0, 1, 2, 4, 5):
         cv2.imwrite(str(tmp_path / f"frames/{t:04d}.png"), surface[:, 2 * t : 2 * t + 64])
-    track(tmp_path / "frames", tmp_path / "run", "draft")
+    track(tmp_path / "frames", tmp_path / "run", config="draft")
     measure(tmp_path / "run", tmp_path / "m.csv", queries=[[0, 32, 40]], names=["a"], cutoff=0.2)
     np.testing.assert_allclose(
         read_table(tmp_path / "m.csv")["a_speed_px_per_frame"][1:-1], 2, 0.07

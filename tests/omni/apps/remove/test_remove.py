@@ -86,7 +86,7 @@ def test_an_object_that_passes_is_not_copied_into_the_hole(known_to, tmp_path):
     np.save(masks, labels)
     stored, given = (masks, None) if known_to == "run" else (None, masks)
     settings = ["data.resolution=0", "flow.resolution=0", "flow.workers=1", "threads=1"]
-    preprocess_video(clip, tmp_path / "run", "draft", settings, masks=stored)
+    preprocess_video(clip, tmp_path / "run", config="draft", overrides=settings, masks=stored)
     inpaint(tmp_path / "run", tmp_path / "out" / "#.png", masks=given, label=2)
     result = np.array([cv2.imread(str(tmp_path / "out" / f"{t}.png")) for t in range(8)], int)
     is_red = result[..., 2] - result[..., 1] > 60

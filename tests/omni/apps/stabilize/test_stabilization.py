@@ -58,7 +58,7 @@ def test_every_shot_of_a_run_is_stabilized(tmp_path, caplog):
     for t, (shot, (x, y)) in enumerate(zip(shots, shake, strict=True)):
         frame = 250 * noise[shot][y : y + 64, x : x + 80] + np.roll((80, 120, 170), shot)
         Image.fromarray(frame.clip(0, 255).astype(np.uint8)).save(tmp_path / f"{t}.png")
-    run = preprocess_video(tmp_path, tmp_path / "run", "draft")
+    run = preprocess_video(tmp_path, tmp_path / "run", config="draft")
     positions = estimate_transforms(run, frame=11, model="similarity").apply(40.0 - shake)
     np.testing.assert_allclose(positions, 40 - shake[[0, 11, 14]][shots], atol=0.3)
     queries = np.array([[2, 30, 40], [16, 30, 40]], np.float32)

@@ -171,7 +171,9 @@ def test_missing_packages_are_named_before_any_work(tmp_path, monkeypatch, capsy
 
 def test_a_reopened_run_reuses_the_tracks(host, tmp_path, caplog):
     settings = "data.resolution=0 threads=1 flow.workers=1 device=cpu".split()
-    run = preprocess_video(write_clip(tmp_path / "clip.mp4"), tmp_path / "run", "draft", settings)
+    run = preprocess_video(
+        write_clip(tmp_path / "clip.mp4"), tmp_path / "run", config="draft", overrides=settings
+    )
     import_into(run, tracker="bootstapir")
     with caplog.at_level("INFO", "omni"):
         import_into(run.folder, tracker="bootstapir")

@@ -113,7 +113,7 @@ def test_errors_of_a_new_clip_lie_within_their_ellipses(tmp_path):
     clip.save_clip(tmp_path / "truth.npz")
     write_video(tmp_path / "clip.mp4", clip.video, 24.0)
     config = load_config("cpu", ["flow.workers=1", "descriptors.provider=none"])
-    preprocess_video(tmp_path / "clip.mp4", tmp_path / "run", config)
+    preprocess_video(tmp_path / "clip.mp4", tmp_path / "run", config=config)
     truth = load_truth(tmp_path / "truth.npz")
     tracks = make_predictor(Store.open(tmp_path / "run")).tracks(truth.query_points)
     swapped = replace(tracks, aspect=1 / tracks.aspect)

@@ -19,7 +19,9 @@ def test_creep_and_vibration_are_tracked_and_the_ground_rests(shifts, tmp_path):
     frames = np.stack([cv2.remap(ground, xy, None, cv2.INTER_LANCZOS4) for xy in maps])
     frames += np.random.default_rng(0).normal(0, 1, frames.shape)
     queries, settings = grid_queries(SIZE, 0, 6), [*SETTINGS, "data.resolution=96"]
-    run = track(np.uint8(frames.clip(0, 255)), tmp_path, "cpu", settings, queries=queries)
+    run = track(
+        np.uint8(frames.clip(0, 255)), tmp_path, config="cpu", overrides=settings, queries=queries
+    )
     motion = np.load(run.paths.chains)["tracks"] - queries[:, None, :0:-1]
     distance = length(queries[:, :0:-1] - (60, 48))
     assert motion[distance < 16, :, 0] @ shifts / (shifts @ shifts) == pytest.approx(1, abs=0.25)

@@ -144,7 +144,9 @@ def test_combination(whole_confidence, cutout, on_mask, at_border, expected_x):
 def test_a_fit_in_windows_keeps_the_object_in_its_own_band(run, tmp_path):
     folder = shutil.copytree(run.folder, tmp_path / "run")
     settings = ["model.window=11", "sampling.num_tracks=300"]  # handed over at the edge of the wall
-    omni.fit(folder, CONFIG, [*settings, "optim.warm_start_steps=20", "optim.steps=4"])
+    omni.fit(
+        folder, config=CONFIG, overrides=[*settings, "optim.warm_start_steps=20", "optim.steps=4"]
+    )
     fitted = omni.load(folder)
     field = fitted.field
     labels = [[band.label for band in field.list_bands(time)] for time in field.list_volumes()]

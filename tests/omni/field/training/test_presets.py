@@ -255,7 +255,9 @@ def test_an_omnimotion_preset_runs_end_to_end_with_random_weights(
         f"descriptors.weights={tmp_path / 'dino.safetensors'}",
     ]
     caplog.set_level("INFO", "omni")
-    run = omni.optimize(tmp_path / "clip", tmp_path / "run", "omnimotion", settings)
+    run = omni.optimize(
+        tmp_path / "clip", tmp_path / "run", config="omnimotion", overrides=settings
+    )
     assert "estimate for 5 frames" in caplog.text and "on disk" in caplog.text
     assert len(np.unique(run.store.pairs, axis=0)) == len(run.store.chained) == 5 * 4
     assert {"overlay", "color", "depth"} <= {path.stem for path in run.folder.glob("*.mp4")}
@@ -283,6 +285,6 @@ def test_field_only_tracks_require_a_fit(small_store):
 def test_a_preset_without_weights_fails_and_leaves_a_finished_run_unchanged(plate_run, tmp_path):
     folder = shutil.copytree(plate_run.folder, tmp_path / "run")
     with pytest.raises(omni.OmniError, match="could not be downloaded"):
-        omni.optimize(plate_run.video.path, folder, "omnimotion-cpu", masks="none")
+        omni.optimize(plate_run.video.path, folder, config="omnimotion-cpu", overwrite=True)
     for name in ("config.yaml", "manifest.json"):
         assert (folder / name).read_bytes() == (plate_run.folder / name).read_bytes()

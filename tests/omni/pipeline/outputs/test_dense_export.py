@@ -3,7 +3,6 @@
 import csv
 import json
 import logging
-import os
 import shutil
 from dataclasses import replace
 from pathlib import Path
@@ -18,8 +17,6 @@ import omni
 from omni.evaluation.truth import load_truth
 from omni.geometry.coords import pixel_centers
 from omni.io.tracks.registry import FORMATS
-from omni.pipeline.outputs.track_files import warn_if_outdated, write_dense_tracks
-from omni.storage.options import DensePixels
 from omni.tracking.edits.corrections import Edit
 from omni.tracking.predictor import TrackPredictor
 
@@ -60,16 +57,6 @@ def test_omni_reads_back_its_dense_export(run, entry):
         np.testing.assert_allclose(result.tracks, expected.tracks, atol=1e-3)
         np.testing.assert_array_equal(result.visible, expected.visible)
         np.testing.assert_array_equal(result.query_points, expected.query_points)
-
-
-def test_dense_tracks_of_an_earlier_state_are_reported_and_kept(run, caplog):
-    path = write_dense_tracks(run, DensePixels(grid=16))
-    os.utime(path, (0, 0))
-    warn_if_outdated(run)
-    assert "dense.npz" not in caplog.text
-    run.store.manifest["stages"]["flow"]["key"] = "other"
-    warn_if_outdated(run)
-    assert "dense.npz" in caplog.text and path.exists()
 
 
 def test_label_and_mask_files_select_every_pixel_of_the_object(plate_run, tmp_path):

@@ -17,10 +17,10 @@ import omni
 from omni import export, export_maps
 from omni.cli.view import visualize
 from omni.errors import OmniError
+from omni.geometry.queries import parse_points
 from omni.io.tracks.api import Tracks
 from omni.io.tracks.queries import read_queries
 from omni.pipeline.outputs.covering import cover_video
-from omni.pipeline.queries import parse_points
 
 
 def read_source_frames(run):

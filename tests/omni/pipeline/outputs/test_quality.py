@@ -11,7 +11,7 @@ from tensorboard.backend.event_processing.event_accumulator import EventAccumula
 import omni
 from omni.config import Config
 from omni.pipeline.outputs.probes import place_probes
-from omni.pipeline.outputs.quality import log_quality, record_quality, summarize_quality
+from omni.pipeline.outputs.quality import log_quality, summarize_quality, update_quality
 from omni.pipeline.run import Run
 from scripts.synthetic.clip import make_clip
 
@@ -38,7 +38,7 @@ def assess(write_store, tmp_path, monkeypatch):
         monkeypatch.setattr(type(store), "labels", labels)
         monkeypatch.setattr(type(store), "damaged_frames", np.isin(range(12), damaged))
         monkeypatch.setattr(Run, "store", store)
-        return record_quality(Run(tmp_path, Config(device="cpu")).unrefined())
+        return update_quality(Run(tmp_path, Config(device="cpu")).unrefined())
 
     return assess
 
@@ -73,8 +73,8 @@ def test_points_that_stay_behind_warn_only_if_their_appearance_changes(assess, c
 @pytest.mark.parametrize("has_masks", [True, False])
 def test_true_tracks_do_not_warn_unless_an_object_is_left_behind(tmp_path, has_masks):
     clip = make_clip("demo", 16, (72, 96))
-    inputs = "draft", ["data.resolution=144"], clip.segmentation if has_masks else None
-    run = omni.track(clip.video, tmp_path, *inputs, previews=False)
+    masks = clip.segmentation if has_masks else None
+    run = omni.track(clip.video, tmp_path, config="draft", masks=masks, previews=False)
     queries = place_probes(run.store, np.ones(16, bool))
     xy, visible = clip.track(queries)
     tracks = omni.Tracks(
@@ -119,5 +119,5 @@ def test_fitted_run_reports_its_quality_and_convergence(plate_run, tmp_path):
     report = run.report
     report["stages"]["fit"]["held_out"][0]["within_3px"] = 0.4
     run.paths.report.write_text(json.dumps(report))
-    record = record_quality(run)
+    record = update_quality(run)
     assert record["converged"] is False and "optim.steps" in record["suggestion"]

@@ -8,7 +8,7 @@ from sliding_square import make_video
 
 import omni
 from omni.errors import DamagedError, OmniError
-from omni.pipeline.outputs.quality import record_quality
+from omni.pipeline.outputs.quality import update_quality
 from omni.pipeline.stages import correspondences
 from omni.pipeline.stages.fitting import fit_field
 
@@ -136,7 +136,7 @@ def test_other_stages_only_read_the_tracks_and_a_fit_computes_missing_ones(run, 
     with pytest.raises(DamagedError, match="0000.npz"):
         fit_field(run.store, run.config, run.long_tracks)
     omni.fit(run)
-    assert len(tracked) == 3 and record_quality(run)["reliable"] > 0.5
+    assert len(tracked) == 3 and update_quality(run)["reliable"] > 0.5
     shutil.rmtree(run.paths.long_tracks)
     run.reload()
     omni.visualize(run)

@@ -57,7 +57,9 @@ def video(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def preprocessed(video, tmp_path_factory):
-    return preprocess_video(video, tmp_path_factory.mktemp("run"), "draft", SETTINGS).folder
+    return preprocess_video(
+        video, tmp_path_factory.mktemp("run"), config="draft", overrides=SETTINGS
+    ).folder
 
 
 @pytest.fixture
@@ -86,7 +88,7 @@ def read_files(run):
 def test_one_track_corrects_its_query_until_it_is_dropped(run, save):
     import_into(run, save(TRACKS[:1], VISIBLE[:1]))
     assert ball_error(run).max() < 2 and run.tracks(ON_BALL).visible.all()
-    import_into(run, "none")
+    omni.track(run.video.path, run, config="draft", overrides=SETTINGS, overwrite=True)
     assert not run.paths.matches.exists() and "matches" not in run.report["stages"]
     assert ball_error(run).max() > 20
 
@@ -104,19 +106,18 @@ def test_files_of_mosca_and_compact_files_need_no_options(run, tmp_path, layout)
 
 @pytest.mark.slow
 @pytest.mark.parametrize("tracker", ["full", "chains"])
-def test_one_track_survives_the_fit(video, run, save, tracker):
+def test_one_track_survives_the_fit(run, save, tracker):
     settings = [f"sampling.tracker={tracker}"]
     path = save(TRACKS[:1], VISIBLE[:1])
-    fitted = omni.optimize(video, run.folder, None, settings, matches=path, queries=ON_BALL)
+    fitted = omni.optimize(run, overrides=settings, matches=path, queries=ON_BALL)
     assert ball_error(fitted).max() < 2
 
 
-def test_tracks_keep_their_source_frames(video, run, save, caplog):
-    import_into(run, save(TRACKS[:, :7], VISIBLE[:, :7]), layout=Layout(frames="0-6"))
-    changes = ["data.frames=2-8x2", "data.region=0,8,112,80"]
-    changed = preprocess_video(video, run.folder, None, changes)
-    caplog.clear()
-    import_into(changed)
+def test_tracks_keep_their_source_frames(run, save, caplog):
+    omni.track(
+        run, matches=save(TRACKS[:, :7], VISIBLE[:, :7]), matches_frames="0-6", previews=False
+    )
+    changed = omni.track(run, frames="2-8x2", region="0,8,112,80")
     assert (
         "3 of 4 frames" in caplog.text
         and changed.report["stages"]["matches"]["covered_frames"] == 3
@@ -219,7 +220,8 @@ def test_a_tracker_resumes_after_a_failure_and_is_not_called_again(run, monkeypa
         assert calls == [100, 100, 100, 40]
     assert ball_error(run).max() < 2, "some queries are on the ball, although flow loses it"
     assert not list(run.store.folder.glob("tracker-*"))
-    import_into(run, "none", tracker)
+    run.paths.matches.unlink()
+    import_into(run, tracker=tracker)
     assert len(calls) == 7
     tracker.cache_key = "second"
     import_into(run, tracker=tracker)

@@ -58,7 +58,9 @@ def run(tmp_path_factory):
         detail = np.sin((move(pixels, t, 0) + 700 * on_disk) @ WAVES + PHASES).sum(-1)
         frames.append(np.where(on_disk, (900, 700, 600), (700, 800, 800)) + 30 * detail[..., None])
     np.save(folder / "clip.npy", np.uint16(frames))
-    return omni.optimize(folder / "clip.npy", folder / "run", "cpu", SETTINGS, previews=False)
+    return omni.optimize(
+        folder / "clip.npy", folder / "run", config="cpu", overrides=SETTINGS, previews=False
+    )
 
 
 @pytest.mark.parametrize("fitted", [True, False])

@@ -160,7 +160,9 @@ def test_a_fully_masked_frame_is_filled(plate_run, truth):
 def test_sources_beyond_the_window_are_found(plate_run, truth, tmp_path):
     settings = ["data.resolution=0", "model.window=4", "output.grid=24"]
     settings += ["optim.warm_start_steps=20", "optim.steps=10"]
-    run = omni.optimize(plate_run.folder.parent / "plate", tmp_path / "run", "cpu", settings)
+    run = omni.optimize(
+        plate_run.folder.parent / "plate", tmp_path / "run", config="cpu", overrides=settings
+    )
     assert len(run.field.list_volumes()) > 1
     masks = make_masks(slice(1, None), np.s_[66:84, 20:50])
     result = make_inpainter(run, truth, masks).inpaint(7)

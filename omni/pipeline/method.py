@@ -1,0 +1,78 @@
+"""The method, from the frames of a video to its tracks. Start reading here."""
+
+from omni.pipeline.inputs import Inputs
+from omni.pipeline.outputs.previews import update_previews
+from omni.pipeline.outputs.quality import log_quality, update_quality
+from omni.pipeline.outputs.track_files import write_dense_tracks, write_tracks
+from omni.pipeline.request import Command, Request
+from omni.pipeline.run import Run
+from omni.pipeline.stages.correspondences import compute_long_tracks
+from omni.pipeline.stages.fitting import fit_field
+from omni.pipeline.stages.matches import import_matches
+from omni.pipeline.stages.preprocessing import Preprocessing
+from omni.runtime.progress import StageProgress
+
+__all__ = ["list_stages", "run_stages"]
+
+
+def run_stages(inputs: Inputs, preprocessing: Preprocessing) -> Run:
+    """Run the stages of a command in a locked run folder.
+
+    Each stage leaves its result in the folder, and is skipped if that is up to date.
+    """
+    request, config, cluster = inputs.request, inputs.config, inputs.cluster
+    stages = list_stages(inputs.command, request)
+    progress = StageProgress(stages)
+
+    # Compute the optical flow between pairs of frames, and then that of each moving object.
+    with progress.show("flow"):
+        preprocessing.compute_flow()
+    with progress.show("objects"):
+        store = preprocessing.find_objects()
+
+    # Check another tracker's tracks against the flow.
+    if "imported tracks" in stages:
+        with progress.show("imported tracks"):
+            import_matches(store, config, request, inputs.video, inputs.keeps_matches)
+
+    # Chain the flow into long tracks, and fit the canonical volume and its bijections to them.
+    if "fit" in stages:
+        with progress.show("long tracks"):
+            long_tracks = compute_long_tracks(store, config, cluster)
+        with progress.show("fit"):
+            fit_field(store, config, long_tracks, cluster)
+
+    # The run can now track any point.
+    run = Run(inputs.folder, inputs.saved_config, config.device, inputs.video)
+    if "fit" not in stages:
+        run = run.without_fit()  # the folder may hold the fit of an earlier command
+    if "tracks" not in stages:
+        return run
+
+    with progress.show("tracks"):
+        path = write_tracks(run, inputs.points)
+        quality = update_quality(run)
+    if "previews" in stages:
+        with progress.show("previews"):
+            update_previews(run, inputs.video, path)
+    if "dense tracks" in stages:
+        with progress.show("dense tracks"):
+            write_dense_tracks(run, request)
+    log_quality(quality)
+    return run
+
+
+def list_stages(command: Command, request: Request) -> list[str]:
+    """Name the stages of a command in the order of execution."""
+    stages = ["flow", "objects"]
+    if command != "preprocess" and request.imports_tracks:
+        stages.append("imported tracks")
+    if command in ("fit", "optimize"):
+        stages += ["long tracks", "fit"]
+    if command in ("track", "optimize"):
+        stages.append("tracks")
+        if request.previews:
+            stages.append("previews")
+    if command == "optimize" and request.dense:
+        stages.append("dense tracks")
+    return stages

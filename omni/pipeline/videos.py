@@ -1,0 +1,233 @@
+"""Match videos with their run folders, and open them."""
+
+import hashlib
+import logging
+import os
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import numpy as np
+
+from omni.config import Config, DataConfig, load_config
+from omni.errors import DamagedError, OmniError
+from omni.io.images.numbering import list_sequence_files
+from omni.io.video.arrays import VideoData, convert_frames
+from omni.io.video.source import VideoSource, open_configured_video
+from omni.preprocess.sensor_pattern import enhance_video
+from omni.runtime.files import atomic_path, find_recorded, make_folder, read_json, remove
+from omni.storage.layout import RunPaths
+from omni.storage.manifest import read_source_record
+from omni.storage.settings import resolve_settings
+from omni.storage.stage import CUTOUTS, FLOW, OBJECTS, Stage
+from omni.storage.store import Store
+
+__all__ = [
+    "default_folder",
+    "find_other_video",
+    "is_preprocessed",
+    "locate_video",
+    "open_run_video",
+    "open_source_video",
+    "open_tracked_video",
+]
+
+log = logging.getLogger(__name__)
+
+_DEFAULT_RUNS_FOLDER = Path("runs")
+
+
+def default_folder(video: Path | str, run: Path | str | None) -> Path:
+    """Return `run` if given, otherwise a folder in `runs/` named after the video's path.
+
+    For a video outside the working directory, only its name and parent folder are used.
+
+    Examples:
+        >>> default_folder("shots/010/plate.####.exr", None).name
+        'shots-010-plate'
+    """
+    if run is not None:
+        return Path(run)
+    path = Path(video).absolute()
+    cwd = Path.cwd()
+    parts = path.relative_to(cwd).parts if path.is_relative_to(cwd) else path.parts[-2:]
+    stem = re.sub(r"[#%*?].*", "", Path(parts[-1]).stem) if parts else ""
+    names = (re.sub(r"[^\w.-]+", "_", name).strip(". -_") for name in (*parts[:-1], stem))
+    return _DEFAULT_RUNS_FOLDER / ("-".join(name for name in names if name) or "video")
+
+
+@contextmanager
+def locate_video(video: VideoData, run: Path | str | None) -> Iterator[tuple[Path, Path]]:
+    """Yield the path of a video and its run folder; save frames as `RUN/array-HASH.npy`.
+
+    Validate the remaining inputs inside the block: if it fails, a newly saved copy is removed.
+    The copy lets the run be resumed, reopened and edited like that of any other file.
+
+    Raises:
+        OmniError: The frames are invalid or cannot be saved.
+    """
+    if isinstance(video, str | os.PathLike):
+        yield Path(video), default_folder(Path(video), run)
+        return
+    frames = convert_frames(video)
+    checksum = hashlib.sha256(f"{frames.shape} {frames.dtype}".encode())
+    checksum.update(frames.data)
+    name = f"array-{checksum.hexdigest()[:12]}.npy"
+    folder = default_folder(name, run)
+    path = folder / name
+    had_folder, had_copy = folder.exists(), path.exists()
+    if not had_copy:
+        make_folder(folder)
+        with atomic_path(path) as temporary:
+            np.save(temporary, frames)
+    try:
+        yield path, folder
+    except OmniError:
+        with suppress(OSError):
+            if not had_copy:
+                remove(path)
+            if not had_folder:
+                folder.rmdir()
+        raise
+
+
+def open_run_video(path: Path, folder: Path, config: Config) -> VideoSource | None:
+    """Open the video of a new or existing run, or return None if it is gone but not needed.
+
+    Logs a warning if it has changed since the run was made.
+
+    Raises:
+        OmniError: The video is unreadable, or the folder holds the run of another video.
+    """
+    if _can_resume_without_video(path, folder, config):
+        log.warning("%s no longer exists: using the frames stored in %s", path, folder)
+        return None
+    source = open_configured_video(path, config.data)
+    if other := find_other_video(source, folder):
+        raise OmniError(
+            f"{folder} holds the run of another video, {other}, not of {source.path}: choose "
+            "another folder with -o"
+        )
+    _warn_if_time_is_last(source)
+    return source
+
+
+def is_preprocessed(folder: Path, video: VideoSource | None = None, needs: Stage = FLOW) -> bool:
+    """Return whether a folder holds intact preprocessing, of `video` if that is given.
+
+    Args:
+        folder: Run folder, which need not exist.
+        video: Video to compare the stored frames with.
+        needs: FLOW for all planned stages except the cutouts, which only tracking needs. CUTOUTS
+            includes those, and OBJECTS requires object labels even if they were not planned.
+
+    Raises:
+        OmniError: The run was written in an unsupported format.
+    """
+    recorded = read_source_record(folder).get("fingerprint")
+    if video is not None and recorded not in (None, video.fingerprint):
+        return False
+    try:
+        store = Store(folder)
+        if store.pending - (set() if needs == CUTOUTS else {CUTOUTS.name}):
+            return False
+        store.check()
+    except DamagedError:
+        return False
+    return needs != OBJECTS or store.has(OBJECTS.name)
+
+
+def _can_resume_without_video(video: Path, folder: Path, config: Config) -> bool:
+    """Return whether the video is gone but was fully preprocessed with the same settings."""
+    paths = RunPaths(folder)
+    if video.exists() or list_sequence_files(video) or not paths.config.is_file():
+        return False
+    saved = load_config(str(paths.config))
+    return (
+        all(
+            getattr(saved, k) == getattr(config, k)
+            for k in ("data", "flow", "descriptors", "objects")
+        )
+        and read_source_record(folder).get("name") == video.name
+        and is_preprocessed(folder, needs=CUTOUTS)
+    )
+
+
+def find_other_video(source: VideoSource, folder: Path) -> str | None:
+    """Return the name of a run's video, unless that is `source` or an earlier version of it.
+
+    A video is recognized by its content wherever it is, and a new version, which is announced, by
+    its place.
+    """
+    recorded = read_source_record(folder)
+    name = recorded.get("name")
+    if not isinstance(name, str) or recorded.get("fingerprint") == source.fingerprint:
+        return None
+    if "video" not in read_json(RunPaths(folder).manifest):
+        return None  # no frames were ever stored, so there is no work to lose
+    with suppress(OmniError):  # the fingerprint covers the frames that the run has selected
+        open_source_video(folder, source.path)
+        return None
+    beside = os.path.realpath(find_recorded(recorded.get("path"), folder))
+    if os.path.realpath(source.path) != beside and recorded.get("place") != source.path_hash:
+        return name
+    log.warning("%s has changed on disk: computing %s again", source.path, folder)
+    return None
+
+
+def open_source_video(
+    folder: Path, video: Path | str | None = None, remedy: str = "--video"
+) -> VideoSource:
+    """Open the source video of a run and verify its fingerprint.
+
+    Args:
+        folder: Run folder.
+        video: Path of the video, if it has moved.
+        remedy: What an error recommends to give that path with.
+
+    Raises:
+        OmniError: The video is missing, or differs from the one that was preprocessed.
+    """
+    record = read_source_record(folder)
+    path = Path(video or find_recorded(record.get("path", record.get("name", "")), folder))
+    try:
+        source = open_configured_video(path, resolve_settings(folder).data)
+    except OmniError:
+        if video:
+            raise
+        raise OmniError(
+            f"the video of {folder} is not at {path}: give its new path with {remedy}"
+        ) from None
+    if record.get("fingerprint", source.fingerprint) != source.fingerprint:
+        change = "" if video else "has changed on disk, and "
+        raise OmniError(
+            f"{path} {change}is not the video of {folder}: give the original with {remedy}"
+        )
+    return source
+
+
+def open_tracked_video(
+    folder: Path, data: DataConfig, video: VideoSource | None = None
+) -> VideoSource:
+    """Open a run's video, unless it is given, without any pattern that preprocessing removed.
+
+    Raises:
+        OmniError: The video is missing, or differs from the one that was preprocessed.
+    """
+    remedy = (
+        f"`omni preprocess VIDEO -o {folder}` and the options of the run, which keeps all results"
+    )
+    video = video or open_source_video(folder, remedy=remedy)
+    return enhance_video(video, data, folder) if data.remove_fixed_pattern else video
+
+
+def _warn_if_time_is_last(source: VideoSource) -> None:
+    """Announce the axis order of an array whose frames are so narrow that it may be (H, W, T)."""
+    shape = len(source.media), *source.size
+    if source.path.suffix.lower() in (".npy", ".npz") and shape[2] < min(shape[:2]):
+        log.warning(
+            "reading the array as %d frames of height %d and width %d. If its last axis is time, "
+            "as in MATLAB, move that axis first",
+            *shape,
+        )
