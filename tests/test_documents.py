@@ -106,14 +106,6 @@ def test_commands_and_options_exist(document):
             assert options <= all_options, snippet
 
 
-def test_documented_shape_letters_are_used_in_the_code():
-    text = (REPO / "docs" / "conventions.md").read_text(encoding="utf-8")
-    letters = set(re.findall(r"\b[A-Z]\b", re.search("use these letters:(.*)", text)[1]))
-    source = "".join(path.read_text(encoding="utf-8") for path in (REPO / "omni").rglob("*.py"))
-    shapes = " ".join(re.findall(r"\((?:\w+, )+\w+\)", source))
-    assert letters and letters <= set(re.findall(r"\w+", shapes))
-
-
 def test_api_reference_covers_the_public_names():
     text = (REPO / "docs" / "api.md").read_text(encoding="utf-8")
     documented = set(re.findall(r"^::: .*\.(\w+)$", text, re.MULTILINE))

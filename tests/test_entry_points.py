@@ -13,7 +13,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -23,6 +23,8 @@ import pytest
 import torch
 from footage import pan
 from PIL import Image
+from random_weights import make_dinov2
+from safetensors.torch import save_file
 
 import omni
 from omni.apps.measure import NamedTracks, Plane
@@ -257,6 +259,39 @@ def call(name, context):
 
 def test_the_tables_name_only_entry_points():
     assert {*CALLS, *NEED_WEIGHTS, *ONLY_CALLED_BY_STAGES, *POSITIONS} <= ENTRY_POINTS.keys()
+
+
+@pytest.fixture(scope="module")
+def equipped_run(shared_run, tmp_path_factory):
+    """A run for `NEED_WEIGHTS`, with a random DINOv2, and complete masks in place of SAM 2."""
+    folder = tmp_path_factory.mktemp("equipped")
+    weights, masks = folder / "dinov2.safetensors", folder / "masks.npy"
+    torch.manual_seed(0)
+    save_file(make_dinov2().state_dict(), weights)
+    np.save(masks, [MASK] * len(VIDEO))
+    settings = [*SETTINGS, "descriptors.provider=dinov2", f"descriptors.weights={weights}"]
+    run = omni.track(
+        VIDEO, folder / "run", config="draft", overrides=settings, masks=masks, previews=False
+    )
+    run.edits.add(*shared_run.edits.active)
+    return run
+
+
+@pytest.mark.parametrize("name", NEED_WEIGHTS)
+def test_entry_point_with_weights_ignores_unusual_state_and_keeps_it(name, equipped_run, tmp_path):
+    results = []
+    for state in (unusual_state, nullcontext):
+        out = tmp_path / state.__name__
+        run = omni.load(shutil.copytree(equipped_run.folder, out / "run"))
+        with state():
+            cv2.setRNGSeed(123)
+            before = read_state()
+            returned = call(name, SimpleNamespace(run=run, out=out))
+            assert read_state() == before
+        written = sorted([*out.glob("*.json"), *out.glob("*.png")])
+        assert returned or written
+        results.append((returned, [path.read_bytes() for path in written]))
+    assert results[0] == results[1]
 
 
 @pytest.mark.parametrize("name", sorted(ENTRY_POINTS.keys() - ONLY_CALLED_BY_STAGES))

@@ -100,6 +100,9 @@ NUM_DEPTH_FRAMES = 8
 MAX_DISTANCES = 2**21
 """Number of distances between points and tracks that are held at once."""
 
+TIE_TOLERANCE = 1e-6
+"""Relative difference of two squared distances below which float32 cannot tell their order."""
+
 
 @dataclass
 class Neighbors(ArrayRecord):
@@ -440,7 +443,17 @@ def _find_nearest(points: Tensor, queries: Tensor, count: int) -> Tensor:
         return torch.from_numpy(cKDTree(points.numpy()).query(queries, range(1, count + 1))[1])
     parts = queries.split(MAX_DISTANCES // len(points) + 1)
     distances = ((part[:, None] - points).square().sum(-1) for part in parts)
-    return torch.cat([distance.topk(count, largest=False).indices for distance in distances])
+    nearest = [distance.topk(min(count + 1, len(points)), largest=False) for distance in distances]
+    rows = torch.cat([part.indices[:, :count] for part in nearest])
+    if count == len(points):
+        return rows
+    # Tracks start on pixel centers, so several can tie for the last place. The tree decides these
+    # few cases, because all devices must choose the same tracks.
+    last, runner_up = torch.cat([part.values[:, -2:] for part in nearest]).unbind(1)
+    tied = (runner_up - last <= TIE_TOLERANCE * last).nonzero()[:, 0]
+    if len(tied):
+        rows[tied] = _find_nearest(points.cpu(), queries[tied].cpu(), count).to(rows.device)
+    return rows
 
 
 def _look_up_labels(labels: Tensor | None, frames: Tensor | int, xy: Tensor) -> Tensor:

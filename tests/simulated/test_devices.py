@@ -201,11 +201,7 @@ def test_points_are_handed_over_between_windows_on_cuda(clip, tmp_path):
     np.testing.assert_allclose(tracks, expected, atol=TOLERANCE_PX)
     np.testing.assert_allclose(run.field([14, 16], 0, 5).cpu(), expected[0, 5], atol=TOLERANCE_PX)
     assert_tracks_close(run.tracks(queries), on_cpu.tracks(queries))
-    dense, reference = run.dense(5, stride=4), on_cpu.dense(5, stride=4)
-    # Rounding can change which long tracks are consulted.
-    difference = np.abs(dense.tracks - reference.tracks)
-    assert np.quantile(difference, 0.99) < TOLERANCE_PX and difference.max() < 0.2
-    assert np.isclose(dense.visibility, reference.visibility, atol=0.01).mean() > 0.99
+    assert_tracks_close(run.dense(5, stride=4), on_cpu.dense(5, stride=4))
 
 
 def test_viewer_on_cuda_returns_the_cpu_tracks(run, on_cpu, monkeypatch):

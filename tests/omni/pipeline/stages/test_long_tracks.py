@@ -131,15 +131,19 @@ def test_diverged_positions_have_no_confidence(run, monkeypatch):
 
 
 @pytest.mark.slow
-def test_other_stages_only_read_the_tracks_and_a_fit_computes_missing_ones(run, tracked):
+def test_other_stages_only_read_the_tracks_and_a_fit_computes_missing_ones(run):
+    expected = read_files(run)
     shutil.rmtree(run.paths.long_tracks)
     with pytest.raises(DamagedError, match="0000.npz"):
         fit_field(run.store, run.config, run.long_tracks)
     omni.fit(run)
-    assert len(tracked) == 3 and update_quality(run)["reliable"] > 0.5
+    np.testing.assert_equal(read_files(run), expected)
+    assert update_quality(run)["reliable"] > 0.5
     shutil.rmtree(run.paths.long_tracks)
     run.reload()
     omni.visualize(run)
+    assert not list(run.paths.long_tracks.glob("*.npz"))
     checkpoint = run.paths.checkpoint.read_bytes()
     omni.fit(run)
-    assert len(tracked) == 6 and run.paths.checkpoint.read_bytes() == checkpoint
+    np.testing.assert_equal(read_files(run), expected)
+    assert run.paths.checkpoint.read_bytes() == checkpoint
