@@ -28,7 +28,7 @@ from record import format_markdown, write_record
 
 from omni.config import load_config
 from omni.errors import OmniError
-from omni.pipeline import optimize
+from omni.pipeline import method, optimize
 from omni.pipeline.optimize import preprocess_video
 from omni.preprocess import stages
 from omni.runtime.threads import torch_threads
@@ -43,10 +43,10 @@ STAGES = {
     "consistency": (stages, "write_consistency"),
     "chaining": (stages, "write_chained"),
     "segmentation": (stages, "write_objects"),
-    "long tracks": (optimize, "compute_long_tracks"),
-    "fit": (optimize, "fit_field"),
-    "export": (optimize, "write_tracks"),
-    "previews": (optimize, "update_previews"),
+    "long tracks": (method, "compute_long_tracks"),
+    "fit": (method, "fit_field"),
+    "export": (method, "write_tracks"),
+    "previews": (method, "update_previews"),
     "whole run": (optimize, "run_stages"),
 }
 """The function that performs each stage. Flow and consistency include those of the cutouts."""

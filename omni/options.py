@@ -183,7 +183,8 @@ class FormatOptions:
             file name.
         max_sigma: Mark a position as not visible if its estimated standard deviation exceeds this
             many pixels.
-        visible_only: Omit the rows of positions that are not visible from .csv and .parquet files.
+        visible_only: Omit the rows of positions that are not visible from .csv and .parquet files,
+            or mark them as unknown in the .flo files of `omni export`.
     """
 
     format: Annotated[str, arg(metavar="NAME")] = ""

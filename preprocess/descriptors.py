@@ -1,6 +1,8 @@
 """Select and load the feature extractor of a run, and choose the frames that it describes."""
 
+import logging
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Protocol
 
 import numpy as np
@@ -16,6 +18,8 @@ from omni.preprocess.pretrained.weights import (
 )
 
 __all__ = ["FeatureExtractor", "descriptor_weights", "group_frames", "load_feature_extractor"]
+
+logger = logging.getLogger(__name__)
 
 
 class FeatureExtractor(Protocol):
@@ -50,7 +54,7 @@ def descriptor_weights(config: DescriptorConfig, finished: str | None = None) ->
     Args:
         config: Descriptor settings.
         finished: `Weights.name` of the run's finished descriptors; an empty string if it was
-            preprocessed without descriptors; None if that work is still to be done.
+            preprocessed without weights; None if that work is still to be done.
 
     Returns:
         None if descriptors are disabled, if `auto` has no weights, or if the requested descriptors
@@ -67,13 +71,18 @@ def descriptor_weights(config: DescriptorConfig, finished: str | None = None) ->
             )
         return None
     network = "dinov2" if config.provider == "auto" else config.provider
+    if config.weights and finished and not Path(config.weights).exists():
+        logger.warning(
+            "descriptors.weights %s is missing: reusing the stored features", config.weights
+        )
+        return None
     if config.weights:
         return find_weights(network, config.weights)
     if finished == published_name(network):
         return None
     if config.provider != "auto":
         return find_weights(network)
-    return optional_weights(network) if finished is None else cached_weights(network)
+    return cached_weights(network) if finished == "" else optional_weights(network)
 
 
 def group_frames(num_frames: int, cuts: Sequence[int], stride: int) -> dict[int, list[int]]:

@@ -83,6 +83,7 @@ class Job:
         progress: Whether to show progress bars.
         cluster: Connected cluster that estimates the flow, if any.
         flow_provider: What `flow.provider=auto` stands for, if that has already been chosen.
+        needs_objects: Whether to label the objects even if the settings could do without them.
         region: Processed region of the video.
         size: Processing size (h, w).
         flow_size: (h, w) at which flow is computed.
@@ -104,7 +105,9 @@ class Job:
         progress: bool,
         cluster: Cluster | None = None,
         flow_provider: str = "",
+        needs_objects: bool = False,
     ):
+        self.needs_objects = needs_objects
         self.source, self.store, self.config, self.labels = source, store, config, labels
         self.progress, self.cluster, self.flow_provider = progress, cluster, flow_provider
         self.region = source.region(config.data.resolution)
@@ -114,6 +117,11 @@ class Job:
         self._video_key = source.fingerprint, source.crop
         self.keys = {"frames": hash_frames(source, config)}
         self.keys["masks"] = self._masks_key()
+        self.plan()
+
+    def plan(self) -> None:
+        """Determine the keys that follow the frames and masks, and load the networks they need."""
+        store, config = self.store, self.config
         self.provider = self._select_provider()
         provider = self.provider.name if self.provider else self._finished_provider()
         self.keys["flow"] = self._flow_key(provider)
@@ -122,7 +130,8 @@ class Job:
         self.keys["evidence"] = self._evidence_key(provider)
         self.keys["chained"] = CHAINED.key(self.keys, config) if config.flow.chain else ""
         self.keys["objects"], self.segmentation_weights = self._plan_objects()
-        has_cutouts = self.keys["objects"] and config.objects.cutouts
+        has_objects = self.keys["objects"] and config.objects.provider != "none"
+        has_cutouts = has_objects and config.objects.cutouts
         self.keys["cutouts"] = CUTOUTS.key(self.keys, config) if has_cutouts else ""
         self.extractor: FeatureExtractor | None = None
         if weights and not store.has("descriptors", self.keys["descriptors"]):
@@ -183,7 +192,10 @@ class Job:
         return MASKS.key(self.keys, self.config, checksums) if checksums else ""
 
     def _flow_key(self, provider: str) -> str:
-        return FLOW.key(self.keys, self.config, provider, self.flow_size)
+        # Dissolves remove pairs. They are found with the descriptors, which change nothing else.
+        has_frames = self.store.has("frames", self.keys["frames"])
+        dissolves = self.store.meta("frames").get("dissolves", []) if has_frames else []
+        return FLOW.key(self.keys, self.config, provider, self.flow_size, *dissolves)
 
     def _evidence_key(self, provider: str) -> str:
         sigma = SENSOR_NOISE_PX, load_calibration(provider, [1, 2, 4, 8, 16, 32])
@@ -193,18 +205,26 @@ class Job:
     def _finished_descriptors(self) -> str | None:
         """Return the name of the weights that produced this video's stored descriptors.
 
-        The name is empty if preprocessing finished without descriptors, and None if it is pending.
+        The name is empty if preprocessing finished without any weights, and None if it is pending.
         """
         if self.store.has("descriptors"):
             name: str = self.store.meta("descriptors").get("network", "")
             return name if self.store.has("descriptors", self._hash_descriptors(name)) else None
-        return "" if self.provider is None else None
+        return "" if self._finished_offline("descriptors") else None
+
+    def _finished_offline(self, stage: str) -> bool:
+        """Return whether a stage had no weights, for which a repeated run must not wait again."""
+        return self.provider is None and stage in self.store.manifest.get("unavailable", ())
 
     def _descriptors_key(self, weights: Weights | None) -> str:
-        """Return the stage key; without weights, keep finished descriptors unless disabled."""
-        if self.config.descriptors.provider == "none":
+        """Return the stage key. Finished descriptors of the requested network need no weights."""
+        if weights:
+            return self._hash_descriptors(weights.name)
+        config, finished = self.config.descriptors, self._finished_descriptors()
+        is_default = config.provider == "auto" and not config.weights
+        if config.provider == "none" or (is_default and finished != published_name("dinov2")):
             return ""
-        return self._hash_descriptors(weights.name if weights else self._finished_descriptors())
+        return self._hash_descriptors(finished)
 
     def _hash_descriptors(self, name: str | None) -> str:
         return DESCRIPTORS.key(self.keys, self.config, self._video_key, name) if name else ""
@@ -212,16 +232,15 @@ class Job:
     def _plan_objects(self) -> tuple[str, Weights | None]:
         """Return the key of the segmentation stage, and SAM 2's weights if it still needs them."""
         config, keys = self.config.objects, self.keys
-        if config.provider == "none":
-            return "", None
+        if self.needs_objects:
+            config = replace(config, provider="sam2")
         stage = GIVEN_OBJECTS if keys["masks"] else OBJECTS
         key = stage.key(keys, self.config, published_name("sam2"))
+        if config.provider == "none":  # keep the labels that an application has asked for
+            return key if self.store.has("objects", key) else "", None
         if self.store.has("objects", key) or (keys["masks"] and self._has_complete_masks()):
             return key, None
-        # Repeating a run that finished offline must neither wait for a download nor warn again.
-        is_repeat = self.store.has("evidence", keys["evidence"])
-        was_planned = "objects" in self.store.manifest.get("planned", ())
-        weights = segmentation_weights(config, download=was_planned or not is_repeat)
+        weights = segmentation_weights(config, download=not self._finished_offline("objects"))
         return key if weights else "", weights
 
     def _has_complete_masks(self) -> bool:
@@ -271,8 +290,14 @@ class Job:
     def record_plan(self) -> None:
         """Record the video and the planned stages, so that any command can resume the work."""
         source = self.source
+        optional = "descriptors", "objects"
+        wanted = [name for name in optional if getattr(self.config, name).provider != "none"]
+        planned = {name for name, key in self.keys.items() if key}
+        if "objects" not in wanted:  # see `Store.tracks_objects`
+            planned.discard("objects")
         self.update_manifest(
-            planned=sorted(name for name, key in self.keys.items() if key),
+            unavailable=[name for name in wanted if not self.keys[name]],
+            planned=sorted(planned),
             source={
                 "name": source.path.name,
                 "place": source.path_hash,

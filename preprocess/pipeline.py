@@ -69,7 +69,10 @@ def compute_flow(job: Job) -> None:
     stages.write_frames(job)
     stages.write_masks(job)
     stages.write_descriptors(job)
-    stages.record_dissolves(job)
+    if stages.record_dissolves(job):  # the flow now has other pairs
+        job.plan()
+        job.check_resources()
+        job.drop_outdated_stages()
     stages.write_flow(job)
     stages.write_consistency(job)
 

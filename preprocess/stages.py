@@ -106,7 +106,7 @@ def write_descriptors(job: Job) -> None:
     extractor = job.extractor
     if extractor is None:
         return
-    cuts, stride = job.store.meta("frames")["cuts"], job.config.descriptors.stride
+    cuts, stride = _list_hard_cuts(job), job.config.descriptors.stride
     groups = group_frames(job.source.num_frames, cuts, stride)
 
     def read_batches(stage: PartialStage) -> Iterator[dict[int, np.ndarray]]:
@@ -133,15 +133,23 @@ def write_descriptors(job: Job) -> None:
     job.run_stage("descriptors", job.source.num_frames, fill)
 
 
-def record_dissolves(job: Job) -> None:
-    """Add dissolves to the shot boundaries, so that no flow is computed across them."""
-    frames, metadata = job.store.frames, job.store.meta("frames")
-    if job.provider is None or job.store.descriptors is None or "dissolves" in metadata:
-        return
-    dissolves = find_dissolves(frames, job.store.descriptors, metadata["cuts"])
-    cuts = sorted([*metadata["cuts"], *dissolves])
-    metadata |= {"dissolves": dissolves, "cuts": cuts, "shots": assign_shot_ids(frames, cuts)}
-    job.store.update_manifest()
+def record_dissolves(job: Job) -> bool:
+    """Make dissolves shot boundaries, which no flow crosses; return whether these have changed."""
+    store, cuts, metadata = job.store, _list_hard_cuts(job), job.store.meta("frames")
+    dissolves = []
+    if store.descriptors is not None:
+        dissolves = find_dissolves(store.frames, store.descriptors, cuts)
+    if dissolves == metadata.get("dissolves", []):
+        return False
+    cuts = sorted([*cuts, *dissolves])
+    metadata |= {"dissolves": dissolves, "cuts": cuts, "shots": assign_shot_ids(store.frames, cuts)}
+    store.update_manifest()
+    return True
+
+
+def _list_hard_cuts(job: Job) -> list[int]:
+    metadata = job.store.meta("frames")
+    return [cut for cut in metadata["cuts"] if cut not in metadata.get("dissolves", [])]
 
 
 def write_flow(job: Job) -> None:

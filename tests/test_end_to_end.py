@@ -63,9 +63,9 @@ def test_optimize_recovers_the_known_motion(finished):
     assert held_out[-1]["median"] < 0.5
 
 
-def test_finished_run_is_not_refitted_and_can_be_relocated(finished, clip):
+def test_finished_run_is_not_refitted_and_can_be_relocated(finished):
     before = (finished / "checkpoint.safetensors").stat().st_mtime_ns
-    assert run_cli("optimize", clip, "-o", finished) == 0
+    assert run_cli("optimize", finished) == 0
     assert (finished / "checkpoint.safetensors").stat().st_mtime_ns == before
     run = omni.load(shutil.copytree(finished, finished.with_name("another location")))
     between = run.at(2.5, np.array([[0.0, 32.0, 40.0]]))

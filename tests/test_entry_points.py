@@ -93,6 +93,9 @@ CALLS = {
     "export": lambda f, c: f(c.run.folder, c.out / "tracks.npz", queries=QUERY),
     "export_maps": lambda f, c: f(c.run, c.out / "map.####.exr", "stmap", grid=8),
     "visualize": lambda f, c: f(c.run),
+    "Request.select": lambda f, c: f(omni.Request(), ("masks",)),
+    "Request.update": lambda f, c: f(omni.Request(), {"masks": MASK}),
+    "Run.adopt": lambda f, c: f(c.run, c.run),
     "Run.at": lambda f, c: f(c.run, 1.5, QUERY),
     "Run.dense": lambda f, c: f(c.run, 0, stride=8),
     "Run.flow": lambda f, c: f(c.run, 0, 2),
@@ -157,6 +160,7 @@ CALLS = {
 """Functions of an entry point and the fixture `context`. Members without arguments need none."""
 
 INSTANCES = {
+    "Request": lambda c: omni.Request(masks=MASK),
     "Run": lambda c: c.run,
     "MotionField": lambda c: c.run.field,
     "Tracks": lambda c: c.tracks,
@@ -400,7 +404,7 @@ import cv2, numpy as np, torch
 
 def track(video):
     import omni  # only after the fork
-    run = omni.track(video, sys.argv[2], "draft", ["threads=2"], previews=False)
+    run = omni.track(video, sys.argv[2], config="draft", overrides=["threads=2"], previews=False)
     return run, run.flow(0, 3)[0][20, 30]
 
 cv2.setNumThreads(2), torch.set_num_threads(2)

@@ -18,7 +18,7 @@ import traceback
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
 from typing import Any, Literal, get_args
@@ -34,19 +34,22 @@ from omni.errors import BusyError, OmniError
 from omni.io.images.numbering import list_sequence_files
 from omni.io.protection import ProtectedInputs
 from omni.pipeline.discarding import check_discards
-from omni.pipeline.inputs import open_inputs
-from omni.pipeline.optimize import optimize, track
+from omni.pipeline.inputs import Inputs
+from omni.pipeline.optimize import execute
 from omni.pipeline.request import Request
 from omni.pipeline.saved_request import convert_options, read_request
+from omni.pipeline.validation import open_inputs
 from omni.pipeline.videos import default_folder
 from omni.preprocess.objects.clicks import Click
 from omni.runtime.files import describe_file, make_folder, read_json, remove, write_atomic
 from omni.runtime.hashing import digest
+from omni.runtime.isolation import isolate
 from omni.runtime.memory import available_memory
 from omni.runtime.progress import log_progress, redirect_progress
 from omni.runtime.threads import torch_threads
 from omni.storage.layout import FILE_OPTIONS, RunPaths
 from omni.storage.lock import is_locked, lock_run
+from omni.storage.store import Store
 
 __all__ = [
     "Batch",
@@ -276,16 +279,18 @@ def _review_run(batch: Batch, clip: Task) -> None:
         remove(paths.outcome)
     if not paths.is_run or batch.overwrite or batch.command == "benchmark":
         return
-    continues = clip.video == clip.run
-    video, options = None if continues else Path(clip.video), batch.list_options(clip)
     try:
-        # This machine need not have the device of the jobs.
-        inputs = open_inputs(
-            batch.command, video, paths.folder, options, continues=continues, device="cpu"
-        )
+        inputs = _open_clip(batch, clip, "cpu")  # this machine need not have the jobs' device
     except OmniError:  # its job reports that, without stopping the others
         return
     check_discards(inputs)
+
+
+def _open_clip(batch: Batch, clip: Task, device: str | None = None) -> Inputs:
+    assert batch.command != "benchmark"
+    continues, options = clip.video == clip.run, batch.list_options(clip)
+    video, folder = None if continues else Path(clip.video), Path(clip.run)
+    return open_inputs(batch.command, video, folder, options, continues=continues, device=device)
 
 
 def _hash_files(batch: Batch, clip: Task) -> str:
@@ -430,16 +435,17 @@ def _attempt_clip(batch: Batch, clip: Task, threads: int) -> bool:
 
 def _run_command(batch: Batch, clip: Task, threads: int) -> str:
     """Run the batch's command on a clip; return the error message, or "" on success."""
-    options = batch.list_options(clip)
-    options["overrides"] = [f"flow.workers={threads}", *options.get("overrides", ())]
     try:
         with torch_threads(threads):
             if batch.command == "benchmark":
                 experiment = Experiment(**batch.experiment)
                 predict_clip(experiment, clip.video, clip.queries, clip.masks, Path(clip.run))
             else:
-                command = track if batch.command == "track" else optimize
-                command(clip.video, clip.run, overwrite=batch.overwrite, **options)
+                inputs = _open_clip(batch, clip)
+                # The share of the cores belongs to this job, and not to the saved request.
+                flow = replace(inputs.config.flow, workers=inputs.config.flow.workers or threads)
+                inputs = replace(inputs, config=replace(inputs.config, flow=flow))
+                isolate(execute)(inputs, overwrite=batch.overwrite)
     except OmniError as error:
         return str(error)
     except Exception as error:  # one clip must not stop the others
@@ -473,6 +479,7 @@ def _write_record(
 def _remove_intermediates(folder: Path) -> None:
     """Delete the large intermediate files of a finished run."""
     paths = RunPaths(folder)
+    Store(folder).update_manifest(stages={})  # otherwise, they would count as damaged
     for path in (
         paths.store,
         paths.long_tracks,

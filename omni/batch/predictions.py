@@ -220,7 +220,8 @@ def predict_clip(experiment: Experiment, video: str, truth: str, masks: str, fol
     The caller holds the lock of the run folder. See `PredictionCache` for the arguments.
 
     Raises:
-        OmniError: Invalid input, or the run folder holds another video or imported matches.
+        OmniError: Invalid input, or the run folder holds another video, imported matches or the
+            flow of other weights.
     """
     cache, config = PredictionCache(experiment, video, truth, masks, folder), experiment.config
     if RunPaths(folder).matches.exists():
@@ -243,7 +244,7 @@ def _preprocess_clip(
     experiment: Experiment, config: Config, video: str, masks: str, folder: Path
 ) -> Run:
     """Preprocess a clip as in an empty folder, whatever `auto` chose for an earlier command."""
-    from omni.preprocess.flow.registry import settle_provider
+    from omni.preprocess.flow.registry import resolve_provider, settle_provider
 
     device = choose_device(config.device)
     config = replace(config, flow=settle_provider(config.flow, device.type != "cpu"))
@@ -254,7 +255,12 @@ def _preprocess_clip(
     if not has_objects:
         masks = ""
         config = replace(config, objects=replace(config.objects, provider="none"))
-    return preprocess_video(video, folder, config=config, masks=masks or None, overwrite=True)
+    run = preprocess_video(video, folder, config=config, masks=masks or None, overwrite=True)
+    # A run keeps the flow of any variant of its provider, such as a plugin with other weights.
+    stored = run.store.meta("flow")["provider"]
+    if stored != resolve_provider(config.flow, str(device)).name:
+        raise OmniError(f"{folder} holds the flow of {stored}: choose another folder with -o")
+    return run
 
 
 def _shows_objects(masks: str, source: VideoSource) -> bool:

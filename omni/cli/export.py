@@ -118,8 +118,6 @@ def export(
             visibility the probability of being visible.
         reference: Number of the reference frame for --map and .flo files (default: the first).
         v_down: Make the vertical component of --map smartvector point down instead of up.
-        visible_only: Omit the rows of positions that are not visible from .csv and .parquet files,
-            or mark them as unknown in .flo files.
         edits: Apply the manual corrections from `omni view` and `omni edit`.
         source: Tracking method. fused combines the run's long tracks with its fitted motion field,
             field uses the field alone, and auto uses the setting output.source.

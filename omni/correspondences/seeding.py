@@ -119,7 +119,7 @@ def sample_track_starts(
     default = _count_points(store.num_frames, store.size, config.sampling.num_tracks)
     count = count or min(default, MAX_QUERIES_PER_FRAME)
     rng = np.random.default_rng(config.seed % 2**32)
-    objects = store.objects if config.objects.cutouts else None
+    objects = store.objects if config.objects.cutouts and store.tracks_objects else None
     graph, video = FlowGraph(store), store.frames if where_flow_fails else None
     points = [_sample_points(graph, objects, t, count, rng, video) for t in frames]
     return np.repeat(frames, count), np.vstack(points)
@@ -156,7 +156,8 @@ def _fill_gaps(
     Distances are relative to the local spacing of the candidates, which are denser on objects. They
     include the difference in motion, so that a thin or small object is a gap even between tracks.
     """
-    graph, objects = FlowGraph(store), store.objects if config.objects.cutouts else None
+    graph = FlowGraph(store)
+    objects = store.objects if config.objects.cutouts and store.tracks_objects else None
     limit = store.size[0] * store.size[1]
     xy = _sample_points(graph, objects, t, min(CANDIDATES_PER_TRACK * count, limit), rng, None)
     spacing = np.ravel(cKDTree(xy).query(xy, [min(SPACING_NEIGHBOR + 1, len(xy))])[0])

@@ -1,7 +1,7 @@
 """Compute a run stage by stage, and read it through `Run`.
 
 Start at `method.run_stages`, which calls the `stages` in order. A `request` says what to compute,
-`inputs` validates it, and `optimize` carries it out. `run` tracks points with the results, and
+`validation` checks it, and `optimize` carries it out. `run` tracks points with the results, and
 `outputs` writes files from them. `opening` completes the stages that an application needs.
 """
 

@@ -57,7 +57,7 @@ def check_discards(inputs: Inputs) -> None:
             raise OmniError(
                 f"{folder} was made with {options}, and leaving that out would discard {results}: "
                 f"continue with the saved options by `omni {inputs.command} {folder} [options]`, "
-                "or add --overwrite"
+                "or add --overwrite (overwrite=True in Python)"
             )
         if losses:
             raise OmniError(
@@ -66,9 +66,9 @@ def check_discards(inputs: Inputs) -> None:
             )
     if _outdates_corrections(inputs):
         raise OmniError(
-            f"the manual corrections of {folder} were made on other frames than this command "
-            f"selects: use another folder with -o, or discard them with `omni {inputs.command} "
-            "... --overwrite`"
+            f"the manual corrections of {folder} do not fit the new video, frames or region: start "
+            "another run with `omni optimize VIDEO -o NEW_RUN`, or discard them with "
+            f"`omni {inputs.command} ... --overwrite`"
         )
 
 
@@ -82,7 +82,7 @@ def discard_unwanted(inputs: Inputs) -> None:
         backups = (paths.folder / f"edits-discarded-{number}.json" for number in count(1))
         backup = next(path for path in backups if not path.exists())
         files.replace(paths.edit_log, backup)
-        log.warning("the manual corrections were made on other frames: moved them to %s", backup)
+        log.warning("the manual corrections no longer fit the run: moved them to %s", backup)
     if paths.matches.exists() and (not request.imports_tracks or _changes_video(inputs)):
         files.remove(paths.matches)
         reset_timing(paths.folder, stages.MATCHES.name)

@@ -1,5 +1,7 @@
 """The method, from the frames of a video to its tracks. Start reading here."""
 
+import logging
+
 from omni.pipeline.inputs import Inputs
 from omni.pipeline.outputs.previews import update_previews
 from omni.pipeline.outputs.quality import log_quality, update_quality
@@ -13,6 +15,8 @@ from omni.pipeline.stages.preprocessing import Preprocessing
 from omni.runtime.progress import StageProgress
 
 __all__ = ["list_stages", "run_stages"]
+
+log = logging.getLogger(__name__)
 
 
 def run_stages(inputs: Inputs, preprocessing: Preprocessing) -> Run:
@@ -52,6 +56,8 @@ def run_stages(inputs: Inputs, preprocessing: Preprocessing) -> Run:
     with progress.show("tracks"):
         path = write_tracks(run, inputs.points)
         quality = update_quality(run)
+    if stages[-1] != "tracks":  # the rest takes a while
+        log.info("the tracks are ready: %s", path)
     if "previews" in stages:
         with progress.show("previews"):
             update_previews(run, inputs.video, path)

@@ -9,12 +9,12 @@ from omni.errors import OmniError
 from omni.field.progress import read_fit_progress
 from omni.io.video.media import expand_video_glob
 from omni.io.video.source import VideoSource, open_configured_video
-from omni.pipeline.inputs import open_inputs
 from omni.pipeline.loading import load
 from omni.pipeline.optimize import execute
 from omni.pipeline.run import Run
 from omni.pipeline.stages.correspondences import locate_long_tracks
 from omni.pipeline.stages.fit_key import hash_fit
+from omni.pipeline.validation import open_inputs
 from omni.pipeline.videos import (
     default_folder,
     find_other_video,
@@ -24,7 +24,7 @@ from omni.pipeline.videos import (
 from omni.runtime.device import choose_device
 from omni.storage.layout import RunPaths
 from omni.storage.settings import apply_thread_limit, inference_device, resolve_settings
-from omni.storage.stage import CUTOUTS, FIT, OBJECTS, Stage
+from omni.storage.stage import CUTOUTS, FIT, Stage
 from omni.storage.store import Store
 
 __all__ = ["locate_run", "open_run", "unpack_run"]
@@ -119,25 +119,18 @@ def open_run(
     config = resolve_settings(folder, None, [f"device={device}"] if device else [])
     device = inference_device(config, device)
     fits = needs == FIT and not is_run
-    is_ready = is_preprocessed(folder, source, CUTOUTS if needs == FIT else needs)
+    preprocessing = CUTOUTS if needs == FIT else needs
+    is_ready = is_preprocessed(folder, source, preprocessing)
     if not is_ready or (fits and not _is_fitted(folder, config)):
-        options = {}
-        if needs == OBJECTS and config.objects.provider == "none":
-            # Later commands would drop the labels of a run whose settings ask for none. Cutouts
-            # stay off so that the fit remains valid.
-            options["overrides"] = "objects.provider=auto", "objects.cutouts=0"
         inputs = open_inputs(
             "fit" if fits else "preprocess",
             source.path,
             folder,
-            options,
+            {},
             continues=RunPaths(folder).is_run,
             device=device,
         )
-        if needs == OBJECTS:  # `auto` would do without SAM 2
-            objects = replace(inputs.config.objects, provider="sam2")
-            inputs = replace(inputs, config=replace(inputs.config, objects=objects))
-        config = execute(inputs, cutouts=needs == FIT).config
+        config = execute(inputs, needs=preprocessing).config
     if needs == FIT:
         return load(folder, device=device, video=source)
     apply_thread_limit(config)

@@ -15,7 +15,7 @@ from omni.geometry.queries import QueryOrder
 from omni.io.tracks.queries import apply_order
 from omni.io.video.arrays import VideoData
 from omni.pipeline.discarding import check_discards, discard_unwanted
-from omni.pipeline.inputs import Inputs, open_inputs
+from omni.pipeline.inputs import Inputs
 from omni.pipeline.method import run_stages
 from omni.pipeline.outputs.keys import warn_about_outdated_outputs
 from omni.pipeline.outputs.logs import update_logs
@@ -23,6 +23,7 @@ from omni.pipeline.request import OPTIONS, Command, parse_key
 from omni.pipeline.run import Run
 from omni.pipeline.saved_request import convert_options, write_request
 from omni.pipeline.stages.preprocessing import Preprocessing
+from omni.pipeline.validation import open_inputs
 from omni.pipeline.videos import locate_video
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.device import has_unusable_gpu
@@ -31,6 +32,7 @@ from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
 from omni.storage.report import announce_other_versions
 from omni.storage.settings import save_settings
+from omni.storage.stage import CUTOUTS, Stage
 
 __all__ = ["Video", "execute", "fit", "optimize", "preprocess_video", "track"]
 
@@ -134,10 +136,10 @@ def fit(
     return _run_command("fit", run, None, options, overwrite, cluster)
 
 
-def execute(inputs: Inputs, *, overwrite: bool = False, cutouts: bool = True) -> Run:
+def execute(inputs: Inputs, *, overwrite: bool = False, needs: Stage = CUTOUTS) -> Run:
     """Lock a run folder, save the request in it, and run its stages.
 
-    With `cutouts=False`, the optical flow of the individual objects is left for a later command.
+    An application that tracks no points `needs` less preprocessing; see `is_preprocessed`.
 
     Raises:
         OmniError: The run is locked or not writable, a resource is unavailable, a stage fails, or
@@ -149,7 +151,7 @@ def execute(inputs: Inputs, *, overwrite: bool = False, cutouts: bool = True) ->
         if not overwrite:
             check_discards(inputs)
         # This checks the weights and the disk space, without which the run must stay as it is.
-        preprocessing = Preprocessing(inputs, cutouts)
+        preprocessing = Preprocessing(inputs, needs)
         announce_other_versions(folder)
         discard_unwanted(inputs)
         save_settings(folder, inputs.saved_config)
@@ -174,7 +176,8 @@ def _run_command(
 ) -> Run:
     """Validate the arguments of a public function, and `execute` them."""
     for name in options.keys() - set(OPTIONS[command]):
-        raise TypeError(f"{command} has no option {name!r}: use {', '.join(OPTIONS[command])}")
+        known = ", ".join(["run", "overwrite", *OPTIONS[command]])
+        raise TypeError(f"{command} has no option {name!r}: use {known}")
     options = convert_options(options)
     if "queries" in options:
         options["queries"] = apply_order(options["queries"], order)

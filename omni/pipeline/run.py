@@ -438,7 +438,7 @@ class Run:
         if exact:
             return predictor
         dense = make_grid_predictor(predictor.sparse, stride)
-        reopen = partial(Run.pixel_predictor, copy.copy(self), stride, exact)
+        reopen = partial(Run.pixel_predictor, copy.copy(self), stride)
         return CorrectedPredictor(
             predictor.sparse, predictor.field, predictor.corrections, dense, reopen
         )

@@ -97,8 +97,10 @@ def convert_options(options: Mapping[str, Any]) -> dict[str, Any]:
     for name, value in options.items():
         if name not in OPTIONS["optimize"]:
             raise OmniError(f"unknown option {name!r:.80}: see `omni.Request`")
+        if name == "queries" and isinstance(value, list) and not value:
+            value = np.empty((0, 3))  # no points, rather than the grid
         is_empty = value is None or (isinstance(value, str | tuple | list) and not value)
-        if not is_empty or (name == "queries" and value is not None):  # no points is not a grid
+        if not is_empty:
             converted[name] = convert_argument(name, value, _resolve_types()[name])
     return converted
 

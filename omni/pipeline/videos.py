@@ -10,7 +10,8 @@ from pathlib import Path
 
 import numpy as np
 
-from omni.config import Config, DataConfig, load_config
+from omni.config import Config, DataConfig
+from omni.config.merging import flatten_settings
 from omni.errors import DamagedError, OmniError
 from omni.io.images.numbering import list_sequence_files
 from omni.io.video.arrays import VideoData, convert_frames
@@ -19,8 +20,8 @@ from omni.preprocess.sensor_pattern import enhance_video
 from omni.runtime.files import atomic_path, find_recorded, make_folder, read_json, remove
 from omni.storage.layout import RunPaths
 from omni.storage.manifest import read_source_record
-from omni.storage.settings import resolve_settings
-from omni.storage.stage import CUTOUTS, FLOW, OBJECTS, Stage
+from omni.storage.settings import read_settings, resolve_settings
+from omni.storage.stage import CUTOUTS, FLOW, OBJECTS, PREPROCESSING, Stage
 from omni.storage.store import Store
 
 __all__ = [
@@ -140,18 +141,22 @@ def is_preprocessed(folder: Path, video: VideoSource | None = None, needs: Stage
 
 def _can_resume_without_video(video: Path, folder: Path, config: Config) -> bool:
     """Return whether the video is gone but was fully preprocessed with the same settings."""
-    paths = RunPaths(folder)
-    if video.exists() or list_sequence_files(video) or not paths.config.is_file():
+    if video.exists() or list_sequence_files(video) or not (saved := read_settings(folder)):
         return False
-    saved = load_config(str(paths.config))
     return (
-        all(
-            getattr(saved, k) == getattr(config, k)
-            for k in ("data", "flow", "descriptors", "objects")
-        )
+        _list_preprocessing_settings(saved) == _list_preprocessing_settings(config)
         and read_source_record(folder).get("name") == video.name
         and is_preprocessed(folder, needs=CUTOUTS)
     )
+
+
+def _list_preprocessing_settings(config: Config) -> list[object]:
+    """List the values that the store depends on. Files of weights may have moved with the run."""
+    values: list[object] = [config.data.fps]
+    for key, value in flatten_settings(config).items():
+        if any(stage.depends_on(key) for stage in PREPROCESSING):
+            values.append(Path(value).name if key.endswith(".weights") else value)
+    return values
 
 
 def find_other_video(source: VideoSource, folder: Path) -> str | None:
@@ -172,7 +177,7 @@ def find_other_video(source: VideoSource, folder: Path) -> str | None:
     beside = os.path.realpath(find_recorded(recorded.get("path"), folder))
     if os.path.realpath(source.path) != beside and recorded.get("place") != source.path_hash:
         return name
-    log.warning("%s has changed on disk: computing %s again", source.path, folder)
+    log.warning("%s has changed on disk, so the results in %s are out of date", source.path, folder)
     return None
 
 
@@ -215,9 +220,7 @@ def open_tracked_video(
     Raises:
         OmniError: The video is missing, or differs from the one that was preprocessed.
     """
-    remedy = (
-        f"`omni preprocess VIDEO -o {folder}` and the options of the run, which keeps all results"
-    )
+    remedy = f"the run's first command and -o {folder}, which keeps all results"
     video = video or open_source_video(folder, remedy=remedy)
     return enhance_video(video, data, folder) if data.remove_fixed_pattern else video
 

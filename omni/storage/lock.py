@@ -68,7 +68,7 @@ def lock_run(run: Path) -> Iterator[None]:
         except Timeout:
             raise BusyError(
                 f"run folder {folder} is in use by {_describe_owner(paths)}: wait for that "
-                "process, or choose another folder with -o"
+                "process, or use another run folder"
             ) from None
         except OSError as error:
             raise make_write_error(run, error) from None

@@ -52,6 +52,7 @@ class _Record(BaseModel):
 class _FramesMeta(_Record):
     cuts: list[_Index]
     shots: list[_Index]
+    dissolves: list[_Index] = []
 
     @model_validator(mode="after")
     def _check_shot_count(self) -> Self:
@@ -126,6 +127,7 @@ class _Manifest(_Record):
     crc32: int
     stages: dict[str, _StageRecord]
     planned: list[str] = []
+    unavailable: list[str] = []
 
     @model_validator(mode="after")
     def _check_stage_metadata(self) -> Self:

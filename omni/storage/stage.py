@@ -118,7 +118,7 @@ MATCHES = Stage("matches")
 # Optimization. `omni.pipeline.stages.fit_key` adds the windows.
 LONG_TRACKS = Stage(
     "long_tracks",
-    (EVIDENCE, CHAINED, DESCRIPTORS, CUTOUTS, MATCHES),
+    (EVIDENCE, CHAINED, DESCRIPTORS, OBJECTS, CUTOUTS, MATCHES),
     ("seed", "sampling.num_tracks", "sampling.segment", "sampling.tracker", "tracking.redetection"),
 )
 FIT = Stage("fit", (LONG_TRACKS,), ("model", "sampling", "loss", "optim", "flow.cycle_threshold"))

@@ -161,6 +161,8 @@ class Store:
         finished = {name: record["key"] for name, record in self.manifest["stages"].items()}
         matches = describe_file(RunPaths(self.run).matches)
         keys = {stage.name: finished.get(stage.name, "") for stage in PREPROCESSING}
+        if not self.tracks_objects:
+            keys["objects"] = ""
         return keys | {MATCHES.name: digest(matches) if matches else ""}
 
     def has(self, stage: str, key: str | None = None) -> bool:
@@ -285,9 +287,9 @@ class Store:
         self._write_manifest()
 
     def _invalidate_stage(self, name: str) -> None:
+        self._arrays.clear()
+        self._maps.clear()
         if self.manifest["stages"].pop(name, None) is not None:
-            self._arrays.clear()
-            self._maps.clear()
             self._write_manifest()
 
     def _record_stage(self, name: str, key: str, files: dict, meta: dict) -> None:
@@ -331,9 +333,14 @@ class Store:
         return self.masks if self.objects is None else self.objects
 
     @property
+    def tracks_objects(self) -> bool:
+        """Whether `objects` guide the tracking, rather than only serving the applications."""
+        return "objects" in self.manifest.get("planned", ["objects"])
+
+    @property
     def tracked_labels(self) -> np.ndarray | None:
-        """The `labels` that the long tracks respect, whose key has no objects without cutouts."""
-        return self.labels if "cutouts" in self.manifest["stages"] else self.masks
+        """The `labels` that guide the tracking."""
+        return self.labels if self.tracks_objects else self.masks
 
     @property
     def described_frames(self) -> np.ndarray:

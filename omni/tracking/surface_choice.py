@@ -90,7 +90,8 @@ class SurfaceCosts:
         self._video = torch.from_numpy(np.stack([read_colors(t) for t in self.frames])).to(device)
         brightness = store.frames[self.frames].mean((1, 2, 3)) + 1
         self._gains, self._size = (brightness[0] / brightness).tolist(), store.size
-        labels = np.zeros(store.size, np.uint8) if store.labels is None else store.labels[frame]
+        tracked = store.tracked_labels
+        labels = np.zeros(store.size, np.uint8) if tracked is None else tracked[frame]
         self.labels, self._scale = torch.tensor(labels).to(device), tolerance_scale(store.size)
 
     def rate(self, nodes: TrackEstimate, offsets: Tensor) -> Tensor:

@@ -222,7 +222,7 @@ def test_masks_are_stored_and_invalidate_flow_between_objects(clip, finished, tm
     assert not unpack_consistency(store.consistency[pairs.index([0, 1])]).valid[:, 5:20].any()
     assert unpack_consistency(store.consistency[pairs.index([0, 2])]).valid[:, 5:20].all()
     again = prepare(clip, run, make_config(), progress=False)
-    assert (again.masks == store.masks).all(), "stored masks should be kept"
+    assert again.masks is None
 
 
 @pytest.mark.parametrize(("pairs", "count"), [("log", 10), ("exhaustive", 12)])
@@ -341,7 +341,8 @@ def test_descriptors_are_stored_when_weights_are_available(clip, dinov2, tmp_pat
     similarity = (decode_descriptors(store.descriptors[9]) * last).sum(0)
     np.testing.assert_allclose(similarity, 1, atol=2e-3)
     before = read_files(run)
-    prepare(clip, run, make_config(), progress=False)
+    moved = DescriptorConfig(weights=str(tmp_path / "gone.safetensors"))
+    prepare(clip, run, replace(make_config(), descriptors=moved), progress=False)
     assert read_files(run) == before
     disabled = replace(make_config(), descriptors=DescriptorConfig("none"))
     assert prepare(clip, run, disabled, progress=False).descriptors is None

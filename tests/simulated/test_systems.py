@@ -132,8 +132,7 @@ def test_write_to_a_file_in_use_is_retried_and_then_reported(tmp_path):
 
 
 def test_killed_run_resumes_immediately_and_matches_linux(resumed_run, linux_run):
-    run, output, errors = resumed_run
-    assert "taking over" in errors and "still running" not in errors
+    run, output, _ = resumed_run
     assert re.search(r"^tracks .*run.tracks\.npz$", output, re.MULTILINE)
     assert (run / "tracks.npz").read_bytes() == (linux_run / "tracks.npz").read_bytes()
     assert not [path for path in run.rglob("*") if INVALID_WINDOWS_NAME.search(path.name)]

@@ -88,10 +88,8 @@ def stabilize_preview(
 
     Borders stay black, and positions outside the source frame become NaN.
     """
-    size, transforms = (
-        run.store.video_size,
-        estimate_transforms(run, frame=run.store.num_frames // 2),
-    )
+    size = run.store.video_size
+    transforms = estimate_transforms(run, frame=run.store.num_frames // 2)
     warped = (transforms.warp_frame(t, frame)[0] for t, frame in enumerate(frames))
     stabilized_xy = transforms.apply(tracks.tracks.astype(np.float64)).astype(np.float32)
     in_frame = inside(tracks.tracks, size)[..., None]

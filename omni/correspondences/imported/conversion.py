@@ -72,11 +72,6 @@ class Layout:
     order: MatchesOrder | None = None
     frames: str = ""
 
-    def __str__(self) -> str:
-        """Format the command-line options."""
-        values = {**vars(self), "size": " ".join(map(str, self.size or ()))}
-        return " ".join(f"--matches-{name} {value}" for name, value in values.items() if value)
-
 
 def _describe(matches: Matches) -> str:
     return "matches" if isinstance(matches, Tracks) else str(matches)

@@ -43,7 +43,6 @@ def write_tracks(run: Run, points: np.ndarray | None) -> Path:
         lost = [] if points is None else warn_about_lost_tracks(tracks, run.predictor.rules)
         record["lost_tracks"] = lost
     record_tracks(run, path, stage, key)
-    log.info("the tracks are ready: %s", path)
     return path
 
 

@@ -11,6 +11,7 @@ from omni.preprocess.pipeline import compute_flow, find_objects
 from omni.runtime.files import remove
 from omni.storage.layout import RunPaths
 from omni.storage.report import record_stage
+from omni.storage.stage import CUTOUTS, OBJECTS, Stage
 from omni.storage.store import Store
 
 __all__ = ["Preprocessing"]
@@ -23,14 +24,14 @@ class Preprocessing:
 
     Args:
         inputs: Video, masks and settings.
-        cutouts: Whether to compute the flow of the individual objects.
+        needs: How far to go; see `is_preprocessed`.
 
     Raises:
         OmniError: Weights or disk space are unavailable.
     """
 
-    def __init__(self, inputs: Inputs, cutouts: bool = True):
-        self._inputs, self._cutouts = inputs, cutouts
+    def __init__(self, inputs: Inputs, needs: Stage = CUTOUTS):
+        self._inputs, self._cutouts = inputs, needs == CUTOUTS
         self._job: Job | None = None
         if inputs.video is not None:
             self._job = Job(
@@ -41,6 +42,7 @@ class Preprocessing:
                 progress=True,
                 cluster=inputs.cluster,
                 flow_provider=inputs.saved.flow_provider,
+                needs_objects=needs == OBJECTS,
             )
             self._job.check_resources()
 

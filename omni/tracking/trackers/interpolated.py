@@ -236,7 +236,7 @@ class InterpolatingTracker:
 def _load_interpolator(
     chain: WindowChain, read: Callable[[range], LongTracks], store: Store, window: int
 ) -> TrackInterpolator:
-    span, labels = chain.windows.spans[window], store.labels
+    span, labels = chain.windows.spans[window], store.tracked_labels
     labels = None if labels is None else labels[span.start : span.stop]
     return TrackInterpolator(read(span), span, chain.get_reader(window), labels)
 

@@ -267,7 +267,7 @@ def test_an_interruption_does_not_use_up_a_try(videos, tmp_path, monkeypatch):
         raise KeyboardInterrupt
 
     batch = plan_batch(videos[:1], tmp_path / "runs", command="track", retries=0)
-    monkeypatch.setattr("omni.batch.jobs.track", interrupt)
+    monkeypatch.setattr("omni.batch.jobs.execute", interrupt)
     for _ in range(2):
         with pytest.raises(KeyboardInterrupt):
             run_worker(tmp_path / "runs", 1)

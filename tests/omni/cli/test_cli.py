@@ -53,7 +53,7 @@ def test_help_shows_no_python_literals(help_texts):
 def test_help_shows_groups_of_options_apart(help_texts):
     for name in ("optimize", "fit", "batch", "benchmark"):
         assert "--partition NAME" in help_texts[name].partition("cluster options")[2]
-    parts = ["--tracker", "matches options", "--matches-size", "dense options", "--all-arrays"]
+    parts = ["--points", "matches options", "--matches-size", "dense options", "--all-arrays"]
     assert sorted(parts, key=help_texts["optimize"].index) == parts
 
 
@@ -127,7 +127,7 @@ def test_repeated_list_options_accumulate(record_calls, line, expected):
         ("config --config cpu --config draft", "--config cannot be repeated"),
         ("export run -o a.csv --points", "--points has no value"),
         ("export run -o a.#.exr --map stmap --no-edits", "leave out --no-edits"),
-        ("export run -o a.#.exr --map stmap --times 0 --stabilize", "--stabilize, --times"),
+        ("export run -o a.#.exr --map stmap --times 0 --stabilize", "--times, --stabilize"),
         ("export run -o a.####.exr --map stmap --v-down", "leave out --v-down"),
         ("export run -o a.####.exr --map stmap --grid 0", "stride is 0"),
         ("export run -o a.####.exr --map motion --reference 0", "leave out --reference"),

@@ -25,7 +25,9 @@ def runs(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(supervisor, "_PROGRESS_INTERVAL_SECONDS", 0.05)
     plan_batch(
-        [Path("a.mp4"), Path("b.mp4")], Path("runs"), overrides=["descriptors.provider=none"]
+        [Path("a.mp4"), Path("b.mp4")],
+        Path("runs"),
+        options={"overrides": ["descriptors.provider=none"]},
     )
     return Path("runs")
 

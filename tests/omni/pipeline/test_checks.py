@@ -1,14 +1,13 @@
 """The Python API accepts equivalent types and raises OmniError for invalid arguments."""
 
 import shutil
-from dataclasses import replace
 
 import numpy as np
 import pytest
 import torch
 
 import omni
-from omni.config import DescriptorConfig, FlowConfig, to_yaml
+from omni.config import DescriptorConfig, FlowConfig
 from omni.preprocess.descriptors import descriptor_weights
 
 QUERY = [[0, 30.5, 12.5]]
@@ -45,7 +44,7 @@ def test_config_file_may_be_a_path(tmp_path):
         (lambda run: run.dense(stride=0), "stride is 0"),
         (lambda run: run.dense(stride=1.5), "stride must be an integer"),
         (lambda run: run.dense(frame=6), "no frame 6"),
-        (lambda run: omni.fit(run, config="cpu"), "keeps its settings"),
+        (lambda run: omni.fit(run, config="cpu"), "request.json is missing"),
         (lambda run: omni.export(run, "a.csv", queries=QUERY, names="a"), "names must be a list"),
         (lambda _: omni.track("a.mp4", overrides="seed=1"), "overrides must be a list"),
         (lambda _: omni.load(None), "run must be .*a path"),
@@ -57,14 +56,3 @@ def test_config_file_may_be_a_path(tmp_path):
 def test_invalid_arguments_raise_omni_error(run, call, message):
     with pytest.raises(omni.OmniError, match=message):
         call(run)
-
-
-def test_fit_keeps_preprocessing_settings_and_applies_the_others(run, small_config):
-    stored = omni.load_config(small_config, ["data.frames=0-5", "optim.steps=1"])
-    run.paths.config.write_text(to_yaml(stored))
-    for config, overrides in (None, ["data.frames="]), (None, ["flow.max_gap=2"]), ("draft", []):
-        with pytest.raises(omni.OmniError, match="a fit cannot apply"):
-            omni.fit("run", config=config, overrides=overrides)
-    omni.fit("run", config=small_config, overrides=["optim.steps=1"])
-    omni.fit("run", overrides=["output.grid=5"])
-    assert omni.load("run").config == replace(stored, output=replace(stored.output, grid=5))

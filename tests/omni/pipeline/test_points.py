@@ -28,7 +28,9 @@ def test_cotracker_tensors_give_cotracker_results_and_leave_no_files(
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     video = 0.9 * torch.tensor(VIDEO).permute(0, 3, 1, 2)[None].float()  # not 8-bit levels
     queries = QUERIES.bfloat16()
-    tracks = omni.track_points(video, queries, "txy", fit, config="draft", overrides=SETTINGS)
+    tracks = omni.track_points(
+        video, queries, order="txy", fit=fit, config="draft", overrides=SETTINGS
+    )
     assert str(tmp_path) not in caplog.text
     assert not list(tmp_path.glob("omni-*")) and not (tmp_path / "runs").exists()
     positions, visible = tracks.to_torch()
@@ -75,18 +77,21 @@ def test_stages_accept_and_return_runs(tmp_path):
         VIDEO, tmp_path / "run", config="draft", overrides=SETTINGS, masks=mask, previews=False
     )
     assert run.fitted is None and run.store.labels.max() == 1
-    assert omni.fit(run) is run and run.fitted and omni.fit(run.folder).fitted
+    assert omni.fit(run).fitted and run.fitted and omni.fit(run.folder).fitted
     assert omni.optimize(run, previews=False).folder == omni.load(run).folder == run.folder
-    assert omni.visualize(run) is run and run.paths.overlay.is_file()
+    omni.visualize(run)
+    assert run.paths.overlay.is_file()
 
 
 def test_track_points_refuses_options_that_it_cannot_honor():
-    with pytest.raises(omni.OmniError, match="matches"):
-        omni.track_points(VIDEO, fit=False, matches="other.npz")
+    with pytest.raises(omni.OmniError, match="dense"):
+        omni.track_points(VIDEO, fit=False, dense=True)
 
 
 def track_quickly(video, queries):
-    return omni.track_points(video, queries, "txy", False, config="draft", overrides=SETTINGS)
+    return omni.track_points(
+        video, queries, order="txy", fit=False, config="draft", overrides=SETTINGS
+    )
 
 
 def test_a_batch_gives_the_tracks_of_each_video():

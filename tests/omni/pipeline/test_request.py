@@ -17,6 +17,7 @@ import omni
 from omni.batch.jobs import plan_batch, run_worker
 from omni.cli.main import main
 from omni.config.merging import flatten_settings
+from omni.pipeline.optimize import preprocess_video
 from omni.pipeline.outputs.logs import update_logs
 from omni.pipeline.request import OPTIONS, format_option
 from omni.storage.stage import FIT, FLOW, PREVIEWS
@@ -198,6 +199,20 @@ def test_a_value_in_a_settings_file_counts_even_if_it_is_the_default():
         assert omni.load("new").store.num_frames == num_frames
 
 
+def test_dissolves_follow_the_descriptors_that_find_them(weights_of_the_user, monkeypatch):
+    if not (weights := weights_of_the_user["dinov2"]):
+        pytest.skip("needs the published weights: omni weights get dinov2")
+    monkeypatch.setattr("omni.preprocess.stages.find_dissolves", lambda *_: [2])
+    for setting, has_cut in (
+        ("provider=none", False),
+        (f"weights={weights.path}", True),
+        ("provider=none", False),
+    ):
+        overrides = [f"descriptors.{setting}"]
+        store = preprocess_video("clip.npy", "new", overrides=overrides, overwrite=True).store
+        assert store.shots.any() == ([1, 2] not in store.pairs.tolist()) == has_cut
+
+
 def test_a_new_row_of_queries_does_not_move_the_others(caplog):
     sh("track run --queries points.csv --no-previews")
     sh("track run --frames all")
@@ -253,6 +268,7 @@ def test_a_batch_follows_its_list(refused):
     Path("list.csv").write_text("video,masks\nclip.npy,mask.png\n")
     assert run_batch("list.csv", options={"config": "draft", "previews": False})
     assert run_batch("runs/clip", options={"overrides": ["output.grid=8"]})
+    assert "workers" not in Path("runs/clip/request.json").read_text()
     assert len(np.load("runs/clip/chains.npz")["tracks"]) == 24
     Path("list.csv").write_text("video\nclip.npy\n")
     assert "--masks" in refused("batch list.csv --command track --config draft")
@@ -346,6 +362,18 @@ def test_outdated_outputs_are_named(command, outdated, caplog):
     sh(command)
     named = [Path(line.split()[0]).stem for line in caplog.messages if "out of date:" in line]
     assert named == outdated.split()
+
+
+def test_labels_for_an_application_change_neither_the_request_nor_the_tracks(sam2, caplog):
+    before, arrays = list_versions(), read_arrays("run")
+    sh("segment run -o labels")
+    sh(f"optimize clip.npy -o run {FIRST}")
+    assert list_versions() == before and "out of date" not in caplog.text
+    shutil.rmtree("run/long_tracks")
+    for name in ("checkpoint.safetensors", *arrays):
+        os.remove(f"run/{name}")
+    assert omni.optimize("run").store.objects is not None
+    np.testing.assert_equal(read_arrays("run"), arrays)
 
 
 def test_visualize_invents_no_tracks():

@@ -23,13 +23,14 @@ from omni.field.progress import read_fit_progress
 from omni.io.video.arrays import convert_frames
 from omni.io.video.source import open_video
 from omni.io.video.writing import write_video
-from omni.pipeline.inputs import open_inputs
 from omni.pipeline.opening import locate_run, open_run
 from omni.pipeline.optimize import execute, preprocess_video
 from omni.pipeline.stages.fit_key import hash_fit
+from omni.pipeline.validation import open_inputs
 from omni.pipeline.videos import is_preprocessed
 from omni.storage.layout import RunPaths
 from omni.storage.settings import resolve_settings
+from omni.storage.stage import FLOW
 from omni.storage.store import Store
 
 SETTINGS = (
@@ -203,7 +204,7 @@ def test_a_fit_first_computes_the_pending_cutouts():
     for t in range(3):
         shutil.copy("mask.png", f"masks/{t:04d}.png")
     inputs = open_inputs("preprocess", None, RUN, {"masks": "masks"}, continues=True)
-    assert execute(inputs, cutouts=False).store.pending == {"cutouts"}
+    assert execute(inputs, needs=FLOW).store.pending == {"cutouts"}
     omni.fit(RUN)
     assert not omni.load(RUN).store.pending
     open_run(*locate_run(RUN, None))

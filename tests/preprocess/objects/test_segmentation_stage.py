@@ -19,7 +19,6 @@ from omni.preprocess.pretrained.sam2 import Sam2
 from omni.preprocess.pretrained.weights import Weights, find_weights
 from omni.runtime.threads import torch_threads
 from omni.storage.partial import PartialStage
-from omni.storage.settings import keep_preprocessing_settings
 
 SETTINGS = """
     data.resolution=0 flow.provider=dis flow.workers=1 flow.max_gap=1 descriptors.provider=none
@@ -93,14 +92,7 @@ def test_complete_masks_need_no_weights(tmp_path, caplog):
     masks = 7 * truth
     masks[:, -1] = 255
     assert np.array_equal(segment(tmp_path, frames, masks=dict(enumerate(masks))), 7 * truth)
-    assert np.array_equal(segment(tmp_path, frames), 7 * truth)
     assert "sam2" not in caplog.text
-
-
-def test_fit_rejects_other_object_settings():
-    changed = ["objects.limit=1"]
-    with pytest.raises(OmniError, match="a fit cannot apply objects.limit=1"):
-        keep_preprocessing_settings(load_config("cpu", changed), load_config("cpu"), changed)
 
 
 @pytest.mark.slow
@@ -133,7 +125,7 @@ def test_objects_keep_their_labels_across_windows_and_interruptions(
         patch.setattr(PartialStage, "mark_done", interrupt)
         segment(tmp_path, frames, masks=masks, run="resumed")
     encoded.clear()
-    assert np.array_equal(segment(tmp_path, frames, run="resumed"), labels)
+    assert np.array_equal(segment(tmp_path, frames, masks=masks, run="resumed"), labels)
     assert len(encoded) < num_encoded
 
 

@@ -280,7 +280,7 @@ def test_hdr_reference_white_is_one_in_exr(transfer, white):
 def test_invalid_options_are_rejected_before_reading_the_source(command):
     for out, options, message in [
         ("x.mp4", {"codec": "prores"}, "cannot hold prores"),
-        ("x.mp4", {"codec": "divx"}, "unknown codec"),
+        ("x.mp4", {"codec": "divx"}, "codec must be"),
         ("x.mkv", {"codec": "ffv1", "crf": 3}, "does not apply"),
         ("x.mp4", {"crf": 52}, "0 to 51"),
         ("##.png", {"crf": 0}, "only to video"),

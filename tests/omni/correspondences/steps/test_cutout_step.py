@@ -5,7 +5,7 @@ import shutil
 import cv2
 import numpy as np
 import pytest
-from fits import make_predictor
+from fits import fit_store, make_predictor
 from footage import pan
 
 import omni
@@ -144,9 +144,8 @@ def test_combination(whole_confidence, cutout, on_mask, at_border, expected_x):
 def test_a_fit_in_windows_keeps_the_object_in_its_own_band(run, tmp_path):
     folder = shutil.copytree(run.folder, tmp_path / "run")
     settings = ["model.window=11", "sampling.num_tracks=300"]  # handed over at the edge of the wall
-    omni.fit(
-        folder, config=CONFIG, overrides=[*settings, "optim.warm_start_steps=20", "optim.steps=4"]
-    )
+    settings += ["optim.warm_start_steps=20", "optim.steps=4"]
+    fit_store(folder, omni.load_config(CONFIG, settings))
     fitted = omni.load(folder)
     field = fitted.field
     labels = [[band.label for band in field.list_bands(time)] for time in field.list_volumes()]

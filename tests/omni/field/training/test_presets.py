@@ -258,7 +258,7 @@ def test_an_omnimotion_preset_runs_end_to_end_with_random_weights(
     run = omni.optimize(
         tmp_path / "clip", tmp_path / "run", config="omnimotion", overrides=settings
     )
-    assert "estimate for 5 frames" in caplog.text and "on disk" in caplog.text
+    assert "4/6 fit" in caplog.messages
     assert len(np.unique(run.store.pairs, axis=0)) == len(run.store.chained) == 5 * 4
     assert {"overlay", "color", "depth"} <= {path.stem for path in run.folder.glob("*.mp4")}
     tags = EventAccumulator(str(run.folder / "tensorboard")).Reload().Tags()

@@ -80,7 +80,7 @@ def test_sigma_and_visibility_maps_have_one_channel(plate_run, tmp_path):
         written = export_maps(plate_run, tmp_path / f"{kind}.#.exr", kind, grid=8)
         (values,) = read_exr(written[4]).values()
         assert values.shape == SIZE and values.min() >= 0
-    with pytest.raises(OmniError, match="1003.* 0 to 7"):
+    with pytest.raises(OmniError, match="1001 to 1008"):
         export_maps(plate_run.folder, tmp_path / "s.#.exr", "sigma", reference=3)
     with pytest.raises(OmniError, match="not an EXR sequence pattern"):
         export_maps(plate_run.folder, tmp_path / "one.exr", "sigma")

@@ -38,6 +38,7 @@ def assess(write_store, tmp_path, monkeypatch):
         monkeypatch.setattr(type(store), "labels", labels)
         monkeypatch.setattr(type(store), "damaged_frames", np.isin(range(12), damaged))
         monkeypatch.setattr(Run, "store", store)
+        (tmp_path / "report.json").unlink(missing_ok=True)  # these stores share their keys
         return update_quality(Run(tmp_path, Config(device="cpu")).unrefined())
 
     return assess
@@ -118,6 +119,7 @@ def test_fitted_run_reports_its_quality_and_convergence(plate_run, tmp_path):
     run = omni.load(shutil.copytree(plate_run.folder, tmp_path / "run"))
     report = run.report
     report["stages"]["fit"]["held_out"][0]["within_3px"] = 0.4
+    del report["stages"]["quality"]
     run.paths.report.write_text(json.dumps(report))
     record = update_quality(run)
     assert record["converged"] is False and "optim.steps" in record["suggestion"]

@@ -4,6 +4,7 @@ import shutil
 
 import numpy as np
 import pytest
+from fits import fit_store
 from sliding_square import make_video
 
 import omni
@@ -136,14 +137,14 @@ def test_other_stages_only_read_the_tracks_and_a_fit_computes_missing_ones(run):
     shutil.rmtree(run.paths.long_tracks)
     with pytest.raises(DamagedError, match="0000.npz"):
         fit_field(run.store, run.config, run.long_tracks)
-    omni.fit(run)
+    fit_store(run.folder, run.config)
     np.testing.assert_equal(read_files(run), expected)
     assert update_quality(run)["reliable"] > 0.5
     shutil.rmtree(run.paths.long_tracks)
     run.reload()
-    omni.visualize(run)
+    omni.visualize(run.folder)
     assert not list(run.paths.long_tracks.glob("*.npz"))
     checkpoint = run.paths.checkpoint.read_bytes()
-    omni.fit(run)
+    fit_store(run.folder, run.config)
     np.testing.assert_equal(read_files(run), expected)
     assert run.paths.checkpoint.read_bytes() == checkpoint

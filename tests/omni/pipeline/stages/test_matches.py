@@ -85,10 +85,10 @@ def read_files(run):
     return {path: path.read_bytes() for path in run.folder.iterdir() if path.is_file()}
 
 
-def test_one_track_corrects_its_query_until_it_is_dropped(run, save):
+def test_one_track_corrects_its_query_until_it_is_dropped(video, run, save):
     import_into(run, save(TRACKS[:1], VISIBLE[:1]))
     assert ball_error(run).max() < 2 and run.tracks(ON_BALL).visible.all()
-    omni.track(run.video.path, run, config="draft", overrides=SETTINGS, overwrite=True)
+    omni.track(video, run, config="draft", overrides=SETTINGS, overwrite=True)
     assert not run.paths.matches.exists() and "matches" not in run.report["stages"]
     assert ball_error(run).max() > 20
 
@@ -113,7 +113,8 @@ def test_one_track_survives_the_fit(run, save, tracker):
     assert ball_error(fitted).max() < 2
 
 
-def test_tracks_keep_their_source_frames(run, save, caplog):
+def test_tracks_keep_their_source_frames(video, run, save, caplog):
+    run = omni.load(run, video=video)
     omni.track(
         run, matches=save(TRACKS[:, :7], VISIBLE[:, :7]), matches_frames="0-6", previews=False
     )

@@ -12,7 +12,6 @@ from omni.apps.stabilize.estimation import estimate_transforms
 from omni.evaluation.lucas_kanade import track_lucas_kanade
 from omni.geometry.coords import length, pixel_centers
 from omni.io.video.source import VideoSource
-from omni.pipeline.optimize import preprocess_video
 from omni.viewer.api import RunApi
 
 SIZE, TIMES, RNG = (208, 280), np.arange(5), np.random.default_rng(0)
@@ -111,9 +110,9 @@ def test_without_its_video_a_run_warns_once_and_its_advice_works(run, tmp_path, 
     for tracks in (moved.without_fit().tracks(queries), moved.tracks(queries)):
         assert not tracks.refined
     np.testing.assert_array_equal(tracks.tracks, run.unrefined().tracks(queries).tracks)
-    assert caplog.text.count("not refined") == 1 and "`omni preprocess VIDEO" in caplog.text
+    assert caplog.text.count("not refined") == 1 and f"-o {folder}" in caplog.text
     assert omni.load(folder, video=run.video.path).tracks(queries).refined
-    preprocess_video(run.video.path, folder)
+    omni.optimize(run.video.path, folder, config="cpu", overrides=SETTINGS, previews=False)
     np.testing.assert_array_equal(
         omni.load(folder).tracks(queries).tracks, run.tracks(queries).tracks
     )
