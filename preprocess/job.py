@@ -237,7 +237,8 @@ class Job:
         stage = GIVEN_OBJECTS if keys["masks"] else OBJECTS
         key = stage.key(keys, self.config, published_name("sam2"))
         if config.provider == "none":  # keep the labels that an application has asked for
-            return key if self.store.has("objects", key) else "", None
+            is_kept = self.store.has("objects", key) and not self.store.tracks_objects
+            return key if is_kept else "", None
         if self.store.has("objects", key) or (keys["masks"] and self._has_complete_masks()):
             return key, None
         weights = segmentation_weights(config, download=not self._finished_offline("objects"))

@@ -189,7 +189,7 @@ def test_export_that_does_not_fit_on_the_disk_is_refused(
 def test_file_is_compact_unless_all_arrays_are_requested(run):
     command = "export", "run", "--grid", 8, "-o"
     assert run_cli(*command, "compact.npz", "--dense") == run_cli(*command, "sparse.npz") == 0
-    assert run_cli(*command, "all.npz", "--dense", "--all-arrays", "--overwrite") == 0
+    assert run_cli(*command, "all.npz", "--dense", "--all-arrays") == 0
     assert run_cli("convert", "compact.npz", "-o", "copy.npz") == 0
     for name, size in {"compact": 11, "copy": 11, "all": 29, "sparse": 29}.items():
         arrays = [a for a in np.load(f"{name}.npz").values() if a.shape[:2] == (48, 6)]
