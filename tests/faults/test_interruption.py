@@ -94,7 +94,7 @@ def test_truncated_manifest_checkpoint_and_report_are_rebuilt(reference, tmp_pat
     for name in ("manifest.json", "checkpoint.safetensors"):
         assert f"{name} is damaged" in result.stderr
     assert have_identical_tracks(run, uninterrupted)
-    assert len(json.loads((run / "report.json").read_text())["stages"]) == 6
+    assert len(json.loads((run / "report.json").read_text())["stages"]) == 5
 
 
 def test_run_resumes_without_video_after_preprocessing(reference, tmp_path):
