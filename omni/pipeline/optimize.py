@@ -145,6 +145,11 @@ def execute(inputs: Inputs, *, overwrite: bool = False, needs: Stage = CUTOUTS) 
         OmniError: The run is locked or not writable, a resource is unavailable, a stage fails, or
             the command needs `overwrite`.
     """
+    if inputs.config.device == "auto" and has_unusable_gpu():
+        log.warning(
+            "found an NVIDIA GPU, but torch %s cannot use it: get a CUDA build from pytorch.org",
+            torch.__version__,
+        )
     folder = inputs.folder
     make_folder(folder)
     with lock_run(folder):
@@ -182,11 +187,6 @@ def _run_command(
     if "queries" in options:
         options["queries"] = apply_order(options["queries"], order)
     inputs = _open_arguments(command, video, run, options, cluster)
-    if inputs.config.device == "auto" and has_unusable_gpu():
-        log.warning(
-            "found an NVIDIA GPU, but torch %s cannot use it: get a CUDA build from pytorch.org",
-            torch.__version__,
-        )
     open_runs = [value for value in (video, run) if isinstance(value, Run)]
     for opened in open_runs:
         opened.reload()  # its files are about to change

@@ -56,7 +56,7 @@ _EXCLUDED_OPTIONS = {
 
 @dataclass(frozen=True, kw_only=True)
 class Request:
-    """What to compute for a video. Each attribute is an option of `omni optimize`.
+    """The inputs, settings and outputs of a run. Each attribute is an option of `omni optimize`.
 
     They are also the keywords of `omni.optimize`, where some accept values in memory:
 

@@ -17,6 +17,8 @@ from typing import Any, TypeVar
 
 from tqdm import tqdm
 
+from omni.runtime.periodic import call_periodically
+
 __all__ = [
     "Progress",
     "StageProgress",
@@ -258,7 +260,10 @@ def _draw_stage(status: _StageStatus) -> Iterator[None]:
     # A fixed width keeps the bar still while the text changes. Widgets only accept a plain {bar}.
     layout = _STAGE_FORMAT if _in_notebook() else _STAGE_FORMAT.replace("{bar}", "{bar:10}")
     with _make_bar(desc=status.label, total=1, bar_format=layout, dynamic_ncols=True) as bar:
-        with _write_above_bars(), _repeat(lambda: status.draw(bar), REFRESH_INTERVAL_SECONDS):
+        with (
+            _write_above_bars(),
+            call_periodically(lambda: status.draw(bar), REFRESH_INTERVAL_SECONDS),
+        ):
             yield
         bar.n = 1
         bar.set_postfix_str("done")
@@ -267,26 +272,8 @@ def _draw_stage(status: _StageStatus) -> Iterator[None]:
 @contextmanager
 def _log_stage(status: _StageStatus) -> Iterator[None]:
     log.info("%s", status.label)
-    with _repeat(status.write_line, LOG_INTERVAL_SECONDS):
+    with call_periodically(status.write_line, LOG_INTERVAL_SECONDS):
         yield
-
-
-@contextmanager
-def _repeat(action: Callable[[], None], seconds: float) -> Iterator[None]:
-    """Call `action` periodically during the block, also while no step advances."""
-    finished = threading.Event()
-
-    def loop() -> None:
-        while not finished.wait(seconds):
-            action()
-
-    thread = threading.Thread(target=loop, daemon=True)
-    thread.start()
-    try:
-        yield
-    finally:
-        finished.set()
-        thread.join()
 
 
 @contextmanager

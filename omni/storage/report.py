@@ -2,7 +2,6 @@
 
 import json
 import logging
-import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -15,6 +14,7 @@ from pydantic import BaseModel, ConfigDict, Field, ValidationError
 import omni
 from omni.errors import OmniError
 from omni.runtime.files import describe_file, read_json, write_atomic
+from omni.runtime.periodic import call_periodically
 from omni.storage.layout import RunPaths
 
 __all__ = [
@@ -161,22 +161,17 @@ def _measure_cpu_seconds() -> float:
 @contextmanager
 def _record_peak_memory(record: dict[str, Any]) -> Iterator[None]:
     """Store the peak resident memory during the block in `record`."""
-    process, finished, peak = psutil.Process(), threading.Event(), 0
+    process = psutil.Process()
+    peak = process.memory_info().rss
 
-    def watch() -> None:
+    def sample() -> None:
         nonlocal peak
-        while True:
-            peak = max(peak, process.memory_info().rss)
-            if finished.wait(_MEMORY_POLL_SECONDS):
-                return
+        peak = max(peak, process.memory_info().rss)
 
-    watcher = threading.Thread(target=watch, daemon=True)
-    watcher.start()
     try:
-        yield
+        with call_periodically(sample, _MEMORY_POLL_SECONDS):
+            yield
     finally:
-        finished.set()
-        watcher.join()
         record["peak_memory_mb"] = round(peak / 2**20)
 
 

@@ -1,4 +1,4 @@
-"""What the accuracy check computes again after an edit, and what it keeps."""
+"""Test which stages the accuracy check repeats after an edit, and which it reuses."""
 
 from contextlib import suppress
 from dataclasses import replace

@@ -12,7 +12,7 @@ __all__ = ["KinematicsOptions", "StrainOptions"]
 
 @dataclass(frozen=True)
 class KinematicsOptions:
-    """What is measured on points, and in which coordinates.
+    """The quantities to measure on points, and their coordinate system.
 
     Attributes:
         names: Point names, one per point, for use in --distance, --angle and --frequency.
