@@ -39,10 +39,10 @@ from omni.field.motion import MotionField
 from omni.field.progress import load_windows
 from omni.field.training.initialization import initial_field
 from omni.field.training.initialization.pseudo_depth import PseudoDepth, estimate_pseudo_depth
-from omni.field.windows import plan_windows
 from omni.pipeline.stages.correspondences import compute_long_tracks, locate_long_tracks
 from omni.pipeline.stages.fit_key import hash_fit
 from omni.pipeline.stages.fitting import Fit
+from omni.preprocess.windows import plan_windows
 from omni.runtime.device import choose_device
 from omni.runtime.hashing import digest
 from omni.runtime.threads import torch_threads

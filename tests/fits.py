@@ -9,7 +9,6 @@ from omni.correspondences.imported.conversion import Layout
 from omni.correspondences.segments import plan_segments, track_segment
 from omni.correspondences.tracker import FlowTracker
 from omni.field.motion import MotionField
-from omni.field.windows import plan_windows
 from omni.pipeline.loading import open_preprocessed
 from omni.pipeline.request import Request
 from omni.pipeline.run import Run
@@ -18,6 +17,7 @@ from omni.pipeline.stages.correspondences import compute_long_tracks
 from omni.pipeline.stages.fit_key import hash_fit
 from omni.pipeline.stages.fitting import Fit, fit_field
 from omni.pipeline.stages.matches import import_matches
+from omni.preprocess.windows import plan_windows
 from omni.storage.settings import save_settings
 from omni.storage.store import Store
 from omni.tracking.predictor import TrackPredictor

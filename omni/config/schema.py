@@ -155,7 +155,8 @@ class ModelConfig:
 
     window: Annotated[Int, Field(ge=4, le=1000)] = 100
     """Largest number of frames that share one volume. Longer shots are split into overlapping
-    windows, and so are wide pans and scenes in which many surfaces appear or deform."""
+    windows, and so are wide pans and scenes in which many surfaces appear or deform. The long
+    tracks are chained window by window too, and continue through the whole shot."""
     bands: Annotated[Int, Field(ge=1, le=32)] = 12
     """Largest number of depth bands per window. Each holds an object or a group of surfaces that
     move together."""
@@ -197,14 +198,11 @@ class SamplingConfig:
     """
 
     num_tracks: Annotated[Int, Field(ge=1, le=1 << 20)] = 6000
-    """Largest number of long tracks that start in a segment. Queries are interpolated between
+    """Largest number of long tracks that start in a window. Queries are interpolated between
     them."""
-    segment: Annotated[Int, Field(ge=4, le=1000)] = 100
-    """Largest number of frames through which the long tracks are chained at once, which bounds the
-    memory. They continue from segment to segment through the whole shot."""
     tracker: Literal["full", "chains"] = "full"
-    """Source of the long tracks. full is the complete tracker, with its selection network, scene
-    reconstruction, re-detection and cutouts; chains only links flows, as OmniMotion does."""
+    """Source of the long tracks. full is the complete tracker, with scene reconstruction,
+    re-detection and cutouts; chains only links flows, as OmniMotion does."""
     held_out: Annotated[Float, Field(ge=0, le=0.9)] = 0.05
     """Fraction of the long tracks that are excluded from initialization and training, and on which
     the field is validated."""
@@ -264,18 +262,13 @@ class OptimConfig:
 
 @settings_section("tracking.")
 class TrackingConfig:
-    """Queries. After a fit, only `refinement` and `redetection` apply; the latter repeats it."""
+    """Long tracks and queries. Changing any setting but `refinement` repeats the fit."""
 
     refinement: StrictBool = True
     """Refine tracks to a fraction of a pixel in the original frames, which needs the video."""
-    confidence_threshold: Annotated[Float, Field(ge=0, le=1)] = 0.3
-    """Confidence above which a point is flagged visible."""
-    visibility_threshold: Annotated[Float, Field(ge=0, le=1)] = 0.8
-    """Visibility probability above which a point is flagged visible even at low confidence; 1
-    disables this rule."""
     smoothing: Annotated[Float, Field(ge=1e-3, le=1e3)] = 0.2
-    """Weight of the acceleration penalty on tracks. Larger values remove more jitter but round off
-    sharp turns."""
+    """Weight of the acceleration penalty on long tracks. Larger values remove more jitter but
+    round off sharp turns."""
     redetection: StrictBool = True
     """Re-detect points that have been lost for long, by their colors and their DINOv2 features."""
     reconstruction: StrictBool = True

@@ -202,9 +202,9 @@ def _track_windows(
     size = processing_size(store.region.extent, min(*store.region.extent, MAX_SHORT_SIDE_PX))
     region = store.region if video is None else replace(store.region, size=size)
     samples = [
-        sample_track_starts(select_window(store, window), config, True) for window in windows
+        sample_track_starts(select_window(store, window), config) for window in windows
     ]
-    block = max((len(frames) for frames, _ in samples), default=0)
+    block = max(map(len, samples), default=0)
     shape = block * min(len(windows), 2), store.num_frames
     tracks, queries = np.full((*shape, 2), np.nan, np.float32), np.zeros((shape[0], 3), np.float32)
     visibility, sigma = np.zeros(shape, np.float32), np.full(shape, np.inf, np.float32)
@@ -221,18 +221,18 @@ def _track_windows(
         bar.update(len(packed))
         return packed
 
-    with progress_bar("tracker", sum(len(xy) for _, xy in samples), unit="tracks") as bar:
-        for index, (window, (frames, xy)) in enumerate(zip(windows, samples, strict=True)):
+    with progress_bar("tracker", sum(map(len, samples)), unit="tracks") as bar:
+        for index, (window, starts) in enumerate(zip(windows, samples, strict=True)):
             read = cache(partial(_read_frames, store, video, window, region))
-            original = store.region.to_original(xy)
-            points = np.column_stack([frames, region.to_processing(original)[:, ::-1]])
+            original = store.region.to_original(starts.xy)
+            points = np.column_stack([starts.frames, region.to_processing(original)[:, ::-1]])
             packed = np.vstack(chunker.map(partial(track_batch, window, read, points), len(points)))
             rows = index % 2 * block + np.arange(len(points))
             cells = rows, slice(window.start, window.stop)
             located = np.where(packed[..., :2] < _NO_POSITION, packed[..., :2], np.nan)
             tracks[cells], visibility[cells] = region.to_original(located), packed[..., 2]
             sigma[cells] = np.nan
-            queries[rows] = np.column_stack([frames + window.start, original[:, ::-1]])
+            queries[rows] = np.column_stack([starts.frames + window.start, original[:, ::-1]])
     arrays = tracks, visibility > 0.5, visibility, visibility, sigma
     return Tracks(*arrays, queries, store.video_size, store.timeline)
 

@@ -8,10 +8,8 @@ from typing import Protocol, Self
 
 import numpy as np
 
-from omni.correspondences.flow.graph import FlowGraph
 from omni.geometry.coords import REFERENCE_SIDE_PX, Array
 from omni.geometry.records import ArrayRecord
-from omni.geometry.region import Region
 
 __all__ = [
     "AGREEMENT_RADIUS_PX",
@@ -23,36 +21,31 @@ __all__ = [
     "IMPORTED",
     "LONG_TRACKS",
     "MIN_SIGMA_PX",
-    "NODE",
     "OWN",
     "REDETECTED",
-    "SOURCES",
     "STATIC",
     "TRACK_SOURCES",
+    "UNKNOWN_SIGMA_PX",
     "FrameQueries",
     "Selection",
     "Step",
     "estimate_inlier_probability",
 ]
 
-SOURCES = ("flow chain", "camera motion", "static", "neighbor")
-"""Names of the candidate sources: the point's own chain; the reprojected static scene; a fixed
-image position, as for logos or lens dirt; a nearby node's chain."""
-
 TRACK_SOURCES = (
-    *SOURCES,
+    "flow chain",
+    "camera motion",
+    "static",
     "re-detected",
     "object cutout",
     "imported tracks",
     "long tracks",
     "field",
 )
-"""Names of the values of `Selection.source`: the candidate sources, the steps, and the two
-sources of a fitted run."""
+"""Names of the values of `Selection.source`: a point's own chain; the reprojected static scene; a
+fixed image position, as for logos or lens dirt; the steps; and the two sources of a query."""
 
-OWN, CAMERA, STATIC, NODE, REDETECTED, CUTOUT, IMPORTED, LONG_TRACKS, FIELD = range(
-    len(TRACK_SOURCES)
-)
+OWN, CAMERA, STATIC, REDETECTED, CUTOUT, IMPORTED, LONG_TRACKS, FIELD = range(len(TRACK_SOURCES))
 
 BRIDGING_SOURCES = CUTOUT, IMPORTED, REDETECTED
 """Sources that can cross the frames in which whole-frame flow fails."""
@@ -62,6 +55,9 @@ AGREEMENT_RADIUS_PX = 3.0
 
 CONFIDENCE_RADIUS_PX = 6.0
 """Error up to which a position counts as correct in `Tracks.confidence`, at a 256 px short side."""
+
+UNKNOWN_SIGMA_PX = 100.0
+"""Standard deviation of a position to which a point was not tracked."""
 
 MIN_SIGMA_PX = 0.002
 """Smallest standard deviation, reached at the query and for static points in noise-free video."""
@@ -79,19 +75,6 @@ class FrameQueries(ArrayRecord):
     frames: np.ndarray
     xy: np.ndarray
 
-    @classmethod
-    def from_points(cls, points: np.ndarray, region: Region, flow_graph: FlowGraph) -> Self:
-        """Move valid queries (N, 3), as (t, y, x) in original pixels, to their nearest frames."""
-        return cls.from_times(points[:, 0], region.query_positions(points), flow_graph)
-
-    @classmethod
-    def from_times(cls, times: np.ndarray, xy: np.ndarray, flow_graph: FlowGraph) -> Self:
-        """Move positions (N, 2) in processing pixels from times (N,) to the nearest frames."""
-        frames, xy = np.rint(times).astype(int), xy.copy()
-        between = np.flatnonzero(times != frames)
-        xy[between] = flow_graph.advect_to_nearest_frame(times[between], xy[between])
-        return cls(frames, xy)
-
 
 @dataclass
 class Selection(ArrayRecord):
@@ -102,7 +85,7 @@ class Selection(ArrayRecord):
         confidence: (N, T) probability that the point is visible and the position within 6 px.
         visibility: (N, T) probability that the point is visible.
         sigma: (N, T) standard deviation per axis before smoothing, processing pixels.
-        source: (N, T, 2) uint8 indices into `TRACK_SOURCES` of the position and its runner-up.
+        source: (N, T) uint8 indices into `TRACK_SOURCES`.
     """
 
     xy: np.ndarray
@@ -111,15 +94,11 @@ class Selection(ArrayRecord):
     sigma: np.ndarray
     source: np.ndarray
 
-    @property
-    def quality(self) -> np.ndarray:
-        """Confidence, visibility and sigma, stacked into a (3, N, T) array."""
-        return np.stack([self.confidence, self.visibility, self.sigma])
-
-    @property
-    def by_field(self) -> np.ndarray:
-        """(N, T) mask of the positions that come from the field."""
-        return self.source[..., 0] == FIELD
+    @classmethod
+    def lost(cls, xy: np.ndarray) -> Self:
+        """Create the tracks of points that are not seen, but expected at positions (N, T, 2)."""
+        zero, source = np.zeros(xy.shape[:2], np.float32), np.full(xy.shape[:2], CAMERA, np.uint8)
+        return cls(xy, zero, zero.copy(), zero + UNKNOWN_SIGMA_PX, source)
 
     def update(self, rows: np.ndarray, mask: np.ndarray, other: "Selection") -> None:
         """Overwrite the points `rows` (n,) with those of `other` where `mask` (n, T) is set."""

@@ -11,21 +11,18 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from omni.correspondences.interface import TRACK_SOURCES
+from omni.correspondences.interface import TRACK_SOURCES, UNKNOWN_SIGMA_PX
 from omni.geometry.coords import inside, tolerance_scale
 from omni.geometry.gaps import find_known_neighbors
 from omni.geometry.records import ArrayRecord
 
-__all__ = ["MAX_VALUE_PX", "UNKNOWN_SIGMA_PX", "LongTracks", "Supervision"]
+__all__ = ["MAX_VALUE_PX", "LongTracks", "Supervision"]
 
 MIN_CONFIDENCE = 0.02
 """Confidence below which a position does not supervise the field."""
 
 MAX_VALUE_PX = 1e6
 """Upper bound on the magnitude of a position or a standard deviation."""
-
-UNKNOWN_SIGMA_PX = 100.0
-"""Standard deviation of a position to which a point was not tracked."""
 
 
 @dataclass
@@ -34,9 +31,9 @@ class LongTracks(ArrayRecord):
 
     Attributes:
         xy: (M, T, 2) positions.
-        sigma: (M, T) standard deviations in pixels.
+        sigma: (M, T) standard deviations in pixels, which accumulate from the seed.
         confidence: (M, T) probability that the point is visible and its position is right. It is
-            1 only in a frame from which the point was tracked.
+            1 only in the frame of its seed.
         source: (M, T) uint8 origin of each position, as an index into `TRACK_SOURCES`.
         link_variance: (M, T) running total of the variances of a track's re-detections. Its
             difference between two frames is the variance that they add to the displacement.
@@ -92,6 +89,11 @@ class LongTracks(ArrayRecord):
         """(M, T) mask of the positions that are more likely right than not."""
         return self.confidence > 0.5
 
+    @property
+    def inherited_variance(self) -> Tensor:
+        """(M,) variance from other frames, which does not affect displacements within these."""
+        return (self.sigma.amin(1) * self.is_confident.any(1)).square()
+
     def is_plausible(self, num_frames: int) -> bool:
         """Return whether untrusted tracks have valid shapes and ranges."""
         shape = (*self.xy.shape[:1], num_frames)
@@ -113,7 +115,8 @@ class LongTracks(ArrayRecord):
         """
         usable = (self.confidence > MIN_CONFIDENCE) & inside(self.xy, size)
         linked = self.link_variance - self.link_variance.gather(1, self.starts[:, None])
-        deviation = (1 + (self.sigma.square() + linked.abs()) / tolerance_scale(size) ** 2).sqrt()
+        variance = self.sigma.square() - self.inherited_variance[:, None] + linked.abs()
+        deviation = (1 + variance / tolerance_scale(size) ** 2).sqrt()
         return (usable * self.confidence / deviation).sqrt()
 
     def hold_out(self, fraction: float, seed: int) -> "Supervision":

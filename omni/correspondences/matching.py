@@ -10,9 +10,13 @@ are in processing pixels. A rotation and scale is a complex factor. `_PX` consta
 
 import numpy as np
 from numpy.lib.stride_tricks import sliding_window_view
+from scipy.spatial import cKDTree
 
+from omni.correspondences.appearance import sample_query_patches
+from omni.correspondences.interface import FrameQueries
 from omni.geometry.bilinear import sample_colors
 from omni.geometry.coords import as_complex, length, pixel_centers, tolerance_scale
+from omni.runtime.kernels import kernel
 from omni.storage.codec import decode_descriptors
 
 __all__ = ["FeatureMatcher", "sample_templates", "search_templates"]
@@ -57,6 +61,8 @@ SHIFT_PENALTY = 0.05
 class FeatureMatcher:
     """Moves points between two frames by a robust fit to the matches of the patches around them.
 
+    Each pair of frames is matched once.
+
     Args:
         descriptors: (T, C, r, c) encoded DINOv2 features.
         labels: (T, h, w) object labels, or None.
@@ -69,6 +75,8 @@ class FeatureMatcher:
         centers, self._side = (pixel_centers(shape) * sides).reshape(-1, 2), float(sides.mean())
         self._pixels, self._grid = centers.astype(int).T[::-1], as_complex(centers / self._side)
         self._distances = np.abs(self._grid[:, None] - self._grid)
+        self._tree = cKDTree(centers)
+        self._matches: dict[tuple[int, int], tuple[np.ndarray, np.ndarray]] = {}
 
     def move(
         self, source: int, target: int, xy: np.ndarray, labels: np.ndarray
@@ -79,10 +87,11 @@ class FeatureMatcher:
             The positions (N, 2), the rotation and scale (N,), and the weighted fraction (N,) of the
             neighbors whose matches this similarity transform explains.
         """
-        matches, is_match = self._match_patches(source, target)
-        offset = self._grid - as_complex(xy / self._side)[:, None]
-        index = np.argsort(np.abs(offset))[:, :NUM_NEIGHBORS]
-        offset, goal = np.take_along_axis(offset, index, 1), matches[index]
+        if (source, target) not in self._matches:
+            self._matches[source, target] = self._match_patches(source, target)
+        matches, is_match = self._matches[source, target]
+        _, index = self._tree.query(xy, range(1, min(NUM_NEIGHBORS, len(matches)) + 1))
+        offset, goal = self._grid[index] - as_complex(xy / self._side)[:, None], matches[index]
         prior = np.exp(-(np.abs(offset) ** 2) / 2)
         if self._labels is not None:
             same = self._labels[source, *self._pixels][index] == labels[:, None]
@@ -112,13 +121,10 @@ class FeatureMatcher:
         return weight @ self._grid / weight.sum(1), is_match
 
 
-def sample_templates(video: np.ndarray, frames: np.ndarray, xy: np.ndarray) -> np.ndarray:
-    """Return the color patches (N, S, 3) around points (N, 2) in frames (N,) of a uint8 video."""
+def sample_templates(video: np.ndarray, points: FrameQueries) -> np.ndarray:
+    """Return the color patches (N, S, 3) around points of a uint8 video."""
     offsets = _make_offsets(video[0], TEMPLATE_RADIUS, np.ones(1))[0]
-    templates = np.empty((len(xy), len(offsets), 3), np.float32)
-    for t in np.unique(frames):
-        templates[frames == t] = sample_colors(video[t], xy[frames == t], offsets)
-    return templates
+    return sample_query_patches(video, points, offsets)
 
 
 def search_templates(
@@ -135,8 +141,8 @@ def search_templates(
     area = sample_colors(image, xy, _make_offsets(image, TEMPLATE_RADIUS + SEARCH_RADIUS, factor))
     area = area.reshape(len(xy), side + 2 * SEARCH_RADIUS, -1)
     windows = sliding_window_view(area, (side, 3 * side), (1, 2))[:, :, ::3]
-    error = np.abs(windows - templates.reshape(-1, 1, 1, side, 3 * side)).mean((3, 4))
-    error, shifts = error.reshape(len(xy), -1), _make_offsets(image, SEARCH_RADIUS, factor)
+    error = _compare_patches(windows.reshape(len(xy), -1, side * side, 3), templates)
+    shifts = _make_offsets(image, SEARCH_RADIUS, factor)
     best = np.arange(len(xy)), (error + penalty * length(shifts)).argmin(1)
     xy, lowest = xy + shifts[best], error[best]
     samples = length(shifts - shifts[best][:, None]) / length(shifts[:, 1:2] - shifts[:, :1])
@@ -145,10 +151,24 @@ def search_templates(
     offsets, ring = (_make_offsets(image, radius, factor[rows]) for radius in (TEMPLATE_RADIUS, 1))
     for step in (ring / 2, ring / 4, ring / 8):
         patches = sample_colors(image, xy[rows, None] + step, offsets)
-        error = np.abs(patches - templates[rows, None]).mean((2, 3))
+        error = _compare_patches(patches, templates[rows])
         best = np.arange(len(rows)), (error + penalty * length(step)).argmin(1)
         xy[rows], lowest[rows] = xy[rows] + step[best], error[best]
     return xy, 1 - lowest / tolerance, lowest + 1 < MAX_ERROR_RATIO * (rival + 1)
+
+
+@kernel
+def _compare_patches(patches: np.ndarray, templates: np.ndarray) -> np.ndarray:
+    """Return the mean absolute errors (N, K) of uint8 patches (N, K, S, 3) from templates."""
+    errors = np.empty(patches.shape[:2], np.float32)
+    for n in range(len(patches)):
+        template = templates[n].reshape(-1)
+        for k in range(patches.shape[1]):
+            patch, total = patches[n, k].reshape(-1), 0
+            for s in range(len(patch)):
+                total += abs(np.int32(patch[s]) - np.int32(template[s]))
+            errors[n, k] = total / len(patch)
+    return errors
 
 
 def _make_offsets(image: np.ndarray, radius: int, factor: np.ndarray) -> np.ndarray:

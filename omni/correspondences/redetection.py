@@ -7,7 +7,8 @@ see `matching`. Without features, the patch is sought near the expected position
 The point is tracked again from its best match. This tracklet is linked to the track if
 
 1. it meets most of the matches, of which there must be at least two,
-2. it was not seen elsewhere while the point was visible, which would make it another point, and
+2. it was not seen elsewhere while the point was visible, which would make it another point;
+   `Witnesses` tell this for other segments; and
 3. it does not appear on the other side of the frame, as the next part on a conveyor does.
 
 Source: Wojke et al., "Simple Online and Realtime Tracking with a Deep Association Metric", 2017.
@@ -22,9 +23,11 @@ from typing import Self
 
 import numpy as np
 from scipy.ndimage import minimum_filter1d
+from scipy.spatial import cKDTree
 
 from omni.correspondences.flow.graph import FlowGraph
 from omni.correspondences.interface import REDETECTED, FrameQueries, Selection
+from omni.correspondences.long_tracks import LongTracks
 from omni.correspondences.matching import FeatureMatcher, sample_templates, search_templates
 from omni.geometry.coords import inside, length, tolerance_scale
 from omni.geometry.gaps import count_frames_to_known
@@ -33,7 +36,7 @@ from omni.geometry.subsampling import evenly_spaced_indices
 from omni.runtime.threads import chunk_slices
 from omni.storage.store import UNKNOWN_LABEL, Store
 
-__all__ = ["LINK_SIGMA_PX", "Redetector", "find_last_sightings"]
+__all__ = ["LINK_SIGMA_PX", "Redetector", "Witnesses", "find_last_sightings"]
 
 LINK_SIGMA_PX = {"neighbors": 3.5, "patch": 2.0}
 """Standard deviation of a link, by what has placed it. `scripts/calibrate_links.py` fits both."""
@@ -45,8 +48,12 @@ precisely, and a point that has just turned away resembles its neighbors."""
 SIGHTING_FRAMES = 5
 """Length of a run of confident frames whose middle one is clear of any occluder."""
 
-PROBE_INTERVAL_FRAMES, MAX_PROBES = 4, 32
-"""Spacing of the probe frames, and their largest number."""
+PROBE_INTERVAL_FRAMES = 4
+"""Spacing of the probe frames."""
+
+AGING_FRAMES, MIN_PROBES = 48, 4
+"""Time since a sighting after which only every second probe is searched, then every third, and so
+on, and the number of a segment's probes that remain."""
 
 MIN_SUPPORT = 0.2
 """Support of the neighbors above which their position replaces the expected one."""
@@ -81,6 +88,49 @@ class _Matches(ArrayRecord):
             values[better] = getattr(other, name)[better]
 
 
+@dataclass(frozen=True)
+class Witnesses:
+    """The tracks of a segment, which tell where its surfaces were in other segments.
+
+    Attributes:
+        tracks: The tracks that have been followed without re-detection.
+        columns: Indices of their frames among those of the tracklets.
+        recall: Returns the tracks that are known in one frame of the video, if there are any.
+        size: Processing size (h, w).
+    """
+
+    tracks: LongTracks
+    columns: range
+    recall: Callable[[int], LongTracks | None]
+    size: tuple[int, int]
+
+    def find_look_alikes(
+        self, entry: FrameQueries, xy: np.ndarray, shown: np.ndarray
+    ) -> np.ndarray:
+        """Return a mask (N,) of the tracklets on surfaces that were elsewhere at their entry.
+
+        In each frame that shows (N, T) a tracklet (N, T, 2), the nearest confident track votes.
+        """
+        xy, shown = xy[:, self.columns], shown[:, self.columns]
+        ids, distance = np.full(shown.shape, -1), np.zeros(shown.shape)
+        seen, positions = self.tracks.is_confident.numpy(), self.tracks.xy.numpy()
+        for t in np.flatnonzero(shown.any(0) & seen.any(0)):
+            tree, rows = cKDTree(positions[seen[:, t], t]), shown[:, t]
+            distance[rows, t], nearest = tree.query(xy[rows, t])
+            ids[rows, t] = self.tracks.ids.numpy()[seen[:, t]][nearest]
+        # The offset from a witness on the same surface may have doubled or turned.
+        radius = SAME_POINT_PX * tolerance_scale(self.size) + 2 * distance
+        votes = np.zeros(len(xy))
+        for t in np.unique(entry.frames[shown.any(1)]).tolist():
+            if past := self.recall(t):
+                rows, past_ids = entry.frames == t, past.ids.numpy()
+                index = np.searchsorted(past_ids[:-1], ids[rows])
+                known = (past_ids[index] == ids[rows]) & past.is_confident.numpy()[index, 0]
+                far = length(past.xy.numpy()[index, 0] - entry.xy[rows, None]) > radius[rows]
+                votes[rows] = (known & far).sum(1)
+        return votes > shown.sum(1) / 2
+
+
 def find_last_sightings(confidence: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     """Return the last frame (N,) that shows each point well, given confidences (N, T), and if any.
 
@@ -96,26 +146,34 @@ def find_last_sightings(confidence: np.ndarray) -> tuple[np.ndarray, np.ndarray]
 
 
 class Redetector:
-    """Re-detects points in some frames of a video. Each track depends on its own point alone.
+    """Re-detects points in some frames of a video.
 
     Args:
         store: The whole preprocessed video.
         frames: (T,) ascending indices of the frames of the tracks.
+        searched: Indices into `frames` of those in which points are sought.
     """
 
-    def __init__(self, store: Store, frames: np.ndarray):
+    def __init__(self, store: Store, frames: np.ndarray, searched: range):
         self._store, self._frames, self._graph = store, frames, FlowGraph(store)
         self._described, self._scale = store.described_frames, tolerance_scale(store.size)
-        self._features, columns = None, np.flatnonzero(np.isin(frames, self._described))
-        if store.descriptors is not None and len(columns):
+        # A point that appears at their end needs a second probe.
+        start, stop = searched.start - PROBE_INTERVAL_FRAMES, searched.stop + PROBE_INTERVAL_FRAMES
+        searched = range(max(0, start), min(stop, len(frames)))
+        self._features, columns = None, np.array(searched)
+        described = np.isin(frames[columns], self._described)
+        if store.descriptors is not None and described.any():
             self._features = FeatureMatcher(store.descriptors, store.tracked_labels, store.size)
-        else:
-            columns = np.arange(len(frames))
-        count = min(-(-len(frames) // PROBE_INTERVAL_FRAMES) + 1, MAX_PROBES)
+            columns = columns[described]
+        count = -(-len(searched) // PROBE_INTERVAL_FRAMES) + 1
         self._probes = columns[evenly_spaced_indices(len(columns), count)]
 
     def link(
-        self, entry: FrameQueries, tracks: Selection, track: Callable[[FrameQueries], Selection]
+        self,
+        entry: FrameQueries,
+        tracks: Selection,
+        track: Callable[[FrameQueries], Selection],
+        witnesses: Witnesses | None = None,
     ) -> np.ndarray:
         """Re-detect lost tracks in place, at most once before and once after their entry.
 
@@ -123,16 +181,18 @@ class Redetector:
             entry: The points from which they were tracked, in any frames of the whole video.
             tracks: Their tracks in the T frames. Where they are lost, these are the expected paths.
             track: Tracks points of these frames, which it numbers from 0.
+            witnesses: Other tracks, for the points that entered from another segment.
 
         Returns:
             (N, T) variance that the links add to the positions; negative before the entry.
         """
         variance, elapsed = np.zeros_like(tracks.sigma), self._frames - entry.frames[:, None]
-        seen, shots = (tracks.confidence > 0.5) | (elapsed == 0), self._store.shots
-        lost = count_frames_to_known(seen) > MIN_OCCLUSION_FRAMES
-        lost &= shots[self._frames] == shots[entry.frames, None]
+        seen = (tracks.confidence > 0.5) | (elapsed == 0)
+        age = np.minimum(count_frames_to_known(seen), np.abs(elapsed))[:, self._probes]
+        stride = np.minimum(1 + age // AGING_FRAMES, max(1, len(self._probes) // MIN_PROBES))
+        due = (age > MIN_OCCLUSION_FRAMES) & (np.arange(len(self._probes)) % stride == 0)
         for step in (1, -1):
-            searched = (lost & (step * elapsed > 0))[:, self._probes]
+            searched = due & (step * elapsed[:, self._probes] > 0)
             if not len(rows := np.flatnonzero(searched.sum(1) > 1)):
                 continue
             first, old, searched = entry.subset(rows), tracks.subset(rows), searched[rows]
@@ -147,7 +207,10 @@ class Redetector:
             best = np.arange(len(rows)), (matches.score / matches.sigma).argmax(1)
             new = track(FrameQueries(start := self._probes[best[1]], matches.xy[best]))
             taken = self._judge(old, seen[rows], last.xy[found], new, start, matches, step)
-            new.source[..., 1], new.source[..., 0] = new.source[..., 0], REDETECTED
+            if witnesses is not None:
+                shown = taken & (new.confidence > 0.5)
+                taken[witnesses.find_look_alikes(entry.subset(rows), new.xy, shown)] = False
+            new.source[:] = REDETECTED
             tracks.update(rows, taken, new)
             onward = taken[:, ::step].cumsum(1)[:, ::step] > 0
             until_seen = (onward & seen[rows])[:, ::step].cumsum(1)[:, ::step] == 0
@@ -207,7 +270,7 @@ class Redetector:
                     fit = self._features.move(source, target, described.xy[rows], labels[rows])
                     cells = rows[good := fit[2] > MIN_SUPPORT], probe
                     xy[cells], factor[cells], score[cells] = (values[good] for values in fit)
-        templates = sample_templates(store.frames, points.frames, points.xy)
+        templates = sample_templates(store.frames, points)
         for probe, image in enumerate(store.frames[t] for t in targets):
             pending = np.flatnonzero(searched[:, probe] & inside(xy[:, probe], store.size))
             for rows in (pending[part] for part in chunk_slices(len(pending), BATCH_POINTS)):

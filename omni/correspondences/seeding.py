@@ -4,7 +4,7 @@ Shapes: N points. Positions are in processing pixels.
 """
 
 import math
-from collections.abc import Iterator
+from functools import partial
 
 import cv2
 import numpy as np
@@ -13,13 +13,14 @@ from scipy.spatial import cKDTree
 from omni.config import Config
 from omni.correspondences.flow.graph import FlowGraph
 from omni.correspondences.imported.verification import COLOR_NOISE, compare_patches, sample_patches
-from omni.correspondences.interface import FrameQueries
-from omni.correspondences.long_tracks import LongTracks
+from omni.correspondences.interface import FrameQueries, Selection
 from omni.correspondences.tracker import FlowTracker
 from omni.geometry.coords import length, pixel_centers, tolerance_scale, transform_points
+from omni.runtime.kernels import kernel
+from omni.runtime.progress import Progress, no_progress
 from omni.storage.store import Store
 
-__all__ = ["count_seeds", "sample_track_starts", "seed_tracks"]
+__all__ = ["count_seeds", "describe_motion", "find_uncovered", "sample_track_starts", "seed_tracks"]
 
 QUERY_INTERVAL_FRAMES = 3
 """Interval between the frames in which tracks start."""
@@ -42,12 +43,8 @@ FIRST_SET_FRACTION = 0.6
 NUM_GAP_ROUNDS = 2
 """Number of times that the gaps between the tracks are measured and filled."""
 
-REFILL_ROUNDS = (4, 8), (0, 8), (2, 4), (1, 2)
-"""Offset and step of the frames, among those in which tracks start, whose gaps each round fills if
-tracks are continued. The first rounds find most gaps, so these are not filled in every frame."""
-
-MIN_GAP = 2.0
-"""Gap that counts as missing coverage, relative to the mean spacing of a segment's tracks."""
+COVERAGE_NEIGHBOR = 5
+"""Number of new tracks that must be nearer to a seed than any continued one, for it to be kept."""
 
 CANDIDATES_PER_TRACK = 4
 """Number of sampled points among which one is chosen to fill a gap."""
@@ -63,119 +60,156 @@ MAX_PARALLAX_PX = 2.0
 
 
 def seed_tracks(
-    tracker: FlowTracker, config: Config, tracks: list[LongTracks], density: float
-) -> Iterator[FrameQueries]:
-    """Yield rounds of points to track, at most about `sampling.num_tracks` in all.
+    tracker: FlowTracker, frames: range, total: float, progress: Progress = no_progress
+) -> tuple[FrameQueries, Selection]:
+    """Choose seeds and track them, in several rounds.
 
     A query is only as accurate as the tracks around it, so later rounds fill the gaps of the
-    earlier ones. If tracks are continued from another segment, only missing coverage is filled.
+    earlier ones. Further tracks start on those that the tracker has imported.
 
     Args:
-        tracker: Tracker of a segment. Further tracks start on those that it has imported.
-        config: Settings of the run.
-        tracks: The continued tracks, if any. The caller appends those of each round.
-        density: Fraction of that number to use.
+        tracker: Tracker of a segment.
+        frames: Those of its frames in which tracks start.
+        total: Approximate limit on the number of tracks.
+        progress: Called with the number of newly tracked points.
     """
-    store, rng = tracker.store, np.random.default_rng([config.seed % 2**32, 1])
-    count = math.ceil(density * _count_gap_points(store.num_frames, store.size, config))
-    frames = np.arange(min(2, store.num_frames - 1), store.num_frames, QUERY_INTERVAL_FRAMES)
+    store, config, graph = tracker.store, tracker.config, tracker.scene.flow_graph
+    objects, rng = _get_objects(store, config), np.random.default_rng(config.seed % 2**32)
+    seeds, tracks = list[FrameQueries](), list[Selection]()
+
+    def add(points: FrameQueries) -> None:
+        seeds.append(points)
+        tracks.append(tracker.track(points))
+        progress(len(points))
+
+    random_frames, gap_frames = _list_frames(frames, 1), _list_frames(frames, 2)
+    count = _count_gap_points(frames, store.size, total)
     first = math.ceil(FIRST_SET_FRACTION * count)
-    if tracks:
-        count += first
-        rounds = [frames[start::step] for start, step in REFILL_ROUNDS]
-        # This is the spacing of the points of all frames, relative to that of the candidates.
-        spacing = math.sqrt(math.pi * CANDIDATES_PER_TRACK / SPACING_NEIGHBOR / len(frames))
-        min_gap = MIN_GAP * spacing
-    else:
-        rounds, min_gap = [frames[turn::NUM_GAP_ROUNDS] for turn in range(NUM_GAP_ROUNDS)], -1
-        yield FrameQueries(*sample_track_starts(store, config, count=first))
+    add(_join({t: _sample_points(graph, objects, t, first, rng) for t in random_frames}))
     if tracker.imported is not None:
-        limit = round(IMPORTED_FRACTION * first * len(frames))
-        points = FrameQueries(*tracker.imported.choose_points(limit, rng))
-        gaps = _measure_gaps(LongTracks.concatenate(tracks), points)
-        yield points.subset(gaps > tolerance_scale(store.size))
-    for part in filter(len, rounds):
-        known = LongTracks.concatenate(tracks)
-        xy = [_fill_gaps(store, config, known, t, count, min_gap, rng) for t in part]
-        yield FrameQueries(part.repeat([*map(len, xy)]), np.vstack(xy))
+        limit = round(IMPORTED_FRACTION * len(seeds[0]))
+        points = tracker.imported.choose_points(frames, limit, rng)
+        add(points.subset(_measure_gaps(tracks[0], points) > tolerance_scale(store.size)))
+    for turn in range(min(NUM_GAP_ROUNDS, len(gap_frames))):
+        known, part = Selection.concatenate(tracks), gap_frames[turn::NUM_GAP_ROUNDS]
+        add(_join({t: _fill_gaps(graph, objects, known, t, count, rng) for t in part}))
+    return FrameQueries.concatenate(seeds), Selection.concatenate(tracks)
 
 
-def sample_track_starts(
-    store: Store, config: Config, where_flow_fails: bool = False, count: int | None = None
-) -> tuple[np.ndarray, np.ndarray]:
-    """Sample points in every third frame, more of them on moving regions and objects.
+def count_seeds(frames: range, size: tuple[int, int], total: float) -> int:
+    """Return about how many points `seed_tracks` tracks in frames of `size` (h, w)."""
+    per_frame = (1 + FIRST_SET_FRACTION) * _count_gap_points(frames, size, total)
+    return math.ceil(per_frame * len(_list_frames(frames, 1)))
 
-    Args:
-        store: Preprocessed video, or a window of it.
-        config: Settings of the run.
-        where_flow_fails: Whether to also prefer pixels whose flow is inconsistent or changes their
-            color, which is where another tracker is needed.
-        count: Number of points per frame. By default, there are up to `sampling.num_tracks` in all.
 
-    Returns:
-        The (N,) frames and the (N, 2) positions in processing pixels.
+def find_uncovered(frames: np.ndarray, new: Selection, continued: Selection) -> np.ndarray:
+    """Return a mask (N,) of the new tracks whose seeds, in frames (N,), lie in gaps of the others."""
+    uncovered = np.ones(len(new), bool)
+    for t in np.unique(frames).tolist() if len(continued) else ():
+        seeds = describe_motion(new.xy[frames == t], t)
+        nearest, _ = _index_confident(new, t).query(seeds, 1 + COVERAGE_NEIGHBOR)
+        spacing = nearest.max(1, where=np.isfinite(nearest), initial=0)
+        uncovered[frames == t] = _index_confident(continued, t).query(seeds)[0] > spacing
+    return uncovered
+
+
+def describe_motion(xy: np.ndarray, t: int) -> np.ndarray:
+    """Return the position and weighted motion (N, 4) of tracks (N, T, 2) in a frame.
+
+    Tracks that are close in both lie on one surface.
     """
-    frames = range(1, store.num_frames, QUERY_INTERVAL_FRAMES)
-    default = _count_points(store.num_frames, store.size, config.sampling.num_tracks)
-    count = count or min(default, MAX_QUERIES_PER_FRAME)
-    rng = np.random.default_rng(config.seed % 2**32)
-    objects = store.objects if config.objects.cutouts and store.tracks_objects else None
-    graph, video = FlowGraph(store), store.frames if where_flow_fails else None
-    points = [_sample_points(graph, objects, t, count, rng, video) for t in frames]
-    return np.repeat(frames, count), np.vstack(points)
+    return np.hstack([xy[:, t], MOTION_WEIGHT * (xy[:, _get_adjacent(t)] - xy[:, t])])
 
 
-def count_seeds(num_frames: int, size: tuple[int, int], config: Config) -> float:
-    """Return about how many points `seed_tracks` yields at full density."""
-    per_frame = (1 + FIRST_SET_FRACTION) * _count_gap_points(num_frames, size, config)
-    return per_frame * len(range(1, num_frames, QUERY_INTERVAL_FRAMES))
+def sample_track_starts(store: Store, config: Config) -> FrameQueries:
+    """Sample up to `sampling.num_tracks` points for another tracker, in every third frame.
+
+    More of them lie on moving regions and objects, and where the flow is inconsistent or changes
+    the color of a pixel, which is where another tracker is needed.
+    """
+    frames, rng = range(store.num_frames), np.random.default_rng(config.seed % 2**32)
+    count = _count_points(frames, store.size, config.sampling.num_tracks, MAX_QUERIES_PER_FRAME)
+    sample = partial(_sample_points, FlowGraph(store), _get_objects(store, config))
+    return _join({t: sample(t, count, rng, store.frames) for t in _list_frames(frames, 1)})
 
 
-def _count_gap_points(num_frames: int, size: tuple[int, int], config: Config) -> int:
-    total = config.sampling.num_tracks / (1 + FIRST_SET_FRACTION)
-    return min(_count_points(num_frames, size, total), MAX_GAP_POINTS_PER_FRAME)
+def _list_frames(frames: range, offset: int) -> range:
+    return frames[min(offset, len(frames) - 1) :: QUERY_INTERVAL_FRAMES]
 
 
-def _count_points(num_frames: int, size: tuple[int, int], total: float) -> int:
+def _get_adjacent(t: int) -> int:
+    return t - 1 if t else 1
+
+
+def _get_objects(store: Store, config: Config) -> np.ndarray | None:
+    return store.objects if config.objects.cutouts and store.tracks_objects else None
+
+
+def _join(points: dict[int, np.ndarray]) -> FrameQueries:
+    """Concatenate positions (n, 2), which are given by frame."""
+    xy = list(points.values())
+    return FrameQueries(np.repeat(list(points), list(map(len, xy))), np.vstack(xy))
+
+
+def _count_gap_points(frames: range, size: tuple[int, int], total: float) -> int:
+    return _count_points(frames, size, total / (1 + FIRST_SET_FRACTION), MAX_GAP_POINTS_PER_FRAME)
+
+
+def _count_points(frames: range, size: tuple[int, int], total: float, limit: int) -> int:
     """Return how many points start in a frame, so that there are at most about `total`."""
-    count = math.ceil(total / len(range(1, num_frames, QUERY_INTERVAL_FRAMES)))
-    return min(count, -(-size[0] * size[1] // MIN_PIXELS_PER_QUERY))
+    count = math.ceil(total / len(_list_frames(frames, 1)))
+    return min(count, limit, -(-size[0] * size[1] // MIN_PIXELS_PER_QUERY))
+
+
+def _index_confident(tracks: Selection, t: int) -> cKDTree:
+    return cKDTree(describe_motion(tracks.xy, t)[tracks.confidence[:, t] > 0.5])
 
 
 def _fill_gaps(
-    store: Store,
-    config: Config,
-    tracks: LongTracks,
+    graph: FlowGraph,
+    objects: np.ndarray | None,
+    tracks: Selection,
     t: int,
     count: int,
-    min_gap: float,
     rng: np.random.Generator,
 ) -> np.ndarray:
-    """Choose up to `count` points (N, 2) of a frame that are far from its confident tracks.
+    """Choose points (count, 2) of a frame that are far from its confident tracks.
 
     Distances are relative to the local spacing of the candidates, which are denser on objects. They
     include the difference in motion, so that a thin or small object is a gap even between tracks.
     """
-    graph = FlowGraph(store)
-    objects = store.objects if config.objects.cutouts and store.tracks_objects else None
-    limit = store.size[0] * store.size[1]
-    xy = _sample_points(graph, objects, t, min(CANDIDATES_PER_TRACK * count, limit), rng, None)
+    limit = graph.size[0] * graph.size[1]
+    xy = _sample_points(graph, objects, t, min(CANDIDATES_PER_TRACK * count, limit), rng)
     spacing = np.ravel(cKDTree(xy).query(xy, [min(SPACING_NEIGHBOR + 1, len(xy))])[0])
-    candidates = np.hstack([xy, MOTION_WEIGHT * (graph.compose(t, t - 1, xy)[0] - xy)])
-    before, here = tracks.xy[tracks.is_confident[:, t], t - 1 : t + 1].numpy().swapaxes(0, 1)
-    gap = cKDTree(np.hstack([here, MOTION_WEIGHT * (before - here)])).query(candidates)[0]
-    chosen = list[int]()
-    while len(chosen) < count and (gap / spacing).max() > min_gap:  # farthest-point sampling
-        chosen.append(int((gap / spacing).argmax()))
-        gap = np.minimum(gap, np.linalg.norm(candidates - candidates[chosen[-1]], axis=1))
+    candidates = describe_motion(np.stack([graph.compose(t, _get_adjacent(t), xy)[0], xy], 1), 1)
+    gap, chosen = _index_confident(tracks, t).query(candidates)[0], np.zeros(count, np.int64)
+    _sample_farthest(candidates, gap**2, 1 / spacing**2, chosen)
     return xy[chosen]
 
 
-def _measure_gaps(tracks: LongTracks, points: FrameQueries) -> np.ndarray:
+@kernel
+def _sample_farthest(
+    points: np.ndarray, gap: np.ndarray, weight: np.ndarray, chosen: np.ndarray
+) -> None:
+    """Fill `chosen` with rows of points (N, 4), each with the largest weighted squared gap (N,)."""
+    for k in range(len(chosen)):
+        best = 0
+        for n in range(len(points)):
+            if gap[n] * weight[n] > gap[best] * weight[best]:
+                best = n
+        chosen[k] = best
+        for n in range(len(points)):
+            squares = 0.0
+            for axis in range(4):
+                squares += (points[n, axis] - points[best, axis]) ** 2
+            gap[n] = min(gap[n], squares)
+
+
+def _measure_gaps(tracks: Selection, points: FrameQueries) -> np.ndarray:
     """Return the distance (N,) from each point to the nearest confident track in its frame."""
     gaps = np.empty(len(points))
     for t in np.unique(points.frames):
-        tree = cKDTree(tracks.xy[tracks.confidence[:, t] > 0.5, t].numpy())
+        tree = cKDTree(tracks.xy[tracks.confidence[:, t] > 0.5, t])
         gaps[points.frames == t] = tree.query(points.xy[points.frames == t])[0]
     return gaps
 
@@ -186,15 +220,16 @@ def _sample_points(
     t: int,
     count: int,
     rng: np.random.Generator,
-    video: np.ndarray | None,
+    video: np.ndarray | None = None,
 ) -> np.ndarray:
     """Sample pixels (count, 2): uniformly, where flow departs from a homography, and on objects.
 
     With the frames `video`, pixels at which the flow fails are sampled more often too.
     """
     xy = pixel_centers(graph.size).reshape(-1, 2)
-    xy = xy[rng.permutation(len(xy))[: 2 * MIN_PIXELS_PER_QUERY * count]]
-    (previous, confidence), weight = graph.compose(t, t - 1, xy), np.full(len(xy), 1e-9)
+    xy = xy[rng.choice(len(xy), min(len(xy), 2 * MIN_PIXELS_PER_QUERY * count), replace=False)]
+    previous, confidence = graph.compose(t, _get_adjacent(t), xy)
+    weight = np.full(len(xy), 1e-9)
     homography, _ = cv2.findHomography(xy[:1000], previous[:1000], cv2.RANSAC, 1.0)
     if homography is not None:
         weight += np.fmin(length(transform_points(homography, xy) - previous), MAX_PARALLAX_PX) ** 2

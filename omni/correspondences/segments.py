@@ -1,48 +1,65 @@
 """Compute long tracks that last for a whole shot, a segment at a time.
 
-The flow tracker holds all frames of its tracks in memory, so a long shot is divided into segments.
-A forward pass continues the tracks of each segment in the next, and starts new ones where they
-leave gaps. A backward pass continues the new ones toward the start. Cutaways are skipped.
+The flow tracker holds all frames of its tracks in memory, so each window of a shot is tracked as
+a segment of its own, with a margin.
 
-A track continues from its last sighting. If that lies too far back for optical flow, the track
-moves with the camera until it is re-detected, or else retired. The work per frame is thus bounded.
+1. `open_segment` reconstructs a segment and tracks its seeds. It needs no other segment.
+2. A forward pass continues the tracks of each segment in the next, and keeps the new ones where
+   they leave gaps. A backward pass continues these toward the start. Cutaways are skipped.
+
+A track continues from its last sighting, whose confidence and variance it inherits. If that lies
+beyond the margin, the track moves with the camera until it is re-detected, or else retired. The
+work per frame is thus bounded.
 
 Shapes: M tracks, T frames. Positions are in processing pixels.
 """
 
-import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from functools import partial
 from itertools import pairwise
-from typing import Self
+from typing import NamedTuple, Self
 
 import numpy as np
 import torch
 
 from omni.config import Config
-from omni.correspondences.flow.chain_tracks import track_chains
-from omni.correspondences.interface import CAMERA, IMPORTED, MIN_SIGMA_PX, FrameQueries, Selection
-from omni.correspondences.long_tracks import MAX_VALUE_PX, UNKNOWN_SIGMA_PX, LongTracks
-from omni.correspondences.redetection import find_last_sightings
-from omni.correspondences.seeding import count_seeds, seed_tracks
+from omni.correspondences.interface import (
+    MIN_SIGMA_PX,
+    UNKNOWN_SIGMA_PX,
+    FrameQueries,
+    Selection,
+)
+from omni.correspondences.long_tracks import MAX_VALUE_PX, LongTracks
+from omni.correspondences.redetection import (
+    Redetector,
+    Witnesses,
+    find_last_sightings,
+)
+from omni.correspondences.seeding import count_seeds, find_uncovered, seed_tracks
 from omni.correspondences.tracker import FlowTracker
-from omni.geometry.coords import inside
+from omni.geometry.coords import length
 from omni.geometry.records import ArrayRecord
-from omni.runtime.chunking import AdaptiveChunker
+from omni.io.tracks.api import Tracks
 from omni.runtime.progress import Progress, no_progress
 from omni.storage.results import Arrays
 from omni.storage.store import Store
 from omni.storage.window import select_window
 
-__all__ = ["Segment", "SegmentTracks", "estimate_tracks", "plan_segments", "track_segment"]
+__all__ = [
+    "Segment",
+    "SegmentTracks",
+    "count_tracks",
+    "open_segment",
+    "plan_segments",
+    "track_segment",
+]
 
 LONG_SHOT_DENSITY = 0.6
 """Density at which tracks start in a shot of several segments, since each inherits the others'."""
 
-LOOKBACK_FRAMES = 20
-"""Time before a segment from which optical flow carries a hidden point into it. Longer occlusions
-are left to re-detection, as they are within a segment."""
+MARGIN_FRAMES = 20
+"""Time before and after a segment from which optical flow carries a hidden point into it. Longer
+occlusions are left to re-detection, as they are within a segment."""
 
 MAX_UNSEEN_FRAMES = 300
 """Time since its last sighting after which a track is retired."""
@@ -52,18 +69,19 @@ _IDS_PER_SEGMENT = 2**32
 _FILE_DTYPES = {
     **{"tracks": "<f4", "sigma": "<f4", "confidence": "<f4", "source": "|u1"},
     **{"link_variance": "<f4", "ids": "<i8", "entry_frames": "<i8", "entry_xy": "<f4"},
+    **{"entry_confidence": "<f4", "entry_sigma": "<f4"},
 }
 """Names and data types of the fields of `SegmentTracks` in a file."""
 
 
 @dataclass(frozen=True)
 class Segment:
-    """A part of a shot in one pass.
+    """The part of the long tracks that one pass computes for one window.
 
     Attributes:
         index: Its position in the plan of the whole video.
         shot: Indices in the video of all frames of the shot.
-        own: Indices into `shot` of its frames. They do not overlap with other segments of the pass.
+        own: Indices into `shot` of the window's frames, up to the middle of its overlaps.
         span: The same with a margin, which is tracked too.
         direction: 1 in the forward pass, and -1 in the backward pass.
         inputs: Indices in the plan of the adjacent segments whose tracks it continues.
@@ -82,9 +100,22 @@ class Segment:
         return self.shot[self.own.start : self.own.stop]
 
     @property
+    def columns(self) -> range:
+        """Indices into `span` of its own frames."""
+        return range(self.own.start - self.span.start, self.own.stop - self.span.start)
+
+    @property
     def density(self) -> float:
         """Fraction of `sampling.num_tracks` that may start in it."""
         return 1 if len(self.own) == len(self.shot) else LONG_SHOT_DENSITY
+
+
+@dataclass(frozen=True)
+class Entries(FrameQueries):
+    """The points of the video from which tracks are followed, with confidence and sigma (M,)."""
+
+    confidence: np.ndarray
+    sigma: np.ndarray
 
 
 @dataclass
@@ -92,7 +123,7 @@ class SegmentTracks(ArrayRecord):
     """Tracks in the frames of a segment, with the point in the video that each was tracked from."""
 
     tracks: LongTracks
-    entry: FrameQueries
+    entry: Entries
 
     @classmethod
     def from_arrays(cls, arrays: Arrays) -> Self:
@@ -104,12 +135,14 @@ class SegmentTracks(ArrayRecord):
         """
         if any(arrays[name].dtype != dtype for name, dtype in _FILE_DTYPES.items()):
             raise ValueError("the long tracks have other data types")
-        *values, frames, xy = (arrays[name] for name in _FILE_DTYPES)
+        *values, frames, xy, confidence, sigma = (arrays[name] for name in _FILE_DTYPES)
         tracks = LongTracks(*map(torch.tensor, values))
         fits = (*frames.shape, 2) == (*tracks.ids.shape, 2) == xy.shape
-        if not (fits and np.isfinite(xy).all() and tracks.is_plausible(len(arrays["times"]))):
+        fits = fits and frames.shape == confidence.shape == sigma.shape
+        finite = all(np.isfinite(array).all() for array in (xy, confidence, sigma))
+        if not (fits and finite and tracks.is_plausible(len(arrays["times"]))):
             raise ValueError("the long tracks have invalid shapes or values")
-        return cls(tracks, FrameQueries(frames, xy))
+        return cls(tracks, Entries(frames, xy, confidence, sigma))
 
     def to_arrays(self) -> Arrays:
         """Return the arrays of a file, which `docs/data_format.md` describes."""
@@ -117,165 +150,157 @@ class SegmentTracks(ArrayRecord):
         return dict(zip(_FILE_DTYPES, map(np.asarray, arrays, _FILE_DTYPES.values()), strict=True))
 
 
-def plan_segments(shot: Sequence[int], spans: Sequence[range], first: int) -> list[Segment]:
+class OpenSegment(NamedTuple):
+    """A segment with its tracker, and the seeds and tracks in the frames of its span."""
+
+    segment: Segment
+    tracker: FlowTracker
+    seeds: FrameQueries
+    tracks: Selection
+
+
+History = Callable[[Sequence[int]], LongTracks | None]
+"""Returns the tracks that the earlier segments of the plan have in ascending frames, if any."""
+
+
+def plan_segments(
+    shot: Sequence[int], windows: Sequence[range], first: int, margin: int = MARGIN_FRAMES
+) -> list[Segment]:
     """List the segments of both passes through a shot. Each depends only on earlier ones.
 
     Args:
         shot: Indices in the video of the frames of the shot.
-        spans: Overlapping parts of the shot, as indices into it.
+        windows: Those of each of its windows.
         first: Index that the first segment has in the plan of the whole video.
+        margin: Number of frames on each side of a segment that are tracked too.
     """
-    bounds = [0, *((a.stop + b.start) // 2 for a, b in pairwise(spans)), len(shot)]
-    plan = [
-        Segment(first + k, shot, range(*bounds[k : k + 2]), span, 1, (first + k - 1,) if k else ())
-        for k, span in enumerate(spans)
-    ]
+    middles = np.searchsorted(shot, [(a.stop + b.start) // 2 for a, b in pairwise(windows)])
+    plan = []
+    for k, (start, stop) in enumerate(pairwise([0, *middles.tolist(), len(shot)]), first):
+        span = range(max(0, start - margin), min(len(shot), stop + margin))
+        plan.append(Segment(k, shot, range(start, stop), span, 1, (k - 1,) if start else ()))
     later: tuple[int, ...] = ()
-    for k in reversed(range(len(spans) - 1)):
+    for k in reversed(range(len(windows) - 1)):
         index, inputs = first + len(plan), (first + k + 1, *later)
         plan.append(replace(plan[k], index=index, direction=-1, inputs=inputs))
         later = (index,)
     return plan
 
 
-def estimate_tracks(segment: Segment, store: Store, config: Config) -> int:
-    """Return about how many points `track_segment` reports as its progress."""
-    count = count_seeds(len(segment.span), store.size, config)
-    return math.ceil(count * segment.density * (1 if segment.direction > 0 else 0.5))
+def count_tracks(segment: Segment, size: tuple[int, int], config: Config) -> int:
+    """Return about how many points are tracked in a segment of frames of `size` (h, w)."""
+    seeds = count_seeds(segment.own, size, segment.density * config.sampling.num_tracks)
+    return seeds * ((segment.direction > 0) + bool(segment.inputs))
+
+
+def open_segment(
+    segment: Segment,
+    store: Store,
+    config: Config,
+    matches: Tracks | None = None,
+    device: torch.device | str = "cpu",
+    progress: Progress = no_progress,
+) -> OpenSegment:
+    """Do the work that depends on no other segment, and can thus run in parallel.
+
+    `progress` is called with the number of newly tracked points. See `FlowTracker` for the rest.
+    """
+    window = select_window(store, segment.shot[segment.span.start : segment.span.stop])
+    tracker = FlowTracker(window, config, matches, device)
+    if segment.direction < 0:
+        seeds = FrameQueries(np.empty(0, int), np.empty((0, 2), np.float32))
+        return OpenSegment(segment, tracker, seeds, tracker.track(seeds))
+    total = segment.density * config.sampling.num_tracks
+    return OpenSegment(segment, tracker, *seed_tracks(tracker, segment.columns, total, progress))
 
 
 def track_segment(
-    tracker: FlowTracker,
-    config: Config,
-    segment: Segment,
-    inputs: Sequence[SegmentTracks],
-    progress: Progress = no_progress,
+    opened: OpenSegment,
+    store: Store,
+    inputs: Sequence[SegmentTracks] = (),
+    history: History = lambda frames: None,
 ) -> SegmentTracks:
-    """Continue the tracks of the adjacent segments and, in the forward pass, start new ones.
+    """Continue the tracks of the adjacent segments, add new ones in their gaps, and link both.
 
     Args:
-        tracker: Flow tracker of the whole video.
-        config: Settings of the run.
-        segment: Segment to track.
+        opened: Result of `open_segment`.
+        store: The whole preprocessed video.
         inputs: Results of its `Segment.inputs`.
-        progress: Called with the number of newly tracked points, possibly from several threads.
+        history: Reads the results of all earlier segments.
     """
-    open_span = partial(_SpanTracker, tracker, config, segment.shot, progress)
-    near, parts = open_span(segment.span), list[SegmentTracks]()
-    if inputs:
-        previous = SegmentTracks.concatenate(inputs)
-        if segment.direction < 0:  # the forward pass has brought the others from here
-            is_new = previous.tracks.ids >= segment.inputs[0] * _IDS_PER_SEGMENT
-            previous = previous.subset(is_new.numpy())
-        parts = _continue_tracks(previous, segment, near, open_span, config.sampling.num_tracks)
-    if segment.direction > 0:
-        tracks, first_id = [part.tracks for part in parts], segment.index * _IDS_PER_SEGMENT
-        for seeds in seed_tracks(near.flow, config, tracks, segment.density):
-            tracks.append(near.track(seeds))
-            tracks[-1].ids += first_id
-            first_id += len(seeds)
-            parts.append(SegmentTracks(tracks[-1], near.to_video(seeds)))
-    result = SegmentTracks.concatenate(parts)
-    result.tracks = result.tracks.select_frames(np.subtract(segment.own, segment.span.start))
-    return result
+    segment, tracker, seeds, seeded = opened
+    zero, ids = np.zeros(len(seeds), np.float32), np.arange(len(seeds))
+    entry = Entries(np.take(tracker.store.span, seeds.frames), seeds.xy, zero + 1, zero)
+    new = _SpanTracks(seeded, entry, ids + segment.index * _IDS_PER_SEGMENT, 0 * seeded.sigma)
+    old = _continue_tracks(segment, tracker, inputs) if inputs else new.subset(slice(0))
+
+    def keep_uncovered(tracks: _SpanTracks) -> _SpanTracks:
+        frames = np.searchsorted(tracker.store.span, tracks.entry.frames)
+        return tracks.subset(find_uncovered(frames, tracks.tracks, old.tracks))
+
+    if tracker.config.tracking.redetection and tracker.config.sampling.tracker == "full":
+        redetector = Redetector(store, np.array(tracker.store.span), segment.columns)
+        if len(old):
+            others = history(segment.frames) or _pack(keep_uncovered(new), segment).tracks
+            known = LongTracks.concatenate([_pack(old, segment).tracks, others])
+            witnesses = Witnesses(known, segment.columns, lambda t: history([t]), store.size)
+            old.link_variance += redetector.link(old.entry, old.tracks, tracker.track, witnesses)
+        new = keep_uncovered(new)
+        new.link_variance += redetector.link(new.entry, new.tracks, tracker.track)
+    else:
+        new = keep_uncovered(new)
+    return _pack(_SpanTracks.concatenate([old, new]), segment)
+
+
+@dataclass
+class _SpanTracks(ArrayRecord):
+    """Tracks in the span of a segment, with their entries, IDs and `LongTracks.link_variance`."""
+
+    tracks: Selection
+    entry: Entries
+    ids: np.ndarray
+    link_variance: np.ndarray
 
 
 def _continue_tracks(
-    previous: SegmentTracks,
-    segment: Segment,
-    near: "_SpanTracker",
-    open_span: "Callable[[range], _SpanTracker]",
-    limit: int,
-) -> list[SegmentTracks]:
-    """Continue at most `limit` tracks of the adjacent segment through the span of this one."""
-    step, span, size = segment.direction, segment.span, near.flow.store.size
-    old = previous.tracks.select_frames(np.arange(previous.tracks.xy.shape[1])[::step].copy())
-    xy, rows, boundary = old.xy.numpy(), np.arange(len(old)), segment.own[::step][0] - step
+    segment: Segment, tracker: FlowTracker, inputs: Sequence[SegmentTracks]
+) -> _SpanTracks:
+    """Continue at most `sampling.num_tracks` tracks of the adjacent segment through this one."""
+    step, span, previous = segment.direction, segment.span, SegmentTracks.concatenate(inputs)
+    if step < 0:  # the forward pass has brought the others from here
+        is_new = previous.tracks.ids >= segment.inputs[0] * _IDS_PER_SEGMENT
+        previous = previous.subset(is_new.numpy())
+    num_frames, boundary = previous.tracks.xy.shape[1], segment.own[::step][0] - step
+    old = previous.tracks.select_frames(np.arange(num_frames)[::step].copy())
     column, found = find_last_sightings(old.confidence.numpy())
+    frames = np.take(segment.shot, boundary - step * (num_frames - 1 - column[found]))
+    values = (v.numpy()[found, column[found]] for v in (old.xy, old.confidence, old.sigma))
+    previous.entry.assign(found, Entries(frames, *values))
+
     start = np.searchsorted(segment.shot[:-1], previous.entry.frames)
-    start[found] = boundary - step * (xy.shape[1] - 1 - column[found])
-    entry_xy = np.where(found[:, None], xy[rows, column], previous.entry.xy)
-    entry, unseen = FrameQueries(np.take(segment.shot, start), entry_xy), np.abs(boundary - start)
+    unseen = np.abs(boundary - start)
     alive = unseen <= MAX_UNSEEN_FRAMES
-    alive[np.argsort(unseen, kind="stable")[limit:]] = False
+    alive[np.argsort(unseen, kind="stable")[tracker.config.sampling.num_tracks :]] = False
+    old, entry, start = old.subset(alive), previous.entry.subset(alive), start[alive] - span.start
 
-    visible = alive & (start >= span.start) & (start < span.stop)
-    velocity = found[:, None] * (xy[rows, column] - xy[rows, (column - 1).clip(0)])
-    by_flow = (unseen <= LOOKBACK_FRAMES) & inside(entry_xy + velocity * unseen[:, None], size)
-    # Another tracker may follow a point through any occlusion.
-    hidden = alive & ~visible & (by_flow | (found & (near.flow.imported is not None)))
-    lost, camera = alive & ~visible & ~hidden, near.flow.scene.camera
-    resting = camera.stabilize(xy[lost, -1:], boundary - span.start)
-    expected = camera.restore(resting, np.arange(len(span))).clip(-max(size), 2 * max(size))
-    groups = [
-        (visible, near.track(FrameQueries(start - span.start, entry_xy).subset(visible))),
-        (lost, near.redetect(entry.subset(lost), expected)),
-    ]
-    if hidden.any():
-        wide = range(start[hidden].min(initial=span.start), start[hidden].max(initial=span[-1]) + 1)
-        tracks = open_span(wide).track(FrameQueries(start - wide.start, entry_xy).subset(hidden))
-        groups.append((hidden, tracks.select_frames(np.subtract(span, wide.start))))
-    for mask, tracks in groups:
-        tracks.ids = old.ids[mask]
-        tracks.link_variance += old.link_variance[mask, -1:]
-    return [SegmentTracks(tracks, entry.subset(mask)) for mask, tracks in groups]
+    camera, side = tracker.scene.camera, max(tracker.store.size)
+    resting = camera.stabilize(old.xy[:, -1:].numpy(), boundary - span.start)
+    tracks = Selection.lost(camera.restore(resting, np.arange(len(span))).clip(-side, 2 * side))
+    near = (start >= 0) & (start < len(span))
+    tracks.assign(near, tracker.track(FrameQueries(start, entry.xy).subset(near)))
+    link_variance = old.link_variance[:, -1:].repeat(1, len(span)).numpy()
+    return _SpanTracks(tracks, entry, old.ids.numpy(), link_variance)
 
 
-class _SpanTracker:
-    """Runs `sampling.tracker` on the frames `span` of a shot, which it numbers from 0."""
-
-    def __init__(
-        self, video: FlowTracker, config: Config, shot: Sequence[int], report: Progress, span: range
-    ):
-        self._config, self._report = config, report
-        self.flow = video.for_window(select_window(video.store, shot[span.start : span.stop]))
-
-    def to_video(self, points: FrameQueries) -> FrameQueries:
-        """Return points with the indices that their frames have in the whole video."""
-        return FrameQueries(np.take(self.flow.store.span, points.frames), points.xy)
-
-    def track(self, queries: FrameQueries) -> LongTracks:
-        """Track points through all frames."""
-        chunker, count = AdaptiveChunker(self._config.output.chunk, self.flow.device), len(queries)
-        parts = chunker.map(lambda rows: self._select(queries.subset(rows), self._report), count)
-        empty = _make_lost(np.empty((0, self.flow.store.num_frames, 2), np.float32))
-        tracks = self._pack(self.to_video(queries), Selection.concatenate([empty, *parts]))
-        start = np.arange(count), queries.frames
-        tracks.sigma[start], tracks.confidence[start] = MIN_SIGMA_PX, 1
-        return tracks
-
-    def redetect(self, entry: FrameQueries, expected: np.ndarray) -> LongTracks:
-        """Look for points of other frames of the video, given their expected paths (M, T, 2)."""
-        return self._pack(entry, _make_lost(expected))
-
-    def _select(self, queries: FrameQueries, progress: Progress = no_progress) -> Selection:
-        flow, store = self.flow, self.flow.store
-        if self._config.sampling.tracker == "chains":
-            options = self._config.flow.appearance_threshold, progress, flow.device
-            xy, sigma, confidence = track_chains(store, queries.frames, queries.xy, *options)
-            source = np.zeros(xy.shape, np.uint8)
-            tracks = Selection(xy, confidence, confidence.copy(), sigma, source)
-            if flow.imported is not None:
-                flow.imported.refine(queries, tracks)
-            return tracks
-        tracks, components = flow.track_smoothly(queries, progress), flow.scene.components
-        connected = components == components[queries.frames, None]  # no flow links the others
-        connected |= tracks.source[..., 0] == IMPORTED
-        tracks.confidence *= inside(tracks.xy, store.size) * connected
-        return tracks
-
-    def _pack(self, entry: FrameQueries, tracks: Selection) -> LongTracks:
-        """Re-detect the lost parts of tracks, and convert them to finite long tracks."""
-        link_variance = np.zeros_like(tracks.sigma)
-        if self._config.sampling.tracker == "full":
-            link_variance = self.flow.redetect(entry, tracks, self._select)
-        values = tracks.xy, tracks.sigma.clip(MIN_SIGMA_PX), tracks.confidence.clip(0, 0.9999)
-        packed = np.dstack(values).astype(np.float32)
-        packed[~(np.abs(packed) < MAX_VALUE_PX).all(-1)] = 0, 0, UNKNOWN_SIGMA_PX, 0  # diverged
-        arrays = packed[..., :2], packed[..., 2], packed[..., 3], tracks.source[..., 0]
-        return LongTracks(*map(torch.tensor, (*arrays, link_variance, np.arange(len(packed)))))
-
-
-def _make_lost(xy: np.ndarray) -> Selection:
-    zero, source = np.zeros(xy.shape[:2], np.float32), np.full(xy.shape, CAMERA, np.uint8)
-    return Selection(xy, zero, zero.copy(), zero + UNKNOWN_SIGMA_PX, source)
+def _pack(part: _SpanTracks, segment: Segment) -> SegmentTracks:
+    """Convert to finite long tracks in the segment's own frames, no better than their entries."""
+    tracks, entry, own = part.tracks, part.entry, slice(segment.columns.start, segment.columns.stop)
+    xy, sigma = tracks.xy[:, own].copy(), np.hypot(tracks.sigma[:, own], entry.sigma[:, None])
+    confidence = np.minimum(tracks.confidence[:, own], entry.confidence[:, None]).clip(0, 0.9999)
+    at_seed = entry.frames[:, None] == segment.frames
+    sigma[at_seed], confidence[at_seed] = 0, 1
+    diverged = ~(np.maximum(length(xy), sigma) < MAX_VALUE_PX)
+    xy[diverged], sigma[diverged], confidence[diverged] = 0, UNKNOWN_SIGMA_PX, 0
+    values = (torch.tensor(v).float() for v in (xy, sigma.clip(MIN_SIGMA_PX), confidence))
+    rest = map(torch.tensor, (tracks.source[:, own], part.link_variance[:, own], part.ids))
+    return SegmentTracks(LongTracks(*values, *rest), entry)

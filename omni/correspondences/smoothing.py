@@ -1,23 +1,19 @@
-"""Fit a robust cubic B-spline to each track, to remove jitter and interpolate between frames.
+"""Fit a robust cubic B-spline to each track, to remove jitter.
 
 There is one control point per frame, because fewer would lose fast turns. All tracks are solved as
 one banded system, in time linear in the video's length.
 
-Shapes: N tracks, T frames, C = T + 2 control points, M times, D diagonals.
+Shapes: N tracks, T frames, C = T + 2 control points, D diagonals.
 """
 
-from dataclasses import dataclass
-
 import numpy as np
-import torch
 from scipy.linalg import solveh_banded
 from scipy.ndimage import spline_filter1d
 
 from omni.geometry.affine_motion import GlobalAffineMotion
 from omni.geometry.coords import length
-from omni.geometry.splines import bspline_weights
 
-__all__ = ["Trajectories", "fit_splines", "interpolate_frames", "smooth_positions"]
+__all__ = ["fit_splines", "smooth_positions"]
 
 SIGMA_FLOOR_PX = 0.3
 """Added in quadrature to each position's standard deviation, which bounds its weight."""
@@ -42,50 +38,6 @@ SECOND_DIFFERENCE = np.array([1, -2, 1])
 """Weights of the second difference of three consecutive control points."""
 
 
-@dataclass(frozen=True)
-class Trajectories:
-    """Continuous trajectories, represented as cubic B-splines in stabilized coordinates.
-
-    Attributes:
-        control: (N, C, 2) control points.
-        camera: Global motion, which is added back on evaluation so that camera shake is not
-            smoothed.
-    """
-
-    control: np.ndarray
-    camera: GlobalAffineMotion
-
-    def at(self, times: np.ndarray) -> np.ndarray:
-        """Evaluate all trajectories at times (M,) in frames; return (N, M, 2) processing pixels."""
-        index, weight = self._weights(times)
-        parts = (self.control[:, index[:, k]] * weight[:, k, None] for k in range(4))
-        return self.camera.restore(sum(parts).astype(np.float32), times)
-
-    def at_per_point(self, times: np.ndarray) -> np.ndarray:
-        """Evaluate each trajectory at its own time (N,); return (N, 2) processing pixels."""
-        index, weight = self._weights(times)
-        control = self.control[np.arange(len(times))[:, None], index]
-        stabilized = np.einsum("nk,nkd->nd", weight, control).astype(np.float32)
-        return self.camera.restore(stabilized[None], times)[0]
-
-    def _weights(self, times: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-        """Return the indices and weights (M, 4) of the control points that affect each time."""
-        tensor = torch.as_tensor(np.asarray(times, np.float64))
-        index, weight = bspline_weights(tensor, 1, self.control.shape[1])
-        return index.numpy(), weight.numpy()
-
-
-def interpolate_frames(values: np.ndarray, times: np.ndarray) -> np.ndarray:
-    """Interpolate per-frame values (N, T) linearly at times (M,), giving (N, M).
-
-    >>> interpolate_frames(np.array([[0.0, 1.0, 3.0]]), np.array([0.5, 2.0])).tolist()
-    [[0.5, 3.0]]
-    """
-    before = np.clip(np.floor(times).astype(int), 0, values.shape[1] - 2)
-    fraction = np.clip(times - before, 0, 1)
-    return (1 - fraction) * values[:, before] + fraction * values[:, before + 1]
-
-
 def smooth_positions(
     xy: np.ndarray,
     sigma: np.ndarray,
@@ -94,8 +46,8 @@ def smooth_positions(
     camera: GlobalAffineMotion,
     smoothing: float,
     timestamps: np.ndarray | None = None,
-) -> Trajectories:
-    """Fit one smooth trajectory per point to its per-frame position estimates.
+) -> np.ndarray:
+    """Return smooth positions (N, T, 2) that pass through the queries.
 
     The weights are inverse standard deviations, not inverse variances. Errors in consecutive frames
     are correlated, and a run of uncertain positions is still more accurate than a spline through
@@ -113,7 +65,9 @@ def smooth_positions(
     query_index, weight = (np.arange(len(xy)), frames), 1 / np.hypot(SIGMA_FLOOR_PX, sigma)
     xy = xy.copy()
     xy[query_index], weight[query_index] = query, QUERY_WEIGHT
-    return fit_splines(xy, weight, camera, smoothing, timestamps)
+    xy = fit_splines(xy, weight, camera, smoothing, timestamps)
+    xy[query_index] = query
+    return xy
 
 
 def fit_splines(
@@ -122,7 +76,7 @@ def fit_splines(
     camera: GlobalAffineMotion,
     smoothing: float,
     timestamps: np.ndarray | None = None,
-) -> Trajectories:
+) -> np.ndarray:
     """Fit splines with Huber penalties on both the residuals and the accelerations.
 
     Minimizes `sum_t w_t rho(|B_t c - x_t|) + smoothing * sum_i rho(|D2_i c|)` over the control
@@ -138,7 +92,7 @@ def fit_splines(
         timestamps: (T,) recording times in any unit; None for evenly spaced frames.
 
     Returns:
-        The fitted trajectories. A track with any non-finite input is NaN throughout.
+        (N, T, 2) positions on the splines. A track with any non-finite input is NaN throughout.
     """
     # All tracks are solved together, so a NaN in one must not spread to the others.
     frames, finite = xy.shape[1], np.isfinite(length(xy) * weight).all(1)[:, None, None]
@@ -155,7 +109,8 @@ def fit_splines(
             + smoothing * _build_normal_bands(penalty_weight, stencil),
             rhs,
         )
-        residual = length(_apply_stencil(BASIS_STENCIL, control) - xy)
+        fitted = _apply_stencil(BASIS_STENCIL, control)
+        residual = length(fitted - xy)
         data_weight = np.minimum(
             1, RESIDUAL_HUBER_SIGMAS / np.maximum(residual * np.sqrt(weight), 1e-9)
         )
@@ -164,7 +119,7 @@ def fit_splines(
             ACCELERATION_HUBER_PX
             / np.maximum(length(_apply_stencil(stencil[..., None], control)), 1e-9),
         )
-    return Trajectories(np.where(finite, control, np.nan), camera)
+    return camera.restore(np.where(finite, fitted, np.nan), np.arange(frames))
 
 
 def _roughness_stencil(timestamps: np.ndarray | None) -> np.ndarray:

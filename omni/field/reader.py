@@ -15,19 +15,14 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 
+from omni.correspondences.appearance import estimate_noise
 from omni.field.model.field import Field, Rays
 from omni.field.model.rendering import composite
 from omni.geometry.bilinear import sample_video
 from omni.geometry.coords import inside, tolerance_scale
 from omni.geometry.records import ArrayRecord
 
-__all__ = ["FieldReader", "Seeds", "WindowTracks", "estimate_noise"]
-
-MISALIGNMENT_PX = 0.5
-"""Misalignment whose color error is part of a frame's noise level."""
-
-CONTRAST_FRACTION = 0.1
-"""Fraction of a frame's standard deviation that is added to it, for changes of illumination."""
+__all__ = ["FieldReader", "Seeds", "WindowTracks"]
 
 MIN_COLOR_LIKELIHOOD = 1e-3
 """Likelihood of a sample with the wrong color. If all are wrong, the density alone decides."""
@@ -241,11 +236,3 @@ class FieldReader(nn.Module):
     def _surround(self, xy: Tensor, spacing: float) -> Tensor:
         """Return 3 x 3 patches (P, ..., 2) around positions (..., 2), which come first."""
         return xy + spacing * self._scale * self.offsets.view(-1, *[1] * (xy.dim() - 1), 2)
-
-
-def estimate_noise(frame: np.ndarray) -> float:
-    """Return the unit of the color errors of a uint8 frame, as a fraction of white."""
-    lines = [part.astype(np.float32) for part in (frame[::4], frame.swapaxes(0, 1)[::4])]
-    steps = [np.abs(np.diff(part, axis=1)).sum() / part.size for part in lines]
-    gray_levels = MISALIGNMENT_PX * np.mean(steps) + CONTRAST_FRACTION * lines[0].std()
-    return max(float(gray_levels), 1.0) / 255  # at least the quantization

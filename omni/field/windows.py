@@ -1,8 +1,4 @@
-"""Split a video into overlapping windows of frames, each of which gets its own field.
-
-This bounds the memory of a fit, and what one canonical volume has to hold: the extent of a pan or
-zoom, and the surfaces that appear and deform. No window crosses a cut.
-"""
+"""Lead points through the windows of a video, which `omni.preprocess.windows` plans."""
 
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
@@ -11,103 +7,9 @@ from typing import TypeVar
 
 import numpy as np
 
-from omni.config import Config
-from omni.correspondences.flow.graph import FlowGraph
-from omni.geometry.coords import inside, length, pixel_centers, tolerance_scale
-from omni.geometry.windows import split_into_windows
-from omni.preprocess.global_motion import estimate_global_motion
-from omni.storage.store import Store
-
-__all__ = ["Windows", "measure_change", "plan_windows", "split_by_change"]
-
-MAX_PAN_FRAME_SIDES = 1.5
-"""Distance that the view may travel within a window, in frame widths or heights."""
-
-MAX_ZOOM_FACTOR = 2.5
-"""Change of scale that a window may contain."""
-
-MIN_PAN_WINDOW_FRAMES = 16
-"""Length below which camera motion does not shorten a window."""
-
-MAX_CHANGE = 10.0
-"""Sum of `measure_change` that a window may contain."""
-
-MIN_CHANGE_WINDOW_FRAMES = 48
-"""Limit below which change does not shorten the windows, because each handover loses points too."""
-
-CHANGE_SPACING_PX = 8
-"""Spacing of the points at which change is measured, at a 256 px short side."""
+__all__ = ["Windows"]
 
 _Points = TypeVar("_Points")
-
-
-def plan_windows(store: Store, config: Config) -> list[range]:
-    """List the frames of each window in temporal order. Shots of a single frame get no window."""
-    windows = []
-    for start, stop in pairwise([0, *store.meta("frames")["cuts"], store.num_frames]):
-        if stop - start > 1:
-            parts = split_by_change(store, config, range(start, stop), config.model.window)
-            windows += [range(start + part.start, start + part.stop) for part in parts]
-    return windows or [range(store.num_frames)]
-
-
-def split_by_change(
-    store: Store, config: Config, frames: Sequence[int], max_frames: int
-) -> list[range]:
-    """Split frames of one shot into overlapping parts, in each of which the scene changes little.
-
-    Returns:
-        The indices into `frames` of each part, which has at most `max_frames` of them.
-    """
-    motion = estimate_global_motion(store, config.flow.cycle_threshold)[frames]
-    change = measure_change(store)[frames]
-
-    def count_frames(start: int) -> int:
-        return _count_coverable_frames(motion[start:][:max_frames], change[start:][:max_frames])
-
-    return split_into_windows(range(len(frames)), count_frames)
-
-
-def measure_change(store: Store) -> np.ndarray:
-    """Return how much (T,) of each frame differs from the previous one by more than affine motion.
-
-    It is the fraction of the pixels that appear, plus the mean deformation, which is the second
-    difference of the flow as a fraction of its step. A static scene has about 0.04 under a moving
-    camera, and a running animal behind a fence 0.25. The result is cached in the store.
-    """
-
-    def compute() -> list[np.ndarray]:
-        graph, scale = FlowGraph(store), tolerance_scale(store.size)
-        step = max(1, round(CHANGE_SPACING_PX * scale))
-        xy, change = pixel_centers(store.size)[::step, ::step], np.zeros(store.num_frames)
-        for t in (t for t in range(store.num_frames) if graph.has_pair(t, t - 1)):
-            before, error = graph.advect(t, t - 1, xy.reshape(-1, 2))
-            appeared = (error > scale) | ~inside(before, store.size)
-            flow = before.reshape(xy.shape) - xy
-            bend = length(np.diff(flow, 2, 0))[:, 1:-1] + length(np.diff(flow, 2, 1))[1:-1]
-            change[t] = appeared.mean() + np.minimum(bend / step, 1).sum() / max(1, bend.size)
-            graph.release()
-        return [change.astype(np.float32)]
-
-    shapes = {"change": (store.num_frames,)}
-    return store.load_or_compute("change", CHANGE_SPACING_PX, shapes, compute)[0]
-
-
-def _count_coverable_frames(motion: np.ndarray, change: np.ndarray) -> int:
-    """Count the leading frames that fit into one volume.
-
-    Args:
-        motion: (T, 2, 3) global motion in normalized coordinates.
-        change: (T,) result of `measure_change`.
-    """
-    relative = np.linalg.inv(motion[0, :, :2]) @ motion
-    log_zoom = np.log(np.abs(np.linalg.det(relative[..., :2]))) / 2
-    view = np.column_stack([relative[..., 2] / 2, log_zoom])
-    extent = np.maximum.accumulate(view) - np.minimum.accumulate(view)
-    fits = (extent <= [MAX_PAN_FRAME_SIDES, MAX_PAN_FRAME_SIDES, np.log(MAX_ZOOM_FACTOR)]).all(1)
-    by_view = max(int(fits.sum()), MIN_PAN_WINDOW_FRAMES)
-    by_change = max(1 + int((change[1:].cumsum() <= MAX_CHANGE).sum()), MIN_CHANGE_WINDOW_FRAMES)
-    return min(len(motion), by_view, by_change)
 
 
 @dataclass(frozen=True)

@@ -8,63 +8,47 @@ import torch
 from torch import Tensor
 
 from omni.geometry.splines import locate_cells
-from omni.runtime.kernels import as_input, kernel
+from omni.runtime.kernels import as_input, inline_kernel, kernel
 
-__all__ = ["sample_colors", "sample_flows", "sample_video"]
+__all__ = ["sample_color", "sample_colors", "sample_vector", "sample_video"]
 
 
-def sample_flows(
-    values: np.ndarray, unit: float, layout: np.ndarray, xy: np.ndarray, offsets: np.ndarray
-) -> np.ndarray:
-    """Sample K flows at S offsets from N positions each, and return (S, K, N, 2) displacements.
+@inline_kernel
+def sample_vector(
+    values: np.ndarray, start: int, height: int, width: int, spacing: int, x: float, y: float
+) -> tuple[np.float32, np.float32]:
+    """Sample a flow at one position, for use in other kernels.
 
     Args:
         values: (P, 2) concatenated flows.
-        unit: Pixels per unit of `values`.
-        layout: (K, 4) start in `values`, height, width and spacing of each flow.
-        xy: (K, N, 2) positions.
-        offsets: (S, 2) float32 offsets.
+        start: Index in `values` of the flow's first sample.
+        height: Its number of rows.
+        width: Its number of columns.
+        spacing: Distance in pixels between its samples.
+        x: Horizontal position in pixels.
+        y: Vertical position.
     """
-    start, height, width, _ = layout.T
-    assert len(layout) == len(xy) and (start + height * width <= len(values)).all()
-    samples = np.empty((len(offsets), *xy.shape), np.float32)
-    _fill_samples(
-        as_input(values),
-        np.float32(unit),
-        as_input(layout),
-        as_input(xy, np.float32),
-        offsets,
-        samples,
+    half, step = np.float32(0.5), np.float32(spacing)
+    x0, x1, right = _bracket((np.float32(x) - half) / step, width)
+    y0, y1, down = _bracket((np.float32(y) - half) / step, height)
+    top, bottom = np.uint64(start + y0 * width), np.uint64(start + y1 * width)
+    a, b, c, d = top + x0, top + x1, bottom + x0, bottom + x1
+    return (
+        _blend(values[a, 0], values[b, 0], values[c, 0], values[d, 0], right, down),
+        _blend(values[a, 1], values[b, 1], values[c, 1], values[d, 1], right, down),
     )
-    return samples
 
 
-@kernel
-def _fill_samples(
-    values: np.ndarray,
-    unit: np.float32,
-    layout: np.ndarray,
-    xy: np.ndarray,
-    offsets: np.ndarray,
-    samples: np.ndarray,
-) -> None:
-    half, one = np.float32(0.5), np.float32(1)
-    for k in range(xy.shape[0]):
-        start, height, width, spacing = (
-            layout[k, 0],
-            layout[k, 1],
-            layout[k, 2],
-            np.float32(layout[k, 3]),
-        )
-        for n in range(xy.shape[1]):
-            for s in range(len(offsets)):
-                x0, x1, right = _bracket((xy[k, n, 0] + offsets[s, 0] - half) / spacing, width)
-                y0, y1, down = _bracket((xy[k, n, 1] + offsets[s, 1] - half) / spacing, height)
-                top, bottom = np.uint64(start + y0 * width), np.uint64(start + y1 * width)
-                for c in range(2):
-                    upper = values[top + x0, c] * (one - right) + values[top + x1, c] * right
-                    lower = values[bottom + x0, c] * (one - right) + values[bottom + x1, c] * right
-                    samples[s, k, n, c] = (upper * (one - down) + lower * down) * unit
+@inline_kernel
+def sample_color(image: np.ndarray, x: float, y: float) -> tuple[np.float32, ...]:
+    """Return the three channels of an image (h, w, 3) at one position, for use in other kernels."""
+    x0, x1, right = _bracket(np.float32(x) - np.float32(0.5), image.shape[1])
+    y0, y1, down = _bracket(np.float32(y) - np.float32(0.5), image.shape[0])
+    return (
+        _blend(image[y0, x0, 0], image[y0, x1, 0], image[y1, x0, 0], image[y1, x1, 0], right, down),
+        _blend(image[y0, x0, 1], image[y0, x1, 1], image[y1, x0, 1], image[y1, x1, 1], right, down),
+        _blend(image[y0, x0, 2], image[y0, x1, 2], image[y1, x0, 2], image[y1, x1, 2], right, down),
+    )
 
 
 def sample_colors(image: np.ndarray, xy: np.ndarray, offsets: np.ndarray) -> np.ndarray:
@@ -82,7 +66,7 @@ def sample_colors(image: np.ndarray, xy: np.ndarray, offsets: np.ndarray) -> np.
     count = offsets.shape[-2]
     colors = np.empty((*xy.shape[:-1], count, 3), np.uint8)
     if colors.size:
-        offsets = as_input(offsets - 0.5, np.float32).reshape(-1, count, 2)
+        offsets = as_input(offsets, np.float32).reshape(-1, count, 2)
         centers = as_input(xy, np.float32).reshape(len(offsets), -1, 2)
         _fill_colors(as_input(image), centers, offsets, colors.reshape(len(offsets), -1, count, 3))
     return colors
@@ -95,13 +79,10 @@ def _fill_colors(
     for n in range(xy.shape[0]):
         for k in range(xy.shape[1]):
             for p in range(offsets.shape[1]):
-                x0, x1, right = _bracket(xy[n, k, 0] + offsets[n, p, 0], image.shape[1])
-                y0, y1, down = _bracket(xy[n, k, 1] + offsets[n, p, 1], image.shape[0])
+                x, y = xy[n, k, 0] + offsets[n, p, 0], xy[n, k, 1] + offsets[n, p, 1]
+                color = sample_color(image, x, y)
                 for c in range(3):
-                    upper, lower = np.float32(image[y0, x0, c]), np.float32(image[y1, x0, c])
-                    upper += right * (np.float32(image[y0, x1, c]) - upper)
-                    lower += right * (np.float32(image[y1, x1, c]) - lower)
-                    colors[n, k, p, c] = np.rint(upper + down * (lower - upper))
+                    colors[n, k, p, c] = np.rint(color[c])
 
 
 def sample_video(video: Tensor, xy: Tensor, frames: Tensor) -> Tensor:
@@ -141,16 +122,19 @@ def sample_video(video: Tensor, xy: Tensor, frames: Tensor) -> Tensor:
 def _fill_video_samples(
     video: np.ndarray, xy: np.ndarray, frames: np.ndarray, colors: np.ndarray
 ) -> None:
-    half = np.float32(0.5)
     for n in range(len(xy)):
         t = np.uint32(min(max(frames[n], 0), len(video) - 1))
-        x0, x1, right = _bracket(xy[n, 0] - half, video.shape[2])
-        y0, y1, down = _bracket(xy[n, 1] - half, video.shape[1])
-        for c in range(3):
-            upper, lower = np.float32(video[t, y0, x0, c]), np.float32(video[t, y1, x0, c])
-            upper += right * (np.float32(video[t, y0, x1, c]) - upper)
-            lower += right * (np.float32(video[t, y1, x1, c]) - lower)
-            colors[n, c] = upper + down * (lower - upper)
+        colors[n, 0], colors[n, 1], colors[n, 2] = sample_color(video[t], xy[n, 0], xy[n, 1])
+
+
+@kernel
+def _blend(
+    a: float, b: float, c: float, d: float, right: np.float32, down: np.float32
+) -> np.float32:
+    """Interpolate between the corners of a cell, which are given row by row."""
+    upper = np.float32(a) + right * (np.float32(b) - np.float32(a))
+    lower = np.float32(c) + right * (np.float32(d) - np.float32(c))
+    return upper + down * (lower - upper)
 
 
 @kernel

@@ -15,7 +15,6 @@ __all__ = [
     "locate_cells",
     "num_control_points",
     "piecewise_linear",
-    "weight_frames",
 ]
 
 
@@ -129,13 +128,3 @@ def piecewise_linear(times: np.ndarray, knots: np.ndarray, values: np.ndarray) -
     [[1.0, 6.0], [4.0, 0.0]]
     """
     return np.stack([np.interp(times, knots, column) for column in values.T], -1)
-
-
-def weight_frames(
-    span: range, times: np.ndarray, device: torch.device
-) -> tuple[np.ndarray, Tensor]:
-    """Return the frames (F,) of a span that times (M,) need, and Catmull-Rom weights (M, F)."""
-    index, weights = catmull_rom_weights(torch.from_numpy(times - span.start), len(span))
-    matrix = weights.new_zeros(len(times), len(span)).scatter_add_(1, index, weights)
-    used = np.flatnonzero(matrix.any(0))
-    return used + span.start, matrix[:, used].float().to(device)

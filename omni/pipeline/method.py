@@ -40,9 +40,10 @@ def run_stages(inputs: Inputs, preprocessing: Preprocessing) -> Run:
             import_matches(store, config, request, inputs.video, inputs.keeps_matches)
 
     # Chain the flow into long tracks, and fit the canonical volume and its bijections to them.
-    if "fit" in stages:
+    if "long tracks" in stages:
         with progress.show("long tracks"):
             long_tracks = compute_long_tracks(store, config, cluster)
+    if "fit" in stages:
         with progress.show("fit"):
             fit_field(store, config, long_tracks, cluster)
 
@@ -73,8 +74,10 @@ def list_stages(command: Command, request: Request) -> list[str]:
     stages = ["flow", "objects"]
     if command != "preprocess" and request.imports_tracks:
         stages.append("imported tracks")
+    if command != "preprocess":
+        stages.append("long tracks")
     if command in ("fit", "optimize"):
-        stages += ["long tracks", "fit"]
+        stages.append("fit")
     if command in ("track", "optimize"):
         stages.append("tracks")
         if request.previews:

@@ -16,11 +16,10 @@ import numpy as np
 import torch
 
 from omni.config import Config, TrackSource
-from omni.correspondences.tracker import FlowTracker
+from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.errors import OmniError
 from omni.field.motion import MotionField
 from omni.field.progress import LoadedFit, load_fit
-from omni.field.windows import plan_windows
 from omni.geometry.queries import QueryOrder, check_frames, check_times, convert_queries
 from omni.io.flo import Flow
 from omni.io.mask_arrays import MaskSource
@@ -28,10 +27,11 @@ from omni.io.protection import ProtectedInputs
 from omni.io.tracks.api import Tracks
 from omni.io.tracks.queries import Queries, apply_order, read_queries
 from omni.io.video.source import VideoSource
-from omni.pipeline.stages.correspondences import LongTrackFiles, locate_long_tracks
+from omni.pipeline.stages.correspondences import LongTrackReader
 from omni.pipeline.stages.fit_key import hash_fit
 from omni.pipeline.stages.matches import load_matches
 from omni.pipeline.videos import open_source_video, open_tracked_video
+from omni.preprocess.windows import plan_windows
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.device import choose_device
 from omni.runtime.isolation import isolate_methods
@@ -48,7 +48,6 @@ from omni.tracking.predictor import TrackPredictor
 from omni.tracking.refinement.original_frames import OriginalFrames
 from omni.tracking.refinement.refiner import Refiner
 from omni.tracking.trackers.field_alone import FieldAloneTracker
-from omni.tracking.trackers.flow_alone import FlowAloneTracker
 from omni.tracking.trackers.interpolated import InterpolatingTracker
 from omni.tracking.visibility.lost_tracks import warn_about_lost_tracks
 from omni.tracking.visibility.rules import VisibilityRules
@@ -69,8 +68,9 @@ _Value = TypeVar("_Value")
 class Run:
     """A processed video, in which any point can be tracked.
 
-    Use `omni.optimize` or `omni.load` to get one. A run without a fitted motion field tracks with
-    optical flow alone. Files are read on first use and cached until `reload` is called.
+    Use `omni.optimize` or `omni.load` to get one. A run without a fitted motion field interpolates
+    the long tracks alone. If these are missing, the first query locks the folder, and computes and
+    stores them. Files are read on first use and cached until `reload` is called.
     A pickle or a copy of a run refers to the same folder, and reads its files again.
 
     Frame indices count the processed frames from 0. Positions are in pixels of the original video,
@@ -166,9 +166,10 @@ class Run:
         return self._cached("matches", lambda: load_matches(self.folder))
 
     @property
-    def long_tracks(self) -> LongTrackFiles:
-        """The files of the long tracks, which may be missing."""
-        return self._cached("long_tracks", lambda: locate_long_tracks(self.store, self.config))
+    def long_tracks(self) -> LongTrackReader:
+        """The long tracks, which are computed when they are first read if they are missing."""
+        config = replace(self.config, device=self._device)
+        return self._cached("long_tracks", lambda: LongTrackReader(self.store, config))
 
     @property
     def fitted(self) -> LoadedFit | None:
@@ -211,8 +212,7 @@ class Run:
 
         def make_predictor() -> CorrectedPredictor:
             tracker = self._cached((output.source, field), lambda: self._make_tracker(field))
-            flow = self.flow_tracker
-            rules = VisibilityRules(flow.scene, flow.matches, tracker.device)
+            rules = VisibilityRules(self._scene, self.matches, tracker.device)
             refines = self.config.tracking.refinement and not isinstance(tracker, FieldAloneTracker)
             refiner = Refiner(self.original_frames, self.device) if refines else None
             sparse = TrackPredictor(tracker, rules, output.chunk, self._output_guard, refiner)
@@ -234,10 +234,8 @@ class Run:
         self._cache["originals"] = frames
 
     @property
-    def flow_tracker(self) -> FlowTracker:
-        """The tracker that uses optical flow alone. It loads nothing before it is called."""
-        store, settings = self.store, self.config.tracking
-        return self._cached("flow", lambda: FlowTracker(store, settings, self.matches, self.device))
+    def _scene(self) -> SceneAnalysis:
+        return self._cached("scene", lambda: SceneAnalysis(self.store))
 
     @property
     def _output_guard(self) -> Callable[[Path], None]:
@@ -245,19 +243,15 @@ class Run:
         return ProtectedInputs(run=self.folder.absolute()).check_output
 
     def _make_tracker(self, field: MotionField | None) -> WindowTracker:
-        """Return the tracker for the source of the tracks, or else the one that needs no fit."""
-        if field is not None and self.config.output.source == "field":
-            return FieldAloneTracker(field.chain, self.store.size)
-        if field is not None:
-            spans, files = field.chain.windows.spans, self.long_tracks
-            if plan_windows(self.store, self.config) == list(spans) and not files.list_missing():
-                return InterpolatingTracker(field.chain, files.read, self.store)
-            log.warning(
-                "the fit of %s or its long tracks are incomplete or out of date, so tracks come "
-                "from optical flow alone, which is slower: run `omni fit %s`",
-                *[self.folder] * 2,
-            )
-        return FlowAloneTracker(self.flow_tracker)
+        """Return the tracker for the source of the tracks."""
+        chain = None if field is None else field.chain
+        if chain is not None and self.config.output.source == "field":
+            return FieldAloneTracker(chain, self.store.size)
+        spans = plan_windows(self.store, self.config)
+        if chain is not None and list(chain.windows.spans) != spans:
+            log.warning("the fit of %s lacks some windows, so tracks do without it", self.folder)
+            chain = None
+        return InterpolatingTracker(self._scene, spans, self.long_tracks.read, self.device, chain)
 
     def with_source(self, source: TrackSource | Literal["auto"]) -> "Run":
         """Return a view of this run whose tracks come from the given source.
@@ -296,7 +290,7 @@ class Run:
         return self._make_view(replace(self.config, tracking=tracking))
 
     def without_fit(self) -> "Run":
-        """Return a view of this run whose tracks come from optical flow alone."""
+        """Return a view of this run whose tracks come from the long tracks alone."""
         return self._make_view(self.config, uses_fit=False)
 
     def __repr__(self) -> str:
@@ -359,7 +353,7 @@ class Run:
         """
         predictor = self.with_source(source).predictor
         tracks = predictor.tracks(convert_queries(query_points, order), times)
-        warn_about_lost_tracks(tracks, predictor.rules)
+        warn_about_lost_tracks(tracks, predictor.scene)
         return tracks
 
     @validate_arguments

@@ -13,7 +13,7 @@ from typing import Any, TypeVar, cast
 import numba
 import numpy as np
 
-__all__ = ["as_input", "kernel"]
+__all__ = ["as_input", "inline_kernel", "kernel"]
 
 _Function = TypeVar("_Function", bound=Callable[..., Any])
 
@@ -29,6 +29,14 @@ def kernel(function: _Function) -> _Function:
         with suppress(RuntimeError):
             compiled.enable_caching()
     return cast(_Function, compiled)
+
+
+def inline_kernel(function: _Function) -> _Function:
+    """Compile a small function into the kernels that call it, which saves passing its arrays.
+
+    After changing it, delete the `__pycache__` folders of the other modules that call it.
+    """
+    return cast(_Function, numba.njit(forceinline=True, error_model="numpy")(function))
 
 
 def as_input(values: np.ndarray, dtype: type | None = None) -> np.ndarray:

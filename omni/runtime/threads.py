@@ -12,7 +12,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Sized
 from contextlib import contextmanager
 from contextvars import ContextVar
 from itertools import islice
-from typing import Any
+from typing import Any, Generic, TypeVar
 
 from omni.runtime.cores import is_forked
 from omni.runtime.memory import available_memory
@@ -22,6 +22,7 @@ __all__ = [
     "as_task",
     "chunk_slices",
     "count_threads",
+    "locked_property",
     "map_in_order",
     "no_background_tasks",
     "run_in_slices",
@@ -40,6 +41,28 @@ _may_work_ahead = ContextVar("may_work_ahead", default=True)
 _opencv_lock = threading.RLock()
 _opencv_limits: list[int] = []
 """OpenCV's thread count before each open `single_threaded_opencv` block."""
+
+_Value = TypeVar("_Value")
+
+
+class locked_property(Generic[_Value]):
+    """A cached property that is computed once, while other threads that need it wait.
+
+    `functools.cached_property` locks all instances together in Python 3.11, and none after that.
+    """
+
+    def __init__(self, compute: Callable[[Any], _Value]):
+        self._compute, self.__doc__ = compute, compute.__doc__
+
+    def __get__(self, instance: object, owner: type | None = None) -> _Value:
+        """Compute the value and store it in the instance, where later lookups find it."""
+        if instance is None:
+            return self  # type: ignore[return-value]
+        name, values = self._compute.__name__, vars(instance)
+        with values.setdefault(f"_{name}_lock", threading.Lock()):
+            if name not in values:
+                values[name] = self._compute(instance)
+        return values[name]
 
 
 def chunk_slices(count: int, size: int) -> list[slice]:

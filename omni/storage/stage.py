@@ -81,6 +81,7 @@ REPAIRS = "fill_flat_regions", "zero_static_background", "detect_overlays"
 """Settings of the section `flow` that switch its automatic repairs."""
 
 _SELECTION = "resolution", "start", "stop", "stride", "frames", "region", "colorspace"
+_TRACKER = "smoothing", "redetection", "reconstruction"
 _PROVIDER = "provider", "weights", "raft", "updates", "raft_resolution", "resolution"
 
 # Preprocessing. The video, the masks and the names of the networks are arguments of these keys.
@@ -115,18 +116,20 @@ PREPROCESSING = FRAMES, MASKS, DESCRIPTORS, FLOW, EVIDENCE, CHAINED, OBJECTS, CU
 TRACKER = Stage("tracker", (FRAMES,), ("seed", "sampling.num_tracks"))
 MATCHES = Stage("matches")
 
-# Optimization. `omni.pipeline.stages.fit_key` adds the windows.
+# Optimization. `omni.pipeline.stages.fit_key` adds the frames of the windows.
+WINDOWS = Stage("windows", (EVIDENCE,), ("model.window",))
 LONG_TRACKS = Stage(
     "long_tracks",
-    (EVIDENCE, CHAINED, DESCRIPTORS, OBJECTS, CUTOUTS, MATCHES),
-    ("seed", "sampling.num_tracks", "sampling.segment", "sampling.tracker", "tracking.redetection"),
+    (WINDOWS, CHAINED, DESCRIPTORS, OBJECTS, CUTOUTS, MATCHES),
+    ("seed", "sampling.num_tracks", "sampling.tracker", *(f"tracking.{n}" for n in _TRACKER)),
+    version=2,
 )
 FIT = Stage("fit", (LONG_TRACKS,), ("model", "sampling", "loss", "optim", "flow.cycle_threshold"))
 
 # Tracks of queries, without and with the fit.
 CHAINS = Stage(
     "chains",
-    (*PREPROCESSING, MATCHES),
+    (*PREPROCESSING, LONG_TRACKS),
     ("data.fps", "tracking"),
     indirect=("output.grid", "output.frame"),
 )

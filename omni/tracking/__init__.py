@@ -1,14 +1,14 @@
-"""Predict the track of any query, from the long tracks and the field, or else from optical flow.
+"""Predict the track of any query from the long tracks and, after a fit, the field.
 
-A tracker locates queries in other frames, one window at a time. There are three:
+`predictor` validates queries, and takes them through these steps, one window at a time:
 
-- `trackers.interpolated`, the default after a fit, combines the `interpolation` of the long tracks
-  with the field's own track (`fusion`). It only reads them, and chains no flow.
-- `trackers.field_alone` reads the track from the field.
-- `trackers.flow_alone` chains optical flow, which needs no fit.
+1. A tracker locates them in whole frames. `trackers.interpolated` combines the `interpolation` of
+   the long tracks with the field (`fusion`); `trackers.field_alone` reads only the field.
+2. `refinement` aligns their patches in the original frames.
+3. `visibility.rules` flags them as lost or unobservable, and `resampling` adds the times between
+   frames.
+4. `result` derives the reported confidence and sigma.
 
-`predictor` validates queries, leads them through a tracker's windows, applies the `refinement` in
-the original frames, has `visibility.rules` decide where they are visible, and returns `Tracks`.
 `dense` does so for every pixel of a frame, and `edits` wraps both to apply manual corrections.
 """
 

@@ -9,3 +9,4 @@ from .refinement.alignment import PatchAligner as PatchAligner
 from .refinement.alignment import PatchPose as PatchPose
 from .refinement.alignment import Sampler as Sampler
 from .refinement.refiner import Templates as Templates
+from .result import TrackResult as TrackResult

@@ -22,9 +22,9 @@ from torch import Tensor
 
 from omni.geometry.coords import REFERENCE_SIDE_PX, inside, locate_pixels, tolerance_scale
 from omni.geometry.subsampling import evenly_spaced_indices
-from omni.runtime.progress import Progress, no_progress
 from omni.tracking.interface import TrackEstimate
 from omni.tracking.predictor import Block, Points, TrackPredictor
+from omni.tracking.resampling import Resampler
 from omni.tracking.surface_choice import SurfaceCosts
 from omni.tracking.trackers.field_alone import FieldAloneTracker
 
@@ -48,6 +48,9 @@ TEAR_GROWTH = 0.2
 LONE_COST = 4.0
 """Added to the cost of one or two nodes that move unlike all others, which is mostly an error."""
 
+MAX_LOST_WEIGHT = 0.4
+"""Weight of the lost corners above which a pixel is lost. One halfway between two nodes is."""
+
 NUM_JUDGED_FRAMES = 4
 """Number of frames of a window that tell surfaces apart, beside those of `SurfaceCosts`. They are
 fixed, so that a track does not depend on which other times are requested."""
@@ -59,8 +62,6 @@ MAX_STRIP_PIXELS = 2**20
 """Number of pixels in one strip."""
 
 _CORNERS = (0, 0), (1, 0), (0, 1), (1, 1)
-
-_BLENDED = "visible", "visibility", "confidence", "sigma", "aspect", "correlation"
 
 
 @dataclass
@@ -128,7 +129,7 @@ class DensePredictor(TrackPredictor):
         bounds = [0, *changes.tolist(), len(queries)] if len(queries) else []
         return (slice(start, stop) for start, stop in pairwise(bounds))
 
-    def _start(self, queries: np.ndarray, home: int, progress: Progress) -> _Strip:
+    def _start(self, queries: np.ndarray, home: int) -> _Strip:
         """Start the nodes around the pixels (N, 3) of a strip, and group the pixels."""
         device, time, span = self.tracker.device, queries[0, 0], self.tracker.windows.spans[home]
         xy = self.store.region.to_processing(torch.from_numpy(queries).to(device)[:, [2, 1]])
@@ -137,7 +138,7 @@ class DensePredictor(TrackPredictor):
         lattice = self._decode(cells)[:, None] + self._around
         keys, around = self._encode(self._clamp(lattice)).unique(return_inverse=True)
         node_xy = (self._decode(keys) + 0.5) * self._spacing
-        nodes = self.start_points(node_xy, np.full(len(keys), time), home, no_progress)
+        nodes = self.start_points(node_xy, np.full(len(keys), time), home)
 
         refiner = self.load_refiner()
         read = refiner.frames.read_colors if refiner else self.store.frames.__getitem__
@@ -145,9 +146,7 @@ class DensePredictor(TrackPredictor):
         frames = np.r_[
             costs.frames, span.start + evenly_spaced_indices(len(span), NUM_JUDGED_FRAMES)
         ]
-        judged = self._map_chunks(
-            nodes, lambda part: self.tracker.track(part.state, home, home, frames.astype(float))
-        )
+        judged = self._map_chunks(nodes, lambda part: self.tracker.track(part.state, home, frames))
         own = around[:, len(self._around) // 2]
         apart = self._measure_tears(judged, node_xy, own, around).mean(2) > 1
         anchors = own[:, None, None].repeat(1, self._side, self._side)
@@ -163,7 +162,7 @@ class DensePredictor(TrackPredictor):
         missed = (labels != node_labels[anchor]).nonzero()[:, 0]
         missed = missed[(node_labels[around[cell[missed]]] != labels[missed, None]).all(1)]
         if len(missed):  # each pixel of an object without a node becomes one
-            added = self.start_points(xy[missed], np.full(len(missed), time), home, no_progress)
+            added = self.start_points(xy[missed], np.full(len(missed), time), home)
             nodes, node_xy = Points.concatenate([nodes, added]), torch.cat([node_xy, xy[missed]])
             anchor[missed] = len(keys) + torch.arange(len(missed), device=device)
 
@@ -179,7 +178,6 @@ class DensePredictor(TrackPredictor):
             (tears.mean(2) <= 1) & (anchor < len(keys))[:, None], anchor[:, None]
         )
         used, rows = torch.column_stack([anchor, corners]).unique(return_inverse=True)
-        progress(len(xy))
         groups = rows[:, 0], rows[:, 1:], (first + 0.5) * self._spacing
         return _Strip(nodes.subset(used), node_xy[used], *groups, group.int(), xy)
 
@@ -204,14 +202,9 @@ class DensePredictor(TrackPredictor):
     ) -> Iterator[TrackEstimate]:
         """Track the nodes of a strip in one window, and interpolate the pixels of each block."""
         strip, (_, columns, window, batch, home) = points, blocks[0]
-        nodes = self.track_points(strip.nodes, window, home, times[columns], check_appearance)
-        # The probabilities place the edge of an occluder between nodes; flags alone would zigzag.
-        soft = replace(
-            nodes, visible=(nodes.visibility - 0.5).abs().add(0.01) * (nodes.visible * 2 - 1)
-        )
-        values = [torch.ones_like(nodes.sigma), *(getattr(soft, name) for name in _BLENDED)]
-        # A corner that has left the frame says nothing about the visibility of a pixel within it.
-        table = torch.stack(values) * ((nodes.visibility > 0) + 1e-6)
+        nodes = self.track_points(strip.nodes, window, times[columns], check_appearance)
+        is_exact = window == home and not float(strip.nodes.origins.time[0]) % 1
+        resampler = Resampler(self.tracker.windows.spans[window], times[columns], strip.xy.device)
         for block in blocks:
             rows = slice(block.rows.start - batch.start, block.rows.stop - batch.start)
             xy, (groups, group) = strip.xy[rows], strip.group[rows].unique(return_inverse=True)
@@ -219,19 +212,22 @@ class DensePredictor(TrackPredictor):
             x, y = ((xy - strip.top_left[groups][group]) / self._spacing).clamp(0, 1).T
             weight = torch.stack([(1 - x) * (1 - y), x * (1 - y), (1 - x) * y, x * y], 1)
             anchor = strip.anchor[groups][group]
-            if window == home and isinstance(self.tracker, FieldAloneTracker):
-                sources = anchor, strip.corners[groups][group], weight
-                moved = self.tracker.move_pixels(
-                    strip.nodes.state, home, *sources, xy, times[columns]
-                )
+            if is_exact and isinstance(self.tracker, FieldAloneTracker):
+                sources = strip.nodes.state, home, anchor, strip.corners[groups][group], weight
+                in_frames = self.tracker.move_pixels(*sources, xy, resampler.frames)
+                moved = resampler.resample_positions(in_frames)
             else:
                 moved = _blend(paths, group, weight)
-            total, *sums = (_blend(v.take(cells), group, weight + 1e-4) for v in table)
-            arrays = {name: v.div_(total) for name, v in zip(_BLENDED, sums, strict=True)}
-            in_frame = inside(moved, self.store.size)
-            arrays["visible"] = (arrays["visible"] > 0) & in_frame
-            arrays |= {name: arrays[name] * in_frame for name in ("visibility", "confidence")}
-            for name in ("jacobian", "source", "unverified", "bridged"):
+            # A corner that has left the frame says nothing about the visibility of a pixel within
+            # it, and a hidden one says little about its error.
+            corners = cells, group, weight
+            arrays = _average(nodes, ("visibility", "lost"), nodes.visibility > 0, *corners)
+            arrays |= _average(
+                nodes, ("sigma", "aspect", "correlation"), nodes.visibility, *corners
+            )
+            arrays["visibility"] *= inside(moved, self.store.size)
+            arrays["lost"] = arrays["lost"] > MAX_LOST_WEIGHT
+            for name in ("jacobian", "source", "unverified"):
                 arrays[name] = getattr(nodes, name).index_select(0, anchor)
             yield TrackEstimate(xy=moved, **arrays)
 
@@ -282,6 +278,21 @@ def _extend(nodes: TrackEstimate, node_xy: Tensor, rows: Tensor, xy: Tensor) -> 
     dx, dy = (xy - node_xy[rows]).movedim(-1, 0)[..., None]
     by_x, by_y = nodes.jacobian[rows].permute(4, 3, 0, 1, 2).contiguous()
     return nodes.xy[rows].movedim(-1, 0).contiguous().addcmul(by_x, dx).addcmul_(by_y, dy)
+
+
+def _average(
+    nodes: TrackEstimate,
+    names: tuple[str, ...],
+    importance: Tensor,
+    cells: Tensor,
+    group: Tensor,
+    weight: Tensor,
+) -> dict[str, Tensor]:
+    """Blend arrays of nodes that count by their importance (Q, M); see `_track_corners`."""
+    importance, weight = (importance + 1e-6).take(cells), weight + 1e-4
+    total = _blend(importance, group, weight)
+    corners = {name: getattr(nodes, name).take(cells) * importance for name in names}
+    return {name: _blend(values, group, weight).div_(total) for name, values in corners.items()}
 
 
 def _blend(values: Tensor, group: Tensor, weight: Tensor) -> Tensor:

@@ -16,7 +16,6 @@ import torch
 from scipy.spatial import ConvexHull
 from torch import Tensor
 
-from omni.correspondences.interface import estimate_inlier_probability
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.geometry.coords import tolerance_scale
 from omni.preprocess.flat_regions import square_gradient
@@ -53,15 +52,14 @@ class TextureHulls:
 
 
 def add_extrapolation_error(
-    tracks: TrackEstimate, origins: Tensor, distance: Tensor, size: tuple[int, int]
+    tracks: TrackEstimate, origins: Tensor, distance: Tensor
 ) -> TrackEstimate:
-    """Raise the sigma of tracks, and lower their confidence, where their motion is extrapolated.
+    """Raise the sigma of tracks where their motion is extrapolated.
 
     Args:
         tracks: Tracks at M times.
         origins: (N, 2) positions of their queries.
         distance: (N,) result of `TextureHulls.measure_distance`.
-        size: Processing size (h, w).
     """
     displacement = (tracks.xy - origins[:, None]).norm(dim=-1)
     sigma = distance.clamp(max=MAX_RELATIVE_ERROR)[:, None] * displacement
@@ -70,7 +68,6 @@ def add_extrapolation_error(
         sigma=torch.maximum(sigma, tracks.sigma),
         aspect=tracks.aspect.masked_fill(sigma > tracks.sigma, 1),
         correlation=tracks.correlation.masked_fill(sigma > tracks.sigma, 0),
-        confidence=tracks.confidence.minimum(estimate_inlier_probability(sigma, size)),
     )
 
 

@@ -1,4 +1,4 @@
-"""Combine the two sources of a fitted run's tracks: the long tracks and the field.
+"""Combine the sources of a track: the long tracks and, after a fit, the field.
 
 Long tracks are accurate on textured surfaces that enough of them lie on. The field also knows thin
 structures, textureless planes and occluded points, but only of surfaces that it renders well.
@@ -38,20 +38,22 @@ class Estimate(NamedTuple):
 
 
 class Fused(NamedTuple):
-    """Tracks according to both sources.
+    """Tracks according to all sources.
 
     Attributes:
         xy: (N, M, 2) positions.
         visibility: (N, M) probability that the point is visible.
         field_weight: (N, M) weight of the field in the positions.
-        sigma_terms: (5, N, M) values in which the log of sigma is linear: the logs of the long
-            tracks' sigma, their scatter, the distance between the sources and the elapsed time,
-            and the probability of occlusion.
+        sigma: (N, M) standard deviations.
+        sigma_terms: (4 or 5, N, M) values in which the log of sigma is linear: the logs of the long
+            tracks' sigma, their scatter, the distance to the field if there is one and the elapsed
+            time, and the probability of occlusion.
     """
 
     xy: Tensor
     visibility: Tensor
     field_weight: Tensor
+    sigma: Tensor
     sigma_terms: Tensor
 
 
@@ -71,6 +73,7 @@ class Fusion:
             position alone.
         sigma_coefficients: Factor and exponents of sigma as a product of its terms. They are fitted
             to generated clips by `scripts/calibrate_field.py`.
+        unfitted_sigma_coefficients: The same without a field.
     """
 
     scale: float
@@ -81,6 +84,7 @@ class Fusion:
     support_softness: float = 0.12
     min_term_px: float = 0.02
     sigma_coefficients: tuple[float, ...] = (1.53, 0.31, 0.42, 0.37, 0.1, 0.42)
+    unfitted_sigma_coefficients: tuple[float, ...] = (1.5, 0.4, 0.6, 0.1, 0.42)
 
     def measure_contradiction(self, tracks: Estimate, field_xy: Tensor) -> Tensor:
         """Return the fraction (N,) of well-supported positions that the field (N, M, 2) misses."""
@@ -112,20 +116,33 @@ class Fusion:
         distance = (field.xy - tracks.xy).norm(dim=-1) / self.scale
         agree, sigma = distance < self.agreement_px, tracks.variance.sqrt()
         wins = (error + contradiction < self.max_error) & ~(imported & (tracks.support > 0.5))
-        weight = torch.where(agree, sigma / (sigma + field.variance.sqrt()), wins) * (elapsed > 0)
+        weight = torch.where(agree, sigma / (sigma + field.variance.sqrt() + 1e-9), wins) * (
+            elapsed > 0
+        )
         trust = torch.where(agree, 1 / (1 + (error / self.well_rendered) ** 2), wins)
-        support = tracks.support.lerp(field.support, trust)
-        visibility = ((support - self.visible_support) / self.support_softness).sigmoid()
+        visibility = self._to_probability(tracks.support.lerp(field.support, trust))
         # Beyond the radius, one source has failed, which says no more about the other.
         lengths = torch.stack([sigma, scatter.sqrt()]) / self.scale
         lengths = lengths.clamp(max=self.agreement_px).where(wins & (visibility > 0.5), lengths)
-        distance = distance.clamp(max=self.agreement_px)
-        logs = [(length + self.min_term_px).log() for length in (*lengths, distance)]
-        terms = torch.stack([*logs, elapsed.clamp(min=1).log(), 1 - visibility])
-        return Fused(tracks.xy.lerp(field.xy, weight[..., None]), visibility, weight, terms)
+        lengths = torch.cat([lengths, distance.clamp(max=self.agreement_px)[None]])
+        errors = self._predict_sigma(self.sigma_coefficients, lengths, elapsed, visibility)
+        return Fused(tracks.xy.lerp(field.xy, weight[..., None]), visibility, weight, *errors)
 
-    def predict_sigma(self, terms: Tensor) -> Tensor:
-        """Return sigma (N, M) in processing pixels, given `Fused.sigma_terms`."""
-        factor, *exponents = self.sigma_coefficients
+    def without_field(self, tracks: Estimate, scatter: Tensor, elapsed: Tensor) -> Fused:
+        """Rate the estimate of the long tracks alone; see `combine` for the arguments."""
+        visibility = self._to_probability(tracks.support)
+        lengths = torch.stack([tracks.variance, scatter]).sqrt() / self.scale
+        errors = self._predict_sigma(self.unfitted_sigma_coefficients, lengths, elapsed, visibility)
+        return Fused(tracks.xy, visibility, torch.zeros_like(visibility), *errors)
+
+    def _to_probability(self, support: Tensor) -> Tensor:
+        return ((support - self.visible_support) / self.support_softness).sigmoid()
+
+    def _predict_sigma(
+        self, coefficients: tuple[float, ...], lengths: Tensor, elapsed: Tensor, visibility: Tensor
+    ) -> tuple[Tensor, Tensor]:
+        """Return `Fused.sigma` and `Fused.sigma_terms`, given the lengths (2 or 3, N, M)."""
+        factor, *exponents = coefficients
+        terms = *(lengths + self.min_term_px).log(), elapsed.clamp(min=1).log(), 1 - visibility
         weighted = [exponent * term for exponent, term in zip(exponents, terms, strict=True)]
-        return factor * self.scale * torch.stack(weighted).sum(0).exp()
+        return factor * self.scale * torch.stack(weighted).sum(0).exp(), torch.stack(terms)

@@ -1,7 +1,7 @@
 """The interface through which `TrackPredictor` runs a tracker, and the tracks that it returns.
 
-Shapes: N queries, M requested times. Positions are in processing pixels. Times are frames of the
-whole video and stay on the host, whereas everything else is on the tracker's device.
+Shapes: N queries, F frames. Positions are in processing pixels. Frames are those of the whole video
+and stay on the host, whereas everything else is on the tracker's device.
 """
 
 from dataclasses import dataclass
@@ -14,84 +14,85 @@ from torch import Tensor
 from omni.correspondences.interface import STATIC
 from omni.field.windows import Windows
 from omni.geometry.records import ArrayRecord
-from omni.runtime.progress import Progress
 
-__all__ = ["JACOBIAN_STEP_PX", "MAX_ANISOTROPY", "TrackEstimate", "WindowTracker"]
+__all__ = ["VISIBLE_PROBABILITY", "TrackEstimate", "WindowTracker"]
 
-JACOBIAN_STEP_PX = 4.0
-"""Half-width of the central differences that give Jacobians, at a 256 px short side."""
-
-MAX_ANISOTROPY = 4.0
-"""Largest sum of the ratio of a Jacobian's singular values and its reciprocal."""
+VISIBLE_PROBABILITY = 0.5
+"""Visibility above which a point counts as visible."""
 
 _State = TypeVar("_State", bound=ArrayRecord)
 
 
 @dataclass
 class TrackEstimate(ArrayRecord):
-    """Tracks as a tracker finds them. `VisibilityRules` has the last word on their visibility.
+    """Tracks on their way from a tracker to `omni.tracking.result.finish_tracks`.
 
     Attributes:
-        xy: (N, M, 2) positions.
-        jacobian: (N, M, 2, 2) their derivatives by the position of the query.
-        visible: (N, M) flags.
-        visibility: (N, M) probability that the point is visible.
-        confidence: (N, M) probability that it is visible and correctly located.
-        sigma: (N, M) size of the error ellipse; see `omni.geometry.covariance`.
-        aspect: (N, M) its aspect ratio.
-        correlation: (N, M) its correlation.
-        source: (N, M, 2) uint8 indices into `TRACK_SOURCES` of the position and its runner-up.
-        unverified: (N, M) mask of the positions whose colors remain to be compared with the query.
-        bridged: (N, M) mask of the positions that hold even if no flow connects them to the query.
+        xy: (N, F, 2) positions.
+        jacobian: (N, F, 2, 2) their derivatives by the position of the query.
+        visibility: (N, F) probability that nothing covers these positions.
+        lost: (N, F) mask of the positions that probably do not belong to the point at all.
+        sigma: (N, F) size of the error ellipse if they do; see `omni.geometry.covariance`.
+        aspect: (N, F) its aspect ratio.
+        correlation: (N, F) its correlation.
+        source: (N, F, 2) uint8 indices into `TRACK_SOURCES` of the position and its runner-up.
+        unverified: (N, F) mask of the positions whose colors remain to be compared with the query.
     """
 
     xy: Tensor
     jacobian: Tensor
-    visible: Tensor
     visibility: Tensor
-    confidence: Tensor
+    lost: Tensor
     sigma: Tensor
     aspect: Tensor
     correlation: Tensor
     source: Tensor
     unverified: Tensor
-    bridged: Tensor
+
+    @property
+    def visible(self) -> Tensor:
+        """(N, F) mask of the positions at which the point is seen."""
+        return (self.visibility > VISIBLE_PROBABILITY) & ~self.lost
 
     def select_times(self, columns: Tensor | slice) -> Self:
         """Select times by their index."""
         return type(self)(*(values[:, columns] for values in vars(self).values()))
 
     @classmethod
-    def stay(cls, xy: Tensor, sigma: Tensor) -> Self:
-        """Leave points (N, 2) in place and invisible, with standard deviations (N, M)."""
-        zero, no = torch.zeros_like(sigma), torch.zeros_like(sigma, dtype=torch.bool)
-        sources = sigma.new_full((*sigma.shape, 2), STATIC, dtype=torch.uint8)
-        positions = xy[:, None].expand(*sigma.shape, 2)
-        identity = torch.eye(2, device=xy.device).expand(*sigma.shape, 2, 2)
-        return cls(positions, identity, no, zero, zero, sigma, zero + 1, zero, sources, no, ~no)
+    def from_positions(cls, xy: Tensor, visibility: Tensor, sigma: Tensor) -> Self:
+        """Create tracks (N, F, 2) that do not turn, have circular errors and are never lost."""
+        return cls(
+            xy=xy,
+            jacobian=torch.eye(2, device=xy.device).expand(*sigma.shape, 2, 2),
+            visibility=visibility,
+            lost=torch.zeros_like(sigma, dtype=torch.bool),
+            sigma=sigma,
+            aspect=torch.ones_like(sigma),
+            correlation=torch.zeros_like(sigma),
+            source=sigma.new_full(xy.shape, STATIC, dtype=torch.uint8),
+            unverified=torch.zeros_like(sigma, dtype=torch.bool),
+        )
 
 
 class WindowTracker(Protocol[_State]):
-    """Locates queries at other times, one window at a time.
+    """Locates queries in other frames, one window at a time. It knows only whole frames.
 
-    A track must depend on its own query alone, and not on which other times are requested. What a
+    A track must depend on its own query alone, and not on which other frames are requested. What a
     tracker knows of its queries within one window is their state, a record with one row each.
 
     Attributes:
         windows: The parts of the video in which it works.
         device: Device of its tensors.
-        start_share: Approximate fraction of its work that `start` does.
     """
 
     windows: Windows
     device: torch.device
-    start_share: float
 
-    def start(self, window: int, xy: Tensor, times: np.ndarray, progress: Progress) -> _State:
-        """Return the state of queries (N, 2) at times (N,) of a window, and report them as done."""
+    def start(self, window: int, xy: Tensor, frames: np.ndarray) -> _State:
+        """Return the state of queries (N, 2) in frames (N,) of a window."""
 
     def hand_over(self, state: _State, window: int, successor: int) -> _State:
         """Continue the tracks of a window in the one that `Windows.find_next` gives."""
 
-    def track(self, state: _State, window: int, home: int, times: np.ndarray) -> TrackEstimate:
-        """Track queries from the window `home` to times (M,) of the one that they have reached."""
+    def track(self, state: _State, window: int, frames: np.ndarray) -> TrackEstimate:
+        """Track queries to frames (F,) of the window that they have reached."""

@@ -1,6 +1,6 @@
 """Interpolate the long tracks at any query, without optical flow.
 
-1. Each of the nearest long tracks proposes a path: the query moves with that track, and the field
+1. Each of the nearest long tracks proposes a path: the query moves with that track, whose Jacobian
    turns and stretches the offset between the two.
 2. A proposal is weighted by its distance, and by how well it preserves the query's patch.
 3. In each frame, an affine fit to the proposals around their weighted mode gives the position.
@@ -22,14 +22,14 @@ import torch.nn.functional as F
 from scipy.spatial import cKDTree
 from torch import Tensor
 
-from omni.correspondences.long_tracks import MAX_VALUE_PX, UNKNOWN_SIGMA_PX, LongTracks
-from omni.field.reader import FieldReader, Seeds
+from omni.correspondences.interface import UNKNOWN_SIGMA_PX
+from omni.correspondences.long_tracks import MAX_VALUE_PX, LongTracks
+from omni.field.reader import PATCH_OFFSETS
 from omni.geometry.bilinear import sample_video
 from omni.geometry.coords import locate_pixels, pixel_centers, tolerance_scale
 from omni.geometry.records import ArrayRecord
-from omni.geometry.subsampling import evenly_spaced_indices
 from omni.tracking.fusion import Estimate
-from omni.tracking.interface import JACOBIAN_STEP_PX, MAX_ANISOTROPY
+from omni.tracking.jacobians import replace_degenerate
 
 __all__ = ["Interpolation", "Neighbors", "TrackInterpolator"]
 
@@ -82,6 +82,9 @@ MIN_WITNESS_CONFIDENCE = 0.25
 WITNESS_CELL_PX = 4.0
 """Cell size of the table in which they are looked up."""
 
+MIN_TABULATED_QUERIES = 300
+"""Number of queries from which it pays to fill that table."""
+
 WITNESS_SCALE_PX = 2.0
 """Distance over which the weight of a witness falls by a factor of e."""
 
@@ -93,9 +96,6 @@ RETURN_RADIUS_GROWTH = 0.5
 
 RETURN_WEIGHT = 0.3
 """Weight of the witnesses in the visibility. The rest is the confidence of the inliers."""
-
-NUM_DEPTH_FRAMES = 8
-"""Number of frames in which the depth of a long track is matched with the field's motion."""
 
 MAX_DISTANCES = 2**21
 """Number of distances between points and tracks that are held at once."""
@@ -117,6 +117,8 @@ class Neighbors(ArrayRecord):
         local: (N, K, 2) the same in the frames from which the window's Jacobians are measured.
         axes: (N, K, 2, 2) unit steps along x and y in the query's frame, as columns in those too.
         link_variance: (N, K) their `LongTracks.link_variance` in the query's frame.
+        inherited: (N, K) variance with which they entered the query's window. The query does not
+            share that error.
     """
 
     frame: Tensor
@@ -127,6 +129,7 @@ class Neighbors(ArrayRecord):
     local: Tensor
     axes: Tensor
     link_variance: Tensor
+    inherited: Tensor
 
 
 class Interpolation(NamedTuple):
@@ -148,21 +151,27 @@ class Interpolation(NamedTuple):
 
 
 class TrackInterpolator:
-    """Tracks any point through a window by the long tracks around it, on the device of the field.
+    """Tracks any point through a window by the long tracks around it, on the device of the video.
 
     Args:
         tracks: Long tracks in the window, with ascending IDs.
+        jacobians: (4, L, T) their Jacobians; see `omni.tracking.jacobians`.
         span: Frames of the window.
-        reader: Field and frames of the window.
+        video: (T, h, w, 3) uint8 images of these frames.
         labels: (T, h, w) uint8 object labels of the window, or None.
     """
 
     @torch.no_grad()
     def __init__(
-        self, tracks: LongTracks, span: range, reader: FieldReader, labels: np.ndarray | None
+        self,
+        tracks: LongTracks,
+        jacobians: Tensor,
+        span: range,
+        video: Tensor,
+        labels: np.ndarray | None,
     ):
-        self._video, self._size, self._span = reader.frames, reader.field.size, span
-        self._scale, device = tolerance_scale(self._size), reader.frames.device
+        self._video, self._size, self._span = video, (video.shape[1], video.shape[2]), span
+        self._scale, device = tolerance_scale(self._size), video.device
         self._labels = None if labels is None else torch.from_numpy(labels).to(device)
         # One more track, which rests at the origin unseen, stands for all that have ended.
         self._ids, self._ended = tracks.ids, len(tracks)
@@ -172,12 +181,12 @@ class TrackInterpolator:
         )
         self._sigma[-1], starts = UNKNOWN_SIGMA_PX, self._confidence.argmax(1)
         origins = xy[torch.arange(len(xy), device=device), starts]
+        self._inherited = tracks.inherited_variance.to(device)
         self._track_labels = _look_up_labels(self._labels, starts, origins)
-        depth = _match_depth(reader, xy, self._confidence, origins, starts)
         self._xy = xy.permute(2, 0, 1).contiguous()
-        self._jacobian = _differentiate(reader, Seeds(origins, starts, depth))
+        self._jacobian = F.pad(jacobians, (0, 0, 0, 1))
         self._jacobian[:, -1] = torch.eye(2, device=device).view(4, 1)
-        self._patch = self._scale * reader.offsets
+        self._patch = self._scale * torch.tensor(PATCH_OFFSETS, device=device)
         self._gaps = torch.tensor([[-gap for gap in PATCH_GAPS], PATCH_GAPS], device=device)
         cell = WITNESS_CELL_PX * self._scale
         centers = cell * pixel_centers(
@@ -198,10 +207,10 @@ class TrackInterpolator:
         score, best = score.topk(min(NUM_NEIGHBORS, index.shape[1]))
         kept = torch.arange(len(xy), device=xy.device)[:, None], best
         offset, local, index = offset.movedim(0, -1)[kept], local.movedim(0, -1)[kept], index[kept]
-        link_variance = self._link_variance[index, column[:, None]]
         identity = torch.eye(2, device=xy.device)
         axes = _solve(self._jacobian[:, index, column[:, None], None], identity).movedim(0, 2)
-        return Neighbors(frame, xy, index, score.softmax(1), offset, local, axes, link_variance)
+        variances = self._link_variance[index, column[:, None]], self._inherited[index]
+        return Neighbors(frame, xy, index, score.softmax(1), offset, local, axes, *variances)
 
     def adopt(self, queries: Neighbors, previous: "TrackInterpolator") -> Neighbors:
         """Find the long tracks of queries that come from the adjacent window."""
@@ -252,14 +261,15 @@ class TrackInterpolator:
         xy, slope = _fit_affine(paths, inliers, offset / self._scale)
         axes, jacobians = queries.axes.permute(3, 2, 1, 0)[..., None], jacobians.mul_(inliers)
         jacobian = torch.stack([_transform(jacobians, axis).sum(1) for axis in axes], 1)
-        jacobian = _replace_degenerate((jacobian - slope / self._scale).flatten(0, 1))
+        jacobian = replace_degenerate((jacobian - slope / self._scale).flatten(0, 1))
         at_query = columns + self._span.start == queries.frame[:, None]
         xy = torch.where(at_query, queries.xy.T[..., None], xy)
         returns = self._check_return(queries, xy, frames, columns, *origins)
         support = torch.lerp((inliers * confidence).sum(0), returns, RETURN_WEIGHT)
         (dx, dy), votes = paths - xy[:, None], votes / votes.sum(0)
         scatter = torch.stack([(votes * v).sum(0) for v in (dx * dx, dy * dy, dx * dy)])
-        variance, leader = (inliers * read(self._sigma)).sum(0).square(), inliers.max(0).indices.T
+        sigma = (read(self._sigma).square_() - queries.inherited.T[..., None]).abs_().sqrt_()
+        variance, leader = (inliers * sigma).sum(0).square(), inliers.max(0).indices.T
         cells = index.gather(0, leader).T, columns
         linked = self._link_variance[cells] - queries.link_variance.gather(1, leader.T)
         estimate = Estimate(xy.movedim(0, -1), variance, support.masked_fill(at_query, 1))
@@ -327,10 +337,7 @@ class TrackInterpolator:
             xy.movedim(0, -1) / (WITNESS_CELL_PX * self._scale), (rows, cells)
         )
         cell = (row * cells + column).T
-        tables = map(self._list_witnesses, frames.tolist())
-        index = torch.stack(
-            [table.index_select(0, k) for table, k in zip(tables, cell, strict=True)]
-        )
+        index = torch.stack(list(map(self._find_witnesses, frames.tolist(), cell)))
         index = index.permute(2, 1, 0).contiguous()
         (x, y), now = self._xy.flatten(1), len(self._span) * index + columns
         dx, dy = x.take(now) - xy[0], y.take(now) - xy[1]
@@ -341,49 +348,17 @@ class TrackInterpolator:
         returns = 1 / (1 + ((dx * dx + dy * dy) / radius.square()).square())
         return ((distance / -WITNESS_SCALE_PX).softmax(0) * returns).sum(0)
 
-    def _list_witnesses(self, t: int) -> Tensor:
-        """Return the rows (cells, witnesses) of the confident tracks nearest to each cell."""
+    def _find_witnesses(self, t: int, cell: Tensor) -> Tensor:
+        """Return the rows (N, witnesses) of the confident tracks nearest to cells (N,)."""
         if t not in self._witnesses:
             confidence, cells = self._confidence[:, t], self._cells.flatten(0, 1)
             count = min(NUM_WITNESSES, len(confidence))
             seen = confidence.topk(max(count, int((confidence > MIN_WITNESS_CONFIDENCE).sum())))
-            nearest = _find_nearest(self._xy[:, seen.indices, t].T, cells, count)
-            self._witnesses[t] = seen.indices[nearest]
-        return self._witnesses[t]
-
-
-def _match_depth(
-    reader: FieldReader, xy: Tensor, confidence: Tensor, origins: Tensor, starts: Tensor
-) -> Tensor:
-    """Return the knot (L,) at which the field moves most like each long track (L, T, 2)."""
-    frames = torch.from_numpy(evenly_spaced_indices(xy.shape[1], NUM_DEPTH_FRAMES)).to(xy.device)
-    scale = tolerance_scale(reader.field.size)
-    knots = torch.arange(len(reader.field.bijection.bands), device=xy.device).float()
-    target, weight, errors = xy[:, frames], confidence[:, frames] + 0.02, []
-    for knot in knots:
-        moved = reader.move(Seeds(origins[:, None], starts[:, None], knot), frames)[..., :2]
-        errors.append((weight * ((moved - target).norm(dim=-1) / scale).log1p()).sum(1))
-    return torch.stack(errors).nan_to_num(torch.inf).min(0).indices.float()
-
-
-def _differentiate(reader: FieldReader, seeds: Seeds) -> Tensor:
-    """Return the field's Jacobians (4, L, T), row by row, from points (L,) to every frame."""
-    step, device = JACOBIAN_STEP_PX * tolerance_scale(reader.field.size), seeds.xy.device
-    stencil = step * torch.tensor([[1.0, 0], [0, 1], [-1, 0], [0, -1]], device=device)[:, None]
-    around = Seeds(seeds.xy + stencil, seeds.time, seeds.depth)
-    canonical, columns = reader.to_canonical(around), []
-    for t in torch.arange(reader.field.num_frames, device=device):
-        moved = reader.field.bijection.inverse(canonical, t)[..., :2]
-        columns.append((moved[:2] - moved[2:]).permute(2, 0, 1).flatten(0, 1) / (2 * step))
-    return _replace_degenerate(torch.stack(columns, -1))
-
-
-def _replace_degenerate(jacobian: Tensor) -> Tensor:
-    """Replace the Jacobians (4, N, M) that collapse or mirror a surface, as no real motion does."""
-    (a, b, c, d), identity = jacobian, jacobian.new_tensor([1, 0, 0, 1])[:, None, None]
-    return torch.where(
-        jacobian.square().sum(0) < MAX_ANISOTROPY * (a * d - b * c), jacobian, identity
-    )
+            xy = self._xy[:, seen.indices, t].T
+            if len(cell) < MIN_TABULATED_QUERIES:
+                return seen.indices[_find_nearest(xy, cells[cell], count)]
+            self._witnesses[t] = seen.indices[_find_nearest(xy, cells, count)]
+        return self._witnesses[t].index_select(0, cell)
 
 
 def _propose(xy: Tensor, jacobian: Tensor, offset: Tensor) -> Tensor:
@@ -425,7 +400,7 @@ def _weight_inliers(paths: Tensor, votes: Tensor) -> Tensor:
 def _fit_affine(paths: Tensor, weight: Tensor, offset: Tensor) -> tuple[Tensor, Tensor]:
     """Regress proposals (2, K, N, M) on offsets (2, K, N, 1), with weights (K, N, M) that sum to 1.
 
-    Returns the value (2, N, M) at 0, and the slope (2, 2, N, M), which the field has missed.
+    Returns the value (2, N, M) at 0, and the slope (2, 2, N, M), which the Jacobians have missed.
     """
     mean = (weight * offset).sum(1)
     u, v = offset - mean[:, None]

@@ -13,10 +13,8 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from omni.correspondences.interface import Selection
 from omni.geometry.queries import check_queries, check_times
 from omni.geometry.records import ArrayRecord
-from omni.geometry.splines import weight_frames
 from omni.io.tracks.api import Tracks
 from omni.io.tracks.data import ARRAY_DTYPES
 from omni.runtime.chunking import AdaptiveChunker
@@ -26,7 +24,9 @@ from omni.runtime.threads import chunk_slices
 from omni.tracking.extrapolation import TextureHulls, add_extrapolation_error
 from omni.tracking.interface import TrackEstimate, WindowTracker
 from omni.tracking.refinement.refiner import Refiner, Templates, list_key_frames
-from omni.tracking.visibility.rules import Origins, VisibilityRules
+from omni.tracking.resampling import Resampler
+from omni.tracking.result import TrackResult, finish_tracks
+from omni.tracking.visibility.rules import Origins, VisibilityRules, measure_elapsed
 
 __all__ = ["UNREACHED", "Block", "Points", "TrackPredictor"]
 
@@ -38,6 +38,9 @@ MAX_BLOCK_POSITIONS = 2**19
 
 MAX_SWEEP_QUERIES = 2**23
 """Number of queries that pass through the windows together, about one frame of 4K video."""
+
+START_SHARE = 0.3
+"""Fraction of the progress that is reported once the queries have been started."""
 
 UNREACHED = -1
 """The window of the times to which a query cannot be followed, such as those of another shot."""
@@ -154,17 +157,18 @@ class TrackPredictor:
             refined=self.load_refiner() is not None,
         )
 
-    def select(self, query_points: np.ndarray, progress: Progress = no_progress) -> Selection:
+    def select(
+        self, query_points: np.ndarray, progress: Progress = no_progress
+    ) -> TrackResult[np.ndarray]:
         """Return tracks in every frame and in processing pixels, with the source of each position.
 
         Their appearance is not checked. See `tracks` for the arguments and errors.
         """
 
-        def convert(estimate: TrackEstimate) -> dict[str, np.ndarray]:
-            names = "xy", "confidence", "visibility", "sigma", "source"
-            return {name: getattr(estimate, name).cpu().numpy() for name in names}
+        def convert(tracks: TrackResult[Tensor]) -> dict[str, np.ndarray]:
+            return {name: values.cpu().numpy() for name, values in vars(tracks).items()}
 
-        return Selection(**self._collect(*self._validate(query_points), progress, False, convert))
+        return TrackResult(**self._collect(*self._validate(query_points), progress, False, convert))
 
     def plan(self, queries: np.ndarray, times: np.ndarray, first_row: int = 0) -> list[Block]:
         """Divide the tracks of valid queries (N, 3), sorted by time, at times (M,) into blocks.
@@ -195,7 +199,7 @@ class TrackPredictor:
         blocks: Sequence[Block],
         progress: Progress = no_progress,
         check_appearance: bool = True,
-    ) -> Iterator[tuple[int, TrackEstimate]]:
+    ) -> Iterator[tuple[int, TrackResult[Tensor]]]:
         """Compute any of the blocks of `plan`, in the order that loads each window least often.
 
         Args:
@@ -212,18 +216,20 @@ class TrackPredictor:
             list(group) for _, group in groupby(range(len(blocks)), lambda k: blocks[k].batch)
         ]
         for _, group in groupby(batches, lambda ks: blocks[ks[0]].batch.start // MAX_SWEEP_QUERIES):
-            yield from self._sweep(queries, times, blocks, list(group), progress, check_appearance)
+            parts = self._sweep(queries, times, blocks, list(group), progress, check_appearance)
+            for k, estimate in parts:
+                yield k, self._finish(queries[blocks[k].rows], times[blocks[k].columns], estimate)
 
     def to_arrays(
-        self, estimate: TrackEstimate, names: Iterable[str] = ARRAY_DTYPES
+        self, tracks: TrackResult[Tensor], names: Iterable[str] = ARRAY_DTYPES
     ) -> dict[str, np.ndarray]:
         """Convert a result of `compute` to arrays of `Tracks` by name, in original pixels."""
         region = self.store.region
         converted = {
-            "tracks": region.to_original(estimate.xy),
-            "sigma": estimate.sigma / region.scale,
+            "tracks": region.to_original(tracks.xy),
+            "sigma": tracks.sigma / region.scale,
         }
-        values = vars(estimate) | converted
+        values = vars(tracks) | converted
         return {name: values[name].cpu().numpy() for name in names}
 
     def _validate(
@@ -248,17 +254,17 @@ class TrackPredictor:
         times: np.ndarray,
         progress: Progress,
         check_appearance: bool,
-        convert: Callable[[TrackEstimate], dict[str, np.ndarray]],
+        convert: Callable[[TrackResult[Tensor]], dict[str, np.ndarray]],
     ) -> dict[str, Any]:
         """Compute all blocks, and assemble the arrays (N, M, ...) that `convert` makes of them."""
-        empty = convert(TrackEstimate.stay(torch.empty(0, 2), torch.empty(0, 0)))
+        empty = convert(self._finish(queries[:0], times, self._stay(queries[:0], times)))
         shape, order = (len(queries), len(times)), np.argsort(queries[:, 0], kind="stable")
         arrays = {name: np.empty((*shape, *v.shape[2:]), v.dtype) for name, v in empty.items()}
         blocks = self.plan(queries := queries[order], times)
-        for index, estimate in self.compute(queries, times, blocks, progress, check_appearance):
+        for index, tracks in self.compute(queries, times, blocks, progress, check_appearance):
             rows, columns = order[blocks[index].rows], blocks[index].columns
             cells = rows if len(columns) == len(times) else np.ix_(rows, columns)  # much faster
-            for name, values in convert(estimate).items():
+            for name, values in convert(tracks).items():
                 arrays[name][cells] = values
         return arrays
 
@@ -280,14 +286,12 @@ class TrackPredictor:
                 yield k, self._stay(queries[block.rows], times[block.columns])
                 advances[-1](block.size / (len(block.batch) * len(times)))
 
-        early = self.tracker.start_share
-
         def start(index: int) -> Any:
             batch, home = firsts[index].batch, firsts[index].home
-            reached = [blocks[k] for k in batches[index] if blocks[k].window != UNREACHED]
-            share = early * sum(block.size for block in reached) / (len(batch) * len(times))
-            report = lambda count: advances[index](share * count / len(batch))  # noqa: E731
-            return self._start(np.array(queries[batch.start : batch.stop]), home, report)
+            points = self._start(np.array(queries[batch.start : batch.stop]), home)
+            reached = sum(blocks[k].size for k in batches[index] if blocks[k].window != UNREACHED)
+            advances[index](START_SHARE * reached / (len(batch) * len(times)))
+            return points
 
         routes = [
             (first.home, {blocks[k].window for k in batch} - {UNREACHED})
@@ -298,7 +302,9 @@ class TrackPredictor:
             parts = self._track_blocks(points, [blocks[k] for k in ks], times, check_appearance)
             for k, estimate in zip(ks, parts, strict=True):
                 yield k, estimate
-                advances[index]((1 - early) * blocks[k].size / (len(blocks[k].batch) * len(times)))
+                advances[index](
+                    (1 - START_SHARE) * blocks[k].size / (len(blocks[k].batch) * len(times))
+                )
             self.store.release()
 
     def _list_batches(self, queries: np.ndarray) -> Iterator[slice]:
@@ -311,10 +317,10 @@ class TrackPredictor:
             for first in range(start, stop, self._batch_size):
                 yield slice(first, min(first + self._batch_size, stop))
 
-    def _start(self, queries: np.ndarray, home: int, progress: Progress) -> Any:
+    def _start(self, queries: np.ndarray, home: int) -> Any:
         """Start a batch of queries (N, 3) in their window."""
         xy = torch.from_numpy(self.store.region.query_positions(queries)).to(self.tracker.device)
-        return self.start_points(xy, queries[:, 0].copy(), home, progress)
+        return self.start_points(xy, queries[:, 0].copy(), home)
 
     def _hand_over(self, points: Any, window: int, successor: int) -> Any:
         """Continue a result of `_start` in the next window."""
@@ -323,9 +329,8 @@ class TrackPredictor:
         def hand_over_chunk(part: Points) -> Points:
             templates = None
             if refiner := self.load_refiner():
-                templates = self._refine(refiner, part, window, np.array([span[::step][-1]]))[1][
-                    step
-                ]
+                _, ends = self._refine(refiner, part, window, np.array([span[::step][-1]]))
+                templates = ends[step]
             state = self.tracker.hand_over(part.state, window, successor)
             return replace(part, state=state, templates=templates)
 
@@ -339,104 +344,106 @@ class TrackPredictor:
         check_appearance: bool,
     ) -> Iterator[TrackEstimate]:
         """Yield the tracks of the blocks of one batch in one window."""
-        for rows, columns, window, batch, home in blocks:
+        for rows, columns, window, batch, _ in blocks:
             part = points.subset(slice(rows.start - batch.start, rows.stop - batch.start))
-            yield self.track_points(part, window, home, times[columns], check_appearance)
+            yield self.track_points(part, window, times[columns], check_appearance)
 
-    def start_points(self, xy: Tensor, times: np.ndarray, home: int, progress: Progress) -> Points:
+    def start_points(self, xy: Tensor, times: np.ndarray, home: int) -> Points:
         """Start queries (N, 2), in processing pixels, at times (N,) of their window."""
-        distance = self._hulls.measure_distance(np.rint(times).astype(int), xy.cpu().numpy())
-        extrapolation = torch.from_numpy(distance).to(xy.device)
 
         def start_chunk(rows: slice) -> Points:
-            state = self.tracker.start(home, xy[rows], times[rows], progress)
-            origins = Origins(torch.from_numpy(times[rows]).to(xy.device), xy[rows].clone())
-            points = Points(origins, torch.zeros_like(origins.xy), extrapolation[rows], state)
-            between = np.flatnonzero(times[rows] % 1)
-            for frame in np.unique(nearest := np.rint(times[rows][between])):
-                # Colors exist only in whole frames.
-                group = between[nearest == frame]
-                moved = self.tracker.track(
-                    state.subset(group), home, home, np.array([frame], float)
-                )
-                origins.xy[group] = moved.xy[:, 0]
-                if refiner := self.load_refiner():
-                    own, column = np.unique(times[rows][group].astype(float), return_inverse=True)
-                    # To pass through the query, first move the patch, and then bend the track.
-                    for offset in (origins.xy, points.shift):
-                        path = self._track_refined(refiner, points.subset(group), home, home, own)
-                        offset[group] += xy[rows][group] - path.xy[np.arange(len(group)), column]
-            return points
+            origins, shift = xy[rows].clone(), torch.zeros_like(xy[rows])
+            if len(between := np.flatnonzero(times[rows] % 1)):
+                moved = self._move_to_frames(origins[between], times[rows][between], home)
+                origins[between], shift[between] = moved
+            return replace(self._start_in_frames(origins, times[rows], home), shift=shift)
 
         return Points.concatenate(self._chunker.map(start_chunk, len(xy)))
 
     def track_points(
-        self, points: Points, window: int, home: int, times: np.ndarray, check_appearance: bool
+        self, points: Points, window: int, times: np.ndarray, check_appearance: bool
     ) -> TrackEstimate:
         """Track points that have reached a window to times (M,) in it; see `compute`."""
-        frames = np.rint(times) if check_appearance else times
-        all_times, columns = np.unique([times, frames], return_inverse=True)
-        requested, nearest = torch.from_numpy(columns.reshape(2, -1)).to(self.tracker.device)
+        resampler = Resampler(self.tracker.windows.spans[window], times, self.tracker.device)
 
         def track_chunk(part: Points) -> TrackEstimate:
             if refiner := self.load_refiner():
-                estimate = self._track_refined(refiner, part, window, home, all_times)
+                tracks, _ = self._refine(refiner, part, window, resampler.frames)
             else:
-                estimate = self.tracker.track(part.state, window, home, all_times)
-            in_frames = estimate.xy[:, nearest] if check_appearance else None
-            if not np.array_equal(times, all_times):
-                estimate = estimate.select_times(requested)
-            estimate = add_extrapolation_error(
-                estimate, part.origins.xy, part.extrapolation, self.store.size
-            )
-            return self.rules.apply(part.origins, times, estimate, in_frames)
+                tracks = self._track_frames(part, window, resampler.frames)
+            if check_appearance:
+                tracks = self.rules.check_appearance(part.origins, resampler.frames, tracks)
+            tracks = resampler.resample(tracks)
+            near_query = (1 - measure_elapsed(part.origins.time, times)).clamp(min=0)
+            tracks.xy = tracks.xy + near_query[..., None] * part.shift[:, None]
+            return self.rules.apply(part.origins, times, tracks)
 
         return self._map_chunks(points, track_chunk)
 
-    def _track_refined(
-        self, refiner: Refiner, points: Points, window: int, home: int, times: np.ndarray
-    ) -> TrackEstimate:
-        """Track points to ascending times (M,), along a spline through their refined positions."""
-        origins, device = points.origins, self.tracker.device
-        frames, weights = weight_frames(self.tracker.windows.spans[window], times, device)
-        tracks = self._refine(refiner, points, window, frames)[0]
-        if not np.array_equal(frames, times):
-            shares = weights.clamp(min=0) / weights.clamp(min=0).sum(1, keepdim=True)
-            ellipses = {
-                k: getattr(tracks, k) @ shares.T for k in ("sigma", "aspect", "correlation")
-            }
-            between = self.tracker.track(points.state, window, home, times)
-            tracks = replace(between, xy=weights @ tracks.xy, **ellipses)
-        near_query = (1 - origins.measure_elapsed(times)).clamp(min=0)[..., None]
-        return replace(tracks, xy=tracks.xy + near_query * points.shift[:, None])
+    def _start_in_frames(self, xy: Tensor, times: np.ndarray, home: int) -> Points:
+        """Start queries at times (N,), given their positions (N, 2) in the nearest frames."""
+        frames = np.rint(times).astype(int)
+        distance = self._hulls.measure_distance(frames, xy.cpu().numpy())
+        return Points(
+            origins=Origins(torch.from_numpy(times).to(xy.device), xy),
+            shift=torch.zeros_like(xy),
+            extrapolation=torch.from_numpy(distance).to(xy.device),
+            state=self.tracker.start(home, xy, frames),
+        )
+
+    def _move_to_frames(self, xy: Tensor, times: np.ndarray, home: int) -> tuple[Tensor, Tensor]:
+        """Find the points (N, 2) of the nearest frames whose tracks pass queries between frames.
+
+        Also returns the offsets (N, 2) by which the tracks still miss them.
+        """
+
+        def measure_offsets(origins: Tensor) -> Tensor:
+            points, offsets = self._start_in_frames(origins, times, home), xy.clone()
+            for frame in np.unique(np.floor(times)):
+                rows = np.flatnonzero(np.floor(times) == frame)
+                own, column = np.unique(times[rows].astype(float), return_inverse=True)
+                tracks = self.track_points(points.subset(rows), home, own, False)
+                offsets[rows] -= tracks.xy[np.arange(len(rows)), column]
+            return offsets
+
+        guess = self.rules.scene.flow_graph.advect_to_nearest_frame(times, xy.cpu().numpy())
+        origins = torch.from_numpy(guess).to(xy.device)
+        origins = origins + measure_offsets(origins)
+        return origins, measure_offsets(origins)
+
+    def _track_frames(self, points: Points, window: int, frames: np.ndarray) -> TrackEstimate:
+        """Track points to frames (F,), without refinement."""
+        tracks = self.tracker.track(points.state, window, frames)
+        return add_extrapolation_error(tracks, points.origins.xy, points.extrapolation)
 
     def _refine(
         self, refiner: Refiner, points: Points, window: int, frames: np.ndarray
     ) -> tuple[TrackEstimate, dict[int, Templates]]:
         """Apply `Refiner.refine` to ascending frames (F,), by way of the window's key frames."""
-        windows, queries = (
-            self.tracker.windows,
-            Templates.at_queries(points.origins.frame, points.origins.xy),
-        )
-        latest, span = (
-            queries if points.templates is None else points.templates,
-            windows.spans[window],
-        )
+        span = self.tracker.windows.spans[window]
+        queries = Templates.at_queries(points.origins.frame, points.origins.xy)
+        latest = queries if points.templates is None else points.templates
         visited = np.r_[frames, latest.frame.cpu().numpy()].clip(span[0], span[-1])
         all_frames = np.union1d(frames, list_key_frames(visited.min(), visited.max()))
-        home = int(windows.find(float(points.origins.time[0])))
-        coarse = self.tracker.track(points.state, window, home, all_frames.astype(float))
+        coarse = self._track_frames(points, window, all_frames)
         tracks, ends = refiner.refine(queries, latest, all_frames, coarse)
-        return tracks.select_times(
-            torch.from_numpy(all_frames.searchsorted(frames)).to(self.tracker.device)
-        ), ends
+        columns = torch.from_numpy(all_frames.searchsorted(frames)).to(self.tracker.device)
+        return tracks.select_times(columns), ends
 
     def _stay(self, queries: np.ndarray, times: np.ndarray) -> TrackEstimate:
         """Return the tracks of queries (N, 3) at times (M,) that they cannot be followed to."""
         xy, device = self.store.region.query_positions(queries), self.tracker.device
-        points = Origins(*(torch.tensor(values).to(device) for values in (queries[:, 0], xy)))
-        sigma = self.rules.compute_lost_sigma(points.measure_elapsed(times))
-        return self.rules.apply(points, times, TrackEstimate.stay(points.xy, sigma))
+        origins = Origins(*(torch.tensor(values).to(device) for values in (queries[:, 0], xy)))
+        zero = origins.xy.new_zeros(len(queries), len(times))
+        tracks = TrackEstimate.from_positions(origins.xy[:, None] + zero[..., None], zero, zero)
+        tracks.lost.fill_(True)
+        return self.rules.apply(origins, times, tracks)
+
+    def _finish(
+        self, queries: np.ndarray, times: np.ndarray, tracks: TrackEstimate
+    ) -> TrackResult[Tensor]:
+        starts = torch.tensor(queries[:, 0]).to(self.tracker.device)
+        return finish_tracks(tracks, measure_elapsed(starts, times), self.store.size)
 
     def _map_chunks(self, points: Points, process: Callable[[Points], Any]) -> Any:
         """Apply a function to chunks that fit in memory, and concatenate the records it returns."""

@@ -16,10 +16,10 @@ from scipy.sparse import coo_array
 from scipy.sparse.csgraph import connected_components
 
 from omni.apps.paint.mesh import fit_global_motion, fit_planar_motion, refine_mesh
-from omni.correspondences import Selection
 from omni.geometry.coords import inside, length, pixel_centers, remap_image, tolerance_scale
 from omni.pipeline import Run
 from omni.runtime.progress import progress_bar
+from omni.tracking import TrackResult
 
 __all__ = ["MAX_TRACKS", "Surface", "track_surfaces"]
 
@@ -135,7 +135,7 @@ def track_surfaces(
 
 def _fit_surface(
     nodes: np.ndarray,
-    tracks: Selection,
+    tracks: TrackResult[np.ndarray],
     index: np.ndarray,
     prior: np.ndarray,
     rigid: bool,
@@ -145,7 +145,13 @@ def _fit_surface(
     scale = tolerance_scale(size)
     xy, confidence, visibility, sigma, by_field = (
         np.ascontiguousarray(np.moveaxis(values[index], 2, 0))
-        for values in (tracks.xy, *tracks.quality, tracks.by_field)
+        for values in (
+            tracks.xy,
+            tracks.confidence,
+            tracks.visibility,
+            tracks.sigma,
+            tracks.by_field,
+        )
     )
     weight = (confidence**2 + OCCLUDED_WEIGHT) / (1 + (sigma / (ACCURATE_SIGMA_PX * scale)) ** 2)
     weight *= prior
@@ -159,7 +165,11 @@ def _fit_surface(
 
 
 def _group_nodes(
-    tracks: Selection, index: np.ndarray, labels: np.ndarray, frame: int, spacing: float
+    tracks: TrackResult[np.ndarray],
+    index: np.ndarray,
+    labels: np.ndarray,
+    frame: int,
+    spacing: float,
 ) -> np.ndarray:
     """Label the groups (R, C) of adjacent nodes that share an object or else move alike."""
     cells, track, label = np.arange(index.size).reshape(index.shape), index.ravel(), labels.ravel()

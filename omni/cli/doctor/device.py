@@ -34,7 +34,6 @@ from omni.field.training.objective import make_update, term_weights
 from omni.field.training.sampling import RayBatch
 from omni.field.training.trainer import Trainer
 from omni.field.training.update import CapturedUpdate
-from omni.field.windows import plan_windows
 from omni.geometry.coords import length, processing_size
 from omni.pipeline.stages.correspondences import compute_long_tracks
 from omni.pipeline.stages.fit_key import hash_fit
@@ -46,6 +45,7 @@ from omni.preprocess.flow.registry import resolve_provider
 from omni.preprocess.pipeline import prepare
 from omni.preprocess.pretrained.sam2 import Sam2
 from omni.preprocess.pretrained.weights import Weights, find_weights
+from omni.preprocess.windows import plan_windows
 from omni.runtime.memory import is_out_of_memory
 from omni.storage.store import Store
 

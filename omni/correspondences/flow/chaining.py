@@ -20,12 +20,14 @@ import numpy as np
 
 from omni.correspondences.flow.graph import FlowGraph, FlowLinks
 from omni.geometry.affine_motion import GlobalAffineMotion
-from omni.geometry.coords import inside, length
+from omni.geometry.coords import inside
 from omni.geometry.gaps import NO_FRAME, bridge_gaps, find_known_neighbors
+from omni.runtime.kernels import inline_kernel, kernel
 from omni.runtime.progress import no_progress
 from omni.storage.store import UNKNOWN_LABEL
 
 __all__ = [
+    "CONFIDENCE_BY_LEVEL",
     "LOOSE",
     "LOST",
     "OUTWARD_SWEEPS",
@@ -49,6 +51,9 @@ LOOSE = 2
 
 STRICT = 3
 """Consistency level: every link is within the strict tolerance."""
+
+CONFIDENCE_BY_LEVEL = np.array([0, 0.05, 0.6, 1], np.float32)
+"""Confidence of a position at each consistency level, from `LOST` to `STRICT`."""
 
 STRICT_TOLERANCE_PX = 0.4
 """Maximum forward-backward error of a strict link. It must not grow with the flow magnitude,
@@ -74,6 +79,9 @@ arise where the finite differences cross a motion boundary."""
 GATE_SIGMAS = 2.5
 """Proposals further from the best than this many joint standard deviations are not merged."""
 
+RELEASE_INTERVAL_FRAMES = 64
+"""Number of frames whose flows stay in memory. Mapping them again takes longer than a sweep."""
+
 OUTWARD_SWEEPS = (1, 1), (-1, -1)
 """(side of the query, direction in time) of the sweeps that lead away from the query."""
 
@@ -83,47 +91,29 @@ RETURN_SWEEPS = (1, -1), (-1, 1)
 
 @dataclass
 class Chains:
-    """Gaussian states of N points in T frames, with statistics of the links that produced them.
+    """Gaussian states of N points in T frames.
 
     Attributes:
         xy: (T, N, 2) mean positions.
         sigma: (T, N) standard deviations in pixels; inf where the point is lost.
         level: (T, N) uint8 consistency levels, from `LOST` to `STRICT`.
-        error: (T, N) forward-backward error of the best link, in pixels.
-        num_merged: (T, N) uint8 number of merged proposals.
-        occluded: (T, N) fraction of the links from strict states that detect an occlusion.
-        stretch: (T, N) largest `FlowLinks.stretch` along the chain; high at motion boundaries.
     """
 
     xy: np.ndarray
     sigma: np.ndarray
     level: np.ndarray
-    error: np.ndarray
-    num_merged: np.ndarray
-    occluded: np.ndarray
-    stretch: np.ndarray
-
-    def split(self, count: int) -> tuple[Self, Self]:
-        """Split into the chains of the first `count` points and those of the remaining points."""
-        parts = (slice(count), slice(count, None))
-        first, others = (type(self)(*(v[:, part] for v in vars(self).values())) for part in parts)
-        return first, others
 
     @classmethod
     def start(cls, num_frames: int, frames: np.ndarray, xy: np.ndarray) -> Self:
         """Create chains that are lost everywhere except at `xy` (N, 2) in `frames` (N,)."""
         shape = (num_frames, len(xy))
         chains = cls(
-            xy=np.broadcast_to(xy, (*shape, 2)).astype(np.float32),
+            xy=np.broadcast_to(xy, (*shape, 2)).astype(np.float32, "C"),
             sigma=np.full(shape, np.inf, np.float32),
             level=np.zeros(shape, np.uint8),
-            error=np.full(shape, np.inf, np.float32),
-            num_merged=np.zeros(shape, np.uint8),
-            occluded=np.zeros(shape, np.float32),
-            stretch=np.ones(shape, np.float32),
         )
         query = frames, np.arange(len(xy))
-        chains.sigma[query], chains.level[query], chains.error[query] = 0, STRICT, 0
+        chains.sigma[query], chains.level[query] = 0, STRICT
         return chains
 
 
@@ -179,7 +169,8 @@ def sweep_chains(
     for side, step, target in schedule:
         pending = ((target - frames) * side > 0) & (chains.level[target] < STRICT)
         advance(target, step, np.flatnonzero(pending))
-        flow_graph.release()
+        if (target + 1) % RELEASE_INTERVAL_FRAMES == 0:
+            flow_graph.release()
         report_fraction(1 / len(schedule))
 
 
@@ -235,56 +226,24 @@ class _ChainBuilder:
         A state is replaced only if its consistency level improves.
         """
         chains, flow_graph = self.chains, self.flow_graph
-        chains.occluded[target, rows] = 0
         sources = [target - step * gap for gap in flow_graph.gaps]
         sources = [source for source in sources if flow_graph.has_pair(source, target)]
         if not len(rows) or not sources:
             return
-        xy, sigma, level, error, stretch = self._extend_chains(sources, target, rows)
-        # Discard links that end on another masked object or outside the frame.
-        label, expected = flow_graph.lookup_labels(target, xy), self.labels[rows]
-        level *= (label == expected) | (label == UNKNOWN_LABEL) | (expected == UNKNOWN_LABEL)
-        level *= inside(xy, flow_graph.size)
-        self.was_occluded[rows] |= chains.occluded[target, rows] > 0.5
-        inliers = vote_inliers(xy, sigma, level, self.was_occluded[rows])
-        best_level = np.where(inliers, level, LOST).max(0)
-        mean, deviation, num_merged, best = merge_proposals(xy, np.where(inliers, sigma, np.inf))
-        better = best_level > chains.level[target, rows]
-        updated, best_link = rows[better], (best[better], np.flatnonzero(better))
-        chains.xy[target, updated] = mean[better]
-        chains.sigma[target, updated] = deviation[better]
-        chains.level[target, updated] = best_level[better]
-        chains.error[target, updated] = error[best_link]
-        chains.num_merged[target, updated] = num_merged[better]
-        chains.stretch[target, updated] = stretch[best_link]
-
-    def _extend_chains(self, sources: list[int], target: int, rows: np.ndarray) -> tuple:
-        """Extend the chains of points `rows` from each of K source frames to frame `target`.
-
-        Also records the fraction of links that detect an occlusion in `chains.occluded`.
-
-        Returns:
-            (K, N, 2) positions, and the (K, N) sigma, level, forward-backward error and stretch.
-        """
-        chains, states = self.chains, np.ix_(np.array(sources), rows)
-        start, source_level = chains.xy[states], chains.level[states]
-        link = self.flow_graph.advect_from_many(sources, target, start)
-        tolerance = np.maximum(
-            LOOSE_TOLERANCE_PX, LOOSE_TOLERANCE_FRACTION * length(link.xy - start)
-        )
-        # Inconsistent flow over a longer gap can end anywhere, so only adjacent flow is kept.
-        fallback_level = np.where(np.abs(states[0] - target) == 1, UNVERIFIED, LOST)
-        level = np.where(link.error < tolerance, LOOSE, fallback_level)
-        level[link.error < STRICT_TOLERANCE_PX] = STRICT
-        level = np.minimum(level, source_level).astype(np.uint8)
+        states = np.array(sources)[:, None] * len(self.frames) + rows
+        start = chains.xy.reshape(-1, 2).take(states, 0)
+        sigma, level = chains.sigma.take(states), chains.level.take(states)
+        link, strict = flow_graph.advect_from_many(sources, target, start), level == STRICT
+        self.was_occluded[rows] |= 2 * (link.occluded & strict).sum(0) > strict.sum(0)
+        is_adjacent = abs(sources[0] - target) == 1
+        _extend_states(start, *link[:4], is_adjacent, sigma, level)
         level[self._find_false_reentries(sources[0], target, rows, link, level > LOST)] = LOST
-        prior_sigma = chains.sigma[states] * np.clip(link.stretch, 1, MAX_STRETCH)
-        sigma = np.sqrt(
-            prior_sigma**2 + link.sigma**2 + 2 * DRIFT_CORRELATION * prior_sigma * link.sigma
-        )
-        stretch, strict = np.maximum(link.stretch, chains.stretch[states]), source_level == STRICT
-        chains.occluded[target, rows] = (link.occluded & strict).sum(0) / strict.sum(0).clip(1)
-        return link.xy, sigma, level, link.error, stretch
+        # Discard links that end on another masked object or outside the frame.
+        label, expected = flow_graph.lookup_labels(target, link.xy), self.labels[rows]
+        level *= (label == expected) | (label == UNKNOWN_LABEL) | (expected == UNKNOWN_LABEL)
+        level *= inside(link.xy, flow_graph.size)
+        results = chains.xy[target], chains.sigma[target], chains.level[target]
+        _update_states(link.xy, sigma, level, self.was_occluded, rows, *results)
 
     def _find_false_reentries(
         self, nearest: int, target: int, rows: np.ndarray, link: FlowLinks, usable: np.ndarray
@@ -326,10 +285,54 @@ class _ChainBuilder:
         return spurious
 
 
-def vote_inliers(
-    xy: np.ndarray, sigma: np.ndarray, level: np.ndarray, was_occluded: np.ndarray
-) -> np.ndarray:
-    """Choose which proposals to merge.
+@kernel
+def _extend_states(
+    start: np.ndarray,
+    end: np.ndarray,
+    error: np.ndarray,
+    link_sigma: np.ndarray,
+    stretch: np.ndarray,
+    is_adjacent: bool,
+    sigma: np.ndarray,
+    level: np.ndarray,
+) -> None:
+    """Extend `sigma` and `level` (K, N) in place by links, of which the first may be adjacent."""
+    for k in range(start.shape[0]):
+        for n in range(start.shape[1]):
+            dx, dy = end[k, n, 0] - start[k, n, 0], end[k, n, 1] - start[k, n, 1]
+            tolerance = LOOSE_TOLERANCE_FRACTION * np.sqrt(dx * dx + dy * dy)
+            if error[k, n] >= max(LOOSE_TOLERANCE_PX, tolerance):
+                # Inconsistent flow over a longer gap can end anywhere.
+                level[k, n] = min(level[k, n], UNVERIFIED if is_adjacent and k == 0 else LOST)
+            elif error[k, n] >= STRICT_TOLERANCE_PX:
+                level[k, n] = min(level[k, n], LOOSE)
+            prior, added = sigma[k, n] * min(max(stretch[k, n], 1), MAX_STRETCH), link_sigma[k, n]
+            sigma[k, n] = np.sqrt(prior**2 + added**2 + 2 * DRIFT_CORRELATION * prior * added)
+
+
+@kernel
+def _update_states(
+    xy: np.ndarray,
+    sigma: np.ndarray,
+    level: np.ndarray,
+    was_occluded: np.ndarray,
+    rows: np.ndarray,
+    state_xy: np.ndarray,
+    state_sigma: np.ndarray,
+    state_level: np.ndarray,
+) -> None:
+    """Replace the states `rows` (N,) of one frame whose proposals (K, N) have a higher level."""
+    for n, row in enumerate(rows):
+        highest = vote_inliers(xy[:, n], sigma[:, n], level[:, n], was_occluded[row])
+        if highest > state_level[row]:
+            merged = merge_proposals(xy[:, n], sigma[:, n], PROPOSAL_CORRELATION)
+            state_xy[row, 0], state_xy[row, 1], state_sigma[row] = merged
+            state_level[row] = highest
+
+
+@kernel
+def vote_inliers(xy: np.ndarray, sigma: np.ndarray, level: np.ndarray, was_occluded: bool) -> int:
+    """Choose which proposals of a point to merge, and return their consistency level.
 
     On repetitive texture such as a fence, long-range flow can be off by one period and still be
     cycle consistent. If any proposal is strict, the largest group of agreeing proposals therefore
@@ -337,31 +340,38 @@ def vote_inliers(
     remaining proposals, only those with the highest consistency level are kept.
 
     Args:
-        xy: (K, N, 2) proposal positions.
-        sigma: (K, N) standard deviations.
-        level: (K, N) consistency levels.
-        was_occluded: (N,) mask of the points that have been occluded. Their loose proposals may
-            lie on the occluder and do not vote.
-
-    Returns:
-        (K, N) mask of the proposals to merge.
+        xy: (K, 2) proposal positions.
+        sigma: (K,) standard deviations. Those of the outliers are set to inf.
+        level: (K,) consistency levels. Those outside the winning group are set to `LOST`.
+        was_occluded: Whether the point has been occluded. Its loose proposals may then lie on the
+            occluder and do not vote.
     """
-    highest = level.max(0)
-    voting = level >= np.where(was_occluded, STRICT, LOOSE)
-    agree = length(xy[:, None] - xy) <= GATE_SIGMAS * np.hypot(sigma[:, None], sigma)
-    agree &= voting[:, None] & voting
-    votes = agree.sum(1)
-    leading = np.where(votes == votes.max(0), level, LOST)
-    winner = np.where(leading == leading.max(0), sigma, np.inf).argmin(0)
-    group = agree[winner, :, np.arange(xy.shape[1])].T | (highest < STRICT)
-    # Never mix levels: a loose estimate may already lie on the occluder.
-    return group & (level > LOST) & (level == np.where(group, level, LOST).max(0))
+    count, min_level = len(sigma), STRICT if was_occluded else LOOSE
+    winner, best, is_strict = 0, 0, False
+    for k in range(count):
+        if level[k] >= min_level:
+            votes, is_strict = 0, is_strict or level[k] == STRICT
+            for other in range(count):
+                votes += (level[other] >= min_level) & _agree(xy, sigma, k, other)
+            rank = (STRICT + 1) * votes + level[k]
+            if rank > best or (rank == best and sigma[k] < sigma[winner]):
+                winner, best = k, rank
+    highest = LOST
+    for k in range(count):
+        if is_strict and not ((level[k] >= min_level) & _agree(xy, sigma, winner, k)):
+            level[k] = LOST
+        highest = max(highest, level[k])
+    for k in range(count):
+        if level[k] < highest:  # a loose estimate may already lie on the occluder
+            sigma[k] = np.inf
+    return highest
 
 
+@kernel
 def merge_proposals(
-    xy: np.ndarray, sigma: np.ndarray, correlation: float = PROPOSAL_CORRELATION
-) -> tuple[np.ndarray, np.ndarray, np.ndarray, np.ndarray]:
-    """Compute the best linear unbiased estimate from equally correlated proposals.
+    xy: np.ndarray, sigma: np.ndarray, correlation: float
+) -> tuple[float, float, float]:
+    """Compute the best linear unbiased estimate from a point's equally correlated proposals.
 
     With correlation p, `a = 1 / sigma` and `b = p / (1 + (K - 1) p)`, the weights are `a_k (a_k - b
     sum(a))` and the variance is `(1 - p) / (sum(a^2) - b sum(a)^2)`. Proposals that are far from
@@ -369,40 +379,36 @@ def merge_proposals(
     best proposal.
 
     Args:
-        xy: (K, N, 2) proposal positions.
-        sigma: (K, N) standard deviations; inf marks a missing proposal.
+        xy: (K, 2) proposal positions.
+        sigma: (K,) standard deviations, at least one of which is finite. Those of missing
+            proposals are inf, and those of excluded ones are set to it.
         correlation: Correlation between the errors of any two proposals.
 
     Returns:
-        The (N, 2) mean, (N,) sigma, (N,) number of merged proposals and (N,) index of the best
-        proposal. A point without proposals gets the first position and an infinite sigma.
+        The mean x and y, and their sigma.
     """
-    points = np.arange(xy.shape[1])
-    best = sigma.argmin(0)
-    best_xy, best_sigma = xy[best, points], sigma[best, points]
-    distance = length(xy - best_xy)
-    finite = np.isfinite(sigma)
-    safe_sigma = np.where(finite, np.maximum(sigma, 1e-3), 1.0)
-    used = finite & (
-        distance <= GATE_SIGMAS * np.hypot(safe_sigma, np.where(finite, best_sigma, 0))
-    )
-    for _ in range(len(xy)):
-        a = used / safe_sigma
-        count = np.maximum(used.sum(0), 1)
-        b = correlation / (1 + (count - 1) * correlation)
-        weight = a * (a - b * a.sum(0))
-        negative = used & (weight < 0)
-        if not negative.any():
-            break
-        used &= ~negative
-    total = weight.sum(0)
-    variance = (1 - correlation) / np.maximum((a**2).sum(0) - b * a.sum(0) ** 2, 1e-12)
-    exists = finite.any(0) & (total > 0)
-    mean = (weight[..., None] * xy).sum(0) / np.where(exists, total, 1)[:, None]
-    deviation = np.minimum(np.sqrt(variance), best_sigma)
-    return (
-        np.where(exists[:, None], mean, best_xy).astype(np.float32),
-        np.where(exists, deviation, best_sigma).astype(np.float32),
-        used.sum(0).astype(np.uint8),
-        best,
-    )
+    best = 0
+    for k in range(len(sigma)):
+        best = k if sigma[k] < sigma[best] else best
+    threshold, count, previous = 0.0, 0, -1
+    while count != previous:
+        total, count, previous = 0.0, 0, count
+        for k in range(len(sigma)):
+            a = 1 / max(sigma[k], 1e-3)
+            if a > threshold and _agree(xy, sigma, best, k):
+                total, count = total + a, count + 1
+            else:
+                sigma[k] = np.inf
+        threshold = total * correlation / (1 + (count - 1) * correlation)
+    x = y = total = 0.0
+    for k in range(len(sigma)):
+        a = 1 / max(sigma[k], 1e-3)
+        weight = a * (a - threshold)
+        x, y, total = x + weight * xy[k, 0], y + weight * xy[k, 1], total + weight
+    return x / total, y / total, min(np.sqrt((1 - correlation) / total), sigma[best])
+
+
+@inline_kernel
+def _agree(xy: np.ndarray, sigma: np.ndarray, first: int, second: int) -> bool:
+    dx, dy = xy[first, 0] - xy[second, 0], xy[first, 1] - xy[second, 1]
+    return dx * dx + dy * dy <= GATE_SIGMAS**2 * (sigma[first] ** 2 + sigma[second] ** 2)

@@ -12,8 +12,9 @@ from typing import NamedTuple
 
 import numpy as np
 
-from omni.geometry.bilinear import sample_flows
+from omni.geometry.bilinear import sample_vector
 from omni.geometry.coords import length
+from omni.runtime.kernels import as_input, kernel
 from omni.storage.codec import (
     COARSE_SPACING_PX,
     CONSISTENCY_BY_CODE,
@@ -42,9 +43,6 @@ MIN_COMPONENT_FRAMES = 4
 CONFIDENCE_DECAY_PX2 = 8.0
 """Sum of squared forward-backward errors at which a composed flow's confidence falls to 1/e."""
 
-_STENCIL = JACOBIAN_STEP_PX * np.array([(0, 0), (1, 0), (0, 1), (-1, 0), (0, -1)], np.float32)
-_CENTER = _STENCIL[:1]
-
 
 class FlowLinks(NamedTuple):
     """Result of moving N points from each of K source frames into one target frame.
@@ -70,7 +68,6 @@ class FlowGraph:
 
     Args:
         store: Preprocessed frames and flows.
-        frames: Range of consecutive frames to use, renumbered from 0. Defaults to all frames.
 
     Attributes:
         size: Processing size (h, w).
@@ -79,20 +76,14 @@ class FlowGraph:
         release: Function that frees the memory of the flows read so far; see `Store.release`.
     """
 
-    def __init__(self, store: Store, frames: slice = slice(None)):
+    def __init__(self, store: Store):
         self._flow, self.release = store.flow, store.release
-        self._shots, pairs = store.shots[frames], store.pairs - (frames.start or 0)
-        self.size, self.num_frames, self._consistency = (
-            store.size,
-            len(self._shots),
-            store.consistency,
-        )
-        within = np.flatnonzero(((pairs >= 0) & (pairs < self.num_frames)).all(1)).tolist()
-        self._index = {tuple(pairs[k].tolist()): k for k in within}
+        self._shots, self._consistency, self._masks = store.shots, store.consistency, store.masks
+        self.size, self.num_frames = store.size, store.num_frames
+        self._index = {tuple(pair): k for k, pair in enumerate(store.pairs.tolist())}
         self.gaps = sorted({abs(target - source) for source, target in self._index})
-        self._masks = None if store.masks is None else store.masks[frames]
         self._sigma = {int(gap): line for gap, line in store.meta("evidence")["sigma"].items()}
-        self._times = store.span[frames]  # a window may skip a cutaway
+        self._times = store.span  # a window may skip a cutaway
 
     def has_pair(self, source: int, target: int) -> bool:
         """Return whether the flow between two frames is stored in both directions."""
@@ -159,33 +150,29 @@ class FlowGraph:
         return xy, np.exp(-squared_error / CONFIDENCE_DECAY_PX2)
 
     def advect_from_many(self, sources: Sequence[int], target: int, xy: np.ndarray) -> FlowLinks:
-        """Move points (K, N, 2) from K source frames into frame `target` in one vectorized pass.
-
-        All pairs must be stored. Batching matters in long videos, where each step has few points
-        and the per-call overhead dominates.
-        """
-        forward = np.array([[self._index[source, target]] for source in sources])
-        backward = np.array([[self._index[target, source]] for source in sources])
-        motion, right, down, left, up = self._sample_pairs(forward, xy, _STENCIL)
-        target_xy = xy + motion
-        error = length(motion + self._sample_pairs(backward, target_xy, _CENTER)[0])
-        jacobian = np.stack([right - left, down - up]) / np.float32(2 * JACOBIAN_STEP_PX)
-        jacobian[0, ..., 0] += 1
-        jacobian[1, ..., 1] += 1
-        stretch = length(np.moveaxis(length(jacobian), 0, -1)) / np.float32(np.sqrt(2))
-        start, (_, width), spacing = self._consistency.locate(forward)
-        row, column = self.locate_pixels(xy)
-        code = self._consistency.values[start + row // spacing * width + column // spacing]
+        """Move points (K, N, 2) from K source frames into frame `target`, by stored pairs."""
+        shape = xy.shape[:2]
+        error, sigma, stretch = np.empty((3, *shape), np.float32)
+        moved, occluded = np.empty(xy.shape, np.float32), np.empty(shape, bool)
+        links = FlowLinks(moved, error, sigma, stretch, occluded)
         gaps = (abs(self._times[target] - self._times[source]) for source in sources)
-        coefficients = np.array([self._sigma[gap] for gap in gaps], np.float32)
-        sigma = coefficients[:, :1] + coefficients[:, 1:] * error
-        return FlowLinks(target_xy, error, sigma, stretch, CONSISTENCY_BY_CODE.occluded[code])
+        _fill_links(
+            as_input(self._flow.values),
+            _get_unit(self._flow.values),
+            as_input(self._consistency.values),
+            CONSISTENCY_BY_CODE.occluded,
+            np.array([self._locate_pair(source, target) for source in sources]),
+            np.array([self._sigma[gap] for gap in gaps], np.float32),
+            as_input(xy, np.float32),
+            *links,
+        )
+        return links
 
-    def _sample_pairs(self, pairs: np.ndarray, xy: np.ndarray, offsets: np.ndarray) -> np.ndarray:
-        """Sample the flows with indices `pairs` (K, 1); see `sample_flows`."""
-        start, shape, spacing = self._flow.locate(pairs)
-        values, layout = self._flow.values, np.hstack([start, *shape, spacing])
-        return sample_flows(values, _get_unit(values), layout, xy, offsets)
+    def _locate_pair(self, source: int, target: int) -> tuple[int, ...]:
+        """Return where the forward and the backward map start, and their shape and spacing."""
+        forward, backward = self._index[source, target], self._index[target, source]
+        start, shape, spacing = self._flow.locate(forward)
+        return start, self._flow.starts[backward], *shape, spacing
 
     def find_components(self, skipped: np.ndarray) -> np.ndarray:
         """Group the frames into components within which points can be tracked.
@@ -266,11 +253,57 @@ def sample_flow(flow: np.ndarray, xy: np.ndarray, spacing: int = 1) -> np.ndarra
     Returns:
         (N, 2) float32 displacements in pixels.
     """
-    layout = np.array([[0, *flow.shape[:2], spacing]])
-    values, points = flow.reshape(-1, 2), xy.reshape(1, -1, 2)
-    return sample_flows(values, _get_unit(flow), layout, points, _CENTER).reshape(xy.shape)
+    samples, points = np.empty(xy.shape, np.float32), as_input(xy, np.float32).reshape(-1, 2)
+    _fill_samples(as_input(flow), spacing, points, samples.reshape(-1, 2))
+    return samples * _get_unit(flow)
 
 
 def _get_unit(flow: np.ndarray) -> float:
     """Return the pixels per unit of a flow, which is either encoded as int16 or in pixels."""
-    return 1 / FLOW_SCALE if flow.dtype == np.int16 else 1
+    return 1 / FLOW_SCALE if flow.dtype == np.int16 else 1.0
+
+
+@kernel
+def _fill_samples(flow: np.ndarray, spacing: int, xy: np.ndarray, samples: np.ndarray) -> None:
+    values, (height, width, _) = flow.reshape(-1, 2), flow.shape
+    for n in range(len(xy)):
+        x, y = np.float64(xy[n, 0]), np.float64(xy[n, 1])
+        samples[n, 0], samples[n, 1] = sample_vector(values, 0, height, width, spacing, x, y)
+
+
+@kernel
+def _fill_links(
+    flow: np.ndarray,
+    unit: float,
+    codes: np.ndarray,
+    occluded_by_code: np.ndarray,
+    pairs: np.ndarray,
+    coefficients: np.ndarray,
+    start: np.ndarray,
+    xy: np.ndarray,
+    error: np.ndarray,
+    sigma: np.ndarray,
+    stretch: np.ndarray,
+    occluded: np.ndarray,
+) -> None:
+    """Fill the arrays of `FlowLinks`, given `_locate_pair` (K, 5) and the model of sigma (K, 2)."""
+    step, slope = JACOBIAN_STEP_PX, unit / (2 * JACOBIAN_STEP_PX)
+    for k in range(start.shape[0]):
+        forward, backward, height, width, spacing = pairs[k]
+        for n in range(start.shape[1]):
+            x, y = np.float64(start[k, n, 0]), np.float64(start[k, n, 1])
+            u, v = sample_vector(flow, forward, height, width, spacing, x, y)
+            xy[k, n, 0], xy[k, n, 1] = end_x, end_y = x + unit * u, y + unit * v
+            back = sample_vector(flow, backward, height, width, spacing, end_x, end_y)
+            error[k, n] = unit * np.sqrt((u + back[0]) ** 2 + (v + back[1]) ** 2)
+            sigma[k, n] = coefficients[k, 0] + coefficients[k, 1] * error[k, n]
+            squares = 0.0
+            for dx, dy in ((step, 0.0), (0.0, step)):
+                after = sample_vector(flow, forward, height, width, spacing, x + dx, y + dy)
+                before = sample_vector(flow, forward, height, width, spacing, x - dx, y - dy)
+                squares += (dx / step + slope * (after[0] - before[0])) ** 2
+                squares += (dy / step + slope * (after[1] - before[1])) ** 2
+            stretch[k, n] = np.sqrt(squares / 2)
+            row = min(max(int(y / spacing), 0), height - 1)
+            column = min(max(int(x / spacing), 0), width - 1)
+            occluded[k, n] = occluded_by_code[codes[forward + row * width + column]]

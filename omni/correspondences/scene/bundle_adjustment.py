@@ -57,6 +57,9 @@ PLANAR_INLIER_FRACTION = 0.85
 """The scene counts as planar if homographies explain this fraction of the observations to within
 one pixel, as with a static or rotating camera or a distant scene."""
 
+MAX_PLANAR_POINTS = 500
+"""Number of points that are enough to fit these homographies."""
+
 CAMERA_DAMPING = 3e-3
 """Damping of camera updates, relative to the mean diagonal of their normal equations. It is needed
 because the scale of a projective camera is unconstrained."""
@@ -83,9 +86,10 @@ def estimate_structure(
     plane = to_normalized(motion.stabilize(to_pixels(observed, size)), size)
     points[:, :2] = np.nanmedian(np.where(known[..., None], plane, np.nan), axis=1)
     keyframes = sample_weighted_frames(frame_weights, NUM_KEYFRAMES)
-    planar = _bundle_adjust(points, cameras, observed, weight, keyframes)
-    inliers = length(observed - project(*planar)) * REFERENCE_SIDE_PX < 1
-    if np.average(inliers, weights=known * frame_weights) > PLANAR_INLIER_FRACTION:
+    some = np.random.default_rng(0).permutation(len(points))[:MAX_PLANAR_POINTS]
+    planar = _bundle_adjust(points[some], cameras, observed[some], weight[some], keyframes)
+    inliers = length(observed[some] - project(*planar)) * REFERENCE_SIDE_PX < 1
+    if np.average(inliers, weights=known[some] * frame_weights) > PLANAR_INLIER_FRACTION:
         return planar
     residual = np.where(known[..., None], observed - project(cameras, points), 0).reshape(
         len(points), -1
@@ -173,11 +177,12 @@ class _ReprojectionErrors:
 
     def point_jacobian(self, cameras: np.ndarray) -> np.ndarray:
         """Compute the weighted Jacobian (N, T, 2, 3) with respect to x, y and parallax."""
-        jacobian = (
-            cameras[:, :2, FREE_COORDINATES]
-            - self.projected[..., None] * cameras[:, 2:, FREE_COORDINATES]
-        )
-        return jacobian * self.factor[..., None]
+        jacobian, factor = np.empty((*self.projected.shape, 3)), self.factor[..., 0]
+        for axis in range(2):  # broadcasting over such short axes is much slower
+            for k, column in enumerate(FREE_COORDINATES):
+                slope = cameras[:, axis, column] - self.projected[..., axis] * cameras[:, 2, column]
+                jacobian[..., axis, k] = slope * factor
+        return jacobian
 
     def camera_jacobian(self, points: np.ndarray) -> np.ndarray:
         """Compute the weighted Jacobian (N, T, 2, 12) with respect to the camera matrix."""

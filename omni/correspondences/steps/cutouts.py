@@ -15,11 +15,9 @@ from scipy.ndimage import gaussian_filter1d
 
 from omni.correspondences.flow.graph import FlowGraph
 from omni.correspondences.interface import AGREEMENT_RADIUS_PX, CUTOUT, FrameQueries, Selection
-from omni.correspondences.selection.selector import THREAD_BYTES
 from omni.geometry.coords import REFERENCE_SIDE_PX, inside, length
 from omni.geometry.cutout import Cutout
 from omni.geometry.gaps import bridge_gaps
-from omni.runtime.threads import count_threads, run_tasks
 
 __all__ = ["CutoutStep", "ObjectTracker", "assign_objects", "combine_tracks"]
 
@@ -96,7 +94,7 @@ class ObjectTracker:
             confidence=expand(local.confidence * on_mask),
             visibility=expand(local.visibility * on_mask),
             sigma=expand(local.sigma / cutout.zoom, OCCLUDED_SIGMA_PX * self.scale),
-            source=np.full((*shape, 2), CUTOUT, np.uint8),
+            source=np.full(shape, CUTOUT, np.uint8),
         )
 
     def combine(self, queries: FrameQueries, whole: Selection) -> Selection:
@@ -121,13 +119,8 @@ class CutoutStep:
 
     def refine(self, queries: FrameQueries, tracks: Selection) -> None:
         """Combine `tracks` in place with those from the cutouts; see `combine_tracks`."""
-
-        def combine(part: tuple[ObjectTracker, np.ndarray]) -> tuple[np.ndarray, Selection]:
-            tracker, rows = part
-            return rows, tracker.combine(queries.subset(rows), tracks.subset(rows))
-
-        parts = assign_objects(self.objects, queries.frames, queries.xy)
-        for rows, combined in list(run_tasks(combine, parts, count_threads(THREAD_BYTES))):
+        for tracker, rows in assign_objects(self.objects, queries.frames, queries.xy):
+            combined = tracker.combine(queries.subset(rows), tracks.subset(rows))
             tracks.update(rows, np.ones(combined.sigma.shape, bool), combined)
 
 
@@ -179,7 +172,6 @@ def combine_tracks(
     rows = np.arange(len(agree))
     combined = whole.subset(rows)
     combined.update(rows, use_cutout, cutout)
-    combined.source[use_cutout, 1] = whole.source[use_cutout, 0]
     weight = whole.sigma / (whole.sigma + cutout.sigma)
     averaged = whole.xy + weight[..., None] * (cutout.xy - whole.xy)
     blend = agree & (cutout.confidence > 0) & ~(protected & at_border)[:, None]

@@ -86,16 +86,16 @@ class ImportedStep:
         self._sigma = np.where(self._tracked, sigma * store.region.scale, 1).astype(np.float32)
         self._index_frame = lru_cache(64)(self._build_index)
 
-    def choose_points(self, limit: int, rng: np.random.Generator) -> tuple[np.ndarray, np.ndarray]:
-        """Return the frames (N,) and positions (N, 2) of one point on each of up to `limit` tracks.
+    def choose_points(self, frames: range, limit: int, rng: np.random.Generator) -> FrameQueries:
+        """Return one point in `frames` on each of up to `limit` tracks.
 
-        Each is the visible position that is nearest to the middle of the video.
+        Each is the visible position that is nearest to the middle of these frames.
         """
-        usable = self._visible & inside(self._xy, self._size)
+        usable = self._visible[:, frames] & inside(self._xy[:, frames], self._size)
         rows = rng.permutation(np.flatnonzero(usable.any(1)))[:limit]
-        distance = np.abs(np.arange(usable.shape[1]) - usable.shape[1] // 2)
-        frames = np.where(usable[rows], distance, np.inf).argmin(1)
-        return frames, self._xy[rows, frames]
+        distance = np.abs(np.arange(len(frames)) - len(frames) // 2)
+        chosen = frames.start + np.where(usable[rows], distance, np.inf).argmin(1)
+        return FrameQueries(chosen, self._xy[rows, chosen])
 
     def refine(self, queries: FrameQueries, tracks: Selection) -> None:
         """Combine `tracks` in place with the motion of the imported tracks around the queries."""
@@ -234,17 +234,12 @@ def _combine_estimates(
         visibility * np.maximum(correct, agree * flow_correct),
         np.minimum(flow.confidence, visibility) * (1 - preference * vote),
     )
-    replaced = weight > 0.5
     return Selection(
         xy=flow.xy + weight[..., None] * (xy - flow.xy),
         confidence=confidence,
         visibility=visibility,
         sigma=np.where(agree, flow.sigma * np.sqrt(1 - weight), np.where(wins, sigma, flow.sigma)),
-        source=np.where(
-            replaced[..., None],
-            np.dstack([np.full_like(flow.source[..., 0], IMPORTED), flow.source[..., 0]]),
-            flow.source,
-        ),
+        source=np.where(weight > 0.5, IMPORTED, flow.source),
     )
 
 

@@ -134,6 +134,11 @@ class TrackData:
     def _dtypes(self) -> dict[str, str]:
         return COMPACT_DTYPES if self.compact else ARRAY_DTYPES
 
+    @property
+    def lost(self) -> np.ndarray:
+        """(N, T) mask of the positions at which a point is lost, rather than occluded or unseen."""
+        return ~self.visible & (self.confidence == 0) & (self.visibility > 0)
+
     def to_arrays(self) -> dict[str, Any]:
         """Return the arrays of the `.npz` format by name."""
         return {

@@ -5,12 +5,13 @@ from dataclasses import replace
 
 import numpy as np
 
-from omni.field.windows import plan_windows
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.io.tracks.api import Tracks
 from omni.pipeline.queries import MAX_SEED_FRAMES
 from omni.pipeline.run import Run
+from omni.preprocess.windows import plan_windows
 from omni.runtime.progress import progress_bar
+from omni.tracking.interface import VISIBLE_PROBABILITY
 
 __all__ = ["cover_video", "cover_with_long_tracks"]
 
@@ -56,7 +57,7 @@ def cover_with_long_tracks(run: Run, stride: int, initial: Tracks) -> Tracks:
         stride: Size of the cells that should each hold a visible track, in original pixels.
         initial: Tracks through all frames.
     """
-    store, region, threshold = run.store, run.store.region, run.config.tracking.confidence_threshold
+    store, region = run.store, run.store.region
     rows: dict[tuple[int, ...], np.ndarray] = {}  # x, y, sigma and confidence (T, 4)
     for index, span in enumerate(plan_windows(store, run.config)):
         long = run.long_tracks.read(span)
@@ -64,7 +65,7 @@ def cover_with_long_tracks(run: Run, stride: int, initial: Tracks) -> Tracks:
         xy, confidence = region.to_original(long.xy.numpy()), long.confidence.numpy()
         values = np.dstack([xy, long.sigma.numpy() / region.scale, confidence])
         given = initial.tracks[:, frames], initial.visible[:, frames]
-        for seed, cell, chosen in _fill_cells(*given, xy, confidence, threshold, stride):
+        for seed, cell, chosen in _fill_cells(*given, xy, confidence, stride):
             key = (*cell, seed, index % 2)  # adjacent windows overlap
             if key not in rows:
                 rows[key] = np.full((store.num_frames, 4), np.nan, np.float32)
@@ -77,7 +78,7 @@ def cover_with_long_tracks(run: Run, stride: int, initial: Tracks) -> Tracks:
     added = replace(
         initial.subset(np.zeros(len(rows), int)),
         tracks=packed[..., :2],
-        visible=confidence > threshold,
+        visible=confidence > VISIBLE_PROBABILITY,
         visibility=confidence,
         confidence=confidence,
         sigma=np.nan_to_num(packed[..., 2], nan=np.inf),
@@ -91,7 +92,6 @@ def _fill_cells(
     given_visible: np.ndarray,
     xy: np.ndarray,
     confidence: np.ndarray,
-    threshold: float,
     stride: int,
 ) -> Iterator[tuple[int, tuple[int, int], int]]:
     """Choose among tracks (N, T) for the cells without a visible one, in evenly spaced frames.
@@ -102,7 +102,7 @@ def _fill_cells(
     chosen: list[int] = []
     order = np.argsort(-confidence.sum(1), kind="stable")
     for seed, t in enumerate(evenly_spaced_indices(xy.shape[1], MAX_SEED_FRAMES)[::-1]):
-        visible = confidence[:, t] > threshold
+        visible = confidence[:, t] > VISIBLE_PROBABILITY
         shown = np.vstack([given_xy[given_visible[:, t], t], xy[chosen, t][visible[chosen]]])
         occupied = set(map(tuple, (shown // stride).astype(int).tolist()))
         candidates = order[visible[order]]

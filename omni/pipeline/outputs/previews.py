@@ -199,8 +199,7 @@ def _compute_overlay_tracks(
         with progress_bar("overlay tracks", int(kept.sum()), unit="tracks") as bar:
             initial = run.predictor.tracks(grid[kept], None, bar.update)
     is_alike = config.output.source == "fused" and config.sampling.tracker == "full"
-    reuse = reuse and is_alike and run.fitted is not None and not run.edits.track_edits
-    if reuse and not run.long_tracks.list_missing():
+    if reuse and is_alike and not run.edits.track_edits:
         return cover_with_long_tracks(run, step * spacing, initial)
     return cover_video(run, step * spacing, initial)
 

@@ -17,7 +17,7 @@ from omni.geometry.bilinear import sample_colors
 from omni.geometry.coords import length, pixel_centers, tolerance_scale
 from omni.io.tracks.api import Tracks
 from omni.storage.store import UNKNOWN_LABEL, Store
-from omni.tracking.visibility.rules import VisibilityRules, is_lost
+from omni.tracking.visibility.rules import VisibilityRules
 
 __all__ = ["Probes", "judge_tracks", "measure_areas", "place_probes"]
 
@@ -88,9 +88,8 @@ def judge_tracks(tracks: Tracks, rules: VisibilityRules) -> Probes:
     queries, times = tracks.query_points, tracks.timeline.times
     starts, origins = np.rint(queries[:, 0]).astype(int), store.region.query_positions(queries)
     visible = tracks.visible & (times != starts[:, None])
-    connected = rules.scene.components == rules.scene.components[starts, None]
-    tested = visible | (is_lost(tracks) & connected)
-    contradicted = rules.find_contradicted(queries, times, tracks.tracks, tested)
+    contradicted = tracks.lost & rules.scene.are_connected(starts, times)
+    contradicted |= rules.find_contradicted(queries, times, tracks.tracks, visible)
     labels, patches = np.zeros(len(queries), int), np.zeros((len(queries), 9, 3), np.float32)
     for t in np.unique(starts).tolist():
         rows = starts == t

@@ -40,7 +40,7 @@ def write_tracks(run: Run, points: np.ndarray | None) -> Path:
         with progress_bar("export", len(queries), unit="tracks") as bar:
             tracks = run.predictor.tracks(queries, None, bar.update)
         replace(tracks, output_guard=None).save(path)  # the guard protects this very file
-        lost = [] if points is None else warn_about_lost_tracks(tracks, run.predictor.rules)
+        lost = [] if points is None else warn_about_lost_tracks(tracks, run.predictor.scene)
         record["lost_tracks"] = lost
     record_tracks(run, path, stage, key)
     return path

@@ -4,40 +4,47 @@ The fit learns from these tracks, and every query is interpolated between them.
 """
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import closing
 from dataclasses import dataclass
-from functools import partial
+from functools import lru_cache, partial
 from itertools import groupby
 
 import numpy as np
 import torch
 
 from omni.cluster.api import Cluster
-from omni.config import Config, TrackingConfig
+from omni.config import Config
 from omni.correspondences.long_tracks import LongTracks
 from omni.correspondences.segments import (
+    MARGIN_FRAMES,
+    OpenSegment,
     Segment,
     SegmentTracks,
-    estimate_tracks,
+    count_tracks,
+    open_segment,
     plan_segments,
     track_segment,
 )
-from omni.correspondences.tracker import FlowTracker
-from omni.field.windows import split_by_change
 from omni.pipeline.stages.matches import load_matches
-from omni.pipeline.stages.workers import run_windows
+from omni.pipeline.stages.workers import estimate_window_memory, run_windows
+from omni.preprocess.windows import plan_windows
 from omni.runtime.device import choose_device
 from omni.runtime.progress import limit_progress, progress_bar
+from omni.runtime.threads import count_threads, locked_property, run_tasks
 from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
 from omni.storage.report import record_stage
 from omni.storage.results import WindowResults
-from omni.storage.stage import LONG_TRACKS
+from omni.storage.stage import LONG_TRACKS, MATCHES
 from omni.storage.store import Store
 
-__all__ = ["LongTrackFiles", "compute_long_tracks", "locate_long_tracks"]
+__all__ = ["LongTrackFiles", "LongTrackReader", "compute_long_tracks", "locate_long_tracks"]
 
 log = logging.getLogger(__name__)
+
+CACHED_SEGMENTS = 4
+"""Number of finished segments that stay in memory while a shot is tracked."""
 
 
 @dataclass(frozen=True)
@@ -58,12 +65,9 @@ class LongTrackFiles:
         Raises:
             DamagedError: A file is missing, damaged or out of date.
         """
-        parts = []
-        for index, frames in enumerate(map(np.array, self.files.windows)):
-            if len(columns := np.flatnonzero((frames >= span.start) & (frames < span.stop))):
-                tracks = self.files.read(index).tracks.select_frames(columns)
-                parts.append((tracks, frames[columns] - span.start))
-        return LongTracks.assemble(parts, len(span))
+        tracks = _assemble(self.plan, self.files.read, span)
+        assert tracks is not None
+        return tracks
 
     def list_missing(self) -> list[int]:
         """List the segments that are not up to date, or continue the tracks of one that is not."""
@@ -72,6 +76,25 @@ class LongTrackFiles:
             if missing.intersection(segment.inputs):
                 missing.add(index)
         return sorted(missing)
+
+
+class LongTrackReader:
+    """Reads the long tracks of a run for its queries, and first computes any that are missing."""
+
+    def __init__(self, store: Store, config: Config):
+        self._store, self._config = store, config
+
+    def read(self, span: range) -> LongTracks:
+        """Call `LongTrackFiles.read`; see `compute_long_tracks` for further errors."""
+        return self._files.read(span)
+
+    @locked_property
+    def _files(self) -> LongTrackFiles:
+        files = locate_long_tracks(self._store, self._config)
+        if not files.list_missing():
+            return files
+        log.info("computing the long tracks of %s, which later queries reuse", self._store.run)
+        return compute_long_tracks(self._store, self._config)
 
 
 def compute_long_tracks(
@@ -104,12 +127,14 @@ def compute_long_tracks(
 
 def locate_long_tracks(store: Store, config: Config) -> LongTrackFiles:
     """Return the files of the long tracks, without computing the missing ones."""
-    shots = [np.flatnonzero(store.shots == shot).tolist() for shot in np.unique(store.shots)]
-    plan = list[Segment]()
-    # If every shot is a single frame, the whole video is the one window of the field.
-    for shot in [shot for shot in shots if len(shot) > 1] or [list(store.span)]:
-        spans = split_by_change(store, config, shot, config.sampling.segment)
-        plan += plan_segments(shot, spans, len(plan))
+    windows, shots, plan = plan_windows(store, config), store.shots, list[Segment]()
+    # Another tracker may follow a point through any occlusion.
+    margin = max(MARGIN_FRAMES, *map(len, windows)) if store.keys[MATCHES.name] else MARGIN_FRAMES
+    for shot in dict.fromkeys(shots[window.start] for window in windows):
+        own = [window for window in windows if shots[window.start] == shot]
+        # If every shot is a single frame, one window holds them all.
+        frames = np.union1d(np.flatnonzero(shots == shot), own[0]).tolist()
+        plan += plan_segments(frames, own, len(plan), margin)
     folder, key = RunPaths(store.run.absolute()).long_tracks, LONG_TRACKS.key(store.keys, config)
     frames = [segment.frames for segment in plan]
     return LongTrackFiles(plan, WindowResults(folder, frames, key, SegmentTracks.from_arrays))
@@ -123,16 +148,34 @@ def _track_shot(
     device: torch.device,
     shot: int,
 ) -> None:
-    """Track and save the missing segments of a shot in order."""
-    # The other tracking settings have their defaults, so that changing them keeps the fit valid.
-    settings = TrackingConfig(redetection=config.tracking.redetection)
-    tracker, plan = FlowTracker(store, settings, load_matches(store.run), device), tracks.plan
-    counts = {index: estimate_tracks(plan[index], store, config) for index in shots[shot]}
+    """Track and save the missing segments of a shot in order, while the next ones are opened."""
+    segments, matches = [tracks.plan[index] for index in shots[shot]], load_matches(store.run)
+    counts = {segment.index: count_tracks(segment, store.size, config) for segment in segments}
+    longest = max(len(segment.span) for segment in segments)
+    threads = count_threads(estimate_window_memory(config, longest, store.size))
+    read = lru_cache(CACHED_SEGMENTS)(tracks.files.read)
     with progress_bar("long tracks", sum(counts.values()), unit="tracks") as bar:
-        for index, count in counts.items():
-            inputs = [tracks.files.read(other) for other in plan[index].inputs]
-            advance = limit_progress(bar.update, count)
-            result = track_segment(tracker, config, plan[index], inputs, advance)
-            tracks.files.write(index, result.to_arrays())
-            store.release()
-            advance(count)
+        advance = {index: limit_progress(bar.update, count) for index, count in counts.items()}
+
+        def prepare(segment: Segment) -> OpenSegment:
+            return open_segment(segment, store, config, matches, device, advance[segment.index])
+
+        with closing(run_tasks(prepare, segments, threads, threads + 1)) as prepared:
+            for opened in prepared:
+                index, inputs = opened.segment.index, list(map(read, opened.segment.inputs))
+                history = partial(_assemble, tracks.plan[:index], read)
+                tracks.files.write(index, track_segment(opened, store, inputs, history).to_arrays())
+                store.release()
+                advance[index](counts[index])
+
+
+def _assemble(
+    segments: Sequence[Segment], read: Callable[[int], SegmentTracks], frames: Sequence[int]
+) -> LongTracks | None:
+    """Join the tracks that segments have in ascending frames; None if they cover none of these."""
+    parts = []
+    for segment in segments:
+        _, own, columns = np.intersect1d(segment.frames, frames, return_indices=True)
+        if len(own):
+            parts.append((read(segment.index).tracks.select_frames(own), columns))
+    return LongTracks.assemble(parts, len(frames)) if parts else None

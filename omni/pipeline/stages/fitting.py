@@ -21,10 +21,10 @@ from omni.field.progress import (
 from omni.field.training.held_out import read_held_out_errors
 from omni.field.training.loop import MAX_ROLLBACKS
 from omni.field.training.trainer import Trainer
-from omni.field.windows import plan_windows
 from omni.pipeline.stages.correspondences import LongTrackFiles
 from omni.pipeline.stages.fit_key import hash_fit
 from omni.pipeline.stages.workers import run_windows
+from omni.preprocess.windows import plan_windows
 from omni.runtime.device import choose_device
 from omni.runtime.files import make_folder, remove_others
 from omni.storage.layout import RunPaths

@@ -10,7 +10,6 @@ from typing import Any
 
 import numpy as np
 
-from omni.correspondences.interface import Selection
 from omni.field.motion import MotionField
 from omni.geometry.queries import check_times
 from omni.io.tracks.api import Tracks
@@ -20,6 +19,7 @@ from omni.tracking.edits.control_points import ControlPoints
 from omni.tracking.edits.corrections import Corrections, Edit
 from omni.tracking.edits.pins import PinnedTrack, track_through_pins
 from omni.tracking.predictor import TrackPredictor
+from omni.tracking.result import TrackResult
 
 __all__ = ["CorrectedPredictor"]
 
@@ -107,7 +107,9 @@ class CorrectedPredictor:
         pinned = self.track_pinned()
         return ControlPoints.from_pinned(pinned, self.region, self.sparse.store.num_frames)
 
-    def select(self, query_points: np.ndarray, progress: Progress = no_progress) -> Selection:
+    def select(
+        self, query_points: np.ndarray, progress: Progress = no_progress
+    ) -> TrackResult[np.ndarray]:
         """Call `TrackPredictor.select`. Correct a warp of its result by `control_points`."""
         return self.sparse.select(query_points, progress)
 

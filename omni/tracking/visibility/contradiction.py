@@ -15,7 +15,7 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from omni.field.reader import estimate_noise
+from omni.correspondences.appearance import estimate_noise
 from omni.geometry.bilinear import sample_video
 from omni.geometry.coords import tolerance_scale
 

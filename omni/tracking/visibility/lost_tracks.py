@@ -10,7 +10,6 @@ import numpy as np
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.io.tracks.api import Tracks
 from omni.storage.store import UNKNOWN_LABEL
-from omni.tracking.visibility.rules import VisibilityRules, is_lost
 
 __all__ = ["warn_about_lost_tracks"]
 
@@ -23,11 +22,11 @@ MAX_NAMED_TRACKS, MAX_DESCRIBED_TRACKS = 3, 1000
 """Numbers of tracks that a warning names, and that are described for the report."""
 
 
-def warn_about_lost_tracks(tracks: Tracks, rules: VisibilityRules) -> list[str]:
+def warn_about_lost_tracks(tracks: Tracks, scene: SceneAnalysis) -> list[str]:
     """Log how many tracks are contradicted or vanish at once, if any, and describe each of them."""
     queries, times = tracks.query_points, tracks.timeline.times
-    lost = rules.find_contradicted(queries, times, tracks.tracks, is_lost(tracks))
-    lost |= _find_vanished(tracks, rules.scene)
+    lost = tracks.lost & scene.are_connected(queries[:, 0], times)
+    lost |= _find_vanished(tracks, scene)
     rows = np.flatnonzero(lost.sum(1) >= np.clip(len(times) - 1, 1, MIN_REPORTED_TIMES)).tolist()
     if rows:
         log.warning(
@@ -40,7 +39,7 @@ def warn_about_lost_tracks(tracks: Tracks, rules: VisibilityRules) -> list[str]:
         )
     return [
         f"#{row} at {','.join(f'{value:g}' for value in queries[row])} in frames "
-        + rules.scene.store.timeline.format_frames(np.rint(times[lost[row]]).astype(int).tolist())
+        + scene.store.timeline.format_frames(np.rint(times[lost[row]]).astype(int).tolist())
         for row in rows[:MAX_DESCRIBED_TRACKS]
     ]
 

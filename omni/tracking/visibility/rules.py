@@ -2,12 +2,10 @@
 
 The rules apply in this order:
 
-1. The tracker gives probabilities and a flag. At its query, a point is visible.
-2. A point is unobservable in another shot, outside the frame, in a blank frame and under a static
+1. The tracker gives a probability, and flags the points that it has lost.
+2. A point is lost too where its colors contradict the query. At its query, it is visible.
+3. A point is unobservable in another shot, outside the frame, in a blank frame and under a static
    overlay. Its visibility and confidence are exactly 0 there.
-3. A point is lost where no flow connects the frame to its query, or where its colors contradict the
-   query. It is then not visible and has a large sigma. Its confidence is 0 although its visibility
-   is not, because it may well be in view somewhere else.
 4. Manual edits override all of this.
 
 Dense tracks interpolate the results of the rules 1 to 3 between their nodes.
@@ -23,33 +21,20 @@ import torch
 from torch import Tensor
 
 from omni.correspondences.imported.verification import verify_tracks
-from omni.correspondences.interface import AGREEMENT_RADIUS_PX, MIN_SIGMA_PX
+from omni.correspondences.interface import AGREEMENT_RADIUS_PX
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.geometry.coords import inside, locate_pixels, tolerance_scale
 from omni.geometry.records import ArrayRecord
 from omni.geometry.region import Region
 from omni.io.tracks.api import Tracks
-from omni.tracking.interface import TrackEstimate
+from omni.tracking.interface import VISIBLE_PROBABILITY, TrackEstimate
+from omni.tracking.result import compute_lost_sigma
 from omni.tracking.visibility.contradiction import AppearanceCheck
 
-__all__ = [
-    "VISIBLE_PROBABILITY",
-    "Origins",
-    "VisibilityRules",
-    "hide_outside",
-    "is_lost",
-    "set_visible",
-]
-
-VISIBLE_PROBABILITY = 0.5
-"""Visibility above which a point counts as visible. That of a lost point is limited to it."""
+__all__ = ["Origins", "VisibilityRules", "hide_outside", "measure_elapsed", "set_visible"]
 
 QUERY_TOLERANCE_FRAMES = 1e-3
 """Time from its query within which a point is at the query."""
-
-LOST_SIGMA_FRACTION = 0.15
-"""Standard deviation of a lost point, as a fraction of the short side, per square root of the
-number of frames since the query."""
 
 
 @dataclass
@@ -69,11 +54,6 @@ class Origins(ArrayRecord):
         """(N,) indices of those frames."""
         return self.time.round().long()
 
-    def measure_elapsed(self, times: np.ndarray) -> Tensor:
-        """Return the absolute time (N, M) from each query to times (M,), in frames."""
-        elapsed = (torch.tensor(times).to(self.time) - self.time[:, None]).abs()
-        return elapsed * (elapsed >= QUERY_TOLERANCE_FRAMES)
-
 
 class VisibilityRules:
     """The rules that depend on the video.
@@ -91,46 +71,20 @@ class VisibilityRules:
         self.scene, self._appearance = scene, AppearanceCheck(scene.store.frames, device)
         self._region, self._matches, self._device = scene.store.region, matches, device
 
-    def apply(
-        self,
-        origins: Origins,
-        times: np.ndarray,
-        tracks: TrackEstimate,
-        in_frames: Tensor | None = None,
+    def check_appearance(
+        self, origins: Origins, frames: np.ndarray, tracks: TrackEstimate
     ) -> TrackEstimate:
-        """Return a tracker's estimate after the rules 1 to 3.
+        """Return tracks in whole frames (M,), flagged as lost where they contradict their query."""
+        tested = tracks.unverified & ~tracks.lost & self._is_observable(origins, frames, tracks.xy)
+        contradicted = self._find_contradicted(origins, frames, tracks.xy, tested)
+        return replace(tracks, lost=tracks.lost | contradicted)
 
-        Args:
-            origins: Queries of the tracks.
-            times: (M,) times in frames.
-            tracks: The tracks at these times.
-            in_frames: (N, M, 2) their positions in the nearest frames, where the colors are
-                compared with the query. None skips that comparison.
-        """
-        elapsed = origins.measure_elapsed(times)
-        at_query = elapsed == 0
-        observable = ~torch.stack(
-            [*self._find_unobservable(origins, times, tracks.xy).values()]
-        ).any(0)
-        lost = self._is_disconnected(origins, times) & ~tracks.bridged
-        if in_frames is not None:
-            tested = tracks.unverified & observable & ~lost & ~at_query
-            lost |= self._find_contradicted(origins, times, in_frames, tested)
+    def apply(self, origins: Origins, times: np.ndarray, tracks: TrackEstimate) -> TrackEstimate:
+        """Return tracks at times (M,) that are visible at their query, but only if observable."""
+        at_query = measure_elapsed(origins.time, times) == 0
+        observable = self._is_observable(origins, times, tracks.xy)
         visibility = tracks.visibility.masked_fill(at_query, 1) * observable
-        sigma = tracks.sigma.hypot(lost * self.compute_lost_sigma(elapsed))
-        return replace(
-            tracks,
-            visible=(tracks.visible | at_query) & observable & ~lost,
-            visibility=torch.where(lost, visibility.clamp(max=VISIBLE_PROBABILITY), visibility),
-            confidence=tracks.confidence.masked_fill(at_query, 1) * (observable & ~lost),
-            sigma=sigma.masked_fill(at_query, MIN_SIGMA_PX),
-            aspect=tracks.aspect.masked_fill(at_query | lost, 1),
-            correlation=tracks.correlation.masked_fill(at_query | lost, 0),
-        )
-
-    def compute_lost_sigma(self, elapsed: Tensor) -> Tensor:
-        """Return sigma (...) in processing pixels of points that are lost for a time (...)."""
-        return LOST_SIGMA_FRACTION * min(self._region.size) * elapsed.sqrt()
+        return replace(tracks, visibility=visibility, lost=tracks.lost & ~at_query)
 
     def mark_contradicted_by_all(self, track: Tracks, keypoints: np.ndarray) -> None:
         """Mark in place where one track contradicts each of the queries (S, 3) it passes through.
@@ -140,8 +94,8 @@ class VisibilityRules:
         times, count = track.timeline.times, len(keypoints)
         xy = track.tracks[:, np.searchsorted(times, np.rint(times))].repeat(count, 0)
         lost = self.find_contradicted(keypoints, times, xy, track.visible.repeat(count, 0)).all(0)
-        elapsed = torch.from_numpy(np.abs(times[lost] - keypoints[:, :1]).min(0))
-        drift = self.compute_lost_sigma(elapsed).numpy() / self._region.scale
+        elapsed = np.abs(times[lost] - keypoints[:, :1]).min(0)
+        drift = compute_lost_sigma(elapsed, self._region.size) / self._region.scale
         track.sigma[0, lost] = np.hypot(track.sigma[0, lost], drift)
         track.visibility[0, lost] = np.minimum(track.visibility[0, lost], VISIBLE_PROBABILITY)
         track.visible[0, lost] = track.confidence[0, lost] = 0
@@ -178,12 +132,12 @@ class VisibilityRules:
             self._to_device(track.query_points, track.tracks),
         )
         by_rule = self._find_unobservable(origins, times, xy)
-        by_rule["no reliable flow"] = self._is_disconnected(origins, times)
         reasons = {
             "": track.visible,
             "hidden manually": (track.visibility == 0) & (unedited.visibility > 0),
             **{name: mask.cpu().numpy() for name, mask in by_rule.items()},
-            "appearance contradicts the query": is_lost(unedited),
+            "no reliable flow": ~self.scene.are_connected(track.query_points[:, 0], times),
+            "appearance contradicts the query": unedited.lost,
         }
         by_surface = np.char.mod("occluded by a surface at depth %.0f", occluder)
         occlusion = np.where(np.isfinite(occluder), by_surface, "occluded")
@@ -210,6 +164,9 @@ class VisibilityRules:
                 lost[rows] &= ~(agrees & (distance < radius)[:, None])
         return lost
 
+    def _is_observable(self, origins: Origins, times: np.ndarray, xy: Tensor) -> Tensor:
+        return ~torch.stack([*self._find_unobservable(origins, times, xy).values()]).any(0)
+
     def _find_unobservable(
         self, origins: Origins, times: np.ndarray, xy: Tensor
     ) -> dict[str, Tensor]:
@@ -224,21 +181,12 @@ class VisibilityRules:
                 & ~overlay[locate_pixels(origins.xy, size)][:, None]
             )
         return {
-            "in another shot": self._differs(shots, origins, frames),
+            "in another shot": self._upload(shots[frames])
+            != self._upload(shots)[origins.frame, None],
             "out of frame": outside,
             "blank frame": self._upload(scene.blank_frames[frames]).expand_as(outside),
             "under a border or logo": covered,
         }
-
-    def _is_disconnected(self, origins: Origins, times: np.ndarray) -> Tensor:
-        """Return an (N, M) mask of the times that no reliable flow connects to the query."""
-        apart = self._differs(self.scene.components, origins, np.rint(times).astype(int))
-        # Flow bridges a blank frame, but a query within it shows no surface to follow.
-        return apart | self._upload(self.scene.blank_frames)[origins.frame, None]
-
-    def _differs(self, labels: np.ndarray, origins: Origins, frames: np.ndarray) -> Tensor:
-        """Return an (N, M) mask of the frames (M,) whose label (T,) is not that of the query."""
-        return self._upload(labels[frames]) != self._upload(labels)[origins.frame, None]
 
     def _to_device(self, queries: np.ndarray, xy: np.ndarray) -> tuple[Origins, Tensor]:
         """Convert queries (N, 3) and their positions (N, M, 2) from original pixels."""
@@ -259,6 +207,12 @@ class VisibilityRules:
         return None if matches is None else verify_tracks(matches, self.scene.store).tracks
 
 
+def measure_elapsed(starts: Tensor, times: np.ndarray) -> Tensor:
+    """Return the absolute time (N, M) from that of each query (N,) to times (M,), in frames."""
+    elapsed = (torch.tensor(times).to(starts) - starts[:, None]).abs()
+    return elapsed * (elapsed >= QUERY_TOLERANCE_FRAMES)
+
+
 def set_visible(tracks: Tracks, mask: np.ndarray, visible: bool) -> None:
     """Declare in place that the positions `mask` (N, M), or tracks (N,), are visible or not."""
     tracks.visible[mask] = tracks.visibility[mask] = tracks.confidence[mask] = visible
@@ -267,8 +221,3 @@ def set_visible(tracks: Tracks, mask: np.ndarray, visible: bool) -> None:
 def hide_outside(tracks: Tracks, region: Region) -> None:
     """Hide in place the positions that interpolation or a pin has moved out of the region."""
     set_visible(tracks, ~region.contains(tracks.tracks), False)
-
-
-def is_lost(tracks: Tracks) -> np.ndarray:
-    """Return an (N, M) mask of the positions that are lost, rather than occluded or unseen."""
-    return ~tracks.visible & (tracks.confidence == 0) & (tracks.visibility > 0)

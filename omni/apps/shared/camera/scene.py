@@ -1,6 +1,5 @@
 """Track points all over the scene, from which the motion of the camera is estimated."""
 
-from dataclasses import replace
 from weakref import WeakKeyDictionary
 
 import numpy as np
@@ -84,10 +83,9 @@ def _refine(
     if (refiner := predictor.sparse.load_refiner()) is None:
         return xy, sigma
     queries = np.arange(len(starts)), starts
-    arrays = {"xy": xy, "visible": visible, "jacobian": predictor.scene.camera.jacobians(starts)}
-    coarse = TrackEstimate.stay(origins := torch.from_numpy(xy[queries]), torch.from_numpy(sigma))
-    coarse = replace(coarse, **{name: torch.from_numpy(v) for name, v in arrays.items()})
-    templates = Templates.at_queries(torch.from_numpy(starts), origins)
+    coarse = TrackEstimate.from_positions(*map(torch.from_numpy, (xy, visible, sigma)))
+    coarse.jacobian = torch.from_numpy(predictor.scene.camera.jacobians(starts))
+    templates = Templates.at_queries(torch.from_numpy(starts), torch.from_numpy(xy[queries]))
     fine, _ = refiner.refine(templates, templates, np.arange(xy.shape[1]), coarse)
     fine.sigma[queries] = fine.sigma.amin(1)  # a chain's start is at least as precise as its rest
     return fine.xy.numpy(), fine.sigma.numpy()
@@ -104,7 +102,7 @@ def _chain_grids(store: Store, frames: np.ndarray) -> tuple[np.ndarray, ...]:
     stride = max(4, int(np.ceil(np.sqrt(area * len(frames) / MAX_SEEDS))))
     points = pixel_centers(store.size, stride).reshape(-1, 2)
     queries = np.repeat(frames, len(points)), np.tile(points, (len(frames), 1))
-    with progress_bar("long tracks", len(queries[0]), unit="tracks") as bar:
+    with progress_bar("flow chains", len(queries[0]), unit="tracks") as bar:
         report = fractional_progress(bar.update, len(queries[0]))
         chains = chain_flows(FlowGraph(store), *queries, report)
     sigma = chains.sigma.T.clip(CHAIN_NOISE_PX)

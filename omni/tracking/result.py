@@ -1,0 +1,65 @@
+"""Derive the reported visibility, confidence and sigma from the estimate of a track.
+
+A lost point is not visible and has a large sigma. Its confidence is 0 although its visibility is
+not, because it may well be in view somewhere else.
+
+Shapes: N queries, M times. Positions are in processing pixels.
+"""
+
+from dataclasses import dataclass
+from typing import Generic
+
+import torch
+from torch import Tensor
+
+from omni.correspondences.interface import FIELD, MIN_SIGMA_PX, estimate_inlier_probability
+from omni.geometry.coords import Array
+from omni.tracking.interface import VISIBLE_PROBABILITY, TrackEstimate
+
+__all__ = ["TrackResult", "compute_lost_sigma", "finish_tracks"]
+
+LOST_SIGMA_FRACTION = 0.15
+"""Standard deviation of a lost point, as a fraction of the short side, per square root of the
+number of frames since the query."""
+
+
+@dataclass
+class TrackResult(Generic[Array]):
+    """The arrays (N, M, ...) of `Tracks` in processing pixels, and `TrackEstimate.source`."""
+
+    xy: Array
+    visible: Array
+    visibility: Array
+    confidence: Array
+    sigma: Array
+    aspect: Array
+    correlation: Array
+    source: Array
+
+    @property
+    def by_field(self) -> Array:
+        """(N, M) mask of the positions that come from the field."""
+        return self.source[..., 0] == FIELD
+
+
+def finish_tracks(
+    tracks: TrackEstimate, elapsed: Tensor, size: tuple[int, int]
+) -> TrackResult[Tensor]:
+    """Report tracks, given the frames (N, M) since their queries and the processing size (h, w)."""
+    lost, visibility, at_query = tracks.lost, tracks.visibility, elapsed == 0
+    sigma = tracks.sigma.hypot(lost * compute_lost_sigma(elapsed, size)).masked_fill(at_query, 0)
+    return TrackResult(
+        xy=tracks.xy,
+        visible=tracks.visible,
+        visibility=torch.where(lost, visibility.clamp(max=VISIBLE_PROBABILITY), visibility),
+        confidence=~lost * visibility * estimate_inlier_probability(sigma, size),
+        sigma=sigma.clamp(min=MIN_SIGMA_PX),
+        aspect=tracks.aspect.masked_fill(at_query | lost, 1),
+        correlation=tracks.correlation.masked_fill(at_query | lost, 0),
+        source=tracks.source,
+    )
+
+
+def compute_lost_sigma(elapsed: Array, size: tuple[int, int]) -> Array:
+    """Return sigma (...) of points that are lost for some frames (...), in pixels at `size`."""
+    return LOST_SIGMA_FRACTION * min(size) * elapsed**0.5
