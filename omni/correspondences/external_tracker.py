@@ -201,9 +201,7 @@ def _track_windows(
     key = hash_tracker_inputs(tracker, store, config)
     size = processing_size(store.region.extent, min(*store.region.extent, MAX_SHORT_SIDE_PX))
     region = store.region if video is None else replace(store.region, size=size)
-    samples = [
-        sample_track_starts(select_window(store, window), config) for window in windows
-    ]
+    samples = [sample_track_starts(select_window(store, window), config) for window in windows]
     block = max(map(len, samples), default=0)
     shape = block * min(len(windows), 2), store.num_frames
     tracks, queries = np.full((*shape, 2), np.nan, np.float32), np.zeros((shape[0], 3), np.float32)

@@ -11,9 +11,9 @@ import numpy as np
 from scipy.spatial import cKDTree
 
 from omni.config import Config
-from omni.correspondences.flow.graph import FlowGraph
 from omni.correspondences.imported.verification import COLOR_NOISE, compare_patches, sample_patches
 from omni.correspondences.interface import FrameQueries, Selection
+from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.correspondences.tracker import FlowTracker
 from omni.geometry.coords import length, pixel_centers, tolerance_scale, transform_points
 from omni.runtime.kernels import kernel
@@ -33,6 +33,9 @@ MIN_PIXELS_PER_QUERY = 16
 
 OBJECT_SAMPLING_WEIGHT = 0.5
 """Number of additional tracks on segmented objects, relative to the uniform ones."""
+
+CORNER_FRACTION = 0.4
+"""Fraction of the others that follow the corner response, since users point at distinct spots."""
 
 IMPORTED_FRACTION = 0.8
 """Number of additional tracks that start on imported ones, relative to the sampled ones."""
@@ -73,8 +76,8 @@ def seed_tracks(
         total: Approximate limit on the number of tracks.
         progress: Called with the number of newly tracked points.
     """
-    store, config, graph = tracker.store, tracker.config, tracker.scene.flow_graph
-    objects, rng = _get_objects(store, config), np.random.default_rng(config.seed % 2**32)
+    store, scene = tracker.store, tracker.scene
+    rng = np.random.default_rng(tracker.config.seed % 2**32)
     seeds, tracks = list[FrameQueries](), list[Selection]()
 
     def add(points: FrameQueries) -> None:
@@ -85,14 +88,14 @@ def seed_tracks(
     random_frames, gap_frames = _list_frames(frames, 1), _list_frames(frames, 2)
     count = _count_gap_points(frames, store.size, total)
     first = math.ceil(FIRST_SET_FRACTION * count)
-    add(_join({t: _sample_points(graph, objects, t, first, rng) for t in random_frames}))
+    add(_join({t: _sample_points(scene, t, first, rng) for t in random_frames}))
     if tracker.imported is not None:
         limit = round(IMPORTED_FRACTION * len(seeds[0]))
         points = tracker.imported.choose_points(frames, limit, rng)
         add(points.subset(_measure_gaps(tracks[0], points) > tolerance_scale(store.size)))
     for turn in range(min(NUM_GAP_ROUNDS, len(gap_frames))):
         known, part = Selection.concatenate(tracks), gap_frames[turn::NUM_GAP_ROUNDS]
-        add(_join({t: _fill_gaps(graph, objects, known, t, count, rng) for t in part}))
+        add(_join({t: _fill_gaps(scene, known, t, count, rng) for t in part}))
     return FrameQueries.concatenate(seeds), Selection.concatenate(tracks)
 
 
@@ -129,8 +132,8 @@ def sample_track_starts(store: Store, config: Config) -> FrameQueries:
     """
     frames, rng = range(store.num_frames), np.random.default_rng(config.seed % 2**32)
     count = _count_points(frames, store.size, config.sampling.num_tracks, MAX_QUERIES_PER_FRAME)
-    sample = partial(_sample_points, FlowGraph(store), _get_objects(store, config))
-    return _join({t: sample(t, count, rng, store.frames) for t in _list_frames(frames, 1)})
+    sample = partial(_sample_points, SceneAnalysis(store), where_flow_fails=True)
+    return _join({t: sample(t, count, rng) for t in _list_frames(frames, 1)})
 
 
 def _list_frames(frames: range, offset: int) -> range:
@@ -139,10 +142,6 @@ def _list_frames(frames: range, offset: int) -> range:
 
 def _get_adjacent(t: int) -> int:
     return t - 1 if t else 1
-
-
-def _get_objects(store: Store, config: Config) -> np.ndarray | None:
-    return store.objects if config.objects.cutouts and store.tracks_objects else None
 
 
 def _join(points: dict[int, np.ndarray]) -> FrameQueries:
@@ -166,8 +165,7 @@ def _index_confident(tracks: Selection, t: int) -> cKDTree:
 
 
 def _fill_gaps(
-    graph: FlowGraph,
-    objects: np.ndarray | None,
+    scene: SceneAnalysis,
     tracks: Selection,
     t: int,
     count: int,
@@ -178,8 +176,8 @@ def _fill_gaps(
     Distances are relative to the local spacing of the candidates, which are denser on objects. They
     include the difference in motion, so that a thin or small object is a gap even between tracks.
     """
-    limit = graph.size[0] * graph.size[1]
-    xy = _sample_points(graph, objects, t, min(CANDIDATES_PER_TRACK * count, limit), rng)
+    graph, limit = scene.flow_graph, math.prod(scene.store.size)
+    xy = _sample_points(scene, t, min(CANDIDATES_PER_TRACK * count, limit), rng)
     spacing = np.ravel(cKDTree(xy).query(xy, [min(SPACING_NEIGHBOR + 1, len(xy))])[0])
     candidates = describe_motion(np.stack([graph.compose(t, _get_adjacent(t), xy)[0], xy], 1), 1)
     gap, chosen = _index_confident(tracks, t).query(candidates)[0], np.zeros(count, np.int64)
@@ -215,17 +213,17 @@ def _measure_gaps(tracks: Selection, points: FrameQueries) -> np.ndarray:
 
 
 def _sample_points(
-    graph: FlowGraph,
-    objects: np.ndarray | None,
+    scene: SceneAnalysis,
     t: int,
     count: int,
     rng: np.random.Generator,
-    video: np.ndarray | None = None,
+    where_flow_fails: bool = False,
 ) -> np.ndarray:
     """Sample pixels (count, 2): uniformly, where flow departs from a homography, and on objects.
 
-    With the frames `video`, pixels at which the flow fails are sampled more often too.
+    Corners are sampled more often, and optionally the pixels at which the flow fails.
     """
+    store, graph, video = scene.store, scene.flow_graph, scene.store.frames
     xy = pixel_centers(graph.size).reshape(-1, 2)
     xy = xy[rng.choice(len(xy), min(len(xy), 2 * MIN_PIXELS_PER_QUERY * count), replace=False)]
     previous, confidence = graph.compose(t, _get_adjacent(t), xy)
@@ -234,13 +232,16 @@ def _sample_points(
     if homography is not None:
         weight += np.fmin(length(transform_points(homography, xy) - previous), MAX_PARALLAX_PX) ** 2
     probability = 1 / len(xy) + weight / weight.sum()
-    if video is not None:
+    gray, pixels = cv2.cvtColor(video[t], cv2.COLOR_RGB2GRAY), graph.locate_pixels(xy)
+    corner = np.sqrt(cv2.cornerMinEigenVal(gray, 3)[pixels].clip(0))
+    probability *= 1 + CORNER_FRACTION * (corner / (corner.mean() + 1e-6) - 1)
+    if where_flow_fails:
         error = compare_patches(
             sample_patches(video[t], xy), sample_patches(video[t - 1], previous)
         )
         failure = 1 - confidence / (1 + (error / (np.median(error) + COLOR_NOISE) / 4) ** 4)
         probability += failure**2 / max(1, (failure**2).sum())
-    if objects is not None:
-        on_object = objects[t][xy[:, 1].astype(int), xy[:, 0].astype(int)] > 0
+    if store.objects is not None and store.tracks_objects:
+        on_object = store.objects[t][pixels] > 0
         probability += OBJECT_SAMPLING_WEIGHT * on_object / max(1, on_object.sum())
     return xy[rng.choice(len(xy), count, False, probability / probability.sum())]

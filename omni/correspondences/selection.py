@@ -1,37 +1,185 @@
-"""dev"""
+"""Choose the path of each point: its flow chain, the static scene, or a fixed place in the image.
+
+A flow chain follows any motion, but it drifts and ends at occluders. The other two do neither, but
+hold only for some points.
+
+1. The path that preserves the colors of the point best wins. Pauses count little, and the static
+   scene is favored if the chain agrees with it.
+2. A wide patch tells whether a seemingly static point creeps or vibrates, as its chain claims.
+3. The confidence falls with the color error and, on a chain, with its cycle consistency.
+
+Shapes: N points, K paths, T frames. Positions are in processing pixels, and color errors in noise
+levels. `_PX` constants apply at a 256 px short side.
+"""
+
 import numpy as np
-from scipy.ndimage import gaussian_filter1d, uniform_filter1d
 
-from omni.correspondences.flow.chaining import *
-from omni.correspondences.interface import *
-from omni.geometry.coords import *
-from omni.geometry.frame_weights import *
+from omni.correspondences.flow.chaining import (
+    CONFIDENCE_BY_LEVEL,
+    STRICT,
+    chain_flows,
+    complete_chains,
+)
+from omni.correspondences.interface import (
+    CAMERA,
+    MIN_SIGMA_PX,
+    OWN,
+    STATIC,
+    FrameQueries,
+    Selection,
+)
+from omni.correspondences.scene.analysis import SceneAnalysis
+from omni.geometry.coords import inside, length, tolerance_scale
+from omni.geometry.frame_weights import frame_weights, sample_weighted_frames
+from omni.geometry.gaps import bridge_gaps
 
-P = dict(wrong=2.5, cap=2.5, dev=0.0, bias=0.0, small=0.8, lv=(0, .05, .6, 1), ss=0.5, res=1.5, out=0, es=0, pw=4, nostatic=0, flat=1, cw=2.5, sw=2.5, K=2)
-CACHE = None
-def gather(scene, queries):
-    size, rows, times = scene.store.size, np.arange(len(queries)), np.arange(scene.store.num_frames)
-    scale = tolerance_scale(size)
+__all__ = ["select_tracks"]
+
+MISMATCH_ERROR = 1.2
+"""Color error at which a frame no longer supports a path, however large the error is."""
+
+AGREEMENT_PX, MAX_DISTANCE_PX = 1.0, 4.0
+"""Mean distance from the strict part of a chain within which a path agrees with it, and the limit
+on the distance in one frame."""
+
+MIN_AGREEING_FRAMES = 5
+"""Number of strict positions from which such an agreement is evidence."""
+
+AGREEING_FACTOR, FIXED_FACTOR = 0.6, 3.0
+"""Factors on the error of a static path that agrees, and of the fixed place, which is rare."""
+
+NUM_COMPARED_FRAMES = 12
+"""Number of frames in which the depths of a point, and its wide patches, are compared."""
+
+RESOLUTION_PX = 1.5
+"""Distance within which a strict chain confirms a position."""
+
+MAX_ERROR_RATIO = 0.8
+"""Ratio of the squared errors of the wide patches below which the chain wins. One that merely
+follows the noise of the images explains only a few percent of it."""
+
+ROUNDING_VARIANCE = 1 / 6
+"""Squared error, in gray levels, between two rounded samples of the same color."""
+
+CONFIRMED_TOLERANCE, CHAIN_TOLERANCE, STATIC_TOLERANCE = 10.0, 4.5, 2.2
+"""Color errors at which a point is as likely hidden as not. The less the flow says about a
+position, the more its colors count."""
+
+STATIC_SIGMA_PX, MAX_SIGMA_PX = 0.5, 20.0
+"""Limits on the standard deviation of a static point, and of a chain."""
+
+_GOLDEN_RATIO = (1 + 5**0.5) / 2
+
+
+def select_tracks(scene: SceneAnalysis, queries: FrameQueries, may_be_static: bool) -> Selection:
+    """Select the path of each point, and rate it in every frame.
+
+    Args:
+        scene: The video in which the points are tracked.
+        queries: Points to track.
+        may_be_static: Whether there are other paths than the flow chains.
+    """
+    size, scale = scene.store.size, tolerance_scale(scene.store.size)
+    rows, times = np.arange(len(queries)), np.arange(scene.store.num_frames)
     chains = chain_flows(scene.flow_graph, queries.frames, queries.xy)
-    level, sigma = chains.level.T.copy(), chains.sigma.T.clip(MIN_SIGMA_PX, 20 * scale).copy()
+    level, sigma = chains.level.T, chains.sigma.T.clip(MIN_SIGMA_PX, MAX_SIGMA_PX * scale)
     chain, strict = complete_chains(chains, scene.camera), level == STRICT
-    rec = scene.reconstruction
-    points = rec.propose_points(queries, chain, strict, sigma / scale)
-    probes = sample_weighted_frames(scene.camera.weights, 12)
-    paths = rec.reproject(points, probes)
-    cost = np.where(inside(paths, size), np.minimum(scene.appearance.compare(queries, paths, probes), 2.5), 1.75).mean(2)
-    st = strict[:, None, probes]
-    cost += (np.minimum(length(paths - chain[:, None, probes]) / 2 / scale, 1) * st).sum(2) / (st.sum(2) + .5)
-    best = 1 + cost[:, 1:].argsort(1)[:, :1]
-    static = rec.reproject(np.concatenate([points[:, :1], points[rows[:, None], best]], 1), times)
-    paths = np.concatenate([chain[:, None], static, np.broadcast_to(queries.xy[:, None, None], chain[:, None].shape)], 1)
-    error = scene.appearance.compare(queries, paths, times)
-    w = frame_weights(paths.swapaxes(1, 2), size)[:, None]
-    return level, sigma, paths, error, w, scene.is_flat(queries.frames, queries.xy), inside(paths, size), length(paths - chain[:, None]) / scale
+    xy, source = chain, np.full(len(queries), OWN, np.uint8)
+    if may_be_static:
+        static = _reproject(scene, queries, chain, strict, sigma / scale)
+        fixed = np.broadcast_to(queries.xy[:, None], chain.shape)
+        paths = np.concatenate([chain[:, None], static, fixed[:, None]], 1)
+        best, agrees = _choose_paths(scene, queries, paths, strict)
+        xy = paths[rows, best]
+        source = np.array([OWN, *static.shape[1] * [CAMERA], STATIC], np.uint8)[best]
+        close = agrees[:, None] | (length(chain - xy) < RESOLUTION_PX * scale)
+        _restore_small_motion(scene, queries, xy, chain, close & strict & (best > 0)[:, None])
 
-def select_tracks(scene, queries):
-    if CACHE is None: return rule(scene, queries, *gather(scene, queries))
-    key = scene.store.folder, scene.store.num_frames, queries.xy.tobytes()
-    if key not in CACHE: CACHE[key] = gather(scene, queries)
-    return rule(scene, queries, *CACHE[key])
-exec(open('/tmp/rule.py').read())
+    is_chain, confirmed = source[:, None] == OWN, length(chain - xy) < RESOLUTION_PX * scale
+    tolerance = np.where(is_chain, CHAIN_TOLERANCE, STATIC_TOLERANCE).astype(np.float32)
+    tolerance = np.where(confirmed & strict, CONFIRMED_TOLERANCE, tolerance)
+    error = scene.appearance.compare(queries, xy[:, None], times)[:, 0]
+    visibility = inside(xy, size) / (1 + (error / tolerance) ** 2)
+    return Selection(
+        xy=xy,
+        confidence=visibility * np.where(is_chain, CONFIDENCE_BY_LEVEL[level], 1),
+        visibility=visibility,
+        sigma=np.where(is_chain, sigma, np.minimum(sigma, STATIC_SIGMA_PX * scale)),
+        source=source[:, None].repeat(len(times), 1),
+    )
+
+
+def _reproject(
+    scene: SceneAnalysis,
+    queries: FrameQueries,
+    chain: np.ndarray,
+    strict: np.ndarray,
+    sigma: np.ndarray,
+) -> np.ndarray:
+    """Return static paths (N, 1 or 2, T, 2): at the chain's depth, and at the best nearby one."""
+    reconstruction, size = scene.reconstruction, scene.store.size
+    points = reconstruction.propose_points(queries, chain, strict, sigma)
+    if points.shape[1] > 1:
+        frames = sample_weighted_frames(reconstruction.weights, NUM_COMPARED_FRAMES)
+        paths = reconstruction.reproject(points[:, 1:], frames)
+        distance = _measure_distance(paths, chain[:, frames], strict[:, frames], size)
+        cost = _measure_mismatch(scene, queries, paths, frames).mean(2)
+        best = 1 + (cost + distance / MAX_DISTANCE_PX / 2).argmin(1)
+        points = np.stack([points[:, 0], points[np.arange(len(best)), best]], 1)
+    return reconstruction.reproject(points, np.arange(chain.shape[1]))
+
+
+def _choose_paths(
+    scene: SceneAnalysis, queries: FrameQueries, paths: np.ndarray, strict: np.ndarray
+) -> tuple[np.ndarray, np.ndarray]:
+    """Return the best (N,) of paths (N, K, T, 2), and whether (N,) it agrees with the chain.
+
+    The first path is the chain, and the last is the fixed place.
+    """
+    size, times = scene.store.size, np.arange(paths.shape[2])
+    # A chain that ends at the border must not win against the static path that crosses it.
+    weight = frame_weights(paths.swapaxes(1, 2), size) * (inside(paths[:, :2], size).all(1) + 1e-3)
+    cost = ((_measure_mismatch(scene, queries, paths, times) + 0.01) * weight[:, None]).sum(2)
+    agrees = _measure_distance(paths, paths[:, 0], weight * strict, size) < AGREEMENT_PX
+    is_long = strict.sum(1, keepdims=True) >= MIN_AGREEING_FRAMES
+    cost[:, 1:-1] *= np.where(agrees[:, 1:-1] & is_long, AGREEING_FACTOR, 1)
+    cost[:, -1] *= FIXED_FACTOR
+    # Inside a flat region, a position that stays behind keeps its color. The chain follows the
+    # region's outline, so it is the only evidence.
+    cost[scene.is_flat(queries.frames, queries.xy)[:, None] & ~agrees] = np.inf
+    best = cost.argmin(1)
+    return best, agrees[np.arange(len(best)), best]
+
+
+def _restore_small_motion(
+    scene: SceneAnalysis,
+    queries: FrameQueries,
+    xy: np.ndarray,
+    chain: np.ndarray,
+    close: np.ndarray,
+) -> None:
+    """Move paths (N, T, 2) in place onto chains that match clearly better where `close` (N, T)."""
+    compared = close & (np.arange(close.shape[1]) != queries.frames[:, None])
+    # Evenly spaced frames could miss a vibration.
+    phase = compared.cumsum(1) * _GOLDEN_RATIO % 1
+    compared &= phase * compared.sum(1, keepdims=True) < NUM_COMPARED_FRAMES
+    errors = (scene.appearance.measure_misalignment(queries, v, compared) for v in (chain, xy))
+    moving, resting = ((error + ROUNDING_VARIANCE * compared).sum(1) for error in errors)
+    rows = moving < MAX_ERROR_RATIO * resting
+    xy[rows] += bridge_gaps(chain[rows] - xy[rows], close[rows])
+
+
+def _measure_mismatch(
+    scene: SceneAnalysis, queries: FrameQueries, paths: np.ndarray, frames: np.ndarray
+) -> np.ndarray:
+    """Return the limited color errors (N, K, M) of paths (N, K, M, 2) in frames (M,)."""
+    error = np.minimum(scene.appearance.compare(queries, paths, frames), MISMATCH_ERROR)
+    return np.where(inside(paths, scene.store.size), error, MISMATCH_ERROR)
+
+
+def _measure_distance(
+    paths: np.ndarray, chain: np.ndarray, weight: np.ndarray, size: tuple[int, int]
+) -> np.ndarray:
+    """Return the mean distance (N, K) of paths from chains (N, M, 2), with weights (N, M)."""
+    distance = np.minimum(length(paths - chain[:, None]) / tolerance_scale(size), MAX_DISTANCE_PX)
+    return (distance * weight[:, None]).sum(2) / (weight.sum(1, keepdims=True) + 1e-6)

@@ -5,8 +5,6 @@ To add a step, write a class with the method `Step.refine`, and list it in `Flow
 Shapes: N points, T frames. Positions are in processing pixels.
 """
 
-from dataclasses import replace
-
 import numpy as np
 import torch
 
@@ -40,6 +38,7 @@ class FlowTracker:
         config: Settings of the run.
         matches: Another tracker's tracks in original pixels, if any.
         device: Device of the appearance filter of plain chains.
+        is_cutout: Whether the video shows one moving object, and thus no static scene.
 
     Attributes:
         scene: Properties of the video that all points share.
@@ -53,8 +52,9 @@ class FlowTracker:
         config: Config,
         matches: Tracks | None = None,
         device: torch.device | str = "cpu",
+        is_cutout: bool = False,
     ):
-        self.store, self.config, self._device = store, config, device
+        self.store, self.config, self._device, self._is_cutout = store, config, device, is_cutout
         self.scene = SceneAnalysis(store, config.tracking.reconstruction)
         self.imported = None if matches is None else ImportedStep(matches, store)
         self.steps: list[Step] = []
@@ -80,7 +80,7 @@ class FlowTracker:
 
     def _track_batch(self, queries: FrameQueries) -> Selection:
         scene, store = self.scene, self.store
-        tracks = self._refine(queries, select_tracks(scene, queries))
+        tracks = self._refine(queries, select_tracks(scene, queries, not self._is_cutout))
         tracks.xy = smooth_positions(
             tracks.xy,
             tracks.sigma,
@@ -103,9 +103,8 @@ class FlowTracker:
     def _open_objects(self) -> list[ObjectTracker]:
         """Return trackers of the objects that have a cutout, which is a video of its own."""
         labels, objects = self.store.objects, []
-        config = replace(self.config, tracking=replace(self.config.tracking, reconstruction=False))
         for cutout, store in self.store.open_cutouts():
             assert labels is not None
-            own = FlowTracker(store, config)
+            own = FlowTracker(store, self.config, is_cutout=True)
             objects.append(ObjectTracker(cutout, labels, own.scene.flow_graph, own.track))
         return objects

@@ -52,7 +52,7 @@ LOOSE = 2
 STRICT = 3
 """Consistency level: every link is within the strict tolerance."""
 
-CONFIDENCE_BY_LEVEL = np.array([0, 0.05, 0.6, 1], np.float32)
+CONFIDENCE_BY_LEVEL = np.array([0, 0.05, 0.55, 1], np.float32)
 """Confidence of a position at each consistency level, from `LOST` to `STRICT`."""
 
 STRICT_TOLERANCE_PX = 0.4
