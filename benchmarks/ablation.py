@@ -30,7 +30,7 @@ from omni.batch.predictions import predict_queries
 from omni.config import Config, LossConfig, TrackSource, load_config
 from omni.config.merging import to_dict
 from omni.correspondences.long_tracks import LongTracks
-from omni.correspondences.tracker import FlowTracker
+from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.evaluation.choices import Mode
 from omni.evaluation.datasets import Clip
 from omni.evaluation.metrics import evaluate
@@ -39,7 +39,7 @@ from omni.field.motion import MotionField
 from omni.field.progress import load_windows
 from omni.field.training.initialization import initial_field
 from omni.field.training.initialization.pseudo_depth import PseudoDepth, estimate_pseudo_depth
-from omni.pipeline.stages.correspondences import compute_long_tracks, locate_long_tracks
+from omni.pipeline.stages.correspondences import compute_long_tracks
 from omni.pipeline.stages.fit_key import hash_fit
 from omni.pipeline.stages.fitting import Fit
 from omni.preprocess.windows import plan_windows
@@ -51,7 +51,6 @@ from omni.storage.store import Store
 from omni.tracking.interface import WindowTracker
 from omni.tracking.predictor import TrackPredictor
 from omni.tracking.trackers.field_alone import FieldAloneTracker
-from omni.tracking.trackers.flow_alone import FlowAloneTracker
 from omni.tracking.trackers.interpolated import InterpolatingTracker
 from omni.tracking.visibility.rules import VisibilityRules
 
@@ -113,16 +112,14 @@ class Ablation:
         self, source: TrackSource, field: MotionField | None, config: Config, mode: Mode
     ) -> Row:
         """Track the queries of a mode, and compute `METRICS`."""
-        flow = FlowTracker(self.store, config.tracking, device=self.device)
+        scene, chain = SceneAnalysis(self.store), None if field is None else field.chain
         tracker: WindowTracker
-        if field is None:
-            tracker = FlowAloneTracker(flow)
-        elif source == "field":
-            tracker = FieldAloneTracker(field.chain, self.store.size)
+        if chain is not None and source == "field":
+            tracker = FieldAloneTracker(chain, self.store.size)
         else:
-            files = locate_long_tracks(self.store, config)
-            tracker = InterpolatingTracker(field.chain, files.read, self.store)
-        rules = VisibilityRules(flow.scene, None, tracker.device)
+            spans, files = plan_windows(self.store, config), compute_long_tracks(self.store, config)
+            tracker = InterpolatingTracker(scene, spans, files.read, self.device, chain)
+        rules = VisibilityRules(scene, None, self.device)
         predictor = TrackPredictor(tracker, rules, config.output.chunk)
         tracks = predict_queries(predictor.tracks, self.store, self.clip.truth, mode)
         scores = evaluate(tracks, self.clip.truth, mode)

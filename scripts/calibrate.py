@@ -3,7 +3,7 @@
     python scripts/calibrate.py --work runs/calibration
 
 Updates the flow provider's entry in `preprocess/consistency/sigma.json`. The clips come from
-`scripts/training_clips.py`; evaluation clips are not used. To calibrate another provider, add for
+`scripts/calibration_clips.py`; evaluation clips are not used. To calibrate another provider, add for
 example `--set flow.provider=raft --set flow.weights=raft-small.pth`.
 """
 
@@ -12,8 +12,8 @@ import json
 from pathlib import Path
 
 import numpy as np
+from calibration_clips import FRAME_SIZE, Recipe, prepare_clip
 from scipy.optimize import minimize
-from training_clips import FRAME_SIZE, Recipe, prepare_clip
 
 from omni.config import load_config
 from omni.correspondences.flow.graph import FlowGraph

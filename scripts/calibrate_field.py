@@ -1,25 +1,25 @@
-"""Calibrate the sigma of a fitted run's tracks on synthetic clips with exact ground truth.
+"""Calibrate the sigma of the tracks on synthetic clips with exact ground truth.
 
     python scripts/calibrate_field.py --work runs/field_calibration
 
 Fits the clips and prints new coefficients for the sigma of the field alone and of the default
-tracks, with the fractions of the errors that they cover. No evaluation clip is used. The same
+tracks with and without it, and the errors that they cover. No evaluation clip is used. The same
 command reuses finished fits, so use another folder after changing how the field is fitted.
 
 Shapes: M positions.
 """
 
 import argparse
+from functools import partial
 from pathlib import Path
 
 import numpy as np
 import torch
-from training_clips import FIELD_CLIPS, add_arguments, make_clips, read_truth
+from calibration_clips import FIELD_CLIPS, add_arguments, make_clips, read_truth
 
 from omni.field import motion
 from omni.geometry.coords import inside, tolerance_scale
 from omni.pipeline.loading import load
-from omni.runtime.progress import no_progress
 from omni.tracking.fusion import Fusion
 
 CLIP_SETTINGS = ["objects.provider=none", "descriptors.provider=none"]
@@ -45,6 +45,12 @@ def main() -> None:
     trackers = (
         ("omni.field.motion", motion.SIGMA_COEFFICIENTS, collect_errors, ONE_SIGMA),
         ("omni.tracking.fusion", Fusion.sigma_coefficients, collect_default_errors, TWO_SIGMAS),
+        (
+            "omni.tracking.fusion, unfitted",
+            Fusion.unfitted_sigma_coefficients,
+            partial(collect_default_errors, fitted=False),
+            TWO_SIGMAS,
+        ),
     )
     for module, shipped, collect, target in trackers:
         terms, errors = map(np.concatenate, zip(*map(collect, folders), strict=True))
@@ -56,20 +62,19 @@ def main() -> None:
         print(f"{module}: {calibrated}")
 
 
-def collect_default_errors(folder: Path) -> tuple[np.ndarray, np.ndarray]:
-    """Do `collect_errors` for the default tracks of a clip's first window, with terms (M, 5)."""
+def collect_default_errors(folder: Path, fitted: bool = True) -> tuple[np.ndarray, np.ndarray]:
+    """Do `collect_errors` for the default tracks of a clip's first window."""
     run, (queries, truth, _) = load(folder / "run", device="cpu"), read_truth(folder)
+    run = run if fitted else run.without_fit()
     region, tracker = run.store.region, run.predictor.sparse.tracker
-    frames = np.array(tracker.windows.spans[0], float)
+    frames = np.array(tracker.windows.spans[0])
     rows = np.isin(queries[:, 0], frames)
     queries, truth = queries[rows], region.to_processing(truth[rows, : len(frames)])
     xy = torch.from_numpy(region.query_positions(queries))
-    state = tracker.start(0, xy, np.float32(queries[:, 0]), no_progress)
+    _, fused = tracker.fuse(tracker.start(0, xy, queries[:, 0].astype(int)), 0, frames)
     scored = inside(truth, region.size) & (frames != queries[:, :1])
-    errors = np.abs(tracker.track(state, 0, 0, frames).xy.numpy() - truth)[scored]
-    return tracker.list_sigma_terms(state, 0).numpy()[:, scored].T, errors / tolerance_scale(
-        region.size
-    )
+    errors = np.abs(fused.xy.numpy() - truth)[scored] / tolerance_scale(region.size)
+    return fused.sigma_terms.numpy()[:, scored].T, errors
 
 
 def collect_errors(folder: Path) -> tuple[np.ndarray, np.ndarray]:

@@ -11,10 +11,11 @@ import argparse
 from pathlib import Path
 
 import numpy as np
-from training_clips import LINK_CLIPS, add_arguments, make_clips, read_truth
+from calibration_clips import LINK_CLIPS, add_arguments, make_clips, read_truth
 
 from omni.correspondences.interface import FrameQueries
-from omni.correspondences.redetection import LINK_SIGMA_PX, MIN_OCCLUSION_FRAMES
+from omni.correspondences.redetection import LINK_SIGMA_PX, MIN_OCCLUSION_FRAMES, Redetector
+from omni.correspondences.tracker import FlowTracker
 from omni.geometry.coords import tolerance_scale
 from omni.pipeline.loading import open_preprocessed
 
@@ -42,13 +43,15 @@ def collect_errors(folder: Path) -> tuple[np.ndarray, np.ndarray]:
 
     Both are in pixels at a 256 px short side.
     """
-    flow, (queries, truth, _) = open_preprocessed(folder / "run").flow_tracker, read_truth(folder)
-    region, scale = flow.store.region, tolerance_scale(flow.store.size)
-    points = FrameQueries.from_points(np.float32(queries), region, flow.scene.flow_graph)
-    tracks = flow.track_smoothly(points)
+    run, (queries, truth, _) = open_preprocessed(folder / "run"), read_truth(folder)
+    store, flow, frames = run.store, FlowTracker(run.store, run.config), np.array(run.store.span)
+    region, scale = store.region, tolerance_scale(store.size)
+    points = FrameQueries(queries[:, 0].astype(int), region.query_positions(np.float32(queries)))
+    tracks = flow.track(points)
     tracks.confidence[:] = 0
-    variance = np.abs(flow.redetect(points, tracks, flow.track_smoothly))
-    elapsed = np.abs(np.arange(flow.store.num_frames) - points.frames[:, None])
+    redetector = Redetector(store, frames, range(len(frames)))
+    variance = np.abs(redetector.link(points, tracks, flow.track))
+    elapsed = np.abs(frames - points.frames[:, None])
     scored = (variance > 0) & (tracks.confidence > 0.5) & (elapsed > MIN_OCCLUSION_FRAMES)
     errors = np.abs(tracks.xy - region.to_processing(truth))
     return np.sqrt(variance[scored]) / scale, errors[scored] / scale

@@ -6,8 +6,8 @@ import torch
 
 from omni.config import Config, load_config
 from omni.correspondences.imported.conversion import Layout
-from omni.correspondences.segments import plan_segments, track_segment
-from omni.correspondences.tracker import FlowTracker
+from omni.correspondences.scene.analysis import SceneAnalysis
+from omni.correspondences.segments import open_segment, plan_segments, track_segment
 from omni.field.motion import MotionField
 from omni.pipeline.loading import open_preprocessed
 from omni.pipeline.request import Request
@@ -22,7 +22,6 @@ from omni.storage.settings import save_settings
 from omni.storage.store import Store
 from omni.tracking.predictor import TrackPredictor
 from omni.tracking.trackers.field_alone import FieldAloneTracker
-from omni.tracking.trackers.flow_alone import FlowAloneTracker
 from omni.tracking.trackers.interpolated import InterpolatingTracker
 from omni.tracking.visibility.rules import VisibilityRules
 
@@ -30,7 +29,7 @@ from omni.tracking.visibility.rules import VisibilityRules
 def track_samples(store, config, matches=None):
     """Compute the long tracks of a video as one segment, without storing them."""
     (segment,) = plan_segments(store.span, [store.span], 0)
-    return track_segment(FlowTracker(store, matches=matches), config, segment, []).tracks
+    return track_segment(open_segment(segment, store, config, matches), store).tracks
 
 
 def plan_fit(store, config, checkpoint, device="cpu"):
@@ -59,17 +58,16 @@ def get_field(trainer):
     return MotionField.single(trainer.store, trainer.field)
 
 
-def make_predictor(store, field=None, chunk=4096, source="fused", flow=None):
-    """Create the predictor of a run, which uses the flow tracker `flow` alone without a field."""
-    flow = flow or FlowTracker(store)
-    if field is None:
-        tracker = FlowAloneTracker(flow)
-    elif source == "field":
-        tracker = FieldAloneTracker(field.chain, store.size)
+def make_predictor(store, field=None, chunk=4096, source="fused", config=None, matches=None):
+    """Create the predictor of a video as one window, without storing its long tracks."""
+    scene, chain = SceneAnalysis(store), None if field is None else field.chain
+    device = torch.device("cpu") if chain is None else chain.device
+    if chain is not None and source == "field":
+        tracker = FieldAloneTracker(chain, store.size)
     else:
-        tracks = track_samples(store, Config())
-        tracker = InterpolatingTracker(field.chain, lambda _: tracks, store)
-    return TrackPredictor(tracker, VisibilityRules(flow.scene, flow.matches, tracker.device), chunk)
+        tracks = track_samples(store, config or Config(), matches)
+        tracker = InterpolatingTracker(scene, [store.span], lambda _: tracks, device, chain)
+    return TrackPredictor(tracker, VisibilityRules(scene, matches, device), chunk)
 
 
 def import_into(run, matches=None, tracker=None, layout=None):

@@ -132,7 +132,7 @@ SUITES = (
         "Passers-by, three segments",
         CROWD,
         settings=[
-            *("sampling.segment=20", "model.window=20", "sampling.num_tracks=800"),
+            *("model.window=20", "sampling.num_tracks=800"),
             *("optim.steps=30", "optim.warm_start_steps=30"),
             *("objects.provider=none", "descriptors.provider=none"),
         ],

@@ -33,6 +33,7 @@ from omni.io.tracks.api import Tracks
 from omni.io.video.source import VideoSource, open_configured_video
 from omni.pipeline.optimize import fit, preprocess_video
 from omni.pipeline.run import Run
+from omni.pipeline.stages.correspondences import compute_long_tracks
 from omni.runtime.device import choose_device
 from omni.runtime.files import make_folder, read_json, write_atomic
 from omni.runtime.hashing import digest, digest_files
@@ -51,7 +52,7 @@ __all__ = [
 ]
 
 _FIT_SETTINGS = ("seed", "model", "sampling", "loss", "optim")
-"""Settings that do not affect the methods without a fit. The fit's key covers them."""
+"""Settings that the keys of the stages cover, as far as they affect a method."""
 
 
 @dataclass(frozen=True)
@@ -231,6 +232,8 @@ def predict_clip(experiment: Experiment, video: str, truth: str, masks: str, fol
     missing = cache.list_missing()
     with torch_threads(threads):
         run = _preprocess_clip(experiment, config, video, masks, folder).uncorrected()
+        if any(method == "track" for method, _ in missing):
+            compute_long_tracks(run.store, run.config)  # outside the time of a prediction
         for method, mode in missing:
             if method not in FITTED_METHODS:
                 _predict(run, cache, method, mode)
@@ -274,16 +277,18 @@ def _predict(run: Run, cache: PredictionCache, method: str, mode: Mode) -> None:
     tracks = predict_queries(partial(predict_tracks, run, method), run.store, cache.truth, mode)
     elapsed = {"seconds": time.monotonic() - start, "cpu_seconds": time.process_time() - cpu_start}
     report = run.report.get("stages", {})
-    needed = {"preprocess": method != "lk", "fit": method in FITTED_METHODS}
-    stages = [stage for stage, is_needed in needed.items() if is_needed]
+    # The long tracks count as a part of the fit, which is all of it for `track`.
+    parts = {} if method == "lk" else {"preprocess": ["preprocess"]}
+    if method in (*FITTED_METHODS, "track"):
+        parts["fit"] = ["long_tracks"] if method == "track" else ["long_tracks", "fit"]
+
+    def add_up(stages: list[str], clock: str) -> float | None:
+        values = [report.get(stage, {}).get(clock) for stage in stages]
+        return None if None in values else round(sum(values), 2)
+
     times = {
-        clock: {stage: report.get(stage, {}).get(clock) for stage in stages}
+        clock: {name: add_up(stages, clock) for name, stages in parts.items()}
         | {"predict": round(seconds, 2)}
         for clock, seconds in elapsed.items()
     }
-    for clock, by_stage in times.items():
-        if by_stage.get("fit") is not None:
-            by_stage["fit"] = round(
-                by_stage["fit"] + report.get("long_tracks", {}).get(clock, 0), 2
-            )
     cache.save(method, mode, tracks, times)

@@ -1,16 +1,16 @@
-"""Track points with optical flow alone. These long tracks supervise the field.
+"""Compute the long tracks from optical flow. They supervise the field and answer every query.
 
-`tracker.FlowTracker` takes each query through these steps:
+`tracker.FlowTracker` takes each point through these steps:
 
-1. `flow` chains the stored flows through the video, from the query and from its neighbors.
-2. `selection` picks a position in each frame among these chains and the reprojections of the static
-   scene, which `scene` reconstructs.
+1. `flow` chains the stored flows through a segment of the video.
+2. `selection` chooses by `appearance` between this chain and the reprojection of the static scene,
+   which `scene` reconstructs.
 3. `steps` refine the track, both through `interface.Step`: by the cutout of its object, and by the
    tracks that were `imported` from another tracker.
 4. `smoothing` fits a spline to the positions.
-5. `redetection` links a lost track to a new one, which `matching` has found.
 
 `segments` continues such tracks through a whole shot, from the points that `seeding` chooses.
+`redetection` links a lost track to a new one, which `matching` has found.
 """
 
 import lazy_loader

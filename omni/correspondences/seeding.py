@@ -106,7 +106,7 @@ def count_seeds(frames: range, size: tuple[int, int], total: float) -> int:
 
 
 def find_uncovered(frames: np.ndarray, new: Selection, continued: Selection) -> np.ndarray:
-    """Return a mask (N,) of the new tracks whose seeds, in frames (N,), lie in gaps of the others."""
+    """Return a mask (N,) of the new tracks whose seeds, in frames (N,), lie in gaps of others."""
     uncovered = np.ones(len(new), bool)
     for t in np.unique(frames).tolist() if len(continued) else ():
         seeds = describe_motion(new.xy[frames == t], t)

@@ -37,11 +37,6 @@ class GlobalAffineMotion:
         steps = np.linalg.solve(maps, np.concatenate([maps[:1], maps[:-1]])) @ corners - corners
         return frame_weights(denormalize(steps[:, :2].mT.cumsum(0), self.size), self.size)
 
-    def subset(self, frames: slice) -> "GlobalAffineMotion":
-        """Return the motion of a range of frames, relative to its middle frame."""
-        maps = _to_homogeneous(self.maps[frames])
-        return GlobalAffineMotion(np.linalg.solve(maps[len(maps) // 2], maps)[:, :2], self.size)
-
     def stabilize(self, xy: np.ndarray, start: int = 0) -> np.ndarray:
         """Map positions (N, M, 2) in the M frames from `start` onto the stabilized plane."""
         return self._apply_maps(xy, self.maps[start : start + xy.shape[1]])
@@ -70,27 +65,10 @@ class GlobalAffineMotion:
             :, :2
         ]
 
-    def propagate_offsets(self, offset: np.ndarray, frames: np.ndarray) -> np.ndarray:
-        """Transform offset vectors into all frames, holding them fixed on the stabilized plane.
-
-        Args:
-            offset: (N, C, 2) offsets in pixels, C per point.
-            frames: (N,) frame in which each point's offsets are given.
-
-        Returns:
-            (N, T, C, 2) offsets in pixels.
-        """
-        half_size, linear = np.array([self.size[1], self.size[0]]) / 2, self.maps[:, :, :2]
-        stabilized = np.einsum("nij,ncj->nci", linear[frames] / half_size, offset).astype(
-            np.float32
-        )
-        to_frames = (half_size[:, None] * np.linalg.inv(linear)).astype(np.float32)
-        x, y = stabilized[:, None, :, 0], stabilized[:, None, :, 1]
-        return np.stack([a * x + b * y for a, b in to_frames.transpose(1, 2, 0)[..., None]], -1)
-
     def jacobians(self, frames: np.ndarray) -> np.ndarray:
         """Return the float32 linear maps (N, T, 2, 2) of offsets from frames (N,) to all frames."""
-        return self.propagate_offsets(np.tile(np.eye(2), (len(frames), 1, 1)), frames).mT
+        to_plane = self.maps[:, :, :2] / self.size[::-1]
+        return (np.linalg.inv(to_plane) @ to_plane[frames, None]).astype(np.float32)
 
     def _apply_maps(self, xy: np.ndarray, maps: np.ndarray) -> np.ndarray:
         x, y = np.moveaxis(normalize(np.asarray(xy, np.float64), self.size), -1, 0)

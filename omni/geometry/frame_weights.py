@@ -8,7 +8,7 @@ import numpy as np
 
 from omni.geometry.coords import REFERENCE_SIDE_PX, length
 
-__all__ = ["frame_weights", "sample_weighted_frames", "weighted_time_offsets"]
+__all__ = ["frame_weights", "sample_weighted_frames"]
 
 STATIC_SPEED_PX = 0.05
 """Speed per frame below which points count as static, at a 256 px short side."""
@@ -45,18 +45,6 @@ def frame_weights(xy: np.ndarray, size: tuple[int, int]) -> np.ndarray:
     return (1 - stillness + stillness / np.maximum(stillness.sum(-1, keepdims=True), 1)).astype(
         np.float32
     )
-
-
-def weighted_time_offsets(weights: np.ndarray, frames: np.ndarray) -> np.ndarray:
-    """Return the signed time (N, T) from `frames` (N,) to every frame.
-
-    Each frame lasts as long as its entry in `weights` (N, T), so pauses take almost no time.
-
-    >>> weighted_time_offsets(np.array([[1, 1, 0.25, 0.25, 1]]), np.array([1])).tolist()
-    [[-1.0, 0.0, 0.25, 0.5, 1.5]]
-    """
-    elapsed = weights.cumsum(1)
-    return elapsed - elapsed[np.arange(len(frames)), frames, None]
 
 
 def sample_weighted_frames(weights: np.ndarray, count: int) -> np.ndarray:

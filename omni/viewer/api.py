@@ -52,7 +52,7 @@ _SAVE_COMMANDS = {
 class RunApi:
     """A run that is open in the viewer.
 
-    Queries use the latest checkpoint, even while a fit is running, or optical flow alone if there
+    Queries use the latest checkpoint, even while a fit is running, or only long tracks if there
     is no checkpoint yet. A `source` is `fused`, `field`, `flow` (without the fit), `auto` for the
     run's default, or `uncorrected` for the default without corrections. Methods raise
     `OmniError` for invalid frames, queries, sources and edits.

@@ -30,10 +30,10 @@ def test_coefficients_of_gaussian_errors_are_recovered(load_script):
 
 @pytest.mark.slow
 def test_printed_coefficients_calibrate_the_field(load_script, tmp_path, monkeypatch, capsys):
-    from training_clips import Recipe, read_truth
+    from calibration_clips import Recipe, read_truth
 
     recipe = Recipe("blocks", 6, 4, degraded=False)
-    monkeypatch.setattr("training_clips.FIELD_CLIPS", [recipe])
+    monkeypatch.setattr("calibration_clips.FIELD_CLIPS", [recipe])
     settings = "data.resolution=64", "optim.warm_start_steps=4", "optim.steps=4"
     options = ["--workers=1", f"--work={tmp_path}", *(f"--set={text}" for text in settings)]
     monkeypatch.setattr(sys, "argv", ["", *options])

@@ -22,9 +22,6 @@ from torch import Tensor
 from omni.cli.doctor.findings import Finding
 from omni.cli.doctor.workload import make_batch, make_field
 from omni.config import Config, FlowConfig, ModelConfig, ObjectConfig, load_config
-from omni.correspondences.flow.graph import FlowGraph
-from omni.correspondences.interface import FrameQueries
-from omni.correspondences.tracker import FlowTracker
 from omni.errors import OmniError
 from omni.evaluation.example import mask_example, render_example
 from omni.field.checkpoint import load_field
@@ -35,6 +32,7 @@ from omni.field.training.sampling import RayBatch
 from omni.field.training.trainer import Trainer
 from omni.field.training.update import CapturedUpdate
 from omni.geometry.coords import length, processing_size
+from omni.pipeline.run import Run
 from omni.pipeline.stages.correspondences import compute_long_tracks
 from omni.pipeline.stages.fit_key import hash_fit
 from omni.pipeline.stages.fitting import Fit
@@ -166,10 +164,10 @@ class _Comparison:
         return self.store.region.grid_queries(CLIP_FRAMES // 2, min(CLIP_SIZE) // 8)
 
     def check_tracker(self) -> Iterator[Finding]:
-        """Compare the tracks that the selection network chooses from the same flows."""
-        trackers = (FlowTracker(self.store, device=device) for device in (_CPU, self.device))
-        queries = FrameQueries.from_points(self.queries, self.store.region, FlowGraph(self.store))
-        expected, actual = (tracker.track_smoothly(queries) for tracker in trackers)
+        """Compare the tracks that are interpolated from the same long tracks."""
+        config = load_config("", SETTINGS)
+        runs = (Run(self.store.run, config, str(device)) for device in (_CPU, self.device))
+        expected, actual = (run.unrefined().predictor.select(self.queries) for run in runs)
         yield _compare_tracks("tracks", actual.xy, expected.xy)
 
     def check_fit(self, model: str) -> Iterator[Finding]:

@@ -48,12 +48,12 @@ class SceneAnalysis:
 
     @locked_property
     def reconstruction(self) -> Reconstruction:
-        """The static scene. The video must be one shot of bounded length."""
+        """Static scene. The video must be one shot of bounded length."""
         return reconstruct_scene(self.store, self.camera, affine_only=not self._reconstruct)
 
     @locked_property
     def appearance(self) -> Appearance:
-        """The frames with their exposure and noise."""
+        """Frames with their exposure and noise."""
         return Appearance.measure(self.store.frames, self.flow_graph)
 
     @locked_property

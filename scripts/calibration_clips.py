@@ -1,16 +1,14 @@
-"""Render, degrade and preprocess the synthetic training clips.
+"""Render, degrade and preprocess the synthetic clips of the calibration scripts.
 
-    python scripts/training_clips.py --work runs/training
-
-Each clip gets a folder with its exact ground truth and a run. The script can be interrupted; the
+Each clip gets a folder with its exact ground truth and a run. A script can be interrupted; the
 same command resumes. `manifest.json` records the settings and the commit that produced each clip.
-No evaluation clip is used. RAFT's weights are downloaded on first use.
+No evaluation clip is used.
 """
 
 import argparse
 import json
 import multiprocessing
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from concurrent.futures import ProcessPoolExecutor, as_completed
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -34,12 +32,8 @@ from scripts.synthetic.clip import make_clip
 from scripts.synthetic.degradation import degrade_clip
 
 __all__ = [
-    "CALIBRATION_CLIPS",
-    "HELD_OUT_CLIPS",
-    "DIS_CLIPS",
     "FIELD_CLIPS",
     "LINK_CLIPS",
-    "RAFT_CLIPS",
     "Recipe",
     "add_arguments",
     "make_clips",
@@ -57,19 +51,13 @@ QUERIES_PER_FRAME = 256
 SHORT_FRAMES = 36
 """Default clip length."""
 
-LONG_FRAMES = 80
-"""Length of long clips, where the best candidate near the query need not remain the best."""
-
-PAUSING_FRAMES = 110
-"""Length of clips in which objects start to move after a pause."""
-
 CRF_RANGE = 17, 33
 """Range of the x264 constant rate factor, from nearly lossless to heavily compressed."""
 
 
 @dataclass(frozen=True)
 class Recipe:
-    """Parameters of one training clip.
+    """Parameters of one calibration clip.
 
     Attributes:
         scene: Name of the synthetic scene.
@@ -98,111 +86,29 @@ class Recipe:
         )
 
 
-def _make_recipes(scenes: str, seeds: Iterable[int], **options: Any) -> list[Recipe]:
-    """Create a recipe for every combination of the space-separated scenes and the seeds."""
-    return [Recipe(scene, seed, **options) for seed in seeds for scene in scenes.split()]
-
-
-def _make_alternating(scenes: str, seed: int, parity: int = 1, **options: Any) -> list[Recipe]:
-    """Create recipes with consecutive seeds, degrading those whose index has the given parity."""
+def _make_alternating(scenes: str, seed: int, **options: Any) -> list[Recipe]:
+    """Create recipes with consecutive seeds, degrading every second one."""
     numbered = enumerate(scenes.split())
-    return [Recipe(scene, seed + k, degraded=k % 2 == parity, **options) for k, scene in numbered]
+    return [Recipe(scene, seed + k, degraded=k % 2 == 1, **options) for k, scene in numbered]
 
-
-DIS_CLIPS = [
-    *_make_recipes("outdoors walk mixed tripod", (120, 121, 122, 124, 125)),
-    *_make_recipes("bars blocks shake patterns", (111,)),
-    *_make_recipes("cloth bars blocks shake blank", (110,), degraded=False),
-    *_make_recipes("patterns", (120,)),
-    *_make_recipes("outdoors", (100,), stride=3),
-    *_make_recipes("mixed", (122,), stride=3),
-    # The seed also determines the camera effects, so the following clips vary it.
-    *_make_recipes("cloth bars", (112,)),
-    *_make_recipes("blocks", (115,)),
-    *_make_recipes("walk", (139,)),
-    *_make_recipes("outdoors", (134,)),
-    *_make_recipes("mixed", (158,)),
-    *_make_recipes("patterns", (114,)),
-    *_make_recipes("desk", (110, 241, 242, 243), frames=LONG_FRAMES),
-    *_make_recipes("tripod", (164,)),
-    *_make_recipes("cloth", (128,)),
-    *_make_recipes("mixed", (192,)),
-    *_make_recipes("bars", (190,)),
-    *_make_recipes("walk", (161,)),
-    *_make_recipes("outdoors", (126,)),
-    *_make_recipes("tripod", (195,)),
-    *_make_recipes("mixed", (111,), frames=LONG_FRAMES),
-    *_make_recipes("demo cloth bars", (113,), degraded=False),
-    *_make_recipes("patterns", (162,)),
-    *_make_recipes("outdoors", (113,), frames=LONG_FRAMES),
-    *_make_recipes("walk", (117,), frames=LONG_FRAMES),
-    *_make_recipes("wheels", range(201, 211)),
-    *_make_recipes("rests", range(211, 219), frames=PAUSING_FRAMES),
-    *_make_recipes("rests", (231, 232), frames=PAUSING_FRAMES, flow="search"),
-    *_make_recipes("wheels", (233,), flow="search"),
-    *_make_recipes("mixed", (234,), flow="search"),
-    *_make_recipes("walk", (235, 236), flow="search"),
-    *_make_recipes("outdoors", (237,), flow="search"),
-]
-"""Training clips with DIS flow."""
-
-_SHORT_CLIPS = [
-    *_make_alternating(
-        "bars outdoors mixed walk blocks tripod outdoors mixed wheels", 140, frames=24
-    ),
-    *_make_alternating("walk patterns cloth outdoors tripod mixed", 150, frames=24, stride=2),
-]
-RAFT_CLIPS = [replace(recipe, flow="raft") for recipe in _SHORT_CLIPS]
-"""Training clips with RAFT flow. They are short because a CPU needs seconds per frame pair."""
-
-HELD_OUT_CLIPS = [
-    *(Recipe(scene, 900) for scene in ("outdoors", "mixed", "patterns", "tripod", "walk")),
-    Recipe("wheels", 900),
-    Recipe("rests", 900, frames=PAUSING_FRAMES),
-    Recipe("outdoors", 901, 24, flow="raft"),
-    Recipe("mixed", 902, 24, degraded=False, flow="raft"),
-]
-"""Validation clips, used only to decide which weights to ship."""
-
-_ALL_SCENES = "mixed outdoors walk tripod wheels patterns cloth bars blocks desk shake blank"
-_FAST_SCENES = "mixed outdoors wheels tripod blocks cloth outdoors mixed tripod wheels"
-_BLURRED_SCENES = "shake mixed outdoors blocks wheels cloth bars "
-CALIBRATION_CLIPS = [
-    *_make_alternating(_ALL_SCENES, 300),
-    *_make_alternating(_ALL_SCENES, 312, parity=0),
-    *_make_alternating(_ALL_SCENES, 324),
-    *_make_alternating(_FAST_SCENES, 340, frames=24, stride=3),
-    *_make_alternating("mixed outdoors wheels tripod cloth walk", 350, flow="search"),
-    *_make_alternating("mixed rests tripod outdoors", 360, frames=PAUSING_FRAMES),
-    *_make_alternating(_BLURRED_SCENES * 2, 370, frames=16, stride=2, shutter=1.2),
-    *_make_alternating(
-        "cloth bars mixed blank blocks patterns demo tripod shake " * 2, 390, frames=20
-    ),
-]
-"""Clips for training the error model. Errors on the selection network's own training clips would be
-too small. Many short clips are more informative than a few long ones."""
 
 FIELD_CLIPS = [
     *_make_alternating("bars outdoors blocks mixed cloth desk blank shake", 500, frames=24),
     *_make_alternating("walk outdoors mixed wheels", 510, frames=24, stride=2),
 ]
-"""Clips for calibrating the sigma of the field."""
+"""Clips for calibrating the sigma of the tracks."""
 
 LINK_CLIPS = _make_alternating("crowd mixed blocks outdoors", 520, frames=32, flow="search")
 """Clips for calibrating the sigma of re-detections, which hardly depends on the flow."""
 
 
-def main() -> None:
-    """Build the training and validation clips."""
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    add_arguments(parser)
-    make_clips([*HELD_OUT_CLIPS, *DIS_CLIPS, *RAFT_CLIPS], parser.parse_args())
-
-
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the options shared by all training scripts."""
+    """Add the options shared by all calibration scripts."""
     parser.add_argument(
-        "--work", type=Path, default=Path("runs/training"), help="Folder for clips and checkpoints."
+        "--work",
+        type=Path,
+        default=Path("runs/calibration"),
+        help="Folder for clips and checkpoints.",
     )
     parser.add_argument(
         "--workers", type=int, default=count_usable_cores(), help="Number of processes."
@@ -307,7 +213,3 @@ def read_truth(folder: Path) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
     """Read a clip's queries (N, 3), tracks (N, T, 2) and visibility (N, T), in video pixels."""
     with np.load(folder / "truth.npz", allow_pickle=False) as data:
         return data["queries"], data["tracks"], data["visible"]
-
-
-if __name__ == "__main__":
-    main()

@@ -17,7 +17,7 @@ CODE = """
 import argparse, sys
 from pathlib import Path
 sys.path.insert(0, sys.argv[1])
-from training_clips import Recipe, make_clips
+from calibration_clips import Recipe, make_clips
 if __name__ == "__main__":
     settings = ["optim.warm_start_steps=4", "optim.steps=4", *sys.argv[4:]]
     options = argparse.Namespace(work=Path(sys.argv[2]), workers=2, set=settings)
@@ -49,7 +49,7 @@ def test_clips_are_cached_and_match_their_ground_truth(tmp_path):
     # In the encoded video, a visible point keeps the color of its query.
     with pytest.MonkeyPatch.context() as patch:
         patch.syspath_prepend(str(SCRIPTS))
-        read_truth = runpy.run_path(str(SCRIPTS / "training_clips.py"))["read_truth"]
+        read_truth = runpy.run_path(str(SCRIPTS / "calibration_clips.py"))["read_truth"]
     queries, tracks, visible = read_truth(work / name)
     video = np.stack(list(open_video(work / name / "clip.mp4"))).astype(float)
     assert (tracks[visible] < video.shape[2:0:-1]).all()
