@@ -80,10 +80,10 @@ def track(
     overwrite: Overwrite = False,
     **options: Annotated[Any, Fields(Request, OPTIONS["track"])],
 ) -> None:
-    """Track points faster by chaining optical flow, without fitting.
+    """Track points faster, without fitting a motion field.
 
     Writes the tracks to chains.npz and a preview to overlay.mp4 in the run folder. Tracks a grid of
-    points by default. A later `omni optimize RUN` reuses the optical flow.
+    points by default. A later `omni optimize RUN` reuses the optical flow and the long tracks.
 
     Examples:
         omni track clip.mp4
@@ -106,7 +106,8 @@ def preprocess(
 ) -> None:
     """Decode a video and compute its optical flow.
 
-    This is the first stage of `omni optimize`. Continue with `omni fit` or `omni export`.
+    This is the first stage of `omni optimize`. Continue with `omni fit` or `omni export`, either of
+    which adds the long tracks to the run folder.
 
     Examples:
         omni preprocess clip.mp4 -o runs/clip

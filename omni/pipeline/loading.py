@@ -40,7 +40,8 @@ def load(
     """Open a preprocessed run without changing its folder.
 
     Logs a warning if the fit is missing, unfinished or out of date. Without a fit, tracks come from
-    its long tracks. Settings come from RUN/config.yaml or, if that is missing, from the fit.
+    the long tracks alone. If these are missing, the first query computes and stores them, which
+    needs write access. Settings come from RUN/config.yaml or, if that is missing, from the fit.
 
     Args:
         run: The run folder, or an open run to read again.

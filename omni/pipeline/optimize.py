@@ -94,7 +94,7 @@ def track(
     cluster: Cluster | None = None,
     **options: Any,
 ) -> Run:
-    """Track points by chaining optical flow, without fitting a motion field.
+    """Track points without fitting a motion field. A later fit reuses the long tracks.
 
     See `optimize` for the arguments and the errors. `dense` and its options are not available.
 

@@ -15,7 +15,7 @@ class RunPaths:
         store: Folder of the frames, flows and consistency maps.
         matches: Tracks imported from another tracker.
         chains: Tracks without the fit.
-        long_tracks: Folder of the long tracks that supervise the fit, with one file per window.
+        long_tracks: Folder of the long tracks, with one file per segment and pass.
         checkpoint: State of the fit's first window.
         warm_start: State of that window's warm start, until the checkpoint exists.
         windows: Folder of the states of the other windows.

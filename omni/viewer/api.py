@@ -141,7 +141,7 @@ class RunApi:
         return self._encode_tracks(tracks.subset(~rejected))
 
     def warm_up(self) -> None:
-        """Load the kernels, networks and caches of a query, so that the first click is fast."""
+        """Load the kernels, long tracks and caches of a query, so that the first click is fast."""
         if not self._is_warm:
             self._is_warm = True
             with suppress(OmniError):  # a real query will report it

@@ -1,7 +1,7 @@
 """Find the surfaces under the paint of a key frame, and track a mesh on each.
 
 Paint is assigned to surfaces once, so it cannot tear later. Only the nodes near it are tracked.
-Their tracks come from the field wherever it is reliable, and from flow elsewhere.
+Their tracks come from the field wherever it is reliable, and from the long tracks elsewhere.
 
 Shapes: T frames, R x C nodes, N tracked nodes, h x w processing pixels.
 """

@@ -68,7 +68,7 @@ class TrackData:
 
     Attributes:
         tracks: (N, T, 2) float32 positions (x, y) in original pixels.
-        visible: (N, T) bool flags, obtained by thresholding `visibility` and `confidence`.
+        visible: (N, T) bool flags: `visibility` exceeds 0.5, and the point is not `lost`.
         visibility: (N, T) float32 probability that the point is visible.
         confidence: (N, T) float32 probability that the point is visible and its error is below 6
             px, measured at a short side of 256 px.

@@ -5,7 +5,7 @@ import { byId, chooseOption, setOptions } from "./dom.js";
 import { FrameCache } from "./frame_cache.js";
 import { requestRedraw, state } from "./state.js";
 
-export const SOURCE_LABELS = { fused: "fused", field: "field", flow: "flow only", uncorrected: "uncorrected" };
+export const SOURCE_LABELS = { fused: "fused", field: "field", flow: "long tracks", uncorrected: "uncorrected" };
 
 export function paneElement(pane, selector) {
   return byId(pane === state ? "main-pane" : "compare-pane").querySelector(selector);
