@@ -80,8 +80,8 @@ def export_tracks(
         if names and len(names) != len(points):
             raise OmniError(f"there are {len(names)} names for {len(points)} tracks: give one each")
         tracks, manual_names = _track_corrected(run, points, times)
-        is_grid, rules = queries is None or isinstance(queries, Grid), run.predictor.rules
-        record["lost_tracks"] = [] if is_grid else warn_about_lost_tracks(tracks, rules)
+        is_grid, scene = queries is None or isinstance(queries, Grid), run.predictor.scene
+        record["lost_tracks"] = [] if is_grid else warn_about_lost_tracks(tracks, scene)
         if cover:
             tracks = cover_video(run, stride or run.config.output.grid, tracks)
         file_format = find_format(path, options.get("format", ""))

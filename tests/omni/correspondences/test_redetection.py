@@ -6,16 +6,21 @@ import numpy as np
 import pytest
 from fits import fit_run, make_predictor
 
-from omni.config import TrackingConfig, load_config
+from omni.config import load_config
 from omni.correspondences.interface import REDETECTED, FrameQueries
+from omni.correspondences.redetection import Redetector
 from omni.correspondences.tracker import FlowTracker
 from omni.geometry.coords import length, pixel_centers
+from omni.pipeline.stages.correspondences import compute_long_tracks
 from omni.storage.codec import encode_descriptors
 from omni.storage.store import UNKNOWN_LABEL, Store
 
 SIZE, FRAMES, CHANNELS, CELL_PX, RADIUS_PX = (64, 96), np.arange(33), 48, 4, 12
 OFFSETS = np.array([(-3, -3), (0, 0), (5, 2)])
 """Positions of the queries relative to the center of a square."""
+
+SETTINGS = "threads=1 device=cpu sampling.num_tracks=600 tracking.reconstruction=false"
+CONFIG = load_config("default", SETTINGS.split())
 
 
 class Square(NamedTuple):
@@ -57,9 +62,9 @@ def render(squares, t, xy, channels, scale_px):
     return image
 
 
-def write_scene(write_store, folder, squares, features=True):
+def write_scene(write_store, folder, squares, features=True, count=FRAMES.size):
     """Write a store with the frames, exact flows, labels and features of squares."""
-    count, xy, cells = len(FRAMES), pixel_centers(SIZE), CELL_PX * pixel_centers((16, 24))
+    xy, cells = pixel_centers(SIZE), CELL_PX * pixel_centers((16, 24))
     frames = np.uint8([127 + 100 * render(squares, t, xy, 3, 3) for t in range(count)])
     labels, speed = np.zeros((2, count, *SIZE), np.uint8)
     for square in squares:
@@ -94,9 +99,9 @@ def measure_error(tracks, square):
 def track(write_store, tmp_path_factory):
     """Return a function that tracks points of the first of some squares, without a fit."""
 
-    def track(*squares, features=True, **settings):
+    def track(*squares, features=True, settings=()):
         store = write_scene(write_store, tmp_path_factory.mktemp("scene"), squares, features)
-        predictor = make_predictor(store, flow=FlowTracker(store, TrackingConfig(**settings)))
+        predictor = make_predictor(store, config=load_config(CONFIG, settings))
         return predictor.tracks(make_queries(squares[0], squares[0].frames[1]))
 
     return track
@@ -119,12 +124,13 @@ def test_neighbors_place_a_point_whose_colors_have_changed_with_a_larger_sigma(
         store = write_scene(
             write_store, tmp_path / str(paint), [BEFORE, AFTER._replace(paint=paint)]
         )
-        flow, points = FlowTracker(store), make_queries(BEFORE, 1)
-        queries = FrameQueries.from_points(points, store.region, flow.scene.flow_graph)
+        flow = FlowTracker(store, CONFIG)
+        queries = FrameQueries(np.ones(3, int), np.float32(BEFORE.locate(OFFSETS, [1])[:, 0]))
+        redetector = Redetector(store, FRAMES, store.span)
         tracks = flow.track(queries)
-        variances.append(flow.redetect(queries, tracks, flow.track)[:, -1])
+        variances.append(redetector.link(queries, tracks, flow.track)[:, -1])
         assert length(tracks.xy[:, -1:] - AFTER.locate(OFFSETS, FRAMES[-1:])).max() < 2
-        assert (tracks.source[:, -1, 0] == REDETECTED).all()
+        assert (tracks.source[:, -1] == REDETECTED).all()
     assert (variances[1] > 2 * variances[0]).all()
 
 
@@ -137,7 +143,7 @@ def test_without_features_a_point_is_found_only_where_it_is_expected(track):
 OTHERS = {
     "seen beside it": [BEFORE, Square((40, 48), range(33))],
     "another object": [BEFORE, AFTER._replace(label=2)],
-    "too soon": [BEFORE._replace(frames=range(17)), AFTER],
+    "too soon": [BEFORE._replace(frames=range(8, 17)), AFTER],
     "in one probe frame": [BEFORE, AFTER._replace(frames=range(26, 31))],
     "next on a conveyor": [BEFORE._replace(center=(84, 48)), AFTER._replace(center=(12, 48))],
     "on a fast conveyor": [Square((58, 48), range(4), 9), AFTER._replace(center=(12, 48))],
@@ -154,7 +160,11 @@ def test_a_point_is_linked_to_a_surface_whose_label_is_unknown(track):
 
 
 def test_the_setting_switches_it_off(track):
-    assert not track(BEFORE, AFTER, redetection=False).visible[:, AFTER.frames].any()
+    assert (
+        not track(BEFORE, AFTER, settings=["tracking.redetection=false"])
+        .visible[:, AFTER.frames]
+        .any()
+    )
 
 
 @pytest.mark.parametrize("enabled", [True, False])
@@ -163,9 +173,35 @@ def test_queries_of_a_fitted_run_follow_the_links_of_the_long_tracks(
 ):
     """The square reappears two segments later."""
     settings = "threads=1 optim.steps=2 optim.warm_start_steps=0 sampling.num_tracks=250"
-    settings += f" sampling.segment=14 model.window=20 tracking.redetection={enabled}"
+    settings += f" model.window=14 tracking.redetection={enabled}"
     store = write_scene(write_store, tmp_path, [BEFORE, AFTER])
     run, queries = fit_run(store, load_config("default", settings.split())), make_queries(BEFORE, 1)
     sources = run.predictor.select(queries).source[:, -2]
     assert (sources == REDETECTED).any(1).tolist() == [enabled] * len(queries)
     assert (measure_error(run.tracks(queries), AFTER)[:, -2] < 1).tolist() == [enabled] * 3
+
+
+@pytest.mark.parametrize("step", [1, -1], ids=["forward", "backward"])
+@pytest.mark.parametrize("shown", [7, 20], ids=["beyond the margin", "within the margin"])
+@pytest.mark.parametrize("twin", [True, False], ids=["twin", "reappearance"])
+def test_another_segment_links_a_point_unless_its_match_was_seen_beside_it(
+    write_store, tmp_path, monkeypatch, step, shown, twin
+):
+    """A square is shown in the first frames, in the direction `step`, and one in the last ones."""
+    if step < 0:  # keep all seeds, so that the backward pass has tracks to continue
+        monkeypatch.setattr("omni.correspondences.segments.find_uncovered", lambda t, *_: t >= 0)
+    times = range(64)[::step]
+    first = Square((16 + min(times[:shown]), 16), times[:shown][::step])
+    second = Square((16, 48), times[0 if twin else 44 :][::step])
+    store = write_scene(write_store, tmp_path, [first, second], count=64)
+    files = compute_long_tracks(store, load_config(CONFIG, ["model.window=40"]))
+    assert [segment.span for segment in files.plan[:2]] == [range(52), range(12, 64)]
+    tracks, start, end = files.read(range(64)), times[2], times[-3]
+    xy, confident = tracks.xy.numpy(), tracks.is_confident.numpy()
+    offsets = first.find_offsets(xy[:, start], start)[0]
+    on_first = confident[:, start] & (np.abs(offsets) < RADIUS_PX - 2).all(1)
+    on_first &= np.isin(tracks.starts, first.frames)
+    found, on_second = second.find_offsets(xy[:, end], end)
+    linked = confident[:, end] & (on_second if twin else length(found - offsets) < 2)
+    assert on_first.sum() >= 8
+    assert not linked[on_first].any() if twin else linked[on_first].mean() > 0.7

@@ -6,15 +6,19 @@ from footage import pan
 from sliding_square import compute_truth, make_video
 
 from omni.config import load_config
+from omni.correspondences.scene import reconstruction
 from omni.geometry.coords import length
 from omni.pipeline.stages.correspondences import compute_long_tracks
 from omni.preprocess.flow.pairs import schedule_pairs
 
-SETTINGS = "threads=1 device=cpu sampling.num_tracks=300 sampling.segment=8".split()
+SETTINGS = "threads=1 device=cpu sampling.num_tracks=300 model.window=8".split()
 
 
-def compute(store, *settings):
-    return compute_long_tracks(store, load_config("default", [*SETTINGS, *settings]))
+def compute(store, *settings, margin=8):
+    """Compute the long tracks, by default with a margin that suits a short video."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("omni.pipeline.stages.correspondences.MARGIN_FRAMES", margin)
+        return compute_long_tracks(store, load_config("default", [*SETTINGS, *settings]))
 
 
 def write_pan(write_store, folder, count, speed):
@@ -70,3 +74,44 @@ def test_tracks_that_have_been_gone_for_long_are_retired(write_store, tmp_path, 
     first, middle, last = (files.read(range(t, t + 1)) for t in (0, 20, 39))
     assert not np.isin(first.ids, last.ids).any() and last.is_confident.sum() > 20
     assert len(middle) < 0.75 * len(files.read(range(40)))
+
+
+def test_every_track_is_certain_at_its_seed_and_nowhere_else(square):
+    whole = square.read(range(16))
+    assert ((whole.confidence == 1).sum(1) == 1).all()
+    seeds = whole.xy[np.arange(len(whole)), whole.starts]
+    np.testing.assert_allclose(seeds % 1, 0.5, atol=1e-4)  # they are centers of pixels
+
+
+@pytest.mark.parametrize("step", [1, -1])
+def test_a_doubtful_track_stays_doubtful_across_a_boundary(
+    write_store, tmp_path, monkeypatch, step
+):
+    """The flow of a still image is inconsistent by one pixel in one pair of frames."""
+    frames, times = np.uint8(pan(56, 0, 0))[:, :32, :48, None].repeat(3, -1), np.arange(56)[::step]
+    pairs = [tuple(pair) for pair in schedule_pairs(56, "log", 1).tolist()]
+    flows = {p: np.full((32, 48, 2), (p == (times[4], times[3]), 0), np.float32) for p in pairs}
+    # Keep all seeds, so that the backward pass has tracks to continue.
+    monkeypatch.setattr("omni.correspondences.segments.find_uncovered", lambda t, *_: t >= 0)
+    store = write_store(tmp_path, frames, pairs, flows)
+    tracks = compute(store, "sampling.tracker=chains", "model.window=32", margin=20).read(range(56))
+    tracks = tracks.select_frames(times.copy())
+    tracks = tracks.subset(tracks.starts < 4).select_frames(slice(4, None))
+    assert len(tracks) and 0.5 < tracks.confidence.min() <= tracks.confidence.max() < 0.6
+    assert (tracks.sigma[:, 1:] > 0.9 * tracks.sigma[:, :-1]).all()
+
+
+def test_each_window_is_reconstructed_once_and_threads_change_nothing(
+    write_store, tmp_path, monkeypatch
+):
+    solve, calls, results = reconstruction.estimate_structure, [], []
+    monkeypatch.setattr(
+        reconstruction, "estimate_structure", lambda *a: calls.append(1) or solve(*a)
+    )
+    monkeypatch.setattr("omni.runtime.threads.MIN_ITEMS_PER_THREAD", 8)
+    monkeypatch.setattr("omni.runtime.threads.available_memory", lambda: 2**40)
+    for threads in (1, 3):
+        files = compute(write_store(tmp_path / str(threads), *make_video(16)), f"threads={threads}")
+        results.append([files.files.read(segment.index).to_arrays() for segment in files.plan])
+        assert len(calls) == 3 * len(results)
+    np.testing.assert_equal(*results)

@@ -30,7 +30,7 @@ def fit_static(xy, weight):
 def make_lines(count=3, frames=FRAMES):
     rng = np.random.default_rng(0)
     start, speed = rng.uniform(0, 90, (count, 1, 2)), rng.uniform(-4, 4, (count, 1, 2))
-    return start + speed * np.arange(frames)[:, None], speed
+    return start + speed * np.arange(frames)[:, None]
 
 
 def make_weights(shape):
@@ -60,36 +60,34 @@ def test_the_banded_solver_agrees_with_a_dense_one(size):
 
 def test_fit_matches_dense_normal_equations_without_outliers():
     rng = np.random.default_rng(2)
-    xy = make_lines()[0]
+    xy = make_lines()
     weight = make_weights(xy.shape[:2])
     noise = rng.uniform(-1, 1, xy.shape) * np.minimum(
         0.02 * RESIDUAL_HUBER_SIGMAS, 0.05 * ACCELERATION_HUBER_PX
     )
     curves = fit_static(xy + noise, weight)
-    count = curves.control.shape[1]
+    count = FRAMES + 2
     basis, second = np.zeros((FRAMES, count)), np.diff(np.eye(count), 2, axis=0)
     for t in range(FRAMES):
         basis[t, t : t + 3] = BASIS_STENCIL
     for n, w in enumerate(weight):
         normal = basis.T @ (w[:, None] * basis) + SMOOTHING * second.T @ second
         expected = np.linalg.solve(normal, basis.T @ (w[:, None] * (xy + noise)[n]))
-        np.testing.assert_allclose(curves.control[n], expected, atol=1e-5)
+        np.testing.assert_allclose(curves[n], basis @ expected, atol=1e-5)
 
 
 @pytest.mark.parametrize("frames", [2, 3, 4, 5, FRAMES])
 def test_straight_lines_are_reproduced_exactly(frames):
-    xy, speed = make_lines(frames=frames)
+    xy = make_lines(frames=frames)
     curves = fit_static(xy, make_weights(xy.shape[:2]))
-    times = np.linspace(0, frames - 1, 41)
-    expected = xy[:, :1] + speed * times[:, None]
-    np.testing.assert_allclose(curves.at(times), expected, atol=1e-3)
+    np.testing.assert_allclose(curves, xy, atol=1e-3)
 
 
 def test_a_cubic_is_reproduced_where_measurements_outweigh_roughness():
     t = TIMES[:, None] / FRAMES
     xy = (np.array([50, -30]) * t**3 + np.array([-60, 40]) * t**2 + np.array([20, 5]) * t)[None]
     curves = fit_static(xy, 1e3 * make_weights((1, FRAMES)))
-    np.testing.assert_allclose(curves.at(TIMES), xy, atol=5e-3)
+    np.testing.assert_allclose(curves, xy, atol=5e-3)
 
 
 def test_smoothing_removes_jitter():
@@ -97,7 +95,7 @@ def test_smoothing_removes_jitter():
     angle = TIMES[:, None] / 6
     truth = np.concatenate([40 * np.cos(angle), 25 * np.sin(angle)], 1)[None].repeat(50, 0)
     noisy = truth + rng.normal(0, 0.5, truth.shape)
-    smooth = fit_static(noisy, np.full(truth.shape[:2], 2.0)).at(TIMES)
+    smooth = fit_static(noisy, np.full(truth.shape[:2], 2.0))
     assert np.square(smooth - truth).mean() < 0.8 * np.square(noisy - truth).mean()
 
 
@@ -105,68 +103,44 @@ def test_sharp_turns_are_preserved():
     """With a squared penalty of the same weight the curve would cut the corner by 4.4 px."""
     elapsed = np.abs(TIMES - FRAMES // 2)[:, None]
     xy = (elapsed * np.array([[6.0, -4.0]]))[None]
-    error = np.linalg.norm(fit_static(xy, np.ones((1, FRAMES))).at(TIMES) - xy, axis=-1)
+    error = np.linalg.norm(fit_static(xy, np.ones((1, FRAMES))) - xy, axis=-1)
     assert error.max() < 1
 
 
 def test_ten_percent_gross_outliers_hardly_move_the_curve():
     """Plain least squares is 1.4 px off in the median and 3.7 px on average."""
     rng = np.random.default_rng(4)
-    xy, _ = make_lines(200)
+    xy = make_lines(200)
     outliers = rng.uniform(size=xy.shape[:2]) < 0.1
     corrupted = xy + outliers[..., None] * rng.normal(0, 40, xy.shape)
     curves = fit_static(corrupted, np.full(xy.shape[:2], 10.0))
-    distance = np.linalg.norm(curves.at(TIMES) - xy, axis=-1)
+    distance = np.linalg.norm(curves - xy, axis=-1)
     assert np.linalg.norm(corrupted - xy, axis=-1)[outliers].mean() > 40
     assert np.median(distance) < 0.15 and distance[~outliers].mean() < 1.5
 
 
 def test_zero_weight_measurements_are_ignored():
-    xy, _ = make_lines()
+    xy = make_lines()
     weight = np.ones(xy.shape[:2])
     weight[:, 9:12] = 1e-9
     corrupted = xy.copy()
     corrupted[:, 9:12] += 300
-    np.testing.assert_allclose(fit_static(corrupted, weight).at(TIMES), xy, atol=0.01)
+    np.testing.assert_allclose(fit_static(corrupted, weight), xy, atol=0.01)
 
 
 def test_tracks_do_not_influence_each_other():
     rng = np.random.default_rng(5)
     xy, weight = rng.uniform(0, 50, (5, FRAMES, 2)), make_weights((5, FRAMES))
-    together = fit_static(xy, weight).at(TIMES)
+    together = fit_static(xy, weight)
     for n in range(5):
         alone = fit_static(xy[n : n + 1], weight[n : n + 1])
-        np.testing.assert_allclose(alone.at(TIMES)[0], together[n], atol=1e-4)
-
-
-@pytest.fixture(scope="module")
-def random_curves():
-    """Fit maximally irregular curves through random positions."""
-    xy = np.random.default_rng(6).uniform(0, 50, (5, FRAMES, 2))
-    return fit_static(xy, np.full(xy.shape[:2], 100.0))
-
-
-def test_position_and_velocity_are_continuous_at_knots(random_curves):
-    step = 1e-3
-    frames = np.arange(1, FRAMES - 1)
-    before, at, after = (random_curves.at(frames + d) for d in (-step, 0, step))
-    np.testing.assert_allclose(before, at, atol=0.1)
-    np.testing.assert_allclose((after - at) / step, (at - before) / step, atol=0.5)
-    times = np.linspace(1, FRAMES - 2, 200)
-    steepest = np.abs(np.gradient(random_curves.at(times), times, axis=1)).max()
-    assert steepest > 10, "the curve moves"
-
-
-def test_at_per_point_evaluates_each_track_at_its_own_time(random_curves):
-    times = np.array([0, 3.5, 7, 22.9, 23])
-    expected = random_curves.at(times)[np.arange(5), np.arange(5)]
-    np.testing.assert_allclose(random_curves.at_per_point(times), expected, atol=1e-5)
+        np.testing.assert_allclose(alone[0], together[n], atol=1e-4)
 
 
 def test_nan_track_does_not_affect_other_tracks():
-    xy, weight = make_lines(5)[0], np.ones((5, FRAMES))
+    xy, weight = make_lines(5), np.ones((5, FRAMES))
     xy[1, 4], weight[3, 7] = np.nan, np.nan
-    smoothed = fit_static(xy, weight).at(TIMES)
+    smoothed = fit_static(xy, weight)
     assert np.isnan(smoothed[1::2]).all()
     np.testing.assert_allclose(smoothed[::2], xy[::2], atol=1e-4)
 
@@ -177,4 +151,4 @@ def test_constant_velocity_is_preserved_across_dropped_frames(dropped):
     xy = timestamps[None, :, None] * np.array([3.0, -1])
     camera = GlobalAffineMotion(np.tile(np.eye(2, 3), (FRAMES, 1, 1)), (100, 100))
     curves = fit_splines(xy, np.ones((1, FRAMES)), camera, SMOOTHING, timestamps)
-    np.testing.assert_allclose(curves.at(TIMES), xy, atol=1e-4)
+    np.testing.assert_allclose(curves, xy, atol=1e-4)

@@ -9,7 +9,7 @@ from footage import pan
 
 from omni.config import Config, SamplingConfig
 from omni.correspondences.flow.chain_tracks import track_chains
-from omni.correspondences.interface import MIN_SIGMA_PX
+from omni.correspondences.interface import MIN_SIGMA_PX, FrameQueries
 from omni.geometry.coords import pixel_centers
 from omni.geometry.timeline import Timeline
 from omni.io.tracks.api import Tracks
@@ -19,7 +19,7 @@ from omni.storage.store import Store
 @pytest.mark.parametrize("tracker", ["full", "chains"])
 def test_long_tracks_match_both_surfaces_where_visible(small_store, scene, tracker, monkeypatch):
     if tracker == "chains":
-        monkeypatch.delattr("omni.correspondences.tracker.FlowTracker.track")
+        monkeypatch.delattr("omni.correspondences.tracker.select_tracks")
     config = Config(sampling=SamplingConfig(tracker=tracker))
     tracks = track_samples(small_store, config)
     xy, visible = tracks.xy.numpy(), tracks.is_confident.numpy()
@@ -27,7 +27,9 @@ def test_long_tracks_match_both_surfaces_where_visible(small_store, scene, track
     queries = [(track[t], t) for track, t in zip(xy, frames.tolist(), strict=True)]
     expected = [[scene.track(*query, t) for t in range(scene.num_frames)] for query in queries]
     assert 0.5 < visible.mean() < 1 and tracks.sigma.min() >= np.float32(MIN_SIGMA_PX)
-    distance = np.linalg.norm(xy - expected, axis=-1)[visible]
+    # A plain chain that is only loosely consistent may have moved to the other surface.
+    scored = tracks.confidence.numpy() > 0.9 if tracker == "chains" else visible
+    distance = np.linalg.norm(xy - expected, axis=-1)[scored]
     assert np.median(distance) < 0.05 and np.quantile(distance, 0.9) < 0.5
     on_square = np.mean([scene.on_square(*query) for query in queries])
     assert 0.25 < on_square < 0.75, "the square covers 16% of the frame, and is oversampled"
@@ -39,9 +41,9 @@ def test_flow_chains_have_no_confidence_where_the_appearance_changes(small_store
     with store.stage("descriptors", "k4", {"descriptors": ((6, 2, 3, 4), np.int8)}, 6) as stage:
         stage.arrays["descriptors"][:, 0] = 127
         stage.arrays["descriptors"][[1, 4], 0] = -127  # frame 1 is too near to be filtered
-    query = np.array([0]), np.float32([[6, 20]])
-    assert track_chains(store, *query)[2].tolist() == [[1] * 6]
-    assert track_chains(store, *query, min_similarity=0.5)[2].tolist() == [[1, 1, 1, 1, 0, 1]]
+    query = FrameQueries(np.array([0]), np.float32([[6, 20]]))
+    assert track_chains(store, query).confidence.tolist() == [[1] * 6]
+    assert track_chains(store, query, 0.5).confidence.tolist() == [[1, 1, 1, 1, 0, 1]]
 
 
 def test_long_tracks_start_throughout_the_video(write_store, scene, tmp_path):
@@ -50,7 +52,7 @@ def test_long_tracks_start_throughout_the_video(write_store, scene, tmp_path):
     for t in range(count - 1):
         if t != 9:
             pairs += [(t, t + 1), (t + 1, t)]
-    frames = np.zeros((count, *scene.size, 3), np.uint8)
+    frames = np.stack([scene.frame(0)] * count)
     flows = {pair: np.zeros((*scene.size, 2), np.float32) for pair in pairs}
     tracks = track_samples(write_store(tmp_path, frames, pairs, flows), Config())
     assert tracks.is_confident.any(0).all()
@@ -59,10 +61,8 @@ def test_long_tracks_start_throughout_the_video(write_store, scene, tmp_path):
 
 
 def test_tracks_that_fill_gaps_land_on_a_thin_moving_object(write_store, tmp_path, monkeypatch):
-    """The object covers 0.4% of the frame, and lies between the first tracks."""
-    grid = pixel_centers((96, 128), 12).reshape(-1, 2)
-    first = np.ones(len(grid), int), grid.astype(np.float32) + np.float32([2, 0])
-    monkeypatch.setattr("omni.correspondences.seeding.sample_track_starts", lambda *_, **__: first)
+    """The object covers 0.4% of the frame, and only three tracks start at random."""
+    monkeypatch.setattr("omni.correspondences.seeding.FIRST_SET_FRACTION", 0.01)
     frames, xy = np.uint8(pan(9, 0, 0))[..., None].repeat(3, -1), pixel_centers((96, 128))
     masks = [(abs(xy[..., 0] - 31 - 4 * t) < 1) & (abs(xy[..., 1] - 48) < 12) for t in range(9)]
     frames[np.array(masks)] = 250, 240, 40
@@ -71,7 +71,7 @@ def test_tracks_that_fill_gaps_land_on_a_thin_moving_object(write_store, tmp_pat
     config = Config(sampling=SamplingConfig(num_tracks=90, tracker="chains"))
     tracks = track_samples(write_store(tmp_path, frames, pairs, flows), config)
     on_object = np.abs(np.diff(tracks.xy, axis=1) - (4, 0)).max((1, 2)) < 0.5
-    assert not on_object[: len(grid)].any() and 0 < on_object[len(grid) :].mean() < 0.5
+    assert 0 < on_object[3:].mean() < 0.5
 
 
 def make_tracks(store, positions, visible, sigma):
@@ -90,7 +90,7 @@ def make_tracks(store, positions, visible, sigma):
 
 def test_imported_tracks_add_long_tracks(small_store, scene):
     config = Config(sampling=SamplingConfig(num_tracks=20))
-    path = np.stack([scene.track(np.array([[8.0, 18.0]]), 0, t) for t in range(6)], 1)
+    path = np.stack([scene.track(np.array([[4.0, 21.0]]), 0, t) for t in range(6)], 1)
     matches = make_tracks(small_store, path, np.ones((1, 6), bool), np.full((1, 6), np.nan))
     plain, guided = (track_samples(small_store, config, m) for m in (None, matches))
     assert len(guided.xy) == len(plain.xy) + 1

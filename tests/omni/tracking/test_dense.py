@@ -1,5 +1,7 @@
 """Dense tracks: interpolated where the motion is smooth, and sparse queries elsewhere."""
 
+from dataclasses import replace
+
 import numpy as np
 import pytest
 from fits import make_predictor
@@ -90,19 +92,22 @@ def test_a_labeled_pixel_between_the_corners_is_tracked_itself(predictor, monkey
     np.testing.assert_allclose(dense.sigma, predictor.tracks(query).sigma, rtol=1e-4)
 
 
-def test_the_edge_of_an_occluder_is_resolved_where_the_motion_is_smooth(predictor, monkeypatch):
-    def track(state, window, home, times):
-        """Leave the points in place, and hide those to the right of an edge."""
-        xy = state.neighbors.xy
-        tracks = TrackEstimate.stay(xy, xy.new_full((len(xy), len(times)), 0.1))
-        tracks.visible = (xy[:, :1] < edge / 2).expand_as(tracks.sigma)
-        tracks.visibility = 0.1 + 0.8 * tracks.visible
-        return tracks
+@pytest.mark.parametrize("lost", [False, True], ids=["occluded", "lost"])
+def test_pixels_share_neither_visibility_nor_sigma_across_an_edge(predictor, monkeypatch, lost):
+    def track(state, window, frames):
+        """Leave the points in place, and hide or lose those to the right of an edge."""
+        xy = state.neighbors.xy[:, None].repeat(1, len(frames), 1)
+        beyond = xy[..., 0] >= edge / 2
+        visibility = 0.9 - 0.8 * (beyond & (not lost))
+        tracks = TrackEstimate.from_positions(xy, visibility, xy.new_full(beyond.shape, 0.1))
+        return replace(tracks, lost=beyond & lost)
 
     monkeypatch.setattr(predictor.tracker, "track", track)
     queries = np.array([(FRAME, 20.5, x + 0.5) for x in range(40)])
     for edge in range(17, 25):
-        assert abs(make_grid_predictor(predictor).tracks(queries).visible[:, 0].sum() - edge) <= 1
+        tracks = make_grid_predictor(predictor).tracks(queries, np.array([0]))
+        assert abs(tracks.visible.sum() - edge) <= 1 and tracks.sigma[tracks.visible].max() < 0.3
+        assert (tracks.lost[~tracks.visible] == lost).all()
 
 
 def test_corrections_apply_to_interpolated_pixels(predictor):

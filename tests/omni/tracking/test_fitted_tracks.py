@@ -39,9 +39,9 @@ def run(write_store, tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def long_run(write_store, tmp_path_factory):
-    """A run of 16 frames in five windows and two segments."""
+    """A run of 16 frames in five windows."""
     store = write_store(tmp_path_factory.mktemp("five"), *make_video(16))
-    run = fit_run(store, load_config(CONFIG, ["model.window=5", "sampling.segment=10"]))
+    run = fit_run(store, load_config(CONFIG, ["model.window=5"]))
     assert len(run.field.list_volumes()) == 5
     return run
 
@@ -88,8 +88,10 @@ def assert_same_tracks(tracks, expected):
 @pytest.mark.parametrize(
     "name, time", [("run", 0), ("run", 3.4), ("run", 7), ("long_run", 0), ("long_run", 7.4)]
 )
-def test_tracks_follow_both_surfaces_at_any_time(request, name, time):
+@pytest.mark.parametrize("uses_fit", [True, False])
+def test_tracks_follow_both_surfaces_at_any_time(request, name, time, uses_fit):
     run, queries = request.getfixturevalue(name), make_queries(time)
+    run = run if uses_fit else run.without_fit()
     times = np.arange(0, run.store.num_frames - 1, 0.75)
     tracks, (truth, visible) = run.tracks(queries, times), compute_truth(queries, times)
     error, square = length(tracks.tracks / 2 - truth), is_on_square(queries[:, :0:-1] / 2, time)
@@ -217,7 +219,7 @@ def test_each_window_is_loaded_at_most_twice(long_run, read, tmp_path, monkeypat
         progress, "load_field", lambda path, *a: loads.update([path]) or load_field(path, *a)
     )
     monkeypatch.setattr(
-        interpolated, "TrackInterpolator", lambda *a: loads.update([a[1]]) or load_tracks(*a)
+        interpolated, "TrackInterpolator", lambda *a: loads.update([a[2]]) or load_tracks(*a)
     )
     READS[read](Run(long_run.folder, long_run.config, "cpu"), tmp_path / "d.npz")
     assert sum(isinstance(key, Path) for key in loads) == 5 and max(loads.values()) <= 2, loads
@@ -257,12 +259,9 @@ def test_dense_export_with_a_pin_equals_the_dense_tracks(run_copy, tmp_path):
     np.testing.assert_allclose(unpinned.tracks[row, 5], (84, 68), atol=1)
 
 
-def test_missing_long_tracks_fall_back_to_flow_with_a_warning(run_copy, chained, caplog):
+def test_missing_long_tracks_are_computed_again(run, run_copy):
     shutil.rmtree(run_copy.paths.long_tracks)
-    queries = np.array([SQUARE, BACKGROUND])
-    tracks = run_copy.tracks(queries)
-    assert "optical flow alone" in caplog.text and "omni fit" in caplog.text and len(chained) == 2
-    assert length(tracks.tracks / 2 - compute_truth(queries, np.arange(8))[0]).max() < 0.5
+    assert_same_tracks(run_copy.tracks([SQUARE, BACKGROUND]), run.tracks([SQUARE, BACKGROUND]))
 
 
 @pytest.fixture(scope="module")
@@ -283,7 +282,7 @@ def test_tracks_continue_where_their_shot_resumes(cutaway_run, frame, caplog):
     queries = make_queries(frame)
     truth, visible = compute_truth(queries, np.arange(9))
     tracks, others = cutaway_run.tracks(queries), np.arange(9) != 4
-    assert not tracks.visible[:, 4].any() and "optical flow alone" not in caplog.text
+    assert not tracks.visible[:, 4].any() and "lacks some windows" not in caplog.text
     square = is_on_square(queries[:, :0:-1] / 2, frame)
     for surface in (square, ~square):
         cells = np.ix_(surface & visible.all(1), others)

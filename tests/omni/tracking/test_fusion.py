@@ -43,8 +43,8 @@ def test_lost_long_tracks_do_not_blur_a_point_that_the_field_sees():
     seen, hidden = (
         fusion.combine(lost, Estimate(fill(90, 2), fill(1), fill(k)), *cues) for k in (1, 0)
     )
-    assert seen.visibility.min() > 0.9 and fusion.predict_sigma(seen.sigma_terms).max() < 8
-    assert fusion.predict_sigma(hidden.sigma_terms).min() > 40
+    assert seen.visibility.min() > 0.9 and seen.sigma.max() < 8
+    assert hidden.sigma.min() > 40
 
 
 def test_only_a_well_rendered_track_can_hide_a_point_that_long_tracks_see():

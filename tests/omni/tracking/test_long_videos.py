@@ -2,11 +2,11 @@
 
 import numpy as np
 import pytest
-from fits import make_predictor
 
 from omni.config import load_config
 from omni.geometry.coords import grid_queries, length
 from omni.io.images.writing import write_image
+from omni.pipeline.run import Run
 from omni.preprocess.pipeline import prepare
 from scripts.synthetic.clip import make_clip
 
@@ -30,7 +30,7 @@ def preprocess_parts(tmp_path_factory):
         for t, frame in enumerate(np.concatenate(parts)):
             write_image(folder / f"{t:03}.png", frame)
         run, config = tmp_path_factory.mktemp("run"), load_config("draft", [])
-        return make_predictor(prepare(folder, run, config, progress=False))
+        return Run(prepare(folder, run, config, progress=False).run, config).unrefined()
 
     return make
 
@@ -42,7 +42,7 @@ def reference(clip, preprocess_parts):
 
 @pytest.fixture(scope="module")
 def two_shots(clip, preprocess_parts):
-    """Return a predictor for the clip preceded by a shot that pans one pixel per frame."""
+    """Return a run of the clip preceded by a shot that pans one pixel per frame."""
     wide = make_clip("cloth", 2, (SIZE[0], SIZE[1] + EXTRA_FRAMES), 1).video[0]
     return preprocess_parts([wide[:, t : t + SIZE[1]] for t in range(EXTRA_FRAMES)], clip.video)
 
@@ -64,7 +64,7 @@ def test_another_shot_changes_little(two_shots, reference):
     assert measure_agreement(two_shots.tracks(QUERIES + (EXTRA_FRAMES, 0, 0)), reference) > 0.8
 
 
-def test_static_points_move_with_the_camera_in_every_section(two_shots):
+def test_static_points_move_with_the_camera_in_every_window(two_shots):
     frames = np.array([30, 80, 150])
     expected = np.float32((40, 30)) - (np.arange(EXTRA_FRAMES + FRAMES) - frames[:, None])[
         ..., None
@@ -72,11 +72,5 @@ def test_static_points_move_with_the_camera_in_every_section(two_shots):
     visible = (np.abs(expected[..., 0] - 40) < 35) & (
         np.arange(EXTRA_FRAMES + FRAMES) < EXTRA_FRAMES
     )
-    expected = two_shots.store.region.to_processing(expected)
-    known = np.arange(EXTRA_FRAMES + FRAMES) == frames[:, None]
-    reconstructions = two_shots.rules.scene.reconstructions
-    paths = reconstructions.static_hypotheses(
-        expected * known[..., None], known, np.ones(known.shape), frames
-    )
-    assert length(paths[:, :, 0] - expected)[visible].max() < 1
-    assert len(set(reconstructions.get_for_frames(frames).flat)) == 4, "the shot and three sections"
+    tracks = two_shots.tracks([(t, 30, 40) for t in frames])
+    assert two_shots.store.region.scale * length(tracks.tracks - expected)[visible].max() < 1

@@ -1,14 +1,16 @@
 """`TrackPredictor` and its field on a scene of two surfaces with known motion."""
 
+import shutil
+
 import numpy as np
 import pytest
 import torch
 from fits import make_predictor
 
 from omni.config import Config
-from omni.correspondences.tracker import FlowTracker
 from omni.errors import OmniError
 from omni.geometry.coords import grid_queries, pixel_centers
+from omni.io.tracks.api import Tracks
 from omni.pipeline.run import Run
 from omni.tracking.edits.corrections import Edit
 from omni.tracking.edits.explanation import explain_track
@@ -23,7 +25,7 @@ def predictor(fitted):
 
 
 @pytest.fixture(scope="module")
-def flow_predictor(small_store):
+def unfitted(small_store):
     return make_predictor(small_store)
 
 
@@ -119,41 +121,6 @@ def test_chunking_does_not_change_results(predictor, fitted, scene, chunk):
     assert sum(done) == len(queries) and max(done) <= chunk
 
 
-@pytest.mark.parametrize("max_states, max_positions", [(1, 1), (2000, 500)])
-def test_candidate_batch_size_does_not_change_results(
-    flow_predictor, scene, monkeypatch, max_states, max_positions
-):
-    queries = np.concatenate([make_queries(scene, frame, True)[:6] for frame in (0, 3)])
-    whole = flow_predictor.tracks(queries)
-    monkeypatch.setattr("omni.correspondences.selection.selector.MAX_CHAIN_STATES", max_states)
-    monkeypatch.setattr(
-        "omni.correspondences.selection.selector.MAX_CANDIDATE_POSITIONS", max_positions
-    )
-    parts = flow_predictor.tracks(queries)
-    np.testing.assert_allclose(parts.tracks, whole.tracks, atol=1e-3)
-    np.testing.assert_allclose(parts.visibility, whole.visibility, atol=1e-4)
-
-
-def test_progress_is_reported_within_a_chunk(flow_predictor, scene, monkeypatch):
-    """In a long video, a single chunk can take minutes."""
-    monkeypatch.setattr("omni.correspondences.selection.selector.MAX_CANDIDATE_POSITIONS", 1)
-    queries, done = make_queries(scene, 0, True), []
-    flow_predictor.tracks(queries, progress=done.append)
-    assert len(queries) > 1 and done == [1] * len(queries)
-
-
-@pytest.mark.parametrize("method", ["tracks", "select"])
-def test_progress_is_reported_during_chaining(small_store, scene, method):
-    """Chaining takes half of the time, so omitting it would distort the time estimate."""
-    queries, done, before = make_queries(scene, 0, True), [], []
-    flow = FlowTracker(small_store)
-    predictor = make_predictor(small_store, flow=flow)
-    with flow.network.register_forward_pre_hook(lambda *_: before.append(list(done))):
-        getattr(predictor, method)(queries, progress=done.append)
-    assert len(before[0]) > 1 and sum(before[0]) == len(queries) // 2
-    assert sum(done) == len(queries)
-
-
 def test_threads_do_not_change_results(predictor, scene, monkeypatch):
     queries = np.concatenate([make_queries(scene, frame, True)[:6] for frame in (0, 3)])
     monkeypatch.setattr("omni.runtime.threads.MIN_ITEMS_PER_THREAD", 1)
@@ -180,10 +147,10 @@ def test_query_order_is_preserved(predictor, scene):
 
 
 @pytest.mark.parametrize("time", [1.45, 3.6])
-def test_flow_alone_moves_a_query_between_frames_along_its_path(small_store, scene, time):
+def test_a_query_between_frames_moves_along_its_path(unfitted, scene, time):
     xy = make_queries(scene, 0, True)[:, :0:-1] / 2
-    queries = small_store.region.make_queries(time, scene.track(xy, 0, time))
-    result = make_predictor(small_store).tracks(queries)
+    queries = unfitted.store.region.make_queries(time, scene.track(xy, 0, time))
+    result = unfitted.tracks(queries)
     expected = 2 * np.stack([scene.track(xy, 0, t) for t in TIMES], 1)
     assert np.median(np.linalg.norm(result.tracks - expected, axis=-1)) < 0.2
     assert np.linalg.norm(expected[:, 2] - expected[:, 1], axis=-1).min() > 2, "there is motion"
@@ -196,17 +163,6 @@ def test_corrections_leave_the_wrapped_predictor_unchanged(predictor):
     assert explain_track(view, query).invisible_reason[2] == "hidden manually"
     assert view.with_corrections([]).tracks([query]).visible.all()
     assert predictor.tracks([query]).visible.all()
-
-
-def test_an_added_step_refines_the_tracks_and_decides_their_visibility(small_store, scene):
-    class OccludeLastFrames:
-        def refine(self, queries, tracks):
-            tracks.confidence[:, 4:] = tracks.visibility[:, 4:] = 0
-
-    flow = FlowTracker(small_store)
-    flow.steps.append(OccludeLastFrames())
-    visible = make_predictor(small_store, flow=flow).tracks(make_queries(scene, 0, True)).visible
-    assert visible[:, :4].mean() > 0.9 and not visible[:, 4:].any()
 
 
 def test_no_queries_give_no_tracks(predictor):
@@ -252,18 +208,19 @@ def test_the_square_lies_in_front_of_the_background(fitted, scene):
     assert depth[square].mean() < depth[~square].mean() - 0.1
 
 
-def test_tracking_works_without_a_field(fitted, scene):
+def test_tracking_works_without_a_field(unfitted, scene):
     queries = make_queries(scene, 0, True)
     expected, visible = compute_truth(scene, queries)
-    result = make_predictor(fitted.trainer.store).tracks(queries)
+    result = unfitted.tracks(queries)
     distance = np.linalg.norm(result.tracks - expected, axis=-1)
     assert np.median(distance[visible]) < 0.2
 
 
-def test_velocity_matches_the_true_motion(small_store, scene):
+def test_velocity_matches_the_true_motion(small_store, scene, tmp_path):
     queries = make_queries(scene, 2, False).astype(np.float32)
     times = np.array([0.0, 1.5, 5.0])
-    velocity = Run(small_store.run, Config(device="cpu")).velocity(queries, times)
+    folder = shutil.copytree(small_store.run, tmp_path / "run")
+    velocity = Run(folder, Config(device="cpu")).velocity(queries, times)
     xy = queries[:, :0:-1] / 2
     for m, (time, low, high) in enumerate(zip(times, (0, 1, 4.9), (0.1, 2, 5), strict=True)):
         ends = [2 * scene.move(xy, 2, t, False) for t in (low, high)]
@@ -288,3 +245,14 @@ def test_points_under_a_static_overlay_are_not_visible(tmp_path, write_store):
     tracks = predictor.tracks(np.array([[0, 64.0, 84.0]]))  # original pixels
     np.testing.assert_allclose(tracks.tracks[0, :, 0], 84 - 8 * np.arange(8), atol=1)
     assert tracks.visible[0].tolist() == [True] * 6 + [False] * 2
+
+
+def test_ellipses_round_trip_and_default_to_circles(unfitted, tmp_path):
+    tracks = unfitted.tracks(np.array([[0, 12.0, 9.0], [2.5, 9.0, 20.0]]))
+    assert (np.linalg.eigvalsh(tracks.covariance) > 0).all() and tracks.correlation.any()
+    tracks.save(tmp_path / "full.npz")
+    np.testing.assert_array_equal(Tracks.load(tmp_path / "full.npz").covariance, tracks.covariance)
+    isotropic = {k: v for k, v in tracks.to_arrays().items() if k not in ("aspect", "correlation")}
+    np.savez(tmp_path / "isotropic.npz", **isotropic)
+    circles = tracks.sigma[..., None, None] ** 2 * np.eye(2)
+    np.testing.assert_allclose(Tracks.load(tmp_path / "isotropic.npz").covariance, circles)

@@ -9,10 +9,7 @@ from PIL import Image
 
 import omni
 from omni.config import Config, TrackingConfig
-from omni.correspondences.interface import CAMERA, FrameQueries
 from omni.correspondences.scene.analysis import SceneAnalysis
-from omni.correspondences.selection.selector import generate_candidates
-from omni.correspondences.tracker import FlowTracker
 from omni.geometry.coords import grid_queries
 from omni.io.tracks.api import Tracks
 from omni.pipeline.run import Run
@@ -27,49 +24,32 @@ def track_grid(store, **settings):
 
 @pytest.fixture
 def store(small_store, tmp_path):
-    """Copy the shared store without its cached reconstructions."""
-    ignore = shutil.ignore_patterns("structure-*")
+    """Copy the shared store without its cached reconstructions and long tracks."""
+    ignore = shutil.ignore_patterns("*structure*", "long_tracks")
     return Store.open(shutil.copytree(small_store.run, tmp_path / "run", ignore=ignore))
 
 
-@pytest.mark.parametrize("name", ["confidence", "visibility"])
-def test_thresholds_change_flags_but_not_positions(small_store, name):
-    strict = {"confidence_threshold": 1.0, "visibility_threshold": 1.0}
-    invisible = track_grid(small_store, **strict)
-    visible = track_grid(small_store, **strict | {f"{name}_threshold": 0.0})
-    assert not invisible.visible[:, 1:].any()
-    np.testing.assert_array_equal(visible.visible, visible.arrays[name] > 0)
-    np.testing.assert_array_equal(visible.tracks, invisible.tracks)
-
-
-def test_smoothing_reduces_acceleration(small_store):
-    camera = SceneAnalysis(small_store).camera
+def test_smoothing_reduces_acceleration(store):
+    camera = SceneAnalysis(store).camera
 
     def measure_acceleration(smoothing):
-        xy = small_store.region.to_processing(track_grid(small_store, smoothing=smoothing).tracks)
+        xy = store.region.to_processing(track_grid(store, smoothing=smoothing).tracks)
         return np.abs(np.diff(camera.stabilize(xy), 2, axis=1)).mean()
 
     assert measure_acceleration(100.0) < 0.5 * measure_acceleration(0.01)
 
 
-def test_disabled_reconstruction_uses_global_affine_motion(store):
-    analysis = FlowTracker(store, TrackingConfig(reconstruction=False)).scene
-    ((candidates, _),) = generate_candidates(
-        analysis, FrameQueries(np.array([0]), np.float32([[6, 18]]))
-    )
-    stabilized = analysis.camera.stabilize(np.array([[[6.0, 18.0]]])).repeat(6, axis=1)
-    expected = analysis.camera.restore(stabilized, np.arange(6))[:, :, None]
-    assert np.abs(candidates.xy[:, :, candidates.source == CAMERA] - expected).max() < 1e-3
-    assert not list(store.folder.glob("structure-*"))
-    track_grid(store)
-    assert list(store.folder.glob("structure-*"))
+def test_the_reconstruction_can_be_switched_off(store):
+    affine = track_grid(store, reconstruction=False)
+    assert not list(store.folder.glob("*structure*"))
+    assert np.median(np.abs(track_grid(store).tracks - affine.tracks)) < 0.2
+    assert list(store.folder.glob("*structure*"))
 
 
-def test_settings_change_the_tracks_but_not_the_fit(store):
-    configs = Config(device="cpu"), Config(device="cpu", tracking=TrackingConfig(smoothing=100.0))
-    before, after = (Run(store.run, config).dense(0, stride=8) for config in configs)
-    assert np.abs(before.tracks - after.tracks).max() > 0.01
-    assert FIT.key(store.keys, configs[0]) == FIT.key(store.keys, configs[1])
+def test_refinement_does_not_outdate_the_fit_but_smoothing_does(store):
+    settings = TrackingConfig(), TrackingConfig(refinement=False), TrackingConfig(smoothing=9.0)
+    default, unrefined, smooth = (FIT.key(store.keys, Config(tracking=s)) for s in settings)
+    assert default == unrefined != smooth
 
 
 def test_settings_invalidate_cached_tracks(tmp_path):
@@ -78,11 +58,10 @@ def test_settings_invalidate_cached_tracks(tmp_path):
     for t, frame in enumerate(pan(3)):
         Image.fromarray(frame.astype(np.uint8)).save(video / f"{t}.png")
 
-    def count_visible(*settings):
+    def track(*settings):
         omni.track(
             video, tmp_path / "run", config="draft", overrides=["data.resolution=0", *settings]
         )
-        return Tracks.load(tmp_path / "run" / "chains.npz").visible[:, 1:].sum()
+        return Tracks.load(tmp_path / "run" / "chains.npz").sigma
 
-    assert count_visible() > 0
-    assert count_visible("tracking.confidence_threshold=1", "tracking.visibility_threshold=1") == 0
+    assert (track("tracking.refinement=true") != track("tracking.refinement=false")).any()

@@ -44,10 +44,7 @@ def make_chains(xy, level, frames, sigma=0.3):
     chains.xy[:] = xy.transpose(1, 0, 2)
     chains.level[:] = level.T
     chains.sigma[:] = np.where(known, np.where(level == STRICT, sigma, 3.0), np.inf).T
-    chains.error[:] = np.where(known, 0.1, np.inf).T
-    chains.num_merged[:] = known.T
-    query = frames, np.arange(len(xy))
-    chains.sigma[query], chains.error[query] = 0, 0
+    chains.sigma[frames, np.arange(len(xy))] = 0
     return chains
 
 
@@ -89,7 +86,7 @@ def test_a_smoothed_path_passes_through_the_query(frame):
     noisy = make_curves(40) + rng.normal(0, 0.4, (40, FRAMES, 2))
     query, sigma = make_curves(40)[:, frame], np.full((40, FRAMES), 0.4)
     curves = smooth_positions(noisy, sigma, frames, query, STATIC_CAMERA, smoothing=0.2)
-    assert np.linalg.norm(curves.at_per_point(frames) - query, axis=-1).max() < 0.1
+    assert np.linalg.norm(curves[:, frame] - query, axis=-1).max() < 0.1
     assert np.linalg.norm(noisy - make_curves(40), axis=-1).mean() > 0.4
 
 
@@ -140,12 +137,11 @@ def test_bridging_preserves_camera_shake(shaky_camera):
     np.testing.assert_allclose(shaky_camera.stabilize(truth), stabilized, atol=1e-3)
 
 
-def test_smoothed_path_passes_through_the_query_under_camera_shake(shaky_camera):
+def test_smoothing_preserves_camera_shake(shaky_camera):
     frames = np.array([0, 7, 13, 19])
-    truth, points = shaky_camera.restore(make_curves(), TIMES), np.arange(4)
+    truth, points = shaky_camera.restore(make_lines(), TIMES), np.arange(4)
     query = truth[points, frames]
     curves = smooth_positions(
         truth, np.full((4, FRAMES), 0.3), frames, query, shaky_camera, smoothing=0.2
     )
-    np.testing.assert_allclose(curves.at_per_point(frames), query, atol=0.1)
-    np.testing.assert_allclose(curves.at(TIMES)[points, frames], query, atol=0.1)
+    np.testing.assert_allclose(curves, truth, atol=0.1)

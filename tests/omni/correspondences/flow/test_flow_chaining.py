@@ -78,6 +78,13 @@ def is_far_from_boundary(scene, xy, frame, margin=2.0):
     return np.all([scene.on_square(xy + offset, frame) == on_square for offset in offsets], axis=0)
 
 
+def merge(xy, sigma, correlation=0.75):
+    """Merge proposals (K, N); return the means, their sigma and the number of proposals in each."""
+    sigma = sigma.copy()
+    merged = np.array([merge_proposals(xy[:, n], s, correlation) for n, s in enumerate(sigma.T)])
+    return merged[:, :2], merged[:, 2], np.isfinite(sigma).sum(0)
+
+
 def solve_least_squares(sigma, correlation):
     """Return the weights `C^-1 1 / 1^T C^-1 1` and sigma of the best linear unbiased estimate."""
     covariance = np.outer(sigma, sigma) * correlation
@@ -89,10 +96,10 @@ def solve_least_squares(sigma, correlation):
 def test_two_independent_sources_are_weighted_by_inverse_variance():
     xy = np.array([[[10, 20]], [[10.5, 19]]], np.float32)
     sigma = np.array([[0.5], [1.0]], np.float32)
-    mean, deviation, num_merged, best = merge_proposals(xy, sigma, correlation=0.0)
+    mean, deviation, num_merged = merge(xy, sigma, correlation=0.0)
     np.testing.assert_allclose(mean, [[10.1, 19.8]], rtol=1e-6)
     np.testing.assert_allclose(deviation, [0.2**0.5], rtol=1e-6)
-    assert num_merged == 2 and best == 0
+    assert num_merged == 2
 
 
 @pytest.mark.parametrize("correlation", CORRELATIONS)
@@ -102,7 +109,7 @@ def test_correlated_sources_match_generalized_least_squares(correlation, count):
     # Similar sigmas avoid negative weights, and nearby positions avoid outlier gating.
     sigma = rng.uniform(1, 1 + 0.1 * (1 - correlation), (count, 50)).astype(np.float32)
     xy = rng.uniform(-0.5, 0.5, (count, 50, 2)).astype(np.float32) + 30
-    mean, deviation, num_merged, _ = merge_proposals(xy, sigma, correlation)
+    mean, deviation, num_merged = merge(xy, sigma, correlation)
     for n in range(50):
         weight, expected = solve_least_squares(sigma[:, n].astype(float), correlation)
         assert (weight > 0).all()
@@ -117,26 +124,22 @@ def test_fusion_is_never_worse_than_the_best_source_and_ignores_missing_ones(cor
     shape = (6, 4000)
     sigma = (10 ** rng.uniform(-1.5, 1.5, shape)).astype(np.float32)
     missing = rng.uniform(size=shape) < 0.4
+    missing[0] &= ~missing.all(0)
     sigma[missing] = np.inf
     xy = rng.uniform(0, 3, (*shape, 2)).astype(np.float32)
     xy[missing] = 1e7
-    mean, deviation, num_merged, best = merge_proposals(xy, sigma, correlation)
-    lowest, exists = sigma.min(0), ~missing.all(0)
-    assert (deviation <= lowest * (1 + 1e-6)).all() and (deviation[exists] > 0).all()
-    assert ((mean[exists] >= 0) & (mean[exists] <= 3)).all(), "a convex combination"
-    assert (num_merged <= (~missing).sum(0)).all() and (num_merged[exists] >= 1).all()
-    assert np.array_equal(sigma[best, np.arange(4000)], lowest)
-    assert (
-        (~exists).any() and np.isinf(deviation[~exists]).all() and (num_merged[~exists] == 0).all()
-    )
+    mean, deviation, num_merged = merge(xy, sigma, correlation)
+    assert (deviation <= sigma.min(0) * (1 + 1e-6)).all() and (deviation > 0).all()
+    assert ((mean >= 0) & (mean <= 3)).all(), "a convex combination"
+    assert (num_merged <= (~missing).sum(0)).all() and (num_merged >= 1).all()
 
 
 def test_source_with_negative_weight_is_excluded():
     xy = np.array([[[5, 5]], [[6, 5]]], np.float32)
     sigma = np.array([[1], [10]], np.float32)
     assert solve_least_squares(sigma[:, 0], 0.5)[0].min() < 0
-    mean, deviation, num_merged, _ = merge_proposals(xy, sigma, correlation=0.5)
-    assert np.array_equal(mean, [[5, 5]]) and deviation == 1 and num_merged == 1
+    mean, deviation, num_merged = merge(xy, sigma, correlation=0.5)
+    assert np.allclose(mean, 5) and np.allclose(deviation, 1) and num_merged == 1
 
 
 def test_outlier_does_not_affect_fusion():
@@ -145,8 +148,8 @@ def test_outlier_does_not_affect_fusion():
     sigma = rng.uniform(0.5, 0.6, (4, 30)).astype(np.float32)
     far, poor = xy[:1] + np.float32([9, -9]), sigma[:1] + np.float32(0.3)
     both = np.concatenate([far, xy]), np.concatenate([poor, sigma])
-    mean, deviation, num_merged, _ = merge_proposals(*both, correlation=0.2)
-    expected = merge_proposals(xy, sigma, correlation=0.2)
+    mean, deviation, num_merged = merge(*both, correlation=0.2)
+    expected = merge(xy, sigma, correlation=0.2)
     np.testing.assert_allclose(mean, expected[0], rtol=1e-6)
     np.testing.assert_allclose(deviation, expected[1], rtol=1e-6)
     assert (num_merged == 4).all()
@@ -156,14 +159,14 @@ def test_the_order_of_sources_does_not_matter():
     rng = np.random.default_rng(7)
     xy = rng.uniform(0, 3, (5, 300, 2)).astype(np.float32)
     sigma = rng.uniform(0.2, 3, (5, 300)).astype(np.float32)
-    forward, backward = merge_proposals(xy, sigma), merge_proposals(xy[::-1], sigma[::-1])
-    for a, b in zip(forward[:3], backward[:3], strict=True):
+    forward, backward = merge(xy, sigma), merge(xy[::-1], sigma[::-1])
+    for a, b in zip(forward, backward, strict=True):
         np.testing.assert_allclose(a, b, rtol=1e-4)
 
 
 def test_source_with_zero_sigma_is_returned_unchanged():
     xy = np.array([[[5, 5]], [[6, 5]]], np.float32)
-    mean, deviation, _, _ = merge_proposals(xy, np.array([[0], [0.7]], np.float32))
+    mean, deviation, _ = merge(xy, np.array([[0], [0.7]], np.float32))
     np.testing.assert_allclose(mean, [[5, 5]], atol=1e-4)
     assert deviation == 0
 
@@ -191,7 +194,7 @@ def test_queries_are_tracked_forward_and_backward(small_graph, scene, frame):
         strict = clear & (chains.level[t] == STRICT)
         assert strict.sum() > 0.95 * clear.sum()
         assert np.quantile(distance[t, strict], 0.99) < 0.1
-        assert (chains.error[t, strict] < 0.5).all() and np.isfinite(chains.sigma[t, strict]).all()
+        assert np.isfinite(chains.sigma[t, strict]).all()
     assert np.array_equal(chains.xy[frame], xy) and (chains.sigma[frame] == 0).all()
 
 

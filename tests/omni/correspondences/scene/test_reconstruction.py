@@ -1,11 +1,11 @@
 """Structure from motion on exact synthetic projections."""
 
 import shutil
-from dataclasses import replace
 
 import numpy as np
 import pytest
 
+from omni.correspondences.interface import FrameQueries
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.correspondences.scene.bundle_adjustment import estimate_structure, to_normalized
 from omni.correspondences.scene.reconstruction import Reconstruction
@@ -52,45 +52,34 @@ def static_scene(projections):
 
 
 def reconstruct(xy, known):
-    """Reconstruct a scene from chains (N, T, 2) in a black video."""
+    """Reconstruct a scene from chains (N, T, 2)."""
     motion, weights = (
         GlobalAffineMotion(np.tile(np.eye(3)[:2], (FRAMES, 1, 1)), SIZE),
         np.ones(FRAMES),
     )
     solution = estimate_structure(to_normalized(xy, SIZE), known / 0.3**2, motion, weights)
-    return Reconstruction(*solution, SIZE, np.zeros((FRAMES, *SIZE, 3), np.uint8), weights)
+    return Reconstruction(*solution, SIZE, weights)
+
+
+def reproject(scene, xy, known, frame):
+    """Return the static paths (N, D, T, 2) of chains (N, T, 2) that start in a frame."""
+    queries = FrameQueries(np.full(len(xy), frame), xy[:, frame])
+    points = scene.propose_points(queries, xy, known, np.ones(known.shape))
+    return scene.reproject(points, np.arange(FRAMES))
 
 
 def test_static_point_is_reprojected_where_its_chain_is_lost(projections, static_scene):
     """Each chain is correct within 6 frames of its query and wrong elsewhere."""
-    xy, frames = projections[300:].copy(), np.full(100, 30)
+    xy = projections[300:].copy()
     known = np.abs(np.arange(FRAMES) - 30)[None].repeat(100, 0) <= 6
     xy[~known] = 0
-    hypotheses = static_scene.static_hypotheses(xy, known, np.ones(known.shape), frames)
-    assert hypotheses.shape == (100, FRAMES, 4, 2)
-    error = np.linalg.norm(hypotheses[:, :, 0] - projections[300:], axis=-1)
+    error = np.linalg.norm(
+        reproject(static_scene, xy, known, 30)[:, 0] - projections[300:], axis=-1
+    )
     displacement = np.linalg.norm(projections[300:] - projections[300:, [30]], axis=-1)
     assert np.median(displacement[:, [0, -1]]) > 8
     assert np.median(error) < 0.5 and np.quantile(error, 0.9) < 2
     assert error[:, 30].max() < 0.1
-
-
-def test_depth_is_chosen_by_color_error(projections, static_scene):
-    """The point is a white spot whose chain is known only in the query frame."""
-    point = projections[300:301]
-    inside = ((point > 3) & (point < np.subtract(SIZE[::-1], 3))).all(-1)[0]
-    assert inside.mean() > 0.5
-    row, column = np.mgrid[: SIZE[0], : SIZE[1]] + 0.5
-    spots = [np.exp(-((column - x) ** 2 + (row - y) ** 2) / 8) for x, y in point[0]]
-    video = (255 * np.array(spots))[..., None].repeat(3, -1).astype(np.uint8)
-    known = (np.arange(FRAMES) == 30)[None]
-    hypotheses = replace(static_scene, video=video).static_hypotheses(
-        point, known, np.ones(known.shape), np.array([30])
-    )
-    triangulated, matched, *_ = np.linalg.norm(hypotheses - point[:, :, None], axis=-1)[
-        0, inside
-    ].mean(0)
-    assert matched <= triangulated and matched < 3
 
 
 def test_static_camera_gives_constant_positions():
@@ -98,25 +87,23 @@ def test_static_camera_gives_constant_positions():
     xy = rng.uniform(0, 96, (50, 1, 2)).repeat(FRAMES, 1).astype(np.float32)
     known = np.ones((50, FRAMES), bool)
     scene = reconstruct(xy, known)
-    hypotheses = scene.static_hypotheses(xy, known, np.ones(known.shape), np.zeros(50, int))
-    assert np.abs(hypotheses - xy[:, :, None]).max() < 0.05
+    assert np.abs(reproject(scene, xy, known, 0) - xy[:, None]).max() < 0.05
 
 
 def test_reconstruction_is_cached_in_the_run(small_store, tmp_path):
     """It is recomputed if the file is corrupted or the flow has changed."""
     store = Store(shutil.copytree(small_store.run, tmp_path / "run"))
-    file = store.folder / f"structure-0-{store.num_frames}.npz"
-    first = SceneAnalysis(store).reconstructions.get_for_frames(np.array([0]))[0, 0]
+    file = store.folder / "structure.npz"
+    first = SceneAnalysis(store).reconstruction
     written = file.read_bytes()
     file.write_bytes(written[:-100])
     for _ in range(2):
-        reloaded = SceneAnalysis(store).reconstructions.get_for_frames(np.array([0]))[0, 0]
+        reloaded = SceneAnalysis(store).reconstruction
         assert np.array_equal(reloaded.cameras, first.cameras)
         assert np.array_equal(reloaded.points, first.points)
         assert file.read_bytes() == written
     store.manifest["stages"]["flow"]["key"] = "other"
-    SceneAnalysis(store).reconstructions.get_for_frames(np.array([0]))[0, 0]
-    assert file.read_bytes() != written
+    assert SceneAnalysis(store).reconstruction and file.read_bytes() != written
 
 
 def test_reconstruction_is_independent_of_the_thread_count(projections):

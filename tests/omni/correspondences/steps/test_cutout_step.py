@@ -5,15 +5,16 @@ import shutil
 import cv2
 import numpy as np
 import pytest
-from fits import fit_store, make_predictor
+from fits import fit_store
 from footage import pan
 
 import omni
 from omni.config import load_config
-from omni.correspondences.interface import Selection
+from omni.correspondences.interface import FrameQueries, Selection
 from omni.correspondences.steps.cutouts import combine_tracks
 from omni.correspondences.tracker import FlowTracker
 from omni.errors import DamagedError
+from omni.geometry.coords import length
 from omni.preprocess import pipeline
 from omni.storage.partial import PartialStage
 from omni.storage.store import Store
@@ -72,10 +73,10 @@ def test_points_are_recovered_after_a_full_occlusion(run):
     tracks = run.tracks(QUERIES)
     assert np.median(error_after_occlusion(tracks)) < 1
     assert not tracks.visible[:, 7:9].any()
-    flow = FlowTracker(run.store)
+    flow = FlowTracker(run.store, CONFIG)
     flow.steps.clear()
-    whole_frame = make_predictor(run.store, flow=flow)
-    assert np.median(error_after_occlusion(whole_frame.tracks(QUERIES))) > 10
+    whole_frame = flow.track(FrameQueries(QUERIES[:, 0].astype(int), QUERIES[:, :0:-1])).xy
+    assert np.median(length(whole_frame - true_tracks(QUERIES))[:, AFTER_OCCLUSION]) > 10
 
 
 def test_track_does_not_depend_on_other_queries(run):
@@ -86,7 +87,7 @@ def test_track_does_not_depend_on_other_queries(run):
 
 def test_dense_tracks_and_explanations_use_the_cutout(run):
     assert np.median(error_after_occlusion(run.pixel_predictor(1).tracks(QUERIES))) < 1
-    assert explain_track(run.predictor, QUERIES[0].tolist()).source[-1] == "object cutout"
+    assert explain_track(run.predictor, QUERIES[0].tolist()).runner_up[-1] == "object cutout"
 
 
 @pytest.mark.slow
@@ -105,15 +106,15 @@ def test_interrupted_cutout_resumes_to_the_same_flow(run, clip, tmp_path, monkey
 
     monkeypatch.setattr(PartialStage, "mark_done", interrupt_once)
     with pytest.raises(KeyboardInterrupt):
-        pipeline.prepare(clip[0], tmp_path / "run", CONFIG)
-    resumed = pipeline.prepare(clip[0], tmp_path / "run", CONFIG).open_cutouts()[0][1]
+        pipeline.prepare(clip[0], tmp_path / "run", CONFIG, clip[1])
+    resumed = pipeline.prepare(clip[0], tmp_path / "run", CONFIG, clip[1]).open_cutouts()[0][1]
     assert sorted(calls) == list(range(len(resumed.pairs)))
     np.testing.assert_array_equal(resumed.flow.values, run.store.open_cutouts()[0][1].flow.values)
 
 
 def make_selection(x, confidence):
     ones = np.ones((1, 10), np.float32)
-    source = np.zeros((1, 10, 2), np.uint8)
+    source = np.zeros((1, 10), np.uint8)
     return Selection(
         np.dstack([x * ones, ones]), confidence * ones, confidence * ones, ones, source
     )

@@ -3,12 +3,10 @@
 import numpy as np
 import pytest
 
-from omni.config import TrackingConfig
 from omni.correspondences.interface import FrameQueries, Selection
 from omni.correspondences.steps.imported import ImportedStep
 from omni.geometry.timeline import Timeline
 from omni.io.tracks.api import Tracks
-from omni.tracking.trackers.flow_alone import flag_visible
 
 SIDE, NUM_FRAMES = 96, 8
 TIMES = np.arange(NUM_FRAMES)
@@ -45,7 +43,7 @@ def correct(store, paths, xy, flow=None, visible=None, sigma=np.nan):
         confidence,
         confidence.copy(),
         np.full_like(confidence, 10 if flow is None else 0.1),
-        np.zeros((*confidence.shape, 2), np.uint8),
+        np.zeros(confidence.shape, np.uint8),
     )
     ImportedStep(tracks, store).refine(FrameQueries(np.zeros(len(xy), int), xy), selected)
     return selected
@@ -66,7 +64,7 @@ def test_lost_points_are_recovered_more_accurately_than_the_tracker(store):
     result = correct(store, add_errors(spin(scatter(600))), xy)
     error = distance(result.xy, spin(xy))[:, 1:]
     assert np.median(error) < 1 and error.max() < 4  # the tracker's median is 1.2
-    assert flag_visible(result, TrackingConfig())[:, 1:].mean() > 0.9
+    assert (result.confidence[:, 1:] > 0.3).mean() > 0.9
     assert (error < 3 * result.sigma[:, 1:]).mean() > 0.85
 
 

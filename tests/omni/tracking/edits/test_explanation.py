@@ -28,7 +28,7 @@ def test_explanation_reports_source_and_invisibility(run):
         and not explanation.pins.any()
         and not explanation.jumps.any()
     )
-    assert explain_track(run.without_fit().predictor, ON_SQUARE).source[0] == "flow chain"
+    assert explain_track(run.without_fit().predictor, ON_SQUARE).source[0] == "long tracks"
     assert explanation.select_key_frames(1) == [0]
     assert {0, run.store.num_frames - 1} < set(explanation.select_key_frames(9))
     np.testing.assert_array_equal(

@@ -33,9 +33,10 @@ def refine(tmp_path):
         frames = OriginalFrames(lambda: video, video.region(48))
         assert frames.load()
         origins, xy = (torch.tensor(v * SCALE).float() for v in (POINTS, prior))
-        tracks = TrackEstimate.stay(xy, torch.full((len(xy), 1), sigma * SCALE))
+        ones = torch.ones(len(xy), 1)
+        tracks = TrackEstimate.from_positions(xy[:, None], visible * ones, sigma * SCALE * ones)
         linear = torch.tensor(jacobian).float() @ tracks.jacobian
-        tracks = replace(tracks, jacobian=linear, visible=tracks.visible | visible)
+        tracks = replace(tracks, jacobian=linear)
         starts, refiner = torch.zeros(len(xy), dtype=torch.long), Refiner(frames, xy.device)
         queries = Templates.at_queries(starts, origins)
         found, _ = refiner.refine(queries, queries, np.array([1]), tracks)
@@ -93,8 +94,7 @@ def test_renewal_follows_a_changing_surface_and_does_not_drift_on_a_constant_one
         torch.zeros(60, dtype=torch.long), torch.tensor(POINTS / 2).float()
     )
     drifting = torch.tensor(POINTS[:, None] + 0.04 * times[:, None] * ERRORS[:, None]).float() / 2
-    tracks = TrackEstimate.stay(queries.refined.xy, torch.full((60, 100), 1.5))
-    tracks = replace(tracks, xy=drifting, visible=~tracks.visible)
+    tracks = TrackEstimate.from_positions(drifting, torch.ones(60, 100), torch.full((60, 100), 1.5))
     found = refiner.refine(queries, queries, times, tracks)[0].xy
     # The track ends over 3 px off, and a changed surface has nothing left of the query's patch.
     assert np.median(length(2 * found[:, -1].numpy() - POINTS)) < bound

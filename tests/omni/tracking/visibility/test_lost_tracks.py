@@ -8,7 +8,6 @@ from fits import get_field, make_predictor, make_trainer
 from footage import pan
 
 from omni.config import load_config
-from omni.correspondences.tracker import FlowTracker
 from omni.tracking.edits.corrections import Edit
 from omni.tracking.edits.explanation import explain_track
 from omni.tracking.edits.predictor import CorrectedPredictor
@@ -37,6 +36,11 @@ def store(write_store, tmp_path_factory):
 
 
 @pytest.fixture(scope="module")
+def predictor(store):
+    return make_predictor(store)
+
+
+@pytest.fixture(scope="module")
 def field(store):
     """A field that has missed the ball too, since it starts from the flow."""
     config = load_config("cpu", ["sampling.num_tracks=200", "optim.warm_start_steps=0"])
@@ -52,7 +56,7 @@ def test_lost_ball_is_not_visible_and_is_reported(source, field, store, caplog):
     error = np.linalg.norm(tracks.tracks[0] - 2 * BALL, axis=-1)
     assert (error < 2.5 * tracks.sigma[0]).all() and tracks.sigma[1].max() < 2
     assert not predictor.tracks(QUERIES[:1], np.array([2.6, 1.2])).visible.any()
-    assert warn_about_lost_tracks(tracks, predictor.rules) == ["#0 at 0,81,41 in frames 1-4"]
+    assert warn_about_lost_tracks(tracks, predictor.rules.scene) == ["#0 at 0,81,41 in frames 1-4"]
     (message,) = caplog.messages
     assert "1 of 2 tracks (#0)" in message
     assert (
@@ -62,8 +66,7 @@ def test_lost_ball_is_not_visible_and_is_reported(source, field, store, caplog):
 
 
 @pytest.mark.parametrize("reason", [None, "returns", "leaves", "covered", "few times"])
-def test_point_that_vanishes_at_once_is_reported(store, caplog, monkeypatch, reason):
-    predictor = make_predictor(store)
+def test_point_that_vanishes_at_once_is_reported(store, predictor, caplog, monkeypatch, reason):
     tracks = predictor.tracks(QUERIES[1:])
     tracks.visible[0, 1:], tracks.visibility[0, 1:], tracks.confidence[0, 1:] = False, 0.3, 0.1
     tracks.visible[0, 4] = reason == "returns"
@@ -72,14 +75,15 @@ def test_point_that_vanishes_at_once_is_reported(store, caplog, monkeypatch, rea
     labels[1:] = 2 if reason == "covered" else 255
     monkeypatch.setattr(type(store), "labels", labels)
     lost = warn_about_lost_tracks(
-        tracks.select_times(np.arange(3)) if reason == "few times" else tracks, predictor.rules
+        tracks.select_times(np.arange(3)) if reason == "few times" else tracks,
+        predictor.rules.scene,
     )
     assert ("0,150,200 in frames 1-4" in lost[0]) if reason is None else not caplog.messages
 
 
-def test_pins_restore_the_frames_in_which_they_bring_the_track_back(store):
+def test_pins_restore_the_frames_in_which_they_bring_the_track_back(predictor):
     x, y = 2 * BALL[2]
-    predictor = CorrectedPredictor(make_predictor(store), None).with_corrections(
+    predictor = CorrectedPredictor(predictor, None).with_corrections(
         [Edit("pin", (0.0, 81.0, 41.0), 2, x=x, y=y)]
     )
     tracks = predictor.tracks(QUERIES[:1])
@@ -88,13 +92,11 @@ def test_pins_restore_the_frames_in_which_they_bring_the_track_back(store):
     assert tracks.visible[0].tolist() == on_ball.tolist()
 
 
-def test_imported_track_confirms_a_change_of_appearance(store):
+def test_imported_track_confirms_a_change_of_appearance(store, predictor):
     """The other tracker says that the query stays where it is, so the ball was a light spot."""
-    other = make_predictor(store).tracks(QUERIES)
+    other = predictor.tracks(QUERIES)
     other.visible[:], other.sigma[:] = True, 1
-    assert (
-        make_predictor(store, flow=FlowTracker(store, matches=other)).tracks(QUERIES).visible.all()
-    )
+    assert make_predictor(store, matches=other).tracks(QUERIES).visible.all()
 
 
 CHANGES = {
