@@ -3,7 +3,7 @@
     python scripts/calibrate.py --work runs/calibration
 
 Updates the flow provider's entry in `preprocess/consistency/sigma.json`. The clips come from
-`scripts/calibration_clips.py`; evaluation clips are not used. To calibrate another provider, add for
+`scripts/calibration_clips.py`; no evaluation clip is used. To calibrate another provider, add for
 example `--set flow.provider=raft --set flow.weights=raft-small.pth`.
 """
 

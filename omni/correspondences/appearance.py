@@ -4,6 +4,7 @@ Shapes: N points, K paths, T frames, M compared frames, P samples of a patch. Po
 processing pixels, and colors in 8-bit gray levels.
 """
 
+from scipy.special import softmax
 from dataclasses import dataclass
 from typing import Self
 
@@ -25,6 +26,10 @@ CONTRAST_FRACTION = 0.1
 
 PATCH_OFFSETS_PX = np.array([(0, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)], np.float32)
 """Samples (P, 2) of the patch that tells surfaces apart, at a 256 px short side."""
+
+SUPPORT_ERROR = 1.0
+"""Difference from the center, in noise levels, at which a sample has weight 1/e. At an outline or
+on a thin structure, such a sample lies on another surface."""
 
 MAX_COLOR_ERROR = 5.0
 """Error of a sample, in noise levels, beyond which it is simply wrong or occluded."""
@@ -71,12 +76,18 @@ class Appearance:
     def compare(self, queries: FrameQueries, paths: np.ndarray, times: np.ndarray) -> np.ndarray:
         """Return the errors (N, K, M), in noise levels, of paths (N, K, M, 2) in frames (M,)."""
         offsets = np.float32(tolerance_scale(self.video.shape[1:3])) * PATCH_OFFSETS_PX
+        templates = self._cut_templates(queries, offsets)
+        unit = (
+            SUPPORT_ERROR * self.noise[queries.frames, None, None] / self.gain[queries.frames, None]
+        )
+        support = softmax(-np.abs((templates - templates[:, :1]) / unit).mean(2), 1)
         errors = np.empty(paths.shape[:3], np.float32)
         _fill_errors(
             as_input(self.video),
             self.gain,
             self.noise,
-            self._cut_templates(queries, offsets),
+            templates,
+            support,
             offsets,
             as_input(paths, np.float32),
             as_input(times, np.int64),
@@ -133,6 +144,7 @@ def _fill_errors(
     gain: np.ndarray,
     noise: np.ndarray,
     templates: np.ndarray,
+    support: np.ndarray,
     offsets: np.ndarray,
     paths: np.ndarray,
     times: np.ndarray,
@@ -148,8 +160,8 @@ def _fill_errors(
                     color, error = sample_color(image, x + offsets[p, 0], y + offsets[p, 1]), 0.0
                     for c in range(3):
                         error += abs(color[c] - min(gain[t, c] * templates[n, p, c], white))
-                    total += min(error, MAX_COLOR_ERROR * unit)
-                errors[n, k, m] = total / (unit * len(offsets))
+                    total += support[n, p] * min(error, MAX_COLOR_ERROR * unit)
+                errors[n, k, m] = total / unit
 
 
 @kernel

@@ -48,6 +48,9 @@ precisely, and a point that has just turned away resembles its neighbors."""
 SIGHTING_FRAMES = 5
 """Length of a run of confident frames whose middle one is clear of any occluder."""
 
+SIGHTING_FRACTION = 0.85
+"""Fraction of the best recent confidence that such a run must have."""
+
 PROBE_INTERVAL_FRAMES = 4
 """Spacing of the probe frames."""
 
@@ -140,6 +143,9 @@ def find_last_sightings(confidence: np.ndarray) -> tuple[np.ndarray, np.ndarray]
     times = np.arange(confidence.shape[1])
     steady = minimum_filter1d(confidence, SIGHTING_FRAMES, mode="nearest")
     usable = (steady > 0.5) | (confidence == 1)  # it was tracked from there
+    # An occluder of a similar color leaves some confidence, but less than there was just before.
+    recent = times > np.where(usable, times, -1).max(1, keepdims=True) - MIN_OCCLUSION_FRAMES
+    usable &= steady >= SIGHTING_FRACTION * (steady * usable * recent).max(1, keepdims=True)
     last = np.where(usable, times, -1).max(1)
     recent = usable & (times > last[:, None] - SIGHTING_FRAMES)
     return times[-1] - np.where(recent, steady, -1)[:, ::-1].argmax(1), last >= 0
@@ -230,7 +236,7 @@ class Redetector:
         """Return the frames (N, T) in which tracklets from the frames `start` (N,) take over."""
         radius, rows, found = SAME_POINT_PX * self._scale, np.arange(len(old)), matches.score > 0
         meets = (found & (length(new.xy[:, self._probes] - matches.xy) < radius)).sum(1)
-        conflict = (seen * new.confidence * (length(new.xy - old.xy) > radius)).sum(1)
+        conflict = (seen & (new.confidence > 0.5) & (length(new.xy - old.xy) > radius)).sum(1)
         # The tracklet runs from its first sighting in the gap to the end of that gap.
         sightings = seen.cumsum(1)
         gap = ~seen & (sightings == sightings[rows, start, None])

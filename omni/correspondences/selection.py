@@ -6,7 +6,7 @@ hold only for some points.
 1. The path that preserves the colors of the point best wins. Pauses count little, and the static
    scene is favored if the chain agrees with it.
 2. A wide patch tells whether a seemingly static point creeps or vibrates, as its chain claims.
-3. The confidence falls with the color error and, on a chain, with its cycle consistency.
+3. The confidence falls with the color error and with the doubts that the flow raises.
 
 Shapes: N points, K paths, T frames. Positions are in processing pixels, and color errors in noise
 levels. `_PX` constants apply at a 256 px short side.
@@ -20,6 +20,7 @@ from omni.correspondences.flow.chaining import (
     chain_flows,
     complete_chains,
 )
+from omni.correspondences.flow.graph import sample_flow
 from omni.correspondences.interface import (
     CAMERA,
     MIN_SIGMA_PX,
@@ -35,8 +36,15 @@ from omni.geometry.gaps import bridge_gaps
 
 __all__ = ["select_tracks"]
 
-MISMATCH_ERROR = 1.2
+MISMATCH_ERROR = 2.0
 """Color error at which a frame no longer supports a path, however large the error is."""
+
+NEUTRAL_ERROR = 1.3
+"""Error that is neither a match nor a mismatch, as outside the frame. A path must do better than
+this to overrule the chain."""
+
+DISAGREEMENT_ERROR = 0.05
+"""Error that each strict position of a chain adds to the paths that do not agree with it."""
 
 AGREEMENT_PX, MAX_DISTANCE_PX = 1.0, 4.0
 """Mean distance from the strict part of a chain within which a path agrees with it, and the limit
@@ -45,7 +53,7 @@ on the distance in one frame."""
 MIN_AGREEING_FRAMES = 5
 """Number of strict positions from which such an agreement is evidence."""
 
-AGREEING_FACTOR, FIXED_FACTOR = 0.6, 3.0
+AGREEING_FACTOR, FIXED_FACTOR = 0.5, 3.0
 """Factors on the error of a static path that agrees, and of the fixed place, which is rare."""
 
 NUM_COMPARED_FRAMES = 12
@@ -61,9 +69,12 @@ follows the noise of the images explains only a few percent of it."""
 ROUNDING_VARIANCE = 1 / 6
 """Squared error, in gray levels, between two rounded samples of the same color."""
 
-CONFIRMED_TOLERANCE, CHAIN_TOLERANCE, STATIC_TOLERANCE = 10.0, 4.5, 2.2
-"""Color errors at which a point is as likely hidden as not. The less the flow says about a
-position, the more its colors count."""
+CONFIRMED_TOLERANCE, PLAUSIBLE_TOLERANCE, OPPOSED_TOLERANCE = 7.0, 3.5, 1.0
+"""Color errors at which a point is as likely hidden as not: where a strict chain confirms its
+position, where the flow there moves like it, and where it does not."""
+
+OPPOSED_CONFIDENCE = 0.8
+"""Highest confidence in the last case. The flow misses thin structures, so they may be visible."""
 
 STATIC_SIGMA_PX, MAX_SIGMA_PX = 0.5, 20.0
 """Limits on the standard deviation of a static point, and of a chain."""
@@ -96,15 +107,19 @@ def select_tracks(scene: SceneAnalysis, queries: FrameQueries, may_be_static: bo
         _restore_small_motion(scene, queries, xy, chain, close & strict & (best > 0)[:, None])
 
     is_chain, confirmed = source[:, None] == OWN, length(chain - xy) < RESOLUTION_PX * scale
-    tolerance = np.where(is_chain, CHAIN_TOLERANCE, STATIC_TOLERANCE).astype(np.float32)
+    opposed = np.zeros_like(confirmed)
+    opposed[source != OWN] = _find_opposing_flow(scene, xy[source != OWN])
+    tolerance = np.where(opposed, OPPOSED_TOLERANCE, PLAUSIBLE_TOLERANCE).astype(np.float32)
     tolerance = np.where(confirmed & strict, CONFIRMED_TOLERANCE, tolerance)
     error = scene.appearance.compare(queries, xy[:, None], times)[:, 0]
     visibility = inside(xy, size) / (1 + (error / tolerance) ** 2)
+    chain_sigma = np.minimum(sigma * (1 + (error / MISMATCH_ERROR) ** 2), MAX_SIGMA_PX * scale)
+    static_confidence = np.where(opposed, np.float32(OPPOSED_CONFIDENCE), 1)
     return Selection(
         xy=xy,
-        confidence=visibility * np.where(is_chain, CONFIDENCE_BY_LEVEL[level], 1),
+        confidence=visibility * np.where(is_chain, CONFIDENCE_BY_LEVEL[level], static_confidence),
         visibility=visibility,
-        sigma=np.where(is_chain, sigma, np.minimum(sigma, STATIC_SIGMA_PX * scale)),
+        sigma=np.where(is_chain, chain_sigma, np.minimum(sigma, STATIC_SIGMA_PX * scale)),
         source=source[:, None].repeat(len(times), 1),
     )
 
@@ -117,14 +132,12 @@ def _reproject(
     sigma: np.ndarray,
 ) -> np.ndarray:
     """Return static paths (N, 1 or 2, T, 2): at the chain's depth, and at the best nearby one."""
-    reconstruction, size = scene.reconstruction, scene.store.size
+    reconstruction = scene.reconstruction
     points = reconstruction.propose_points(queries, chain, strict, sigma)
     if points.shape[1] > 1:
         frames = sample_weighted_frames(reconstruction.weights, NUM_COMPARED_FRAMES)
         paths = reconstruction.reproject(points[:, 1:], frames)
-        distance = _measure_distance(paths, chain[:, frames], strict[:, frames], size)
-        cost = _measure_mismatch(scene, queries, paths, frames).mean(2)
-        best = 1 + (cost + distance / MAX_DISTANCE_PX / 2).argmin(1)
+        best = 1 + _measure_mismatch(scene, queries, paths, frames).mean(2).argmin(1)
         points = np.stack([points[:, 0], points[np.arange(len(best)), best]], 1)
     return reconstruction.reproject(points, np.arange(chain.shape[1]))
 
@@ -137,16 +150,16 @@ def _choose_paths(
     The first path is the chain, and the last is the fixed place.
     """
     size, times = scene.store.size, np.arange(paths.shape[2])
-    # A chain that ends at the border must not win against the static path that crosses it.
-    weight = frame_weights(paths.swapaxes(1, 2), size) * (inside(paths[:, :2], size).all(1) + 1e-3)
+    weight = frame_weights(paths.swapaxes(1, 2), size)
     cost = ((_measure_mismatch(scene, queries, paths, times) + 0.01) * weight[:, None]).sum(2)
     agrees = _measure_distance(paths, paths[:, 0], weight * strict, size) < AGREEMENT_PX
     is_long = strict.sum(1, keepdims=True) >= MIN_AGREEING_FRAMES
     cost[:, 1:-1] *= np.where(agrees[:, 1:-1] & is_long, AGREEING_FACTOR, 1)
     cost[:, -1] *= FIXED_FACTOR
-    # Inside a flat region, a position that stays behind keeps its color. The chain follows the
-    # region's outline, so it is the only evidence.
-    cost[scene.is_flat(queries.frames, queries.xy)[:, None] & ~agrees] = np.inf
+    # Inside a flat region, a position that stays behind keeps its color too. The chain follows the
+    # region's outline, so it must win such a tie.
+    cost += DISAGREEMENT_ERROR * ~agrees * (weight * strict).sum(1, keepdims=True)
+    cost[~agrees & (cost > NEUTRAL_ERROR * weight.sum(1, keepdims=True))] = np.inf
     best = cost.argmin(1)
     return best, agrees[np.arange(len(best)), best]
 
@@ -169,12 +182,22 @@ def _restore_small_motion(
     xy[rows] += bridge_gaps(chain[rows] - xy[rows], close[rows])
 
 
+def _find_opposing_flow(scene: SceneAnalysis, xy: np.ndarray) -> np.ndarray:
+    """Return a mask (N, T) of the positions of paths from which no adjacent flow follows them."""
+    graph, deviation = scene.flow_graph, np.full(xy.shape[:2], np.nan, np.float32)
+    for t in range(graph.num_frames) if len(xy) else ():
+        for other in (other for other in (t - 1, t + 1) if graph.has_pair(t, other)):
+            moved = xy[:, t] + sample_flow(graph.load_pair(t, other)[0], xy[:, t])
+            deviation[:, t] = np.fmin(deviation[:, t], length(moved - xy[:, other]))
+    return deviation > AGREEMENT_PX * tolerance_scale(graph.size)
+
+
 def _measure_mismatch(
     scene: SceneAnalysis, queries: FrameQueries, paths: np.ndarray, frames: np.ndarray
 ) -> np.ndarray:
     """Return the limited color errors (N, K, M) of paths (N, K, M, 2) in frames (M,)."""
     error = np.minimum(scene.appearance.compare(queries, paths, frames), MISMATCH_ERROR)
-    return np.where(inside(paths, scene.store.size), error, MISMATCH_ERROR)
+    return np.where(inside(paths, scene.store.size), error, NEUTRAL_ERROR)
 
 
 def _measure_distance(

@@ -142,7 +142,8 @@ class RunApi:
 
     def warm_up(self) -> None:
         """Load the kernels, long tracks and caches of a query, so that the first click is fast."""
-        if not self._is_warm:
+        # Computing missing long tracks would lock the run before anything has been asked of it.
+        if not self._is_warm and self.run.long_tracks.exist():
             self._is_warm = True
             with suppress(OmniError):  # a real query will report it
                 self.run.predictor.tracks(self.run.queries()[:1])

@@ -9,7 +9,6 @@ from omni.correspondences.appearance import Appearance
 from omni.correspondences.flow.graph import FlowGraph
 from omni.correspondences.scene.reconstruction import Reconstruction, reconstruct_scene
 from omni.geometry.affine_motion import GlobalAffineMotion
-from omni.preprocess.flat_regions import find_flat_regions
 from omni.preprocess.global_motion import estimate_global_motion
 from omni.preprocess.static_overlay import find_overlay
 from omni.runtime.threads import locked_property
@@ -38,7 +37,6 @@ class SceneAnalysis:
 
     def __init__(self, store: Store, reconstruct: bool = True):
         self.store, self.flow_graph, self._reconstruct = store, FlowGraph(store), reconstruct
-        self._flat_masks: dict[int, np.ndarray] = {}
 
     @locked_property
     def camera(self) -> GlobalAffineMotion:
@@ -48,7 +46,7 @@ class SceneAnalysis:
 
     @locked_property
     def reconstruction(self) -> Reconstruction:
-        """Static scene. The video must be one shot of bounded length."""
+        """Reconstruct the static scene. The video must be one shot of bounded length."""
         return reconstruct_scene(self.store, self.camera, affine_only=not self._reconstruct)
 
     @locked_property
@@ -76,25 +74,9 @@ class SceneAnalysis:
     @locked_property
     def overlay(self) -> np.ndarray:
         """(h, w) mask of static overlays: letterbox bars, borders and logos."""
-        mask = find_overlay(self.store.frames) if self._uses("detect_overlays") else None
+        is_off = "detect_overlays" in self.store.meta("flow").get("skipped_repairs", ())
+        mask = None if is_off else find_overlay(self.store.frames)
         return np.zeros(self.store.size, bool) if mask is None else mask
-
-    def is_flat(self, frames: np.ndarray, xy: np.ndarray) -> np.ndarray:
-        """Return an (N,) mask of the positions (N, 2) in `frames` (N,) that are in flat regions."""
-        flat = np.zeros(len(xy), bool)
-        rows, columns = self.flow_graph.locate_pixels(xy)
-        for t in np.unique(frames) if self._uses("fill_flat_regions") else ():
-            if t not in self._flat_masks:
-                mask = np.zeros(self.store.size, bool)
-                for region in find_flat_regions(self.store.frames[t]):
-                    mask[region.pixels[:, 1], region.pixels[:, 0]] = True
-                self._flat_masks[t] = mask
-            flat |= (frames == t) & self._flat_masks[t][rows, columns]
-        return flat
-
-    def _uses(self, repair: str) -> bool:
-        """Return whether a setting of the section `flow` was on during preprocessing."""
-        return repair not in self.store.meta("flow").get("skipped_repairs", ())
 
     @locked_property
     def _contrast(self) -> np.ndarray:

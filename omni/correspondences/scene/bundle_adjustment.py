@@ -57,6 +57,13 @@ PLANAR_INLIER_FRACTION = 0.85
 """The scene counts as planar if homographies explain this fraction of the observations to within
 one pixel, as with a static or rotating camera or a distant scene."""
 
+DOMINANT_FRACTION = 2 / 3
+"""Fraction that is enough if the other observations are far off. They then lie on moving objects,
+because depth varies continuously."""
+
+SMALL_PARALLAX_PX, SMALL_PARALLAX_FRACTION = 4.0, 0.05
+"""Error up to which an observation is not far off, and how many of those may be outliers."""
+
 MAX_PLANAR_POINTS = 500
 """Number of points that are enough to fit these homographies."""
 
@@ -88,8 +95,8 @@ def estimate_structure(
     keyframes = sample_weighted_frames(frame_weights, NUM_KEYFRAMES)
     some = np.random.default_rng(0).permutation(len(points))[:MAX_PLANAR_POINTS]
     planar = _bundle_adjust(points[some], cameras, observed[some], weight[some], keyframes)
-    inliers = length(observed[some] - project(*planar)) * REFERENCE_SIDE_PX < 1
-    if np.average(inliers, weights=known[some] * frame_weights) > PLANAR_INLIER_FRACTION:
+    error = length(observed[some] - project(*planar)) * REFERENCE_SIDE_PX
+    if _is_planar(error, known[some] * frame_weights):
         return planar
     residual = np.where(known[..., None], observed - project(cameras, points), 0).reshape(
         len(points), -1
@@ -102,6 +109,13 @@ def estimate_structure(
         directions[0].reshape(count, 2),
     )
     return _bundle_adjust(points, cameras, observed, weight, keyframes)
+
+
+def _is_planar(error: np.ndarray, weight: np.ndarray) -> bool:
+    """Return whether the errors (N, T) of homographies, in pixels, leave no sign of parallax."""
+    inliers, near = (np.average(error < limit, weights=weight) for limit in (1, SMALL_PARALLAX_PX))
+    is_isolated = inliers > max(DOMINANT_FRACTION, (1 - SMALL_PARALLAX_FRACTION) * near)
+    return bool(inliers > PLANAR_INLIER_FRACTION or is_isolated)
 
 
 def triangulate(

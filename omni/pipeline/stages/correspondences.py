@@ -88,11 +88,14 @@ class LongTrackReader:
         """Call `LongTrackFiles.read`; see `compute_long_tracks` for further errors."""
         return self._files.read(span)
 
+    def exist(self) -> bool:
+        """Return whether they can be read without computing any."""
+        return not locate_long_tracks(self._store, self._config).list_missing()
+
     @locked_property
     def _files(self) -> LongTrackFiles:
-        files = locate_long_tracks(self._store, self._config)
-        if not files.list_missing():
-            return files
+        if self.exist():
+            return locate_long_tracks(self._store, self._config)
         log.info("computing the long tracks of %s, which later queries reuse", self._store.run)
         return compute_long_tracks(self._store, self._config)
 
