@@ -4,11 +4,11 @@ Shapes: N points, K paths, T frames, M compared frames, P samples of a patch. Po
 processing pixels, and colors in 8-bit gray levels.
 """
 
-from scipy.special import softmax
 from dataclasses import dataclass
 from typing import Self
 
 import numpy as np
+from scipy.special import softmax
 
 from omni.correspondences.flow.graph import RELIABLE_ERROR_PX, FlowGraph
 from omni.correspondences.interface import FrameQueries

@@ -53,31 +53,38 @@ on the distance in one frame."""
 MIN_AGREEING_FRAMES = 5
 """Number of strict positions from which such an agreement is evidence."""
 
-AGREEING_FACTOR, FIXED_FACTOR = 0.5, 3.0
-"""Factors on the error of a static path that agrees, and of the fixed place, which is rare."""
+AGREEING_FACTORS = 0.4, 0.6
+"""Factors on the errors of the static paths that agree. The chain's own depth is more precise."""
+
+RESTING_FACTOR, FIXED_FACTOR = 0.25, 3.0
+"""Factors on the error of the fixed place, if the chain stays closest to it, and otherwise."""
 
 NUM_COMPARED_FRAMES = 12
 """Number of frames in which the depths of a point, and its wide patches, are compared."""
 
+SWEEP_ERROR, SWEEP_RATIO = 0.8, 0.75
+"""Color error above which all depths are tried, and the factor by which one must lower it."""
+
 RESOLUTION_PX = 1.5
 """Distance within which a strict chain confirms a position."""
 
-MAX_ERROR_RATIO = 0.8
-"""Ratio of the squared errors of the wide patches below which the chain wins. One that merely
-follows the noise of the images explains only a few percent of it."""
+ERROR_RATIOS = 0.85, 0.95
+"""Ratios of the squared errors of the wide patches between which the chain fades out. One that
+merely follows the noise of the images explains only a few percent of it."""
 
 ROUNDING_VARIANCE = 1 / 6
 """Squared error, in gray levels, between two rounded samples of the same color."""
 
-CONFIRMED_TOLERANCE, PLAUSIBLE_TOLERANCE, OPPOSED_TOLERANCE = 7.0, 3.5, 1.0
-"""Color errors at which a point is as likely hidden as not: where a strict chain confirms its
-position, where the flow there moves like it, and where it does not."""
+CONFIRMED_TOLERANCE, CHAIN_TOLERANCE, STATIC_TOLERANCE, OPPOSED_TOLERANCE = 7.0, 3.5, 2.0, 1.0
+"""Color errors at which a point is as likely hidden as not: near a strict chain, on any other
+chain, on a static path that the local flow follows, and on one that it does not."""
 
 OPPOSED_CONFIDENCE = 0.8
 """Highest confidence in the last case. The flow misses thin structures, so they may be visible."""
 
-STATIC_SIGMA_PX, MAX_SIGMA_PX = 0.5, 20.0
-"""Limits on the standard deviation of a static point, and of a chain."""
+CONFIRMED_SIGMA_PX, MAX_SIGMA_PX, STATIC_SIGMA_PX, OPPOSED_SIGMA_PX = 0.3, 20.0, 0.7, 1.5
+"""Limits on the standard deviation of a position whose colors match: on a confirmed static path,
+and in the other three cases."""
 
 _GOLDEN_RATIO = (1 + 5**0.5) / 2
 
@@ -106,20 +113,28 @@ def select_tracks(scene: SceneAnalysis, queries: FrameQueries, may_be_static: bo
         close = agrees[:, None] | (length(chain - xy) < RESOLUTION_PX * scale)
         _restore_small_motion(scene, queries, xy, chain, close & strict & (best > 0)[:, None])
 
-    is_chain, confirmed = source[:, None] == OWN, length(chain - xy) < RESOLUTION_PX * scale
+    is_chain = source[:, None] == OWN
+    confirmed = strict & (length(chain - xy) < RESOLUTION_PX * scale)
     opposed = np.zeros_like(confirmed)
     opposed[source != OWN] = _find_opposing_flow(scene, xy[source != OWN])
-    tolerance = np.where(opposed, OPPOSED_TOLERANCE, PLAUSIBLE_TOLERANCE).astype(np.float32)
-    tolerance = np.where(confirmed & strict, CONFIRMED_TOLERANCE, tolerance)
+    tolerance = np.select(
+        [confirmed, is_chain, opposed],
+        [CONFIRMED_TOLERANCE, CHAIN_TOLERANCE, OPPOSED_TOLERANCE],
+        STATIC_TOLERANCE,
+    ).astype(np.float32)
     error = scene.appearance.compare(queries, xy[:, None], times)[:, 0]
     visibility = inside(xy, size) / (1 + (error / tolerance) ** 2)
-    chain_sigma = np.minimum(sigma * (1 + (error / MISMATCH_ERROR) ** 2), MAX_SIGMA_PX * scale)
+    sigma = np.select(
+        [is_chain, confirmed, opposed],
+        [sigma, np.minimum(sigma, CONFIRMED_SIGMA_PX * scale), OPPOSED_SIGMA_PX * scale],
+        STATIC_SIGMA_PX * scale,
+    )
     static_confidence = np.where(opposed, np.float32(OPPOSED_CONFIDENCE), 1)
     return Selection(
         xy=xy,
         confidence=visibility * np.where(is_chain, CONFIDENCE_BY_LEVEL[level], static_confidence),
         visibility=visibility,
-        sigma=np.where(is_chain, chain_sigma, np.minimum(sigma, STATIC_SIGMA_PX * scale)),
+        sigma=np.minimum(sigma * (1 + (error / MISMATCH_ERROR) ** 2), MAX_SIGMA_PX * scale),
         source=source[:, None].repeat(len(times), 1),
     )
 
@@ -131,15 +146,29 @@ def _reproject(
     strict: np.ndarray,
     sigma: np.ndarray,
 ) -> np.ndarray:
-    """Return static paths (N, 1 or 2, T, 2): at the chain's depth, and at the best nearby one."""
+    """Return static paths (N, 1 or 2, T, 2): at the chain's depth, and at the best other one."""
     reconstruction = scene.reconstruction
     points = reconstruction.propose_points(queries, chain, strict, sigma)
     if points.shape[1] > 1:
-        frames = sample_weighted_frames(reconstruction.weights, NUM_COMPARED_FRAMES)
-        paths = reconstruction.reproject(points[:, 1:], frames)
-        best = 1 + _measure_mismatch(scene, queries, paths, frames).mean(2).argmin(1)
-        points = np.stack([points[:, 0], points[np.arange(len(best)), best]], 1)
+        best, error = _choose_points(scene, queries, points[:, 1:])
+        # The flow misses a thin structure, so no reconstructed point nearby has its depth.
+        rows = np.flatnonzero(error > SWEEP_ERROR)
+        unmatched = queries.subset(rows)
+        swept, lower = _choose_points(scene, unmatched, reconstruction.sweep_depths(unmatched))
+        is_better = lower < SWEEP_RATIO * error[rows]
+        best[rows[is_better]] = swept[is_better]
+        points = np.stack([points[:, 0], best], 1)
     return reconstruction.reproject(points, np.arange(chain.shape[1]))
+
+
+def _choose_points(
+    scene: SceneAnalysis, queries: FrameQueries, points: np.ndarray
+) -> tuple[np.ndarray, np.ndarray]:
+    """Return the scene points (N, 4), among (N, D, 4), with the lowest color errors (N,)."""
+    frames = sample_weighted_frames(scene.reconstruction.weights, NUM_COMPARED_FRAMES)
+    paths = scene.reconstruction.reproject(points, frames)
+    error = _measure_mismatch(scene, queries, paths, frames).mean(2)
+    return points[np.arange(len(points)), error.argmin(1)], error.min(1)
 
 
 def _choose_paths(
@@ -151,15 +180,19 @@ def _choose_paths(
     """
     size, times = scene.store.size, np.arange(paths.shape[2])
     weight = frame_weights(paths.swapaxes(1, 2), size)
-    cost = ((_measure_mismatch(scene, queries, paths, times) + 0.01) * weight[:, None]).sum(2)
-    agrees = _measure_distance(paths, paths[:, 0], weight * strict, size) < AGREEMENT_PX
-    is_long = strict.sum(1, keepdims=True) >= MIN_AGREEING_FRAMES
-    cost[:, 1:-1] *= np.where(agrees[:, 1:-1] & is_long, AGREEING_FACTOR, 1)
-    cost[:, -1] *= FIXED_FACTOR
+    weight /= weight.sum(1, keepdims=True)
+    # The offset lets the factors decide between perfect matches.
+    cost = (_measure_mismatch(scene, queries, paths, times) * weight[:, None]).sum(2) + 0.01
+    distance = _measure_distance(paths, paths[:, 0], weight * strict, size)
+    agrees = distance < AGREEMENT_PX
+    is_backed = agrees & (strict.sum(1, keepdims=True) >= MIN_AGREEING_FRAMES)
+    cost[:, 1:-1] *= np.where(is_backed[:, 1:-1], AGREEING_FACTORS[: paths.shape[1] - 2], 1)
+    rests = is_backed[:, -1] & (distance[:, -1] < distance[:, 1])
+    cost[:, -1] *= np.where(rests, RESTING_FACTOR, FIXED_FACTOR)
     # Inside a flat region, a position that stays behind keeps its color too. The chain follows the
     # region's outline, so it must win such a tie.
     cost += DISAGREEMENT_ERROR * ~agrees * (weight * strict).sum(1, keepdims=True)
-    cost[~agrees & (cost > NEUTRAL_ERROR * weight.sum(1, keepdims=True))] = np.inf
+    cost[:, 0] = np.minimum(cost[:, 0], NEUTRAL_ERROR)
     best = cost.argmin(1)
     return best, agrees[np.arange(len(best)), best]
 
@@ -178,8 +211,9 @@ def _restore_small_motion(
     compared &= phase * compared.sum(1, keepdims=True) < NUM_COMPARED_FRAMES
     errors = (scene.appearance.measure_misalignment(queries, v, compared) for v in (chain, xy))
     moving, resting = ((error + ROUNDING_VARIANCE * compared).sum(1) for error in errors)
-    rows = moving < MAX_ERROR_RATIO * resting
-    xy[rows] += bridge_gaps(chain[rows] - xy[rows], close[rows])
+    rows = moving < ERROR_RATIOS[1] * resting
+    share = np.interp(moving[rows] / resting[rows], ERROR_RATIOS, (1, 0))[:, None, None]
+    xy[rows] += share * bridge_gaps(chain[rows] - xy[rows], close[rows])
 
 
 def _find_opposing_flow(scene: SceneAnalysis, xy: np.ndarray) -> np.ndarray:

@@ -4,7 +4,8 @@
    turns and stretches the offset between the two.
 2. A proposal is weighted by its distance, and by how well it preserves the query's patch.
 3. In each frame, an affine fit to the proposals around their weighted mode gives the position.
-4. The point is visible if the tracks that are seen at this position lead back to the query.
+4. The point is visible if the proposals agree, and the tracks that are seen at this position lead
+   back to the query.
 
 Shapes: N queries, L long tracks, K neighbors, T frames of the window, M requested frames. Positions
 are in processing pixels. Frames count from the start of the video in the public methods, and from
@@ -29,7 +30,7 @@ from omni.geometry.bilinear import sample_video
 from omni.geometry.coords import locate_pixels, pixel_centers, tolerance_scale
 from omni.geometry.records import ArrayRecord
 from omni.tracking.fusion import Estimate
-from omni.tracking.jacobians import replace_degenerate
+from omni.tracking.local_motion import replace_degenerate
 
 __all__ = ["Interpolation", "Neighbors", "TrackInterpolator"]
 
@@ -72,6 +73,9 @@ MODE_ITERATIONS = 2
 
 AFFINE_RIDGE_PX2 = 4.0
 """Variance that is added to the neighbors' offsets, which limits how far the fit extrapolates."""
+
+CONSENSUS_RADIUS_PX = 7.0
+"""Distance beyond which a confident proposal speaks against the visibility of a position."""
 
 NUM_WITNESSES = 8
 """Number of tracks that are consulted about the surface at a position."""
@@ -155,7 +159,7 @@ class TrackInterpolator:
 
     Args:
         tracks: Long tracks in the window, with ascending IDs.
-        jacobians: (4, L, T) their Jacobians; see `omni.tracking.jacobians`.
+        jacobians: (4, L, T) their Jacobians; see `omni.tracking.local_motion`.
         span: Frames of the window.
         video: (T, h, w, 3) uint8 images of these frames.
         labels: (T, h, w) uint8 object labels of the window, or None.
@@ -267,6 +271,9 @@ class TrackInterpolator:
         returns = self._check_return(queries, xy, frames, columns, *origins)
         support = torch.lerp((inliers * confidence).sum(0), returns, RETURN_WEIGHT)
         (dx, dy), votes = paths - xy[:, None], votes / votes.sum(0)
+        near = 1 / (1 + ((dx * dx + dy * dy) / (CONSENSUS_RADIUS_PX * self._scale) ** 2).square_())
+        claims = weight * (confidence + 0.02)
+        support *= ((claims * near).sum(0) / claims.sum(0)).sqrt_()
         scatter = torch.stack([(votes * v).sum(0) for v in (dx * dx, dy * dy, dx * dy)])
         sigma = (read(self._sigma).square_() - queries.inherited.T[..., None]).abs_().sqrt_()
         variance, leader = (inliers * sigma).sum(0).square(), inliers.max(0).indices.T

@@ -51,6 +51,9 @@ MIN_CHAIN_SIGMA_PX = 0.3
 QUERY_SIGMA_PX = 0.1
 """Standard deviation of a query position."""
 
+NUM_PLANES, SWEPT_QUANTILES = 64, (0.01, 0.99)
+"""Number of depths in a plane sweep, and their range among the reconstructed points."""
+
 NUM_DEPTH_NEIGHBORS = 16
 """Number of nearest reconstructed points whose depths are tried for a query."""
 
@@ -94,6 +97,12 @@ class Reconstruction:
         points = self._unproject(query, frames, np.median(parallax, axis=1)[:, None])[:, 0]
         points = triangulate(points, self.cameras, to_normalized(xy, self.size), weight)
         return self._unproject(query, frames, np.hstack([points[:, PARALLAX:], parallax]))
+
+    def sweep_depths(self, queries: FrameQueries) -> np.ndarray:
+        """Lift queries to scene points (N, D, 4) at evenly spaced parallaxes of the whole scene."""
+        parallax = np.linspace(*np.quantile(self.points[:, PARALLAX], SWEPT_QUANTILES), NUM_PLANES)
+        query = to_normalized(queries.xy, self.size)
+        return self._unproject(query, queries.frames, np.tile(parallax, (len(query), 1)))
 
     def reproject(self, points: np.ndarray, frames: np.ndarray) -> np.ndarray:
         """Return the float32 positions (..., M, 2) of scene points (..., 4) in frames (M,)."""

@@ -35,7 +35,7 @@ from omni.storage.store import Store
 from omni.tracking.fusion import Estimate, Fused, Fusion
 from omni.tracking.interface import VISIBLE_PROBABILITY, TrackEstimate
 from omni.tracking.interpolation import Interpolation, Neighbors, TrackInterpolator
-from omni.tracking.jacobians import differentiate_field, estimate_jacobians
+from omni.tracking.local_motion import attach_to_field, estimate_jacobians
 
 __all__ = ["InterpolatingTracker"]
 
@@ -215,7 +215,7 @@ def _load_interpolator(
         jacobians = estimate_jacobians(tracks, store.size).to(device)
     else:
         reader = chain.get_reader(window)
-        video, jacobians = reader.frames, differentiate_field(tracks, reader)
+        video, (tracks, jacobians) = reader.frames, attach_to_field(tracks, reader)
     labels = None if labels is None else labels[frames]
     return TrackInterpolator(tracks, jacobians, span, video, labels)
 

@@ -1,21 +1,27 @@
-"""How the surface around each long track turns and stretches, from the frame in which it starts.
+"""The motion of the surface around each long track, from the field or else from nearby tracks.
+
+Its Jacobians tell how the surface turns and stretches, from the frame in which the track starts.
 
 Shapes: L long tracks, T frames of a window, K neighbors. Jacobians are stored row by row along the
 first axis. Positions are in processing pixels. `_PX` constants apply at a 256 px short side.
 """
+
+from dataclasses import replace
 
 import numpy as np
 import torch
 from scipy.spatial import cKDTree
 from torch import Tensor
 
+from omni.correspondences.interface import CUTOUT, OWN
 from omni.correspondences.long_tracks import LongTracks
 from omni.correspondences.seeding import describe_motion
 from omni.field.reader import FieldReader, Seeds
 from omni.geometry.coords import as_complex, tolerance_scale
+from omni.geometry.gaps import bridge_gaps
 from omni.geometry.subsampling import evenly_spaced_indices
 
-__all__ = ["differentiate_field", "estimate_jacobians", "replace_degenerate"]
+__all__ = ["attach_to_field", "estimate_jacobians", "replace_degenerate"]
 
 JACOBIAN_STEP_PX = 4.0
 """Half-width of the central differences of the field."""
@@ -69,18 +75,29 @@ def estimate_jacobians(tracks: LongTracks, size: tuple[int, int]) -> Tensor:
 
 
 @torch.no_grad()
-def differentiate_field(tracks: LongTracks, reader: FieldReader) -> Tensor:
-    """Return the field's Jacobians (4, L, T) along the tracks, on its device."""
+def attach_to_field(tracks: LongTracks, reader: FieldReader) -> tuple[LongTracks, Tensor]:
+    """Attach each track to the surface of the field that moves most like it.
+
+    Returns:
+        The tracks, whose flow chains move with that surface where they are not confident, and its
+        Jacobians (4, L, T) on the device of the field.
+    """
     step, device = JACOBIAN_STEP_PX * tolerance_scale(reader.field.size), reader.frames.device
     xy, confidence, starts = (v.to(device) for v in (tracks.xy, tracks.confidence, tracks.starts))
     origins = xy[torch.arange(len(xy), device=device), starts]
     depth = _match_depth(reader, xy, confidence, origins, starts)
     stencil = step * torch.tensor([[1.0, 0], [0, 1], [-1, 0], [0, -1]], device=device)[:, None]
-    canonical, columns = reader.to_canonical(Seeds(origins + stencil, starts, depth)), []
-    for t in torch.arange(reader.field.num_frames, device=device):
-        moved = reader.field.bijection.inverse(canonical, t)[..., :2]
-        columns.append((moved[:2] - moved[2:]).permute(2, 0, 1).flatten(0, 1) / (2 * step))
-    return replace_degenerate(torch.stack(columns, -1))
+    canonical = reader.to_canonical(Seeds(origins + stencil, starts, depth))
+    frames = torch.arange(reader.field.num_frames, device=device)
+    moved = torch.stack([reader.field.bijection.inverse(canonical, t)[..., :2] for t in frames], 2)
+    jacobians = (moved[:2] - moved[2:]).movedim(3, 0).flatten(0, 1) / (2 * step)
+
+    known = tracks.is_confident | ((tracks.source != OWN) & (tracks.source != CUTOUT))
+    known |= ~tracks.is_confident.any(1, keepdim=True)  # its surface is unknown
+    path = moved.mean(0).cpu()
+    path += torch.from_numpy(bridge_gaps((tracks.xy - path).numpy(), known.numpy()))
+    filled = tracks.xy.where(known[..., None] | ~path.isfinite(), path)
+    return replace(tracks, xy=filled), replace_degenerate(jacobians)
 
 
 def replace_degenerate(jacobian: Tensor) -> Tensor:
