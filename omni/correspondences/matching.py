@@ -164,7 +164,7 @@ def _compare_patches(patches: np.ndarray, templates: np.ndarray) -> np.ndarray:
     for n in range(len(patches)):
         template = templates[n].reshape(-1)
         for k in range(patches.shape[1]):
-            patch, total = patches[n, k].reshape(-1), 0
+            patch, total = patches[n, k].reshape(-1), np.int64(0)
             for s in range(len(patch)):
                 total += abs(np.int32(patch[s]) - np.int32(template[s]))
             errors[n, k] = total / len(patch)

@@ -111,7 +111,7 @@ def find_uncovered(frames: np.ndarray, new: Selection, continued: Selection) -> 
     for t in np.unique(frames).tolist() if len(continued) else ():
         seeds = describe_motion(new.xy[frames == t], t)
         nearest, _ = _index_confident(new, t).query(seeds, 1 + COVERAGE_NEIGHBOR)
-        spacing = nearest.max(1, where=np.isfinite(nearest), initial=0)
+        spacing = np.max(nearest, 1, where=np.isfinite(nearest), initial=0)
         uncovered[frames == t] = _index_confident(continued, t).query(seeds)[0] > spacing
     return uncovered
 
@@ -181,7 +181,7 @@ def _fill_gaps(
     spacing = np.ravel(cKDTree(xy).query(xy, [min(SPACING_NEIGHBOR + 1, len(xy))])[0])
     candidates = describe_motion(np.stack([graph.compose(t, _get_adjacent(t), xy)[0], xy], 1), 1)
     gap, chosen = _index_confident(tracks, t).query(candidates)[0], np.zeros(count, np.int64)
-    _sample_farthest(candidates, gap**2, 1 / spacing**2, chosen)
+    _sample_farthest(candidates, np.square(gap), 1 / spacing**2, chosen)
     return xy[chosen]
 
 

@@ -17,6 +17,7 @@ import numpy as np
 from omni.correspondences.flow.chaining import (
     CONFIDENCE_BY_LEVEL,
     STRICT,
+    Chains,
     chain_flows,
     complete_chains,
 )
@@ -82,9 +83,11 @@ chain, on a static path that the local flow follows, and on one that it does not
 OPPOSED_CONFIDENCE = 0.8
 """Highest confidence in the last case. The flow misses thin structures, so they may be visible."""
 
-CONFIRMED_SIGMA_PX, MAX_SIGMA_PX, STATIC_SIGMA_PX, OPPOSED_SIGMA_PX = 0.3, 20.0, 0.7, 1.5
-"""Limits on the standard deviation of a position whose colors match: on a confirmed static path,
-and in the other three cases."""
+CONFIRMED_SIGMA_PX, STATIC_SIGMA_PX, OPPOSED_SIGMA_PX = 0.3, 0.7, 1.5
+"""Standard deviations of a static path in these cases, if its colors match."""
+
+MAX_SIGMA_PX = 20.0
+"""Standard deviation of a lost chain."""
 
 _GOLDEN_RATIO = (1 + 5**0.5) / 2
 
@@ -97,24 +100,30 @@ def select_tracks(scene: SceneAnalysis, queries: FrameQueries, may_be_static: bo
         queries: Points to track.
         may_be_static: Whether there are other paths than the flow chains.
     """
-    size, scale = scene.store.size, tolerance_scale(scene.store.size)
-    rows, times = np.arange(len(queries)), np.arange(scene.store.num_frames)
     chains = chain_flows(scene.flow_graph, queries.frames, queries.xy)
-    level, sigma = chains.level.T, chains.sigma.T.clip(MIN_SIGMA_PX, MAX_SIGMA_PX * scale)
-    chain, strict = complete_chains(chains, scene.camera), level == STRICT
-    xy, source = chain, np.full(len(queries), OWN, np.uint8)
-    if may_be_static:
-        static = _reproject(scene, queries, chain, strict, sigma / scale)
-        fixed = np.broadcast_to(queries.xy[:, None], chain.shape)
-        paths = np.concatenate([chain[:, None], static, fixed[:, None]], 1)
-        best, agrees = _choose_paths(scene, queries, paths, strict)
-        xy = paths[rows, best]
-        source = np.array([OWN, *static.shape[1] * [CAMERA], STATIC], np.uint8)[best]
-        close = agrees[:, None] | (length(chain - xy) < RESOLUTION_PX * scale)
-        _restore_small_motion(scene, queries, xy, chain, close & strict & (best > 0)[:, None])
+    chain, strict = complete_chains(chains, scene.camera), chains.level.T == STRICT
+    if not may_be_static:
+        return _rate_paths(scene, queries, chains, chain, np.full(len(queries), OWN, np.uint8))
+    scale = tolerance_scale(scene.store.size)
+    static = _reproject(scene, queries, chain, strict, chains.sigma.T / scale)
+    fixed = np.broadcast_to(queries.xy[:, None], chain.shape)
+    paths = np.concatenate([chain[:, None], static, fixed[:, None]], 1)
+    sources = np.array([OWN, *static.shape[1] * [CAMERA], STATIC], np.uint8)
+    best, agrees = _choose_paths(scene, queries, paths, strict)
+    xy = paths[np.arange(len(queries)), best]
+    close = agrees[:, None] | (length(chain - xy) < RESOLUTION_PX * scale)
+    _restore_small_motion(scene, queries, xy, chain, close & strict & (best > 0)[:, None])
+    return _rate_paths(scene, queries, chains, xy, sources[best])
 
+
+def _rate_paths(
+    scene: SceneAnalysis, queries: FrameQueries, chains: Chains, xy: np.ndarray, source: np.ndarray
+) -> Selection:
+    """Rate the chosen paths (N, T, 2) from the sources (N,) by their colors and by the flow."""
+    size, scale, times = scene.store.size, tolerance_scale(scene.store.size), np.arange(xy.shape[1])
+    level, sigma = chains.level.T, chains.sigma.T.clip(MIN_SIGMA_PX)
     is_chain = source[:, None] == OWN
-    confirmed = strict & (length(chain - xy) < RESOLUTION_PX * scale)
+    confirmed = (level == STRICT) & (length(chains.xy.swapaxes(0, 1) - xy) < RESOLUTION_PX * scale)
     opposed = np.zeros_like(confirmed)
     opposed[source != OWN] = _find_opposing_flow(scene, xy[source != OWN])
     tolerance = np.select(

@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from itertools import islice
 from typing import Any, Generic, TypeVar
+from weakref import WeakKeyDictionary
 
 from omni.runtime.cores import is_forked
 from omni.runtime.memory import available_memory
@@ -53,13 +54,15 @@ class locked_property(Generic[_Value]):
 
     def __init__(self, compute: Callable[[Any], _Value]):
         self._compute, self.__doc__ = compute, compute.__doc__
+        # An instance that held its own lock could not be copied or pickled.
+        self._locks: WeakKeyDictionary[object, threading.Lock] = WeakKeyDictionary()
 
     def __get__(self, instance: object, owner: type | None = None) -> _Value:
         """Compute the value and store it in the instance, where later lookups find it."""
         if instance is None:
             return self  # type: ignore[return-value]
         name, values = self._compute.__name__, vars(instance)
-        with values.setdefault(f"_{name}_lock", threading.Lock()):
+        with self._locks.setdefault(instance, threading.Lock()):
             if name not in values:
                 values[name] = self._compute(instance)
         return values[name]

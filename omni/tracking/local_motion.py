@@ -56,8 +56,8 @@ def estimate_jacobians(tracks: LongTracks, size: tuple[int, int]) -> Tensor:
             continue
         rows = seen[starts[seen] == t]
         features = describe_motion(xy, t)
-        _, nearest = cKDTree(features[seen]).query(features[rows], NUM_NEIGHBORS + 1)
-        neighbors = seen[nearest[:, 1:]]
+        _, nearest = cKDTree(features[seen]).query(features[rows], range(2, NUM_NEIGHBORS + 2))
+        neighbors = seen[nearest]
         offset = paths[neighbors] - paths[rows, None]
         start = offset[..., t, None]
         products, energy = offset * start.conj(), np.abs(start) ** 2

@@ -171,8 +171,8 @@ class FlowGraph:
     def _locate_pair(self, source: int, target: int) -> tuple[int, ...]:
         """Return where the forward and the backward map start, and their shape and spacing."""
         forward, backward = self._index[source, target], self._index[target, source]
-        start, shape, spacing = self._flow.locate(forward)
-        return start, self._flow.starts[backward], *shape, spacing
+        start, shape, spacing = self._flow.locate(np.array(forward))
+        return int(start), self._flow.starts[backward], *shape, int(spacing)
 
     def find_components(self, skipped: np.ndarray) -> np.ndarray:
         """Group the frames into components within which points can be tracked.
@@ -297,7 +297,7 @@ def _fill_links(
             back = sample_vector(flow, backward, height, width, spacing, end_x, end_y)
             error[k, n] = unit * np.sqrt((u + back[0]) ** 2 + (v + back[1]) ** 2)
             sigma[k, n] = coefficients[k, 0] + coefficients[k, 1] * error[k, n]
-            squares = 0.0
+            squares = np.float64(0)
             for dx, dy in ((step, 0.0), (0.0, step)):
                 after = sample_vector(flow, forward, height, width, spacing, x + dx, y + dy)
                 before = sample_vector(flow, forward, height, width, spacing, x - dx, y - dy)

@@ -100,7 +100,8 @@ class Reconstruction:
 
     def sweep_depths(self, queries: FrameQueries) -> np.ndarray:
         """Lift queries to scene points (N, D, 4) at evenly spaced parallaxes of the whole scene."""
-        parallax = np.linspace(*np.quantile(self.points[:, PARALLAX], SWEPT_QUANTILES), NUM_PLANES)
+        low, high = np.quantile(self.points[:, PARALLAX], SWEPT_QUANTILES)
+        parallax = np.linspace(low, high, NUM_PLANES)
         query = to_normalized(queries.xy, self.size)
         return self._unproject(query, queries.frames, np.tile(parallax, (len(query), 1)))
 

@@ -178,6 +178,8 @@ def _assemble(
     """Join the tracks that segments have in ascending frames; None if they cover none of these."""
     parts = []
     for segment in segments:
+        if segment.frames[-1] < frames[0] or segment.frames[0] > frames[-1]:
+            continue
         _, own, columns = np.intersect1d(segment.frames, frames, return_indices=True)
         if len(own):
             parts.append((read(segment.index).tracks.select_frames(own), columns))
