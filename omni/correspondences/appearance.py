@@ -14,7 +14,7 @@ from omni.correspondences.flow.graph import RELIABLE_ERROR_PX, FlowGraph
 from omni.correspondences.interface import FrameQueries
 from omni.geometry.bilinear import sample_color, sample_colors
 from omni.geometry.coords import inside, pixel_centers, tolerance_scale
-from omni.runtime.kernels import as_input, kernel
+from omni.runtime.kernels import as_input, inline_kernel, kernel
 
 __all__ = ["Appearance", "estimate_noise", "sample_query_patches"]
 
@@ -34,6 +34,12 @@ on a thin structure, such a sample lies on another surface."""
 MAX_COLOR_ERROR = 5.0
 """Error of a sample, in noise levels, beyond which it is simply wrong or occluded."""
 
+MAX_SHADOW = 2.0
+"""Largest factor by which a shadow changes the brightness of a patch."""
+
+SHADOW_ERROR, SHADED_WEIGHT = 0.5, 1.5
+"""Error that assuming a shadow costs, in noise levels, and the weight of the error that remains."""
+
 WIDE_OFFSETS_PX = 15 / 7 * (pixel_centers((7, 7)).reshape(-1, 2) - 3.5)
 """Samples of the patch that resolves fractions of a pixel. Their fractional parts are evenly
 spread, because interpolation smooths noise, which would otherwise favor positions between pixels.
@@ -41,6 +47,9 @@ spread, because interpolation smooths noise, which would otherwise favor positio
 
 EXPOSURE_POINTS_PER_SIDE = 24
 """Size of the grid whose colors show the change of exposure from frame to frame."""
+
+MIN_EXPOSURE_FRACTION = 0.4
+"""Fraction of these points whose flow must be reliable, or else a shorter flow is used."""
 
 
 @dataclass(frozen=True)
@@ -61,17 +70,24 @@ class Appearance:
     def measure(cls, video: np.ndarray, graph: FlowGraph) -> Self:
         """Follow the exposure along the flow, so that a bright object that enters is no change."""
         stride = max(1, min(graph.size) // EXPOSURE_POINTS_PER_SIDE)
-        grid, steps = pixel_centers(graph.size, stride).reshape(-1, 2), np.ones((len(video), 3))
-        for t in (t for t in range(1, len(video)) if graph.has_pair(t - 1, t)):
-            moved, error = graph.advect(t - 1, t, grid)
-            weight = (error < RELIABLE_ERROR_PX) * inside(moved, graph.size) + 1e-3
-            before, after = (
-                np.average(sample_colors(image, xy, PATCH_OFFSETS_PX).mean(1), 0, weight)
-                for image, xy in ((video[t - 1], grid), (video[t], moved))
-            )
-            steps[t] = (after + 1) / (before + 1)
+        grid = pixel_centers(graph.size, stride).reshape(-1, 2)
+        gain = np.ones((len(video), 3), np.float32)
+        for t in range(1, len(video)):
+            gain[t] = gain[t - 1]
+            # The longest reliable flow drifts least.
+            for source in (t - gap for gap in graph.gaps[::-1] if graph.has_pair(t, t - gap)):
+                moved, error = graph.advect(t, source, grid)
+                reliable = (error < RELIABLE_ERROR_PX) & inside(moved, graph.size)
+                is_enough = reliable.mean() > MIN_EXPOSURE_FRACTION
+                if is_enough or source == t - 1:
+                    before, after = (
+                        sample_colors(image, xy[reliable | ~is_enough], PATCH_OFFSETS_PX).mean(1)
+                        for image, xy in ((video[source], moved), (video[t], grid))
+                    )
+                    gain[t] = gain[source] * np.median((after + 1) / (before + 1), 0)
+                    break
         noise = np.array([255 * estimate_noise(frame) for frame in video], np.float32)
-        return cls(video, steps.cumprod(0).astype(np.float32), noise)
+        return cls(video, gain, noise)
 
     def compare(self, queries: FrameQueries, paths: np.ndarray, times: np.ndarray) -> np.ndarray:
         """Return the errors (N, K, M), in noise levels, of paths (N, K, M, 2) in frames (M,)."""
@@ -150,18 +166,49 @@ def _fill_errors(
     times: np.ndarray,
     errors: np.ndarray,
 ) -> None:
-    white = np.float32(255)
+    expected = np.empty((len(offsets), 3), np.float32)
+    seen = np.empty_like(expected)
     for m, t in enumerate(times):
-        image, unit = video[t], 3 * noise[t]
+        image = video[t]
         for n in range(paths.shape[0]):
+            for p in range(len(offsets)):
+                for c in range(3):
+                    expected[p, c] = min(gain[t, c] * templates[n, p, c], 255)
+            weight = support[n]
+            brightness = _measure_brightness(expected, weight)
             for k in range(paths.shape[1]):
-                x, y, total = paths[n, k, m, 0], paths[n, k, m, 1], 0.0
                 for p in range(len(offsets)):
-                    color, error = sample_color(image, x + offsets[p, 0], y + offsets[p, 1]), 0.0
-                    for c in range(3):
-                        error += abs(color[c] - min(gain[t, c] * templates[n, p, c], white))
-                    total += support[n, p] * min(error, MAX_COLOR_ERROR * unit)
-                errors[n, k, m] = total / unit
+                    x, y = paths[n, k, m, 0] + offsets[p, 0], paths[n, k, m, 1] + offsets[p, 1]
+                    seen[p, 0], seen[p, 1], seen[p, 2] = sample_color(image, x, y)
+                error = _measure_error(seen, expected, weight, 1.0, noise[t])
+                if error > SHADOW_ERROR:
+                    light = _measure_brightness(seen, weight) / brightness
+                    light = min(max(light, 1 / MAX_SHADOW), MAX_SHADOW)
+                    rest = _measure_error(seen, expected, weight, light, noise[t])
+                    error = min(error, SHADOW_ERROR + SHADED_WEIGHT * rest)
+                errors[n, k, m] = error
+
+
+@inline_kernel
+def _measure_brightness(colors: np.ndarray, weight: np.ndarray) -> float:
+    total = 1.0
+    for p in range(len(colors)):
+        total += weight[p] * (colors[p, 0] + colors[p, 1] + colors[p, 2])
+    return total
+
+
+@inline_kernel
+def _measure_error(
+    seen: np.ndarray, expected: np.ndarray, weight: np.ndarray, light: float, noise: float
+) -> float:
+    """Return the weighted error of a patch (P, 3), given a factor on its expected colors."""
+    total = 0.0
+    for p in range(len(seen)):
+        error = 0.0
+        for c in range(3):
+            error += abs(seen[p, c] - light * expected[p, c])
+        total += weight[p] * min(error, 3 * noise * MAX_COLOR_ERROR)
+    return total / (3 * noise)
 
 
 @kernel

@@ -219,7 +219,10 @@ def _restore_small_motion(
     phase = compared.cumsum(1) * _GOLDEN_RATIO % 1
     compared &= phase * compared.sum(1, keepdims=True) < NUM_COMPARED_FRAMES
     errors = (scene.appearance.measure_misalignment(queries, v, compared) for v in (chain, xy))
-    moving, resting = ((error + ROUNDING_VARIANCE * compared).sum(1) for error in errors)
+    moving, resting = (error + ROUNDING_VARIANCE for error in errors)
+    # Normalized, a frame in which an occluder drags the chain does not outweigh the others.
+    total = moving + resting
+    moving, resting = ((compared * error / total).sum(1) for error in (moving, resting))
     rows = moving < ERROR_RATIOS[1] * resting
     share = np.interp(moving[rows] / resting[rows], ERROR_RATIOS, (1, 0))[:, None, None]
     xy[rows] += share * bridge_gaps(chain[rows] - xy[rows], close[rows])

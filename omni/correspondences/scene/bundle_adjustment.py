@@ -61,7 +61,7 @@ DOMINANT_FRACTION = 2 / 3
 """Fraction that is enough if the other observations are far off. They then lie on moving objects,
 because depth varies continuously."""
 
-SMALL_PARALLAX_PX, SMALL_PARALLAX_FRACTION = 4.0, 0.05
+SMALL_PARALLAX_PX, SMALL_PARALLAX_FRACTION = 4.0, 0.08
 """Error up to which an observation is not far off, and how many of those may be outliers."""
 
 MAX_PLANAR_POINTS = 500
