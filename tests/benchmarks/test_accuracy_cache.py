@@ -62,7 +62,6 @@ def track(tmp_path, monkeypatch, edit):
     "name",
     [
         "omni/config/schema.py",
-        "omni/correspondences/selection/network.safetensors",
         "preprocess/consistency/sigma.json",
         "configs/cpu.yaml",
     ],

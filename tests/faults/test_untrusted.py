@@ -241,7 +241,7 @@ from omni.storage.store import Store
 from omni.tracking.predictor import TrackPredictor
 from omni.tracking.trackers.interpolated import InterpolatingTracker
 from omni.tracking.visibility.rules import VisibilityRules
-from omni.correspondences.tracker import FlowTracker
+from omni.correspondences.scene.analysis import SceneAnalysis
 logging.basicConfig(level=logging.INFO, format="%(message)s")
 torch.set_num_threads(1)
 store = Store.open(sys.argv[1])
@@ -256,9 +256,9 @@ def limit_memory(megabytes):
 limit_memory(200)
 trainer.run()
 limit_memory(4000)  # freed memory still occupies address space, which oneDNN's JIT needs
-field, flow = MotionField.single(store, trainer.field), FlowTracker(store)
-tracker = InterpolatingTracker(field.chain, files.read, store)
-predictor = TrackPredictor(tracker, VisibilityRules(flow.scene, None, tracker.device), 1 << 14)
+field, scene = MotionField.single(store, trainer.field), SceneAnalysis(store)
+tracker = InterpolatingTracker(scene, [store.span], files.read, field.device, field.chain)
+predictor = TrackPredictor(tracker, VisibilityRules(scene, None, tracker.device), 1 << 14)
 points = grid_queries(store.video_size, 0, 1)
 predictor.tracks(points[::50])
 track = tracker.track

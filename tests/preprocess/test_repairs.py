@@ -67,7 +67,7 @@ def test_the_static_background_can_be_switched_off(analyze):
 
 
 def test_flat_regions_can_be_switched_off(analyze):
-    frames, query = GROUND / 2 * (1 - DISK) + 230 * DISK, (np.array([2]), np.array([[62.0, 48]]))
-    (on, filled), (off, plain) = analyze(frames), analyze(frames, "flow.fill_flat_regions=false")
-    assert on.is_flat(*query) and not off.is_flat(*query) and (filled != plain).any()
+    frames = GROUND / 2 * (1 - DISK) + 230 * DISK
+    filled, plain = analyze(frames)[1], analyze(frames, "flow.fill_flat_regions=false")[1]
+    assert (filled != plain).any()
     assert filled[CENTER].mean(0) == pytest.approx((2, 0), abs=0.2)

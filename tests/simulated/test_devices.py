@@ -204,6 +204,19 @@ def test_points_are_handed_over_between_windows_on_cuda(clip, tmp_path):
     assert_tracks_close(run.dense(5, stride=4), on_cpu.dense(5, stride=4))
 
 
+def test_an_unfitted_run_computes_its_long_tracks_and_is_queried_on_cuda(clip, tmp_path):
+    settings = [*SMALL_SETTINGS, "device=cpu", "descriptors.provider=none", "model.window=4"]
+    on_cpu = preprocess_video(clip, tmp_path / "run", config="cpu", overrides=settings)
+    run = omni.load(shutil.copytree(on_cpu.folder, tmp_path / "copy"), device="cuda:1")
+    queries = [[0, 16, 14], [2.5, 30, 50], [5, 20, 35]]
+    assert not run.long_tracks.exist()
+    assert_tracks_close(run.tracks(queries), on_cpu.tracks(queries))
+    assert_tracks_close(run.dense(5), on_cpu.dense(5))
+    tracker = run.predictor.sparse.tracker
+    assert tracker.device == torch.device("cuda:1") and len(tracker.windows.spans) == 2
+    assert run.long_tracks.exist() and run.fitted is None
+
+
 def test_viewer_on_cuda_returns_the_cpu_tracks(run, on_cpu, monkeypatch):
     # The viewer's tracks are unrefined until the video is decoded.
     monkeypatch.setattr(type(run.original_frames), "load", lambda frames: False)
@@ -289,17 +302,26 @@ def count_waits(work):
     return Counter(reason for reason, _ in WAITS.elements())
 
 
-def test_synchronizations_do_not_grow_with_the_query_frames(run, monkeypatch):
-    monkeypatch.setattr("omni.correspondences.selection.network.GPU_BATCH_POSITIONS", 6)
-    run = run.without_fit()
-    one = count_waits(lambda: run.tracks([[2, 20, 30]]))
-    assert count_waits(lambda: run.tracks([[t, 20, 30] for t in range(6)])) == one
-    assert any("network" in line for _, line in WAITS)
+@pytest.fixture
+def no_ties(monkeypatch):
+    """Ignore equidistant long tracks, which occur by chance and cost a batch three more copies."""
+    monkeypatch.setattr("omni.tracking.interpolation.TIE_TOLERANCE", -1)
+
+
+@pytest.mark.usefixtures("no_ties")
+def test_synchronizations_without_a_fit_grow_only_with_the_query_frames(run):
+    run, queries = run.without_fit(), [[t, 20, 30] for t in range(6)]
+    one, six, many = (
+        count_waits(partial(run.tracks, part)) for part in (queries[2:3], queries, 8 * queries)
+    )
+    assert many == six and many
+    assert (six - one).total() <= 4 * (len(queries) - 1)
 
 
 @pytest.mark.parametrize("source", ["fused", "field"])
 @pytest.mark.parametrize("exact", [False, True])
 @pytest.mark.parametrize("run", ["cuda:1"], indirect=True)
+@pytest.mark.usefixtures("no_ties")
 def test_synchronizations_do_not_grow_with_the_pixels(run, source, exact, monkeypatch):
     """Both calls fit in one batch."""
     for module in ("tracking.trackers.interpolated", "field.handover"):
@@ -316,7 +338,7 @@ def test_synchronizations_do_not_grow_with_the_pixels(run, source, exact, monkey
 
 
 def test_tracks_pass_through_segments_and_windows_on_the_device(write_store, tmp_path):
-    settings = "model.window=5 sampling.segment=5 sampling.num_tracks=100"
+    settings = "model.window=5 sampling.num_tracks=100"
     settings += " threads=1 device=cpu optim.steps=1 optim.warm_start_steps=0"
     run = fit_run(write_store(tmp_path, *make_video(8)), load_config("cpu", settings.split()))
     queries = [(0, 65, 41), (7, 20, 150), (1.5, 110, 100)]
@@ -623,7 +645,7 @@ def test_doctor_finds_wrong_values_and_continues_after_a_crash(doctor, monkeypat
     execute, wrong = simulation.execute, (torch.ops.aten.mean.default, torch.ops.aten.div.Scalar)
 
     def execute_wrongly(func, args, kwargs, index):
-        if index is not None and func is torch.ops.aten.convolution.default:
+        if index is not None and func is torch.ops.aten.hypot.default:
             raise RuntimeError("no kernel image is available")
         result = execute(func, args, kwargs, index)
         return 1.1 * result if index is not None and func in wrong else result
@@ -631,9 +653,7 @@ def test_doctor_finds_wrong_values_and_continues_after_a_crash(doctor, monkeypat
     monkeypatch.setattr(simulation, "execute", execute_wrongly)
     code, lines = doctor()
     assert code == 1
-    assert (
-        count_lines(lines, "problem tracker: crashed in omni.correspondences.*no kernel image") == 1
-    )
+    assert count_lines(lines, "problem tracker: crashed in omni.tracking.*no kernel image") == 1
     assert count_lines(lines, "problem .*: losses of one batch differ by") == 2
     assert count_lines(lines, "problem .*: gradients differ by") == 2
     assert count_lines(lines, "note RAFT: not checked, because raft-large weights") == 1

@@ -19,10 +19,11 @@ from omni.errors import DamagedError
 from omni.field.checkpoint import load_checkpoint, save_checkpoint
 from omni.field.progress import load_windows, read_fit_progress
 from omni.field.training.held_out import read_held_out_errors
-from omni.field.windows import Windows, measure_change, plan_windows
+from omni.field.windows import Windows
 from omni.geometry.coords import grid_queries, length, pixel_centers
 from omni.pipeline.stages.fit_key import hash_fit
 from omni.pipeline.stages.fitting import Fit
+from omni.preprocess.windows import measure_change, plan_windows
 from omni.runtime.threads import torch_threads
 from omni.storage.window import select_window
 

@@ -14,7 +14,7 @@ SETTINGS = ["data.resolution=0", "threads=1", "flow.workers=1"]
 
 
 def track(video, folder, xy, **settings):
-    """Track (N, 2) points of the first frame with optical flow alone."""
+    """Track (N, 2) points of the first frame without a fit."""
     queries = np.column_stack([np.zeros(len(xy)), np.asarray(xy, float)[:, ::-1]])
     np.savez(folder / "queries.npz", query_points=queries.astype(np.float32))
     overrides = [*SETTINGS, *(f"{name}={value}" for name, value in settings.items())]

@@ -423,7 +423,8 @@ def test_a_new_version_is_announced_and_repeats_its_changed_stages(stage, monkey
 
 
 def test_a_fit_is_repeated_if_other_windows_are_planned(monkeypatch):
-    monkeypatch.setattr("omni.field.windows.split_by_change", lambda *_: [range(2), range(1, 3)])
+    windows = [range(2), range(1, 3)]
+    monkeypatch.setattr("omni.preprocess.windows.split_into_windows", lambda *_: windows)
     assert omni.fit("run").report["stages"]["fit"]["windows"] == [[0, 1], [1, 2]]
 
 
