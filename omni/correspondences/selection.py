@@ -69,7 +69,7 @@ SWEEP_ERROR, SWEEP_RATIO = 0.8, 0.75
 RESOLUTION_PX = 1.5
 """Distance within which a strict chain confirms a position."""
 
-ERROR_RATIOS = 0.85, 0.95
+ERROR_RATIOS = 0.88, 0.96
 """Ratios of the squared errors of the wide patches between which the chain fades out. One that
 merely follows the noise of the images explains only a few percent of it."""
 

@@ -87,7 +87,8 @@ def test_dense_tracks_have_no_seams_and_follow_the_outline(run):
     distance = distance_from_disk(tracks.query_points[:, :0:-1], 2).reshape(192, 256)
     error = measure_errors(tracks)[:, 4].reshape(192, 256)
     assert np.median(error[distance < -12]) < 0.06
-    assert np.abs(np.diff(error))[distance[:, 1:] < -12].max() < 0.1
+    # Closer to the outline, the patch of a node crosses it and is not refined.
+    assert np.abs(np.diff(error))[distance[:, 1:] < -16].max() < 0.1
     assert (error[(np.abs(distance) > 1) & (np.abs(distance) < 8)] > 4).mean() < 0.05
 
 
