@@ -57,6 +57,9 @@ __all__ = [
 LONG_SHOT_DENSITY = 0.6
 """Density at which tracks start in a shot of several segments, since each inherits the others'."""
 
+MAX_UNTHINNED_WINDOWS = 2
+"""Number of windows of a shot that keeps all new tracks, which are then about as many as in one."""
+
 MARGIN_FRAMES = 20
 """Time before and after a segment from which optical flow carries a hidden point into it. Longer
 occlusions are left to re-detection, as they are within a segment."""
@@ -85,6 +88,7 @@ class Segment:
         span: The same with a margin, which is tracked too.
         direction: 1 in the forward pass, and -1 in the backward pass.
         inputs: Indices in the plan of the adjacent segments whose tracks it continues.
+        num_windows: Number of windows of the shot.
     """
 
     index: int
@@ -93,6 +97,7 @@ class Segment:
     span: range
     direction: int
     inputs: tuple[int, ...]
+    num_windows: int
 
     @property
     def frames(self) -> Sequence[int]:
@@ -107,7 +112,7 @@ class Segment:
     @property
     def density(self) -> float:
         """Fraction of `sampling.num_tracks` that may start in it."""
-        return 1 if len(self.own) == len(self.shot) else LONG_SHOT_DENSITY
+        return 1 if self.num_windows == 1 else LONG_SHOT_DENSITY
 
 
 @dataclass(frozen=True)
@@ -178,7 +183,8 @@ def plan_segments(
     plan = []
     for k, (start, stop) in enumerate(pairwise([0, *middles.tolist(), len(shot)]), first):
         span = range(max(0, start - margin), min(len(shot), stop + margin))
-        plan.append(Segment(k, shot, range(start, stop), span, 1, (k - 1,) if start else ()))
+        earlier = (k - 1,) if start else ()
+        plan.append(Segment(k, shot, range(start, stop), span, 1, earlier, len(windows)))
     later: tuple[int, ...] = ()
     for k in reversed(range(len(windows) - 1)):
         index, inputs = first + len(plan), (first + k + 1, *later)
@@ -238,17 +244,19 @@ def track_segment(
         frames = np.searchsorted(tracker.store.span, tracks.entry.frames)
         return tracks.subset(find_uncovered(frames, tracks.tracks, old.tracks))
 
+    redetector = None
     if tracker.config.tracking.redetection and tracker.config.sampling.tracker == "full":
         redetector = Redetector(store, np.array(tracker.store.span), segment.columns)
-        if len(old):
-            others = history(segment.frames) or _pack(keep_uncovered(new), segment).tracks
-            known = LongTracks.concatenate([_pack(old, segment).tracks, others])
-            witnesses = Witnesses(known, segment.columns, lambda t: history([t]), store.size)
-            old.link_variance += redetector.link(old.entry, old.tracks, tracker.track, witnesses)
+    if redetector and len(old):
+        # A new track has no past, so it is a witness only where there is no other.
+        others = history(segment.frames) or _pack(keep_uncovered(new), segment).tracks
+        known = LongTracks.concatenate([_pack(old, segment).tracks, others])
+        witnesses = Witnesses(known, segment.columns, lambda t: history([t]), store.size)
+        old.link_variance += redetector.link(old.entry, old.tracks, tracker.track, witnesses)
+    if segment.num_windows > MAX_UNTHINNED_WINDOWS:
         new = keep_uncovered(new)
+    if redetector:
         new.link_variance += redetector.link(new.entry, new.tracks, tracker.track)
-    else:
-        new = keep_uncovered(new)
     return _pack(_SpanTracks.concatenate([old, new]), segment)
 
 

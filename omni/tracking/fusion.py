@@ -84,7 +84,7 @@ class Fusion:
     support_softness: float = 0.12
     min_term_px: float = 0.02
     sigma_coefficients: tuple[float, ...] = (1.53, 0.31, 0.42, 0.37, 0.1, 0.42)
-    unfitted_sigma_coefficients: tuple[float, ...] = (1.5, 0.4, 0.6, 0.1, 0.42)
+    unfitted_sigma_coefficients: tuple[float, ...] = (1.51, 0.29, 0.7, 0.07, 0.82)
 
     def measure_contradiction(self, tracks: Estimate, field_xy: Tensor) -> Tensor:
         """Return the fraction (N,) of well-supported positions that the field (N, M, 2) misses."""
