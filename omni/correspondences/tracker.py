@@ -90,9 +90,10 @@ class FlowTracker:
             self.config.tracking.smoothing,
             store.timeline.time_based_numbers,
         )
-        connected = scene.are_connected(queries.frames, np.arange(store.num_frames))
-        connected |= tracks.source == IMPORTED
-        tracks.confidence *= inside(tracks.xy, store.size) * connected
+        tracks.confidence *= inside(tracks.xy, store.size)
+        if not self._is_cutout:  # there, the mask vouches for the object where the flow fails
+            connected = scene.are_connected(queries.frames, np.arange(store.num_frames))
+            tracks.confidence *= connected | (tracks.source == IMPORTED)
         return tracks
 
     def _refine(self, queries: FrameQueries, tracks: Selection) -> Selection:

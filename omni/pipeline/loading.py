@@ -66,7 +66,7 @@ def load(
     opened = Run(folder, config, inference_device(config, device), video)
     announce_other_versions(folder)
     if opened.fitted is None:
-        log.warning("%s has no fit: only tracks from optical flow are available", folder)
+        log.warning("%s has no fit: its tracks come from the long tracks alone", folder)
     if "cutouts" in opened.store.pending:
         log.warning(
             "the objects have no optical flow of their own yet: for more accurate tracks, run "

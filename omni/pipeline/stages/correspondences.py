@@ -26,6 +26,7 @@ from omni.correspondences.segments import (
     plan_segments,
     track_segment,
 )
+from omni.errors import OmniError
 from omni.pipeline.stages.matches import load_matches
 from omni.pipeline.stages.workers import estimate_window_memory, run_windows
 from omni.preprocess.windows import plan_windows
@@ -36,6 +37,7 @@ from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
 from omni.storage.report import record_stage
 from omni.storage.results import WindowResults
+from omni.storage.settings import read_settings
 from omni.storage.stage import LONG_TRACKS, MATCHES
 from omni.storage.store import Store
 
@@ -85,7 +87,11 @@ class LongTrackReader:
         self._store, self._config = store, config
 
     def read(self, span: range) -> LongTracks:
-        """Call `LongTrackFiles.read`; see `compute_long_tracks` for further errors."""
+        """Call `LongTrackFiles.read`.
+
+        Raises:
+            OmniError: `compute_long_tracks` fails, or the run now has other long tracks.
+        """
         return self._files.read(span)
 
     def exist(self) -> bool:
@@ -94,10 +100,18 @@ class LongTrackReader:
 
     @locked_property
     def _files(self) -> LongTrackFiles:
-        if self.exist():
-            return locate_long_tracks(self._store, self._config)
-        log.info("computing the long tracks of %s, which later queries reuse", self._store.run)
-        return compute_long_tracks(self._store, self._config)
+        tracks, folder = locate_long_tracks(self._store, self._config), self._store.run
+        if not tracks.list_missing():
+            return tracks
+        with lock_run(folder):
+            saved = locate_long_tracks(Store.open(folder), read_settings(folder) or self._config)
+            if saved.files.key != tracks.files.key and len(saved.list_missing()) < len(saved.plan):
+                raise OmniError(
+                    f"{folder} has been tracked with other settings or inputs than this open run "
+                    "has: open it again with omni.load"
+                )
+            log.info("computing the long tracks of %s, which later queries reuse", folder)
+            return compute_long_tracks(self._store, self._config)
 
 
 def compute_long_tracks(

@@ -353,7 +353,7 @@ def test_overlay_is_independent_of_precomputed_tracks(run):
 def test_run_without_a_fit_uses_optical_flow(run, tmp_path, caplog):
 
     main(["export", str(run), "-o", str(tmp_path / "t.npz"), "--points", "0,20,24", "2,30,40"])
-    assert "has no fit: only tracks from optical flow" in caplog.text
+    assert "has no fit: its tracks come from the long tracks" in caplog.text
     points = np.array([[0, 20, 24], [2, 30, 40]], np.float32)
     expected = make_predictor(Store.open(run)).tracks(points)
     np.testing.assert_array_equal(Tracks.load(tmp_path / "t.npz").tracks, expected.tracks)

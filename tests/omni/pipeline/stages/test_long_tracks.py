@@ -14,6 +14,7 @@ from omni.errors import BusyError, DamagedError, OmniError
 from omni.pipeline.outputs.quality import update_quality
 from omni.pipeline.stages import correspondences
 from omni.pipeline.stages.fitting import fit_field
+from omni.storage.settings import save_settings
 
 SETTINGS = """model.window=4 optim.steps=1 optim.warm_start_steps=0
 sampling.num_tracks=40 sampling.tracker=chains device=cpu threads=1
@@ -174,3 +175,12 @@ def test_a_query_needs_the_lock_only_to_compute_the_tracks(run):
             run.tracks([(0, 65, 41)])
         assert not run.paths.long_tracks.exists()
     np.testing.assert_equal(run.tracks([(0, 65, 41)]).arrays, expected.arrays)
+
+
+def test_a_query_on_an_outdated_run_keeps_the_tracks_of_a_later_command(run):
+    later = open_run(run.folder, "seed=1")
+    save_settings(run.folder, later.config)
+    compute_long_tracks(later)
+    with pytest.raises(OmniError, match="open it again"):
+        run.tracks([(0, 65, 41)])
+    assert not locate(later).list_missing()
