@@ -122,7 +122,7 @@ LONG_TRACKS = Stage(
     "long_tracks",
     (WINDOWS, CHAINED, DESCRIPTORS, OBJECTS, CUTOUTS, MATCHES),
     ("seed", "sampling.num_tracks", "sampling.tracker", *(f"tracking.{n}" for n in _TRACKER)),
-    version=2,
+    version=3,
 )
 FIT = Stage("fit", (LONG_TRACKS,), ("model", "sampling", "loss", "optim", "flow.cycle_threshold"))
 

@@ -204,7 +204,6 @@ class DensePredictor(TrackPredictor):
         strip, (_, columns, window, batch, home) = points, blocks[0]
         nodes = self.track_points(strip.nodes, window, times[columns], check_appearance)
         is_exact = window == home and not float(strip.nodes.origins.time[0]) % 1
-        resampler = Resampler(self.tracker.windows.spans[window], times[columns], strip.xy.device)
         for block in blocks:
             rows = slice(block.rows.start - batch.start, block.rows.stop - batch.start)
             xy, (groups, group) = strip.xy[rows], strip.group[rows].unique(return_inverse=True)
@@ -213,6 +212,7 @@ class DensePredictor(TrackPredictor):
             weight = torch.stack([(1 - x) * (1 - y), x * (1 - y), (1 - x) * y, x * y], 1)
             anchor = strip.anchor[groups][group]
             if is_exact and isinstance(self.tracker, FieldAloneTracker):
+                resampler = Resampler(self.tracker.windows.spans[home], times[columns], xy.device)
                 sources = strip.nodes.state, home, anchor, strip.corners[groups][group], weight
                 in_frames = self.tracker.move_pixels(*sources, xy, resampler.frames)
                 moved = resampler.resample_positions(in_frames)

@@ -5,7 +5,7 @@
 2. A proposal is weighted by its distance, and by how well it preserves the query's patch.
 3. In each frame, an affine fit to the proposals around their weighted mode gives the position.
 4. The point is visible if the proposals agree, and the tracks that are seen at this position lead
-   back to the query.
+   back to the query. If only some of its tracks are seen, as at an outline, its own color decides.
 
 Shapes: N queries, L long tracks, K neighbors, T frames of the window, M requested frames. Positions
 are in processing pixels. Frames count from the start of the video in the public methods, and from
@@ -101,6 +101,13 @@ RETURN_RADIUS_GROWTH = 0.5
 RETURN_WEIGHT = 0.3
 """Weight of the witnesses in the visibility. The rest is the confidence of the inliers."""
 
+MATCHING_ERROR = 0.7
+"""Color error, in noise levels, at which a position half matches its query."""
+
+MATCH_VOTE, MISMATCH_VOTE = 1.6, -0.4
+"""Support that the color adds, in standard deviations of the confidences of the inliers. A mismatch
+says little, because light and pose change."""
+
 MAX_DISTANCES = 2**21
 """Number of distances between points and tracks that are held at once."""
 
@@ -115,6 +122,7 @@ class Neighbors(ArrayRecord):
     Attributes:
         frame: (N,) frame of each query.
         xy: (N, 2) its position.
+        color: (N, 3) its color in gray levels.
         index: (N, K) rows of its long tracks in the current window.
         weight: (N, K) their weights, which sum to 1.
         offset: (N, K, 2) offsets from them to the query, in its frame.
@@ -127,6 +135,7 @@ class Neighbors(ArrayRecord):
 
     frame: Tensor
     xy: Tensor
+    color: Tensor
     index: Tensor
     weight: Tensor
     offset: Tensor
@@ -162,6 +171,7 @@ class TrackInterpolator:
         jacobians: (4, L, T) their Jacobians; see `omni.tracking.local_motion`.
         span: Frames of the window.
         video: (T, h, w, 3) uint8 images of these frames.
+        noise: (T,) their noise levels in gray levels; see `estimate_noise`.
         labels: (T, h, w) uint8 object labels of the window, or None.
     """
 
@@ -172,6 +182,7 @@ class TrackInterpolator:
         jacobians: Tensor,
         span: range,
         video: Tensor,
+        noise: Tensor,
         labels: np.ndarray | None,
     ):
         self._video, self._size, self._span = video, (video.shape[1], video.shape[2]), span
@@ -197,7 +208,7 @@ class TrackInterpolator:
             (int(self._size[0] // cell) + 1, int(self._size[1] // cell) + 1)
         )
         self._cells, self._witnesses = torch.from_numpy(centers).to(device), dict[int, Tensor]()
-        self._home = span, self._xy
+        self._home, self._noise = (span, self._xy), noise.to(device)
 
     def find_neighbors(self, frame: Tensor, xy: Tensor) -> Neighbors:
         """Choose and weight the long tracks of queries (N, 2) in frames (N,) of this window."""
@@ -214,7 +225,8 @@ class TrackInterpolator:
         identity = torch.eye(2, device=xy.device)
         axes = _solve(self._jacobian[:, index, column[:, None], None], identity).movedim(0, 2)
         variances = self._link_variance[index, column[:, None]], self._inherited[index]
-        return Neighbors(frame, xy, index, score.softmax(1), offset, local, axes, *variances)
+        color = sample_video(self._video, xy, column)
+        return Neighbors(frame, xy, color, index, score.softmax(1), offset, local, axes, *variances)
 
     def adopt(self, queries: Neighbors, previous: "TrackInterpolator") -> Neighbors:
         """Find the long tracks of queries that come from the adjacent window."""
@@ -269,7 +281,10 @@ class TrackInterpolator:
         at_query = columns + self._span.start == queries.frame[:, None]
         xy = torch.where(at_query, queries.xy.T[..., None], xy)
         returns = self._check_return(queries, xy, frames, columns, *origins)
-        support = torch.lerp((inliers * confidence).sum(0), returns, RETURN_WEIGHT)
+        seen = (inliers * confidence).sum(0)
+        dissent = (inliers * (confidence - seen).square_()).sum(0).sqrt_()
+        support = torch.lerp(seen, returns, RETURN_WEIGHT)
+        support = support.addcmul_(dissent, self._rate_colors(queries, xy, columns)).clamp_(0, 1)
         (dx, dy), votes = paths - xy[:, None], votes / votes.sum(0)
         near = 1 / (1 + ((dx * dx + dy * dy) / (CONSENSUS_RADIUS_PX * self._scale) ** 2).square_())
         claims = weight * (confidence + 0.02)
@@ -328,6 +343,13 @@ class TrackInterpolator:
         # A single frame says little, unless the window has no more.
         usable = count >= count.amax(0).clamp(max=2)
         return error.masked_fill(~usable, MAX_COLOR_ERROR).amin(0)
+
+    def _rate_colors(self, queries: Neighbors, xy: Tensor, columns: Tensor) -> Tensor:
+        """Return the votes (N, M) of the colors at positions (2, N, M) for their visibility."""
+        difference = sample_video(self._video, xy.movedim(0, -1), columns) - queries.color[:, None]
+        red, green, blue = difference.abs_().unbind(-1)
+        error = (red + green + blue) / (3 * MATCHING_ERROR * self._noise[columns])
+        return MISMATCH_VOTE + (MATCH_VOTE - MISMATCH_VOTE) / (1 + error.square_())
 
     def _check_return(
         self,

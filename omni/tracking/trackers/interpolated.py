@@ -14,6 +14,7 @@ import numpy as np
 import torch
 from torch import Tensor
 
+from omni.correspondences.appearance import estimate_noise
 from omni.correspondences.interface import (
     BRIDGING_SOURCES,
     FIELD,
@@ -217,7 +218,8 @@ def _load_interpolator(
         reader = chain.get_reader(window)
         video, (tracks, jacobians) = reader.frames, attach_to_field(tracks, reader)
     labels = None if labels is None else labels[frames]
-    return TrackInterpolator(tracks, jacobians, span, video, labels)
+    noise = torch.tensor([255 * estimate_noise(image) for image in store.frames[frames]])
+    return TrackInterpolator(tracks, jacobians, span, video, noise, labels)
 
 
 def _rank_sources(source: Tensor, linked: Tensor, by_field: Tensor) -> Tensor:
