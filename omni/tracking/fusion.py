@@ -6,7 +6,8 @@ structures, textureless planes and occluded points, but only of surfaces that it
 - Where both agree, they are averaged. The better the rendering, the more the visibility is that
   of the field.
 - Where they disagree, the field wins if it renders the track well and confident long tracks do not
-  contradict it. It never replaces a confident position of another tracker.
+  contradict it. If it nearly wins, the point is less likely to be visible. It never contests a
+  confident position of another tracker.
 
 Shapes: N points, M frames. Positions are in processing pixels.
 """
@@ -18,7 +19,6 @@ import torch
 from torch import Tensor
 
 from omni.correspondences.interface import AGREEMENT_RADIUS_PX
-from omni.field.motion import WELL_RENDERED_ERROR
 
 __all__ = ["Estimate", "Fused", "Fusion"]
 
@@ -67,6 +67,7 @@ class Fusion:
         well_rendered: Rendering error, in noise levels, at which the visibility of the field then
             has half of the weight.
         max_error: Sum of that error and the contradiction up to which the field wins elsewhere.
+        max_objection: Support that the long tracks lose where the field only just fails to win.
         visible_support: Support at which a point is as likely visible as not.
         support_softness: Scale of the logistic function that turns support into a probability.
         min_term_px: Length that is added to the terms of sigma, none of which can vouch for a
@@ -78,8 +79,9 @@ class Fusion:
 
     scale: float
     agreement_px: float = AGREEMENT_RADIUS_PX
-    well_rendered: float = WELL_RENDERED_ERROR
+    well_rendered: float = 0.7
     max_error: float = 1.3
+    max_objection: float = 0.3
     visible_support: float = 0.5
     support_softness: float = 0.12
     min_term_px: float = 0.02
@@ -115,12 +117,14 @@ class Fusion:
         """
         distance = (field.xy - tracks.xy).norm(dim=-1) / self.scale
         agree, sigma = distance < self.agreement_px, tracks.variance.sqrt()
-        wins = (error + contradiction < self.max_error) & ~(imported & (tracks.support > 0.5))
-        weight = torch.where(agree, sigma / (sigma + field.variance.sqrt() + 1e-9), wins) * (
-            elapsed > 0
-        )
+        contested, doubt = ~(imported & (tracks.support > 0.5)), error + contradiction
+        wins = contested & (doubt < self.max_error)
+        share = sigma / (sigma + field.variance.sqrt() + 1e-9)
+        weight = torch.where(agree, share, wins) * (elapsed > 0)
         trust = torch.where(agree, 1 / (1 + (error / self.well_rendered) ** 2), wins)
-        visibility = self._to_probability(tracks.support.lerp(field.support, trust))
+        objection = (contested & ~agree & ~wins) * self.max_objection
+        objection *= (self.max_error / doubt).clamp(max=1) ** 2
+        visibility = self._to_probability(tracks.support.lerp(field.support, trust) - objection)
         # Beyond the radius, one source has failed, which says no more about the other.
         lengths = torch.stack([sigma, scatter.sqrt()]) / self.scale
         lengths = lengths.clamp(max=self.agreement_px).where(wins & (visibility > 0.5), lengths)

@@ -50,3 +50,9 @@ def test_lost_long_tracks_do_not_blur_a_point_that_the_field_sees():
 def test_only_a_well_rendered_track_can_hide_a_point_that_long_tracks_see():
     well, badly = (combine(0, error, 0.9, field_support=0.0).visibility for error in (0.3, 5.0))
     assert well.max() < 0.1 and badly.min() > 0.9
+
+
+def test_a_plausible_field_that_disagrees_hides_only_doubtful_long_tracks():
+    assert combine(20, error=1.3).visibility.max() < 0.5
+    for options in ({"error": 5.0}, {"error": 0.4, "support": 0.99}, {"imported": True}):
+        assert combine(20, **{"error": 1.3} | options).visibility.min() > 0.5
