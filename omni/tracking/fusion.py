@@ -85,8 +85,8 @@ class Fusion:
     visible_support: float = 0.5
     support_softness: float = 0.12
     min_term_px: float = 0.02
-    sigma_coefficients: tuple[float, ...] = (1.53, 0.31, 0.42, 0.37, 0.1, 0.42)
-    unfitted_sigma_coefficients: tuple[float, ...] = (1.51, 0.29, 0.7, 0.07, 0.82)
+    sigma_coefficients: tuple[float, ...] = (2.37, 0.32, 0.55, 0.33, 0.02, 0.51)
+    unfitted_sigma_coefficients: tuple[float, ...] = (1.44, 0.39, 0.68, 0.05, 0.5)
 
     def measure_contradiction(self, tracks: Estimate, field_xy: Tensor) -> Tensor:
         """Return the fraction (N,) of well-supported positions that the field (N, M, 2) misses."""
