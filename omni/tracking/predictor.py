@@ -76,6 +76,7 @@ class Points(ArrayRecord):
     Attributes:
         origins: Where they start.
         shift: (N, 2) offsets of the queries from their refined tracks, if they lie between frames.
+        origin_sigma: (N,) standard deviations of the origins, which are then only estimated.
         extrapolation: (N,) their distances from texture; see `TextureHulls.measure_distance`.
         state: What their tracker keeps in that window.
         templates: Those with which their refinement enters it; None in their own window.
@@ -83,9 +84,18 @@ class Points(ArrayRecord):
 
     origins: Origins
     shift: Tensor
+    origin_sigma: Tensor
     extrapolation: Tensor
     state: Any
     templates: Templates | None = None
+
+    def pass_through_queries(self, times: np.ndarray, tracks: TrackEstimate) -> TrackEstimate:
+        """Make tracks at times (M,) exact at their queries, instead of in the nearest frames."""
+        elapsed = measure_elapsed(self.origins.time, times)
+        xy = tracks.xy + (1 - elapsed).clamp(min=0)[..., None] * self.shift[:, None]
+        reach = ((self.origins.time - self.origins.frame).abs() * (self.origin_sigma > 0))[:, None]
+        sigma = tracks.sigma.hypot(self.origin_sigma[:, None])
+        return replace(tracks, xy=xy, sigma=sigma.where(elapsed >= reach, sigma * elapsed / reach))
 
 
 class TrackPredictor:
@@ -353,10 +363,12 @@ class TrackPredictor:
 
         def start_chunk(rows: slice) -> Points:
             origins, shift = xy[rows].clone(), torch.zeros_like(xy[rows])
+            sigma = torch.zeros_like(shift[:, 0])
             if len(between := np.flatnonzero(times[rows] % 1)):
                 moved = self._move_to_frames(origins[between], times[rows][between], home)
-                origins[between], shift[between] = moved
-            return replace(self._start_in_frames(origins, times[rows], home), shift=shift)
+                origins[between], shift[between], sigma[between] = moved
+            points = self._start_in_frames(origins, times[rows], home)
+            return replace(points, shift=shift, origin_sigma=sigma)
 
         return Points.concatenate(self._chunker.map(start_chunk, len(xy)))
 
@@ -373,9 +385,7 @@ class TrackPredictor:
                 tracks = self._track_frames(part, window, resampler.frames)
             if check_appearance:
                 tracks = self.rules.check_appearance(part.origins, resampler.frames, tracks)
-            tracks = resampler.resample(tracks)
-            near_query = (1 - measure_elapsed(part.origins.time, times)).clamp(min=0)
-            tracks.xy = tracks.xy + near_query[..., None] * part.shift[:, None]
+            tracks = part.pass_through_queries(times, resampler.resample(tracks))
             return self.rules.apply(part.origins, times, tracks)
 
         return self._map_chunks(points, track_chunk)
@@ -387,29 +397,32 @@ class TrackPredictor:
         return Points(
             origins=Origins(torch.from_numpy(times).to(xy.device), xy),
             shift=torch.zeros_like(xy),
+            origin_sigma=torch.zeros_like(xy[:, 0]),
             extrapolation=torch.from_numpy(distance).to(xy.device),
             state=self.tracker.start(home, xy, frames),
         )
 
-    def _move_to_frames(self, xy: Tensor, times: np.ndarray, home: int) -> tuple[Tensor, Tensor]:
+    def _move_to_frames(self, xy: Tensor, times: np.ndarray, home: int) -> tuple[Tensor, ...]:
         """Find the points (N, 2) of the nearest frames whose tracks pass queries between frames.
 
-        Also returns the offsets (N, 2) by which the tracks still miss them.
+        Also returns the offsets (N, 2) by which the tracks still miss them, and their sigma (N,).
         """
 
-        def measure_offsets(origins: Tensor) -> Tensor:
+        def measure_offsets(origins: Tensor) -> tuple[Tensor, Tensor]:
             points, offsets = self._start_in_frames(origins, times, home), xy.clone()
+            sigma = torch.zeros_like(xy[:, 0])
             for frame in np.unique(np.floor(times)):
                 rows = np.flatnonzero(np.floor(times) == frame)
                 own, column = np.unique(times[rows].astype(float), return_inverse=True)
                 tracks = self.track_points(points.subset(rows), home, own, False)
                 offsets[rows] -= tracks.xy[np.arange(len(rows)), column]
-            return offsets
+                sigma[rows] = tracks.sigma[np.arange(len(rows)), column]
+            return offsets, sigma
 
         guess = self.rules.scene.flow_graph.advect_to_nearest_frame(times, xy.cpu().numpy())
         origins = torch.from_numpy(guess).to(xy.device)
-        origins = origins + measure_offsets(origins)
-        return origins, measure_offsets(origins)
+        origins = origins + measure_offsets(origins)[0]
+        return origins, *measure_offsets(origins)
 
     def _track_frames(self, points: Points, window: int, frames: np.ndarray) -> TrackEstimate:
         """Track points to frames (F,), without refinement."""

@@ -90,6 +90,13 @@ def test_tracks_pass_through_their_queries(predictor, scene, time, tolerance):
     assert result.visible.all()
 
 
+def test_a_query_between_frames_is_certain_only_at_its_own_time(predictor, scene):
+    queries = make_queries(scene, 2, True)
+    queries[:, 0] = 2.4
+    sigma = np.median(predictor.tracks(queries, np.array([2, 2.3, 2.4, 2.5, 3])).sigma, 0)
+    assert sigma[0] > sigma[1] > sigma[2] < sigma[3] < sigma[4]
+
+
 def test_tracks_between_frames_lie_on_the_true_path(predictor, scene):
     queries = make_queries(scene, 0, True)
     between = np.array([0.5, 1.25, 2.5])

@@ -184,3 +184,10 @@ def test_a_query_on_an_outdated_run_keeps_the_tracks_of_a_later_command(run):
     with pytest.raises(OmniError, match="open it again"):
         run.tracks([(0, 65, 41)])
     assert not locate(later).list_missing()
+
+
+def test_an_open_run_restores_a_file_that_is_deleted_after_its_first_query(run, finished):
+    run.long_tracks.read(range(3))
+    (run.paths.long_tracks / FILES[1]).unlink()
+    run.long_tracks.read(range(3, 6))
+    np.testing.assert_equal(read_files(run), read_files(finished))
