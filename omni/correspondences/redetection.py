@@ -33,7 +33,7 @@ from omni.geometry.coords import inside, length, tolerance_scale
 from omni.geometry.gaps import count_frames_to_known
 from omni.geometry.records import ArrayRecord
 from omni.geometry.subsampling import evenly_spaced_indices
-from omni.runtime.threads import chunk_slices
+from omni.runtime.threads import chunk_slices, map_in_order
 from omni.storage.store import UNKNOWN_LABEL, Store
 
 __all__ = ["LINK_SIGMA_PX", "Redetector", "Witnesses", "find_last_sightings"]
@@ -117,10 +117,13 @@ class Witnesses:
         xy, shown = xy[:, self.columns], shown[:, self.columns]
         ids, distance = np.full(shown.shape, -1), np.zeros(shown.shape)
         seen, positions = self.tracks.is_confident.numpy(), self.tracks.xy.numpy()
-        for t in np.flatnonzero(shown.any(0) & seen.any(0)):
+
+        def find_nearest(t: int) -> None:
             tree, rows = cKDTree(positions[seen[:, t], t]), shown[:, t]
             distance[rows, t], nearest = tree.query(xy[rows, t])
             ids[rows, t] = self.tracks.ids.numpy()[seen[:, t]][nearest]
+
+        list(map_in_order(find_nearest, np.flatnonzero(shown.any(0) & seen.any(0))))
         # The offset from a witness on the same surface may have doubled or turned.
         radius = SAME_POINT_PX * tolerance_scale(self.size) + 2 * distance
         votes = np.zeros(len(xy))
@@ -277,7 +280,9 @@ class Redetector:
                     cells = rows[good := fit[2] > MIN_SUPPORT], probe
                     xy[cells], factor[cells], score[cells] = (values[good] for values in fit)
         templates = sample_templates(store.frames, points)
-        for probe, image in enumerate(store.frames[t] for t in targets):
+
+        def search_probe(probe: int) -> None:
+            image = store.frames[targets[probe]]
             pending = np.flatnonzero(searched[:, probe] & inside(xy[:, probe], store.size))
             for rows in (pending[part] for part in chunk_slices(len(pending), BATCH_POINTS)):
                 guess = xy[rows, probe], factor[rows, probe]
@@ -286,6 +291,8 @@ class Redetector:
                 cells = rows[good := (match > 0) & (distinct | (self._features is None))], probe
                 xy[cells], sigma[cells] = moved[good], LINK_SIGMA_PX["patch"]
                 score[cells] += match[good]
+
+        list(map_in_order(search_probe, range(len(targets))))
         # A point without a label may lie on an object that is labeled only later.
         others, unlabeled = self._look_up_labels(targets, xy), np.isin(labels, (0, UNKNOWN_LABEL))
         same = (others == labels[:, None]) | (others == UNKNOWN_LABEL) | unlabeled[:, None]

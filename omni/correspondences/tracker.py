@@ -23,7 +23,7 @@ from omni.storage.store import Store
 
 __all__ = ["FlowTracker"]
 
-MAX_BATCH_POSITIONS = 2**16
+MAX_BATCH_POSITIONS = 2**18
 """Number of points times frames that a thread tracks at once."""
 
 BYTES_PER_POSITION = 600
