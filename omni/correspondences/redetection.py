@@ -127,13 +127,16 @@ class Witnesses:
         # The offset from a witness on the same surface may have doubled or turned.
         radius = SAME_POINT_PX * tolerance_scale(self.size) + 2 * distance
         votes = np.zeros(len(xy))
-        for t in np.unique(entry.frames[shown.any(1)]).tolist():
+
+        def count_votes(t: int) -> None:
             if past := self.recall(t):
                 rows, past_ids = entry.frames == t, past.ids.numpy()
                 index = np.searchsorted(past_ids[:-1], ids[rows])
                 known = (past_ids[index] == ids[rows]) & past.is_confident.numpy()[index, 0]
                 far = length(past.xy.numpy()[index, 0] - entry.xy[rows, None]) > radius[rows]
                 votes[rows] = (known & far).sum(1)
+
+        list(map_in_order(count_votes, np.unique(entry.frames[shown.any(1)]).tolist()))
         return votes > shown.sum(1) / 2
 
 

@@ -165,7 +165,10 @@ def sweep_chains(
         (side, step, t) for side, step in sweeps for t in range(flow_graph.num_frames)[::step]
     ]
     # Drop the steps that concern no query, so that they do not count as progress.
-    schedule = [(side, step, t) for side, step, t in schedule if ((t - frames) * side > 0).any()]
+    first, last = frames.min(initial=flow_graph.num_frames), frames.max(initial=0)
+    schedule = [
+        (side, step, t) for side, step, t in schedule if (t > first if side > 0 else t < last)
+    ]
     for side, step, target in schedule:
         pending = ((target - frames) * side > 0) & (chains.level[target] < STRICT)
         advance(target, step, np.flatnonzero(pending))
@@ -272,8 +275,11 @@ class _ChainBuilder:
             # A loose chain may have been dragged out of the image by a passing occluder.
             leaves = (level == STRICT) & ~inside(link.xy[0], size)
             outside[target, rows] = leaves | (outside[nearest, rows] & (level == LOST))
-        spurious = outside[target, rows] & (link.error >= STRICT_TOLERANCE_PX)
-        k, n = np.nonzero(outward & outside[target, rows] & usable & ~spurious)
+        has_left = outside[target, rows]
+        spurious = has_left & (link.error >= STRICT_TOLERANCE_PX)
+        if not outward:
+            return spurious
+        k, n = np.nonzero(has_left & usable & ~spurious)
         xy, frame = link.xy[k, n], target
         while len(k):
             # Near the border, the error may instead be in the flow that left the image.

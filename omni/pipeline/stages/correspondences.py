@@ -183,7 +183,7 @@ def _track_shot(
         def prepare(segment: Segment) -> OpenSegment:
             return open_segment(segment, store, config, matches, device, advance[segment.index])
 
-        with closing(run_tasks(prepare, segments, threads, threads)) as prepared:
+        with closing(run_tasks(prepare, segments, threads, threads + 1)) as prepared:
             for opened in prepared:
                 index, inputs = opened.segment.index, list(map(read, opened.segment.inputs))
                 history = partial(_assemble, tracks.plan[:index], read)
