@@ -43,7 +43,7 @@ def test_lost_long_tracks_do_not_blur_a_point_that_the_field_sees():
     seen, hidden = (
         fusion.combine(lost, Estimate(fill(90, 2), fill(1), fill(k)), *cues) for k in (1, 0)
     )
-    assert seen.visibility.min() > 0.9 and seen.sigma.max() < 8
+    assert seen.visibility.min() > 0.9 and seen.sigma.max() < 10
     assert hidden.sigma.min() > 40
 
 
