@@ -122,8 +122,8 @@ class Fusion:
         share = sigma / (sigma + field.variance.sqrt() + 1e-9)
         weight = torch.where(agree, share, wins) * (elapsed > 0)
         trust = torch.where(agree, 1 / (1 + (error / self.well_rendered) ** 2), wins)
-        objection = (contested & ~agree & ~wins) * self.max_objection
-        objection *= (self.max_error / doubt).clamp(max=1) ** 2
+        objection = self.max_objection * (self.max_error / doubt) ** 2
+        objection = objection.where(contested & ~agree & (doubt >= self.max_error), 0)
         visibility = self._to_probability(tracks.support.lerp(field.support, trust) - objection)
         # Beyond the radius, one source has failed, which says no more about the other.
         lengths = torch.stack([sigma, scatter.sqrt()]) / self.scale

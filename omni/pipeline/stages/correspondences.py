@@ -4,9 +4,8 @@ The fit learns from these tracks, and every query is interpolated between them.
 """
 
 import logging
-import threading
 from collections.abc import Callable, Sequence
-from contextlib import closing, suppress
+from contextlib import closing
 from dataclasses import dataclass
 from functools import lru_cache, partial
 from itertools import groupby
@@ -33,7 +32,7 @@ from omni.pipeline.stages.workers import estimate_window_memory, run_windows
 from omni.preprocess.windows import plan_windows
 from omni.runtime.device import choose_device
 from omni.runtime.progress import limit_progress, progress_bar
-from omni.runtime.threads import count_threads, run_tasks
+from omni.runtime.threads import count_threads, locked_property, run_tasks
 from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
 from omni.storage.report import record_stage
@@ -85,8 +84,7 @@ class LongTrackReader:
     """Reads the long tracks of a run for its queries, and first computes any that are missing."""
 
     def __init__(self, store: Store, config: Config):
-        self._store, self._config, self._lock = store, config, threading.Lock()
-        self._files: LongTrackFiles | None = None
+        self._store, self._config = store, config
 
     def read(self, span: range) -> LongTracks:
         """Call `LongTrackFiles.read`.
@@ -94,16 +92,18 @@ class LongTrackReader:
         Raises:
             OmniError: `compute_long_tracks` fails, or the run now has other long tracks.
         """
-        with self._lock:
-            if self._files is not None:
-                with suppress(DamagedError):
-                    return self._files.read(span)
-            self._files = self._complete()
+        try:
             return self._files.read(span)
+        except DamagedError:  # the file has changed since the first query
+            return self._complete().read(span)
 
     def exist(self) -> bool:
         """Return whether they can be read without computing any."""
         return not locate_long_tracks(self._store, self._config).list_missing()
+
+    @locked_property
+    def _files(self) -> LongTrackFiles:
+        return self._complete()
 
     def _complete(self) -> LongTrackFiles:
         tracks, folder = locate_long_tracks(self._store, self._config), self._store.run
