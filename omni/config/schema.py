@@ -262,10 +262,12 @@ class OptimConfig:
 
 @settings_section("tracking.")
 class TrackingConfig:
-    """Long tracks and queries. Changing any setting but `refinement` repeats the fit."""
+    """Long tracks and queries. Changing any but the first two settings repeats the fit."""
 
     refinement: StrictBool = True
     """Refine tracks to a fraction of a pixel in the original frames, which needs the video."""
+    small_objects: StrictBool = True
+    """During refinement, follow markers, balls and other small objects that optical flow misses."""
     smoothing: Annotated[Float, Field(ge=1e-3, le=1e3)] = 0.2
     """Weight of the acceleration penalty on long tracks. Larger values remove more jitter but
     round off sharp turns."""

@@ -23,6 +23,7 @@ __all__ = [
     "MIN_SIGMA_PX",
     "OWN",
     "REDETECTED",
+    "SILHOUETTE",
     "STATIC",
     "TRACK_SOURCES",
     "UNKNOWN_SIGMA_PX",
@@ -41,11 +42,14 @@ TRACK_SOURCES = (
     "imported tracks",
     "long tracks",
     "field",
+    "silhouette",
 )
 """Names of the values of `Selection.source`: a point's own chain; the reprojected static scene; a
-fixed image position, as for logos or lens dirt; the steps; and the two sources of a query."""
+fixed image position, as for logos or lens dirt; the steps; and the three sources of a query."""
 
-OWN, CAMERA, STATIC, REDETECTED, CUTOUT, IMPORTED, LONG_TRACKS, FIELD = range(len(TRACK_SOURCES))
+OWN, CAMERA, STATIC, REDETECTED, CUTOUT, IMPORTED, LONG_TRACKS, FIELD, SILHOUETTE = range(
+    len(TRACK_SOURCES)
+)
 
 BRIDGING_SOURCES = CUTOUT, IMPORTED, REDETECTED
 """Sources that can cross the frames in which whole-frame flow fails."""

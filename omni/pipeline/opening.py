@@ -111,7 +111,7 @@ def open_run(
     Raises:
         OmniError: The device is unavailable, a stage fails, or another process holds the run.
     """
-    source = replace(source, lut=None)  # stages apply their own contrast enhancement
+    source = replace(source, curve=None)  # stages apply their own contrast enhancement
     is_run = RunPaths(Path(path)).is_run
     folder = Path(path) if is_run else default_folder(source.path, None)
     if device:

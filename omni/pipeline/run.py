@@ -215,12 +215,13 @@ class Run:
             rules = VisibilityRules(self._scene, self.matches, tracker.device)
             refines = self.config.tracking.refinement and not isinstance(tracker, FieldAloneTracker)
             refiner = Refiner(self.original_frames, self.device) if refines else None
-            sparse = TrackPredictor(tracker, rules, output.chunk, self._output_guard, refiner)
+            refinement = refiner, self.config.tracking.small_objects
+            sparse = TrackPredictor(tracker, rules, output.chunk, self._output_guard, *refinement)
             # The copy has an empty cache, so that the predictor does not refer to itself.
             reopen = partial(getattr, copy.copy(self), "predictor")
             return CorrectedPredictor(sparse, field, reopen=reopen)
 
-        key = output.source, field, self._corrected, self.config.tracking.refinement
+        key = output.source, field, self._corrected, self.config.tracking
         return self._cached(key, make_predictor).with_corrections(edits)
 
     @property

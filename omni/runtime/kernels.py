@@ -13,7 +13,7 @@ from typing import Any, TypeVar, cast
 import numba
 import numpy as np
 
-__all__ = ["as_input", "inline_kernel", "kernel"]
+__all__ = ["as_input", "inline_kernel", "kernel", "reduction_kernel"]
 
 _Function = TypeVar("_Function", bound=Callable[..., Any])
 
@@ -24,11 +24,12 @@ def kernel(function: _Function) -> _Function:
     The machine code is cached beside the source file, or else in the user's cache folder. If
     neither is writable, every process compiles it again.
     """
-    compiled: Any = numba.njit(nogil=True, error_model="numpy")(function)
-    if compiled is not function:  # NUMBA_DISABLE_JIT=1 runs kernels in Python, for debugging
-        with suppress(RuntimeError):
-            compiled.enable_caching()
-    return cast(_Function, compiled)
+    return _compile(function, fastmath=False)
+
+
+def reduction_kernel(function: _Function) -> _Function:
+    """Compile a `kernel` that may reorder its sums, which lets them be vectorized."""
+    return _compile(function, fastmath={"reassoc", "contract", "nsz"})
 
 
 def inline_kernel(function: _Function) -> _Function:
@@ -44,3 +45,11 @@ def as_input(values: np.ndarray, dtype: type | None = None) -> np.ndarray:
     view = np.ascontiguousarray(values, dtype).view()
     view.setflags(write=False)
     return view
+
+
+def _compile(function: _Function, fastmath: Any) -> _Function:
+    compiled: Any = numba.njit(nogil=True, error_model="numpy", fastmath=fastmath)(function)
+    if compiled is not function:  # NUMBA_DISABLE_JIT=1 runs kernels in Python, for debugging
+        with suppress(RuntimeError):
+            compiled.enable_caching()
+    return cast(_Function, compiled)

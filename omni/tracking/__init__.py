@@ -4,7 +4,7 @@
 
 1. A tracker locates them in whole frames. `trackers.interpolated` combines the `interpolation` of
    the long tracks with the field (`fusion`); `trackers.field_alone` reads only the field.
-2. `refinement` aligns their patches in the original frames.
+2. `refinement` aligns and verifies their patches in the original frames, and follows small objects.
 3. `visibility.rules` flags them as lost or unobservable, and `resampling` adds the times between
    frames.
 4. `result` derives the reported confidence and sigma.

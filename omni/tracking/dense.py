@@ -6,6 +6,8 @@
 3. A pixel is interpolated bilinearly between the four nodes around it, its corners, which leaves no
    seams. A corner on another surface is replaced by the affine motion of the anchor, because
    nothing lies between two surfaces.
+4. A marker can lie between the nodes, so each detail of the original frame has a node of its own.
+   Its pixels take that node's result where it follows a silhouette, or is contradicted.
 
 Shapes: N pixels, C cells, Q nodes, K nodes around a cell, M times. Lattice positions (x, y) count
 cells. Other positions are in processing pixels. `_PX` constants apply at a 256 px short side.
@@ -13,6 +15,7 @@ cells. Other positions are in processing pixels. `_PX` constants apply at a 256 
 
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
+from functools import lru_cache
 from itertools import pairwise
 
 import numpy as np
@@ -20,10 +23,12 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor
 
+from omni.correspondences.interface import SILHOUETTE
 from omni.geometry.coords import REFERENCE_SIDE_PX, inside, locate_pixels, tolerance_scale
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.tracking.interface import TrackEstimate
 from omni.tracking.predictor import Block, Points, TrackPredictor
+from omni.tracking.refinement.details import NO_DETAIL, detect_details
 from omni.tracking.resampling import Resampler
 from omni.tracking.surface_choice import SurfaceCosts
 from omni.tracking.trackers.field_alone import FieldAloneTracker
@@ -65,6 +70,14 @@ _CORNERS = (0, 0), (1, 0), (0, 1), (1, 1)
 
 
 @dataclass
+class _DetailPixels:
+    """The pixels (n,) of a strip that lie on details, and the node (n,) of each."""
+
+    pixels: Tensor
+    node: Tensor
+
+
+@dataclass
 class _Strip:
     """The pixels of some rows of a frame, in G groups that share their anchor and their corners.
 
@@ -76,6 +89,7 @@ class _Strip:
         top_left: (G, 2) position of the first corner, which may be outside the frame.
         group: (N,) group of each pixel.
         xy: (N, 2) positions of the pixels.
+        details: Those on details, if there are any.
     """
 
     nodes: Points
@@ -85,6 +99,7 @@ class _Strip:
     top_left: Tensor
     group: Tensor
     xy: Tensor
+    details: _DetailPixels | None = None
 
 
 def make_grid_predictor(sparse: TrackPredictor, stride: int = 1) -> TrackPredictor:
@@ -109,7 +124,8 @@ class DensePredictor(TrackPredictor):
 
     def __init__(self, sparse: TrackPredictor, stride: int, side: int):
         parts = sparse.tracker, sparse.rules, sparse.chunk, sparse.output_guard, sparse.refiner
-        super().__init__(*parts)
+        super().__init__(*parts, small_objects=sparse.small_objects is not None)
+        self._detect_details = lru_cache(1)(detect_details)  # for all strips of a frame
         region, device = self.store.region, self.tracker.device
         self._side, self._scale = side, tolerance_scale(region.size)
         cells = np.divide(region.extent[::-1], self._side * stride)
@@ -138,7 +154,7 @@ class DensePredictor(TrackPredictor):
         lattice = self._decode(cells)[:, None] + self._around
         keys, around = self._encode(self._clamp(lattice)).unique(return_inverse=True)
         node_xy = (self._decode(keys) + 0.5) * self._spacing
-        nodes = self.start_points(node_xy, np.full(len(keys), time), home)
+        nodes = self.start_points(node_xy, np.full(len(keys), time), home, [None] * len(keys))
 
         refiner = self.load_refiner()
         read = refiner.frames.read_colors if refiner else self.store.frames.__getitem__
@@ -162,7 +178,9 @@ class DensePredictor(TrackPredictor):
         missed = (labels != node_labels[anchor]).nonzero()[:, 0]
         missed = missed[(node_labels[around[cell[missed]]] != labels[missed, None]).all(1)]
         if len(missed):  # each pixel of an object without a node becomes one
-            added = self.start_points(xy[missed], np.full(len(missed), time), home)
+            added = self.start_points(
+                xy[missed], np.full(len(missed), time), home, [None] * len(missed)
+            )
             nodes, node_xy = Points.concatenate([nodes, added]), torch.cat([node_xy, xy[missed]])
             anchor[missed] = len(keys) + torch.arange(len(missed), device=device)
 
@@ -179,7 +197,26 @@ class DensePredictor(TrackPredictor):
         )
         used, rows = torch.column_stack([anchor, corners]).unique(return_inverse=True)
         groups = rows[:, 0], rows[:, 1:], (first + 0.5) * self._spacing
-        return _Strip(nodes.subset(used), node_xy[used], *groups, group.int(), xy)
+        strip = _Strip(nodes.subset(used), node_xy[used], *groups, group.int(), xy)
+        return self._add_details(strip, queries, home)
+
+    def _add_details(self, strip: _Strip, queries: np.ndarray, home: int) -> _Strip:
+        """Add a node for each detail under the pixels (N, 3) of a strip, if a frame shows them."""
+        refiner, region, time = self.load_refiner(), self.store.region, queries[0, 0]
+        if refiner is None or time % 1:
+            return strip
+        details = self._detect_details(refiner.frames, int(time))
+        y, x = (queries[:, 1:].astype(int) - region.corner[::-1]).T
+        index = details.index[y, x]
+        if not len(pixels := np.flatnonzero(index != NO_DETAIL)):
+            return strip
+        used, node = np.unique(index[pixels], return_inverse=True)
+        arrays = details.xy[used], pixels, len(strip.nodes) + node
+        xy, *members = (torch.from_numpy(values).to(self.tracker.device) for values in arrays)
+        objects = [details.silhouettes[k] for k in used]
+        added = self.start_points(xy, np.full(len(xy), time), home, objects)
+        nodes, node_xy = Points.concatenate([strip.nodes, added]), torch.cat([strip.node_xy, xy])
+        return replace(strip, nodes=nodes, node_xy=node_xy, details=_DetailPixels(*members))
 
     def _choose(
         self, costs: SurfaceCosts, nodes: TrackEstimate, around: Tensor, penalty: Tensor
@@ -227,9 +264,30 @@ class DensePredictor(TrackPredictor):
             )
             arrays["visibility"] *= inside(moved, self.store.size)
             arrays["lost"] = arrays["lost"] > MAX_LOST_WEIGHT
-            for name in ("jacobian", "source", "unverified"):
+            for name in ("jacobian", "source", "unverified", "mismatched"):
                 arrays[name] = getattr(nodes, name).index_select(0, anchor)
-            yield TrackEstimate(xy=moved, **arrays)
+            tracks = TrackEstimate(xy=moved, **arrays)
+            self._follow_details(strip, nodes, rows, tracks)
+            yield tracks
+
+    def _follow_details(
+        self, strip: _Strip, nodes: TrackEstimate, rows: slice, tracks: TrackEstimate
+    ) -> None:
+        """Correct in place the tracks of those among some pixels that lie on details."""
+        if (details := strip.details) is None:
+            return
+        within = ((details.pixels >= rows.start) & (details.pixels < rows.stop)).nonzero()[:, 0]
+        overrides = nodes.mismatched | (nodes.source[..., 0] == SILHOUETTE)
+        member, column = overrides[details.node[within]].nonzero().T
+        pixel, node = details.pixels[within[member]], details.node[within[member]]
+        found, offset = nodes.subset((node, column)), strip.xy[pixel] - strip.node_xy[node]
+        cells, is_followed = (pixel - rows.start, column), found.source[:, :1] == SILHOUETTE
+        found.xy = (found.xy + offset).where(is_followed, tracks.xy[cells])
+        found.visibility = found.visibility.where(is_followed[:, 0], tracks.visibility[cells])
+        found.visibility *= inside(found.xy, self.store.size)
+        found.lost |= tracks.lost[cells] & ~is_followed[:, 0]
+        found.sigma = found.sigma.hypot(offset.norm(dim=1) / 2)  # the detail may spin
+        tracks.assign(cells, found)
 
     def _track_corners(
         self, strip: _Strip, nodes: TrackEstimate, groups: Tensor

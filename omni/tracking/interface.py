@@ -37,6 +37,7 @@ class TrackEstimate(ArrayRecord):
         correlation: (N, F) its correlation.
         source: (N, F, 2) uint8 indices into `TRACK_SOURCES` of the position and its runner-up.
         unverified: (N, F) mask of the positions whose colors remain to be compared with the query.
+        mismatched: (N, F) mask of the positions that the original frames have shown to be wrong.
     """
 
     xy: Tensor
@@ -48,6 +49,7 @@ class TrackEstimate(ArrayRecord):
     correlation: Tensor
     source: Tensor
     unverified: Tensor
+    mismatched: Tensor
 
     @property
     def visible(self) -> Tensor:
@@ -71,6 +73,7 @@ class TrackEstimate(ArrayRecord):
             correlation=torch.zeros_like(sigma),
             source=sigma.new_full(xy.shape, STATIC, dtype=torch.uint8),
             unverified=torch.zeros_like(sigma, dtype=torch.bool),
+            mismatched=torch.zeros_like(sigma, dtype=torch.bool),
         )
 
 

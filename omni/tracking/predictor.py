@@ -5,6 +5,7 @@ Shapes: N queries, M requested times. Queries are (t, y, x) in original pixels.
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from itertools import groupby, pairwise
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -23,7 +24,10 @@ from omni.runtime.progress import Progress, fractional_progress, no_progress
 from omni.runtime.threads import chunk_slices
 from omni.tracking.extrapolation import TextureHulls, add_extrapolation_error
 from omni.tracking.interface import TrackEstimate, WindowTracker
-from omni.tracking.refinement.refiner import Refiner, Templates, list_key_frames
+from omni.tracking.refinement.refiner import Refinement, Refiner, Templates, list_waypoints
+from omni.tracking.refinement.silhouettes import Silhouette
+from omni.tracking.refinement.small_objects import Pursuits, SmallObjectTracker
+from omni.tracking.refinement.verification import verify_patches
 from omni.tracking.resampling import Resampler
 from omni.tracking.result import TrackResult, finish_tracks
 from omni.tracking.visibility.rules import Origins, VisibilityRules, measure_elapsed
@@ -80,6 +84,7 @@ class Points(ArrayRecord):
         extrapolation: (N,) their distances from texture; see `TextureHulls.measure_distance`.
         state: What their tracker keeps in that window.
         templates: Those with which their refinement enters it; None in their own window.
+        pursuits: Those of the small objects under them, if such objects are followed.
     """
 
     origins: Origins
@@ -88,6 +93,7 @@ class Points(ArrayRecord):
     extrapolation: Tensor
     state: Any
     templates: Templates | None = None
+    pursuits: Pursuits | None = None
 
     def pass_through_queries(self, times: np.ndarray, tracks: TrackEstimate) -> TrackEstimate:
         """Make tracks at times (M,) exact at their queries, instead of in the nearest frames."""
@@ -107,6 +113,7 @@ class TrackPredictor:
         chunk: Number of points to process at once.
         output_guard: Check that the returned tracks apply to a path before saving to it.
         refiner: Refines the tracks in the original video, if they are to be refined.
+        small_objects: Whether refinement also follows the objects that optical flow misses.
 
     Attributes:
         store: The preprocessed video.
@@ -119,10 +126,14 @@ class TrackPredictor:
         chunk: int,
         output_guard: Callable[[Path], None] | None = None,
         refiner: Refiner | None = None,
+        small_objects: bool = True,
     ):
         self.tracker, self.rules, self.store = tracker, rules, rules.scene.store
         self._chunker, self.output_guard = AdaptiveChunker(chunk, tracker.device), output_guard
         self._batch_size, self.refiner = chunk, refiner
+        self.small_objects = (
+            SmallObjectTracker(refiner.frames) if refiner and small_objects else None
+        )
         self._hulls = TextureHulls(rules.scene)
 
     @property
@@ -158,6 +169,19 @@ class TrackPredictor:
         """
         queries, times = self._validate(query_points, times)
         arrays = self._collect(queries, times, progress, check_appearance, self.to_arrays)
+        return self._to_tracks(queries, times, arrays)
+
+    def audit(
+        self, query_points: np.ndarray, progress: Progress = no_progress
+    ) -> tuple[Tracks, np.ndarray]:
+        """Return `tracks` in every frame, and the mask (N, T) `TrackEstimate.mismatched`."""
+        queries, times = self._validate(query_points)
+        convert = partial(self.to_arrays, names=[*ARRAY_DTYPES, "mismatched"])
+        arrays = self._collect(queries, times, progress, True, convert)
+        mismatched = arrays.pop("mismatched")
+        return self._to_tracks(queries, times, arrays), mismatched
+
+    def _to_tracks(self, queries: np.ndarray, times: np.ndarray, arrays: dict[str, Any]) -> Tracks:
         return Tracks(
             **arrays,
             query_points=queries,
@@ -339,7 +363,9 @@ class TrackPredictor:
         def hand_over_chunk(part: Points) -> Points:
             templates = None
             if refiner := self.load_refiner():
-                _, ends = self._refine(refiner, part, window, np.array([span[::step][-1]]))
+                end = np.array([span[::step][-1]])
+                tracks, _, ends = self._refine(refiner, part, window, end)
+                self._pursue(refiner, part, window, end, tracks)
                 templates = ends[step]
             state = self.tracker.hand_over(part.state, window, successor)
             return replace(part, state=state, templates=templates)
@@ -358,8 +384,17 @@ class TrackPredictor:
             part = points.subset(slice(rows.start - batch.start, rows.stop - batch.start))
             yield self.track_points(part, window, times[columns], check_appearance)
 
-    def start_points(self, xy: Tensor, times: np.ndarray, home: int) -> Points:
-        """Start queries (N, 2), in processing pixels, at times (N,) of their window."""
+    def start_points(
+        self,
+        xy: Tensor,
+        times: np.ndarray,
+        home: int,
+        objects: Sequence[Silhouette | None] | None = None,
+    ) -> Points:
+        """Start queries (N, 2), in processing pixels, at times (N,) of their window.
+
+        The small object under each is sought, unless they are given as `objects`.
+        """
 
         def start_chunk(rows: slice) -> Points:
             origins, shift = xy[rows].clone(), torch.zeros_like(xy[rows])
@@ -370,7 +405,11 @@ class TrackPredictor:
             points = self._start_in_frames(origins, times[rows], home)
             return replace(points, shift=shift, origin_sigma=sigma)
 
-        return Points.concatenate(self._chunker.map(start_chunk, len(xy)))
+        started = Points.concatenate(self._chunker.map(start_chunk, len(xy)))
+        if self.small_objects and self.load_refiner():
+            frames = np.rint(times).astype(int)
+            started.pursuits = self.small_objects.start(frames, started.origins.xy, objects)
+        return started
 
     def track_points(
         self, points: Points, window: int, times: np.ndarray, check_appearance: bool
@@ -379,14 +418,19 @@ class TrackPredictor:
         resampler = Resampler(self.tracker.windows.spans[window], times, self.tracker.device)
 
         def track_chunk(part: Points) -> TrackEstimate:
+            origins, frames = part.origins, resampler.frames
             if refiner := self.load_refiner():
-                tracks, _ = self._refine(refiner, part, window, resampler.frames)
+                tracks, is_aligned, _ = self._refine(refiner, part, window, frames)
+                if check_appearance:
+                    queries = origins.frame, origins.xy
+                    tracks = verify_patches(refiner.frames, *queries, frames, tracks, is_aligned)
+                tracks = self._pursue(refiner, part, window, frames, tracks)
             else:
-                tracks = self._track_frames(part, window, resampler.frames)
+                tracks = self._track_frames(part, window, frames)
             if check_appearance:
-                tracks = self.rules.check_appearance(part.origins, resampler.frames, tracks)
+                tracks = self.rules.check_appearance(origins, frames, tracks)
             tracks = part.pass_through_queries(times, resampler.resample(tracks))
-            return self.rules.apply(part.origins, times, tracks)
+            return self.rules.apply(origins, times, tracks)
 
         return self._map_chunks(points, track_chunk)
 
@@ -431,17 +475,40 @@ class TrackPredictor:
 
     def _refine(
         self, refiner: Refiner, points: Points, window: int, frames: np.ndarray
-    ) -> tuple[TrackEstimate, dict[int, Templates]]:
-        """Apply `Refiner.refine` to ascending frames (F,), by way of the window's key frames."""
+    ) -> Refinement:
+        """Apply `Refiner.refine` to ascending frames (F,), by way of the window's waypoints."""
         span = self.tracker.windows.spans[window]
         queries = Templates.at_queries(points.origins.frame, points.origins.xy)
         latest = queries if points.templates is None else points.templates
-        visited = np.r_[frames, latest.frame.cpu().numpy()].clip(span[0], span[-1])
-        all_frames = np.union1d(frames, list_key_frames(visited.min(), visited.max()))
+        visited = np.r_[frames, latest.waypoint.cpu().numpy()].clip(span[0], span[-1])
+        all_frames = np.union1d(frames, list_waypoints(visited.min(), visited.max()))
         coarse = self._track_frames(points, window, all_frames)
-        tracks, ends = refiner.refine(queries, latest, all_frames, coarse)
+        tracks, is_aligned, ends = refiner.refine(queries, latest, all_frames, coarse)
         columns = torch.from_numpy(all_frames.searchsorted(frames)).to(self.tracker.device)
-        return tracks.select_times(columns), ends
+        return Refinement(tracks.select_times(columns), is_aligned[:, columns], ends)
+
+    def _pursue(
+        self,
+        refiner: Refiner,
+        points: Points,
+        window: int,
+        frames: np.ndarray,
+        tracks: TrackEstimate,
+    ) -> TrackEstimate:
+        """Advance the pursuits of points past frames (F,), and correct their refined tracks."""
+        if self.small_objects is None or points.pursuits is None:
+            return tracks
+
+        def track(rows: np.ndarray, visited: np.ndarray) -> TrackEstimate:
+            if not np.isin(visited, frames).all():
+                return self._refine(refiner, points.subset(rows), window, visited).tracks
+            columns = torch.from_numpy(frames.searchsorted(visited)).to(self.tracker.device)
+            return tracks.subset(rows).select_times(columns)
+
+        self.small_objects.advance(
+            points.pursuits, self.tracker.windows.spans[window], frames, track
+        )
+        return self.small_objects.apply(points.pursuits, frames, tracks)
 
     def _stay(self, queries: np.ndarray, times: np.ndarray) -> TrackEstimate:
         """Return the tracks of queries (N, 3) at times (M,) that they cannot be followed to."""

@@ -25,7 +25,7 @@ number of frames since the query."""
 
 @dataclass
 class TrackResult(Generic[Array]):
-    """The arrays (N, M, ...) of `Tracks` in processing pixels, and `TrackEstimate.source`."""
+    """The arrays (N, M, ...) of `Tracks` in processing pixels, and two of `TrackEstimate`."""
 
     xy: Array
     visible: Array
@@ -35,6 +35,7 @@ class TrackResult(Generic[Array]):
     aspect: Array
     correlation: Array
     source: Array
+    mismatched: Array
 
     @property
     def by_field(self) -> Array:
@@ -57,6 +58,7 @@ def finish_tracks(
         aspect=tracks.aspect.masked_fill(at_query | lost, 1),
         correlation=tracks.correlation.masked_fill(at_query | lost, 0),
         source=tracks.source,
+        mismatched=tracks.mismatched,
     )
 
 

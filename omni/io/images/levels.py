@@ -1,8 +1,8 @@
-"""Map high-bit-depth and low-contrast images to the 8-bit display range.
+"""Map high-bit-depth images to the 8-bit display range.
 
 High-bit-depth images rarely use their full range: microscopes and depth cameras may store only a
 few hundred values in 16 bits. Black and white levels are therefore estimated once per clip. 8-bit
-video is displayed unchanged, but dark or low-contrast clips are enhanced for tracking.
+video is displayed unchanged. For tracking, `omni.io.images.tone_curve` follows.
 """
 
 from collections.abc import Iterable
@@ -10,17 +10,18 @@ from dataclasses import dataclass
 
 import numpy as np
 
-__all__ = ["Levels", "contrast_lut", "reduce_to_8bit", "saturate_cast", "white_level"]
+__all__ = [
+    "CLIPPED_PERCENT",
+    "Levels",
+    "normalize",
+    "reduce_to_8bit",
+    "saturate_cast",
+    "white_level",
+]
 
-_CLIPPED_PERCENT = 0.05
+CLIPPED_PERCENT = 0.05
 """Values clipped at each end of the range, to ignore dead pixels, hot pixels and highlights."""
 _SAMPLES_PER_FRAME = 1 << 16
-_MIN_CONTRAST_FRACTION = 0.5
-"""Clips that span a smaller fraction of the 8-bit range are stretched."""
-_IGNORED_BLACK_LEVELS = 4
-"""The darkest gray levels are ignored, because letterbox bars can dominate the histogram."""
-_DARK_MEDIAN_FRACTION = 0.15
-"""A clip is dark if its median is below this fraction of white."""
 
 
 @dataclass(frozen=True)
@@ -52,23 +53,15 @@ class Levels:
             values = values[:: max(1, len(values) // _SAMPLES_PER_FRAME)]
             values = values[np.isfinite(values)]
             if len(values):
-                low.append(np.percentile(values, _CLIPPED_PERCENT))
-                high.append(np.percentile(values, 100 - _CLIPPED_PERCENT))
+                low.append(np.percentile(values, CLIPPED_PERCENT))
+                high.append(np.percentile(values, 100 - CLIPPED_PERCENT))
         black, white = (float(min(low)), float(max(high))) if low else (0.0, 1.0)
         black = 0.0 if linear else black
         return cls(black, white if white > black else black + 1, linear)
 
     def to_uint8(self, image: np.ndarray) -> np.ndarray:
         """Convert an (h, w, 3) image from native values to uint8. NaN becomes black."""
-        normalized = (_to_float32(image) - np.float32(self.black)) / np.float32(
-            self.white - self.black
-        )
-        normalized = np.nan_to_num(normalized, nan=0.0, posinf=1.0, neginf=0.0).clip(0, 1)
-        if self.linear:
-            # IEC 61966-2-1.
-            curved = 1.055 * np.power(normalized, np.float32(1 / 2.4)) - 0.055
-            normalized = np.where(normalized <= 0.0031308, 12.92 * normalized, curved)
-        return np.rint(normalized * 255).astype(np.uint8)
+        return np.rint(normalize(image, self).clip(0, 1) * 255).astype(np.uint8)
 
     def to_native(self, image: np.ndarray) -> np.ndarray:
         """Convert an (h, w, 3) uint8 image to float32 native values, inverting `to_uint8`."""
@@ -84,32 +77,21 @@ class Levels:
         return f"values {self.black:.6g} to {self.white:.6g}{light} are shown as black to white"
 
 
-def contrast_lut(images: Iterable[np.ndarray]) -> np.ndarray | None:
-    """Build a lookup table that enhances a dark or low-contrast clip for tracking.
+def normalize(image: np.ndarray, levels: Levels | None) -> np.ndarray:
+    """Convert native values to float32, so that 0 is displayed as black and 1 as white.
 
-    The histogram is stretched if it spans less than half of the range. If the result is still dark,
-    as in a night scene with bright lamps, a square root is applied. This also equalizes the
-    variance of photon noise (Anscombe transform).
-
-    Args:
-        images: Sample frames, (h, w, 3) uint8.
-
-    Returns:
-        A (256,) uint8 lookup table, or None if the clip needs no enhancement.
+    Nothing is clipped, and NaN becomes black. Without `levels`, the dtype's range is displayed.
     """
-    counts = np.sum([np.bincount(image.ravel(), minlength=256) for image in images], 0)
-    counts[:_IGNORED_BLACK_LEVELS] = 0
-    limits = np.array([_CLIPPED_PERCENT / 100, 0.5, 1 - _CLIPPED_PERCENT / 100]) * counts.sum()
-    black, median, white = np.searchsorted(np.cumsum(counts), limits).tolist()
-    if white == black:
-        return None
-    if white - black >= _MIN_CONTRAST_FRACTION * 255:
-        black, white = 0, 255
-    normalized = np.clip((np.arange(256) - black) / (white - black), 0, 1)
-    if normalized[median] < _DARK_MEDIAN_FRACTION:
-        normalized = np.sqrt(normalized)
-    curve = np.rint(255 * normalized).astype(np.uint8)
-    return None if (curve == np.arange(256)).all() else curve
+    if levels is None:
+        return image / np.float32(white_level(image.dtype))
+    values = (_to_float32(image) - np.float32(levels.black)) / np.float32(
+        levels.white - levels.black
+    )
+    values = np.nan_to_num(values, nan=0.0, posinf=1.0, neginf=0.0)
+    if not levels.linear:
+        return values
+    curved = 1.055 * np.power(values.clip(0), np.float32(1 / 2.4)) - 0.055  # IEC 61966-2-1
+    return np.where(values <= 0.0031308, 12.92 * values, curved)
 
 
 def white_level(dtype: np.dtype) -> int:

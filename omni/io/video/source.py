@@ -22,12 +22,13 @@ from omni.errors import OmniError
 from omni.geometry.coords import processing_size
 from omni.geometry.region import Region
 from omni.geometry.timeline import Timeline
-from omni.io.images.levels import Levels, contrast_lut, reduce_to_8bit, white_level
+from omni.io.images.levels import Levels, normalize, reduce_to_8bit, white_level
 from omni.io.images.reading import (
     read_image,
     read_image_size,
     read_rgba,
 )
+from omni.io.images.tone_curve import ToneCurve
 from omni.io.video.media import Media, open_media
 from omni.io.video.selection import parse_region, select_by_number, select_by_position
 
@@ -51,7 +52,7 @@ class VideoSource:
         frames: Positions of the selected frames in the input.
         fingerprint: Hash of the content and selection, independent of location and file dates.
         levels: Black and white levels of high-bit-depth input; None to use the full range.
-        lut: Optional (256,) uint8 lookup table applied to the decoded frames.
+        curve: Tone curve for tracking, which `contrast_enhanced` sets.
         crop: Region to process as (x, y, width, height) in pixels; None for the whole frame.
     """
 
@@ -60,7 +61,7 @@ class VideoSource:
     frames: range
     fingerprint: str
     levels: Levels | None
-    lut: np.ndarray | None = None
+    curve: ToneCurve | None = None
     crop: tuple[int, int, int, int] | None = None
 
     def region(self, short_side: int) -> Region:
@@ -104,12 +105,20 @@ class VideoSource:
         Raises:
             OmniError: A frame cannot be decoded, has the wrong size, or no longer exists.
         """
+        yield from map(self.to_uint8, self.native_frames())
+
+    def native_frames(self) -> Iterator[np.ndarray]:
+        """Decode the selected (H, W, 3) frames in their native uint8, uint16 or float32 values.
+
+        Raises:
+            OmniError: A frame cannot be decoded, has the wrong size, or no longer exists.
+        """
         count = 0
         numbers = self.timeline.numbers
         for number, image in zip(numbers, self.media.read(self.frames), strict=False):
             check_size(f"{self.path}: frame {number:g}", image.shape[:2], self.size)
             count += 1
-            yield self.to_uint8(image)
+            yield image
         if count != len(self):
             raise OmniError(f"{self.path} changed while it was read: run the command again")
 
@@ -176,18 +185,20 @@ class VideoSource:
         media = Media(self.path, size, self.timeline.subset(indices), read, [])
         return VideoSource(media, size, range(len(indices)), fingerprint, None)
 
-    def native_frames(self) -> Iterator[np.ndarray]:
-        """Decode the selected (H, W, 3) frames in their native uint8, uint16 or float32 values.
-
-        Raises:
-            OmniError: A frame cannot be decoded.
-        """
-        return self.media.read(self.frames)
-
     def to_uint8(self, image: np.ndarray) -> np.ndarray:
         """Convert a frame from `native_frames` to the uint8 values that iteration yields."""
-        converted = reduce_to_8bit(image) if self.levels is None else self.levels.to_uint8(image)
-        return converted if self.lut is None else cv2.LUT(converted, self.lut)
+        if self.curve is None or self.curve.is_identity:
+            return reduce_to_8bit(image) if self.levels is None else self.levels.to_uint8(image)
+        return cv2.convertScaleAbs(self.to_gray_levels(image))
+
+    def to_gray_levels(self, image: np.ndarray) -> np.ndarray:
+        """Do `to_uint8` without rounding, and return float32 values from 0 to 255."""
+        curve = self.curve or ToneCurve()
+        if image.dtype.kind == "f":
+            return curve(normalize(image, self.levels))
+        codes = np.arange(white_level(image.dtype) + 1).astype(image.dtype)
+        table = curve(normalize(codes, self.levels))
+        return cv2.LUT(image, table) if image.dtype == np.uint8 else table[image]
 
     def to_native(self, image: np.ndarray, like: np.ndarray) -> np.ndarray:
         """Convert an (H, W, 3) image to float32 in the value range of the native frame `like`."""
@@ -205,12 +216,12 @@ class VideoSource:
         return replace(self, media=open_media(self.path, 0)) if self.media.is_partial else self
 
     def contrast_enhanced(self) -> "VideoSource":
-        """Return a copy that is enhanced for tracking if the video is dark or low in contrast."""
-        samples = self.frames[:: -(-len(self.frames) // _LEVEL_SAMPLE_FRAMES)]
-        lut = contrast_lut(map(self.to_uint8, self.media.read(samples)))
-        if lut is not None:
+        """Return a copy with the `ToneCurve` in which its processed region is best tracked."""
+        samples = self.media.read(self.frames[:: -(-len(self.frames) // _LEVEL_SAMPLE_FRAMES)])
+        curve = ToneCurve.estimate(map(self.region(0).crop, samples), self.levels)
+        if not curve.is_identity:
             _log.info("%s is dark or low in contrast: enhancing it for tracking", self.path.name)
-        return replace(self, lut=lut)
+        return replace(self, curve=curve)
 
 
 def open_video(

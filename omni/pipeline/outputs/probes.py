@@ -17,9 +17,11 @@ from omni.geometry.bilinear import sample_colors
 from omni.geometry.coords import length, pixel_centers, tolerance_scale
 from omni.io.tracks.api import Tracks
 from omni.storage.store import UNKNOWN_LABEL, Store
+from omni.tracking.refinement.details import detect_details
+from omni.tracking.refinement.original_frames import OriginalFrames
 from omni.tracking.visibility.rules import VisibilityRules
 
-__all__ = ["Probes", "judge_tracks", "measure_areas", "place_probes"]
+__all__ = ["Probes", "judge_tracks", "measure_areas", "place_probes", "place_small_object_probes"]
 
 NUM_OBJECT_POINTS, NUM_BACKGROUND_POINTS = 64, 128
 """Numbers of points that start together. The background includes the objects without a mask."""
@@ -27,6 +29,9 @@ NUM_OBJECT_POINTS, NUM_BACKGROUND_POINTS = 64, 128
 NUM_BACKGROUND_FRAMES = 3
 """Number of frames in which they start on the background, besides the first of each shot, because a
 pan carries them out of view."""
+
+NUM_SMALL_OBJECTS = 16
+"""Number of the most distinct small objects of a frame that get a point."""
 
 MASK_MARGIN_PX = 2
 """Margin along the outline of a mask in which no point starts, because it may miss the object."""
@@ -82,13 +87,26 @@ def place_probes(store: Store, usable: np.ndarray) -> np.ndarray:
     return np.concatenate(parts)
 
 
-def judge_tracks(tracks: Tracks, rules: VisibilityRules) -> Probes:
-    """Compare tracks that cover every frame with the video, whichever tracker made them."""
+def place_small_object_probes(video: OriginalFrames, usable: np.ndarray) -> np.ndarray:
+    """Return queries (N, 3) on markers and the like, which scattered points would miss."""
+    parts = [np.empty((0, 3), np.float32)]
+    for frames in filter(len, np.array_split(np.flatnonzero(usable), NUM_BACKGROUND_FRAMES)):
+        details = detect_details(video, t := int(frames[0]))
+        count = sum(map(bool, details.silhouettes[:NUM_SMALL_OBJECTS]))
+        parts.append(video.region.make_queries(t, details.xy[:count]))
+    return np.concatenate(parts)
+
+
+def judge_tracks(tracks: Tracks, rules: VisibilityRules, mismatched: np.ndarray | bool) -> Probes:
+    """Compare tracks that cover every frame with the video, whichever tracker made them.
+
+    `mismatched` (N, T) marks the positions that the original frames have already contradicted.
+    """
     store, locate = rules.scene.store, rules.scene.flow_graph.locate_pixels
     queries, times = tracks.query_points, tracks.timeline.times
     starts, origins = np.rint(queries[:, 0]).astype(int), store.region.query_positions(queries)
     visible = tracks.visible & (times != starts[:, None])
-    contradicted = tracks.lost & rules.scene.are_connected(starts, times)
+    contradicted = (tracks.lost & rules.scene.are_connected(starts, times)) | (mismatched & visible)
     contradicted |= rules.find_contradicted(queries, times, tracks.tracks, visible)
     labels, patches = np.zeros(len(queries), int), np.zeros((len(queries), 9, 3), np.float32)
     for t in np.unique(starts).tolist():

@@ -15,7 +15,13 @@ from omni.geometry.bilinear import sample_colors
 from omni.geometry.coords import REFERENCE_SIDE_PX, pixel_centers
 from omni.io.tracks.api import Tracks
 from omni.pipeline.outputs.keys import OutputKey, hash_output
-from omni.pipeline.outputs.probes import Probes, judge_tracks, measure_areas, place_probes
+from omni.pipeline.outputs.probes import (
+    Probes,
+    judge_tracks,
+    measure_areas,
+    place_probes,
+    place_small_object_probes,
+)
 from omni.pipeline.run import Run
 from omni.runtime.progress import progress_bar
 from omni.storage.report import record_stage
@@ -33,6 +39,9 @@ an occlusion."""
 MAX_WRONG_OBJECT, MAX_WRONG_BACKGROUND = 0.4, 0.04
 """Fractions of wrong tracks above which there is a warning. The second is lower, because an object
 without a mask is only a part of the background."""
+
+MAX_WRONG_SMALL_OBJECTS, MIN_WRONG_SMALL_OBJECTS = 0.3, 2
+"""The same for small objects, and the number that it takes. One may be a passing highlight."""
 
 MIN_FRAME_CORRELATION = 0.5
 """Correlation of a frame with a warped neighbor below which the flow has only fitted noise."""
@@ -74,9 +83,17 @@ def _read_record(run: Run) -> tuple[OutputKey, dict[str, Any]]:
 
 
 def _assess(run: Run) -> dict[str, Any]:
-    queries = place_probes(run.store, ~run.predictor.scene.blank_frames)
+    predictor, usable = run.predictor.sparse, ~run.predictor.scene.blank_frames
+    queries = place_probes(run.store, usable)
+    spread, small = slice(len(queries)), slice(len(queries), None)
+    if refiner := predictor.load_refiner():
+        queries = np.r_[queries, place_small_object_probes(refiner.frames, usable)]
     with progress_bar("quality", len(queries), unit="tracks") as bar:
-        return summarize_quality(run, run.predictor.sparse.tracks(queries, None, bar.update))
+        tracks, mismatched = predictor.audit(queries, bar.update)
+        observable = tracks.visibility > 0
+        wrong = _find_wrong_tracks(tracks.visible | tracks.lost, mismatched & observable)[small]
+        counts = int(wrong.sum()), len(wrong)
+        return summarize_quality(run, tracks.subset(spread), mismatched[spread], counts)
 
 
 def log_quality(record: dict[str, Any]) -> None:
@@ -85,9 +102,21 @@ def log_quality(record: dict[str, Any]) -> None:
     log.log(level, "quality: %s", "\n  ".join(record["summary"]))
 
 
-def summarize_quality(run: Run, tracks: Tracks) -> dict[str, Any]:
-    """Judge a run by tracks that cover every frame; see docs/reliability.md for the entries."""
-    store, probes = run.store, judge_tracks(tracks, run.predictor.rules)
+def summarize_quality(
+    run: Run,
+    tracks: Tracks,
+    mismatched: np.ndarray | bool = False,
+    small_objects: tuple[int, int] = (0, 0),
+) -> dict[str, Any]:
+    """Judge a run; see docs/reliability.md for the entries.
+
+    Args:
+        run: The run.
+        tracks: N tracks in every frame.
+        mismatched: (N, T) mask of their positions that the original frames contradict.
+        small_objects: Numbers of the wrong tracks on small objects, and of all that were tried.
+    """
+    store, probes = run.store, judge_tracks(tracks, run.predictor.rules, mismatched)
     faults = {"blank": run.predictor.scene.blank_frames, "damaged": store.damaged_frames}
     usable = ~(faults["blank"] | faults["damaged"])
     unmatched = _find_unmatched(run, usable)
@@ -98,6 +127,7 @@ def summarize_quality(run: Run, tracks: Tracks) -> dict[str, Any]:
     fit = run.report.get("stages", {}).get("fit", {}) if run.fitted else {}
     converged, verdict = _judge_fit(fit, store)
     remedies = dict(_find_problems(run, objects, faults, unmatched))
+    remedies.update(_judge_small_objects(run, *small_objects))
     if converged is False:
         remedies[verdict] = _suggest_for_fit(run, fit.get("diverged", False))
     lines = [
@@ -116,6 +146,7 @@ def summarize_quality(run: Run, tracks: Tracks) -> dict[str, Any]:
         "frames": dict(zip(map(str, numbers), frames.round(3).tolist(), strict=True)),
         "objects": {str(label): fate for label, fate in objects.items()},
         **{f"{name}_frames": numbers[mask].tolist() for name, mask in faults.items()},
+        "small_objects": dict(zip(("contradicted", "tracked"), small_objects, strict=True)),
         "converged": converged,
         "summary": lines,
     }
@@ -136,17 +167,31 @@ def _count_fates(probes: Probes, store: Store, usable: np.ndarray) -> dict[int, 
     starts = np.rint(tracks.query_points[:, :1]).astype(int)
     ends = np.arange(len(starts)), (frames * (usable & (store.shots == store.shots[starts]))).max(1)
     visible, left = tracks.visible[ends], ~store.region.contains(tracks.tracks[ends])
-    limit = np.maximum(WRONG_TRACK_FRACTION * probes.claimed.sum(1), min(2, store.num_frames - 1))
     states = {
         "visible": visible,
         "left_frame": left & ~visible,
         "hidden_or_lost": ~visible & ~left,
-        "contradicted": probes.contradicted.sum(1) >= limit,
+        "contradicted": _find_wrong_tracks(probes.claimed, probes.contradicted),
     }
     return {
         label: {k: round(float(v[probes.labels == label].mean()), 3) for k, v in states.items()}
         for label in np.unique(probes.labels).tolist()
     }
+
+
+def _find_wrong_tracks(claimed: np.ndarray, contradicted: np.ndarray) -> np.ndarray:
+    """Return a mask (N,), given two (N, T) as in `Probes`."""
+    limit = np.maximum(WRONG_TRACK_FRACTION * claimed.sum(1), min(2, claimed.shape[1] - 1))
+    return contradicted.sum(1) >= limit
+
+
+def _judge_small_objects(run: Run, wrong: int, count: int) -> Iterator[tuple[str, str]]:
+    """Yield a warning with its remedy if too many of the tracks on small objects are wrong."""
+    if wrong >= max(MIN_WRONG_SMALL_OBJECTS, MAX_WRONG_SMALL_OBJECTS * count):
+        remedy = "if they matter, enlarge them with --region, or pin them in `omni view`"
+        if not run.config.tracking.small_objects:
+            remedy = "follow them with --set tracking.small_objects=true"
+        yield f"{wrong} of {count} tracks on small objects lose them", remedy
 
 
 def _state_facts(objects: dict[int, dict[str, float]], store: Store) -> Iterator[str]:

@@ -11,11 +11,15 @@ Shapes: N patches, P samples of a patch. Values are in 8-bit gray levels.
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import cached_property
+from typing import Self
 
 import torch
+import torch.nn.functional as F
 from torch import Tensor
 
 from omni.geometry.records import ArrayRecord
+from omni.tracking.refinement.alignment_kernel import KernelSettings
 
 __all__ = ["PatchAligner", "PatchPose", "Sampler"]
 
@@ -25,6 +29,9 @@ transformed offsets, and to weights (N, P) that are 1 within the image and 0 out
 
 SHAPE_SIGMA = 0.05
 """Prior standard deviation of the relative change of each entry of a Jacobian."""
+
+TURN_SIGMA = 0.15
+"""That of a further rotation in radians, which optical flow underestimates on small parts."""
 
 NOISE_GRAY_LEVELS = 1.0
 """Noise that any video is assumed to have."""
@@ -37,6 +44,12 @@ SAMPLES_PER_OBSERVATION = 20.0
 
 OUTLIER_RESIDUAL = 2.0
 """Residual that halves the weight of a sample, in mean absolute residuals."""
+
+SPOT_DEVIATIONS = 6.0
+"""Distance from a patch's median that halves the weight of a sample, in median distances."""
+
+MIN_DEVIATION_GRAY_LEVELS = 2.0
+"""Median distance that any patch is assumed to have."""
 
 
 @dataclass
@@ -53,6 +66,10 @@ class PatchPose(ArrayRecord):
     jacobian: Tensor
     covariance: Tensor
 
+    def to(self, device: torch.device) -> Self:
+        """Return the poses on a device."""
+        return type(self)(*(values.to(device) for values in vars(self).values()))
+
 
 class PatchAligner:
     """Aligns patches of one size. Each result depends on its own patch alone.
@@ -61,13 +78,17 @@ class PatchAligner:
         radius: Number of samples on each side of the center.
         window: Standard deviation of their Gaussian weights in samples; may be infinite.
         device: Device of all tensors.
+        excludes_spots: Whether to ignore the few samples that stand far out from a patch, such as a
+            highlight or dust. They would outweigh all others, but need not move with them.
 
     Attributes:
         side: Number of samples along each side.
         offsets: (3, P) their homogeneous offsets from the center.
     """
 
-    def __init__(self, radius: int, window: float, device: torch.device):
+    def __init__(
+        self, radius: int, window: float, device: torch.device, excludes_spots: bool = False
+    ):
         ticks = torch.arange(-radius - 1.0, radius + 2, device=device)
         x, y = torch.meshgrid(ticks, ticks, indexing="xy")
         self._padded, self.side = torch.stack([x, y, torch.ones_like(x)]), 2 * radius + 1
@@ -75,7 +96,27 @@ class PatchAligner:
         self._window = (self.offsets[:2].square().sum(0) / (-2 * window**2)).exp()
         # The unknowns are the affine transform by rows, the gain and the bias.
         row = [SHAPE_SIGMA**-2, SHAPE_SIGMA**-2, 0]
-        self._precision = torch.tensor([*row, *row, 1, 1e-3], device=device).diag()
+        turn = torch.tensor([0.0, -1, 0, 1, 0, 0, 0, 0])
+        slack = (SHAPE_SIGMA**-2 - 1 / (SHAPE_SIGMA**2 + 2 * TURN_SIGMA**2)) / 2 * turn.outer(turn)
+        self._precision = (torch.tensor([*row, *row, 1, 1e-3]).diag() - slack).to(device)
+        self._excludes_spots = excludes_spots
+
+    @cached_property
+    def kernel_settings(self) -> KernelSettings:
+        """What `alignment_kernel` needs to compute the same, if this aligner is on a CPU."""
+        return KernelSettings(
+            side=self.side,
+            offsets=self.offsets.numpy(),
+            padded_offsets=self._padded.flatten(1).numpy(),
+            window=self._window.numpy(),
+            precision=self._precision.numpy(),
+            noise=NOISE_GRAY_LEVELS,
+            rounding=ROUNDING_GRAY_LEVELS,
+            samples_per_observation=SAMPLES_PER_OBSERVATION,
+            outlier_residual=OUTLIER_RESIDUAL,
+            spot_deviations=SPOT_DEVIATIONS,
+            min_deviation=MIN_DEVIATION_GRAY_LEVELS,
+        )
 
     def cut(self, sample: Sampler, xy: Tensor, spacing: Tensor) -> Tensor:
         """Return templates (N, 9, P) around positions (N, 2), with samples `spacing` (N,) apart.
@@ -93,6 +134,8 @@ class PatchAligner:
         center = patch[:, 1:-1, 1:-1].flatten(1)
         templates[:, 6], templates[:, 7] = center - center.mean(1, keepdim=True), 1
         templates[:, 8] = self._window * (inside[:, 2:, 2:] * inside[:, :-2, :-2]).flatten(1)
+        if self._excludes_spots:
+            templates[:, 8] *= self._weight_spots(center)
         return templates
 
     def align(
@@ -118,6 +161,8 @@ class PatchAligner:
         shifts = torch.eye(8, device=axes.device)[:, 2::3].expand(len(basis), 8, 2)
         for _ in range(steps):
             values, inside = sample(transform, self.offsets)
+            if residual is None and self._excludes_spots:
+                window = window * self._weight_spots(values)
             window = window * inside  # a sample that came and went would prevent convergence
             weight = window if residual is None else window * _weight_inliers(residual, weight)
             share = weight / (weight.sum(1, keepdim=True) + 1e-6)
@@ -144,6 +189,19 @@ class PatchAligner:
         correlation = 1 - error / (2 * contrast)
         covariance = axes @ spread[:, 2::3] @ axes.mT
         return PatchPose(transform[..., 2], transform[..., :2], covariance), correlation[:, 0]
+
+    def _weight_spots(self, values: Tensor) -> Tensor:
+        """Return weights (N, P) that vanish on and beside spots, except for one at the center."""
+
+        def find_median(patch: Tensor) -> Tensor:
+            return patch[..., 1::2, 1::2].flatten(1).median(1).values[:, None, None, None]
+
+        patch = values.reshape(-1, 1, self.side, self.side)
+        squares = (patch - find_median(patch)).square()
+        center = squares[..., self.side // 2, self.side // 2, None, None]
+        typical = find_median(squares) + MIN_DEVIATION_GRAY_LEVELS**2 + center / 4
+        excess = F.max_pool2d(squares, 3, stride=1, padding=1) / (SPOT_DEVIATIONS**2 * typical)
+        return 1 / (1 + excess.flatten(1) ** 4)
 
 
 def _solve(matrices: Tensor, right: Tensor) -> Tensor:

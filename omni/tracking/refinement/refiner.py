@@ -1,11 +1,11 @@
-"""Align each query's patch along its track, from the processing size to the original size.
+"""Align each query's patch along its track.
 
-The posterior of a level is the prior of the next, so a position keeps the result of the finest
-level that matches, or stays as it is if none does.
+The error of a track builds up slowly, so the correction of position and shape is carried from one
+waypoint to the next. Waypoints are fixed frames: a result depends neither on other queries nor on
+which other frames are requested.
 
-Appearance changes, so the template is renewed in fixed key frames. It does not drift as long as the
-query's own patch still matches there, because each renewal is aligned with that too. A result
-depends neither on other queries nor on which other frames are requested.
+Appearance changes too, but every new template adds drift. It is therefore renewed only at the
+waypoints where it has begun to fail, and each renewal is also aligned with the query's own patch.
 
 Source: Matthews, Ishikawa and Baker, "The Template Update Problem", TPAMI 2004.
 
@@ -14,7 +14,7 @@ Shapes: N queries, F frames, n positions.
 
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
-from typing import Self
+from typing import NamedTuple, Self
 
 import numpy as np
 import torch
@@ -24,20 +24,11 @@ from omni.geometry.coords import inside, rescale
 from omni.geometry.covariance import covariance, decompose_covariance
 from omni.geometry.records import ArrayRecord
 from omni.tracking.interface import TrackEstimate
-from omni.tracking.refinement.alignment import PatchAligner, PatchPose
-from omni.tracking.refinement.original_frames import NUM_EXTRA_LEVELS, OriginalFrames
+from omni.tracking.refinement.alignment import PatchPose
+from omni.tracking.refinement.original_frames import OriginalFrames
+from omni.tracking.refinement.patch_search import CORRELATIONS, PatchSearch
 
-__all__ = ["Refiner", "Templates", "list_key_frames"]
-
-PATCH_RADIUS = 7
-"""Number of samples on each side of a patch's center, one per pixel of its level, or per processing
-pixel if the video is enlarged."""
-
-WINDOW_SIGMA = 5.0
-"""Standard deviation of their weights, in samples."""
-
-MIN_STEPS, MIN_FINAL_STEPS = 4, 2
-"""Gauss-Newton steps in all, and at the original size. The other levels take one each."""
+__all__ = ["Refinement", "Refiner", "Templates", "list_waypoints"]
 
 TYPICAL_ERROR = 0.5
 """Error of most positions, in sigmas. Sigma is larger, because it also covers the heavy tails."""
@@ -45,46 +36,61 @@ TYPICAL_ERROR = 0.5
 MIN_PRIOR_PX = 0.05
 """Error, in processing pixels, that any track may have, because smaller motion escapes the flow."""
 
-MODEL_SIGMA_PX = 0.04
-"""Error that remains after a perfect match, in pixels of its level."""
+WAYPOINT_INTERVAL = 4
+"""Frames between two waypoints."""
 
-CORRELATIONS = 0.92, 0.98
-"""Range of correlations over which the result of a level fades in."""
+MIN_GAIN = 0.5
+"""Fraction of the variance that an alignment must remove, for its result to be carried on."""
 
-KEY_FRAME_INTERVAL = 16
-"""Frames between two renewals. The first is at least half as far from the query."""
+RENEWAL_CORRELATION = 0.98
+"""Correlation below which a template has begun to fail."""
 
-MIN_RENEWAL_GAIN = 0.5
-"""Fraction of the variance that the alignment must remove, for a position to give a template."""
-
-BATCH_POSITIONS = {"cpu": 2**10, "cuda": 2**14, "mps": 2**14}
-"""Number of positions that are aligned at once, by device type. Each takes about 40 kB."""
+BATCH_POSITIONS = 2**14
+"""Number of positions that are aligned at once. On a GPU, each takes about 40 kB."""
 
 
 @dataclass
 class Templates(ArrayRecord):
-    """The places from which the patches of N points are cut, in processing pixels.
+    """What the refinement of N points carries along their tracks, in processing pixels.
 
     Attributes:
-        frame: (N,) frames.
-        refined: The points in these frames, with their Jacobians since the query.
-        coarse: The same before refinement.
+        frame: (N,) frames from which their patches are cut.
+        pose: The points in these frames, with their Jacobians since the query.
+        waypoint: (N,) latest frames in which the patches were found.
+        offset: (N, 2) corrections of the tracks' positions there.
+        deformation: (N, 2, 2) corrections of their Jacobians, as factors on the right.
     """
 
     frame: Tensor
-    refined: PatchPose
-    coarse: PatchPose
+    pose: PatchPose
+    waypoint: Tensor
+    offset: Tensor
+    deformation: Tensor
 
     @classmethod
     def at_queries(cls, frame: Tensor, xy: Tensor) -> Self:
         """Create the first templates of queries (N, 2) in frames (N,)."""
         identity = torch.eye(2, device=xy.device).repeat(len(xy), 1, 1)
-        return cls(frame, *[PatchPose(xy, identity, 0 * identity)] * 2)
+        return cls(frame, PatchPose(xy, identity, 0 * identity), frame, 0 * xy, identity)
 
 
-def list_key_frames(first: int, last: int) -> np.ndarray:
-    """Return the frames from `first` to `last` in which templates are renewed."""
-    return np.arange(first + -first % KEY_FRAME_INTERVAL, last + 1, KEY_FRAME_INTERVAL)
+class Refinement(NamedTuple):
+    """The result of `Refiner.refine`.
+
+    Attributes:
+        tracks: The refined tracks.
+        is_aligned: (N, F) mask of the positions at which a template matches on some level.
+        templates: Those that the tracks end with, in the directions 1 and -1.
+    """
+
+    tracks: TrackEstimate
+    is_aligned: Tensor
+    templates: dict[int, Templates]
+
+
+def list_waypoints(first: int, last: int) -> np.ndarray:
+    """Return the waypoints among the frames from `first` to `last`."""
+    return np.arange(first + -first % WAYPOINT_INTERVAL, last + 1, WAYPOINT_INTERVAL)
 
 
 class Refiner:
@@ -95,122 +101,104 @@ class Refiner:
     """
 
     def __init__(self, frames: OriginalFrames, device: torch.device):
-        self.frames, self._device = frames, device
-        self._aligner = PatchAligner(PATCH_RADIUS, WINDOW_SIGMA, device)
+        self.frames, self._search = frames, PatchSearch(frames, device)
 
     def refine(
         self, queries: Templates, latest: Templates, frames: np.ndarray, tracks: TrackEstimate
-    ) -> tuple[TrackEstimate, dict[int, Templates]]:
+    ) -> Refinement:
         """Refine the positions, Jacobians and error ellipses of tracks where they are visible.
 
         Args:
             queries: Result of `Templates.at_queries`, on the device of the tracks.
             latest: The same, or the templates with which an earlier call ended.
-            frames: (F,) ascending frame indices, including the key frames on the way.
+            frames: (F,) ascending frame indices, including the waypoints on the way.
             tracks: Tracks in these frames.
-
-        Returns:
-            The refined tracks, and the templates that they end with in the directions 1 and -1.
         """
         targets = torch.from_numpy(frames).to(queries.frame)
         elapsed, ends = targets - queries.frame[:, None], {}
-        xy = queries.refined.xy[:, None].where(elapsed[..., None] == 0, tracks.xy)
-        coarse = PatchPose(
-            xy, tracks.jacobian, covariance(tracks.sigma, tracks.aspect, tracks.correlation)
-        )
-        fine = PatchPose(*(values.clone() for values in vars(coarse).values()))
+        xy = queries.pose.xy[:, None].where(elapsed[..., None] == 0, tracks.xy)
+        ellipses = covariance(tracks.sigma, tracks.aspect, tracks.correlation)
+        poses = PatchPose(xy, tracks.jacobian.clone(), ellipses)
         usable = tracks.visible & inside(xy, self.frames.region.size)
+        is_aligned = torch.zeros_like(usable)
         for step in (1, -1):
             ends[step] = current = latest.subset(torch.arange(len(xy), device=xy.device))
-            order, is_key = np.arange(len(frames))[::step], frames % KEY_FRAME_INTERVAL == 0
-            pending = usable & (step * elapsed > 0)
-            renews = torch.from_numpy(is_key).to(xy.device) & (
-                2 * step * elapsed >= KEY_FRAME_INTERVAL
-            )
-            renews &= step * (targets - latest.frame[:, None]) > 0  # windows overlap
-            for cells in self._list_batches(pending, order, is_key):
-                rows, t, track = cells[0], targets[cells[1]], coarse.subset(cells)
-                found, gain = self._follow(current.subset(rows), t, track)
-                if (again := renews[cells] & (current.frame != queries.frame)[rows]).any():
+            for cells in _list_batches(usable & (step * elapsed > 0), frames, step):
+                rows, t, track = cells[0], targets[cells[1]], poses.subset(cells)
+                found, gain, correlation = self._follow(current.subset(rows), t, track)
+                is_aligned[cells] = correlation > CORRELATIONS[0]
+                # Windows overlap, so the templates may have passed a waypoint already.
+                is_next = (t % WAYPOINT_INTERVAL == 0) & (step * (t - latest.waypoint[rows]) > 0)
+                fails = is_next & (correlation < RENEWAL_CORRELATION)
+                if (again := fails & (current.frame != queries.frame)[rows]).any():
                     first = queries.subset(rows[again])
-                    exact, more = self._follow(first, t[again], found.subset(again))
+                    exact, more, _ = self._follow(first, t[again], found.subset(again))
                     found.assign(again, exact)
                     gain[again] = gain[again].maximum(more)
-                fine.assign(cells, found)
-                renewed = renews[cells] & (gain > MIN_RENEWAL_GAIN)
-                current.assign(rows[renewed], Templates(t, found, track).subset(renewed))
-        sigma, aspect, correlation = decompose_covariance(fine.covariance)
-        ellipses = {"sigma": sigma, "aspect": aspect, "correlation": correlation}
-        return replace(tracks, xy=fine.xy, jacobian=fine.jacobian, **ellipses), ends
-
-    def _list_batches(
-        self, pending: Tensor, order: np.ndarray, is_key: np.ndarray
-    ) -> Iterator[tuple[Tensor, Tensor]]:
-        """Yield the rows and columns of a mask (N, F), with its columns in an order (F,).
-
-        Frame by frame, a batch touches few pages of the video. None continues past a key frame.
-        """
-        for part in np.split(order, np.flatnonzero(is_key[order]) + 1):
-            columns = torch.from_numpy(part.copy()).to(pending.device)
-            batches = pending[:, columns].T.nonzero().split(BATCH_POSITIONS[self._device.type])
-            yield from ((batch[:, 1], columns[batch[:, 0]]) for batch in batches if len(batch))
+                poses.assign(cells, found)
+                carried, renewed = (
+                    (v & (gain > MIN_GAIN)).nonzero()[:, 0] for v in (is_next, fails)
+                )
+                coarse, fine, moved = track.subset(carried), found.subset(carried), rows[carried]
+                current.waypoint[moved], current.offset[moved] = t[carried], fine.xy - coarse.xy
+                current.deformation[moved] = _invert(coarse.jacobian) @ fine.jacobian
+                current.frame[rows[renewed]] = t[renewed]
+                current.pose.assign(rows[renewed], found.subset(renewed))
+        sigma, aspect, correlation = decompose_covariance(poses.covariance)
+        errors = {"sigma": sigma, "aspect": aspect, "correlation": correlation}
+        refined = replace(tracks, xy=poses.xy, jacobian=poses.jacobian, **errors)
+        return Refinement(refined, is_aligned, ends)
 
     def _follow(
         self, templates: Templates, frames: Tensor, track: PatchPose
-    ) -> tuple[PatchPose, Tensor]:
-        """Find n templates in frames (n,); also return the fractions (n,) of variance removed."""
-        region, start, home = self.frames.region, templates.refined, track.xy.device
-        # The track probably still has the error that it had at the template.
-        offset = start.xy - templates.coarse.xy
+    ) -> tuple[PatchPose, Tensor, Tensor]:
+        """Find n templates in frames (n,).
+
+        Also returns the fractions (n,) of the variance that this removes, and correlations (n,).
+        """
+        region, start, offset = self.frames.region, templates.pose, templates.offset
         origin, xy = (rescale(v, region.size, region.extent) for v in (start.xy, track.xy + offset))
-        jacobian = track.jacobian @ torch.linalg.inv_ex(templates.coarse.jacobian)[0]
-        spread = TYPICAL_ERROR**2 * track.covariance + MIN_PRIOR_PX**2 * torch.eye(2, device=home)
-        prior = PatchPose(*(v.to(self._device) for v in (xy, jacobian, spread / region.scale**2)))
-        located = self._locate(
-            prior, *(v.to(self._device) for v in (templates.frame, origin, frames))
-        )
-        found = PatchPose(*(values.to(home) for values in vars(located).values()))
+        jacobian = track.jacobian @ templates.deformation @ _invert(start.jacobian)
+        floor = MIN_PRIOR_PX**2 * torch.eye(2, device=xy.device)
+        spread = TYPICAL_ERROR**2 * track.covariance + floor
+        pairs = torch.stack([templates.frame, frames], 1)
+        prior = PatchPose(xy, jacobian, spread / region.scale**2)
+        found, correlation = self._search.locate(pairs, origin, prior)
         posterior = found.covariance * region.scale**2
         gain = (1 - _trace(posterior) / _trace(spread)).clamp(0, 1)
-        confirmed = (gain[:, None] / MIN_RENEWAL_GAIN).clamp(max=1)
+        # A correction outlasts a blurred frame, but fades if nothing confirms it.
+        recency = 2 - (frames - templates.waypoint).abs() / WAYPOINT_INTERVAL
+        confirmed = (gain / MIN_GAIN).maximum(recency).clamp(max=1)[:, None]
         shift = rescale(found.xy - xy, region.extent, region.size) + confirmed * offset
         total = posterior / TYPICAL_ERROR**2 + found.jacobian @ start.covariance @ found.jacobian.mT
         # Alignment cannot make a track less certain than it was, except by moving it.
         excess = _trace(total) / (_trace(track.covariance) + shift.square().sum(1))
         total = total / excess.clamp(min=1)[:, None, None]
-        return PatchPose(track.xy + shift, found.jacobian @ start.jacobian, total), gain
-
-    def _locate(
-        self, pose: PatchPose, starts: Tensor, origins: Tensor, frames: Tensor
-    ) -> PatchPose:
-        """Find points (n, 2) of frames (n,) in others (n,) from a prior, in original pixels."""
-        read, identity = self.frames.read_tiles, torch.eye(2, device=self._device)
-        # Where a surface appears larger, it is read from a coarser level, which is as sharp.
-        octaves = (pose.jacobian.square().sum((1, 2)) / 2).log2() / 2
-        octaves = octaves.round().clamp(-NUM_EXTRA_LEVELS, NUM_EXTRA_LEVELS).long()
-        for level in range(top := self.frames.processing_level, -1, -1):
-            source, target = level - octaves.clamp(max=0), level + octaves.clamp(min=0)
-            aligner, spacing = self._aligner, 2.0**source / max(1, self.frames.region.scale)
-            found, correlation = aligner.align(
-                aligner.cut(read(starts, source, origins, aligner.side + 5), origins, spacing),
-                read(frames, target, pose.xy, 2 * aligner.side),  # room to turn, stretch and move
-                replace(pose, jacobian=pose.jacobian * spacing[:, None, None]),
-                steps=1 if level else max(MIN_FINAL_STEPS, MIN_STEPS - top),
-            )
-            found.jacobian = found.jacobian / spacing[:, None, None]
-            found.covariance += (MODEL_SIGMA_PX * 2.0 ** target[:, None, None]) ** 2 * identity
-            pose = _fade(pose, found, correlation)
-        return pose
+        return (
+            PatchPose(track.xy + shift, found.jacobian @ start.jacobian, total),
+            gain,
+            correlation,
+        )
 
 
-def _fade(prior: PatchPose, found: PatchPose, correlation: Tensor) -> PatchPose:
-    """Move from the prior to the result of a level, as far as its correlation (n,) warrants."""
-    low, high = CORRELATIONS
-    trust, parts = ((correlation - low) / (high - low)).clamp(0, 1), []
-    for old, new in zip(vars(prior).values(), vars(found).values(), strict=True):
-        share = trust.view(-1, *[1] * (old.ndim - 1))
-        parts.append(old.lerp(new, share).where(share > 0, old))  # a failed result may be NaN
-    return PatchPose(*parts)
+def _list_batches(
+    pending: Tensor, frames: np.ndarray, step: int
+) -> Iterator[tuple[Tensor, Tensor]]:
+    """Yield the rows and columns of a mask (N, F), passing through frames (F,) in a direction.
+
+    Frame by frame, a batch touches few pages of the video. None continues past a waypoint.
+    """
+    order = np.arange(len(frames))[::step]
+    for part in np.split(order, np.flatnonzero(frames[order] % WAYPOINT_INTERVAL == 0) + 1):
+        columns = torch.from_numpy(part.copy()).to(pending.device)
+        batches = pending[:, columns].T.nonzero().split(BATCH_POSITIONS)
+        yield from ((batch[:, 1], columns[batch[:, 0]]) for batch in batches if len(batch))
+
+
+def _invert(matrices: Tensor) -> Tensor:
+    """Invert matrices (n, 2, 2), without waiting for a GPU or raising for a singular one."""
+    a, b, c, d = matrices.flatten(1).T
+    return torch.stack([d, -b, -c, a], 1).view(-1, 2, 2) / (a * d - b * c)[:, None, None]
 
 
 def _trace(matrices: Tensor) -> Tensor:

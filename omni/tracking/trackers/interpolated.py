@@ -156,6 +156,7 @@ class InterpolatingTracker:
                 correlation=correlation,
                 source=_rank_sources(source, linked, fused.field_weight > 0),
                 unverified=(visibility > VISIBLE_PROBABILITY) & (source != IMPORTED),
+                mismatched=torch.zeros_like(linked),
             )
 
         return state.map_batches(

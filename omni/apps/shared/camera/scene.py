@@ -86,7 +86,7 @@ def _refine(
     coarse = TrackEstimate.from_positions(*map(torch.from_numpy, (xy, visible, sigma)))
     coarse.jacobian = torch.from_numpy(predictor.scene.camera.jacobians(starts))
     templates = Templates.at_queries(torch.from_numpy(starts), torch.from_numpy(xy[queries]))
-    fine, _ = refiner.refine(templates, templates, np.arange(xy.shape[1]), coarse)
+    fine = refiner.refine(templates, templates, np.arange(xy.shape[1]), coarse).tracks
     fine.sigma[queries] = fine.sigma.amin(1)  # a chain's start is at least as precise as its rest
     return fine.xy.numpy(), fine.sigma.numpy()
 

@@ -1,6 +1,7 @@
 """Real-world input formats and defects, drawn from bug reports against other trackers."""
 
 import logging
+from dataclasses import replace
 from fractions import Fraction
 
 import av
@@ -499,6 +500,29 @@ def test_dark_and_low_contrast_videos_are_enhanced(tmp_path):
     night[:, :5, :5] = 255
     enhanced = decode_gray(write_sequence(tmp_path / "night", night).contrast_enhanced())
     assert np.median(enhanced) > 1.8 * np.median(night) and enhanced.max() == 255
+
+
+@pytest.mark.parametrize("dtype", [np.uint16, np.float32])
+@pytest.mark.parametrize("lamp_rows, crop", [(2, None), (20, None), (40, (0, 40, 64, 24))])
+def test_a_lamp_leaves_gray_levels_for_the_rest_of_a_deep_frame(tmp_path, dtype, lamp_rows, crop):
+    y, x = np.mgrid[:64, :64]
+    frames = 1200 + 60 * np.sin(x / 5) * np.cos(y / 3) + 58000 * (y < lamp_rows)
+    frames = frames + np.random.default_rng(0).normal(0, 2, (3, 64, 64))
+    np.save(tmp_path / "deep.npy", frames.astype(dtype))
+    source = replace(open_video(tmp_path / "deep.npy"), crop=crop)
+    assert np.ptp(decode_gray(source)[:, 40:]) <= 1
+    enhanced = decode_gray(source.contrast_enhanced())
+    assert np.ptp(enhanced[:, 40:]) > (240 if crop else 60)
+    assert np.corrcoef(enhanced[:, 40:].ravel(), frames[:, 40:].ravel())[0, 1] > 0.95
+    assert enhanced[:, 0].min() >= enhanced[:, 40:].max()
+
+
+def test_sparse_bright_cells_keep_their_shading_over_a_noisy_background(tmp_path):
+    cell = 20000 * np.exp(-np.square(np.mgrid[-32:32, -32:32]).sum(0) / 30)
+    noise = np.random.default_rng(0).normal(500, 10, (3, 64, 64))
+    np.save(tmp_path / "cell.npy", np.uint16(cell + noise))
+    enhanced = decode_gray(open_video(tmp_path / "cell.npy").contrast_enhanced())
+    assert enhanced[:, :10].std() < 8 and (np.diff(enhanced[0, 32, 22:32].astype(int)) > 0).all()
 
 
 def test_normal_and_letterboxed_videos_are_not_enhanced(tmp_path):

@@ -93,8 +93,8 @@ def test_dense_tracks_have_no_seams_and_follow_the_outline(run):
 
 
 def test_the_video_is_decoded_once_for_all_queries(run, monkeypatch, tmp_path):
-    calls, decode, run = [], VideoSource.__iter__, omni.load(run)
-    monkeypatch.setattr(VideoSource, "__iter__", lambda self: calls.append(1) or decode(self))
+    calls, decode, run = [], VideoSource.native_frames, omni.load(run)
+    monkeypatch.setattr(VideoSource, "native_frames", lambda self: calls.append(1) or decode(self))
     run.unrefined().tracks(make_queries(0))
     assert not calls
     run.without_fit().tracks(make_queries(1))
@@ -120,8 +120,10 @@ def test_without_its_video_a_run_warns_once_and_its_advice_works(run, tmp_path, 
 
 
 def test_a_click_does_not_wait_for_the_video(run, monkeypatch):
-    allowed, decode = threading.Event(), VideoSource.__iter__
-    monkeypatch.setattr(VideoSource, "__iter__", lambda self: allowed.wait(60) and decode(self))
+    allowed, decode = threading.Event(), VideoSource.native_frames
+    monkeypatch.setattr(
+        VideoSource, "native_frames", lambda self: allowed.wait(60) and decode(self)
+    )
     api = RunApi(run.folder)
     early = api.track_points([[0, 100, 120]], "auto")
     assert not api.run.original_frames.settled
@@ -156,7 +158,7 @@ def test_refinement_on_cuda_equals_that_on_the_cpu(run, fitted, monkeypatch, req
         assert opened.device.type == device
         return opened.tracks(make_queries(0.5), [1.5, 4]), opened.dense(0, stride=2)
 
-    monkeypatch.setattr("omni.tracking.refinement.refiner.KEY_FRAME_INTERVAL", 2)
+    monkeypatch.setattr("omni.tracking.refinement.refiner.WAYPOINT_INTERVAL", 2)
     monkeypatch.syspath_prepend(request.config.rootpath / "tests" / "simulated")
     expected = track("cpu")
     with importlib.import_module("devices").simulated():

@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 
+import cv2
 import numpy as np
 import pytest
 import torch
@@ -10,7 +11,9 @@ from omni.geometry.coords import length, pixel_centers
 from omni.io.video.source import open_video
 from omni.tracking.interface import TrackEstimate
 from omni.tracking.refinement.original_frames import OriginalFrames
+from omni.tracking.refinement.patch_search import PatchSearch
 from omni.tracking.refinement.refiner import Refiner, Templates
+from omni.tracking.refinement.verification import verify_patches
 
 SIZE, SCALE, CENTER = (192, 256), 0.25, np.array([128, 96])
 PIXELS, RNG = pixel_centers(SIZE), np.random.default_rng(0)
@@ -25,21 +28,33 @@ def texture(xy):
 
 @pytest.fixture
 def refine(tmp_path):
-    def refine(first, second, prior, jacobian=IDENTITY, sigma=1.4, visible=True):
+    def refine(
+        first,
+        second,
+        prior,
+        jacobian=IDENTITY,
+        sigma=1.4,
+        visible=True,
+        verify=False,
+        dtype=np.uint8,
+    ):
         """Return the positions and the estimate of POINTS in a second image."""
         noisy = np.stack([first, second]) + np.random.default_rng(1).normal(0, 1, (2, *SIZE))
-        np.save(tmp_path / "frames.npy", np.rint(noisy).clip(0, 255).astype(np.uint8))
+        np.save(tmp_path / "frames.npy", np.rint(noisy).clip(0, np.iinfo(dtype).max).astype(dtype))
         video = open_video(tmp_path / "frames.npy")
+        video = video if dtype == np.uint8 else video.contrast_enhanced()
         frames = OriginalFrames(lambda: video, video.region(48))
         assert frames.load()
         origins, xy = (torch.tensor(v * SCALE).float() for v in (POINTS, prior))
         ones = torch.ones(len(xy), 1)
         tracks = TrackEstimate.from_positions(xy[:, None], visible * ones, sigma * SCALE * ones)
         linear = torch.tensor(jacobian).float() @ tracks.jacobian
-        tracks = replace(tracks, jacobian=linear)
+        tracks = replace(tracks, jacobian=linear, unverified=tracks.visible)
         starts, refiner = torch.zeros(len(xy), dtype=torch.long), Refiner(frames, xy.device)
         queries = Templates.at_queries(starts, origins)
-        found, _ = refiner.refine(queries, queries, np.array([1]), tracks)
+        found, is_aligned, _ = refiner.refine(queries, queries, np.array([1]), tracks)
+        if verify:
+            found = verify_patches(frames, starts, origins, np.array([1]), found, is_aligned)
         return found.xy[:, 0].numpy() / SCALE, found
 
     return refine
@@ -98,6 +113,72 @@ def test_renewal_follows_a_changing_surface_and_does_not_drift_on_a_constant_one
     found = refiner.refine(queries, queries, times, tracks)[0].xy
     # The track ends over 3 px off, and a changed surface has nothing left of the query's patch.
     assert np.median(length(2 * found[:, -1].numpy() - POINTS)) < bound
-    latest = refiner.refine(queries, queries, times[:50], tracks.select_times(slice(50)))[1][1]
+    latest = refiner.refine(queries, queries, times[:50], tracks.select_times(slice(50))).templates[
+        1
+    ]
     rest = refiner.refine(queries, latest, times[40:], tracks.select_times(slice(40, None)))[0].xy
     np.testing.assert_allclose(rest[:, 10:], found[:, 50:], atol=1e-3)
+
+
+def test_a_part_that_turns_unnoticed_by_its_track_is_followed_with_one_template(tmp_path):
+    times, start = np.arange(40), (POINTS - CENTER) @ (1, 1j)
+
+    def turn(z, t):
+        return CENTER + (z * np.exp(0.03j * t))[..., None].view(float)
+
+    frames = [texture(turn((PIXELS - CENTER) @ (1, 1j), -t)).clip(0, 255) for t in times]
+    np.save(tmp_path / "frames.npy", np.uint8(frames))
+    video = open_video(tmp_path / "frames.npy")
+    refiner = Refiner(OriginalFrames(lambda: video, video.region(96)), torch.device("cpu"))
+    assert refiner.frames.load()
+    lagging = torch.tensor(turn(start[:, None], 0.7 * times) / 2).float()
+    queries = Templates.at_queries(torch.zeros(60, dtype=torch.long), lagging[:, 0])
+    tracks = TrackEstimate.from_positions(lagging, torch.ones(60, 40), torch.ones(60, 40))
+    found = refiner.refine(queries, queries, times, tracks)
+    assert length(2 * found.tracks.xy.numpy() - turn(start[:, None], times)).max() < 0.3
+    assert not found.templates[1].frame.any()
+
+
+@pytest.mark.parametrize("brightness", [250, -110])
+def test_a_fixed_highlight_or_dust_does_not_hold_the_points_beside_it(refine, brightness):
+    spot = brightness * np.exp(-(length(PIXELS - CENTER) ** 2) / 12)
+    first, second = (90 + texture(PIXELS - shift) / 4 + spot for shift in (0, SHIFT))
+    xy, found = refine(first, second, POINTS + SHIFT + ERRORS, verify=True)
+    clearance = np.minimum(length(POINTS - CENTER), length(POINTS + SHIFT - CENTER))
+    beside, error = (clearance > 7) & (clearance < 16), length(xy - POINTS - SHIFT)
+    assert np.median(error[beside]) < 0.5 and error[beside].max() < length(ERRORS).max()
+    assert found.visible[beside].all()
+
+
+def test_detail_of_less_than_one_gray_level_is_aligned_in_16_bits(refine):
+    def render(xy):
+        return np.where(xy[..., 1] < 140, 30000, 500) + 130 * xy[..., 0] + texture(xy)
+
+    prior = POINTS + SHIFT + ERRORS
+    xy, _ = refine(render(PIXELS), render(PIXELS - SHIFT), prior, dtype=np.uint16)
+    assert np.median(length(xy - POINTS - SHIFT)) < np.median(length(ERRORS)) / 2
+
+
+def test_sigma_grows_where_another_pattern_has_replaced_the_patch(refine):
+    _, found = refine(texture(PIXELS), texture(PIXELS + 900), POINTS, sigma=0.2, verify=True)
+    assert found.mismatched.float().mean() > 0.5 and found.sigma.median() / SCALE > 1
+
+
+@pytest.mark.parametrize("surface", ["plain", "texture", "dots"])
+@pytest.mark.parametrize("blur, gain", [((1, 1), 0.4), ((9, 9), 1), ((15, 1), 1)])
+def test_blur_and_shade_contradict_nothing(refine, surface, blur, gain):
+    dots = 50.0 + 180 * (length(PIXELS[:, :, None] - POINTS[:3]).min(2) < 4)
+    first = {"plain": 0 * dots + 90, "texture": texture(PIXELS), "dots": dots}[surface]
+    _, found = refine(first, gain * cv2.blur(first, blur), POINTS, sigma=0.2, verify=True)
+    assert found.visible.all() and not found.mismatched[:3].any() and found.mismatched.sum() <= 6
+
+
+def test_the_kernel_equals_the_tensor_operations_also_at_borders_and_spots(refine, monkeypatch):
+    shift, spot = np.array([105.3, -74.6]), 300 * (length(PIXELS - CENTER) < 3)
+    images = texture(PIXELS) / 3 + spot, texture(PIXELS - shift) / 3
+    xy, found = refine(*images, POINTS + shift + ERRORS, 1.03 * IDENTITY)
+    monkeypatch.setattr(PatchSearch, "_align_compiled", PatchSearch._align_tensors)
+    expected_xy, expected = refine(*images, POINTS + shift + ERRORS, 1.03 * IDENTITY)
+    assert np.median(length(xy - POINTS - shift)) < 0.2
+    np.testing.assert_allclose(xy, expected_xy, atol=5e-3)
+    np.testing.assert_allclose(found.sigma, expected.sigma, rtol=0.01)
