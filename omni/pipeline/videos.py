@@ -217,12 +217,15 @@ def open_tracked_video(
 ) -> VideoSource:
     """Open a run's video, unless it is given, without any pattern that preprocessing removed.
 
+    It gets its tone curve too if it has more than 8 bits, which is when that reveals more.
+
     Raises:
         OmniError: The video is missing, or differs from the one that was preprocessed.
     """
     remedy = f"the run's first command and -o {folder}, which keeps all results"
     video = video or open_source_video(folder, remedy=remedy)
-    return enhance_video(video, data, folder) if data.remove_fixed_pattern else video
+    is_deep = any(image.dtype != np.uint8 for image in video.media.read(video.frames[:1]))
+    return enhance_video(video, data, folder) if is_deep or data.remove_fixed_pattern else video
 
 
 def _warn_if_time_is_last(source: VideoSource) -> None:

@@ -14,6 +14,7 @@ import numpy as np
 import torch
 from torch import Tensor
 
+from omni.correspondences.interface import SILHOUETTE
 from omni.geometry.queries import check_queries, check_times
 from omni.geometry.records import ArrayRecord
 from omni.io.tracks.api import Tracks
@@ -24,6 +25,7 @@ from omni.runtime.progress import Progress, fractional_progress, no_progress
 from omni.runtime.threads import chunk_slices
 from omni.tracking.extrapolation import TextureHulls, add_extrapolation_error
 from omni.tracking.interface import TrackEstimate, WindowTracker
+from omni.tracking.refinement.details import detect_details
 from omni.tracking.refinement.refiner import Refinement, Refiner, Templates, list_waypoints
 from omni.tracking.refinement.silhouettes import Silhouette
 from omni.tracking.refinement.small_objects import Pursuits, SmallObjectTracker
@@ -42,6 +44,9 @@ MAX_BLOCK_POSITIONS = 2**19
 
 MAX_SWEEP_QUERIES = 2**23
 """Number of queries that pass through the windows together, about one frame of 4K video."""
+
+MAX_MET_OBJECTS = 32
+"""Number of the most distinct small objects that a query between two frames can lie on."""
 
 START_SHARE = 0.3
 """Fraction of the progress that is reported once the queries have been started."""
@@ -402,6 +407,9 @@ class TrackPredictor:
             if len(between := np.flatnonzero(times[rows] % 1)):
                 moved = self._move_to_frames(origins[between], times[rows][between], home)
                 origins[between], shift[between], sigma[between] = moved
+                if objects is None:
+                    for n, origin in self._meet_small_objects(xy[rows], times[rows], home):
+                        origins[n], shift[n] = origin, 0
             points = self._start_in_frames(origins, times[rows], home)
             return replace(points, shift=shift, origin_sigma=sigma)
 
@@ -467,6 +475,31 @@ class TrackPredictor:
         origins = torch.from_numpy(guess).to(xy.device)
         origins = origins + measure_offsets(origins)[0]
         return origins, *measure_offsets(origins)
+
+    def _meet_small_objects(
+        self, xy: Tensor, times: np.ndarray, home: int
+    ) -> Iterator[tuple[int, Tensor]]:
+        """Yield the queries between frames that a small object passes, with their origins (2,).
+
+        No frame shows it at the query, so those of the nearest frame are followed to that time.
+        """
+        if not (self.small_objects and self.load_refiner()):
+            return
+        for frame in np.unique(np.rint(times[times % 1 > 0])):
+            details = detect_details(self.small_objects.video, int(frame))
+            if not (objects := list(filter(None, details.silhouettes[:MAX_MET_OBJECTS]))):
+                continue
+            rows = np.flatnonzero((np.rint(times) == frame) & (times != frame))
+            beyond = frame + np.sign(times[rows] - frame)
+            own, columns = np.unique(np.r_[times[rows], beyond].astype(float), return_inverse=True)
+            centers = torch.from_numpy(details.xy[: len(objects)]).to(xy.device)
+            points = self.start_points(centers, np.full(len(objects), frame), home, objects)
+            tracks, (at, after) = self.track_points(points, home, own, False), np.split(columns, 2)
+            offsets = xy[rows] - tracks.xy[:, at]
+            radii = xy.new_tensor([[o.radius * self.store.region.scale] for o in objects])
+            is_followed = (tracks.visible & (tracks.source[..., 0] == SILHOUETTE))[:, after]
+            for k, n in (is_followed & (offsets.norm(dim=-1) < radii)).nonzero().tolist():
+                yield int(rows[n]), centers[k] + offsets[k, n]
 
     def _track_frames(self, points: Points, window: int, frames: np.ndarray) -> TrackEstimate:
         """Track points to frames (F,), without refinement."""

@@ -105,15 +105,26 @@ def _fit_to_samples(values: np.ndarray) -> ToneCurve:
         MAX_MEAN_WIDTH * len(widths) * float(np.median(widths)),
         255 * _estimate_noise(probe) / MAX_NOISE_GRAY_LEVELS,
     )
-    limits = np.sort(widths)
-    limit = np.interp(allowed, np.minimum(widths, limits[:, None]).sum(1), limits)
-    heights = np.r_[0, widths.clip(max=limit).cumsum()]
-    shown = min(white, 1) - max(black, 0)
-    if allowed >= white - black and shown >= max(MIN_CONTRAST_FRACTION, 0.9 * (white - black)):
+    heights, shown = knots - black, min(white, 1) - max(black, 0)
+    if allowed < white - black:
+        knots, heights = _compress(knots, content, allowed)
+    elif shown >= max(MIN_CONTRAST_FRACTION, 0.9 * (white - black)):
         knots = heights = np.arange(2)
     shape = tuple(knots.tolist()), tuple((heights / heights[-1]).tolist())
     is_dark = bool(np.interp(np.median(inner), *shape) < DARK_MEDIAN_FRACTION)
     return ToneCurve(*shape, is_dark, _estimate_noise(ToneCurve(*shape, is_dark)(probe)))
+
+
+def _compress(knots: np.ndarray, values: np.ndarray, total: float) -> tuple[np.ndarray, np.ndarray]:
+    """Narrow the widest intervals between quantiles to a total; return new knots and heights."""
+    # The last interval may hold a few beads as well as a far brighter lamp.
+    octaves = np.median(knots) + total * np.outer([-1, 1], 2.0 ** np.arange(-3, 24)).ravel()
+    knots = np.union1d(knots, octaves.clip(knots[0], knots[-1]))
+    widths, is_empty = np.diff(knots), np.histogram(values, knots)[0] < 1e-4 * len(values)
+    widths[is_empty] = widths[is_empty].clip(max=np.median(widths))
+    limits = np.sort(widths)
+    limit = np.interp(total, np.minimum(widths, limits[:, None]).sum(1), limits)
+    return knots, np.r_[0, widths.clip(max=limit).cumsum()]
 
 
 def _estimate_noise(rows: np.ndarray) -> float:

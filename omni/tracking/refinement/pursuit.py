@@ -41,7 +41,7 @@ UNCHANGED_FRACTION = 0.15
 NUM_CONFIRMATIONS = 3
 """Number of matches in a row after which an object has departed."""
 
-DEPARTURE_RADII = 3.0
+DEPARTURE_RADII = 2.0
 """Distance from the track that this also takes, unless the track shows the bare background."""
 
 WATCH_RENEWAL_INTERVAL = 8
@@ -103,7 +103,7 @@ class Pursuit:
         self._last_on_track = _Match(frame, silhouette.xy, silhouette.xy, 1)
         self._matches = deque([self._last_on_track], 3)
         self._unreported = deque[_Match](maxlen=MAX_REVISED_FRAMES)
-        self._confirmations, self._has_departed = 0, False
+        self._confirmations, self._left_background, self._has_departed = 0, False, False
 
     def advance(self, frame: int, xy: np.ndarray, jacobian: np.ndarray) -> None:
         """Examine the next frame.
@@ -119,13 +119,18 @@ class Pursuit:
                 self._report(self._accept(found))
             else:
                 self.sightings[frame] = Sighting(self._predict() + self._offset, np.inf)
-        elif (score := self._silhouette.score(frame, on_track)) >= MISSING_SCORE:
+            return
+        # Once the object is off its track, what arrives there may be a look-alike.
+        found = self._search_off_track(on_track) if self._confirmations else None
+        is_apart = found and length(found.xy - on_track) > self._silhouette.radius
+        if not is_apart and (score := self._silhouette.score(frame, on_track)) >= MISSING_SCORE:
             if score < FRESH_SCORE and frame % WATCH_RENEWAL_INTERVAL == 0:
                 self._silhouette = self._silhouette.renew(frame, on_track) or self._silhouette
-            self._last_on_track, self._confirmations = _Match(frame, on_track, on_track, 0), 0
+            self._last_on_track = _Match(frame, on_track, on_track, 0)
+            self._confirmations, self._left_background = 0, False
             self._matches.append(self._last_on_track)
             self._unreported.append(self._last_on_track)
-        elif found := self._search_off_track(on_track):
+        elif found := found or self._search_off_track(on_track):
             self._unreported.append(self._accept(found))
             self._confirmations += 1
             if self._is_departure(found):
@@ -155,11 +160,14 @@ class Pursuit:
 
     def _is_departure(self, match: _Match) -> bool:
         """Tell an object that leaves from a highlight or a patch of color that merely shifts."""
+        self._left_background = self._left_background or self._has_vanished(match.on_track)
         if self._confirmations < NUM_CONFIRMATIONS:
-            is_last = match.frame in (0, self._silhouette.video.num_frames - 1)
-            return is_last and self._has_vanished(match.on_track)
+            return self._left_background and match.frame in (
+                0,
+                self._silhouette.video.num_frames - 1,
+            )
         is_far = length(match.xy - match.on_track) > DEPARTURE_RADII * self._silhouette.radius
-        return bool(is_far) or self._has_vanished(match.on_track)
+        return self._left_background or bool(is_far)
 
     def _pinpoint(self, match: _Match) -> _Match:
         """Locate an object that was only seen to be about on its track, if it matches well."""
@@ -221,7 +229,9 @@ class Pursuit:
             return None
         peaks, scores = silhouette.search(self.frame, expected, radius, MISSING_SCORE)
         distance = length(peaks - expected)
-        is_predicted = (distance < 2 * silhouette.radius) & (self._has_departed and gap == 1)
+        is_predicted = (distance < 2 * silhouette.radius) & (
+            self._has_departed and gap <= NUM_CONFIRMATIONS
+        )
         kept = ((scores > FOUND_SCORE) | is_predicted) & inside(peaks, self._region.extent)
         if kept.any() and distance[kept].min() > silhouette.radius / 2:
             rival = self._measure_rivals(peaks, scores, expected, on_track, radius)
@@ -256,9 +266,14 @@ class Pursuit:
 
     def _accept(self, match: _Match) -> _Match:
         """Record a match, and adapt the silhouette to it."""
-        if match.score < FRESH_SCORE and (renewed := self._silhouette.renew(match.frame, match.xy)):
+        renewed = (
+            self._silhouette.renew(match.frame, match.xy) if match.score < FRESH_SCORE else None
+        )
+        if renewed:
             self._silhouette, match = renewed, match._replace(xy=renewed.xy)
-        self._matches.append(match)
+        # A partly hidden or merged object has a biased centroid, which would bend its course.
+        if renewed or match.score > FOUND_SCORE:
+            self._matches.append(match)
         return match
 
     def _report(self, match: _Match) -> None:

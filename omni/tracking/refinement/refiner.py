@@ -57,7 +57,8 @@ class Templates(ArrayRecord):
         frame: (N,) frames from which their patches are cut.
         pose: The points in these frames, with their Jacobians since the query.
         waypoint: (N,) latest frames in which the patches were found.
-        offset: (N, 2) corrections of the tracks' positions there.
+        offset: (N, 2) corrections of the tracks' positions there, in the axes of the queries'
+            frames. A track that has slipped follows a nearby point, so its error turns with it.
         deformation: (N, 2, 2) corrections of their Jacobians, as factors on the right.
     """
 
@@ -72,6 +73,21 @@ class Templates(ArrayRecord):
         """Create the first templates of queries (N, 2) in frames (N,)."""
         identity = torch.eye(2, device=xy.device).repeat(len(xy), 1, 1)
         return cls(frame, PatchPose(xy, identity, 0 * identity), frame, 0 * xy, identity)
+
+    def carry(self, waypoint: Tensor, track: PatchPose, found: PatchPose) -> Self:
+        """Return the templates with the corrections that were found in frames (N,)."""
+        inverse = _invert(track.jacobian)
+        offset = (inverse * (found.xy - track.xy)[:, None]).sum(2)
+        return replace(self, waypoint=waypoint, offset=offset, deformation=inverse @ found.jacobian)
+
+
+@dataclass
+class _Found(ArrayRecord):
+    """Refined poses, the fractions (n,) of the variance removed, and correlations (n,)."""
+
+    pose: PatchPose
+    gain: Tensor
+    correlation: Tensor
 
 
 class Refinement(NamedTuple):
@@ -125,38 +141,47 @@ class Refiner:
             ends[step] = current = latest.subset(torch.arange(len(xy), device=xy.device))
             for cells in _list_batches(usable & (step * elapsed > 0), frames, step):
                 rows, t, track = cells[0], targets[cells[1]], poses.subset(cells)
-                found, gain, correlation = self._follow(current.subset(rows), t, track)
-                is_aligned[cells] = correlation > CORRELATIONS[0]
+                found = self._follow(current.subset(rows), t, track)
                 # Windows overlap, so the templates may have passed a waypoint already.
                 is_next = (t % WAYPOINT_INTERVAL == 0) & (step * (t - latest.waypoint[rows]) > 0)
-                fails = is_next & (correlation < RENEWAL_CORRELATION)
-                if (again := fails & (current.frame != queries.frame)[rows]).any():
-                    first = queries.subset(rows[again])
-                    exact, more, _ = self._follow(first, t[again], found.subset(again))
-                    found.assign(again, exact)
-                    gain[again] = gain[again].maximum(more)
-                poses.assign(cells, found)
-                carried, renewed = (
-                    (v & (gain > MIN_GAIN)).nonzero()[:, 0] for v in (is_next, fails)
-                )
-                coarse, fine, moved = track.subset(carried), found.subset(carried), rows[carried]
-                current.waypoint[moved], current.offset[moved] = t[carried], fine.xy - coarse.xy
-                current.deformation[moved] = _invert(coarse.jacobian) @ fine.jacobian
-                current.frame[rows[renewed]] = t[renewed]
-                current.pose.assign(rows[renewed], found.subset(renewed))
+                if len(k := is_next.nonzero()[:, 0]):
+                    templates, best = current.subset(rows[k]), found.subset(k)
+                    self._pass_waypoint(
+                        queries.subset(rows[k]), templates, t[k], track.subset(k), best
+                    )
+                    current.assign(rows[k], templates)
+                    found.assign(k, best)
+                poses.assign(cells, found.pose)
+                is_aligned[cells] = found.correlation > CORRELATIONS[0]
         sigma, aspect, correlation = decompose_covariance(poses.covariance)
         errors = {"sigma": sigma, "aspect": aspect, "correlation": correlation}
         refined = replace(tracks, xy=poses.xy, jacobian=poses.jacobian, **errors)
         return Refinement(refined, is_aligned, ends)
 
-    def _follow(
-        self, templates: Templates, frames: Tensor, track: PatchPose
-    ) -> tuple[PatchPose, Tensor, Tensor]:
-        """Find n templates in frames (n,).
+    def _pass_waypoint(
+        self,
+        queries: Templates,
+        templates: Templates,
+        frames: Tensor,
+        track: PatchPose,
+        found: _Found,
+    ) -> None:
+        """Improve in place the poor ones among n results at waypoints, and update the templates."""
+        fails = found.correlation < RENEWAL_CORRELATION
+        if len(k := (fails & (templates.frame != queries.frame)).nonzero()[:, 0]):
+            exact = self._follow(queries.subset(k), frames[k], found.pose.subset(k))
+            found.pose.assign(k, exact.pose)
+            found.gain[k] = found.gain[k].maximum(exact.gain)
+        k = (found.gain > MIN_GAIN).nonzero()[:, 0]
+        templates.assign(k, templates.carry(frames, track, found.pose).subset(k))
+        renewed = k[fails[k]]
+        templates.frame[renewed] = frames[renewed]
+        templates.pose.assign(renewed, found.pose.subset(renewed))
 
-        Also returns the fractions (n,) of the variance that this removes, and correlations (n,).
-        """
-        region, start, offset = self.frames.region, templates.pose, templates.offset
+    def _follow(self, templates: Templates, frames: Tensor, track: PatchPose) -> _Found:
+        """Find n templates in frames (n,), given their tracks there."""
+        region, start = self.frames.region, templates.pose
+        offset = (track.jacobian * templates.offset[:, None]).sum(2)
         origin, xy = (rescale(v, region.size, region.extent) for v in (start.xy, track.xy + offset))
         jacobian = track.jacobian @ templates.deformation @ _invert(start.jacobian)
         floor = MIN_PRIOR_PX**2 * torch.eye(2, device=xy.device)
@@ -174,11 +199,8 @@ class Refiner:
         # Alignment cannot make a track less certain than it was, except by moving it.
         excess = _trace(total) / (_trace(track.covariance) + shift.square().sum(1))
         total = total / excess.clamp(min=1)[:, None, None]
-        return (
-            PatchPose(track.xy + shift, found.jacobian @ start.jacobian, total),
-            gain,
-            correlation,
-        )
+        pose = PatchPose(track.xy + shift, found.jacobian @ start.jacobian, total)
+        return _Found(pose, gain, correlation)
 
 
 def _list_batches(

@@ -13,6 +13,7 @@ gray levels, and their distance is Euclidean. A sample is a pixel of the object'
 import math
 from dataclasses import dataclass
 from functools import cached_property, lru_cache
+from itertools import product
 
 import cv2
 import numpy as np
@@ -29,6 +30,9 @@ RIM_SAMPLES = 12
 MIN_CONTRAST = 60.0
 """Distance of an object's color from three quarters of that circle."""
 
+TOLERANCE_FRACTIONS = 0.5, 0.25
+"""Tolerances that are tried, relative to that contrast. The second is for a mottled background."""
+
 MIN_AREA_SAMPLES = 9
 """Area below which an object has no shape."""
 
@@ -38,7 +42,7 @@ MARGIN_SAMPLES = 2
 MAX_CLUTTER = 0.1
 """Energy of the object's color in that background, relative to that of the silhouette."""
 
-MAX_ELONGATION = 3.0
+MAX_ELONGATION = 4.5
 """Ratio of the axes beyond which a region is a piece of a line."""
 
 MAX_CHANGE = 1.25
@@ -48,6 +52,7 @@ MIN_BLURRED_CORRELATION = 0.5
 """Correlation with its silhouette that a blurred or dimmed object keeps."""
 
 _CIRCLE = make_ring(16, 1)
+_PROBES = np.vstack([make_ring(1, 0), make_ring(8, 1.5), make_ring(8, 4), RIM_SAMPLES * _CIRCLE])
 
 
 @dataclass(frozen=True, eq=False)
@@ -138,24 +143,25 @@ def find_silhouettes(video: OriginalFrames, frame: int, xy: np.ndarray) -> list[
     """Return the small object on which each point (N, 2) of a frame lies, if any."""
     found: list[Silhouette | None] = [None] * len(xy)
     for level in range(video.processing_level + 1):
-        colors, contrast = _measure_contrast(video, frame, level, xy)
-        for n in np.flatnonzero(contrast > MIN_CONTRAST):
-            found[n] = found[n] or _segment(
-                video, frame, level, xy[n], colors[n], float(contrast[n]) / 2
-            )
+        near, ring, rim = np.split(video.sample_colors(frame, level, xy, _PROBES), [9, 17], 1)
+        colors, contrast = _measure_contrast(near, rim)
+        for n, fraction in product(np.flatnonzero(contrast > MIN_CONTRAST), TOLERANCE_FRACTIONS):
+            tolerance = fraction * float(contrast[n])
+            found[n] = found[n] or _segment(video, frame, level, xy[n], colors[n], tolerance)
+        # The center of a ring, or of a ball with a highlight, does not have the object's color.
+        colors, contrast = _measure_contrast(ring, rim)
+        encloses = np.linalg.norm(ring - colors[:, None], axis=-1).max(1) < contrast / 2
+        for n in np.flatnonzero(encloses & (contrast > MIN_CONTRAST)):
+            seed, tolerance = xy[n] + 2**level * _PROBES[9], float(contrast[n]) / 2
+            found[n] = found[n] or _segment(video, frame, level, seed, colors[n], tolerance)
     return found
 
 
-def _measure_contrast(
-    video: OriginalFrames, frame: int, level: int, xy: np.ndarray
-) -> tuple[np.ndarray, np.ndarray]:
-    """Return the colors (N, 3) of any objects at points (N, 2), and their contrast (N,)."""
-    offsets = np.vstack([(0, 0), 1.5 * _CIRCLE[::2], RIM_SAMPLES * _CIRCLE])
-    colors = video.sample_colors(frame, level, xy, offsets)
-    near, rim = np.split(colors, [-len(_CIRCLE)], 1)
+def _measure_contrast(near: np.ndarray, rim: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    """Return the color (N, 3) of any object at the first of samples (N, P, 3), and its contrast."""
     # At an outline, the color is mixed with the background, and a purer one is nearby.
     purest = np.einsum("npc,nc->np", near, near[:, 0] - rim.mean(1)).argmax(1)
-    color = near[np.arange(len(xy)), purest]
+    color = near[np.arange(len(near)), purest]
     contrast = np.sort(np.linalg.norm(rim - color[:, None], axis=-1))[:, len(_CIRCLE) // 4]
     return color, contrast * (np.linalg.norm(near[:, 0] - color, axis=-1) < contrast / 2)
 
@@ -171,6 +177,8 @@ def _segment(
     """Return the region of a color around a point (2,), if it is compact and stands alone."""
     radius = 2 * RIM_SAMPLES
     likelihood = _compute_likelihood(_read_patch(video, frame, level, xy, radius), color, tolerance)
+    if likelihood[radius, radius] <= 0.5:
+        return None
     regions = (likelihood > 0.5).astype(np.uint8)
     area, _, _, (x, y, width, height) = cv2.floodFill(regions, None, (radius, radius), 2)  # type: ignore[call-overload]
     if area < MIN_AREA_SAMPLES or max(width, height) > 1.5 * RIM_SAMPLES:

@@ -61,7 +61,7 @@ BATCH_POSITIONS = 2**11
 _OFFSETS = np.vstack(
     [make_ring(1, 0), make_ring(8, 1.5), make_ring(7, 3), make_ring(8, 5), make_ring(15, 8)]
 )
-_CORE, _SURROUNDINGS = slice(9), slice(-15, None)
+_CORE, _INSIDE, _SURROUNDINGS = slice(9), slice(-15), slice(-15, None)
 
 
 def verify_patches(
@@ -140,8 +140,14 @@ def _compare(
     correlation = np.einsum("npc,npc->n", first, second) / (len(_OFFSETS) * spread * other + 1e-3)
     change = _measure(seen - query)
     core, around = _find_median(change[:, _CORE]), _find_median(change[:, _SURROUNDINGS])
-    moved = (core > MIN_CHANGE * contrast) & (correlation < MAX_MOVED_CORRELATION)
-    moved &= around < MAX_CHANGE_AROUND_MOVED * core
+    # A detail that is larger than the core changes at its rim first.
+    is_own = _measure(query[:, _INSIDE] - query[:, :1]) <= contrast[:, None] / 2
+    core = np.maximum(core, (change[:, _INSIDE] * is_own).sum(1) / is_own.sum(1))
+    # Blur would also have changed any texture of the surroundings.
+    texture = _find_median(_measure(np.diff(query[:, _SURROUNDINGS], axis=1)))
+    is_sharp = around < MAX_CHANGE_AROUND_MOVED * np.minimum(texture, core / 2)
+    moved = (core > MIN_CHANGE * contrast) & (around < MAX_CHANGE_AROUND_MOVED * core)
+    moved &= is_sharp | (correlation < MAX_MOVED_CORRELATION)
     # The more of the pattern remains, the more of the change could be blur.
     gone = moved & (core > (MIN_CHANGE + correlation.clip(MIN_CHANGE)) * contrast)
     gone &= around < MAX_CHANGE_AROUND_GONE * core
@@ -162,5 +168,5 @@ def _measure(colors: np.ndarray) -> np.ndarray:
 
 
 def _find_median(values: np.ndarray) -> np.ndarray:
-    """Reduce a short last axis of odd length, faster than `np.median`."""
+    """Reduce a short last axis, faster than `np.median`."""
     return np.sort(values)[..., values.shape[-1] // 2]

@@ -1,4 +1,7 @@
-"""Markers of 8 px over panning ground, in a region that is processed at a quarter of its size."""
+"""Markers of 8 px over panning ground, in a region that is processed at a quarter of its size.
+
+The video has 16 bits, and a lamp outside the region takes nearly all of their range.
+"""
 
 import importlib
 from dataclasses import replace
@@ -22,6 +25,8 @@ MARKERS = {
     "fixed": (RED, (200.5, 180.5) + GROUND),
     "passing": (RED, (150.5, 168.5) + TIMES * (5, 0)),
     "vanishing": (GREEN, (40.5, 85.5) + TIMES * (4, 0) + 1000 * (TIMES > 7)),
+    "leader": (YELLOW, (120.5, 135.5) + TIMES * (7, 0)),
+    "follower": (YELLOW, (100.5, 135.5) + TIMES * (7, 0)),
     "twin": (GREEN, (76.5, 88.5) + GROUND),
 }
 SETTINGS = """
@@ -47,7 +52,8 @@ def run(tmp_path_factory):
         ]
         for color, path in MARKERS.values():
             frame += (4.5 - length(pixels - path[t])).clip(0, 1)[..., None] * (color - frame)
-    np.save(folder / "clip.npy", np.uint8(frames.clip(0, 255)))
+    frames[:, :, :16] = 60000
+    np.save(folder / "clip.npy", np.uint16(1000 + frames))
     run = omni.track(
         folder / "clip.npy", folder / "run", config="cpu", overrides=SETTINGS, previews=False
     )
@@ -66,13 +72,18 @@ def track_pixels(run, queries):
 
 
 @pytest.mark.parametrize("start", [0, 9, 19])
-@pytest.mark.parametrize("name", ["slow", "late", "thrown", "passing"])
+@pytest.mark.parametrize("name", ["slow", "late", "thrown", "passing", "leader", "follower"])
 def test_a_marker_is_followed_in_both_directions(run, name, start):
     queries, paths = query(start, name)
     tracks = run.tracks(queries)
     error = length(tracks.tracks - paths)
     assert tracks.visible.all() and error.max() < 0.6
     assert (error < 3 * tracks.sigma).mean() > 0.9 and np.median(tracks.sigma) < 0.4
+
+
+def test_a_query_between_frames_finds_the_marker_that_passes_it(run):
+    (before, paths), (after, _) = query(4, "thrown"), query(5, "thrown")
+    assert length(run.tracks((before + after) / 2).tracks - paths).max() < 1
 
 
 def test_a_marker_that_vanishes_beside_its_twin_is_lost(run):
