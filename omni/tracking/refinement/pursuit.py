@@ -42,7 +42,7 @@ NUM_CONFIRMATIONS = 3
 """Number of matches in a row after which an object has departed."""
 
 DEPARTURE_RADII = 2.0
-"""Distance from the track that this also takes, unless the track shows the bare background."""
+"""Distance from the track that this also takes. One radius does if the track shows bare ground."""
 
 WATCH_RENEWAL_INTERVAL = 8
 """Frames between two renewals of a silhouette that is on its track."""
@@ -161,13 +161,11 @@ class Pursuit:
     def _is_departure(self, match: _Match) -> bool:
         """Tell an object that leaves from a highlight or a patch of color that merely shifts."""
         self._left_background = self._left_background or self._has_vanished(match.on_track)
+        radii = float(length(match.xy - match.on_track)) / self._silhouette.radius
+        has_left = self._left_background and radii > 1
         if self._confirmations < NUM_CONFIRMATIONS:
-            return self._left_background and match.frame in (
-                0,
-                self._silhouette.video.num_frames - 1,
-            )
-        is_far = length(match.xy - match.on_track) > DEPARTURE_RADII * self._silhouette.radius
-        return self._left_background or bool(is_far)
+            return has_left and match.frame in (0, self._silhouette.video.num_frames - 1)
+        return has_left or radii > DEPARTURE_RADII
 
     def _pinpoint(self, match: _Match) -> _Match:
         """Locate an object that was only seen to be about on its track, if it matches well."""

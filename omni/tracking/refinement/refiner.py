@@ -45,6 +45,9 @@ MIN_GAIN = 0.5
 RENEWAL_CORRELATION = 0.98
 """Correlation below which a template has begun to fail."""
 
+RENEWAL_SIGMA_PX = 0.25
+"""Drift that a new template adds, in original pixels: a surface that changes has no exact match."""
+
 BATCH_POSITIONS = 2**14
 """Number of positions that are aligned at once. On a GPU, each takes about 40 kB."""
 
@@ -177,6 +180,9 @@ class Refiner:
         renewed = k[fails[k]]
         templates.frame[renewed] = frames[renewed]
         templates.pose.assign(renewed, found.pose.subset(renewed))
+        templates.pose.covariance[renewed] += (
+            RENEWAL_SIGMA_PX * self.frames.region.scale
+        ) ** 2 * torch.eye(2, device=k.device)
 
     def _follow(self, templates: Templates, frames: Tensor, track: PatchPose) -> _Found:
         """Find n templates in frames (n,), given their tracks there."""

@@ -42,7 +42,7 @@ MAX_CHANGE_AROUND_MOVED, MAX_CHANGE_AROUND_GONE = 0.3, 0.1
 MIN_PATTERN_CONTRAST = 15.0
 """Standard deviation of the colors of a distinct pattern."""
 
-MIN_CONTRAST_RATIO, MAX_UNRELATED_CORRELATION = 0.7, 0.3
+MIN_CONTRAST_RATIO, MAX_UNRELATED_CORRELATION = 0.7, 0.4
 """Relative contrast below which a pattern may be blurred, and the correlation of another one."""
 
 MAX_HUE_CHANGE = 40.0
