@@ -18,7 +18,7 @@ import numpy as np
 from runner import SCENE_FRAMES, GeneratedClip, Row, fit_clip, run_benchmark
 
 from omni.apps.paint.difference import extract_edit
-from omni.apps.paint.key_frames import PaintLayer
+from omni.apps.paint.painted_frames import PaintLayer
 from omni.apps.paint.painting import Painter, composite_over
 from omni.config import Config
 from omni.correspondences.flow.graph import FlowGraph

@@ -6,6 +6,7 @@ flow:
   raft: small
   updates: 3
   raft_resolution: 256
+  key_frame_motion: 0
   pairs: exhaustive
   cycle_threshold: 3.0
   appearance_threshold: 0.5

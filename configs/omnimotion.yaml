@@ -3,6 +3,7 @@ data: {resolution: 480}
 flow:
   provider: raft
   updates: 20
+  key_frame_motion: 0
   pairs: exhaustive
   cycle_threshold: 3.0
   appearance_threshold: 0.5

@@ -29,6 +29,7 @@ from omni.preprocess.flow.pairs import schedule_pairs
 from omni.preprocess.flow.provider import FLOW_BYTES_PER_PIXEL, FlowProvider
 from omni.preprocess.flow.raft import GPU_BATCH_PAIRS, RaftFlow
 from omni.preprocess.flow.registry import can_reuse_flow, resolve_provider, settle_provider
+from omni.preprocess.key_frames import MAX_GAP_FRAMES, MIN_FRAMES
 from omni.preprocess.objects.stage import segmentation_weights
 from omni.preprocess.pretrained.weights import Weights, published_name
 from omni.preprocess.sensor_pattern import enhance_video, has_fixed_layer
@@ -37,7 +38,7 @@ from omni.runtime.device import choose_device
 from omni.runtime.files import record_path, require_disk_space
 from omni.runtime.memory import available_memory
 from omni.runtime.progress import progress_bar
-from omni.storage.codec import PairMaps
+from omni.storage.codec import PairMaps, list_filling_pairs
 from omni.storage.partial import PartialStage
 from omni.storage.stage import (
     CHAINED,
@@ -47,6 +48,7 @@ from omni.storage.stage import (
     FLOW,
     FRAMES,
     GIVEN_OBJECTS,
+    KEY_FRAMES,
     MASKS,
     OBJECTS,
 )
@@ -59,7 +61,9 @@ logger = logging.getLogger(__name__)
 Labels = dict[int, np.ndarray]
 """`(H, W)` uint8 object labels by frame index."""
 
-_PROGRESS_UNITS = dict.fromkeys(("frames", "masks", "descriptors", "objects"), "frames")
+_PROGRESS_UNITS = dict.fromkeys(
+    ("frames", "masks", "key_frames", "descriptors", "objects"), "frames"
+)
 _PROGRESS_UNITS |= dict.fromkeys(("flow", "evidence", "chained"), "pairs")
 
 StageWriter = Callable[[PartialStage, tqdm], None]
@@ -117,6 +121,10 @@ class Job:
         self._video_key = source.fingerprint, source.crop
         self.keys = {"frames": hash_frames(source, config)}
         self.keys["masks"] = self._masks_key()
+        skips = config.flow.key_frame_motion and source.num_frames >= MIN_FRAMES
+        self.keys["key_frames"] = KEY_FRAMES.key(self.keys, config) if skips else ""
+        self.provider: FlowProvider | None = None
+        self.extractor: FeatureExtractor | None = None
         self.plan()
 
     def plan(self) -> None:
@@ -133,9 +141,31 @@ class Job:
         has_objects = self.keys["objects"] and config.objects.provider != "none"
         has_cutouts = has_objects and config.objects.cutouts
         self.keys["cutouts"] = CUTOUTS.key(self.keys, config) if has_cutouts else ""
-        self.extractor: FeatureExtractor | None = None
+        loaded, self.extractor = self.extractor, None
         if weights and not store.has("descriptors", self.keys["descriptors"]):
-            self.extractor = load_feature_extractor(weights, self.device)
+            self.extractor = loaded or load_feature_extractor(weights, self.device)
+
+    @property
+    def chosen_frames(self) -> list[int]:
+        """The result of the stage `key_frames`; empty if it keeps every frame, or is skipped.
+
+        While the stage is pending, the previous result stands, so that no flow is dropped in vain.
+        """
+        stages = self.store.manifest["stages"]
+        if not self.keys["key_frames"] or self.store.keys["frames"] != self.keys["frames"]:
+            return []
+        if "key_frames" in stages:
+            return self.store.meta("key_frames")["frames"]
+        return self.store.meta("flow").get("key_frames", []) if "flow" in stages else []
+
+    @property
+    def key_frames(self) -> np.ndarray:
+        """The chosen frames, and those on both sides of each dissolve."""
+        frames = np.arange(self.source.num_frames)
+        if not (chosen := self.chosen_frames):
+            return frames
+        cuts = np.array([0, *self.store.meta("frames")["cuts"], len(frames)])
+        return np.intersect1d(frames, np.r_[chosen, cuts, cuts - 1])
 
     @cached_property
     def device(self) -> str:
@@ -164,7 +194,7 @@ class Job:
         ):
             if self.store.has("flow", self._flow_key(self._finished_provider())):
                 return None
-        return self._load_provider()
+        return self.provider or self._load_provider()
 
     def _load_provider(self) -> FlowProvider:
         provider = resolve_provider(self._flow_settings, self.device)
@@ -195,7 +225,9 @@ class Job:
         # Dissolves remove pairs. They are found with the descriptors, which change nothing else.
         has_frames = self.store.has("frames", self.keys["frames"])
         dissolves = self.store.meta("frames").get("dissolves", []) if has_frames else []
-        return FLOW.key(self.keys, self.config, provider, self.flow_size, *dissolves)
+        return FLOW.key(
+            self.keys, self.config, provider, self.flow_size, *dissolves, *self.chosen_frames
+        )
 
     def _evidence_key(self, provider: str) -> str:
         sigma = SENSOR_NOISE_PX, load_calibration(provider, [1, 2, 4, 8, 16, 32])
@@ -227,7 +259,8 @@ class Job:
         return self._hash_descriptors(finished)
 
     def _hash_descriptors(self, name: str | None) -> str:
-        return DESCRIPTORS.key(self.keys, self.config, self._video_key, name) if name else ""
+        arguments = self._video_key, name, *self.chosen_frames
+        return DESCRIPTORS.key(self.keys, self.config, *arguments) if name else ""
 
     def _plan_objects(self) -> tuple[str, Weights | None]:
         """Return the key of the segmentation stage, and SAM 2's weights if it still needs them."""
@@ -259,6 +292,8 @@ class Job:
             "flow": ((num_pixels, 2), np.int16),
             "evidence": ((num_pixels,), np.uint8),
         }
+        if self.keys["key_frames"]:
+            arrays["key_frames"] = shape[:1], np.bool_
         if self.config.flow.chain:
             arrays["chained"] = arrays["flow"]
         if self.keys["objects"]:
@@ -272,12 +307,16 @@ class Job:
         """Return the offset of each pair's map in the flat arrays, followed by the total length."""
         if self.store.has("flow", self.keys["flow"]):
             return self.store.flow.starts
-        return PairMaps.layout(self.schedule_pairs(shots), self.size)
+        keys, last = self.key_frames, self.source.num_frames - 1
+        if self.keys["key_frames"] and not self.store.has("key_frames", self.keys["key_frames"]):
+            keys = np.r_[0:last:MAX_GAP_FRAMES, last]  # the fewest that may be chosen
+        return PairMaps.layout(keys.searchsorted(self.schedule_pairs(keys, shots)), self.size)
 
-    def schedule_pairs(self, shots: np.ndarray | None = None) -> np.ndarray:
-        """List the `(K, 2)` frame pairs that need flow; no pair connects different shots."""
-        flow = self.config.flow
-        return schedule_pairs(self.source.num_frames, flow.pairs, flow.max_gap, shots)
+    def schedule_pairs(self, keys: np.ndarray, shots: np.ndarray | None = None) -> np.ndarray:
+        """List the `(K, 2)` pairs of key frames within each shot, and then the filling pairs."""
+        flow, shots = self.config.flow, None if shots is None else shots[keys]
+        pairs = keys[schedule_pairs(len(keys), flow.pairs, flow.max_gap, shots)]
+        return np.r_[pairs, list_filling_pairs(keys)]
 
     def drop_outdated_stages(self) -> None:
         """Drop stages made from other inputs, so that an interrupted run never mixes the two."""
@@ -316,7 +355,7 @@ class Job:
     def check_resources(self) -> None:
         """Check the disk space, and limit the flow threads to fit in memory.
 
-        Cuts are not known yet. They only remove pairs, so the space is an upper bound.
+        Cuts only remove pairs, and are ignored. Call this again once the key frames are chosen.
         """
         arrays = self._array_specs()
         done = {n: self.store.has(n, key) for n, key in self.keys.items()}
@@ -350,7 +389,7 @@ class Job:
         arrays = {name: self._array_specs(shots)[name]}
         with self.store.stage(name, key, arrays, items) as stage:
             finished, count = int(stage.done.sum()), len(stage.done)
-            title, unit = self.title.format(name), _PROGRESS_UNITS[name]
+            title, unit = self.title.format(name.replace("_", " ")), _PROGRESS_UNITS[name]
             with progress_bar(title, count, finished, unit, self.progress) as bar:
                 fill(stage, bar)
 
@@ -368,7 +407,13 @@ class CutoutJob(Job):
         config = replace(
             parent.config,
             data=DataConfig(resolution=0),
-            flow=replace(parent.config.flow, resolution=0, chain=False, appearance_threshold=0.0),
+            flow=replace(
+                parent.config.flow,
+                resolution=0,
+                key_frame_motion=0.0,
+                chain=False,
+                appearance_threshold=0.0,
+            ),
             descriptors=DescriptorConfig(provider="none"),
             objects=ObjectConfig(provider="none"),
         )

@@ -4,6 +4,7 @@
 """
 
 import logging
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -18,6 +19,7 @@ from omni.preprocess.objects.cutouts import (
     plan_cutouts,
     render_cutout,
 )
+from omni.storage.key_frames import select_key_frames
 from omni.storage.store import Store
 
 __all__ = ["compute_flow", "find_objects", "prepare"]
@@ -68,11 +70,11 @@ def compute_flow(job: Job) -> None:
     job.record_plan()
     stages.write_frames(job)
     stages.write_masks(job)
+    if stages.write_key_frames(job):
+        _plan_again(job)
     stages.write_descriptors(job)
     if stages.record_dissolves(job):  # the flow now has other pairs
-        job.plan()
-        job.check_resources()
-        job.drop_outdated_stages()
+        _plan_again(job)
     stages.write_flow(job)
     stages.write_consistency(job)
 
@@ -86,15 +88,21 @@ def find_objects(job: Job, cutouts: bool = True) -> None:
     job.store.check()
 
 
+def _plan_again(job: Job) -> None:
+    job.plan()
+    job.check_resources()
+    job.drop_outdated_stages()
+    job.record_plan()
+
+
 def _write_cutouts(job: Job) -> None:
     """Preprocess the cutout of each object that is hard to track, as a video of its own."""
     key = job.keys["cutouts"]
     if not key or job.store.has("cutouts", key):
         return
-    cutouts = {
-        hash_cutout(cutout, job.store): cutout
-        for cutout in plan_cutouts(job.store, job.config.objects.cutouts)
-    }
+    planned = plan_cutouts(select_key_frames(job.store), job.config.objects.cutouts)
+    planned = [replace(cutout, frames=job.store.key_frames[cutout.frames]) for cutout in planned]
+    cutouts = {hash_cutout(cutout, job.store): cutout for cutout in planned}
     side = choose_cutout_side(job.store.size)
     for number, (name, cutout) in enumerate(cutouts.items(), 1):
         logger.info("cutout %d of %d: object %d", number, len(cutouts), cutout.label)

@@ -1,4 +1,4 @@
-"""Write each stage of the store: frames, masks, descriptors, flow, consistency maps and objects.
+"""Write each stage of the store, from the frames to the objects.
 
 A function does nothing if its stage is finished or not planned, and resumes an interrupted one. In
 the store, the stage of the consistency maps is named `evidence`.
@@ -9,7 +9,7 @@ import math
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
-from itertools import islice
+from itertools import compress, islice, pairwise
 from tempfile import TemporaryFile
 
 import numpy as np
@@ -23,17 +23,20 @@ from omni.preprocess.consistency.cycle import check_consistency, gap_statistics
 from omni.preprocess.consistency.replacement import FlowReplacer
 from omni.preprocess.consistency.sigma import estimate_sigma_coefficients
 from omni.preprocess.descriptors import group_frames
-from omni.preprocess.flow.compute import compute_flows, levels_by_gap
+from omni.preprocess.flow.compute import FlowWriter, levels_by_gap
+from omni.preprocess.flow.dis import SearchFlow
 from omni.preprocess.flow.outlines import OutlineMotion
 from omni.preprocess.flow.remote import RemoteFlow
 from omni.preprocess.flow.static_background import StaticBackground
 from omni.preprocess.flow.tensors import centers_like, upload
 from omni.preprocess.job import Job
+from omni.preprocess.key_frames import MAX_KEY_FRACTION, choose_key_frames
 from omni.preprocess.objects.stage import load_segmentation_network, write_object_labels
 from omni.preprocess.parallel import NETWORK_THREAD_BYTES, run_items, worker_count
 from omni.preprocess.shots import assign_shot_ids, find_dissolves
 from omni.runtime.threads import chunk_slices, count_threads, map_in_order, run_tasks, torch_threads
 from omni.storage.codec import FLOW_SCALE, PairMaps, encode_descriptors, pack_consistency
+from omni.storage.key_frames import select_key_frames, select_rows
 from omni.storage.manifest import serialize_timeline
 from omni.storage.partial import PartialStage
 from omni.storage.stage import REPAIRS
@@ -46,6 +49,7 @@ __all__ = [
     "write_descriptors",
     "write_flow",
     "write_frames",
+    "write_key_frames",
     "write_masks",
     "write_objects",
 ]
@@ -101,13 +105,51 @@ def write_masks(job: Job) -> None:
     job.run_stage("masks", job.source.num_frames, fill)
 
 
+def write_key_frames(job: Job) -> bool:
+    """Choose the key frames of each shot; return whether that was pending."""
+    store, count, key = job.store, job.source.num_frames, job.keys["key_frames"]
+    if not key or store.has("key_frames", key):
+        return False
+
+    def choose(first: int) -> Iterator[int]:
+        bounds = [first, *(cut for cut in _list_hard_cuts(job) if cut > first), count]
+        for start, stop in pairwise(bounds):
+            yield from choose_key_frames(
+                store.frames, range(start, stop), job.config.flow.key_frame_motion
+            )
+
+    def fill(stage: PartialStage, bar: tqdm) -> None:
+        is_key, finished = stage.arrays["key_frames"], int(np.r_[stage.done, False].argmin())
+        previous = int(np.flatnonzero(is_key[:finished]).max(initial=-1))
+        for chosen in choose(max(previous, 0)):
+            for t in range(previous + 1, chosen + 1):
+                is_key[t] = t == chosen
+                bar.update(not stage.done[t])
+                stage.mark_done(t)
+            previous = chosen
+            store.release()
+            if is_key[: chosen + 1].sum() > MAX_KEY_FRACTION * count:
+                stage.meta["frames"] = []
+                bar.update(int((~stage.done).sum()))
+                return
+        stage.meta["frames"] = np.flatnonzero(is_key).tolist()
+
+    job.run_stage("key_frames", count, fill)
+    return True
+
+
 def write_descriptors(job: Job) -> None:
     """Store the patch descriptors used to re-detect lost points; see `group_frames`."""
     extractor = job.extractor
     if extractor is None:
         return
     cuts, stride = _list_hard_cuts(job), job.config.descriptors.stride
-    groups = group_frames(job.source.num_frames, cuts, stride)
+    keys = np.array(job.chosen_frames or job.store.span)
+    nearest = np.rint(np.interp(job.store.span, keys, np.arange(len(keys))))
+    groups = {
+        int(keys[k]): list(range(*nearest.searchsorted([group[0], group[-1] + 1])))
+        for k, group in group_frames(len(keys), keys.searchsorted(cuts).tolist(), stride).items()
+    }
 
     def read_batches(stage: PartialStage) -> Iterator[dict[int, np.ndarray]]:
         images = (item for item in enumerate(job.enhanced_source) if item[0] in groups)
@@ -153,11 +195,13 @@ def _list_hard_cuts(job: Job) -> list[int]:
 
 
 def write_flow(job: Job) -> None:
-    """Compute the flow of all scheduled pairs within a shot."""
+    """Compute cheap flow along the frames between key frames, and then full flow between these."""
     if cuts := job.store.meta("frames")["cuts"]:
         logger.info("detected cuts before frames %s", ", ".join(map(str, cuts)))
-    shots = job.store.shots
-    pairs = job.schedule_pairs(shots)
+    shots, keys = job.store.shots, job.key_frames
+    pairs = job.schedule_pairs(keys, shots)
+    if job.config.flow.key_frame_motion:
+        logger.info("key frames: %d of %d", len(keys), len(shots))
 
     def fill(stage: PartialStage, bar: tqdm) -> None:
         assert job.provider is not None  # None only if the flow is already finished
@@ -166,6 +210,8 @@ def write_flow(job: Job) -> None:
             video, shots, flow.zero_static_background, flow.detect_overlays
         )
         outlines = OutlineMotion(video) if flow.fill_flat_regions else None
+        writer = FlowWriter(stage, bar, pairs, job.size, keys, shots, background)
+        writer.write(writer.filling_levels, video, SearchFlow(worker_count(flow.workers)))
         with ExitStack() as stack:
             frames, *originals = (
                 stack.enter_context(_open_frames(job, size)) for size in job.list_flow_sizes()
@@ -174,48 +220,42 @@ def write_flow(job: Job) -> None:
             if job.cluster:
                 remote = RemoteFlow(job.cluster, job.provider, job.config, job.flow_size)
                 stack.enter_context(remote.executor)
-            compute_flows(
-                frames,
-                job.size,
-                pairs,
-                job.provider,
-                stage,
-                bar,
-                background,
-                outlines,
-                shots,
-                next(iter(originals), None),
-                remote,
-            )
+            larger = next(iter(originals), None)
+            writer.write(writer.key_levels, frames, job.provider, outlines, larger, remote)
         metadata = {"provider": job.provider.name, "size": job.size}
         skipped = [name for name in REPAIRS if not getattr(job.config.flow, name)]
         stage.meta.update(pairs=pairs.tolist(), skipped_repairs=skipped, **metadata)
+        if len(keys) < len(shots):
+            stage.meta["key_frames"] = keys.tolist()
 
     job.run_stage("flow", job.pair_offsets(shots), fill)
 
 
 @contextmanager
 def _open_frames(job: Job, size: tuple[int, int]) -> Iterator[np.ndarray]:
-    """Yield the `(T, h, w, 3)` frames at `size` (h, w), via a temporary file if needed."""
+    """Yield the `(T, h, w, 3)` frames at `size` (h, w), of which only key frames may be read."""
     if size == job.size:
         yield job.store.frames
         return
     with TemporaryFile(dir=job.store.folder) as file:
-        for image in job.enhanced_source:
+        keys, span = job.key_frames, job.store.span
+        for image in compress(job.enhanced_source, np.isin(span, keys)):
             file.write(_crop_and_resize(job, image, size).tobytes())
         file.flush()
-        yield np.memmap(file, np.uint8, "c", shape=(job.source.num_frames, *size, 3))
+        yield select_rows(
+            np.memmap(file, np.uint8, "c", shape=(len(keys), *size, 3)), keys.searchsorted(span)
+        )
 
 
 def write_consistency(job: Job) -> None:
     """Check each flow against its reverse, and record sigma and statistics for each gap."""
     pairs, flow = job.store.pairs, job.store.flow
     masks, size = job.store.masks, job.size
-    threshold = job.config.flow.cycle_threshold
+    threshold, counted = job.config.flow.cycle_threshold, job.store.flow_times[pairs]
     index = {(int(i), int(j)): k for k, (i, j) in enumerate(pairs)}
 
     def fill(stage: PartialStage, bar: tqdm) -> None:
-        consistency = PairMaps(stage.arrays["evidence"], pairs, size)
+        consistency = PairMaps(stage.arrays["evidence"], counted, size)
 
         def check(batch: Sequence[int]) -> None:
             device, spacing = torch.device(job.device), int(flow.spacing[batch[0]])
@@ -232,7 +272,7 @@ def write_consistency(job: Job) -> None:
                 )
             checks = check_consistency(forward, backward, size, threshold, labels, spacing)
             min_similarity, features = job.config.flow.appearance_threshold, job.store.descriptors
-            if min_similarity and abs(sources[0] - targets[0]) >= MIN_FILTERED_GAP:
+            if min_similarity and np.ptp(counted[batch[0]]) >= MIN_FILTERED_GAP:
                 assert features is not None  # the settings require them
                 start = ((centers_like(forward) - 0.5) * spacing + 0.5).expand_as(forward)
                 similarity = feature_similarity(
@@ -242,19 +282,24 @@ def write_consistency(job: Job) -> None:
             for k, code in zip(batch, pack_consistency(checks), strict=True):
                 consistency[k][:] = code
 
-        _run_pair_batches(job, stage, bar, check)
-        sigma = estimate_sigma_coefficients(job.store, consistency, threshold)
+        _run_pair_batches(job, counted, stage, bar, check)
+        key_store = select_key_frames(job.store)
+        sigma = estimate_sigma_coefficients(key_store, consistency, threshold)
         stage.meta.update(
             threshold=threshold,
             sigma={str(g): coefficients for g, coefficients in sigma.items()},
-            gaps=gap_statistics(consistency, pairs, threshold),
+            gaps=gap_statistics(consistency, key_store.pairs, threshold),
         )
 
     job.run_stage("evidence", flow.starts, fill)
 
 
 def _run_pair_batches(
-    job: Job, stage: PartialStage, bar: tqdm, work: Callable[[Sequence[int]], None]
+    job: Job,
+    pairs: np.ndarray,
+    stage: PartialStage,
+    bar: tqdm,
+    work: Callable[[Sequence[int]], None],
 ) -> None:
     """Call `work` on batches of pairs of one gap that suit the job's device, by increasing gap."""
     on_cpu = job.device == "cpu"
@@ -267,21 +312,21 @@ def _run_pair_batches(
         job.store.release()
 
     workers = worker_count(job.config.flow.workers) if on_cpu else 1
-    run_items(stage, levels_by_gap(job.store.pairs), run, workers, bar, batch=16)
+    run_items(stage, levels_by_gap(pairs), run, workers, bar, batch=16)
 
 
 def write_chained(job: Job) -> None:
     """Chain adjacent flow where direct flow is unreliable, if the settings request it."""
     if not job.config.flow.chain:
         return
-    pairs = job.store.pairs
+    store = select_key_frames(job.store)
 
     def fill(stage: PartialStage, bar: tqdm) -> None:
-        output = PairMaps(stage.arrays["chained"], pairs, job.size)
-        replacer = FlowReplacer(job.store, job.config.flow, output, torch.device(job.device))
-        _run_pair_batches(job, stage, bar, replacer.write)
+        output = PairMaps(stage.arrays["chained"], store.pairs, job.size)
+        replacer = FlowReplacer(store, job.config.flow, output, torch.device(job.device))
+        _run_pair_batches(job, store.pairs, stage, bar, replacer.write)
 
-    job.run_stage("chained", job.store.flow.starts, fill)
+    job.run_stage("chained", store.flow.starts, fill)
 
 
 def write_objects(job: Job) -> None:

@@ -4,6 +4,7 @@ This bounds the memory of both, and what one canonical volume has to hold: the e
 zoom, and the surfaces that appear and deform. No window crosses a cut.
 """
 
+from collections.abc import Sequence
 from functools import partial
 from itertools import pairwise
 
@@ -14,9 +15,10 @@ from omni.geometry.coords import length, tolerance_scale
 from omni.geometry.windows import split_into_windows
 from omni.preprocess.global_motion import estimate_global_motion
 from omni.storage.codec import decode_flow, unpack_consistency
+from omni.storage.key_frames import select_key_frames
 from omni.storage.store import Store
 
-__all__ = ["measure_change", "plan_windows"]
+__all__ = ["count_in_key_frames", "measure_change", "plan_windows"]
 
 MAX_PAN_FRAME_SIDES = 1.5
 """Distance that the view may travel within a window, in frame widths or heights."""
@@ -33,24 +35,38 @@ MAX_CHANGE = 10.0
 MIN_CHANGE_WINDOW_FRAMES = 48
 """Limit below which change does not shorten the windows, because each handover loses points too."""
 
+MAX_FILLED_FRAMES = 320
+"""Length of a window with the frames between its key frames, which bounds the memory of queries."""
+
 CHANGE_SPACING_PX = 8
 """Spacing of the points at which change is measured, at a 256 px short side."""
 
 
 def plan_windows(store: Store, config: Config) -> list[range]:
-    """List the frames of each window in temporal order. Shots of a single frame get no window."""
-    motion = estimate_global_motion(store, config.flow.cycle_threshold)
-    change = measure_change(store)
+    """List the frames of each window in temporal order. Shots of a single frame get no window.
+
+    A window starts and ends with a key frame, and its length counts key frames.
+    """
+    keys, key_store, windows = store.key_frames, select_key_frames(store), []
+    motion = estimate_global_motion(key_store, config.flow.cycle_threshold)
+    change, longest = measure_change(key_store), config.model.window
 
     def count_frames(start: int, stop: int) -> int:
-        frames = slice(start, min(start + config.model.window, stop))
+        reach = int(keys.searchsorted(keys[start] + max(longest, MAX_FILLED_FRAMES)))
+        frames = slice(start, min(start + longest, stop, reach))
         return _count_coverable_frames(motion[frames], change[frames])
 
-    windows = []
-    for start, stop in pairwise([0, *store.meta("frames")["cuts"], store.num_frames]):
+    cuts = keys.searchsorted(store.meta("frames")["cuts"]).tolist()
+    for start, stop in pairwise([0, *cuts, len(keys)]):
         if stop - start > 1:
             windows += split_into_windows(range(start, stop), partial(count_frames, stop=stop))
-    return windows or [range(store.num_frames)]
+    return [range(keys[w[0]], keys[w[-1]] + 1) for w in windows] or [range(store.num_frames)]
+
+
+def count_in_key_frames(store: Store, windows: Sequence[range]) -> list[range]:
+    """Convert windows to the frames of `select_key_frames`."""
+    keys = store.key_frames
+    return [range(*keys.searchsorted([window.start, window.stop])) for window in windows]
 
 
 def measure_change(store: Store) -> np.ndarray:

@@ -7,6 +7,7 @@ from omni.evaluation.baselines import predict_baseline
 from omni.evaluation.metrics import evaluate
 from omni.evaluation.truth import load_truth
 from omni.pipeline.loading import load
+from omni.pipeline.stages.full_flow import open_full_flow
 
 
 def main() -> None:
@@ -19,8 +20,8 @@ def main() -> None:
     queries = truth.query_points
     predictions = {
         "omni": run.tracks(queries),
-        "Frame-to-frame flow": predict_baseline(run.store, queries, "chain"),
-        "Multi-gap flow (MFT)": predict_baseline(run.store, queries, "mft"),
+        "Frame-to-frame flow": predict_baseline(open_full_flow(run), queries, "chain"),
+        "Multi-gap flow (MFT)": predict_baseline(open_full_flow(run), queries, "mft"),
     }
     print(f"\nAccuracy on {len(queries)} ground-truth tracks:")
     print(f"{'':22}{'AJ':>7}{'delta':>7}{'OA':>7}{'TC':>7}")

@@ -34,6 +34,7 @@ from omni.io.video.source import VideoSource, open_configured_video
 from omni.pipeline.optimize import fit, preprocess_video
 from omni.pipeline.run import Run
 from omni.pipeline.stages.correspondences import compute_long_tracks
+from omni.pipeline.stages.full_flow import open_full_flow
 from omni.runtime.device import choose_device
 from omni.runtime.files import make_folder, read_json, write_atomic
 from omni.runtime.hashing import digest, digest_files
@@ -186,7 +187,7 @@ def predict_tracks(run: Run, method: str, query_points: np.ndarray) -> Tracks:
         return run.without_fit().predictor.tracks(query_points)
     if method == "lk":
         return track_lucas_kanade(run.video, query_points)
-    return predict_baseline(run.store, query_points, cast(Baseline, method))
+    return predict_baseline(open_full_flow(run), query_points, cast(Baseline, method))
 
 
 def _predict_dense(run: Run, query_points: np.ndarray) -> Tracks:

@@ -71,11 +71,13 @@ def baseline(
     """
     from omni.evaluation.baselines import predict_baseline
     from omni.pipeline.loading import open_preprocessed, protect_inputs
+    from omni.pipeline.stages.full_flow import open_full_flow
     from omni.runtime.files import reject_folder
 
     points = queries.select()
     protect_inputs(out, run, points)
     reject_folder(out)
     opened = open_preprocessed(run)
-    predict_baseline(opened.store, opened.queries(points), method).save(out)
+    checked = opened.queries(points)
+    predict_baseline(open_full_flow(opened), checked, method).save(out)
     print(out)

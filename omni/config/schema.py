@@ -95,11 +95,14 @@ class FlowConfig:
     resolution: Annotated[Int, Field(ge=0, le=1 << 16)] = 0
     """Short side in pixels at which DIS runs and flow is refined, at least data.resolution; 0 uses
     data.resolution."""
+    key_frame_motion: Annotated[Float, Field(ge=0, le=1e3)] = 9.0
+    """Distance that an object may travel between two key frames, in pixels at a short side of at
+    most 256. The expensive stages run only on key frames. Larger is faster; 0 keeps every frame."""
     pairs: Literal["sparse", "log", "exhaustive"] = "sparse"
     """Frame pairs to compute flow for, in both directions. sparse: gaps 1, 4, 16, ... up to
     max_gap. log: gaps 1, 2, 4, ..., at twice the time and disk space. exhaustive: all pairs."""
     max_gap: Annotated[Int, Field(ge=1, le=1 << 20)] = 32
-    """Longest gap between paired frames. Ignored if flow.pairs is exhaustive."""
+    """Longest gap between paired frames, in key frames. Ignored if flow.pairs is exhaustive."""
     workers: Annotated[Int, Field(ge=0, le=1024)] = 0
     """Number of threads for DIS and flow refinement; 0 uses one per core."""
     cycle_threshold: Annotated[Float, Field(ge=1e-3, le=1e3)] = 1.5
@@ -131,7 +134,7 @@ class DescriptorConfig:
     """Path of a DINOv2 checkpoint without registers, .pth or .safetensors. Empty downloads the
     published weights."""
     stride: Annotated[Int, Field(ge=1, le=1 << 20)] = 1
-    """Step between the frames whose features are computed. Points are re-detected in those frames,
+    """Step between the key frames whose features are computed. Points are re-detected in those,
     and follow the flow in between. The filter flow.appearance_threshold requires 1."""
 
 

@@ -11,6 +11,8 @@ A track continues from its last sighting, whose confidence and variance it inher
 beyond the margin, the track moves with the camera until it is re-detected, or else retired. The
 work per frame is thus bounded.
 
+The video here consists of the key frames; `omni.correspondences.filling` adds the others.
+
 Shapes: M tracks, T frames. Positions are in processing pixels.
 """
 
@@ -148,6 +150,13 @@ class SegmentTracks(ArrayRecord):
         if not (fits and finite and tracks.is_plausible(len(arrays["times"]))):
             raise ValueError("the long tracks have invalid shapes or values")
         return cls(tracks, Entries(frames, xy, confidence, sigma))
+
+    @classmethod
+    def from_tracks(cls, tracks: LongTracks, frames: Sequence[int]) -> Self:
+        """Wrap tracks in some frames of the video, which enter where they are most certain."""
+        cells = np.arange(len(tracks)), tracks.starts.numpy()
+        values = (v.numpy()[cells] for v in (tracks.xy, tracks.confidence, tracks.sigma))
+        return cls(tracks, Entries(np.take(frames, cells[1]), *values))
 
     def to_arrays(self) -> Arrays:
         """Return the arrays of a file, which `docs/data_format.md` describes."""

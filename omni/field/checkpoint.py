@@ -67,6 +67,7 @@ class _Checkpoint(_TrainingState):
     num_frames: _Count
     windows: list[Annotated[list[_Count], pydantic.Field(min_length=2, max_length=2)]]
     window: _Count
+    key_frames: list[_Count] = []
     finished: bool
     good: _TrainingState | None = None
 

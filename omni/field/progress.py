@@ -12,11 +12,13 @@ from itertools import islice, pairwise, takewhile
 from pathlib import Path
 from typing import Any, NamedTuple
 
+import numpy as np
 import torch
 
 from omni.config import Config
 from omni.errors import DamagedError
 from omni.field.checkpoint import load_checkpoint, load_field, reject_inconsistent
+from omni.field.filling import interpolate_field
 from omni.field.model.field import Field
 from omni.field.motion import MotionField
 from omni.storage.layout import RunPaths
@@ -139,7 +141,7 @@ def load_windows(
         if state["window"] or not (spans and ordered and inside):
             raise ValueError("the windows do not match the video")
     size, key = store.size, state["key"]
-    field, config, step = load_field(checkpoint, len(spans[0]), size, device, state)
+    field, config, step = _load_filled(checkpoint, spans[0], size, device, state)
     later = takewhile(bool, islice(read_windows(checkpoint, key, state), 1, None))
     progress = [(step, state["finished"]), *((s["step"], s["finished"]) for s in later if s)]
     steps, finished = zip(*progress, strict=True)
@@ -155,5 +157,21 @@ def _load_window(
         return first
     path = window_path(checkpoint, index)
     if saved := read_window(path, key, index):
-        return load_field(path, len(spans[index]), first.size, device, saved)[0]
+        return _load_filled(path, spans[index], first.size, device, saved)[0]
     raise DamagedError(f"{path} is missing, damaged or from another fit: run `omni fit` again")
+
+
+def _load_filled(
+    path: Path, span: range, size: tuple[int, int], device: torch.device, state: dict[str, Any]
+) -> tuple[Field, Config, int]:
+    """Do `load_field`, and add the frames between its key frames."""
+    keys = np.array(state.get("key_frames") or span) - span.start
+    field, config, step = load_field(path, len(keys), size, device, state)
+    if len(keys) != len(span):
+        with reject_inconsistent(path):
+            if keys[0] or keys[-1] != len(span) - 1 or np.diff(keys).min() < 1:
+                raise ValueError("the key frames do not match the window")
+            field = interpolate_field(field, keys)
+            field.load_state_dict(state.get("filling", {}), strict=False)  # once it is finished
+            field.validate()
+    return field, config, step

@@ -12,6 +12,7 @@ __all__ = [
     "catmull_rom_weights",
     "clamp_inclusive",
     "evaluate_spline",
+    "interpolate_rows",
     "locate_cells",
     "num_control_points",
     "piecewise_linear",
@@ -111,6 +112,12 @@ def locate_cells(position: Tensor, count: int | Tensor) -> tuple[Tensor, Tensor]
     position = clamp_inclusive(position.nan_to_num(), count - 1)
     cell = position.detach().long().clamp(max=count - 2)
     return cell, position - cell
+
+
+def interpolate_rows(table: Tensor, times: Tensor) -> Tensor:
+    """Interpolate a table (T, ...) linearly at fractional rows (M,)."""
+    row, fraction = locate_cells(times, len(table))
+    return torch.lerp(table[row], table[row + 1], fraction.view(-1, *[1] * (table.ndim - 1)))
 
 
 def piecewise_linear(times: np.ndarray, knots: np.ndarray, values: np.ndarray) -> np.ndarray:

@@ -22,6 +22,7 @@ __all__ = [
     "decode_flow",
     "encode_descriptors",
     "encode_flow",
+    "list_filling_pairs",
     "pack_consistency",
     "unpack_consistency",
     "upsample_map",
@@ -65,7 +66,7 @@ class PairMaps:
 
     Args:
         values: (P, ...) values of all maps, each in row-major order.
-        pairs: (K, 2) source and target frame indices.
+        pairs: (K, 2) source and target frames, counted in key frames.
         size: (h, w) of the frames.
 
     Attributes:
@@ -107,6 +108,16 @@ class PairMaps:
     def __setitem__(self, k: int, values: np.ndarray) -> None:
         """Store full-resolution values (h, w, ...) as map k, subsampling them if necessary."""
         self[k][:] = values[:: self.spacing[k], :: self.spacing[k]]
+
+
+def list_filling_pairs(key_frames: np.ndarray) -> np.ndarray:
+    """List the adjacent pairs (K, 2) that a store has after those between its key frames.
+
+    >>> list_filling_pairs(np.array([0, 1, 3])).tolist()
+    [[1, 2], [2, 1], [2, 3], [3, 2]]
+    """
+    first = np.setdiff1d(np.arange(key_frames[-1]), key_frames[:-1][np.diff(key_frames) == 1])
+    return (first[:, None] + [0, 1, 1, 0]).reshape(-1, 2)
 
 
 def _pair_spacing(pairs: np.ndarray) -> np.ndarray:

@@ -17,7 +17,7 @@ from pydantic import BaseModel, ConfigDict, Field, model_validator
 from omni.errors import DamagedError, OmniError
 from omni.geometry.timeline import Timeline
 from omni.runtime.files import read_json, write_atomic
-from omni.storage.codec import PairMaps
+from omni.storage.codec import PairMaps, list_filling_pairs
 from omni.storage.layout import RunPaths
 
 __all__ = [
@@ -66,6 +66,11 @@ class _FlowMeta(_Record):
     pairs: list[_IndexPair]
     size: _IndexPair
     skipped_repairs: list[str] = []
+    key_frames: list[_Index] = []
+
+
+class _KeyFramesMeta(_Record):
+    frames: list[_Index]
 
 
 class _ConsistencyMeta(_Record):
@@ -98,6 +103,7 @@ class _CutoutsMeta(_Record):
 
 _META_BY_STAGE: dict[str, type[_Record]] = {
     "frames": _FramesMeta,
+    "key_frames": _KeyFramesMeta,
     "flow": _FlowMeta,
     "evidence": _ConsistencyMeta,
     "descriptors": _DescriptorsMeta,
@@ -272,7 +278,8 @@ def describes_arrays(manifest: dict[str, Any], load_array: Callable[[str], np.nd
     try:
         count = _VideoRecord.model_validate(manifest.get("video")).num_frames
         size = load_array("frames").shape[1:3]
-        num_pixels = PairMaps.layout(pairs, size)[-1]
+        keys = np.array(stages["flow"]["meta"].get("key_frames") or range(count))
+        num_pixels = PairMaps.layout(keys.searchsorted(pairs), size)[-1]
         expected: dict[str, tuple[tuple[int, ...], Any]] = {
             "frames": ((count, *size, 3), np.uint8),
             "masks": ((count, *size), np.uint8),
@@ -290,9 +297,19 @@ def describes_arrays(manifest: dict[str, Any], load_array: Callable[[str], np.nd
         )
     except (ValueError, AttributeError):  # np.load returns no array if the file is an archive
         return False
-    gaps = np.unique(np.abs(pairs[:, 1] - pairs[:, 0])).tolist()
+    gaps = np.unique(np.abs(np.diff(keys.searchsorted(pairs))).clip(1)).tolist()
     return (
         arrays_match
         and bool((pairs < count).all())
+        and (len(keys) == count or _connects_key_frames(keys, pairs))
+        and np.array_equal(keys, np.union1d(keys[keys < count], [0, count - 1]))
         and all(str(gap) in stages["evidence"]["meta"]["sigma"] for gap in gaps)
+    )
+
+
+def _connects_key_frames(keys: np.ndarray, pairs: np.ndarray) -> bool:
+    """Return whether the pairs (K, 2) of key frames are followed by `list_filling_pairs`."""
+    count = np.isin(pairs, keys).all(1).sum()
+    return keys[-1] <= len(keys) + len(pairs) and np.array_equal(
+        pairs[count:], list_filling_pairs(keys)
     )

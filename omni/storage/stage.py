@@ -93,17 +93,19 @@ FRAMES = Stage(
     indirect=tuple(f"data.{name}" for name in _SELECTION),
 )
 MASKS = Stage("masks", (FRAMES,))
+# Its result is an argument of the next two keys, so the same choice outdates nothing.
+KEY_FRAMES = Stage("key_frames", (FRAMES,), ("flow.key_frame_motion",))
 DESCRIPTORS = Stage(
     "descriptors",
     (FIXED_PATTERN,),
     ("data.remove_fixed_pattern", "descriptors.stride"),
-    indirect=("descriptors",),
+    indirect=("descriptors", *KEY_FRAMES.settings),
 )
 FLOW = Stage(
     "flow",
     (FRAMES,),
     tuple(f"flow.{name}" for name in ("pairs", "max_gap", *REPAIRS)),
-    indirect=tuple(f"flow.{name}" for name in _PROVIDER),
+    indirect=(*(f"flow.{name}" for name in _PROVIDER), *KEY_FRAMES.settings),
 )
 EVIDENCE = Stage("evidence", (FLOW, MASKS), ("flow.cycle_threshold", "flow.appearance_threshold"))
 CHAINED = Stage("chained", (EVIDENCE,), indirect=("flow.chain",))

@@ -3,6 +3,7 @@
     RUN/manifest.json          format version, source video, planned and finished stages
     RUN/store/frames.npy       (T, h, w, 3) uint8 RGB at the processing resolution
     RUN/store/masks.npy        (T, h, w) uint8 object labels, 0 for background (optional)
+    RUN/store/key_frames.npy   (T,) bool choice of the key frames (optional)
     RUN/store/flow.npy         (P, 2) int16 flow from source to target; see `PairMaps`
     RUN/store/evidence.npy     (P,) uint8 consistency maps; see `pack_consistency`
     RUN/store/chained.npy      (P, 2) int16 reliable direct or chained flow (optional)
@@ -181,10 +182,15 @@ class Store:
         """Return whether every recorded cutout has a valid store that matches its frames."""
         try:
             for cutout, store in self.open_cutouts():
+                if "flow" not in self.manifest["stages"]:
+                    return False
                 if self.objects is None or "cutouts" in store.manifest["stages"]:
                     return False
                 store.check()
-                if store.num_frames != len(cutout.frames) or cutout.frames[-1] >= self.num_frames:
+                if (
+                    store.num_frames != len(cutout.frames)
+                    or not np.isin(cutout.frames, self.key_frames).all()
+                ):
                     return False
         except OmniError:
             return False
@@ -366,7 +372,9 @@ class Store:
 
     def _load_pair_maps(self, name: str) -> PairMaps:
         if name not in self._maps:
-            self._maps[name] = PairMaps(self._load_array(name), self.pairs, self.size)
+            self._maps[name] = PairMaps(
+                self._load_array(name), self.key_frames.searchsorted(self.pairs), self.size
+            )
         return self._maps[name]
 
     @property
@@ -378,6 +386,19 @@ class Store:
     def pairs(self) -> np.ndarray:
         """(K, 2) int64 source and target frame of each flow."""
         return np.asarray(self.meta("flow")["pairs"], dtype=np.int64).reshape(-1, 2)
+
+    @property
+    def key_frames(self) -> np.ndarray:
+        """Ascending indices of the frames with full flow; see `omni.storage.key_frames`.
+
+        They include both ends of each shot. The others have only cheap flow to their neighbors.
+        """
+        return np.array(self.meta("flow").get("key_frames") or range(self.num_frames))
+
+    @property
+    def flow_times(self) -> np.ndarray:
+        """(T,) number of key frames before each frame of the video, in which gaps are counted."""
+        return self.key_frames.searchsorted(self.span)
 
     @property
     def size(self) -> tuple[int, int]:

@@ -20,7 +20,8 @@ def select_window(store: Store, span: Sequence[int]) -> Store:
     """
     consecutive = range(span[0], span[-1] + 1)
     span = consecutive if len(consecutive) == len(span) else span
-    return store if span == store.span else _StoreWindow(store, span)
+    is_whole = span == store.span and isinstance(store.frames, np.ndarray)  # see `select_rows`
+    return store if is_whole else _StoreWindow(store, span)
 
 
 class _StoreWindow(Store):
@@ -38,6 +39,18 @@ class _StoreWindow(Store):
     @property
     def pairs(self) -> np.ndarray:
         return np.searchsorted(self.span, self._parent.pairs[self._pair_indices])
+
+    @property
+    def key_frames(self) -> np.ndarray:
+        return np.flatnonzero(np.isin(self.span, self._parent.key_frames))
+
+    @property
+    def flow_times(self) -> np.ndarray:
+        return self._parent.flow_times[self.span]
+
+    @property
+    def described_frames(self) -> np.ndarray:
+        return np.flatnonzero(np.isin(self.span, self._parent.described_frames))
 
     @property
     def shots(self) -> np.ndarray:
@@ -71,14 +84,16 @@ class _StoreWindow(Store):
         is_valid: Callable[..., bool] = lambda *arrays: True,
     ) -> Sequence[np.ndarray]:
         name = f"window-{self.span[0]}-{self.span[-1] + 1}-{name}"
-        return super().load_or_compute(name, [settings, len(self.span)], shapes, compute, is_valid)
+        return self._parent.load_or_compute(
+            name, [settings, len(self.span)], shapes, compute, is_valid
+        )
 
     def release(self) -> None:
         self._parent.release()
 
     def _load_array(self, name: str) -> np.ndarray:
         values = self._parent._load_array(name)
-        if isinstance(self.span, range):
+        if isinstance(self.span, range) and isinstance(values, np.ndarray):
             return values[self.span.start : self.span.stop]
         if name not in self._arrays:
             self._arrays[name] = values[self.span]
@@ -86,7 +101,8 @@ class _StoreWindow(Store):
 
     def _load_pair_maps(self, name: str) -> PairMaps:
         if name not in self._maps:
-            maps, pairs, (height, width) = self._parent._load_pair_maps(name), self.pairs, self.size
+            maps, (height, width) = self._parent._load_pair_maps(name), self.size
+            pairs = self.key_frames.searchsorted(self.pairs)
             values = np.empty_like(
                 maps.values, shape=(PairMaps.layout(pairs, self.size)[-1], *maps.values.shape[1:])
             )

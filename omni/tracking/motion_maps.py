@@ -11,6 +11,7 @@ import cv2
 import numpy as np
 from scipy.ndimage import distance_transform_edt
 
+from omni.correspondences.flow.graph import FlowGraph
 from omni.geometry.coords import inside, length, pixel_centers, rescale
 from omni.geometry.rasterization import rasterize_mesh
 from omni.geometry.region import Region
@@ -150,7 +151,7 @@ def _limit_edges(xy: np.ndarray, stride: int) -> np.ndarray:
 
 
 def compute_smart_vectors(
-    predictor: CorrectedPredictor, down: bool = False
+    predictor: CorrectedPredictor, down: bool = False, graph: FlowGraph | None = None
 ) -> Iterator[dict[str, np.ndarray]]:
     """Compute motion over 1, 2, 4, ..., 64 frames in the layout of Nuke's VectorDistort.
 
@@ -162,6 +163,7 @@ def compute_smart_vectors(
     Args:
         predictor: Track predictor that provides the flows, the field and the pins.
         down: Make the `v` axis point down instead of up.
+        graph: Flows to use in place of those.
 
     Returns:
         An iterator over frames of (H, W) displacements in pixels, keyed by channel name.
@@ -171,7 +173,7 @@ def compute_smart_vectors(
     zero = np.zeros((*region.video, 2), np.float32)
 
     def compute_motion(t: int, target: int) -> np.ndarray:
-        xy, confidence = predictor.flow_graph.compose(t, target, pixels)
+        xy, confidence = (graph or predictor.flow_graph).compose(t, target, pixels)
         if field is not None:
             rows = np.flatnonzero(confidence < MIN_FLOW_CONFIDENCE)
             moved = field(region.to_original(pixels[rows]), t, target).numpy(force=True)

@@ -33,7 +33,7 @@ from omni.tracking.edits.log import parse_edit
 from omni.viewer.frames import DisplayFrames, encode_jpeg
 from omni.viewer.renderers import LayerKind, LayerRenderer, load_renderer
 from omni.viewer.selection import ObjectSelector
-from omni.viz.key_frames import draw_key_frames
+from omni.viz.contact_sheet import draw_contact_sheet
 
 __all__ = ["RunApi"]
 
@@ -171,11 +171,11 @@ class RunApi:
             "pinned": explanation.pins.tolist(),
         }
 
-    def render_key_frames(self, point: list[float], source: str) -> bytes:
-        """Return a JPEG of crops around the track of a (t, y, x) query in its key frames."""
+    def render_contact_sheet(self, point: list[float], source: str) -> bytes:
+        """Return a JPEG of crops around the track of a (t, y, x) query in its notable frames."""
         frames = map(self.frames.get_array, range(self.store.num_frames))
         explanation = explain_track(self._select_source(source).predictor, point)
-        return encode_jpeg(draw_key_frames(explanation, frames))
+        return encode_jpeg(draw_contact_sheet(explanation, frames))
 
     def export_tracks(
         self, points: list[list[float]], format: str, source: str

@@ -37,7 +37,7 @@ _READ_ROUTES = (
     "imported",
     "query",
     "explain",
-    "key_frames",
+    "contact_sheet",
     "export",
     "layer",
     "save_status",
@@ -184,8 +184,8 @@ def _handle_read(route: str, request: Request, api: "RunApi") -> Response:
         return _binary_response(api.track_points(points, source))
     if route == "explain":
         return _json_response(api.explain(points[0], source))
-    if route == "key_frames":
-        return Response(api.render_key_frames(points[0], source), mimetype="image/jpeg")
+    if route == "contact_sheet":
+        return Response(api.render_contact_sheet(points[0], source), mimetype="image/jpeg")
     name, content = api.export_tracks(points, args["format"], source)
     response = _binary_response(content)
     response.headers["Content-Disposition"] = f'attachment; filename="{name}"'

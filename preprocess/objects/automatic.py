@@ -11,7 +11,7 @@ from itertools import product
 import numpy as np
 
 from omni.geometry.coords import resize_frame
-from omni.preprocess.objects.discovery import KeyMasks, discover_objects, find_moving_frames
+from omni.preprocess.objects.discovery import ObjectMasks, discover_objects, find_moving_frames
 from omni.preprocess.objects.interpolation import MaskInterpolator
 from omni.preprocess.objects.motion import MotionDetector, MotionEvidence
 from omni.preprocess.objects.regions import fraction_inside, merge_labels, resize_mask
@@ -20,8 +20,8 @@ from omni.storage.store import UNKNOWN_LABEL, Store
 
 __all__ = ["label_moving_objects"]
 
-KEY_SPACING_FRAMES = 4
-"""Largest distance between key frames."""
+SEGMENTED_SPACING_FRAMES = 4
+"""Largest distance between segmented frames."""
 
 MAX_IDLE_WINDOWS = 3
 """Number of consecutive windows in which an object may be hidden or at rest before it ends."""
@@ -33,7 +33,7 @@ class _ActiveObject:
 
     Attributes:
         anchor: The mask with the largest moving area in the last window in which it moved.
-        latest: Its mask in the last key frame that showed it.
+        latest: Its mask in the last segmented frame that showed it.
         idle_windows: Number of windows since it last moved.
     """
 
@@ -63,7 +63,7 @@ def label_moving_objects(
         active: dict[int, _ActiveObject] = {}
         for frames in windows:
             segmenter.retain({seen.t for o in active.values() for seen in (o.anchor, o.latest)})
-            evidence = {t: detector.measure(t) for t in _choose_key_frames(frames)}
+            evidence = {t: detector.measure(t) for t in _choose_segmented_frames(frames)}
             if not done[frames].all():
                 known = _continue_objects(segmenter, active, list(evidence), limit)
                 available = [*known, *range(next_label, UNKNOWN_LABEL)][:limit]
@@ -77,27 +77,29 @@ def label_moving_objects(
             yield frames
 
 
-def _choose_key_frames(frames: list[int]) -> list[int]:
+def _choose_segmented_frames(frames: list[int]) -> list[int]:
     """Return evenly spaced frames, including the first and the last."""
-    count = 1 + -(-(len(frames) - 1) // KEY_SPACING_FRAMES)
+    count = 1 + -(-(len(frames) - 1) // SEGMENTED_SPACING_FRAMES)
     return [frames[round(k)] for k in np.linspace(0, len(frames) - 1, count)]
 
 
 def _continue_objects(
-    segmenter: Segmenter, active: Mapping[int, _ActiveObject], keys: list[int], limit: int
-) -> dict[int, KeyMasks]:
-    """Follow objects through new key frames; return up to `limit` visible ones by label."""
-    visible: dict[int, KeyMasks] = {}
+    segmenter: Segmenter, active: Mapping[int, _ActiveObject], segmented: list[int], limit: int
+) -> dict[int, ObjectMasks]:
+    """Follow objects through new segmented frames; return up to `limit` visible ones by label."""
+    visible: dict[int, ObjectMasks] = {}
     waiting = sorted(active, key=lambda label: active[label].idle_windows)
     while batch := waiting[: limit - len(visible)]:
         del waiting[: len(batch)]
         courses = [
-            Course(keys, [segmenter.memorize(known.anchor)], [segmenter.memorize(known.latest)])
+            Course(
+                segmented, [segmenter.memorize(known.anchor)], [segmenter.memorize(known.latest)]
+            )
             for known in map(active.__getitem__, batch)
         ]
         for label, logits in zip(batch, segmenter.follow(courses), strict=True):
-            masks = {t: resize_mask(logits[t], active[label].anchor.mask.shape) for t in keys}
-            for t, other in product(keys, visible.values()):
+            masks = {t: resize_mask(logits[t], active[label].anchor.mask.shape) for t in segmented}
+            for t, other in product(segmented, visible.values()):
                 if fraction_inside(masks[t], other[t]) > 0.5:
                     masks[t][:] = False  # a hidden object must not take over a similar one
             if any(mask.any() for mask in masks.values()):
@@ -108,7 +110,7 @@ def _continue_objects(
 def _update_objects(
     active: Mapping[int, _ActiveObject], labels: np.ndarray, evidence: Mapping[int, MotionEvidence]
 ) -> dict[int, _ActiveObject]:
-    """Return the objects that continue after the window whose key frames have `evidence`."""
+    """Return the objects that continue after the window whose segmented frames have `evidence`."""
     updated = {}
     for label in sorted({*active, *np.unique(labels[list(evidence)]).tolist()} - {0}):
         masks = {

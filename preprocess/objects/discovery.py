@@ -1,8 +1,8 @@
-"""Find the moving objects in the key frames of a window.
+"""Find the moving objects in the segmented frames of a window.
 
-Proposals are followed through the key frames, best first. A proposal is rejected if its masks do
+Proposals are followed through the segmented frames, best first. A proposal is rejected if its masks do
 not keep moving, and joins a known object if it keeps moving with it. In one frame, SAM 2 often
-takes objects that touch for one. Such a group comes apart in other key frames, and is then dropped
+takes objects that touch for one. Such a group comes apart in other segmented frames, and is then dropped
 in favor of the proposals of its members.
 """
 
@@ -29,28 +29,28 @@ from omni.preprocess.objects.regions import (
 )
 from omni.preprocess.objects.segmenter import Course, FrameMask, Segmenter
 
-__all__ = ["KeyMasks", "discover_objects", "find_moving_frames"]
+__all__ = ["ObjectMasks", "discover_objects", "find_moving_frames"]
 
-KeyMasks = dict[int, np.ndarray]
-"""(r, c) bool masks of one object by key frame."""
+ObjectMasks = dict[int, np.ndarray]
+"""(r, c) bool masks of one object by segmented frame."""
 
 MIN_DECISIVE_FRACTION = 0.25
 """Part of a region whose motion must be decisive to start a search."""
 
 MIN_MOVING_FRACTION = 0.4
-"""Part of a followed mask that must move for a key frame to support it."""
+"""Part of a followed mask that must move for a segmented frame to support it."""
 
 MIN_CONFIRMED_FRACTION = 0.2
 """Part of that mask whose motion must also be confirmed. It excludes blank areas like the sky."""
 
 MIN_SUPPORTING_FRACTION = 0.3
-"""Part of the key frames showing an object that must support it."""
+"""Part of the segmented frames showing an object that must support it."""
 
 MIN_RELATIVE_PROMINENCE = 0.15
 """Smallest prominence relative to the frame's most prominent object. It excludes bystanders."""
 
 MIN_DECIDING_FRAMES = 3
-"""Number of key frames that must show a mask to be a group or a static occluder. The parts of a
+"""Number of segmented frames that must show a mask to be a group or a static occluder. The parts of a
 deforming object also move differently now and then."""
 
 MAX_REJECTIONS = 3
@@ -60,16 +60,16 @@ MAX_REJECTIONS = 3
 def discover_objects(
     segmenter: Segmenter,
     evidence: Mapping[int, MotionEvidence],
-    known: Sequence[KeyMasks],
+    known: Sequence[ObjectMasks],
     limit: int,
-) -> list[KeyMasks]:
+) -> list[ObjectMasks]:
     """Segment the motion that known objects do not explain.
 
-    SAM 2 is used only if such motion is decisive in two consecutive key frames.
+    SAM 2 is used only if such motion is decisive in two consecutive segmented frames.
 
     Args:
         segmenter: SAM 2 on the video.
-        evidence: Motion evidence by key frame, in temporal order.
+        evidence: Motion evidence by segmented frame, in temporal order.
         known: Objects that continue from earlier windows.
         limit: Largest number of objects, including the known ones.
 
@@ -77,7 +77,7 @@ def discover_objects(
         The known objects, completed by any parts that they missed, followed by the new ones.
         New objects that are visible only briefly come last, and are the first to exceed `limit`.
     """
-    objects, rejected = list(known), list[KeyMasks]()
+    objects, rejected = list(known), list[ObjectMasks]()
     regions = _find_unexplained_regions(evidence, known)
 
     def propose(t: int) -> list[Proposal]:
@@ -130,8 +130,8 @@ def discover_objects(
     return [*objects[: len(known)], *new][:limit]
 
 
-def find_moving_frames(masks: KeyMasks, evidence: Mapping[int, MotionEvidence]) -> list[int]:
-    """List the key frames in which the motion supports an object's mask."""
+def find_moving_frames(masks: ObjectMasks, evidence: Mapping[int, MotionEvidence]) -> list[int]:
+    """List the segmented frames in which the motion supports an object's mask."""
     return [
         t
         for t in masks
@@ -141,9 +141,9 @@ def find_moving_frames(masks: KeyMasks, evidence: Mapping[int, MotionEvidence]) 
 
 
 def _find_unexplained_regions(
-    evidence: Mapping[int, MotionEvidence], known: Sequence[KeyMasks]
+    evidence: Mapping[int, MotionEvidence], known: Sequence[ObjectMasks]
 ) -> dict[int, list[np.ndarray]]:
-    """Return the moving regions outside `known` by key frame; none without lasting motion."""
+    """Return the moving regions outside `known` by segmented frame; none without lasting motion."""
     regions, is_decisive = {}, []
     for t, frame in evidence.items():
         moving = frame.moving & ~np.any([dilate_square(masks[t], 2) for masks in known], 0)
@@ -154,7 +154,7 @@ def _find_unexplained_regions(
 
 
 def _trim(
-    proposal: Proposal, followed: Sequence[KeyMasks], evidence: MotionEvidence
+    proposal: Proposal, followed: Sequence[ObjectMasks], evidence: MotionEvidence
 ) -> Proposal | None:
     """Return the part of a proposal that has not been followed yet, if it is large and moves."""
     new = proposal.mask & ~np.any([masks[proposal.t] for masks in followed], 0)
@@ -166,29 +166,31 @@ def _trim(
     return Proposal(proposal.t, new, proposal.score * fraction_inside(proposal.mask, new) ** 0.5)
 
 
-def _follow_proposal(segmenter: Segmenter, proposal: Proposal, keys: list[int]) -> KeyMasks:
-    """Follow a proposal forward and backward through the key frames."""
+def _follow_proposal(segmenter: Segmenter, proposal: Proposal, segmented: list[int]) -> ObjectMasks:
+    """Follow a proposal forward and backward through the segmented frames."""
     anchors = [segmenter.memorize(FrameMask(proposal.t, proposal.mask))]
-    masks, start = {proposal.t: proposal.mask}, keys.index(proposal.t)
-    courses = [Course(frames, anchors) for frames in (keys[start + 1 :], keys[:start][::-1])]
+    masks, start = {proposal.t: proposal.mask}, segmented.index(proposal.t)
+    courses = [
+        Course(frames, anchors) for frames in (segmented[start + 1 :], segmented[:start][::-1])
+    ]
     for logits in segmenter.follow(courses):
         masks |= {t: resize_mask(values, proposal.mask.shape) for t, values in logits.items()}
-    return {t: masks[t] for t in keys}
+    return {t: masks[t] for t in segmented}
 
 
-def _is_lasting(masks: KeyMasks) -> bool:
-    """Return whether an object is visible in most key frames."""
+def _is_lasting(masks: ObjectMasks) -> bool:
+    """Return whether an object is visible in most segmented frames."""
     return sum(bool(mask.any()) for mask in masks.values()) > len(masks) / 2
 
 
-def _is_supported(masks: KeyMasks, evidence: Mapping[int, MotionEvidence]) -> bool:
+def _is_supported(masks: ObjectMasks, evidence: Mapping[int, MotionEvidence]) -> bool:
     visible = sum(mask.any() for mask in masks.values())
     needed = max(2, round(MIN_SUPPORTING_FRACTION * visible))
     return len(find_moving_frames(masks, evidence)) >= needed
 
 
 def _comes_apart(
-    masks: KeyMasks, proposals: Sequence[Proposal], evidence: Mapping[int, MotionEvidence]
+    masks: ObjectMasks, proposals: Sequence[Proposal], evidence: Mapping[int, MotionEvidence]
 ) -> bool:
     """Return whether the pieces of masks, or proposals in them, repeatedly move differently."""
     count = 0
@@ -203,16 +205,16 @@ def _comes_apart(
 
 
 def _belong_together(
-    first: KeyMasks, second: KeyMasks, evidence: Mapping[int, MotionEvidence]
+    first: ObjectMasks, second: ObjectMasks, evidence: Mapping[int, MotionEvidence]
 ) -> bool:
-    """Return whether two objects move together in most of the key frames that show both."""
+    """Return whether two objects move together in most of the segmented frames that show both."""
     shared = [t for t in evidence if first[t].any() and second[t].any()]
     return sum(move_together(first[t], second[t], evidence[t]) for t in shared) > len(shared) / 2
 
 
 def _is_prominent(
-    masks: KeyMasks, evidence: Mapping[int, MotionEvidence], least: Mapping[int, float]
+    masks: ObjectMasks, evidence: Mapping[int, MotionEvidence], least: Mapping[int, float]
 ) -> bool:
-    """Return whether an object has the `least` prominence in most key frames in which it moves."""
+    """Return whether an object has the `least` prominence in most segmented frames in which it moves."""
     moving = find_moving_frames(masks, evidence)
     return sum(evidence[t].prominence(masks[t]) >= least[t] for t in moving) > len(moving) / 2

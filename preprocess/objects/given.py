@@ -8,28 +8,43 @@ import numpy as np
 from omni.io.masks import is_partial
 from omni.preprocess.objects.regions import merge_labels
 from omni.preprocess.objects.segmenter import Course, FrameMask, Segmenter, split_shots
+from omni.storage.key_frames import select_rows
 from omni.storage.store import UNKNOWN_LABEL, Store
 
-__all__ = ["label_given_objects"]
+__all__ = ["label_given_objects", "list_annotated_frames"]
+
+
+def list_annotated_frames(store: Store) -> np.ndarray:
+    """Return the indices of the frames in which the user has labeled any pixel."""
+    is_annotated = []
+    for mask in () if store.masks is None else store.masks:
+        is_annotated.append(mask.min() < UNKNOWN_LABEL)
+        store.release()
+    return np.flatnonzero(is_annotated)
 
 
 def label_given_objects(
-    store: Store, segmenter: Segmenter | None, labels: np.ndarray, done: np.ndarray
+    store: Store,
+    selected: np.ndarray,
+    segmenter: Segmenter | None,
+    labels: np.ndarray,
+    done: np.ndarray,
 ) -> Iterator[list[int]]:
     """Copy the store's masks, and fill in incomplete frames with SAM 2.
 
     Args:
         store: Store with masks.
-        segmenter: SAM 2 on the store's frames. With None, all unknown pixels become background.
+        selected: (T,) ascending frames to label. All other indices count these.
+        segmenter: SAM 2 on these frames. With None, all unknown pixels become background.
         labels: (T, h, w) uint8 output.
         done: (T,) bool frames of `labels` that an earlier attempt has finished.
 
     Yields:
         The frames of each window, once their labels are complete.
     """
-    masks = store.masks
-    assert masks is not None
-    for windows in split_shots(store.shots):
+    assert store.masks is not None
+    masks = select_rows(store.masks, selected)
+    for windows in split_shots(store.shots[selected]):
         annotated = _find_annotated_frames(store, masks, windows) if segmenter else {}
         firsts = [times[0] for times in annotated.values()]
         schedule = _schedule_windows(windows, min(firsts, default=0))

@@ -1,4 +1,4 @@
-"""Fill in an object's masks between key frames.
+"""Fill in an object's masks between segmented frames.
 
 The masks at both ends of an interval are warped to its middle by the stored flow. If they agree,
 their mean is used, which is far cheaper than encoding the frame. Otherwise SAM 2 decides.
@@ -38,22 +38,25 @@ class MaskInterpolator:
         """Return each object's (r, c) float32 scores in [-1, 1] by frame, positive on the object.
 
         Args:
-            objects: Each object's (r, c) bool masks in the same key frames, which include the first
+            objects: Each object's (r, c) bool masks in the same segmented frames, which include the first
                 and the last frame.
             frames: Consecutive frames of a shot.
         """
         scores = [{t: 2 * mask.astype(np.float32) - 1 for t, mask in o.items()} for o in objects]
         memorize = cache(lambda k, t: self._segmenter.memorize(FrameMask(t, objects[k][t])))
 
-        def fill(keys: tuple[int, int]) -> None:
-            spans = [frames[frames.index(keys[0]) : frames.index(keys[1]) + 1]]
+        def fill(segmented: tuple[int, int]) -> None:
+            spans = [frames[frames.index(segmented[0]) : frames.index(segmented[1]) + 1]]
             while spans:
                 span = spans.pop()
                 if len(span) < 3:
                     continue
                 middle = len(span) // 2
                 t, halves = span[middle], (span[: middle + 1], span[middle:][::-1])
-                nearest, courses = keys if t - keys[0] <= keys[1] - t else keys[::-1], {}
+                nearest, courses = (
+                    segmented if t - segmented[0] <= segmented[1] - t else segmented[::-1],
+                    {},
+                )
                 for k, maps in enumerate(scores):
                     first, second = (self._warp(maps[half[0]], half) for half in halves)
                     either, both = (first > 0) | (second > 0), (first > 0) & (second > 0)

@@ -2,14 +2,17 @@
 
 import math
 from collections.abc import Callable
+from itertools import chain
 from typing import TYPE_CHECKING
 
+import numpy as np
 from tqdm import tqdm
 
 from omni.config import ObjectConfig
 from omni.geometry.coords import REFERENCE_SIDE_PX
 from omni.preprocess.objects.automatic import label_moving_objects
-from omni.preprocess.objects.given import label_given_objects
+from omni.preprocess.objects.filling import fill_labels
+from omni.preprocess.objects.given import label_given_objects, list_annotated_frames
 from omni.preprocess.objects.segmenter import Segmenter
 from omni.preprocess.pretrained.weights import (
     Weights,
@@ -17,6 +20,7 @@ from omni.preprocess.pretrained.weights import (
     find_weights,
     optional_weights,
 )
+from omni.storage.key_frames import select_key_frames, select_rows
 from omni.storage.partial import PartialStage
 from omni.storage.store import Store
 
@@ -73,6 +77,8 @@ def write_object_labels(
 ) -> None:
     """Write or resume the labels of the given objects, or else those of the moving ones.
 
+    Only the key frames and those with masks are segmented. The others are filled in.
+
     Args:
         store: Store with finished masks, flow and consistency maps.
         load_network: Function that loads SAM 2; None if the store has complete masks.
@@ -88,13 +94,18 @@ def write_object_labels(
         bar.update(int(not counted[t]))
         counted[t] = True
 
-    segmenter = Segmenter(store.frames, load_network, count, threads) if load_network else None
+    known = np.union1d(store.key_frames, list_annotated_frames(store))
+    frames, output = (select_rows(values, known) for values in (store.frames, labels))
+    segmenter = load_network and Segmenter(frames, load_network, lambda k: count(known[k]), threads)
     if segmenter is None or store.masks is not None:
-        windows = label_given_objects(store, segmenter, labels, stage.done)
+        windows = label_given_objects(store, known, segmenter, output, stage.done[known])
     else:
-        windows = label_moving_objects(store, segmenter, limit, labels, stage.done)
-    for frames in windows:
-        for t in frames:
+        windows = label_moving_objects(
+            select_key_frames(store), segmenter, limit, output, stage.done[known]
+        )
+    segmented = (known[window].tolist() for window in windows)
+    for finished in chain(segmented, fill_labels(store, known, labels, stage.done)):
+        for t in finished:
             stage.mark_done(t)
             count(t)
         stage.flush()

@@ -104,12 +104,17 @@ def locate_points(
     assert store.descriptors is not None
     (left, top), (height, width) = store.region.corner, store.region.extent
     full_box = left, top, left + width, top + height
-    candidates = np.arange(store.num_frames) if frames is None else np.asarray(frames)
+    described = store.described_frames
+    candidates = described if frames is None else np.asarray(frames)
     sampled = evenly_spaced_indices(len(candidates), MAX_SEARCH_FRAMES)
     coarse_results = []
     with progress_bar("looking for points", len(sampled), unit="frames") as bar:
         for t in candidates[sampled].tolist():
-            matches = points.find(decode_descriptors(store.descriptors[t]), full_box)
+            if t in described:
+                features = decode_descriptors(store.descriptors[t])
+            else:  # the stored ones are those of another frame
+                features = extractor.extract(np.array(store.frames[t]), store.descriptors.shape[2:])
+            matches = points.find(features, full_box)
             coarse_results.append((matches.similarity.mean(), t, matches))
             bar.update()
     coarse_results.sort(key=lambda result: -result[0])

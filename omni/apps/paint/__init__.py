@@ -1,6 +1,6 @@
-"""Propagate paint from key frames to the whole video.
+"""Propagate paint from painted frames to the whole video.
 
-`key_frames` turns images into paint layers, with `difference` for edited copies of a frame.
+`painted_frames` turns images into paint layers, with `difference` for edited copies of a frame.
 `surfaces` tracks a `mesh` on each surface under the paint, `surface_warp` decides where it is
 visible, and `painting` renders the frames. `command` does so for the files that `inputs` reads, and
 `preview` for the viewer.

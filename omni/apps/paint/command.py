@@ -48,8 +48,8 @@ def paint(
     """
     import numpy as np
 
-    from omni.apps.paint.inputs import check_shots, read_key_frames
-    from omni.apps.paint.key_frames import extract_paint_layers
+    from omni.apps.paint.inputs import check_shots, read_painted_frames
+    from omni.apps.paint.painted_frames import extract_paint_layers
     from omni.apps.paint.painting import Painter
     from omni.apps.shared.output import EditOutput, check_output_format
     from omni.pipeline import locate_run, open_run, protect_inputs
@@ -60,9 +60,9 @@ def paint(
     protect_inputs(out, run, image, video)
     check_output_format(out, layer, codec=encoding.codec, crf=encoding.crf)
     folder, source = locate_run(run, video)
-    key_frames = read_key_frames(image, frame, folder, source)
-    painted = extract_paint_layers(key_frames, source)  # validate before the slow tracking
-    check_shots(key_frames, folder, source)
+    painted_frames = read_painted_frames(image, frame, folder, source)
+    painted = extract_paint_layers(painted_frames, source)  # validate before the slow tracking
+    check_shots(painted_frames, folder, source)
     adds_color = any(np.ptp(paint_layer.layer[..., :3], axis=2).any() for paint_layer in painted)
     output = EditOutput(
         out, source, "layer" if layer else "edited", encoding.codec, encoding.crf, adds_color

@@ -6,7 +6,7 @@ from pathlib import Path
 import cv2
 import numpy as np
 
-from omni.apps.paint.key_frames import read_key_frame
+from omni.apps.paint.painted_frames import read_painted_frame
 from omni.apps.shared.masks.annotations import list_viewer_images
 from omni.errors import OmniError
 from omni.io.images.reading import list_images, read_layer
@@ -15,10 +15,10 @@ from omni.io.video.source import VideoSource
 from omni.pipeline import is_preprocessed
 from omni.storage.store import Store, assign_shots
 
-__all__ = ["check_shots", "read_key_frames"]
+__all__ = ["check_shots", "read_painted_frames"]
 
 
-def read_key_frames(
+def read_painted_frames(
     path: Path | None, frame: int | None, folder: Path, source: VideoSource
 ) -> dict[int, np.ndarray]:
     """Read the images of `--image`, or else the paint drawn in the viewer, by frame index."""
@@ -35,7 +35,7 @@ def read_key_frames(
     frames = (
         match_files_to_frames(files, source) if frame is None else [source.timeline.index(frame)]
     )
-    return {t: read_key_frame(file, source) for t, file in zip(frames, files, strict=True)}
+    return {t: read_painted_frame(file, source) for t, file in zip(frames, files, strict=True)}
 
 
 def check_shots(painted: Collection[int], folder: Path, source: VideoSource) -> None:

@@ -68,7 +68,7 @@ def fit_global_motion(nodes: np.ndarray, tracks: np.ndarray, weight: np.ndarray)
     """Move a mesh by one robust affine transform per frame, or a simpler one for a line or a dot.
 
     Args:
-        nodes: (R, C, 2) positions in the key frame.
+        nodes: (R, C, 2) positions in the painted frame.
         tracks: (T, R, C, 2) tracked positions.
         weight: (T, R, C) reliability of the tracks; zero only for nodes without a track.
 

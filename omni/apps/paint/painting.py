@@ -1,4 +1,4 @@
-"""Propagate paint from key frames to the other frames of a video.
+"""Propagate paint from painted frames to the other frames of a video.
 
 Paint is stored as premultiplied RGBA, warped to each frame, and composited over it.
 """
@@ -9,8 +9,8 @@ from itertools import chain
 
 import numpy as np
 
-from omni.apps.paint.key_frames import PaintLayer, extract_paint_layers
 from omni.apps.paint.mesh import blur
+from omni.apps.paint.painted_frames import PaintLayer, extract_paint_layers
 from omni.apps.paint.surface_warp import SurfaceWarp, SurfaceWarper
 from omni.apps.paint.surfaces import MAX_TRACKS, track_surfaces
 from omni.apps.shared.messages import describe_frames
@@ -85,9 +85,9 @@ class Painter:
 
     Args:
         run: Run of the video.
-        layers: Paint of one or more key frames.
+        layers: Paint of one or more painted frames.
         rigid: Move each connected patch of paint by one homography.
-        max_tracks: Approximate limit on the number of tracks under the paint of a key frame.
+        max_tracks: Approximate limit on the number of tracks under the paint of a painted frame.
     """
 
     def __init__(
@@ -139,9 +139,9 @@ class Painter:
         return {t: by_flow[t] / total[t] for t in frames if t not in self._layers}
 
     def render(self, t: int, background: np.ndarray, keep_light: bool = False) -> np.ndarray:
-        """Warp the paint to a frame, blending key frames by visibility and temporal distance.
+        """Warp the paint to a frame, blending painted frames by visibility and temporal distance.
 
-        A key frame gets only its own paint.
+        A painted frame gets only its own paint.
 
         Args:
             t: Index of the target frame.
@@ -168,7 +168,7 @@ class Painter:
     def _warp_layer(
         self, frame: int, t: int, background: np.ndarray, keep_light: bool
     ) -> tuple[np.ndarray, np.ndarray]:
-        """Return the visible paint (H, W, 4) of a key frame in `t`, and its coverage (H, W, 1)."""
+        """Return the visible paint (H, W, 4) of a painted frame in `t`, and its coverage (H, W, 1)."""
         key = self._layers[frame]
         total, coverage = (np.zeros((*background.shape[:2], n), np.float32) for n in (4, 1))
         for surface in self._surfaces[frame]:
@@ -185,7 +185,7 @@ class Painter:
 
 
 def _estimate_gain(warp: SurfaceWarp, plate: np.ndarray, background: np.ndarray) -> np.ndarray:
-    """Return the brightness of a frame relative to the key frame `plate`, in the warp's box."""
+    """Return the brightness of a frame relative to the painted frame `plate`, in the warp's box."""
     sigma = len(background) / ILLUMINATION_SIGMAS_PER_HEIGHT
 
     def estimate_illumination(image: np.ndarray) -> np.ndarray:

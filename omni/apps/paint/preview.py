@@ -11,7 +11,7 @@ from pathlib import Path
 
 import numpy as np
 
-from omni.apps.paint.key_frames import PaintLayer
+from omni.apps.paint.painted_frames import PaintLayer
 from omni.apps.paint.painting import Painter
 from omni.io.images.encoding import decode_image
 from omni.pipeline import Run, load
@@ -19,7 +19,7 @@ from omni.pipeline import Run, load
 __all__ = ["PaintRenderer"]
 
 PREVIEW_TRACKS = 32
-"""Number of tracks under the paint of a key frame in the provisional result."""
+"""Number of tracks under the paint of a painted frame in the provisional result."""
 
 
 class PaintRenderer:

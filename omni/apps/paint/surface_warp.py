@@ -27,14 +27,14 @@ FIELD_WEIGHT = 0.5
 """Share of the field's transmittance in the visibility, where it renders the frame exactly."""
 
 COLOR_WEIGHT = 0.3
-"""Visibility that a pixel gains if it has the color of the key frame, and loses otherwise."""
+"""Visibility that a pixel gains if it has the color of the painted frame, and loses otherwise."""
 
 EDGE_RADIUS_PX = 4.0
 """Distance by which color may move the edge of an occluder, at a 256 px short side. Far from any
 edge, a change of color is more likely a shadow or a reflection."""
 
 COLOR_SIGMA_GRAY_LEVELS = 12.0
-"""Color difference within which a pixel matches the key frame."""
+"""Color difference within which a pixel matches the painted frame."""
 
 OBJECT_BIAS = 0.35
 """Visibility that paint gains on its object's mask, so that uncertain tracks leave no holes."""
@@ -68,10 +68,10 @@ _Box = tuple[slice, slice]
 
 @dataclass(frozen=True)
 class SurfaceWarp:
-    """Mapping from the pixels around a surface in a target frame to its key frame.
+    """Mapping from the pixels around a surface in a target frame to its painted frame.
 
     Attributes:
-        xy: (H, W, 2) float32 positions (x, y) in the key frame, in original pixels.
+        xy: (H, W, 2) float32 positions (x, y) in the painted frame, in original pixels.
         coverage: (H, W) float32 fraction of each pixel that shows the surface.
         box: Rows and columns of the target frame that the arrays cover, in original pixels.
     """
@@ -91,7 +91,7 @@ class SurfaceWarper:
         self._scale = tolerance_scale(store.size)
 
     def warp(self, surface: Surface, t: int) -> SurfaceWarp | None:
-        """Map frame `t` to the key frame of a surface; return None if it is out of view."""
+        """Map frame `t` to the painted frame of a surface; return None if it is out of view."""
         store, nodes = self._store, surface.nodes
         if store.shots[t] != store.shots[surface.frame] or self._blank[t]:
             return None

@@ -1,4 +1,4 @@
-"""Find the surfaces under the paint of a key frame, and track a mesh on each.
+"""Find the surfaces under the paint of a painted frame, and track a mesh on each.
 
 Paint is assigned to surfaces once, so it cannot tear later. Only the nodes near it are tracked.
 Their tracks come from the field wherever it is reliable, and from the long tracks elsewhere.
@@ -65,10 +65,10 @@ class Surface:
     """A painted surface and its motion. Positions are in processing pixels.
 
     Attributes:
-        frame: Index of the key frame.
+        frame: Index of the painted frame.
         label: Label of the segmented object that the surface belongs to, or 0.
-        mask: (h, w) pixels of the key frame whose paint moves with this surface.
-        nodes: (R, C, 2) positions of the mesh in the key frame.
+        mask: (h, w) pixels of the painted frame whose paint moves with this surface.
+        nodes: (R, C, 2) positions of the mesh in the painted frame.
         active: (R, C) nodes that are part of the mesh.
         xy: (T, R, C, 2) positions of the mesh in every frame.
         visibility: (T, R, C) visibility of the nearest track.
@@ -90,11 +90,11 @@ class Surface:
 def track_surfaces(
     run: Run, frame: int, painted: np.ndarray, rigid: bool = False, max_tracks: int = MAX_TRACKS
 ) -> Iterator[Surface]:
-    """Yield the surfaces under the paint of a key frame, ignoring manual corrections.
+    """Yield the surfaces under the paint of a painted frame, ignoring manual corrections.
 
     Args:
         run: Run that provides the tracks and the object masks.
-        frame: Index of the key frame.
+        frame: Index of the painted frame.
         painted: (H, W) bool mask of the paint, at the size of the video.
         rigid: Move each connected patch of paint by one homography.
         max_tracks: Approximate limit on the number of tracks under the paint.

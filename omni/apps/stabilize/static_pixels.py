@@ -35,14 +35,13 @@ def find_static_pixels(
     grid = pixel_centers(flow_graph.size, GRID_STEP_PX)
     points = grid.reshape(-1, 2)
     deviation = np.zeros(len(points))
-    for other in (t + step for gap in flow_graph.gaps[:2] for step in (-gap, gap)):
-        if flow_graph.has_pair(t, other):
+    for other in (t + step for gap in flow_graph.typical_gaps[:2] for step in (-gap, gap)):
+        moved, error = flow_graph.follow(t, other, points)
+        if np.isfinite(error).all():
             expected = transform_points(
                 np.linalg.solve(camera[other], camera[t]), region.to_original(points)
             )
-            deviation += length(
-                region.to_original(flow_graph.advect(t, other, points)[0]) - expected
-            )
+            deviation += length(region.to_original(moved) - expected)
     # Fit only the half that follows the camera best, or a large object could pass as background.
     speed = _estimate_residual_speed(
         t, flow_graph, (deviation > np.median(deviation)).reshape(grid.shape[:2])

@@ -73,6 +73,7 @@ class FlowGraph:
         size: Processing size (h, w).
         num_frames: Number of frames.
         gaps: Frame gaps of the stored flows, in ascending order.
+        typical_gaps: Those of the schedule of pairs. Use `follow`, as not every frame has them.
         release: Function that frees the memory of the flows read so far; see `Store.release`.
     """
 
@@ -83,7 +84,7 @@ class FlowGraph:
         self._index = {tuple(pair): k for k, pair in enumerate(store.pairs.tolist())}
         self.gaps = sorted({abs(target - source) for source, target in self._index})
         self._sigma = {int(gap): line for gap, line in store.meta("evidence")["sigma"].items()}
-        self._times = store.span  # a window may skip a cutaway
+        self._times, self.typical_gaps = store.flow_times.tolist(), sorted(self._sigma)
 
     def has_pair(self, source: int, target: int) -> bool:
         """Return whether the flow between two frames is stored in both directions."""
@@ -137,6 +138,13 @@ class FlowGraph:
             (N, 2) positions in the target frame and their (N,) confidence in [0, 1]. The confidence
             is 0 if no flows connect the frames, as across a cut.
         """
+        xy, error = self.follow(source, target, xy, longest)
+        return xy, np.exp(-(error**2) / CONFIDENCE_DECAY_PX2)
+
+    def follow(
+        self, source: int, target: int, xy: np.ndarray, longest: int | None = None
+    ) -> tuple[np.ndarray, np.ndarray]:
+        """Do `compose`, but return forward-backward errors (N,), which may be infinite."""
         xy, squared_error = xy.astype(np.float32), np.zeros(len(xy), np.float32)
         step = 1 if target > source else -1
         while source != target:
@@ -144,10 +152,10 @@ class FlowGraph:
             ahead = [source + step * gap for gap in self.gaps if gap <= max_gap]
             stored = [frame for frame in ahead if self.has_pair(source, frame)]
             if not stored:
-                return xy, np.zeros(len(xy), np.float32)
+                return xy, squared_error + np.inf
             xy, error = self.advect(source, stored[-1], xy)
             squared_error, source = squared_error + error**2, stored[-1]
-        return xy, np.exp(-squared_error / CONFIDENCE_DECAY_PX2)
+        return xy, np.sqrt(squared_error)
 
     def advect_from_many(self, sources: Sequence[int], target: int, xy: np.ndarray) -> FlowLinks:
         """Move points (K, N, 2) from K source frames into frame `target`, by stored pairs."""
@@ -155,7 +163,7 @@ class FlowGraph:
         error, sigma, stretch = np.empty((3, *shape), np.float32)
         moved, occluded = np.empty(xy.shape, np.float32), np.empty(shape, bool)
         links = FlowLinks(moved, error, sigma, stretch, occluded)
-        gaps = (abs(self._times[target] - self._times[source]) for source in sources)
+        gaps = (abs(self._times[target] - self._times[source]) or 1 for source in sources)
         _fill_links(
             as_input(self._flow.values),
             _get_unit(self._flow.values),

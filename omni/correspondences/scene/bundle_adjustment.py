@@ -32,7 +32,7 @@ __all__ = [
     "triangulate",
 ]
 
-NUM_KEYFRAMES = 24
+NUM_JOINT_CAMERAS = 24
 """Number of cameras optimized jointly with the points. The others are resectioned afterward."""
 
 BUNDLE_ITERATIONS = 12
@@ -92,9 +92,9 @@ def estimate_structure(
     points[:, 2] = 1
     plane = to_normalized(motion.stabilize(to_pixels(observed, size)), size)
     points[:, :2] = np.nanmedian(np.where(known[..., None], plane, np.nan), axis=1)
-    keyframes = sample_weighted_frames(frame_weights, NUM_KEYFRAMES)
+    joint = sample_weighted_frames(frame_weights, NUM_JOINT_CAMERAS)
     some = np.random.default_rng(0).permutation(len(points))[:MAX_PLANAR_POINTS]
-    planar = _bundle_adjust(points[some], cameras, observed[some], weight[some], keyframes)
+    planar = _bundle_adjust(points[some], cameras, observed[some], weight[some], joint)
     error = length(observed[some] - project(*planar)) * REFERENCE_SIDE_PX
     if _is_planar(error, known[some] * frame_weights):
         return planar
@@ -108,7 +108,7 @@ def estimate_structure(
         parallax[:, 0] * values[0],
         directions[0].reshape(count, 2),
     )
-    return _bundle_adjust(points, cameras, observed, weight, keyframes)
+    return _bundle_adjust(points, cameras, observed, weight, joint)
 
 
 def _is_planar(error: np.ndarray, weight: np.ndarray) -> bool:
@@ -234,33 +234,29 @@ def _bundle_adjust(
     cameras: np.ndarray,
     observed: np.ndarray,
     weight: np.ndarray,
-    keyframes: np.ndarray,
+    joint: np.ndarray,
 ) -> tuple[np.ndarray, np.ndarray]:
     """Refine cameras (T, 3, 4) and points (N, 4) to fit normalized observations (N, T, 2).
 
-    Only the keyframes are optimized jointly with the points. The other cameras are interpolated and
+    Only the cameras `joint` are optimized with the points. The other cameras are interpolated and
     then refined with the points fixed.
     """
-    cameras, active = cameras.copy(), cameras[keyframes]
+    cameras, active = cameras.copy(), cameras[joint]
     for robust_scale in np.geomspace(*ROBUST_SCALE_RANGE_PX, BUNDLE_ITERATIONS):
         # Rescale parallax to the unit variance that its prior assumes. The cameras compensate.
         scale = np.append(np.ones(3), max(float(np.std(points[:, PARALLAX])), 1e-9))
         points, active = points / scale, active * scale
         residuals = _ReprojectionErrors.compute(
-            points, active, observed[:, keyframes], weight[:, keyframes], robust_scale
+            points, active, observed[:, joint], weight[:, joint], robust_scale
         )
         points, active = _schur_step(points, active, residuals)
-    cameras[keyframes] = active
-    others = np.setdiff1d(np.arange(len(cameras)), keyframes)
-    for start in range(0, len(others), NUM_KEYFRAMES):
-        batch = others[start : start + NUM_KEYFRAMES]
-        after = np.searchsorted(keyframes, batch)
-        fraction = ((batch - keyframes[after - 1]) / (keyframes[after] - keyframes[after - 1]))[
-            :, None, None
-        ]
-        active = (1 - fraction) * cameras[keyframes[after - 1]] + fraction * cameras[
-            keyframes[after]
-        ]
+    cameras[joint] = active
+    others = np.setdiff1d(np.arange(len(cameras)), joint)
+    for start in range(0, len(others), NUM_JOINT_CAMERAS):
+        batch = others[start : start + NUM_JOINT_CAMERAS]
+        after = np.searchsorted(joint, batch)
+        fraction = ((batch - joint[after - 1]) / (joint[after] - joint[after - 1]))[:, None, None]
+        active = (1 - fraction) * cameras[joint[after - 1]] + fraction * cameras[joint[after]]
         for robust_scale in np.geomspace(*ROBUST_SCALE_RANGE_PX, REFINEMENT_ITERATIONS):
             residuals = _ReprojectionErrors.compute(
                 points, active, observed[:, batch], weight[:, batch], robust_scale

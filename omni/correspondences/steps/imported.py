@@ -72,11 +72,15 @@ class ImportedStep:
     Args:
         tracks: Tracks in original pixels, of which those that pass `verify_tracks` are used.
         store: Preprocessed video, or a window of it.
+        frames: Those of its frames that the tracks to refine have.
     """
 
-    def __init__(self, tracks: Tracks, store: Store):
-        tracks = verify_tracks(tracks, store).tracks
-        self._frames, self._labels, self._size = store.frames, store.tracked_labels, store.size
+    def __init__(self, tracks: Tracks, store: Store, frames: slice = slice(None)):
+        tracks = verify_tracks(tracks, store).tracks.select_times(
+            np.arange(store.num_frames)[frames]
+        )
+        self._frames, self._size, labels = store.frames[frames], store.size, store.tracked_labels
+        self._labels = None if labels is None else labels[frames]
         self._unit = tolerance_scale(store.size)
         xy, sigma = store.region.to_processing(tracks.tracks), tracks.sigma
         self._tracked, self._point = np.isfinite(sigma), np.isinf(sigma).cumsum(1, np.int32)

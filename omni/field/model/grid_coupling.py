@@ -19,7 +19,7 @@ from torch.autograd.function import once_differentiable
 from omni.field.model import kernels
 from omni.field.model.bands import DepthBands
 from omni.field.model.kernels import to_array
-from omni.geometry.splines import clamp_inclusive, locate_cells
+from omni.geometry.splines import clamp_inclusive, interpolate_rows, locate_cells
 
 __all__ = ["GridCoupling", "couple", "limit_slopes", "smoothness_gradient"]
 
@@ -52,6 +52,10 @@ class GridCoupling(nn.Module):
             flat = _Couple.apply(self.shifts, points.reshape(-1, 3), frames, self.axis, inverse)
             return flat.view(points.shape)
         return couple(self.shifts, self.axis, times, points, inverse)
+
+    def resample(self, times: Tensor) -> None:
+        """Replace the frames by frozen ones at fractional times (M,)."""
+        self.shifts = nn.Parameter(interpolate_rows(self.shifts, times), requires_grad=False)
 
     @torch.no_grad()
     def project(self, bands: DepthBands) -> None:

@@ -77,6 +77,19 @@ class MlpCoupling(nn.Module):
             )
         return torch.stack(values, -1)
 
+    def resample(self, times: Tensor) -> None:
+        """Replace the frames by frozen ones at fractional times (M,)."""
+        spacing, old = CONTROL_POINT_SPACING_FRAMES, self.code.detach().cpu()
+        codes = evaluate_spline(old, *bspline_weights(times.cpu(), spacing, len(old)))
+        identity = torch.eye(count := num_control_points(len(times), spacing))
+        basis = evaluate_spline(
+            identity, *bspline_weights(torch.arange(len(times)), spacing, count)
+        )
+        # Two control points are left free, so the spline is made straight at both ends.
+        system = torch.cat([basis, identity.diff(2, 0)[[0, -1]]])
+        code = torch.linalg.solve(system, torch.cat([codes, 0 * codes[:2]]))
+        self.code = nn.Parameter(code.contiguous().to(times.device), requires_grad=False)
+
     def _condition(self, coordinates: list[Tensor], times: Tensor) -> Tensor:
         """Evaluate the network on coordinates (...) in [0, 1]."""
         spline = bspline_weights(times.flatten(), CONTROL_POINT_SPACING_FRAMES, len(self.code))

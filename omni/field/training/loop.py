@@ -250,10 +250,13 @@ class TrainingLoop(Generic[_Sampler]):
         if self.checkpoint is None:
             return
         require_lock(self.checkpoint.run)
-        # Without what only resuming needs, a finished fit takes a sixth of the space.
-        resuming = {"optimizer": {}} if self.finished else {"good": self._last_good_state}
+        resuming = self._conclude() if self.finished else {"good": self._last_good_state}
         save_checkpoint(self.checkpoint.path, self.state() | resuming)
         self._saved_at = time.monotonic()
+
+    def _conclude(self) -> dict[str, Any]:
+        """Return the entries in which the checkpoint of a finished loop differs from its state."""
+        return {"optimizer": {}}  # without what only resuming needs, it takes a sixth of the space
 
     def _resume(self) -> dict[str, Any] | None:
         """Load the checkpoint and return its last good state, or None if it cannot be resumed."""

@@ -45,9 +45,11 @@ class Trainer(TrainingLoop[RaySampler]):
         supervision: Long tracks through the store's frames.
         key: Key of the fit. A checkpoint with another key is not resumed.
         windows: Frames of all windows of the fit, if the store is one of several.
+        key_frames: Indices in the video of the store's frames, if it is one of several or has gaps.
 
     Attributes:
         on_images: Called with the trainer at the start, at intervals, and at the end.
+        fill: Called with the finished field, to return the result of `fill_field` if it needs one.
     """
 
     def __init__(
@@ -59,11 +61,14 @@ class Trainer(TrainingLoop[RaySampler]):
         supervision: Supervision,
         key: str,
         windows: Sequence[range] = (),
+        key_frames: Sequence[int] = (),
     ):
         self.store, self.config, self.path, self.supervision = store, config, path, supervision
         self.on_images: Callable[[Trainer], None] = lambda trainer: None
         start, windows = time.monotonic(), windows or [range(store.num_frames)]
-        window = windows.index(store.span)
+        self.fill: Callable[[FieldReader], dict[str, Tensor]] | None = None
+        key_frames = key_frames or store.span
+        window = windows.index(range(key_frames[0], key_frames[-1] + 1))
         header = {
             "key": key,
             "frames_key": store.keys["frames"],
@@ -71,6 +76,7 @@ class Trainer(TrainingLoop[RaySampler]):
             "num_frames": store.num_frames,
             "windows": [[span.start, span.stop] for span in windows],
             "window": window,
+            "key_frames": list(key_frames),
         }
         checkpoint = CheckpointFile(path, header, path.parents[bool(window)])  # see `window_path`
         self.field, depth_maps = self._make_field(checkpoint, device)
@@ -96,6 +102,10 @@ class Trainer(TrainingLoop[RaySampler]):
         """Write the checkpoint, which supersedes that of the warm start."""
         super().save()
         remove(warm_start_path(self.path))
+
+    def _conclude(self) -> dict[str, Any]:
+        filling = self.fill(FieldReader(self.field, self.store.frames)) if self.fill else {}
+        return super()._conclude() | {"filling": filling}
 
     def _show(self) -> None:
         self.on_images(self)

@@ -59,12 +59,12 @@ class DamageLog:
     def find_damaged_frames(self, codec: av.VideoCodecContext) -> np.ndarray:
         """Return a bool mask (T,) of the recorded frames that may depend on a damaged packet.
 
-        A frame may refer to every packet between the last key frame shown before it and its own.
+        A frame may refer to every packet between the last intra frame shown before it and its own.
         That includes frames that are shown later, but decoded earlier.
         """
         first, last = np.array(self._dependencies, np.int64).reshape(-1, 2).T
         if codec.codec.canonical_name == "av1":
-            # Its errors surface in later frames, so the cause may be anywhere since the key frame.
+            # Its errors surface in later frames, so the cause may be anywhere since the intra frame.
             keys = np.append(np.unique(first), self.packets + 1)
             last = keys[np.searchsorted(keys, first, "right")] - 1
         errors = np.sort([*self._damaged_packets, *self._incomplete_packets])

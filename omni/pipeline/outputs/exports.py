@@ -3,6 +3,7 @@
 `omni.export` describes the options. Whoever passes a path first checks it with `protect_inputs`.
 """
 
+import logging
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -11,6 +12,7 @@ from typing import Any, Literal
 import numpy as np
 
 from omni.config import TrackSource
+from omni.correspondences.flow.graph import FlowGraph
 from omni.errors import OmniError, reject_options
 from omni.geometry.queries import check_frames, check_times
 from omni.io.exr_maps import check_exr_pattern, write_maps
@@ -25,6 +27,7 @@ from omni.pipeline.run import Run
 from omni.runtime.files import make_folder
 from omni.runtime.progress import progress_bar, with_progress
 from omni.storage.report import record_stage
+from omni.storage.store import Store
 from omni.tracking.grid import Frames, Grid, check_stride, select_grid
 from omni.tracking.motion_maps import (
     MapKind,
@@ -43,6 +46,8 @@ __all__ = [
     "export_tracks",
     "place_grid",
 ]
+
+log = logging.getLogger(__name__)
 
 
 def place_grid(run: Run, stride: int, *, frame: Frames = None, **selection: Any) -> Grid:
@@ -159,11 +164,12 @@ def export_motion_maps(
     make_folder(pattern.parent)
     if kind == "motion":
         reject_options("the motion map copies stored optical flow", device=device)
-        store = (run if isinstance(run, Run) else open_preprocessed(run)).store
+        store = _open_best_flow(run if isinstance(run, Run) else open_preprocessed(run), True)
         return write_maps(pattern, store.timeline.numbers, compute_motion_vectors(store), half=True)
     opened = as_run(run, device).with_source(source)
     if kind == "smartvector":
-        maps, refined = compute_smart_vectors(opened.predictor, down), None
+        graph = FlowGraph(_open_best_flow(opened, False))
+        maps, refined = compute_smart_vectors(opened.predictor, down, graph), None
     else:
         frame, region = reference or 0, opened.store.region
         check_frames([frame], opened.store.num_frames)
@@ -208,3 +214,14 @@ def export_flow(
         flow.save(path, visible_only=visible_only)
     warn_about_leftovers(pattern, numbers)
     return paths
+
+
+def _open_best_flow(run: Run, adjacent_only: bool) -> Store:
+    """Return `open_full_flow` or, with a warning, the run's own store if that fails."""
+    from omni.pipeline.stages.full_flow import open_full_flow  # imports all of preprocessing
+
+    try:
+        return open_full_flow(run, adjacent_only)
+    except OmniError as error:
+        log.warning("some frames get coarser vectors, because %s", error)
+        return run.store

@@ -145,8 +145,8 @@ def _find_better_matches(
     store, graph, scale = scene.store, scene.flow_graph, tolerance_scale(scene.store.size)
     xy, wrong = store.region.to_processing(tracks.tracks), np.zeros_like(tracks.visible)
     for t, step in ((start + k * gap, k) for k in (-1, 1) for gap in FLOW_GAPS):
-        if t in store.span and graph.has_pair(start, t):
-            moved, cycle_error = graph.advect(start, t, xy[:, start])
+        if t in store.span:
+            moved, cycle_error = graph.follow(start, t, xy[:, start])
             own, other = (
                 np.abs(_sample_patches(store.frames[t], v) - patches).mean((1, 2))
                 for v in (xy[:, t], moved)

@@ -4,7 +4,7 @@ The fit learns from these tracks, and every query is interpolated between them.
 """
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from functools import lru_cache, partial
@@ -15,7 +15,9 @@ import torch
 
 from omni.cluster.api import Cluster
 from omni.config import Config
+from omni.correspondences.filling import extend_to_key_frames, fill_tracks
 from omni.correspondences.long_tracks import LongTracks
+from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.correspondences.segments import (
     MARGIN_FRAMES,
     OpenSegment,
@@ -27,12 +29,14 @@ from omni.correspondences.segments import (
     track_segment,
 )
 from omni.errors import DamagedError, OmniError
+from omni.io.tracks.api import Tracks
 from omni.pipeline.stages.matches import load_matches
 from omni.pipeline.stages.workers import estimate_window_memory, run_windows
-from omni.preprocess.windows import plan_windows
+from omni.preprocess.windows import count_in_key_frames, plan_windows
 from omni.runtime.device import choose_device
 from omni.runtime.progress import limit_progress, progress_bar
 from omni.runtime.threads import count_threads, locked_property, run_tasks
+from omni.storage.key_frames import select_key_frames
 from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
 from omni.storage.report import record_stage
@@ -54,12 +58,15 @@ class LongTrackFiles:
     """The stored long tracks of a video, which need not exist.
 
     Attributes:
-        plan: Segments of both passes through each shot.
-        files: The file of each of them.
+        plan: Segments of both passes through the key frames of each shot, which they count.
+        files: The file of each of them, and then that of each of `fillings`.
+        fillings: By the index of its file, the key frames of each part that has the frames between
+            them too. There are none if every frame is a key frame.
     """
 
     plan: Sequence[Segment]
     files: WindowResults[SegmentTracks]
+    fillings: dict[int, range]
 
     def read(self, span: range) -> LongTracks:
         """Load the tracks that exist in any of some consecutive frames of one shot.
@@ -67,17 +74,25 @@ class LongTrackFiles:
         Raises:
             DamagedError: A file is missing, damaged or out of date.
         """
-        tracks = _assemble(self.plan, self.files.read, span)
-        assert tracks is not None
-        return tracks
+        return self._read(self.fillings or range(len(self.plan)), span)
+
+    def read_key_frames(self, span: range) -> LongTracks:
+        """Do the same in the frames of `select_key_frames`."""
+        return self._read(range(len(self.plan)), span)
 
     def list_missing(self) -> list[int]:
-        """List the segments that are not up to date, or continue the tracks of one that is not."""
-        missing = set(self.files.list_missing())
+        """List the files that are not up to date, or are computed from one that is not."""
+        missing, stale = set(self.files.list_missing()), set[int]()
         for index, segment in enumerate(self.plan):
-            if missing.intersection(segment.inputs):
+            if missing.intersection([index, *segment.inputs]):
                 missing.add(index)
-        return sorted(missing)
+                stale.update(segment.frames)
+        return sorted(missing.union(k for k, keys in self.fillings.items() if stale & {*keys}))
+
+    def _read(self, indices: Iterable[int], span: range) -> LongTracks:
+        tracks = _assemble(self.files.windows, indices, self.files.read, span)
+        assert tracks is not None
+        return tracks
 
 
 class LongTrackReader:
@@ -111,7 +126,9 @@ class LongTrackReader:
             return tracks
         with lock_run(folder):
             saved = locate_long_tracks(Store.open(folder), read_settings(folder) or self._config)
-            if saved.files.key != tracks.files.key and len(saved.list_missing()) < len(saved.plan):
+            if saved.files.key != tracks.files.key and len(saved.list_missing()) < len(
+                saved.files.windows
+            ):
                 raise OmniError(
                     f"{folder} has been tracked with other settings or inputs than this open run "
                     "has: open it again with omni.load"
@@ -136,21 +153,25 @@ def compute_long_tracks(
         log.info("the long tracks stage is up to date")
         return tracks
     plan, device = tracks.plan, choose_device(config.device)
-    shots = [list(group) for _, group in groupby(missing, lambda index: plan[index].shot[0])]
-    task = partial(_track_shot, tracks, config, shots)
+    segments = [index for index in missing if index < len(plan)]
+    shots = [list(group) for _, group in groupby(segments, lambda index: plan[index].shot[0])]
     spans = [max((plan[index].span for index in shot), key=len) for shot in shots]
     with lock_run(store.run), record_stage(store.run, LONG_TRACKS.name, tracks.files.key) as record:
         tracks.files.remove_other_windows(missing)
-        run_windows(
-            task, spans, range(len(shots)), store, config, device, cluster, store.run, "shots"
-        )
-        record["segments"] = [[s.frames[0], s.frames[-1]] for s in plan if s.direction > 0]
+        if shots:
+            task, place = partial(_track_shot, tracks, config, shots), (device, cluster, store.run)
+            run_windows(task, spans, range(len(shots)), store, config, *place, "shots")
+        if fillings := missing[len(segments) :]:
+            _fill_parts(tracks, fillings, store)
+        ends = [[s.frames[0], s.frames[-1]] for s in plan if s.direction > 0]
+        record["segments"] = store.key_frames[ends].tolist()
     return tracks
 
 
 def locate_long_tracks(store: Store, config: Config) -> LongTrackFiles:
     """Return the files of the long tracks, without computing the missing ones."""
-    windows, shots, plan = plan_windows(store, config), store.shots, list[Segment]()
+    keys, windows = store.key_frames, count_in_key_frames(store, plan_windows(store, config))
+    shots, plan = store.shots[keys], list[Segment]()
     # Another tracker may follow a point through any occlusion.
     margin = max(MARGIN_FRAMES, *map(len, windows)) if store.keys[MATCHES.name] else MARGIN_FRAMES
     for shot in dict.fromkeys(shots[window.start] for window in windows):
@@ -159,8 +180,14 @@ def locate_long_tracks(store: Store, config: Config) -> LongTrackFiles:
         frames = np.union1d(np.flatnonzero(shots == shot), own[0]).tolist()
         plan += plan_segments(frames, own, len(plan), margin)
     folder, key = RunPaths(store.run.absolute()).long_tracks, LONG_TRACKS.key(store.keys, config)
-    frames = [segment.frames for segment in plan]
-    return LongTrackFiles(plan, WindowResults(folder, frames, key, SegmentTracks.from_arrays))
+    frames, fillings = [segment.frames for segment in plan], {}
+    for window in windows if len(keys) < store.num_frames else ():
+        first = max(window.start, fillings.get(len(frames) - 1, [0])[-1])
+        fillings[len(frames)] = range(first, window.stop)
+        frames.append(range(keys[first], keys[window[-1]] + 1))
+    return LongTrackFiles(
+        plan, WindowResults(folder, frames, key, SegmentTracks.from_arrays), fillings
+    )
 
 
 def _track_shot(
@@ -172,7 +199,8 @@ def _track_shot(
     shot: int,
 ) -> None:
     """Track and save the missing segments of a shot in order, while the next ones are opened."""
-    segments, matches = [tracks.plan[index] for index in shots[shot]], load_matches(store.run)
+    segments, matches = [tracks.plan[index] for index in shots[shot]], _load_matches(store)
+    store = select_key_frames(store)
     counts = {segment.index: count_tracks(segment, store.size, config) for segment in segments}
     longest = max(len(segment.span) for segment in segments)
     threads = count_threads(estimate_window_memory(config, longest, store.size))
@@ -186,21 +214,42 @@ def _track_shot(
         with closing(run_tasks(prepare, segments, threads, threads + 1)) as prepared:
             for opened in prepared:
                 index, inputs = opened.segment.index, list(map(read, opened.segment.inputs))
-                history = partial(_assemble, tracks.plan[:index], read)
+                history = partial(_assemble, tracks.files.windows, range(index), read)
                 tracks.files.write(index, track_segment(opened, store, inputs, history).to_arrays())
                 store.release()
                 advance[index](counts[index])
 
 
+def _fill_parts(tracks: LongTrackFiles, indices: Sequence[int], store: Store) -> None:
+    """Compute and save some of `LongTrackFiles.fillings`."""
+    scene, matches, spans = SceneAnalysis(store), _load_matches(store), tracks.files.windows
+    with progress_bar("filling in", sum(len(spans[k]) for k in indices), unit="frames") as bar:
+        for index in indices:
+            keys = tracks.fillings[index]
+            filled = fill_tracks(
+                tracks.read_key_frames(keys), store.key_frames[keys], scene, matches
+            )
+            tracks.files.write(index, SegmentTracks.from_tracks(filled, spans[index]).to_arrays())
+            bar.update(len(spans[index]))
+
+
+def _load_matches(store: Store) -> Tracks | None:
+    matches = load_matches(store.run)
+    return None if matches is None else extend_to_key_frames(matches, store)
+
+
 def _assemble(
-    segments: Sequence[Segment], read: Callable[[int], SegmentTracks], frames: Sequence[int]
+    spans: Sequence[Sequence[int]],
+    indices: Iterable[int],
+    read: Callable[[int], SegmentTracks],
+    frames: Sequence[int],
 ) -> LongTracks | None:
-    """Join the tracks that segments have in ascending frames; None if they cover none of these."""
+    """Join the tracks that some files have in ascending frames; None if their spans have none."""
     parts = []
-    for segment in segments:
-        if segment.frames[-1] < frames[0] or segment.frames[0] > frames[-1]:
+    for index in indices:
+        if spans[index][-1] < frames[0] or spans[index][0] > frames[-1]:
             continue
-        _, own, columns = np.intersect1d(segment.frames, frames, return_indices=True)
+        _, own, columns = np.intersect1d(spans[index], frames, return_indices=True)
         if len(own):
-            parts.append((read(segment.index).tracks.select_frames(own), columns))
+            parts.append((read(index).tracks.select_frames(own), columns))
     return LongTracks.assemble(parts, len(frames)) if parts else None

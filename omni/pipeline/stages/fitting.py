@@ -10,8 +10,10 @@ import torch
 
 from omni.cluster.api import Cluster
 from omni.config import Config
+from omni.correspondences.flow.graph import FlowGraph
 from omni.correspondences.supervision import build_supervision
 from omni.errors import OmniError
+from omni.field.filling import fill_field
 from omni.field.progress import (
     read_fit_progress,
     read_window,
@@ -24,9 +26,10 @@ from omni.field.training.trainer import Trainer
 from omni.pipeline.stages.correspondences import LongTrackFiles
 from omni.pipeline.stages.fit_key import hash_fit
 from omni.pipeline.stages.workers import run_windows
-from omni.preprocess.windows import plan_windows
+from omni.preprocess.windows import count_in_key_frames, plan_windows
 from omni.runtime.device import choose_device
 from omni.runtime.files import make_folder, remove_others
+from omni.storage.key_frames import select_key_frames
 from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
 from omni.storage.report import record_stage, reset_timing
@@ -95,12 +98,18 @@ class Fit:
             DamagedError: The long tracks are missing, damaged or out of date.
         """
         config, path = self.config, window_path(self.checkpoint, index)
-        span = self.windows[index]
-        window = select_window(store, span)
-        supervision = build_supervision(self.long_tracks.read(span), config)
+        span, counted = self.windows[index], count_in_key_frames(store, self.windows)[index]
+        window, keys = select_window(select_key_frames(store), counted), store.key_frames[counted]
+        supervision = build_supervision(self.long_tracks.read_key_frames(counted), config)
         if index:
             make_folder(path.parent)
-        return Trainer(window, config, path, device, supervision, self.key, self.windows)
+        trainer = Trainer(
+            window, config, path, device, supervision, self.key, self.windows, keys.tolist()
+        )
+        if len(keys) < len(span):
+            read = self.long_tracks.read
+            trainer.fill = lambda reader: fill_field(reader, keys, read(span), FlowGraph(store))
+        return trainer
 
     def run(
         self, store: Store, device: torch.device, cluster: Cluster | None = None
@@ -117,9 +126,8 @@ class Fit:
         config, folder = self.config, self.checkpoint.parent
         pending = [k for k in range(len(self.windows)) if self._read_step(k) is not None]
         self._remove_other_windows()
-        run_windows(
-            self._train_window, self.windows, pending, store, config, device, cluster, folder
-        )
+        counted = count_in_key_frames(store, self.windows)
+        run_windows(self._train_window, counted, pending, store, config, device, cluster, folder)
         return self._summarize()
 
     def _read_step(self, index: int) -> int | None:

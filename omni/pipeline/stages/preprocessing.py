@@ -60,8 +60,11 @@ class Preprocessing:
             cache_clicked_masks(inputs.masks, inputs.request.objects, job.source, inputs.folder)
         if not inputs.keeps_frames:
             remove(RunPaths(inputs.folder).plate)  # the viewer's copy of the frames
-        with record_stage(inputs.folder, "preprocess", job.keys["flow"]):
-            compute_flow(job)
+        with record_stage(inputs.folder, "preprocess", job.keys["flow"]) as record:
+            try:
+                compute_flow(job)
+            finally:
+                record["key"] = job.keys["flow"]  # the choice of key frames changes it
 
     def find_objects(self) -> Store:
         """Complete the remaining stages, and release the networks."""
@@ -69,6 +72,8 @@ class Preprocessing:
         if job is not None:
             with record_stage(folder, "preprocess", job.keys["flow"]) as record:
                 find_objects(job, self._cutouts)
+                record["num_frames"] = job.store.num_frames
+                record["num_key_frames"] = len(job.store.key_frames)
                 record["pairs"] = len(job.store.pairs)
                 record["store_bytes"] = sum(f.stat().st_size for f in job.store.folder.iterdir())
         return Store.open(folder)

@@ -46,7 +46,7 @@ class Explanation:
         change = length(np.diff(velocity, axis=0, prepend=velocity[:1]))
         return change > JUMP_THRESHOLD_FRACTION * min(self.track.size)
 
-    def select_key_frames(self, max_frames: int) -> list[int]:
+    def select_notable_frames(self, max_frames: int) -> list[int]:
         """Return the sorted indices of at most `max_frames` informative frames.
 
         In order of priority, these are the query frame, pins, both sides of each jump, the changes

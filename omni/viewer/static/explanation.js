@@ -35,13 +35,13 @@ function describe({ source, runnerUp, occlusionReason, pinned }, frame) {
   return occlusionReason[frame] ? `${text} Not visible: ${occlusionReason[frame]}.` : text;
 }
 
-export async function showKeyFrames() {
-  const image = byId("key-frames-image");
+export async function showContactSheet() {
+  const image = byId("contact-sheet-image");
   URL.revokeObjectURL(image.src);
   image.removeAttribute("src");
-  if (!byId("key-frames").open || state.selected.length !== 1) return;
-  await withStatus("Loading key frames…", async () => {
-    const response = await get("key_frames", { points: formatQuery(state.selected[0].query) });
+  if (!byId("contact-sheet").open || state.selected.length !== 1) return;
+  await withStatus("Loading contact sheet…", async () => {
+    const response = await get("contact_sheet", { points: formatQuery(state.selected[0].query) });
     image.src = URL.createObjectURL(await response.blob());
   });
 }

@@ -5,7 +5,7 @@ import { bindCommands } from "./commands.js";
 import { openComparison, reloadComparedTracks, setComparedSource } from "./comparison.js";
 import { editSelected } from "./corrections.js";
 import { byId, chooseOption, setOptions, setStatus, withStatus } from "./dom.js";
-import { showKeyFrames } from "./explanation.js";
+import { showContactSheet } from "./explanation.js";
 import { showValues, stepAtEvent } from "./graph.js";
 import { layerEditor } from "./layer_editor.js";
 import { downloadFrames, openPane, setNotice, showSources } from "./panes.js";
@@ -133,7 +133,7 @@ function bindControls() {
   onRetry("compare-pane", () => openComparison());
   on("display-options", "input", requestRedraw);
   on("time", "input", (event) => state.info && seek(event.target.valueAsNumber));
-  on("key-frames", "toggle", showKeyFrames);
+  on("contact-sheet", "toggle", showContactSheet);
   on("graph", "pointermove", onGraphPointer);
   on("graph", "pointerdown", onGraphPointer);
   for (const kind of ["name", "group", "color"]) {

@@ -16,8 +16,8 @@ export function select(tracks) {
   byId("selection").textContent = summarize(state.selected);
   byId("name").value = isSingle ? first.name : "";
   byId("group").value = first?.group ?? "";
-  byId("key-frames").open = false;
-  byId("key-frames").hidden = !isSingle;
+  byId("contact-sheet").open = false;
+  byId("contact-sheet").hidden = !isSingle;
   const byPriority = [...state.userTracks].sort((a, b) => b.maxPriority - a.maxPriority);
   byId("list").replaceChildren(...byPriority.map(createRow));
   updateComparedSelection();

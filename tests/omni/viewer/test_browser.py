@@ -238,9 +238,9 @@ def test_select_explain_and_review_a_stored_track(page):
     page.wait_for_function(
         "document.getElementById('explanation').textContent.startsWith('Source: ')"
     )
-    page.locator("#key-frames summary").click()
-    page.wait_for_function("document.querySelector('#key-frames img').naturalWidth > 500")
-    page.locator("#key-frames summary").click()
+    page.locator("#contact-sheet summary").click()
+    page.wait_for_function("document.querySelector('#contact-sheet img').naturalWidth > 500")
+    page.locator("#contact-sheet summary").click()
     box = page.locator("#graph").bounding_box()
     page.tab.mouse.move(box["x"] + box["width"] - 1, box["y"] + 20)
     assert page.locator("#values").text_content().startswith("Frame 1008: x ")

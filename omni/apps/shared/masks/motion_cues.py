@@ -90,7 +90,7 @@ def suppress_boundary_logits(logits: np.ndarray) -> np.ndarray:
 def iterate_residuals(
     t: int, flow_graph: FlowGraph, points: np.ndarray, background: np.ndarray
 ) -> Iterator[tuple[int, np.ndarray, np.ndarray]]:
-    """Compare each stored flow from frame `t` with a homography fitted to `points[background]`.
+    """Compare the flow over each gap from frame `t` with a homography fitted to `points[background]`.
 
     Yields:
         The frame gap, an (N,) mask of reliable flow, and the (N,) residuals in pixels.
@@ -98,10 +98,10 @@ def iterate_residuals(
     samples = background[
         np.linspace(0, len(background) - 1, min(MAX_FIT_POINTS, len(background))).astype(int)
     ]
-    for other in (t + step for gap in flow_graph.gaps for step in (-gap, gap)):
-        if not (0 <= other < flow_graph.num_frames and flow_graph.has_pair(t, other)):
+    for other in (t + step for gap in flow_graph.typical_gaps for step in (-gap, gap)):
+        if not 0 <= other < flow_graph.num_frames:
             continue
-        flow_xy, error = flow_graph.advect(t, other, points)
+        flow_xy, error = flow_graph.follow(t, other, points)
         reliable = (error < FLOW_TOLERANCE_PX) & inside(flow_xy, flow_graph.size)
         fitted = samples[reliable[samples]]
         if len(fitted) < MIN_FIT_POINTS:

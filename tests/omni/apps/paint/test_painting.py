@@ -11,7 +11,7 @@ import torch
 from fits import plan_fit
 from sliding_square import SIZE, get_velocity, is_on_square, make_video
 
-from omni.apps.paint.key_frames import PaintLayer
+from omni.apps.paint.painted_frames import PaintLayer
 from omni.apps.paint.painting import Painter, composite_over
 from omni.config import load_config
 from omni.field.motion import MotionField
@@ -127,7 +127,7 @@ def test_paint_stays_on_its_mask_unless_the_mask_is_lost(store, monkeypatch):
     assert compute_iou(painter, paint, 4) > 0.95
 
 
-def test_key_frames_are_blended_within_their_shot(store, monkeypatch):
+def test_painted_frames_are_blended_within_their_shot(store, monkeypatch):
     monkeypatch.setattr(Store, "shots", np.arange(10) // 7)
     layers = make_paint(ON_SQUARE, 0, 0), make_paint(np.s_[48:80, 56:88], 4, 240)
     painter = make_painter(store, *layers, make_paint(np.s_[:0], 9))

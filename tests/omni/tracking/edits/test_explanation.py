@@ -29,8 +29,8 @@ def test_explanation_reports_source_and_invisibility(run):
         and not explanation.jumps.any()
     )
     assert explain_track(run.without_fit().predictor, ON_SQUARE).source[0] == "long tracks"
-    assert explanation.select_key_frames(1) == [0]
-    assert {0, run.store.num_frames - 1} < set(explanation.select_key_frames(9))
+    assert explanation.select_notable_frames(1) == [0]
+    assert {0, run.store.num_frames - 1} < set(explanation.select_notable_frames(9))
     np.testing.assert_array_equal(
         explanation.track.tracks, run.tracks(np.array([ON_SQUARE])).tracks
     )
@@ -44,4 +44,4 @@ def test_explanation_reports_manual_edits(run):
     explanation = explain_track(run.predictor, ON_SQUARE)
     assert np.flatnonzero(explanation.pins).tolist() == [5]
     assert explanation.invisible_reason.tolist() == [""] * 2 + ["hidden manually"] * 2 + [""] * 4
-    assert explanation.jumps.any() and {0, 5} <= set(explanation.select_key_frames(9))
+    assert explanation.jumps.any() and {0, 5} <= set(explanation.select_notable_frames(9))

@@ -1,4 +1,4 @@
-"""Convert painted key frames to premultiplied paint layers in the color space of their video."""
+"""Convert painted frames to premultiplied paint layers in the color space of their video."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -16,18 +16,18 @@ from omni.io.images.profiles import SRGB, parse_cicp
 from omni.io.images.reading import read_layer, read_profile
 from omni.io.video.source import VideoSource, check_size
 
-__all__ = ["PaintLayer", "extract_paint_layers", "read_key_frame"]
+__all__ = ["PaintLayer", "extract_paint_layers", "read_painted_frame"]
 
 
 @dataclass(frozen=True)
 class PaintLayer:
-    """The paint on one key frame.
+    """The paint on one painted frame.
 
     Attributes:
-        frame: Index of the key frame.
+        frame: Index of the painted frame.
         layer: (H, W, 4) float32 premultiplied RGBA. Colors use the value range of the video, and
             alpha is in [0, 1].
-        plate: (H, W, 3) unpainted key frame.
+        plate: (H, W, 3) frame without its paint.
     """
 
     frame: int
@@ -91,7 +91,7 @@ def _check_image(name: str, image: np.ndarray, size: tuple[int, int]) -> None:
         raise OmniError(f"{name} is {image.dtype}: use uint8, uint16 or float32")
 
 
-def read_key_frame(path: Path, source: VideoSource) -> np.ndarray:
+def read_painted_frame(path: Path, source: VideoSource) -> np.ndarray:
     """Read a paint layer or an edited frame, ready for `VideoSource.to_native`.
 
     An image without color metadata is assumed to be in the video's color space already.

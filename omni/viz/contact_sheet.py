@@ -1,4 +1,4 @@
-"""Draw a contact sheet of a tracked point in its key frames."""
+"""Draw a contact sheet of a tracked point in its notable frames."""
 
 from collections.abc import Iterable
 
@@ -8,7 +8,7 @@ import numpy as np
 from omni.tracking.edits.explanation import Explanation
 from omni.viz.images import draw_label
 
-__all__ = ["draw_key_frames"]
+__all__ = ["draw_contact_sheet"]
 
 MAX_COLUMNS = 5
 
@@ -25,7 +25,7 @@ VISIBLE_COLOR = (80, 220, 110)
 OCCLUDED_COLOR = (235, 70, 60)
 
 
-def draw_key_frames(explanation: Explanation, frames: Iterable[np.ndarray]) -> np.ndarray:
+def draw_contact_sheet(explanation: Explanation, frames: Iterable[np.ndarray]) -> np.ndarray:
     """Draw a grid of crops around a tracked point.
 
     Each crop is labeled with its frame number and the source of the prediction. Its border is green
@@ -38,7 +38,7 @@ def draw_key_frames(explanation: Explanation, frames: Iterable[np.ndarray]) -> n
     Returns:
         (h, w, 3) uint8 RGB image.
     """
-    track, chosen = explanation.track, explanation.select_key_frames(MAX_COLUMNS * MAX_ROWS)
+    track, chosen = explanation.track, explanation.select_notable_frames(MAX_COLUMNS * MAX_ROWS)
     query, crops = round(float(track.query_points[0, 0])), []
     for t, frame in enumerate(frames):
         if t in chosen:

@@ -1,0 +1,47 @@
+"""Compute on demand the flow that a run would have if it kept every frame.
+
+Between its key frames, a run has only cheap flow. That is not enough where the flow is itself the
+result: for the baselines, and for exported motion vectors.
+"""
+
+import logging
+from dataclasses import replace
+
+from omni.config import DescriptorConfig, ObjectConfig
+from omni.pipeline.run import Run
+from omni.pipeline.saved_request import read_request
+from omni.preprocess.job import Job
+from omni.preprocess.pipeline import compute_flow
+from omni.storage.lock import lock_run
+from omni.storage.store import Store
+
+__all__ = ["open_full_flow"]
+
+log = logging.getLogger(__name__)
+
+
+def open_full_flow(run: Run, adjacent_only: bool = False) -> Store:
+    """Return a store with full flow in every frame: the run's own, or one in a folder within it.
+
+    Raises:
+        OmniError: The run has key frames, and its video is missing or its folder is not writable.
+    """
+    store, config = run.store, run.config
+    if len(store.key_frames) == store.num_frames:
+        return store
+    flow = replace(config.flow, key_frame_motion=0.0, chain=False, appearance_threshold=0.0)
+    config = replace(
+        config,
+        flow=replace(flow, pairs="sparse", max_gap=1) if adjacent_only else flow,
+        descriptors=DescriptorConfig(provider="none"),
+        objects=ObjectConfig(provider="none"),
+    )
+    folder = store.folder / ("full_adjacent_flow" if adjacent_only else "full_flow")
+    provider = saved.flow_provider if (saved := read_request(run.folder)) else ""
+    with lock_run(folder):
+        job = Job(run.video, Store.create(folder), config, {}, True, flow_provider=provider)
+        if job.provider:
+            log.info("computing the full flow of every frame, which %s keeps", folder)
+        job.check_resources()
+        compute_flow(job)
+    return Store.open(folder)

@@ -1,0 +1,117 @@
+"""The key frames of a store, presented as a video of their own.
+
+The expensive stages see only this view, so their gaps and windows count key frames. Unlike a
+window, it copies nothing: the flows between key frames come first in the store's arrays.
+"""
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from typing import Any, cast
+
+import numpy as np
+
+from omni.geometry.cutout import Cutout
+from omni.geometry.timeline import Timeline
+from omni.storage.codec import PairMaps
+from omni.storage.store import Store
+
+__all__ = ["select_key_frames", "select_rows"]
+
+
+def select_key_frames(store: Store) -> Store:
+    """Return a view of the key frames, renumbered from 0, or the store itself if all frames are.
+
+    Its arrays with one row per frame are those of `select_rows`.
+    """
+    return store if len(store.key_frames) == store.num_frames else _KeyFrameStore(store)
+
+
+def select_rows(values: np.ndarray, rows: np.ndarray) -> np.ndarray:
+    """Return `values[rows]` without loading it. It can only be indexed, assigned and iterated.
+
+    >>> values = np.zeros(5, int)
+    >>> select_rows(values, np.array([0, 3]))[1] = 7
+    >>> values.tolist()
+    [0, 0, 0, 7, 0]
+    """
+    is_identity = np.array_equal(rows, np.arange(len(values)))
+    return values if is_identity else cast(np.ndarray, _Rows(values, rows))
+
+
+class _Rows:
+    def __init__(self, values: np.ndarray, rows: np.ndarray):
+        self._values, self._rows, self.shape = values, rows, (len(rows), *values.shape[1:])
+        self._mmap = getattr(values, "_mmap", None)  # for `release_pages`
+
+    def __len__(self) -> int:
+        return len(self._rows)
+
+    def __iter__(self) -> Iterator[np.ndarray]:
+        return (self._values[row] for row in self._rows)
+
+    def __getitem__(self, index: Any) -> np.ndarray:
+        first, *rest = index if isinstance(index, tuple) else (index,)
+        return self._values[self._rows[first], *rest]
+
+    def __setitem__(self, row: int, values: np.ndarray) -> None:
+        self._values[self._rows[row]] = values
+
+
+class _KeyFrameStore(Store):
+    def __init__(self, parent: Store):
+        self.run, self.folder, self.manifest = parent.run, parent.folder, parent.manifest
+        self._parent, self._frames, self._arrays, self._maps = parent, parent.key_frames, {}, {}
+        pairs = parent.pairs
+        self._pairs = self._frames.searchsorted(pairs[np.isin(pairs, self._frames).all(1)])
+
+    @property
+    def key_frames(self) -> np.ndarray:
+        return np.arange(len(self._frames))
+
+    @property
+    def pairs(self) -> np.ndarray:
+        return self._pairs
+
+    @property
+    def shots(self) -> np.ndarray:
+        return self._parent.shots[self._frames]
+
+    @property
+    def damaged_frames(self) -> np.ndarray:
+        return self._parent.damaged_frames[self._frames]
+
+    @property
+    def described_frames(self) -> np.ndarray:
+        return np.flatnonzero(np.isin(self._frames, self._parent.described_frames))
+
+    @property
+    def timeline(self) -> Timeline:
+        timeline = self._parent.timeline.subset(self._frames)
+        return replace(timeline, times=self.key_frames.astype(timeline.times.dtype))
+
+    def open_cutouts(self) -> list[tuple[Cutout, Store]]:
+        return [
+            (replace(cutout, frames=self._frames.searchsorted(cutout.frames)), store)
+            for cutout, store in self._parent.open_cutouts()
+        ]
+
+    def load_or_compute(
+        self,
+        name: str,
+        settings: object,
+        shapes: Mapping[str, tuple[int, ...]],
+        compute: Callable[[], Sequence[np.ndarray]],
+        is_valid: Callable[..., bool] = lambda *arrays: True,
+    ) -> Sequence[np.ndarray]:
+        return self._parent.load_or_compute(f"key-{name}", settings, shapes, compute, is_valid)
+
+    def release(self) -> None:
+        self._parent.release()
+
+    def _load_array(self, name: str) -> np.ndarray:
+        return select_rows(self._parent._load_array(name), self._frames)
+
+    def _load_pair_maps(self, name: str) -> PairMaps:
+        if name not in self._maps:
+            self._maps[name] = PairMaps(self._parent._load_array(name), self.pairs, self.size)
+        return self._maps[name]
