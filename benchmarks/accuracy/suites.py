@@ -45,6 +45,9 @@ SHAKE = GeneratedClip("shake", 12, (288, 320), num_queries=256)
 CROWD = GeneratedClip("crowd", 48, (64, 80), num_queries=128)
 """A long shot in miniature: passers-by hide the points, which the camera also loses from view."""
 
+SLOW = GeneratedClip("slow", 48, (128, 160), num_queries=128)
+"""Slow motion with few key frames, between which there is shake, vibration and a passer-by."""
+
 CLOTH = GeneratedClip("cloth", 16, (1080, 1920), num_queries=128, crf=18, corners=True)
 """A waving cloth behind a passing ball, at the size of the videos that users bring."""
 
@@ -136,6 +139,14 @@ SUITES = (
             *("optim.steps=30", "optim.warm_start_steps=30"),
             *("objects.provider=none", "descriptors.provider=none"),
         ],
+    ),
+    Suite(
+        "slow",
+        "Slow, key frames",
+        SLOW,
+        metrics=("AJ", "delta_avg", "OA", "median px"),
+        settings=["data.resolution=128", "objects.provider=none", "descriptors.provider=none"],
+        num_seeds=4,
     ),
     Suite(
         "1080p",

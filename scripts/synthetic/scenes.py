@@ -259,6 +259,24 @@ def _make_crowd_scene(size: tuple[int, int], rng: np.random.Generator) -> Scene:
     return Scene(camera, make_room(wall, textures.planks(rng, WOOD)), passers)
 
 
+def _make_slow_scene(size: tuple[int, int], rng: np.random.Generator) -> Scene:
+    """Create a scene with a shaky camera, a creeping ball that vibrates, and a brief passer-by."""
+    shake = ((0.006, 0, 0), 2.7, 0), ((0, 0.008, 0), 4.4, 1)
+    camera = Camera(size, Motion(rate=(0.006, 0, 0)), Motion(waves=shake))
+    creep = Motion((-0.6, 0.2, 3.6), (0.02, 0, 0), (((0, 0.012, 0), 3, 0),))
+    shapes = (
+        (RED, creep, (0.5, 0.5, 0.5)),
+        (TEAL, Motion((-22.5, 0, 2), (0.9, 0, 0)), (0.3, 1, 0.2)),
+    )
+    objects = tuple(
+        Ellipsoid(
+            textures.blobs(rng, color, [CREAM, NAVY, GOLD]), path, UPRIGHT, 1, radii=Motion(radii)
+        )
+        for color, path, radii in shapes
+    )
+    return Scene(camera, make_room(textures.stones(rng, ROCK), textures.planks(rng, WOOD)), objects)
+
+
 SCENES: dict[str, Callable[[tuple[int, int], np.random.Generator], Scene]] = {
     "demo": _make_demo_scene,
     "cloth": _make_cloth_scene,
@@ -267,6 +285,7 @@ SCENES: dict[str, Callable[[tuple[int, int], np.random.Generator], Scene]] = {
     "blocks": _make_blocks_scene,
     "blank": _make_blank_scene,
     "crowd": _make_crowd_scene,
+    "slow": _make_slow_scene,
     "mixed": make_mixed_scene,
     "tripod": make_tripod_scene,
     "walk": make_walk_scene,
