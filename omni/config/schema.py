@@ -157,7 +157,7 @@ class ModelConfig:
     """Architecture of the bijections and the canonical volume."""
 
     window: Annotated[Int, Field(ge=4, le=1000)] = 100
-    """Largest number of frames that share one volume. Longer shots are split into overlapping
+    """Largest number of key frames that share one volume. Longer shots are split into overlapping
     windows, and so are wide pans and scenes in which many surfaces appear or deform. The long
     tracks are chained window by window too, and continue through the whole shot."""
     bands: Annotated[Int, Field(ge=1, le=32)] = 12

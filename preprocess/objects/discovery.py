@@ -1,8 +1,8 @@
 """Find the moving objects in the segmented frames of a window.
 
-Proposals are followed through the segmented frames, best first. A proposal is rejected if its masks do
+Proposals are followed through these frames, best first. A proposal is rejected if its masks do
 not keep moving, and joins a known object if it keeps moving with it. In one frame, SAM 2 often
-takes objects that touch for one. Such a group comes apart in other segmented frames, and is then dropped
+takes objects that touch for one. Such a group comes apart in other frames, and is then dropped
 in favor of the proposals of its members.
 """
 
@@ -50,7 +50,7 @@ MIN_RELATIVE_PROMINENCE = 0.15
 """Smallest prominence relative to the frame's most prominent object. It excludes bystanders."""
 
 MIN_DECIDING_FRAMES = 3
-"""Number of segmented frames that must show a mask to be a group or a static occluder. The parts of a
+"""Number of frames that must show a mask to be a group or a static occluder. The parts of a
 deforming object also move differently now and then."""
 
 MAX_REJECTIONS = 3
@@ -215,6 +215,6 @@ def _belong_together(
 def _is_prominent(
     masks: ObjectMasks, evidence: Mapping[int, MotionEvidence], least: Mapping[int, float]
 ) -> bool:
-    """Return whether an object has the `least` prominence in most segmented frames in which it moves."""
+    """Return whether an object has the `least` prominence in most frames in which it moves."""
     moving = find_moving_frames(masks, evidence)
     return sum(evidence[t].prominence(masks[t]) >= least[t] for t in moving) > len(moving) / 2

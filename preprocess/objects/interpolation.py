@@ -38,7 +38,7 @@ class MaskInterpolator:
         """Return each object's (r, c) float32 scores in [-1, 1] by frame, positive on the object.
 
         Args:
-            objects: Each object's (r, c) bool masks in the same segmented frames, which include the first
+            objects: Each object's (r, c) bool masks in the same frames, which include the first
                 and the last frame.
             frames: Consecutive frames of a shot.
         """

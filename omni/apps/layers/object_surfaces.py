@@ -49,7 +49,7 @@ class ObjectSurface:
         label: Label of the object.
         time: Time by which `MotionField.select_volume` selects the volume.
         span: Frames of the volume.
-        frames: Indices of the sampled frames: the reference frame, then the others by distance from it.
+        frames: Indices of the sampled frames: the reference frame, then the others by distance.
         depth: Most common depth of the object's pixels.
         relative_depth: Their mean depth, from 0 (front) to 1 (back of the volume).
         bounds: (2, 2) top-left and bottom-right corner (x, y) of the canonical image in the key
@@ -127,7 +127,7 @@ def render_canonical_image(
 ) -> np.ndarray:
     """Assemble an object or the background as its reference frame would show all of it.
 
-    The reference frame supplies all that it shows. The others add what is outside it or behind another
+    That frame supplies all that it shows. The others add what is outside it or behind another
     object, unless the object has another pose in them. Unlike a slice of the volume, the result
     has the resolution of the video and no unobserved voxels.
 

@@ -168,7 +168,7 @@ class Painter:
     def _warp_layer(
         self, frame: int, t: int, background: np.ndarray, keep_light: bool
     ) -> tuple[np.ndarray, np.ndarray]:
-        """Return the visible paint (H, W, 4) of a painted frame in `t`, and its coverage (H, W, 1)."""
+        """Return the visible paint (H, W, 4) of one layer in `t`, and its coverage (H, W, 1)."""
         key = self._layers[frame]
         total, coverage = (np.zeros((*background.shape[:2], n), np.float32) for n in (4, 1))
         for surface in self._surfaces[frame]:

@@ -64,7 +64,7 @@ class DamageLog:
         """
         first, last = np.array(self._dependencies, np.int64).reshape(-1, 2).T
         if codec.codec.canonical_name == "av1":
-            # Its errors surface in later frames, so the cause may be anywhere since the intra frame.
+            # Its errors surface later, so the cause may be anywhere since the intra frame.
             keys = np.append(np.unique(first), self.packets + 1)
             last = keys[np.searchsorted(keys, first, "right")] - 1
         errors = np.sort([*self._damaged_packets, *self._incomplete_packets])

@@ -90,7 +90,7 @@ def suppress_boundary_logits(logits: np.ndarray) -> np.ndarray:
 def iterate_residuals(
     t: int, flow_graph: FlowGraph, points: np.ndarray, background: np.ndarray
 ) -> Iterator[tuple[int, np.ndarray, np.ndarray]]:
-    """Compare the flow over each gap from frame `t` with a homography fitted to `points[background]`.
+    """Compare the flow over each gap from frame `t` with a homography of `points[background]`.
 
     Yields:
         The frame gap, an (N,) mask of reliable flow, and the (N,) residuals in pixels.
