@@ -9,7 +9,7 @@ import pytest
 import tifffile
 from PIL import Image, ImageCms
 
-from omni.apps.paint.key_frames import read_key_frame
+from omni.apps.paint.painted_frames import read_painted_frame
 from omni.io.images.reading import read_layer
 from omni.io.masks import load_masks
 from omni.io.video.source import open_video
@@ -56,7 +56,7 @@ def write_png(path, image, name, data):
 )
 def test_png_colors_are_converted(tmp_path, source, scale, name, data, expected):
     image = np.full((4, 4, 3), (200, 100, 50), np.uint8) * scale
-    decoded = read_key_frame(write_png(tmp_path / "k.png", image, name, data), source)
+    decoded = read_painted_frame(write_png(tmp_path / "k.png", image, name, data), source)
     assert decoded.dtype == image.dtype
     np.testing.assert_allclose(decoded[0, 0] / scale, expected, atol=1)
 
@@ -66,7 +66,9 @@ def test_colors_are_converted_to_the_profile_of_the_video(tmp_path, source, name
     Image.new("RGB", (8, 8), (200, 100, 50)).save(tmp_path / name, icc_profile=SWAPPED_ICC)
     tagged = make_source(tmp_path / "tagged", icc_profile=SWAPPED_ICC)
     for video, expected in (source, (100, 200, 50)), (tagged, (200, 100, 50)):
-        np.testing.assert_allclose(read_key_frame(tmp_path / name, video)[0, 0], expected, atol=3)
+        np.testing.assert_allclose(
+            read_painted_frame(tmp_path / name, video)[0, 0], expected, atol=3
+        )
 
 
 def test_a_grab_of_hdr_video_keeps_its_values(tmp_path):
@@ -75,13 +77,15 @@ def test_a_grab_of_hdr_video_keeps_its_values(tmp_path):
     video, image = open_video(tmp_path / "v.mp4"), np.full((4, 4, 3), 255, np.uint8)
     for codes, expected in ([9, 18, 0, 1], 255), ([1, 13, 0, 1], 191):  # SDR white is 75% HLG
         key = write_png(tmp_path / "k.png", image, b"cICP", bytes(codes))
-        assert (read_key_frame(key, video) == expected).all()
+        assert (read_painted_frame(key, video) == expected).all()
 
 
 @pytest.mark.parametrize("name", ["k.jpg", "k.tif"])
 def test_cmyk_is_read_as_rgb(tmp_path, source, name):
     Image.new("CMYK", (8, 8), (0, 255, 255, 0)).save(tmp_path / name)
-    np.testing.assert_allclose(read_key_frame(tmp_path / name, source)[0, 0], (255, 0, 0), atol=2)
+    np.testing.assert_allclose(
+        read_painted_frame(tmp_path / name, source)[0, 0], (255, 0, 0), atol=2
+    )
 
 
 @pytest.mark.parametrize("dtype", [np.uint8, np.uint16])
@@ -101,7 +105,7 @@ def test_tiff_alpha_becomes_straight(tmp_path, kind, stored):
 
 def test_exr_is_linear_and_premultiplied(tmp_path, source):
     write_plate(tmp_path / "k.exr", np.full((4, 4, 4), (0.09, 0.5, 0, 0.5), np.float32))
-    decoded = read_key_frame(tmp_path / "k.exr", source)
+    decoded = read_painted_frame(tmp_path / "k.exr", source)
     np.testing.assert_allclose(decoded[0, 0], (0.461, 1, 0, 0.5), atol=0.002)
 
 
