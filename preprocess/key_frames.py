@@ -63,8 +63,9 @@ COLOR_TOLERANCE = 12.0
 MAX_CYCLE_ERROR_PX = 1.0
 """Forward-backward error beyond which a point no longer tells how an object moves."""
 
-MIN_EVENT_PX = 7
-"""Width from which an area without flow is more than the seam that a slow object uncovers."""
+EVENT_WIDTH_PER_PX = 0.8
+"""Width from which an area without flow is more than the seam that a slow object uncovers, per
+pixel of the allowed motion."""
 
 _MIN_SIDE_PX = 32  # which DIS needs
 
@@ -90,17 +91,17 @@ def choose_key_frames(frames: np.ndarray, span: Sequence[int], motion: float) ->
         motion: Distance that an object may travel between two key frames.
     """
     yield (key := span[0])
-    chain = None
-    steps = map_in_order(lambda t: _measure_step(frames[t], frames[t + 1]), span[:-1])
+    chain: _Chain | None = None
+    steps = map_in_order(lambda t: _measure_step(frames[t], frames[t + 1], motion), span[:-1])
     for t, step in enumerate(steps, span[0]):
-        if chain and not chain.advance(step):
-            yield (key := t)
-        if key == t:
+        is_close = t > key and chain is not None and chain.advance(step)
+        if not is_close:
+            if t > key:
+                yield (key := t)
             chain = _Chain(step.source, motion)
-        is_too_far = key == t and chain and not chain.advance(step)
-        if is_too_far or t + 1 in (key + MAX_GAP_FRAMES, span[-1]):
+            is_close = chain.advance(step)
+        if not is_close or t + 1 in (key + MAX_GAP_FRAMES, span[-1]):
             yield (key := t + 1)
-            chain = None
 
 
 class _Chain:
@@ -143,7 +144,7 @@ class _Chain:
         return self._start if matrix is None else cv2.perspectiveTransform(self._start, matrix)
 
 
-def _measure_step(source: np.ndarray, target: np.ndarray) -> _Step:
+def _measure_step(source: np.ndarray, target: np.ndarray, motion: float) -> _Step:
     height, width = source.shape[:2]
     size = processing_size((height, width), min(height, width, REFERENCE_SIDE_PX))
     size = max(size[0], _MIN_SIDE_PX), max(size[1], _MIN_SIDE_PX)
@@ -154,7 +155,7 @@ def _measure_step(source: np.ndarray, target: np.ndarray) -> _Step:
     gray = [cv2.cvtColor(image, cv2.COLOR_RGB2GRAY) for image in images]
     flow, backward = (np.nan_to_num(search.calc(*pair, None)) for pair in (gray, gray[::-1]))  # type: ignore[call-overload]
     source, target = (cv2.GaussianBlur(image, (3, 3), 0) for image in images)
-    xy, side = pixel_centers(size) + flow, MIN_EVENT_PX
+    xy, side = pixel_centers(size) + flow, max(3, round(EVENT_WIDTH_PER_PX * motion))
     fails = (_compare(_sample(target, xy), source) > 2 * COLOR_TOLERANCE) & inside(xy, size)
     density = cv2.blur(fails.astype(np.float32), (side, side), borderType=cv2.BORDER_CONSTANT)
     return _Step(source, target, flow, backward, bool(density.max() > 0.9))
