@@ -15,7 +15,7 @@ def iou(predicted, truth):
 class UnreliableFlowGraph:
     """Flow graph with zero confidence everywhere, as across a cut."""
 
-    size, gaps, num_frames = (96, 128), (), 2
+    size, typical_gaps, num_frames = (96, 128), (), 2
 
     def compose(self, source, target, xy):
         return xy, np.zeros(len(xy), np.float32)
