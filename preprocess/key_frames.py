@@ -1,7 +1,7 @@
 """Choose the key frames, on which the expensive stages run, by how much happens between them.
 
-A grid of points is chained along coarse optical flow from the last key frame. The next key frame is
-the last frame before any of these holds:
+A grid of points is chained along plain DIS from the last key frame; smoothing that flow would hide
+the turn of a small object. The next key frame is the last frame before any of these holds:
 
 - An object has traveled, turned or deformed too much relative to the camera.
 - The whole view has moved too far.
@@ -138,9 +138,9 @@ class _Chain:
     def _follow_camera(self, usable: np.ndarray) -> np.ndarray:
         """Return where (r, c, 2) the dominant homography of some points (r, c) moves them all."""
         start, end = (xy[::3, ::3][usable[::3, ::3]] for xy in (self._start, self._xy))
-        matrix = (
-            cv2.findHomography(start, end, cv2.RANSAC, 1, maxIters=100)[0] if len(end) > 8 else None
-        )
+        if len(end) <= 8:
+            return self._start
+        matrix = cv2.findHomography(start, end, cv2.RANSAC, 1, maxIters=100)[0]
         return self._start if matrix is None else cv2.perspectiveTransform(self._start, matrix)
 
 

@@ -6,8 +6,8 @@ from pathlib import Path
 from omni.evaluation.baselines import predict_baseline
 from omni.evaluation.metrics import evaluate
 from omni.evaluation.truth import load_truth
+from omni.pipeline.full_flow import open_full_flow
 from omni.pipeline.loading import load
-from omni.pipeline.stages.full_flow import open_full_flow
 
 
 def main() -> None:

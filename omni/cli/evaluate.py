@@ -70,8 +70,8 @@ def baseline(
         omni baseline runs/clip -o chain.npz --method chain
     """
     from omni.evaluation.baselines import predict_baseline
+    from omni.pipeline.full_flow import open_full_flow
     from omni.pipeline.loading import open_preprocessed, protect_inputs
-    from omni.pipeline.stages.full_flow import open_full_flow
     from omni.runtime.files import reject_folder
 
     points = queries.select()

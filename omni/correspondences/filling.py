@@ -105,19 +105,18 @@ def _fill_interval(tracks: LongTracks, frames: range, scene: SceneAnalysis) -> N
         ends = xy[:, ::step], confidence[:, ::step]
         chain = _chain_flow(scene.flow_graph, frames[::step], *ends, tolerance)
         chains.append(_Chain(*(values[:, ::step] for values in chain)))
-    total = STEADY_WEIGHT + sum(chain.weight for chain in chains)
-    mean = steady + sum((c.weight / total)[..., None] * (c.xy - steady) for c in chains)
-    offsets = [length(chain.xy - mean) ** 2 for chain in chains]
-    scatter = sum(c.weight / total * offset for c, offset in zip(chains, offsets, strict=True))
+    paths, weights, held = map(np.array, zip(*chains, strict=True))
+    weights /= STEADY_WEIGHT + weights.sum(0)
+    mean = steady + (weights[..., None] * (paths - steady)).sum(0)
+    offsets = length(paths - mean) ** 2
+    scatter = (weights * offsets).sum(0)
 
     # A point that only one key frame shows is seen for as long as the flow from there holds.
     before, after = confidence[:, :1], confidence[:, -1:]
-    held = [
-        c.confidence * np.exp(-v / (2 * scale) ** 2) for c, v in zip(chains, offsets, strict=True)
-    ]
-    seen = np.maximum(
-        np.minimum(before, after), (np.max(held, 0) + before + phase * (after - before)) / 2
-    )
+    held = (held * np.exp(-offsets / (2 * scale) ** 2)).max(0)
+    seen = np.maximum(np.minimum(before, after), (held + before + phase * (after - before)) / 2)
+
+    # Sigma leans toward the key frame that shows the point, and bulges like a Brownian bridge.
     share = phase * (after + 1e-6) / (phase * after + (1 - phase) * before + 1e-6)
     bridge = (STEP_SIGMA_PX * scale) ** 2 * phase * (1 - phase) * (len(frames) - 1)
     variance = (1 - share) * sigma[:, :1] ** 2 + share * sigma[:, -1:] ** 2 + bridge + scatter

@@ -218,7 +218,7 @@ def export_flow(
 
 def _open_best_flow(run: Run, adjacent_only: bool) -> Store:
     """Return `open_full_flow` or, with a warning, the run's own store if that fails."""
-    from omni.pipeline.stages.full_flow import open_full_flow  # imports all of preprocessing
+    from omni.pipeline.full_flow import open_full_flow  # imports all of preprocessing
 
     try:
         return open_full_flow(run, adjacent_only)

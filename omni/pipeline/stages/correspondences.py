@@ -180,9 +180,10 @@ def locate_long_tracks(store: Store, config: Config) -> LongTrackFiles:
         frames = np.union1d(np.flatnonzero(shots == shot), own[0]).tolist()
         plan += plan_segments(frames, own, len(plan), margin)
     folder, key = RunPaths(store.run.absolute()).long_tracks, LONG_TRACKS.key(store.keys, config)
-    frames, fillings = [segment.frames for segment in plan], {}
+    frames, fillings = [segment.frames for segment in plan], dict[int, range]()
     for window in windows if len(keys) < store.num_frames else ():
-        first = max(window.start, fillings.get(len(frames) - 1, [0])[-1])
+        previous = fillings.get(len(frames) - 1)  # windows overlap, but parts share only a frame
+        first = max(window.start, previous[-1] if previous else 0)
         fillings[len(frames)] = range(first, window.stop)
         frames.append(range(keys[first], keys[window[-1]] + 1))
     return LongTrackFiles(

@@ -123,7 +123,7 @@ def align_patches(
                     total[i] += change
                     pose[0, i % 3] += axes[0, i // 3] * change
                     pose[1, i % 3] += axes[1, i // 3] * change
-        error = max(_average(window, residual, residual) - settings.noise**2, 0.0)
+        error = max(float(_average(window, residual, residual)) - settings.noise**2, 0.0)
         correlation[n] = 1 - (error + settings.rounding**2) / (2 * contrast)
         for i, j in np.ndindex(2, 2):
             along_x = system[2, 9] * axes[j, 0] + system[2, 10] * axes[j, 1]

@@ -173,9 +173,9 @@ class Pursuit:
             return match
         silhouette = self._silhouette
         peaks, scores = silhouette.search(match.frame, match.xy, silhouette.radius, FOUND_SCORE)
-        return (
-            match._replace(xy=peaks[scores.argmax()], score=scores.max()) if len(peaks) else match
-        )
+        if not len(peaks):
+            return match
+        return match._replace(xy=peaks[scores.argmax()], score=scores.max())
 
     def _has_vanished(self, xy: np.ndarray) -> bool:
         """Return whether a position (2,) shows the object's former background, and not it."""
@@ -227,9 +227,8 @@ class Pursuit:
             return None
         peaks, scores = silhouette.search(self.frame, expected, radius, MISSING_SCORE)
         distance = length(peaks - expected)
-        is_predicted = (distance < 2 * silhouette.radius) & (
-            self._has_departed and gap <= NUM_CONFIRMATIONS
-        )
+        is_in_flight = self._has_departed and gap <= NUM_CONFIRMATIONS
+        is_predicted = is_in_flight & (distance < 2 * silhouette.radius)  # a poor match will do
         kept = ((scores > FOUND_SCORE) | is_predicted) & inside(peaks, self._region.extent)
         if kept.any() and distance[kept].min() > silhouette.radius / 2:
             rival = self._measure_rivals(peaks, scores, expected, on_track, radius)
@@ -264,9 +263,7 @@ class Pursuit:
 
     def _accept(self, match: _Match) -> _Match:
         """Record a match, and adapt the silhouette to it."""
-        renewed = (
-            self._silhouette.renew(match.frame, match.xy) if match.score < FRESH_SCORE else None
-        )
+        renewed = match.score < FRESH_SCORE and self._silhouette.renew(match.frame, match.xy)
         if renewed:
             self._silhouette, match = renewed, match._replace(xy=renewed.xy)
         # A partly hidden or merged object has a biased centroid, which would bend its course.

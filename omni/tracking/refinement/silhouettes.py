@@ -110,7 +110,8 @@ class Silhouette:
         steps = math.ceil(radius / self.spacing) + 1
         colors = _read_patch(self.video, frame, self.level, xy, steps + len(self.image) // 2)
         seen = _compute_likelihood(colors, self.color, self.tolerance)
-        score = 1 - cv2.matchTemplate(seen, self.image, cv2.TM_SQDIFF) / cv2.norm(self.image) ** 2
+        error: np.ndarray = cv2.matchTemplate(seen, self.image, cv2.TM_SQDIFF)
+        score = 1 - error / cv2.norm(self.image) ** 2
         is_peak = (score > min_score) & (score == cv2.dilate(score, np.ones((5, 5), np.uint8)))
         y, x = np.add(is_peak[1:-1, 1:-1].nonzero(), 1)
         before, after = (score[[y, y + k], [x + k, x]] for k in (-1, 1))
@@ -180,7 +181,7 @@ def _segment(
     if likelihood[radius, radius] <= 0.5:
         return None
     regions = (likelihood > 0.5).astype(np.uint8)
-    area, _, _, (x, y, width, height) = cv2.floodFill(regions, None, (radius, radius), 2)  # type: ignore[call-overload]
+    area, _, _, (x, y, width, height) = cv2.floodFill(regions, None, (radius, radius), 2)
     if area < MIN_AREA_SAMPLES or max(width, height) > 1.5 * RIM_SAMPLES:
         return None
     own = likelihood * cv2.dilate((regions == 2).view(np.uint8), np.ones((3, 3), np.uint8))

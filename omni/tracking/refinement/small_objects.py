@@ -63,7 +63,7 @@ class SmallObjectTracker:
             if objects is None:
                 found = find_silhouettes(self.video, t, points[rows])
             else:
-                found = [objects[n] for n in rows]
+                found = [objects[n] for n in rows.tolist()]
             for n, silhouette in zip(rows, found, strict=True):
                 if silhouette:
                     items[n] = [Pursuit(silhouette, t, points[n]) for _ in _STEPS]

@@ -125,7 +125,9 @@ def _describe_queries(
 ) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
     """Return the level (N,) of each query, and there its colors (N, P, 3) and contrast (N,)."""
     levels, rows = np.arange(video.processing_level + 1), np.arange(len(xy))
-    patches = np.stack([video.sample_colors(frames, level, xy, _OFFSETS) for level in levels])
+    patches = np.stack(
+        [video.sample_colors(frames, level, xy, _OFFSETS) for level in levels.tolist()]
+    )
     background = _find_median(patches[:, :, _SURROUNDINGS].swapaxes(2, 3))
     contrast = _find_median(_measure(patches[:, :, _CORE] - background[:, :, None]))
     best = (contrast * COARSER_LEVEL_FACTOR ** levels[:, None]).argmax(0)

@@ -22,8 +22,8 @@ from omni.errors import DamagedError
 from omni.field.checkpoint import load_checkpoint, save_checkpoint
 from omni.field.filling import interpolate_field
 from omni.geometry.coords import length
+from omni.pipeline.full_flow import open_full_flow
 from omni.pipeline.optimize import preprocess_video
-from omni.pipeline.stages.full_flow import open_full_flow
 from omni.preprocess.objects.filling import fill_labels
 from omni.storage.partial import PartialStage
 from omni.storage.store import Store
