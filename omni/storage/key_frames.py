@@ -73,6 +73,10 @@ class _KeyFrameStore(Store):
         return self._pairs
 
     @property
+    def durations(self) -> np.ndarray:
+        return np.diff(self._frames, append=self._parent.num_frames)
+
+    @property
     def shots(self) -> np.ndarray:
         return self._parent.shots[self._frames]
 

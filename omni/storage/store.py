@@ -401,6 +401,11 @@ class Store:
         return self.key_frames.searchsorted(self.span)
 
     @property
+    def durations(self) -> np.ndarray:
+        """(T,) number of the video's frames that each frame stands for."""
+        return np.ones(self.num_frames, int)
+
+    @property
     def size(self) -> tuple[int, int]:
         """(h, w) processing size."""
         return tuple(self.frames.shape[1:3])

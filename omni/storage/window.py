@@ -53,6 +53,10 @@ class _StoreWindow(Store):
         return np.flatnonzero(np.isin(self.span, self._parent.described_frames))
 
     @property
+    def durations(self) -> np.ndarray:
+        return self._parent.durations[self.span]
+
+    @property
     def shots(self) -> np.ndarray:
         return self._parent.shots[self.span]
 

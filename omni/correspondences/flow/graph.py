@@ -80,7 +80,7 @@ class FlowGraph:
     def __init__(self, store: Store):
         self._flow, self.release = store.flow, store.release
         self._shots, self._consistency, self._masks = store.shots, store.consistency, store.masks
-        self.size, self.num_frames = store.size, store.num_frames
+        self.size, self.num_frames, self._durations = store.size, store.num_frames, store.durations
         self._index = {tuple(pair): k for k, pair in enumerate(store.pairs.tolist())}
         self.gaps = sorted({abs(target - source) for source, target in self._index})
         self._sigma = {int(gap): line for gap, line in store.meta("evidence")["sigma"].items()}
@@ -203,7 +203,9 @@ class FlowGraph:
                 for first, second in pairwise(frames):
                     if second > first + 1 and self._is_bridged(first, second):
                         labels[labels == labels[second]] = labels[first]
-            skipped = skipped | (np.bincount(labels)[labels] < MIN_COMPONENT_FRAMES)
+            skipped = skipped | (
+                np.bincount(labels, self._durations)[labels] < MIN_COMPONENT_FRAMES
+            )
         self.release()
         return labels
 

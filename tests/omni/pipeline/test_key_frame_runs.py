@@ -194,6 +194,17 @@ def test_inconsistent_key_frames_are_rejected(folder):
         Store.open(folder)
 
 
+def test_tracks_bridge_a_foreign_frame_between_few_key_frames(tmp_path):
+    frames = (clip := SlowClip((), 30, CLIP.size)).render(DISK)
+    frames[15] = 255 - frames[15, ::-1]
+    np.save(video := tmp_path / "clip.npy", frames)
+    settings = [*NO_OBJECTS, "model.window=100"]
+    run = omni.track(video, tmp_path / "run", config="cpu", overrides=settings, previews=False)
+    tracks = run.tracks([(3, 12, 60)])
+    assert len(run.store.key_frames) <= 7 and tracks.visible[:, 16:].all()
+    assert measure_errors(clip, tracks)[16:].max() < 0.5
+
+
 def test_exhaustive_flow_and_mlps_work_on_both_sides_of_a_cut(tmp_path):
     clip = SlowClip(("cut", "shake"), 30, CLIP.size)
     settings = """
