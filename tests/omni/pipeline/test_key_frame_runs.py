@@ -111,8 +111,9 @@ def test_paint_masks_removal_and_stabilization(run, tmp_path):
 
 def test_layers_and_measurements(run, tmp_path):
     assert len(layers(run, tmp_path / "layers", label=1)["layers"]) == 2
-    strain = measure(run, tmp_path / "strain.npz", strain=True, step=4, region="24,0,68,34")
-    assert np.nanmedian(np.abs(strain["xx"][:, 0])) < 0.01  # the top row is clear of the disk
+    points = {"points": ["3,10,30", "3,10,80"], "names": ["a", "b"], "distance": ["a,b"]}
+    table = measure(run, tmp_path / "gap.csv", **points)
+    np.testing.assert_allclose(table["a_b_distance_px"], 50, atol=0.25)
 
 
 def test_keypoints_are_found_in_a_frame_without_descriptors(folder, tmp_path):
