@@ -1,6 +1,6 @@
 """Compare key frames with every frame, on slow clips in which one sudden thing happens.
 
-    python benchmarks/key_frames.py -o benchmarks/results/key_frames.json
+    python -m benchmarks.key_frames
 
 Queries and the given mask lie between key frames. The clip with camera shake also runs the
 applications, whose errors are in pixels or gray levels.

@@ -144,7 +144,6 @@ SUITES = (
         "slow",
         "Slow, key frames",
         SLOW,
-        metrics=("AJ", "delta_avg", "OA", "median px"),
         settings=["data.resolution=128", "objects.provider=none", "descriptors.provider=none"],
         num_seeds=4,
     ),
