@@ -311,11 +311,12 @@ def no_ties(monkeypatch):
 @pytest.mark.usefixtures("no_ties")
 def test_synchronizations_without_a_fit_grow_only_with_the_query_frames(run):
     run, queries = run.without_fit(), [[t, 20, 30] for t in range(6)]
-    one, six, many = (
-        count_waits(partial(run.tracks, part)) for part in (queries[2:3], queries, 8 * queries)
+    # Queries at both ends pass every waypoint in both directions, as all six do.
+    two, six, many = (
+        count_waits(partial(run.tracks, part)) for part in (queries[::5], queries, 8 * queries)
     )
     assert many == six and many
-    assert (six - one).total() <= 4 * (len(queries) - 1)
+    assert (six - two).total() <= 4 * (len(queries) - 2)
 
 
 @pytest.mark.parametrize("source", ["fused", "field"])
