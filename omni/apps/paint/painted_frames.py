@@ -21,7 +21,7 @@ __all__ = ["PaintLayer", "extract_paint_layers", "read_painted_frame"]
 
 @dataclass(frozen=True)
 class PaintLayer:
-    """The paint on one painted frame.
+    """The paint on one frame.
 
     Attributes:
         frame: Index of the painted frame.
