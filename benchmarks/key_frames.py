@@ -1,4 +1,4 @@
-"""Compare key frames with every frame, on slow clips in which one sudden thing happens.
+"""Compare key frames with every frame, on slow clips with one disturbance each.
 
     python -m benchmarks.key_frames
 

@@ -11,9 +11,9 @@ from typing import Any, cast
 import numpy as np
 
 from omni.geometry.cutout import Cutout
-from omni.geometry.timeline import Timeline
 from omni.storage.codec import PairMaps
 from omni.storage.store import Store
+from omni.storage.view import StoreView
 
 __all__ = ["select_key_frames", "select_rows"]
 
@@ -57,41 +57,13 @@ class _Rows:
         self._values[self._rows[row]] = values
 
 
-class _KeyFrameStore(Store):
+class _KeyFrameStore(StoreView):
     def __init__(self, parent: Store):
-        self.run, self.folder, self.manifest = parent.run, parent.folder, parent.manifest
-        self._parent, self._frames, self._arrays, self._maps = parent, parent.key_frames, {}, {}
-        pairs = parent.pairs
-        self._pairs = self._frames.searchsorted(pairs[np.isin(pairs, self._frames).all(1)])
-
-    @property
-    def key_frames(self) -> np.ndarray:
-        return np.arange(len(self._frames))
-
-    @property
-    def pairs(self) -> np.ndarray:
-        return self._pairs
+        super().__init__(parent, parent.key_frames)
 
     @property
     def durations(self) -> np.ndarray:
         return np.diff(self._frames, append=self._parent.num_frames)
-
-    @property
-    def shots(self) -> np.ndarray:
-        return self._parent.shots[self._frames]
-
-    @property
-    def damaged_frames(self) -> np.ndarray:
-        return self._parent.damaged_frames[self._frames]
-
-    @property
-    def described_frames(self) -> np.ndarray:
-        return np.flatnonzero(np.isin(self._frames, self._parent.described_frames))
-
-    @property
-    def timeline(self) -> Timeline:
-        timeline = self._parent.timeline.subset(self._frames)
-        return replace(timeline, times=self.key_frames.astype(timeline.times.dtype))
 
     def open_cutouts(self) -> list[tuple[Cutout, Store]]:
         return [
@@ -108,9 +80,6 @@ class _KeyFrameStore(Store):
         is_valid: Callable[..., bool] = lambda *arrays: True,
     ) -> Sequence[np.ndarray]:
         return self._parent.load_or_compute(f"key-{name}", settings, shapes, compute, is_valid)
-
-    def release(self) -> None:
-        self._parent.release()
 
     def _load_array(self, name: str) -> np.ndarray:
         return select_rows(self._parent._load_array(name), self._frames)

@@ -1,14 +1,13 @@
 """Some of a store's frames, presented as a video of its own."""
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import replace
 
 import numpy as np
 
 from omni.geometry.cutout import Cutout
-from omni.geometry.timeline import Timeline
 from omni.storage.codec import COARSE_SPACING_PX, PairMaps
 from omni.storage.store import Store
+from omni.storage.view import StoreView
 
 __all__ = ["select_window"]
 
@@ -24,50 +23,24 @@ def select_window(store: Store, span: Sequence[int]) -> Store:
     return store if is_whole else _StoreWindow(store, span)
 
 
-class _StoreWindow(Store):
+class _StoreWindow(StoreView):
     """The frames `span` of a store, with a copy of the flows between them."""
 
     def __init__(self, parent: Store, span: Sequence[int]):
-        self.run, self.folder, self.manifest = parent.run, parent.folder, parent.manifest
-        self._parent, self._span, self._arrays, self._maps = parent, span, {}, {}
-        self._pair_indices = np.flatnonzero(np.isin(parent.pairs, span).all(1))
+        super().__init__(parent, span)
+        self._span = span
 
     @property
     def span(self) -> Sequence[int]:
         return self._span
 
     @property
-    def pairs(self) -> np.ndarray:
-        return np.searchsorted(self.span, self._parent.pairs[self._pair_indices])
-
-    @property
-    def key_frames(self) -> np.ndarray:
-        return np.flatnonzero(np.isin(self.span, self._parent.key_frames))
-
-    @property
     def flow_times(self) -> np.ndarray:
         return self._parent.flow_times[self.span]
 
     @property
-    def described_frames(self) -> np.ndarray:
-        return np.flatnonzero(np.isin(self.span, self._parent.described_frames))
-
-    @property
     def durations(self) -> np.ndarray:
         return self._parent.durations[self.span]
-
-    @property
-    def shots(self) -> np.ndarray:
-        return self._parent.shots[self.span]
-
-    @property
-    def damaged_frames(self) -> np.ndarray:
-        return self._parent.damaged_frames[self.span]
-
-    @property
-    def timeline(self) -> Timeline:
-        timeline = self._parent.timeline.at(np.array(self.span))
-        return replace(timeline, times=np.arange(len(self.span), dtype=timeline.times.dtype))
 
     def open_cutouts(self) -> list[tuple[Cutout, Store]]:
         cutouts = []
@@ -91,9 +64,6 @@ class _StoreWindow(Store):
         return self._parent.load_or_compute(
             name, [settings, len(self.span)], shapes, compute, is_valid
         )
-
-    def release(self) -> None:
-        self._parent.release()
 
     def _load_array(self, name: str) -> np.ndarray:
         values = self._parent._load_array(name)

@@ -1,4 +1,4 @@
-"""Slow clips with exact tracks, in which one thing happens that key frames could miss.
+"""Slow clips with exact tracks, and with disturbances that key frames could miss.
 
 A textured disk drifts and turns over panning ground. Positions are complex numbers `x + iy`.
 """

@@ -31,7 +31,8 @@ SHAPE_SIGMA = 0.05
 """Prior standard deviation of the relative change of each entry of a Jacobian."""
 
 TURN_SIGMA = 0.15
-"""That of a further rotation in radians, which optical flow underestimates on small parts."""
+"""Prior standard deviation of a further rotation in radians. Flow underestimates it on small
+parts."""
 
 NOISE_GRAY_LEVELS = 1.0
 """Noise that any video is assumed to have."""
@@ -103,7 +104,7 @@ class PatchAligner:
 
     @cached_property
     def kernel_settings(self) -> KernelSettings:
-        """What `alignment_kernel` needs to compute the same, if this aligner is on a CPU."""
+        """Tables and constants for `alignment_kernel`. The aligner must be on a CPU."""
         return KernelSettings(
             side=self.side,
             offsets=self.offsets.numpy(),

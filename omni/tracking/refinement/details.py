@@ -80,7 +80,7 @@ def _find_blobs(video: OriginalFrames, frame: int) -> tuple[np.ndarray, np.ndarr
         response = cv2.transform(np.square(whitened), np.ones((1, 3)))
         peaks = np.argwhere(response >= cv2.dilate(response, np.ones((5, 5), np.uint8)).clip(1))
         y, x = peaks[np.linalg.norm(difference[*peaks.T], axis=1) > MIN_CONTRAST / 3].T
-        # The coarsest levels serve to find silhouettes; other things of their size have flow.
+        # The coarsest levels serve to find silhouettes; other blobs of their size have flow.
         radius = BLOB_RADIUS * 2 ** min(level, video.processing_level)
         blobs.append(np.c_[0.5 + 2**level * np.c_[x, y], np.full(len(x), radius), response[y, x]])
     table = np.concatenate(blobs)

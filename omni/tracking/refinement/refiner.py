@@ -54,7 +54,7 @@ BATCH_POSITIONS = 2**14
 
 @dataclass
 class Templates(ArrayRecord):
-    """What the refinement of N points carries along their tracks, in processing pixels.
+    """The templates of N points and the corrections of their tracks, in processing pixels.
 
     Attributes:
         frame: (N,) frames from which their patches are cut.

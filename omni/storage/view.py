@@ -1,0 +1,57 @@
+"""The base of the stores that present some frames of another, renumbered from 0."""
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+import numpy as np
+
+from omni.geometry.timeline import Timeline
+from omni.storage.store import Store
+
+__all__ = ["StoreView"]
+
+
+class StoreView(Store):
+    """The metadata of ascending frames of a store. Subclasses provide the arrays."""
+
+    def __init__(self, parent: Store, frames: Sequence[int] | np.ndarray):
+        self.run, self.folder, self.manifest = parent.run, parent.folder, parent.manifest
+        self._parent, self._frames, self._arrays, self._maps = parent, np.array(frames), {}, {}
+        pairs = parent.pairs
+        self._pair_indices = np.flatnonzero(np.isin(pairs, self._frames).all(1))
+        self._pairs = self._frames.searchsorted(pairs[self._pair_indices])
+
+    @property
+    def pairs(self) -> np.ndarray:
+        """(K, 2) pairs whose frames are both in the view."""
+        return self._pairs
+
+    @property
+    def key_frames(self) -> np.ndarray:
+        """Indices of the parent's key frames in the view."""
+        return np.flatnonzero(np.isin(self._frames, self._parent.key_frames))
+
+    @property
+    def described_frames(self) -> np.ndarray:
+        """Indices of the frames with descriptors of their own."""
+        return np.flatnonzero(np.isin(self._frames, self._parent.described_frames))
+
+    @property
+    def shots(self) -> np.ndarray:
+        """Shot ID (T,) of each frame."""
+        return self._parent.shots[self._frames]
+
+    @property
+    def damaged_frames(self) -> np.ndarray:
+        """Bool mask (T,) of the damaged frames."""
+        return self._parent.damaged_frames[self._frames]
+
+    @property
+    def timeline(self) -> Timeline:
+        """Source frame numbers and timestamps, with times that count the frames of the view."""
+        timeline = self._parent.timeline.subset(self._frames)
+        return replace(timeline, times=np.arange(len(self._frames), dtype=timeline.times.dtype))
+
+    def release(self) -> None:
+        """Release the resident memory of the parent's arrays."""
+        self._parent.release()
