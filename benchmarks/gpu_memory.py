@@ -40,9 +40,9 @@ from omni.field.reader import FieldReader, Seeds
 from omni.field.training.objective import make_update, term_weights
 from omni.geometry.coords import processing_size
 from omni.preprocess.descriptors import load_feature_extractor
-from omni.preprocess.flow.pairs import schedule_pairs
+from omni.preprocess.flow.pairs import CACHED_FRAMES, schedule_pairs
 from omni.preprocess.flow.raft import RaftFlow, choose_input_size
-from omni.preprocess.flow.raft_inference import MAX_CACHED_FRAMES, RaftInference
+from omni.preprocess.flow.raft_inference import RaftInference
 from omni.preprocess.flow.registry import wants_raft
 from omni.preprocess.objects.segmenter import MAX_WINDOW_FRAMES
 from omni.preprocess.pretrained.sam2 import Sam2
@@ -194,7 +194,7 @@ def measure_preset(config: Config, num_frames: int, video_size: Size) -> dict[st
     flow, raft_bytes = config.flow, 0
     if wants_raft(flow, on_gpu=True):
         batch_bytes, frame_bytes = measure_raft(flow.raft, flow.raft_resolution, video_size)
-        raft_bytes = batch_bytes + min(num_frames, MAX_CACHED_FRAMES) * frame_bytes
+        raft_bytes = batch_bytes + min(num_frames, CACHED_FRAMES) * frame_bytes
     networks = {
         "RAFT": raft_bytes,
         "DINOv2": measure_dinov2(video_size) if config.descriptors.provider != "none" else 0,

@@ -60,6 +60,8 @@ MAX_OUTLINE_POINTS = 256
 _PROFILE_PX = np.arange(-1, 4.5, 0.5, dtype=np.float32)
 """Distances along the normal at which the edge is searched."""
 
+_Box = tuple[slice, slice]
+
 
 @dataclass(frozen=True, eq=False)
 class FlatRegion:
@@ -112,13 +114,18 @@ def find_flat_regions(frame: np.ndarray) -> list[FlatRegion]:
         if texture > MAX_TEXTURE_GRAY_LEVELS + NOISE_FRACTION * noise or min_contrast > 255:
             continue
         color = np.median(image[core], axis=0)
-        mask = _grow(image, core, color)
-        seen |= mask > 0
+        mask, around = _grow(image, core, color, box)
+        seen[around] |= mask > 0
         interior = cv2.erode(mask, np.ones((2 * RIM_PX + 1,) * 2, np.uint8)) > 0
-        if not mask.any() or (flat[interior] > 0).sum() < MIN_FLAT_FRACTION * interior.sum():
+        num_flat = np.count_nonzero(flat[around][interior])
+        if not mask.any() or num_flat < MIN_FLAT_FRACTION * np.count_nonzero(interior):
             continue
-        if outline := _trace_outline(image, mask, color, min_contrast):
-            pixels = cv2.findNonZero(cv2.dilate(mask, np.ones((3, 3), np.uint8)))
+        corner = around[1].start, around[0].start
+        contours, _ = cv2.findContours(
+            mask, cv2.RETR_EXTERNAL, cv2.CHAIN_APPROX_NONE, offset=corner
+        )
+        if outline := _trace_outline(image, contours[0][:, 0], color, min_contrast):
+            pixels = cv2.findNonZero(cv2.dilate(mask, np.ones((3, 3), np.uint8))) + corner
             regions.append(FlatRegion(color, pixels.reshape(-1, 2).astype(np.int16), *outline))
     return regions
 
@@ -129,27 +136,35 @@ def _measure_texture(core: tuple[np.ndarray, np.ndarray], luma: np.ndarray) -> f
     return float(np.abs(luma - design @ np.linalg.lstsq(design, luma, rcond=None)[0]).mean())
 
 
-def _grow(image: np.ndarray, core: tuple[np.ndarray, np.ndarray], color: np.ndarray) -> np.ndarray:
-    """Return the uint8 mask of the connected pixels of `color` that cover most of `core`."""
-    similar = cv2.inRange(
-        image, color - COLOR_TOLERANCE_GRAY_LEVELS, color + COLOR_TOLERANCE_GRAY_LEVELS
-    )
-    # Opening cuts the thin bridges to similar colors in the background.
-    similar = cv2.morphologyEx(similar, cv2.MORPH_OPEN, np.ones((3, 3), np.uint8))
-    _, labels = cv2.connectedComponents(similar, connectivity=4)
-    label = np.bincount(labels[core]).argmax()
-    return ((labels == label) & (label > 0)).astype(np.uint8)
+def _grow(
+    image: np.ndarray, core: tuple[np.ndarray, np.ndarray], color: np.ndarray, box: _Box
+) -> tuple[np.ndarray, _Box]:
+    """Return the uint8 mask of the connected pixels of `color` that cover most of `core`.
+
+    It is cropped to the returned box, which is larger than the `box` of the core.
+    """
+    for margin in (4 * RIM_PX, max(image.shape)):
+        rows, columns = (slice(max(0, side.start - margin), side.stop + margin) for side in box)
+        limits = color - COLOR_TOLERANCE_GRAY_LEVELS, color + COLOR_TOLERANCE_GRAY_LEVELS
+        similar = cv2.inRange(image[rows, columns], *limits)
+        # Opening cuts the thin bridges to similar colors in the background.
+        similar = cv2.morphologyEx(similar, cv2.MORPH_OPEN, np.ones((3, 3), np.uint8))
+        _, labels = cv2.connectedComponents(similar, connectivity=4)
+        label = int(np.bincount(labels[core[0] - rows.start, core[1] - columns.start]).argmax())
+        mask = (labels == (label or -1)).view(np.uint8)
+        if np.count_nonzero(mask[2:-2, 2:-2]) == np.count_nonzero(mask):
+            break
+    return mask, (rows, columns)
 
 
 def _trace_outline(
-    image: np.ndarray, mask: np.ndarray, color: np.ndarray, min_contrast: float
+    image: np.ndarray, contour: np.ndarray, color: np.ndarray, min_contrast: float
 ) -> tuple[np.ndarray, np.ndarray] | None:
-    """Return the outline and normals of a mask, or None if too little of it is a sharp edge.
+    """Return the outline and normals along a contour (n, 2), or None if too little is an edge.
 
     The median contrast across the outline must reach `min_contrast` gray levels.
     """
-    contours, _ = cv2.findContours(mask, cv2.RETR_EXTERNAL, cv2.CHAIN_APPROX_NONE)
-    contour = contours[0][:, 0].astype(np.float32)
+    contour = contour.astype(np.float32)
     step = max(1, len(contour) // MAX_OUTLINE_POINTS)
     tangents = gaussian_filter1d(contour, 2, axis=0, order=1, mode="wrap")[::step]
     points = contour[::step]
@@ -163,7 +178,7 @@ def _trace_outline(
     rise = np.diff(contrast).clip(0) ** 2
     distance = (rise * (_PROFILE_PX[1:] + _PROFILE_PX[:-1]) / 2).sum(1) / (rise.sum(1) + 1e-6)
     is_edge = contrast[:, _PROFILE_PX <= 3].max(1) >= MIN_EDGE_GRAY_LEVELS
-    is_edge &= ((points > 0) & (points < np.subtract(mask.shape[::-1], 1))).all(1)
+    is_edge &= ((points > 0) & (points < np.subtract(image.shape[1::-1], 1))).all(1)
     if is_edge.mean() < MIN_EDGE_FRACTION or np.median(contrast.max(1)) < min_contrast:
         return None
     return (points + distance[:, None] * normals)[is_edge], normals[is_edge]

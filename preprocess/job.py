@@ -343,6 +343,7 @@ class Job:
                 "place": source.path_hash,
                 "path": record_path(source.path, self.store.run),
                 "fingerprint": source.fingerprint,
+                "seekable": source.is_seekable,
                 "levels": None if source.levels is None else str(source.levels),
             },
         )

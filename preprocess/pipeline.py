@@ -5,7 +5,6 @@
 
 import logging
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 
 from omni.config import Config
@@ -16,8 +15,8 @@ from omni.preprocess.job import CutoutJob, Job, Labels
 from omni.preprocess.objects.cutouts import (
     choose_cutout_side,
     hash_cutout,
+    make_cutout_renderer,
     plan_cutouts,
-    render_cutout,
 )
 from omni.storage.key_frames import select_key_frames
 from omni.storage.store import Store
@@ -106,7 +105,7 @@ def _write_cutouts(job: Job) -> None:
     side = choose_cutout_side(job.store.size)
     for number, (name, cutout) in enumerate(cutouts.items(), 1):
         logger.info("cutout %d of %d: object %d", number, len(cutouts), cutout.label)
-        render = partial(render_cutout, cutout, job.store)
+        render = make_cutout_renderer(cutout, job.store)
         video = job.enhanced_source.derive(cutout.frames, (side, side), render, name)
         part = CutoutJob(video, job.store.file("cutouts") / name, job)
         part.check_resources()

@@ -146,12 +146,11 @@ def remove_sensor_pattern(video: VideoSource, cache: Path) -> VideoSource:
     if (gain == 1).all() and not offset.any():
         return video
 
-    def subtract(frames: Iterator[np.ndarray]) -> Iterator[np.ndarray]:
-        for frame in map(np.copy, frames):
-            # Refinement would lock onto any pattern that is finer than the estimate.
-            clean = np.rint(_shrink(region.crop(frame), MAX_SIDE_PX) * gain - offset).clip(0, 255)
-            region.crop(frame)[:] = resize_frame(clean.astype(np.uint8), region.extent)
-            yield frame
+    def subtract(_: int, frame: np.ndarray) -> np.ndarray:
+        # Refinement would lock onto any pattern that is finer than the estimate.
+        clean = np.rint(_shrink(region.crop(frame), MAX_SIDE_PX) * gain - offset).clip(0, 255)
+        region.crop(frame := frame.copy())[:] = resize_frame(clean.astype(np.uint8), region.extent)
+        return frame
 
     corrected = video.derive(np.arange(len(video)), video.size, subtract, video.fingerprint)
     return replace(corrected, crop=video.crop)

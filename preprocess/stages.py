@@ -9,7 +9,7 @@ import math
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
-from itertools import compress, islice, pairwise
+from itertools import islice, pairwise
 from tempfile import TemporaryFile
 
 import numpy as np
@@ -23,9 +23,10 @@ from omni.preprocess.consistency.cycle import check_consistency, gap_statistics
 from omni.preprocess.consistency.replacement import FlowReplacer
 from omni.preprocess.consistency.sigma import estimate_sigma_coefficients
 from omni.preprocess.descriptors import group_frames
-from omni.preprocess.flow.compute import FlowWriter, levels_by_gap
+from omni.preprocess.flow.compute import FlowWriter
 from omni.preprocess.flow.dis import SearchFlow
 from omni.preprocess.flow.outlines import OutlineMotion
+from omni.preprocess.flow.pairs import levels_by_gap
 from omni.preprocess.flow.remote import RemoteFlow
 from omni.preprocess.flow.static_background import StaticBackground
 from omni.preprocess.flow.tensors import centers_like, upload
@@ -71,6 +72,8 @@ def write_frames(job: Job) -> None:
                 frames[t] = image
                 stage.mark_done(t)
                 bar.update()
+        if curve := job.enhanced_source.curve:
+            stage.meta["curve"] = curve.to_record()
         stage.meta["two_layers"] = job.has_two_layers()
         stage.meta["cuts"] = cuts = job.find_cuts(frames)
         stage.meta["shots"] = assign_shot_ids(frames, cuts)
@@ -152,7 +155,7 @@ def write_descriptors(job: Job) -> None:
     }
 
     def read_batches(stage: PartialStage) -> Iterator[dict[int, np.ndarray]]:
-        images = (item for item in enumerate(job.enhanced_source) if item[0] in groups)
+        images = zip(groups, job.enhanced_source.read(np.array([*groups])), strict=True)
         while batch := dict(islice(images, extractor.batch)):
             # A partly finished batch is repeated, because rounding can depend on its size.
             if not all(stage.done[groups[t]].all() for t in batch):
@@ -210,7 +213,7 @@ def write_flow(job: Job) -> None:
             video, shots, flow.zero_static_background, flow.detect_overlays
         )
         outlines = OutlineMotion(video) if flow.fill_flat_regions else None
-        writer = FlowWriter(stage, bar, pairs, job.size, keys, shots, background)
+        writer = FlowWriter(stage, bar, pairs, job.size, keys, shots, background, not job.cluster)
         writer.write(writer.filling_levels, video, SearchFlow(worker_count(flow.workers)))
         with ExitStack() as stack:
             frames, *originals = (
@@ -239,7 +242,7 @@ def _open_frames(job: Job, size: tuple[int, int]) -> Iterator[np.ndarray]:
         return
     with TemporaryFile(dir=job.store.folder) as file:
         keys, span = job.key_frames, job.store.span
-        for image in compress(job.enhanced_source, np.isin(span, keys)):
+        for image in job.enhanced_source.read(keys):
             file.write(_crop_and_resize(job, image, size).tobytes())
         file.flush()
         yield select_rows(

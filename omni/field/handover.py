@@ -21,9 +21,6 @@ from omni.geometry.records import ArrayRecord
 
 __all__ = ["BATCH_POSITIONS", "FieldPoints", "WindowChain"]
 
-CACHED_WINDOWS = 3
-"""Number of windows that are kept in memory."""
-
 NUM_HANDOVER_FRAMES = 5
 """Number of frames shared by two windows in which a point may be handed over."""
 
@@ -191,7 +188,7 @@ class WindowChain(nn.Module):
                 reader = self._readers.pop(str(span.start))
             else:
                 trained = any(parameter.requires_grad for parameter in self.parameters())
-                if len(self._readers) >= CACHED_WINDOWS:
+                if len(self._readers) >= self.windows.count_cached():
                     del self._readers[next(iter(self._readers))]
                 reader = self._load(window).to(self.device)
                 if trained:

@@ -9,6 +9,9 @@ import numpy as np
 
 __all__ = ["Windows"]
 
+CACHED_FRAMES = 512
+"""Total length of the windows that later queries find in memory, at about 1 MB per frame."""
+
 _Points = TypeVar("_Points")
 
 
@@ -114,6 +117,10 @@ class Windows:
         pairs = [(a, b) for a, b in pairwise(self.spans) if b.start < a.stop]
         before = [frame for a, b in pairs for frame in (b.start - 1, a.stop - 1)]
         return np.isin(np.floor(times), before) & (times % 1 > 0)
+
+    def count_cached(self) -> int:
+        """Return how many windows stay in memory: at least a query's, and both of a handover."""
+        return max(3, CACHED_FRAMES * len(self.spans) // sum(map(len, self.spans)))
 
     def list_centers(self) -> list[float]:
         """List the middle of each window."""

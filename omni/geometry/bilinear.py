@@ -3,6 +3,9 @@
 The center of the top-left pixel is at (0.5, 0.5).
 """
 
+import math
+from typing import Any
+
 import numpy as np
 import torch
 from torch import Tensor
@@ -10,7 +13,25 @@ from torch import Tensor
 from omni.geometry.splines import locate_cells
 from omni.runtime.kernels import as_input, inline_kernel, kernel
 
-__all__ = ["sample_color", "sample_colors", "sample_vector", "sample_video"]
+__all__ = [
+    "sample_color",
+    "sample_colors",
+    "sample_plane",
+    "sample_vector",
+    "sample_video",
+    "split_position",
+]
+
+
+_BLOCK_POINTS = 256
+_BLOCK = np.dtype(
+    [
+        ("index", "u4", _BLOCK_POINTS),
+        ("fractions", "f4", (2, _BLOCK_POINTS)),
+        ("corners", "u4", (4, _BLOCK_POINTS)),
+    ]
+)
+"""Buffers of `_fill_video_samples`."""
 
 
 @inline_kernel
@@ -48,6 +69,23 @@ def sample_color(image: np.ndarray, x: float, y: float) -> tuple[np.float32, ...
         _blend(image[y0, x0, 0], image[y0, x1, 0], image[y1, x0, 0], image[y1, x1, 0], right, down),
         _blend(image[y0, x0, 1], image[y0, x1, 1], image[y1, x0, 1], image[y1, x1, 1], right, down),
         _blend(image[y0, x0, 2], image[y0, x1, 2], image[y1, x0, 2], image[y1, x1, 2], right, down),
+    )
+
+
+@inline_kernel
+def sample_plane(
+    values: np.ndarray, start: int, stride: int, size: tuple[int, int], x: float, y: float
+) -> np.float32:
+    """Sample one channel of an image in a flat array at pixel indices, for use in other kernels.
+
+    The image has `size` (h, w), begins at `start`, and has `stride` values per pixel.
+    """
+    x0, x1, right = _bracket(np.float32(x), size[1])
+    y0, y1, down = _bracket(np.float32(y), size[0])
+    top, bottom = np.uint64(start + stride * y0 * size[1]), np.uint64(start + stride * y1 * size[1])
+    a, b = np.uint64(stride * x0), np.uint64(stride * x1)
+    return _blend(
+        values[top + a], values[top + b], values[bottom + a], values[bottom + b], right, down
     )
 
 
@@ -94,18 +132,20 @@ def sample_video(video: Tensor, xy: Tensor, frames: Tensor) -> Tensor:
         frames: (...) valid frame indices, which are broadcast against the positions.
 
     Returns:
-        (..., 3) float32 colors in gray levels.
+        (..., 3) float32 colors in gray levels, which need not be contiguous.
     """
     shape = np.broadcast_shapes(xy.shape[:-1], frames.shape)
-    if video.device.type == "cpu" and not xy.requires_grad:
-        colors = torch.empty(*shape, 3, dtype=torch.float32)
+    if video.device.type == "cpu" and not xy.requires_grad and min(video.shape[1:3]) > 1:
+        # Operations on whole channels are several times as fast as those along a short last axis.
+        colors = torch.empty(3, *shape, dtype=torch.float32)
         _fill_video_samples(
             as_input(video.numpy()),
-            as_input(xy.expand(*shape, 2).reshape(-1, 2).numpy(), np.float32),
-            as_input(frames.expand(shape).reshape(-1).numpy()),
-            colors.view(-1, 3).numpy(),
+            as_input(xy.expand(*shape, 2).reshape(-1).numpy(), np.float32),
+            as_input(frames.int().expand(shape).reshape(-1).numpy()),
+            np.empty(1, _BLOCK),
+            colors.view(3, math.prod(shape)).numpy(),
         )
-        return colors
+        return colors.movedim(0, -1)
     (height, width), pixels = video.shape[1:3], video.flatten(0, 2)
     column, a = locate_cells(xy[..., 0] - 0.5, max(width, 2))
     row, b = locate_cells(xy[..., 1] - 0.5, max(height, 2))
@@ -120,17 +160,57 @@ def sample_video(video: Tensor, xy: Tensor, frames: Tensor) -> Tensor:
 
 @kernel
 def _fill_video_samples(
-    video: np.ndarray, xy: np.ndarray, frames: np.ndarray, colors: np.ndarray
+    video: np.ndarray, xy: np.ndarray, frames: np.ndarray, buffers: np.ndarray, colors: np.ndarray
 ) -> None:
-    for n in range(len(xy)):
-        t = np.uint32(min(max(frames[n], 0), len(video) - 1))
-        colors[n, 0], colors[n, 1], colors[n, 2] = sample_color(video[t], xy[n, 0], xy[n, 1])
+    """Fill colors (3, N) at flat positions (2 N,), in loops of which only the lookup is scalar."""
+    (_, height, width, _), flat, block = video.shape, video.reshape(-1), buffers[0]
+    half, corners = np.float32(0.5), block.corners
+    for first in range(0, len(frames), _BLOCK_POINTS):
+        count = min(_BLOCK_POINTS, len(frames) - first)
+        for k in range(count):
+            x, y = xy[np.uint64(2 * (first + k))], xy[np.uint64(2 * (first + k) + 1)]
+            column, block.fractions[0, k] = split_position(x - half, width)
+            row, block.fractions[1, k] = split_position(y - half, height)
+            block.index[k] = row * np.int32(width) + column
+        for k in range(count):
+            t = min(max(frames[np.uint64(first + k)], 0), len(video) - 1)
+            above = 3 * (t * height * width + block.index[k])
+            below = above + 3 * width
+            # The word of a right pixel starts a byte early, so that it ends within the video.
+            corners[0, k], corners[1, k] = _read_word(flat, above), _read_word(flat, above + 2)
+            corners[2, k], corners[3, k] = _read_word(flat, below), _read_word(flat, below + 2)
+        for k in range(count):
+            for channel in range(3):
+                left, right = np.uint32(8 * channel), np.uint32(8 * channel + 8)
+                colors[channel, np.uint64(first + k)] = _blend(
+                    np.uint8(corners[0, k] >> left),
+                    np.uint8(corners[1, k] >> right),
+                    np.uint8(corners[2, k] >> left),
+                    np.uint8(corners[3, k] >> right),
+                    block.fractions[0, k],
+                    block.fractions[1, k],
+                )
+
+
+@inline_kernel
+def _read_word(values: np.ndarray, start: int) -> np.uint32:
+    """Join four bytes, which the compiler reads at once."""
+    low = values[np.uint64(start)] | values[np.uint64(start + 1)] << 8
+    return np.uint32(low | values[np.uint64(start + 2)] << 16 | values[np.uint64(start + 3)] << 24)
+
+
+@inline_kernel
+def split_position(position: np.float32, size: int) -> tuple[np.int32, np.float32]:
+    """Return the first of two adjacent indices below `size`, and the weight of the second."""
+    last, last_start = np.float32(size - 1), np.float32(size - 2 if size > 1 else 0)
+    position = position if position > np.float32(0) else np.float32(0)  # also replaces NaN
+    position = position if position < last else last
+    index = np.int32(position if position < last_start else last_start)
+    return index, position - np.float32(index)
 
 
 @kernel
-def _blend(
-    a: float, b: float, c: float, d: float, right: np.float32, down: np.float32
-) -> np.float32:
+def _blend(a: Any, b: Any, c: Any, d: Any, right: np.float32, down: np.float32) -> np.float32:
     """Interpolate between the corners of a cell, which are given row by row."""
     upper = np.float32(a) + right * (np.float32(b) - np.float32(a))
     lower = np.float32(c) + right * (np.float32(d) - np.float32(c))

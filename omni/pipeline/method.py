@@ -55,8 +55,9 @@ def run_stages(inputs: Inputs, preprocessing: Preprocessing) -> Run:
         return run
 
     with progress.show("tracks"):
-        path = write_tracks(run, inputs.points)
-        quality = update_quality(run)
+        path, tracks = write_tracks(run, inputs.points)
+        quality = update_quality(run, tracks)
+        del tracks  # dense tracks need the memory
     if stages[-1] != "tracks":  # the rest takes a while
         log.info("the tracks are ready: %s", path)
     if "previews" in stages:

@@ -4,6 +4,7 @@ import logging
 import os
 from collections.abc import Mapping
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, TypeAlias
 
@@ -14,6 +15,7 @@ from omni.errors import OmniError
 from omni.geometry.queries import QueryOrder
 from omni.io.tracks.queries import apply_order
 from omni.io.video.arrays import VideoData
+from omni.io.video.cache import cache_frames
 from omni.pipeline.discarding import check_discards, discard_unwanted
 from omni.pipeline.inputs import Inputs
 from omni.pipeline.method import run_stages
@@ -152,7 +154,8 @@ def execute(inputs: Inputs, *, overwrite: bool = False, needs: Stage = CUTOUTS) 
         )
     folder = inputs.folder
     make_folder(folder)
-    with lock_run(folder):
+    with lock_run(folder), cache_frames(inputs.video) as video:
+        inputs = replace(inputs, video=video)
         if not overwrite:
             check_discards(inputs)
         # This checks the weights and the disk space, without which the run must stay as it is.

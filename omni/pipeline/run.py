@@ -226,7 +226,7 @@ class Run:
 
     @property
     def original_frames(self) -> OriginalFrames:
-        """The frames in which tracks are refined. The first query decodes them for all others."""
+        """The frames in which tracks are refined. Each is decoded when a query first needs it."""
         opener = partial(open_tracked_video, self.folder.absolute(), self.config.data, self._video)
         return self._cached("originals", lambda: OriginalFrames(opener, self.store.region))
 

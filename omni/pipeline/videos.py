@@ -6,6 +6,7 @@ import os
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
@@ -14,6 +15,7 @@ from omni.config import Config, DataConfig
 from omni.config.merging import flatten_settings
 from omni.errors import DamagedError, OmniError
 from omni.io.images.numbering import list_sequence_files
+from omni.io.images.tone_curve import ToneCurve
 from omni.io.video.arrays import VideoData, convert_frames
 from omni.io.video.source import VideoSource, open_configured_video
 from omni.preprocess.sensor_pattern import enhance_video
@@ -197,7 +199,8 @@ def open_source_video(
     record = read_source_record(folder)
     path = Path(video or find_recorded(record.get("path", record.get("name", "")), folder))
     try:
-        source = open_configured_video(path, resolve_settings(folder).data)
+        is_seekable = record.get("seekable") is True and "fingerprint" in record
+        source = open_configured_video(path, resolve_settings(folder).data, is_seekable)
     except OmniError:
         if video:
             raise
@@ -224,8 +227,11 @@ def open_tracked_video(
     """
     remedy = f"the run's first command and -o {folder}, which keeps all results"
     video = video or open_source_video(folder, remedy=remedy)
-    is_deep = any(image.dtype != np.uint8 for image in video.media.read(video.frames[:1]))
-    return enhance_video(video, data, folder) if is_deep or data.remove_fixed_pattern else video
+    if data.remove_fixed_pattern:
+        return enhance_video(video, data, folder)
+    record = Store(folder).meta("frames").get("curve")
+    is_deep = record and record["noise"] is not None
+    return replace(video, curve=ToneCurve.from_record(record)) if is_deep else video
 
 
 def _warn_if_time_is_last(source: VideoSource) -> None:

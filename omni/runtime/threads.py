@@ -11,20 +11,26 @@ import threading
 from collections.abc import Callable, Generator, Iterable, Iterator, Sized
 from contextlib import contextmanager
 from contextvars import ContextVar
+from functools import lru_cache
 from itertools import islice
-from typing import Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 from weakref import WeakKeyDictionary
 
 from omni.runtime.cores import is_forked
 from omni.runtime.memory import available_memory
 from omni.runtime.tasks import ThreadExecutor, map_tasks, raise_if_canceled
 
+if TYPE_CHECKING:
+    import torch
+
 __all__ = [
     "as_task",
     "chunk_slices",
     "count_threads",
+    "locked_cache",
     "locked_property",
     "map_in_order",
+    "map_on_device",
     "no_background_tasks",
     "run_in_slices",
     "run_tasks",
@@ -66,6 +72,22 @@ class locked_property(Generic[_Value]):
             if name not in values:
                 values[name] = self._compute(instance)
         return values[name]
+
+
+def locked_cache(function: Callable[[Any], _Value], size: int) -> Callable[[Any], _Value]:
+    """Return an `lru_cache` of a function, whose threads wait for a value that one computes."""
+    entries: Callable[[Any], tuple[threading.Lock, list[_Value]]]
+    entries, guard = lru_cache(size)(lambda key: (threading.Lock(), [])), threading.Lock()
+
+    def look_up(key: Any) -> _Value:
+        with guard:
+            lock, values = entries(key)
+        with lock:
+            if not values:
+                values.append(function(key))
+        return values[0]
+
+    return look_up
 
 
 def chunk_slices(count: int, size: int) -> list[slice]:
@@ -120,6 +142,13 @@ def map_in_order(work: Callable[[Any], Any], items: Iterable[Any]) -> Iterator[A
     remaining = iter(items)
     while group := list(islice(remaining, 2 * cores)):
         yield from list(run_tasks(work, group, cores))
+
+
+def map_on_device(
+    work: Callable[[Any], Any], items: Iterable[Any], device: "torch.device"
+) -> Iterator[Any]:
+    """Do `map_in_order` on a CPU. Each batch fills a GPU, which therefore takes one at a time."""
+    return map_in_order(work, items) if device.type == "cpu" else map(work, items)
 
 
 @contextmanager

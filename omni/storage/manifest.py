@@ -49,10 +49,19 @@ class _Record(BaseModel):
     model_config = ConfigDict(strict=True, allow_inf_nan=False)
 
 
+class _ToneCurveRecord(_Record):
+    points: Annotated[
+        list[Annotated[list[float], Field(min_length=2, max_length=2)]], Field(min_length=1)
+    ]
+    lifts_shadows: bool
+    noise: float | None
+
+
 class _FramesMeta(_Record):
     cuts: list[_Index]
     shots: list[_Index]
     dissolves: list[_Index] = []
+    curve: _ToneCurveRecord | None = None
 
     @model_validator(mode="after")
     def _check_shot_count(self) -> Self:

@@ -26,6 +26,7 @@ from torch import Tensor
 from omni.correspondences.interface import SILHOUETTE
 from omni.geometry.coords import REFERENCE_SIDE_PX, inside, locate_pixels, tolerance_scale
 from omni.geometry.subsampling import evenly_spaced_indices
+from omni.runtime.threads import map_on_device
 from omni.tracking.interface import TrackEstimate
 from omni.tracking.predictor import Block, Points, TrackPredictor
 from omni.tracking.refinement.details import NO_DETAIL, detect_details
@@ -241,7 +242,8 @@ class DensePredictor(TrackPredictor):
         strip, (_, columns, window, batch, home) = points, blocks[0]
         nodes = self.track_points(strip.nodes, window, times[columns], check_appearance)
         is_exact = window == home and not float(strip.nodes.origins.time[0]) % 1
-        for block in blocks:
+
+        def interpolate(block: Block) -> TrackEstimate:
             rows = slice(block.rows.start - batch.start, block.rows.stop - batch.start)
             xy, (groups, group) = strip.xy[rows], strip.group[rows].unique(return_inverse=True)
             paths, cells = self._track_corners(strip, nodes, groups)
@@ -268,7 +270,9 @@ class DensePredictor(TrackPredictor):
                 arrays[name] = getattr(nodes, name).index_select(0, anchor)
             tracks = TrackEstimate(xy=moved, **arrays)
             self._follow_details(strip, nodes, rows, tracks)
-            yield tracks
+            return tracks
+
+        yield from map_on_device(interpolate, blocks, self.tracker.device)
 
     def _follow_details(
         self, strip: _Strip, nodes: TrackEstimate, rows: slice, tracks: TrackEstimate

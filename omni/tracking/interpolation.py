@@ -20,7 +20,6 @@ from typing import NamedTuple
 import numpy as np
 import torch
 import torch.nn.functional as F
-from scipy.spatial import cKDTree
 from torch import Tensor
 
 from omni.correspondences.interface import UNKNOWN_SIGMA_PX
@@ -28,6 +27,7 @@ from omni.correspondences.long_tracks import MAX_VALUE_PX, LongTracks
 from omni.field.reader import PATCH_OFFSETS
 from omni.geometry.bilinear import sample_video
 from omni.geometry.coords import locate_pixels, pixel_centers, tolerance_scale
+from omni.geometry.nearest import NearestPoints
 from omni.geometry.records import ArrayRecord
 from omni.tracking.fusion import Estimate
 from omni.tracking.local_motion import replace_degenerate
@@ -86,9 +86,6 @@ MIN_WITNESS_CONFIDENCE = 0.25
 WITNESS_CELL_PX = 4.0
 """Cell size of the table in which they are looked up."""
 
-MIN_TABULATED_QUERIES = 300
-"""Number of queries from which it pays to fill that table."""
-
 WITNESS_SCALE_PX = 2.0
 """Distance over which the weight of a witness falls by a factor of e."""
 
@@ -107,12 +104,6 @@ MATCHING_ERROR = 0.7
 MATCH_VOTE, MISMATCH_VOTE = 1.6, -0.4
 """Support that the color adds, in standard deviations of the confidences of the inliers. A mismatch
 says little, because light and pose change."""
-
-MAX_DISTANCES = 2**21
-"""Number of distances between points and tracks that are held at once."""
-
-TIE_TOLERANCE = 1e-6
-"""Relative difference of two squared distances below which float32 cannot tell their order."""
 
 
 @dataclass
@@ -207,7 +198,14 @@ class TrackInterpolator:
         centers = cell * pixel_centers(
             (int(self._size[0] // cell) + 1, int(self._size[1] // cell) + 1)
         )
-        self._cells, self._witnesses = torch.from_numpy(centers).to(device), dict[int, Tensor]()
+        self._cells, count = torch.from_numpy(centers).to(device), min(NUM_WITNESSES, len(xy))
+        self._is_tabulated = xy.new_zeros(len(span) * centers[..., 0].size, dtype=torch.bool)
+        self._witnesses = xy.new_empty(len(self._is_tabulated), count, dtype=torch.int32)
+        confidence = self._confidence.T.contiguous()
+        seen = (confidence > MIN_WITNESS_CONFIDENCE).scatter_(
+            1, confidence.topk(count).indices, True
+        )
+        self._seen = NearestPoints(xy.transpose(0, 1).where(seen[..., None], 8.0 * MAX_VALUE_PX))
         self._home, self._noise = (span, self._xy), noise.to(device)
 
     def find_neighbors(self, frame: Tensor, xy: Tensor) -> Neighbors:
@@ -280,7 +278,7 @@ class TrackInterpolator:
         jacobian = replace_degenerate((jacobian - slope / self._scale).flatten(0, 1))
         at_query = columns + self._span.start == queries.frame[:, None]
         xy = torch.where(at_query, queries.xy.T[..., None], xy)
-        returns = self._check_return(queries, xy, frames, columns, *origins)
+        returns = self._check_return(queries, xy, columns, *origins)
         seen = (inliers * confidence).sum(0)
         dissent = (inliers * (confidence - seen).square_()).sum(0).sqrt_()
         support = torch.lerp(seen, returns, RETURN_WEIGHT)
@@ -316,7 +314,8 @@ class TrackInterpolator:
             # As a third coordinate, a penalty counts about half at the distance of a neighbor.
             tracks = torch.column_stack([self._xy[..., t].T / self._scale, 2 * penalty])
             points = xy[rows := (groups == group).nonzero()[:, 0]] / self._scale
-            index[rows] = nearest = _find_nearest(tracks[:-1], F.pad(points, (0, 1)), count)
+            search = NearestPoints(tracks[None, :-1])
+            index[rows] = nearest = search.find(0 * rows, F.pad(points, (0, 1)), count)
             distance[rows] = (tracks[nearest, :2] - points[:, None]).norm(dim=-1) + penalty[nearest]
         return distance, index
 
@@ -355,7 +354,6 @@ class TrackInterpolator:
         self,
         queries: Neighbors,
         xy: Tensor,
-        frames: np.ndarray,
         columns: Tensor,
         home: range,
         origins: Tensor,
@@ -365,9 +363,8 @@ class TrackInterpolator:
         row, column = locate_pixels(
             xy.movedim(0, -1) / (WITNESS_CELL_PX * self._scale), (rows, cells)
         )
-        cell = (row * cells + column).T
-        index = torch.stack(list(map(self._find_witnesses, frames.tolist(), cell)))
-        index = index.permute(2, 1, 0).contiguous()
+        index = self._find_witnesses(((columns * rows + row) * cells + column).flatten())
+        index = index.T.contiguous().unflatten(1, row.shape).long()
         (x, y), now = self._xy.flatten(1), len(self._span) * index + columns
         dx, dy = x.take(now) - xy[0], y.take(now) - xy[1]
         distance = (dx * dx + dy * dy).sqrt_() / self._scale
@@ -377,17 +374,17 @@ class TrackInterpolator:
         returns = 1 / (1 + ((dx * dx + dy * dy) / radius.square()).square())
         return ((distance / -WITNESS_SCALE_PX).softmax(0) * returns).sum(0)
 
-    def _find_witnesses(self, t: int, cell: Tensor) -> Tensor:
-        """Return the rows (N, witnesses) of the confident tracks nearest to cells (N,)."""
-        if t not in self._witnesses:
-            confidence, cells = self._confidence[:, t], self._cells.flatten(0, 1)
-            count = min(NUM_WITNESSES, len(confidence))
-            seen = confidence.topk(max(count, int((confidence > MIN_WITNESS_CONFIDENCE).sum())))
-            xy = self._xy[:, seen.indices, t].T
-            if len(cell) < MIN_TABULATED_QUERIES:
-                return seen.indices[_find_nearest(xy, cells[cell], count)]
-            self._witnesses[t] = seen.indices[_find_nearest(xy, cells, count)]
-        return self._witnesses[t].index_select(0, cell)
+    def _find_witnesses(self, entries: Tensor) -> Tensor:
+        """Return the rows (n, witnesses) of the confident tracks nearest to cells of any frames.
+
+        `entries` (n,) count the cells of all frames. Each is computed when it is first needed.
+        """
+        if len(new := entries[~self._is_tabulated[entries]].unique()):
+            cells, count = self._cells.flatten(0, 1), self._witnesses.shape[1]
+            found = self._seen.find(new // len(cells), cells[new % len(cells)], count)
+            self._witnesses[new] = found.int()
+            self._is_tabulated[new] = True
+        return self._witnesses.index_select(0, entries)
 
 
 def _propose(xy: Tensor, jacobian: Tensor, offset: Tensor) -> Tensor:
@@ -439,25 +436,6 @@ def _fit_affine(paths: Tensor, weight: Tensor, offset: Tensor) -> tuple[Tensor, 
     moments = torch.stack([(weighted * w).sum(1) for w in (u, v)])
     slope = _solve(torch.stack([uu, uv, uv, vv]), moments).transpose(0, 1)
     return paths[:, 0] + weighted.sum(1) - (slope * mean).sum(1), slope
-
-
-def _find_nearest(points: Tensor, queries: Tensor, count: int) -> Tensor:
-    """Return the rows (N, count) of the points (L, D) nearest to queries (N, D), in order."""
-    if points.device.type == "cpu":
-        return torch.from_numpy(cKDTree(points.numpy()).query(queries, range(1, count + 1))[1])
-    parts = queries.split(MAX_DISTANCES // len(points) + 1)
-    distances = ((part[:, None] - points).square().sum(-1) for part in parts)
-    nearest = [distance.topk(min(count + 1, len(points)), largest=False) for distance in distances]
-    rows = torch.cat([part.indices[:, :count] for part in nearest])
-    if count == len(points):
-        return rows
-    # Tracks start on pixel centers, so several can tie for the last place. The tree decides these
-    # few cases, because all devices must choose the same tracks.
-    last, runner_up = torch.cat([part.values[:, -2:] for part in nearest]).unbind(1)
-    tied = (runner_up - last <= TIE_TOLERANCE * last).nonzero()[:, 0]
-    if len(tied):
-        rows[tied] = _find_nearest(points.cpu(), queries[tied].cpu(), count).to(rows.device)
-    return rows
 
 
 def _look_up_labels(labels: Tensor | None, frames: Tensor | int, xy: Tensor) -> Tensor:

@@ -3,6 +3,7 @@
 Shapes: N queries, M requested times. Queries are (t, y, x) in original pixels.
 """
 
+import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
@@ -22,7 +23,7 @@ from omni.io.tracks.data import ARRAY_DTYPES
 from omni.runtime.chunking import AdaptiveChunker
 from omni.runtime.memory import require_memory
 from omni.runtime.progress import Progress, fractional_progress, no_progress
-from omni.runtime.threads import chunk_slices
+from omni.runtime.threads import chunk_slices, run_in_slices
 from omni.tracking.extrapolation import TextureHulls, add_extrapolation_error
 from omni.tracking.interface import TrackEstimate, WindowTracker
 from omni.tracking.refinement.details import detect_details
@@ -34,7 +35,7 @@ from omni.tracking.resampling import Resampler
 from omni.tracking.result import TrackResult, finish_tracks
 from omni.tracking.visibility.rules import Origins, VisibilityRules, measure_elapsed
 
-__all__ = ["UNREACHED", "Block", "Points", "TrackPredictor"]
+__all__ = ["UNREACHED", "Audit", "Block", "Points", "TrackPredictor"]
 
 BYTES_PER_POSITION = 60
 """Memory that is required per point and time: for the result, and for a copy of it."""
@@ -48,11 +49,21 @@ MAX_SWEEP_QUERIES = 2**23
 MAX_MET_OBJECTS = 32
 """Number of the most distinct small objects that a query between two frames can lie on."""
 
+TASK_POINTS, TASK_BYTES = 1536, 2**27
+"""Largest number of points that one thread of a CPU processes at once, and its memory."""
+
 START_SHARE = 0.3
 """Fraction of the progress that is reported once the queries have been started."""
 
 UNREACHED = -1
 """The window of the times to which a query cannot be followed, such as those of another shot."""
+
+
+class Audit(NamedTuple):
+    """Tracks in every frame, and their mask (N, T) `TrackEstimate.mismatched`."""
+
+    tracks: Tracks
+    mismatched: np.ndarray
 
 
 class Block(NamedTuple):
@@ -79,6 +90,20 @@ class Block(NamedTuple):
 
 
 @dataclass
+class _Exit(ArrayRecord):
+    """The templates with which N points leave a window at one end, if they have reached it."""
+
+    templates: Templates
+    is_reached: Tensor
+
+    @classmethod
+    def make_pending(cls, origins: Origins) -> "_Exit":
+        """Allocate the arrays, none of which shares its memory."""
+        templates = Templates.concatenate([Templates.at_queries(origins.frame, origins.xy)])
+        return cls(templates, torch.zeros_like(origins.time, dtype=torch.bool))
+
+
+@dataclass
 class Points(ArrayRecord):
     """Queries that have reached a window.
 
@@ -88,6 +113,8 @@ class Points(ArrayRecord):
         origin_sigma: (N,) standard deviations of the origins, which are then only estimated.
         extrapolation: (N,) their distances from texture; see `TextureHulls.measure_distance`.
         state: What their tracker keeps in that window.
+        forward: How their refinement leaves its last frame. It is filled in place, also by a slice.
+        backward: The same for its first frame.
         templates: Those with which their refinement enters it; None in their own window.
         pursuits: Those of the small objects under them, if such objects are followed.
     """
@@ -97,6 +124,8 @@ class Points(ArrayRecord):
     origin_sigma: Tensor
     extrapolation: Tensor
     state: Any
+    forward: _Exit
+    backward: _Exit
     templates: Templates | None = None
     pursuits: Pursuits | None = None
 
@@ -176,15 +205,13 @@ class TrackPredictor:
         arrays = self._collect(queries, times, progress, check_appearance, self.to_arrays)
         return self._to_tracks(queries, times, arrays)
 
-    def audit(
-        self, query_points: np.ndarray, progress: Progress = no_progress
-    ) -> tuple[Tracks, np.ndarray]:
-        """Return `tracks` in every frame, and the mask (N, T) `TrackEstimate.mismatched`."""
+    def audit(self, query_points: np.ndarray, progress: Progress = no_progress) -> Audit:
+        """Return `tracks` in every frame, with the evidence against them."""
         queries, times = self._validate(query_points)
         convert = partial(self.to_arrays, names=[*ARRAY_DTYPES, "mismatched"])
         arrays = self._collect(queries, times, progress, True, convert)
         mismatched = arrays.pop("mismatched")
-        return self._to_tracks(queries, times, arrays), mismatched
+        return Audit(self._to_tracks(queries, times, arrays), mismatched)
 
     def _to_tracks(self, queries: np.ndarray, times: np.ndarray, arrays: dict[str, Any]) -> Tracks:
         return Tracks(
@@ -251,6 +278,12 @@ class TrackPredictor:
         Yields:
             The index of a block in `blocks`, and its tracks.
         """
+        reached = [block for block in blocks if block.window != UNREACHED]
+        if reached and (refiner := self.load_refiner()):  # in one pass, which saves seeks
+            needed = [times[block.columns] for block in reached]
+            needed += [queries[[block.batch[0], block.batch[-1]], 0] for block in reached]
+            ends = np.sort(np.concatenate(needed))
+            refiner.frames.decode(math.floor(ends[0]), math.ceil(ends[-1]))
         batches = [
             list(group) for _, group in groupby(range(len(blocks)), lambda k: blocks[k].batch)
         ]
@@ -368,12 +401,15 @@ class TrackPredictor:
         def hand_over_chunk(part: Points) -> Points:
             templates = None
             if refiner := self.load_refiner():
-                end = np.array([span[::step][-1]])
-                tracks, _, ends = self._refine(refiner, part, window, end)
-                self._pursue(refiner, part, window, end, tracks)
-                templates = ends[step]
+                leaving = part.forward if step > 0 else part.backward
+                if not leaving.is_reached.all():
+                    self._track_refined(refiner, part, window, np.array([span[::step][-1]]), False)
+                templates = leaving.templates
             state = self.tracker.hand_over(part.state, window, successor)
-            return replace(part, state=state, templates=templates)
+            forward, backward = map(_Exit.make_pending, [part.origins] * 2)
+            return replace(
+                part, state=state, forward=forward, backward=backward, templates=templates
+            )
 
         return self._map_chunks(points, hand_over_chunk)
 
@@ -413,7 +449,7 @@ class TrackPredictor:
             points = self._start_in_frames(origins, times[rows], home)
             return replace(points, shift=shift, origin_sigma=sigma)
 
-        started = Points.concatenate(self._chunker.map(start_chunk, len(xy)))
+        started = self._map_rows(start_chunk, len(xy))
         if self.small_objects and self.load_refiner():
             frames = np.rint(times).astype(int)
             started.pursuits = self.small_objects.start(frames, started.origins.xy, objects)
@@ -428,11 +464,7 @@ class TrackPredictor:
         def track_chunk(part: Points) -> TrackEstimate:
             origins, frames = part.origins, resampler.frames
             if refiner := self.load_refiner():
-                tracks, is_aligned, _ = self._refine(refiner, part, window, frames)
-                if check_appearance:
-                    queries = origins.frame, origins.xy
-                    tracks = verify_patches(refiner.frames, *queries, frames, tracks, is_aligned)
-                tracks = self._pursue(refiner, part, window, frames, tracks)
+                tracks = self._track_refined(refiner, part, window, frames, check_appearance)
             else:
                 tracks = self._track_frames(part, window, frames)
             if check_appearance:
@@ -446,12 +478,15 @@ class TrackPredictor:
         """Start queries at times (N,), given their positions (N, 2) in the nearest frames."""
         frames = np.rint(times).astype(int)
         distance = self._hulls.measure_distance(frames, xy.cpu().numpy())
+        origins = Origins(torch.from_numpy(times).to(xy.device), xy)
         return Points(
-            origins=Origins(torch.from_numpy(times).to(xy.device), xy),
+            origins=origins,
             shift=torch.zeros_like(xy),
             origin_sigma=torch.zeros_like(xy[:, 0]),
             extrapolation=torch.from_numpy(distance).to(xy.device),
             state=self.tracker.start(home, xy, frames),
+            forward=_Exit.make_pending(origins),
+            backward=_Exit.make_pending(origins),
         )
 
     def _move_to_frames(self, xy: Tensor, times: np.ndarray, home: int) -> tuple[Tensor, ...]:
@@ -506,6 +541,21 @@ class TrackPredictor:
         tracks = self.tracker.track(points.state, window, frames)
         return add_extrapolation_error(tracks, points.origins.xy, points.extrapolation)
 
+    def _track_refined(
+        self, refiner: Refiner, points: Points, window: int, frames: np.ndarray, verifies: bool
+    ) -> TrackEstimate:
+        """Track points to ascending frames (F,) of the original video, and note their exits."""
+        tracks, is_aligned, ends = self._refine(refiner, points, window, frames)
+        if verifies:
+            queries = points.origins.frame, points.origins.xy
+            tracks = verify_patches(refiner.frames, *queries, frames, tracks, is_aligned)
+        tracks = self._pursue(refiner, points, window, frames, tracks)
+        for step, leaving in ((1, points.forward), (-1, points.backward)):
+            if frames[::step][-1] == self.tracker.windows.spans[window][::step][-1]:
+                leaving.templates.assign(slice(None), ends[step])
+                leaving.is_reached.fill_(True)
+        return tracks
+
     def _refine(
         self, refiner: Refiner, points: Points, window: int, frames: np.ndarray
     ) -> Refinement:
@@ -555,10 +605,24 @@ class TrackPredictor:
     def _finish(
         self, queries: np.ndarray, times: np.ndarray, tracks: TrackEstimate
     ) -> TrackResult[Tensor]:
-        starts = torch.tensor(queries[:, 0]).to(self.tracker.device)
+        rows = slice(1 if (queries[:, 0] == queries[:1, 0]).all() else None)  # which broadcasts
+        starts = torch.tensor(queries[rows, 0]).to(self.tracker.device)
         return finish_tracks(tracks, measure_elapsed(starts, times), self.store.size)
 
     def _map_chunks(self, points: Points, process: Callable[[Points], Any]) -> Any:
+        """Apply `_map_rows` to a function of some of the points."""
+        return self._map_rows(lambda rows: process(points.subset(rows)), len(points))
+
+    def _map_rows(self, process: Callable[[slice], Any], count: int) -> Any:
         """Apply a function to chunks that fit in memory, and concatenate the records it returns."""
-        parts = self._chunker.map(lambda rows: process(points.subset(rows)), len(points))
+
+        def process_chunk(chunk: slice) -> list[Any]:
+            if self.tracker.device.type != "cpu":
+                return [process(chunk)]
+            return run_in_slices(
+                lambda rows: process(slice(chunk.start + rows.start, chunk.start + rows.stop)),
+                *(chunk.stop - chunk.start, TASK_POINTS, TASK_BYTES),
+            )
+
+        parts = [part for chunk in self._chunker.map(process_chunk, count) for part in chunk]
         return parts[0] if len(parts) == 1 else parts[0].concatenate(parts)

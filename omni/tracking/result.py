@@ -46,17 +46,18 @@ class TrackResult(Generic[Array]):
 def finish_tracks(
     tracks: TrackEstimate, elapsed: Tensor, size: tuple[int, int]
 ) -> TrackResult[Tensor]:
-    """Report tracks, given the frames (N, M) since their queries and the processing size (h, w)."""
+    """Report tracks, given the frames (N or 1, M) since their queries and the size (h, w)."""
     lost, visibility, at_query = tracks.lost, tracks.visibility, elapsed == 0
-    sigma = tracks.sigma.hypot(lost * compute_lost_sigma(elapsed, size)).masked_fill(at_query, 0)
+    variance = (lost * compute_lost_sigma(elapsed, size) ** 2).addcmul_(tracks.sigma, tracks.sigma)
+    sigma, is_round = variance.sqrt_().masked_fill_(at_query, 0), at_query | lost
     return TrackResult(
         xy=tracks.xy,
         visible=tracks.visible,
         visibility=torch.where(lost, visibility.clamp(max=VISIBLE_PROBABILITY), visibility),
         confidence=~lost * visibility * estimate_inlier_probability(sigma, size),
         sigma=sigma.clamp(min=MIN_SIGMA_PX),
-        aspect=tracks.aspect.masked_fill(at_query | lost, 1),
-        correlation=tracks.correlation.masked_fill(at_query | lost, 0),
+        aspect=tracks.aspect.masked_fill(is_round, 1),
+        correlation=tracks.correlation.masked_fill(is_round, 0),
         source=tracks.source,
         mismatched=tracks.mismatched,
     )

@@ -11,6 +11,7 @@ and colors and costs in 8-bit gray levels. `_PX` constants apply at a 256 px sho
 """
 
 from collections.abc import Callable
+from functools import partial
 
 import numpy as np
 import torch
@@ -19,7 +20,7 @@ from torch import Tensor
 from omni.geometry.bilinear import sample_video
 from omni.geometry.coords import locate_pixels, rescale, tolerance_scale
 from omni.geometry.guided_filter import make_guided_filter
-from omni.runtime.threads import chunk_slices
+from omni.runtime.threads import chunk_slices, map_on_device
 from omni.storage.store import Store
 from omni.tracking.interface import TrackEstimate
 
@@ -105,16 +106,26 @@ class SurfaceCosts:
         box /= box.sum(1, keepdim=True)
         size = max(1, BATCH_PIXELS[offsets.device.type] // len(ticks) ** 2)
         parts = (nodes.subset(rows) for rows in chunk_slices(len(nodes), size))
-        costs = torch.cat([self._rate_batch(part, offsets, box) for part in parts])
+        # One matrix product then moves all offsets, and interleaves their x and y.
+        points = torch.dstack([offsets, torch.ones_like(offsets[..., 0])]).movedim(2, 0)
+        basis = (
+            (points[:, None, ..., None] * torch.eye(2, device=box.device)[:, None, None])
+            .flatten(0, 1)
+            .contiguous()
+        )
+        rate = partial(self._rate_batch, offsets, basis, box)
+        costs = torch.cat(list(map_on_device(rate, parts, box.device)))
         return costs.add_(offsets.norm(dim=-1), alpha=DISTANCE_COST / self._scale)
 
-    def _rate_batch(self, nodes: TrackEstimate, offsets: Tensor, box: Tensor) -> Tensor:
-        colors, center = self._sample(nodes, 0, offsets), nodes.xy[:, 0, None, None]
-        contrast = _to_gray((colors - self._sample(nodes, 0, 0 * offsets[:1, :1])).abs_())
+    def _rate_batch(
+        self, offsets: Tensor, basis: Tensor, box: Tensor, nodes: TrackEstimate
+    ) -> Tensor:
+        colors = self._sample(nodes, 0, basis)
+        contrast = _to_gray((colors - self._sample(nodes, 0, basis.mean((1, 2), True))).abs_())
         excused = ~nodes.visible & (len(self._counts) == 1)
         errors, limits = [], torch.where(excused, OCCLUDED_ERROR, MAX_COLOR_ERROR)
         for column in range(1, len(self.frames)):
-            difference = colors.sub(self._sample(nodes, column, offsets), alpha=self._gains[column])
+            difference = colors.sub(self._sample(nodes, column, basis), alpha=self._gains[column])
             errors.append(_to_gray(difference.abs_()).minimum(limits[:, column, None, None]))
         costs = CONTRAST_COST * contrast.clamp_(max=2 * MAX_COLOR_ERROR)[None]
         if errors:
@@ -124,19 +135,21 @@ class SurfaceCosts:
             )
             costs = costs + torch.stack([(e * w).sum(0) / w.sum(0) for e, w in ways])
         if self.labels.any():
-            own, labels = (self.labels[locate_pixels(center + v, self._size)] for v in (0, offsets))
-            costs += LABEL_COST * (own != labels)
+            center = nodes.xy[:, :1]
+            y, x = locate_pixels(center + offsets.diagonal().T, self._size)
+            labels = self.labels[y].gather(2, x[:, None].expand(-1, len(box), -1))
+            own = self.labels[locate_pixels(center, self._size)][..., None]
+            costs.add_(own != labels, alpha=LABEL_COST)
         smooth = make_guided_filter(_to_gray(colors), lambda v: box @ v @ box.T, EDGE_CONTRAST)
         # Only the better direction in time counts, because the pixel may be occluded in the other.
         return smooth(costs).amin(0)
 
-    def _sample(self, nodes: TrackEstimate, column: int, offsets: Tensor) -> Tensor:
-        """Return the colors (Q, S, S, 3) to which the nodes move offsets in one of the frames."""
+    def _sample(self, nodes: TrackEstimate, column: int, basis: Tensor) -> Tensor:
+        """Return the colors (Q, S, S, 3) of one frame, to which nodes move a basis (6, S, S, 2)."""
         affine = torch.cat([nodes.jacobian[:, column].mT, nodes.xy[:, column, None]], 1)
         affine = rescale(affine, self._size, (self._video.shape[1], self._video.shape[2]))
-        xy = torch.dstack([offsets, torch.ones_like(offsets[..., 0])]).flatten(0, 1) @ affine
-        colors = sample_video(self._video, xy, torch.tensor(column, device=xy.device))
-        return colors.unflatten(1, offsets.shape[:2])
+        xy = torch.tensordot(affine.flatten(1), basis, 1)
+        return sample_video(self._video, xy, torch.tensor(column, device=xy.device))
 
 
 def _to_gray(colors: Tensor) -> Tensor:

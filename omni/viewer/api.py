@@ -86,7 +86,7 @@ class RunApi:
             if previous is not None:
                 self._run.original_frames = previous.original_frames
             elif self._run.config.tracking.refinement:  # no click should wait for this
-                threading.Thread(target=self._run.original_frames.load, daemon=True).start()
+                threading.Thread(target=self._run.original_frames.preload, daemon=True).start()
         return self._run if self._run.original_frames.settled else self._unrefined
 
     def info(self) -> dict[str, Any]:
@@ -186,7 +186,7 @@ class RunApi:
         if file_format.is_folder:
             raise OmniError(f"{format} is a folder and cannot be downloaded: use `omni export`")
         if self.run.saved_config.tracking.refinement:
-            self.run.original_frames.load()  # unlike a click, a file is worth the wait
+            self.run.original_frames.preload()  # unlike a click, a file is worth the wait
         with tempfile.TemporaryDirectory() as folder:
             path = Path(folder) / name
             export_tracks(self._select_source(source), path, _to_queries(points), format=format)

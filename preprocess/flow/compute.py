@@ -1,34 +1,36 @@
-"""Compute the flow of all scheduled frame pairs, in order of increasing gap."""
+"""Compute the flow of all scheduled frame pairs, each after the shorter ones that it spans."""
 
+from collections import defaultdict
 from collections.abc import Sequence
 from itertools import chain, pairwise
 
 import numpy as np
 import torch
+from torch import Tensor
 from tqdm import tqdm
 
+from omni.preprocess.flow import tensors
 from omni.preprocess.flow.exposure import match_exposure
 from omni.preprocess.flow.outlines import OutlineMotion
-from omni.preprocess.flow.pairs import composition_path
+from omni.preprocess.flow.pairs import (
+    CACHED_FRAMES,
+    composition_path,
+    levels_by_block,
+    levels_by_gap,
+)
 from omni.preprocess.flow.provider import FlowProvider, ImagePair
-from omni.preprocess.flow.raft import RaftFlow
+from omni.preprocess.flow.raft import RaftFlow, RaftFrame
 from omni.preprocess.flow.remote import RemoteFlow
 from omni.preprocess.flow.static_background import StaticBackground
 from omni.preprocess.flow.tensors import compose, download, upload
 from omni.preprocess.flow.warp import resize_flow
 from omni.preprocess.parallel import run_items
 from omni.runtime.memory import release_pages
-from omni.runtime.threads import chunk_slices, torch_threads
+from omni.runtime.threads import chunk_slices, locked_cache, torch_threads
 from omni.storage.codec import FLOW_SCALE, PairMaps, encode_flow
 from omni.storage.partial import PartialStage
 
-__all__ = ["FlowWriter", "levels_by_gap"]
-
-
-def levels_by_gap(pairs: np.ndarray) -> list[list[int]]:
-    """Group the indices of `(K, 2)` frame pairs by gap, in ascending order."""
-    gaps = np.abs(pairs[:, 1] - pairs[:, 0])
-    return [np.flatnonzero(gaps == gap).tolist() for gap in np.unique(gaps)]
+__all__ = ["FlowWriter"]
 
 
 class FlowWriter:
@@ -46,10 +48,12 @@ class FlowWriter:
         key_frames: Ascending indices of the key frames.
         shots: `(T,)` shot ID of each frame.
         background: Static pixels, whose flow is set to zero.
+        in_blocks: Whether to order the pairs for the caches of this machine. A cluster needs larger
+            levels.
 
     Attributes:
         filling_levels: Indices of the other pairs, which must be written first; see `run_items`.
-        key_levels: Indices of the pairs of key frames, by gap.
+        key_levels: Indices of the pairs of key frames.
     """
 
     def __init__(
@@ -61,6 +65,7 @@ class FlowWriter:
         key_frames: np.ndarray,
         shots: np.ndarray,
         background: StaticBackground,
+        in_blocks: bool,
     ):
         self._stage, self._bar, self._pairs, self._size = stage, bar, pairs, size
         self._background, counted = background, key_frames.searchsorted(pairs)
@@ -68,7 +73,7 @@ class FlowWriter:
         self._index = {(int(i), int(j)): k for k, (i, j) in enumerate(pairs)}
         self._key_shots = np.where(np.isin(np.arange(len(shots)), key_frames), shots, -1)
         count = int(np.isin(pairs, key_frames).all(1).sum())
-        self.key_levels = levels_by_gap(counted[:count])
+        self.key_levels = (levels_by_block if in_blocks else levels_by_gap)(counted[:count])
         self.filling_levels = [list(range(count, len(pairs)))]
 
     def write(
@@ -93,35 +98,43 @@ class FlowWriter:
         pairs, flow = self._pairs, self._flow
         device = provider.network.device if isinstance(provider, RaftFlow) else torch.device("cpu")
 
-        def prepare_pair(k: int) -> ImagePair:
-            source, target = map(int, pairs[k])
-            if (flow_init := self._compose_shorter_flows(source, target, device)) is not None:
-                flow_init = resize_flow(flow_init, frames.shape[1:3])
-            first, second = np.asarray(frames[source]), np.asarray(frames[target])
+        def load_frame(t: int) -> RaftFrame:
+            larger = frames if originals is None else originals
+            return RaftFrame(np.asarray(frames[t]), np.asarray(larger[t]), device)
+
+        get_frame = locked_cache(load_frame, CACHED_FRAMES)
+
+        def prepare_pair(k: int, initial: Tensor | None) -> ImagePair:
+            first, second = (np.asarray(frames[t]) for t in pairs[k].tolist())
+            flow_init = None if initial is None else download(initial[None])[0]
             if getattr(provider, "handles_exposure", False):
                 return first, second, flow_init
             return first, match_exposure(first, second, flow_init), flow_init
 
-        def prepare_batch(batch: Sequence[int]) -> tuple:
-            images = None if originals is None else [np.asarray(originals[pairs[k]]) for k in batch]
-            return list(map(prepare_pair, batch)), images
+        def estimate(group: Sequence[int], initial: list[Tensor | None]) -> list[np.ndarray]:
+            if remote is None and isinstance(provider, RaftFlow):
+                shared = [list(map(get_frame, pairs[k].tolist())) for k in group]
+                return provider.estimate_frames(shared, initial)
+            with torch_threads(1):
+                prepared = list(map(prepare_pair, group, initial))
+            if remote is None:
+                return provider.estimate_batch(prepared)
+            images = [] if originals is None else [np.asarray(originals[pairs[k]]) for k in group]
+            batches = [(prepared[k], images[k]) for k in chunk_slices(len(group), provider.batch)]
+            return list(chain.from_iterable(remote.map(_estimate, batches)))
 
         def compute_group(group: Sequence[int]) -> None:
-            if remote is None:
-                estimated = _estimate(provider, *prepare_batch(group))
-            else:
-                batches = [
-                    prepare_batch(group[part]) for part in chunk_slices(len(group), provider.batch)
-                ]
-                estimated = list(chain.from_iterable(remote.map(_estimate, batches)))
-            for k, values in zip(group, estimated, strict=True):
+            composed = self._compose_shorter_flows(group, frames.shape[1:3], device)
+            for k, values in zip(
+                group, estimate(group, list(map(composed.get, group))), strict=True
+            ):
                 source, target = pairs[k].tolist()
-                stored = self._background.zero_static_flow(
+                guess = stored = self._background.zero_static_flow(
                     source, target, resize_flow(values, self._size)
                 )
                 if outlines is not None and outlines.has_regions(source):
-                    composed = self._compose_shorter_flows(source, target, device)
-                    guess = stored if composed is None else composed
+                    if k in composed:
+                        guess = resize_flow(download(composed[k][None])[0], self._size)
                     stored = outlines.fill_flat_regions(source, target, stored, guess)
                 flow[k][:] = encode_flow(stored[:: flow.spacing[k], :: flow.spacing[k]])
             release_pages(video for video in (frames, originals) if video is not None)
@@ -129,29 +142,40 @@ class FlowWriter:
         source = remote or provider
         run_items(self._stage, levels, compute_group, source.workers, self._bar, source.batch)
 
+    @torch_threads(1)  # each worker has one core
     def _compose_shorter_flows(
-        self, source: int, target: int, device: torch.device
-    ) -> np.ndarray | None:
+        self, group: Sequence[int], size: tuple[int, int], device: torch.device
+    ) -> dict[int, Tensor]:
+        """Return the initial flows (2, h, w) of the pairs that are not adjacent, at `size`."""
+        batches, composed = defaultdict[tuple, dict[int, list[int]]](dict), dict[int, Tensor]()
+        for k in group:
+            if len(links := self._list_links(*self._pairs[k].tolist())) > 1:
+                batches[tuple(self._flow.spacing[links].tolist())][k] = links
+        for spacings, paths in batches.items():
+            total = torch.zeros(len(paths), 2, *self._size, device=device)
+            for step, spacing in enumerate(spacings):
+                link = (
+                    upload([self._flow[path[step]] for path in paths.values()], device) / FLOW_SCALE
+                )
+                total = compose(total, link, (1, spacing)) if step or spacing > 1 else link
+            composed.update(zip(paths, tensors.resize_flow(total, size), strict=True))
+        return composed
+
+    def _list_links(self, source: int, target: int) -> list[int]:
+        """List the pairs that lead from one frame to another."""
         step = 1 if target > source else -1
         path = list(range(source, target + step, step))
         if (self._key_shots[path[1:-1]] >= 0).any():
             path = composition_path(source, target, self._index, self._key_shots)
-        if len(path) == 2:
-            return None
-        with torch_threads(1):  # each worker has one core
-            total = torch.zeros(1, 2, *self._size, device=device)
-            for k in map(self._index.__getitem__, pairwise(path)):
-                link = upload([self._flow[k]], device) / FLOW_SCALE
-                total = compose(total, link, (1, int(self._flow.spacing[k])))
-            return download(total)[0]
+        return [self._index[pair] for pair in pairwise(path)]
 
 
 def _estimate(
     provider: FlowProvider,
     pairs: Sequence[ImagePair],
-    originals: Sequence[np.ndarray] | None,
+    originals: Sequence[np.ndarray],
 ) -> list[np.ndarray]:
     """Estimate the flows of one batch, with the further inputs that the provider can use."""
-    if originals is not None and isinstance(provider, RaftFlow):
+    if isinstance(provider, RaftFlow):
         return provider.estimate_batch(pairs, originals)
     return provider.estimate_batch(pairs)

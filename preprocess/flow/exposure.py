@@ -11,7 +11,7 @@ import numpy as np
 from omni.geometry.robust import geman_mcclure
 from omni.preprocess.flow.warp import pixel_grid, resize_flow, sample
 
-__all__ = ["match_exposure"]
+__all__ = ["THUMBNAIL_SIZE_PX", "fit_exposure", "make_thumbnail", "match_exposure"]
 
 THUMBNAIL_SIZE_PX = (128, 128)
 """Size at which the images are compared."""
@@ -57,28 +57,34 @@ def match_exposure(source: np.ndarray, target: np.ndarray, flow: np.ndarray | No
         The corrected frame, or `target` itself if too few blocks are usable, the difference is
         negligible, or an affine color transform does not explain it.
     """
+    transform = fit_exposure(make_thumbnail(source), make_thumbnail(target), flow)
+    return target if transform is None else cv2.transform(target, transform)
+
+
+def make_thumbnail(image: np.ndarray) -> np.ndarray:
+    """Resize an image for `fit_exposure`."""
+    return cv2.resize(image, THUMBNAIL_SIZE_PX, interpolation=cv2.INTER_AREA)
+
+
+def fit_exposure(
+    source: np.ndarray, target: np.ndarray, flow: np.ndarray | None
+) -> np.ndarray | None:
+    """Return the (3, 4) transform of `match_exposure` between two thumbnails, if any."""
     reference, colors = _sample_color_pairs(source, target, flow)
     if (
         colors.shape[1] < MIN_BLOCKS
         or (error_before := _median_difference(reference - colors)) < MIN_DIFFERENCE_GRAY_LEVELS
     ):
-        return target
+        return None
     transform = _fit_color_transform(colors, reference)
     error_after = _median_difference(reference - transform[:, :3] @ colors - transform[:, 3:])
-    return (
-        cv2.transform(target, transform)
-        if error_after < MAX_RESIDUAL_FRACTION * error_before
-        else target
-    )
+    return transform if error_after < MAX_RESIDUAL_FRACTION * error_before else None
 
 
 def _sample_color_pairs(
-    source: np.ndarray, target: np.ndarray, flow: np.ndarray | None
+    first: np.ndarray, second: np.ndarray, flow: np.ndarray | None
 ) -> np.ndarray:
     """Return the `(2, 3, N)` float64 colors of N corresponding, unclipped blocks in both images."""
-    first, second = (
-        cv2.resize(i, THUMBNAIL_SIZE_PX, interpolation=cv2.INTER_AREA) for i in (source, target)
-    )
     if flow is None:  # DIS subtracts patch means, so it tolerates illumination changes
         search = cv2.DISOpticalFlow.create(cv2.DISOPTICAL_FLOW_PRESET_ULTRAFAST)
         search.setFinestScale(1)

@@ -5,6 +5,7 @@ Images are the `(h, w, 4)` uint8 results of `matching_features`.
 
 import numpy as np
 
+from omni.geometry.bilinear import split_position
 from omni.runtime.kernels import as_input, kernel
 
 __all__ = ["compute_warped_cost", "find_best_displacements"]
@@ -172,8 +173,8 @@ def _fill_warped_cost(
     for y in range(height):
         for x in range(width):
             u, v = flow[y, np.uint64(2 * x)], flow[y, np.uint64(2 * x + 1)]
-            column, fractions[0, x] = _split_position(u + np.float32(np.int32(x)), width)
-            row, fractions[1, x] = _split_position(v + np.float32(y), height)
+            column, fractions[0, x] = split_position(u + np.float32(np.int32(x)), width)
+            row, fractions[1, x] = split_position(v + np.float32(y), height)
             corners[0, x] = row * width + column
         for x in range(width):
             i = corners[0, x]
@@ -188,13 +189,3 @@ def _fill_warped_cost(
                 _interpolate_difference(pixel, around, right, down, np.uint8(2)),
                 _interpolate_difference(pixel, around, right, down, np.uint8(3)),
             )
-
-
-@kernel
-def _split_position(position: np.float32, size: int) -> tuple[np.int32, np.float32]:
-    """Return the first of two adjacent indices below `size`, and the weight of the second."""
-    last, last_start = np.float32(size - 1), np.float32(size - 2 if size > 1 else 0)
-    position = position if position > np.float32(0) else np.float32(0)  # also replaces NaN
-    position = position if position < last else last
-    index = np.int32(position if position < last_start else last_start)
-    return index, position - np.float32(index)

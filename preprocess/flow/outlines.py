@@ -2,7 +2,8 @@
 
 Optical flow does not know which side of an edge moves. It fills a textureless object with a blend
 of its own motion and the background's, and lets it slide along straight edges. Here, the whole
-outline is registered at once, with the simplest motion model that explains it.
+outline is registered at once, with the simplest motion model that explains it. That is slow, so
+it is done only where the flow is in doubt.
 
 Source: Chen and Medioni, "Object Modelling by Registration of Multiple Range Images", 1992.
 
@@ -11,14 +12,15 @@ Shapes: M outline points, B basis functions. Positions are in processing pixels.
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from functools import lru_cache
 
 import numpy as np
 from scipy.spatial import cKDTree
 
-from omni.geometry.coords import length
+from omni.geometry.coords import length, remap_image
 from omni.geometry.robust import geman_mcclure
 from omni.preprocess.flat_regions import FlatRegion, find_flat_regions
+from omni.preprocess.flow.pairs import CACHED_FRAMES
+from omni.runtime.threads import locked_cache
 
 __all__ = ["OutlineMotion"]
 
@@ -78,14 +80,17 @@ RIDGE = 0.3
 """Weight of the prior, in outline points. What the outline does not show, such as the spin of a
 disk, is zero."""
 
-_MAX_CACHED_FRAMES = 48
+MAX_TRUSTED_ERROR_PX = 0.35
+"""Distance of a region's flow from an affine motion, and of that from the edge in the images, up to
+which the region is not registered. Outlines are rarely precise enough to correct less."""
 
 
 class OutlineMotion:
     """Corrects the flow of the flat regions in `(T, h, w, 3)` uint8 RGB frames."""
 
     def __init__(self, frames: np.ndarray):
-        self._find_regions = lru_cache(_MAX_CACHED_FRAMES)(lambda t: find_flat_regions(frames[t]))
+        self._frames = frames
+        self._find_regions = locked_cache(lambda t: find_flat_regions(frames[t]), CACHED_FRAMES)
 
     def has_regions(self, frame: int) -> bool:
         """Return whether the frame with this index has any flat region."""
@@ -105,7 +110,10 @@ class OutlineMotion:
             guess: Flow of the same shape from which the search starts.
         """
         flow = flow.copy()
+        images = [self._frames[t].astype(np.float32) for t in (source, target)]
         for region in self._find_regions(source):
+            if not _is_in_doubt(region, images, flow):
+                continue
             matches = [
                 other
                 for other in self._find_regions(target)
@@ -117,6 +125,26 @@ class OutlineMotion:
                 if np.sqrt(np.mean(length(flow[y, x] - motion) ** 2)) > MIN_SIGNIFICANCE * error:
                     flow[y, x] = motion
         return flow
+
+
+def _is_in_doubt(region: FlatRegion, images: Sequence[np.ndarray], flow: np.ndarray) -> bool:
+    """Return whether a flow (h, w, 2) fails to move a region as a whole onto its edge."""
+    pixels = region.pixels[:: 1 + len(region.pixels) // NUM_FLOW_SAMPLES]
+    design, motion = np.c_[pixels, np.ones(len(pixels))], flow[pixels[:, 1], pixels[:, 0]]
+    affine = np.linalg.lstsq(design, motion, rcond=None)[0]
+    if np.mean(length(design @ affine - motion) ** 2) > MAX_TRUSTED_ERROR_PX**2:
+        return True
+    start = region.outline + np.arange(-2, 3)[:, None, None] * region.normals
+    ends = start + 0.5, start + 0.5 + start @ affine[:2] + affine[2]
+    before, after = map(remap_image, images, ends)
+    # The mean color across an edge tells how far it has moved, however blurred it is.
+    contrast, change = before[-1] - before[0], (after - before).sum(0)
+    offset = ((change * contrast).sum(1) / (np.square(contrast).sum(1) + 1)).clip(-2, 2)
+    # Light shifts all edges outward or inward. The rest is a shift or a turn that the flow misses.
+    (x, y), (u, v) = (region.outline - pixels.mean(0)).T, region.normals.T
+    rigid = np.c_[u, v, (x * v - y * u) / np.hypot(x, y).mean(), np.ones_like(u)]
+    *missed, growth = np.linalg.solve(rigid.T @ rigid + np.eye(4), offset @ rigid)
+    return bool(np.linalg.norm(missed) > MAX_TRUSTED_ERROR_PX or abs(growth) > 1)
 
 
 def _register(

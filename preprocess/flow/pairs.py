@@ -9,12 +9,24 @@ from itertools import pairwise
 
 import numpy as np
 
-__all__ = ["schedule_pairs", "composition_path"]
+__all__ = [
+    "CACHED_FRAMES",
+    "composition_path",
+    "levels_by_block",
+    "levels_by_gap",
+    "schedule_pairs",
+]
 
 GAP_GROWTH_FACTORS = {"log": 2, "sparse": 4}
 """Ratio of successive gaps. `sparse` halves time and disk space, and loses about one point of
 Average Jaccard.
 """
+
+BLOCK_FRAMES = 32
+"""Number of frames whose pairs with all earlier frames are computed before any later ones."""
+
+CACHED_FRAMES = 2 * BLOCK_FRAMES
+"""Number of frames whose derived data is kept: those of a block, and the earlier ones it needs."""
 
 
 def schedule_pairs(
@@ -44,6 +56,23 @@ def schedule_pairs(
         forward = forward[np.argsort(forward[:, 0])]
         pairs.append(np.stack([forward, forward[:, ::-1]], 1).reshape(-1, 2))
     return np.concatenate(pairs)
+
+
+def levels_by_gap(pairs: np.ndarray) -> list[list[int]]:
+    """Group the indices of `(K, 2)` frame pairs by gap, in ascending order."""
+    gaps = np.abs(pairs[:, 1] - pairs[:, 0])
+    return [np.flatnonzero(gaps == gap).tolist() for gap in np.unique(gaps)]
+
+
+def levels_by_block(pairs: np.ndarray) -> list[list[int]]:
+    """Apply `levels_by_gap` to one block of frames after the other, so that caches serve all gaps.
+
+    >>> levels_by_block(np.array([(0, 1), (40, 41), (0, 4), (30, 34)]))
+    [[0], [2], [1], [3]]
+    """
+    blocks = pairs.max(1) // BLOCK_FRAMES
+    members = (np.flatnonzero(blocks == block) for block in np.unique(blocks))
+    return [rows[level].tolist() for rows in members for level in levels_by_gap(pairs[rows])]
 
 
 def composition_path(

@@ -15,16 +15,17 @@ Source: Teed and Deng, RAFT: Recurrent All-Pairs Field Transforms for Optical Fl
 import hashlib
 import logging
 import math
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Hashable, Sequence
+from dataclasses import dataclass, field
 from threading import Lock
 from typing import Protocol
 
+import cv2
 import numpy as np
 import torch
 from torch import Tensor
 
-from omni.geometry.coords import length
+from omni.geometry.coords import length, rescale
 from omni.preprocess.flow.dis import (
     NARROW_WINDOW_PENALTY,
     REFINEMENT_SCALE,
@@ -32,7 +33,11 @@ from omni.preprocess.flow.dis import (
     STRONG_SMOOTHING,
     sharpen_flow,
 )
-from omni.preprocess.flow.exposure import match_exposure
+from omni.preprocess.flow.exposure import (
+    THUMBNAIL_SIZE_PX,
+    fit_exposure,
+    make_thumbnail,
+)
 from omni.preprocess.flow.frame import Frame
 from omni.preprocess.flow.photoconsistency import FILTER_RADIUS_PX
 from omni.preprocess.flow.provider import ImagePair
@@ -42,9 +47,9 @@ from omni.preprocess.flow.tensors import download, median_filter, resize_flow, u
 from omni.preprocess.flow.variational import compute_noise_factor
 from omni.runtime.device import release_device_memory
 from omni.runtime.memory import is_out_of_memory
-from omni.runtime.threads import chunk_slices
+from omni.runtime.threads import chunk_slices, locked_property, torch_threads
 
-__all__ = ["Network", "RaftFlow", "choose_input_size"]
+__all__ = ["Network", "RaftFlow", "RaftFrame", "choose_input_size"]
 
 logger = logging.getLogger(__name__)
 
@@ -99,7 +104,7 @@ class Network(Protocol):
         sources: Tensor,
         targets: Tensor,
         flow_init: Tensor,
-        keys: Sequence[tuple[bytes, bytes]],
+        keys: Sequence[tuple[Hashable, Hashable]],
     ) -> Tensor:
         """Predict the finite `(B, 2, h, w)` flow between images, in their pixels.
 
@@ -108,7 +113,7 @@ class Network(Protocol):
             targets: Images of the same shape.
             flow_init: `(B, 2, h, w)` initial flow.
             keys: Identifiers of each source and target, under which their features are cached.
-                That of a target is empty if it does not recur.
+                That of a target is None if it does not recur.
         """
         ...
 
@@ -117,24 +122,59 @@ class Network(Protocol):
         ...
 
 
+@dataclass(eq=False)
+class RaftFrame:
+    """A frame with what all of its pairs share.
+
+    Attributes:
+        image: `(h, w, 3)` uint8 RGB image at the resolution of the refinement and of the result.
+        original: The same at the resolution of the network.
+        device: Device of the network.
+        key: Identifier of its features; see `Network.predict`.
+    """
+
+    image: np.ndarray
+    original: np.ndarray
+    device: torch.device
+    key: Hashable = field(default_factory=object)
+
+    @locked_property
+    def tensors(self) -> tuple[Tensor, Tensor]:
+        """Both images on the device, as uint8 `(3, h, w)`."""
+        image, original = (
+            torch.from_numpy(np.array(values)).to(self.device).movedim(-1, 0).contiguous()
+            for values in (self.image, self.original)
+        )
+        return image, original
+
+    @locked_property
+    def thumbnail(self) -> np.ndarray:
+        """Reduced image by which its exposure is compared."""
+        return make_thumbnail(self.image)
+
+    @locked_property
+    def statistics(self) -> tuple[float, float]:
+        """Its noise factor and its contrast."""
+        frame = Frame(self.image)
+        return compute_noise_factor(frame), frame.contrast
+
+
 @dataclass(frozen=True)
 class _Pair:
     """A frame pair with what the host contributes to its flow.
 
     Attributes:
-        source: Source image at the resolution of the result.
-        target: Target image of that size, with matched exposure.
-        flow_init: `(h, w, 2)` initial flow, or None for adjacent frames.
-        originals: Both unchanged images, for the network.
-        keys: Their identifiers; see `Network.predict`.
+        source: Source frame.
+        target: Target frame.
+        flow_init: `(2, h, w)` initial flow on any device, or None for adjacent frames.
+        exposure: `(3, 4)` transform of the target's colors to those of the source.
         prewarp: Whether the network gets the target warped by the initial flow.
     """
 
-    source: np.ndarray
-    target: np.ndarray
-    flow_init: np.ndarray | None
-    originals: tuple[np.ndarray, np.ndarray]
-    keys: tuple[bytes, bytes]
+    source: RaftFrame
+    target: RaftFrame
+    flow_init: Tensor | None
+    exposure: np.ndarray
     prewarp: bool
 
 
@@ -157,7 +197,6 @@ class RaftFlow:
         self.network, self.workers, self.name = network, workers, network.name
         self.refines_on_host, self._lock = network.device.type == "cpu", Lock()
         self.batch = 1 if self.refines_on_host else GPU_BATCH_PAIRS
-        self._statistics: dict[tuple[bytes, int], tuple[float, float]] = {}
 
     def estimate(
         self, image1: np.ndarray, image2: np.ndarray, flow_init: np.ndarray | None = None
@@ -176,10 +215,24 @@ class RaftFlow:
             pairs: Images at the resolution of the refinement and of the result.
             originals: The `(2, H, W, 3)` images of each pair at the resolution of the network.
         """
-        prepared = [
-            _prepare(pair, *(originals[row] if originals else pair[:2]))
+
+        def identify(image: np.ndarray, original: np.ndarray) -> RaftFrame:
+            key = hashlib.sha256(np.ascontiguousarray(original).data).digest()
+            return RaftFrame(image, original, self.network.device, key)
+
+        frames = [
+            list(map(identify, pair[:2], originals[row] if originals else pair[:2]))
             for row, pair in enumerate(pairs)
         ]
+        host = torch.device("cpu")
+        initial = [None if flow is None else upload([flow], host)[0] for _, _, flow in pairs]
+        return self.estimate_frames(frames, initial)
+
+    def estimate_frames(
+        self, pairs: Sequence[Sequence[RaftFrame]], initial: Sequence[Tensor | None]
+    ) -> list[np.ndarray]:
+        """Do the same for pairs of frames that recur, given initial flows `(2, h, w)` or None."""
+        prepared = _prepare(pairs, initial)
         flows: list[np.ndarray] = []
         with self._lock:
             while len(flows) < len(pairs):
@@ -187,7 +240,12 @@ class RaftFlow:
         if not self.refines_on_host:
             return flows
         return [
-            sharpen_flow(pair.source, pair.target, flow, pair.flow_init)
+            sharpen_flow(
+                pair.source.image,
+                cv2.transform(pair.target.image, pair.exposure),
+                flow,
+                None if pair.flow_init is None else download(pair.flow_init[None])[0],
+            )
             for pair, flow in zip(prepared, flows, strict=True)
         ]
 
@@ -212,18 +270,19 @@ class RaftFlow:
     @torch.inference_mode()
     def _run(self, pairs: Sequence[_Pair]) -> Tensor:
         """Predict the `(B, 2, h, w)` flow of a batch, and refine it unless the host will."""
-        device, (height, width) = self.network.device, pairs[0].target.shape[:2]
-        sources, targets = (upload([p.originals[side] for p in pairs], device) for side in (0, 1))
+        height, width = pairs[0].target.image.shape[:2]
+        sources, targets = _stack_images(pairs, 1)
         initial = sources.new_zeros(len(pairs), 2, height, width)
         for row, pair in enumerate(pairs):
             if pair.flow_init is not None:
-                initial[row] = upload([pair.flow_init], device)[0]
+                initial[row] = pair.flow_init.to(initial.device)
         start = resize_flow(initial, (sources.shape[-2], sources.shape[-1])).clone()
         distant = [slice(row, row + 1) for row, pair in enumerate(pairs) if pair.prewarp]
         for rows in distant:
             targets[rows] = warp(targets[rows], start[rows], "bicubic").clamp(0, 255)
             start[rows] = 0
-        keys, parts = [pair.keys for pair in pairs], chunk_slices(len(pairs), NETWORK_BATCH_PAIRS)
+        keys = [(pair.source.key, None if pair.prewarp else pair.target.key) for pair in pairs]
+        parts = chunk_slices(len(pairs), NETWORK_BATCH_PAIRS)
         predicted = [self.network.predict(sources[k], targets[k], start[k], keys[k]) for k in parts]
         flow = resize_flow(torch.cat(predicted), (height, width))
         for rows in distant:
@@ -231,58 +290,61 @@ class RaftFlow:
         if self.refines_on_host:
             return flow
         with torch.backends.cudnn.flags(enabled=False):  # it may round the inputs of filters
-            return _sharpen_batch(pairs, flow, initial, list(map(self._measure_source, pairs)))
-
-    def _measure_source(self, pair: _Pair) -> tuple[float, float]:
-        """Return the noise factor and the contrast of a source, which recurs in many pairs."""
-        if (key := (pair.keys[0], pair.source.size)) not in self._statistics:
-            frame = Frame(pair.source)
-            self._statistics[key] = compute_noise_factor(frame), frame.contrast
-        return self._statistics[key]
+            return _sharpen_batch(pairs, flow, initial)
 
 
-def _prepare(pair: ImagePair, first: np.ndarray, second: np.ndarray) -> _Pair:
-    """Do the host's work for a pair, whose images the network sees as `first` and `second`."""
-    source, target, flow_init = pair
-    prewarp = _is_distant(flow_init)
-    keys = _hash_image(first), b"" if prewarp else _hash_image(second)
-    target = match_exposure(source, target, flow_init)
-    return _Pair(source, target, flow_init, (first, second), keys, prewarp)
+def _prepare(
+    frames: Sequence[Sequence[RaftFrame]], initial: Sequence[Tensor | None]
+) -> list[_Pair]:
+    """Do the host's work for a batch, which needs only thumbnails of the initial flows."""
+    given, pairs = [flow for flow in initial if flow is not None], []
+    with torch_threads(1):  # each worker has one core
+        small = iter(download(resize_flow(torch.stack(given), THUMBNAIL_SIZE_PX)) if given else ())
+    for (source, target), flow_init in zip(frames, initial, strict=True):
+        flow = None if flow_init is None else next(small)
+        exposure = fit_exposure(source.thumbnail, target.thumbnail, flow)
+        prewarp = flow is not None and _is_distant(flow, source.image.shape[:2])
+        pairs.append(
+            _Pair(
+                source, target, flow_init, np.eye(3, 4) if exposure is None else exposure, prewarp
+            )
+        )
+    return pairs
 
 
-def _sharpen_batch(
-    pairs: Sequence[_Pair], flow: Tensor, initial: Tensor, statistics: Sequence[tuple[float, float]]
-) -> Tensor:
+def _stack_images(pairs: Sequence[_Pair], index: int) -> tuple[Tensor, Tensor]:
+    """Return the sources and the targets `(B, 3, h, w)`, from one of `RaftFrame.tensors`."""
+    sources = torch.stack([pair.source.tensors[index] for pair in pairs])
+    return sources.float(), torch.stack([pair.target.tensors[index] for pair in pairs]).float()
+
+
+def _sharpen_batch(pairs: Sequence[_Pair], flow: Tensor, initial: Tensor) -> Tensor:
     """Apply the steps of `sharpen_flow` to `(B, 2, h, w)` flows on their device."""
     height, width = flow.shape[-2:]
-    sources = upload([pair.source for pair in pairs], flow.device)
-    targets = upload([pair.target for pair in pairs], flow.device)
+    sources, targets = _stack_images(pairs, 0)
+    exposure = flow.new_tensor(np.array([pair.exposure for pair in pairs]))[..., None, None]
+    targets = (exposure[:, :, :3] * targets[:, None]).sum(2).add_(exposure[:, :, 3])
+    targets = targets.round_().clamp_(0, 255)
     wide = TensorPhotoConsistency(sources, targets, FILTER_RADIUS_PX)
     for row, pair in enumerate(pairs):
         if pair.flow_init is None:
             initial[row] = flow[row]
     flow = wide.choose(flow, initial)
-    refinement = TensorRefinement(sources, targets, statistics)
+    refinement = TensorRefinement(sources, targets, [pair.source.statistics for pair in pairs])
 
-    def rescale(flow: Tensor, scale: float) -> Tensor:
+    def shrink(flow: Tensor, scale: float) -> Tensor:
         return resize_flow(flow, (max(2, round(scale * height)), max(2, round(scale * width))))
 
     for scale in SMOOTHING_SCALES:
-        flow = median_filter(refinement.smooth(rescale(flow, scale), *STRONG_SMOOTHING), 3)
-    flow = rescale(flow, REFINEMENT_SCALE)
+        flow = median_filter(refinement.smooth(shrink(flow, scale), *STRONG_SMOOTHING), 3)
+    flow = shrink(flow, REFINEMENT_SCALE)
     flow = resize_flow(median_filter(refinement.refine(flow), 5), (height, width))
     flow = wide.propagate(flow)
     flow = TensorPhotoConsistency(sources, targets, 1).propagate(flow, NARROW_WINDOW_PENALTY)
     return refinement.refine(median_filter(flow, 3))
 
 
-def _is_distant(flow_init: np.ndarray | None) -> bool:
-    """Return whether parts of the image move too far for RAFT to follow them."""
-    if flow_init is None:
-        return False
-    motion = np.quantile(length(flow_init[::4, ::4]), DISTANT_QUANTILE)
-    return bool(motion > DISTANT_MOTION_FRACTION * min(flow_init.shape[:2]))
-
-
-def _hash_image(image: np.ndarray) -> bytes:
-    return hashlib.sha256(np.ascontiguousarray(image).data).digest()
+def _is_distant(flow: np.ndarray, size: tuple[int, int]) -> bool:
+    """Return whether the thumbnail of a flow of `size` (h, w) is too large for RAFT to follow."""
+    motion = np.quantile(length(rescale(flow, THUMBNAIL_SIZE_PX, size)), DISTANT_QUANTILE)
+    return bool(motion > DISTANT_MOTION_FRACTION * min(size))

@@ -2,7 +2,7 @@
 
 import logging
 from collections import OrderedDict
-from collections.abc import Sequence
+from collections.abc import Hashable, Sequence
 
 import torch
 import torch.nn.functional as F
@@ -10,6 +10,7 @@ from torch import Tensor
 
 from omni.config import FlowConfig
 from omni.errors import OmniError
+from omni.preprocess.flow.pairs import CACHED_FRAMES
 from omni.preprocess.flow.raft import choose_input_size
 from omni.preprocess.flow.raft_weights import convert_raft_names
 from omni.preprocess.flow.tensors import resize, resize_flow
@@ -20,12 +21,11 @@ __all__ = ["RaftInference"]
 
 logger = logging.getLogger(__name__)
 
-MAX_CACHED_FRAMES = 64
-"""Number of frames whose features are kept for later pairs: 0.8 GB for RAFT-large at 480 x 854."""
-
 
 class RaftInference:
     """RAFT on a device. Implements `raft.Network`.
+
+    It keeps the features of `CACHED_FRAMES`: 0.8 GB for RAFT-large at 480 x 854.
 
     Args:
         weights: Checkpoint from torchvision or from RAFT's authors.
@@ -45,7 +45,7 @@ class RaftInference:
         self._network, self.device = network.to(device).eval(), torch.device(device)
         self._updates, self._path = config.updates, weights.path
         self._half_precision = self.device.type == "cuda"
-        self._cache: OrderedDict[bytes, tuple[Tensor, Tensor]] = OrderedDict()
+        self._cache: OrderedDict[Hashable, tuple[Tensor, Tensor]] = OrderedDict()
 
     @torch.inference_mode()
     def predict(
@@ -53,7 +53,7 @@ class RaftInference:
         sources: Tensor,
         targets: Tensor,
         flow_init: Tensor,
-        keys: Sequence[tuple[bytes, bytes]],
+        keys: Sequence[tuple[Hashable, Hashable]],
     ) -> Tensor:
         """Predict `(B, 2, h, w)` flow in pixels of the images; see `raft.Network.predict`.
 
@@ -98,20 +98,20 @@ class RaftInference:
         self._half_precision = False
         self._cache.clear()
 
-    def _encode_source(self, image: Tensor, key: bytes) -> tuple[Tensor, Tensor]:
+    def _encode_source(self, image: Tensor, key: Hashable) -> tuple[Tensor, Tensor]:
         """Encode one frame, with caching. Batching would make rounding depend on other frames."""
         if key not in self._cache:
             batch = self._normalize(image)
             self._cache[key] = self._network.encode(batch), self._network.encode_context(batch)
         self._cache.move_to_end(key)
-        if len(self._cache) > MAX_CACHED_FRAMES:
+        if len(self._cache) > CACHED_FRAMES:
             self._cache.popitem(last=False)
         return self._cache[key]
 
-    def _encode_target(self, image: Tensor, key: bytes) -> Tensor:
-        """Return the matching features. They are not cached, as a warped target is used once."""
-        if cached := self._cache.get(key):
-            return cached[0]
+    def _encode_target(self, image: Tensor, key: Hashable) -> Tensor:
+        """Return the matching features. A target with a key is the source of another pair."""
+        if key is not None:
+            return self._encode_source(image, key)[0]
         return self._network.encode(self._normalize(image))
 
     def _normalize(self, image: Tensor) -> Tensor:

@@ -7,14 +7,15 @@ temporal median of the shot identifies these pixels.
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from functools import lru_cache
 
 import cv2
 import numpy as np
 
 from omni.geometry.coords import length
+from omni.preprocess.flow.pairs import CACHED_FRAMES
 from omni.preprocess.flow.warp import sample
 from omni.preprocess.static_overlay import find_overlay
+from omni.runtime.threads import locked_cache
 
 __all__ = ["StaticBackground"]
 
@@ -71,9 +72,6 @@ _MAX_TEXTURE_ERROR_RATIO, _TEXTURE_NOISE_GRAY_LEVELS = 0.7, 0.05
 _MAX_FAINT_GRAY_LEVELS = 8.0
 """Largest amplitude of the detail that can pass for unchanged background while it moves."""
 
-_MAX_CACHED_FRAMES = 48
-"""Number of cached segmentations, enough to span a long-range frame pair."""
-
 
 class StaticBackground:
     """Identifies the static pixels in each frame of a video.
@@ -88,7 +86,7 @@ class StaticBackground:
     def __init__(
         self, frames: np.ndarray, shots: np.ndarray, scenery: bool = True, overlays: bool = True
     ):
-        self._frames, self._overlay = frames, find_overlay(frames) if overlays else None
+        self._overlay = find_overlay(frames) if overlays else None
         backgrounds = dict[int, _BackgroundModel]()
         for shot in np.unique(shots).tolist() if scenery else ():
             shot_frames = np.flatnonzero(shots == shot)
@@ -103,7 +101,10 @@ class StaticBackground:
             background = backgrounds.get(int(shots[frame]))
             return background.segment(frames[frame]) if background else None
 
-        self._segment_frame = lru_cache(_MAX_CACHED_FRAMES)(segment_frame)
+        self._segment_frame = locked_cache(segment_frame, CACHED_FRAMES)
+        self._get_detail = locked_cache(
+            lambda t: _high_pass(_blur_to_gray(frames[t])), CACHED_FRAMES
+        )
 
     def zero_static_flow(self, source: int, target: int, flow: np.ndarray) -> np.ndarray:
         """Return a copy of `flow` that is zero on overlays and on the static background.
@@ -126,8 +127,10 @@ class StaticBackground:
             )
         if not static.any():
             return flow.copy()
-        static = static & ~_follows_texture(self._frames[[source, target]], flow, static)
-        return np.where(static[..., None], np.float32(0), flow)
+        static = static & ~_follows_texture(
+            self._get_detail(source), self._get_detail(target), flow, static
+        )
+        return cv2.copyTo(flow, _as_uint8(~static), np.zeros_like(flow))
 
 
 @dataclass(frozen=True)
@@ -139,12 +142,13 @@ class _Segmentation:
     background: np.ndarray
 
 
-def _follows_texture(frames: np.ndarray, flow: np.ndarray, static: np.ndarray) -> np.ndarray:
+def _follows_texture(
+    first: np.ndarray, second: np.ndarray, flow: np.ndarray, static: np.ndarray
+) -> np.ndarray:
     """Return where `(h, w)` the flow explains the detail of two frames clearly better than rest.
 
     Only the pixels `static` count, and none near a strong edge, which the filters spread.
     """
-    first, second = (_high_pass(_blur_to_gray(frame)) for frame in frames)
     faint = np.maximum(np.abs(first), np.abs(second)) < _MAX_FAINT_GRAY_LEVELS
     inner = cv2.erode(_as_uint8(faint), np.ones((11, 11), np.uint8)) & static
     # Both errors are taken at the flow's target. At its source, an occluder would refute rest too.

@@ -7,7 +7,7 @@ Shapes: S frames of a cutout, h x w processing size.
 """
 
 import zlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable
 
 import cv2
 import numpy as np
@@ -19,7 +19,7 @@ from omni.storage.codec import decode_flow, unpack_consistency
 from omni.storage.stage import FRAMES, Stage
 from omni.storage.store import Store
 
-__all__ = ["choose_cutout_side", "hash_cutout", "plan_cutouts", "render_cutout"]
+__all__ = ["choose_cutout_side", "hash_cutout", "plan_cutouts", "make_cutout_renderer"]
 
 MASK_MARGIN_PX = 2.0
 """Dilation of the mask, which preserves the object's outline, at a 256 px short side."""
@@ -159,21 +159,23 @@ def hash_cutout(cutout: Cutout, store: Store) -> str:
     return Stage("cutout", (FRAMES,)).key(store.keys, None, cutout.to_json(), checksum)
 
 
-def render_cutout(
-    cutout: Cutout, store: Store, images: Iterable[np.ndarray]
-) -> Iterator[np.ndarray]:
-    """Yield a cutout's square uint8 RGB frames, with the object's mean color as background.
+def make_cutout_renderer(cutout: Cutout, store: Store) -> Callable[[int, np.ndarray], np.ndarray]:
+    """Prepare a cutout's square uint8 RGB frames, with the object's mean color as background.
 
     Args:
         cutout: Crop to render.
         store: Store of the whole video, with object labels.
-        images: The (H, W, 3) uint8 source frames `cutout.frames`, at their original size.
+
+    Returns:
+        A function of an index into `cutout.frames`, and of that (H, W, 3) uint8 source frame.
     """
-    assert store.objects is not None
     side, background = choose_cutout_side(store.size), _average_color(cutout, store)
     margin = max(1, round(MASK_MARGIN_PX * min(store.size) / REFERENCE_SIDE_PX))
     kernel = np.ones((2 * margin + 1,) * 2, np.uint8)
-    for index, (t, image) in enumerate(zip(cutout.frames, images, strict=True)):
+
+    def render(index: int, image: np.ndarray) -> np.ndarray:
+        assert store.objects is not None
+        t = cutout.frames[index]
         mask = cv2.dilate((store.objects[t] == cutout.label).astype(np.float32), kernel)
         xy = cutout.to_processing(pixel_centers((side, side)), index)
         alpha = _resample(cv2.GaussianBlur(mask, (0, 0), margin / 2), xy, cv2.INTER_LINEAR)
@@ -182,8 +184,10 @@ def render_cutout(
         if scale < 1:  # interpolation alone would alias
             crop = cv2.GaussianBlur(crop, (0, 0), 0.5 * np.sqrt(scale**-2 - 1))
         colors = _resample(crop, rescale(xy, store.size, store.region.extent), cv2.INTER_CUBIC)
-        yield np.rint(alpha * colors + (1 - alpha) * background).astype(np.uint8)
         store.release()
+        return np.rint(alpha * colors + (1 - alpha) * background).astype(np.uint8)
+
+    return render
 
 
 def _average_color(cutout: Cutout, store: Store) -> np.ndarray:

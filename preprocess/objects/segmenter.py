@@ -12,7 +12,7 @@ import numpy as np
 from omni.geometry.coords import resize_frame
 from omni.geometry.windows import split_into_windows
 from omni.runtime.tasks import raise_if_canceled
-from omni.runtime.threads import run_tasks, torch_threads
+from omni.runtime.threads import count_threads, run_tasks, torch_threads
 
 if TYPE_CHECKING:  # torch takes seconds to import, and a static scene does not need it
     from omni.preprocess.pretrained.sam2 import Embedding, Sam2
@@ -97,7 +97,7 @@ class Segmenter:
 
     def map(self, work: Callable[[Any], Any], items: Iterable[Any]) -> list[Any]:
         """Apply a function that uses this segmenter to independent items, in parallel."""
-        return list(run_tasks(work, list(items), self._threads))
+        return list(run_tasks(work, list(items), min(self._threads, count_threads())))
 
     def _embed(self, t: int) -> "Embedding":
         if t not in self._embeddings:
@@ -134,6 +134,8 @@ class Segmenter:
         """
         visited = {t for course in courses for t in course.frames}
         self.map(self._embed, sorted(visited - set(self._embeddings.copy())))
+        if len(courses) > 1 and self._threads > 1:  # a CPU gains nothing from batches
+            return self.map(lambda course: self.follow([course])[0], courses)
         results: list[dict[int, np.ndarray]] = [{} for _ in courses]
         with torch_threads(1):
             for k, t, logits in self._walk(courses):

@@ -9,6 +9,7 @@ Values are those of `omni.io.images.levels.normalize`: 0 is displayed as black, 
 
 from collections.abc import Iterable
 from dataclasses import dataclass
+from typing import Any
 
 import numpy as np
 
@@ -65,6 +66,17 @@ class ToneCurve:
             else:
                 samples.append(normalize(image[:: len(image) // NUM_SAMPLED_ROWS or 1], levels))
         return _fit_to_samples(np.array(samples)) if samples else _fit_to_histogram(counts)
+
+    @classmethod
+    def from_record(cls, record: dict[str, Any]) -> "ToneCurve":
+        """Invert `to_record`."""
+        knots, heights = zip(*record["points"], strict=True)
+        return cls(knots, heights, record["lifts_shadows"], record["noise"])
+
+    def to_record(self) -> dict[str, Any]:
+        """Describe the curve in JSON values."""
+        points = np.c_[self.knots, self.heights].astype(float).tolist()
+        return {"points": points, "lifts_shadows": self.lifts_shadows, "noise": self.noise}
 
     @property
     def is_identity(self) -> bool:

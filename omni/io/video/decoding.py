@@ -3,9 +3,9 @@
 import logging
 import math
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
-from itertools import pairwise
+from itertools import dropwhile, islice, pairwise
 from pathlib import Path
 from typing import cast
 
@@ -24,7 +24,14 @@ from omni.io.video.pixels import frame_to_image
 from omni.io.video.properties import StreamProperties, read_side_data
 from omni.runtime.memory import available_memory, require_memory
 
-__all__ = ["VideoInfo", "decode_frames", "decode_images", "open_container", "probe_video"]
+__all__ = [
+    "SeekTable",
+    "VideoInfo",
+    "decode_frames",
+    "decode_images",
+    "open_container",
+    "probe_video",
+]
 
 _DECODING_BYTES_PER_PIXEL = 12
 """Memory needed to decode and convert a frame."""
@@ -43,6 +50,19 @@ _log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True)
+class SeekTable:
+    """The frames of a video file according to its packets.
+
+    Attributes:
+        timestamps: Ascending presentation times, in the time base of the stream.
+        entries: By position, the decoding times of the frames at which a decoder can start.
+    """
+
+    timestamps: list[int]
+    entries: dict[int, int]
+
+
+@dataclass(frozen=True)
 class VideoInfo:
     """Properties of a video file, determined by decoding it once.
 
@@ -56,6 +76,7 @@ class VideoInfo:
         origin_seconds: Timestamp at which playback starts; nonzero in transport streams.
         has_audio: Whether the file has an audio track.
         damaged: (T,) bool mask of the frames that are damaged, or may refer to a damaged frame.
+        seek_table: None unless each packet holds one intact, progressive frame with its own time.
     """
 
     size: tuple[int, int]
@@ -66,6 +87,7 @@ class VideoInfo:
     origin_seconds: float
     has_audio: bool
     damaged: np.ndarray
+    seek_table: SeekTable | None = None
 
 
 @dataclass
@@ -80,7 +102,7 @@ class _Timestamps:
         return np.diff(known) if len(known) == len(self.seconds) else np.zeros(0)
 
 
-def probe_video(path: Path, stop: int = 0) -> VideoInfo:
+def probe_video(path: Path, stop: int = 0, is_seekable: bool = False) -> VideoInfo:
     """Decode a video once to determine its size, timing and stream properties.
 
     The header is not sufficient, because a truncated file declares more frames than it contains.
@@ -89,11 +111,14 @@ def probe_video(path: Path, stop: int = 0) -> VideoInfo:
     Args:
         path: Video file.
         stop: Maximum number of frames to examine; 0 examines all.
+        is_seekable: Whether an earlier call has found a `seek_table` for the same content. Only
+            the first frame is then decoded.
 
     Raises:
         OmniError: The file is not a video, no frame can be decoded, or the frame size changes.
     """
     size, timestamps, damage = None, _Timestamps(), DamageLog()
+    table = _read_seek_table(path, stop)
     with _open_video_stream(path) as (container, stream):
         _log_stream_choice(path, container, stream)
         tick_seconds = float(stream.time_base or 0)
@@ -113,6 +138,14 @@ def probe_video(path: Path, stop: int = 0) -> VideoInfo:
                     f"{size[1]}x{size[0]} to {frame_size[1]}x{frame_size[0]}: re-encode it at a "
                     "constant size"
                 )
+            position = len(timestamps.seconds)
+            if table and table.timestamps[position : position + 1] != [frame.pts]:
+                table = None
+            if frame.interlaced_frame:  # deinterlacing needs the frames before
+                table = None
+            if table and is_seekable:
+                timestamps.seconds = [pts * tick_seconds for pts in table.timestamps]
+                break
             timestamps.seconds.append(None if frame.pts is None else frame.pts * tick_seconds)
             if stop and len(timestamps.seconds) == limit:
                 break
@@ -121,6 +154,14 @@ def probe_video(path: Path, stop: int = 0) -> VideoInfo:
             timestamps.seconds = [second - ordered[0] for second in ordered]
         timestamps.seconds = timestamps.seconds[: stop or None]
         damaged = damage.find_damaged_frames(stream.codec_context)[: stop or None]
+        if table and is_seekable:
+            damaged = np.zeros(len(timestamps.seconds), bool)
+        elif table and (
+            damaged.any()
+            or damage.first_position is not None
+            or len(table.timestamps[: stop or None]) != len(timestamps.seconds)
+        ):
+            table = None
         declared_fps, declared_frames = float(stream.average_rate or 0), stream.frames
         declared_seconds = _read_declared_duration(container, stream)
         has_free_clock = container.format.flags & cast(int, av.format.Flags.ts_discont.value)
@@ -145,17 +186,27 @@ def probe_video(path: Path, stop: int = 0) -> VideoInfo:
     has_errors = damage.first_position is not None and damage.first_position < (stop or math.inf)
     _warn_about_defects(path, timeline, damaged, has_errors, is_truncated)
     first_seconds = timestamps.seconds[0] or 0
-    return VideoInfo(size, timeline, properties, display, first_seconds, origin, has_audio, damaged)
+    return VideoInfo(
+        size, timeline, properties, display, first_seconds, origin, has_audio, damaged, table
+    )
 
 
-def decode_frames(path: Path, selected: range) -> Iterator[tuple[av.VideoFrame, DisplayTransform]]:
+def decode_frames(
+    path: Path, selected: range, table: SeekTable | None = None
+) -> Iterator[tuple[av.VideoFrame, DisplayTransform]]:
     """Yield the deinterlaced frames at the `selected` positions, and how they are displayed.
 
-    Always decodes from the start: seeking is not frame-accurate in every container.
+    Seeking is not frame-accurate in every container. It therefore needs the `table`, which verifies
+    each frame. Without one, or if that fails, the video is decoded from its start.
 
     Raises:
         OmniError: The file is not a readable video.
     """
+    for found in _decode_after_seek(path, selected, table) if table and selected else ():
+        selected = selected[1:]
+        yield found
+    if not selected:
+        return
     with _open_video_stream(path) as (container, stream):
         for position, frame in enumerate(
             _deinterlace(_decode_stream(container, stream, DamageLog()))
@@ -166,13 +217,15 @@ def decode_frames(path: Path, selected: range) -> Iterator[tuple[av.VideoFrame, 
                 return
 
 
-def decode_images(path: Path, selected: range) -> Iterator[np.ndarray]:
+def decode_images(
+    path: Path, selected: range, table: SeekTable | None = None
+) -> Iterator[np.ndarray]:
     """Yield frames as displayed RGB(A) (H, W, 3 or 4): uint8, or uint16 beyond 8 bits.
 
     Raises:
         OmniError: The file is not a readable video.
     """
-    for frame, display in decode_frames(path, selected):
+    for frame, display in decode_frames(path, selected, table):
         yield display.apply(frame_to_image(frame))
 
 
@@ -217,6 +270,49 @@ def _open_video_stream(path: Path) -> Iterator[tuple[InputContainer, VideoStream
         elif codec.name == "libdav1d":  # It has its own frame threads, which report errors late.
             codec.options["max_frame_delay"] = "1"
         yield container, stream
+
+
+def _read_seek_table(path: Path, stop: int) -> SeekTable | None:
+    """List at least `stop` frames (0 for all) without decoding them, if their times differ."""
+    timestamps, entries = list[int](), dict[int, int]()
+    with _open_video_stream(path) as (container, stream):
+        packets = filter(None, _read_packets(container, stream, DamageLog()))
+        shown = (packet for packet in packets if not packet.is_discard)  # by an edit list
+        for packet in islice(shown, stop + 2 * _MAX_REORDERED_FRAMES if stop else None):
+            if packet.pts is None:
+                return None
+            timestamps.append(packet.pts)
+            if packet.is_keyframe:
+                entries[packet.pts] = packet.pts if packet.dts is None else packet.dts
+    if len(ordered := sorted(set(timestamps))) < len(timestamps):
+        return None
+    return SeekTable(ordered, {k: entries[t] for k, t in enumerate(ordered) if t in entries})
+
+
+def _decode_after_seek(
+    path: Path, selected: range, table: SeekTable
+) -> Iterator[tuple[av.VideoFrame, DisplayTransform]]:
+    """Do `decode_frames` from the last entry before them, as long as the frames match the table."""
+    if not (entry := max((k for k in table.entries if k <= selected[0]), default=0)):
+        return
+    times = table.timestamps[entry : selected[-1] + 1]
+    with _open_video_stream(path) as (container, stream), suppress(av.FFmpegError):
+        container.seek(table.entries[entry], stream=stream)
+        decoder = _choose_decoder(stream)
+        packets = dropwhile(
+            lambda packet: packet is not None and packet.pts != times[0],
+            _read_packets(container, stream, DamageLog()),
+        )
+        # In an open group of pictures, earlier frames follow the entry.
+        frames = dropwhile(
+            lambda frame: frame.pts is not None and frame.pts < times[0],
+            (frame for packet in packets for frame in decoder.decode(packet)),
+        )
+        for position, (pts, frame) in enumerate(zip(times, frames, strict=False), entry):
+            if frame.pts != pts or frame.is_corrupt or not (position > entry or frame.key_frame):
+                return
+            if position in selected:
+                yield frame, _read_display_transform(stream, frame)
 
 
 def _select_main_stream(path: Path, container: InputContainer) -> VideoStream:

@@ -86,8 +86,10 @@ def expand_video_glob(video: Path) -> list[Path]:
     return matches
 
 
-def open_media(path: Path, stop: int) -> Media:
+def open_media(path: Path, stop: int, is_seekable: bool = False) -> Media:
     """Open any supported input, probing at most `stop` frames of a video file (0 for all).
+
+    See `probe_video` for `is_seekable`.
 
     Raises:
         OmniError: The input is missing, unreadable or a single image, or mixes sequences.
@@ -120,17 +122,17 @@ def open_media(path: Path, stop: int) -> Media:
             raise OmniError(f"{path} is DICOM, which omni does not read: save it as a TIFF stack")
     from omni.io.video.decoding import probe_video
 
-    info = probe_video(path, stop)
+    info = probe_video(path, stop, is_seekable)
     is_partial = len(info.timeline.times) == stop
     return Media(
-        path, info.size, info.timeline, partial(_read_video, path), [path], is_partial, info
+        path, info.size, info.timeline, partial(_read_video, path, info), [path], is_partial, info
     )
 
 
-def _read_video(path: Path, frames: range) -> Iterator[np.ndarray]:
+def _read_video(path: Path, info: "VideoInfo", frames: range) -> Iterator[np.ndarray]:
     from omni.io.video.decoding import decode_images
 
-    for image in decode_images(path, frames):
+    for image in decode_images(path, frames, info.seek_table):
         yield drop_alpha(image) if image.shape[2] == 4 else image
 
 

@@ -6,6 +6,7 @@ trip neither blurs nor shifts it.
 """
 
 from dataclasses import dataclass
+from functools import partial
 from typing import Self
 
 import av
@@ -29,6 +30,7 @@ _RED_BLUE_WEIGHTS = {
     9: (0.2627, 0.0593),
     10: (0.2627, 0.0593),
 }
+_STRIP_ROWS = 32
 _CHROMA_STEPS = {"420": (2, 2), "422": (2, 1), "444": (1, 1)}
 
 
@@ -126,11 +128,20 @@ class PixelFormat:
 
     def to_planes(self, image: np.ndarray) -> list[np.ndarray]:
         """Convert RGB(A) (H, W, 3 or 4) of any type to planes."""
-        values, max_code = image.astype(np.float32) / white_level(image.dtype), 2**self.bits - 1
-        planes = list(cv2.split(cv2.transform(values[..., :3], self._from_rgb())))
+        # Strips stay in the processor's cache, which is several times as fast.
+        strips = np.split(image, range(_STRIP_ROWS, len(image), _STRIP_ROWS))
+        converted = map(partial(self._convert_strip, self._from_rgb()), strips)
+        return list(map(np.concatenate, zip(*converted, strict=True)))
+
+    def _convert_strip(self, matrix: np.ndarray, image: np.ndarray) -> list[np.ndarray]:
+        values, max_code = image.astype(np.float32), 2**self.bits - 1
+        values /= white_level(image.dtype)
+        planes = list(cv2.split(cv2.transform(values[..., :3], matrix)))
         (height, width), (x, y) = image.shape[:2], self.chroma_steps
         for index in 1, 2:
-            padded = np.pad(planes[index], ((0, height % y), (0, width % x)), "edge")
+            padded = cv2.copyMakeBorder(
+                planes[index], 0, height % y, 0, width % x, cv2.BORDER_REPLICATE
+            )
             size = padded.shape[1] // x, padded.shape[0] // y
             planes[index] = cv2.resize(padded, size, interpolation=cv2.INTER_AREA)
         planes = planes[:1] if self.layout == "gray" else planes

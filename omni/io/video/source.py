@@ -11,7 +11,7 @@ import logging
 import os
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
-from itertools import compress, islice
+from itertools import compress
 from pathlib import Path
 
 import cv2
@@ -31,6 +31,7 @@ from omni.io.images.reading import (
 from omni.io.images.tone_curve import ToneCurve
 from omni.io.video.media import Media, open_media
 from omni.io.video.selection import parse_region, select_by_number, select_by_position
+from omni.runtime.threads import map_in_order
 
 __all__ = ["VideoSource", "check_size", "open_configured_video", "open_video"]
 
@@ -96,6 +97,11 @@ class VideoSource:
         info = self.media.info
         return np.zeros(len(self), bool) if info is None else info.damaged[self.frames]
 
+    @property
+    def is_seekable(self) -> bool:
+        """Whether it is a video file whose packets list its frames correctly."""
+        return bool(self.media.info and self.media.info.seek_table)
+
     def __len__(self) -> int:
         return len(self.frames)
 
@@ -106,6 +112,12 @@ class VideoSource:
             OmniError: A frame cannot be decoded, has the wrong size, or no longer exists.
         """
         yield from map(self.to_uint8, self.native_frames())
+
+    def read(self, indices: np.ndarray) -> Iterator[np.ndarray]:
+        """Iterate over the frames of one or more ascending indices."""
+        span = replace(self, frames=self.frames[indices[0] : indices[-1] + 1])
+        used = np.isin(indices[0] + np.arange(len(span)), indices)
+        return map(self.to_uint8, compress(span.native_frames(), used))
 
     def native_frames(self) -> Iterator[np.ndarray]:
         """Decode the selected (H, W, 3) frames in their native uint8, uint16 or float32 values.
@@ -165,7 +177,7 @@ class VideoSource:
         self,
         indices: np.ndarray,
         size: tuple[int, int],
-        render: Callable[[Iterator[np.ndarray]], Iterator[np.ndarray]],
+        render: Callable[[int, np.ndarray], np.ndarray],
         fingerprint: str,
     ) -> "VideoSource":
         """Return a video that is rendered on demand from some frames of this one.
@@ -173,14 +185,14 @@ class VideoSource:
         Args:
             indices: Ascending indices of the frames to use.
             size: Size (H, W) of the rendered frames.
-            render: Maps those uint8 RGB frames to as many new ones.
+            render: Makes a new frame, given its index and the uint8 RGB frame of this video.
             fingerprint: Hash that identifies the rendered content.
         """
-        span = replace(self, frames=self.frames[indices[0] : indices[-1] + 1])
-        used = np.isin(indices[0] + np.arange(len(span)), indices)
 
         def read(frames: range) -> Iterator[np.ndarray]:
-            return islice(render(compress(span, used)), frames.start, frames.stop, frames.step)
+            if frames:
+                images = zip(frames, self.read(indices[frames]), strict=True)
+                yield from map_in_order(lambda item: render(*item), images)
 
         media = Media(self.path, size, self.timeline.subset(indices), read, [])
         return VideoSource(media, size, range(len(indices)), fingerprint, None)
@@ -232,6 +244,7 @@ def open_video(
     numbers: str = "",
     colorspace: str = "auto",
     fps: float = 0,
+    is_seekable: bool = False,
 ) -> VideoSource:
     """Open a video file, an image sequence or a stack, and select a range of frames.
 
@@ -249,6 +262,8 @@ def open_video(
         colorspace: Interpretation of high-bit-depth values: `linear` light, `display`-encoded, or
             `auto`, which treats only EXR and HDR files as linear.
         fps: Frame rate of the input; 0 reads it from the file, if available.
+        is_seekable: `VideoSource.is_seekable` of an earlier result, which saves the decoding. The
+            caller must check that both have the same fingerprint.
 
     Raises:
         OmniError: The input is missing or unreadable, mixes sequences or frame sizes, or the
@@ -261,7 +276,7 @@ def open_video(
             "negative, data.stop must be after start (or 0 for the end), and data.stride must be "
             "at least 1"
         )
-    media = open_media(path, 0 if numbers else stop)
+    media = open_media(path, 0 if numbers else stop, is_seekable)
     if fps:
         media = replace(media, timeline=media.timeline.with_rate(fps))
     selection = select_by_number(media, numbers) if numbers else range(len(media))
@@ -276,14 +291,16 @@ def open_video(
     return replace(source, fingerprint=fingerprint, levels=levels)
 
 
-def open_configured_video(path: Path | str, data: DataConfig) -> VideoSource:
+def open_configured_video(
+    path: Path | str, data: DataConfig, is_seekable: bool = False
+) -> VideoSource:
     """Open a video with the frame selection, color space and region of the `data` settings.
 
     Raises:
         OmniError: `open_video` fails, or the region is not inside the frame.
     """
     selection = data.start, data.stop, data.stride, data.frames, data.colorspace, data.fps
-    source = open_video(path, *selection)
+    source = open_video(path, *selection, is_seekable)
     if not data.region:
         return source
     x, y, width, height = crop = parse_region(data.region)

@@ -12,6 +12,7 @@ import numpy as np
 
 from omni.errors import OmniError
 from omni.io.tracks.api import Tracks
+from omni.io.video.cache import cache_frames
 from omni.io.video.previews import write_preview
 from omni.io.video.source import VideoSource
 from omni.io.video.writing import write_video
@@ -66,7 +67,8 @@ def write_previews(run: Run, video: VideoSource | None = None, file: Path | None
                 tracks = _thin(tracks)
             else:
                 tracks = _compute_overlay_tracks(run, NUM_OVERLAY_TRACKS, tracks, True)
-            _write_files(run, video, tracks)
+            with cache_frames(video) as cached:  # both videos are made in one pass
+                _write_files(run, cached, tracks)
         for path in filter(Path.is_file, _list_videos(run, video)):
             record_output(path, str(key))
 

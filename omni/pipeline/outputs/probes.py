@@ -70,10 +70,11 @@ class Probes:
     contradicted: np.ndarray
 
 
-def place_probes(store: Store, usable: np.ndarray) -> np.ndarray:
+def place_probes(store: Store, usable: np.ndarray, grid: np.ndarray | None = None) -> np.ndarray:
     """Return queries (N, 3) on each object and the background, in the `usable` frames (T,).
 
-    An object gets them where half of its usual area is first seen.
+    An object gets them where half of its usual area is first seen. They are taken from the
+    queries (G, 3) of a `grid`, whose tracks may exist already, wherever it has enough of them.
     """
     areas, parts = measure_areas(store) * usable[:, None], [np.empty((0, 3), np.float32)]
     areas[:, 0] += areas[:, UNKNOWN_LABEL]
@@ -83,7 +84,7 @@ def place_probes(store: Store, usable: np.ndarray) -> np.ndarray:
         firsts = np.unique(store.shots[frames], return_index=True)[1]
         spread = len(frames) * np.arange(NUM_BACKGROUND_FRAMES) // NUM_BACKGROUND_FRAMES
         for t in frames[[0] if label else np.union1d(firsts, spread)].tolist():
-            parts.append(store.region.make_queries(t, _spread_points(store, label, t)))
+            parts.append(_spread_queries(store, label, t, parts[0] if grid is None else grid))
     return np.concatenate(parts)
 
 
@@ -167,13 +168,17 @@ def measure_areas(store: Store) -> np.ndarray:
     return areas
 
 
-def _spread_points(store: Store, label: int, t: int) -> np.ndarray:
-    """Return positions (N, 2) on an object or on the background of a frame."""
+def _spread_queries(store: Store, label: int, t: int, grid: np.ndarray) -> np.ndarray:
+    """Return queries (N, 3) on an object or on the background of a frame."""
     mask = _load_labels(store, t) % UNKNOWN_LABEL == label
     interior = binary_erosion(mask, iterations=MASK_MARGIN_PX)
     xy = pixel_centers(store.size)[interior if interior.any() else mask]
     count = min(NUM_OBJECT_POINTS if label else NUM_BACKGROUND_POINTS, len(xy))
-    return np.random.default_rng(t).choice(xy, count, replace=False)
+    queries = grid[grid[:, 0] == t]
+    x, y = store.region.query_positions(queries).clip(0, np.subtract(store.size[::-1], 1)).T
+    if len(queries := queries[interior[y.astype(int), x.astype(int)]]) < count:
+        queries = store.region.make_queries(t, xy)
+    return np.random.default_rng(t).choice(queries, count, replace=False)
 
 
 def _sample_patches(frame: np.ndarray, xy: np.ndarray) -> np.ndarray:

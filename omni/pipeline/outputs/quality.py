@@ -11,6 +11,7 @@ from typing import Any
 
 import numpy as np
 
+from omni.config import OutputConfig
 from omni.geometry.bilinear import sample_colors
 from omni.geometry.coords import REFERENCE_SIDE_PX, pixel_centers
 from omni.io.tracks.api import Tracks
@@ -27,6 +28,8 @@ from omni.runtime.progress import progress_bar
 from omni.storage.report import record_stage
 from omni.storage.stage import QUALITY
 from omni.storage.store import Store
+from omni.tracking.grid import make_default_queries
+from omni.tracking.predictor import Audit
 
 __all__ = ["log_quality", "read_quality", "summarize_quality", "update_quality"]
 
@@ -56,18 +59,19 @@ MAX_LISTED = 6
 """Number of objects, frame ranges or cuts that the summary names."""
 
 
-def update_quality(run: Run) -> dict[str, Any]:
+def update_quality(run: Run, known: Audit | None = None) -> dict[str, Any]:
     """Assess a run unless that is up to date, and return `stages.quality` of `report.json`.
 
     A view without the run's fit is assessed too, but does not replace the record of that fit.
+    Uncorrected tracks that are `known` save time, but do not change the result.
     """
     key, (recorded, record) = hash_output(run, QUALITY), _read_record(run)
     if recorded == key:
         return record
     if recorded.outranks(key):
-        return _assess(run)
+        return _assess(run, known)
     with record_stage(run.folder, QUALITY.name, str(key)) as record:
-        record |= _assess(run)
+        record |= _assess(run, known)
     return record
 
 
@@ -82,18 +86,33 @@ def _read_record(run: Run) -> tuple[OutputKey, dict[str, Any]]:
     return OutputKey.parse(record.get("key") if "summary" in record else ""), record
 
 
-def _assess(run: Run) -> dict[str, Any]:
+def _assess(run: Run, known: Audit | None) -> dict[str, Any]:
     predictor, usable = run.predictor.sparse, ~run.predictor.scene.blank_frames
-    queries = place_probes(run.store, usable)
+    queries = place_probes(run.store, usable, make_default_queries(run.store, OutputConfig()))
     spread, small = slice(len(queries)), slice(len(queries), None)
     if refiner := predictor.load_refiner():
         queries = np.r_[queries, place_small_object_probes(refiner.frames, usable)]
-    with progress_bar("quality", len(queries), unit="tracks") as bar:
-        tracks, mismatched = predictor.audit(queries, bar.update)
-        observable = tracks.visibility > 0
-        wrong = _find_wrong_tracks(tracks.visible | tracks.lost, mismatched & observable)[small]
-        counts = int(wrong.sum()), len(wrong)
-        return summarize_quality(run, tracks.subset(spread), mismatched[spread], counts)
+    tracks, mismatched = _complete_audit(run, queries, known)
+    observable = tracks.visibility > 0
+    wrong = _find_wrong_tracks(tracks.visible | tracks.lost, mismatched & observable)[small]
+    counts = int(wrong.sum()), len(wrong)
+    return summarize_quality(run, tracks.subset(spread), mismatched[spread], counts)
+
+
+def _complete_audit(run: Run, queries: np.ndarray, known: Audit | None) -> Audit:
+    """Return the tracks of queries (N, 3), of which only the unknown ones are computed."""
+    rows = {
+        tuple(query): k
+        for k, query in enumerate(known.tracks.query_points.tolist() if known else ())
+    }
+    index = np.array([rows.get(tuple(query), -1) for query in queries.tolist()], int)
+    with progress_bar("quality", int((index < 0).sum()), unit="tracks") as bar:
+        new = run.predictor.sparse.audit(queries[index < 0], bar.update)
+    if known is None:
+        return new
+    reused, order = index[index >= 0], np.argsort(index >= 0, kind="stable").argsort()
+    tracks = Tracks.concatenate([new.tracks, known.tracks.subset(reused)])
+    return Audit(tracks.subset(order), np.r_[new.mismatched, known.mismatched[reused]][order])
 
 
 def log_quality(record: dict[str, Any]) -> None:

@@ -15,6 +15,7 @@ from omni.runtime.progress import progress_bar
 from omni.storage.report import record_stage
 from omni.storage.settings import apply_thread_limit
 from omni.storage.stage import CHAINS, DENSE, TRACKS
+from omni.tracking.predictor import Audit
 from omni.tracking.visibility.lost_tracks import warn_about_lost_tracks
 
 __all__ = ["write_dense_tracks", "write_tracks"]
@@ -22,28 +23,31 @@ __all__ = ["write_dense_tracks", "write_tracks"]
 log = logging.getLogger(__name__)
 
 
-def write_tracks(run: Run, points: np.ndarray | None) -> Path:
-    """Update `tracks.npz` or, without a fit, `chains.npz`, and return its path.
+def write_tracks(run: Run, points: np.ndarray | None) -> tuple[Path, Audit | None]:
+    """Update `tracks.npz` or, without a fit, `chains.npz`.
 
     Args:
         run: The run.
         points: (N, 3) queries (t, y, x), or None for the default grid.
+
+    Returns:
+        Its path, and its tracks if they have just been computed.
     """
     run, key = run.uncorrected(), hash_queries(points, run.config)
     path, stage = (run.paths.tracks, TRACKS) if run.fitted else (run.paths.chains, CHAINS)
     apply_thread_limit(run.config)
     if has_tracks(run, path, stage, key):
         log.info("%s is up to date", path)
-        return path
+        return path, None
     queries = run.queries(points)
     with record_stage(run.folder, "export" if run.fitted else "chains") as record:
         with progress_bar("export", len(queries), unit="tracks") as bar:
-            tracks = run.predictor.tracks(queries, None, bar.update)
+            tracks, _ = audit = run.predictor.sparse.audit(queries, bar.update)
         replace(tracks, output_guard=None).save(path)  # the guard protects this very file
         lost = [] if points is None else warn_about_lost_tracks(tracks, run.predictor.scene)
         record["lost_tracks"] = lost
     record_tracks(run, path, stage, key)
-    return path
+    return path, audit
 
 
 def write_dense_tracks(run: Run, request: Request) -> None:

@@ -11,7 +11,6 @@ Shapes: N patches, P samples of a patch. Values are in 8-bit gray levels.
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from functools import cached_property
 from typing import Self
 
 import torch
@@ -19,7 +18,6 @@ import torch.nn.functional as F
 from torch import Tensor
 
 from omni.geometry.records import ArrayRecord
-from omni.tracking.refinement.alignment_kernel import KernelSettings
 
 __all__ = ["PatchAligner", "PatchPose", "Sampler"]
 
@@ -81,43 +79,35 @@ class PatchAligner:
         device: Device of all tensors.
         excludes_spots: Whether to ignore the few samples that stand far out from a patch, such as a
             highlight or dust. They would outweigh all others, but need not move with them.
+        tolerance: Shift, in samples, below which a patch has converged. The first step never
+            counts, because it rejects no outliers.
 
     Attributes:
         side: Number of samples along each side.
         offsets: (3, P) their homogeneous offsets from the center.
+        window: (P,) their weights.
+        precision: (8, 8) prior precision of the unknowns, without that of the shift.
     """
 
     def __init__(
-        self, radius: int, window: float, device: torch.device, excludes_spots: bool = False
+        self,
+        radius: int,
+        window: float,
+        device: torch.device,
+        excludes_spots: bool = False,
+        tolerance: float = 0.0,
     ):
         ticks = torch.arange(-radius - 1.0, radius + 2, device=device)
         x, y = torch.meshgrid(ticks, ticks, indexing="xy")
         self._padded, self.side = torch.stack([x, y, torch.ones_like(x)]), 2 * radius + 1
         self.offsets = self._padded[:, 1:-1, 1:-1].flatten(1)
-        self._window = (self.offsets[:2].square().sum(0) / (-2 * window**2)).exp()
+        self.window = (self.offsets[:2].square().sum(0) / (-2 * window**2)).exp()
         # The unknowns are the affine transform by rows, the gain and the bias.
         row = [SHAPE_SIGMA**-2, SHAPE_SIGMA**-2, 0]
         turn = torch.tensor([0.0, -1, 0, 1, 0, 0, 0, 0])
         slack = (SHAPE_SIGMA**-2 - 1 / (SHAPE_SIGMA**2 + 2 * TURN_SIGMA**2)) / 2 * turn.outer(turn)
-        self._precision = (torch.tensor([*row, *row, 1, 1e-3]).diag() - slack).to(device)
-        self._excludes_spots = excludes_spots
-
-    @cached_property
-    def kernel_settings(self) -> KernelSettings:
-        """Tables and constants for `alignment_kernel`. The aligner must be on a CPU."""
-        return KernelSettings(
-            side=self.side,
-            offsets=self.offsets.numpy(),
-            padded_offsets=self._padded.flatten(1).numpy(),
-            window=self._window.numpy(),
-            precision=self._precision.numpy(),
-            noise=NOISE_GRAY_LEVELS,
-            rounding=ROUNDING_GRAY_LEVELS,
-            samples_per_observation=SAMPLES_PER_OBSERVATION,
-            outlier_residual=OUTLIER_RESIDUAL,
-            spot_deviations=SPOT_DEVIATIONS,
-            min_deviation=MIN_DEVIATION_GRAY_LEVELS,
-        )
+        self.precision = (torch.tensor([*row, *row, 1, 1e-3]).diag() - slack).to(device)
+        self._excludes_spots, self.tolerance = excludes_spots, tolerance
 
     def cut(self, sample: Sampler, xy: Tensor, spacing: Tensor) -> Tensor:
         """Return templates (N, 9, P) around positions (N, 2), with samples `spacing` (N,) apart.
@@ -129,12 +119,12 @@ class PatchAligner:
         patch, inside = (values.unflatten(1, self._padded.shape[1:]) for values in samples)
         along_x = patch[:, 1:-1, 2:] - patch[:, 1:-1, :-2]
         along_y = patch[:, 2:, 1:-1] - patch[:, :-2, 1:-1]
-        templates = patch.new_empty(len(patch), 9, len(self._window))
+        templates = patch.new_empty(len(patch), 9, len(self.window))
         torch.mul(along_x.flatten(1)[:, None], self.offsets / 2, out=templates[:, :3])
         torch.mul(along_y.flatten(1)[:, None], self.offsets / 2, out=templates[:, 3:6])
         center = patch[:, 1:-1, 1:-1].flatten(1)
         templates[:, 6], templates[:, 7] = center - center.mean(1, keepdim=True), 1
-        templates[:, 8] = self._window * (inside[:, 2:, 2:] * inside[:, :-2, :-2]).flatten(1)
+        templates[:, 8] = self.window * (inside[:, 2:, 2:] * inside[:, :-2, :-2]).flatten(1)
         if self._excludes_spots:
             templates[:, 8] *= self._weight_spots(center)
         return templates
@@ -148,19 +138,20 @@ class PatchAligner:
             templates: Result of `cut`.
             sample: Reads the image.
             prior: Initial poses, with invertible Jacobians and covariances.
-            steps: Number of Gauss-Newton steps, at least 1.
+            steps: Largest number of Gauss-Newton steps, at least 1.
 
         Returns:
             The posterior, and the zero-mean normalized cross-correlation (N,) at its mean. That
             disregards `NOISE_GRAY_LEVELS`, or a faint patch could never match well.
         """
         basis, window, axes = templates[:, :8], templates[:, 8], prior.jacobian
-        precision = self._precision.repeat(len(basis), 1, 1)
+        precision = self.precision.repeat(len(basis), 1, 1)
         precision[:, 2::3, 2::3] = stiffness = axes.mT @ _solve(prior.covariance, axes)
         transform = start = torch.dstack([axes, prior.xy])
         total, residual, weight = basis.new_zeros(len(basis), 8, 1), None, window
         shifts = torch.eye(8, device=axes.device)[:, 2::3].expand(len(basis), 8, 2)
-        for _ in range(steps):
+        results, moving = list[Tensor](), torch.ones_like(total[:, :1], dtype=torch.bool)
+        for step in range(steps):
             values, inside = sample(transform, self.offsets)
             if residual is None and self._excludes_spots:
                 window = window * self._weight_spots(values)
@@ -184,12 +175,19 @@ class PatchAligner:
             # Tracks have heavy tails: the farther a patch has moved, the less its prior holds it.
             distance = total[:, 2::3].mT @ stiffness @ total[:, 2::3]
             precision[:, 2::3, 2::3] = stiffness / (1 + distance)
-        assert residual is not None
-        error = _dot(window, residual.square()) / (window.sum(1, keepdim=True) + 1e-6)
+            error = _dot(window, residual.square()) / (window.sum(1, keepdim=True) + 1e-6)
+            latest = [transform, spread, error[..., None], contrast[..., None]]
+            # A patch that has converged keeps its result. Leaving it out would wait for a GPU.
+            if step > 1:
+                latest = [new.where(moving, old) for new, old in zip(latest, results, strict=True)]
+            if 0 < step < steps - 1:
+                moving = moving & (change[:, 2::3].abs().amax(1, keepdim=True) >= self.tolerance)
+            results = latest
+        transform, spread, error, contrast = results
         error = (error - NOISE_GRAY_LEVELS**2).clamp(min=0) + ROUNDING_GRAY_LEVELS**2
         correlation = 1 - error / (2 * contrast)
         covariance = axes @ spread[:, 2::3] @ axes.mT
-        return PatchPose(transform[..., 2], transform[..., :2], covariance), correlation[:, 0]
+        return PatchPose(transform[..., 2], transform[..., :2], covariance), correlation.flatten()
 
     def _weight_spots(self, values: Tensor) -> Tensor:
         """Return weights (N, P) that vanish on and beside spots, except for one at the center."""

@@ -1,292 +1,349 @@
 """Cut and align patches on a CPU, straight from the decoded video.
 
 This computes the same as `PatchAligner.cut` and `align`, which explain the method and serve GPUs.
-A patch stays in the processor's cache throughout, which makes it several times as fast.
+All buffers of a patch are fields of one record. They stay in the processor's cache, and the
+compiler knows their lengths and that they do not overlap, so it vectorizes the loops.
+
+The samples of a patch are stored row by row, with the two columns that its gradients need. These
+have no weight. Neighbors thus lie at constant offsets.
 
 Shapes: N patches, P samples of a patch.
 """
 
-from typing import NamedTuple
+from typing import Any
 
 import numpy as np
 
 from omni.runtime.kernels import reduction_kernel
+from omni.tracking.refinement import alignment
 
-__all__ = ["KernelSettings", "align_patches"]
+__all__ = ["PATCH_RADIUS", "align_patches", "make_workspace"]
 
+PATCH_RADIUS = 7
+"""Number of samples on each side of a patch's center. The kernel is compiled for it."""
+
+_SIDE = 2 * PATCH_RADIUS + 1
+_STRIDE = _SIDE + 2
+_FIRST = _STRIDE + 1  # index of the patch's first sample among the padded ones
+_CENTER = PATCH_RADIUS * _FIRST
+_NUM_RANKED = PATCH_RADIUS**2
+_COUNT, _PADDED, _RANKS = (
+    -(-count // 32) * 32 for count in (_SIDE * _STRIDE, _STRIDE**2, _NUM_RANKED)
+)  # whole vectors
 _ZERO, _HALF, _ONE, _TWO, _TINY = np.array([0, 0.5, 1, 2, 1e-6], np.float32)
 
+_CONSTANTS = {
+    "noise": alignment.NOISE_GRAY_LEVELS,
+    "rounding": alignment.ROUNDING_GRAY_LEVELS,
+    "samples_per_observation": alignment.SAMPLES_PER_OBSERVATION,
+    "outlier_residual": alignment.OUTLIER_RESIDUAL,
+    "spot_deviations": alignment.SPOT_DEVIATIONS,
+    "min_deviation": alignment.MIN_DEVIATION_GRAY_LEVELS,
+}
 
-class KernelSettings(NamedTuple):
-    """The tables of a `PatchAligner`, and the constants of its module."""
+_WORKSPACE = np.dtype(
+    [
+        # The aligner.
+        ("offsets", "f4", (2, _PADDED)),
+        ("gaussian", "f4", _COUNT),
+        # The latest samples of an image.
+        ("index", "u4", _PADDED),
+        ("fractions", "f4", (2, _PADDED)),
+        ("pairs", "u4", (2, _PADDED)),
+        ("values", "f4", _PADDED),
+        ("inside", "f4", _PADDED),
+        # The search for spots.
+        ("ranked", "f4", _RANKS),
+        ("rank", "i4", _RANKS),
+        ("squares", "f4", _PADDED),
+        # The template, and its alignment.
+        ("basis", "f4", (8, _COUNT)),
+        ("template_window", "f4", _COUNT),
+        ("window", "f4", _COUNT),
+        ("weight", "f4", _COUNT),
+        ("residual", "f4", _COUNT),
+        ("precision", "f8", (8, 8)),
+        ("system", "f8", (8, 11)),
+        ("total", "f8", 8),
+        ("stiffness", "f8", (2, 2)),
+        ("axes", "f8", (2, 2)),
+        ("image", "i8", 4),
+        ("pose", "f4", (2, 3)),
+        *((name, "f4") for name in ("unit", "tolerance", *_CONSTANTS)),
+    ],
+    align=True,
+)
 
-    side: int
-    offsets: np.ndarray
-    padded_offsets: np.ndarray
-    window: np.ndarray
-    precision: np.ndarray
-    noise: float
-    rounding: float
-    samples_per_observation: float
-    outlier_residual: float
-    spot_deviations: float
-    min_deviation: float
+
+def make_workspace(aligner: alignment.PatchAligner, unit: float) -> np.ndarray:
+    """Return the record (1,) for one thread's calls of `align_patches`.
+
+    Args:
+        aligner: Aligner of `PATCH_RADIUS` on a CPU.
+        unit: Factor that converts the video to the values of the aligner.
+    """
+    buffer = np.zeros(_WORKSPACE.itemsize + 64, np.uint8)
+    start = -buffer.ctypes.data % 64  # that of a cache line
+    work = buffer[start : start + _WORKSPACE.itemsize].view(_WORKSPACE)
+    work["offsets"] = np.subtract(np.divmod(np.arange(_PADDED), _STRIDE)[::-1], PATCH_RADIUS + 1)
+    rows = work["gaussian"][0, : _SIDE * _STRIDE].reshape(_SIDE, _STRIDE)
+    rows[:, :_SIDE] = aligner.window.view(_SIDE, _SIDE).numpy()
+    work["precision"], work["tolerance"] = aligner.precision.numpy(), aligner.tolerance
+    work["basis"], work["unit"] = 1, unit
+    for name, value in _CONSTANTS.items():
+        work[name] = value
+    return work
 
 
 @reduction_kernel
 def align_patches(
     video: np.ndarray,
-    unit: float,
     images: np.ndarray,
     transforms: np.ndarray,
     covariance: np.ndarray,
+    is_new: np.ndarray,
     steps: int,
-    settings: KernelSettings,
-) -> np.ndarray:
+    workspace: np.ndarray,
+    correlation: np.ndarray,
+) -> None:
     """Locate the patches of some images in others, without their spots.
 
     Args:
-        video: Flat array with all images.
-        unit: Factor that converts it to the values of the aligner.
+        video: Flat array with all images, each of which is followed by at least one more row.
         images: (N, 2, 4) first index, height, width and pyramid level of each template's image and
             of its target.
         transforms: (N, 2, 2, 3) affine maps from the offsets of samples to both. The second one is
             replaced by the result.
         covariance: (N, 2, 2) prior covariances of the centers, which are likewise replaced.
-        steps: Number of Gauss-Newton steps.
-        settings: Description of the aligner.
-
-    Returns:
-        The correlations (N,).
+        is_new: (N,) mask of the templates that differ from the previous one.
+        steps: Largest number of Gauss-Newton steps.
+        workspace: Result of `make_workspace`.
+        correlation: (N,) array that receives the correlations.
     """
-    side, count = settings.side, len(settings.window)
-    correlation = np.empty(len(images), np.float32)
-    basis, work = np.ones((8, count), np.float32), np.empty((6, count), np.float32)
-    values, inside, window, weight, residual, weighted = (
-        work[0], work[1], work[2], work[3], work[4], work[5],
-    )  # fmt: skip
-    scratch = np.empty((5, (side + 2) ** 2), np.float32)
-    system, stiffness, axes = np.empty((8, 11)), np.empty((2, 2)), np.empty((2, 2))
-    total = np.empty(8)
+    work = workspace[0]
     for n in range(len(images)):
-        pose, spread = transforms[n, 1], covariance[n]
-        padded = settings.padded_offsets
-        _sample(
-            video, unit, images[n, 0], transforms[n, 0], padded, scratch[3], scratch[4], scratch
-        )
-        _differentiate(scratch[3], scratch[4], settings, basis, window)
-        _exclude_spots(basis[6], settings, window, scratch)
-        xx, xy, yy = float(spread[0, 0]), float(spread[0, 1]), float(spread[1, 1])
-        for i, j in np.ndindex(2, 2):
-            along_x, along_y = yy * pose[0, j] - xy * pose[1, j], xx * pose[1, j] - xy * pose[0, j]
-            stiffness[i, j] = (pose[0, i] * along_x + pose[1, i] * along_y) / (xx * yy - xy * xy)
-            axes[i, j] = pose[i, j]
-        total.fill(0)
+        for side in range(0 if is_new[n] else 1, 2):
+            for k in range(4):
+                work.image[k] = images[n, side, k]
+            for k in range(6):
+                work.pose[k // 3, k % 3] = transforms[n, side, k // 3, k % 3]
+            _sample(video, work, side == 0)
+            if side == 0:
+                _cut(work)
+        _start(work, covariance[n, 0, 0], covariance[n, 0, 1], covariance[n, 1, 1])
         contrast = _ONE
         for step in range(steps):
-            _sample(video, unit, images[n, 1], pose, settings.offsets, values, inside, scratch)
-            noise = _ZERO
-            if step == 0:
-                _exclude_spots(values, settings, inside, scratch)
-                for p in range(count):
-                    weight[p] = window[p] = window[p] * inside[p]
-            else:
-                for p in range(count):
-                    weighted[p] = abs(residual[p])
-                scale = _average(weight, weighted, basis[7]) + settings.rounding
-                inverse = np.float32(1 / (settings.outlier_residual * scale))
-                for p in range(count):
-                    window[p] *= inside[p]
-                    weight[p] = window[p] / (_ONE + np.square(inverse * residual[p]))
-                noise = _average(weight, residual, residual)
-            contrast = _center(basis[6], weight, basis[7], residual)
-            gain = np.sqrt(contrast / _center(values, weight, basis[7], weighted))
-            for p in range(count):
-                residual[p] -= gain * weighted[p]
-            if step == 0:
-                noise = _average(weight, residual, residual) * _HALF * _HALF
-            information = 1 / (settings.samples_per_observation * (noise + settings.noise**2))
-            _set_prior(settings.precision, stiffness, total, system)
-            for i in range(8):
-                for p in range(count):
-                    weighted[p] = weight[p] * basis[i, p]
-                for j in range(i + 1):
-                    system[i, j] += information * _dot(weighted, basis[j])
-                    system[j, i] = system[i, j]
-                system[i, 8] += information * _dot(weighted, residual)
-            _eliminate(system)
-            for i in range(8):
-                change = np.float32(system[i, 8])
-                for p in range(count):
-                    residual[p] -= change * basis[i, p]
-                if i < 6:
-                    total[i] += change
-                    pose[0, i % 3] += axes[0, i // 3] * change
-                    pose[1, i % 3] += axes[1, i // 3] * change
-        error = max(float(_average(window, residual, residual)) - settings.noise**2, 0.0)
-        correlation[n] = 1 - (error + settings.rounding**2) / (2 * contrast)
-        for i, j in np.ndindex(2, 2):
-            along_x = system[2, 9] * axes[j, 0] + system[2, 10] * axes[j, 1]
-            along_y = system[5, 9] * axes[j, 0] + system[5, 10] * axes[j, 1]
-            spread[i, j] = axes[i, 0] * along_x + axes[i, 1] * along_y
-    return correlation
+            if step:
+                _sample(video, work, step == 0)
+            contrast, noise = _compare(work, step == 0)
+            _build_system(work, 1 / (work.samples_per_observation * (noise + work.noise**2)))
+            if _take_step(work) < work.tolerance and step:
+                break
+        error, weights = _ZERO, _TINY
+        for p in range(_COUNT):
+            error += work.window[p] * work.residual[p] * work.residual[p]
+            weights += work.window[p]
+        error = max(error / weights - work.noise * work.noise, _ZERO)
+        correlation[n] = 1 - (error + work.rounding**2) / (2 * contrast)
+        axes, system = work.axes, work.system
+        for i in range(2):
+            for j in range(3):
+                transforms[n, 1, i, j] = work.pose[i, j]
+            for j in range(2):
+                along_x = system[2, 9] * axes[j, 0] + system[2, 10] * axes[j, 1]
+                along_y = system[5, 9] * axes[j, 0] + system[5, 10] * axes[j, 1]
+                covariance[n, i, j] = axes[i, 0] * along_x + axes[i, 1] * along_y
 
 
 @reduction_kernel
-def _sample(
-    video: np.ndarray,
-    unit: float,
-    image: np.ndarray,
-    transform: np.ndarray,
-    offsets: np.ndarray,
-    values: np.ndarray,
-    inside: np.ndarray,
-    scratch: np.ndarray,
-) -> None:
-    """Fill `values` and `inside` (P,) as a `Sampler` does, using two rows of `scratch`."""
-    first, height, width, scale = image[0], image[1], image[2], np.float32(0.5 ** image[3])
-    inside.fill(1)
-    for axis in range(2):
-        by_x, by_y = scale * transform[axis, 0], scale * transform[axis, 1]
-        center, last = scale * (transform[axis, 2] - _HALF), np.float32(image[2 - axis] - 1)
-        limit = last * (_ONE - _TINY)  # so that the next pixel exists
-        for p in range(len(values)):
-            at = center + by_x * offsets[0, p] + by_y * offsets[1, p]
-            at = at if at > _ZERO else _ZERO  # also for NaN
-            scratch[axis, p] = at = at if at < limit else limit
-            inside[p] = min(inside[p], _TWO * min(at, limit - at))
-    right, below, factor = np.uint64(width > 1), np.uint64(width * (height > 1)), np.float32(unit)
-    for p in range(len(values)):
-        column, row = np.int32(scratch[0, p]), np.int32(scratch[1, p])
-        x, y = scratch[0, p] - np.float32(column), scratch[1, p] - np.float32(row)
-        index = np.uint64(first + row * width + column)
-        upper, lower = np.float32(video[index]), np.float32(video[index + below])
-        upper += x * (np.float32(video[index + right]) - upper)
-        lower += x * (np.float32(video[index + below + right]) - lower)
-        values[p] = factor * (upper + y * (lower - upper))
-
-
-@reduction_kernel
-def _differentiate(
-    patch: np.ndarray,
-    inside: np.ndarray,
-    settings: KernelSettings,
-    basis: np.ndarray,
-    window: np.ndarray,
-) -> None:
-    """Fill the derivatives (8, P) and the weights (P,) of a template from its padded samples."""
-    side, stride, offsets = settings.side, settings.side + 2, settings.offsets
-    for y in range(side):
-        for x in range(side):
-            p, corner = y * side + x, y * stride + x
-            basis[2, p] = _HALF * (patch[corner + stride + 2] - patch[corner + stride])
-            basis[5, p] = _HALF * (patch[corner + 2 * stride + 1] - patch[corner + 1])
-            basis[6, p] = patch[corner + stride + 1]
-            window[p] = settings.window[p] * inside[corner] * inside[corner + 2 * stride + 2]
-    mean = _dot(basis[6], basis[7]) / np.float32(len(window))
-    for p in range(len(window)):
-        basis[6, p] -= mean
-    for i, j in np.ndindex(2, 2):
-        gradient, product = basis[3 * i + 2], basis[3 * i + j]
-        for p in range(len(window)):
-            product[p] = gradient[p] * offsets[j, p]
-
-
-@reduction_kernel
-def _exclude_spots(
-    values: np.ndarray, settings: KernelSettings, weight: np.ndarray, scratch: np.ndarray
-) -> None:
-    """Multiply weights (P,) by `PatchAligner._weight_spots`, using three rows of `scratch`."""
-    side, count, squares, widened = settings.side, len(values), scratch[0], scratch[1]
-    median = _find_median(values, side, scratch[2])
+def _sample(video: np.ndarray, work: Any, is_padded: bool) -> None:
+    """Fill `values` and `inside` at `pose` in `image`, as a `Sampler` does."""
+    skipped, count = np.uint64(0 if is_padded else _FIRST), _PADDED if is_padded else _COUNT
+    first, height, width = np.uint64(work.image[0]), work.image[1], np.uint64(work.image[2])
+    pose, scale = work.pose, _ONE / np.float32(1 << work.image[3])
+    a, b, left = scale * pose[0, 0], scale * pose[0, 1], scale * (pose[0, 2] - _HALF)
+    c, d, top = scale * pose[1, 0], scale * pose[1, 1], scale * (pose[1, 2] - _HALF)
+    right, bottom = np.float32(width) - _ONE, np.float32(height) - _ONE
     for p in range(count):
-        squares[p] = np.square(values[p] - median)
-    typical = _find_median(squares, side, scratch[2]) + settings.min_deviation**2
-    inverse = np.float32(1 / (settings.spot_deviations**2 * (typical + squares[count // 2] / 4)))
-    for axis in range(2):
-        step, edge = side if axis else 1, np.float32(side // 2)
-        later, widened_later = squares[step:], widened[step:]
-        for p in range(count):
-            widened[p] = max(squares[p], later[p] if settings.offsets[axis, p] < edge else _ZERO)
-        for p in range(count - step):
-            earlier = squares[p] if settings.offsets[axis, p] < edge else _ZERO
-            widened_later[p] = max(widened_later[p], earlier)
-        squares, widened = widened, squares
+        u, v = work.offsets[0, skipped + np.uint64(p)], work.offsets[1, skipped + np.uint64(p)]
+        x, y = _clamp(left + a * u + b * v, right), _clamp(top + c * u + d * v, bottom)
+        work.inside[p] = _TWO * _clamp(_clamp(x, right - x), _clamp(_clamp(y, bottom - y), _HALF))
+        column, row = np.int32(x), np.int32(y)
+        work.fractions[0, p], work.fractions[1, p] = x - np.float32(column), y - np.float32(row)
+        work.index[p] = row * np.int32(width) + column
+    # Only this loop is not vectorized. The compiler reads two adjacent pixels at once.
+    bits, one = np.uint64(np.iinfo(video.dtype).bits), np.uint64(1)
     for p in range(count):
-        weight[p] /= _ONE + np.square(np.square(inverse * squares[p]))
+        above = first + work.index[p]
+        work.pairs[0, p] = video[above] | video[above + one] << bits
+        work.pairs[1, p] = video[above + width] | video[above + width + one] << bits
+    mask, unit = (one << bits) - one, work.unit
+    for p in range(count):
+        upper, lower = np.float32(work.pairs[0, p] & mask), np.float32(work.pairs[1, p] & mask)
+        upper += work.fractions[0, p] * (np.float32(work.pairs[0, p] >> bits) - upper)
+        lower += work.fractions[0, p] * (np.float32(work.pairs[1, p] >> bits) - lower)
+        work.values[p] = unit * (upper + work.fractions[1, p] * (lower - upper))
 
 
 @reduction_kernel
-def _find_median(values: np.ndarray, side: int, chosen: np.ndarray) -> np.float32:
-    """Return the median of the odd rows and columns of a patch (P,), which overwrite `chosen`."""
-    half, low, high = side // 2, np.float32(-np.inf), np.float32(np.inf)
-    for y, x in np.ndindex(half, half):
-        chosen[y * half + x] = values[(2 * y + 1) * side + 2 * x + 1]
-    for i in range(half * half):
-        candidate = chosen[i]
-        if candidate > low and candidate < high:
-            smaller = 0
-            for j in range(half * half):
-                smaller += chosen[j] < candidate
-            low, high = (candidate, high) if 2 * smaller < half * half else (low, candidate)
-    return low
+def _clamp(value: np.float32, limit: np.float32) -> np.float32:
+    value = value if value > _ZERO else _ZERO  # also for NaN
+    return value if value < limit else limit
 
 
 @reduction_kernel
-def _set_prior(
-    precision: np.ndarray, stiffness: np.ndarray, total: np.ndarray, system: np.ndarray
-) -> None:
-    """Start normal equations (8, 11), whose last two columns will give the shift's covariance."""
-    system.fill(0)
-    system[2, 9] = system[5, 10] = distance = 1.0
-    for i, j in np.ndindex(8, 8):
-        system[i, j] = precision[i, j]
-        system[i, 8] -= precision[i, j] * total[j]
-    for i, j in np.ndindex(2, 2):
-        distance += total[3 * i + 2] * stiffness[i, j] * total[3 * j + 2]
-    for i, j in np.ndindex(2, 2):
-        system[3 * i + 2, 3 * j + 2] = stiffness[i, j] / distance
-        system[3 * i + 2, 8] -= stiffness[i, j] / distance * total[3 * j + 2]
+def _cut(work: Any) -> None:
+    """Make `basis` and `template_window` of padded samples."""
+    values, basis, mean = work.values, work.basis, _ZERO
+    for p in range(_COUNT):
+        x, y = work.offsets[0, p + _FIRST], work.offsets[1, p + _FIRST]
+        along_x = _HALF * (values[p + _FIRST + 1] - values[p + _FIRST - 1])
+        along_y = _HALF * (values[p + _FIRST + _STRIDE] - values[p + 1])
+        basis[0, p], basis[1, p], basis[2, p] = x * along_x, y * along_x, along_x
+        basis[3, p], basis[4, p], basis[5, p] = x * along_y, y * along_y, along_y
+        basis[6, p] = values[p + _FIRST]
+        mean += basis[6, p] if work.gaussian[p] > _ZERO else _ZERO
+        work.window[p] = work.gaussian[p] * work.inside[p] * work.inside[p + 2 * _FIRST]
+    for p in range(_COUNT):
+        values[p] = basis[6, p] = basis[6, p] - mean / np.float32(_SIDE**2)
+    _exclude_spots(work)
+    for p in range(_COUNT):
+        work.template_window[p] = work.window[p]
 
 
 @reduction_kernel
-def _eliminate(system: np.ndarray) -> None:
-    """Replace the right-hand sides of a positive definite system (8, 11) by its solutions."""
+def _exclude_spots(work: Any) -> None:
+    """Multiply `window` by `PatchAligner._weight_spots` of `values`."""
+    for y in range(PATCH_RADIUS):
+        for x in range(PATCH_RADIUS):
+            work.ranked[y * PATCH_RADIUS + x] = work.values[(2 * y + 1) * _STRIDE + 2 * x + 1]
+    median, squares = _find_median(work), work.squares
+    for p in range(_COUNT):
+        square = np.square(work.values[p] - median)
+        squares[p + _FIRST] = square if work.gaussian[p] > _ZERO else _ZERO
+    for k in range(_NUM_RANKED):
+        work.ranked[k] = np.square(work.ranked[k] - median)
+    typical = _find_median(work) + work.min_deviation**2 + squares[_FIRST + _CENTER] / 4
+    inverse = np.float32(1 / (work.spot_deviations**2 * typical))
+    for p in range(_COUNT):
+        largest = _ZERO
+        for k in range(9):
+            square = squares[np.uint64(p + k // 3 * _STRIDE + k % 3)]
+            largest = square if square > largest else largest
+        excess = np.square(inverse * largest) + _TINY  # its square must not be subnormal
+        work.window[p] /= _ONE + excess * excess
+
+
+@reduction_kernel
+def _find_median(work: Any) -> np.float32:
+    """Return the median of `ranked`. Comparing all pairs is faster than branching."""
+    for k in range(_RANKS):
+        work.rank[k] = 0
+    for row in range(PATCH_RADIUS):
+        for k in range(_RANKS):
+            rank = work.rank[k]
+            for column in range(PATCH_RADIUS):
+                rank += work.ranked[np.uint64(row * PATCH_RADIUS + column)] < work.ranked[k]
+            work.rank[k] = rank
+    median = np.float32(-np.inf)
+    for k in range(_NUM_RANKED):
+        candidate = work.ranked[k] - np.float32(1e30) * np.float32(work.rank[k] > _NUM_RANKED // 2)
+        median = candidate if candidate > median else median
+    return median
+
+
+@reduction_kernel
+def _start(work: Any, xx: float, xy: float, yy: float) -> None:
+    """Set the prior, given its covariance, and the window of the first samples."""
+    pose, determinant = work.pose, np.float64(xx) * yy - np.float64(xy) * xy
+    for j in range(2):
+        x, y = np.float64(pose[0, j]), np.float64(pose[1, j])
+        along_x, along_y = (yy * x - xy * y) / determinant, (xx * y - xy * x) / determinant
+        for i in range(2):
+            work.stiffness[i, j] = pose[0, i] * along_x + pose[1, i] * along_y
+            work.axes[i, j] = pose[i, j]
+    for i in range(8):
+        work.total[i] = 0
+    for p in range(_COUNT):
+        work.window[p], work.weight[p], work.residual[p] = work.template_window[p], 0, 0
+    _exclude_spots(work)
+
+
+@reduction_kernel
+def _compare(work: Any, is_first: bool) -> tuple[np.float32, np.float32]:
+    """Renew `weight` and `residual`; return the variances of the template and of the noise."""
+    weight, residual, values, template = work.weight, work.residual, work.values, work.basis[6]
+    scale, weights = _ZERO, _TINY
+    for p in range(_COUNT):
+        scale += weight[p] * abs(residual[p])
+        weights += weight[p]
+    inverse = _ONE / (work.outlier_residual * (scale / weights + work.rounding))
+    mean, other_mean, noise, weights = _ZERO, _ZERO, _ZERO, _TINY
+    for p in range(_COUNT):
+        work.window[p] *= work.inside[p]
+        weight[p] = share = work.window[p] / (_ONE + np.square(inverse * residual[p]))
+        mean += share * template[p]
+        other_mean += share * values[p]
+        noise += share * residual[p] * residual[p]
+        weights += share
+    mean, other_mean, contrast, other = mean / weights, other_mean / weights, _ZERO, _ZERO
+    for p in range(_COUNT):
+        contrast += weight[p] * np.square(template[p] - mean)
+        other += weight[p] * np.square(values[p] - other_mean)
+    contrast, energy = contrast / weights + np.float32(0.01), _ZERO
+    gain = np.sqrt(contrast / (other / weights + np.float32(0.01)))
+    for p in range(_COUNT):
+        residual[p] = template[p] - mean - gain * (values[p] - other_mean)
+        energy += weight[p] * residual[p] * residual[p]
+    return contrast, (_HALF * _HALF * energy if is_first else noise) / weights
+
+
+@reduction_kernel
+def _build_system(work: Any, information: float) -> None:
+    """Fill the normal equations, whose last two columns will give the shift's covariance."""
+    system, total, basis, distance = work.system, work.total, work.basis, 1.0
+    for i in range(8):
+        a = b = c = d = e = f = g = h = right = _ZERO
+        for p in range(_COUNT):
+            w = work.weight[p] * basis[i, p]
+            a, b, c = a + w * basis[0, p], b + w * basis[1, p], c + w * basis[2, p]
+            d, e, f = d + w * basis[3, p], e + w * basis[4, p], f + w * basis[5, p]
+            g, h, right = g + w * basis[6, p], h + w, right + w * work.residual[p]
+        system[i, 8], system[i, 9], system[i, 10] = information * right, i == 2, i == 5
+        for j, value in enumerate((a, b, c, d, e, f, g, h)):
+            system[i, j] = information * value + work.precision[i, j]
+            system[i, 8] -= work.precision[i, j] * total[j]
+    for i in range(2):
+        for j in range(2):
+            distance += total[3 * i + 2] * work.stiffness[i, j] * total[3 * j + 2]
+    for i in range(2):
+        for j in range(2):
+            system[3 * i + 2, 3 * j + 2] += work.stiffness[i, j] / distance
+            system[3 * i + 2, 8] -= work.stiffness[i, j] / distance * total[3 * j + 2]
+
+
+@reduction_kernel
+def _take_step(work: Any) -> float:
+    """Solve the system by elimination, update the pose, and return its shift in samples."""
+    system = work.system
     for k in range(8):
         inverse = 1 / system[k, k]
-        for j in range(11):
+        for j in range(k + 1, 11):
             system[k, j] *= inverse
-        for i in range(8):
-            if i != k:
-                factor = system[i, k]
-                for j in range(11):
-                    system[i, j] -= factor * system[k, j]
-
-
-@reduction_kernel
-def _center(
-    values: np.ndarray, weight: np.ndarray, ones: np.ndarray, out: np.ndarray
-) -> np.float32:
-    """Write values (P,) without their weighted mean, and return their positive variance."""
-    mean = _average(weight, values, ones)
-    for p in range(len(values)):
-        out[p] = values[p] - mean
-    return _average(weight, out, out) + np.float32(0.01)
-
-
-@reduction_kernel
-def _average(weight: np.ndarray, first: np.ndarray, second: np.ndarray) -> np.float32:
-    """Return the weighted mean of a product."""
-    total, weights = _ZERO, _TINY
-    for p in range(len(weight)):
-        total += weight[p] * first[p] * second[p]
-        weights += weight[p]
-    return total / weights
-
-
-@reduction_kernel
-def _dot(first: np.ndarray, second: np.ndarray) -> np.float32:
-    total = _ZERO
-    for p in range(len(first)):
-        total += first[p] * second[p]
-    return total
+        for i in range(k + 1, 8):
+            factor = system[k, i] * system[k, k]  # by symmetry
+            for j in range(i, 11):
+                system[i, j] -= factor * system[k, j]
+    for i in range(6, -1, -1):
+        for k in range(i + 1, 8):
+            for j in range(8, 11):
+                system[i, j] -= system[i, k] * system[k, j]
+    for i in range(8):
+        change = np.float32(system[i, 8])
+        for p in range(_COUNT):
+            work.residual[p] -= change * work.basis[i, p]
+    for i in range(6):
+        work.total[i] += system[i, 8]
+        for axis in range(2):
+            work.pose[axis, i % 3] += work.axes[axis, i // 3] * system[i, 8]
+    return max(abs(system[2, 8]), abs(system[5, 8]))

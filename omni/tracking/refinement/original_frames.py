@@ -1,4 +1,4 @@
-"""The processed region of the original video, decoded once and read in small tiles.
+"""The processed region of the original video, decoded on demand and at most once.
 
 Each frame is kept in a temporary file as a Gaussian pyramid of its luma, and one of its chroma
 without the first level. That takes 2 bytes per pixel, or 4 if the video has more than 8 bits.
@@ -12,24 +12,23 @@ import logging
 import math
 import threading
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
+from pathlib import Path
 
 import cv2
 import numpy as np
-import torch
-import torch.nn.functional as F
-from numpy.lib.stride_tricks import sliding_window_view
-from torch import Tensor
 
 from omni.errors import OmniError
+from omni.geometry.bilinear import sample_plane
 from omni.geometry.region import Region
 from omni.io.video.source import VideoSource
-from omni.runtime.kernels import as_input, inline_kernel, kernel
+from omni.runtime.files import report_read_errors
+from omni.runtime.kernels import as_input, kernel
 from omni.runtime.memory import release_pages
 from omni.runtime.progress import progress_bar, with_progress
-from omni.runtime.spooling import spool_frames
+from omni.runtime.spooling import FrameSpool
 from omni.runtime.threads import map_in_order
-from omni.tracking.refinement.alignment import Sampler
 
 __all__ = ["OriginalFrames", "make_ring"]
 
@@ -44,12 +43,17 @@ NUM_EXTRA_LEVELS = 2
 MIN_NOISE_GRAY_LEVELS = 1 / 32
 """Noise that a video with more than 8 bits is assumed to have, at least."""
 
+READ_AHEAD_FRAMES = 14
+"""Least number of frames by which a decoded range grows, because every seek takes time."""
+
 MAX_RESIDENT_BYTES = 2**26
 """Size of the frames that may be read before their pages are released."""
 
 
 class OriginalFrames:
-    """Random access to a video, which is decoded by the first call of `load`.
+    """Random access to a video, whose frames are decoded when they are first read.
+
+    `load` must succeed before anything is read. Reading raises the errors of `decode`.
 
     Args:
         open_video: Returns the video, or raises `OmniError` with advice.
@@ -59,18 +63,23 @@ class OriginalFrames:
         region: Processed region of the video.
         processing_level: Level that is about as large as the processed frames.
         num_levels: Number of levels.
-        settled: Whether `load` returns at once.
+        layout: (levels, 4) first index in a row of `access`, height, width and number of each level
+            of the luma.
+        unit: Factor that converts the luma to gray levels or, for a video with more than 8 bits, to
+            multiples of its smaller noise.
     """
 
     def __init__(self, open_video: Callable[[], VideoSource], region: Region):
-        self._open_video, self.region, self.settled = open_video, region, False
+        self._open_video, self.region, self._was_opened = open_video, region, False
         self.processing_level = max(0, round(-math.log2(region.scale)))
         self.num_levels = self.processing_level + 1 + NUM_EXTRA_LEVELS
         self._sizes = -(-np.array(region.extent) // 2 ** np.arange(self.num_levels)[:, None])
         areas = self._sizes.prod(1)
         self._starts = np.r_[0, areas, 2 * areas[1:]].cumsum()
-        self._codes_per_gray_level, self._codes_per_noise = 1, 1.0
-        self._frames: np.ndarray | None = None
+        levels = np.arange(self.num_levels)
+        self.layout = np.c_[self._starts[levels], self._sizes, levels].astype(np.int64)
+        self._codes_per_gray_level, self.unit = 1, 1.0
+        self._is_decoded = np.zeros(0, bool)
         self._lock, self._resident = threading.Lock(), set[int]()
 
     def __reduce__(self) -> tuple[type, tuple]:
@@ -78,23 +87,65 @@ class OriginalFrames:
         return OriginalFrames, (self._open_video, self.region)
 
     def load(self) -> bool:
-        """Decode the video unless that was tried before, and return whether it is available.
+        """Open the video unless that was tried before, and return whether it is available.
 
         Logs one warning if it is missing, has changed, or does not fit in the temporary folder.
         """
         with self._lock:
-            if not self.settled:
+            if not self._was_opened:
                 try:
-                    self._frames = self._decode(self._open_video())
+                    self._open(self._open_video())
                 except OmniError as error:
                     log.warning("the tracks are not refined, because %s", error)
-                self.settled = True
-        return self._frames is not None
+                self._was_opened = True
+        return self.num_frames > 0
+
+    def preload(self) -> None:
+        """Call `load`, and `decode` every frame."""
+        if self.load():
+            self.decode(0, self.num_frames - 1)
+
+    @property
+    def settled(self) -> bool:
+        """Whether nothing is left to wait for."""
+        return self._was_opened and bool(self._is_decoded.all())
 
     @property
     def num_frames(self) -> int:
         """Length of the loaded video."""
-        return len(self._access([]))
+        return len(self._is_decoded)
+
+    def decode(self, first: int, last: int) -> None:
+        """Decode the missing frames from `first` to `last`, which is faster than one by one.
+
+        Raises:
+            OmniError: The video has changed since `load`, or the temporary folder is full.
+        """
+        if self._is_decoded[first : last + 1].all():
+            return
+        with self._lock:
+            for start, stop in np.flatnonzero(np.diff(np.r_[1, self._is_decoded, 1])).reshape(
+                -1, 2
+            ):
+                low, high = max(start, first), min(stop, last + 1)
+                if low >= high:
+                    continue
+                if 0 < start == low:
+                    high = min(max(high, low + READ_AHEAD_FRAMES), stop)
+                elif high == stop < self.num_frames:
+                    low = max(min(low, high - READ_AHEAD_FRAMES), start)
+                self._decode_range(int(low), int(high))
+
+    def access(self, frames: list[int]) -> np.ndarray:
+        """Return the packed video (T, size), of which only these frames may be read."""
+        if not self._resident.issuperset(frames):
+            for t in frames:
+                self.decode(t, t)
+            self._resident = self._resident.union(frames)
+            if len(self._resident) > max(2, MAX_RESIDENT_BYTES // self._frames[0].nbytes):
+                release_pages([self._spool.frames])
+                self._resident = set(frames)
+        return self._frames
 
     def read_colors(self, frame: int) -> np.ndarray:
         """Return the (H, W, 3) uint8 RGB colors of the region in a loaded frame."""
@@ -124,77 +175,37 @@ class OriginalFrames:
         Returns:
             (N, P, 3) float32 RGB colors in gray levels.
         """
+        used = np.unique(frames).tolist() if isinstance(frames, np.ndarray) else [frames]
         frames, levels = (np.full(len(xy), values, np.int64) for values in (frames, levels))
         xy, offsets = (
             as_input(v, np.float32) for v in (xy, offsets.reshape(-1, *offsets.shape[-2:]))
         )
         layout = self._starts, self._sizes, self._codes_per_gray_level
-        return _sample_colors(self._access(frames.tolist()), *layout, frames, levels, xy, offsets)
+        return _sample_colors(self.access(used), *layout, frames, levels, xy, offsets)
 
-    def locate_levels(
-        self, frames: np.ndarray, levels: np.ndarray
-    ) -> tuple[np.ndarray, float, np.ndarray]:
-        """Tell a kernel where to read the luma of loaded frames (...) on levels (...).
-
-        Returns:
-            The flat video, the factor that gives the unit of `read_tiles`, and the first index,
-            height, width and level (..., 4) of each image.
-        """
-        video = self._access(np.flatnonzero(np.bincount(frames.ravel())).tolist())
-        first = frames * video.shape[1] + self._starts[levels]
-        images = np.stack([first, *self._sizes.T[:, levels], levels], -1)
-        return video.reshape(-1), 1 / self._codes_per_noise, as_input(images)
-
-    def read_tiles(self, frames: Tensor, levels: Tensor, xy: Tensor, side: int) -> Sampler:
-        """Copy the luma around N points in loaded frames to their device.
-
-        Its unit is a gray level, or else the smaller noise of a video with more than 8 bits.
-
-        Args:
-            frames: (N,) frame indices.
-            levels: (N,) levels of the pyramid.
-            xy: (N, 2) finite positions.
-            side: Side of a tile in pixels of its level. Samples beyond it count as outside.
-        """
-        spacing, sizes = 2.0 ** levels[:, None], xy.new_tensor(self._sizes[:, [1, 0]])[levels]
-        extent = sizes.clamp(max=side)
-        corner = (
-            ((xy - 0.5) / spacing - (side - 1) / 2).round().clamp(min=0).minimum(sizes - extent)
-        )
-        keys = torch.column_stack([frames * self.num_levels + levels, corner.long()])
-        (groups, left, top), tiles = (
-            keys.cpu().numpy().T,
-            np.zeros((len(xy), side, side), np.float32),
-        )
-        for group in np.unique(groups).tolist():
-            image, rows = self._read_level(*divmod(group, self.num_levels)), groups == group
-            height, width = np.minimum(image.shape, side)
-            windows = sliding_window_view(image, (height, width))
-            tiles[rows, :height, :width] = windows[top[rows], left[rows]]
-        images = torch.from_numpy(tiles).to(xy.device)[:, None].div_(self._codes_per_noise)
-        # In the coordinates of `grid_sample`, the pixel centers of a tile span -1 to 1.
-        unit, center = spacing * (side - 1) / 2, 0.5 + spacing * (corner + (side - 1) / 2)
-        half = ((extent - 1) / (side - 1))[..., None]
-
-        def sample(transform: Tensor, offsets: Tensor) -> tuple[Tensor, Tensor]:
-            grid = (transform - F.pad(center[..., None], (2, 0))) / unit[..., None] @ offsets
-            values = F.grid_sample(
-                images, grid.mT[:, None], padding_mode="border", align_corners=True
-            )[:, 0, 0]
-            margin = half - grid.sub_(half - 1).abs_()
-            return values, torch.minimum(*margin.unbind(1)).mul_(side - 1).clamp_(0, 1)
-
-        return sample
-
-    def _decode(self, video: VideoSource) -> np.ndarray:
+    def _open(self, video: VideoSource) -> None:
+        dtype = np.dtype(np.uint8)
         if video.curve and video.curve.noise is not None:
-            self._codes_per_gray_level = 256
-            self._codes_per_noise = 256 * min(max(video.curve.noise, MIN_NOISE_GRAY_LEVELS), 1)
-        packed = map_in_order(partial(self._pack, video), video.native_frames())
-        with progress_bar("reading the video", len(video), unit="frames") as bar:
-            frames = with_progress(packed, bar.update)
-            with spool_frames(frames, len(video)) as spooled:
-                return spooled  # the memory map keeps the file
+            self._codes_per_gray_level, dtype = 256, np.dtype(np.uint16)
+            self.unit = 1 / (256 * min(max(video.curve.noise, MIN_NOISE_GRAY_LEVELS), 1))
+        self._video, self._spool = video, FrameSpool((len(video), int(self._starts[-1])), dtype)
+        files = [file or video.path for file in video.files]
+        self._versions = [(file, _read_version(file)) for file in files]
+        self._frames, self._is_decoded = np.asarray(self._spool.frames), np.zeros(len(video), bool)
+
+    def _decode_range(self, start: int, stop: int) -> None:
+        for file, version in set(self._versions[start:stop]):
+            if _read_version(file) != version:
+                raise OmniError(
+                    f"{file} has moved or changed while its run was open: open the run again"
+                )
+        video = replace(self._video, frames=self._video.frames[start:stop])
+        packed = map_in_order(partial(self._pack, video), report_read_errors(video.native_frames()))
+        is_long = len(video) > READ_AHEAD_FRAMES
+        with progress_bar("reading the video", len(video), 0, "frames", is_long) as bar:
+            for t, frame in enumerate(with_progress(packed, bar.update), start):
+                self._spool.write(t, frame)
+                self._is_decoded[t] = True
 
     def _pack(self, video: VideoSource, image: np.ndarray) -> np.ndarray:
         """Concatenate the levels of the luma and of the chroma of a native frame."""
@@ -206,7 +217,8 @@ class OriginalFrames:
         luma, *others = cv2.split(cv2.cvtColor(image, cv2.COLOR_RGB2YCrCb))
         luma, lumas, chromas = luma.astype(np.float32), [], [cv2.merge(others)]
         for _ in range(self.num_levels):
-            lumas.append(np.rint(cv2.GaussianBlur(luma, (3, 3), BLUR_SIGMA_PX)).astype(image.dtype))
+            smooth = cv2.GaussianBlur(luma, (3, 3), BLUR_SIGMA_PX)
+            lumas.append(np.rint(smooth, out=smooth).astype(image.dtype))
             luma = cv2.pyrDown(luma)
             chromas.append(cv2.pyrDown(chromas[-1]))
         return np.concatenate([*lumas, *chromas[1:-1]], axis=None)
@@ -216,18 +228,16 @@ class OriginalFrames:
         return self._read(frame)[start:stop].reshape(self._sizes[level])
 
     def _read(self, frame: int) -> np.ndarray:
-        return self._access([frame])[frame]
+        return self.access([frame])[frame]
 
-    def _access(self, frames: list[int]) -> np.ndarray:
-        """Return the packed video (T, size), of which some frames are about to be read."""
-        assert self._frames is not None
-        video = np.asarray(self._frames)
-        if not self._resident.issuperset(frames):
-            self._resident = self._resident.union(frames)
-            if len(self._resident) > max(2, MAX_RESIDENT_BYTES // video[0].nbytes):
-                release_pages([self._frames])
-                self._resident = set(frames)
-        return video
+
+def _read_version(file: Path) -> tuple[int, int] | None:
+    """Return the size and the modification time of a file, or None if it is missing."""
+    try:
+        status = file.stat()
+    except OSError:
+        return None
+    return status.st_size, status.st_mtime_ns
 
 
 def make_ring(count: int, radius: float) -> np.ndarray:
@@ -248,33 +258,21 @@ def _sample_colors(
     offsets: np.ndarray,
 ) -> np.ndarray:
     """Do `OriginalFrames.sample_colors` in the packed video, with offsets (N or 1, P, 2)."""
-    colors, unit = np.empty((len(xy), offsets.shape[1], 3), np.float32), 1 / codes
+    colors, unit = np.empty((len(xy), offsets.shape[1], 3), np.float32), np.float32(1 / codes)
+    flat, neutral = video.reshape(-1), np.float32(128)
     for n in range(len(xy)):
-        frame, row = video[frames[n]], min(n, len(offsets) - 1)
+        first, row = frames[n] * video.shape[1], min(n, len(offsets) - 1)
         level, coarse = levels[n], max(levels[n], 1)
-        scale, ratio, chroma = 0.5**level, 0.5 ** (coarse - level), starts[len(sizes) + coarse - 1]
+        lumas, chromas = first + starts[level], first + starts[len(sizes) + coarse - 1]
+        size, small = (sizes[level, 0], sizes[level, 1]), (sizes[coarse, 0], sizes[coarse, 1])
+        scale, ratio = 0.5**level, np.float32(0.5 ** (coarse - level))
+        left, top = np.float32((xy[n, 0] - 0.5) * scale), np.float32((xy[n, 1] - 0.5) * scale)
         for p in range(offsets.shape[1]):
-            x = (xy[n, 0] - 0.5) * scale + offsets[row, p, 0]
-            y = (xy[n, 1] - 0.5) * scale + offsets[row, p, 1]
-            luma = unit * _interpolate(frame, starts[level], 1, sizes, level, x, y)
-            x, y = ratio * x, ratio * y
-            red = unit * _interpolate(frame, chroma, 2, sizes, coarse, x, y) - 128
-            blue = unit * _interpolate(frame, chroma + 1, 2, sizes, coarse, x, y) - 128
-            colors[n, p, 0] = luma + 1.403 * red  # ITU-R BT.601
-            colors[n, p, 1] = luma - 0.714 * red - 0.344 * blue
-            colors[n, p, 2] = luma + 1.773 * blue
+            x, y = left + offsets[row, p, 0], top + offsets[row, p, 1]
+            luma = unit * sample_plane(flat, lumas, 1, size, x, y)
+            red = unit * sample_plane(flat, chromas, 2, small, ratio * x, ratio * y) - neutral
+            blue = unit * sample_plane(flat, chromas + 1, 2, small, ratio * x, ratio * y) - neutral
+            colors[n, p, 0] = luma + np.float32(1.403) * red  # ITU-R BT.601
+            colors[n, p, 1] = luma - np.float32(0.714) * red - np.float32(0.344) * blue
+            colors[n, p, 2] = luma + np.float32(1.773) * blue
     return colors
-
-
-@inline_kernel
-def _interpolate(
-    frame: np.ndarray, start: int, stride: int, sizes: np.ndarray, level: int, x: float, y: float
-) -> float:
-    """Interpolate one plane of a packed frame at pixel indices, which may be NaN."""
-    height, width = sizes[level, 0], sizes[level, 1]
-    x, y = min(x, width - 1.0) if x > 0 else 0.0, min(y, height - 1.0) if y > 0 else 0.0
-    first = start + stride * (int(y) * width + int(x))
-    right, below = stride * (x < width - 1), first + stride * width * (y < height - 1)
-    x, y = x - int(x), y - int(y)
-    upper = (1 - x) * frame[first] + x * frame[first + right]
-    return (1 - y) * upper + y * ((1 - x) * frame[below] + x * frame[below + right])

@@ -133,6 +133,7 @@ class Refiner:
             frames: (F,) ascending frame indices, including the waypoints on the way.
             tracks: Tracks in these frames.
         """
+        self.frames.decode(frames[0], frames[-1])
         targets = torch.from_numpy(frames).to(queries.frame)
         elapsed, ends = targets - queries.frame[:, None], {}
         xy = queries.pose.xy[:, None].where(elapsed[..., None] == 0, tracks.xy)
@@ -142,11 +143,12 @@ class Refiner:
         is_aligned = torch.zeros_like(usable)
         for step in (1, -1):
             ends[step] = current = latest.subset(torch.arange(len(xy), device=xy.device))
-            for cells in _list_batches(usable & (step * elapsed > 0), frames, step):
+            # Windows overlap, so the templates may have passed some of the frames already.
+            ahead = (step * elapsed > 0) & (step * (targets - latest.waypoint[:, None]) >= 0)
+            for cells in _list_batches(usable & ahead, frames, step):
                 rows, t, track = cells[0], targets[cells[1]], poses.subset(cells)
                 found = self._follow(current.subset(rows), t, track)
-                # Windows overlap, so the templates may have passed a waypoint already.
-                is_next = (t % WAYPOINT_INTERVAL == 0) & (step * (t - latest.waypoint[rows]) > 0)
+                is_next = (t % WAYPOINT_INTERVAL == 0) & (t != latest.waypoint[rows])
                 if len(k := is_next.nonzero()[:, 0]):
                     templates, best = current.subset(rows[k]), found.subset(k)
                     self._pass_waypoint(
@@ -214,13 +216,16 @@ def _list_batches(
 ) -> Iterator[tuple[Tensor, Tensor]]:
     """Yield the rows and columns of a mask (N, F), passing through frames (F,) in a direction.
 
-    Frame by frame, a batch touches few pages of the video. None continues past a waypoint.
+    No batch continues past a waypoint. It lists the frames of a row together, as they share a
+    template.
     """
-    order = np.arange(len(frames))[::step]
+    order, is_used = np.arange(len(frames))[::step], pending.any(0).cpu().numpy()
     for part in np.split(order, np.flatnonzero(frames[order] % WAYPOINT_INTERVAL == 0) + 1):
+        if not is_used[part].any():
+            continue
         columns = torch.from_numpy(part.copy()).to(pending.device)
-        batches = pending[:, columns].T.nonzero().split(BATCH_POSITIONS)
-        yield from ((batch[:, 1], columns[batch[:, 0]]) for batch in batches if len(batch))
+        batches = pending[:, columns].nonzero().split(BATCH_POSITIONS)
+        yield from ((batch[:, 0], columns[batch[:, 1]]) for batch in batches)
 
 
 def _invert(matrices: Tensor) -> Tensor:

@@ -8,7 +8,7 @@ Shapes: N queries, F frames. Positions are in processing pixels.
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from functools import lru_cache, partial
+from functools import partial
 
 import numpy as np
 import torch
@@ -32,6 +32,7 @@ from omni.field.windows import Windows
 from omni.geometry.coords import tolerance_scale
 from omni.geometry.records import ArrayRecord
 from omni.geometry.subsampling import evenly_spaced_indices
+from omni.runtime.threads import locked_cache
 from omni.storage.store import Store
 from omni.tracking.fusion import Estimate, Fused, Fusion
 from omni.tracking.interface import VISIBLE_PROBABILITY, TrackEstimate
@@ -94,9 +95,9 @@ class InterpolatingTracker:
         self.device, self.fusion = device, Fusion(tolerance_scale(store.size))
         self.windows = Windows(spans, store.shots[[span.start for span in spans]].tolist())
         # The caches do not refer to the tracker, so that deleting it unmaps the store at once.
-        self._read = lru_cache(3)(read_long_tracks)  # both sides of a handover, and the query's
+        self._read = locked_cache(read_long_tracks, self.windows.count_cached())
         load = partial(_load_interpolator, store, spans, self._read, device, chain)
-        self._get_interpolator = lru_cache(2)(load)
+        self._get_interpolator = locked_cache(load, self.windows.count_cached())
 
     @torch.no_grad()
     def start(self, window: int, xy: Tensor, frames: np.ndarray) -> _State:
@@ -215,12 +216,13 @@ def _load_interpolator(
     if chain is None:
         video = torch.tensor(store.frames[frames], device=device)
         jacobians = estimate_jacobians(tracks, store.size).to(device)
+        noise = torch.tensor(list(map(estimate_noise, store.frames[frames])))
     else:
         reader = chain.get_reader(window)
-        video, (tracks, jacobians) = reader.frames, attach_to_field(tracks, reader)
+        video, noise = reader.frames, reader.noise
+        tracks, jacobians = attach_to_field(tracks, reader)
     labels = None if labels is None else labels[frames]
-    noise = torch.tensor([255 * estimate_noise(image) for image in store.frames[frames]])
-    return TrackInterpolator(tracks, jacobians, span, video, noise, labels)
+    return TrackInterpolator(tracks, jacobians, span, video, 255 * noise, labels)
 
 
 def _rank_sources(source: Tensor, linked: Tensor, by_field: Tensor) -> Tensor:

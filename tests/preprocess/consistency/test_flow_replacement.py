@@ -10,7 +10,7 @@ from torch.nn.functional import cosine_similarity, grid_sample, normalize
 from omni.config import FlowConfig
 from omni.preprocess.consistency.appearance import feature_similarity
 from omni.preprocess.consistency.replacement import FlowReplacer
-from omni.preprocess.flow.compute import levels_by_gap
+from omni.preprocess.flow.pairs import levels_by_gap
 from omni.storage.codec import NO_FLOW, PairMaps, decode_flow
 
 

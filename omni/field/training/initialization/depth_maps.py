@@ -3,31 +3,42 @@
 These depth maps initialize the volume. During rendering they remain a prior, which keeps surfaces
 opaque whose colors the motion does not explain, such as fast limbs.
 
-Shapes: T frames, K depth knots, N tracks, h x w processing pixels.
+Shapes: T frames, B frames of a batch, K depth knots, N tracks, h x w processing pixels.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import NamedTuple
 
-import cv2
 import numpy as np
 import torch
-from scipy.spatial import cKDTree
+import torch.nn.functional as F
+from torch import Tensor
 
 from omni.field.model.bijection import Bijection
-from omni.geometry.coords import make_coarse_grid, remap_image, tolerance_scale
+from omni.field.training.initialization.lattice import (
+    CELL_PX,
+    MAX_POINTS,
+    interpolate_nodes,
+    make_nodes,
+)
+from omni.geometry.bilinear import sample_video
+from omni.geometry.coords import tolerance_scale
+from omni.geometry.nearest import NearestPoints
 
-__all__ = ["MAX_POINTS", "DepthTracks", "estimate_depth_map"]
+__all__ = ["DepthTracks", "estimate_depth_maps"]
 
 COMPARED_GAPS = (1, 2, 4)
 """Frame gaps at which the motion at a knot is checked against the images."""
 
-GRID_SPACING_PX = 8
-"""Spacing of the points at which the motion is evaluated exactly."""
+LUMA_WEIGHTS = 0.299, 0.587, 0.114
+"""Weights of the channels in a color difference."""
 
-MAX_POINTS = 2**18
-"""Number of such points that are mapped at once."""
+BLUR_TAPS = 0.0545, 0.2442, 0.4026, 0.2442, 0.0545
+"""Gaussian filter, of one pixel, that averages these differences."""
+
+NUM_NEAREST = 3
+"""Number of a knot's tracks whose distances from a pixel are averaged."""
 
 MAX_COLOR_ERROR = 30
 """Value at which color differences are truncated, in gray levels."""
@@ -58,113 +69,136 @@ class DepthTracks:
 
 
 class _Area(NamedTuple):
-    """The pixels that may show a knot.
+    """The pixels that may show a knot in any frame of a batch.
 
     Attributes:
         knot: The knot.
         box: Their rows and columns.
-        grid: (r, c, 3) points at that depth, which cover the box.
-        distance: (r, c) their distances from the knot's tracks, at a 256 px short side.
-        upsample: Interpolates values on the grid at the pixels.
+        nodes: (r, c, 3) points at that depth, which cover the box.
+        cost: (B, r, c) cost of their distances from the knot's tracks.
     """
 
     knot: int
     box: tuple[slice, slice]
-    grid: np.ndarray
-    distance: np.ndarray
-    upsample: Callable[[np.ndarray], np.ndarray]
+    nodes: Tensor
+    cost: Tensor
 
 
-def estimate_depth_map(
-    t: int,
-    frames: np.ndarray,
+_EXCLUDED_COST = 1e3
+"""Cost from which a pixel does not get a knot."""
+
+
+@torch.no_grad()
+def estimate_depth_maps(
+    batch: slice,
+    video: Tensor,
     objects: np.ndarray | None,
     bijection: Bijection,
     tracks: DepthTracks,
-) -> np.ndarray:
-    """Give each pixel of a frame the knot of nearby tracks whose motion preserves its color best.
+) -> Tensor:
+    """Give each pixel the knot of nearby tracks whose motion preserves its color best.
 
     Args:
-        t: Frame index.
-        frames: (T, h, w, 3) uint8 frames.
+        batch: B consecutive frames.
+        video: (T, h, w, 3) uint8 frames, on the device of the motion.
         objects: (T, h, w) labels of the segmented objects, or None.
-        bijection: Motion of all frames, which is evaluated on its device.
+        bijection: Motion of all frames.
         tracks: Tracks that the motion was fitted to.
 
     Returns:
-        (h, w) uint8 knots. Pixels far from all tracks get the last one.
+        (B, h, w) uint8 knots on that device. Pixels far from all tracks get the last one.
     """
-    size, labels = (frames.shape[1], frames.shape[2]), bijection.bands.labels.tolist()
-    knots, lowest = np.full(size, len(labels) - 1, np.uint8), np.full(size, np.inf, np.float32)
-    sides = _list_compared_frames(t, len(frames))
-    targets = [s for side in sides for s in side]
-    areas = list(_list_areas(tracks, t, len(labels), size))
-    paths = _move_grids(bijection, [area.grid for area in areas], t, targets) if areas else []
-    for (knot, box, _, distance, upsample), path in zip(areas, paths, strict=True):
-        maps = zip(targets, map(upsample, path), strict=True)
-        warped = {s: remap_image(frames[s], xy) for s, xy in maps}
+    device, labels = video.device, bijection.bands.labels.tolist()
+    images = video[batch].movedim(-1, 0).contiguous().float()
+    shown = None if objects is None else torch.tensor(objects[batch]).to(device)
+    knots = video.new_full(images.shape[1:], len(labels) - 1)
+    lowest = torch.full_like(images[0], _EXCLUDED_COST)
+    times = torch.arange(len(video), device=device)[batch]
+    targets, shares = _list_compared_frames(times, len(video))
+    size = video.shape[1], video.shape[2]
+    if not (areas := list(_list_areas(tracks, batch, len(labels), size, device))):
+        return knots
+    # The areas share their calls, each of which costs a GPU hundreds of kernel launches.
+    nodes = [area.nodes.flatten(0, 1) for area in areas]
+    moved = [
+        bijection.inverse(bijection(part, times[:, None]), targets[..., None])[..., :2]
+        for part in torch.cat(nodes).split(max(1, MAX_POINTS // targets.numel()))
+    ]
+    for area, path in zip(
+        areas, torch.cat(moved, -2).split(list(map(len, nodes)), -2), strict=True
+    ):
+        best, errors = lowest[:, *area.box], []
+        for side, frames, share in zip(path, targets, shares, strict=True):
+            xy = interpolate_nodes(side.unflatten(-2, area.nodes.shape[:2]), best.shape[1:])
+            seen = sample_video(video, xy, frames[..., None, None]).movedim(-1, 0)
+            errors.append(_average_error(seen.sub_(images[:, None, :, *area.box]), share))
         # A pixel that is about to be occluded still matches the earlier frames, and vice versa.
-        errors = [_compute_color_error(frames[t][box], [warped[s] for s in side]) for side in sides]
-        cost = np.min(errors, 0) + DISTANCE_COST * upsample(distance)
-        if objects is not None:
-            cost += np.float32(OTHER_OBJECT_COST) * (objects[t][box] != labels[knot])
-        np.putmask(knots[box], cost < lowest[box], knot)
-        np.minimum(lowest[box], cost, out=lowest[box])
+        cost = (
+            torch.minimum(*errors) + interpolate_nodes(area.cost[..., None], best.shape[1:])[..., 0]
+        )
+        if shown is not None:
+            cost.add_(shown[:, *area.box] != labels[area.knot], alpha=OTHER_OBJECT_COST)
+        knots[:, *area.box].masked_fill_(cost < best, area.knot)
+        best.clamp_(max=cost)
     return knots
 
 
 def _list_areas(
-    tracks: DepthTracks, t: int, num_knots: int, size: tuple[int, int]
+    tracks: DepthTracks, batch: slice, num_knots: int, size: tuple[int, int], device: torch.device
 ) -> Iterator[_Area]:
-    """Yield the surroundings of the tracks of each knot that has enough of them in a frame."""
-    scale = tolerance_scale(size)
+    """Yield the surroundings of the tracks of each knot, in the frames that have enough of them."""
+    scale, lattice = tolerance_scale(size), make_nodes(size, device)
+    margin = MAX_DISTANCE_PX * scale + CELL_PX / 2
     for knot in range(num_knots):
-        points = tracks.xy[t, (np.rint(tracks.depth) == knot) & (tracks.weight[t] > 0.02)]
-        if len(points) < 3:
+        members = np.flatnonzero(np.rint(tracks.depth) == knot)
+        xy, seen = tracks.xy[batch, members], tracks.weight[batch, members, None] > 0.02
+        if not (seen := seen & (seen.sum(1, keepdims=True) >= NUM_NEAREST)).any():
             continue
-        margin = MAX_DISTANCE_PX * scale
-        bounds = np.clip([points.min(0) - margin, points.max(0) + margin], 0, size[::-1])
-        (left, top), (right, bottom) = bounds.astype(int)
-        grid, upsample = make_coarse_grid((bottom - top, right - left), GRID_SPACING_PX)
-        grid += (left, top)
-        distance = np.mean(cKDTree(points).query(grid, 3)[0], -1).astype(np.float32) / scale
-        grid = np.dstack([grid, np.full_like(distance, knot)])
-        yield _Area(knot, np.s_[top:bottom, left:right], grid, distance, upsample)
+        low = xy.min(1, initial=np.inf, where=seen) - margin
+        high = xy.max(1, initial=-np.inf, where=seen) + margin
+        cells = np.array([np.floor(low.min(0) / CELL_PX), np.ceil(high.max(0) / CELL_PX)])
+        (left, top), (right, bottom) = cells.clip(0, np.subtract(lattice.shape[1::-1], 1)).astype(
+            int
+        )
+        if left == right or top == bottom:
+            continue
+        nodes = lattice[top : bottom + 1, left : right + 1]
+        arrays = np.where(seen, xy, -1e6), low[:, None, None], high[:, None, None]
+        points, start, end = (torch.tensor(values).float().to(device) for values in arrays)
+        queries = nodes.expand(len(xy), -1, -1, -1).reshape(-1, 2)
+        sets = torch.arange(len(queries), device=device) // (len(queries) // len(xy))
+        nearest = points[sets[:, None], NearestPoints(points).find(sets, queries, NUM_NEAREST)]
+        distance = (nearest - queries[:, None]).norm(dim=-1).mean(1).view(-1, *nodes.shape[:2])
+        # The factor excludes all pixels of the cells around a node.
+        outside = ((nodes < start) | (nodes > end)).any(-1) * (8 * CELL_PX**2 * _EXCLUDED_COST)
+        box = np.s_[CELL_PX * top : CELL_PX * bottom, CELL_PX * left : CELL_PX * right]
+        cost = DISTANCE_COST / scale * distance + outside
+        yield _Area(knot, box, F.pad(nodes, (0, 1), value=knot), cost)
 
 
-@torch.no_grad()
-def _move_grids(
-    bijection: Bijection, grids: list[np.ndarray], t: int, targets: list[int]
-) -> list[np.ndarray]:
-    """Map grids (r, c, 3) of a frame to positions (F, r, c, 2) in others.
+def _list_compared_frames(times: Tensor, num_frames: int) -> tuple[Tensor, Tensor]:
+    """Return the earlier and the later frames (2, gaps, B) of frames (B,), and their weights.
 
-    They share one call, which costs a GPU hundreds of kernel launches whatever its size.
+    A side with a single frame says little, and is replaced by the other one if that has more.
     """
-    times = torch.tensor([t, *targets], device=bijection.device)
-    flat = [grid.reshape(-1, 3) for grid in grids]
-    batches = (
-        torch.from_numpy(np.concatenate(flat)).to(times.device).split(MAX_POINTS // len(times))
+    gaps = times.new_tensor(COMPARED_GAPS)[:, None]
+    frames = torch.stack([times - gaps, times + gaps])
+    count = ((frames >= 0) & (frames < num_frames)).sum(1, keepdim=True)
+    frames = frames.where(count >= count.amax(0).clamp(max=2), frames.flip(0))
+    exists = (frames >= 0) & (frames < num_frames)
+    return frames * exists, exists / exists.sum(1, keepdim=True)
+
+
+def _average_error(differences: Tensor, share: Tensor) -> Tensor:
+    """Truncate, average and blur differences (3, gaps, B, h, w), which are overwritten."""
+    (red, green, blue), (a, b, c) = differences.abs_(), LUMA_WEIGHTS
+    error = red.mul_(a).add_(green, alpha=b).add_(blue, alpha=c).clamp_(max=MAX_COLOR_ERROR)
+    error = F.pad(
+        error.mul_(share[..., None, None]).sum(0), (len(BLUR_TAPS) // 2,) * 4, "replicate"
     )
-    moved = [bijection.inverse(bijection(batch, times[0]), times[1:, None]) for batch in batches]
-    paths = torch.cat(moved, 1)[..., :2].contiguous().cpu().split(list(map(len, flat)), 1)
-    return [
-        path.unflatten(1, grid.shape[:2]).numpy() for path, grid in zip(paths, grids, strict=True)
-    ]
-
-
-def _list_compared_frames(t: int, num_frames: int) -> list[list[int]]:
-    """List the earlier and the later frames to compare with; avoid a side with a single frame."""
-    sides = [
-        [t + sign * gap for gap in COMPARED_GAPS if 0 <= t + sign * gap < num_frames]
-        for sign in (-1, 1)
-    ]
-    return [side for side in sides if len(side) >= min(2, max(map(len, sides)))]
-
-
-def _compute_color_error(image: np.ndarray, others: list[np.ndarray]) -> np.ndarray:
-    """Return the blurred, truncated mean difference (h, w) of uint8 images, in gray levels."""
-    total = np.zeros(image.shape[:2], np.float32)
-    for other in others:
-        difference = cv2.cvtColor(cv2.absdiff(image, other), cv2.COLOR_RGB2GRAY)
-        total += np.minimum(difference, MAX_COLOR_ERROR)
-    return cv2.GaussianBlur(total / len(others), (5, 5), 1.0)
+    for axis in (1, 2):
+        first, *others = error.unfold(axis, len(BLUR_TAPS), 1).unbind(-1)
+        error = BLUR_TAPS[0] * first
+        for shifted, tap in zip(others, BLUR_TAPS[1:], strict=True):
+            error.add_(shifted, alpha=tap)
+    return error

@@ -6,15 +6,30 @@ that show it, among those in which nothing is in front of it.
 Shapes: T frames, K depth knots, S samples per ray, h x w processing pixels.
 """
 
+from functools import partial
+
 import cv2
 import numpy as np
 import torch
+import torch.nn.functional as F
+from torch import Tensor
 
 from omni.field.model.bijection import Bijection
 from omni.field.model.field import OCCUPANCY_CELL_PX
 from omni.field.model.volume import DENSITY_GAIN, VoxelGrid
-from omni.field.training.initialization.depth_maps import MAX_POINTS, DepthTracks
-from omni.geometry.coords import make_coarse_grid, pixel_centers, remap_image, tolerance_scale
+from omni.field.training.initialization.depth_maps import DepthTracks
+from omni.field.training.initialization.lattice import (
+    MAX_POINTS,
+    count_batch_frames,
+    interpolate_nodes,
+    make_nodes,
+)
+from omni.geometry.coords import (
+    normalize,
+    pixel_centers,
+    tolerance_scale,
+)
+from omni.runtime.threads import chunk_slices, map_on_device
 
 __all__ = ["find_occupied_knots", "fuse_depth_maps"]
 
@@ -27,9 +42,6 @@ DEFORMING_VOXEL_PX = 2.0
 MAX_VOXELS_PER_PIXEL = 16
 """Size of the volume, relative to one frame, above which its voxels grow."""
 
-GRID_SPACING_VOXELS = 8
-"""Spacing of the voxels at which the motion is evaluated exactly."""
-
 OPACITY_RANGE = (0.01, 0.98)
 """Bounds on the initial opacity, within which it still receives a gradient."""
 
@@ -39,38 +51,45 @@ MIN_OCCUPIED_OPACITY = 0.15
 GROWTH_VOXELS = 5
 """Distance by which a surface can grow during the fit."""
 
+NEARBY_PX = 13
+"""Side of the window around a cell in which the knots of the depth map count."""
+
 EMPTY_LOGIT = -8.0
 """Logit of the opacity farther from any surface."""
 
 
 @torch.no_grad()
 def fuse_depth_maps(
-    bijection: Bijection, frames: np.ndarray, depth_maps: np.ndarray, tracks: DepthTracks
+    bijection: Bijection, frames: Tensor, depth_maps: Tensor, tracks: DepthTracks
 ) -> VoxelGrid:
-    """Build the initial canonical volume on the CPU.
+    """Build the initial canonical volume, on the device that all tensors share.
 
     Args:
-        bijection: Warm-started motion, which is evaluated on its device.
+        bijection: Warm-started motion.
         frames: (T, h, w, 3) uint8 frames.
         depth_maps: (T, h, w) uint8 knot of the surface that each pixel shows.
         tracks: Tracks that the motion was fitted to, which determine the extent of the volume.
     """
     volume = _allocate_volume(bijection, tracks, (frames.shape[1], frames.shape[2]))
-    for knot in range(len(bijection.bands)):
-        color, opacity = _average_observations(bijection, volume, knot, frames, depth_maps)
-        logit = torch.from_numpy(opacity).clamp(*OPACITY_RANGE).logit()
-        logit[torch.from_numpy(_dilate(opacity) <= MIN_OCCUPIED_OPACITY)] = EMPTY_LOGIT
+    average = partial(
+        _average_observations, bijection, volume.to(frames.device), frames, depth_maps
+    )
+    for knot, (color, opacity) in enumerate(
+        map_on_device(average, range(len(bijection.bands)), frames.device)
+    ):
+        logit = opacity.clamp(*OPACITY_RANGE).logit()
+        logit.masked_fill_(_dilate(opacity) <= MIN_OCCUPIED_OPACITY, EMPTY_LOGIT)
         # Beyond the slice, its border is replicated.
         logit[[0, -1]] = logit[:, [0, -1]] = EMPTY_LOGIT
-        values = torch.dstack([logit / DENSITY_GAIN, torch.from_numpy(color)])
+        values = torch.dstack([logit / DENSITY_GAIN, *color])
         _view_slice(volume, knot).copy_(values)
     return volume
 
 
 @torch.no_grad()
 def find_occupied_knots(
-    bijection: Bijection, volume: VoxelGrid, depth_maps: np.ndarray, samples: int
-) -> torch.Tensor:
+    bijection: Bijection, volume: VoxelGrid, depth_maps: Tensor, samples: int
+) -> Tensor:
     """Choose the knots (S, T, rows, columns) at which each cell of each frame is sampled.
 
     The last knot is always among them. If too many others are occupied, those that the depth map
@@ -82,17 +101,29 @@ def find_occupied_knots(
     depth = torch.arange(num_knots - 1.0)[:, None, None, None].expand(-1, rows, columns, 1)
     local = torch.cat([centers.expand(num_knots - 1, -1, -1, -1), depth], -1).to(bijection.device)
     logits = (_view_slice(volume, knot)[..., 0] * DENSITY_GAIN for knot in range(num_knots - 1))
-    reach, occupancy = [_dilate(logit.sigmoid().numpy()) for logit in logits], []
-    for t, knots in enumerate(depth_maps):
-        canonical = bijection(local, torch.tensor(t, device=local.device))[..., :2].cpu().numpy()
-        priority = torch.full((rows, columns, num_knots), torch.inf)
-        for knot, box in enumerate(volume.boxes[:-1].numpy()):
-            opacity = remap_image(reach[knot], (canonical[knot] - box[:2]) * box[2:] + 0.5, fill=0)
-            seen = cv2.blur((knots == knot).view(np.uint8) * np.uint8(255), (13, 13))
-            seen = cv2.resize(seen, (columns, rows)) / np.float32(255)
-            priority[..., knot] = torch.from_numpy(opacity + 2 * np.sqrt(seen))
-        occupancy.append(priority.topk(samples).indices.sort().values.byte())
-    return torch.stack(occupancy).movedim(-1, 0)
+    reach, device = [_dilate(logit.sigmoid()) for logit in logits], local.device
+    down, across = (_make_window_means(side).to(device) for side in depth_maps.shape[1:])
+
+    @torch.no_grad()
+    def choose(batch: slice) -> Tensor:
+        times = torch.arange(len(depth_maps), device=device)[batch, None, None]
+        canonical, priorities = bijection(local[:, None], times)[..., :2], []
+        for knot, box in enumerate(volume.boxes[:-1]):
+            xy = (canonical[knot] - box[:2]) * box[2:] + 0.5
+            opacity = _sample(reach[knot].expand(len(xy), 1, -1, -1), xy)[:, 0]
+            seen = down @ (depth_maps[batch] == knot).float() @ across.T
+            priorities.append(opacity + 2 * seen.sqrt())
+        priority = F.pad(torch.stack(priorities, -1), (0, 1), value=torch.inf)
+        return priority.topk(samples).indices.sort().values.byte()
+
+    batches = chunk_slices(len(depth_maps), max(1, MAX_POINTS // depth.numel()))
+    return torch.cat(list(map_on_device(choose, batches, device))).movedim(-1, 0)
+
+
+def _make_window_means(side: int) -> Tensor:
+    """Return the matrix (cells, side) that averages the pixels around each cell along one axis."""
+    means = cv2.blur(np.eye(side, dtype=np.float32), (1, NEARBY_PX))
+    return torch.from_numpy(cv2.resize(means, (side, -(-side // OCCUPANCY_CELL_PX)))).clamp(min=0)
 
 
 def _allocate_volume(bijection: Bijection, tracks: DepthTracks, size: tuple[int, int]) -> VoxelGrid:
@@ -120,36 +151,41 @@ def _allocate_volume(bijection: Bijection, tracks: DepthTracks, size: tuple[int,
     return volume
 
 
-def _view_slice(volume: VoxelGrid, knot: int) -> torch.Tensor:
+def _view_slice(volume: VoxelGrid, knot: int) -> Tensor:
     """Return a view (rows, columns, 4) of the voxels of one knot."""
     start, rows, columns = volume.layout[knot].tolist()
     return volume.voxels.detach()[start : start + rows * columns].view(rows, columns, 4)
 
 
+@torch.no_grad()
 def _average_observations(
-    bijection: Bijection, volume: VoxelGrid, knot: int, frames: np.ndarray, depth_maps: np.ndarray
-) -> tuple[np.ndarray, np.ndarray]:
-    """Return a slice's mean color (H, W, 3) and how often it is seen when unoccluded (H, W)."""
-    (_, height, width), box = volume.layout[knot].tolist(), volume.boxes[knot].numpy()
-    grid, upsample = make_coarse_grid((height, width), GRID_SPACING_VOXELS)
-    points = np.dstack([box[:2] + (grid - 0.5) / box[2:], np.full_like(grid[..., 0], knot)])
-    times = torch.arange(len(frames), device=bijection.device)[:, None, None]
-    # All frames at once would take gigabytes in a wide MLP.
-    batches = times.split(max(1, MAX_POINTS // grid[..., 0].size))
-    canonical = torch.from_numpy(points).to(times.device)
-    paths = torch.cat([bijection.inverse(canonical, batch) for batch in batches]).cpu()
-    own, everything = np.zeros((2, height, width, 4), np.float32)
-    unoccluded = np.zeros((height, width), np.float32)
-    for frame, knots, path in zip(frames, depth_maps, paths[..., :2].contiguous(), strict=True):
-        xy, rgba = upsample(path.numpy()), cv2.cvtColor(frame, cv2.COLOR_RGB2RGBA)
-        masked = cv2.copyTo(rgba, (knots == knot).view(np.uint8))
-        behind = (knots >= knot).view(np.uint8) * np.uint8(255)
-        for image, total in ((masked, own), (rgba, everything), (behind, unoccluded)):
-            total += remap_image(image, xy, fill=0)
-    # Where the slice is never seen, the mean of all frames is the best start for it to grow into.
-    color = own + 1e-3 * everything
-    return color[..., :3] / (color[..., 3:] + 1e-4), own[..., 3] / (unoccluded + 255 / 2)
+    bijection: Bijection, volume: VoxelGrid, frames: Tensor, depth_maps: Tensor, knot: int
+) -> tuple[Tensor, Tensor]:
+    """Return a slice's mean color (3, H, W) and how often it is seen when unoccluded (H, W)."""
+    size, box, device = volume.layout[knot, 1:].tolist(), volume.boxes[knot], frames.device
+    canonical = F.pad(box[:2] + (make_nodes(size, device) - 0.5) / box[2:], (0, 1), value=knot)
+    times = torch.arange(len(frames), device=device)[:, None, None]
+    batches = times.split(max(1, MAX_POINTS // canonical[..., 0].numel()))
+    paths = torch.cat([bijection.inverse(canonical, batch)[..., :2] for batch in batches])
+    totals, pixels = paths.new_zeros(6, *size), max(size[0] * size[1], depth_maps[0].numel())
+    for batch in chunk_slices(len(frames), count_batch_frames(pixels, device)):
+        images = paths.new_empty(6, *depth_maps[batch].shape)
+        images[:3] = frames[batch].movedim(-1, 0)
+        images[4], images[5] = depth_maps[batch] == knot, depth_maps[batch] >= knot
+        # Where the slice is never seen, the mean of all frames is the best start to grow into.
+        images[:3] *= torch.add(images[4], 1e-3, out=images[3])
+        totals += _sample(images.transpose(0, 1), interpolate_nodes(paths[batch], size)).sum(0)
+    weight, seen, unoccluded = totals[3:]
+    return totals[:3] / (255 * weight + 1e-4), seen / (unoccluded + 0.5)
 
 
-def _dilate(opacity: np.ndarray) -> np.ndarray:
-    return cv2.dilate(opacity, np.ones((2 * GROWTH_VOXELS + 1,) * 2, np.uint8))
+def _sample(images: Tensor, xy: Tensor) -> Tensor:
+    """Sample images (B, C, h, w), which are 0 outside, at pixel positions (B, H, W, 2)."""
+    grid = normalize(xy, (images.shape[2], images.shape[3]))
+    return F.grid_sample(images, grid, align_corners=False)
+
+
+def _dilate(opacity: Tensor) -> Tensor:
+    for _ in range(2):
+        opacity = F.max_pool1d(opacity, 2 * GROWTH_VOXELS + 1, 1, GROWTH_VOXELS).T
+    return opacity

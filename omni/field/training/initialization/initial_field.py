@@ -11,17 +11,18 @@ from omni.config import Config
 from omni.correspondences.long_tracks import LongTracks
 from omni.field.model.bijection import Bijection
 from omni.field.model.field import Field
-from omni.field.training.initialization.depth_maps import DepthTracks, estimate_depth_map
+from omni.field.training.initialization.depth_maps import DepthTracks, estimate_depth_maps
 from omni.field.training.initialization.fusion import find_occupied_knots, fuse_depth_maps
 from omni.field.training.initialization.homography import apply_homographies, to_matrices
+from omni.field.training.initialization.lattice import count_batch_frames
 from omni.field.training.initialization.pseudo_depth import PseudoDepth, estimate_pseudo_depth
 from omni.field.training.initialization.transfer import transfer_volume
 from omni.field.training.initialization.warm_start import warm_start
 from omni.field.training.loop import CheckpointFile
 from omni.geometry.coords import tolerance_scale
-from omni.runtime.progress import progress_bar, with_progress
+from omni.runtime.progress import progress_bar
 from omni.runtime.seeding import PrivateGenerator
-from omni.runtime.threads import map_in_order
+from omni.runtime.threads import chunk_slices, map_on_device
 
 __all__ = ["initialize_field"]
 
@@ -75,11 +76,14 @@ def initialize_field(
         tracks.xy.numpy().swapaxes(0, 1), pseudo_depth.weight, depth.cpu().numpy()
     )
     with progress_bar("initial volume", len(frames), unit="frames") as bar:
-        maps = map_in_order(
-            lambda t: estimate_depth_map(t, frames, objects, bijection, located), range(len(frames))
-        )
-        depth_maps = np.stack(list(with_progress(maps, bar.update)))
-        voxels = fuse_depth_maps(bijection, frames, depth_maps, located)
+        video = torch.from_numpy(frames).to(device)
+        batches = chunk_slices(len(frames), count_batch_frames(size[0] * size[1], device))
+        inputs, parts = (video, objects, bijection, located), []
+        for part in map_on_device(lambda k: estimate_depth_maps(k, *inputs), batches, device):
+            parts.append(part)
+            bar.update(len(part))
+        depth_maps = torch.cat(parts)
+        voxels = fuse_depth_maps(bijection, video, depth_maps, located)
         field = Field(size, config.model.samples, bijection, voxels)
         field.occupancy.copy_(
             find_occupied_knots(bijection, voxels, depth_maps, len(field.occupancy))
@@ -87,7 +91,7 @@ def initialize_field(
     field.to(device)
     if config.model.volume == "hash":
         field.volume = transfer_volume(field, config)
-    return field, torch.from_numpy(depth_maps).to(device)
+    return field, depth_maps
 
 
 def _make_bijection(pseudo_depth: PseudoDepth, size: tuple[int, int], config: Config) -> Bijection:

@@ -177,7 +177,7 @@ def test_the_kernel_equals_the_tensor_operations_also_at_borders_and_spots(refin
     shift, spot = np.array([105.3, -74.6]), 300 * (length(PIXELS - CENTER) < 3)
     images = texture(PIXELS) / 3 + spot, texture(PIXELS - shift) / 3
     xy, found = refine(*images, POINTS + shift + ERRORS, 1.03 * IDENTITY)
-    monkeypatch.setattr(PatchSearch, "_align_compiled", PatchSearch._align_tensors)
+    monkeypatch.setattr(PatchSearch, "_prepare_kernel", PatchSearch._prepare_tensors)
     expected_xy, expected = refine(*images, POINTS + shift + ERRORS, 1.03 * IDENTITY)
     assert np.median(length(xy - POINTS - shift)) < 0.2
     np.testing.assert_allclose(xy, expected_xy, atol=5e-3)

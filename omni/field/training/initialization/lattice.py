@@ -1,0 +1,40 @@
+"""Evaluate a smooth function of the pixels of an image on a lattice, and interpolate the rest."""
+
+import torch
+from torch import Tensor
+
+__all__ = ["CELL_PX", "MAX_POINTS", "count_batch_frames", "interpolate_nodes", "make_nodes"]
+
+CELL_PX = 8
+"""Spacing of the nodes."""
+
+MAX_POINTS = 2**18
+"""Number of nodes that a bijection maps at once. More would take gigabytes in a wide MLP."""
+
+BATCH_PIXELS = {"cpu": 2**17, "cuda": 2**20, "mps": 2**20}
+"""Area of the images that are processed at once, by device type. A pixel takes up to 1 kB."""
+
+
+def count_batch_frames(pixels: int, device: torch.device) -> int:
+    """Return how many images of some pixels make a batch."""
+    return max(1, BATCH_PIXELS[device.type] // pixels)
+
+
+def make_nodes(size: tuple[int, ...], device: torch.device) -> Tensor:
+    """Return the corners (r, c, 2) of the cells that cover an image of `size` (h, w), as (x, y)."""
+    y, x = (torch.arange(0.0, side + CELL_PX, CELL_PX, device=device) for side in size)
+    return torch.dstack(torch.meshgrid(x, y, indexing="xy"))
+
+
+def interpolate_nodes(values: Tensor, size: tuple[int, ...]) -> Tensor:
+    """Interpolate values (..., r, c, C) of `make_nodes` at the pixel centers (..., h, w, C).
+
+    >>> interpolate_nodes(make_nodes((3, 9), torch.device("cpu")), (3, 9))[2, 8].tolist()
+    [8.5, 2.5]
+    """
+    weight = (torch.arange(CELL_PX, device=values.device)[:, None, None] + 0.5) / CELL_PX
+    for side in size[::-1]:  # whole lines at a time, which is faster than along a short last axis
+        lines = values.transpose(-3, -2).contiguous().unsqueeze(-3)
+        values = lines[..., :-1, :, :, :].addcmul(lines.diff(dim=-4), weight)
+        values = values.flatten(-4, -3).narrow(-3, 0, side)
+    return values
