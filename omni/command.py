@@ -13,6 +13,8 @@ from inspect import Parameter
 from pathlib import Path
 from typing import Annotated, Any, TypeVar, get_args, get_origin
 
+from omni.runtime.memory import pause_garbage_collection
+
 __all__ = ["print_result", "printing_results", "public_command"]
 
 R = TypeVar("R")
@@ -40,12 +42,12 @@ def public_command(function: Callable[..., R]) -> Callable[..., R]:
     signature = declared.replace(parameters=parameters)
 
     def call_with_groups(*args: Any, **kwargs: Any) -> R:
-        from omni.pipeline import unpack_run
-
         bound = signature.bind(*args, **kwargs)
         bound.apply_defaults()
         values = bound.arguments
         if {"run", "video", "device"} <= values.keys():
+            from omni.pipeline import unpack_run
+
             unpacked = unpack_run(values["run"], values["video"], values["device"])
             values["run"], values["video"], values["device"] = unpacked
         options = bound.kwargs
@@ -57,7 +59,8 @@ def public_command(function: Callable[..., R]) -> Callable[..., R]:
     def command(*args: Any, **kwargs: Any) -> R:
         from omni.runtime.arguments import validate_arguments
 
-        accepted = signature.replace(parameters=list(map(_accept_python_values, parameters)))
+        with pause_garbage_collection():  # this imports PyTorch
+            accepted = signature.replace(parameters=list(map(_accept_python_values, parameters)))
         return validate_arguments(call_with_groups, signature=accepted)(*args, **kwargs)
 
     vars(command)["__signature__"] = signature

@@ -128,4 +128,4 @@ def estimate_inlier_probability(sigma: Array, size: tuple[int, int]) -> Array:
     with two degrees of freedom, of which 68% lie within one sigma per axis.
     """
     radius = CONFIDENCE_RADIUS_PX * min(size) / REFERENCE_SIDE_PX
-    return 1 / (1 + 2 * (sigma / 1.32 / radius) ** 2)
+    return (sigma * sigma * (2 / (1.32 * radius) ** 2) + 1) ** -1

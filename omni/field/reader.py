@@ -134,7 +134,8 @@ class FieldReader(nn.Module):
         """
         rays, observed = self.field.cast(xy, times), self.observe(xy, times)
         noise = self._look_up_noise(times)
-        likelihood = ((rays.color - observed).abs().mean(-1) / -noise).exp()
+        red, green, blue = (rays.color - observed.contiguous()).abs().unbind(-1)
+        likelihood = ((red + green + blue) / (-3 * noise)).exp()
         posterior = rays.weight * (likelihood + MIN_COLOR_LIKELIHOOD)
         residual = (composite(rays.weight, rays.color) - observed).abs().mean(-1) / noise
         return rays, posterior / posterior.sum(0), residual

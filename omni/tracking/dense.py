@@ -151,7 +151,7 @@ class DensePredictor(TrackPredictor):
         device, time, span = self.tracker.device, queries[0, 0], self.tracker.windows.spans[home]
         xy = self.store.region.to_processing(torch.from_numpy(queries).to(device)[:, [2, 1]])
         position = xy / self._spacing
-        cells, cell = self._encode(position).unique(return_inverse=True)
+        cells, cell = _group(self._encode(position))
         lattice = self._decode(cells)[:, None] + self._around
         keys, around = self._encode(self._clamp(lattice)).unique(return_inverse=True)
         node_xy = (self._decode(keys) + 0.5) * self._spacing
@@ -185,9 +185,7 @@ class DensePredictor(TrackPredictor):
             nodes, node_xy = Points.concatenate([nodes, added]), torch.cat([node_xy, xy[missed]])
             anchor[missed] = len(keys) + torch.arange(len(missed), device=device)
 
-        pairs, group = (self._encode(position + 0.5) * len(nodes) + anchor).unique(
-            return_inverse=True
-        )
+        pairs, group = _group(self._encode(position + 0.5) * len(nodes) + anchor)
         first, anchor = self._decode(pairs // len(nodes)) - 1, pairs % len(nodes)
         corners = torch.searchsorted(
             keys, self._encode(self._clamp(first[:, None] + self._corners))
@@ -245,28 +243,31 @@ class DensePredictor(TrackPredictor):
 
         def interpolate(block: Block) -> TrackEstimate:
             rows = slice(block.rows.start - batch.start, block.rows.stop - batch.start)
-            xy, (groups, group) = strip.xy[rows], strip.group[rows].unique(return_inverse=True)
+            xy, (groups, group) = strip.xy[rows], _group(strip.group[rows])
             paths, cells = self._track_corners(strip, nodes, groups)
-            x, y = ((xy - strip.top_left[groups][group]) / self._spacing).clamp(0, 1).T
+            x, y = (
+                ((xy - strip.top_left[groups].index_select(0, group)) / self._spacing).clamp(0, 1).T
+            )
             weight = torch.stack([(1 - x) * (1 - y), x * (1 - y), (1 - x) * y, x * y], 1)
             anchor = strip.anchor[groups][group]
+            index = (
+                torch.arange(4 * len(groups), device=xy.device).view(-1, 4).index_select(0, group)
+            )
             if is_exact and isinstance(self.tracker, FieldAloneTracker):
                 resampler = Resampler(self.tracker.windows.spans[home], times[columns], xy.device)
                 sources = strip.nodes.state, home, anchor, strip.corners[groups][group], weight
                 in_frames = self.tracker.move_pixels(*sources, xy, resampler.frames)
                 moved = resampler.resample_positions(in_frames)
             else:
-                moved = _blend(paths, group, weight)
+                moved = _blend(paths, index, weight)
             # A corner that has left the frame says nothing about the visibility of a pixel within
             # it, and a hidden one says little about its error.
-            corners = cells, group, weight
+            corners = cells, index, weight
             arrays = _average(nodes, ("visibility", "lost"), nodes.visibility > 0, *corners)
-            arrays |= _average(
-                nodes, ("sigma", "aspect", "correlation"), nodes.visibility, *corners
-            )
+            arrays |= _average(nodes, ("sigma",), nodes.visibility, *corners)
             arrays["visibility"] *= inside(moved, self.store.size)
             arrays["lost"] = arrays["lost"] > MAX_LOST_WEIGHT
-            for name in ("jacobian", "source", "unverified", "mismatched"):
+            for name in ("aspect", "correlation", "jacobian", "source", "unverified", "mismatched"):
                 arrays[name] = getattr(nodes, name).index_select(0, anchor)
             tracks = TrackEstimate(xy=moved, **arrays)
             self._follow_details(strip, nodes, rows, tracks)
@@ -347,19 +348,25 @@ def _average(
     names: tuple[str, ...],
     importance: Tensor,
     cells: Tensor,
-    group: Tensor,
+    index: Tensor,
     weight: Tensor,
 ) -> dict[str, Tensor]:
     """Blend arrays of nodes that count by their importance (Q, M); see `_track_corners`."""
-    importance, weight = (importance + 1e-6).take(cells), weight + 1e-4
-    total = _blend(importance, group, weight)
+    importance, weight = importance.take(cells) + 1e-6, weight + 1e-4
+    total = _blend(importance, index, weight)
     corners = {name: getattr(nodes, name).take(cells) * importance for name in names}
-    return {name: _blend(values, group, weight).div_(total) for name, values in corners.items()}
+    return {name: _blend(values, index, weight).div_(total) for name, values in corners.items()}
 
 
-def _blend(values: Tensor, group: Tensor, weight: Tensor) -> Tensor:
-    """Sum the corners of the rows `group` (N,) of values (G, 4, ...) with weights (N, 4)."""
-    index = 4 * group[:, None] + torch.arange(4, device=group.device)
+def _blend(values: Tensor, index: Tensor, weight: Tensor) -> Tensor:
+    """Sum the flattened corners `index` (N, 4) of values (G, 4, ...) with weights (N, 4)."""
     table = values.view(4 * len(values), -1)
     total = F.embedding_bag(index, table, mode="sum", per_sample_weights=weight)
     return total.view(-1, *values.shape[2:])
+
+
+def _group(keys: Tensor) -> tuple[Tensor, Tensor]:
+    """Return the unique keys of pixels (N,), and the index (N,) of each. Most repeat in a row."""
+    runs, run = keys.unique_consecutive(return_inverse=True)
+    unique, index = runs.unique(return_inverse=True)
+    return unique, index.index_select(0, run)

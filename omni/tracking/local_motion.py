@@ -29,6 +29,9 @@ JACOBIAN_STEP_PX = 4.0
 NUM_DEPTH_FRAMES = 8
 """Number of frames in which the depth of a long track is matched with the field's motion."""
 
+MAX_POINTS = {"cpu": 2**15, "cuda": 2**18, "mps": 2**18}
+"""Number of points that the field maps at once, by device type."""
+
 NUM_NEIGHBORS = 11
 """Number of tracks whose offsets from a track show its rotation and scale."""
 
@@ -89,7 +92,12 @@ def attach_to_field(tracks: LongTracks, reader: FieldReader) -> tuple[LongTracks
     stencil = step * torch.tensor([[1.0, 0], [0, 1], [-1, 0], [0, -1]], device=device)[:, None]
     canonical = reader.to_canonical(Seeds(origins + stencil, starts, depth))
     frames = torch.arange(reader.field.num_frames, device=device)
-    moved = torch.stack([reader.field.bijection.inverse(canonical, t)[..., :2] for t in frames], 2)
+    batches = frames[:, None, None].split(max(1, MAX_POINTS[device.type] // (4 * len(xy))))
+    moved = (
+        torch.cat([reader.field.bijection.inverse(canonical, t)[..., :2] for t in batches])
+        .movedim(0, 2)
+        .contiguous()
+    )
     jacobians = (moved[:2] - moved[2:]).movedim(3, 0).flatten(0, 1) / (2 * step)
 
     known = tracks.is_confident | ((tracks.source != OWN) & (tracks.source != CUTOUT))
@@ -116,7 +124,8 @@ def _match_depth(
     scale = tolerance_scale(reader.field.size)
     knots = torch.arange(len(reader.field.bijection.bands), device=xy.device).float()
     target, weight, errors = xy[:, frames], confidence[:, frames] + 0.02, []
-    for knot in knots:
-        moved = reader.move(Seeds(origins[:, None], starts[:, None], knot), frames)[..., :2]
-        errors.append((weight * ((moved - target).norm(dim=-1) / scale).log1p()).sum(1))
-    return torch.stack(errors).nan_to_num(torch.inf).min(0).indices.float()
+    for knot in knots[:, None, None].split(max(1, MAX_POINTS[xy.device.type] // weight.numel())):
+        points = origins[:, None].expand(len(knot), -1, -1, -1)
+        moved = reader.move(Seeds(points, starts[:, None], knot), frames)[..., :2]
+        errors.append((weight * ((moved - target).norm(dim=-1) / scale).log1p()).sum(2))
+    return torch.cat(errors).nan_to_num(torch.inf).min(0).indices.float()

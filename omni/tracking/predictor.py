@@ -16,6 +16,7 @@ import torch
 from torch import Tensor
 
 from omni.correspondences.interface import SILHOUETTE
+from omni.geometry.coords import rescale
 from omni.geometry.queries import check_queries, check_times
 from omni.geometry.records import ArrayRecord
 from omni.io.tracks.api import Tracks
@@ -297,8 +298,11 @@ class TrackPredictor:
     ) -> dict[str, np.ndarray]:
         """Convert a result of `compute` to arrays of `Tracks` by name, in original pixels."""
         region = self.store.region
+        # Along a short last axis, `Region.to_original` would take several times as long.
+        corner = region.to_original(torch.zeros_like(tracks.xy[:1]))
+        factor = rescale(torch.ones_like(corner), region.size, region.extent)
         converted = {
-            "tracks": region.to_original(tracks.xy),
+            "tracks": (tracks.xy * factor).add_(corner),
             "sigma": tracks.sigma / region.scale,
         }
         values = vars(tracks) | converted

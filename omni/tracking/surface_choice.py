@@ -11,10 +11,10 @@ and colors and costs in 8-bit gray levels. `_PX` constants apply at a 256 px sho
 """
 
 from collections.abc import Callable
-from functools import partial
 
 import numpy as np
 import torch
+import torch.nn.functional as F
 from torch import Tensor
 
 from omni.geometry.bilinear import sample_video
@@ -41,6 +41,9 @@ HIDDEN_WEIGHT = 0.1
 
 FILTER_RADIUS_PX = 1.0
 """Radius of the guided filter."""
+
+MIN_RADIUS_SAMPLES = 2
+"""Number of pixels along that radius that are compared, if there are more."""
 
 EDGE_CONTRAST = 5.0
 """Contrast above which it preserves an edge."""
@@ -102,26 +105,41 @@ class SurfaceCosts:
         """
         ticks = offsets[0, :, 0]
         radius = max(FILTER_RADIUS_PX * self._scale, 1.01 * float(ticks[1] - ticks[0]))
-        box = ((ticks - ticks[:, None]).abs() <= radius).float()
+        step = max(1, int(radius / float(ticks[1] - ticks[0])) // MIN_RADIUS_SAMPLES)
+        compared = slice(step // 2, None, step)
+        box = ((ticks[compared] - ticks[:, None]).abs() <= radius).float()
         box /= box.sum(1, keepdim=True)
-        size = max(1, BATCH_PIXELS[offsets.device.type] // len(ticks) ** 2)
-        parts = (nodes.subset(rows) for rows in chunk_slices(len(nodes), size))
         # One matrix product then moves all offsets, and interleaves their x and y.
         points = torch.dstack([offsets, torch.ones_like(offsets[..., 0])]).movedim(2, 0)
-        basis = (
-            (points[:, None, ..., None] * torch.eye(2, device=box.device)[:, None, None])
-            .flatten(0, 1)
-            .contiguous()
-        )
-        rate = partial(self._rate_batch, offsets, basis, box)
-        costs = torch.cat(list(map_on_device(rate, parts, box.device)))
-        return costs.add_(offsets.norm(dim=-1), alpha=DISTANCE_COST / self._scale)
+        basis = points[:, None, ..., None] * torch.eye(2, device=box.device)[:, None, None]
+        basis, narrow = basis.flatten(0, 1).contiguous(), box[compared].contiguous()
+        distance = offsets.norm(dim=-1) * (DISTANCE_COST / self._scale)
 
-    def _rate_batch(
-        self, offsets: Tensor, basis: Tensor, box: Tensor, nodes: TrackEstimate
+        def rate_batch(rows: slice) -> Tensor:
+            part = nodes.subset(rows)
+            colors = self._sample(part, 0, basis)
+            guide, cells = _to_gray(colors), (slice(None), compared, compared)
+            costs = self._compare(
+                part, colors[cells].clone(), offsets[cells[1:]], basis[cells].contiguous()
+            )
+            enlarged = guide, lambda v: box @ v @ box.T
+            smooth = make_guided_filter(
+                guide[cells].contiguous(), lambda v: narrow @ v @ narrow.T, EDGE_CONTRAST, enlarged
+            )
+            # Only the better direction in time counts: the pixel may be occluded in the other.
+            return smooth(costs).amin(0).add_(distance)
+
+        size = max(1, step * BATCH_PIXELS[offsets.device.type] // len(ticks) ** 2)
+        return torch.cat(
+            list(map_on_device(rate_batch, chunk_slices(len(nodes), size), box.device))
+        )
+
+    def _compare(
+        self, nodes: TrackEstimate, colors: Tensor, offsets: Tensor, basis: Tensor
     ) -> Tensor:
-        colors = self._sample(nodes, 0, basis)
-        contrast = _to_gray((colors - self._sample(nodes, 0, basis.mean((1, 2), True))).abs_())
+        """Return the unfiltered costs (directions, Q, S, S) of pixels with colors (Q, S, S, 3)."""
+        origin = F.pad(basis[4:, :1, :1], (0, 0, 0, 0, 0, 0, 4, 0))  # the basis of no offset
+        contrast = _to_gray((colors - self._sample(nodes, 0, origin)).abs_())
         excused = ~nodes.visible & (len(self._counts) == 1)
         errors, limits = [], torch.where(excused, OCCLUDED_ERROR, MAX_COLOR_ERROR)
         for column in range(1, len(self.frames)):
@@ -137,12 +155,10 @@ class SurfaceCosts:
         if self.labels.any():
             center = nodes.xy[:, :1]
             y, x = locate_pixels(center + offsets.diagonal().T, self._size)
-            labels = self.labels[y].gather(2, x[:, None].expand(-1, len(box), -1))
+            labels = self.labels[y].gather(2, x[:, None].expand(-1, len(offsets), -1))
             own = self.labels[locate_pixels(center, self._size)][..., None]
             costs.add_(own != labels, alpha=LABEL_COST)
-        smooth = make_guided_filter(_to_gray(colors), lambda v: box @ v @ box.T, EDGE_CONTRAST)
-        # Only the better direction in time counts, because the pixel may be occluded in the other.
-        return smooth(costs).amin(0)
+        return costs
 
     def _sample(self, nodes: TrackEstimate, column: int, basis: Tensor) -> Tensor:
         """Return the colors (Q, S, S, 3) of one frame, to which nodes move a basis (6, S, S, 2)."""

@@ -139,6 +139,8 @@ class FlowWriter:
                 flow[k][:] = encode_flow(stored[:: flow.spacing[k], :: flow.spacing[k]])
             release_pages(video for video in (frames, originals) if video is not None)
 
+        if remote is None and isinstance(provider, RaftFlow):
+            provider.fit_batch(frames.shape[1:3])
         source = remote or provider
         run_items(self._stage, levels, compute_group, source.workers, self._bar, source.batch)
 

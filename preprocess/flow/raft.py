@@ -71,6 +71,9 @@ GPU_BATCH_PAIRS = 16
 """Initial batch size on a GPU, which is halved whenever memory runs out. The refinement of a batch
 costs the host thousands of kernel launches, whatever its size."""
 
+GPU_BATCH_PIXELS = 2**22
+"""Area of such a batch at 384 rows. Smaller frames fill it with up to four times as many pairs."""
+
 NETWORK_BATCH_PAIRS = 8
 """Number of these pairs that RAFT sees at once, because its correlation pyramids are large."""
 
@@ -197,6 +200,11 @@ class RaftFlow:
         self.network, self.workers, self.name = network, workers, network.name
         self.refines_on_host, self._lock = network.device.type == "cpu", Lock()
         self.batch = 1 if self.refines_on_host else GPU_BATCH_PAIRS
+        self._max_batch = 1 if self.refines_on_host else 4 * GPU_BATCH_PAIRS
+
+    def fit_batch(self, size: tuple[int, int]) -> None:
+        """Set the batch size for frames of `size` (h, w)."""
+        self.batch = min(max(GPU_BATCH_PIXELS // math.prod(size), GPU_BATCH_PAIRS), self._max_batch)
 
     def estimate(
         self, image1: np.ndarray, image2: np.ndarray, flow_init: np.ndarray | None = None
@@ -263,7 +271,7 @@ class RaftFlow:
         # Free memory outside the handler, where the traceback no longer references the tensors.
         release_device_memory(self.network.device)
         if len(pairs) > 1:
-            self.batch = len(pairs) // 2
+            self.batch = self._max_batch = len(pairs) // 2
             logger.warning("out of memory: continuing with RAFT batches of %d pairs", self.batch)
         return []
 

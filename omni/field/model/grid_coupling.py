@@ -8,7 +8,6 @@ Shapes: T frames, K depth knots, G nodes per side. Points have x and y in the un
 in knots. Outside the grid, the displacement is that of its border.
 """
 
-from itertools import product
 from typing import Any
 
 import numpy as np
@@ -94,35 +93,37 @@ def couple(shifts: Tensor, axis: int, times: Tensor, points: Tensor, inverse: bo
     num_frames, num_knots, nodes, _ = shifts.shape
     counts, scales = (nodes, nodes, num_knots, num_frames), (nodes - 1, nodes - 1, 1, 1)
     strides = 1, nodes, nodes * nodes, num_knots * nodes * nodes
-    values = [*points.unbind(-1), times.expand(points.shape[:-1])]
-    corners: list[list[tuple[Tensor, Any]]] = []
-    for other in (k for k in range(4) if k != axis):
-        if values[other].is_floating_point():
-            cell, fraction = locate_cells(values[other] * scales[other], counts[other])
-            first = cell * strides[other]
-            corners.append([(first, 1 - fraction), (first + strides[other], fraction)])
-        else:
-            corners.append([(values[other].clamp(0, num_frames - 1) * strides[other], 1)])
-    lines = torch.stack([i + j + k for (i, _), (j, _), (k, _) in product(*corners)])
-    weights = torch.stack([a * b * c for (_, a), (_, b), (_, c) in product(*corners)])
+    values, table = [*points.unbind(-1), times.expand(points.shape[:-1])], shifts.flatten()
+    # The corners are a leading axis, because each operation costs a GPU a kernel launch.
+    lines, weights = torch.zeros_like(values[3], dtype=torch.long)[None], None
+    for other in (k for k in (3, 0, 1, 2) if k != axis):
+        if not values[other].is_floating_point():
+            lines = lines.add(values[other].clamp(0, num_frames - 1), alpha=strides[other])
+            continue
+        cell, fraction = locate_cells(values[other] * scales[other], counts[other])
+        lines = lines.add(cell, alpha=strides[other])
+        lines = torch.cat([lines, lines + strides[other]])
+        far = fraction[None] if weights is None else weights * fraction
+        weights = torch.cat([(1 if weights is None else weights) - far, far])
 
     def read(node: Tensor) -> Tensor:
-        index = (lines + node * strides[axis]).flatten()
-        return (weights * shifts.flatten().index_select(0, index).view(lines.shape)).sum(0)
+        index = lines.add(node, alpha=strides[axis])
+        return (table.index_select(0, index.flatten()).view(lines.shape) * weights).sum(0)
 
     position, last = values[axis] * scales[axis], counts[axis] - 2
-    cell, fraction = locate_cells(position, counts[axis])
     if inverse:
         with torch.no_grad():  # bisect for the segment whose image contains the position
-            cell = torch.zeros_like(cell)
+            cell = torch.zeros_like(lines[0])
             for bit in reversed(range(last.bit_length())):
                 node = (cell + 2**bit).clamp(max=last)
                 cell = torch.where(node + read(node) <= position, node, cell)
+    else:
+        cell, fraction = locate_cells(position, counts[axis])
     before, after = read(cell), read(cell + 1)
     if inverse:
         fraction = clamp_inclusive((position - cell - before) / (1 + after - before), 1)
-    shift = torch.lerp(before, after, fraction) / scales[axis]
-    values[axis] = values[axis] - shift if inverse else values[axis] + shift
+    shift = torch.lerp(before, after, fraction)
+    values[axis] = values[axis].add(shift, alpha=(-1 if inverse else 1) / scales[axis])
     return torch.stack(values[:3], -1)
 
 

@@ -206,8 +206,12 @@ def smoothness_gradient(shifts: np.ndarray, weights: np.ndarray, grad: np.ndarra
             if k + 1 < knots:
                 _add_differences(values, grad_values, first, area, area, weights[1, k])
             _add_differences(values, grad_values, first, area - nodes, nodes, weights[2, k])
-            for row in range(first, first + area, nodes):
-                _add_differences(values, grad_values, row, nodes - 1, 1, weights[3, k])
+            # One long loop is faster than one per row. The ends of the rows are then taken out.
+            _add_differences(values, grad_values, first, area - 1, 1, weights[3, k])
+            for row in range(first + nodes, first + area, nodes):
+                excess = (weights[3, k] + weights[3, k]) * (values[row] - values[row - 1])
+                grad_values[row] -= excess
+                grad_values[row - 1] += excess
 
 
 @kernel

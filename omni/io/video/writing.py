@@ -195,7 +195,7 @@ def write_video(
         return target.pixels.to_planes(np.pad(frame, padding, mode="edge"))
 
     writer = VideoWriter(
-        Path(path), "mp4", target, float(fps), crf, preset="veryfast" if fast else None
+        Path(path), "mp4", target, float(fps), crf, preset="superfast" if fast else None
     )
     writer.write(map(convert, itertools.chain([first], frames)))
 
