@@ -48,13 +48,13 @@ GRID_SPACING_PX = 4
 MIN_OBJECT_POINTS = 4
 """Number of points among 5 x 5 from which something counts as an object."""
 
-CAMERA_FACTOR = 4.0
+CAMERA_FACTOR = 3.0
 """Motion that is allowed to the whole view, relative to that of an object."""
 
-TURN_PER_PX, STRAIN_PER_PX = 0.012, 0.025
+TURN_PER_PX, STRAIN_PER_PX = 0.009, 0.01875
 """Rotation in radians, and relative stretch, that are allowed per pixel of the allowed motion."""
 
-CHANGED_FRACTION_PER_PX = 0.015
+CHANGED_FRACTION_PER_PX = 0.01125
 """The same for the fraction of the points that have changed their color."""
 
 COLOR_TOLERANCE = 12.0
@@ -63,7 +63,7 @@ COLOR_TOLERANCE = 12.0
 MAX_CYCLE_ERROR_PX = 1.0
 """Forward-backward error beyond which a point no longer tells how an object moves."""
 
-EVENT_WIDTH_PER_PX = 0.8
+EVENT_WIDTH_PER_PX = 0.6
 """Width from which an area without flow is more than the seam that a slow object uncovers, per
 pixel of the allowed motion."""
 

@@ -9,6 +9,8 @@ import cv2
 import numpy as np
 
 from omni.evaluation.truth import load_truth
+from omni.io.images.encoding import write_png
+from omni.io.video.source import open_video
 from omni.io.video.writing import write_video
 from omni.runtime.archives import read_arrays
 from omni.runtime.files import make_folder, read_json, remove, write_atomic
@@ -17,7 +19,7 @@ from scripts import synthetic
 from scripts.make_demo import FPS, choose_query_frames
 from scripts.synthetic.clip import make_clip
 
-__all__ = ["GeneratedClip", "assemble_full_length"]
+__all__ = ["GeneratedClip", "assemble_full_length", "cut_excerpt"]
 
 DITHERED_FRACTION = 0.01
 """Fraction of a video's values that a seed changes by one gray level."""
@@ -86,6 +88,35 @@ class GeneratedClip:
 def _dither(video: np.ndarray, seed: int) -> np.ndarray:
     changed = np.random.default_rng(seed).random(video.shape, np.float32) < DITHERED_FRACTION
     return video ^ changed
+
+
+def cut_excerpt(source: Path, frames: range, folder: Path) -> None:
+    """Copy some frames of a clip without loss, unless that is up to date.
+
+    Each point is queried in the first of them in which it is annotated.
+
+    Args:
+        source: Folder with `video.mp4` and `truth.npz`.
+        frames: Consecutive frames of it.
+        folder: Folder of the excerpt, which is replaced.
+
+    Raises:
+        OmniError: A file is missing or damaged.
+    """
+    truth = load_truth(source / "truth.npz")
+    video = open_video(source / "video.mp4", frames.start, frames.stop)
+    key = digest(video.fingerprint, digest_files(source / "truth.npz", Path(__file__)))
+    if read_json(folder / "key.json") == key:
+        return
+    remove(folder)
+    make_folder(folder / "frames")
+    for t, image in enumerate(video):
+        write_png(folder / "frames" / f"{t:05d}.png", image)
+    xy, known = truth.tracks[:, frames], truth.known[:, frames]
+    queries = np.c_[known.argmax(1), xy[np.arange(len(xy)), known.argmax(1), ::-1]]
+    arrays = {"tracks": xy, "visible": known, "annotated": known, "query_points": queries}
+    np.savez(folder / "truth.npz", **arrays, size=truth.size)
+    write_atomic(folder / "key.json", json.dumps(key).encode())
 
 
 def assemble_full_length(head: Path, rest: Path, folder: Path) -> None:

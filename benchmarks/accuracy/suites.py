@@ -18,7 +18,7 @@ from benchmarks.accuracy.cache import (
     read_hashes,
     watch_sources,
 )
-from benchmarks.accuracy.clips import GeneratedClip, assemble_full_length
+from benchmarks.accuracy.clips import GeneratedClip, assemble_full_length, cut_excerpt
 from omni.batch.benchmark import run_benchmark
 from omni.cluster.api import Cluster
 from omni.errors import OmniError
@@ -30,7 +30,7 @@ from omni.runtime.hashing import digest
 from omni.storage.layout import RunPaths
 from scripts.make_demo import CRF
 
-__all__ = ["SUITES", "Suite", "Workspace", "track_suite"]
+__all__ = ["MARKERS", "SUITES", "Suite", "Workspace", "track_suite"]
 
 PRESET = "cpu"
 UNFITTED_METHODS = "track", "mft"
@@ -50,6 +50,13 @@ SLOW = GeneratedClip("slow", 48, (128, 160), num_queries=128)
 
 CLOTH = GeneratedClip("cloth", 16, (1080, 1920), num_queries=128, crf=18, corners=True)
 """A waving cloth behind a passing ball, at the size of the videos that users bring."""
+
+MARKERS = {
+    "ball": ("Tossed ball", range(13)),
+    "robot": ("Marker on a robot", range(160)),
+    "board": ("Bent checkerboard", range(120, 240)),
+}
+"""Titles and frames of real clips of distinct points. Their errors differ too much for a mean."""
 
 FULL_LENGTH_CLIPS = """
     bike-packing breakdance camel dog gold-fish horsejump-high india libby paragliding-launch
@@ -96,6 +103,7 @@ class Suite:
         num_seeds: Number of seeds, including 0, on which the noise is measured.
         variant_of: Name of an earlier suite with the same clip, whose preprocessing it shares.
         slow: Whether it belongs to the long form, although it needs no dataset.
+        excerpt: The frames to score, if its clips are in the layout of `cut_excerpt`.
     """
 
     name: str
@@ -110,6 +118,7 @@ class Suite:
     num_seeds: int = 6
     variant_of: str = ""
     slow: bool = False
+    excerpt: range | None = None
 
     @property
     def in_short_form(self) -> bool:
@@ -193,6 +202,19 @@ SUITES = (
         clips=("camel", "dog", "horsejump-high"),
         num_seeds=2,
     ),
+    *(
+        Suite(
+            name,
+            title,
+            folders=["markers"],
+            metrics=("median px", "p90 px"),
+            methods=("optimize", "dense", "track", "lk"),
+            clips=[name],
+            num_seeds=2,
+            excerpt=frames,
+        )
+        for name, (title, frames) in MARKERS.items()
+    ),
 )
 
 
@@ -247,12 +269,15 @@ def _prepare_dataset(suite: Suite, workspace: Workspace, seed: int) -> Path:
     if suite.generated:
         return suite.generated.write(workspace.work / "clips", seed)
     dataset, *rests = (workspace.data / folder for folder in suite.folders)
-    if rests:
-        folder = workspace.work / "clips" / suite.name
-        for name in suite.clips:
+    if not rests and not suite.excerpt:
+        return dataset
+    folder = workspace.work / "clips" / suite.name
+    for name in suite.clips:
+        if suite.excerpt:
+            cut_excerpt(dataset / name, suite.excerpt, folder / name)
+        else:
             assemble_full_length(dataset / name, rests[0] / name, folder / name)
-        return folder
-    return dataset
+    return folder
 
 
 def _locate_runs(work: Path, name: str, seed: int, settings: Sequence[str] = ()) -> Path:

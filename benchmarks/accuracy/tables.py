@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
 from benchmarks.accuracy.figures import METRICS, Figure, Key, has_fallen
-from benchmarks.accuracy.suites import SUITES
+from benchmarks.accuracy.suites import MARKERS, SUITES
 from benchmarks.record import format_markdown
 from omni.errors import OmniError
 
@@ -142,5 +142,6 @@ _TABLES: dict[str, Callable[[Figures], str]] = {
     "summary": _format_summary,
     "precision": _format_precision,
     "generated": partial(_format_suites, [suite.name for suite in SUITES if suite.in_short_form]),
+    "markers": partial(_format_suites, list(MARKERS)),
     **{s.name: partial(_format_suites, [s.name]) for s in SUITES if not s.in_short_form},
 }

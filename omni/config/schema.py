@@ -95,7 +95,7 @@ class FlowConfig:
     resolution: Annotated[Int, Field(ge=0, le=1 << 16)] = 0
     """Short side in pixels at which DIS runs and flow is refined, at least data.resolution; 0 uses
     data.resolution."""
-    key_frame_motion: Annotated[Float, Field(ge=0, le=1e3)] = 9.0
+    key_frame_motion: Annotated[Float, Field(ge=0, le=1e3)] = 12.0
     """Distance that an object may travel between two key frames, in pixels at a short side of at
     most 256. The expensive stages run only on key frames. Larger is faster; 0 keeps every frame."""
     pairs: Literal["sparse", "log", "exhaustive"] = "sparse"

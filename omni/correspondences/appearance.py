@@ -7,6 +7,7 @@ processing pixels, and colors in 8-bit gray levels.
 from dataclasses import dataclass
 from typing import Self
 
+import cv2
 import numpy as np
 from scipy.special import softmax
 
@@ -148,9 +149,10 @@ def sample_query_patches(
 
 def estimate_noise(frame: np.ndarray) -> float:
     """Return the unit of the color errors of a uint8 frame, as a fraction of white."""
-    lines = [part.astype(np.float32) for part in (frame[::4], frame.swapaxes(0, 1)[::4])]
-    steps = [np.abs(np.diff(part, axis=1)).sum() / part.size for part in lines]
-    gray_levels = MISALIGNMENT_PX * np.mean(steps) + CONTRAST_FRACTION * lines[0].std()
+    lines = [np.ascontiguousarray(part) for part in (frame[::4], cv2.transpose(frame)[::4])]
+    steps = [cv2.norm(part[:, 1:], part[:, :-1], cv2.NORM_L1) / part.size for part in lines]
+    deviation = cv2.meanStdDev(lines[0].reshape(1, -1))[1].item()
+    gray_levels = MISALIGNMENT_PX * np.mean(steps) + CONTRAST_FRACTION * deviation
     return max(float(gray_levels), 1.0) / 255  # at least the quantization
 
 

@@ -1,9 +1,11 @@
 """The method, from the frames of a video to its tracks. Start reading here."""
 
 import logging
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 from omni.pipeline.inputs import Inputs
-from omni.pipeline.outputs.previews import update_previews
+from omni.pipeline.outputs.previews import update_previews, write_plate
 from omni.pipeline.outputs.quality import log_quality, update_quality
 from omni.pipeline.outputs.track_files import write_dense_tracks, write_tracks
 from omni.pipeline.request import Command, Request
@@ -13,6 +15,7 @@ from omni.pipeline.stages.fitting import fit_field
 from omni.pipeline.stages.matches import import_matches
 from omni.pipeline.stages.preprocessing import Preprocessing
 from omni.runtime.progress import StageProgress
+from omni.runtime.threads import count_threads, run_alongside
 
 __all__ = ["list_stages", "run_stages"]
 
@@ -43,12 +46,12 @@ def run_stages(inputs: Inputs, preprocessing: Preprocessing) -> Run:
     if "long tracks" in stages:
         with progress.show("long tracks"):
             long_tracks = compute_long_tracks(store, config, cluster)
+    run, has_plate = Run(inputs.folder, inputs.saved_config, config.device, inputs.video), False
     if "fit" in stages:
-        with progress.show("fit"):
+        with progress.show("fit"), _work_ahead(run, inputs, stages) as has_plate:
             fit_field(store, config, long_tracks, cluster)
 
     # The run can now track any point.
-    run = Run(inputs.folder, inputs.saved_config, config.device, inputs.video)
     if "fit" not in stages:
         run = run.without_fit()  # the folder may hold the fit of an earlier command
     if "tracks" not in stages:
@@ -62,7 +65,7 @@ def run_stages(inputs: Inputs, preprocessing: Preprocessing) -> Run:
         log.info("the tracks are ready: %s", path)
     if "previews" in stages:
         with progress.show("previews"):
-            update_previews(run, inputs.video, path)
+            update_previews(run, inputs.video, path, has_plate)
     if "dense tracks" in stages:
         with progress.show("dense tracks"):
             write_dense_tracks(run, request)
@@ -86,3 +89,25 @@ def list_stages(command: Command, request: Request) -> list[str]:
     if command == "optimize" and request.dense:
         stages.append("dense tracks")
     return stages
+
+
+@contextmanager
+def _work_ahead(run: Run, inputs: Inputs, stages: list[str]) -> Iterator[bool]:
+    """Prepare the frames for the outputs during a first fit, which leaves cores idle.
+
+    Yields:
+        Whether that includes `write_plate`.
+    """
+    video, is_first = inputs.video, not run.paths.checkpoint.is_file()
+    if video is None or not is_first or "tracks" not in stages or count_threads() == 1:
+        yield False
+        return
+
+    def prepare() -> None:
+        if run.config.tracking.refinement and run.config.output.source != "field":
+            run.original_frames.preload()
+        if "previews" in stages:
+            write_plate(run, video)
+
+    with run_alongside(prepare):
+        yield "previews" in stages

@@ -9,16 +9,17 @@ Tasks may start tasks of their own, for which each has an equal share of the cor
 import os
 import threading
 from collections.abc import Callable, Generator, Iterable, Iterator, Sized
+from concurrent.futures import wait
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import lru_cache
-from itertools import islice
+from itertools import islice, pairwise
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 from weakref import WeakKeyDictionary
 
 from omni.runtime.cores import is_forked
 from omni.runtime.memory import available_memory
-from omni.runtime.tasks import ThreadExecutor, map_tasks, raise_if_canceled
+from omni.runtime.tasks import POLL_SECONDS, TaskGroup, ThreadExecutor, map_tasks, raise_if_canceled
 
 if TYPE_CHECKING:
     import torch
@@ -32,7 +33,9 @@ __all__ = [
     "map_in_order",
     "map_on_device",
     "no_background_tasks",
+    "run_alongside",
     "run_in_slices",
+    "run_kernel",
     "run_tasks",
     "set_torch_threads",
     "single_threaded_opencv",
@@ -41,6 +44,9 @@ __all__ = [
 
 MIN_ITEMS_PER_THREAD = 256
 """With fewer items per thread, contention for the GIL outweighs the gain from parallelism."""
+
+MIN_KERNEL_OPERATIONS = 2**13
+"""Number of interpolations, or the like, that are worth waking a thread for."""
 
 _task_cores = ContextVar("task_cores", default=0)
 """Number of cores of the current task, or 0 outside of one."""
@@ -127,6 +133,37 @@ def run_in_slices(
         threads = min(count_threads(bytes_per_slice), count // MIN_ITEMS_PER_THREAD)
     bounds = [count * k // parts for k in range(parts + 1)]
     return list(run_tasks(work, list(map(slice, bounds[:-1], bounds[1:])), threads))
+
+
+def run_kernel(work: Callable[[int, int], Any], count: int, operations: int) -> None:
+    """Call a kernel with the start and the stop of parts of `count` items, in parallel.
+
+    The threads outlast the call, so that this pays off for milliseconds of work. The results must
+    not depend on the parts, whose number grows with that of the `operations`.
+    """
+    parts = max(1, min(_count_cores(), count, operations // MIN_KERNEL_OPERATIONS))
+    own, *others = pairwise(count * k // parts for k in range(parts + 1))
+    futures = [_get_kernel_pool(os.getpid()).submit(work, *bounds) for bounds in others]
+    work(*own)
+    for future in futures:
+        future.result()
+
+
+@lru_cache(1)
+def _get_kernel_pool(process: int) -> ThreadExecutor:
+    """Return the pool of a process. A forked one lacks the threads of its parent."""
+    return ThreadExecutor()
+
+
+@contextmanager
+def run_alongside(work: Callable[[], None]) -> Iterator[None]:
+    """Run a task in another thread during the block, and wait for it unless the block fails."""
+    with ThreadExecutor(1) as pool, TaskGroup(pool) as group:
+        future = group.submit(as_task(1)(work))
+        yield
+        while not wait([future], POLL_SECONDS).done:
+            pass
+        future.result()
 
 
 def map_in_order(work: Callable[[Any], Any], items: Iterable[Any]) -> Iterator[Any]:

@@ -261,10 +261,15 @@ class TrackInterpolator:
         """Track queries to frames (M,), given the result of `locate_tracks` for their window."""
         frames = frames - self._span.start
         columns, index = torch.from_numpy(frames).to(queries.xy.device), queries.index.T
+        is_whole = np.array_equal(frames, np.arange(len(self._span)))
 
         def read(values: Tensor) -> Tensor:
-            """Gather (..., K, N, M) from a table (..., L, T)."""
-            rows = values.index_select(-1, columns).index_select(-2, index.flatten())
+            """Gather (..., K, N, M) from a table (..., L, T), by the smaller selection first."""
+            if index.numel() < values.shape[-2] or is_whole:
+                rows = values.index_select(-2, index.flatten())
+                rows = rows if is_whole else rows.index_select(-1, columns)
+            else:
+                rows = values.index_select(-1, columns).index_select(-2, index.flatten())
             return rows.unflatten(-2, index.shape)
 
         offset, local = (v.permute(2, 1, 0)[..., None] for v in (queries.offset, queries.local))

@@ -50,7 +50,7 @@ MAX_SWEEP_QUERIES = 2**23
 MAX_MET_OBJECTS = 32
 """Number of the most distinct small objects that a query between two frames can lie on."""
 
-TASK_POINTS, TASK_BYTES = 1536, 2**27
+TASK_POINTS, TASK_BYTES = 2048, 2**27
 """Largest number of points that one thread of a CPU processes at once, and its memory."""
 
 START_SHARE = 0.3

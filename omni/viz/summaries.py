@@ -1,6 +1,7 @@
 """Log the training progress and results of a run to TensorBoard."""
 
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +20,7 @@ from omni.io.tracks.api import Tracks
 from omni.runtime.hashing import digest
 from omni.runtime.memory import release_pages
 from omni.runtime.tasks import raise_if_canceled
+from omni.runtime.threads import map_on_device
 from omni.storage.codec import decode_flow
 from omni.storage.store import Store
 from omni.viz.images import depth_to_image, error_to_image, flow_to_image, side_by_side
@@ -87,8 +89,10 @@ class Summaries:
         )
         self.writer.add_image("field/depth", depth_to_image(depth), step)
         num_knots = len(trainer.field.bijection.bands)
-        for knot in range(num_knots):
-            image = draw_depth_slice(trainer.field, knot, SLICE_SIDE_PX // shrink)
+        draw = partial(draw_depth_slice, trainer.field, max_side=SLICE_SIDE_PX // shrink)
+        for knot, image in enumerate(
+            map_on_device(draw, range(num_knots), trainer.field.gain.device)
+        ):
             self.writer.add_image(f"volume/depth {knot:02d}", image, step)
         size = processing_size(size, min(FLOW_SIDE_PX // shrink, *size))
         depth, rendered = _resize(depth, size), _resize(rendered, size)

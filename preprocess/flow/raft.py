@@ -261,12 +261,12 @@ class RaftFlow:
         """Return the flows of a batch, or none if memory ran out and the caller should retry.
 
         The feature cache is then cleared and the batch size halved. The error propagates when
-        nothing is left to free.
+        a single pair fails with no other frames in the cache.
         """
         try:
             return list(download(self._run(pairs)))
         except (RuntimeError, MemoryError) as error:
-            if not is_out_of_memory(error) or max(self.network.clear_cache(), len(pairs)) <= 1:
+            if not is_out_of_memory(error) or (self.network.clear_cache() <= 2 and len(pairs) == 1):
                 raise
         # Free memory outside the handler, where the traceback no longer references the tensors.
         release_device_memory(self.network.device)

@@ -16,6 +16,7 @@ from omni.preprocess.objects.interpolation import MaskInterpolator
 from omni.preprocess.objects.motion import MotionDetector, MotionEvidence
 from omni.preprocess.objects.regions import fraction_inside, merge_labels, resize_mask
 from omni.preprocess.objects.segmenter import Course, FrameMask, Segmenter, split_shots
+from omni.runtime.threads import map_in_order
 from omni.storage.store import UNKNOWN_LABEL, Store
 
 __all__ = ["label_moving_objects"]
@@ -63,7 +64,8 @@ def label_moving_objects(
         active: dict[int, _ActiveObject] = {}
         for frames in windows:
             segmenter.retain({seen.t for o in active.values() for seen in (o.anchor, o.latest)})
-            evidence = {t: detector.measure(t) for t in _choose_segmented_frames(frames)}
+            segmented = _choose_segmented_frames(frames)
+            evidence = dict(zip(segmented, map_in_order(detector.measure, segmented), strict=True))
             if not done[frames].all():
                 known = _continue_objects(segmenter, active, list(evidence), limit)
                 available = [*known, *range(next_label, UNKNOWN_LABEL)][:limit]

@@ -78,7 +78,7 @@ class GridCoupling(nn.Module):
         )
         weights = weights * bands.stiffness / (len(shifts) * (shifts.shape[-1] - 1) ** 2)
         if shifts.device.type == "cpu":
-            gradient = torch.zeros_like(shifts)
+            gradient = torch.empty_like(shifts)
             kernels.smoothness_gradient(shifts.numpy(), weights.numpy(), gradient.numpy())
         else:
             gradient = smoothness_gradient(shifts, weights)
@@ -170,7 +170,7 @@ class _Couple(torch.autograd.Function):
     @once_differentiable
     def backward(ctx: Any, grad: Tensor) -> tuple[Tensor | None, ...]:
         shifts, frames, points = map(to_array, ctx.saved_tensors)
-        grad_shifts = torch.zeros(shifts.shape, dtype=grad.dtype)
+        grad_shifts = torch.empty(shifts.shape, dtype=grad.dtype)
         grad_points = kernels.couple_backward(
             shifts, ctx.axis, frames, points, ctx.inverse, to_array(grad), grad_shifts.numpy()
         )

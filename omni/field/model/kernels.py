@@ -6,10 +6,13 @@ Each has a counterpart in PyTorch, which defines the operation and runs on every
 Shapes: N points, T frames, K depth knots, G nodes per side of a grid, V voxels.
 """
 
+from functools import partial
+
 import numpy as np
 from torch import Tensor
 
 from omni.runtime.kernels import kernel
+from omni.runtime.threads import run_kernel
 
 __all__ = [
     "couple",
@@ -57,17 +60,34 @@ def _describe_axis(shifts: np.ndarray, axis: int) -> tuple[int, int, np.float32]
     return nodes, nodes if axis else 1, np.float32(nodes - 1)
 
 
-@kernel
 def couple(
     shifts: np.ndarray, axis: int, frames: np.ndarray, points: np.ndarray, inverse: bool
 ) -> np.ndarray:
     """Apply the coupling `shifts` (T, K, G, G), or its inverse, to points (N, 3) of frames (N,)."""
+    result = points.copy()
+    run_kernel(
+        partial(_couple, shifts, axis, frames, points, inverse, result), len(points), len(points)
+    )
+    return result
+
+
+@kernel
+def _couple(
+    shifts: np.ndarray,
+    axis: int,
+    frames: np.ndarray,
+    points: np.ndarray,
+    inverse: bool,
+    result: np.ndarray,
+    start: int,
+    stop: int,
+) -> None:
     axis_b, axis_c = (axis + 1) % 3, (axis + 2) % 3
     count, step, scale = _describe_axis(shifts, axis)
     count_b, step_b, scale_b = _describe_axis(shifts, axis_b)
     count_c, step_c, scale_c = _describe_axis(shifts, axis_c)
-    values, result, frame_size = shifts.ravel(), points.copy(), count * count_b * count_c
-    for n in range(len(points)):
+    values, frame_size = shifts.ravel(), count * count_b * count_c
+    for n in range(np.uint64(start), np.uint64(stop)):
         position = points[n, axis] * scale
         i, a, _ = _locate(position, count)
         j, b, _ = _locate(points[n, axis_b] * scale_b, count_b)
@@ -87,10 +107,8 @@ def couple(
             result[n, axis] -= (before + a * (after - before)) / scale
         else:
             result[n, axis] += (before + a * (after - before)) / scale
-    return result
 
 
-@kernel
 def couple_backward(
     shifts: np.ndarray,
     axis: int,
@@ -100,25 +118,46 @@ def couple_backward(
     grad: np.ndarray,
     grad_shifts: np.ndarray,
 ) -> np.ndarray:
-    """Accumulate the gradient of `couple` in `grad_shifts`, and return that of its points (N, 3).
+    """Write the gradient of `couple` to `grad_shifts`, and return that of its points (N, 3).
 
     `points` are the input of the forward map, which is the output of the inverse.
     """
+    result = grad.copy()
+    arrays = shifts, axis, frames, points, inverse, grad, grad_shifts, result
+    run_kernel(partial(_couple_backward, *arrays), len(shifts), len(points))
+    return result
+
+
+@kernel
+def _couple_backward(
+    shifts: np.ndarray,
+    axis: int,
+    frames: np.ndarray,
+    points: np.ndarray,
+    inverse: bool,
+    grad: np.ndarray,
+    grad_shifts: np.ndarray,
+    result: np.ndarray,
+    start: int,
+    stop: int,
+) -> None:
+    """Do the frames from `start` to `stop`, so that each sum has one thread and a fixed order."""
     axis_b, axis_c = (axis + 1) % 3, (axis + 2) % 3
     count, step, scale = _describe_axis(shifts, axis)
     count_b, step_b, scale_b = _describe_axis(shifts, axis_b)
     count_c, step_c, scale_c = _describe_axis(shifts, axis_c)
-    values, grad_values, result = shifts.ravel(), grad_shifts.ravel(), grad.copy()
+    values, grad_values = shifts.ravel(), grad_shifts.ravel()
     frame_size = count * count_b * count_c
+    for node in range(np.uint64(start * frame_size), np.uint64(stop * frame_size)):
+        grad_values[node] = 0
     for n in range(len(points)):
-        g = grad[n, axis] / scale
-        if g == 0:
+        g, t = grad[n, axis] / scale, min(max(frames[n], 0), len(shifts) - 1)
+        if g == 0 or not start <= t < stop:
             continue
         i, a, inside_a = _locate(points[n, axis] * scale, count)
         j, b, inside_b = _locate(points[n, axis_b] * scale_b, count_b)
         k, c, inside_c = _locate(points[n, axis_c] * scale_c, count_c)
-        first = min(max(frames[n], 0), len(shifts) - 1) * frame_size
-        first += i * step + j * step_b + k * step_c
+        first = t * frame_size + i * step + j * step_b + k * step_c
         slope = _bilinear(values, first + step, step_b, step_c, b, c)
         slope = inside_a * (slope - _bilinear(values, first, step_b, step_c, b, c))
         if inverse:  # by the implicit function theorem
@@ -138,7 +177,6 @@ def couple_backward(
         result[n, axis] += g * slope * scale
         result[n, axis_b] += g * slope_b * scale_b * inside_b
         result[n, axis_c] += g * slope_c * scale_c * inside_c
-    return result
 
 
 @kernel
@@ -175,54 +213,63 @@ def map_planes(
 @kernel
 def limit_slopes(lines: np.ndarray, drop: np.float32) -> None:
     """Let values (A, G, B) fall by at most `drop` per node along their middle axis, in place."""
-    step = lines.shape[2]
+    flat, step, size = lines.ravel(), lines.shape[2], lines.shape[1] * lines.shape[2]
     for block in range(len(lines)):
-        values, folds = lines[block].ravel(), 0
-        following = values[step:]
-        for k in range(len(following)):
-            folds += values[k] - following[k] > drop
+        first, folds = np.uint64(block * size), 0
+        for k in range(np.uint64(size - step)):  # a view of each block would take far longer
+            folds += flat[first + k] - flat[first + k + np.uint64(step)] > drop
         if folds:
+            values = lines[block].ravel()
             upper, lower, last = values.copy(), values.copy(), len(values) - 1
-            for k in range(len(following)):
+            for k in range(size - step):
                 upper[k + step] = max(upper[k + step], upper[k] - drop)
                 lower[last - k - step] = min(lower[last - k - step], lower[last - k] + drop)
             for k in range(len(values)):
                 values[k] = (upper[k] + lower[k]) * np.float32(0.5)
 
 
-@kernel
 def smoothness_gradient(shifts: np.ndarray, weights: np.ndarray, grad: np.ndarray) -> None:
-    """Add to `grad` the gradient of the weighted squared differences of `shifts` (T, K, G, G).
+    """Write to `grad` the gradient of the weighted squared differences of `shifts` (T, K, G, G).
 
     `weights` (4, K) holds the weight of each knot's differences along the four axes.
     """
-    num_frames, knots, nodes, _ = shifts.shape
-    values, grad_values, area = shifts.ravel(), grad.ravel(), nodes * nodes
-    for t in range(num_frames):
-        for k in range(knots):
-            first = (t * knots + k) * area
-            if t + 1 < num_frames:
-                _add_differences(values, grad_values, first, area, knots * area, weights[0, k])
-            if k + 1 < knots:
-                _add_differences(values, grad_values, first, area, area, weights[1, k])
-            _add_differences(values, grad_values, first, area - nodes, nodes, weights[2, k])
-            # One long loop is faster than one per row. The ends of the rows are then taken out.
-            _add_differences(values, grad_values, first, area - 1, 1, weights[3, k])
-            for row in range(first + nodes, first + area, nodes):
-                excess = (weights[3, k] + weights[3, k]) * (values[row] - values[row - 1])
-                grad_values[row] -= excess
-                grad_values[row - 1] += excess
+    nodes = shifts.shape[-1]
+    y, x = np.divmod(np.arange(nodes**2), nodes)
+    has_next = (np.array([y, x]) < nodes - 1).astype(np.float32)
+    work = partial(_smoothness_gradient, shifts, 2 * weights, has_next, grad.ravel())
+    run_kernel(work, len(shifts), shifts.size // 16)
 
 
 @kernel
-def _add_differences(
-    values: np.ndarray, grad: np.ndarray, first: int, count: int, step: int, weight: np.float32
+def _smoothness_gradient(
+    shifts: np.ndarray,
+    weights: np.ndarray,
+    has_next: np.ndarray,
+    grad: np.ndarray,
+    start: int,
+    stop: int,
 ) -> None:
-    here, there = np.uint64(first), np.uint64(first + step)
-    for k in range(np.uint64(count)):
-        grad[here + k] += (weight + weight) * (values[here + k] - values[there + k])
-    for k in range(np.uint64(count)):
-        grad[there + k] += (weight + weight) * (values[there + k] - values[here + k])
+    """Fill the frames from `start` to `stop`. A grid is its own neighbor where it has none."""
+    num_frames, knots, nodes, _ = shifts.shape
+    values, area = shifts.ravel(), nodes * nodes
+    for grid in range(start * knots, stop * knots):
+        t, k, own = grid // knots, grid % knots, np.uint64(grid * area)
+        earlier = np.uint64((grid - knots * (t > 0)) * area)
+        later = np.uint64((grid + knots * (t + 1 < num_frames)) * area)
+        near, far = np.uint64((grid - (k > 0)) * area), np.uint64((grid + (k + 1 < knots)) * area)
+        by_time, by_near, by_far = weights[0, k], weights[1, k - 1], weights[1, k]
+        for i in range(np.uint64(area)):
+            value = values[own + i]
+            in_time = (value - values[earlier + i]) + (value - values[later + i])
+            in_depth = by_near * (value - values[near + i]) + by_far * (value - values[far + i])
+            grad[own + i] = by_time * in_time + in_depth
+        for axis in range(2):
+            step, weight = 1 if axis else nodes, weights[2 + axis, k]
+            for here, there in ((own, own + np.uint64(step)), (own + np.uint64(step), own)):
+                for i in range(np.uint64(area - step)):
+                    grad[here + i] += (
+                        weight * has_next[axis, i] * (values[here + i] - values[there + i])
+                    )
 
 
 @kernel
@@ -236,13 +283,30 @@ def _locate_voxel(
     return first, a, b, inside_x * boxes[knot, 2], inside_y * boxes[knot, 3]
 
 
-@kernel
 def sample_voxels(
     voxels: np.ndarray, boxes: np.ndarray, layout: np.ndarray, points: np.ndarray
 ) -> np.ndarray:
     """Interpolate voxels (V, 4) at points (N, 3); see `VoxelGrid` for `boxes` and `layout`."""
-    values, result = voxels.ravel(), np.zeros((len(points), 4), np.float32)
-    for n in range(len(points)):
+    result = np.zeros((len(points), 4), np.float32)
+    run_kernel(
+        partial(_sample_voxels, voxels.ravel(), boxes, layout, points, result),
+        len(points),
+        len(points),
+    )
+    return result
+
+
+@kernel
+def _sample_voxels(
+    values: np.ndarray,
+    boxes: np.ndarray,
+    layout: np.ndarray,
+    points: np.ndarray,
+    result: np.ndarray,
+    start: int,
+    stop: int,
+) -> None:
+    for n in range(np.uint64(start), np.uint64(stop)):
         near, c, _ = _locate(points[n, 2], len(boxes))
         for knot in range(near, near + 2):
             weight = _ONE - c if knot == near else c
@@ -252,7 +316,6 @@ def sample_voxels(
             for channel in range(4):
                 value = _bilinear(values, 4 * first + channel, 4, 4 * layout[knot, 2], a, b)
                 result[n, channel] += weight * value
-    return result
 
 
 @kernel

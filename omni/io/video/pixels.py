@@ -6,7 +6,6 @@ trip neither blurs nor shifts it.
 """
 
 from dataclasses import dataclass
-from functools import partial
 from typing import Self
 
 import av
@@ -30,7 +29,6 @@ _RED_BLUE_WEIGHTS = {
     9: (0.2627, 0.0593),
     10: (0.2627, 0.0593),
 }
-_STRIP_ROWS = 32
 _CHROMA_STEPS = {"420": (2, 2), "422": (2, 1), "444": (1, 1)}
 
 
@@ -126,22 +124,21 @@ class PixelFormat:
             [image, saturate_cast(planes[3] * (white / (2**self.bits - 1)), self.dtype)]
         )
 
-    def to_planes(self, image: np.ndarray) -> list[np.ndarray]:
-        """Convert RGB(A) (H, W, 3 or 4) of any type to planes."""
-        # Strips stay in the processor's cache, which is several times as fast.
-        strips = np.split(image, range(_STRIP_ROWS, len(image), _STRIP_ROWS))
-        converted = map(partial(self._convert_strip, self._from_rgb()), strips)
-        return list(map(np.concatenate, zip(*converted, strict=True)))
+    def to_planes(self, image: np.ndarray, fast: bool = False) -> list[np.ndarray]:
+        """Convert RGB(A) (H, W, 3 or 4) of any type to planes.
 
-    def _convert_strip(self, matrix: np.ndarray, image: np.ndarray) -> list[np.ndarray]:
-        values, max_code = image.astype(np.float32), 2**self.bits - 1
-        values /= white_level(image.dtype)
-        planes = list(cv2.split(cv2.transform(values[..., :3], matrix)))
+        `fast` computes in 8 bits, and may be one code off. It needs uint8 RGB of even size, and
+        8-bit YUV.
+        """
+        if fast:
+            luma, *chroma = cv2.split(cv2.transform(image, self._from_rgb() / [255, 255, 255, 1]))
+            size = luma.shape[1] // self.chroma_steps[0], luma.shape[0] // self.chroma_steps[1]
+            return [luma, *(cv2.resize(c, size, interpolation=cv2.INTER_AREA) for c in chroma)]
+        values, max_code = image.astype(np.float32) / white_level(image.dtype), 2**self.bits - 1
+        planes = list(cv2.split(cv2.transform(values[..., :3], self._from_rgb())))
         (height, width), (x, y) = image.shape[:2], self.chroma_steps
         for index in 1, 2:
-            padded = cv2.copyMakeBorder(
-                planes[index], 0, height % y, 0, width % x, cv2.BORDER_REPLICATE
-            )
+            padded = np.pad(planes[index], ((0, height % y), (0, width % x)), "edge")
             size = padded.shape[1] // x, padded.shape[0] // y
             planes[index] = cv2.resize(padded, size, interpolation=cv2.INTER_AREA)
         planes = planes[:1] if self.layout == "gray" else planes

@@ -192,7 +192,7 @@ def write_video(
 
     def convert(frame: np.ndarray) -> list[np.ndarray]:
         check_size(f"{path}: a frame to write", frame.shape[:2], (height, width))
-        return target.pixels.to_planes(np.pad(frame, padding, mode="edge"))
+        return target.pixels.to_planes(np.pad(frame, padding, mode="edge"), fast)
 
     writer = VideoWriter(
         Path(path), "mp4", target, float(fps), crf, preset="superfast" if fast else None

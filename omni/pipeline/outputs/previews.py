@@ -30,7 +30,13 @@ from omni.tracking.grid import choose_grid_stride
 from omni.viz.field_videos import render_videos
 from omni.viz.tracks import draw_tracks
 
-__all__ = ["read_display_frames", "select_drawn_tracks", "update_previews", "write_previews"]
+__all__ = [
+    "read_display_frames",
+    "select_drawn_tracks",
+    "update_previews",
+    "write_plate",
+    "write_previews",
+]
 
 NUM_OVERLAY_TRACKS = 800
 """Approximate limit on the tracks drawn per frame."""
@@ -44,7 +50,9 @@ MAX_DRAWN_TRACKS = 5000
 log = logging.getLogger(__name__)
 
 
-def write_previews(run: Run, video: VideoSource | None = None, file: Path | None = None) -> None:
+def write_previews(
+    run: Run, video: VideoSource | None = None, file: Path | None = None, has_plate: bool = False
+) -> None:
     """Write `overlay.mp4`, TensorBoard logs and, for a fitted run, color and depth videos.
 
     Args:
@@ -53,6 +61,7 @@ def write_previews(run: Run, video: VideoSource | None = None, file: Path | None
             happens only if the copy is missing. The stored frames stand in for a missing video.
         file: File of tracks in the run. Without a fit, its chosen points are drawn instead of a
             grid. Otherwise it only saves time, if it holds the default grid.
+        has_plate: Whether `write_plate` has just been called.
 
     Raises:
         OmniError: The run is locked or not writable.
@@ -68,12 +77,14 @@ def write_previews(run: Run, video: VideoSource | None = None, file: Path | None
             else:
                 tracks = _compute_overlay_tracks(run, NUM_OVERLAY_TRACKS, tracks, True)
             with cache_frames(video) as cached:  # both videos are made in one pass
-                _write_files(run, cached, tracks)
+                _write_files(run, cached, tracks, has_plate)
         for path in filter(Path.is_file, _list_videos(run, video)):
             record_output(path, str(key))
 
 
-def update_previews(run: Run, video: VideoSource | None, file: Path) -> None:
+def update_previews(
+    run: Run, video: VideoSource | None, file: Path, has_plate: bool = False
+) -> None:
     """Call `write_previews`, unless its results are up to date, or show the run's valid fit."""
     key = _hash_previews(run, file)
     if read_key(run.paths.overlay).outranks(key):
@@ -84,7 +95,14 @@ def update_previews(run: Run, video: VideoSource | None, file: Path) -> None:
     elif all(read_key(path) == key for path in _list_videos(run, video)) and update_logs(run):
         log.info("the previews are up to date")
     else:
-        write_previews(run, video, file)
+        write_previews(run, video, file, has_plate)
+
+
+def write_plate(run: Run, video: VideoSource) -> None:
+    """Write a copy of the video that browsers can play, for the viewer."""
+    with progress_bar("plate.mp4", len(video), unit="frames") as bar:
+        copied = with_progress(_until_canceled(video), bar.update)
+        write_video(run.paths.plate, copied, run.store.timeline.playback_fps, fast=True)
 
 
 def _hash_previews(run: Run, file: Path | None) -> OutputKey:
@@ -103,17 +121,10 @@ def _list_videos(run: Run, video: VideoSource | None) -> list[Path]:
     return videos
 
 
-def _write_files(run: Run, video: VideoSource | None, tracks: Tracks) -> None:
+def _write_files(run: Run, video: VideoSource | None, tracks: Tracks, has_plate: bool) -> None:
     """Write the independent files of `write_previews` in parallel."""
     store, output, fitted = run.store, run.config.output, run.fitted
     fps, frames = store.timeline.playback_fps, read_display_frames(run, video)
-
-    def write_plate() -> None:
-        """Write a copy of the video that browsers can play, for the viewer."""
-        if video is not None:
-            with progress_bar("plate.mp4", len(video), unit="frames") as bar:
-                copied = with_progress(_until_canceled(video), bar.update)
-                write_video(run.paths.plate, copied, fps, fast=True)
 
     def write_overlay() -> None:
         overlay = draw_tracks(_until_canceled(frames), tracks)
@@ -123,7 +134,9 @@ def _write_files(run: Run, video: VideoSource | None, tracks: Tracks) -> None:
         if fitted:
             render_videos(fitted.field, store, output.render_side, output.render_frames)
 
-    tasks = [write_plate, write_overlay, write_field_videos, partial(update_logs, run, tracks)]
+    tasks = [write_overlay, partial(update_logs, run, tracks), write_field_videos]
+    if video is not None and not has_plate:
+        tasks.append(partial(write_plate, run, video))
     list(run_tasks(call, tasks, min(len(tasks), count_threads())))
 
 

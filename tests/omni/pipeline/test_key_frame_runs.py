@@ -178,7 +178,7 @@ def test_missing_tracks_and_windows_are_restored(run, folder, index):
 
 def test_a_setting_that_chooses_the_same_frames_repeats_nothing(run, folder, caplog):
     caplog.set_level(logging.INFO)
-    omni.fit(folder, overrides=["flow.key_frame_motion=9.001"])
+    omni.fit(folder, overrides=["flow.key_frame_motion=12.001"])
     assert "the fit is up to date" in caplog.text
     assert f"key frames: {len(run.store.key_frames)} of 40" in caplog.text
 

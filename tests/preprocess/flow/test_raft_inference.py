@@ -247,7 +247,7 @@ def test_one_pair_too_large_for_memory_fails_after_dropping_the_cached_frames(we
     monkeypatch.setattr(raft._network, "forward", failing_forward)
     with pytest.raises(torch.OutOfMemoryError):
         RaftFlow(raft).estimate(*frames[2:])
-    assert cache_sizes == [2, 1]
+    assert cache_sizes == [4, 2]
 
 
 def test_an_overflow_in_half_precision_is_repeated_in_single_precision(weights, caplog):

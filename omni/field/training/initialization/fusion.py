@@ -110,8 +110,11 @@ def find_occupied_knots(
         canonical, priorities = bijection(local[:, None], times)[..., :2], []
         for knot, box in enumerate(volume.boxes[:-1]):
             xy = (canonical[knot] - box[:2]) * box[2:] + 0.5
-            opacity = _sample(reach[knot].expand(len(xy), 1, -1, -1), xy)[:, 0]
-            seen = down @ (depth_maps[batch] == knot).float() @ across.T
+            image, (height, width) = reach[knot].expand(len(xy), 1, -1, -1), reach[knot].shape
+            opacity = F.grid_sample(image, normalize(xy, (height, width)), align_corners=False)[
+                :, 0
+            ]
+            seen = down @ (depth_maps[batch] == knot).view(torch.uint8).float() @ across.T
             priorities.append(opacity + 2 * seen.sqrt())
         priority = F.pad(torch.stack(priorities, -1), (0, 1), value=torch.inf)
         return priority.topk(samples).indices.sort().values.byte()
@@ -167,22 +170,26 @@ def _average_observations(
     times = torch.arange(len(frames), device=device)[:, None, None]
     batches = times.split(max(1, MAX_POINTS // canonical[..., 0].numel()))
     paths = torch.cat([bijection.inverse(canonical, batch)[..., :2] for batch in batches])
-    totals, pixels = paths.new_zeros(6, *size), max(size[0] * size[1], depth_maps[0].numel())
+    # Most slices cover a small part of a frame.
+    last = np.subtract(depth_maps.shape[:0:-1], 1)
+    low, high = (v.cpu().numpy() for v in paths.nan_to_num().flatten(1, 2).aminmax(dim=1))
+    low, high = (low - 1).clip(0, last).astype(int), (high + 1).clip(0, last).astype(int) + 1
+    totals, pixels = (
+        paths.new_zeros(6, *size),
+        max(size[0] * size[1], int((high - low).prod(1).max())),
+    )
     for batch in chunk_slices(len(frames), count_batch_frames(pixels, device)):
-        images = paths.new_empty(6, *depth_maps[batch].shape)
-        images[:3] = frames[batch].movedim(-1, 0)
-        images[4], images[5] = depth_maps[batch] == knot, depth_maps[batch] >= knot
+        (left, top), (right, bottom) = low[batch].min(0).tolist(), high[batch].max(0).tolist()
+        crop = np.s_[batch, top:bottom, left:right]
+        behind = depth_maps[crop].float().sub_(knot)
+        seen = 1 - behind.abs().clamp_(max=1)
         # Where the slice is never seen, the mean of all frames is the best start to grow into.
-        images[:3] *= torch.add(images[4], 1e-3, out=images[3])
-        totals += _sample(images.transpose(0, 1), interpolate_nodes(paths[batch], size)).sum(0)
+        weight, colors = seen + 1e-3, frames[crop].movedim(-1, 0).contiguous()
+        images = torch.stack([*(weight * colors), weight, seen, behind.add_(1).clamp_(0, 1)], 1)
+        grid = normalize(paths[batch] - paths.new_tensor([left, top]), (bottom - top, right - left))
+        totals += F.grid_sample(images, interpolate_nodes(grid, size), align_corners=False).sum(0)
     weight, seen, unoccluded = totals[3:]
     return totals[:3] / (255 * weight + 1e-4), seen / (unoccluded + 0.5)
-
-
-def _sample(images: Tensor, xy: Tensor) -> Tensor:
-    """Sample images (B, C, h, w), which are 0 outside, at pixel positions (B, H, W, 2)."""
-    grid = normalize(xy, (images.shape[2], images.shape[3]))
-    return F.grid_sample(images, grid, align_corners=False)
 
 
 def _dilate(opacity: Tensor) -> Tensor:
