@@ -6,6 +6,7 @@ PyTorch and OpenCV use one thread, because their rounding depends on the number 
 Tasks may start tasks of their own, for which each has an equal share of the cores.
 """
 
+import math
 import os
 import threading
 from collections.abc import Callable, Generator, Iterable, Iterator, Sized
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
 __all__ = [
     "as_task",
     "chunk_slices",
+    "count_cores",
     "count_threads",
     "locked_cache",
     "locked_property",
@@ -45,8 +47,8 @@ __all__ = [
 MIN_ITEMS_PER_THREAD = 256
 """With fewer items per thread, contention for the GIL outweighs the gain from parallelism."""
 
-MIN_KERNEL_OPERATIONS = 2**13
-"""Number of interpolations, or the like, that are worth waking a thread for."""
+WAKING_OPERATIONS = 2**10
+"""Number of interpolations, or the like, that take as long as waking a thread."""
 
 _task_cores = ContextVar("task_cores", default=0)
 """Number of cores of the current task, or 0 outside of one."""
@@ -103,10 +105,11 @@ def chunk_slices(count: int, size: int) -> list[slice]:
 
 def count_threads(bytes_per_task: int = 1) -> int:
     """Count the tasks that can run at once: one per thread of torch, as far as memory allows."""
-    return max(1, min(_count_cores(), available_memory() // bytes_per_task))
+    return max(1, min(count_cores(), available_memory() // bytes_per_task))
 
 
-def _count_cores() -> int:
+def count_cores() -> int:
+    """Count the cores of the current task, or else the threads of torch."""
     import torch
 
     return _task_cores.get() or torch.get_num_threads()
@@ -141,7 +144,7 @@ def run_kernel(work: Callable[[int, int], Any], count: int, operations: int) -> 
     The threads outlast the call, so that this pays off for milliseconds of work. The results must
     not depend on the parts, whose number grows with that of the `operations`.
     """
-    parts = max(1, min(_count_cores(), count, operations // MIN_KERNEL_OPERATIONS))
+    parts = max(1, min(count_cores(), count, math.isqrt(operations // WAKING_OPERATIONS)))
     own, *others = pairwise(count * k // parts for k in range(parts + 1))
     futures = [_get_kernel_pool(os.getpid()).submit(work, *bounds) for bounds in others]
     work(*own)
@@ -158,12 +161,15 @@ def _get_kernel_pool(process: int) -> ThreadExecutor:
 @contextmanager
 def run_alongside(work: Callable[[], None]) -> Iterator[None]:
     """Run a task in another thread during the block, and wait for it unless the block fails."""
+    import torch
+
     with ThreadExecutor(1) as pool, TaskGroup(pool) as group:
         future = group.submit(as_task(1)(work))
         yield
         while not wait([future], POLL_SECONDS).done:
             pass
         future.result()
+    torch.set_num_threads(torch.get_num_threads())  # as in `run_tasks`
 
 
 def map_in_order(work: Callable[[Any], Any], items: Iterable[Any]) -> Iterator[Any]:
@@ -172,7 +178,7 @@ def map_in_order(work: Callable[[Any], Any], items: Iterable[Any]) -> Iterator[A
     At most two items per thread are taken ahead of the consumer, which bounds memory. See
     `run_tasks` for the rest.
     """
-    cores = _count_cores()
+    cores = count_cores()
     if cores == 1 or _may_work_ahead.get():
         yield from run_tasks(work, items, cores, 2 * cores)
         return
@@ -218,7 +224,7 @@ def run_tasks(
     import torch
 
     threads = max(1, min(threads, len(items))) if isinstance(items, Sized) else threads
-    cores = max(1, _count_cores() // threads)
+    cores = max(1, count_cores() // threads)
 
     def run(item: Any) -> Any:
         raise_if_canceled()

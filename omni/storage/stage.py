@@ -91,6 +91,7 @@ FRAMES = Stage(
     (FIXED_PATTERN,),
     ("data.remove_fixed_pattern",),
     indirect=tuple(f"data.{name}" for name in _SELECTION),
+    version=2,
 )
 MASKS = Stage("masks", (FRAMES,))
 # Its result is an argument of the next two keys, so the same choice outdates nothing.

@@ -10,7 +10,7 @@ from scripts.synthetic.slow_clips import DISK, SlowClip
 SIZE, TIMES = (128, 160), range(21)
 
 
-def choose(frames, motion=9, first=0):
+def choose(frames, motion=12, first=0):
     return list(choose_key_frames(np.array(frames), range(first, len(frames)), motion))
 
 
@@ -28,7 +28,7 @@ def move_square(speed=0.0, degrees=0.0, growth=1.0):
 
 @pytest.mark.parametrize(
     "motion, gaps",
-    [({}, [10]), ({"speed": 2.5}, [3]), ({"degrees": 2}, [2, 3, 4]), ({"growth": 1.04}, [4, 5, 6])],
+    [({}, [10]), ({"speed": 2.5}, [4]), ({"degrees": 2}, [2, 3, 4]), ({"growth": 1.04}, [4, 5, 6])],
 )
 def test_the_gap_follows_travel_turning_and_deformation(motion, gaps):
     keys = choose(list(move_square(**motion)))

@@ -124,7 +124,7 @@ def couple_backward(
     """
     result = grad.copy()
     arrays = shifts, axis, frames, points, inverse, grad, grad_shifts, result
-    run_kernel(partial(_couple_backward, *arrays), len(shifts), len(points))
+    run_kernel(partial(_couple_backward, *arrays), len(shifts), len(points) + shifts.size // 128)
     return result
 
 
@@ -210,9 +210,15 @@ def map_planes(
     return result
 
 
-@kernel
 def limit_slopes(lines: np.ndarray, drop: np.float32) -> None:
     """Let values (A, G, B) fall by at most `drop` per node along their middle axis, in place."""
+    run_kernel(
+        lambda start, stop: _limit_slopes(lines[start:stop], drop), len(lines), lines.size // 64
+    )
+
+
+@kernel
+def _limit_slopes(lines: np.ndarray, drop: np.float32) -> None:
     flat, step, size = lines.ravel(), lines.shape[2], lines.shape[1] * lines.shape[2]
     for block in range(len(lines)):
         first, folds = np.uint64(block * size), 0

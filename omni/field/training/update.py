@@ -15,6 +15,7 @@ from torch import Tensor
 
 from omni.errors import short_reason
 from omni.runtime.memory import is_out_of_memory
+from omni.runtime.threads import count_cores, torch_threads
 
 __all__ = ["CapturedUpdate", "Loss", "Update"]
 
@@ -97,7 +98,9 @@ class Update:
         """Step the optimizer, unless the boolean tensor `finite` is false."""
         # Skip the step without synchronizing, as `torch.amp.GradScaler` does.
         vars(self.optimizer)["found_inf"] = (~finite).float()
-        self.optimizer.step()
+        # It has no sums, so its rounding does not depend on the threads.
+        with torch_threads(count_cores()):
+            self.optimizer.step()
         if self.project:
             self.project()
 
