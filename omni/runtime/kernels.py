@@ -6,14 +6,24 @@ arguments. Scalar loops compile much faster than array expressions. They are vec
 count from 0 over contiguous rows, with explicit casts that prevent promotion to 64 bits.
 """
 
+import math
+import os
 from collections.abc import Callable
 from contextlib import suppress
+from functools import lru_cache
+from itertools import pairwise
 from typing import Any, TypeVar, cast
 
 import numba
 import numpy as np
 
-__all__ = ["as_input", "inline_kernel", "kernel", "reduction_kernel"]
+from omni.runtime.tasks import ThreadExecutor
+from omni.runtime.threads import count_cores
+
+__all__ = ["as_input", "inline_kernel", "kernel", "reduction_kernel", "run_kernel"]
+
+WAKING_OPERATIONS = 2**10
+"""Number of interpolations, or the like, that take as long as waking a thread."""
 
 _Function = TypeVar("_Function", bound=Callable[..., Any])
 
@@ -45,6 +55,26 @@ def as_input(values: np.ndarray, dtype: type | None = None) -> np.ndarray:
     view = np.ascontiguousarray(values, dtype).view()
     view.setflags(write=False)
     return view
+
+
+def run_kernel(work: Callable[[int, int], Any], count: int, operations: int) -> None:
+    """Call a kernel with the start and the stop of parts of `count` items, in parallel.
+
+    The threads outlast the call, so that this pays off for milliseconds of work. The results must
+    not depend on the parts, whose number grows with that of the `operations`.
+    """
+    parts = max(1, min(count_cores(), count, math.isqrt(operations // WAKING_OPERATIONS)))
+    own, *others = pairwise(count * k // parts for k in range(parts + 1))
+    futures = [_get_kernel_pool(os.getpid()).submit(work, *bounds) for bounds in others]
+    work(*own)
+    for future in futures:
+        future.result()
+
+
+@lru_cache(1)
+def _get_kernel_pool(process: int) -> ThreadExecutor:
+    """Return the pool of a process. A forked one lacks the threads of its parent."""
+    return ThreadExecutor()
 
 
 def _compile(function: _Function, fastmath: Any) -> _Function:

@@ -6,7 +6,6 @@ PyTorch and OpenCV use one thread, because their rounding depends on the number 
 Tasks may start tasks of their own, for which each has an equal share of the cores.
 """
 
-import math
 import os
 import threading
 from collections.abc import Callable, Generator, Iterable, Iterator, Sized
@@ -14,7 +13,7 @@ from concurrent.futures import wait
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import lru_cache
-from itertools import islice, pairwise
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 from weakref import WeakKeyDictionary
 
@@ -37,7 +36,6 @@ __all__ = [
     "no_background_tasks",
     "run_alongside",
     "run_in_slices",
-    "run_kernel",
     "run_tasks",
     "set_torch_threads",
     "single_threaded_opencv",
@@ -46,9 +44,6 @@ __all__ = [
 
 MIN_ITEMS_PER_THREAD = 256
 """With fewer items per thread, contention for the GIL outweighs the gain from parallelism."""
-
-WAKING_OPERATIONS = 2**10
-"""Number of interpolations, or the like, that take as long as waking a thread."""
 
 _task_cores = ContextVar("task_cores", default=0)
 """Number of cores of the current task, or 0 outside of one."""
@@ -136,26 +131,6 @@ def run_in_slices(
         threads = min(count_threads(bytes_per_slice), count // MIN_ITEMS_PER_THREAD)
     bounds = [count * k // parts for k in range(parts + 1)]
     return list(run_tasks(work, list(map(slice, bounds[:-1], bounds[1:])), threads))
-
-
-def run_kernel(work: Callable[[int, int], Any], count: int, operations: int) -> None:
-    """Call a kernel with the start and the stop of parts of `count` items, in parallel.
-
-    The threads outlast the call, so that this pays off for milliseconds of work. The results must
-    not depend on the parts, whose number grows with that of the `operations`.
-    """
-    parts = max(1, min(count_cores(), count, math.isqrt(operations // WAKING_OPERATIONS)))
-    own, *others = pairwise(count * k // parts for k in range(parts + 1))
-    futures = [_get_kernel_pool(os.getpid()).submit(work, *bounds) for bounds in others]
-    work(*own)
-    for future in futures:
-        future.result()
-
-
-@lru_cache(1)
-def _get_kernel_pool(process: int) -> ThreadExecutor:
-    """Return the pool of a process. A forked one lacks the threads of its parent."""
-    return ThreadExecutor()
 
 
 @contextmanager

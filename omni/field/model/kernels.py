@@ -11,8 +11,7 @@ from functools import partial
 import numpy as np
 from torch import Tensor
 
-from omni.runtime.kernels import kernel
-from omni.runtime.threads import run_kernel
+from omni.runtime.kernels import kernel, run_kernel
 
 __all__ = [
     "couple",

@@ -101,9 +101,12 @@ class OriginalFrames:
         return self.num_frames > 0
 
     def preload(self) -> None:
-        """Call `load`, and `decode` every frame."""
-        if self.load():
-            self.decode(0, self.num_frames - 1)
+        """Call `load`, and `decode` every frame. A failure is only logged."""
+        try:
+            if self.load():
+                self.decode(0, self.num_frames - 1)
+        except OmniError as error:
+            log.warning("tracks cannot be refined, because %s", error)
 
     @property
     def settled(self) -> bool:

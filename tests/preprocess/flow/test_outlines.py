@@ -85,3 +85,16 @@ def test_points_do_not_stay_behind_where_the_color_is_the_same():
     settings = ["data.resolution=0", "threads=1", "flow.workers=1"]
     found = omni.track_points(video, queries, config="draft", overrides=settings, fit=False)
     assert np.abs(found.tracks - truth).max() < 1 and found.visible.all()
+
+
+def test_a_tile_with_correct_flow_keeps_it_beside_an_identical_one():
+    first = draw(*(BOX / 2 + (x, 48) for x in (25, 75)))
+    frames = first, np.roll(first, 3, 1)
+    flow = np.full((*SIZE, 2), (3.1, 0), np.float32)
+    filled = OutlineMotion(np.stack(frames)).fill_flat_regions(0, 1, flow, flow + (50, 0))
+    np.testing.assert_array_equal(filled, flow)
+
+
+def test_smooth_flow_that_misses_the_outline_by_less_than_a_pixel_is_corrected():
+    frames = draw(BOX + CENTER), draw(BOX + CENTER + (0.625, 0))
+    assert np.abs(advect(frames, POINTS + CENTER) - (POINTS + CENTER + (0.625, 0))).max() < 0.2

@@ -9,11 +9,12 @@ import torch
 from safetensors.torch import save_file
 from torchvision.models.optical_flow import raft_small
 
-from omni.config import FlowConfig
+from omni.config import FlowConfig, load_config
 from omni.errors import OmniError
 from omni.preprocess.flow.raft import RaftFlow, choose_input_size
 from omni.preprocess.flow.registry import can_reuse_flow, resolve_provider, settle_provider
 from omni.preprocess.flow.tensors import download, upload
+from omni.preprocess.pipeline import prepare
 from omni.preprocess.pretrained.weights import published_name
 
 
@@ -281,3 +282,18 @@ def test_half_precision_on_a_gpu_is_close_to_the_cpu(weights):
     actual = predict_batch(half, [(first, second, None)] * 3)
     error = np.linalg.norm(np.array(actual) - expected, axis=-1).mean()
     assert error < 0.05 * np.linalg.norm(expected, axis=-1).mean()
+
+
+def test_each_frame_of_a_long_clip_is_encoded_once(weights, tmp_path, monkeypatch):
+    raft, calls = load_small_raft(weights), []
+    for name in ("encode", "encode_context"):
+        monkeypatch.setattr(raft._network, name, lambda x, name=name: calls.append(name) or x)
+    monkeypatch.setattr(raft._network, "forward", lambda features, *_: 0 * features[:, :2])
+    monkeypatch.setattr("omni.preprocess.flow.raft.sharpen_flow", lambda a, b, flow, init: flow)
+    monkeypatch.setattr("omni.preprocess.job.resolve_provider", lambda *_: RaftFlow(raft, 2))
+    texture = np.random.default_rng(0).integers(0, 150, (32, 32, 3), np.uint8)
+    np.save(tmp_path / "clip.npy", [texture + t for t in range(100)])
+    settings = "data.resolution=0 flow.key_frame_motion=0 descriptors.provider=none"
+    config = load_config("cpu", [*settings.split(), "objects.provider=none"])
+    assert len(prepare(tmp_path / "clip.npy", tmp_path / "run", config).pairs) == 2 * (99 + 96 + 84)
+    assert calls.count("encode") == calls.count("encode_context") == 100

@@ -9,6 +9,7 @@ from omni.field.model import grid_coupling
 from omni.field.model.bands import DepthBands
 from omni.field.model.grid_coupling import GridCoupling, couple, limit_slopes, smoothness_gradient
 from omni.field.model.volume import VoxelGrid, sample_voxels
+from omni.runtime.threads import as_task
 
 FRAMES, KNOTS, NODES = 3, 5, 7
 
@@ -137,3 +138,17 @@ def test_kernels_stay_within_their_arrays_for_any_point(bands, volume, value):
     results = torch.cat(results, 1)
     results.sum().backward()
     assert results[:, :4].abs().max() <= volume.voxels.abs().max() and results[3].isfinite().all()
+
+
+def test_the_kernels_give_the_same_bits_on_any_number_of_cores(bands):
+    def compute(cores):
+        torch.manual_seed(0)
+        layer, points = GridCoupling(0, 40, len(bands), 64), torch.rand(20000, 3).requires_grad_()
+        layer.shifts.detach().normal_()
+        with as_task(cores):
+            layer.project(bands)
+            moved = layer(points, torch.randint(40, (20000,)), bands, True)
+            (moved.square().sum() + layer.measure_roughness(bands)).backward()
+        return moved, points.grad, layer.shifts.grad
+
+    torch.testing.assert_close(compute(3), compute(1), rtol=0, atol=0)

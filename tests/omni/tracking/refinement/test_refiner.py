@@ -10,6 +10,7 @@ import torch
 from omni.geometry.coords import length, pixel_centers
 from omni.io.video.source import open_video
 from omni.tracking.interface import TrackEstimate
+from omni.tracking.refinement.alignment import PatchPose
 from omni.tracking.refinement.original_frames import OriginalFrames
 from omni.tracking.refinement.patch_search import PatchSearch
 from omni.tracking.refinement.refiner import Refiner, Templates
@@ -182,3 +183,27 @@ def test_the_kernel_equals_the_tensor_operations_also_at_borders_and_spots(refin
     assert np.median(length(xy - POINTS - shift)) < 0.2
     np.testing.assert_allclose(xy, expected_xy, atol=5e-3)
     np.testing.assert_allclose(found.sigma, expected.sigma, rtol=0.01)
+
+
+@pytest.mark.parametrize("dtype, gain", [(np.uint8, 1), (np.uint16, 256)])
+@pytest.mark.parametrize("prepare", ["_prepare_kernel", "_prepare_tensors"])
+def test_shared_templates_and_early_stops_give_the_results_of_single_patches(
+    tmp_path, monkeypatch, prepare, dtype, gain
+):
+    frames = [gain * texture(PIXELS - t * SHIFT).clip(0, 255) for t in range(4)]
+    np.save(tmp_path / "frames.npy", np.array(frames, dtype))
+    source = open_video(tmp_path / "frames.npy").contrast_enhanced()
+    video = OriginalFrames(lambda: source, source.region(0))
+    assert video.load()
+    pairs, origins = (
+        torch.tensor([[0, 1], [0, 2], [0, 3]] * 20),
+        torch.tensor(POINTS[:20].repeat(3, 0)),
+    )
+    truth, identity = origins + pairs[:, 1:] * torch.tensor(SHIFT), torch.eye(2).repeat(60, 1, 1)
+    prior = PatchPose((truth + torch.tensor(ERRORS)).float(), identity, identity)
+    locate = PatchSearch(video, origins.device).locate
+    alone = [locate(pairs[[k]], origins[[k]].float(), prior.subset([k]))[0].xy for k in range(60)]
+    monkeypatch.setattr(PatchSearch, "_prepare_kernel", getattr(PatchSearch, prepare))
+    found = PatchSearch(video, origins.device).locate(pairs, origins.float(), prior)[0].xy
+    np.testing.assert_allclose(found, torch.cat(alone), atol=5e-3)
+    assert (found - truth).norm(dim=1).median() < 0.05
