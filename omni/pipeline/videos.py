@@ -230,8 +230,9 @@ def open_tracked_video(
     if data.remove_fixed_pattern:
         return enhance_video(video, data, folder)
     record = Store(folder).meta("frames").get("curve")
-    is_deep = record and record["noise"] is not None
-    return replace(video, curve=ToneCurve.from_record(record)) if is_deep else video
+    if not record or record["noise"] is None:
+        return video
+    return replace(video, curve=ToneCurve.from_record(record))
 
 
 def _warn_if_time_is_last(source: VideoSource) -> None:

@@ -95,7 +95,10 @@ def couple(shifts: Tensor, axis: int, times: Tensor, points: Tensor, inverse: bo
     strides = 1, nodes, nodes * nodes, num_knots * nodes * nodes
     values, table = [*points.unbind(-1), times.expand(points.shape[:-1])], shifts.flatten()
     # The corners are a leading axis, because each operation costs a GPU a kernel launch.
-    lines, weights = torch.zeros_like(values[3], dtype=torch.long)[None], None
+    lines, weights = (
+        torch.zeros_like(values[3], dtype=torch.long)[None],
+        points.new_ones((1, *points.shape[:-1])),
+    )
     for other in (k for k in (3, 0, 1, 2) if k != axis):
         if not values[other].is_floating_point():
             lines = lines.add(values[other].clamp(0, num_frames - 1), alpha=strides[other])
@@ -103,8 +106,8 @@ def couple(shifts: Tensor, axis: int, times: Tensor, points: Tensor, inverse: bo
         cell, fraction = locate_cells(values[other] * scales[other], counts[other])
         lines = lines.add(cell, alpha=strides[other])
         lines = torch.cat([lines, lines + strides[other]])
-        far = fraction[None] if weights is None else weights * fraction
-        weights = torch.cat([(1 if weights is None else weights) - far, far])
+        far = weights * fraction
+        weights = torch.cat([weights - far, far])
 
     def read(node: Tensor) -> Tensor:
         index = lines.add(node, alpha=strides[axis])

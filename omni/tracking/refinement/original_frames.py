@@ -187,7 +187,7 @@ class OriginalFrames:
         return _sample_colors(self.access(used), *layout, frames, levels, xy, offsets)
 
     def _open(self, video: VideoSource) -> None:
-        dtype = np.dtype(np.uint8)
+        dtype: np.dtype = np.dtype(np.uint8)
         if video.curve and video.curve.noise is not None:
             self._codes_per_gray_level, dtype = 256, np.dtype(np.uint16)
             self.unit = 1 / (256 * min(max(video.curve.noise, MIN_NOISE_GRAY_LEVELS), 1))

@@ -165,7 +165,7 @@ def _average_observations(
     bijection: Bijection, volume: VoxelGrid, frames: Tensor, depth_maps: Tensor, knot: int
 ) -> tuple[Tensor, Tensor]:
     """Return a slice's mean color (3, H, W) and how often it is seen when unoccluded (H, W)."""
-    size, box, device = volume.layout[knot, 1:].tolist(), volume.boxes[knot], frames.device
+    size, box, device = tuple(volume.layout[knot, 1:].tolist()), volume.boxes[knot], frames.device
     canonical = F.pad(box[:2] + (make_nodes(size, device) - 0.5) / box[2:], (0, 1), value=knot)
     times = torch.arange(len(frames), device=device)[:, None, None]
     batches = times.split(max(1, MAX_POINTS // canonical[..., 0].numel()))
