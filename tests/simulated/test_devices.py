@@ -302,13 +302,6 @@ def count_waits(work):
     return Counter(reason for reason, _ in WAITS.elements())
 
 
-@pytest.fixture
-def no_ties(monkeypatch):
-    """Ignore equidistant long tracks, which occur by chance and cost a batch three more copies."""
-    monkeypatch.setattr("omni.tracking.interpolation.TIE_TOLERANCE", -1)
-
-
-@pytest.mark.usefixtures("no_ties")
 def test_synchronizations_without_a_fit_grow_only_with_the_query_frames(run):
     run, queries = run.without_fit(), [[t, 20, 30] for t in range(6)]
     # Queries at both ends pass every waypoint in both directions, as all six do.
@@ -322,7 +315,6 @@ def test_synchronizations_without_a_fit_grow_only_with_the_query_frames(run):
 @pytest.mark.parametrize("source", ["fused", "field"])
 @pytest.mark.parametrize("exact", [False, True])
 @pytest.mark.parametrize("run", ["cuda:1"], indirect=True)
-@pytest.mark.usefixtures("no_ties")
 def test_synchronizations_do_not_grow_with_the_pixels(run, source, exact, monkeypatch):
     """Both calls fit in one batch."""
     for module in ("tracking.trackers.interpolated", "field.handover"):

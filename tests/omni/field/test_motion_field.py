@@ -219,7 +219,8 @@ def test_a_selected_volume_keeps_its_depths_up_to_its_ends(field):
     assert field.frames == range(17) and field.covers(0) and not view.covers(0)
 
 
-def test_at_most_three_windows_are_in_memory(store):
+def test_beyond_the_cached_frames_three_windows_are_in_memory(store, monkeypatch):
+    monkeypatch.setattr("omni.field.windows.CACHED_FRAMES", 1)
     alive, counts = weakref.WeakSet(), []
 
     def load(index):

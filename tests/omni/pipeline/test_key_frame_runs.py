@@ -1,6 +1,5 @@
 """A shaky, slow clip with few key frames, which nothing after the fit may notice."""
 
-import importlib
 import logging
 import shutil
 
@@ -10,6 +9,7 @@ import pytest
 import torch
 from commands import run_cli
 from random_weights import make_dinov2
+from simulated.devices import simulated
 
 import omni
 from benchmarks.key_frames import score_applications, score_tracks
@@ -224,8 +224,7 @@ def test_exhaustive_flow_and_mlps_work_on_both_sides_of_a_cut(tmp_path):
 
 
 @pytest.mark.simulated
-def test_key_frames_on_cuda(run, tmp_path, monkeypatch, request):
-    monkeypatch.syspath_prepend(request.config.rootpath / "tests" / "simulated")
+def test_key_frames_on_cuda(run, tmp_path):
     settings = [
         *NO_OBJECTS,
         "flow.provider=dis",
@@ -233,7 +232,7 @@ def test_key_frames_on_cuda(run, tmp_path, monkeypatch, request):
         "optim.steps=2",
         "optim.warm_start_steps=2",
     ]
-    with importlib.import_module("devices").simulated():
+    with simulated():
         preprocess_video(
             run.video.path, tmp_path / "run", config="cpu", overrides=[*settings, "device=cuda"]
         )

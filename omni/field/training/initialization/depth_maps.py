@@ -149,22 +149,26 @@ def _list_areas(
     """Yield the surroundings of the tracks of each knot, in the frames that have enough of them."""
     scale, lattice = tolerance_scale(size), make_nodes(size, device)
     margin = MAX_DISTANCE_PX * scale + CELL_PX / 2
-    for knot in range(num_knots):
-        members = np.flatnonzero(np.rint(tracks.depth) == knot)
-        xy, seen = tracks.xy[batch, members], tracks.weight[batch, members, None] > 0.02
-        if not (seen := seen & (seen.sum(1, keepdims=True) >= NUM_NEAREST)).any():
-            continue
-        low = xy.min(1, initial=np.inf, where=seen) - margin
-        high = xy.max(1, initial=-np.inf, where=seen) + margin
-        cells = np.array([np.floor(low.min(0) / CELL_PX), np.ceil(high.max(0) / CELL_PX)])
-        (left, top), (right, bottom) = cells.clip(0, np.subtract(lattice.shape[1::-1], 1)).astype(
-            int
+    order = np.argsort(np.rint(tracks.depth), kind="stable")
+    bounds = np.rint(tracks.depth)[order].searchsorted(np.arange(num_knots + 1)).tolist()
+    members = list(map(slice, bounds[:-1], bounds[1:]))
+    xy, seen = tracks.xy[batch, order], tracks.weight[batch, order, None] > 0.02
+    boxes = np.empty((num_knots, 2, len(xy), 2), np.float32)
+    for (low, high), rows in zip(boxes, members, strict=True):
+        used = seen[:, rows] & (seen[:, rows].sum(1, keepdims=True) >= NUM_NEAREST)
+        low[:] = xy[:, rows].min(1, initial=np.inf, where=used) - margin
+        high[:] = xy[:, rows].max(1, initial=-np.inf, where=used) + margin
+    arrays = np.where(seen, xy, -1e6), boxes[..., None, None, :]
+    positions, limits = (torch.tensor(values).float().to(device) for values in arrays)
+    for knot, (low, high) in enumerate(boxes / CELL_PX):
+        cells = np.clip(
+            [np.floor(low.min(0)), np.ceil(high.max(0))], 0, np.subtract(lattice.shape[1::-1], 1)
         )
-        if left == right or top == bottom:
+        (left, top), (right, bottom) = cells.astype(int).tolist()
+        if left >= right or top >= bottom:
             continue
         nodes = lattice[top : bottom + 1, left : right + 1]
-        arrays = np.where(seen, xy, -1e6), low[:, None, None], high[:, None, None]
-        points, start, end = (torch.tensor(values).float().to(device) for values in arrays)
+        points, (start, end) = positions[:, members[knot]], limits[knot]
         queries = nodes.expand(len(xy), -1, -1, -1).reshape(-1, 2)
         sets = torch.arange(len(queries), device=device) // (len(queries) // len(xy))
         nearest = points[sets[:, None], NearestPoints(points).find(sets, queries, NUM_NEAREST)]

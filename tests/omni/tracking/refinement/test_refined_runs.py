@@ -1,11 +1,11 @@
 """Refined tracks of a run that is processed at a quarter of its video's size."""
 
-import importlib
 import shutil
 import threading
 
 import numpy as np
 import pytest
+from simulated.devices import simulated
 
 import omni
 from omni.apps.stabilize.estimation import estimate_transforms
@@ -150,7 +150,7 @@ def test_the_lucas_kanade_baseline_follows_points_in_both_directions(run):
 
 @pytest.mark.simulated
 @pytest.mark.parametrize("fitted", [True, False])
-def test_refinement_on_cuda_equals_that_on_the_cpu(run, fitted, monkeypatch, request):
+def test_refinement_on_cuda_equals_that_on_the_cpu(run, fitted, monkeypatch):
     def track(device):
         opened = (
             omni.load(run, device=device) if fitted else omni.load(run, device=device).without_fit()
@@ -159,9 +159,8 @@ def test_refinement_on_cuda_equals_that_on_the_cpu(run, fitted, monkeypatch, req
         return opened.tracks(make_queries(0.5), [1.5, 4]), opened.dense(0, stride=2)
 
     monkeypatch.setattr("omni.tracking.refinement.refiner.WAYPOINT_INTERVAL", 2)
-    monkeypatch.syspath_prepend(request.config.rootpath / "tests" / "simulated")
     expected = track("cpu")
-    with importlib.import_module("devices").simulated():
+    with simulated():
         for found, reference in zip(track("cuda"), expected, strict=True):
             assert (
                 found.refined and np.quantile(length(found.tracks - reference.tracks), 0.98) < 0.01

@@ -3,12 +3,12 @@
 The video has 16 bits, and a lamp outside the region takes nearly all of their range.
 """
 
-import importlib
 from dataclasses import replace
 
 import cv2
 import numpy as np
 import pytest
+from simulated.devices import simulated
 
 import omni
 from omni.correspondences.interface import SILHOUETTE
@@ -129,10 +129,9 @@ def test_markers_that_are_not_followed_are_uncertain_and_reported(run):
 
 
 @pytest.mark.simulated
-def test_markers_are_followed_on_cuda(run, monkeypatch, request):
-    monkeypatch.syspath_prepend(request.config.rootpath / "tests" / "simulated")
+def test_markers_are_followed_on_cuda(run, monkeypatch):
     queries, paths = query(0, "thrown")
-    with importlib.import_module("devices").simulated():
+    with simulated():
         run = omni.load(run, device="cuda")
         for tracks in (run.tracks(queries), track_pixels(run, queries)):
             assert length(tracks.tracks - paths).max() < 0.6
