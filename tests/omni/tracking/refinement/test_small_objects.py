@@ -129,7 +129,7 @@ def test_markers_that_are_not_followed_are_uncertain_and_reported(run):
 
 
 @pytest.mark.simulated
-def test_markers_are_followed_on_cuda(run, monkeypatch):
+def test_markers_are_followed_on_cuda(run):
     queries, paths = query(0, "thrown")
     with simulated():
         run = omni.load(run, device="cuda")
