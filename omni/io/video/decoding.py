@@ -118,7 +118,7 @@ def probe_video(path: Path, stop: int = 0, is_seekable: bool = False) -> VideoIn
         OmniError: The file is not a video, no frame can be decoded, or the frame size changes.
     """
     size, timestamps, damage = None, _Timestamps(), DamageLog()
-    table = _read_seek_table(path, stop)
+    table, last_entry = _read_seek_table(path, stop), None
     with _open_video_stream(path) as (container, stream):
         _log_stream_choice(path, container, stream)
         tick_seconds = float(stream.time_base or 0)
@@ -141,8 +141,10 @@ def probe_video(path: Path, stop: int = 0, is_seekable: bool = False) -> VideoIn
             position = len(timestamps.seconds)
             if table and table.timestamps[position : position + 1] != [frame.pts]:
                 table = None
-            if frame.interlaced_frame:  # deinterlacing needs the frames before
+            if frame.interlaced_frame or frame.format.has_palette:  # both need earlier packets
                 table = None
+            if table and position in table.entries:
+                last_entry = position, frame
             if table and is_seekable:
                 timestamps.seconds = [pts * tick_seconds for pts in table.timestamps]
                 break
@@ -160,6 +162,7 @@ def probe_video(path: Path, stop: int = 0, is_seekable: bool = False) -> VideoIn
             damaged.any()
             or damage.first_position is not None
             or len(table.timestamps[: stop or None]) != len(timestamps.seconds)
+            or (last_entry and _differs_after_seek(path, table, *last_entry))
         ):
             table = None
         declared_fps, declared_frames = float(stream.average_rate or 0), stream.frames
@@ -313,6 +316,12 @@ def _decode_after_seek(
                 return
             if position in selected:
                 yield frame, _read_display_transform(stream, frame)
+
+
+def _differs_after_seek(path: Path, table: SeekTable, position: int, frame: av.VideoFrame) -> bool:
+    """Return whether a frame depends on packets that a seek to it skips."""
+    sought = _decode_after_seek(path, range(position, position + 1), table)
+    return any(not np.array_equal(frame_to_image(frame), frame_to_image(v)) for v, _ in sought)
 
 
 def _select_main_stream(path: Path, container: InputContainer) -> VideoStream:

@@ -49,7 +49,8 @@ class Media:
         path: File, folder or pattern given by the user.
         size: Displayed size (H, W), or None for a sequence, where each file has its own header.
         timeline: Numbers and times of all frames.
-        read: Function that yields the (H, W, 3) frames at given positions in their native dtype.
+        read: Function that yields the (H, W, 3) frames at given positions in their native dtype,
+            in any working directory.
         files: The single file, or one file per frame of a sequence.
         is_partial: Whether probing stopped early, so that the video file may have more frames.
         info: Properties of a video file; None for other inputs.
@@ -125,7 +126,13 @@ def open_media(path: Path, stop: int, is_seekable: bool = False) -> Media:
     info = probe_video(path, stop, is_seekable)
     is_partial = len(info.timeline.times) == stop
     return Media(
-        path, info.size, info.timeline, partial(_read_video, path, info), [path], is_partial, info
+        path,
+        info.size,
+        info.timeline,
+        partial(_read_video, path.absolute(), info),
+        [path],
+        is_partial,
+        info,
     )
 
 
@@ -159,7 +166,7 @@ def _open_sequence(path: Path, files: list[Path]) -> Media:
                 gaps,
             )
 
-    read = partial(_read_files, files)
+    read = partial(_read_files, [file.absolute() for file in files])
     timeline = Timeline.from_files(numbers, [file.name for file in files])
     return Media(path, None, timeline.with_rate(read_image_fps(files[0])), read, files)
 
@@ -172,7 +179,7 @@ def _open_stack(
     read_from: Callable[[Path, range], Iterator[np.ndarray]],
 ) -> Media:
     timeline = Timeline.uniform(count, fps)
-    return Media(path, size, timeline, partial(read_from, path), [path])
+    return Media(path, size, timeline, partial(read_from, path.absolute()), [path])
 
 
 def _open_animation(path: Path, seconds: np.ndarray) -> Media:
@@ -180,4 +187,4 @@ def _open_animation(path: Path, seconds: np.ndarray) -> Media:
     timeline = Timeline.uniform(len(seconds), (len(seconds) - 1) / (seconds[-1] or math.nan))
     timeline = replace(timeline, seconds=seconds if seconds[-1] else timeline.seconds)
     size = first.shape[:2]
-    return Media(path, size, timeline, partial(read_animation, path), [path])
+    return Media(path, size, timeline, partial(read_animation, path.absolute()), [path])

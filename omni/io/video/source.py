@@ -10,7 +10,7 @@ import hashlib
 import logging
 import os
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from itertools import compress
 from pathlib import Path
 
@@ -43,6 +43,31 @@ _LEVEL_SAMPLE_FRAMES = 16
 _log = logging.getLogger(__name__)
 
 
+class _FileVersion:
+    """The content that a file had when it was opened."""
+
+    def __init__(self, path: Path):
+        self.path = path.absolute()
+        self._status, self.digest = self._read_status(), self._hash()
+
+    def is_current(self) -> bool:
+        try:
+            if (status := self._read_status()) != self._status and self._hash() != self.digest:
+                return False
+        except OSError:
+            return False
+        self._status = status
+        return True
+
+    def _read_status(self) -> tuple[int, int]:
+        status = self.path.stat()
+        return status.st_size, status.st_mtime_ns
+
+    def _hash(self) -> bytes:
+        with open(self.path, "rb") as file:
+            return hashlib.file_digest(file, "sha256").digest()
+
+
 @dataclass(frozen=True)
 class VideoSource:
     """A selected range of frames. Iterating decodes them as (H, W, 3) uint8 RGB.
@@ -55,6 +80,7 @@ class VideoSource:
         levels: Black and white levels of high-bit-depth input; None to use the full range.
         curve: Tone curve for tracking, which `contrast_enhanced` sets.
         crop: Region to process as (x, y, width, height) in pixels; None for the whole frame.
+        versions: The files behind the fingerprint.
     """
 
     media: Media
@@ -64,6 +90,16 @@ class VideoSource:
     levels: Levels | None
     curve: ToneCurve | None = None
     crop: tuple[int, int, int, int] | None = None
+    versions: tuple[_FileVersion, ...] = field(default=(), compare=False, repr=False)
+
+    def check_unchanged(self) -> None:
+        """Raise `OmniError` if one of its files no longer has the content of the fingerprint."""
+        for version in self.versions:
+            if not version.is_current():
+                raise OmniError(
+                    f"{version.path} has moved or changed since it was opened: restore it, or open "
+                    "the run again"
+                )
 
     def region(self, short_side: int) -> Region:
         """Return the processed region, with its resolution limited by `short_side` pixels."""
@@ -195,7 +231,9 @@ class VideoSource:
                 yield from map_in_order(lambda item: render(*item), images)
 
         media = Media(self.path, size, self.timeline.subset(indices), read, [])
-        return VideoSource(media, size, range(len(indices)), fingerprint, None)
+        return VideoSource(
+            media, size, range(len(indices)), fingerprint, None, versions=self.versions
+        )
 
     def to_uint8(self, image: np.ndarray) -> np.ndarray:
         """Convert a frame from `native_frames` to the uint8 values that iteration yields."""
@@ -282,7 +320,8 @@ def open_video(
     selection = select_by_number(media, numbers) if numbers else range(len(media))
     frames = selection[select_by_position(path, len(selection), start, stop, stride)]
     size = media.size or _read_common_size(media, frames)
-    source = VideoSource(media, size, frames, _compute_fingerprint(media, frames), None)
+    fingerprint, versions = _compute_fingerprint(media, frames)
+    source = VideoSource(media, size, frames, fingerprint, None, versions=versions)
     levels = _estimate_levels(source, colorspace)
     if levels is None:
         return source
@@ -335,7 +374,7 @@ def _read_common_size(media: Media, frames: range) -> tuple[int, int]:
     return size
 
 
-def _compute_fingerprint(media: Media, frames: range) -> str:
+def _compute_fingerprint(media: Media, frames: range) -> tuple[str, tuple[_FileVersion, ...]]:
     """Hash the selection, the frame names, and the full content of every selected file."""
     files: Iterable[Path] = media.files
     names: tuple[str, ...] = ()
@@ -343,10 +382,9 @@ def _compute_fingerprint(media: Media, frames: range) -> str:
         files = [media.files[position] for position in frames]
         names = tuple(file.name for file in files)
     digest = hashlib.sha256(repr((frames, names)).encode())
-    for path in files:
-        with open(path, "rb") as file:
-            digest.update(hashlib.file_digest(file, "sha256").digest())
-    return digest.hexdigest()[:16]
+    for version in (versions := tuple(map(_FileVersion, files))):
+        digest.update(version.digest)
+    return digest.hexdigest()[:16], versions
 
 
 def _estimate_levels(source: VideoSource, colorspace: str) -> Levels | None:

@@ -70,7 +70,7 @@ class Probes:
     contradicted: np.ndarray
 
 
-def place_probes(store: Store, usable: np.ndarray, grid: np.ndarray | None = None) -> np.ndarray:
+def place_probes(store: Store, usable: np.ndarray, grid: np.ndarray) -> np.ndarray:
     """Return queries (N, 3) on each object and the background, in the `usable` frames (T,).
 
     An object gets them where half of its usual area is first seen. They are taken from the
@@ -84,7 +84,7 @@ def place_probes(store: Store, usable: np.ndarray, grid: np.ndarray | None = Non
         firsts = np.unique(store.shots[frames], return_index=True)[1]
         spread = len(frames) * np.arange(NUM_BACKGROUND_FRAMES) // NUM_BACKGROUND_FRAMES
         for t in frames[[0] if label else np.union1d(firsts, spread)].tolist():
-            parts.append(_spread_queries(store, label, t, parts[0] if grid is None else grid))
+            parts.append(_spread_queries(store, label, t, grid))
     return np.concatenate(parts)
 
 

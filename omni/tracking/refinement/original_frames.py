@@ -14,7 +14,6 @@ import threading
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from pathlib import Path
 
 import cv2
 import numpy as np
@@ -187,21 +186,16 @@ class OriginalFrames:
         return _sample_colors(self.access(used), *layout, frames, levels, xy, offsets)
 
     def _open(self, video: VideoSource) -> None:
+        video.check_unchanged()
         dtype: np.dtype = np.dtype(np.uint8)
         if video.curve and video.curve.noise is not None:
             self._codes_per_gray_level, dtype = 256, np.dtype(np.uint16)
             self.unit = 1 / (256 * min(max(video.curve.noise, MIN_NOISE_GRAY_LEVELS), 1))
         self._video, self._spool = video, FrameSpool((len(video), int(self._starts[-1])), dtype)
-        files = [file or video.path for file in video.files]
-        self._versions = [(file, _read_version(file)) for file in files]
         self._frames, self._is_decoded = np.asarray(self._spool.frames), np.zeros(len(video), bool)
 
     def _decode_range(self, start: int, stop: int) -> None:
-        for file, version in set(self._versions[start:stop]):
-            if _read_version(file) != version:
-                raise OmniError(
-                    f"{file} has moved or changed while its run was open: open the run again"
-                )
+        self._video.check_unchanged()
         video = replace(self._video, frames=self._video.frames[start:stop])
         packed = map_in_order(partial(self._pack, video), report_read_errors(video.native_frames()))
         is_long = len(video) > READ_AHEAD_FRAMES
@@ -232,15 +226,6 @@ class OriginalFrames:
 
     def _read(self, frame: int) -> np.ndarray:
         return self.access([frame])[frame]
-
-
-def _read_version(file: Path) -> tuple[int, int] | None:
-    """Return the size and the modification time of a file, or None if it is missing."""
-    try:
-        status = file.stat()
-    except OSError:
-        return None
-    return status.st_size, status.st_mtime_ns
 
 
 def make_ring(count: int, radius: float) -> np.ndarray:

@@ -1,5 +1,6 @@
 """Commands and queries do each piece of work once, and only if it is asked for."""
 
+import os
 import shutil
 
 import cv2
@@ -91,3 +92,18 @@ def test_known_tracks_save_the_summary_work_without_changing_it(run, monkeypatch
         reset_timing(run.folder, "quality")
         summaries.append(update_quality(run, tracks)["objects"])
     assert summaries[0] == summaries[1] and len(audits[0][1]) - len(audits[1][1]) == 128
+
+
+def test_a_new_date_or_working_directory_is_no_change(run, monkeypatch):
+    monkeypatch.chdir(run.folder.parent)
+    run = omni.load(run.folder, video="clip.mp4")
+    run.tracks([[0, 100, 120]], [1])
+    os.utime("clip.mp4", (1, 1))
+    monkeypatch.chdir(run.folder)
+    assert run.tracks(QUERY).refined
+
+
+def test_an_open_video_that_vanishes_before_the_first_query_gives_unrefined_tracks(run, caplog):
+    run = omni.load(run, video=run.video)
+    run.video.path.unlink()
+    assert not run.tracks(QUERY).refined and "has moved or changed" in caplog.text

@@ -78,3 +78,13 @@ def test_the_cache_decodes_again_only_what_does_not_fit(tmp_path, monkeypatch, c
         assert len(calls) == passes
         np.testing.assert_array_equal(list(pickle.loads(pickle.dumps(cached))), frames)
     np.testing.assert_array_equal(list(cached), frames)
+
+
+def test_a_palette_that_only_the_first_packet_holds_is_not_lost(tmp_path):
+    palette = np.c_[np.full(256, 255), np.arange(256)[:, None] * (1, 3, 5)].astype(np.uint8)
+    with av.open(tmp_path / "indexed.avi", "w") as container:
+        stream = container.add_stream("rawvideo", 25, width=16, height=16, pix_fmt="pal8")
+        for t in range(6):
+            image = np.full((16, 16), 10 * t, np.uint8), palette
+            container.mux(stream.encode(av.VideoFrame.from_ndarray(image, "pal8")))
+    assert next(iter(open_video(tmp_path / "indexed.avi", 4)))[0, 0].tolist() == [40, 120, 200]

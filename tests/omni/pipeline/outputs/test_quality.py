@@ -76,7 +76,7 @@ def test_true_tracks_do_not_warn_unless_an_object_is_left_behind(tmp_path, has_m
     clip = make_clip("demo", 16, (72, 96))
     masks = clip.segmentation if has_masks else None
     run = omni.track(clip.video, tmp_path, config="draft", masks=masks, previews=False)
-    queries = place_probes(run.store, np.ones(16, bool))
+    queries = place_probes(run.store, np.ones(16, bool), run.queries())
     xy, visible = clip.track(queries)
     tracks = omni.Tracks(
         np.float32(xy), visible, *[np.float32(visible)] * 3, queries, clip.size, run.store.timeline
