@@ -20,6 +20,7 @@ from record import format_markdown, write_record
 
 from omni.io.video.source import open_video
 from omni.io.video.writing import write_video
+from omni.storage.layout import RunPaths
 from omni.storage.report import read_report
 
 POLL_SECONDS = 0.25
@@ -33,11 +34,11 @@ def build_video(clip: Path, path: Path, count: int, size: tuple[int, int]) -> No
     write_video(path, resized, 24, fast=True)
 
 
-def measure_run(video: Path, run: Path, overrides: list[str]) -> dict[str, float]:
-    """Run `omni optimize`, and return its time, peak memory and disk space."""
+def measure_run(video: Path, run: Path, options: list[str]) -> dict[str, float]:
+    """Run `omni optimize` with some options, and return its time, peak memory and disk space."""
     command = [sys.executable, "-m", "omni.cli", "optimize", str(video), "-o", str(run)]
     start, peak = time.monotonic(), 0
-    process = psutil.Popen([*command, "--config=cpu", *(f"--set={item}" for item in overrides)])
+    process = psutil.Popen([*command, "--config=cpu", *options])
     while process.poll() is None:
         with suppress(psutil.NoSuchProcess):
             family = [process, *process.children(recursive=True)]
@@ -59,6 +60,7 @@ def main() -> None:
     parser.add_argument("--frames", type=int, default=240, help="length of the video")
     parser.add_argument("--size", type=int, nargs=2, default=[1080, 1920], help="height and width")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE")
+    parser.add_argument("--dense", action="store_true", help="then add the dense tracks")
     parser.add_argument("--keep", type=Path, help="new folder in which to keep the video and run")
     parser.add_argument("-o", "--out", type=Path, help="JSON file to write")
     options = parser.parse_args()
@@ -67,8 +69,15 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as temporary:
         folder = options.keep or Path(temporary)
         build_video(options.clip, folder / "video.mp4", options.frames, tuple(options.size))
-        measured = measure_run(folder / "video.mp4", folder / "run", options.set)
-        report = read_report(folder / "run")
+        settings, run = [f"--set={item}" for item in options.set], RunPaths(folder / "run")
+        measured = measure_run(folder / "video.mp4", run.folder, settings)
+        report = read_report(run.folder)
+        measured["key_frames"] = report["stages"]["preprocess"]["num_key_frames"]
+        measured["file_mb"] = round(run.tracks.stat().st_size / 2**20)
+        if options.dense:
+            dense = measure_run(folder / "video.mp4", run.folder, [*settings, "--dense"])
+            dense["file_mb"] = round(run.dense.stat().st_size / 2**20)
+            measured |= {f"dense_{name}": value for name, value in dense.items()}
     print(format_markdown(["", "measured"], list(measured.items())))
     if options.out:
         stages = {name: stage["seconds"] for name, stage in report["stages"].items()}
