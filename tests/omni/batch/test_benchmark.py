@@ -73,7 +73,8 @@ def test_command_scores_an_official_pickle(clip, tmp_path, capsys):
     for row in rows:
         assert row["delta_16"] > 0.7 and f"{100 * row['AJ']:.1f}" in table
         assert (row["cpu_seconds"].get("preprocess", 0) > 0) == (row["method"] != "lk")
-        assert ("fit" in row["cpu_seconds"]) == (row["method"] in ("optimize", "dense", "field"))
+        has_long_tracks = row["method"] in ("optimize", "dense", "field", "track")
+        assert ("fit" in row["cpu_seconds"]) == has_long_tracks
     assert not list(tmp_path.rglob("*.mp4"))
 
 
