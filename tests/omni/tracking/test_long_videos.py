@@ -25,11 +25,11 @@ def clip():
 
 @pytest.fixture(scope="module")
 def preprocess_parts(tmp_path_factory):
-    def make(*parts):
+    def make(*parts, settings=("flow.key_frame_motion=0",)):  # like the short reference
         folder = tmp_path_factory.mktemp("frames")
         for t, frame in enumerate(np.concatenate(parts)):
             write_image(folder / f"{t:03}.png", frame)
-        run, config = tmp_path_factory.mktemp("run"), load_config("draft", [])
+        run, config = tmp_path_factory.mktemp("run"), load_config("draft", list(settings))
         return Run(prepare(folder, run, config, progress=False).run, config).unrefined()
 
     return make
@@ -58,6 +58,18 @@ def measure_agreement(tracks, reference):
 def test_a_pause_after_the_query_changes_little(clip, preprocess_parts, reference):
     tracks = preprocess_parts(clip.video[[0] * EXTRA_FRAMES], clip.video).tracks(QUERIES)
     assert measure_agreement(tracks, reference) > 0.75
+
+
+def test_the_key_frames_that_a_pause_brings_are_about_as_accurate(
+    clip, preprocess_parts, reference
+):
+    paused = preprocess_parts(clip.video[[0] * FRAMES], clip.video, settings=())
+    truth, visible = clip.track(QUERIES)
+    found, expected = (
+        ((length(t.tracks[:, -FRAMES:] - truth) < 1) & t.visible[:, -FRAMES:])[visible].mean()
+        for t in (paused.tracks(QUERIES), reference)
+    )
+    assert len(paused.store.key_frames) < FRAMES and found > 0.9 * expected
 
 
 def test_another_shot_changes_little(two_shots, reference):

@@ -449,6 +449,7 @@ def test_empty_loading_and_error_states(page):
         return page.wait_for_selector(f"#main-pane .notice[data-kind={kind}]").text_content()
 
     hidden = page.run.rename(page.run.with_name("hidden"))
+    (hidden / "request.json").unlink()
     (hidden / "manifest.json").rename(hidden / "manifest")
     page.reload()
     assert "omni optimize" in wait_for_notice("empty")
