@@ -54,7 +54,6 @@ class PatchSearch:
         self._aligner = PatchAligner(
             PATCH_RADIUS, WINDOW_SIGMA, device, excludes_spots=True, tolerance=CONVERGENCE_SAMPLES
         )
-        self._prepare = self._prepare_kernel if device.type == "cpu" else self._prepare_tensors
         self._max_frames = max(8, MAX_DEVICE_PIXELS // math.prod(video.region.extent))
         self._upload = lru_cache(self._max_frames)(partial(_upload_luma, video, device))
 
@@ -87,7 +86,8 @@ class PatchSearch:
         octaves = torch.stack([-octaves, octaves], 1).clamp(0, NUM_EXTRA_LEVELS).long()
         points = torch.column_stack([origins, frames[:, 0], octaves[:, 0]])
         is_new = F.pad(points.diff(dim=0).any(1), (1, 0), value=True)
-        align = self._prepare(used, frames, octaves, is_new)
+        prepare = self._prepare_kernel if self._device.type == "cpu" else self._prepare_tensors
+        align = prepare(used, frames, octaves, is_new)
         for level in range(top := self._video.processing_level, -1, -1):
             source, target = (2.0 ** (level + octaves)).T[..., None, None]
             spacing = source / max(1, self._video.region.scale)
