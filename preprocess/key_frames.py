@@ -71,13 +71,11 @@ _MIN_SIDE_PX = 32  # which DIS needs
 
 
 class _Step(NamedTuple):
-    """Two adjacent frames (h, w, 3), the flows (h, w, 2) between them, and whether these fail."""
+    """Two adjacent frames (h, w, 3), and both flows (h, w, 2) between them unless these fail."""
 
     source: np.ndarray
     target: np.ndarray
-    forward: np.ndarray
-    backward: np.ndarray
-    has_event: bool
+    flows: tuple[np.ndarray, np.ndarray] | None
 
 
 def choose_key_frames(frames: np.ndarray, span: Sequence[int], motion: float) -> Iterator[int]:
@@ -115,13 +113,16 @@ class _Chain:
 
     def advance(self, step: _Step) -> bool:
         """Move on by one frame, and return whether that is still close to the key frame."""
-        motion = _sample(step.forward, self._xy)
+        if step.flows is None:
+            return False
+        forward, backward = step.flows
+        motion = _sample(forward, self._xy)
         self._xy = xy = self._xy + motion
-        self._is_reliable &= length(motion + _sample(step.backward, xy)) < MAX_CYCLE_ERROR_PX
+        self._is_reliable &= length(motion + _sample(backward, xy)) < MAX_CYCLE_ERROR_PX
         travel, seen = self._motion, inside(xy, self._size)
         change = _compare(_sample(step.target, xy), self._colors)
         kept = seen & (change < COLOR_TOLERANCE)
-        if step.has_event or (seen & ~kept).mean() > CHANGED_FRACTION_PER_PX * self._motion:
+        if (seen & ~kept).mean() > CHANGED_FRACTION_PER_PX * self._motion:
             return False
         if np.median(length(xy - self._start)) > CAMERA_FACTOR * travel:
             return False
@@ -153,12 +154,13 @@ def _measure_step(source: np.ndarray, target: np.ndarray, motion: float) -> _Ste
     search.setFinestScale(0)
     search.setVariationalRefinementIterations(1)
     gray = [cv2.cvtColor(image, cv2.COLOR_RGB2GRAY) for image in images]
-    flow, backward = (np.nan_to_num(search.calc(*pair, None)) for pair in (gray, gray[::-1]))  # type: ignore[call-overload]
+    flows = (np.nan_to_num(search.calc(*pair, None)) for pair in (gray, gray[::-1]))  # type: ignore[call-overload]
     source, target = (cv2.GaussianBlur(image, (3, 3), 0) for image in images)
-    xy, side = pixel_centers(size) + flow, max(3, round(EVENT_WIDTH_PER_PX * motion))
+    forward = next(flows)
+    xy, side = pixel_centers(size) + forward, max(3, round(EVENT_WIDTH_PER_PX * motion))
     fails = (_compare(_sample(target, xy), source) > 2 * COLOR_TOLERANCE) & inside(xy, size)
     density = cv2.blur(fails.astype(np.float32), (side, side), borderType=cv2.BORDER_CONSTANT)
-    return _Step(source, target, flow, backward, bool(density.max() > 0.9))
+    return _Step(source, target, None if density.max() > 0.9 else (forward, next(flows)))
 
 
 def _measure_distortion(motion: np.ndarray) -> tuple[np.ndarray, np.ndarray]:

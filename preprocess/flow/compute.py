@@ -99,8 +99,9 @@ class FlowWriter:
         device = provider.network.device if isinstance(provider, RaftFlow) else torch.device("cpu")
 
         def load_frame(t: int) -> RaftFrame:
-            larger = frames if originals is None else originals
-            return RaftFrame(np.asarray(frames[t]), np.asarray(larger[t]), device)
+            image = np.asarray(frames[t])
+            original = image if originals is None else np.asarray(originals[t])
+            return RaftFrame(image, original, device)
 
         get_frame = locked_cache(load_frame, CACHED_FRAMES)
 
@@ -156,10 +157,9 @@ class FlowWriter:
         for spacings, paths in batches.items():
             total = torch.zeros(len(paths), 2, *self._size, device=device)
             for step, spacing in enumerate(spacings):
-                link = (
-                    upload([self._flow[path[step]] for path in paths.values()], device) / FLOW_SCALE
-                )
-                total = compose(total, link, (1, spacing))
+                stored = [self._flow[path[step]] for path in paths.values()]
+                link = upload(stored, device) / FLOW_SCALE
+                total = compose(total, link, (1, spacing)) if step or spacing > 1 else link
             composed.update(zip(paths, tensors.resize_flow(total, size), strict=True))
         return composed
 

@@ -3,7 +3,7 @@
 import cv2
 import numpy as np
 
-from omni.runtime.kernels import kernel
+from omni.runtime.kernels import as_input, inline_kernel, kernel
 
 __all__ = ["GuidedFilter"]
 
@@ -32,56 +32,70 @@ class GuidedFilter:
     def apply(self, values: np.ndarray) -> np.ndarray:
         """Filter `(h, w)` float32 values."""
         assert values.shape == self._guide.shape
-        slope, offset = self._box_mean(values * self._guide), self._box_mean(values)
-        _fit_lines(self._mean, self._variance, slope, offset)
-        return cv2.accumulateProduct(self._box_mean(slope), self._guide, self._box_mean(offset))
-
-    def _box_mean(self, values: np.ndarray) -> np.ndarray:
-        mean = np.empty_like(values)
-        _fill_box_mean(values, *self._window, np.empty(len(self._window[1]), np.float32), mean)
-        return mean
+        (_, columns, taps), result = self._window, np.empty_like(self._guide)
+        buffers = np.empty((2, 2, len(taps) + 2, len(columns)), np.float32)
+        guide = self._guide, self._mean, self._variance
+        _filter(as_input(values), guide, self._window, buffers, result)
+        return result
 
 
 @kernel
-def _fit_lines(
-    mean: np.ndarray, variance: np.ndarray, slope: np.ndarray, offset: np.ndarray
+def _filter(
+    values: np.ndarray, guide: tuple, window: tuple, buffers: np.ndarray, result: np.ndarray
 ) -> None:
-    """Turn local means of `values * guide` and of `values` into `slope` and `offset`, in place."""
-    for y in range(mean.shape[0]):
-        for x in range(mean.shape[1]):
-            slope[y, x] = (slope[y, x] - mean[y, x] * offset[y, x]) / variance[y, x]
-            offset[y, x] -= slope[y, x] * mean[y, x]
-
-
-@kernel
-def _fill_box_mean(
-    values: np.ndarray,
-    rows: np.ndarray,
-    columns: np.ndarray,
-    taps: tuple,
-    sums: np.ndarray,
-    mean: np.ndarray,
-) -> None:
-    """Average over `len(taps)` adjacent entries of the padded indices `rows` and `columns`."""
-    (height, width), side = values.shape, len(taps)
-    radius, scale = side // 2, np.float32(1 / (side * side))
-    for y in range(height):
-        if radius <= y < height - radius:  # without lookups, so that it is vectorized
+    """Filter in one pass over the rows, through two pairs of the ring buffers of `_average_row`."""
+    (height, width), side = values.shape, len(window[2])
+    image, mean, variance = guide
+    moments, lines = buffers[0], buffers[1]
+    for front in range(height + side - 1):
+        y = front
+        if y < height:
             for x in range(width):
-                total = np.float32(0)
-                for k in range(side):
-                    total += values[np.uint64(y - radius + k), x]
-                sums[np.uint64(x + radius)] = total
+                moments[0, y % side, x] = values[y, x] * image[y, x]
+                moments[1, y % side, x] = values[y, x]
+        y -= side // 2
+        if 0 <= y < height:
+            _average_row(moments, y, window)
+            for x in range(width):
+                product, level = moments[0, -1, x], moments[1, -1, x]
+                slope = (product - mean[y, x] * level) / variance[y, x]
+                lines[0, y % side, x], lines[1, y % side, x] = slope, level - slope * mean[y, x]
+        y -= side // 2
+        if y >= 0:
+            _average_row(lines, y, window)
+            for x in range(width):
+                result[y, x] = lines[0, -1, x] * image[y, x] + lines[1, -1, x]
+
+
+@inline_kernel
+def _average_row(rings: np.ndarray, y: int, window: tuple) -> None:
+    """Average the windows around row `y` of two images, given the padded row and column indices.
+
+    `rings` (2, side + 2, padded width) holds each image's latest rows at their index modulo the
+    side of the window, then the sums of the columns, and last the result.
+    """
+    rows, columns, taps = window
+    side, radius = len(taps), len(taps) // 2
+    width, scale = len(columns) - 2 * radius, np.float32(1 / (side * side))
+    for c in range(2):
+        if radius <= y < len(rows) - 3 * radius:  # without lookups, so that it is vectorized
+            for x in range(width):
+                total = rings[c, 0, x]
+                for k in range(1, side):
+                    total += rings[c, k, x]
+                rings[c, side, np.uint64(x + radius)] = total
         else:
             for x in range(width):
-                total = np.float32(0)
-                for k in range(side):
-                    total += values[rows[y + k], x]
-                sums[np.uint64(x + radius)] = total
-        for k in range(radius):
-            sums[k], sums[-1 - k] = sums[radius + columns[k]], sums[radius + columns[-1 - k]]
-        for x in range(width):
-            total = np.float32(0)
+                rings[c, side, np.uint64(x + radius)] = 0
             for k in range(side):
-                total += sums[np.uint64(x + k)]
-            mean[y, x] = total * scale
+                row = rows[y + k] % side
+                for x in range(width):
+                    rings[c, side, np.uint64(x + radius)] += rings[c, row, x]
+        for k in range(radius):
+            rings[c, side, k] = rings[c, side, radius + columns[k]]
+            rings[c, side, -1 - k] = rings[c, side, radius + columns[-1 - k]]
+        for x in range(width):
+            total = rings[c, side, x]
+            for k in range(1, side):
+                total += rings[c, side, np.uint64(x + k)]
+            rings[c, -1, x] = total * scale

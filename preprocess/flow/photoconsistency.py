@@ -123,13 +123,25 @@ def _extrapolate_neighbors(flow: np.ndarray, distance: int) -> Iterator[np.ndarr
         gradient = cv2.filter2D(cells, -1, forward_difference, borderType=cv2.BORDER_REPLICATE)
         gradient = cv2.resize(median_filter_flow(gradient, 5), (width, height))
         for step in (-distance, distance):
-            yield _shift(cv2.scaleAdd(gradient, -step, flow), dx * step, dy * step)
+            candidate = np.empty_like(flow)
+            rows = (values.reshape(height, -1) for values in (flow, gradient, candidate))
+            _extrapolate(dx * step, dy * step, *rows)
+            yield candidate
 
 
-def _shift(values: np.ndarray, dx: int, dy: int) -> np.ndarray:
-    """Return the contiguous image `values[y + dy, x + dx]`, replicating the border."""
-    height, width = values.shape[:2]
-    top, bottom = (min(max(rows, 0), height - 1) for rows in (-dy, dy))
-    left, right = (min(max(columns, 0), width - 1) for columns in (-dx, dx))
-    kept = values[bottom : height - top, right : width - left]
-    return cv2.copyMakeBorder(kept, top, bottom, left, right, cv2.BORDER_REPLICATE)
+@kernel
+def _extrapolate(
+    dx: int, dy: int, flow: np.ndarray, gradient: np.ndarray, result: np.ndarray
+) -> None:
+    """Extend a flow (h, 2 w) from `(x + dx, y + dy)` to `(x, y)`, replicating the border."""
+    (height, length), step = flow.shape, np.float32(dx + dy)
+    before, after = min(max(-2 * dx, 0), length - 2), min(max(2 * dx, 0), length - 2)
+    for y in range(height):
+        row = min(max(y + dy, 0), height - 1)
+        for k in range(length - before - after):
+            i = np.uint64(k + after)
+            result[y, np.uint64(k + before)] = flow[row, i] - step * gradient[row, i]
+        for k in range(before):
+            result[y, k] = result[y, before + k % 2]
+        for k in range(length - after, length):
+            result[y, k] = result[y, k - 2]

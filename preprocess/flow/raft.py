@@ -144,11 +144,10 @@ class RaftFrame:
     @locked_property
     def tensors(self) -> tuple[Tensor, Tensor]:
         """Both images on the device, as uint8 `(3, h, w)`."""
-        image, original = (
-            torch.from_numpy(np.array(values)).to(self.device).movedim(-1, 0).contiguous()
-            for values in (self.image, self.original)
-        )
-        return image, original
+        images = [self.image] if self.original is self.image else [self.image, self.original]
+        uploaded = (torch.from_numpy(np.array(values)).to(self.device) for values in images)
+        planar = [image.movedim(-1, 0).contiguous() for image in uploaded]
+        return planar[0], planar[-1]
 
     @locked_property
     def thumbnail(self) -> np.ndarray:

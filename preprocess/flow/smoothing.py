@@ -23,6 +23,8 @@ RELAXATION = np.float32(1.6)
 DAMPING = np.float32(0.01)  # also the squared gradient below which constraints are not normalized
 EPSILON_SQUARED = np.float32(1e-6)  # of the Charbonnier penalties
 
+_BLOCK_PIXELS = 2048
+
 
 def smooth_flow(
     source: np.ndarray,
@@ -65,8 +67,7 @@ def smooth_flow(
         for color in (0, 1):
             _fill_data_term(derivatives[color], update[color], system[color])
             _add_smoothness_term(initial, weights, color, reach, system)
-        for sweep in range(2 * sor_iterations):
-            _relax(system, weights, 1 - sweep % 2, reach, update)
+        _sweep(system, weights, 2 * sor_iterations, reach, update)
     result = np.empty_like(flow)
     for axis in (0, 1):
         for color in (0, 1):
@@ -156,14 +157,32 @@ def _add_smoothness_term(
 
 
 @kernel
-def _relax(
-    system: np.ndarray, weights: np.ndarray, color: int, reach: int, update: np.ndarray
+def _sweep(
+    system: np.ndarray, weights: np.ndarray, sweeps: int, reach: int, update: np.ndarray
 ) -> None:
-    """Take one SOR step on the pixels of one color."""
+    """Relax the colors in turn. Each sweep follows a row behind the last, whose data is cached."""
+    count = update.shape[2] - 2 * reach + 1
+    for front in range(0, count + sweeps * reach, _BLOCK_PIXELS):
+        for sweep in range(sweeps):
+            start = front - sweep * reach
+            bounds = max(start, 0), min(start + _BLOCK_PIXELS, count)
+            _relax(system, weights, 1 - sweep % 2, reach, bounds, update)
+
+
+@kernel
+def _relax(
+    system: np.ndarray,
+    weights: np.ndarray,
+    color: int,
+    reach: int,
+    bounds: tuple[int, int],
+    update: np.ndarray,
+) -> None:
+    """Take one SOR step on the pixels of one color within `bounds`."""
     after, before, equations = weights[color], weights[1 - color], system[color]
     own, other = update[color], update[1 - color]
-    for k in range(update.shape[2] - 2 * reach + 1):
-        i, left, right, up, down = _locate(k, color, reach)
+    for k in range(bounds[1] - bounds[0]):
+        i, left, right, up, down = _locate(bounds[0] + k, color, reach)
         a, b, c, d = before[0, left], after[0, i], before[1, up], after[1, i]
         sum_u = a * other[0, left] + b * other[0, right] + c * other[0, up] + d * other[0, down]
         sum_v = a * other[1, left] + b * other[1, right] + c * other[1, up] + d * other[1, down]

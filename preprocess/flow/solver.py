@@ -7,12 +7,14 @@ float32. A pixel's right and lower neighbors are at the index offsets (`step`) 1
 import cv2
 import numpy as np
 
-from omni.runtime.kernels import kernel
+from omni.runtime.kernels import kernel, reduction_kernel
 
 __all__ = ["NormalEquations"]
 
 PRECONDITIONER_LEVELS = (0, 2, 4)
 """Levels of the Gaussian pyramid that the preconditioner uses."""
+
+_BLOCK_PIXELS = 1024  # whose weights stay in the cache for the second component
 
 
 class NormalEquations:
@@ -48,22 +50,20 @@ class NormalEquations:
     def solve(self, rhs: np.ndarray, iterations: int) -> np.ndarray:
         """Approximate the (2, n) solution for a (2, n) right-hand side."""
         inverses, residual, width = self._inverse_diagonals(), rhs.copy(), self._size[1]
-        solution, previous_energy = np.zeros_like(rhs), 1.0
-        padded, descent, product = self._pad(solution), np.empty_like(rhs), np.empty_like(rhs)
-        direction = padded[:, width:-width]
+        solution, descent, product = np.zeros((3, *rhs.shape), np.float32)
+        direction, previous_energy, step_size = self._pad(solution), 1.0, 0.0
+        # Memory bounds the speed, so each step is applied when its arrays are next read anyway.
         for _ in range(iterations):
+            energy = 0.0
             for axis, inverse in enumerate(inverses):
-                self._apply_preconditioner(residual[axis], inverse, descent[axis])
-            energy = _dot(residual, descent)
+                cv2.scaleAdd(product[axis], -step_size, residual[axis], residual[axis])
+                energy += self._apply_preconditioner(residual[axis], inverse, descent[axis])
             if energy < 1e-9:
                 break
-            cv2.scaleAdd(direction, energy / previous_energy, descent, direction)
-            _multiply(self._diagonal, self._coupling, self._weights, padded, product)
-            step_size = energy / _dot(direction, product)
-            cv2.scaleAdd(direction, step_size, solution, solution)
-            cv2.scaleAdd(product, -step_size, residual, residual)
-            previous_energy = energy
-        return solution
+            _step_and_turn(solution, direction, descent, step_size, energy / previous_energy)
+            curvature = _multiply(self._diagonal, self._coupling, self._weights, direction, product)
+            step_size, previous_energy = energy / curvature, energy
+        return cv2.scaleAdd(direction[:, width:-width], step_size, solution)
 
     def _pad(self, values: np.ndarray) -> np.ndarray:
         """Add an image row of zeros at both ends of (2, n) values."""
@@ -83,19 +83,23 @@ class NormalEquations:
 
     def _apply_preconditioner(
         self, residual: np.ndarray, inverse: list[np.ndarray], result: np.ndarray
-    ) -> None:
+    ) -> float:
         """Sum the Jacobi steps of one axis (n,) over several pyramid levels into `result` (n,).
 
         With the finest level alone, information would spread only one pixel per iteration.
 
         Source: Bramble, Pasciak and Xu, "Parallel Multilevel Preconditioners", 1990.
+
+        Returns:
+            The dot product of the residual and the result.
         """
         levels = self._build_pyramid(residual)
         total, rows = levels.pop() * inverse[-1], np.empty((2, self._size[1] + 2), np.float32)
         for level, values in reversed(list(enumerate(levels))):
             finer = np.empty_like(values) if level else result.reshape(self._size)
-            _upsample_and_add(total, values, inverse[level], rows, finer)
+            energy = _upsample_and_add(total, values, inverse[level], rows, finer)
             total = finer
+        return energy
 
     def _build_pyramid(self, values: np.ndarray) -> list[np.ndarray]:
         levels = [values.reshape(self._size)]
@@ -105,33 +109,57 @@ class NormalEquations:
 
 
 @kernel
+def _step_and_turn(
+    solution: np.ndarray, padded: np.ndarray, descent: np.ndarray, step_size: float, momentum: float
+) -> None:
+    """Move `solution` (2, n) along the direction `padded` (2, n + 2 w), then update that."""
+    width = (padded.shape[1] - solution.shape[1]) // 2
+    for axis in range(2):
+        for i in range(solution.shape[1]):
+            j = np.uint64(i + width)
+            solution[axis, i] += np.float32(step_size) * padded[axis, j]
+            padded[axis, j] = descent[axis, i] + np.float32(momentum) * padded[axis, j]
+
+
+@reduction_kernel
 def _multiply(
     diagonal: np.ndarray,
     coupling: np.ndarray,
     weights: tuple[np.ndarray, ...],
     padded: np.ndarray,
     product: np.ndarray,
-) -> None:
-    """Multiply the system's matrix by `padded` (2, n + 2 w), and write `product` (2, n)."""
-    across, down = weights
+) -> float:
+    """Write A x to `product` (2, n) for x = `padded` (2, n + 2 w), and return x . A x."""
+    (across, down), form = weights, 0.0
     width, one = np.uint64(len(down) - len(coupling)), np.uint64(1)
-    for axis in range(2):
-        values, others = padded[axis], padded[1 - axis]
-        for i in range(len(coupling)):
-            j = np.uint64(i) + width
-            total = diagonal[axis, i] * values[j] + coupling[i] * others[j]
-            total += across[i] * (values[j] - values[j - one])
-            total += across[i + 1] * (values[j] - values[j + one])
-            total += down[i] * (values[j] - values[i])
-            product[axis, i] = total + down[j] * (values[j] - values[j + width])
+    for start in range(0, len(coupling), _BLOCK_PIXELS):
+        for axis in range(2):
+            partial = np.float32(0)
+            for k in range(min(_BLOCK_PIXELS, len(coupling) - start)):
+                i = np.uint64(start + k)
+                j = i + width
+                value = padded[axis, j]
+                total = diagonal[axis, i] * value + coupling[i] * padded[1 - axis, j]
+                total += across[i] * (value - padded[axis, j - one])
+                total += across[i + one] * (value - padded[axis, j + one])
+                total += down[i] * (value - padded[axis, i])
+                total += down[j] * (value - padded[axis, j + width])
+                product[axis, i] = total
+                partial += total * value
+            form += float(partial)
+    return form
 
 
-@kernel
+@reduction_kernel
 def _upsample_and_add(
     coarse: np.ndarray, values: np.ndarray, weight: np.ndarray, rows: np.ndarray, result: np.ndarray
-) -> None:
-    """Write `cv2.pyrUp(coarse) + values * weight` to `result` (h, w), via `rows` (2, w + 2)."""
-    height, width = coarse.shape
+) -> float:
+    """Write `cv2.pyrUp(coarse) + values * weight` to `result` (h, w), via `rows` (2, w + 2).
+
+    Returns:
+        The dot product of the values and the result.
+    """
+    (height, width), dot = coarse.shape, 0.0
     narrow, wide = rows[0], rows[1]
     half, side, center = np.float32(0.5), np.float32(0.125), np.float32(0.75)
     for y in range(result.shape[0]):
@@ -147,10 +175,10 @@ def _upsample_and_add(
             left, middle, right = narrow[x], narrow[x + 1], narrow[np.uint64(x + 2)]
             wide[np.uint64(2 * x)] = side * (left + right) + center * middle
             wide[np.uint64(2 * x + 1)] = half * (middle + right)
+        partial = np.float32(0)
         for x in range(result.shape[1]):
-            result[y, x] = wide[x] + values[y, x] * weight[y, x]
-
-
-def _dot(first: np.ndarray, second: np.ndarray) -> float:
-    # Avoid BLAS, whose rounding depends on the number of threads.
-    return float(np.einsum("cn,cn->", first, second))
+            value = values[y, x]
+            result[y, x] = total = wide[x] + value * weight[y, x]
+            partial += total * value
+        dot += float(partial)
+    return dot

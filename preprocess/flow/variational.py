@@ -17,6 +17,7 @@ import numpy as np
 from omni.preprocess.flow.frame import Frame
 from omni.preprocess.flow.solver import NormalEquations
 from omni.preprocess.flow.warp import pixel_grid, sample
+from omni.runtime.kernels import as_input, kernel
 
 __all__ = ["compute_noise_factor", "fit_affine_motion", "refine_flow", "select_affine_samples"]
 
@@ -72,6 +73,7 @@ DERIVATIVE = np.array([[1, -8, 0, 8, -1]], np.float32) / 12
 """Taps of the image derivatives."""
 
 _AFFINE_SAMPLES_PER_SIDE = 16  # samples along the short side for the global affine fit
+_ONE = np.float32(1)
 
 
 def refine_flow(source: Frame, target: Frame, flow: np.ndarray) -> np.ndarray:
@@ -162,10 +164,18 @@ def _squared_differences(values: np.ndarray, step: int) -> np.ndarray:
     return np.einsum("cn,cn->n", difference, difference)
 
 
+@kernel
 def _compute_diffusivity(flow: np.ndarray, step: int, edge: np.ndarray) -> np.ndarray:
     """Compute the `(n - step,)` robust smoothness weights between neighbors in a `(2, n)` flow."""
-    difference = np.sqrt(_squared_differences(flow, step) + SMOOTHNESS_EPSILON_PX**2)
-    return 1 / (difference * (1 + difference * edge / MOTION_BOUNDARY_PX))
+    weights = np.empty_like(edge)
+    for i in range(len(edge)):
+        j = np.uint64(i + step)
+        u, v = flow[0, j] - flow[0, i], flow[1, j] - flow[1, i]
+        change = np.sqrt(u * u + v * v + np.float32(SMOOTHNESS_EPSILON_PX**2))
+        weights[i] = _ONE / (
+            change * (_ONE + change * edge[i] * np.float32(1 / MOTION_BOUNDARY_PX))
+        )
+    return weights
 
 
 def _compute_motion_tensor(
@@ -184,25 +194,54 @@ def _compute_motion_tensor(
         the flow leaves the frame.
     """
     height, width = flow.shape[:2]
-    tensor = np.zeros((6, height, width), np.float32)
+    derivatives = np.empty((3, 3, height, width), np.float32)
+    tensor = np.empty((6, height, width), np.float32)
     channels = cv2.split(sample(colors, flow, cv2.INTER_CUBIC))
-    for texture, channel in zip(textures, channels, strict=True):
+    for texture, channel, (x, y, t) in zip(textures, channels, derivatives, strict=True):
         warped = _extract_texture(channel, noise_factor)
-        texture_sum, t = warped + texture, warped - texture
+        np.subtract(warped, texture, t)
+        warped += texture
+        for result, taps in ((x, DERIVATIVE), (y, DERIVATIVE.T)):
+            cv2.filter2D(warped, -1, taps / 2, result, borderType=cv2.BORDER_REPLICATE)
         t -= cv2.blur(t, (EXPOSURE_WINDOW_PX, EXPOSURE_WINDOW_PX))
-        x, y = (
-            cv2.filter2D(texture_sum, -1, kernel / 2, borderType=cv2.BORDER_REPLICATE)
-            for kernel in (DERIVATIVE, DERIVATIVE.T)
-        )
-        for total, first, second in zip(
-            tensor, (x, y, x, x, y, t), (x, y, y, t, t, t), strict=True
-        ):
-            cv2.accumulateProduct(first, second, total)
+    _sum_products(derivatives, tensor)
     weight = 1 / (1 + cv2.blur(tensor[0] + tensor[1], (3, 3)) / GRADIENT_SATURATION**2)
     residual = cv2.blur(tensor[5] * weight, (5, 5))
-    weight /= np.sqrt(residual + DATA_EPSILON_GRAY_LEVELS**2) * (
-        1 + residual / (OUTLIER_GRAY_LEVELS * noise_factor) ** 2
+    rows = as_input(flow).reshape(height, -1)
+    _weigh_products(tensor, weight, residual, rows, OUTLIER_GRAY_LEVELS * noise_factor)
+    return tensor[:5].reshape(5, -1)
+
+
+@kernel
+def _sum_products(derivatives: np.ndarray, tensor: np.ndarray) -> None:
+    """Sum xx, yy, xy, xt, yt and tt (6, h, w) over the derivatives (3, 3, h, w) of the channels."""
+    for y in range(tensor.shape[1]):
+        for k, (first, second) in enumerate(((0, 0), (1, 1), (0, 1), (0, 2), (1, 2), (2, 2))):
+            for x in range(tensor.shape[2]):
+                total = np.float32(0)
+                for c in range(3):
+                    total += derivatives[c, first, y, x] * derivatives[c, second, y, x]
+                tensor[k, y, x] = total
+
+
+@kernel
+def _weigh_products(
+    tensor: np.ndarray, weight: np.ndarray, residual: np.ndarray, flow: np.ndarray, outlier: float
+) -> None:
+    """Multiply `weight` (h, w) by the robust weights of a flow (h, 2 w), and `tensor` by that."""
+    height, width = weight.shape
+    right, bottom, zero = np.float32(width - 1), np.float32(height - 1), np.float32(0)
+    epsilon, saturation = (
+        np.float32(DATA_EPSILON_GRAY_LEVELS**2),
+        np.float32(1 / (outlier * outlier)),
     )
-    last = np.array([width - 1.0, height - 1.0])
-    weight *= cv2.inRange(flow + pixel_grid((height, width)), np.zeros(2), last) > 0
-    return (tensor[:5] * weight).reshape(5, -1)
+    for y in range(height):
+        for x in range(width):
+            u = flow[y, np.uint64(2 * x)] + np.float32(np.int32(x))
+            v = flow[y, np.uint64(2 * x + 1)] + np.float32(y)
+            is_inside = (u >= zero) & (u <= right) & (v >= zero) & (v <= bottom)
+            penalty = np.sqrt(residual[y, x] + epsilon) * (_ONE + residual[y, x] * saturation)
+            weight[y, x] *= np.float32(is_inside) / penalty
+        for k in range(5):
+            for x in range(width):
+                tensor[k, y, x] *= weight[y, x]

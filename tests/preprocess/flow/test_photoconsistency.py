@@ -4,6 +4,7 @@ import pytest
 from flow_images import compute_reference_cost, make_texture
 
 from omni.preprocess.flow.frame import Frame, matching_features
+from omni.preprocess.flow.guided_filter import GuidedFilter
 from omni.preprocess.flow.matching import compute_warped_cost
 from omni.preprocess.flow.photoconsistency import PhotoConsistency, _extrapolate_neighbors
 from omni.preprocess.flow.warp import pixel_grid, sample
@@ -158,3 +159,18 @@ def test_propagation_and_selection_match_a_reference_and_preserve_their_input(pa
     best = np.choose(np.argmin(costs, axis=0)[..., None], candidates)
     np.testing.assert_array_equal(consistency.choose(candidates, [0, 0.5, -0.3]), best)
     np.testing.assert_array_equal(flow, original)
+
+
+@pytest.mark.parametrize("size", [(1, 1), (2, 9), (7, 3), (8, 8)])
+def test_guided_filter_mirrors_images_as_small_as_its_window(size):
+    values = np.random.default_rng(0).random(size, np.float32)
+    expected = cv2.blur(cv2.blur(values, (7, 7)), (7, 7))  # a plain guide has no edges to keep
+    np.testing.assert_allclose(GuidedFilter(np.zeros(size), 3).apply(values), expected, atol=1e-6)
+
+
+def test_candidates_are_shifted_copies_where_the_flow_has_no_slope():
+    flow = np.zeros((40, 44, 2), np.float32)
+    flow[0, 20], flow[20, -1], flow[-1, 8], flow[8, 0] = (1, 2), (3, 4), (5, 6), (7, 8)
+    padded = np.pad(flow, ((3, 3), (3, 3), (0, 0)), "edge")
+    expected = [padded[y : y + 40, x : x + 44] for y, x in ((3, 0), (3, 6), (0, 3), (6, 3))]
+    np.testing.assert_array_equal(list(_extrapolate_neighbors(flow, 3)), expected)
