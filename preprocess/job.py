@@ -125,6 +125,7 @@ class Job:
         self.keys["key_frames"] = KEY_FRAMES.key(self.keys, config) if skips else ""
         self.provider: FlowProvider | None = None
         self.extractor: FeatureExtractor | None = None
+        self.segmentation_weights: Weights | None = None
         self.plan()
 
     def plan(self) -> None:
@@ -274,7 +275,8 @@ class Job:
             return key if is_kept else "", None
         if self.store.has("objects", key) or (keys["masks"] and self._has_complete_masks()):
             return key, None
-        weights = segmentation_weights(config, download=not self._finished_offline("objects"))
+        download = not self._finished_offline("objects")
+        weights = self.segmentation_weights or segmentation_weights(config, download=download)
         return key if weights else "", weights
 
     def _has_complete_masks(self) -> bool:
