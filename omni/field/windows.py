@@ -9,7 +9,7 @@ import numpy as np
 
 __all__ = ["Windows"]
 
-CACHED_FRAMES = 512
+MAX_LOADED_FRAMES = 512
 """Total length of the windows that later queries find in memory, at about 1 MB per frame."""
 
 _Points = TypeVar("_Points")
@@ -120,7 +120,7 @@ class Windows:
 
     def count_cached(self) -> int:
         """Return how many windows stay in memory: at least a query's, and both of a handover."""
-        return max(3, CACHED_FRAMES * len(self.spans) // sum(map(len, self.spans)))
+        return max(3, MAX_LOADED_FRAMES * len(self.spans) // sum(map(len, self.spans)))
 
     def list_centers(self) -> list[float]:
         """List the middle of each window."""

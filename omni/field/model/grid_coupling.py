@@ -95,10 +95,8 @@ def couple(shifts: Tensor, axis: int, times: Tensor, points: Tensor, inverse: bo
     strides = 1, nodes, nodes * nodes, num_knots * nodes * nodes
     values, table = [*points.unbind(-1), times.expand(points.shape[:-1])], shifts.flatten()
     # The corners are a leading axis, because each operation costs a GPU a kernel launch.
-    lines, weights = (
-        torch.zeros_like(values[3], dtype=torch.long)[None],
-        points.new_ones((1, *points.shape[:-1])),
-    )
+    lines = torch.zeros_like(values[3], dtype=torch.long)[None]
+    weights = points.new_ones((1, *points.shape[:-1]))
     for other in (k for k in (3, 0, 1, 2) if k != axis):
         if not values[other].is_floating_point():
             lines = lines.add(values[other].clamp(0, num_frames - 1), alpha=strides[other])

@@ -220,7 +220,7 @@ def test_a_selected_volume_keeps_its_depths_up_to_its_ends(field):
 
 
 def test_beyond_the_cached_frames_three_windows_are_in_memory(store, monkeypatch):
-    monkeypatch.setattr("omni.field.windows.CACHED_FRAMES", 1)
+    monkeypatch.setattr("omni.field.windows.MAX_LOADED_FRAMES", 1)
     alive, counts = weakref.WeakSet(), []
 
     def load(index):

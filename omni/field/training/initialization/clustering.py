@@ -10,10 +10,12 @@ Shapes: T frames, N tracks. Positions are in pixels at a 256 px short side.
 import numpy as np
 
 from omni.field.training.initialization.homography import (
+    MIN_HOMOGENEOUS_SCALE,
     apply_homographies,
     fit_homographies,
     to_matrices,
 )
+from omni.runtime.kernels import as_input, kernel
 
 __all__ = ["UNASSIGNED", "cluster_tracks"]
 
@@ -88,12 +90,12 @@ class _MotionSearch:
     def __init__(
         self, xy: np.ndarray, weight: np.ndarray, objects: np.ndarray, rng: np.random.Generator
     ):
-        self.xy, self.weight, self.objects, self.rng = xy, weight, objects, rng
+        self.xy, self.weight, self.objects, self.rng = as_input(xy), weight, objects, rng
         self.query_frames = weight.argmax(0)
         self.queries = xy[self.query_frames, :, np.arange(len(objects))]
         gap = np.abs(np.arange(len(xy))[:, None] - self.query_frames)
         self.tolerance = TOLERANCE_PX2_PER_FRAME * gap.clip(1, MAX_DRIFT_FRAMES).astype(np.float32)
-        observed = weight * (gap > 0)
+        observed = np.ascontiguousarray(weight * (gap > 0))
         self.frame_weight = observed / (observed.sum(0) + 1e-6)
         # Any motion explains a track that is visible only briefly.
         self.importance = np.minimum(observed.sum(0) / min(3, len(xy) / 4), 1)
@@ -107,8 +109,9 @@ class _MotionSearch:
         canonical = apply_homographies(
             np.linalg.inv(motion)[self.query_frames], self.queries[..., None]
         )
-        squared = np.square(apply_homographies(motion, canonical[..., 0].T) - self.xy).sum(1)
-        score = (self.frame_weight / (1 + squared / self.tolerance)).sum(0)
+        arrays = motion, canonical[..., 0].T, self.xy, self.frame_weight, self.tolerance
+        score = np.zeros(len(self.objects), np.float32)
+        _add_scores(tuple(as_input(v, np.float32) for v in arrays), MIN_HOMOGENEOUS_SCALE, score)
         same_object = self.objects == np.bincount(self.objects[members]).argmax()
         return np.where(same_object, score, OTHER_OBJECT_FACTOR * score)
 
@@ -154,3 +157,17 @@ class _MotionSearch:
         drift = (np.linalg.norm(offset - offset[frame], axis=1) * covisible).sum(0) / overlap
         cost = np.linalg.norm(offset[frame], axis=0) / 8 + drift + 5 / overlap
         return np.lexsort([cost, self.weight[frame] < 0.1])[:SEED_TRACKS]
+
+
+@kernel
+def _add_scores(arrays: tuple, min_divisor: float, score: np.ndarray) -> None:
+    """Add to `score` (N,) how well homographies (T, 3, 3) of points (2, N) predict their tracks."""
+    motion, points, xy, weight, tolerance = arrays
+    for t in range(len(motion)):
+        m = motion[t]
+        for n in range(len(score)):
+            u, v = points[0, n], points[1, n]
+            divisor = max(m[2, 0] * u + m[2, 1] * v + m[2, 2], np.float32(min_divisor))
+            dx = (m[0, 0] * u + m[0, 1] * v + m[0, 2]) / divisor - xy[t, 0, n]
+            dy = (m[1, 0] * u + m[1, 1] * v + m[1, 2]) / divisor - xy[t, 1, n]
+            score[n] += weight[t, n] * tolerance[t, n] / (tolerance[t, n] + dx * dx + dy * dy)

@@ -18,7 +18,7 @@ from torch import Tensor
 from omni.field.model.bijection import Bijection
 from omni.field.training.initialization.lattice import (
     CELL_PX,
-    MAX_POINTS,
+    MAX_NODES,
     interpolate_nodes,
     make_nodes,
 )
@@ -122,7 +122,7 @@ def estimate_depth_maps(
     nodes = [area.nodes.flatten(0, 1) for area in areas]
     moved = [
         bijection.inverse(bijection(part, times[:, None]), targets[..., None])[..., :2]
-        for part in torch.cat(nodes).split(max(1, MAX_POINTS // targets.numel()))
+        for part in torch.cat(nodes).split(max(1, MAX_NODES // targets.numel()))
     ]
     for area, path in zip(
         areas, torch.cat(moved, -2).split(list(map(len, nodes)), -2), strict=True

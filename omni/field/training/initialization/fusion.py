@@ -19,7 +19,8 @@ from omni.field.model.field import OCCUPANCY_CELL_PX
 from omni.field.model.volume import DENSITY_GAIN, VoxelGrid
 from omni.field.training.initialization.depth_maps import DepthTracks
 from omni.field.training.initialization.lattice import (
-    MAX_POINTS,
+    CELL_PX,
+    MAX_NODES,
     count_batch_frames,
     interpolate_nodes,
     make_nodes,
@@ -111,15 +112,14 @@ def find_occupied_knots(
         for knot, box in enumerate(volume.boxes[:-1]):
             xy = (canonical[knot] - box[:2]) * box[2:] + 0.5
             image, (height, width) = reach[knot].expand(len(xy), 1, -1, -1), reach[knot].shape
-            opacity = F.grid_sample(image, normalize(xy, (height, width)), align_corners=False)[
-                :, 0
-            ]
+            grid = normalize(xy, (height, width))
+            opacity = F.grid_sample(image, grid, align_corners=False)[:, 0]
             seen = down @ (depth_maps[batch] == knot).view(torch.uint8).float() @ across.T
             priorities.append(opacity + 2 * seen.sqrt())
         priority = F.pad(torch.stack(priorities, -1), (0, 1), value=torch.inf)
         return priority.topk(samples).indices.sort().values.byte()
 
-    batches = chunk_slices(len(depth_maps), max(1, MAX_POINTS // depth.numel()))
+    batches = chunk_slices(len(depth_maps), max(1, MAX_NODES // depth.numel()))
     return torch.cat(list(map_on_device(choose, batches, device))).movedim(-1, 0)
 
 
@@ -168,17 +168,21 @@ def _average_observations(
     size, box, device = tuple(volume.layout[knot, 1:].tolist()), volume.boxes[knot], frames.device
     canonical = F.pad(box[:2] + (make_nodes(size, device) - 0.5) / box[2:], (0, 1), value=knot)
     times = torch.arange(len(frames), device=device)[:, None, None]
-    batches = times.split(max(1, MAX_POINTS // canonical[..., 0].numel()))
+    batches = times.split(max(1, MAX_NODES // canonical[..., 0].numel()))
     paths = torch.cat([bijection.inverse(canonical, batch)[..., :2] for batch in batches])
-    # Most slices cover a small part of a frame.
+    # Most slices cover a small part of a frame, and under a pan a frame shows a part of the others.
+    in_view = _find_cells_in_view(paths, frames.shape[1:3]).cpu().numpy()
     last = np.subtract(depth_maps.shape[:0:-1], 1)
     low, high = (v.cpu().numpy() for v in paths.nan_to_num().flatten(1, 2).aminmax(dim=1))
     low, high = (low - 1).clip(0, last).astype(int), (high + 1).clip(0, last).astype(int) + 1
-    totals, pixels = (
-        paths.new_zeros(6, *size),
-        max(size[0] * size[1], int((high - low).prod(1).max())),
-    )
+    totals = paths.new_zeros(6, *size)
+    pixels = max(size[0] * size[1], int((high - low).prod(1).max()))
     for batch in chunk_slices(len(frames), count_batch_frames(pixels, device)):
+        x, y, columns, rows = cv2.boundingRect(in_view[batch].any(0).view(np.uint8))
+        if not rows:
+            continue
+        nodes = paths[batch, y : y + rows + 1, x : x + columns + 1]
+        part = totals[:, CELL_PX * y : CELL_PX * (y + rows), CELL_PX * x : CELL_PX * (x + columns)]
         (left, top), (right, bottom) = low[batch].min(0).tolist(), high[batch].max(0).tolist()
         crop = np.s_[batch, top:bottom, left:right]
         behind = depth_maps[crop].float().sub_(knot)
@@ -186,10 +190,19 @@ def _average_observations(
         # Where the slice is never seen, the mean of all frames is the best start to grow into.
         weight, colors = seen + 1e-3, frames[crop].movedim(-1, 0).contiguous()
         images = torch.stack([*(weight * colors), weight, seen, behind.add_(1).clamp_(0, 1)], 1)
-        grid = normalize(paths[batch] - paths.new_tensor([left, top]), (bottom - top, right - left))
-        totals += F.grid_sample(images, interpolate_nodes(grid, size), align_corners=False).sum(0)
+        grid = normalize(nodes - paths.new_tensor([left, top]), (bottom - top, right - left))
+        grid = interpolate_nodes(grid, part.shape[1:])
+        part += F.grid_sample(images, grid, align_corners=False).sum(0)
     weight, seen, unoccluded = totals[3:]
     return totals[:3] / (255 * weight + 1e-4), seen / (unoccluded + 0.5)
+
+
+def _find_cells_in_view(paths: Tensor, size: tuple[int, ...]) -> Tensor:
+    """Flag the cells (T, r - 1, c - 1) between nodes (T, r, c, 2) that may touch a frame (h, w)."""
+    x, y = paths.unbind(-1)
+    beyond = torch.stack([x < -1, y < -1, x > size[1] + 1, y > size[0] + 1])
+    beyond = beyond[..., 1:, :] & beyond[..., :-1, :]
+    return ~(beyond[..., 1:] & beyond[..., :-1]).any(0)
 
 
 def _dilate(opacity: Tensor) -> Tensor:

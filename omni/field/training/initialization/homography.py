@@ -15,7 +15,7 @@ from scipy.ndimage import gaussian_filter1d
 
 from omni.runtime.kernels import as_input, kernel
 
-__all__ = ["apply_homographies", "fit_homographies", "to_matrices"]
+__all__ = ["MIN_HOMOGENEOUS_SCALE", "apply_homographies", "fit_homographies", "to_matrices"]
 
 MIN_HOMOGENEOUS_SCALE = 0.02
 """Lower bound on the divisor of a homography. Points beyond a plane's horizon are not mirrored."""

@@ -3,12 +3,12 @@
 import torch
 from torch import Tensor
 
-__all__ = ["CELL_PX", "MAX_POINTS", "count_batch_frames", "interpolate_nodes", "make_nodes"]
+__all__ = ["CELL_PX", "MAX_NODES", "count_batch_frames", "interpolate_nodes", "make_nodes"]
 
 CELL_PX = 8
 """Spacing of the nodes."""
 
-MAX_POINTS = 2**18
+MAX_NODES = 2**18
 """Number of nodes that a bijection maps at once. More would take gigabytes in a wide MLP."""
 
 BATCH_PIXELS = {"cpu": 2**17, "cuda": 2**20, "mps": 2**20}
