@@ -43,8 +43,7 @@ FAST_SETTINGS = (
 )
 CONFIGURABLE_COMMANDS = ("optimize", "track", "batch")
 EXAMPLE = re.compile(r"^```(sh|python)\n(.*?)^```|\| `(omni [^`\n]+)` \|$", re.S | re.M)
-TUTORIAL_PATHS = {"runs/demo/demo.mp4": "clip.mp4", "runs/demo/run": "runs/clip"}
-"""Substitutions that let the tutorial share the run of the other documents."""
+TUTORIAL_VIDEO = "runs/demo/demo.mp4"
 
 
 def main() -> None:
@@ -54,8 +53,7 @@ def main() -> None:
     parser.add_argument("--folder", type=Path, required=True, help="Working folder to create.")
     options = parser.parse_args()
     text = "\n".join(path.read_text(encoding="utf-8") for path in options.documents)
-    for tutorial_path, shared_path in TUTORIAL_PATHS.items():
-        text = text.replace(tutorial_path, shared_path)
+    text = text.replace(TUTORIAL_VIDEO, "clip.mp4")
     examples = dict.fromkeys(extract_examples(text))
     print(f"omni is imported from {Path(omni.__file__).parent}", flush=True)
     write_inputs(options.folder)
