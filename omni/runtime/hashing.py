@@ -5,7 +5,7 @@ import json
 from pathlib import Path
 from typing import Any
 
-__all__ = ["digest", "digest_files"]
+__all__ = ["digest", "digest_file", "digest_files"]
 
 
 def digest(*parts: Any) -> str:
@@ -18,7 +18,12 @@ def digest(*parts: Any) -> str:
     return hashlib.sha256(text.encode()).hexdigest()[:16]
 
 
+def digest_file(path: Path) -> str:
+    """Return the hexadecimal SHA-256 of a file of any size, or raise `OSError`."""
+    with open(path, "rb") as file:
+        return hashlib.file_digest(file, "sha256").hexdigest()
+
+
 def digest_files(*paths: Path) -> list[str]:
     """Return the SHA-256 of each file, treating a missing file as empty."""
-    contents = (path.read_bytes() if path.is_file() else b"" for path in paths)
-    return [hashlib.sha256(data).hexdigest() for data in contents]
+    return [digest_file(path) if path.is_file() else hashlib.sha256().hexdigest() for path in paths]

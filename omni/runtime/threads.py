@@ -79,10 +79,8 @@ class locked_property(Generic[_Value]):
 
 def locked_cache(function: Callable[[Any], _Value], size: int) -> Callable[[Any], _Value]:
     """Return an `lru_cache` of a function, whose threads wait for a value that one computes."""
-    entries, guard = (
-        lru_cache(size)(lambda key: (threading.Lock(), list[_Value]())),
-        threading.Lock(),
-    )
+    entries = lru_cache(size)(lambda key: (threading.Lock(), list[_Value]()))
+    guard = threading.Lock()
 
     def look_up(key: Any) -> _Value:
         with guard:

@@ -623,9 +623,12 @@ class TrackPredictor:
         def process_chunk(chunk: slice) -> list[Any]:
             if self.tracker.device.type != "cpu":
                 return [process(chunk)]
+            first = chunk.start
             return run_in_slices(
-                lambda rows: process(slice(chunk.start + rows.start, chunk.start + rows.stop)),
-                *(chunk.stop - chunk.start, TASK_POINTS, TASK_BYTES),
+                lambda rows: process(slice(first + rows.start, first + rows.stop)),
+                chunk.stop - first,
+                TASK_POINTS,
+                TASK_BYTES,
             )
 
         parts = [part for chunk in self._chunker.map(process_chunk, count) for part in chunk]

@@ -26,6 +26,7 @@ from urllib.request import Request, urlopen
 from filelock import FileLock, Timeout
 
 from omni.runtime.files import remove, replace
+from omni.runtime.hashing import digest_file
 from omni.runtime.progress import progress_bar
 
 __all__ = ["CodeSource", "HubSource", "UrlSource", "download_once", "hash_file"]
@@ -271,8 +272,7 @@ def _get_root(archive: zipfile.ZipFile) -> str:
 
 def hash_file(path: Path) -> str:
     """Return the first eight hex digits of a file's SHA-256."""
-    with open(path, "rb") as file:
-        return hashlib.file_digest(file, "sha256").hexdigest()[:8]
+    return digest_file(path)[:8]
 
 
 def download_once(source: HubSource | UrlSource, title: str) -> Path:

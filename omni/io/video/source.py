@@ -31,6 +31,7 @@ from omni.io.images.reading import (
 from omni.io.images.tone_curve import ToneCurve
 from omni.io.video.media import Media, open_media
 from omni.io.video.selection import parse_region, select_by_number, select_by_position
+from omni.runtime.hashing import digest_file
 from omni.runtime.threads import map_in_order
 
 __all__ = ["VideoSource", "check_size", "open_configured_video", "open_video"]
@@ -64,8 +65,7 @@ class _FileVersion:
         return status.st_size, status.st_mtime_ns
 
     def _hash(self) -> bytes:
-        with open(self.path, "rb") as file:
-            return hashlib.file_digest(file, "sha256").digest()
+        return bytes.fromhex(digest_file(self.path))
 
 
 @dataclass(frozen=True)

@@ -126,9 +126,8 @@ class OriginalFrames:
         if self._is_decoded[first : last + 1].all():
             return
         with self._lock:
-            for start, stop in np.flatnonzero(np.diff(np.r_[1, self._is_decoded, 1])).reshape(
-                -1, 2
-            ):
+            gaps = np.flatnonzero(np.diff(np.r_[1, self._is_decoded, 1])).reshape(-1, 2)
+            for start, stop in gaps:
                 low, high = max(start, first), min(stop, last + 1)
                 if low >= high:
                     continue

@@ -134,10 +134,8 @@ class PatchSearch:
             images = self._video.layout.take(level + octaves.numpy(), 0)
             images[..., 0] += video.shape[1] * frames.numpy()
             poses = torch.stack([cuts, torch.dstack([prior.jacobian, prior.xy])], 1).contiguous()
-            covariance, correlation = (
-                prior.covariance.contiguous().clone(),
-                cuts.new_empty(len(cuts)),
-            )
+            covariance = prior.covariance.contiguous().clone()
+            correlation = cuts.new_empty(len(cuts))
             arrays = images, poses.numpy(), covariance.numpy(), is_new.numpy()
             align_patches(video.reshape(-1), *arrays, steps, work, correlation.numpy())
             return PatchPose(poses[:, 1, :, 2], poses[:, 1, :, :2], covariance), correlation

@@ -207,3 +207,24 @@ def test_shared_templates_and_early_stops_give_the_results_of_single_patches(
     found = PatchSearch(video, origins.device).locate(pairs, origins.float(), prior)[0].xy
     np.testing.assert_allclose(found, torch.cat(alone), atol=5e-3)
     assert (found - truth).norm(dim=1).median() < 0.05
+
+
+@pytest.mark.slow
+@pytest.mark.simulated
+def test_gpu_with_room_for_few_frames_returns_the_patches_in_order(tmp_path, monkeypatch):
+    from simulated.devices import simulated
+
+    shift = np.float32([0.4, -0.3])
+    frames = [texture(PIXELS - t * shift).clip(0, 255) for t in range(12)]
+    np.save(tmp_path / "frames.npy", np.array(frames, np.uint8))
+    source = open_video(tmp_path / "frames.npy").contrast_enhanced()
+    video = OriginalFrames(lambda: source, source.region(0))
+    assert video.load()
+    pairs = torch.tensor([[5 * k % 12, (5 * k + 1) % 12] for k in range(20)])
+    origins, identity = torch.tensor(POINTS[:20]).float(), torch.eye(2).repeat(20, 1, 1)
+    truth = origins + pairs.diff() * torch.tensor(shift)
+    monkeypatch.setattr("omni.tracking.refinement.patch_search.MAX_DEVICE_PIXELS", 1)
+    with simulated():
+        search = PatchSearch(video, torch.device("cuda:0"))
+        found = search.locate(pairs, origins, PatchPose(truth + 0.5, identity, identity))[0]
+    assert (found.xy - truth).norm(dim=1).quantile(0.9) < 0.1
