@@ -171,14 +171,14 @@ def _average_observations(
     batches = times.split(max(1, MAX_NODES // canonical[..., 0].numel()))
     paths = torch.cat([bijection.inverse(canonical, batch)[..., :2] for batch in batches])
     # Most slices cover a small part of a frame, and under a pan a frame shows a part of the others.
-    in_view = _find_cells_in_view(paths, frames.shape[1:3]).cpu().numpy()
+    in_view = _find_cells_in_view(paths, frames.shape[1:3]).byte().cpu().numpy()
     last = np.subtract(depth_maps.shape[:0:-1], 1)
     low, high = (v.cpu().numpy() for v in paths.nan_to_num().flatten(1, 2).aminmax(dim=1))
     low, high = (low - 1).clip(0, last).astype(int), (high + 1).clip(0, last).astype(int) + 1
     totals = paths.new_zeros(6, *size)
     pixels = max(size[0] * size[1], int((high - low).prod(1).max()))
     for batch in chunk_slices(len(frames), count_batch_frames(pixels, device)):
-        x, y, columns, rows = cv2.boundingRect(in_view[batch].any(0).view(np.uint8))
+        x, y, columns, rows = cv2.boundingRect(in_view[batch].max(0))
         if not rows:
             continue
         nodes = paths[batch, y : y + rows + 1, x : x + columns + 1]
