@@ -20,7 +20,7 @@ import numpy as np
 from omni.runtime.tasks import ThreadExecutor
 from omni.runtime.threads import count_cores
 
-__all__ = ["as_input", "inline_kernel", "kernel", "reduction_kernel", "run_kernel"]
+__all__ = ["as_input", "fma_kernel", "inline_kernel", "kernel", "reduction_kernel", "run_kernel"]
 
 WAKING_OPERATIONS = 2**10
 """Number of interpolations, or the like, that take as long as waking a thread."""
@@ -35,6 +35,11 @@ def kernel(function: _Function) -> _Function:
     neither is writable, every process compiles it again.
     """
     return _compile(function, fastmath=False)
+
+
+def fma_kernel(function: _Function) -> _Function:
+    """Compile a `kernel` that fuses each multiplication with its addition, as OpenCV does."""
+    return _compile(function, fastmath={"contract"})
 
 
 def reduction_kernel(function: _Function) -> _Function:

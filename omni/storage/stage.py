@@ -107,7 +107,6 @@ FLOW = Stage(
     (FRAMES,),
     tuple(f"flow.{name}" for name in ("pairs", "max_gap", *REPAIRS)),
     indirect=(*(f"flow.{name}" for name in _PROVIDER), *KEY_FRAMES.settings),
-    version=2,
 )
 EVIDENCE = Stage("evidence", (FLOW, MASKS), ("flow.cycle_threshold", "flow.appearance_threshold"))
 CHAINED = Stage("chained", (EVIDENCE,), indirect=("flow.chain",))

@@ -159,7 +159,7 @@ class FlowWriter:
             for step, spacing in enumerate(spacings):
                 stored = [self._flow[path[step]] for path in paths.values()]
                 link = upload(stored, device) / FLOW_SCALE
-                total = compose(total, link, (1, spacing)) if step or spacing > 1 else link
+                total = compose(total, link, (1, spacing))
             composed.update(zip(paths, tensors.resize_flow(total, size), strict=True))
         return composed
 

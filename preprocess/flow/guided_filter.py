@@ -3,7 +3,7 @@
 import cv2
 import numpy as np
 
-from omni.runtime.kernels import as_input, inline_kernel, kernel
+from omni.runtime.kernels import as_input, fma_kernel, inline_kernel, kernel
 
 __all__ = ["GuidedFilter"]
 
@@ -63,8 +63,13 @@ def _filter(
         y -= side // 2
         if y >= 0:
             _average_row(lines, y, window)
-            for x in range(width):
-                result[y, x] = lines[0, -1, x] * image[y, x] + lines[1, -1, x]
+            _evaluate_lines(lines, image, y, result)
+
+
+@fma_kernel
+def _evaluate_lines(lines: np.ndarray, image: np.ndarray, y: int, result: np.ndarray) -> None:
+    for x in range(image.shape[1]):
+        result[y, x] = lines[0, -1, x] * image[y, x] + lines[1, -1, x]
 
 
 @inline_kernel
@@ -77,20 +82,15 @@ def _average_row(rings: np.ndarray, y: int, window: tuple) -> None:
     rows, columns, taps = window
     side, radius = len(taps), len(taps) // 2
     width, scale = len(columns) - 2 * radius, np.float32(1 / (side * side))
+    slots = taps  # unlike an array, a tuple stays in registers, so that the sums are vectorized
+    for k in range(side):
+        slots = slots[1:] + (np.int64(rows[y + k] % side),)
     for c in range(2):
-        if radius <= y < len(rows) - 3 * radius:  # without lookups, so that it is vectorized
-            for x in range(width):
-                total = rings[c, 0, x]
-                for k in range(1, side):
-                    total += rings[c, k, x]
-                rings[c, side, np.uint64(x + radius)] = total
-        else:
-            for x in range(width):
-                rings[c, side, np.uint64(x + radius)] = 0
-            for k in range(side):
-                row = rows[y + k] % side
-                for x in range(width):
-                    rings[c, side, np.uint64(x + radius)] += rings[c, row, x]
+        for x in range(width):
+            total = rings[c, slots[0], x]
+            for k in range(1, side):
+                total += rings[c, slots[k], x]
+            rings[c, side, np.uint64(x + radius)] = total
         for k in range(radius):
             rings[c, side, k] = rings[c, side, radius + columns[k]]
             rings[c, side, -1 - k] = rings[c, side, radius + columns[-1 - k]]

@@ -144,14 +144,14 @@ def _keep_best_blocks(
 @kernel
 def _interpolate_difference(
     pixel: np.uint32, corners: tuple, right: np.float32, down: np.float32, channel: np.uint8
-) -> np.uint8:
+) -> np.float32:
     """Compare one channel of a packed pixel with the bilinear blend of four packed `corners`."""
     shift = np.uint32(8 * channel)
     a, b = np.float32(np.uint8(corners[0] >> shift)), np.float32(np.uint8(corners[1] >> shift))
     c, d = np.float32(np.uint8(corners[2] >> shift)), np.float32(np.uint8(corners[3] >> shift))
     upper, lower = a + right * (b - a), c + right * (d - c)
     value = np.rint(upper + down * (lower - upper))
-    return np.uint8(abs(value - np.float32(np.uint8(pixel >> shift))))
+    return abs(value - np.float32(np.uint8(pixel >> shift)))
 
 
 @kernel
@@ -169,6 +169,8 @@ def _fill_warped_cost(
     the buffers `corners` (4, w) and `fractions` (2, w).
     """
     height, width = source.shape
+    max_color = np.float32(2 * MAX_COLOR_COST_GRAY_LEVELS)
+    max_gradient = np.float32(2 * MAX_GRADIENT_COST_GRAY_LEVELS)
     next_x, next_y = np.uint32(width > 1), np.uint32(width * (height > 1))
     for y in range(height):
         for x in range(width):
@@ -183,9 +185,11 @@ def _fill_warped_cost(
         for x in range(width):
             around = corners[0, x], corners[1, x], corners[2, x], corners[3, x]
             pixel, right, down = source[y, x], fractions[0, x], fractions[1, x]
-            cost[y, x] = _COST_UNIT_GRAY_LEVELS * _combine_differences(
-                _interpolate_difference(pixel, around, right, down, np.uint8(0)),
-                _interpolate_difference(pixel, around, right, down, np.uint8(1)),
-                _interpolate_difference(pixel, around, right, down, np.uint8(2)),
-                _interpolate_difference(pixel, around, right, down, np.uint8(3)),
-            )
+            color = _interpolate_difference(pixel, around, right, down, np.uint8(0))
+            color += _interpolate_difference(pixel, around, right, down, np.uint8(1))
+            gradient = _interpolate_difference(pixel, around, right, down, np.uint8(2))
+            gradient += _interpolate_difference(pixel, around, right, down, np.uint8(3))
+            # This is `_combine_differences`, without the conversion to bytes.
+            color = color if color < max_color else max_color
+            gradient = gradient if gradient < max_gradient else max_gradient
+            cost[y, x] = _COST_UNIT_GRAY_LEVELS * (color + gradient + gradient)

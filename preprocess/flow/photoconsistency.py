@@ -15,7 +15,7 @@ from omni.preprocess.flow.frame import Frame, matching_features
 from omni.preprocess.flow.guided_filter import GuidedFilter
 from omni.preprocess.flow.matching import compute_warped_cost
 from omni.preprocess.flow.warp import median_filter_flow
-from omni.runtime.kernels import as_input, kernel
+from omni.runtime.kernels import as_input, fma_kernel, kernel
 
 __all__ = ["PhotoConsistency"]
 
@@ -129,7 +129,7 @@ def _extrapolate_neighbors(flow: np.ndarray, distance: int) -> Iterator[np.ndarr
             yield candidate
 
 
-@kernel
+@fma_kernel
 def _extrapolate(
     dx: int, dy: int, flow: np.ndarray, gradient: np.ndarray, result: np.ndarray
 ) -> None:

@@ -7,7 +7,7 @@ float32. A pixel's right and lower neighbors are at the index offsets (`step`) 1
 import cv2
 import numpy as np
 
-from omni.runtime.kernels import kernel, reduction_kernel
+from omni.runtime.kernels import fma_kernel, kernel
 
 __all__ = ["NormalEquations"]
 
@@ -54,14 +54,15 @@ class NormalEquations:
         direction, previous_energy, step_size = self._pad(solution), 1.0, 0.0
         # Memory bounds the speed, so each step is applied when its arrays are next read anyway.
         for _ in range(iterations):
-            energy = 0.0
             for axis, inverse in enumerate(inverses):
                 cv2.scaleAdd(product[axis], -step_size, residual[axis], residual[axis])
-                energy += self._apply_preconditioner(residual[axis], inverse, descent[axis])
+                self._apply_preconditioner(residual[axis], inverse, descent[axis])
+            energy = _dot(residual, descent)
             if energy < 1e-9:
                 break
             _step_and_turn(solution, direction, descent, step_size, energy / previous_energy)
-            curvature = _multiply(self._diagonal, self._coupling, self._weights, direction, product)
+            _multiply(self._diagonal, self._coupling, self._weights, direction, product)
+            curvature = _dot(direction[:, width:-width], product)
             step_size, previous_energy = energy / curvature, energy
         return cv2.scaleAdd(direction[:, width:-width], step_size, solution)
 
@@ -83,23 +84,19 @@ class NormalEquations:
 
     def _apply_preconditioner(
         self, residual: np.ndarray, inverse: list[np.ndarray], result: np.ndarray
-    ) -> float:
+    ) -> None:
         """Sum the Jacobi steps of one axis (n,) over several pyramid levels into `result` (n,).
 
         With the finest level alone, information would spread only one pixel per iteration.
 
         Source: Bramble, Pasciak and Xu, "Parallel Multilevel Preconditioners", 1990.
-
-        Returns:
-            The dot product of the residual and the result.
         """
         levels = self._build_pyramid(residual)
         total, rows = levels.pop() * inverse[-1], np.empty((2, self._size[1] + 2), np.float32)
         for level, values in reversed(list(enumerate(levels))):
             finer = np.empty_like(values) if level else result.reshape(self._size)
-            energy = _upsample_and_add(total, values, inverse[level], rows, finer)
+            _upsample_and_add(total, values, inverse[level], rows, finer)
             total = finer
-        return energy
 
     def _build_pyramid(self, values: np.ndarray) -> list[np.ndarray]:
         levels = [values.reshape(self._size)]
@@ -108,7 +105,7 @@ class NormalEquations:
         return levels
 
 
-@kernel
+@fma_kernel
 def _step_and_turn(
     solution: np.ndarray, padded: np.ndarray, descent: np.ndarray, step_size: float, momentum: float
 ) -> None:
@@ -121,20 +118,19 @@ def _step_and_turn(
             padded[axis, j] = descent[axis, i] + np.float32(momentum) * padded[axis, j]
 
 
-@reduction_kernel
+@kernel
 def _multiply(
     diagonal: np.ndarray,
     coupling: np.ndarray,
     weights: tuple[np.ndarray, ...],
     padded: np.ndarray,
     product: np.ndarray,
-) -> float:
-    """Write A x to `product` (2, n) for x = `padded` (2, n + 2 w), and return x . A x."""
-    (across, down), form = weights, 0.0
+) -> None:
+    """Multiply the system's matrix by `padded` (2, n + 2 w), and write `product` (2, n)."""
+    across, down = weights
     width, one = np.uint64(len(down) - len(coupling)), np.uint64(1)
     for start in range(0, len(coupling), _BLOCK_PIXELS):
         for axis in range(2):
-            partial = np.float32(0)
             for k in range(min(_BLOCK_PIXELS, len(coupling) - start)):
                 i = np.uint64(start + k)
                 j = i + width
@@ -145,21 +141,14 @@ def _multiply(
                 total += down[i] * (value - padded[axis, i])
                 total += down[j] * (value - padded[axis, j + width])
                 product[axis, i] = total
-                partial += total * value
-            form += float(partial)
-    return form
 
 
-@reduction_kernel
+@kernel
 def _upsample_and_add(
     coarse: np.ndarray, values: np.ndarray, weight: np.ndarray, rows: np.ndarray, result: np.ndarray
-) -> float:
-    """Write `cv2.pyrUp(coarse) + values * weight` to `result` (h, w), via `rows` (2, w + 2).
-
-    Returns:
-        The dot product of the values and the result.
-    """
-    (height, width), dot = coarse.shape, 0.0
+) -> None:
+    """Write `cv2.pyrUp(coarse) + values * weight` to `result` (h, w), via `rows` (2, w + 2)."""
+    height, width = coarse.shape
     narrow, wide = rows[0], rows[1]
     half, side, center = np.float32(0.5), np.float32(0.125), np.float32(0.75)
     for y in range(result.shape[0]):
@@ -175,10 +164,10 @@ def _upsample_and_add(
             left, middle, right = narrow[x], narrow[x + 1], narrow[np.uint64(x + 2)]
             wide[np.uint64(2 * x)] = side * (left + right) + center * middle
             wide[np.uint64(2 * x + 1)] = half * (middle + right)
-        partial = np.float32(0)
         for x in range(result.shape[1]):
-            value = values[y, x]
-            result[y, x] = total = wide[x] + value * weight[y, x]
-            partial += total * value
-        dot += float(partial)
-    return dot
+            result[y, x] = wide[x] + values[y, x] * weight[y, x]
+
+
+def _dot(first: np.ndarray, second: np.ndarray) -> float:
+    # Avoid BLAS, whose rounding depends on the number of threads.
+    return float(np.einsum("cn,cn->", first, second))

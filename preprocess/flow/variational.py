@@ -172,9 +172,7 @@ def _compute_diffusivity(flow: np.ndarray, step: int, edge: np.ndarray) -> np.nd
         j = np.uint64(i + step)
         u, v = flow[0, j] - flow[0, i], flow[1, j] - flow[1, i]
         change = np.sqrt(u * u + v * v + np.float32(SMOOTHNESS_EPSILON_PX**2))
-        weights[i] = _ONE / (
-            change * (_ONE + change * edge[i] * np.float32(1 / MOTION_BOUNDARY_PX))
-        )
+        weights[i] = _ONE / (change * (_ONE + change * edge[i] / np.float32(MOTION_BOUNDARY_PX)))
     return weights
 
 
@@ -194,34 +192,25 @@ def _compute_motion_tensor(
         the flow leaves the frame.
     """
     height, width = flow.shape[:2]
-    derivatives = np.empty((3, 3, height, width), np.float32)
-    tensor = np.empty((6, height, width), np.float32)
+    tensor = np.zeros((6, height, width), np.float32)
     channels = cv2.split(sample(colors, flow, cv2.INTER_CUBIC))
-    for texture, channel, (x, y, t) in zip(textures, channels, derivatives, strict=True):
+    for texture, channel in zip(textures, channels, strict=True):
         warped = _extract_texture(channel, noise_factor)
-        np.subtract(warped, texture, t)
-        warped += texture
-        for result, taps in ((x, DERIVATIVE), (y, DERIVATIVE.T)):
-            cv2.filter2D(warped, -1, taps / 2, result, borderType=cv2.BORDER_REPLICATE)
+        texture_sum, t = warped + texture, warped - texture
         t -= cv2.blur(t, (EXPOSURE_WINDOW_PX, EXPOSURE_WINDOW_PX))
-    _sum_products(derivatives, tensor)
+        x, y = (
+            cv2.filter2D(texture_sum, -1, kernel / 2, borderType=cv2.BORDER_REPLICATE)
+            for kernel in (DERIVATIVE, DERIVATIVE.T)
+        )
+        for total, first, second in zip(
+            tensor, (x, y, x, x, y, t), (x, y, y, t, t, t), strict=True
+        ):
+            cv2.accumulateProduct(first, second, total)
     weight = 1 / (1 + cv2.blur(tensor[0] + tensor[1], (3, 3)) / GRADIENT_SATURATION**2)
     residual = cv2.blur(tensor[5] * weight, (5, 5))
     rows = as_input(flow).reshape(height, -1)
     _weigh_products(tensor, weight, residual, rows, OUTLIER_GRAY_LEVELS * noise_factor)
     return tensor[:5].reshape(5, -1)
-
-
-@kernel
-def _sum_products(derivatives: np.ndarray, tensor: np.ndarray) -> None:
-    """Sum xx, yy, xy, xt, yt and tt (6, h, w) over the derivatives (3, 3, h, w) of the channels."""
-    for y in range(tensor.shape[1]):
-        for k, (first, second) in enumerate(((0, 0), (1, 1), (0, 1), (0, 2), (1, 2), (2, 2))):
-            for x in range(tensor.shape[2]):
-                total = np.float32(0)
-                for c in range(3):
-                    total += derivatives[c, first, y, x] * derivatives[c, second, y, x]
-                tensor[k, y, x] = total
 
 
 @kernel
@@ -231,17 +220,14 @@ def _weigh_products(
     """Multiply `weight` (h, w) by the robust weights of a flow (h, 2 w), and `tensor` by that."""
     height, width = weight.shape
     right, bottom, zero = np.float32(width - 1), np.float32(height - 1), np.float32(0)
-    epsilon, saturation = (
-        np.float32(DATA_EPSILON_GRAY_LEVELS**2),
-        np.float32(1 / (outlier * outlier)),
-    )
+    epsilon, saturation = np.float32(DATA_EPSILON_GRAY_LEVELS**2), np.float32(outlier * outlier)
     for y in range(height):
         for x in range(width):
             u = flow[y, np.uint64(2 * x)] + np.float32(np.int32(x))
             v = flow[y, np.uint64(2 * x + 1)] + np.float32(y)
             is_inside = (u >= zero) & (u <= right) & (v >= zero) & (v <= bottom)
-            penalty = np.sqrt(residual[y, x] + epsilon) * (_ONE + residual[y, x] * saturation)
-            weight[y, x] *= np.float32(is_inside) / penalty
+            penalty = np.sqrt(residual[y, x] + epsilon) * (_ONE + residual[y, x] / saturation)
+            weight[y, x] = np.float32(is_inside) * weight[y, x] / penalty
         for k in range(5):
             for x in range(width):
                 tensor[k, y, x] *= weight[y, x]

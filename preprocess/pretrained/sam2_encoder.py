@@ -33,40 +33,41 @@ class ImageEncoder:
         shape = torch.Size([1, network.hidden_dim, *coarsest])
         encoding = neck.position_encoding(shape, self._offsets.device, torch.float32)
         self.positions: Tensor = encoding.flatten(2).permute(2, 0, 1)
-        self._laterals = [(conv.weight.flatten(1), conv.bias) for conv in reversed(neck.convs)]
-        # The decoder begins by narrowing the two fine levels, and two linear maps make one.
-        for k, conv in enumerate([network.mask_decoder.conv_s0, network.mask_decoder.conv_s1]):
-            (weight, bias), narrowing = self._laterals[k], conv.weight.flatten(1)
-            self._laterals[k] = narrowing @ weight, narrowing @ bias + conv.bias
+        self._laterals = list(reversed(neck.convs))
+        self._narrowing = network.mask_decoder.conv_s0, network.mask_decoder.conv_s1
 
     def __call__(self, pixels: Tensor) -> list[Tensor]:
         """Return the features (pixels, 1, C) at strides 4, 8 and 16 of an input (1, 3, S, S)."""
         tokens, levels = self._offsets + self._backbone.patch_embed(pixels)[0], list[Tensor]()
         for index, block in enumerate(self._backbone.blocks):
-            tokens = _apply_block(block, tokens)
+            # Without its padding, the small last stage would be rounded differently.
+            is_last = index > self._backbone.stage_ends[-2]
+            tokens = block(tokens[None])[0] if is_last else _apply_block(block, tokens)
             if index in self._backbone.stage_ends:
-                levels.append(F.linear(tokens, *self._laterals[len(levels)]))
-        top = levels.pop()
-        levels[-1] += top.repeat_interleave(2, 0).repeat_interleave(2, 1)
-        return [level.flatten(0, 1)[:, None] for level in levels]
+                levels.append(self._laterals[len(levels)](tokens[None].permute(0, 3, 1, 2)))
+        *fine, coarse, top = levels
+        levels = [narrow(level) for narrow, level in zip(self._narrowing, fine, strict=True)]
+        levels.append(coarse + F.interpolate(top, scale_factor=2.0))
+        return [level.flatten(2).permute(2, 0, 1) for level in levels]
 
 
 def _apply_block(block: Any, tokens: Tensor) -> Tensor:
     """Transform tokens (rows, columns, C). The first block of a stage halves their resolution."""
     attention, normalized = block.attn, block.layer_norm1(tokens)
-    # Without their biases, the padding of the windows is zero and needs no projection. The softmax
-    # cancels the bias of the keys, and preserves that of the values.
-    query, key, value = (F.linear(normalized, weight) for weight in attention.qkv.weight.chunk(3))
-    query_bias, _, value_bias = attention.qkv.bias.chunk(3)
+    weights, biases = attention.qkv.weight.chunk(3), attention.qkv.bias.chunk(3)
+    query, key, value = (
+        F.linear(normalized, *layer) for layer in zip(weights, biases, strict=True)
+    )
     if block.query_stride:
         tokens, query = _pool(block.proj(normalized)), _pool(query)
     side, heads = block.window_size or len(key), attention.num_attention_heads
+    # The windows are padded with zeros, whose projections are the biases.
     attended = F.scaled_dot_product_attention(
-        _split_windows(query.add_(query_bias), side * len(query) // len(key), heads),
-        _split_windows(key, side, heads),
-        _split_windows(value, side, heads),
+        _split_windows(query, biases[0], side * len(query) // len(key), heads),
+        _split_windows(key, biases[1], side, heads),
+        _split_windows(value, biases[2], side, heads),
     )
-    tokens = tokens + attention.proj(_join_windows(attended, len(query)) + value_bias)
+    tokens = tokens + attention.proj(_join_windows(attended, len(query)))
     return tokens.add_(block.mlp(block.layer_norm2(tokens)))
 
 
@@ -75,10 +76,11 @@ def _pool(tokens: Tensor) -> Tensor:
     return rows[:, ::2].maximum(rows[:, 1::2])
 
 
-def _split_windows(tokens: Tensor, side: int, heads: int) -> Tensor:
-    """Pad a square of tokens, and cut it into (windows, heads, side * side, C / heads)."""
+def _split_windows(tokens: Tensor, fill: Tensor, side: int, heads: int) -> Tensor:
+    """Pad a square of tokens with `fill`, and cut it into (windows, heads, side * side, C / heads)."""
     if padding := -len(tokens) % side:
         tokens = F.pad(tokens, (0, 0, 0, padding, 0, padding))
+        tokens[-padding:] = tokens[:, -padding:] = fill
     count = len(tokens) // side
     windows = tokens.view(count, side, count, side, -1).transpose(1, 2)
     return windows.reshape(count * count, side * side, heads, -1).transpose(1, 2)
