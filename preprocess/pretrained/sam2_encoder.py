@@ -77,7 +77,7 @@ def _pool(tokens: Tensor) -> Tensor:
 
 
 def _split_windows(tokens: Tensor, fill: Tensor, side: int, heads: int) -> Tensor:
-    """Pad a square of tokens with `fill`, and cut it into (windows, heads, side * side, C / heads)."""
+    """Pad a square of tokens with `fill`, and cut it into (windows, heads, side^2, C / heads)."""
     if padding := -len(tokens) % side:
         tokens = F.pad(tokens, (0, 0, 0, padding, 0, padding))
         tokens[-padding:] = tokens[:, -padding:] = fill
