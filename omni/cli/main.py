@@ -1,7 +1,5 @@
 """Dispatch commands and report failures as one-line messages."""
 
-import atexit
-import gc
 import io
 import logging
 import os
@@ -40,7 +38,6 @@ def main(args: list[str] | None = None) -> None:
     # Run operations that Apple GPUs lack on the CPU. Torch also reads this on import.
     os.environ.setdefault("PYTORCH_ENABLE_MPS_FALLBACK", "1")
     retain_freed_memory()
-    atexit.register(gc.freeze)  # collecting the objects of PyTorch would delay the exit by a second
     if isinstance(sys.stdout, io.TextIOWrapper):
         # Pipes on Windows use a legacy code page that cannot encode every character.
         sys.stdout.reconfigure(errors="backslashreplace")
