@@ -10,7 +10,7 @@ import numpy as np
 __all__ = ["Windows"]
 
 MAX_LOADED_FRAMES = 512
-"""Total length of the windows that later queries find in memory, at about 1 MB per frame."""
+"""Total length of the windows that later queries find in memory, at about 2 MB per frame."""
 
 _Points = TypeVar("_Points")
 

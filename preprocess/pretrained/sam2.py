@@ -23,7 +23,6 @@ import torch
 
 from omni.geometry.coords import resize_frame
 from omni.preprocess.pretrained.common import IMAGENET_MEAN, IMAGENET_STD, transpose_linear_weights
-from omni.preprocess.pretrained.sam2_encoder import ImageEncoder
 from omni.preprocess.pretrained.sam2_memory import Memory, encode_masks, find_objects
 from omni.preprocess.pretrained.weights import read_weights, wrap_load_errors
 from omni.runtime.seeding import PrivateGenerator
@@ -74,14 +73,16 @@ class Sam2:
         self.side = side or (CPU_INPUT_SIDE_PX if device.type == "cpu" else GPU_INPUT_SIDE_PX)
         self._network: Any = _load_network(weights, self.side).to(device)
         self._batch_size = 1 if device.type == "cpu" else GPU_BATCH_OBJECTS
-        self._encoder = ImageEncoder(self._network)
+        self._positions = torch.empty(0)
 
     @torch.inference_mode()
     def embed(self, image: np.ndarray) -> Embedding:
         """Encode an (H, W, 3) uint8 RGB image in float16. This takes far longer than a prompt."""
         pixels = _normalize(resize_frame(image, (self.side, self.side)))[None].to(self.device)
         with self._autocast():
-            levels = tuple(level.half() for level in self._encoder(pixels))
+            output = self._network.get_image_features(pixels, return_dict=True)
+        self._positions = output.fpn_position_encoding[-1]  # the same for all images
+        levels = tuple(level.half() for level in output.fpn_hidden_states)
         return Embedding(levels, image.shape[:2])
 
     def segment(
@@ -174,7 +175,7 @@ class Sam2:
         groups = defaultdict(list)
         for k in range(len(anchors)):
             groups[len(anchors[k]), len(recent[k])].append(k)
-        image = [level.float() for level in embedding.levels], self._encoder.positions
+        image = [level.float() for level in embedding.levels], self._positions
         logits, encoded = dict[int, torch.Tensor](), dict[int, Memory]()
         for (num_anchors, _), group in groups.items():
             for rows in chunk_slices(len(group), self._batch_size):
