@@ -44,11 +44,12 @@ SAMPLES_PER_OBSERVATION = 20.0
 OUTLIER_RESIDUAL = 2.0
 """Residual that halves the weight of a sample, in mean absolute residuals."""
 
-SPOT_DEVIATIONS = 6.0
-"""Distance from a patch's median that halves the weight of a sample, in median distances."""
+SPOT_DEVIATIONS = 3.5
+"""Distance from a patch's median that halves the weight of a sample, in upper quartiles of all
+such distances. With their median, the far side of any edge between plain areas would be a spot."""
 
-MIN_DEVIATION_GRAY_LEVELS = 2.0
-"""Median distance that any patch is assumed to have."""
+MIN_DEVIATION_GRAY_LEVELS = 3.5
+"""Upper quartile that any patch is assumed to have."""
 
 
 @dataclass
@@ -192,13 +193,14 @@ class PatchAligner:
     def _weight_spots(self, values: Tensor) -> Tensor:
         """Return weights (N, P) that vanish on and beside spots, except for one at the center."""
 
-        def find_median(patch: Tensor) -> Tensor:
-            return patch[..., 1::2, 1::2].flatten(1).median(1).values[:, None, None, None]
+        def find_quartile(patch: Tensor, quarters: int) -> Tensor:
+            ranked = patch[..., 1::2, 1::2].flatten(1).sort(1).values
+            return ranked[:, quarters * ranked.shape[1] // 4, None, None, None]
 
         patch = values.reshape(-1, 1, self.side, self.side)
-        squares = (patch - find_median(patch)).square()
+        squares = (patch - find_quartile(patch, 2)).square()
         center = squares[..., self.side // 2, self.side // 2, None, None]
-        typical = find_median(squares) + MIN_DEVIATION_GRAY_LEVELS**2 + center / 4
+        typical = find_quartile(squares, 3) + MIN_DEVIATION_GRAY_LEVELS**2 + 0.75 * center
         excess = F.max_pool2d(squares, 3, stride=1, padding=1) / (SPOT_DEVIATIONS**2 * typical)
         return 1 / (1 + excess.flatten(1) ** 4)
 

@@ -217,13 +217,13 @@ def _exclude_spots(work: Any) -> None:
     for y in range(PATCH_RADIUS):
         for x in range(PATCH_RADIUS):
             work.ranked[y * PATCH_RADIUS + x] = work.values[(2 * y + 1) * _STRIDE + 2 * x + 1]
-    median, squares = _find_median(work), work.squares
+    median, squares = _find_quartile(work, 2), work.squares
     for p in range(_COUNT):
         square = np.square(work.values[p] - median)
         squares[p + _FIRST] = square if work.gaussian[p] > _ZERO else _ZERO
     for k in range(_NUM_RANKED):
         work.ranked[k] = np.square(work.ranked[k] - median)
-    typical = _find_median(work) + work.min_deviation**2 + squares[_FIRST + _CENTER] / 4
+    typical = _find_quartile(work, 3) + work.min_deviation**2 + 0.75 * squares[_FIRST + _CENTER]
     inverse = np.float32(1 / (work.spot_deviations**2 * typical))
     for p in range(_COUNT):
         largest = _ZERO
@@ -235,8 +235,8 @@ def _exclude_spots(work: Any) -> None:
 
 
 @reduction_kernel
-def _find_median(work: Any) -> np.float32:
-    """Return the median of `ranked`. Comparing all pairs is faster than branching."""
+def _find_quartile(work: Any, quarters: int) -> np.float32:
+    """Return a quartile of `ranked`. Comparing all pairs is faster than branching."""
     for k in range(_RANKS):
         work.rank[k] = 0
     for row in range(PATCH_RADIUS):
@@ -245,11 +245,11 @@ def _find_median(work: Any) -> np.float32:
             for column in range(PATCH_RADIUS):
                 rank += work.ranked[np.uint64(row * PATCH_RADIUS + column)] < work.ranked[k]
             work.rank[k] = rank
-    median = np.float32(-np.inf)
+    quartile, wanted = np.float32(-np.inf), quarters * _NUM_RANKED // 4
     for k in range(_NUM_RANKED):
-        candidate = work.ranked[k] - np.float32(1e30) * np.float32(work.rank[k] > _NUM_RANKED // 2)
-        median = candidate if candidate > median else median
-    return median
+        candidate = work.ranked[k] - np.float32(1e30) * np.float32(work.rank[k] > wanted)
+        quartile = candidate if candidate > quartile else quartile
+    return quartile
 
 
 @reduction_kernel

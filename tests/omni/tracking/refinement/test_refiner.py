@@ -151,6 +151,13 @@ def test_a_fixed_highlight_or_dust_does_not_hold_the_points_beside_it(refine, br
     assert found.visible[beside].all()
 
 
+def test_an_edge_between_plain_areas_is_not_taken_for_a_spot(refine):
+    first, second = (125 + 90 * np.tanh(PIXELS - CENTER - shift)[..., 0] for shift in (0, SHIFT))
+    xy, _ = refine(first, second, POINTS + SHIFT + [1, 0])
+    beside = abs(abs(POINTS - CENTER)[:, 0] - 9) < 3
+    assert np.median(abs(xy - POINTS - SHIFT)[beside, 0]) < 0.4
+
+
 def test_detail_of_less_than_one_gray_level_is_aligned_in_16_bits(refine):
     def render(xy):
         return np.where(xy[..., 1] < 140, 30000, 500) + 130 * xy[..., 0] + texture(xy)
