@@ -270,8 +270,9 @@ def single_threaded_opencv() -> Iterator[None]:
     with _opencv_lock:
         _opencv_limits.append(cv2.getNumThreads())
         if _opencv_limits[-1] > 1:
-            # Unlike 1, 0 does not wait for the pool's threads to end, which a forked process lacks.
-            cv2.setNumThreads(0)
+            # 1 waits for the pool's threads to end, which a forked process lacks. 0 does not, but
+            # an operation that another thread has begun would divide by it.
+            cv2.setNumThreads(0 if is_forked() else 1)
     try:
         yield
     finally:

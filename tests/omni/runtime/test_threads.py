@@ -1,3 +1,5 @@
+import subprocess
+import sys
 import threading
 
 import cv2
@@ -132,3 +134,25 @@ def test_any_failure_cancels_and_awaits_the_running_tasks(failing):
 
 def fail(rows):
     raise MemoryError
+
+
+CONVERT_BESIDE_LIMITS = """
+import threading, time
+import cv2, numpy as np
+from omni.runtime.threads import single_threaded_opencv
+
+def convert():
+    for _ in range(5000):
+        cv2.cvtColor(np.zeros((480, 640, 3), np.uint8), cv2.COLOR_RGB2GRAY)
+
+cv2.setNumThreads(2)
+(thread := threading.Thread(target=convert)).start()
+while thread.is_alive():
+    with single_threaded_opencv():
+        time.sleep(1e-5)
+    time.sleep(1e-5)
+"""
+
+
+def test_limiting_opencv_does_not_crash_another_thread_that_uses_it():
+    subprocess.run([sys.executable, "-c", CONVERT_BESIDE_LIMITS], check=True, timeout=120)
