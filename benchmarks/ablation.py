@@ -35,8 +35,8 @@ from omni.evaluation.choices import Mode
 from omni.evaluation.datasets import Clip
 from omni.evaluation.metrics import evaluate
 from omni.field.checkpoint import load_checkpoint
+from omni.field.loading import load_windows
 from omni.field.motion import MotionField
-from omni.field.progress import load_windows
 from omni.field.training.initialization import initial_field
 from omni.field.training.initialization.pseudo_depth import PseudoDepth, estimate_pseudo_depth
 from omni.pipeline.stages.correspondences import compute_long_tracks
@@ -51,7 +51,7 @@ from omni.storage.store import Store
 from omni.tracking.interface import WindowTracker
 from omni.tracking.predictor import TrackPredictor
 from omni.tracking.trackers.field_alone import FieldAloneTracker
-from omni.tracking.trackers.interpolated import InterpolatingTracker
+from omni.tracking.trackers.fused import FusedTracker
 from omni.tracking.visibility.rules import VisibilityRules
 
 NETWORK_RATES = load_config("omnimotion").optim
@@ -112,13 +112,13 @@ class Ablation:
         self, source: TrackSource, field: MotionField | None, config: Config, mode: Mode
     ) -> Row:
         """Track the queries of a mode, and compute `METRICS`."""
-        scene, chain = SceneAnalysis(self.store), None if field is None else field.chain
+        scene, chain = SceneAnalysis(self.store), None if field is None else field.window_fields
         tracker: WindowTracker
         if chain is not None and source == "field":
             tracker = FieldAloneTracker(chain, self.store.size)
         else:
             spans, files = plan_windows(self.store, config), compute_long_tracks(self.store, config)
-            tracker = InterpolatingTracker(scene, spans, files.read, self.device, chain)
+            tracker = FusedTracker(scene, spans, files.read, self.device, chain)
         rules = VisibilityRules(scene, None, self.device)
         predictor = TrackPredictor(tracker, rules, config.output.chunk)
         tracks = predict_queries(predictor.tracks, self.store, self.clip.truth, mode)

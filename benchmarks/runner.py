@@ -19,7 +19,7 @@ from record import format_markdown, write_record
 
 from omni.config import Config, load_config
 from omni.config.merging import to_dict
-from omni.correspondences.external_tracker import TrackerFunction, describe_tracker
+from omni.correspondences.imported.external_tracker import TrackerFunction, describe_tracker
 from omni.errors import OmniError
 from omni.evaluation.datasets import Clip, load_clips
 from omni.pipeline.loading import load

@@ -13,7 +13,7 @@ import numpy as np
 from runner import GeneratedClip, Row, fit_clip, run_benchmark
 
 from omni.config import Config
-from omni.correspondences.external_tracker import TrackerFunction
+from omni.correspondences.imported.external_tracker import TrackerFunction
 from omni.errors import OmniError
 from omni.evaluation.datasets import Clip
 from omni.evaluation.metrics import evaluate

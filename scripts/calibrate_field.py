@@ -20,7 +20,7 @@ from calibration_clips import FIELD_CLIPS, add_arguments, make_clips, read_truth
 from omni.field import motion
 from omni.geometry.coords import inside, tolerance_scale
 from omni.pipeline.loading import load
-from omni.tracking.fusion import Fusion
+from omni.tracking.trackers.fusion import Fusion
 
 CLIP_SETTINGS = ["objects.provider=none", "descriptors.provider=none"]
 """Neither network adds accuracy on these clips, and together they triple the time."""
@@ -44,9 +44,14 @@ def main() -> None:
     folders = make_clips(recipes, options, fitted=True)
     trackers = (
         ("omni.field.motion", motion.SIGMA_COEFFICIENTS, collect_errors, ONE_SIGMA),
-        ("omni.tracking.fusion", Fusion.sigma_coefficients, collect_default_errors, TWO_SIGMAS),
         (
-            "omni.tracking.fusion, unfitted",
+            "omni.tracking.trackers.fusion",
+            Fusion.sigma_coefficients,
+            collect_default_errors,
+            TWO_SIGMAS,
+        ),
+        (
+            "omni.tracking.trackers.fusion, unfitted",
             Fusion.unfitted_sigma_coefficients,
             partial(collect_default_errors, fitted=False),
             TWO_SIGMAS,

@@ -17,9 +17,9 @@ import numpy as np
 
 from omni.geometry.coords import length, pixel_centers
 from omni.io.video.source import open_video
-from omni.tracking.refinement.original_frames import OriginalFrames
-from omni.tracking.refinement.pursuit import SIGMA_COEFFICIENTS, Pursuit
-from omni.tracking.refinement.silhouettes import find_silhouettes
+from omni.tracking.original_frames import OriginalFrames
+from omni.tracking.small_objects.pursuit import SIGMA_COEFFICIENTS, Pursuit
+from omni.tracking.small_objects.silhouettes import find_silhouettes
 
 SIDE, NUM_FRAMES, NUM_MARKERS = 384, 16, 5
 COLORS = (220, 40, 40), (245, 245, 245), (15, 15, 15), (240, 220, 30), (30, 60, 220), (40, 210, 60)

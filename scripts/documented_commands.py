@@ -25,7 +25,7 @@ from PIL import Image, ImageDraw
 
 import omni
 from omni.cli.main import main as run_cli
-from omni.correspondences.external_tracker import resolve_tracker
+from omni.correspondences.imported.external_tracker import resolve_tracker
 from omni.errors import OmniError
 from omni.io.video.writing import write_video
 from omni.preprocess.pretrained.weights import find_weights

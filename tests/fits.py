@@ -22,7 +22,7 @@ from omni.storage.settings import save_settings
 from omni.storage.store import Store
 from omni.tracking.predictor import TrackPredictor
 from omni.tracking.trackers.field_alone import FieldAloneTracker
-from omni.tracking.trackers.interpolated import InterpolatingTracker
+from omni.tracking.trackers.fused import FusedTracker
 from omni.tracking.visibility.rules import VisibilityRules
 
 
@@ -60,13 +60,13 @@ def get_field(trainer):
 
 def make_predictor(store, field=None, chunk=4096, source="fused", config=None, matches=None):
     """Create the predictor of a video as one window, without storing its long tracks."""
-    scene, chain = SceneAnalysis(store), None if field is None else field.chain
+    scene, chain = SceneAnalysis(store), None if field is None else field.window_fields
     device = torch.device("cpu") if chain is None else chain.device
     if chain is not None and source == "field":
         tracker = FieldAloneTracker(chain, store.size)
     else:
         tracks = track_samples(store, config or Config(), matches)
-        tracker = InterpolatingTracker(scene, [store.span], lambda _: tracks, device, chain)
+        tracker = FusedTracker(scene, [store.span], lambda _: tracks, device, chain)
     return TrackPredictor(tracker, VisibilityRules(scene, matches, device), chunk)
 
 

@@ -110,7 +110,9 @@ CALLS = {
     "MotionField.list_bands": lambda f, c: f(c.run.field, 1),
     "MotionField.render": lambda f, c: f(c.run.field, 1),
     "MotionField.select_volume": lambda f, c: f(c.run.field, 1),
-    "MotionField.single": lambda f, c: f(c.run.store, c.run.field.chain.get_reader(0).field),
+    "MotionField.single": lambda f, c: f(
+        c.run.store, c.run.field.window_fields.get_reader(0).field
+    ),
     "MotionField.track": lambda f, c: f(c.run.field, QUERY),
     "Tracks.concatenate": lambda f, c: f([c.tracks, c.tracks]),
     "Tracks.from_arrays": lambda f, c: f("tracks.npz", c.tracks.to_arrays()),

@@ -29,7 +29,7 @@ from pydantic import BaseModel, TypeAdapter, ValidationError
 import omni
 from omni.batch.predictions import Experiment, predict_clip
 from omni.config import load_config
-from omni.correspondences.external_tracker import resolve_tracker
+from omni.correspondences.imported.external_tracker import resolve_tracker
 from omni.errors import BusyError, OmniError
 from omni.io.images.numbering import list_sequence_files
 from omni.io.protection import ProtectedInputs
@@ -296,7 +296,7 @@ def _open_clip(batch: Batch, clip: Task, device: str | None = None) -> Inputs:
 def _hash_files(batch: Batch, clip: Task) -> str:
     """Hash the release, and the content of the request, the inputs and the tracks of a clip."""
     paths = RunPaths(Path(clip.run))
-    files = [paths.request, paths.chains if batch.command == "track" else paths.tracks]
+    files = [paths.request, paths.unfitted_tracks if batch.command == "track" else paths.tracks]
     if saved := read_request(paths.folder):
         for value in (saved.video, *saved.request.select(FILE_OPTIONS).values()):
             if isinstance(value, Path | str):

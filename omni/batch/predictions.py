@@ -40,7 +40,7 @@ from omni.runtime.files import make_folder, read_json, write_atomic
 from omni.runtime.hashing import digest, digest_files
 from omni.runtime.threads import torch_threads
 from omni.storage.layout import RunPaths
-from omni.storage.stage import CHAINS, DENSE
+from omni.storage.stage import DENSE, UNFITTED_TRACKS
 from omni.storage.store import UNKNOWN_LABEL, Store
 
 __all__ = [
@@ -138,7 +138,7 @@ class PredictionCache:
     def locate(self, method: str, mode: Mode) -> Path:
         """Return the path of a prediction, which may not exist yet."""
         points = sample_queries(self.truth, mode).query_points.tolist()
-        stage = DENSE if method in FITTED_METHODS else CHAINS
+        stage = DENSE if method in FITTED_METHODS else UNFITTED_TRACKS
         arguments = omni.__version__, self._input_key, points, self.truth.size
         key = stage.key({}, self.experiment.config, *arguments)
         return RunPaths(self.folder).predictions / f"{method}-{mode}-{key}.npz"

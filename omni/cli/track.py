@@ -93,7 +93,7 @@ def track(
         from omni.pipeline import optimize as pipeline
 
     run = pipeline.track(_resolve_video(video), out, overwrite=overwrite, **options)
-    print(run.paths.chains)
+    print(run.paths.unfitted_tracks)
 
 
 def preprocess(

@@ -15,11 +15,11 @@ from typing import NamedTuple
 import numpy as np
 
 from omni.correspondences.flow.graph import FlowGraph
+from omni.correspondences.imported.step import ImportedStep
 from omni.correspondences.imported.verification import align_frames
 from omni.correspondences.interface import MIN_SIGMA_PX, FrameQueries, Selection
 from omni.correspondences.long_tracks import MAX_VALUE_PX, LongTracks
 from omni.correspondences.scene.analysis import SceneAnalysis
-from omni.correspondences.steps.imported import ImportedStep
 from omni.geometry.coords import inside, length, tolerance_scale
 from omni.io.tracks.api import Tracks
 from omni.storage.store import Store

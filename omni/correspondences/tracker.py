@@ -9,13 +9,13 @@ import numpy as np
 import torch
 
 from omni.config import Config
+from omni.correspondences.cutouts import CutoutStep, ObjectTracker
 from omni.correspondences.flow.chain_tracks import track_chains
+from omni.correspondences.imported.step import ImportedStep
 from omni.correspondences.interface import IMPORTED, FrameQueries, Selection, Step
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.correspondences.selection import select_tracks
 from omni.correspondences.smoothing import smooth_positions
-from omni.correspondences.steps.cutouts import CutoutStep, ObjectTracker
-from omni.correspondences.steps.imported import ImportedStep
 from omni.geometry.coords import inside
 from omni.io.tracks.api import Tracks
 from omni.runtime.threads import run_in_slices

@@ -19,7 +19,7 @@ from omni.field.windows import Windows
 from omni.geometry.coords import tolerance_scale
 from omni.geometry.records import ArrayRecord
 
-__all__ = ["BATCH_POSITIONS", "FieldPoints", "WindowChain"]
+__all__ = ["BATCH_POSITIONS", "FieldPoints", "WindowFields"]
 
 NUM_HANDOVER_FRAMES = 5
 """Number of frames shared by two windows in which a point may be handed over."""
@@ -57,7 +57,7 @@ class FieldPoints(ArrayRecord):
         return Seeds(self.xy, self.time, self.depth)
 
 
-class WindowChain(nn.Module):
+class WindowFields(nn.Module):
     """The fields of a video's windows, of which the recently used ones are in memory.
 
     Args:

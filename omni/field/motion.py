@@ -18,7 +18,7 @@ from numpy.typing import ArrayLike
 from torch import Tensor, nn
 
 from omni.errors import OmniError
-from omni.field.handover import BATCH_POSITIONS, FieldPoints, WindowChain
+from omni.field.handover import BATCH_POSITIONS, FieldPoints, WindowFields
 from omni.field.model.field import Field
 from omni.field.model.rendering import composite
 from omni.field.reader import FieldReader, Seeds
@@ -121,7 +121,7 @@ class MotionField(nn.Module):
 
     Attributes:
         frames: Range from the first to the last frame that the field covers.
-        chain: The fields of the windows, for trackers that work in processing pixels.
+        window_fields: The fields of the windows, for trackers that work in processing pixels.
 
     Examples:
         >>> xy = torch.tensor([[95.0, 103.0]], requires_grad=True)
@@ -140,7 +140,7 @@ class MotionField(nn.Module):
         self.frames = range(spans[0].start, spans[-1].stop)
         self._store = store
         # Closures could not be pickled.
-        self.chain = WindowChain(spans, partial(_load_reader, store, spans, load), device)
+        self.window_fields = WindowFields(spans, partial(_load_reader, store, spans, load), device)
 
     @classmethod
     def single(cls, store: Store, field: Field) -> Self:
@@ -150,11 +150,11 @@ class MotionField(nn.Module):
     @property
     def device(self) -> torch.device:
         """Device on which the field is evaluated."""
-        return self.chain.device
+        return self.window_fields.device
 
     def extra_repr(self) -> str:
         """Describe the extent of the field."""
-        return f"frames={self.frames}, volumes={len(self.chain.windows.spans)}"
+        return f"frames={self.frames}, volumes={len(self.window_fields.windows.spans)}"
 
     def forward(
         self,
@@ -181,12 +181,12 @@ class MotionField(nn.Module):
         """
         depth = self.find_depth(xy, source) if depth is None else depth
         shape, points, sources, targets, depths = self._flatten(xy, source, target, depth)
-        moved = self.chain.map_points(Seeds(points, sources, depths), targets)
-        if len(seams := np.flatnonzero(self.chain.windows.find_seams(_to_array(targets)))):
+        moved = self.window_fields.map_points(Seeds(points, sources, depths), targets)
+        if len(seams := np.flatnonzero(self.window_fields.windows.find_seams(_to_array(targets)))):
             # Two windows disagree slightly, so bridge the frame in which one takes over.
             seeds, times = Seeds(points[seams], sources[seams], depths[seams]), targets[seams]
             before, after = (
-                self.chain.map_points(seeds, times.detach().floor() + k) for k in (0, 1)
+                self.window_fields.map_points(seeds, times.detach().floor() + k) for k in (0, 1)
             )
             moved[seams] = torch.lerp(before, after, self._to_tensor(times.frac()[:, None]))
         moved = moved.masked_fill(depths.isnan()[:, None], torch.nan)
@@ -199,10 +199,10 @@ class MotionField(nn.Module):
         """
         shape, points, times = self._flatten(xy, time)
         depth = points.new_full((len(points),), torch.nan)
-        for window, rows in self.chain.group_by_window(times):
+        for window, rows in self.window_fields.group_by_window(times):
             reader, local = (
-                self.chain.get_reader(window),
-                self.chain.to_window(times[rows], window),
+                self.window_fields.get_reader(window),
+                self.window_fields.to_window(times[rows], window),
             )
             batches = (values.split(self._batch_size // 4) for values in (points[rows], local))
             depth[rows] = torch.cat(list(map(reader.locate, *batches)))
@@ -216,8 +216,8 @@ class MotionField(nn.Module):
         """
         window, (shape, points) = self._require_window(time), self._flatten(xy)
         reader, local = (
-            self.chain.get_reader(window),
-            self.chain.to_window(_to_host(time), window),
+            self.window_fields.get_reader(window),
+            self.window_fields.to_window(_to_host(time), window),
         )
         rays, _, error = reader.compare(points, local)
         labels = reader.field.bijection.bands.labels[rays.depth.long()]
@@ -243,8 +243,8 @@ class MotionField(nn.Module):
         if (sides := _to_array(size)).shape != (2,) or not ((sides > 0) & (sides % 1 == 0)).all():
             raise OmniError(f"invalid size {size}: give a positive height and width")
         size = int(sides[0]), int(sides[1])
-        field = self.chain.get_reader(window).field
-        local = self.chain.to_window(_to_host(time), window)
+        field = self.window_fields.get_reader(window).field
+        local = self.window_fields.to_window(_to_host(time), window)
         pixels = self._to_tensor(rescale(pixel_centers(size), size, field.size)).flatten(0, 1)
         parts = []
         for batch in pixels.split(self._batch_size):
@@ -270,25 +270,29 @@ class MotionField(nn.Module):
         queries = check_queries(queries, store.num_frames, store.region)
         times = np.arange(store.num_frames) if times is None else _to_array(times)
         times, xy = check_times(times, store.num_frames), store.region.query_positions(queries)
-        chain, groups = (
-            self.chain,
-            list(self.chain.group_by_window(torch.from_numpy(queries[:, 0]))),
+        window_fields, groups = (
+            self.window_fields,
+            list(self.window_fields.group_by_window(torch.from_numpy(queries[:, 0]))),
         )
-        assigned = [chain.windows.assign_times(home, times) for home, _ in groups]
+        assigned = [window_fields.windows.assign_times(home, times) for home, _ in groups]
         routes = [
             (home, set(to.tolist()) - {-1}) for (home, _), to in zip(groups, assigned, strict=True)
         ]
 
         def start(batch: int) -> FieldPoints:
             home, rows = groups[batch]
-            return chain.start(home, self._to_tensor(xy[rows]), torch.from_numpy(queries[rows, 0]))
+            return window_fields.start(
+                home, self._to_tensor(xy[rows]), torch.from_numpy(queries[rows, 0])
+            )
 
         # The last axis holds x, y, depth, visibility, occluder and error.
         values = np.empty((len(queries), len(times), 6), np.float32)
         values[..., :2], values[..., 2:] = xy[:, None], (np.nan, 0, np.nan, MAX_ERROR)
-        for batch, window, points in chain.windows.sweep(routes, start, chain.hand_over):
+        for batch, window, points in window_fields.windows.sweep(
+            routes, start, window_fields.hand_over
+        ):
             (home, rows), columns = groups[batch], np.flatnonzero(assigned[batch] == window)
-            tracks = chain.track(points, window, home, times[columns])
+            tracks = window_fields.track(points, window, home, times[columns])
             error = points.error[:, None].expand_as(tracks.depth)
             parts = tracks.xy, tracks.depth, tracks.visibility, tracks.occluder, error
             values[np.ix_(rows, columns)] = torch.dstack(parts).cpu().numpy()
@@ -302,7 +306,8 @@ class MotionField(nn.Module):
         """Return whether the field exists at a time. It lacks single-frame shots, for example."""
         in_video = 0 <= time <= self._store.num_frames - 1
         return bool(
-            in_video and self.chain.windows.covers(int(self.chain.windows.find(time)), time)
+            in_video
+            and self.window_fields.windows.covers(int(self.window_fields.windows.find(time)), time)
         )
 
     def select_volume(self, time: float) -> "MotionField":
@@ -312,15 +317,18 @@ class MotionField(nn.Module):
             OmniError: The field does not cover the time.
         """
         window = self._require_window(time)
-        span, reader = self.chain.windows.spans[window], self.chain.get_reader(window)
+        span, reader = (
+            self.window_fields.windows.spans[window],
+            self.window_fields.get_reader(window),
+        )
         view = copy.copy(self)
-        view._modules = {"chain": WindowChain([span], [reader].__getitem__, self.device)}
+        view._modules = {"window_fields": WindowFields([span], [reader].__getitem__, self.device)}
         view.frames = span
         return view
 
     def list_volumes(self) -> list[float]:
         """List one time for each canonical volume, by which `select_volume` selects it."""
-        return self.chain.windows.list_centers()
+        return self.window_fields.windows.list_centers()
 
     def list_bands(self, time: float) -> list[Band]:
         """List the depth bands at a time, from front to back.
@@ -328,7 +336,7 @@ class MotionField(nn.Module):
         Raises:
             OmniError: The field does not cover the time.
         """
-        bands = self.chain.get_reader(self._require_window(time)).field.bijection.bands
+        bands = self.window_fields.get_reader(self._require_window(time)).field.bijection.bands
         rows = torch.column_stack([bands.limits.long(), bands.labels]).tolist()
         return sorted({Band(*row) for row in rows})
 
@@ -345,7 +353,7 @@ class MotionField(nn.Module):
                 f"the field does not cover time {time:g}: check `field.covers(time)` first, and "
                 "run `omni fit` if the fit is unfinished"
             )
-        return int(self.chain.windows.find(time))
+        return int(self.window_fields.windows.find(time))
 
     def _to_tensor(self, values: ArrayLike | Tensor) -> Tensor:
         return (values.float() if isinstance(values, Tensor) else _to_host(values)).to(self.device)

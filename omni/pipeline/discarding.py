@@ -150,7 +150,11 @@ def _list_results(paths: RunPaths) -> list[tuple[Stage, str]]:
         results.append((stages.LONG_TRACKS, "the long tracks"))
     if paths.checkpoint.exists() or paths.warm_start.exists() or any(paths.windows.glob("*")):
         results.append((stages.FIT, "the fit"))
-    outputs = {stages.CHAINS: paths.chains, stages.TRACKS: paths.tracks, stages.DENSE: paths.dense}
+    outputs = {
+        stages.UNFITTED_TRACKS: paths.unfitted_tracks,
+        stages.TRACKS: paths.tracks,
+        stages.DENSE: paths.dense,
+    }
     return results + [(stage, path.name) for stage, path in outputs.items() if path.exists()]
 
 
@@ -168,7 +172,9 @@ def _find_lost_files(previous: SavedRequest, inputs: Inputs) -> Iterator[tuple[s
         results["masks"] = results["objects"] = "the preprocessing"
     if paths.matches.exists() or any(paths.store.glob("tracker-*")):
         results |= dict.fromkeys(("tracker", "matches", *LAYOUT_OPTIONS), "the imported tracks")
-    for path in (paths.chains, paths.tracks) if inputs.command == "track" else (paths.tracks,):
+    for path in (
+        (paths.unfitted_tracks, paths.tracks) if inputs.command == "track" else (paths.tracks,)
+    ):
         if path.exists() and not read_key(path).is_grid:
             results["queries"] = results["points"] = path.name
     if paths.dense.exists() or any(paths.folder.glob(f".{paths.dense.name}.partial/*.npy")):

@@ -9,7 +9,7 @@ import torch
 from omni.config import Config
 from omni.errors import OmniError
 from omni.field.checkpoint import load_checkpoint
-from omni.field.progress import load_windows
+from omni.field.loading import load_windows
 from omni.io.protection import ProtectedInputs
 from omni.io.video.source import VideoSource
 from omni.pipeline.run import Run

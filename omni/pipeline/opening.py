@@ -6,7 +6,7 @@ from pathlib import Path
 
 from omni.config import Config, DataConfig
 from omni.errors import OmniError
-from omni.field.progress import read_fit_progress
+from omni.field.loading import read_fit_progress
 from omni.io.video.media import expand_video_glob
 from omni.io.video.source import VideoSource, open_configured_video
 from omni.pipeline.loading import load

@@ -117,4 +117,4 @@ def _track_video(video: Any, queries: Queries, fit: bool, options: dict[str, Any
         paths = RunPaths(Path(folder))
         stage(video, folder, queries=queries, previews=False, **options)
         gc.collect()  # unmaps the run's files
-        return Tracks.load(paths.tracks if fit else paths.chains)
+        return Tracks.load(paths.tracks if fit else paths.unfitted_tracks)

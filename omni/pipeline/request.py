@@ -15,8 +15,8 @@ from omni.errors import OmniError, reject_options
 
 if TYPE_CHECKING:
     from omni.config import Config
-    from omni.correspondences.external_tracker import TrackerFunction
     from omni.correspondences.imported.conversion import Matches
+    from omni.correspondences.imported.external_tracker import TrackerFunction
     from omni.io.mask_arrays import MaskSource
     from omni.io.tracks.queries import Queries
     from omni.preprocess.objects.clicks import Objects

@@ -18,8 +18,8 @@ import torch
 from omni.config import Config, TrackSource
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.errors import OmniError
+from omni.field.loading import LoadedFit, load_fit
 from omni.field.motion import MotionField
-from omni.field.progress import LoadedFit, load_fit
 from omni.geometry.queries import QueryOrder, check_frames, check_times, convert_queries
 from omni.io.flo import Flow
 from omni.io.mask_arrays import MaskSource
@@ -38,17 +38,17 @@ from omni.runtime.isolation import isolate_methods
 from omni.storage.layout import RunPaths
 from omni.storage.report import read_report
 from omni.storage.store import Store
-from omni.tracking.dense import make_grid_predictor
+from omni.tracking.dense.predictor import make_grid_predictor
 from omni.tracking.edits.log import EditLog, check_edits
 from omni.tracking.edits.predictor import CorrectedPredictor
 from omni.tracking.grid import Frames, check_stride, make_default_queries, select_grid
 from omni.tracking.interface import WindowTracker
+from omni.tracking.original_frames import OriginalFrames
 from omni.tracking.pixel_flow import iter_pixel_flows
 from omni.tracking.predictor import TrackPredictor
-from omni.tracking.refinement.original_frames import OriginalFrames
 from omni.tracking.refinement.refiner import Refiner
 from omni.tracking.trackers.field_alone import FieldAloneTracker
-from omni.tracking.trackers.interpolated import InterpolatingTracker
+from omni.tracking.trackers.fused import FusedTracker
 from omni.tracking.visibility.lost_tracks import warn_about_lost_tracks
 from omni.tracking.visibility.rules import VisibilityRules
 from omni.viz.run_preview import describe_run, render_run_html
@@ -245,14 +245,14 @@ class Run:
 
     def _make_tracker(self, field: MotionField | None) -> WindowTracker:
         """Return the tracker for the source of the tracks."""
-        chain = None if field is None else field.chain
+        chain = None if field is None else field.window_fields
         if chain is not None and self.config.output.source == "field":
             return FieldAloneTracker(chain, self.store.size)
         spans = plan_windows(self.store, self.config)
         if chain is not None and list(chain.windows.spans) != spans:
             log.warning("the fit of %s lacks some windows, so tracks do without it", self.folder)
             chain = None
-        return InterpolatingTracker(self._scene, spans, self.long_tracks.read, self.device, chain)
+        return FusedTracker(self._scene, spans, self.long_tracks.read, self.device, chain)
 
     def with_source(self, source: TrackSource | Literal["auto"]) -> "Run":
         """Return a view of this run whose tracks come from the given source.

@@ -15,8 +15,8 @@ import numpy as np
 from pydantic import BaseModel, ValidationError
 
 from omni.config import Config, presets
-from omni.correspondences.external_tracker import TrackerFunction
 from omni.correspondences.imported.conversion import Matches
+from omni.correspondences.imported.external_tracker import TrackerFunction
 from omni.errors import OmniError
 from omni.io.mask_arrays import MaskSource
 from omni.io.tracks.queries import Queries

@@ -46,7 +46,7 @@ class RunPaths:
         self.manifest = folder / "manifest.json"
         self.store = folder / "store"
         self.matches = folder / "matches.npz"
-        self.chains = folder / "chains.npz"
+        self.unfitted_tracks = folder / "chains.npz"
         self.long_tracks = folder / "long_tracks"
         self.checkpoint = folder / "checkpoint.safetensors"
         self.warm_start = folder / "checkpoint.warm.safetensors"

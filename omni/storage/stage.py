@@ -8,7 +8,7 @@ The key is kept next to the checksum of the result:
 
     arrays that are mapped into memory   manifest.json      `Store.stage`
     smaller arrays, in an .npz file      that file          `ArrayFile`, `WindowResults`
-    the fit                              each checkpoint    `omni.field.progress`
+    the fit                              each checkpoint    `omni.field.loading`
     files in a public format             report.json        `record_output`
 """
 
@@ -130,13 +130,13 @@ LONG_TRACKS = Stage(
 FIT = Stage("fit", (LONG_TRACKS,), ("model", "sampling", "loss", "optim", "flow.cycle_threshold"))
 
 # Tracks of queries, without and with the fit.
-CHAINS = Stage(
+UNFITTED_TRACKS = Stage(
     "chains",
     (*PREPROCESSING, LONG_TRACKS),
     ("data.fps", "tracking"),
     indirect=("output.grid", "output.frame"),
 )
-TRACKS = Stage("tracks", (CHAINS, FIT), ("output.source",))
+TRACKS = Stage("tracks", (UNFITTED_TRACKS, FIT), ("output.source",))
 DENSE = Stage("dense", (TRACKS,), ("output.frame",))
 QUALITY = Stage("quality", (TRACKS,))
 PREVIEWS = Stage(

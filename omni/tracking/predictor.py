@@ -27,14 +27,14 @@ from omni.runtime.progress import Progress, fractional_progress, no_progress
 from omni.runtime.threads import chunk_slices, run_in_slices
 from omni.tracking.extrapolation import TextureHulls, add_extrapolation_error
 from omni.tracking.interface import TrackEstimate, WindowTracker
-from omni.tracking.refinement.details import detect_details
 from omni.tracking.refinement.refiner import Refinement, Refiner, Templates, list_waypoints
-from omni.tracking.refinement.silhouettes import Silhouette
-from omni.tracking.refinement.small_objects import Pursuits, SmallObjectTracker
-from omni.tracking.refinement.verification import verify_patches
 from omni.tracking.resampling import Resampler
 from omni.tracking.result import TrackResult, finish_tracks
+from omni.tracking.small_objects.details import detect_details
+from omni.tracking.small_objects.silhouettes import Silhouette
+from omni.tracking.small_objects.tracker import Pursuits, SmallObjectTracker
 from omni.tracking.visibility.rules import Origins, VisibilityRules, measure_elapsed
+from omni.tracking.visibility.verification import verify_patches
 
 __all__ = ["UNREACHED", "Audit", "Block", "Points", "TrackPredictor"]
 

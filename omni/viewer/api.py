@@ -126,7 +126,7 @@ class RunApi:
         run, paths = self._select_source(source), RunPaths(self.folder)
         default = self._list_sources()[0]
         source = default if source in ("auto", "uncorrected") else source
-        candidates = (default, paths.tracks), ("flow", paths.chains)
+        candidates = (default, paths.tracks), ("flow", paths.unfitted_tracks)
         written = next(((name, path) for name, path in candidates if path.is_file()), None)
         if written is None:
             return _NO_TRACKS

@@ -50,7 +50,7 @@ def run_script(folder, tmp_path, monkeypatch):
 
 
 def test_ablation_scores_every_variant(run_script, capsys, monkeypatch):
-    monkeypatch.setattr("omni.field.training.initialization.transfer.TRANSFER_STEPS", 5)
+    monkeypatch.setattr("omni.field.training.initialization.distillation.DISTILLATION_STEPS", 5)
     rows = {row["method"]: row for row in run_script("ablation.py --data tiny.npz")}
     assert len(rows) == 13 and all(0 < row["AJ"] <= 1 for row in rows.values())
     assert "| mean | strided | no pseudo-depth |" in capsys.readouterr().out

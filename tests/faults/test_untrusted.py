@@ -239,7 +239,7 @@ from omni.pipeline.stages.fitting import Fit
 from omni.pipeline.stages.correspondences import compute_long_tracks
 from omni.storage.store import Store
 from omni.tracking.predictor import TrackPredictor
-from omni.tracking.trackers.interpolated import InterpolatingTracker
+from omni.tracking.trackers.fused import FusedTracker
 from omni.tracking.visibility.rules import VisibilityRules
 from omni.correspondences.scene.analysis import SceneAnalysis
 logging.basicConfig(level=logging.INFO, format="%(message)s")
@@ -257,7 +257,7 @@ limit_memory(200)
 trainer.run()
 limit_memory(4000)  # freed memory still occupies address space, which oneDNN's JIT needs
 field, scene = MotionField.single(store, trainer.field), SceneAnalysis(store)
-tracker = InterpolatingTracker(scene, [store.span], files.read, field.device, field.chain)
+tracker = FusedTracker(scene, [store.span], files.read, field.device, field.window_fields)
 predictor = TrackPredictor(tracker, VisibilityRules(scene, None, tracker.device), 1 << 14)
 points = grid_queries(store.video_size, 0, 1)
 predictor.tracks(points[::50])

@@ -100,7 +100,7 @@ def test_ground_under_moving_light_rests_and_the_summary_names_the_setting(tmp_p
         overrides=["data.resolution=0"],
         previews=False,
     )
-    assert np.median(np.ptp(np.load(run.paths.chains)["tracks"][..., 0], axis=1)) < 0.5
+    assert np.median(np.ptp(np.load(run.paths.unfitted_tracks)["tracks"][..., 0], axis=1)) < 0.5
     assert "data.remove_fixed_pattern" in run.report["stages"]["quality"]["warnings"][0]
 
 

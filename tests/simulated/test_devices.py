@@ -77,7 +77,7 @@ def reduce_preset(preset, **optim):
 @pytest.fixture(scope="module", autouse=True)
 def devices():
     with simulated(), pytest.MonkeyPatch.context() as patch:
-        patch.setattr("omni.field.training.initialization.transfer.TRANSFER_STEPS", 2)
+        patch.setattr("omni.field.training.initialization.distillation.DISTILLATION_STEPS", 2)
         yield
 
 
@@ -253,7 +253,9 @@ def test_the_initialization_does_not_synchronize_per_step(
 ):
     counts = []
     for index, steps in enumerate((1, 1, 4)):  # the first fills the caches
-        monkeypatch.setattr("omni.field.training.initialization.transfer.TRANSFER_STEPS", steps)
+        monkeypatch.setattr(
+            "omni.field.training.initialization.distillation.DISTILLATION_STEPS", steps
+        )
         WAITS.clear()
         config = reduce_preset(preset, warm_start_steps=steps)
         make_trainer(small_store, config, tmp_path / f"{index}.safetensors", torch.device("cuda:1"))

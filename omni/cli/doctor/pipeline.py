@@ -8,7 +8,7 @@ import torch
 from omni.cli.doctor.findings import Finding, run_check
 from omni.errors import DamagedError
 from omni.field.checkpoint import load_checkpoint
-from omni.field.progress import read_windows, window_path
+from omni.field.loading import read_windows, window_path
 from omni.io.video.writing import check_codecs
 from omni.storage.layout import RunPaths
 from omni.storage.lock import is_locked

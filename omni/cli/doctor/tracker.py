@@ -10,7 +10,11 @@ import numpy as np
 import torch
 
 from omni.cli.doctor.findings import Finding
-from omni.correspondences.external_tracker import call_tracker, describe_tracker, resolve_tracker
+from omni.correspondences.imported.external_tracker import (
+    call_tracker,
+    describe_tracker,
+    resolve_tracker,
+)
 from omni.correspondences.imported.named import NAMED_TRACKERS
 from omni.errors import OmniError
 from omni.evaluation.example import render_example, track_example

@@ -1,7 +1,7 @@
-"""The tracks of another tracker, which `omni.correspondences.steps.imported` uses.
+"""The tracks of another tracker, which `omni.correspondences.imported.step` uses.
 
 `named` loads the published trackers, and `adapters` gives them omni's conventions, so that
-`omni.correspondences.external_tracker` can run them. `conversion` reads tracks from a file instead.
+`omni.correspondences.imported.external_tracker` can run them. `conversion` reads tracks from a file instead.
 `verification` compares the tracks with optical flow, and `transfer` estimates the motion of a point
 between them.
 """

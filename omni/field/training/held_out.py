@@ -9,7 +9,7 @@ from pathlib import Path
 import torch
 
 from omni.correspondences.long_tracks import LongTracks
-from omni.field.progress import read_windows
+from omni.field.loading import read_windows
 from omni.field.reader import FieldReader, Seeds
 from omni.geometry.coords import tolerance_scale
 

@@ -14,8 +14,8 @@ from omni.config import Config
 from omni.config.merging import to_dict
 from omni.correspondences.long_tracks import Supervision
 from omni.field.checkpoint import load_field
+from omni.field.loading import read_window, warm_start_path
 from omni.field.model.field import Field
-from omni.field.progress import read_window, warm_start_path
 from omni.field.reader import FieldReader
 from omni.field.training.held_out import evaluate_held_out
 from omni.field.training.initialization.initial_field import initialize_field

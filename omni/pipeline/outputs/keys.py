@@ -12,7 +12,7 @@ from omni.pipeline.inputs import Inputs
 from omni.pipeline.run import Run
 from omni.runtime.hashing import digest
 from omni.storage.report import read_output_key, record_output
-from omni.storage.stage import CHAINS, DENSE, PREVIEWS, TRACKS, Stage
+from omni.storage.stage import DENSE, PREVIEWS, TRACKS, UNFITTED_TRACKS, Stage
 
 __all__ = [
     "OutputKey",
@@ -97,7 +97,7 @@ def warn_about_outdated_outputs(run: Run, inputs: Inputs) -> None:
     """Name the outputs that a command has left as they were, although they no longer match."""
     paths, request = run.paths, inputs.request
     outputs = [
-        (paths.chains, CHAINS, "track"),
+        (paths.unfitted_tracks, UNFITTED_TRACKS, "track"),
         (paths.tracks, TRACKS, "optimize"),
         (paths.dense, DENSE, "optimize"),
         (paths.overlay, PREVIEWS, "visualize"),
@@ -108,7 +108,7 @@ def warn_about_outdated_outputs(run: Run, inputs: Inputs) -> None:
     for path, stage, command in outputs:
         key = read_key(path)
         is_current = key.stage == stage.key(run.store.keys, run.config)
-        if stage in (CHAINS, TRACKS) and knows_queries:
+        if stage in (UNFITTED_TRACKS, TRACKS) and knows_queries:
             is_current = is_current and key.queries == hash_queries(inputs.points, run.config)
         if path.exists() and not (is_current and key.version == omni.__version__):
             log.warning(

@@ -17,8 +17,8 @@ from omni.geometry.bilinear import sample_colors
 from omni.geometry.coords import length, pixel_centers, tolerance_scale
 from omni.io.tracks.api import Tracks
 from omni.storage.store import UNKNOWN_LABEL, Store
-from omni.tracking.refinement.details import detect_details
-from omni.tracking.refinement.original_frames import OriginalFrames
+from omni.tracking.original_frames import OriginalFrames
+from omni.tracking.small_objects.details import detect_details
 from omni.tracking.visibility.rules import VisibilityRules
 
 __all__ = ["Probes", "judge_tracks", "measure_areas", "place_probes", "place_small_object_probes"]

@@ -14,7 +14,7 @@ from omni.runtime.hashing import digest
 from omni.runtime.progress import progress_bar
 from omni.storage.report import record_stage
 from omni.storage.settings import apply_thread_limit
-from omni.storage.stage import CHAINS, DENSE, TRACKS
+from omni.storage.stage import DENSE, TRACKS, UNFITTED_TRACKS
 from omni.tracking.predictor import Audit
 from omni.tracking.visibility.lost_tracks import warn_about_lost_tracks
 
@@ -34,7 +34,9 @@ def write_tracks(run: Run, points: np.ndarray | None) -> tuple[Path, Audit | Non
         Its path, and its tracks if they have just been computed.
     """
     run, key = run.uncorrected(), hash_queries(points, run.config)
-    path, stage = (run.paths.tracks, TRACKS) if run.fitted else (run.paths.chains, CHAINS)
+    path, stage = (
+        (run.paths.tracks, TRACKS) if run.fitted else (run.paths.unfitted_tracks, UNFITTED_TRACKS)
+    )
     apply_thread_limit(run.config)
     if has_tracks(run, path, stage, key):
         log.info("%s is up to date", path)

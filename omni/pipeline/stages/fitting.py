@@ -14,7 +14,7 @@ from omni.correspondences.flow.graph import FlowGraph
 from omni.correspondences.supervision import build_supervision
 from omni.errors import OmniError
 from omni.field.filling import fill_field
-from omni.field.progress import (
+from omni.field.loading import (
     read_fit_progress,
     read_window,
     warm_start_path,

@@ -11,19 +11,19 @@ import numpy as np
 import torch
 
 from omni.config import Config
-from omni.correspondences.external_tracker import (
+from omni.correspondences.imported.conversion import (
+    Layout,
+    check_against_flow,
+    read_matches,
+    require_agreement,
+)
+from omni.correspondences.imported.external_tracker import (
     TrackerFunction,
     describe_tracker,
     discard_batches,
     hash_tracker_inputs,
     resolve_tracker,
     run_tracker,
-)
-from omni.correspondences.imported.conversion import (
-    Layout,
-    check_against_flow,
-    read_matches,
-    require_agreement,
 )
 from omni.correspondences.imported.verification import verify_tracks
 from omni.errors import OmniError

@@ -16,9 +16,9 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor
 
+from omni.tracking.original_frames import NUM_EXTRA_LEVELS, OriginalFrames
 from omni.tracking.refinement.alignment import PatchAligner, PatchPose, Sampler
 from omni.tracking.refinement.alignment_kernel import PATCH_RADIUS, align_patches, make_workspace
-from omni.tracking.refinement.original_frames import NUM_EXTRA_LEVELS, OriginalFrames
 
 __all__ = ["CORRELATIONS", "PatchSearch"]
 

@@ -24,8 +24,8 @@ from omni.geometry.coords import inside, rescale
 from omni.geometry.covariance import covariance, decompose_covariance
 from omni.geometry.records import ArrayRecord
 from omni.tracking.interface import TrackEstimate
+from omni.tracking.original_frames import OriginalFrames
 from omni.tracking.refinement.alignment import PatchPose
-from omni.tracking.refinement.original_frames import OriginalFrames
 from omni.tracking.refinement.patch_search import CORRELATIONS, PatchSearch
 
 __all__ = ["Refinement", "Refiner", "Templates", "list_waypoints"]

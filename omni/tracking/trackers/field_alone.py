@@ -10,7 +10,7 @@ import torch
 from torch import Tensor
 
 from omni.correspondences.interface import FIELD, MIN_SIGMA_PX
-from omni.field.handover import FieldPoints, WindowChain
+from omni.field.handover import FieldPoints, WindowFields
 from omni.field.motion import predict_sigma
 from omni.field.reader import Seeds
 from omni.geometry.coords import tolerance_scale
@@ -33,27 +33,27 @@ class FieldAloneTracker:
     """A `WindowTracker` that maps query rays through the canonical volume, with isotropic errors.
 
     Args:
-        chain: Fields of the windows.
+        fields: Fields of the windows.
         size: Processing size (h, w).
     """
 
-    def __init__(self, chain: WindowChain, size: tuple[int, int]):
-        self._chain, self._size = chain, size
-        self.windows, self.device = chain.windows, chain.device
+    def __init__(self, fields: WindowFields, size: tuple[int, int]):
+        self._fields, self._size = fields, size
+        self.windows, self.device = fields.windows, fields.device
 
     def start(self, window: int, xy: Tensor, frames: np.ndarray) -> _State:
         """Locate queries (N, 2) in frames (N,) on the surfaces that they show."""
-        points = self._chain.start(window, xy, torch.from_numpy(frames))
+        points = self._fields.start(window, xy, torch.from_numpy(frames))
         frame = torch.from_numpy(frames).to(self.device)
         return _State(torch.full_like(frame, window), frame, points)
 
     def hand_over(self, state: _State, window: int, successor: int) -> _State:
         """Continue the points in the field of the adjacent window."""
-        return replace(state, points=self._chain.hand_over(state.points, window, successor))
+        return replace(state, points=self._fields.hand_over(state.points, window, successor))
 
     def track(self, state: _State, window: int, frames: np.ndarray) -> TrackEstimate:
         """Track the points to frames (F,)."""
-        tracks = self._chain.track(state.points, window, int(state.home[0]), frames)
+        tracks = self._fields.track(state.points, window, int(state.home[0]), frames)
         elapsed = (torch.from_numpy(frames).to(self.device) - state.frame[:, None]).abs()
         sigma = predict_sigma(state.points.error[:, None], elapsed, tracks.visibility)
         sigma = MIN_SIGMA_PX + sigma * tolerance_scale(self._size)
@@ -89,12 +89,12 @@ class FieldAloneTracker:
         Returns:
             (n, F, 2) positions.
         """
-        reader, depths = self._chain.get_reader(home), state.points.depth[corners]
+        reader, depths = self._fields.get_reader(home), state.points.depth[corners]
         own = state.points.depth[anchor, None]
         near, far = reader.field.bijection.bands.find_limits(own)
         in_band = (depths > near - 0.5) & (depths < far + 0.5)  # nothing lies between bands
         depth = (weight * depths.where(in_band, own)).sum(1)
         canonical = reader.to_canonical(Seeds(xy, state.points.time[0], depth))
-        local = self._chain.to_window(torch.from_numpy(frames), home)
+        local = self._fields.to_window(torch.from_numpy(frames), home)
         moved = [reader.field.bijection.inverse(canonical, t)[:, :2] for t in local]
         return torch.stack(moved, 1)

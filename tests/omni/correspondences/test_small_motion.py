@@ -22,7 +22,7 @@ def test_creep_and_vibration_are_tracked_and_the_ground_rests(shifts, tmp_path):
     run = track(
         np.uint8(frames.clip(0, 255)), tmp_path, config="cpu", overrides=settings, queries=queries
     )
-    motion = np.load(run.paths.chains)["tracks"] - queries[:, None, :0:-1]
+    motion = np.load(run.paths.unfitted_tracks)["tracks"] - queries[:, None, :0:-1]
     distance = length(queries[:, :0:-1] - (60, 48))
     assert motion[distance < 16, :, 0] @ shifts / (shifts @ shifts) == pytest.approx(1, abs=0.25)
     assert length(motion[distance > 36]).mean() < 0.01

@@ -19,10 +19,10 @@ def trainer_constants():
 
 
 @pytest.fixture(scope="module")
-def short_transfer():
+def short_distillation():
     """Shorten the initialization of a hash grid, which takes longer than most fits here."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("omni.field.training.initialization.transfer.TRANSFER_STEPS", 3)
+        patch.setattr("omni.field.training.initialization.distillation.DISTILLATION_STEPS", 3)
         yield
 
 

@@ -118,7 +118,7 @@ def test_a_missing_file_error_suggests_a_command(tmp_path):
 
 @both_models
 def test_a_field_loads_unless_its_weights_contradict_its_settings(
-    small_store, tiny_config, path, short_transfer
+    small_store, tiny_config, path, short_distillation
 ):
     cpu = torch.device("cpu")
     state = make_cpu_trainer(small_store, tiny_config, path).state()

@@ -17,7 +17,7 @@ from omni.cli.doctor.pipeline import diagnose_pipeline
 from omni.config import load_config
 from omni.errors import DamagedError
 from omni.field.checkpoint import load_checkpoint, save_checkpoint
-from omni.field.progress import load_windows, read_fit_progress
+from omni.field.loading import load_windows, read_fit_progress
 from omni.field.training.held_out import read_held_out_errors
 from omni.field.windows import Windows
 from omni.geometry.coords import grid_queries, length, pixel_centers

@@ -96,7 +96,9 @@ def template(scene, tmp_path_factory):
     for name in ("points.csv", "first.csv"):
         (root / name).write_text("t,y,x\n0,10,10\n")
     inputs = {"masks": root / "masks", "queries": root / "first.csv"}
-    tracks = omni.track(root / "frames", root / "run", config="draft", **inputs).paths.chains
+    tracks = omni.track(
+        root / "frames", root / "run", config="draft", **inputs
+    ).paths.unfitted_tracks
     for name in ("other.npz", "truth.npz"):
         shutil.copy(tracks, root / name)
     return root

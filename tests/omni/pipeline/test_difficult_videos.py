@@ -20,7 +20,7 @@ def track(video, folder, xy, **settings):
     overrides = [*SETTINGS, *(f"{name}={value}" for name, value in settings.items())]
     path = omni.track(
         video, folder / "run", config="cpu", overrides=overrides, queries=folder / "queries.npz"
-    ).paths.chains
+    ).paths.unfitted_tracks
     return Tracks.load(path)
 
 

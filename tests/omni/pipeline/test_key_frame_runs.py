@@ -218,7 +218,7 @@ def test_exhaustive_flow_and_mlps_work_on_both_sides_of_a_cut(tmp_path):
     tracks = run.tracks([(3, 12, 60), (20, 12, 60)])
     assert (tracks.visible == clip.track(tracks.query_points)[1]).all()
     assert np.median(measure_errors(clip, tracks)) < 0.4
-    field, times = run.field.chain.get_reader(0).field, torch.arange(16)
+    field, times = run.field.window_fields.get_reader(0).field, torch.arange(16)
     longer, point = interpolate_field(field, 3 * times.numpy()), torch.tensor([30.0, 30, 0])
     torch.testing.assert_close(longer.bijection(point, 3 * times), field.bijection(point, times))
 

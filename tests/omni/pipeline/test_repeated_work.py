@@ -9,7 +9,7 @@ import pytest
 
 import omni
 from omni.errors import OmniError
-from omni.field import progress
+from omni.field import loading
 from omni.io.video import decoding
 from omni.io.video.damage import DamageLog
 from omni.io.video.writing import write_video
@@ -17,7 +17,7 @@ from omni.pipeline.outputs.quality import update_quality
 from omni.storage.report import reset_timing
 from omni.tracking.predictor import TrackPredictor
 from omni.tracking.refinement.refiner import Refiner
-from omni.tracking.trackers import interpolated
+from omni.tracking.trackers import fused as fused_tracker
 
 NUM_FRAMES, QUERY = 60, [[30, 100, 120]]
 SETTINGS = """
@@ -77,12 +77,12 @@ def test_a_video_that_changes_between_two_queries_is_refused(run):
 
 def test_a_second_query_loads_nothing_and_refines_each_window_once(run, monkeypatch):
     run.tracks([[0, 100, 200]])
-    loads = record_calls(monkeypatch, progress, "read_window")
-    rebuilds = record_calls(monkeypatch, interpolated, "attach_to_field")
+    loads = record_calls(monkeypatch, loading, "read_window")
+    rebuilds = record_calls(monkeypatch, fused_tracker, "attach_to_field")
     refinements = record_calls(monkeypatch, Refiner, "refine")
     run.tracks(QUERY)
     assert not loads and not rebuilds
-    assert len(refinements) == len(run.field.chain.windows.spans) > 3
+    assert len(refinements) == len(run.field.window_fields.windows.spans) > 3
 
 
 def test_known_tracks_save_the_summary_work_without_changing_it(run, monkeypatch):

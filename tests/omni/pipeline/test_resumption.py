@@ -19,7 +19,7 @@ import omni
 from omni.cli import main
 from omni.config import to_yaml
 from omni.errors import OmniError
-from omni.field.progress import read_fit_progress
+from omni.field.loading import read_fit_progress
 from omni.io.video.arrays import convert_frames
 from omni.io.video.source import open_video
 from omni.io.video.writing import write_video
@@ -271,8 +271,8 @@ def test_device_option_overrides_an_unavailable_device_setting(caplog, capsys):
 
 @pytest.mark.slow
 def test_array_gives_the_tracks_of_the_same_frames_on_disk():
-    expected = omni.Tracks.load(omni.track(RUN).paths.chains).tracks
-    path = omni.track(FRAMES[:3], None, config="cpu", overrides=SETTINGS).paths.chains
+    expected = omni.Tracks.load(omni.track(RUN).paths.unfitted_tracks).tracks
+    path = omni.track(FRAMES[:3], None, config="cpu", overrides=SETTINGS).paths.unfitted_tracks
     np.testing.assert_array_equal(omni.Tracks.load(path).tracks, expected)
     run = omni.optimize(torch.tensor(FRAMES[:3]).permute(0, 3, 1, 2) / 255, overrides=SETTINGS)
     assert run.folder == path.parent and run.fitted.step == 3

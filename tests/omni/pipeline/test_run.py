@@ -244,7 +244,7 @@ def test_flow_tracks_are_recomputed_only_when_outdated(clip, tmp_path):
     def write(*settings):
         return track(
             clip, tmp_path / "run", overrides=[*TINY_SETTINGS, *settings], previews=False
-        ).paths.chains
+        ).paths.unfitted_tracks
 
     path = write()
     first, written = path.read_bytes(), path.stat().st_mtime_ns

@@ -19,7 +19,7 @@ def test_each_long_shot_gets_its_own_grid(tmp_path):
     settings = SETTINGS.split()
     path = track(
         tmp_path / "clip.mp4", tmp_path / "run", config="draft", overrides=settings, previews=False
-    ).paths.chains
+    ).paths.unfitted_tracks
     tracks = Tracks.load(path)
     first, other = np.unique(tracks.query_points[:, 0]).astype(int)
     assert first == 0 and other == counts[0] + counts[1] // 2

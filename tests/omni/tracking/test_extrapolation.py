@@ -31,7 +31,7 @@ def test_a_plain_backdrop_is_right_or_unsure_and_its_object_is_sure(tmp_path, no
         queries=queries,
         previews=False,
     )
-    tracks = omni.Tracks.load(run.paths.chains)
+    tracks = omni.Tracks.load(run.paths.unfitted_tracks)
     moved, sigma = tracks.tracks[:, -1] - tracks.tracks[:, 0], tracks.sigma[:, -1]
     assert moved[0] == pytest.approx((12, 0), abs=0.3) and sigma[0] < 0.5
     assert (np.linalg.norm(moved[1:], axis=1) < 3 * sigma[1:]).all()

@@ -15,14 +15,14 @@ import omni
 from omni.config import load_config
 from omni.correspondences.interface import FIELD, LONG_TRACKS
 from omni.correspondences.tracker import FlowTracker
-from omni.field import progress
+from omni.field import loading
 from omni.geometry.coords import grid_queries, inside, length, pixel_centers
 from omni.pipeline.run import Run
 from omni.preprocess.flow.pairs import schedule_pairs
 from omni.storage.store import Store
-from omni.tracking.dense import DensePredictor
+from omni.tracking.dense.predictor import DensePredictor
 from omni.tracking.edits.corrections import Edit
-from omni.tracking.trackers import interpolated
+from omni.tracking.trackers import fused as fused_tracker
 
 SETTINGS = "threads=1 optim.steps=4 optim.warm_start_steps=0 sampling.num_tracks=300"
 CONFIG = load_config("default", SETTINGS.split())
@@ -54,7 +54,7 @@ def run_copy(run, tmp_path):
 @pytest.fixture
 def few_nodes(monkeypatch):
     """Track every fourth pixel at most, as in a video that is much larger than its flow."""
-    monkeypatch.setattr("omni.tracking.dense.CELL_PX", 8.0)
+    monkeypatch.setattr("omni.tracking.dense.predictor.CELL_PX", 8.0)
 
 
 @pytest.fixture
@@ -145,7 +145,7 @@ def test_a_tiny_object_gets_long_tracks_of_its_own(write_store, tmp_path):
 def test_a_point_that_is_hidden_at_a_handover_reappears_in_dense_tracks(long_run, frame):
     tracks, end = long_run.dense(frame, stride=6), 15 - frame
     truth, visible = compute_truth(tracks.query_points, np.arange(16))
-    shared = [long_run.field.chain.windows.find_shared(k, 1) for k in range(4)]
+    shared = [long_run.field.window_fields.windows.find_shared(k, 1) for k in range(4)]
     hidden = visible[:, end] & np.any([~visible[:, frames].any(1) for frames in shared], 0)
     right = tracks.visible[:, end] & (length(tracks.tracks / 2 - truth)[:, end] < 2)
     assert hidden.sum() > 40 and right[hidden].mean() > 0.8
@@ -213,13 +213,15 @@ READS = {
 @pytest.mark.parametrize("read", READS)
 @pytest.mark.usefixtures("few_nodes")
 def test_each_window_is_loaded_at_most_twice(long_run, read, tmp_path, monkeypatch):
-    loads, load_field, load_tracks = Counter(), progress.load_field, interpolated.TrackInterpolator
-    monkeypatch.setattr("omni.tracking.dense.MAX_STRIP_POSITIONS", 2**12)  # several strips
+    loads, load_field, load_tracks = Counter(), loading.load_field, fused_tracker.TrackInterpolator
     monkeypatch.setattr(
-        progress, "load_field", lambda path, *a: loads.update([path]) or load_field(path, *a)
+        "omni.tracking.dense.predictor.MAX_STRIP_POSITIONS", 2**12
+    )  # several strips
+    monkeypatch.setattr(
+        loading, "load_field", lambda path, *a: loads.update([path]) or load_field(path, *a)
     )
     monkeypatch.setattr(
-        interpolated, "TrackInterpolator", lambda *a: loads.update([a[2]]) or load_tracks(*a)
+        fused_tracker, "TrackInterpolator", lambda *a: loads.update([a[2]]) or load_tracks(*a)
     )
     READS[read](Run(long_run.folder, long_run.config, "cpu"), tmp_path / "d.npz")
     assert sum(isinstance(key, Path) for key in loads) == 5 and max(loads.values()) <= 2, loads
@@ -227,7 +229,9 @@ def test_each_window_is_loaded_at_most_twice(long_run, read, tmp_path, monkeypat
 
 @pytest.mark.slow
 def test_an_interrupted_export_resumes_to_identical_arrays(long_run, tmp_path, monkeypatch):
-    monkeypatch.setattr("omni.tracking.dense.CELL_PX", 32.0)  # so that this grid is interpolated
+    monkeypatch.setattr(
+        "omni.tracking.dense.predictor.CELL_PX", 32.0
+    )  # so that this grid is interpolated
     options = {"dense": True, "grid": 16, "every": 7, "all_arrays": True}
     omni.export(long_run, tmp_path / "whole.npz", **options)
     convert, calls = DensePredictor.to_arrays, []

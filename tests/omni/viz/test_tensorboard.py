@@ -209,7 +209,7 @@ def test_a_depth_slice_shows_its_colors_where_it_is_opaque(fitted):
 
 
 def test_networks_are_summarized_like_grids(small_store, neural_config, tmp_path, monkeypatch):
-    monkeypatch.setattr("omni.field.training.initialization.transfer.TRANSFER_STEPS", 1)
+    monkeypatch.setattr("omni.field.training.initialization.distillation.DISTILLATION_STEPS", 1)
     config = replace(neural_config, optim=replace(neural_config.optim, warm_start_steps=1))
     trainer = make_trainer(small_store, config, tmp_path / "c.safetensors", torch.device("cpu"))
     with Summaries(tmp_path, config) as summaries:

@@ -11,8 +11,8 @@ from omni.apps.shared.inpainting.band_alignment import BandViews, HoleBands
 from omni.apps.shared.inpainting.blur import match_blur
 from omni.apps.shared.inpainting.flow_alignment import FlowAligner
 from omni.apps.shared.inpainting.footage import Footage, Hole, Images
-from omni.apps.shared.inpainting.fusion import Fusion
 from omni.apps.shared.inpainting.known_objects import KnownObjects
+from omni.apps.shared.inpainting.mosaic import Mosaic
 from omni.apps.shared.inpainting.seam import blend_seam
 from omni.apps.shared.inpainting.spatial import synthesize_texture
 from omni.geometry.coords import remap_image
@@ -97,8 +97,8 @@ class Inpainter:
         dilated = dilate(mask, footage.margin_px)
         labels = np.zeros(footage.size, np.uint8)
         for hole in self._find_holes(t):
-            fusion, unseen = self._collect_candidates(hole, labels[hole.box])
-            box, (fill, rendered, by_flow) = hole.pixel_box, fusion.render()
+            mosaic, unseen = self._collect_candidates(hole, labels[hole.box])
+            box, (fill, rendered, by_flow) = hole.pixel_box, mosaic.render()
             original = np.nan_to_num(frame[box].astype(np.float32), posinf=0, neginf=0)
             region = dilated[box] & hole.to_pixels(hole.cells)
             fill = np.where(rendered[..., None], fill, original)
@@ -125,12 +125,12 @@ class Inpainter:
             box = find_bounding_box(cells, CONTEXT_CELLS)
             yield Hole(self._footage, t, box, cells[box])
 
-    def _collect_candidates(self, hole: Hole, labels: np.ndarray) -> tuple[Fusion, np.ndarray]:
+    def _collect_candidates(self, hole: Hole, labels: np.ndarray) -> tuple[Mosaic, np.ndarray]:
         """Return the candidates for a hole, and the mask of its cells that no frame reveals.
 
         The frontmost depth band of each cell is written to `labels` (R, C).
         """
-        t, fusion = hole.t, Fusion(hole, self._objects)
+        t, mosaic = hole.t, Mosaic(hole, self._objects)
         shot = np.flatnonzero(self._shots == self._shots[t]).tolist()
         position = shot.index(t)
         sides = [
@@ -146,32 +146,32 @@ class Inpainter:
             labels[hole.cells] = bands.proposals[0][hole.cells]
         for align in (*by_bands, partial(self._flow.align_by_chain, hole)):
             for side in sides:
-                fusion.add_sources(align(side), hole.cells)
-        fusion.add_skipped()
-        if fusion.missing.any():
+                mosaic.add_sources(align(side), hole.cells)
+        mosaic.add_skipped()
+        if mosaic.missing.any():
             masks = (self._footage.get_masked(s)[hole.box] for s in shot)
-            extra = find_extra_sources(masks, fusion.missing, {position})
+            extra = find_extra_sources(masks, mosaic.missing, {position})
             sources = sorted((shot[k] for k in extra), key=lambda s: abs(s - t))
-            fusion.add_sources(self._flow.align_by_plane(hole, sources), fusion.missing)
-            fusion.add_skipped()
-        unseen = fusion.missing
+            mosaic.add_sources(self._flow.align_by_plane(hole, sources), mosaic.missing)
+            mosaic.add_skipped()
+        unseen = mosaic.missing
         if unseen.any():
             parents = [shot[k] for k in find_parents(position, len(shot))]
-            self._inherit_texture(fusion, parents, bands)
-        return fusion, unseen
+            self._inherit_texture(mosaic, parents, bands)
+        return mosaic, unseen
 
-    def _inherit_texture(self, fusion: Fusion, parents: list[int], bands: HoleBands | None) -> None:
+    def _inherit_texture(self, mosaic: Mosaic, parents: list[int], bands: HoleBands | None) -> None:
         """Offer the inpainted frames `parents` for the cells that are still missing."""
-        missing = fusion.missing
+        missing = mosaic.missing
         for s in parents:
             parent, filled = self._get_frame(s)
             # The bands keep an object that passes in the parent out of the background.
             if bands and bands.views.find_volume(s) == bands.volume:
                 alignments = bands.align([s], bands.proposals[0], filled)
             else:
-                alignments = self._flow.align_by_plane(fusion.hole, [s])
+                alignments = self._flow.align_by_plane(mosaic.hole, [s])
             for alignment in alignments:
-                fusion.add_completed(alignment, parent.image, missing)
+                mosaic.add_completed(alignment, parent.image, missing)
 
 
 def find_parents(t: int, count: int) -> list[int]:

@@ -12,11 +12,11 @@ from omni.correspondences.long_tracks import LongTracks
 from omni.field.model.bijection import Bijection
 from omni.field.model.field import Field
 from omni.field.training.initialization.depth_maps import DepthTracks, estimate_depth_maps
-from omni.field.training.initialization.fusion import find_occupied_knots, fuse_depth_maps
+from omni.field.training.initialization.distillation import distill_volume
 from omni.field.training.initialization.homography import apply_homographies, to_matrices
 from omni.field.training.initialization.lattice import count_batch_frames
 from omni.field.training.initialization.pseudo_depth import PseudoDepth, estimate_pseudo_depth
-from omni.field.training.initialization.transfer import transfer_volume
+from omni.field.training.initialization.voxelization import find_occupied_knots, voxelize_depth_maps
 from omni.field.training.initialization.warm_start import warm_start
 from omni.field.training.loop import CheckpointFile
 from omni.geometry.coords import tolerance_scale
@@ -83,14 +83,14 @@ def initialize_field(
             parts.append(part)
             bar.update(len(part))
         depth_maps = torch.cat(parts)
-        voxels = fuse_depth_maps(bijection, video, depth_maps, located)
+        voxels = voxelize_depth_maps(bijection, video, depth_maps, located)
         field = Field(size, config.model.samples, bijection, voxels)
         field.occupancy.copy_(
             find_occupied_knots(bijection, voxels, depth_maps, len(field.occupancy))
         )
     field.to(device)
     if config.model.volume == "hash":
-        field.volume = transfer_volume(field, config)
+        field.volume = distill_volume(field, config)
     return field, depth_maps
 
 

@@ -71,7 +71,9 @@ def fit(store, tmp_path_factory):
         if (key := FIT.key(store.keys, config)) not in trainers:
             path = tmp_path_factory.mktemp("fit") / "checkpoint.safetensors"
             with pytest.MonkeyPatch.context() as patch:
-                patch.setattr("omni.field.training.initialization.transfer.TRANSFER_STEPS", 80)
+                patch.setattr(
+                    "omni.field.training.initialization.distillation.DISTILLATION_STEPS", 80
+                )
                 trainers[key] = Trainer(store, config, path, CPU, supervision, key)
             trainers[key].run()
         return trainers[key]
@@ -239,7 +241,7 @@ def test_the_omnimotion_presets_use_the_flow_and_the_tracks_of_the_paper(preset)
 
 @pytest.mark.slow
 def test_an_omnimotion_preset_runs_end_to_end_with_random_weights(
-    scene, tmp_path, caplog, short_transfer
+    scene, tmp_path, caplog, short_distillation
 ):
     torch.manual_seed(0)
     save_file(raft_small().state_dict(), tmp_path / "raft.safetensors")

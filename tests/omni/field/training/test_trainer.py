@@ -12,7 +12,7 @@ from training_helpers import at_step, both_models, diff_states, make_cpu_trainer
 
 from omni.config import Term
 from omni.field.checkpoint import load_checkpoint, save_checkpoint
-from omni.field.progress import read_fit_progress
+from omni.field.loading import read_fit_progress
 from omni.field.training.loop import MAX_ROLLBACKS
 from omni.geometry.coords import grid_queries, inside
 from omni.pipeline.stages.fit_key import hash_fit
@@ -20,7 +20,7 @@ from omni.preprocess.flow.pairs import schedule_pairs
 from omni.runtime.signals import Interrupted
 from omni.storage.stage import FIT
 
-pytestmark = pytest.mark.usefixtures("short_transfer")
+pytestmark = pytest.mark.usefixtures("short_distillation")
 
 SHIFTS = "bijection.couplings.0.shifts"
 

@@ -11,7 +11,7 @@ from omni.field.training.objective import term_weights
 from omni.field.training.update import CapturedUpdate
 from omni.storage.stage import FIT
 
-pytestmark = pytest.mark.usefixtures("short_transfer")
+pytestmark = pytest.mark.usefixtures("short_distillation")
 
 
 @both_models

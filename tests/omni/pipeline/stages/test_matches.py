@@ -14,7 +14,7 @@ from PIL import Image
 
 import omni
 from omni.cli import main
-from omni.correspondences import external_tracker
+from omni.correspondences.imported import external_tracker
 from omni.correspondences.imported.conversion import Layout
 from omni.errors import OmniError
 from omni.geometry.coords import inside, pixel_centers

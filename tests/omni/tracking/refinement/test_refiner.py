@@ -10,11 +10,11 @@ import torch
 from omni.geometry.coords import length, pixel_centers
 from omni.io.video.source import open_video
 from omni.tracking.interface import TrackEstimate
+from omni.tracking.original_frames import OriginalFrames
 from omni.tracking.refinement.alignment import PatchPose
-from omni.tracking.refinement.original_frames import OriginalFrames
 from omni.tracking.refinement.patch_search import PatchSearch
 from omni.tracking.refinement.refiner import Refiner, Templates
-from omni.tracking.refinement.verification import verify_patches
+from omni.tracking.visibility.verification import verify_patches
 
 SIZE, SCALE, CENTER = (192, 256), 0.25, np.array([128, 96])
 PIXELS, RNG = pixel_centers(SIZE), np.random.default_rng(0)

@@ -10,7 +10,7 @@ from omni.field.checkpoint import load_checkpoint
 from omni.field.training import loop
 from omni.runtime.signals import Interrupted
 
-pytestmark = pytest.mark.usefixtures("short_transfer")
+pytestmark = pytest.mark.usefixtures("short_distillation")
 
 SETTINGS = dict(warm_start_steps=12, steps=2, evaluate_every=4, checkpoint_seconds=0)
 

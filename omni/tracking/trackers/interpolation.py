@@ -29,8 +29,8 @@ from omni.geometry.bilinear import sample_video
 from omni.geometry.coords import locate_pixels, pixel_centers, tolerance_scale
 from omni.geometry.nearest import NearestPoints
 from omni.geometry.records import ArrayRecord
-from omni.tracking.fusion import Estimate
-from omni.tracking.local_motion import replace_degenerate
+from omni.tracking.trackers.fusion import Estimate
+from omni.tracking.trackers.local_motion import replace_degenerate
 
 __all__ = ["Interpolation", "Neighbors", "TrackInterpolator"]
 
@@ -159,7 +159,7 @@ class TrackInterpolator:
 
     Args:
         tracks: Long tracks in the window, with ascending IDs.
-        jacobians: (4, L, T) their Jacobians; see `omni.tracking.local_motion`.
+        jacobians: (4, L, T) their Jacobians; see `omni.tracking.trackers.local_motion`.
         span: Frames of the window.
         video: (T, h, w, 3) uint8 images of these frames.
         noise: (T,) their noise levels in gray levels; see `estimate_noise`.

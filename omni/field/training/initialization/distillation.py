@@ -17,16 +17,16 @@ from omni.field.training.sampling import Sampler, count_rays
 from omni.field.training.update import Update
 from omni.runtime.seeding import PrivateGenerator
 
-__all__ = ["transfer_volume"]
+__all__ = ["distill_volume"]
 
-TRANSFER_STEPS = 200
-TRANSFER_RATE = 0.02
+DISTILLATION_STEPS = 200
+DISTILLATION_RATE = 0.02
 """Steps and learning rate with which a hash grid learns the fused voxels."""
 
-TRANSFER_PIXELS_PER_RAY = 256
+DISTILLATION_PIXELS_PER_RAY = 256
 """Area of a frame per ray of those steps."""
 
-MAX_TRANSFER_RAYS_FACTOR = 4
+MAX_DISTILLATION_RAYS_FACTOR = 4
 """Limit on these rays relative to `sampling.color_rays`. They have no gradient in the bijection,
 so they then need less memory than a training step."""
 
@@ -44,8 +44,8 @@ class _VolumeSampler(Sampler):
 
     def __init__(self, field: Field, config: Config):
         self._field, (height, width) = field, field.size
-        max_rays = MAX_TRANSFER_RAYS_FACTOR * count_rays(config.sampling, field.size)[2]
-        count = min(1 + height * width // TRANSFER_PIXELS_PER_RAY, max_rays)
+        max_rays = MAX_DISTILLATION_RAYS_FACTOR * count_rays(config.sampling, field.size)[2]
+        count = min(1 + height * width // DISTILLATION_PIXELS_PER_RAY, max_rays)
         super().__init__([count], config.seed, field.gain.device)
 
     @torch.no_grad()
@@ -60,7 +60,7 @@ class _VolumeSampler(Sampler):
         """Do nothing, because all rays are drawn uniformly."""
 
 
-def transfer_volume(field: Field, config: Config) -> HashVolume:
+def distill_volume(field: Field, config: Config) -> HashVolume:
     """Return a hash grid that resembles the volume of a field.
 
     This takes too few steps to need a checkpoint.
@@ -73,9 +73,9 @@ def transfer_volume(field: Field, config: Config) -> HashVolume:
         total = (volume(batch.canonical) - batch.target).abs().sum()
         return total, {"total": total}, None
 
-    update = Update(compute_loss, make_adam({"volume": (volume.parameters(), TRANSFER_RATE)}))
+    update = Update(compute_loss, make_adam({"volume": (volume.parameters(), DISTILLATION_RATE)}))
     sampler = _VolumeSampler(field, config)
     TrainingLoop(
-        "hash grid", TRANSFER_STEPS, volume, sampler, update, lambda _: {}, config.optim
+        "hash grid", DISTILLATION_STEPS, volume, sampler, update, lambda _: {}, config.optim
     ).run()
     return volume

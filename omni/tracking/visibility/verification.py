@@ -23,7 +23,7 @@ from torch import Tensor
 from omni.geometry.coords import inside, rescale
 from omni.runtime.threads import chunk_slices
 from omni.tracking.interface import TrackEstimate
-from omni.tracking.refinement.original_frames import OriginalFrames, make_ring
+from omni.tracking.original_frames import OriginalFrames, make_ring
 
 __all__ = ["verify_patches"]
 

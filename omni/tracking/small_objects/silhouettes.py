@@ -20,7 +20,7 @@ import numpy as np
 
 from omni.geometry.coords import inside, pixel_centers
 from omni.runtime.kernels import kernel
-from omni.tracking.refinement.original_frames import OriginalFrames, make_ring
+from omni.tracking.original_frames import OriginalFrames, make_ring
 
 __all__ = ["MIN_CONTRAST", "Silhouette", "find_silhouettes"]
 

@@ -18,7 +18,7 @@ from omni.apps.shared.inpainting.spatial import spread
 from omni.geometry.coords import inside, length, remap_image
 from omni.geometry.labels import dilate
 
-__all__ = ["Fusion"]
+__all__ = ["Mosaic"]
 
 MIN_GAIN_FRACTION = 0.15
 """Fraction of a hole that a frame must add, unless it is needed for some cell."""
@@ -56,7 +56,7 @@ class _Candidate:
     by_flow: bool
 
 
-class Fusion:
+class Mosaic:
     """Collects candidates for the content of a hole, and renders their weighted mean.
 
     Attributes:

@@ -10,8 +10,8 @@ from footage import pan
 
 import omni
 from omni.config import load_config
+from omni.correspondences.cutouts import combine_tracks
 from omni.correspondences.interface import FrameQueries, Selection
-from omni.correspondences.steps.cutouts import combine_tracks
 from omni.correspondences.tracker import FlowTracker
 from omni.errors import DamagedError
 from omni.geometry.coords import length

@@ -18,9 +18,9 @@ from omni.correspondences.interface import IMPORTED, SILHOUETTE
 from omni.geometry.coords import rescale
 from omni.geometry.records import ArrayRecord
 from omni.tracking.interface import TrackEstimate
-from omni.tracking.refinement.original_frames import OriginalFrames
-from omni.tracking.refinement.pursuit import MAX_REVISED_FRAMES, Pursuit
-from omni.tracking.refinement.silhouettes import Silhouette, find_silhouettes
+from omni.tracking.original_frames import OriginalFrames
+from omni.tracking.small_objects.pursuit import MAX_REVISED_FRAMES, Pursuit
+from omni.tracking.small_objects.silhouettes import Silhouette, find_silhouettes
 
 __all__ = ["Pursuits", "SmallObjectTracker"]
 

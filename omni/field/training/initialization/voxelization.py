@@ -32,7 +32,7 @@ from omni.geometry.coords import (
 )
 from omni.runtime.threads import chunk_slices, map_on_device
 
-__all__ = ["find_occupied_knots", "fuse_depth_maps"]
+__all__ = ["find_occupied_knots", "voxelize_depth_maps"]
 
 MARGIN_PX = 20
 """Margin of a slice around the tracks of its band, at a 256 px short side."""
@@ -60,7 +60,7 @@ EMPTY_LOGIT = -8.0
 
 
 @torch.no_grad()
-def fuse_depth_maps(
+def voxelize_depth_maps(
     bijection: Bijection, frames: Tensor, depth_maps: Tensor, tracks: DepthTracks
 ) -> VoxelGrid:
     """Build the initial canonical volume, on the device that all tensors share.

@@ -1,6 +1,6 @@
 """Combine the tracks from optical flow with those of another tracker.
 
-The imported tracks around a query give it a second track; see `transfer_motion`. Where the two
+The imported tracks around a query give it a second track; see `regress_motion`. Where the two
 agree, they are averaged by inverse variance, so a noisy tracker leaves accurate flow as it is.
 Elsewhere the more probable one wins, judged by its own confidence and by the query's appearance.
 
@@ -14,11 +14,11 @@ import numpy as np
 from scipy.spatial import cKDTree
 from scipy.special import expit, logit
 
-from omni.correspondences.imported.transfer import (
+from omni.correspondences.imported.regression import (
     Neighborhood,
-    Transfer,
+    RegressedMotion,
     measure_agreement,
-    transfer_motion,
+    regress_motion,
 )
 from omni.correspondences.imported.verification import (
     compare_patches,
@@ -193,16 +193,16 @@ class ImportedStep:
             flow.sigma / self._unit,
             flow.confidence * flow_match,
         )
-        transfer = transfer_motion(neighbors, weight)
-        position = (xy[:, None] + transfer.motion * self._unit).astype(np.float32)
+        regressed = regress_motion(neighbors, weight)
+        position = (xy[:, None] + regressed.motion * self._unit).astype(np.float32)
         ratio = match_query(position) / flow_match
-        combined = _combine_estimates(flow, transfer, position, ratio, self._size)
+        combined = _combine_estimates(flow, regressed, position, ratio, self._size)
         return combined, np.asarray(neighbors.tracked.any(1))
 
 
 def _combine_estimates(
     flow: Selection,
-    transfer: Transfer,
+    regressed: RegressedMotion,
     xy: np.ndarray,
     match_ratio: np.ndarray,
     size: tuple[int, int],
@@ -211,28 +211,28 @@ def _combine_estimates(
 
     Args:
         flow: Tracks from optical flow.
-        transfer: Estimate from the imported tracks.
+        regressed: Estimate from the imported tracks.
         xy: (N, T, 2) positions of that estimate.
         match_ratio: (N, T) how much better the query's colors match `xy` than the flow's positions.
         size: Processing size (h, w).
     """
     unit = tolerance_scale(size)
-    sigma = transfer.sigma * unit
-    correct = transfer.support * estimate_inlier_probability(transfer.sigma, _REFERENCE_SIZE)
+    sigma = regressed.sigma * unit
+    correct = regressed.support * estimate_inlier_probability(regressed.sigma, _REFERENCE_SIZE)
     flow_correct = flow.confidence / np.maximum(flow.visibility, MIN_PROBABILITY)
     # Flow that has lost a point reports it as occluded, and then says nothing about its position.
-    flow_correct = np.minimum(flow_correct, np.maximum(flow.confidence, 1 - transfer.visibility))
-    appearance = np.log(match_ratio) * transfer.visibility
+    flow_correct = np.minimum(flow_correct, np.maximum(flow.confidence, 1 - regressed.visibility))
+    appearance = np.log(match_ratio) * regressed.visibility
     preference = expit(_log_odds(correct) - _log_odds(flow_correct) + appearance)
     gate = np.minimum(GATE_SIGMAS * np.hypot(sigma, flow.sigma), CONFIDENCE_RADIUS_PX * unit)
     agree = (length(xy - flow.xy) < gate) & (correct > MIN_PROBABILITY)
     wins = ~agree & (preference > 0.5) & (correct > MIN_PROBABILITY)
     weight = np.where(agree, flow.sigma**2 / (flow.sigma**2 + sigma**2), wins)
     # The flow's visibility counts only as far as it was judged at the right position.
-    vote = transfer.proximity * correct
+    vote = regressed.proximity * correct
     own = OWN_VISIBILITY_WEIGHT * np.select([agree, wins], [1, 1 - vote], 1 - preference)
     prior = np.where(wins, 0.5, flow.visibility)
-    visibility = prior + vote / (vote + own + 1e-9) * (transfer.visibility - prior)
+    visibility = prior + vote / (vote + own + 1e-9) * (regressed.visibility - prior)
     confidence = np.where(
         agree | wins,
         visibility * np.maximum(correct, agree * flow_correct),

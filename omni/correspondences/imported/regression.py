@@ -14,7 +14,7 @@ import numpy as np
 
 from omni.geometry.subsampling import evenly_spaced_indices
 
-__all__ = ["Neighborhood", "Transfer", "measure_agreement", "transfer_motion"]
+__all__ = ["Neighborhood", "RegressedMotion", "measure_agreement", "regress_motion"]
 
 DEFORMATION_PER_FRAME = 0.15
 """Prior standard deviation of the displacement gradient after one frame. It grows as a random
@@ -71,7 +71,7 @@ class Neighborhood:
 
 
 @dataclass(frozen=True)
-class Transfer:
+class RegressedMotion:
     """The motion of N points according to their neighbors.
 
     Attributes:
@@ -108,7 +108,7 @@ def measure_agreement(
     return ((weight * inlier).sum(2) + 0.5) / (weight.sum(2) + 1)
 
 
-def transfer_motion(neighbors: Neighborhood, weight: np.ndarray) -> Transfer:
+def regress_motion(neighbors: Neighborhood, weight: np.ndarray) -> RegressedMotion:
     """Fit the motion of each point to its neighbors, given their prior weights (N, K)."""
     offset, motion, deformation = neighbors.offset, neighbors.motion, neighbors.deformation
     variance = neighbors.variance + OCCLUDED_SIGMA_PX**2 * ~neighbors.visible
@@ -134,7 +134,7 @@ def transfer_motion(neighbors: Neighborhood, weight: np.ndarray) -> Transfer:
     competing = (weight[..., None] * neighbors.tracked).sum(1)
     share = supporting / (competing + 1e-9)
     voting = vote[..., None] ** 2 * neighbors.tracked
-    return Transfer(
+    return RegressedMotion(
         motion=solution[:, :, 0],
         sigma=np.sqrt(covariance[..., 0, 0] * np.maximum(scatter, 1)),
         support=np.sqrt(share) * supporting / (supporting + UNEXPLAINED_WEIGHT),

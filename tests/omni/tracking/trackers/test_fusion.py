@@ -3,7 +3,7 @@
 import pytest
 import torch
 
-from omni.tracking.fusion import Estimate, Fusion
+from omni.tracking.trackers.fusion import Estimate, Fusion
 
 
 def fill(value, *shape):

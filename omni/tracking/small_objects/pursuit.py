@@ -19,7 +19,7 @@ from typing import NamedTuple
 import numpy as np
 
 from omni.geometry.coords import inside, length, tolerance_scale
-from omni.tracking.refinement.silhouettes import Silhouette
+from omni.tracking.small_objects.silhouettes import Silhouette
 
 __all__ = ["MAX_REVISED_FRAMES", "Pursuit", "Sighting"]
 

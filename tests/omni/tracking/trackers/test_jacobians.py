@@ -7,7 +7,7 @@ from fits import make_predictor
 from omni.config import Config, SamplingConfig
 from omni.correspondences.long_tracks import LongTracks
 from omni.geometry.coords import length, pixel_centers
-from omni.tracking.local_motion import estimate_jacobians
+from omni.tracking.trackers.local_motion import estimate_jacobians
 
 
 def turn(t):

@@ -2,7 +2,7 @@
 
 1. The frame is divided into square cells. The node at the center of each is an ordinary query.
 2. Each pixel has an anchor: the node of its cell or, if the nodes around it move apart, the one
-   that `omni.tracking.surface_choice` rates best.
+   that `omni.tracking.dense.surface_choice` rates best.
 3. A pixel is interpolated bilinearly between the four nodes around it, its corners, which leaves no
    seams. A corner on another surface is replaced by the affine motion of the anchor, because
    nothing lies between two surfaces.
@@ -27,11 +27,11 @@ from omni.correspondences.interface import SILHOUETTE
 from omni.geometry.coords import REFERENCE_SIDE_PX, inside, locate_pixels, tolerance_scale
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.runtime.threads import map_on_device
+from omni.tracking.dense.surface_choice import SurfaceCosts
 from omni.tracking.interface import TrackEstimate
 from omni.tracking.predictor import Block, Points, TrackPredictor
-from omni.tracking.refinement.details import NO_DETAIL, detect_details
 from omni.tracking.resampling import Resampler
-from omni.tracking.surface_choice import SurfaceCosts
+from omni.tracking.small_objects.details import NO_DETAIL, detect_details
 from omni.tracking.trackers.field_alone import FieldAloneTracker
 
 __all__ = ["DensePredictor", "make_grid_predictor"]

@@ -3,8 +3,8 @@
 import numpy as np
 import pytest
 
+from omni.correspondences.imported.step import ImportedStep
 from omni.correspondences.interface import FrameQueries, Selection
-from omni.correspondences.steps.imported import ImportedStep
 from omni.geometry.timeline import Timeline
 from omni.io.tracks.api import Tracks
 

@@ -12,8 +12,8 @@ import cv2
 import numpy as np
 
 from omni.geometry.coords import pixel_centers, rescale
-from omni.tracking.refinement.original_frames import OriginalFrames
-from omni.tracking.refinement.silhouettes import MIN_CONTRAST, Silhouette, find_silhouettes
+from omni.tracking.original_frames import OriginalFrames
+from omni.tracking.small_objects.silhouettes import MIN_CONTRAST, Silhouette, find_silhouettes
 
 __all__ = ["NO_DETAIL", "Details", "detect_details"]
 

@@ -7,7 +7,7 @@ import pytest
 from fits import make_predictor
 
 from omni.geometry.coords import grid_queries, length
-from omni.tracking.dense import make_grid_predictor
+from omni.tracking.dense.predictor import make_grid_predictor
 from omni.tracking.edits.corrections import Corrections, Edit
 from omni.tracking.edits.predictor import CorrectedPredictor
 from omni.tracking.interface import TrackEstimate
@@ -64,7 +64,7 @@ def test_dense_tracks_are_those_of_sparse_queries(predictor, pixels, scene):
 
 
 def test_bands_give_the_same_tracks_from_few_queries(predictor, pixels, monkeypatch):
-    monkeypatch.setattr("omni.tracking.dense.MAX_STRIP_POSITIONS", 600)
+    monkeypatch.setattr("omni.tracking.dense.predictor.MAX_STRIP_POSITIONS", 600)
     dense, asked = make_grid_predictor(predictor), []
     start = dense.tracker.start
     monkeypatch.setattr(dense.tracker, "start", lambda *a: asked.append(len(a[1])) or start(*a))

@@ -1,6 +1,6 @@
 """The default tracks: the long tracks, interpolated and combined with the field if there is one.
 
-`omni.tracking.interpolation` and `fusion` give a position in each frame. This module reads both
+`omni.tracking.trackers.interpolation` and `fusion` give a position in each frame. This module reads both
 sources window by window.
 
 Shapes: N queries, F frames. Positions are in processing pixels.
@@ -25,7 +25,7 @@ from omni.correspondences.interface import (
 )
 from omni.correspondences.long_tracks import LongTracks
 from omni.correspondences.scene.analysis import SceneAnalysis
-from omni.field.handover import FieldPoints, WindowChain
+from omni.field.handover import FieldPoints, WindowFields
 from omni.field.motion import predict_sigma
 from omni.field.reader import NUM_PROBE_FRAMES, Seeds
 from omni.field.windows import Windows
@@ -34,12 +34,12 @@ from omni.geometry.records import ArrayRecord
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.runtime.threads import locked_cache
 from omni.storage.store import Store
-from omni.tracking.fusion import Estimate, Fused, Fusion
 from omni.tracking.interface import VISIBLE_PROBABILITY, TrackEstimate
-from omni.tracking.interpolation import Interpolation, Neighbors, TrackInterpolator
-from omni.tracking.local_motion import attach_to_field, estimate_jacobians
+from omni.tracking.trackers.fusion import Estimate, Fused, Fusion
+from omni.tracking.trackers.interpolation import Interpolation, Neighbors, TrackInterpolator
+from omni.tracking.trackers.local_motion import attach_to_field, estimate_jacobians
 
-__all__ = ["InterpolatingTracker"]
+__all__ = ["FusedTracker"]
 
 MAX_ELONGATION = 0.5
 """Weight of the scatter of the proposals in the shape of an error ellipse. The rest is a circle."""
@@ -69,7 +69,7 @@ class _State(ArrayRecord):
     points: FieldPoints | None = None
 
 
-class InterpolatingTracker:
+class FusedTracker:
     """A `WindowTracker` that only reads the long tracks and the field, and chains no flow.
 
     Args:
@@ -77,7 +77,7 @@ class InterpolatingTracker:
         spans: Frames of each window.
         read_long_tracks: Returns the long tracks in a range of frames.
         device: Device to compute on.
-        chain: Fields of these windows on that device, or None without a fit.
+        fields: Fields of these windows on that device, or None without a fit.
 
     Attributes:
         fusion: The rule that combines both sources.
@@ -89,14 +89,14 @@ class InterpolatingTracker:
         spans: Sequence[range],
         read_long_tracks: Callable[[range], LongTracks],
         device: torch.device,
-        chain: WindowChain | None = None,
+        fields: WindowFields | None = None,
     ):
-        self._scene, self._chain, store = scene, chain, scene.store
+        self._scene, self._fields, store = scene, fields, scene.store
         self.device, self.fusion = device, Fusion(tolerance_scale(store.size))
         self.windows = Windows(spans, store.shots[[span.start for span in spans]].tolist())
         # The caches do not refer to the tracker, so that deleting it unmaps the store at once.
         self._read = locked_cache(read_long_tracks, self.windows.count_cached())
-        load = partial(_load_interpolator, store, spans, self._read, device, chain)
+        load = partial(_load_interpolator, store, spans, self._read, device, fields)
         self._get_interpolator = locked_cache(load, self.windows.count_cached())
 
     @torch.no_grad()
@@ -108,10 +108,10 @@ class InterpolatingTracker:
         neighbors = Neighbors.concatenate(list(map(find, frame.split(size), xy.split(size))))
         home = torch.full_like(frame, window)
         state = _State(home, neighbors, frame, xy, torch.zeros_like(xy[:, 0]))
-        if self._chain is None:
+        if self._fields is None:
             return state
-        state.points = self._chain.start(window, xy, torch.from_numpy(frames))
-        return self._probe_field(self._chain, state, window)
+        state.points = self._fields.start(window, xy, torch.from_numpy(frames))
+        return self._probe_field(self._fields, state, window)
 
     @torch.no_grad()
     def hand_over(self, state: _State, window: int, successor: int) -> _State:
@@ -119,20 +119,20 @@ class InterpolatingTracker:
         step, previous = 1 if successor > window else -1, self._get_interpolator(window)
         neighbors = self._get_interpolator(successor).adopt(state.neighbors, previous)
         entered = replace(state, neighbors=neighbors)
-        if self._chain is None or state.points is None:
+        if self._fields is None or state.points is None:
             return entered
         if self.windows.find_shared(window, step):
             frame = self.windows.spans[window][::step][-1]
             xy = self.fuse(state, window, np.array([frame]))[1].xy[:, 0]
-            entered.points = self._chain.hand_over(state.points, window, successor)
+            entered.points = self._fields.hand_over(state.points, window, successor)
         else:  # no field crosses a cutaway, so it starts again where the long tracks lead
             frame = self.windows.spans[successor][::step][0]
             tracks = self._interpolate(entered, successor, np.array([frame])).estimate
             xy, seen = tracks.xy[:, 0], tracks.support[:, 0] > self.fusion.visible_support
-            entered.points = self._chain.start(successor, xy, torch.full((len(xy),), frame))
+            entered.points = self._fields.start(successor, xy, torch.full((len(xy),), frame))
             entered.contradiction = torch.where(seen, 0.0, torch.inf)  # it may be on an occluder
         entered.entry_frame, entered.entry_xy = torch.full_like(state.entry_frame, frame), xy
-        return self._probe_field(self._chain, entered, successor)
+        return self._probe_field(self._fields, entered, successor)
 
     @torch.no_grad()
     def track(self, state: _State, window: int, frames: np.ndarray) -> TrackEstimate:
@@ -170,9 +170,9 @@ class InterpolatingTracker:
         tracks = self._interpolate(state, window, frames)
         times, scatter = torch.from_numpy(frames).to(self.device), tracks.scatter[:2].sum(0)
         elapsed = (times - state.neighbors.frame[:, None]).abs().float()
-        if self._chain is None or state.points is None:
+        if self._fields is None or state.points is None:
             return tracks, self.fusion.without_field(tracks.estimate, scatter, elapsed)
-        moved = self._chain.track(state.points, window, window, frames)
+        moved = self._fields.track(state.points, window, window, frames)
         error, contradiction = state.points.error[:, None], state.contradiction[:, None]
         sigma = self.fusion.scale * predict_sigma(error, elapsed, moved.visibility)
         field = Estimate(moved.xy, sigma.square(), moved.visibility)
@@ -182,9 +182,9 @@ class InterpolatingTracker:
         at_entry = (times == state.entry_frame[:, None])[..., None]
         return tracks, fused._replace(xy=state.entry_xy[:, None].where(at_entry, fused.xy))
 
-    def _probe_field(self, chain: WindowChain, state: _State, window: int) -> _State:
+    def _probe_field(self, fields: WindowFields, state: _State, window: int) -> _State:
         """Judge the field in fixed frames, whichever ones are requested."""
-        span, reader = self.windows.spans[window], chain.get_reader(window)
+        span, reader = self.windows.spans[window], fields.get_reader(window)
         probes = evenly_spaced_indices(len(span), NUM_PROBE_FRAMES)
         columns = torch.from_numpy(probes).to(self.device)
 
@@ -208,17 +208,17 @@ def _load_interpolator(
     spans: Sequence[range],
     read: Callable[[range], LongTracks],
     device: torch.device,
-    chain: WindowChain | None,
+    fields: WindowFields | None,
     window: int,
 ) -> TrackInterpolator:
     span = spans[window]
     tracks, frames, labels = read(span), slice(span.start, span.stop), store.tracked_labels
-    if chain is None:
+    if fields is None:
         video = torch.tensor(store.frames[frames], device=device)
         jacobians = estimate_jacobians(tracks, store.size).to(device)
         noise = torch.tensor(list(map(estimate_noise, store.frames[frames])))
     else:
-        reader = chain.get_reader(window)
+        reader = fields.get_reader(window)
         video, noise = reader.frames, reader.noise
         tracks, jacobians = attach_to_field(tracks, reader)
     labels = None if labels is None else labels[frames]

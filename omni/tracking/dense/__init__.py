@@ -1,0 +1,1 @@
+"""Track every pixel of a frame."""

@@ -1,0 +1,1 @@
+"""Follow small objects."""
