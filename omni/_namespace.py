@@ -17,7 +17,8 @@ class SharedPath(Sequence[str]):
     """
 
     def __init__(self, name: str, folders: Iterable[str]):
-        self._name, self._folders = name, list(folders)
+        self._name = name
+        self._folders = list(folders)
 
     def __iter__(self) -> Iterator[str]:
         yield from self._folders

@@ -94,7 +94,9 @@ def find_flat_regions(frame: np.ndarray) -> list[FlatRegion]:
     flat = cv2.inRange(square_gradient(smooth), np.zeros(3), np.full(3, MAX_GRADIENT**2))
     _, labels, stats, _ = cv2.connectedComponentsWithStats(flat, connectivity=4)
     coarse = cv2.blur(smooth[..., 0], (5, 5))
-    areas, seen, regions = stats[:, cv2.CC_STAT_AREA], np.zeros(flat.shape, bool), []
+    areas = stats[:, cv2.CC_STAT_AREA]
+    seen = np.zeros(flat.shape, bool)
+    regions = []
     for label in 1 + np.argsort(-areas[1:], kind="stable")[:MAX_REGIONS]:
         if areas[label] < MIN_FLAT_PIXELS:
             break

@@ -65,7 +65,8 @@ def _fit_affine(store: Store, k: int, threshold: float) -> np.ndarray:
     points = pixel_centers(size)[::stride, ::stride]
     source, target = (normalize(xy, size)[reliable].T for xy in (points, points + flow))
     values = np.ascontiguousarray([*source, np.ones(reliable.sum()), *target])
-    design, products = values[:3], values[:3, None] * values
+    design = values[:3]
+    products = values[:3, None] * values
     pixel_scale = np.array([size[1], size[0]]) / 2 * (REFERENCE_SIDE_PX / min(size))
     weight = np.ones(reliable.sum())
     for _ in range(10):

@@ -112,8 +112,13 @@ class Job:
         needs_objects: bool = False,
     ):
         self.needs_objects = needs_objects
-        self.source, self.store, self.config, self.labels = source, store, config, labels
-        self.progress, self.cluster, self.flow_provider = progress, cluster, flow_provider
+        self.source = source
+        self.store = store
+        self.config = config
+        self.labels = labels
+        self.progress = progress
+        self.cluster = cluster
+        self.flow_provider = flow_provider
         self.region = source.region(config.data.resolution)
         self.size = self.region.size
         flow_region = source.region(config.flow.resolution or config.data.resolution)
@@ -130,7 +135,8 @@ class Job:
 
     def plan(self) -> None:
         """Determine the keys that follow the frames and masks, and load the networks they need."""
-        store, config = self.store, self.config
+        store = self.store
+        config = self.config
         self.provider = self._select_provider()
         provider = self.provider.name if self.provider else self._finished_provider()
         self.keys["flow"] = self._flow_key(provider)
@@ -142,7 +148,8 @@ class Job:
         has_objects = self.keys["objects"] and config.objects.provider != "none"
         has_cutouts = has_objects and config.objects.cutouts
         self.keys["cutouts"] = CUTOUTS.key(self.keys, config) if has_cutouts else ""
-        loaded, self.extractor = self.extractor, None
+        loaded = self.extractor
+        self.extractor = None
         if weights and not store.has("descriptors", self.keys["descriptors"]):
             self.extractor = loaded or load_feature_extractor(weights, self.device)
 
@@ -253,7 +260,8 @@ class Job:
         """Return the stage key. Finished descriptors of the requested network need no weights."""
         if weights:
             return self._hash_descriptors(weights.name)
-        config, finished = self.config.descriptors, self._finished_descriptors()
+        config = self.config.descriptors
+        finished = self._finished_descriptors()
         is_default = config.provider == "auto" and not config.weights
         if config.provider == "none" or (is_default and finished != published_name("dinov2")):
             return ""
@@ -265,7 +273,8 @@ class Job:
 
     def _plan_objects(self) -> tuple[str, Weights | None]:
         """Return the key of the segmentation stage, and SAM 2's weights if it still needs them."""
-        config, keys = self.config.objects, self.keys
+        config = self.config.objects
+        keys = self.keys
         if self.needs_objects:
             config = replace(config, provider="sam2")
         stage = GIVEN_OBJECTS if keys["masks"] else OBJECTS
@@ -309,14 +318,16 @@ class Job:
         """Return the offset of each pair's map in the flat arrays, followed by the total length."""
         if self.store.has("flow", self.keys["flow"]):
             return self.store.flow.starts
-        keys, last = self.key_frames, self.source.num_frames - 1
+        keys = self.key_frames
+        last = self.source.num_frames - 1
         if self.keys["key_frames"] and not self.store.has("key_frames", self.keys["key_frames"]):
             keys = np.r_[0:last:MAX_GAP_FRAMES, last]  # the fewest that may be chosen
         return PairMaps.layout(keys.searchsorted(self.schedule_pairs(keys, shots)), self.size)
 
     def schedule_pairs(self, keys: np.ndarray, shots: np.ndarray | None = None) -> np.ndarray:
         """List the `(K, 2)` pairs of key frames within each shot, and then the filling pairs."""
-        flow, shots = self.config.flow, None if shots is None else shots[keys]
+        flow = self.config.flow
+        shots = None if shots is None else shots[keys]
         pairs = keys[schedule_pairs(len(keys), flow.pairs, flow.max_gap, shots)]
         return np.r_[pairs, list_filling_pairs(keys)]
 
@@ -391,8 +402,10 @@ class Job:
         shots = self.store.shots if self.store.has("frames") else None
         arrays = {name: self._array_specs(shots)[name]}
         with self.store.stage(name, key, arrays, items) as stage:
-            finished, count = int(stage.done.sum()), len(stage.done)
-            title, unit = self.title.format(name.replace("_", " ")), _PROGRESS_UNITS[name]
+            finished = int(stage.done.sum())
+            count = len(stage.done)
+            title = self.title.format(name.replace("_", " "))
+            unit = _PROGRESS_UNITS[name]
             with progress_bar(title, count, finished, unit, self.progress) as bar:
                 fill(stage, bar)
 

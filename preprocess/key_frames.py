@@ -106,7 +106,8 @@ class _Chain:
     """A grid of points that follows the flow from a key frame (h, w, 3)."""
 
     def __init__(self, image: np.ndarray, motion: float):
-        self._size, self._motion = (image.shape[0], image.shape[1]), motion
+        self._size = (image.shape[0], image.shape[1])
+        self._motion = motion
         self._start = self._xy = pixel_centers(self._size, GRID_SPACING_PX)
         self._colors = _sample(image, self._start)
         self._is_reliable = np.ones(self._xy.shape[:2], bool)
@@ -119,7 +120,8 @@ class _Chain:
         motion = _sample(forward, self._xy)
         self._xy = xy = self._xy + motion
         self._is_reliable &= length(motion + _sample(backward, xy)) < MAX_CYCLE_ERROR_PX
-        travel, seen = self._motion, inside(xy, self._size)
+        travel = self._motion
+        seen = inside(xy, self._size)
         change = _compare(_sample(step.target, xy), self._colors)
         kept = seen & (change < COLOR_TOLERANCE)
         if (seen & ~kept).mean() > CHANGED_FRACTION_PER_PX * self._motion:
@@ -157,7 +159,8 @@ def _measure_step(source: np.ndarray, target: np.ndarray, motion: float) -> _Ste
     flows = (np.nan_to_num(search.calc(*pair, None)) for pair in (gray, gray[::-1]))  # type: ignore[call-overload]
     source, target = (cv2.GaussianBlur(image, (3, 3), 0) for image in images)
     forward = next(flows)
-    xy, side = pixel_centers(size) + forward, max(3, round(EVENT_WIDTH_PER_PX * motion))
+    xy = pixel_centers(size) + forward
+    side = max(3, round(EVENT_WIDTH_PER_PX * motion))
     fails = (_compare(_sample(target, xy), source) > 2 * COLOR_TOLERANCE) & inside(xy, size)
     density = cv2.blur(fails.astype(np.float32), (side, side), borderType=cv2.BORDER_CONSTANT)
     return _Step(source, target, None if density.max() > 0.9 else (forward, next(flows)))
@@ -169,7 +172,9 @@ def _measure_distortion(motion: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     Both need two derivatives. The Jacobian has rank one at a motion boundary, which gives neither.
     """
     (b, d), (a, c) = (np.moveaxis(values, -1, 0) for values in np.gradient(motion, axis=(0, 1)))
-    curl, divergence, shear = np.abs(c - b) / 2, np.abs(a + d) / 2, np.hypot(a - d, b + c) / 2
+    curl = np.abs(c - b) / 2
+    divergence = np.abs(a + d) / 2
+    shear = np.hypot(a - d, b + c) / 2
     strain = np.abs(np.hypot(curl, divergence) - shear)  # the smaller singular value
     turn = curl - np.hypot(shear, divergence)
     # Noise does not agree with its neighbors.

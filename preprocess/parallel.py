@@ -47,7 +47,8 @@ def run_items(
         batch: Number of items per call of `work`.
     """
     _raise_mmap_threshold()
-    last_flush, cores = time.monotonic(), count_threads()
+    last_flush = time.monotonic()
+    cores = count_threads()
 
     def run(group: Sequence[int]) -> Sequence[int]:
         with torch_threads(cores):  # the workers take turns in a network, which can use all cores

@@ -50,7 +50,8 @@ def find_regular_pattern(images: Sequence[np.ndarray]) -> tuple[np.ndarray, np.n
     # The cutoff is steep, so that the mean leaves no ghost of the scene below the peaks.
     passed = np.interp(np.hypot(rows[:, None], columns) / frequency, CUTOFF, (1, 0))[..., None]
     smooth = fft.idctn(passed * fft.dctn(mean, axes=(0, 1)), axes=(0, 1)).astype(np.float32)
-    zero, image = np.zeros_like(mean), images[0]
+    zero = np.zeros_like(mean)
+    image = images[0]
     models = (smooth / mean, zero), (zero + 1, mean - smooth)
     return min(models, key=lambda m: np.median(np.abs(cv2.Laplacian(image * m[0] - m[1], -1))))
 
@@ -60,7 +61,8 @@ def _find_lowest_peak(grays: Sequence[np.ndarray]) -> float | None:
     height, width = grays[0].shape
     window = np.outer(np.hanning(height), np.hanning(width)).astype(np.float32)
     spectra = np.stack([fft.rfft2(window * (gray - gray.mean())) for gray in grays])
-    shared, single = np.abs(spectra.mean(0)), np.abs(spectra).mean(0)
+    shared = np.abs(spectra.mean(0))
+    single = np.abs(spectra).mean(0)
     frequency = np.hypot(fft.fftfreq(height)[:, None], fft.rfftfreq(width))
     # Random stripes form a ridge along an axis, which is no peak.
     floor = np.maximum(*(ndimage.median_filter(single, size) for size in ((1, 15), (15, 1))))

@@ -138,7 +138,8 @@ def remove_sensor_pattern(video: VideoSource, cache: Path) -> VideoSource:
     Raises:
         OmniError: A frame cannot be decoded.
     """
-    region, key = video.region(0), FIXED_PATTERN.key({}, None, video.fingerprint, video.crop)
+    region = video.region(0)
+    key = FIXED_PATTERN.key({}, None, video.fingerprint, video.crop)
     file = ArrayFile(cache / f"{FIXED_PATTERN.name}.npz", key)
     shape = *_shrink(np.zeros(region.extent, np.uint8), MAX_SIDE_PX).shape, 3
     shapes = {"gain": shape, "offset": shape}
@@ -172,11 +173,14 @@ def _estimate_pattern(video: VideoSource) -> tuple[np.ndarray, np.ndarray]:
 
 def _read_samples(video: VideoSource) -> tuple[list[np.ndarray], list[tuple[int, int]]]:
     """Return uint8 RGB samples of the processed region, and the index pairs to compare."""
-    span, region = BURST_OFFSETS[-1] + 1, video.region(0)
+    span = BURST_OFFSETS[-1] + 1
+    region = video.region(0)
     count = int(np.clip(len(video) // span, 1, NUM_BURSTS))
-    images, pairs = list[np.ndarray](), list[tuple[int, int]]()
+    images = list[np.ndarray]()
+    pairs = list[tuple[int, int]]()
     for start in ((np.arange(count) + 0.5) * len(video) / count - span / 2).clip(0).astype(int):
-        burst, first = replace(video, frames=video.frames[start : start + span]), len(images)
+        burst = replace(video, frames=video.frames[start : start + span])
+        first = len(images)
         images += [
             _shrink(region.crop(image), MAX_SIDE_PX)
             for offset, image in enumerate(burst)
@@ -191,7 +195,8 @@ def _has_pattern(grays: Sequence[np.ndarray], pairs: Sequence[tuple[int, int]]) 
     details = [gray - _blur(gray, BLUR_SIGMA_PX) for gray in grays]
     correlations = []
     for motion in _find_motion(_without_constant_detail(grays), pairs):
-        first, second = details[motion.source], details[motion.target]
+        first = details[motion.source]
+        second = details[motion.target]
         others = second, sample(second, motion.flow, cv2.INTER_CUBIC), np.roll(second, 1, (0, 1))
         correlations.append([_correlate(first, other, motion.moving) for other in others])
     in_place, along_flow, diagonal = np.concatenate(correlations, axis=1)
@@ -256,11 +261,14 @@ def _find_motion(
 ) -> Iterator[_Motion]:
     """Compute and verify the flow of each pair at a scale at which the pattern is faint."""
     coarse = [_blur(_shrink(gray, DETECTION_SIDE_PX), BLUR_SIGMA_PX) for gray in grays]
-    size, search = grays[0].shape, cv2.DISOpticalFlow.create(cv2.DISOPTICAL_FLOW_PRESET_FAST)
+    size = grays[0].shape
+    search = cv2.DISOpticalFlow.create(cv2.DISOPTICAL_FLOW_PRESET_FAST)
     search.setFinestScale(1)
     for i, j in pairs:
-        first, second = coarse[i], coarse[j]
-        low, high = min(first.min(), second.min()), max(first.max(), second.max())
+        first = coarse[i]
+        second = coarse[j]
+        low = min(first.min(), second.min())
+        high = max(first.max(), second.max())
         scaled = (
             cv2.convertScaleAbs(c - low, alpha=255 / (high - low + 1)) for c in (first, second)
         )
@@ -293,7 +301,8 @@ def _keep_detail(values: np.ndarray) -> np.ndarray:
 
 def _correlate(first: np.ndarray, second: np.ndarray, mask: np.ndarray) -> np.ndarray:
     """Correlate the masked pixels of two zero-mean images, in the window around each of them."""
-    first, second = first * mask, second * mask
+    first = first * mask
+    second = second * mask
     energy = _window_mean(first * first) * _window_mean(second * second)
     return _window_mean(first * second)[mask] / (np.sqrt(energy[mask].clip(0)) + 0.1)
 

@@ -67,7 +67,9 @@ _MIN_CONTRAST_RATIO = 0.75
 @single_threaded_opencv()
 def find_cuts(frames: np.ndarray) -> list[int]:
     """Return the index of the first frame after each cut in `(T, h, w, 3)` uint8 RGB frames."""
-    dis, thumbnails, count = _create_dis(), list(map(_make_thumbnail, frames)), len(frames)
+    dis = _create_dis()
+    thumbnails = list(map(_make_thumbnail, frames))
+    count = len(frames)
     changes = np.array([_dissimilarity(dis, *thumbnails[t - 1 : t + 1]) for t in range(1, count)])
     cuts: list[int] = []
     for t in range(_MIN_SHOT_FRAMES, count - _MIN_SHOT_FRAMES + 1):
@@ -117,7 +119,8 @@ def find_dissolves(frames: np.ndarray, descriptors: np.ndarray, cuts: list[int])
         if _is_blend(frames, start):
             dissolves.append(start)
         disjoint = (pairs[:, 0] >= after) | (pairs[:, 1] <= before)
-        pairs, similarity = pairs[disjoint], similarity[disjoint]
+        pairs = pairs[disjoint]
+        similarity = similarity[disjoint]
     return dissolves
 
 
@@ -130,7 +133,8 @@ def _is_blend(frames: np.ndarray, center: int) -> bool:
     first = max(0, center - _DISSOLVE_GAP_FRAMES)
     window = frames[first : center + _DISSOLVE_GAP_FRAMES + 1]
     energy = np.array([cv2.Laplacian(_make_thumbnail(f), cv2.CV_32F).var() + 1e-6 for f in window])
-    before, after = np.maximum.accumulate(energy), np.maximum.accumulate(energy[::-1])[::-1]
+    before = np.maximum.accumulate(energy)
+    after = np.maximum.accumulate(energy[::-1])[::-1]
     threshold = (np.minimum(before, after) + before * after / (before + after)) / 2
     nearby = np.abs(first + np.arange(len(window)) - center) <= _CONTEXT_FRAMES
     return bool((energy < threshold)[nearby].any())
@@ -159,7 +163,10 @@ def assign_shot_ids(frames: np.ndarray, cuts: list[int]) -> list[int]:
     Returns:
         `len(cuts) + 1` shot IDs, starting at 0.
     """
-    dis, shot_ids, previous_was_brief, last_long_shot = _create_dis(), [0], False, 0
+    dis = _create_dis()
+    shot_ids = [0]
+    previous_was_brief = False
+    last_long_shot = 0
     shot_tails: dict[int, list[np.ndarray]] = {}
     for start, stop in pairwise([0, *cuts, len(frames)]):
         head = [
@@ -201,7 +208,8 @@ def _make_thumbnail(frame: np.ndarray) -> np.ndarray:
 
 def _stays_different(dis: cv2.DISOpticalFlow, thumbnails: list[np.ndarray], t: int) -> bool:
     """Check that all frames just before `t` differ from all frames just after the cut."""
-    before, after = thumbnails[max(0, t - _CONTEXT_FRAMES) : t], thumbnails[t : t + _CONTEXT_FRAMES]
+    before = thumbnails[max(0, t - _CONTEXT_FRAMES) : t]
+    after = thumbnails[t : t + _CONTEXT_FRAMES]
     return all(_dissimilarity(dis, a, b) > _MIN_CUT_DISSIMILARITY for a in before for b in after)
 
 

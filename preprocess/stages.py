@@ -110,7 +110,9 @@ def write_masks(job: Job) -> None:
 
 def write_key_frames(job: Job) -> bool:
     """Choose the key frames of each shot; return whether that was pending."""
-    store, count, key = job.store, job.source.num_frames, job.keys["key_frames"]
+    store = job.store
+    count = job.source.num_frames
+    key = job.keys["key_frames"]
     if not key or store.has("key_frames", key):
         return False
 
@@ -122,7 +124,8 @@ def write_key_frames(job: Job) -> bool:
             )
 
     def fill(stage: PartialStage, bar: tqdm) -> None:
-        is_key, finished = stage.arrays["key_frames"], int(np.r_[stage.done, False].argmin())
+        is_key = stage.arrays["key_frames"]
+        finished = int(np.r_[stage.done, False].argmin())
         previous = int(np.flatnonzero(is_key[:finished]).max(initial=-1))
         for chosen in choose(max(previous, 0)):
             for t in range(previous + 1, chosen + 1):
@@ -146,7 +149,8 @@ def write_descriptors(job: Job) -> None:
     extractor = job.extractor
     if extractor is None:
         return
-    cuts, stride = _list_hard_cuts(job), job.config.descriptors.stride
+    cuts = _list_hard_cuts(job)
+    stride = job.config.descriptors.stride
     keys = np.array(job.chosen_frames or job.store.span)
     nearest = np.rint(np.interp(job.store.span, keys, np.arange(len(keys))))
     groups = {
@@ -180,7 +184,9 @@ def write_descriptors(job: Job) -> None:
 
 def record_dissolves(job: Job) -> bool:
     """Make dissolves shot boundaries, which no flow crosses; return whether these have changed."""
-    store, cuts, metadata = job.store, _list_hard_cuts(job), job.store.meta("frames")
+    store = job.store
+    cuts = _list_hard_cuts(job)
+    metadata = job.store.meta("frames")
     dissolves = []
     if store.descriptors is not None:
         dissolves = find_dissolves(store.frames, store.descriptors, cuts)
@@ -201,14 +207,16 @@ def write_flow(job: Job) -> None:
     """Compute cheap flow along the frames between key frames, and then full flow between these."""
     if cuts := job.store.meta("frames")["cuts"]:
         logger.info("detected cuts before frames %s", ", ".join(map(str, cuts)))
-    shots, keys = job.store.shots, job.key_frames
+    shots = job.store.shots
+    keys = job.key_frames
     pairs = job.schedule_pairs(keys, shots)
     if job.config.flow.key_frame_motion:
         logger.info("key frames: %d of %d", len(keys), len(shots))
 
     def fill(stage: PartialStage, bar: tqdm) -> None:
         assert job.provider is not None  # None only if the flow is already finished
-        flow, video = job.config.flow, job.store.frames
+        flow = job.config.flow
+        video = job.store.frames
         background = StaticBackground(
             video, shots, flow.zero_static_background, flow.detect_overlays
         )
@@ -241,7 +249,8 @@ def _open_frames(job: Job, size: tuple[int, int]) -> Iterator[np.ndarray]:
         yield job.store.frames
         return
     with TemporaryFile(dir=job.store.folder) as file:
-        keys, span = job.key_frames, job.store.span
+        keys = job.key_frames
+        span = job.store.span
         for image in job.enhanced_source.read(keys):
             file.write(_crop_and_resize(job, image, size).tobytes())
         file.flush()
@@ -252,16 +261,20 @@ def _open_frames(job: Job, size: tuple[int, int]) -> Iterator[np.ndarray]:
 
 def write_consistency(job: Job) -> None:
     """Check each flow against its reverse, and record sigma and statistics for each gap."""
-    pairs, flow = job.store.pairs, job.store.flow
-    masks, size = job.store.masks, job.size
-    threshold, counted = job.config.flow.cycle_threshold, job.store.flow_times[pairs]
+    pairs = job.store.pairs
+    flow = job.store.flow
+    masks = job.store.masks
+    size = job.size
+    threshold = job.config.flow.cycle_threshold
+    counted = job.store.flow_times[pairs]
     index = {(int(i), int(j)): k for k, (i, j) in enumerate(pairs)}
 
     def fill(stage: PartialStage, bar: tqdm) -> None:
         consistency = PairMaps(stage.arrays["evidence"], counted, size)
 
         def check(batch: Sequence[int]) -> None:
-            device, spacing = torch.device(job.device), int(flow.spacing[batch[0]])
+            device = torch.device(job.device)
+            spacing = int(flow.spacing[batch[0]])
             sources, targets = pairs[list(batch)].T
             reverse = [index[j, i] for i, j in zip(sources, targets, strict=True)]
             forward, backward = (
@@ -274,7 +287,8 @@ def write_consistency(job: Job) -> None:
                     upload(masks[targets, ..., None], device),
                 )
             checks = check_consistency(forward, backward, size, threshold, labels, spacing)
-            min_similarity, features = job.config.flow.appearance_threshold, job.store.descriptors
+            min_similarity = job.config.flow.appearance_threshold
+            features = job.store.descriptors
             if min_similarity and np.ptp(counted[batch[0]]) >= MIN_FILTERED_GAP:
                 assert features is not None  # the settings require them
                 start = ((centers_like(forward) - 0.5) * spacing + 0.5).expand_as(forward)
@@ -343,7 +357,8 @@ def write_objects(job: Job) -> None:
     threads = count_threads(NETWORK_THREAD_BYTES) if weights and job.device == "cpu" else 1
     fill = partial(write_object_labels, job.store, load, job.config.objects.limit, threads)
     job.run_stage("objects", job.source.num_frames, fill)
-    objects, found = job.store.objects, set[int]()
+    objects = job.store.objects
+    found = set[int]()
     assert objects is not None
     for labels in objects:
         found.update(np.unique(labels).tolist())

@@ -33,7 +33,8 @@ def find_overlay(frames: np.ndarray) -> np.ndarray | None:
     """
     samples = np.asarray(frames[:: max(1, len(frames) // NUM_SAMPLED_FRAMES)])
     kernel = np.ones((3, 3), np.uint8)
-    darkest, brightest = samples[0].copy(), samples[0].copy()
+    darkest = samples[0].copy()
+    brightest = samples[0].copy()
     for frame in frames:  # use every frame, because an object may pass between two samples
         np.minimum(darkest, frame, out=darkest)
         np.maximum(brightest, frame, out=brightest)
@@ -46,12 +47,11 @@ def find_overlay(frames: np.ndarray) -> np.ndarray | None:
     ) <= MIN_EDGE_GRAY_LEVELS
     areas = (constant & uniform).astype(np.uint8)
     count, labels, stats, _ = cv2.connectedComponentsWithStats(areas, connectivity=4)
-    is_overlay, has_boundary = (
-        stats[:, cv2.CC_STAT_AREA] > MIN_AREA_FRACTION * areas.size,
-        np.zeros(count, bool),
-    )
+    is_overlay = stats[:, cv2.CC_STAT_AREA] > MIN_AREA_FRACTION * areas.size
+    has_boundary = np.zeros(count, bool)
     for inner, outer in _find_boundary_pairs(areas.astype(bool)):
-        label, edge_count = labels[inner], np.zeros(count)
+        label = labels[inner]
+        edge_count = np.zeros(count)
         for frame in samples:
             is_edge = (
                 np.abs(frame[inner].astype(np.int16) - frame[outer]).max(-1) > MIN_EDGE_GRAY_LEVELS
@@ -79,7 +79,8 @@ def _find_boundary_pairs(area: np.ndarray) -> list[tuple[tuple, tuple]]:
         length = area.shape[axis]
         for step in (1, -1):
             positions = np.arange(length - 2) if step > 0 else np.arange(2, length)
-            inner, neighbor = area.take(positions, axis), area.take(positions + step, axis)
+            inner = area.take(positions, axis)
+            neighbor = area.take(positions + step, axis)
             edge = np.nonzero(inner & ~neighbor)
             first = tuple(positions[index] if a == axis else index for a, index in enumerate(edge))
             second = tuple(index + 2 * step * (a == axis) for a, index in enumerate(first))

@@ -47,9 +47,12 @@ def plan_windows(store: Store, config: Config) -> list[range]:
 
     A window starts and ends with a key frame, and its length counts key frames.
     """
-    keys, key_store, windows = store.key_frames, select_key_frames(store), []
+    keys = store.key_frames
+    key_store = select_key_frames(store)
+    windows = []
     motion = estimate_global_motion(key_store, config.flow.cycle_threshold)
-    change, longest = measure_change(key_store), config.model.window
+    change = measure_change(key_store)
+    longest = config.model.window
 
     def count_frames(start: int, stop: int) -> int:
         reach = int(keys.searchsorted(keys[start] + max(longest, MAX_FILLED_FRAMES)))
@@ -78,7 +81,8 @@ def measure_change(store: Store) -> np.ndarray:
     """
 
     def compute() -> list[np.ndarray]:
-        scale, change = tolerance_scale(store.size), np.zeros(store.num_frames)
+        scale = tolerance_scale(store.size)
+        change = np.zeros(store.num_frames)
         step = max(1, round(CHANGE_SPACING_PX * scale))
         for k, (t, target) in enumerate(store.pairs.tolist()):
             if target != t - 1:

@@ -239,7 +239,8 @@ def plan_batch(videos: Sequence[Path], runs: Path, **settings: Any) -> Batch:
         OmniError: The settings or the list are invalid, two clips have the same run folder, or a
             clip needs `overwrite`.
     """
-    videos, runs = [Path(video) for video in videos], Path(runs)
+    videos = [Path(video) for video in videos]
+    runs = Path(runs)
     if len(videos) == 1 and videos[0].suffix.lower() == ".csv":
         clips = read_task_list(videos[0], runs)
     else:
@@ -272,7 +273,8 @@ def plan_batch(videos: Sequence[Path], runs: Path, **settings: Any) -> Batch:
 
 def _review_run(batch: Batch, clip: Task) -> None:
     """Reopen a finished clip whose files have changed, and refuse to discard work by accident."""
-    paths, record = RunPaths(Path(clip.run)), _read_record(batch, clip)
+    paths = RunPaths(Path(clip.run))
+    record = _read_record(batch, clip)
     if record.state == "done":
         if record.files == _hash_files(batch, clip):
             return
@@ -288,8 +290,10 @@ def _review_run(batch: Batch, clip: Task) -> None:
 
 def _open_clip(batch: Batch, clip: Task, device: str | None = None) -> Inputs:
     assert batch.command != "benchmark"
-    continues, options = clip.video == clip.run, batch.list_options(clip)
-    video, folder = None if continues else Path(clip.video), Path(clip.run)
+    continues = clip.video == clip.run
+    options = batch.list_options(clip)
+    video = None if continues else Path(clip.video)
+    folder = Path(clip.run)
     return open_inputs(batch.command, video, folder, options, continues=continues, device=device)
 
 
@@ -503,10 +507,12 @@ def _wait_for_memory() -> None:
 @contextmanager
 def _redirect_log(path: Path) -> Iterator[None]:
     """Redirect all log records and progress bars of this process to a file."""
-    root, handler = logging.getLogger(), logging.FileHandler(path, encoding="utf-8")
+    root = logging.getLogger()
+    handler = logging.FileHandler(path, encoding="utf-8")
     handler.setFormatter(logging.Formatter("%(asctime)s %(message)s"))
     package = logging.getLogger("omni")
-    previous_handlers, level = root.handlers[:], package.level
+    previous_handlers = root.handlers[:]
+    level = package.level
     root.handlers[:] = [handler]
     package.setLevel(logging.INFO)  # a worker's logging is not configured
     try:

@@ -92,7 +92,8 @@ def define_experiment(config: Config, methods: Sequence[str], modes: Sequence[Mo
     for option, given, known in (("methods", methods, METHODS), ("modes", modes, get_args(Mode))):
         if not given or not set(given) <= set(known):
             raise OmniError(f"invalid --{option} {list(given)}: choose from {', '.join(known)}")
-    device, weights = choose_device(config.device), descriptor_weights(config.descriptors)
+    device = choose_device(config.device)
+    weights = descriptor_weights(config.descriptors)
     if weights is None:
         config = replace(config, descriptors=replace(config.descriptors, provider="none"))
     segmentation = segmentation_weights(config.objects)
@@ -120,7 +121,9 @@ class PredictionCache:
     """
 
     def __init__(self, experiment: Experiment, video: str, truth: str, masks: str, folder: Path):
-        self.experiment, self.folder, self.truth = experiment, folder, load_truth(truth)
+        self.experiment = experiment
+        self.folder = folder
+        self.truth = load_truth(truth)
         source = open_configured_video(video, experiment.config.data)
         length = self.truth.tracks.shape[1]
         if len(source) != length:
@@ -192,7 +195,8 @@ def predict_tracks(run: Run, method: str, query_points: np.ndarray) -> Tracks:
 
 def _predict_dense(run: Run, query_points: np.ndarray) -> Tracks:
     """Move each query (N, 3) like the dense track of the pixel that contains it."""
-    size, frames = run.store.video_size, np.rint(query_points[:, 0]).astype(int)
+    size = run.store.video_size
+    frames = np.rint(query_points[:, 0]).astype(int)
     y, x = np.minimum(query_points[:, 1:].astype(int), np.subtract(size, 1)).T
     masks = {t: np.zeros(size, np.uint8) for t in np.unique(frames).tolist()}
     for t, mask in masks.items():
@@ -208,7 +212,8 @@ def predict_queries(
     track: Callable[[np.ndarray], Tracks], store: Store, truth: Truth, mode: Mode
 ) -> Tracks:
     """Sample the queries of a mode, and track them with a function of queries in video pixels."""
-    points, size = sample_queries(truth, mode).query_points.copy(), store.video_size
+    points = sample_queries(truth, mode).query_points.copy()
+    size = store.video_size
     if size != truth.size:
         points[:, :0:-1] = rescale(points[:, :0:-1], truth.size, size)
     # Manual annotations can lie slightly outside the frame.
@@ -225,7 +230,8 @@ def predict_clip(experiment: Experiment, video: str, truth: str, masks: str, fol
         OmniError: Invalid input, or the run folder holds another video, imported matches or the
             flow of other weights.
     """
-    cache, config = PredictionCache(experiment, video, truth, masks, folder), experiment.config
+    cache = PredictionCache(experiment, video, truth, masks, folder)
+    config = experiment.config
     if RunPaths(folder).matches.exists():
         raise OmniError(f"{folder} holds another tracker's matches: choose another folder with -o")
     threads = config.threads or torch.get_num_threads()
@@ -274,7 +280,8 @@ def _shows_objects(masks: str, source: VideoSource) -> bool:
 
 def _predict(run: Run, cache: PredictionCache, method: str, mode: Mode) -> None:
     """Compute, time and save one prediction."""
-    start, cpu_start = time.monotonic(), time.process_time()
+    start = time.monotonic()
+    cpu_start = time.process_time()
     tracks = predict_queries(partial(predict_tracks, run, method), run.store, cache.truth, mode)
     elapsed = {"seconds": time.monotonic() - start, "cpu_seconds": time.process_time() - cpu_start}
     report = run.report.get("stages", {})

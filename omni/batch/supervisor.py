@@ -39,7 +39,8 @@ def run_batch(runs: Path, cluster: Cluster | None = None) -> None:
         OmniError: The cluster cannot provide the resources, all workers have failed, or the engine
             or explicitly requested descriptor weights are unavailable.
     """
-    runs, cluster = Path(runs), cluster or Cluster()
+    runs = Path(runs)
+    cluster = cluster or Cluster()
     batch = read_batch(runs)
     cluster.connect(runs, _read_device(batch), max_jobs=len(batch.clips))
     _prefetch_weights(batch, cluster.has_gpus)
@@ -51,7 +52,8 @@ def _supervise_workers(executor: JobExecutor, runs: Path, batch: Batch) -> None:
     """Keep the executor's jobs running until one of them finds no clip left."""
     # A crash uses up a try of a clip. More crashes without a finished clip have another cause.
     restarts = max_restarts = executor.jobs * (batch.retries + 1)
-    settled, last_active = 0, time.monotonic()
+    settled = 0
+    last_active = time.monotonic()
     with TaskGroup(executor) as group, progress_bar("videos", len(batch.clips), 0, "videos") as bar:
         workers = {group.submit(run_worker, runs, executor.threads) for _ in range(executor.jobs)}
         while True:
@@ -59,7 +61,8 @@ def _supervise_workers(executor: JobExecutor, runs: Path, batch: Batch) -> None:
             states = [outcome.state for outcome in read_outcomes(batch)]
             if advance := states.count("done") + states.count("failed") - settled:
                 bar.update(advance)
-                settled, restarts = settled + advance, max_restarts
+                settled = settled + advance
+                restarts = max_restarts
             if "running" in states:
                 last_active = time.monotonic()
             elif time.monotonic() - last_active > QUEUE_CHECK_SECONDS:

@@ -77,7 +77,8 @@ def batch(
         outcomes = read_outcomes(read_batch(videos[1]))
         print(format_json(outcomes) if json else format_summary(outcomes))
         return
-    out, machines = out or Path("runs"), cluster.to_cluster()
+    out = out or Path("runs")
+    machines = cluster.to_cluster()
     paths = [video for pattern in videos for video in expand_video_glob(pattern)]
     planned = plan_batch(
         paths,

@@ -23,7 +23,9 @@ def merge_repeated_options(command: Callable[..., object], args: Sequence[str]) 
         if word.startswith("--") or word == "-h" or word.partition("=")[0] in options:
             groups.append([])
         groups[-1].append(word)
-    merged, seen, lists = groups[0], dict[str, list[str]](), dict[str, list[str]]()
+    merged = groups[0]
+    seen = dict[str, list[str]]()
+    lists = dict[str, list[str]]()
     for word, *rest in groups[1:]:
         flag, *inline = word.split("=", 1)
         option = options.get(flag.replace("_", "-"))
@@ -57,7 +59,8 @@ def _map_spellings(command: Callable[..., object]) -> dict[str, Option]:
 
 def _count_values(option: Option) -> int | None:
     """Return the number of values that an option takes, or None for any number."""
-    container, members = get_origin(option.kind), get_args(option.kind)
+    container = get_origin(option.kind)
+    members = get_args(option.kind)
     if container is list or ... in members:
         return None
     return len(members) if container is tuple else int(option.kind is not bool)

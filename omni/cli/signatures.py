@@ -57,7 +57,8 @@ def list_options(command: Callable[..., Any]) -> dict[str, Option]:
 
 def call_command(command: Callable[..., Any], values: Mapping[str, Any]) -> Any:
     """Call a command with values named as in `list_options`. Missing ones keep their defaults."""
-    positional, keywords = [], {}
+    positional = []
+    keywords = {}
     for name, parameter in inspect.signature(command, eval_str=True).parameters.items():
         if is_dataclass(parameter.annotation):
             keywords[name] = call_command(cast(type, parameter.annotation), values)

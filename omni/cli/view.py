@@ -179,7 +179,8 @@ def edit(
         )
     if not RunPaths(run).manifest.is_file():
         raise OmniError(f"{run} is not a run folder: create one with `omni optimize VIDEO`")
-    edits, added = EditLog(run), list[Edit]()
+    edits = EditLog(run)
+    added = list[Edit]()
     for text in pin:
         query, _, target = text.partition(":")
         if not target:

@@ -59,7 +59,8 @@ class Cluster:
     partition: str | None = None
 
     def __post_init__(self) -> None:
-        gpus, memory = self.gpus_per_job, self.memory_per_job
+        gpus = self.gpus_per_job
+        memory = self.memory_per_job
         self._resources = Resources(gpus, self.cpus_per_job, memory, self.time, self.partition)
         self._connected: tuple[Path, str, int] | None = None
         self._has_gpus = False
@@ -105,7 +106,8 @@ class Cluster:
         arguments = folder.absolute(), device, max_jobs
         if self._connected != arguments:
             plan = {"local": self._plan_local, "ray": self._plan_ray, "slurm": self._plan_slurm}
-            self._open, self._connected = plan[self.engine](*arguments), arguments
+            self._open = plan[self.engine](*arguments)
+            self._connected = arguments
 
     def open_executor(self, gpu: bool = True) -> JobExecutor:
         """Return a new `concurrent.futures.Executor` of the cluster, after `connect`.
@@ -118,7 +120,8 @@ class Cluster:
     def _plan_local(self, folder: Path, device: str, max_jobs: int) -> _ExecutorFactory:
         import torch
 
-        cores, visible = count_usable_cores(), os.getenv("CUDA_VISIBLE_DEVICES")
+        cores = count_usable_cores()
+        visible = os.getenv("CUDA_VISIBLE_DEVICES")
         cpu_jobs = max(1, cores // (self.cpus_per_job or LOCAL_DEFAULT_CPUS))
         gpu_count = torch.cuda.device_count() if torch.cuda.is_available() else 0
         gpus = assign_gpus(device, self.jobs, cpu_jobs, gpu_count, visible)[: max_jobs or None]

@@ -31,7 +31,8 @@ class RayExecutor(JobExecutor):
 
     def __init__(self, jobs: int, request: Amounts, folder: Path):
         super().__init__(jobs, int(request["CPU"]))
-        self._request, self._folder = request, folder
+        self._request = request
+        self._folder = folder
         self._remote = ray.remote(
             num_cpus=request["CPU"],
             num_gpus=request["GPU"],

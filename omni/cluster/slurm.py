@@ -52,10 +52,12 @@ class SlurmExecutor(JobExecutor):
 
     def __init__(self, jobs: int, parameters: dict[str, Any], folder: Path):
         super().__init__(jobs, parameters["cpus_per_task"])
-        self._parameters, self._folder = parameters, folder
+        self._parameters = parameters
+        self._folder = folder
 
     def _run_job(self, call: Call) -> Outcome:
-        logs, failed = Path(tempfile.mkdtemp(prefix="slurm-", dir=self._folder)), False
+        logs = Path(tempfile.mkdtemp(prefix="slurm-", dir=self._folder))
+        failed = False
         try:
             job = self._submit(call, logs)
             try:
@@ -67,7 +69,8 @@ class SlurmExecutor(JobExecutor):
                 raise
             return job.result()
         except UncompletedJobError:
-            failed, state = True, job.state
+            failed = True
+            state = job.state
             raise (OmniError if state.startswith("CANCELLED") else LostJobError)(
                 f"Slurm job {job.job_id} failed ({state}): see the logs in {logs}, then run the "
                 "command again"
@@ -98,7 +101,8 @@ class SlurmExecutor(JobExecutor):
             output = subprocess.run(command, capture_output=True, text=True, timeout=60).stdout
         except (OSError, subprocess.TimeoutExpired):
             return ""
-        reason, partitions = output.strip(), self._parameters["slurm_partition"] or ""
+        reason = output.strip()
+        partitions = self._parameters["slurm_partition"] or ""
         # With several partitions, the reason may apply to only one of them.
         if _PERMANENT_REASON.search(reason) and "," not in partitions:
             raise OmniError(f"canceled a job that Slurm cannot start ({reason}): {_REMEDY}")

@@ -23,7 +23,8 @@ def describe(config: Config) -> Iterator[tuple[str, str, str]]:
 
 def _describe_section(section: Any, defaults: Any, prefix: str) -> Iterator[tuple[str, str, str]]:
     for name, field in section.__pydantic_fields__.items():
-        value, default = getattr(section, name), getattr(defaults, name)
+        value = getattr(section, name)
+        default = getattr(defaults, name)
         if is_dataclass(value) and not isinstance(value, Term):
             yield from _describe_section(value, default, f"{prefix}{name}.")
             continue

@@ -175,7 +175,9 @@ _UNUSED_BY_COMPONENT = {
 
 def _reject_unused(config: Config, keys: Collection[str]) -> None:
     """Raise `OmniError` if the rest of a `Config` makes one of the explicitly set `keys` unused."""
-    flow, resolution, model = config.flow, config.data.resolution, config.model
+    flow = config.flow
+    resolution = config.data.resolution
+    model = config.model
     no_raft = flow.provider in ("dis", "search")
     for key, unused, cause in (
         ("flow.raft", no_raft, f"flow.provider={flow.provider}"),

@@ -180,7 +180,8 @@ def _fill_errors(
             brightness = _measure_brightness(expected, weight)
             for k in range(paths.shape[1]):
                 for p in range(len(offsets)):
-                    x, y = paths[n, k, m, 0] + offsets[p, 0], paths[n, k, m, 1] + offsets[p, 1]
+                    x = paths[n, k, m, 0] + offsets[p, 0]
+                    y = paths[n, k, m, 1] + offsets[p, 1]
                     seen[p, 0], seen[p, 1], seen[p, 2] = sample_color(image, x, y)
                 error = _measure_error(seen, expected, weight, 1.0, noise[t])
                 if error > SHADOW_ERROR:
@@ -228,10 +229,15 @@ def _fill_variances(
         for n in range(len(xy)):
             if not compared[n, t]:
                 continue
-            x, y, total, squares = xy[n, t, 0], xy[n, t, 1], 0.0, 0.0
+            x = xy[n, t, 0]
+            y = xy[n, t, 1]
+            total = 0.0
+            squares = 0.0
             for p in range(len(offsets)):
-                color, error = sample_color(image, x + offsets[p, 0], y + offsets[p, 1]), 0.0
+                color = sample_color(image, x + offsets[p, 0], y + offsets[p, 1])
+                error = 0.0
                 for c in range(3):
                     error += color[c] - gain[t, c] * templates[n, p, c]
-                total, squares = total + error, squares + error * error
+                total = total + error
+                squares = squares + error * error
             variance[n, t] = (squares / len(offsets) - (total / len(offsets)) ** 2) / 9

@@ -78,7 +78,8 @@ class ObjectTracker:
         Positions off the mask get zero confidence. Those in frames that the cutout omits are
         interpolated linearly.
         """
-        cutout, shape = self.cutout, (len(queries), len(self.labels))
+        cutout = self.cutout
+        shape = (len(queries), len(self.labels))
         index = np.searchsorted(cutout.frames, queries.frames)
         local = self.select(FrameQueries(index, cutout.to_cutout(queries.xy, index)))
         path = cutout.to_processing(local.xy, np.arange(len(cutout.frames)))

@@ -60,7 +60,8 @@ def fill_tracks(
     """
     frames = range(key_frames[0], key_frames[-1] + 1)
     nearest = np.rint(np.interp(frames, key_frames, np.arange(len(key_frames)))).astype(int)
-    filled, columns = tracks.select_frames(nearest), key_frames - frames.start
+    filled = tracks.select_frames(nearest)
+    columns = key_frames - frames.start
     for first, last in pairwise(columns.tolist()):
         if last - first > 1:
             interval = slice(first, last + 1)
@@ -74,7 +75,9 @@ def fill_tracks(
 
 def extend_to_key_frames(matches: Tracks, store: Store) -> Tracks:
     """Carry imported tracks along the flow to the key frames that they skip, but come close to."""
-    keys, region, graph = store.key_frames, store.region, FlowGraph(store)
+    keys = store.key_frames
+    region = store.region
+    graph = FlowGraph(store)
     covered = np.flatnonzero(np.isin(store.timeline.numbers, matches.timeline.numbers))
     between = np.setdiff1d(covered, keys)
     added = np.setdiff1d(keys[keys.searchsorted(between)[:, None] - (0, 1)], covered)
@@ -88,7 +91,8 @@ def extend_to_key_frames(matches: Tracks, store: Store) -> Tracks:
             source, t, region.to_processing(np.nan_to_num(tracks.tracks[:, source]))
         )
         seen = tracks.visible[:, source] & (error < CLOSURE_PX * tolerance_scale(store.size))
-        tracks.tracks[seen, t], tracks.visible[:, t] = region.to_original(xy[seen]), seen
+        tracks.tracks[seen, t] = region.to_original(xy[seen])
+        tracks.visible[:, t] = seen
         tracks.sigma[seen, t] = tracks.sigma[seen, source]
     return tracks.select_times(np.union1d(covered, added))
 
@@ -96,11 +100,13 @@ def extend_to_key_frames(matches: Tracks, store: Store) -> Tracks:
 def _fill_interval(tracks: LongTracks, frames: range, scene: SceneAnalysis) -> None:
     """Overwrite tracks in all of some frames except the first and the last."""
     xy, sigma, confidence = (v.numpy() for v in (tracks.xy, tracks.sigma, tracks.confidence))
-    scale, phase = tolerance_scale(scene.store.size), np.linspace(0, 1, len(frames), dtype="f4")
+    scale = tolerance_scale(scene.store.size)
+    phase = np.linspace(0, 1, len(frames), dtype="f4")
     start, end = (scene.camera.stabilize(xy[:, [k]], frames[k]) for k in (0, -1))
     steady = scene.camera.restore(start + phase[:, None] * (end - start), np.array(frames))
     travel = length(scene.camera.restore(start, np.array(frames[-1:])) - xy[:, -1:])
-    tolerance, chains = CLOSURE_PX * scale + CLOSURE_GROWTH * travel, []
+    tolerance = CLOSURE_PX * scale + CLOSURE_GROWTH * travel
+    chains = []
     for step in (1, -1):
         ends = xy[:, ::step], confidence[:, ::step]
         chain = _chain_flow(scene.flow_graph, frames[::step], *ends, tolerance)
@@ -112,7 +118,8 @@ def _fill_interval(tracks: LongTracks, frames: range, scene: SceneAnalysis) -> N
     scatter = (weights * offsets).sum(0)
 
     # A point that only one key frame shows is seen for as long as the flow from there holds.
-    before, after = confidence[:, :1], confidence[:, -1:]
+    before = confidence[:, :1]
+    after = confidence[:, -1:]
     held = (held * np.exp(-offsets / (2 * scale) ** 2)).max(0)
     seen = np.maximum(np.minimum(before, after), (held + before + phase * (after - before)) / 2)
 
@@ -124,18 +131,21 @@ def _fill_interval(tracks: LongTracks, frames: range, scene: SceneAnalysis) -> N
     usable = (length(mean) + np.sqrt(np.abs(variance)) < MAX_VALUE_PX) & (phase % 1 > 0)
     seen = seen.clip(0, _MAX_CONFIDENCE) * inside(mean, scene.store.size)
     confidence[:, 1:-1] = np.where(usable, seen, 0)[:, 1:-1]
-    xy[usable], sigma[usable] = mean[usable], np.sqrt(variance[usable])
+    xy[usable] = mean[usable]
+    sigma[usable] = np.sqrt(variance[usable])
 
 
 def _chain_flow(
     graph: FlowGraph, frames: range, xy: np.ndarray, confidence: np.ndarray, tolerance: np.ndarray
 ) -> _Chain:
     """Follow tracks (M, F, 2), of which only both ends are known, from the first of some frames."""
-    path, errors = xy.copy(), np.zeros_like(confidence)
+    path = xy.copy()
+    errors = np.zeros_like(confidence)
     for k, pair in enumerate(pairwise(frames)):
         path[:, k + 1], errors[:, k + 1] = graph.advect(*pair, path[:, k])
     holds = np.exp(-np.square(errors / tolerance_scale(graph.size)).cumsum(1))
-    phase, miss = np.linspace(0, 1, len(frames), dtype="f4"), path[:, -1:] - xy[:, -1:]
+    phase = np.linspace(0, 1, len(frames), dtype="f4")
+    miss = path[:, -1:] - xy[:, -1:]
     # A hidden end is only a guess, so it neither bends the chain nor tests it.
     at_start, at_end = ((2 * confidence[:, [k]]).clip(0, 1) for k in (0, -1))
     closes = 1 / (1 + (length(miss) / tolerance) ** 4)

@@ -101,7 +101,8 @@ class Selection(ArrayRecord):
     @classmethod
     def lost(cls, xy: np.ndarray) -> Self:
         """Create the tracks of points that are not seen, but expected at positions (N, T, 2)."""
-        zero, source = np.zeros(xy.shape[:2], np.float32), np.full(xy.shape[:2], CAMERA, np.uint8)
+        zero = np.zeros(xy.shape[:2], np.float32)
+        source = np.full(xy.shape[:2], CAMERA, np.uint8)
         return cls(xy, zero, zero.copy(), zero + UNKNOWN_SIGMA_PX, source)
 
     def update(self, rows: np.ndarray, mask: np.ndarray, other: "Selection") -> None:

@@ -70,10 +70,14 @@ class FeatureMatcher:
     """
 
     def __init__(self, descriptors: np.ndarray, labels: np.ndarray | None, size: tuple[int, int]):
-        self._descriptors, self._labels, shape = descriptors, labels, descriptors.shape[2:]
+        self._descriptors = descriptors
+        self._labels = labels
+        shape = descriptors.shape[2:]
         sides = np.divide(size, shape)[::-1]
-        centers, self._side = (pixel_centers(shape) * sides).reshape(-1, 2), float(sides.mean())
-        self._pixels, self._grid = centers.astype(int).T[::-1], as_complex(centers / self._side)
+        centers = (pixel_centers(shape) * sides).reshape(-1, 2)
+        self._side = float(sides.mean())
+        self._pixels = centers.astype(int).T[::-1]
+        self._grid = as_complex(centers / self._side)
         self._distances = np.abs(self._grid[:, None] - self._grid)
         self._tree = cKDTree(centers)
         self._matches: dict[tuple[int, int], tuple[np.ndarray, np.ndarray]] = {}
@@ -91,13 +95,15 @@ class FeatureMatcher:
             self._matches[source, target] = self._match_patches(source, target)
         matches, is_match = self._matches[source, target]
         _, index = self._tree.query(xy, range(1, min(NUM_NEIGHBORS, len(matches)) + 1))
-        offset, goal = self._grid[index] - as_complex(xy / self._side)[:, None], matches[index]
+        offset = self._grid[index] - as_complex(xy / self._side)[:, None]
+        goal = matches[index]
         prior = np.exp(-(np.abs(offset) ** 2) / 2)
         if self._labels is not None:
             same = self._labels[source, *self._pixels][index] == labels[:, None]
             prior *= np.where(same, 1, OTHER_LABEL_WEIGHT)
         prior *= is_match[index] / (prior.sum(1, keepdims=True) + 1e-9)
-        shift, factor = goal - offset, np.ones((len(xy), 1))
+        shift = goal - offset
+        factor = np.ones((len(xy), 1))
         votes = (prior[:, None] * _weight_inliers(shift[:, :, None] - shift[:, None])).sum(2)
         center = np.take_along_axis(shift, votes.argmax(1)[:, None], 1)
         for _ in range(3):  # reweighted least squares
@@ -113,8 +119,10 @@ class FeatureMatcher:
         """Return the best match (r * c,) of each patch, and whether it is mutual and distinct."""
         first, second = (decode_descriptors(self._descriptors[t]) for t in (source, target))
         similarity = first.reshape(len(first), -1).T @ second.reshape(len(second), -1)
-        best, peak = similarity.argmax(1), similarity.max(1)
-        distance, mutual = self._distances[best], self._distances[similarity.argmax(0)[best]]
+        best = similarity.argmax(1)
+        peak = similarity.max(1)
+        distance = self._distances[best]
+        mutual = self._distances[similarity.argmax(0)[best]]
         rival = (similarity * (distance > RIVAL_DISTANCE_PATCHES)).max(1)
         is_match = (mutual.diagonal() < 1.5) & (peak > np.fmax(MIN_SIMILARITY, rival + MIN_MARGIN))
         weight = np.exp((similarity - peak[:, None]) / MATCH_TEMPERATURE) * (distance < 1.5)
@@ -137,14 +145,16 @@ def search_templates(
         most 1; and whether (N,) they match nowhere else nearby, unlike an edge or a flat patch.
     """
     tolerance = COLOR_TOLERANCE + CONTRAST_TOLERANCE * templates.std(1).mean(1)
-    penalty, side = SHIFT_PENALTY / tolerance_scale(image.shape[:2]), 2 * TEMPLATE_RADIUS + 1
+    penalty = SHIFT_PENALTY / tolerance_scale(image.shape[:2])
+    side = 2 * TEMPLATE_RADIUS + 1
     area = sample_colors(image, xy, _make_offsets(image, TEMPLATE_RADIUS + SEARCH_RADIUS, factor))
     area = area.reshape(len(xy), side + 2 * SEARCH_RADIUS, -1)
     windows = sliding_window_view(area, (side, 3 * side), (1, 2))[:, :, ::3]
     error = _compare_patches(windows.reshape(len(xy), -1, side * side, 3), templates)
     shifts = _make_offsets(image, SEARCH_RADIUS, factor)
     best = np.arange(len(xy)), (error + penalty * length(shifts)).argmin(1)
-    xy, lowest = xy + shifts[best], error[best]
+    xy = xy + shifts[best]
+    lowest = error[best]
     samples = length(shifts - shifts[best][:, None]) / length(shifts[:, 1:2] - shifts[:, :1])
     rival = np.where(samples > 2.5, error, np.inf).min(1)
     rows = np.flatnonzero(lowest < 1.5 * tolerance)  # no fraction of a sample can save the others
@@ -153,7 +163,8 @@ def search_templates(
         patches = sample_colors(image, xy[rows, None] + step, offsets)
         error = _compare_patches(patches, templates[rows])
         best = np.arange(len(rows)), (error + penalty * length(step)).argmin(1)
-        xy[rows], lowest[rows] = xy[rows] + step[best], error[best]
+        xy[rows] = xy[rows] + step[best]
+        lowest[rows] = error[best]
     return xy, 1 - lowest / tolerance, lowest + 1 < MAX_ERROR_RATIO * (rival + 1)
 
 
@@ -164,7 +175,8 @@ def _compare_patches(patches: np.ndarray, templates: np.ndarray) -> np.ndarray:
     for n in range(len(patches)):
         template = templates[n].reshape(-1)
         for k in range(patches.shape[1]):
-            patch, total = patches[n, k].reshape(-1), np.int64(0)
+            patch = patches[n, k].reshape(-1)
+            total = np.int64(0)
             for s in range(len(patch)):
                 total += abs(np.int32(patch[s]) - np.int32(template[s]))
             errors[n, k] = total / len(patch)

@@ -114,12 +114,16 @@ class Witnesses:
 
         In each frame that shows (N, T) a tracklet (N, T, 2), the nearest confident track votes.
         """
-        xy, shown = xy[:, self.columns], shown[:, self.columns]
-        ids, distance = np.full(shown.shape, -1), np.zeros(shown.shape)
-        seen, positions = self.tracks.is_confident.numpy(), self.tracks.xy.numpy()
+        xy = xy[:, self.columns]
+        shown = shown[:, self.columns]
+        ids = np.full(shown.shape, -1)
+        distance = np.zeros(shown.shape)
+        seen = self.tracks.is_confident.numpy()
+        positions = self.tracks.xy.numpy()
 
         def find_nearest(t: int) -> None:
-            tree, rows = cKDTree(positions[seen[:, t], t]), shown[:, t]
+            tree = cKDTree(positions[seen[:, t], t])
+            rows = shown[:, t]
             distance[rows, t], nearest = tree.query(xy[rows, t])
             ids[rows, t] = self.tracks.ids.numpy()[seen[:, t]][nearest]
 
@@ -130,7 +134,8 @@ class Witnesses:
 
         def count_votes(t: int) -> None:
             if past := self.recall(t):
-                rows, past_ids = entry.frames == t, past.ids.numpy()
+                rows = entry.frames == t
+                past_ids = past.ids.numpy()
                 index = np.searchsorted(past_ids[:-1], ids[rows])
                 known = (past_ids[index] == ids[rows]) & past.is_confident.numpy()[index, 0]
                 far = length(past.xy.numpy()[index, 0] - entry.xy[rows, None]) > radius[rows]
@@ -167,12 +172,17 @@ class Redetector:
     """
 
     def __init__(self, store: Store, frames: np.ndarray, searched: range):
-        self._store, self._frames, self._graph = store, frames, FlowGraph(store)
-        self._described, self._scale = store.described_frames, tolerance_scale(store.size)
+        self._store = store
+        self._frames = frames
+        self._graph = FlowGraph(store)
+        self._described = store.described_frames
+        self._scale = tolerance_scale(store.size)
         # A point that appears at their end needs a second probe.
-        start, stop = searched.start - PROBE_INTERVAL_FRAMES, searched.stop + PROBE_INTERVAL_FRAMES
+        start = searched.start - PROBE_INTERVAL_FRAMES
+        stop = searched.stop + PROBE_INTERVAL_FRAMES
         searched = range(max(0, start), min(stop, len(frames)))
-        self._features, columns = None, np.array(searched)
+        self._features = None
+        columns = np.array(searched)
         described = np.isin(frames[columns], self._described)
         if store.descriptors is not None and described.any():
             self._features = FeatureMatcher(store.descriptors, store.tracked_labels, store.size)
@@ -198,7 +208,8 @@ class Redetector:
         Returns:
             (N, T) variance that the links add to the positions; negative before the entry.
         """
-        variance, elapsed = np.zeros_like(tracks.sigma), self._frames - entry.frames[:, None]
+        variance = np.zeros_like(tracks.sigma)
+        elapsed = self._frames - entry.frames[:, None]
         seen = (tracks.confidence > 0.5) | (elapsed == 0)
         age = np.minimum(count_frames_to_known(seen), np.abs(elapsed))[:, self._probes]
         stride = np.minimum(1 + age // AGING_FRAMES, max(1, len(self._probes) // MIN_PROBES))
@@ -207,7 +218,9 @@ class Redetector:
             searched = due & (step * elapsed[:, self._probes] > 0)
             if not len(rows := np.flatnonzero(searched.sum(1) > 1)):
                 continue
-            first, old, searched = entry.subset(rows), tracks.subset(rows), searched[rows]
+            first = entry.subset(rows)
+            old = tracks.subset(rows)
+            searched = searched[rows]
             last = self._find_sightings(first, old, searched, step)
             expected = old.xy[:, self._probes]
             matches = self._match(first, expected, searched)
@@ -215,7 +228,9 @@ class Redetector:
             matches.keep_better(self._match(last, expected, searched & differs[:, None]))
             if not (found := (matches.score > 0).sum(1) > 1).any():
                 continue
-            rows, matches, old = rows[found], matches.subset(found), old.subset(found)
+            rows = rows[found]
+            matches = matches.subset(found)
+            old = old.subset(found)
             best = np.arange(len(rows)), (matches.score / matches.sigma).argmax(1)
             new = track(FrameQueries(start := self._probes[best[1]], matches.xy[best]))
             taken = self._judge(old, seen[rows], last.xy[found], new, start, matches, step)
@@ -240,7 +255,9 @@ class Redetector:
         step: int,
     ) -> np.ndarray:
         """Return the frames (N, T) in which tracklets from the frames `start` (N,) take over."""
-        radius, rows, found = SAME_POINT_PX * self._scale, np.arange(len(old)), matches.score > 0
+        radius = SAME_POINT_PX * self._scale
+        rows = np.arange(len(old))
+        found = matches.score > 0
         meets = (found & (length(new.xy[:, self._probes] - matches.xy) < radius)).sum(1)
         conflict = (seen & (new.confidence > 0.5) & (length(new.xy - old.xy) > radius)).sum(1)
         # The tracklet runs from its first sighting in the gap to the end of that gap.
@@ -269,16 +286,20 @@ class Redetector:
 
     def _match(self, points: FrameQueries, expected: np.ndarray, searched: np.ndarray) -> _Matches:
         """Match one sighting of each point, given its expected positions (N, P, 2)."""
-        store, targets = self._store, self._frames[self._probes]
-        xy, score = expected.copy(), np.zeros(searched.shape, np.float32)
-        sigma, factor = score + LINK_SIGMA_PX["neighbors"], np.ones(searched.shape, np.complex64)
+        store = self._store
+        targets = self._frames[self._probes]
+        xy = expected.copy()
+        score = np.zeros(searched.shape, np.float32)
+        sigma = score + LINK_SIGMA_PX["neighbors"]
+        factor = np.ones(searched.shape, np.complex64)
         labels = self._look_up_labels(points.frames, points.xy)
         if self._features:
             described = self._move_to_described_frames(points)
             for source in np.unique(described.frames[described.frames >= 0]):
                 wanted = searched & (described.frames == source)[:, None]
                 for probe in np.flatnonzero(wanted.any(0)).tolist():
-                    rows, target = np.flatnonzero(wanted[:, probe]), targets[probe]
+                    rows = np.flatnonzero(wanted[:, probe])
+                    target = targets[probe]
                     fit = self._features.move(source, target, described.xy[rows], labels[rows])
                     cells = rows[good := fit[2] > MIN_SUPPORT], probe
                     xy[cells], factor[cells], score[cells] = (values[good] for values in fit)
@@ -292,12 +313,14 @@ class Redetector:
                 moved, match, distinct = search_templates(image, templates[rows], *guess)
                 # Without features, a plain patch at the expected position is all that is known.
                 cells = rows[good := (match > 0) & (distinct | (self._features is None))], probe
-                xy[cells], sigma[cells] = moved[good], LINK_SIGMA_PX["patch"]
+                xy[cells] = moved[good]
+                sigma[cells] = LINK_SIGMA_PX["patch"]
                 score[cells] += match[good]
 
         list(map_in_order(search_probe, range(len(targets))))
         # A point without a label may lie on an object that is labeled only later.
-        others, unlabeled = self._look_up_labels(targets, xy), np.isin(labels, (0, UNKNOWN_LABEL))
+        others = self._look_up_labels(targets, xy)
+        unlabeled = np.isin(labels, (0, UNKNOWN_LABEL))
         same = (others == labels[:, None]) | (others == UNKNOWN_LABEL) | unlabeled[:, None]
         store.release()
         score *= (score > MIN_SCORE) & same & inside(xy, store.size)
@@ -307,7 +330,8 @@ class Redetector:
         """Move points to the nearest frames with features, or to the frame -1 if the flow fails."""
         moved = FrameQueries(np.empty_like(points.frames), np.empty_like(points.xy))
         for t in np.unique(points.frames).tolist():
-            rows, nearest = points.frames == t, np.abs(self._described - t).argmin()
+            rows = points.frames == t
+            nearest = np.abs(self._described - t).argmin()
             target = int(self._described[nearest])
             moved.xy[rows], confidence = self._graph.compose(t, target, points.xy[rows])
             moved.frames[rows] = np.where(confidence > 0.5, target, -1)

@@ -76,16 +76,19 @@ def seed_tracks(
         total: Approximate limit on the number of tracks.
         progress: Called with the number of newly tracked points.
     """
-    store, scene = tracker.store, tracker.scene
+    store = tracker.store
+    scene = tracker.scene
     rng = np.random.default_rng(tracker.config.seed % 2**32)
-    seeds, tracks = list[FrameQueries](), list[Selection]()
+    seeds = list[FrameQueries]()
+    tracks = list[Selection]()
 
     def add(points: FrameQueries) -> None:
         seeds.append(points)
         tracks.append(tracker.track(points))
         progress(len(points))
 
-    random_frames, gap_frames = _list_frames(frames, 1), _list_frames(frames, 2)
+    random_frames = _list_frames(frames, 1)
+    gap_frames = _list_frames(frames, 2)
     count = _count_gap_points(frames, store.size, total)
     first = math.ceil(FIRST_SET_FRACTION * count)
     add(_join({t: _sample_points(scene, t, first, rng) for t in random_frames}))
@@ -94,7 +97,8 @@ def seed_tracks(
         points = tracker.imported.choose_points(frames, limit, rng)
         add(points.subset(_measure_gaps(tracks[0], points) > tolerance_scale(store.size)))
     for turn in range(min(NUM_GAP_ROUNDS, len(gap_frames))):
-        known, part = Selection.concatenate(tracks), gap_frames[turn::NUM_GAP_ROUNDS]
+        known = Selection.concatenate(tracks)
+        part = gap_frames[turn::NUM_GAP_ROUNDS]
         add(_join({t: _fill_gaps(scene, known, t, count, rng) for t in part}))
     return FrameQueries.concatenate(seeds), Selection.concatenate(tracks)
 
@@ -130,7 +134,8 @@ def sample_track_starts(store: Store, config: Config) -> FrameQueries:
     More of them lie on moving regions and objects, and where the flow is inconsistent or changes
     the color of a pixel, which is where another tracker is needed.
     """
-    frames, rng = range(store.num_frames), np.random.default_rng(config.seed % 2**32)
+    frames = range(store.num_frames)
+    rng = np.random.default_rng(config.seed % 2**32)
     count = _count_points(frames, store.size, config.sampling.num_tracks, MAX_QUERIES_PER_FRAME)
     sample = partial(_sample_points, SceneAnalysis(store), where_flow_fails=True)
     return _join({t: sample(t, count, rng) for t in _list_frames(frames, 1)})
@@ -176,11 +181,13 @@ def _fill_gaps(
     Distances are relative to the local spacing of the candidates, which are denser on objects. They
     include the difference in motion, so that a thin or small object is a gap even between tracks.
     """
-    graph, limit = scene.flow_graph, math.prod(scene.store.size)
+    graph = scene.flow_graph
+    limit = math.prod(scene.store.size)
     xy = _sample_points(scene, t, min(CANDIDATES_PER_TRACK * count, limit), rng)
     spacing = np.ravel(cKDTree(xy).query(xy, [min(SPACING_NEIGHBOR + 1, len(xy))])[0])
     candidates = describe_motion(np.stack([graph.compose(t, _get_adjacent(t), xy)[0], xy], 1), 1)
-    gap, chosen = _index_confident(tracks, t).query(candidates)[0], np.zeros(count, np.int64)
+    gap = _index_confident(tracks, t).query(candidates)[0]
+    chosen = np.zeros(count, np.int64)
     _sample_farthest(candidates, np.square(gap), 1 / spacing**2, chosen)
     return xy[chosen]
 
@@ -223,7 +230,9 @@ def _sample_points(
 
     Corners are sampled more often, and optionally the pixels at which the flow fails.
     """
-    store, graph, video = scene.store, scene.flow_graph, scene.store.frames
+    store = scene.store
+    graph = scene.flow_graph
+    video = scene.store.frames
     xy = pixel_centers(graph.size).reshape(-1, 2)
     xy = xy[rng.choice(len(xy), min(len(xy), 2 * MIN_PIXELS_PER_QUERY * count), replace=False)]
     previous, confidence = graph.compose(t, _get_adjacent(t), xy)
@@ -232,7 +241,8 @@ def _sample_points(
     if homography is not None:
         weight += np.fmin(length(transform_points(homography, xy) - previous), MAX_PARALLAX_PX) ** 2
     probability = 1 / len(xy) + weight / weight.sum()
-    gray, pixels = cv2.cvtColor(video[t], cv2.COLOR_RGB2GRAY), graph.locate_pixels(xy)
+    gray = cv2.cvtColor(video[t], cv2.COLOR_RGB2GRAY)
+    pixels = graph.locate_pixels(xy)
     corner = np.sqrt(cv2.cornerMinEigenVal(gray, 3)[pixels].clip(0))
     probability *= 1 + CORNER_FRACTION * (corner / (corner.mean() + 1e-6) - 1)
     if where_flow_fails:

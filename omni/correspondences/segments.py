@@ -196,7 +196,8 @@ def plan_segments(
         plan.append(Segment(k, shot, range(start, stop), span, 1, earlier, len(windows)))
     later: tuple[int, ...] = ()
     for k in reversed(range(len(windows) - 1)):
-        index, inputs = first + len(plan), (first + k + 1, *later)
+        index = first + len(plan)
+        inputs = (first + k + 1, *later)
         plan.append(replace(plan[k], index=index, direction=-1, inputs=inputs))
         later = (index,)
     return plan
@@ -244,7 +245,8 @@ def track_segment(
         history: Reads the results of all earlier segments.
     """
     segment, tracker, seeds, seeded = opened
-    zero, ids = np.zeros(len(seeds), np.float32), np.arange(len(seeds))
+    zero = np.zeros(len(seeds), np.float32)
+    ids = np.arange(len(seeds))
     entry = Entries(np.take(tracker.store.span, seeds.frames), seeds.xy, zero + 1, zero)
     new = _SpanTracks(seeded, entry, ids + segment.index * _IDS_PER_SEGMENT, 0 * seeded.sigma)
     old = _continue_tracks(segment, tracker, inputs) if inputs else new.subset(slice(0))
@@ -283,11 +285,14 @@ def _continue_tracks(
     segment: Segment, tracker: FlowTracker, inputs: Sequence[SegmentTracks]
 ) -> _SpanTracks:
     """Continue at most `sampling.num_tracks` tracks of the adjacent segment through this one."""
-    step, span, previous = segment.direction, segment.span, SegmentTracks.concatenate(inputs)
+    step = segment.direction
+    span = segment.span
+    previous = SegmentTracks.concatenate(inputs)
     if step < 0:  # the forward pass has brought the others from here
         is_new = previous.tracks.ids >= segment.inputs[0] * _IDS_PER_SEGMENT
         previous = previous.subset(is_new.numpy())
-    num_frames, boundary = previous.tracks.xy.shape[1], segment.own[::step][0] - step
+    num_frames = previous.tracks.xy.shape[1]
+    boundary = segment.own[::step][0] - step
     old = previous.tracks.select_frames(np.arange(num_frames)[::step].copy())
     column, found = find_last_sightings(old.confidence.numpy())
     frames = np.take(segment.shot, boundary - step * (num_frames - 1 - column[found]))
@@ -298,9 +303,12 @@ def _continue_tracks(
     unseen = np.abs(boundary - start)
     alive = unseen <= MAX_UNSEEN_FRAMES
     alive[np.argsort(unseen, kind="stable")[tracker.config.sampling.num_tracks :]] = False
-    old, entry, start = old.subset(alive), previous.entry.subset(alive), start[alive] - span.start
+    old = old.subset(alive)
+    entry = previous.entry.subset(alive)
+    start = start[alive] - span.start
 
-    camera, side = tracker.scene.camera, max(tracker.store.size)
+    camera = tracker.scene.camera
+    side = max(tracker.store.size)
     resting = camera.stabilize(old.xy[:, -1:].numpy(), boundary - span.start)
     tracks = Selection.lost(camera.restore(resting, np.arange(len(span))).clip(-side, 2 * side))
     near = (start >= 0) & (start < len(span))
@@ -311,13 +319,19 @@ def _continue_tracks(
 
 def _pack(part: _SpanTracks, segment: Segment) -> SegmentTracks:
     """Convert to finite long tracks in the segment's own frames, no better than their entries."""
-    tracks, entry, own = part.tracks, part.entry, slice(segment.columns.start, segment.columns.stop)
-    xy, sigma = tracks.xy[:, own].copy(), np.hypot(tracks.sigma[:, own], entry.sigma[:, None])
+    tracks = part.tracks
+    entry = part.entry
+    own = slice(segment.columns.start, segment.columns.stop)
+    xy = tracks.xy[:, own].copy()
+    sigma = np.hypot(tracks.sigma[:, own], entry.sigma[:, None])
     confidence = np.minimum(tracks.confidence[:, own], entry.confidence[:, None]).clip(0, 0.9999)
     at_seed = entry.frames[:, None] == segment.frames
-    sigma[at_seed], confidence[at_seed] = 0, 1
+    sigma[at_seed] = 0
+    confidence[at_seed] = 1
     diverged = ~(np.maximum(length(xy), sigma) < MAX_VALUE_PX)
-    xy[diverged], sigma[diverged], confidence[diverged] = 0, UNKNOWN_SIGMA_PX, 0
+    xy[diverged] = 0
+    sigma[diverged] = UNKNOWN_SIGMA_PX
+    confidence[diverged] = 0
     values = (torch.tensor(v).float() for v in (xy, sigma.clip(MIN_SIGMA_PX), confidence))
     rest = map(torch.tensor, (tracks.source[:, own], part.link_variance[:, own], part.ids))
     return SegmentTracks(LongTracks(*values, *rest), entry)

@@ -101,7 +101,8 @@ def select_tracks(scene: SceneAnalysis, queries: FrameQueries, may_be_static: bo
         may_be_static: Whether there are other paths than the flow chains.
     """
     chains = chain_flows(scene.flow_graph, queries.frames, queries.xy)
-    chain, strict = complete_chains(chains, scene.camera), chains.level.T == STRICT
+    chain = complete_chains(chains, scene.camera)
+    strict = chains.level.T == STRICT
     if not may_be_static:
         return _rate_paths(scene, queries, chains, chain, np.full(len(queries), OWN, np.uint8))
     scale = tolerance_scale(scene.store.size)
@@ -120,8 +121,11 @@ def _rate_paths(
     scene: SceneAnalysis, queries: FrameQueries, chains: Chains, xy: np.ndarray, source: np.ndarray
 ) -> Selection:
     """Rate the chosen paths (N, T, 2) from the sources (N,) by their colors and by the flow."""
-    size, scale, times = scene.store.size, tolerance_scale(scene.store.size), np.arange(xy.shape[1])
-    level, sigma = chains.level.T, chains.sigma.T.clip(MIN_SIGMA_PX)
+    size = scene.store.size
+    scale = tolerance_scale(scene.store.size)
+    times = np.arange(xy.shape[1])
+    level = chains.level.T
+    sigma = chains.sigma.T.clip(MIN_SIGMA_PX)
     is_chain = source[:, None] == OWN
     confirmed = (level == STRICT) & (length(chains.xy.swapaxes(0, 1) - xy) < RESOLUTION_PX * scale)
     opposed = np.zeros_like(confirmed)
@@ -187,7 +191,8 @@ def _choose_paths(
 
     The first path is the chain, and the last is the fixed place.
     """
-    size, times = scene.store.size, np.arange(paths.shape[2])
+    size = scene.store.size
+    times = np.arange(paths.shape[2])
     weight = frame_weights(paths.swapaxes(1, 2), size)
     weight /= weight.sum(1, keepdims=True)
     # The offset lets the factors decide between perfect matches.
@@ -230,7 +235,8 @@ def _restore_small_motion(
 
 def _find_opposing_flow(scene: SceneAnalysis, xy: np.ndarray) -> np.ndarray:
     """Return a mask (N, T) of the positions of paths from which no adjacent flow follows them."""
-    graph, deviation = scene.flow_graph, np.full(xy.shape[:2], np.nan, np.float32)
+    graph = scene.flow_graph
+    deviation = np.full(xy.shape[:2], np.nan, np.float32)
     for t in range(graph.num_frames) if len(xy) else ():
         for other in (other for other in (t - 1, t + 1) if graph.has_pair(t, other)):
             moved = xy[:, t] + sample_flow(graph.load_pair(t, other)[0], xy[:, t])

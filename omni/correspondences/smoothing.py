@@ -62,9 +62,11 @@ def smooth_positions(
         smoothing: Weight of the acceleration penalty.
         timestamps: (T,) recording times in any unit; None for evenly spaced frames.
     """
-    query_index, weight = (np.arange(len(xy)), frames), 1 / np.hypot(SIGMA_FLOOR_PX, sigma)
+    query_index = (np.arange(len(xy)), frames)
+    weight = 1 / np.hypot(SIGMA_FLOOR_PX, sigma)
     xy = xy.copy()
-    xy[query_index], weight[query_index] = query, QUERY_WEIGHT
+    xy[query_index] = query
+    weight[query_index] = QUERY_WEIGHT
     xy = fit_splines(xy, weight, camera, smoothing, timestamps)
     xy[query_index] = query
     return xy
@@ -95,13 +97,17 @@ def fit_splines(
         (N, T, 2) positions on the splines. A track with any non-finite input is NaN throughout.
     """
     # All tracks are solved together, so a NaN in one must not spread to the others.
-    frames, finite = xy.shape[1], np.isfinite(length(xy) * weight).all(1)[:, None, None]
-    xy, weight = np.where(finite, camera.stabilize(xy), 0), np.where(finite[..., 0], weight, 1)
-    data_weight, penalty_weight = np.ones_like(weight), np.ones_like(weight)
+    frames = xy.shape[1]
+    finite = np.isfinite(length(xy) * weight).all(1)[:, None, None]
+    xy = np.where(finite, camera.stabilize(xy), 0)
+    weight = np.where(finite[..., 0], weight, 1)
+    data_weight = np.ones_like(weight)
+    penalty_weight = np.ones_like(weight)
     stencil = _roughness_stencil(timestamps)
     for _ in range(NUM_ITERATIONS):
         w = (weight * data_weight).astype(np.float64)
-        rhs, measured = np.zeros((len(xy), frames + 2, 2)), w[..., None] * xy
+        rhs = np.zeros((len(xy), frames + 2, 2))
+        measured = w[..., None] * xy
         for k, coefficient in enumerate(BASIS_STENCIL):
             rhs[:, k : k + frames] += coefficient * measured
         control = _solve_banded(

@@ -54,7 +54,10 @@ class FlowTracker:
         device: torch.device | str = "cpu",
         is_cutout: bool = False,
     ):
-        self.store, self.config, self._device, self._is_cutout = store, config, device, is_cutout
+        self.store = store
+        self.config = config
+        self._device = device
+        self._is_cutout = is_cutout
         self.scene = SceneAnalysis(store, config.tracking.reconstruction)
         self.imported = None if matches is None else ImportedStep(matches, store)
         self.steps: list[Step] = []
@@ -79,7 +82,8 @@ class FlowTracker:
         return Selection.concatenate(parts)
 
     def _track_batch(self, queries: FrameQueries) -> Selection:
-        scene, store = self.scene, self.store
+        scene = self.scene
+        store = self.store
         tracks = self._refine(queries, select_tracks(scene, queries, not self._is_cutout))
         tracks.xy = smooth_positions(
             tracks.xy,
@@ -103,7 +107,8 @@ class FlowTracker:
 
     def _open_objects(self) -> list[ObjectTracker]:
         """Return trackers of the objects that have a cutout, which is a video of its own."""
-        labels, objects = self.store.objects, []
+        labels = self.store.objects
+        objects = []
         for cutout, store in self.store.open_cutouts():
             assert labels is not None
             own = FlowTracker(store, self.config, is_cutout=True)

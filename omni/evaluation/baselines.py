@@ -67,10 +67,13 @@ def predict_baseline(store: Store, query_points: np.ndarray, method: Baseline) -
     query_points = check_queries(query_points, store.num_frames, store.region)
     frames = np.rint(query_points[:, 0]).astype(int)
     xy = store.region.to_processing(query_points[:, :0:-1])
-    graph, chains = FlowGraph(store), Chains.start(store.num_frames, frames, xy)
+    graph = FlowGraph(store)
+    chains = Chains.start(store.num_frames, frames, xy)
     selector = _LinkSelector(chains, graph, frames, method)
     sweep_chains(chains, graph, frames, selector.advance, OUTWARD_SWEEPS)
-    xy, sigma, visible = chains.xy.swapaxes(0, 1), chains.sigma.T, chains.level.T == STRICT
+    xy = chains.xy.swapaxes(0, 1)
+    sigma = chains.sigma.T
+    visible = chains.level.T == STRICT
     return make_tracks(store, xy, sigma, visible, frames, query_points)
 
 
@@ -92,7 +95,8 @@ def make_tracks(
         frames: (N,) query frames.
         query_points: (N, 3) t, y, x in original pixels.
     """
-    source, target = store.size, store.region.extent
+    source = store.size
+    target = store.region.extent
     xy = store.region.to_original(xy)
     xy[np.arange(len(xy)), frames] = query_points[:, :0:-1]
     scale = np.float32(np.sqrt(target[0] * target[1] / (source[0] * source[1])))
@@ -112,7 +116,10 @@ class _LinkSelector:
     """Extends chains by their best link. Visible states are `STRICT`, and all others `LOST`."""
 
     def __init__(self, chains: Chains, graph: FlowGraph, frames: np.ndarray, method: Baseline):
-        self._chains, self._graph, self._frames, self._method = chains, graph, frames, method
+        self._chains = chains
+        self._graph = graph
+        self._frames = frames
+        self._method = method
         queried = np.unique(frames).tolist() if method == "direct" else []
         self._predecessors = {
             frame: _find_shortest_paths(graph, frame, 1) | _find_shortest_paths(graph, frame, -1)
@@ -149,7 +156,8 @@ class _LinkSelector:
         sigma = np.hypot(chains.sigma[source, rows], _MIN_SIGMA_PX + _SIGMA_PER_ERROR * error)
         consistent = (error < _MAX_ERROR_PX) & inside(xy, self._graph.size)
         level = np.where(consistent, chains.level[source, rows], LOST)
-        old_level, old_sigma = chains.level[target, rows], chains.sigma[target, rows]
+        old_level = chains.level[target, rows]
+        old_sigma = chains.sigma[target, rows]
         better = (level > old_level) | ((level == old_level) & (sigma < old_sigma))
         chains.xy[target, rows[better]] = xy[better]
         chains.sigma[target, rows[better]] = sigma[better]
@@ -158,7 +166,8 @@ class _LinkSelector:
 
 def _find_shortest_paths(graph: FlowGraph, source: int, step: int) -> dict[int, int]:
     """Return each frame's predecessor on the shortest path of stored flows from `source`."""
-    predecessors, queue = {source: source}, deque([source])
+    predecessors = {source: source}
+    queue = deque([source])
     while queue:
         frame = queue.popleft()
         for target in range(frame + step, graph.num_frames if step > 0 else -1, step):

@@ -86,7 +86,8 @@ def load_clips(datasets: Sequence[Path], cache: Path, patterns: Sequence[str] = 
         if unique in loaders:
             raise OmniError(f"two clips are named {unique}: rename the one in {path}")
         loaders[unique] = unpack
-    names, clips = _select_names(list(loaders), patterns), []
+    names = _select_names(list(loaders), patterns)
+    clips = []
     with progress_bar("loading", len(names), unit="clips") as bar:
         for name in names:
             clips.append(replace(loaders[name](), name=name))
@@ -137,10 +138,8 @@ def _list_clips(
     path: Path, cache: Path, read: _PickleReader
 ) -> Iterator[tuple[str, Callable[[], Clip]]]:
     """Yield the name of each clip in a source, and a function that loads the clip."""
-    name, video = (
-        _sanitize_name(path.name if path.is_dir() else path.stem),
-        path.with_suffix(".mp4"),
-    )
+    name = _sanitize_name(path.name if path.is_dir() else path.stem)
+    video = path.with_suffix(".mp4")
     if path.is_dir():
         yield name, partial(_open_folder, path, path)
         return
@@ -187,13 +186,12 @@ def _open_folder(folder: Path, source: Path) -> Clip:
 
 def _unpack_npz(path: Path, video_file: Path, folder: Path) -> Clip:
     if not folder.is_dir():
-        truth, arrays = (
-            load_truth(path),
-            read_arrays(path, () if video_file.is_file() else ("video",)),
-        )
+        truth = load_truth(path)
+        arrays = read_arrays(path, () if video_file.is_file() else ("video",))
         if "video" not in arrays:
             return Clip(path.stem, video_file, path, path)
-        video, labels = _check_video(arrays["video"], str(path)), arrays.get("segmentation")
+        video = _check_video(arrays["video"], str(path))
+        labels = arrays.get("segmentation")
         with atomic_path(folder) as temporary:
             _write_images(temporary / "frames", video)
             if labels is not None and labels.shape == video.shape[:3]:
@@ -204,7 +202,8 @@ def _unpack_npz(path: Path, video_file: Path, folder: Path) -> Clip:
 
 def _unpack_pickled(path: Path, key: str, folder: Path, read: _PickleReader) -> Clip:
     if not folder.is_dir():
-        clip, context = read(path)[key], f"{path}, clip {key:.40}"
+        clip = read(path)[key]
+        context = f"{path}, clip {key:.40}"
         if clip.video is None or not 0 < len(clip.video) == clip.points.shape[1]:
             raise OmniError(f"{context}: video must hold one image for each frame of points")
         with atomic_path(folder) as temporary:

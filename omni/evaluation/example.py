@@ -33,10 +33,8 @@ def render_example(frames: int = 12, size: tuple[int, int] = (96, 128)) -> np.nd
     """
     height, width = size
     rng = np.random.default_rng(0)
-    background, disk = (
-        _make_texture(rng, size, (90, 130, 170)),
-        _make_texture(rng, size, (200, 130, 70)),
-    )
+    background = _make_texture(rng, size, (90, 130, 170))
+    disk = _make_texture(rng, size, (200, 130, 70))
     center, radius = _place_disk(size)
     distance = np.linalg.norm(np.indices(size)[::-1] - center[:, None, None], axis=0)
     disk = np.dstack([disk, np.clip(radius + 0.5 - distance, 0, 1)])
@@ -60,7 +58,8 @@ def track_example(queries: np.ndarray, frames: int, size: tuple[int, int]) -> Tr
     pans, rolls = _move_layers(frames, size)
     center, radius = _place_disk(size)
     centers = (rolls @ [*center, 1])[:, :2] + 0.5
-    start, xy = queries[:, 0].astype(int), queries[:, :0:-1]
+    start = queries[:, 0].astype(int)
+    xy = queries[:, :0:-1]
     on_disk = length(xy - centers[start]) < radius
     motion = np.where(on_disk[:, None, None, None], rolls, pans)
     points = np.column_stack([xy - 0.5, np.ones(len(xy))])[..., None]
@@ -77,7 +76,8 @@ def _place_disk(size: tuple[int, int]) -> tuple[np.ndarray, float]:
 
 def _move_layers(frames: int, size: tuple[int, int]) -> np.ndarray:
     """Return the affine maps (2, T, 3, 3) of the background and the disk from the first frame."""
-    maps, center = np.tile(np.eye(3), (2, frames, 1, 1)), _place_disk(size)[0].tolist()
+    maps = np.tile(np.eye(3), (2, frames, 1, 1))
+    center = _place_disk(size)[0].tolist()
     for t in range(frames):
         maps[0, t, :2, 2] = -t * np.array(PAN_PX)
         maps[1, t, :2] = cv2.getRotationMatrix2D(center, -t * ROTATION_DEGREES, 1.0)

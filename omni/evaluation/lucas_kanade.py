@@ -26,9 +26,11 @@ def track_lucas_kanade(video: VideoSource, query_points: np.ndarray) -> Tracks:
     Raises:
         OmniError: The video cannot be decoded.
     """
-    starts, times = np.rint(query_points[:, 0]).astype(int), range(len(video))
+    starts = np.rint(query_points[:, 0]).astype(int)
+    times = range(len(video))
     xy = np.repeat(query_points[:, None, :0:-1], len(video), 1).astype(np.float32)
-    visible, grays = starts[:, None] == times, (cv2.cvtColor(v, cv2.COLOR_RGB2GRAY) for v in video)
+    visible = starts[:, None] == times
+    grays = (cv2.cvtColor(v, cv2.COLOR_RGB2GRAY) for v in video)
     with spool_frames(grays, len(video)) as frames:
         for t, step in [(t, 1) for t in times[:-1]] + [(t, -1) for t in times[:0:-1]]:
             if (rows := step * (t - starts) >= 0).any():
@@ -43,7 +45,8 @@ def track_lucas_kanade(video: VideoSource, query_points: np.ndarray) -> Tracks:
 
 
 def _move(source: np.ndarray, target: np.ndarray, xy: np.ndarray) -> np.ndarray:
-    start, window = np.ascontiguousarray(xy - 0.5), (WINDOW_PX, WINDOW_PX)
+    start = np.ascontiguousarray(xy - 0.5)
+    window = (WINDOW_PX, WINDOW_PX)
     found = cv2.calcOpticalFlowPyrLK(
         source, target, start, start.copy(), winSize=window, maxLevel=MAX_LEVEL
     )

@@ -159,7 +159,8 @@ def format_scores(scores: dict[str, Any]) -> str:
         rows.append([metric, *(_to_percent(scores[f"{metric}_{d}"]) for d in THRESHOLDS_PX)])
     lines = [f"mode {scores['mode']}: {scores['queries']} queries, {scores['scored']} entries"]
     lines += ["".join(f"{_format_value(cell):>11}" for cell in row).rstrip() for row in rows]
-    sigma, visibility = scores["sigma"], scores["visibility"] or {"brier": None, "ece": None}
+    sigma = scores["sigma"]
+    visibility = scores["visibility"] or {"brier": None, "ece": None}
     brier, ece = (_format_value(visibility[name], 3) for name in ("brier", "ece"))
     coverage = [_format_value(_to_percent(sigma[name])) for name in ("within_1", "within_2")]
     lines.append(f"sigma: {coverage[0]} % within 1 (68 expected), {coverage[1]} % within 2 (95)")
@@ -340,7 +341,8 @@ def _find_reappeared(truth: Truth) -> np.ndarray:
 
 def _check_prediction(prediction: Tracks, truth: Truth, mode: str) -> None:
     """Raise an OmniError unless the prediction is finite and matches the frames and queries."""
-    expected, frames = truth.query_points, truth.tracks.shape[1]
+    expected = truth.query_points
+    frames = truth.tracks.shape[1]
     if prediction.tracks.shape[1] != frames:
         raise OmniError(
             f"the prediction has {prediction.tracks.shape[1]} frames, the ground truth {frames}: "

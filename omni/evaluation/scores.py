@@ -46,7 +46,9 @@ def format_results(record: dict[str, Any]) -> str:
 
     Fractions are shown in percent, and TC in pixels at 256 x 256.
     """
-    rows, means, sections = record["results"], record["means"], []
+    rows = record["results"]
+    means = record["means"]
+    sections = []
     metrics = [name for name in _METRICS if any(row[name] is not None for row in rows)]
     if "delta_seg" not in metrics and "delta_3px" in metrics:
         metrics.remove("delta_3px")  # customary only for joint annotations

@@ -57,10 +57,8 @@ def read_tapvid(path: Path) -> dict[str, PickledClip]:
     clips = {}
     for name, entry in content.items() if isinstance(content, dict) else enumerate(content):
         fields = entry if isinstance(entry, dict) else {}
-        points, occluded = (
-            _extract_array(fields.get("points")),
-            _extract_array(fields.get("occluded")),
-        )
+        points = _extract_array(fields.get("points"))
+        occluded = _extract_array(fields.get("occluded"))
         if points is None or occluded is None:
             raise OmniError(f"{path}: clip {name!s:.40} lacks the arrays points and occluded")
         if points.ndim != 3 or points.shape[2] != 2:

@@ -121,7 +121,8 @@ def convert_tapvid(path: Path, clip: PickledClip, size: tuple[int, ...]) -> Trut
     Raises:
         OmniError: The shapes of the arrays do not match.
     """
-    tracks, visible = clip.points * [size[1], size[0]], np.equal(clip.occluded, 0)
+    tracks = clip.points * [size[1], size[0]]
+    visible = np.equal(clip.occluded, 0)
     truth = _make_truth(path, tracks, visible, np.array(size), np.ones(visible.shape, bool))
     located = truth.visible | (clip.simulated & truth.tracks.any(axis=-1))
     truth.tracks[~located] = np.nan
@@ -150,7 +151,8 @@ def _make_truth(
     ):
         raise OmniError(f"{path}: tracks must be (N, T, 2), visible and annotated (N, T)")
     require_memory(ENTRY_BYTES * visible.size, f"unpacking {path}", "use fewer tracks at once")
-    visible, annotated = visible.astype(bool), annotated.astype(bool)
+    visible = visible.astype(bool)
+    annotated = annotated.astype(bool)
     tracks = tracks.astype(np.float32)
     has_position = np.isfinite(tracks).all(axis=-1)
     # An occluded point without a position is scored for visibility only if it is explicitly marked
@@ -159,7 +161,9 @@ def _make_truth(
     if query_points is None:
         usable = visible & annotated
         keep = usable.any(axis=1)
-        tracks, visible, annotated = tracks[keep], visible[keep], annotated[keep]
+        tracks = tracks[keep]
+        visible = visible[keep]
+        annotated = annotated[keep]
         query_points = first_visible_queries(tracks, usable[keep])
     num_frames = tracks.shape[1]
     if query_points.shape != (len(tracks), 3):

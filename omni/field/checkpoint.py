@@ -157,7 +157,8 @@ def load_field(
             f"{num_frames}: run `omni fit` again"
         )
     with reject_inconsistent(path):
-        config, weights = parse_config(state["config"], str(path)), state["field"]
+        config = parse_config(state["config"], str(path))
+        weights = state["field"]
         # Untrusted settings can describe a huge field, so compare it before allocating it.
         with torch.device("meta"):
             declared = Field.like(weights, num_frames, size, config.model).state_dict()

@@ -33,7 +33,8 @@ RIGIDITY_PX = 45.0
 @torch.no_grad()
 def interpolate_field(field: Field, key_frames: np.ndarray) -> Field:
     """Return a field of every frame, given one of the ascending `key_frames`, which start at 0."""
-    count, device = int(key_frames[-1]) + 1, field.gain.device
+    count = int(key_frames[-1]) + 1
+    device = field.gain.device
     times = np.interp(np.arange(count), key_frames, np.arange(len(key_frames)))
     at = torch.from_numpy(times).float().to(device)
     bijection = copy.deepcopy(field.bijection)
@@ -58,17 +59,23 @@ def fill_field(
         tracks: Long tracks in all T frames from the first of them to the last.
         graph: Flows of the whole video.
     """
-    start, device = int(key_frames[0]), reader.frames.device
-    field, keys = interpolate_field(reader.field, key_frames - start), (key_frames - start).tolist()
-    motion, bands = field.bijection.planes.motion.cpu().clone(), field.bijection.bands
-    band_of_knot, seen = bands.limits[:, 0].cpu(), tracks.is_confident
+    start = int(key_frames[0])
+    device = reader.frames.device
+    field = interpolate_field(reader.field, key_frames - start)
+    keys = (key_frames - start).tolist()
+    motion = field.bijection.planes.motion.cpu().clone()
+    bands = field.bijection.bands
+    band_of_knot = bands.limits[:, 0].cpu()
+    seen = tracks.is_confident
     for k, (first, last) in enumerate(pairwise(keys)):
         rows = (seen[:, first] & seen[:, last]).nonzero()[:, 0]
         if last - first < 2 or not len(rows):
             continue
         xy = tracks.xy[rows[:: 1 + len(rows) // MAX_TRACKS], first : last + 1]
-        origins, time = xy[:, 0].to(device), torch.full((len(xy),), k, device=device)
-        depth, times = reader.locate(origins, time), torch.arange(first, last + 1, device=device)
+        origins = xy[:, 0].to(device)
+        time = torch.full((len(xy),), k, device=device)
+        depth = reader.locate(origins, time)
+        times = torch.arange(first, last + 1, device=device)
         canonical = reader.to_canonical(Seeds(origins, time, depth))
         predicted = field.bijection.inverse(canonical[:, None], times)[..., :2].cpu()
         band = band_of_knot[bands.find_knot(depth).cpu()]
@@ -76,7 +83,8 @@ def fill_field(
             predicted, xy, band, band_of_knot, field.size
         ).items():
             cells = slice(first + 1, last), band_of_knot == label, slice(6)
-            affine, change = motion[cells].unflatten(2, (2, 3)), correction[1:-1, None]
+            affine = motion[cells].unflatten(2, (2, 3))
+            change = correction[1:-1, None]
             affine = affine + change[..., :2] @ affine
             affine[..., 2] += change[..., 2]
             motion[cells] = affine.flatten(2)
@@ -96,7 +104,8 @@ def _fit_corrections(
     prior = torch.tensor([(RIGIDITY_PX * scale) ** 2] * 2 + [1.0]).diag()
 
     def fit(rows: Tensor, base: Tensor) -> Tensor:
-        xy, weight = predicted[rows].transpose(0, 1), trust[rows]
+        xy = predicted[rows].transpose(0, 1)
+        weight = trust[rows]
         residual = wanted[rows].transpose(0, 1) - xy @ base[..., :2].mT - base[:, None, :, 2]
         center = xy.sum(1, keepdim=True) / max(1, xy.shape[1])
         design = torch.nn.functional.pad(xy - center, (0, 1), value=1)
@@ -116,7 +125,8 @@ def _fit_corrections(
 def _warp_occupancy(occupancy: Tensor, key_frames: np.ndarray, graph: FlowGraph) -> Tensor:
     """Give each cell of each frame the samples of its place in the nearest key frame."""
     samples, _, rows, columns = occupancy.shape
-    cells, frames = OCCUPANCY_CELL_PX * pixel_centers((rows, columns)).reshape(-1, 2), []
+    cells = OCCUPANCY_CELL_PX * pixel_centers((rows, columns)).reshape(-1, 2)
+    frames = []
     for t in range(key_frames[0], key_frames[-1] + 1):
         k = int(np.abs(key_frames - t).argmin())
         y, x = graph.locate_pixels(graph.follow(t, int(key_frames[k]), cells)[0])

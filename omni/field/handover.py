@@ -75,7 +75,9 @@ class WindowFields(nn.Module):
         self, spans: Sequence[range], load: Callable[[int], FieldReader], device: torch.device
     ):
         super().__init__()
-        self.windows, self._load, self._readers = Windows(spans), load, nn.ModuleDict()
+        self.windows = Windows(spans)
+        self._load = load
+        self._readers = nn.ModuleDict()
         self.register_buffer("_anchor", torch.zeros(0, device=device), persistent=False)
         self.get_reader(0)
 
@@ -86,7 +88,8 @@ class WindowFields(nn.Module):
 
     def map_points(self, seeds: Seeds, target: Tensor) -> Tensor:
         """Map N points to the times `target` (N,), giving (N, 2) positions; NaN if unreachable."""
-        moved, goals = torch.full_like(seeds.xy, torch.nan), np.asarray(target.detach(), float)
+        moved = torch.full_like(seeds.xy, torch.nan)
+        goals = np.asarray(target.detach(), float)
         groups = list(self.group_by_window(seeds.time))
         assigned = [self.windows.assign_times(home, goals[rows]) for home, rows in groups]
 
@@ -100,7 +103,8 @@ class WindowFields(nn.Module):
         ]
         for batch, window, entry in self.windows.sweep(routes, start, self._hand_over):
             reached = np.flatnonzero(assigned[batch] == window)
-            entry, rows = Seeds(*(values[reached] for values in entry)), groups[batch][1][reached]
+            entry = Seeds(*(values[reached] for values in entry))
+            rows = groups[batch][1][reached]
             times = self.to_window(target[rows], window, *entry)
             moved[rows] = self.get_reader(window).move(entry, times)[..., :2]
         return moved
@@ -108,14 +112,16 @@ class WindowFields(nn.Module):
     @torch.no_grad()
     def start(self, window: int, xy: Tensor, times: Tensor) -> FieldPoints:
         """Locate queries (N, 2) at times (N,) of a window on the surfaces that they show."""
-        reader, parts = self.get_reader(window), []
+        reader = self.get_reader(window)
+        parts = []
         batches = (
             values.split(self._count_rows(1)) for values in (xy, self.to_window(times, window))
         )
         for points, time in zip(*batches, strict=True):
             depth, at_query = reader.inspect(points, time)
             seeds = Seeds(points, time, depth)
-            patch, error = reader.observe_patch(points, time), reader.measure_error(seeds, at_query)
+            patch = reader.observe_patch(points, time)
+            error = reader.measure_error(seeds, at_query)
             parts.append(FieldPoints(*seeds, patch, error, points))
         return FieldPoints.concatenate(parts)
 
@@ -139,7 +145,8 @@ class WindowFields(nn.Module):
     @torch.no_grad()
     def track(self, points: FieldPoints, window: int, home: int, times: np.ndarray) -> WindowTracks:
         """Track points to the times (M,) that `Windows.assign_times` assigns to their window."""
-        reader, local = self.get_reader(window), self.to_window(torch.from_numpy(times), window)
+        reader = self.get_reader(window)
+        local = self.to_window(torch.from_numpy(times), window)
         tracks = points.map_batches(
             lambda batch: reader.track(batch.seeds, batch.patch, local),
             self._count_rows(len(times)),
@@ -161,14 +168,16 @@ class WindowFields(nn.Module):
 
         A point that is occluded in all of them continues with the surface that moves most like it.
         """
-        before, after = self.get_reader(window), self.get_reader(successor)
+        before = self.get_reader(window)
+        after = self.get_reader(successor)
         shared = self.windows.find_shared(window, successor - window)
         frames = torch.from_numpy(np.linspace(shared[0], shared[-1], NUM_HANDOVER_FRAMES).round())
         old, new = (self.to_window(frames, k) for k in (window, successor))
         seen = before.track(seeds, before.observe_patch(seeds.xy, seeds.time), old)
         score, best = (seen.visibility / (1 + seen.residual)).max(1)
         leaving = self.to_window(frames, window, *seeds)[best]
-        xy, time = before.move(seeds, leaving)[..., :2], new[best]
+        xy = before.move(seeds, leaving)[..., :2]
+        time = new[best]
         with torch.no_grad():
             visible = after.locate(xy, time)
             depths = torch.cat([visible[None], after.field.cast(xy, time).depth])

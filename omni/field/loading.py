@@ -83,7 +83,8 @@ def read_fit_progress(checkpoint: Path, key: str) -> tuple[int, bool]:
 
     The result is (0, False) if the checkpoint is missing, is damaged, or has another key.
     """
-    step, finished = 0, True
+    step = 0
+    finished = True
     for state in read_windows(checkpoint, key):
         step += state["step"] if state else 0
         finished = finished and state is not None and state["finished"]
@@ -100,7 +101,8 @@ def load_fit(checkpoint: Path, key: str, store: Store, device: torch.device) -> 
         OmniError: The checkpoint is damaged or has an unsupported format.
     """
     state = load_checkpoint(checkpoint)
-    fitted, problem = None, "belongs to other frames and is not used"
+    fitted = None
+    problem = "belongs to other frames and is not used"
     if state["frames_key"] == store.keys["frames"]:
         field, config, step, finished = load_windows(checkpoint, state, store, device)
         fitted = LoadedFit(field, step, state["key"])
@@ -140,7 +142,8 @@ def load_windows(
         inside = all(span and span.stop <= store.num_frames for span in spans)
         if state["window"] or not (spans and ordered and inside):
             raise ValueError("the windows do not match the video")
-    size, key = store.size, state["key"]
+    size = store.size
+    key = state["key"]
     field, config, step = _load_filled(checkpoint, spans[0], size, device, state)
     later = takewhile(bool, islice(read_windows(checkpoint, key, state), 1, None))
     progress = [(step, state["finished"]), *((s["step"], s["finished"]) for s in later if s)]

@@ -184,7 +184,8 @@ class MotionField(nn.Module):
         moved = self.window_fields.map_points(Seeds(points, sources, depths), targets)
         if len(seams := np.flatnonzero(self.window_fields.windows.find_seams(_to_array(targets)))):
             # Two windows disagree slightly, so bridge the frame in which one takes over.
-            seeds, times = Seeds(points[seams], sources[seams], depths[seams]), targets[seams]
+            seeds = Seeds(points[seams], sources[seams], depths[seams])
+            times = targets[seams]
             before, after = (
                 self.window_fields.map_points(seeds, times.detach().floor() + k) for k in (0, 1)
             )
@@ -200,10 +201,8 @@ class MotionField(nn.Module):
         shape, points, times = self._flatten(xy, time)
         depth = points.new_full((len(points),), torch.nan)
         for window, rows in self.window_fields.group_by_window(times):
-            reader, local = (
-                self.window_fields.get_reader(window),
-                self.window_fields.to_window(times[rows], window),
-            )
+            reader = self.window_fields.get_reader(window)
+            local = self.window_fields.to_window(times[rows], window)
             batches = (values.split(self._batch_size // 4) for values in (points[rows], local))
             depth[rows] = torch.cat(list(map(reader.locate, *batches)))
         return depth.view(shape)
@@ -214,11 +213,10 @@ class MotionField(nn.Module):
         Raises:
             OmniError: The positions have the wrong shape, or the field does not cover the time.
         """
-        window, (shape, points) = self._require_window(time), self._flatten(xy)
-        reader, local = (
-            self.window_fields.get_reader(window),
-            self.window_fields.to_window(_to_host(time), window),
-        )
+        window = self._require_window(time)
+        shape, points = self._flatten(xy)
+        reader = self.window_fields.get_reader(window)
+        local = self.window_fields.to_window(_to_host(time), window)
         rays, _, error = reader.compare(points, local)
         labels = reader.field.bijection.bands.labels[rays.depth.long()]
         samples = (part.movedim(0, 1) for part in (*rays, labels))
@@ -269,11 +267,10 @@ class MotionField(nn.Module):
         queries = convert_queries(_to_array(query_points), order)
         queries = check_queries(queries, store.num_frames, store.region)
         times = np.arange(store.num_frames) if times is None else _to_array(times)
-        times, xy = check_times(times, store.num_frames), store.region.query_positions(queries)
-        window_fields, groups = (
-            self.window_fields,
-            list(self.window_fields.group_by_window(torch.from_numpy(queries[:, 0]))),
-        )
+        times = check_times(times, store.num_frames)
+        xy = store.region.query_positions(queries)
+        window_fields = self.window_fields
+        groups = list(self.window_fields.group_by_window(torch.from_numpy(queries[:, 0])))
         assigned = [window_fields.windows.assign_times(home, times) for home, _ in groups]
         routes = [
             (home, set(to.tolist()) - {-1}) for (home, _), to in zip(groups, assigned, strict=True)
@@ -287,11 +284,13 @@ class MotionField(nn.Module):
 
         # The last axis holds x, y, depth, visibility, occluder and error.
         values = np.empty((len(queries), len(times), 6), np.float32)
-        values[..., :2], values[..., 2:] = xy[:, None], (np.nan, 0, np.nan, MAX_ERROR)
+        values[..., :2] = xy[:, None]
+        values[..., 2:] = (np.nan, 0, np.nan, MAX_ERROR)
         for batch, window, points in window_fields.windows.sweep(
             routes, start, window_fields.hand_over
         ):
-            (home, rows), columns = groups[batch], np.flatnonzero(assigned[batch] == window)
+            home, rows = groups[batch]
+            columns = np.flatnonzero(assigned[batch] == window)
             tracks = window_fields.track(points, window, home, times[columns])
             error = points.error[:, None].expand_as(tracks.depth)
             parts = tracks.xy, tracks.depth, tracks.visibility, tracks.occluder, error
@@ -317,10 +316,8 @@ class MotionField(nn.Module):
             OmniError: The field does not cover the time.
         """
         window = self._require_window(time)
-        span, reader = (
-            self.window_fields.windows.spans[window],
-            self.window_fields.get_reader(window),
-        )
+        span = self.window_fields.windows.spans[window]
+        reader = self.window_fields.get_reader(window)
         view = copy.copy(self)
         view._modules = {"window_fields": WindowFields([span], [reader].__getitem__, self.device)}
         view.frames = span

@@ -107,7 +107,8 @@ class FieldReader(nn.Module):
 
     def __init__(self, field: Field, frames: np.ndarray):
         super().__init__()
-        self.field, self._scale = field, tolerance_scale(field.size)
+        self.field = field
+        self._scale = tolerance_scale(field.size)
         buffers = {
             "frames": torch.from_numpy(frames),
             "noise": torch.tensor([estimate_noise(frame) for frame in frames]),
@@ -132,7 +133,8 @@ class FieldReader(nn.Module):
             The rays, the probability (S, ...) that each sample is the visible one given the
             observed color, and the rendering error (...) in noise levels.
         """
-        rays, observed = self.field.cast(xy, times), self.observe(xy, times)
+        rays = self.field.cast(xy, times)
+        observed = self.observe(xy, times)
         noise = self._look_up_noise(times)
         red, green, blue = (rays.color - observed.contiguous()).abs().unbind(-1)
         likelihood = ((red + green + blue) / (-3 * noise)).exp()
@@ -163,7 +165,8 @@ class FieldReader(nn.Module):
         rays, posterior, residual = self.compare(self._surround(xy, 1.0), times)
         votes = posterior.new_zeros(len(bands), *posterior.shape[1:])
         votes = votes.scatter_add_(0, rays.depth.long(), posterior).sum(1)
-        knots, band = torch.arange(len(bands), device=xy.device)[:, None], bands.limits[:, :1]
+        knots = torch.arange(len(bands), device=xy.device)[:, None]
+        band = bands.limits[:, :1]
         best = ((band == band.T).float() @ votes + votes / 2).argmax(0)
         votes *= (band == band[best].T) & ((knots - best).abs() <= 1)
         depth = best + (votes * (knots - best)).sum(0) / votes.sum(0).clamp(min=1e-9)
@@ -177,7 +180,8 @@ class FieldReader(nn.Module):
         moved = self.field.bijection.inverse(canonical[0, :, None], times)
         # Rays are the main cost, and there is nothing to see outside the frame.
         rows, columns = cells = inside(moved[..., :2], self.field.size).nonzero(as_tuple=True)
-        path, times = moved[rows, columns, :2], times[columns]
+        path = moved[rows, columns, :2]
+        times = times[columns]
         rays, posterior, residual = self.compare(path, times)
         foreign = posterior * self._find_foreign(rays, posterior, Seeds(*(v[rows] for v in seeds)))
         covered = foreign.sum(0)
@@ -211,7 +215,8 @@ class FieldReader(nn.Module):
         It is measured in fixed frames, so it does not depend on the times that are requested.
         `at_query` (N,) is the error that `inspect` finds at the points.
         """
-        count, last = min(NUM_PROBE_FRAMES, self.field.num_frames), self.field.num_frames - 1
+        count = min(NUM_PROBE_FRAMES, self.field.num_frames)
+        last = self.field.num_frames - 1
         probes = torch.arange(count, device=seeds.xy.device) * last // (count - 1)
         xy, time, depth = (values[:, None] for values in seeds)
         path = self.move(Seeds(xy, time, depth), probes)[..., :2]

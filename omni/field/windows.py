@@ -37,7 +37,8 @@ class Windows:
     def covers(self, index: int, times: np.ndarray | float) -> np.ndarray:
         """Return a mask of the times in a window. At a cut, they belong to their nearest frame."""
         before, after = (0 if self.find_shared(index, side) else 0.5 for side in (-1, 1))
-        first, last = self.spans[index][0] - before, self.spans[index][-1] + after
+        first = self.spans[index][0] - before
+        last = self.spans[index][-1] + after
         start, stop = (_break_ties(times) if margin else times for margin in (before, after))
         return np.logical_and(start >= first, stop <= last)
 
@@ -89,12 +90,14 @@ class Windows:
         for direction, window in [*((1, k) for k in indices), *((-1, k) for k in indices[::-1])]:
             for batch, (home, needed) in enumerate(routes):
                 if home == window and direction > 0 and needed:
-                    points, onward = start(batch), [1, -1]
+                    points = start(batch)
+                    onward = [1, -1]
                 elif (held := waiting.get((batch, direction))) and (
                     self.find_next(held[0], direction) == window
                 ):
                     del waiting[batch, direction]
-                    points, onward = hand_over(held[1], held[0], window), [direction]
+                    points = hand_over(held[1], held[0], window)
+                    onward = [direction]
                 else:
                     continue
                 for way in onward:

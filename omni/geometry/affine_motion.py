@@ -24,15 +24,14 @@ class GlobalAffineMotion:
     """
 
     def __init__(self, maps: np.ndarray, size: tuple[int, int]):
-        self.maps, self.size = maps.astype(np.float64), size
+        self.maps = maps.astype(np.float64)
+        self.size = size
 
     @cached_property
     def weights(self) -> np.ndarray:
         """Frame weights (T,): 1 while the camera moves, less in pauses; see `frame_weights`."""
-        corners, maps = (
-            np.array([[-1, 1, -1, 1], [-1, -1, 1, 1], [1, 1, 1, 1]]),
-            _to_homogeneous(self.maps),
-        )
+        corners = np.array([[-1, 1, -1, 1], [-1, -1, 1, 1], [1, 1, 1, 1]])
+        maps = _to_homogeneous(self.maps)
         # Use frame-to-frame motion, because frames shrink on the plane as the camera advances.
         steps = np.linalg.solve(maps, np.concatenate([maps[:1], maps[:-1]])) @ corners - corners
         return frame_weights(denormalize(steps[:, :2].mT.cumsum(0), self.size), self.size)
@@ -56,7 +55,8 @@ class GlobalAffineMotion:
             corner: (x, y) of the processed region's top-left corner in original pixels.
             extent: Height and width of the processed region in original pixels.
         """
-        (height, width), (x, y) = extent, corner
+        height, width = extent
+        x, y = corner
         to_normalized = np.array(
             [[2 / width, 0, -1 - 2 * x / width], [0, 2 / height, -1 - 2 * y / height], [0, 0, 1]]
         )

@@ -49,11 +49,16 @@ def sample_vector(
         x: Horizontal position in pixels.
         y: Vertical position.
     """
-    half, step = np.float32(0.5), np.float32(spacing)
+    half = np.float32(0.5)
+    step = np.float32(spacing)
     x0, x1, right = _bracket((np.float32(x) - half) / step, width)
     y0, y1, down = _bracket((np.float32(y) - half) / step, height)
-    top, bottom = np.uint64(start + y0 * width), np.uint64(start + y1 * width)
-    a, b, c, d = top + x0, top + x1, bottom + x0, bottom + x1
+    top = np.uint64(start + y0 * width)
+    bottom = np.uint64(start + y1 * width)
+    a = top + x0
+    b = top + x1
+    c = bottom + x0
+    d = bottom + x1
     return (
         _blend(values[a, 0], values[b, 0], values[c, 0], values[d, 0], right, down),
         _blend(values[a, 1], values[b, 1], values[c, 1], values[d, 1], right, down),
@@ -82,8 +87,10 @@ def sample_plane(
     """
     x0, x1, right = _bracket(np.float32(x), size[1])
     y0, y1, down = _bracket(np.float32(y), size[0])
-    top, bottom = np.uint64(start + stride * y0 * size[1]), np.uint64(start + stride * y1 * size[1])
-    a, b = np.uint64(stride * x0), np.uint64(stride * x1)
+    top = np.uint64(start + stride * y0 * size[1])
+    bottom = np.uint64(start + stride * y1 * size[1])
+    a = np.uint64(stride * x0)
+    b = np.uint64(stride * x1)
     return _blend(
         values[top + a], values[top + b], values[bottom + a], values[bottom + b], right, down
     )
@@ -117,7 +124,8 @@ def _fill_colors(
     for n in range(xy.shape[0]):
         for k in range(xy.shape[1]):
             for p in range(offsets.shape[1]):
-                x, y = xy[n, k, 0] + offsets[n, p, 0], xy[n, k, 1] + offsets[n, p, 1]
+                x = xy[n, k, 0] + offsets[n, p, 0]
+                y = xy[n, k, 1] + offsets[n, p, 1]
                 color = sample_color(image, x, y)
                 for c in range(3):
                     colors[n, k, p, c] = np.rint(color[c])
@@ -146,11 +154,13 @@ def sample_video(video: Tensor, xy: Tensor, frames: Tensor) -> Tensor:
             colors.view(3, math.prod(shape)).numpy(),
         )
         return colors.movedim(0, -1)
-    (height, width), pixels = video.shape[1:3], video.flatten(0, 2)
+    height, width = video.shape[1:3]
+    pixels = video.flatten(0, 2)
     column, a = locate_cells(xy[..., 0] - 0.5, max(width, 2))
     row, b = locate_cells(xy[..., 1] - 0.5, max(height, 2))
     first = (frames * height + row) * width + column
-    right, down = min(width - 1, 1), min(height - 1, 1) * width
+    right = min(width - 1, 1)
+    down = min(height - 1, 1) * width
     index = torch.stack([first, first + right, first + down, first + down + right])
     corners = pixels.index_select(0, index.flatten())
     start, end = corners.view(2, 2, *shape, 3).float().unbind(1)
@@ -163,12 +173,16 @@ def _fill_video_samples(
     video: np.ndarray, xy: np.ndarray, frames: np.ndarray, buffers: np.ndarray, colors: np.ndarray
 ) -> None:
     """Fill colors (3, N) at flat positions (2 N,), in loops of which only the lookup is scalar."""
-    (_, height, width, _), flat, block = video.shape, video.reshape(-1), buffers[0]
-    half, corners = np.float32(0.5), block.corners
+    _, height, width, _ = video.shape
+    flat = video.reshape(-1)
+    block = buffers[0]
+    half = np.float32(0.5)
+    corners = block.corners
     for first in range(0, len(frames), _BLOCK_POINTS):
         count = min(_BLOCK_POINTS, len(frames) - first)
         for k in range(count):
-            x, y = xy[np.uint64(2 * (first + k))], xy[np.uint64(2 * (first + k) + 1)]
+            x = xy[np.uint64(2 * (first + k))]
+            y = xy[np.uint64(2 * (first + k) + 1)]
             column, block.fractions[0, k] = split_position(x - half, width)
             row, block.fractions[1, k] = split_position(y - half, height)
             block.index[k] = row * np.int32(width) + column
@@ -177,11 +191,14 @@ def _fill_video_samples(
             above = 3 * (t * height * width + block.index[k])
             below = above + 3 * width
             # The word of a right pixel starts a byte early, so that it ends within the video.
-            corners[0, k], corners[1, k] = _read_word(flat, above), _read_word(flat, above + 2)
-            corners[2, k], corners[3, k] = _read_word(flat, below), _read_word(flat, below + 2)
+            corners[0, k] = _read_word(flat, above)
+            corners[1, k] = _read_word(flat, above + 2)
+            corners[2, k] = _read_word(flat, below)
+            corners[3, k] = _read_word(flat, below + 2)
         for k in range(count):
             for channel in range(3):
-                left, right = np.uint32(8 * channel), np.uint32(8 * channel + 8)
+                left = np.uint32(8 * channel)
+                right = np.uint32(8 * channel + 8)
                 colors[channel, np.uint64(first + k)] = _blend(
                     np.uint8(corners[0, k] >> left),
                     np.uint8(corners[1, k] >> right),
@@ -202,7 +219,8 @@ def _read_word(values: np.ndarray, start: int) -> np.uint32:
 @inline_kernel
 def split_position(position: np.float32, size: int) -> tuple[np.int32, np.float32]:
     """Return the first of two adjacent indices below `size`, and the weight of the second."""
-    last, last_start = np.float32(size - 1), np.float32(size - 2 if size > 1 else 0)
+    last = np.float32(size - 1)
+    last_start = np.float32(size - 2 if size > 1 else 0)
     position = position if position > np.float32(0) else np.float32(0)  # also replaces NaN
     position = position if position < last else last
     index = np.int32(position if position < last_start else last_start)

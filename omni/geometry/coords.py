@@ -65,7 +65,8 @@ def processing_size(size: tuple[int, int], short_side: int) -> tuple[int, int]:
     >>> processing_size((480, 854), 256), processing_size((120, 160), 384)
     ((256, 455), (240, 320))
     """
-    original_side, upscaled_side = min(size), min(REFERENCE_SIDE_PX, short_side)
+    original_side = min(size)
+    upscaled_side = min(REFERENCE_SIDE_PX, short_side)
     if original_side > short_side > 0:
         ratio = short_side / original_side
     elif original_side < _UPSCALE_BELOW_FRACTION * upscaled_side:

@@ -35,7 +35,8 @@ def count_frames_to_known(known: np.ndarray) -> np.ndarray:
     >>> count_frames_to_known(np.array([[True, False, False, True]])).tolist()
     [[0, 1, 1, 0]]
     """
-    times, (before, after) = np.arange(known.shape[1]), find_known_neighbors(known)
+    times = np.arange(known.shape[1])
+    before, after = find_known_neighbors(known)
     return np.minimum(times - before, after - times)
 
 
@@ -56,8 +57,10 @@ def bridge_gaps(xy: np.ndarray, known: np.ndarray) -> np.ndarray:
 
 def _interpolate_gaps(values: np.ndarray, known: np.ndarray) -> np.ndarray:
     """Interpolate values (N, T, 2) linearly between known frames, holding the end values."""
-    times, (before, after) = np.arange(known.shape[1]), find_known_neighbors(known)
-    first, last = np.where(before < 0, after, before), np.where(after == NO_FRAME, before, after)
+    times = np.arange(known.shape[1])
+    before, after = find_known_neighbors(known)
+    first = np.where(before < 0, after, before)
+    last = np.where(after == NO_FRAME, before, after)
     fraction = (times - first) / np.maximum(last - first, 1)
     rows = np.arange(len(known))[:, None]
     return values[rows, first] + fraction[..., None] * (values[rows, last] - values[rows, first])

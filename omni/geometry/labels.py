@@ -47,7 +47,8 @@ def resize_labels(labels: np.ndarray, size: tuple[int, int]) -> np.ndarray:
     if labels.shape == size:
         return labels
     interpolation = cv2.INTER_AREA if size[0] < len(labels) else cv2.INTER_LINEAR
-    resized, best = np.zeros(size, np.uint8), np.zeros(size, np.float32)
+    resized = np.zeros(size, np.uint8)
+    best = np.zeros(size, np.float32)
     for label in np.unique(labels):  # interpolating each object gives smooth outlines
         mask = (labels == label).astype(np.float32)
         coverage = cv2.resize(mask, size[::-1], interpolation=interpolation)

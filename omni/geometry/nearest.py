@@ -33,13 +33,15 @@ class NearestPoints:
 
         Each query is answered by one of the `sets` (N,). `count` must not exceed L.
         """
-        points, size = self._points, self._points.shape[1]
+        points = self._points
+        size = self._points.shape[1]
         if points.device.type == "cpu":
             arrays = points.numpy(), self._order, sets.numpy(), queries.numpy()
             rows = np.zeros((len(queries), count), np.int64)
             _sweep(*map(as_input, arrays), np.empty(count, np.float32), rows)  # type: ignore[call-arg]
             return torch.from_numpy(rows)
-        index, parts = torch.arange(size, device=points.device), []
+        index = torch.arange(size, device=points.device)
+        parts = []
         batches = (values.split(MAX_DISTANCES // size + 1) for values in (sets, queries[:, None]))
         for chosen, xy in zip(*batches, strict=True):
             # Positive floats are ordered like their bits.
@@ -58,15 +60,20 @@ def _sweep(
     rows: np.ndarray,
 ) -> None:
     """Walk outward through points that are sorted by x, until x alone is too far."""
-    size, last = points.shape[1], len(squares) - 1
+    size = points.shape[1]
+    last = len(squares) - 1
     for n in range(len(queries)):
-        g, x, middle, stop = np.uint64(sets[n]), queries[n, 0], 0, size
+        g = np.uint64(sets[n])
+        x = queries[n, 0]
+        middle = 0
+        stop = size
         while middle < stop:
             k = (middle + stop) // 2
             middle, stop = (k + 1, stop) if points[g, k, 0] < x else (middle, k)
         for k in range(len(squares)):
             squares[k] = np.inf
-        limit, misses = squares[last], 0
+        limit = squares[last]
+        misses = 0
         for step in range(2 * size):
             k = middle - 1 - step // 2 if step % 2 else middle + step // 2
             square = np.square(points[g, k, 0] - x) if 0 <= k < size else np.float32(np.nan)
@@ -78,11 +85,14 @@ def _sweep(
             for axis in range(1, points.shape[2]):
                 square += np.square(points[g, k, axis] - queries[n, axis])
             if square <= limit:
-                row, place = order[g, k], last + 1
+                row = order[g, k]
+                place = last + 1
                 while place and (square, row) < (squares[place - 1], rows[n, place - 1]):
                     if place <= last:
-                        squares[place], rows[n, place] = squares[place - 1], rows[n, place - 1]
+                        squares[place] = squares[place - 1]
+                        rows[n, place] = rows[n, place - 1]
                     place -= 1
                 if place <= last:
-                    squares[place], rows[n, place] = square, row
+                    squares[place] = square
+                    rows[n, place] = row
                 limit = squares[last]

@@ -63,7 +63,8 @@ def check_queries(query_points: np.ndarray, num_frames: int, region: Region) -> 
     out_of_time = (points[:, 0] < 0) | (points[:, 0] > num_frames - 1)
     out_of_frame = ~inside(points[:, :0:-1], region.video)
     out_of_region = ~region.contains(points[:, :0:-1])
-    (x, y), (height, width) = region.corner, region.extent
+    x, y = region.corner
+    height, width = region.extent
     video_bounds = (
         f"the video has frames 0 to {num_frames - 1} of {region.video[1]}x{region.video[0]}"
     )

@@ -32,15 +32,20 @@ def rasterize_mesh(
         The float32 values (h, w, D), and a mask (h, w) of the pixels that the mesh covers.
     """
     index = np.arange(priority.size).reshape(priority.shape)
-    a, b, c, d = index[:-1, :-1], index[:-1, 1:], index[1:, :-1], index[1:, 1:]
+    a = index[:-1, :-1]
+    b = index[:-1, 1:]
+    c = index[1:, :-1]
+    d = index[1:, 1:]
     triangles = np.stack([a, b, c, d, c, b], -1).reshape(-1, 3)
-    rank, corners = priority.ravel()[triangles].sum(1), xy.reshape(-1, 2)[triangles] - 0.5
+    rank = priority.ravel()[triangles].sum(1)
+    corners = xy.reshape(-1, 2)[triangles] - 0.5
     edges = corners[:, 1:] - corners[:, :1]
     limit = np.broadcast_to(max_edge, priority.shape).ravel()[triangles].min(1)
     drawn = np.isfinite(rank) & (np.linalg.det(edges) > 1e-2) & (length(edges).max(1) < limit)
     drawn &= ((corners.max(1) > -1) & (corners.min(1) < size[::-1])).all(1)
     order = np.flatnonzero(drawn)[np.argsort(rank[drawn])]
-    corners, samples = corners[order], values.reshape(priority.size, -1)[triangles[order]]
+    corners = corners[order]
+    samples = values.reshape(priority.size, -1)[triangles[order]]
     owner = np.full(size, -1, np.int32)
     for k, polygon in enumerate(np.rint(corners * 2**SUBPIXEL_BITS).astype(np.int32)):
         cv2.fillConvexPoly(owner, polygon, (k,), cv2.LINE_8, SUBPIXEL_BITS)

@@ -65,7 +65,8 @@ class Region:
 
     def crop(self, image: np.ndarray) -> np.ndarray:
         """Return a view (H', W', ...) of the region in a full frame (H, W, ...)."""
-        (x, y), (height, width) = self.corner, self.extent
+        x, y = self.corner
+        height, width = self.extent
         return image[y : y + height, x : x + width]
 
     def paste(self, crop: np.ndarray, fill_value: float = 0) -> np.ndarray:

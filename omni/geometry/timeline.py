@@ -53,7 +53,8 @@ class Timeline:
     @classmethod
     def from_files(cls, numbers: Sequence[int], names: Sequence[str]) -> "Timeline":
         """Create the timeline of an image sequence with an unknown frame rate."""
-        times, unknown = np.arange(len(names), dtype=np.float64), np.full(len(names), np.nan)
+        times = np.arange(len(names), dtype=np.float64)
+        unknown = np.full(len(names), np.nan)
         frame_numbers = np.asarray(numbers, np.float64)
         return cls(
             times, frame_numbers, times, unknown, np.asarray(names), first=float(frame_numbers[0])
@@ -98,7 +99,8 @@ class Timeline:
         >>> Timeline.uniform(9).select_range(range(2, 7, 2)).describe()
         '2 to 6 in steps of 2'
         """
-        text, steps = f"{self.numbers[0]:g} to {self.numbers[-1]:g}", np.diff(self.numbers)
+        text = f"{self.numbers[0]:g} to {self.numbers[-1]:g}"
+        steps = np.diff(self.numbers)
         if (steps == 1).all():
             return text
         regular = np.allclose(steps, steps[0])
@@ -174,10 +176,8 @@ class Timeline:
         consecutive = np.diff(self.times) == 1
         if not consecutive.any():
             return 1.0
-        number_steps, position_steps = (
-            np.diff(self.numbers)[consecutive],
-            np.diff(self.positions)[consecutive],
-        )
+        number_steps = np.diff(self.numbers)[consecutive]
+        position_steps = np.diff(self.positions)[consecutive]
         # Dropped frames lengthen the steps (in a short excerpt, all of them), so round down.
         return float(
             np.median(position_steps) * max(1, np.floor((number_steps / position_steps).min()))

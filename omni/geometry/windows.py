@@ -36,7 +36,9 @@ def split_into_windows(
     def get_limit(start: int) -> int:
         return max_frames(start) if callable(max_frames) else max_frames
 
-    windows, start, covered = [], frames.start, 0
+    windows = []
+    start = frames.start
+    covered = 0
     while (remaining := frames.stop - start) > (longest := get_limit(start) if remaining else 0):
         # Equal lengths avoid a short last window.
         shared = _count_shared_frames(longest) if overlap else 0
@@ -46,7 +48,8 @@ def split_into_windows(
         # A much shorter successor, as in a whip pan, must still have room for its other neighbor.
         while shared > 1 and get_limit(stop - shared) < shared + min(shared, frames.stop - stop):
             shared -= 1
-        start, covered = stop - shared, shared
+        start = stop - shared
+        covered = shared
     return [*windows, range(start, frames.stop)] if remaining else windows
 
 

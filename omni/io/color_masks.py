@@ -55,7 +55,8 @@ def convert_colors(
     ).astype(np.uint8)
     legend = (f"#{bytes(color).hex()} is {k}" for color, k in zip(colors, labels, strict=True))
     log.info("labels of the colors in %s: %.200s", path, ", ".join(legend))
-    tree, converted = cKDTree(colors), {}
+    tree = cKDTree(colors)
+    converted = {}
     for index, mask in masks.items():
         found = np.unique(codes := _pack(mask))
         converted[index] = labels[tree.query(_unpack(found))[1]][found.searchsorted(codes)]
@@ -66,10 +67,13 @@ def _find_colors(
     path: Path, masks: Iterable[np.ndarray], tolerance: float
 ) -> list[tuple[int, ...]]:
     """List the colors of the areas, most frequent first, without those of soft edges."""
-    anywhere, uniform, colors = Counter[int](), Counter[int](), list[tuple[int, ...]]()
+    anywhere = Counter[int]()
+    uniform = Counter[int]()
+    colors = list[tuple[int, ...]]()
     kernel = np.ones((5, 5) if tolerance else (3, 3), np.uint8)
     for mask in masks:
-        codes, change = _pack(mask), cv2.morphologyEx(mask, cv2.MORPH_GRADIENT, kernel)
+        codes = _pack(mask)
+        change = cv2.morphologyEx(mask, cv2.MORPH_GRADIENT, kernel)
         flat = cv2.inRange(change, np.zeros(3), np.full(3, tolerance / 4)) > 0
         for counter, values in ((anywhere, codes), (uniform, codes[flat])):
             counter.update(dict(zip(*np.unique(values, return_counts=True), strict=True)))

@@ -46,7 +46,8 @@ def write_maps(
         OmniError: The pattern is invalid, or a file cannot be written.
     """
     check_exr_pattern(pattern)
-    written, attributes = [], {} if refined is None else {"omni/refined": int(refined)}
+    written = []
+    attributes = {} if refined is None else {"omni/refined": int(refined)}
     for number, channels in zip(np.rint(numbers).astype(int).tolist(), maps, strict=True):
         written.append(format_frame_path(pattern, number))
         pixels = np.stack(list(channels.values()), -1).astype(np.float32)

@@ -135,7 +135,8 @@ def write_labels(path: Path, labels: np.ndarray) -> None:
     Raises:
         OmniError: The file cannot be written.
     """
-    image, buffer = Image.fromarray(labels), io.BytesIO()
+    image = Image.fromarray(labels)
+    buffer = io.BytesIO()
     image.putpalette(PALETTE.tobytes())
     image.save(buffer, "PNG")
     write_atomic(path, buffer.getvalue())
@@ -162,7 +163,8 @@ def _has_multiple_frames(path: Path) -> bool:
 
 def _read_mask_video(path: Path, source: VideoSource) -> dict[int, tuple[np.ndarray, bool]]:
     """Read the alpha or gray values of a mask video by selected index, as `read_mask` does."""
-    mask_video, source = open_video(path), source.with_all_frames()
+    mask_video = open_video(path)
+    source = source.with_all_frames()
     positions = range(len(source.media))
     if len(mask_video) != len(positions):
         positions = source.frames
@@ -230,7 +232,8 @@ def match_files_to_frames(files: list[Path], source: VideoSource) -> list[int]:
 
 def _match_positions(files: list[Path], source: VideoSource) -> list[int]:
     """Return the zero-based position of each file's frame in the whole video, or -1 if none."""
-    media, stems = source.media, [file.stem for file in files]
+    media = source.media
+    stems = [file.stem for file in files]
     frame_stems = [file.stem for file in media.files] if media.is_sequence else []
     by_name = {stem: position for position, stem in enumerate(frame_stems)}
     numbers = parse_frame_numbers(stems)
@@ -279,7 +282,8 @@ def _infer_frame_numbering(
     frames from 0. FFmpeg counts from 1 and fills in dropped frames. FFmpeg's numbering is assumed
     if no image is numbered 0 and one has FFmpeg's first or last number. Guesses are logged.
     """
-    media, timeline = source.media, source.media.timeline
+    media = source.media
+    timeline = source.media.timeline
     if media.is_sequence:
         return timeline.numbers
     last_numbers = set() if media.is_partial else {len(media), timeline.numbers[-1] + 1}
@@ -346,11 +350,9 @@ def is_binary(masks: Iterable[np.ndarray], max_value: int, tolerance: float = 0)
     """
     if max_value < _MIN_BINARY_FOREGROUND_LEVEL:
         return False
-    low, high, kernel = (
-        tolerance * max_value,
-        (1 - tolerance) * max_value,
-        np.ones((5, 5), np.uint8),
-    )
+    low = tolerance * max_value
+    high = (1 - tolerance) * max_value
+    kernel = np.ones((5, 5), np.uint8)
     for mask in masks:
         uniform = cv2.dilate(mask, kernel) == cv2.erode(mask, kernel)
         if (uniform & (mask > low) & (mask < high)).any():

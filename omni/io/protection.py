@@ -78,7 +78,8 @@ class ProtectedInputs:
             OmniError: A folder is an input or is internal to a run, or an entry holds an input.
         """
         files = [file for path in self._paths for file in (path, *_list_files(path))]
-        inputs, occupied = _index(files), _index(_include_parents(files))
+        inputs = _index(files)
+        occupied = _index(_include_parents(files))
         for folder in folders:
             if conflicting := _look_up(folder, inputs):
                 raise _conflict(folder, f"would modify the input {conflicting}")

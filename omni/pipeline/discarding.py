@@ -77,7 +77,8 @@ def discard_unwanted(inputs: Inputs) -> None:
 
     Call this before the new settings are saved.
     """
-    paths, request = RunPaths(inputs.folder), inputs.request
+    paths = RunPaths(inputs.folder)
+    request = inputs.request
     if _outdates_corrections(inputs):
         backups = (paths.folder / f"edits-discarded-{number}.json" for number in count(1))
         backup = next(path for path in backups if not path.exists())
@@ -120,7 +121,9 @@ def _list_changed_settings(previous: SavedRequest, inputs: Inputs) -> list[str]:
 
 def _spell_out(config: Config, flow_provider: str) -> Config:
     """Replace each provider `auto` by the one that it selects."""
-    flow, descriptors, objects = config.flow, config.descriptors, config.objects
+    flow = config.flow
+    descriptors = config.descriptors
+    objects = config.objects
     if flow.provider == "auto":
         flow = replace(flow, provider=flow_provider or "raft")
     if descriptors.provider == "auto":
@@ -164,7 +167,8 @@ def _has_stage(paths: RunPaths, stage: Stage) -> bool:
 
 def _find_lost_files(previous: SavedRequest, inputs: Inputs) -> Iterator[tuple[str, str]]:
     """Yield each other left-out option with the result that it has made."""
-    paths, request = RunPaths(inputs.folder), inputs.request
+    paths = RunPaths(inputs.folder)
+    request = inputs.request
     # An option whose alternative is given is replaced rather than left out.
     left_out = previous.request.update(request.given).given.keys() - request.given.keys()
     results = {}

@@ -26,7 +26,8 @@ def open_full_flow(run: Run, adjacent_only: bool = False) -> Store:
     Raises:
         OmniError: The run has key frames, and its video is missing or its folder is not writable.
     """
-    store, config = run.store, run.config
+    store = run.store
+    config = run.config
     if len(store.key_frames) == store.num_frames:
         return store
     flow = replace(config.flow, key_frame_motion=0.0, chain=False, appearance_threshold=0.0)

@@ -55,7 +55,8 @@ def load(
     """
     device = None if device is None else str(device)
     folder = run.folder if isinstance(run, Run) else Path(run)
-    paths, store = RunPaths(folder), Store.open(folder)
+    paths = RunPaths(folder)
+    store = Store.open(folder)
     if paths.checkpoint.is_file() and not paths.config.is_file():
         state = load_checkpoint(paths.checkpoint)
         config = load_windows(paths.checkpoint, state, store, torch.device("cpu"))[1]

@@ -27,7 +27,9 @@ def run_stages(inputs: Inputs, preprocessing: Preprocessing) -> Run:
 
     Each stage leaves its result in the folder, and is skipped if that is up to date.
     """
-    request, config, cluster = inputs.request, inputs.config, inputs.cluster
+    request = inputs.request
+    config = inputs.config
+    cluster = inputs.cluster
     stages = list_stages(inputs.command, request)
     progress = StageProgress(stages)
 
@@ -46,7 +48,8 @@ def run_stages(inputs: Inputs, preprocessing: Preprocessing) -> Run:
     if "long tracks" in stages:
         with progress.show("long tracks"):
             long_tracks = compute_long_tracks(store, config, cluster)
-    run, has_plate = Run(inputs.folder, inputs.saved_config, config.device, inputs.video), False
+    run = Run(inputs.folder, inputs.saved_config, config.device, inputs.video)
+    has_plate = False
     if "fit" in stages:
         with progress.show("fit"), _work_ahead(run, inputs, stages) as has_plate:
             fit_field(store, config, long_tracks, cluster)
@@ -98,7 +101,8 @@ def _work_ahead(run: Run, inputs: Inputs, stages: list[str]) -> Iterator[bool]:
     Yields:
         Whether that includes `write_plate`.
     """
-    video, is_first = inputs.video, not run.paths.checkpoint.is_file()
+    video = inputs.video
+    is_first = not run.paths.checkpoint.is_file()
     if video is None or not is_first or "tracks" not in stages or count_threads() == 1:
         yield False
         return

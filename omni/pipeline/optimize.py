@@ -209,11 +209,15 @@ def _open_arguments(
     """Tell a video from a run that is continued, and open the inputs of either."""
     out = run.folder if isinstance(run, Run) else run
     if isinstance(video, Run):
-        folder, path, device = video.folder, None, str(video.device)
+        folder = video.folder
+        path = None
+        device = str(video.device)
         with suppress(OmniError):  # the run may have been told where its video has moved
             path = video.video.path
     elif isinstance(video, str | os.PathLike) and RunPaths(Path(video)).is_run:
-        folder, path, device = Path(video), None, None
+        folder = Path(video)
+        path = None
+        device = None
     else:
         with locate_video(video, out) as (path, folder):
             return open_inputs(command, path, folder, options, cluster=cluster)

@@ -59,7 +59,8 @@ def object_queries(
     Raises:
         OmniError: There are no masks, or they do not contain the object.
     """
-    store, region = run.store, run.store.region
+    store = run.store
+    region = run.store.region
     if masks is None:
         object_masks = select_object_masks(dict(enumerate(get_labels(store))), label)
     else:

@@ -186,7 +186,8 @@ class Request:
             reject_options("no tracks are given with --matches", **self.select(LAYOUT_OPTIONS))
         if not self.dense:
             reject_options("--dense is not given", **self.select(DENSE_OPTIONS))
-        given, keys = self.given, set(map(parse_key, self.overrides))
+        given = self.given
+        keys = set(map(parse_key, self.overrides))
         for name, (other, *_) in _EXCLUDED_OPTIONS.items():
             if name in given and other in given:
                 raise OmniError(

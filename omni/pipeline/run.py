@@ -99,7 +99,9 @@ class Run:
         device: str | None = None,
         video: VideoSource | None = None,
     ):
-        self.folder, self.config, self.edits = folder, config, EditLog(folder)
+        self.folder = folder
+        self.config = config
+        self.edits = EditLog(folder)
         self.saved_config = config
         self.paths = RunPaths(folder)
         self._video = video
@@ -133,8 +135,10 @@ class Run:
     def _make_view(self, config: Config, corrected: bool = True, uses_fit: bool = True) -> "Run":
         """Return a restricted view that shares this run's cache."""
         view = Run(self.folder, config, self._device, self._video)
-        view._cache, view.saved_config = self._cache, self.saved_config
-        view._corrected, view._uses_fit = corrected and self._corrected, uses_fit and self._uses_fit
+        view._cache = self._cache
+        view.saved_config = self.saved_config
+        view._corrected = corrected and self._corrected
+        view._uses_fit = uses_fit and self._uses_fit
         return view
 
     @property
@@ -205,8 +209,10 @@ class Run:
     @property
     def predictor(self) -> CorrectedPredictor:
         """The track predictor, with the current corrections applied."""
-        fitted, edits = self.fitted, self.edits.track_edits if self._corrected else ()
-        field, output = fitted.field if fitted else None, self.config.output
+        fitted = self.fitted
+        edits = self.edits.track_edits if self._corrected else ()
+        field = fitted.field if fitted else None
+        output = self.config.output
         if edits:
             check_edits(edits, self.store.num_frames, self.store.region)
 

@@ -133,5 +133,6 @@ def _map_paths(options: Mapping[str, Any], convert: Callable[[Path], str]) -> di
 
 
 def _map_setting(override: str, convert: Callable[[Path], str]) -> str:
-    key, value = parse_key(override), override.partition("=")[2].strip(" '\"")
+    key = parse_key(override)
+    value = override.partition("=")[2].strip(" '\"")
     return f"{key}={convert(Path(value))}" if key in _FILE_SETTINGS and value else override

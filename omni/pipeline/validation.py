@@ -76,7 +76,8 @@ def open_inputs(
     saved_config = _load_settings(folder, request, preset, inherited)
     config = replace(saved_config, device=device or saved_config.device)
 
-    path, weights = video or previous.video, (config.flow.weights, config.descriptors.weights)
+    path = video or previous.video
+    weights = (config.flow.weights, config.descriptors.weights)
     protected = ProtectedInputs(path, request.masks, request.queries, request.matches, *weights)
     protected.check_run_folders(folder)
     try:
@@ -134,7 +135,8 @@ def _load_settings(
 
 
 def _read_points(inputs: Inputs, inherited: Collection[str]) -> np.ndarray | None:
-    request, video = inputs.request, inputs.video
+    request = inputs.request
+    video = inputs.video
     timeline = (video or Store(inputs.folder)).timeline
     region = video.region(inputs.config.data.resolution) if video else Store(inputs.folder).region
     points = parse_points(request.points) if request.points else request.queries
@@ -154,7 +156,8 @@ def _read_points(inputs: Inputs, inherited: Collection[str]) -> np.ndarray | Non
 
 def _check_import(inputs: Inputs, options: Collection[str]) -> bool:
     """Check the origin of the imported tracks, and return whether the stored ones stand in."""
-    request, folder = inputs.request, inputs.folder
+    request = inputs.request
+    folder = inputs.folder
     name = "matches" if request.tracker is None else "tracker"
     if name not in options:
         is_stored = has_matches(folder, request, inputs.frames_key, inputs.config)
@@ -177,7 +180,8 @@ def _check_import(inputs: Inputs, options: Collection[str]) -> bool:
 def _read_masks(
     inputs: Inputs, previous: Request, inherited: Collection[str]
 ) -> dict[int, np.ndarray] | None:
-    request, folder = inputs.request, inputs.folder
+    request = inputs.request
+    folder = inputs.folder
     if inputs.video is None:
         if _identify_masks(request) != _identify_masks(previous):
             raise OmniError(
@@ -221,7 +225,8 @@ def _check_substitute(name: str, value: object, folder: Path, is_stored: bool) -
 
 def _check_dense(inputs: Inputs) -> None:
     """Raise `OmniError` for a selection of pixels that would be refused only after the fit."""
-    request, timeline = inputs.request, (inputs.video or Store(inputs.folder)).timeline
+    request = inputs.request
+    timeline = (inputs.video or Store(inputs.folder)).timeline
     check_every(request.every, len(request.frame))
     check_stride(request.grid)
     check_label("--label", request.label)

@@ -79,7 +79,8 @@ def locate_video(video: VideoData, run: Path | str | None) -> Iterator[tuple[Pat
     name = f"array-{checksum.hexdigest()[:12]}.npy"
     folder = default_folder(name, run)
     path = folder / name
-    had_folder, had_copy = folder.exists(), path.exists()
+    had_folder = folder.exists()
+    had_copy = path.exists()
     if not had_copy:
         make_folder(folder)
         with atomic_path(path) as temporary:

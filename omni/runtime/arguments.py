@@ -141,7 +141,8 @@ def _make_adapter(hint: Any) -> TypeAdapter:
 
 def _translate_hint(hint: Any) -> Any:
     """Return the annotation with which pydantic converts values to the plain type `hint`."""
-    origin, members = get_origin(hint), get_args(hint)
+    origin = get_origin(hint)
+    members = get_args(hint)
     if origin in (Union, UnionType):
         # Pydantic stops at the first member that matches exactly, as a converted value does. With
         # strings and arrays last, a path stays a path, and a list of frames is not stacked.

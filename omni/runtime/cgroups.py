@@ -15,9 +15,11 @@ def iter_cgroups(controller: str) -> Iterator[tuple[int, Path]]:
     for line in read_system_file("/proc/self/cgroup").splitlines():
         _, controllers, path = line.split(":", 2)
         if not controllers:
-            version, innermost = 2, Path(f"/sys/fs/cgroup{path}")
+            version = 2
+            innermost = Path(f"/sys/fs/cgroup{path}")
         elif controller in controllers.split(","):
-            version, innermost = 1, Path(f"/sys/fs/cgroup/{controller}{path}")
+            version = 1
+            innermost = Path(f"/sys/fs/cgroup/{controller}{path}")
         else:
             continue
         for folder in (innermost, *innermost.parents):

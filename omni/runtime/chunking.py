@@ -36,7 +36,8 @@ class AdaptiveChunker:
 
     def map(self, process: Callable[[slice], _Result], total: int) -> list[_Result]:
         """Apply `process` to consecutive slices of `range(total)`; it must be safe to retry."""
-        start, results = 0, []
+        start = 0
+        results = []
         while start < total:
             stop = min(start + self.size, total)
             try:

@@ -90,7 +90,8 @@ def find_kernel_fault(index: int) -> tuple[str, str] | None:
     except RuntimeError as error:
         if is_out_of_memory(error):  # the work itself handles that
             return None
-        reason, remedy = str(error).partition("\n")[0], "check it with nvidia-smi"
+        reason = str(error).partition("\n")[0]
+        remedy = "check it with nvidia-smi"
         if "kernel image" in reason:
             major, minor = torch.cuda.get_device_capability(index)
             build = "CUDA 12.6 (cu126)" if (major, minor) < (7, 5) else "the newest CUDA"

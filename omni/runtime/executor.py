@@ -79,7 +79,8 @@ class JobExecutor(ThreadExecutor, ABC):
 
     def __init__(self, jobs: int, threads: int):
         super().__init__(jobs)
-        self.jobs, self.threads = jobs, threads
+        self.jobs = jobs
+        self.threads = threads
         self._reported_reasons = {""}
 
     def submit(self, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future:
@@ -107,7 +108,8 @@ class JobExecutor(ThreadExecutor, ABC):
         while not is_done(POLL_SECONDS):
             raise_if_canceled()
             if time.monotonic() - checked >= QUEUE_CHECK_SECONDS:
-                checked, reason = time.monotonic(), explain_wait()
+                checked = time.monotonic()
+                reason = explain_wait()
                 if reason not in self._reported_reasons:
                     self._reported_reasons.add(reason)
                     log.warning("%s", reason)

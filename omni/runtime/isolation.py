@@ -44,7 +44,8 @@ class _ThreadModes(NamedTuple):
 
         autocast = tuple(filter(torch.is_autocast_enabled, _AUTOCAST_DEVICES))
         device = str(torch.empty(0).device)  # older versions of `get_default_device` miss `with`
-        gradients, inference = torch.is_grad_enabled(), torch.is_inference_mode_enabled()
+        gradients = torch.is_grad_enabled()
+        inference = torch.is_inference_mode_enabled()
         return cls(gradients, inference, autocast, device, np.geterr())
 
     @contextmanager
@@ -69,7 +70,9 @@ class _ProcessState:
     """The state that threads share. The first of concurrent calls saves it, the last restores."""
 
     def __init__(self) -> None:
-        self._lock, self._calls, self._restore = threading.Lock(), 0, ExitStack()
+        self._lock = threading.Lock()
+        self._calls = 0
+        self._restore = ExitStack()
 
     def __enter__(self) -> None:
         with self._lock:

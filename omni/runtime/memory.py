@@ -64,7 +64,8 @@ def release_pages(arrays: Iterable["np.ndarray"]) -> None:
 @contextmanager
 def pause_garbage_collection() -> Iterator[None]:
     """Suspend the cyclic collector while a large library is imported, which it slows by a fifth."""
-    was_enabled, num_modules = gc.isenabled(), len(sys.modules)
+    was_enabled = gc.isenabled()
+    num_modules = len(sys.modules)
     gc.disable()
     try:
         yield
@@ -92,7 +93,8 @@ def _iter_cgroup_headroom() -> Iterator[int]:
     """Yield the bytes left under the memory limit of this process's cgroup and each ancestor."""
     for version, folder in iter_cgroups("memory"):
         limit_file, usage_file, prefix = _CGROUP_FILES[version]
-        limit, usage = read_system_file(folder / limit_file), read_system_file(folder / usage_file)
+        limit = read_system_file(folder / limit_file)
+        usage = read_system_file(folder / usage_file)
         # Version 1 writes a huge number for no limit. Its statistics take milliseconds to read.
         if limit.isdecimal() and usage.isdecimal() and int(limit) < 2**60:
             rows = map(str.split, read_system_file(folder / "memory.stat").splitlines())

@@ -74,8 +74,12 @@ class _Step(tqdm):
 
     def __init__(self, title: str, total: int | None, done: int, unit: str):
         super().__init__(total=total, initial=done, disable=True)
-        self.desc, self.unit, self.initial, self.is_open = title, unit, done, True
-        self.postfix, self._count_lock = None, threading.Lock()
+        self.desc = title
+        self.unit = unit
+        self.initial = done
+        self.is_open = True
+        self.postfix = None
+        self._count_lock = threading.Lock()
         self._opened_at = self._updated_at = time.monotonic()
 
     def update(self, n: float | None = 1) -> None:
@@ -225,7 +229,8 @@ def fractional_progress(progress: Progress, count: int) -> Callable[[float], Non
     >>> done
     [3, 1]
     """
-    done, reported = 0.0, 0
+    done = 0.0
+    reported = 0
 
     def advance(fraction: float) -> None:
         nonlocal done, reported

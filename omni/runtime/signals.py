@@ -42,7 +42,8 @@ def interruptible(once: bool = False) -> Iterator[None]:
     Raises:
         Interrupted: A stop signal arrived.
     """
-    exited, raised = threading.Event(), threading.Event()
+    exited = threading.Event()
+    raised = threading.Event()
 
     def redeliver(number: signal.Signals) -> None:
         if not exited.wait(REDELIVERY_DELAY_SECONDS):

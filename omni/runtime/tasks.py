@@ -45,7 +45,8 @@ def map_tasks(
     ...     list(map_tasks(executor, abs, [-1, 2, -3]))
     [1, 2, 3]
     """
-    remaining, pending = iter(items), deque[Future]()
+    remaining = iter(items)
+    pending = deque[Future]()
     with TaskGroup(executor) as group:
         while True:
             for item in islice(remaining, ahead and ahead - len(pending)):
@@ -69,7 +70,8 @@ class TaskGroup:
     def __init__(self, executor: Executor):
         self.canceled = False
         self.first_error: BaseException | None = None
-        self._executor, self._unfinished = executor, set[Future]()
+        self._executor = executor
+        self._unfinished = set[Future]()
 
     def submit(self, function: Callable[..., Any], *args: Any) -> Future:
         """Schedule `function(*args)` on the executor."""

@@ -62,7 +62,8 @@ class locked_property(Generic[_Value]):
     """
 
     def __init__(self, compute: Callable[[Any], _Value]):
-        self._compute, self.__doc__ = compute, compute.__doc__
+        self._compute = compute
+        self.__doc__ = compute.__doc__
         # An instance that held its own lock could not be copied or pickled.
         self._locks: WeakKeyDictionary[object, threading.Lock] = WeakKeyDictionary()
 
@@ -70,7 +71,8 @@ class locked_property(Generic[_Value]):
         """Compute the value and store it in the instance, where later lookups find it."""
         if instance is None:
             return self  # type: ignore[return-value]
-        name, values = self._compute.__name__, vars(instance)
+        name = self._compute.__name__
+        values = vars(instance)
         with self._locks.setdefault(instance, threading.Lock()):
             if name not in values:
                 values[name] = self._compute(instance)
@@ -125,7 +127,8 @@ def run_in_slices(
         The results of `work`, in slice order.
     """
     # Rounding can depend on the slices, so they must not depend on the number of threads.
-    parts, threads = -(-count // max(1, max_slice_size)) or 1, 1
+    parts = -(-count // max(1, max_slice_size)) or 1
+    threads = 1
     if count >= 2 * MIN_ITEMS_PER_THREAD:
         parts = min(count, parts + parts % 2)
         threads = min(count_threads(bytes_per_slice), count // MIN_ITEMS_PER_THREAD)

@@ -83,7 +83,8 @@ class PairMaps:
         self.values = np.asarray(values)  # a plain view is faster to index than np.memmap
         self.spacing = _pair_spacing(pairs)  # pixel stride of each map
         self.starts = _map_offsets(self.spacing, size)
-        self._shapes, self._starts_array = _map_shapes(self.spacing, size), np.array(self.starts)
+        self._shapes = _map_shapes(self.spacing, size)
+        self._starts_array = np.array(self.starts)
 
     @staticmethod
     def layout(pairs: np.ndarray, size: tuple[int, int]) -> list[int]:

@@ -40,7 +40,9 @@ def select_rows(values: np.ndarray, rows: np.ndarray) -> np.ndarray:
 
 class _Rows:
     def __init__(self, values: np.ndarray, rows: np.ndarray):
-        self._values, self._rows, self.shape = values, rows, (len(rows), *values.shape[1:])
+        self._values = values
+        self._rows = rows
+        self.shape = (len(rows), *values.shape[1:])
         self._mmap = getattr(values, "_mmap", None)  # for `release_pages`
 
     def __len__(self) -> int:

@@ -54,7 +54,8 @@ def lock_run(run: Path) -> Iterator[None]:
         BusyError: Another process or thread holds the lock.
         OmniError: The folder is not writable.
     """
-    folder, thread = run.resolve(), threading.get_ident()
+    folder = run.resolve()
+    thread = threading.get_ident()
     if folder in _held_locks and _held_locks[folder][0] == thread:
         yield
         return
@@ -120,7 +121,8 @@ def require_lock(run: Path) -> None:
     Raises:
         OmniError: The command has released the lock, or another one has taken it.
     """
-    paths, owner = RunPaths(run), read_lock(run)
+    paths = RunPaths(run)
+    owner = read_lock(run)
     if owner is not None and _is_lost(paths.lock_owner, owner):
         raise OmniError(
             f"{run} was taken over by {_describe_owner(paths)}, so nothing was written: wait for "

@@ -44,7 +44,8 @@ class PartialStage:
     def __init__(
         self, folder: Path, key: str, arrays: dict[str, tuple], items: int | Sequence[Any]
     ):
-        self._folder, self._names = folder, list(arrays)
+        self._folder = folder
+        self._names = list(arrays)
         self._indices = range(items) if isinstance(items, int) else items
         items = len(self._indices)
         state_path = self._state_path
@@ -99,7 +100,8 @@ class PartialStage:
 
     def _compute_checksum(self, item: int) -> int:
         """Return 1 + the CRC-32 of an item across all arrays; 0 is reserved for unwritten items."""
-        checksum, index = 0, self._indices[item]
+        checksum = 0
+        index = self._indices[item]
         for array in self.arrays.values():
             checksum = zlib.crc32(np.ascontiguousarray(array[index]).data, checksum)
         return 1 + checksum

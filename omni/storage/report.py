@@ -78,7 +78,8 @@ def record_stage(run: Path, stage: str, key: str = "") -> Iterator[dict[str, Any
     """
     import torch
 
-    start, cpu_start = time.monotonic(), _measure_cpu_seconds()
+    start = time.monotonic()
+    cpu_start = _measure_cpu_seconds()
     record: dict[str, Any] = {"key": key} if key else {}
     try:
         with _record_peak_memory(record):

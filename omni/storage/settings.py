@@ -77,7 +77,8 @@ def read_settings(folder: Path) -> Config | None:
 
 def save_settings(folder: Path, config: Config) -> None:
     """Write a run's `config.yaml`, and log what changes; raise `OmniError` if that fails."""
-    old, new = flatten_settings(read_settings(folder) or config), flatten_settings(config)
+    old = flatten_settings(read_settings(folder) or config)
+    new = flatten_settings(config)
     changes = [f"{key} from {old[key]!r} to {new[key]!r}" for key in new if new[key] != old[key]]
     if changes:
         log.info("changing the settings of %s: %s", folder, ", ".join(changes))

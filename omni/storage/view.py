@@ -15,8 +15,13 @@ class StoreView(Store):
     """The metadata of ascending frames of a store. Subclasses provide the arrays."""
 
     def __init__(self, parent: Store, frames: Sequence[int] | np.ndarray):
-        self.run, self.folder, self.manifest = parent.run, parent.folder, parent.manifest
-        self._parent, self._frames, self._arrays, self._maps = parent, np.array(frames), {}, {}
+        self.run = parent.run
+        self.folder = parent.folder
+        self.manifest = parent.manifest
+        self._parent = parent
+        self._frames = np.array(frames)
+        self._arrays = {}
+        self._maps = {}
         pairs = parent.pairs
         self._pair_indices = np.flatnonzero(np.isin(pairs, self._frames).all(1))
         self._pairs = self._frames.searchsorted(pairs[self._pair_indices])

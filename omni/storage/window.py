@@ -75,7 +75,8 @@ class _StoreWindow(StoreView):
 
     def _load_pair_maps(self, name: str) -> PairMaps:
         if name not in self._maps:
-            maps, (height, width) = self._parent._load_pair_maps(name), self.size
+            maps = self._parent._load_pair_maps(name)
+            height, width = self.size
             pairs = self.key_frames.searchsorted(self.pairs)
             values = np.empty_like(
                 maps.values, shape=(PairMaps.layout(pairs, self.size)[-1], *maps.values.shape[1:])

@@ -46,7 +46,8 @@ class TextureHulls:
         """Return how far (N,) points (N, 2) of frames (N,) lie outside, in radii of the hull."""
         distance = np.zeros(len(xy), np.float32)
         for t in np.unique(frames).tolist():
-            (a, b, c), (x, y) = self._find_edges(t), xy[frames == t].T[..., None]
+            a, b, c = self._find_edges(t)
+            x, y = xy[frames == t].T[..., None]
             distance[frames == t] = (a * x + b * y + c).max(1, initial=0)
         return distance
 

@@ -68,7 +68,8 @@ def make_default_queries(
     Returns:
         (N, 3) queries (t, y, x).
     """
-    shots, frame = store.shots, output.frame
+    shots = store.shots
+    frame = output.frame
     stride = stride or choose_grid_stride(output, store.region.extent, store.num_frames)
     frames = [frame]
     for shot in np.unique(shots):

@@ -128,14 +128,17 @@ def compute_inverse_stmaps(
     centers = pixel_centers(tracks.size)
     for t in range(tracks.tracks.shape[1]):
         motion = to_grid(tracks.tracks[:, t] - tracks.query_points[:, :0:-1])
-        xy, values = nodes + motion, np.dstack([motion, to_grid(tracks.visible[:, t])])
-        priority, max_edge = to_grid(tracks.confidence[:, t]), _limit_edges(xy, stride)
+        xy = nodes + motion
+        values = np.dstack([motion, to_grid(tracks.visible[:, t])])
+        priority = to_grid(tracks.confidence[:, t])
+        max_edge = _limit_edges(xy, stride)
         values, covered = rasterize_mesh(xy, values, priority, region.extent, max_edge)
         visible = values[..., 2] > 0.5
         if visible.any():
             # A surface ends about halfway between its last node and the next one.
             distance, nearest = distance_transform_edt(~visible, return_indices=True)
-            values, visible = values[tuple(nearest)], visible | ~covered & (distance <= stride / 2)
+            values = values[tuple(nearest)]
+            visible = visible | ~covered & (distance <= stride / 2)
         alpha = region.paste(cv2.medianBlur(visible.astype(np.uint8), SPECKLE_WINDOW_PX))
         source = centers - region.paste(values[..., :2])
         yield _encode_stmap(source, alpha * region.contains(source))
@@ -168,7 +171,9 @@ def compute_smart_vectors(
     Returns:
         An iterator over frames of (H, W) displacements in pixels, keyed by channel name.
     """
-    region, field, pins = predictor.region, predictor.field, predictor.control_points()
+    region = predictor.region
+    field = predictor.field
+    pins = predictor.control_points()
     pixels = pixel_centers(region.size).reshape(-1, 2)
     zero = np.zeros((*region.video, 2), np.float32)
 

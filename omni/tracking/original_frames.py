@@ -69,7 +69,9 @@ class OriginalFrames:
     """
 
     def __init__(self, open_video: Callable[[], VideoSource], region: Region):
-        self._open_video, self.region, self._was_opened = open_video, region, False
+        self._open_video = open_video
+        self.region = region
+        self._was_opened = False
         self.processing_level = max(0, round(-math.log2(region.scale)))
         self.num_levels = self.processing_level + 1 + NUM_EXTRA_LEVELS
         self._sizes = -(-np.array(region.extent) // 2 ** np.arange(self.num_levels)[:, None])
@@ -77,9 +79,11 @@ class OriginalFrames:
         self._starts = np.r_[0, areas, 2 * areas[1:]].cumsum()
         levels = np.arange(self.num_levels)
         self.layout = np.c_[self._starts[levels], self._sizes, levels].astype(np.int64)
-        self._codes_per_gray_level, self.unit = 1, 1.0
+        self._codes_per_gray_level = 1
+        self.unit = 1.0
         self._is_decoded = np.zeros(0, bool)
-        self._lock, self._resident = threading.Lock(), set[int]()
+        self._lock = threading.Lock()
+        self._resident = set[int]()
 
     def __reduce__(self) -> tuple[type, tuple]:
         """Let a copy decode the video again."""
@@ -128,7 +132,8 @@ class OriginalFrames:
         with self._lock:
             gaps = np.flatnonzero(np.diff(np.r_[1, self._is_decoded, 1])).reshape(-1, 2)
             for start, stop in gaps:
-                low, high = max(start, first), min(stop, last + 1)
+                low = max(start, first)
+                high = min(stop, last + 1)
                 if low >= high:
                     continue
                 if 0 < start == low:
@@ -188,10 +193,12 @@ class OriginalFrames:
         video.check_unchanged()
         dtype: np.dtype = np.dtype(np.uint8)
         if video.curve and video.curve.noise is not None:
-            self._codes_per_gray_level, dtype = 256, np.dtype(np.uint16)
+            self._codes_per_gray_level = 256
+            dtype = np.dtype(np.uint16)
             self.unit = 1 / (256 * min(max(video.curve.noise, MIN_NOISE_GRAY_LEVELS), 1))
         self._video, self._spool = video, FrameSpool((len(video), int(self._starts[-1])), dtype)
-        self._frames, self._is_decoded = np.asarray(self._spool.frames), np.zeros(len(video), bool)
+        self._frames = np.asarray(self._spool.frames)
+        self._is_decoded = np.zeros(len(video), bool)
 
     def _decode_range(self, start: int, stop: int) -> None:
         self._video.check_unchanged()
@@ -205,13 +212,16 @@ class OriginalFrames:
 
     def _pack(self, video: VideoSource, image: np.ndarray) -> np.ndarray:
         """Concatenate the levels of the luma and of the chroma of a native frame."""
-        image, codes = self.region.crop(image), self._codes_per_gray_level
+        image = self.region.crop(image)
+        codes = self._codes_per_gray_level
         if codes == 1:
             image = video.to_uint8(image)
         else:
             image = np.rint(codes * video.to_gray_levels(image)).astype(np.uint16)
         luma, *others = cv2.split(cv2.cvtColor(image, cv2.COLOR_RGB2YCrCb))
-        luma, lumas, chromas = luma.astype(np.float32), [], [cv2.merge(others)]
+        luma = luma.astype(np.float32)
+        lumas = []
+        chromas = [cv2.merge(others)]
         for _ in range(self.num_levels):
             smooth = cv2.GaussianBlur(luma, (3, 3), BLUR_SIGMA_PX)
             lumas.append(np.rint(smooth, out=smooth).astype(image.dtype))
@@ -245,17 +255,26 @@ def _sample_colors(
     offsets: np.ndarray,
 ) -> np.ndarray:
     """Do `OriginalFrames.sample_colors` in the packed video, with offsets (N or 1, P, 2)."""
-    colors, unit = np.empty((len(xy), offsets.shape[1], 3), np.float32), np.float32(1 / codes)
-    flat, neutral = video.reshape(-1), np.float32(128)
+    colors = np.empty((len(xy), offsets.shape[1], 3), np.float32)
+    unit = np.float32(1 / codes)
+    flat = video.reshape(-1)
+    neutral = np.float32(128)
     for n in range(len(xy)):
-        first, row = frames[n] * video.shape[1], min(n, len(offsets) - 1)
-        level, coarse = levels[n], max(levels[n], 1)
-        lumas, chromas = first + starts[level], first + starts[len(sizes) + coarse - 1]
-        size, small = (sizes[level, 0], sizes[level, 1]), (sizes[coarse, 0], sizes[coarse, 1])
-        scale, ratio = 0.5**level, np.float32(0.5 ** (coarse - level))
-        left, top = np.float32((xy[n, 0] - 0.5) * scale), np.float32((xy[n, 1] - 0.5) * scale)
+        first = frames[n] * video.shape[1]
+        row = min(n, len(offsets) - 1)
+        level = levels[n]
+        coarse = max(levels[n], 1)
+        lumas = first + starts[level]
+        chromas = first + starts[len(sizes) + coarse - 1]
+        size = (sizes[level, 0], sizes[level, 1])
+        small = (sizes[coarse, 0], sizes[coarse, 1])
+        scale = 0.5**level
+        ratio = np.float32(0.5 ** (coarse - level))
+        left = np.float32((xy[n, 0] - 0.5) * scale)
+        top = np.float32((xy[n, 1] - 0.5) * scale)
         for p in range(offsets.shape[1]):
-            x, y = left + offsets[row, p, 0], top + offsets[row, p, 1]
+            x = left + offsets[row, p, 0]
+            y = top + offsets[row, p, 1]
             luma = unit * sample_plane(flat, lumas, 1, size, x, y)
             red = unit * sample_plane(flat, chromas, 2, small, ratio * x, ratio * y) - neutral
             blue = unit * sample_plane(flat, chromas + 1, 2, small, ratio * x, ratio * y) - neutral

@@ -163,9 +163,13 @@ class TrackPredictor:
         refiner: Refiner | None = None,
         small_objects: bool = True,
     ):
-        self.tracker, self.rules, self.store = tracker, rules, rules.scene.store
-        self._chunker, self.output_guard = AdaptiveChunker(chunk, tracker.device), output_guard
-        self._batch_size, self.refiner = chunk, refiner
+        self.tracker = tracker
+        self.rules = rules
+        self.store = rules.scene.store
+        self._chunker = AdaptiveChunker(chunk, tracker.device)
+        self.output_guard = output_guard
+        self._batch_size = chunk
+        self.refiner = refiner
         self.small_objects = (
             SmallObjectTracker(refiner.frames) if refiner and small_objects else None
         )
@@ -242,12 +246,11 @@ class TrackPredictor:
 
         Rows are counted from `first_row`. The plan does not depend on the free memory.
         """
-        windows, blocks = self.tracker.windows, list[Block]()
+        windows = self.tracker.windows
+        blocks = list[Block]()
         for rows in self._list_batches(queries):
-            time, batch = (
-                queries[rows.start, 0],
-                range(first_row + rows.start, first_row + rows.stop),
-            )
+            time = queries[rows.start, 0]
+            batch = range(first_row + rows.start, first_row + rows.stop)
             home = int(windows.find(time))
             assigned = windows.assign_times(home, times)
             if not windows.covers(home, time):
@@ -334,11 +337,13 @@ class TrackPredictor:
     ) -> dict[str, Any]:
         """Compute all blocks, and assemble the arrays (N, M, ...) that `convert` makes of them."""
         empty = convert(self._finish(queries[:0], times, self._stay(queries[:0], times)))
-        shape, order = (len(queries), len(times)), np.argsort(queries[:, 0], kind="stable")
+        shape = (len(queries), len(times))
+        order = np.argsort(queries[:, 0], kind="stable")
         arrays = {name: np.empty((*shape, *v.shape[2:]), v.dtype) for name, v in empty.items()}
         blocks = self.plan(queries := queries[order], times)
         for index, tracks in self.compute(queries, times, blocks, progress, check_appearance):
-            rows, columns = order[blocks[index].rows], blocks[index].columns
+            rows = order[blocks[index].rows]
+            columns = blocks[index].columns
             cells = rows if len(columns) == len(times) else np.ix_(rows, columns)  # much faster
             for name, values in convert(tracks).items():
                 arrays[name][cells] = values
@@ -354,7 +359,8 @@ class TrackPredictor:
         check_appearance: bool,
     ) -> Iterator[tuple[int, TrackEstimate]]:
         """Compute the blocks of batches, each of which is a list of indices into `blocks`."""
-        firsts, advances = [blocks[batch[0]] for batch in batches], []
+        firsts = [blocks[batch[0]] for batch in batches]
+        advances = []
         for batch, first in zip(batches, firsts, strict=True):
             advances.append(fractional_progress(progress, len(first.batch)))
             for k in (k for k in batch if blocks[k].window == UNREACHED):
@@ -363,7 +369,8 @@ class TrackPredictor:
                 advances[-1](block.size / (len(block.batch) * len(times)))
 
         def start(index: int) -> Any:
-            batch, home = firsts[index].batch, firsts[index].home
+            batch = firsts[index].batch
+            home = firsts[index].home
             points = self._start(np.array(queries[batch.start : batch.stop]), home)
             reached = sum(blocks[k].size for k in batches[index] if blocks[k].window != UNREACHED)
             advances[index](START_SHARE * reached / (len(batch) * len(times)))
@@ -385,7 +392,8 @@ class TrackPredictor:
 
     def _list_batches(self, queries: np.ndarray) -> Iterator[slice]:
         """Divide queries (N, 3), sorted by time, into batches that start in the same window."""
-        windows, (times, firsts) = self.tracker.windows, np.unique(queries[:, 0], return_index=True)
+        windows = self.tracker.windows
+        times, firsts = np.unique(queries[:, 0], return_index=True)
         nearest = zip(windows.find(times), times, strict=True)
         homes = [window if windows.covers(window, t) else UNREACHED for window, t in nearest]
         changes = firsts[np.flatnonzero(np.diff(homes)) + 1].tolist()
@@ -400,7 +408,8 @@ class TrackPredictor:
 
     def _hand_over(self, points: Any, window: int, successor: int) -> Any:
         """Continue a result of `_start` in the next window."""
-        span, step = self.tracker.windows.spans[window], 1 if successor > window else -1
+        span = self.tracker.windows.spans[window]
+        step = 1 if successor > window else -1
 
         def hand_over_chunk(part: Points) -> Points:
             templates = None
@@ -442,14 +451,16 @@ class TrackPredictor:
         """
 
         def start_chunk(rows: slice) -> Points:
-            origins, shift = xy[rows].clone(), torch.zeros_like(xy[rows])
+            origins = xy[rows].clone()
+            shift = torch.zeros_like(xy[rows])
             sigma = torch.zeros_like(shift[:, 0])
             if len(between := np.flatnonzero(times[rows] % 1)):
                 moved = self._move_to_frames(origins[between], times[rows][between], home)
                 origins[between], shift[between], sigma[between] = moved
                 if objects is None:
                     for n, origin in self._meet_small_objects(xy[rows], times[rows], home):
-                        origins[n], shift[n] = origin, 0
+                        origins[n] = origin
+                        shift[n] = 0
             points = self._start_in_frames(origins, times[rows], home)
             return replace(points, shift=shift, origin_sigma=sigma)
 
@@ -466,7 +477,8 @@ class TrackPredictor:
         resampler = Resampler(self.tracker.windows.spans[window], times, self.tracker.device)
 
         def track_chunk(part: Points) -> TrackEstimate:
-            origins, frames = part.origins, resampler.frames
+            origins = part.origins
+            frames = resampler.frames
             if refiner := self.load_refiner():
                 tracks = self._track_refined(refiner, part, window, frames, check_appearance)
             else:
@@ -500,7 +512,8 @@ class TrackPredictor:
         """
 
         def measure_offsets(origins: Tensor) -> tuple[Tensor, Tensor]:
-            points, offsets = self._start_in_frames(origins, times, home), xy.clone()
+            points = self._start_in_frames(origins, times, home)
+            offsets = xy.clone()
             sigma = torch.zeros_like(xy[:, 0])
             for frame in np.unique(np.floor(times)):
                 rows = np.flatnonzero(np.floor(times) == frame)
@@ -533,7 +546,8 @@ class TrackPredictor:
             own, columns = np.unique(np.r_[times[rows], beyond].astype(float), return_inverse=True)
             centers = torch.from_numpy(details.xy[: len(objects)]).to(xy.device)
             points = self.start_points(centers, np.full(len(objects), frame), home, objects)
-            tracks, (at, after) = self.track_points(points, home, own, False), np.split(columns, 2)
+            tracks = self.track_points(points, home, own, False)
+            at, after = np.split(columns, 2)
             offsets = xy[rows] - tracks.xy[:, at]
             radii = xy.new_tensor([[o.radius * self.store.region.scale] for o in objects])
             is_followed = (tracks.visible & (tracks.source[..., 0] == SILHOUETTE))[:, after]
@@ -599,7 +613,8 @@ class TrackPredictor:
 
     def _stay(self, queries: np.ndarray, times: np.ndarray) -> TrackEstimate:
         """Return the tracks of queries (N, 3) at times (M,) that they cannot be followed to."""
-        xy, device = self.store.region.query_positions(queries), self.tracker.device
+        xy = self.store.region.query_positions(queries)
+        device = self.tracker.device
         origins = Origins(*(torch.tensor(values).to(device) for values in (queries[:, 0], xy)))
         zero = origins.xy.new_zeros(len(queries), len(times))
         tracks = TrackEstimate.from_positions(origins.xy[:, None] + zero[..., None], zero, zero)

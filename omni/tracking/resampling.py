@@ -29,8 +29,10 @@ class Resampler:
         index, weights = catmull_rom_weights(torch.from_numpy(times - span.start), len(span))
         matrix = weights.new_zeros(len(times), len(span)).scatter_add_(1, index, weights)
         used = np.flatnonzero(matrix.any(0))
-        self.frames, self._cubic = used + span.start, matrix[:, used].float().to(device)
-        self._is_identity, times = np.array_equal(self.frames, times), times.clip(span[0], span[-1])
+        self.frames = used + span.start
+        self._cubic = matrix[:, used].float().to(device)
+        self._is_identity = np.array_equal(self.frames, times)
+        times = times.clip(span[0], span[-1])
         linear = (1 - np.abs(times[:, None] - self.frames)).clip(0)
         self._linear = torch.from_numpy(linear).float().to(device)
         self._nearest = torch.from_numpy(self.frames.searchsorted(np.rint(times))).to(device)

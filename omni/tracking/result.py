@@ -47,9 +47,12 @@ def finish_tracks(
     tracks: TrackEstimate, elapsed: Tensor, size: tuple[int, int]
 ) -> TrackResult[Tensor]:
     """Report tracks, given the frames (N or 1, M) since their queries and the size (h, w)."""
-    lost, visibility, at_query = tracks.lost, tracks.visibility, elapsed == 0
+    lost = tracks.lost
+    visibility = tracks.visibility
+    at_query = elapsed == 0
     variance = (lost * compute_lost_sigma(elapsed, size) ** 2).addcmul_(tracks.sigma, tracks.sigma)
-    sigma, is_round = variance.sqrt_().masked_fill_(at_query, 0), at_query | lost
+    sigma = variance.sqrt_().masked_fill_(at_query, 0)
+    is_round = at_query | lost
     return TrackResult(
         xy=tracks.xy,
         visible=tracks.visible,

@@ -96,7 +96,8 @@ class RunApi:
         processed region, `sources` the available sources with the default first, and `camera` one
         flattened 2 x 3 affine transform from each frame to the first.
         """
-        store, masks = self.store, self.store.labels
+        store = self.store
+        masks = self.store.labels
         height, width = store.video_size
         camera = self.run.predictor.scene.camera.maps_to(
             0, store.region.corner, store.region.extent
@@ -123,7 +124,8 @@ class RunApi:
 
         They are read from the run's best file if this source wrote it, or else tracked again.
         """
-        run, paths = self._select_source(source), RunPaths(self.folder)
+        run = self._select_source(source)
+        paths = RunPaths(self.folder)
         default = self._list_sources()[0]
         source = default if source in ("auto", "uncorrected") else source
         candidates = (default, paths.tracks), ("flow", paths.unfitted_tracks)
@@ -157,7 +159,8 @@ class RunApi:
 
     def track_points(self, points: list[list[float]], source: str) -> bytes:
         """Return the encoded tracks of (t, y, x) queries, omitting rejected tracks."""
-        run, queries = self._select_source(source), _to_queries(points)
+        run = self._select_source(source)
+        queries = _to_queries(points)
         rejected = run.predictor.corrections.is_rejected(queries)
         return self._encode_tracks(run.tracks(queries[~rejected]))
 
@@ -229,7 +232,8 @@ class RunApi:
         """
         if not 0 < label < UNKNOWN_LABEL:
             raise OmniError(f"invalid label {label}: use 1 to {UNKNOWN_LABEL - 1}")
-        click, edits = Click.parse(position), self.run.edits
+        click = Click.parse(position)
+        edits = self.run.edits
         self.frames.check_index(click.frame)
         masks = edits.read_masks()
         blank = np.full(self.store.video_size, UNKNOWN_LABEL if masks else 0, np.uint8)
@@ -261,7 +265,8 @@ class RunApi:
         images = self.run.edits.image_paths(kind)
         layer: np.ndarray
         if not images:
-            layer, is_final = np.zeros((*self.store.video_size, 4), np.uint8), True
+            layer = np.zeros((*self.store.video_size, 4), np.uint8)
+            is_final = True
         else:
             layer, is_final = self._get_renderer(kind).render(self.run, frame, images, preview)
         if layer.ndim == 2:
@@ -325,7 +330,8 @@ class RunApi:
 
     def _encode_tracks(self, tracks: Tracks) -> bytes:
         """Encode tracks for `static/track.js`: one JSON line, then (N, T, 8) float32 samples."""
-        queries, corrections = tracks.query_points, self.run.predictor.corrections
+        queries = tracks.query_points
+        corrections = self.run.predictor.corrections
         columns = {"query": queries.tolist(), "label": self._lookup_labels(queries)}
         for kind in ("name", "group", "color"):
             columns[kind] = corrections.get_labels(kind, queries)

@@ -82,7 +82,8 @@ class Application:
         self._list_runs = partial(find_runs, runs) if isinstance(runs, Path) else runs
         self._hosts = hosts
         self._read_anywhere = read_anywhere
-        self._compute_lock, self._open_lock = threading.Lock(), threading.Lock()
+        self._compute_lock = threading.Lock()
+        self._open_lock = threading.Lock()
         self._open_runs: dict[Path, tuple[list[int], RunApi]] = {}  # least recently used first
 
     def __call__(self, environ: dict, start_response: Callable) -> Iterable[bytes]:
@@ -157,7 +158,8 @@ def _handle_write(route: str, request: Request, api: "RunApi") -> Response:
         frame = int(request.args["frame"])
         return _json_response(api.store_layer(_parse_layer_kind(request), frame, body))
     if route == "select":
-        label, remove = int(request.args["label"]), request.args.get("remove") == "1"
+        label = int(request.args["label"])
+        remove = request.args.get("remove") == "1"
         return _json_response(api.select_object(str(json.loads(body)), label, remove))
     if route == "edit":
         return _json_response(api.apply_change(json.loads(body)))

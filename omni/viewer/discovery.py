@@ -27,7 +27,9 @@ def find_runs(folder: Path, limit: int = _MAX_RUNS) -> dict[str, Path]:
     root = folder.resolve()
     if run := root if _is_run(root) else _find_logging_run(root):
         return {run.name: run}
-    runs, level, searched = {}, [root], set[Path]()
+    runs = {}
+    level = [root]
+    searched = set[Path]()
     for _ in range(_MAX_SEARCH_DEPTH):
         next_level = []
         for path in level:

@@ -53,7 +53,8 @@ class DisplayFrames:
 
     @cached_property
     def _jpegs(self) -> list[bytes]:
-        store, region = self._store, self._store.region
+        store = self._store
+        region = self._store.region
         video = open_video(self._video_path) if self._video_path.is_file() else None
         frames = iter(store.frames)
         if video is not None and len(video) == store.num_frames:

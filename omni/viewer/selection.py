@@ -32,7 +32,8 @@ class ObjectSelector:
         Raises:
             OmniError: The click is outside the video or has no effect, or SAM 2 is unavailable.
         """
-        region, t = run.store.region, click.frame
+        region = run.store.region
+        t = click.frame
         xy = click.locate(run.store.num_frames, region)
         self._network = network = self._network or load_segmenter(run.device)
         if t not in self._embeddings:

@@ -27,7 +27,8 @@ def encode_animation(frames: Iterable[np.ndarray], count: int, fps: float = 12.0
         fps: Frame rate of the input.
     """
     step = math.ceil(count / MAX_FRAMES)
-    frames, duration_ms = list(islice(frames, 0, None, step)), 1000 * step / fps
+    frames = list(islice(frames, 0, None, step))
+    duration_ms = 1000 * step / fps
     images = [_shrink(frame, MAX_WIDTH_PX) for frame in frames]
     if _estimate_apng_bytes(images) <= MAX_BYTES:
         return _encode(images, "PNG", duration_ms)

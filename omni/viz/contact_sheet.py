@@ -38,8 +38,10 @@ def draw_contact_sheet(explanation: Explanation, frames: Iterable[np.ndarray]) -
     Returns:
         (h, w, 3) uint8 RGB image.
     """
-    track, chosen = explanation.track, explanation.select_notable_frames(MAX_COLUMNS * MAX_ROWS)
-    query, crops = round(float(track.query_points[0, 0])), []
+    track = explanation.track
+    chosen = explanation.select_notable_frames(MAX_COLUMNS * MAX_ROWS)
+    query = round(float(track.query_points[0, 0]))
+    crops = []
     for t, frame in enumerate(frames):
         if t in chosen:
             text = f"{track.timeline.numbers[t]:g} {explanation.source[t]}"

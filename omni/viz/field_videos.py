@@ -30,12 +30,15 @@ def render_videos(field: MotionField, store: Store, side: int, max_frames: int) 
 
     step = -(-store.num_frames // max_frames)
     rate = store.timeline.playback_fps / step
-    size, colors, depths = processing_size(store.size, min(side, *store.size)), [], []
+    size = processing_size(store.size, min(side, *store.size))
+    colors = []
+    depths = []
     times = range(0, store.num_frames, step)
     with progress_bar("render", len(times), unit="frames") as bar:
         for time in times:
             raise_if_canceled()
-            color, depth = np.zeros((*size, 3), np.float32), np.zeros(size, np.float32)
+            color = np.zeros((*size, 3), np.float32)
+            depth = np.zeros(size, np.float32)
             if field.covers(time):
                 color, depth = (image.cpu().numpy() for image in field.render(time, size=size))
                 depth /= field.list_bands(time)[-1].far  # volumes differ in their depth range

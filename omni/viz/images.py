@@ -42,7 +42,9 @@ def flow_to_image(flow: np.ndarray, max_motion: float | None = None) -> np.ndarr
 
 def _make_color_wheel() -> np.ndarray:
     """Return the Middlebury color wheel as (55, 3) RGB values in [0, 1]."""
-    red, green, blue = 0, 1, 2
+    red = 0
+    green = 1
+    blue = 2
     # Each arc: steps, channel that stays full, channel that ramps, up or down.
     arcs = (
         (15, red, green, 1),
@@ -100,7 +102,8 @@ def draw_label(image: np.ndarray, text: str) -> np.ndarray:
     font = ImageFont.load_default(size)
     left, top, right, bottom = font.getbbox(text)
     pad = size // 2
-    height, width = math.ceil(bottom - top) + 2 * pad, math.ceil(right - left) + 2 * pad
+    height = math.ceil(bottom - top) + 2 * pad
+    width = math.ceil(right - left) + 2 * pad
     out = image.copy()
     out[:height, :width] = (out[:height, :width] * 0.35).astype(np.uint8)
     canvas = Image.fromarray(out)

@@ -58,7 +58,8 @@ class Summaries:
 
     def __init__(self, folder: Path, config: Config, step: int | None = None, suffix: str = ""):
         self.writer = TensorBoardWriter(folder, step + 1 if step else step, suffix)
-        self.config, self._name = config, folder.resolve().parent.name
+        self.config = config
+        self._name = folder.resolve().parent.name
 
     def __enter__(self) -> "Summaries":
         return self
@@ -76,8 +77,11 @@ class Summaries:
 
         Images of an unfinished fit have half the side, and take a quarter of the time.
         """
-        store, step, shrink = trainer.store, trainer.step, 1 if trainer.finished else 2
-        field, frame = MotionField.single(store, trainer.field), store.num_frames // 2
+        store = trainer.store
+        step = trainer.step
+        shrink = 1 if trainer.finished else 2
+        field = MotionField.single(store, trainer.field)
+        frame = store.num_frames // 2
         size = processing_size(store.size, min(RENDER_SIDE_PX // shrink, *store.size))
         color, depth = (image.cpu().numpy() for image in field.render(frame, size=size))
         observed = _resize(store.frames[frame], size)
@@ -95,7 +99,8 @@ class Summaries:
         ):
             self.writer.add_image(f"volume/depth {knot:02d}", image, step)
         size = processing_size(size, min(FLOW_SIDE_PX // shrink, *size))
-        depth, rendered = _resize(depth, size), _resize(rendered, size)
+        depth = _resize(depth, size)
+        rendered = _resize(rendered, size)
         self.writer.add_image("field/flow", _draw_flow_comparison(field, store, frame, size), step)
         pixels = pixel_centers(size) * (store.size[0] / size[0])
         vertices = np.dstack([pixels, depth / num_knots * DEPTH_EXTENT * min(store.size)])
@@ -107,7 +112,8 @@ class Summaries:
         """Log an animation of tracks."""
         stride = -(-len(tracks.tracks) // MAX_ANIMATED_TRACKS)
         subset = tracks.subset(slice(None, None, stride))
-        drawn, count = draw_tracks(_iter_frames(store), subset), store.num_frames
+        drawn = draw_tracks(_iter_frames(store), subset)
+        count = store.num_frames
         self.writer.add_animation(
             "tracks/animation", drawn, count, step, store.timeline.playback_fps
         )

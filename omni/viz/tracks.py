@@ -140,7 +140,8 @@ def _render_overlay(
     Trails accumulate in one premultiplied RGBA layer that is dimmed every frame, so the cost does
     not depend on their length.
     """
-    num_frames, count = tracks.tracks.shape[1], 0
+    num_frames = tracks.tracks.shape[1]
+    count = 0
     max_visible = int(tracks.visible.sum(0).max(initial=0))
     layer: np.ndarray | None = None
     previous: _FixedPoints | None = None
@@ -151,7 +152,8 @@ def _render_overlay(
                 "was tracked"
             )
         canvas = _enlarge(frame)
-        size, frame_colors = canvas.shape[:2], colors if colors.ndim == 2 else colors[t]
+        size = canvas.shape[:2]
+        frame_colors = colors if colors.ndim == 2 else colors[t]
         line_scale = _choose_line_scale(size, max_visible)
         lost = ~tracks.visible[:, t] & (tracks.sigma[:, t] > _MAX_SIGMA_FRACTION * min(tracks.size))
         xy = np.where(lost[:, None], np.float32(np.nan), tracks.tracks[:, t])
@@ -172,7 +174,8 @@ def _render_overlay(
         if numbered:
             _draw_numbers(marks, current, tracks.visible[:, t], frame_colors, line_scale)
         yield _composite(canvas, marks)
-        previous, count = current, t + 1
+        previous = current
+        count = t + 1
     _check_length(count, num_frames)
 
 
@@ -208,7 +211,8 @@ def _to_fixed_point(xy: np.ndarray, size: tuple[int, int]) -> _FixedPoints:
 
 def _is_near_image(points: np.ndarray, size: tuple[int, int], margin: float) -> np.ndarray:
     """Test which (N, 2) fixed-point positions lie within `margin` pixels of the image."""
-    low, high = -margin, np.array([size[1], size[0]]) + margin
+    low = -margin
+    high = np.array([size[1], size[0]]) + margin
     index = points / (1 << _SUBPIXEL_BITS)
     return np.all((index >= low) & (index <= high), axis=1)
 
@@ -232,9 +236,11 @@ def _draw_segments(
     line_scale: float,
 ) -> None:
     """Draw the newest segment of each trail; `visible` (N,) marks those with both ends visible."""
-    (a, valid_a), (b, valid_b) = start, end
+    a, valid_a = start
+    b, valid_b = end
     size = layer.shape[:2]
-    full, thin = max(1, round(2 * line_scale)), max(1, round(line_scale))
+    full = max(1, round(2 * line_scale))
+    thin = max(1, round(line_scale))
     # Draw half of each occluded step, which produces a dashed line.
     b = np.where(visible[:, None], b, (a + b) // 2)
     drawn = valid_a & valid_b & (a != b).any(1)
@@ -263,7 +269,8 @@ def _draw_points(
         round(r * subpixels) for r in (radius, radius + 0.9 * line_scale, 0.8 * radius)
     )
     drawable = valid & _is_near_image(points, size, 2 * radius)
-    occluded, width = drawable & ~visible, max(1, round(line_scale))
+    occluded = drawable & ~visible
+    width = max(1, round(line_scale))
     rgba = _premultiply(colors[occluded], 0.75)
     for p, color in zip(points[occluded].tolist(), rgba, strict=True):
         cv2.circle(layer, p, ring, color, width, cv2.LINE_AA, _SUBPIXEL_BITS)
@@ -285,7 +292,8 @@ def _draw_numbers(
     rgba = _premultiply(colors[drawable], 1.0)
     origins = (points[drawable] >> _SUBPIXEL_BITS) + round(5 * line_scale)
     for index, (x, y), color in zip(drawable.tolist(), origins.tolist(), rgba, strict=True):
-        font, scale = cv2.FONT_HERSHEY_SIMPLEX, 0.4 * max(0.8, line_scale)
+        font = cv2.FONT_HERSHEY_SIMPLEX
+        scale = 0.4 * max(0.8, line_scale)
         cv2.putText(layer, str(index), (x, y), font, scale, color, 1, cv2.LINE_AA)
 
 

@@ -58,8 +58,12 @@ def _bilinear_stencil(xy: Tensor, size: tuple[int, int], grid: tuple[int, ...]) 
     rows, columns = grid
     x = (xy[:, 0] * (columns / size[1]) - 0.5).clamp(0, columns - 1)
     y = (xy[:, 1] * (rows / size[0]) - 0.5).clamp(0, rows - 1)
-    left, top, dx, dy = x.long(), y.long(), x.frac(), y.frac()
-    right, bottom = (left + 1).clamp(max=columns - 1), (top + 1).clamp(max=rows - 1)
+    left = x.long()
+    top = y.long()
+    dx = x.frac()
+    dy = y.frac()
+    right = (left + 1).clamp(max=columns - 1)
+    bottom = (top + 1).clamp(max=rows - 1)
     index = [row + column for row in (top * columns, bottom * columns) for column in (left, right)]
     weights = [wy * wx for wy in (1 - dy, dy) for wx in (1 - dx, dx)]
     return torch.stack(index, 1), torch.stack(weights, 1)

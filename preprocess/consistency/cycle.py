@@ -48,17 +48,16 @@ def check_consistency(
     nodes = centers_like(forward)
     round_trip = forward + sample(backward, nodes + forward / spacing)
     second_trip = round_trip + sample(forward, nodes + round_trip / spacing)
-    error, double_cycle_error = length(round_trip)[:, 0], length(second_trip - forward)[:, 0]
+    error = length(round_trip)[:, 0]
+    double_cycle_error = length(second_trip - forward)[:, 0]
     end = (nodes - 0.5) * spacing + 0.5 + forward
     valid = inside(end.movedim(1, -1), size)
     occluded = (
         (error > _MIN_OCCLUSION_ERROR_RATIO * threshold) & (double_cycle_error < threshold) & valid
     )
     if labels is not None:
-        source, target = (
-            labels[0][:, 0, ::spacing, ::spacing],
-            sample(labels[1], end, "nearest")[:, 0],
-        )
+        source = labels[0][:, 0, ::spacing, ::spacing]
+        target = sample(labels[1], end, "nearest")[:, 0]
         valid &= (target == source) | (target == UNKNOWN_LABEL) | (source == UNKNOWN_LABEL)
     return Consistency(error, occluded, valid)
 

@@ -39,7 +39,10 @@ class FlowReplacer:
     """
 
     def __init__(self, store: Store, config: FlowConfig, output: PairMaps, device: torch.device):
-        self._store, self._config, self._output, self._device = store, config, output, device
+        self._store = store
+        self._config = config
+        self._output = output
+        self._device = device
         self._pairs = store.pairs.tolist()
         self._index = {tuple(pair): k for k, pair in enumerate(self._pairs)}
 
@@ -69,7 +72,9 @@ class FlowReplacer:
 
     def _extend_chains(self, batch: Sequence[int]) -> Tensor:
         """Return the `(B, 2, r, c)` encoded flow of each head plus its link, or NO_FLOW."""
-        store, output, device = self._store, self._output, self._device
+        store = self._store
+        output = self._output
+        device = self._device
         heads, links = ([self._index[self._split(k)[part]] for k in batch] for part in (0, 1))
         sources, targets = store.pairs[list(batch)].T
         spacing = int(output.spacing[batch[0]])
@@ -78,7 +83,8 @@ class FlowReplacer:
         start = ((centers_like(head) - 0.5) * spacing + 0.5).expand_as(head)
         link = upload([store.flow[k] for k in links], device)
         flow = compose(head / FLOW_SCALE, link / FLOW_SCALE, (spacing, 1))
-        middle, end = start + head / FLOW_SCALE, start + flow
+        middle = start + head / FLOW_SCALE
+        end = start + flow
 
         chained = head[:, 0] != NO_FLOW
         unreliable = sample((~self._find_reliable(links)).float(), middle)[:, 0]

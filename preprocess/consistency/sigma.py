@@ -125,7 +125,8 @@ def cycle_residuals(
     starts = np.moveaxis(grid, 0, -1).astype(np.float32)
     residuals = [np.empty(0, np.float32)]
     for direct, *chain in _sample_cycles(store.pairs, gap):
-        position, checks = starts, [_sample_consistency(consistency, direct, starts, store.size)]
+        position = starts
+        checks = [_sample_consistency(consistency, direct, starts, store.size)]
         variance = _predict_variance(coefficients[gap], checks[0].error)
         for k in chain:
             checks.append(_sample_consistency(consistency, k, position, store.size))
@@ -140,7 +141,8 @@ def cycle_residuals(
 
 def _advect_points(store: Store, k: int, position: np.ndarray) -> np.ndarray:
     """Move `(r, c, 2)` float32 positions, given as (column, row) indices, along flow `k`."""
-    flow, nodes = decode_flow(store.flow[k]), position / int(store.flow.spacing[k])
+    flow = decode_flow(store.flow[k])
+    nodes = position / int(store.flow.spacing[k])
     # OpenCV accepts None, although its type stubs do not.
     return position + cv2.remap(  # type: ignore[call-overload]
         flow, nodes, None, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE

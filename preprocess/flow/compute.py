@@ -67,8 +67,12 @@ class FlowWriter:
         background: StaticBackground,
         in_blocks: bool,
     ):
-        self._stage, self._bar, self._pairs, self._size = stage, bar, pairs, size
-        self._background, counted = background, key_frames.searchsorted(pairs)
+        self._stage = stage
+        self._bar = bar
+        self._pairs = pairs
+        self._size = size
+        self._background = background
+        counted = key_frames.searchsorted(pairs)
         self._flow = PairMaps(stage.arrays["flow"], counted, size)
         self._index = {(int(i), int(j)): k for k, (i, j) in enumerate(pairs)}
         self._key_shots = np.where(np.isin(np.arange(len(shots)), key_frames), shots, -1)
@@ -95,7 +99,8 @@ class FlowWriter:
             originals: The frames at a higher resolution, for the network of a `RaftFlow`.
             remote: Copies of the provider on a cluster, which are used instead of it.
         """
-        pairs, flow = self._pairs, self._flow
+        pairs = self._pairs
+        flow = self._flow
         device = provider.network.device if isinstance(provider, RaftFlow) else torch.device("cpu")
 
         def load_frame(t: int) -> RaftFrame:
@@ -150,7 +155,8 @@ class FlowWriter:
         self, group: Sequence[int], size: tuple[int, int], device: torch.device
     ) -> dict[int, Tensor]:
         """Return the initial flows (2, h, w) of the pairs that are not adjacent, at `size`."""
-        batches, composed = defaultdict[tuple, dict[int, list[int]]](dict), dict[int, Tensor]()
+        batches = defaultdict[tuple, dict[int, list[int]]](dict)
+        composed = dict[int, Tensor]()
         for k in group:
             if len(links := self._list_links(*self._pairs[k].tolist())) > 1:
                 batches[tuple(self._flow.spacing[links].tolist())][k] = links

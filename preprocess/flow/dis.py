@@ -63,7 +63,8 @@ class DisFlow:
     batch = 1
 
     def __init__(self, workers: int = 1, sharpen_distant: bool = True):
-        self.workers, self._sharpen_distant = workers, sharpen_distant
+        self.workers = workers
+        self._sharpen_distant = sharpen_distant
 
     def estimate(
         self,
@@ -82,13 +83,12 @@ class DisFlow:
         frames, pad = _pad_frames(image1, image2)
         consistency = PhotoConsistency(*frames)
         if flow_init is None:
-            alternative, penalty = (
-                block_match(*(frame.image for frame in frames)),
-                _BLOCK_MATCH_PENALTY,
-            )
+            alternative = block_match(*(frame.image for frame in frames))
+            penalty = _BLOCK_MATCH_PENALTY
             initial = _initialize_flow(frames, None)
         else:
-            alternative, penalty = _pad(flow_init, pad), 0.0
+            alternative = _pad(flow_init, pad)
+            penalty = 0.0
             initial = _initialize_flow(frames, alternative)
         flow = consistency.choose(
             [_smooth_flow(frames, initial, *_LIGHT_SMOOTHING), alternative], [0, penalty]
@@ -147,7 +147,8 @@ def sharpen_flow(
     """
     height, width = image1.shape[:2]
     frames, pad = _pad_frames(image1, image2)
-    consistency, flow = PhotoConsistency(*frames), _pad(flow, pad)
+    consistency = PhotoConsistency(*frames)
+    flow = _pad(flow, pad)
     if flow_init is not None:
         flow = consistency.choose([flow, _pad(flow_init, pad)], [0, 0])
     flow = _sharpen(frames, consistency, flow)

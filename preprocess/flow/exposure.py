@@ -90,10 +90,8 @@ def _sample_color_pairs(
         search.setFinestScale(1)
         grays = (cv2.cvtColor(image, cv2.COLOR_RGB2GRAY) for image in (first, second))
         flow = np.nan_to_num(search.calc(*grays, None))  # type: ignore[call-overload]
-    flow, centers = (
-        resize_flow(flow, THUMBNAIL_SIZE_PX),
-        np.s_[BLOCK_SIDE_PX // 2 :: BLOCK_SIDE_PX, BLOCK_SIDE_PX // 2 :: BLOCK_SIDE_PX],
-    )
+    flow = resize_flow(flow, THUMBNAIL_SIZE_PX)
+    centers = np.s_[BLOCK_SIDE_PX // 2 :: BLOCK_SIDE_PX, BLOCK_SIDE_PX // 2 :: BLOCK_SIDE_PX]
     means = [
         cv2.blur(values.astype(np.float32), (BLOCK_SIDE_PX, BLOCK_SIDE_PX))
         for values in (first, sample(second, flow))
@@ -101,7 +99,8 @@ def _sample_color_pairs(
     colors = np.array([cv2.split(values[centers]) for values in means], np.float64).reshape(
         2, 3, -1
     )
-    end_points, level = flow[centers] + pixel_grid(THUMBNAIL_SIZE_PX)[centers], colors.max(1)
+    end_points = flow[centers] + pixel_grid(THUMBNAIL_SIZE_PX)[centers]
+    level = colors.max(1)
     in_frame = cv2.inRange(end_points, np.zeros(2), np.subtract(THUMBNAIL_SIZE_PX, 1.0)).ravel() > 0
     return colors.compress(
         in_frame & ((level > MIN_GRAY_LEVEL) & (level < MAX_GRAY_LEVEL)).all(0), axis=2
@@ -122,7 +121,8 @@ def _fit_color_transform(colors: np.ndarray, reference: np.ndarray) -> np.ndarra
     Source: Bland and Altman, "Comparing Methods of Measurement: Why Plotting Difference Against
     Standard Method Is Misleading", Lancet 1995.
     """
-    difference, mean = reference - colors, np.insert((reference + colors) / 2, 3, 1, axis=0)
+    difference = reference - colors
+    mean = np.insert((reference + colors) / 2, 3, 1, axis=0)
     fit = np.c_[np.zeros((3, 3)), np.median(difference, axis=1)]
     for _ in range(IRLS_ITERATIONS):
         residual = np.linalg.norm(difference - fit @ mean, axis=0)
@@ -131,5 +131,6 @@ def _fit_color_transform(colors: np.ndarray, reference: np.ndarray) -> np.ndarra
         # Avoid BLAS, whose rounding depends on the number of threads.
         normal, rhs = (np.einsum("in,jn->ij", weighted, values) for values in (mean, difference))
         fit = np.linalg.solve(normal + np.diag([RIDGE_VARIANCE] * 3 + [0]), rhs).T
-    half, offset = fit[:, :3] / 2, fit[:, 3]
+    half = fit[:, :3] / 2
+    offset = fit[:, 3]
     return np.linalg.pinv(np.eye(3) - half) @ np.c_[np.eye(3) + half, offset]

@@ -24,7 +24,9 @@ class ForegroundFlow:
 
     def __init__(self, provider: FlowProvider):
         self._provider = provider
-        self.name, self.workers, self.batch = provider.name, provider.workers, provider.batch
+        self.name = provider.name
+        self.workers = provider.workers
+        self.batch = provider.batch
 
     def estimate(
         self, image1: np.ndarray, image2: np.ndarray, flow_init: np.ndarray | None = None
@@ -32,8 +34,10 @@ class ForegroundFlow:
         """Estimate `(h, w, 2)` float32 flow in pixels; see `FlowProvider.estimate`."""
         height, width = image1.shape[:2]
         x, y, columns, rows = cv2.boundingRect(_find_foreground(image1) | _find_foreground(image2))
-        left, right = max(x - MARGIN_PX, 0), min(x + columns + MARGIN_PX, width)
-        top, bottom = max(y - MARGIN_PX, 0), min(y + rows + MARGIN_PX, height)
+        left = max(x - MARGIN_PX, 0)
+        right = min(x + columns + MARGIN_PX, width)
+        top = max(y - MARGIN_PX, 0)
+        bottom = min(y + rows + MARGIN_PX, height)
         box = np.s_[top:bottom, left:right]
         start = None if flow_init is None else flow_init[box].copy()
         flow = self._provider.estimate(image1[box].copy(), image2[box].copy(), start)

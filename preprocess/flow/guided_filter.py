@@ -32,7 +32,8 @@ class GuidedFilter:
     def apply(self, values: np.ndarray) -> np.ndarray:
         """Filter `(h, w)` float32 values."""
         assert values.shape == self._guide.shape
-        (_, columns, taps), result = self._window, np.empty_like(self._guide)
+        _, columns, taps = self._window
+        result = np.empty_like(self._guide)
         buffers = np.empty((2, 2, len(taps) + 2, len(columns)), np.float32)
         guide = self._guide, self._mean, self._variance
         _filter(as_input(values), guide, self._window, buffers, result)
@@ -44,9 +45,11 @@ def _filter(
     values: np.ndarray, guide: tuple, window: tuple, buffers: np.ndarray, result: np.ndarray
 ) -> None:
     """Filter in one pass over the rows, through two pairs of the ring buffers of `_average_row`."""
-    (height, width), side = values.shape, len(window[2])
+    height, width = values.shape
+    side = len(window[2])
     image, mean, variance = guide
-    moments, lines = buffers[0], buffers[1]
+    moments = buffers[0]
+    lines = buffers[1]
     for front in range(height + side - 1):
         y = front
         if y < height:
@@ -57,9 +60,11 @@ def _filter(
         if 0 <= y < height:
             _average_row(moments, y, window)
             for x in range(width):
-                product, level = moments[0, -1, x], moments[1, -1, x]
+                product = moments[0, -1, x]
+                level = moments[1, -1, x]
                 slope = (product - mean[y, x] * level) / variance[y, x]
-                lines[0, y % side, x], lines[1, y % side, x] = slope, level - slope * mean[y, x]
+                lines[0, y % side, x] = slope
+                lines[1, y % side, x] = level - slope * mean[y, x]
         y -= side // 2
         if y >= 0:
             _average_row(lines, y, window)
@@ -80,8 +85,10 @@ def _average_row(rings: np.ndarray, y: int, window: tuple) -> None:
     side of the window, then the sums of the columns, and last the result.
     """
     rows, columns, taps = window
-    side, radius = len(taps), len(taps) // 2
-    width, scale = len(columns) - 2 * radius, np.float32(1 / (side * side))
+    side = len(taps)
+    radius = len(taps) // 2
+    width = len(columns) - 2 * radius
+    scale = np.float32(1 / (side * side))
     slots = taps  # unlike an array, a tuple stays in registers, so that the sums are vectorized
     for k in range(side):
         slots = slots[1:] + (np.int64(rows[y + k] % side),)

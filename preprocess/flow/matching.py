@@ -50,7 +50,8 @@ def find_best_displacements(
     Returns:
         `(h, w)` indices into `displacements`. Ties go to the lowest index.
     """
-    (height, width), radius = source.shape[:2], np.abs(displacements).max()
+    height, width = source.shape[:2]
+    radius = np.abs(displacements).max()
     # With rows of equal length in all images, a displacement is an offset in a flat array.
     margin = _BLOCK_SIDE_PX // 2
     stride = width + 2 * max(radius, margin)
@@ -64,7 +65,8 @@ def find_best_displacements(
     cost = np.zeros((height + 2 * margin + 1) * stride, np.uint8)
     cells = np.arange(len(cost), dtype=np.uint32).reshape(-1, stride)[:-1, : width + 2 * margin]
     mirrored = np.pad(cells[margin:-margin, margin:-margin], margin, "reflect")
-    border, originals = cells[cells != mirrored], mirrored[cells != mirrored]
+    border = cells[cells != mirrored]
+    originals = mirrored[cells != mirrored]
     min_cost, best = np.full((2, height * stride), 2**16 - 1, np.uint16)
     column_sums = np.empty(len(best) + _BLOCK_SIDE_PX, np.uint16)
     for index, offset in enumerate(((displacements + radius) @ (1, stride)).tolist()):
@@ -147,9 +149,12 @@ def _interpolate_difference(
 ) -> np.float32:
     """Compare one channel of a packed pixel with the bilinear blend of four packed `corners`."""
     shift = np.uint32(8 * channel)
-    a, b = np.float32(np.uint8(corners[0] >> shift)), np.float32(np.uint8(corners[1] >> shift))
-    c, d = np.float32(np.uint8(corners[2] >> shift)), np.float32(np.uint8(corners[3] >> shift))
-    upper, lower = a + right * (b - a), c + right * (d - c)
+    a = np.float32(np.uint8(corners[0] >> shift))
+    b = np.float32(np.uint8(corners[1] >> shift))
+    c = np.float32(np.uint8(corners[2] >> shift))
+    d = np.float32(np.uint8(corners[3] >> shift))
+    upper = a + right * (b - a)
+    lower = c + right * (d - c)
     value = np.rint(upper + down * (lower - upper))
     return abs(value - np.float32(np.uint8(pixel >> shift)))
 
@@ -171,20 +176,26 @@ def _fill_warped_cost(
     height, width = source.shape
     max_color = np.float32(2 * MAX_COLOR_COST_GRAY_LEVELS)
     max_gradient = np.float32(2 * MAX_GRADIENT_COST_GRAY_LEVELS)
-    next_x, next_y = np.uint32(width > 1), np.uint32(width * (height > 1))
+    next_x = np.uint32(width > 1)
+    next_y = np.uint32(width * (height > 1))
     for y in range(height):
         for x in range(width):
-            u, v = flow[y, np.uint64(2 * x)], flow[y, np.uint64(2 * x + 1)]
+            u = flow[y, np.uint64(2 * x)]
+            v = flow[y, np.uint64(2 * x + 1)]
             column, fractions[0, x] = split_position(u + np.float32(np.int32(x)), width)
             row, fractions[1, x] = split_position(v + np.float32(y), height)
             corners[0, x] = row * width + column
         for x in range(width):
             i = corners[0, x]
-            corners[0, x], corners[1, x] = target[i], target[i + next_x]
-            corners[2, x], corners[3, x] = target[i + next_y], target[i + next_y + next_x]
+            corners[0, x] = target[i]
+            corners[1, x] = target[i + next_x]
+            corners[2, x] = target[i + next_y]
+            corners[3, x] = target[i + next_y + next_x]
         for x in range(width):
             around = corners[0, x], corners[1, x], corners[2, x], corners[3, x]
-            pixel, right, down = source[y, x], fractions[0, x], fractions[1, x]
+            pixel = source[y, x]
+            right = fractions[0, x]
+            down = fractions[1, x]
             color = _interpolate_difference(pixel, around, right, down, np.uint8(0))
             color += _interpolate_difference(pixel, around, right, down, np.uint8(1))
             gradient = _interpolate_difference(pixel, around, right, down, np.uint8(2))

@@ -130,7 +130,8 @@ class OutlineMotion:
 def _is_in_doubt(region: FlatRegion, images: Sequence[np.ndarray], flow: np.ndarray) -> bool:
     """Return whether a flow (h, w, 2) fails to move a region as a whole onto its edge."""
     pixels = region.pixels[:: 1 + len(region.pixels) // NUM_FLOW_SAMPLES]
-    design, motion = np.c_[pixels, np.ones(len(pixels))], flow[pixels[:, 1], pixels[:, 0]]
+    design = np.c_[pixels, np.ones(len(pixels))]
+    motion = flow[pixels[:, 1], pixels[:, 0]]
     affine = np.linalg.lstsq(design, motion, rcond=None)[0]
     if np.mean(length(design @ affine - motion) ** 2) > MAX_TRUSTED_ERROR_PX**2:
         return True
@@ -138,10 +139,12 @@ def _is_in_doubt(region: FlatRegion, images: Sequence[np.ndarray], flow: np.ndar
     ends = start + 0.5, start + 0.5 + start @ affine[:2] + affine[2]
     before, after = map(remap_image, images, ends)
     # The mean color across an edge tells how far it has moved, however blurred it is.
-    contrast, change = before[-1] - before[0], (after - before).sum(0)
+    contrast = before[-1] - before[0]
+    change = (after - before).sum(0)
     offset = ((change * contrast).sum(1) / (np.square(contrast).sum(1) + 1)).clip(-2, 2)
     # Light shifts all edges outward or inward. The rest is a shift or a turn that the flow misses.
-    (x, y), (u, v) = (region.outline - pixels.mean(0)).T, region.normals.T
+    x, y = (region.outline - pixels.mean(0)).T
+    u, v = region.normals.T
     rigid = np.c_[u, v, (x * v - y * u) / np.hypot(x, y).mean(), np.ones_like(u)]
     *missed, growth = np.linalg.solve(rigid.T @ rigid + np.eye(4), offset @ rigid)
     return bool(np.linalg.norm(missed) > MAX_TRUSTED_ERROR_PX or abs(growth) > 1)
@@ -177,7 +180,8 @@ def _register(
             own[fit.inliers & ~rigid.inliers].mean() > MIN_OWN_DEFORMED_FRACTION
             and (not accepted or after < MAX_ERROR_RATIO * before)
         ):
-            best, accepted = fit, True
+            best = fit
+            accepted = True
     if not accepted:
         return None
     count = BENDING if best.parameters[AFFINE:].any() else AFFINE
@@ -191,7 +195,8 @@ def _fit_rigid(
 
     The (M,) edges that are the region's `own` count more than those that may be an occluder's.
     """
-    start, weights = registration.approximate(guess, RIGID), np.where(own, 1, FOREIGN_WEIGHT)
+    start = registration.approximate(guess, RIGID)
+    weights = np.where(own, 1, FOREIGN_WEIGHT)
     best = registration.fit(start, RIGID)
     for shift in (shifts[length(shifts - start[:2]).argmin()], np.zeros(2)):
         if not best.complete:
@@ -227,7 +232,8 @@ class _Registration:
     """Robust point-to-line registration of a region's outline with those of other regions."""
 
     def __init__(self, region: FlatRegion, matches: Sequence[FlatRegion]):
-        self._region, self.center = region, region.pixels.mean(0)
+        self._region = region
+        self.center = region.pixels.mean(0)
         self._radius = np.sqrt(((region.outline - self.center) ** 2).sum(1).mean())
         self._centers = region.outline[
             np.linspace(0, len(region.outline), NUM_BENDING_CENTERS, endpoint=False, dtype=int)
@@ -240,7 +246,8 @@ class _Registration:
     def basis(self, xy: np.ndarray, count: int) -> np.ndarray:
         """Evaluate (N, 2, count) motions at (N, 2): shifts, turn, scale, shears, local ones."""
         x, y = ((xy - self.center) / self._radius).T
-        one, zero = np.ones_like(x), np.zeros_like(x)
+        one = np.ones_like(x)
+        zero = np.zeros_like(x)
         fields = [(one, zero), (zero, one), (-y, x), (x, y), (x, -y), (y, x)]
         for center in self._centers[: (count - AFFINE) // 3]:
             u, v = ((xy - center) / self._radius).T
@@ -251,7 +258,8 @@ class _Registration:
     def approximate(self, flow: np.ndarray, count: int) -> np.ndarray:
         """Return (B,) parameters whose first `count` approximate an (h, w, 2) flow."""
         pixels = self._region.pixels[:: 1 + len(self._region.pixels) // NUM_FLOW_SAMPLES]
-        basis, motion = self.basis(pixels, max(count, AFFINE))[..., :count], flow[*pixels.T[::-1]]
+        basis = self.basis(pixels, max(count, AFFINE))[..., :count]
+        motion = flow[*pixels.T[::-1]]
         parameters = np.zeros(BENDING)
         parameters[:count] = np.linalg.solve(
             np.einsum("pda,pdb->ab", basis, basis) + RIDGE * np.eye(count),
@@ -261,7 +269,8 @@ class _Registration:
 
     def fit(self, start: np.ndarray, count: int, weights: np.ndarray | float = 1.0) -> _OutlineFit:
         """Fit the first `count` of (B,) parameters, with optional (M,) weights of the points."""
-        parameters, prior = start.copy(), np.r_[0, 0, np.full(count - 2, RIDGE)]
+        parameters = start.copy()
+        prior = np.r_[0, 0, np.full(count - 2, RIDGE)]
         for scale in SEARCH_SCALES_PX:
             if count == RIGID:  # a finite rotation by this sine also has a cosine
                 sine = np.clip(parameters[2] / self._radius, -1, 1)
@@ -271,7 +280,8 @@ class _Registration:
             weight = weights * geman_mcclure(distance, scale)
             if count > AFFINE:
                 gradient, excess = self._measure_stretch(parameters)
-                design, residual = np.r_[design, gradient], np.r_[residual, -excess]
+                design = np.r_[design, gradient]
+                residual = np.r_[residual, -excess]
                 weight = np.r_[weight, STIFFNESS * geman_mcclure(excess, INLIER_DISTANCE_PX)]
             weighted = design * weight[:, None]
             # Avoid BLAS, whose rounding depends on the number of threads.
@@ -283,7 +293,8 @@ class _Registration:
 
     def find_own_edges(self, flow: np.ndarray) -> np.ndarray:
         """Return an (M,) mask of the outline points that the flow outside does not explain."""
-        outline, normals = self._region.outline, self._region.normals
+        outline = self._region.outline
+        normals = self._region.normals
         outside = np.rint(outline + OUTSIDE_PX * normals).astype(int)
         x, y = outside.clip(0, np.subtract(flow.shape[1::-1], 1)).T
         return self._find_nearest(outline + flow[y, x], normals)[2] > INLIER_DISTANCE_PX

@@ -38,10 +38,8 @@ class PhotoConsistency:
 
     def __init__(self, source: Frame, target: Frame):
         self._frame = source
-        self._source, self._target = (
-            matching_features(source.image),
-            matching_features(target.image),
-        )
+        self._source = matching_features(source.image)
+        self._target = matching_features(target.image)
         self._filter = GuidedFilter(source.gray, FILTER_RADIUS_PX)
 
     def with_radius(self, radius: int) -> "PhotoConsistency":
@@ -103,7 +101,8 @@ def _keep_lower_cost(
         for x in range(cost.shape[1]):
             if cost[y, x] < min_cost[y, x]:
                 min_cost[y, x] = cost[y, x]
-                flow[y, x, 0], flow[y, x, 1] = candidate[y, x, 0], candidate[y, x, 1]
+                flow[y, x, 0] = candidate[y, x, 0]
+                flow[y, x, 1] = candidate[y, x, 1]
 
 
 def _extrapolate_neighbors(flow: np.ndarray, distance: int) -> Iterator[np.ndarray]:
@@ -134,8 +133,10 @@ def _extrapolate(
     dx: int, dy: int, flow: np.ndarray, gradient: np.ndarray, result: np.ndarray
 ) -> None:
     """Extend a flow (h, 2 w) from `(x + dx, y + dy)` to `(x, y)`, replicating the border."""
-    (height, length), step = flow.shape, np.float32(dx + dy)
-    before, after = min(max(-2 * dx, 0), length - 2), min(max(2 * dx, 0), length - 2)
+    height, length = flow.shape
+    step = np.float32(dx + dy)
+    before = min(max(-2 * dx, 0), length - 2)
+    after = min(max(2 * dx, 0), length - 2)
     for y in range(height):
         row = min(max(y + dy, 0), height - 1)
         for k in range(length - before - after):

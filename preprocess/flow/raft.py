@@ -196,8 +196,11 @@ class RaftFlow:
     handles_exposure = True  # RAFT is trained with color jitter, and unchanged frames hit its cache
 
     def __init__(self, network: Network, workers: int = 1):
-        self.network, self.workers, self.name = network, workers, network.name
-        self.refines_on_host, self._lock = network.device.type == "cpu", Lock()
+        self.network = network
+        self.workers = workers
+        self.name = network.name
+        self.refines_on_host = network.device.type == "cpu"
+        self._lock = Lock()
         self.batch = 1 if self.refines_on_host else GPU_BATCH_PAIRS
         self._max_batch = 1 if self.refines_on_host else 4 * GPU_BATCH_PAIRS
 
@@ -304,7 +307,8 @@ def _prepare(
     frames: Sequence[Sequence[RaftFrame]], initial: Sequence[Tensor | None]
 ) -> list[_Pair]:
     """Do the host's work for a batch, which needs only thumbnails of the initial flows."""
-    given, pairs = [flow for flow in initial if flow is not None], []
+    given = [flow for flow in initial if flow is not None]
+    pairs = []
     with torch_threads(1):  # each worker has one core
         small = iter(download(resize_flow(torch.stack(given), THUMBNAIL_SIZE_PX)) if given else ())
     for (source, target), flow_init in zip(frames, initial, strict=True):

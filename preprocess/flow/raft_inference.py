@@ -39,11 +39,14 @@ class RaftInference:
     def __init__(self, weights: Weights, device: str, config: FlowConfig):
         self.name = f"{weights.name}-{config.updates}updates-{config.raft_resolution}px"
         self.resolution = config.raft_resolution
-        variant, remedy = weights.network.removeprefix("raft-"), "set flow.weights to another file"
+        variant = weights.network.removeprefix("raft-")
+        remedy = "set flow.weights to another file"
         with wrap_load_errors(weights.path, f"RAFT-{variant}", remedy):
             network = FlowNetwork(convert_raft_names(read_weights(weights.path)), variant)
-        self._network, self.device = network.to(device).eval(), torch.device(device)
-        self._updates, self._path = config.updates, weights.path
+        self._network = network.to(device).eval()
+        self.device = torch.device(device)
+        self._updates = config.updates
+        self._path = weights.path
         self._half_precision = self.device.type == "cuda"
         self._cache: OrderedDict[Hashable, tuple[Tensor, Tensor]] = OrderedDict()
 

@@ -160,7 +160,8 @@ def describe_provider(config: FlowConfig, provider: FlowProvider) -> FlowConfig:
 
 def _load_plugin(config: FlowConfig, device: str) -> FlowProvider:
     """Create the provider that an installed package registers under the name `config.provider`."""
-    name, plugins = config.provider, entry_points(group=ENTRY_POINTS)
+    name = config.provider
+    plugins = entry_points(group=ENTRY_POINTS)
     for plugin in plugins:
         if plugin.name == name:
             try:

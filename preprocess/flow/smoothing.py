@@ -46,7 +46,8 @@ def smooth_flow(
     """
     height, width = source.shape
     canvas = np.zeros((height + 2 + height % 2, width | 1), np.float32)
-    interior, reach = canvas[1 : height + 1, :width], width // 2 + 1
+    interior = canvas[1 : height + 1, :width]
+    reach = width // 2 + 1
 
     def split_colors(*images: np.ndarray) -> np.ndarray:
         colors = np.empty((2, len(images), canvas.size // 2), np.float32)
@@ -58,7 +59,8 @@ def smooth_flow(
     derivatives = split_colors(*_compute_derivatives(source, sample(target, flow)))
     edges = split_colors(np.arange(width) < width - 1, np.arange(height)[:, None] < height - 1)
     initial = split_colors(flow[..., 0], flow[..., 1])
-    update, weights = np.zeros_like(initial), np.zeros_like(initial)
+    update = np.zeros_like(initial)
+    weights = np.zeros_like(initial)
     system = np.empty((2, 5, initial.shape[2]), np.float32)
     for _ in range(fixed_point_iterations):
         current = initial + update
@@ -82,7 +84,8 @@ def _compute_derivatives(source: np.ndarray, warped: np.ndarray) -> list[np.ndar
     def differentiate(image: np.ndarray, axis: int) -> np.ndarray:
         return cv2.Sobel(image, -1, 1 - axis, axis, ksize=1, borderType=cv2.BORDER_REPLICATE)
 
-    mean, t = cv2.addWeighted(source, 0.5, warped, 0.5, 0), warped - source
+    mean = cv2.addWeighted(source, 0.5, warped, 0.5, 0)
+    t = warped - source
     x, y = differentiate(mean, 0), differentiate(mean, 1)
     return [x, y, t, *map(differentiate, (x, x, y, t, t), (0, 1, 1, 0, 1))]
 
@@ -93,7 +96,9 @@ def _locate(k: int, color: int, reach: int) -> tuple:
 
     Pixels count from the first unpadded row. `reach` is half the padded width, rounded up.
     """
-    i, left, right = k + reach - color, k + reach - 1, k + reach
+    i = k + reach - color
+    left = k + reach - 1
+    right = k + reach
     return np.uint64(i), np.uint64(left), np.uint64(right), np.uint64(k), np.uint64(left + reach)
 
 
@@ -107,31 +112,49 @@ def _weigh_edges(
     weights: np.ndarray,
 ) -> None:
     """Compute the weights toward the right and lower neighbors, wherever `edges` is 1."""
-    own, other, exists, result = flow[color], flow[1 - color], edges[color], weights[color]
+    own = flow[color]
+    other = flow[1 - color]
+    exists = edges[color]
+    result = weights[color]
     for k in range(flow.shape[2] - 2 * reach + 1):
         i, _, right, _, down = _locate(k, color, reach)
         energy = EPSILON_SQUARED
         for axis in range(2):
-            dx, dy = other[axis, right] - own[axis, i], other[axis, down] - own[axis, i]
+            dx = other[axis, right] - own[axis, i]
+            dy = other[axis, down] - own[axis, i]
             energy += exists[0, i] * dx * dx + exists[1, i] * dy * dy
         weight = scale / np.sqrt(energy)
-        result[0, i], result[1, i] = weight * exists[0, i], weight * exists[1, i]
+        result[0, i] = weight * exists[0, i]
+        result[1, i] = weight * exists[1, i]
 
 
 @kernel
 def _fill_data_term(derivatives: np.ndarray, update: np.ndarray, system: np.ndarray) -> None:
     """Write each pixel's two diagonal entries, two right-hand sides and coupling to `system`."""
-    d, one = derivatives, np.float32(1)
+    d = derivatives
+    one = np.float32(1)
     for i in range(update.shape[1]):
-        x, y, t, u, v = d[0, i], d[1, i], d[2, i], update[0, i], update[1, i]
-        xx, xy, yy, xt, yt = d[3, i], d[4, i], d[5, i], d[6, i], d[7, i]
+        x = d[0, i]
+        y = d[1, i]
+        t = d[2, i]
+        u = update[0, i]
+        v = update[1, i]
+        xx = d[3, i]
+        xy = d[4, i]
+        yy = d[5, i]
+        xt = d[6, i]
+        yt = d[7, i]
         # Residual and weight of the constancy of brightness, x gradient and y gradient.
-        r, w = t + x * u + y * v, one / (x * x + y * y + DAMPING)
-        rx, wx = xt + xx * u + xy * v, one / (xx * xx + xy * xy + DAMPING)
-        ry, wy = yt + xy * u + yy * v, one / (xy * xy + yy * yy + DAMPING)
+        r = t + x * u + y * v
+        w = one / (x * x + y * y + DAMPING)
+        rx = xt + xx * u + xy * v
+        wx = one / (xx * xx + xy * xy + DAMPING)
+        ry = yt + xy * u + yy * v
+        wy = one / (xy * xy + yy * yy + DAMPING)
         w *= BRIGHTNESS_WEIGHT / np.sqrt(w * r * r + EPSILON_SQUARED)
         robust = GRADIENT_WEIGHT / np.sqrt(wx * rx * rx + wy * ry * ry + EPSILON_SQUARED)
-        wx, wy = robust * wx, robust * wy
+        wx = robust * wx
+        wy = robust * wy
         system[0, i] = w * x * x + wx * xx * xx + wy * xy * xy + DAMPING
         system[1, i] = w * y * y + wx * xy * xy + wy * yy * yy + DAMPING
         system[2, i] = -(w * x * t + wx * xx * xt + wy * xy * yt)
@@ -144,13 +167,19 @@ def _add_smoothness_term(
     flow: np.ndarray, weights: np.ndarray, color: int, reach: int, system: np.ndarray
 ) -> None:
     """Add the weighted Laplacian to the equations of one color, and invert their diagonal."""
-    after, before = weights[color], weights[1 - color]
+    after = weights[color]
+    before = weights[1 - color]
     for axis in range(2):
-        own, other = flow[color, axis], flow[1 - color, axis]
-        diagonal, rhs = system[color, axis], system[color, 2 + axis]
+        own = flow[color, axis]
+        other = flow[1 - color, axis]
+        diagonal = system[color, axis]
+        rhs = system[color, 2 + axis]
         for k in range(len(own) - 2 * reach + 1):
             i, left, right, up, down = _locate(k, color, reach)
-            a, b, c, d = before[0, left], after[0, i], before[1, up], after[1, i]
+            a = before[0, left]
+            b = after[0, i]
+            c = before[1, up]
+            d = after[1, i]
             across = a * (other[left] - own[i]) + b * (other[right] - own[i])
             rhs[i] += across + c * (other[up] - own[i]) + d * (other[down] - own[i])
             diagonal[i] = np.float32(1) / (diagonal[i] + a + b + c + d)
@@ -179,14 +208,23 @@ def _relax(
     update: np.ndarray,
 ) -> None:
     """Take one SOR step on the pixels of one color within `bounds`."""
-    after, before, equations = weights[color], weights[1 - color], system[color]
-    own, other = update[color], update[1 - color]
+    after = weights[color]
+    before = weights[1 - color]
+    equations = system[color]
+    own = update[color]
+    other = update[1 - color]
     for k in range(bounds[1] - bounds[0]):
         i, left, right, up, down = _locate(bounds[0] + k, color, reach)
-        a, b, c, d = before[0, left], after[0, i], before[1, up], after[1, i]
+        a = before[0, left]
+        b = after[0, i]
+        c = before[1, up]
+        d = after[1, i]
         sum_u = a * other[0, left] + b * other[0, right] + c * other[0, up] + d * other[0, down]
         sum_v = a * other[1, left] + b * other[1, right] + c * other[1, up] + d * other[1, down]
-        u, v, coupling = own[0, i], own[1, i], equations[4, i]
+        u = own[0, i]
+        v = own[1, i]
+        coupling = equations[4, i]
         u += RELAXATION * ((sum_u + equations[2, i] - coupling * v) * equations[0, i] - u)
         v += RELAXATION * ((sum_v + equations[3, i] - coupling * u) * equations[1, i] - v)
-        own[0, i], own[1, i] = u, v
+        own[0, i] = u
+        own[1, i] = v

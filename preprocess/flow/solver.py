@@ -34,7 +34,9 @@ class NormalEquations:
         neighbor_weights: dict[int, np.ndarray],
         size: tuple[int, int],
     ):
-        self._diagonal, self._coupling, self._size = diagonal, coupling, size
+        self._diagonal = diagonal
+        self._coupling = coupling
+        self._size = size
         # Zeros stand for the neighbors beyond both ends.
         self._weights = tuple(
             np.pad(neighbor_weights[step].astype(np.float32, copy=False), step)
@@ -43,15 +45,20 @@ class NormalEquations:
 
     def add_laplacian(self, values: np.ndarray, total: np.ndarray) -> np.ndarray:
         """Return `total` (2, n) plus the weighted Laplacian of `values` (2, n)."""
-        zeros, product = np.zeros_like(total), np.empty_like(total)
+        zeros = np.zeros_like(total)
+        product = np.empty_like(total)
         _multiply(zeros, zeros[0], self._weights, self._pad(values), product)
         return total + product
 
     def solve(self, rhs: np.ndarray, iterations: int) -> np.ndarray:
         """Approximate the (2, n) solution for a (2, n) right-hand side."""
-        inverses, residual, width = self._inverse_diagonals(), rhs.copy(), self._size[1]
+        inverses = self._inverse_diagonals()
+        residual = rhs.copy()
+        width = self._size[1]
         solution, descent, product = np.zeros((3, *rhs.shape), np.float32)
-        direction, previous_energy, step_size = self._pad(solution), 1.0, 0.0
+        direction = self._pad(solution)
+        previous_energy = 1.0
+        step_size = 0.0
         # Memory bounds the speed, so each step is applied when its arrays are next read anyway.
         for _ in range(iterations):
             for axis, inverse in enumerate(inverses):
@@ -63,7 +70,8 @@ class NormalEquations:
             _step_and_turn(solution, direction, descent, step_size, energy / previous_energy)
             _multiply(self._diagonal, self._coupling, self._weights, direction, product)
             curvature = _dot(direction[:, width:-width], product)
-            step_size, previous_energy = energy / curvature, energy
+            step_size = energy / curvature
+            previous_energy = energy
         return cv2.scaleAdd(direction[:, width:-width], step_size, solution)
 
     def _pad(self, values: np.ndarray) -> np.ndarray:
@@ -72,7 +80,8 @@ class NormalEquations:
 
     def _inverse_diagonals(self) -> list[list[np.ndarray]]:
         """Invert the system's diagonal, indexed by [axis][pyramid level]; 0 on unused levels."""
-        (across, down), width = self._weights, self._size[1]
+        across, down = self._weights
+        width = self._size[1]
         degrees = self._build_pyramid(across[:-1] + across[1:] + down[:-width] + down[width:])
         return [
             [
@@ -92,7 +101,8 @@ class NormalEquations:
         Source: Bramble, Pasciak and Xu, "Parallel Multilevel Preconditioners", 1990.
         """
         levels = self._build_pyramid(residual)
-        total, rows = levels.pop() * inverse[-1], np.empty((2, self._size[1] + 2), np.float32)
+        total = levels.pop() * inverse[-1]
+        rows = np.empty((2, self._size[1] + 2), np.float32)
         for level, values in reversed(list(enumerate(levels))):
             finer = np.empty_like(values) if level else result.reshape(self._size)
             _upsample_and_add(total, values, inverse[level], rows, finer)
@@ -128,7 +138,8 @@ def _multiply(
 ) -> None:
     """Multiply the system's matrix by `padded` (2, n + 2 w), and write `product` (2, n)."""
     across, down = weights
-    width, one = np.uint64(len(down) - len(coupling)), np.uint64(1)
+    width = np.uint64(len(down) - len(coupling))
+    one = np.uint64(1)
     for start in range(0, len(coupling), _BLOCK_PIXELS):
         for axis in range(2):
             for k in range(min(_BLOCK_PIXELS, len(coupling) - start)):
@@ -149,8 +160,11 @@ def _upsample_and_add(
 ) -> None:
     """Write `cv2.pyrUp(coarse) + values * weight` to `result` (h, w), via `rows` (2, w + 2)."""
     height, width = coarse.shape
-    narrow, wide = rows[0], rows[1]
-    half, side, center = np.float32(0.5), np.float32(0.125), np.float32(0.75)
+    narrow = rows[0]
+    wide = rows[1]
+    half = np.float32(0.5)
+    side = np.float32(0.125)
+    center = np.float32(0.75)
     for y in range(result.shape[0]):
         row = y // 2
         below = row + 1 if row + 1 < height else row
@@ -161,7 +175,9 @@ def _upsample_and_add(
         narrow[width + 1] = narrow[width]
         narrow[0] = narrow[2]
         for x in range(width):
-            left, middle, right = narrow[x], narrow[x + 1], narrow[np.uint64(x + 2)]
+            left = narrow[x]
+            middle = narrow[x + 1]
+            right = narrow[np.uint64(x + 2)]
             wide[np.uint64(2 * x)] = side * (left + right) + center * middle
             wide[np.uint64(2 * x + 1)] = half * (middle + right)
         for x in range(result.shape[1]):

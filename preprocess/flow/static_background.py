@@ -119,7 +119,8 @@ class StaticBackground:
             flow: `(h, w, 2)` flow between these frames, in pixels.
         """
         static = np.zeros(flow.shape[:2], bool) if self._overlay is None else self._overlay
-        before, after = self._segment_frame(source), self._segment_frame(target)
+        before = self._segment_frame(source)
+        after = self._segment_frame(target)
         if before and after:
             subpixel = before.textured & (length(flow) < _SUBPIXEL_FLOW_PX)
             static = static | (
@@ -170,7 +171,8 @@ def _find_moving_regions(
     the image change at its destination.
     """
     _, labels = cv2.connectedComponents(_as_uint8(before.background & ~after.background))
-    changed, warped = labels > 0, sample(after.gray, flow)
+    changed = labels > 0
+    warped = sample(after.gray, flow)
     moving_error, static_error = (
         np.bincount(
             labels[changed], np.abs(warped - gray)[changed] + _NOISE_GRAY_LEVELS, minlength=1
@@ -186,7 +188,8 @@ class _BackgroundModel:
     def __init__(self, frames: Sequence[np.ndarray]):
         grays = list(map(_blur_to_gray, frames))
         gradients = list(map(_compute_gradients, grays))
-        self._gray, self._gradients = np.median(grays, axis=0), np.median(gradients, axis=0)
+        self._gray = np.median(grays, axis=0)
+        self._gradients = np.median(gradients, axis=0)
         self._high_pass_gradients = _compute_gradients(_high_pass(self._gray))
         # These gradients are too strong for a textureless occluder to pass the gradient test.
         self._distinctive = length(self._gradients) > _GRADIENT_ABS_TOLERANCE / (
@@ -207,7 +210,8 @@ class _BackgroundModel:
         """Find the background in a uint8 RGB frame; return None if the camera has moved."""
         gray = _blur_to_gray(frame)
         gradients = _compute_gradients(gray)
-        is_background, textured = self._match_background(gray, gradients), _is_textured(gradients)
+        is_background = self._match_background(gray, gradients)
+        textured = _is_textured(gradients)
         enough_texture = (
             _SINGLE_FRAME_TOLERANCE * (is_background & textured).sum()
             > _MIN_STATIC_TEXTURE_FRACTION * textured.sum()

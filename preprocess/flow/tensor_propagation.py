@@ -37,7 +37,8 @@ class TensorPhotoConsistency:
     """
 
     def __init__(self, source: Tensor, target: Tensor, radius: int):
-        self._source, self._target = _compute_features(source), _compute_features(target)
+        self._source = _compute_features(source)
+        self._target = _compute_features(target)
         average = partial(box_mean, radius=radius)
         self._filter = make_guided_filter(self._source[:, :1], average, GUIDE_EPSILON**0.5)
 
@@ -53,10 +54,8 @@ class TensorPhotoConsistency:
             candidates = _extrapolate_neighbors(flow, distance)
             costs = self._compute_costs(candidates).split(1, 1)
             for candidate, cost in zip(candidates, costs, strict=True):
-                flow, min_cost = (
-                    torch.where(cost < min_cost, candidate, flow),
-                    min_cost.minimum(cost),
-                )
+                flow = torch.where(cost < min_cost, candidate, flow)
+                min_cost = min_cost.minimum(cost)
         return flow
 
     def _compute_costs(self, flows: list[Tensor]) -> Tensor:
@@ -72,7 +71,8 @@ class TensorPhotoConsistency:
 
 def _compute_features(images: Tensor) -> Tensor:
     """Compute `matching_features` as `(B, 4, h, w)`, without their offset."""
-    gray, chroma = to_gray(images), mix_channels(images, [[0.5, 0, -0.5]])
+    gray = to_gray(images)
+    chroma = mix_channels(images, [[0.5, 0, -0.5]])
     gradients = [
         filter_axis(filter_axis(gray, (-1, 0, 1), along), (0.25, 0.5, 0.25), across)
         for along, across in ((-1, -2), (-2, -1))

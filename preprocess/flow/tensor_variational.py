@@ -67,15 +67,18 @@ class TensorRefinement:
         size = flow.shape[-2], flow.shape[-1]
         first, second = (resize(gray, size) for gray in self._grays)
         warped = warp(second, flow)
-        mean, change = (first + warped) / 2, warped - first
+        mean = (first + warped) / 2
+        change = warped - first
         # Channels: the constancy of the brightness, and of its x and y derivatives.
         x, y = _differentiate(torch.cat([mean, *_differentiate(mean)], 1))
         t = torch.cat([change, *_differentiate(change)], 1)
         normalization = 1 / (x * x + y * y + float(smoothing.DAMPING))
-        epsilon, update = float(smoothing.EPSILON_SQUARED), torch.zeros_like(flow)
+        epsilon = float(smoothing.EPSILON_SQUARED)
+        update = torch.zeros_like(flow)
         for _ in range(reweightings):
             residual = t + x * update[:, :1] + y * update[:, 1:]
-            error, current = normalization * residual**2, flow + update
+            error = normalization * residual**2
+            current = flow + update
             brightness = float(smoothing.BRIGHTNESS_WEIGHT) * (error[:, :1] + epsilon).rsqrt()
             edges = (
                 float(smoothing.GRADIENT_WEIGHT) * (error[:, 1:2] + error[:, 2:] + epsilon).rsqrt()
@@ -96,7 +99,8 @@ class TensorRefinement:
         """Refine `(B, 2, r, c)` flow that is accurate to one or two pixels, at any resolution."""
         size = flow.shape[-2], flow.shape[-1]
         first, second = (resize(colors, size) for colors in self._colors)
-        texture, affine_flow = self._extract_texture(first), _fit_affine_flow(flow)
+        texture = self._extract_texture(first)
+        affine_flow = _fit_affine_flow(flow)
         colors = torch.cat([first[:, :1], 2 * first[:, 1:]], 1)
         edges = [
             length(colors.diff(dim=axis)) / variational.EDGE_GRAY_LEVELS + 0.1 for axis in _AXES
@@ -121,7 +125,8 @@ class TensorRefinement:
     def _linearize(self, texture: Tensor, colors: Tensor, flow: Tensor) -> list[Tensor]:
         """Return the robustly weighted derivative products (xx, yy), (xy) and (xt, yt)."""
         warped = self._extract_texture(warp(colors, flow, "bicubic"))
-        mean, t = (warped + texture) / 2, warped - texture
+        mean = (warped + texture) / 2
+        t = warped - texture
         t = t - box_mean(t, variational.EXPOSURE_WINDOW_PX // 2)
         x, y = (
             filter_axis(mean, variational.DERIVATIVE[0].tolist(), axis, "replicate")
@@ -178,7 +183,8 @@ def _add_laplacian(total: Tensor, values: Tensor, weights: Sequence[Tensor]) -> 
 
 def _spread_weights(weights: Sequence[Tensor]) -> tuple[list[Tensor], Tensor]:
     """Return the weights of each pixel's left, right, upper and lower neighbor, and their sum."""
-    across, down = F.pad(weights[0], (1, 1)), F.pad(weights[1], (0, 0, 1, 1))
+    across = F.pad(weights[0], (1, 1))
+    down = F.pad(weights[1], (0, 0, 1, 1))
     couplings = [across[..., :-1], across[..., 1:], down[..., :-1, :], down[..., 1:, :]]
     return couplings, couplings[0] + couplings[1] + couplings[2] + couplings[3]
 
@@ -189,7 +195,8 @@ def _make_unknowns(like: Tensor) -> tuple[Tensor, list[Tensor]]:
     Views and updates in place keep the number of operations low, each of which costs host time.
     """
     padded = F.pad(torch.zeros_like(like), (1, 1, 1, 1))
-    rows, columns = padded[..., 1:-1, :], padded[..., 1:-1]
+    rows = padded[..., 1:-1, :]
+    columns = padded[..., 1:-1]
     neighbors = [rows[..., :-2], rows[..., 2:], columns[..., :-2, :], columns[..., 2:, :]]
     return rows[..., 1:-1], neighbors
 
@@ -201,7 +208,8 @@ def _relax(
 
     They stop far from convergence, so another solver would smooth differently.
     """
-    (couplings, degree), (solution, neighbors) = _spread_weights(weights), _make_unknowns(rhs)
+    couplings, degree = _spread_weights(weights)
+    solution, neighbors = _make_unknowns(rhs)
     red = centers_like(rhs).sum(1, keepdim=True) % 2
     rates = [float(smoothing.RELAXATION) * color for color in (red, 1 - red)]
     inverse = 1 / (diagonal + degree)
@@ -223,9 +231,11 @@ def _solve(
 ) -> Tensor:
     """Solve each pair's `NormalEquations` by preconditioned conjugate gradients."""
     couplings, degree = _spread_weights(weights)
-    precondition, diagonal = _make_preconditioner(diagonal, degree), diagonal + degree
+    precondition = _make_preconditioner(diagonal, degree)
+    diagonal = diagonal + degree
     direction, neighbors = _make_unknowns(rhs)
-    solution, residual = torch.zeros_like(rhs), rhs.contiguous()
+    solution = torch.zeros_like(rhs)
+    residual = rhs.contiguous()
     previous_energy = rhs.new_ones(())
     for _ in range(iterations):
         descent = precondition(residual)
@@ -234,7 +244,8 @@ def _solve(
         product = (diagonal * direction).addcmul_(coupling, direction.flip(1))
         for weight, neighbor in zip(couplings, neighbors, strict=True):
             product.addcmul_(weight, neighbor, value=-1)
-        step_size, previous_energy = energy / _dot(direction, product), energy
+        step_size = energy / _dot(direction, product)
+        previous_energy = energy
         solution.addcmul_(direction, step_size)
         residual.addcmul_(product, step_size, value=-1)
     return solution
@@ -276,7 +287,8 @@ def _stack_levels(height: int, width: int, device: torch.device) -> tuple[Tensor
     rows, columns = ([_make_resampling(side, n) for n in levels] for side in (height, width))
     blocks = zip(rows, columns, levels, strict=True)
     areas = block_diag(*(np.full((r.shape[1], c.shape[1]), 4**n) for r, c, n in blocks))
-    (shorten, heighten), (narrow, widen) = np.hstack(rows), np.hstack(columns)
+    shorten, heighten = np.hstack(rows)
+    narrow, widen = np.hstack(columns)
     matrices = shorten, narrow.T, heighten.T, widen, areas
     return tuple(torch.tensor(matrix, dtype=torch.float32, device=device) for matrix in matrices)
 

@@ -91,10 +91,8 @@ def refine_flow(source: Frame, target: Frame, flow: np.ndarray) -> np.ndarray:
     first, second = (frame.opponent_channels((width, height)) for frame in (source, target))
     colors = cv2.merge(second)  # warping all channels at once is faster
     noise_factor = compute_noise_factor(source)
-    textures, edges = (
-        [_extract_texture(channel, noise_factor) for channel in first],
-        _compute_edge_strength(first),
-    )
+    textures = [_extract_texture(channel, noise_factor) for channel in first]
+    edges = _compute_edge_strength(first)
     # Penalize only non-affine motion, so that camera zoom and roll extend into textureless areas.
     matrix = fit_affine_motion(flow[select_affine_samples((height, width))], (height, width))
     affine_flow = cv2.transform(pixel_grid((height, width)), matrix) - pixel_grid((height, width))
@@ -132,7 +130,8 @@ def fit_affine_motion(samples: np.ndarray, size: tuple[int, int]) -> np.ndarray:
     Returns:
         The `(2, 3)` matrix that maps (column, row, 1) to the target; the identity if none fits.
     """
-    start, matrix = pixel_grid(size)[select_affine_samples(size)].reshape(-1, 2), None
+    start = pixel_grid(size)[select_affine_samples(size)].reshape(-1, 2)
+    matrix = None
     if len(start) >= 3:
         matrix, _ = cv2.estimateAffine2D(start, start + samples.reshape(-1, 2), method=cv2.LMEDS)
     return np.eye(2, 3) if matrix is None else matrix
@@ -170,7 +169,8 @@ def _compute_diffusivity(flow: np.ndarray, step: int, edge: np.ndarray) -> np.nd
     weights = np.empty_like(edge)
     for i in range(len(edge)):
         j = np.uint64(i + step)
-        u, v = flow[0, j] - flow[0, i], flow[1, j] - flow[1, i]
+        u = flow[0, j] - flow[0, i]
+        v = flow[1, j] - flow[1, i]
         change = np.sqrt(u * u + v * v + np.float32(SMOOTHNESS_EPSILON_PX**2))
         weights[i] = _ONE / (change * (_ONE + change * edge[i] / np.float32(MOTION_BOUNDARY_PX)))
     return weights
@@ -196,7 +196,8 @@ def _compute_motion_tensor(
     channels = cv2.split(sample(colors, flow, cv2.INTER_CUBIC))
     for texture, channel in zip(textures, channels, strict=True):
         warped = _extract_texture(channel, noise_factor)
-        texture_sum, t = warped + texture, warped - texture
+        texture_sum = warped + texture
+        t = warped - texture
         t -= cv2.blur(t, (EXPOSURE_WINDOW_PX, EXPOSURE_WINDOW_PX))
         x, y = (
             cv2.filter2D(texture_sum, -1, kernel / 2, borderType=cv2.BORDER_REPLICATE)
@@ -219,8 +220,11 @@ def _weigh_products(
 ) -> None:
     """Multiply `weight` (h, w) by the robust weights of a flow (h, 2 w), and `tensor` by that."""
     height, width = weight.shape
-    right, bottom, zero = np.float32(width - 1), np.float32(height - 1), np.float32(0)
-    epsilon, saturation = np.float32(DATA_EPSILON_GRAY_LEVELS**2), np.float32(outlier * outlier)
+    right = np.float32(width - 1)
+    bottom = np.float32(height - 1)
+    zero = np.float32(0)
+    epsilon = np.float32(DATA_EPSILON_GRAY_LEVELS**2)
+    saturation = np.float32(outlier * outlier)
     for y in range(height):
         for x in range(width):
             u = flow[y, np.uint64(2 * x)] + np.float32(np.int32(x))

@@ -58,7 +58,8 @@ def label_moving_objects(
     Yields:
         The frames of each window, once their labels are complete.
     """
-    detector, next_label = MotionDetector(store), 1
+    detector = MotionDetector(store)
+    next_label = 1
     interpolator = MaskInterpolator(store, segmenter, detector.size)
     for windows in split_shots(store.shots):
         active: dict[int, _ActiveObject] = {}

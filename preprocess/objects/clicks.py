@@ -88,7 +88,8 @@ class Click:
             )
         xy = np.reshape(self.yx, (-1, 2))[:, ::-1]
         if not region.contains(xy).all():
-            (left, top), (height, width) = region.corner, region.extent
+            left, top = region.corner
+            height, width = region.extent
             area = _name_area(region)
             raise OmniError(
                 f"the object {self} is outside the {area}: give Y from {top} to {top + height}, "
@@ -135,7 +136,8 @@ def resolve_masks(
     labels = cache.get("labels", np.empty(0))
     if labels.shape != (len(frames), *source.size) or labels.dtype != np.uint8:
         device = device or inference_device(resolve_settings(folder))
-        network, enhanced = load_segmenter(choose_device(device)), source.contrast_enhanced()
+        network = load_segmenter(choose_device(device))
+        enhanced = source.contrast_enhanced()
         labels = np.stack([_segment_frame(network, enhanced, t, clicks) for t in frames])
         if len(frames) > 1:
             labels[labels == 0] = UNKNOWN_LABEL
@@ -174,9 +176,11 @@ def _load_object_masks(
 ) -> dict[int, np.ndarray]:
     """Load masks, of which at least one must show an object in the processed region."""
     if isinstance(given, Path | str):
-        masks, name = load_masks(given, source), f"the masks in {given}"
+        masks = load_masks(given, source)
+        name = f"the masks in {given}"
     else:
-        masks, name = dict(prepare_mask_arrays(given, source)), "the masks"
+        masks = dict(prepare_mask_arrays(given, source))
+        name = "the masks"
     region = source.region(0)
     crops = map(region.crop, masks.values())
     if not any(((labels != 0) & (labels != UNKNOWN_LABEL)).any() for labels in crops):
@@ -213,7 +217,8 @@ def _segment_frame(network: Sam2, source: VideoSource, t: int, clicks: list[Clic
                 other |= mask
                 break
         else:
-            percent, area = 100 * mask.mean(), _name_area(region)
+            percent = 100 * mask.mean()
+            area = _name_area(region)
             log.info("object %d at %s covers %.1f %% of the %s", label, click, percent, area)
             masks[label] = mask
     labels = np.zeros(region.extent, np.uint8)

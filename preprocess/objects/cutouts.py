@@ -81,7 +81,8 @@ def plan_cutouts(store: Store, max_per_frame: int) -> list[Cutout]:
             corners = np.array([boxes[t] for t in kept.tolist()])
             cutout = _fit_crop(label, kept, corners, choose_cutout_side(store.size))
             candidates.append((failures / len(frames), cutout))
-    cutouts, budget = [], max_per_frame * store.num_frames
+    cutouts = []
+    budget = max_per_frame * store.num_frames
     for _, cutout in sorted(candidates, key=lambda candidate: -candidate[0]):
         if len(cutout.frames) <= budget:
             cutouts.append(cutout)
@@ -117,12 +118,16 @@ def _count_unreliable_pixels(store: Store) -> np.ndarray:
     Returns:
         (2, T, 256) both counts by source frame and label.
     """
-    objects, pairs = store.objects, store.pairs
+    objects = store.objects
+    pairs = store.pairs
     assert objects is not None
-    gaps, counts = np.abs(pairs[:, 1] - pairs[:, 0]), np.zeros((2, store.num_frames, 256))
+    gaps = np.abs(pairs[:, 1] - pairs[:, 0])
+    counts = np.zeros((2, store.num_frames, 256))
     for k in np.flatnonzero(gaps == gaps[gaps <= PROBE_GAP_FRAMES].max(initial=0)).tolist():
-        (source, target), step = pairs[k], store.flow.spacing[k]
-        labels, checks = objects[source, ::step, ::step], unpack_consistency(store.consistency[k])
+        source, target = pairs[k]
+        step = store.flow.spacing[k]
+        labels = objects[source, ::step, ::step]
+        checks = unpack_consistency(store.consistency[k])
         ends = pixel_centers(store.size)[::step, ::step] + decode_flow(store.flow[k])
         x, y = np.moveaxis(ends - np.float32(0.5), -1, 0)
         strays = cv2.remap(objects[target], x, y, cv2.INTER_NEAREST) != labels
@@ -142,7 +147,8 @@ def _fit_crop(label: int, frames: np.ndarray, boxes: np.ndarray, side: int) -> C
         filled = np.interp(span, frames, values)
         return gaussian_filter1d(filled, sigma, mode="nearest")[frames - frames[0]]
 
-    low, high = boxes[:, :2], boxes[:, 2:]
+    low = boxes[:, :2]
+    high = boxes[:, 2:]
     centers = np.stack([smooth(axis, CENTER_SIGMA_FRAMES) for axis in (low + high).T / 2], -1)
     extent = CROP_FACTOR * smooth((high - low).max(1), SIZE_SIGMA_FRAMES)
     extent = np.maximum(extent, side / MAX_ZOOM)
@@ -169,7 +175,8 @@ def make_cutout_renderer(cutout: Cutout, store: Store) -> Callable[[int, np.ndar
     Returns:
         A function of an index into `cutout.frames`, and of that (H, W, 3) uint8 source frame.
     """
-    side, background = choose_cutout_side(store.size), _average_color(cutout, store)
+    side = choose_cutout_side(store.size)
+    background = _average_color(cutout, store)
     margin = max(1, round(MASK_MARGIN_PX * min(store.size) / REFERENCE_SIDE_PX))
     kernel = np.ones((2 * margin + 1,) * 2, np.uint8)
 
@@ -180,7 +187,8 @@ def make_cutout_renderer(cutout: Cutout, store: Store) -> Callable[[int, np.ndar
         xy = cutout.to_processing(pixel_centers((side, side)), index)
         alpha = _resample(cv2.GaussianBlur(mask, (0, 0), margin / 2), xy, cv2.INTER_LINEAR)
         alpha = (alpha * inside(xy, store.size))[..., None]
-        crop, scale = store.region.crop(image), cutout.zoom[index] * store.region.scale
+        crop = store.region.crop(image)
+        scale = cutout.zoom[index] * store.region.scale
         if scale < 1:  # interpolation alone would alias
             crop = cv2.GaussianBlur(crop, (0, 0), 0.5 * np.sqrt(scale**-2 - 1))
         colors = _resample(crop, rescale(xy, store.size, store.region.extent), cv2.INTER_CUBIC)

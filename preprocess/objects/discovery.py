@@ -77,7 +77,8 @@ def discover_objects(
         The known objects, completed by any parts that they missed, followed by the new ones.
         New objects that are visible only briefly come last, and are the first to exceed `limit`.
     """
-    objects, rejected = list(known), list[ObjectMasks]()
+    objects = list(known)
+    rejected = list[ObjectMasks]()
     regions = _find_unexplained_regions(evidence, known)
 
     def propose(t: int) -> list[Proposal]:
@@ -144,7 +145,8 @@ def _find_unexplained_regions(
     evidence: Mapping[int, MotionEvidence], known: Sequence[ObjectMasks]
 ) -> dict[int, list[np.ndarray]]:
     """Return the moving regions outside `known` by segmented frame; none without lasting motion."""
-    regions, is_decisive = {}, []
+    regions = {}
+    is_decisive = []
     for t, frame in evidence.items():
         moving = frame.moving & ~np.any([dilate_square(masks[t], 2) for masks in known], 0)
         found = split_regions(dilate_square(erode_square(moving, 1), 1))
@@ -169,7 +171,8 @@ def _trim(
 def _follow_proposal(segmenter: Segmenter, proposal: Proposal, segmented: list[int]) -> ObjectMasks:
     """Follow a proposal forward and backward through the segmented frames."""
     anchors = [segmenter.memorize(FrameMask(proposal.t, proposal.mask))]
-    masks, start = {proposal.t: proposal.mask}, segmented.index(proposal.t)
+    masks = {proposal.t: proposal.mask}
+    start = segmented.index(proposal.t)
     courses = [
         Course(frames, anchors) for frames in (segmented[start + 1 :], segmented[:start][::-1])
     ]

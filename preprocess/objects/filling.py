@@ -35,7 +35,8 @@ def fill_labels(
 
     def warp(path: range) -> Iterator[tuple[np.ndarray, np.ndarray]]:
         """Yield the labels of the first frame in each of the others, with their costs."""
-        start, total = path[0], np.zeros((*store.size, 2), np.float32)
+        start = path[0]
+        total = np.zeros((*store.size, 2), np.float32)
         for previous, t in pairwise(path):
             step = decode_flow(store.flow[index[t, previous]])
             total = step + sample(total, step)

@@ -56,7 +56,8 @@ def label_given_objects(
                     needed = {*firsts, schedule[0][0][0], *previous, *frames}
                     anchors = {k: _choose_anchor(times, frames) for k, times in annotated.items()}
                     segmenter.retain(needed.union(anchors.values()))
-                    owners, courses = [], []
+                    owners = []
+                    courses = []
                     for label, anchor in anchors.items():
                         recent = [FrameMask(t, labels[t] == label) for t in previous]
                         for course in _plan_courses(

@@ -29,7 +29,9 @@ class MaskInterpolator:
     """Interpolate masks on a grid of `size` (r, c) with the flow of `store` and with SAM 2."""
 
     def __init__(self, store: Store, segmenter: Segmenter, size: tuple[int, int]):
-        self._store, self._segmenter, self._size = store, segmenter, size
+        self._store = store
+        self._segmenter = segmenter
+        self._size = size
         self._pair_index = {(i, j): k for k, (i, j) in enumerate(store.pairs.tolist())}
 
     def interpolate(
@@ -52,14 +54,14 @@ class MaskInterpolator:
                 if len(span) < 3:
                     continue
                 middle = len(span) // 2
-                t, halves = span[middle], (span[: middle + 1], span[middle:][::-1])
-                nearest, courses = (
-                    segmented if t - segmented[0] <= segmented[1] - t else segmented[::-1],
-                    {},
-                )
+                t = span[middle]
+                halves = (span[: middle + 1], span[middle:][::-1])
+                nearest = segmented if t - segmented[0] <= segmented[1] - t else segmented[::-1]
+                courses = {}
                 for k, maps in enumerate(scores):
                     first, second = (self._warp(maps[half[0]], half) for half in halves)
-                    either, both = (first > 0) | (second > 0), (first > 0) & (second > 0)
+                    either = (first > 0) | (second > 0)
+                    both = (first > 0) & (second > 0)
                     is_split = any(len(split_regions(maps[half[0]] > 0)) > 1 for half in halves)
                     limit = (
                         MAX_SPLIT_DISAGREEMENT_FRACTION if is_split else MAX_DISAGREEMENT_FRACTION
@@ -79,7 +81,8 @@ class MaskInterpolator:
 
     def _warp(self, scores: np.ndarray, path: Sequence[int]) -> np.ndarray:
         """Carry an (r, c) map from the first frame of `path` to the last."""
-        store, (y, x) = self._store, np.indices(self._size, np.float32)
+        store = self._store
+        y, x = np.indices(self._size, np.float32)
         for source, target in pairwise(path):
             flow = decode_flow(store.flow[self._pair_index[target, source]])
             flow = cv2.resize(upsample_map(flow, store.size), self._size[::-1])

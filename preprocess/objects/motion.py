@@ -143,7 +143,8 @@ class MotionDetector:
 
     def _measure_pair(self, k: int, source: int, target: int) -> MotionEvidence | None:
         """Examine flow `k`; return None if too little of it is reliable to fit a camera motion."""
-        store, gap = self._store, abs(target - source)
+        store = self._store
+        gap = abs(target - source)
         flow = self._reduce(upsample_map(decode_flow(store.flow[k]), store.size))
         end = self._grid + flow * self._scale
         codes = cv2.resize(store.consistency[k], self.size[::-1], interpolation=cv2.INTER_NEAREST)
@@ -163,7 +164,8 @@ class MotionDetector:
         for region in split_regions(off_plane):
             if off_line[region].mean() < 0.25 and _is_attached(region, parallax, reliable):
                 off_plane &= ~region
-        moving, confirmed = off_plane | off_line, np.zeros_like(valid)
+        moving = off_plane | off_line
+        confirmed = np.zeros_like(valid)
         for static, outlier in (on_plane, off_plane), (on_line, off_line):
             static_error = _measure_color_error(images, static)
             confirmed |= outlier & (static_error > 1.5 * flow_error + MIN_COLOR_GAIN_LEVELS)

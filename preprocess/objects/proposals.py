@@ -57,7 +57,8 @@ def propose_objects(
     """Cover a moving `region` (r, c) of frame `t` with masks, and join those that move together."""
     x, y, width, height = cv2.boundingRect(region.astype(np.uint8))
     prompt = np.array([[x, y], [x + width, y + height]])
-    candidates, untried = [], region.copy()
+    candidates = []
+    untried = region.copy()
     for _ in range(1 + MAX_POINT_PROMPTS):
         for logits, quality in zip(*segmenter.propose(t, prompt / region.shape[::-1]), strict=True):
             mask = resize_mask(logits, region.shape)

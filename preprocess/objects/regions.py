@@ -48,7 +48,8 @@ def resize_mask(logits: np.ndarray, size: tuple[int, ...]) -> np.ndarray:
 
 def merge_labels(logits: Mapping[int, np.ndarray], size: tuple[int, ...]) -> np.ndarray:
     """Combine float32 mask logits by label into uint8 labels of `size`; the largest one wins."""
-    labels, best = np.zeros(size, np.uint8), np.zeros(size, np.float32)
+    labels = np.zeros(size, np.uint8)
+    best = np.zeros(size, np.float32)
     for label, values in logits.items():
         resized = cv2.resize(values, size[::-1])
         labels[resized > best] = label

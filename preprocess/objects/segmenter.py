@@ -85,9 +85,12 @@ class Segmenter:
         threads: int = 1,
         recent_frames: int = 1,
     ):
-        self._frames, self._load_network, self._on_encode = frames, cache(load_network), on_encode
+        self._frames = frames
+        self._load_network = cache(load_network)
+        self._on_encode = on_encode
         self._embeddings: dict[int, Embedding] = {}
-        self._threads, self._lock = threads, threading.Lock()
+        self._threads = threads
+        self._lock = threading.Lock()
         self._recent_frames = recent_frames
 
     @property
@@ -163,9 +166,11 @@ class Segmenter:
             self.retain({t})
             anchors[k][t] = self.memorize(FrameMask(t, objects[k][t]))
             yield k, t, GIVEN_LOGIT * (2 * resize_frame(objects[k][t].astype(np.float32), size) - 1)
-        owners, courses = [], []
+        owners = []
+        courses = []
         for k, memories in enumerate(anchors):
-            first, ends = min(memories), pairwise([*memories, len(self._frames)])
+            first = min(memories)
+            ends = pairwise([*memories, len(self._frames)])
             spans = [(first, range(first)[::-1]), *((a, range(a + 1, b)) for a, b in ends)]
             for start, frames in spans:
                 others = (memory for t, memory in memories.items() if t != start)

@@ -87,7 +87,8 @@ def write_object_labels(
         stage: Stage with the (T, h, w) uint8 array `objects` and one item per frame.
         bar: Progress bar over the frames.
     """
-    labels, counted = stage.arrays["objects"], stage.done.copy()
+    labels = stage.arrays["objects"]
+    counted = stage.done.copy()
 
     def count(t: int) -> None:
         """Advance when a frame is encoded or finished, because a window takes many seconds."""

@@ -58,7 +58,8 @@ class DinoV2:
     """
 
     def __init__(self, weights: Weights, device: str):
-        self.name, self._device = weights.name, torch.device(device)
+        self.name = weights.name
+        self._device = torch.device(device)
         remedy = "set descriptors.weights to another file, or leave it empty for the default"
         with wrap_load_errors(weights.path, "DINOv2", remedy):
             state = read_weights(weights.path)

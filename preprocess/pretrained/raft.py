@@ -65,14 +65,13 @@ class FlowNetwork(nn.Module):
             flow_init: (B, 2, h, w) initial flow in feature map pixels. Defaults to zero.
             updates: Number of recurrent updates, at least 1.
         """
-        raft, update = self.raft, self.raft.update_block
+        raft = self.raft
+        update = self.raft.update_block
         raft.corr_block.corr_pyramid = []  # a call that ran out of memory leaves one behind
         with torch.autocast(context.device.type, enabled=False):  # subpixel peaks need float32
             raft.corr_block.build_pyramid(features1, features2)
-        hidden, context = (
-            torch.tanh(context[:, : self._hidden_channels]),
-            F.relu(context[:, self._hidden_channels :]),
-        )
+        hidden = torch.tanh(context[:, : self._hidden_channels])
+        context = F.relu(context[:, self._hidden_channels :])
         flow = torch.zeros_like(context[:, :2]) if flow_init is None else flow_init
         origin = _make_pixel_grid(context).repeat(len(context), 1, 1, 1)
         hidden = _to_channels_last(hidden)

@@ -176,7 +176,8 @@ class Sam2:
         for k in range(len(anchors)):
             groups[len(anchors[k]), len(recent[k])].append(k)
         image = [level.float() for level in embedding.levels], self._positions
-        logits, encoded = dict[int, torch.Tensor](), dict[int, Memory]()
+        logits = dict[int, torch.Tensor]()
+        encoded = dict[int, Memory]()
         for (num_anchors, _), group in groups.items():
             for rows in chunk_slices(len(group), self._batch_size):
                 batch = [[*anchors[k], *recent[k]] for k in group[rows]]

@@ -100,7 +100,8 @@ def _gather_tokens(
     """Return the tokens (M, L, D), their encoding (M, 1, D), and how many are object pointers."""
     by_frame = list(zip(*memories, strict=True))
     aged = [(k, len(by_frame) - k) for k in range(len(by_frame))]
-    anchors, recent = aged[:num_anchors], aged[num_anchors:]
+    anchors = aged[:num_anchors]
+    recent = aged[num_anchors:]
     # Anchors have the last temporal encoding, whatever their age.
     slots = [(k, -1) for k, _ in anchors]
     slots += [(k, age - 1) for k, age in recent if age < network.num_maskmem]
@@ -144,7 +145,8 @@ def _decode(
         multimask_output=True,
         high_resolution_features=fine,
     )
-    best, visible = quality[:, 0].argmax(1), presence.flatten() > 0
+    best = quality[:, 0].argmax(1)
+    visible = presence.flatten() > 0
     logits = logits[rows, 0, best].float().masked_fill(~visible[:, None, None], HIDDEN_LOGIT)
     pointers = network.object_pointer_proj(tokens[rows, 0, best]).float()
     return logits, visible, torch.where(visible[:, None], pointers, network.no_object_pointer)

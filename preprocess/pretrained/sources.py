@@ -77,7 +77,8 @@ class HubSource:
 
     def find(self) -> Path | None:
         """Return the cached weights file, or None if the model is incomplete or corrupt."""
-        config, path = self._find_file(_HUB_CONFIG), self._find_file(_HUB_WEIGHTS)
+        config = self._find_file(_HUB_CONFIG)
+        path = self._find_file(_HUB_WEIGHTS)
         if config and path and self._is_intact(config) and self._is_intact(path):
             return path
         return None

@@ -228,12 +228,14 @@ def _download(network: str, source: HubSource | UrlSource) -> Path:
 
 
 def _define_dinov2(size_mb: int, source: HubSource) -> Published:
-    purpose, fallback = "re-detection of lost points", "lost points will rarely be re-detected"
+    purpose = "re-detection of lost points"
+    fallback = "lost points will rarely be re-detected"
     return Published(purpose, "Apache-2.0", size_mb, source, fallback, "descriptors.weights")
 
 
 def _define_raft(size_mb: int, url: str) -> Published:
-    purpose, fallback = "optical flow", "optical flow will be computed by DIS on the CPU"
+    purpose = "optical flow"
+    fallback = "optical flow will be computed by DIS on the CPU"
     source = UrlSource(url, digest=url.removesuffix(".pth").rpartition("-")[2])
     return Published(purpose, "BSD-3-Clause", size_mb, source, fallback, "flow.weights")
 

@@ -74,7 +74,8 @@ def extract_keypoints(run: Run) -> KeypointSet:
     the most queries.
     """
     names, tracks = track_named_points(run)
-    extractor, frames = load_extractor(run), np.rint(tracks.query_points[:, 0]).astype(int)
+    extractor = load_extractor(run)
+    frames = np.rint(tracks.query_points[:, 0]).astype(int)
     features = np.concatenate(
         [
             extract_point_features(tracks.tracks[:, t], image, extractor)[frames == t]
@@ -102,7 +103,8 @@ def locate_points(
     """Return the index of the frame that best matches the keypoints, and the matches in it."""
     store = run.store
     assert store.descriptors is not None
-    (left, top), (height, width) = store.region.corner, store.region.extent
+    left, top = store.region.corner
+    height, width = store.region.extent
     full_box = left, top, left + width, top + height
     described = store.described_frames
     candidates = described if frames is None else np.asarray(frames)
@@ -145,7 +147,8 @@ def _extract_crop_features(image: np.ndarray, box: Box, extractor: FeatureExtrac
 def _find_padded_box(xy: np.ndarray, image: np.ndarray) -> Box:
     """Return the padded bounding box of (N, 2) points within an image."""
     height, width = image.shape[:2]
-    low, high = xy.min(0), xy.max(0)
+    low = xy.min(0)
+    high = xy.max(0)
     margin = CROP_MARGIN_FRACTION * (high - low).max() + 16
     left, top = np.clip(low - margin, 0, (width - 32, height - 32)).astype(int).tolist()
     right, bottom = np.minimum(high + margin, (width, height)).astype(int).tolist()

@@ -72,7 +72,9 @@ def write_labeled_frames(
         raise OmniError(
             'writing DeepLabCut labels needs pandas: pip install "omni-motion[science]"'
         ) from None
-    scorer, folder, rows = _read_scorer(project), project / "labeled-data" / video, []
+    scorer = _read_scorer(project)
+    folder = project / "labeled-data" / video
+    rows = []
     make_folder(folder)
     for t, image in images.items():
         name = f"img{t:0{max(4, len(str(max(images))))}d}.png"

@@ -85,7 +85,8 @@ def find_points(
             find_weights("dinov2", descriptors.weights)
         # Continuing a run also adds its missing descriptors.
         preprocess_video(folder if RunPaths(folder).is_run else source.path, folder)
-    run, like = load(folder, video=source), Path(like)
+    run = load(folder, video=source)
+    like = Path(like)
     if frames is not None and not frames:
         raise OmniError("there are no frames to search: give at least one, or None for all")
     check_frames(frames or (), run.store.num_frames)

@@ -132,7 +132,8 @@ class KeypointSet:
                 f"this run's have {len(descriptors)}: use the same descriptors.provider for both "
                 "runs and run `omni points save` again"
             )
-        count, (rows, columns) = len(self.xy), descriptors.shape[1:]
+        count = len(self.xy)
+        rows, columns = descriptors.shape[1:]
         corner = np.array(box[:2], np.float64)
         patch = (np.array(box[2:]) - corner) / (columns, rows)
         flat = descriptors.reshape(len(descriptors), -1).astype(np.float32)
@@ -164,7 +165,8 @@ class KeypointSet:
 
     def _sample_layouts(self, similarity: np.ndarray, centers: np.ndarray) -> np.ndarray:
         """Sample affine layouts (M, N, 2) that map three random keypoints to similar patches."""
-        rng, count = np.random.default_rng(0), len(self.xy)
+        rng = np.random.default_rng(0)
+        count = len(self.xy)
         top_patches = np.argsort(-similarity, axis=1)[:, :MATCHES_PER_KEYPOINT]
         triplets = rng.random((NUM_RANSAC_TRIALS, count)).argsort(1)[:, :MIN_KEYPOINTS]
         chosen = top_patches[triplets, rng.integers(top_patches.shape[1], size=triplets.shape)]

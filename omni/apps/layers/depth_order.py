@@ -40,7 +40,8 @@ def find_occlusions(labels: Mapping[int, np.ndarray]) -> set[tuple[int, int]]:
         free = {t: area for t, area in areas[label].items() if not contacts[label, t]}
         if not free:
             return {}, 0.0
-        times, values = list(free), list(free.values())
+        times = list(free)
+        values = list(free.values())
         losses = {
             t: float(np.interp(t, times, values)) - area
             for t, area in areas[label].items()
@@ -51,7 +52,8 @@ def find_occlusions(labels: Mapping[int, np.ndarray]) -> set[tuple[int, int]]:
 
     pairs = set()
     for front, back in permutations(areas, 2):
-        (hidden, noise), (changed, _) = measure_loss(back, front), measure_loss(front, back)
+        hidden, noise = measure_loss(back, front)
+        changed, _ = measure_loss(front, back)
         if frames := hidden.keys() & changed.keys():
             loss = max(hidden[t] for t in frames)
             if loss > max(noise, MIN_SIGNIFICANCE * max(abs(changed[t]) for t in frames)):

@@ -80,7 +80,8 @@ def _unmix(
 
     `max_error` is the sum of squared errors that damping may leave in the composite.
     """
-    black, white = min(0.0, float(frame.min())), max(1.0, float(frame.max()))
+    black = min(0.0, float(frame.min()))
+    white = max(1.0, float(frame.max()))
     difference = frame - background
     excess = np.abs(difference) - COLOR_TOLERANCE * np.abs(frame).max(-1, keepdims=True)
     headroom = np.where(difference > 0, white - background, background - black)
@@ -112,7 +113,8 @@ def _estimate_edge_alpha(
     projection = ((frame - background) * contrast).sum(-1)
     alpha = (projection + prior_weight * prior) / ((contrast**2).sum(-1) + prior_weight)
     # The bounds tighten toward the ends of the band, so that texture leaves no holes or specks.
-    lower, upper = ((inner - 1) / width).clip(0, 1), (1 - (outer - 1) / width).clip(0, 1)
+    lower = ((inner - 1) / width).clip(0, 1)
+    upper = (1 - (outer - 1) / width).clip(0, 1)
     return alpha.clip(lower, upper)
 
 

@@ -69,10 +69,12 @@ def find_object_surfaces(
     field: MotionField, region: Region, labels: Mapping[int, np.ndarray]
 ) -> list[ObjectSurface]:
     """Locate the background and each object of (H, W) uint8 labels in every canonical volume."""
-    surfaces, empty = [], np.zeros(region.video, np.uint8)
+    surfaces = []
+    empty = np.zeros(region.video, np.uint8)
     for time in field.list_volumes():
         volume = field.select_volume(time)
-        span, back = volume.frames, volume.list_bands(time)[-1].far
+        span = volume.frames
+        back = volume.list_bands(time)[-1].far
         crops = {t: region.crop(labels.get(t, empty)) for t in span}
         areas = np.array([np.bincount(crop.ravel(), minlength=256) for crop in crops.values()])
         for label in np.flatnonzero(areas.any(0)).tolist():
@@ -109,7 +111,8 @@ def sort_by_depth(labels: Mapping[int, np.ndarray], surfaces: list[ObjectSurface
 
     Without surfaces, an object that reaches lower in the frame is nearer, as on level ground.
     """
-    depths, bottoms = defaultdict(list), defaultdict(list)
+    depths = defaultdict(list)
+    bottoms = defaultdict(list)
     for surface in surfaces:
         depths[surface.label].append(surface.relative_depth)
     for image in labels.values():
@@ -140,11 +143,13 @@ def render_canonical_image(
     Returns:
         (H', W', 4) float32 image. Like the frames, it has straight alpha.
     """
-    volume, (low, high) = field.select_volume(surface.time), surface.bounds
+    volume = field.select_volume(surface.time)
+    low, high = surface.bounds
     zoom = min(1, MAX_CANONICAL_SIDE_PX / (high - low).max())
     width, height = np.ceil(zoom * (high - low)).astype(int).tolist()
     grid, upsample = make_coarse_grid((height, width), GRID_SPACING_PX)
-    canvas, total = np.zeros((height, width, 4), np.float32), np.zeros((height, width), np.float32)
+    canvas = np.zeros((height, width, 4), np.float32)
+    total = np.zeros((height, width), np.float32)
     rows, columns = next(iter(labels.values())).shape
     x, y = (np.minimum(np.arange(side), np.arange(side)[::-1]) + 1 for side in (columns, rows))
     feather = np.minimum.outer(y, x) / (FEATHER_FRACTION * min(rows, columns))
@@ -169,5 +174,6 @@ def render_canonical_image(
 
 def _outlines_agree(first: np.ndarray, second: np.ndarray, compared: np.ndarray) -> bool:
     """Test whether two mattes (H, W) have the same shape inside the mask `compared`."""
-    first, second = first[compared] > 0.5, second[compared] > 0.5
+    first = first[compared] > 0.5
+    second = second[compared] > 0.5
     return bool((first & second).sum() >= MIN_OUTLINE_IOU * (first | second).sum())

@@ -217,7 +217,8 @@ def _write_canonical(
 
 def _describe_canonical(run: Run, surface: ObjectSurface, format: str) -> dict[str, Any]:
     """Return the manifest entry of a surface's canonical image."""
-    span, suffix = surface.span, "exr" if format == "exr" else "png"
+    span = surface.span
+    suffix = "exr" if format == "exr" else "png"
     first, last = (int(run.video.timeline.numbers[t]) for t in (span[0], span[-1]))
     path = f"{CANONICAL_FOLDER}/{_name_layer(surface.label)}.{first:04d}-{last:04d}.{suffix}"
     return {"path": path, "first_frame": first, "last_frame": last}

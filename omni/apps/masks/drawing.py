@@ -15,7 +15,8 @@ _HUE_STEP = 0.382
 
 def draw_objects(frame: np.ndarray, labels: np.ndarray) -> np.ndarray:
     """Copy an (H, W, 3) uint8 frame, and tint, outline and number the objects of (H, W) labels."""
-    tinted, centers = frame.copy(), {}
+    tinted = frame.copy()
+    centers = {}
     font_size = max(12, min(labels.shape) // 20)
     for label in np.unique(labels[labels > 0]).tolist():
         mask = labels == label

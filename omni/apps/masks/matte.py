@@ -29,7 +29,8 @@ def estimate_matte(image: np.ndarray, mask: np.ndarray) -> np.ndarray:
     from pymatting import estimate_alpha_cf
 
     radius = max(1, round(TRIMAP_BAND_FRACTION * len(mask)))
-    eroded, dilated = ~dilate(~mask, radius), dilate(mask, radius)
+    eroded = ~dilate(~mask, radius)
+    dilated = dilate(mask, radius)
     alpha = mask.astype(np.float32)
     if eroded.any() and not dilated.all():
         box = find_bounding_box(dilated, radius)

@@ -53,10 +53,8 @@ class MaskRenderer:
             return drawn, True
         key = tuple(images.items()), run.edits.track_edits
         if key not in self._jobs:
-            propagator, needs_sam2 = (
-                make_flow_propagator(run, run.edits.read_masks()),
-                Future[bool](),
-            )
+            propagator = make_flow_propagator(run, run.edits.read_masks())
+            needs_sam2 = Future[bool]()
             if len(propagator.values) == 1:  # every object has been erased
                 return np.zeros(run.store.video_size, np.uint8), True
             self._jobs = {key: (propagator, needs_sam2)}

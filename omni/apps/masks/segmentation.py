@@ -19,7 +19,8 @@ PREVIEW_NAME = "preview.mp4"
 
 def write_objects(out: Path, store: Store, source: VideoSource) -> list[int]:
     """Write the objects of a run as indexed PNGs with a preview, and return their labels."""
-    objects, timeline = store.objects, source.timeline
+    objects = store.objects
+    timeline = source.timeline
     assert objects is not None
     make_folder(out)
 

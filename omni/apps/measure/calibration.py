@@ -59,7 +59,8 @@ def _parse(option: str, text: str, alignment: Alignment) -> tuple[np.ndarray, li
     lengths = [float(value) for value in match[2].split("x")] if match and match[2] else []
     if not match or match[1].count(":") + 1 != num_points or len(lengths) != num_lengths:
         raise OmniError(f"invalid {option} {text!r:.80}: use the format {example}")
-    points, last = parse_points(match[1].split(":")), len(alignment.matrices) - 1
+    points = parse_points(match[1].split(":"))
+    last = len(alignment.matrices) - 1
     for t in points[:, 0]:
         if not 0 <= t <= last:
             raise OmniError(f"invalid frame {t:g} in {option}: use 0 to {last}")

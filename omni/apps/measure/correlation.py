@@ -47,7 +47,8 @@ class SubsetMatcher:
     """
 
     def __init__(self, reference: np.ndarray, points: np.ndarray, side: int):
-        self._reference, self._points = _interpolate(reference), torch.tensor(points).float()
+        self._reference = _interpolate(reference)
+        self._points = torch.tensor(points).float()
         self._aligner = PatchAligner(side // 2, math.inf, torch.device("cpu"))
 
     def find(
@@ -65,7 +66,8 @@ class SubsetMatcher:
             a subset inside the image is compared. A subset that is lost, or of which less than half
             is inside, keeps its start position and has correlation 0.
         """
-        sample, zncc = _interpolate(image), torch.zeros(len(start))
+        sample = _interpolate(image)
+        zncc = torch.zeros(len(start))
         covariance = MAX_SHIFT_PX**2 * torch.eye(2).expand(len(start), 2, 2)
         pose = PatchPose(torch.tensor(start).float(), torch.tensor(gradient).float(), covariance)
         for batch in chunk_slices(len(start), SUBSETS_PER_BATCH):
@@ -76,10 +78,12 @@ class SubsetMatcher:
             for _ in range(MAX_ROUNDS):
                 prior = pose.subset(rows)
                 found, zncc[rows] = self._aligner.align(templates, sample, prior, STEPS_PER_ROUND)
-                pose.xy[rows], pose.jacobian[rows] = found.xy, found.jacobian
+                pose.xy[rows] = found.xy
+                pose.jacobian[rows] = found.jacobian
                 if not (moving := (found.xy - prior.xy).norm(dim=1) > CONVERGENCE_PX).any():
                     break
-                rows, templates = rows[moving], templates[moving]
+                rows = rows[moving]
+                templates = templates[moving]
             samples = torch.dstack([pose.jacobian[batch], pose.xy[batch]]) @ self._aligner.offsets
             zncc[batch] *= _is_inside(samples, image.shape).mean(1) >= MIN_INSIDE_FRACTION
         xy = pose.xy.numpy()

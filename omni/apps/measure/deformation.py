@@ -58,8 +58,11 @@ def compute_strain(
         tensors = (deformation + deformation.mT) / 2 - np.eye(2)
     else:
         tensors = (deformation.mT @ deformation - np.eye(2)) / 2
-    xx, yy, xy = tensors[..., 0, 0], tensors[..., 1, 1], tensors[..., 0, 1]
-    mean_strain, radius = (xx + yy) / 2, np.hypot((xx - yy) / 2, xy)
+    xx = tensors[..., 0, 0]
+    yy = tensors[..., 1, 1]
+    xy = tensors[..., 0, 1]
+    mean_strain = (xx + yy) / 2
+    radius = np.hypot((xx - yy) / 2, xy)
     direction = np.degrees(np.arctan2(2 * xy, xx - yy)) / 2
     return Strain(xx, yy, xy, mean_strain + radius, mean_strain - radius, direction)
 
@@ -99,7 +102,8 @@ def fit_gradients(values: np.ndarray, known: np.ndarray, radius: int) -> np.ndar
     def sum_centered_product(first: np.ndarray, second: np.ndarray, mean: np.ndarray) -> np.ndarray:
         return sum_window(first * second) - mean * sum_window(first)
 
-    xx, yy = sum_centered_product(terms[1], column, x), sum_centered_product(terms[2], row, y)
+    xx = sum_centered_product(terms[1], column, x)
+    yy = sum_centered_product(terms[2], row, y)
     xy = sum_centered_product(terms[1], row, y)
     determinant = xx * yy - xy**2
     degenerate |= determinant < 1e-6

@@ -61,7 +61,8 @@ def low_pass(
     Returns:
         The positions (N, T, 2), and a mask (N, T) of those that were filtered.
     """
-    result, applied = positions.copy(), np.zeros(positions.shape[:2], bool)
+    result = positions.copy()
+    applied = np.zeros(positions.shape[:2], bool)
     interval = frame_interval(times)
     if not 0 < cutoff * interval < MAX_CUTOFF_PER_FRAME:
         return result, applied

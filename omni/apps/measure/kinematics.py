@@ -107,7 +107,8 @@ def measure_kinematics(
             raw, decompose_covariance(covariances)[0], points.times
         )
     positions, filtered = low_pass(raw, points.times, cutoff)
-    time_unit, unit = points.time_unit, plane.unit
+    time_unit = points.time_unit
+    unit = plane.unit
     velocity = _differentiate(positions, points.times)
     acceleration = _differentiate(velocity, points.times)
     position_error, speed_error, acceleration_error = propagate_errors(
@@ -215,7 +216,8 @@ def _measure_angle(positions: np.ndarray, covariances: np.ndarray) -> tuple[np.n
     `positions` is (3, T, 2) and `covariances` is (3, T, 2, 2). The angle starts between 0 and 180
     degrees and is unwrapped over time.
     """
-    first, second = positions[0] - positions[1], positions[2] - positions[1]
+    first = positions[0] - positions[1]
+    second = positions[2] - positions[1]
     angle = np.arctan2(
         first[:, 0] * second[:, 1] - first[:, 1] * second[:, 0], (first * second).sum(-1)
     )
@@ -228,7 +230,8 @@ def _measure_angle(positions: np.ndarray, covariances: np.ndarray) -> tuple[np.n
         # Noise decides the sign for collinear points, so take it from the first clear bend.
         first_bend = np.argmax(known * (1 + (np.abs(np.sin(angle)) > ANGLE_SIGN_SIGMAS * error)))
         angle *= np.copysign(1, angle[first_bend])
-        start, angle[known] = angle[first_bend], np.unwrap(angle[known])
+        start = angle[first_bend]
+        angle[known] = np.unwrap(angle[known])
         angle += start - angle[first_bend]
     return np.degrees(angle), np.degrees(error)
 
@@ -242,10 +245,12 @@ def _estimate_frequency(positions: np.ndarray, times: np.ndarray) -> tuple[float
         The frequency and its standard error in cycles per unit of time; NaN for a short track.
     """
     known = np.isfinite(positions[:, 0])
-    t, values = times[known] - times[known].mean(), positions[known]
+    t = times[known] - times[known].mean()
+    values = positions[known]
     if len(t) < MIN_SEGMENT_FRAMES:
         return np.nan, np.nan
-    span, step = float(np.ptp(t)), float(np.median(np.diff(t)))
+    span = float(np.ptp(t))
+    step = float(np.median(np.diff(t)))
 
     def build_basis(frequency: float) -> np.ndarray:
         """Build the design matrix of a linear trend plus a sinusoid."""

@@ -40,8 +40,12 @@ def measure_points(
     device: str | None,
 ) -> dict[str, np.ndarray]:
     """Track points, write their kinematics, and return the (T,) columns; see `measure`."""
-    still, fps, cutoff = options.still, options.fps, options.cutoff
-    scale, plane, axis = options.scale, options.plane, options.axis
+    still = options.still
+    fps = options.fps
+    cutoff = options.cutoff
+    scale = options.scale
+    plane = options.plane
+    axis = options.axis
     protect_inputs(out, run, queries, None if still == "camera" else still, video)
     is_sequence = out.suffix.lower() == ".png" and format_frame_path(out, 0) != out
     is_table_or_plot = out.suffix.lower() in (*TABLE_SUFFIXES, *PLOT_SUFFIXES) and not is_sequence

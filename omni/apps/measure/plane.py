@@ -61,7 +61,8 @@ class Plane:
         Raises:
             OmniError: The corners do not form a convex quadrilateral, or a side is not positive.
         """
-        (width, height), image_corners = sides, corners.astype(np.float32)
+        width, height = sides
+        image_corners = corners.astype(np.float32)
         edges = np.roll(corners, -1, 0) - corners
         cross_products = np.linalg.det(np.stack([edges, np.roll(edges, -1, 0)], 1))
         if min(sides) <= 0 or not (min(cross_products) > 1 or max(cross_products) < -1):

@@ -141,7 +141,8 @@ def compute_strain_maps(
     """
     check_frames([reference], run.store.num_frames)
     _check_grid(points, run.store.video_size)
-    step, processed = float(points[0, 1, 0] - points[0, 0, 0]), run.store.region.contains(points)
+    step = float(points[0, 1, 0] - points[0, 0, 0])
+    processed = run.store.region.contains(points)
     queries = np.insert(points[processed][:, ::-1], 0, reference, axis=1)
     # The matcher refines these tracks itself, with the larger patches that strain needs.
     with progress_bar("tracking the grid", len(queries), unit="tracks") as bar:
@@ -151,8 +152,10 @@ def compute_strain_maps(
     matcher = SubsetMatcher(gray_frames[reference], points.reshape(-1, 2), SUBSET_SIZE_PX)
 
     def measure_frame(t: int) -> dict[str, np.ndarray]:
-        start, visible = points.astype(np.float32), processed.copy()
-        start[processed], visible[processed] = tracks.tracks[:, t], tracks.visible[:, t]
+        start = points.astype(np.float32)
+        visible = processed.copy()
+        start[processed] = tracks.tracks[:, t]
+        visible[processed] = tracks.visible[:, t]
         gradient = fit_gradients(start - points, visible, 2) / step + np.eye(2)
         gradient = np.where(np.isfinite(gradient), gradient, np.eye(2)).reshape(-1, 2, 2)
         positions, zncc = matcher.find(gray_frames[t], start.reshape(-1, 2), gradient)
@@ -223,7 +226,8 @@ def _upsample_maps(
     points: np.ndarray, maps: dict[str, np.ndarray], size: tuple[int, int]
 ) -> Iterator[dict[str, np.ndarray]]:
     """Yield each frame's maps at full resolution, with a channel `A` that is 1 where valid."""
-    step, start = points[0, 1, 0] - points[0, 0, 0], points[0, 0]
+    step = points[0, 1, 0] - points[0, 0, 0]
+    start = points[0, 0]
     x, y = np.moveaxis((pixel_centers(size) - start) / step, -1, 0).astype(np.float32)
     for t in range(len(maps["u"])):
         frame = {name: values[t] for name, values in maps.items()}

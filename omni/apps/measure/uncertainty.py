@@ -54,7 +54,8 @@ def propagate_errors(
     """
     jitter, jump = (values[..., None, None] for values in _measure_roughness(raw, roots, times))
     intervals = np.broadcast_to(_local_intervals(times), cutoffs.shape)
-    visible, result = np.isfinite(raw[..., 0]), np.full((3, *roots.shape), np.nan)
+    visible = np.isfinite(raw[..., 0])
+    result = np.full((3, *roots.shape), np.nan)
     for cutoff, interval in set(zip(cutoffs[visible], intervals[visible], strict=True)):
         selected = visible & (cutoffs == cutoff) & (intervals == interval)
         weights = impulse_response(cutoff * interval)
@@ -75,7 +76,8 @@ def _local_intervals(times: np.ndarray) -> np.ndarray:
     median = frame_interval(times)
     if len(times) < 3:
         return np.full(len(times), median)
-    before, after = np.diff(times)[:-1], np.diff(times)[1:]
+    before = np.diff(times)[:-1]
+    after = np.diff(times)[1:]
     local = (before + after) / (np.sqrt(2) * np.hypot(before / after, after / before))
     return np.pad(median * 2 ** (np.round(4 * np.log2(local / median)) / 4), 1, mode="edge")
 
@@ -129,7 +131,9 @@ def compute_covariance_roots(covariances: np.ndarray, visible: np.ndarray) -> np
     """
     nearest = [distance_transform_edt(~mask, return_indices=True)[1][0] for mask in visible]
     covariances = covariances[np.arange(len(covariances))[:, None], nearest]
-    xx, yy, xy = covariances[..., :1, :1], covariances[..., 1:, 1:], covariances[..., :1, 1:]
+    xx = covariances[..., :1, :1]
+    yy = covariances[..., 1:, 1:]
+    xy = covariances[..., :1, 1:]
     sqrt_determinant = np.sqrt((xx * yy - xy**2).clip(0))
     return (covariances + sqrt_determinant * np.eye(2)) / np.sqrt(
         xx + yy + 2 * sqrt_determinant
@@ -153,7 +157,8 @@ def _measure_roughness(
         standard_deviations(_filter_covariance(roots, CUBIC_RESIDUAL_KERNEL))
     )
     median_ratio = np.ma.median(ratio, 1, keepdims=True).filled(1).clip(1)
-    known, ratio = 1.0 - np.ma.getmaskarray(ratio), ratio.filled(0)
+    known = 1.0 - np.ma.getmaskarray(ratio)
+    ratio = ratio.filled(0)
     squares, count = (
         convolve1d(values, np.ones(JITTER_WINDOW_FRAMES), 1) for values in (ratio**2, known)
     )
@@ -169,7 +174,8 @@ def find_lowest_cutoff(raw: np.ndarray, sigma: np.ndarray, times: np.ndarray) ->
 
     Source: the discrepancy principle (Morozov, 1966).
     """
-    chosen, limits = 0.0, []
+    chosen = 0.0
+    limits = []
     for cutoff in CANDIDATE_CUTOFFS:
         weights = -impulse_response(cutoff)
         weights[len(weights) // 2] += 1

@@ -54,7 +54,8 @@ def extract_edit(frame: np.ndarray, copy: np.ndarray) -> tuple[np.ndarray, np.nd
     before, after = np.nan_to_num(np.stack([frame, colors]), posinf=0, neginf=0)
     # High-bit-depth images rarely span the range of their dtype.
     white = 255.0 if frame.dtype == np.uint8 else float(np.percentile(before, 99)) or 1.0
-    before, after = before / white, after / white
+    before = before / white
+    after = after / white
     difference = np.abs(after - before).max(-1)
     expected = None if _is_exact(before, difference) else _match_colors(before, after)
     if expected is None:
@@ -80,7 +81,8 @@ def _match_colors(frame: np.ndarray, copy: np.ndarray) -> np.ndarray | None:
     """Apply the copy's global color shift to the frame; return None if no shift explains it."""
     detailed = _find_detail(frame)
     source, target = (_sample(_blur(image, 2.5)[detailed]) for image in (frame, copy))
-    low, high = min(0.0, float(copy.min())), max(1.0, float(copy.max()))
+    low = min(0.0, float(copy.min()))
+    high = max(1.0, float(copy.max()))
 
     def measure_error(predicted: np.ndarray) -> np.ndarray:
         return np.abs(predicted.clip(low, high) - target).max(-1)
@@ -90,7 +92,8 @@ def _match_colors(frame: np.ndarray, copy: np.ndarray) -> np.ndarray | None:
 
     mixups = [np.linalg.solve(a, b) for a, b in permutations(map(_ycc_matrix, LUMA_WEIGHTS), 2)]
     nearest = min([source, *(source @ matrix.T for matrix in mixups)], key=measure_cost)
-    best, best_cost = None, np.inf
+    best = None
+    best_cost = np.inf
     for predicted in nearest, _apply_shift(source, _fit_shift(source, target)):
         for _ in range(10):
             error = measure_error(predicted)
@@ -101,7 +104,8 @@ def _match_colors(frame: np.ndarray, copy: np.ndarray) -> np.ndarray | None:
         keeps_contrast = (predicted.std(0) >= 0.4 * source.std(0)).all()
         fits = np.percentile(measure_error(predicted), 20) < MAX_FIT_ERROR
         if keeps_contrast and fits and measure_cost(predicted) < best_cost - LEVEL:
-            best, best_cost = shift, measure_cost(predicted)
+            best = shift
+            best_cost = measure_cost(predicted)
     if best is None:
         return None
     # Compression alone mutes fine color detail, which resembles a slight shift.
@@ -138,7 +142,8 @@ def _apply_shift(colors: np.ndarray, shift: np.ndarray) -> np.ndarray:
 
 def _detect_changes(expected: np.ndarray, copy: np.ndarray) -> np.ndarray:
     """Mark (H, W) the differences that exceed compression artifacts, from fine to coarse."""
-    difference, detailed = _to_ycc(copy - expected), _find_detail(expected)
+    difference = _to_ycc(copy - expected)
+    detailed = _find_detail(expected)
     similar = np.abs(_blur(difference, 1.5)).max(-1) < 2 * MAX_FIT_ERROR
     if (detailed & similar).any():
         detailed &= similar

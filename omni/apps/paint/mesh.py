@@ -76,7 +76,8 @@ def fit_global_motion(nodes: np.ndarray, tracks: np.ndarray, weight: np.ndarray)
         (T, R, C, 2) positions of the nodes.
     """
     index = _sample_tracks(weight)
-    source, mesh = nodes[index].astype(float), np.empty_like(tracks)
+    source = nodes[index].astype(float)
+    mesh = np.empty_like(tracks)
     models: list[MotionModel] = ["affine", "similarity", "translation"]
     model = next(name for name in models if constrains_model(source, name))
     sigma = np.full(len(source), MIN_RESIDUAL_PX)
@@ -92,13 +93,15 @@ def fit_planar_motion(nodes: np.ndarray, tracks: np.ndarray, weight: np.ndarray)
     Each track is judged over many frames. On a surface that is not flat, independent robust fits
     would jump from one face to another.
     """
-    mesh, index = fit_global_motion(nodes, tracks, weight), _sample_tracks(weight)
+    mesh = fit_global_motion(nodes, tracks, weight)
+    index = _sample_tracks(weight)
     if not constrains_model(nodes[index], "perspective"):
         return mesh
     centered = nodes.astype(float) - nodes.mean((0, 1))
     basis = np.dstack([centered / np.abs(centered).max(), np.ones(nodes.shape[:2])])
     rows, columns = index
-    targets, weight = tracks[:, rows, columns], weight[:, rows, columns]
+    targets = tracks[:, rows, columns]
+    weight = weight[:, rows, columns]
     # The geometric mean fades a track out before it is lost.
     weight = np.exp(gaussian_filter1d(np.log(weight + 1e-12), FADE_SIGMA_FRAMES, axis=0))
     tilts = np.zeros((len(tracks), 2))
@@ -176,7 +179,8 @@ def _descend_levels(
     sigmas: tuple[float, ...],
 ) -> np.ndarray:
     """Add the robustly averaged residuals to a mesh, once for each Gaussian sigma."""
-    mesh, tracked = mesh.copy(), weight[0] > 0
+    mesh = mesh.copy()
+    tracked = weight[0] > 0
     for sigma in sigmas:
         residual = tracks - mesh
         distance = length(residual)

@@ -60,7 +60,8 @@ def extract_paint_layers(images: Mapping[int, np.ndarray], video: VideoSource) -
     """
     if not images:
         raise OmniError("no paint image was given: give one for at least one frame")
-    numbers, layers = video.timeline.numbers, []
+    numbers = video.timeline.numbers
+    layers = []
     for t, image in images.items():
         check_frames([t], video.num_frames)
         _check_image(f"the image for frame {numbers[t]:g}", image, video.size)
@@ -102,7 +103,8 @@ def read_painted_frame(path: Path, source: VideoSource) -> np.ndarray:
     Raises:
         OmniError: The file cannot be decoded.
     """
-    image, profile = read_layer(path), read_profile(path)
+    image = read_layer(path)
+    profile = read_profile(path)
     if profile is None:
         return image
     same_type = image.dtype == next(source.native_frames()).dtype

@@ -98,7 +98,9 @@ class Painter:
         max_tracks: int = MAX_TRACKS,
     ):
         self._layers = {key.frame: key for key in layers}
-        self._run, self._store, self._warper = run, run.store, SurfaceWarper(run)
+        self._run = run
+        self._store = run.store
+        self._warper = SurfaceWarper(run)
         self._surfaces = {
             t: list(track_surfaces(run, t, key.layer[..., 3] > 0, rigid, max_tracks))
             for t, key in self._layers.items()

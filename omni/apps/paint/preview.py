@@ -59,7 +59,8 @@ class PaintRenderer:
                 alpha = image[..., 3].astype(np.float32) / 255
                 layers.append(PaintLayer.from_colors(index, image[..., :3], alpha, black))
             self._preview = Painter(run, layers, max_tracks=PREVIEW_TRACKS)
-            self._inputs, self._accurate = inputs, Future[Painter]()
+            self._inputs = inputs
+            self._accurate = Future[Painter]()
             arguments = run, layers, self._accurate
             threading.Thread(target=self._build_painter, args=arguments, daemon=True).start()
         is_final = self._accurate.done()

@@ -85,26 +85,34 @@ class SurfaceWarper:
     """Renderer of the warps of a run's tracked surfaces, with manual corrections applied."""
 
     def __init__(self, run: Run):
-        store, predictor = run.store, run.predictor
-        self._store, self._field, self._pins = store, predictor.field, predictor.control_points()
-        self._blank, self._overlay = predictor.scene.blank_frames, predictor.scene.overlay
+        store = run.store
+        predictor = run.predictor
+        self._store = store
+        self._field = predictor.field
+        self._pins = predictor.control_points()
+        self._blank = predictor.scene.blank_frames
+        self._overlay = predictor.scene.overlay
         self._scale = tolerance_scale(store.size)
 
     def warp(self, surface: Surface, t: int) -> SurfaceWarp | None:
         """Map frame `t` to the painted frame of a surface; return None if it is out of view."""
-        store, nodes = self._store, surface.nodes
+        store = self._store
+        nodes = surface.nodes
         if store.shots[t] != store.shots[surface.frame] or self._blank[t]:
             return None
         xy, pinned = self._pins.correct(
             surface.frame, t, nodes.reshape(-1, 2), surface.xy[t].reshape(-1, 2)
         )
-        xy, pinned = xy.reshape(nodes.shape), pinned.reshape(nodes.shape[:2]).clip(0)
+        xy = xy.reshape(nodes.shape)
+        pinned = pinned.reshape(nodes.shape[:2]).clip(0)
         start = np.floor(xy[surface.active].min(0)).clip(0, store.size[::-1])
         stop = np.ceil(xy[surface.active].max(0)).clip(0, store.size[::-1])
-        (left, top), (right, bottom) = start.astype(int), stop.astype(int)
+        left, top = start.astype(int)
+        right, bottom = stop.astype(int)
         if left == right or top == bottom:
             return None
-        box, probes = np.s_[top:bottom, left:right], self._choose_probes(t)
+        box = np.s_[top:bottom, left:right]
+        probes = self._choose_probes(t)
         cues = surface.visibility[t], surface.support[t], surface.by_field[t], pinned
         values, covered = rasterize_mesh(
             xy - start.astype(np.float32),
@@ -114,7 +122,8 @@ class SurfaceWarper:
         )
         if not covered.any():
             return None
-        pixels, motion = pixel_centers(store.size)[box], values[..., :2]
+        pixels = pixel_centers(store.size)[box]
+        motion = values[..., :2]
         visibility, support, by_field, pinned = np.moveaxis(values[..., 2:6].clip(0, 1), -1, 0)
         visibility = self._compare_colors(surface, t, box, pixels + motion, visibility)
         on_mask = self._find_own_object(surface, t, box, support, covered)
@@ -161,7 +170,8 @@ class SurfaceWarper:
         difference = cv2.absdiff(remap_image(frames[surface.frame], source), frames[t][box])
         match = 1 / (1 + (difference.mean(-1, np.float32) / COLOR_SIGMA_GRAY_LEVELS) ** 2)
         kernel = np.ones((2 * round(EDGE_RADIUS_PX * self._scale) + 1,) * 2, np.uint8)
-        lowest, highest = cv2.erode(visibility, kernel), cv2.dilate(visibility, kernel)
+        lowest = cv2.erode(visibility, kernel)
+        highest = cv2.dilate(visibility, kernel)
         return np.clip(visibility + COLOR_WEIGHT * (2 * match - 1), lowest, highest)
 
     def _find_own_object(
@@ -192,7 +202,9 @@ class SurfaceWarper:
         `pixels` (N, 2) to the positions `paths` (P, N, 2) that the mesh has in the frames `probes`.
         """
         assert self._field is not None
-        field, region, parts = self._field, self._store.region, []
+        field = self._field
+        region = self._store.region
+        parts = []
         for rows in chunk_slices(len(pixels), RAYS_PER_BATCH):
             xy = region.to_original(pixels[rows])
             rays = field.cast(xy, t)
@@ -214,7 +226,8 @@ def _filter_guided(
 ) -> np.ndarray:
     """Smooth the valid values (h, w) within the edges of a uint8 image (h, w, 3)."""
     weight = np.dstack([valid.astype(np.float32)] * 3)
-    total, guide = blur(weight, sigma) + 1e-9, image.astype(np.float32)
+    total = blur(weight, sigma) + 1e-9
+    guide = image.astype(np.float32)
 
     def average(array: np.ndarray) -> np.ndarray:
         return blur(array * weight, sigma) / total

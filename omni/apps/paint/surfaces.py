@@ -99,7 +99,9 @@ def track_surfaces(
         rigid: Move each connected patch of paint by one homography.
         max_tracks: Approximate limit on the number of tracks under the paint.
     """
-    store, size, region = run.store, run.store.size, run.store.region
+    store = run.store
+    size = run.store.size
+    region = run.store.region
     area = region.crop(painted).astype(np.float32)
     pixels = pixel_centers(size)[cv2.resize(area, size[::-1], interpolation=cv2.INTER_AREA) > 0]
     if not len(pixels):
@@ -172,7 +174,9 @@ def _group_nodes(
     spacing: float,
 ) -> np.ndarray:
     """Label the groups (R, C) of adjacent nodes that share an object or else move alike."""
-    cells, track, label = np.arange(index.size).reshape(index.shape), index.ravel(), labels.ravel()
+    cells = np.arange(index.size).reshape(index.shape)
+    track = index.ravel()
+    label = labels.ravel()
     links = []
     for pair in ((cells[:-1], cells[1:]), (cells[:, :-1], cells[:, 1:])):
         edges = np.reshape(pair, (2, -1))

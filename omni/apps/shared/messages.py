@@ -30,6 +30,7 @@ def print_unseen(out: Path, fraction: float) -> None:
 
 def describe_frames(video: "VideoSource", fractions: Mapping[int, float]) -> str:
     """List frames and name the worst one, given the affected fraction by frame index."""
-    worst, format_frames = max(fractions, key=fractions.__getitem__), video.timeline.format_frames
+    worst = max(fractions, key=fractions.__getitem__)
+    format_frames = video.timeline.format_frames
     where = f"worst in frame {format_frames([worst])}: " if len(fractions) > 1 else ""
     return f"{format_frames(list(fractions))} ({where}{fractions[worst]:.0%})"

@@ -116,11 +116,15 @@ class EditOutput:
         adds_color: bool = False,
         still: int | None = None,
     ) -> None:
-        needs_alpha, suffix = content in ("holes", "layer", "matted"), path.suffix.lower()
+        needs_alpha = content in ("holes", "layer", "matted")
+        suffix = path.suffix.lower()
         check_output_format(path, needs_alpha, still is not None, codec, crf)
         if still is not None:
             source = replace(source, frames=source.frames[still : still + 1])
-        self._path, self._source, self._content, self._suffix = path, source, content, suffix
+        self._path = path
+        self._source = source
+        self._content = content
+        self._suffix = suffix
         self._is_still = still is not None
         self._dtype = next(source.native_frames()).dtype
         first = source.files[0]
@@ -151,7 +155,8 @@ class EditOutput:
         Raises:
             OmniError: The source cannot be read or the output cannot be written.
         """
-        images, source = map(self._convert, self._attach_alpha(frames)), self._source
+        images = map(self._convert, self._attach_alpha(frames))
+        source = self._source
         if self._writer is not None:
             self._writer.write(self._to_planes(images, self._writer.target))
             return
@@ -183,9 +188,11 @@ class EditOutput:
     def _plan_video(self, pixels: PixelFormat, codecs: list[str], crf: int | None) -> VideoWriter:
         target, notes = adapt_properties(replace(self._stream, pixels=pixels), self._suffix, codecs)
         muxer = "matroska" if self._suffix == ".mkv" else self._suffix[1:]
-        source, info = self._source, self._source.media.info
+        source = self._source
+        info = self._source.media.info
         timeline = info.timeline.select_range(source.frames) if info else source.timeline
-        seconds, step = timeline.seconds, source.frames.step
+        seconds = timeline.seconds
+        step = source.frames.step
         if not (np.diff(seconds) > 0).all():
             seconds = np.arange(len(source)) / timeline.playback_fps
         seconds = np.append(seconds, seconds[-1] + 1 / timeline.playback_fps)
@@ -219,8 +226,10 @@ class EditOutput:
 
     def _plan_colors(self) -> None:
         """Decide the sample type, the values of black and white, and the transfer functions."""
-        levels, is_float = self._source.levels, self._dtype.kind == "f"
-        is_linear, wants_linear = bool(levels and levels.linear), self._suffix in _LINEAR_SUFFIXES
+        levels = self._source.levels
+        is_float = self._dtype.kind == "f"
+        is_linear = bool(levels and levels.linear)
+        wants_linear = self._suffix in _LINEAR_SUFFIXES
         holds_float = wants_linear or (is_float and self._suffix in _FLOAT_SUFFIXES)
         self._output_dtype = np.dtype(np.float32) if holds_float else self._pixels.dtype
         self._range = 0.0, float(white_level(self._dtype))
@@ -248,7 +257,8 @@ class EditOutput:
         for frame in frames:
             image = frame
             if self._content == "layer":
-                colors, alpha = frame[..., :3], frame[..., 3:]
+                colors = frame[..., :3]
+                alpha = frame[..., 3:]
                 colors = colors if self._premultiplied else colors / np.maximum(alpha, 1e-6)
                 image = np.dstack([colors, alpha * white])
             elif originals is not None:
@@ -264,7 +274,8 @@ class EditOutput:
     def _convert(self, image: np.ndarray) -> np.ndarray:
         """Convert a frame to the sample type, colors and alpha convention of the output."""
         if self._content == "matted":
-            colors, alpha = image[..., :3], image[..., 3:]
+            colors = image[..., :3]
+            alpha = image[..., 3:]
             return self._quantize(colors * alpha if self._premultiply else colors, alpha)
         colors, alpha = self._normalize(image)
         wants_premultiplied = self._premultiply or not self._pixels.alpha
@@ -308,7 +319,9 @@ class EditOutput:
 
         Those samples skip the trip through RGB, which rounds and clips them.
         """
-        source, pixels, info = self._source, target.pixels, self._source.media.info
+        source = self._source
+        pixels = target.pixels
+        info = self._source.media.info
         display = info.display if info else DisplayTransform()
         is_same_format = (pixels, target.size) == (self._stream.pixels, self._stream.size)
         reuses = info is not None and is_same_format and self._content == "edited"
@@ -332,10 +345,8 @@ def _describe_source(source: VideoSource, dtype: np.dtype) -> StreamProperties:
         is_gray = all(describe_header(file)[0] for file in files)
         extras = describe_header(files[0])[1]
     else:
-        is_gray, extras = (
-            all((frame == frame[..., :1]).all() for frame in source.native_frames()),
-            (),
-        )
+        is_gray = all((frame == frame[..., :1]).all() for frame in source.native_frames())
+        extras = ()
     pixels = PixelFormat("gray" if is_gray else "rgb", 8 if dtype == np.uint8 else 16)
     return StreamProperties(source.size, "", "", pixels, BT709, color_range=2, extras=extras)
 
@@ -344,7 +355,8 @@ def _trim_timeline(
     source: VideoSource, info: VideoInfo, seconds: np.ndarray
 ) -> tuple[np.ndarray, Excerpt]:
     """Map frame boundaries (T + 1,) from the source's timeline to output time; select the audio."""
-    frames, source_seconds = source.frames, info.timeline.seconds
+    frames = source.frames
+    source_seconds = info.timeline.seconds
     following = frames[-1] + frames.step
     end = source_seconds[following] if following < len(source_seconds) else seconds[-1]
     seconds = info.first_seconds + np.append(seconds[:-1], end if end > 0 else seconds[-1])

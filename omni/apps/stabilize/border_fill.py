@@ -52,10 +52,12 @@ def render_stabilized_frame(
     Returns:
         The (H, W, C) frame in the dtype of `frames`, and an (H, W) bool mask of uncovered pixels.
     """
-    frame, size = frames[t], frames[t].shape[:2]
+    frame = frames[t]
+    size = frames[t].shape[:2]
     source_xy = transforms.compute_source_xy(t, size)
     image, filled = sample_image(frame, source_xy)
-    maps, covered = _find_fill_sources(t, transforms, camera) if camera else {}, filled.copy()
+    maps = _find_fill_sources(t, transforms, camera) if camera else {}
+    covered = filled.copy()
     for attempt in range(len(maps)):
         best = _choose_fill_source(
             t, maps, source_xy, filled if attempt < FILL_ATTEMPTS else covered
@@ -78,7 +80,8 @@ def render_stabilized_frame(
         kernel = np.ones((2 * round(MAX_INPAINTED_FRACTION * min(size)) + 1,) * 2)
         covered = cv2.morphologyEx(covered.astype(np.uint8), cv2.MORPH_CLOSE, kernel) > 0
     if (holes := covered & ~filled).any():
-        image, filled = inpaint_spatial(image, holes, ~covered), covered
+        image = inpaint_spatial(image, holes, ~covered)
+        filled = covered
     return saturate_cast(np.where(filled[..., None], image, 0), frame.dtype), ~filled
 
 

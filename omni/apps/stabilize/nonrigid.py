@@ -58,11 +58,14 @@ def select_anchors(tracks: ShotTracks, frame: int) -> ShotTracks:
 
     In frames where few of them are visible, the predicted positions of the others count as visible.
     """
-    rows, weights = np.flatnonzero(tracks.visible[:, frame]), tracks.weights
+    rows = np.flatnonzero(tracks.visible[:, frame])
+    weights = tracks.weights
     if weights is not None:
         rows = rows[weights[rows] >= min(MIN_ANCHOR_WEIGHT, np.median(weights[rows]))]
     rows = rows[evenly_spaced_indices(len(rows), MAX_ANCHORS)]
-    xy, visible, sigma = tracks.xy[rows], tracks.visible[rows], tracks.sigma[rows]
+    xy = tracks.xy[rows]
+    visible = tracks.visible[rows]
+    sigma = tracks.sigma[rows]
     has_position = np.isfinite(xy).all(-1) & np.isfinite(sigma)
     visible = visible | (has_position & (visible.mean(0) < MIN_VISIBLE_FRACTION))
     return ShotTracks(xy, visible, sigma, None if weights is None else weights[rows])
@@ -99,7 +102,8 @@ def fit_displacement_field(
         displacements: (N, 2) displacements of the anchors; NaN where unknown.
     """
     known = np.isfinite(displacements[:, 0])
-    anchors, displacements = anchors[known], displacements[known]
+    anchors = anchors[known]
+    displacements = displacements[known]
     if len(anchors) < MIN_POINTS["warp"]:
         return np.zeros_like
     from scipy.interpolate import RBFInterpolator  # slow to import, and rarely needed
@@ -141,7 +145,8 @@ def _smooth_displacements(
     folds = cdist(displacements[inliers], displacements[inliers]) > cdist(
         anchors[inliers], anchors[inliers]
     )
-    fold_counts, remaining = folds.sum(1), np.ones(len(inliers), bool)
+    fold_counts = folds.sum(1)
+    remaining = np.ones(len(inliers), bool)
     while fold_counts.max(initial=0) > MAX_FOLD_FRACTION * remaining.sum():
         worst = fold_counts.argmax()
         remaining[worst] = False
@@ -149,7 +154,9 @@ def _smooth_displacements(
     inliers = inliers[remaining]
     if not constrains_model(anchors[inliers], "warp"):
         return smooth
-    anchors, displacements, weight = anchors[inliers], displacements[inliers], np.ones(len(inliers))
+    anchors = anchors[inliers]
+    displacements = displacements[inliers]
+    weight = np.ones(len(inliers))
     smoothing = SPLINE_SMOOTHING * (sigma[inliers] / np.median(sigma[inliers])) ** 2
     for _ in range(NUM_SPLINE_FITS):
         smooth[inliers] = RBFInterpolator(anchors, displacements, smoothing=smoothing / weight)(

@@ -59,7 +59,8 @@ def stabilize_frames(
             f"the transforms cover {len(transforms.matrices)} frames, but the video has "
             f"{run.store.num_frames}: use the transforms of this run"
         )
-    video, camera = run.video, estimate_alignment(run) if fill else None
+    video = run.video
+    camera = estimate_alignment(run) if fill else None
     background = None if camera is None else _make_background_finder(run.store, camera)
 
     def render(source: VideoSource) -> Iterator[tuple[np.ndarray, np.ndarray]]:
@@ -98,7 +99,8 @@ def stabilize_preview(
 
 def _make_background_finder(store: Store, camera: Alignment) -> Callable[[int], np.ndarray]:
     """Return a cached function from a frame index to the (H, W) bool mask of its static pixels."""
-    flow_graph, region = FlowGraph(store), store.region
+    flow_graph = FlowGraph(store)
+    region = store.region
 
     @lru_cache(CACHED_BACKGROUNDS)
     def find_background(t: int) -> np.ndarray:

@@ -63,7 +63,8 @@ def find_moving_objects(
         region: The processed region.
         camera: (T, 3, 3) matrices that align the background, in pixels of the video.
     """
-    own, points = np.asarray(labels[t]), region.to_original(pixel_centers(region.size))
+    own = np.asarray(labels[t])
+    points = region.to_original(pixel_centers(region.size))
     same, compared = np.zeros((2, 256))
     for s in (t + step for gap in OBJECT_GAPS for step in (-gap, gap)):
         if 0 <= s < len(labels) and shots[s] == shots[t]:

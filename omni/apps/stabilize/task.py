@@ -86,7 +86,8 @@ def open_target(
 def write_frames(output: EditOutput, run: Run, transforms: Transforms, fill: bool) -> float:
     """Write the stabilized video, and return the fraction of its pixels that no frame covers."""
     source = run.video
-    rendered, uncovered_fraction = stabilize_frames(run, transforms, fill=fill, alpha=True), 0.0
+    rendered = stabilize_frames(run, transforms, fill=fill, alpha=True)
+    uncovered_fraction = 0.0
 
     def render_frames() -> Iterator[np.ndarray]:
         nonlocal uncovered_fraction
@@ -121,7 +122,8 @@ def parse_window(text: str, timeline: Timeline) -> float:
 
 def write_transforms(out: Path, transforms: Transforms, source: VideoSource) -> None:
     """Write the transforms as a table of matrices or as a Nuke CornerPin2D node."""
-    (height, width), timeline = source.size, source.timeline
+    height, width = source.size
+    timeline = source.timeline
     if out.suffix.lower() == ".nk":
         corners = np.array([[0, height], [width, height], [width, 0], [0, 0]], np.float64)
         output_corners = transform_points(

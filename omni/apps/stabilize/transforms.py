@@ -56,9 +56,11 @@ class Transforms(Alignment):
         Shots that are missing from `parts` get the identity.
         """
         matrices, views = np.tile(np.eye(3), (2, len(shots), 1, 1))
-        anchors, displacements = [np.empty((0, 2))], [np.empty((0, len(shots), 2))]
+        anchors = [np.empty((0, 2))]
+        displacements = [np.empty((0, len(shots), 2))]
         for shot, part in parts.items():
-            matrices[shots == shot], views[shots == shot] = part.matrices, part.views
+            matrices[shots == shot] = part.matrices
+            views[shots == shot] = part.views
             anchors.append(part.anchors)
             displacements.append(np.full((len(part.anchors), len(shots), 2), np.nan))
             displacements[-1][:, shots == shot] = part.displacements
@@ -127,7 +129,8 @@ class Transforms(Alignment):
         """
         if frames <= 0:
             raise OmniError(f"the smoothing window is {frames:g} frames: use a positive number")
-        indices, center = np.arange(len(self.shots)), np.divide(size[::-1], 2)
+        indices = np.arange(len(self.shots))
+        center = np.divide(size[::-1], 2)
         times = indices if times is None else times
         parts = np.split(indices, np.flatnonzero(np.diff(self.shots)) + 1)
         paths = [smooth_path(self.matrices[at], times[at], frames / 2, center) for at in parts]
@@ -140,7 +143,8 @@ class Transforms(Alignment):
         Raises:
             OmniError: Less than a tenth of the width would remain.
         """
-        center, views = np.divide(size[::-1], 2), self.views.copy()
+        center = np.divide(size[::-1], 2)
+        views = self.views.copy()
         distance = ((np.abs(pixel_centers(size) - center) - 1) / center).max(-1)
         for shot in np.unique(self.shots):
             frames = np.flatnonzero(self.shots == shot).tolist()

@@ -174,11 +174,13 @@ class _Comparison:
         """Compare the results from one checkpoint, and then two independent fits."""
         config = load_config("", [*SETTINGS, *MODELS[model]])
         reference = self._fit(config, _CPU, f"{model} reference.safetensors")
-        cpu_error, cpu_speed = reference.evaluate()["mean"], _measure_speed(reference)
+        cpu_error = reference.evaluate()["mean"]
+        cpu_speed = _measure_speed(reference)
         yield from self._check_checkpoint(reference)
         _reset_peak_memory(self.device)
         trainer = self._fit(config, self.device, f"{model}.safetensors")
-        error, (factor, margin) = trainer.evaluate()["mean"], FIT_TOLERANCE
+        error = trainer.evaluate()["mean"]
+        factor, margin = FIT_TOLERANCE
         limit = factor * cpu_error + margin
         yield _judge(
             error <= limit and not trainer.diverged,
@@ -194,8 +196,10 @@ class _Comparison:
                 yield Finding("ok", "CUDA graph captured")
 
     def _fit(self, config: Config, device: torch.device, name: str) -> Trainer:
-        store, config = self.store, replace(config, device=str(device))
-        long_tracks, key = compute_long_tracks(store, config), hash_fit(store, config)
+        store = self.store
+        config = replace(config, device=str(device))
+        long_tracks = compute_long_tracks(store, config)
+        key = hash_fit(store, config)
         fit = Fit(config, self.folder / name, plan_windows(store, config), long_tracks, key)
         trainer = fit.make_trainer(store, device)
         trainer.run()
@@ -203,8 +207,12 @@ class _Comparison:
 
     def _check_checkpoint(self, trainer: Trainer) -> Iterator[Finding]:
         """Compare the loss and the gradients of one batch, and the tracks, of a saved field."""
-        store, config, batch = self.store, trainer.config, trainer.sampler.draw()
-        losses, gradients, tracks = [], [], []
+        store = self.store
+        config = trainer.config
+        batch = trainer.sampler.draw()
+        losses = []
+        gradients = []
+        tracks = []
         for device in (self.device, _CPU):
             field = load_field(trainer.path, store.num_frames, store.size, device)[0]
             tracks.append(MotionField.single(store, field).track(self.queries).xy)
@@ -226,7 +234,8 @@ def _check_full_step(preset: str, device: torch.device) -> Iterator[Finding]:
     field = make_field(
         config, WINDOW_FRAMES, processing_size(VIDEO_SIZE, config.data.resolution), device
     )
-    batch, update = make_batch(config, field), make_update(field, config.optim)
+    batch = make_batch(config, field)
+    update = make_update(field, config.optim)
     is_finite = bool(update(batch, term_weights(config.loss, 1.0), 1.0)[2])
     message = (
         f"a step of {WINDOW_FRAMES} x {batch.xy.shape[1]} rays is {'not ' * (not is_finite)}finite"
@@ -240,7 +249,9 @@ def _check_flow(config: FlowConfig, device: torch.device) -> Iterator[Finding]:
         _require_weights(f"raft-{config.raft}")
     _reset_peak_memory(device)
     size = processing_size(VIDEO_SIZE, config.raft_resolution)
-    video, flows, seconds = render_example(GPU_BATCH_PAIRS, size), [], []
+    video = render_example(GPU_BATCH_PAIRS, size)
+    flows = []
+    seconds = []
     pairs: list[ImagePair] = [(first, second, None) for first, second in pairwise(video)]
     pairs.append((video[0], video[1], np.ones((*size, 2), np.float32)))
     for name in (str(device), "cpu"):
@@ -249,10 +260,12 @@ def _check_flow(config: FlowConfig, device: torch.device) -> Iterator[Finding]:
         provider.refines_on_host = False  # so that both devices run the same code
         if name != "cpu":
             provider.estimate(*pairs[0])  # the first call loads the kernels
-        start, batch = time.perf_counter(), pairs[-provider.batch :]
+        start = time.perf_counter()
+        batch = pairs[-provider.batch :]
         flows.append(provider.estimate_batch(batch)[-1])
         seconds.append((time.perf_counter() - start) / len(batch))
-    distance, (fraction, margin) = length(flows[0] - flows[1]).mean(), FLOW_TOLERANCE
+    distance = length(flows[0] - flows[1]).mean()
+    fraction, margin = FLOW_TOLERANCE
     limit = fraction * length(flows[1]).mean() + margin
     yield _judge(distance <= limit, f"flows differ by {distance:.2g} px (limit {limit:.2g})")
     speed = f"{seconds[0]:.2f} s per pair of {size[1]}x{size[0]} (CPU {seconds[1]:.2f})"
@@ -265,7 +278,8 @@ def _check_descriptors(device: torch.device) -> Iterator[Finding]:
     _reset_peak_memory(device)
     extractor, reference = (load_feature_extractor(weights, name) for name in (str(device), "cpu"))
     video = render_example(extractor.batch, VIDEO_SIZE)
-    actual, expected = extractor.extract_batch(list(video))[-1], reference.extract(video[-1])
+    actual = extractor.extract_batch(list(video))[-1]
+    expected = reference.extract(video[-1])
     similarity = (actual.astype(np.float32) * expected).sum(0).min()
     message = f"the lowest cosine of two descriptors is {similarity:.4f} (limit {MIN_COSINE})"
     yield _judge(similarity >= MIN_COSINE, message + _describe_memory(device))
@@ -273,9 +287,11 @@ def _check_descriptors(device: torch.device) -> Iterator[Finding]:
 
 def _check_segmentation(device: torch.device) -> Iterator[Finding]:
     """Score the masks of SAM 2 for a click on the clip's disk, and for a full batch of objects."""
-    weights, (height, width) = _require_weights("sam2"), VIDEO_SIZE
+    weights = _require_weights("sam2")
+    height, width = VIDEO_SIZE
     _reset_peak_memory(device)
-    network, truth = Sam2(weights.path, device), mask_example(CLIP_FRAMES, VIDEO_SIZE)[:2]
+    network = Sam2(weights.path, device)
+    truth = mask_example(CLIP_FRAMES, VIDEO_SIZE)[:2]
     first, second = map(network.embed, render_example(CLIP_FRAMES, VIDEO_SIZE)[:2])
     mask = network.segment(first, [np.argwhere(truth[0]).mean(0)[::-1].tolist()])
     memories = [[network.memorize(first, mask)]] * ObjectConfig.limit
@@ -305,13 +321,15 @@ def _check_tiny_cuda_nn(device: torch.device) -> Iterator[Finding]:
         return
     with torch.cuda.device(device):
         fast = TcnnGridEncoding(*GRID_SHAPE)
-    plain, generator = GridEncoding(*GRID_SHAPE), torch.Generator().manual_seed(0)
+    plain = GridEncoding(*GRID_SHAPE)
+    generator = torch.Generator().manual_seed(0)
     plain.params.detach().uniform_(-1, 1, generator=generator)
     fast.load_state_dict(plain.state_dict())
     points = torch.rand(4096, 3, generator=generator)
     # Gradients of this size occur in a fit, and half precision would round them to zero.
     upstream = 1e-8 * torch.randn(len(points), plain.width, generator=generator)
-    features, gradients = [], []
+    features = []
+    gradients = []
     for grid in (fast, plain):
         inputs = points.to(grid.params.device, copy=True).requires_grad_()
         features.append(grid(inputs))

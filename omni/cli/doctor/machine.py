@@ -130,7 +130,8 @@ def _command_succeeds(*command: str) -> bool:
 
 
 def _check_memory() -> Finding:
-    free, cores = available_memory(), count_usable_cores()
+    free = available_memory()
+    cores = count_usable_cores()
     message = f"{free / 1e9:.1f} GB of memory available, {cores} cores"
     if free < _LOW_MEMORY_BYTES:
         return Finding("note", message, "use --config cpu and a lower data.resolution")

@@ -53,7 +53,8 @@ def check_tracker(name: str, device: torch.device) -> Iterator[Finding]:
     Raises:
         OmniError: The tracker cannot be loaded.
     """
-    tracker, video = resolve_tracker(name, device), render_example(CLIP_FRAMES, CLIP_SIZE)
+    tracker = resolve_tracker(name, device)
+    video = render_example(CLIP_FRAMES, CLIP_SIZE)
     xy = pixel_centers(CLIP_SIZE, QUERY_SPACING_PX).reshape(-1, 2)
     queries = np.column_stack([np.arange(len(xy)) % CLIP_FRAMES, xy[:, ::-1]]).astype(np.float32)
     advice = "paste this output into a bug report" if name in NAMED_TRACKERS else "repair it"
@@ -63,8 +64,10 @@ def check_tracker(name: str, device: torch.device) -> Iterator[Finding]:
     except OmniError as error:
         yield Finding("problem", str(error), advice)
         return
-    seconds, truth = time.perf_counter() - start, track_example(queries, CLIP_FRAMES, CLIP_SIZE)
-    visibility, timeline = result[..., 2], Timeline.uniform(CLIP_FRAMES)
+    seconds = time.perf_counter() - start
+    truth = track_example(queries, CLIP_FRAMES, CLIP_SIZE)
+    visibility = result[..., 2]
+    timeline = Timeline.uniform(CLIP_FRAMES)
     arrays = result[..., :2], visibility > 0.5, visibility, visibility, np.ones_like(visibility)
     tracks = Tracks(*arrays, queries, CLIP_SIZE, timeline)
     findings = list(_compare(tracks, truth))
@@ -79,7 +82,8 @@ def check_tracker(name: str, device: torch.device) -> Iterator[Finding]:
 
 def _compare(tracks: Tracks, truth: Truth) -> Iterator[Finding]:
     """Check each convention separately, so that a failure names its cause."""
-    error, gap = tracks.tracks - truth.tracks, np.arange(CLIP_FRAMES) - truth.query_points[:, :1]
+    error = tracks.tracks - truth.tracks
+    gap = np.arange(CLIP_FRAMES) - truth.query_points[:, :1]
     for side, frames, cause in (
         ("after", gap > 0, "check the weights, the range of the colors and the order of the axes"),
         ("before", gap < 0, "the tracker must also track backward in time"),

@@ -22,7 +22,8 @@ def make_field(
     config: Config, num_frames: int, size: tuple[int, int], device: torch.device
 ) -> Field:
     """Create a valid field without motion on a device, for frames of `size` (h, w)."""
-    model, (height, width) = config.model, size
+    model = config.model
+    height, width = size
     bijection = Bijection(num_frames, TYPICAL_KNOTS, model)
     bijection.bands.limits[:, 1] = TYPICAL_KNOTS - 1
     bijection.planes.motion[:] = torch.eye(3).flatten()[:8]
@@ -32,14 +33,17 @@ def make_field(
         volume = HashVolume(TYPICAL_KNOTS, model, device)
     else:
         volume = VoxelGrid(TYPICAL_KNOTS, TYPICAL_VOXELS_PER_PIXEL * math.prod(size))
-        volume.boxes[:], volume.layout[:] = bijection.planes.boxes, torch.tensor([0, *size])
+        volume.boxes[:] = bijection.planes.boxes
+        volume.layout[:] = torch.tensor([0, *size])
     return Field(size, model.samples, bijection, volume).to(device)
 
 
 def make_batch(config: Config, field: Field) -> RayBatch:
     """Create a batch of random rays on the device of a field."""
     *matched, pixels = count_rays(config.sampling, field.size)
-    count, frames, side = sum(matched), field.num_frames, min(field.size)
+    count = sum(matched)
+    frames = field.num_frames
+    side = min(field.size)
 
     def draw(*shape: int) -> Tensor:
         return torch.rand(frames, *shape).to(field.bijection.device)

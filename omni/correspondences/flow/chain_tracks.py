@@ -43,7 +43,8 @@ def track_chains(
 
     def track_batch(rows: slice) -> Selection:
         chains = chain_flows(graph, queries.frames[rows], queries.xy[rows])
-        level, sigma = chains.level.T, np.minimum(chains.sigma.T, max(store.size))
+        level = chains.level.T
+        sigma = np.minimum(chains.sigma.T, max(store.size))
         xy = bridge_gaps(chains.xy.swapaxes(0, 1), level > LOST)
         confidence = CONFIDENCE_BY_LEVEL[level] * inside(xy, store.size)
         return Selection(xy, confidence, confidence, sigma, np.full_like(level, OWN))
@@ -61,7 +62,8 @@ def _compare_appearance(
     store: Store, frames: np.ndarray, xy: np.ndarray, device: torch.device | str
 ) -> np.ndarray:
     """Return the similarity (N, T) of positions (N, T, 2) to their queries; 1 in nearby frames."""
-    features, similarity = store.descriptors, np.ones(xy.shape[:2], np.float32)
+    features = store.descriptors
+    similarity = np.ones(xy.shape[:2], np.float32)
     assert features is not None
     for source in np.unique(frames).tolist():
         rows = np.flatnonzero(frames == source)

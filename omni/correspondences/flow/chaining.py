@@ -113,7 +113,8 @@ class Chains:
             level=np.zeros(shape, np.uint8),
         )
         query = frames, np.arange(len(xy))
-        chains.sigma[query], chains.level[query] = 0, STRICT
+        chains.sigma[query] = 0
+        chains.level[query] = STRICT
         return chains
 
 
@@ -135,7 +136,8 @@ def chain_flows(
         The states of all points in all frames.
     """
     chains = Chains.start(flow_graph.num_frames, frames, xy)
-    labels, outside = flow_graph.lookup_labels(frames, xy), np.zeros(chains.level.shape, bool)
+    labels = flow_graph.lookup_labels(frames, xy)
+    outside = np.zeros(chains.level.shape, bool)
     builder = _ChainBuilder(chains, flow_graph, frames, labels, np.zeros(len(xy), bool), outside)
     sweeps = OUTWARD_SWEEPS + RETURN_SWEEPS
     sweep_chains(chains, flow_graph, frames, builder.advance, sweeps, report_fraction)
@@ -165,7 +167,8 @@ def sweep_chains(
         (side, step, t) for side, step in sweeps for t in range(flow_graph.num_frames)[::step]
     ]
     # Drop the steps that concern no query, so that they do not count as progress.
-    first, last = frames.min(initial=flow_graph.num_frames), frames.max(initial=0)
+    first = frames.min(initial=flow_graph.num_frames)
+    last = frames.max(initial=0)
     schedule = [
         (side, step, t) for side, step, t in schedule if (t > first if side > 0 else t < last)
     ]
@@ -228,21 +231,25 @@ class _ChainBuilder:
 
         A state is replaced only if its consistency level improves.
         """
-        chains, flow_graph = self.chains, self.flow_graph
+        chains = self.chains
+        flow_graph = self.flow_graph
         sources = [target - step * gap for gap in flow_graph.gaps]
         sources = [source for source in sources if flow_graph.has_pair(source, target)]
         if not len(rows) or not sources:
             return
         states = np.array(sources)[:, None] * len(self.frames) + rows
         start = chains.xy.reshape(-1, 2).take(states, 0)
-        sigma, level = chains.sigma.take(states), chains.level.take(states)
-        link, strict = flow_graph.advect_from_many(sources, target, start), level == STRICT
+        sigma = chains.sigma.take(states)
+        level = chains.level.take(states)
+        link = flow_graph.advect_from_many(sources, target, start)
+        strict = level == STRICT
         self.was_occluded[rows] |= 2 * (link.occluded & strict).sum(0) > strict.sum(0)
         is_adjacent = abs(sources[0] - target) == 1
         _extend_states(start, *link[:4], is_adjacent, sigma, level)
         level[self._find_false_reentries(sources[0], target, rows, link, level > LOST)] = LOST
         # Discard links that end on another masked object or outside the frame.
-        label, expected = flow_graph.lookup_labels(target, link.xy), self.labels[rows]
+        label = flow_graph.lookup_labels(target, link.xy)
+        expected = self.labels[rows]
         level *= (label == expected) | (label == UNKNOWN_LABEL) | (expected == UNKNOWN_LABEL)
         level *= inside(link.xy, flow_graph.size)
         results = chains.xy[target], chains.sigma[target], chains.level[target]
@@ -268,7 +275,9 @@ class _ChainBuilder:
         Returns:
             (K, N) mask of the links to discard.
         """
-        outside, size, step = self.outside, self.flow_graph.size, target - nearest
+        outside = self.outside
+        size = self.flow_graph.size
+        step = target - nearest
         outward = abs(step) == 1 and (target - self.frames[rows[0]]) * step > 0
         if outward:
             level = self.chains.level[nearest, rows]
@@ -280,14 +289,16 @@ class _ChainBuilder:
         if not outward:
             return spurious
         k, n = np.nonzero(has_left & usable & ~spurious)
-        xy, frame = link.xy[k, n], target
+        xy = link.xy[k, n]
+        frame = target
         while len(k):
             # Near the border, the error may instead be in the flow that left the image.
             within = inside(xy - LOOSE_TOLERANCE_PX, size) & inside(xy + LOOSE_TOLERANCE_PX, size)
             has_just_left = ~outside[frame - step, rows[n]]
             spurious[k, n] = within & has_just_left
             k, n, xy = (array[within & ~has_just_left] for array in (k, n, xy))
-            xy, frame = self.flow_graph.advect(frame, frame - step, xy)[0], frame - step
+            xy = self.flow_graph.advect(frame, frame - step, xy)[0]
+            frame = frame - step
         return spurious
 
 
@@ -305,14 +316,16 @@ def _extend_states(
     """Extend `sigma` and `level` (K, N) in place by links, of which the first may be adjacent."""
     for k in range(start.shape[0]):
         for n in range(start.shape[1]):
-            dx, dy = end[k, n, 0] - start[k, n, 0], end[k, n, 1] - start[k, n, 1]
+            dx = end[k, n, 0] - start[k, n, 0]
+            dy = end[k, n, 1] - start[k, n, 1]
             tolerance = LOOSE_TOLERANCE_FRACTION * np.sqrt(dx * dx + dy * dy)
             if error[k, n] >= max(LOOSE_TOLERANCE_PX, tolerance):
                 # Inconsistent flow over a longer gap can end anywhere.
                 level[k, n] = min(level[k, n], UNVERIFIED if is_adjacent and k == 0 else LOST)
             elif error[k, n] >= STRICT_TOLERANCE_PX:
                 level[k, n] = min(level[k, n], LOOSE)
-            prior, added = sigma[k, n] * min(max(stretch[k, n], 1), MAX_STRETCH), link_sigma[k, n]
+            prior = sigma[k, n] * min(max(stretch[k, n], 1), MAX_STRETCH)
+            added = link_sigma[k, n]
             sigma[k, n] = np.sqrt(prior**2 + added**2 + 2 * DRIFT_CORRELATION * prior * added)
 
 
@@ -352,16 +365,21 @@ def vote_inliers(xy: np.ndarray, sigma: np.ndarray, level: np.ndarray, was_occlu
         was_occluded: Whether the point has been occluded. Its loose proposals may then lie on the
             occluder and do not vote.
     """
-    count, min_level = len(sigma), STRICT if was_occluded else LOOSE
-    winner, best, is_strict = 0, 0, False
+    count = len(sigma)
+    min_level = STRICT if was_occluded else LOOSE
+    winner = 0
+    best = 0
+    is_strict = False
     for k in range(count):
         if level[k] >= min_level:
-            votes, is_strict = 0, is_strict or level[k] == STRICT
+            votes = 0
+            is_strict = is_strict or level[k] == STRICT
             for other in range(count):
                 votes += (level[other] >= min_level) & _agree(xy, sigma, k, other)
             rank = (STRICT + 1) * votes + level[k]
             if rank > best or (rank == best and sigma[k] < sigma[winner]):
-                winner, best = k, rank
+                winner = k
+                best = rank
     highest = LOST
     for k in range(count):
         if is_strict and not ((level[k] >= min_level) & _agree(xy, sigma, winner, k)):
@@ -396,13 +414,16 @@ def merge_proposals(
     best = 0
     for k in range(len(sigma)):
         best = k if sigma[k] < sigma[best] else best
-    threshold, count, previous = 0.0, 0, -1
+    threshold = 0.0
+    count = 0
+    previous = -1
     while count != previous:
         total, count, previous = 0.0, 0, count
         for k in range(len(sigma)):
             a = 1 / max(sigma[k], 1e-3)
             if a > threshold and _agree(xy, sigma, best, k):
-                total, count = total + a, count + 1
+                total = total + a
+                count = count + 1
             else:
                 sigma[k] = np.inf
         threshold = total * correlation / (1 + (count - 1) * correlation)
@@ -410,11 +431,14 @@ def merge_proposals(
     for k in range(len(sigma)):
         a = 1 / max(sigma[k], 1e-3)
         weight = a * (a - threshold)
-        x, y, total = x + weight * xy[k, 0], y + weight * xy[k, 1], total + weight
+        x = x + weight * xy[k, 0]
+        y = y + weight * xy[k, 1]
+        total = total + weight
     return x / total, y / total, min(np.sqrt((1 - correlation) / total), sigma[best])
 
 
 @inline_kernel
 def _agree(xy: np.ndarray, sigma: np.ndarray, first: int, second: int) -> bool:
-    dx, dy = xy[first, 0] - xy[second, 0], xy[first, 1] - xy[second, 1]
+    dx = xy[first, 0] - xy[second, 0]
+    dy = xy[first, 1] - xy[second, 1]
     return dx * dx + dy * dy <= GATE_SIGMAS**2 * (sigma[first] ** 2 + sigma[second] ** 2)

@@ -78,13 +78,19 @@ class FlowGraph:
     """
 
     def __init__(self, store: Store):
-        self._flow, self.release = store.flow, store.release
-        self._shots, self._consistency, self._masks = store.shots, store.consistency, store.masks
-        self.size, self.num_frames, self._durations = store.size, store.num_frames, store.durations
+        self._flow = store.flow
+        self.release = store.release
+        self._shots = store.shots
+        self._consistency = store.consistency
+        self._masks = store.masks
+        self.size = store.size
+        self.num_frames = store.num_frames
+        self._durations = store.durations
         self._index = {tuple(pair): k for k, pair in enumerate(store.pairs.tolist())}
         self.gaps = sorted({abs(target - source) for source, target in self._index})
         self._sigma = {int(gap): line for gap, line in store.meta("evidence")["sigma"].items()}
-        self._times, self.typical_gaps = store.flow_times.tolist(), sorted(self._sigma)
+        self._times = store.flow_times.tolist()
+        self.typical_gaps = sorted(self._sigma)
 
     def has_pair(self, source: int, target: int) -> bool:
         """Return whether the flow between two frames is stored in both directions."""
@@ -92,7 +98,8 @@ class FlowGraph:
 
     def load_pair(self, source: int, target: int) -> tuple[np.ndarray, np.ndarray]:
         """Return the forward and backward flow of a stored pair, in the format of `sample_flow`."""
-        forward, backward = self._index[source, target], self._index[target, source]
+        forward = self._index[source, target]
+        backward = self._index[target, source]
         return self._flow[forward], self._flow[backward]
 
     def advect(self, source: int, target: int, xy: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
@@ -112,7 +119,8 @@ class FlowGraph:
 
         Points between two frames without flow, as at a cut, stay in place.
         """
-        nearest, moved = np.rint(times).astype(int), xy.copy()
+        nearest = np.rint(times).astype(int)
+        moved = xy.copy()
         pairs = np.column_stack([nearest, nearest + np.sign(times - nearest).astype(int)])
         for source, target in np.unique(pairs, axis=0).tolist():
             if self.has_pair(source, target):
@@ -154,14 +162,16 @@ class FlowGraph:
             if not stored:
                 return xy, squared_error + np.inf
             xy, error = self.advect(source, stored[-1], xy)
-            squared_error, source = squared_error + error**2, stored[-1]
+            squared_error = squared_error + error**2
+            source = stored[-1]
         return xy, np.sqrt(squared_error)
 
     def advect_from_many(self, sources: Sequence[int], target: int, xy: np.ndarray) -> FlowLinks:
         """Move points (K, N, 2) from K source frames into frame `target`, by stored pairs."""
         shape = xy.shape[:2]
         error, sigma, stretch = np.empty((3, *shape), np.float32)
-        moved, occluded = np.empty(xy.shape, np.float32), np.empty(shape, bool)
+        moved = np.empty(xy.shape, np.float32)
+        occluded = np.empty(shape, bool)
         links = FlowLinks(moved, error, sigma, stretch, occluded)
         gaps = (abs(self._times[target] - self._times[source]) or 1 for source in sources)
         _fill_links(
@@ -178,7 +188,8 @@ class FlowGraph:
 
     def _locate_pair(self, source: int, target: int) -> tuple[int, ...]:
         """Return where the forward and the backward map start, and their shape and spacing."""
-        forward, backward = self._index[source, target], self._index[target, source]
+        forward = self._index[source, target]
+        backward = self._index[target, source]
         start, shape, spacing = self._flow.locate(np.array(forward))
         return int(start), self._flow.starts[backward], *shape, int(spacing)
 
@@ -263,7 +274,8 @@ def sample_flow(flow: np.ndarray, xy: np.ndarray, spacing: int = 1) -> np.ndarra
     Returns:
         (N, 2) float32 displacements in pixels.
     """
-    samples, points = np.empty(xy.shape, np.float32), as_input(xy, np.float32).reshape(-1, 2)
+    samples = np.empty(xy.shape, np.float32)
+    points = as_input(xy, np.float32).reshape(-1, 2)
     _fill_samples(as_input(flow), spacing, points, samples.reshape(-1, 2))
     return samples * _get_unit(flow)
 
@@ -275,7 +287,8 @@ def _get_unit(flow: np.ndarray) -> float:
 
 @kernel
 def _fill_samples(flow: np.ndarray, spacing: int, xy: np.ndarray, samples: np.ndarray) -> None:
-    values, (height, width, _) = flow.reshape(-1, 2), flow.shape
+    values = flow.reshape(-1, 2)
+    height, width, _ = flow.shape
     for n in range(len(xy)):
         x, y = np.float64(xy[n, 0]), np.float64(xy[n, 1])
         samples[n, 0], samples[n, 1] = sample_vector(values, 0, height, width, spacing, x, y)
@@ -297,11 +310,13 @@ def _fill_links(
     occluded: np.ndarray,
 ) -> None:
     """Fill the arrays of `FlowLinks`, given `_locate_pair` (K, 5) and the model of sigma (K, 2)."""
-    step, slope = JACOBIAN_STEP_PX, unit / (2 * JACOBIAN_STEP_PX)
+    step = JACOBIAN_STEP_PX
+    slope = unit / (2 * JACOBIAN_STEP_PX)
     for k in range(start.shape[0]):
         forward, backward, height, width, spacing = pairs[k]
         for n in range(start.shape[1]):
-            x, y = np.float64(start[k, n, 0]), np.float64(start[k, n, 1])
+            x = np.float64(start[k, n, 0])
+            y = np.float64(start[k, n, 1])
             u, v = sample_vector(flow, forward, height, width, spacing, x, y)
             xy[k, n, 0], xy[k, n, 1] = end_x, end_y = x + unit * u, y + unit * v
             back = sample_vector(flow, backward, height, width, spacing, end_x, end_y)

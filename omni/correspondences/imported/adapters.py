@@ -81,7 +81,8 @@ class TapirAdapter(_Adapter):
     def __call__(self, video: np.ndarray, queries: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Track queries (N, 3) in a video (T, H, W, 3); return positions and visibility."""
         frames = np.stack([resize_frame(frame, self.size) for frame in video])
-        points, original = queries.copy(), video.shape[1:3]
+        points = queries.copy()
+        original = video.shape[1:3]
         points[:, :0:-1] = rescale(queries[:, :0:-1], original, self.size)
         output = self.model(self._to_batch(frames) / 127.5 - 1, self._to_batch(points))
         tracks, occlusion, distance = (

@@ -85,7 +85,8 @@ def read_matches(
     Raises:
         OmniError: The tracks are unreadable, or lie outside the video in space or in time.
     """
-    name, data = _describe(matches), _read_arrays(matches)
+    name = _describe(matches)
+    data = _read_arrays(matches)
     tracks = _convert(name, data, layout, timeline, size)
     if not np.isin(timeline.numbers, tracks.timeline.numbers).sum() > 1:
         raise OmniError(

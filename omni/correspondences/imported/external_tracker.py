@@ -172,7 +172,8 @@ def run_tracker(
     while True:
         windows = [window for shot in shots for window in split_into_windows(shot, limit)]
         longest = max(map(len, windows), default=0)
-        limit, chunker = -(-longest // 2), AdaptiveChunker(MAX_BATCH_QUERIES, device)
+        limit = -(-longest // 2)
+        chunker = AdaptiveChunker(MAX_BATCH_QUERIES, device)
         if limit >= MIN_WINDOW_FRAMES:
             chunker.min_size = MIN_BATCH_QUERIES
         try:
@@ -204,8 +205,10 @@ def _track_windows(
     samples = [sample_track_starts(select_window(store, window), config) for window in windows]
     block = max(map(len, samples), default=0)
     shape = block * min(len(windows), 2), store.num_frames
-    tracks, queries = np.full((*shape, 2), np.nan, np.float32), np.zeros((shape[0], 3), np.float32)
-    visibility, sigma = np.zeros(shape, np.float32), np.full(shape, np.inf, np.float32)
+    tracks = np.full((*shape, 2), np.nan, np.float32)
+    queries = np.zeros((shape[0], 3), np.float32)
+    visibility = np.zeros(shape, np.float32)
+    sigma = np.full(shape, np.inf, np.float32)
 
     def track_batch(
         window: range, read: Callable[[], np.ndarray], points: np.ndarray, batch: slice
@@ -228,7 +231,8 @@ def _track_windows(
             rows = index % 2 * block + np.arange(len(points))
             cells = rows, slice(window.start, window.stop)
             located = np.where(packed[..., :2] < _NO_POSITION, packed[..., :2], np.nan)
-            tracks[cells], visibility[cells] = region.to_original(located), packed[..., 2]
+            tracks[cells] = region.to_original(located)
+            visibility[cells] = packed[..., 2]
             sigma[cells] = np.nan
             queries[rows] = np.column_stack([starts.frames + window.start, original[:, ::-1]])
     arrays = tracks, visibility > 0.5, visibility, visibility, sigma
@@ -258,7 +262,8 @@ def call_tracker(tracker: TrackerFunction, video: np.ndarray, queries: np.ndarra
             memory pass unchanged.
     """
     name = describe_tracker(tracker)
-    contract, flags = _CONTRACT, "return `visible`, not `occluded`"
+    contract = _CONTRACT
+    flags = "return `visible`, not `occluded`"
     if isinstance(tracker, NamedTracker):  # its user has no code to repair
         contract = flags = (
             f"check that `omni weights list {tracker.__name__}` shows the published file, and "

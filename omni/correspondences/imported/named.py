@@ -87,7 +87,9 @@ class NamedTracker:
     """
 
     def __init__(self, name: str, device: torch.device) -> None:
-        self.__name__, self._device, self._recipe = name, device, NAMED_TRACKERS[name]
+        self.__name__ = name
+        self._device = device
+        self._recipe = NAMED_TRACKERS[name]
         required = self._recipe.requirements
         if missing := [required[key] for key in required if importlib.util.find_spec(key) is None]:
             raise OmniError(
@@ -96,7 +98,8 @@ class NamedTracker:
             )
         _warn_about_license(name)
         find_code(name)
-        code, self._weights = PUBLISHED[name].code, find_weights(name)
+        code = PUBLISHED[name].code
+        self._weights = find_weights(name)
         assert code is not None
         self._module = code.import_module(self._recipe.module)
         self.cache_key = f"{self._weights.name}-{code.digest}"
@@ -113,7 +116,9 @@ class NamedTracker:
     @cached_property
     def _adapter(self) -> TapirAdapter | CoTrackerAdapter:
         with PrivateGenerator():
-            name, path, model = self.__name__, self._weights.path, self._recipe.build(self._module)
+            name = self.__name__
+            path = self._weights.path
+            model = self._recipe.build(self._module)
         with wrap_load_errors(path, name, f"delete the file and run `omni weights get {name}`"):
             model.get_submodule(self._recipe.submodule).load_state_dict(read_weights(path))
         return self._recipe.adapter(model.to(self._device).eval())

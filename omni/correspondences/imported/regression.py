@@ -110,7 +110,9 @@ def measure_agreement(
 
 def regress_motion(neighbors: Neighborhood, weight: np.ndarray) -> RegressedMotion:
     """Fit the motion of each point to its neighbors, given their prior weights (N, K)."""
-    offset, motion, deformation = neighbors.offset, neighbors.motion, neighbors.deformation
+    offset = neighbors.offset
+    motion = neighbors.motion
+    deformation = neighbors.deformation
     variance = neighbors.variance + OCCLUDED_SIGMA_PX**2 * ~neighbors.visible
     variance = variance + _square(offset)[..., None] * deformation * NONAFFINE_FRACTION**2
     design = np.dstack([np.ones_like(weight), offset]).astype(np.float64)
@@ -146,7 +148,8 @@ def regress_motion(neighbors: Neighborhood, weight: np.ndarray) -> RegressedMoti
 def _find_group(neighbors: Neighborhood, weight: np.ndarray) -> np.ndarray:
     """Return each neighbor's membership (N, K), from 0 to 1, in the heaviest coherent group."""
     frames = evenly_spaced_indices(len(neighbors.elapsed), MAX_GROUPING_FRAMES)
-    motion, variance = neighbors.motion[:, :, frames], neighbors.variance[..., frames]
+    motion = neighbors.motion[:, :, frames]
+    variance = neighbors.variance[..., frames]
     visible = neighbors.visible[..., frames] & (neighbors.elapsed[frames] > 0)
     distance = _square(neighbors.offset[:, None] - neighbors.offset[:, :, None])[..., None]
     variance = variance[:, None] + variance[:, :, None] + distance * neighbors.deformation[frames]

@@ -79,11 +79,15 @@ class ImportedStep:
         tracks = verify_tracks(tracks, store).tracks.select_times(
             np.arange(store.num_frames)[frames]
         )
-        self._frames, self._size, labels = store.frames[frames], store.size, store.tracked_labels
+        self._frames = store.frames[frames]
+        self._size = store.size
+        labels = store.tracked_labels
         self._labels = None if labels is None else labels[frames]
         self._unit = tolerance_scale(store.size)
-        xy, sigma = store.region.to_processing(tracks.tracks), tracks.sigma
-        self._tracked, self._point = np.isfinite(sigma), np.isinf(sigma).cumsum(1, np.int32)
+        xy = store.region.to_processing(tracks.tracks)
+        sigma = tracks.sigma
+        self._tracked = np.isfinite(sigma)
+        self._point = np.isinf(sigma).cumsum(1, np.int32)
         self._located = self._tracked & np.isfinite(xy).all(-1)
         self._visible = self._located & tracks.visible
         self._xy = np.where(self._located[..., None], xy, 0).astype(np.float32)
@@ -103,18 +107,22 @@ class ImportedStep:
 
     def refine(self, queries: FrameQueries, tracks: Selection) -> None:
         """Combine `tracks` in place with the motion of the imported tracks around the queries."""
-        frames, xy = queries.frames, queries.xy
-        rows, times = np.arange(len(xy)), np.arange(len(self._frames))
+        frames = queries.frames
+        xy = queries.xy
+        rows = np.arange(len(xy))
+        times = np.arange(len(self._frames))
         pending = times != frames[:, None]
         self._refine_pending(tracks, rows, frames, xy, pending)
         # Where the tracker ran on several windows, a point continues with the next one's tracks.
         for step in (1, -1) if self._point.any() else ():
-            active, start = rows, frames
+            active = rows
+            start = frames
             while len(active):
                 ahead = (times - start[:, None]) * step
                 reached = ahead * (~pending[active] & (tracks.confidence[active] > 0.5))
                 moved = (reached.max(1) > 0) & (pending[active] & (ahead > 0)).any(1)
-                active, start = active[moved], reached.argmax(1)[moved]
+                active = active[moved]
+                start = reached.argmax(1)[moved]
                 self._refine_pending(tracks, active, start, tracks.xy[active, start], pending)
 
     def _refine_pending(
@@ -127,10 +135,8 @@ class ImportedStep:
     ) -> None:
         """Refine the tracks `rows` from their positions in `frames`, and clear `pending` there."""
         for frame in np.unique(frames).tolist():
-            group, (_, candidates, times) = (
-                np.flatnonzero(frames == frame),
-                self._index_frame(frame),
-            )
+            group = np.flatnonzero(frames == frame)
+            _, candidates, times = self._index_frame(frame)
             if not len(candidates):
                 continue
             for batch in chunk_slices(len(group), max(1, MAX_BATCH_POSITIONS // len(times))):
@@ -153,7 +159,8 @@ class ImportedStep:
         tree, candidates, times = self._index_frame(frame)
         nearest = tree.query(xy, range(1, min(NUM_NEIGHBORS, len(candidates)) + 1))[1]
         rows = candidates[nearest]
-        index, start = (rows[..., None], times), self._xy[rows, frame]
+        index = (rows[..., None], times)
+        start = self._xy[rows, frame]
         same = self._point[index] == self._point[rows, frame, None]
         variance = self._sigma[index] ** 2 + self._sigma[rows, frame, None] ** 2
         neighbors = Neighborhood(
@@ -179,7 +186,8 @@ class ImportedStep:
 
     def _combine(self, flow: Selection, frame: int, xy: np.ndarray) -> tuple[Selection, np.ndarray]:
         """Return the combined tracks of points (N, 2) in a frame, and where (N, T) they apply."""
-        times, query = self._index_frame(frame)[2], sample_patches(self._frames[frame], xy)
+        times = self._index_frame(frame)[2]
+        query = sample_patches(self._frames[frame], xy)
 
         def match_query(path: np.ndarray) -> np.ndarray:
             patches = [sample_patches(self._frames[t], path[:, k]) for k, t in enumerate(times)]

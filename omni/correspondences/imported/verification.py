@@ -111,12 +111,14 @@ def align_frames(tracks: Tracks, timeline: Timeline) -> Tracks:
     order = np.argsort(tracks.timeline.numbers)
     numbers = tracks.timeline.numbers[order]
     index = np.searchsorted(numbers, timeline.numbers).clip(max=len(order) - 1)
-    covered, aligned = numbers[index] == timeline.numbers, tracks.select_times(order[index])
+    covered = numbers[index] == timeline.numbers
+    aligned = tracks.select_times(order[index])
     sigma = np.where(covered, np.fmax(aligned.sigma, 0), np.nan).astype(np.float32)
     # The end of a point must survive even if its frame is skipped.
     ends = np.isinf(tracks.sigma[:, order]).cumsum(1, np.int32)[:, index]
     sigma[:, 1:][np.diff(ends) > 0] = np.inf
-    known, queries = np.isfinite(sigma), np.nan_to_num(tracks.query_points)
+    known = np.isfinite(sigma)
+    queries = np.nan_to_num(tracks.query_points)
     query_numbers = np.interp(queries[:, 0], tracks.timeline.times, tracks.timeline.numbers)
     queries[:, 0] = np.interp(query_numbers, timeline.numbers, timeline.times)
     # TAP-Vid and others write (0, 0) for occluded points.
@@ -143,7 +145,8 @@ def compare_patches(first: np.ndarray, second: np.ndarray) -> np.ndarray:
 
 def verify_tracks(tracks: Tracks, store: Store) -> Verdict:
     """Judge tracks in original pixels on the store's frames. The store caches the result."""
-    tracks, checksum = align_frames(tracks, store.timeline), hashlib.sha256()
+    tracks = align_frames(tracks, store.timeline)
+    checksum = hashlib.sha256()
     for values in (tracks.tracks, tracks.visible, tracks.sigma):
         checksum.update(values.tobytes())
     point = np.isinf(tracks.sigma).cumsum(1, np.int32)
@@ -177,19 +180,22 @@ def _judge_tracks(tracks: Tracks, point: np.ndarray, store: Store) -> list[np.nd
         agreeing points and the noise at a 256 px short side, which is 0 if it is unknown.
     """
     links = _measure_links(tracks, store)
-    distance, gap = length(links.deviation), links.frames[1] - links.frames[0]
+    distance = length(links.deviation)
+    gap = links.frames[1] - links.frames[0]
     noise = [
         float(np.median(distance[usable])) / _MEDIAN_LINK_SIGMAS
         for value in np.unique(gap)
         if (usable := links.confident & (links.better >= 0) & (gap == value)).sum() >= MIN_LINKS
     ]
     close = distance < np.clip(4 * noise[0] if noise else 0, *TOLERANCE_RANGE_PX)
-    agrees, contradicted = links.confident & close, links.confident & ~close & (links.better > 0)
+    agrees = links.confident & close
+    contradicted = links.confident & ~close & (links.better > 0)
     balance = np.where(contradicted, -1, close | (links.better < 0))
     by_position = np.zeros(tracks.visible.shape, np.int32)
     for frames in links.frames:
         np.add.at(by_position, (links.row, frames), balance)
-    owner, count = point[links.row, links.frames[0]], point.max() + 1
+    owner = point[links.row, links.frames[0]]
+    count = point.max() + 1
     # The largest estimate includes the drift that only longer flows reveal.
     estimate = max(*noise, MIN_SIGMA_PX) if noise else 0
     rejected = np.bincount(owner, balance, count) < -1
@@ -201,11 +207,10 @@ def _judge_tracks(tracks: Tracks, point: np.ndarray, store: Store) -> list[np.nd
 
 def _measure_links(tracks: Tracks, store: Store) -> _ImportedLinks:
     """Compare tracks with a sample of the forward flows."""
-    graph, unit = FlowGraph(store), tolerance_scale(store.size)
-    xy, point = (
-        store.region.to_processing(tracks.tracks),
-        np.isinf(tracks.sigma).cumsum(1, np.int32),
-    )
+    graph = FlowGraph(store)
+    unit = tolerance_scale(store.size)
+    xy = store.region.to_processing(tracks.tracks)
+    point = np.isinf(tracks.sigma).cumsum(1, np.int32)
     usable = tracks.visible & np.isfinite(tracks.sigma) & inside(xy, store.size)
     pairs = store.pairs[store.pairs[:, 0] < store.pairs[:, 1]]
     pairs = pairs[usable.any(0)[pairs].all(1)]
@@ -218,7 +223,8 @@ def _measure_links(tracks: Tracks, store: Store) -> _ImportedLinks:
         rows = np.flatnonzero(usable[:, source] & usable[:, target] & same)
         if not len(rows) or not graph.has_pair(source, target):
             continue
-        start, end = xy[rows, source], xy[rows, target]
+        start = xy[rows, source]
+        end = xy[rows, target]
         moved, error = graph.advect(source, target, start)
         patches = sample_patches(store.frames[target], np.stack([moved, end]))
         by_flow, by_track = compare_patches(patches, sample_patches(store.frames[source], start))

@@ -36,7 +36,9 @@ class SceneAnalysis:
     """
 
     def __init__(self, store: Store, reconstruct: bool = True):
-        self.store, self.flow_graph, self._reconstruct = store, FlowGraph(store), reconstruct
+        self.store = store
+        self.flow_graph = FlowGraph(store)
+        self._reconstruct = reconstruct
 
     @locked_property
     def camera(self) -> GlobalAffineMotion:
@@ -62,7 +64,8 @@ class SceneAnalysis:
 
     def are_connected(self, starts: np.ndarray, times: np.ndarray) -> np.ndarray:
         """Return an (N, M) mask of the times (M,) that reliable flow connects to starts (N,)."""
-        starts, frames = np.rint(starts).astype(int)[:, None], np.rint(times).astype(int)
+        starts = np.rint(starts).astype(int)[:, None]
+        frames = np.rint(times).astype(int)
         # Flow bridges a blank frame, but a point within it shows no surface to follow.
         return (self.components[frames] == self.components[starts]) & ~self.blank_frames[starts]
 

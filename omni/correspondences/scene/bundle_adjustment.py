@@ -87,8 +87,11 @@ def estimate_structure(
     is preferred unless it fits poorly. Parallax is initialized by a rank-1 factorization of the
     residuals of the global affine motion.
     """
-    count, size, known = observed.shape[1], motion.size, weight > 0
-    cameras, points = make_affine_cameras(motion), np.zeros((len(observed), 4))
+    count = observed.shape[1]
+    size = motion.size
+    known = weight > 0
+    cameras = make_affine_cameras(motion)
+    points = np.zeros((len(observed), 4))
     points[:, 2] = 1
     plane = to_normalized(motion.stabilize(to_pixels(observed, size)), size)
     points[:, :2] = np.nanmedian(np.where(known[..., None], plane, np.nan), axis=1)
@@ -104,10 +107,8 @@ def estimate_structure(
     # Limit the influence of lost chains: cap each chain's residual norm at 0.1 short sides.
     residual *= np.minimum(1, 0.1 / np.maximum(length(residual), 1e-9))[:, None]
     parallax, values, directions = np.linalg.svd(residual, full_matrices=False)
-    points[:, PARALLAX], cameras[:, :2, PARALLAX] = (
-        parallax[:, 0] * values[0],
-        directions[0].reshape(count, 2),
-    )
+    points[:, PARALLAX] = parallax[:, 0] * values[0]
+    cameras[:, :2, PARALLAX] = directions[0].reshape(count, 2)
     return _bundle_adjust(points, cameras, observed, weight, joint)
 
 
@@ -136,7 +137,8 @@ def triangulate(
 
 def make_affine_cameras(motion: GlobalAffineMotion) -> np.ndarray:
     """Convert global affine motion to (T, 3, 4) cameras without parallax."""
-    count, size = len(motion.maps), motion.size
+    count = len(motion.maps)
+    size = motion.size
     corners = to_pixels(np.array([[0.0, 0], [1, 0], [0, 1]])[:, None].repeat(count, 1), size)
     origin, right, down = to_normalized(motion.restore(corners, np.arange(count)), size)
     cameras = np.zeros((count, 3, 4))
@@ -191,7 +193,8 @@ class _ReprojectionErrors:
 
     def point_jacobian(self, cameras: np.ndarray) -> np.ndarray:
         """Compute the weighted Jacobian (N, T, 2, 3) with respect to x, y and parallax."""
-        jacobian, factor = np.empty((*self.projected.shape, 3)), self.factor[..., 0]
+        jacobian = np.empty((*self.projected.shape, 3))
+        factor = self.factor[..., 0]
         for axis in range(2):  # broadcasting over such short axes is much slower
             for k, column in enumerate(FREE_COORDINATES):
                 slope = cameras[:, axis, column] - self.projected[..., axis] * cameras[:, 2, column]
@@ -200,7 +203,8 @@ class _ReprojectionErrors:
 
     def camera_jacobian(self, points: np.ndarray) -> np.ndarray:
         """Compute the weighted Jacobian (N, T, 2, 12) with respect to the camera matrix."""
-        jacobian, row = np.zeros((*self.projected.shape, 12)), points[:, None] * self.factor
+        jacobian = np.zeros((*self.projected.shape, 12))
+        row = points[:, None] * self.factor
         jacobian[..., 0, :4] = jacobian[..., 1, 4:8] = row
         jacobian[..., 8:] = -self.projected[..., None] * row[..., None, :]
         return jacobian
@@ -245,7 +249,8 @@ def _bundle_adjust(
     for robust_scale in np.geomspace(*ROBUST_SCALE_RANGE_PX, BUNDLE_ITERATIONS):
         # Rescale parallax to the unit variance that its prior assumes. The cameras compensate.
         scale = np.append(np.ones(3), max(float(np.std(points[:, PARALLAX])), 1e-9))
-        points, active = points / scale, active * scale
+        points = points / scale
+        active = active * scale
         residuals = _ReprojectionErrors.compute(
             points, active, observed[:, joint], weight[:, joint], robust_scale
         )
@@ -274,10 +279,8 @@ def _schur_step(
 
     The Schur complement eliminates the points, which leaves a small system for the cameras.
     """
-    point_jacobian, camera_jacobian = (
-        residuals.point_jacobian(cameras),
-        residuals.camera_jacobian(points),
-    )
+    point_jacobian = residuals.point_jacobian(cameras)
+    camera_jacobian = residuals.camera_jacobian(points)
     point_normal, point_rhs = residuals.point_normal_equations(point_jacobian, points[:, PARALLAX])
     camera_normal, camera_rhs = residuals.camera_normal_equations(camera_jacobian)
     coupling: np.ndarray = np.empty((len(points), 3, len(cameras), 12))

@@ -88,7 +88,8 @@ class Reconstruction:
             known: (N, T) mask of the reliable positions.
             sigma: (N, T) standard deviations in pixels at a 256 px short side.
         """
-        frames, query = queries.frames, to_normalized(queries.xy, self.size)
+        frames = queries.frames
+        query = to_normalized(queries.xy, self.size)
         if not self.cameras[..., PARALLAX].any():
             return self._unproject(query, frames, np.zeros((len(query), 1)))
         weight = _compute_weights(known, sigma) * self.weights
@@ -115,7 +116,8 @@ class Reconstruction:
         """Return the parallax (N, D) of the points nearest to each normalized query (N, 2)."""
         parallax = np.empty((len(query), NUM_DEPTH_NEIGHBORS))
         for t in np.unique(frames):
-            rows, projected = frames == t, project(self.cameras[t : t + 1], self.points)[:, 0]
+            rows = frames == t
+            projected = project(self.cameras[t : t + 1], self.points)[:, 0]
             _, nearest = cKDTree(projected).query(query[rows], NUM_DEPTH_NEIGHBORS)
             # If there are too few points, the missing neighbors have an index past the end.
             parallax[rows] = self.points[:, PARALLAX].take(nearest, mode="clip")

@@ -46,7 +46,8 @@ class Bijection(nn.Module):
         self.planes = PlaneCoupling(num_frames, num_knots)
         self.num_coarse = 2 if model.conditioner == "grid" else 0
         if model.conditioner == "grid":
-            fine, coarse = model.grid_nodes, max(2, model.grid_nodes // COARSE_FACTOR)
+            fine = model.grid_nodes
+            coarse = max(2, model.grid_nodes // COARSE_FACTOR)
             grids = (0, coarse), (1, coarse), (0, fine), (1, fine), (2, coarse)
             layers = [GridCoupling(axis, num_frames, num_knots, nodes) for axis, nodes in grids]
             self.couplings = nn.ModuleList(layers)

@@ -80,7 +80,8 @@ class GridEncoding(nn.Module):
         scales = [BASE_RESOLUTION * PER_LEVEL_SCALE**level - 1 for level in range(levels)]
         resolutions = [math.ceil(scale) + 1 for scale in scales]
         sizes = [min(-(-(r**3) // 8) * 8, 2**log2_size) for r in resolutions]
-        self.width, self.features = levels * features, features
+        self.width = levels * features
+        self.features = features
         self.params = nn.Parameter(torch.rand(sum(sizes) * features).mul_(2).sub_(1).mul_(1e-4))
 
         def register_constant(name: str, values: list, dtype: torch.dtype) -> None:
@@ -109,9 +110,11 @@ class GridEncoding(nn.Module):
 
     def _corner_indices(self, cell: Tensor) -> Tensor:
         """Return the table rows (N, L, 8) of the corners of cells (N, L, 3) at L levels."""
-        ends, split = torch.stack([cell, cell + 1], dim=-1), self.num_dense_levels
+        ends = torch.stack([cell, cell + 1], dim=-1)
+        split = self.num_dense_levels
         x, y, z = ends[:, :split].unbind(-2)
-        side, size = self.resolutions[:split, None], self.sizes[:split, None]
+        side = self.resolutions[:split, None]
+        size = self.sizes[:split, None]
         # Avoid a slow modulo: dense indices are less than twice the table size, and the size of a
         # hashed table is a power of two.
         dense = _combine_corners(torch.add, x, side * y, side * side * z)

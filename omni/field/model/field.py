@@ -69,8 +69,10 @@ class Field(nn.Module):
         volume: VoxelGrid | HashVolume,
     ):
         super().__init__()
-        self.num_frames, self.size = len(bijection.planes.motion), size
-        self.bijection, self.volume = bijection, volume
+        self.num_frames = len(bijection.planes.motion)
+        self.size = size
+        self.bijection = bijection
+        self.volume = volume
         self.gain = nn.Parameter(torch.zeros(self.num_frames, 3))
         cells = (-(-side // OCCUPANCY_CELL_PX) for side in size)
         shape = min(samples, len(bijection.bands)), self.num_frames, *cells
@@ -96,7 +98,8 @@ class Field(nn.Module):
 
     def validate(self) -> None:
         """Raise `ValueError` unless the buffers, which may be untrusted, are consistent."""
-        bands, planes = self.bijection.bands, self.bijection.planes
+        bands = self.bijection.bands
+        planes = self.bijection.planes
         near, far = bands.limits.cpu().T
         knots = torch.arange(len(bands))
         limits, counts = bands.limits.cpu().unique(dim=0, return_counts=True)
@@ -110,7 +113,8 @@ class Field(nn.Module):
             (a * d != b * c).all() and (planes.boxes[:, 2:] > 0).all(),
         ]
         if isinstance(self.volume, VoxelGrid):  # the kernels do not check bounds
-            count, slices = len(self.volume.voxels), self.volume.layout.tolist()
+            count = len(self.volume.voxels)
+            slices = self.volume.layout.tolist()
             checks += [i >= 0 and min(h, w) > 1 and i + h * w <= count for i, h, w in slices]
         if not all(checks):
             raise ValueError("invalid geometry of the field")
@@ -148,7 +152,8 @@ class Field(nn.Module):
         """Look up the knots (S, ...) that may be occupied at positions (..., 2) of frames (...)."""
         samples, _, rows, columns = self.occupancy.shape
         x, y = (xy.detach().nan_to_num() / OCCUPANCY_CELL_PX).unbind(-1)
-        row, column = y.clamp(0, rows - 1).long(), x.clamp(0, columns - 1).long()
+        row = y.clamp(0, rows - 1).long()
+        column = x.clamp(0, columns - 1).long()
         cell = (frames * rows + row) * columns + column
         knots = self.occupancy.flatten(1).gather(1, cell.flatten().expand(samples, -1))
         return knots.view(samples, *cell.shape)

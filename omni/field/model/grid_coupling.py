@@ -71,7 +71,8 @@ class GridCoupling(nn.Module):
 
     def measure_roughness(self, bands: DepthBands) -> Tensor:
         """Return the squared differences between adjacent nodes, per frame and cell of a knot."""
-        shifts, continues = self.shifts.detach(), bands.get_sides()[1]
+        shifts = self.shifts.detach()
+        continues = bands.get_sides()[1]
         unit = torch.ones_like(bands.stiffness)
         weights = torch.stack(
             [TEMPORAL_SMOOTHNESS * unit, DEPTH_SMOOTHNESS * continues, unit, unit]
@@ -91,9 +92,11 @@ class GridCoupling(nn.Module):
 def couple(shifts: Tensor, axis: int, times: Tensor, points: Tensor, inverse: bool) -> Tensor:
     """Apply the coupling `shifts` (T, K, G, G) or its inverse to points (..., 3) at `times`."""
     num_frames, num_knots, nodes, _ = shifts.shape
-    counts, scales = (nodes, nodes, num_knots, num_frames), (nodes - 1, nodes - 1, 1, 1)
+    counts = (nodes, nodes, num_knots, num_frames)
+    scales = (nodes - 1, nodes - 1, 1, 1)
     strides = 1, nodes, nodes * nodes, num_knots * nodes * nodes
-    values, table = [*points.unbind(-1), times.expand(points.shape[:-1])], shifts.flatten()
+    values = [*points.unbind(-1), times.expand(points.shape[:-1])]
+    table = shifts.flatten()
     # The corners are a leading axis, because each operation costs a GPU a kernel launch.
     lines = torch.zeros_like(values[3], dtype=torch.long)[None]
     weights = points.new_ones((1, *points.shape[:-1]))
@@ -111,7 +114,8 @@ def couple(shifts: Tensor, axis: int, times: Tensor, points: Tensor, inverse: bo
         index = lines.add(node, alpha=strides[axis])
         return (table.index_select(0, index.flatten()).view(lines.shape) * weights).sum(0)
 
-    position, last = values[axis] * scales[axis], counts[axis] - 2
+    position = values[axis] * scales[axis]
+    last = counts[axis] - 2
     if inverse:
         with torch.no_grad():  # bisect for the segment whose image contains the position
             cell = torch.zeros_like(lines[0])
@@ -120,7 +124,8 @@ def couple(shifts: Tensor, axis: int, times: Tensor, points: Tensor, inverse: bo
                 cell = torch.where(node + read(node) <= position, node, cell)
     else:
         cell, fraction = locate_cells(position, counts[axis])
-    before, after = read(cell), read(cell + 1)
+    before = read(cell)
+    after = read(cell + 1)
     if inverse:
         fraction = clamp_inclusive((position - cell - before) / (1 + after - before), 1)
     shift = torch.lerp(before, after, fraction)
@@ -136,7 +141,8 @@ def limit_slopes(shifts: Tensor, dim: int, drop: float) -> Tensor:
     """
     shifts = shifts.movedim(dim, -1)
     rising = shifts + drop * torch.arange(shifts.shape[-1], device=shifts.device)
-    upper, lower = rising.cummax(-1).values, rising.flip(-1).cummin(-1).values.flip(-1)
+    upper = rising.cummax(-1).values
+    lower = rising.flip(-1).cummin(-1).values.flip(-1)
     return (shifts + ((upper - rising) + (lower - rising)) / 2).movedim(-1, dim)
 
 
@@ -164,7 +170,8 @@ class _Couple(torch.autograd.Function):
         arrays = to_array(shifts), axis, to_array(frames), to_array(points), inverse
         result = torch.from_numpy(kernels.couple(*arrays))
         ctx.save_for_backward(shifts, frames, result if inverse else points)
-        ctx.axis, ctx.inverse = axis, inverse
+        ctx.axis = axis
+        ctx.inverse = inverse
         return result
 
     @staticmethod

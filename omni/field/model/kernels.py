@@ -44,9 +44,12 @@ def _locate(position: np.float32, count: int) -> tuple[int, np.float32, np.float
 def _bilinear(
     values: np.ndarray, index: int, step_b: int, step_c: int, b: np.float32, c: np.float32
 ) -> np.float32:
-    low, low_end = values[np.uint64(index)], values[np.uint64(index + step_b)]
-    high, high_end = values[np.uint64(index + step_c)], values[np.uint64(index + step_b + step_c)]
-    low, high = low + b * (low_end - low), high + b * (high_end - high)
+    low = values[np.uint64(index)]
+    low_end = values[np.uint64(index + step_b)]
+    high = values[np.uint64(index + step_c)]
+    high_end = values[np.uint64(index + step_b + step_c)]
+    low = low + b * (low_end - low)
+    high = high + b * (high_end - high)
     return low + c * (high - low)
 
 
@@ -81,11 +84,13 @@ def _couple(
     start: int,
     stop: int,
 ) -> None:
-    axis_b, axis_c = (axis + 1) % 3, (axis + 2) % 3
+    axis_b = (axis + 1) % 3
+    axis_c = (axis + 2) % 3
     count, step, scale = _describe_axis(shifts, axis)
     count_b, step_b, scale_b = _describe_axis(shifts, axis_b)
     count_c, step_c, scale_c = _describe_axis(shifts, axis_c)
-    values, frame_size = shifts.ravel(), count * count_b * count_c
+    values = shifts.ravel()
+    frame_size = count * count_b * count_c
     for n in range(np.uint64(start), np.uint64(stop)):
         position = points[n, axis] * scale
         i, a, _ = _locate(position, count)
@@ -141,16 +146,19 @@ def _couple_backward(
     stop: int,
 ) -> None:
     """Do the frames from `start` to `stop`, so that each sum has one thread and a fixed order."""
-    axis_b, axis_c = (axis + 1) % 3, (axis + 2) % 3
+    axis_b = (axis + 1) % 3
+    axis_c = (axis + 2) % 3
     count, step, scale = _describe_axis(shifts, axis)
     count_b, step_b, scale_b = _describe_axis(shifts, axis_b)
     count_c, step_c, scale_c = _describe_axis(shifts, axis_c)
-    values, grad_values = shifts.ravel(), grad_shifts.ravel()
+    values = shifts.ravel()
+    grad_values = grad_shifts.ravel()
     frame_size = count * count_b * count_c
     for node in range(np.uint64(start * frame_size), np.uint64(stop * frame_size)):
         grad_values[node] = 0
     for n in range(len(points)):
-        g, t = grad[n, axis] / scale, min(max(frames[n], 0), len(shifts) - 1)
+        g = grad[n, axis] / scale
+        t = min(max(frames[n], 0), len(shifts) - 1)
         if g == 0 or not start <= t < stop:
             continue
         i, a, inside_a = _locate(points[n, axis] * scale, count)
@@ -167,7 +175,8 @@ def _couple_backward(
             for far_b in range(2):
                 weight_b = b if far_b else _ONE - b
                 index = first + far_b * step_b + far_c * step_c
-                before, after = np.uint64(index), np.uint64(index + step)
+                before = np.uint64(index)
+                after = np.uint64(index + step)
                 value = values[before] + a * (values[after] - values[before])
                 slope_b += weight_c * (value if far_b else -value)
                 slope_c += weight_b * (value if far_c else -value)
@@ -190,18 +199,30 @@ def map_planes(
     """Apply `PlaneCoupling` or its inverse to points (N, 3) of frames (N,), without derivatives."""
     result = points.copy()
     for n in range(len(points)):
-        x, y, z = points[n, 0], points[n, 1], points[n, 2]
+        x = points[n, 0]
+        y = points[n, 1]
+        z = points[n, 2]
         t = np.uint64(min(max(frames[n], 0), len(motion) - 1))
         k = np.uint64(np.rint(min(z, np.float32(len(boxes) - 1))) if z > _ZERO else _ZERO)
-        a, b, c, d = motion[t, k, 0], motion[t, k, 1], motion[t, k, 3], motion[t, k, 4]
-        shift_x, shift_y, g, h = motion[t, k, 2], motion[t, k, 5], motion[t, k, 6], motion[t, k, 7]
+        a = motion[t, k, 0]
+        b = motion[t, k, 1]
+        c = motion[t, k, 3]
+        d = motion[t, k, 4]
+        shift_x = motion[t, k, 2]
+        shift_y = motion[t, k, 5]
+        g = motion[t, k, 6]
+        h = motion[t, k, 7]
         if inverse:
-            x, y = boxes[k, 0] + boxes[k, 2] * x, boxes[k, 1] + boxes[k, 3] * y
+            x = boxes[k, 0] + boxes[k, 2] * x
+            y = boxes[k, 1] + boxes[k, 3] * y
             divisor = min(max(_ONE + g * x + h * y, _ONE / limit), limit)
             x, y = x / divisor, y / divisor
-            result[n, 0], result[n, 1] = a * x + b * y + shift_x, c * x + d * y + shift_y
+            result[n, 0] = a * x + b * y + shift_x
+            result[n, 1] = c * x + d * y + shift_y
         else:
-            x, y, determinant = x - shift_x, y - shift_y, a * d - b * c
+            x = x - shift_x
+            y = y - shift_y
+            determinant = a * d - b * c
             x, y = (d * x - b * y) / determinant, (a * y - c * x) / determinant
             divisor = min(max(_ONE - g * x - h * y, _ONE / limit), limit)
             result[n, 0] = (x / divisor - boxes[k, 0]) / boxes[k, 2]
@@ -218,14 +239,19 @@ def limit_slopes(lines: np.ndarray, drop: np.float32) -> None:
 
 @kernel
 def _limit_slopes(lines: np.ndarray, drop: np.float32) -> None:
-    flat, step, size = lines.ravel(), lines.shape[2], lines.shape[1] * lines.shape[2]
+    flat = lines.ravel()
+    step = lines.shape[2]
+    size = lines.shape[1] * lines.shape[2]
     for block in range(len(lines)):
-        first, folds = np.uint64(block * size), 0
+        first = np.uint64(block * size)
+        folds = 0
         for k in range(np.uint64(size - step)):  # a view of each block would take far longer
             folds += flat[first + k] - flat[first + k + np.uint64(step)] > drop
         if folds:
             values = lines[block].ravel()
-            upper, lower, last = values.copy(), values.copy(), len(values) - 1
+            upper = values.copy()
+            lower = values.copy()
+            last = len(values) - 1
             for k in range(size - step):
                 upper[k + step] = max(upper[k + step], upper[k] - drop)
                 lower[last - k - step] = min(lower[last - k - step], lower[last - k] + drop)
@@ -256,20 +282,27 @@ def _smoothness_gradient(
 ) -> None:
     """Fill the frames from `start` to `stop`. A grid is its own neighbor where it has none."""
     num_frames, knots, nodes, _ = shifts.shape
-    values, area = shifts.ravel(), nodes * nodes
+    values = shifts.ravel()
+    area = nodes * nodes
     for grid in range(start * knots, stop * knots):
-        t, k, own = grid // knots, grid % knots, np.uint64(grid * area)
+        t = grid // knots
+        k = grid % knots
+        own = np.uint64(grid * area)
         earlier = np.uint64((grid - knots * (t > 0)) * area)
         later = np.uint64((grid + knots * (t + 1 < num_frames)) * area)
-        near, far = np.uint64((grid - (k > 0)) * area), np.uint64((grid + (k + 1 < knots)) * area)
-        by_time, by_near, by_far = weights[0, k], weights[1, k - 1], weights[1, k]
+        near = np.uint64((grid - (k > 0)) * area)
+        far = np.uint64((grid + (k + 1 < knots)) * area)
+        by_time = weights[0, k]
+        by_near = weights[1, k - 1]
+        by_far = weights[1, k]
         for i in range(np.uint64(area)):
             value = values[own + i]
             in_time = (value - values[earlier + i]) + (value - values[later + i])
             in_depth = by_near * (value - values[near + i]) + by_far * (value - values[far + i])
             grad[own + i] = by_time * in_time + in_depth
         for axis in range(2):
-            step, weight = 1 if axis else nodes, weights[2 + axis, k]
+            step = 1 if axis else nodes
+            weight = weights[2 + axis, k]
             for here, there in ((own, own + np.uint64(step)), (own + np.uint64(step), own)):
                 for i in range(np.uint64(area - step)):
                     grad[here + i] += (
@@ -333,7 +366,9 @@ def sample_voxels_backward(
     grad_voxels: np.ndarray,
 ) -> np.ndarray:
     """Accumulate the gradient of `sample_voxels` in `grad_voxels`; return that of the points."""
-    values, grad_values, result = voxels.ravel(), grad_voxels.ravel(), np.zeros_like(points)
+    values = voxels.ravel()
+    grad_values = grad_voxels.ravel()
+    result = np.zeros_like(points)
     for n in range(len(points)):
         if grad[n, 0] == 0 and grad[n, 1] == 0 and grad[n, 2] == 0 and grad[n, 3] == 0:
             continue
@@ -348,11 +383,17 @@ def sample_voxels_backward(
                 boxes, layout, knot, points[n, 0], points[n, 1]
             )
             for channel in range(4):
-                g, index, step = grad[n, channel], 4 * first + channel, 4 * layout[knot, 2]
-                top, top_end = np.uint64(index), np.uint64(index + 4)
-                low, low_end = np.uint64(index + step), np.uint64(index + step + 4)
-                slope_top, slope_low = values[top_end] - values[top], values[low_end] - values[low]
-                upper, lower = values[top] + a * slope_top, values[low] + a * slope_low
+                g = grad[n, channel]
+                index = 4 * first + channel
+                step = 4 * layout[knot, 2]
+                top = np.uint64(index)
+                top_end = np.uint64(index + 4)
+                low = np.uint64(index + step)
+                low_end = np.uint64(index + step + 4)
+                slope_top = values[top_end] - values[top]
+                slope_low = values[low_end] - values[low]
+                upper = values[top] + a * slope_top
+                lower = values[low] + a * slope_low
                 result[n, 2] += g * sign * (upper + b * (lower - upper))
                 g *= weight
                 result[n, 0] += g * scale_x * (slope_top + b * (slope_low - slope_top))

@@ -38,7 +38,8 @@ class MlpCoupling(nn.Module):
 
     def __init__(self, axis: int, num_frames: int, model: ModelConfig):
         super().__init__()
-        self.axis, self.octaves = axis, model.octaves
+        self.axis = axis
+        self.octaves = model.octaves
         count = num_control_points(num_frames, CONTROL_POINT_SPACING_FRAMES)
         self.code = nn.Parameter(torch.empty(count, model.code_dim))
         self.embedding = nn.Linear(model.code_dim, model.hidden, bias=False)
@@ -71,7 +72,8 @@ class MlpCoupling(nn.Module):
         else:
             output = self._condition([values[1 - self.axis], z / len(bands)], times)
             scale = (MAX_LOG_SCALE * torch.tanh(SHIFT_UNIT * output[..., 0] / MAX_LOG_SCALE)).exp()
-            value, shift = values[self.axis] - 0.5, SHIFT_UNIT * output[..., 1]
+            value = values[self.axis] - 0.5
+            shift = SHIFT_UNIT * output[..., 1]
             values[self.axis] = 0.5 + (
                 (value - shift) / scale if inverse else value * scale + shift
             )
@@ -79,7 +81,8 @@ class MlpCoupling(nn.Module):
 
     def resample(self, times: Tensor) -> None:
         """Replace the frames by frozen ones at fractional times (M,)."""
-        spacing, old = CONTROL_POINT_SPACING_FRAMES, self.code.detach().cpu()
+        spacing = CONTROL_POINT_SPACING_FRAMES
+        old = self.code.detach().cpu()
         codes = evaluate_spline(old, *bspline_weights(times.cpu(), spacing, len(old)))
         identity = torch.eye(count := num_control_points(len(times), spacing))
         basis = evaluate_spline(

@@ -58,7 +58,9 @@ class PlaneCoupling(nn.Module):
             divisor = (1 + g * x + h * y).clamp(1 / MAX_FORESHORTENING, MAX_FORESHORTENING)
             x, y = x / divisor, y / divisor
             return torch.stack([a * x + b * y + shift_x, c * x + d * y + shift_y, z], -1)
-        x, y, determinant = x - shift_x, y - shift_y, a * d - b * c
+        x = x - shift_x
+        y = y - shift_y
+        determinant = a * d - b * c
         x, y = (d * x - b * y) / determinant, (a * y - c * x) / determinant
         divisor = (1 - g * x - h * y).clamp(1 / MAX_FORESHORTENING, MAX_FORESHORTENING)
         return torch.stack([(x / divisor - left) / width, (y / divisor - top) / height, z], -1)

@@ -30,12 +30,15 @@ def evaluate_held_out(reader: FieldReader, tracks: LongTracks) -> dict[str, floa
         The median and mean error in processing pixels, the fractions within 1 and 3 pixels, and
         the fraction of outliers, by `METRIC_NAMES`. Empty if there is no such position.
     """
-    size, device = reader.field.size, reader.frames.device
-    start, frames = tracks.compute_weights(size).argmax(1), torch.arange(tracks.xy.shape[1])
+    size = reader.field.size
+    device = reader.frames.device
+    start = tracks.compute_weights(size).argmax(1)
+    frames = torch.arange(tracks.xy.shape[1])
     scored = tracks.is_confident & (frames != start[:, None])
     if not scored.any():
         return {}
-    xy, time = tracks.xy[torch.arange(len(start)), start].to(device), start.to(device)
+    xy = tracks.xy[torch.arange(len(start)), start].to(device)
+    time = start.to(device)
     seeds = Seeds(*(values[:, None] for values in (xy, time, reader.locate(xy, time))))
     path = reader.move(seeds, frames.to(device))[..., :2].cpu()
     distance = (path - tracks.xy).norm(dim=-1)[scored]

@@ -91,11 +91,19 @@ class TrainingLoop(Generic[_Sampler]):
         optim: OptimConfig,
         checkpoint: CheckpointFile | None = None,
     ):
-        self.title, self.steps, self.model, self.sampler = title, steps, model, sampler
-        self.schedule, self.optim, self.checkpoint = schedule, optim, checkpoint
-        self.optimizer, self.device = update.optimizer, sampler.generator.device
+        self.title = title
+        self.steps = steps
+        self.model = model
+        self.sampler = sampler
+        self.schedule = schedule
+        self.optim = optim
+        self.checkpoint = checkpoint
+        self.optimizer = update.optimizer
+        self.device = sampler.generator.device
         self.on_scalars: Callable[[int, dict[str, float]], None] = lambda step, values: None
-        self.step, self.lr_scale, self.rollbacks = 0, 1.0, 0
+        self.step = 0
+        self.lr_scale = 1.0
+        self.rollbacks = 0
         self.history: list[dict[str, float]] = []
         self._eager_update = update
         self.update = self._make_update()
@@ -292,17 +300,21 @@ class TrainingLoop(Generic[_Sampler]):
         self.update = self._make_update()
         self._skipped_updates.zero_()
         self.sampler.load_state_dict(state["sampler"])
-        self.step, self.history = state["step"], state["history"]
-        self.lr_scale, self.rollbacks = state["rate"], state["rollbacks"]
+        self.step = state["step"]
+        self.history = state["history"]
+        self.lr_scale = state["rate"]
+        self.rollbacks = state["rollbacks"]
         self.sampler.halvings = max(self.sampler.halvings, state["halvings"])
 
     def _roll_back(self) -> None:
         """Return to the last good state with half the learning rate."""
-        rollbacks, rate = self.rollbacks + 1, self.lr_scale / 2
+        rollbacks = self.rollbacks + 1
+        rate = self.lr_scale / 2
         message = "the %s diverged at step %d: rolling back and halving the learning rate"
         log.warning(message, self.title, self.step)
         self._restore(self._last_good_state)
-        self.rollbacks, self.lr_scale = rollbacks, rate
+        self.rollbacks = rollbacks
+        self.lr_scale = rate
         self.sampler.reseed(rollbacks)  # otherwise the same batch would be drawn again
 
     def _halve_batch(self) -> None:

@@ -30,12 +30,14 @@ class HardMiner:
     """
 
     def __init__(self, prior: Tensor, fraction: float):
-        self._prior, self._fraction = prior + 1e-9, fraction
+        self._prior = prior + 1e-9
+        self._fraction = fraction
         self.error = torch.full_like(self._prior, ERROR_RANGE[1] / 2)
 
     def draw(self, count: int, generator: torch.Generator) -> Tensor:
         """Draw `count` indices (T, N) per frame, in ascending order."""
-        prior, hard = self._prior, self._prior * self.error
+        prior = self._prior
+        hard = self._prior * self.error
         mean_error = hard.sum(1, keepdim=True) / prior.sum(1, keepdim=True)
         cumulative = torch.lerp(prior * mean_error, hard, self._fraction).cumsum(1)
         # Stratified samples have a lower variance, and read memory in order.
@@ -47,7 +49,8 @@ class HardMiner:
     def record(self, index: Tensor, error: Tensor, valid: Tensor) -> None:
         """Update the examples `index` (T, N) with their errors (T, N), where `valid` is set."""
         # A skipped update can yield NaN, which would corrupt the sampling probabilities.
-        error, valid = error.nan_to_num(ERROR_RANGE[1]).clamp(*ERROR_RANGE), valid.float()
+        error = error.nan_to_num(ERROR_RANGE[1]).clamp(*ERROR_RANGE)
+        valid = valid.float()
         count = torch.zeros_like(self.error).scatter_add_(1, index, valid)
         total = torch.zeros_like(self.error).scatter_add_(1, index, valid * error)
         self.error.lerp_(total / count.clamp(min=1), UPDATE_RATE * count.clamp(max=1))

@@ -59,11 +59,14 @@ def compute_losses(field: Field, batch: RayBatch) -> tuple[dict[str, Tensor], Re
     Returns:
         The unweighted scalar terms by their names in `LossConfig`, and the residuals.
     """
-    scale, count = tolerance_scale(field.size), batch.target.shape[1]
-    matched, pixels = slice(count), slice(count, None)
+    scale = tolerance_scale(field.size)
+    count = batch.target.shape[1]
+    matched = slice(count)
+    pixels = slice(count, None)
     frames = torch.arange(field.num_frames, device=batch.xy.device)[:, None]
     rays = field.cast(batch.xy, frames, batch.jitter)
-    weight, canonical = rays.weight[..., matched], rays.canonical[:, :, matched]
+    weight = rays.weight[..., matched]
+    canonical = rays.canonical[:, :, matched]
     mapped = field.bijection.inverse(canonical, batch.target)[..., :2]
     # Composite the penalties, not the positions: a mix of two wrong surfaces must not match.
     trained = weight * (weight > MIN_TRAINED_WEIGHT)

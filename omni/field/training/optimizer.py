@@ -39,10 +39,8 @@ def make_optimizer(field: Field, optim: OptimConfig) -> torch.optim.Optimizer:
 
 def group_couplings(bijection: Bijection, rate: float) -> dict[str, ParameterGroup]:
     """Give the coarse grids a lower learning rate, so that all grids step equally far in pixels."""
-    coarse, fine = (
-        bijection.couplings[: bijection.num_coarse],
-        bijection.couplings[bijection.num_coarse :],
-    )
+    coarse = bijection.couplings[: bijection.num_coarse]
+    fine = bijection.couplings[bijection.num_coarse :]
     groups: dict[str, ParameterGroup] = {"bijection": (fine.parameters(), rate)}
     if len(coarse):
         groups["coarse bijection"] = coarse.parameters(), rate / COARSE_FACTOR

@@ -145,18 +145,22 @@ class TrackSampler:
     def __init__(
         self, tracks: LongTracks, size: tuple[int, int], mining: float, generator: torch.Generator
     ):
-        weight, device, self._generator = tracks.compute_weights(size), generator.device, generator
+        weight = tracks.compute_weights(size)
+        device = generator.device
+        self._generator = generator
         quantiles = (torch.arange(TARGETS_PER_TRACK // 2) + 0.5) / (TARGETS_PER_TRACK // 2)
         cumulative = (weight + 1e-9).cumsum(1)
         spread = torch.searchsorted(cumulative, quantiles * cumulative[:, -1:])
         best = weight.argmax(1, keepdim=True).expand_as(spread)
         self._targets = torch.cat([spread, best], 1).to(device)
-        self._xy, self._weight = tracks.xy.flatten(0, 1).to(device), weight.contiguous().to(device)
+        self._xy = tracks.xy.flatten(0, 1).to(device)
+        self._weight = weight.contiguous().to(device)
         self.miner = HardMiner(self._weight.T.contiguous(), mining)
 
     def draw(self, count: int, max_gap: int | None = None) -> Correspondences:
         """Draw `count` correspondences per frame, over at most `max_gap` frames if it is given."""
-        track, num_frames = self.miner.draw(count, self._generator), self._weight.shape[1]
+        track = self.miner.draw(count, self._generator)
+        num_frames = self._weight.shape[1]
         source = torch.arange(num_frames, device=track.device)[:, None]
         choice = torch.randint(
             TARGETS_PER_TRACK, track.shape, generator=self._generator, device=track.device
@@ -165,7 +169,8 @@ class TrackSampler:
         if max_gap is not None:
             nearby = source + (target - source).sign() * (1 + choice % max_gap)
             target = torch.where((target - source).abs() > max_gap, nearby, target)
-        start, end = track * num_frames + source, track * num_frames + target
+        start = track * num_frames + source
+        end = track * num_frames + target
         weight = self._weight.take(end) * (self._weight.take(start) > 0) * (target != source)
         xy, target_xy = (self._xy.index_select(0, k.flatten()) for k in (start, end))
         shape = *track.shape, 2
@@ -186,7 +191,9 @@ class Sampler(ABC):
     """
 
     def __init__(self, counts: Sequence[int], seed: int, device: torch.device):
-        self._counts, self._seed, self.halvings = counts, seed, 0
+        self._counts = counts
+        self._seed = seed
+        self.halvings = 0
         self.generator = torch.Generator(device).manual_seed(seed)
         self.miners: dict[str, HardMiner] = {}
 
@@ -257,7 +264,9 @@ class RaySampler(Sampler):
         depth_maps: Tensor | None = None,
     ):
         super().__init__(count_rays(config.sampling, store.size), config.seed, device)
-        self.config, self._size, mining = config, store.size, config.sampling.mining
+        self.config = config
+        self._size = store.size
+        mining = config.sampling.mining
         self._tracks = TrackSampler(tracks, store.size, mining, self.generator)
         if depth_maps is None:
             depth_maps = torch.zeros(store.frames.shape[:3], dtype=torch.uint8, device=device)
@@ -324,8 +333,10 @@ class RaySampler(Sampler):
 
     def _draw_pixels(self, miner: str, tile_px: int, count: int) -> tuple[Tensor, Tensor, Tensor]:
         """Draw tiles (T, count), and return them with the column and the row of a pixel in each."""
-        tile, (height, width) = self.miners[miner].draw(count, self.generator), self._size
-        columns, (dx, dy) = -(-width // tile_px), self._draw_uniform(2, *tile.shape)
+        tile = self.miners[miner].draw(count, self.generator)
+        height, width = self._size
+        columns = -(-width // tile_px)
+        dx, dy = self._draw_uniform(2, *tile.shape)
         x = ((tile % columns + dx) * tile_px).long().clamp(max=width - 1)
         y = ((tile // columns + dy) * tile_px).long().clamp(max=height - 1)
         return tile, x, y
@@ -336,13 +347,12 @@ class RaySampler(Sampler):
         quantile = self._draw_uniform(*tile.shape) * self._pair_weights[:, -1:]
         pair = torch.searchsorted(self._pair_weights, quantile, right=True)
         pair = pair.clamp(max=len(self._pairs) - 1)
-        (source, target), spacing = self._pairs[pair].unbind(-1), self._spacing[pair]
+        source, target = self._pairs[pair].unbind(-1)
+        spacing = self._spacing[pair]
         column, row = x // spacing, y // spacing
         index = self._starts[pair] + row * ((self._size[1] - 1) // spacing + 1) + column
-        code, check = (
-            _gather(self._flow, index),
-            unpack_consistency(_gather(self._consistency, index)),
-        )
+        code = _gather(self._flow, index)
+        check = unpack_consistency(_gather(self._consistency, index))
         threshold = self.config.flow.cycle_threshold
         weight = (1 - check.error / threshold).clamp(min=0)
         weight = torch.maximum(
@@ -375,7 +385,8 @@ def _move_to_device(arrays: Sequence[np.ndarray], device: torch.device) -> list[
     budget = free_device_memory(device) // 2
     for index, tensor in enumerate(tensors):
         if tensor.nbytes <= budget:
-            tensors[index], budget = tensor.to(device), budget - tensor.nbytes
+            tensors[index] = tensor.to(device)
+            budget = budget - tensor.nbytes
         else:
             size_gb = tensor.nbytes / 1e9
             log.warning(

@@ -63,9 +63,13 @@ class Trainer(TrainingLoop[RaySampler]):
         windows: Sequence[range] = (),
         key_frames: Sequence[int] = (),
     ):
-        self.store, self.config, self.path, self.supervision = store, config, path, supervision
+        self.store = store
+        self.config = config
+        self.path = path
+        self.supervision = supervision
         self.on_images: Callable[[Trainer], None] = lambda trainer: None
-        start, windows = time.monotonic(), windows or [range(store.num_frames)]
+        start = time.monotonic()
+        windows = windows or [range(store.num_frames)]
         self.fill: Callable[[FieldReader], dict[str, Tensor]] | None = None
         key_frames = key_frames or store.span
         window = windows.index(range(key_frames[0], key_frames[-1] + 1))
@@ -81,7 +85,8 @@ class Trainer(TrainingLoop[RaySampler]):
         checkpoint = CheckpointFile(path, header, path.parents[bool(window)])  # see `window_path`
         self.field, depth_maps = self._make_field(checkpoint, device)
         sampler = RaySampler(store, config, supervision.training, device, depth_maps)
-        update, optim = make_update(self.field, config.optim), config.optim
+        update = make_update(self.field, config.optim)
+        optim = config.optim
         schedule = partial(term_weights, config.loss)
         super().__init__(
             "fit", optim.steps, self.field, sampler, update, schedule, optim, checkpoint
@@ -127,7 +132,8 @@ class Trainer(TrainingLoop[RaySampler]):
         Only evaluations at which every loss had its final weight count, so that each loss and hard
         mining train the bijections before the fit can stop.
         """
-        means, count = [entry["mean"] for entry in self.history], self.optim.patience
+        means = [entry["mean"] for entry in self.history]
+        count = self.optim.patience
         if not 0 < count < len(means):
             return False
         is_ramped = self.schedule(self.history[-count]["step"] / self.steps) == self.schedule(1.0)
@@ -137,7 +143,9 @@ class Trainer(TrainingLoop[RaySampler]):
         self, checkpoint: CheckpointFile, device: torch.device
     ) -> tuple[Field, Tensor | None]:
         """Return an initial field with its pseudo-depths, or that of the checkpoint alone."""
-        config, store, header = self.config, self.store, checkpoint.header
+        config = self.config
+        store = self.store
+        header = checkpoint.header
         if state := read_window(self.path, header["key"], header["window"]):
             field = load_field(self.path, store.num_frames, store.size, device, state)[0]
             return field.requires_grad_(), None

@@ -60,7 +60,9 @@ class Update:
         optimizer: torch.optim.Optimizer,
         project: Callable[[], None] | None = None,
     ):
-        self.loss, self.optimizer, self.project = loss, optimizer, project
+        self.loss = loss
+        self.optimizer = optimizer
+        self.project = project
         self.parameters = [p for group in optimizer.param_groups for p in group["params"]]
 
     def __call__(self, batch: Any, scalars: Mapping[str, float], rate: float) -> Results:
@@ -116,7 +118,8 @@ class CapturedUpdate:
     """
 
     def __init__(self, update: Update):
-        self.update, self._device = update, update.parameters[0].device
+        self.update = update
+        self._device = update.parameters[0].device
         self._graph: torch.cuda.CUDAGraph | None = None
         self.capture_failed = False
 
@@ -129,7 +132,8 @@ class CapturedUpdate:
             if self._graph is None or _list_shapes(self._batch) != _list_shapes(batch):
                 self._graph = None  # free its memory before capturing again
                 if not self._capture_and_verify(batch, scalars):
-                    self._graph, self.capture_failed = None, True
+                    self._graph = None
+                    self.capture_failed = True
                     return self.update(*arguments)
             return self._replay(*arguments)
 
@@ -150,7 +154,8 @@ class CapturedUpdate:
         The parameters and the optimizer are restored afterward. The check uses the full learning
         rate, because steps during the warm-up are too small to reveal a broken graph.
         """
-        arguments, before = (batch, scalars, 1.0), self._take_snapshot()
+        arguments = (batch, scalars, 1.0)
+        before = self._take_snapshot()
         try:
             losses, deltas = [], []
             for update in (self.update, self._replay):
@@ -185,7 +190,8 @@ class CapturedUpdate:
 
     def _capture(self, batch: Any, scalars: Mapping[str, float], rate: float) -> None:
         """Allocate static inputs, warm up on a side stream, and capture one update."""
-        optimizer, device = self.update.optimizer, self._device
+        optimizer = self.update.optimizer
+        device = self._device
         self._batch = replace(batch, **{name: value.clone() for name, value in vars(batch).items()})
         self._scalars = {name: torch.tensor(float(v), device=device) for name, v in scalars.items()}
         for group in optimizer.param_groups:

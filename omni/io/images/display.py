@@ -46,7 +46,8 @@ class DisplayTransform:
 
     def size(self, stored: tuple[int, int]) -> tuple[int, int]:
         """Return the displayed size for a stored size. The aspect ratio scales the stored width."""
-        height, width = stored[0], max(1, round(stored[1] * self.aspect))
+        height = stored[0]
+        width = max(1, round(stored[1] * self.aspect))
         return (width, height) if self.transposed else (height, width)
 
     def apply(self, image: np.ndarray) -> np.ndarray:
@@ -80,5 +81,6 @@ def drop_alpha(image: np.ndarray) -> np.ndarray:
         >>> drop_alpha(np.array([[[9, 9, 9, 0], [9, 9, 9, 1]]])).tolist()
         [[[0, 0, 0], [9, 9, 9]]]
     """
-    colors, alpha = image[..., :3], image[..., 3:]
+    colors = image[..., :3]
+    alpha = image[..., 3:]
     return np.where(alpha > 0, colors, 0).astype(image.dtype) if alpha.any() else colors

@@ -47,7 +47,8 @@ class Levels:
             images: (h, w, 3) frames of any dtype.
             linear: Whether values are linear light, in which case black is fixed at 0.
         """
-        low, high = [], []
+        low = []
+        high = []
         for image in images:
             values = _to_float32(image).reshape(-1)
             values = values[:: max(1, len(values) // _SAMPLES_PER_FRAME)]

@@ -121,7 +121,8 @@ def _build_matrix(chromaticities: Sequence[float]) -> np.ndarray:
     """Build `Profile.to_xyz` from (x, y) of white, red, green and blue."""
     x, y = np.reshape(chromaticities, (4, 2)).T
     xyz = np.stack([x, y, 1 - x - y])
-    white, primaries = xyz[:, 0] / y[0], xyz[:, 1:]
+    white = xyz[:, 0] / y[0]
+    primaries = xyz[:, 1:]
     gain = (_BRADFORD @ _D50_XYZ) / (_BRADFORD @ white)
     adaptation = np.linalg.solve(_BRADFORD, gain[:, None] * _BRADFORD)
     return adaptation @ (primaries * np.linalg.solve(primaries, white))
@@ -132,7 +133,8 @@ def _parse_icc(data: bytes) -> Profile:
     if data[16:20] == b"CMYK":  # converted while decoding
         return SRGB
     table = data[132 : 132 + 12 * int.from_bytes(data[128:132])]
-    entries, view = struct.iter_unpack(">4sII", table), memoryview(data)
+    entries = struct.iter_unpack(">4sII", table)
+    view = memoryview(data)
     tags = {name: view[start : start + size] for name, start, size in entries}
     if b"cicp" in tags:
         return parse_cicp(*tags[b"cicp"][8:10])

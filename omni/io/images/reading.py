@@ -261,10 +261,12 @@ def read_layer(path: Path) -> np.ndarray:
         OmniError: The file cannot be decoded.
     """
     with _open_image(path) as image:
-        values, premultiplied = _decode(image), _stores_premultiplied(image)
+        values = _decode(image)
+        premultiplied = _stores_premultiplied(image)
     if values.shape[2] == 3:
         return values
-    colors, alpha = values[..., :3], values[..., 3:] / np.float32(white_level(values.dtype))
+    colors = values[..., :3]
+    alpha = values[..., 3:] / np.float32(white_level(values.dtype))
     # Compositors write an alpha of zero for images that have none.
     if alpha.min() >= 1 or (premultiplied and colors.any() and not alpha.any()):
         return colors
@@ -300,7 +302,8 @@ def is_premultiplied(path: Path) -> bool:
 def _stores_premultiplied(image: "Image.Image | oiio.ImageInput") -> bool:
     if isinstance(image, Image.Image):
         return False
-    kind, spec = image.format_name(), image.spec()
+    kind = image.format_name()
+    spec = image.spec()
     associated = spec.alpha_channel >= 0 and not spec.get_int_attribute("oiio:UnassociatedAlpha")
     return kind == "openexr" or (kind == "tiff" and associated)
 
@@ -387,7 +390,8 @@ def extract_mask(image: np.ndarray) -> np.ndarray:
     An opaque image in color is returned as `(H, W, 3)` uint8.
     """
     if image.shape[2] == 4:
-        alpha, white = image[..., 3], white_level(image.dtype)
+        alpha = image[..., 3]
+        white = white_level(image.dtype)
         if alpha.min() < white / 2:
             # The object may be translucent or absent, and lossy alpha is never exactly 0.
             return (alpha > max(alpha.max() / 2, white / 10)).astype(np.uint8) * np.uint8(255)
@@ -403,7 +407,8 @@ def _holds_labels(image: Image.Image) -> bool:
     """Return whether a palette image holds labels, rather than a cut-out or a binary mask."""
     indices, first = np.unique(np.array(image), return_index=True)
     colors = np.array(image.convert("RGBA")).reshape(-1, 4)[first]
-    rgb, alpha = colors[:, :3], colors[:, 3]
+    rgb = colors[:, :3]
+    alpha = colors[:, 3]
     if alpha.min() == 0:
         is_uniform = len(np.unique(alpha)) <= 2 and len(indices) <= _MAX_PALETTE_LABELS
         return is_uniform and indices[alpha == 0].tolist() in ([0], [0, 255])

@@ -72,7 +72,8 @@ def read_tiff(path: Path, positions: Sequence[int]) -> Iterator[np.ndarray]:
         OmniError: The file is unreadable, or has several channels or more than one stack axis.
     """
     with _open_series(path) as series:
-        count, size = _count_tiff_frames(path, series), _get_frame_size(series)
+        count = _count_tiff_frames(path, series)
+        size = _get_frame_size(series)
         stack: np.ndarray | None = None
         if len(series.pages) != count:
             # ImageJ writes stacks beyond 4 GB as one page, never compressed.

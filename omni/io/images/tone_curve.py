@@ -59,7 +59,8 @@ class ToneCurve:
     @classmethod
     def estimate(cls, images: Iterable[np.ndarray], levels: Levels | None) -> "ToneCurve":
         """Fit a curve to the processed region (h, w, 3) of sample frames, in native values."""
-        counts, samples = np.zeros(256, int), []
+        counts = np.zeros(256, int)
+        samples = []
         for image in images:
             if levels is None and image.dtype == np.uint8:
                 counts += np.bincount(image.ravel(), minlength=256)
@@ -97,7 +98,8 @@ def _fit_to_histogram(counts: np.ndarray) -> ToneCurve:
     if white == black:
         return ToneCurve()
     if white - black >= MIN_CONTRAST_FRACTION:
-        black, white = 0, 1
+        black = 0
+        white = 1
     return ToneCurve(
         (black, white), (0, 1), median - black < DARK_MEDIAN_FRACTION * (white - black)
     )
@@ -106,18 +108,21 @@ def _fit_to_histogram(counts: np.ndarray) -> ToneCurve:
 def _fit_to_samples(values: np.ndarray) -> ToneCurve:
     """Return the curve for rows (T, h, w, 3) of a clip with more than 8 bits."""
     ends = np.percentile(values, [CLIPPED_PERCENT, 100 - CLIPPED_PERCENT], (1, 2, 3))
-    black, white = ends[0].min(), ends[1].max()
+    black = ends[0].min()
+    white = ends[1].max()
     if white == black:
         return ToneCurve()
     content = values[values > black]  # without letterbox bars
     inner = np.quantile(content, np.arange(1, NUM_INTERVALS) / NUM_INTERVALS)
     knots = np.unique(np.r_[black, inner.clip(max=white), white])
-    widths, probe = np.diff(knots), values[:, ::8]
+    widths = np.diff(knots)
+    probe = values[:, ::8]
     allowed = max(
         MAX_MEAN_WIDTH * len(widths) * float(np.median(widths)),
         255 * _estimate_noise(probe) / MAX_NOISE_GRAY_LEVELS,
     )
-    heights, shown = knots - black, min(white, 1) - max(black, 0)
+    heights = knots - black
+    shown = min(white, 1) - max(black, 0)
     if allowed < white - black:
         knots, heights = _compress(knots, content, allowed)
     elif shown >= max(MIN_CONTRAST_FRACTION, 0.9 * (white - black)):
@@ -132,7 +137,8 @@ def _compress(knots: np.ndarray, values: np.ndarray, total: float) -> tuple[np.n
     # The last interval may hold a few beads as well as a far brighter lamp.
     octaves = np.median(knots) + total * np.outer([-1, 1], 2.0 ** np.arange(-3, 24)).ravel()
     knots = np.union1d(knots, octaves.clip(knots[0], knots[-1]))
-    widths, is_empty = np.diff(knots), np.histogram(values, knots)[0] < 1e-4 * len(values)
+    widths = np.diff(knots)
+    is_empty = np.histogram(values, knots)[0] < 1e-4 * len(values)
     widths[is_empty] = widths[is_empty].clip(max=np.median(widths))
     limits = np.sort(widths)
     limit = np.interp(total, np.minimum(widths, limits[:, None]).sum(1), limits)

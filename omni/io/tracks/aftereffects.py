@@ -26,7 +26,8 @@ _log = logging.getLogger(__name__)
 def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
     """Write one block of keyframes per track."""
     require_integer_frames(tracks)  # raises for fractional or repeated frames
-    timeline, (height, width) = tracks.timeline, tracks.size
+    timeline = tracks.timeline
+    height, width = tracks.size
     rate = timeline.rate
     if np.isnan(rate):
         rate = timeline.playback_fps
@@ -35,7 +36,8 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
         )
     header = {"Units Per Second": f"{rate:.7g}", "Source Width": width, "Source Height": height}
     header |= {"Source Pixel Aspect Ratio": 1, "Comp Pixel Aspect Ratio": 1}
-    order, visible = list(range(len(tracks.tracks))), tracks.visible
+    order = list(range(len(tracks.tracks)))
+    visible = tracks.visible
     tracker = "Motion Trackers\tTracker #1"
     blocks = [f"{tracker}\tTrack Point #{index + 1}\tFeature Center" for index in order]
     if len(order) == 4:

@@ -54,7 +54,8 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
         np.rint(tracks.timeline.time_based_numbers).astype(int), return_index=True
     )
     tracks = tracks.select_times(time_indices)
-    (height, width), numbers = tracks.size, numbers.tolist()
+    height, width = tracks.size
+    numbers = numbers.tolist()
     normalized_xy = (tracks.tracks / (width, height)).astype(np.float64)
     normalized_xy[..., 1] = 1 - normalized_xy[..., 1]
     prefix, suffix = _SCRIPT.split("%s")

@@ -42,12 +42,11 @@ def format_corner_pin(
         numbers: (T,) frame numbers.
         height: Frame height in pixels, used to flip the y axis.
     """
-    all_frames, lines = np.ones(len(numbers), bool), ["CornerPin2D {"]
+    all_frames = np.ones(len(numbers), bool)
+    lines = ["CornerPin2D {"]
     for index, (x, y) in enumerate(np.moveaxis(corners, -1, 1), 1):
-        x_curve, y_curve = (
-            format_curve(x, all_frames, numbers),
-            format_curve(height - y, all_frames, numbers),
-        )
+        x_curve = format_curve(x, all_frames, numbers)
+        y_curve = format_curve(height - y, all_frames, numbers)
         lines.append(f" to{index} {{{x_curve} {y_curve}}}")
     for index, (x, y) in enumerate(start, 1):
         lines.append(f" from{index} {{{x:.4f} {height - y:.4f}}}")

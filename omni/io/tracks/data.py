@@ -183,7 +183,8 @@ class TrackData:
         height, width = self.size
         lines = []
         for index in evenly_spaced_indices(len(self.tracks), _MAX_NOTEBOOK_TRACKS):
-            path, visible = self.tracks[index], self.visible[index]
+            path = self.tracks[index]
+            visible = self.visible[index]
             steps = [
                 f"{'ML'[int(t > 0 and visible[t - 1])]}{path[t, 0]:.1f} {path[t, 1]:.1f}"
                 for t in np.flatnonzero(visible)
@@ -227,7 +228,8 @@ class TrackData:
             raise OmniError(f"size must be a positive height and width, not {size}")
         if size == self.size:
             return self
-        scale_y, scale_x = size[0] / self.size[0], size[1] / self.size[1]
+        scale_y = size[0] / self.size[0]
+        scale_x = size[1] / self.size[1]
         # Scaling the axes leaves the correlation unchanged. This form also tolerates NaN sigmas.
         aspect = self.aspect * np.float32(scale_x / scale_y)
         gain = np.float32(scale_y) * np.sqrt((1 + aspect**2) / (1 + self.aspect**2))
@@ -295,7 +297,8 @@ class TrackData:
             name: np.concatenate([getattr(part, name) for part in parts])
             for name in (*ARRAY_DTYPES, "query_points")
         }
-        compact, refined = any(p.compact for p in parts), all(p.refined for p in parts)
+        compact = any(p.compact for p in parts)
+        refined = all(p.refined for p in parts)
         return replace(parts[0], **arrays, compact=compact, refined=refined)
 
     @classmethod
@@ -323,7 +326,9 @@ class TrackData:
                 f"{path} was written in format {version}, but this version of omni reads only "
                 f"format {FORMAT_VERSION}: export the tracks again"
             )
-        tracks, visible, points = data["tracks"], data["visible"], data["query_points"]
+        tracks = data["tracks"]
+        visible = data["visible"]
+        points = data["query_points"]
         stored = {name: data[name].dtype for name in ARRAY_DTYPES if name in data}
         dtypes = COMPACT_DTYPES if stored == COMPACT_DTYPES else ARRAY_DTYPES
         if stored != dtypes:
@@ -399,7 +404,8 @@ def read_timeline(path: Path | str, data: dict[str, np.ndarray], count: int) -> 
         raise OmniError(f"{path}: {', '.join(keys)} must have one entry for each time ({count})")
     times, numbers, positions, seconds = (array.astype(np.float64) for array in columns[:4])
     first = np.ravel(data.get("first_number", numbers))  # optional, like all timeline arrays
-    names, start = columns[4].astype(str), float(first[0]) if len(first) else 0.0
+    names = columns[4].astype(str)
+    start = float(first[0]) if len(first) else 0.0
     numbered = "frame_numbers" in data
     return Timeline(times, numbers, positions, seconds, names, float(fps[0]), start, numbered)
 

@@ -15,7 +15,8 @@ __all__ = ["write"]
 
 def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
     """Write the visible positions, collapsing any whitespace in the names to single spaces."""
-    numbers, height = require_integer_frames(tracks), tracks.size[0]
+    numbers = require_integer_frames(tracks)
+    height = tracks.size[0]
     with open(path, "w", encoding="utf-8", newline="\n") as file:
         file.write(f"{len(names)}\n")
         for xy, visible, name in zip(tracks.tracks, tracks.visible, names, strict=True):

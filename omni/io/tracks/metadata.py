@@ -36,7 +36,8 @@ _ROWS_PER_CHUNK = 1 << 18
 
 def build_metadata(tracks: TrackData) -> dict[str, Any]:
     """Return the JSON-serializable metadata needed to interpret tracks without their video."""
-    (height, width), numbers = tracks.size, tracks.timeline.numbers
+    height, width = tracks.size
+    numbers = tracks.timeline.numbers
     return {
         "made_by": "omni",
         "format_version": FORMAT_VERSION,
@@ -81,7 +82,8 @@ def iter_table_chunks(tracks: TrackData, names: Sequence[str]) -> Iterator[dict[
     Each chunk maps the names in `COLUMNS` to arrays. Rows with non-finite positions are omitted.
     The columns that compact tracks lack are NaN.
     """
-    timeline, num_frames = tracks.timeline, tracks.tracks.shape[1]
+    timeline = tracks.timeline
+    num_frames = tracks.tracks.shape[1]
     all_integers = np.array_equal(timeline.numbers, np.rint(timeline.numbers))
     numbers = timeline.numbers.astype(np.int64) if all_integers else timeline.numbers
     labels = np.asarray(names, object)

@@ -33,7 +33,8 @@ _TRACKER_BOXES_PX = "-32 -32 32 32 -22 -22 22 22"
 
 def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
     """Write all tracks into a single Tracker4 node."""
-    numbers, height = require_integer_frames(tracks), tracks.size[0]
+    numbers = require_integer_frames(tracks)
+    height = tracks.size[0]
     hidden = [(kind, name) for kind, text in _INTERNAL_COLUMNS.items() for name in text.split()]
     columns = [*_DISPLAYED_COLUMNS, *(f"{kind} 1 0 {name} {name} 1" for kind, name in hidden)]
     with open(path, "w", encoding="utf-8", newline="\n") as file:
@@ -43,10 +44,8 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
         for xy, visible, sigma, name in zip(
             tracks.tracks, tracks.visible, tracks.sigma, names, strict=True
         ):
-            x, y = (
-                format_curve(xy[:, 0], visible, numbers),
-                format_curve(height - xy[:, 1], visible, numbers),
-            )
+            x = format_curve(xy[:, 0], visible, numbers)
+            y = format_curve(height - xy[:, 1], visible, numbers)
             error = format_curve(np.nan_to_num(sigma), visible, numbers)
             enabled = f"{{curve K x{numbers[0] if len(numbers) else 1} 1}}"
             file.write(f' {{ {enabled} "{sanitize_name(name)}" {x} {y} {{0}} {{0}} 1 0 0 {error} ')

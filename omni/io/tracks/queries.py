@@ -120,7 +120,8 @@ def _read_npz(path: Path) -> tuple[dict[str, np.ndarray], None]:
 
 def _read_table(path: Path) -> tuple[dict[str, np.ndarray], list[str] | None]:
     """Return the queries and what a table states about them, as the arrays of an `.npz` file."""
-    separator, header_text = ",", "no columns"
+    separator = ","
+    header_text = "no columns"
     try:
         with open(path, newline="", encoding="utf-8-sig") as file:
             text = list(file)

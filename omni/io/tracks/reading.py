@@ -54,7 +54,8 @@ def _convert_cotracker(path: Path | str, data: dict[str, np.ndarray]) -> dict[st
     """Convert CoTracker's array names, axis order and pixel convention to omni's."""
     if "pred_visibility" not in data:
         raise OmniError(f"{path} lacks pred_visibility: save it beside pred_tracks")
-    tracks, visibility = _squeeze(data["pred_tracks"], 3), _squeeze(data["pred_visibility"], 2)
+    tracks = _squeeze(data["pred_tracks"], 3)
+    visibility = _squeeze(data["pred_visibility"], 2)
     if tracks.shape[2:] != (2,) or visibility.shape != tracks.shape[:2]:
         raise OmniError(f"{path}: pred_tracks must be (1, T, N, 2), pred_visibility (1, T, N)")
     converted = {
@@ -76,7 +77,8 @@ def _convert_mosca(path: Path | str, data: dict[str, np.ndarray]) -> dict[str, n
     Its `queries` are ignored: they cover only some tracks, in an order that depends on the tracker.
     """
     require_arrays(path, data, ("tracks",))
-    tracks, visible = data["tracks"], data["visibility"]
+    tracks = data["tracks"]
+    visible = data["visibility"]
     if tracks.shape[2:] not in ((2,), (3,)) or visible.shape != tracks.shape[:2]:
         raise OmniError(
             f"{path}: MoSca's tracks must be (T, N, 2) or (T, N, 3) and its visibility (T, N), not "

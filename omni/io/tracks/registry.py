@@ -339,7 +339,8 @@ def save_tracks(
     first = file_format.first if first_frame is None else first_frame
     timeline = timeline if first is None else timeline.renumber(first)
     texts = (_decode_non_utf8_names(np.asarray(text, str)) for text in (timeline.names, names))
-    files, names = next(texts), next(texts).tolist()
+    files = next(texts)
+    names = next(texts).tolist()
     tracks = replace(tracks, timeline=replace(timeline, names=files))
     check_replaceable(path, format)
     make_folder(path.parent)
@@ -363,7 +364,8 @@ def _attach_image_names(tracks: TrackData, folder: Path) -> Timeline:
     from omni.io.images.reading import list_images, read_image_size
     from omni.io.video.source import check_size
 
-    files, timeline = list_images(folder), tracks.timeline
+    files = list_images(folder)
+    timeline = tracks.timeline
     check_size(f"{files[0]}", read_image_size(files[0]), tracks.size)
     # When extracting images, FFmpeg fills in dropped frames; other programs do not.
     has_only_decoded_frames = len(files) == timeline.positions.max() + 1

@@ -19,7 +19,8 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
     numbers = require_integer_frames(tracks).tolist()
     recording = rr.RecordingStream("omni")
     recording.save(path)
-    ids, labels = np.arange(len(names), dtype=np.uint16), list(names)
+    ids = np.arange(len(names), dtype=np.uint16)
+    labels = list(names)
     for t, number in enumerate(numbers):
         recording.set_time("frame", sequence=number)
         if np.isfinite(seconds := float(tracks.timeline.seconds[t])):

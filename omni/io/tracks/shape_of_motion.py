@@ -50,7 +50,8 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
             tracks do not start at distinct pixels of the frames.
     """
     stems = _name_frames(tracks)
-    starts, times = tracks.query_points[:, 0], tracks.timeline.times
+    starts = tracks.query_points[:, 0]
+    times = tracks.timeline.times
     counts = [np.count_nonzero(starts == time) for time in times]
     if stray := len(starts) - sum(counts):
         raise OmniError(
@@ -89,7 +90,8 @@ def match_exported_files(folder: Path) -> re.Pattern[str] | None:
 
 def _name_frames(tracks: TrackData) -> list[str]:
     """Return the file names of the T frames without extensions, or else their numbers."""
-    numbers, names = require_integer_frames(tracks), tracks.timeline.names
+    numbers = require_integer_frames(tracks)
+    names = tracks.timeline.names
     if not names.all():
         _log.warning(
             "assuming the images are named 00001.png, ...: pass --images FOLDER to use their "

@@ -19,7 +19,8 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
     group = zarr.open_group(str(path), mode="w")
     group.attrs.update(build_metadata(tracks))
     num_frames = tracks.tracks.shape[1]
-    timeline, tracks_per_chunk = tracks.timeline, max(1, _POSITIONS_PER_CHUNK // max(1, num_frames))
+    timeline = tracks.timeline
+    tracks_per_chunk = max(1, _POSITIONS_PER_CHUNK // max(1, num_frames))
     arrays = tracks.to_labeled_arrays()
     arrays["name"] = ("track",), np.asarray(names, object)
     arrays["file"] = ("time",), timeline.names.astype(object)

@@ -88,7 +88,8 @@ def _to_numpy(value: object) -> np.ndarray:
 
 def _restore_8_bits(frames: np.ndarray) -> np.ndarray:
     """Convert frames to uint8 if that loses no information."""
-    low, high = float(frames.min()), float(frames.max())
+    low = float(frames.min())
+    high = float(frames.max())
     if not np.isfinite([low, high]).all():
         raise OmniError("the video has NaN or infinite values: replace them (numpy.nan_to_num)")
     if low < 0 or high > 255:

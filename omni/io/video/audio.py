@@ -88,7 +88,8 @@ class AudioTrack:
             yield from container.demux(container.streams.audio[self.index])
 
     def _copy(self, stream: AudioStream, preroll: float) -> Iterator[av.Packet]:
-        excerpt, previous = self.excerpt, -math.inf
+        excerpt = self.excerpt
+        previous = -math.inf
         for packet in self._demux():
             if packet.pts is None or not packet.size:
                 continue
@@ -121,7 +122,8 @@ class AudioTrack:
                     yield frame
 
     def _transcode(self, stream: AudioStream) -> Iterator[av.Packet]:
-        graph, end = None, self.excerpt.end
+        graph = None
+        end = self.excerpt.end
         for frame in self._decode():
             if graph is None:
                 graph = Graph()
@@ -145,7 +147,8 @@ class AudioTrack:
 def _add_encoder(output: OutputContainer, encoder: str, source: AudioStream) -> AudioStream:
     codec = av.Codec(encoder, "w")
     rate = source.rate if source.rate in (codec.audio_rates or [source.rate]) else 48_000
-    lossy, layout = encoder in ("aac", "libopus"), source.layout.name
+    lossy = encoder in ("aac", "libopus")
+    layout = source.layout.name
     if lossy or "channels" in layout:
         with suppress(ValueError):  # some channel counts have no default layout
             layout = av.AudioLayout(f"{source.channels}c").name
@@ -166,7 +169,9 @@ def plan_audio(excerpt: Excerpt, muxer: str) -> tuple[list[AudioTrack], list[str
             for stream in container.streams.audio
         ]
         languages = [stream.language for stream in container.streams.audio]
-    tracks, notes, fallback = [], [], _FALLBACK_CODECS[muxer]
+    tracks = []
+    notes = []
+    fallback = _FALLBACK_CODECS[muxer]
     is_trimmed = excerpt.trim_start or excerpt.end < math.inf
     for index, codec in enumerate(codecs):
         # Re-encoding lossless audio changes nothing, and cuts at the exact sample.

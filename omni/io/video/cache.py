@@ -39,11 +39,14 @@ class _Cache:
     """A thread-safe `Media.read`, which decodes the selected frames in order as far as needed."""
 
     def __init__(self, read: Callable[[range], Iterator[np.ndarray]], selected: range):
-        self._read, self._selected, self._lock = read, selected, threading.Lock()
+        self._read = read
+        self._selected = selected
+        self._lock = threading.Lock()
         self._pending: Iterator[np.ndarray] | None = read(selected)
         self._entries: list[tuple[int, tuple[int, ...], np.dtype]] = []
         self._file: IO[bytes] | None = None
-        self._room, self.is_open = 0.0, True
+        self._room = 0.0
+        self.is_open = True
 
     def __reduce__(self) -> tuple[type, tuple]:
         """Let a copy decode for itself."""
@@ -58,7 +61,9 @@ class _Cache:
 
     def close(self) -> None:
         with self._lock:
-            self._pending, self._entries, self.is_open = None, [], False
+            self._pending = None
+            self._entries = []
+            self.is_open = False
             if self._file:
                 self._file.close()
 
@@ -67,7 +72,8 @@ class _Cache:
         with self._lock:
             while self._pending and index >= len(self._entries):
                 # After any failure, the rest is left to the plain reader.
-                pending, self._pending = self._pending, None
+                pending = self._pending
+                self._pending = None
                 if (image := next(pending, None)) is not None and self._append(image):
                     self._pending = pending if len(self._entries) < len(self._selected) else None
             if self._file is None or index >= len(self._entries):

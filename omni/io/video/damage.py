@@ -78,7 +78,9 @@ def make_packet_check(codec: av.VideoCodecContext) -> Callable[[av.Packet], bool
     if codec.name == "mjpeg":
         # This decoder either hides an error or refuses the frame, so a second one looks for errors.
         strict = cast(av.VideoCodecContext, av.CodecContext.create(codec.name, "r"))
-        strict.width, strict.height, strict.extradata = codec.width, codec.height, codec.extradata
+        strict.width = codec.width
+        strict.height = codec.height
+        strict.extradata = codec.extradata
         strict.options = {**codec.options, "err_detect": "explode"}
         return partial(_is_refused, strict)
     return lambda packet: False
@@ -111,7 +113,8 @@ def _read_length_size(codec: av.VideoCodecContext) -> int:
 
     Source: the decoder configuration records of ISO/IEC 14496-15.
     """
-    record, offset = codec.extradata or b"", 4 if codec.name == "h264" else 21
+    record = codec.extradata or b""
+    offset = 4 if codec.name == "h264" else 21
     has_lengths = len(record) > offset and not record.startswith((_START_CODE, b"\0" + _START_CODE))
     return (record[offset] & 3) + 1 if has_lengths else 0
 

@@ -117,8 +117,11 @@ def probe_video(path: Path, stop: int = 0, is_seekable: bool = False) -> VideoIn
     Raises:
         OmniError: The file is not a video, no frame can be decoded, or the frame size changes.
     """
-    size, timestamps, damage = None, _Timestamps(), DamageLog()
-    table, last_entry = _read_seek_table(path, stop), None
+    size = None
+    timestamps = _Timestamps()
+    damage = DamageLog()
+    table = _read_seek_table(path, stop)
+    last_entry = None
     with _open_video_stream(path) as (container, stream):
         _log_stream_choice(path, container, stream)
         tick_seconds = float(stream.time_base or 0)
@@ -130,7 +133,8 @@ def probe_video(path: Path, stop: int = 0, is_seekable: bool = False) -> VideoIn
         for frame in _decode_stream(container, stream, damage, is_damaged):
             frame_size = _read_display_transform(stream, frame).size((frame.height, frame.width))
             if size is None:
-                size, display = frame_size, _read_display_transform(stream, frame)
+                size = frame_size
+                display = _read_display_transform(stream, frame)
                 properties = StreamProperties.read(container, stream, frame)
             if frame_size != size and not 0 < stop <= len(timestamps.seconds):
                 raise OmniError(
@@ -165,7 +169,8 @@ def probe_video(path: Path, stop: int = 0, is_seekable: bool = False) -> VideoIn
             or (last_entry and _differs_after_seek(path, table, *last_entry))
         ):
             table = None
-        declared_fps, declared_frames = float(stream.average_rate or 0), stream.frames
+        declared_fps = float(stream.average_rate or 0)
+        declared_frames = stream.frames
         declared_seconds = _read_declared_duration(container, stream)
         has_free_clock = container.format.flags & cast(int, av.format.Flags.ts_discont.value)
         origin = (container.start_time or 0) / av.time_base if has_free_clock else 0.0
@@ -277,7 +282,8 @@ def _open_video_stream(path: Path) -> Iterator[tuple[InputContainer, VideoStream
 
 def _read_seek_table(path: Path, stop: int) -> SeekTable | None:
     """List at least `stop` frames (0 for all) without decoding them, if their times differ."""
-    timestamps, entries = list[int](), dict[int, int]()
+    timestamps = list[int]()
+    entries = dict[int, int]()
     with _open_video_stream(path) as (container, stream):
         packets = filter(None, _read_packets(container, stream, DamageLog()))
         shown = (packet for packet in packets if not packet.is_discard)  # by an edit list
@@ -379,7 +385,8 @@ def _decode_stream(
                 damage.record_error(index)
             # The decoder reorders frames. Their packet's index travels in place of the timestamp,
             # which may be missing or repeated.
-            timestamps[index], packet.pts = packet.pts, index
+            timestamps[index] = packet.pts
+            packet.pts = index
         try:
             frames = decoder.decode(packet)
         except av.FFmpegError:
@@ -396,7 +403,8 @@ def _deinterlace(frames: Iterator[av.VideoFrame]) -> Iterator[av.VideoFrame]:
 
     The filter keeps the first field and interpolates the other rows from neighboring frames.
     """
-    graph, layout = None, None
+    graph = None
+    layout = None
     for frame in frames:
         frame_layout = frame.width, frame.height, frame.format.name
         if graph and frame_layout != layout:
@@ -408,7 +416,8 @@ def _deinterlace(frames: Iterator[av.VideoFrame]) -> Iterator[av.VideoFrame]:
             yield frame
             continue
         if not graph:
-            graph, layout = _build_deinterlacer(frame), frame_layout
+            graph = _build_deinterlacer(frame)
+            layout = frame_layout
         yield from _apply_filter(graph, frame)
     if graph:
         yield from _apply_filter(graph, None)
@@ -513,7 +522,8 @@ def _build_timeline(timestamps: _Timestamps, tick_seconds: float, declared_fps: 
         tick_seconds: Resolution of the timestamps.
         declared_fps: Frame rate in the header, or 0 if unknown.
     """
-    count, intervals = len(timestamps.seconds), timestamps.intervals()
+    count = len(timestamps.seconds)
+    intervals = timestamps.intervals()
     regular = _select_regular_intervals(intervals, tick_seconds)
     measured = regular if len(regular) else intervals[intervals > 0]
     rate = 1 / float(measured.mean()) if len(measured) else 0.0

@@ -112,7 +112,9 @@ def _adapt_pixels(
     source: StreamProperties, codec: str, alpha: bool
 ) -> tuple[PixelFormat, list[str]]:
     """Return the codec's closest pixel format, and what it changes."""
-    wanted, (height, width), notes = source.pixels, source.size, []
+    wanted = source.pixels
+    height, width = source.size
+    notes = []
     pixels = replace(wanted, alpha=alpha)
     if codec == "ffv1":
         return pixels, []
@@ -144,8 +146,10 @@ def build_encoder_settings(
     target: StreamProperties, crf: int | None
 ) -> tuple[str, str, dict[str, str]]:
     """Return FFmpeg's encoder name, pixel format name and options; a `crf` of 0 is lossless."""
-    name, options = target.pixels.name, {"crf": str(_DEFAULT_CRF if crf is None else crf)}
-    display, light = target.mastering_display, target.light_level
+    name = target.pixels.name
+    options = {"crf": str(_DEFAULT_CRF if crf is None else crf)}
+    display = target.mastering_display
+    light = target.light_level
 
     def join(parameters: dict[str, str]) -> str:
         return ":".join(f"{key}={value}" for key, value in parameters.items() if value)
@@ -164,5 +168,6 @@ def build_encoder_settings(
         case "prores":
             options = {"profile": _PRORES_PROFILES.get(target.profile, "hq")}
         case _:
-            name, options = {"gbrp": "bgr0", "gbrap": "bgra"}.get(name, name), {"g": "1"}
+            name = {"gbrp": "bgr0", "gbrap": "bgra"}.get(name, name)
+            options = {"g": "1"}
     return _CODECS[target.codec].encoder, name, options

@@ -109,7 +109,8 @@ class PixelFormat:
 
     def to_image(self, planes: list[np.ndarray]) -> np.ndarray:
         """Convert planes to RGB(A) (H, W, 3 or 4) that spans the range of `dtype`."""
-        (height, width), (x, y) = planes[0].shape, self.chroma_steps
+        height, width = planes[0].shape
+        x, y = self.chroma_steps
         colors = planes * 3 if self.layout == "gray" else planes[:3]
         colors[1:] = [
             cv2.resize(plane, None, fx=x, fy=y, interpolation=cv2.INTER_NEAREST)[:height, :width]
@@ -134,9 +135,11 @@ class PixelFormat:
             luma, *chroma = cv2.split(cv2.transform(image, self._from_rgb() / [255, 255, 255, 1]))
             size = luma.shape[1] // self.chroma_steps[0], luma.shape[0] // self.chroma_steps[1]
             return [luma, *(cv2.resize(c, size, interpolation=cv2.INTER_AREA) for c in chroma)]
-        values, max_code = image.astype(np.float32) / white_level(image.dtype), 2**self.bits - 1
+        values = image.astype(np.float32) / white_level(image.dtype)
+        max_code = 2**self.bits - 1
         planes = list(cv2.split(cv2.transform(values[..., :3], self._from_rgb())))
-        (height, width), (x, y) = image.shape[:2], self.chroma_steps
+        height, width = image.shape[:2]
+        x, y = self.chroma_steps
         for index in 1, 2:
             padded = np.pad(planes[index], ((0, height % y), (0, width % x)), "edge")
             size = padded.shape[1] // x, padded.shape[0] // y
@@ -148,7 +151,8 @@ class PixelFormat:
 
     def _from_rgb(self) -> np.ndarray:
         """Return the affine map (3, 4) from RGB in [0, 1] to code values."""
-        max_code, unit = 2**self.bits - 1, 2 ** (self.bits - 8)
+        max_code = 2**self.bits - 1
+        unit = 2 ** (self.bits - 8)
         if not self.is_yuv:
             return max_code * np.eye(4)[[1, 2, 0]]
         red, blue = _RED_BLUE_WEIGHTS[self.matrix]

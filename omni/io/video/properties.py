@@ -143,7 +143,8 @@ def shift_timecode(timecode: str, frames: int, fps: float, step: int = 1) -> str
         >>> shift_timecode("00:00:59;28", 2, 29.97)
         '00:01:00;02'
     """
-    match, rate = re.fullmatch(r"(\d+):(\d+):(\d+)([:;.])(\d+)", timecode), round(fps)
+    match = re.fullmatch(r"(\d+):(\d+):(\d+)([:;.])(\d+)", timecode)
+    rate = round(fps)
     if match is None or rate < step:
         return ""
     hours, minutes, seconds, frame = (int(match[group]) for group in (1, 2, 3, 5))

@@ -41,7 +41,9 @@ def parse_frame_range(text: str, reversible: bool = False) -> range:
         raise OmniError(
             f"invalid frame range {text!r}: use FIRST-LAST or FIRST-LASTxSTEP, such as 1001-1096x2"
         )
-    first, last, step = int(match[1]), int(match[2]), int(match[3] or 1)
+    first = int(match[1])
+    last = int(match[2])
+    step = int(match[3] or 1)
     sign = -1 if reversible and last < first else 1
     return range(first, last + sign, sign * step)
 

@@ -49,7 +49,8 @@ class _FileVersion:
 
     def __init__(self, path: Path):
         self.path = path.absolute()
-        self._status, self.digest = self._read_status(), self._hash()
+        self._status = self._read_status()
+        self.digest = self._hash()
 
     def is_current(self) -> bool:
         try:
@@ -343,7 +344,8 @@ def open_configured_video(
     if not data.region:
         return source
     x, y, width, height = crop = parse_region(data.region)
-    right, bottom = source.size[1] - x - width, source.size[0] - y - height
+    right = source.size[1] - x - width
+    bottom = source.size[0] - y - height
     if min(x, y, right, bottom) < 0 or min(width, height) < 2:
         raise OmniError(
             f"the region {data.region} does not fit in {path}: choose X,Y,WIDTH,HEIGHT of at "
@@ -389,7 +391,8 @@ def _compute_fingerprint(media: Media, frames: range) -> tuple[str, tuple[_FileV
 
 def _estimate_levels(source: VideoSource, colorspace: str) -> Levels | None:
     """Estimate the black and white levels of a high-bit-depth clip; None if it needs none."""
-    media, frames = source.media, source.frames
+    media = source.media
+    frames = source.frames
     if media.info and media.info.properties.pixels.layout != "gray" and colorspace != "linear":
         return None  # color video has standard black and white levels at any depth
     first = next(iter(media.read(frames[:1])), None)

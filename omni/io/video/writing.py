@@ -72,7 +72,8 @@ class VideoWriter:
         Raises:
             OmniError: An input cannot be read, or the file cannot be written.
         """
-        path, frames = self.path, report_read_errors(frames, av.FFmpegError)
+        path = self.path
+        frames = report_read_errors(frames, av.FFmpegError)
         make_folder(path.parent)
         if path.is_dir() or not os.access(path.parent, os.W_OK):
             raise OmniError(f"cannot write {path}: give a file name in a writable folder")
@@ -119,7 +120,8 @@ class VideoWriter:
         stream = cast(VideoStream, output.add_stream(encoder, self._rate, options))
         codec = stream.codec_context
         codec.height, codec.width = target.size
-        codec.pix_fmt, codec.thread_type = pixel_format, "AUTO"
+        codec.pix_fmt = pixel_format
+        codec.thread_type = "AUTO"
         codec.time_base = stream.time_base = self._time_base
         codec.sample_aspect_ratio = target.aspect
         self._tag_colors(codec)
@@ -134,8 +136,10 @@ class VideoWriter:
         return stream
 
     def _tag_colors(self, item: "av.VideoFrame | av.VideoCodecContext") -> None:
-        item.colorspace, item.color_range = self.target.colorspace, self.target.color_range
-        item.color_primaries, item.color_trc = self.target.primaries, self.target.transfer
+        item.colorspace = self.target.colorspace
+        item.color_range = self.target.color_range
+        item.color_primaries = self.target.primaries
+        item.color_trc = self.target.transfer
 
     def _encode(
         self, stream: VideoStream, frames: Iterable[list[np.ndarray]]
@@ -156,7 +160,8 @@ class VideoWriter:
         t = 0
         for t, planes in enumerate(frames):
             frame = self.target.pixels.make_frame(planes)
-            frame.pts, frame.time_base = to_ticks(t), time_base
+            frame.pts = to_ticks(t)
+            frame.time_base = time_base
             durations[frame.pts] = to_ticks(t + 1) - to_ticks(t)
             self._tag_colors(frame)
             yield from encode(frame)

@@ -57,12 +57,14 @@ def cover_with_long_tracks(run: Run, stride: int, initial: Tracks) -> Tracks:
         stride: Size of the cells that should each hold a visible track, in original pixels.
         initial: Tracks through all frames.
     """
-    store, region = run.store, run.store.region
+    store = run.store
+    region = run.store.region
     rows: dict[tuple[int, ...], np.ndarray] = {}  # x, y, sigma and confidence (T, 4)
     for index, span in enumerate(plan_windows(store, run.config)):
         long = run.long_tracks.read(span)
         frames = slice(span.start, span.stop)
-        xy, confidence = region.to_original(long.xy.numpy()), long.confidence.numpy()
+        xy = region.to_original(long.xy.numpy())
+        confidence = long.confidence.numpy()
         values = np.dstack([xy, long.sigma.numpy() / region.scale, confidence])
         given = initial.tracks[:, frames], initial.visible[:, frames]
         for seed, cell, chosen in _fill_cells(*given, xy, confidence, stride):

@@ -70,18 +70,24 @@ def write_dense(
     Raises:
         OmniError: The file cannot be written, the disk is full, or another process is writing it.
     """
-    store, predictor = run.store, run.pixel_predictor(grid.stride, exact=exact)
+    store = run.store
+    predictor = run.pixel_predictor(grid.stride, exact=exact)
     times = check_times(store.timeline.times if times is None else times, store.num_frames)
     file_format = find_format(path, options.get("format", ""))
     dtypes = ARRAY_DTYPES if all_arrays or file_format.dense_arrays == "all" else COMPACT_DTYPES
-    steps, staged_times, staged_dtypes = list[Callable[[Tracks], Tracks]](), times, dtypes
+    steps = list[Callable[[Tracks], Tracks]]()
+    staged_times = times
+    staged_dtypes = dtypes
     if predictor.corrections.edits:  # they need every frame and every array
-        staged_times, staged_dtypes = np.union1d(store.timeline.times, times), ARRAY_DTYPES
+        staged_times = np.union1d(store.timeline.times, times)
+        staged_dtypes = ARRAY_DTYPES
         columns = np.searchsorted(staged_times, times)
         steps.append(lambda batch: predictor.apply_corrections(batch).select_times(columns))
     if transform:
         steps.append(partial(_keep_shape, transform))
-    blocks, checksums, count = list[Block](), list[str](), 0
+    blocks = list[Block]()
+    checksums = list[str]()
+    count = 0
     for _, points in grid:
         blocks += predictor.uncorrected.plan(points, staged_times, count)
         checksums.append(hashlib.sha256(points.tobytes()).hexdigest())
@@ -173,10 +179,8 @@ def _track_blocks(
         for k, tracks in predictor.compute(
             queries, times, [blocks[k] for k in pending], bar.update
         ):
-            values, index = (
-                predictor.to_arrays(tracks, stage.arrays),
-                _index_block(blocks[pending[k]]),
-            )
+            values = predictor.to_arrays(tracks, stage.arrays)
+            index = _index_block(blocks[pending[k]])
             for name, array in stage.arrays.items():
                 array[index] = cast_array(values[name], array.dtype)
             stage.mark_done(pending[k])
@@ -194,7 +198,8 @@ def _transform_batches(
     if not steps:
         return tracks
     count, num_times = tracks.visible.shape
-    names, batch = {**dtypes, "query_points": "<f4"}, tracks
+    names = {**dtypes, "query_points": "<f4"}
+    batch = tracks
 
     def transform() -> Iterator[dict[str, np.ndarray]]:
         nonlocal batch

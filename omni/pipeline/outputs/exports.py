@@ -85,7 +85,8 @@ def export_tracks(
         if names and len(names) != len(points):
             raise OmniError(f"there are {len(names)} names for {len(points)} tracks: give one each")
         tracks, manual_names = _track_corrected(run, points, times)
-        is_grid, scene = queries is None or isinstance(queries, Grid), run.predictor.scene
+        is_grid = queries is None or isinstance(queries, Grid)
+        scene = run.predictor.scene
         record["lost_tracks"] = [] if is_grid else warn_about_lost_tracks(tracks, scene)
         if cover:
             tracks = cover_video(run, stride or run.config.output.grid, tracks)
@@ -113,10 +114,8 @@ def _track_corrected(
         The tracks, and the N names that were given by edits, or None if there is none.
     """
     corrections = run.predictor.corrections
-    active_points, names = (
-        corrections.update_queries(points),
-        corrections.get_labels("name", points),
-    )
+    active_points = corrections.update_queries(points)
+    names = corrections.get_labels("name", points)
     with progress_bar("export", len(active_points), unit="tracks") as bar:
         tracks = run.predictor.tracks(active_points, times, bar.update)
     return tracks, names if any(names) else None
@@ -169,9 +168,11 @@ def export_motion_maps(
     opened = as_run(run, device).with_source(source)
     if kind == "smartvector":
         graph = FlowGraph(_open_best_flow(opened, False))
-        maps, refined = compute_smart_vectors(opened.predictor, down, graph), None
+        maps = compute_smart_vectors(opened.predictor, down, graph)
+        refined = None
     else:
-        frame, region = reference or 0, opened.store.region
+        frame = reference or 0
+        region = opened.store.region
         check_frames([frame], opened.store.num_frames)
         stride = grid or max(1, round(1 / region.scale))
         points = region.grid_queries(frame, stride)

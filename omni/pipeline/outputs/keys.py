@@ -95,7 +95,8 @@ def record_tracks(run: Run, path: Path, stage: Stage, queries: str) -> None:
 
 def warn_about_outdated_outputs(run: Run, inputs: Inputs) -> None:
     """Name the outputs that a command has left as they were, although they no longer match."""
-    paths, request = run.paths, inputs.request
+    paths = run.paths
+    request = inputs.request
     outputs = [
         (paths.unfitted_tracks, UNFITTED_TRACKS, "track"),
         (paths.tracks, TRACKS, "optimize"),

@@ -31,7 +31,9 @@ def update_logs(run: Run, tracks: Tracks | None = None) -> bool:
     Raises:
         OmniError: The folder is not writable.
     """
-    folder, fitted, quality = run.paths.tensorboard, run.fitted, read_quality(run)
+    folder = run.paths.tensorboard
+    fitted = run.fitted
+    quality = read_quality(run)
     if not fitted and run.paths.checkpoint.is_file():
         return True
 
@@ -49,7 +51,8 @@ def update_logs(run: Run, tracks: Tracks | None = None) -> bool:
         return write is not None
 
     # The release is no part of these keys, because `omni fit` could not replace what it removes.
-    step, output = fitted.step if fitted else 0, hash_output(run, TRACKS)
+    step = fitted.step if fitted else 0
+    output = hash_output(run, TRACKS)
     state = output.stage, output.fit
     key = digest(state, to_yaml(run.config), quality.get("summary"))
     update("results", key, lambda summaries: summaries.log_results(step, run.report, quality))

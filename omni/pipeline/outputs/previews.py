@@ -70,7 +70,8 @@ def write_previews(
         if video is None and not run.paths.plate.is_file():
             with suppress(OmniError):
                 video = run.video
-        key, tracks = _hash_previews(run, file), Tracks.load(file) if file else None
+        key = _hash_previews(run, file)
+        tracks = Tracks.load(file) if file else None
         with record_stage(run.folder, "visualize"):
             if tracks is not None and key.queries:
                 tracks = _thin(tracks)
@@ -123,8 +124,11 @@ def _list_videos(run: Run, video: VideoSource | None) -> list[Path]:
 
 def _write_files(run: Run, video: VideoSource | None, tracks: Tracks, has_plate: bool) -> None:
     """Write the independent files of `write_previews` in parallel."""
-    store, output, fitted = run.store, run.config.output, run.fitted
-    fps, frames = store.timeline.playback_fps, read_display_frames(run, video)
+    store = run.store
+    output = run.config.output
+    fitted = run.fitted
+    fps = store.timeline.playback_fps
+    frames = read_display_frames(run, video)
 
     def write_overlay() -> None:
         overlay = draw_tracks(_until_canceled(frames), tracks)

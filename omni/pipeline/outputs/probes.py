@@ -76,7 +76,8 @@ def place_probes(store: Store, usable: np.ndarray, grid: np.ndarray) -> np.ndarr
     An object gets them where half of its usual area is first seen. They are taken from the
     queries (G, 3) of a `grid`, whose tracks may exist already, wherever it has enough of them.
     """
-    areas, parts = measure_areas(store) * usable[:, None], [np.empty((0, 3), np.float32)]
+    areas = measure_areas(store) * usable[:, None]
+    parts = [np.empty((0, 3), np.float32)]
     areas[:, 0] += areas[:, UNKNOWN_LABEL]
     for label in np.flatnonzero(areas[:, :UNKNOWN_LABEL].any(0)).tolist():
         area = areas[:, label]
@@ -103,13 +104,17 @@ def judge_tracks(tracks: Tracks, rules: VisibilityRules, mismatched: np.ndarray 
 
     `mismatched` (N, T) marks the positions that the original frames have already contradicted.
     """
-    store, locate = rules.scene.store, rules.scene.flow_graph.locate_pixels
-    queries, times = tracks.query_points, tracks.timeline.times
-    starts, origins = np.rint(queries[:, 0]).astype(int), store.region.query_positions(queries)
+    store = rules.scene.store
+    locate = rules.scene.flow_graph.locate_pixels
+    queries = tracks.query_points
+    times = tracks.timeline.times
+    starts = np.rint(queries[:, 0]).astype(int)
+    origins = store.region.query_positions(queries)
     visible = tracks.visible & (times != starts[:, None])
     contradicted = (tracks.lost & rules.scene.are_connected(starts, times)) | (mismatched & visible)
     contradicted |= rules.find_contradicted(queries, times, tracks.tracks, visible)
-    labels, patches = np.zeros(len(queries), int), np.zeros((len(queries), 9, 3), np.float32)
+    labels = np.zeros(len(queries), int)
+    patches = np.zeros((len(queries), 9, 3), np.float32)
     for t in np.unique(starts).tolist():
         rows = starts == t
         labels[rows] = _load_labels(store, t)[locate(origins[rows])] % UNKNOWN_LABEL
@@ -143,8 +148,11 @@ def _find_better_matches(
     This reveals a point that stays behind on a surface of similar colors. It counts as wrong from
     such a frame on, until the flow confirms it again.
     """
-    store, graph, scale = scene.store, scene.flow_graph, tolerance_scale(scene.store.size)
-    xy, wrong = store.region.to_processing(tracks.tracks), np.zeros_like(tracks.visible)
+    store = scene.store
+    graph = scene.flow_graph
+    scale = tolerance_scale(scene.store.size)
+    xy = store.region.to_processing(tracks.tracks)
+    wrong = np.zeros_like(tracks.visible)
     for t, step in ((start + k * gap, k) for k in (-1, 1) for gap in FLOW_GAPS):
         if t in store.span:
             moved, cycle_error = graph.follow(start, t, xy[:, start])

@@ -65,7 +65,8 @@ def update_quality(run: Run, known: Audit | None = None) -> dict[str, Any]:
     A view without the run's fit is assessed too, but does not replace the record of that fit.
     Uncorrected tracks that are `known` save time, but do not change the result.
     """
-    key, (recorded, record) = hash_output(run, QUALITY), _read_record(run)
+    key = hash_output(run, QUALITY)
+    recorded, record = _read_record(run)
     if recorded == key:
         return record
     if recorded.outranks(key):
@@ -77,7 +78,8 @@ def update_quality(run: Run, known: Audit | None = None) -> dict[str, Any]:
 
 def read_quality(run: Run) -> dict[str, Any]:
     """Return the recorded summary if it describes the run and its fit, or else an empty dict."""
-    key, (recorded, record) = hash_output(run, QUALITY), _read_record(run)
+    key = hash_output(run, QUALITY)
+    recorded, record = _read_record(run)
     return record if (recorded.stage, recorded.fit) == (key.stage, key.fit) else {}
 
 
@@ -87,9 +89,11 @@ def _read_record(run: Run) -> tuple[OutputKey, dict[str, Any]]:
 
 
 def _assess(run: Run, known: Audit | None) -> dict[str, Any]:
-    predictor, usable = run.predictor.sparse, ~run.predictor.scene.blank_frames
+    predictor = run.predictor.sparse
+    usable = ~run.predictor.scene.blank_frames
     queries = place_probes(run.store, usable, make_default_queries(run.store, OutputConfig()))
-    spread, small = slice(len(queries)), slice(len(queries), None)
+    spread = slice(len(queries))
+    small = slice(len(queries), None)
     if refiner := predictor.load_refiner():
         queries = np.r_[queries, place_small_object_probes(refiner.frames, usable)]
     tracks, mismatched = _complete_audit(run, queries, known)
@@ -110,7 +114,8 @@ def _complete_audit(run: Run, queries: np.ndarray, known: Audit | None) -> Audit
         new = run.predictor.sparse.audit(queries[index < 0], bar.update)
     if known is None:
         return new
-    reused, order = index[index >= 0], np.argsort(index >= 0, kind="stable").argsort()
+    reused = index[index >= 0]
+    order = np.argsort(index >= 0, kind="stable").argsort()
     tracks = Tracks.concatenate([new.tracks, known.tracks.subset(reused)])
     return Audit(tracks.subset(order), np.r_[new.mismatched, known.mismatched[reused]][order])
 
@@ -135,14 +140,13 @@ def summarize_quality(
         mismatched: (N, T) mask of their positions that the original frames contradict.
         small_objects: Numbers of the wrong tracks on small objects, and of all that were tried.
     """
-    store, probes = run.store, judge_tracks(tracks, run.predictor.rules, mismatched)
+    store = run.store
+    probes = judge_tracks(tracks, run.predictor.rules, mismatched)
     faults = {"blank": run.predictor.scene.blank_frames, "damaged": store.damaged_frames}
     usable = ~(faults["blank"] | faults["damaged"])
     unmatched = _find_unmatched(run, usable)
-    frames, objects = (
-        _rate_frames(probes) * (usable & ~unmatched),
-        _count_fates(probes, store, usable),
-    )
+    frames = _rate_frames(probes) * (usable & ~unmatched)
+    objects = _count_fates(probes, store, usable)
     fit = run.report.get("stages", {}).get("fit", {}) if run.fitted else {}
     converged, verdict = _judge_fit(fit, store)
     remedies = dict(_find_problems(run, objects, faults, unmatched))
@@ -174,7 +178,8 @@ def summarize_quality(
 def _rate_frames(probes: Probes) -> np.ndarray:
     """Return the fraction (T,) of the positions reported as visible that are not contradicted."""
     visible = probes.claimed & probes.tracks.visible
-    count, good = visible.sum(0), (visible & ~probes.contradicted).sum(0)
+    count = visible.sum(0)
+    good = (visible & ~probes.contradicted).sum(0)
     if not len(judged := np.flatnonzero(count)):
         return np.zeros(len(count))
     return np.interp(np.arange(len(count)), judged, good[judged] / count[judged])
@@ -182,10 +187,12 @@ def _rate_frames(probes: Probes) -> np.ndarray:
 
 def _count_fates(probes: Probes, store: Store, usable: np.ndarray) -> dict[int, dict[str, float]]:
     """Return by label the fractions of the points in each state at the end, and of wrong tracks."""
-    tracks, frames = probes.tracks, np.arange(store.num_frames)
+    tracks = probes.tracks
+    frames = np.arange(store.num_frames)
     starts = np.rint(tracks.query_points[:, :1]).astype(int)
     ends = np.arange(len(starts)), (frames * (usable & (store.shots == store.shots[starts]))).max(1)
-    visible, left = tracks.visible[ends], ~store.region.contains(tracks.tracks[ends])
+    visible = tracks.visible[ends]
+    left = ~store.region.contains(tracks.tracks[ends])
     states = {
         "visible": visible,
         "left_frame": left & ~visible,
@@ -272,11 +279,10 @@ def _find_problems(
 
 def _find_unmatched(run: Run, usable: np.ndarray) -> np.ndarray:
     """Return the usable frames (T,) that match no neighbor along the flow, however consistent."""
-    store, graph = run.store, run.predictor.flow_graph
-    xy, center = (
-        pixel_centers(store.size, 1 + min(store.size) // 48).reshape(-1, 2),
-        np.zeros((1, 2)),
-    )
+    store = run.store
+    graph = run.predictor.flow_graph
+    xy = pixel_centers(store.size, 1 + min(store.size) // 48).reshape(-1, 2)
+    center = np.zeros((1, 2))
     best = np.full(store.num_frames, np.nan)
     for t in np.flatnonzero(usable[:-1] & usable[1:]).tolist():
         if graph.has_pair(t, t + 1):
@@ -294,7 +300,8 @@ def _name(label: int) -> str:
 
 def _find_breaks(run: Run) -> np.ndarray:
     """Return the frames within a shot that no flow connects to the content before them."""
-    scene, shots = run.predictor.scene, run.store.shots
+    scene = run.predictor.scene
+    shots = run.store.shots
     frames = np.flatnonzero(~scene.blank_frames)
     components = scene.components[frames]
     last = np.array([np.flatnonzero(components == c)[-1] for c in components], int)
@@ -314,7 +321,8 @@ def _judge_fit(fit: dict[str, Any], store: Store) -> tuple[bool | None, str]:
     if not fit.get("held_out"):
         return None, "the fit has no held-out tracks to check its convergence" * bool(fit)
     worst = min(fit["held_out"], key=lambda errors: errors.get("within_3px", 1))
-    fraction, where = worst.get("within_3px", 1), ""
+    fraction = worst.get("within_3px", 1)
+    where = ""
     if len(windows := fit.get("windows", [])) > 1:
         first, last = windows[worst.get("window", 0) % len(windows)]
         frames = np.arange(store.num_frames)[first : last + 1].tolist()
@@ -335,7 +343,9 @@ def _suggest_for_fit(run: Run, diverged: bool) -> str:
 
 def _suggest_for_tracks(run: Run, labels: list[int]) -> str:
     """Return a remedy for wrong tracks. A longer fit is none, because it learns from them."""
-    store, config, side = run.store, run.config, min(run.store.size)
+    store = run.store
+    config = run.config
+    side = min(run.store.size)
     if config.flow.provider == "search" and config.data.resolution < REFERENCE_SIDE_PX:
         return "these settings favor speed: try --config cpu, or --config default with a GPU"
     areas = measure_areas(store).max(0)[[label for label in labels if label]]

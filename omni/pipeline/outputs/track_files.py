@@ -58,7 +58,8 @@ def write_dense_tracks(run: Run, request: Request) -> None:
     if has_tracks(run, path, DENSE, key):
         log.info("%s is up to date", path)
         return
-    frames, stride = list(map(run.store.timeline.index, request.frame)), request.grid or 1
+    frames = list(map(run.store.timeline.index, request.frame))
+    stride = request.grid or 1
     grid = place_grid(run, stride, frame=frames or None, every=request.every, label=request.label)
     export_dense(run, path, grid, all_arrays=request.all_arrays)
     record_tracks(run, path, DENSE, key)

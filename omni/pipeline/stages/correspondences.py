@@ -82,7 +82,8 @@ class LongTrackFiles:
 
     def list_missing(self) -> list[int]:
         """List the files that are not up to date, or are computed from one that is not."""
-        missing, stale = set(self.files.list_missing()), set[int]()
+        missing = set(self.files.list_missing())
+        stale = set[int]()
         for index, segment in enumerate(self.plan):
             if missing.intersection([index, *segment.inputs]):
                 missing.add(index)
@@ -99,7 +100,8 @@ class LongTrackReader:
     """Reads the long tracks of a run for its queries, and first computes any that are missing."""
 
     def __init__(self, store: Store, config: Config):
-        self._store, self._config = store, config
+        self._store = store
+        self._config = config
 
     def read(self, span: range) -> LongTracks:
         """Call `LongTrackFiles.read`.
@@ -121,7 +123,8 @@ class LongTrackReader:
         return self._complete()
 
     def _complete(self) -> LongTrackFiles:
-        tracks, folder = locate_long_tracks(self._store, self._config), self._store.run
+        tracks = locate_long_tracks(self._store, self._config)
+        folder = self._store.run
         if not tracks.list_missing():
             return tracks
         with lock_run(folder):
@@ -152,14 +155,16 @@ def compute_long_tracks(
     if not (missing := tracks.list_missing()):
         log.info("the long tracks stage is up to date")
         return tracks
-    plan, device = tracks.plan, choose_device(config.device)
+    plan = tracks.plan
+    device = choose_device(config.device)
     segments = [index for index in missing if index < len(plan)]
     shots = [list(group) for _, group in groupby(segments, lambda index: plan[index].shot[0])]
     spans = [max((plan[index].span for index in shot), key=len) for shot in shots]
     with lock_run(store.run), record_stage(store.run, LONG_TRACKS.name, tracks.files.key) as record:
         tracks.files.remove_other_windows(missing)
         if shots:
-            task, place = partial(_track_shot, tracks, config, shots), (device, cluster, store.run)
+            task = partial(_track_shot, tracks, config, shots)
+            place = (device, cluster, store.run)
             run_windows(task, spans, range(len(shots)), store, config, *place, "shots")
         if fillings := missing[len(segments) :]:
             _fill_parts(tracks, fillings, store)
@@ -170,8 +175,10 @@ def compute_long_tracks(
 
 def locate_long_tracks(store: Store, config: Config) -> LongTrackFiles:
     """Return the files of the long tracks, without computing the missing ones."""
-    keys, windows = store.key_frames, count_in_key_frames(store, plan_windows(store, config))
-    shots, plan = store.shots[keys], list[Segment]()
+    keys = store.key_frames
+    windows = count_in_key_frames(store, plan_windows(store, config))
+    shots = store.shots[keys]
+    plan = list[Segment]()
     # Another tracker may follow a point through any occlusion.
     margin = max(MARGIN_FRAMES, *map(len, windows)) if store.keys[MATCHES.name] else MARGIN_FRAMES
     for shot in dict.fromkeys(shots[window.start] for window in windows):
@@ -179,8 +186,10 @@ def locate_long_tracks(store: Store, config: Config) -> LongTrackFiles:
         # If every shot is a single frame, one window holds them all.
         frames = np.union1d(np.flatnonzero(shots == shot), own[0]).tolist()
         plan += plan_segments(frames, own, len(plan), margin)
-    folder, key = RunPaths(store.run.absolute()).long_tracks, LONG_TRACKS.key(store.keys, config)
-    frames, fillings = [segment.frames for segment in plan], dict[int, range]()
+    folder = RunPaths(store.run.absolute()).long_tracks
+    key = LONG_TRACKS.key(store.keys, config)
+    frames = [segment.frames for segment in plan]
+    fillings = dict[int, range]()
     for window in windows if len(keys) < store.num_frames else ():
         previous = fillings.get(len(frames) - 1)  # windows overlap, but parts share only a frame
         first = max(window.start, previous[-1] if previous else 0)
@@ -200,7 +209,8 @@ def _track_shot(
     shot: int,
 ) -> None:
     """Track and save the missing segments of a shot in order, while the next ones are opened."""
-    segments, matches = [tracks.plan[index] for index in shots[shot]], _load_matches(store)
+    segments = [tracks.plan[index] for index in shots[shot]]
+    matches = _load_matches(store)
     store = select_key_frames(store)
     counts = {segment.index: count_tracks(segment, store.size, config) for segment in segments}
     longest = max(len(segment.span) for segment in segments)
@@ -214,7 +224,8 @@ def _track_shot(
 
         with closing(run_tasks(prepare, segments, threads, threads + 1)) as prepared:
             for opened in prepared:
-                index, inputs = opened.segment.index, list(map(read, opened.segment.inputs))
+                index = opened.segment.index
+                inputs = list(map(read, opened.segment.inputs))
                 history = partial(_assemble, tracks.files.windows, range(index), read)
                 tracks.files.write(index, track_segment(opened, store, inputs, history).to_arrays())
                 store.release()
@@ -223,7 +234,9 @@ def _track_shot(
 
 def _fill_parts(tracks: LongTrackFiles, indices: Sequence[int], store: Store) -> None:
     """Compute and save some of `LongTrackFiles.fillings`."""
-    scene, matches, spans = SceneAnalysis(store), _load_matches(store), tracks.files.windows
+    scene = SceneAnalysis(store)
+    matches = _load_matches(store)
+    spans = tracks.files.windows
     with progress_bar("filling in", sum(len(spans[k]) for k in indices), unit="frames") as bar:
         for index in indices:
             keys = tracks.fillings[index]

@@ -62,7 +62,8 @@ def fit_field(
         Interrupted: A stop signal was received. Every window in training is saved first.
         OmniError: The run is locked or not writable, the device is unavailable, or a job failed.
     """
-    checkpoint, key = RunPaths(store.run.absolute()).checkpoint, hash_fit(store, config)
+    checkpoint = RunPaths(store.run.absolute()).checkpoint
+    key = hash_fit(store, config)
     if read_fit_progress(checkpoint, key)[1]:
         log.info("the fit is up to date")
         return
@@ -97,9 +98,12 @@ class Fit:
         Raises:
             DamagedError: The long tracks are missing, damaged or out of date.
         """
-        config, path = self.config, window_path(self.checkpoint, index)
-        span, counted = self.windows[index], count_in_key_frames(store, self.windows)[index]
-        window, keys = select_window(select_key_frames(store), counted), store.key_frames[counted]
+        config = self.config
+        path = window_path(self.checkpoint, index)
+        span = self.windows[index]
+        counted = count_in_key_frames(store, self.windows)[index]
+        window = select_window(select_key_frames(store), counted)
+        keys = store.key_frames[counted]
         supervision = build_supervision(self.long_tracks.read_key_frames(counted), config)
         if index:
             make_folder(path.parent)
@@ -123,7 +127,8 @@ class Fit:
             Interrupted: A stop signal was received. Every window in training is saved first.
             OmniError: A checkpoint cannot be written, or a job failed.
         """
-        config, folder = self.config, self.checkpoint.parent
+        config = self.config
+        folder = self.checkpoint.parent
         pending = [k for k in range(len(self.windows)) if self._read_step(k) is not None]
         self._remove_other_windows()
         counted = count_in_key_frames(store, self.windows)
@@ -146,7 +151,8 @@ class Fit:
             remove_event_files(self._get_log_folder(index))
         with Summaries(self._get_log_folder(index), self.config, step) as summaries:
             trainer = self.make_trainer(store, device, index)
-            trainer.on_scalars, trainer.on_images = summaries.log_scalars, summaries.log_images
+            trainer.on_scalars = summaries.log_scalars
+            trainer.on_images = summaries.log_images
             trainer.run()
 
     def _get_log_folder(self, index: int) -> Path:
@@ -156,14 +162,17 @@ class Fit:
 
     def _remove_other_windows(self) -> None:
         """Delete the files that an earlier fit with more windows has left."""
-        paths, indices = RunPaths(self.checkpoint.parent), range(len(self.windows))
+        paths = RunPaths(self.checkpoint.parent)
+        indices = range(len(self.windows))
         files = [window_path(self.checkpoint, index) for index in indices]
         remove_others(paths.windows, "*.safetensors", [*files, *map(warm_start_path, files)])
         remove_others(paths.tensorboard, "window-*", map(self._get_log_folder, indices))
 
     def _summarize(self) -> dict[str, Any]:
         """Collect the statistics of the finished windows, and warn about those that diverged."""
-        steps, rollbacks, diverged = 0, 0, False
+        steps = 0
+        rollbacks = 0
+        diverged = False
         for index in range(len(self.windows)):
             state = read_window(window_path(self.checkpoint, index), self.key, index)
             if state is None:
@@ -172,7 +181,8 @@ class Fit:
                     "share the run folder, then run the same command again"
                 )
             count = state["rollbacks"]
-            steps, rollbacks = steps + state["step"], rollbacks + count
+            steps = steps + state["step"]
+            rollbacks = rollbacks + count
             if count > MAX_ROLLBACKS:
                 diverged = True
                 log.warning("the fit stopped at step %d: its loss kept diverging", state["step"])

@@ -83,7 +83,8 @@ def import_matches(
         OmniError: The tracks are unreadable, lie outside the video in space or time, or contradict
             confident optical flow; or the tracker fails. The run keeps the tracks that it had.
     """
-    folder, path = store.run, RunPaths(store.run).matches
+    folder = store.run
+    path = RunPaths(store.run).matches
     origin = _hash_origin(request, store.keys["frames"], config)
     with lock_run(folder):
         if keep:
@@ -118,7 +119,8 @@ def _import_from_tracker(
     tracker: TrackerFunction, origin: str, store: Store, config: Config, video: VideoSource | None
 ) -> None:
     """Call a tracker and save its tracks, unless they are up to date."""
-    path, key = RunPaths(store.run).matches, origin + hash_tracker_inputs(tracker, store, config)
+    path = RunPaths(store.run).matches
+    key = origin + hash_tracker_inputs(tracker, store, config)
     if read_output_key(path) == key:
         log.info("reusing the tracks of %s", describe_tracker(tracker))
         return

@@ -31,7 +31,8 @@ class Preprocessing:
     """
 
     def __init__(self, inputs: Inputs, needs: Stage = CUTOUTS):
-        self._inputs, self._cutouts = inputs, needs == CUTOUTS
+        self._inputs = inputs
+        self._cutouts = needs == CUTOUTS
         self._job: Job | None = None
         if inputs.video is not None:
             self._job = Job(
@@ -48,7 +49,8 @@ class Preprocessing:
 
     def compute_flow(self) -> None:
         """Complete the stages up to the consistency maps."""
-        inputs, job = self._inputs, self._job
+        inputs = self._inputs
+        job = self._job
         if job is None:
             return
         if np.isnan(job.source.timeline.fps):
@@ -68,7 +70,9 @@ class Preprocessing:
 
     def find_objects(self) -> Store:
         """Complete the remaining stages, and release the networks."""
-        folder, job, self._job = self._inputs.folder, self._job, None
+        folder = self._inputs.folder
+        job = self._job
+        self._job = None
         if job is not None:
             with record_stage(folder, "preprocess", job.keys["flow"]) as record:
                 find_objects(job, self._cutouts)

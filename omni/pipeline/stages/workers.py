@@ -66,7 +66,8 @@ def run_windows(
         Interrupted: A stop signal was received. The running tasks are awaited first.
         OmniError: A task raised it, or its job failed.
     """
-    count, device_name = len(windows), config.device if cluster else str(device)
+    count = len(windows)
+    device_name = config.device if cluster else str(device)
     arguments = task, store.run.absolute(), device_name, folder.absolute(), read_lock(folder)
     work = partial(_process_window, *arguments)
     show = bool(cluster) or count > 1

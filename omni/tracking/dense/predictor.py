@@ -127,13 +127,16 @@ class DensePredictor(TrackPredictor):
         parts = sparse.tracker, sparse.rules, sparse.chunk, sparse.output_guard, sparse.refiner
         super().__init__(*parts, small_objects=sparse.small_objects is not None)
         self._detect_details = lru_cache(1)(detect_details)  # for all strips of a frame
-        region, device = self.store.region, self.tracker.device
-        self._side, self._scale = side, tolerance_scale(region.size)
+        region = self.store.region
+        device = self.tracker.device
+        self._side = side
+        self._scale = tolerance_scale(region.size)
         cells = np.divide(region.extent[::-1], self._side * stride)
         # The last cell has no node if its center is outside the frame.
         vectors = np.array([region.size[::-1] / cells, np.rint(cells).clip(1) - 1], np.float32)
         self._spacing, self._last = torch.from_numpy(vectors).to(device)
-        self._corners, self._width = self._last.new_tensor(_CORNERS), int(cells[0]) + 2
+        self._corners = self._last.new_tensor(_CORNERS)
+        self._width = int(cells[0]) + 2
         self._around = _make_offsets(2 * REACH_CELLS + 1, device).flatten(0, 1)
         frames = max(map(len, self.tracker.windows.spans))
         rows = min(MAX_STRIP_POSITIONS // frames, MAX_STRIP_PIXELS // self._side**2) // self._width
@@ -148,7 +151,9 @@ class DensePredictor(TrackPredictor):
 
     def _start(self, queries: np.ndarray, home: int) -> _Strip:
         """Start the nodes around the pixels (N, 3) of a strip, and group the pixels."""
-        device, time, span = self.tracker.device, queries[0, 0], self.tracker.windows.spans[home]
+        device = self.tracker.device
+        time = queries[0, 0]
+        span = self.tracker.windows.spans[home]
         xy = self.store.region.to_processing(torch.from_numpy(queries).to(device)[:, [2, 1]])
         position = xy / self._spacing
         cells, cell = _group(self._encode(position))
@@ -182,11 +187,13 @@ class DensePredictor(TrackPredictor):
             added = self.start_points(
                 xy[missed], np.full(len(missed), time), home, [None] * len(missed)
             )
-            nodes, node_xy = Points.concatenate([nodes, added]), torch.cat([node_xy, xy[missed]])
+            nodes = Points.concatenate([nodes, added])
+            node_xy = torch.cat([node_xy, xy[missed]])
             anchor[missed] = len(keys) + torch.arange(len(missed), device=device)
 
         pairs, group = _group(self._encode(position + 0.5) * len(nodes) + anchor)
-        first, anchor = self._decode(pairs // len(nodes)) - 1, pairs % len(nodes)
+        first = self._decode(pairs // len(nodes)) - 1
+        anchor = pairs % len(nodes)
         corners = torch.searchsorted(
             keys, self._encode(self._clamp(first[:, None] + self._corners))
         )
@@ -201,7 +208,9 @@ class DensePredictor(TrackPredictor):
 
     def _add_details(self, strip: _Strip, queries: np.ndarray, home: int) -> _Strip:
         """Add a node for each detail under the pixels (N, 3) of a strip, if a frame shows them."""
-        refiner, region, time = self.load_refiner(), self.store.region, queries[0, 0]
+        refiner = self.load_refiner()
+        region = self.store.region
+        time = queries[0, 0]
         if refiner is None or time % 1:
             return strip
         details = self._detect_details(refiner.frames, int(time))
@@ -214,14 +223,16 @@ class DensePredictor(TrackPredictor):
         xy, *members = (torch.from_numpy(values).to(self.tracker.device) for values in arrays)
         objects = [details.silhouettes[k] for k in used]
         added = self.start_points(xy, np.full(len(xy), time), home, objects)
-        nodes, node_xy = Points.concatenate([strip.nodes, added]), torch.cat([strip.node_xy, xy])
+        nodes = Points.concatenate([strip.nodes, added])
+        node_xy = torch.cat([strip.node_xy, xy])
         return replace(strip, nodes=nodes, node_xy=node_xy, details=_DetailPixels(*members))
 
     def _choose(
         self, costs: SurfaceCosts, nodes: TrackEstimate, around: Tensor, penalty: Tensor
     ) -> Tensor:
         """Return the best (C, side, side) of the nodes (C, K) around cells, for each pixel."""
-        count, (rated, rows) = 2 * REACH_CELLS + 1, around.unique(return_inverse=True)
+        count = 2 * REACH_CELLS + 1
+        rated, rows = around.unique(return_inverse=True)
         offsets = _make_offsets(count * self._side, around.device) * self._spacing / self._side
         tiles = costs.rate(nodes.subset(rated), offsets).view(
             -1, count, self._side, count, self._side
@@ -237,13 +248,15 @@ class DensePredictor(TrackPredictor):
         self, points: _Strip, blocks: list[Block], times: np.ndarray, check_appearance: bool
     ) -> Iterator[TrackEstimate]:
         """Track the nodes of a strip in one window, and interpolate the pixels of each block."""
-        strip, (_, columns, window, batch, home) = points, blocks[0]
+        strip = points
+        _, columns, window, batch, home = blocks[0]
         nodes = self.track_points(strip.nodes, window, times[columns], check_appearance)
         is_exact = window == home and not float(strip.nodes.origins.time[0]) % 1
 
         def interpolate(block: Block) -> TrackEstimate:
             rows = slice(block.rows.start - batch.start, block.rows.stop - batch.start)
-            xy, (groups, group) = strip.xy[rows], _group(strip.group[rows])
+            xy = strip.xy[rows]
+            groups, group = _group(strip.group[rows])
             paths, cells = self._track_corners(strip, nodes, groups)
             x, y = (
                 ((xy - strip.top_left[groups].index_select(0, group)) / self._spacing).clamp(0, 1).T
@@ -284,9 +297,12 @@ class DensePredictor(TrackPredictor):
         within = ((details.pixels >= rows.start) & (details.pixels < rows.stop)).nonzero()[:, 0]
         overrides = nodes.mismatched | (nodes.source[..., 0] == SILHOUETTE)
         member, column = overrides[details.node[within]].nonzero().T
-        pixel, node = details.pixels[within[member]], details.node[within[member]]
-        found, offset = nodes.subset((node, column)), strip.xy[pixel] - strip.node_xy[node]
-        cells, is_followed = (pixel - rows.start, column), found.source[:, :1] == SILHOUETTE
+        pixel = details.pixels[within[member]]
+        node = details.node[within[member]]
+        found = nodes.subset((node, column))
+        offset = strip.xy[pixel] - strip.node_xy[node]
+        cells = (pixel - rows.start, column)
+        is_followed = found.source[:, :1] == SILHOUETTE
         found.xy = (found.xy + offset).where(is_followed, tracks.xy[cells])
         found.visibility = found.visibility.where(is_followed[:, 0], tracks.visibility[cells])
         found.visibility *= inside(found.xy, self.store.size)
@@ -301,7 +317,9 @@ class DensePredictor(TrackPredictor):
 
         That is an index (G, 4, M) into the flattened nodes and times.
         """
-        anchor, corners, count = strip.anchor[groups], strip.corners[groups], nodes.xy.shape[1]
+        anchor = strip.anchor[groups]
+        corners = strip.corners[groups]
+        count = nodes.xy.shape[1]
         joined = self._measure_tears(nodes, strip.node_xy, anchor, corners) <= 1
         xy = strip.top_left[groups, None] + self._corners * self._spacing
         own, anchored = (_extend(nodes, strip.node_xy, k, xy) for k in (corners, anchor[:, None]))
@@ -352,7 +370,8 @@ def _average(
     weight: Tensor,
 ) -> dict[str, Tensor]:
     """Blend arrays of nodes that count by their importance (Q, M); see `_track_corners`."""
-    importance, weight = importance.take(cells) + 1e-6, weight + 1e-4
+    importance = importance.take(cells) + 1e-6
+    weight = weight + 1e-4
     total = _blend(importance, index, weight)
     corners = {name: getattr(nodes, name).take(cells) * importance for name in names}
     return {name: _blend(values, index, weight).div_(total) for name, values in corners.items()}

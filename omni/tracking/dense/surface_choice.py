@@ -90,13 +90,16 @@ class SurfaceCosts:
         ]
         # A single frame says little, unless the window has no more.
         ways = [way for way in ways if way and len(way) >= min(2, max(map(len, ways)))]
-        self.frames, self._counts = np.concatenate([[frame], *ways]), list(map(len, ways))
+        self.frames = np.concatenate([[frame], *ways])
+        self._counts = list(map(len, ways))
         self._video = torch.from_numpy(np.stack([read_colors(t) for t in self.frames])).to(device)
         brightness = store.frames[self.frames].mean((1, 2, 3)) + 1
-        self._gains, self._size = (brightness[0] / brightness).tolist(), store.size
+        self._gains = (brightness[0] / brightness).tolist()
+        self._size = store.size
         tracked = store.tracked_labels
         labels = np.zeros(store.size, np.uint8) if tracked is None else tracked[frame]
-        self.labels, self._scale = torch.tensor(labels).to(device), tolerance_scale(store.size)
+        self.labels = torch.tensor(labels).to(device)
+        self._scale = tolerance_scale(store.size)
 
     def rate(self, nodes: TrackEstimate, offsets: Tensor) -> Tensor:
         """Return the costs (Q, S, S) of pixels on a grid of offsets (S, S, 2) from nodes.
@@ -112,13 +115,15 @@ class SurfaceCosts:
         # One matrix product then moves all offsets, and interleaves their x and y.
         points = torch.dstack([offsets, torch.ones_like(offsets[..., 0])]).movedim(2, 0)
         basis = points[:, None, ..., None] * torch.eye(2, device=box.device)[:, None, None]
-        basis, narrow = basis.flatten(0, 1).contiguous(), box[compared].contiguous()
+        basis = basis.flatten(0, 1).contiguous()
+        narrow = box[compared].contiguous()
         distance = offsets.norm(dim=-1) * (DISTANCE_COST / self._scale)
 
         def rate_batch(rows: slice) -> Tensor:
             part = nodes.subset(rows)
             colors = self._sample(part, 0, basis)
-            guide, cells = _to_gray(colors), (slice(None), compared, compared)
+            guide = _to_gray(colors)
+            cells = (slice(None), compared, compared)
             costs = self._compare(
                 part, colors[cells].clone(), offsets[cells[1:]], basis[cells].contiguous()
             )
@@ -141,7 +146,8 @@ class SurfaceCosts:
         origin = F.pad(basis[4:, :1, :1], (0, 0, 0, 0, 0, 0, 4, 0))  # the basis of no offset
         contrast = _to_gray((colors - self._sample(nodes, 0, origin)).abs_())
         excused = ~nodes.visible & (len(self._counts) == 1)
-        errors, limits = [], torch.where(excused, OCCLUDED_ERROR, MAX_COLOR_ERROR)
+        errors = []
+        limits = torch.where(excused, OCCLUDED_ERROR, MAX_COLOR_ERROR)
         for column in range(1, len(self.frames)):
             difference = colors.sub(self._sample(nodes, column, basis), alpha=self._gains[column])
             errors.append(_to_gray(difference.abs_()).minimum(limits[:, column, None, None]))

@@ -69,7 +69,8 @@ class ControlPoints:
             (N, 2) corrected positions and an (N,) score of their visibility in the source frame: 1
             for visible, -1 for not visible, and 0 for unknown.
         """
-        corrected, visibility = warped.copy(), np.zeros(len(points), np.float32)
+        corrected = warped.copy()
+        visibility = np.zeros(len(points), np.float32)
         for xy, original_xy, visible in zip(self.xy, self.original_xy, self.visible, strict=True):
             motion = xy[source] - xy[target]
             if length(original_xy[source] - original_xy[target] - motion) < MIN_MOTION_CHANGE_PX:

@@ -167,7 +167,8 @@ class Corrections:
         The last pin in a frame wins, and a pin in the query frame replaces the query.
         """
         pins = [edit for edit in self.edits if edit.kind == "pin"]
-        queries, groups = np.array([pin.query for pin in pins]), dict[Query, dict[int, Query]]()
+        queries = np.array([pin.query for pin in pins])
+        groups = dict[Query, dict[int, Query]]()
         for pin in pins:
             query = pins[int(match_query(queries, pin.query).argmax())].query
             groups.setdefault(query, {round(query[0]): query})[pin.first] = pin.target
@@ -197,7 +198,8 @@ def match_query(queries: np.ndarray, query: Query) -> np.ndarray:
 
 def _apply_visibility_edit(tracks: Tracks, edit: Edit) -> None:
     """Apply a hide, show, split or reject edit in place; ignore other kinds."""
-    times, edited = tracks.timeline.times, match_query(tracks.query_points, edit.query)[:, None]
+    times = tracks.timeline.times
+    edited = match_query(tracks.query_points, edit.query)[:, None]
     match edit.kind:
         case "hide" | "show":
             mask = edited & (times >= edit.first) & (times <= edit.last)

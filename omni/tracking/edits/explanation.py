@@ -72,14 +72,20 @@ def explain_track(predictor: CorrectedPredictor, query: Sequence[float]) -> Expl
     Raises:
         OmniError: The query is outside the video.
     """
-    track, sparse = predictor.tracks(np.array([query])), predictor.sparse
-    points, frames = track.query_points, np.arange(sparse.store.num_frames)
+    track = predictor.tracks(np.array([query]))
+    sparse = predictor.sparse
+    points = track.query_points
+    frames = np.arange(sparse.store.num_frames)
     if pinned := predictor.track_pinned(points):
-        unedited, uses_supporters = pinned[0].corrected, pinned[0].uses_supporters
-        keypoints, index = pinned[0].keypoints, pinned[0].keypoint_index
+        unedited = pinned[0].corrected
+        uses_supporters = pinned[0].uses_supporters
+        keypoints = pinned[0].keypoints
+        index = pinned[0].keypoint_index
     else:
-        unedited, uses_supporters = sparse.tracks(points), np.zeros(len(frames), bool)
-        keypoints, index = points, np.zeros_like(frames)
+        unedited = sparse.tracks(points)
+        uses_supporters = np.zeros(len(frames), bool)
+        keypoints = points
+        index = np.zeros_like(frames)
     best, second, visibility, occluder = (v[index, frames] for v in _trace(predictor, keypoints))
     edits = [edit for edit in predictor.corrections.edits if match_query(points, edit.query)[0]]
     return Explanation(
@@ -94,8 +100,10 @@ def explain_track(predictor: CorrectedPredictor, query: Sequence[float]) -> Expl
 def _trace(predictor: CorrectedPredictor, keypoints: np.ndarray) -> tuple[np.ndarray, ...]:
     """Return four (S, T) arrays: the two best sources, the visibility and the occluder's depth."""
     selected = predictor.select(keypoints)
-    sources, visibility = np.array(TRACK_SOURCES)[selected.source], selected.visibility
-    best, occluder = sources[..., 0], np.full(visibility.shape, np.nan)
+    sources = np.array(TRACK_SOURCES)[selected.source]
+    visibility = selected.visibility
+    best = sources[..., 0]
+    occluder = np.full(visibility.shape, np.nan)
     if predictor.field is not None:
         tracks = predictor.field.track(keypoints)
         in_field = (best == TRACK_SOURCES[FIELD]) & np.isfinite(tracks.depth)

@@ -97,7 +97,9 @@ def track_with_supporters(
     Returns:
         K tracks, of which the first S start at the keypoints.
     """
-    own, steps, short_side = track(keypoints), np.arange(1, 1 + NUM_SUPPORTERS), min(region.extent)
+    own = track(keypoints)
+    steps = np.arange(1, 1 + NUM_SUPPORTERS)
+    short_side = min(region.extent)
     # Keypoints are (t, y, x), so `[:, :0:-1]` gives their (x, y).
     time_index = own.timeline.times.searchsorted(keypoints[:, 0].round())
     if (
@@ -129,14 +131,18 @@ def join_at_pins(tracks: Tracks, num_keypoints: int, region: Region) -> PinnedTr
         num_keypoints: Number of leading tracks whose queries are keypoints.
         region: Processed region of the video.
     """
-    keypoints, times = tracks.query_points[:num_keypoints], tracks.timeline.times
-    order, time_index = np.argsort(keypoints[:, 0]), times.searchsorted(keypoints[:, 0].round())
+    keypoints = tracks.query_points[:num_keypoints]
+    times = tracks.timeline.times
+    order = np.argsort(keypoints[:, 0])
+    time_index = times.searchsorted(keypoints[:, 0].round())
     odds = (1 - tracks.confidence) / (tracks.confidence + CONFIDENCE_FLOOR)
     variance = (np.maximum(odds[:, 1:], odds[:, :-1]) + STEP_VARIANCE_FLOOR) * np.diff(times)
-    path, keypoint_index = tracks.tracks[order[0]].copy(), np.full(len(times), order[0])
+    path = tracks.tracks[order[0]].copy()
+    keypoint_index = np.full(len(times), order[0])
     uses_supporters = np.zeros(len(times), bool)
     for pair in np.c_[order[:-1], order[1:]]:
-        (start, end), xy = time_index[pair], tracks.tracks[pair, time_index[pair]]
+        start, end = time_index[pair]
+        xy = tracks.tracks[pair, time_index[pair]]
         offset = (xy - tracks.tracks[:, time_index[pair]]) * (
             REFERENCE_SIDE_PX / min(region.extent)
         )
@@ -144,7 +150,8 @@ def join_at_pins(tracks: Tracks, num_keypoints: int, region: Region) -> PinnedTr
         steps = (weight * np.diff(tracks.tracks[:, start : end + 1], axis=1)).sum(0) / weight.sum(0)
         step_variance = 1 / weight.sum(0)
         steps += (xy[1] - xy[0] - steps.sum(0)) * step_variance / step_variance.sum()
-        path[start:], keypoint_index[start:] = tracks.tracks[pair[1], start:], pair[1]
+        path[start:] = tracks.tracks[pair[1], start:]
+        keypoint_index[start:] = pair[1]
         path[start:end] = xy[0] + steps.cumsum(0) - steps
         keypoint_index[start:end] = pair[odds[pair, start:end].argmin(0)]
         # Mark the frames in which supporters have more than half of the weight.

@@ -52,10 +52,16 @@ class CorrectedPredictor:
         dense: TrackPredictor | None = None,
         reopen: "Callable[[], CorrectedPredictor] | None" = None,
     ):
-        self.sparse, self.field, self.corrections = sparse, field, corrections or Corrections()
-        self.region, self.rules, self.scene = sparse.store.region, sparse.rules, sparse.rules.scene
-        self.flow_graph, self.uncorrected = self.scene.flow_graph, dense or sparse
-        self._dense, self._solver = dense, partial(track_through_pins, sparse)
+        self.sparse = sparse
+        self.field = field
+        self.corrections = corrections or Corrections()
+        self.region = sparse.store.region
+        self.rules = sparse.rules
+        self.scene = sparse.rules.scene
+        self.flow_graph = self.scene.flow_graph
+        self.uncorrected = dense or sparse
+        self._dense = dense
+        self._solver = partial(track_through_pins, sparse)
         self._reopen = reopen
 
     def __copy__(self) -> "CorrectedPredictor":

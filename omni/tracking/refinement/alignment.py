@@ -100,7 +100,8 @@ class PatchAligner:
     ):
         ticks = torch.arange(-radius - 1.0, radius + 2, device=device)
         x, y = torch.meshgrid(ticks, ticks, indexing="xy")
-        self._padded, self.side = torch.stack([x, y, torch.ones_like(x)]), 2 * radius + 1
+        self._padded = torch.stack([x, y, torch.ones_like(x)])
+        self.side = 2 * radius + 1
         self.offsets = self._padded[:, 1:-1, 1:-1].flatten(1)
         self.window = (self.offsets[:2].square().sum(0) / (-2 * window**2)).exp()
         # The unknowns are the affine transform by rows, the gain and the bias.
@@ -108,7 +109,8 @@ class PatchAligner:
         turn = torch.tensor([0.0, -1, 0, 1, 0, 0, 0, 0])
         slack = (SHAPE_SIGMA**-2 - 1 / (SHAPE_SIGMA**2 + 2 * TURN_SIGMA**2)) / 2 * turn.outer(turn)
         self.precision = (torch.tensor([*row, *row, 1, 1e-3]).diag() - slack).to(device)
-        self._excludes_spots, self.tolerance = excludes_spots, tolerance
+        self._excludes_spots = excludes_spots
+        self.tolerance = tolerance
 
     def cut(self, sample: Sampler, xy: Tensor, spacing: Tensor) -> Tensor:
         """Return templates (N, 9, P) around positions (N, 2), with samples `spacing` (N,) apart.
@@ -124,7 +126,8 @@ class PatchAligner:
         torch.mul(along_x.flatten(1)[:, None], self.offsets / 2, out=templates[:, :3])
         torch.mul(along_y.flatten(1)[:, None], self.offsets / 2, out=templates[:, 3:6])
         center = patch[:, 1:-1, 1:-1].flatten(1)
-        templates[:, 6], templates[:, 7] = center - center.mean(1, keepdim=True), 1
+        templates[:, 6] = center - center.mean(1, keepdim=True)
+        templates[:, 7] = 1
         templates[:, 8] = self.window * (inside[:, 2:, 2:] * inside[:, :-2, :-2]).flatten(1)
         if self._excludes_spots:
             templates[:, 8] *= self._weight_spots(center)
@@ -145,13 +148,18 @@ class PatchAligner:
             The posterior, and the zero-mean normalized cross-correlation (N,) at its mean. That
             disregards `NOISE_GRAY_LEVELS`, or a faint patch could never match well.
         """
-        basis, window, axes = templates[:, :8], templates[:, 8], prior.jacobian
+        basis = templates[:, :8]
+        window = templates[:, 8]
+        axes = prior.jacobian
         precision = self.precision.repeat(len(basis), 1, 1)
         precision[:, 2::3, 2::3] = stiffness = axes.mT @ _solve(prior.covariance, axes)
         transform = start = torch.dstack([axes, prior.xy])
-        total, residual, weight = basis.new_zeros(len(basis), 8, 1), None, window
+        total = basis.new_zeros(len(basis), 8, 1)
+        residual = None
+        weight = window
         shifts = torch.eye(8, device=axes.device)[:, 2::3].expand(len(basis), 8, 2)
-        results, moving = list[Tensor](), torch.ones_like(total[:, :1], dtype=torch.bool)
+        results = list[Tensor]()
+        moving = torch.ones_like(total[:, :1], dtype=torch.bool)
         for step in range(steps):
             values, inside = sample(transform, self.offsets)
             if residual is None and self._excludes_spots:
@@ -212,7 +220,8 @@ def _solve(matrices: Tensor, right: Tensor) -> Tensor:
     """
     system = torch.cat([matrices, right], 2).permute(1, 2, 0).contiguous()
     for k in range(len(system)):
-        column, system = system[:, :1], system[:, 1:]
+        column = system[:, :1]
+        system = system[:, 1:]
         row = system[k] / column[k]
         system.addcmul_(column, row, value=-1)[k] = row
     return system.permute(2, 0, 1).contiguous()

@@ -88,8 +88,10 @@ def make_workspace(aligner: alignment.PatchAligner, unit: float) -> np.ndarray:
     work["offsets"] = np.subtract(np.divmod(np.arange(_PADDED), _STRIDE)[::-1], PATCH_RADIUS + 1)
     rows = work["gaussian"][0, : _SIDE * _STRIDE].reshape(_SIDE, _STRIDE)
     rows[:, :_SIDE] = aligner.window.view(_SIDE, _SIDE).numpy()
-    work["precision"], work["tolerance"] = aligner.precision.numpy(), aligner.tolerance
-    work["basis"], work["unit"] = 1, unit
+    work["precision"] = aligner.precision.numpy()
+    work["tolerance"] = aligner.tolerance
+    work["basis"] = 1
+    work["unit"] = unit
     for name, value in _CONSTANTS.items():
         work[name] = value
     return work
@@ -139,13 +141,15 @@ def align_patches(
             _build_system(work, 1 / (work.samples_per_observation * (noise + work.noise**2)))
             if _take_step(work) < work.tolerance and step:
                 break
-        error, weights = _ZERO, _TINY
+        error = _ZERO
+        weights = _TINY
         for p in range(_COUNT):
             error += work.window[p] * work.residual[p] * work.residual[p]
             weights += work.window[p]
         error = max(error / weights - work.noise * work.noise, _ZERO)
         correlation[n] = 1 - (error + work.rounding**2) / (2 * contrast)
-        axes, system = work.axes, work.system
+        axes = work.axes
+        system = work.system
         for i in range(2):
             for j in range(3):
                 transforms[n, 1, i, j] = work.pose[i, j]
@@ -158,28 +162,43 @@ def align_patches(
 @reduction_kernel
 def _sample(video: np.ndarray, work: Any, is_padded: bool) -> None:
     """Fill `values` and `inside` at `pose` in `image`, as a `Sampler` does."""
-    skipped, count = np.uint64(0 if is_padded else _FIRST), _PADDED if is_padded else _COUNT
-    first, height, width = np.uint64(work.image[0]), work.image[1], np.uint64(work.image[2])
-    pose, scale = work.pose, _ONE / np.float32(1 << work.image[3])
-    a, b, left = scale * pose[0, 0], scale * pose[0, 1], scale * (pose[0, 2] - _HALF)
-    c, d, top = scale * pose[1, 0], scale * pose[1, 1], scale * (pose[1, 2] - _HALF)
-    right, bottom = np.float32(width) - _ONE, np.float32(height) - _ONE
+    skipped = np.uint64(0 if is_padded else _FIRST)
+    count = _PADDED if is_padded else _COUNT
+    first = np.uint64(work.image[0])
+    height = work.image[1]
+    width = np.uint64(work.image[2])
+    pose = work.pose
+    scale = _ONE / np.float32(1 << work.image[3])
+    a = scale * pose[0, 0]
+    b = scale * pose[0, 1]
+    left = scale * (pose[0, 2] - _HALF)
+    c = scale * pose[1, 0]
+    d = scale * pose[1, 1]
+    top = scale * (pose[1, 2] - _HALF)
+    right = np.float32(width) - _ONE
+    bottom = np.float32(height) - _ONE
     for p in range(count):
-        u, v = work.offsets[0, skipped + np.uint64(p)], work.offsets[1, skipped + np.uint64(p)]
-        x, y = _clamp(left + a * u + b * v, right), _clamp(top + c * u + d * v, bottom)
+        u = work.offsets[0, skipped + np.uint64(p)]
+        v = work.offsets[1, skipped + np.uint64(p)]
+        x = _clamp(left + a * u + b * v, right)
+        y = _clamp(top + c * u + d * v, bottom)
         work.inside[p] = _TWO * _clamp(_clamp(x, right - x), _clamp(_clamp(y, bottom - y), _HALF))
         column, row = np.int32(x), np.int32(y)
-        work.fractions[0, p], work.fractions[1, p] = x - np.float32(column), y - np.float32(row)
+        work.fractions[0, p] = x - np.float32(column)
+        work.fractions[1, p] = y - np.float32(row)
         work.index[p] = row * np.int32(width) + column
     # Only this loop is not vectorized. The compiler reads two adjacent pixels at once.
-    bits, one = np.uint64(np.iinfo(video.dtype).bits), np.uint64(1)
+    bits = np.uint64(np.iinfo(video.dtype).bits)
+    one = np.uint64(1)
     for p in range(count):
         above = first + work.index[p]
         work.pairs[0, p] = video[above] | video[above + one] << bits
         work.pairs[1, p] = video[above + width] | video[above + width + one] << bits
-    mask, unit = (one << bits) - one, work.unit
+    mask = (one << bits) - one
+    unit = work.unit
     for p in range(count):
-        upper, lower = np.float32(work.pairs[0, p] & mask), np.float32(work.pairs[1, p] & mask)
+        upper = np.float32(work.pairs[0, p] & mask)
+        lower = np.float32(work.pairs[1, p] & mask)
         upper += work.fractions[0, p] * (np.float32(work.pairs[0, p] >> bits) - upper)
         lower += work.fractions[0, p] * (np.float32(work.pairs[1, p] >> bits) - lower)
         work.values[p] = unit * (upper + work.fractions[1, p] * (lower - upper))
@@ -194,13 +213,20 @@ def _clamp(value: np.float32, limit: np.float32) -> np.float32:
 @reduction_kernel
 def _cut(work: Any) -> None:
     """Make `basis` and `template_window` of padded samples."""
-    values, basis, mean = work.values, work.basis, _ZERO
+    values = work.values
+    basis = work.basis
+    mean = _ZERO
     for p in range(_COUNT):
-        x, y = work.offsets[0, p + _FIRST], work.offsets[1, p + _FIRST]
+        x = work.offsets[0, p + _FIRST]
+        y = work.offsets[1, p + _FIRST]
         along_x = _HALF * (values[p + _FIRST + 1] - values[p + _FIRST - 1])
         along_y = _HALF * (values[p + _FIRST + _STRIDE] - values[p + 1])
-        basis[0, p], basis[1, p], basis[2, p] = x * along_x, y * along_x, along_x
-        basis[3, p], basis[4, p], basis[5, p] = x * along_y, y * along_y, along_y
+        basis[0, p] = x * along_x
+        basis[1, p] = y * along_x
+        basis[2, p] = along_x
+        basis[3, p] = x * along_y
+        basis[4, p] = y * along_y
+        basis[5, p] = along_y
         basis[6, p] = values[p + _FIRST]
         mean += basis[6, p] if work.gaussian[p] > _ZERO else _ZERO
         work.window[p] = work.gaussian[p] * work.inside[p] * work.inside[p + 2 * _FIRST]
@@ -217,7 +243,8 @@ def _exclude_spots(work: Any) -> None:
     for y in range(PATCH_RADIUS):
         for x in range(PATCH_RADIUS):
             work.ranked[y * PATCH_RADIUS + x] = work.values[(2 * y + 1) * _STRIDE + 2 * x + 1]
-    median, squares = _find_quartile(work, 2), work.squares
+    median = _find_quartile(work, 2)
+    squares = work.squares
     for p in range(_COUNT):
         square = np.square(work.values[p] - median)
         squares[p + _FIRST] = square if work.gaussian[p] > _ZERO else _ZERO
@@ -245,7 +272,8 @@ def _find_quartile(work: Any, quarters: int) -> np.float32:
             for column in range(PATCH_RADIUS):
                 rank += work.ranked[np.uint64(row * PATCH_RADIUS + column)] < work.ranked[k]
             work.rank[k] = rank
-    quartile, wanted = np.float32(-np.inf), quarters * _NUM_RANKED // 4
+    quartile = np.float32(-np.inf)
+    wanted = quarters * _NUM_RANKED // 4
     for k in range(_NUM_RANKED):
         candidate = work.ranked[k] - np.float32(1e30) * np.float32(work.rank[k] > wanted)
         quartile = candidate if candidate > quartile else quartile
@@ -255,30 +283,41 @@ def _find_quartile(work: Any, quarters: int) -> np.float32:
 @reduction_kernel
 def _start(work: Any, xx: float, xy: float, yy: float) -> None:
     """Set the prior, given its covariance, and the window of the first samples."""
-    pose, determinant = work.pose, np.float64(xx) * yy - np.float64(xy) * xy
+    pose = work.pose
+    determinant = np.float64(xx) * yy - np.float64(xy) * xy
     for j in range(2):
         x, y = np.float64(pose[0, j]), np.float64(pose[1, j])
-        along_x, along_y = (yy * x - xy * y) / determinant, (xx * y - xy * x) / determinant
+        along_x = (yy * x - xy * y) / determinant
+        along_y = (xx * y - xy * x) / determinant
         for i in range(2):
             work.stiffness[i, j] = pose[0, i] * along_x + pose[1, i] * along_y
             work.axes[i, j] = pose[i, j]
     for i in range(8):
         work.total[i] = 0
     for p in range(_COUNT):
-        work.window[p], work.weight[p], work.residual[p] = work.template_window[p], 0, 0
+        work.window[p] = work.template_window[p]
+        work.weight[p] = 0
+        work.residual[p] = 0
     _exclude_spots(work)
 
 
 @reduction_kernel
 def _compare(work: Any, is_first: bool) -> tuple[np.float32, np.float32]:
     """Renew `weight` and `residual`; return the variances of the template and of the noise."""
-    weight, residual, values, template = work.weight, work.residual, work.values, work.basis[6]
-    scale, weights = _ZERO, _TINY
+    weight = work.weight
+    residual = work.residual
+    values = work.values
+    template = work.basis[6]
+    scale = _ZERO
+    weights = _TINY
     for p in range(_COUNT):
         scale += weight[p] * abs(residual[p])
         weights += weight[p]
     inverse = _ONE / (work.outlier_residual * (scale / weights + work.rounding))
-    mean, other_mean, noise, weights = _ZERO, _ZERO, _ZERO, _TINY
+    mean = _ZERO
+    other_mean = _ZERO
+    noise = _ZERO
+    weights = _TINY
     for p in range(_COUNT):
         work.window[p] *= work.inside[p]
         weight[p] = share = work.window[p] / (_ONE + np.square(inverse * residual[p]))
@@ -286,11 +325,15 @@ def _compare(work: Any, is_first: bool) -> tuple[np.float32, np.float32]:
         other_mean += share * values[p]
         noise += share * residual[p] * residual[p]
         weights += share
-    mean, other_mean, contrast, other = mean / weights, other_mean / weights, _ZERO, _ZERO
+    mean = mean / weights
+    other_mean = other_mean / weights
+    contrast = _ZERO
+    other = _ZERO
     for p in range(_COUNT):
         contrast += weight[p] * np.square(template[p] - mean)
         other += weight[p] * np.square(values[p] - other_mean)
-    contrast, energy = contrast / weights + np.float32(0.01), _ZERO
+    contrast = contrast / weights + np.float32(0.01)
+    energy = _ZERO
     gain = np.sqrt(contrast / (other / weights + np.float32(0.01)))
     for p in range(_COUNT):
         residual[p] = template[p] - mean - gain * (values[p] - other_mean)
@@ -301,15 +344,26 @@ def _compare(work: Any, is_first: bool) -> tuple[np.float32, np.float32]:
 @reduction_kernel
 def _build_system(work: Any, information: float) -> None:
     """Fill the normal equations, whose last two columns will give the shift's covariance."""
-    system, total, basis, distance = work.system, work.total, work.basis, 1.0
+    system = work.system
+    total = work.total
+    basis = work.basis
+    distance = 1.0
     for i in range(8):
         a = b = c = d = e = f = g = h = right = _ZERO
         for p in range(_COUNT):
             w = work.weight[p] * basis[i, p]
-            a, b, c = a + w * basis[0, p], b + w * basis[1, p], c + w * basis[2, p]
-            d, e, f = d + w * basis[3, p], e + w * basis[4, p], f + w * basis[5, p]
-            g, h, right = g + w * basis[6, p], h + w, right + w * work.residual[p]
-        system[i, 8], system[i, 9], system[i, 10] = information * right, i == 2, i == 5
+            a = a + w * basis[0, p]
+            b = b + w * basis[1, p]
+            c = c + w * basis[2, p]
+            d = d + w * basis[3, p]
+            e = e + w * basis[4, p]
+            f = f + w * basis[5, p]
+            g = g + w * basis[6, p]
+            h = h + w
+            right = right + w * work.residual[p]
+        system[i, 8] = information * right
+        system[i, 9] = i == 2
+        system[i, 10] = i == 5
         for j, value in enumerate((a, b, c, d, e, f, g, h)):
             system[i, j] = information * value + work.precision[i, j]
             system[i, 8] -= work.precision[i, j] * total[j]

@@ -50,7 +50,8 @@ class PatchSearch:
     """Aligns patches of a loaded video on one device."""
 
     def __init__(self, video: OriginalFrames, device: torch.device):
-        self._video, self._device = video, device
+        self._video = video
+        self._device = device
         self._aligner = PatchAligner(
             PATCH_RADIUS, WINDOW_SIGMA, device, excludes_spots=True, tolerance=CONVERGENCE_SAMPLES
         )
@@ -70,7 +71,8 @@ class PatchSearch:
         Returns:
             The posterior, and the highest correlation (N,) of any level.
         """
-        device, home = self._device, origins.device
+        device = self._device
+        home = origins.device
         used = np.flatnonzero(np.bincount(frames.cpu().numpy().ravel())).tolist()
         if len(used) > self._max_frames and device.type != "cpu":
             halves = frames[:, 0].argsort(stable=True).chunk(2)
@@ -79,8 +81,11 @@ class PatchSearch:
             )
             order = torch.cat(halves).argsort()
             return PatchPose.concatenate(poses).subset(order), torch.cat(scores)[order]
-        frames, origins, pose = frames.to(device), origins.to(device), prior.to(device)
-        identity, best = torch.eye(2, device=device), torch.zeros_like(origins[:, 0])
+        frames = frames.to(device)
+        origins = origins.to(device)
+        pose = prior.to(device)
+        identity = torch.eye(2, device=device)
+        best = torch.zeros_like(origins[:, 0])
         # Where a surface appears larger, it is read from a coarser level, which is as sharp.
         octaves = ((pose.jacobian.square().sum((1, 2)) / 2).log2() / 2).nan_to_num().round()
         octaves = torch.stack([-octaves, octaves], 1).clamp(0, NUM_EXTRA_LEVELS).long()
@@ -99,23 +104,27 @@ class PatchSearch:
             )
             found.jacobian = found.jacobian / spacing
             found.covariance += (MODEL_SIGMA_PX * target) ** 2 * identity
-            pose, best = _fade(pose, found, correlation), best.fmax(correlation)
+            pose = _fade(pose, found, correlation)
+            best = best.fmax(correlation)
         return pose.to(home), best.to(home)
 
     def _prepare_tensors(
         self, used: list[int], frames: Tensor, octaves: Tensor, is_new: Tensor
     ) -> _Align:
         """Gather the `used` frames of pairs (N, 2), to be read `octaves` (N, 2) levels coarser."""
-        video, aligner = torch.stack(list(map(self._upload, used))), self._aligner
+        video = torch.stack(list(map(self._upload, used)))
+        aligner = self._aligner
         firsts = video.shape[1] * torch.searchsorted(frames.new_tensor(used), frames)
-        new, shared = is_new.nonzero()[:, 0], is_new.cumsum(0) - 1
+        new = is_new.nonzero()[:, 0]
+        shared = is_new.cumsum(0) - 1
         read = partial(_make_sampler, video, self._video.unit)
         layout = frames.new_tensor(self._video.layout)
 
         def align(
             level: int, cuts: Tensor, prior: PatchPose, steps: int
         ) -> tuple[PatchPose, Tensor]:
-            images, cuts = layout[level + octaves], cuts[new]
+            images = layout[level + octaves]
+            cuts = cuts[new]
             images[..., 0] += firsts
             templates = aligner.cut(read(images[new, 0]), cuts[..., 2], cuts[:, 0, 0])
             return aligner.align(templates[shared], read(images[:, 1]), prior, steps)
@@ -126,7 +135,8 @@ class PatchSearch:
         self, used: list[int], frames: Tensor, octaves: Tensor, is_new: Tensor
     ) -> _Align:
         """Do the same on a CPU, where the frames are read in place."""
-        video, work = self._video.access(used), make_workspace(self._aligner, self._video.unit)
+        video = self._video.access(used)
+        work = make_workspace(self._aligner, self._video.unit)
 
         def align(
             level: int, cuts: Tensor, prior: PatchPose, steps: int
@@ -153,7 +163,8 @@ def _upload_luma(video: OriginalFrames, device: torch.device, frame: int) -> Ten
 def _make_sampler(video: Tensor, unit: float, images: Tensor) -> Sampler:
     """Return a sampler of N images (N, 4) in a video; see `OriginalFrames.layout`."""
     first, height, width, level = images[..., None].unbind(1)
-    last, scale = torch.stack([width, height], 1) - 1.0, 0.5 ** level[..., None]
+    last = torch.stack([width, height], 1) - 1.0
+    scale = 0.5 ** level[..., None]
     corners = torch.stack([first, first + width])
     corners = torch.stack([corners, corners + 1])
 
@@ -161,7 +172,8 @@ def _make_sampler(video: Tensor, unit: float, images: Tensor) -> Sampler:
         # The position is added apart, because a GPU may round the factors of a matrix product.
         xy = (transform[..., :2] @ offsets[:2]).add_(transform[..., 2:] - 0.5).mul_(scale)
         xy = xy.nan_to_num_().clamp_(min=0).minimum(last)
-        (column, row), (x, y) = xy.long().unbind(1), xy.frac().unbind(1)
+        column, row = xy.long().unbind(1)
+        x, y = xy.frac().unbind(1)
         codes = video.flatten()[corners + column.addcmul(row, width)]
         left, right = (codes.int() & 0xFFFF if codes.dtype == torch.int16 else codes).float()
         upper, lower = left.lerp(right, x)
@@ -173,7 +185,8 @@ def _make_sampler(video: Tensor, unit: float, images: Tensor) -> Sampler:
 def _fade(prior: PatchPose, found: PatchPose, correlation: Tensor) -> PatchPose:
     """Move from the prior to the result of a level, as far as its correlation (N,) warrants."""
     low, high = CORRELATIONS
-    trust, parts = ((correlation - low) / (high - low)).clamp(0, 1), []
+    trust = ((correlation - low) / (high - low)).clamp(0, 1)
+    parts = []
     for old, new in zip(vars(prior).values(), vars(found).values(), strict=True):
         share = trust.view(-1, *[1] * (old.ndim - 1))
         parts.append(old.lerp(new, share).where(share > 0, old))  # a failed result may be NaN

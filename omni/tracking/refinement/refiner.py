@@ -120,7 +120,8 @@ class Refiner:
     """
 
     def __init__(self, frames: OriginalFrames, device: torch.device):
-        self.frames, self._search = frames, PatchSearch(frames, device)
+        self.frames = frames
+        self._search = PatchSearch(frames, device)
 
     def refine(
         self, queries: Templates, latest: Templates, frames: np.ndarray, tracks: TrackEstimate
@@ -135,7 +136,8 @@ class Refiner:
         """
         self.frames.decode(frames[0], frames[-1])
         targets = torch.from_numpy(frames).to(queries.frame)
-        elapsed, ends = targets - queries.frame[:, None], {}
+        elapsed = targets - queries.frame[:, None]
+        ends = {}
         xy = queries.pose.xy[:, None].where(elapsed[..., None] == 0, tracks.xy)
         ellipses = covariance(tracks.sigma, tracks.aspect, tracks.correlation)
         poses = PatchPose(xy, tracks.jacobian.clone(), ellipses)
@@ -146,11 +148,14 @@ class Refiner:
             # Windows overlap, so the templates may have passed some of the frames already.
             ahead = (step * elapsed > 0) & (step * (targets - latest.waypoint[:, None]) >= 0)
             for cells in _list_batches(usable & ahead, frames, step):
-                rows, t, track = cells[0], targets[cells[1]], poses.subset(cells)
+                rows = cells[0]
+                t = targets[cells[1]]
+                track = poses.subset(cells)
                 found = self._follow(current.subset(rows), t, track)
                 is_next = (t % WAYPOINT_INTERVAL == 0) & (t != latest.waypoint[rows])
                 if len(k := is_next.nonzero()[:, 0]):
-                    templates, best = current.subset(rows[k]), found.subset(k)
+                    templates = current.subset(rows[k])
+                    best = found.subset(k)
                     self._pass_waypoint(
                         queries.subset(rows[k]), templates, t[k], track.subset(k), best
                     )
@@ -188,7 +193,8 @@ class Refiner:
 
     def _follow(self, templates: Templates, frames: Tensor, track: PatchPose) -> _Found:
         """Find n templates in frames (n,), given their tracks there."""
-        region, start = self.frames.region, templates.pose
+        region = self.frames.region
+        start = templates.pose
         offset = (track.jacobian * templates.offset[:, None]).sum(2)
         origin, xy = (rescale(v, region.size, region.extent) for v in (start.xy, track.xy + offset))
         jacobian = track.jacobian @ templates.deformation @ _invert(start.jacobian)
@@ -219,7 +225,8 @@ def _list_batches(
     No batch continues past a waypoint. It lists the frames of a row together, as they share a
     template.
     """
-    order, is_used = np.arange(len(frames))[::step], pending.any(0).cpu().numpy()
+    order = np.arange(len(frames))[::step]
+    is_used = pending.any(0).cpu().numpy()
     for part in np.split(order, np.flatnonzero(frames[order] % WAYPOINT_INTERVAL == 0) + 1):
         if not is_used[part].any():
             continue

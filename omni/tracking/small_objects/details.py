@@ -47,9 +47,11 @@ class Details:
 
 def detect_details(video: OriginalFrames, frame: int) -> Details:
     """Return the details of a loaded frame."""
-    region, (xy, radii) = video.region, _find_blobs(video, frame)
+    region = video.region
+    xy, radii = _find_blobs(video, frame)
     index = np.full(region.extent, NO_DETAIL, np.int16)
-    centers, kept = list[np.ndarray](), list[Silhouette | None]()
+    centers = list[np.ndarray]()
+    kept = list[Silhouette | None]()
     blobs = zip(find_silhouettes(video, frame, xy), xy, radii.tolist(), strict=True)
     for silhouette, center, radius in sorted(blobs, key=lambda b: b[0] is None):
         center, radius = (silhouette.xy, silhouette.reach) if silhouette else (center, radius)

@@ -95,15 +95,20 @@ class Pursuit:
     """
 
     def __init__(self, silhouette: Silhouette, frame: int, xy: np.ndarray):
-        self.frame, self.sightings = frame, dict[int, Sighting]()
-        self._silhouette, self.start = silhouette, frame
-        self._offset, self._first_radius = xy - silhouette.xy, silhouette.radius
+        self.frame = frame
+        self.sightings = dict[int, Sighting]()
+        self._silhouette = silhouette
+        self.start = frame
+        self._offset = xy - silhouette.xy
+        self._first_radius = silhouette.radius
         self._region = region = silhouette.video.region
         self._scale = tolerance_scale(region.size) / region.scale
         self._last_on_track = _Match(frame, silhouette.xy, silhouette.xy, 1)
         self._matches = deque([self._last_on_track], 3)
         self._unreported = deque[_Match](maxlen=MAX_REVISED_FRAMES)
-        self._confirmations, self._left_background, self._has_departed = 0, False, False
+        self._confirmations = 0
+        self._left_background = False
+        self._has_departed = False
 
     def advance(self, frame: int, xy: np.ndarray, jacobian: np.ndarray) -> None:
         """Examine the next frame.
@@ -127,7 +132,8 @@ class Pursuit:
             if score < FRESH_SCORE and frame % WATCH_RENEWAL_INTERVAL == 0:
                 self._silhouette = self._silhouette.renew(frame, on_track) or self._silhouette
             self._last_on_track = _Match(frame, on_track, on_track, 0)
-            self._confirmations, self._left_background = 0, False
+            self._confirmations = 0
+            self._left_background = False
             self._matches.append(self._last_on_track)
             self._unreported.append(self._last_on_track)
         elif found := found or self._search_off_track(on_track):
@@ -146,9 +152,12 @@ class Pursuit:
         A departure that has just begun is decided by the next frames, along an extrapolated track.
         """
         if self._confirmations and self._unreported and not self._has_departed:
-            scout, (*_, before, last) = copy.copy(self), self._matches
-            scout._matches, scout.sightings = self._matches.copy(), {}
-            step, velocity = last.frame - before.frame, last.on_track - before.on_track
+            scout = copy.copy(self)
+            *_, before, last = self._matches
+            scout._matches = self._matches.copy()
+            scout.sightings = {}
+            step = last.frame - before.frame
+            velocity = last.on_track - before.on_track
             frames = [match.frame for match in self._unreported]
             for k in range(1, 2 * NUM_CONFIRMATIONS):
                 if 0 <= last.frame + k * step < self._silhouette.video.num_frames:
@@ -179,7 +188,8 @@ class Pursuit:
 
     def _has_vanished(self, xy: np.ndarray) -> bool:
         """Return whether a position (2,) shows the object's former background, and not it."""
-        silhouette, last = self._silhouette, self._last_on_track
+        silhouette = self._silhouette
+        last = self._last_on_track
         if not inside(xy, self._region.extent):
             return False
         before, now = map(silhouette.read_background, (last.frame, self.frame), (last.xy, xy))
@@ -218,8 +228,10 @@ class Pursuit:
         self, expected: np.ndarray, on_track: np.ndarray, radius_px: float = SEARCH_PX
     ) -> _Match | None:
         """Return the only plausible match around a position (2,)."""
-        silhouette, last = self._silhouette, self._matches[-1]
-        gap, motion = abs(self.frame - last.frame), expected - last.xy
+        silhouette = self._silhouette
+        last = self._matches[-1]
+        gap = abs(self.frame - last.frame)
+        motion = expected - last.xy
         radius = self._scale * radius_px + SEARCH_GROWTH * float(length(motion))
         radius = min(radius, self._scale * WIDE_SEARCH_PX)
         nearest = expected.clip(0, self._region.extent[::-1])
@@ -251,7 +263,8 @@ class Pursuit:
         radius: float,
     ) -> np.ndarray:
         """Return how far (K,) the peaks (K, 2) of a search are from where look-alikes should be."""
-        silhouette, last = self._silhouette, self._matches[-1]
+        silhouette = self._silhouette
+        last = self._matches[-1]
         # A look-alike may rest, or move with the background or with the object.
         shifts = np.array([(0, 0), on_track - last.on_track, expected - last.xy])
         reach = min(2 * radius + length(shifts).max(), 1.5 * self._scale * WIDE_SEARCH_PX)
@@ -265,7 +278,8 @@ class Pursuit:
         """Record a match, and adapt the silhouette to it."""
         renewed = match.score < FRESH_SCORE and self._silhouette.renew(match.frame, match.xy)
         if renewed:
-            self._silhouette, match = renewed, match._replace(xy=renewed.xy)
+            self._silhouette = renewed
+            match = match._replace(xy=renewed.xy)
         # A partly hidden or merged object has a biased centroid, which would bend its course.
         if renewed or match.score > FOUND_SCORE:
             self._matches.append(match)
@@ -273,7 +287,8 @@ class Pursuit:
 
     def _report(self, match: _Match) -> None:
         """Locate the point on the matched object."""
-        silhouette, (floor, growth) = self._silhouette, SIGMA_COEFFICIENTS
+        silhouette = self._silhouette
+        floor, growth = SIGMA_COEFFICIENTS
         offset = self._offset * silhouette.radius / self._first_radius
         spin = min(1, TURN_PER_FRAME * abs(match.frame - self.start)) * length(offset) / 2
         sigma = floor * silhouette.spacing + growth * silhouette.radius * (1 - match.score)

@@ -153,7 +153,8 @@ def find_silhouettes(video: OriginalFrames, frame: int, xy: np.ndarray) -> list[
         colors, contrast = _measure_contrast(ring, rim)
         encloses = np.linalg.norm(ring - colors[:, None], axis=-1).max(1) < contrast / 2
         for n in np.flatnonzero(encloses & (contrast > MIN_CONTRAST)):
-            seed, tolerance = xy[n] + 2**level * _PROBES[9], float(contrast[n]) / 2
+            seed = xy[n] + 2**level * _PROBES[9]
+            tolerance = float(contrast[n]) / 2
             found[n] = found[n] or _segment(video, frame, level, seed, colors[n], tolerance)
     return found
 
@@ -187,7 +188,8 @@ def _segment(
     own = likelihood * cv2.dilate((regions == 2).view(np.uint8), np.ones((3, 3), np.uint8))
     m = cv2.moments(own)
     center = m["m10"] / m["m00"], m["m01"] / m["m00"]
-    mean, spread = m["mu20"] + m["mu02"], math.hypot(m["mu20"] - m["mu02"], 2 * m["mu11"])
+    mean = m["mu20"] + m["mu02"]
+    spread = math.hypot(m["mu20"] - m["mu02"], 2 * m["mu11"])
     elongation = math.sqrt((mean + spread) / (mean - spread + 1e-6))
     reach = np.abs(np.subtract([(x, y), (x + width - 1, y + height - 1)], center)).max()
     size = (2 * (math.ceil(reach) + MARGIN_SAMPLES) + 1,) * 2

@@ -57,7 +57,8 @@ class SmallObjectTracker:
         self, frames: np.ndarray, xy: Tensor, objects: Sequence[Silhouette | None] | None = None
     ) -> Pursuits:
         """Start queries (N, 2) in frames (N,), on the given objects or on those under them."""
-        points, items = self._to_original(xy), np.full((len(xy), 2), None)
+        points = self._to_original(xy)
+        items = np.full((len(xy), 2), None)
         for t in np.unique(frames).tolist():
             rows = np.flatnonzero(frames == t)
             if objects is None:
@@ -84,9 +85,11 @@ class SmallObjectTracker:
             frames: (F,) ascending frames in it.
             track: Returns the refined tracks of some rows in ascending frames of the window.
         """
-        rows, visits = pursuits.rows, list[tuple[int, int, int]]()
+        rows = pursuits.rows
+        visits = list[tuple[int, int, int]]()
         for way, step in enumerate(_STEPS):
-            ahead, goal = np.array(span[::step]), frames[::step][-1]
+            ahead = np.array(span[::step])
+            goal = frames[::step][-1]
             ahead = ahead[step * (ahead - goal) < MAX_REVISED_FRAMES]
             for k, pursuit in enumerate(pursuits.items[rows, way]):
                 if step * (goal - pursuit.start) > 0:
@@ -97,17 +100,20 @@ class SmallObjectTracker:
             return
         visited = np.unique([t for _, t, _ in visits])
         tracks = track(rows, visited)
-        xy, jacobian = self._to_original(tracks.xy), tracks.jacobian.cpu().numpy()
+        xy = self._to_original(tracks.xy)
+        jacobian = tracks.jacobian.cpu().numpy()
         # Frame by frame, they touch few pages of the video.
         for way, t, k in sorted(visits, key=lambda visit: _STEPS[visit[0]] * visit[1]):
-            pursuit, cell = pursuits.items[rows[k], way], (k, visited.searchsorted(t))
+            pursuit = pursuits.items[rows[k], way]
+            cell = (k, visited.searchsorted(t))
             pursuit.advance(t, xy[cell], jacobian[cell])
             if t == span[:: _STEPS[way]][-1]:
                 pursuit.settle()
 
     def apply(self, pursuits: Pursuits, frames: np.ndarray, tracks: TrackEstimate) -> TrackEstimate:
         """Return tracks in frames (F,) with the sightings that `advance` has made."""
-        columns, region = {t: k for k, t in enumerate(frames.tolist())}, self.video.region
+        columns = {t: k for k, t in enumerate(frames.tolist())}
+        region = self.video.region
         table = [
             (row, columns[t], *xy, sigma)
             for row in pursuits.rows
@@ -121,7 +127,8 @@ class SmallObjectTracker:
         # Another tracker may well see an object whose silhouette has changed.
         is_imported = (tracks.source[values[:, :2].long().unbind(1)] == IMPORTED).any(1)
         values = values[values[:, 4].isfinite() | ~is_imported]
-        cells, lost = values[:, :2].long().unbind(1), values[:, 4].isinf()
+        cells = values[:, :2].long().unbind(1)
+        lost = values[:, 4].isinf()
         xy = rescale(values[:, 2:4], region.extent, region.size)
         sigma = tracks.sigma[cells].where(lost, values[:, 4] * region.scale)
         found = TrackEstimate.from_positions(xy, torch.ones_like(sigma), sigma)

@@ -38,8 +38,10 @@ class FieldAloneTracker:
     """
 
     def __init__(self, fields: WindowFields, size: tuple[int, int]):
-        self._fields, self._size = fields, size
-        self.windows, self.device = fields.windows, fields.device
+        self._fields = fields
+        self._size = size
+        self.windows = fields.windows
+        self.device = fields.device
 
     def start(self, window: int, xy: Tensor, frames: np.ndarray) -> _State:
         """Locate queries (N, 2) in frames (N,) on the surfaces that they show."""
@@ -89,7 +91,8 @@ class FieldAloneTracker:
         Returns:
             (n, F, 2) positions.
         """
-        reader, depths = self._fields.get_reader(home), state.points.depth[corners]
+        reader = self._fields.get_reader(home)
+        depths = state.points.depth[corners]
         own = state.points.depth[anchor, None]
         near, far = reader.field.bijection.bands.find_limits(own)
         in_band = (depths > near - 0.5) & (depths < far + 0.5)  # nothing lies between bands

@@ -91,8 +91,11 @@ class FusedTracker:
         device: torch.device,
         fields: WindowFields | None = None,
     ):
-        self._scene, self._fields, store = scene, fields, scene.store
-        self.device, self.fusion = device, Fusion(tolerance_scale(store.size))
+        self._scene = scene
+        self._fields = fields
+        store = scene.store
+        self.device = device
+        self.fusion = Fusion(tolerance_scale(store.size))
         self.windows = Windows(spans, store.shots[[span.start for span in spans]].tolist())
         # The caches do not refer to the tracker, so that deleting it unmaps the store at once.
         self._read = locked_cache(read_long_tracks, self.windows.count_cached())
@@ -116,7 +119,8 @@ class FusedTracker:
     @torch.no_grad()
     def hand_over(self, state: _State, window: int, successor: int) -> _State:
         """Continue both sources in the next window."""
-        step, previous = 1 if successor > window else -1, self._get_interpolator(window)
+        step = 1 if successor > window else -1
+        previous = self._get_interpolator(window)
         neighbors = self._get_interpolator(successor).adopt(state.neighbors, previous)
         entered = replace(state, neighbors=neighbors)
         if self._fields is None or state.points is None:
@@ -128,10 +132,12 @@ class FusedTracker:
         else:  # no field crosses a cutaway, so it starts again where the long tracks lead
             frame = self.windows.spans[successor][::step][0]
             tracks = self._interpolate(entered, successor, np.array([frame])).estimate
-            xy, seen = tracks.xy[:, 0], tracks.support[:, 0] > self.fusion.visible_support
+            xy = tracks.xy[:, 0]
+            seen = tracks.support[:, 0] > self.fusion.visible_support
             entered.points = self._fields.start(successor, xy, torch.full((len(xy),), frame))
             entered.contradiction = torch.where(seen, 0.0, torch.inf)  # it may be on an occluder
-        entered.entry_frame, entered.entry_xy = torch.full_like(state.entry_frame, frame), xy
+        entered.entry_frame = torch.full_like(state.entry_frame, frame)
+        entered.entry_xy = xy
         return self._probe_field(self._fields, entered, successor)
 
     @torch.no_grad()
@@ -139,12 +145,14 @@ class FusedTracker:
         """Track queries to frames (F,). They are lost where nothing leads from their own frame."""
 
         def track_batch(batch: _State) -> TrackEstimate:
-            (tracks, fused), starts = self.fuse(batch, window, frames), batch.neighbors.frame
+            tracks, fused = self.fuse(batch, window, frames)
+            starts = batch.neighbors.frame
             at_query = torch.from_numpy(frames).to(self.device) == starts[:, None]
             visibility = fused.visibility.masked_fill(at_query, 1)
             sigma = fused.sigma.hypot(tracks.link_variance.sqrt()).masked_fill(at_query, 0)
             aspect, correlation = _describe_shape(tracks.scatter, self.fusion.min_term_px)
-            source, linked = tracks.source, tracks.link_variance > 0
+            source = tracks.source
+            linked = tracks.link_variance > 0
             bridged = torch.stack([linked, *(source == k for k in BRIDGING_SOURCES)]).any(0)
             connected = self._scene.are_connected(starts.cpu().numpy(), frames)
             return TrackEstimate(
@@ -168,12 +176,14 @@ class FusedTracker:
     def fuse(self, state: _State, window: int, frames: np.ndarray) -> tuple[Interpolation, Fused]:
         """Return the tracks in frames (F,) according to the long tracks, and to all sources."""
         tracks = self._interpolate(state, window, frames)
-        times, scatter = torch.from_numpy(frames).to(self.device), tracks.scatter[:2].sum(0)
+        times = torch.from_numpy(frames).to(self.device)
+        scatter = tracks.scatter[:2].sum(0)
         elapsed = (times - state.neighbors.frame[:, None]).abs().float()
         if self._fields is None or state.points is None:
             return tracks, self.fusion.without_field(tracks.estimate, scatter, elapsed)
         moved = self._fields.track(state.points, window, window, frames)
-        error, contradiction = state.points.error[:, None], state.contradiction[:, None]
+        error = state.points.error[:, None]
+        contradiction = state.contradiction[:, None]
         sigma = self.fusion.scale * predict_sigma(error, elapsed, moved.visibility)
         field = Estimate(moved.xy, sigma.square(), moved.visibility)
         cues = error, contradiction, tracks.source == IMPORTED, scatter, elapsed
@@ -184,7 +194,8 @@ class FusedTracker:
 
     def _probe_field(self, fields: WindowFields, state: _State, window: int) -> _State:
         """Judge the field in fixed frames, whichever ones are requested."""
-        span, reader = self.windows.spans[window], fields.get_reader(window)
+        span = self.windows.spans[window]
+        reader = fields.get_reader(window)
         probes = evenly_spaced_indices(len(span), NUM_PROBE_FRAMES)
         columns = torch.from_numpy(probes).to(self.device)
 
@@ -212,14 +223,17 @@ def _load_interpolator(
     window: int,
 ) -> TrackInterpolator:
     span = spans[window]
-    tracks, frames, labels = read(span), slice(span.start, span.stop), store.tracked_labels
+    tracks = read(span)
+    frames = slice(span.start, span.stop)
+    labels = store.tracked_labels
     if fields is None:
         video = torch.tensor(store.frames[frames], device=device)
         jacobians = estimate_jacobians(tracks, store.size).to(device)
         noise = torch.tensor(list(map(estimate_noise, store.frames[frames])))
     else:
         reader = fields.get_reader(window)
-        video, noise = reader.frames, reader.noise
+        video = reader.frames
+        noise = reader.noise
         tracks, jacobians = attach_to_field(tracks, reader)
     labels = None if labels is None else labels[frames]
     return TrackInterpolator(tracks, jacobians, span, video, 255 * noise, labels)
@@ -239,5 +253,6 @@ def _describe_shape(scatter: Tensor, min_radius: float) -> tuple[Tensor, Tensor]
     """
     xx, yy, xy = scatter
     circle = (1 - MAX_ELONGATION) / MAX_ELONGATION * (xx + yy) / 2 + min_radius**2
-    xx, yy = xx + circle, yy + circle
+    xx = xx + circle
+    yy = yy + circle
     return (xx / yy).sqrt(), xy / (xx * yy).sqrt()

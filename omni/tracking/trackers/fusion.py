@@ -116,8 +116,10 @@ class Fusion:
             elapsed: (N, M) number of frames since the query.
         """
         distance = (field.xy - tracks.xy).norm(dim=-1) / self.scale
-        agree, sigma = distance < self.agreement_px, tracks.variance.sqrt()
-        contested, doubt = ~(imported & (tracks.support > 0.5)), error + contradiction
+        agree = distance < self.agreement_px
+        sigma = tracks.variance.sqrt()
+        contested = ~(imported & (tracks.support > 0.5))
+        doubt = error + contradiction
         wins = contested & (doubt < self.max_error)
         share = sigma / (sigma + field.variance.sqrt() + 1e-9)
         weight = torch.where(agree, share, wins) * (elapsed > 0)

@@ -176,16 +176,21 @@ class TrackInterpolator:
         noise: Tensor,
         labels: np.ndarray | None,
     ):
-        self._video, self._size, self._span = video, (video.shape[1], video.shape[2]), span
-        self._scale, device = tolerance_scale(self._size), video.device
+        self._video = video
+        self._size = (video.shape[1], video.shape[2])
+        self._span = span
+        self._scale = tolerance_scale(self._size)
+        device = video.device
         self._labels = None if labels is None else torch.from_numpy(labels).to(device)
         # One more track, which rests at the origin unseen, stands for all that have ended.
-        self._ids, self._ended = tracks.ids, len(tracks)
+        self._ids = tracks.ids
+        self._ended = len(tracks)
         tables = tracks.xy, tracks.confidence, tracks.sigma, tracks.source, tracks.link_variance
         xy, self._confidence, self._sigma, self._source, self._link_variance = (
             torch.cat([values, torch.zeros_like(values[:1])]).to(device) for values in tables
         )
-        self._sigma[-1], starts = UNKNOWN_SIGMA_PX, self._confidence.argmax(1)
+        self._sigma[-1] = UNKNOWN_SIGMA_PX
+        starts = self._confidence.argmax(1)
         origins = xy[torch.arange(len(xy), device=device), starts]
         self._inherited = tracks.inherited_variance.to(device)
         self._track_labels = _look_up_labels(self._labels, starts, origins)
@@ -198,7 +203,8 @@ class TrackInterpolator:
         centers = cell * pixel_centers(
             (int(self._size[0] // cell) + 1, int(self._size[1] // cell) + 1)
         )
-        self._cells, count = torch.from_numpy(centers).to(device), min(NUM_WITNESSES, len(xy))
+        self._cells = torch.from_numpy(centers).to(device)
+        count = min(NUM_WITNESSES, len(xy))
         self._is_tabulated = xy.new_zeros(len(span) * centers[..., 0].size, dtype=torch.bool)
         self._witnesses = xy.new_empty(len(self._is_tabulated), count, dtype=torch.int32)
         confidence = self._confidence.T.contiguous()
@@ -206,7 +212,8 @@ class TrackInterpolator:
             1, confidence.topk(count).indices, True
         )
         self._seen = NearestPoints(xy.transpose(0, 1).where(seen[..., None], 8.0 * MAX_VALUE_PX))
-        self._home, self._noise = (span, self._xy), noise.to(device)
+        self._home = (span, self._xy)
+        self._noise = noise.to(device)
 
     def find_neighbors(self, frame: Tensor, xy: Tensor) -> Neighbors:
         """Choose and weight the long tracks of queries (N, 2) in frames (N,) of this window."""
@@ -219,7 +226,9 @@ class TrackInterpolator:
         score = -distance / DISTANCE_SCALE_PX - COLOR_WEIGHT * (error - lowest) / (lowest + 1)
         score, best = score.topk(min(NUM_NEIGHBORS, index.shape[1]))
         kept = torch.arange(len(xy), device=xy.device)[:, None], best
-        offset, local, index = offset.movedim(0, -1)[kept], local.movedim(0, -1)[kept], index[kept]
+        offset = offset.movedim(0, -1)[kept]
+        local = local.movedim(0, -1)[kept]
+        index = index[kept]
         identity = torch.eye(2, device=xy.device)
         axes = _solve(self._jacobian[:, index, column[:, None], None], identity).movedim(0, 2)
         variances = self._link_variance[index, column[:, None]], self._inherited[index]
@@ -232,12 +241,12 @@ class TrackInterpolator:
         leaving = old[0] if old.start > self._span.start else old[-1]
         entering = min(max(leaving, self._span[0]), self._span[-1])  # the same, but for a cutaway
         index = self._match_rows(previous._ids).to(queries.index.device)[queries.index]
-        ended, cell = index == self._ended, (slice(None), queries.index, leaving - old.start)
-        start, local = previous._xy[cell] * ended, queries.local.movedim(-1, 0)
-        before, after = (
-            previous._jacobian[cell],
-            self._jacobian[:, index, entering - self._span.start],
-        )
+        ended = index == self._ended
+        cell = (slice(None), queries.index, leaving - old.start)
+        start = previous._xy[cell] * ended
+        local = queries.local.movedim(-1, 0)
+        before = previous._jacobian[cell]
+        after = self._jacobian[:, index, entering - self._span.start]
         local = _solve(after, _propose(start, before, local)).movedim(0, -1)
         axes = _solve(after[..., None], _transform(before[..., None], queries.axes.movedim(2, 0)))
         return replace(queries, index=index, local=local, axes=axes.movedim(0, 2))
@@ -260,7 +269,8 @@ class TrackInterpolator:
     ) -> Interpolation:
         """Track queries to frames (M,), given the result of `locate_tracks` for their window."""
         frames = frames - self._span.start
-        columns, index = torch.from_numpy(frames).to(queries.xy.device), queries.index.T
+        columns = torch.from_numpy(frames).to(queries.xy.device)
+        index = queries.index.T
         is_whole = np.array_equal(frames, np.arange(len(self._span)))
 
         def read(values: Tensor) -> Tensor:
@@ -274,11 +284,13 @@ class TrackInterpolator:
 
         offset, local = (v.permute(2, 1, 0)[..., None] for v in (queries.offset, queries.local))
         paths = _propose(read(self._xy), jacobians := read(self._jacobian), local)
-        confidence, weight = read(self._confidence), queries.weight.T[..., None]
+        confidence = read(self._confidence)
+        weight = queries.weight.T[..., None]
         votes = weight * (LOST_VOTE + confidence.sqrt().sqrt())
         inliers = _weight_inliers(paths / (MODE_RADIUS_PX * self._scale), votes)
         xy, slope = _fit_affine(paths, inliers, offset / self._scale)
-        axes, jacobians = queries.axes.permute(3, 2, 1, 0)[..., None], jacobians.mul_(inliers)
+        axes = queries.axes.permute(3, 2, 1, 0)[..., None]
+        jacobians = jacobians.mul_(inliers)
         jacobian = torch.stack([_transform(jacobians, axis).sum(1) for axis in axes], 1)
         jacobian = replace_degenerate((jacobian - slope / self._scale).flatten(0, 1))
         at_query = columns + self._span.start == queries.frame[:, None]
@@ -288,13 +300,15 @@ class TrackInterpolator:
         dissent = (inliers * (confidence - seen).square_()).sum(0).sqrt_()
         support = torch.lerp(seen, returns, RETURN_WEIGHT)
         support = support.addcmul_(dissent, self._rate_colors(queries, xy, columns)).clamp_(0, 1)
-        (dx, dy), votes = paths - xy[:, None], votes / votes.sum(0)
+        dx, dy = paths - xy[:, None]
+        votes = votes / votes.sum(0)
         near = 1 / (1 + ((dx * dx + dy * dy) / (CONSENSUS_RADIUS_PX * self._scale) ** 2).square_())
         claims = weight * (confidence + 0.02)
         support *= ((claims * near).sum(0) / claims.sum(0)).sqrt_()
         scatter = torch.stack([(votes * v).sum(0) for v in (dx * dx, dy * dy, dx * dy)])
         sigma = (read(self._sigma).square_() - queries.inherited.T[..., None]).abs_().sqrt_()
-        variance, leader = (inliers * sigma).sum(0).square(), inliers.max(0).indices.T
+        variance = (inliers * sigma).sum(0).square()
+        leader = inliers.max(0).indices.T
         cells = index.gather(0, leader).T, columns
         linked = self._link_variance[cells] - queries.link_variance.gather(1, leader.T)
         estimate = Estimate(xy.movedim(0, -1), variance, support.masked_fill(at_query, 1))
@@ -308,7 +322,8 @@ class TrackInterpolator:
 
     def _find_candidates(self, frame: Tensor, xy: Tensor) -> tuple[Tensor, Tensor]:
         """Return the penalized distances and the rows (N, candidates) of the nearest tracks."""
-        count, labels = min(NUM_CANDIDATES, self._ended), _look_up_labels(self._labels, frame, xy)
+        count = min(NUM_CANDIDATES, self._ended)
+        labels = _look_up_labels(self._labels, frame, xy)
         distance = xy.new_empty(len(xy), count)
         index = frame.new_empty(len(xy), count)
         groups = 256 * frame + labels
@@ -332,7 +347,8 @@ class TrackInterpolator:
         frames = (frame + self._gaps[..., None])[..., None]
         exists = (frames >= 0) & (frames < len(self._video))
         ways = exists.flatten(1).any(1)  # nothing precedes the first frame
-        frames, exists = frames[ways].clamp(0, len(self._video) - 1), exists[ways]
+        frames = frames[ways].clamp(0, len(self._video) - 1)
+        exists = exists[ways]
         cells = slice(None), index, frames
         paths = _propose(self._xy[cells], self._jacobian[cells], local[:, None, None])
         paths, error = paths.movedim(0, -1).contiguous(), torch.zeros_like(paths[0])
@@ -370,11 +386,14 @@ class TrackInterpolator:
         )
         index = self._find_witnesses(((columns * rows + row) * cells + column).flatten())
         index = index.T.contiguous().unflatten(1, row.shape).long()
-        (x, y), now = self._xy.flatten(1), len(self._span) * index + columns
+        x, y = self._xy.flatten(1)
+        now = len(self._span) * index + columns
         dx, dy = x.take(now) - xy[0], y.take(now) - xy[1]
         distance = (dx * dx + dy * dy).sqrt_() / self._scale
-        (x, y), then = origins.flatten(1), len(home) * index + queries.frame[:, None] - home.start
-        dx, dy = dx - (x.take(then) - queries.xy[:, :1]), dy - (y.take(then) - queries.xy[:, 1:])
+        x, y = origins.flatten(1)
+        then = len(home) * index + queries.frame[:, None] - home.start
+        dx = dx - (x.take(then) - queries.xy[:, :1])
+        dy = dy - (y.take(then) - queries.xy[:, 1:])
         radius = self._scale * (RETURN_RADIUS_PX + RETURN_RADIUS_GROWTH * distance)
         returns = 1 / (1 + ((dx * dx + dy * dy) / radius.square()).square())
         return ((distance / -WITNESS_SCALE_PX).softmax(0) * returns).sum(0)
@@ -385,7 +404,8 @@ class TrackInterpolator:
         `entries` (n,) count the cells of all frames. Each is computed when it is first needed.
         """
         if len(new := entries[~self._is_tabulated[entries]].unique()):
-            cells, count = self._cells.flatten(0, 1), self._witnesses.shape[1]
+            cells = self._cells.flatten(0, 1)
+            count = self._witnesses.shape[1]
             found = self._seen.find(new // len(cells), cells[new % len(cells)], count)
             self._witnesses[new] = found.int()
             self._is_tabulated[new] = True
@@ -404,7 +424,8 @@ def _transform(jacobian: Tensor, offset: Tensor) -> Tensor:
 
 def _solve(jacobian: Tensor, offset: Tensor) -> Tensor:
     """Transform offsets (2, ...) by the inverses of Jacobians (4, ...)."""
-    (a, b, c, d), (x, y) = jacobian, offset
+    a, b, c, d = jacobian
+    x, y = offset
     return torch.stack([d * x - b * y, a * y - c * x]) / (a * d - b * c)
 
 

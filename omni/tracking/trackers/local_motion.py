@@ -50,8 +50,10 @@ def estimate_jacobians(tracks: LongTracks, size: tuple[int, int]) -> Tensor:
 
     The median of the neighbors' own factors selects the inliers of a least-squares fit.
     """
-    xy, starts = tracks.xy.numpy() / np.float32(tolerance_scale(size)), tracks.starts.numpy()
-    paths, confidence = as_complex(xy), tracks.confidence.numpy()
+    xy = tracks.xy.numpy() / np.float32(tolerance_scale(size))
+    starts = tracks.starts.numpy()
+    paths = as_complex(xy)
+    confidence = tracks.confidence.numpy()
     factor = np.ones_like(paths)
     for t in np.unique(starts).tolist():
         seen = np.flatnonzero(confidence[:, t] > 0.5)
@@ -63,7 +65,8 @@ def estimate_jacobians(tracks: LongTracks, size: tuple[int, int]) -> Tensor:
         neighbors = seen[nearest]
         offset = paths[neighbors] - paths[rows, None]
         start = offset[..., t, None]
-        products, energy = offset * start.conj(), np.abs(start) ** 2
+        products = offset * start.conj()
+        energy = np.abs(start) ** 2
         ratio = (products + 1e-3) / (energy + 1e-3)
         real, imaginary = np.sort([ratio.real, ratio.imag], 2)[:, :, NUM_NEIGHBORS // 2]
         median = real + 1j * imaginary
@@ -85,7 +88,8 @@ def attach_to_field(tracks: LongTracks, reader: FieldReader) -> tuple[LongTracks
         The tracks, whose flow chains move with that surface where they are not confident, and its
         Jacobians (4, L, T) on the device of the field.
     """
-    step, device = JACOBIAN_STEP_PX * tolerance_scale(reader.field.size), reader.frames.device
+    step = JACOBIAN_STEP_PX * tolerance_scale(reader.field.size)
+    device = reader.frames.device
     xy, confidence, starts = (v.to(device) for v in (tracks.xy, tracks.confidence, tracks.starts))
     origins = xy[torch.arange(len(xy), device=device), starts]
     depth = _match_depth(reader, xy, confidence, origins, starts)
@@ -110,7 +114,8 @@ def attach_to_field(tracks: LongTracks, reader: FieldReader) -> tuple[LongTracks
 
 def replace_degenerate(jacobian: Tensor) -> Tensor:
     """Replace the Jacobians (4, N, M) that collapse or mirror a surface, as no real motion does."""
-    (a, b, c, d), identity = jacobian, jacobian.new_tensor([1, 0, 0, 1])[:, None, None]
+    a, b, c, d = jacobian
+    identity = jacobian.new_tensor([1, 0, 0, 1])[:, None, None]
     return torch.where(
         jacobian.square().sum(0) < MAX_ANISOTROPY * (a * d - b * c), jacobian, identity
     )
@@ -123,7 +128,9 @@ def _match_depth(
     frames = torch.from_numpy(evenly_spaced_indices(xy.shape[1], NUM_DEPTH_FRAMES)).to(xy.device)
     scale = tolerance_scale(reader.field.size)
     knots = torch.arange(len(reader.field.bijection.bands), device=xy.device).float()
-    target, weight, errors = xy[:, frames], confidence[:, frames] + 0.02, []
+    target = xy[:, frames]
+    weight = confidence[:, frames] + 0.02
+    errors = []
     for knot in knots[:, None, None].split(max(1, MAX_POINTS[xy.device.type] // weight.numel())):
         points = origins[:, None].expand(len(knot), -1, -1, -1)
         moved = reader.move(Seeds(points, starts[:, None], knot), frames)[..., :2]

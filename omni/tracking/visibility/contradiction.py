@@ -53,7 +53,9 @@ class AppearanceCheck:
     """
 
     def __init__(self, frames: np.ndarray, device: torch.device | str = "cpu"):
-        self._frames, self._device, self._statistics = frames, device, dict[int, Tensor]()
+        self._frames = frames
+        self._device = device
+        self._statistics = dict[int, Tensor]()
         angle = 2 * np.pi * np.arange(NUM_DIRECTIONS) / NUM_DIRECTIONS
         ring = np.stack([np.cos(angle), np.sin(angle)], -1) * tolerance_scale(frames.shape[1:3])
         rings = [radius * ring for radius in (*OFFSET_RADII_PX, SURROUND_RADIUS_PX)]
@@ -74,23 +76,24 @@ class AppearanceCheck:
         contradicted = torch.zeros_like(tested)
         if not tested.any():
             return contradicted
-        patches, statistics = (
-            xy.new_empty(len(xy), len(self._offsets), 3),
-            xy.new_empty(len(xy), 3, 3),
-        )
+        patches = xy.new_empty(len(xy), len(self._offsets), 3)
+        statistics = xy.new_empty(len(xy), 3, 3)
         for t in query_frames.unique().tolist():
             rows = (query_frames == t).nonzero()[:, 0]
             patches[rows] = _sample(self._load(t), query_xy[rows, None] + self._offsets)
             statistics[rows] = self._describe_frame(t)
-        centers, query_noise = patches[:, 0].contiguous(), statistics[:, 2, 0].contiguous()
+        centers = patches[:, 0].contiguous()
+        query_noise = statistics[:, 2, 0].contiguous()
         for column, t in enumerate(frames.tolist()):
-            frame, (mean, deviation, noise) = self._load(t), self._describe_frame(t)
+            frame = self._load(t)
+            mean, deviation, noise = self._describe_frame(t)
             unit = torch.maximum(noise[0], query_noise)
             # One sample clears most positions.
             changed = _measure(_sample(frame, xy[:, column]) - centers) > STRICT_TOLERANCE * unit
             rows = (changed & tested[:, column] & (query_frames != t)).nonzero()[:, 0]
             if len(rows):
-                query, old = patches[rows], statistics[rows, :, None]
+                query = patches[rows]
+                old = statistics[rows, :, None]
                 seen = _sample(frame, xy[rows, column, None] + self._offsets)
                 around = _median(_measure((seen - query)[:, -NUM_DIRECTIONS:]))[:, 0] / unit[rows]
                 limit = torch.where(around < UNCHANGED_TOLERANCE, STRICT_TOLERANCE, TOLERANCE)
@@ -129,7 +132,8 @@ def _compare(query: Tensor, seen: Tensor) -> Tensor:
     """Return the color difference (K,) of patches (K, P, 3) that no local effect explains."""
     (a, around_a), (b, around_b) = (p.tensor_split([-NUM_DIRECTIONS], 1) for p in (query, seen))
     core_a, core_b = (patch[:, : 1 + NUM_DIRECTIONS].mean(1, keepdim=True) for patch in (a, b))
-    around_a, around_b = _median(around_a), _median(around_b)
+    around_a = _median(around_a)
+    around_b = _median(around_b)
     # A shadow darkens the surroundings too, whereas a lost object leaves them as they were.
     gain = (around_b.sum(-1, keepdim=True) + 1) / (around_a.sum(-1, keepdim=True) + 1)
     shaded = (core_a * gain.clamp(1 / MAX_GAIN, MAX_GAIN)).clamp(0, 255)
@@ -150,7 +154,8 @@ def _median(ring: Tensor) -> Tensor:
 
 def _subtract_blend(colors: Tensor, first: Tensor, second: Tensor) -> Tensor:
     """Subtract from colors (K, P, 3) the nearest blend of two others (K, 1, 3)."""
-    offset, axis = colors - first, second - first
+    offset = colors - first
+    axis = second - first
     weight = (offset * axis).sum(-1, keepdim=True) / (axis.square().sum(-1, keepdim=True) + 1)
     return offset - weight.clamp(0, 1) * axis
 

@@ -24,7 +24,8 @@ MAX_NAMED_TRACKS, MAX_DESCRIBED_TRACKS = 3, 1000
 
 def warn_about_lost_tracks(tracks: Tracks, scene: SceneAnalysis) -> list[str]:
     """Log how many tracks are contradicted or vanish at once, if any, and describe each of them."""
-    queries, times = tracks.query_points, tracks.timeline.times
+    queries = tracks.query_points
+    times = tracks.timeline.times
     lost = tracks.lost & scene.are_connected(queries[:, 0], times)
     lost |= _find_vanished(tracks, scene)
     rows = np.flatnonzero(lost.sum(1) >= np.clip(len(times) - 1, 1, MIN_REPORTED_TIMES)).tolist()
@@ -49,17 +50,22 @@ def _find_vanished(tracks: Tracks, scene: SceneAnalysis) -> np.ndarray:
 
     Leaving the frame or the shot is a reason, and so is a labeled object that covers the point.
     """
-    queries, times = tracks.query_points, tracks.timeline.times
-    labels, region = scene.store.labels, scene.store.region
-    elapsed, vanished = np.abs(times - queries[:, :1]), np.zeros(tracks.visible.shape, bool)
+    queries = tracks.query_points
+    times = tracks.timeline.times
+    labels = scene.store.labels
+    region = scene.store.region
+    elapsed = np.abs(times - queries[:, :1])
+    vanished = np.zeros(tracks.visible.shape, bool)
     if not np.isin(scene.store.timeline.times, times).all():  # it may return in the other frames
         return vanished
     rows = np.flatnonzero(~(tracks.visible & (elapsed >= 1)).any(1))
-    xy, elapsed = tracks.tracks[rows], elapsed[rows]
+    xy = tracks.tracks[rows]
+    elapsed = elapsed[rows]
     # The visibility is exactly 0 where a point is known to be unobservable.
     unexplained = (elapsed >= 1) & (tracks.visibility[rows] > 0) & region.contains(xy)
     if labels is not None and len(rows):
-        locate, starts = scene.flow_graph.locate_pixels, queries[rows]
+        locate = scene.flow_graph.locate_pixels
+        starts = queries[rows]
         own = labels[np.rint(starts[:, 0]).astype(int), *locate(region.query_positions(starts))]
         found = labels[np.rint(times).astype(int), *locate(region.to_processing(xy))]
         unexplained &= np.isin(found, (0, UNKNOWN_LABEL)) | (found == own[:, None])

@@ -68,8 +68,11 @@ class VisibilityRules:
     """
 
     def __init__(self, scene: SceneAnalysis, matches: Tracks | None, device: torch.device):
-        self.scene, self._appearance = scene, AppearanceCheck(scene.store.frames, device)
-        self._region, self._matches, self._device = scene.store.region, matches, device
+        self.scene = scene
+        self._appearance = AppearanceCheck(scene.store.frames, device)
+        self._region = scene.store.region
+        self._matches = matches
+        self._device = device
 
     def check_appearance(
         self, origins: Origins, frames: np.ndarray, tracks: TrackEstimate
@@ -91,7 +94,8 @@ class VisibilityRules:
 
         Its times must be ascending and include every frame.
         """
-        times, count = track.timeline.times, len(keypoints)
+        times = track.timeline.times
+        count = len(keypoints)
         xy = track.tracks[:, np.searchsorted(times, np.rint(times))].repeat(count, 0)
         lost = self.find_contradicted(keypoints, times, xy, track.visible.repeat(count, 0)).all(0)
         elapsed = np.abs(times[lost] - keypoints[:, :1]).min(0)
@@ -127,10 +131,8 @@ class VisibilityRules:
             raw_visibility: (T,) visibility before the colors were compared.
             occluder: (T,) depth of the surface that covers the point, or NaN if it is unknown.
         """
-        times, (origins, xy) = (
-            track.timeline.times,
-            self._to_device(track.query_points, track.tracks),
-        )
+        times = track.timeline.times
+        origins, xy = self._to_device(track.query_points, track.tracks)
         by_rule = self._find_unobservable(origins, times, xy)
         reasons = {
             "": track.visible,
@@ -148,15 +150,18 @@ class VisibilityRules:
         self, origins: Origins, times: np.ndarray, xy: Tensor, tested: Tensor
     ) -> Tensor:
         """Do `find_contradicted` on the device, for positions (N, M, 2) in processing pixels."""
-        starts, frames = origins.frame, np.rint(times).astype(int)
+        starts = origins.frame
+        frames = np.rint(times).astype(int)
         lost = self._appearance.find_contradictions(starts, origins.xy, frames, xy, tested)
         if not lost.any() or (matches := self._verified_matches) is None:
             return lost
-        radius, suspect = AGREEMENT_RADIUS_PX * tolerance_scale(self._region.size), lost.any(1)
+        radius = AGREEMENT_RADIUS_PX * tolerance_scale(self._region.size)
+        suspect = lost.any(1)
         for t in starts[suspect].unique().tolist():
             seen = np.flatnonzero(matches.visible[:, t] & np.isfinite(matches.tracks[:, t]).all(1))
             if len(seen):
-                rows, index = (suspect & (starts == t)).nonzero()[:, 0], np.ix_(seen, [t, *frames])
+                rows = (suspect & (starts == t)).nonzero()[:, 0]
+                index = np.ix_(seen, [t, *frames])
                 paths = self._upload(self._region.to_processing(matches.tracks[index]))
                 distance, nearest = torch.cdist(origins.xy[rows], paths[:, 0]).min(1)
                 agrees = (paths[nearest, 1:] - xy[rows]).norm(dim=-1) < radius
@@ -171,8 +176,11 @@ class VisibilityRules:
         self, origins: Origins, times: np.ndarray, xy: Tensor
     ) -> dict[str, Tensor]:
         """Return an (N, M) mask for each reason, given positions (N, M, 2) in processing pixels."""
-        scene, size, frames = self.scene, self._region.size, np.rint(times).astype(int)
-        shots, outside = scene.store.shots, ~inside(xy, size)
+        scene = self.scene
+        size = self._region.size
+        frames = np.rint(times).astype(int)
+        shots = scene.store.shots
+        outside = ~inside(xy, size)
         covered = torch.zeros_like(outside)
         if scene.overlay.any():
             overlay = self._upload(scene.overlay)

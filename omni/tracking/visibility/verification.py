@@ -83,28 +83,29 @@ def verify_patches(
         is_aligned: (N, F) mask of the positions at which a template matches, which may be newer
             than the query's.
     """
-    region, starts = video.region, query_frames.cpu().numpy()
+    region = video.region
+    starts = query_frames.cpu().numpy()
     origins, xy = (
         rescale(v, region.size, region.extent).cpu().numpy() for v in (query_xy, tracks.xy)
     )
     levels, patches, contrast = _describe_queries(video, starts, origins)
-    elapsed, jacobian = np.abs(frames - starts[:, None]), tracks.jacobian.cpu().numpy()
+    elapsed = np.abs(frames - starts[:, None])
+    jacobian = tracks.jacobian.cpu().numpy()
     has_detail = contrast > MIN_DETAIL_CONTRAST
     is_unexplained = (
         ~is_aligned.cpu().numpy() & (_center(patches)[1] > MIN_PATTERN_CONTRAST)[:, None]
     )
     tested = (tracks.visible & tracks.unverified).cpu().numpy() & inside(xy, region.extent)
     columns, rows = (tested & (elapsed > 0) & (has_detail[:, None] | is_unexplained)).T.nonzero()
-    samples, lost = np.zeros(tested.shape, np.float32), np.zeros_like(tested)
+    samples = np.zeros(tested.shape, np.float32)
+    lost = np.zeros_like(tested)
     for batch in chunk_slices(len(rows), BATCH_POSITIONS):
         n, column = cells = rows[batch], columns[batch]
         offsets = _OFFSETS @ jacobian[cells].swapaxes(1, 2)
         seen = video.sample_colors(frames[column], levels[n], xy[cells], offsets)
         of_detail, of_pattern = _compare(patches[n], contrast[n], seen)
-        (moved, gone), (unrelated, foreign) = (
-            of_detail & has_detail[n],
-            of_pattern & is_unexplained[cells],
-        )
+        moved, gone = of_detail & has_detail[n]
+        unrelated, foreign = of_pattern & is_unexplained[cells]
         drift = (moved | unrelated) * DRIFT_SAMPLES * np.sqrt(elapsed[cells])
         samples[cells] = np.maximum(drift, moved * DETAIL_SPEED_SAMPLES * elapsed[cells])
         lost[cells] = gone | foreign
@@ -124,7 +125,8 @@ def _describe_queries(
     video: OriginalFrames, frames: np.ndarray, xy: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
     """Return the level (N,) of each query, and there its colors (N, P, 3) and contrast (N,)."""
-    levels, rows = np.arange(video.processing_level + 1), np.arange(len(xy))
+    levels = np.arange(video.processing_level + 1)
+    rows = np.arange(len(xy))
     patches = np.stack(
         [video.sample_colors(frames, level, xy, _OFFSETS) for level in levels.tolist()]
     )
@@ -138,10 +140,12 @@ def _compare(
     query: np.ndarray, contrast: np.ndarray, seen: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray]:
     """Judge colors (n, P, 3) as details and as patterns, by a weak and a strong test (2, n)."""
-    (first, spread), (second, other) = _center(query), _center(seen)
+    first, spread = _center(query)
+    second, other = _center(seen)
     correlation = np.einsum("npc,npc->n", first, second) / (len(_OFFSETS) * spread * other + 1e-3)
     change = _measure(seen - query)
-    core, around = _find_median(change[:, _CORE]), _find_median(change[:, _SURROUNDINGS])
+    core = _find_median(change[:, _CORE])
+    around = _find_median(change[:, _SURROUNDINGS])
     # A detail that is larger than the core changes at its rim first.
     is_own = _measure(query[:, _INSIDE] - query[:, :1]) <= contrast[:, None] / 2
     core = np.maximum(core, (change[:, _INSIDE] * is_own).sum(1) / is_own.sum(1))
@@ -154,7 +158,8 @@ def _compare(
     gone = moved & (core > (MIN_CHANGE + correlation.clip(MIN_CHANGE)) * contrast)
     gone &= around < MAX_CHANGE_AROUND_GONE * core
     unrelated = (correlation < MAX_UNRELATED_CORRELATION) & (other > MIN_CONTRAST_RATIO * spread)
-    old, new = query[:, 0] - first[:, 0], seen[:, 0] - second[:, 0]
+    old = query[:, 0] - first[:, 0]
+    new = seen[:, 0] - second[:, 0]
     hue_change = _measure(np.cross(old, new)) / (np.maximum(_measure(old), _measure(new)) + 1)
     return np.array([moved, gone]), np.array([unrelated, unrelated & (hue_change > MAX_HUE_CHANGE)])
 

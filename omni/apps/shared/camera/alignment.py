@@ -61,7 +61,8 @@ class Alignment:
 
         The uncertainty of the transforms themselves is not included.
         """
-        xy, times = tracks.tracks.astype(np.float64), tracks.timeline.times
+        xy = tracks.tracks.astype(np.float64)
+        times = tracks.timeline.times
         covariances = propagate_covariance(
             lambda points: self.apply(points, times), xy, tracks.covariance
         )
@@ -73,7 +74,8 @@ class Alignment:
         """Interpolate (T, 3, 3) matrices at (M,) times, but never across a cut."""
         if times is None:
             return matrices
-        times, frames = np.asarray(times, np.float64), np.arange(len(self.shots))
+        times = np.asarray(times, np.float64)
+        frames = np.arange(len(self.shots))
         spans_cut = np.isin(np.floor(times), np.flatnonzero(np.diff(self.shots)))
         times = np.where(spans_cut, np.rint(times), times)
         return piecewise_linear(times, frames, matrices.reshape(-1, 9)).reshape(-1, 3, 3)
@@ -134,9 +136,12 @@ def fit_alignment(tracks: ShotTracks, frame: int, model: MotionModel) -> np.ndar
 
     Source: generalized Procrustes analysis (Gower, 1975) with Geman-McClure weights.
     """
-    (xy, sigma), visible, count = tracks.get_observations(), tracks.visible, tracks.xy.shape[1]
+    xy, sigma = tracks.get_observations()
+    visible = tracks.visible
+    count = tracks.xy.shape[1]
     prior = np.ones(len(xy)) if tracks.weights is None else tracks.weights
-    matrices, solved = np.tile(np.eye(3), (count, 1, 1)), np.zeros(count, bool)
+    matrices = np.tile(np.eye(3), (count, 1, 1))
+    solved = np.zeros(count, bool)
     reference_xy = xy[:, frame].copy()
     for t in sorted(range(count), key=lambda t: abs(t - frame)):
         known = visible[:, t] & np.isfinite(reference_xy[:, 0])
@@ -148,7 +153,8 @@ def fit_alignment(tracks: ShotTracks, frame: int, model: MotionModel) -> np.ndar
             )
         elif tracks.weights is None or not constrains_model(xy[new, t], model):
             continue
-        reference_xy[new], solved[t] = transform_points(matrices[t], xy[new, t]), True
+        reference_xy[new] = transform_points(matrices[t], xy[new, t])
+        solved[t] = True
     for _ in range(NUM_ITERATIONS):
         weight = np.where(visible & solved, 1 / sigma**2, 0)
         aligned = np.nan_to_num(transform_points(matrices, xy))
@@ -168,7 +174,8 @@ def fit_alignment(tracks: ShotTracks, frame: int, model: MotionModel) -> np.ndar
         matrices = np.linalg.inv(matrices[frame]) @ matrices
         matrices /= matrices[:, 2:, 2:]
     if not solved.all():
-        poses, pivot = np.linalg.inv(matrices[solved]), np.nanmean(xy[:, frame], 0)
+        poses = np.linalg.inv(matrices[solved])
+        pivot = np.nanmean(xy[:, frame], 0)
         poses = interpolate_path(poses, np.flatnonzero(solved), np.flatnonzero(~solved), pivot)
         matrices[~solved] = np.linalg.inv(poses)
     if tracks.weights is not None:
@@ -190,7 +197,8 @@ def _remove_fit_jitter(
     jumps = np.zeros_like(matrices)
     for t in range(1, len(matrices)):
         both = np.isfinite(xy[:, t - 1 : t + 1]).all((1, 2))
-        previous, current = xy[both, t - 1], xy[both, t]
+        previous = xy[both, t - 1]
+        current = xy[both, t]
         if constrains_model(previous, model) and constrains_model(current, model):
             implied = np.linalg.solve(matrices[t - 1], matrices[t])
             step_sigma = sigma[both, t - 1 : t + 1].max(1)

@@ -29,12 +29,14 @@ def decompose_path(matrices: np.ndarray, pivot: np.ndarray) -> np.ndarray:
     """
     centered = matrices @ _make_translation(pivot)
     centered = centered / centered[:, 2:, 2:]
-    position, perspective = centered[:, :2, 2], centered[:, 2, :2]
+    position = centered[:, :2, 2]
+    perspective = centered[:, 2, :2]
     a, b, c, d = (centered[:, :2, :2] - position[..., None] * perspective[:, None]).reshape(-1, 4).T
     # In complex notation, the linear part is z -> similarity * (z + shear * conj(z)).
     similarity = (a + d + 1j * (c - b)) / 2
     shear = (a - d + 1j * (c + b)) / 2 / similarity
-    log_scale, angle = np.log(np.abs(similarity)), np.unwrap(np.angle(similarity))
+    log_scale = np.log(np.abs(similarity))
+    angle = np.unwrap(np.angle(similarity))
     return np.column_stack([position, log_scale, angle, shear.real, shear.imag, perspective])
 
 

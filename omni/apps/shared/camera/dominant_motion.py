@@ -77,7 +77,8 @@ def _fit_window(
     result = np.full(len(xy), np.nan)
     if len(rows) < MIN_TRACKS:
         return result, 0.0
-    seen, origin = visible[np.ix_(rows, frames)], xy[rows, center].astype(np.float64)
+    seen = visible[np.ix_(rows, frames)]
+    origin = xy[rows, center].astype(np.float64)
     motion = np.where(seen[..., None], xy[np.ix_(rows, frames)] - origin[:, None], 0)
     unit = (origin - origin.min(0)) / (np.ptp(origin, axis=0) + 1)
     basis = np.c_[unit - 0.5, np.ones(len(rows))]

@@ -83,7 +83,8 @@ def _solve_least_squares(
     normalization = np.array([[1, 0, -centroid[0]], [0, 1, -centroid[1]], [0, 0, spread]]) / spread
     (x, y) = transform_points(normalization, source).T
     (u, v) = transform_points(normalization, target).T
-    one, zero = np.ones_like(x), np.zeros_like(x)
+    one = np.ones_like(x)
+    zero = np.zeros_like(x)
     if model in ("similarity", "warp"):
         rows = [[x, -y, one, zero], [y, x, zero, one]]
     else:

@@ -40,10 +40,13 @@ def track_scene(run: Run) -> dict[int, ShotTracks]:
 
     The result is cached until `Run.reload`.
     """
-    store, predictor = run.store, run.uncorrected().without_fit().predictor
+    store = run.store
+    predictor = run.uncorrected().without_fit().predictor
     if predictor in _scenes:
         return _scenes[predictor]
-    region, shots, rng = store.region, store.shots, np.random.default_rng(0)
+    region = store.region
+    shots = store.shots
+    rng = np.random.default_rng(0)
     segments = np.split(np.arange(len(shots)), np.flatnonzero(np.diff(shots)) + 1)
     starts, xy, visible, sigma = _chain_grids(
         store, np.concatenate([segment[::SEED_STRIDE_FRAMES] for segment in segments])

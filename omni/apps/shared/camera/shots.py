@@ -59,11 +59,15 @@ def select_shot_tracks(
         OmniError: The target's points in a reference frame are too few, coincident or collinear.
     """
     store = run.store
-    shots, numbers, selected = store.shots, store.timeline.numbers, {}
+    shots = store.shots
+    numbers = store.timeline.numbers
+    selected = {}
     query_frames = np.rint([] if target is None else target.query_points[:, 0]).astype(int)
-    lost, max_sigma = np.zeros(len(shots), bool), LOST_SIGMA_FRACTION * min(store.region.extent)
+    lost = np.zeros(len(shots), bool)
+    max_sigma = LOST_SIGMA_FRACTION * min(store.region.extent)
     for shot in np.unique(shots).tolist():
-        frames, rows = np.flatnonzero(shots == shot), np.flatnonzero(shots[query_frames] == shot)
+        frames = np.flatnonzero(shots == shot)
+        rows = np.flatnonzero(shots[query_frames] == shot)
         default = query_frames[rows[0]] if len(rows) else frames[0]
         reference = int(np.searchsorted(frames, frame if shots[frame] == shot else default))
         if target is not None and (len(rows) or shots[frame] == shot):

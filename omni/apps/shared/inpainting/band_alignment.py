@@ -62,7 +62,8 @@ class BandViews:
     """
 
     def __init__(self, footage: Footage, field: MotionField):
-        self.footage, self.field = footage, field
+        self.footage = footage
+        self.field = field
         self.get_view = lru_cache(CACHED_FRAMES)(self._render_view)
         self._volumes: dict[range, int] = {}
 
@@ -84,10 +85,12 @@ class BandViews:
             The uint8 band of each cell (h, w), which is B in the mask, and the masked and the total
             area (2, B) of each band.
         """
-        field, footage = self.field.select_volume(volume), self.footage
+        field = self.field.select_volume(volume)
+        footage = self.footage
         far = torch.tensor([float(band.far) for band in field.list_bands(t)], device=field.device)
         grid = cv2.resize(footage.grid, None, None, 1 / VIEW_SPACING_CELLS, 1 / VIEW_SPACING_CELLS)
-        count, parts = len(far), []
+        count = len(far)
+        parts = []
         for xy in torch.from_numpy(footage.cell_px * grid).flatten(0, 1).split(RAYS_PER_BATCH):
             rays = field.cast(xy, t)
             bands = torch.bucketize(rays.depth.contiguous(), far)
@@ -109,7 +112,9 @@ class HoleBands:
     """
 
     def __init__(self, views: BandViews, volume: int, hole: Hole, sources: Sequence[int]):
-        self.views, self.volume, self.hole = views, volume, hole
+        self.views = views
+        self.volume = volume
+        self.hole = hole
         self._field = views.field.select_volume(volume)
         nodes, self._upsample = make_coarse_grid(hole.grid.shape[:2], MOTION_SPACING_CELLS)
         self._nodes = nodes + (hole.grid[0, 0] - 0.5)
@@ -133,7 +138,8 @@ class HoleBands:
         for s in (s for s in sources if s in self._field.frames):
             if s not in self._moved:
                 self._moved[s] = self._move_nodes([s])[0]
-            view, count = self.views.get_view(self.volume, s)[0], len(self._depths)
+            view = self.views.get_view(self.volume, s)[0]
+            count = len(self._depths)
             if filled is not None:
                 view = np.where(view == count, filled, view)
             xy = self._move_cells(s, labels)
@@ -148,11 +154,14 @@ class HoleBands:
 
         Where the surface is hidden, it continues the visible part, or lies in the band's middle.
         """
-        t, nodes = self.hole.t, self._nodes
+        t = self.hole.t
+        nodes = self._nodes
         depth = self._field.find_depth(self.hole.footage.cell_px * nodes, t).cpu().numpy()
-        unmasked, depths = self.hole.footage.is_unmasked(t, nodes), []
+        unmasked = self.hole.footage.is_unmasked(t, nodes)
+        depths = []
         for near, far, _ in self._field.list_bands(t):
-            middle, seen = (near + far) / 2, unmasked & (depth >= near) & (depth <= far)
+            middle = (near + far) / 2
+            seen = unmasked & (depth >= near) & (depth <= far)
             depths.append(np.where(seen, depth, middle + spread(depth - middle, seen)))
         return np.array(depths)
 
@@ -163,7 +172,9 @@ class HoleBands:
         Nothing constrains the deformation of a band behind the object, so it would bend straight
         lines there. An affine fit to the motion around the mask replaces it.
         """
-        t, nodes, cell = self.hole.t, self._nodes, self.hole.footage.cell_px
+        t = self.hole.t
+        nodes = self._nodes
+        cell = self.hole.footage.cell_px
         targets = np.reshape(sources, (-1, 1, 1, 1))
         moved = self._field(cell * nodes, t, targets, self._depths).cpu().numpy() / cell
         seen = remap_image(self.views.get_view(self.volume, t)[0], nodes, None, cv2.INTER_NEAREST)
@@ -191,11 +202,14 @@ class HoleBands:
         masked, total = np.sum([areas for _, areas in views.values()], 0)
         count = len(total)
         order = np.flatnonzero(masked < MAX_MASKED_FRACTION * total).tolist() or [count - 1]
-        weights, transmittance = [], np.ones(self.hole.cells.shape, np.float32)
+        weights = []
+        transmittance = np.ones(self.hole.cells.shape, np.float32)
         for band in order:
-            opaque, observed = np.zeros_like(transmittance), np.zeros_like(transmittance)
+            opaque = np.zeros_like(transmittance)
+            observed = np.zeros_like(transmittance)
             for s, moved in self._moved.items():
-                xy, weight = self._upsample(moved[band]), np.float32(1 / abs(s - t) ** 2)
+                xy = self._upsample(moved[band])
+                weight = np.float32(1 / abs(s - t) ** 2)
                 seen = remap_image(views[s][0], xy, count, cv2.INTER_NEAREST)
                 opaque += weight * (seen == band)
                 observed += weight * ((seen >= band) & (seen < count))

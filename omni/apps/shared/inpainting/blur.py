@@ -16,7 +16,8 @@ NUM_BLUR_DIRECTIONS = 8
 
 def _measure_gradient_energy(image: np.ndarray, mask: np.ndarray) -> np.ndarray:
     """Return the masked mean squared differences (4,) along x, y and the two diagonals."""
-    center, inner_mask = image[1:-1, 1:-1], mask[1:-1, 1:-1]
+    center = image[1:-1, 1:-1]
+    inner_mask = mask[1:-1, 1:-1]
     neighbors = image[1:-1, 2:], image[2:, 1:-1], image[2:, 2:], image[2:, :-2]
     return np.array(
         [np.square(neighbor - center)[inner_mask].sum() + 1e-6 for neighbor in neighbors]
@@ -40,7 +41,8 @@ def match_blur(source_image: np.ndarray, image: np.ndarray, context: np.ndarray)
                 _measure_gradient_energy(cv2.filter2D(sharp, -1, kernel), context), target_energy
             )
             if mismatch < best_error:
-                best, best_error = kernel, mismatch
+                best = kernel
+                best_error = mismatch
             if mismatch > previous:
                 break
             previous = mismatch
@@ -59,7 +61,8 @@ def _make_blur_kernels() -> list[list[np.ndarray]]:
     for angle in np.arange(NUM_BLUR_DIRECTIONS) * (np.pi / NUM_BLUR_DIRECTIONS):
         families.append([])
         for side in BLUR_SIZES_PX:
-            line, middle = np.zeros((side, side), np.uint8), side // 2
+            line = np.zeros((side, side), np.uint8)
+            middle = side // 2
             step = np.rint(middle * np.array([np.cos(angle), np.sin(angle)])).astype(int)
             cv2.line(line, tuple(middle - step), tuple(middle + step), 255, 1, cv2.LINE_AA)
             families[-1].append(line)

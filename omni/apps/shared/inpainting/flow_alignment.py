@@ -40,7 +40,8 @@ class FlowAligner:
     """Aligns the frames of a masked video by the stored flows of its unmasked parts."""
 
     def __init__(self, footage: Footage, graph: FlowGraph):
-        self.footage, self.graph = footage, graph
+        self.footage = footage
+        self.graph = graph
         self._grid = pixel_centers(footage.size, FLOW_SPACING_CELLS)
         self._get_flow = lru_cache(2 * CACHED_FRAMES)(self._complete_flow)
         self._get_static = lru_cache(CACHED_FRAMES)(self._find_static)
@@ -48,7 +49,9 @@ class FlowAligner:
 
     def align_by_chain(self, hole: Hole, sources: Sequence[int]) -> Iterator[HoleAlignment]:
         """Follow the completed flow to frames on one side of a hole's frame, nearest first."""
-        t, xy, visible = hole.t, hole.grid, np.ones_like(hole.cells)
+        t = hole.t
+        xy = hole.grid
+        visible = np.ones_like(hole.cells)
         for source in sources:
             while t != source:
                 s = t + (1 if source > t else -1)
@@ -57,7 +60,8 @@ class FlowAligner:
                 motion = remap_image(self._get_flow(t, s), xy / FLOW_SPACING_CELLS)
                 xy = xy + motion
                 cycle = motion + remap_image(self._get_flow(s, t), xy / FLOW_SPACING_CELLS)
-                t, visible = s, visible & (length(cycle) < MAX_CYCLE_ERROR_CELLS)
+                t = s
+                visible = visible & (length(cycle) < MAX_CYCLE_ERROR_CELLS)
             yield HoleAlignment(source, xy, visible, True)
 
     def align_by_plane(self, hole: Hole, sources: Sequence[int]) -> Iterator[HoleAlignment]:
@@ -70,7 +74,8 @@ class FlowAligner:
 
     def _track(self, t: int, s: int, grid: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Return the positions of a grid (R, C, 2) in frame `s`, and their confidence (R, C)."""
-        footage, start = self.footage, self.footage.to_processing(grid)
+        footage = self.footage
+        start = self.footage.to_processing(grid)
         end, confidence = self.graph.compose(t, s, start.reshape(-1, 2))
         xy = footage.from_processing(end).reshape(grid.shape)
         confidence = confidence.reshape(grid.shape[:2]) * inside(start, self.graph.size)

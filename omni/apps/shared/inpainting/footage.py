@@ -57,7 +57,9 @@ class Footage:
     """
 
     def __init__(self, frames: Images, masks: Images, region: Region):
-        self.frames, self.masks, self.region = frames, masks, region
+        self.frames = frames
+        self.masks = masks
+        self.region = region
         height, width = region.video
         self.cell_px = round(tolerance_scale(region.video))
         self.margin_px = max(1, round(MASK_MARGIN_PX * height / 480))

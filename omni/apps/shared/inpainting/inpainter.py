@@ -71,7 +71,8 @@ class Inpainter:
         shots: np.ndarray,
         objects: Sequence[Callable[[int], np.ndarray]] = (),
     ):
-        self._footage, self._shots = Footage(frames, masks, predictor.region), shots
+        self._footage = Footage(frames, masks, predictor.region)
+        self._shots = shots
         self._objects = [
             KnownObjects(self._footage, predictor.flow_graph, partial(self._sample_labels, read))
             for read in objects
@@ -92,13 +93,16 @@ class Inpainter:
 
     def _render_frame(self, t: int) -> tuple[InpaintedFrame, np.ndarray]:
         """Return the result, and the depth bands (h, w) with which the masked cells were filled."""
-        footage, frame, mask = self._footage, self._footage.frames[t], self._footage.masks[t] > 0
+        footage = self._footage
+        frame = self._footage.frames[t]
+        mask = self._footage.masks[t] > 0
         result = InpaintedFrame(np.array(frame), *np.zeros((2, *frame.shape[:2]), bool))
         dilated = dilate(mask, footage.margin_px)
         labels = np.zeros(footage.size, np.uint8)
         for hole in self._find_holes(t):
             mosaic, unseen = self._collect_candidates(hole, labels[hole.box])
-            box, (fill, rendered, by_flow) = hole.pixel_box, mosaic.render()
+            box = hole.pixel_box
+            fill, rendered, by_flow = mosaic.render()
             original = np.nan_to_num(frame[box].astype(np.float32), posinf=0, neginf=0)
             region = dilated[box] & hole.to_pixels(hole.cells)
             fill = np.where(rendered[..., None], fill, original)
@@ -130,7 +134,8 @@ class Inpainter:
 
         The frontmost depth band of each cell is written to `labels` (R, C).
         """
-        t, mosaic = hole.t, Mosaic(hole, self._objects)
+        t = hole.t
+        mosaic = Mosaic(hole, self._objects)
         shot = np.flatnonzero(self._shots == self._shots[t]).tolist()
         position = shot.index(t)
         sides = [
@@ -139,7 +144,8 @@ class Inpainter:
             if side
         ]
         regular = [s for side in sides for s in side]
-        bands, by_bands = None, []
+        bands = None
+        by_bands = []
         if sides and self._views and (volume := self._views.find_volume(t)) is not None:
             bands = HoleBands(self._views, volume, hole, regular)
             by_bands = [partial(bands.align, labels=proposal) for proposal in bands.proposals]
@@ -184,7 +190,8 @@ def find_parents(t: int, count: int) -> list[int]:
     >>> [find_parents(t, 5) for t in range(5)]
     [[], [0, 2], [0, 4], [2, 4], [0]]
     """
-    first, last = 0, count - 1
+    first = 0
+    last = count - 1
     if t in (first, last):
         return [first] if t else []
     while (middle := (first + last) // 2) != t:

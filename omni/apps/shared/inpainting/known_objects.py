@@ -51,7 +51,8 @@ def find_other_objects(store: Store, t: int, mask: np.ndarray) -> np.ndarray:
     """Return the labels (h, w) of a run's objects in frame `t` that a mask (H, W) leaves out."""
     if store.labels is None:
         return np.zeros(store.size, np.uint8)
-    labels, masked = store.labels[t], resize_nearest(store.region.crop(mask), store.size) > 0
+    labels = store.labels[t]
+    masked = resize_nearest(store.region.crop(mask), store.size) > 0
     covered = np.bincount(labels[masked], minlength=256)
     is_other = covered < MAX_OTHER_OVERLAP * np.bincount(labels.ravel(), minlength=256)
     is_other[UNKNOWN_LABEL] = False
@@ -77,7 +78,8 @@ class KnownObjects:
     def __init__(
         self, footage: Footage, graph: FlowGraph, read_labels: Callable[[int], np.ndarray]
     ):
-        self._footage, self._graph = footage, graph
+        self._footage = footage
+        self._graph = graph
         self._get_labels = lru_cache(CACHED_FRAMES)(read_labels)
         self._get_grown = lru_cache(CACHED_FRAMES)(self._grow_labels)
         self._get_step = cache(self._fit_step)
@@ -107,7 +109,8 @@ class KnownObjects:
 
     def _grow_labels(self, t: int) -> np.ndarray:
         """Extend the labels of a frame over the soft edges of the objects."""
-        labels, radius = self._get_labels(t), 1 + self._footage.margin_px // self._footage.cell_px
+        labels = self._get_labels(t)
+        radius = 1 + self._footage.margin_px // self._footage.cell_px
         grown = cv2.dilate(labels, np.ones((2 * radius + 1,) * 2, np.uint8))
         return np.where(labels > 0, labels, grown)
 
@@ -118,11 +121,13 @@ class KnownObjects:
         """
         direction = 1 if target > source else -1
         step = self._get_step(label, source - direction, source)
-        matrix, variance = np.eye(3), 0.0
+        matrix = np.eye(3)
+        variance = 0.0
         for t in range(source, target, direction):
             if (step := self._get_step(label, t, t + direction) or step) is None:
                 return None
-            matrix, variance = step.matrix @ matrix, variance + step.deviation**2
+            matrix = step.matrix @ matrix
+            variance = variance + step.deviation**2
         return _ObjectMotion(
             matrix, TOLERANCE_CELLS + variance**0.5 + DRIFT_CELLS * abs(target - source)
         )
@@ -165,7 +170,9 @@ class KnownObjects:
         valid = (confidence > 0.5) & self._is_on(label, s, end)
         if valid.sum() < MIN_MOTION_POINTS:
             return None
-        start, end, matrix = start[valid], end[valid], np.eye(3)
+        start = start[valid]
+        end = end[valid]
+        matrix = np.eye(3)
         matrix[:2, 2] = np.median(end - start, 0)
         if len(start) >= MIN_ROTATION_POINTS:
             similarity, _ = cv2.estimateAffinePartial2D(

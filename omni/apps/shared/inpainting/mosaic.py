@@ -64,15 +64,19 @@ class Mosaic:
     """
 
     def __init__(self, hole: Hole, objects: Sequence[KnownObjects] = ()):
-        self.hole, self.footage, self._objects = hole, hole.footage, objects
+        self.hole = hole
+        self.footage = hole.footage
+        self._objects = objects
         self.covered = np.zeros_like(hole.cells)
         self._candidates: list[_Candidate] = []
         self._skipped: list[tuple[HoleAlignment, np.ndarray]] = []
-        colors, unmasked = self.footage.get_colors(hole.t), ~self.footage.get_masked(hole.t)
+        colors = self.footage.get_colors(hole.t)
+        unmasked = ~self.footage.get_masked(hole.t)
         self._contrast = (
             float(cv2.meanStdDev(colors, mask=unmasked.view(np.uint8))[1].mean()) or 1.0
         )
-        self._target, self._known = colors[hole.box] / self._contrast, unmasked[hole.box]
+        self._target = colors[hole.box] / self._contrast
+        self._known = unmasked[hole.box]
 
     @property
     def missing(self) -> np.ndarray:
@@ -120,7 +124,8 @@ class Mosaic:
             The float32 image, the mask of the pixels that have a value, and the mask of those
             that flow contributes most of.
         """
-        hole, by_flow = self.hole, np.zeros(self.covered.shape, np.float32)
+        hole = self.hole
+        by_flow = np.zeros(self.covered.shape, np.float32)
         total = hole.to_pixels(by_flow).copy()
         image = np.zeros((*total.shape, 3), np.float32)
         for candidate, weight in zip(self._candidates, self._compute_weights(), strict=True):
@@ -154,7 +159,8 @@ class Mosaic:
         return weights / (weights.sum(0) + 1e-30)
 
     def _add_source(self, alignment: HoleAlignment, valid: np.ndarray) -> None:
-        s, xy = alignment.source, alignment.xy
+        s = alignment.source
+        xy = alignment.xy
         colors = self.footage.get_colors(s)
         if alignment.by_flow:  # flow drifts, whereas the field was fitted to the colors
             xy = self._refine(colors, xy, valid)
@@ -185,7 +191,8 @@ class Mosaic:
     ) -> None:
         """Judge a frame by its cells that are `valid` and known, and add those `offered`."""
         difference = self._target - remap_image(colors, xy) / self._contrast
-        compared, gap = valid & self._known, max(1, abs(alignment.source - self.hole.t))
+        compared = valid & self._known
+        gap = max(1, abs(alignment.source - self.hole.t))
         offset = spread(
             difference, compared / (1 + _mean_square(difference) / OUTLIER_ERROR) ** 2, 3
         )
@@ -204,7 +211,8 @@ class Mosaic:
 
     def _fetch(self, candidate: _Candidate) -> np.ndarray:
         """Sample a candidate at full resolution."""
-        hole, cell = self.hole, self.footage.cell_px
+        hole = self.hole
+        cell = self.footage.cell_px
         motion = candidate.xy - hole.grid
         # Motion that is interpolated between two surfaces would point at neither.
         jumps = length(cv2.morphologyEx(motion, cv2.MORPH_GRADIENT, np.ones((3, 3)))) > 1

@@ -37,7 +37,9 @@ class Removal:
         masks: Mapping[int, np.ndarray],
         others: Mapping[int, np.ndarray] | None = None,
     ):
-        self._run, self._store, self._others = run, run.store, others or {}
+        self._run = run
+        self._store = run.store
+        self._others = others or {}
         self._empty = np.zeros(run.store.video_size, np.uint8)
         self._holes = PackedLabels(
             (t, masks.get(t, self._empty) > 0) for t in range(run.store.num_frames)
@@ -51,15 +53,19 @@ class Removal:
 
     def render(self, indices: Sequence[int]) -> Iterator[InpaintedFrame]:
         """Yield the frames at `indices`, then warn of those whose fill is doubtful."""
-        video, predictor, store = self._run.video, self._run.predictor, self._store
+        video = self._run.video
+        predictor = self._run.predictor
+        store = self._store
         objects = [self._read_given_objects] if self._others else []
         objects += [] if store.labels is None else [self._read_run_objects]
-        by_flow, unseen = {}, {}
+        by_flow = {}
+        unseen = {}
         with spool_frames(video.native_frames(), len(video)) as frames:
             inpainter = Inpainter(frames, self._holes, predictor, store.shots, objects)
             for t, result in zip(indices, map_in_order(inpainter.inpaint, indices), strict=True):
                 hole = self._holes[t] > 0  # the filled region is dilated; count only the mask
-                area, num_unseen = int(hole.sum()), int(result.unseen[hole].sum())
+                area = int(hole.sum())
+                num_unseen = int(result.unseen[hole].sum())
                 self._masked_pixels += area
                 self._unseen_pixels += num_unseen
                 if num_unseen > MIN_REPORTED_FRACTION * area:
@@ -85,5 +91,6 @@ class Removal:
         return labels * (labels != UNKNOWN_LABEL)
 
     def _read_run_objects(self, t: int) -> np.ndarray:
-        labels, region = find_other_objects(self._store, t, self._holes[t]), self._store.region
+        labels = find_other_objects(self._store, t, self._holes[t])
+        region = self._store.region
         return region.paste(resize_nearest(labels, region.extent))

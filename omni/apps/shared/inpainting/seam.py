@@ -30,7 +30,8 @@ def blend_seam(
     dilated = dilate(mask, margin)
     depth = cv2.distanceTransform(dilated.view(np.uint8), cv2.DIST_L2, 3).clip(max=sum(mask.shape))
     fade = np.exp(-depth / (FADE_MARGINS * margin))
-    outer, inner = spread(frame, ~dilated), spread(frame, mask)
+    outer = spread(frame, ~dilated)
+    inner = spread(frame, mask)
     own, filled, to_object = (
         cv2.blur(cv2.transform(np.square(a - b), np.ones((1, 3))), (3, 3))
         for a, b in ((frame, outer), (fill, outer), (frame, inner))

@@ -56,7 +56,8 @@ def synthesize_texture(image: np.ndarray, missing: np.ndarray, excluded: np.ndar
         return inpaint_spatial(image, missing, excluded)
     image = inpaint_spatial(image, missing, excluded)
     box = find_bounding_box(thick, 8 * PATCH_RADIUS_PX + round(np.sqrt(thick.sum()) / 2))
-    crop, missing = image[box], (missing & dilate(thick, 2 * PATCH_RADIUS_PX))[box]
+    crop = image[box]
+    missing = (missing & dilate(thick, 2 * PATCH_RADIUS_PX))[box]
     scale = min(1.0, np.sqrt(MAX_SYNTHESIS_PIXELS / missing.sum()))
     small, hole, ignored = (
         cv2.resize(values.astype(np.float32), None, None, scale, scale, cv2.INTER_AREA)
@@ -101,7 +102,8 @@ def _quantize(
     rim = image[usable & dilate(missing, PATCH_RADIUS_PX)]
     darkest, dark, brightest = np.percentile(rim if rim.size else known, [5, 25, 95])
     low, high = np.percentile(known, [OUTLIER_PERCENT, 100 - OUTLIER_PERCENT])
-    low, high = float(min(low, darkest)), float(max(high, brightest))
+    low = float(min(low, darkest))
+    high = float(max(high, brightest))
     knee = max(2 * float(max(abs(dark), dark - low)), 1e-4 * (high - low), 1e-12)
     step = max(float(np.log1p((high - low) / knee)), 1e-12) / 255
     quantized = np.rint(np.log1p((image.clip(low, high) - low) / knee) / step).astype(np.uint8)

@@ -78,10 +78,8 @@ def _stays_aligned(gradients: np.ndarray, logo: np.ndarray, directions: np.ndarr
     shifted = np.stack([padded[:, y + dy, x + dx] for dy, dx in np.ndindex(3, 3)])
     # Saturation keeps strong edges of the scene from outweighing a faint logo.
     shifted /= np.linalg.norm(shifted, axis=-1, keepdims=True) + MIN_GRADIENT
-    matches, strengths = (
-        (shifted * directions).sum(-1),
-        np.linalg.norm(shifted[ZERO_SHIFT], axis=-1),
-    )
+    matches = (shifted * directions).sum(-1)
+    strengths = np.linalg.norm(shifted[ZERO_SHIFT], axis=-1)
     for half in np.array_split(np.argsort(x if np.ptp(x) > np.ptp(y) else y), 2):
         scores = matches[..., half].mean(-1)
         unshifted = scores[ZERO_SHIFT]

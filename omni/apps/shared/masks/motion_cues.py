@@ -68,7 +68,8 @@ def compute_motion_logits(t: int, flow_graph: FlowGraph, logits: np.ndarray) -> 
     bins = np.log2(np.clip(residual, MIN_RESIDUAL_PX, MAX_RESIDUAL_PX) / MIN_RESIDUAL_PX) * (
         (NUM_BINS - 1) / np.log2(MAX_RESIDUAL_PX / MIN_RESIDUAL_PX)
     )
-    bins, known = bins.astype(int), residual >= 0
+    bins = bins.astype(int)
+    known = residual >= 0
     if min((known & region).sum(), (known & ~region).sum()) < MIN_FIT_POINTS:
         return np.zeros(size, np.float32)
     foreground, background = (

@@ -60,7 +60,9 @@ class MaskPropagator:
         flow_graph: FlowGraph | None = None,
         pinned: ControlPoints | None = None,
     ):
-        self.annotated, self._flow_graph, self._pinned = annotated, flow_graph, pinned
+        self.annotated = annotated
+        self._flow_graph = flow_graph
+        self._pinned = pinned
         present = np.unique(np.concatenate([np.unique(labels) for labels in annotated.values()]))
         self.values = np.union1d(0, present[present != UNKNOWN_LABEL]).astype(np.uint8)
         self.sam_logits: dict[int, np.ndarray] = {}
@@ -125,7 +127,8 @@ class MaskPropagator:
         if t not in self.sam_logits:
             probabilities = self._warp_labels(t)
             return np.log((probabilities + MIN_PROBABILITY) / (1 - probabilities + MIN_PROBABILITY))
-        limit, size = -np.log(MIN_PROBABILITY), next(iter(self.annotated.values())).shape
+        limit = -np.log(MIN_PROBABILITY)
+        size = next(iter(self.annotated.values())).shape
         clipped = self.sam_logits[t].astype(np.float32).clip(-limit, limit)
         return np.stack([cv2.resize(label_logits, size[::-1]) for label_logits in clipped])
 
@@ -134,7 +137,8 @@ class MaskPropagator:
         assert self._flow_graph is not None and self._pinned is not None
         total: np.ndarray = np.zeros((), np.float32)
         certainty: np.ndarray = np.zeros((), np.float32)
-        size, video_size = self._flow_graph.size, next(iter(self.annotated.values())).shape
+        size = self._flow_graph.size
+        video_size = next(iter(self.annotated.values())).shape
         points = pixel_centers(size).reshape(-1, 2)
         for source, labels in self.annotated.items():
             xy, reliability = self._flow_graph.compose(t, source, points)

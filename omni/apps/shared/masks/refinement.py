@@ -102,7 +102,8 @@ def _compute_color_logits(image: np.ndarray, logits: np.ndarray) -> np.ndarray:
     region = (logits[::step, ::step] > 0).astype(np.uint8)
     if not MIN_COLOR_SAMPLES <= region.sum() <= region.size - MIN_COLOR_SAMPLES:
         return np.zeros_like(logits)
-    background, foreground = np.zeros((1, 65)), np.zeros((1, 65))
+    background = np.zeros((1, 65))
+    foreground = np.zeros((1, 65))
     # With zero iterations, GrabCut only fits the mixtures. It draws from its thread's generator,
     # whose state cannot be saved. That of a new thread is always the same, and is not the caller's.
     arguments = samples, region, (0, 0, 0, 0), background, foreground, 0, cv2.GC_INIT_WITH_MASK

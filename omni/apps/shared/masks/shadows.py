@@ -96,12 +96,14 @@ def label_shadows(run: Run, masks: Mapping[int, np.ndarray]) -> PackedLabels:
     """Extend (H, W) uint8 labels by frame index to the shadows of their objects."""
     store = run.store
     labels = np.zeros((store.num_frames, *store.size), np.uint8)
-    others, empty = np.zeros(labels.shape, bool), np.zeros(store.video_size, np.uint8)
+    others = np.zeros(labels.shape, bool)
+    empty = np.zeros(store.video_size, np.uint8)
     for t in range(store.num_frames):
         mask = masks.get(t, empty)
         labels[t] = resize_nearest(store.region.crop(mask), store.size)
         others[t] = find_other_objects(store, t, mask) > 0  # they may be dark too
-    occupied, shadows = others | (labels > 0), np.zeros_like(labels)
+    occupied = others | (labels > 0)
+    shadows = np.zeros_like(labels)
     for label in np.unique(labels[labels > 0]).tolist():
         visible = {t: labels[t] == label for t in masks if label in labels[t]}
         detector = ShadowDetector(store, run.predictor, visible, occupied)
@@ -136,11 +138,13 @@ class ShadowDetector:
 
     def find_candidates(self, t: int) -> np.ndarray:
         """Mark the regions (h, w) near the object that are darker in frame `t` than in others."""
-        mask, scale = self.masks[t], tolerance_scale(self.store.size)
+        mask = self.masks[t]
+        scale = tolerance_scale(self.store.size)
         size = _measure_size(mask)
         sides = [*(scale * side for side in CONTEXT_SIDES_PX), WIDE_CONTEXT_SIDE * size]
         box = find_bounding_box(mask, round(SEARCH_RADIUS * size))
-        target, free = _to_log(self.store.frames[t][box]), ~self.occupied[t][box]
+        target = _to_log(self.store.frames[t][box])
+        free = ~self.occupied[t][box]
         pixels = np.ascontiguousarray(pixel_centers(mask.shape)[box])
         votes = np.zeros((2, *free.shape), np.float32)
         total = np.full(free.shape, PRIOR_WEIGHT, np.float32)
@@ -170,13 +174,16 @@ class ShadowDetector:
         touches the object, or accompanies it through the shot; passing traffic does neither. A
         shadow is interpolated where a single frame misses it.
         """
-        margin, shots = MARGIN_PX * tolerance_scale(self.store.size), self.store.shots
+        margin = MARGIN_PX * tolerance_scale(self.store.size)
+        shots = self.store.shots
         chains: DisjointSet = DisjointSet()
-        regions, distances = {}, {}
+        regions = {}
+        distances = {}
         for t in sorted(candidates):
             grown = dilate(candidates[t], margin).astype(np.uint8)
             count, regions[t] = cv2.connectedComponents(grown, ltype=cv2.CV_16U)
-            previous, size = self._carry(regions, t - 1, t), _measure_size(self.masks[t])
+            previous = self._carry(regions, t - 1, t)
+            size = _measure_size(self.masks[t])
             to_object, to_any = map(_compute_distance, (self.masks[t], self.occupied[t]))
             for k in range(1, count):
                 region = regions[t] == k
@@ -222,7 +229,8 @@ class ShadowDetector:
         points = pixels[::step, ::step][free[::step, ::step]]
         if len(points) < MIN_PLANE_TRACKS or not len(sources):
             return
-        center, size = _find_center(self.masks[t]), _measure_size(self.masks[t])
+        center = _find_center(self.masks[t])
+        size = _measure_size(self.masks[t])
         threshold = INLIER_THRESHOLD_PX * tolerance_scale(self.store.size)
         for s, start, end in self._track(t, points, sources):
             planes = _fit_planes(start, end, threshold, 1)
@@ -234,14 +242,16 @@ class ShadowDetector:
                 expected = cv2.perspectiveTransform(center[None, None], planes[0])
                 travel = length(moved - expected).item()
                 is_static = length(end - start - (moved - center)) > FOLLOWING_TOLERANCE * travel
-                start, end = start[is_static], end[is_static]
+                start = start[is_static]
+                end = end[is_static]
             yield s, _fit_planes(start, end, threshold, MAX_PLANES) or planes, travel / size
 
     def _track(
         self, t: int, points: np.ndarray, sources: np.ndarray
     ) -> Iterator[tuple[int, np.ndarray, np.ndarray]]:
         """Yield each source frame with the starts and ends (N, 2) of the tracks that reach it."""
-        field, region = self.predictor.field, self.store.region
+        field = self.predictor.field
+        region = self.store.region
         tracks = None if field is None else field.track(region.make_queries(t, points), sources)
         for column, s in enumerate(sources.tolist()):
             xy, visibility = self.predictor.flow_graph.compose(t, s, points)
@@ -262,7 +272,8 @@ def _fit_planes(
         if plane is None or inliers.sum() < MIN_PLANE_TRACKS:
             break
         planes.append(plane)
-        start, end = start[inliers[:, 0] == 0], end[inliers[:, 0] == 0]
+        start = start[inliers[:, 0] == 0]
+        end = end[inliers[:, 0] == 0]
     return planes
 
 
@@ -300,11 +311,13 @@ def _compare_views(
         ratio -= np.median(ratio[:, ::4, ::4][:, valid[::4, ::4]], 1)[:, None, None]  # exposure
         agreement = valid * np.maximum(1 - np.abs(ratio).max(0) / UMBRA_DARKENING, 0)
         scores = [_average(agreement, valid, side) for side in sides]
-        drop, brightness = ratio.mean(0), np.mean(colors, 0)
+        drop = ratio.mean(0)
+        brightness = np.mean(colors, 0)
         drop *= np.ptp(ratio, axis=0) < MAX_TINT * drop + PENUMBRA_DARKENING
         # Comparing with the darkest neighbor tolerates a misalignment of one pixel.
         drop -= brightness - cv2.erode(brightness, np.ones((3, 3), np.uint8))
-        score, quality = np.sum(scores, 0), clearance * scores[-1] ** 2
+        score = np.sum(scores, 0)
+        quality = clearance * scores[-1] ** 2
         is_better = score > best
         for array, values in ((best, score), (darkening, drop), (weight, quality)):
             np.copyto(array, values, where=is_better)

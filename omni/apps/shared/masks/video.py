@@ -59,13 +59,15 @@ def propagate_labels(
         raise OmniError("the masks are empty: mark an object inside the processed region")
     cache: Path | None
     if isinstance(run, Run):
-        cache, sam_device = run.folder, run.device
+        cache = run.folder
+        sam_device = run.device
     else:
         cache = run if is_preprocessed(run, video) else None
         sam_device = choose_device(inference_device(resolve_settings(run), device))
     if cache is None or not load_logits(propagator, len(video), sam_device, cache):
         if weights := optional_weights("sam2"):
-            network, frames = Sam2(weights.path, sam_device), map(region.crop, video)
+            network = Sam2(weights.path, sam_device)
+            frames = map(region.crop, video)
             with progress_bar("tracking masks", len(video) * num_objects, unit="masks") as bar:
                 for _ in compute_logits(propagator, network, frames, len(video), cache):
                     bar.update()
@@ -117,7 +119,8 @@ def compute_logits(
     Raises:
         OmniError: The temporary folder has no room for the frames.
     """
-    objects, size = propagator.list_object_masks(), (network.side, network.side)
+    objects = propagator.list_object_masks()
+    size = (network.side, network.side)
     cache = None if run is None else _locate_cache(propagator, network.device, run)
     incomplete = defaultdict[int, dict[int, np.ndarray]](dict)
     with spool_frames((resize_frame(frame, size) for frame in frames), num_frames) as resized:

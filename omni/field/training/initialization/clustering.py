@@ -90,7 +90,10 @@ class _MotionSearch:
     def __init__(
         self, xy: np.ndarray, weight: np.ndarray, objects: np.ndarray, rng: np.random.Generator
     ):
-        self.xy, self.weight, self.objects, self.rng = as_input(xy), weight, objects, rng
+        self.xy = as_input(xy)
+        self.weight = weight
+        self.objects = objects
+        self.rng = rng
         self.query_frames = weight.argmax(0)
         self.queries = xy[self.query_frames, :, np.arange(len(objects))]
         gap = np.abs(np.arange(len(xy))[:, None] - self.query_frames)
@@ -117,7 +120,9 @@ class _MotionSearch:
 
     def propose(self, count: int) -> list[np.ndarray]:
         """Grow hypotheses around poorly explained tracks, and return their scores (N,)."""
-        best, novelty, scores = np.zeros(len(self.objects)), np.ones(len(self.objects)), []
+        best = np.zeros(len(self.objects))
+        novelty = np.ones(len(self.objects))
+        scores = []
         for _ in range(min(count, len(best) // SEED_TRACKS + 1)):
             priority = self.importance * (1 - best.clip(max=1)) ** 3 * novelty + 1e-12
             group = self._find_similar(self.rng.choice(len(best), p=priority / priority.sum()))
@@ -134,7 +139,8 @@ class _MotionSearch:
 
     def select(self, scores: list[np.ndarray], count: int) -> list[np.ndarray]:
         """Greedily keep up to `count` hypotheses that increase the tracks' best scores the most."""
-        best, selected = np.full(len(self.objects), MEMBER_SCORE), list[np.ndarray]()
+        best = np.full(len(self.objects), MEMBER_SCORE)
+        selected = list[np.ndarray]()
         while len(selected) < count:
             gain = (np.maximum(np.array(scores) - best - SCORE_MARGIN, 0) * self.importance).mean(1)
             if gain.max() < MIN_GAIN_FRACTION:
@@ -152,8 +158,10 @@ class _MotionSearch:
 
     def _find_similar(self, track: int) -> np.ndarray:
         """Return the tracks that are close to one, move like it, and are visible along with it."""
-        frame, covisible = self.query_frames[track], self.weight * self.weight[:, track, None]
-        offset, overlap = self.xy - self.xy[..., track, None], covisible.sum(0) + 0.01
+        frame = self.query_frames[track]
+        covisible = self.weight * self.weight[:, track, None]
+        offset = self.xy - self.xy[..., track, None]
+        overlap = covisible.sum(0) + 0.01
         drift = (np.linalg.norm(offset - offset[frame], axis=1) * covisible).sum(0) / overlap
         cost = np.linalg.norm(offset[frame], axis=0) / 8 + drift + 5 / overlap
         return np.lexsort([cost, self.weight[frame] < 0.1])[:SEED_TRACKS]

@@ -108,7 +108,8 @@ def estimate_depth_maps(
     Returns:
         (B, h, w) uint8 knots on that device. Pixels far from all tracks get the last one.
     """
-    device, labels = video.device, bijection.bands.labels.tolist()
+    device = video.device
+    labels = bijection.bands.labels.tolist()
     images = video[batch].movedim(-1, 0).contiguous().float()
     shown = None if objects is None else torch.tensor(objects[batch]).to(device)
     knots = video.new_full(images.shape[1:], len(labels) - 1)
@@ -127,7 +128,8 @@ def estimate_depth_maps(
     for area, path in zip(
         areas, torch.cat(moved, -2).split(list(map(len, nodes)), -2), strict=True
     ):
-        best, errors = lowest[:, *area.box], []
+        best = lowest[:, *area.box]
+        errors = []
         for side, frames, share in zip(path, targets, shares, strict=True):
             xy = interpolate_nodes(side.unflatten(-2, area.nodes.shape[:2]), best.shape[1:])
             seen = sample_video(video, xy, frames[..., None, None]).movedim(-1, 0)
@@ -147,12 +149,14 @@ def _list_areas(
     tracks: DepthTracks, batch: slice, num_knots: int, size: tuple[int, int], device: torch.device
 ) -> Iterator[_Area]:
     """Yield the surroundings of the tracks of each knot, in the frames that have enough of them."""
-    scale, lattice = tolerance_scale(size), make_nodes(size, device)
+    scale = tolerance_scale(size)
+    lattice = make_nodes(size, device)
     margin = MAX_DISTANCE_PX * scale + CELL_PX / 2
     order = np.argsort(np.rint(tracks.depth), kind="stable")
     bounds = np.rint(tracks.depth)[order].searchsorted(np.arange(num_knots + 1)).tolist()
     members = list(map(slice, bounds[:-1], bounds[1:]))
-    xy, seen = tracks.xy[batch, order], tracks.weight[batch, order, None] > 0.02
+    xy = tracks.xy[batch, order]
+    seen = tracks.weight[batch, order, None] > 0.02
     boxes = np.empty((num_knots, 2, len(xy), 2), np.float32)
     for (low, high), rows in zip(boxes, members, strict=True):
         used = seen[:, rows] & (seen[:, rows].sum(1, keepdims=True) >= NUM_NEAREST)
@@ -168,7 +172,8 @@ def _list_areas(
         if left >= right or top >= bottom:
             continue
         nodes = lattice[top : bottom + 1, left : right + 1]
-        points, (start, end) = positions[:, members[knot]], limits[knot]
+        points = positions[:, members[knot]]
+        start, end = limits[knot]
         queries = nodes.expand(len(xy), -1, -1, -1).reshape(-1, 2)
         sets = torch.arange(len(queries), device=device) // (len(queries) // len(xy))
         nearest = points[sets[:, None], NearestPoints(points).find(sets, queries, NUM_NEAREST)]
@@ -195,7 +200,8 @@ def _list_compared_frames(times: Tensor, num_frames: int) -> tuple[Tensor, Tenso
 
 def _average_error(differences: Tensor, share: Tensor) -> Tensor:
     """Truncate, average and blur differences (3, gaps, B, h, w), which are overwritten."""
-    (red, green, blue), (a, b, c) = differences.abs_(), LUMA_WEIGHTS
+    red, green, blue = differences.abs_()
+    a, b, c = LUMA_WEIGHTS
     error = red.mul_(a).add_(green, alpha=b).add_(blue, alpha=c).clamp_(max=MAX_COLOR_ERROR)
     error = F.pad(
         error.mul_(share[..., None, None]).sum(0), (len(BLUR_TAPS) // 2,) * 4, "replicate"

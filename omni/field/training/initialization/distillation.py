@@ -43,14 +43,16 @@ class _VolumeSampler(Sampler):
     """Sampler of the volume of a field along random rays."""
 
     def __init__(self, field: Field, config: Config):
-        self._field, (height, width) = field, field.size
+        self._field = field
+        height, width = field.size
         max_rays = MAX_DISTILLATION_RAYS_FACTOR * count_rays(config.sampling, field.size)[2]
         count = min(1 + height * width // DISTILLATION_PIXELS_PER_RAY, max_rays)
         super().__init__([count], config.seed, field.gain.device)
 
     @torch.no_grad()
     def draw(self, fraction: float = 1.0) -> _VoxelBatch:
-        field, (height, width) = self._field, self._field.size
+        field = self._field
+        height, width = self._field.size
         x, y, jitter = self._draw_uniform(3, field.num_frames, *self.counts)
         frames = torch.arange(field.num_frames, device=x.device)[:, None]
         rays = field.cast(torch.stack([x * width, y * height], -1), frames, jitter - 0.5)

@@ -84,7 +84,8 @@ def group_tracks(
         members = np.flatnonzero((labels == label) & (cluster == UNASSIGNED))
         is_missing = label and label not in owners and len(members) >= MIN_OBJECT_TRACKS
         if is_missing and len(seeds) < MAX_GROUPS:
-            seeds, owners = [*seeds, members], [*owners, label]
+            seeds = [*seeds, members]
+            owners = [*owners, label]
     motions = [_fit_motion(xy[..., members], weight[:, members]) for members in seeds]
     costs = np.array(
         [
@@ -135,7 +136,8 @@ def _estimate_parallax(points: np.ndarray, weight: np.ndarray) -> np.ndarray:
     The residual motion of a rigid body is proportional to the distance from the plane (Irani and
     Anandan, plane + parallax). On other bodies, it separates the parts that differ most in motion.
     """
-    velocity, observed = np.diff(points, axis=0), weight[1:] * weight[:-1]
+    velocity = np.diff(points, axis=0)
+    observed = weight[1:] * weight[:-1]
     velocity = velocity / np.sqrt(1 + np.linalg.norm(velocity, axis=1, keepdims=True))
     depth = (observed * np.abs(velocity)).sum((0, 1))
     for _ in range(PARALLAX_ITERATIONS):

@@ -62,7 +62,8 @@ def fit_homographies(xy: np.ndarray, weight: np.ndarray, iterations: int) -> np.
         plane to each frame. That plane is the frame with the most weight, with its origin at the
         centroid of the tracks.
     """
-    xy, robust = xy.astype(np.float64), weight + 1e-9
+    xy = xy.astype(np.float64)
+    robust = weight + 1e-9
     parameters = np.pad(_chain_affine(xy, weight).reshape(-1, 6), ((0, 0), (0, 2)))
     for _ in range(iterations):
         homographies = to_matrices(parameters)
@@ -98,12 +99,14 @@ def _chain_affine(xy: np.ndarray, weight: np.ndarray) -> np.ndarray:
                 *(as_input(v, np.float64) for v in (canonical, motion, support, median))
             )
         (a, b), (c, d) = transform[:, :2].tolist()
-        conformal, shear = math.hypot(a + d, b - c) / 2, math.hypot(a - d, b + c) / 2
+        conformal = math.hypot(a + d, b - c) / 2
+        shear = math.hypot(a - d, b + c) / 2
         if abs(conformal - shear) < SCALE_RANGE[0] or conformal + shear > SCALE_RANGE[1]:
             (a, b), (c, d) = transform[:, :2] = _limit_scale(transform[:, :2])  # singular values
         inverse = np.array([[d, -b], [-c, a]]) / (a * d - b * c)
         summed += weight[t] * (inverse @ (xy[t] - transform[:, 2:]))
-        transforms[t], total = transform, total + weight[t]
+        transforms[t] = transform
+        total = total + weight[t]
     return transforms
 
 
@@ -113,7 +116,8 @@ def _fit_affine_step(
 ) -> np.ndarray:
     """Robustly fit an affine map (2, 3) from points (2, N) to their motion, from a shift (2,)."""
     step = np.zeros((2, 3))
-    step[0, 2], step[1, 2] = shift[0], shift[1]
+    step[0, 2] = shift[0]
+    step[1, 2] = shift[1]
     for scale in CAUCHY_SCALES_PX:
         system = np.zeros((3, 5))  # the normal equations, with one right-hand side per axis
         for n in range(len(support)):
@@ -131,7 +135,8 @@ def _fit_affine_step(
                 for j in range(5):
                     system[other, j] -= factor * system[i, j]
         for i in range(3):
-            step[0, i], step[1, i] = system[i, 3] / system[i, i], system[i, 4] / system[i, i]
+            step[0, i] = system[i, 3] / system[i, i]
+            step[1, i] = system[i, 4] / system[i, i]
     return step
 
 

@@ -78,7 +78,8 @@ def initialize_field(
     with progress_bar("initial volume", len(frames), unit="frames") as bar:
         video = torch.from_numpy(frames).to(device)
         batches = chunk_slices(len(frames), count_batch_frames(size[0] * size[1], device))
-        inputs, parts = (video, objects, bijection, located), []
+        inputs = (video, objects, bijection, located)
+        parts = []
         for part in map_on_device(lambda k: estimate_depth_maps(k, *inputs), batches, device):
             parts.append(part)
             bar.update(len(part))
@@ -96,10 +97,13 @@ def initialize_field(
 
 def _make_bijection(pseudo_depth: PseudoDepth, size: tuple[int, int], config: Config) -> Bijection:
     """Create a bijection that moves each band like its plane."""
-    scale, num_knots = tolerance_scale(size), pseudo_depth.knots[-1].stop
+    scale = tolerance_scale(size)
+    num_knots = pseudo_depth.knots[-1].stop
     with PrivateGenerator(config.seed):
         bijection = Bijection(len(pseudo_depth.weight), num_knots, config.model)
-    bands, planes, radius = bijection.bands, bijection.planes, MAX_RADIUS * max(size) / scale
+    bands = bijection.bands
+    planes = bijection.planes
+    radius = MAX_RADIUS * max(size) / scale
     corners = (np.array([(0, 0), (1, 0), (0, 1), (1, 1)]) * size[::-1] / scale).T
     for group, knots in zip(pseudo_depth.groups, pseudo_depth.knots, strict=True):
         best = pseudo_depth.weight[:, group.members].argmax(0)

@@ -67,29 +67,35 @@ def estimate_pseudo_depth(
         config: Settings of the run.
     """
     size = frames.shape[1], frames.shape[2]
-    pixels, scale = tracks.xy.numpy().swapaxes(0, 1), tolerance_scale(size)
+    pixels = tracks.xy.numpy().swapaxes(0, 1)
+    scale = tolerance_scale(size)
     # Doubtful positions would blur the differences between the motions of the groups.
     precise = tracks.compute_weights(size) ** 4 * tracks.is_confident
     weight = np.ascontiguousarray(precise.numpy().T)
     column, row = np.moveaxis(pixels.clip(0, (size[1] - 1, size[0] - 1)).astype(int), -1, 0)
-    index, labels = (np.arange(len(frames))[:, None], row, column), np.zeros(len(tracks.xy), int)
+    index = (np.arange(len(frames))[:, None], row, column)
+    labels = np.zeros(len(tracks.xy), int)
     if objects is not None:
         under = objects[index]
         present = np.unique(under)
         labels = present[np.argmax([(weight * (under == k)).sum(0) for k in present], 0)]
     xy = np.ascontiguousarray(pixels.mT / scale)
     groups = group_tracks(xy, weight, labels, config.model.bands, config.seed % 2**32)
-    group, parallax = np.zeros(len(labels), int), np.zeros(len(labels))
+    group = np.zeros(len(labels), int)
+    parallax = np.zeros(len(labels))
     for k, item in enumerate(groups):
-        group[item.members], parallax[item.members] = k, item.parallax
+        group[item.members] = k
+        parallax[item.members] = item.parallax
     hidden, front = _find_occlusions(xy, weight, frames[index], inside(pixels, size))
     areas = _estimate_areas(pixels, weight, group, size)
-    depth, knots = np.zeros(len(labels), np.float32), list[range]()
+    depth = np.zeros(len(labels), np.float32)
+    knots = list[range]()
     order = _order_groups(groups, group[hidden], group[front], areas, weight)
     for k in order:
         limit = PLANAR_OBJECT_RESIDUAL_PX if groups[k].label else PLANAR_RESIDUAL_PX
         planar = groups[k].residual < limit and len(groups) > 1
-        start, members = knots[-1].stop if knots else 0, groups[k].members
+        start = knots[-1].stop if knots else 0
+        members = groups[k].members
         knots.append(range(start, start + (1 if planar else config.model.band_knots)))
         within = (group[hidden] == k) & (group[front] == k)
         is_reversed = (parallax[hidden] - parallax[front])[within].sum() < 0
@@ -112,11 +118,13 @@ def _find_occlusions(
     Returns:
         The indices of the hidden and of the hiding track, for each occlusion.
     """
-    seen, colors = weight > 0, colors.astype(np.float32)
+    seen = weight > 0
+    colors = colors.astype(np.float32)
     usual = np.average(colors, 0, np.broadcast_to(weight[..., None] + 1e-6, colors.shape))
     changed = np.abs(colors - usual).mean(-1) > OCCLUSION_COLOR_CHANGE
     recent = maximum_filter1d(seen, 2 * MAX_OCCLUDED_FRAMES + 1, 0)
-    hidden, front = [np.zeros(0, int)], [np.zeros(0, int)]
+    hidden = [np.zeros(0, int)]
+    front = [np.zeros(0, int)]
     for t in np.flatnonzero(seen.any(1)):
         features = np.column_stack([xy[t].T, PX_PER_GRAY_LEVEL * colors[t]])
         visible = np.flatnonzero(seen[t])
@@ -129,7 +137,8 @@ def _estimate_areas(
     pixels: np.ndarray, weight: np.ndarray, group: np.ndarray, size: tuple[int, int]
 ) -> np.ndarray:
     """Estimate the relative area (B,) of the groups from the nearest track of each grid point."""
-    areas, grid = np.zeros(group.max() + 1), pixel_centers(size, max(1, min(size) // 16))
+    areas = np.zeros(group.max() + 1)
+    grid = pixel_centers(size, max(1, min(size) // 16))
     for xy, visible in zip(pixels, weight > 0, strict=True):
         if visible.any():
             np.add.at(areas, group[visible][cKDTree(xy[visible]).query(grid)[1]], 1)
@@ -156,7 +165,8 @@ def _order_groups(
     occluded_by += OBJECT_PRIOR * np.outer(~on_object * areas / areas.sum(), on_object * areas)
     last = int(np.lexsort([areas, ~on_object])[-1])
     ranked = np.argsort(occluded_by.sum(1) / (occluded_by.sum(0) + 1e-2)).tolist()
-    order, advantage = [k for k in ranked if k != last], occluded_by.T - occluded_by
+    order = [k for k in ranked if k != last]
+    advantage = occluded_by.T - occluded_by
     for k in 3 * order:  # reinsert each group where it contradicts the occlusions least
         current = order.index(k)
         order.remove(k)

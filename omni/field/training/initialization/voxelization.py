@@ -102,16 +102,19 @@ def find_occupied_knots(
     depth = torch.arange(num_knots - 1.0)[:, None, None, None].expand(-1, rows, columns, 1)
     local = torch.cat([centers.expand(num_knots - 1, -1, -1, -1), depth], -1).to(bijection.device)
     logits = (_view_slice(volume, knot)[..., 0] * DENSITY_GAIN for knot in range(num_knots - 1))
-    reach, device = [_dilate(logit.sigmoid()) for logit in logits], local.device
+    reach = [_dilate(logit.sigmoid()) for logit in logits]
+    device = local.device
     down, across = (_make_window_means(side).to(device) for side in depth_maps.shape[1:])
 
     @torch.no_grad()
     def choose(batch: slice) -> Tensor:
         times = torch.arange(len(depth_maps), device=device)[batch, None, None]
-        canonical, priorities = bijection(local[:, None], times)[..., :2], []
+        canonical = bijection(local[:, None], times)[..., :2]
+        priorities = []
         for knot, box in enumerate(volume.boxes[:-1]):
             xy = (canonical[knot] - box[:2]) * box[2:] + 0.5
-            image, (height, width) = reach[knot].expand(len(xy), 1, -1, -1), reach[knot].shape
+            image = reach[knot].expand(len(xy), 1, -1, -1)
+            height, width = reach[knot].shape
             grid = normalize(xy, (height, width))
             opacity = F.grid_sample(image, grid, align_corners=False)[:, 0]
             seen = down @ (depth_maps[batch] == knot).view(torch.uint8).float() @ across.T
@@ -131,11 +134,14 @@ def _make_window_means(side: int) -> Tensor:
 
 def _allocate_volume(bijection: Bijection, tracks: DepthTracks, size: tuple[int, int]) -> VoxelGrid:
     """Create empty slices around the tracks of each band. The last band covers every frame."""
-    best, knots = tracks.weight.argmax(0), len(bijection.bands)
+    best = tracks.weight.argmax(0)
+    knots = len(bijection.bands)
     local = np.column_stack([tracks.xy[best, np.arange(len(best))], tracks.depth])
     inputs = (torch.from_numpy(array).to(bijection.device) for array in (local, best))
-    canonical, limits = bijection(*inputs).cpu().numpy(), bijection.bands.limits.cpu().numpy()
-    extents, bounds = bijection.planes.boxes[:, 2:].cpu().numpy(), []
+    canonical = bijection(*inputs).cpu().numpy()
+    limits = bijection.bands.limits.cpu().numpy()
+    extents = bijection.planes.boxes[:, 2:].cpu().numpy()
+    bounds = []
     for extent, (near, far) in zip(extents, limits.tolist(), strict=True):
         points = canonical[(tracks.depth >= near) & (tracks.depth <= far), :2]
         margin = MARGIN_PX * tolerance_scale(size) / extent
@@ -165,7 +171,9 @@ def _average_observations(
     bijection: Bijection, volume: VoxelGrid, frames: Tensor, depth_maps: Tensor, knot: int
 ) -> tuple[Tensor, Tensor]:
     """Return a slice's mean color (3, H, W) and how often it is seen when unoccluded (H, W)."""
-    size, box, device = tuple(volume.layout[knot, 1:].tolist()), volume.boxes[knot], frames.device
+    size = tuple(volume.layout[knot, 1:].tolist())
+    box = volume.boxes[knot]
+    device = frames.device
     canonical = F.pad(box[:2] + (make_nodes(size, device) - 0.5) / box[2:], (0, 1), value=knot)
     times = torch.arange(len(frames), device=device)[:, None, None]
     batches = times.split(max(1, MAX_NODES // canonical[..., 0].numel()))
@@ -174,7 +182,8 @@ def _average_observations(
     in_view = _find_cells_in_view(paths, frames.shape[1:3]).byte().cpu().numpy()
     last = np.subtract(depth_maps.shape[:0:-1], 1)
     low, high = (v.cpu().numpy() for v in paths.nan_to_num().flatten(1, 2).aminmax(dim=1))
-    low, high = (low - 1).clip(0, last).astype(int), (high + 1).clip(0, last).astype(int) + 1
+    low = (low - 1).clip(0, last).astype(int)
+    high = (high + 1).clip(0, last).astype(int) + 1
     totals = paths.new_zeros(6, *size)
     pixels = max(size[0] * size[1], int((high - low).prod(1).max()))
     for batch in chunk_slices(len(frames), count_batch_frames(pixels, device)):
@@ -183,12 +192,14 @@ def _average_observations(
             continue
         nodes = paths[batch, y : y + rows + 1, x : x + columns + 1]
         part = totals[:, CELL_PX * y : CELL_PX * (y + rows), CELL_PX * x : CELL_PX * (x + columns)]
-        (left, top), (right, bottom) = low[batch].min(0).tolist(), high[batch].max(0).tolist()
+        left, top = low[batch].min(0).tolist()
+        right, bottom = high[batch].max(0).tolist()
         crop = np.s_[batch, top:bottom, left:right]
         behind = depth_maps[crop].float().sub_(knot)
         seen = 1 - behind.abs().clamp_(max=1)
         # Where the slice is never seen, the mean of all frames is the best start to grow into.
-        weight, colors = seen + 1e-3, frames[crop].movedim(-1, 0).contiguous()
+        weight = seen + 1e-3
+        colors = frames[crop].movedim(-1, 0).contiguous()
         images = torch.stack([*(weight * colors), weight, seen, behind.add_(1).clamp_(0, 1)], 1)
         grid = normalize(nodes - paths.new_tensor([left, top]), (bottom - top, right - left))
         grid = interpolate_nodes(grid, part.shape[1:])

@@ -95,8 +95,11 @@ def warm_start(
         checkpoint: File to resume from and save to; see `TrainingLoop.run` for the errors.
     """
     near, far = bijection.bands.find_limits(depth)
-    depth, optim = nn.Parameter(depth.clone()), config.optim
-    num_frames, scale, weights = tracks.xy.shape[1], tolerance_scale(size), config.loss
+    depth = nn.Parameter(depth.clone())
+    optim = config.optim
+    num_frames = tracks.xy.shape[1]
+    scale = tolerance_scale(size)
+    weights = config.loss
     frames = torch.arange(num_frames, device=depth.device)[:, None]
 
     def compute_loss(
@@ -122,7 +125,8 @@ def warm_start(
     optimizer = make_adam(groups | {"depth": ([depth], DEPTH_RATE_KNOTS)})
     update = Update(compute_loss, optimizer, project)
     sampler = _CurriculumSampler(tracks, size, config, depth.device)
-    model, steps = nn.ParameterList(update.parameters), optim.warm_start_steps
+    model = nn.ParameterList(update.parameters)
+    steps = optim.warm_start_steps
     TrainingLoop("warm start", steps, model, sampler, update, _schedule, optim, checkpoint).run()
     optimizer.zero_grad()
     return depth.detach()
