@@ -30,7 +30,6 @@ from omni.batch.predictions import predict_queries
 from omni.config import Config, LossConfig, TrackSource, load_config
 from omni.config.merging import to_dict
 from omni.correspondences.long_tracks import LongTracks
-from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.evaluation.choices import Mode
 from omni.evaluation.datasets import Clip
 from omni.evaluation.metrics import evaluate
@@ -39,6 +38,7 @@ from omni.field.loading import load_windows
 from omni.field.motion import MotionField
 from omni.field.training.initialization import initial_field
 from omni.field.training.initialization.pseudo_depth import PseudoDepth, estimate_pseudo_depth
+from omni.pipeline.run import Run
 from omni.pipeline.stages.correspondences import compute_long_tracks
 from omni.pipeline.stages.fit_key import hash_fit
 from omni.pipeline.stages.fitting import Fit
@@ -48,11 +48,6 @@ from omni.runtime.hashing import digest
 from omni.runtime.threads import torch_threads
 from omni.storage.layout import RunPaths
 from omni.storage.store import Store
-from omni.tracking.interface import WindowTracker
-from omni.tracking.predictor import TrackPredictor
-from omni.tracking.trackers.field_alone import FieldAloneTracker
-from omni.tracking.trackers.fused import FusedTracker
-from omni.tracking.visibility.rules import VisibilityRules
 
 NETWORK_RATES = load_config("omnimotion").optim
 """Learning rates for the components that are networks instead of grids."""
@@ -112,15 +107,9 @@ class Ablation:
         self, source: TrackSource, field: MotionField | None, config: Config, mode: Mode
     ) -> Row:
         """Track the queries of a mode, and compute `METRICS`."""
-        scene, chain = SceneAnalysis(self.store), None if field is None else field.window_fields
-        tracker: WindowTracker
-        if chain is not None and source == "field":
-            tracker = FieldAloneTracker(chain, self.store.size)
-        else:
-            spans, files = plan_windows(self.store, config), compute_long_tracks(self.store, config)
-            tracker = FusedTracker(scene, spans, files.read, self.device, chain)
-        rules = VisibilityRules(scene, None, self.device)
-        predictor = TrackPredictor(tracker, rules, config.output.chunk)
+        config = load_config(config, [f"output.source={source}"])
+        run = Run(self.store.run, config, str(self.device))
+        predictor = run.get_predictor_factory().build(config, field)
         tracks = predict_queries(predictor.tracks, self.store, self.clip.truth, mode)
         scores = evaluate(tracks, self.clip.truth, mode)
         return {name: scores[name] for name in ("mode", *METRICS)}

@@ -52,7 +52,7 @@ def score_clip(clip: Clip, config: Config, options: argparse.Namespace) -> Itera
 
 def score_paint(clip: SyntheticClip, run: Run, folder: Path, other: Path | None) -> Iterator[Row]:
     """Yield the PSNR and IoU of each method, surface, painted frame and target frame."""
-    graph = run.predictor.flow_graph
+    graph = run.scene.flow_graph
     for source in PAINTED_FRAMES:
         for surface, label in (("object", find_largest_object(clip, source)), ("background", 0)):
             frame = clip.video[source]

@@ -71,7 +71,8 @@ def collect_default_errors(folder: Path, fitted: bool = True) -> tuple[np.ndarra
     """Do `collect_errors` for the default tracks of a clip's first window."""
     run, (queries, truth, _) = load(folder / "run", device="cpu"), read_truth(folder)
     run = run if fitted else run.without_fit()
-    region, tracker = run.store.region, run.predictor.sparse.tracker
+    region = run.store.region
+    tracker = run.get_predictor_factory().get_tracker(run.config, run.optional_field)
     frames = np.array(tracker.windows.spans[0])
     rows = np.isin(queries[:, 0], frames)
     queries, truth = queries[rows], region.to_processing(truth[rows, : len(frames)])

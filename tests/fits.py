@@ -20,9 +20,7 @@ from omni.pipeline.stages.matches import import_matches
 from omni.preprocess.windows import plan_windows
 from omni.storage.settings import save_settings
 from omni.storage.store import Store
-from omni.tracking.predictor import TrackPredictor
-from omni.tracking.trackers.field_alone import FieldAloneTracker
-from omni.tracking.trackers.fused import FusedTracker
+from omni.tracking.factory import PredictorFactory
 from omni.tracking.visibility.rules import VisibilityRules
 
 
@@ -58,16 +56,34 @@ def get_field(trainer):
     return MotionField.single(trainer.store, trainer.field)
 
 
+def make_factory(store, config=None, matches=None, device="cpu"):
+    """Create the predictor factory of a store as one window, without storing its long tracks."""
+    scene = SceneAnalysis(store)
+    return PredictorFactory(
+        scene=scene,
+        spans=[store.span],
+        read_long_tracks=lambda _: track_samples(store, config or Config(), matches),
+        original_frames=None,
+        rules=VisibilityRules(scene, matches, torch.device(device)),
+        device=torch.device(device),
+    )
+
+
+def make_query_config(chunk=4096, source="fused"):
+    """Return the settings for queries in a store that has no video."""
+    settings = ["tracking.refinement=false", f"output.chunk={chunk}", f"output.source={source}"]
+    return load_config(Config(), settings)
+
+
 def make_predictor(store, field=None, chunk=4096, source="fused", config=None, matches=None):
-    """Create the predictor of a video as one window, without storing its long tracks."""
-    scene, chain = SceneAnalysis(store), None if field is None else field.window_fields
-    device = torch.device("cpu") if chain is None else chain.device
-    if chain is not None and source == "field":
-        tracker = FieldAloneTracker(chain, store.size)
-    else:
-        tracks = track_samples(store, config or Config(), matches)
-        tracker = FusedTracker(scene, [store.span], lambda _: tracks, device, chain)
-    return TrackPredictor(tracker, VisibilityRules(scene, matches, device), chunk)
+    """Build the sparse predictor of `make_factory`."""
+    factory = make_factory(store, config, matches, "cpu" if field is None else field.device)
+    return factory.build(make_query_config(chunk, source), field)
+
+
+def get_tracker(run):
+    """Return the tracker that locates the queries of a run."""
+    return run.get_predictor_factory().get_tracker(run.config, run.optional_field)
 
 
 def import_into(run, matches=None, tracker=None, layout=None):

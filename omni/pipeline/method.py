@@ -16,6 +16,7 @@ from omni.pipeline.stages.matches import import_matches
 from omni.pipeline.stages.preprocessing import Preprocessing
 from omni.runtime.progress import StageProgress
 from omni.runtime.threads import count_threads, run_alongside
+from omni.tracking.factory import needs_original_frames
 
 __all__ = ["list_stages", "run_stages"]
 
@@ -108,7 +109,7 @@ def _work_ahead(run: Run, inputs: Inputs, stages: list[str]) -> Iterator[bool]:
         return
 
     def prepare() -> None:
-        if run.config.tracking.refinement and run.config.output.source != "field":
+        if needs_original_frames(run.config, has_field=True):
             run.original_frames.preload()
         if "previews" in stages:
             write_plate(run, video)

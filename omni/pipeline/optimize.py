@@ -101,7 +101,8 @@ def track(
     See `optimize` for the arguments and the errors. `dense` and its options are not available.
 
     Returns:
-        The run, which can track any point. The tracks of the queries are in `run.paths.unfitted_tracks`.
+        The run, which can track any point. The tracks of the queries are in the file
+            `run.paths.unfitted_tracks`.
     """
     return _run_command("track", video, run, options, overwrite, cluster, order)
 

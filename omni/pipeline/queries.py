@@ -27,7 +27,7 @@ NUM_OBJECT_POINTS = 200
 
 def lookup_labels(run: Run, queries: np.ndarray) -> np.ndarray:
     """Return the (N,) object labels at (N, 3) queries (t, y, x); see `get_labels`."""
-    pixels = run.predictor.flow_graph.locate_pixels(run.store.region.query_positions(queries))
+    pixels = run.scene.flow_graph.locate_pixels(run.store.region.query_positions(queries))
     return np.asarray(get_labels(run.store)[np.rint(queries[:, 0]).astype(int), *pixels])
 
 

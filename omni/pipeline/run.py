@@ -38,17 +38,15 @@ from omni.runtime.isolation import isolate_methods
 from omni.storage.layout import RunPaths
 from omni.storage.report import read_report
 from omni.storage.store import Store
-from omni.tracking.dense.predictor import make_grid_predictor
+from omni.tracking.edits.control_points import ControlPoints
+from omni.tracking.edits.corrections import Corrections
 from omni.tracking.edits.log import EditLog, check_edits
 from omni.tracking.edits.predictor import CorrectedPredictor
+from omni.tracking.factory import PredictorFactory
 from omni.tracking.grid import Frames, check_stride, make_default_queries, select_grid
-from omni.tracking.interface import WindowTracker
 from omni.tracking.original_frames import OriginalFrames
 from omni.tracking.pixel_flow import iter_pixel_flows
-from omni.tracking.predictor import TrackPredictor
 from omni.tracking.refinement.refiner import Refiner
-from omni.tracking.trackers.field_alone import FieldAloneTracker
-from omni.tracking.trackers.fused import FusedTracker
 from omni.tracking.visibility.lost_tracks import warn_about_lost_tracks
 from omni.tracking.visibility.rules import VisibilityRules
 from omni.viz.run_preview import describe_run, render_run_html
@@ -107,7 +105,8 @@ class Run:
         self._video = video
         self._cache: dict[object, Any] = {}  # shared with the views
         self._device = config.device if device is None else device
-        self._corrected = self._uses_fit = True
+        self._corrected = True
+        self._uses_fit = True
         self.max_threads = config.threads
 
     def __getstate__(self) -> dict[str, Any]:
@@ -160,7 +159,8 @@ class Run:
         if store.pending - {"cutouts"}:
             log.warning(
                 "preprocessing is unfinished (%s): run `omni preprocess %s`",
-                *(", ".join(sorted(store.pending)), self.folder),
+                ", ".join(sorted(store.pending)),
+                self.folder,
             )
         return store
 
@@ -207,28 +207,74 @@ class Run:
         return self.fitted.field
 
     @property
-    def predictor(self) -> CorrectedPredictor:
-        """The track predictor, with the current corrections applied."""
-        fitted = self.fitted
+    def optional_field(self) -> MotionField | None:
+        """The `field`, or None if the run has no fit."""
+        return None if self.fitted is None else self.fitted.field
+
+    @property
+    def scene(self) -> SceneAnalysis:
+        """Properties of the video: its flow graph, camera motion, overlays and blank frames."""
+        return self._cached("scene", lambda: SceneAnalysis(self.store))
+
+    @property
+    def visibility_rules(self) -> VisibilityRules:
+        """The rules that decide the visibility of a position, whichever tracker has found it."""
+        return self._cached("rules", lambda: VisibilityRules(self.scene, self.matches, self.device))
+
+    @property
+    def corrections(self) -> Corrections:
+        """The manual edits that currently apply to tracks.
+
+        Raises:
+            OmniError: An edit lies outside the video.
+        """
         edits = self.edits.track_edits if self._corrected else ()
-        field = fitted.field if fitted else None
-        output = self.config.output
         if edits:
             check_edits(edits, self.store.num_frames, self.store.region)
+        return Corrections(edits)
 
-        def make_predictor() -> CorrectedPredictor:
-            tracker = self._cached((output.source, field), lambda: self._make_tracker(field))
-            rules = VisibilityRules(self._scene, self.matches, tracker.device)
-            refines = self.config.tracking.refinement and not isinstance(tracker, FieldAloneTracker)
-            refiner = Refiner(self.original_frames, self.device) if refines else None
-            refinement = refiner, self.config.tracking.small_objects
-            sparse = TrackPredictor(tracker, rules, output.chunk, self._output_guard, *refinement)
+    def control_points(self) -> ControlPoints:
+        """Return the pinned tracks as control points for warps, in processing pixels."""
+        # Building the predictor opens the video, which only pins need.
+        has_pins = any(edit.kind == "pin" for edit in self.corrections.edits)
+        pinned = self.predictor.track_pinned() if has_pins else []
+        return ControlPoints.from_pinned(pinned, self.store.region, self.store.num_frames)
+
+    @property
+    def predictor(self) -> CorrectedPredictor:
+        """The track predictor, with the current corrections applied."""
+        field = self.optional_field
+        edits = self.corrections.edits
+
+        def build() -> CorrectedPredictor:
+            sparse = self.get_predictor_factory().build(self.config, field)
             # The copy has an empty cache, so that the predictor does not refer to itself.
             reopen = partial(getattr, copy.copy(self), "predictor")
-            return CorrectedPredictor(sparse, field, reopen=reopen)
+            return CorrectedPredictor(sparse, reopen=reopen)
 
-        key = output.source, field, self._corrected, self.config.tracking
-        return self._cached(key, make_predictor).with_corrections(edits)
+        key = self.config.output.source, field, self._corrected, self.config.tracking
+        return self._cached(key, build).with_corrections(edits)
+
+    def get_predictor_factory(self) -> PredictorFactory:
+        """Return the factory behind `predictor`, which also accepts other settings and fields."""
+
+        def make_factory() -> PredictorFactory:
+            return PredictorFactory(
+                scene=self.scene,
+                spans=plan_windows(self.store, self.config),
+                read_long_tracks=self.long_tracks.read,
+                original_frames=self.original_frames,
+                rules=self.visibility_rules,
+                device=self.device,
+                # The path is absolute because tracks can outlive the working directory.
+                output_guard=ProtectedInputs(run=self.folder.absolute()).check_output,
+            )
+
+        return self._cached("factory", make_factory)
+
+    def load_refiner(self) -> Refiner | None:
+        """Open the video and return its refiner, or None if this run's tracks are not refined."""
+        return self.get_predictor_factory().load_refiner(self.config, self.optional_field)
 
     @property
     def original_frames(self) -> OriginalFrames:
@@ -239,26 +285,6 @@ class Run:
     @original_frames.setter
     def original_frames(self, frames: OriginalFrames) -> None:
         self._cache["originals"] = frames
-
-    @property
-    def _scene(self) -> SceneAnalysis:
-        return self._cached("scene", lambda: SceneAnalysis(self.store))
-
-    @property
-    def _output_guard(self) -> Callable[[Path], None]:
-        # The path is absolute because tracks can outlive the working directory.
-        return ProtectedInputs(run=self.folder.absolute()).check_output
-
-    def _make_tracker(self, field: MotionField | None) -> WindowTracker:
-        """Return the tracker for the source of the tracks."""
-        chain = None if field is None else field.window_fields
-        if chain is not None and self.config.output.source == "field":
-            return FieldAloneTracker(chain, self.store.size)
-        spans = plan_windows(self.store, self.config)
-        if chain is not None and list(chain.windows.spans) != spans:
-            log.warning("the fit of %s lacks some windows, so tracks do without it", self.folder)
-            chain = None
-        return FusedTracker(self._scene, spans, self.long_tracks.read, self.device, chain)
 
     def with_source(self, source: TrackSource | Literal["auto"]) -> "Run":
         """Return a view of this run whose tracks come from the given source.
@@ -360,7 +386,7 @@ class Run:
         """
         predictor = self.with_source(source).predictor
         tracks = predictor.tracks(convert_queries(query_points, order), times)
-        warn_about_lost_tracks(tracks, predictor.scene)
+        warn_about_lost_tracks(tracks, self.scene)
         return tracks
 
     @validate_arguments
@@ -423,8 +449,8 @@ class Run:
             >>> run.flow(20, 0).save("backward.flo")  # doctest: +SKIP
         """
         check_frames([source, target], self.store.num_frames)
-        tracker = self.pixel_predictor(1, exact=exact)
-        (flow,) = iter_pixel_flows(tracker, self.store.region, source, [target])
+        predictor = self.pixel_predictor(1, exact=exact)
+        (flow,) = iter_pixel_flows(predictor, self.store.region, source, [target])
         return flow
 
     @validate_arguments
@@ -435,14 +461,11 @@ class Run:
             stride: Spacing of the grid in original pixels.
             exact: Whether to track every point as a sparse query, regardless of speed.
         """
-        predictor = self.predictor
         if exact:
-            return predictor
-        dense = make_grid_predictor(predictor.sparse, stride)
+            return self.predictor
+        dense = self.get_predictor_factory().build(self.config, self.optional_field, stride)
         reopen = partial(Run.pixel_predictor, copy.copy(self), stride)
-        return CorrectedPredictor(
-            predictor.sparse, predictor.field, predictor.corrections, dense, reopen
-        )
+        return self.predictor.with_grid_predictor(dense, reopen)
 
     @property
     def video(self) -> VideoSource:

@@ -1,15 +1,14 @@
 """Predict the track of any query from the long tracks and, after a fit, the field.
 
-`predictor` validates queries, and takes them through these steps, one window at a time:
+Start with `steps`, which lists the steps of a query. They are implemented in `trackers`,
+`refinement`, `small_objects` and `visibility`. A request reaches them through these layers, which
+`factory` assembles below the first:
 
-1. A tracker locates them in whole frames. `trackers.interpolated` combines the `interpolation` of
-   the long tracks with the field (`fusion`); `trackers.field_alone` reads only the field.
-2. `refinement` aligns and verifies their patches in the original frames, and follows small objects.
-3. `visibility.rules` flags them as lost or unobservable, and `resampling` adds the times between
-   frames.
-4. `result` derives the reported confidence and sigma.
-
-`dense` does so for every pixel of a frame, and `edits` wraps both to apply manual corrections.
+1. `edits` applies manual corrections to the result.
+2. `predictor` validates the request and assembles the result.
+3. `schedule` divides it into blocks, and leads them through the windows.
+4. `dense` reduces the pixels of a frame to a lattice of queries. Other requests skip this layer.
+5. `sparse` runs the steps in chunks that fit in memory.
 """
 
 import lazy_loader

@@ -1,12 +1,12 @@
 from .edits.control_points import ControlPoints as ControlPoints
 from .edits.corrections import Edit as Edit
 from .edits.log import EditLog as EditLog
-from .edits.predictor import CorrectedPredictor as CorrectedPredictor
 from .grid import check_label as check_label
 from .grid import get_labels as get_labels
 from .interface import TrackEstimate as TrackEstimate
 from .refinement.alignment import PatchAligner as PatchAligner
 from .refinement.alignment import PatchPose as PatchPose
 from .refinement.alignment import Sampler as Sampler
+from .refinement.refiner import Refiner as Refiner
 from .refinement.refiner import Templates as Templates
 from .result import TrackResult as TrackResult

@@ -1,4 +1,4 @@
-"""The interface through which `TrackPredictor` runs a tracker, and the tracks that it returns.
+"""The interface through which `QuerySteps` runs a tracker, and the tracks that it returns.
 
 Shapes: N queries, F frames. Positions are in processing pixels. Frames are those of the whole video
 and stay on the host, whereas everything else is on the tracker's device.
@@ -15,12 +15,12 @@ from omni.correspondences.interface import STATIC
 from omni.field.windows import Windows
 from omni.geometry.records import ArrayRecord
 
-__all__ = ["VISIBLE_PROBABILITY", "TrackEstimate", "WindowTracker"]
+__all__ = ["VISIBLE_PROBABILITY", "TrackEstimate", "TrackerState", "WindowTracker"]
 
 VISIBLE_PROBABILITY = 0.5
 """Visibility above which a point counts as visible."""
 
-_State = TypeVar("_State", bound=ArrayRecord)
+TrackerState = TypeVar("TrackerState", bound=ArrayRecord)
 
 
 @dataclass
@@ -77,7 +77,7 @@ class TrackEstimate(ArrayRecord):
         )
 
 
-class WindowTracker(Protocol[_State]):
+class WindowTracker(Protocol[TrackerState]):
     """Locates queries in other frames, one window at a time. It knows only whole frames.
 
     A track must depend on its own query alone, and not on which other frames are requested. What a
@@ -91,11 +91,11 @@ class WindowTracker(Protocol[_State]):
     windows: Windows
     device: torch.device
 
-    def start(self, window: int, xy: Tensor, frames: np.ndarray) -> _State:
+    def start(self, window: int, xy: Tensor, frames: np.ndarray) -> TrackerState:
         """Return the state of queries (N, 2) in frames (N,) of a window."""
 
-    def hand_over(self, state: _State, window: int, successor: int) -> _State:
+    def hand_over(self, state: TrackerState, window: int, successor: int) -> TrackerState:
         """Continue the tracks of a window in the one that `Windows.find_next` gives."""
 
-    def track(self, state: _State, window: int, frames: np.ndarray) -> TrackEstimate:
+    def track(self, state: TrackerState, window: int, frames: np.ndarray) -> TrackEstimate:
         """Track queries to frames (F,) of the window that they have reached."""

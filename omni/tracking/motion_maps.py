@@ -12,6 +12,7 @@ import numpy as np
 from scipy.ndimage import distance_transform_edt
 
 from omni.correspondences.flow.graph import FlowGraph
+from omni.field.motion import MotionField
 from omni.geometry.coords import inside, length, pixel_centers, rescale
 from omni.geometry.rasterization import rasterize_mesh
 from omni.geometry.region import Region
@@ -19,7 +20,7 @@ from omni.io.tracks.data import TrackData
 from omni.runtime.threads import map_in_order
 from omni.storage.codec import decode_flow
 from omni.storage.store import Store
-from omni.tracking.edits.predictor import CorrectedPredictor
+from omni.tracking.edits.control_points import ControlPoints
 
 __all__ = [
     "MapKind",
@@ -154,7 +155,11 @@ def _limit_edges(xy: np.ndarray, stride: int) -> np.ndarray:
 
 
 def compute_smart_vectors(
-    predictor: CorrectedPredictor, down: bool = False, graph: FlowGraph | None = None
+    graph: FlowGraph,
+    region: Region,
+    field: MotionField | None,
+    pins: ControlPoints,
+    down: bool = False,
 ) -> Iterator[dict[str, np.ndarray]]:
     """Compute motion over 1, 2, 4, ..., 64 frames in the layout of Nuke's VectorDistort.
 
@@ -164,21 +169,20 @@ def compute_smart_vectors(
     is inconsistent, such as occluded ones, take the motion of the field if there is one.
 
     Args:
-        predictor: Track predictor that provides the flows, the field and the pins.
+        graph: The stored flows.
+        region: Processed region of the video.
+        field: The fitted field, or None.
+        pins: Pinned tracks, which correct the vectors around them.
         down: Make the `v` axis point down instead of up.
-        graph: Flows to use in place of those.
 
     Returns:
         An iterator over frames of (H, W) displacements in pixels, keyed by channel name.
     """
-    region = predictor.region
-    field = predictor.field
-    pins = predictor.control_points()
     pixels = pixel_centers(region.size).reshape(-1, 2)
     zero = np.zeros((*region.video, 2), np.float32)
 
     def compute_motion(t: int, target: int) -> np.ndarray:
-        xy, confidence = (graph or predictor.flow_graph).compose(t, target, pixels)
+        xy, confidence = graph.compose(t, target, pixels)
         if field is not None:
             rows = np.flatnonzero(confidence < MIN_FLOW_CONFIDENCE)
             moved = field(region.to_original(pixels[rows]), t, target).numpy(force=True)
@@ -190,13 +194,13 @@ def compute_smart_vectors(
         channels: dict[str, np.ndarray] = {}
         for gap in SMART_VECTOR_GAPS_FRAMES:
             for name, target in (("n", t + gap), ("p", t - gap)):
-                filled = t % gap == 0 and 0 <= target < predictor.flow_graph.num_frames
+                filled = t % gap == 0 and 0 <= target < graph.num_frames
                 u, v = np.moveaxis(compute_motion(t, target) if filled else zero, -1, 0)
                 layer = f"smartvector_f{gap:02d}_v01.{name}"
                 channels |= {f"{layer}_u": u, f"{layer}_v": v if down else -v}
         return channels
 
-    return map_in_order(compute_frame, range(predictor.flow_graph.num_frames))
+    return map_in_order(compute_frame, range(graph.num_frames))
 
 
 def _enlarge_flow(flow: np.ndarray, region: Region) -> np.ndarray:

@@ -71,19 +71,22 @@ class OriginalFrames:
     def __init__(self, open_video: Callable[[], VideoSource], region: Region):
         self._open_video = open_video
         self.region = region
-        self._was_opened = False
         self.processing_level = max(0, round(-math.log2(region.scale)))
         self.num_levels = self.processing_level + 1 + NUM_EXTRA_LEVELS
-        self._sizes = -(-np.array(region.extent) // 2 ** np.arange(self.num_levels)[:, None])
+
+        # A packed frame holds all levels of the luma, and then those of both chroma channels.
+        levels = np.arange(self.num_levels)
+        self._sizes = np.ceil(region.extent / 2 ** levels[:, None]).astype(np.int64)
         areas = self._sizes.prod(1)
         self._starts = np.r_[0, areas, 2 * areas[1:]].cumsum()
-        levels = np.arange(self.num_levels)
         self.layout = np.c_[self._starts[levels], self._sizes, levels].astype(np.int64)
+
+        self._was_opened = False
         self._codes_per_gray_level = 1
         self.unit = 1.0
         self._is_decoded = np.zeros(0, bool)
         self._lock = threading.Lock()
-        self._resident = set[int]()
+        self._resident: set[int] = set()
 
     def __reduce__(self) -> tuple[type, tuple]:
         """Let a copy decode the video again."""
@@ -130,12 +133,14 @@ class OriginalFrames:
         if self._is_decoded[first : last + 1].all():
             return
         with self._lock:
+            # Each row has the start and the stop of a run of missing frames.
             gaps = np.flatnonzero(np.diff(np.r_[1, self._is_decoded, 1])).reshape(-1, 2)
             for start, stop in gaps:
                 low = max(start, first)
                 high = min(stop, last + 1)
                 if low >= high:
                     continue
+                # A request next to decoded frames will probably go on in the same direction.
                 if 0 < start == low:
                     high = min(max(high, low + READ_AHEAD_FRAMES), stop)
                 elif high == stop < self.num_frames:
@@ -155,12 +160,11 @@ class OriginalFrames:
 
     def read_colors(self, frame: int) -> np.ndarray:
         """Return the (H, W, 3) uint8 RGB colors of the region in a loaded frame."""
-        start, stop = self._starts[self.num_levels :][:2]
+        start, stop = self._starts[self.num_levels : self.num_levels + 2]
         chroma = self._read(frame)[start:stop].reshape(*self._sizes[1], 2)
         enlarged = cv2.pyrUp(chroma, dstsize=self.region.extent[::-1])
-        colors = cv2.cvtColor(
-            cv2.merge([self._read_level(frame, 0), enlarged]), cv2.COLOR_YCrCb2RGB
-        )
+        luma = self._read_level(frame, 0)
+        colors = cv2.cvtColor(cv2.merge([luma, enlarged]), cv2.COLOR_YCrCb2RGB)
         return cv2.convertScaleAbs(colors, alpha=1 / self._codes_per_gray_level)
 
     def sample_colors(
@@ -182,12 +186,16 @@ class OriginalFrames:
             (N, P, 3) float32 RGB colors in gray levels.
         """
         used = np.unique(frames).tolist() if isinstance(frames, np.ndarray) else [frames]
-        frames, levels = (np.full(len(xy), values, np.int64) for values in (frames, levels))
-        xy, offsets = (
-            as_input(v, np.float32) for v in (xy, offsets.reshape(-1, *offsets.shape[-2:]))
+        return _sample_colors(
+            self.access(used),
+            self._starts,
+            self._sizes,
+            self._codes_per_gray_level,
+            np.full(len(xy), frames, np.int64),
+            np.full(len(xy), levels, np.int64),
+            as_input(xy, np.float32),
+            as_input(offsets.reshape(-1, *offsets.shape[-2:]), np.float32),
         )
-        layout = self._starts, self._sizes, self._codes_per_gray_level
-        return _sample_colors(self.access(used), *layout, frames, levels, xy, offsets)
 
     def _open(self, video: VideoSource) -> None:
         video.check_unchanged()
@@ -196,7 +204,8 @@ class OriginalFrames:
             self._codes_per_gray_level = 256
             dtype = np.dtype(np.uint16)
             self.unit = 1 / (256 * min(max(video.curve.noise, MIN_NOISE_GRAY_LEVELS), 1))
-        self._video, self._spool = video, FrameSpool((len(video), int(self._starts[-1])), dtype)
+        self._video = video
+        self._spool = FrameSpool((len(video), int(self._starts[-1])), dtype)
         self._frames = np.asarray(self._spool.frames)
         self._is_decoded = np.zeros(len(video), bool)
 
@@ -218,10 +227,10 @@ class OriginalFrames:
             image = video.to_uint8(image)
         else:
             image = np.rint(codes * video.to_gray_levels(image)).astype(np.uint16)
-        luma, *others = cv2.split(cv2.cvtColor(image, cv2.COLOR_RGB2YCrCb))
+        luma, *chroma = cv2.split(cv2.cvtColor(image, cv2.COLOR_RGB2YCrCb))
         luma = luma.astype(np.float32)
         lumas = []
-        chromas = [cv2.merge(others)]
+        chromas = [cv2.merge(chroma)]
         for _ in range(self.num_levels):
             smooth = cv2.GaussianBlur(luma, (3, 3), BLUR_SIGMA_PX)
             lumas.append(np.rint(smooth, out=smooth).astype(image.dtype))
@@ -263,9 +272,9 @@ def _sample_colors(
         first = frames[n] * video.shape[1]
         row = min(n, len(offsets) - 1)
         level = levels[n]
-        coarse = max(levels[n], 1)
-        lumas = first + starts[level]
-        chromas = first + starts[len(sizes) + coarse - 1]
+        coarse = max(levels[n], 1)  # the chroma has no first level
+        luma_start = first + starts[level]
+        chroma_start = first + starts[len(sizes) + coarse - 1]
         size = (sizes[level, 0], sizes[level, 1])
         small = (sizes[coarse, 0], sizes[coarse, 1])
         scale = 0.5**level
@@ -275,9 +284,12 @@ def _sample_colors(
         for p in range(offsets.shape[1]):
             x = left + offsets[row, p, 0]
             y = top + offsets[row, p, 1]
-            luma = unit * sample_plane(flat, lumas, 1, size, x, y)
-            red = unit * sample_plane(flat, chromas, 2, small, ratio * x, ratio * y) - neutral
-            blue = unit * sample_plane(flat, chromas + 1, 2, small, ratio * x, ratio * y) - neutral
+            luma = unit * sample_plane(flat, luma_start, 1, size, x, y)
+            red = unit * sample_plane(flat, chroma_start, 2, small, ratio * x, ratio * y) - neutral
+            blue = (
+                unit * sample_plane(flat, chroma_start + 1, 2, small, ratio * x, ratio * y)
+                - neutral
+            )
             colors[n, p, 0] = luma + np.float32(1.403) * red  # ITU-R BT.601
             colors[n, p, 1] = luma - np.float32(0.714) * red - np.float32(0.344) * blue
             colors[n, p, 2] = luma + np.float32(1.773) * blue

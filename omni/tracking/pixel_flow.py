@@ -45,7 +45,7 @@ def _track_pixels(
 ) -> Iterator[tuple[slice, np.ndarray | slice, np.ndarray, np.ndarray]]:
     """Yield rows of points (N, 3) and columns of times (M,), with their positions and flags."""
     if predictor.corrections.edits:  # they need every frame of a track at once
-        size = max(1, _MAX_CORRECTED_POSITIONS // predictor.sparse.store.num_frames)
+        size = max(1, _MAX_CORRECTED_POSITIONS // predictor.uncorrected.store.num_frames)
         for rows in chunk_slices(len(points), size):
             tracks = predictor.tracks(points[rows], times, progress)
             yield rows, slice(None), tracks.tracks, tracks.visible

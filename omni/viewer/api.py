@@ -99,9 +99,7 @@ class RunApi:
         store = self.store
         masks = self.store.labels
         height, width = store.video_size
-        camera = self.run.predictor.scene.camera.maps_to(
-            0, store.region.corner, store.region.extent
-        )
+        camera = self.run.scene.camera.maps_to(0, store.region.corner, store.region.extent)
         return {
             "name": self.folder.name,
             "draft": store.meta("flow").get("provider") == "search",
@@ -136,10 +134,10 @@ class RunApi:
         if source != written[0]:
             cached = self._retracked.get(source)
             if cached is None or not np.array_equal(cached.query_points, tracks.query_points):
-                self._retracked[source] = run.predictor.sparse.tracks(tracks.query_points)
+                self._retracked[source] = run.uncorrected().predictor.tracks(tracks.query_points)
             tracks = self._retracked[source]
         tracks = run.predictor.apply_corrections(tracks)
-        rejected = run.predictor.corrections.is_rejected(tracks.query_points)
+        rejected = run.corrections.is_rejected(tracks.query_points)
         return self._encode_tracks(tracks.subset(~rejected))
 
     def warm_up(self) -> None:
@@ -161,12 +159,13 @@ class RunApi:
         """Return the encoded tracks of (t, y, x) queries, omitting rejected tracks."""
         run = self._select_source(source)
         queries = _to_queries(points)
-        rejected = run.predictor.corrections.is_rejected(queries)
+        rejected = run.corrections.is_rejected(queries)
         return self._encode_tracks(run.tracks(queries[~rejected]))
 
     def explain(self, point: list[float], source: str) -> dict[str, Any]:
         """Report for each frame how the position of a (t, y, x) query was chosen."""
-        explanation = explain_track(self._select_source(source).predictor, point)
+        run = self._select_source(source)
+        explanation = explain_track(run.predictor, run.optional_field, point)
         return {
             "source": explanation.source.tolist(),
             "runnerUp": explanation.runner_up.tolist(),
@@ -177,7 +176,8 @@ class RunApi:
     def render_contact_sheet(self, point: list[float], source: str) -> bytes:
         """Return a JPEG of crops around the track of a (t, y, x) query in its notable frames."""
         frames = map(self.frames.get_array, range(self.store.num_frames))
-        explanation = explain_track(self._select_source(source).predictor, point)
+        run = self._select_source(source)
+        explanation = explain_track(run.predictor, run.optional_field, point)
         return encode_jpeg(draw_contact_sheet(explanation, frames))
 
     def export_tracks(
@@ -331,7 +331,7 @@ class RunApi:
     def _encode_tracks(self, tracks: Tracks) -> bytes:
         """Encode tracks for `static/track.js`: one JSON line, then (N, T, 8) float32 samples."""
         queries = tracks.query_points
-        corrections = self.run.predictor.corrections
+        corrections = self.run.corrections
         columns = {"query": queries.tolist(), "label": self._lookup_labels(queries)}
         for kind in ("name", "group", "color"):
             columns[kind] = corrections.get_labels(kind, queries)

@@ -238,10 +238,7 @@ from omni.field.motion import MotionField
 from omni.pipeline.stages.fitting import Fit
 from omni.pipeline.stages.correspondences import compute_long_tracks
 from omni.storage.store import Store
-from omni.tracking.predictor import TrackPredictor
-from omni.tracking.trackers.fused import FusedTracker
-from omni.tracking.visibility.rules import VisibilityRules
-from omni.correspondences.scene.analysis import SceneAnalysis
+from omni.pipeline.run import Run
 logging.basicConfig(level=logging.INFO, format="%(message)s")
 torch.set_num_threads(1)
 store = Store.open(sys.argv[1])
@@ -256,9 +253,11 @@ def limit_memory(megabytes):
 limit_memory(200)
 trainer.run()
 limit_memory(4000)  # freed memory still occupies address space, which oneDNN's JIT needs
-field, scene = MotionField.single(store, trainer.field), SceneAnalysis(store)
-tracker = FusedTracker(scene, [store.span], files.read, field.device, field.window_fields)
-predictor = TrackPredictor(tracker, VisibilityRules(scene, None, tracker.device), 1 << 14)
+field = MotionField.single(store, trainer.field)
+config = load_config(config, ["tracking.refinement=false", "output.chunk=16384"])
+factory = Run(store.run, config, "cpu").get_predictor_factory()
+predictor = factory.build(config, field)
+tracker = factory.get_tracker(config, field)
 points = grid_queries(store.video_size, 0, 1)
 predictor.tracks(points[::50])
 track = tracker.track
@@ -268,7 +267,6 @@ def track_greedily(state, *arguments):
 tracker.track = track_greedily
 limit_memory(400)  # enough for the result, but not for all points in one chunk
 assert len(predictor.tracks(points).tracks) == len(points)
-print("chunk", predictor.chunk)
 """
 
 
@@ -289,8 +287,7 @@ def test_out_of_memory_halves_batches_and_chunks(small_store, tmp_path):
     result = subprocess.run(command, capture_output=True, text=True, timeout=300, env=environment)
     assert result.returncode == 0, result.stderr[-2000:]
     assert "out of memory" in result.stderr
-    output = dict(line.rsplit(" ", 1) for line in result.stdout.splitlines())
-    assert int(output["chunk"]) < 1 << 14
+    assert "continuing in chunks of 8192 points" in result.stderr
     assert load_checkpoint(tmp_path / "c.safetensors")["halvings"] > 0
 
 

@@ -14,7 +14,7 @@ import numpy as np
 import pytest
 import torch
 from commands import run_cli
-from fits import fit_run, get_field, make_trainer
+from fits import fit_run, get_field, get_tracker, make_trainer
 from footage import pan
 from random_weights import make_dinov2
 from safetensors.torch import save_file
@@ -171,7 +171,7 @@ def test_cuda_run_gives_the_same_results_on_the_cpu(run, on_cpu):
 @pytest.mark.parametrize("source", ["fused", "field"])
 def test_sparse_and_dense_tracks_on_cuda_equal_those_on_the_cpu(run, on_cpu, source):
     run, on_cpu = run.with_source(source), on_cpu.with_source(source)
-    assert run.predictor.sparse.tracker.device == run.field.device
+    assert get_tracker(run).device == run.field.device
     queries = [[0, 16, 14], [2.5, 30, 50], [5, 20, 35]]
     assert_tracks_close(run.tracks(queries), on_cpu.tracks(queries))
     assert_tracks_close(run.at(2.5), on_cpu.at(2.5))
@@ -212,7 +212,7 @@ def test_an_unfitted_run_computes_its_long_tracks_and_is_queried_on_cuda(clip, t
     assert not run.long_tracks.exist()
     assert_tracks_close(run.tracks(queries), on_cpu.tracks(queries))
     assert_tracks_close(run.dense(5), on_cpu.dense(5))
-    tracker = run.predictor.sparse.tracker
+    tracker = get_tracker(run)
     assert tracker.device == torch.device("cuda:1") and len(tracker.windows.spans) == 2
     assert run.long_tracks.exist() and run.fitted is None
 
@@ -319,7 +319,7 @@ def test_synchronizations_without_a_fit_grow_only_with_the_query_frames(run):
 @pytest.mark.parametrize("run", ["cuda:1"], indirect=True)
 def test_synchronizations_do_not_grow_with_the_pixels(run, source, exact, monkeypatch):
     """Both calls fit in one batch."""
-    for module in ("tracking.trackers.interpolated", "field.handover"):
+    for module in ("tracking.trackers.fused", "field.handover"):
         monkeypatch.setattr(f"omni.{module}.BATCH_POSITIONS", {"cuda": 2**20})
     predictor = run.with_source(source).pixel_predictor(1, exact=exact)
     pixels = run.store.region.grid_queries(0, 1)

@@ -74,7 +74,7 @@ def write_layers(
     dtype = next(source.native_frames()).dtype
     if num_unmasked := len(source) - len(labels):
         log.warning("%d of %d frames have no mask and hold no objects", num_unmasked, len(source))
-    motion = run.predictor.field
+    motion = run.optional_field
     surfaces = [] if motion is None else find_object_surfaces(motion, run.store.region, labels)
     if not surfaces:
         log.warning(
@@ -203,9 +203,7 @@ def _write_canonical(
     source_dtype: np.dtype,
 ) -> None:
     """Write the canonical image of a surface."""
-    motion = run.predictor.field
-    assert motion is not None
-    image = render_canonical_image(motion, surface, labels, partial(spool.read, surface.label))
+    image = render_canonical_image(run.field, surface, labels, partial(spool.read, surface.label))
     if path.suffix == ".exr":
         image[..., :3] *= image[..., 3:]
     else:

@@ -50,7 +50,7 @@ class PaintRenderer:
             The (H, W, 4) uint8 layer with straight alpha, and whether it is final.
         """
         black = np.zeros((*run.store.video_size, 3), np.uint8)
-        inputs = run, run.predictor.corrections.edits, tuple(images.items())
+        inputs = run, run.corrections.edits, tuple(images.items())
         if self._preview is None or inputs != self._inputs:
             self._accurate.cancel()
             layers = []

@@ -86,12 +86,11 @@ class SurfaceWarper:
 
     def __init__(self, run: Run):
         store = run.store
-        predictor = run.predictor
         self._store = store
-        self._field = predictor.field
-        self._pins = predictor.control_points()
-        self._blank = predictor.scene.blank_frames
-        self._overlay = predictor.scene.overlay
+        self._field = run.optional_field
+        self._pins = run.control_points()
+        self._blank = run.scene.blank_frames
+        self._overlay = run.scene.overlay
         self._scale = tolerance_scale(store.size)
 
     def warp(self, surface: Surface, t: int) -> SurfaceWarp | None:

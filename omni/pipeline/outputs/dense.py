@@ -40,7 +40,8 @@ from omni.storage.lock import lock_run
 from omni.storage.partial import PartialStage
 from omni.storage.stage import DENSE
 from omni.tracking.grid import Grid
-from omni.tracking.predictor import Block, TrackPredictor
+from omni.tracking.predictor import TrackPredictor
+from omni.tracking.schedule import Block
 
 __all__ = ["write_dense"]
 
@@ -75,7 +76,7 @@ def write_dense(
     times = check_times(store.timeline.times if times is None else times, store.num_frames)
     file_format = find_format(path, options.get("format", ""))
     dtypes = ARRAY_DTYPES if all_arrays or file_format.dense_arrays == "all" else COMPACT_DTYPES
-    steps = list[Callable[[Tracks], Tracks]]()
+    steps: list[Callable[[Tracks], Tracks]] = []
     staged_times = times
     staged_dtypes = dtypes
     if predictor.corrections.edits:  # they need every frame and every array
@@ -85,8 +86,8 @@ def write_dense(
         steps.append(lambda batch: predictor.apply_corrections(batch).select_times(columns))
     if transform:
         steps.append(partial(_keep_shape, transform))
-    blocks = list[Block]()
-    checksums = list[str]()
+    blocks: list[Block] = []
+    checksums: list[str] = []
     count = 0
     for _, points in grid:
         blocks += predictor.uncorrected.plan(points, staged_times, count)
@@ -97,14 +98,17 @@ def write_dense(
     output_bytes = max(num_bytes, file_format.position_bytes * count * len(times))
     log.info(
         "%s: %s tracks from %d frame%s at %d times, %s of arrays",
-        *(path, f"{count:,}", len(checksums), "s" * (len(checksums) > 1), len(times)),
+        path,
+        f"{count:,}",
+        len(checksums),
+        "s" if len(checksums) > 1 else "",
+        len(times),
         format_bytes(output_bytes),
     )
-    # The fit in use may be unfinished or without its long tracks.
-    tracker = run.fitted and (run.fitted.key, run.fitted.step), type(predictor.sparse.tracker)
-    refined = predictor.sparse.load_refiner() is not None
+    fit = run.fitted and (run.fitted.key, run.fitted.step)  # it may be unfinished
+    refined = predictor.uncorrected.is_refined
     request = checksums, staged_times.tolist(), grid.stride, exact, refined, run.config.output.chunk
-    key = DENSE.key(store.keys, run.config, omni.__version__, str(tracker), request)
+    key = DENSE.key(store.keys, run.config, omni.__version__, str(fit), request)
     folder = path.with_name(f".{path.name}.partial")
     try:
         with lock_run(folder):

@@ -86,8 +86,7 @@ def export_tracks(
             raise OmniError(f"there are {len(names)} names for {len(points)} tracks: give one each")
         tracks, manual_names = _track_corrected(run, points, times)
         is_grid = queries is None or isinstance(queries, Grid)
-        scene = run.predictor.scene
-        record["lost_tracks"] = [] if is_grid else warn_about_lost_tracks(tracks, scene)
+        record["lost_tracks"] = [] if is_grid else warn_about_lost_tracks(tracks, run.scene)
         if cover:
             tracks = cover_video(run, stride or run.config.output.grid, tracks)
         file_format = find_format(path, options.get("format", ""))
@@ -113,7 +112,7 @@ def _track_corrected(
     Returns:
         The tracks, and the N names that were given by edits, or None if there is none.
     """
-    corrections = run.predictor.corrections
+    corrections = run.corrections
     active_points = corrections.update_queries(points)
     names = corrections.get_labels("name", points)
     with progress_bar("export", len(active_points), unit="tracks") as bar:
@@ -168,7 +167,9 @@ def export_motion_maps(
     opened = as_run(run, device).with_source(source)
     if kind == "smartvector":
         graph = FlowGraph(_open_best_flow(opened, False))
-        maps = compute_smart_vectors(opened.predictor, down, graph)
+        maps = compute_smart_vectors(
+            graph, opened.store.region, opened.optional_field, opened.control_points(), down
+        )
         refined = None
     else:
         frame = reference or 0

@@ -13,6 +13,7 @@ from omni.pipeline.run import Run
 from omni.runtime.hashing import digest
 from omni.storage.report import read_output_key, record_output
 from omni.storage.stage import DENSE, PREVIEWS, TRACKS, UNFITTED_TRACKS, Stage
+from omni.tracking.factory import needs_original_frames
 
 __all__ = [
     "OutputKey",
@@ -119,5 +120,5 @@ def warn_about_outdated_outputs(run: Run, inputs: Inputs) -> None:
 
 
 def _misses_video(run: Run) -> bool:
-    predictor = run.predictor.sparse
-    return predictor.load_refiner() is not predictor.refiner
+    is_needed = needs_original_frames(run.config, has_field=run.fitted is not None)
+    return is_needed and not run.original_frames.load()

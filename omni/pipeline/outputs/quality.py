@@ -89,12 +89,11 @@ def _read_record(run: Run) -> tuple[OutputKey, dict[str, Any]]:
 
 
 def _assess(run: Run, known: Audit | None) -> dict[str, Any]:
-    predictor = run.predictor.sparse
-    usable = ~run.predictor.scene.blank_frames
+    usable = ~run.scene.blank_frames
     queries = place_probes(run.store, usable, make_default_queries(run.store, OutputConfig()))
     spread = slice(len(queries))
     small = slice(len(queries), None)
-    if refiner := predictor.load_refiner():
+    if refiner := run.load_refiner():
         queries = np.r_[queries, place_small_object_probes(refiner.frames, usable)]
     tracks, mismatched = _complete_audit(run, queries, known)
     observable = tracks.visibility > 0
@@ -111,7 +110,7 @@ def _complete_audit(run: Run, queries: np.ndarray, known: Audit | None) -> Audit
     }
     index = np.array([rows.get(tuple(query), -1) for query in queries.tolist()], int)
     with progress_bar("quality", int((index < 0).sum()), unit="tracks") as bar:
-        new = run.predictor.sparse.audit(queries[index < 0], bar.update)
+        new = run.predictor.audit(queries[index < 0], bar.update)
     if known is None:
         return new
     reused = index[index >= 0]
@@ -141,8 +140,8 @@ def summarize_quality(
         small_objects: Numbers of the wrong tracks on small objects, and of all that were tried.
     """
     store = run.store
-    probes = judge_tracks(tracks, run.predictor.rules, mismatched)
-    faults = {"blank": run.predictor.scene.blank_frames, "damaged": store.damaged_frames}
+    probes = judge_tracks(tracks, run.visibility_rules, mismatched)
+    faults = {"blank": run.scene.blank_frames, "damaged": store.damaged_frames}
     usable = ~(faults["blank"] | faults["damaged"])
     unmatched = _find_unmatched(run, usable)
     frames = _rate_frames(probes) * (usable & ~unmatched)
@@ -280,7 +279,7 @@ def _find_problems(
 def _find_unmatched(run: Run, usable: np.ndarray) -> np.ndarray:
     """Return the usable frames (T,) that match no neighbor along the flow, however consistent."""
     store = run.store
-    graph = run.predictor.flow_graph
+    graph = run.scene.flow_graph
     xy = pixel_centers(store.size, 1 + min(store.size) // 48).reshape(-1, 2)
     center = np.zeros((1, 2))
     best = np.full(store.num_frames, np.nan)
@@ -300,7 +299,7 @@ def _name(label: int) -> str:
 
 def _find_breaks(run: Run) -> np.ndarray:
     """Return the frames within a shot that no flow connects to the content before them."""
-    scene = run.predictor.scene
+    scene = run.scene
     shots = run.store.shots
     frames = np.flatnonzero(~scene.blank_frames)
     components = scene.components[frames]

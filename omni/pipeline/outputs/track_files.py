@@ -44,9 +44,10 @@ def write_tracks(run: Run, points: np.ndarray | None) -> tuple[Path, Audit | Non
     queries = run.queries(points)
     with record_stage(run.folder, "export" if run.fitted else "chains") as record:
         with progress_bar("export", len(queries), unit="tracks") as bar:
-            tracks, _ = audit = run.predictor.sparse.audit(queries, bar.update)
+            audit = run.predictor.audit(queries, bar.update)
+        tracks = audit.tracks
         replace(tracks, output_guard=None).save(path)  # the guard protects this very file
-        lost = [] if points is None else warn_about_lost_tracks(tracks, run.predictor.scene)
+        lost = [] if points is None else warn_about_lost_tracks(tracks, run.scene)
         record["lost_tracks"] = lost
     record_tracks(run, path, stage, key)
     return path, audit

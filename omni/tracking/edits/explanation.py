@@ -5,10 +5,12 @@ Shapes: T frames, S keypoints.
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 
 import numpy as np
 
 from omni.correspondences.interface import FIELD, TRACK_SOURCES
+from omni.field.motion import MotionField
 from omni.geometry.coords import length
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.io.tracks.api import Tracks
@@ -57,57 +59,91 @@ class Explanation:
         ranked = [query, *np.flatnonzero(self.pins)]
         for t in np.flatnonzero(self.jumps):
             ranked += [t - 1, t]
-        changed = (self.source[1:] != self.source[:-1]) | (
-            self.invisible_reason[1:] != self.invisible_reason[:-1]
-        )
-        change = np.where(changed, np.abs(np.diff(self.track.confidence[0])), 0)
+
+        new_source = self.source[1:] != self.source[:-1]
+        new_reason = self.invisible_reason[1:] != self.invisible_reason[:-1]
+        confidence_steps = np.abs(np.diff(self.track.confidence[0]))
+        change = np.where(new_source | new_reason, confidence_steps, 0)
         ranked += [t + 1 for t in np.argsort(-change) if change[t] > 0]
         ranked += evenly_spaced_indices(len(self.source), 3).tolist()
-        return sorted(list(dict.fromkeys(map(int, ranked)))[:max_frames])
+
+        without_repeats = list(dict.fromkeys(map(int, ranked)))
+        return sorted(without_repeats[:max_frames])
 
 
-def explain_track(predictor: CorrectedPredictor, query: Sequence[float]) -> Explanation:
-    """Track one query (t, y, x), and report the decisions in each frame.
+class _Decisions(NamedTuple):
+    """What the tracker has decided for S keypoints, before any colors were compared.
+
+    Attributes:
+        source: (S, T) name of the source of each position.
+        runner_up: (S, T) name of the second-best source.
+        visibility: (S, T) probability that the point is visible.
+        occluder: (S, T) depth of the surface that covers the point, or NaN.
+    """
+
+    source: np.ndarray
+    runner_up: np.ndarray
+    visibility: np.ndarray
+    occluder: np.ndarray
+
+
+def explain_track(
+    predictor: CorrectedPredictor, field: MotionField | None, query: Sequence[float]
+) -> Explanation:
+    """Track one query, and report the decisions in each frame.
+
+    Args:
+        predictor: Predictor of sparse tracks.
+        field: The field that it uses, if any, which names the depths of surfaces.
+        query: (t, y, x) in original pixels.
 
     Raises:
         OmniError: The query is outside the video.
     """
     track = predictor.tracks(np.array([query]))
-    sparse = predictor.sparse
     points = track.query_points
-    frames = np.arange(sparse.store.num_frames)
+    frames = np.arange(track.tracks.shape[1])
+
+    # Each frame of a pinned track comes from one of its keypoints: the query or a pin.
     if pinned := predictor.track_pinned(points):
         unedited = pinned[0].corrected
         uses_supporters = pinned[0].uses_supporters
         keypoints = pinned[0].keypoints
-        index = pinned[0].keypoint_index
+        keypoint_of_frame = pinned[0].keypoint_index
     else:
-        unedited = sparse.tracks(points)
+        unedited = predictor.uncorrected.tracks(points)
         uses_supporters = np.zeros(len(frames), bool)
         keypoints = points
-        index = np.zeros_like(frames)
-    best, second, visibility, occluder = (v[index, frames] for v in _trace(predictor, keypoints))
+        keypoint_of_frame = np.zeros_like(frames)
+    decisions = _trace_decisions(predictor, field, keypoints)
+    used = keypoint_of_frame, frames
+
+    reasons = predictor.uncorrected.rules.name_reasons(
+        track, unedited, decisions.visibility[used], decisions.occluder[used]
+    )
     edits = [edit for edit in predictor.corrections.edits if match_query(points, edit.query)[0]]
     return Explanation(
         track=track,
-        source=np.where(uses_supporters, "supporters", best),
-        runner_up=np.where(uses_supporters, best, second),
-        invisible_reason=sparse.rules.name_reasons(track, unedited, visibility, occluder),
+        source=np.where(uses_supporters, "supporters", decisions.source[used]),
+        runner_up=np.where(uses_supporters, decisions.source[used], decisions.runner_up[used]),
+        invisible_reason=reasons,
         pins=np.isin(frames, [edit.first for edit in edits if edit.kind == "pin"]),
     )
 
 
-def _trace(predictor: CorrectedPredictor, keypoints: np.ndarray) -> tuple[np.ndarray, ...]:
-    """Return four (S, T) arrays: the two best sources, the visibility and the occluder's depth."""
+def _trace_decisions(
+    predictor: CorrectedPredictor, field: MotionField | None, keypoints: np.ndarray
+) -> _Decisions:
+    """Track keypoints (S, 3), and name the sources of their positions."""
     selected = predictor.select(keypoints)
-    sources = np.array(TRACK_SOURCES)[selected.source]
-    visibility = selected.visibility
-    best = sources[..., 0]
-    occluder = np.full(visibility.shape, np.nan)
-    if predictor.field is not None:
-        tracks = predictor.field.track(keypoints)
-        in_field = (best == TRACK_SOURCES[FIELD]) & np.isfinite(tracks.depth)
-        best = np.where(in_field, np.char.mod("field at depth %.0f", tracks.depth), best)
+    names = np.array(TRACK_SOURCES)[selected.source]
+    source, runner_up = np.moveaxis(names, -1, 0)
+    runner_up = np.where(runner_up == TRACK_SOURCES[FIELD], "", runner_up)
+
+    occluder = np.full(selected.visibility.shape, np.nan)
+    if field is not None:
+        tracks = field.track(keypoints)
+        in_field = selected.by_field & np.isfinite(tracks.depth)
+        source = np.where(in_field, np.char.mod("field at depth %.0f", tracks.depth), source)
         occluder = np.where(in_field, tracks.occluder, np.nan)
-    second = np.where(sources[..., 1] == TRACK_SOURCES[FIELD], "", sources[..., 1])
-    return best, second, visibility, occluder
+    return _Decisions(source, runner_up, selected.visibility, occluder)

@@ -10,15 +10,13 @@ from typing import Any
 
 import numpy as np
 
-from omni.field.motion import MotionField
 from omni.geometry.queries import check_times
 from omni.io.tracks.api import Tracks
 from omni.runtime.isolation import isolate_methods
 from omni.runtime.progress import Progress, no_progress
-from omni.tracking.edits.control_points import ControlPoints
 from omni.tracking.edits.corrections import Corrections, Edit
 from omni.tracking.edits.pins import PinnedTrack, track_through_pins
-from omni.tracking.predictor import TrackPredictor
+from omni.tracking.predictor import Audit, TrackPredictor
 from omni.tracking.result import TrackResult
 
 __all__ = ["CorrectedPredictor"]
@@ -30,7 +28,6 @@ class CorrectedPredictor:
 
     Args:
         sparse: Predictor of uncorrected tracks, which also tracks the pins.
-        field: The fitted field, or None.
         corrections: The edits. Defaults to none.
         dense: Predictor that `tracks` calls in place of `sparse`, for the pixels of grids.
         reopen: Picklable function that makes this predictor again. A pickle or a copy consists of
@@ -38,27 +35,18 @@ class CorrectedPredictor:
 
     Attributes:
         uncorrected: The predictor that `tracks` calls.
-        region: Processed region of the video.
-        rules: Decides the visibility.
-        scene: Properties of the video that all queries share.
-        flow_graph: The stored flows.
+        corrections: The edits.
     """
 
     def __init__(
         self,
         sparse: TrackPredictor,
-        field: MotionField | None,
         corrections: Corrections | None = None,
         dense: TrackPredictor | None = None,
         reopen: "Callable[[], CorrectedPredictor] | None" = None,
     ):
-        self.sparse = sparse
-        self.field = field
+        self._sparse = sparse
         self.corrections = corrections or Corrections()
-        self.region = sparse.store.region
-        self.rules = sparse.rules
-        self.scene = sparse.rules.scene
-        self.flow_graph = self.scene.flow_graph
         self.uncorrected = dense or sparse
         self._dense = dense
         self._solver = partial(track_through_pins, sparse)
@@ -81,7 +69,13 @@ class CorrectedPredictor:
         if tuple(edits) == self.corrections.edits:
             return self
         corrections = replace(self.corrections, edits=tuple(edits))
-        return CorrectedPredictor(self.sparse, self.field, corrections, self._dense, self._reopen)
+        return CorrectedPredictor(self._sparse, corrections, self._dense, self._reopen)
+
+    def with_grid_predictor(
+        self, dense: TrackPredictor, reopen: "Callable[[], CorrectedPredictor]"
+    ) -> "CorrectedPredictor":
+        """Return a predictor that applies the same corrections to the tracks of `dense`."""
+        return CorrectedPredictor(self._sparse, self.corrections, dense, reopen)
 
     def tracks(
         self,
@@ -93,10 +87,11 @@ class CorrectedPredictor:
         predictor = self.uncorrected
         if not self.corrections.edits:
             return predictor.tracks(query_points, times, progress)
-        frames = np.arange(self.sparse.store.num_frames)
+        frames = np.arange(self._sparse.store.num_frames)
         times = frames if times is None else check_times(times, len(frames))
-        all_times = np.union1d(frames, times)
-        corrected = self.apply_corrections(predictor.tracks(query_points, all_times, progress))
+        all_times = np.union1d(frames, times)  # corrections need every frame
+        uncorrected = predictor.tracks(query_points, all_times, progress)
+        corrected = self.apply_corrections(uncorrected)
         return corrected.select_times(np.searchsorted(all_times, times))
 
     def apply_corrections(self, tracks: Tracks) -> Tracks:
@@ -105,19 +100,18 @@ class CorrectedPredictor:
 
     def track_pinned(self, query_points: np.ndarray | None = None) -> list[PinnedTrack]:
         """Return the pinned tracks among queries (N, 3), or all of them, in every frame."""
-        frames = np.arange(float(self.sparse.store.num_frames))
+        frames = np.arange(float(self._sparse.store.num_frames))
         return list(self.corrections.solve_pins(frames, self._solver, query_points).values())
 
-    def control_points(self) -> ControlPoints:
-        """Return the pinned tracks as control points for warps, in processing pixels."""
-        pinned = self.track_pinned()
-        return ControlPoints.from_pinned(pinned, self.region, self.sparse.store.num_frames)
+    def audit(self, query_points: np.ndarray, progress: Progress = no_progress) -> Audit:
+        """Call `TrackPredictor.audit`, whose tracks are not corrected."""
+        return self._sparse.audit(query_points, progress)
 
     def select(
         self, query_points: np.ndarray, progress: Progress = no_progress
     ) -> TrackResult[np.ndarray]:
-        """Call `TrackPredictor.select`. Correct a warp of its result by `control_points`."""
-        return self.sparse.select(query_points, progress)
+        """Call `TrackPredictor.select`. Correct a warp of its result by `Run.control_points`."""
+        return self._sparse.select(query_points, progress)
 
 
 def _restore(reopen: Callable[[], CorrectedPredictor], edits: Sequence[Edit]) -> CorrectedPredictor:

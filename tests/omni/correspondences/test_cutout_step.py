@@ -87,7 +87,10 @@ def test_track_does_not_depend_on_other_queries(run):
 
 def test_dense_tracks_and_explanations_use_the_cutout(run):
     assert np.median(error_after_occlusion(run.pixel_predictor(1).tracks(QUERIES))) < 1
-    assert explain_track(run.predictor, QUERIES[0].tolist()).runner_up[-1] == "object cutout"
+    assert (
+        explain_track(run.predictor, run.optional_field, QUERIES[0].tolist()).runner_up[-1]
+        == "object cutout"
+    )
 
 
 @pytest.mark.slow

@@ -86,7 +86,7 @@ def test_a_second_query_loads_nothing_and_refines_each_window_once(run, monkeypa
 
 
 def test_known_tracks_save_the_summary_work_without_changing_it(run, monkeypatch):
-    known, summaries = run.predictor.sparse.audit(run.queries()), []
+    known, summaries = run.predictor.audit(run.queries()), []
     audits = record_calls(monkeypatch, TrackPredictor, "audit")
     for tracks in (None, known):
         reset_timing(run.folder, "quality")

@@ -20,8 +20,8 @@ from omni.geometry.coords import grid_queries, inside, length, pixel_centers
 from omni.pipeline.run import Run
 from omni.preprocess.flow.pairs import schedule_pairs
 from omni.storage.store import Store
-from omni.tracking.dense.predictor import DensePredictor
 from omni.tracking.edits.corrections import Edit
+from omni.tracking.predictor import TrackPredictor
 from omni.tracking.trackers import fused as fused_tracker
 
 SETTINGS = "threads=1 optim.steps=4 optim.warm_start_steps=0 sampling.num_tracks=300"
@@ -54,7 +54,7 @@ def run_copy(run, tmp_path):
 @pytest.fixture
 def few_nodes(monkeypatch):
     """Track every fourth pixel at most, as in a video that is much larger than its flow."""
-    monkeypatch.setattr("omni.tracking.dense.predictor.CELL_PX", 8.0)
+    monkeypatch.setattr("omni.tracking.dense.lattice.CELL_PX", 8.0)
 
 
 @pytest.fixture
@@ -214,9 +214,7 @@ READS = {
 @pytest.mark.usefixtures("few_nodes")
 def test_each_window_is_loaded_at_most_twice(long_run, read, tmp_path, monkeypatch):
     loads, load_field, load_tracks = Counter(), loading.load_field, fused_tracker.TrackInterpolator
-    monkeypatch.setattr(
-        "omni.tracking.dense.predictor.MAX_STRIP_POSITIONS", 2**12
-    )  # several strips
+    monkeypatch.setattr("omni.tracking.dense.runner.MAX_STRIP_POSITIONS", 2**12)  # several strips
     monkeypatch.setattr(
         loading, "load_field", lambda path, *a: loads.update([path]) or load_field(path, *a)
     )
@@ -230,11 +228,11 @@ def test_each_window_is_loaded_at_most_twice(long_run, read, tmp_path, monkeypat
 @pytest.mark.slow
 def test_an_interrupted_export_resumes_to_identical_arrays(long_run, tmp_path, monkeypatch):
     monkeypatch.setattr(
-        "omni.tracking.dense.predictor.CELL_PX", 32.0
+        "omni.tracking.dense.lattice.CELL_PX", 32.0
     )  # so that this grid is interpolated
     options = {"dense": True, "grid": 16, "every": 7, "all_arrays": True}
     omni.export(long_run, tmp_path / "whole.npz", **options)
-    convert, calls = DensePredictor.to_arrays, []
+    convert, calls = TrackPredictor.to_arrays, []
 
     def convert_or_stop(*arguments):
         calls.append(None)
@@ -242,7 +240,7 @@ def test_an_interrupted_export_resumes_to_identical_arrays(long_run, tmp_path, m
             raise KeyboardInterrupt
         return convert(*arguments)
 
-    monkeypatch.setattr(DensePredictor, "to_arrays", convert_or_stop)
+    monkeypatch.setattr(TrackPredictor, "to_arrays", convert_or_stop)
     for _ in range(2):
         with pytest.raises(KeyboardInterrupt):
             omni.export(long_run, tmp_path / "d.npz", **options)
@@ -310,7 +308,7 @@ def test_a_query_at_a_cut_belongs_to_the_shot_of_its_nearest_frame(cutaway_run, 
 
 
 def test_a_query_in_a_blank_frame_is_lost(run_copy):
-    run_copy.predictor.scene._contrast[3] = 0
+    run_copy.scene._contrast[3] = 0
     tracks = run_copy.tracks([(3, 20, 150), (2, 20, 150)])
     assert not tracks.visible[0].any() and tracks.sigma[0, 0] > 20
     assert tracks.visible[1].tolist() == [t != 3 for t in range(8)]

@@ -3,13 +3,14 @@
 In `plate_run`, the background moves by (-2, -1) px per frame and a 30 px square by (3, 1).
 """
 
-from itertools import islice
+import shutil
 from types import SimpleNamespace
 
 import numpy as np
 import OpenImageIO as oiio
 import pytest
 
+import omni
 from omni import export_maps
 from omni.geometry.coords import inside, pixel_centers
 from omni.geometry.region import Region
@@ -79,15 +80,21 @@ def test_smart_vectors_span_one_two_and_four_frames(plate_run, tmp_path):
         assert not image[..., empty].any()  # there is no frame 8
 
 
+def compute_first_vectors(run, down=False):
+    motion = run.scene.flow_graph, run.store.region, run.optional_field, run.control_points()
+    return next(compute_smart_vectors(*motion, down))
+
+
 def test_smart_vectors_follow_occluded_pixels(plate_run):
-    (channels,) = islice(compute_smart_vectors(plate_run.predictor), 1)
+    channels = compute_first_vectors(plate_run)
     covered_later = channels["smartvector_f04_v01.n_u"][30:50, 74:86]
     assert np.median(covered_later) == pytest.approx(-8, abs=1)
 
 
-def test_smart_vectors_follow_a_pin_without_a_field(plate_run):
+def test_smart_vectors_follow_a_pin_without_a_field(plate_run, tmp_path):
     pin = Edit("pin", (0, 35.5, 55.5), 4, x=90.5, y=60.5)
-    predictor = plate_run.without_fit().predictor.with_corrections([pin])
-    (channels,) = islice(compute_smart_vectors(predictor, down=True), 1)
+    run = omni.load(shutil.copytree(plate_run.folder, tmp_path / "run"), video=plate_run.video)
+    run.edits.add(pin)
+    channels = compute_first_vectors(run.without_fit(), down=True)
     vector = [channels[f"smartvector_f04_v01.n_{axis}"][35, 55] for axis in "uv"]
     np.testing.assert_allclose(vector, (35, 25), atol=0.5)

@@ -165,7 +165,7 @@ def test_a_query_between_frames_moves_along_its_path(unfitted, scene, time):
 
 def test_corrections_leave_the_wrapped_predictor_unchanged(predictor):
     query = (0.0, 20.0, 44.0)
-    view = CorrectedPredictor(predictor, None).with_corrections([Edit("hide", query, 2, 3)])
+    view = CorrectedPredictor(predictor).with_corrections([Edit("hide", query, 2, 3)])
     assert view.tracks([query]).visible[0].tolist() == [True, True, False, False, True, True]
     assert explain_track(view, query).invisible_reason[2] == "hidden manually"
     assert view.with_corrections([]).tracks([query]).visible.all()

@@ -8,12 +8,13 @@ import torch
 from omni.apps.shared.camera.alignment import ShotTracks
 from omni.apps.shared.camera.dominant_motion import weigh_dominant_motion
 from omni.correspondences import STRICT, FlowGraph, chain_flows
+from omni.geometry.affine_motion import GlobalAffineMotion
 from omni.geometry.coords import pixel_centers
 from omni.pipeline import Run
 from omni.runtime.progress import fractional_progress, progress_bar
 from omni.runtime.threads import chunk_slices
 from omni.storage.store import Store
-from omni.tracking import CorrectedPredictor, Templates, TrackEstimate
+from omni.tracking import Refiner, Templates, TrackEstimate
 
 __all__ = ["track_scene"]
 
@@ -32,7 +33,8 @@ SEED_STRIDE_FRAMES = 8
 CHAIN_NOISE_PX = 0.25
 """Typical error of a chain, in processing pixels."""
 
-_scenes: WeakKeyDictionary[CorrectedPredictor, dict[int, ShotTracks]] = WeakKeyDictionary()
+_results: WeakKeyDictionary[object, dict[bool, dict[int, ShotTracks]]] = WeakKeyDictionary()
+"""Results of `track_scene`, by `Run.scene` and by whether they are refined."""
 
 
 def track_scene(run: Run) -> dict[int, ShotTracks]:
@@ -40,10 +42,16 @@ def track_scene(run: Run) -> dict[int, ShotTracks]:
 
     The result is cached until `Run.reload`.
     """
+    refiner = run.without_fit().load_refiner()
+    is_refined = refiner is not None
+    results = _results.setdefault(run.scene, {})
+    if is_refined not in results:
+        results[is_refined] = _track_shots(run, refiner)
+    return results[is_refined]
+
+
+def _track_shots(run: Run, refiner: Refiner | None) -> dict[int, ShotTracks]:
     store = run.store
-    predictor = run.uncorrected().without_fit().predictor
-    if predictor in _scenes:
-        return _scenes[predictor]
     region = store.region
     shots = store.shots
     rng = np.random.default_rng(0)
@@ -51,19 +59,29 @@ def track_scene(run: Run) -> dict[int, ShotTracks]:
     starts, xy, visible, sigma = _chain_grids(
         store, np.concatenate([segment[::SEED_STRIDE_FRAMES] for segment in segments])
     )
-    if (overlay := predictor.scene.overlay).any():  # Overlays show no camera motion.
+    overlay = run.scene.overlay
+    if overlay.any():  # Overlays show no camera motion.
         x, y = xy[np.arange(len(xy)), visible.argmax(1)].astype(int).T
         visible[overlay[y.clip(0, store.size[0] - 1), x.clip(0, store.size[1] - 1)]] = False
     scene = {}
     for shot in np.unique(shots).tolist():
         rows = np.flatnonzero(visible[:, shots == shot].sum(1) > 1)
-        selection = np.ix_(rows := rng.permutation(rows)[:MAX_CHAINS], shots == shot)
+        rows = rng.permutation(rows)[:MAX_CHAINS]
+        selection = np.ix_(rows, shots == shot)
         weights = weigh_dominant_motion(xy[selection], visible[selection], CHAIN_NOISE_PX)
         rows = rows[weights > weights.max(initial=0) / 2][:MAX_REFINED_CHAINS]
         with progress_bar("refining", len(rows), unit="tracks") as bar:
-            for batch in (rows[part] for part in chunk_slices(len(rows), MAX_REFINED_CHAINS // 5)):
-                chains = (values[batch] for values in (starts, xy, visible, sigma))
-                xy[batch], sigma[batch] = _refine(predictor, *chains)
+            for part in chunk_slices(len(rows), MAX_REFINED_CHAINS // 5):
+                batch = rows[part]
+                if refiner is not None:
+                    xy[batch], sigma[batch] = _refine(
+                        refiner,
+                        run.scene.camera,
+                        starts[batch],
+                        xy[batch],
+                        visible[batch],
+                        sigma[batch],
+                    )
                 bar.update(len(batch))
         scene[shot] = ShotTracks(
             region.to_original(xy[selection]),
@@ -71,23 +89,21 @@ def track_scene(run: Run) -> dict[int, ShotTracks]:
             np.where(visible[selection], sigma[selection] / region.scale, np.inf),
             weights,
         )
-    _scenes[predictor] = scene
     return scene
 
 
 def _refine(
-    predictor: CorrectedPredictor,
+    refiner: Refiner,
+    camera: GlobalAffineMotion,
     starts: np.ndarray,
     xy: np.ndarray,
     visible: np.ndarray,
     sigma: np.ndarray,
 ) -> tuple[np.ndarray, np.ndarray]:
     """Return the refined positions and sigma of chains from `_chain_grids` on the background."""
-    if (refiner := predictor.sparse.load_refiner()) is None:
-        return xy, sigma
     queries = np.arange(len(starts)), starts
     coarse = TrackEstimate.from_positions(*map(torch.from_numpy, (xy, visible, sigma)))
-    coarse.jacobian = torch.from_numpy(predictor.scene.camera.jacobians(starts))
+    coarse.jacobian = torch.from_numpy(camera.jacobians(starts))
     templates = Templates.at_queries(torch.from_numpy(starts), torch.from_numpy(xy[queries]))
     fine = refiner.refine(templates, templates, np.arange(xy.shape[1]), coarse).tracks
     fine.sigma[queries] = fine.sigma.amin(1)  # a chain's start is at least as precise as its rest
@@ -104,9 +120,10 @@ def _chain_grids(store: Store, frames: np.ndarray) -> tuple[np.ndarray, ...]:
     area = store.size[0] * store.size[1]
     stride = max(4, int(np.ceil(np.sqrt(area * len(frames) / MAX_SEEDS))))
     points = pixel_centers(store.size, stride).reshape(-1, 2)
-    queries = np.repeat(frames, len(points)), np.tile(points, (len(frames), 1))
-    with progress_bar("flow chains", len(queries[0]), unit="tracks") as bar:
-        report = fractional_progress(bar.update, len(queries[0]))
-        chains = chain_flows(FlowGraph(store), *queries, report)
+    starts = np.repeat(frames, len(points))
+    xy = np.tile(points, (len(frames), 1))
+    with progress_bar("flow chains", len(starts), unit="tracks") as bar:
+        report = fractional_progress(bar.update, len(starts))
+        chains = chain_flows(FlowGraph(store), starts, xy, report)
     sigma = chains.sigma.T.clip(CHAIN_NOISE_PX)
-    return queries[0], chains.xy.swapaxes(0, 1), chains.level.T == STRICT, sigma
+    return starts, chains.xy.swapaxes(0, 1), chains.level.T == STRICT, sigma

@@ -15,10 +15,12 @@ from omni.apps.shared.inpainting.known_objects import KnownObjects
 from omni.apps.shared.inpainting.mosaic import Mosaic
 from omni.apps.shared.inpainting.seam import blend_seam
 from omni.apps.shared.inpainting.spatial import synthesize_texture
+from omni.correspondences import FlowGraph
+from omni.field import MotionField
 from omni.geometry.coords import remap_image
 from omni.geometry.labels import dilate, find_bounding_box
+from omni.geometry.region import Region
 from omni.io.images.levels import saturate_cast
-from omni.tracking import CorrectedPredictor
 
 __all__ = ["InpaintedFrame", "Inpainter", "find_extra_sources", "find_parents"]
 
@@ -57,7 +59,9 @@ class Inpainter:
     Args:
         frames: T video frames (H, W, 3).
         masks: T binary masks (H, W) of the objects to remove.
-        predictor: Source of the flows and, if it has one, of the field.
+        region: Processed region of the video.
+        flow_graph: The stored flows.
+        field: The fitted field, or None.
         shots: (T,) shot of each frame.
         objects: Sources of labels of the objects that stay. Each returns the uint8 labels (H, W) of
             a frame, which are 0 elsewhere.
@@ -67,18 +71,20 @@ class Inpainter:
         self,
         frames: Images,
         masks: Images,
-        predictor: CorrectedPredictor,
+        region: Region,
+        flow_graph: FlowGraph,
+        field: MotionField | None,
         shots: np.ndarray,
         objects: Sequence[Callable[[int], np.ndarray]] = (),
     ):
-        self._footage = Footage(frames, masks, predictor.region)
+        self._footage = Footage(frames, masks, region)
         self._shots = shots
         self._objects = [
-            KnownObjects(self._footage, predictor.flow_graph, partial(self._sample_labels, read))
+            KnownObjects(self._footage, flow_graph, partial(self._sample_labels, read))
             for read in objects
         ]
-        self._flow = FlowAligner(self._footage, predictor.flow_graph)
-        self._views = None if predictor.field is None else BandViews(self._footage, predictor.field)
+        self._flow = FlowAligner(self._footage, flow_graph)
+        self._views = None if field is None else BandViews(self._footage, field)
         self._get_frame = lru_cache(4 * len(frames).bit_length())(self._render_frame)
 
     def inpaint(self, t: int) -> InpaintedFrame:

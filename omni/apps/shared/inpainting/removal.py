@@ -54,14 +54,17 @@ class Removal:
     def render(self, indices: Sequence[int]) -> Iterator[InpaintedFrame]:
         """Yield the frames at `indices`, then warn of those whose fill is doubtful."""
         video = self._run.video
-        predictor = self._run.predictor
+        flow_graph = self._run.scene.flow_graph
+        field = self._run.optional_field
         store = self._store
         objects = [self._read_given_objects] if self._others else []
         objects += [] if store.labels is None else [self._read_run_objects]
         by_flow = {}
         unseen = {}
         with spool_frames(video.native_frames(), len(video)) as frames:
-            inpainter = Inpainter(frames, self._holes, predictor, store.shots, objects)
+            inpainter = Inpainter(
+                frames, self._holes, store.region, flow_graph, field, store.shots, objects
+            )
             for t, result in zip(indices, map_in_order(inpainter.inpaint, indices), strict=True):
                 hole = self._holes[t] > 0  # the filled region is dilated; count only the mask
                 area = int(hole.sum())
@@ -79,7 +82,7 @@ class Removal:
                 "check these frames: %s",
                 describe_frames(video, unseen),
             )
-        if by_flow and predictor.field is not None:
+        if by_flow and field is not None:
             log.warning(
                 "optical flow filled the parts of the mask that the field explains badly; "
                 "check these frames: %s",

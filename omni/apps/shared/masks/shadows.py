@@ -17,14 +17,14 @@ import numpy as np
 from scipy.cluster.hierarchy import DisjointSet
 
 from omni.apps.shared.inpainting.known_objects import find_other_objects
-from omni.field import WELL_RENDERED_ERROR
+from omni.correspondences import FlowGraph
+from omni.field import WELL_RENDERED_ERROR, MotionField
 from omni.geometry.coords import inside, length, pixel_centers, remap_image, tolerance_scale
 from omni.geometry.labels import PackedLabels, dilate, find_bounding_box, resize_nearest
 from omni.pipeline import Run
 from omni.runtime.progress import progress_bar, with_progress
 from omni.runtime.threads import map_in_order
 from omni.storage.store import Store
-from omni.tracking import CorrectedPredictor
 
 __all__ = ["ShadowDetector", "label_shadows"]
 
@@ -106,7 +106,9 @@ def label_shadows(run: Run, masks: Mapping[int, np.ndarray]) -> PackedLabels:
     shadows = np.zeros_like(labels)
     for label in np.unique(labels[labels > 0]).tolist():
         visible = {t: labels[t] == label for t in masks if label in labels[t]}
-        detector = ShadowDetector(store, run.predictor, visible, occupied)
+        detector = ShadowDetector(
+            store, run.scene.flow_graph, run.optional_field, visible, occupied
+        )
         with progress_bar(f"shadow {label}", len(visible), unit="frames") as bar:
             found = with_progress(map_in_order(detector.find_candidates, visible), bar.update)
             candidates = dict(zip(visible, found, strict=True))
@@ -126,13 +128,15 @@ class ShadowDetector:
 
     Attributes:
         store: Frames and shots of the video.
-        predictor: Source of the tracks, with or without a fitted field.
+        flow_graph: The stored flows.
+        field: The fitted field, or None.
         masks: (h, w) bool masks of the object, for the frames that show it.
         occupied: (T, h, w) bool masks of all known objects, including this one.
     """
 
     store: Store
-    predictor: CorrectedPredictor
+    flow_graph: FlowGraph
+    field: MotionField | None
     masks: Mapping[int, np.ndarray]
     occupied: np.ndarray
 
@@ -250,11 +254,11 @@ class ShadowDetector:
         self, t: int, points: np.ndarray, sources: np.ndarray
     ) -> Iterator[tuple[int, np.ndarray, np.ndarray]]:
         """Yield each source frame with the starts and ends (N, 2) of the tracks that reach it."""
-        field = self.predictor.field
+        field = self.field
         region = self.store.region
         tracks = None if field is None else field.track(region.make_queries(t, points), sources)
         for column, s in enumerate(sources.tolist()):
-            xy, visibility = self.predictor.flow_graph.compose(t, s, points)
+            xy, visibility = self.flow_graph.compose(t, s, points)
             if tracks is not None:
                 trusted = tracks.error[:, column] < WELL_RENDERED_ERROR
                 xy[trusted] = region.to_processing(tracks.xy[trusted, column])

@@ -147,7 +147,9 @@ def test_a_detached_shadow_is_kept_and_a_passing_dark_region_is_not(run):
     masks, (detached, passing) = LABELS == 5, np.zeros((2, *LABELS.shape), bool)
     detached[:, 46:] = SHADOWS[:, 46:]
     passing[:5, 10:20, 54:70] = True
-    detector = ShadowDetector(run.store, run.predictor, dict(enumerate(masks)), masks)
+    detector = ShadowDetector(
+        run.store, run.scene.flow_graph, run.optional_field, dict(enumerate(masks)), masks
+    )
     found = np.array(list(detector.link_candidates(dict(enumerate(detached | passing))).values()))
     assert found[detached].all() and not found[passing].any()
 

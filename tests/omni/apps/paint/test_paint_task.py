@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
+from fits import get_tracker
 from PIL import Image
 
 from omni.apps.paint import paint, paint_frames
@@ -50,7 +51,7 @@ def test_paint_moves_with_its_surface_and_preserves_other_pixels(
 
 
 def test_paint_reports_the_frames_that_fall_back_to_flow(plate_run, monkeypatch, caplog):
-    tracker = plate_run.predictor.sparse.tracker
+    tracker = get_tracker(plate_run)
     monkeypatch.setattr(tracker, "fusion", replace(tracker.fusion, agreement_px=0, max_error=0))
     image = np.zeros((HEIGHT, WIDTH, 4), np.uint8)
     image[30:40, 50:60] = 255

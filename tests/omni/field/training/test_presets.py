@@ -223,7 +223,7 @@ def test_explain_names_the_depth_of_a_point_and_of_its_occluder(fit):
     trainer = fit("default")
     field = MotionField.single(trainer.store, trainer.field)
     predictor = make_predictor(trainer.store, field, source="field")
-    explanation = explain_track(CorrectedPredictor(predictor, field), (0, 69, 142))
+    explanation = explain_track(CorrectedPredictor(predictor), field, (0, 69, 142))
     assert set(explanation.source[1:]) == {f"field at depth {field.list_bands(0)[1].near}"}
     reasons = [reason[:-2] for reason in explanation.invisible_reason]
     assert reasons == [""] * 5 + ["occluded by a surface at depth"] * 3

@@ -119,7 +119,7 @@ def test_scattered_queries_are_not_arranged_as_images(run):
 
 @pytest.mark.parametrize("change", ["nothing", "frame", "edit", "damage"])
 def test_interrupted_export_reuses_only_valid_blocks(run, tmp_path, monkeypatch, change):
-    monkeypatch.setattr("omni.tracking.predictor.MAX_BLOCK_POSITIONS", 6 * 4)
+    monkeypatch.setattr("omni.tracking.schedule.MAX_BLOCK_POSITIONS", 6 * 4)
     original, calls = TrackPredictor.to_arrays, []
 
     def track_or_stop(self, *arguments):

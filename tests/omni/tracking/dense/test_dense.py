@@ -1,13 +1,13 @@
 """Dense tracks: interpolated where the motion is smooth, and sparse queries elsewhere."""
 
 from dataclasses import replace
+from functools import partial
 
 import numpy as np
 import pytest
-from fits import make_predictor
+from fits import make_factory, make_query_config
 
 from omni.geometry.coords import grid_queries, length
-from omni.tracking.dense.predictor import make_grid_predictor
 from omni.tracking.edits.corrections import Corrections, Edit
 from omni.tracking.edits.predictor import CorrectedPredictor
 from omni.tracking.interface import TrackEstimate
@@ -17,14 +17,29 @@ FRAME = 2
 
 
 @pytest.fixture(scope="module")
-def predictor(fitted):
-    return make_predictor(fitted.trainer.store, fitted.field)
+def factory(fitted):
+    return make_factory(fitted.trainer.store)
 
 
 @pytest.fixture(scope="module")
-def pixels(predictor):
+def build(factory, fitted):
+    return partial(factory.build, make_query_config(), fitted.field)
+
+
+@pytest.fixture(scope="module")
+def tracker(factory, fitted):
+    return factory.get_tracker(make_query_config(), fitted.field)
+
+
+@pytest.fixture(scope="module")
+def predictor(build):
+    return build()
+
+
+@pytest.fixture(scope="module")
+def pixels(predictor, build):
     """Track all pixels of the original video, which is twice the processing size."""
-    return make_grid_predictor(predictor).tracks(grid_queries(predictor.store.video_size, FRAME, 1))
+    return build(grid_stride=1).tracks(grid_queries(predictor.store.video_size, FRAME, 1))
 
 
 def test_pixels_move_with_their_layer(pixels, scene):
@@ -63,11 +78,11 @@ def test_dense_tracks_are_those_of_sparse_queries(predictor, pixels, scene):
     assert 0.5 < dense.sigma.mean() / sparse.sigma.mean() < 2
 
 
-def test_bands_give_the_same_tracks_from_few_queries(predictor, pixels, monkeypatch):
-    monkeypatch.setattr("omni.tracking.dense.predictor.MAX_STRIP_POSITIONS", 600)
-    dense, asked = make_grid_predictor(predictor), []
-    start = dense.tracker.start
-    monkeypatch.setattr(dense.tracker, "start", lambda *a: asked.append(len(a[1])) or start(*a))
+def test_bands_give_the_same_tracks_from_few_queries(build, tracker, pixels, monkeypatch):
+    monkeypatch.setattr("omni.tracking.dense.runner.MAX_STRIP_POSITIONS", 600)
+    dense, asked = build(grid_stride=1), []
+    start = tracker.start
+    monkeypatch.setattr(tracker, "start", lambda *a: asked.append(len(a[1])) or start(*a))
     assert len(dense.plan(pixels.query_points, TIMES)) > 1
     bands = [dense.tracks(band) for band in np.array_split(pixels.query_points, 5)]
     np.testing.assert_allclose(np.vstack([b.tracks for b in bands]), pixels.tracks, atol=1e-3)
@@ -75,25 +90,27 @@ def test_bands_give_the_same_tracks_from_few_queries(predictor, pixels, monkeypa
 
 
 @pytest.mark.parametrize("frame, stride", [(FRAME, 3), (0.5, 2), (5, 100)])
-def test_any_grid_and_time_is_supported(predictor, frame, stride):
+def test_any_grid_and_time_is_supported(predictor, build, frame, stride):
     queries, times = grid_queries(predictor.store.video_size, frame, stride), np.array([3.5])
-    dense = make_grid_predictor(predictor, stride).tracks(queries, times)
+    dense = build(grid_stride=stride).tracks(queries, times)
     sparse = predictor.tracks(queries, times)
     assert np.quantile(length(dense.tracks - sparse.tracks), 0.95) < 1
 
 
-def test_a_labeled_pixel_between_the_corners_is_tracked_itself(predictor, monkeypatch):
+def test_a_labeled_pixel_between_the_corners_is_tracked_itself(predictor, build, monkeypatch):
     store, query = predictor.store, np.array([[FRAME, 2.5, 2.5]])
     labels = np.zeros((store.num_frames, *store.size), np.uint8)
     labels[FRAME, 1, 1] = 1
     predictor.tracks(query)  # loads the long tracks without the labels
     monkeypatch.setattr(type(store), "labels", labels)
-    dense = make_grid_predictor(predictor).tracks(query)
+    dense = build(grid_stride=1).tracks(query)
     np.testing.assert_allclose(dense.sigma, predictor.tracks(query).sigma, rtol=1e-4)
 
 
 @pytest.mark.parametrize("lost", [False, True], ids=["occluded", "lost"])
-def test_pixels_share_neither_visibility_nor_sigma_across_an_edge(predictor, monkeypatch, lost):
+def test_pixels_share_neither_visibility_nor_sigma_across_an_edge(
+    build, tracker, monkeypatch, lost
+):
     def track(state, window, frames):
         """Leave the points in place, and hide or lose those to the right of an edge."""
         xy = state.neighbors.xy[:, None].repeat(1, len(frames), 1)
@@ -102,17 +119,17 @@ def test_pixels_share_neither_visibility_nor_sigma_across_an_edge(predictor, mon
         tracks = TrackEstimate.from_positions(xy, visibility, xy.new_full(beyond.shape, 0.1))
         return replace(tracks, lost=beyond & lost)
 
-    monkeypatch.setattr(predictor.tracker, "track", track)
+    monkeypatch.setattr(tracker, "track", track)
     queries = np.array([(FRAME, 20.5, x + 0.5) for x in range(40)])
     for edge in range(17, 25):
-        tracks = make_grid_predictor(predictor).tracks(queries, np.array([0]))
+        tracks = build(grid_stride=1).tracks(queries, np.array([0]))
         assert abs(tracks.visible.sum() - edge) <= 1 and tracks.sigma[tracks.visible].max() < 0.3
         assert (tracks.lost[~tracks.visible] == lost).all()
 
 
-def test_corrections_apply_to_interpolated_pixels(predictor):
+def test_corrections_apply_to_interpolated_pixels(predictor, build):
     query = (float(FRAME), 21.5, 45.5)
     corrections = Corrections([Edit("hide", query, 3, 4)])
-    corrected = CorrectedPredictor(predictor, None, corrections, make_grid_predictor(predictor))
+    corrected = CorrectedPredictor(predictor, corrections, build(grid_stride=1))
     visible = corrected.tracks(np.array([query]), np.array([1, 3])).visible
     assert visible.tolist() == [[True, False]]

@@ -8,6 +8,7 @@ from dataclasses import replace
 import cv2
 import numpy as np
 import pytest
+from fits import get_tracker
 from simulated.devices import simulated
 
 import omni
@@ -57,7 +58,7 @@ def run(tmp_path_factory):
     run = omni.track(
         folder / "clip.npy", folder / "run", config="cpu", overrides=SETTINGS, previews=False
     )
-    assert len(run.predictor.sparse.tracker.windows.spans) > 1
+    assert len(get_tracker(run).windows.spans) > 1
     return run
 
 

@@ -61,7 +61,7 @@ def test_lost_ball_is_not_visible_and_is_reported(source, field, store, caplog):
     assert "1 of 2 tracks (#0)" in message
     assert (
         "appearance"
-        in explain_track(CorrectedPredictor(predictor, field), QUERIES[0]).invisible_reason[3]
+        in explain_track(CorrectedPredictor(predictor), field, QUERIES[0]).invisible_reason[3]
     )
 
 
@@ -83,7 +83,7 @@ def test_point_that_vanishes_at_once_is_reported(store, predictor, caplog, monke
 
 def test_pins_restore_the_frames_in_which_they_bring_the_track_back(predictor):
     x, y = 2 * BALL[2]
-    predictor = CorrectedPredictor(predictor, None).with_corrections(
+    predictor = CorrectedPredictor(predictor).with_corrections(
         [Edit("pin", (0.0, 81.0, 41.0), 2, x=x, y=y)]
     )
     tracks = predictor.tracks(QUERIES[:1])

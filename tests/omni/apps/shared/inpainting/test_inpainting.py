@@ -2,7 +2,6 @@
 
 import re
 import shutil
-from copy import copy
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -36,10 +35,9 @@ def make_masks(frames, box, shape=(8, 96, 128)):
 
 def make_inpainter(run, truth, masks, shots=None, **changes):
     """Black out the masks, which the run knows nothing about."""
-    predictor = copy(run.predictor)
-    vars(predictor).update(changes)
+    motion = {"region": run.store.region, "flow_graph": run.scene.flow_graph, "field": run.field}
     shots = run.store.shots if shots is None else shots
-    return Inpainter(truth * ~masks[..., None], masks, predictor, shots)
+    return Inpainter(truth * ~masks[..., None], masks, shots=shots, **motion | changes)
 
 
 def measure_error(image, truth, mask):

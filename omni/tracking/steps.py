@@ -1,0 +1,288 @@
+"""The steps of a query. Start reading at `QuerySteps.track`, which lists them in order.
+
+A video is divided into windows. A query starts in the one that contains it, its home, and is handed
+over from there to the others, forward and backward in time:
+
+    start, find_small_objects -> track -> hand_over -> track -> hand_over -> track ...
+
+`omni.tracking.schedule` makes these calls, and skips `track` in windows without a requested time.
+
+To add a step, write a function that takes a `TrackEstimate` and returns a new one, and call it in
+`QuerySteps.track`. Sparse tracks, dense tracks and pins then all pass through it. Its result for a
+position must depend neither on the other queries nor on the other requested times, because the
+scheduler divides both freely. If it needs data of the run, add an attribute to `QuerySteps` and set
+it in `omni.tracking.factory`. If it needs data per query, add a field to `Points` and set it in
+`start`.
+
+Shapes: N queries, F frames, M times. Positions are in processing pixels.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from typing import Generic
+
+import numpy as np
+import torch
+from torch import Tensor
+
+from omni.storage.store import Store
+from omni.tracking.extrapolation import TextureHulls, add_extrapolation_error
+from omni.tracking.interface import TrackerState, TrackEstimate, WindowTracker
+from omni.tracking.points import Exit, Points
+from omni.tracking.refinement.refiner import Refinement, Refiner, Templates, list_waypoints
+from omni.tracking.resampling import Resampler
+from omni.tracking.small_objects.silhouettes import Silhouette
+from omni.tracking.small_objects.tracker import SmallObjectTracker
+from omni.tracking.visibility.rules import Origins, VisibilityRules, measure_elapsed
+from omni.tracking.visibility.verification import verify_patches
+
+__all__ = ["QuerySteps"]
+
+
+@dataclass(frozen=True)
+class QuerySteps(Generic[TrackerState]):
+    """Tracks as many queries as fit in memory, through one window at a time.
+
+    Its methods may be called from several threads at once, and again after running out of memory.
+
+    Attributes:
+        store: The preprocessed video.
+        tracker: Locates the queries by the long tracks, the field, or both.
+        texture_hulls: Parts of each frame in which motion can be measured.
+        refiner: Aligns patches in the original frames. None if refinement is off or the video is
+            missing.
+        small_objects: Tracks the objects that optical flow misses. None if that is off, or without
+            a refiner.
+        rules: Decides the visibility.
+    """
+
+    store: Store
+    tracker: WindowTracker[TrackerState]
+    texture_hulls: TextureHulls
+    refiner: Refiner | None
+    small_objects: SmallObjectTracker | None
+    rules: VisibilityRules
+
+    def track(
+        self, points: Points[TrackerState], window: int, times: np.ndarray, check_appearance: bool
+    ) -> TrackEstimate:
+        """Track points to some times of the window that they have reached.
+
+        Args:
+            points: Result of `start` or `hand_over`. Their exits and pursuits advance in place.
+            window: Index of the window.
+            times: (M,) times in frames, which may be fractional and in any order.
+            check_appearance: Whether to reject positions by their colors, in steps 3 and 5.
+
+        Returns:
+            Tracks (N, M). Dense tracks are interpolated between them. `finish_tracks` then derives
+            the reported confidence and sigma, and manual corrections apply last.
+        """
+        origins = points.origins
+        span = self.tracker.windows.spans[window]
+        resampler = Resampler(span, times, self.tracker.device)
+        frames = resampler.frames  # steps 1 to 5 know only whole frames
+
+        # 1. Locate the points by the long tracks and the field.
+        route = self._plan_route(points, span, frames)
+        tracks = self._locate(points, window, route)
+
+        if self.refiner is not None:
+            # 2. Align the patch of each query in the original frames.
+            tracks, is_aligned, last_templates = self._refine(points, tracks, route, frames)
+
+            # 3. Raise sigma, or report the point as lost, where its patch is clearly missing.
+            if check_appearance:
+                video = self.refiner.frames
+                tracks = verify_patches(
+                    video, origins.frame, origins.xy, frames, tracks, is_aligned
+                )
+
+            # 4. Replace the tracks that a small object has left by the path of that object.
+            tracks = self._track_small_objects(points, window, frames, tracks)
+            _record_exits(points, span, frames, last_templates)
+
+        # 5. Report a point as lost where its color contradicts its query.
+        if check_appearance:
+            tracks = self.rules.check_appearance(origins, frames, tracks)
+
+        # 6. Interpolate the times between frames.
+        tracks = resampler.resample(tracks)
+        tracks = _pass_through_queries(points, times, tracks)
+
+        # 7. Hide the positions that cannot be observed, such as those outside the frame.
+        return self.rules.apply(origins, times, tracks)
+
+    def start(self, xy: Tensor, times: np.ndarray, home: int) -> Points[TrackerState]:
+        """Prepare queries for `track` in their home window.
+
+        Args:
+            xy: (N, 2) positions in the frames that are nearest to the queries. For a query between
+                two frames, `omni.tracking.subframe` finds that position.
+            times: (N,) times of the queries, in frames.
+            home: Index of the window that contains them.
+        """
+        frames = np.rint(times).astype(int)
+        origins = Origins(torch.from_numpy(times).to(xy.device), xy)
+        texture_distance = self.texture_hulls.measure_distance(frames, xy.cpu().numpy())
+        return Points(
+            origins=origins,
+            miss=torch.zeros_like(xy),
+            origin_sigma=torch.zeros_like(xy[:, 0]),
+            texture_distance=torch.from_numpy(texture_distance).to(xy.device),
+            state=self.tracker.start(home, xy, frames),
+            forward_exit=Exit.make_pending(origins),
+            backward_exit=Exit.make_pending(origins),
+        )
+
+    def find_small_objects(
+        self,
+        points: Points[TrackerState],
+        silhouettes: Sequence[Silhouette | None] | None = None,
+    ) -> Points[TrackerState]:
+        """Attach the small objects under started points, which step 4 of `track` then tracks.
+
+        Args:
+            points: Result of `start`.
+            silhouettes: The object under each point, or None for a point without one. By default,
+                the objects are detected.
+        """
+        if self.small_objects is None:
+            return points
+        frames = points.origins.frame.cpu().numpy()
+        pursuits = self.small_objects.start(frames, points.origins.xy, silhouettes)
+        return replace(points, pursuits=pursuits)
+
+    def hand_over(
+        self, points: Points[TrackerState], window: int, successor: int
+    ) -> Points[TrackerState]:
+        """Prepare the points of a window for `track` in the next one, in either direction."""
+        entry_templates = None
+        if self.refiner is not None:
+            entry_templates = self._reach_exit(points, window, is_forward=successor > window)
+        return replace(
+            points,
+            state=self.tracker.hand_over(points.state, window, successor),
+            forward_exit=Exit.make_pending(points.origins),
+            backward_exit=Exit.make_pending(points.origins),
+            entry_templates=entry_templates,
+        )
+
+    def report_lost(self, queries: np.ndarray, times: np.ndarray) -> TrackEstimate:
+        """Replace `track` at times that no window leads to, such as those of another shot.
+
+        Args:
+            queries: (N, 3) queries (t, y, x) in original pixels.
+            times: (M,) times in frames.
+
+        Returns:
+            Lost tracks (N, M) that stay at their queries.
+        """
+        device = self.tracker.device
+        origins = Origins(
+            time=torch.tensor(queries[:, 0]).to(device),
+            xy=torch.tensor(self.store.region.query_positions(queries)).to(device),
+        )
+        zeros = origins.xy.new_zeros(len(queries), len(times))
+        xy = origins.xy[:, None] + zeros[..., None]
+        tracks = TrackEstimate.from_positions(xy, visibility=zeros, sigma=zeros)
+        tracks.lost.fill_(True)
+        return self.rules.apply(origins, times, tracks)
+
+    def _plan_route(
+        self, points: Points[TrackerState], span: range, frames: np.ndarray
+    ) -> np.ndarray:
+        """Return ascending frames (F,) with the waypoints that refinement passes on its way there.
+
+        Waypoints are the fixed frames at which refinement updates its templates.
+        """
+        if self.refiner is None:
+            return frames
+        templates = points.entry_templates
+        entries = points.origins.frame if templates is None else templates.waypoint
+        ends = np.concatenate([frames, entries.cpu().numpy()]).clip(span[0], span[-1])
+        return np.union1d(frames, list_waypoints(ends.min(), ends.max()))
+
+    def _locate(
+        self, points: Points[TrackerState], window: int, frames: np.ndarray
+    ) -> TrackEstimate:
+        """Track points to frames (F,), at the processing resolution."""
+        tracks = self.tracker.track(points.state, window, frames)
+        return add_extrapolation_error(tracks, points.origins.xy, points.texture_distance)
+
+    def _refine(
+        self,
+        points: Points[TrackerState],
+        tracks: TrackEstimate,
+        route: np.ndarray,
+        frames: np.ndarray,
+    ) -> Refinement:
+        """Refine tracks in the frames of a route, and keep only its requested frames (F,)."""
+        assert self.refiner is not None
+        at_queries = Templates.at_queries(points.origins.frame, points.origins.xy)
+        latest = at_queries if points.entry_templates is None else points.entry_templates
+        tracks, is_aligned, last_templates = self.refiner.refine(at_queries, latest, route, tracks)
+        columns = self._find_columns(frames, among=route)
+        return Refinement(tracks.select_times(columns), is_aligned[:, columns], last_templates)
+
+    def _track_small_objects(
+        self, points: Points[TrackerState], window: int, frames: np.ndarray, tracks: TrackEstimate
+    ) -> TrackEstimate:
+        """Advance the pursuits of points past frames (F,), and correct their refined tracks."""
+        if self.small_objects is None or points.pursuits is None:
+            return tracks
+        span = self.tracker.windows.spans[window]
+
+        def get_refined_tracks(rows: np.ndarray, needed: np.ndarray) -> TrackEstimate:
+            if np.isin(needed, frames).all():
+                return tracks.subset(rows).select_times(self._find_columns(needed, among=frames))
+            # A pursuit examines every frame, so repeat steps 1 and 2 in those not requested.
+            pursued = points.subset(rows)
+            route = self._plan_route(pursued, span, needed)
+            located = self._locate(pursued, window, route)
+            return self._refine(pursued, located, route, needed).tracks
+
+        self.small_objects.advance(points.pursuits, span, frames, get_refined_tracks)
+        return self.small_objects.apply(points.pursuits, frames, tracks)
+
+    def _reach_exit(self, points: Points[TrackerState], window: int, is_forward: bool) -> Templates:
+        """Track points to an end of a window unless that is done, and return their templates."""
+        window_exit = points.forward_exit if is_forward else points.backward_exit
+        if not window_exit.is_reached.all():
+            span = self.tracker.windows.spans[window]
+            end = span[-1] if is_forward else span[0]
+            self.track(points, window, np.array([end], float), check_appearance=False)
+        return window_exit.templates
+
+    def _find_columns(self, frames: np.ndarray, among: np.ndarray) -> Tensor:
+        """Return the indices (F,) of frames (F,) within a longer, ascending list of frames."""
+        return torch.from_numpy(among.searchsorted(frames)).to(self.tracker.device)
+
+
+def _record_exits(
+    points: Points[TrackerState], span: range, frames: np.ndarray, templates: dict[int, Templates]
+) -> None:
+    """Keep the templates, given by direction, at the ends of the window that frames (F,) reach."""
+    if frames[-1] == span[-1]:
+        points.forward_exit.record(templates[1])
+    if frames[0] == span[0]:
+        points.backward_exit.record(templates[-1])
+
+
+def _pass_through_queries(
+    points: Points[TrackerState], times: np.ndarray, tracks: TrackEstimate
+) -> TrackEstimate:
+    """Make tracks at times (M,) exact at queries between frames, instead of at their origins."""
+    origins = points.origins
+    elapsed = measure_elapsed(origins.time, times)
+
+    # The correction fades within one frame of the query.
+    weight = (1 - elapsed).clamp(min=0)
+    xy = tracks.xy + weight[..., None] * points.miss[:, None]
+
+    # The whole track inherits the error of its origin, but sigma falls to 0 toward the query.
+    sigma = tracks.sigma.hypot(points.origin_sigma[:, None])
+    time_to_origin = (origins.time - origins.frame).abs() * (points.origin_sigma > 0)
+    ramp = time_to_origin[:, None]
+    sigma = torch.where(elapsed >= ramp, sigma, sigma * elapsed / ramp)
+    return replace(tracks, xy=xy, sigma=sigma)

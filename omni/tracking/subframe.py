@@ -1,0 +1,130 @@
+"""Start queries that lie between two frames.
+
+No frame shows such a query. It is tracked from its origin: the point of the nearest frame whose
+track passes through the query.
+
+Shapes: N queries, K small objects. Positions are in processing pixels.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from typing import Generic
+
+import numpy as np
+import torch
+from torch import Tensor
+
+from omni.correspondences.interface import SILHOUETTE
+from omni.tracking.interface import TrackerState, TrackEstimate
+from omni.tracking.points import Points
+from omni.tracking.small_objects.details import detect_details
+from omni.tracking.steps import QuerySteps
+
+__all__ = ["OriginSearch"]
+
+MAX_CANDIDATE_OBJECTS = 32
+"""Number of the most distinct small objects of a frame on which an origin is sought."""
+
+
+@dataclass(frozen=True)
+class OriginSearch(Generic[TrackerState]):
+    """Finds the origins of queries in one window.
+
+    Attributes:
+        steps: The steps of a query.
+        home: Index of the window.
+        track: Tracks points to times (M,) of that window, without checking their appearance.
+    """
+
+    steps: QuerySteps[TrackerState]
+    home: int
+    track: Callable[[Points[TrackerState], np.ndarray], TrackEstimate]
+
+    def start(self, xy: Tensor, times: np.ndarray, on_small_objects: bool) -> Points[TrackerState]:
+        """Call `QuerySteps.start` at the origins of queries. A query in a frame is its own origin.
+
+        Args:
+            xy: (N, 2) positions of the queries.
+            times: (N,) their times in frames, which may be fractional.
+            on_small_objects: Whether an origin may lie on a small object that passes its query.
+        """
+        between = np.flatnonzero(times % 1)
+        origins = xy.clone()
+        if not len(between):
+            return self.steps.start(origins, times, self.home)
+
+        origins[between] = self._find_origins(xy[between], times[between])
+        miss = torch.zeros_like(xy)
+        sigma = torch.zeros_like(xy[:, 0])
+        miss[between], sigma[between] = self._measure_miss(
+            origins[between], xy[between], times[between]
+        )
+
+        if on_small_objects:
+            for frame in np.unique(np.rint(times[between])):
+                for row, origin in self._find_origins_on_objects(xy, times, frame).items():
+                    origins[row] = origin
+                    miss[row] = 0
+
+        points = self.steps.start(origins, times, self.home)
+        return replace(points, miss=miss, origin_sigma=sigma)
+
+    def _find_origins(self, xy: Tensor, times: np.ndarray) -> Tensor:
+        """Guess origins (N, 2) by optical flow, and correct them by one fixed-point iteration."""
+        flow_graph = self.steps.rules.scene.flow_graph
+        advected = flow_graph.advect_to_nearest_frame(times, xy.cpu().numpy())
+        guess = torch.from_numpy(advected).to(xy.device)
+        miss, _ = self._measure_miss(guess, xy, times)
+        return guess + miss
+
+    def _measure_miss(
+        self, origins: Tensor, xy: Tensor, times: np.ndarray
+    ) -> tuple[Tensor, Tensor]:
+        """Return the offsets (N, 2) of queries from the tracks of origins, and sigma (N,) there."""
+        points = self.steps.start(origins, times, self.home)
+        miss = xy.clone()
+        sigma = torch.zeros_like(xy[:, 0])
+        # Each point needs only its own time, so track one interval between frames at a time.
+        intervals = np.floor(times)
+        for interval in np.unique(intervals):
+            rows = np.flatnonzero(intervals == interval)
+            unique_times, columns = np.unique(times[rows].astype(float), return_inverse=True)
+            tracks = self.track(points.subset(rows), unique_times)
+            at_query = np.arange(len(rows)), columns
+            miss[rows] -= tracks.xy[at_query]
+            sigma[rows] = tracks.sigma[at_query]
+        return miss, sigma
+
+    def _find_origins_on_objects(
+        self, xy: Tensor, times: np.ndarray, frame: np.floating
+    ) -> dict[int, Tensor]:
+        """Return, by row, the origins (2,) of the queries that a small object of a frame passes.
+
+        Optical flow misses these objects, so they are tracked from the frame to the queries' times.
+        """
+        if self.steps.small_objects is None:
+            return {}
+        details = detect_details(self.steps.small_objects.video, int(frame))
+        candidates = details.silhouettes[:MAX_CANDIDATE_OBJECTS]
+        objects = [silhouette for silhouette in candidates if silhouette is not None]
+        if not objects:
+            return {}
+        centers = torch.from_numpy(details.xy[: len(objects)]).to(xy.device)  # objects come first
+        points = self.steps.start(centers, np.full(len(objects), frame), self.home)
+        points = self.steps.find_small_objects(points, objects)
+
+        # Track them to each query, and on to the frame at its other side.
+        rows = np.flatnonzero((np.rint(times) == frame) & (times != frame))
+        far_frames = frame + np.sign(times[rows] - frame)
+        needed_times = np.concatenate([times[rows], far_frames]).astype(float)
+        unique_times, columns = np.unique(needed_times, return_inverse=True)
+        query_columns, far_columns = np.split(columns, 2)
+        tracks = self.track(points, unique_times)
+
+        # An object that moves with the flow has given its query the right origin already.
+        has_own_path = tracks.visible & (tracks.source[..., 0] == SILHOUETTE)
+        offsets = xy[rows] - tracks.xy[:, query_columns]  # (K, rows, 2)
+        scale = self.steps.store.region.scale
+        radii = xy.new_tensor([silhouette.radius * scale for silhouette in objects])
+        passes = has_own_path[:, far_columns] & (offsets.norm(dim=-1) < radii[:, None])
+        return {int(rows[n]): centers[k] + offsets[k, n] for k, n in passes.nonzero().tolist()}
