@@ -20,6 +20,7 @@ from omni.pipeline.videos import (
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.device import choose_device
 from omni.storage.layout import RunPaths
+from omni.storage.manifest import read_source_record
 from omni.storage.report import announce_other_versions
 from omni.storage.settings import apply_thread_limit, inference_device, resolve_settings
 from omni.storage.store import Store
@@ -64,6 +65,13 @@ def load(
         config = resolve_settings(folder)
     if isinstance(video, Path | str):
         video = open_source_video(folder, video, "the argument `video`")
+    elif video is not None:
+        recorded = read_source_record(folder).get("fingerprint", video.fingerprint)
+        if recorded != video.fingerprint:
+            raise OmniError(
+                f"the open video {video.path} has other frames than {folder}: give the path of "
+                "the run's video instead"
+            )
     opened = Run(folder, config, inference_device(config, device), video)
     announce_other_versions(folder)
     if opened.fitted is None:

@@ -7,15 +7,16 @@
 import copy
 import logging
 from collections.abc import Callable
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Literal, TypeVar, cast
+from weakref import WeakSet
 
 import numpy as np
 import torch
 
-from omni.config import Config, TrackSource
+from omni.config import Config, DataConfig, TrackSource
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.errors import OmniError
 from omni.field.loading import LoadedFit, load_fit
@@ -36,7 +37,9 @@ from omni.runtime.arguments import validate_arguments
 from omni.runtime.device import choose_device
 from omni.runtime.isolation import isolate_methods
 from omni.storage.layout import RunPaths
+from omni.storage.manifest import read_source_record
 from omni.storage.report import read_report
+from omni.storage.settings import resolve_settings
 from omni.storage.store import Store
 from omni.tracking.edits.control_points import ControlPoints
 from omni.tracking.edits.corrections import Corrections
@@ -60,6 +63,24 @@ _VELOCITY_STEP_FRAMES = 0.05
 """Half-width of the central difference that gives velocities."""
 
 _Value = TypeVar("_Value")
+
+
+@dataclass(frozen=True)
+class _View:
+    """What a view of a run leaves out of its tracks, and the source that it chooses, if any."""
+
+    source: TrackSource | None = None
+    refined: bool = True
+    corrected: bool = True
+    uses_fit: bool = True
+
+    def restrict(self, config: Config) -> Config:
+        """Return the settings of the view, given those of the run."""
+        if self.source is not None:
+            config = replace(config, output=replace(config.output, source=self.source))
+        if not self.refined:
+            config = replace(config, tracking=replace(config.tracking, refinement=False))
+        return config
 
 
 @isolate_methods()
@@ -98,47 +119,87 @@ class Run:
         video: VideoSource | None = None,
     ):
         self.folder = folder
-        self.config = config
-        self.edits = EditLog(folder)
-        self.saved_config = config
         self.paths = RunPaths(folder)
-        self._video = video
-        self._cache: dict[object, Any] = {}  # shared with the views
+        self.edits = EditLog(folder)
         self._device = config.device if device is None else device
-        self._corrected = True
-        self._uses_fit = True
-        self.max_threads = config.threads
+        self._view = _View()
+        self._cache: dict[object, Any] = {}
+        self._family = WeakSet([self])  # the run and its views, which share the cache
+        self._configure(config, video, self._read_settings_file())
 
     def __getstate__(self) -> dict[str, Any]:
         """Leave out what has been loaded, and make the paths valid in any working directory."""
         folder = self.folder.absolute()
         located = {"folder": folder, "paths": RunPaths(folder), "edits": EditLog(folder)}
-        return vars(self) | located | {"_cache": {}}
+        return vars(self) | located | {"_cache": {}, "_family": None}
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        """Restore a run, whose folder may have changed since it was pickled."""
+        vars(self).update(state)
+        self._family = WeakSet([self])
+        self._follow_folder()
 
     def reload(self) -> None:
-        """Read the files again when they are next used, because another command changed them."""
-        self._cache.clear()
+        """Read the run again, also for its views, because another command has changed it.
+
+        Raises:
+            OmniError: The settings in the folder have changed, and are invalid.
+        """
+        self._follow_folder()
 
     def adopt(self, newer: "Run") -> None:
         """Take over the settings and the video with which a command has continued this run."""
-        if newer.saved_config != self.saved_config:
-            self.config = self.saved_config = newer.saved_config
-        self._video = newer._video
-        self.reload()
+        self._reset(newer.saved_config, newer._video, newer._settings_file)
+
+    def _follow_folder(self) -> None:
+        """Empty the cache, and drop the settings and the video if the folder has other ones."""
+        config = self.saved_config
+        video = self._video
+        settings_file = self._read_settings_file()
+        if settings_file not in (None, self._settings_file):
+            config = resolve_settings(self.folder)
+        if video is not None:
+            fingerprint = read_source_record(self.folder).get("fingerprint", video.fingerprint)
+            if fingerprint != video.fingerprint or config.data != self.saved_config.data:
+                video = None
+        self._reset(config, video, settings_file)
+
+    def _reset(
+        self, config: Config, video: VideoSource | None, settings_file: bytes | None
+    ) -> None:
+        self._cache.clear()
+        for run in list(self._family):
+            run._configure(config, video, settings_file)
+
+    def _configure(
+        self, config: Config, video: VideoSource | None, settings_file: bytes | None
+    ) -> None:
+        self.saved_config = config
+        self.config = self._view.restrict(config)
+        self.max_threads = config.threads
+        self._video = video
+        self._settings_file = settings_file
+
+    def _read_settings_file(self) -> bytes | None:
+        """Return the contents of `config.yaml`. The settings in use may differ from them."""
+        try:
+            return self.paths.config.read_bytes()
+        except OSError:
+            return None
 
     def _cached(self, key: object, compute: Callable[[], _Value]) -> _Value:
         if key not in self._cache:
             self._cache[key] = compute()
         return cast(_Value, self._cache[key])
 
-    def _make_view(self, config: Config, corrected: bool = True, uses_fit: bool = True) -> "Run":
-        """Return a restricted view that shares this run's cache."""
-        view = Run(self.folder, config, self._device, self._video)
-        view._cache = self._cache
-        view.saved_config = self.saved_config
-        view._corrected = corrected and self._corrected
-        view._uses_fit = uses_fit and self._uses_fit
-        return view
+    def _make_view(self, view: _View) -> "Run":
+        """Return a run with other restrictions that shares this run's cache."""
+        run = object.__new__(Run)
+        vars(run).update(vars(self))
+        run._view = view
+        run.config = view.restrict(self.saved_config)
+        self._family.add(run)
+        return run
 
     @property
     def device(self) -> torch.device:
@@ -179,7 +240,7 @@ class Run:
     def fitted(self) -> LoadedFit | None:
         """The field with its number of training steps and its key, or None without a fit."""
         path = self.paths.checkpoint
-        if not self._uses_fit or (path not in self._cache and not path.is_file()):
+        if not self._view.uses_fit or (path not in self._cache and not path.is_file()):
             return None
 
         def load() -> LoadedFit | None:
@@ -228,7 +289,7 @@ class Run:
         Raises:
             OmniError: An edit lies outside the video.
         """
-        edits = self.edits.track_edits if self._corrected else ()
+        edits = self.edits.track_edits if self._view.corrected else ()
         if edits:
             check_edits(edits, self.store.num_frames, self.store.region)
         return Corrections(edits)
@@ -252,7 +313,7 @@ class Run:
             reopen = partial(getattr, copy.copy(self), "predictor")
             return CorrectedPredictor(sparse, reopen=reopen)
 
-        key = self.config.output.source, field, self._corrected, self.config.tracking
+        key = self.config.output.source, field, self._view.corrected, self.config.tracking
         return self._cached(key, build).with_corrections(edits)
 
     def get_predictor_factory(self) -> PredictorFactory:
@@ -279,7 +340,9 @@ class Run:
     @property
     def original_frames(self) -> OriginalFrames:
         """The frames in which tracks are refined. Each is decoded when a query first needs it."""
-        opener = partial(open_tracked_video, self.folder.absolute(), self.config.data, self._video)
+        opener = partial(
+            _open_stored_video, self.folder.absolute(), self.store, self.config.data, self._video
+        )
         return self._cached("originals", lambda: OriginalFrames(opener, self.store.region))
 
     @original_frames.setter
@@ -308,23 +371,21 @@ class Run:
             )
         if source == "auto" or source == self.config.output.source:
             return self
-        output = replace(self.config.output, source=source)
-        return self._make_view(replace(self.config, output=output))
+        return self._make_view(replace(self._view, source=source))
 
     def uncorrected(self) -> "Run":
         """Return a view of this run without manual corrections."""
-        if not self._corrected or not self.edits.active:
+        if not self._view.corrected or not self.edits.active:
             return self
-        return self._make_view(self.config, corrected=False)
+        return self._make_view(replace(self._view, corrected=False))
 
     def unrefined(self) -> "Run":
         """Return a view of this run whose tracks are not refined, and need no video."""
-        tracking = replace(self.config.tracking, refinement=False)
-        return self._make_view(replace(self.config, tracking=tracking))
+        return self._make_view(replace(self._view, refined=False))
 
     def without_fit(self) -> "Run":
         """Return a view of this run whose tracks come from the long tracks alone."""
-        return self._make_view(self.config, uses_fit=False)
+        return self._make_view(replace(self._view, uses_fit=False))
 
     def __repr__(self) -> str:
         """Describe the run in one line."""
@@ -474,7 +535,11 @@ class Run:
         Raises:
             OmniError: The video has moved or its contents have changed.
         """
-        return self._video or self._cached("video", lambda: open_source_video(self.folder))
+        if self._video is not None:
+            return self._video
+        if "store" in self._cache and "video" not in self._cache:
+            _check_same_frames(self.folder, self.store)
+        return self._cached("video", lambda: open_source_video(self.folder))
 
     @validate_arguments
     def velocity(
@@ -513,3 +578,18 @@ class Run:
             Tracks of length 1.
         """
         return self.predictor.tracks(self.queries(query_points, order=order), np.array([time]))
+
+
+def _open_stored_video(
+    folder: Path, store: Store, data: DataConfig, video: VideoSource | None
+) -> VideoSource:
+    """Call `open_tracked_video`, provided that it gives the frames of an open store."""
+    _check_same_frames(folder, store)
+    return open_tracked_video(folder, data, video)
+
+
+def _check_same_frames(folder: Path, store: Store) -> None:
+    """Raise `OmniError` if a run folder has been given other frames since its store was opened."""
+    opened = store.manifest.get("source", {}).get("fingerprint")
+    if read_source_record(folder).get("fingerprint", opened) != opened:
+        raise OmniError(f"another command has changed the frames of {folder}: call `run.reload()`")

@@ -129,7 +129,11 @@ class OriginalFrames:
 
         Raises:
             OmniError: The video has changed since `load`, or the temporary folder is full.
+            IndexError: The frames are outside the video.
         """
+        # Every read passes here first, and the kernels do not check their indices.
+        if first < 0 or last >= self.num_frames:
+            raise IndexError(f"frames {first} to {last} of a video of {self.num_frames} frames")
         if self._is_decoded[first : last + 1].all():
             return
         with self._lock:
