@@ -82,7 +82,8 @@ class FlatRegion:
 
 def square_gradient(image: np.ndarray) -> np.ndarray:
     """Return the squared length `(h, w, C)` of the gradient, per pixel, of a float32 image."""
-    dx, dy = (cv2.Sobel(image, -1, *axes, scale=1 / 8) for axes in ((1, 0), (0, 1)))
+    dx = cv2.Sobel(image, -1, 1, 0, scale=1 / 8)
+    dy = cv2.Sobel(image, -1, 0, 1, scale=1 / 8)
     return dx * dx + dy * dy
 
 
@@ -147,8 +148,9 @@ def _grow(
     """
     for margin in (4 * RIM_PX, max(image.shape)):
         rows, columns = (slice(max(0, side.start - margin), side.stop + margin) for side in box)
-        limits = color - COLOR_TOLERANCE_GRAY_LEVELS, color + COLOR_TOLERANCE_GRAY_LEVELS
-        similar = cv2.inRange(image[rows, columns], *limits)
+        darkest = color - COLOR_TOLERANCE_GRAY_LEVELS
+        brightest = color + COLOR_TOLERANCE_GRAY_LEVELS
+        similar = cv2.inRange(image[rows, columns], darkest, brightest)
         # Opening cuts the thin bridges to similar colors in the background.
         similar = cv2.morphologyEx(similar, cv2.MORPH_OPEN, np.ones((3, 3), np.uint8))
         _, labels = cv2.connectedComponents(similar, connectivity=4)

@@ -63,7 +63,8 @@ def _fit_affine(store: Store, k: int, threshold: float) -> np.ndarray:
         return np.eye(3)
     flow = decode_flow(store.flow[k][::stride, ::stride])
     points = pixel_centers(size)[::stride, ::stride]
-    source, target = (normalize(xy, size)[reliable].T for xy in (points, points + flow))
+    source = normalize(points, size)[reliable].T
+    target = normalize(points + flow, size)[reliable].T
     values = np.ascontiguousarray([*source, np.ones(reliable.sum()), *target])
     design = values[:3]
     products = values[:3, None] * values

@@ -61,10 +61,17 @@ logger = logging.getLogger(__name__)
 Labels = dict[int, np.ndarray]
 """`(H, W)` uint8 object labels by frame index."""
 
-_PROGRESS_UNITS = dict.fromkeys(
-    ("frames", "masks", "key_frames", "descriptors", "objects"), "frames"
-)
-_PROGRESS_UNITS |= dict.fromkeys(("flow", "evidence", "chained"), "pairs")
+_PROGRESS_UNITS = {
+    "frames": "frames",
+    "masks": "frames",
+    "key_frames": "frames",
+    "descriptors": "frames",
+    "objects": "frames",
+    "flow": "pairs",
+    "evidence": "pairs",
+    "chained": "pairs",
+}
+"""Unit of each stage's progress bar."""
 
 StageWriter = Callable[[PartialStage, tqdm], None]
 """Writes the arrays of a stage and advances its progress bar."""
@@ -268,8 +275,9 @@ class Job:
         return self._hash_descriptors(finished)
 
     def _hash_descriptors(self, name: str | None) -> str:
-        arguments = self._video_key, name, *self.chosen_frames
-        return DESCRIPTORS.key(self.keys, self.config, *arguments) if name else ""
+        if not name:
+            return ""
+        return DESCRIPTORS.key(self.keys, self.config, self._video_key, name, *self.chosen_frames)
 
     def _plan_objects(self) -> tuple[str, Weights | None]:
         """Return the key of the segmentation stage, and SAM 2's weights if it still needs them."""

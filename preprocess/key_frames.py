@@ -51,8 +51,11 @@ MIN_OBJECT_POINTS = 4
 CAMERA_FACTOR = 3.0
 """Motion that is allowed to the whole view, relative to that of an object."""
 
-TURN_PER_PX, STRAIN_PER_PX = 0.009, 0.01875
-"""Rotation in radians, and relative stretch, that are allowed per pixel of the allowed motion."""
+TURN_PER_PX = 0.009
+"""Rotation, in radians, that is allowed per pixel of the allowed motion."""
+
+STRAIN_PER_PX = 0.01875
+"""Relative stretch that is allowed per pixel of the allowed motion."""
 
 CHANGED_FRACTION_PER_PX = 0.01125
 """The same for the fraction of the points that have changed their color."""
@@ -67,7 +70,8 @@ EVENT_WIDTH_PER_PX = 0.6
 """Width from which an area without flow is more than the seam that a slow object uncovers, per
 pixel of the allowed motion."""
 
-_MIN_SIDE_PX = 32  # which DIS needs
+_MIN_SIDE_PX = 32
+"""Smallest side of the images that DIS is given."""
 
 
 class _Step(NamedTuple):
@@ -88,18 +92,22 @@ def choose_key_frames(frames: np.ndarray, span: Sequence[int], motion: float) ->
         span: Indices of the frames to choose from.
         motion: Distance that an object may travel between two key frames.
     """
-    yield (key := span[0])
+    key = span[0]
+    yield key
+
     chain: _Chain | None = None
     steps = map_in_order(lambda t: _measure_step(frames[t], frames[t + 1], motion), span[:-1])
     for t, step in enumerate(steps, span[0]):
         is_close = t > key and chain is not None and chain.advance(step)
         if not is_close:
             if t > key:
-                yield (key := t)
+                key = t
+                yield key
             chain = _Chain(step.source, motion)
             is_close = chain.advance(step)
         if not is_close or t + 1 in (key + MAX_GAP_FRAMES, span[-1]):
-            yield (key := t + 1)
+            key = t + 1
+            yield key
 
 
 class _Chain:
@@ -108,7 +116,8 @@ class _Chain:
     def __init__(self, image: np.ndarray, motion: float):
         self._size = (image.shape[0], image.shape[1])
         self._motion = motion
-        self._start = self._xy = pixel_centers(self._size, GRID_SPACING_PX)
+        self._start = pixel_centers(self._size, GRID_SPACING_PX)
+        self._xy = self._start
         self._colors = _sample(image, self._start)
         self._is_reliable = np.ones(self._xy.shape[:2], bool)
 
@@ -118,7 +127,8 @@ class _Chain:
             return False
         forward, backward = step.flows
         motion = _sample(forward, self._xy)
-        self._xy = xy = self._xy + motion
+        xy = self._xy + motion
+        self._xy = xy
         self._is_reliable &= length(motion + _sample(backward, xy)) < MAX_CYCLE_ERROR_PX
         travel = self._motion
         seen = inside(xy, self._size)
@@ -140,7 +150,9 @@ class _Chain:
 
     def _follow_camera(self, usable: np.ndarray) -> np.ndarray:
         """Return where (r, c, 2) the dominant homography of some points (r, c) moves them all."""
-        start, end = (xy[::3, ::3][usable[::3, ::3]] for xy in (self._start, self._xy))
+        sampled = usable[::3, ::3]
+        start = self._start[::3, ::3][sampled]
+        end = self._xy[::3, ::3][sampled]
         if len(end) <= 8:
             return self._start
         matrix = cv2.findHomography(start, end, cv2.RANSAC, 1, maxIters=100)[0]
@@ -171,10 +183,13 @@ def _measure_distortion(motion: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
 
     Both need two derivatives. The Jacobian has rank one at a motion boundary, which gives neither.
     """
-    (b, d), (a, c) = (np.moveaxis(values, -1, 0) for values in np.gradient(motion, axis=(0, 1)))
-    curl = np.abs(c - b) / 2
-    divergence = np.abs(a + d) / 2
-    shear = np.hypot(a - d, b + c) / 2
+    along_y, along_x = np.gradient(motion, axis=(0, 1))
+    du_dx, dv_dx = np.moveaxis(along_x, -1, 0)
+    du_dy, dv_dy = np.moveaxis(along_y, -1, 0)
+
+    curl = np.abs(dv_dx - du_dy) / 2
+    divergence = np.abs(du_dx + dv_dy) / 2
+    shear = np.hypot(du_dx - dv_dy, du_dy + dv_dx) / 2
     strain = np.abs(np.hypot(curl, divergence) - shear)  # the smaller singular value
     turn = curl - np.hypot(shear, divergence)
     # Noise does not agree with its neighbors.

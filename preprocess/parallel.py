@@ -17,6 +17,7 @@ NETWORK_THREAD_BYTES = 256 << 20
 """Memory of a thread that runs SAM 2 or DINOv2 on one frame."""
 
 _FLUSH_INTERVAL_S = 10.0
+"""Time after which a stage's finished items are flushed to disk."""
 
 
 def worker_count(workers: int) -> int:

@@ -83,8 +83,11 @@ MIN_PRESENCE = 0.85
 """Fraction of an estimate that the frames must contain. Wrong flow on a repeated texture gives an
 estimate that they do not, and subtracting it would add a pattern."""
 
-NUM_ROUNDS, NUM_ITERATIONS = 2, 4
-"""Rounds of flow estimation, and updates of the pattern in each."""
+NUM_ROUNDS = 2
+"""Rounds of flow estimation."""
+
+NUM_ITERATIONS = 4
+"""Updates of the pattern in each round of flow estimation."""
 
 
 @dataclass(frozen=True)
@@ -150,7 +153,8 @@ def remove_sensor_pattern(video: VideoSource, cache: Path) -> VideoSource:
     def subtract(_: int, frame: np.ndarray) -> np.ndarray:
         # Refinement would lock onto any pattern that is finer than the estimate.
         clean = np.rint(_shrink(region.crop(frame), MAX_SIDE_PX) * gain - offset).clip(0, 255)
-        region.crop(frame := frame.copy())[:] = resize_frame(clean.astype(np.uint8), region.extent)
+        frame = frame.copy()
+        region.crop(frame)[:] = resize_frame(clean.astype(np.uint8), region.extent)
         return frame
 
     corrected = video.derive(np.arange(len(video)), video.size, subtract, video.fingerprint)
@@ -176,8 +180,8 @@ def _read_samples(video: VideoSource) -> tuple[list[np.ndarray], list[tuple[int,
     span = BURST_OFFSETS[-1] + 1
     region = video.region(0)
     count = int(np.clip(len(video) // span, 1, NUM_BURSTS))
-    images = list[np.ndarray]()
-    pairs = list[tuple[int, int]]()
+    images: list[np.ndarray] = []
+    pairs: list[tuple[int, int]] = []
     for start in ((np.arange(count) + 0.5) * len(video) / count - span / 2).clip(0).astype(int):
         burst = replace(video, frames=video.frames[start : start + span])
         first = len(images)
@@ -239,8 +243,10 @@ def _estimate_irregular_pattern(
 
 def _measure_presence(pattern: np.ndarray, images: Sequence[np.ndarray]) -> float:
     """Regress the detail of the mean image on that of a pattern, giving 1 for a true pattern."""
-    grays = _to_gray(pattern), np.mean(list(map(_to_gray, images)), axis=0)
-    detail, shown = (gray - _blur(gray, BLUR_SIGMA_PX) for gray in grays)
+    pattern_gray = _to_gray(pattern)
+    mean_gray = np.mean(list(map(_to_gray, images)), axis=0)
+    detail = pattern_gray - _blur(pattern_gray, BLUR_SIGMA_PX)
+    shown = mean_gray - _blur(mean_gray, BLUR_SIGMA_PX)
     return float((detail * shown).sum() / (np.square(detail).sum() + 1e-6))
 
 
@@ -269,13 +275,15 @@ def _find_motion(
         second = coarse[j]
         low = min(first.min(), second.min())
         high = max(first.max(), second.max())
-        scaled = (
-            cv2.convertScaleAbs(c - low, alpha=255 / (high - low + 1)) for c in (first, second)
-        )
-        flow = np.nan_to_num(search.calc(*scaled, None))  # type: ignore[call-overload]
-        differences = first - sample(second, flow), first - second
-        flicker = np.median(differences[0][::4, ::4])
-        moved, fixed = (_blur((d - flicker) ** 2, BLUR_SIGMA_PX) for d in differences)
+        gain = 255 / (high - low + 1)
+        source = cv2.convertScaleAbs(first - low, alpha=gain)
+        target = cv2.convertScaleAbs(second - low, alpha=gain)
+        flow = np.nan_to_num(search.calc(source, target, None))  # type: ignore[call-overload]
+
+        residual = first - sample(second, flow)
+        flicker = np.median(residual[::4, ::4])
+        moved = _blur((residual - flicker) ** 2, BLUR_SIGMA_PX)
+        fixed = _blur((first - second - flicker) ** 2, BLUR_SIGMA_PX)
         # Each pixel has one vote, or a strong edge would outvote the static background beside it.
         votes = (fixed - moved) / (fixed + moved + 0.01)
         verified = ((_window_mean(votes) > MIN_MOTION_VOTE) & (votes > 0)).astype(np.uint8)

@@ -102,7 +102,7 @@ def find_dissolves(frames: np.ndarray, descriptors: np.ndarray, cuts: list[int])
         [_descriptor_similarity(*(descriptors[t] for t in pair)) for pair in pairs],
         _FLASH_FILTER_FRAMES,
     )
-    dissolves = list[int]()
+    dissolves: list[int] = []
     threshold = (
         min(_MAX_DISSOLVE_SIMILARITY, _MAX_DISSOLVE_SIMILARITY_RATIO * np.quantile(similarity, 0.9))
         if len(similarity)
@@ -142,9 +142,8 @@ def _is_blend(frames: np.ndarray, center: int) -> bool:
 
 def _descriptor_similarity(first: np.ndarray, second: np.ndarray) -> float:
     """Average the cosine similarity of each patch's best match, and return the worse direction."""
-    features1, features2 = (
-        decode_descriptors(code).reshape(len(code), -1) for code in (first, second)
-    )
+    features1 = decode_descriptors(first).reshape(len(first), -1)
+    features2 = decode_descriptors(second).reshape(len(second), -1)
     cosine = features1.T @ features2
     return float(min(cosine.max(0).mean(), cosine.max(1).mean()))
 
@@ -215,11 +214,14 @@ def _stays_different(dis: cv2.DISOpticalFlow, thumbnails: list[np.ndarray], t: i
 
 def _dissimilarity(dis: cv2.DISOpticalFlow, first: np.ndarray, second: np.ndarray) -> float:
     """Compute 1 minus the normalized cross-correlation of two motion-compensated thumbnails."""
-    gray1, gray2 = (cv2.cvtColor(image, cv2.COLOR_RGB2GRAY) for image in (first, second))
+    gray1 = cv2.cvtColor(first, cv2.COLOR_RGB2GRAY)
+    gray2 = cv2.cvtColor(second, cv2.COLOR_RGB2GRAY)
     # OpenCV accepts None, although its type stubs do not.
     raw_flow = dis.calc(gray1, gray2, None)  # type: ignore[call-overload]
     flow = np.nan_to_num(raw_flow)
     warped = sample(second, flow)
-    a, b = (image - image.mean((0, 1)) for image in (first.astype(np.float32), warped))
+    source = first.astype(np.float32)
+    a = source - source.mean((0, 1))
+    b = warped - warped.mean((0, 1))
     variances = ((a * a).mean() + _NOISE_VARIANCE) * ((b * b).mean() + _NOISE_VARIANCE)
     return 1 - ((a * b).mean() + _NOISE_VARIANCE) / np.sqrt(variances)

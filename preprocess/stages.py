@@ -75,7 +75,8 @@ def write_frames(job: Job) -> None:
         if curve := job.enhanced_source.curve:
             stage.meta["curve"] = curve.to_record()
         stage.meta["two_layers"] = job.has_two_layers()
-        stage.meta["cuts"] = cuts = job.find_cuts(frames)
+        cuts = job.find_cuts(frames)
+        stage.meta["cuts"] = cuts
         stage.meta["shots"] = assign_shot_ids(frames, cuts)
 
     source = job.source
@@ -277,9 +278,8 @@ def write_consistency(job: Job) -> None:
             spacing = int(flow.spacing[batch[0]])
             sources, targets = pairs[list(batch)].T
             reverse = [index[j, i] for i, j in zip(sources, targets, strict=True)]
-            forward, backward = (
-                upload([flow[k] for k in ks], device) / FLOW_SCALE for ks in (batch, reverse)
-            )
+            forward = upload([flow[k] for k in batch], device) / FLOW_SCALE
+            backward = upload([flow[k] for k in reverse], device) / FLOW_SCALE
             labels = None
             if masks is not None:
                 labels = (
@@ -358,7 +358,7 @@ def write_objects(job: Job) -> None:
     fill = partial(write_object_labels, job.store, load, job.config.objects.limit, threads)
     job.run_stage("objects", job.source.num_frames, fill)
     objects = job.store.objects
-    found = set[int]()
+    found: set[int] = set()
     assert objects is not None
     for labels in objects:
         found.update(np.unique(labels).tolist())

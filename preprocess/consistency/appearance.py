@@ -39,13 +39,11 @@ def feature_similarity(
     Returns:
         (B, ...) similarities in [-1, 1], on the device of the positions.
     """
-    first, second = (
-        F.normalize(torch.tensor(code, device=source_xy.device).flatten(2).float())
-        for code in (source, target)
-    )
-    start, end = (
-        _bilinear_stencil(xy.flatten(2), size, source.shape[2:]) for xy in (source_xy, target_xy)
-    )
+    first = F.normalize(torch.tensor(source, device=source_xy.device).flatten(2).float())
+    second = F.normalize(torch.tensor(target, device=source_xy.device).flatten(2).float())
+    start = _bilinear_stencil(source_xy.flatten(2), size, source.shape[2:])
+    end = _bilinear_stencil(target_xy.flatten(2), size, source.shape[2:])
+
     # Inner products are bilinear, so interpolating Gram matrices avoids C values per point.
     product = _interpolate_gram(first.mT @ second, start, end)
     source_norm = _interpolate_gram(first.mT @ first, start, start)
@@ -58,10 +56,8 @@ def _bilinear_stencil(xy: Tensor, size: tuple[int, int], grid: tuple[int, ...]) 
     rows, columns = grid
     x = (xy[:, 0] * (columns / size[1]) - 0.5).clamp(0, columns - 1)
     y = (xy[:, 1] * (rows / size[0]) - 0.5).clamp(0, rows - 1)
-    left = x.long()
-    top = y.long()
-    dx = x.frac()
-    dy = y.frac()
+    left, top = x.long(), y.long()
+    dx, dy = x.frac(), y.frac()
     right = (left + 1).clamp(max=columns - 1)
     bottom = (top + 1).clamp(max=rows - 1)
     index = [row + column for row in (top * columns, bottom * columns) for column in (left, right)]

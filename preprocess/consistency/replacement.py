@@ -25,7 +25,8 @@ __all__ = ["FlowReplacer"]
 MAX_COLOR_DISTANCE = 0.3 * 255
 """Largest RGB distance between the end points of a chain, in 8-bit levels, as in the paper."""
 
-_NEGLIGIBLE_WEIGHT = 5e-4  # bilinear weight that is due to the rounding of positions
+_NEGLIGIBLE_WEIGHT = 5e-4
+"""Bilinear weight that is due to the rounding of positions."""
 
 
 class FlowReplacer:
@@ -75,7 +76,9 @@ class FlowReplacer:
         store = self._store
         output = self._output
         device = self._device
-        heads, links = ([self._index[self._split(k)[part]] for k in batch] for part in (0, 1))
+        splits = [self._split(k) for k in batch]
+        heads = [self._index[pair] for pair, _ in splits]
+        links = [self._index[pair] for _, pair in splits]
         sources, targets = store.pairs[list(batch)].T
         spacing = int(output.spacing[batch[0]])
         stride = spacing // int(output.spacing[heads[0]])
@@ -89,11 +92,13 @@ class FlowReplacer:
         chained = head[:, 0] != NO_FLOW
         unreliable = sample((~self._find_reliable(links)).float(), middle)[:, 0]
         chained &= unreliable < _NEGLIGIBLE_WEIGHT  # of every pixel that the interpolation reads
-        first, second = (upload([store.frames[t] for t in ts], device) for ts in (sources, targets))
+        first = upload([store.frames[t] for t in sources], device)
+        second = upload([store.frames[t] for t in targets], device)
         color_change = sample(second, end) - first[..., ::spacing, ::spacing]
         chained &= color_change.square().sum(1) < MAX_COLOR_DISTANCE**2
         if self._config.appearance_threshold and store.descriptors is not None:
-            features = store.descriptors[sources], store.descriptors[targets]
-            similarity = feature_similarity(*features, start, end, store.size)
+            similarity = feature_similarity(
+                store.descriptors[sources], store.descriptors[targets], start, end, store.size
+            )
             chained &= similarity > self._config.appearance_threshold
         return torch.where(chained[:, None], encode_flow(flow), NO_FLOW)

@@ -48,9 +48,14 @@ SENSOR_NOISE_PX = 0.15
 FALLBACK_PROVIDER = "dis-wide"
 """Provider whose coefficients are used for uncalibrated providers."""
 
-_SAMPLE_STRIDE_PX = 6  # spacing of the points at which residuals are measured
-_CYCLES_PER_GAP = 12  # enough for a stable median
+_SAMPLE_STRIDE_PX = 6
+"""Spacing of the points at which residuals are measured."""
+
+_CYCLES_PER_GAP = 12
+"""Number of cycles that are sampled for each gap, enough for a stable median."""
+
 _CALIBRATION_PATH = Path(__file__).with_name("sigma.json")
+"""File that holds the calibration of the error model."""
 
 
 def calibration_key(provider: str) -> str:

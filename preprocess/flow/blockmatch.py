@@ -13,9 +13,14 @@ from omni.preprocess.flow.matching import find_best_displacements
 
 __all__ = ["block_match"]
 
-_SHORT_SIDE_PX = 128  # approximate short side of the downscaled images
-_MAX_UNSCALED_SIDE_PX = 144  # longer images are at least halved, even narrow crops of an object
-_SEARCH_RADIUS_PX = 16  # in the downscaled images
+_SHORT_SIDE_PX = 128
+"""Approximate short side of the downscaled images."""
+
+_MAX_UNSCALED_SIDE_PX = 144
+"""Long side above which images are at least halved, even narrow crops of an object."""
+
+_SEARCH_RADIUS_PX = 16
+"""Largest displacement along each axis, in the downscaled images."""
 
 _SHIFTS = np.arange(-_SEARCH_RADIUS_PX, _SEARCH_RADIUS_PX + 1)
 _OFFSETS = np.stack(np.meshgrid(_SHIFTS, _SHIFTS), -1).reshape(-1, 2)
@@ -37,10 +42,8 @@ def block_match(image1: np.ndarray, image2: np.ndarray) -> np.ndarray:
     size = image1.shape[1], image1.shape[0]
     factor = max(2 if max(size) > _MAX_UNSCALED_SIDE_PX else 1, round(min(size) / _SHORT_SIDE_PX))
     small_size = -(-size[0] // factor), -(-size[1] // factor)
-    small = (
-        cv2.resize(image, small_size, interpolation=cv2.INTER_AREA) for image in (image1, image2)
-    )
-    source, target = map(matching_features, small)
+    source = matching_features(cv2.resize(image1, small_size, interpolation=cv2.INTER_AREA))
+    target = matching_features(cv2.resize(image2, small_size, interpolation=cv2.INTER_AREA))
     indices = find_best_displacements(source, target, _DISPLACEMENTS)
     flow = _DISPLACEMENTS[indices].astype(np.float32) * (np.array(size) / small_size).astype(
         np.float32

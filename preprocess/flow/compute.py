@@ -111,7 +111,9 @@ class FlowWriter:
         get_frame = locked_cache(load_frame, CACHED_FRAMES)
 
         def prepare_pair(k: int, initial: Tensor | None) -> ImagePair:
-            first, second = (np.asarray(frames[t]) for t in pairs[k].tolist())
+            source, target = pairs[k].tolist()
+            first = np.asarray(frames[source])
+            second = np.asarray(frames[target])
             flow_init = None if initial is None else download(initial[None])[0]
             if getattr(provider, "handles_exposure", False):
                 return first, second, flow_init
@@ -131,14 +133,14 @@ class FlowWriter:
 
         def compute_group(group: Sequence[int]) -> None:
             composed = self._compose_shorter_flows(group, frames.shape[1:3], device)
-            for k, values in zip(
-                group, estimate(group, list(map(composed.get, group))), strict=True
-            ):
+            estimated = estimate(group, [composed.get(k) for k in group])
+            for k, values in zip(group, estimated, strict=True):
                 source, target = pairs[k].tolist()
-                guess = stored = self._background.zero_static_flow(
+                stored = self._background.zero_static_flow(
                     source, target, resize_flow(values, self._size)
                 )
                 if outlines is not None and outlines.has_regions(source):
+                    guess = stored
                     if k in composed:
                         guess = resize_flow(download(composed[k][None])[0], self._size)
                     stored = outlines.fill_flat_regions(source, target, stored, guess)
@@ -155,11 +157,13 @@ class FlowWriter:
         self, group: Sequence[int], size: tuple[int, int], device: torch.device
     ) -> dict[int, Tensor]:
         """Return the initial flows (2, h, w) of the pairs that are not adjacent, at `size`."""
-        batches = defaultdict[tuple, dict[int, list[int]]](dict)
-        composed = dict[int, Tensor]()
+        batches: defaultdict[tuple, dict[int, list[int]]] = defaultdict(dict)
         for k in group:
-            if len(links := self._list_links(*self._pairs[k].tolist())) > 1:
+            links = self._list_links(*self._pairs[k].tolist())
+            if len(links) > 1:
                 batches[tuple(self._flow.spacing[links].tolist())][k] = links
+
+        composed: dict[int, Tensor] = {}
         for spacings, paths in batches.items():
             total = torch.zeros(len(paths), 2, *self._size, device=device)
             for step, spacing in enumerate(spacings):

@@ -26,26 +26,41 @@ __all__ = ["DisFlow", "SearchFlow", "sharpen_flow"]
 
 FramePair = tuple[Frame, Frame]
 
-# Image scales, relative to the input frames.
 _INITIAL_SCALES = (0.35, 0.5)
-SMOOTHING_SCALES = (0.5, 0.6)  # coarser scales would discard details of the initial flow
+"""Image scales at which the result of a search without an initial flow is smoothed."""
+
+SMOOTHING_SCALES = (0.5, 0.6)
+"""Image scales of the smoothing before refinement. Coarser ones would discard details of flow."""
+
 REFINEMENT_SCALE = 0.7
+"""Image scale of the first variational refinement, relative to the input frames."""
 
-_MIN_SIDE_PX = 32  # DIS needs about 12 pixels, and the coarsest scale is about 1/3
+_MIN_SIDE_PX = 32
+"""Smallest side of an image. DIS needs about 12 pixels, and the coarsest scale is about 1/3."""
 
-# (fixed-point iterations, SOR iterations, smoothness weight) for `_smooth_flow`.
 STRONG_SMOOTHING = (5, 15, 3.0)
+"""Fixed-point iterations, SOR iterations and smoothness weight at reduced image scales."""
+
 _LIGHT_SMOOTHING = (3, 5, 3.0)
+"""Fixed-point iterations, SOR iterations and smoothness weight for a candidate flow."""
+
 _DRAFT_SMOOTHING = (2, 3, 1.5)
+"""Fixed-point iterations, SOR iterations and smoothness weight for flow that is not refined."""
 
-# (patch stride in pixels, gradient descent steps) for `_run_dis`.
 _THOROUGH_SEARCH = (4, 25)
-_QUICK_SEARCH = (6, 12)
+"""Patch stride in pixels, and gradient descent steps, of DIS without an initial flow."""
 
-# Photometric cost, in gray levels, by which a candidate must beat the current flow.
+_QUICK_SEARCH = (6, 12)
+"""Patch stride in pixels, and gradient descent steps, of DIS with an initial flow."""
+
 _BLOCK_MATCH_PENALTY = 0.5
-_SMOOTHED_FLOW_PENALTY = -0.3  # negative, because smoothed flow is more cycle-consistent
+"""Photometric cost, in gray levels, by which block matching must beat the current flow."""
+
+_SMOOTHED_FLOW_PENALTY = -0.3
+"""Cost added to smoothed flow, in gray levels. It is negative to favor cycle-consistent flow."""
+
 NARROW_WINDOW_PENALTY = 1.0
+"""Cost, in gray levels, by which a neighbor's flow must beat a pixel's own in a narrow window."""
 
 
 class DisFlow:
@@ -225,9 +240,17 @@ def _smooth_flow(
     Its convex energy blurs motion boundaries, but removes the islands of wrong flow on textureless
     surfaces that `refine_flow` would preserve.
     """
-    smooth1, smooth2 = (frame.smoothed_gray((flow.shape[1], flow.shape[0])) for frame in frames)
-    settings = fixed_point_iterations, sor_iterations, smoothness * frames[0].contrast
-    return _zero_nonfinite(smooth_flow(smooth1, smooth2, flow, *settings))
+    source, target = frames
+    height, width = flow.shape[:2]
+    smoothed = smooth_flow(
+        source.smoothed_gray((width, height)),
+        target.smoothed_gray((width, height)),
+        flow,
+        fixed_point_iterations,
+        sor_iterations,
+        smoothness * source.contrast,
+    )
+    return _zero_nonfinite(smoothed)
 
 
 def _pad_frames(image1: np.ndarray, image2: np.ndarray) -> tuple[FramePair, Size]:

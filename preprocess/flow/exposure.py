@@ -129,7 +129,8 @@ def _fit_color_transform(colors: np.ndarray, reference: np.ndarray) -> np.ndarra
         weight = geman_mcclure(residual, 2 * np.median(residual) + NOISE_GRAY_LEVELS)
         weighted = mean * (weight / weight.sum())
         # Avoid BLAS, whose rounding depends on the number of threads.
-        normal, rhs = (np.einsum("in,jn->ij", weighted, values) for values in (mean, difference))
+        normal = np.einsum("in,jn->ij", weighted, mean)
+        rhs = np.einsum("in,jn->ij", weighted, difference)
         fit = np.linalg.solve(normal + np.diag([RIDGE_VARIANCE] * 3 + [0]), rhs).T
     half = fit[:, :3] / 2
     offset = fit[:, 3]

@@ -41,8 +41,9 @@ class ForegroundFlow:
         box = np.s_[top:bottom, left:right]
         start = None if flow_init is None else flow_init[box].copy()
         flow = self._provider.estimate(image1[box].copy(), image2[box].copy(), start)
-        padding = top, height - bottom, left, width - right
-        return cv2.copyMakeBorder(flow, *padding, cv2.BORDER_REPLICATE)
+        return cv2.copyMakeBorder(
+            flow, top, height - bottom, left, width - right, cv2.BORDER_REPLICATE
+        )
 
     def estimate_batch(self, pairs: Sequence[ImagePair]) -> list[np.ndarray]:
         """Estimate the flow of each `(image1, image2, flow_init)` in turn."""

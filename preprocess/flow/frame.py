@@ -9,10 +9,17 @@ __all__ = ["Frame", "Size", "matching_features"]
 
 Size = tuple[int, int]
 
-BLUR_SIGMA_PX = 0.6  # presmoothing for variational refinement
-_NORMAL_CONTRAST_GRAY_LEVELS = 20.0  # RMS contrast that counts as full contrast
-_MAX_CLEAN_NOISE_GRAY_LEVELS = 3.3  # lower noise estimates may be due to fine texture
+BLUR_SIGMA_PX = 0.6
+"""Presmoothing for variational refinement."""
+
+_NORMAL_CONTRAST_GRAY_LEVELS = 20.0
+"""RMS contrast that counts as full contrast."""
+
+_MAX_CLEAN_NOISE_GRAY_LEVELS = 3.3
+"""Noise estimate up to which a frame counts as clean, since fine texture may be its cause."""
+
 RGB_TO_OPPONENT = np.array([[0.299, 0.587, 0.114], [0.45, 0, -0.45], [-0.225, 0.45, -0.225]])
+"""Matrix that converts RGB to luma, red-blue and green-magenta channels."""
 
 
 class Frame:

@@ -7,7 +7,8 @@ from omni.runtime.kernels import as_input, fma_kernel, inline_kernel, kernel
 
 __all__ = ["GuidedFilter"]
 
-GUIDE_EPSILON = 25.0  # squared gray levels; weaker edges are smoothed over
+GUIDE_EPSILON = 25.0
+"""Variance of the guide, in squared gray levels, below which edges are smoothed over."""
 
 
 class GuidedFilter:

@@ -10,12 +10,17 @@ from omni.runtime.kernels import as_input, kernel
 
 __all__ = ["compute_warped_cost", "find_best_displacements"]
 
-# Costs are truncated, because larger differences come from occlusions or highlights.
 MAX_COLOR_COST_GRAY_LEVELS = 24
-MAX_GRADIENT_COST_GRAY_LEVELS = 8
+"""Limit on the cost of a color difference. Larger ones come from occlusions or highlights."""
 
-_COST_UNIT_GRAY_LEVELS = np.float32(0.25)  # of `_combine_differences`
+MAX_GRADIENT_COST_GRAY_LEVELS = 8
+"""Limit on the cost of a difference between image gradients."""
+
+_COST_UNIT_GRAY_LEVELS = np.float32(0.25)
+"""Unit of the integer costs of `_combine_differences`."""
+
 _BLOCK_SIDE_PX = 7
+"""Side of the blocks over which matching costs are summed."""
 
 
 def compute_warped_cost(source: np.ndarray, target: np.ndarray, flow: np.ndarray) -> np.ndarray:
@@ -55,13 +60,13 @@ def find_best_displacements(
     # With rows of equal length in all images, a displacement is an offset in a flat array.
     margin = _BLOCK_SIDE_PX // 2
     stride = width + 2 * max(radius, margin)
-    first, second = (
-        as_input(np.pad(image.transpose(2, 0, 1), ((0, 0), rows, columns), "edge").reshape(4, -1))
-        for image, rows, columns in (
-            (source, (0, 0), (0, stride - width)),
-            (target, (radius, radius + 1), (radius, stride - width - radius)),
-        )
-    )
+
+    def flatten(image: np.ndarray, rows: tuple[int, int], columns: tuple[int, int]) -> np.ndarray:
+        padded = np.pad(image.transpose(2, 0, 1), ((0, 0), rows, columns), "edge")
+        return as_input(padded.reshape(4, -1))
+
+    first = flatten(source, rows=(0, 0), columns=(0, stride - width))
+    second = flatten(target, rows=(radius, radius + 1), columns=(radius, stride - width - radius))
     cost = np.zeros((height + 2 * margin + 1) * stride, np.uint8)
     cells = np.arange(len(cost), dtype=np.uint32).reshape(-1, stride)[:-1, : width + 2 * margin]
     mirrored = np.pad(cells[margin:-margin, margin:-margin], margin, "reflect")

@@ -67,14 +67,23 @@ OUTSIDE_PX = 8
 NUM_BENDING_CENTERS = 12
 """Number of radial basis functions of a region that bends."""
 
-CHORD_POINTS, STIFFNESS = 12, 1.0
-"""Span and weight of the chords that keep their length in bending, or limbs would slide."""
+CHORD_POINTS = 12
+"""Outline points spanned by the chords that keep their length in bending, or limbs would slide."""
+
+STIFFNESS = 1.0
+"""Weight of the changes in chord length when a region bends."""
 
 NUM_FLOW_SAMPLES = 200
 """Limit on the number of flow vectors from which a start is computed."""
 
-RIGID, AFFINE, BENDING = 3, 6, 6 + 3 * NUM_BENDING_CENTERS
-"""Numbers of leading basis functions of the motion models; see `_Registration.basis`."""
+RIGID = 3
+"""Number of leading basis functions that describe rigid motion; see `_Registration.basis`."""
+
+AFFINE = 6
+"""Number of leading basis functions that describe affine motion."""
+
+BENDING = AFFINE + 3 * NUM_BENDING_CENTERS
+"""Number of all basis functions, which also describe bending."""
 
 RIDGE = 0.3
 """Weight of the prior, in outline points. What the outline does not show, such as the spin of a
@@ -136,8 +145,9 @@ def _is_in_doubt(region: FlatRegion, images: Sequence[np.ndarray], flow: np.ndar
     if np.mean(length(design @ affine - motion) ** 2) > MAX_TRUSTED_ERROR_PX**2:
         return True
     start = region.outline + np.arange(-2, 3)[:, None, None] * region.normals
-    ends = start + 0.5, start + 0.5 + start @ affine[:2] + affine[2]
-    before, after = map(remap_image, images, ends)
+    source_image, target_image = images
+    before = remap_image(source_image, start + 0.5)
+    after = remap_image(target_image, start + 0.5 + start @ affine[:2] + affine[2])
     # The mean color across an edge tells how far it has moved, however blurred it is.
     contrast = before[-1] - before[0]
     change = (after - before).sum(0)
@@ -163,7 +173,8 @@ def _register(
     registration = _Registration(region, matches)
     own = registration.find_own_edges(guess)
     shifts = np.array([other.pixels.mean(0) for other in matches]) - registration.center
-    best = rigid = _fit_rigid(registration, guess, shifts, own)
+    rigid = _fit_rigid(registration, guess, shifts, own)
+    best = rigid
     accepted = rigid.complete or (
         rigid.inliers.mean() >= MIN_FRACTION and np.mean(rigid.inliers & own) >= MIN_OWN_FRACTION
     )
@@ -175,7 +186,8 @@ def _register(
             continue
         # A flexible model can also follow the edge of an occluder. That changes the area, and
         # does not improve the edges that are not covered.
-        before, after = (f.distances[rigid.inliers].sum() for f in (rigid, fit))
+        before = rigid.distances[rigid.inliers].sum()
+        after = fit.distances[rigid.inliers].sum()
         if registration.keeps_area(fit.parameters - rigid.parameters) or (
             own[fit.inliers & ~rigid.inliers].mean() > MIN_OWN_DEFORMED_FRACTION
             and (not accepted or after < MAX_ERROR_RATIO * before)
@@ -307,7 +319,8 @@ class _Registration:
     def _measure_stretch(self, parameters: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Return the (M, B) gradients and (M,) values of the length changes of short chords."""
         outline = self._region.outline
-        before, basis = (v - np.roll(v, CHORD_POINTS, 0) for v in (outline, self._basis))
+        before = outline - np.roll(outline, CHORD_POINTS, 0)
+        basis = self._basis - np.roll(self._basis, CHORD_POINTS, 0)
         after = before + basis @ parameters
         direction = after / (length(after)[:, None] + 1e-6)
         return np.einsum("md,mdb->mb", direction, basis), length(after) - length(before)

@@ -19,9 +19,14 @@ from omni.runtime.kernels import as_input, fma_kernel, kernel
 
 __all__ = ["PhotoConsistency"]
 
-FILTER_RADIUS_PX = 3  # box radius of the guided filter
-PROPAGATION_STEPS_PX = (12, 6, 3)  # distance to the neighbors in successive passes
-GRADIENT_CELL_PX = 2  # flow is averaged over cells of this size before differentiation
+FILTER_RADIUS_PX = 3
+"""Box radius of the guided filter."""
+
+PROPAGATION_STEPS_PX = (12, 6, 3)
+"""Distance to the neighbors in successive passes."""
+
+GRADIENT_CELL_PX = 2
+"""Side of the cells over which flow is averaged before differentiation."""
 
 
 class PhotoConsistency:
@@ -113,7 +118,8 @@ def _extrapolate_neighbors(flow: np.ndarray, distance: int) -> Iterator[np.ndarr
     """
     height, width = flow.shape[:2]
     size = -(-width // GRADIENT_CELL_PX), -(-height // GRADIENT_CELL_PX)
-    flow, cells = flow.copy(), cv2.resize(flow, size, interpolation=cv2.INTER_AREA)
+    cells = cv2.resize(flow, size, interpolation=cv2.INTER_AREA)
+    flow = flow.copy()
     for dx, dy in ((1, 0), (0, 1)):
         # A motion boundary affects at most two of five differences, so the median rejects it.
         forward_difference = (

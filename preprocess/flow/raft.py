@@ -273,7 +273,8 @@ class RaftFlow:
         # Free memory outside the handler, where the traceback no longer references the tensors.
         release_device_memory(self.network.device)
         if len(pairs) > 1:
-            self.batch = self._max_batch = len(pairs) // 2
+            self.batch = len(pairs) // 2
+            self._max_batch = self.batch
             logger.warning("out of memory: continuing with RAFT batches of %d pairs", self.batch)
         return []
 

@@ -64,8 +64,8 @@ class RaftInference:
             OmniError: The flow is not finite even in single precision.
         """
         size = sources.shape[-2], sources.shape[-1]
-        height, width = inner = choose_input_size(size, self.resolution)
-        start = F.avg_pool2d(_pad(resize_flow(flow_init, inner)), 8) / 8
+        height, width = choose_input_size(size, self.resolution)
+        start = F.avg_pool2d(_pad(resize_flow(flow_init, (height, width))), 8) / 8
         while True:
             with torch.autocast("cuda", torch.float16, self._half_precision):
                 encoded = [

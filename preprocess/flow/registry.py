@@ -47,6 +47,7 @@ _RAFT_NAME = re.compile(
     r"raft-(large|small)-(?P<digest>[0-9a-f]+)"
     r"-(?P<updates>\d+)updates-(?P<resolution>\d+)px"
 )
+"""Pattern of a RAFT provider's name, which records its weights and settings."""
 
 
 def resolve_provider(config: FlowConfig, device: str) -> FlowProvider:
@@ -65,7 +66,7 @@ def resolve_provider(config: FlowConfig, device: str) -> FlowProvider:
     weights = flow_weights(config, device != "cpu")
     if weights is None:
         _reject_unused_weights(config)
-        logger.info("flow: DIS%s", ", search only" * (config.provider == "search"))
+        logger.info("flow: DIS%s", ", search only" if config.provider == "search" else "")
         return _CLASSICAL[config.provider](workers)
     from omni.preprocess.flow.raft_inference import RaftInference  # imports torch
 

@@ -22,8 +22,10 @@ from omni.runtime.threads import count_threads, run_tasks, torch_threads
 __all__ = ["RemoteFlow"]
 
 TASK_PIXELS = 1 << 20
+"""Total area of the pairs of a task that starts at once."""
+
 QUEUED_TASK_PIXELS = 1 << 24
-"""Total area of the pairs of one task, without and with a wait in a scheduler's queue."""
+"""Total area of the pairs of a task that waits in a scheduler's queue."""
 
 BYTES_PER_PIXEL = 48
 """Memory for two images, the initial and the final flow, and their serialized copies."""

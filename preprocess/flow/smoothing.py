@@ -18,12 +18,22 @@ from omni.runtime.kernels import kernel
 __all__ = ["smooth_flow"]
 
 BRIGHTNESS_WEIGHT = np.float32(0.25)
+"""Weight of brightness constancy."""
+
 GRADIENT_WEIGHT = np.float32(2.5)
+"""Weight of gradient constancy."""
+
 RELAXATION = np.float32(1.6)
-DAMPING = np.float32(0.01)  # also the squared gradient below which constraints are not normalized
-EPSILON_SQUARED = np.float32(1e-6)  # of the Charbonnier penalties
+"""Factor of successive over-relaxation (SOR)."""
+
+DAMPING = np.float32(0.01)
+"""Damping of the equations, and the squared gradient below which constraints are not normalized."""
+
+EPSILON_SQUARED = np.float32(1e-6)
+"""Squared epsilon of the Charbonnier penalties."""
 
 _BLOCK_PIXELS = 2048
+"""Number of pixels of one color that a sweep relaxes before the next sweep follows it."""
 
 
 def smooth_flow(
@@ -86,8 +96,14 @@ def _compute_derivatives(source: np.ndarray, warped: np.ndarray) -> list[np.ndar
 
     mean = cv2.addWeighted(source, 0.5, warped, 0.5, 0)
     t = warped - source
-    x, y = differentiate(mean, 0), differentiate(mean, 1)
-    return [x, y, t, *map(differentiate, (x, x, y, t, t), (0, 1, 1, 0, 1))]
+    x = differentiate(mean, 0)
+    y = differentiate(mean, 1)
+    xx = differentiate(x, 0)
+    xy = differentiate(x, 1)
+    yy = differentiate(y, 1)
+    xt = differentiate(t, 0)
+    yt = differentiate(t, 1)
+    return [x, y, t, xx, xy, yy, xt, yt]
 
 
 @kernel
@@ -134,16 +150,14 @@ def _fill_data_term(derivatives: np.ndarray, update: np.ndarray, system: np.ndar
     d = derivatives
     one = np.float32(1)
     for i in range(update.shape[1]):
-        x = d[0, i]
-        y = d[1, i]
+        x, y = d[0, i], d[1, i]
         t = d[2, i]
-        u = update[0, i]
-        v = update[1, i]
+        u, v = update[0, i], update[1, i]
         xx = d[3, i]
         xy = d[4, i]
         yy = d[5, i]
-        xt = d[6, i]
-        yt = d[7, i]
+        xt, yt = d[6, i], d[7, i]
+
         # Residual and weight of the constancy of brightness, x gradient and y gradient.
         r = t + x * u + y * v
         w = one / (x * x + y * y + DAMPING)

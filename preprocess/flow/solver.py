@@ -14,7 +14,8 @@ __all__ = ["NormalEquations"]
 PRECONDITIONER_LEVELS = (0, 2, 4)
 """Levels of the Gaussian pyramid that the preconditioner uses."""
 
-_BLOCK_PIXELS = 1024  # whose weights stay in the cache for the second component
+_BLOCK_PIXELS = 1024
+"""Number of pixels whose weights stay in the cache for the second component of the flow."""
 
 
 class NormalEquations:

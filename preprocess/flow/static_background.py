@@ -66,8 +66,11 @@ _SINGLE_FRAME_TOLERANCE = 2.0
 _MAX_MOVING_ERROR_RATIO = 0.7
 """A region has moved if its flow reduces the photometric error below this fraction."""
 
-_MAX_TEXTURE_ERROR_RATIO, _TEXTURE_NOISE_GRAY_LEVELS = 0.7, 0.05
-"""The same for the fine detail in a window, and the error that is added against rounding."""
+_MAX_TEXTURE_ERROR_RATIO = 0.7
+"""A window has moved if its flow reduces the error of its fine detail below this fraction."""
+
+_TEXTURE_NOISE_GRAY_LEVELS = 0.05
+"""Error that is added to the differences of fine detail, so that rounding does not decide."""
 
 _MAX_FAINT_GRAY_LEVELS = 8.0
 """Largest amplitude of the detail that can pass for unchanged background while it moves."""
@@ -87,7 +90,7 @@ class StaticBackground:
         self, frames: np.ndarray, shots: np.ndarray, scenery: bool = True, overlays: bool = True
     ):
         self._overlay = find_overlay(frames) if overlays else None
-        backgrounds = dict[int, _BackgroundModel]()
+        backgrounds: dict[int, _BackgroundModel] = {}
         for shot in np.unique(shots).tolist() if scenery else ():
             shot_frames = np.flatnonzero(shots == shot)
             samples = np.unique(
@@ -154,11 +157,15 @@ def _follows_texture(
     inner = cv2.erode(_as_uint8(faint), np.ones((11, 11), np.uint8)) & static
     # Both errors are taken at the flow's target. At its source, an occluder would refute rest too.
     arrived = sample(second, flow)
-    moving, resting = (
-        _local_mean(inner * (np.abs(arrived - v).clip(max=1) + _TEXTURE_NOISE_GRAY_LEVELS))
-        for v in (first, sample(first, flow))
-    )
-    return moving + 1e-3 < _MAX_TEXTURE_ERROR_RATIO * resting
+
+    def measure_error(expected: np.ndarray) -> np.ndarray:
+        return _local_mean(
+            inner * (np.abs(arrived - expected).clip(max=1) + _TEXTURE_NOISE_GRAY_LEVELS)
+        )
+
+    moving_error = measure_error(first)
+    static_error = measure_error(sample(first, flow))
+    return moving_error + 1e-3 < _MAX_TEXTURE_ERROR_RATIO * static_error
 
 
 def _find_moving_regions(
@@ -173,12 +180,13 @@ def _find_moving_regions(
     _, labels = cv2.connectedComponents(_as_uint8(before.background & ~after.background))
     changed = labels > 0
     warped = sample(after.gray, flow)
-    moving_error, static_error = (
-        np.bincount(
-            labels[changed], np.abs(warped - gray)[changed] + _NOISE_GRAY_LEVELS, minlength=1
-        )
-        for gray in (before.gray, sample(before.gray, flow))
-    )
+
+    def sum_errors_by_region(expected: np.ndarray) -> np.ndarray:
+        errors = np.abs(warped - expected)[changed] + _NOISE_GRAY_LEVELS
+        return np.bincount(labels[changed], errors, minlength=1)
+
+    moving_error = sum_errors_by_region(before.gray)
+    static_error = sum_errors_by_region(sample(before.gray, flow))
     return (moving_error < _MAX_MOVING_ERROR_RATIO * static_error)[labels]
 
 

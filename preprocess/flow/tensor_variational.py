@@ -35,6 +35,7 @@ from omni.preprocess.flow.tensors import (
 __all__ = ["TensorRefinement"]
 
 _AXES = (-1, -2)
+"""Tensor dimensions of x and y."""
 
 
 class TensorRefinement:
@@ -213,10 +214,13 @@ def _relax(
     red = centers_like(rhs).sum(1, keepdim=True) % 2
     rates = [float(smoothing.RELAXATION) * color for color in (red, 1 - red)]
     inverse = 1 / (diagonal + degree)
-    couplings, rhs, goal = [w * inverse for w in couplings], rhs * inverse, torch.empty_like(rhs)
-    (u, v), (goal_u, goal_v), (by_v, by_u) = (
-        values.split(1, 1) for values in (solution, goal, -coupling * inverse)
-    )
+    couplings = [weight * inverse for weight in couplings]
+    rhs = rhs * inverse
+    goal = torch.empty_like(rhs)
+
+    u, v = solution.split(1, 1)
+    goal_u, goal_v = goal.split(1, 1)
+    by_v, by_u = (-coupling * inverse).split(1, 1)
     for rate in rates * sweeps:
         torch.addcmul(rhs, couplings[0], neighbors[0], out=goal)
         for weight, neighbor in zip(couplings[1:], neighbors[1:], strict=True):
@@ -256,10 +260,8 @@ def _make_preconditioner(diagonal: Tensor, degree: Tensor) -> Callable[[Tensor],
     *matrices, areas = _stack_levels(*diagonal.shape[-2:], diagonal.device)
     fine = (1 / (diagonal + degree)).flatten(0, 1)
     shorten, narrow, heighten, widen = (matrix.expand(len(fine), -1, -1) for matrix in matrices)
-    data, smoothness = (
-        shorten.bmm(values.expand_as(diagonal).flatten(0, 1)).bmm(narrow)
-        for values in (diagonal, degree)
-    )
+    data = shorten.bmm(diagonal.flatten(0, 1)).bmm(narrow)
+    smoothness = shorten.bmm(degree.expand_as(diagonal).flatten(0, 1)).bmm(narrow)
     inverse = (areas > 0) / (data + smoothness / areas.clamp(min=1))
 
     def precondition(residual: Tensor) -> Tensor:
@@ -284,7 +286,8 @@ def _stack_levels(height: int, width: int, device: torch.device) -> tuple[Tensor
     for, and zero in the other blocks.
     """
     levels = PRECONDITIONER_LEVELS[1:]
-    rows, columns = ([_make_resampling(side, n) for n in levels] for side in (height, width))
+    rows = [_make_resampling(height, level) for level in levels]
+    columns = [_make_resampling(width, level) for level in levels]
     blocks = zip(rows, columns, levels, strict=True)
     areas = block_diag(*(np.full((r.shape[1], c.shape[1]), 4**n) for r, c, n in blocks))
     shorten, heighten = np.hstack(rows)
@@ -295,7 +298,8 @@ def _stack_levels(height: int, width: int, device: torch.device) -> tuple[Tensor
 
 def _make_resampling(side: int, level: int) -> np.ndarray:
     """Return `level` steps of `cv2.pyrDown`, and of `cv2.pyrUp` transposed, as (2, n, side)."""
-    down = up = np.eye(side)
+    down = np.eye(side)
+    up = np.eye(side)
     for _ in range(level):
         count = len(down)
         down = np.hstack([cv2.pyrDown(column[:, None]) for column in down.T])

@@ -92,7 +92,8 @@ def resize(images: Tensor, size: tuple[int, int], mode: str = "bilinear") -> Ten
     if size[1] >= images.shape[-1]:
         return F.interpolate(images, size, mode=mode)
     # PyTorch's filters for shrinking are wider than a pixel, and would blur thin objects away.
-    rows, columns = (_upload_overlaps(images.shape[k], size[k], images.device) for k in (-2, -1))
+    rows = _upload_overlaps(images.shape[-2], size[-2], images.device)
+    columns = _upload_overlaps(images.shape[-1], size[-1], images.device)
     with torch.autocast(images.device.type, enabled=False):
         return rows @ images @ columns.T
 
@@ -161,7 +162,8 @@ def median_filter(images: Tensor, window: int) -> Tensor:
     for axis in (-1, -2):
         images = _sort(torch.stack(images.unfold(axis, window, 1).unbind(-1)))
     # With sorted rows and columns, two corners of a window are known to lie beyond its median.
-    num_below = np.outer(*[np.arange(1, window + 1)] * 2).ravel() - 1
+    ranks = np.arange(1, window + 1)
+    num_below = np.outer(ranks, ranks).ravel() - 1
     possible = np.maximum(num_below, num_below[::-1]) <= window**2 // 2
     candidates = torch.stack(list(compress(images.flatten(0, 1).unbind(), possible)))
     return _sort(candidates)[len(candidates) // 2]

@@ -72,8 +72,11 @@ DAMPING_WEIGHT = 0.01
 DERIVATIVE = np.array([[1, -8, 0, 8, -1]], np.float32) / 12
 """Taps of the image derivatives."""
 
-_AFFINE_SAMPLES_PER_SIDE = 16  # samples along the short side for the global affine fit
+_AFFINE_SAMPLES_PER_SIDE = 16
+"""Number of samples along the short side for the global affine fit."""
+
 _ONE = np.float32(1)
+"""One in single precision, since a literal would promote a kernel's arithmetic to double."""
 
 
 def refine_flow(source: Frame, target: Frame, flow: np.ndarray) -> np.ndarray:
@@ -88,7 +91,8 @@ def refine_flow(source: Frame, target: Frame, flow: np.ndarray) -> np.ndarray:
         The refined flow, with the same shape and units.
     """
     height, width = flow.shape[:2]
-    first, second = (frame.opponent_channels((width, height)) for frame in (source, target))
+    first = source.opponent_channels((width, height))
+    second = target.opponent_channels((width, height))
     colors = cv2.merge(second)  # warping all channels at once is faster
     noise_factor = compute_noise_factor(source)
     textures = [_extract_texture(channel, noise_factor) for channel in first]
@@ -199,10 +203,8 @@ def _compute_motion_tensor(
         texture_sum = warped + texture
         t = warped - texture
         t -= cv2.blur(t, (EXPOSURE_WINDOW_PX, EXPOSURE_WINDOW_PX))
-        x, y = (
-            cv2.filter2D(texture_sum, -1, kernel / 2, borderType=cv2.BORDER_REPLICATE)
-            for kernel in (DERIVATIVE, DERIVATIVE.T)
-        )
+        x = cv2.filter2D(texture_sum, -1, DERIVATIVE / 2, borderType=cv2.BORDER_REPLICATE)
+        y = cv2.filter2D(texture_sum, -1, DERIVATIVE.T / 2, borderType=cv2.BORDER_REPLICATE)
         for total, first, second in zip(
             tensor, (x, y, x, x, y, t), (x, y, y, t, t, t), strict=True
         ):

@@ -78,7 +78,7 @@ def discover_objects(
         New objects that are visible only briefly come last, and are the first to exceed `limit`.
     """
     objects = list(known)
-    rejected = list[ObjectMasks]()
+    rejected: list[ObjectMasks] = []
     regions = _find_unexplained_regions(evidence, known)
 
     def propose(t: int) -> list[Proposal]:
@@ -104,7 +104,8 @@ def discover_objects(
             ]
         if not proposals or len(rejected) == MAX_REJECTIONS:
             break
-        masks = _follow_proposal(segmenter, best := proposals.pop(0), list(evidence))
+        best = proposals.pop(0)
+        masks = _follow_proposal(segmenter, best, list(evidence))
         if sum(f.is_static_occluder(masks[t]) for t, f in evidence.items()) >= MIN_DECIDING_FRAMES:
             # SAM 2 may have joined an object behind the occluder to it, which is tried again.
             rejected.append({t: evidence[t].dominant_part(mask) for t, mask in masks.items()})

@@ -48,11 +48,13 @@ def fill_labels(
             )
 
     for first, last in pairwise(known.tolist()):
-        if done[between := list(range(first + 1, last))].all():
+        between = list(range(first + 1, last))
+        if done[between].all():
             continue
         labels[between] = 0
         if labels[first].any() or labels[last].any():
-            ways = warp(range(first, last)), list(warp(range(last, first, -1)))[::-1]
-            for t, (earlier, cost), (later, other) in zip(between, *ways, strict=True):
+            forward = warp(range(first, last))
+            backward = list(warp(range(last, first, -1)))[::-1]
+            for t, (earlier, cost), (later, other) in zip(between, forward, backward, strict=True):
                 labels[t] = np.where(cost <= other, earlier, later)
         yield between

@@ -50,7 +50,10 @@ MAX_VELOCITY_DIFFERENCE = 0.5
 """Largest relative difference between velocities that count as alike."""
 
 _SAMPLE_SPACING_PX = 5
+"""Spacing of the flow vectors to which the motion of the static scene is fitted."""
+
 _MIN_SAMPLES = 32
+"""Number of reliable flow vectors that a fit of the static scene needs."""
 
 
 @dataclass(frozen=True)
@@ -156,11 +159,11 @@ class MotionDetector:
         on_plane, on_line = fit
         images = [self._reduce(store.frames[t]) for t in (source, target)]
         flow_error = _measure_color_error(images, end)
-        parallax, deviation = (cv2.magnitude(*cv2.split(end - static)) for static in fit)
-        off_plane, off_line = (
-            residual > max(MIN_RESIDUAL_PX_BY_GAP[gap], medians * np.median(residual[reliable]))
-            for residual, medians in ((parallax, PARALLAX_MEDIANS), (deviation, EPIPOLAR_MEDIANS))
-        )
+        parallax = cv2.magnitude(*cv2.split(end - on_plane))
+        deviation = cv2.magnitude(*cv2.split(end - on_line))
+        min_residual = MIN_RESIDUAL_PX_BY_GAP[gap]
+        off_plane = parallax > max(min_residual, PARALLAX_MEDIANS * np.median(parallax[reliable]))
+        off_line = deviation > max(min_residual, EPIPOLAR_MEDIANS * np.median(deviation[reliable]))
         for region in split_regions(off_plane):
             if off_line[region].mean() < 0.25 and _is_attached(region, parallax, reliable):
                 off_plane &= ~region
@@ -189,13 +192,15 @@ def _fit_static_scene(
         are closest to `end`, or None if the fit fails.
     """
     sample = np.s_[::_SAMPLE_SPACING_PX, ::_SAMPLE_SPACING_PX]
-    first, second = (xy[sample][reliable[sample]] for xy in (start, end))
+    first = start[sample][reliable[sample]]
+    second = end[sample][reliable[sample]]
     if len(first) < _MIN_SAMPLES:
         return None
     homography = cv2.findHomography(first, second, cv2.LMEDS)[0]
     if not isinstance(homography, np.ndarray):
         return None
-    on_line = on_plane = cv2.perspectiveTransform(start, homography)
+    on_plane = cv2.perspectiveTransform(start, homography)
+    on_line = on_plane
     fundamental = cv2.findFundamentalMat(first, second, cv2.FM_LMEDS)[0]
     if fundamental is not None:  # exactly planar motion is degenerate
         lines = cv2.computeCorrespondEpilines(start.reshape(-1, 2), 1, fundamental)

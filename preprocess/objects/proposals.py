@@ -146,5 +146,8 @@ def move_together(first: np.ndarray, second: np.ndarray, evidence: MotionEvidenc
 
 def move_alike(first: np.ndarray, second: np.ndarray, evidence: MotionEvidence) -> bool:
     """Return whether two nonempty (r, c) masks have similar median velocities."""
-    a, b = (np.median(evidence.velocity[mask], 0) for mask in (first, second))
-    return bool(np.hypot(*(a - b)) <= MAX_VELOCITY_DIFFERENCE * max(np.hypot(*a), np.hypot(*b)))
+    first_velocity = np.median(evidence.velocity[first], 0)
+    second_velocity = np.median(evidence.velocity[second], 0)
+    difference = np.hypot(*(first_velocity - second_velocity))
+    speed = max(np.hypot(*first_velocity), np.hypot(*second_velocity))
+    return bool(difference <= MAX_VELOCITY_DIFFERENCE * speed)

@@ -96,7 +96,8 @@ def write_object_labels(
         counted[t] = True
 
     known = np.union1d(store.key_frames, list_annotated_frames(store))
-    frames, output = (select_rows(values, known) for values in (store.frames, labels))
+    frames = select_rows(store.frames, known)
+    output = select_rows(labels, known)
     segmenter = load_network and Segmenter(frames, load_network, lambda k: count(known[k]), threads)
     if segmenter is None or store.masks is not None:
         windows = label_given_objects(store, known, segmenter, output, stage.done[known])

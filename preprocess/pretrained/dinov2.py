@@ -25,7 +25,10 @@ __all__ = ["DinoV2"]
 logger = logging.getLogger(__name__)
 
 PATCH_SIDE_PX = 14
+"""Side of the image patch that one token describes."""
+
 CHANNELS_PER_HEAD = 64
+"""Width of an attention head."""
 
 SHORT_SIDE_PATCHES = 16
 """Patches along the short side of a frame. A finer grid does not improve re-detection."""

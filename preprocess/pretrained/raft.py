@@ -18,6 +18,7 @@ MIN_SIDE_PX = 128
 """Smallest image side that supports a four-level correlation pyramid at 1/8 resolution."""
 
 _FEATURE_STRIDE_PX = 8
+"""Image pixels per cell of the feature maps, along each axis."""
 
 
 class FlowNetwork(nn.Module):
@@ -132,7 +133,8 @@ def _to_channels_last(tensor: Tensor) -> Tensor:
 def _make_pixel_grid(like: Tensor) -> Tensor:
     """Return the `(2, H, W)` column and row indices of a `(..., H, W)` tensor, in its dtype."""
     height, width = like.shape[-2:]
-    rows, columns = (torch.arange(s, device=like.device, dtype=like.dtype) for s in (height, width))
+    rows = torch.arange(height, device=like.device, dtype=like.dtype)
+    columns = torch.arange(width, device=like.device, dtype=like.dtype)
     return torch.stack([columns.expand(height, width), rows[:, None].expand(height, width)])
 
 

@@ -175,14 +175,16 @@ class Sam2:
         groups = defaultdict(list)
         for k in range(len(anchors)):
             groups[len(anchors[k]), len(recent[k])].append(k)
-        image = [level.float() for level in embedding.levels], self._positions
-        logits = dict[int, torch.Tensor]()
-        encoded = dict[int, Memory]()
+        levels = [level.float() for level in embedding.levels]
+        logits: dict[int, torch.Tensor] = {}
+        encoded: dict[int, Memory] = {}
         for (num_anchors, _), group in groups.items():
             for rows in chunk_slices(len(group), self._batch_size):
                 batch = [[*anchors[k], *recent[k]] for k in group[rows]]
                 with self._autocast():
-                    found, new = find_objects(self._network, *image, batch, num_anchors, remember)
+                    found, new = find_objects(
+                        self._network, levels, self._positions, batch, num_anchors, remember
+                    )
                 logits.update(zip(group[rows], found, strict=True))
                 encoded.update(zip(group[rows], new, strict=remember))
         stacked = torch.stack([logits[k] for k in sorted(logits)])
@@ -210,7 +212,8 @@ def _load_network(weights: Path, side: int) -> torch.nn.Module:
     with wrap_load_errors(weights, "SAM 2", "delete the file and run `omni weights get sam2`"):
         settings = json.loads((weights.parent / "config.json").read_text())
         del settings["memory_attention_rope_theta"]  # deprecated key that holds the default
-        settings["image_size"] = settings["prompt_encoder_config"]["image_size"] = side
+        settings["image_size"] = side
+        settings["prompt_encoder_config"]["image_size"] = side
         settings["vision_config"]["backbone_config"]["image_size"] = [side, side]
         settings["vision_config"]["backbone_feature_sizes"] = [[side // k] * 2 for k in (4, 8, 16)]
         settings["memory_attention_rope_feat_sizes"] = [side // 16] * 2

@@ -28,7 +28,9 @@ def select_object(network: Sam2, embedding: Embedding, xy: Sequence[float]) -> n
     if len(xy) == 4:
         return network.segment(embedding, box=xy)
     logits, _ = network.propose(embedding, [xy])
-    inner, area, outer = ((logits > level).sum((1, 2)) for level in (1, 0, -1))
+    inner = (logits > 1).sum((1, 2))
+    area = (logits > 0).sum((1, 2))
+    outer = (logits > -1).sum((1, 2))
     largest = np.lexsort([area, inner > MIN_STABILITY * outer])[-1]
     mask = _to_mask(logits[largest], embedding)
     if not mask.any():

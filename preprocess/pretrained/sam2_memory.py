@@ -43,7 +43,8 @@ class Memory(NamedTuple):
 
 def encode_masks(network: Any, levels: Sequence[Tensor], masks: Tensor) -> list[Memory]:
     """Return the memories of given bool masks (L, S, S)."""
-    masks, image = masks[:, None].float(), _to_maps(network, levels, len(masks))
+    masks = masks[:, None].float()
+    image = _to_maps(network, levels, len(masks))
     pointers = _decode(network, image, network.mask_downsample(masks))[2]
     visible = masks.flatten(1).any(1)
     pointers = torch.where(visible[:, None], pointers, network.no_object_pointer)

@@ -43,9 +43,16 @@ READ_TIMEOUT_S = 30.0
 """A download from a plain URL fails after receiving no data for this long."""
 
 _CHUNK_BYTES = 1_000_000
+"""Size of one read of a download: a megabyte, the unit of its progress bar."""
+
 _HUB_CONFIG = "config.json"
+"""Name of a network's configuration file on the Hugging Face Hub."""
+
 _HUB_WEIGHTS = "model.safetensors"
+"""Name of a network's weights file on the Hugging Face Hub."""
+
 _CHECKSUM_ERROR = "the downloaded file has the wrong checksum"
+"""Message for a corrupt download."""
 
 
 @dataclass(frozen=True)
@@ -321,7 +328,7 @@ def _call_with_timeout(request: Callable[[], object]) -> None:
 
     Socket timeouts are not enough: they exclude DNS lookups, and restart for each IP address.
     """
-    future = Future[object]()
+    future: Future[object] = Future()
 
     def run() -> None:
         try:

@@ -212,9 +212,12 @@ def published_name(network: str) -> str:
 def _download(network: str, source: HubSource | UrlSource) -> Path:
     """Download a part of a network, and convert any failure into an `OmniError` with a remedy."""
     published = PUBLISHED[network]
-    part, size = ("code", "") if source is published.code else ("weights", published.size_mb)
+    part = "code" if source is published.code else "weights"
+    title = f"{network} {part}"
+    if part == "weights" and published.size_mb:
+        title += f" ({published.size_mb} MB)"
     try:
-        return download_once(source, f"{network} {part}" + f" ({size} MB)" * bool(size))
+        return download_once(source, title)
     except Exception as error:  # the Hub client's exception types depend on its HTTP backend
         reason = short_reason(error)
         if isinstance(error, OSError) and error.errno in _CACHE_ERRNOS:
