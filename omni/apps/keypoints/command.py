@@ -51,7 +51,8 @@ def points(
             raise OmniError("`omni points find` needs reference points: add --like RUN")
         for edit, ambiguous in find_points(run, like=like):
             position = ",".join(f"{value:.1f}" for value in edit.query)
-            print(f"{edit.text:<20}{position:<20}{'ambiguous' * ambiguous}".rstrip())
+            remark = "ambiguous" if ambiguous else ""
+            print(f"{edit.text:<20}{position:<20}{remark}".rstrip())
     elif action == "save":
         path = out or run / "points.json"
         save_points(run, path)

@@ -21,6 +21,7 @@ from omni.runtime.files import atomic_path, file_crc32, make_folder, read_json, 
 __all__ = ["check_labels_unedited", "read_best_labeled_frame", "write_labeled_frames"]
 
 _CHECKSUM_FILE = ".omni-checksums.json"
+"""File with the checksums of the exported tables, by which later edits to them are detected."""
 
 
 def check_labels_unedited(project: Path, video: str) -> None:

@@ -31,6 +31,7 @@ HIGHLIGHT_DAMPINGS = (0.3, 0.1, 0.0)
 where the background is this close to white, by the first value that meets `TARGET_PSNR_DB`."""
 
 TARGET_PSNR_DB = 45.0
+"""Accuracy with which the composite of the layers should reproduce a frame."""
 
 
 def extract_objects(
@@ -54,7 +55,8 @@ def extract_objects(
     """
     if not owners.any():
         return
-    frame, background = (np.nan_to_num(image, posinf=1, neginf=0) for image in (frame, background))
+    frame = np.nan_to_num(frame, posinf=1, neginf=0)
+    background = np.nan_to_num(background, posinf=1, neginf=0)
     width = max(1, round(EDGE_WIDTH_PX * len(frame) / 480))
     box = find_bounding_box((owners > 0) | (frame != background).any(-1), 2 * width)
     max_error = frame.size * 10 ** (-TARGET_PSNR_DB / 10)
@@ -101,9 +103,8 @@ def _estimate_edge_alpha(
     frame: np.ndarray, background: np.ndarray, mask: np.ndarray, width: int
 ) -> np.ndarray:
     """Return alpha (h, w): 1 inside a mask, 0 outside, and solved within `width` of its outline."""
-    inner, outer = (
-        cv2.distanceTransform(side.astype(np.uint8), cv2.DIST_L2, 5) for side in (mask, ~mask)
-    )
+    inner = cv2.distanceTransform(mask.astype(np.uint8), cv2.DIST_L2, 5)
+    outer = cv2.distanceTransform((~mask).astype(np.uint8), cv2.DIST_L2, 5)
     # Thin parts have no interior, so their ridge supplies the color.
     is_ridge = mask & (inner >= cv2.dilate(inner, np.ones((3, 3), np.uint8)))
     foreground = _extend(frame, (inner > width) | is_ridge)

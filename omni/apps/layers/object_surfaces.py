@@ -37,6 +37,8 @@ MIN_OUTLINE_IOU = 0.9
 """Overlap with the canonical image that a view of an object needs in order to extend it."""
 
 MAX_CANONICAL_SIDE_PX = 4096
+"""Limit on the long side of a canonical image."""
+
 GRID_SPACING_PX = 8
 """Spacing at which the mapping from a canonical image to a frame is evaluated."""
 

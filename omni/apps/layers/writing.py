@@ -39,10 +39,19 @@ from omni.runtime.progress import progress_bar, with_progress
 __all__ = ["MANIFEST_NAME", "check_folder", "plan_background", "write_layers"]
 
 MANIFEST_NAME = "layers.json"
+"""Name of the file that lists the layers."""
+
 CANONICAL_FOLDER = "canonical"
+"""Name of the folder of canonical images."""
+
 BACKGROUND = 0
+"""Label of the background layer."""
+
 _CODECS = {"png": None, "exr": None, "prores": "prores"}
+"""Video codec of each output format, or None for an image sequence."""
+
 _LAYER_FILE = re.compile(r"(?:background|object_(?P<label>\d+))\.(?:mov|[-\d]+\.(?:png|exr))")
+"""Pattern of the name of a layer's video, or of one of its images."""
 
 log = logging.getLogger(__name__)
 
@@ -132,7 +141,7 @@ def _order_objects(
         log.warning(
             "no occlusion shows the depth order of the objects %s, so their order in %s is a "
             "guess: check it before you move a layer or put something between them",
-            ", ".join(guessed[:5]) + ", ..." * (len(guessed) > 5),
+            ", ".join(guessed[:5]) + (", ..." if len(guessed) > 5 else ""),
             MANIFEST_NAME,
         )
     return behind
@@ -217,7 +226,8 @@ def _describe_canonical(run: Run, surface: ObjectSurface, format: str) -> dict[s
     """Return the manifest entry of a surface's canonical image."""
     span = surface.span
     suffix = "exr" if format == "exr" else "png"
-    first, last = (int(run.video.timeline.numbers[t]) for t in (span[0], span[-1]))
+    first = int(run.video.timeline.numbers[span[0]])
+    last = int(run.video.timeline.numbers[span[-1]])
     path = f"{CANONICAL_FOLDER}/{_name_layer(surface.label)}.{first:04d}-{last:04d}.{suffix}"
     return {"path": path, "first_frame": first, "last_frame": last}
 

@@ -9,6 +9,8 @@ from PIL import Image, ImageDraw
 __all__ = ["draw_objects"]
 
 _TINT_OPACITY = 0.45
+"""Opacity of the color that marks an object."""
+
 _HUE_STEP = 0.382
 """The golden angle in turns, which keeps the colors of consecutive labels far apart."""
 

@@ -49,12 +49,14 @@ class MaskRenderer:
         Returns:
             The (H, W) uint8 labels, and whether background propagation has reached this frame.
         """
-        if frame in images and not is_partial(drawn := run.edits.read_masks()[frame]):
-            return drawn, True
+        if frame in images:
+            drawn = run.edits.read_masks()[frame]
+            if not is_partial(drawn):
+                return drawn, True
         key = tuple(images.items()), run.edits.track_edits
         if key not in self._jobs:
             propagator = make_flow_propagator(run, run.edits.read_masks())
-            needs_sam2 = Future[bool]()
+            needs_sam2: Future[bool] = Future()
             if len(propagator.values) == 1:  # every object has been erased
                 return np.zeros(run.store.video_size, np.uint8), True
             self._jobs = {key: (propagator, needs_sam2)}

@@ -82,12 +82,11 @@ def write_masks(
     for directory in (out, *matte_folders):
         make_folder(directory)
     with progress_bar("masks", len(source), unit="frames") as bar:
-        without_mattes = ((labels, list[np.ndarray]()) for labels in propagated)
-        frames = (
-            map_in_order(add_mattes, zip(propagated, source, strict=True))
-            if matte_labels
-            else without_mattes
-        )
+        frames: Iterable[tuple[np.ndarray, list[np.ndarray]]]
+        if matte_labels:
+            frames = map_in_order(add_mattes, zip(propagated, source, strict=True))
+        else:
+            frames = ((labels, []) for labels in propagated)
         for name, (labels, mattes) in zip(names, frames, strict=True):
             write_labels(out / f"{name}.png", labels)
             for directory, alpha in zip(matte_folders, mattes, strict=True):

@@ -15,6 +15,7 @@ from omni.storage.store import Store
 __all__ = ["PREVIEW_NAME", "write_objects"]
 
 PREVIEW_NAME = "preview.mp4"
+"""File name of the video that shows the masks."""
 
 
 def write_objects(out: Path, store: Store, source: VideoSource) -> list[int]:

@@ -12,7 +12,10 @@ from omni.geometry.queries import parse_points
 __all__ = ["calibrate"]
 
 _NUMBER = r"(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d\d?)?"
+"""Pattern of an unsigned decimal number."""
+
 _CALIBRATION_PATTERN = re.compile(rf"([^=]+)(?:=({_NUMBER}(?:x{_NUMBER})*)\s*([^\d\s.,=]+))?")
+"""Pattern of coordinates, optionally followed by `=`, lengths joined by `x`, and their unit."""
 
 _FORMATS = {
     "--scale": (2, 1, "0,100,50:0,100,450=42mm"),

@@ -18,8 +18,11 @@ from omni.tracking import PatchAligner, PatchPose, Sampler
 
 __all__ = ["SubsetMatcher"]
 
-MAX_ROUNDS, STEPS_PER_ROUND = 7, 2
-"""Limit on the Gauss-Newton steps. Each round restarts, so that no prior biases the result."""
+MAX_ROUNDS = 7
+"""Limit on the rounds of alignment. Each round restarts, so that no prior biases the result."""
+
+STEPS_PER_ROUND = 2
+"""Number of Gauss-Newton steps in a round of alignment."""
 
 CONVERGENCE_PX = 0.02
 """Motion in a round below which a subset has converged."""
@@ -80,7 +83,8 @@ class SubsetMatcher:
                 found, zncc[rows] = self._aligner.align(templates, sample, prior, STEPS_PER_ROUND)
                 pose.xy[rows] = found.xy
                 pose.jacobian[rows] = found.jacobian
-                if not (moving := (found.xy - prior.xy).norm(dim=1) > CONVERGENCE_PX).any():
+                moving = (found.xy - prior.xy).norm(dim=1) > CONVERGENCE_PX
+                if not moving.any():
                     break
                 rows = rows[moving]
                 templates = templates[moving]

@@ -19,13 +19,17 @@ _COLUMN = re.compile(r"(.+)_(speed|distance|angle)_([^_]+(?:_per_[^_]+)?)")
 """Splits the name of a drawn column into label, quantity and unit."""
 
 HEATMAP_OPACITY = 0.65
+"""Opacity of a heat map over its frame."""
 
 _LEVELS = np.arange(256, dtype=np.uint8)[:, None]
 _TURBO = cv2.applyColorMap(_LEVELS, cv2.COLORMAP_TURBO)[:, 0, ::-1]
 """(256, 3) RGB, from blue to red."""
 
 _WHITE = (255, 255, 255)
+"""RGB color of lines and text."""
+
 _DARK = (20, 20, 20)
+"""RGB color of the outline of text."""
 
 _Columns = Mapping[str, np.ndarray]
 """Columns (T,) of `omni.apps.measure.kinematics.measure_kinematics`."""
@@ -117,7 +121,8 @@ def plot_measurements(path: Path, columns: _Columns, times: np.ndarray, time_uni
     axes = np.ravel(figure.subplots(len(panels), sharex=True))
     for axis, ((quantity, unit), labels) in zip(axes, panels.items(), strict=True):
         for label in labels:
-            values, error = (columns[f"{label}_{quantity}{se}_{unit}"] for se in ("", "_se"))
+            values = columns[f"{label}_{quantity}_{unit}"]
+            error = columns[f"{label}_{quantity}_se_{unit}"]
             axis.plot(times, values, label=label.replace("_", " "))
             axis.fill_between(times, values - error, values + error, alpha=0.25)
         axis.set_ylabel(f"{quantity} ({unit.replace('_per_', '/')})")

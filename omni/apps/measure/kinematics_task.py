@@ -29,6 +29,7 @@ __all__ = ["measure_points"]
 log = logging.getLogger(__name__)
 
 PLOT_SUFFIXES = (".png", ".svg", ".pdf")
+"""Suffixes of the outputs that hold a plot."""
 
 
 def measure_points(
@@ -41,11 +42,6 @@ def measure_points(
 ) -> dict[str, np.ndarray]:
     """Track points, write their kinematics, and return the (T,) columns; see `measure`."""
     still = options.still
-    fps = options.fps
-    cutoff = options.cutoff
-    scale = options.scale
-    plane = options.plane
-    axis = options.axis
     protect_inputs(out, run, queries, None if still == "camera" else still, video)
     is_sequence = out.suffix.lower() == ".png" and format_frame_path(out, 0) != out
     is_table_or_plot = out.suffix.lower() in (*TABLE_SUFFIXES, *PLOT_SUFFIXES) and not is_sequence
@@ -55,6 +51,7 @@ def measure_points(
         reject_options(
             "only .csv and .parquet outputs hold frequencies", frequency=options.frequency
         )
+    fps = options.fps
     if fps is not None and not 0 < fps < np.inf:
         raise OmniError(f"invalid --fps {fps:g}: use a positive number")
     folder, source = locate_run(run, video)
@@ -70,10 +67,12 @@ def measure_points(
     timeline = source.timeline if fps is None else source.timeline.with_rate(fps)
     has_rate = bool(np.isfinite(timeline.seconds).all())
     # Frame numbers, unlike indices, account for files that are missing from a sequence.
-    times, time_unit = (timeline.seconds, "s") if has_rate else (timeline.numbers, "frame")
-    check_cutoff(cutoff, times, time_unit)
+    times = timeline.seconds if has_rate else timeline.numbers
+    time_unit = "s" if has_rate else "frame"
+    check_cutoff(options.cutoff, times, time_unit)
     alignment = Alignment(np.tile(np.eye(3), (len(source), 1, 1)), np.zeros(len(source), int))
-    calibrate(source.size, alignment, scale, plane, axis)
+    calibrate(source.size, alignment, options.scale, options.plane, options.axis)
+
     masks = None
     if re.fullmatch(r"[-\d.]+(,[-\d.]+)+", still):
         masks = resolve_masks(None, [still], source, folder, device)
@@ -86,22 +85,28 @@ def measure_points(
         alignment = estimate_alignment(opened, int(target.query_points[0, 0]), "similarity", target)
     elif still == "camera":
         alignment = estimate_alignment(opened)
-    calibrated_plane = calibrate(source.size, alignment, scale, plane, axis)
+    calibrated_plane = calibrate(source.size, alignment, options.scale, options.plane, options.axis)
     aligned = alignment.apply_to_tracks(tracks)
-    ellipse_shape = aligned.aspect, aligned.correlation
     measured = NamedTracks(
-        names, aligned.tracks, aligned.visible, aligned.sigma, times, time_unit, *ellipse_shape
+        names,
+        aligned.tracks,
+        aligned.visible,
+        aligned.sigma,
+        times,
+        time_unit,
+        aligned.aspect,
+        aligned.correlation,
     )
     columns, applied_cutoff = measure_kinematics(
         measured,
         calibrated_plane,
-        cutoff=cutoff,
+        cutoff=options.cutoff,
         distances=distances,
         angles=angles,
         frequencies=options.frequency,
     )
     unfiltered = aligned.visible.sum() - sum(columns[f"{name}_filtered"].sum() for name in names)
-    if (cutoff or applied_cutoff) and unfiltered:
+    if (options.cutoff or applied_cutoff) and unfiltered:
         log.warning(
             "%d of %d positions were not filtered: the filter needs %d consecutive visible frames",
             unfiltered,
@@ -111,8 +116,10 @@ def measure_points(
     if out.suffix.lower() in TABLE_SUFFIXES:
         metadata = {
             "made_by": "omni",
-            "origin": "given" if axis or plane else "bottom-left corner of the frame",
-            "axes": "x as given, y to its left" if axis else "x to the right, y up",
+            "origin": "given"
+            if options.axis or options.plane
+            else "bottom-left corner of the frame",
+            "axes": "x as given, y to its left" if options.axis else "x to the right, y up",
             "filter": "Butterworth, order 2, forward and backward" if applied_cutoff else "none",
             "cutoff": float(f"{applied_cutoff:.6g}"),
             "cutoff_unit": "Hz" if has_rate else "cycles per frame",

@@ -193,9 +193,8 @@ def _make_grid(
     """
     left, top, width, height = region or (0, 0, *size[::-1])
     margin = SUBSET_SIZE_PX // 2
-    low = max(left, margin), max(top, margin)
-    high = min(left + width, size[1] - margin), min(top + height, size[0] - margin)
-    x, y = (np.arange(a, b, step) + 0.5 for a, b in zip(low, high, strict=True))
+    x = np.arange(max(left, margin), min(left + width, size[1] - margin), step) + 0.5
+    y = np.arange(max(top, margin), min(top + height, size[0] - margin), step) + 0.5
     if left < 0 or top < 0 or left + width > size[1] or top + height > size[0]:
         raise OmniError(
             f"--region {left},{top},{width},{height} extends outside the {size[1]} x "

@@ -52,7 +52,9 @@ def propagate_errors(
         times: (T,) timestamps.
         cutoffs: (N, T) cutoff applied to each position, in cycles per unit of time.
     """
-    jitter, jump = (values[..., None, None] for values in _measure_roughness(raw, roots, times))
+    jitter, jump = _measure_roughness(raw, roots, times)
+    jitter = jitter[..., None, None]
+    jump = jump[..., None, None]
     intervals = np.broadcast_to(_local_intervals(times), cutoffs.shape)
     visible = np.isfinite(raw[..., 0])
     result = np.full((3, *roots.shape), np.nan)
@@ -159,9 +161,8 @@ def _measure_roughness(
     median_ratio = np.ma.median(ratio, 1, keepdims=True).filled(1).clip(1)
     known = 1.0 - np.ma.getmaskarray(ratio)
     ratio = ratio.filled(0)
-    squares, count = (
-        convolve1d(values, np.ones(JITTER_WINDOW_FRAMES), 1) for values in (ratio**2, known)
-    )
+    squares = convolve1d(ratio**2, np.ones(JITTER_WINDOW_FRAMES), 1)
+    count = convolve1d(known, np.ones(JITTER_WINDOW_FRAMES), 1)
     jitter = np.where(count > 0, MIN_JITTER_RATIO + np.sqrt(squares / count.clip(1)), 1)
     return jitter, ratio * (ratio > JUMP_RATIO * median_ratio)
 

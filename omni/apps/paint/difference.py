@@ -24,7 +24,10 @@ MAX_FIT_ERROR = 6 * LEVEL
 """Error of the color fit (20th percentile) above which the whole copy has been repainted."""
 
 JPEG_QUALITIES = (100, 95, 90, 85, 75, 60, 45, 30)
+"""JPEG qualities that are tried in turn to explain the noise of a painted copy."""
+
 FIT_SAMPLES = 10_000
+"""Number of pixels to which a global color shift is fitted."""
 
 MAX_RETOUCH_CONTRAST = 40 * LEVEL
 """Stronger paint, such as lettering, is found pixel by pixel and keeps its gaps."""
@@ -80,7 +83,8 @@ def _is_exact(frame: np.ndarray, difference: np.ndarray) -> bool:
 def _match_colors(frame: np.ndarray, copy: np.ndarray) -> np.ndarray | None:
     """Apply the copy's global color shift to the frame; return None if no shift explains it."""
     detailed = _find_detail(frame)
-    source, target = (_sample(_blur(image, 2.5)[detailed]) for image in (frame, copy))
+    source = _sample(_blur(frame, 2.5)[detailed])
+    target = _sample(_blur(copy, 2.5)[detailed])
     low = min(0.0, float(copy.min()))
     high = max(1.0, float(copy.max()))
 
@@ -109,8 +113,10 @@ def _match_colors(frame: np.ndarray, copy: np.ndarray) -> np.ndarray | None:
     if best is None:
         return None
     # Compression alone mutes fine color detail, which resembles a slight shift.
-    errors = measure_error(source), measure_error(_apply_shift(source, best))
-    unshifted, shifted = (error[errors[1] < MAX_FIT_ERROR].mean() for error in errors)
+    shifted_errors = measure_error(_apply_shift(source, best))
+    is_explained = shifted_errors < MAX_FIT_ERROR
+    shifted = shifted_errors[is_explained].mean()
+    unshifted = measure_error(source)[is_explained].mean()
     return frame if unshifted < 1.3 * shifted else _apply_shift(frame, best).clip(low, high)
 
 

@@ -172,7 +172,8 @@ class Painter:
     ) -> tuple[np.ndarray, np.ndarray]:
         """Return the visible paint (H, W, 4) of one layer in `t`, and its coverage (H, W, 1)."""
         key = self._layers[frame]
-        total, coverage = (np.zeros((*background.shape[:2], n), np.float32) for n in (4, 1))
+        total = np.zeros((*background.shape[:2], 4), np.float32)
+        coverage = np.zeros((*background.shape[:2], 1), np.float32)
         for surface in self._surfaces[frame]:
             if (warp := self._warper.warp(surface, t)) is None:
                 continue
@@ -194,7 +195,8 @@ def _estimate_gain(warp: SurfaceWarp, plate: np.ndarray, background: np.ndarray)
         values = image.astype(np.float32).mean(-1) * warp.coverage
         return blur(values, sigma) + 1e-3 * values.max()
 
-    before, after = map(estimate_illumination, (remap_image(plate, warp.xy), background[warp.box]))
+    before = estimate_illumination(remap_image(plate, warp.xy))
+    after = estimate_illumination(background[warp.box])
     return np.clip(after / np.maximum(before, 1e-6), MIN_GAIN, MAX_GAIN)
 
 

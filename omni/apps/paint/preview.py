@@ -32,7 +32,7 @@ class PaintRenderer:
     def __init__(self, read_frame: Callable[[int], np.ndarray]):
         self._inputs: tuple = ()
         self._preview: Painter | None = None
-        self._accurate = Future[Painter]()
+        self._accurate: Future[Painter] = Future()
         self._tracking_lock = threading.Lock()
 
     def render(
@@ -60,7 +60,7 @@ class PaintRenderer:
                 layers.append(PaintLayer.from_colors(index, image[..., :3], alpha, black))
             self._preview = Painter(run, layers, max_tracks=PREVIEW_TRACKS)
             self._inputs = inputs
-            self._accurate = Future[Painter]()
+            self._accurate = Future()
             arguments = run, layers, self._accurate
             threading.Thread(target=self._build_painter, args=arguments, daemon=True).start()
         is_final = self._accurate.done()

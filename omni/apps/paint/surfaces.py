@@ -144,17 +144,15 @@ def _fit_surface(
     size: tuple[int, int],
 ) -> tuple[np.ndarray, np.ndarray, np.ndarray, np.ndarray]:
     """Return the per-frame arrays of `Surface`, given each node's track and weight (R, C)."""
+
+    def gather_nodes(values: np.ndarray) -> np.ndarray:
+        """Rearrange the values of tracks (N, T, ...) by frame and node, as (T, R, C, ...)."""
+        return np.ascontiguousarray(np.moveaxis(values[index], 2, 0))
+
+    xy = gather_nodes(tracks.xy)
+    confidence = gather_nodes(tracks.confidence)
+    sigma = gather_nodes(tracks.sigma)
     scale = tolerance_scale(size)
-    xy, confidence, visibility, sigma, by_field = (
-        np.ascontiguousarray(np.moveaxis(values[index], 2, 0))
-        for values in (
-            tracks.xy,
-            tracks.confidence,
-            tracks.visibility,
-            tracks.sigma,
-            tracks.by_field,
-        )
-    )
     weight = (confidence**2 + OCCLUDED_WEIGHT) / (1 + (sigma / (ACCURATE_SIGMA_PX * scale)) ** 2)
     weight *= prior
     if rigid:
@@ -162,6 +160,8 @@ def _fit_surface(
     else:
         mesh = refine_mesh(fit_global_motion(nodes, xy, weight), xy, weight, TOLERANCE_PX * scale)
     support = confidence * (length(mesh - xy) < TOLERANCE_PX * scale)
+    visibility = gather_nodes(tracks.visibility)
+    by_field = gather_nodes(tracks.by_field)
     y, x = _find_nearest(prior == 1)
     return mesh, visibility[:, y, x], support[:, y, x], by_field[:, y, x]
 

@@ -33,9 +33,17 @@ from omni.runtime.files import make_folder
 __all__ = ["EditOutput", "check_output_format"]
 
 _ALPHA_SUFFIXES = (".png", ".exr", ".tif", ".tiff", ".tga", ".webp", ".dpx")
+"""Image formats that can hold an alpha channel."""
+
 _LINEAR_SUFFIXES = (".exr", ".hdr")
+"""Image formats that hold linear light."""
+
 _FLOAT_SUFFIXES = (*_LINEAR_SUFFIXES, ".tif", ".tiff")
+"""Image formats that can hold floating-point samples."""
+
 _HIGH_DEPTH_SUFFIXES = (*_FLOAT_SUFFIXES, ".png", ".dpx", ".jp2", ".ppm", ".pgm")
+"""Image formats that can hold more than 8 bits per sample."""
+
 _VIEWABLE_WHITE_RANGE = 0.1, 2.0
 """Range of white levels, relative to nominal white, that is viewable without rescaling."""
 

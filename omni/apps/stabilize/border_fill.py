@@ -79,7 +79,8 @@ def render_stabilized_frame(
     if camera:
         kernel = np.ones((2 * round(MAX_INPAINTED_FRACTION * min(size)) + 1,) * 2)
         covered = cv2.morphologyEx(covered.astype(np.uint8), cv2.MORPH_CLOSE, kernel) > 0
-    if (holes := covered & ~filled).any():
+    holes = covered & ~filled
+    if holes.any():
         image = inpaint_spatial(image, holes, ~covered)
         filled = covered
     return saturate_cast(np.where(filled[..., None], image, 0), frame.dtype), ~filled

@@ -71,26 +71,34 @@ def stabilize(
     from omni.pipeline import locate_run, protect_inputs
     from omni.preprocess import resolve_masks
 
-    given = queries.select()
-    if given is not None:
+    target_queries = queries.select()
+    if target_queries is not None:
         reject_options("the points already select the target", label=label, object=objects)
-    protect_inputs(out, run, masks, given, video)
+    protect_inputs(out, run, masks, target_queries, video)
     task.check_output(out, model, encoding)
-    if masks is not None and given is not None:
+    if masks is not None and target_queries is not None:
         raise OmniError("--masks and --points both select the stabilization target: use only one")
     folder, source = locate_run(run, video)
-    index = None if frame is None else source.timeline.index(frame)
+    reference_index = None if frame is None else source.timeline.index(frame)
     is_table = out.suffix.lower() in task.TRANSFORM_SUFFIXES
     output = None if is_table else EditOutput(out, source, "warped", encoding.codec, encoding.crf)
     window = task.parse_window(smooth, source.timeline)
     label_maps = resolve_masks(masks, objects, source, folder, device)
 
-    opened, points = task.open_target(
-        run, source, queries=given, label_maps=label_maps, label=label, frame=index, device=device
+    prepared_run, points = task.open_target(
+        run,
+        source,
+        queries=target_queries,
+        label_maps=label_maps,
+        label=label,
+        frame=reference_index,
+        device=device,
     )
-    if index is None:
-        index = 0 if points is None else int(points[0, 0])
-    transforms = estimate_transforms(opened, frame=index, model=model, query_points=points)
+    if reference_index is None:
+        reference_index = 0 if points is None else int(points[0, 0])
+    transforms = estimate_transforms(
+        prepared_run, frame=reference_index, model=model, query_points=points
+    )
     if window:
         times = source.timeline.seconds * source.timeline.fps
         transforms = transforms.smooth(
@@ -103,7 +111,7 @@ def stabilize(
         task.write_transforms(out, transforms, source)
         unfilled = 0.0
     else:
-        unfilled = task.write_frames(output, opened, transforms, fill=not crop)
+        unfilled = task.write_frames(output, prepared_run, transforms, fill=not crop)
     print_result(
         f"{out}: {format_percent(unfilled)} of the pixels remain unfilled" if unfilled else out
     )

@@ -14,11 +14,22 @@ from omni.geometry.robust import geman_mcclure
 __all__ = ["weigh_dominant_motion"]
 
 WINDOW_STRIDE_FRAMES = 8
+"""Approximate distance between the centers of the windows in which motion is fitted."""
+
 WINDOW_OFFSETS_FRAMES = np.array([-8, -4, -1, 1, 4, 8])
+"""Frames of a window, relative to its center."""
+
 NUM_HYPOTHESES = 96
+"""Number of affine motions that are tried, each starting from three random tracks."""
+
 NUM_REFINEMENTS = 3
+"""Number of times that each hypothesis is reweighted and fitted again."""
+
 NUM_VOTERS = 400
+"""Number of sampled tracks on which the hypotheses are fitted and compared."""
+
 MIN_TRACKS = 12
+"""Number of tracks that a window needs."""
 
 GRID_CELLS = 16
 """Cells per side of the grid that gives equal image areas equal votes."""
@@ -88,14 +99,16 @@ def _fit_window(
     order = np.argsort(cell, kind="stable")
     area = np.cumsum((votes[rows] / np.bincount(cell)[cell])[order])
     voters = order[np.searchsorted(area, (np.arange(NUM_VOTERS) + 0.5) * area[-1] / NUM_VOTERS)]
-    sample = basis[voters], motion[voters], seen[voters]
+    voter_basis = basis[voters]
+    voter_motion = motion[voters]
+    voter_seen = seen[voters]
 
     weights = np.full((NUM_HYPOTHESES, NUM_VOTERS), MIN_WEIGHT)
     triples = np.random.default_rng(0).integers(NUM_VOTERS, size=(NUM_HYPOTHESES, 3))
     np.put_along_axis(weights, triples, 1, axis=1)
     for _ in range(1 + NUM_REFINEMENTS):
-        models = _fit_affine(weights, *sample)
-        residuals = _compute_residuals(models, *sample)
+        models = _fit_affine(weights, voter_basis, voter_motion, voter_seen)
+        residuals = _compute_residuals(models, voter_basis, voter_motion, voter_seen)
         tolerance = 2 * max(noise, float(np.quantile(residuals, MIN_INLIER_FRACTION, axis=1).min()))
         weights = geman_mcclure(residuals, tolerance)
     fractions = weights / weights.sum(1, keepdims=True)

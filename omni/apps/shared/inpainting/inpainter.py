@@ -112,7 +112,8 @@ class Inpainter:
             original = np.nan_to_num(frame[box].astype(np.float32), posinf=0, neginf=0)
             region = dilated[box] & hole.to_pixels(hole.cells)
             fill = np.where(rendered[..., None], fill, original)
-            if (missing := region & ~rendered).any():
+            missing = region & ~rendered
+            if missing.any():
                 image = np.where(region[..., None], fill, original)
                 excluded = dilated[box] & ~region
                 for objects in self._objects:
@@ -201,7 +202,10 @@ def find_parents(t: int, count: int) -> list[int]:
     if t in (first, last):
         return [first] if t else []
     while (middle := (first + last) // 2) != t:
-        first, last = (first, middle) if t < middle else (middle, last)
+        if t < middle:
+            last = middle
+        else:
+            first = middle
     return [first, last]
 
 

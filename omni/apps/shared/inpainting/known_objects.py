@@ -34,8 +34,10 @@ MAX_MOTION_POINTS = 400
 """Number of cells of an object to which its motion is fitted."""
 
 MIN_MOTION_POINTS = 4
+"""Number of reliable points that determine a translation."""
+
 MIN_ROTATION_POINTS = 100
-"""Numbers of reliable points that determine a translation, and also a rotation and a scale."""
+"""Number of reliable points that determine a rotation and a scale as well as a translation."""
 
 MAX_AREA_CHANGE = 0.2
 """Relative change of an object's area up to which its centroid tells its motion."""
@@ -115,7 +117,7 @@ class KnownObjects:
         return np.where(labels > 0, labels, grown)
 
     def _follow(self, label: int, source: int, target: int) -> _ObjectMotion | None:
-        """Chain the motion of an object between two frames; return None if it is unknown.
+        """Compose the motion of an object between two frames; return None if it is unknown.
 
         While the object is hidden, it keeps its last motion.
         """
@@ -140,7 +142,8 @@ class KnownObjects:
         frames = range(len(self._footage.frames))
         if not (t in frames and s in frames and self._graph.has_pair(t, s)):
             return None
-        before, after = (self._footage.grid[self._get_labels(k) == label] for k in (t, s))
+        before = self._footage.grid[self._get_labels(t) == label]
+        after = self._footage.grid[self._get_labels(s) == label]
         if min(len(before), len(after)) < MIN_MOTION_POINTS:
             return None
         points = before[:: 1 + len(before) // MAX_MOTION_POINTS]
@@ -150,10 +153,8 @@ class KnownObjects:
         shift = np.eye(3)
         shift[:2, 2] = after.mean(0) - before.mean(0)
         if by_flow is not None:
-            shifted, flowed = (
-                self._is_on(label, s, transform_points(matrix, points)).mean()
-                for matrix in (shift, by_flow.matrix)
-            )
+            shifted = self._is_on(label, s, transform_points(shift, points)).mean()
+            flowed = self._is_on(label, s, transform_points(by_flow.matrix, points)).mean()
             if shifted < flowed + MIN_OVERLAP_GAIN:
                 return by_flow
         return _ObjectMotion(shift, 0.0)

@@ -1,4 +1,4 @@
-"""Combine aligned frames into the content of a hole.
+"""Build a mosaic of aligned frames that fills a hole.
 
 Each alignment also predicts the surroundings of the hole, which are known. The difference corrects
 its position and illumination, and what remains of it estimates its error inside the hole.
@@ -171,11 +171,14 @@ class Mosaic:
         """Correct positions (R, C, 2) in the cells `colors` by one smooth Lucas-Kanade step."""
         usable = ~dilate(~(valid & self._known), 1)
         target = _mean_channels(self._target)
-        dx, dy = (cv2.Sobel(target, -1, *order, ksize=1, scale=0.5) for order in ((1, 0), (0, 1)))
+        dx = cv2.Sobel(target, -1, 1, 0, ksize=1, scale=0.5)
+        dy = cv2.Sobel(target, -1, 0, 1, ksize=1, scale=0.5)
         change = target - _mean_channels(remap_image(colors, xy)) / self._contrast
         products = cv2.merge([dx * dx, dx * dy, dy * dy, dx * change, dy * change])
         a, b, c, u, v = cv2.split(spread(products, usable / (1 + change**2 / OUTLIER_ERROR), 3))
-        a, c = 1.01 * a + DAMPING, 1.01 * c + DAMPING  # the factor keeps straight edges solvable
+        # The factor keeps straight edges solvable.
+        a = 1.01 * a + DAMPING
+        c = 1.01 * c + DAMPING
         determinant = a * c - b * b
         step = cv2.merge([(c * u - b * v) / determinant, (a * v - b * u) / determinant])
         return xy + step.clip(-1, 1)

@@ -44,7 +44,8 @@ class Removal:
         self._holes = PackedLabels(
             (t, masks.get(t, self._empty) > 0) for t in range(run.store.num_frames)
         )
-        self._unseen_pixels = self._masked_pixels = 0
+        self._unseen_pixels = 0
+        self._masked_pixels = 0
 
     @property
     def unseen_fraction(self) -> float:

@@ -32,10 +32,13 @@ def blend_seam(
     fade = np.exp(-depth / (FADE_MARGINS * margin))
     outer = spread(frame, ~dilated)
     inner = spread(frame, mask)
-    own, filled, to_object = (
-        cv2.blur(cv2.transform(np.square(a - b), np.ones((1, 3))), (3, 3))
-        for a, b in ((frame, outer), (fill, outer), (frame, inner))
-    )
+
+    def measure_difference(first: np.ndarray, second: np.ndarray) -> np.ndarray:
+        return cv2.blur(cv2.transform(np.square(first - second), np.ones((1, 3))), (3, 3))
+
+    own = measure_difference(frame, outer)
+    filled = measure_difference(fill, outer)
+    to_object = measure_difference(frame, inner)
     keep = (np.minimum(filled, 2 * to_object) / (own + 1e-12) - 1).clip(0, 1) * ~mask
     fill = fill + fade[..., None] * spread(frame - fill, context)
     return fill + keep[..., None] * (frame - fill)

@@ -59,10 +59,13 @@ def synthesize_texture(image: np.ndarray, missing: np.ndarray, excluded: np.ndar
     crop = image[box]
     missing = (missing & dilate(thick, 2 * PATCH_RADIUS_PX))[box]
     scale = min(1.0, np.sqrt(MAX_SYNTHESIS_PIXELS / missing.sum()))
-    small, hole, ignored = (
-        cv2.resize(values.astype(np.float32), None, None, scale, scale, cv2.INTER_AREA)
-        for values in (crop, missing, excluded[box])
-    )
+
+    def shrink(values: np.ndarray) -> np.ndarray:
+        return cv2.resize(values.astype(np.float32), None, None, scale, scale, cv2.INTER_AREA)
+
+    small = shrink(crop)
+    hole = shrink(missing)
+    ignored = shrink(excluded[box])
     quantized, restore = _quantize(small, hole > 0, ignored > 0)
     filled = patchmatch.inpaint(
         quantized, hole > 0, global_mask=(ignored > 0) & (hole == 0), patch_size=PATCH_RADIUS_PX

@@ -134,8 +134,10 @@ def _read_run_objects(
     """Return the labels (H, W) of a run's objects by frame, and whether some frames lack them."""
     if label is not None:
         store = open_labeled_run(run, source, label, device).store
-    elif (store := open_run(run, source, FLOW, device).store).labels is None:
-        store = open_run(run, source, OBJECTS, device).store
+    else:
+        store = open_run(run, source, FLOW, device).store
+        if store.labels is None:
+            store = open_run(run, source, OBJECTS, device).store
     label_maps = PackedLabels(
         (t, store.labels_to_video_size(labels))
         for t, labels in enumerate(get_labels(store))

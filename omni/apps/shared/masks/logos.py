@@ -12,9 +12,14 @@ import numpy as np
 __all__ = ["covers_static_logo"]
 
 MAX_SIDE_PX = 960
+"""Long side to which larger frames are reduced."""
+
 MIN_GRADIENT = 5.0
 """Weakest edge, in 8-bit levels per pixel."""
+
 MIN_EDGE_PIXELS = 12
+"""Number of fixed edge pixels that a logo needs."""
+
 MIN_AGREEMENT = 0.8
 """Length of the temporal mean of the unit gradients at a fixed edge."""
 MIN_FIXED_FRACTION = 0.06

@@ -39,8 +39,10 @@ NUM_BINS = 24
 """Number of logarithmic histogram bins from `MIN_RESIDUAL_PX` to `MAX_RESIDUAL_PX`."""
 
 MIN_RESIDUAL_PX = 0.25
+"""Lower end of the histogram of residuals, to which smaller ones are clipped."""
 
 MAX_RESIDUAL_PX = 64.0
+"""Upper end of the histogram of residuals, to which larger ones are clipped."""
 
 MAX_MOTION_LOGIT = 4.0
 """Largest magnitude of the logit that motion contributes."""
@@ -72,10 +74,13 @@ def compute_motion_logits(t: int, flow_graph: FlowGraph, logits: np.ndarray) -> 
     known = residual >= 0
     if min((known & region).sum(), (known & ~region).sum()) < MIN_FIT_POINTS:
         return np.zeros(size, np.float32)
-    foreground, background = (
-        gaussian_filter1d(np.bincount(bins[selection], minlength=NUM_BINS) / selection.sum(), 1)
-        for selection in (known & region, known & ~region)
-    )
+
+    def estimate_density(selection: np.ndarray) -> np.ndarray:
+        counts = np.bincount(bins[selection], minlength=NUM_BINS)
+        return gaussian_filter1d(counts / selection.sum(), 1)
+
+    foreground = estimate_density(known & region)
+    background = estimate_density(known & ~region)
     ratio = np.log((foreground + 1e-3) / (background + 1e-3)).clip(
         -MAX_MOTION_LOGIT, MAX_MOTION_LOGIT
     )

@@ -144,8 +144,9 @@ class MaskPropagator:
             xy, reliability = self._flow_graph.compose(t, source, points)
             xy, pin_weight = self._pinned.correct(t, source, points, xy)
             reliability = (1 - np.abs(pin_weight)) * reliability + np.maximum(pin_weight, 0)
-            warp_arrays = rescale(xy, size, video_size), reliability * inside(xy, size)
-            xy, coverage = (cv2.resize(v.reshape(*size, -1), video_size[::-1]) for v in warp_arrays)
+            reliability = reliability * inside(xy, size)
+            coverage = cv2.resize(reliability.reshape(*size, -1), video_size[::-1])
+            xy = cv2.resize(rescale(xy, size, video_size).reshape(*size, -1), video_size[::-1])
             layers = labels == self.values[:, None, None]
             warped = np.stack([remap_image(layer.astype(np.float32), xy) for layer in layers])
             total = total + warped * coverage

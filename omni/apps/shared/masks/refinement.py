@@ -37,6 +37,7 @@ SOLVER_TOLERANCE = 1e-2
 """Relative residual at which the conjugate gradient solver stops."""
 
 MAX_SOLVER_ITERATIONS = 40
+"""Limit on the iterations of the linear solver."""
 
 
 def refine_logits(image: np.ndarray, logits: np.ndarray) -> np.ndarray:
@@ -51,9 +52,11 @@ def refine_logits(image: np.ndarray, logits: np.ndarray) -> np.ndarray:
     """
     unary = logits + _compute_color_logits(image, logits)
     lab = cv2.cvtColor(image, cv2.COLOR_RGB2LAB).astype(np.float32)
-    horizontal, vertical = (np.square(np.diff(lab, axis=axis)).sum(-1) for axis in (1, 0))
+    horizontal = np.square(np.diff(lab, axis=1)).sum(-1)
+    vertical = np.square(np.diff(lab, axis=0)).sum(-1)
     scale = EDGE_SENSITIVITY / max(1.0, float(horizontal.mean() + vertical.mean()))
-    horizontal, vertical = (np.exp(-scale * contrast) + 1e-3 for contrast in (horizontal, vertical))
+    horizontal = np.exp(-scale * horizontal) + 1e-3
+    vertical = np.exp(-scale * vertical) + 1e-3
     diagonal = np.full(logits.shape, DATA_WEIGHT, np.float32)
     diagonal[:, :-1] += horizontal
     diagonal[:, 1:] += horizontal
@@ -104,11 +107,14 @@ def _compute_color_logits(image: np.ndarray, logits: np.ndarray) -> np.ndarray:
         return np.zeros_like(logits)
     background = np.zeros((1, 65))
     foreground = np.zeros((1, 65))
+
     # With zero iterations, GrabCut only fits the mixtures. It draws from its thread's generator,
     # whose state cannot be saved. That of a new thread is always the same, and is not the caller's.
-    arguments = samples, region, (0, 0, 0, 0), background, foreground, 0, cv2.GC_INIT_WITH_MASK
+    def fit_color_models() -> None:
+        cv2.grabCut(samples, region, (0, 0, 0, 0), background, foreground, 0, cv2.GC_INIT_WITH_MASK)
+
     with ThreadPoolExecutor(1) as thread:
-        thread.submit(lambda: cv2.grabCut(*arguments)).result()
+        thread.submit(fit_color_models).result()
     levels = (np.arange(NUM_COLOR_BINS) + 0.5) * (256 / NUM_COLOR_BINS)
     colors = np.stack(np.meshgrid(levels, levels, levels, indexing="ij"), -1).reshape(-1, 3)
     ratio = np.log(

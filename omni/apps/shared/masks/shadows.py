@@ -41,8 +41,10 @@ MIN_CONTACT_FRACTION = 0.5
 """Fraction of its own frames in which an attached shadow touches the object."""
 
 DETACHED_RADIUS = 1.5
+"""Largest distance of a detached shadow from its object, in object sizes."""
+
 MIN_DETACHED_FRACTION = 0.8
-"""A detached shadow is within this many object sizes in this fraction of the object's frames."""
+"""Fraction of the object's frames in which a detached shadow is within `DETACHED_RADIUS`."""
 
 FULL_WEIGHT_TRAVEL = 1.0
 """Distance that an object must have moved for a frame's vote to count fully, in object sizes."""
@@ -51,9 +53,16 @@ FULL_WEIGHT_CLEARANCE = 0.4
 """The same for a source pixel's distance from any object. Nearer ones may be in shadow too."""
 
 NUM_TRACKS = 900
+"""Approximate number of grid points by which other frames are aligned with a frame."""
+
 MAX_PLANES = 4
+"""Limit on the number of homographies between two frames."""
+
 MIN_PLANE_TRACKS = 12
+"""Number of inliers that a homography needs."""
+
 INLIER_THRESHOLD_PX = 1.5
+"""Largest error of a homography's inliers, before scaling by `tolerance_scale`."""
 
 FOLLOWING_TOLERANCE = 0.3
 """Tracks that differ from the object's motion by less than this fraction of it are not fitted."""
@@ -68,8 +77,10 @@ BLACK_OFFSET = 10.0
 """Gray levels added before taking logarithms, which limits the noise of dark pixels."""
 
 PENUMBRA_DARKENING = 0.06
+"""Drop in log brightness that a shadow exceeds everywhere."""
+
 UMBRA_DARKENING = 0.2
-"""Drops in log brightness: a shadow exceeds the first everywhere, and the second in its core."""
+"""Drop in log brightness that a shadow exceeds in its core."""
 
 MAX_TINT = 0.6
 """Largest difference between the darkening of the color channels, relative to their mean."""
@@ -174,13 +185,13 @@ class ShadowDetector:
     def link_candidates(self, candidates: Mapping[int, np.ndarray]) -> dict[int, np.ndarray]:
         """Select the object's shadow (h, w) among the candidates of all frames.
 
-        Regions that overlap in adjacent frames form a chain. A chain is a shadow if it mostly
+        Regions that overlap in adjacent frames form a group. A group is a shadow if it mostly
         touches the object, or accompanies it through the shot; passing traffic does neither. A
         shadow is interpolated where a single frame misses it.
         """
         margin = MARGIN_PX * tolerance_scale(self.store.size)
         shots = self.store.shots
-        chains: DisjointSet = DisjointSet()
+        groups: DisjointSet = DisjointSet()
         regions = {}
         distances = {}
         for t in sorted(candidates):
@@ -188,25 +199,25 @@ class ShadowDetector:
             count, regions[t] = cv2.connectedComponents(grown, ltype=cv2.CV_16U)
             previous = self._carry(regions, t - 1, t)
             size = _measure_size(self.masks[t])
-            to_object, to_any = map(_compute_distance, (self.masks[t], self.occupied[t]))
+            to_object = _compute_distance(self.masks[t])
+            to_any = _compute_distance(self.occupied[t])
             for k in range(1, count):
                 region = regions[t] == k
                 distance = to_object[region].min()
                 is_nearest = distance <= to_any[region].min() + margin
                 distances[t, k] = distance / size if is_nearest else np.inf
-                chains.add((t, k))
+                groups.add((t, k))
                 for other in set(previous[region].tolist()) - {0}:
-                    chains.merge((t, k), (t - 1, other))
+                    groups.merge((t, k), (t - 1, other))
         shadows = {t: np.zeros_like(mask) for t, mask in candidates.items()}
-        for chain in chains.subsets():
-            touching, near, duration = (
-                len({t for t, k in chain if distances[t, k] <= radius})
-                for radius in (CONTACT_RADIUS, DETACHED_RADIUS, np.inf)
-            )
-            visible = np.count_nonzero(shots[list(candidates)] == shots[min(chain)[0]])
+        for group in groups.subsets():
+            touching = len({t for t, k in group if distances[t, k] <= CONTACT_RADIUS})
+            near = len({t for t, k in group if distances[t, k] <= DETACHED_RADIUS})
+            duration = len({t for t, _ in group})
+            visible = np.count_nonzero(shots[list(candidates)] == shots[min(group)[0]])
             is_attached = duration > 1 and touching >= MIN_CONTACT_FRACTION * duration
             if is_attached or near >= MIN_DETACHED_FRACTION * visible:
-                for t, k in chain:
+                for t, k in group:
                     shadows[t] |= regions[t] == k
         return {
             t: shadow | (self._carry(shadows, t - 1, t) & self._carry(shadows, t + 1, t))

@@ -122,7 +122,7 @@ def compute_logits(
     objects = propagator.list_object_masks()
     size = (network.side, network.side)
     cache = None if run is None else _locate_cache(propagator, network.device, run)
-    incomplete = defaultdict[int, dict[int, np.ndarray]](dict)
+    incomplete: defaultdict[int, dict[int, np.ndarray]] = defaultdict(dict)
     with spool_frames((resize_frame(frame, size) for frame in frames), num_frames) as resized:
         segmenter = Segmenter(resized, lambda: network, recent_frames=RECENT_FRAMES)
         for index, t, logits in segmenter.propagate(objects):
@@ -142,6 +142,6 @@ def _locate_cache(propagator: MaskPropagator, device: torch.device, run: Path) -
         {t: hashlib.sha256(np.packbits(mask).data).hexdigest() for t, mask in masks.items()}
         for masks in propagator.list_object_masks()
     ]
-    arguments = published_name("sam2"), device.type, objects
-    key = Stage("mask_logits", (FRAMES,)).key(Store(run).keys, None, *arguments)
+    stage = Stage("mask_logits", (FRAMES,))
+    key = stage.key(Store(run).keys, None, published_name("sam2"), device.type, objects)
     return ArrayFile(RunPaths(run).mask_logits, key)
