@@ -35,7 +35,8 @@ from omni.preprocess.key_frames import MAX_KEY_FRACTION, choose_key_frames
 from omni.preprocess.objects.stage import load_segmentation_network, write_object_labels
 from omni.preprocess.parallel import NETWORK_THREAD_BYTES, run_items, worker_count
 from omni.preprocess.shots import assign_shot_ids, find_dissolves
-from omni.runtime.threads import chunk_slices, count_threads, map_in_order, run_tasks, torch_threads
+from omni.runtime.chunking import AdaptiveChunker
+from omni.runtime.threads import count_threads, map_in_order, run_tasks, torch_threads
 from omni.storage.codec import FLOW_SCALE, PairMaps, encode_descriptors, pack_consistency
 from omni.storage.key_frames import select_key_frames, select_rows
 from omni.storage.manifest import serialize_timeline
@@ -59,6 +60,9 @@ logger = logging.getLogger(__name__)
 
 _GPU_BATCH_PIXELS = 1 << 22
 """Total area of the frame pairs that a GPU checks at once, with about 100 bytes per pixel."""
+
+_GROUP_PAIRS = 16
+"""Number of frame pairs that a worker checks before they are marked as done."""
 
 
 def write_frames(job: Job) -> None:
@@ -318,18 +322,21 @@ def _run_pair_batches(
     bar: tqdm,
     work: Callable[[Sequence[int]], None],
 ) -> None:
-    """Call `work` on batches of pairs of one gap that suit the job's device, by increasing gap."""
+    """Call `work` on batches of pairs of one gap that suit the job's device, by increasing gap.
+
+    A batch that runs out of memory is repeated in halves, so `work` must be safe to retry.
+    """
     on_cpu = job.device == "cpu"
     count = 1 if on_cpu else max(1, _GPU_BATCH_PIXELS // math.prod(job.size))
+    chunker = AdaptiveChunker(min(count, _GROUP_PAIRS), torch.device(job.device), min_size=1)
 
     def run(group: Sequence[int]) -> None:
         with torch_threads(1):  # each worker has one core
-            for part in chunk_slices(len(group), count):
-                work(group[part])
+            chunker.map(lambda part: work(group[part]), len(group))
         job.store.release()
 
     workers = worker_count(job.config.flow.workers) if on_cpu else 1
-    run_items(stage, levels_by_gap(pairs), run, workers, bar, batch=16)
+    run_items(stage, levels_by_gap(pairs), run, workers, bar, batch=_GROUP_PAIRS)
 
 
 def write_chained(job: Job) -> None:

@@ -2,6 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Sequence
+from functools import partial
 from itertools import chain, pairwise
 
 import numpy as np
@@ -131,18 +132,24 @@ class FlowWriter:
             batches = [(prepared[k], images[k]) for k in chunk_slices(len(group), provider.batch)]
             return list(chain.from_iterable(remote.map(_estimate, batches)))
 
+        def compose_initial(group: Sequence[int]) -> list[Tensor | None]:
+            work = partial(self._compose_shorter_flows, size=frames.shape[1:3], device=device)
+            if isinstance(provider, RaftFlow) and not provider.refines_on_host:
+                return provider.map_batches(work, group)
+            return work(group)
+
         def compute_group(group: Sequence[int]) -> None:
-            composed = self._compose_shorter_flows(group, frames.shape[1:3], device)
-            estimated = estimate(group, [composed.get(k) for k in group])
-            for k, values in zip(group, estimated, strict=True):
+            initial = compose_initial(group)
+            estimated = estimate(group, initial)
+            for k, composed, values in zip(group, initial, estimated, strict=True):
                 source, target = pairs[k].tolist()
                 stored = self._background.zero_static_flow(
                     source, target, resize_flow(values, self._size)
                 )
                 if outlines is not None and outlines.has_regions(source):
                     guess = stored
-                    if k in composed:
-                        guess = resize_flow(download(composed[k][None])[0], self._size)
+                    if composed is not None:
+                        guess = resize_flow(download(composed[None])[0], self._size)
                     stored = outlines.fill_flat_regions(source, target, stored, guess)
                 flow[k][:] = encode_flow(stored[:: flow.spacing[k], :: flow.spacing[k]])
             release_pages(video for video in (frames, originals) if video is not None)
@@ -155,8 +162,12 @@ class FlowWriter:
     @torch_threads(1)  # each worker has one core
     def _compose_shorter_flows(
         self, group: Sequence[int], size: tuple[int, int], device: torch.device
-    ) -> dict[int, Tensor]:
-        """Return the initial flows (2, h, w) of the pairs that are not adjacent, at `size`."""
+    ) -> list[Tensor | None]:
+        """Compose the initial flow of each pair on a device.
+
+        Returns:
+            The `(2, h, w)` flows at `size`, on the host, with None for adjacent frames.
+        """
         batches: defaultdict[tuple, dict[int, list[int]]] = defaultdict(dict)
         for k in group:
             links = self._list_links(*self._pairs[k].tolist())
@@ -170,8 +181,8 @@ class FlowWriter:
                 stored = [self._flow[path[step]] for path in paths.values()]
                 link = upload(stored, device) / FLOW_SCALE
                 total = compose(total, link, (1, spacing))
-            composed.update(zip(paths, tensors.resize_flow(total, size), strict=True))
-        return composed
+            composed.update(zip(paths, tensors.resize_flow(total, size).cpu(), strict=True))
+        return [composed.get(k) for k in group]
 
     def _list_links(self, source: int, target: int) -> list[int]:
         """List the pairs that lead from one frame to another."""

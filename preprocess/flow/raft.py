@@ -15,10 +15,10 @@ Source: Teed and Deng, RAFT: Recurrent All-Pairs Field Transforms for Optical Fl
 import hashlib
 import logging
 import math
-from collections.abc import Hashable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass, field
 from threading import Lock
-from typing import Protocol
+from typing import Protocol, TypeVar
 
 import cv2
 import numpy as np
@@ -76,6 +76,9 @@ GPU_BATCH_PIXELS = 2**22
 
 NETWORK_BATCH_PAIRS = 8
 """Number of these pairs that RAFT sees at once, because its correlation pyramids are large."""
+
+_Item = TypeVar("_Item")
+_Result = TypeVar("_Result")
 
 
 def choose_input_size(size: tuple[int, int], resolution: int) -> tuple[int, int]:
@@ -168,7 +171,7 @@ class _Pair:
     Attributes:
         source: Source frame.
         target: Target frame.
-        flow_init: `(2, h, w)` initial flow on any device, or None for adjacent frames.
+        flow_init: `(2, h, w)` initial flow on the host, or None for adjacent frames.
         exposure: `(3, 4)` transform of the target's colors to those of the source.
         prewarp: Whether the network gets the target warped by the initial flow.
     """
@@ -183,7 +186,8 @@ class _Pair:
 class RaftFlow:
     """Flow provider that refines the predictions of RAFT.
 
-    The workers take turns on the device, and prepare or store their batches in between.
+    The workers take turns on the device, in `map_batches`, and prepare or store their batches in
+    between.
 
     Args:
         network: RAFT on its device.
@@ -241,12 +245,14 @@ class RaftFlow:
     def estimate_frames(
         self, pairs: Sequence[Sequence[RaftFrame]], initial: Sequence[Tensor | None]
     ) -> list[np.ndarray]:
-        """Do the same for pairs of frames that recur, given initial flows `(2, h, w)` or None."""
+        """Estimate the `(h, w, 2)` flow between frames that recur in other pairs.
+
+        Args:
+            pairs: Source and target frame of each pair.
+            initial: `(2, h, w)` initial flow of each pair, on the host, or None.
+        """
         prepared = _prepare(pairs, initial)
-        flows: list[np.ndarray] = []
-        with self._lock:
-            while len(flows) < len(pairs):
-                flows += self._try_batch(prepared[len(flows) :][: self.batch])
+        flows = self.map_batches(lambda batch: list(download(self._run(batch))), prepared)
         if not self.refines_on_host:
             return flows
         return [
@@ -259,14 +265,33 @@ class RaftFlow:
             for pair, flow in zip(prepared, flows, strict=True)
         ]
 
-    def _try_batch(self, pairs: Sequence[_Pair]) -> list[np.ndarray]:
-        """Return the flows of a batch, or none if memory ran out and the caller should retry.
+    def map_batches(
+        self, work: Callable[[Sequence[_Item]], list[_Result]], pairs: Sequence[_Item]
+    ) -> list[_Result]:
+        """Take a turn on the device, and process frame pairs in batches that fit in its memory.
+
+        Args:
+            work: Function that returns one result per pair of a batch, and is safe to retry. The
+                results must be on the host, since a retry cannot free what other workers hold.
+            pairs: Frame pairs, in any form that `work` accepts.
+        """
+        results: list[_Result] = []
+        with self._lock:
+            while len(results) < len(pairs):
+                remaining = pairs[len(results) :]
+                results += self._try_batch(work, remaining[: self.batch])
+        return results
+
+    def _try_batch(
+        self, work: Callable[[Sequence[_Item]], list[_Result]], pairs: Sequence[_Item]
+    ) -> list[_Result]:
+        """Return the results of a batch, or none if memory ran out and the caller should retry.
 
         The feature cache is then cleared and the batch size halved. The error propagates when
         a single pair fails with no other frames in the cache.
         """
         try:
-            return list(download(self._run(pairs)))
+            return work(pairs)
         except (RuntimeError, MemoryError) as error:
             if not is_out_of_memory(error) or (self.network.clear_cache() <= 2 and len(pairs) == 1):
                 raise

@@ -61,5 +61,8 @@ class FixedNetwork:
         self.inputs += pairs
         return upload([self.search(*pair) for pair in pairs], self.device)
 
+    def clear_cache(self):
+        return 0
+
     def search(self, first, second, flow_init):
         return np.broadcast_to(self.flow, flow_init.shape)

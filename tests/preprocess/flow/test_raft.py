@@ -3,11 +3,12 @@
 import cv2
 import numpy as np
 import pytest
+import torch
 from flow_images import FixedNetwork, make_texture, translate
 
 from omni.config import load_config
-from omni.preprocess import pipeline
-from omni.preprocess.flow import tensors
+from omni.preprocess import pipeline, stages
+from omni.preprocess.flow import compute, tensors
 from omni.preprocess.flow.raft import RaftFlow
 from omni.storage.codec import decode_flow
 
@@ -98,6 +99,34 @@ def test_the_network_sees_the_frames_at_its_own_resolution(tmp_path, monkeypatch
     assert np.median(decode_flow(store.flow[len(store.pairs) - 2])[..., 0]) == pytest.approx(
         -12, abs=0.1
     )
+
+
+@pytest.mark.parametrize(("module", "step"), [(compute, "compose"), (stages, "check_consistency")])
+def test_batches_of_flows_shrink_when_memory_runs_out(module, step, tmp_path, monkeypatch, caplog):
+    def preprocess_in_batches(name):
+        provider = RaftFlow(PyramidNetwork(), workers=2)
+        provider.refines_on_host = False
+        provider._max_batch = 8
+        (tmp_path / name).mkdir()
+        return preprocess_pan(provider, tmp_path / name, monkeypatch)
+
+    unlimited = getattr(module, step)
+
+    def limited(flows, *arguments):
+        if len(flows) > 1:
+            raise torch.OutOfMemoryError("CUDA out of memory")
+        return unlimited(flows, *arguments)
+
+    # Every device name but "cpu" gets the batches of a GPU.
+    monkeypatch.setattr("omni.preprocess.job.Job.device", "cpu:0")
+    expected = preprocess_in_batches("ample")
+    monkeypatch.setattr(module, step, limited)
+    store = preprocess_in_batches("scarce")
+
+    assert "out of memory" in caplog.text
+    for k in range(len(expected.pairs)):
+        assert np.abs(decode_flow(store.flow[k]) - decode_flow(expected.flow[k])).mean() < 0.01
+        assert np.mean(store.consistency[k] == expected.consistency[k]) > 0.99
 
 
 def test_a_blurred_motion_boundary_is_restored(make_provider):
