@@ -25,7 +25,7 @@ class AdaptiveChunker:
     """Splits work into chunks, and halves the chunk size after each out-of-memory error.
 
     Attributes:
-        size: Current number of points per chunk.
+        size: Current number of items per chunk.
         device: Device on which the work runs.
         min_size: Size at or below which an out-of-memory error is raised instead of retried.
     """
@@ -50,5 +50,5 @@ class AdaptiveChunker:
             # Outside the handler, the traceback no longer keeps the failed chunk's arrays alive.
             self.size //= 2
             release_device_memory(self.device)
-            log.warning("out of memory: continuing in chunks of %d points", self.size)
+            log.warning("out of memory: continuing in chunks of %d", self.size)
         return results

@@ -287,7 +287,7 @@ def test_out_of_memory_halves_batches_and_chunks(small_store, tmp_path):
     result = subprocess.run(command, capture_output=True, text=True, timeout=300, env=environment)
     assert result.returncode == 0, result.stderr[-2000:]
     assert "out of memory" in result.stderr
-    assert "continuing in chunks of 8192 points" in result.stderr
+    assert "continuing in chunks of 8192" in result.stderr
     assert load_checkpoint(tmp_path / "c.safetensors")["halvings"] > 0
 
 

@@ -1,4 +1,4 @@
-"""Fusion of correlated estimates and flow chaining."""
+"""Combination of correlated estimates and flow chaining."""
 
 from dataclasses import replace
 
