@@ -15,9 +15,6 @@ from omni.geometry.coords import tolerance_scale
 
 __all__ = ["evaluate_held_out", "read_held_out_errors"]
 
-METRIC_NAMES = ("median", "mean", "within_1px", "within_3px", "outliers")
-"""Names of the values that `evaluate_held_out` returns, in order."""
-
 OUTLIER_THRESHOLD_PX = 16.0
 """Error above which a position is an outlier, in pixels at a 256 px short side."""
 
@@ -27,33 +24,40 @@ def evaluate_held_out(reader: FieldReader, tracks: LongTracks) -> dict[str, floa
     """Query the field at the start of each track, and compare with its other confident positions.
 
     Returns:
-        The median and mean error in processing pixels, the fractions within 1 and 3 pixels, and
-        the fraction of outliers, by `METRIC_NAMES`. Empty if there is no such position.
+        The `median` and `mean` error in processing pixels, and the fractions `within_1px`,
+        `within_3px` and `outliers`. Empty if no track has a confident position to compare with.
     """
     size = reader.field.size
-    device = reader.frames.device
-    start = tracks.compute_weights(size).argmax(1)
+    query_frames = tracks.compute_weights(size).argmax(1)
     frames = torch.arange(tracks.xy.shape[1])
-    scored = tracks.is_confident & (frames != start[:, None])
-    if not scored.any():
+    is_scored = tracks.is_confident & (frames != query_frames[:, None])
+    if not is_scored.any():
         return {}
-    xy = tracks.xy[torch.arange(len(start)), start].to(device)
-    time = start.to(device)
-    seeds = Seeds(*(values[:, None] for values in (xy, time, reader.locate(xy, time))))
-    path = reader.move(seeds, frames.to(device))[..., :2].cpu()
-    distance = (path - tracks.xy).norm(dim=-1)[scored]
-    masks = distance < 1, distance < 3, distance > OUTLIER_THRESHOLD_PX * tolerance_scale(size)
-    values = distance.median(), distance.mean(), *(mask.float().mean() for mask in masks)
-    return dict(zip(METRIC_NAMES, map(float, values), strict=True))
+
+    device = reader.frames.device
+    xy = tracks.xy[torch.arange(len(query_frames)), query_frames].to(device)
+    time = query_frames.to(device)
+    depth = reader.locate(xy, time)
+    seeds = Seeds(xy[:, None], time[:, None], depth[:, None])
+    predicted_xy = reader.move(seeds, frames.to(device))[..., :2].cpu()
+
+    error = (predicted_xy - tracks.xy).norm(dim=-1)[is_scored]
+    is_outlier = error > OUTLIER_THRESHOLD_PX * tolerance_scale(size)
+    return {
+        "median": float(error.median()),
+        "mean": float(error.mean()),
+        "within_1px": float((error < 1).float().mean()),
+        "within_3px": float((error < 3).float().mean()),
+        "outliers": float(is_outlier.float().mean()),
+    }
 
 
 def read_held_out_errors(checkpoint: Path, key: str) -> list[dict[str, float]]:
     """Return the last evaluation of each window that has one, with the index as `window`."""
     errors = []
-    for state in filter(None, read_windows(checkpoint, key)):
-        if state["history"]:
-            metrics = {
-                name: value for name, value in state["history"][-1].items() if name != "step"
-            }
+    for state in read_windows(checkpoint, key):
+        if state and state["history"]:
+            latest = state["history"][-1]
+            metrics = {name: value for name, value in latest.items() if name != "step"}
             errors.append({"window": state["window"], **metrics})
     return errors

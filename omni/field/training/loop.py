@@ -26,7 +26,7 @@ from omni.field.checkpoint import (
 )
 from omni.field.training.sampling import Sampler
 from omni.field.training.schedules import learning_rate
-from omni.field.training.update import CapturedUpdate, Update
+from omni.field.training.update import CapturedUpdate, Update, UpdateResult
 from omni.runtime.device import release_device_memory
 from omni.runtime.memory import is_out_of_memory
 from omni.runtime.progress import progress_bar
@@ -77,6 +77,9 @@ class TrainingLoop(Generic[_Sampler]):
 
     Attributes:
         on_scalars: Called with the step and a dict of scalars every `LOG_INTERVAL_STEPS` steps.
+        step: Number of completed steps.
+        lr_scale: Factor on all learning rates, which each rollback halves.
+        rollbacks: Number of times that the loss has diverged.
         history: Results of `evaluate`, each with its step.
     """
 
@@ -101,10 +104,12 @@ class TrainingLoop(Generic[_Sampler]):
         self.optimizer = update.optimizer
         self.device = sampler.generator.device
         self.on_scalars: Callable[[int, dict[str, float]], None] = lambda step, values: None
+
         self.step = 0
         self.lr_scale = 1.0
         self.rollbacks = 0
         self.history: list[dict[str, float]] = []
+
         self._eager_update = update
         self.update = self._make_update()
         self._skipped_updates = torch.zeros((), device=self.device)
@@ -116,12 +121,14 @@ class TrainingLoop(Generic[_Sampler]):
 
         Raises:
             Interrupted: A stop signal was received. The checkpoint is saved first.
-            CancelledError: The same, if another thread or process received the signal.
+            CancelledError: Another thread or process received a stop signal. The checkpoint is
+                saved first.
             OmniError: The checkpoint cannot be written, or another process has locked the run.
         """
         self._last_good_state = self._resume() or self.state()
         if self.finished:
             return
+
         if self.step == 0:
             self._show()
         with (
@@ -133,6 +140,7 @@ class TrainingLoop(Generic[_Sampler]):
                 if time.monotonic() - self._saved_at > self.optim.checkpoint_seconds:
                     self.save()
             self.save()
+
         if self._stop_signal is not None:
             raise Interrupted(self._stop_signal)
         raise_if_canceled()
@@ -167,76 +175,90 @@ class TrainingLoop(Generic[_Sampler]):
         if terms is None:
             bar.n = self.step
             return False
+
         self.step += 1
         bar.update()
         if self.step % LOG_INTERVAL_STEPS == 0:
-            values = {f"loss/{name}": float(value) for name, value in terms.items()}
-            for group in self.optimizer.param_groups:
-                values[f"lr/{group['name']}"] = float(group["lr"])
-            self.on_scalars(self.step, values)
+            self._report_scalars(terms)
+
         if self.step % self.optim.evaluate_every == 0 or self.step == self.steps:
-            result = self.evaluate()
-            if not self._all_finite(result):
+            metrics = self.evaluate()
+            if not self._all_finite(metrics):
                 self._roll_back()
                 bar.n = self.step
                 return False
-            if result:
-                self.history.append({"step": self.step, **result})
-                self.on_scalars(self.step, {f"held_out/{k}": v for k, v in result.items()})
-                bar.set_postfix(held_out=f"{result['median']:.2f}px", refresh=False)
+            if metrics:
+                self._record_metrics(metrics, bar)
             self._last_good_state = self.state()
         return True
+
+    def _report_scalars(self, terms: dict[str, Tensor]) -> None:
+        """Pass the loss terms and the learning rates to `on_scalars`."""
+        scalars = {f"loss/{name}": float(value) for name, value in terms.items()}
+        for group in self.optimizer.param_groups:
+            scalars[f"lr/{group['name']}"] = float(group["lr"])
+        self.on_scalars(self.step, scalars)
+
+    def _record_metrics(self, metrics: dict[str, float], bar: tqdm) -> None:
+        """Add an evaluation to the history, and show it in the summaries and the progress bar."""
+        self.history.append({"step": self.step, **metrics})
+        self.on_scalars(self.step, {f"held_out/{name}": value for name, value in metrics.items()})
+        bar.set_postfix(held_out=f"{metrics['median']:.2f}px", refresh=False)
 
     def train_step(self) -> dict[str, Tensor] | None:
         """Run one update and return its loss terms, or None after a rollback or memory error."""
         fraction = self.step / self.steps
         try:
-            result = self._apply_batch(fraction)
+            outcome = self._apply_batch(fraction)
         except Exception as error:
             if not is_out_of_memory(error) or max(self.sampler.counts) == 1:
                 raise
-            result = None
-        if result is None:  # outside the handler, whose traceback keeps the batch alive
+            outcome = None
+        if outcome is None:  # outside the handler, whose traceback keeps the batch alive
             self._halve_batch()
             return None
-        batch, terms, residuals, finite = result
-        self._skipped_updates += ~finite
+
+        batch, result = outcome
+        self._skipped_updates += ~result.is_finite
         if self._should_synchronize() and self._skipped_updates > 0:
             self._roll_back()
             return None
-        self.sampler.record_residuals(batch, residuals)
-        return terms
+        self.sampler.record_residuals(batch, result.residuals)
+        return result.terms
 
-    def _apply_batch(self, fraction: float) -> tuple[Any, dict[str, Tensor], Any, Tensor]:
+    def _apply_batch(self, fraction: float) -> tuple[Any, UpdateResult]:
         """Draw a batch, and return it with the results of its update.
 
         This is a separate method so that its tensors are freed after an out-of-memory error.
         """
         batch = self.sampler.draw(fraction)
         rate = self.lr_scale * learning_rate(self.step, self.steps)
-        return batch, *self.update(batch, self.schedule(fraction), rate)
+        return batch, self.update(batch, self.schedule(fraction), rate)
 
     def _should_synchronize(self) -> bool:
         """Return whether to check for skipped updates now, which would stall a GPU."""
         intervals = LOG_INTERVAL_STEPS, self.optim.evaluate_every, self.steps
-        return self.device.type == "cpu" or any((self.step + 1) % n == 0 for n in intervals)
+        is_report_due = any((self.step + 1) % interval == 0 for interval in intervals)
+        return self.device.type == "cpu" or is_report_due
 
     def _make_update(self) -> Update | CapturedUpdate:
         """Return the update function for the current optimizer state."""
-        captures = self.device.type == "cuda" and self.optim.cuda_graphs
-        return CapturedUpdate(self._eager_update) if captures else self._eager_update
+        if self.device.type == "cuda" and self.optim.cuda_graphs:
+            return CapturedUpdate(self._eager_update)
+        return self._eager_update
 
-    def _all_finite(self, result: dict[str, float]) -> bool:
+    def _all_finite(self, metrics: dict[str, float]) -> bool:
         """Return whether the metrics and all parameters are finite."""
         finite = [torch.isfinite(parameter).all() for parameter in self.model.parameters()]
-        return all(map(math.isfinite, result.values())) and bool(torch.stack(finite).all())
+        return all(map(math.isfinite, metrics.values())) and bool(torch.stack(finite).all())
 
     def state(self) -> dict[str, Any]:
         """Return a copy of the complete training state, as tensors and plain values."""
+        header = self.checkpoint.header if self.checkpoint else {}
         moments = self.optimizer.state_dict()["state"]
         return copy.deepcopy(
             {
-                **(self.checkpoint.header if self.checkpoint else {}),
+                **header,
                 "step": self.step,
                 "rate": self.lr_scale,
                 "rollbacks": self.rollbacks,
@@ -257,14 +279,16 @@ class TrainingLoop(Generic[_Sampler]):
         """
         if self.checkpoint is None:
             return
+
         require_lock(self.checkpoint.run)
-        resuming = self._conclude() if self.finished else {"good": self._last_good_state}
-        save_checkpoint(self.checkpoint.path, self.state() | resuming)
+        extra_entries = self._conclude() if self.finished else {"good": self._last_good_state}
+        save_checkpoint(self.checkpoint.path, self.state() | extra_entries)
         self._saved_at = time.monotonic()
 
     def _conclude(self) -> dict[str, Any]:
         """Return the entries in which the checkpoint of a finished loop differs from its state."""
-        return {"optimizer": {}}  # without what only resuming needs, it takes a sixth of the space
+        # Without the optimizer and the last good state, the file takes a sixth of the space.
+        return {"optimizer": {}}
 
     def _resume(self) -> dict[str, Any] | None:
         """Load the checkpoint and return its last good state, or None if it cannot be resumed."""
@@ -276,18 +300,20 @@ class TrainingLoop(Generic[_Sampler]):
         except DamagedError:
             log.warning("%s is damaged; restarting the %s of its window", path, self.title)
             return None
+
         if state["key"] != header["key"]:
             log.warning("code, inputs or settings have changed; restarting the %s", self.title)
             return None
         if state["window"] != header["window"]:
             return None
-        good = state.pop("good", state)
+
+        last_good = state.pop("good", state)  # a finished loop saves none
         with reject_inconsistent(path):
-            for part in (good, state):  # validate both, so that a rollback cannot fail later
+            for part in (last_good, state):  # validate both, so that a rollback cannot fail later
                 self._restore(part)
         if not self.finished:
             log.info("resuming the %s at step %d of %d", self.title, self.step, self.steps)
-        return good
+        return last_good
 
     def _restore(self, state: dict[str, Any]) -> None:
         """Load a training state and validate its tensors, which may come from an untrusted file.
@@ -300,6 +326,7 @@ class TrainingLoop(Generic[_Sampler]):
         self.update = self._make_update()
         self._skipped_updates.zero_()
         self.sampler.load_state_dict(state["sampler"])
+
         self.step = state["step"]
         self.history = state["history"]
         self.lr_scale = state["rate"]
@@ -308,13 +335,15 @@ class TrainingLoop(Generic[_Sampler]):
 
     def _roll_back(self) -> None:
         """Return to the last good state with half the learning rate."""
-        rollbacks = self.rollbacks + 1
-        rate = self.lr_scale / 2
         message = "the %s diverged at step %d: rolling back and halving the learning rate"
         log.warning(message, self.title, self.step)
+
+        # Restoring resets these two values, but repeated rollbacks must accumulate.
+        rollbacks = self.rollbacks + 1
+        lr_scale = self.lr_scale / 2
         self._restore(self._last_good_state)
         self.rollbacks = rollbacks
-        self.lr_scale = rate
+        self.lr_scale = lr_scale
         self.sampler.reseed(rollbacks)  # otherwise the same batch would be drawn again
 
     def _halve_batch(self) -> None:

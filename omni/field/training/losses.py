@@ -16,21 +16,27 @@ OUTLIER_SCALE_PX = 2.0
 """Position error beyond which the penalty grows only logarithmically."""
 
 POSITION_NOISE_PX = 0.2
+"""Position error below which the penalty is quadratic: about the noise in a clean video."""
+
 COLOR_NOISE = 0.01
-"""Errors below which the penalties are quadratic: about the noise of a clean video."""
+"""Color error below which the penalty is quadratic: about the noise of a clean video."""
+
+DEPTH_WEIGHT_FLOOR = 0.01
+"""Rendering weight added in the depth prior, which bounds the penalty of an empty depth."""
 
 
 def flow(residual: Tensor, scale: float | Tensor = OUTLIER_SCALE_PX) -> Tensor:
     """Compute the robust length `s log(1 + |residual| / s)` (...) of position errors (..., D).
 
     Up to the scale s, it is close to the L1 loss of OmniMotion, eq. 6. Its gradient vanishes for
-    large errors, such as those of tracks on another surface.
+    large errors, as when a track lies on another surface.
 
     >>> round(flow(torch.tensor([3.0, 4.0]), 5.0).item(), 2)
     3.47
     """
     squared = sum(part.square() for part in residual.unbind(-1)) + POSITION_NOISE_PX**2
-    return scale * (torch.as_tensor(squared).sqrt() / scale).log1p()
+    length = torch.as_tensor(squared).sqrt()
+    return scale * (length / scale).log1p()
 
 
 def photometric(color: Tensor, observed: Tensor) -> Tensor:
@@ -65,7 +71,8 @@ def depth_prior(weight: Tensor, depth: Tensor, expected: Tensor) -> Tensor:
         expected: (...) pseudo-depth of each ray.
     """
     nearness = (1 - (depth - expected).abs()).clamp(min=0)
-    return -((weight * nearness).sum(0) + 0.01).log()
+    nearby_weight = (weight * nearness).sum(0)
+    return -(nearby_weight + DEPTH_WEIGHT_FLOOR).log()
 
 
 def distortion(weight: Tensor) -> Tensor:

@@ -11,8 +11,11 @@ from torch import Tensor
 
 __all__ = ["HardMiner"]
 
-ERROR_RANGE = (0.03, 1.0)
-"""Bounds on the mined error, so that examples that cannot be fitted do not dominate."""
+MIN_ERROR = 0.03
+"""Lower bound on the mined error, so that well-fitted examples are still drawn."""
+
+MAX_ERROR = 1.0
+"""Upper bound on the mined error, so that examples that cannot be fitted do not dominate."""
 
 UPDATE_RATE = 0.4
 """Weight of a new error in the moving average."""
@@ -26,20 +29,22 @@ class HardMiner:
         fraction: Fraction of the draws that also weigh the examples by their error.
 
     Attributes:
-        error: (T, M) moving average of each example's error, within `ERROR_RANGE`.
+        error: (T, M) moving average of each example's error, from `MIN_ERROR` to `MAX_ERROR`.
     """
 
     def __init__(self, prior: Tensor, fraction: float):
         self._prior = prior + 1e-9
         self._fraction = fraction
-        self.error = torch.full_like(self._prior, ERROR_RANGE[1] / 2)
+        self.error = torch.full_like(self._prior, MAX_ERROR / 2)
 
     def draw(self, count: int, generator: torch.Generator) -> Tensor:
         """Draw `count` indices (T, N) per frame, in ascending order."""
         prior = self._prior
-        hard = self._prior * self.error
+        hard = prior * self.error
+        # The mean error scales the prior to the same total as the hard weights.
         mean_error = hard.sum(1, keepdim=True) / prior.sum(1, keepdim=True)
         cumulative = torch.lerp(prior * mean_error, hard, self._fraction).cumsum(1)
+
         # Stratified samples have a lower variance, and read memory in order.
         offset = torch.rand(len(prior), count, generator=generator, device=prior.device)
         quantile = (offset + torch.arange(count, device=prior.device)) / count
@@ -49,15 +54,18 @@ class HardMiner:
     def record(self, index: Tensor, error: Tensor, valid: Tensor) -> None:
         """Update the examples `index` (T, N) with their errors (T, N), where `valid` is set."""
         # A skipped update can yield NaN, which would corrupt the sampling probabilities.
-        error = error.nan_to_num(ERROR_RANGE[1]).clamp(*ERROR_RANGE)
+        error = error.nan_to_num(MAX_ERROR).clamp(MIN_ERROR, MAX_ERROR)
+
         valid = valid.float()
         count = torch.zeros_like(self.error).scatter_add_(1, index, valid)
         total = torch.zeros_like(self.error).scatter_add_(1, index, valid * error)
-        self.error.lerp_(total / count.clamp(min=1), UPDATE_RATE * count.clamp(max=1))
+        mean_error = total / count.clamp(min=1)
+        was_drawn = count.clamp(max=1)
+        self.error.lerp_(mean_error, UPDATE_RATE * was_drawn)
 
     def restore(self, error: Tensor) -> None:
         """Load untrusted errors; raise `ValueError` if their shape or range is wrong."""
-        in_range = (error > ERROR_RANGE[0] / 2) & (error < 2 * ERROR_RANGE[1])
+        in_range = (error > MIN_ERROR / 2) & (error < 2 * MAX_ERROR)
         if error.shape != self.error.shape or not in_range.all():
             raise ValueError("hard mining errors have the wrong shape or range")
         self.error.copy_(error)

@@ -47,6 +47,7 @@ def term_weights(config: LossConfig, fraction: float) -> dict[str, float]:
 def _sum_losses(
     field: Field, batch: RayBatch, weights: Mapping[str, float | Tensor]
 ) -> tuple[Tensor, dict[str, Tensor], Residuals]:
+    """Evaluate the weighted sum of the terms, in the form of an `update.Loss`."""
     terms, residuals = compute_losses(field, batch)
     total = torch.stack([weights[name] * term for name, term in terms.items()]).sum()
     # Summing over frames makes the gradient of each frame independent of their number.
@@ -60,21 +61,25 @@ def compute_losses(field: Field, batch: RayBatch) -> tuple[dict[str, Tensor], Re
         The unweighted scalar terms by their names in `LossConfig`, and the residuals.
     """
     scale = tolerance_scale(field.size)
-    count = batch.target.shape[1]
-    matched = slice(count)
-    pixels = slice(count, None)
+    num_matches = batch.target.shape[1]
+    matched = slice(num_matches)
+    pixels = slice(num_matches, None)
     frames = torch.arange(field.num_frames, device=batch.xy.device)[:, None]
     rays = field.cast(batch.xy, frames, batch.jitter)
+
     weight = rays.weight[..., matched]
     canonical = rays.canonical[:, :, matched]
-    mapped = field.bijection.inverse(canonical, batch.target)[..., :2]
+    predicted_xy = field.bijection.inverse(canonical, batch.target)[..., :2]
     # Composite the penalties, not the positions: a mix of two wrong surfaces must not match.
-    trained = weight * (weight > MIN_TRAINED_WEIGHT)
-    flow = (trained * losses.flow((mapped - batch.target_xy) / scale)).sum(0)
+    trained_weight = weight * (weight > MIN_TRAINED_WEIGHT)
+    flow = (trained_weight * losses.flow((predicted_xy - batch.target_xy) / scale)).sum(0)
+
     color = rendering.composite(rays.weight, rays.color)[:, pixels]
     photometric = losses.photometric(color, batch.color)
     depth = losses.depth_prior(rays.weight[..., pixels], rays.depth[..., pixels], batch.depth)
-    surface = canonical.take_along_dim(weight.max(0, keepdim=True).indices[..., None], 0)[0]
+
+    strongest_sample = weight.max(0, keepdim=True).indices
+    surface = canonical.take_along_dim(strongest_sample[..., None], 0)[0]
     terms = {
         "flow": (batch.weight * flow).mean(),
         "photometric": photometric.mean(),
@@ -102,9 +107,15 @@ def measure_acceleration(
     num_frames = len(bijection.planes.motion)
     if num_frames < 3:
         return canonical.new_zeros(())
+
     points = canonical.detach()[:, ::ACCELERATION_STRIDE]
     middle = frames[:, ::ACCELERATION_STRIDE].clamp(1, num_frames - 2)
     path = bijection.deform(points, torch.stack([middle - 1, middle, middle + 1]))
-    extent = bijection.planes.boxes[:, 2:][bijection.bands.find_knot(points[..., 2])] / scale
-    units = torch.cat([extent, torch.full_like(extent[..., :1], PX_PER_KNOT)], -1)
-    return losses.acceleration(*(path * units)).mean()
+
+    # The path has x and y in the unit square of its band, and depth in knots.
+    knot = bijection.bands.find_knot(points[..., 2])
+    square_sides = bijection.planes.boxes[:, 2:]
+    extent = square_sides[knot] / scale
+    px_per_unit = torch.cat([extent, torch.full_like(extent[..., :1], PX_PER_KNOT)], -1)
+    before, now, after = path * px_per_unit
+    return losses.acceleration(before, now, after).mean()

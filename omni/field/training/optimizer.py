@@ -1,6 +1,7 @@
 """Create the optimizers of the warm start and of rendering."""
 
 from collections.abc import Iterable, Mapping
+from typing import Any
 
 import torch
 from torch import nn
@@ -15,11 +16,13 @@ ParameterGroup = tuple[Iterable[nn.Parameter], float]
 """Parameters and their learning rate."""
 
 BETAS = (0.9, 0.99)
+"""Decay rates of Adam's first and second moment estimates."""
 
 EPSILON = 1e-4
 """Adam's epsilon. It is large, so that grid nodes that few rays reach move slowly."""
 
 VOLUME_EPSILON = 1e-5
+"""Adam's epsilon for the canonical volume."""
 
 GAIN_RATE = 3e-3
 """Learning rate of the exposure of each frame."""
@@ -33,7 +36,8 @@ def make_optimizer(field: Field, optim: OptimConfig) -> torch.optim.Optimizer:
         "gain": ([field.gain], GAIN_RATE),
     }
     optimizer = make_adam(groups)
-    optimizer.param_groups[0]["eps"] = VOLUME_EPSILON
+    volume_group = optimizer.param_groups[0]
+    volume_group["eps"] = VOLUME_EPSILON
     return optimizer
 
 
@@ -52,11 +56,11 @@ def make_adam(groups: Mapping[str, ParameterGroup]) -> torch.optim.Optimizer:
 
     Each parameter group has its `name` and its unscheduled learning rate `base`.
     """
-    parameters = {name: list(group[0]) for name, group in groups.items()}
+    param_groups: list[dict[str, Any]] = [
+        {"params": list(parameters), "name": name, "base": rate}
+        for name, (parameters, rate) in groups.items()
+    ]
+    first_parameter = param_groups[0]["params"][0]
     return torch.optim.Adam(
-        [{"params": parameters[name], "name": name, "base": groups[name][1]} for name in groups],
-        betas=BETAS,
-        eps=EPSILON,
-        fused=True,
-        capturable=next(iter(parameters.values()))[0].is_cuda,
+        param_groups, betas=BETAS, eps=EPSILON, fused=True, capturable=first_parameter.is_cuda
     )

@@ -29,4 +29,6 @@ def learning_rate(step: int, steps: int) -> float:
     >>> learning_rate(0, 100), learning_rate(50, 100)
     (0.1, 0.5)
     """
-    return min((step + 1) / min(WARMUP_STEPS, steps), 1 - step / steps)
+    warm_up = (step + 1) / min(WARMUP_STEPS, steps)
+    decay = 1 - step / steps
+    return min(warm_up, decay)

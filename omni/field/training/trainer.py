@@ -1,5 +1,6 @@
 """The fit of one window: its initialization, and then the training loop with rendering."""
 
+import math
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -29,6 +30,9 @@ __all__ = ["Trainer"]
 
 IMAGE_INTERVAL_STEPS = 1000
 """Largest number of steps between image summaries. Short fits get one halfway through."""
+
+STALLED_ERROR_RATIO = 0.99
+"""Ratio of the best recent held-out error to the best earlier one, above which a fit stops."""
 
 
 class Trainer(TrainingLoop[RaySampler]):
@@ -68,9 +72,10 @@ class Trainer(TrainingLoop[RaySampler]):
         self.path = path
         self.supervision = supervision
         self.on_images: Callable[[Trainer], None] = lambda trainer: None
-        start = time.monotonic()
-        windows = windows or [range(store.num_frames)]
         self.fill: Callable[[FieldReader], dict[str, Tensor]] | None = None
+        started_at = time.monotonic()
+
+        windows = windows or [range(store.num_frames)]
         key_frames = key_frames or store.span
         window = windows.index(range(key_frames[0], key_frames[-1] + 1))
         header = {
@@ -82,16 +87,21 @@ class Trainer(TrainingLoop[RaySampler]):
             "window": window,
             "key_frames": list(key_frames),
         }
-        checkpoint = CheckpointFile(path, header, path.parents[bool(window)])  # see `window_path`
+        run_folder = path.parent if window == 0 else path.parents[1]  # see `window_path`
+        checkpoint = CheckpointFile(path, header, run_folder)
+
         self.field, depth_maps = self._make_field(checkpoint, device)
-        sampler = RaySampler(store, config, supervision.training, device, depth_maps)
-        update = make_update(self.field, config.optim)
-        optim = config.optim
-        schedule = partial(term_weights, config.loss)
         super().__init__(
-            "fit", optim.steps, self.field, sampler, update, schedule, optim, checkpoint
+            title="fit",
+            steps=config.optim.steps,
+            model=self.field,
+            sampler=RaySampler(store, config, supervision.training, device, depth_maps),
+            update=make_update(self.field, config.optim),
+            schedule=partial(term_weights, config.loss),
+            optim=config.optim,
+            checkpoint=checkpoint,
         )
-        self._saved_at = start  # saves a long initialization after the first step
+        self._saved_at = started_at  # saves a long initialization after the first step
 
     @property
     def finished(self) -> bool:
@@ -104,7 +114,7 @@ class Trainer(TrainingLoop[RaySampler]):
         return evaluate_held_out(reader, self.supervision.held_out)
 
     def save(self) -> None:
-        """Write the checkpoint, which supersedes that of the warm start."""
+        """Write the checkpoint, and remove the file of the warm start, which it supersedes."""
         super().save()
         remove(warm_start_path(self.path))
 
@@ -117,7 +127,7 @@ class Trainer(TrainingLoop[RaySampler]):
 
     def _advance(self, bar: tqdm) -> bool:
         is_kept = super()._advance(bar)
-        interval = min(IMAGE_INTERVAL_STEPS, -(-self.steps // 2))
+        interval = min(IMAGE_INTERVAL_STEPS, math.ceil(self.steps / 2))
         if is_kept and self.step % interval == 0 and not self.finished:
             self._show()
         return is_kept
@@ -132,23 +142,31 @@ class Trainer(TrainingLoop[RaySampler]):
         Only evaluations at which every loss had its final weight count, so that each loss and hard
         mining train the bijections before the fit can stop.
         """
-        means = [entry["mean"] for entry in self.history]
-        count = self.optim.patience
-        if not 0 < count < len(means):
+        errors = [entry["mean"] for entry in self.history]
+        patience = self.optim.patience
+        if not 0 < patience < len(errors):
             return False
-        is_ramped = self.schedule(self.history[-count]["step"] / self.steps) == self.schedule(1.0)
-        return is_ramped and min(means[-count:]) > 0.99 * min(means[:-count])
+
+        first_recent_step = self.history[-patience]["step"]
+        has_final_weights = self.schedule(first_recent_step / self.steps) == self.schedule(1.0)
+        best_recent = min(errors[-patience:])
+        best_earlier = min(errors[:-patience])
+        return has_final_weights and best_recent > STALLED_ERROR_RATIO * best_earlier
 
     def _make_field(
         self, checkpoint: CheckpointFile, device: torch.device
     ) -> tuple[Field, Tensor | None]:
-        """Return an initial field with its pseudo-depths, or that of the checkpoint alone."""
+        """Load the saved field or initialize a new one, and return it with its depth maps.
+
+        The depth maps of a saved field are None, because the sampler restores them on resuming.
+        """
         config = self.config
         store = self.store
         header = checkpoint.header
         if state := read_window(self.path, header["key"], header["window"]):
-            field = load_field(self.path, store.num_frames, store.size, device, state)[0]
+            field, _, _ = load_field(self.path, store.num_frames, store.size, device, state)
             return field.requires_grad_(), None
+
         objects = store.objects if config.objects.cutouts and store.tracks_objects else None
         warm_start_file = checkpoint._replace(path=warm_start_path(self.path))
         tracks = self.supervision.training

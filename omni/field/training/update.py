@@ -8,7 +8,7 @@ import logging
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import cache
-from typing import Any
+from typing import Any, NamedTuple
 
 import torch
 from torch import Tensor
@@ -17,7 +17,7 @@ from omni.errors import short_reason
 from omni.runtime.memory import is_out_of_memory
 from omni.runtime.threads import count_cores, torch_threads
 
-__all__ = ["CapturedUpdate", "Loss", "Update"]
+__all__ = ["CapturedUpdate", "Loss", "Update", "UpdateResult"]
 
 log = logging.getLogger(__name__)
 
@@ -33,16 +33,35 @@ PARAMETER_RTOL = 0.1
 It is large because Adam amplifies rounding errors in gradients that are close to zero.
 """
 
-Snapshot = dict[Tensor, tuple[Tensor, dict[str, Tensor]]]
-"""Maps each parameter to copies of its value and its optimizer state."""
-
-
 Loss = Callable[[Any, Mapping[str, Any]], tuple[Tensor, dict[str, Tensor], Any]]
 """Function of a batch and of scheduled scalars, which are floats or tensors. It returns the loss to
 minimize, the terms to log, and the residuals for hard mining. A batch is a dataclass of tensors."""
 
-Results = tuple[dict[str, Tensor], Any, Tensor]
-"""The loss terms, the residuals, and a boolean tensor that is true if the update was applied."""
+
+class UpdateResult(NamedTuple):
+    """The outputs of one optimization step.
+
+    Attributes:
+        terms: Scalar loss terms by name, including their weighted sum `total`.
+        residuals: Errors of the batch, for hard mining.
+        is_finite: Boolean scalar; false if the loss or a gradient is not finite. The step then
+            changes no parameter.
+    """
+
+    terms: dict[str, Tensor]
+    residuals: Any
+    is_finite: Tensor
+
+
+class _SavedParameter(NamedTuple):
+    """Copies of a parameter's value and of its optimizer state."""
+
+    value: Tensor
+    moments: dict[str, Tensor]
+
+
+Snapshot = dict[Tensor, _SavedParameter]
+"""The saved state of each parameter."""
 
 
 class Update:
@@ -65,7 +84,7 @@ class Update:
         self.project = project
         self.parameters = [p for group in optimizer.param_groups for p in group["params"]]
 
-    def __call__(self, batch: Any, scalars: Mapping[str, float], rate: float) -> Results:
+    def __call__(self, batch: Any, scalars: Mapping[str, float], rate: float) -> UpdateResult:
         """Update the parameters, unless the loss or a gradient is not finite.
 
         Args:
@@ -73,20 +92,23 @@ class Update:
             scalars: Scheduled inputs of the loss, such as the weights of its terms.
             rate: Learning rate multiplier.
         """
-        terms, residuals, finite = self.compute_gradients(batch, scalars)
+        result = self.compute_gradients(batch, scalars)
         self.set_rate(rate)
-        self.apply(finite)
-        return terms, residuals, finite
+        self.apply(result.is_finite)
+        return result
 
     @torch.enable_grad()
-    def compute_gradients(self, batch: Any, scalars: Mapping[str, float | Tensor]) -> Results:
-        """Run the forward and backward pass, and return the same values as `__call__`."""
+    def compute_gradients(self, batch: Any, scalars: Mapping[str, float | Tensor]) -> UpdateResult:
+        """Run the forward and backward pass, without changing the parameters."""
         self.optimizer.zero_grad(set_to_none=True)
         loss, terms, residuals = self.loss(batch, scalars)
         loss.backward()
+
+        # A single element that is not finite shows in the sum of its gradient.
         sums = [p.grad.sum() for p in self.parameters if p.grad is not None]
-        finite = torch.stack([loss.detach(), *sums]).isfinite().all()
-        return {name: value.detach() for name, value in terms.items()}, residuals, finite
+        is_finite = torch.stack([loss.detach(), *sums]).isfinite().all()
+        detached_terms = {name: value.detach() for name, value in terms.items()}
+        return UpdateResult(detached_terms, residuals, is_finite)
 
     def set_rate(self, rate: float) -> None:
         """Set each learning rate to `rate` times its base value, in place if it is a tensor."""
@@ -96,11 +118,11 @@ class Update:
             else:
                 group["lr"] = group["base"] * rate
 
-    def apply(self, finite: Tensor) -> None:
-        """Step the optimizer, unless the boolean tensor `finite` is false."""
+    def apply(self, is_finite: Tensor) -> None:
+        """Step the optimizer, unless the boolean tensor `is_finite` is false."""
         # Skip the step without synchronizing, as `torch.amp.GradScaler` does.
-        vars(self.optimizer)["found_inf"] = (~finite).float()
-        # It has no sums, so its rounding does not depend on the threads.
+        vars(self.optimizer)["found_inf"] = (~is_finite).float()
+        # An Adam step has no sums, so its rounding does not depend on the threads.
         with torch_threads(count_cores()):
             self.optimizer.step()
         if self.project:
@@ -123,21 +145,20 @@ class CapturedUpdate:
         self._graph: torch.cuda.CUDAGraph | None = None
         self.capture_failed = False
 
-    def __call__(self, batch: Any, scalars: Mapping[str, float], rate: float) -> Results:
+    def __call__(self, batch: Any, scalars: Mapping[str, float], rate: float) -> UpdateResult:
         """Update the parameters like `Update`. The next call overwrites the returned tensors."""
-        arguments = batch, scalars, rate
         with torch.cuda.device(self._device):  # streams and graphs use the current device
             if self.capture_failed:
-                return self.update(*arguments)
+                return self.update(batch, scalars, rate)
             if self._graph is None or _list_shapes(self._batch) != _list_shapes(batch):
                 self._graph = None  # free its memory before capturing again
                 if not self._capture_and_verify(batch, scalars):
                     self._graph = None
                     self.capture_failed = True
-                    return self.update(*arguments)
-            return self._replay(*arguments)
+                    return self.update(batch, scalars, rate)
+            return self._replay(batch, scalars, rate)
 
-    def _replay(self, batch: Any, scalars: Mapping[str, float], rate: float) -> Results:
+    def _replay(self, batch: Any, scalars: Mapping[str, float], rate: float) -> UpdateResult:
         """Copy the inputs into the graph's static tensors and replay it."""
         assert self._graph is not None
         for name, value in vars(batch).items():
@@ -146,7 +167,7 @@ class CapturedUpdate:
             self._scalars[name].fill_(scalar)
         self.update.set_rate(rate)
         self._graph.replay()
-        return self._results
+        return self._result
 
     def _capture_and_verify(self, batch: Any, scalars: Mapping[str, float]) -> bool:
         """Capture the graph, and return whether two replays match two eager updates.
@@ -154,18 +175,12 @@ class CapturedUpdate:
         The parameters and the optimizer are restored afterward. The check uses the full learning
         rate, because steps during the warm-up are too small to reveal a broken graph.
         """
-        arguments = (batch, scalars, 1.0)
         before = self._take_snapshot()
         try:
-            losses, deltas = [], []
-            for update in (self.update, self._replay):
-                if update is not self.update:
-                    # A graph keeps its memory, so eager updates after it would need twice as much.
-                    self._capture(*arguments)
-                self._restore_snapshot(before)
-                update(*arguments)
-                losses.append(float(update(*arguments)[0]["total"]))
-                deltas.append(self._compute_deltas(before))
+            # A graph keeps its memory, so eager updates after it would need twice as much.
+            eager_loss, eager_deltas = self._update_twice(self.update, before, batch, scalars)
+            self._capture(batch, scalars, rate=1.0)
+            graph_loss, graph_deltas = self._update_twice(self._replay, before, batch, scalars)
         except RuntimeError as error:  # some operation does not support capture
             torch.cuda.synchronize()
             if is_out_of_memory(error):  # the loop retries with a smaller batch
@@ -178,15 +193,32 @@ class CapturedUpdate:
             return False
         finally:
             self._restore_snapshot(before)
-        same = [
-            bool((a - b).norm() <= PARAMETER_RTOL * a.norm()) for a, b in zip(*deltas, strict=True)
-        ]
-        if abs(losses[1] - losses[0]) <= LOSS_RTOL * abs(losses[0]) and all(same):
+
+        losses_match = abs(graph_loss - eager_loss) <= LOSS_RTOL * abs(eager_loss)
+        parameters_match = all(
+            bool((eager - graph).norm() <= PARAMETER_RTOL * eager.norm())
+            for eager, graph in zip(eager_deltas, graph_deltas, strict=True)
+        )
+        if losses_match and parameters_match:
             return True
-        verdict = "match" if all(same) else "differ"
+
+        verdict = "match" if parameters_match else "differ"
         message = "CUDA graph is inaccurate (loss %g vs. %g, parameters %s); using eager mode"
-        log.warning(message, *losses, verdict)
+        log.warning(message, eager_loss, graph_loss, verdict)
         return False
+
+    def _update_twice(
+        self,
+        update: Callable[..., UpdateResult],
+        start: Snapshot,
+        batch: Any,
+        scalars: Mapping[str, float],
+    ) -> tuple[float, list[Tensor]]:
+        """Run two updates from a snapshot, and return the second loss and the parameter changes."""
+        self._restore_snapshot(start)
+        update(batch, scalars, rate=1.0)
+        loss = float(update(batch, scalars, rate=1.0).terms["total"])
+        return loss, self._compute_deltas(start)
 
     def _capture(self, batch: Any, scalars: Mapping[str, float], rate: float) -> None:
         """Allocate static inputs, warm up on a side stream, and capture one update."""
@@ -196,35 +228,38 @@ class CapturedUpdate:
         self._scalars = {name: torch.tensor(float(v), device=device) for name, v in scalars.items()}
         for group in optimizer.param_groups:
             group["lr"] = torch.tensor(float(group["base"] * rate), device=device)
-        inputs = self._batch, self._scalars
+
         stream = _get_capture_stream(device)
         stream.wait_stream(torch.cuda.current_stream())
         # This block also restores the current stream, which a failed capture may not.
         with torch.cuda.stream(stream):
             for _ in range(WARMUP_STEPS):
-                _, _, is_finite = self.update.compute_gradients(*inputs)
+                is_finite = self.update.compute_gradients(self._batch, self._scalars).is_finite
                 self.update.apply(is_finite)
             optimizer.zero_grad(set_to_none=True)
-            with torch.cuda.graph(graph := torch.cuda.CUDAGraph(), stream=stream):
-                self._results = self.update.compute_gradients(*inputs)
-                self.update.apply(self._results[2])
+
+            graph = torch.cuda.CUDAGraph()
+            with torch.cuda.graph(graph, stream=stream):
+                self._result = self.update.compute_gradients(self._batch, self._scalars)
+                self.update.apply(self._result.is_finite)
         torch.cuda.current_stream().wait_stream(stream)
         self._graph = graph
 
     def _take_snapshot(self) -> Snapshot:
         """Copy all parameters and their optimizer state, which is empty before the first update."""
         state = self.update.optimizer.state
-        # `state[p]` would create entries for parameters without gradients.
-        return {
-            p: (p.detach().clone(), {n: v.clone() for n, v in state.get(p, {}).items()})
-            for p in self.update.parameters
-        }
+        snapshot: Snapshot = {}
+        for parameter in self.update.parameters:
+            # `state[parameter]` would create entries for parameters without gradients.
+            moments = {name: moment.clone() for name, moment in state.get(parameter, {}).items()}
+            snapshot[parameter] = _SavedParameter(parameter.detach().clone(), moments)
+        return snapshot
 
     @torch.no_grad()
     def _compute_deltas(self, snapshot: Snapshot) -> list[Tensor]:
         """Return the change of each parameter group since the snapshot, as a flat vector."""
         groups = [group["params"] for group in self.update.optimizer.param_groups]
-        return [torch.cat([(p - snapshot[p][0]).flatten() for p in group]) for group in groups]
+        return [torch.cat([(p - snapshot[p].value).flatten() for p in group]) for group in groups]
 
     @torch.no_grad()
     def _restore_snapshot(self, snapshot: Snapshot) -> None:
@@ -233,7 +268,10 @@ class CapturedUpdate:
         for parameter, (value, moments) in snapshot.items():
             parameter.copy_(value)
             for name, moment in state.get(parameter, {}).items():
-                moment.copy_(moments[name]) if name in moments else moment.zero_()
+                if name in moments:
+                    moment.copy_(moments[name])
+                else:  # the optimizer created it after the snapshot
+                    moment.zero_()
 
 
 @cache

@@ -29,6 +29,8 @@ SEED_TRACKS = 20
 """Number of tracks from which a hypothesis is grown."""
 
 MIN_CLUSTER_TRACKS = 8
+"""Number of tracks below which a hypothesis stops growing, and a cluster is dropped."""
+
 MAX_FITTED_TRACKS = 200
 """Number of tracks to which a hypothesis is fitted at most."""
 
@@ -56,6 +58,27 @@ OTHER_OBJECT_FACTOR = 0.7
 REFINEMENTS = 3
 """Rounds of refitting, both when growing a hypothesis and after selecting the clusters."""
 
+FULL_IMPORTANCE_FRAMES = 3
+"""Weighted number of visible frames, apart from its query, from which a track counts fully."""
+
+INLIER_IMPORTANCE = 0.5
+"""Importance above which a track is used to grow a hypothesis."""
+
+MEMBER_IMPORTANCE = 0.3
+"""Importance above which a track can be assigned to a cluster."""
+
+NOVELTY_DECAY = 0.3
+"""Factor on a track's chance to start a hypothesis, each time that it is among the seed tracks."""
+
+DISTANCE_PER_DRIFT = 8
+"""Distance between two seed tracks that costs as much as one pixel of relative motion."""
+
+BRIEF_OVERLAP_COST_PX = 5
+"""Cost of two seed tracks that are visible together in one frame. It is divided by their frames."""
+
+MIN_SEED_WEIGHT = 0.1
+"""Weight in the start frame of a hypothesis below which a track is the last choice as a seed."""
+
 
 def cluster_tracks(
     xy: np.ndarray, weight: np.ndarray, objects: np.ndarray, max_clusters: int, seed: int
@@ -74,9 +97,11 @@ def cluster_tracks(
         form one cluster.
     """
     search = _MotionSearch(xy, weight, objects, np.random.default_rng(seed))
-    scores = search.select(search.propose(HYPOTHESES_PER_CLUSTER * max_clusters), max_clusters)
+    scores = search.propose(HYPOTHESES_PER_CLUSTER * max_clusters)
+    scores = search.select(scores, max_clusters)
     for _ in range(REFINEMENTS):
         scores = [search.score(members, iterations=5) for members in search.assign(scores)]
+
     groups = search.assign(scores)
     cluster = np.full(len(objects), UNASSIGNED if groups else 0)
     for index, members in enumerate(groups):
@@ -85,7 +110,17 @@ def cluster_tracks(
 
 
 class _MotionSearch:
-    """Scores motion hypotheses on all tracks; see `cluster_tracks` for the arguments."""
+    """Scores motion hypotheses on all tracks; see `cluster_tracks` for the arguments.
+
+    A hypothesis is represented by its scores (N,), which say how well it explains each track.
+
+    Attributes:
+        query_frames: (N,) frame in which each track has its largest weight.
+        queries: (N, 2) positions in the query frames.
+        tolerance: (T, N) squared residual that halves the score of a position.
+        frame_weight: (T, N) fraction that each position contributes to the score of its track.
+        importance: (N,) weight of each track as evidence for a motion, in [0, 1].
+    """
 
     def __init__(
         self, xy: np.ndarray, weight: np.ndarray, objects: np.ndarray, rng: np.random.Generator
@@ -94,45 +129,54 @@ class _MotionSearch:
         self.weight = weight
         self.objects = objects
         self.rng = rng
+
         self.query_frames = weight.argmax(0)
         self.queries = xy[self.query_frames, :, np.arange(len(objects))]
         gap = np.abs(np.arange(len(xy))[:, None] - self.query_frames)
         self.tolerance = TOLERANCE_PX2_PER_FRAME * gap.clip(1, MAX_DRIFT_FRAMES).astype(np.float32)
+
         observed = np.ascontiguousarray(weight * (gap > 0))
         self.frame_weight = observed / (observed.sum(0) + 1e-6)
         # Any motion explains a track that is visible only briefly.
-        self.importance = np.minimum(observed.sum(0) / min(3, len(xy) / 4), 1)
+        enough_frames = min(FULL_IMPORTANCE_FRAMES, len(xy) / 4)
+        self.importance = np.minimum(observed.sum(0) / enough_frames, 1)
 
     def score(self, members: np.ndarray, iterations: int) -> np.ndarray:
         """Fit a motion to the tracks `members`, and return every track's score (N,) in [0, 1]."""
         members = self.rng.permutation(members)[:MAX_FITTED_TRACKS]
-        motion = to_matrices(
-            fit_homographies(self.xy[..., members], self.weight[:, members], iterations)
-        )
-        canonical = apply_homographies(
-            np.linalg.inv(motion)[self.query_frames], self.queries[..., None]
-        )
-        arrays = motion, canonical[..., 0].T, self.xy, self.frame_weight, self.tolerance
+        parameters = fit_homographies(self.xy[..., members], self.weight[:, members], iterations)
+        homographies = to_matrices(parameters)
+
+        to_plane = np.linalg.inv(homographies)[self.query_frames]
+        canonical = apply_homographies(to_plane, self.queries[..., None])[..., 0]
         score = np.zeros(len(self.objects), np.float32)
-        _add_scores(tuple(as_input(v, np.float32) for v in arrays), MIN_HOMOGENEOUS_SCALE, score)
-        same_object = self.objects == np.bincount(self.objects[members]).argmax()
-        return np.where(same_object, score, OTHER_OBJECT_FACTOR * score)
+        _add_scores(
+            as_input(homographies, np.float32),
+            as_input(canonical.T, np.float32),
+            as_input(self.xy, np.float32),
+            as_input(self.frame_weight, np.float32),
+            as_input(self.tolerance, np.float32),
+            MIN_HOMOGENEOUS_SCALE,
+            score,
+        )
+
+        majority_label = np.bincount(self.objects[members]).argmax()
+        return np.where(self.objects == majority_label, score, OTHER_OBJECT_FACTOR * score)
 
     def propose(self, count: int) -> list[np.ndarray]:
-        """Grow hypotheses around poorly explained tracks, and return their scores (N,)."""
-        best = np.zeros(len(self.objects))
-        novelty = np.ones(len(self.objects))
+        """Grow up to `count` hypotheses around poorly explained tracks, and return their scores."""
+        num_tracks = len(self.objects)
+        best = np.zeros(num_tracks)
+        novelty = np.ones(num_tracks)
         scores = []
-        for _ in range(min(count, len(best) // SEED_TRACKS + 1)):
-            priority = self.importance * (1 - best.clip(max=1)) ** 3 * novelty + 1e-12
-            group = self._find_similar(self.rng.choice(len(best), p=priority / priority.sum()))
-            novelty[group] *= 0.3
-            score = self.score(group, iterations=1)
-            for _ in range(REFINEMENTS):
-                inliers = np.flatnonzero((score > INLIER_SCORE) & (self.importance > 0.5))
-                if len(inliers) < MIN_CLUSTER_TRACKS:
-                    break
-                score = self.score(inliers, iterations=2)
+        for _ in range(min(count, num_tracks // SEED_TRACKS + 1)):
+            unexplained = 1 - best.clip(max=1)
+            priority = self.importance * unexplained**3 * novelty + 1e-12
+            track = self.rng.choice(num_tracks, p=priority / priority.sum())
+            seed_tracks = self._find_similar(track)
+            novelty[seed_tracks] *= NOVELTY_DECAY
+
+            score = self._grow(seed_tracks)
             scores.append(score)
             best = np.maximum(best, score)
         return scores
@@ -140,9 +184,10 @@ class _MotionSearch:
     def select(self, scores: list[np.ndarray], count: int) -> list[np.ndarray]:
         """Greedily keep up to `count` hypotheses that increase the tracks' best scores the most."""
         best = np.full(len(self.objects), MEMBER_SCORE)
-        selected = list[np.ndarray]()
+        selected: list[np.ndarray] = []
         while len(selected) < count:
-            gain = (np.maximum(np.array(scores) - best - SCORE_MARGIN, 0) * self.importance).mean(1)
+            improvement = np.maximum(np.array(scores) - best - SCORE_MARGIN, 0)
+            gain = (improvement * self.importance).mean(1)
             if gain.max() < MIN_GAIN_FRACTION:
                 break
             selected.append(scores[gain.argmax()])
@@ -151,28 +196,53 @@ class _MotionSearch:
 
     def assign(self, scores: list[np.ndarray]) -> list[np.ndarray]:
         """Return the tracks that each hypothesis explains best, omitting groups that are small."""
-        threshold = np.where(self.importance > 0.3, MEMBER_SCORE, np.inf)
-        winner = np.argmax([*scores, threshold], 0)
+        # The threshold competes like a further hypothesis, whose tracks remain unassigned.
+        threshold = np.where(self.importance > MEMBER_IMPORTANCE, MEMBER_SCORE, np.inf)
+        winner = np.argmax([*scores, threshold], axis=0)
         groups = (np.flatnonzero(winner == k) for k in range(len(scores)))
         return [members for members in groups if len(members) >= MIN_CLUSTER_TRACKS]
 
+    def _grow(self, seed_tracks: np.ndarray) -> np.ndarray:
+        """Fit a motion to a few tracks, refit it to its inliers, and return its scores (N,)."""
+        score = self.score(seed_tracks, iterations=1)
+        for _ in range(REFINEMENTS):
+            inliers = np.flatnonzero((score > INLIER_SCORE) & (self.importance > INLIER_IMPORTANCE))
+            if len(inliers) < MIN_CLUSTER_TRACKS:
+                break
+            score = self.score(inliers, iterations=2)
+        return score
+
     def _find_similar(self, track: int) -> np.ndarray:
-        """Return the tracks that are close to one, move like it, and are visible along with it."""
+        """Return the tracks that are near `track`, move like it, and are visible along with it."""
         frame = self.query_frames[track]
         covisible = self.weight * self.weight[:, track, None]
         offset = self.xy - self.xy[..., track, None]
         overlap = covisible.sum(0) + 0.01
         drift = (np.linalg.norm(offset - offset[frame], axis=1) * covisible).sum(0) / overlap
-        cost = np.linalg.norm(offset[frame], axis=0) / 8 + drift + 5 / overlap
-        return np.lexsort([cost, self.weight[frame] < 0.1])[:SEED_TRACKS]
+        distance = np.linalg.norm(offset[frame], axis=0)
+
+        cost = distance / DISTANCE_PER_DRIFT + drift + BRIEF_OVERLAP_COST_PX / overlap
+        is_occluded = self.weight[frame] < MIN_SEED_WEIGHT
+        return np.lexsort([cost, is_occluded])[:SEED_TRACKS]  # visible tracks first, by cost
 
 
 @kernel
-def _add_scores(arrays: tuple, min_divisor: float, score: np.ndarray) -> None:
-    """Add to `score` (N,) how well homographies (T, 3, 3) of points (2, N) predict their tracks."""
-    motion, points, xy, weight, tolerance = arrays
-    for t in range(len(motion)):
-        m = motion[t]
+def _add_scores(
+    homographies: np.ndarray,
+    points: np.ndarray,
+    xy: np.ndarray,
+    weight: np.ndarray,
+    tolerance: np.ndarray,
+    min_divisor: float,
+    score: np.ndarray,
+) -> None:
+    """Add to `score` (N,) how well homographies (T, 3, 3) of points (2, N) predict their tracks.
+
+    Each position of `xy` (T, 2, N) adds its `weight` (T, N), times a Cauchy function of its
+    squared residual relative to its `tolerance` (T, N).
+    """
+    for t in range(len(homographies)):
+        m = homographies[t]
         for n in range(len(score)):
             u, v = points[0, n], points[1, n]
             divisor = max(m[2, 0] * u + m[2, 1] * v + m[2, 2], np.float32(min_divisor))

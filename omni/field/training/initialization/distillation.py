@@ -1,4 +1,4 @@
-"""Initialize a hash grid by training it to reproduce the fused voxels.
+"""Distill the initial voxel grid into a hash grid, by training it to reproduce the voxels.
 
 Shapes: T frames, N rays per frame, S samples per ray.
 """
@@ -20,15 +20,17 @@ from omni.runtime.seeding import PrivateGenerator
 __all__ = ["distill_volume"]
 
 DISTILLATION_STEPS = 200
+"""Number of training steps of the hash grid."""
+
 DISTILLATION_RATE = 0.02
-"""Steps and learning rate with which a hash grid learns the fused voxels."""
+"""Learning rate of the hash grid."""
 
 DISTILLATION_PIXELS_PER_RAY = 256
-"""Area of a frame per ray of those steps."""
+"""Area of a frame per ray of a distillation step."""
 
 MAX_DISTILLATION_RAYS_FACTOR = 4
-"""Limit on these rays relative to `sampling.color_rays`. They have no gradient in the bijection,
-so they then need less memory than a training step."""
+"""Limit on the rays of a step, relative to `sampling.color_rays`. Distillation has no gradient in
+the bijection, so within this limit it needs less memory than a rendering step."""
 
 
 @dataclass
@@ -45,17 +47,19 @@ class _VolumeSampler(Sampler):
     def __init__(self, field: Field, config: Config):
         self._field = field
         height, width = field.size
-        max_rays = MAX_DISTILLATION_RAYS_FACTOR * count_rays(config.sampling, field.size)[2]
+        max_rays = MAX_DISTILLATION_RAYS_FACTOR * count_rays(config.sampling, field.size).color
         count = min(1 + height * width // DISTILLATION_PIXELS_PER_RAY, max_rays)
         super().__init__([count], config.seed, field.gain.device)
 
     @torch.no_grad()
     def draw(self, fraction: float = 1.0) -> _VoxelBatch:
         field = self._field
-        height, width = self._field.size
-        x, y, jitter = self._draw_uniform(3, field.num_frames, *self.counts)
+        height, width = field.size
+        (count,) = self.counts
+        x, y, jitter = self._draw_uniform(3, field.num_frames, count)
+        xy = torch.stack([x * width, y * height], -1)
         frames = torch.arange(field.num_frames, device=x.device)[:, None]
-        rays = field.cast(torch.stack([x * width, y * height], -1), frames, jitter - 0.5)
+        rays = field.cast(xy, frames, jitter - 0.5)
         return _VoxelBatch(rays.canonical, field.volume(rays.canonical))
 
     def record_residuals(self, batch: _VoxelBatch, residuals: None) -> None:
@@ -63,7 +67,7 @@ class _VolumeSampler(Sampler):
 
 
 def distill_volume(field: Field, config: Config) -> HashVolume:
-    """Return a hash grid that resembles the volume of a field.
+    """Train a new hash grid to reproduce the volume of a field along random rays.
 
     This takes too few steps to need a checkpoint.
     """
@@ -75,9 +79,15 @@ def distill_volume(field: Field, config: Config) -> HashVolume:
         total = (volume(batch.canonical) - batch.target).abs().sum()
         return total, {"total": total}, None
 
-    update = Update(compute_loss, make_adam({"volume": (volume.parameters(), DISTILLATION_RATE)}))
-    sampler = _VolumeSampler(field, config)
-    TrainingLoop(
-        "hash grid", DISTILLATION_STEPS, volume, sampler, update, lambda _: {}, config.optim
-    ).run()
+    optimizer = make_adam({"volume": (volume.parameters(), DISTILLATION_RATE)})
+    loop = TrainingLoop(
+        title="hash grid",
+        steps=DISTILLATION_STEPS,
+        model=volume,
+        sampler=_VolumeSampler(field, config),
+        update=Update(compute_loss, optimizer),
+        schedule=lambda fraction: {},
+        optim=config.optim,
+    )
+    loop.run()
     return volume

@@ -1,9 +1,11 @@
 """Divide the tracks into groups that move together. Each group gets a depth band of its own.
 
-Shapes: T frames, N tracks. Positions are in pixels at a 256 px short side.
+Shapes: T frames, N tracks, n tracks of a group. Positions are in pixels at a 256 px short side.
 """
 
+import math
 from dataclasses import dataclass
+from typing import NamedTuple
 
 import numpy as np
 from scipy.spatial import cKDTree
@@ -41,6 +43,12 @@ OTHER_OBJECT_PX = 24.0
 PARALLAX_ITERATIONS = 8
 """Rounds of alternating least squares in the factorization of the residual motion."""
 
+PARALLAX_PERCENTILES = (3, 97)
+"""Percentiles of a group's parallax that become the relative depths 0 and 1."""
+
+MAX_DEVIATION_PX = 8
+"""Value at which the deviation of a track from its plane is truncated in a group's residual."""
+
 
 @dataclass(frozen=True)
 class MotionGroup:
@@ -48,10 +56,10 @@ class MotionGroup:
 
     Attributes:
         members: (n,) indices of the tracks.
-        label: Label of the segmented object that most of them lie on, or 0.
+        label: Label of the segmented object that most of the tracks lie on, or 0.
         motion: (T, 8) homographies of the plane; see `fit_homographies`.
         points: (T, 2, n) positions of the tracks on the plane, which vary unless it explains them.
-        residual: Typical variation of those positions, in pixels.
+        residual: Typical variation of `points` over time, in pixels.
         parallax: (n,) relative depth of the tracks in [0, 1], in unknown direction.
     """
 
@@ -61,6 +69,13 @@ class MotionGroup:
     points: np.ndarray
     residual: float
     parallax: np.ndarray
+
+
+class _Core(NamedTuple):
+    """The indices of the tracks that define a group's motion, and their object label or 0."""
+
+    members: np.ndarray
+    label: int
 
 
 def group_tracks(
@@ -75,36 +90,56 @@ def group_tracks(
         max_groups: Maximum number of motion clusters. Objects that none explains are added.
         seed: Seed of the random search.
     """
-    step = -(-len(xy) // MAX_CLUSTERED_FRAMES)
-    sparse_xy, sparse_weight = (np.ascontiguousarray(values[::step]) for values in (xy, weight))
+    stride = math.ceil(len(xy) / MAX_CLUSTERED_FRAMES)
+    sparse_xy = np.ascontiguousarray(xy[::stride])
+    sparse_weight = np.ascontiguousarray(weight[::stride])
     cluster = cluster_tracks(sparse_xy, sparse_weight, labels, max_groups, seed)
-    seeds = [np.flatnonzero(cluster == k) for k in range(cluster.max() + 1)]
-    owners = [int(np.bincount(labels[members]).argmax()) for members in seeds]
-    for label in np.flatnonzero(np.bincount(labels) >= MIN_OBJECT_TRACKS).tolist():
-        members = np.flatnonzero((labels == label) & (cluster == UNASSIGNED))
-        is_missing = label and label not in owners and len(members) >= MIN_OBJECT_TRACKS
-        if is_missing and len(seeds) < MAX_GROUPS:
-            seeds = [*seeds, members]
-            owners = [*owners, label]
-    motions = [_fit_motion(xy[..., members], weight[:, members]) for members in seeds]
-    costs = np.array(
-        [
-            _measure_mismatch(xy, weight, members, motion) + OTHER_OBJECT_PX * (labels != owner)
-            for members, motion, owner in zip(seeds, motions, owners, strict=True)
-        ]
-    )
-    group = costs.argmin(0)
-    for k, members in enumerate(seeds):
-        group[members] = k
+
+    cores = _find_cores(cluster, labels)
+    motions = [_fit_motion(xy[..., core.members], weight[:, core.members]) for core in cores]
+
+    # The tracks of a core stay in its group, and every other track joins the nearest group.
+    costs = []
+    for core, motion in zip(cores, motions, strict=True):
+        mismatch = _measure_mismatch(xy, weight, core.members, motion)
+        costs.append(mismatch + OTHER_OBJECT_PX * (labels != core.label))
+    track_group = np.array(costs).argmin(0)
+    for k, core in enumerate(cores):
+        track_group[core.members] = k
+
     return [
-        _describe_group(xy, weight, np.flatnonzero(group == k), owners[k], motion)
+        _make_group(xy, weight, np.flatnonzero(track_group == k), cores[k].label, motion)
         for k, motion in enumerate(motions)
     ]
 
 
+def _find_cores(cluster: np.ndarray, labels: np.ndarray) -> list[_Core]:
+    """Make a core of each cluster, and of the unassigned tracks of each object without a cluster.
+
+    Args:
+        cluster: (N,) cluster of each track, or `UNASSIGNED`.
+        labels: (N,) object label of each track, or 0.
+    """
+    cores = []
+    for k in range(cluster.max() + 1):
+        members = np.flatnonzero(cluster == k)
+        majority_label = int(np.bincount(labels[members]).argmax())
+        cores.append(_Core(members, majority_label))
+
+    clustered_labels = {core.label for core in cores}
+    for label in np.flatnonzero(np.bincount(labels) >= MIN_OBJECT_TRACKS).tolist():
+        if label == 0 or label in clustered_labels:
+            continue
+        members = np.flatnonzero((labels == label) & (cluster == UNASSIGNED))
+        if len(members) >= MIN_OBJECT_TRACKS and len(cores) < MAX_GROUPS:
+            cores.append(_Core(members, label))
+    return cores
+
+
 def _fit_motion(xy: np.ndarray, weight: np.ndarray) -> np.ndarray:
-    step = -(-weight.shape[1] // MAX_FITTED_TRACKS)
-    return fit_homographies(xy[..., ::step], weight[:, ::step], iterations=8)
+    """Fit homographies (T, 8) to a subset of the tracks (T, 2, n) with weights (T, n)."""
+    stride = math.ceil(weight.shape[1] / MAX_FITTED_TRACKS)
+    return fit_homographies(xy[..., ::stride], weight[:, ::stride], iterations=8)
 
 
 def _measure_mismatch(
@@ -112,21 +147,29 @@ def _measure_mismatch(
 ) -> np.ndarray:
     """Return the distance (N,) of each track from a group, in position and in velocity."""
     points = apply_homographies(np.linalg.inv(to_matrices(motion)), xy)
-    start = points[weight.argmax(0), :, np.arange(weight.shape[1])]
-    neighbors = min(NUM_NEIGHBORS, len(members))
-    distance = np.mean(cKDTree(start[members]).query(start, [*range(1, neighbors + 1)])[0], 1)
-    observed = weight[1:] * weight[:-1] + 1e-6
+    query_frames = weight.argmax(0)
+    queries = points[query_frames, :, np.arange(len(query_frames))]
+
+    # Unlike a count, a list of ranks keeps the axis of the neighbors even if there is only one.
+    ranks = list(range(1, min(NUM_NEIGHBORS, len(members)) + 1))
+    distances, _ = cKDTree(queries[members]).query(queries, k=ranks)
+
+    # A track that moves with the group is static on its plane.
     speed = np.linalg.norm(np.diff(points, axis=0), axis=1)
-    return distance + DISTANCE_PER_RESIDUAL * np.average(speed, 0, observed)
+    step_weight = weight[1:] * weight[:-1] + 1e-6
+    mean_speed = np.average(speed, axis=0, weights=step_weight)
+    return np.mean(distances, axis=1) + DISTANCE_PER_RESIDUAL * mean_speed
 
 
-def _describe_group(
+def _make_group(
     xy: np.ndarray, weight: np.ndarray, members: np.ndarray, label: int, motion: np.ndarray
 ) -> MotionGroup:
+    """Map the tracks `members` to the plane of `motion`, and measure how they deviate from it."""
     points = apply_homographies(np.linalg.inv(to_matrices(motion)), xy[..., members])
     weight = weight[:, None, members] + 1e-9
-    deviation = points - (weight * points).sum(0) / weight.sum(0)
-    residual = float(np.average(np.linalg.norm(deviation, axis=1).clip(max=8), None, weight[:, 0]))
+    mean_points = (weight * points).sum(0) / weight.sum(0)
+    deviation = np.linalg.norm(points - mean_points, axis=1).clip(max=MAX_DEVIATION_PX)
+    residual = float(np.average(deviation, weights=weight[:, 0]))
     return MotionGroup(members, label, motion, points, residual, _estimate_parallax(points, weight))
 
 
@@ -136,16 +179,21 @@ def _estimate_parallax(points: np.ndarray, weight: np.ndarray) -> np.ndarray:
     The residual motion of a rigid body is proportional to the distance from the plane (Irani and
     Anandan, plane + parallax). On other bodies, it separates the parts that differ most in motion.
     """
+    step_weight = weight[1:] * weight[:-1]
     velocity = np.diff(points, axis=0)
-    observed = weight[1:] * weight[:-1]
+    # Compressing high speeds limits the influence of outliers.
     velocity = velocity / np.sqrt(1 + np.linalg.norm(velocity, axis=1, keepdims=True))
-    depth = (observed * np.abs(velocity)).sum((0, 1))
+
+    # Each factor is a ridge regression of the velocity on the other factor, which is normalized.
+    depth = (step_weight * np.abs(velocity)).sum((0, 1))
     for _ in range(PARALLAX_ITERATIONS):
         depth = depth / (depth.std() + 1e-9)
-        motion = (observed * velocity * depth).sum(2) / ((observed * depth**2).sum(2) + 1)
+        depth_energy = (step_weight * depth**2).sum(2)
+        motion = (step_weight * velocity * depth).sum(2) / (depth_energy + 1)
+
         motion = motion[..., None] / (motion.std() + 1e-9)
-        depth = (observed * velocity * motion).sum((0, 1)) / (
-            (observed * motion**2).sum((0, 1)) + 1
-        )
-    low, high = np.percentile(depth, (3, 97))
+        motion_energy = (step_weight * motion**2).sum((0, 1))
+        depth = (step_weight * velocity * motion).sum((0, 1)) / (motion_energy + 1)
+
+    low, high = np.percentile(depth, PARALLAX_PERCENTILES)
     return ((depth - low) / (high - low + 1e-9)).clip(0, 1)

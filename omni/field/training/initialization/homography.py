@@ -20,11 +20,23 @@ __all__ = ["MIN_HOMOGENEOUS_SCALE", "apply_homographies", "fit_homographies", "t
 MIN_HOMOGENEOUS_SCALE = 0.02
 """Lower bound on the divisor of a homography. Points beyond a plane's horizon are not mirrored."""
 
+NUM_PARAMETERS = 8
+"""Length of the parameter vector (a11, a12, b1, a21, a22, b2, g1, g2) of a homography."""
+
+_AFFINE = slice(0, 6)
+"""Parameters that form the 2 x 3 matrix [A | b], row by row."""
+
+_TRANSLATION = [2, 5]
+"""Parameters that form the translation b."""
+
+_PERSPECTIVE = slice(6, 8)
+"""Parameters that form the perspective g."""
+
 ACCELERATION_PENALTY = np.array([45, 45, 0.02, 45, 45, 0.02, 2e7, 2e7])
-"""Weights of the squared second differences in time of (a11, a12, b1, a21, a22, b2, g1, g2)."""
+"""Weights of the squared second differences of the parameters in time."""
 
 VELOCITY_PENALTY = np.array([4.5, 4.5, 1e-4, 4.5, 4.5, 1e-4, 2e6, 2e6])
-"""Weights of the squared first differences of the same parameters."""
+"""Weights of the squared first differences of the parameters in time."""
 
 PERSPECTIVE_PENALTY = np.array([0, 0, 0, 0, 0, 0, 3e5, 3e5])
 """Weights of the squared parameters, which keep the motion of small groups affine."""
@@ -38,8 +50,20 @@ AFFINE_RIDGE = (20.0, 20.0, 1e-4)
 CAUCHY_SCALES_PX = (3.0, 1.5, 1.0)
 """Decreasing scales of the robust weights in the affine initialization."""
 
-SCALE_RANGE = (0.25, 4.0)
-"""Bounds on the singular values of the linear part."""
+MIN_SCALE = 0.25
+"""Lower bound on the singular values of the linear part."""
+
+MAX_SCALE = 4.0
+"""Upper bound on the singular values of the linear part."""
+
+REFERENCE_SMOOTHING_FRAMES = 1.5
+"""Sigma of the Gaussian that smooths the weights of the frames before the best one is chosen."""
+
+MIN_SUPPORT = 0.02
+"""Weight above which a track counts as observed in the affine initialization."""
+
+MIN_AFFINE_TRACKS = 3
+"""Number of observed tracks below which a frame keeps the affine transform of its neighbor."""
 
 
 def apply_homographies(homographies: np.ndarray, points: np.ndarray) -> np.ndarray:
@@ -63,51 +87,86 @@ def fit_homographies(xy: np.ndarray, weight: np.ndarray, iterations: int) -> np.
         centroid of the tracks.
     """
     xy = xy.astype(np.float64)
-    robust = weight + 1e-9
-    parameters = np.pad(_chain_affine(xy, weight).reshape(-1, 6), ((0, 0), (0, 2)))
+    affine = _initialize_affine(xy, weight)
+    parameters = np.zeros((len(xy), NUM_PARAMETERS))
+    parameters[:, _AFFINE] = affine.reshape(len(xy), -1)
+
+    robust_weight = weight + 1e-9
     for _ in range(iterations):
         homographies = to_matrices(parameters)
-        back = apply_homographies(np.linalg.inv(homographies), xy)
-        canonical = np.einsum("tcn,tn->cn", back, robust) / robust.sum(0)
+        on_plane = apply_homographies(np.linalg.inv(homographies), xy)
+        canonical = np.einsum("tcn,tn->cn", on_plane, robust_weight) / robust_weight.sum(0)
+
         predicted = apply_homographies(homographies, canonical)
         residual = xy - predicted
-        robust = weight / (1 + np.square(residual).sum(1)) + 1e-9
+        robust_weight = weight / (1 + np.square(residual).sum(1)) + 1e-9  # Cauchy, at 1 px
+
         jacobian = _compute_jacobian(parameters, canonical, predicted)
-        weighted = jacobian * np.tile(robust, 2)[:, None]
-        gradient = (weighted @ residual.reshape(len(xy), -1, 1))[..., 0]
-        parameters += _solve_step(weighted @ jacobian.mT, gradient, parameters)
-    affine = parameters[:, :6].reshape(-1, 2, 3)
+        weighted_jacobian = jacobian * np.tile(robust_weight, 2)[:, None]
+        gradient = (weighted_jacobian @ residual.reshape(len(xy), -1, 1))[..., 0]
+        hessian = weighted_jacobian @ jacobian.mT
+        parameters += _solve_step(hessian, gradient, parameters)
+
+    affine = parameters[:, _AFFINE].reshape(-1, 2, 3)
     affine[..., :2] = _limit_scale(affine[..., :2])
-    return np.column_stack([affine.reshape(-1, 6), parameters[:, 6:]])
+    return np.column_stack([affine.reshape(len(xy), -1), parameters[:, _PERSPECTIVE]])
 
 
-def _chain_affine(xy: np.ndarray, weight: np.ndarray) -> np.ndarray:
-    """Estimate affine transforms (T, 2, 3) frame by frame, outward from the best-observed one."""
-    reference = int(gaussian_filter1d(weight.sum(1), 1.5, mode="constant").argmax())
-    total = weight[reference] + 1e-9
+def _initialize_affine(xy: np.ndarray, weight: np.ndarray) -> np.ndarray:
+    """Estimate affine transforms (T, 2, 3) frame by frame, outward from the best-observed frame.
+
+    The canonical point of a track is its weighted mean position on the plane in the frames so far.
+    """
+    frame_weight = gaussian_filter1d(weight.sum(1), REFERENCE_SMOOTHING_FRAMES, mode="constant")
+    reference = int(frame_weight.argmax())
+    weight_sum = weight[reference] + 1e-9
+    centroid = np.average(xy[reference], axis=1, weights=weight_sum)
+    position_sum = (xy[reference] - centroid[:, None]) * weight_sum
     transforms = np.tile(np.eye(2, 3), (len(xy), 1, 1))
-    transforms[reference, :, 2] = np.average(xy[reference], 1, total)
-    summed = (xy[reference] - transforms[reference, :, 2:]) * total
-    for t in [*range(reference + 1, len(xy)), *range(reference - 1, -1, -1)]:
-        transform = transforms[t - 1 if t > reference else t + 1].copy()
-        support = weight[t] * np.minimum(total, 1)
-        if (count := np.count_nonzero(usable := support > 0.02)) >= 3:
-            canonical = summed / total
-            motion = xy[t] - transform[:, :2] @ canonical - transform[:, 2:]
-            median = np.partition(motion[:, usable], count // 2)[:, count // 2]
+    transforms[reference, :, 2] = centroid
+
+    for t in [*range(reference + 1, len(xy)), *reversed(range(reference))]:
+        neighbor = t - 1 if t > reference else t + 1
+        transform = transforms[neighbor].copy()
+        # These views follow the in-place changes of the transform.
+        linear = transform[:, :2]
+        translation = transform[:, 2:]
+
+        support = weight[t] * np.minimum(weight_sum, 1)
+        is_observed = support > MIN_SUPPORT
+        count = np.count_nonzero(is_observed)
+        if count >= MIN_AFFINE_TRACKS:
+            canonical = position_sum / weight_sum
+            motion = xy[t] - linear @ canonical - translation
+            median_motion = np.partition(motion[:, is_observed], count // 2)[:, count // 2]
             transform += _fit_affine_step(
-                *(as_input(v, np.float64) for v in (canonical, motion, support, median))
+                as_input(canonical, np.float64),
+                as_input(motion, np.float64),
+                as_input(support, np.float64),
+                as_input(median_motion, np.float64),
             )
-        (a, b), (c, d) = transform[:, :2].tolist()
-        conformal = math.hypot(a + d, b - c) / 2
-        shear = math.hypot(a - d, b + c) / 2
-        if abs(conformal - shear) < SCALE_RANGE[0] or conformal + shear > SCALE_RANGE[1]:
-            (a, b), (c, d) = transform[:, :2] = _limit_scale(transform[:, :2])  # singular values
-        inverse = np.array([[d, -b], [-c, a]]) / (a * d - b * c)
-        summed += weight[t] * (inverse @ (xy[t] - transform[:, 2:]))
+        if _has_extreme_scale(linear):
+            linear[:] = _limit_scale(linear)
         transforms[t] = transform
-        total = total + weight[t]
+
+        position_sum += weight[t] * (_invert_2x2(linear) @ (xy[t] - translation))
+        weight_sum = weight_sum + weight[t]
     return transforms
+
+
+def _has_extreme_scale(linear: np.ndarray) -> bool:
+    """Return whether a singular value of a matrix (2, 2) is out of bounds, without an SVD."""
+    (a, b), (c, d) = linear.tolist()
+    conformal = math.hypot(a + d, b - c) / 2
+    shear = math.hypot(a - d, b + c) / 2
+    smallest = abs(conformal - shear)
+    largest = conformal + shear
+    return smallest < MIN_SCALE or largest > MAX_SCALE
+
+
+def _invert_2x2(linear: np.ndarray) -> np.ndarray:
+    (a, b), (c, d) = linear.tolist()
+    return np.array([[d, -b], [-c, a]]) / (a * d - b * c)
 
 
 @kernel
@@ -118,16 +177,20 @@ def _fit_affine_step(
     step = np.zeros((2, 3))
     step[0, 2] = shift[0]
     step[1, 2] = shift[1]
+
     for scale in CAUCHY_SCALES_PX:
         system = np.zeros((3, 5))  # the normal equations, with one right-hand side per axis
         for n in range(len(support)):
-            row = points[0, n], points[1, n], 1.0, motion[0, n], motion[1, n]
-            dx = row[3] - (step[0, 0] * row[0] + step[0, 1] * row[1] + step[0, 2])
-            dy = row[4] - (step[1, 0] * row[0] + step[1, 1] * row[1] + step[1, 2])
+            x, y = points[0, n], points[1, n]
+            motion_x, motion_y = motion[0, n], motion[1, n]
+            row = x, y, 1.0, motion_x, motion_y
+            dx = motion_x - (step[0, 0] * x + step[0, 1] * y + step[0, 2])
+            dy = motion_y - (step[1, 0] * x + step[1, 1] * y + step[1, 2])
             robust = support[n] / (1 + (dx * dx + dy * dy) / (scale * scale))
             for i in range(3):
                 for j in range(5):
                     system[i, j] += robust * row[i] * row[j]
+
         for i in range(3):  # Gauss-Jordan elimination, since LAPACK takes seconds to compile
             system[i, i] += AFFINE_RIDGE[i]
             for other in range(3):
@@ -143,14 +206,17 @@ def _fit_affine_step(
 def _limit_scale(linear: np.ndarray) -> np.ndarray:
     """Clip the singular values of matrices (..., 2, 2), so that a plane never collapses."""
     left, scales, right = np.linalg.svd(linear)
-    return left * scales.clip(*SCALE_RANGE)[..., None, :] @ right
+    return left * scales.clip(MIN_SCALE, MAX_SCALE)[..., None, :] @ right
 
 
 def to_matrices(parameters: np.ndarray) -> np.ndarray:
     """Convert parameters (T, 8) to homographies (T, 3, 3)."""
     matrices = np.column_stack([parameters, np.ones(len(parameters))]).reshape(-1, 3, 3)
-    perspective = matrices[:, :2, 2:] * matrices[:, 2:, :2]
-    matrices[:, :2, :2] = _limit_scale(matrices[:, :2, :2]) + perspective
+    linear = matrices[:, :2, :2]
+    translation = matrices[:, :2, 2:]
+    perspective = matrices[:, 2:, :2]
+    # Over a common divisor, the numerator of `b + A u / (1 + g . u)` is `(A + b g^T) u + b`.
+    linear[:] = _limit_scale(linear) + translation * perspective
     return matrices
 
 
@@ -158,27 +224,41 @@ def _compute_jacobian(
     parameters: np.ndarray, canonical: np.ndarray, predicted: np.ndarray
 ) -> np.ndarray:
     """Differentiate the predicted positions (T, 2, N) by the parameters, giving (T, 8, 2N)."""
-    divisor = np.maximum(1 + parameters[:, 6:] @ canonical, MIN_HOMOGENEOUS_SCALE)
+    divisor = np.maximum(1 + parameters[:, _PERSPECTIVE] @ canonical, MIN_HOMOGENEOUS_SCALE)
     scaled = canonical / divisor[:, None]
-    jacobian = np.zeros((len(parameters), 8, *canonical.shape))
-    jacobian[:, 0:2, 0] = jacobian[:, 3:5, 1] = scaled
-    jacobian[:, 2, 0] = jacobian[:, 5, 1] = 1
-    jacobian[:, 6:] = scaled[:, :, None] * (parameters[:, [2, 5], None] - predicted)[:, None]
-    return jacobian.reshape(len(parameters), 8, -1)
+    translation = parameters[:, _TRANSLATION, None]
+
+    jacobian = np.zeros((len(parameters), NUM_PARAMETERS, *canonical.shape))
+    jacobian[:, 0:2, 0] = scaled  # x by a11 and a12
+    jacobian[:, 2, 0] = 1  # x by b1
+    jacobian[:, 3:5, 1] = scaled  # y by a21 and a22
+    jacobian[:, 5, 1] = 1  # y by b2
+    jacobian[:, _PERSPECTIVE] = scaled[:, :, None] * (translation - predicted)[:, None]
+    return jacobian.reshape(len(parameters), NUM_PARAMETERS, -1)
 
 
 def _solve_step(hessian: np.ndarray, gradient: np.ndarray, parameters: np.ndarray) -> np.ndarray:
-    """Solve the banded normal equations of per-frame blocks (T, 8, 8) and the penalties."""
-    count = len(parameters)
-    bands = np.zeros((2 * 8 + 1, count, 8))
-    for offset in range(8):
-        bands[offset, :, : 8 - offset] = hessian.diagonal(offset, 1, 2)
-    bands[0] += DAMPING + 1e-9 * bands[0]
+    """Add the penalties to the normal equations of all frames, and solve for the step (T, 8).
+
+    Args:
+        hessian: (T, 8, 8) Gauss-Newton matrix of each frame.
+        gradient: (T, 8) right-hand side of each frame.
+        parameters: (T, 8) current parameters.
+    """
+    # The matrix is banded, because the penalties couple frames that are at most two apart.
+    num_frames = len(parameters)
+    diagonals = np.zeros((2 * NUM_PARAMETERS + 1, num_frames, NUM_PARAMETERS))
+    for offset in range(NUM_PARAMETERS):
+        diagonals[offset, :, : NUM_PARAMETERS - offset] = hessian.diagonal(offset, axis1=1, axis2=2)
+    diagonals[0] += DAMPING + 1e-9 * diagonals[0]
+
     for order, penalty in enumerate([PERSPECTIVE_PENALTY, VELOCITY_PENALTY, ACCELERATION_PENALTY]):
-        difference = np.diff(np.eye(count), order, axis=0)
+        difference = np.diff(np.eye(num_frames), order, axis=0)
         gram = difference.T @ difference
         gradient = gradient - gram @ parameters * penalty
-        for gap in range(min(order + 1, count)):
-            bands[8 * gap, : count - gap] += np.outer(gram.diagonal(gap), penalty)
-    step = solveh_banded(bands.reshape(len(bands), -1), gradient.ravel(), lower=True)
-    return step.reshape(count, 8)
+        for gap in range(min(order + 1, num_frames)):
+            coupling = np.outer(gram.diagonal(gap), penalty)
+            diagonals[NUM_PARAMETERS * gap, : num_frames - gap] += coupling
+
+    step = solveh_banded(diagonals.reshape(len(diagonals), -1), gradient.ravel(), lower=True)
+    return step.reshape(num_frames, NUM_PARAMETERS)

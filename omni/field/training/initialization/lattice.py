@@ -1,4 +1,7 @@
-"""Evaluate a smooth function of the pixels of an image on a lattice, and interpolate the rest."""
+"""Evaluate a smooth function of the pixels of an image on a lattice, and interpolate the rest.
+
+Shapes: r x c nodes, h x w pixels, C channels.
+"""
 
 import torch
 from torch import Tensor
@@ -16,13 +19,15 @@ BATCH_PIXELS = {"cpu": 2**17, "cuda": 2**20, "mps": 2**20}
 
 
 def count_batch_frames(pixels: int, device: torch.device) -> int:
-    """Return how many images of some pixels make a batch."""
+    """Return how many images with an area of `pixels` make a batch on a device."""
     return max(1, BATCH_PIXELS[device.type] // pixels)
 
 
 def make_nodes(size: tuple[int, ...], device: torch.device) -> Tensor:
     """Return the corners (r, c, 2) of the cells that cover an image of `size` (h, w), as (x, y)."""
-    y, x = (torch.arange(0.0, side + CELL_PX, CELL_PX, device=device) for side in size)
+    height, width = size
+    y = torch.arange(0.0, height + CELL_PX, CELL_PX, device=device)
+    x = torch.arange(0.0, width + CELL_PX, CELL_PX, device=device)
     return torch.dstack(torch.meshgrid(x, y, indexing="xy"))
 
 
@@ -33,8 +38,11 @@ def interpolate_nodes(values: Tensor, size: tuple[int, ...]) -> Tensor:
     [8.5, 2.5]
     """
     weight = (torch.arange(CELL_PX, device=values.device)[:, None, None] + 0.5) / CELL_PX
-    for side in size[::-1]:  # whole lines at a time, which is faster than along a short last axis
+    # Each pass swaps the two image axes and interpolates between whole lines, which is faster than
+    # interpolating along a short last axis.
+    for side in reversed(size):
         lines = values.transpose(-3, -2).contiguous().unsqueeze(-3)
-        values = lines[..., :-1, :, :, :].addcmul(lines.diff(dim=-4), weight)
+        cell_starts = lines[..., :-1, :, :, :]
+        values = cell_starts.addcmul(lines.diff(dim=-4), weight)
         values = values.flatten(-4, -3).narrow(-3, 0, side)
     return values

@@ -35,7 +35,7 @@ DEPTH_JITTER_KNOTS = 0.3
 """Noise on the pseudo-depths, which makes the motion tolerate errors of the rendered depth."""
 
 INITIAL_SCALE_PX = 20.0
-"""Outlier scale of the flow loss at the first step. It shrinks during the first half."""
+"""Addition to the outlier scale of the flow loss. It shrinks to 0 by the middle step."""
 
 CURRICULUM_FRACTION = 0.4
 """Fraction of the steps over which the longest frame gap grows to the length of the window."""
@@ -43,7 +43,12 @@ CURRICULUM_FRACTION = 0.4
 
 @dataclass
 class _CorrespondenceBatch:
-    """`Correspondences`, with the `jitter` and the `probe` (T, N) of a rendered `RayBatch`."""
+    """The members of `Correspondences`, followed by the random inputs of the loss.
+
+    Attributes:
+        jitter: (T, N) offsets of the pseudo-depths, in knots.
+        probe: (T, N) frames in which the acceleration is measured.
+    """
 
     track: Tensor
     xy: Tensor
@@ -60,17 +65,21 @@ class _CurriculumSampler(Sampler):
     def __init__(
         self, tracks: LongTracks, size: tuple[int, int], config: Config, device: torch.device
     ):
-        super().__init__([RAYS_FACTOR * count_rays(config.sampling, size)[0]], config.seed, device)
+        count = RAYS_FACTOR * count_rays(config.sampling, size).tracks
+        super().__init__([count], config.seed, device)
         self._tracks = TrackSampler(tracks, size, config.sampling.mining, self.generator)
         self._num_frames = tracks.xy.shape[1]
         self.miners["tracks"] = self._tracks.miner
 
     def draw(self, fraction: float = 1.0) -> _CorrespondenceBatch:
         max_gap = 1 + int(self._num_frames * (fraction / CURRICULUM_FRACTION) ** 2)
-        matches = self._tracks.draw(self.counts[0], max_gap)
-        depth, time = self._draw_uniform(2, *matches.example.shape)
-        jitter = DEPTH_JITTER_KNOTS * (2 * depth - 1)
-        return _CorrespondenceBatch(*matches, jitter, (time * self._num_frames).long())
+        (count,) = self.counts
+        matches = self._tracks.draw(count, max_gap)
+
+        depth_noise, time_noise = self._draw_uniform(2, *matches.example.shape)
+        jitter = DEPTH_JITTER_KNOTS * (2 * depth_noise - 1)
+        probe = (time_noise * self._num_frames).long()
+        return _CorrespondenceBatch(*matches, jitter=jitter, probe=probe)
 
     def record_residuals(self, batch: _CorrespondenceBatch, residuals: Tensor) -> None:
         self._tracks.miner.record(batch.track, residuals / HARDEST_ERROR_PX, batch.weight > 0)
@@ -96,10 +105,8 @@ def warm_start(
     """
     near, far = bijection.bands.find_limits(depth)
     depth = nn.Parameter(depth.clone())
-    optim = config.optim
     num_frames = tracks.xy.shape[1]
     scale = tolerance_scale(size)
-    weights = config.loss
     frames = torch.arange(num_frames, device=depth.device)[:, None]
 
     def compute_loss(
@@ -109,28 +116,37 @@ def warm_start(
         canonical = bijection(torch.cat([batch.xy, z[..., None]], -1), frames)
         residual = bijection.inverse(canonical, batch.target)[..., :2] - batch.target_xy
         error = losses.flow(residual / scale, scalars["outlier_scale"])
-        total = (
-            weights.flow.weight * (batch.weight * error).mean()
-            + weights.acceleration.weight
-            * measure_acceleration(bijection, canonical, batch.probe, scale)
-            + weights.smoothness.weight * bijection.measure_roughness()
-        )
+
+        total = config.loss.flow.weight * (batch.weight * error).mean()
+        acceleration = measure_acceleration(bijection, canonical, batch.probe, scale)
+        total = total + config.loss.acceleration.weight * acceleration
+        total = total + config.loss.smoothness.weight * bijection.measure_roughness()
+        # Summing over frames makes the gradient of each frame independent of their number.
         return num_frames * total, {"total": total}, error.detach()
 
     def project() -> None:
         bijection.project()
         depth.detach().clamp_(near, far)
 
-    groups = group_couplings(bijection, optim.lr_warm_start)
+    groups = group_couplings(bijection, config.optim.lr_warm_start)
     optimizer = make_adam(groups | {"depth": ([depth], DEPTH_RATE_KNOTS)})
     update = Update(compute_loss, optimizer, project)
-    sampler = _CurriculumSampler(tracks, size, config, depth.device)
-    model = nn.ParameterList(update.parameters)
-    steps = optim.warm_start_steps
-    TrainingLoop("warm start", steps, model, sampler, update, _schedule, optim, checkpoint).run()
+    loop = TrainingLoop(
+        title="warm start",
+        steps=config.optim.warm_start_steps,
+        model=nn.ParameterList(update.parameters),
+        sampler=_CurriculumSampler(tracks, size, config, depth.device),
+        update=update,
+        schedule=_schedule_outlier_scale,
+        optim=config.optim,
+        checkpoint=checkpoint,
+    )
+    loop.run()
     optimizer.zero_grad()
     return depth.detach()
 
 
-def _schedule(fraction: float) -> dict[str, float]:
-    return {"outlier_scale": losses.OUTLIER_SCALE_PX + INITIAL_SCALE_PX * max(1 - 2 * fraction, 0)}
+def _schedule_outlier_scale(fraction: float) -> dict[str, float]:
+    """Return the outlier scale of the flow loss at a fraction of the steps."""
+    remaining = max(1 - 2 * fraction, 0)
+    return {"outlier_scale": losses.OUTLIER_SCALE_PX + INITIAL_SCALE_PX * remaining}
