@@ -1,4 +1,4 @@
-"""Grids of queries: the default one, and those in chosen frames, masks and objects."""
+"""Grids of queries: the default grid, and grids in chosen frames, masks and objects."""
 
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -51,7 +51,8 @@ def choose_grid_stride(output: OutputConfig, extent: tuple[int, int], num_frames
     """
     if output.grid != OutputConfig().grid:
         return output.grid
-    return max(output.grid, math.ceil((math.prod(extent) * num_frames / MAX_GRID_POSITIONS) ** 0.5))
+    pixels_per_point = math.prod(extent) * num_frames / MAX_GRID_POSITIONS
+    return max(output.grid, math.ceil(pixels_per_point**0.5))
 
 
 def make_default_queries(
@@ -69,13 +70,13 @@ def make_default_queries(
         (N, 3) queries (t, y, x).
     """
     shots = store.shots
-    frame = output.frame
-    stride = stride or choose_grid_stride(output, store.region.extent, store.num_frames)
-    frames = [frame]
+    frames = [output.frame]
     for shot in np.unique(shots):
         indices = np.flatnonzero(shots == shot)
-        if shot != shots[frame] and len(indices) >= MIN_SHOT_FRAMES:
+        if shot != shots[output.frame] and len(indices) >= MIN_SHOT_FRAMES:
             frames.append(indices[len(indices) // 2])
+
+    stride = stride or choose_grid_stride(output, store.region.extent, store.num_frames)
     spacing = round(stride * len(frames) ** 0.5)
     return np.concatenate([store.region.grid_queries(t, spacing) for t in frames])
 
@@ -88,7 +89,7 @@ class Grid:
         region: Processed region, which the grid covers.
         stride: Spacing in original pixels.
         frames: Indices of the frames.
-        contains: Maps a frame and positions (N, 2) to the (N,) mask of those to keep, if given.
+        contains: Maps a frame and positions (N, 2) to a mask (N,) of the points to keep, if given.
     """
 
     region: Region
@@ -101,7 +102,8 @@ class Grid:
         for frame in self.frames:
             points = self.region.grid_queries(frame, self.stride)
             if self.contains is not None:
-                points = points[self.contains(frame, points[:, :0:-1])]
+                xy = points[:, :0:-1]
+                points = points[self.contains(frame, xy)]
             if len(points):
                 yield frame, points
 
@@ -127,14 +129,35 @@ def select_grid(
     check_frames(frames, store.num_frames)
     if frame is not None and not 0 < len(frames) == len(set(frames)):
         raise OmniError("the frames are missing or repeated: give each --frame once")
-    given = None if masks is None else _read_masks(masks, store, open_video)
-    frames = frames or [default_frame if not given or default_frame in given else min(given)]
+
+    user_masks = None if masks is None else _read_masks(masks, store, open_video)
+    if user_masks and default_frame not in user_masks:
+        default_frame = min(user_masks)
+    frames = frames or [default_frame]
     if every is not None:
-        frames = np.arange(frames[0], store.num_frames - 0.999, every).tolist()
-    if given is None and label is None:
+        stop = store.num_frames - 0.999  # just after the last frame, as times may be fractional
+        frames = np.arange(frames[0], stop, every).tolist()
+
+    if user_masks is None and label is None:
         return Grid(store.region, stride, frames)
-    labels = dict(enumerate(get_labels(store))) if given is None else given
-    if unmasked := [round(t) for t in frames if round(t) not in labels]:
+    return _make_masked_grid(store, stride, frames, user_masks, label)
+
+
+def _make_masked_grid(
+    store: Store,
+    stride: int,
+    frames: Sequence[float],
+    user_masks: Mapping[int, np.ndarray] | None,
+    label: int | None,
+) -> Grid:
+    """Restrict a grid to one label or to all objects, of the user's masks or else of the run's.
+
+    Raises:
+        OmniError: A frame has no mask, or no grid point is left.
+    """
+    labels = dict(enumerate(get_labels(store))) if user_masks is None else user_masks
+    indices = [round(t) for t in frames]
+    if unmasked := [t for t in indices if t not in labels]:
         raise OmniError(
             f"there is no mask for frame {store.timeline.format_frames(unmasked)}: add one, or "
             "choose another --frame"
@@ -142,20 +165,21 @@ def select_grid(
 
     def contains(t: float, xy: np.ndarray) -> np.ndarray:
         image = labels[round(t)]
-        if given is None:
+        if user_masks is None:  # the run's labels cover only the processed region
             xy = rescale(xy - store.region.corner, store.region.extent, image.shape)
-        values = image[*np.minimum(xy[:, ::-1].astype(int), np.subtract(image.shape, 1)).T]
+        last_pixel = np.subtract(image.shape, 1)
+        rows, columns = np.minimum(xy[:, ::-1].astype(int), last_pixel).T
+        values = image[rows, columns]
         return (values > 0) & (values < UNKNOWN_LABEL) if label is None else values == label
 
     grid = Grid(store.region, stride, frames, contains)
     if next(iter(grid), None) is None:
-        indices = [round(t) for t in frames]
+        wanted = "is masked" if label is None else f"has label {label}"
         present = sorted({value for t in indices for value in np.unique(labels[t]).tolist()})
         raise OmniError(
-            f"no grid point of frame {store.timeline.format_frames(indices)} "
-            f"{'is masked' if label is None else f'has label {label}'} (the mask has "
-            f"{', '.join(map(str, present))}): choose another --label or --frame, or a smaller "
-            "--grid"
+            f"no grid point of frame {store.timeline.format_frames(indices)} {wanted} "
+            f"(the mask has {', '.join(map(str, present))}): choose another --label or --frame, "
+            "or a smaller --grid"
         )
     return grid
 
@@ -191,8 +215,10 @@ def _read_masks(
     else:
         labels = prepare_mask_arrays(masks, store)
         names_frame = isinstance(masks, Mapping)
+
     if len(labels) == 1 and not names_frame:
-        return dict.fromkeys(range(store.num_frames), *labels.values())
+        (mask,) = labels.values()
+        return dict.fromkeys(range(store.num_frames), mask)
     return labels
 
 

@@ -31,6 +31,7 @@ __all__ = [
 ]
 
 MapKind = Literal["stmap", "stmap_back", "motion", "smartvector", "sigma", "visibility"]
+"""The per-pixel maps that can be exported."""
 
 SMART_VECTOR_GAPS_FRAMES = (1, 2, 4, 8, 16, 32, 64)
 """Frame gap spanned by each level of a smart vector."""
@@ -60,8 +61,8 @@ def compute_motion_vectors(store: Store) -> Iterator[dict[str, np.ndarray]]:
             flow = np.zeros((*store.size, 2), np.float32)
             if (t, target) in pair_index:
                 flow = decode_flow(store.flow[pair_index[t, target]])
-            full_size = _enlarge_flow(flow, store.region)
-            channels |= {f"{name}.u": full_size[..., 0], f"{name}.v": -full_size[..., 1]}
+            u, v = np.moveaxis(_enlarge_flow(flow, store.region), -1, 0)
+            channels |= {f"{name}.u": u, f"{name}.v": -v}
         store.release()
         yield channels
 
@@ -87,6 +88,7 @@ def compute_dense_maps(
     height, width = region.extent
     rows = len(pixel_centers(region.extent, stride))
     centers = pixel_centers(tracks.size)
+    query_xy = tracks.query_points[:, :0:-1]
 
     def upsample(values: np.ndarray) -> np.ndarray:
         grid = values.reshape(rows, -1, *values.shape[1:]).astype(np.float32)
@@ -100,10 +102,11 @@ def compute_dense_maps(
         if kind in ("sigma", "visibility"):
             yield {"Y": upsample(getattr(tracks, kind)[:, t])}
             continue
-        visible = tracks.visible[:, t]
+
         # Interpolate displacements, which unlike positions stay valid beyond the outermost points.
-        xy = centers + upsample(tracks.tracks[:, t] - tracks.query_points[:, :0:-1])
-        yield _encode_stmap(xy, inside(xy, tracks.size) & (upsample(visible) > 0.5))
+        xy = centers + upsample(tracks.tracks[:, t] - query_xy)
+        visible = upsample(tracks.visible[:, t]) > 0.5
+        yield _encode_stmap(xy, alpha=inside(xy, tracks.size) & visible)
 
 
 def compute_inverse_stmaps(
@@ -127,21 +130,28 @@ def compute_inverse_stmaps(
 
     nodes = pixel_centers(((rows + 2) * stride, (columns + 2) * stride), stride) - stride
     centers = pixel_centers(tracks.size)
+    query_xy = tracks.query_points[:, :0:-1]
     for t in range(tracks.tracks.shape[1]):
-        motion = to_grid(tracks.tracks[:, t] - tracks.query_points[:, :0:-1])
-        xy = nodes + motion
-        values = np.dstack([motion, to_grid(tracks.visible[:, t])])
-        priority = to_grid(tracks.confidence[:, t])
-        max_edge = _limit_edges(xy, stride)
-        values, covered = rasterize_mesh(xy, values, priority, region.extent, max_edge)
-        visible = values[..., 2] > 0.5
+        node_motion = to_grid(tracks.tracks[:, t] - query_xy)
+        xy = nodes + node_motion
+        # The image has three channels: the motion along x and y, and the visibility.
+        image, covered = rasterize_mesh(
+            xy,
+            values=np.dstack([node_motion, to_grid(tracks.visible[:, t])]),
+            priority=to_grid(tracks.confidence[:, t]),
+            size=region.extent,
+            max_edge=_limit_edges(xy, stride),
+        )
+
+        visible = image[..., 2] > 0.5
         if visible.any():
             # A surface ends about halfway between its last node and the next one.
             distance, nearest = distance_transform_edt(~visible, return_indices=True)
-            values = values[tuple(nearest)]
-            visible = visible | ~covered & (distance <= stride / 2)
+            image = image[tuple(nearest)]
+            visible = visible | (~covered & (distance <= stride / 2))
+
         alpha = region.paste(cv2.medianBlur(visible.astype(np.uint8), SPECKLE_WINDOW_PX))
-        source = centers - region.paste(values[..., :2])
+        source = centers - region.paste(image[..., :2])
         yield _encode_stmap(source, alpha * region.contains(source))
 
 
@@ -150,8 +160,11 @@ def _limit_edges(xy: np.ndarray, stride: int) -> np.ndarray:
 
     A zoom enlarges all cells in a neighborhood, and a motion boundary only some of them.
     """
+    # The morphological gradient is the range of x and y among 3 x 3 nodes, which span two cells.
     diagonal = length(cv2.morphologyEx(xy, cv2.MORPH_GRADIENT, np.ones((3, 3), np.uint8))) / 2
-    return MAX_STRETCH * np.maximum(cv2.erode(diagonal, np.ones((5, 5), np.uint8)), stride * 2**0.5)
+    smallest_nearby = cv2.erode(diagonal, np.ones((5, 5), np.uint8))
+    original_diagonal = stride * 2**0.5
+    return MAX_STRETCH * np.maximum(smallest_nearby, original_diagonal)
 
 
 def compute_smart_vectors(
@@ -205,7 +218,9 @@ def compute_smart_vectors(
 
 def _enlarge_flow(flow: np.ndarray, region: Region) -> np.ndarray:
     """Convert a flow (h, w, 2) to original pixels (H, W, 2); it is zero outside the region."""
-    return region.paste(rescale(cv2.resize(flow, region.extent[::-1]), region.size, region.extent))
+    flow = cv2.resize(flow, region.extent[::-1])
+    flow = rescale(flow, region.size, region.extent)
+    return region.paste(flow)
 
 
 def _encode_stmap(xy: np.ndarray, alpha: np.ndarray) -> dict[str, np.ndarray]:

@@ -22,20 +22,34 @@ _MAX_CORRECTED_POSITIONS = 1 << 22
 def iter_pixel_flows(
     predictor: CorrectedPredictor, region: Region, source: float, targets: Sequence[float]
 ) -> Iterator[Flow]:
-    """Yield the flow from the frame `source`, whose pixels `predictor` tracks, to each target."""
-    points = region.grid_queries(source, 1)
-    groups = list(chunk_slices(len(targets), max(1, _MAX_VECTORS // len(points))))
+    """Track every pixel of one frame, and yield its flow to each target.
+
+    Args:
+        predictor: Predictor for the pixels of the source frame.
+        region: Processed region. Pixels outside it have NaN vectors and are not visible.
+        source: Time at which the flows start, in frames.
+        targets: Times at which the flows end, in frames.
+
+    Yields:
+        For each target, (H, W, 2) vectors in original pixels with their (H, W) visibility flags.
+    """
+    points = region.grid_queries(source, stride=1)
+    source_xy = points[:, :0:-1]
+    targets_per_pass = max(1, _MAX_VECTORS // len(points))
+    groups = list(chunk_slices(len(targets), targets_per_pass))
+
     with progress_bar("flow", len(groups) * len(points), unit="pixels") as bar:
         for group in groups:
             times = np.array(targets[group], np.float64)
             flow = np.empty((len(times), len(points), 2), np.float32)
             visible = np.empty(flow.shape[:2], bool)
             for rows, columns, xy, flags in _track_pixels(predictor, points, times, bar.update):
-                flow[columns, rows] = xy.swapaxes(0, 1) - points[rows, :0:-1]
+                flow[columns, rows] = xy.swapaxes(0, 1) - source_xy[rows]
                 visible[columns, rows] = flags.T
+
             for vectors, flags in zip(flow, visible, strict=True):
                 yield Flow(
-                    region.paste(vectors.reshape(*region.extent, 2), np.nan),
+                    region.paste(vectors.reshape(*region.extent, 2), fill_value=np.nan),
                     region.paste(flags.reshape(region.extent)),
                 )
 

@@ -16,10 +16,15 @@ __all__ = ["Resampler"]
 
 
 class Resampler:
-    """Interpolates tracks from the frames `span` of a window at times (M,), in any order.
+    """Interpolates tracks between the frames of a window.
 
     Positions follow a Catmull-Rom spline. Visibility and errors are interpolated linearly, and
-    everything else is that of the nearest frame.
+    everything else is copied from the nearest frame.
+
+    Args:
+        span: Frames of the window.
+        times: (M,) times in frames of the video, in any order.
+        device: Device of the tracks.
 
     Attributes:
         frames: (F,) ascending frames that the times need.
@@ -32,20 +37,25 @@ class Resampler:
         self.frames = used + span.start
         self._cubic = matrix[:, used].float().to(device)
         self._is_identity = np.array_equal(self.frames, times)
+
         times = times.clip(span[0], span[-1])
         linear = (1 - np.abs(times[:, None] - self.frames)).clip(0)
         self._linear = torch.from_numpy(linear).float().to(device)
         self._nearest = torch.from_numpy(self.frames.searchsorted(np.rint(times))).to(device)
 
     def resample_positions(self, xy: Tensor) -> Tensor:
-        """Return the positions (N, M, 2) at the times, given those (N, F, 2) in the frames."""
+        """Return positions (N, M, 2) at the times, given the positions (N, F, 2) in `frames`."""
         return xy if self._is_identity else self._cubic @ xy
 
     def resample(self, tracks: TrackEstimate) -> TrackEstimate:
-        """Return tracks at the times, given them in the frames."""
+        """Return tracks at the times, given the tracks in `frames`."""
         if self._is_identity:
             return tracks
-        names = "visibility", "sigma", "aspect", "correlation"
-        values = {name: getattr(tracks, name) @ self._linear.T for name in names}
-        xy = self.resample_positions(tracks.xy)
-        return replace(tracks.select_times(self._nearest), xy=xy, **values)
+        return replace(
+            tracks.select_times(self._nearest),
+            xy=self.resample_positions(tracks.xy),
+            visibility=tracks.visibility @ self._linear.T,
+            sigma=tracks.sigma @ self._linear.T,
+            aspect=tracks.aspect @ self._linear.T,
+            correlation=tracks.correlation @ self._linear.T,
+        )

@@ -25,7 +25,19 @@ number of frames since the query."""
 
 @dataclass
 class TrackResult(Generic[Array]):
-    """The arrays (N, M, ...) of `Tracks` in processing pixels, and two of `TrackEstimate`."""
+    """Finished tracks in processing pixels, as tensors or NumPy arrays.
+
+    Attributes:
+        xy: (N, M, 2) positions.
+        visible: (N, M) mask of the positions at which the point is seen.
+        visibility: (N, M) probability that the point is visible.
+        confidence: (N, M) probability that the point is visible and located correctly.
+        sigma: (N, M) size of the error ellipse; see `omni.geometry.covariance`.
+        aspect: (N, M) aspect ratio of the ellipse.
+        correlation: (N, M) correlation of the errors along x and y.
+        source: (N, M, 2) indices into `TRACK_SOURCES` of the position and its runner-up.
+        mismatched: (N, M) mask of the positions that the original frames have shown to be wrong.
+    """
 
     xy: Array
     visible: Array
@@ -46,13 +58,22 @@ class TrackResult(Generic[Array]):
 def finish_tracks(
     tracks: TrackEstimate, elapsed: Tensor, size: tuple[int, int]
 ) -> TrackResult[Tensor]:
-    """Report tracks, given the frames (N or 1, M) since their queries and the size (h, w)."""
+    """Compute the confidence of tracks, and the visibility and sigma of their lost positions.
+
+    Args:
+        tracks: Estimates at M times.
+        elapsed: (N or 1, M) number of frames between each query and each time.
+        size: Processing size (h, w).
+    """
     lost = tracks.lost
     visibility = tracks.visibility
     at_query = elapsed == 0
-    variance = (lost * compute_lost_sigma(elapsed, size) ** 2).addcmul_(tracks.sigma, tracks.sigma)
+
+    variance = lost * compute_lost_sigma(elapsed, size) ** 2
+    variance.addcmul_(tracks.sigma, tracks.sigma)
     sigma = variance.sqrt_().masked_fill_(at_query, 0)
     is_round = at_query | lost
+
     return TrackResult(
         xy=tracks.xy,
         visible=tracks.visible,

@@ -43,16 +43,15 @@ class ControlPoints:
     @classmethod
     def from_pinned(cls, pinned: Collection[PinnedTrack], region: Region, num_frames: int) -> Self:
         """Create control points from pinned tracks that have one position per frame."""
-        positions = np.array(
-            [(track.corrected.tracks, track.original.tracks) for track in pinned], np.float32
+        corrected = np.array([track.corrected.tracks for track in pinned], np.float32)
+        original = np.array([track.original.tracks for track in pinned], np.float32)
+        visible = np.array([track.corrected.visible for track in pinned], bool)
+        return cls(
+            xy=region.to_processing(corrected.reshape(-1, num_frames, 2)),
+            original_xy=region.to_processing(original.reshape(-1, num_frames, 2)),
+            visible=visible.reshape(-1, num_frames),
+            sigma=WARP_SIGMA_FRACTION * min(region.size),
         )
-        xy, original_xy = region.to_processing(positions.reshape(-1, 2, num_frames, 2)).swapaxes(
-            0, 1
-        )
-        visible = np.array([track.corrected.visible for track in pinned], bool).reshape(
-            -1, num_frames
-        )
-        return cls(xy, original_xy, visible, WARP_SIGMA_FRACTION * min(region.size))
 
     def correct(
         self, target: int, source: int, points: np.ndarray, warped: np.ndarray
@@ -73,17 +72,18 @@ class ControlPoints:
         visibility = np.zeros(len(points), np.float32)
         for xy, original_xy, visible in zip(self.xy, self.original_xy, self.visible, strict=True):
             motion = xy[source] - xy[target]
-            if length(original_xy[source] - original_xy[target] - motion) < MIN_MOTION_CHANGE_PX:
+            original_motion = original_xy[source] - original_xy[target]
+            if length(original_motion - motion) < MIN_MOTION_CHANGE_PX:
                 continue  # keep the warp, which also models local rotation
+
             near = self._compute_weight(points, xy[target])
+            corrected += near[:, None] * (points + motion - warped)
+
             # A distant pixel that the warp maps onto the control point is a false match.
             mismatched = self._compute_weight(warped, xy[source]) * (1 - near)
-            corrected += near[:, None] * (points + motion - warped)
-            visibility = (
-                (1 - near - mismatched) * visibility
-                + near * visible[[source, target]].all()
-                - mismatched
-            )
+            unaffected = 1 - near - mismatched
+            visible_in_both = visible[[source, target]].all()
+            visibility = unaffected * visibility + near * visible_in_both - mismatched
         return corrected, visibility
 
     def _compute_weight(self, points: np.ndarray, center: np.ndarray) -> np.ndarray:

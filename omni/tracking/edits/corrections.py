@@ -9,7 +9,7 @@ Shapes: N points, T times, S keypoints. Positions are in original pixels.
 from collections.abc import Callable, Sequence
 from copy import deepcopy
 from dataclasses import dataclass, field
-from typing import Literal, get_args
+from typing import Literal, NamedTuple, get_args
 
 import numpy as np
 from scipy.ndimage import gaussian_filter1d
@@ -33,7 +33,10 @@ Query = tuple[float, float, float]
 EditKind = Literal[
     "pin", "hide", "show", "split", "reject", "name", "group", "color", "paint", "mask"
 ]
+"""What an edit does; see `Edit`."""
+
 EDIT_KINDS: tuple[EditKind, ...] = get_args(EditKind)
+"""All kinds of edits."""
 
 PinSolver = Callable[[np.ndarray, np.ndarray], PinnedTrack]
 """Computes the track through keypoints (S, 3), the first of which is the query, at times (T,)."""
@@ -81,15 +84,22 @@ class Edit:
         >>> str(Edit("hide", (0, 35, 55), 3, 8))
         'hide 0,35,55 from 3 to 8'
         """
-        query, target = (",".join(f"{v:g}" for v in point) for point in (self.query, self.target))
+        query = _format_point(self.query)
         match self.kind:
             case "pin" | "split":
-                return f"{self.kind} {query} at {target}"
+                return f"{self.kind} {query} at {_format_point(self.target)}"
             case "hide" | "show":
                 return f"{self.kind} {query} from {self.first} to {self.last}"
             case "paint" | "mask":
                 return f"{self.kind} frame {self.first}"
         return f"{self.kind} {query} {self.text}".rstrip()
+
+
+class _CachedTrack(NamedTuple):
+    """A pinned track, with the bytes of the keypoints and times for which it was computed."""
+
+    inputs: tuple[bytes, bytes]
+    track: PinnedTrack
 
 
 @dataclass(frozen=True)
@@ -103,7 +113,7 @@ class Corrections:
     """
 
     edits: Sequence[Edit] = ()
-    cache: dict[Query, tuple[tuple[bytes, bytes], PinnedTrack]] = field(default_factory=dict)
+    cache: dict[Query, _CachedTrack] = field(default_factory=dict)
 
     def apply(self, tracks: Tracks, solver: PinSolver) -> Tracks:
         """Return corrected tracks without modifying the input; rejected ones become invisible.
@@ -114,11 +124,14 @@ class Corrections:
         """
         if not self.edits:
             return tracks
+
         corrected = deepcopy(tracks)
         pinned_tracks = self.solve_pins(tracks.timeline.times, solver, tracks.query_points)
         for query, pinned in pinned_tracks.items():
+            rows = match_query(tracks.query_points, query)
             for name, values in corrected.arrays.items():
-                values[match_query(tracks.query_points, query)] = pinned.corrected.arrays[name]
+                values[rows] = pinned.corrected.arrays[name]
+
         for edit in self.edits:
             _apply_visibility_edit(corrected, edit)
         return corrected
@@ -131,18 +144,22 @@ class Corrections:
         for query, keypoints in self._group_pins().items():
             if query_points is not None and not match_query(query_points, query).any():
                 continue
+
             inputs = keypoints.tobytes(), times.tobytes()
-            cached_inputs, track = self.cache.get(query, (None, None))
-            if track is None or cached_inputs != inputs:
-                track = solver(keypoints, times)
-                self.cache[query] = inputs, track
-            pinned[query] = track
+            cached = self.cache.get(query)
+            if cached is None or cached.inputs != inputs:
+                cached = _CachedTrack(inputs, solver(keypoints, times))
+                self.cache[query] = cached
+            pinned[query] = cached.track
         return pinned
 
     def is_rejected(self, query_points: np.ndarray) -> np.ndarray:
         """Return an (N,) mask of the queries (N, 3) whose tracks were rejected."""
-        matches = [match_query(query_points, e.query) for e in self.edits if e.kind == "reject"]
-        return np.any([np.zeros(len(query_points), bool), *matches], axis=0)
+        rejected = np.zeros(len(query_points), bool)
+        for edit in self.edits:
+            if edit.kind == "reject":
+                rejected |= match_query(query_points, edit.query)
+        return rejected
 
     def update_queries(self, query_points: np.ndarray) -> np.ndarray:
         """Return the queries (N, 3) with split-off tracks appended and rejected ones removed."""
@@ -168,10 +185,15 @@ class Corrections:
         """
         pins = [edit for edit in self.edits if edit.kind == "pin"]
         queries = np.array([pin.query for pin in pins])
-        groups = dict[Query, dict[int, Query]]()
+
+        groups: dict[Query, dict[int, Query]] = {}
         for pin in pins:
-            query = pins[int(match_query(queries, pin.query).argmax())].query
-            groups.setdefault(query, {round(query[0]): query})[pin.first] = pin.target
+            # The queries of one track may differ by rounding, so its first pin provides the key.
+            first_match = int(match_query(queries, pin.query).argmax())
+            query = pins[first_match].query
+            query_frame = round(query[0])
+            by_frame = groups.setdefault(query, {query_frame: query})
+            by_frame[pin.first] = pin.target
         return {
             query: np.array([*by_frame.values()], np.float32) for query, by_frame in groups.items()
         }
@@ -185,15 +207,20 @@ def compute_review_priority(tracks: Tracks) -> np.ndarray:
         pin also helps nearby frames. It is 0 in frames that are already pinned.
     """
     mislocated = (tracks.visibility - tracks.confidence).clip(0)
-    return gaussian_filter1d(mislocated, PIN_INFLUENCE_FRAMES, axis=1, mode="constant") * (
-        mislocated > 0
-    )
+    smoothed = gaussian_filter1d(mislocated, PIN_INFLUENCE_FRAMES, axis=1, mode="constant")
+    return smoothed * (mislocated > 0)
 
 
 def match_query(queries: np.ndarray, query: Query) -> np.ndarray:
     """Return an (N,) mask of the `queries` (N, 3) that equal `query` up to rounding."""
-    distance = length(queries[:, 1:] - np.array(query[1:], np.float32))
-    return (np.abs(queries[:, 0] - query[0]) < 0.5) & (distance < QUERY_TOLERANCE_PX)
+    t, y, x = query
+    same_frame = np.abs(queries[:, 0] - t) < 0.5
+    distance = length(queries[:, 1:] - np.array([y, x], np.float32))
+    return same_frame & (distance < QUERY_TOLERANCE_PX)
+
+
+def _format_point(point: Query) -> str:
+    return ",".join(f"{value:g}" for value in point)
 
 
 def _apply_visibility_edit(tracks: Tracks, edit: Edit) -> None:
@@ -204,6 +231,7 @@ def _apply_visibility_edit(tracks: Tracks, edit: Edit) -> None:
         case "hide" | "show":
             mask = edited & (times >= edit.first) & (times <= edit.last)
         case "split":
+            # The new track is hidden before the split, and the old one from then on.
             split_off = match_query(tracks.query_points, edit.target)[:, None]
             mask = np.where(times < edit.first, split_off, edited)
         case "reject":

@@ -31,6 +31,7 @@ from omni.tracking.edits.corrections import Edit, EditKind
 __all__ = ["Change", "EditLog", "check_edits", "parse_edit"]
 
 FORMAT_VERSION = 2
+"""Version of the layout of `edits.json`. Files of any other version are refused."""
 
 IMAGE_KINDS = ("paint", "mask")
 """Kinds of edits that attach an image to a frame instead of changing a track."""
@@ -42,6 +43,7 @@ MAX_EDITS = 10_000
 """Maximum number of edits per run, including undone ones."""
 
 _Number = Annotated[float, Field(strict=True, gt=-(2**31), lt=2**31, allow_inf_nan=False)]
+"""A finite JSON number within the range of a 32-bit integer."""
 
 
 class _EditSchema(BaseModel, extra="forbid"):
@@ -83,6 +85,7 @@ def parse_edit(values: object) -> Edit:
         message = problem["msg"].removeprefix("Value error, ")
         field = f" ({problem['loc'][0]})" if problem["loc"] else ""
         raise OmniError(f"invalid edit{field}: {message}") from None
+
     query = edit.query or (0.0, 0.0, 0.0)
     return Edit(edit.kind, query, int(edit.first), int(edit.last), edit.x, edit.y, edit.text)
 
@@ -178,16 +181,20 @@ class EditLog:
         """
         if not edits:
             return
-        try:  # An edit that cannot be read back would make the whole file unreadable.
+
+        # An edit that cannot be read back would make the whole file unreadable.
+        try:
             serialized = json.dumps([asdict(edit) for edit in edits], default=float)
         except (TypeError, ValueError) as error:
             raise OmniError(f"invalid edit: {error}") from None
         edits = tuple(map(parse_edit, json.loads(serialized)))
+
         store = Store.open(self._run)
         check_edits(edits, store.num_frames, store.region)
         for edit in edits:
             if edit.kind in IMAGE_KINDS and not (self._image_folder / edit.text).is_file():
                 raise OmniError(f"{self._image_folder / edit.text} is missing: draw it again")
+
         with lock_run(self._image_folder):
             timestamp = datetime.now(UTC).isoformat(timespec="seconds")
             applied = [change for change in self.history if not change.undone]
@@ -223,6 +230,7 @@ class EditLog:
         """
         size = Store.open(self._run).video_size
         check_size(f"the {kind} of frame {frame}", image.shape[:2], size)
+
         name = f"{hashlib.sha256(image.tobytes()).hexdigest()[:20]}.png"
         folder = self._image_folder
         make_folder(folder)
@@ -242,15 +250,22 @@ class EditLog:
 
         A mask says nothing about objects that were introduced after it was saved, so its background
         then becomes unknown.
+
+        Raises:
+            OmniError: The log is damaged, or a mask is unreadable or in color.
         """
-        saved = {edit.first: k for k, edit in enumerate(self.active) if edit.kind == "mask"}
-        masks = {t: read_mask(path)[0] for t, path in self.image_paths("mask").items()}
-        for t in (t for t, mask in masks.items() if mask.ndim > 2):
-            raise OmniError(f"{self.image_paths('mask')[t]} is in color: undo it in `omni view`")
-        unseen = {label for mask in masks.values() for label in np.unique(mask).tolist()}
-        for t in sorted(masks, key=saved.__getitem__):
-            unseen -= {0, UNKNOWN_LABEL, *np.unique(masks[t]).tolist()}
-            if unseen:
+        edit_index = {edit.first: k for k, edit in enumerate(self.active) if edit.kind == "mask"}
+        masks = {}
+        for t, path in self.image_paths("mask").items():
+            mask, _ = read_mask(path)
+            if mask.ndim > 2:
+                raise OmniError(f"{path} is in color: undo it in `omni view`")
+            masks[t] = mask
+
+        later_labels = {label for mask in masks.values() for label in np.unique(mask).tolist()}
+        for t in sorted(masks, key=lambda frame: edit_index[frame]):
+            later_labels -= {0, UNKNOWN_LABEL, *np.unique(masks[t]).tolist()}
+            if later_labels:
                 masks[t] = np.where(masks[t] == 0, np.uint8(UNKNOWN_LABEL), masks[t])
         return masks
 
@@ -261,10 +276,11 @@ class EditLog:
         with lock_run(self._image_folder):
             changes = self.history
             applied = [k for k, change in enumerate(changes) if not change.undone]
-            last = applied[-1] if applied else -1
-            index = last if undone else last + 1
+            last_applied = applied[-1] if applied else -1
+            index = last_applied if undone else last_applied + 1
             if not 0 <= index < len(changes):
                 return False
+
             changes[index] = replace(changes[index], undone=undone)
             self._save(changes)
             return True
@@ -284,6 +300,7 @@ def check_edits(edits: Sequence[Edit], num_frames: int, region: Region) -> None:
     last = num_frames - 1
     if not all(0 <= edit.first <= last and edit.last >= 0 for edit in edits):
         raise OmniError(f"a correction is outside the video: use frame indices 0 to {last}")
+
     points = [edit.query for edit in edits if edit.kind not in IMAGE_KINDS]
     points += [edit.target for edit in edits if edit.kind in ("pin", "split")]
     check_queries(np.array(points).reshape(-1, 3), num_frames, region)

@@ -1,11 +1,11 @@
 """Correct a track with manual pins.
 
+A pin is a position that the user has set manually for one track in one frame.
+
 The query and the pins of a track are its keypoints. Tracks are started from each keypoint and from
 supporters, points around it. Between two keypoints, the corrected track averages their motion,
 favoring confident tracks that connect the two. A pinned point on a textureless rod can thus move
 with the object that holds the rod.
-
-A pin is a position that the user has set manually for one track in one frame.
 
 Sources: H. Grabner et al., "Tracking the Invisible: Learning Where the Object Might Be", 2010
 (supporters); G. Grisetti et al., "A Tutorial on Graph-Based SLAM", 2010 (loop closure).
@@ -34,6 +34,7 @@ SUPPORTER_RADIUS_FRACTION = 0.25
 """Distance from a keypoint to its farthest supporter."""
 
 GOLDEN_ANGLE = np.pi * (3 - np.sqrt(5))
+"""Angle between consecutive supporters, in radians, which spreads them over all directions."""
 
 SUPPORTER_HALF_WEIGHT_PX = 10.0
 """Distance from the point at which a supporter's weight halves, at a 256 px short side."""
@@ -98,26 +99,15 @@ def track_with_supporters(
         K tracks, of which the first S start at the keypoints.
     """
     own = track(keypoints)
-    steps = np.arange(1, 1 + NUM_SUPPORTERS)
-    short_side = min(region.extent)
-    # Keypoints are (t, y, x), so `[:, :0:-1]` gives their (x, y).
+
+    keypoint_xy = keypoints[:, :0:-1]
     time_index = own.timeline.times.searchsorted(keypoints[:, 0].round())
-    if (
-        length(own.tracks[:, time_index] - keypoints[:, :0:-1]).max()
-        < MIN_CLOSURE_ERROR_PX * short_side / REFERENCE_SIDE_PX
-    ):
+    closure_error = length(own.tracks[:, time_index] - keypoint_xy).max()
+    if closure_error < MIN_CLOSURE_ERROR_PX * min(region.extent) / REFERENCE_SIDE_PX:
         return own
-    spiral = (
-        SUPPORTER_RADIUS_FRACTION
-        * short_side
-        * steps
-        / NUM_SUPPORTERS
-        * np.exp(1j * GOLDEN_ANGLE * steps)
-    )
-    supporters = (keypoints[:, None] + np.c_[0 * steps, spiral.imag, spiral.real]).reshape(-1, 3)
-    return track(
-        np.vstack([keypoints, supporters[region.contains(supporters[:, :0:-1])]], dtype=np.float32)
-    )
+
+    supporters = _place_supporters(keypoints, region)
+    return track(np.vstack([keypoints, supporters], dtype=np.float32))
 
 
 def join_at_pins(tracks: Tracks, num_keypoints: int, region: Region) -> PinnedTrack:
@@ -135,31 +125,30 @@ def join_at_pins(tracks: Tracks, num_keypoints: int, region: Region) -> PinnedTr
     times = tracks.timeline.times
     order = np.argsort(keypoints[:, 0])
     time_index = times.searchsorted(keypoints[:, 0].round())
+
+    # A step (K, T - 1) is as uncertain as the less confident of its two positions.
     odds = (1 - tracks.confidence) / (tracks.confidence + CONFIDENCE_FLOOR)
     variance = (np.maximum(odds[:, 1:], odds[:, :-1]) + STEP_VARIANCE_FLOOR) * np.diff(times)
+
+    # Before the first keypoint and after the last one, the path is the track of that keypoint.
     path = tracks.tracks[order[0]].copy()
     keypoint_index = np.full(len(times), order[0])
     uses_supporters = np.zeros(len(times), bool)
     for pair in np.c_[order[:-1], order[1:]]:
         start, end = time_index[pair]
-        xy = tracks.tracks[pair, time_index[pair]]
-        offset = (xy - tracks.tracks[:, time_index[pair]]) * (
-            REFERENCE_SIDE_PX / min(region.extent)
+        _, later = pair
+        path[end:] = tracks.tracks[later, end:]
+        keypoint_index[end:] = later
+
+        segment, own_fraction = _connect_keypoints(
+            tracks.tracks[:, start : end + 1], variance[:, start:end], pair, region
         )
-        weight = (_weight_supporters(offset, pair)[:, None] / variance[:, start:end])[..., None]
-        steps = (weight * np.diff(tracks.tracks[:, start : end + 1], axis=1)).sum(0) / weight.sum(0)
-        step_variance = 1 / weight.sum(0)
-        steps += (xy[1] - xy[0] - steps.sum(0)) * step_variance / step_variance.sum()
-        path[start:] = tracks.tracks[pair[1], start:]
-        keypoint_index[start:] = pair[1]
-        path[start:end] = xy[0] + steps.cumsum(0) - steps
+        path[start:end] = segment
         keypoint_index[start:end] = pair[odds[pair, start:end].argmin(0)]
-        # Mark the frames in which supporters have more than half of the weight.
-        uses_supporters[start + 1 : end] = (weight[pair].sum(0) * step_variance)[:-1, 0] < 0.5
-    arrays = {
-        name: array[keypoint_index, np.arange(len(keypoint_index))][None]
-        for name, array in tracks.arrays.items()
-    }
+        uses_supporters[start + 1 : end] = own_fraction[:-1] < 0.5
+
+    columns = np.arange(len(times))
+    arrays = {name: array[keypoint_index, columns][None] for name, array in tracks.arrays.items()}
     arrays["tracks"] = path[None].astype(np.float32)
     original = tracks.subset(slice(0, 1))
     corrected = replace(original, **arrays)
@@ -167,8 +156,50 @@ def join_at_pins(tracks: Tracks, num_keypoints: int, region: Region) -> PinnedTr
     return PinnedTrack(original, corrected, keypoints, keypoint_index, uses_supporters)
 
 
+def _place_supporters(keypoints: np.ndarray, region: Region) -> np.ndarray:
+    """Return queries (t, y, x) on a spiral around each keypoint (S, 3), within the region."""
+    steps = np.arange(1, 1 + NUM_SUPPORTERS)
+    radius = SUPPORTER_RADIUS_FRACTION * min(region.extent) * steps / NUM_SUPPORTERS
+    spiral = radius * np.exp(1j * GOLDEN_ANGLE * steps)
+    offsets = np.column_stack([np.zeros(NUM_SUPPORTERS), spiral.imag, spiral.real])
+    supporters = (keypoints[:, None] + offsets).reshape(-1, 3)
+    supporter_xy = supporters[:, :0:-1]
+    return supporters[region.contains(supporter_xy)]
+
+
+def _connect_keypoints(
+    xy: np.ndarray, variance: np.ndarray, own: np.ndarray, region: Region
+) -> tuple[np.ndarray, np.ndarray]:
+    """Average the n steps of all tracks between two keypoints, and close the remaining gap.
+
+    Args:
+        xy: (K, n + 1, 2) positions from the time of one keypoint to the time of the next.
+        variance: (K, n) variances of the steps.
+        own: (2,) indices of the tracks that start at the two keypoints.
+        region: Processed region of the video.
+
+    Returns:
+        (n, 2) positions before each step, and the fraction (n,) of each step's weight that comes
+        from the keypoints' own tracks.
+    """
+    ends = [0, -1]
+    keypoint_xy = xy[own, ends]
+    offset = (keypoint_xy - xy[:, ends]) * (REFERENCE_SIDE_PX / min(region.extent))
+    weight = (_weight_supporters(offset, own)[:, None] / variance)[..., None]
+    steps = (weight * np.diff(xy, axis=1)).sum(0) / weight.sum(0)
+    step_variance = 1 / weight.sum(0)
+
+    start_xy, end_xy = keypoint_xy
+    closure_error = end_xy - start_xy - steps.sum(0)
+    steps += closure_error * step_variance / step_variance.sum()
+
+    path = start_xy + steps.cumsum(0) - steps
+    own_fraction = weight[own].sum(0) * step_variance
+    return path, own_fraction[:, 0]
+
+
 def _weight_supporters(offset: np.ndarray, own: np.ndarray) -> np.ndarray:
-    """Weight tracks by how well their displacement matches that between two keypoints.
+    """Weight tracks by how well their displacement matches the step between two keypoints.
 
     Weights fall with the squared closure error, and faster for distant supporters, which may match
     by chance.
@@ -185,6 +216,7 @@ def _weight_supporters(offset: np.ndarray, own: np.ndarray) -> np.ndarray:
     closure_error = np.hypot(1, length(offset[:, 1] - offset[:, 0]))
     needed = min(closure_error[own].min(), np.median(closure_error)) > MIN_CLOSURE_ERROR_PX
     used = needed | np.isin(np.arange(len(offset)), own)
-    return used / (
-        closure_error**2 * (1 + length(offset).min(1) / SUPPORTER_HALF_WEIGHT_PX * closure_error**3)
-    )
+
+    distance = length(offset).min(1)
+    distance_penalty = 1 + distance / SUPPORTER_HALF_WEIGHT_PX * closure_error**3
+    return used / (closure_error**2 * distance_penalty)

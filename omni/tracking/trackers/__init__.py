@@ -1,4 +1,8 @@
 """The ways to locate a query in other frames, among which the setting `output.source` chooses.
 
-Each implements `omni.tracking.interface.WindowTracker`; `omni.tracking` describes them.
+Two trackers implement `omni.tracking.interface.WindowTracker`:
+
+- `fused` is the default. It interpolates the long tracks at the query (`interpolation`, with the
+  Jacobians of `local_motion`), and fuses the result with the field if there is one (`fusion`).
+- `field_alone` maps the query through the canonical volume of the field.
 """

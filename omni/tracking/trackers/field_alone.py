@@ -22,7 +22,13 @@ __all__ = ["FieldAloneTracker"]
 
 @dataclass
 class _State(ArrayRecord):
-    """The windows and frames (N,) of queries, and their points in the field of one window."""
+    """Queries in one window.
+
+    Attributes:
+        home: (N,) window in which the queries were placed, which is the same for all.
+        frame: (N,) frame of each query.
+        points: The queries in the field of the current window.
+    """
 
     home: Tensor
     frame: Tensor
@@ -47,7 +53,7 @@ class FieldAloneTracker:
         """Locate queries (N, 2) in frames (N,) on the surfaces that they show."""
         points = self._fields.start(window, xy, torch.from_numpy(frames))
         frame = torch.from_numpy(frames).to(self.device)
-        return _State(torch.full_like(frame, window), frame, points)
+        return _State(home=torch.full_like(frame, window), frame=frame, points=points)
 
     def hand_over(self, state: _State, window: int, successor: int) -> _State:
         """Continue the points in the field of the adjacent window."""
@@ -55,10 +61,13 @@ class FieldAloneTracker:
 
     def track(self, state: _State, window: int, frames: np.ndarray) -> TrackEstimate:
         """Track the points to frames (F,)."""
-        tracks = self._fields.track(state.points, window, int(state.home[0]), frames)
+        home = int(state.home[0])
+        tracks = self._fields.track(state.points, window, home, frames)
+
         elapsed = (torch.from_numpy(frames).to(self.device) - state.frame[:, None]).abs()
         sigma = predict_sigma(state.points.error[:, None], elapsed, tracks.visibility)
         sigma = MIN_SIGMA_PX + sigma * tolerance_scale(self._size)
+
         estimate = TrackEstimate.from_positions(tracks.xy, tracks.visibility, sigma)
         estimate.source.fill_(FIELD)
         # A point that no surface covers is invisible only because of its appearance.
@@ -83,21 +92,24 @@ class FieldAloneTracker:
             state: Queries around the pixels, all in one frame.
             home: Window of that frame.
             anchor: (n,) row of a query on the surface of each pixel.
-            corners: (n, 4) rows of the queries around it.
-            weight: (n, 4) their weights.
+            corners: (n, 4) rows of the queries around each pixel.
+            weight: (n, 4) interpolation weights of the corners.
             xy: (n, 2) positions of the pixels.
-            frames: (F,) frames.
+            frames: (F,) target frames.
 
         Returns:
             (n, F, 2) positions.
         """
         reader = self._fields.get_reader(home)
-        depths = state.points.depth[corners]
-        own = state.points.depth[anchor, None]
-        near, far = reader.field.bijection.bands.find_limits(own)
-        in_band = (depths > near - 0.5) & (depths < far + 0.5)  # nothing lies between bands
-        depth = (weight * depths.where(in_band, own)).sum(1)
+        corner_depth = state.points.depth[corners]
+        anchor_depth = state.points.depth[anchor, None]
+
+        # Nothing lies between depth bands, so a corner in another band takes the anchor's depth.
+        near, far = reader.field.bijection.bands.find_limits(anchor_depth)
+        in_band = (corner_depth > near - 0.5) & (corner_depth < far + 0.5)
+        depth = (weight * corner_depth.where(in_band, anchor_depth)).sum(1)
+
         canonical = reader.to_canonical(Seeds(xy, state.points.time[0], depth))
-        local = self._fields.to_window(torch.from_numpy(frames), home)
-        moved = [reader.field.bijection.inverse(canonical, t)[:, :2] for t in local]
+        window_times = self._fields.to_window(torch.from_numpy(frames), home)
+        moved = [reader.field.bijection.inverse(canonical, t)[:, :2] for t in window_times]
         return torch.stack(moved, 1)

@@ -1,6 +1,6 @@
 """The default tracks: the long tracks, interpolated and combined with the field if there is one.
 
-`omni.tracking.trackers.interpolation` and `fusion` give a position in each frame. This module reads both
+The modules `interpolation` and `fusion` give a position in each frame. This module reads both
 sources window by window.
 
 Shapes: N queries, F frames. Positions are in processing pixels.
@@ -47,17 +47,23 @@ MAX_ELONGATION = 0.5
 BATCH_POSITIONS = {"cpu": 2**15, "cuda": 2**18, "mps": 2**18}
 """Number of positions that are interpolated at once, by device type. Each takes about 1 kB."""
 
+SEARCH_POSITIONS = 32
+"""Number of positions that a query counts as while its neighbors are found by comparing patches."""
+
+MIN_QUERY_POSITIONS = 8
+"""Number of positions that a query counts as at least, however few frames are requested."""
+
 
 @dataclass
 class _State(ArrayRecord):
     """Queries in one window.
 
     Attributes:
-        home: (N,) their own window, which is the same for all.
-        neighbors: The long tracks that they follow.
-        entry_frame: (N,) frame of the query, or the one in which the previous window ends.
-        entry_xy: (N, 2) positions there.
-        contradiction: (N,) extent to which the long tracks have contradicted the field so far.
+        home: (N,) window in which the queries were placed, which is the same for all.
+        neighbors: The long tracks that the queries follow.
+        entry_frame: (N,) frame of the query, or the frame in which the previous window ends.
+        entry_xy: (N, 2) positions in the entry frame.
+        disagreement: (N,) largest result of `Fusion.measure_disagreement` in the windows so far.
         points: The queries in the field, if there is one.
     """
 
@@ -65,7 +71,7 @@ class _State(ArrayRecord):
     neighbors: Neighbors
     entry_frame: Tensor
     entry_xy: Tensor
-    contradiction: Tensor
+    disagreement: Tensor
     points: FieldPoints | None = None
 
 
@@ -77,7 +83,7 @@ class FusedTracker:
         spans: Frames of each window.
         read_long_tracks: Returns the long tracks in a range of frames.
         device: Device to compute on.
-        fields: Fields of these windows on that device, or None without a fit.
+        fields: Fields of the windows, on `device`, or None without a fit.
 
     Attributes:
         fusion: The rule that combines both sources.
@@ -93,10 +99,13 @@ class FusedTracker:
     ):
         self._scene = scene
         self._fields = fields
-        store = scene.store
         self.device = device
+
+        store = scene.store
         self.fusion = Fusion(tolerance_scale(store.size))
-        self.windows = Windows(spans, store.shots[[span.start for span in spans]].tolist())
+        shots = store.shots[[span.start for span in spans]].tolist()
+        self.windows = Windows(spans, shots)
+
         # The caches do not refer to the tracker, so that deleting it unmaps the store at once.
         self._read = locked_cache(read_long_tracks, self.windows.count_cached())
         load = partial(_load_interpolator, store, spans, self._read, device, fields)
@@ -105,29 +114,37 @@ class FusedTracker:
     @torch.no_grad()
     def start(self, window: int, xy: Tensor, frames: np.ndarray) -> _State:
         """Find the long tracks and the surface of queries (N, 2) in frames (N,)."""
-        size = BATCH_POSITIONS[self.device.type] // 32  # each compares patches at many positions
-        find = self._get_interpolator(window).find_neighbors
+        interpolator = self._get_interpolator(window)
         frame = torch.from_numpy(frames).to(self.device)
-        neighbors = Neighbors.concatenate(list(map(find, frame.split(size), xy.split(size))))
-        home = torch.full_like(frame, window)
-        state = _State(home, neighbors, frame, xy, torch.zeros_like(xy[:, 0]))
+        batch_size = BATCH_POSITIONS[self.device.type] // SEARCH_POSITIONS
+        batches = map(interpolator.find_neighbors, frame.split(batch_size), xy.split(batch_size))
+        state = _State(
+            home=torch.full_like(frame, window),
+            neighbors=Neighbors.concatenate(list(batches)),
+            entry_frame=frame,
+            entry_xy=xy,
+            disagreement=torch.zeros_like(xy[:, 0]),
+        )
         if self._fields is None:
             return state
+
         state.points = self._fields.start(window, xy, torch.from_numpy(frames))
         return self._probe_field(self._fields, state, window)
 
     @torch.no_grad()
     def hand_over(self, state: _State, window: int, successor: int) -> _State:
         """Continue both sources in the next window."""
-        step = 1 if successor > window else -1
         previous = self._get_interpolator(window)
         neighbors = self._get_interpolator(successor).adopt(state.neighbors, previous)
         entered = replace(state, neighbors=neighbors)
         if self._fields is None or state.points is None:
             return entered
+
+        step = 1 if successor > window else -1
         if self.windows.find_shared(window, step):
-            frame = self.windows.spans[window][::step][-1]
-            xy = self.fuse(state, window, np.array([frame]))[1].xy[:, 0]
+            frame = self.windows.spans[window][::step][-1]  # the last in the direction of tracking
+            _, fused = self.fuse(state, window, np.array([frame]))
+            xy = fused.xy[:, 0]
             entered.points = self._fields.hand_over(state.points, window, successor)
         else:  # no field crosses a cutaway, so it starts again where the long tracks lead
             frame = self.windows.spans[successor][::step][0]
@@ -135,7 +152,9 @@ class FusedTracker:
             xy = tracks.xy[:, 0]
             seen = tracks.support[:, 0] > self.fusion.visible_support
             entered.points = self._fields.start(successor, xy, torch.full((len(xy),), frame))
-            entered.contradiction = torch.where(seen, 0.0, torch.inf)  # it may be on an occluder
+            # An unseen point may have started on its occluder, so the field must never win.
+            entered.disagreement = torch.where(seen, 0.0, torch.inf)
+
         entered.entry_frame = torch.full_like(state.entry_frame, frame)
         entered.entry_xy = xy
         return self._probe_field(self._fields, entered, successor)
@@ -143,57 +162,71 @@ class FusedTracker:
     @torch.no_grad()
     def track(self, state: _State, window: int, frames: np.ndarray) -> TrackEstimate:
         """Track queries to frames (F,). They are lost where nothing leads from their own frame."""
-
-        def track_batch(batch: _State) -> TrackEstimate:
-            tracks, fused = self.fuse(batch, window, frames)
-            starts = batch.neighbors.frame
-            at_query = torch.from_numpy(frames).to(self.device) == starts[:, None]
-            visibility = fused.visibility.masked_fill(at_query, 1)
-            sigma = fused.sigma.hypot(tracks.link_variance.sqrt()).masked_fill(at_query, 0)
-            aspect, correlation = _describe_shape(tracks.scatter, self.fusion.min_term_px)
-            source = tracks.source
-            linked = tracks.link_variance > 0
-            bridged = torch.stack([linked, *(source == k for k in BRIDGING_SOURCES)]).any(0)
-            connected = self._scene.are_connected(starts.cpu().numpy(), frames)
-            return TrackEstimate(
-                xy=fused.xy,
-                jacobian=tracks.jacobian,
-                visibility=visibility,
-                lost=~(bridged | torch.from_numpy(connected).to(self.device)),
-                sigma=sigma + MIN_SIGMA_PX,
-                aspect=aspect,
-                correlation=correlation,
-                source=_rank_sources(source, linked, fused.field_weight > 0),
-                unverified=(visibility > VISIBLE_PROBABILITY) & (source != IMPORTED),
-                mismatched=torch.zeros_like(linked),
-            )
-
-        return state.map_batches(
-            track_batch, BATCH_POSITIONS[self.device.type] // max(len(frames), 8)
-        )
+        batch_size = BATCH_POSITIONS[self.device.type] // max(len(frames), MIN_QUERY_POSITIONS)
+        return state.map_batches(lambda batch: self._track_batch(batch, window, frames), batch_size)
 
     @torch.no_grad()
     def fuse(self, state: _State, window: int, frames: np.ndarray) -> tuple[Interpolation, Fused]:
         """Return the tracks in frames (F,) according to the long tracks, and to all sources."""
         tracks = self._interpolate(state, window, frames)
         times = torch.from_numpy(frames).to(self.device)
-        scatter = tracks.scatter[:2].sum(0)
+        scatter = tracks.scatter[:2].sum(0)  # xx + yy, the mean squared distance
         elapsed = (times - state.neighbors.frame[:, None]).abs().float()
         if self._fields is None or state.points is None:
             return tracks, self.fusion.without_field(tracks.estimate, scatter, elapsed)
+
         moved = self._fields.track(state.points, window, window, frames)
         error = state.points.error[:, None]
-        contradiction = state.contradiction[:, None]
         sigma = self.fusion.scale * predict_sigma(error, elapsed, moved.visibility)
-        field = Estimate(moved.xy, sigma.square(), moved.visibility)
-        cues = error, contradiction, tracks.source == IMPORTED, scatter, elapsed
-        fused = self.fusion.combine(tracks.estimate, field, *cues)
+        fused = self.fusion.combine(
+            tracks=tracks.estimate,
+            field=Estimate(moved.xy, variance=sigma.square(), support=moved.visibility),
+            error=error,
+            disagreement=state.disagreement[:, None],
+            imported=tracks.source == IMPORTED,
+            scatter=scatter,
+            elapsed=elapsed,
+        )
+
         # Two fields differ slightly, so a window takes over from the position of the previous one.
         at_entry = (times == state.entry_frame[:, None])[..., None]
-        return tracks, fused._replace(xy=state.entry_xy[:, None].where(at_entry, fused.xy))
+        xy = torch.where(at_entry, state.entry_xy[:, None], fused.xy)
+        return tracks, fused._replace(xy=xy)
+
+    def _track_batch(self, state: _State, window: int, frames: np.ndarray) -> TrackEstimate:
+        """Fuse the sources in frames (F,), and add the error ellipses and flags of the tracks."""
+        tracks, fused = self.fuse(state, window, frames)
+
+        query_frames = state.neighbors.frame
+        at_query = torch.from_numpy(frames).to(self.device) == query_frames[:, None]
+        visibility = fused.visibility.masked_fill(at_query, 1)
+        sigma = fused.sigma.hypot(tracks.link_variance.sqrt()).masked_fill(at_query, 0)
+        aspect, correlation = _compute_ellipse_shape(tracks.scatter, self.fusion.min_term_px)
+
+        # A re-detection or a bridging source also reaches frames to which no flow leads.
+        redetected = tracks.link_variance > 0
+        by_bridging_source = [tracks.source == source for source in BRIDGING_SOURCES]
+        bridged = torch.stack([redetected, *by_bridging_source]).any(0)
+        connected = self._scene.are_connected(query_frames.cpu().numpy(), frames)
+
+        return TrackEstimate(
+            xy=fused.xy,
+            jacobian=tracks.jacobian,
+            visibility=visibility,
+            lost=~(bridged | torch.from_numpy(connected).to(self.device)),
+            sigma=sigma + MIN_SIGMA_PX,
+            aspect=aspect,
+            correlation=correlation,
+            source=_rank_sources(tracks.source, redetected, by_field=fused.field_weight > 0),
+            unverified=(visibility > VISIBLE_PROBABILITY) & (tracks.source != IMPORTED),
+            mismatched=torch.zeros_like(redetected),
+        )
 
     def _probe_field(self, fields: WindowFields, state: _State, window: int) -> _State:
-        """Judge the field in fixed frames, whichever ones are requested."""
+        """Update the disagreement between the long tracks and the field of a window.
+
+        It is measured in fixed frames, so that a track does not depend on the requested ones.
+        """
         span = self.windows.spans[window]
         reader = fields.get_reader(window)
         probes = evenly_spaced_indices(len(span), NUM_PROBE_FRAMES)
@@ -202,16 +235,18 @@ class FusedTracker:
         def probe_batch(batch: _State) -> _State:
             assert batch.points is not None
             tracks = self._interpolate(batch, window, span.start + probes)
-            xy = reader.move(Seeds(*(v[:, None] for v in batch.points.seeds)), columns)[..., :2]
-            contradiction = self.fusion.measure_contradiction(tracks.estimate, xy)
-            return replace(batch, contradiction=contradiction.maximum(batch.contradiction))
+            seeds = Seeds(*(values[:, None] for values in batch.points.seeds))
+            field_xy = reader.move(seeds, columns)[..., :2]
+            disagreement = self.fusion.measure_disagreement(tracks.estimate, field_xy)
+            return replace(batch, disagreement=disagreement.maximum(batch.disagreement))
 
         return state.map_batches(probe_batch, BATCH_POSITIONS[self.device.type] // len(probes))
 
     def _interpolate(self, state: _State, window: int, frames: np.ndarray) -> Interpolation:
         interpolator = self._get_interpolator(window)
-        origins = interpolator.locate_tracks(self.windows.spans[int(state.home[0])], self._read)
-        return interpolator.interpolate(state.neighbors, frames, origins)
+        home_span = self.windows.spans[int(state.home[0])]
+        home = interpolator.locate_tracks(home_span, self._read)
+        return interpolator.interpolate(state.neighbors, frames, home)
 
 
 def _load_interpolator(
@@ -222,10 +257,11 @@ def _load_interpolator(
     fields: WindowFields | None,
     window: int,
 ) -> TrackInterpolator:
+    """Read the long tracks of a window, with Jacobians from the field if there is one."""
     span = spans[window]
     tracks = read(span)
     frames = slice(span.start, span.stop)
-    labels = store.tracked_labels
+
     if fields is None:
         video = torch.tensor(store.frames[frames], device=device)
         jacobians = estimate_jacobians(tracks, store.size).to(device)
@@ -235,18 +271,28 @@ def _load_interpolator(
         video = reader.frames
         noise = reader.noise
         tracks, jacobians = attach_to_field(tracks, reader)
+
+    labels = store.tracked_labels
     labels = None if labels is None else labels[frames]
-    return TrackInterpolator(tracks, jacobians, span, video, 255 * noise, labels)
+    return TrackInterpolator(tracks, jacobians, span, video, noise=255 * noise, labels=labels)
 
 
-def _rank_sources(source: Tensor, linked: Tensor, by_field: Tensor) -> Tensor:
-    """Return `TrackEstimate.source`, given that of the leading long track and two masks (N, F)."""
-    best = torch.where(source == IMPORTED, source, LONG_TRACKS).masked_fill(linked, REDETECTED)
-    runner_up = torch.where(by_field | linked, best, source)
-    return torch.stack([best.masked_fill(by_field, FIELD), runner_up], -1)
+def _rank_sources(source: Tensor, redetected: Tensor, by_field: Tensor) -> Tensor:
+    """Return the source of each position and its runner-up (N, F, 2), for `TrackEstimate.source`.
+
+    Args:
+        source: (N, F) source of the most influential long track.
+        redetected: (N, F) mask of the positions that a re-detection links to the query.
+        by_field: (N, F) mask of the positions to which the field contributes.
+    """
+    without_field = torch.where(source == IMPORTED, source, LONG_TRACKS)
+    without_field = without_field.masked_fill(redetected, REDETECTED)
+    best = without_field.masked_fill(by_field, FIELD)
+    runner_up = torch.where(by_field | redetected, without_field, source)
+    return torch.stack([best, runner_up], -1)
 
 
-def _describe_shape(scatter: Tensor, min_radius: float) -> tuple[Tensor, Tensor]:
+def _compute_ellipse_shape(scatter: Tensor, min_radius: float) -> tuple[Tensor, Tensor]:
     """Return the aspect and the correlation (...) of error ellipses, given moments (3, ...).
 
     Proposals scatter along the direction in which the motion is ambiguous, such as an edge.
@@ -255,4 +301,6 @@ def _describe_shape(scatter: Tensor, min_radius: float) -> tuple[Tensor, Tensor]
     circle = (1 - MAX_ELONGATION) / MAX_ELONGATION * (xx + yy) / 2 + min_radius**2
     xx = xx + circle
     yy = yy + circle
-    return (xx / yy).sqrt(), xy / (xx * yy).sqrt()
+    aspect = (xx / yy).sqrt()
+    correlation = xy / (xx * yy).sqrt()
+    return aspect, correlation

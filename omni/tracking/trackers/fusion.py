@@ -3,10 +3,10 @@
 Long tracks are accurate on textured surfaces that enough of them lie on. The field also knows thin
 structures, textureless planes and occluded points, but only of surfaces that it renders well.
 
-- Where both agree, they are averaged. The better the rendering, the more the visibility is that
-  of the field.
-- Where they disagree, the field wins if it renders the track well and confident long tracks do not
-  contradict it. If it nearly wins, the point is less likely to be visible. It never contests a
+- Where both agree, they are averaged. The better the rendering, the more weight the field has in
+  the visibility.
+- Where they differ, the field wins if it renders the track well and confident long tracks rarely
+  disagree with it. If it nearly wins, the point is less likely to be visible. It never contests a
   confident position of another tracker.
 
 Shapes: N points, M frames. Positions are in processing pixels.
@@ -28,7 +28,7 @@ class Estimate(NamedTuple):
 
     Attributes:
         xy: (N, M, 2) positions.
-        variance: (N, M) their variances per axis.
+        variance: (N, M) variances of the positions, per axis.
         support: (N, M) evidence in [0, 1] that the point is visible there.
     """
 
@@ -64,9 +64,10 @@ class Fusion:
     Attributes:
         scale: Processing pixels per pixel of these lengths; see `tolerance_scale`.
         agreement_px: Distance within which the sources are averaged.
-        well_rendered: Rendering error, in noise levels, at which the visibility of the field then
-            has half of the weight.
-        max_error: Sum of that error and the contradiction up to which the field wins elsewhere.
+        well_rendered: Rendering error, in noise levels, at which the field has half of the weight
+            in the visibility where the sources agree.
+        max_error: Sum of the rendering error and the disagreement up to which the field wins where
+            the sources differ.
         max_objection: Support that the long tracks lose where the field only just fails to win.
         visible_support: Support at which a point is as likely visible as not.
         support_softness: Scale of the logistic function that turns support into a probability.
@@ -74,7 +75,7 @@ class Fusion:
             position alone.
         sigma_coefficients: Factor and exponents of sigma as a product of its terms. They are fitted
             to generated clips by `scripts/calibrate_field.py`.
-        unfitted_sigma_coefficients: The same without a field.
+        unfitted_sigma_coefficients: Factor and exponents of sigma in a run without a field.
     """
 
     scale: float
@@ -88,7 +89,7 @@ class Fusion:
     sigma_coefficients: tuple[float, ...] = (2.37, 0.32, 0.55, 0.33, 0.02, 0.51)
     unfitted_sigma_coefficients: tuple[float, ...] = (1.44, 0.39, 0.68, 0.05, 0.5)
 
-    def measure_contradiction(self, tracks: Estimate, field_xy: Tensor) -> Tensor:
+    def measure_disagreement(self, tracks: Estimate, field_xy: Tensor) -> Tensor:
         """Return the fraction (N,) of well-supported positions that the field (N, M, 2) misses."""
         far = (field_xy - tracks.xy).norm(dim=-1) >= self.agreement_px * self.scale
         # The high power leaves only the frames in which the long tracks are nearly certain.
@@ -99,7 +100,7 @@ class Fusion:
         tracks: Estimate,
         field: Estimate,
         error: Tensor,
-        contradiction: Tensor,
+        disagreement: Tensor,
         imported: Tensor,
         scatter: Tensor,
         elapsed: Tensor,
@@ -110,36 +111,51 @@ class Fusion:
             tracks: Estimate of the long tracks.
             field: Estimate of the field.
             error: (N, 1) rendering error along the field's tracks, in noise levels.
-            contradiction: (N, 1) result of `measure_contradiction`.
+            disagreement: (N, 1) result of `measure_disagreement`.
             imported: (N, M) mask of the positions that come from another tracker.
             scatter: (N, M) mean squared distance of the long tracks' proposals from their estimate.
             elapsed: (N, M) number of frames since the query.
         """
         distance = (field.xy - tracks.xy).norm(dim=-1) / self.scale
         agree = distance < self.agreement_px
-        sigma = tracks.variance.sqrt()
+
+        # Decide which source wins if they differ.
         contested = ~(imported & (tracks.support > 0.5))
-        doubt = error + contradiction
-        wins = contested & (doubt < self.max_error)
-        share = sigma / (sigma + field.variance.sqrt() + 1e-9)
-        weight = torch.where(agree, share, wins) * (elapsed > 0)
-        trust = torch.where(agree, 1 / (1 + (error / self.well_rendered) ** 2), wins)
-        objection = self.max_objection * (self.max_error / doubt) ** 2
-        objection = objection.where(contested & ~agree & (doubt >= self.max_error), 0)
-        visibility = self._to_probability(tracks.support.lerp(field.support, trust) - objection)
-        # Beyond the radius, one source has failed, which says no more about the other.
-        lengths = torch.stack([sigma, scatter.sqrt()]) / self.scale
-        lengths = lengths.clamp(max=self.agreement_px).where(wins & (visibility > 0.5), lengths)
+        field_cost = error + disagreement
+        field_wins = contested & (field_cost < self.max_error)
+        field_loses = contested & (field_cost >= self.max_error)
+
+        # Position: sources that agree are weighted by the inverse of their sigmas.
+        tracks_sigma = tracks.variance.sqrt()
+        averaging_weight = tracks_sigma / (tracks_sigma + field.variance.sqrt() + 1e-9)
+        field_weight = torch.where(agree, averaging_weight, field_wins) * (elapsed > 0)
+        xy = tracks.xy.lerp(field.xy, field_weight[..., None])
+
+        # Visibility: a field that loses narrowly still casts doubt on the long tracks.
+        rendering_quality = 1 / (1 + (error / self.well_rendered) ** 2)
+        support_weight = torch.where(agree, rendering_quality, field_wins)
+        support = tracks.support.lerp(field.support, support_weight)
+        objection = self.max_objection * (self.max_error / field_cost) ** 2
+        objection = objection.where(field_loses & ~agree, 0)
+        visibility = self._to_probability(support - objection)
+
+        # Sigma: beyond `agreement_px`, one source has failed, which says no more about the other.
+        lengths = torch.stack([tracks_sigma, scatter.sqrt()]) / self.scale
+        seen_by_field = field_wins & (visibility > 0.5)
+        lengths = torch.where(seen_by_field, lengths.clamp(max=self.agreement_px), lengths)
         lengths = torch.cat([lengths, distance.clamp(max=self.agreement_px)[None]])
-        errors = self._predict_sigma(self.sigma_coefficients, lengths, elapsed, visibility)
-        return Fused(tracks.xy.lerp(field.xy, weight[..., None]), visibility, weight, *errors)
+        sigma, terms = self._predict_sigma(self.sigma_coefficients, lengths, elapsed, visibility)
+        return Fused(xy, visibility, field_weight, sigma, terms)
 
     def without_field(self, tracks: Estimate, scatter: Tensor, elapsed: Tensor) -> Fused:
         """Rate the estimate of the long tracks alone; see `combine` for the arguments."""
         visibility = self._to_probability(tracks.support)
         lengths = torch.stack([tracks.variance, scatter]).sqrt() / self.scale
-        errors = self._predict_sigma(self.unfitted_sigma_coefficients, lengths, elapsed, visibility)
-        return Fused(tracks.xy, visibility, torch.zeros_like(visibility), *errors)
+        sigma, terms = self._predict_sigma(
+            self.unfitted_sigma_coefficients, lengths, elapsed, visibility
+        )
+        field_weight = torch.zeros_like(visibility)
+        return Fused(tracks.xy, visibility, field_weight, sigma, terms)
 
     def _to_probability(self, support: Tensor) -> Tensor:
         return ((support - self.visible_support) / self.support_softness).sigmoid()
@@ -149,6 +165,9 @@ class Fusion:
     ) -> tuple[Tensor, Tensor]:
         """Return `Fused.sigma` and `Fused.sigma_terms`, given the lengths (2 or 3, N, M)."""
         factor, *exponents = coefficients
-        terms = *(lengths + self.min_term_px).log(), elapsed.clamp(min=1).log(), 1 - visibility
+        log_lengths = (lengths + self.min_term_px).log()
+        log_elapsed = elapsed.clamp(min=1).log()
+        terms = [*log_lengths, log_elapsed, 1 - visibility]
         weighted = [exponent * term for exponent, term in zip(exponents, terms, strict=True)]
-        return factor * self.scale * torch.stack(weighted).sum(0).exp(), torch.stack(terms)
+        sigma = factor * self.scale * torch.stack(weighted).sum(0).exp()
+        return sigma, torch.stack(terms)

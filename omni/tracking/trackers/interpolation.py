@@ -1,20 +1,25 @@
 """Interpolate the long tracks at any query, without optical flow.
 
 1. Each of the nearest long tracks proposes a path: the query moves with that track, whose Jacobian
-   turns and stretches the offset between the two.
+   rotates and stretches the offset between the two.
 2. A proposal is weighted by its distance, and by how well it preserves the query's patch.
 3. In each frame, an affine fit to the proposals around their weighted mode gives the position.
-4. The point is visible if the proposals agree, and the tracks that are seen at this position lead
-   back to the query. If only some of its tracks are seen, as at an outline, its own color decides.
+4. The point is visible if the proposals agree, and the witnesses, which are the long tracks seen at
+   this position, lead back to the query. If only some of its neighbors are seen, as at an outline,
+   its own color decides.
 
-Shapes: N queries, L long tracks, K neighbors, T frames of the window, M requested frames. Positions
-are in processing pixels. Frames count from the start of the video in the public methods, and from
-that of the window elsewhere. `_PX` constants apply at a 256 px short side. Neighbors and
-coordinates come first in intermediate results, because a short last axis is much slower.
+`TrackInterpolator.find_neighbors` does steps 1 and 2 once per query, and `interpolate` the others.
+
+Shapes: N queries, L long tracks, K neighbors, T frames of the window, M requested frames. The long
+tracks are kept in tables (..., L, T): a row is a track, and a column is a frame counted from the
+start of the window. Positions are in processing pixels. `_PX` constants apply at a 256 px short
+side. Neighbors and coordinates come first in intermediate results, because a short last axis is
+much slower.
 """
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import NamedTuple
 
 import numpy as np
@@ -32,16 +37,19 @@ from omni.geometry.records import ArrayRecord
 from omni.tracking.trackers.fusion import Estimate
 from omni.tracking.trackers.local_motion import replace_degenerate
 
-__all__ = ["Interpolation", "Neighbors", "TrackInterpolator"]
+__all__ = ["Interpolation", "Neighbors", "TrackInterpolator", "WindowPositions"]
 
 NUM_CANDIDATES = 24
 """Number of long tracks whose proposals are compared with the query's patch."""
 
 NUM_NEIGHBORS = 10
-"""Number of those with the highest weights, which determine the track."""
+"""Number of candidates with the highest weights, which determine the track."""
 
 OTHER_LABEL_PX = 4.0
 """Distance that is added for a track on another object."""
+
+NUM_LABELS = 256
+"""Number of values that a uint8 object label can take."""
 
 UNCONFIDENT_PX = 3.0
 """Distance that is added per unit of `-log(confidence)` of a track in the query's frame."""
@@ -69,13 +77,16 @@ MODE_RADIUS_PX = 5.0
 """Distance within which proposals support each other."""
 
 MODE_ITERATIONS = 2
-"""Iterations of reweighted least squares in the search for their mode."""
+"""Iterations of reweighted least squares in the search for the mode of the proposals."""
 
 AFFINE_RIDGE_PX2 = 4.0
 """Variance that is added to the neighbors' offsets, which limits how far the fit extrapolates."""
 
 CONSENSUS_RADIUS_PX = 7.0
 """Distance beyond which a confident proposal speaks against the visibility of a position."""
+
+CONSENSUS_FLOOR = 0.02
+"""Added to each confidence in the consensus, which is then defined even if no neighbor is seen."""
 
 NUM_WITNESSES = 8
 """Number of tracks that are consulted about the surface at a position."""
@@ -84,7 +95,7 @@ MIN_WITNESS_CONFIDENCE = 0.25
 """Confidence above which a track counts as seen in a frame."""
 
 WITNESS_CELL_PX = 4.0
-"""Cell size of the table in which they are looked up."""
+"""Cell size of the table in which witnesses are looked up."""
 
 WITNESS_SCALE_PX = 2.0
 """Distance over which the weight of a witness falls by a factor of e."""
@@ -93,7 +104,7 @@ RETURN_RADIUS_PX = 4.0
 """Change of a witness's offset since the query at which it no longer leads back there."""
 
 RETURN_RADIUS_GROWTH = 0.5
-"""Growth of that radius per pixel of the witness's distance, which allows for deformation."""
+"""Growth of the return radius per pixel of the witness's distance, to allow for deformation."""
 
 RETURN_WEIGHT = 0.3
 """Weight of the witnesses in the visibility. The rest is the confidence of the inliers."""
@@ -101,9 +112,11 @@ RETURN_WEIGHT = 0.3
 MATCHING_ERROR = 0.7
 """Color error, in noise levels, at which a position half matches its query."""
 
-MATCH_VOTE, MISMATCH_VOTE = 1.6, -0.4
-"""Support that the color adds, in standard deviations of the confidences of the inliers. A mismatch
-says little, because light and pose change."""
+MATCH_VOTE = 1.6
+"""Support that a matching color adds, in standard deviations of the confidences of the inliers."""
+
+MISMATCH_VOTE = -0.4
+"""Support that another color adds, in the same unit. It is small, because light and pose change."""
 
 
 @dataclass
@@ -112,16 +125,18 @@ class Neighbors(ArrayRecord):
 
     Attributes:
         frame: (N,) frame of each query.
-        xy: (N, 2) its position.
-        color: (N, 3) its color in gray levels.
-        index: (N, K) rows of its long tracks in the current window.
-        weight: (N, K) their weights, which sum to 1.
-        offset: (N, K, 2) offsets from them to the query, in its frame.
-        local: (N, K, 2) the same in the frames from which the window's Jacobians are measured.
-        axes: (N, K, 2, 2) unit steps along x and y in the query's frame, as columns in those too.
-        link_variance: (N, K) their `LongTracks.link_variance` in the query's frame.
-        inherited: (N, K) variance with which they entered the query's window. The query does not
-            share that error.
+        xy: (N, 2) position of each query.
+        color: (N, 3) color of each query, in gray levels.
+        index: (N, K) rows of its neighbors among the long tracks of the current window.
+        weight: (N, K) weights of the neighbors, which sum to 1.
+        offset: (N, K, 2) offsets from the neighbors to the query, in the query's frame.
+        local: (N, K, 2) these offsets in each neighbor's reference frame, from which its Jacobians
+            in the current window are measured.
+        axes: (N, K, 2, 2) matrices whose columns are the unit steps along x and y of the query's
+            frame, mapped to each neighbor's reference frame.
+        link_variance: (N, K) `LongTracks.link_variance` of the neighbors in the query's frame.
+        inherited: (N, K) variance with which the neighbors entered the query's window. The query
+            does not share that error.
     """
 
     frame: Tensor
@@ -140,7 +155,7 @@ class Interpolation(NamedTuple):
     """Interpolated tracks in M frames.
 
     Attributes:
-        estimate: Their positions, with the mean variance of the long tracks that give them.
+        estimate: Positions, with the mean variance of the long tracks that give them.
         jacobian: (N, M, 2, 2) derivatives of the positions by the query.
         scatter: (3, N, M) second moments xx, yy and xy of the proposals around the position.
         link_variance: (N, M) variance that re-detections have added since the query.
@@ -154,15 +169,74 @@ class Interpolation(NamedTuple):
     source: Tensor
 
 
+class WindowPositions(NamedTuple):
+    """The positions that the long tracks of one window have in the same or another window.
+
+    Attributes:
+        span: The T' frames of the latter window.
+        xy: (2, L, T') positions, which are far outside the frame for tracks that it lacks.
+    """
+
+    span: range
+    xy: Tensor
+
+
+class _WitnessTable:
+    """The nearest visible long tracks of each cell of a grid in each frame, found on first use.
+
+    Args:
+        xy: (L, T, 2) positions of the long tracks.
+        confidence: (L, T) confidences of the positions.
+        size: Processing size (h, w).
+    """
+
+    def __init__(self, xy: Tensor, confidence: Tensor, size: tuple[int, int]):
+        height, width = size
+        self._cell_size = WITNESS_CELL_PX * tolerance_scale(size)
+        self._grid_size = (int(height // self._cell_size) + 1, int(width // self._cell_size) + 1)
+        centers = self._cell_size * pixel_centers(self._grid_size)
+        self._centers = torch.from_numpy(centers).to(xy.device).flatten(0, 1)
+
+        num_tracks, num_frames = confidence.shape
+        num_entries = num_frames * len(self._centers)
+        self._count = min(NUM_WITNESSES, num_tracks)
+        self._is_tabulated = xy.new_zeros(num_entries, dtype=torch.bool)
+        self._witnesses = xy.new_empty(num_entries, self._count, dtype=torch.int32)
+
+        # The most confident tracks always count as seen, so that each frame has enough witnesses.
+        confidence = confidence.T.contiguous()
+        seen = confidence > MIN_WITNESS_CONFIDENCE
+        seen.scatter_(1, confidence.topk(self._count).indices, True)
+        far_away = 8.0 * MAX_VALUE_PX
+        self._search = NearestPoints(xy.transpose(0, 1).where(seen[..., None], far_away))
+
+    def find(self, xy: Tensor, columns: Tensor) -> Tensor:
+        """Return the rows (witnesses, N, M) of the tracks at points (2, N, M) in columns (M,)."""
+        height, width = self._grid_size
+        cell_y, cell_x = locate_pixels(xy.movedim(0, -1) / self._cell_size, self._grid_size)
+        entries = ((columns * height + cell_y) * width + cell_x).flatten()
+
+        missing = entries[~self._is_tabulated[entries]].unique()
+        if len(missing):
+            num_cells = len(self._centers)
+            centers = self._centers[missing % num_cells]
+            nearest = self._search.find(missing // num_cells, centers, self._count)
+            self._witnesses[missing] = nearest.int()
+            self._is_tabulated[missing] = True
+
+        rows = self._witnesses.index_select(0, entries)
+        return rows.T.contiguous().unflatten(1, cell_y.shape).long()
+
+
 class TrackInterpolator:
     """Tracks any point through a window by the long tracks around it, on the device of the video.
 
     Args:
         tracks: Long tracks in the window, with ascending IDs.
-        jacobians: (4, L, T) their Jacobians; see `omni.tracking.trackers.local_motion`.
+        jacobians: (4, L, T) Jacobians of the tracks; see `omni.tracking.trackers.local_motion`.
         span: Frames of the window.
         video: (T, h, w, 3) uint8 images of these frames.
-        noise: (T,) their noise levels in gray levels; see `estimate_noise`.
+        noise: (T,) noise levels of the frames in gray levels; see `estimate_noise`.
         labels: (T, h, w) uint8 object labels of the window, or None.
     """
 
@@ -176,193 +250,266 @@ class TrackInterpolator:
         noise: Tensor,
         labels: np.ndarray | None,
     ):
-        self._video = video
-        self._size = (video.shape[1], video.shape[2])
-        self._span = span
-        self._scale = tolerance_scale(self._size)
         device = video.device
+        size = (video.shape[1], video.shape[2])
+        self._span = span
+        self._video = video
+        self._noise = noise.to(device)
         self._labels = None if labels is None else torch.from_numpy(labels).to(device)
-        # One more track, which rests at the origin unseen, stands for all that have ended.
-        self._ids = tracks.ids
-        self._ended = len(tracks)
-        tables = tracks.xy, tracks.confidence, tracks.sigma, tracks.source, tracks.link_variance
-        xy, self._confidence, self._sigma, self._source, self._link_variance = (
-            torch.cat([values, torch.zeros_like(values[:1])]).to(device) for values in tables
-        )
-        self._sigma[-1] = UNKNOWN_SIGMA_PX
-        starts = self._confidence.argmax(1)
-        origins = xy[torch.arange(len(xy), device=device), starts]
-        self._inherited = tracks.inherited_variance.to(device)
-        self._track_labels = _look_up_labels(self._labels, starts, origins)
-        self._xy = xy.permute(2, 0, 1).contiguous()
-        self._jacobian = F.pad(jacobians, (0, 0, 0, 1))
-        self._jacobian[:, -1] = torch.eye(2, device=device).view(4, 1)
+        self._scale = tolerance_scale(size)
         self._patch = self._scale * torch.tensor(PATCH_OFFSETS, device=device)
         self._gaps = torch.tensor([[-gap for gap in PATCH_GAPS], PATCH_GAPS], device=device)
-        cell = WITNESS_CELL_PX * self._scale
-        centers = cell * pixel_centers(
-            (int(self._size[0] // cell) + 1, int(self._size[1] // cell) + 1)
-        )
-        self._cells = torch.from_numpy(centers).to(device)
-        count = min(NUM_WITNESSES, len(xy))
-        self._is_tabulated = xy.new_zeros(len(span) * centers[..., 0].size, dtype=torch.bool)
-        self._witnesses = xy.new_empty(len(self._is_tabulated), count, dtype=torch.int32)
-        confidence = self._confidence.T.contiguous()
-        seen = (confidence > MIN_WITNESS_CONFIDENCE).scatter_(
-            1, confidence.topk(count).indices, True
-        )
-        self._seen = NearestPoints(xy.transpose(0, 1).where(seen[..., None], 8.0 * MAX_VALUE_PX))
-        self._home = (span, self._xy)
-        self._noise = noise.to(device)
+
+        # One more track, which stays at the origin unseen, stands for all that have ended.
+        def append_ended(values: Tensor) -> Tensor:
+            return torch.cat([values, torch.zeros_like(values[:1])]).to(device)
+
+        self._ids = tracks.ids
+        self._ended_row = len(tracks)
+        xy = append_ended(tracks.xy)
+        self._xy = xy.permute(2, 0, 1).contiguous()
+        self._confidence = append_ended(tracks.confidence)
+        self._source = append_ended(tracks.source)
+        self._link_variance = append_ended(tracks.link_variance)
+        self._sigma = append_ended(tracks.sigma)
+        self._sigma[self._ended_row] = UNKNOWN_SIGMA_PX
+        self._jacobian = F.pad(jacobians, (0, 0, 0, 1))
+        self._jacobian[:, self._ended_row] = torch.eye(2, device=device).view(4, 1)
+        self._inherited = tracks.inherited_variance.to(device)
+
+        starts = self._confidence.argmax(1)
+        start_xy = xy[torch.arange(len(xy), device=device), starts]
+        self._track_labels = _look_up_labels(self._labels, starts, start_xy)
+
+        self._witnesses = _WitnessTable(xy, self._confidence, size)
+        self._last_located = WindowPositions(span, self._xy)
 
     def find_neighbors(self, frame: Tensor, xy: Tensor) -> Neighbors:
         """Choose and weight the long tracks of queries (N, 2) in frames (N,) of this window."""
         column = frame - self._span.start
-        distance, index = self._find_candidates(column, xy)
-        offset = xy.T[..., None] - self._xy[:, index, column[:, None]]
-        local = _solve(self._jacobian[:, index, column[:, None]], offset)
-        error = self._compare_patches(column, xy, index, local)
+        distance, candidates = self._find_candidates(column, xy)
+        offset = xy.T[..., None] - self._xy[:, candidates, column[:, None]]
+        local = _solve(self._jacobian[:, candidates, column[:, None]], offset)
+
+        error = self._compare_patches(column, xy, candidates, local)
         lowest = error.amin(1, keepdim=True)
         score = -distance / DISTANCE_SCALE_PX - COLOR_WEIGHT * (error - lowest) / (lowest + 1)
-        score, best = score.topk(min(NUM_NEIGHBORS, index.shape[1]))
-        kept = torch.arange(len(xy), device=xy.device)[:, None], best
-        offset = offset.movedim(0, -1)[kept]
-        local = local.movedim(0, -1)[kept]
-        index = index[kept]
+        score, best = score.topk(min(NUM_NEIGHBORS, candidates.shape[1]))
+
+        each_query = torch.arange(len(xy), device=xy.device)[:, None]
+        index = candidates[each_query, best]
         identity = torch.eye(2, device=xy.device)
-        axes = _solve(self._jacobian[:, index, column[:, None], None], identity).movedim(0, 2)
-        variances = self._link_variance[index, column[:, None]], self._inherited[index]
-        color = sample_video(self._video, xy, column)
-        return Neighbors(frame, xy, color, index, score.softmax(1), offset, local, axes, *variances)
+        axes = _solve(self._jacobian[:, index, column[:, None], None], identity)
+        return Neighbors(
+            frame=frame,
+            xy=xy,
+            color=sample_video(self._video, xy, column),
+            index=index,
+            weight=score.softmax(1),
+            offset=offset.movedim(0, -1)[each_query, best],
+            local=local.movedim(0, -1)[each_query, best],
+            axes=axes.movedim(0, 2),
+            link_variance=self._link_variance[index, column[:, None]],
+            inherited=self._inherited[index],
+        )
 
     def adopt(self, queries: Neighbors, previous: "TrackInterpolator") -> Neighbors:
         """Find the long tracks of queries that come from the adjacent window."""
-        old = previous._span
-        leaving = old[0] if old.start > self._span.start else old[-1]
-        entering = min(max(leaving, self._span[0]), self._span[-1])  # the same, but for a cutaway
         index = self._match_rows(previous._ids).to(queries.index.device)[queries.index]
-        ended = index == self._ended
-        cell = (slice(None), queries.index, leaving - old.start)
-        start = previous._xy[cell] * ended
-        local = queries.local.movedim(-1, 0)
-        before = previous._jacobian[cell]
-        after = self._jacobian[:, index, entering - self._span.start]
-        local = _solve(after, _propose(start, before, local)).movedim(0, -1)
-        axes = _solve(after[..., None], _transform(before[..., None], queries.axes.movedim(2, 0)))
-        return replace(queries, index=index, local=local, axes=axes.movedim(0, 2))
 
-    def locate_tracks(
-        self, span: range, read: Callable[[range], LongTracks]
-    ) -> tuple[range, Tensor]:
-        """Return another window, and the positions (2, L, T) that the tracks have in it."""
+        # These two frames are the same, unless a cutaway separates the windows.
+        is_backward = previous._span.start > self._span.start
+        exit_frame = previous._span[0] if is_backward else previous._span[-1]
+        entry_frame = min(max(exit_frame, self._span[0]), self._span[-1])
+        exit_column = exit_frame - previous._span.start
+        entry_column = entry_frame - self._span.start
+
+        # Each window measures its Jacobians from reference frames of its own.
+        old_jacobian = previous._jacobian[:, queries.index, exit_column]
+        new_jacobian = self._jacobian[:, index, entry_column]
+        exit_axes = _transform(old_jacobian[..., None], queries.axes.movedim(2, 0))
+        axes = _solve(new_jacobian[..., None], exit_axes)
+
+        # The stand-in for an ended track is at the origin, so the offset absorbs the last position.
+        ended_xy = previous._xy[:, queries.index, exit_column] * (index == self._ended_row)
+        exit_offset = _propose(ended_xy, old_jacobian, queries.local.movedim(-1, 0))
+        local = _solve(new_jacobian, exit_offset)
+        return replace(queries, index=index, local=local.movedim(0, -1), axes=axes.movedim(0, 2))
+
+    def locate_tracks(self, span: range, read: Callable[[range], LongTracks]) -> WindowPositions:
+        """Locate this window's long tracks in any window. The last result is cached.
+
+        Args:
+            span: Frames of the window in which to locate the tracks.
+            read: Returns the long tracks in a range of frames.
+        """
         if span == self._span:
-            return span, self._xy
-        if span != (home := self._home)[0]:
+            return WindowPositions(span, self._xy)
+
+        located = self._last_located  # read once, because another thread may replace it
+        if located.span != span:
             tracks = read(span)
-            xy = torch.full((self._ended + 1, len(span), 2), MAX_VALUE_PX)
+            xy = torch.full((self._ended_row + 1, len(span), 2), MAX_VALUE_PX)
             xy[self._match_rows(tracks.ids)[:-1]] = tracks.xy
-            self._home = home = span, xy.permute(2, 0, 1).contiguous().to(self._xy.device)
-        return home
+            located = WindowPositions(span, xy.permute(2, 0, 1).contiguous().to(self._xy.device))
+            self._last_located = located
+        return located
 
     def interpolate(
-        self, queries: Neighbors, frames: np.ndarray, origins: tuple[range, Tensor]
+        self, queries: Neighbors, frames: np.ndarray, home: WindowPositions
     ) -> Interpolation:
-        """Track queries to frames (M,), given the result of `locate_tracks` for their window."""
-        frames = frames - self._span.start
-        columns = torch.from_numpy(frames).to(queries.xy.device)
+        """Track queries to frames of this window.
+
+        Args:
+            queries: Result of `find_neighbors` or `adopt`.
+            frames: (M,) frames, counted from the start of the video.
+            home: Result of `locate_tracks` for the window in which the queries were placed.
+        """
+        columns = torch.from_numpy(frames - self._span.start).to(queries.xy.device)
+        at_query = columns + self._span.start == queries.frame[:, None]
         index = queries.index.T
-        is_whole = np.array_equal(frames, np.arange(len(self._span)))
+        is_whole_window = np.array_equal(frames, np.arange(self._span.start, self._span.stop))
+        gather = partial(_gather, rows=index, columns=None if is_whole_window else columns)
 
-        def read(values: Tensor) -> Tensor:
-            """Gather (..., K, N, M) from a table (..., L, T), by the smaller selection first."""
-            if index.numel() < values.shape[-2] or is_whole:
-                rows = values.index_select(-2, index.flatten())
-                rows = rows if is_whole else rows.index_select(-1, columns)
-            else:
-                rows = values.index_select(-1, columns).index_select(-2, index.flatten())
-            return rows.unflatten(-2, index.shape)
-
-        offset, local = (v.permute(2, 1, 0)[..., None] for v in (queries.offset, queries.local))
-        paths = _propose(read(self._xy), jacobians := read(self._jacobian), local)
-        confidence = read(self._confidence)
+        # Each neighbor proposes a path (2, K, N, M), and votes for it (K, N, M).
+        local = queries.local.permute(2, 1, 0)[..., None]
+        jacobians = gather(self._jacobian)
+        paths = _propose(gather(self._xy), jacobians, local)
+        confidence = gather(self._confidence)
         weight = queries.weight.T[..., None]
         votes = weight * (LOST_VOTE + confidence.sqrt().sqrt())
+
+        # Position (2, N, M) and its Jacobian.
         inliers = _weight_inliers(paths / (MODE_RADIUS_PX * self._scale), votes)
+        offset = queries.offset.permute(2, 1, 0)[..., None]
         xy, slope = _fit_affine(paths, inliers, offset / self._scale)
-        axes = queries.axes.permute(3, 2, 1, 0)[..., None]
-        jacobians = jacobians.mul_(inliers)
-        jacobian = torch.stack([_transform(jacobians, axis).sum(1) for axis in axes], 1)
-        jacobian = replace_degenerate((jacobian - slope / self._scale).flatten(0, 1))
-        at_query = columns + self._span.start == queries.frame[:, None]
         xy = torch.where(at_query, queries.xy.T[..., None], xy)
-        returns = self._check_return(queries, xy, columns, *origins)
-        seen = (inliers * confidence).sum(0)
-        dissent = (inliers * (confidence - seen).square_()).sum(0).sqrt_()
-        support = torch.lerp(seen, returns, RETURN_WEIGHT)
-        support = support.addcmul_(dissent, self._rate_colors(queries, xy, columns)).clamp_(0, 1)
-        dx, dy = paths - xy[:, None]
-        votes = votes / votes.sum(0)
-        near = 1 / (1 + ((dx * dx + dy * dy) / (CONSENSUS_RADIUS_PX * self._scale) ** 2).square_())
-        claims = weight * (confidence + 0.02)
-        support *= ((claims * near).sum(0) / claims.sum(0)).sqrt_()
-        scatter = torch.stack([(votes * v).sum(0) for v in (dx * dx, dy * dy, dx * dy)])
-        sigma = (read(self._sigma).square_() - queries.inherited.T[..., None]).abs_().sqrt_()
+        jacobian = _combine_jacobians(jacobians.mul_(inliers), queries.axes, slope / self._scale)
+
+        # Visibility.
+        support = self._measure_support(queries, xy, columns, home, inliers, confidence)
+        residual = paths - xy[:, None]
+        support *= self._measure_consensus(residual, weight, confidence)
+        support = support.masked_fill(at_query, 1)
+
+        # Uncertainty.
+        scatter = _measure_scatter(residual, votes)
+        sigma = (gather(self._sigma).square_() - queries.inherited.T[..., None]).abs_().sqrt_()
         variance = (inliers * sigma).sum(0).square()
-        leader = inliers.max(0).indices.T
-        cells = index.gather(0, leader).T, columns
-        linked = self._link_variance[cells] - queries.link_variance.gather(1, leader.T)
-        estimate = Estimate(xy.movedim(0, -1), variance, support.masked_fill(at_query, 1))
-        jacobian = jacobian.movedim(0, -1).unflatten(2, (2, 2))
-        return Interpolation(estimate, jacobian, scatter, linked.abs(), self._source[cells])
+
+        # The source and the re-detections come from the most influential neighbor.
+        leader = inliers.max(0).indices
+        leader_rows = index.gather(0, leader.T).T
+        link_variance_at_query = queries.link_variance.gather(1, leader)
+        link_variance = self._link_variance[leader_rows, columns] - link_variance_at_query
+
+        return Interpolation(
+            estimate=Estimate(xy.movedim(0, -1), variance, support),
+            jacobian=jacobian,
+            scatter=scatter,
+            link_variance=link_variance.abs(),
+            source=self._source[leader_rows, columns],
+        )
 
     def _match_rows(self, ids: Tensor) -> Tensor:
         """Return the rows (L' + 1,) of another window's tracks (L',), and of its ended ones."""
-        rows = torch.searchsorted(self._ids, ids).clamp(max=self._ended - 1)
-        return F.pad(rows.where(self._ids[rows] == ids, self._ended), (0, 1), value=self._ended)
+        rows = torch.searchsorted(self._ids, ids).clamp(max=self._ended_row - 1)
+        rows = rows.where(self._ids[rows] == ids, self._ended_row)
+        return F.pad(rows, (0, 1), value=self._ended_row)
 
-    def _find_candidates(self, frame: Tensor, xy: Tensor) -> tuple[Tensor, Tensor]:
+    def _find_candidates(self, column: Tensor, xy: Tensor) -> tuple[Tensor, Tensor]:
         """Return the penalized distances and the rows (N, candidates) of the nearest tracks."""
-        count = min(NUM_CANDIDATES, self._ended)
-        labels = _look_up_labels(self._labels, frame, xy)
+        count = min(NUM_CANDIDATES, len(self._ids))
         distance = xy.new_empty(len(xy), count)
-        index = frame.new_empty(len(xy), count)
-        groups = 256 * frame + labels
+        index = column.new_empty(len(xy), count)
+
+        # Queries in one frame and on one object have the same penalties, so they share a search.
+        groups = NUM_LABELS * column + _look_up_labels(self._labels, column, xy)
         for group in groups.unique().tolist():
-            t, label = divmod(group, 256)
+            t, label = divmod(group, NUM_LABELS)
             penalty = -UNCONFIDENT_PX * (self._confidence[:, t] + 1e-6).log()
             penalty += OTHER_LABEL_PX * (self._track_labels != label)
             # As a third coordinate, a penalty counts about half at the distance of a neighbor.
             tracks = torch.column_stack([self._xy[..., t].T / self._scale, 2 * penalty])
-            points = xy[rows := (groups == group).nonzero()[:, 0]] / self._scale
-            search = NearestPoints(tracks[None, :-1])
-            index[rows] = nearest = search.find(0 * rows, F.pad(points, (0, 1)), count)
-            distance[rows] = (tracks[nearest, :2] - points[:, None]).norm(dim=-1) + penalty[nearest]
+            search = NearestPoints(tracks[None, : self._ended_row])
+
+            members = (groups == group).nonzero()[:, 0]
+            points = xy[members] / self._scale
+            nearest = search.find(
+                sets=torch.zeros_like(members), queries=F.pad(points, (0, 1)), count=count
+            )
+            offset = tracks[nearest, :2] - points[:, None]
+            distance[members] = offset.norm(dim=-1) + penalty[nearest]
+            index[members] = nearest
         return distance, index
 
-    def _compare_patches(self, frame: Tensor, xy: Tensor, index: Tensor, local: Tensor) -> Tensor:
+    def _compare_patches(self, column: Tensor, xy: Tensor, index: Tensor, local: Tensor) -> Tensor:
         """Return the color error (N, K) of the proposals of tracks (N, K) at offsets (2, N, K).
 
         Only the better direction in time counts, because the point may be occluded in the other.
         """
-        frames = (frame + self._gaps[..., None])[..., None]
-        exists = (frames >= 0) & (frames < len(self._video))
-        ways = exists.flatten(1).any(1)  # nothing precedes the first frame
-        frames = frames[ways].clamp(0, len(self._video) - 1)
-        exists = exists[ways]
-        cells = slice(None), index, frames
-        paths = _propose(self._xy[cells], self._jacobian[cells], local[:, None, None])
-        paths, error = paths.movedim(0, -1).contiguous(), torch.zeros_like(paths[0])
-        patch = sample_video(self._video, xy + self._patch[:, None], frame)
-        support = ((patch - patch[0]).abs().mean(-1) / -PATCH_COLOR_SCALE).softmax(0)
-        for offset, color, weight in zip(self._patch, patch, support, strict=True):
-            difference = sample_video(self._video, paths + offset, frames) - color[:, None]
+        targets = (column + self._gaps[..., None])[..., None]  # (directions, gaps, N, 1)
+        exists = (targets >= 0) & (targets < len(self._video))
+        directions = exists.flatten(1).any(1)  # nothing precedes the first frame
+        targets = targets[directions].clamp(0, len(self._video) - 1)
+        exists = exists[directions]
+
+        paths = _propose(
+            self._xy[:, index, targets], self._jacobian[:, index, targets], local[:, None, None]
+        )
+        error = torch.zeros_like(paths[0])
+        paths = paths.movedim(0, -1).contiguous()
+
+        # Pixels that differ from the center count less, because they may lie on another surface.
+        patch = sample_video(self._video, xy + self._patch[:, None], column)
+        center = patch[0]
+        pixel_weights = ((patch - center).abs().mean(-1) / -PATCH_COLOR_SCALE).softmax(0)
+        for offset, color, weight in zip(self._patch, patch, pixel_weights, strict=True):
+            difference = sample_video(self._video, paths + offset, targets) - color[:, None]
             red, green, blue = difference.abs_().unbind(-1)
             error += weight[:, None] * ((red + green + blue) / 3).clamp_(max=MAX_COLOR_ERROR)
-        count = exists.sum(1)
-        error = (error * exists).sum(1) / count.clamp(min=1)
+
+        num_frames = exists.sum(1)
+        error = (error * exists).sum(1) / num_frames.clamp(min=1)
         # A single frame says little, unless the window has no more.
-        usable = count >= count.amax(0).clamp(max=2)
+        usable = num_frames >= num_frames.amax(0).clamp(max=2)
         return error.masked_fill(~usable, MAX_COLOR_ERROR).amin(0)
+
+    def _measure_support(
+        self,
+        queries: Neighbors,
+        xy: Tensor,
+        columns: Tensor,
+        home: WindowPositions,
+        inliers: Tensor,
+        confidence: Tensor,
+    ) -> Tensor:
+        """Return the evidence (N, M), from 0 to 1, that queries are visible at `xy` (2, N, M).
+
+        `inliers` and `confidence` (K, N, M) are the weights and confidences of their neighbors.
+        """
+        returning = self._check_return(queries, xy, columns, home)
+        mean_confidence = (inliers * confidence).sum(0)
+        support = torch.lerp(mean_confidence, returning, RETURN_WEIGHT)
+
+        # The color matters only where some neighbors are seen and others are not.
+        confidence_std = (inliers * (confidence - mean_confidence).square_()).sum(0).sqrt_()
+        color_votes = self._rate_colors(queries, xy, columns)
+        return support.addcmul_(confidence_std, color_votes).clamp_(0, 1)
+
+    def _measure_consensus(self, residual: Tensor, weight: Tensor, confidence: Tensor) -> Tensor:
+        """Rate from 0 to 1 how well the confident proposals agree with the positions (N, M).
+
+        Args:
+            residual: (2, K, N, M) offsets of the proposals from the positions.
+            weight: (K, N, 1) weights of the neighbors.
+            confidence: (K, N, M) confidences of the neighbors.
+        """
+        dx, dy = residual
+        radius = CONSENSUS_RADIUS_PX * self._scale
+        agreement = 1 / (1 + ((dx * dx + dy * dy) / radius**2).square_())
+        votes = weight * (confidence + CONSENSUS_FLOOR)
+        return ((votes * agreement).sum(0) / votes.sum(0)).sqrt_()
 
     def _rate_colors(self, queries: Neighbors, xy: Tensor, columns: Tensor) -> Tensor:
         """Return the votes (N, M) of the colors at positions (2, N, M) for their visibility."""
@@ -372,44 +519,45 @@ class TrackInterpolator:
         return MISMATCH_VOTE + (MATCH_VOTE - MISMATCH_VOTE) / (1 + error.square_())
 
     def _check_return(
-        self,
-        queries: Neighbors,
-        xy: Tensor,
-        columns: Tensor,
-        home: range,
-        origins: Tensor,
+        self, queries: Neighbors, xy: Tensor, columns: Tensor, home: WindowPositions
     ) -> Tensor:
-        """Return the fraction (N, M) of the tracks at positions (2, N, M) that lead back."""
-        rows, cells = self._cells.shape[:2]
-        row, column = locate_pixels(
-            xy.movedim(0, -1) / (WITNESS_CELL_PX * self._scale), (rows, cells)
-        )
-        index = self._find_witnesses(((columns * rows + row) * cells + column).flatten())
-        index = index.T.contiguous().unflatten(1, row.shape).long()
-        x, y = self._xy.flatten(1)
-        now = len(self._span) * index + columns
-        dx, dy = x.take(now) - xy[0], y.take(now) - xy[1]
-        distance = (dx * dx + dy * dy).sqrt_() / self._scale
-        x, y = origins.flatten(1)
-        then = len(home) * index + queries.frame[:, None] - home.start
-        dx = dx - (x.take(then) - queries.xy[:, :1])
-        dy = dy - (y.take(then) - queries.xy[:, 1:])
-        radius = self._scale * (RETURN_RADIUS_PX + RETURN_RADIUS_GROWTH * distance)
-        returns = 1 / (1 + ((dx * dx + dy * dy) / radius.square()).square())
-        return ((distance / -WITNESS_SCALE_PX).softmax(0) * returns).sum(0)
+        """Return the weighted fraction (N, M) of the witnesses at `xy` (2, N, M) that lead back.
 
-    def _find_witnesses(self, entries: Tensor) -> Tensor:
-        """Return the rows (n, witnesses) of the confident tracks nearest to cells of any frames.
-
-        `entries` (n,) count the cells of all frames. Each is computed when it is first needed.
+        A witness leads back if it had about the same offset from the point in the query's frame.
+        A witness on an occluder usually had another.
         """
-        if len(new := entries[~self._is_tabulated[entries]].unique()):
-            cells = self._cells.flatten(0, 1)
-            count = self._witnesses.shape[1]
-            found = self._seen.find(new // len(cells), cells[new % len(cells)], count)
-            self._witnesses[new] = found.int()
-            self._is_tabulated[new] = True
-        return self._witnesses.index_select(0, entries)
+        witnesses = self._witnesses.find(xy, columns)
+
+        # The offsets of the witnesses from the point.
+        x, y = self._xy.flatten(1)
+        entries = len(self._span) * witnesses + columns
+        dx, dy = x.take(entries) - xy[0], y.take(entries) - xy[1]
+        distance = (dx * dx + dy * dy).sqrt_() / self._scale
+
+        # The change of these offsets since the query.
+        home_x, home_y = home.xy.flatten(1)
+        home_entries = len(home.span) * witnesses + queries.frame[:, None] - home.span.start
+        dx = dx - (home_x.take(home_entries) - queries.xy[:, :1])
+        dy = dy - (home_y.take(home_entries) - queries.xy[:, 1:])
+
+        radius = self._scale * (RETURN_RADIUS_PX + RETURN_RADIUS_GROWTH * distance)
+        leads_back = 1 / (1 + ((dx * dx + dy * dy) / radius.square()).square())
+        weight = (distance / -WITNESS_SCALE_PX).softmax(0)
+        return (weight * leads_back).sum(0)
+
+
+def _gather(table: Tensor, rows: Tensor, columns: Tensor | None) -> Tensor:
+    """Copy rows (K, N) and columns (M,) of a table (..., L, T) to a tensor (..., K, N, M).
+
+    If `columns` is None, all columns are copied.
+    """
+    if columns is None:
+        values = table.index_select(-2, rows.flatten())
+    elif rows.numel() < table.shape[-2]:  # rows come first only if that shrinks the table
+        values = table.index_select(-2, rows.flatten()).index_select(-1, columns)
+    else:
+        values = table.index_select(-1, columns).index_select(-2, rows.flatten())
+    return values.unflatten(-2, rows.shape)
 
 
 def _propose(xy: Tensor, jacobian: Tensor, offset: Tensor) -> Tensor:
@@ -441,7 +589,9 @@ def _weight_inliers(paths: Tensor, votes: Tensor) -> Tensor:
         loss = dx.square_().addcmul_(dy, dy).add_(1).log_()
         cost[k:].addcmul_(loss, votes[:-k])
         cost[:-k].addcmul_(loss, votes[k:])
-    center = paths.gather(1, cost.min(0).indices.expand(2, 1, -1, -1))
+    medoid = cost.min(0).indices
+
+    center = paths.gather(1, medoid.expand(2, 1, -1, -1))
     for _ in range(MODE_ITERATIONS):
         inliers = votes / (1 + (paths - center).square_().sum(0)).square_()
         inliers /= inliers.sum(0)
@@ -456,16 +606,43 @@ def _fit_affine(paths: Tensor, weight: Tensor, offset: Tensor) -> tuple[Tensor, 
     """
     mean = (weight * offset).sum(1)
     u, v = offset - mean[:, None]
-    uu, vv = ((weight * w * w).sum(0) + AFFINE_RIDGE_PX2 for w in (u, v))
+    uu = (weight * u * u).sum(0) + AFFINE_RIDGE_PX2
+    vv = (weight * v * v).sum(0) + AFFINE_RIDGE_PX2
     uv = (weight * u * v).sum(0)
-    weighted = (paths - paths[:, :1]).mul_(weight)  # small numbers keep their precision
-    moments = torch.stack([(weighted * w).sum(1) for w in (u, v)])
-    slope = _solve(torch.stack([uu, uv, uv, vv]), moments).transpose(0, 1)
-    return paths[:, 0] + weighted.sum(1) - (slope * mean).sum(1), slope
+    covariance = torch.stack([uu, uv, uv, vv])
+
+    # Relative to the first proposal, the numbers are small and keep their precision.
+    weighted = (paths - paths[:, :1]).mul_(weight)
+    cross_covariance = torch.stack([(weighted * u).sum(1), (weighted * v).sum(1)])
+    slope = _solve(covariance, cross_covariance).transpose(0, 1)
+    intercept = paths[:, 0] + weighted.sum(1) - (slope * mean).sum(1)
+    return intercept, slope
+
+
+def _combine_jacobians(weighted: Tensor, axes: Tensor, slope: Tensor) -> Tensor:
+    """Return the derivatives (N, M, 2, 2) of the interpolated positions by their queries.
+
+    Args:
+        weighted: (4, K, N, M) Jacobians of the neighbors, times weights that sum to 1.
+        axes: (N, K, 2, 2) `Neighbors.axes`.
+        slope: (2, 2, N, M) slope of `_fit_affine`, per processing pixel.
+    """
+    axes = axes.permute(3, 2, 1, 0)[..., None]
+    mean = torch.stack([_transform(weighted, axis).sum(1) for axis in axes], 1)
+    jacobian = replace_degenerate((mean - slope).flatten(0, 1))
+    return jacobian.movedim(0, -1).unflatten(2, (2, 2))
+
+
+def _measure_scatter(residual: Tensor, votes: Tensor) -> Tensor:
+    """Return the moments xx, yy and xy (3, N, M) of residuals (2, K, N, M) with votes (K, N, M)."""
+    dx, dy = residual
+    weight = votes / votes.sum(0)
+    return torch.stack([(weight * product).sum(0) for product in (dx * dx, dy * dy, dx * dy)])
 
 
 def _look_up_labels(labels: Tensor | None, frames: Tensor | int, xy: Tensor) -> Tensor:
     """Return the labels (N,) of a video (T, h, w) at positions (N, 2), or 0 without labels."""
     if labels is None:
         return xy.new_zeros(len(xy), dtype=torch.uint8)
-    return labels[frames, *locate_pixels(xy, (labels.shape[1], labels.shape[2]))]
+    y, x = locate_pixels(xy, (labels.shape[1], labels.shape[2]))
+    return labels[frames, y, x]

@@ -1,6 +1,6 @@
 """The motion of the surface around each long track, from the field or else from nearby tracks.
 
-Its Jacobians tell how the surface turns and stretches, from the frame in which the track starts.
+A Jacobian describes how the surface has rotated and stretched since the track's starting frame.
 
 Shapes: L long tracks, T frames of a window, K neighbors. Jacobians are stored row by row along the
 first axis. Positions are in processing pixels. `_PX` constants apply at a 256 px short side.
@@ -29,14 +29,20 @@ JACOBIAN_STEP_PX = 4.0
 NUM_DEPTH_FRAMES = 8
 """Number of frames in which the depth of a long track is matched with the field's motion."""
 
+CONFIDENCE_FLOOR = 0.02
+"""Added to the weights of these frames, so that a track that none of them shows has a depth."""
+
 MAX_POINTS = {"cpu": 2**15, "cuda": 2**18, "mps": 2**18}
 """Number of points that the field maps at once, by device type."""
 
 NUM_NEIGHBORS = 11
 """Number of tracks whose offsets from a track show its rotation and scale."""
 
-TOLERANCE_PX, TOLERANCE_FRACTION = 1.0, 0.1
-"""Residual of a neighbor on the same surface: a length, plus a fraction of its distance."""
+TOLERANCE_PX = 1.0
+"""Residual that a close neighbor on the same surface may have."""
+
+TOLERANCE_FRACTION = 0.1
+"""Fraction of a neighbor's distance that is added to `TOLERANCE_PX`."""
 
 RIDGE_PX2 = 16.0
 """Sum of squared offsets that pulls the rotation and scale toward the identity."""
@@ -48,12 +54,14 @@ MAX_ANISOTROPY = 4.0
 def estimate_jacobians(tracks: LongTracks, size: tuple[int, int]) -> Tensor:
     """Fit a rotation and scale (4, L, T) to each track's neighbors, in frames of `size` (h, w).
 
-    The median of the neighbors' own factors selects the inliers of a least-squares fit.
+    Positions are treated as complex numbers, so that a rotation and scale is one complex factor.
+    Tracks with too few confident neighbors get the identity.
     """
     xy = tracks.xy.numpy() / np.float32(tolerance_scale(size))
     starts = tracks.starts.numpy()
     paths = as_complex(xy)
     confidence = tracks.confidence.numpy()
+
     factor = np.ones_like(paths)
     for t in np.unique(starts).tolist():
         seen = np.flatnonzero(confidence[:, t] > 0.5)
@@ -61,21 +69,12 @@ def estimate_jacobians(tracks: LongTracks, size: tuple[int, int]) -> Tensor:
             continue
         rows = seen[starts[seen] == t]
         features = describe_motion(xy, t)
-        _, nearest = cKDTree(features[seen]).query(features[rows], range(2, NUM_NEIGHBORS + 2))
+        ranks = range(2, NUM_NEIGHBORS + 2)  # the nearest track is the track itself
+        _, nearest = cKDTree(features[seen]).query(features[rows], ranks)
         neighbors = seen[nearest]
         offset = paths[neighbors] - paths[rows, None]
-        start = offset[..., t, None]
-        products = offset * start.conj()
-        energy = np.abs(start) ** 2
-        ratio = (products + 1e-3) / (energy + 1e-3)
-        real, imaginary = np.sort([ratio.real, ratio.imag], 2)[:, :, NUM_NEIGHBORS // 2]
-        median = real + 1j * imaginary
-        residual = np.abs(offset - median[:, None] * start)
-        tolerance = TOLERANCE_PX + TOLERANCE_FRACTION * np.abs(start)
-        weight = confidence[neighbors] / (1 + (residual / tolerance) ** 2) ** 2
-        factor[rows] = ((weight * products).sum(1) + RIDGE_PX2) / (
-            (weight * energy).sum(1) + RIDGE_PX2
-        )
+        factor[rows] = _fit_similarity(offset[..., t, None], offset, confidence[neighbors])
+
     entries = np.stack([factor.real, -factor.imag, factor.imag, factor.real])
     return replace_degenerate(torch.from_numpy(entries))
 
@@ -88,51 +87,90 @@ def attach_to_field(tracks: LongTracks, reader: FieldReader) -> tuple[LongTracks
         The tracks, whose flow chains move with that surface where they are not confident, and its
         Jacobians (4, L, T) on the device of the field.
     """
-    step = JACOBIAN_STEP_PX * tolerance_scale(reader.field.size)
     device = reader.frames.device
-    xy, confidence, starts = (v.to(device) for v in (tracks.xy, tracks.confidence, tracks.starts))
+    xy = tracks.xy.to(device)
+    starts = tracks.starts.to(device)
     origins = xy[torch.arange(len(xy), device=device), starts]
-    depth = _match_depth(reader, xy, confidence, origins, starts)
+    depth = _match_depth(reader, xy, tracks.confidence.to(device), origins, starts)
+
+    # Four points around each track move with the field, to positions (4, L, T, 2).
+    step = JACOBIAN_STEP_PX * tolerance_scale(reader.field.size)
     stencil = step * torch.tensor([[1.0, 0], [0, 1], [-1, 0], [0, -1]], device=device)[:, None]
     canonical = reader.to_canonical(Seeds(origins + stencil, starts, depth))
     frames = torch.arange(reader.field.num_frames, device=device)
-    batches = frames[:, None, None].split(max(1, MAX_POINTS[device.type] // (4 * len(xy))))
-    moved = (
-        torch.cat([reader.field.bijection.inverse(canonical, t)[..., :2] for t in batches])
-        .movedim(0, 2)
-        .contiguous()
-    )
-    jacobians = (moved[:2] - moved[2:]).movedim(3, 0).flatten(0, 1) / (2 * step)
+    batch_size = max(1, MAX_POINTS[device.type] // (len(stencil) * len(xy)))
+    batches = frames[:, None, None].split(batch_size)
+    moved = torch.cat([reader.field.bijection.inverse(canonical, t)[..., :2] for t in batches])
+    moved = moved.movedim(0, 2).contiguous()
 
-    known = tracks.is_confident | ((tracks.source != OWN) & (tracks.source != CUTOUT))
-    known |= ~tracks.is_confident.any(1, keepdim=True)  # its surface is unknown
-    path = moved.mean(0).cpu()
-    path += torch.from_numpy(bridge_gaps((tracks.xy - path).numpy(), known.numpy()))
-    filled = tracks.xy.where(known[..., None] | ~path.isfinite(), path)
-    return replace(tracks, xy=filled), replace_degenerate(jacobians)
+    ahead, behind = moved.split(2)
+    jacobians = (ahead - behind).movedim(3, 0).flatten(0, 1) / (2 * step)
+    return _fill_gaps(tracks, surface_xy=moved.mean(0).cpu()), replace_degenerate(jacobians)
 
 
 def replace_degenerate(jacobian: Tensor) -> Tensor:
     """Replace the Jacobians (4, N, M) that collapse or mirror a surface, as no real motion does."""
     a, b, c, d = jacobian
     identity = jacobian.new_tensor([1, 0, 0, 1])[:, None, None]
-    return torch.where(
-        jacobian.square().sum(0) < MAX_ANISOTROPY * (a * d - b * c), jacobian, identity
-    )
+    determinant = a * d - b * c
+    is_regular = jacobian.square().sum(0) < MAX_ANISOTROPY * determinant
+    return torch.where(is_regular, jacobian, identity)
+
+
+def _fit_similarity(start: np.ndarray, offset: np.ndarray, confidence: np.ndarray) -> np.ndarray:
+    """Fit the complex factors (L, T) that map the initial offsets of neighbors to each frame.
+
+    The median of the neighbors' own factors selects the inliers of a least-squares fit.
+
+    Args:
+        start: (L, K, 1) complex offsets of each track's neighbors in the frame where it starts.
+        offset: (L, K, T) complex offsets in all frames.
+        confidence: (L, K, T) confidences of the neighbors.
+    """
+    products = offset * start.conj()
+    squared_distance = np.abs(start) ** 2
+    factors = (products + 1e-3) / (squared_distance + 1e-3)
+    real, imaginary = np.sort([factors.real, factors.imag], 2)[:, :, NUM_NEIGHBORS // 2]
+    median = real + 1j * imaginary
+
+    residual = np.abs(offset - median[:, None] * start)
+    tolerance = TOLERANCE_PX + TOLERANCE_FRACTION * np.abs(start)
+    weight = confidence / (1 + (residual / tolerance) ** 2) ** 2
+
+    numerator = (weight * products).sum(1) + RIDGE_PX2
+    denominator = (weight * squared_distance).sum(1) + RIDGE_PX2
+    return numerator / denominator
+
+
+def _fill_gaps(tracks: LongTracks, surface_xy: Tensor) -> LongTracks:
+    """Move unconfident flow chains along the paths (L, T, 2) of their surfaces.
+
+    The paths are shifted in place, so that they meet the tracks at both ends of each gap.
+    """
+    is_chained = (tracks.source == OWN) | (tracks.source == CUTOUT)
+    keep = tracks.is_confident | ~is_chained
+    keep |= ~tracks.is_confident.any(1, keepdim=True)  # the surface of such a track is unknown
+
+    surface_xy += torch.from_numpy(bridge_gaps((tracks.xy - surface_xy).numpy(), keep.numpy()))
+    xy = torch.where(keep[..., None] | ~surface_xy.isfinite(), tracks.xy, surface_xy)
+    return replace(tracks, xy=xy)
 
 
 def _match_depth(
     reader: FieldReader, xy: Tensor, confidence: Tensor, origins: Tensor, starts: Tensor
 ) -> Tensor:
-    """Return the knot (L,) at which the field moves most like each long track (L, T, 2)."""
+    """Return the depth knot (L,) at which the field moves most like each long track (L, T, 2)."""
     frames = torch.from_numpy(evenly_spaced_indices(xy.shape[1], NUM_DEPTH_FRAMES)).to(xy.device)
     scale = tolerance_scale(reader.field.size)
     knots = torch.arange(len(reader.field.bijection.bands), device=xy.device).float()
     target = xy[:, frames]
-    weight = confidence[:, frames] + 0.02
+    weight = confidence[:, frames] + CONFIDENCE_FLOOR
+
     errors = []
-    for knot in knots[:, None, None].split(max(1, MAX_POINTS[xy.device.type] // weight.numel())):
-        points = origins[:, None].expand(len(knot), -1, -1, -1)
-        moved = reader.move(Seeds(points, starts[:, None], knot), frames)[..., :2]
-        errors.append((weight * ((moved - target).norm(dim=-1) / scale).log1p()).sum(2))
+    batch_size = max(1, MAX_POINTS[xy.device.type] // weight.numel())
+    for depths in knots[:, None, None].split(batch_size):
+        points = origins[:, None].expand(len(depths), -1, -1, -1)
+        moved = reader.move(Seeds(points, starts[:, None], depths), frames)[..., :2]
+        distance = (moved - target).norm(dim=-1) / scale
+        errors.append((weight * distance.log1p()).sum(2))
     return torch.cat(errors).nan_to_num(torch.inf).min(0).indices.float()

@@ -14,7 +14,7 @@ def combine(offset, error, support=0.6, field_support=1.0, imported=False):
     """Combine long tracks at x = 50 with a track of the field that is `offset` pixels away."""
     fusion, tracks = Fusion(scale=1), Estimate(fill(50, 2), fill(0.5**2), fill(support))
     field = Estimate(tracks.xy + torch.tensor([offset, 0]), fill(1.5**2), fill(field_support))
-    trust = torch.tensor([[error]]), fusion.measure_contradiction(tracks, field.xy)[:, None]
+    trust = torch.tensor([[error]]), fusion.measure_disagreement(tracks, field.xy)[:, None]
     return fusion.combine(tracks, field, *trust, fill(imported).bool(), fill(0), fill(1))
 
 
