@@ -33,6 +33,8 @@ _MAX_ERROR_PX = 1.5
 """Maximum forward-backward error of a visible point, in processing pixels."""
 
 _MFT_FRAME_GAPS = (32, 16, 8, 4, 2, 1)
+"""Frame gaps of the flows among which the `mft` baseline chooses."""
+
 
 _MIN_SIGMA_PX = 0.25
 """Standard deviation of a flow vector that has no forward-backward error."""

@@ -25,4 +25,7 @@ Method = Literal[FittedMethod, "track", Baseline, "lk"]
 """A tracker of `omni benchmark`."""
 
 FITTED_METHODS: tuple[FittedMethod, ...] = get_args(FittedMethod)
+"""Names of the trackers that need a fitted run."""
+
 METHODS: tuple[Method, ...] = get_args(Method)
+"""Names of all trackers."""

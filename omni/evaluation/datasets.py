@@ -139,7 +139,6 @@ def _list_clips(
 ) -> Iterator[tuple[str, Callable[[], Clip]]]:
     """Yield the name of each clip in a source, and a function that loads the clip."""
     name = _sanitize_name(path.name if path.is_dir() else path.stem)
-    video = path.with_suffix(".mp4")
     if path.is_dir():
         yield name, partial(_open_folder, path, path)
         return
@@ -147,6 +146,7 @@ def _list_clips(
     version = digest(status.st_size, status.st_mtime_ns, status.st_ctime_ns)
     folder = _open_cache(cache / f"{name}-{digest(str(path))}", version)
     if path.suffix == ".npz":
+        video = path.with_suffix(".mp4")
         yield name, partial(_unpack_npz, path, video, folder / name)
         return
     keys = read_json(folder / "names.json")

@@ -10,8 +10,11 @@ from omni.runtime.spooling import spool_frames
 
 __all__ = ["track_lucas_kanade"]
 
-WINDOW_PX, MAX_LEVEL = 21, 4
-"""Side of the patch, and the coarsest level of the pyramid."""
+WINDOW_PX = 21
+"""Side of the patch."""
+
+MAX_LEVEL = 4
+"""Coarsest level of the image pyramid."""
 
 MAX_CYCLE_ERROR_PX = 1.0
 """Forward-backward error at which a track ends."""
@@ -33,8 +36,10 @@ def track_lucas_kanade(video: VideoSource, query_points: np.ndarray) -> Tracks:
     grays = (cv2.cvtColor(v, cv2.COLOR_RGB2GRAY) for v in video)
     with spool_frames(grays, len(video)) as frames:
         for t, step in [(t, 1) for t in times[:-1]] + [(t, -1) for t in times[:0:-1]]:
-            if (rows := step * (t - starts) >= 0).any():
-                xy[rows, t + step] = there = _move(frames[t], frames[t + step], xy[rows, t])
+            rows = step * (t - starts) >= 0
+            if rows.any():
+                there = _move(frames[t], frames[t + step], xy[rows, t])
+                xy[rows, t + step] = there
                 error = length(_move(frames[t + step], frames[t], there) - xy[rows, t])
                 holds = (error < MAX_CYCLE_ERROR_PX) & inside(there, video.size)
                 visible[rows, t + step] = visible[rows, t] & holds

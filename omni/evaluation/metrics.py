@@ -43,9 +43,16 @@ THRESHOLDS_PX = (1, 2, 4, 8, 16)
 """Distance thresholds of TAP-Vid, in pixels at 256 x 256."""
 
 _EVALUATION_SIZE = (256, 256)
+"""Frame size at which TAP-Vid measures distances."""
+
 _QUERY_STRIDE_FRAMES = 5
+"""Gap between the query frames of the `strided` mode."""
+
 _NUM_CALIBRATION_BINS = 10
+"""Number of probability bins of the expected calibration error."""
+
 _QUERY_TOLERANCE_PX = 0.02
+"""Difference up to which a predicted query matches a query of the ground truth."""
 
 
 def evaluate(prediction: Tracks, truth: Truth, mode: Mode) -> dict[str, Any]:
@@ -81,7 +88,8 @@ def evaluate(prediction: Tracks, truth: Truth, mode: Mode) -> dict[str, Any]:
     scored = scored_frames(truth.query_points, truth.tracks.shape[1], mode) & truth.annotated
     native = rescale(prediction.tracks.astype(np.float64), prediction.size, truth.size)
     true = truth.tracks.astype(np.float64)
-    scaled, scaled_true = (rescale(xy, truth.size, _EVALUATION_SIZE) for xy in (native, true))
+    scaled = rescale(native, truth.size, _EVALUATION_SIZE)
+    scaled_true = rescale(true, truth.size, _EVALUATION_SIZE)
     result: dict[str, Any] = {"mode": mode, "queries": len(true), "scored": int(scored.sum())}
     result |= compute_tapvid_metrics(scaled, prediction.visible, scaled_true, truth.visible, scored)
     result["TC"] = temporal_coherence(scaled, scaled_true, truth.known)
@@ -161,7 +169,8 @@ def format_scores(scores: dict[str, Any]) -> str:
     lines += ["".join(f"{_format_value(cell):>11}" for cell in row).rstrip() for row in rows]
     sigma = scores["sigma"]
     visibility = scores["visibility"] or {"brier": None, "ece": None}
-    brier, ece = (_format_value(visibility[name], 3) for name in ("brier", "ece"))
+    brier = _format_value(visibility["brier"], 3)
+    ece = _format_value(visibility["ece"], 3)
     coverage = [_format_value(_to_percent(sigma[name])) for name in ("within_1", "within_2")]
     lines.append(f"sigma: {coverage[0]} % within 1 (68 expected), {coverage[1]} % within 2 (95)")
     lines.append(f"visibility: Brier {brier}, ECE {ece}")

@@ -19,6 +19,7 @@ _METRICS = (
     "delta_seg",
     "delta_3px",
 )
+"""Scores that are averaged and tabulated, in the order of the columns."""
 
 
 def average_rows(rows: Sequence[Row]) -> list[Row]:
@@ -47,15 +48,15 @@ def format_results(record: dict[str, Any]) -> str:
     Fractions are shown in percent, and TC in pixels at 256 x 256.
     """
     rows = record["results"]
-    means = record["means"]
-    sections = []
     metrics = [name for name in _METRICS if any(row[name] is not None for row in rows)]
     if "delta_seg" not in metrics and "delta_3px" in metrics:
         metrics.remove("delta_3px")  # customary only for joint annotations
+
+    sections = []
     for mode in dict.fromkeys(row["mode"] for row in rows):
         selected = [row for row in rows if row["mode"] == mode]
         sections += [f"Query mode {mode}", _format_table(selected, ("clip", "method"), metrics)]
-    if means:
+    if means := record["means"]:
         title = "Mean over clips" + (
             ", with ground-truth masks as input" if record["masks"] else ""
         )

@@ -24,6 +24,8 @@ __all__ = [
 
 
 _BLOCK_POINTS = 256
+"""Number of points that `_fill_video_samples` processes at once."""
+
 _BLOCK = np.dtype(
     [
         ("index", "u4", _BLOCK_POINTS),

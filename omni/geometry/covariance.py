@@ -36,7 +36,8 @@ def decompose_covariance(matrices: Array) -> Array:
     >>> decompose_covariance(covariance(5, 7, 0.5)).round(6).tolist()
     [5.0, 7.0, 0.5]
     """
-    xx, yy = (matrices[..., k, k].clip(1e-24) for k in range(2))
+    xx = matrices[..., 0, 0].clip(1e-24)
+    yy = matrices[..., 1, 1].clip(1e-24)
     std_x = xx**0.5
     std_y = yy**0.5
     return _stack([((xx + yy) / 2) ** 0.5, std_x / std_y, matrices[..., 0, 1] / (std_x * std_y)], 0)

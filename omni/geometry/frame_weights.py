@@ -34,10 +34,8 @@ def frame_weights(xy: np.ndarray, size: tuple[int, int]) -> np.ndarray:
     [0.125, 1.0]
     """
     times = np.arange(xy.shape[-3])
-    before, after = (
-        xy.take(times + step, -3, mode="clip")
-        for step in (-SPEED_RADIUS_FRAMES, SPEED_RADIUS_FRAMES)
-    )
+    before = xy.take(times - SPEED_RADIUS_FRAMES, -3, mode="clip")
+    after = xy.take(times + SPEED_RADIUS_FRAMES, -3, mode="clip")
     speed = length(after - before).mean(-1) * (
         REFERENCE_SIDE_PX / min(size) / (2 * SPEED_RADIUS_FRAMES)
     )

@@ -34,16 +34,24 @@ class NearestPoints:
         Each query is answered by one of the `sets` (N,). `count` must not exceed L.
         """
         points = self._points
-        size = self._points.shape[1]
         if points.device.type == "cpu":
-            arrays = points.numpy(), self._order, sets.numpy(), queries.numpy()
             rows = np.zeros((len(queries), count), np.int64)
-            _sweep(*map(as_input, arrays), np.empty(count, np.float32), rows)  # type: ignore[call-arg]
+            _sweep(
+                as_input(points.numpy()),
+                as_input(self._order),
+                as_input(sets.numpy()),
+                as_input(queries.numpy()),
+                np.empty(count, np.float32),
+                rows,
+            )
             return torch.from_numpy(rows)
+
+        size = points.shape[1]
         index = torch.arange(size, device=points.device)
+        batch_size = MAX_DISTANCES // size + 1
+        batches = zip(sets.split(batch_size), queries[:, None].split(batch_size), strict=True)
         parts = []
-        batches = (values.split(MAX_DISTANCES // size + 1) for values in (sets, queries[:, None]))
-        for chosen, xy in zip(*batches, strict=True):
+        for chosen, xy in batches:
             # Positive floats are ordered like their bits.
             bits = points[chosen].sub_(xy).square_().sum(2).view(torch.int32)
             parts.append(index.add(bits, alpha=size).topk(count, largest=False).indices)
@@ -69,7 +77,10 @@ def _sweep(
         stop = size
         while middle < stop:
             k = (middle + stop) // 2
-            middle, stop = (k + 1, stop) if points[g, k, 0] < x else (middle, k)
+            if points[g, k, 0] < x:
+                middle = k + 1
+            else:
+                stop = k
         for k in range(len(squares)):
             squares[k] = np.inf
         limit = squares[last]

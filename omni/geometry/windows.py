@@ -39,7 +39,13 @@ def split_into_windows(
     windows = []
     start = frames.start
     covered = 0
-    while (remaining := frames.stop - start) > (longest := get_limit(start) if remaining else 0):
+    while start < frames.stop:
+        remaining = frames.stop - start
+        longest = get_limit(start)
+        if remaining <= longest:
+            windows.append(range(start, frames.stop))
+            break
+
         # Equal lengths avoid a short last window.
         shared = _count_shared_frames(longest) if overlap else 0
         count = ceil((remaining - shared) / (longest - shared))
@@ -50,7 +56,7 @@ def split_into_windows(
             shared -= 1
         start = stop - shared
         covered = shared
-    return [*windows, range(start, frames.stop)] if remaining else windows
+    return windows
 
 
 def _count_shared_frames(num_frames: int) -> int:

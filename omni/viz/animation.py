@@ -11,8 +11,13 @@ from PIL import Image
 
 __all__ = ["encode_animation"]
 MAX_WIDTH_PX = 480
+"""Width to which larger frames are shrunk."""
+
 MAX_FRAMES = 30
+"""Number of frames beyond which a video is subsampled."""
+
 MAX_BYTES = 2_000_000
+"""File size beyond which an animation is encoded as a GIF, and then shrunk."""
 
 
 def encode_animation(frames: Iterable[np.ndarray], count: int, fps: float = 12.0) -> bytes:

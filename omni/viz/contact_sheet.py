@@ -11,8 +11,12 @@ from omni.viz.images import draw_label
 __all__ = ["draw_contact_sheet"]
 
 MAX_COLUMNS = 5
+"""Maximum number of crops in a row."""
+
 
 MAX_ROWS = 3
+"""Maximum number of rows of crops."""
+
 
 CROP_FRACTION = 0.2
 """Side length of a crop as a fraction of the short side of the frame."""
@@ -21,8 +25,11 @@ TILE_SIZE_PX = 256
 """Side length of a crop in the contact sheet."""
 
 VISIBLE_COLOR = (80, 220, 110)
+"""RGB color of the border of a crop in which the point is visible."""
+
 
 OCCLUDED_COLOR = (235, 70, 60)
+"""RGB color of the border of a crop in which the point is not visible."""
 
 
 def draw_contact_sheet(explanation: Explanation, frames: Iterable[np.ndarray]) -> np.ndarray:
@@ -61,7 +68,8 @@ def _draw_tile(
     shift = center - scale * (xy - 0.5)
     matrix = np.array([[scale, 0, shift[0]], [0, scale, shift[1]]])
     crop = cv2.warpAffine(frame, matrix, (TILE_SIZE_PX, TILE_SIZE_PX), flags=cv2.INTER_CUBIC)
-    for radius in (8, 13)[: 1 + is_query]:
+    radii = [8, 13] if is_query else [8]
+    for radius in radii:
         for thickness, ring in ((4, (0, 0, 0)), (2, (255, 255, 255))):
             cv2.circle(
                 crop, (TILE_SIZE_PX // 2, TILE_SIZE_PX // 2), radius, ring, thickness, cv2.LINE_AA

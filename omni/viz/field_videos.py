@@ -29,7 +29,6 @@ def render_videos(field: MotionField, store: Store, side: int, max_frames: int) 
     from omni.io.video.writing import write_video
 
     step = -(-store.num_frames // max_frames)
-    rate = store.timeline.playback_fps / step
     size = processing_size(store.size, min(side, *store.size))
     colors = []
     depths = []
@@ -40,11 +39,15 @@ def render_videos(field: MotionField, store: Store, side: int, max_frames: int) 
             color = np.zeros((*size, 3), np.float32)
             depth = np.zeros(size, np.float32)
             if field.covers(time):
-                color, depth = (image.cpu().numpy() for image in field.render(time, size=size))
+                color_tensor, depth_tensor = field.render(time, size=size)
+                color = color_tensor.cpu().numpy()
+                depth = depth_tensor.cpu().numpy()
                 depth /= field.list_bands(time)[-1].far  # volumes differ in their depth range
             colors.append((color * 255).round().astype(np.uint8))
             depths.append(depth)
             bar.update()
+
+    rate = store.timeline.playback_fps / step
     write_video(RunPaths(store.run).color_video, iter(colors), rate)
     # Stack the frames so that they share one color scale.
     depth_images = depth_to_image(np.concatenate(depths)).reshape(len(depths), *colors[0].shape)

@@ -10,6 +10,7 @@ from PIL import Image, ImageDraw, ImageFont
 __all__ = ["depth_to_image", "draw_label", "error_to_image", "flow_to_image", "side_by_side"]
 
 _UNKNOWN_COLOR = (128, 128, 128)
+"""RGB color of values that are not finite."""
 
 
 def flow_to_image(flow: np.ndarray, max_motion: float | None = None) -> np.ndarray:
@@ -42,9 +43,7 @@ def flow_to_image(flow: np.ndarray, max_motion: float | None = None) -> np.ndarr
 
 def _make_color_wheel() -> np.ndarray:
     """Return the Middlebury color wheel as (55, 3) RGB values in [0, 1]."""
-    red = 0
-    green = 1
-    blue = 2
+    red, green, blue = range(3)
     # Each arc: steps, channel that stays full, channel that ramps, up or down.
     arcs = (
         (15, red, green, 1),

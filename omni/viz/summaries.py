@@ -39,8 +39,12 @@ SLICE_SIDE_PX = 512
 """Longest side of a slice of the volume."""
 
 CHECKER_SIZE_PX = 8
+"""Side of the squares that show through the transparent parts of a slice."""
+
 
 MAX_ANIMATED_TRACKS = 400
+"""Number of tracks beyond which the animation shows a subset."""
+
 
 DEPTH_EXTENT = 0.5
 """Length of the depth range in the 3D view, relative to the short side. Depth is not metric."""
@@ -80,24 +84,29 @@ class Summaries:
         store = trainer.store
         step = trainer.step
         shrink = 1 if trainer.finished else 2
+
         field = MotionField.single(store, trainer.field)
         frame = store.num_frames // 2
         size = processing_size(store.size, min(RENDER_SIDE_PX // shrink, *store.size))
-        color, depth = (image.cpu().numpy() for image in field.render(frame, size=size))
+        color, depth_tensor = field.render(frame, size=size)
+        depth = depth_tensor.cpu().numpy()
+
         observed = _resize(store.frames[frame], size)
-        rendered = (255 * color).round().astype(np.uint8)
+        rendered = (255 * color.cpu().numpy()).round().astype(np.uint8)
         error = np.abs(observed.astype(np.float32) - rendered).mean(-1)
         panels = [observed, rendered, error_to_image(error, 64.0)]
         self.writer.add_image(
             "field/reconstruction", side_by_side(panels, ["frame", "rendered", "error"]), step
         )
         self.writer.add_image("field/depth", depth_to_image(depth), step)
+
         num_knots = len(trainer.field.bijection.bands)
         draw = partial(draw_depth_slice, trainer.field, max_side=SLICE_SIDE_PX // shrink)
         for knot, image in enumerate(
             map_on_device(draw, range(num_knots), trainer.field.gain.device)
         ):
             self.writer.add_image(f"volume/depth {knot:02d}", image, step)
+
         size = processing_size(size, min(FLOW_SIDE_PX // shrink, *size))
         depth = _resize(depth, size)
         rendered = _resize(rendered, size)
@@ -113,9 +122,8 @@ class Summaries:
         stride = -(-len(tracks.tracks) // MAX_ANIMATED_TRACKS)
         subset = tracks.subset(slice(None, None, stride))
         drawn = draw_tracks(_iter_frames(store), subset)
-        count = store.num_frames
         self.writer.add_animation(
-            "tracks/animation", drawn, count, step, store.timeline.playback_fps
+            "tracks/animation", drawn, store.num_frames, step, store.timeline.playback_fps
         )
 
     def log_results(self, step: int, report: dict[str, Any], quality: dict[str, Any]) -> None:
@@ -201,7 +209,9 @@ def draw_depth_slice(field: Field, knot: int, max_side: int) -> np.ndarray:
     width, height = np.ceil(extent * min(1, max_side / extent.max())).astype(int).tolist()
     square = (normalize(pixel_centers((height, width)), (height, width)) + 1) / 2
     points = torch.from_numpy(np.insert(square, 2, knot, -1)).to(field.gain.device)
-    density, color = (values.cpu().numpy() for values in activate(field.volume(points)))
+    density_tensor, color_tensor = activate(field.volume(points))
+    density = density_tensor.cpu().numpy()
+    color = color_tensor.cpu().numpy()
     is_last = knot == len(field.bijection.bands) - 1  # every ray ends there
     alpha = 1.0 if is_last else 1 - np.exp(-density[..., None])
     row, column = (np.arange(side) // CHECKER_SIZE_PX % 2 for side in (height, width))

@@ -25,7 +25,10 @@ from omni.viz.animation import encode_animation
 __all__ = ["TensorBoardWriter", "format_yaml_block", "has_event_files", "remove_event_files"]
 
 _MAX_POINTS = 20_000
+"""Number of points beyond which a point cloud is subsampled."""
+
 _JPEG_QUALITY = 90
+"""Quality of the logged images, from 0 to 100."""
 
 # TensorBoard imports TensorFlow where it is installed, as in hosted notebooks, unless it finds this
 # marker module. The process can then abort when torch loads Triton, whose copy of LLVM clashes with

@@ -211,10 +211,9 @@ def _to_fixed_point(xy: np.ndarray, size: tuple[int, int]) -> _FixedPoints:
 
 def _is_near_image(points: np.ndarray, size: tuple[int, int], margin: float) -> np.ndarray:
     """Test which (N, 2) fixed-point positions lie within `margin` pixels of the image."""
-    low = -margin
     high = np.array([size[1], size[0]]) + margin
     index = points / (1 << _SUBPIXEL_BITS)
-    return np.all((index >= low) & (index <= high), axis=1)
+    return np.all((index >= -margin) & (index <= high), axis=1)
 
 
 def _choose_line_scale(size: tuple[int, int], count: int) -> float:
@@ -265,9 +264,10 @@ def _draw_points(
     size = layer.shape[:2]
     radius = 3.2 * line_scale
     subpixels = 1 << _SUBPIXEL_BITS
-    disc, rim, ring = (
-        round(r * subpixels) for r in (radius, radius + 0.9 * line_scale, 0.8 * radius)
-    )
+    disc = round(radius * subpixels)
+    rim = round((radius + 0.9 * line_scale) * subpixels)
+    ring = round(0.8 * radius * subpixels)
+
     drawable = valid & _is_near_image(points, size, 2 * radius)
     occluded = drawable & ~visible
     width = max(1, round(line_scale))
