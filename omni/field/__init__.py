@@ -10,9 +10,14 @@ Its optimization, in `training`:
     `training.losses`      the losses, which `training.objective` evaluates on a batch
     `training.mining`      hard example mining, for the rays that `training.sampling` draws
 
-A video is split into `windows`, each with its own field and `checkpoint`; `progress` finds out how
-far their fit has come. `reader` reads tracks from one window, `handover` follows points across
-windows, and `motion` is the public interface to all of them.
+Its storage and use:
+    `windows`              the routes of points through a video's windows, each with its own field
+    `checkpoint`           the file of one window
+    `loading`              the files of a whole fit, and its progress
+    `filling`              the extension of a field from its key frames to all frames
+    `reader`               tracks and visibility in one window
+    `handover`             tracks across windows
+    `motion`               `MotionField`, the public interface to all windows
 """
 
 import lazy_loader

@@ -9,7 +9,7 @@ import zlib
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, Any, NamedTuple
 
 import pydantic
 import safetensors.torch
@@ -25,6 +25,7 @@ from omni.runtime.seeding import PrivateGenerator
 
 __all__ = [
     "FORMAT_VERSION",
+    "LoadedField",
     "load_checkpoint",
     "load_field",
     "reject_inconsistent",
@@ -33,10 +34,22 @@ __all__ = [
 ]
 
 FORMAT_VERSION = 5
+"""Version of the layout of a checkpoint. Files of any other version are refused."""
+
+HEADER_START_BYTES = 8
+"""Offset of the JSON header in a safetensors file. The bytes before it hold its length."""
 
 _Count = Annotated[int, pydantic.Field(strict=True, ge=0, lt=1 << 40)]
 # A strict float could still be a tensor.
 _Float = Annotated[pydantic.InstanceOf[float], pydantic.Field(allow_inf_nan=False)]
+
+
+class LoadedField(NamedTuple):
+    """The field of a checkpoint, the settings that it was trained with, and its training step."""
+
+    field: Field
+    config: Config
+    step: int
 
 
 class _Evaluation(pydantic.BaseModel, extra="allow"):
@@ -93,6 +106,7 @@ def load_checkpoint(path: Path) -> dict[str, Any]:
     """
     if not path.is_file():
         raise OmniError(f"{path} does not exist: run `omni optimize` or `omni fit` first")
+
     try:
         state, tensors = _read_file(path)
         version = state["format_version"]
@@ -102,11 +116,13 @@ def load_checkpoint(path: Path) -> dict[str, Any]:
         if is_out_of_memory(error):
             raise
         raise DamagedError(f"{path} is damaged: delete it and run `omni fit` again") from None
+
     if version != FORMAT_VERSION:
         raise OmniError(
             f"{path} was written by another version (format {version!r:.20}, this omni reads "
             f"{FORMAT_VERSION}): delete it and run `omni fit` again"
         )
+
     with reject_inconsistent(path):
         _insert_tensors(state, tensors)
         _Checkpoint.model_validate(state)
@@ -134,7 +150,7 @@ def load_field(
     size: tuple[int, int],
     device: torch.device,
     state: dict[str, Any] | None = None,
-) -> tuple[Field, Config, int]:
+) -> LoadedField:
     """Load the field of a checkpoint, with frozen parameters.
 
     Args:
@@ -156,19 +172,23 @@ def load_field(
             f"{path} belongs to a video of {state['num_frames']} frames, but the run has "
             f"{num_frames}: run `omni fit` again"
         )
+
     with reject_inconsistent(path):
         config = parse_config(state["config"], str(path))
         weights = state["field"]
+
         # Untrusted settings can describe a huge field, so compare it before allocating it.
         with torch.device("meta"):
             declared = Field.like(weights, num_frames, size, config.model).state_dict()
         if not all(_has_same_layout(weights[name], value) for name, value in declared.items()):
             raise ValueError("the weights do not match the settings")
+
+        # The random initial weights must not advance the caller's random generator.
         with PrivateGenerator():
             field = Field.like(weights, num_frames, size, config.model, device)
         field.load_state_dict(weights)
         field.validate()
-    return field.to(device).requires_grad_(False), config, state["step"]
+    return LoadedField(field.to(device).requires_grad_(False), config, state["step"])
 
 
 def restore_optimizer(
@@ -186,7 +206,7 @@ def restore_optimizer(
     Raises:
         ValueError: The state does not match the optimizer's parameters.
     """
-    parameters = [p for group in optimizer.param_groups for p in group["params"]]
+    parameters = [parameter for group in optimizer.param_groups for parameter in group["params"]]
     state = {int(index): entry for index, entry in saved.items()}
     for index, entry in state.items():
         if not 0 <= index < len(parameters):
@@ -209,8 +229,11 @@ def _read_file(path: Path) -> tuple[Any, dict[str, Tensor]]:
     # `safe_open` would map the file, and Windows cannot replace a file that is mapped.
     data = path.read_bytes()
     tensors = safetensors.torch.load(data)
-    header_bytes = int.from_bytes(data[:8], "little")
-    text = json.loads(data[8 : 8 + header_bytes])["__metadata__"]["state"]
+
+    header_bytes = int.from_bytes(data[:HEADER_START_BYTES], "little")
+    header = json.loads(data[HEADER_START_BYTES : HEADER_START_BYTES + header_bytes])
+    text = header["__metadata__"]["state"]
+
     checksum = tensors.pop("checksum").item()
     if checksum != _compute_checksum(text, tensors):
         raise ValueError("checksum mismatch")
@@ -230,7 +253,7 @@ def _compute_checksum(text: str, tensors: dict[str, Tensor]) -> int:
 def _split_tensors(
     state: dict[str, Any], prefix: str = ""
 ) -> tuple[dict[str, Any], dict[str, Tensor]]:
-    """Return a nested dict without its tensors, and copies of those on the CPU by path."""
+    """Return a nested dict without its tensors, and CPU copies of the tensors by their paths."""
     values: dict[str, Any] = {}
     tensors: dict[str, Tensor] = {}
     for key, value in state.items():
@@ -246,7 +269,7 @@ def _split_tensors(
 
 
 def _insert_tensors(state: dict[str, Any], tensors: dict[str, Tensor]) -> None:
-    """Undo `_split_tensors` in place."""
+    """Insert tensors into a nested dict at their paths, which undoes `_split_tensors`."""
     for name, tensor in tensors.items():
         *parents, key = name.split("/")
         entry = state

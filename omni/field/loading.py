@@ -1,4 +1,4 @@
-"""Find out from the files of a fit how far it has come, and load them.
+"""Load the files of a fit, and read its progress from them.
 
 The checkpoint holds the first window. Each of the others has a file of the same format in the
 folder `RunPaths.windows`, so that they can be trained in any order. All of these files are
@@ -8,7 +8,7 @@ untrusted.
 import logging
 from collections.abc import Iterator
 from functools import partial
-from itertools import islice, pairwise, takewhile
+from itertools import islice, pairwise
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -17,7 +17,7 @@ import torch
 
 from omni.config import Config
 from omni.errors import DamagedError
-from omni.field.checkpoint import load_checkpoint, load_field, reject_inconsistent
+from omni.field.checkpoint import LoadedField, load_checkpoint, load_field, reject_inconsistent
 from omni.field.filling import interpolate_field
 from omni.field.model.field import Field
 from omni.field.motion import MotionField
@@ -26,6 +26,7 @@ from omni.storage.store import Store
 
 __all__ = [
     "LoadedFit",
+    "LoadedWindows",
     "load_fit",
     "load_windows",
     "read_fit_progress",
@@ -46,9 +47,27 @@ class LoadedFit(NamedTuple):
     key: str
 
 
+class LoadedWindows(NamedTuple):
+    """The windows of a fit that have been saved so far.
+
+    Attributes:
+        field: Field of these windows.
+        config: Settings that the field was trained with.
+        step: Number of training steps, summed over the windows.
+        finished: Whether all windows of the video are saved and fully trained.
+    """
+
+    field: MotionField
+    config: Config
+    step: int
+    finished: bool
+
+
 def window_path(checkpoint: Path, index: int) -> Path:
-    """Return the file of a window."""
-    return RunPaths(checkpoint.parent).windows / f"{index:04d}.safetensors" if index else checkpoint
+    """Return the file of a window. The file of the first window is the checkpoint itself."""
+    if index == 0:
+        return checkpoint
+    return RunPaths(checkpoint.parent).windows / f"{index:04d}.safetensors"
 
 
 def warm_start_path(path: Path) -> Path:
@@ -58,23 +77,32 @@ def warm_start_path(path: Path) -> Path:
 
 def read_window(path: Path, key: str, index: int) -> dict[str, Any] | None:
     """Load a training state if it is intact, has the fit key `key`, and is of window `index`."""
+    if not path.is_file():
+        return None
     try:
-        state = load_checkpoint(path) if path.is_file() else {}
+        state = load_checkpoint(path)
     except DamagedError:
         return None
-    return state if state and state["key"] == key and state["window"] == index else None
+    return state if state["key"] == key and state["window"] == index else None
 
 
 def read_windows(
     checkpoint: Path, key: str, first: dict[str, Any] | None = None
 ) -> Iterator[dict[str, Any] | None]:
-    """Yield `read_window` of each window; without a usable first one, the others are unknown.
+    """Yield the training state of each window, or None where `read_window` finds no usable one.
 
-    `first` is the content of the checkpoint, if it has already been read.
+    The first state lists the windows, so nothing follows if it is None.
+
+    Args:
+        checkpoint: Checkpoint file.
+        key: Fit key that the states must have.
+        first: Content of the checkpoint, if it has already been read.
     """
     first = first or read_window(checkpoint, key, 0)
     yield first
-    for index in range(1, len(first["windows"]) if first else 0):
+    if first is None:
+        return
+    for index in range(1, len(first["windows"])):
         yield read_window(window_path(checkpoint, index), key, index)
 
 
@@ -101,26 +129,31 @@ def load_fit(checkpoint: Path, key: str, store: Store, device: torch.device) -> 
         OmniError: The checkpoint is damaged or has an unsupported format.
     """
     state = load_checkpoint(checkpoint)
-    fitted = None
-    problem = "belongs to other frames and is not used"
-    if state["frames_key"] == store.keys["frames"]:
-        field, config, step, finished = load_windows(checkpoint, state, store, device)
-        fitted = LoadedFit(field, step, state["key"])
-        if finished and fitted.key == key:
-            return fitted
-        problem = "is out of date because its inputs or settings changed"
-        if not finished:
-            problem = f"is unfinished (step {step} of {config.optim.steps * len(state['windows'])})"
-            if field.frames[-1] + 1 < state["windows"][-1][1]:
-                last = store.timeline.numbers[field.frames[-1]]
-                problem += f" and has no field after frame {last:g}"
-    log.warning("the fit of %s %s: run `omni fit %s`", store.run, problem, store.run)
-    return fitted
+
+    def warn(problem: str) -> None:
+        log.warning("the fit of %s %s: run `omni fit %s`", store.run, problem, store.run)
+
+    if state["frames_key"] != store.keys["frames"]:
+        warn("belongs to other frames and is not used")
+        return None
+
+    field, config, step, finished = load_windows(checkpoint, state, store, device)
+    if not finished:
+        total_steps = config.optim.steps * len(state["windows"])
+        problem = f"is unfinished (step {step} of {total_steps})"
+        _, planned_stop = state["windows"][-1]
+        if field.frames.stop < planned_stop:
+            last_number = store.timeline.numbers[field.frames[-1]]
+            problem += f" and has no field after frame {last_number:g}"
+        warn(problem)
+    elif state["key"] != key:
+        warn("is out of date because its inputs or settings changed")
+    return LoadedFit(field, step, state["key"])
 
 
 def load_windows(
     checkpoint: Path, state: dict[str, Any], store: Store, device: torch.device
-) -> tuple[MotionField, Config, int, bool]:
+) -> LoadedWindows:
     """Open the windows that have been saved so far, up to the first missing or damaged one.
 
     Args:
@@ -129,52 +162,61 @@ def load_windows(
         store: Preprocessed video.
         device: Device of the field.
 
-    Returns:
-        The field, the settings it was trained with, the step counted over all windows, and whether
-        all of them are finished.
-
     Raises:
         OmniError: The checkpoint is inconsistent, or does not match the video.
     """
     spans = [range(start, stop) for start, stop in state["windows"]]
     with reject_inconsistent(checkpoint):
-        ordered = all(a.start < b.start for a, b in pairwise(spans))
+        ordered = all(earlier.start < later.start for earlier, later in pairwise(spans))
         inside = all(span and span.stop <= store.num_frames for span in spans)
-        if state["window"] or not (spans and ordered and inside):
+        if state["window"] != 0 or not (spans and ordered and inside):
             raise ValueError("the windows do not match the video")
-    size = store.size
+
+    first_field, config, step = _load_filled(checkpoint, spans[0], store.size, device, state)
+
     key = state["key"]
-    field, config, step = _load_filled(checkpoint, spans[0], size, device, state)
-    later = takewhile(bool, islice(read_windows(checkpoint, key, state), 1, None))
-    progress = [(step, state["finished"]), *((s["step"], s["finished"]) for s in later if s)]
-    steps, finished = zip(*progress, strict=True)
-    load = partial(_load_window, checkpoint.absolute(), key, spans, field, device)
-    motion = MotionField(store, spans[: len(steps)], load, device)
-    return motion, config, sum(steps), len(steps) == len(spans) and all(finished)
+    finished = state["finished"]
+    num_saved = 1
+    for later_state in islice(read_windows(checkpoint, key, state), 1, None):
+        if later_state is None:
+            finished = False
+            break
+        num_saved += 1
+        step += later_state["step"]
+        finished = finished and later_state["finished"]
+
+    # Later windows are loaded on demand, when the working directory may have changed.
+    load = partial(_load_window, checkpoint.absolute(), key, spans, first_field, device)
+    field = MotionField(store, spans[:num_saved], load, device)
+    return LoadedWindows(field, config, step, finished)
 
 
 def _load_window(
     checkpoint: Path, key: str, spans: list[range], first: Field, device: torch.device, index: int
 ) -> Field:
+    """Load the field of a window. The field of the first window, `first`, is already in memory."""
     if index == 0:
         return first
     path = window_path(checkpoint, index)
     if saved := read_window(path, key, index):
-        return _load_filled(path, spans[index], first.size, device, saved)[0]
+        return _load_filled(path, spans[index], first.size, device, saved).field
     raise DamagedError(f"{path} is missing, damaged or from another fit: run `omni fit` again")
 
 
 def _load_filled(
     path: Path, span: range, size: tuple[int, int], device: torch.device, state: dict[str, Any]
-) -> tuple[Field, Config, int]:
-    """Do `load_field`, and add the frames between its key frames."""
+) -> LoadedField:
+    """Load the field of a window, and add the frames between its key frames."""
     keys = np.array(state.get("key_frames") or span) - span.start
-    field, config, step = load_field(path, len(keys), size, device, state)
-    if len(keys) != len(span):
-        with reject_inconsistent(path):
-            if keys[0] or keys[-1] != len(span) - 1 or np.diff(keys).min() < 1:
-                raise ValueError("the key frames do not match the window")
-            field = interpolate_field(field, keys)
-            field.load_state_dict(state.get("filling", {}), strict=False)  # once it is finished
-            field.validate()
-    return field, config, step
+    loaded = load_field(path, len(keys), size, device, state)
+    if len(keys) == len(span):
+        return loaded
+
+    with reject_inconsistent(path):
+        if keys[0] != 0 or keys[-1] != len(span) - 1 or np.diff(keys).min() < 1:
+            raise ValueError("the key frames do not match the window")
+        field = interpolate_field(loaded.field, keys)
+        # Only a finished window holds the result of `fill_field`.
+        field.load_state_dict(state.get("filling", {}), strict=False)
+        field.validate()
+    return loaded._replace(field=field)

@@ -7,7 +7,7 @@ Shapes: N points, M times, S samples per ray, H x W pixels.
 """
 
 import copy
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple, Self
@@ -21,7 +21,8 @@ from omni.errors import OmniError
 from omni.field.handover import BATCH_POSITIONS, FieldPoints, WindowFields
 from omni.field.model.field import Field
 from omni.field.model.rendering import composite
-from omni.field.reader import FieldReader, Seeds
+from omni.field.reader import FieldReader, Seeds, WindowTracks
+from omni.field.windows import Route
 from omni.geometry.coords import pixel_centers, rescale, tolerance_scale
 from omni.geometry.queries import QueryOrder, check_queries, check_times, convert_queries
 from omni.geometry.records import ArrayRecord
@@ -169,7 +170,7 @@ class MotionField(nn.Module):
             xy: (..., 2) positions at the source times.
             source: (...) source times.
             target: (...) target times.
-            depth: (...) depths at the source times. Defaults to those of the visible surfaces.
+            depth: (...) depths at the source times. Defaults to the visible surfaces.
 
         Returns:
             (..., 2) positions at the target times, also of points that are occluded then. They are
@@ -180,16 +181,20 @@ class MotionField(nn.Module):
             OmniError: The shapes do not match, or a time is outside the video.
         """
         depth = self.find_depth(xy, source) if depth is None else depth
-        shape, points, sources, targets, depths = self._flatten(xy, source, target, depth)
+        shape, points, sources, targets, depths = self._flatten(xy, source, target, depth=depth)
         moved = self.window_fields.map_points(Seeds(points, sources, depths), targets)
-        if len(seams := np.flatnonzero(self.window_fields.windows.find_seams(_to_array(targets)))):
-            # Two windows disagree slightly, so bridge the frame in which one takes over.
-            seeds = Seeds(points[seams], sources[seams], depths[seams])
+
+        # Two windows disagree slightly, so bridge the frame in which one takes over.
+        seams = np.flatnonzero(self.window_fields.windows.find_seams(_to_array(targets)))
+        if len(seams):
+            seeds = Seeds(points, sources, depths).select(seams)
             times = targets[seams]
-            before, after = (
-                self.window_fields.map_points(seeds, times.detach().floor() + k) for k in (0, 1)
-            )
-            moved[seams] = torch.lerp(before, after, self._to_tensor(times.frac()[:, None]))
+            frames = times.detach().floor()
+            before = self.window_fields.map_points(seeds, frames)
+            after = self.window_fields.map_points(seeds, frames + 1)
+            fraction = self._to_tensor(times.frac()[:, None])
+            moved[seams] = torch.lerp(before, after, fraction)
+
         moved = moved.masked_fill(depths.isnan()[:, None], torch.nan)
         return self._store.region.to_original(moved).view(*shape, 2)
 
@@ -199,12 +204,14 @@ class MotionField(nn.Module):
         It is NaN at times that the field does not cover. See `forward` for the errors.
         """
         shape, points, times = self._flatten(xy, time)
+        batch_size = self._batch_size // 4  # each point casts the rays of a whole patch
+
         depth = points.new_full((len(points),), torch.nan)
         for window, rows in self.window_fields.group_by_window(times):
             reader = self.window_fields.get_reader(window)
-            local = self.window_fields.to_window(times[rows], window)
-            batches = (values.split(self._batch_size // 4) for values in (points[rows], local))
-            depth[rows] = torch.cat(list(map(reader.locate, *batches)))
+            xy_batches = points[rows].split(batch_size)
+            time_batches = self.window_fields.to_window(times[rows], window).split(batch_size)
+            depth[rows] = torch.cat(list(map(reader.locate, xy_batches, time_batches)))
         return depth.view(shape)
 
     def cast(self, xy: ArrayLike | Tensor, time: float) -> Surfaces:
@@ -216,19 +223,30 @@ class MotionField(nn.Module):
         window = self._require_window(time)
         shape, points = self._flatten(xy)
         reader = self.window_fields.get_reader(window)
-        local = self.window_fields.to_window(_to_host(time), window)
-        rays, _, error = reader.compare(points, local)
+        local_time = self.window_fields.to_window(_to_host(time), window)
+        rays, _, error = reader.compare(points, local_time)
         labels = reader.field.bijection.bands.labels[rays.depth.long()]
-        samples = (part.movedim(0, 1) for part in (*rays, labels))
-        weight, depth, canonical, color, label = (v.view(*shape, *v.shape[1:]) for v in samples)
-        return Surfaces(weight, depth, canonical, color, label, error.view(shape))
+
+        def unflatten(samples: Tensor) -> Tensor:
+            """Rearrange values (S, N, ...) as (*shape, S, ...)."""
+            by_ray = samples.movedim(0, 1)
+            return by_ray.view(*shape, *by_ray.shape[1:])
+
+        return Surfaces(
+            weight=unflatten(rays.weight),
+            depth=unflatten(rays.depth),
+            canonical=unflatten(rays.canonical),
+            color=unflatten(rays.color),
+            label=unflatten(labels),
+            error=error.view(shape),
+        )
 
     def render(self, time: float, *, size: tuple[int, int] | None = None) -> tuple[Tensor, Tensor]:
         """Render the processed region of the video at one time.
 
         Args:
             time: Time in frames.
-            size: Size (H, W) of the images. Defaults to that of the region in the video.
+            size: Size (H, W) of the images. Defaults to the size of the region in the video.
 
         Returns:
             (H, W, 3) color in [0, 1] and (H, W) depth.
@@ -237,19 +255,21 @@ class MotionField(nn.Module):
             OmniError: The field does not cover the time, or the size is not positive.
         """
         window = self._require_window(time)
-        size = self._store.region.extent if size is None else size
-        if (sides := _to_array(size)).shape != (2,) or not ((sides > 0) & (sides % 1 == 0)).all():
-            raise OmniError(f"invalid size {size}: give a positive height and width")
-        size = int(sides[0]), int(sides[1])
+        size = _check_size(self._store.region.extent if size is None else size)
         field = self.window_fields.get_reader(window).field
-        local = self.window_fields.to_window(_to_host(time), window)
+        local_time = self.window_fields.to_window(_to_host(time), window)
         pixels = self._to_tensor(rescale(pixel_centers(size), size, field.size)).flatten(0, 1)
+
         parts = []
         for batch in pixels.split(self._batch_size):
-            rays = field.cast(batch, local)
-            parts.append(composite(rays.weight, torch.cat([rays.color, rays.depth[..., None]], -1)))
+            rays = field.cast(batch, local_time)
+            color_and_depth = torch.cat([rays.color, rays.depth[..., None]], -1)
+            parts.append(composite(rays.weight, color_and_depth))
+
         image = torch.cat(parts).view(*size, 4)
-        return image[..., :3].clamp(0, 1), image[..., 3]
+        color = image[..., :3].clamp(0, 1)
+        depth = image[..., 3]
+        return color, depth
 
     @torch.no_grad()
     def track(
@@ -268,46 +288,35 @@ class MotionField(nn.Module):
         queries = check_queries(queries, store.num_frames, store.region)
         times = np.arange(store.num_frames) if times is None else _to_array(times)
         times = check_times(times, store.num_frames)
-        xy = store.region.query_positions(queries)
-        window_fields = self.window_fields
-        groups = list(self.window_fields.group_by_window(torch.from_numpy(queries[:, 0])))
-        assigned = [window_fields.windows.assign_times(home, times) for home, _ in groups]
-        routes = [
-            (home, set(to.tolist()) - {-1}) for (home, _), to in zip(groups, assigned, strict=True)
-        ]
+        query_xy = store.region.query_positions(queries)
+        query_times = queries[:, 0]
 
-        def start(batch: int) -> FieldPoints:
-            home, rows = groups[batch]
-            return window_fields.start(
-                home, self._to_tensor(xy[rows]), torch.from_numpy(queries[rows, 0])
-            )
+        # These values remain at the times that the field does not reach.
+        shape = (len(queries), len(times))
+        xy = np.full((*shape, 2), query_xy[:, None], np.float32)
+        depth = np.full(shape, np.nan, np.float32)
+        visibility = np.zeros(shape, np.float32)
+        occluder = np.full(shape, np.nan, np.float32)
+        error = np.full(shape, MAX_ERROR, np.float32)
+        for cells, points, tracks in self._track_by_window(query_xy, query_times, times):
+            xy[cells] = tracks.xy.cpu().numpy()
+            depth[cells] = tracks.depth.cpu().numpy()
+            visibility[cells] = tracks.visibility.cpu().numpy()
+            occluder[cells] = tracks.occluder.cpu().numpy()
+            error[cells] = points.error[:, None].cpu().numpy()
 
-        # The last axis holds x, y, depth, visibility, occluder and error.
-        values = np.empty((len(queries), len(times), 6), np.float32)
-        values[..., :2] = xy[:, None]
-        values[..., 2:] = (np.nan, 0, np.nan, MAX_ERROR)
-        for batch, window, points in window_fields.windows.sweep(
-            routes, start, window_fields.hand_over
-        ):
-            home, rows = groups[batch]
-            columns = np.flatnonzero(assigned[batch] == window)
-            tracks = window_fields.track(points, window, home, times[columns])
-            error = points.error[:, None].expand_as(tracks.depth)
-            parts = tracks.xy, tracks.depth, tracks.visibility, tracks.occluder, error
-            values[np.ix_(rows, columns)] = torch.dstack(parts).cpu().numpy()
-        depth, visibility, occluder, error = np.moveaxis(values[..., 2:], -1, 0)
-        terms = map(_to_host, (error, np.abs(times - queries[:, :1]), visibility))
-        sigma = predict_sigma(*terms).numpy() * tolerance_scale(store.size) / store.region.scale
-        positions = store.region.to_original(values[..., :2])
-        return FieldTracks(positions, visibility, sigma, error, depth, occluder)
+        elapsed = _to_host(np.abs(times - query_times[:, None]))
+        sigma = predict_sigma(_to_host(error), elapsed, _to_host(visibility)).numpy()
+        sigma = sigma * tolerance_scale(store.size) / store.region.scale
+        return FieldTracks(store.region.to_original(xy), visibility, sigma, error, depth, occluder)
 
     def covers(self, time: float) -> bool:
         """Return whether the field exists at a time. It lacks single-frame shots, for example."""
-        in_video = 0 <= time <= self._store.num_frames - 1
-        return bool(
-            in_video
-            and self.window_fields.windows.covers(int(self.window_fields.windows.find(time)), time)
-        )
+        if not 0 <= time <= self._store.num_frames - 1:
+            return False
+        windows = self.window_fields.windows
+        nearest = int(windows.find(time))
+        return bool(windows.covers(nearest, time))
 
     def select_volume(self, time: float) -> "MotionField":
         """Restrict the field to the frames that share the canonical volume of a time.
@@ -318,6 +327,8 @@ class MotionField(nn.Module):
         window = self._require_window(time)
         span = self.window_fields.windows.spans[window]
         reader = self.window_fields.get_reader(window)
+
+        # A shallow copy shares the dict of submodules, so setting an attribute would change both.
         view = copy.copy(self)
         view._modules = {"window_fields": WindowFields([span], [reader].__getitem__, self.device)}
         view.frames = span
@@ -333,16 +344,42 @@ class MotionField(nn.Module):
         Raises:
             OmniError: The field does not cover the time.
         """
-        bands = self.window_fields.get_reader(self._require_window(time)).field.bijection.bands
-        rows = torch.column_stack([bands.limits.long(), bands.labels]).tolist()
-        return sorted({Band(*row) for row in rows})
+        window = self._require_window(time)
+        bands = self.window_fields.get_reader(window).field.bijection.bands
+        knots = torch.column_stack([bands.limits.long(), bands.labels]).tolist()
+        return sorted({Band(near, far, label) for near, far, label in knots})
 
     @property
     def _batch_size(self) -> int:
         return BATCH_POSITIONS[self.device.type]
 
+    def _track_by_window(
+        self, query_xy: np.ndarray, query_times: np.ndarray, times: np.ndarray
+    ) -> Iterator[tuple[tuple[np.ndarray, ...], FieldPoints, WindowTracks]]:
+        """Track queries (N, 2), in processing pixels, from their own times (N,) to times (M,).
+
+        Yields:
+            An index into arrays (N, M), and the points and tracks of one window that belong there.
+        """
+        fields = self.window_fields
+        groups = list(fields.group_by_window(torch.from_numpy(query_times)))
+        assigned = {home: fields.windows.assign_times(home, times) for home, _ in groups}
+        routes = [Route.from_assignment(home, assigned[home]) for home, _ in groups]
+
+        def start(batch: int) -> FieldPoints:
+            home, rows = groups[batch]
+            xy = self._to_tensor(query_xy[rows])
+            return fields.start(home, xy, torch.from_numpy(query_times[rows]))
+
+        for batch, window, points in fields.windows.sweep(routes, start, fields.hand_over):
+            home, rows = groups[batch]
+            columns = np.flatnonzero(assigned[home] == window)
+            yield np.ix_(rows, columns), points, fields.track(points, window, home, times[columns])
+
     def _require_window(self, time: float) -> int:
-        if (times := _to_array(time)).ndim:
+        """Return the window of a single time, or raise `OmniError` if no window covers it."""
+        times = _to_array(time)
+        if times.ndim:
             raise OmniError(f"invalid time of shape {times.shape}: give a single number")
         time = float(check_times(times[None], self._store.num_frames)[0])
         if not self.covers(time):
@@ -353,18 +390,27 @@ class MotionField(nn.Module):
         return int(self.window_fields.windows.find(time))
 
     def _to_tensor(self, values: ArrayLike | Tensor) -> Tensor:
-        return (values.float() if isinstance(values, Tensor) else _to_host(values)).to(self.device)
+        """Convert an argument to a float32 tensor on the device, preserving its gradient."""
+        tensor = values.float() if isinstance(values, Tensor) else _to_host(values)
+        return tensor.to(self.device)
 
-    def _flatten(self, xy: ArrayLike | Tensor, *others: ArrayLike | Tensor) -> tuple:
-        """Broadcast and validate positions, up to two times and a depth.
+    def _flatten(
+        self,
+        xy: ArrayLike | Tensor,
+        *times: ArrayLike | Tensor,
+        depth: ArrayLike | Tensor | None = None,
+    ) -> tuple:
+        """Broadcast and validate positions, any number of times, and optionally a depth.
 
         Returns:
-            Their common shape, the positions (N, 2) in processing pixels, and the others (N,).
-            Times are on the host, which assigns them to windows without waiting for the device.
+            The common shape, the positions (N, 2) in processing pixels, each of the times (N,),
+            and the depth (N,) if it is given. Times are on the host, which assigns them to windows
+            without waiting for the device.
         """
         try:
             points = self._to_tensor(xy)
-            values = [*map(_to_host, others[:2]), *map(self._to_tensor, others[2:])]
+            host_times = [_to_host(time) for time in times]
+            values = host_times if depth is None else [*host_times, self._to_tensor(depth)]
             shape = np.broadcast_shapes(points.shape[:-1], *(part.shape for part in values))
             if points.shape[-1:] != (2,):
                 raise ValueError(f"the positions have shape {tuple(points.shape)}")
@@ -373,9 +419,11 @@ class MotionField(nn.Module):
                 f"invalid points ({error}): give positions (..., 2) as (x, y), and times and "
                 "depths that broadcast against (...)"
             ) from None
-        for times in values[:2]:
-            if times.numel():
-                check_times(times.detach().numpy().ravel(), self._store.num_frames)
+
+        for time in host_times:
+            if time.numel():
+                check_times(time.detach().numpy().ravel(), self._store.num_frames)
+
         points = self._store.region.to_processing(points).expand(*shape, 2).reshape(-1, 2)
         return shape, points, *(part.expand(shape).flatten() for part in values)
 
@@ -388,14 +436,25 @@ def predict_sigma(error: Tensor, elapsed: Tensor, visibility: Tensor) -> Tensor:
         elapsed: (...) time since the query, in frames.
         visibility: (...) probability that the points are visible.
     """
-    a, b, c, d = SIGMA_COEFFICIENTS
-    return a * error.clamp(min=MIN_ERROR) ** b * elapsed**c * (d * (1 - visibility)).exp()
+    scale, error_exponent, time_exponent, occlusion_gain = SIGMA_COEFFICIENTS
+    visible_sigma = scale * error.clamp(min=MIN_ERROR) ** error_exponent * elapsed**time_exponent
+    return visible_sigma * (occlusion_gain * (1 - visibility)).exp()
 
 
 def _load_reader(
     store: Store, spans: Sequence[range], load: Callable[[int], Field], index: int
 ) -> FieldReader:
-    return FieldReader(load(index), store.frames[spans[index].start : spans[index].stop])
+    span = spans[index]
+    return FieldReader(load(index), store.frames[span.start : span.stop])
+
+
+def _check_size(size: tuple[int, int]) -> tuple[int, int]:
+    """Return an image size as two integers, or raise `OmniError` unless both are positive."""
+    sides = _to_array(size)
+    if sides.shape != (2,) or not ((sides > 0) & (sides % 1 == 0)).all():
+        raise OmniError(f"invalid size {size}: give a positive height and width")
+    height, width = sides
+    return int(height), int(width)
 
 
 def _to_host(values: ArrayLike | Tensor) -> Tensor:

@@ -1,18 +1,37 @@
-"""Lead points through the windows of a video, which `omni.preprocess.windows` plans."""
+"""Lead points through the windows of a video, which `omni.preprocess.windows` plans.
+
+The home of a point is the window in which it is queried. From there, it is handed over from window
+to window in a direction: -1 toward earlier frames, or 1 toward later frames.
+"""
 
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
-from typing import TypeVar
+from typing import NamedTuple, Self, TypeVar
 
 import numpy as np
 
-__all__ = ["Windows"]
+__all__ = ["UNREACHED", "Route", "Windows"]
+
+UNREACHED = -1
+"""Stands for the window of a time to which no handovers lead."""
 
 MAX_LOADED_FRAMES = 512
 """Total length of the windows that later queries find in memory, at about 2 MB per frame."""
 
 _Points = TypeVar("_Points")
+
+
+class Route(NamedTuple):
+    """The window in which a batch of points starts, and the windows in which it is needed."""
+
+    home: int
+    needed: Collection[int]
+
+    @classmethod
+    def from_assignment(cls, home: int, assigned: np.ndarray) -> Self:
+        """Create the route to the windows (M,) that `Windows.assign_times` has returned."""
+        return cls(home, set(assigned.tolist()) - {UNREACHED})
 
 
 @dataclass(frozen=True)
@@ -36,33 +55,48 @@ class Windows:
 
     def covers(self, index: int, times: np.ndarray | float) -> np.ndarray:
         """Return a mask of the times in a window. At a cut, they belong to their nearest frame."""
-        before, after = (0 if self.find_shared(index, side) else 0.5 for side in (-1, 1))
-        first = self.spans[index][0] - before
-        last = self.spans[index][-1] + after
-        start, stop = (_break_ties(times) if margin else times for margin in (before, after))
-        return np.logical_and(start >= first, stop <= last)
+        span = self.spans[index]
+        if self.find_shared(index, -1):
+            after_start = times >= span[0]
+        else:
+            after_start = _break_ties(times) >= span[0] - 0.5
+
+        if self.find_shared(index, 1):
+            before_end = times <= span[-1]
+        else:
+            before_end = _break_ties(times) <= span[-1] + 0.5
+        return np.logical_and(after_start, before_end)
 
     def find_shared(self, index: int, direction: int) -> range:
         """Return the frames that a window shares with the previous (-1) or the next (1) one."""
-        if not 0 <= index + direction < len(self.spans):
+        neighbor = index + direction
+        if not 0 <= neighbor < len(self.spans):
             return range(0)
-        earlier, later = (self.spans[k] for k in sorted([index, index + direction]))
+        earlier = self.spans[min(index, neighbor)]
+        later = self.spans[max(index, neighbor)]
         return range(later.start, earlier.stop)
 
     def find_next(self, index: int, direction: int) -> int | None:
         """Return the earlier (-1) or later (1) window in which the points of a window continue."""
         if self.shots is None:
             return index + direction if self.find_shared(index, direction) else None
-        others = range(index + direction, len(self.spans) if direction > 0 else -1, direction)
-        return next((other for other in others if self.shots[other] == self.shots[index]), None)
+
+        stop = len(self.spans) if direction > 0 else -1
+        for other in range(index + direction, stop, direction):
+            if self.shots[other] == self.shots[index]:
+                return other
+        return None
 
     def assign_times(self, home: int, times: np.ndarray) -> np.ndarray:
-        """Return the first window (M,) that covers each time on the way from `home`, or else -1."""
-        assigned = np.where(self.covers(home, times), home, -1)
+        """Return the first window (M,) on the way from `home` that covers each time (M,).
+
+        It is `UNREACHED` for times that no such window covers.
+        """
+        assigned = np.where(self.covers(home, times), home, UNREACHED)
         for direction in (-1, 1):
             window: int | None = home
             while window is not None:
-                assigned[(assigned < 0) & self.covers(window, times)] = window
+                assigned[(assigned == UNREACHED) & self.covers(window, times)] = window
                 window = self.find_next(window, direction)
         return assigned
 
@@ -77,29 +111,34 @@ class Windows:
         All batches visit a window together, so it is loaded at most twice however many there are.
 
         Args:
-            routes: The home window of each batch, and the windows in which it is needed. These must
-                be among those of `assign_times`.
+            routes: `Route` of each batch. Its windows must be reachable; see `assign_times`.
             start: Returns the points of a batch in its home window, given the batch's index.
-            hand_over: Returns points in the next window, given them, their window and that one.
+            hand_over: Called as `hand_over(points, window, successor)`. Returns the points in the
+                successor.
 
         Yields:
             The index of a batch, a window in which it is needed, and its points in that window.
         """
-        waiting: dict[tuple[int, int], tuple[int, _Points]] = {}  # by batch and direction
-        indices = range(len(self.spans))
-        for direction, window in [*((1, k) for k in indices), *((-1, k) for k in indices[::-1])]:
+        # By batch and direction: the last window that the batch has visited, and its points there.
+        waiting: dict[tuple[int, int], tuple[int, _Points]] = {}
+        forward = [(1, window) for window in range(len(self.spans))]
+        backward = [(-1, window) for window in reversed(range(len(self.spans)))]
+
+        for direction, window in forward + backward:
             for batch, (home, needed) in enumerate(routes):
                 if home == window and direction > 0 and needed:
                     points = start(batch)
                     onward = [1, -1]
-                elif (held := waiting.get((batch, direction))) and (
-                    self.find_next(held[0], direction) == window
-                ):
+                elif (batch, direction) in waiting:
+                    previous, points = waiting[batch, direction]
+                    if self.find_next(previous, direction) != window:
+                        continue
                     del waiting[batch, direction]
-                    points = hand_over(held[1], held[0], window)
+                    points = hand_over(points, previous, window)
                     onward = [direction]
                 else:
                     continue
+
                 for way in onward:
                     if any((other - window) * way > 0 for other in needed):
                         waiting[batch, way] = window, points
@@ -111,22 +150,29 @@ class Windows:
 
         The first is the outermost frame of the previous window.
         """
-        if index == home or not (shared := self.find_shared(index, 1 if home > index else -1)):
+        if index == home:
             return None
-        return (shared[0], shared[0] - 1) if home > index else (shared[-1], shared[-1] + 1)
+        direction = 1 if index > home else -1
+        shared = self.find_shared(index, -direction)
+        if not shared:
+            return None
+        outermost = shared[-1] if direction > 0 else shared[0]
+        return outermost, outermost + direction
 
     def find_seams(self, times: np.ndarray) -> np.ndarray:
         """Mark the times between two frames at which a track may change its window."""
-        pairs = [(a, b) for a, b in pairwise(self.spans) if b.start < a.stop]
-        before = [frame for a, b in pairs for frame in (b.start - 1, a.stop - 1)]
-        return np.isin(np.floor(times), before) & (times % 1 > 0)
+        frames_before_seams = []
+        for earlier, later in pairwise(self.spans):
+            if later.start < earlier.stop:
+                frames_before_seams += [later.start - 1, earlier.stop - 1]
+        return np.isin(np.floor(times), frames_before_seams) & (times % 1 > 0)
 
     def count_cached(self) -> int:
         """Return how many windows stay in memory: at least a query's, and both of a handover."""
         return max(3, MAX_LOADED_FRAMES * len(self.spans) // sum(map(len, self.spans)))
 
     def list_centers(self) -> list[float]:
-        """List the middle of each window."""
+        """List the time at the middle of each window."""
         return [(span[0] + span[-1]) / 2 for span in self.spans]
 
 

@@ -34,6 +34,18 @@ class DepthBands(nn.Module):
         """Return the number of knots K."""
         return len(self.limits)
 
+    def is_partition(self) -> bool:
+        """Return whether `limits` divides the knots into bands that do not overlap."""
+        limits = self.limits.cpu()
+        near, far = limits.T
+        knots = torch.arange(len(self))
+        in_own_band = (near >= 0) & (near <= knots) & (knots <= far) & (far < len(self))
+
+        bands, knot_counts = limits.unique(dim=0, return_counts=True)
+        first, last = bands.T
+        complete = last - first + 1 == knot_counts
+        return bool(in_own_band.all() and complete.all())
+
     def find_knot(self, depth: Tensor) -> Tensor:
         """Return the index (...) of the knot nearest to each depth (...)."""
         return depth.detach().nan_to_num().round().clamp(0, len(self) - 1).long()
@@ -46,9 +58,11 @@ class DepthBands(nn.Module):
 
     def shift(self, depth: Tensor, offset: Tensor) -> Tensor:
         """Add offsets (...) to depths (...) without leaving their bands."""
-        return (depth + offset).clamp(*self.find_limits(depth))
+        near, far = self.find_limits(depth)
+        return (depth + offset).clamp(near, far)
 
     def get_sides(self) -> tuple[Tensor, Tensor]:
         """Return masks (K,) of the knots whose band continues in front of and behind them."""
         knots = torch.arange(len(self), device=self.limits.device)
-        return knots > self.limits[:, 0], knots < self.limits[:, 1]
+        near, far = self.limits.T
+        return knots > near, knots < far

@@ -12,6 +12,7 @@ import torch
 from torch import Tensor, nn
 
 from omni.config import ModelConfig
+from omni.field.model.axes import DEPTH_AXIS, X_AXIS, Y_AXIS
 from omni.field.model.bands import DepthBands
 from omni.field.model.grid_coupling import GridCoupling
 from omni.field.model.mlp_coupling import MlpCoupling
@@ -37,21 +38,30 @@ class Bijection(nn.Module):
         bands: Division of depth into bands, which the map preserves.
         planes: First layer, which removes the dominant motion of each band.
         couplings: Trained layers over x, y and depth.
-        num_coarse: Number of leading layers among them that move x or y with a coarse grid.
+        num_coarse: Number of leading `couplings` that move x or y with a coarse grid.
     """
 
     def __init__(self, num_frames: int, num_knots: int, model: ModelConfig):
         super().__init__()
         self.bands = DepthBands(num_knots)
         self.planes = PlaneCoupling(num_frames, num_knots)
-        self.num_coarse = 2 if model.conditioner == "grid" else 0
+
         if model.conditioner == "grid":
             fine = model.grid_nodes
             coarse = max(2, model.grid_nodes // COARSE_FACTOR)
-            grids = (0, coarse), (1, coarse), (0, fine), (1, fine), (2, coarse)
-            layers = [GridCoupling(axis, num_frames, num_knots, nodes) for axis, nodes in grids]
-            self.couplings = nn.ModuleList(layers)
+            grids = [
+                (X_AXIS, coarse),
+                (Y_AXIS, coarse),
+                (X_AXIS, fine),
+                (Y_AXIS, fine),
+                (DEPTH_AXIS, coarse),
+            ]
+            self.num_coarse = 2
+            self.couplings = nn.ModuleList(
+                GridCoupling(axis, num_frames, num_knots, nodes) for axis, nodes in grids
+            )
         else:
+            self.num_coarse = 0
             self.couplings = nn.ModuleList(
                 MlpCoupling(k % 3, num_frames, model) for k in range(model.couplings)
             )
@@ -65,18 +75,18 @@ class Bijection(nn.Module):
         """Map local points (..., 3) at times (...) to canonical points (..., 3)."""
         points = points.expand(*np.broadcast_shapes(points.shape[:-1], times.shape), 3)
         for layer in (self.planes, *self.couplings):
-            points = layer(points, times, self.bands, False)
+            points = layer(points, times, self.bands, inverse=False)
         return points
 
     def inverse(self, points: Tensor, times: Tensor) -> Tensor:
         """Map canonical points (..., 3) to local points (..., 3) at times (...)."""
-        return self.planes(self.deform(points, times), times, self.bands, True)
+        return self.planes(self.deform(points, times), times, self.bands, inverse=True)
 
     def deform(self, points: Tensor, times: Tensor) -> Tensor:
         """Apply the inverse of the trained layers only, leaving points (..., 3) in the square."""
         points = points.expand(*np.broadcast_shapes(points.shape[:-1], times.shape), 3)
         for layer in reversed(self.couplings):
-            points = layer(points, times, self.bands, True)
+            points = layer(points, times, self.bands, inverse=True)
         return points
 
     def project(self) -> None:

@@ -23,8 +23,15 @@ __all__ = [
 
 BASE_RESOLUTION = 16
 """Cells per axis at the coarsest grid level."""
+
 PER_LEVEL_SCALE = 1.7
 """Ratio of the resolutions of successive grid levels."""
+
+LEVEL_ALIGNMENT = 8
+"""The number of table rows of each level is a multiple of this, as in tiny-cuda-nn."""
+
+MAX_INITIAL_FEATURE = 1e-4
+"""Bound on the absolute value of the uniformly distributed initial features."""
 
 log = logging.getLogger(__name__)
 
@@ -66,9 +73,22 @@ class GridEncoding(nn.Module):
     corner offset 0.5, levels padded to 8 entries, coherent prime hash), in float32.
 
     Source: Mueller et al., Instant Neural Graphics Primitives, section 3.
+
+    Args:
+        levels: Number of resolutions L.
+        log2_size: Binary logarithm of the largest number of table rows of a level.
+        features: Number of features per level.
+
+    Attributes:
+        scales: (L,) cells per unit length.
+        resolutions: (L,) nodes per axis.
+        sizes: (L,) number of table rows of each level.
+        offsets: (L,) first table row of each level.
+        num_dense_levels: Number of coarse levels that have a row for every node, and need no hash.
     """
 
     PRIMES = (1, 2654435761 - 2**32, 805459861)
+    """Factors of x, y and z in the hash, as signed 32-bit integers."""
 
     scales: Tensor
     resolutions: Tensor
@@ -79,10 +99,14 @@ class GridEncoding(nn.Module):
         super().__init__()
         scales = [BASE_RESOLUTION * PER_LEVEL_SCALE**level - 1 for level in range(levels)]
         resolutions = [math.ceil(scale) + 1 for scale in scales]
-        sizes = [min(-(-(r**3) // 8) * 8, 2**log2_size) for r in resolutions]
+        node_counts = [resolution**3 for resolution in resolutions]
+        padded_counts = [count + -count % LEVEL_ALIGNMENT for count in node_counts]
+        sizes = [min(count, 2**log2_size) for count in padded_counts]
+
         self.width = levels * features
         self.features = features
-        self.params = nn.Parameter(torch.rand(sum(sizes) * features).mul_(2).sub_(1).mul_(1e-4))
+        uniform = torch.rand(sum(sizes) * features).mul_(2).sub_(1)
+        self.params = nn.Parameter(uniform.mul_(MAX_INITIAL_FEATURE))
 
         def register_constant(name: str, values: list, dtype: torch.dtype) -> None:
             self.register_buffer(name, torch.tensor(values, dtype=dtype), persistent=False)
@@ -91,27 +115,35 @@ class GridEncoding(nn.Module):
         register_constant("resolutions", resolutions, torch.int32)
         register_constant("sizes", sizes, torch.int32)
         register_constant("offsets", [sum(sizes[:level]) for level in range(levels)], torch.int32)
-        self.num_dense_levels = sum(r**3 <= s for r, s in zip(resolutions, sizes, strict=True))
+        self.num_dense_levels = sum(
+            count <= size for count, size in zip(node_counts, sizes, strict=True)
+        )
 
     def forward(self, x: Tensor) -> Tensor:
         """Encode points (N, 3) in [0, 1] as features (N, levels * features)."""
         position = x[:, None] * self.scales[:, None] + 0.5
         cell = position.detach().floor()
+
         # The backward pass of `index_select` is four times slower with 32-bit indices.
         index = self._corner_indices(cell.int()).long()
         table = self.params.view(-1, self.features)
-        rows = table.index_select(0, index.flatten())
-        rows = rows.view(*index.shape[:2], 2, 2, 2, self.features)
+        num_points, num_levels, _ = index.shape
+        corners = table.index_select(0, index.flatten())
+        corners = corners.view(num_points, num_levels, 2, 2, 2, self.features)
+
+        # The corners are ordered by z, y and x. Each interpolation removes the first of these axes.
         fraction = (position - cell)[..., None]
         for axis in (2, 1, 0):
-            blend = fraction[:, :, axis].view(*index.shape[:2], *[1] * (rows.dim() - 3))
-            rows = torch.lerp(rows[:, :, 0], rows[:, :, 1], blend)
-        return rows.flatten(1)
+            trailing_axes = [1] * (corners.dim() - 3)
+            blend = fraction[:, :, axis].view(num_points, num_levels, *trailing_axes)
+            corners = torch.lerp(corners[:, :, 0], corners[:, :, 1], blend)
+        return corners.flatten(1)
 
     def _corner_indices(self, cell: Tensor) -> Tensor:
         """Return the table rows (N, L, 8) of the corners of cells (N, L, 3) at L levels."""
         ends = torch.stack([cell, cell + 1], dim=-1)
         split = self.num_dense_levels
+
         x, y, z = ends[:, :split].unbind(-2)
         side = self.resolutions[:split, None]
         size = self.sizes[:split, None]
@@ -119,8 +151,10 @@ class GridEncoding(nn.Module):
         # hashed table is a power of two.
         dense = _combine_corners(torch.add, x, side * y, side * side * z)
         dense = torch.where(dense < size, dense, dense - size)
+
         x, y, z = ends[:, split:].unbind(-2)
-        hashed = _combine_corners(torch.bitwise_xor, x, y * self.PRIMES[1], z * self.PRIMES[2])
+        _, prime_y, prime_z = self.PRIMES
+        hashed = _combine_corners(torch.bitwise_xor, x, y * prime_y, z * prime_z)
         hashed = hashed & (self.sizes[split:, None] - 1)
         return torch.cat([dense, hashed], dim=1) + self.offsets[:, None]
 

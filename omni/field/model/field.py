@@ -8,6 +8,7 @@ Shapes: T frames, K depth knots, S samples per ray.
 Source: Wang et al., Tracking Everything Everywhere All at Once (OmniMotion), section 4.
 """
 
+import math
 from collections.abc import Mapping
 from typing import NamedTuple, Self
 
@@ -74,8 +75,11 @@ class Field(nn.Module):
         self.bijection = bijection
         self.volume = volume
         self.gain = nn.Parameter(torch.zeros(self.num_frames, 3))
-        cells = (-(-side // OCCUPANCY_CELL_PX) for side in size)
-        shape = min(samples, len(bijection.bands)), self.num_frames, *cells
+
+        height, width = size
+        rows = math.ceil(height / OCCUPANCY_CELL_PX)
+        columns = math.ceil(width / OCCUPANCY_CELL_PX)
+        shape = (min(samples, len(bijection.bands)), self.num_frames, rows, columns)
         self.register_buffer("occupancy", torch.zeros(shape, dtype=torch.uint8))
 
     @classmethod
@@ -99,23 +103,15 @@ class Field(nn.Module):
     def validate(self) -> None:
         """Raise `ValueError` unless the buffers, which may be untrusted, are consistent."""
         bands = self.bijection.bands
-        planes = self.bijection.planes
-        near, far = bands.limits.cpu().T
-        knots = torch.arange(len(bands))
-        limits, counts = bands.limits.cpu().unique(dim=0, return_counts=True)
-        a, b, _, c, d = planes.motion.cpu()[..., :5].unbind(-1)
         checks = [
             len(bands) > 1 and self.num_frames > 1,
             all(torch.isfinite(buffer.float()).all() for buffer in self.buffers()),
             int(self.occupancy.max()) < len(bands),
-            ((near >= 0) & (near <= knots) & (knots <= far) & (far < len(bands))).all(),
-            (limits[:, 1] - limits[:, 0] + 1 == counts).all(),  # bands do not overlap
-            (a * d != b * c).all() and (planes.boxes[:, 2:] > 0).all(),
+            bands.is_partition(),
+            self.bijection.planes.is_invertible(),
         ]
         if isinstance(self.volume, VoxelGrid):  # the kernels do not check bounds
-            count = len(self.volume.voxels)
-            slices = self.volume.layout.tolist()
-            checks += [i >= 0 and min(h, w) > 1 and i + h * w <= count for i, h, w in slices]
+            checks.append(self.volume.has_valid_layout())
         if not all(checks):
             raise ValueError("invalid geometry of the field")
 
@@ -131,15 +127,18 @@ class Field(nn.Module):
         depth = self._find_occupied(xy, frames).float()
         if jitter is not None:
             depth = self.bijection.bands.shift(depth, jitter)
+
         local = torch.cat([xy.expand(*depth.shape, 2), depth[..., None]], -1)
         canonical = self.bijection(local, times)
         values = self.volume(canonical)
         density, color = activate(values)
         weight = rendering.weights(density)
+
         if jitter is not None and values.requires_grad:
-            # Most samples are empty or hidden, and the CPU kernels skip gradients that are zero.
+            # Most samples are empty or occluded, and the CPU kernels skip gradients that are zero.
             contributes = weight.detach()[..., None] > MIN_TRAINED_WEIGHT
             values.register_hook(lambda grad: grad * contributes)
+
         gain = self.gain.index_select(0, frames.flatten()).view(*frames.shape, 3)
         return Rays(weight, depth, canonical, color * (1 + gain))
 

@@ -16,6 +16,7 @@ from torch import Tensor, nn
 from torch.autograd.function import once_differentiable
 
 from omni.field.model import kernels
+from omni.field.model.axes import DEPTH_AXIS, TIME_AXIS, X_AXIS, Y_AXIS
 from omni.field.model.bands import DepthBands
 from omni.field.model.kernels import to_array
 from omni.geometry.splines import clamp_inclusive, interpolate_rows, locate_cells
@@ -26,10 +27,10 @@ MIN_SLOPE = 0.2
 """Lower bound on the derivative of a coupling, which keeps it invertible."""
 
 DEPTH_SMOOTHNESS = 0.5
-"""Weight of the differences between the knots of a band, relative to those in x and y."""
+"""Weight of the differences between the knots of a band, relative to differences in x and y."""
 
 TEMPORAL_SMOOTHNESS = 0.5
-"""Weight of the differences between frames, relative to those in x and y."""
+"""Weight of the differences between frames, relative to differences in x and y."""
 
 
 class GridCoupling(nn.Module):
@@ -53,36 +54,46 @@ class GridCoupling(nn.Module):
         return couple(self.shifts, self.axis, times, points, inverse)
 
     def resample(self, times: Tensor) -> None:
-        """Replace the frames by frozen ones at fractional times (M,)."""
+        """Interpolate the grids at times (M,), which become the layer's frames, and freeze them."""
         self.shifts = nn.Parameter(interpolate_rows(self.shifts, times), requires_grad=False)
 
     @torch.no_grad()
     def project(self, bands: DepthBands) -> None:
         """Restore invertibility after an update, and keep every point in its band."""
         shifts = self.shifts
-        if self.axis == 2:
-            interior = torch.logical_and(*bands.get_sides())[:, None, None]
-            shifts.clamp_(-(1 - MIN_SLOPE) / 2, (1 - MIN_SLOPE) / 2).mul_(interior)
+        max_drop = 1 - MIN_SLOPE  # from the shift of one node to the shift of the next
+        if self.axis == DEPTH_AXIS:
+            # The first and the last knot of a band stay in place, so no point can pass them.
+            continues_in_front, continues_behind = bands.get_sides()
+            interior = continues_in_front & continues_behind
+            shifts.clamp_(-max_drop / 2, max_drop / 2).mul_(interior[:, None, None])
         elif shifts.device.type == "cpu":
-            shape = (-1, *shifts.shape[2:]) if self.axis else (-1, shifts.shape[3], 1)
-            kernels.limit_slopes(shifts.detach().view(shape).numpy(), np.float32(1 - MIN_SLOPE))
+            # The kernel works along the middle one of three axes.
+            rows, columns = shifts.shape[2:]
+            shape = (-1, columns, 1) if self.axis == X_AXIS else (-1, rows, columns)
+            kernels.limit_slopes(shifts.detach().view(shape).numpy(), np.float32(max_drop))
         else:
-            shifts.copy_(limit_slopes(shifts, 3 - self.axis, 1 - MIN_SLOPE))
+            dim = 3 if self.axis == X_AXIS else 2
+            shifts.copy_(limit_slopes(shifts, dim, max_drop))
 
     def measure_roughness(self, bands: DepthBands) -> Tensor:
         """Return the squared differences between adjacent nodes, per frame and cell of a knot."""
         shifts = self.shifts.detach()
-        continues = bands.get_sides()[1]
-        unit = torch.ones_like(bands.stiffness)
-        weights = torch.stack(
-            [TEMPORAL_SMOOTHNESS * unit, DEPTH_SMOOTHNESS * continues, unit, unit]
-        )
-        weights = weights * bands.stiffness / (len(shifts) * (shifts.shape[-1] - 1) ** 2)
+        num_frames, _, _, nodes = shifts.shape
+
+        _, continues_behind = bands.get_sides()
+        in_space = torch.ones_like(bands.stiffness)
+        in_time = TEMPORAL_SMOOTHNESS * in_space
+        in_depth = DEPTH_SMOOTHNESS * continues_behind  # different bands move independently
+        weights = torch.stack([in_time, in_depth, in_space, in_space])
+        weights = weights * bands.stiffness / (num_frames * (nodes - 1) ** 2)
+
         if shifts.device.type == "cpu":
             gradient = torch.empty_like(shifts)
             kernels.smoothness_gradient(shifts.numpy(), weights.numpy(), gradient.numpy())
         else:
             gradient = smoothness_gradient(shifts, weights)
+
         # A quadratic form is half of its gradient times its argument. Differentiating it in this
         # form takes far fewer passes over the grid.
         doubled = torch.dot(gradient.flatten(), self.shifts.flatten())
@@ -92,45 +103,55 @@ class GridCoupling(nn.Module):
 def couple(shifts: Tensor, axis: int, times: Tensor, points: Tensor, inverse: bool) -> Tensor:
     """Apply the coupling `shifts` (T, K, G, G) or its inverse to points (..., 3) at `times`."""
     num_frames, num_knots, nodes, _ = shifts.shape
+    table = shifts.flatten()
+
+    # These four are indexed by axis: x, y, depth and time.
+    coordinates = [*points.unbind(-1), times.expand(points.shape[:-1])]
     counts = (nodes, nodes, num_knots, num_frames)
     scales = (nodes - 1, nodes - 1, 1, 1)
-    strides = 1, nodes, nodes * nodes, num_knots * nodes * nodes
-    values = [*points.unbind(-1), times.expand(points.shape[:-1])]
-    table = shifts.flatten()
-    # The corners are a leading axis, because each operation costs a GPU a kernel launch.
-    lines = torch.zeros_like(values[3], dtype=torch.long)[None]
+    strides = (1, nodes, nodes * nodes, num_knots * nodes * nodes)
+
+    # A point lies between up to eight grid lines along `axis`. `lines` holds their starts in the
+    # table. They are a leading axis, because each operation costs a GPU a kernel launch.
+    lines = torch.zeros_like(coordinates[TIME_AXIS], dtype=torch.long)[None]
     weights = points.new_ones((1, *points.shape[:-1]))
-    for other in (k for k in (3, 0, 1, 2) if k != axis):
-        if not values[other].is_floating_point():
-            lines = lines.add(values[other].clamp(0, num_frames - 1), alpha=strides[other])
+    for other in (TIME_AXIS, X_AXIS, Y_AXIS, DEPTH_AXIS):
+        if other == axis:
             continue
-        cell, fraction = locate_cells(values[other] * scales[other], counts[other])
+        if not coordinates[other].is_floating_point():  # whole frames need no interpolation
+            lines = lines.add(coordinates[other].clamp(0, num_frames - 1), alpha=strides[other])
+            continue
+        cell, fraction = locate_cells(coordinates[other] * scales[other], counts[other])
         lines = lines.add(cell, alpha=strides[other])
         lines = torch.cat([lines, lines + strides[other]])
-        far = weights * fraction
-        weights = torch.cat([weights - far, far])
+        far_weights = weights * fraction
+        weights = torch.cat([weights - far_weights, far_weights])
 
-    def read(node: Tensor) -> Tensor:
+    def read_shift(node: Tensor) -> Tensor:
+        """Interpolate the shifts (...) between the lines, at one node (...) along `axis`."""
         index = lines.add(node, alpha=strides[axis])
         return (table.index_select(0, index.flatten()).view(lines.shape) * weights).sum(0)
 
-    position = values[axis] * scales[axis]
-    last = counts[axis] - 2
+    position = coordinates[axis] * scales[axis]
     if inverse:
         with torch.no_grad():  # bisect for the segment whose image contains the position
+            last_cell = counts[axis] - 2
             cell = torch.zeros_like(lines[0])
-            for bit in reversed(range(last.bit_length())):
-                node = (cell + 2**bit).clamp(max=last)
-                cell = torch.where(node + read(node) <= position, node, cell)
+            for bit in reversed(range(last_cell.bit_length())):
+                node = (cell + 2**bit).clamp(max=last_cell)
+                cell = torch.where(node + read_shift(node) <= position, node, cell)
     else:
         cell, fraction = locate_cells(position, counts[axis])
-    before = read(cell)
-    after = read(cell + 1)
-    if inverse:
+
+    before = read_shift(cell)
+    after = read_shift(cell + 1)
+    if inverse:  # solve position = cell + fraction + lerp(before, after, fraction)
         fraction = clamp_inclusive((position - cell - before) / (1 + after - before), 1)
     shift = torch.lerp(before, after, fraction)
-    values[axis] = values[axis].add(shift, alpha=(-1 if inverse else 1) / scales[axis])
-    return torch.stack(values[:3], -1)
+
+    sign = -1 if inverse else 1
+    coordinates[axis] = coordinates[axis].add(shift, alpha=sign / scales[axis])
+    return torch.stack(coordinates[:TIME_AXIS], -1)
 
 
 def limit_slopes(shifts: Tensor, dim: int, drop: float) -> Tensor:
@@ -140,6 +161,7 @@ def limit_slopes(shifts: Tensor, dim: int, drop: float) -> Tensor:
     [0.0, 2.0, 1.0]
     """
     shifts = shifts.movedim(dim, -1)
+    # With this ramp added, valid shifts never fall, so the envelopes are running extremes.
     rising = shifts + drop * torch.arange(shifts.shape[-1], device=shifts.device)
     upper = rising.cummax(-1).values
     lower = rising.flip(-1).cummin(-1).values.flip(-1)
@@ -167,8 +189,9 @@ class _Couple(torch.autograd.Function):
     def forward(
         ctx: Any, shifts: Tensor, points: Tensor, frames: Tensor, axis: int, inverse: bool
     ) -> Tensor:
-        arrays = to_array(shifts), axis, to_array(frames), to_array(points), inverse
-        result = torch.from_numpy(kernels.couple(*arrays))
+        moved = kernels.couple(to_array(shifts), axis, to_array(frames), to_array(points), inverse)
+        result = torch.from_numpy(moved)
+        # Both directions are differentiated at the input of the forward map.
         ctx.save_for_backward(shifts, frames, result if inverse else points)
         ctx.axis = axis
         ctx.inverse = inverse

@@ -3,6 +3,11 @@
 Each has a counterpart in PyTorch, which defines the operation and runs on every device: see
 `grid_coupling`, `plane_coupling` and `volume` in `omni.field.model`.
 
+In a coupling, the transformed axis is called a, and the other two b and c. A point lies in the cell
+(i, j, k) along these axes, at the fractions (a, b, c) within it. A step is the distance between two
+adjacent nodes in a flattened array. Indices are unsigned where possible, which saves Numba's test
+for negative indices.
+
 Shapes: N points, T frames, K depth knots, G nodes per side of a grid, V voxels.
 """
 
@@ -24,7 +29,11 @@ __all__ = [
     "to_array",
 ]
 
-_ZERO, _ONE = np.float32(0), np.float32(1)
+_ZERO = np.float32(0)
+"""Zero in single precision. With a Python number, Numba would compute in double precision."""
+
+_ONE = np.float32(1)
+"""One in single precision."""
 
 
 def to_array(tensor: Tensor) -> np.ndarray:
@@ -44,6 +53,7 @@ def _locate(position: np.float32, count: int) -> tuple[int, np.float32, np.float
 def _bilinear(
     values: np.ndarray, index: int, step_b: int, step_c: int, b: np.float32, c: np.float32
 ) -> np.float32:
+    """Interpolate flat `values` at the fractions b and c of the cell that starts at `index`."""
     low = values[np.uint64(index)]
     low_end = values[np.uint64(index + step_b)]
     high = values[np.uint64(index + step_c)]
@@ -67,9 +77,8 @@ def couple(
 ) -> np.ndarray:
     """Apply the coupling `shifts` (T, K, G, G), or its inverse, to points (N, 3) of frames (N,)."""
     result = points.copy()
-    run_kernel(
-        partial(_couple, shifts, axis, frames, points, inverse, result), len(points), len(points)
-    )
+    work = partial(_couple, shifts, axis, frames, points, inverse, result)
+    run_kernel(work, len(points), operations=len(points))
     return result
 
 
@@ -84,6 +93,7 @@ def _couple(
     start: int,
     stop: int,
 ) -> None:
+    """Add the shifts to the points from `start` to `stop` in `result`, or subtract them."""
     axis_b = (axis + 1) % 3
     axis_c = (axis + 2) % 3
     count, step, scale = _describe_axis(shifts, axis)
@@ -91,18 +101,22 @@ def _couple(
     count_c, step_c, scale_c = _describe_axis(shifts, axis_c)
     values = shifts.ravel()
     frame_size = count * count_b * count_c
+
     for n in range(np.uint64(start), np.uint64(stop)):
         position = points[n, axis] * scale
         i, a, _ = _locate(position, count)
         j, b, _ = _locate(points[n, axis_b] * scale_b, count_b)
         k, c, _ = _locate(points[n, axis_c] * scale_c, count_c)
-        line = min(max(frames[n], 0), len(shifts) - 1) * frame_size + j * step_b + k * step_c
+        t = min(max(frames[n], 0), len(shifts) - 1)
+        line = t * frame_size + j * step_b + k * step_c
         before = _bilinear(values, line + i * step, step_b, step_c, b, c)
         after = _bilinear(values, line + (i + 1) * step, step_b, step_c, b, c)
+
         if inverse:  # walk to the segment whose image contains the position
             while i > 0 and position < np.float32(i) + before:
                 i -= 1
-                before, after = _bilinear(values, line + i * step, step_b, step_c, b, c), before
+                after = before
+                before = _bilinear(values, line + i * step, step_b, step_c, b, c)
             while i < count - 2 and position > np.float32(i + 1) + after:
                 i += 1
                 before = after
@@ -122,13 +136,15 @@ def couple_backward(
     grad: np.ndarray,
     grad_shifts: np.ndarray,
 ) -> np.ndarray:
-    """Write the gradient of `couple` to `grad_shifts`, and return that of its points (N, 3).
+    """Write the gradient of `couple` to `grad_shifts`, and return the points' gradient (N, 3).
 
     `points` are the input of the forward map, which is the output of the inverse.
     """
     result = grad.copy()
-    arrays = shifts, axis, frames, points, inverse, grad, grad_shifts, result
-    run_kernel(partial(_couple_backward, *arrays), len(shifts), len(points) + shifts.size // 128)
+    work = partial(
+        _couple_backward, shifts, axis, frames, points, inverse, grad, grad_shifts, result
+    )
+    run_kernel(work, len(shifts), operations=len(points) + shifts.size // 128)
     return result
 
 
@@ -145,7 +161,10 @@ def _couple_backward(
     start: int,
     stop: int,
 ) -> None:
-    """Do the frames from `start` to `stop`, so that each sum has one thread and a fixed order."""
+    """Compute the gradients in the frames from `start` to `stop`.
+
+    The work is divided by frames, not by points, so that each sum has one thread and a fixed order.
+    """
     axis_b = (axis + 1) % 3
     axis_c = (axis + 2) % 3
     count, step, scale = _describe_axis(shifts, axis)
@@ -154,22 +173,28 @@ def _couple_backward(
     values = shifts.ravel()
     grad_values = grad_shifts.ravel()
     frame_size = count * count_b * count_c
+
     for node in range(np.uint64(start * frame_size), np.uint64(stop * frame_size)):
         grad_values[node] = 0
+
     for n in range(len(points)):
-        g = grad[n, axis] / scale
+        grad_shift = grad[n, axis] / scale
         t = min(max(frames[n], 0), len(shifts) - 1)
-        if g == 0 or not start <= t < stop:
+        if grad_shift == 0 or not start <= t < stop:
             continue
+
         i, a, inside_a = _locate(points[n, axis] * scale, count)
         j, b, inside_b = _locate(points[n, axis_b] * scale_b, count_b)
         k, c, inside_c = _locate(points[n, axis_c] * scale_c, count_c)
         first = t * frame_size + i * step + j * step_b + k * step_c
-        slope = _bilinear(values, first + step, step_b, step_c, b, c)
-        slope = inside_a * (slope - _bilinear(values, first, step_b, step_c, b, c))
+        shift_after = _bilinear(values, first + step, step_b, step_c, b, c)
+        shift_before = _bilinear(values, first, step_b, step_c, b, c)
+        slope = inside_a * (shift_after - shift_before)
         if inverse:  # by the implicit function theorem
-            g = -g / (_ONE + slope)
-        slope_b = slope_c = _ZERO
+            grad_shift = -grad_shift / (_ONE + slope)
+
+        slope_b = _ZERO
+        slope_c = _ZERO
         for far_c in range(2):
             weight_c = c if far_c else _ONE - c
             for far_b in range(2):
@@ -180,11 +205,12 @@ def _couple_backward(
                 value = values[before] + a * (values[after] - values[before])
                 slope_b += weight_c * (value if far_b else -value)
                 slope_c += weight_b * (value if far_c else -value)
-                grad_values[before] += g * weight_b * weight_c * (_ONE - a)
-                grad_values[after] += g * weight_b * weight_c * a
-        result[n, axis] += g * slope * scale
-        result[n, axis_b] += g * slope_b * scale_b * inside_b
-        result[n, axis_c] += g * slope_c * scale_c * inside_c
+                grad_values[before] += grad_shift * weight_b * weight_c * (_ONE - a)
+                grad_values[after] += grad_shift * weight_b * weight_c * a
+
+        result[n, axis] += grad_shift * slope * scale
+        result[n, axis_b] += grad_shift * slope_b * scale_b * inside_b
+        result[n, axis_c] += grad_shift * slope_c * scale_c * inside_c
 
 
 @kernel
@@ -196,7 +222,10 @@ def map_planes(
     inverse: bool,
     limit: np.float32,
 ) -> np.ndarray:
-    """Apply `PlaneCoupling` or its inverse to points (N, 3) of frames (N,), without derivatives."""
+    """Apply `PlaneCoupling` or its inverse to points (N, 3) of frames (N,), without derivatives.
+
+    See that class for `motion` and `boxes`. `limit` is the largest foreshortening.
+    """
     result = points.copy()
     for n in range(len(points)):
         x = points[n, 0]
@@ -204,41 +233,48 @@ def map_planes(
         z = points[n, 2]
         t = np.uint64(min(max(frames[n], 0), len(motion) - 1))
         k = np.uint64(np.rint(min(z, np.float32(len(boxes) - 1))) if z > _ZERO else _ZERO)
-        a = motion[t, k, 0]
-        b = motion[t, k, 1]
-        c = motion[t, k, 3]
-        d = motion[t, k, 4]
-        shift_x = motion[t, k, 2]
-        shift_y = motion[t, k, 5]
-        g = motion[t, k, 6]
-        h = motion[t, k, 7]
+
+        a11 = motion[t, k, 0]
+        a12 = motion[t, k, 1]
+        a21 = motion[t, k, 3]
+        a22 = motion[t, k, 4]
+        b1 = motion[t, k, 2]
+        b2 = motion[t, k, 5]
+        g1 = motion[t, k, 6]
+        g2 = motion[t, k, 7]
+        left, top = boxes[k, 0], boxes[k, 1]
+        width, height = boxes[k, 2], boxes[k, 3]
+
         if inverse:
-            x = boxes[k, 0] + boxes[k, 2] * x
-            y = boxes[k, 1] + boxes[k, 3] * y
-            divisor = min(max(_ONE + g * x + h * y, _ONE / limit), limit)
+            x = left + width * x
+            y = top + height * y
+            divisor = min(max(_ONE + g1 * x + g2 * y, _ONE / limit), limit)
             x, y = x / divisor, y / divisor
-            result[n, 0] = a * x + b * y + shift_x
-            result[n, 1] = c * x + d * y + shift_y
+            result[n, 0] = a11 * x + a12 * y + b1
+            result[n, 1] = a21 * x + a22 * y + b2
         else:
-            x = x - shift_x
-            y = y - shift_y
-            determinant = a * d - b * c
-            x, y = (d * x - b * y) / determinant, (a * y - c * x) / determinant
-            divisor = min(max(_ONE - g * x - h * y, _ONE / limit), limit)
-            result[n, 0] = (x / divisor - boxes[k, 0]) / boxes[k, 2]
-            result[n, 1] = (y / divisor - boxes[k, 1]) / boxes[k, 3]
+            x = x - b1
+            y = y - b2
+            determinant = a11 * a22 - a12 * a21
+            x, y = (a22 * x - a12 * y) / determinant, (a11 * y - a21 * x) / determinant
+            divisor = min(max(_ONE - g1 * x - g2 * y, _ONE / limit), limit)
+            result[n, 0] = (x / divisor - left) / width
+            result[n, 1] = (y / divisor - top) / height
     return result
 
 
 def limit_slopes(lines: np.ndarray, drop: np.float32) -> None:
     """Let values (A, G, B) fall by at most `drop` per node along their middle axis, in place."""
-    run_kernel(
-        lambda start, stop: _limit_slopes(lines[start:stop], drop), len(lines), lines.size // 64
-    )
+
+    def work(start: int, stop: int) -> None:
+        _limit_slopes(lines[start:stop], drop)
+
+    run_kernel(work, len(lines), operations=lines.size // 64)
 
 
 @kernel
 def _limit_slopes(lines: np.ndarray, drop: np.float32) -> None:
+    """Replace each block (G, B) that falls too steeply by the mean of its two envelopes."""
     flat = lines.ravel()
     step = lines.shape[2]
     size = lines.shape[1] * lines.shape[2]
@@ -247,6 +283,7 @@ def _limit_slopes(lines: np.ndarray, drop: np.float32) -> None:
         folds = 0
         for k in range(np.uint64(size - step)):  # a view of each block would take far longer
             folds += flat[first + k] - flat[first + k + np.uint64(step)] > drop
+
         if folds:
             values = lines[block].ravel()
             upper = values.copy()
@@ -268,7 +305,7 @@ def smoothness_gradient(shifts: np.ndarray, weights: np.ndarray, grad: np.ndarra
     y, x = np.divmod(np.arange(nodes**2), nodes)
     has_next = (np.array([y, x]) < nodes - 1).astype(np.float32)
     work = partial(_smoothness_gradient, shifts, 2 * weights, has_next, grad.ravel())
-    run_kernel(work, len(shifts), shifts.size // 16)
+    run_kernel(work, len(shifts), operations=shifts.size // 16)
 
 
 @kernel
@@ -280,13 +317,18 @@ def _smoothness_gradient(
     start: int,
     stop: int,
 ) -> None:
-    """Fill the frames from `start` to `stop`. A grid is its own neighbor where it has none."""
+    """Write the gradient of the frames from `start` to `stop`.
+
+    `has_next` (2, G * G) is 1 at the nodes that have a successor in y and in x, and 0 elsewhere.
+    """
     num_frames, knots, nodes, _ = shifts.shape
     values = shifts.ravel()
     area = nodes * nodes
     for grid in range(start * knots, stop * knots):
         t = grid // knots
         k = grid % knots
+
+        # A grid stands in for its missing neighbors in time and depth, which gives no difference.
         own = np.uint64(grid * area)
         earlier = np.uint64((grid - knots * (t > 0)) * area)
         later = np.uint64((grid + knots * (t + 1 < num_frames)) * area)
@@ -300,7 +342,8 @@ def _smoothness_gradient(
             in_time = (value - values[earlier + i]) + (value - values[later + i])
             in_depth = by_near * (value - values[near + i]) + by_far * (value - values[far + i])
             grad[own + i] = by_time * in_time + in_depth
-        for axis in range(2):
+
+        for axis in range(2):  # y and x
             step = 1 if axis else nodes
             weight = weights[2 + axis, k]
             for here, there in ((own, own + np.uint64(step)), (own + np.uint64(step), own)):
@@ -314,11 +357,20 @@ def _smoothness_gradient(
 def _locate_voxel(
     boxes: np.ndarray, layout: np.ndarray, knot: int, x: np.float32, y: np.float32
 ) -> tuple[int, np.float32, np.float32, np.float32, np.float32]:
-    """Return a position's first voxel in a slice, its fractions, and their slopes in x and y."""
-    column, a, inside_x = _locate((x - boxes[knot, 0]) * boxes[knot, 2], layout[knot, 2])
-    row, b, inside_y = _locate((y - boxes[knot, 1]) * boxes[knot, 3], layout[knot, 1])
-    first = layout[knot, 0] + row * layout[knot, 2] + column
-    return first, a, b, inside_x * boxes[knot, 2], inside_y * boxes[knot, 3]
+    """Locate a position in the slice of a knot.
+
+    Returns:
+        The index of the top left voxel of its cell, its fractions a in x and b in y within the
+        cell, and the derivatives da/dx and db/dy.
+    """
+    left, top = boxes[knot, 0], boxes[knot, 1]
+    scale_x, scale_y = boxes[knot, 2], boxes[knot, 3]
+    first = layout[knot, 0]
+    rows, columns = layout[knot, 1], layout[knot, 2]
+
+    column, a, inside_x = _locate((x - left) * scale_x, columns)
+    row, b, inside_y = _locate((y - top) * scale_y, rows)
+    return first + row * columns + column, a, b, inside_x * scale_x, inside_y * scale_y
 
 
 def sample_voxels(
@@ -326,11 +378,8 @@ def sample_voxels(
 ) -> np.ndarray:
     """Interpolate voxels (V, 4) at points (N, 3); see `VoxelGrid` for `boxes` and `layout`."""
     result = np.zeros((len(points), 4), np.float32)
-    run_kernel(
-        partial(_sample_voxels, voxels.ravel(), boxes, layout, points, result),
-        len(points),
-        len(points),
-    )
+    work = partial(_sample_voxels, voxels.ravel(), boxes, layout, points, result)
+    run_kernel(work, len(points), operations=len(points))
     return result
 
 
@@ -344,6 +393,7 @@ def _sample_voxels(
     start: int,
     stop: int,
 ) -> None:
+    """Interpolate the flat voxels (4 V,) at the points from `start` to `stop`, into `result`."""
     for n in range(np.uint64(start), np.uint64(stop)):
         near, c, _ = _locate(points[n, 2], len(boxes))
         for knot in range(near, near + 2):
@@ -351,8 +401,9 @@ def _sample_voxels(
             if weight == 0:
                 continue
             first, a, b, _, _ = _locate_voxel(boxes, layout, knot, points[n, 0], points[n, 1])
+            columns = layout[knot, 2]
             for channel in range(4):
-                value = _bilinear(values, 4 * first + channel, 4, 4 * layout[knot, 2], a, b)
+                value = _bilinear(values, 4 * first + channel, 4, 4 * columns, a, b)
                 result[n, channel] += weight * value
 
 
@@ -365,41 +416,46 @@ def sample_voxels_backward(
     grad: np.ndarray,
     grad_voxels: np.ndarray,
 ) -> np.ndarray:
-    """Accumulate the gradient of `sample_voxels` in `grad_voxels`; return that of the points."""
+    """Add the gradient of `sample_voxels` to `grad_voxels`; return the points' gradient (N, 3)."""
     values = voxels.ravel()
     grad_values = grad_voxels.ravel()
     result = np.zeros_like(points)
     for n in range(len(points)):
         if grad[n, 0] == 0 and grad[n, 1] == 0 and grad[n, 2] == 0 and grad[n, 3] == 0:
             continue
+
         near, c, _ = _locate(points[n, 2], len(boxes))
         # On a knot, the derivative in depth is undefined, and the other slice need not be read.
         between = _ONE if 0 < c < 1 else _ZERO
         for knot in range(near, near + 2):
-            weight, sign = (_ONE - c, -between) if knot == near else (c, between)
+            weight = _ONE - c if knot == near else c
+            sign = -between if knot == near else between
             if weight == 0:
                 continue
             first, a, b, scale_x, scale_y = _locate_voxel(
                 boxes, layout, knot, points[n, 0], points[n, 1]
             )
+            columns = layout[knot, 2]
             for channel in range(4):
-                g = grad[n, channel]
+                grad_value = grad[n, channel]
                 index = 4 * first + channel
-                step = 4 * layout[knot, 2]
-                top = np.uint64(index)
-                top_end = np.uint64(index + 4)
-                low = np.uint64(index + step)
-                low_end = np.uint64(index + step + 4)
-                slope_top = values[top_end] - values[top]
-                slope_low = values[low_end] - values[low]
-                upper = values[top] + a * slope_top
-                lower = values[low] + a * slope_low
-                result[n, 2] += g * sign * (upper + b * (lower - upper))
-                g *= weight
-                result[n, 0] += g * scale_x * (slope_top + b * (slope_low - slope_top))
-                result[n, 1] += g * scale_y * (lower - upper)
-                grad_values[top] += g * (_ONE - a) * (_ONE - b)
-                grad_values[top_end] += g * a * (_ONE - b)
-                grad_values[low] += g * (_ONE - a) * b
-                grad_values[low_end] += g * a * b
+                step = 4 * columns
+                top_left = np.uint64(index)
+                top_right = np.uint64(index + 4)
+                bottom_left = np.uint64(index + step)
+                bottom_right = np.uint64(index + step + 4)
+
+                slope_top = values[top_right] - values[top_left]
+                slope_bottom = values[bottom_right] - values[bottom_left]
+                upper = values[top_left] + a * slope_top
+                lower = values[bottom_left] + a * slope_bottom
+                result[n, 2] += grad_value * sign * (upper + b * (lower - upper))
+                grad_value *= weight
+                result[n, 0] += grad_value * scale_x * (slope_top + b * (slope_bottom - slope_top))
+                result[n, 1] += grad_value * scale_y * (lower - upper)
+
+                grad_values[top_left] += grad_value * (_ONE - a) * (_ONE - b)
+                grad_values[top_right] += grad_value * a * (_ONE - b)
+                grad_values[bottom_left] += grad_value * (_ONE - a) * b
+                grad_values[bottom_right] += grad_value * a * b
     return result

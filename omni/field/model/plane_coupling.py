@@ -43,33 +43,48 @@ class PlaneCoupling(nn.Module):
     def forward(self, points: Tensor, times: Tensor, bands: DepthBands, inverse: bool) -> Tensor:
         """Map points (..., 3) from pixels to the unit square, or back, at times (...)."""
         if points.device.type == "cpu" and not (points.requires_grad or times.is_floating_point()):
-            flat = times.expand(points.shape[:-1]).reshape(-1), points.reshape(-1, 3)
-            motion, boxes, frames, xyz = map(kernels.to_array, (self.motion, self.boxes, *flat))
-            mapped = kernels.map_planes(
-                motion, boxes, frames, xyz, inverse, np.float32(MAX_FORESHORTENING)
-            )
-            return torch.from_numpy(mapped).view(points.shape)
-        x, y, z = points.unbind(-1)
-        a, b, shift_x, c, d, shift_y, g, h, left, top, width, height = self._gather(
-            bands.find_knot(z), times
-        )
+            return self._map_with_kernel(points, times, inverse)
+
+        x, y, depth = points.unbind(-1)
+        parameters = self._gather(bands.find_knot(depth), times)
+        a11, a12, b1, a21, a22, b2, g1, g2, left, top, width, height = parameters
+
         if inverse:
             x, y = left + width * x, top + height * y
-            divisor = (1 + g * x + h * y).clamp(1 / MAX_FORESHORTENING, MAX_FORESHORTENING)
+            divisor = (1 + g1 * x + g2 * y).clamp(1 / MAX_FORESHORTENING, MAX_FORESHORTENING)
             x, y = x / divisor, y / divisor
-            return torch.stack([a * x + b * y + shift_x, c * x + d * y + shift_y, z], -1)
-        x = x - shift_x
-        y = y - shift_y
-        determinant = a * d - b * c
-        x, y = (d * x - b * y) / determinant, (a * y - c * x) / determinant
-        divisor = (1 - g * x - h * y).clamp(1 / MAX_FORESHORTENING, MAX_FORESHORTENING)
-        return torch.stack([(x / divisor - left) / width, (y / divisor - top) / height, z], -1)
+            return torch.stack([a11 * x + a12 * y + b1, a21 * x + a22 * y + b2, depth], -1)
+
+        x, y = x - b1, y - b2
+        determinant = a11 * a22 - a12 * a21
+        x, y = (a22 * x - a12 * y) / determinant, (a11 * y - a21 * x) / determinant
+        # The inverse of v = u / (1 + g . u) is u = v / (1 - g . v).
+        divisor = (1 - g1 * x - g2 * y).clamp(1 / MAX_FORESHORTENING, MAX_FORESHORTENING)
+        return torch.stack([(x / divisor - left) / width, (y / divisor - top) / height, depth], -1)
+
+    def is_invertible(self) -> bool:
+        """Return whether no homography is singular and no box is empty."""
+        a11, a12, _, a21, a22, *_ = self.motion.cpu().unbind(-1)
+        box_sides = self.boxes[:, 2:]
+        return bool((a11 * a22 != a12 * a21).all() and (box_sides > 0).all())
+
+    def _map_with_kernel(self, points: Tensor, frames: Tensor, inverse: bool) -> Tensor:
+        """Compute `forward` on a CPU, in whole frames and without derivatives."""
+        mapped = kernels.map_planes(
+            kernels.to_array(self.motion),
+            kernels.to_array(self.boxes),
+            kernels.to_array(frames.expand(points.shape[:-1]).reshape(-1)),
+            kernels.to_array(points.reshape(-1, 3)),
+            inverse,
+            np.float32(MAX_FORESHORTENING),
+        )
+        return torch.from_numpy(mapped).view(points.shape)
 
     def _gather(self, knot: Tensor, times: Tensor) -> Tensor:
         """Return the motion and the box (12, ...) of knots (...), interpolated in time."""
         num_frames, num_knots, _ = self.motion.shape
         table = torch.cat([self.motion, self.boxes.expand(num_frames, -1, -1)], -1)
-        table = table.flatten(0, 1).T.contiguous()
+        table = table.flatten(0, 1).T.contiguous()  # (12, T * K)
 
         def read(frames: Tensor) -> Tensor:
             index = (frames * num_knots + knot).flatten()

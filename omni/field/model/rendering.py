@@ -24,7 +24,8 @@ def weights(density: Tensor) -> Tensor:
     transmittance = [torch.ones_like(density[0])]
     for transparency in density[:-1].neg().exp():
         transmittance.append(transmittance[-1] * transparency)
-    return -torch.stack([*transmittance, torch.zeros_like(density[0])]).diff(dim=0)
+    transmittance.append(torch.zeros_like(density[0]))
+    return -torch.stack(transmittance).diff(dim=0)  # w_k = T_k - T_{k+1}
 
 
 def composite(weight: Tensor, values: Tensor) -> Tensor:

@@ -57,22 +57,36 @@ class VoxelGrid(nn.Module):
         values = sample(self.voxels, self.boxes, self.layout, points.reshape(-1, 3))
         return values.view(*points.shape[:-1], 4)
 
+    def has_valid_layout(self) -> bool:
+        """Return whether every slice has at least 2 x 2 voxels, all of which are in `voxels`."""
+        return all(
+            first >= 0 and min(rows, columns) > 1 and first + rows * columns <= len(self.voxels)
+            for first, rows, columns in self.layout.tolist()
+        )
+
 
 def sample_voxels(voxels: Tensor, boxes: Tensor, layout: Tensor, points: Tensor) -> Tensor:
     """Interpolate voxels (V, 4) at points (N, 3); see `VoxelGrid` for `boxes` and `layout`."""
     x, y, z = points.unbind(-1)
-    near, c = locate_cells(z, len(boxes))
-    c = torch.where((c > 0) & (c < 1), c, c.detach())  # on a knot, the derivative is undefined
+    near, fraction_z = locate_cells(z, len(boxes))
+    # On a knot, the derivative in depth is undefined.
+    between_knots = (fraction_z > 0) & (fraction_z < 1)
+    fraction_z = torch.where(between_knots, fraction_z, fraction_z.detach())
+
+    # The slices in front of and behind a point have different grids, so it is located in both.
     knot = torch.stack([near, near + 1])
     left, top, scale_x, scale_y = boxes[knot].unbind(-1)
     first, rows, columns = layout[knot].unbind(-1)
-    column, a = locate_cells((x - left) * scale_x, columns)
-    row, b = locate_cells((y - top) * scale_y, rows)
-    first = first + row * columns + column
-    depth_weight = torch.stack([1 - c, c])
-    corners = list(product([(0, 1 - a), (1, a)], [(0 * columns, 1 - b), (columns, b)]))
-    index = torch.cat([first + right + down for (right, _), (down, _) in corners])
-    weight = torch.cat([depth_weight * u * v for (_, u), (_, v) in corners])
+    column, fraction_x = locate_cells((x - left) * scale_x, columns)
+    row, fraction_y = locate_cells((y - top) * scale_y, rows)
+    top_left = first + row * columns + column
+    bottom_left = top_left + columns
+
+    weights_z = torch.stack([1 - fraction_z, fraction_z])
+    weights_x = (1 - fraction_x, fraction_x)
+    weights_y = (1 - fraction_y, fraction_y)
+    index = torch.cat([top_left, bottom_left, top_left + 1, bottom_left + 1])
+    weight = torch.cat([weights_z * in_x * in_y for in_x, in_y in product(weights_x, weights_y)])
     return (weight[..., None] * voxels.index_select(0, index.flatten()).view(8, -1, 4)).sum(0)
 
 
@@ -80,9 +94,12 @@ class _SampleVoxels(torch.autograd.Function):
     """`sample_voxels` on a CPU."""
 
     @staticmethod
-    def forward(ctx: Any, *tensors: Tensor) -> Tensor:
-        ctx.save_for_backward(*tensors)
-        return torch.from_numpy(kernels.sample_voxels(*map(to_array, tensors)))
+    def forward(ctx: Any, voxels: Tensor, boxes: Tensor, layout: Tensor, points: Tensor) -> Tensor:
+        ctx.save_for_backward(voxels, boxes, layout, points)
+        values = kernels.sample_voxels(
+            to_array(voxels), to_array(boxes), to_array(layout), to_array(points)
+        )
+        return torch.from_numpy(values)
 
     @staticmethod
     @once_differentiable
