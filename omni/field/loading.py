@@ -186,20 +186,28 @@ def load_windows(
         finished = finished and later_state["finished"]
 
     # Later windows are loaded on demand, when the working directory may have changed.
-    load = partial(_load_window, checkpoint.absolute(), key, spans, first_field, device)
+    load = partial(
+        _load_window, checkpoint.absolute(), key, spans, store.size, device, {0: first_field}
+    )
     field = MotionField(store, spans[:num_saved], load, device)
     return LoadedWindows(field, config, step, finished)
 
 
 def _load_window(
-    checkpoint: Path, key: str, spans: list[range], first: Field, device: torch.device, index: int
+    checkpoint: Path,
+    key: str,
+    spans: list[range],
+    size: tuple[int, int],
+    device: torch.device,
+    preloaded: dict[int, Field],
+    index: int,
 ) -> Field:
-    """Load the field of a window. The field of the first window, `first`, is already in memory."""
-    if index == 0:
-        return first
+    """Load the field of a window, or take it out of `preloaded`, so that it can be freed later."""
+    if index in preloaded:
+        return preloaded.pop(index)
     path = window_path(checkpoint, index)
     if saved := read_window(path, key, index):
-        return _load_filled(path, spans[index], first.size, device, saved).field
+        return _load_filled(path, spans[index], size, device, saved).field
     raise DamagedError(f"{path} is missing, damaged or from another fit: run `omni fit` again")
 
 

@@ -111,8 +111,8 @@ class MotionField(nn.Module):
     under autocast. They have gradients if an argument requires them and the caller's mode allows.
 
     Depth is an order, not a distance: 0 is nearest. A long video has several canonical volumes, so
-    depths and canonical positions are only comparable within `select_volume`. At most three volumes
-    are loaded besides the first one, and only those are among the parameters, which are frozen.
+    depths and canonical positions are only comparable within `select_volume`. Volumes are loaded on
+    demand, and only the recently used ones are among the parameters, which are frozen.
 
     Args:
         store: Preprocessed video that the field was fitted to.

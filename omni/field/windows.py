@@ -6,7 +6,7 @@ to window in a direction: -1 toward earlier frames, or 1 toward later frames.
 
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
-from itertools import pairwise
+from itertools import accumulate, pairwise
 from typing import NamedTuple, Self, TypeVar
 
 import numpy as np
@@ -17,7 +17,10 @@ UNREACHED = -1
 """Stands for the window of a time to which no handovers lead."""
 
 MAX_LOADED_FRAMES = 512
-"""Total length of the windows that later queries find in memory, at about 2 MB per frame."""
+"""Limit on the total length of the windows that stay in memory, at about 2 MB per frame."""
+
+MIN_LOADED_WINDOWS = 2
+"""Windows that stay in memory whatever their length. A handover uses two for every batch."""
 
 _Points = TypeVar("_Points")
 
@@ -168,8 +171,14 @@ class Windows:
         return np.isin(np.floor(times), frames_before_seams) & (times % 1 > 0)
 
     def count_cached(self) -> int:
-        """Return how many windows stay in memory: at least a query's, and both of a handover."""
-        return max(3, MAX_LOADED_FRAMES * len(self.spans) // sum(map(len, self.spans)))
+        """Return how many windows stay in memory.
+
+        Any choice of that many windows fits into `MAX_LOADED_FRAMES`, unless the two windows that
+        a handover needs can exceed it.
+        """
+        longest_first = sorted(map(len, self.spans), reverse=True)
+        num_fitting = sum(total <= MAX_LOADED_FRAMES for total in accumulate(longest_first))
+        return max(MIN_LOADED_WINDOWS, num_fitting)
 
     def list_centers(self) -> list[float]:
         """List the time at the middle of each window."""

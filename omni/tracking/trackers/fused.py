@@ -107,7 +107,8 @@ class FusedTracker:
         self.windows = Windows(spans, shots)
 
         # The caches do not refer to the tracker, so that deleting it unmaps the store at once.
-        self._read = locked_cache(read_long_tracks, self.windows.count_cached())
+        # A query also reads the long tracks of its own window, which it may have left.
+        self._read = locked_cache(read_long_tracks, self.windows.count_cached() + 1)
         load = partial(_load_interpolator, store, spans, self._read, device, fields)
         self._get_interpolator = locked_cache(load, self.windows.count_cached())
 

@@ -219,7 +219,7 @@ def test_a_selected_volume_keeps_its_depths_up_to_its_ends(field):
     assert field.frames == range(17) and field.covers(0) and not view.covers(0)
 
 
-def test_beyond_the_cached_frames_three_windows_are_in_memory(store, monkeypatch):
+def test_beyond_the_cached_frames_two_windows_are_in_memory(store, monkeypatch):
     monkeypatch.setattr("omni.field.windows.MAX_LOADED_FRAMES", 1)
     alive, counts = weakref.WeakSet(), []
 
@@ -232,7 +232,7 @@ def test_beyond_the_cached_frames_three_windows_are_in_memory(store, monkeypatch
     field = MotionField(store, SPANS, load, CPU)
     field.track([[0, 65, 41], [13, 121, 151], [16, 121, 151]])
     field(SQUARE, 0, 13)
-    assert max(counts) == 3 < len(counts)
+    assert max(counts) == 2 < len(counts)
     assert not any(parameter.requires_grad for parameter in field.parameters())
 
 

@@ -3,6 +3,7 @@
 import shutil
 import signal
 import time
+import weakref
 from itertools import pairwise
 
 import numpy as np
@@ -177,6 +178,15 @@ def test_a_sweep_leads_each_batch_only_as_far_as_needed_in_two_passes():
     assert visits == [0, 1, 2, 3, 4, 4, 3, 1, 0]
 
 
+@pytest.mark.parametrize(
+    "lengths, count",
+    [([100] * 9, 5), ([128] * 4, 4), ([320] * 4, 2), ([10] * 20 + [170] * 4, 3)],
+)
+def test_any_cached_windows_fit_into_the_limit_unless_a_handover_needs_them(lengths, count):
+    spans = [range(start, stop) for start, stop in pairwise(np.cumsum([0, *lengths]))]
+    assert Windows(spans).count_cached() == count
+
+
 def fit(store, folder, windows=(0, 1, 2), stop_at=None):
     """Fit windows, with an optional interrupt, and return the (window, step) that were trained."""
     planned, steps = plan_fit(store, CONFIG, folder / FILES[0]), set()
@@ -251,6 +261,15 @@ def test_tracks_are_continuous_where_the_window_changes(store, frame, end, beyon
     mapped = field(queries[:, None, :0:-1], frame, [end, beyond]).numpy()
     for path in (mapped, field.track(queries, [end, beyond]).xy):
         assert length(path[:, 1] - path[:, 0]).max() < 0.1
+
+
+def test_the_first_window_is_freed_and_reloaded_like_the_others(store, monkeypatch):
+    monkeypatch.setattr("omni.field.windows.MAX_LOADED_FRAMES", 1)
+    field = open_windows(store, store.run)
+    first = weakref.ref(field.window_fields.get_reader(0).field)
+    moved = field([10.0, 12.0], 0, 15)
+    assert first() is None
+    assert torch.equal(field([10.0, 12.0], 0, 15), moved)
 
 
 def test_derivatives_of_derivatives_are_right_across_windows(store):

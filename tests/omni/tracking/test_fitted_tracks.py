@@ -221,6 +221,7 @@ def test_each_window_is_loaded_at_most_twice(long_run, read, tmp_path, monkeypat
     monkeypatch.setattr(
         fused_tracker, "TrackInterpolator", lambda *a: loads.update([a[2]]) or load_tracks(*a)
     )
+    monkeypatch.setattr("omni.field.windows.MAX_LOADED_FRAMES", 1)
     READS[read](Run(long_run.folder, long_run.config, "cpu"), tmp_path / "d.npz")
     assert sum(isinstance(key, Path) for key in loads) == 5 and max(loads.values()) <= 2, loads
 
