@@ -22,7 +22,7 @@ WHEEL := build/installed
 TYPES := types-linux types-win32 types-darwin
 
 .PHONY: demo test test-core test-others test-smoke test-all accuracy docs lint style imports \
-	$(TYPES) wheel readme fresh newest faults weights clean
+	$(TYPES) wheel readme fresh newest faults weights links clean
 
 # Render a clip with known motion, track it, and print the accuracy.
 demo: .venv/runtime.stamp
@@ -120,6 +120,10 @@ faults: .venv/dev.stamp
 weights: .venv/dev.stamp
 	$(BIN)/omni weights get dinov2 sam2 || echo "tests that need these weights will be skipped"
 
+# Let editors resolve omni.preprocess and omni.configs. It always runs, because a checkout may move.
+links: | .venv/pyvenv.cfg
+	@$(BIN)/python scripts/link_packages.py
+
 .venv/pyvenv.cfg:
 	$(PYTHON) -m venv .venv
 
@@ -134,7 +138,7 @@ weights: .venv/dev.stamp
 	$(BIN)/python scripts/repair_opencv.py
 	touch .venv/runtime.stamp $@
 
-.venv/dev.stamp: pyproject.toml constraints.txt | .venv/pyvenv.cfg
+.venv/dev.stamp: pyproject.toml constraints.txt | .venv/pyvenv.cfg links
 	$(INSTALL) -e ".[dev]"
 	$(BIN)/python scripts/repair_opencv.py
 	touch .venv/runtime.stamp .venv/docs.stamp $@

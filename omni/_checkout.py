@@ -1,6 +1,9 @@
 """Import `preprocess/` and `configs/` of a source checkout as subpackages of `omni`.
 
 The repository keeps both folders next to `omni/`, whereas the wheel nests them inside it.
+
+`scripts/link_packages.py` links them into `omni/` for editors. Imports bypass these links: in a
+copied checkout, they may lead to the original checkout, or have become outdated copies.
 """
 
 import sys
@@ -21,5 +24,7 @@ class _SiblingFinder(MetaPathFinder):
 
 def register_sibling_packages() -> None:
     """Make the two sibling folders importable. Does nothing in an installed wheel."""
-    if not (_PACKAGE_FOLDER / "preprocess").is_dir():
+    # Folders of the same names beside an installed wheel could belong to any other project.
+    may_have_links = (_PACKAGE_FOLDER.parent / "scripts" / "link_packages.py").is_file()
+    if may_have_links or not (_PACKAGE_FOLDER / "preprocess").is_dir():
         sys.meta_path.insert(0, _SiblingFinder())  # before any other folder named `omni`

@@ -3,12 +3,14 @@
 import ast
 import os
 import re
+import shutil
 import subprocess
 import sys
 import tomllib
 from importlib.metadata import packages_distributions
 from importlib.util import find_spec
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import yaml
@@ -16,6 +18,7 @@ from packaging.requirements import Requirement
 
 import omni
 from omni.correspondences.imported.named import NAMED_TRACKERS
+from scripts import link_packages
 
 REPO = Path(__file__).resolve().parents[1]
 PROJECT = tomllib.loads((REPO / "pyproject.toml").read_text(encoding="utf-8"))["project"]
@@ -119,6 +122,75 @@ def test_a_namespace_package_of_the_same_name_stays_importable(tmp_path):
         "assert omni.load_config('cpu') and not importlib.util.find_spec('omni.gone')"
     )
     assert not run_python(tmp_path, "-c", script).stderr
+
+
+@pytest.fixture
+def checkout(tmp_path, monkeypatch):
+    """A minimal checkout without links, on which `link_packages` acts."""
+    folder = tmp_path / "checkout"
+    register = "from omni._checkout import register_sibling_packages\nregister_sibling_packages()"
+    write_files(folder, {"omni/__init__.py": register})
+    write_files(
+        folder, {f"{name}/__init__.py": "" for name in ("preprocess", "configs", "scripts")}
+    )
+    for name in ("omni/_checkout.py", "scripts/link_packages.py"):
+        shutil.copy(REPO / name, folder / name)
+    monkeypatch.setattr(link_packages, "REPO", folder)
+    return folder
+
+
+def locate_preprocess(folder):
+    """Return the folder from which a new process imports `omni.preprocess`."""
+    result = run_python(folder, "-c", "import omni.preprocess as p; print(p.__file__)")
+    return Path(result.stdout.strip()).parent
+
+
+def test_links_lead_to_the_sibling_folders_and_imports_bypass_them(checkout, capsys):
+    link_packages.main()
+    link_packages.main()
+    assert not capsys.readouterr().err
+    for name in ("preprocess", "configs"):
+        assert (checkout / "omni" / name).samefile(checkout / name)
+    assert locate_preprocess(checkout) == checkout / "preprocess"
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="symbolic links need a privilege")
+def test_links_into_another_checkout_are_not_imported_and_are_renewed(checkout, tmp_path):
+    write_files(tmp_path, {"other/__init__.py": ""})
+    (checkout / "omni/preprocess").symlink_to(tmp_path / "other")
+    (checkout / "omni/configs").symlink_to(tmp_path / "missing")
+    assert locate_preprocess(checkout) == checkout / "preprocess"
+    link_packages.main()
+    for name in ("preprocess", "configs"):
+        assert (checkout / "omni" / name).samefile(checkout / name)
+    assert (tmp_path / "other/__init__.py").exists()
+
+
+def test_a_nested_folder_is_preserved_and_is_imported_only_outside_a_checkout(checkout, capsys):
+    write_files(checkout, {"omni/preprocess/__init__.py": ""})
+    link_packages.main()
+    assert "unused copy" in capsys.readouterr().err
+    assert locate_preprocess(checkout) == checkout / "preprocess"
+    shutil.rmtree(checkout / "scripts")
+    assert locate_preprocess(checkout) == checkout / "omni/preprocess"
+
+
+@pytest.mark.parametrize("platform", ["linux", "win32"])
+def test_setup_and_imports_work_without_symbolic_links(checkout, platform, monkeypatch, capsys):
+    def refuse(*_, **__):
+        raise PermissionError
+
+    junctions = {}
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "symlink_to", refuse)
+        patch.setattr(sys, "platform", platform)
+        patch.setitem(sys.modules, "_winapi", SimpleNamespace(CreateJunction=junctions.__setitem__))
+        link_packages.main()
+    if platform == "win32":
+        assert junctions[str(checkout / "configs")] == str(checkout / "omni/configs")
+    else:
+        assert "cannot link omni/configs" in capsys.readouterr().err
+    assert locate_preprocess(checkout) == checkout / "preprocess"
 
 
 BROKEN_OPENCV = {

@@ -49,6 +49,8 @@ def hash_sources() -> str:
     )
     # Python, Numba and editors write such files without any change to the source.
     names = [name for name in names if "/__pycache__/" not in name and "/." not in name]
+    # `rglob` enters the links of scripts/link_packages.py where they are Windows junctions.
+    names = [name for name in names if not name.startswith(("omni/preprocess/", "omni/configs/"))]
     return digest(names, digest_files(*(REPO / name for name in names)))
 
 
