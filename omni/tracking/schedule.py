@@ -20,12 +20,13 @@ from typing import Generic, NamedTuple, Protocol, TypeVar
 
 import numpy as np
 
+from omni.field.windows import UNREACHED, Route
 from omni.runtime.progress import Progress, fractional_progress
 from omni.runtime.threads import chunk_slices
 from omni.tracking.interface import TrackEstimate
 from omni.tracking.steps import QuerySteps
 
-__all__ = ["UNREACHED", "BatchRunner", "Block", "Scheduler"]
+__all__ = ["BatchRunner", "Block", "Scheduler"]
 
 MAX_BLOCK_POSITIONS = 2**19
 """Number of positions that are returned at once."""
@@ -36,9 +37,6 @@ MAX_SWEEP_QUERIES = 2**23
 START_PROGRESS_FRACTION = 0.3
 """Fraction of the progress of a batch that is reported once it has been started."""
 
-UNREACHED = -1
-"""The window of the times to which a query cannot be tracked, such as those of another shot."""
-
 BatchState = TypeVar("BatchState")
 
 
@@ -48,7 +46,7 @@ class Block(NamedTuple):
     Attributes:
         rows: Rows of its queries.
         columns: (m,) indices of its times.
-        window: Index of the window, or `UNREACHED`.
+        window: Index of the window, or `UNREACHED` for times such as those of another shot.
         batch: Rows of the batch that it belongs to.
         home: Index of the window in which that batch starts.
     """
@@ -223,7 +221,7 @@ class Scheduler(Generic[BatchState]):
             job.report_progress(START_PROGRESS_FRACTION * num_positions)
             return batch
 
-        routes = [(job.home, {block.window for block in job.reached_blocks}) for job in jobs]
+        routes = [Route(job.home, {block.window for block in job.reached_blocks}) for job in jobs]
         windows = runner.steps.tracker.windows
         for job_index, window, batch in windows.sweep(routes, start, runner.hand_over):
             job = jobs[job_index]

@@ -11,12 +11,13 @@ import numpy as np
 import torch
 from torch import Tensor
 
+from omni.field.windows import UNREACHED
 from omni.geometry.records import ArrayRecord
 from omni.runtime.chunking import AdaptiveChunker
 from omni.runtime.threads import run_in_slices
 from omni.tracking.interface import TrackerState, TrackEstimate
 from omni.tracking.points import Points
-from omni.tracking.schedule import UNREACHED, Block
+from omni.tracking.schedule import Block
 from omni.tracking.small_objects.silhouettes import Silhouette
 from omni.tracking.steps import QuerySteps
 from omni.tracking.subframe import OriginSearch
