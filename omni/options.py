@@ -26,6 +26,7 @@ PRESETS_HELP = (
     "omnimotion (exhaustive RAFT flow and networks, closest to Wang et al., 2023; for a GPU), "
     "omnimotion-cpu (its flow with RAFT-small, and grids)."
 )
+"""Description of the presets in the help of `--config`."""
 
 # Options that mean the same in every command.
 Overwrite = Annotated[

@@ -21,6 +21,7 @@ from omni.options import (
 __all__ = ["benchmark"]
 
 CONFIG_HELP = f"Preset or YAML file (default: a preset that suits the device). {PRESETS_HELP}"
+"""Help text of `--config`."""
 
 
 def benchmark(

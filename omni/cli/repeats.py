@@ -23,9 +23,10 @@ def merge_repeated_options(command: Callable[..., object], args: Sequence[str]) 
         if word.startswith("--") or word == "-h" or word.partition("=")[0] in options:
             groups.append([])
         groups[-1].append(word)
+
     merged = groups[0]
-    seen = dict[str, list[str]]()
-    lists = dict[str, list[str]]()
+    seen: dict[str, list[str]] = {}
+    lists: dict[str, list[str]] = {}
     for word, *rest in groups[1:]:
         flag, *inline = word.split("=", 1)
         option = options.get(flag.replace("_", "-"))

@@ -10,6 +10,7 @@ from omni.options import PRESETS_HELP, ConfigSource, Overrides
 __all__ = ["config", "weights"]
 
 CONFIG_HELP = f"Preset or YAML file to show (default: the built-in values). {PRESETS_HELP}"
+"""Help text of `--config`."""
 
 
 def weights(

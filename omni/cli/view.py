@@ -180,7 +180,7 @@ def edit(
     if not RunPaths(run).manifest.is_file():
         raise OmniError(f"{run} is not a run folder: create one with `omni optimize VIDEO`")
     edits = EditLog(run)
-    added = list[Edit]()
+    added: list[Edit] = []
     for text in pin:
         query, _, target = text.partition(":")
         if not target:

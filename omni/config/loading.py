@@ -18,9 +18,11 @@ from omni.runtime.device import choose_device
 
 __all__ = ["load_config", "parse_config", "preset_for", "presets", "to_yaml"]
 
-_MAX_YAML_CHARACTERS = 1 << 16  # PyYAML needs about 15 seconds for a million characters
+_MAX_YAML_CHARACTERS = 1 << 16
+"""Size limit of a settings file. PyYAML needs about 15 seconds for a million characters."""
 
 PRESET_FOLDER = Path(configs.__file__).parent
+"""Folder with one YAML file per preset."""
 
 
 def presets() -> list[str]:
@@ -171,6 +173,7 @@ _UNUSED_BY_COMPONENT = {
     "voxels": ("hash_levels", "hash_log2_size", "hash_hidden"),
     "hash": (),
 }
+"""The `model` settings that have no effect with each conditioner and volume."""
 
 
 def _reject_unused(config: Config, keys: Collection[str]) -> None:

@@ -17,6 +17,7 @@ __all__ = ["PALETTE", "convert_colors"]
 log = logging.getLogger(__name__)
 
 _BITS = np.arange(256)[:, None, None] >> np.arange(9).reshape(3, 3) & 1
+"""(256, 3, 3) bits of each label, which are dealt in turn to red, green and blue."""
 PALETTE = (np.array([128, 64, 32]) @ _BITS).astype(np.uint8)
 """(256, 3) color of each label in PASCAL VOC and DAVIS."""
 
@@ -58,7 +59,8 @@ def convert_colors(
     tree = cKDTree(colors)
     converted = {}
     for index, mask in masks.items():
-        found = np.unique(codes := _pack(mask))
+        codes = _pack(mask)
+        found = np.unique(codes)
         converted[index] = labels[tree.query(_unpack(found))[1]][found.searchsorted(codes)]
     return converted
 
@@ -67,9 +69,8 @@ def _find_colors(
     path: Path, masks: Iterable[np.ndarray], tolerance: float
 ) -> list[tuple[int, ...]]:
     """List the colors of the areas, most frequent first, without those of soft edges."""
-    anywhere = Counter[int]()
-    uniform = Counter[int]()
-    colors = list[tuple[int, ...]]()
+    anywhere: Counter[int] = Counter()
+    uniform: Counter[int] = Counter()
     kernel = np.ones((5, 5) if tolerance else (3, 3), np.uint8)
     for mask in masks:
         codes = _pack(mask)
@@ -79,6 +80,7 @@ def _find_colors(
             counter.update(dict(zip(*np.unique(values, return_counts=True), strict=True)))
     counts = anywhere if len(anywhere) <= MAX_EXACT_COLORS else uniform
     remaining = _unpack(np.array([code for code, _ in counts.most_common()], int))
+    colors: list[tuple[int, ...]] = []
     while len(remaining) and len(colors) < UNKNOWN_LABEL:
         colors.append(tuple(remaining[0].tolist()))
         remaining = remaining[np.abs(remaining - remaining[0]).max(1) > tolerance]

@@ -44,9 +44,11 @@ _MIN_BINARY_FOREGROUND_LEVEL = 128
 _ASPECT_TOLERANCE_RANGE = 0.01, 0.05
 """Bounds on the relative difference of aspect ratios that is attributed to rounding."""
 _LOSSY_SUFFIXES = {".jpg", ".jpeg", ".webp", ".avif"}
+"""Image formats in which masks may have compression artifacts."""
 _COMPRESSION_ERROR_FRACTION = 0.1
 """Error that lossy compression causes in uniform areas, as a fraction of the maximum value."""
 _LOSSLESS_STACK_SUFFIXES = {".npy", ".npz", ".png", ".tif", ".tiff"}
+"""Multi-frame formats in which masks have no compression artifacts."""
 
 _log = logging.getLogger(__name__)
 
@@ -89,7 +91,7 @@ def load_masks(path: Path | str, source: VideoSource) -> dict[int, np.ndarray]:
             if len(raw) == 1:
                 _require_mask_memory(path, len(files), raw[index][0].shape, source)
         lossy = any(file.suffix.lower() in _LOSSY_SUFFIXES for file in files.values())
-    masks = _convert_to_labels(path, raw, _COMPRESSION_ERROR_FRACTION * lossy)
+    masks = _convert_to_labels(path, raw, _COMPRESSION_ERROR_FRACTION if lossy else 0.0)
     for height, width in sorted({labels.shape for labels in masks.values()} - {source.size}):
         _log.info("resizing the %dx%d masks in %s to the video's size", width, height, path)
     return {index: resize_labels(labels, source.size) for index, labels in masks.items()}
@@ -254,7 +256,9 @@ def _match_positions(files: list[Path], source: VideoSource) -> list[int]:
         if len(files) == len(media) and not by_name.keys() & set(stems):
             _log.warning(
                 "the names of %s to %s match no frames of %s: assuming one per frame, in order",
-                *(path.name for path in (files[0], files[-1], source.path)),
+                files[0].name,
+                files[-1].name,
+                source.path.name,
             )
             return list(range(len(files)))
     if positions == [-1] and numbers is None:
@@ -283,15 +287,21 @@ def _infer_frame_numbering(
     if no image is numbered 0 and one has FFmpeg's first or last number. Guesses are logged.
     """
     media = source.media
-    timeline = source.media.timeline
+    timeline = media.timeline
     if media.is_sequence:
         return timeline.numbers
     last_numbers = set() if media.is_partial else {len(media), timeline.numbers[-1] + 1}
     first = int(0 not in numbers and not ({1} | last_numbers).isdisjoint(numbers))
     if 0 not in numbers:
         program = "FFmpeg" if first else "OpenCV"
-        details = files[0].name, numbers[0], source.path.name, first, program
-        _log.warning("assuming %s is frame %d of %s, counted from %d, as %s does", *details)
+        _log.warning(
+            "assuming %s is frame %d of %s, counted from %d, as %s does",
+            files[0].name,
+            numbers[0],
+            source.path.name,
+            first,
+            program,
+        )
     counts_decoded_frames = max(numbers) < len(media) + first
     return (timeline.positions if counts_decoded_frames else timeline.numbers) + first
 

@@ -22,6 +22,7 @@ from omni.storage.report import read_report
 __all__ = ["ProtectedInputs"]
 
 _RELATIVE_PATHS = RunPaths(Path())
+"""Paths of a run's files, relative to its folder."""
 
 _SIGNATURE_KEYS = {
     _RELATIVE_PATHS.manifest: {"format_version", "stages"},

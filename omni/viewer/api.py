@@ -38,9 +38,13 @@ from omni.viz.contact_sheet import draw_contact_sheet
 __all__ = ["RunApi"]
 
 _MAX_QUERIES = 256
+"""Largest number of points that one request may track."""
 _MAX_STORED_TRACKS = 4096
-_NO_TRACKS = b"[] \n"  # in the format of `RunApi._encode_tracks`
+"""Largest number of a run's saved tracks that are shown."""
+_NO_TRACKS = b"[] \n"
+"""An empty result in the format of `RunApi._encode_tracks`."""
 _PREVIEW_STRIDE_PX = 4
+"""Subsampling of the preview of a layer."""
 _SAVE_COMMANDS = {
     "paint": ("paint", "painted.mp4"),
     "inpaint": ("inpaint", "clean.mp4"),
@@ -80,7 +84,9 @@ class RunApi:
         files = paths.checkpoint, paths.windows
         mtimes = tuple(file.stat().st_mtime if file.exists() else 0.0 for file in files)
         if self._run is None or mtimes != self._fit_mtimes:
-            previous, self._fit_mtimes, self._run = self._run, mtimes, load(self.folder)
+            previous = self._run
+            self._run = load(self.folder)
+            self._fit_mtimes = mtimes
             self._unrefined = self._run.unrefined()
             self._retracked.clear()
             if previous is not None:
@@ -237,7 +243,8 @@ class RunApi:
         self.frames.check_index(click.frame)
         masks = edits.read_masks()
         blank = np.full(self.store.video_size, UNKNOWN_LABEL if masks else 0, np.uint8)
-        labels = shown = masks.get(click.frame, blank)
+        labels = masks.get(click.frame, blank)
+        shown = labels
         if any(label in mask for mask in masks.values()):
             images = edits.image_paths("mask")
             shown, _ = self._get_renderer("mask").render(self.run, click.frame, images, False)

@@ -25,11 +25,13 @@ __all__ = ["ROUTES", "Application", "trusted_hosts"]
 
 # Not taken from `mimetypes`, which can report JavaScript as plain text on Windows.
 _MIME_TYPES = {".html": "text/html", ".css": "text/css", ".js": "text/javascript"}
+"""Content types of the static files, by extension."""
 _STATIC_FILES = {
     path.name: path
     for path in Path(__file__).with_name("static").iterdir()
     if path.suffix in _MIME_TYPES
 }
+"""Paths of the viewer's HTML, style sheets and scripts, by route."""
 _READ_ROUTES = (
     "info",
     "frame",
@@ -42,10 +44,14 @@ _READ_ROUTES = (
     "layer",
     "save_status",
 )
+"""Routes that query a run."""
 _WRITE_ROUTES = ("edit", "draw", "select", "save")
+"""Routes that write files, and are only open to trusted requests."""
 ROUTES = (*_STATIC_FILES, "markup", "runs", *_READ_ROUTES, *_WRITE_ROUTES)
+"""All routes that the viewer serves."""
 
 _MAX_REQUEST_BYTES = 64 * 2**20
+"""Size limit of the body of a request."""
 
 _MAX_OPEN_RUNS = 2
 """Enough for a comparison. An open run can take gigabytes of memory."""

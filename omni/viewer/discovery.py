@@ -11,7 +11,9 @@ if TYPE_CHECKING:
 __all__ = ["find_runs", "find_tensorboard_runs"]
 
 _MAX_SEARCH_DEPTH = 4
+"""Number of folder levels that are searched for runs."""
 _MAX_RUNS = 1000
+"""Limit on the runs that are listed, and on the folders that are searched per level."""
 
 
 def find_runs(folder: Path, limit: int = _MAX_RUNS) -> dict[str, Path]:
@@ -29,7 +31,7 @@ def find_runs(folder: Path, limit: int = _MAX_RUNS) -> dict[str, Path]:
         return {run.name: run}
     runs = {}
     level = [root]
-    searched = set[Path]()
+    searched: set[Path] = set()
     for _ in range(_MAX_SEARCH_DEPTH):
         next_level = []
         for path in level:

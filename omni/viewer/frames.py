@@ -15,6 +15,7 @@ from omni.storage.store import Store
 __all__ = ["DisplayFrames", "encode_jpeg"]
 
 _JPEG_QUALITY = 88
+"""Quality, from 0 to 100, of the frames that are sent to the browser."""
 
 
 def encode_jpeg(image: np.ndarray) -> bytes:
@@ -54,7 +55,7 @@ class DisplayFrames:
     @cached_property
     def _jpegs(self) -> list[bytes]:
         store = self._store
-        region = self._store.region
+        region = store.region
         video = open_video(self._video_path) if self._video_path.is_file() else None
         frames = iter(store.frames)
         if video is not None and len(video) == store.num_frames:

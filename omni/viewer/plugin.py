@@ -9,6 +9,7 @@ from functools import partial
 __all__ = ["TracksPlugin"]  # noqa: F822 - created by __getattr__
 
 PLUGIN_NAME = "omni_tracks"
+"""Name by which TensorBoard identifies the viewer."""
 
 
 def __getattr__(name: str) -> object:

@@ -13,6 +13,7 @@ from omni.pipeline.run import Run
 __all__ = ["LayerKind", "LayerRenderer", "load_renderer"]
 
 ENTRY_POINT_GROUP = "omni.viewer_layers"
+"""Group of the entry points that register layer renderers."""
 
 LayerKind = Literal["paint", "mask"]
 

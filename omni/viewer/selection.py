@@ -35,7 +35,8 @@ class ObjectSelector:
         region = run.store.region
         t = click.frame
         xy = click.locate(run.store.num_frames, region)
-        self._network = network = self._network or load_segmenter(run.device)
+        network = self._network or load_segmenter(run.device)
+        self._network = network
         if t not in self._embeddings:
             self._embeddings = {t: network.embed(region.crop(self._frames.get_array(t)))}
         if region.crop(mask).any():
@@ -44,6 +45,7 @@ class ObjectSelector:
             clicked = select_object(network, self._embeddings[t], xy)
         edited = np.where(region.paste(clicked), not remove, mask)
         if np.array_equal(edited, mask):
-            action, tool = ("remove from", "eraser") if remove else ("add to", "brush")
+            action = "remove from" if remove else "add to"
+            tool = "eraser" if remove else "brush"
             raise OmniError(f"nothing to {action} this label here: drag a box, or use the {tool}")
         return edited

@@ -50,18 +50,23 @@ from omni.storage.store import Store
 __all__ = ["check_device"]
 
 CLIP_FRAMES = 8
+"""Length of the synthetic clip."""
 CLIP_SIZE = (96, 128)
+"""Size (H, W) of the clip that is tracked and fitted."""
 
 VIDEO_SIZE = (480, 1152)
 """Frames of the checks at full size. A cinema format gives the largest batches."""
 
 WINDOW_FRAMES = ModelConfig.window
+"""Length of the window in the checks at full size."""
 PRESETS = "default", "omnimotion"
+"""Presets of which one step is taken at full size."""
 
 SETTINGS = """
     device=cpu data.resolution=0 flow.provider=dis descriptors.provider=none objects.provider=none
     sampling.num_tracks=600 sampling.held_out=0.2 optim.warm_start_steps=60 optim.steps=30
 """.split()
+"""Settings for a short run that needs no pretrained network."""
 
 MODELS = {
     "grid couplings and voxels": [],
@@ -74,6 +79,7 @@ MODELS = {
 """Further settings of each fit."""
 
 TIMED_STEPS = 10
+"""Number of steps over which the speed of a fit is measured."""
 
 GRID_SHAPE = (8, 19)
 """Levels and base-2 logarithm of the table size of the compared hash grids: dense and hashed."""
@@ -85,8 +91,9 @@ MAX_GRADIENT_ERROR = 0.02
 """Allowed relative difference of gradients, which rounding can move across a cell's border."""
 
 MAX_TRACK_ERROR_PX = 0.1
+"""Allowed distance between the tracks of two devices, at `TRACK_PERCENTILE`."""
 TRACK_PERCENTILE = 90
-"""Allowed distance between tracks at this percentile. Rounding can flip a choice of surface."""
+"""Percentile at which tracks are compared. Rounding can flip a choice of surface in the rest."""
 
 FIT_TOLERANCE = (1.5, 0.1)
 """Factor on the CPU's held-out error, and margin in pixels, that another fit may reach."""
@@ -94,13 +101,19 @@ FIT_TOLERANCE = (1.5, 0.1)
 FLOW_TOLERANCE = (0.05, 0.1)
 """Allowed mean difference of half-precision flow: a fraction of its length, and pixels."""
 
-MIN_COSINE, MIN_IOU = 0.99, 0.9
-"""Required agreement of half-precision descriptors with the CPU's, and of masks with the truth."""
+MIN_COSINE = 0.99
+"""Required similarity of half-precision descriptors to the CPU's."""
+
+MIN_IOU = 0.9
+"""Required overlap of masks with the ground truth."""
 
 ADVICE = "use --set device=cpu for now, and paste this output into a bug report"
+"""Advice after a failed check."""
 MEMORY_ADVICE = "a run halves the batches of RAFT and of the fit, but stops in the other networks"
+"""Advice after a check has run out of memory."""
 
 _CPU = torch.device("cpu")
+"""Device that computes the reference results."""
 
 
 def check_device(device: torch.device, overrides: Sequence[str] = ()) -> Iterator[Finding]:
@@ -155,7 +168,8 @@ class _Comparison:
     @cached_property
     def store(self) -> Store:
         """The preprocessed clip."""
-        np.save(path := self.folder / "clip.npy", render_example(CLIP_FRAMES, CLIP_SIZE))
+        path = self.folder / "clip.npy"
+        np.save(path, render_example(CLIP_FRAMES, CLIP_SIZE))
         return prepare(path, self.folder / "run", load_config("", SETTINGS), progress=False)
 
     @property
@@ -210,6 +224,7 @@ class _Comparison:
         store = self.store
         config = trainer.config
         batch = trainer.sampler.draw()
+
         losses = []
         gradients = []
         tracks = []
@@ -237,9 +252,8 @@ def _check_full_step(preset: str, device: torch.device) -> Iterator[Finding]:
     batch = make_batch(config, field)
     update = make_update(field, config.optim)
     is_finite = bool(update(batch, term_weights(config.loss, 1.0), 1.0)[2])
-    message = (
-        f"a step of {WINDOW_FRAMES} x {batch.xy.shape[1]} rays is {'not ' * (not is_finite)}finite"
-    )
+    verdict = "finite" if is_finite else "not finite"
+    message = f"a step of {WINDOW_FRAMES} x {batch.xy.shape[1]} rays is {verdict}"
     yield _judge(is_finite, message + _describe_memory(device))
 
 
@@ -250,10 +264,11 @@ def _check_flow(config: FlowConfig, device: torch.device) -> Iterator[Finding]:
     _reset_peak_memory(device)
     size = processing_size(VIDEO_SIZE, config.raft_resolution)
     video = render_example(GPU_BATCH_PAIRS, size)
-    flows = []
-    seconds = []
     pairs: list[ImagePair] = [(first, second, None) for first, second in pairwise(video)]
     pairs.append((video[0], video[1], np.ones((*size, 2), np.float32)))
+
+    flows = []
+    seconds = []
     for name in (str(device), "cpu"):
         provider = resolve_provider(config, name)
         assert isinstance(provider, RaftFlow)
@@ -276,7 +291,8 @@ def _check_descriptors(device: torch.device) -> Iterator[Finding]:
     """Compare the last descriptors of a full batch of DINOv2."""
     weights = _require_weights("dinov2")
     _reset_peak_memory(device)
-    extractor, reference = (load_feature_extractor(weights, name) for name in (str(device), "cpu"))
+    extractor = load_feature_extractor(weights, str(device))
+    reference = load_feature_extractor(weights, "cpu")
     video = render_example(extractor.batch, VIDEO_SIZE)
     actual = extractor.extract_batch(list(video))[-1]
     expected = reference.extract(video[-1])
@@ -288,7 +304,6 @@ def _check_descriptors(device: torch.device) -> Iterator[Finding]:
 def _check_segmentation(device: torch.device) -> Iterator[Finding]:
     """Score the masks of SAM 2 for a click on the clip's disk, and for a full batch of objects."""
     weights = _require_weights("sam2")
-    height, width = VIDEO_SIZE
     _reset_peak_memory(device)
     network = Sam2(weights.path, device)
     truth = mask_example(CLIP_FRAMES, VIDEO_SIZE)[:2]
@@ -296,6 +311,7 @@ def _check_segmentation(device: torch.device) -> Iterator[Finding]:
     mask = network.segment(first, [np.argwhere(truth[0]).mean(0)[::-1].tolist()])
     memories = [[network.memorize(first, mask)]] * ObjectConfig.limit
     logits = network.track(second, memories, memories)[0][-1]
+    height, width = VIDEO_SIZE
     masks = np.stack([mask, cv2.resize(logits, (width, height)) > 0])
     iou = (masks & truth).sum() / (masks | truth).sum()
     message = f"a prompted and a tracked mask have an IoU of {iou:.3f} (limit {MIN_IOU})"

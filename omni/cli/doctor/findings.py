@@ -24,9 +24,8 @@ class Finding:
     advice: str = ""
 
     def __str__(self) -> str:
-        return f"{self.status:8} {self.message}" + (
-            f"\n         -> {self.advice}" * bool(self.advice)
-        )
+        line = f"{self.status:8} {self.message}"
+        return f"{line}\n         -> {self.advice}" if self.advice else line
 
 
 def run_check(message: str, check: Callable[[], object], advice: str = "") -> Finding:

@@ -20,12 +20,16 @@ from omni.runtime.opencv import find_opencv_packages, format_repair
 __all__ = ["examine_machine"]
 
 _PACKAGES = "omni-motion torch torchvision numpy scipy av pillow tensorboard tyro"
+"""Distributions whose versions are reported."""
 _INSTALL_TINY_CUDA_NN = (
     "pip install --no-build-isolation "
     '"git+https://github.com/NVlabs/tiny-cuda-nn/#subdirectory=bindings/torch"'
 )
+"""Shell command that builds and installs tiny-cuda-nn."""
 _LOW_DISK_BYTES = 5e9
+"""Free disk space below which the user is warned."""
 _LOW_MEMORY_BYTES = 3e9
+"""Available memory below which the user is warned."""
 
 
 def examine_machine(folder: Path) -> Generator[Finding, None, bool]:
@@ -34,8 +38,10 @@ def examine_machine(folder: Path) -> Generator[Finding, None, bool]:
     The generator's return value is whether OpenCV and PyTorch can be imported.
     """
     yield _check_versions()
-    yield (opencv := _check_opencv())
-    if opencv.status == "ok" and len(packages := find_opencv_packages()) > 1:
+    opencv = _check_opencv()
+    yield opencv
+    packages = find_opencv_packages() if opencv.status == "ok" else {}
+    if len(packages) > 1:
         names = ", ".join(map(" ".join, packages.items()))
         message = f"OpenCV is installed {len(packages)} times ({names})"
         yield Finding("problem", f"{message}: they overwrite each other's files", format_repair())

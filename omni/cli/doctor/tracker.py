@@ -27,14 +27,17 @@ from omni.io.tracks.api import Tracks
 __all__ = ["check_tracker"]
 
 CLIP_FRAMES = 12
+"""Length of the synthetic clip."""
 CLIP_SIZE = (192, 256)
 """Size (H, W) of the clip. It is not square, so that confused axes show."""
 
 QUERY_SPACING_PX = 24
+"""Spacing of the grid of queries."""
 
 MAX_ERROR_PX = 2.0
+"""Distance from the ground truth within which a position is correct."""
 MIN_CORRECT_FRACTION = 0.7
-"""Share of the visible positions that must be within this distance, and flagged as visible."""
+"""Fraction of the visible positions that must be correct, and flagged as visible."""
 
 MAX_OFFSET_PX = 0.35
 """Allowed median error along an axis. Another convention of pixel centers gives 0.5."""
@@ -65,11 +68,19 @@ def check_tracker(name: str, device: torch.device) -> Iterator[Finding]:
         yield Finding("problem", str(error), advice)
         return
     seconds = time.perf_counter() - start
-    truth = track_example(queries, CLIP_FRAMES, CLIP_SIZE)
+
     visibility = result[..., 2]
-    timeline = Timeline.uniform(CLIP_FRAMES)
-    arrays = result[..., :2], visibility > 0.5, visibility, visibility, np.ones_like(visibility)
-    tracks = Tracks(*arrays, queries, CLIP_SIZE, timeline)
+    tracks = Tracks(
+        tracks=result[..., :2],
+        visible=visibility > 0.5,
+        visibility=visibility,
+        confidence=visibility,
+        sigma=np.ones_like(visibility),
+        query_points=queries,
+        size=CLIP_SIZE,
+        timeline=Timeline.uniform(CLIP_FRAMES),
+    )
+    truth = track_example(queries, CLIP_FRAMES, CLIP_SIZE)
     findings = list(_compare(tracks, truth))
     yield _judge(
         all(finding.status != "problem" for finding in findings),

@@ -14,8 +14,9 @@ from omni.field.training.sampling import RayBatch, count_rays
 __all__ = ["make_batch", "make_field"]
 
 TYPICAL_KNOTS = 14
+"""Assumed number of knots of a field, which is not known before its initialization."""
 TYPICAL_VOXELS_PER_PIXEL = 10
-"""Size of a field, which is not known before its initialization."""
+"""Assumed size of a field's volume, which is not known before its initialization."""
 
 
 def make_field(

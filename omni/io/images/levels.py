@@ -22,6 +22,7 @@ __all__ = [
 CLIPPED_PERCENT = 0.05
 """Values clipped at each end of the range, to ignore dead pixels, hot pixels and highlights."""
 _SAMPLES_PER_FRAME = 1 << 16
+"""Approximate number of a frame's values from which the levels are estimated."""
 
 
 @dataclass(frozen=True)
@@ -56,7 +57,8 @@ class Levels:
             if len(values):
                 low.append(np.percentile(values, CLIPPED_PERCENT))
                 high.append(np.percentile(values, 100 - CLIPPED_PERCENT))
-        black, white = (float(min(low)), float(max(high))) if low else (0.0, 1.0)
+        black = float(min(low, default=0.0))
+        white = float(max(high, default=1.0))
         black = 0.0 if linear else black
         return cls(black, white if white > black else black + 1, linear)
 

@@ -23,18 +23,22 @@ __all__ = [
     "warn_about_leftovers",
 ]
 
-# A minus belongs to the number only where it cannot be a hyphen: not after a letter or a digit.
 _NUMBER = re.compile(r"((?<![0-9A-Za-z])-\d+|\d+)", re.ASCII)
+"""An integer. A minus after a letter or a digit is a hyphen, and not part of the number."""
 _DECIMAL = re.compile(r"-?\d+\.\d+", re.ASCII)
+"""A number with a decimal point."""
 _TIMESTAMP = re.compile(
     r"(?<!\d)(?:19|20)\d\d([-_.]?)(?:0[1-9]|1[0-2])\1(?:0[1-9]|[12]\d|3[01])"  # date
     r"(?:[-_.T ]?(?:[01]\d|2[0-3])(?:[-_.:]?[0-5]\d){1,2}(?:\d{3})?)?(?!\d)",  # time, to a ms
     re.ASCII,
 )
+"""A date with an optional time of day, whose digits are not frame numbers."""
 _MAX_FRAME_NUMBER = (1 << 31) - 1
-# Only the last placeholder stands for the frame number, as in `take#1.####.png`.
+"""Largest magnitude of a number that can be a frame number."""
 _PLACEHOLDER = r"(?:#+|%0?\d*d)(?!.*(?:#|%0?\d*d))"
+"""The last placeholder, which alone stands for the frame number, as in `take#1.####.png`."""
 _WILDCARD = re.compile(rf"({_PLACEHOLDER}|\*|\?)")
+"""Any variable part of a file name pattern."""
 
 
 def _tokenize(stem: str) -> list[str | int | Decimal]:

@@ -15,10 +15,13 @@ from omni.io.images.transfer_functions import to_linear
 __all__ = ["SRGB", "Profile", "convert_cmyk", "parse_cicp", "parse_metadata"]
 
 _ENCODED_VALUES = np.linspace(0, 1, 4096)
+"""Values at which transfer functions are tabulated."""
 _D50_XYZ = np.array([0.9642, 1.0, 0.8249])
+"""White point of the ICC profile connection space."""
 _BRADFORD = np.array(
     [[0.8951, 0.2664, -0.1614], [-0.7502, 1.7135, 0.0367], [0.0389, -0.0685, 1.0296]]
 )
+"""Matrix from XYZ to the cone responses of Bradford chromatic adaptation."""
 _CHROMATICITIES = {
     1: (0.3127, 0.329, 0.64, 0.33, 0.3, 0.6, 0.15, 0.06),
     9: (0.3127, 0.329, 0.708, 0.292, 0.17, 0.797, 0.131, 0.046),
@@ -166,3 +169,4 @@ def _parse_curve(tag: memoryview) -> np.ndarray:
 
 
 SRGB = parse_cicp(1, 13)
+"""Profile of the sRGB color space."""

@@ -43,6 +43,7 @@ __all__ = [
 ]
 
 _PILLOW_SUFFIXES = {".jpg", ".jpeg", ".png", ".webp", ".bmp", ".avif"}
+"""Extensions of the formats that Pillow reads, except for 16-bit PNG."""
 IMAGE_SUFFIXES = _PILLOW_SUFFIXES | {
     ".tif",
     ".tiff",
@@ -60,9 +61,11 @@ IMAGE_SUFFIXES = _PILLOW_SUFFIXES | {
 _MAX_PLAUSIBLE_FPS = 1e6
 """Unset fields of a DPX header can contain arbitrary values."""
 _ORIENTATION_TAG = 0x0112
+"""EXIF tag of an image's rotation and mirroring."""
 _ALLOWED_PILLOW_FORMATS = ("JPEG", "PNG", "WEBP", "BMP", "AVIF")
 """Pillow detects formats by content and runs external programs for some, so it is restricted."""
 _PNG_BIT_DEPTH_OFFSET_BYTES = 24
+"""Position of the bit depth in a PNG file."""
 _MAX_TINT_FRACTION = 0.1
 """Difference between the channels of a gray mask that compression may cause, relative to white."""
 _MAX_PALETTE_LABELS = 32
@@ -202,9 +205,8 @@ def read_image_fps(path: Path) -> float:
             return math.nan
         spec = image.spec()
         numerator, denominator = spec.getattribute("FramesPerSecond") or (0, 1)  # EXR: a fraction
-        film_fps, video_fps = (
-            spec.get_float_attribute(f"dpx:{name}FrameRate") for name in ("", "Temporal")
-        )
+        film_fps = spec.get_float_attribute("dpx:FrameRate")
+        video_fps = spec.get_float_attribute("dpx:TemporalFrameRate")
         rates = [
             rate
             for rate in (numerator / (denominator or 1), film_fps, video_fps)

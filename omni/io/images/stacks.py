@@ -32,6 +32,7 @@ ANIMATED_SUFFIXES = (".avif", ".png", ".webp")
 _SECONDS_PER_UNIT = {"ms": 1e-3, "msec": 1e-3, "min": 60, "h": 3600, "hour": 3600}
 """Time units used in microscopy metadata. Other units are treated as seconds."""
 _AXIS_NAMES = {"C": "channels", "Z": "z-slices", "T": "time points", "S": "samples"}
+"""Words for tifffile's axis codes in messages."""
 
 
 def read_tiff_shape(path: Path) -> tuple[int, tuple[int, int]]:

@@ -126,10 +126,14 @@ def _fit_to_samples(values: np.ndarray) -> ToneCurve:
     if allowed < white - black:
         knots, heights = _compress(knots, content, allowed)
     elif shown >= max(MIN_CONTRAST_FRACTION, 0.9 * (white - black)):
-        knots = heights = np.arange(2)
-    shape = tuple(knots.tolist()), tuple((heights / heights[-1]).tolist())
-    is_dark = bool(np.interp(np.median(inner), *shape) < DARK_MEDIAN_FRACTION)
-    return ToneCurve(*shape, is_dark, _estimate_noise(ToneCurve(*shape, is_dark)(probe)))
+        knots = np.arange(2)
+        heights = np.arange(2)
+
+    inputs = tuple(knots.tolist())
+    outputs = tuple((heights / heights[-1]).tolist())
+    is_dark = bool(np.interp(np.median(inner), inputs, outputs) < DARK_MEDIAN_FRACTION)
+    curve = ToneCurve(inputs, outputs, is_dark)
+    return ToneCurve(inputs, outputs, is_dark, _estimate_noise(curve(probe)))
 
 
 def _compress(knots: np.ndarray, values: np.ndarray, total: float) -> tuple[np.ndarray, np.ndarray]:

@@ -4,11 +4,14 @@ import numpy as np
 
 __all__ = ["HDR_TRANSFERS", "compress_highlights", "from_linear", "to_linear"]
 
-# Code points of ITU-T H.273.
 _PQ = 16
+"""ITU-T H.273 code of the perceptual quantizer."""
 _HLG = 18
+"""ITU-T H.273 code of hybrid log-gamma."""
 _BT2020 = 9
+"""ITU-T H.273 code of the BT.2020 primaries."""
 HDR_TRANSFERS = (_PQ, _HLG)
+"""Codes of the transfer functions with a high dynamic range."""
 
 _WHITE_NITS = 203
 """Diffuse white of HDR video (ITU-R BT.2408)."""
@@ -17,6 +20,7 @@ _KNEE_LEVEL = 0.6
 _BT2020_TO_BT709 = np.array(
     [[1.6605, -0.5876, -0.0728], [-0.1246, 1.1329, -0.0083], [-0.0182, -0.1006, 1.1187]]
 )
+"""Matrix that converts linear RGB from BT.2020 to BT.709 primaries."""
 
 
 def to_linear(values: np.ndarray, transfer: int = 1, primaries: int = 1) -> np.ndarray:

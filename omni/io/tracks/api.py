@@ -112,7 +112,8 @@ class TrackBatch(list[Tracks]):
         """
         import torch
 
-        if len(shapes := {tracks.visible.shape for tracks in self}) != 1:
+        shapes = {tracks.visible.shape for tracks in self}
+        if len(shapes) != 1:
             raise OmniError(
                 f"the videos differ in their numbers of queries and frames, {sorted(shapes)}: call "
                 "`to_torch` on each item of the batch"

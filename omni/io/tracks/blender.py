@@ -44,6 +44,7 @@ clip = open_clip()
 for track in TRACKS:
     add(clip, *track)
 '''
+"""Template of the exported script, in which `%s` stands for the tracks."""
 
 
 def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
@@ -64,5 +65,7 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
         for index, name in enumerate(names):
             muted = (~tracks.visible[index]).astype(int).tolist()
             record = [name, numbers, normalized_xy[index].round(7).tolist(), muted]
-            file.write(",\n" * bool(index) + json.dumps(record))
+            if index:
+                file.write(",\n")
+            file.write(json.dumps(record))
         file.write(f"]{suffix}")

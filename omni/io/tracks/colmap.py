@@ -34,12 +34,16 @@ CREATE TABLE two_view_geometries (pair_id INTEGER PRIMARY KEY NOT NULL, rows INT
     cols INTEGER NOT NULL, data BLOB, config INTEGER NOT NULL, F BLOB, E BLOB, H BLOB, qvec BLOB,
     tvec BLOB);
 """
+"""Tables of a COLMAP database."""
 
 _log = logging.getLogger(__name__)
 
 _SIMPLE_RADIAL_MODEL_ID = 2
+"""COLMAP's code for a camera with one focal length and one distortion coefficient."""
 _UNCALIBRATED_GEOMETRY_ID = 3
+"""COLMAP's code for a two-view geometry with unknown intrinsics."""
 _MAX_IMAGE_ID = 2147483647
+"""Factor with which COLMAP packs two image IDs into the ID of their pair."""
 _FOCAL_LENGTH_FACTOR = 1.2
 """Initial focal length as a multiple of the longer image side (COLMAP's default)."""
 _MIN_MATCHES = 15

@@ -16,6 +16,7 @@ __all__ = ["write"]
 
 
 _DECIMAL_PLACES = dict.fromkeys(FLOAT32_COLUMNS, 4) | {"seconds": 6}
+"""Precision of the columns that are rounded."""
 
 
 def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:

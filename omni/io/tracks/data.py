@@ -33,6 +33,7 @@ __all__ = [
 ]
 
 FORMAT_VERSION = 1
+"""Version of the layout of track files."""
 
 ARRAY_DTYPES = {
     "tracks": "<f4",
@@ -40,8 +41,9 @@ ARRAY_DTYPES = {
     "visibility": "<f4",
     "confidence": "<f4",
     "sigma": "<f4",
+    "aspect": "<f4",
+    "correlation": "<f4",
 }
-ARRAY_DTYPES |= {"aspect": "<f4", "correlation": "<f4"}
 """Names and file dtypes of the arrays that have an entry per point and time."""
 
 COMPACT_DTYPES = {"tracks": "<f4", "visible": "|b1", "sigma": "<f2"}
@@ -107,7 +109,8 @@ class TrackData:
             for name, value in _OMITTED_VALUES.items():
                 object.__setattr__(self, name, np.broadcast_to(np.float32(value), self.sigma.shape))
         for name in ("aspect", "correlation"):
-            if np.shape(values := getattr(self, name)) != self.sigma.shape:
+            values = getattr(self, name)
+            if np.shape(values) != self.sigma.shape:
                 object.__setattr__(self, name, np.broadcast_to(values, self.sigma.shape))
 
     @property

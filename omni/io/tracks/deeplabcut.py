@@ -16,6 +16,7 @@ from omni.io.tracks.metadata import require_integer_frames
 __all__ = ["SCORER", "build_prediction_table", "write"]
 
 SCORER = "omni"
+"""Name in the `scorer` row of the header."""
 
 
 def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:

@@ -22,6 +22,7 @@ CONVENTION = (
     "x, y in pixels of the video as displayed, from its top left corner; the center of the first "
     "pixel is 0.5, 0.5"
 )
+"""Description of the coordinates in the metadata of exports."""
 
 COLUMNS = "track frame x y visible visibility confidence sigma time seconds name file".split()
 COLUMNS += ["aspect", "correlation"]  # appended, so that the other columns keep their indices
@@ -32,6 +33,7 @@ FLOAT32_COLUMNS = ("x", "y", "visibility", "confidence", "sigma", "aspect", "cor
 """Columns stored in single precision."""
 
 _ROWS_PER_CHUNK = 1 << 18
+"""Approximate number of table rows that are built at once."""
 
 
 def build_metadata(tracks: TrackData) -> dict[str, Any]:

@@ -20,6 +20,7 @@ _DISPLAYED_COLUMNS = (
     "2 1 63 offset_x offset_x 1,2 1 63 offset_y offset_y 1,4 1 27 T T 1,4 1 27 R R 1,4 1 27 S S 1,"
     "2 0 45 error error 1"
 ).split(",")
+"""Definitions of the visible columns in the table of a Tracker node."""
 _INTERNAL_COLUMNS = {
     1: "error_min error_max pattern_x pattern_y pattern_r pattern_t search_x search_y search_r "
     "search_t",

@@ -18,6 +18,7 @@ _COLUMN_TYPES = {
     "file": pa.string(),
 }
 _COLUMN_TYPES |= {name: pa.float32() for name in FLOAT32_COLUMNS}
+"""Types of the columns that are not float64."""
 
 
 def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:

@@ -20,6 +20,7 @@ Queries = Path | str | np.ndarray | None
 """(N, 3) or (1, N, 3) points in original pixels, a file of points, or None for a grid."""
 
 _TABLE_SUFFIXES = (".csv", ".tsv", ".txt")
+"""Extensions of the query files that are read as text tables."""
 _COLUMN_LAYOUTS = {
     ("t", "y", "x"): (0, 0, 0),
     ("time", "y", "x"): (0, 0, 0),  # track tables exported by omni
@@ -134,7 +135,8 @@ def _read_table(path: Path) -> tuple[dict[str, np.ndarray], list[str] | None]:
             [header.lower(), *lines], delimiter=separator, skipinitialspace=skip_spaces
         )
         table.fieldnames = [name.strip() or name for name in table.fieldnames or ()]
-        header_text, rows = f"{', '.join(table.fieldnames)!r:.200}", list(table)
+        header_text = f"{', '.join(table.fieldnames)!r:.200}"
+        rows = list(table)
         columns, offset = next(
             layout for layout in _COLUMN_LAYOUTS.items() if {*layout[0]} <= {*table.fieldnames}
         )

@@ -15,6 +15,7 @@ from omni.runtime.archives import read_arrays, require_arrays
 __all__ = ["first_visible_queries", "read_track_arrays"]
 
 _UNBATCHED_NDIMS = {"tracks": 3, "visible": 2, "visibles": 2, "occluded": 2, "query_points": 2}
+"""Number of axes of each array, without batch axes."""
 
 
 def read_track_arrays(path: Path | str) -> dict[str, np.ndarray]:

@@ -28,6 +28,7 @@ ENTRY_POINT_GROUP = "omni.tracks"
 whose optional attribute `suffixes` lists its file extensions."""
 
 _SURROGATE_ESCAPES = re.compile("[\udc80-\udcff]")
+"""Characters by which Python represents the undecodable bytes of a file name."""
 
 _UNSUPPORTED_OPTIONS = {
     "npz": ("names",),

@@ -12,6 +12,7 @@ from omni.io.tracks.metadata import require_integer_frames
 __all__ = ["write"]
 
 _TRAIL_LENGTH_FRAMES = 12
+"""Number of earlier positions that are drawn behind a point."""
 
 
 def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
@@ -23,7 +24,8 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
     labels = list(names)
     for t, number in enumerate(numbers):
         recording.set_time("frame", sequence=number)
-        if np.isfinite(seconds := float(tracks.timeline.seconds[t])):
+        seconds = float(tracks.timeline.seconds[t])
+        if np.isfinite(seconds):
             recording.set_time("time", duration=seconds)
         visible = tracks.visible[:, t]
         points = rr.Points2D(

@@ -32,8 +32,10 @@ _INDEX_NAME = ".omni_frames"
 """JSON list of the names of the frames, so that a later export deletes only omni's files."""
 
 _POSITIONS_PER_CHUNK = 1 << 20
+"""Approximate number of positions that are converted at once."""
 
 _OCCLUSION_LOGIT = 10.0
+"""Logit that is written for an occluded point. A visible point gets its negative."""
 
 _INLIER_RADIUS_FRACTION = 6 / 256
 """Error, relative to the short side, whose probability TAPIR's uncertainty logit describes."""

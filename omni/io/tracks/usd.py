@@ -20,7 +20,8 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
     """Write the stage. Occluded points have zero width and a false `visible` primvar."""
     stage = Usd.Stage.CreateNew(str(path))
     numbers = tracks.timeline.numbers.tolist()  # time codes may be fractional
-    if np.isfinite(rate := tracks.timeline.rate):
+    rate = tracks.timeline.rate
+    if np.isfinite(rate):
         stage.SetFramesPerSecond(rate)
         stage.SetTimeCodesPerSecond(rate)
     if numbers:

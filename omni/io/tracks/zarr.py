@@ -12,6 +12,7 @@ from omni.io.tracks.metadata import build_metadata
 __all__ = ["write"]
 
 _POSITIONS_PER_CHUNK = 1 << 20
+"""Approximate number of positions in one chunk of an array."""
 
 
 def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:

@@ -17,8 +17,10 @@ VideoData = Path | str | np.ndarray | torch.Tensor | Sequence[np.ndarray | torch
 """A video file, folder of frames or pattern, or frames for `convert_frames`."""
 
 _CHANNEL_COUNTS = (1, 3, 4)
+"""Numbers of channels of gray, RGB and RGBA frames."""
 
 _ROUNDING_TOLERANCE_LEVELS = 1e-3
+"""Largest distance from a whole gray level at which a value still counts as 8-bit."""
 
 
 def convert_frames(video: object) -> np.ndarray:

@@ -21,9 +21,11 @@ from omni.io.video.properties import select_portable_tags
 __all__ = ["AudioTrack", "Excerpt", "plan_audio"]
 
 _FALLBACK_CODECS = {"mp4": "aac", "mov": "pcm_s24le", "matroska": "flac", "webm": "libopus"}
+"""Encoder for audio that cannot be copied, by container."""
 _PREROLL_SECONDS = 0.1
 """Audio that a decoder needs before a cut; the edit list of MP4 and QuickTime hides it."""
 _BIT_RATE_PER_CHANNEL = 96_000
+"""Bits per second of lossy audio."""
 _LANGUAGE_SYNONYMS = (
     "sqi/alb hye/arm eus/baq mya/bur zho/chi ces/cze nld/dut fra/fre kat/geo deu/ger "
     "ell/gre isl/ice mkd/mac mri/mao msa/may fas/per ron/rum slk/slo "
@@ -101,7 +103,9 @@ class AudioTrack:
                 continue
             if packet.duration:
                 packet.duration = math.ceil(min(packet.duration, excerpt.end / time_base - pts))
-            packet.pts = packet.dts = previous = pts
+            previous = pts
+            packet.pts = pts
+            packet.dts = pts
             packet.stream = stream
             yield packet
 
@@ -117,7 +121,8 @@ class AudioTrack:
                         position = timestamp
                     if position >= self.excerpt.end * frame.rate:
                         return
-                    frame.pts, frame.time_base = position, Fraction(1, frame.rate)
+                    frame.pts = position
+                    frame.time_base = Fraction(1, frame.rate)
                     position += frame.samples
                     yield frame
 

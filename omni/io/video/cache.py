@@ -28,10 +28,10 @@ def cache_frames(video: VideoSource | None) -> Iterator[VideoSource | None]:
 
     Frames that do not fit are decoded in every pass, and so are all after the block.
     """
-    if video is None or (isinstance(read := video.media.read, _Cache) and read.is_open):
+    if video is None or (isinstance(video.media.read, _Cache) and video.media.read.is_open):
         yield video
         return
-    with closing(_Cache(read, video.frames)) as cache:
+    with closing(_Cache(video.media.read, video.frames)) as cache:
         yield replace(video, media=replace(video.media, read=cache))
 
 
@@ -89,7 +89,8 @@ class _Cache:
                 free = shutil.disk_usage(tempfile.gettempdir()).free
                 self._file = tempfile.TemporaryFile(buffering=0)
                 self._room = min(MAX_BYTES, MAX_DISK_FRACTION * free)
-            if (start := self._file.seek(0, 2)) + image.nbytes > self._room:
+            start = self._file.seek(0, 2)
+            if start + image.nbytes > self._room:
                 return False
             np.ascontiguousarray(image).tofile(self._file)
         except OSError:

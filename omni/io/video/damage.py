@@ -16,6 +16,7 @@ import numpy as np
 __all__ = ["DamageLog", "make_packet_check"]
 
 _START_CODE = b"\0\0\1"
+"""Separator of the NAL units in an H.264 or HEVC byte stream."""
 _ZERO_RUN = re.compile(rb"\x00\x00\x00[^\x00\x01]")
 """Zeros that are neither part of a start code nor padding. H.264 and HEVC escape all others."""
 

@@ -43,6 +43,7 @@ _MIN_PAUSE_FRAMES = 2.6
 """Gaps of at least this length are pauses, which need not last a whole number of frames."""
 
 _MAX_REORDERED_FRAMES = 16
+"""Largest assumed distance between a frame's positions in decoding and display order."""
 _MIN_DEINTERLACE_SIDE_PX = 16
 """The deinterlacing filter rejects smaller frames."""
 
@@ -282,8 +283,8 @@ def _open_video_stream(path: Path) -> Iterator[tuple[InputContainer, VideoStream
 
 def _read_seek_table(path: Path, stop: int) -> SeekTable | None:
     """List at least `stop` frames (0 for all) without decoding them, if their times differ."""
-    timestamps = list[int]()
-    entries = dict[int, int]()
+    timestamps: list[int] = []
+    entries: dict[int, int] = {}
     with _open_video_stream(path) as (container, stream):
         packets = filter(None, _read_packets(container, stream, DamageLog()))
         shown = (packet for packet in packets if not packet.is_discard)  # by an edit list
@@ -293,7 +294,8 @@ def _read_seek_table(path: Path, stop: int) -> SeekTable | None:
             timestamps.append(packet.pts)
             if packet.is_keyframe:
                 entries[packet.pts] = packet.pts if packet.dts is None else packet.dts
-    if len(ordered := sorted(set(timestamps))) < len(timestamps):
+    ordered = sorted(set(timestamps))
+    if len(ordered) < len(timestamps):
         return None
     return SeekTable(ordered, {k: entries[t] for k, t in enumerate(ordered) if t in entries})
 

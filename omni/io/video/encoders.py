@@ -29,6 +29,7 @@ _CODECS = {
     "ffv1": _Codec("ffv1", None, True),
     "vp9": _Codec("libvpx-vp9", 63, True),
 }
+"""Supported output codecs, by name."""
 CONTAINERS = {
     ".mp4": ("h264", "hevc", "vp9"),
     ".mov": ("prores", "h264", "hevc"),
@@ -38,7 +39,9 @@ CONTAINERS = {
 """The codecs that each extension can hold, in order of preference."""
 
 _DEFAULT_CRF = 16
+"""Constant rate factor unless one is given. Lower values give higher quality."""
 _PRORES_PROFILES = {"Proxy": "proxy", "LT": "lt", "Standard": "standard"}
+"""The encoder's name for each ProRes profile below HQ."""
 
 
 def list_candidate_codecs(path: Path, codec: str | None, crf: int | None, alpha: bool) -> list[str]:

@@ -111,8 +111,10 @@ def open_media(path: Path, stop: int, is_seekable: bool = False) -> Media:
         return _open_stack(path, *read_array_shape(path), math.nan, read_array)
     if suffix in (".tif", ".tiff"):
         return _open_stack(path, *read_tiff_shape(path), read_tiff_fps(path), read_tiff)
-    if suffix in ANIMATED_SUFFIXES and len(seconds := read_animation_times(path)) > 1:
-        return _open_animation(path, seconds)
+    if suffix in ANIMATED_SUFFIXES:
+        seconds = read_animation_times(path)
+        if len(seconds) > 1:
+            return _open_animation(path, seconds)
     if suffix in IMAGE_SUFFIXES:
         raise OmniError(
             f"{path} is a single image: give its folder, or a pattern such as "
@@ -154,7 +156,7 @@ def _open_sequence(path: Path, files: list[Path]) -> Media:
         _log.warning(
             "the names in %s have no distinct frame numbers: counting from 0 in the order %s",
             path,
-            ", ".join(file.name for file in files[:3]) + ", ..." * (len(files) > 3),
+            ", ".join(file.name for file in files[:3]) + (", ..." if len(files) > 3 else ""),
         )
     elif numbers[-1] - numbers[0] >= len(numbers):
         gaps = numbers[-1] - numbers[0] + 1 - len(numbers)

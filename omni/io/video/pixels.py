@@ -16,9 +16,10 @@ from omni.io.images.levels import saturate_cast, white_level
 
 __all__ = ["BT709", "PixelFormat", "frame_to_image"]
 
-# Matrix code points of ITU-T H.273.
 BT709 = 1
+"""ITU-T H.273 code of the color matrix of high-definition video."""
 _BT601 = 6
+"""ITU-T H.273 code of the color matrix of standard-definition video."""
 
 _RED_BLUE_WEIGHTS = {
     1: (0.2126, 0.0722),
@@ -29,7 +30,9 @@ _RED_BLUE_WEIGHTS = {
     9: (0.2627, 0.0593),
     10: (0.2627, 0.0593),
 }
+"""Weights of red and blue in the luma, by the code of the color matrix."""
 _CHROMA_STEPS = {"420": (2, 2), "422": (2, 1), "444": (1, 1)}
+"""Spacing (x, y) of the chroma samples in pixels, by YUV layout."""
 
 
 @dataclass(frozen=True)
@@ -86,7 +89,7 @@ class PixelFormat:
     @property
     def name(self) -> str:
         """FFmpeg's name of the format."""
-        a = "a" * self.alpha
+        a = "a" if self.alpha else ""
         base = {"gray": "gray", "rgb": f"gbr{a}p"}.get(self.layout, f"yuv{a}{self.layout}p")
         return base if self.bits == 8 else f"{base}{self.bits}le"
 

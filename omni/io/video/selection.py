@@ -9,6 +9,7 @@ from omni.io.video.media import Media
 __all__ = ["parse_frame_range", "parse_region", "select_by_number", "select_by_position"]
 
 _FRAME_RANGE = re.compile(r"(-?\d{1,18})-(-?\d{1,18})(?:x([1-9]\d{,17}))?", re.ASCII)
+"""`FIRST-LAST` or `FIRST-LASTxSTEP`, with numbers that fit in 64 bits."""
 
 
 def parse_region(text: str) -> tuple[int, int, int, int]:

@@ -339,11 +339,19 @@ def open_configured_video(
     Raises:
         OmniError: `open_video` fails, or the region is not inside the frame.
     """
-    selection = data.start, data.stop, data.stride, data.frames, data.colorspace, data.fps
-    source = open_video(path, *selection, is_seekable)
+    source = open_video(
+        path,
+        start=data.start,
+        stop=data.stop,
+        stride=data.stride,
+        numbers=data.frames,
+        colorspace=data.colorspace,
+        fps=data.fps,
+        is_seekable=is_seekable,
+    )
     if not data.region:
         return source
-    x, y, width, height = crop = parse_region(data.region)
+    x, y, width, height = parse_region(data.region)
     right = source.size[1] - x - width
     bottom = source.size[0] - y - height
     if min(x, y, right, bottom) < 0 or min(width, height) < 2:
@@ -351,7 +359,7 @@ def open_configured_video(
             f"the region {data.region} does not fit in {path}: choose X,Y,WIDTH,HEIGHT of at "
             f"least 2x2 within {source.size[1]}x{source.size[0]} pixels"
         )
-    return replace(source, crop=crop)
+    return replace(source, crop=(x, y, width, height))
 
 
 def check_size(description: str, size: tuple[int, ...], expected: tuple[int, int]) -> None:
@@ -384,7 +392,8 @@ def _compute_fingerprint(media: Media, frames: range) -> tuple[str, tuple[_FileV
         files = [media.files[position] for position in frames]
         names = tuple(file.name for file in files)
     digest = hashlib.sha256(repr((frames, names)).encode())
-    for version in (versions := tuple(map(_FileVersion, files))):
+    versions = tuple(map(_FileVersion, files))
+    for version in versions:
         digest.update(version.digest)
     return digest.hexdigest()[:16], versions
 
@@ -398,6 +407,7 @@ def _estimate_levels(source: VideoSource, colorspace: str) -> Levels | None:
     first = next(iter(media.read(frames[:1])), None)
     if first is None or first.dtype == np.uint8:
         return None
-    is_linear_format = media.files[frames[0] * media.is_sequence].suffix.lower() in _LINEAR_SUFFIXES
+    first_file = media.files[frames[0] if media.is_sequence else 0]
+    is_linear_format = first_file.suffix.lower() in _LINEAR_SUFFIXES
     linear = colorspace == "linear" or (colorspace == "auto" and is_linear_format)
     return Levels.estimate(media.read(frames[:: -(-len(frames) // _LEVEL_SAMPLE_FRAMES)]), linear)

@@ -122,7 +122,8 @@ class VideoWriter:
         codec.height, codec.width = target.size
         codec.pix_fmt = pixel_format
         codec.thread_type = "AUTO"
-        codec.time_base = stream.time_base = self._time_base
+        codec.time_base = self._time_base
+        stream.time_base = self._time_base
         codec.sample_aspect_ratio = target.aspect
         self._tag_colors(codec)
         if self._is_irregular:
