@@ -22,7 +22,8 @@ from omni.io.images.reading import (
     read_mask,
 )
 from omni.io.images.stacks import ANIMATED_SUFFIXES, read_animation, read_tiff_shape
-from omni.io.video.source import VideoSource, open_video
+from omni.io.video.media import open_media
+from omni.io.video.source import VideoSource, select_frames
 from omni.runtime.files import write_atomic
 from omni.runtime.memory import require_memory
 from omni.storage.store import UNKNOWN_LABEL
@@ -163,18 +164,27 @@ def _has_multiple_frames(path: Path) -> bool:
     )
 
 
+def _open_mask_video(path: Path, source: VideoSource) -> VideoSource:
+    """Select the masks of the selected frames, in a video of only these or of all frames."""
+    masks = open_media(path, 0, count_needed=lambda _: source.frames[-1] + 1)
+    if masks.is_partial or (
+        len(masks) != len(source) and len(masks) != len(source.with_all_frames().media)
+    ):
+        # Packets may hold no decodable frame, so only decoding can prove that the lengths differ.
+        masks = open_media(path, 0)
+        if len(masks) != len(source):
+            num_frames = len(open_media(source.path, 0))
+            if len(masks) != num_frames:
+                raise OmniError(
+                    f"{path} holds {len(masks)} masks, but {source.path} has {num_frames} frames, "
+                    f"of which {len(source)} are selected: give one mask per frame"
+                )
+    return select_frames(masks, range(len(masks)) if len(masks) == len(source) else source.frames)
+
+
 def _read_mask_video(path: Path, source: VideoSource) -> dict[int, tuple[np.ndarray, bool]]:
     """Read the alpha or gray values of a mask video by selected index, as `read_mask` does."""
-    mask_video = open_video(path)
-    source = source.with_all_frames()
-    positions = range(len(source.media))
-    if len(mask_video) != len(positions):
-        positions = source.frames
-    if len(mask_video) != len(positions):
-        raise OmniError(
-            f"{path} holds {len(mask_video)} masks, but {source.path} has {len(positions)} "
-            "frames: give one mask per frame"
-        )
+    mask_video = _open_mask_video(path, source)
     check_mask_size(f"{path}: a mask", mask_video.size, source.size)
     _require_mask_memory(path, len(source), mask_video.size, source)
     if path.suffix.lower() in ANIMATED_SUFFIXES:
@@ -186,12 +196,11 @@ def _read_mask_video(path: Path, source: VideoSource) -> dict[int, tuple[np.ndar
     if mask_video.levels is None:  # 10-bit mattes share the scale of binarized alpha
         frames = map(reduce_to_8bit, frames)
     masks = {}
-    for position, frame in zip(positions, frames, strict=True):
-        if position in source.frames:
-            values = extract_mask(frame)
-            if values.dtype == np.float32:  # arrays of other integer types
-                values = np.rint(values.clip(0, 65535)).astype(np.uint16)
-            masks[source.frames.index(position)] = values, False
+    for index, frame in zip(range(len(source)), frames, strict=True):
+        values = extract_mask(frame)
+        if values.dtype == np.float32:  # arrays of other integer types
+            values = np.rint(values.clip(0, 65535)).astype(np.uint16)
+        masks[index] = values, False
     return masks
 
 

@@ -74,8 +74,7 @@ def locate_run(path: Path | str, video: Path | str | None) -> tuple[Path, VideoS
 def _warn_if_partial(folder: Path, source: VideoSource, data: DataConfig) -> None:
     """Warn that a video inherits the frame selection or region of its run."""
     limits = []
-    # Decoding ends at data.stop, so the full length is then unknown.
-    if len(source) < len(source.media) or data.stop == len(source.media):
+    if len(source) < len(source.media) or source.media.is_partial:
         first, last = source.timeline.numbers[[0, -1]]
         limits.append(f"{len(source)} frames ({first:g} to {last:g})")
     if source.crop not in (None, (0, 0, *source.size[::-1])):

@@ -8,10 +8,12 @@ from pathlib import Path
 
 import numpy as np
 import tifffile
-from PIL import Image, ImageSequence
+from PIL import Image
 
 from omni.errors import OmniError, short_reason, wrap_errors
 from omni.io.images.display import drop_alpha
+from omni.io.images.durations import read_durations_ms
+from omni.io.progress import report_slow_decoding
 from omni.runtime.archives import read_arrays
 from omni.runtime.memory import require_memory
 
@@ -197,12 +199,13 @@ def read_animation_times(path: Path) -> np.ndarray:
         OmniError: The file cannot be read.
     """
     with _open_animation(path) as image:
-        if getattr(image, "n_frames", 1) < 2:
+        count = getattr(image, "n_frames", 1)
+        if count < 2:
             return np.zeros(1)
-        durations_ms = [
-            frame.convert("RGB").info.get("duration", 0) for frame in ImageSequence.Iterator(image)
-        ]
-        return np.concatenate([[0.0], np.cumsum(durations_ms[:-1]) / 1000])
+        durations_ms = read_durations_ms(path, str(image.format))
+        if image.info.get("default_image"):  # Pillow counts a PNG's fallback image as a frame
+            durations_ms.insert(0, 0)
+        return np.concatenate([[0.0], np.cumsum(durations_ms[: count - 1]) / 1000])
 
 
 def read_animation(
@@ -214,6 +217,10 @@ def read_animation(
         OmniError: The file cannot be read.
     """
     with _open_animation(path) as image:
+        skipped = range(min(positions, default=0))
+        for position in report_slow_decoding(skipped, path, len(skipped)):
+            image.seek(position)
+            image.load()  # each frame builds on the previous one
         for position in positions:
             image.seek(position)
             rgba = np.array(image.convert("RGBA"))

@@ -57,6 +57,24 @@ class DamageLog:
             self._incomplete_packets.discard(packet - 1)
         self._dependencies.append((min(self._key_packet, packet), packet))
 
+    def is_settled(self, count: int, reach: int) -> bool:
+        """Return whether the first `count` frames and all frames that they refer to are recorded.
+
+        Args:
+            count: Number of frames in display order, at least 1.
+            reach: Number of frames by which the decoding order may differ from the display order.
+        """
+        if len(self._dependencies) < count:
+            return False
+        if len(self._dependencies) >= count + reach:
+            return True
+        packets = [packet for _, packet in self._dependencies]
+        last = max(packets[:count])
+        if last in self._incomplete_packets:  # the next frame tells a loss from a join
+            last += 1
+        awaited = set(range(max(packets[0], last - reach), last + 1))
+        return awaited <= {*packets, *self._damaged_packets}
+
     def find_damaged_frames(self, codec: av.VideoCodecContext) -> np.ndarray:
         """Return a bool mask (T,) of the recorded frames that may depend on a damaged packet.
 

@@ -2,9 +2,10 @@
 
 import logging
 import math
-from collections.abc import Callable, Iterator
+import sys
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from itertools import dropwhile, islice, pairwise
 from pathlib import Path
 from typing import cast
@@ -19,6 +20,7 @@ from av.video.stream import VideoStream
 from omni.errors import OmniError
 from omni.geometry.timeline import Timeline
 from omni.io.images.display import DisplayTransform
+from omni.io.progress import report_slow_decoding
 from omni.io.video.damage import DamageLog, make_packet_check
 from omni.io.video.pixels import frame_to_image
 from omni.io.video.properties import StreamProperties, read_side_data
@@ -65,19 +67,20 @@ class SeekTable:
 
 @dataclass(frozen=True)
 class VideoInfo:
-    """Properties of a video file, determined by decoding it once.
+    """Properties of a video file, determined by `probe_video`.
 
     Attributes:
         size: Displayed frame size (H, W).
-        timeline: Timing of the decodable frames. Frame numbers skip dropped frames, and the frame
-            rate excludes pauses.
+        timeline: Timing of the frames, except those found to be undecodable. Frame numbers skip
+            dropped frames, and the frame rate excludes pauses.
         properties: Codec, pixel format and metadata of the stream.
         display: Transform from stored to displayed pixels.
         first_seconds: Timestamp of the first frame.
         origin_seconds: Timestamp at which playback starts; nonzero in transport streams.
         has_audio: Whether the file has an audio track.
-        damaged: (T,) bool mask of the frames that are damaged, or may refer to a damaged frame.
+        damaged: (T,) bool mask of the needed frames that are damaged, or may refer to damage.
         seek_table: None unless each packet holds one intact, progressive frame with its own time.
+        is_partial: Whether the file may have more frames than the timeline.
     """
 
     size: tuple[int, int]
@@ -89,115 +92,251 @@ class VideoInfo:
     has_audio: bool
     damaged: np.ndarray
     seek_table: SeekTable | None = None
+    is_partial: bool = False
 
 
-@dataclass
-class _Timestamps:
-    """Presentation times of the frames decoded, in seconds, None where the file has none."""
+@dataclass(frozen=True)
+class _PacketIndex:
+    """The contents of a video stream, as far as they are known without decoding.
 
-    seconds: list[float | None] = field(default_factory=list)
+    Attributes:
+        timestamps: Presentation time of each packet that is shown, in display order and in the time
+            base of the stream. All are None if one is missing.
+        num_packets: Number of packets read, including empty and hidden ones.
+        seek_table: None unless all times are known and differ. It is not verified yet.
+    """
 
-    def intervals(self) -> np.ndarray:
-        """Return the seconds between consecutive frames; empty if any timestamp is missing."""
-        known = [second for second in self.seconds if second is not None]
-        return np.diff(known) if len(known) == len(self.seconds) else np.zeros(0)
+    timestamps: Sequence[int | None]
+    num_packets: int
+    seek_table: SeekTable | None
 
 
-def probe_video(path: Path, stop: int = 0, is_seekable: bool = False) -> VideoInfo:
-    """Decode a video once to determine its size, timing and stream properties.
+def probe_video(
+    path: Path,
+    stop: int = 0,
+    is_seekable: bool = False,
+    count_needed: Callable[[Timeline], int] | None = None,
+) -> VideoInfo:
+    """Decode the needed part of a video once to determine its size, timing and stream properties.
 
     The header is not sufficient, because a truncated file declares more frames than it contains.
-    Missing and damaged frames and the choice among several streams are logged.
+    Missing and damaged frames in that part, and the choice among several streams, are logged.
 
     Args:
         path: Video file.
-        stop: Maximum number of frames to examine; 0 examines all.
-        is_seekable: Whether an earlier call has found a `seek_table` for the same content. Only
-            the first frame is then decoded.
+        stop: Number of frames after which the rest of the file is ignored; 0 for no limit.
+        is_seekable: Whether an earlier call has found a `seek_table` for the same content and
+            frames. Only the first frame is then decoded.
+        count_needed: Instead of `stop`, a function that tells from a provisional timeline how many
+            frames, from the first on, are needed. Later frames are listed from their packets,
+            because the frame rate and the frame numbers depend on all timestamps.
 
     Raises:
         OmniError: The file is not a video, no frame can be decoded, or the frame size changes.
     """
-    size = None
-    timestamps = _Timestamps()
-    damage = DamageLog()
-    table = _read_seek_table(path, stop)
-    last_entry = None
+    index = _index_packets(path, stop)
     with _open_video_stream(path) as (container, stream):
         _log_stream_choice(path, container, stream)
-        tick_seconds = float(stream.time_base or 0)
+        probe = _Probe(path, container, stream, index, stop, count_needed)
+        return probe.run(is_seekable)
+
+
+class _Probe:
+    """One pass of `probe_video` through an open stream."""
+
+    def __init__(
+        self,
+        path: Path,
+        container: InputContainer,
+        stream: VideoStream,
+        index: _PacketIndex,
+        stop: int,
+        count_needed: Callable[[Timeline], int] | None,
+    ):
+        self._path = path
+        self._container = container
+        self._stream = stream
+        self._index = index
+        self._stop = stop
+        self._count_needed = count_needed
         # AVI stores no presentation times, so reordered frames carry those of other frames.
-        is_shuffled = container.format.name == "avi" and stream.codec_context.has_b_frames
-        # The last frames may be reordered with later ones, and inherit their damage.
-        limit = stop + _MAX_REORDERED_FRAMES * bool(stream.codec_context.has_b_frames)
-        is_damaged = make_packet_check(stream.codec_context)
-        for frame in _decode_stream(container, stream, damage, is_damaged):
-            frame_size = _read_display_transform(stream, frame).size((frame.height, frame.width))
-            if size is None:
-                size = frame_size
-                display = _read_display_transform(stream, frame)
-                properties = StreamProperties.read(container, stream, frame)
-            if frame_size != size and not 0 < stop <= len(timestamps.seconds):
-                raise OmniError(
-                    f"{path} changes its size at frame {len(timestamps.seconds)}, from "
-                    f"{size[1]}x{size[0]} to {frame_size[1]}x{frame_size[0]}: re-encode it at a "
-                    "constant size"
-                )
-            position = len(timestamps.seconds)
-            if table and table.timestamps[position : position + 1] != [frame.pts]:
-                table = None
-            if frame.interlaced_frame or frame.format.has_palette:  # both need earlier packets
-                table = None
-            if table and position in table.entries:
-                last_entry = position, frame
-            if table and is_seekable:
-                timestamps.seconds = [pts * tick_seconds for pts in table.timestamps]
-                break
-            timestamps.seconds.append(None if frame.pts is None else frame.pts * tick_seconds)
-            if stop and len(timestamps.seconds) == limit:
-                break
-        if is_shuffled and None not in timestamps.seconds:
-            ordered = sorted(second or 0.0 for second in timestamps.seconds)
-            timestamps.seconds = [second - ordered[0] for second in ordered]
-        timestamps.seconds = timestamps.seconds[: stop or None]
-        damaged = damage.find_damaged_frames(stream.codec_context)[: stop or None]
-        if table and is_seekable:
-            damaged = np.zeros(len(timestamps.seconds), bool)
-        elif table and (
-            damaged.any()
-            or damage.first_position is not None
-            or len(table.timestamps[: stop or None]) != len(timestamps.seconds)
-            or (last_entry and _differs_after_seek(path, table, *last_entry))
-        ):
-            table = None
-        declared_fps = float(stream.average_rate or 0)
-        declared_frames = stream.frames
-        declared_seconds = _read_declared_duration(container, stream)
-        has_free_clock = container.format.flags & cast(int, av.format.Flags.ts_discont.value)
-        origin = (container.start_time or 0) / av.time_base if has_free_clock else 0.0
-        has_audio = bool(container.streams.audio)
-    if size is None:
-        raise OmniError(
-            f"{path} is not a readable video (no frame can be decoded): check that it plays in a "
-            "video player, then convert it with `ffmpeg -i INPUT output.mp4`"
+        self._is_shuffled = container.format.name == "avi" and stream.codec_context.has_b_frames
+
+        self._damage = DamageLog()
+        self._timestamps: list[int | None] = []
+        self._table = index.seek_table
+        self._last_entry: tuple[int, av.VideoFrame] | None = None
+        self._may_split_fields = False
+        self._reached_end = False
+
+    def run(self, is_seekable: bool) -> VideoInfo:
+        """Examine the needed frames, log their defects, and describe the video."""
+        container = self._container
+        stream = self._stream
+        frames = _decode_stream(
+            container, stream, self._damage, make_packet_check(stream.codec_context)
         )
-    reached_end = len(timestamps.seconds) != stop
-    timeline = _build_timeline(timestamps, min(tick_seconds, _MAX_ROUNDING_SECONDS), declared_fps)
-    if damage.first_position is not None and reached_end:
+        first = next(frames, None)
+        if first is None:
+            raise OmniError(
+                f"{self._path} is not a readable video (no frame can be decoded): check that it "
+                "plays in a video player, then convert it with `ffmpeg -i INPUT output.mp4`"
+            )
+        display = _read_display_transform(stream, first)
+        size = display.size((first.height, first.width))
+        properties = StreamProperties.read(container, stream, first)
+        self._record(first)
+
+        if self._table and is_seekable:
+            self._timestamps = list(self._table.timestamps)
+            self._reached_end = True
+        else:
+            self._decode_needed(frames, size)
+            if not self._is_table_reliable():
+                self._table = None
+
+        timeline = self._build_timeline()
+        damaged = np.zeros(len(timeline.times), bool)
+        damaged[self._list_damaged()] = True
+        is_partial = len(timeline.times) == self._stop or self._list_undecoded() is None
+        self._log_defects(timeline, damaged, is_partial)
+
+        has_free_clock = container.format.flags & cast(int, av.format.Flags.ts_discont.value)
+        return VideoInfo(
+            size,
+            timeline,
+            properties,
+            display,
+            first_seconds=self._list_seconds()[0] or 0,
+            origin_seconds=(container.start_time or 0) / av.time_base if has_free_clock else 0.0,
+            has_audio=bool(container.streams.audio),
+            damaged=damaged,
+            seek_table=self._table,
+            is_partial=is_partial,
+        )
+
+    def _decode_needed(self, frames: Iterable[av.VideoFrame], size: tuple[int, int]) -> None:
+        """Record the frames after the first, until the needed ones and their damage are known."""
+        needed = self._estimate_needed()
+        remaining = min(needed, len(self._index.timestamps)) - 1
+        for frame in report_slow_decoding(frames, self._path, remaining):
+            position = len(self._timestamps)
+            self._record(frame)
+
+            display = _read_display_transform(self._stream, frame)
+            height, width = display.size((frame.height, frame.width))
+            if (height, width) != size and position < self._estimate_needed():
+                raise OmniError(
+                    f"{self._path} changes its size at frame {position}, from {size[1]}x{size[0]} "
+                    f"to {width}x{height}: re-encode it at a constant size"
+                )
+
+            if self._damage.is_settled(needed, _MAX_REORDERED_FRAMES):
+                needed = self._estimate_needed()  # it changes if some packets held no frame
+                if self._damage.is_settled(needed, _MAX_REORDERED_FRAMES):
+                    return
+        self._reached_end = True
+
+    def _record(self, frame: av.VideoFrame) -> None:
+        """Note the time of the next frame, and drop the seek table if the frame contradicts it."""
+        position = len(self._timestamps)
+        self._timestamps.append(frame.pts)
+        if frame.interlaced_frame and self._stream.codec_context.name == "h264":
+            self._may_split_fields = True  # into a packet each
+        if self._table and self._table.timestamps[position : position + 1] != [frame.pts]:
+            self._table = None
+        if frame.interlaced_frame or frame.format.has_palette:  # both need earlier packets
+            self._table = None
+        if self._table and position in self._table.entries:
+            self._last_entry = position, frame
+
+    def _estimate_needed(self) -> int:
+        """Return the number of frames to examine, which may exceed the length of the video."""
+        if self._count_needed is None:
+            return self._stop or sys.maxsize
+        return max(1, self._count_needed(self._build_timeline()))
+
+    def _list_undecoded(self) -> Sequence[int | None] | None:
+        """List the timestamps after the decoded frames, or None if packets and frames differ."""
+        if self._reached_end:
+            return []
+        decoded = self._timestamps
+        listed = self._index.timestamps
+        if None in listed:
+            return None if self._may_split_fields else listed[len(decoded) :]
+        if self._is_shuffled:
+            decoded = sorted(decoded, key=lambda pts: pts or 0)
+
+        try:
+            start = listed.index(decoded[0])  # packets before the first key frame give no frames
+            end = start
+            for pts in decoded:
+                end = listed.index(pts, end) + 1
+        except ValueError:
+            return None
+        has_extra_packets = end - start > len(decoded)
+        are_lost_frames = self._damage.first_position is not None and not self._may_split_fields
+        return None if has_extra_packets and not are_lost_frames else listed[end:]
+
+    def _list_timestamps(self) -> list[int | None]:
+        """List the timestamps of the decoded frames and, without a `stop`, of the later ones."""
+        undecoded = None if self._stop else self._list_undecoded()
+        return [*self._timestamps, *(undecoded or [])]
+
+    def _list_seconds(self) -> list[float | None]:
+        """List the presentation times of the timeline's frames; None where the file has none."""
+        tick_seconds = float(self._stream.time_base or 0)
+        seconds = [None if pts is None else pts * tick_seconds for pts in self._list_timestamps()]
+        if self._is_shuffled and None not in seconds:
+            ordered = sorted(second or 0.0 for second in seconds)
+            seconds = [second - ordered[0] for second in ordered]
+        return seconds[: self._stop or None]
+
+    def _build_timeline(self) -> Timeline:
+        """Return the timeline according to the frames decoded so far and the later packets."""
+        stream = self._stream
+        seconds = self._list_seconds()
+        rounding_seconds = min(float(stream.time_base or 0), _MAX_ROUNDING_SECONDS)
+        timeline = _infer_timeline(seconds, rounding_seconds, float(stream.average_rate or 0))
+        if self._damage.first_position is None or len(seconds) == self._stop:
+            return timeline
+
         # Containers that store frame counts instead of timestamps leave no gap at the damage.
-        lost = max(0, declared_frames - damage.packets) * (timeline.times >= damage.first_position)
-        timeline = replace(timeline, numbers=timeline.numbers + lost)
-    # An edit list that starts between two frames declares a fraction of a frame too much.
-    missing_seconds = declared_seconds - timeline.seconds[-1] - 1 / timeline.fps
-    is_truncated = reached_end and missing_seconds > max(
-        0.1 * declared_seconds, 0.999 / timeline.fps
-    )
-    has_errors = damage.first_position is not None and damage.first_position < (stop or math.inf)
-    _warn_about_defects(path, timeline, damaged, has_errors, is_truncated)
-    first_seconds = timestamps.seconds[0] or 0
-    return VideoInfo(
-        size, timeline, properties, display, first_seconds, origin, has_audio, damaged, table
-    )
+        num_packets = max(self._index.num_packets, self._damage.packets)
+        num_lost = max(0, stream.frames - num_packets)
+        shifts = np.where(timeline.times >= self._damage.first_position, num_lost, 0)
+        return replace(timeline, numbers=timeline.numbers + shifts)
+
+    def _list_damaged(self) -> np.ndarray:
+        """Return the positions of the needed frames that may show wrong content."""
+        damaged = self._damage.find_damaged_frames(self._stream.codec_context)
+        return np.flatnonzero(damaged[: self._estimate_needed()])
+
+    def _is_table_reliable(self) -> bool:
+        """Return whether a seek gives the same frames as this pass."""
+        table = self._table
+        if table is None or self._damage.first_position is not None or len(self._list_damaged()):
+            return False
+        stop = self._stop or None
+        if table.timestamps[:stop] != self._list_timestamps()[:stop]:
+            return False
+        return not (self._last_entry and _differs_after_seek(self._path, table, *self._last_entry))
+
+    def _log_defects(self, timeline: Timeline, damaged: np.ndarray, is_partial: bool) -> None:
+        """Warn about frames that are needed, but missing or damaged."""
+        needed = self._estimate_needed()
+        count = len(timeline.times)
+        first_error = self._damage.first_position
+        has_errors = first_error is not None and first_error < needed
+
+        declared_seconds = _read_declared_duration(self._container, self._stream)
+        missing_seconds = declared_seconds - timeline.seconds[-1] - 1 / timeline.fps
+        # An edit list that starts between two frames declares a fraction of a frame too much.
+        tolerance = max(0.1 * declared_seconds, 0.999 / timeline.fps)
+        is_truncated = not is_partial and needed > count and missing_seconds > tolerance
+
+        examined = timeline.subset(np.arange(min(needed, count)))
+        _warn_about_defects(self._path, examined, damaged, has_errors, is_truncated)
 
 
 def decode_frames(
@@ -217,9 +356,8 @@ def decode_frames(
     if not selected:
         return
     with _open_video_stream(path) as (container, stream):
-        for position, frame in enumerate(
-            _deinterlace(_decode_stream(container, stream, DamageLog()))
-        ):
+        frames = _deinterlace(_decode_stream(container, stream, DamageLog()))
+        for position, frame in enumerate(report_slow_decoding(frames, path, selected[0])):
             if position in selected:
                 yield frame, _read_display_transform(stream, frame)
             if position >= selected[-1]:
@@ -281,23 +419,37 @@ def _open_video_stream(path: Path) -> Iterator[tuple[InputContainer, VideoStream
         yield container, stream
 
 
-def _read_seek_table(path: Path, stop: int) -> SeekTable | None:
-    """List at least `stop` frames (0 for all) without decoding them, if their times differ."""
-    timestamps: list[int] = []
-    entries: dict[int, int] = {}
+def _index_packets(path: Path, stop: int) -> _PacketIndex:
+    """List at least `stop` frames (0 for all) without decoding them."""
+    recordings: list[list[int]] = [[]]  # the clock may restart where recordings are joined
+    decoding_times: dict[int, int] = {}
+    num_shown = 0
+    log = DamageLog()
     with _open_video_stream(path) as (container, stream):
-        packets = filter(None, _read_packets(container, stream, DamageLog()))
+        packets = filter(None, _read_packets(container, stream, log))
         shown = (packet for packet in packets if not packet.is_discard)  # by an edit list
         for packet in islice(shown, stop + 2 * _MAX_REORDERED_FRAMES if stop else None):
+            num_shown += 1
             if packet.pts is None:
-                return None
-            timestamps.append(packet.pts)
+                continue
             if packet.is_keyframe:
-                entries[packet.pts] = packet.pts if packet.dts is None else packet.dts
+                decoding_times[packet.pts] = packet.pts if packet.dts is None else packet.dts
+                if recordings[-1] and packet.pts <= recordings[-1][-1]:
+                    recordings.append([])
+            recordings[-1].append(packet.pts)
+
+    timestamps = [pts for recording in recordings for pts in sorted(recording)]
+    if len(timestamps) < num_shown:
+        return _PacketIndex([None] * num_shown, log.packets, None)
     ordered = sorted(set(timestamps))
-    if len(ordered) < len(timestamps):
-        return None
-    return SeekTable(ordered, {k: entries[t] for k, t in enumerate(ordered) if t in entries})
+    if len(ordered) < num_shown:
+        return _PacketIndex(timestamps, log.packets, None)
+    entries = {
+        position: decoding_times[pts]
+        for position, pts in enumerate(ordered)
+        if pts in decoding_times
+    }
+    return _PacketIndex(timestamps, log.packets, SeekTable(ordered, entries))
 
 
 def _decode_after_seek(
@@ -319,7 +471,8 @@ def _decode_after_seek(
             lambda frame: frame.pts is not None and frame.pts < times[0],
             (frame for packet in packets for frame in decoder.decode(packet)),
         )
-        for position, (pts, frame) in enumerate(zip(times, frames, strict=False), entry):
+        reported = report_slow_decoding(frames, path, selected[0] - entry)
+        for position, (pts, frame) in enumerate(zip(times, reported, strict=False), entry):
             if frame.pts != pts or frame.is_corrupt or not (position > entry or frame.key_frame):
                 return
             if position in selected:
@@ -513,19 +666,22 @@ def _select_regular_intervals(intervals: np.ndarray, tick_seconds: float) -> np.
     return positive[:0] if uneven.any() else regular
 
 
-def _build_timeline(timestamps: _Timestamps, tick_seconds: float, declared_fps: float) -> Timeline:
+def _infer_timeline(
+    timestamps: Sequence[float | None], tick_seconds: float, declared_fps: float
+) -> Timeline:
     """Derive frame numbers, times and the frame rate from presentation timestamps.
 
     At a constant rate, frames are numbered by their time and the container's rounding is undone. At
     a variable rate, frames are numbered consecutively and keep their timestamps.
 
     Args:
-        timestamps: Timestamps of the decoded frames.
+        timestamps: Presentation time of each frame in seconds; None where the file has none.
         tick_seconds: Resolution of the timestamps.
         declared_fps: Frame rate in the header, or 0 if unknown.
     """
-    count = len(timestamps.seconds)
-    intervals = timestamps.intervals()
+    count = len(timestamps)
+    known = [second for second in timestamps if second is not None]
+    intervals = np.diff(known) if len(known) == count else np.zeros(0)
     regular = _select_regular_intervals(intervals, tick_seconds)
     measured = regular if len(regular) else intervals[intervals > 0]
     rate = 1 / float(measured.mean()) if len(measured) else 0.0

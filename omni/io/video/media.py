@@ -87,10 +87,15 @@ def expand_video_glob(video: Path) -> list[Path]:
     return matches
 
 
-def open_media(path: Path, stop: int, is_seekable: bool = False) -> Media:
+def open_media(
+    path: Path,
+    stop: int,
+    is_seekable: bool = False,
+    count_needed: Callable[[Timeline], int] | None = None,
+) -> Media:
     """Open any supported input, probing at most `stop` frames of a video file (0 for all).
 
-    See `probe_video` for `is_seekable`.
+    See `probe_video` for `is_seekable` and `count_needed`.
 
     Raises:
         OmniError: The input is missing, unreadable or a single image, or mixes sequences.
@@ -125,15 +130,14 @@ def open_media(path: Path, stop: int, is_seekable: bool = False) -> Media:
             raise OmniError(f"{path} is DICOM, which omni does not read: save it as a TIFF stack")
     from omni.io.video.decoding import probe_video
 
-    info = probe_video(path, stop, is_seekable)
-    is_partial = len(info.timeline.times) == stop
+    info = probe_video(path, stop, is_seekable, count_needed)
     return Media(
         path,
         info.size,
         info.timeline,
         partial(_read_video, path.absolute(), info),
         [path],
-        is_partial,
+        info.is_partial,
         info,
     )
 

@@ -4,9 +4,16 @@ import re
 from pathlib import Path
 
 from omni.errors import OmniError
+from omni.geometry.timeline import Timeline
 from omni.io.video.media import Media
 
-__all__ = ["parse_frame_range", "parse_region", "select_by_number", "select_by_position"]
+__all__ = [
+    "count_needed_frames",
+    "parse_frame_range",
+    "parse_region",
+    "select_by_number",
+    "select_by_position",
+]
 
 _FRAME_RANGE = re.compile(r"(-?\d{1,18})-(-?\d{1,18})(?:x([1-9]\d{,17}))?", re.ASCII)
 """`FIRST-LAST` or `FIRST-LASTxSTEP`, with numbers that fit in 64 bits."""
@@ -49,6 +56,27 @@ def parse_frame_range(text: str, reversible: bool = False) -> range:
     return range(first, last + sign, sign * step)
 
 
+def count_needed_frames(wanted: range, stop: int, timeline: Timeline) -> int:
+    """Count the frames from the start of a video up to the last selected one.
+
+    Args:
+        wanted: Ascending frame numbers to select.
+        stop: Largest number of frames to select; 0 for no limit.
+        timeline: The frames known so far. It is assumed to continue without gaps.
+
+    Examples:
+        >>> count_needed_frames(range(2, 8, 2), 0, Timeline.uniform(100))
+        7
+    """
+    positions = _find_positions(timeline, wanted)
+    if 0 < stop <= len(positions):
+        return positions[stop - 1] + 1
+    last_known = int(timeline.numbers[-1])
+    if wanted and wanted[-1] > last_known:
+        return len(timeline.numbers) + wanted[-1] - last_known
+    return positions[-1] + 1 if positions else 0
+
+
 def select_by_number(media: Media, text: str) -> range:
     """Return the positions of the frames whose numbers are in a range such as `1001-1096x2`.
 
@@ -57,7 +85,7 @@ def select_by_number(media: Media, text: str) -> range:
     """
     wanted = parse_frame_range(text)
     numbers = media.timeline.numbers
-    positions = [p for p, number in enumerate(numbers) if number in wanted]
+    positions = _find_positions(media.timeline, wanted)
     if len(positions) < 2:
         available = f"{numbers[0]:g} to {numbers[-1]:g}"
         raise OmniError(
@@ -87,3 +115,9 @@ def select_by_position(path: Path, total: int, start: int, stop: int, stride: in
             f"stride {stride}): select more frames with a wider range or a smaller stride"
         )
     return slice(start, stop or total, stride)
+
+
+def _find_positions(timeline: Timeline, wanted: range) -> list[int]:
+    """List the positions of the frames that have one of the wanted numbers."""
+    # A range finds an integer at once, but compares a float with each of its members.
+    return [position for position, number in enumerate(timeline.numbers) if int(number) in wanted]

@@ -11,6 +11,7 @@ import logging
 import os
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field, replace
+from functools import partial
 from itertools import compress
 from pathlib import Path
 
@@ -30,11 +31,17 @@ from omni.io.images.reading import (
 )
 from omni.io.images.tone_curve import ToneCurve
 from omni.io.video.media import Media, open_media
-from omni.io.video.selection import parse_region, select_by_number, select_by_position
+from omni.io.video.selection import (
+    count_needed_frames,
+    parse_frame_range,
+    parse_region,
+    select_by_number,
+    select_by_position,
+)
 from omni.runtime.hashing import digest_file
 from omni.runtime.threads import map_in_order
 
-__all__ = ["VideoSource", "check_size", "open_configured_video", "open_video"]
+__all__ = ["VideoSource", "check_size", "open_configured_video", "open_video", "select_frames"]
 
 _LINEAR_SUFFIXES = {".exr", ".hdr"}
 """Formats that store linear light by convention."""
@@ -191,7 +198,7 @@ class VideoSource:
         if self.media.info is not None:
             from omni.io.video.decoding import decode_images
 
-            yield from decode_images(self.path, self.frames)
+            yield from decode_images(self.path, self.frames, self.media.info.seek_table)
         for file in filter(None, self.files):
             if (image := read_rgba(file)) is None:
                 colors = read_image(file)
@@ -263,8 +270,13 @@ class VideoSource:
         return converted.astype(np.float32) * (257 if like.dtype == np.uint16 else 1)
 
     def with_all_frames(self) -> "VideoSource":
-        """Return the same selection, with `media` probed to the end of the file."""
-        return replace(self, media=open_media(self.path, 0)) if self.media.is_partial else self
+        """Return the same selection, with a `media` that lists all frames of the file."""
+        media = self.media
+        if media.is_partial:
+            media = open_media(self.path, 0, count_needed=lambda _: self.frames[-1] + 1)
+        if media.is_partial:  # its packets do not tell the number of frames
+            media = open_media(self.path, 0)
+        return replace(self, media=media)
 
     def contrast_enhanced(self) -> "VideoSource":
         """Return a copy with the `ToneCurve` in which its processed region is best tracked."""
@@ -288,7 +300,7 @@ def open_video(
     """Open a video file, an image sequence or a stack, and select a range of frames.
 
     A video file may have any format that PyAV reads, and a variable frame rate. It is decoded once
-    to count its frames, because the header of a truncated file declares too many.
+    up to the last selected frame, to find missing and damaged frames.
 
     Args:
         path: A video file, a folder of images, a pattern such as `plate.####.exr`, `plate.%04d.exr`
@@ -315,18 +327,31 @@ def open_video(
             "negative, data.stop must be after start (or 0 for the end), and data.stride must be "
             "at least 1"
         )
-    media = open_media(path, 0 if numbers else stop, is_seekable)
+    if numbers:
+        count_needed = partial(count_needed_frames, parse_frame_range(numbers), stop)
+        media = open_media(path, 0, is_seekable, count_needed)
+    else:
+        media = open_media(path, stop, is_seekable)
     if fps:
         media = replace(media, timeline=media.timeline.with_rate(fps))
     selection = select_by_number(media, numbers) if numbers else range(len(media))
     frames = selection[select_by_position(path, len(selection), start, stop, stride)]
+    return select_frames(media, frames, colorspace)
+
+
+def select_frames(media: Media, frames: range, colorspace: str = "auto") -> VideoSource:
+    """Return the frames at some positions of an open input. See `open_video` for `colorspace`.
+
+    Raises:
+        OmniError: The frames are unreadable or differ in size.
+    """
     size = media.size or _read_common_size(media, frames)
     fingerprint, versions = _compute_fingerprint(media, frames)
     source = VideoSource(media, size, frames, fingerprint, None, versions=versions)
     levels = _estimate_levels(source, colorspace)
     if levels is None:
         return source
-    _log.info("%s: %s", Path(path).name, levels)
+    _log.info("%s: %s", media.path.name, levels)
     fingerprint = hashlib.sha256(f"{source.fingerprint} {levels}".encode()).hexdigest()[:16]
     return replace(source, fingerprint=fingerprint, levels=levels)
 
