@@ -55,8 +55,9 @@ def measure_clip(seed: int, folder: Path) -> Iterator[tuple[float, float]]:
             pursuit = Pursuit(silhouette, 0, path[0])
             for t in range(1, NUM_FRAMES):
                 pursuit.advance(t, path[0], np.eye(2))
-            seen = ((t, v) for t, v in pursuit.sightings.items() if np.isfinite(v.sigma))
-            yield from ((float(length(v.xy - path[t])), v.sigma) for t, v in seen)
+            for t, sighting in pursuit.sightings.items():
+                if not sighting.lost:
+                    yield float(length(sighting.xy - path[t])), sighting.sigma
 
 
 def render_clip(rng: np.random.Generator) -> tuple[np.ndarray, np.ndarray]:

@@ -1,12 +1,14 @@
-"""Use the frames of the original video as evidence, both for and against a track.
+"""Refine tracks to a fraction of a pixel by aligning patches in the original frames.
 
-`original_frames` decodes the video once. Then, in this order:
+Trackers work on reduced frames. Refinement takes their result as a prior, and improves its
+position, Jacobian and error ellipse. It never changes whether a point is visible.
 
-1. `refiner` takes each track as the prior, from which `patch_search` locates the query's patch from
-   coarse to fine, by `alignment` or, on a CPU, `alignment_kernel`.
-2. `verification` raises sigma, or reports the point as lost, where its patch is clearly missing.
-3. `small_objects` replaces the tracks that such an object has left, by the `pursuit` of one of the
-   `silhouettes`.
+From the entry point downward:
 
-`details` finds the places at which dense tracks and the quality summary need the last two steps.
+- `refiner` moves along each track, propagates the correction, and renews outdated templates.
+- `patch_search` locates a template in another frame, from coarse to fine pyramid levels.
+- `alignment` takes the Gauss-Newton steps on one level, with tensors on any device.
+- `alignment_kernel` is a faster implementation of `alignment` for CPUs.
+
+The frames come from `omni.tracking.original_frames`. See "Refinement" in `docs/method.md`.
 """

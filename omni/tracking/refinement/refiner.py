@@ -1,8 +1,8 @@
 """Align each query's patch along its track.
 
-The error of a track builds up slowly, so the correction of position and shape is carried from one
-waypoint to the next. Waypoints are fixed frames: a result depends neither on other queries nor on
-which other frames are requested.
+The error of a track builds up slowly, so the correction of position and shape is propagated from
+one waypoint to the next. Waypoints are fixed frames: a result depends neither on other queries nor
+on which other frames are requested.
 
 Appearance changes too, but every new template adds drift. It is therefore renewed only at the
 waypoints where it has begun to fail, and each renewal is also aligned with the query's own patch.
@@ -26,7 +26,7 @@ from omni.geometry.records import ArrayRecord
 from omni.tracking.interface import TrackEstimate
 from omni.tracking.original_frames import OriginalFrames
 from omni.tracking.refinement.alignment import PatchPose
-from omni.tracking.refinement.patch_search import CORRELATIONS, PatchSearch
+from omni.tracking.refinement.patch_search import MIN_CORRELATION, PatchSearch
 
 __all__ = ["Refinement", "Refiner", "Templates", "list_waypoints"]
 
@@ -40,7 +40,7 @@ WAYPOINT_INTERVAL = 4
 """Frames between two waypoints."""
 
 MIN_GAIN = 0.5
-"""Fraction of the variance that an alignment must remove, for its result to be carried on."""
+"""Fraction of the variance that an alignment must remove, for its result to be propagated."""
 
 RENEWAL_CORRELATION = 0.98
 """Correlation below which a template has begun to fail."""
@@ -61,7 +61,7 @@ class Templates(ArrayRecord):
         pose: The points in these frames, with their Jacobians since the query.
         waypoint: (N,) latest frames in which the patches were found.
         offset: (N, 2) corrections of the tracks' positions there, in the axes of the queries'
-            frames. A track that has slipped follows a nearby point, so its error turns with it.
+            frames. A track that has slipped follows a nearby point, so its error rotates with it.
         deformation: (N, 2, 2) corrections of their Jacobians, as factors on the right.
     """
 
@@ -75,18 +75,26 @@ class Templates(ArrayRecord):
     def at_queries(cls, frame: Tensor, xy: Tensor) -> Self:
         """Create the first templates of queries (N, 2) in frames (N,)."""
         identity = torch.eye(2, device=xy.device).repeat(len(xy), 1, 1)
-        return cls(frame, PatchPose(xy, identity, 0 * identity), frame, 0 * xy, identity)
+        pose = PatchPose(xy, jacobian=identity, covariance=0 * identity)
+        return cls(frame, pose, waypoint=frame, offset=0 * xy, deformation=identity)
 
-    def carry(self, waypoint: Tensor, track: PatchPose, found: PatchPose) -> Self:
-        """Return the templates with the corrections that were found in frames (N,)."""
+    def with_corrections(self, waypoint: Tensor, track: PatchPose, refined: PatchPose) -> Self:
+        """Return the templates with the corrections from `track` to `refined` at waypoints (N,)."""
         inverse = _invert(track.jacobian)
-        offset = (inverse * (found.xy - track.xy)[:, None]).sum(2)
-        return replace(self, waypoint=waypoint, offset=offset, deformation=inverse @ found.jacobian)
+        offset = _transform(inverse, refined.xy - track.xy)
+        deformation = inverse @ refined.jacobian
+        return replace(self, waypoint=waypoint, offset=offset, deformation=deformation)
 
 
 @dataclass
-class _Found(ArrayRecord):
-    """Refined poses, the fractions (n,) of the variance removed, and correlations (n,)."""
+class _Alignments(ArrayRecord):
+    """The results of aligning n templates.
+
+    Attributes:
+        pose: Refined poses, with their Jacobians since the query.
+        gain: (n,) fractions of the prior variance that the alignment has removed.
+        correlation: (n,) highest correlations with the templates on any level.
+    """
 
     pose: PatchPose
     gain: Tensor
@@ -99,7 +107,7 @@ class Refinement(NamedTuple):
     Attributes:
         tracks: The refined tracks.
         is_aligned: (N, F) mask of the positions at which a template matches on some level.
-        templates: Those that the tracks end with, in the directions 1 and -1.
+        templates: The final templates, by direction of time: 1 is forward and -1 is backward.
     """
 
     tracks: TrackEstimate
@@ -130,109 +138,164 @@ class Refiner:
 
         Args:
             queries: Result of `Templates.at_queries`, on the device of the tracks.
-            latest: The same, or the templates with which an earlier call ended.
+            latest: Either `queries`, or the templates with which an earlier call ended.
             frames: (F,) ascending frame indices, including the waypoints on the way.
-            tracks: Tracks in these frames.
+            tracks: (N, F) tracks in these frames, in processing pixels. They are not modified.
+
+        Raises:
+            OmniError: The frames cannot be decoded; see `OriginalFrames.decode`.
         """
         self.frames.decode(frames[0], frames[-1])
         targets = torch.from_numpy(frames).to(queries.frame)
         elapsed = targets - queries.frame[:, None]
-        ends = {}
         xy = queries.pose.xy[:, None].where(elapsed[..., None] == 0, tracks.xy)
         ellipses = covariance(tracks.sigma, tracks.aspect, tracks.correlation)
         poses = PatchPose(xy, tracks.jacobian.clone(), ellipses)
         usable = tracks.visible & inside(xy, self.frames.region.size)
-        is_aligned = torch.zeros_like(usable)
-        for step in (1, -1):
-            ends[step] = current = latest.subset(torch.arange(len(xy), device=xy.device))
-            # Windows overlap, so the templates may have passed some of the frames already.
-            ahead = (step * elapsed > 0) & (step * (targets - latest.waypoint[:, None]) >= 0)
-            for cells in _list_batches(usable & ahead, frames, step):
-                rows = cells[0]
-                t = targets[cells[1]]
-                track = poses.subset(cells)
-                found = self._follow(current.subset(rows), t, track)
-                is_next = (t % WAYPOINT_INTERVAL == 0) & (t != latest.waypoint[rows])
-                if len(k := is_next.nonzero()[:, 0]):
-                    templates = current.subset(rows[k])
-                    best = found.subset(k)
-                    self._pass_waypoint(
-                        queries.subset(rows[k]), templates, t[k], track.subset(k), best
-                    )
-                    current.assign(rows[k], templates)
-                    found.assign(k, best)
-                poses.assign(cells, found.pose)
-                is_aligned[cells] = found.correlation > CORRELATIONS[0]
-        sigma, aspect, correlation = decompose_covariance(poses.covariance)
-        errors = {"sigma": sigma, "aspect": aspect, "correlation": correlation}
-        refined = replace(tracks, xy=poses.xy, jacobian=poses.jacobian, **errors)
-        return Refinement(refined, is_aligned, ends)
 
-    def _pass_waypoint(
+        is_aligned = torch.zeros_like(usable)
+        final_templates = {}
+        for direction in (1, -1):
+            templates = latest.subset(torch.arange(len(xy), device=xy.device))  # a copy
+            pending = usable & (direction * elapsed > 0)
+            # Windows overlap, so the templates may have passed some of the frames already.
+            pending &= direction * (targets - latest.waypoint[:, None]) >= 0
+            for rows, columns in _list_batches(pending, frames, direction):
+                track = poses.subset((rows, columns))
+                aligned = self._refine_batch(queries, templates, rows, targets[columns], track)
+                poses.assign((rows, columns), aligned.pose)
+                is_aligned[rows, columns] = aligned.correlation > MIN_CORRELATION
+            final_templates[direction] = templates
+
+        sigma, aspect, correlation = decompose_covariance(poses.covariance)
+        refined = replace(
+            tracks,
+            xy=poses.xy,
+            jacobian=poses.jacobian,
+            sigma=sigma,
+            aspect=aspect,
+            correlation=correlation,
+        )
+        return Refinement(refined, is_aligned, final_templates)
+
+    def _refine_batch(
         self,
         queries: Templates,
         templates: Templates,
+        rows: Tensor,
         frames: Tensor,
         track: PatchPose,
-        found: _Found,
-    ) -> None:
-        """Improve in place the poor ones among n results at waypoints, and update the templates."""
-        fails = found.correlation < RENEWAL_CORRELATION
-        if len(k := (fails & (templates.frame != queries.frame)).nonzero()[:, 0]):
-            exact = self._follow(queries.subset(k), frames[k], found.pose.subset(k))
-            found.pose.assign(k, exact.pose)
-            found.gain[k] = found.gain[k].maximum(exact.gain)
-        k = (found.gain > MIN_GAIN).nonzero()[:, 0]
-        templates.assign(k, templates.carry(frames, track, found.pose).subset(k))
-        renewed = k[fails[k]]
-        templates.frame[renewed] = frames[renewed]
-        templates.pose.assign(renewed, found.pose.subset(renewed))
-        templates.pose.covariance[renewed] += (
-            RENEWAL_SIGMA_PX * self.frames.region.scale
-        ) ** 2 * torch.eye(2, device=k.device)
+    ) -> _Alignments:
+        """Refine n positions up to and including the next waypoint.
 
-    def _follow(self, templates: Templates, frames: Tensor, track: PatchPose) -> _Found:
+        Args:
+            queries: First templates of all N queries.
+            templates: Current templates of all N queries, which the waypoint updates in place.
+            rows: (n,) query of each position.
+            frames: (n,) frame of each position.
+            track: Unrefined poses of the n positions.
+        """
+        aligned = self._align(templates.subset(rows), frames, track)
+
+        is_new_waypoint = (frames % WAYPOINT_INTERVAL == 0) & (frames != templates.waypoint[rows])
+        arrived = is_new_waypoint.nonzero()[:, 0]
+        if len(arrived):
+            # These subsets are copies, so they must be written back.
+            updated = templates.subset(rows[arrived])
+            improved = aligned.subset(arrived)
+            self._correct_drift(improved, queries.subset(rows[arrived]), updated, frames[arrived])
+            self._update_templates(updated, frames[arrived], track.subset(arrived), improved)
+            templates.assign(rows[arrived], updated)
+            aligned.assign(arrived, improved)
+        return aligned
+
+    def _correct_drift(
+        self, aligned: _Alignments, queries: Templates, templates: Templates, frames: Tensor
+    ) -> None:
+        """Improve `aligned` in place with the query's own patch, where a later template fails."""
+        fails = aligned.correlation < RENEWAL_CORRELATION
+        rows = (fails & (templates.frame != queries.frame)).nonzero()[:, 0]
+        if len(rows):
+            realigned = self._align(queries.subset(rows), frames[rows], aligned.pose.subset(rows))
+            aligned.pose.assign(rows, realigned.pose)
+            aligned.gain[rows] = aligned.gain[rows].maximum(realigned.gain)
+
+    def _update_templates(
+        self, templates: Templates, frames: Tensor, track: PatchPose, aligned: _Alignments
+    ) -> None:
+        """Store in place the reliable corrections at waypoints (n,); renew failing templates."""
+        reliable = (aligned.gain > MIN_GAIN).nonzero()[:, 0]
+        corrected = templates.with_corrections(frames, track, aligned.pose)
+        templates.assign(reliable, corrected.subset(reliable))
+
+        renewed = reliable[aligned.correlation[reliable] < RENEWAL_CORRELATION]
+        templates.frame[renewed] = frames[renewed]
+        templates.pose.assign(renewed, aligned.pose.subset(renewed))
+        drift_variance = (RENEWAL_SIGMA_PX * self.frames.region.scale) ** 2
+        templates.pose.covariance[renewed] += drift_variance * torch.eye(2, device=renewed.device)
+
+    def _align(self, templates: Templates, frames: Tensor, track: PatchPose) -> _Alignments:
         """Find n templates in frames (n,), given their tracks there."""
         region = self.frames.region
-        start = templates.pose
-        offset = (track.jacobian * templates.offset[:, None]).sum(2)
-        origin, xy = (rescale(v, region.size, region.extent) for v in (start.xy, track.xy + offset))
-        jacobian = track.jacobian @ templates.deformation @ _invert(start.jacobian)
-        floor = MIN_PRIOR_PX**2 * torch.eye(2, device=xy.device)
-        spread = TYPICAL_ERROR**2 * track.covariance + floor
-        pairs = torch.stack([templates.frame, frames], 1)
-        prior = PatchPose(xy, jacobian, spread / region.scale**2)
-        found, correlation = self._search.locate(pairs, origin, prior)
-        posterior = found.covariance * region.scale**2
-        gain = (1 - _trace(posterior) / _trace(spread)).clamp(0, 1)
+        template = templates.pose
+
+        # The prior is the track with its latest correction. The search takes it in original pixels,
+        # and with the Jacobian since the template's frame instead of the query's.
+        offset = _transform(track.jacobian, templates.offset)
+        floor = MIN_PRIOR_PX**2 * torch.eye(2, device=offset.device)
+        prior_covariance = TYPICAL_ERROR**2 * track.covariance + floor
+        prior = PatchPose(
+            xy=rescale(track.xy + offset, region.size, region.extent),
+            jacobian=track.jacobian @ templates.deformation @ _invert(template.jacobian),
+            covariance=prior_covariance / region.scale**2,
+        )
+
+        frame_pairs = torch.stack([templates.frame, frames], 1)
+        origins = rescale(template.xy, region.size, region.extent)
+        posterior, correlation = self._search.locate(frame_pairs, origins, prior)
+        posterior_covariance = posterior.covariance * region.scale**2
+        gain = (1 - _trace(posterior_covariance) / _trace(prior_covariance)).clamp(0, 1)
+
         # A correction outlasts a blurred frame, but fades if nothing confirms it.
         recency = 2 - (frames - templates.waypoint).abs() / WAYPOINT_INTERVAL
         confirmed = (gain / MIN_GAIN).maximum(recency).clamp(max=1)[:, None]
-        shift = rescale(found.xy - xy, region.extent, region.size) + confirmed * offset
-        total = posterior / TYPICAL_ERROR**2 + found.jacobian @ start.covariance @ found.jacobian.mT
+        shift = rescale(posterior.xy - prior.xy, region.extent, region.size) + confirmed * offset
+
+        template_covariance = posterior.jacobian @ template.covariance @ posterior.jacobian.mT
+        total_covariance = posterior_covariance / TYPICAL_ERROR**2 + template_covariance
         # Alignment cannot make a track less certain than it was, except by moving it.
-        excess = _trace(total) / (_trace(track.covariance) + shift.square().sum(1))
-        total = total / excess.clamp(min=1)[:, None, None]
-        pose = PatchPose(track.xy + shift, found.jacobian @ start.jacobian, total)
-        return _Found(pose, gain, correlation)
+        excess = _trace(total_covariance) / (_trace(track.covariance) + shift.square().sum(1))
+        pose = PatchPose(
+            xy=track.xy + shift,
+            jacobian=posterior.jacobian @ template.jacobian,
+            covariance=total_covariance / excess.clamp(min=1)[:, None, None],
+        )
+        return _Alignments(pose, gain, correlation)
 
 
 def _list_batches(
-    pending: Tensor, frames: np.ndarray, step: int
+    pending: Tensor, frames: np.ndarray, direction: int
 ) -> Iterator[tuple[Tensor, Tensor]]:
     """Yield the rows and columns of a mask (N, F), passing through frames (F,) in a direction.
 
     No batch continues past a waypoint. It lists the frames of a row together, as they share a
     template.
     """
-    order = np.arange(len(frames))[::step]
+    order = np.arange(len(frames))[::direction]
+    after_waypoints = np.flatnonzero(frames[order] % WAYPOINT_INTERVAL == 0) + 1
     is_used = pending.any(0).cpu().numpy()
-    for part in np.split(order, np.flatnonzero(frames[order] % WAYPOINT_INTERVAL == 0) + 1):
-        if not is_used[part].any():
+    for interval in np.split(order, after_waypoints):
+        if not is_used[interval].any():
             continue
-        columns = torch.from_numpy(part.copy()).to(pending.device)
-        batches = pending[:, columns].nonzero().split(BATCH_POSITIONS)
-        yield from ((batch[:, 0], columns[batch[:, 1]]) for batch in batches)
+        columns = torch.from_numpy(interval.copy()).to(pending.device)
+        for batch in pending[:, columns].nonzero().split(BATCH_POSITIONS):
+            rows, within_interval = batch.unbind(1)
+            yield rows, columns[within_interval]
+
+
+def _transform(matrices: Tensor, vectors: Tensor) -> Tensor:
+    """Multiply vectors (n, 2) by matrices (n, 2, 2)."""
+    return (matrices * vectors[:, None]).sum(2)
 
 
 def _invert(matrices: Tensor) -> Tensor:

@@ -1,14 +1,19 @@
 """Correct the tracks of queries on objects that are too small or too fast for optical flow.
 
-Each such query has a `Pursuit` in both directions of time. These run on the host, and look a fixed
-number of frames past the requested ones, so that a result does not depend on the request.
+`SmallObjectTracker` is used in three steps, of which the last two are repeated in each window:
 
-Shapes: N queries, F frames. Positions are in processing pixels.
+1. `start` gives each query on a small object a forward and a backward `Pursuit`.
+2. `advance` lets the pursuits examine more frames. Where an object has left its track, they record
+   a `Sighting` for each frame.
+3. `apply` writes the sightings into the tracks.
+
+Shapes: N queries, F frames, S sightings. Tracks and queries are tensors in processing pixels,
+whereas pursuits work on the CPU in original pixels.
 """
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Self
+from typing import Any, NamedTuple, Self
 
 import numpy as np
 import torch
@@ -24,14 +29,18 @@ from omni.tracking.small_objects.silhouettes import Silhouette, find_silhouettes
 
 __all__ = ["Pursuits", "SmallObjectTracker"]
 
-_STEPS = 1, -1
-
 
 @dataclass
 class Pursuits(ArrayRecord):
-    """The forward and backward `Pursuit` (N, 2) of each query, or None for an ordinary one."""
+    """The pursuits of N queries. A subset shares them with the whole, so both advance together.
 
-    items: np.ndarray
+    Attributes:
+        forward: (N,) each query's `Pursuit` into later frames, or None if it is on no small object.
+        backward: (N,) each query's `Pursuit` into earlier frames, or None.
+    """
+
+    forward: np.ndarray
+    backward: np.ndarray
 
     def subset(self, index: Any) -> Self:
         """Select rows, by an index that may be on any device."""
@@ -40,15 +49,50 @@ class Pursuits(ArrayRecord):
     @property
     def rows(self) -> np.ndarray:
         """Indices of the queries on small objects."""
-        return np.flatnonzero(self.items[:, 0])
+        return np.flatnonzero(self.forward)
+
+
+class _Visit(NamedTuple):
+    """A frame that a pursuit has yet to examine.
+
+    Attributes:
+        pursuit: The pursuit.
+        track_index: Index of its query among the queries on small objects.
+        frame: Index of the frame in the video.
+        ends_window: Whether the pursuit leaves the window after this frame.
+    """
+
+    pursuit: Pursuit
+    track_index: int
+    frame: int
+    ends_window: bool
+
+
+@dataclass
+class _Sightings(ArrayRecord):
+    """Sightings as tensors, with the cells of the (N, F) tracks that they replace.
+
+    Attributes:
+        row: (S,) indices among the N queries.
+        column: (S,) indices among the F frames.
+        xy: (S, 2) positions in original pixels.
+        sigma: (S,) standard deviations in original pixels; undefined where `lost`.
+        lost: (S,) mask of the positions at which the object was expected but not found.
+    """
+
+    row: Tensor
+    column: Tensor
+    xy: Tensor
+    sigma: Tensor
+    lost: Tensor
 
 
 @dataclass(frozen=True)
 class SmallObjectTracker:
-    """Pursues the small objects under queries, window by window.
+    """Tracks the small objects under queries, window by window.
 
     Attributes:
-        video: Loaded frames.
+        video: The original frames, which must be loaded.
     """
 
     video: OriginalFrames
@@ -56,19 +100,25 @@ class SmallObjectTracker:
     def start(
         self, frames: np.ndarray, xy: Tensor, objects: Sequence[Silhouette | None] | None = None
     ) -> Pursuits:
-        """Start queries (N, 2) in frames (N,), on the given objects or on those under them."""
+        """Create the pursuits of the queries that lie on small objects.
+
+        Args:
+            frames: (N,) frame indices of the queries.
+            xy: (N, 2) positions of the queries.
+            objects: The small object of each query, or None for a query without one. By default,
+                the objects are recognized in the frames.
+        """
         points = self._to_original(xy)
-        items = np.full((len(xy), 2), None)
-        for t in np.unique(frames).tolist():
-            rows = np.flatnonzero(frames == t)
-            if objects is None:
-                found = find_silhouettes(self.video, t, points[rows])
-            else:
-                found = [objects[n] for n in rows.tolist()]
-            for n, silhouette in zip(rows, found, strict=True):
-                if silhouette:
-                    items[n] = [Pursuit(silhouette, t, points[n]) for _ in _STEPS]
-        return Pursuits(items)
+        if objects is None:
+            objects = self._find_objects(frames, points)
+
+        pursuits = Pursuits(forward=np.full(len(xy), None), backward=np.full(len(xy), None))
+        for row, frame in enumerate(frames.tolist()):
+            silhouette = objects[row]
+            if silhouette is not None:
+                pursuits.forward[row] = Pursuit(silhouette, frame, points[row])
+                pursuits.backward[row] = Pursuit(silhouette, frame, points[row])
+        return pursuits
 
     def advance(
         self,
@@ -77,65 +127,129 @@ class SmallObjectTracker:
         frames: np.ndarray,
         track: Callable[[np.ndarray, np.ndarray], TrackEstimate],
     ) -> None:
-        """Advance pursuits until their sightings in some frames are final.
+        """Run pursuits through a window, far enough that `apply` can correct the requested frames.
 
         Args:
-            pursuits: Pursuits that have passed through all earlier windows.
-            span: Frames of the current window.
-            frames: (F,) ascending frames in it.
-            track: Returns the refined tracks of some rows in ascending frames of the window.
+            pursuits: Pursuits, which are updated in place. They must have passed through all
+                windows from their queries to this one.
+            span: All frames of the window.
+            frames: (F,) requested frames of the window, in ascending order.
+            track: Maps rows of `pursuits` and ascending frames of the window to refined tracks. It
+                is called at most once, possibly with other frames than the requested ones.
         """
         rows = pursuits.rows
-        visits = list[tuple[int, int, int]]()
-        for way, step in enumerate(_STEPS):
-            ahead = np.array(span[::step])
-            goal = frames[::step][-1]
-            ahead = ahead[step * (ahead - goal) < MAX_REVISED_FRAMES]
-            for k, pursuit in enumerate(pursuits.items[rows, way]):
-                if step * (goal - pursuit.start) > 0:
-                    visits += [
-                        (way, t, k) for t in ahead[step * (ahead - pursuit.frame) > 0].tolist()
-                    ]
+        visits = _plan_visits(pursuits.backward[rows], span, goal=frames[0], direction=-1)
+        visits += _plan_visits(pursuits.forward[rows], span, goal=frames[-1], direction=1)
         if not visits:
             return
-        visited = np.unique([t for _, t, _ in visits])
-        tracks = track(rows, visited)
+
+        visited_frames = np.unique([visit.frame for visit in visits])
+        tracks = track(rows, visited_frames)
         xy = self._to_original(tracks.xy)
         jacobian = tracks.jacobian.cpu().numpy()
-        # Frame by frame, they touch few pages of the video.
-        for way, t, k in sorted(visits, key=lambda visit: _STEPS[visit[0]] * visit[1]):
-            pursuit = pursuits.items[rows[k], way]
-            cell = (k, visited.searchsorted(t))
-            pursuit.advance(t, xy[cell], jacobian[cell])
-            if t == span[:: _STEPS[way]][-1]:
-                pursuit.settle()
+
+        for visit in visits:
+            cell = (visit.track_index, visited_frames.searchsorted(visit.frame))
+            visit.pursuit.advance(visit.frame, xy[cell], jacobian[cell])
+            if visit.ends_window:
+                visit.pursuit.settle()
 
     def apply(self, pursuits: Pursuits, frames: np.ndarray, tracks: TrackEstimate) -> TrackEstimate:
-        """Return tracks in frames (F,) with the sightings that `advance` has made."""
-        columns = {t: k for k, t in enumerate(frames.tolist())}
-        region = self.video.region
-        table = [
-            (row, columns[t], *xy, sigma)
-            for row in pursuits.rows
-            for pursuit in pursuits.items[row]
-            for t, (xy, sigma) in pursuit.sightings.items()
-            if t in columns
-        ]
-        if not table:
+        """Replace tracks by the paths of the small objects that have left them.
+
+        Args:
+            pursuits: Pursuits that `advance` has run for `frames`.
+            frames: (F,) frame indices.
+            tracks: (N, F) tracks in these frames. They are not modified.
+
+        Returns:
+            The corrected tracks. Where an object has left its track and was not found, the point is
+            lost, lies on the extrapolated path, and keeps the sigma of the track.
+        """
+        sightings = _collect_sightings(pursuits, frames, tracks.xy.device)
+        if sightings is None:
             return tracks
-        values = torch.from_numpy(np.array(table, np.float32)).to(tracks.xy.device)
-        # Another tracker may well see an object whose silhouette has changed.
-        is_imported = (tracks.source[values[:, :2].long().unbind(1)] == IMPORTED).any(1)
-        values = values[values[:, 4].isfinite() | ~is_imported]
-        cells = values[:, :2].long().unbind(1)
-        lost = values[:, 4].isinf()
-        xy = rescale(values[:, 2:4], region.extent, region.size)
-        sigma = tracks.sigma[cells].where(lost, values[:, 4] * region.scale)
-        found = TrackEstimate.from_positions(xy, torch.ones_like(sigma), sigma)
-        found.source.fill_(SILHOUETTE)
+
+        # Another tracker may well see an object that is lost because its silhouette has changed.
+        is_imported = (tracks.source[sightings.row, sightings.column] == IMPORTED).any(1)
+        sightings = sightings.subset(~(sightings.lost & is_imported))
+        cells = (sightings.row, sightings.column)
+
+        region = self.video.region
+        replacement = TrackEstimate.from_positions(
+            xy=rescale(sightings.xy, region.extent, region.size),
+            visibility=torch.ones_like(sightings.sigma),
+            sigma=torch.where(sightings.lost, tracks.sigma[cells], sightings.sigma * region.scale),
+        )
+        replacement = replace(replacement, lost=sightings.lost, mismatched=sightings.lost)
+        replacement.source.fill_(SILHOUETTE)
+
         corrected = TrackEstimate(*(array.clone() for array in vars(tracks).values()))
-        corrected.assign(cells, replace(found, lost=lost, mismatched=lost))
+        corrected.assign(cells, replacement)
         return corrected
 
+    def _find_objects(self, frames: np.ndarray, points: np.ndarray) -> list[Silhouette | None]:
+        """Return the small object, if any, under original positions (N, 2) in frames (N,)."""
+        objects: list[Silhouette | None] = [None] * len(points)
+        for frame in np.unique(frames).tolist():
+            rows = np.flatnonzero(frames == frame)
+            silhouettes = find_silhouettes(self.video, frame, points[rows])
+            for row, silhouette in zip(rows.tolist(), silhouettes, strict=True):
+                objects[row] = silhouette
+        return objects
+
     def _to_original(self, xy: Tensor) -> np.ndarray:
+        """Convert positions (..., 2) from processing to original pixels, on the CPU."""
         return rescale(xy.cpu().numpy(), self.video.region.size, self.video.region.extent)
+
+
+def _plan_visits(pursuits: np.ndarray, span: range, goal: int, direction: int) -> list[_Visit]:
+    """List the frames of a window that pursuits must examine, in the order to examine them.
+
+    Args:
+        pursuits: One `Pursuit` for each query on a small object.
+        span: All frames of the window.
+        goal: The farthest requested frame.
+        direction: 1 if the pursuits run forward in time, and -1 if they run backward.
+    """
+    # A pursuit that detects a departure revises earlier frames. It must therefore run past the
+    # goal, or a track would depend on which other frames are requested.
+    route = np.array(span[::direction])
+    window_end = int(route[-1])
+    route = route[direction * (route - goal) < MAX_REVISED_FRAMES]
+
+    visits = []
+    for track_index, pursuit in enumerate(pursuits):
+        if direction * (goal - pursuit.start) <= 0:
+            continue  # nothing is requested on this side of the query
+        remaining = route[direction * (route - pursuit.frame) > 0]
+        for frame in remaining.tolist():
+            visits.append(_Visit(pursuit, track_index, frame, ends_window=frame == window_end))
+
+    # The video is memory-mapped. Going frame by frame needs few of its pages at a time.
+    return sorted(visits, key=lambda visit: direction * visit.frame)
+
+
+def _collect_sightings(
+    pursuits: Pursuits, frames: np.ndarray, device: torch.device
+) -> _Sightings | None:
+    """Gather the sightings in frames (F,) on a device, or return None if there are none."""
+    column_of_frame = {frame: column for column, frame in enumerate(frames.tolist())}
+    entries = [
+        (row, column_of_frame[frame], sighting.xy, sighting.sigma, sighting.lost)
+        for row in pursuits.rows.tolist()
+        for pursuit in (pursuits.forward[row], pursuits.backward[row])
+        for frame, sighting in pursuit.sightings.items()
+        if frame in column_of_frame
+    ]
+    if not entries:
+        return None
+
+    rows, columns, xy, sigma, lost = zip(*entries, strict=True)
+    return _Sightings(
+        row=torch.tensor(rows, device=device),
+        column=torch.tensor(columns, device=device),
+        xy=torch.tensor(np.array(xy, np.float32), device=device),
+        sigma=torch.tensor(np.array(sigma, np.float32), device=device),
+        lost=torch.tensor(lost, device=device),
+    )

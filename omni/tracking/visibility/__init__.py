@@ -1,5 +1,11 @@
-"""Whether a point is visible, and why not.
+"""Decide whether a point is visible, and explain why it is not.
 
-`rules` makes every decision. `contradiction` is the test of a position's colors that it uses, and
-`lost_tracks` warns about the tracks that fail.
+A tracker estimates whether a point is *occluded*. A point can also be *lost*, if its position
+probably belongs to another surface, or *unobservable*, for example outside the frame.
+
+- `rules` holds the decisions that all trackers share, and lists their order.
+- `contradiction` is the color test that `rules` uses. It works on the processed frames.
+- `verification` tests refined tracks in the original frames, which show smaller details. It raises
+  sigma or marks the point as lost, before `rules` applies.
+- `lost_tracks` warns the user about finished tracks that are lost.
 """

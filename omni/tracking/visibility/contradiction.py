@@ -11,6 +11,8 @@ Shapes: N queries, M frames, K suspect positions, P samples. Positions are in pr
 colors in 8-bit gray levels.
 """
 
+from dataclasses import dataclass
+
 import numpy as np
 import torch
 from torch import Tensor
@@ -18,6 +20,7 @@ from torch import Tensor
 from omni.correspondences.appearance import estimate_noise
 from omni.geometry.bilinear import sample_video
 from omni.geometry.coords import tolerance_scale
+from omni.geometry.records import ArrayRecord
 
 __all__ = ["AppearanceCheck"]
 
@@ -25,7 +28,7 @@ TOLERANCE = 6.0
 """Unexplained color difference above which a position is contradicted, in noise levels."""
 
 STRICT_TOLERANCE = 2.0
-"""The same where the surroundings have not changed, which rules out a change of light or pose."""
+"""Tolerance where the surroundings have not changed, which rules out a change of light or pose."""
 
 UNCHANGED_TOLERANCE = 0.5
 """Median difference up to which the surroundings have not changed, in noise levels."""
@@ -34,7 +37,7 @@ OFFSET_RADII_PX = (1.0, 2.5)
 """Radii of the rings on which the query's color may also be found, at a 256 px short side."""
 
 SURROUND_RADIUS_PX = 12.0
-"""Radius of the ring that shows the local illumination and the background, at the same size."""
+"""Radius of the ring that shows the illumination and the background, at a 256 px short side."""
 
 NUM_DIRECTIONS = 8
 """Number of samples on each ring."""
@@ -45,17 +48,51 @@ MAX_GAIN = 4.0
 MIN_OPACITY = 0.5
 """Smallest fraction of a point's own color that blur leaves."""
 
+_CORE = slice(1 + NUM_DIRECTIONS)
+"""Samples of a patch at its center, which comes first, and on its innermost ring."""
+
+_INSIDE = slice(-NUM_DIRECTIONS)
+"""Samples of a patch at its center and on the rings of `OFFSET_RADII_PX`."""
+
+_SURROUNDINGS = slice(-NUM_DIRECTIONS, None)
+"""Samples of a patch on its outermost ring."""
+
+
+@dataclass
+class _Queries(ArrayRecord):
+    """The appearance of N queries.
+
+    Attributes:
+        patch: (N, P, 3) colors around the queries.
+        frame_mean: (N, 1, 3) mean colors of their frames.
+        frame_deviation: (N, 1, 3) standard deviations of the colors of their frames.
+        noise: (N,) noise levels of their frames.
+    """
+
+    patch: Tensor
+    frame_mean: Tensor
+    frame_deviation: Tensor
+    noise: Tensor
+
+    def match_exposure(self, mean: Tensor, deviation: Tensor) -> Tensor:
+        """Return the patches (N, P, 3) as in a frame with another mean and deviation (3,)."""
+        gain = deviation / self.frame_deviation
+        return ((self.patch - self.frame_mean) * gain + mean).clamp(0, 255)
+
 
 class AppearanceCheck:
-    """Compares positions in the frames (T, h, w, 3) uint8 of a video with their queries.
+    """Compares the colors at tracked positions with the colors at their queries.
 
-    It computes on `device`, to which it copies one frame at a time.
+    Args:
+        frames: (T, h, w, 3) uint8 processed frames.
+        device: Device of the tracks, to which one frame at a time is copied.
     """
 
     def __init__(self, frames: np.ndarray, device: torch.device | str = "cpu"):
         self._frames = frames
         self._device = device
-        self._statistics = dict[int, Tensor]()
+        self._statistics: dict[int, Tensor] = {}
+
         angle = 2 * np.pi * np.arange(NUM_DIRECTIONS) / NUM_DIRECTIONS
         ring = np.stack([np.cos(angle), np.sin(angle)], -1) * tolerance_scale(frames.shape[1:3])
         rings = [radius * ring for radius in (*OFFSET_RADII_PX, SURROUND_RADIUS_PX)]
@@ -76,51 +113,63 @@ class AppearanceCheck:
         contradicted = torch.zeros_like(tested)
         if not tested.any():
             return contradicted
-        patches = xy.new_empty(len(xy), len(self._offsets), 3)
-        statistics = xy.new_empty(len(xy), 3, 3)
-        for t in query_frames.unique().tolist():
-            rows = (query_frames == t).nonzero()[:, 0]
-            patches[rows] = _sample(self._load(t), query_xy[rows, None] + self._offsets)
-            statistics[rows] = self._describe_frame(t)
-        centers = patches[:, 0].contiguous()
-        query_noise = statistics[:, 2, 0].contiguous()
+
+        queries = self._describe_queries(query_frames, query_xy)
+        query_colors = queries.patch[:, 0].contiguous()
         for column, t in enumerate(frames.tolist()):
             frame = self._load(t)
-            mean, deviation, noise = self._describe_frame(t)
-            unit = torch.maximum(noise[0], query_noise)
+            mean, deviation, frame_noise = self._describe_frame(t)
+            noise = torch.maximum(frame_noise, queries.noise)
+
             # One sample clears most positions.
-            changed = _measure(_sample(frame, xy[:, column]) - centers) > STRICT_TOLERANCE * unit
-            rows = (changed & tested[:, column] & (query_frames != t)).nonzero()[:, 0]
-            if len(rows):
-                query = patches[rows]
-                old = statistics[rows, :, None]
-                seen = _sample(frame, xy[rows, column, None] + self._offsets)
-                around = _median(_measure((seen - query)[:, -NUM_DIRECTIONS:]))[:, 0] / unit[rows]
-                limit = torch.where(around < UNCHANGED_TOLERANCE, STRICT_TOLERANCE, TOLERANCE)
-                limit *= unit[rows]
-                # Most of the others have only moved a little.
-                kept = (
-                    _measure(seen[:, :-NUM_DIRECTIONS] - query[:, :1]).amin(1) > limit
-                ).nonzero()
-                rows, query, old, seen, limit = (
-                    v[kept[:, 0]] for v in (rows, query, old, seen, limit)
-                )
-                exposed = ((query - old[:, 0]) * (deviation / old[:, 1]) + mean).clamp(0, 255)
-                error = _compare(torch.cat([query, exposed]), seen.repeat(2, 1, 1))
-                contradicted[rows, column] = error.view(2, len(rows)).amin(0) > limit
+            change = _max_norm(_sample(frame, xy[:, column]) - query_colors)
+            suspect = (change > STRICT_TOLERANCE * noise) & tested[:, column] & (query_frames != t)
+            rows = suspect.nonzero()[:, 0]
+            if not len(rows):
+                continue
+
+            # Most of the others have only moved a little.
+            seen = _sample(frame, xy[rows, column, None] + self._offsets)
+            tolerance = _choose_tolerance(queries.patch[rows], seen, noise[rows])
+            nearby_change = _max_norm(seen[:, _INSIDE] - query_colors[rows, None]).amin(1)
+            remaining = (nearby_change > tolerance).nonzero()[:, 0]
+            rows = rows[remaining]
+
+            # The rest must match their query either as it is, or at the exposure of this frame.
+            suspects = queries.subset(rows)
+            variants = torch.cat([suspects.patch, suspects.match_exposure(mean, deviation)])
+            error = _compare(variants, seen[remaining].repeat(2, 1, 1))
+            contradicted[rows, column] = error.view(2, len(rows)).amin(0) > tolerance[remaining]
         return contradicted
 
+    def _describe_queries(self, frames: Tensor, xy: Tensor) -> _Queries:
+        """Sample the appearance of queries (N, 2) in their frames (N,)."""
+        queries = _Queries(
+            patch=xy.new_empty(len(xy), len(self._offsets), 3),
+            frame_mean=xy.new_empty(len(xy), 1, 3),
+            frame_deviation=xy.new_empty(len(xy), 1, 3),
+            noise=xy.new_empty(len(xy)),
+        )
+        for t in frames.unique().tolist():
+            rows = (frames == t).nonzero()[:, 0]
+            patch = _sample(self._load(t), xy[rows, None] + self._offsets)
+            mean, deviation, noise = self._describe_frame(t)
+            queries.assign(rows, _Queries(patch, mean, deviation, noise))
+        return queries
+
     def _load(self, t: int) -> Tensor:
+        """Return one frame (1, h, w, 3) on the device."""
         return torch.from_numpy(self._frames[t : t + 1]).to(self._device)
 
-    def _describe_frame(self, t: int) -> Tensor:
-        """Return the mean, standard deviation and noise level (3, 3) of a frame's channels."""
+    def _describe_frame(self, t: int) -> tuple[Tensor, Tensor, Tensor]:
+        """Return a frame's mean color (3,), its standard deviation (3,) and its noise level ()."""
         if t not in self._statistics:
             colors = self._frames[t, ::4, ::4].reshape(-1, 3).astype(np.float32)
             noise = np.full(3, 255 * estimate_noise(self._frames[t]))
             values = np.array([colors.mean(0), colors.std(0) + 1, noise], np.float32)
             self._statistics[t] = torch.from_numpy(values).to(self._device)
-        return self._statistics[t]
+        mean, deviation, channel_noise = self._statistics[t]
+        return mean, deviation, channel_noise[0]
 
 
 def _sample(frame: Tensor, xy: Tensor) -> Tensor:
@@ -128,22 +177,34 @@ def _sample(frame: Tensor, xy: Tensor) -> Tensor:
     return sample_video(frame, xy, xy.new_zeros((), dtype=torch.long))
 
 
+def _choose_tolerance(query: Tensor, seen: Tensor, noise: Tensor) -> Tensor:
+    """Return the color difference (K,) that patches (K, P, 3) may have at noise levels (K,)."""
+    changes = _max_norm((seen - query)[:, _SURROUNDINGS])
+    is_unchanged = _median(changes)[:, 0] / noise < UNCHANGED_TOLERANCE
+    return torch.where(is_unchanged, STRICT_TOLERANCE, TOLERANCE) * noise
+
+
 def _compare(query: Tensor, seen: Tensor) -> Tensor:
     """Return the color difference (K,) of patches (K, P, 3) that no local effect explains."""
-    (a, around_a), (b, around_b) = (p.tensor_split([-NUM_DIRECTIONS], 1) for p in (query, seen))
-    core_a, core_b = (patch[:, : 1 + NUM_DIRECTIONS].mean(1, keepdim=True) for patch in (a, b))
-    around_a = _median(around_a)
-    around_b = _median(around_b)
+    query_center = query[:, :1]
+    query_core = query[:, _CORE].mean(1, keepdim=True)
+    seen_core = seen[:, _CORE].mean(1, keepdim=True)
+    query_around = _median(query[:, _SURROUNDINGS])
+    seen_around = _median(seen[:, _SURROUNDINGS])
+
     # A shadow darkens the surroundings too, whereas a lost object leaves them as they were.
-    gain = (around_b.sum(-1, keepdim=True) + 1) / (around_a.sum(-1, keepdim=True) + 1)
-    shaded = (core_a * gain.clamp(1 / MAX_GAIN, MAX_GAIN)).clamp(0, 255)
-    differences = [
-        b - a[:, :1],
-        _subtract_blend(b, core_a, shaded),
-        _subtract_blend(core_b, core_a, around_b + MIN_OPACITY * (core_a - around_b)),
-        _subtract_blend(core_a, core_b, around_a + MIN_OPACITY * (core_b - around_a)),
+    gain = (seen_around.sum(-1, keepdim=True) + 1) / (query_around.sum(-1, keepdim=True) + 1)
+    query_shaded = (query_core * gain.clamp(1 / MAX_GAIN, MAX_GAIN)).clamp(0, 255)
+    query_blurred = seen_around + MIN_OPACITY * (query_core - seen_around)
+    seen_blurred = query_around + MIN_OPACITY * (seen_core - query_around)
+
+    residuals = [
+        seen[:, _INSIDE] - query_center,  # after a small offset
+        _subtract_blend(seen[:, _INSIDE], query_core, query_shaded),  # after a shadow
+        _subtract_blend(seen_core, query_core, query_blurred),  # after blur in this frame
+        _subtract_blend(query_core, seen_core, seen_blurred),  # after blur in the query's frame
     ]
-    return _measure(torch.cat(differences, 1)).amin(1)
+    return _max_norm(torch.cat(residuals, 1)).amin(1)
 
 
 def _median(ring: Tensor) -> Tensor:
@@ -160,7 +221,7 @@ def _subtract_blend(colors: Tensor, first: Tensor, second: Tensor) -> Tensor:
     return offset - weight.clamp(0, 1) * axis
 
 
-def _measure(difference: Tensor) -> Tensor:
+def _max_norm(difference: Tensor) -> Tensor:
     """Return the largest absolute channel (...) of color differences (..., 3)."""
     red, green, blue = difference.abs().unbind(-1)
     return torch.maximum(torch.maximum(red, green), blue)

@@ -18,56 +18,86 @@ log = logging.getLogger(__name__)
 MIN_REPORTED_TIMES = 2
 """Number of lost positions from which a track is reported. One is common next to an occlusion."""
 
-MAX_NAMED_TRACKS, MAX_DESCRIBED_TRACKS = 3, 1000
-"""Numbers of tracks that a warning names, and that are described for the report."""
+MAX_NAMED_TRACKS = 3
+"""Number of tracks that the warning names."""
+
+MAX_DESCRIBED_TRACKS = 1000
+"""Number of tracks that are described for the report."""
 
 
 def warn_about_lost_tracks(tracks: Tracks, scene: SceneAnalysis) -> list[str]:
-    """Log how many tracks are contradicted or vanish at once, if any, and describe each of them."""
+    """Log one warning if any tracks contradict their query or vanish right after it.
+
+    Returns:
+        A description of each such track, up to `MAX_DESCRIBED_TRACKS`, with its index and its query
+        (t, y, x): "#0 at 0,81,41 in frames 1-4".
+    """
     queries = tracks.query_points
     times = tracks.timeline.times
     lost = tracks.lost & scene.are_connected(queries[:, 0], times)
     lost |= _find_vanished(tracks, scene)
-    rows = np.flatnonzero(lost.sum(1) >= np.clip(len(times) - 1, 1, MIN_REPORTED_TIMES)).tolist()
-    if rows:
-        log.warning(
-            "%d of %d tracks (%s) are hidden or lost: their appearance contradicts the query, or "
-            "they vanish right after it. `omni view` shows and corrects them",
-            len(rows),
-            len(queries),
-            ", ".join(f"#{row}" for row in rows[:MAX_NAMED_TRACKS])
-            + ", ..." * (len(rows) > MAX_NAMED_TRACKS),
-        )
-    return [
-        f"#{row} at {','.join(f'{value:g}' for value in queries[row])} in frames "
-        + scene.store.timeline.format_frames(np.rint(times[lost[row]]).astype(int).tolist())
-        for row in rows[:MAX_DESCRIBED_TRACKS]
-    ]
+    min_lost_times = np.clip(len(times) - 1, 1, MIN_REPORTED_TIMES)
+    rows = np.flatnonzero(lost.sum(1) >= min_lost_times).tolist()
+    if not rows:
+        return []
+
+    names = [f"#{row}" for row in rows[:MAX_NAMED_TRACKS]]
+    if len(rows) > MAX_NAMED_TRACKS:
+        names.append("...")
+    log.warning(
+        "%d of %d tracks (%s) are hidden or lost: their appearance contradicts the query, or "
+        "they vanish right after it. `omni view` shows and corrects them",
+        len(rows),
+        len(queries),
+        ", ".join(names),
+    )
+
+    descriptions = []
+    for row in rows[:MAX_DESCRIBED_TRACKS]:
+        query = ",".join(f"{value:g}" for value in queries[row])
+        frames = np.rint(times[lost[row]]).astype(int).tolist()
+        frame_ranges = scene.store.timeline.format_frames(frames)
+        descriptions.append(f"#{row} at {query} in frames {frame_ranges}")
+    return descriptions
 
 
 def _find_vanished(tracks: Tracks, scene: SceneAnalysis) -> np.ndarray:
-    """Return the (N, M) positions of tracks that are seen only at their query, without reason.
+    """Return an (N, M) mask of the unexplained gaps in tracks that are seen only at their query.
 
-    Leaving the frame or the shot is a reason, and so is a labeled object that covers the point.
+    Leaving the frame or the shot explains a gap, and so does a labeled object over the point.
     """
-    queries = tracks.query_points
     times = tracks.timeline.times
-    labels = scene.store.labels
-    region = scene.store.region
-    elapsed = np.abs(times - queries[:, :1])
     vanished = np.zeros(tracks.visible.shape, bool)
-    if not np.isin(scene.store.timeline.times, times).all():  # it may return in the other frames
-        return vanished
-    rows = np.flatnonzero(~(tracks.visible & (elapsed >= 1)).any(1))
+    if not np.isin(scene.store.timeline.times, times).all():
+        return vanished  # a point may return in the frames that were not tracked
+
+    query_times = tracks.query_points[:, :1]
+    elapsed = np.abs(times - query_times)
+    is_seen_again = (tracks.visible & (elapsed >= 1)).any(1)
+    rows = np.flatnonzero(~is_seen_again)
     xy = tracks.tracks[rows]
     elapsed = elapsed[rows]
+
     # The visibility is exactly 0 where a point is known to be unobservable.
-    unexplained = (elapsed >= 1) & (tracks.visibility[rows] > 0) & region.contains(xy)
-    if labels is not None and len(rows):
-        locate = scene.flow_graph.locate_pixels
-        starts = queries[rows]
-        own = labels[np.rint(starts[:, 0]).astype(int), *locate(region.query_positions(starts))]
-        found = labels[np.rint(times).astype(int), *locate(region.to_processing(xy))]
-        unexplained &= np.isin(found, (0, UNKNOWN_LABEL)) | (found == own[:, None])
-    vanished[rows] = unexplained & (unexplained & (elapsed < 2)).any(1, keepdims=True)
+    unexplained = (elapsed >= 1) & (tracks.visibility[rows] > 0) & scene.store.region.contains(xy)
+    unexplained &= ~_is_under_other_object(scene, tracks.query_points[rows], times, xy)
+    vanishes_at_once = (unexplained & (elapsed < 2)).any(1, keepdims=True)
+    vanished[rows] = unexplained & vanishes_at_once
     return vanished
+
+
+def _is_under_other_object(
+    scene: SceneAnalysis, queries: np.ndarray, times: np.ndarray, xy: np.ndarray
+) -> np.ndarray:
+    """Return a mask of the positions (N, M, 2) on another labeled object than their query's."""
+    labels = scene.store.labels
+    if labels is None or not len(queries):
+        return np.zeros(xy.shape[:2], bool)
+
+    region = scene.store.region
+    locate = scene.flow_graph.locate_pixels
+    query_frames = np.rint(queries[:, 0]).astype(int)
+    query_labels = labels[query_frames, *locate(region.query_positions(queries))]
+    track_labels = labels[np.rint(times).astype(int), *locate(region.to_processing(xy))]
+    is_object = ~np.isin(track_labels, (0, UNKNOWN_LABEL))  # 0 is the background
+    return is_object & (track_labels != query_labels[:, None])

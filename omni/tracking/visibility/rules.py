@@ -51,12 +51,12 @@ class Origins(ArrayRecord):
 
     @property
     def frame(self) -> Tensor:
-        """(N,) indices of those frames."""
+        """(N,) indices of the frames nearest to the queries."""
         return self.time.round().long()
 
 
 class VisibilityRules:
-    """The rules that depend on the video.
+    """Applies the rules 2 and 3 to the tracks of one video.
 
     Args:
         scene: Properties of the video.
@@ -90,19 +90,25 @@ class VisibilityRules:
         return replace(tracks, visibility=visibility, lost=tracks.lost & ~at_query)
 
     def mark_contradicted_by_all(self, track: Tracks, keypoints: np.ndarray) -> None:
-        """Mark in place where one track contradicts each of the queries (S, 3) it passes through.
+        """Mark a track as lost, in place, where its colors contradict all of its keypoints.
 
-        Its times must be ascending and include every frame.
+        Args:
+            track: One track, whose times must be ascending and include every frame.
+            keypoints: (S, 3) queries through which the track passes.
         """
         times = track.timeline.times
-        count = len(keypoints)
-        xy = track.tracks[:, np.searchsorted(times, np.rint(times))].repeat(count, 0)
-        lost = self.find_contradicted(keypoints, times, xy, track.visible.repeat(count, 0)).all(0)
-        elapsed = np.abs(times[lost] - keypoints[:, :1]).min(0)
+        nearest_frame_columns = np.searchsorted(times, np.rint(times))
+        xy = track.tracks[:, nearest_frame_columns].repeat(len(keypoints), axis=0)
+        tested = track.visible.repeat(len(keypoints), axis=0)
+        lost = self.find_contradicted(keypoints, times, xy, tested).all(0)
+
+        keypoint_times = keypoints[:, :1]
+        elapsed = np.abs(times[lost] - keypoint_times).min(0)
         drift = compute_lost_sigma(elapsed, self._region.size) / self._region.scale
         track.sigma[0, lost] = np.hypot(track.sigma[0, lost], drift)
         track.visibility[0, lost] = np.minimum(track.visibility[0, lost], VISIBLE_PROBABILITY)
-        track.visible[0, lost] = track.confidence[0, lost] = 0
+        track.visible[0, lost] = False
+        track.confidence[0, lost] = 0
 
     def find_contradicted(
         self, queries: np.ndarray, times: np.ndarray, xy: np.ndarray, tested: np.ndarray
@@ -116,9 +122,8 @@ class VisibilityRules:
             tested: (N, M) mask of the positions to test.
         """
         origins, positions = self._to_device(queries, xy)
-        return (
-            self._find_contradicted(origins, times, positions, self._upload(tested)).cpu().numpy()
-        )
+        contradicted = self._find_contradicted(origins, times, positions, self._upload(tested))
+        return contradicted.cpu().numpy()
 
     def name_reasons(
         self, track: Tracks, unedited: Tracks, raw_visibility: np.ndarray, occluder: np.ndarray
@@ -133,14 +138,15 @@ class VisibilityRules:
         """
         times = track.timeline.times
         origins, xy = self._to_device(track.query_points, track.tracks)
-        by_rule = self._find_unobservable(origins, times, xy)
+        unobservable = self._find_unobservable(origins, times, xy)
         reasons = {
             "": track.visible,
             "hidden manually": (track.visibility == 0) & (unedited.visibility > 0),
-            **{name: mask.cpu().numpy() for name, mask in by_rule.items()},
+            **{name: mask.cpu().numpy() for name, mask in unobservable.items()},
             "no reliable flow": ~self.scene.are_connected(track.query_points[:, 0], times),
             "appearance contradicts the query": unedited.lost,
         }
+
         by_surface = np.char.mod("occluded by a surface at depth %.0f", occluder)
         occlusion = np.where(np.isfinite(occluder), by_surface, "occluded")
         conditions = [*(mask[0] for mask in reasons.values()), raw_visibility < VISIBLE_PROBABILITY]
@@ -150,27 +156,45 @@ class VisibilityRules:
         self, origins: Origins, times: np.ndarray, xy: Tensor, tested: Tensor
     ) -> Tensor:
         """Do `find_contradicted` on the device, for positions (N, M, 2) in processing pixels."""
-        starts = origins.frame
         frames = np.rint(times).astype(int)
-        lost = self._appearance.find_contradictions(starts, origins.xy, frames, xy, tested)
-        if not lost.any() or (matches := self._verified_matches) is None:
-            return lost
-        radius = AGREEMENT_RADIUS_PX * tolerance_scale(self._region.size)
-        suspect = lost.any(1)
-        for t in starts[suspect].unique().tolist():
-            seen = np.flatnonzero(matches.visible[:, t] & np.isfinite(matches.tracks[:, t]).all(1))
-            if len(seen):
-                rows = (suspect & (starts == t)).nonzero()[:, 0]
-                index = np.ix_(seen, [t, *frames])
-                paths = self._upload(self._region.to_processing(matches.tracks[index]))
-                distance, nearest = torch.cdist(origins.xy[rows], paths[:, 0]).min(1)
-                agrees = (paths[nearest, 1:] - xy[rows]).norm(dim=-1) < radius
-                agrees &= self._upload(matches.visible[index])[nearest, 1:]
-                lost[rows] &= ~(agrees & (distance < radius)[:, None])
+        lost = self._appearance.find_contradictions(origins.frame, origins.xy, frames, xy, tested)
+        if lost.any():  # otherwise, the imported tracks need not be verified
+            self._clear_confirmed(lost, origins, frames, xy)
         return lost
 
+    def _clear_confirmed(
+        self, lost: Tensor, origins: Origins, frames: np.ndarray, xy: Tensor
+    ) -> None:
+        """Clear `lost` (N, M) in place where an imported track confirms a position (N, M, 2).
+
+        The imported track nearest to the query must be visible and close in both frames.
+        """
+        matches = self._verified_matches
+        if matches is None:
+            return
+
+        radius = AGREEMENT_RADIUS_PX * tolerance_scale(self._region.size)
+        query_frames = origins.frame
+        suspect = lost.any(1)
+        for t in query_frames[suspect].unique().tolist():
+            seen = np.flatnonzero(matches.visible[:, t] & np.isfinite(matches.tracks[:, t]).all(1))
+            if not len(seen):
+                continue
+            cells = np.ix_(seen, [t, *frames])  # column 0 is the frame of the queries
+            match_xy = self._upload(self._region.to_processing(matches.tracks[cells]))
+            match_visible = self._upload(matches.visible[cells])
+
+            rows = (suspect & (query_frames == t)).nonzero()[:, 0]
+            query_distance, nearest = torch.cdist(origins.xy[rows], match_xy[:, 0]).min(1)
+            confirmed = (match_xy[nearest, 1:] - xy[rows]).norm(dim=-1) < radius
+            confirmed &= match_visible[nearest, 1:]
+            confirmed &= (query_distance < radius)[:, None]
+            lost[rows] &= ~confirmed
+
     def _is_observable(self, origins: Origins, times: np.ndarray, xy: Tensor) -> Tensor:
-        return ~torch.stack([*self._find_unobservable(origins, times, xy).values()]).any(0)
+        """Return an (N, M) mask of the positions (N, M, 2) that rule 3 does not hide."""
+        unobservable = self._find_unobservable(origins, times, xy)
+        return ~torch.stack(list(unobservable.values())).any(0)
 
     def _find_unobservable(
         self, origins: Origins, times: np.ndarray, xy: Tensor
@@ -180,17 +204,17 @@ class VisibilityRules:
         size = self._region.size
         frames = np.rint(times).astype(int)
         shots = scene.store.shots
+        query_shots = self._upload(shots)[origins.frame, None]
         outside = ~inside(xy, size)
+
         covered = torch.zeros_like(outside)
         if scene.overlay.any():
             overlay = self._upload(scene.overlay)
-            covered = (
-                overlay[locate_pixels(xy, size)]
-                & ~overlay[locate_pixels(origins.xy, size)][:, None]
-            )
+            starts_on_overlay = overlay[locate_pixels(origins.xy, size)]
+            covered = overlay[locate_pixels(xy, size)] & ~starts_on_overlay[:, None]
+
         return {
-            "in another shot": self._upload(shots[frames])
-            != self._upload(shots)[origins.frame, None],
+            "in another shot": self._upload(shots[frames]) != query_shots,
             "out of frame": outside,
             "blank frame": self._upload(scene.blank_frames[frames]).expand_as(outside),
             "under a border or logo": covered,
@@ -198,12 +222,9 @@ class VisibilityRules:
 
     def _to_device(self, queries: np.ndarray, xy: np.ndarray) -> tuple[Origins, Tensor]:
         """Convert queries (N, 3) and their positions (N, M, 2) from original pixels."""
-        arrays = (
-            queries[:, 0],
-            self._region.query_positions(queries),
-            self._region.to_processing(xy),
-        )
-        time, origin, positions = (self._upload(values.astype(np.float32)) for values in arrays)
+        time = self._upload(queries[:, 0].astype(np.float32))
+        origin = self._upload(self._region.query_positions(queries).astype(np.float32))
+        positions = self._upload(self._region.to_processing(xy).astype(np.float32))
         return Origins(time, origin), positions
 
     def _upload(self, values: np.ndarray) -> Tensor:
@@ -216,14 +237,16 @@ class VisibilityRules:
 
 
 def measure_elapsed(starts: Tensor, times: np.ndarray) -> Tensor:
-    """Return the absolute time (N, M) from that of each query (N,) to times (M,), in frames."""
+    """Return the absolute time (N, M) from query times (N,) to other times (M,), in frames."""
     elapsed = (torch.tensor(times).to(starts) - starts[:, None]).abs()
     return elapsed * (elapsed >= QUERY_TOLERANCE_FRAMES)
 
 
 def set_visible(tracks: Tracks, mask: np.ndarray, visible: bool) -> None:
     """Declare in place that the positions `mask` (N, M), or tracks (N,), are visible or not."""
-    tracks.visible[mask] = tracks.visibility[mask] = tracks.confidence[mask] = visible
+    tracks.visible[mask] = visible
+    tracks.visibility[mask] = visible
+    tracks.confidence[mask] = visible
 
 
 def hide_outside(tracks: Tracks, region: Region) -> None:
