@@ -5,12 +5,14 @@
 1. `flow` chains the stored flows through a segment of the video.
 2. `selection` chooses by `appearance` between this chain and the reprojection of the static scene,
    which `scene` reconstructs.
-3. `steps` refine the track, both through `interface.Step`: by the cutout of its object, and by the
-   tracks that were `imported` from another tracker.
+3. Two implementations of `interface.Step` refine the track: `cutouts` tracks the point in the
+   cutout of its object, and `imported.step` uses the tracks of another tracker.
 4. `smoothing` fits a spline to the positions.
 
 `segments` continues such tracks through a whole shot, from the points that `seeding` chooses.
-`redetection` links a lost track to a new one, which `matching` has found.
+`redetection` links a lost track to a new one, which `matching` has found. All of this happens in
+the key frames, and `filling` adds the frames between them. The result is a
+`long_tracks.LongTracks`, from which `supervision` selects the training data of the field.
 """
 
 import lazy_loader

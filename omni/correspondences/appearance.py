@@ -23,7 +23,10 @@ MISALIGNMENT_PX = 0.5
 """Misalignment whose color error is part of a frame's noise level."""
 
 CONTRAST_FRACTION = 0.1
-"""Fraction of a frame's standard deviation that is added to it, for changes of illumination."""
+"""Fraction of a frame's standard deviation in its noise level, for changes of illumination."""
+
+NOISE_STRIDE = 4
+"""Spacing of the rows and columns from which the noise level is estimated."""
 
 PATCH_OFFSETS_PX = np.array([(0, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)], np.float32)
 """Samples (P, 2) of the patch that tells surfaces apart, at a 256 px short side."""
@@ -38,8 +41,11 @@ MAX_COLOR_ERROR = 5.0
 MAX_SHADOW = 2.0
 """Largest factor by which a shadow changes the brightness of a patch."""
 
-SHADOW_ERROR, SHADED_WEIGHT = 0.5, 1.5
-"""Error that assuming a shadow costs, in noise levels, and the weight of the error that remains."""
+SHADOW_ERROR = 0.5
+"""Error that assuming a shadow costs, in noise levels."""
+
+SHADED_WEIGHT = 1.5
+"""Weight of the error that remains after a patch is corrected for a shadow."""
 
 WIDE_OFFSETS_PX = 15 / 7 * (pixel_centers((7, 7)).reshape(-1, 2) - 3.5)
 """Samples of the patch that resolves fractions of a pixel. Their fractional parts are evenly
@@ -50,7 +56,7 @@ EXPOSURE_POINTS_PER_SIDE = 24
 """Size of the grid whose colors show the change of exposure from frame to frame."""
 
 MIN_EXPOSURE_FRACTION = 0.4
-"""Fraction of these points whose flow must be reliable, or else a shorter flow is used."""
+"""Fraction of the exposure grid whose flow must be reliable, or else a shorter flow is used."""
 
 
 @dataclass(frozen=True)
@@ -69,24 +75,8 @@ class Appearance:
 
     @classmethod
     def measure(cls, video: np.ndarray, graph: FlowGraph) -> Self:
-        """Follow the exposure along the flow, so that a bright object that enters is no change."""
-        stride = max(1, min(graph.size) // EXPOSURE_POINTS_PER_SIDE)
-        grid = pixel_centers(graph.size, stride).reshape(-1, 2)
-        gain = np.ones((len(video), 3), np.float32)
-        for t in range(1, len(video)):
-            gain[t] = gain[t - 1]
-            # The longest reliable flow drifts least.
-            for source in (t - gap for gap in graph.gaps[::-1] if graph.has_pair(t, t - gap)):
-                moved, error = graph.advect(t, source, grid)
-                reliable = (error < RELIABLE_ERROR_PX) & inside(moved, graph.size)
-                is_enough = reliable.mean() > MIN_EXPOSURE_FRACTION
-                if is_enough or source == t - 1:
-                    before, after = (
-                        sample_colors(image, xy[reliable | ~is_enough], PATCH_OFFSETS_PX).mean(1)
-                        for image, xy in ((video[source], moved), (video[t], grid))
-                    )
-                    gain[t] = gain[source] * np.median((after + 1) / (before + 1), 0)
-                    break
+        """Measure the exposure and noise of uint8 frames (T, h, w, 3), given their flows."""
+        gain = _estimate_gain(video, graph)
         noise = np.array([255 * estimate_noise(frame) for frame in video], np.float32)
         return cls(video, gain, noise)
 
@@ -94,10 +84,14 @@ class Appearance:
         """Return the errors (N, K, M), in noise levels, of paths (N, K, M, 2) in frames (M,)."""
         offsets = np.float32(tolerance_scale(self.video.shape[1:3])) * PATCH_OFFSETS_PX
         templates = self._cut_templates(queries, offsets)
+        # The noise level, at the exposure of the templates.
         unit = (
             SUPPORT_ERROR * self.noise[queries.frames, None, None] / self.gain[queries.frames, None]
         )
-        support = softmax(-np.abs((templates - templates[:, :1]) / unit).mean(2), 1)
+        center = templates[:, :1]
+        difference = np.abs((templates - center) / unit).mean(2)
+        support = softmax(-difference, axis=1)
+
         errors = np.empty(paths.shape[:3], np.float32)
         _fill_errors(
             as_input(self.video),
@@ -115,7 +109,7 @@ class Appearance:
     def measure_misalignment(
         self, queries: FrameQueries, xy: np.ndarray, compared: np.ndarray
     ) -> np.ndarray:
-        """Return the variance (N, T) of the difference between wide patches and that of the query.
+        """Return the variance (N, T) of the difference between wide patches and the query's patch.
 
         It is measured at the positions (N, T, 2) that the mask `compared` selects, and 0 elsewhere.
         """
@@ -149,11 +143,39 @@ def sample_query_patches(
 
 def estimate_noise(frame: np.ndarray) -> float:
     """Return the unit of the color errors of a uint8 frame, as a fraction of white."""
-    lines = [np.ascontiguousarray(part) for part in (frame[::4], cv2.transpose(frame)[::4])]
-    steps = [cv2.norm(part[:, 1:], part[:, :-1], cv2.NORM_L1) / part.size for part in lines]
-    deviation = cv2.meanStdDev(lines[0].reshape(1, -1))[1].item()
-    gray_levels = MISALIGNMENT_PX * np.mean(steps) + CONTRAST_FRACTION * deviation
+    rows = np.ascontiguousarray(frame[::NOISE_STRIDE])
+    columns = np.ascontiguousarray(cv2.transpose(frame)[::NOISE_STRIDE])
+    gradients = [
+        cv2.norm(lines[:, 1:], lines[:, :-1], cv2.NORM_L1) / lines.size for lines in (rows, columns)
+    ]
+    _, deviation = cv2.meanStdDev(rows.reshape(1, -1))
+    gray_levels = MISALIGNMENT_PX * np.mean(gradients) + CONTRAST_FRACTION * deviation.item()
     return max(float(gray_levels), 1.0) / 255  # at least the quantization
+
+
+def _estimate_gain(video: np.ndarray, graph: FlowGraph) -> np.ndarray:
+    """Return the exposure (T, 3) of each channel, relative to the first frame.
+
+    Colors are compared along the flow, so that a bright object that enters is no change.
+    """
+    stride = max(1, min(graph.size) // EXPOSURE_POINTS_PER_SIDE)
+    grid = pixel_centers(graph.size, stride).reshape(-1, 2)
+    gain = np.ones((len(video), 3), np.float32)
+    for t in range(1, len(video)):
+        gain[t] = gain[t - 1]
+        # The longest reliable flow drifts least.
+        sources = [t - gap for gap in reversed(graph.gaps) if graph.has_pair(t, t - gap)]
+        for source in sources:
+            moved, error = graph.advect(t, source, grid)
+            reliable = (error < RELIABLE_ERROR_PX) & inside(moved, graph.size)
+            is_enough = reliable.mean() > MIN_EXPOSURE_FRACTION
+            if is_enough or source == t - 1:
+                used = reliable | ~is_enough  # the last resort is all points of the adjacent frame
+                before = sample_colors(video[source], moved[used], PATCH_OFFSETS_PX).mean(1)
+                after = sample_colors(video[t], grid[used], PATCH_OFFSETS_PX).mean(1)
+                gain[t] = gain[source] * np.median((after + 1) / (before + 1), axis=0)
+                break
+    return gain
 
 
 @kernel
@@ -168,6 +190,7 @@ def _fill_errors(
     times: np.ndarray,
     errors: np.ndarray,
 ) -> None:
+    """Fill the `errors` of `Appearance.compare`, given the weights `support` (N, P) of samples."""
     expected = np.empty((len(offsets), 3), np.float32)
     seen = np.empty_like(expected)
     for m, t in enumerate(times):
@@ -184,17 +207,18 @@ def _fill_errors(
                     y = paths[n, k, m, 1] + offsets[p, 1]
                     seen[p, 0], seen[p, 1], seen[p, 2] = sample_color(image, x, y)
                 error = _measure_error(seen, expected, weight, 1.0, noise[t])
-                if error > SHADOW_ERROR:
+                if error > SHADOW_ERROR:  # otherwise, assuming a shadow cannot lower it
                     light = _measure_brightness(seen, weight) / brightness
                     light = min(max(light, 1 / MAX_SHADOW), MAX_SHADOW)
-                    rest = _measure_error(seen, expected, weight, light, noise[t])
-                    error = min(error, SHADOW_ERROR + SHADED_WEIGHT * rest)
+                    shaded_error = _measure_error(seen, expected, weight, light, noise[t])
+                    error = min(error, SHADOW_ERROR + SHADED_WEIGHT * shaded_error)
                 errors[n, k, m] = error
 
 
 @inline_kernel
 def _measure_brightness(colors: np.ndarray, weight: np.ndarray) -> float:
-    total = 1.0
+    """Return the weighted sum of the colors (P, 3) of a patch."""
+    total = 1.0  # keeps the ratio to a black patch finite
     for p in range(len(colors)):
         total += weight[p] * (colors[p, 0] + colors[p, 1] + colors[p, 2])
     return total
@@ -224,6 +248,7 @@ def _fill_variances(
     compared: np.ndarray,
     variance: np.ndarray,
 ) -> None:
+    """Fill the `variance` of `Appearance.measure_misalignment`."""
     for t in range(len(video)):
         image = video[t]
         for n in range(len(xy)):
@@ -238,6 +263,7 @@ def _fill_variances(
                 error = 0.0
                 for c in range(3):
                     error += color[c] - gain[t, c] * templates[n, p, c]
-                total = total + error
-                squares = squares + error * error
+                total += error
+                squares += error * error
+            # Dividing by 3 squared turns the sum of the channels into their mean.
             variance[n, t] = (squares / len(offsets) - (total / len(offsets)) ** 2) / 9

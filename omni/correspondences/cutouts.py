@@ -34,6 +34,7 @@ CHOICE_SIGMA_FRAMES = 3.0
 """Gaussian smoothing of the confidence difference that decides between the two tracks."""
 
 _PROBE_OFFSETS = np.stack(np.meshgrid((-1, 0, 1), (-1, 0, 1)), -1).reshape(-1, 2)
+"""The 3 x 3 samples (9, 2) of a point's neighborhood, in units of the mask's tolerance."""
 
 
 @dataclass(frozen=True)
@@ -63,7 +64,8 @@ class ObjectTracker:
         hits = np.zeros(xy.shape[:-1], np.float32)
         for offset in _PROBE_OFFSETS * max(1.0, MASK_TOLERANCE_PX * self.scale):
             probe = np.nan_to_num(xy + offset).clip(0, (width - 1, height - 1)).astype(int)
-            hits += self.labels[frames, probe[..., 1], probe[..., 0]] == self.cutout.label
+            x, y = probe[..., 0], probe[..., 1]
+            hits += self.labels[frames, y, x] == self.cutout.label
         return hits * inside(xy, (height, width)) / len(_PROBE_OFFSETS)
 
     def contains(self, frames: np.ndarray, xy: np.ndarray) -> np.ndarray:
@@ -75,7 +77,7 @@ class ObjectTracker:
     def track(self, queries: FrameQueries) -> Selection:
         """Track points that `contains` accepts through all T frames.
 
-        Positions off the mask get zero confidence. Those in frames that the cutout omits are
+        Positions off the mask get zero confidence. Positions in frames that the cutout omits are
         interpolated linearly.
         """
         cutout = self.cutout
@@ -90,11 +92,12 @@ class ObjectTracker:
             expanded[:, cutout.frames] = values
             return expanded
 
+        is_tracked = expand(np.ones_like(on_mask)) > 0
         return Selection(
-            xy=bridge_gaps(expand(path), expand(np.ones_like(on_mask)) > 0),
+            xy=bridge_gaps(expand(path), is_tracked),
             confidence=expand(local.confidence * on_mask),
             visibility=expand(local.visibility * on_mask),
-            sigma=expand(local.sigma / cutout.zoom, OCCLUDED_SIGMA_PX * self.scale),
+            sigma=expand(local.sigma / cutout.zoom, fill=OCCLUDED_SIGMA_PX * self.scale),
             source=np.full(shape, CUTOUT, np.uint8),
         )
 
@@ -102,10 +105,10 @@ class ObjectTracker:
         """Combine the whole-frame tracks of queries on this object with the cutout's tracks."""
         times = np.arange(len(self.labels))
         in_span = (times >= self.cutout.frames[0]) & (times <= self.cutout.frames[-1])
-        coverage = self.measure_coverage(times, whole.xy)
+        on_mask = self.measure_coverage(times, whole.xy) > 0
         at_border = self.measure_coverage(queries.frames, queries.xy) < 0.5
         cutout = self.track(queries)
-        return combine_tracks(whole, cutout, coverage > 0, at_border, in_span, self.scale)
+        return combine_tracks(whole, cutout, on_mask, at_border, in_span, self.scale)
 
 
 @dataclass(frozen=True)
@@ -119,7 +122,7 @@ class CutoutStep:
     objects: Sequence[ObjectTracker]
 
     def refine(self, queries: FrameQueries, tracks: Selection) -> None:
-        """Combine `tracks` in place with those from the cutouts; see `combine_tracks`."""
+        """Combine `tracks` in place with the tracks in the cutouts; see `combine_tracks`."""
         for tracker, rows in assign_objects(self.objects, queries.frames, queries.xy):
             combined = tracker.combine(queries.subset(rows), tracks.subset(rows))
             tracks.update(rows, np.ones(combined.sigma.shape, bool), combined)
@@ -134,7 +137,8 @@ def assign_objects(
         Each object that has points, with their indices. Background points are omitted.
     """
     coverage = [item.measure_coverage(frames, xy) * item.contains(frames, xy) for item in objects]
-    owner = np.argmax([np.zeros(len(xy)), *coverage], 0) - 1
+    background = np.zeros(len(xy))  # comes first, so it wins where no object covers a point
+    owner = np.argmax([background, *coverage], axis=0) - 1
     return [(objects[k], np.flatnonzero(owner == k)) for k in np.unique(owner[owner >= 0])]
 
 
@@ -161,20 +165,23 @@ def combine_tracks(
         in_span: (T,) mask of the frames from the object's first appearance to its last.
         scale: Processing pixels per pixel at a 256 px short side.
     """
-    whole_mean, cutout_mean = (tracks.confidence[:, in_span].mean(1) for tracks in (whole, cutout))
+    whole_mean = whole.confidence[:, in_span].mean(1)
+    cutout_mean = cutout.confidence[:, in_span].mean(1)
     agree = length(whole.xy - cutout.xy) < AGREEMENT_RADIUS_PX * scale
     protected = (whole_mean > cutout_mean) & (at_border | (whole_mean > PROTECTED_CONFIDENCE))
     contested = in_span & ~protected[:, None]
     vetoed = contested & ~on_mask & ~agree
+
     # Smoothing the advantage keeps a track from alternating between two distant hypotheses.
     advantage = cutout.confidence - whole.confidence * ~vetoed
     advantage = gaussian_filter1d(advantage, CHOICE_SIGMA_FRAMES, axis=1)
     use_cutout = vetoed | (contested & (advantage >= 0) & (cutout.confidence > 0))
     rows = np.arange(len(agree))
-    combined = whole.subset(rows)
+    combined = whole.subset(rows)  # a copy
     combined.update(rows, use_cutout, cutout)
-    weight = whole.sigma / (whole.sigma + cutout.sigma)
-    averaged = whole.xy + weight[..., None] * (cutout.xy - whole.xy)
+
+    cutout_weight = whole.sigma / (whole.sigma + cutout.sigma)
+    averaged = whole.xy + cutout_weight[..., None] * (cutout.xy - whole.xy)
     blend = agree & (cutout.confidence > 0) & ~(protected & at_border)[:, None]
     combined.xy[blend] = averaged[blend]
     return combined

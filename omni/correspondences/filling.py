@@ -8,7 +8,6 @@ Shapes: M tracks, F frames from one key frame to the next. Positions are in proc
 `_PX` constants apply at a 256 px short side.
 """
 
-from dataclasses import replace
 from itertools import pairwise
 from typing import NamedTuple
 
@@ -18,7 +17,7 @@ from omni.correspondences.flow.graph import FlowGraph
 from omni.correspondences.imported.step import ImportedStep
 from omni.correspondences.imported.verification import align_frames
 from omni.correspondences.interface import MIN_SIGMA_PX, FrameQueries, Selection
-from omni.correspondences.long_tracks import MAX_VALUE_PX, LongTracks
+from omni.correspondences.long_tracks import MAX_TRACKED_CONFIDENCE, MAX_VALUE_PX, LongTracks
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.geometry.coords import inside, length, tolerance_scale
 from omni.io.tracks.api import Tracks
@@ -26,17 +25,20 @@ from omni.storage.store import Store
 
 __all__ = ["extend_to_key_frames", "fill_tracks"]
 
-CLOSURE_PX, CLOSURE_GROWTH = 1.0, 0.1
-"""Distance by which a chain misses the next key frame at half of its weight, and its growth per
-pixel of the track's own motion."""
+CLOSURE_PX = 1.0
+"""Distance by which a chain misses the track in the next key frame at half of its weight."""
+
+CLOSURE_GROWTH = 0.1
+"""Growth of `CLOSURE_PX` per pixel that the track moves relative to the camera."""
 
 STEADY_WEIGHT = 0.02
-"""Weight of the path of constant speed. Those of two perfect chains sum to about 1."""
+"""Weight of the path of constant speed. The weights of two perfect chains sum to about 1."""
 
 STEP_SIGMA_PX = 0.1
 """Error of one step of a chain."""
 
-_MAX_CONFIDENCE = 0.9999  # 1 marks a seed
+CHAIN_OFFSET_PX = 2
+"""Distance from the filled position at which the confidence of a chain counts by 1/e."""
 
 
 class _Chain(NamedTuple):
@@ -46,6 +48,10 @@ class _Chain(NamedTuple):
     weight: np.ndarray
     confidence: np.ndarray
 
+    def reverse(self) -> "_Chain":
+        """Return a view with the frames in the opposite order."""
+        return _Chain(self.xy[:, ::-1], self.weight[:, ::-1], self.confidence[:, ::-1])
+
 
 def fill_tracks(
     tracks: LongTracks, key_frames: np.ndarray, scene: SceneAnalysis, matches: Tracks | None = None
@@ -54,42 +60,48 @@ def fill_tracks(
 
     Args:
         tracks: Tracks in K key frames.
-        key_frames: (K,) indices of these in the video, without a cut between them.
+        key_frames: (K,) indices of the key frames in the video, without a cut between them.
         scene: Properties of the whole video.
         matches: Result of `extend_to_key_frames`, if the run has imported tracks.
     """
     frames = range(key_frames[0], key_frames[-1] + 1)
-    nearest = np.rint(np.interp(frames, key_frames, np.arange(len(key_frames)))).astype(int)
-    filled = tracks.select_frames(nearest)
-    columns = key_frames - frames.start
-    for first, last in pairwise(columns.tolist()):
+    key_index = np.interp(frames, key_frames, np.arange(len(key_frames)))
+    nearest_key = np.rint(key_index).astype(int)
+    filled = tracks.select_frames(nearest_key)
+
+    key_columns = key_frames - frames.start
+    for first, last in pairwise(key_columns.tolist()):
         if last - first > 1:
             interval = slice(first, last + 1)
             _fill_interval(filled.select_frames(interval), frames[interval], scene)
             scene.store.release()
+
     if matches is not None:
         step = ImportedStep(matches, scene.store, slice(frames.start, frames.stop))
-        _follow_imported(filled, columns[tracks.starts.numpy()], columns, step)
+        starts = key_columns[tracks.starts.numpy()]
+        _follow_imported(filled, starts, key_columns, step)
     return filled
 
 
 def extend_to_key_frames(matches: Tracks, store: Store) -> Tracks:
-    """Carry imported tracks along the flow to the key frames that they skip, but come close to."""
+    """Extend imported tracks along the flow to the key frames that they skip, but come close to."""
     keys = store.key_frames
     region = store.region
     graph = FlowGraph(store)
     covered = np.flatnonzero(np.isin(store.timeline.numbers, matches.timeline.numbers))
     between = np.setdiff1d(covered, keys)
-    added = np.setdiff1d(keys[keys.searchsorted(between)[:, None] - (0, 1)], covered)
+    next_key = keys.searchsorted(between)
+    enclosing_keys = np.union1d(keys[next_key - 1], keys[next_key])
+    added = np.setdiff1d(enclosing_keys, covered)
     if not len(added):
         return matches
+
     tracks = align_frames(matches, store.timeline)
     for t in added.tolist():
         same_shot = between[store.shots[between] == store.shots[t]]
         source = int(same_shot[np.abs(same_shot - t).argmin()])
-        xy, error = graph.follow(
-            source, t, region.to_processing(np.nan_to_num(tracks.tracks[:, source]))
-        )
+        start = region.to_processing(np.nan_to_num(tracks.tracks[:, source]))
+        xy, error = graph.follow(source, t, start)
         seen = tracks.visible[:, source] & (error < CLOSURE_PX * tolerance_scale(store.size))
         tracks.tracks[seen, t] = region.to_original(xy[seen])
         tracks.visible[:, t] = seen
@@ -98,38 +110,49 @@ def extend_to_key_frames(matches: Tracks, store: Store) -> Tracks:
 
 
 def _fill_interval(tracks: LongTracks, frames: range, scene: SceneAnalysis) -> None:
-    """Overwrite tracks in all of some frames except the first and the last."""
-    xy, sigma, confidence = (v.numpy() for v in (tracks.xy, tracks.sigma, tracks.confidence))
+    """Overwrite tracks in all `frames` except the first and the last, which are key frames."""
+    xy = tracks.xy.numpy()
+    sigma = tracks.sigma.numpy()
+    confidence = tracks.confidence.numpy()
+    camera = scene.camera
+    graph = scene.flow_graph
     scale = tolerance_scale(scene.store.size)
-    phase = np.linspace(0, 1, len(frames), dtype="f4")
-    start, end = (scene.camera.stabilize(xy[:, [k]], frames[k]) for k in (0, -1))
-    steady = scene.camera.restore(start + phase[:, None] * (end - start), np.array(frames))
-    travel = length(scene.camera.restore(start, np.array(frames[-1:])) - xy[:, -1:])
+    phase = np.linspace(0, 1, len(frames), dtype=np.float32)
+
+    start = camera.stabilize(xy[:, [0]], frames[0])
+    end = camera.stabilize(xy[:, [-1]], frames[-1])
+    steady = camera.restore(start + phase[:, None] * (end - start), np.array(frames))
+
+    end_if_static = camera.restore(start, np.array(frames[-1:]))
+    travel = length(end_if_static - xy[:, -1:])
     tolerance = CLOSURE_PX * scale + CLOSURE_GROWTH * travel
-    chains = []
-    for step in (1, -1):
-        ends = xy[:, ::step], confidence[:, ::step]
-        chain = _chain_flow(scene.flow_graph, frames[::step], *ends, tolerance)
-        chains.append(_Chain(*(values[:, ::step] for values in chain)))
-    paths, weights, held = map(np.array, zip(*chains, strict=True))
+    forward = _chain_flow(graph, frames, xy, confidence, tolerance)
+    backward = _chain_flow(graph, frames[::-1], xy[:, ::-1], confidence[:, ::-1], tolerance)
+    backward = backward.reverse()
+
+    paths = np.array([forward.xy, backward.xy])
+    weights = np.array([forward.weight, backward.weight])
     weights /= STEADY_WEIGHT + weights.sum(0)
     mean = steady + (weights[..., None] * (paths - steady)).sum(0)
-    offsets = length(paths - mean) ** 2
-    scatter = (weights * offsets).sum(0)
+    squared_offsets = length(paths - mean) ** 2
+    scatter = (weights * squared_offsets).sum(0)
 
     # A point that only one key frame shows is seen for as long as the flow from there holds.
     before = confidence[:, :1]
     after = confidence[:, -1:]
-    held = (held * np.exp(-offsets / (2 * scale) ** 2)).max(0)
-    seen = np.maximum(np.minimum(before, after), (held + before + phase * (after - before)) / 2)
+    closeness = np.exp(-squared_offsets / (CHAIN_OFFSET_PX * scale) ** 2)
+    by_flow = (np.array([forward.confidence, backward.confidence]) * closeness).max(0)
+    seen = np.maximum(np.minimum(before, after), (by_flow + before + phase * (after - before)) / 2)
 
     # Sigma leans toward the key frame that shows the point, and bulges like a Brownian bridge.
-    share = phase * (after + 1e-6) / (phase * after + (1 - phase) * before + 1e-6)
+    end_weight = phase * (after + 1e-6) / (phase * after + (1 - phase) * before + 1e-6)
+    inherited = (1 - end_weight) * sigma[:, :1] ** 2 + end_weight * sigma[:, -1:] ** 2
     bridge = (STEP_SIGMA_PX * scale) ** 2 * phase * (1 - phase) * (len(frames) - 1)
-    variance = (1 - share) * sigma[:, :1] ** 2 + share * sigma[:, -1:] ** 2 + bridge + scatter
+    variance = inherited + bridge + scatter
 
-    usable = (length(mean) + np.sqrt(np.abs(variance)) < MAX_VALUE_PX) & (phase % 1 > 0)
-    seen = seen.clip(0, _MAX_CONFIDENCE) * inside(mean, scene.store.size)
+    is_between = (phase > 0) & (phase < 1)
+    usable = (length(mean) + np.sqrt(np.abs(variance)) < MAX_VALUE_PX) & is_between
+    seen = seen.clip(0, MAX_TRACKED_CONFIDENCE) * inside(mean, scene.store.size)
     confidence[:, 1:-1] = np.where(usable, seen, 0)[:, 1:-1]
     xy[usable] = mean[usable]
     sigma[usable] = np.sqrt(variance[usable])
@@ -138,34 +161,48 @@ def _fill_interval(tracks: LongTracks, frames: range, scene: SceneAnalysis) -> N
 def _chain_flow(
     graph: FlowGraph, frames: range, xy: np.ndarray, confidence: np.ndarray, tolerance: np.ndarray
 ) -> _Chain:
-    """Follow tracks (M, F, 2), of which only both ends are known, from the first of some frames."""
+    """Chain the flow from one key frame to the other, and bend the chains to end on their tracks.
+
+    Args:
+        graph: The stored flows.
+        frames: Indices of the F frames, in the order of the chain.
+        xy: (M, F, 2) positions of the tracks, which are known only at both ends.
+        confidence: (M, F) confidence of these positions.
+        tolerance: (M, 1) distance from the end of its track at which a chain has half its weight.
+    """
     path = xy.copy()
     errors = np.zeros_like(confidence)
-    for k, pair in enumerate(pairwise(frames)):
-        path[:, k + 1], errors[:, k + 1] = graph.advect(*pair, path[:, k])
-    holds = np.exp(-np.square(errors / tolerance_scale(graph.size)).cumsum(1))
-    phase = np.linspace(0, 1, len(frames), dtype="f4")
-    miss = path[:, -1:] - xy[:, -1:]
+    for k, (source, target) in enumerate(pairwise(frames)):
+        path[:, k + 1], errors[:, k + 1] = graph.advect(source, target, path[:, k])
+    consistency = np.exp(-np.square(errors / tolerance_scale(graph.size)).cumsum(1))
+    residual = path[:, -1:] - xy[:, -1:]
+    closure = 1 / (1 + (length(residual) / tolerance) ** 4)
+
     # A hidden end is only a guess, so it neither bends the chain nor tests it.
-    at_start, at_end = ((2 * confidence[:, [k]]).clip(0, 1) for k in (0, -1))
-    closes = 1 / (1 + (length(miss) / tolerance) ** 4)
-    weight = at_start * (at_end * closes + (1 - at_end) * holds) * (1 - phase)
-    return _Chain(path - (at_end * phase)[..., None] * miss, weight, confidence[:, :1] * holds)
+    start_seen = (2 * confidence[:, [0]]).clip(0, 1)
+    end_seen = (2 * confidence[:, [-1]]).clip(0, 1)
+    phase = np.linspace(0, 1, len(frames), dtype=np.float32)
+    return _Chain(
+        xy=path - (end_seen * phase)[..., None] * residual,
+        weight=start_seen * (end_seen * closure + (1 - end_seen) * consistency) * (1 - phase),
+        confidence=confidence[:, :1] * consistency,
+    )
 
 
 def _follow_imported(
-    tracks: LongTracks, starts: np.ndarray, known: np.ndarray, step: ImportedStep
+    tracks: LongTracks, starts: np.ndarray, key_columns: np.ndarray, step: ImportedStep
 ) -> None:
-    """Combine tracks in place with the imported ones, except in the `known` columns."""
+    """Combine tracks from the frames `starts` (M,) with imported ones, except in key frames."""
     rows = np.flatnonzero(tracks.is_confident.any(1))
     own = {name: getattr(tracks, name).numpy() for name in ("xy", "sigma", "confidence", "source")}
-    new = Selection(**own, visibility=own["confidence"]).subset(rows)
-    step.refine(FrameQueries(starts[rows], own["xy"][rows, starts[rows]]), new)
-    new = replace(
-        new, sigma=new.sigma.clip(MIN_SIGMA_PX), confidence=new.confidence.clip(0, _MAX_CONFIDENCE)
-    )
-    usable = length(new.xy) + new.sigma < MAX_VALUE_PX
-    usable[:, known] = False
+    queries = FrameQueries(starts[rows], own["xy"][rows, starts[rows]])
+    refined = Selection(**own, visibility=own["confidence"]).subset(rows)
+    step.refine(queries, refined)
+    refined.sigma = refined.sigma.clip(MIN_SIGMA_PX)
+    refined.confidence = refined.confidence.clip(0, MAX_TRACKED_CONFIDENCE)
+
+    usable = length(refined.xy) + refined.sigma < MAX_VALUE_PX
+    usable[:, key_columns] = False
     row, column = usable.nonzero()
     for name, values in own.items():
-        values[rows[row], column] = getattr(new, name)[usable]
+        values[rows[row], column] = getattr(refined, name)[usable]

@@ -44,12 +44,34 @@ TRACK_SOURCES = (
     "field",
     "silhouette",
 )
-"""Names of the values of `Selection.source`: a point's own chain; the reprojected static scene; a
-fixed image position, as for logos or lens dirt; the steps; and the three sources of a query."""
+"""Names of the values of `Selection.source`. Runs store the indices, so the order is fixed."""
 
-OWN, CAMERA, STATIC, REDETECTED, CUTOUT, IMPORTED, LONG_TRACKS, FIELD, SILHOUETTE = range(
-    len(TRACK_SOURCES)
-)
+OWN = TRACK_SOURCES.index("flow chain")
+"""Source: the point's own flow chain."""
+
+CAMERA = TRACK_SOURCES.index("camera motion")
+"""Source: the reprojection of the static scene."""
+
+STATIC = TRACK_SOURCES.index("static")
+"""Source: a fixed position in the image, as for logos or lens dirt."""
+
+REDETECTED = TRACK_SOURCES.index("re-detected")
+"""Source: a tracklet that was linked to the track after a long occlusion."""
+
+CUTOUT = TRACK_SOURCES.index("object cutout")
+"""Source: the flow in the cutout of the point's object."""
+
+IMPORTED = TRACK_SOURCES.index("imported tracks")
+"""Source: the tracks of another tracker."""
+
+LONG_TRACKS = TRACK_SOURCES.index("long tracks")
+"""Source of a query's track: the long tracks around it."""
+
+FIELD = TRACK_SOURCES.index("field")
+"""Source of a query's track: the fitted field."""
+
+SILHOUETTE = TRACK_SOURCES.index("silhouette")
+"""Source of a query's track: the silhouette of a small object."""
 
 BRIDGING_SOURCES = CUTOUT, IMPORTED, REDETECTED
 """Sources that can cross the frames in which whole-frame flow fails."""
@@ -65,6 +87,9 @@ UNKNOWN_SIGMA_PX = 100.0
 
 MIN_SIGMA_PX = 0.002
 """Smallest standard deviation, reached at the query and for static points in noise-free video."""
+
+_SIGMA_PER_T_SCALE = 1.32
+"""Half-width of the central 68% of a Student's t distribution with two degrees of freedom."""
 
 
 @dataclass(frozen=True)
@@ -101,12 +126,17 @@ class Selection(ArrayRecord):
     @classmethod
     def lost(cls, xy: np.ndarray) -> Self:
         """Create the tracks of points that are not seen, but expected at positions (N, T, 2)."""
-        zero = np.zeros(xy.shape[:2], np.float32)
-        source = np.full(xy.shape[:2], CAMERA, np.uint8)
-        return cls(xy, zero, zero.copy(), zero + UNKNOWN_SIGMA_PX, source)
+        shape = xy.shape[:2]
+        return cls(
+            xy=xy,
+            confidence=np.zeros(shape, np.float32),
+            visibility=np.zeros(shape, np.float32),
+            sigma=np.full(shape, UNKNOWN_SIGMA_PX, np.float32),
+            source=np.full(shape, CAMERA, np.uint8),
+        )
 
     def update(self, rows: np.ndarray, mask: np.ndarray, other: "Selection") -> None:
-        """Overwrite the points `rows` (n,) with those of `other` where `mask` (n, T) is set."""
+        """Overwrite the tracks `rows` (n,) with the n tracks `other` where `mask` (n, T) is set."""
         point, frame = np.nonzero(mask)
         for name, values in vars(self).items():
             values[rows[point], frame] = getattr(other, name)[point, frame]
@@ -129,4 +159,4 @@ def estimate_inlier_probability(sigma: Array, size: tuple[int, int]) -> Array:
     with two degrees of freedom, of which 68% lie within one sigma per axis.
     """
     radius = CONFIDENCE_RADIUS_PX * min(size) / REFERENCE_SIDE_PX
-    return (sigma * sigma * (2 / (1.32 * radius) ** 2) + 1) ** -1
+    return (sigma * sigma * (2 / (_SIGMA_PER_T_SCALE * radius) ** 2) + 1) ** -1

@@ -16,10 +16,13 @@ from omni.geometry.coords import inside, tolerance_scale
 from omni.geometry.gaps import find_known_neighbors
 from omni.geometry.records import ArrayRecord
 
-__all__ = ["MAX_VALUE_PX", "LongTracks", "Supervision"]
+__all__ = ["MAX_TRACKED_CONFIDENCE", "MAX_VALUE_PX", "LongTracks", "Supervision"]
 
 MIN_CONFIDENCE = 0.02
 """Confidence below which a position does not supervise the field."""
+
+MAX_TRACKED_CONFIDENCE = 0.9999
+"""Highest confidence of a tracked position. A confidence of 1 marks the seed."""
 
 MAX_VALUE_PX = 1e6
 """Upper bound on the magnitude of a position or a standard deviation."""
@@ -58,7 +61,8 @@ class LongTracks(ArrayRecord):
             num_frames: Number of frames of the result.
         """
         ids = torch.cat([tracks.ids for tracks, _ in parts]).unique()
-        joined = parts[0][0].subset(slice(0))
+        template, _ = parts[0]
+        joined = template.subset(slice(0))
         for name, values in vars(joined).items():
             if name != "ids":
                 table = values.new_zeros(len(ids), num_frames, *values.shape[2:])
@@ -67,10 +71,12 @@ class LongTracks(ArrayRecord):
                     table[rows, torch.from_numpy(columns)] = getattr(tracks, name)
                 setattr(joined, name, table)
         joined.ids = ids
-        missing = joined.sigma == 0
+
+        missing = joined.sigma == 0  # every position of a part has a positive sigma
         before, after = find_known_neighbors(~missing.numpy())
         nearest = torch.arange(len(ids))[:, None], np.where(before < 0, after, before)
-        joined.xy, joined.link_variance = joined.xy[nearest], joined.link_variance[nearest]
+        joined.xy = joined.xy[nearest]
+        joined.link_variance = joined.link_variance[nearest]
         joined.sigma[missing] = UNKNOWN_SIGMA_PX
         return joined
 
@@ -100,7 +106,8 @@ class LongTracks(ArrayRecord):
         return bool(
             self.xy.shape == (*shape, 2)
             and self.sigma.shape == self.confidence.shape == self.source.shape == shape
-            and (self.link_variance.shape, self.ids.shape) == (shape, shape[:1])
+            and self.link_variance.shape == shape
+            and self.ids.shape == shape[:1]
             and (self.xy.abs() < MAX_VALUE_PX).all()
             and ((self.sigma > 0) & (self.sigma < MAX_VALUE_PX)).all()
             and ((self.confidence >= 0) & (self.confidence <= 1)).all()
@@ -121,9 +128,10 @@ class LongTracks(ArrayRecord):
 
     def hold_out(self, fraction: float, seed: int) -> "Supervision":
         """Set a random fraction of the tracks aside, but never all of them."""
-        order = torch.randperm(len(self.xy), generator=torch.Generator().manual_seed(seed)).numpy()
+        generator = torch.Generator().manual_seed(seed)
+        order = torch.randperm(len(self.xy), generator=generator).numpy()
         count = int(fraction * len(order))
-        return Supervision(self.subset(order[count:]), self.subset(order[:count]))
+        return Supervision(training=self.subset(order[count:]), held_out=self.subset(order[:count]))
 
 
 @dataclass(frozen=True)

@@ -4,7 +4,6 @@ Shapes: N points. Positions are in processing pixels.
 """
 
 import math
-from functools import partial
 
 import cv2
 import numpy as np
@@ -25,8 +24,11 @@ __all__ = ["count_seeds", "describe_motion", "find_uncovered", "sample_track_sta
 QUERY_INTERVAL_FRAMES = 3
 """Interval between the frames in which tracks start."""
 
-MAX_QUERIES_PER_FRAME, MAX_GAP_POINTS_PER_FRAME = 250, 350
-"""Largest number of points in such a frame: for another tracker, and to fill gaps."""
+MAX_QUERIES_PER_FRAME = 250
+"""Largest number of points in one frame that are sampled for another tracker."""
+
+MAX_GAP_POINTS_PER_FRAME = 350
+"""Largest number of points in one frame that fill gaps."""
 
 MIN_PIXELS_PER_QUERY = 16
 """Area of a frame per query, which limits the number of tracks in small videos."""
@@ -35,7 +37,7 @@ OBJECT_SAMPLING_WEIGHT = 0.5
 """Number of additional tracks on segmented objects, relative to the uniform ones."""
 
 CORNER_FRACTION = 0.4
-"""Fraction of the others that follow the corner response, since users point at distinct spots."""
+"""Fraction of the sampling that follows the corner response, since users pick distinct spots."""
 
 IMPORTED_FRACTION = 0.8
 """Number of additional tracks that start on imported ones, relative to the sampled ones."""
@@ -53,13 +55,19 @@ CANDIDATES_PER_TRACK = 4
 """Number of sampled points among which one is chosen to fill a gap."""
 
 SPACING_NEIGHBOR = 8
-"""Rank of the neighbor whose distance is the local spacing of those points."""
+"""Rank of the neighbor whose distance is the local spacing of the candidates for a gap."""
 
 MOTION_WEIGHT = 4.0
 """Distance in pixels that equals a difference in motion of one pixel per frame."""
 
 MAX_PARALLAX_PX = 2.0
 """Deviation from the dominant motion beyond which a pixel is not sampled more often."""
+
+MAX_HOMOGRAPHY_POINTS = 1000
+"""Number of pixels to which the dominant motion is fitted."""
+
+FAILURE_ERROR_RATIO = 4
+"""Color change along the flow, relative to the typical one, that halves the flow's confidence."""
 
 
 def seed_tracks(
@@ -68,55 +76,64 @@ def seed_tracks(
     """Choose seeds and track them, in several rounds.
 
     A query is only as accurate as the tracks around it, so later rounds fill the gaps of the
-    earlier ones. Further tracks start on those that the tracker has imported.
+    earlier ones. Further tracks start on the tracks that the tracker has imported.
 
     Args:
         tracker: Tracker of a segment.
-        frames: Those of its frames in which tracks start.
+        frames: Frames of the segment in which tracks start.
         total: Approximate limit on the number of tracks.
         progress: Called with the number of newly tracked points.
     """
     store = tracker.store
     scene = tracker.scene
     rng = np.random.default_rng(tracker.config.seed % 2**32)
-    seeds = list[FrameQueries]()
-    tracks = list[Selection]()
+    seeds: list[FrameQueries] = []
+    tracks: list[Selection] = []
 
     def add(points: FrameQueries) -> None:
         seeds.append(points)
         tracks.append(tracker.track(points))
         progress(len(points))
 
-    random_frames = _list_frames(frames, 1)
-    gap_frames = _list_frames(frames, 2)
-    count = _count_gap_points(frames, store.size, total)
-    first = math.ceil(FIRST_SET_FRACTION * count)
-    add(_join({t: _sample_points(scene, t, first, rng) for t in random_frames}))
+    random_frames = _list_frames(frames, offset=1)
+    gap_frames = _list_frames(frames, offset=2)
+    num_gap_points = _count_gap_points(frames, store.size, total)
+    num_random_points = math.ceil(FIRST_SET_FRACTION * num_gap_points)
+    add(_join({t: _sample_points(scene, t, num_random_points, rng) for t in random_frames}))
+
     if tracker.imported is not None:
         limit = round(IMPORTED_FRACTION * len(seeds[0]))
         points = tracker.imported.choose_points(frames, limit, rng)
-        add(points.subset(_measure_gaps(tracks[0], points) > tolerance_scale(store.size)))
-    for turn in range(min(NUM_GAP_ROUNDS, len(gap_frames))):
+        is_new = _measure_gaps(tracks[0], points) > tolerance_scale(store.size)
+        add(points.subset(is_new))
+
+    for round_index in range(min(NUM_GAP_ROUNDS, len(gap_frames))):
         known = Selection.concatenate(tracks)
-        part = gap_frames[turn::NUM_GAP_ROUNDS]
-        add(_join({t: _fill_gaps(scene, known, t, count, rng) for t in part}))
+        round_frames = gap_frames[round_index::NUM_GAP_ROUNDS]
+        add(_join({t: _fill_gaps(scene, known, t, num_gap_points, rng) for t in round_frames}))
     return FrameQueries.concatenate(seeds), Selection.concatenate(tracks)
 
 
 def count_seeds(frames: range, size: tuple[int, int], total: float) -> int:
     """Return about how many points `seed_tracks` tracks in frames of `size` (h, w)."""
     per_frame = (1 + FIRST_SET_FRACTION) * _count_gap_points(frames, size, total)
-    return math.ceil(per_frame * len(_list_frames(frames, 1)))
+    return math.ceil(per_frame * len(_list_frames(frames, offset=1)))
 
 
 def find_uncovered(frames: np.ndarray, new: Selection, continued: Selection) -> np.ndarray:
     """Return a mask (N,) of the new tracks whose seeds, in frames (N,), lie in gaps of others."""
     uncovered = np.ones(len(new), bool)
-    for t in np.unique(frames).tolist() if len(continued) else ():
-        seeds = describe_motion(new.xy[frames == t], t)
-        nearest, _ = _index_confident(new, t).query(seeds, 1 + COVERAGE_NEIGHBOR)
-        spacing = np.max(nearest, 1, where=np.isfinite(nearest), initial=0)
-        uncovered[frames == t] = _index_confident(continued, t).query(seeds)[0] > spacing
+    if not len(continued):
+        return uncovered
+
+    for t in np.unique(frames).tolist():
+        rows = frames == t
+        seeds = describe_motion(new.xy[rows], t)
+        # The nearest new track is the seed's own.
+        to_new, _ = _index_confident(new, t).query(seeds, 1 + COVERAGE_NEIGHBOR)
+        spacing = np.max(to_new, axis=1, where=np.isfinite(to_new), initial=0)
+        to_continued, _ = _index_confident(continued, t).query(seeds)
+        uncovered[rows] = to_continued > spacing
     return uncovered
 
 
@@ -125,7 +142,8 @@ def describe_motion(xy: np.ndarray, t: int) -> np.ndarray:
 
     Tracks that are close in both lie on one surface.
     """
-    return np.hstack([xy[:, t], MOTION_WEIGHT * (xy[:, _get_adjacent(t)] - xy[:, t])])
+    motion = xy[:, _get_adjacent(t)] - xy[:, t]
+    return np.hstack([xy[:, t], MOTION_WEIGHT * motion])
 
 
 def sample_track_starts(store: Store, config: Config) -> FrameQueries:
@@ -137,35 +155,42 @@ def sample_track_starts(store: Store, config: Config) -> FrameQueries:
     frames = range(store.num_frames)
     rng = np.random.default_rng(config.seed % 2**32)
     count = _count_points(frames, store.size, config.sampling.num_tracks, MAX_QUERIES_PER_FRAME)
-    sample = partial(_sample_points, SceneAnalysis(store), where_flow_fails=True)
-    return _join({t: sample(t, count, rng) for t in _list_frames(frames, 1)})
+    scene = SceneAnalysis(store)
+    starts = _list_frames(frames, offset=1)
+    return _join({t: _sample_points(scene, t, count, rng, where_flow_fails=True) for t in starts})
 
 
 def _list_frames(frames: range, offset: int) -> range:
+    """Return the frames in which tracks start, from the index `offset` on; at least one."""
     return frames[min(offset, len(frames) - 1) :: QUERY_INTERVAL_FRAMES]
 
 
 def _get_adjacent(t: int) -> int:
+    """Return the previous frame, or the next one at the start of the video."""
     return t - 1 if t else 1
 
 
 def _join(points: dict[int, np.ndarray]) -> FrameQueries:
     """Concatenate positions (n, 2), which are given by frame."""
-    xy = list(points.values())
-    return FrameQueries(np.repeat(list(points), list(map(len, xy))), np.vstack(xy))
+    counts = [len(xy) for xy in points.values()]
+    frames = np.repeat(list(points), counts)
+    return FrameQueries(frames, np.vstack(list(points.values())))
 
 
 def _count_gap_points(frames: range, size: tuple[int, int], total: float) -> int:
+    """Return how many points fill the gaps of a frame, if `total` includes the random ones."""
     return _count_points(frames, size, total / (1 + FIRST_SET_FRACTION), MAX_GAP_POINTS_PER_FRAME)
 
 
 def _count_points(frames: range, size: tuple[int, int], total: float, limit: int) -> int:
     """Return how many points start in a frame, so that there are at most about `total`."""
-    count = math.ceil(total / len(_list_frames(frames, 1)))
-    return min(count, limit, -(-size[0] * size[1] // MIN_PIXELS_PER_QUERY))
+    count = math.ceil(total / len(_list_frames(frames, offset=1)))
+    area_limit = math.ceil(math.prod(size) / MIN_PIXELS_PER_QUERY)
+    return min(count, limit, area_limit)
 
 
 def _index_confident(tracks: Selection, t: int) -> cKDTree:
+    """Build a tree of the positions and motions of the tracks that are confident in a frame."""
     return cKDTree(describe_motion(tracks.xy, t)[tracks.confidence[:, t] > 0.5])
 
 
@@ -181,12 +206,17 @@ def _fill_gaps(
     Distances are relative to the local spacing of the candidates, which are denser on objects. They
     include the difference in motion, so that a thin or small object is a gap even between tracks.
     """
-    graph = scene.flow_graph
-    limit = math.prod(scene.store.size)
-    xy = _sample_points(scene, t, min(CANDIDATES_PER_TRACK * count, limit), rng)
-    spacing = np.ravel(cKDTree(xy).query(xy, [min(SPACING_NEIGHBOR + 1, len(xy))])[0])
-    candidates = describe_motion(np.stack([graph.compose(t, _get_adjacent(t), xy)[0], xy], 1), 1)
-    gap = _index_confident(tracks, t).query(candidates)[0]
+    num_candidates = min(CANDIDATES_PER_TRACK * count, math.prod(scene.store.size))
+    xy = _sample_points(scene, t, num_candidates, rng)
+    rank = min(SPACING_NEIGHBOR + 1, len(xy))
+    distance, _ = cKDTree(xy).query(xy, [rank])
+    spacing = np.ravel(distance)
+
+    adjacent_xy, _ = scene.flow_graph.compose(t, _get_adjacent(t), xy)
+    two_frame_tracks = np.stack([adjacent_xy, xy], axis=1)
+    candidates = describe_motion(two_frame_tracks, t=1)
+    gap, _ = _index_confident(tracks, t).query(candidates)
+
     chosen = np.zeros(count, np.int64)
     _sample_farthest(candidates, np.square(gap), 1 / spacing**2, chosen)
     return xy[chosen]
@@ -215,7 +245,8 @@ def _measure_gaps(tracks: Selection, points: FrameQueries) -> np.ndarray:
     gaps = np.empty(len(points))
     for t in np.unique(points.frames):
         tree = cKDTree(tracks.xy[tracks.confidence[:, t] > 0.5, t])
-        gaps[points.frames == t] = tree.query(points.xy[points.frames == t])[0]
+        rows = points.frames == t
+        gaps[rows], _ = tree.query(points.xy[rows])
     return gaps
 
 
@@ -232,26 +263,44 @@ def _sample_points(
     """
     store = scene.store
     graph = scene.flow_graph
-    video = scene.store.frames
+    video = store.frames
     xy = pixel_centers(graph.size).reshape(-1, 2)
-    xy = xy[rng.choice(len(xy), min(len(xy), 2 * MIN_PIXELS_PER_QUERY * count), replace=False)]
-    previous, confidence = graph.compose(t, _get_adjacent(t), xy)
-    weight = np.full(len(xy), 1e-9)
-    homography, _ = cv2.findHomography(xy[:1000], previous[:1000], cv2.RANSAC, 1.0)
-    if homography is not None:
-        weight += np.fmin(length(transform_points(homography, xy) - previous), MAX_PARALLAX_PX) ** 2
-    probability = 1 / len(xy) + weight / weight.sum()
-    gray = cv2.cvtColor(video[t], cv2.COLOR_RGB2GRAY)
+    num_candidates = min(len(xy), 2 * MIN_PIXELS_PER_QUERY * count)
+    xy = xy[rng.choice(len(xy), num_candidates, replace=False)]
     pixels = graph.locate_pixels(xy)
-    corner = np.sqrt(cv2.cornerMinEigenVal(gray, 3)[pixels].clip(0))
+
+    previous, confidence = graph.compose(t, _get_adjacent(t), xy)
+    probability = 1 / len(xy) + _weigh_parallax(xy, previous)
+
+    gray = cv2.cvtColor(video[t], cv2.COLOR_RGB2GRAY)
+    corner = np.sqrt(cv2.cornerMinEigenVal(gray, blockSize=3)[pixels].clip(0))
     probability *= 1 + CORNER_FRACTION * (corner / (corner.mean() + 1e-6) - 1)
+
     if where_flow_fails:
-        error = compare_patches(
-            sample_patches(video[t], xy), sample_patches(video[t - 1], previous)
-        )
-        failure = 1 - confidence / (1 + (error / (np.median(error) + COLOR_NOISE) / 4) ** 4)
+        patches = sample_patches(video[t], xy)
+        error = compare_patches(patches, sample_patches(video[t - 1], previous))
+        relative_error = error / (np.median(error) + COLOR_NOISE)
+        failure = 1 - confidence / (1 + (relative_error / FAILURE_ERROR_RATIO) ** 4)
         probability += failure**2 / max(1, (failure**2).sum())
+
     if store.objects is not None and store.tracks_objects:
         on_object = store.objects[t][pixels] > 0
         probability += OBJECT_SAMPLING_WEIGHT * on_object / max(1, on_object.sum())
-    return xy[rng.choice(len(xy), count, False, probability / probability.sum())]
+
+    return xy[rng.choice(len(xy), count, replace=False, p=probability / probability.sum())]
+
+
+def _weigh_parallax(xy: np.ndarray, moved: np.ndarray) -> np.ndarray:
+    """Return probabilities (N,) that favor the points (N, 2) that depart from the dominant motion.
+
+    The points must be in random order, since a homography is fitted to the first ones.
+    """
+    fitted = slice(MAX_HOMOGRAPHY_POINTS)
+    homography, _ = cv2.findHomography(
+        xy[fitted], moved[fitted], cv2.RANSAC, ransacReprojThreshold=1.0
+    )
+    weight = np.full(len(xy), 1e-9)
+    if homography is not None:
+        parallax = length(transform_points(homography, xy) - moved)
+        weight += np.fmin(parallax, MAX_PARALLAX_PX) ** 2
+    return weight / weight.sum()

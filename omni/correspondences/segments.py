@@ -31,12 +31,8 @@ from omni.correspondences.interface import (
     FrameQueries,
     Selection,
 )
-from omni.correspondences.long_tracks import MAX_VALUE_PX, LongTracks
-from omni.correspondences.redetection import (
-    Redetector,
-    Witnesses,
-    find_last_sightings,
-)
+from omni.correspondences.long_tracks import MAX_TRACKED_CONFIDENCE, MAX_VALUE_PX, LongTracks
+from omni.correspondences.redetection import Redetector, Witnesses, find_last_sightings
 from omni.correspondences.seeding import count_seeds, find_uncovered, seed_tracks
 from omni.correspondences.tracker import FlowTracker
 from omni.geometry.coords import length
@@ -70,13 +66,21 @@ MAX_UNSEEN_FRAMES = 300
 """Time since its last sighting after which a track is retired."""
 
 _IDS_PER_SEGMENT = 2**32
+"""Size of each segment's block of track IDs, so that an ID tells where its track was seeded."""
 
 _FILE_DTYPES = {
-    **{"tracks": "<f4", "sigma": "<f4", "confidence": "<f4", "source": "|u1"},
-    **{"link_variance": "<f4", "ids": "<i8", "entry_frames": "<i8", "entry_xy": "<f4"},
-    **{"entry_confidence": "<f4", "entry_sigma": "<f4"},
+    "tracks": "<f4",
+    "sigma": "<f4",
+    "confidence": "<f4",
+    "source": "|u1",
+    "link_variance": "<f4",
+    "ids": "<i8",
+    "entry_frames": "<i8",
+    "entry_xy": "<f4",
+    "entry_confidence": "<f4",
+    "entry_sigma": "<f4",
 }
-"""Names and data types of the fields of `SegmentTracks` in a file."""
+"""Names and data types in a file of the fields of `LongTracks` and `Entries`, in their order."""
 
 
 @dataclass(frozen=True)
@@ -87,7 +91,7 @@ class Segment:
         index: Its position in the plan of the whole video.
         shot: Indices in the video of all frames of the shot.
         own: Indices into `shot` of the window's frames, up to the middle of its overlaps.
-        span: The same with a margin, which is tracked too.
+        span: Indices into `shot` of the own frames and of a margin, which is tracked too.
         direction: 1 in the forward pass, and -1 in the backward pass.
         inputs: Indices in the plan of the adjacent segments whose tracks it continues.
         num_windows: Number of windows of the shot.
@@ -124,6 +128,26 @@ class Entries(FrameQueries):
     confidence: np.ndarray
     sigma: np.ndarray
 
+    @classmethod
+    def from_cells(
+        cls, tracks: LongTracks, rows: np.ndarray, columns: np.ndarray, frames: np.ndarray
+    ) -> Self:
+        """Take the tracks `rows` in one column each, which is the given frame of the video."""
+        return cls(
+            frames=frames,
+            xy=tracks.xy.numpy()[rows, columns],
+            confidence=tracks.confidence.numpy()[rows, columns],
+            sigma=tracks.sigma.numpy()[rows, columns],
+        )
+
+    def is_plausible(self, count: int) -> bool:
+        """Return whether untrusted entries are finite and have the shapes of `count` tracks."""
+        return (
+            self.xy.shape == (count, 2)
+            and self.frames.shape == self.confidence.shape == self.sigma.shape == (count,)
+            and all(np.isfinite(values).all() for values in (self.xy, self.confidence, self.sigma))
+        )
+
 
 @dataclass
 class SegmentTracks(ArrayRecord):
@@ -142,26 +166,39 @@ class SegmentTracks(ArrayRecord):
         """
         if any(arrays[name].dtype != dtype for name, dtype in _FILE_DTYPES.items()):
             raise ValueError("the long tracks have other data types")
-        *values, frames, xy, confidence, sigma = (arrays[name] for name in _FILE_DTYPES)
-        tracks = LongTracks(*map(torch.tensor, values))
-        fits = (*frames.shape, 2) == (*tracks.ids.shape, 2) == xy.shape
-        fits = fits and frames.shape == confidence.shape == sigma.shape
-        finite = all(np.isfinite(array).all() for array in (xy, confidence, sigma))
-        if not (fits and finite and tracks.is_plausible(len(arrays["times"]))):
+
+        tracks = LongTracks(
+            xy=torch.tensor(arrays["tracks"]),
+            sigma=torch.tensor(arrays["sigma"]),
+            confidence=torch.tensor(arrays["confidence"]),
+            source=torch.tensor(arrays["source"]),
+            link_variance=torch.tensor(arrays["link_variance"]),
+            ids=torch.tensor(arrays["ids"]),
+        )
+        entry = Entries(
+            frames=arrays["entry_frames"],
+            xy=arrays["entry_xy"],
+            confidence=arrays["entry_confidence"],
+            sigma=arrays["entry_sigma"],
+        )
+        if not (tracks.is_plausible(len(arrays["times"])) and entry.is_plausible(len(tracks))):
             raise ValueError("the long tracks have invalid shapes or values")
-        return cls(tracks, Entries(frames, xy, confidence, sigma))
+        return cls(tracks, entry)
 
     @classmethod
     def from_tracks(cls, tracks: LongTracks, frames: Sequence[int]) -> Self:
         """Wrap tracks in some frames of the video, which enter where they are most certain."""
-        cells = np.arange(len(tracks)), tracks.starts.numpy()
-        values = (v.numpy()[cells] for v in (tracks.xy, tracks.confidence, tracks.sigma))
-        return cls(tracks, Entries(np.take(frames, cells[1]), *values))
+        rows = np.arange(len(tracks))
+        columns = tracks.starts.numpy()
+        return cls(tracks, Entries.from_cells(tracks, rows, columns, np.take(frames, columns)))
 
     def to_arrays(self) -> Arrays:
         """Return the arrays of a file, which `docs/data_format.md` describes."""
-        arrays = *vars(self.tracks).values(), *vars(self.entry).values()
-        return dict(zip(_FILE_DTYPES, map(np.asarray, arrays, _FILE_DTYPES.values()), strict=True))
+        fields = [*vars(self.tracks).values(), *vars(self.entry).values()]
+        return {
+            name: np.asarray(values, dtype)
+            for (name, dtype), values in zip(_FILE_DTYPES.items(), fields, strict=True)
+        }
 
 
 class OpenSegment(NamedTuple):
@@ -184,29 +221,41 @@ def plan_segments(
 
     Args:
         shot: Indices in the video of the frames of the shot.
-        windows: Those of each of its windows.
+        windows: Indices in the video of the frames of each of the shot's windows.
         first: Index that the first segment has in the plan of the whole video.
         margin: Number of frames on each side of a segment that are tracked too.
     """
-    middles = np.searchsorted(shot, [(a.stop + b.start) // 2 for a, b in pairwise(windows)])
-    plan = []
-    for k, (start, stop) in enumerate(pairwise([0, *middles.tolist(), len(shot)]), first):
-        span = range(max(0, start - margin), min(len(shot), stop + margin))
-        earlier = (k - 1,) if start else ()
-        plan.append(Segment(k, shot, range(start, stop), span, 1, earlier, len(windows)))
-    later: tuple[int, ...] = ()
-    for k in reversed(range(len(windows) - 1)):
+    middles = [(earlier.stop + later.start) // 2 for earlier, later in pairwise(windows)]
+    bounds = [0, *np.searchsorted(shot, middles).tolist(), len(shot)]
+    plan = [
+        Segment(
+            index=index,
+            shot=shot,
+            own=range(start, stop),
+            span=range(max(0, start - margin), min(len(shot), stop + margin)),
+            direction=1,
+            inputs=(index - 1,) if start else (),
+            num_windows=len(windows),
+        )
+        for index, (start, stop) in enumerate(pairwise(bounds), first)
+    ]
+
+    # A backward segment continues both passes of the next window. The last window has only one.
+    next_backward: tuple[int, ...] = ()
+    for window in reversed(range(len(windows) - 1)):
         index = first + len(plan)
-        inputs = (first + k + 1, *later)
-        plan.append(replace(plan[k], index=index, direction=-1, inputs=inputs))
-        later = (index,)
+        inputs = (plan[window + 1].index, *next_backward)
+        plan.append(replace(plan[window], index=index, direction=-1, inputs=inputs))
+        next_backward = (index,)
     return plan
 
 
 def count_tracks(segment: Segment, size: tuple[int, int], config: Config) -> int:
     """Return about how many points are tracked in a segment of frames of `size` (h, w)."""
     seeds = count_seeds(segment.own, size, segment.density * config.sampling.num_tracks)
-    return seeds * ((segment.direction > 0) + bool(segment.inputs))
+    num_new = seeds if segment.direction > 0 else 0
+    num_continued = seeds if segment.inputs else 0
+    return num_new + num_continued
 
 
 def open_segment(
@@ -223,11 +272,12 @@ def open_segment(
     """
     window = select_window(store, segment.shot[segment.span.start : segment.span.stop])
     tracker = FlowTracker(window, config, matches, device)
-    if segment.direction < 0:
+    if segment.direction < 0:  # the backward pass only continues tracks
         seeds = FrameQueries(np.empty(0, int), np.empty((0, 2), np.float32))
         return OpenSegment(segment, tracker, seeds, tracker.track(seeds))
     total = segment.density * config.sampling.num_tracks
-    return OpenSegment(segment, tracker, *seed_tracks(tracker, segment.columns, total, progress))
+    seeds, tracks = seed_tracks(tracker, segment.columns, total, progress)
+    return OpenSegment(segment, tracker, seeds, tracks)
 
 
 def track_segment(
@@ -245,10 +295,14 @@ def track_segment(
         history: Reads the results of all earlier segments.
     """
     segment, tracker, seeds, seeded = opened
-    zero = np.zeros(len(seeds), np.float32)
-    ids = np.arange(len(seeds))
-    entry = Entries(np.take(tracker.store.span, seeds.frames), seeds.xy, zero + 1, zero)
-    new = _SpanTracks(seeded, entry, ids + segment.index * _IDS_PER_SEGMENT, 0 * seeded.sigma)
+    entry = Entries(
+        frames=np.take(tracker.store.span, seeds.frames),
+        xy=seeds.xy,
+        confidence=np.ones(len(seeds), np.float32),
+        sigma=np.zeros(len(seeds), np.float32),
+    )
+    ids = np.arange(len(seeds)) + segment.index * _IDS_PER_SEGMENT
+    new = _SpanTracks(seeded, entry, ids, link_variance=0 * seeded.sigma)
     old = _continue_tracks(segment, tracker, inputs) if inputs else new.subset(slice(0))
 
     def keep_uncovered(tracks: _SpanTracks) -> _SpanTracks:
@@ -264,6 +318,7 @@ def track_segment(
         known = LongTracks.concatenate([_pack(old, segment).tracks, others])
         witnesses = Witnesses(known, segment.columns, lambda t: history([t]), store.size)
         old.link_variance += redetector.link(old.entry, old.tracks, tracker.track, witnesses)
+
     if segment.num_windows > MAX_UNTHINNED_WINDOWS:
         new = keep_uncovered(new)
     if redetector:
@@ -291,28 +346,37 @@ def _continue_tracks(
     if step < 0:  # the forward pass has brought the others from here
         is_new = previous.tracks.ids >= segment.inputs[0] * _IDS_PER_SEGMENT
         previous = previous.subset(is_new.numpy())
+
+    # In the order of this pass, the last column of `old` is the frame `boundary` of the shot,
+    # which comes just before the segment's own frames.
     num_frames = previous.tracks.xy.shape[1]
     boundary = segment.own[::step][0] - step
     old = previous.tracks.select_frames(np.arange(num_frames)[::step].copy())
-    column, found = find_last_sightings(old.confidence.numpy())
-    frames = np.take(segment.shot, boundary - step * (num_frames - 1 - column[found]))
-    values = (v.numpy()[found, column[found]] for v in (old.xy, old.confidence, old.sigma))
-    previous.entry.assign(found, Entries(frames, *values))
+
+    # A track that the adjacent segment never saw keeps its earlier entry.
+    columns, found = find_last_sightings(old.confidence.numpy())
+    columns = columns[found]
+    frames = np.take(segment.shot, boundary - step * (num_frames - 1 - columns))
+    previous.entry.assign(found, Entries.from_cells(old, found, columns, frames))
 
     start = np.searchsorted(segment.shot[:-1], previous.entry.frames)
-    unseen = np.abs(boundary - start)
-    alive = unseen <= MAX_UNSEEN_FRAMES
-    alive[np.argsort(unseen, kind="stable")[tracker.config.sampling.num_tracks :]] = False
+    frames_unseen = np.abs(boundary - start)
+    alive = frames_unseen <= MAX_UNSEEN_FRAMES
+    most_recent_first = np.argsort(frames_unseen, kind="stable")
+    alive[most_recent_first[tracker.config.sampling.num_tracks :]] = False
     old = old.subset(alive)
     entry = previous.entry.subset(alive)
     start = start[alive] - span.start
 
     camera = tracker.scene.camera
     side = max(tracker.store.size)
-    resting = camera.stabilize(old.xy[:, -1:].numpy(), boundary - span.start)
-    tracks = Selection.lost(camera.restore(resting, np.arange(len(span))).clip(-side, 2 * side))
-    near = (start >= 0) & (start < len(span))
-    tracks.assign(near, tracker.track(FrameQueries(start, entry.xy).subset(near)))
+    stabilized = camera.stabilize(old.xy[:, -1:].numpy(), boundary - span.start)
+    expected = camera.restore(stabilized, np.arange(len(span))).clip(-side, 2 * side)
+    tracks = Selection.lost(expected)
+
+    in_span = (start >= 0) & (start < len(span))
+    queries = FrameQueries(start, entry.xy).subset(in_span)
+    tracks.assign(in_span, tracker.track(queries))
     link_variance = old.link_variance[:, -1:].repeat(1, len(span)).numpy()
     return _SpanTracks(tracks, entry, old.ids.numpy(), link_variance)
 
@@ -324,14 +388,24 @@ def _pack(part: _SpanTracks, segment: Segment) -> SegmentTracks:
     own = slice(segment.columns.start, segment.columns.stop)
     xy = tracks.xy[:, own].copy()
     sigma = np.hypot(tracks.sigma[:, own], entry.sigma[:, None])
-    confidence = np.minimum(tracks.confidence[:, own], entry.confidence[:, None]).clip(0, 0.9999)
+    confidence = np.minimum(tracks.confidence[:, own], entry.confidence[:, None])
+    confidence = confidence.clip(0, MAX_TRACKED_CONFIDENCE)
+
     at_seed = entry.frames[:, None] == segment.frames
     sigma[at_seed] = 0
     confidence[at_seed] = 1
-    diverged = ~(np.maximum(length(xy), sigma) < MAX_VALUE_PX)
+
+    diverged = ~(np.maximum(length(xy), sigma) < MAX_VALUE_PX)  # includes NaN
     xy[diverged] = 0
     sigma[diverged] = UNKNOWN_SIGMA_PX
     confidence[diverged] = 0
-    values = (torch.tensor(v).float() for v in (xy, sigma.clip(MIN_SIGMA_PX), confidence))
-    rest = map(torch.tensor, (tracks.source[:, own], part.link_variance[:, own], part.ids))
-    return SegmentTracks(LongTracks(*values, *rest), entry)
+
+    packed = LongTracks(
+        xy=torch.tensor(xy).float(),
+        sigma=torch.tensor(sigma.clip(MIN_SIGMA_PX)).float(),
+        confidence=torch.tensor(confidence).float(),
+        source=torch.tensor(tracks.source[:, own]),
+        link_variance=torch.tensor(part.link_variance[:, own]),
+        ids=torch.tensor(part.ids),
+    )
+    return SegmentTracks(packed, entry)

@@ -47,24 +47,36 @@ this to overrule the chain."""
 DISAGREEMENT_ERROR = 0.05
 """Error that each strict position of a chain adds to the paths that do not agree with it."""
 
-AGREEMENT_PX, MAX_DISTANCE_PX = 1.0, 4.0
-"""Mean distance from the strict part of a chain within which a path agrees with it, and the limit
-on the distance in one frame."""
+MIN_COST = 0.01
+"""Error that is added to every path, so that the factors below decide between perfect matches."""
+
+AGREEMENT_PX = 1.0
+"""Mean distance from the strict part of a chain within which a path agrees with it."""
+
+MAX_DISTANCE_PX = 4.0
+"""Largest distance from the chain that one frame contributes to the mean."""
 
 MIN_AGREEING_FRAMES = 5
-"""Number of strict positions from which such an agreement is evidence."""
+"""Number of strict positions from which the agreement with a chain is evidence."""
 
 AGREEING_FACTORS = 0.4, 0.6
-"""Factors on the errors of the static paths that agree. The chain's own depth is more precise."""
+"""Factors on the errors of the static paths that agree with the chain: at the chain's own depth,
+which is more precise, and at the best other depth."""
 
-RESTING_FACTOR, FIXED_FACTOR = 0.25, 3.0
-"""Factors on the error of the fixed place, if the chain stays closest to it, and otherwise."""
+RESTING_FACTOR = 0.25
+"""Factor on the error of the fixed position, if the chain stays closest to it."""
+
+FIXED_FACTOR = 3.0
+"""Factor on the error of the fixed position, if the chain does not support it."""
 
 NUM_COMPARED_FRAMES = 12
 """Number of frames in which the depths of a point, and its wide patches, are compared."""
 
-SWEEP_ERROR, SWEEP_RATIO = 0.8, 0.75
-"""Color error above which all depths are tried, and the factor by which one must lower it."""
+SWEEP_ERROR = 0.8
+"""Color error of the neighbors' depths above which all depths of the scene are tried."""
+
+SWEEP_RATIO = 0.75
+"""Factor by which a depth from the sweep must lower the color error."""
 
 RESOLUTION_PX = 1.5
 """Distance within which a strict chain confirms a position."""
@@ -76,20 +88,48 @@ merely follows the noise of the images explains only a few percent of it."""
 ROUNDING_VARIANCE = 1 / 6
 """Squared error, in gray levels, between two rounded samples of the same color."""
 
-CONFIRMED_TOLERANCE, CHAIN_TOLERANCE, STATIC_TOLERANCE, OPPOSED_TOLERANCE = 7.0, 3.5, 2.0, 1.0
-"""Color errors at which a point is as likely hidden as not: near a strict chain, on any other
-chain, on a static path that the local flow follows, and on one that it does not."""
+CONFIRMED_TOLERANCE = 7.0
+"""Color error at which a point near a strict chain is as likely occluded as not."""
+
+CHAIN_TOLERANCE = 3.5
+"""Color error at which a point on a chain that is not strict is as likely occluded as not."""
+
+STATIC_TOLERANCE = 2.0
+"""Color error at which a static point that the local flow follows is as likely occluded as not."""
+
+OPPOSED_TOLERANCE = 1.0
+"""Color error at which a static point that the local flow opposes is as likely occluded as not."""
 
 OPPOSED_CONFIDENCE = 0.8
-"""Highest confidence in the last case. The flow misses thin structures, so they may be visible."""
+"""Highest confidence of a static point that the local flow opposes. The flow misses thin
+structures, so the point may be visible."""
 
-CONFIRMED_SIGMA_PX, STATIC_SIGMA_PX, OPPOSED_SIGMA_PX = 0.3, 0.7, 1.5
-"""Standard deviations of a static path in these cases, if its colors match."""
+CONFIRMED_SIGMA_PX = 0.3
+"""Largest standard deviation of a static path near a strict chain, if its colors match."""
+
+STATIC_SIGMA_PX = 0.7
+"""Standard deviation of a static path that the local flow follows, if its colors match."""
+
+OPPOSED_SIGMA_PX = 1.5
+"""Standard deviation of a static path that the local flow opposes, if its colors match."""
 
 MAX_SIGMA_PX = 20.0
 """Standard deviation of a lost chain."""
 
 _GOLDEN_RATIO = (1 + 5**0.5) / 2
+"""Step of a sequence whose fractional parts are evenly spread, but not periodic."""
+
+_CHAIN_PATH = 0
+"""Index of the flow chain among the K paths."""
+
+_STATIC_PATHS = slice(1, -1)
+"""Indices of the one or two reprojections of the static scene."""
+
+_TRIANGULATED_PATH = 1
+"""Index of the reprojection at the depth of the chain."""
+
+_FIXED_PATH = -1
+"""Index of the fixed position in the image."""
 
 
 def select_tracks(scene: SceneAnalysis, queries: FrameQueries, may_be_static: bool) -> Selection:
@@ -105,15 +145,18 @@ def select_tracks(scene: SceneAnalysis, queries: FrameQueries, may_be_static: bo
     strict = chains.level.T == STRICT
     if not may_be_static:
         return _rate_paths(scene, queries, chains, chain, np.full(len(queries), OWN, np.uint8))
+
     scale = tolerance_scale(scene.store.size)
     static = _reproject(scene, queries, chain, strict, chains.sigma.T / scale)
     fixed = np.broadcast_to(queries.xy[:, None], chain.shape)
     paths = np.concatenate([chain[:, None], static, fixed[:, None]], 1)
-    sources = np.array([OWN, *static.shape[1] * [CAMERA], STATIC], np.uint8)
+    sources = np.array([OWN] + [CAMERA] * static.shape[1] + [STATIC], np.uint8)
+
     best, agrees = _choose_paths(scene, queries, paths, strict)
     xy = paths[np.arange(len(queries)), best]
     close = agrees[:, None] | (length(chain - xy) < RESOLUTION_PX * scale)
-    _restore_small_motion(scene, queries, xy, chain, close & strict & (best > 0)[:, None])
+    seems_static = best != _CHAIN_PATH
+    _restore_small_motion(scene, queries, xy, chain, close & strict & seems_static[:, None])
     return _rate_paths(scene, queries, chains, xy, sources[best])
 
 
@@ -122,25 +165,29 @@ def _rate_paths(
 ) -> Selection:
     """Rate the chosen paths (N, T, 2) from the sources (N,) by their colors and by the flow."""
     size = scene.store.size
-    scale = tolerance_scale(scene.store.size)
+    scale = tolerance_scale(size)
     times = np.arange(xy.shape[1])
     level = chains.level.T
     sigma = chains.sigma.T.clip(MIN_SIGMA_PX)
+
     is_chain = source[:, None] == OWN
-    confirmed = (level == STRICT) & (length(chains.xy.swapaxes(0, 1) - xy) < RESOLUTION_PX * scale)
+    near_chain = length(chains.xy.swapaxes(0, 1) - xy) < RESOLUTION_PX * scale
+    confirmed = (level == STRICT) & near_chain
     opposed = np.zeros_like(confirmed)
     opposed[source != OWN] = _find_opposing_flow(scene, xy[source != OWN])
+
     tolerance = np.select(
         [confirmed, is_chain, opposed],
         [CONFIRMED_TOLERANCE, CHAIN_TOLERANCE, OPPOSED_TOLERANCE],
-        STATIC_TOLERANCE,
+        default=STATIC_TOLERANCE,
     ).astype(np.float32)
     error = scene.appearance.compare(queries, xy[:, None], times)[:, 0]
     visibility = inside(xy, size) / (1 + (error / tolerance) ** 2)
+
     sigma = np.select(
         [is_chain, confirmed, opposed],
         [sigma, np.minimum(sigma, CONFIRMED_SIGMA_PX * scale), OPPOSED_SIGMA_PX * scale],
-        STATIC_SIGMA_PX * scale,
+        default=STATIC_SIGMA_PX * scale,
     )
     static_confidence = np.where(opposed, np.float32(OPPOSED_CONFIDENCE), 1)
     return Selection(
@@ -163,14 +210,18 @@ def _reproject(
     reconstruction = scene.reconstruction
     points = reconstruction.propose_points(queries, chain, strict, sigma)
     if points.shape[1] > 1:
-        best, error = _choose_points(scene, queries, points[:, 1:])
+        triangulated = points[:, 0]
+        from_neighbors = points[:, 1:]
+        best, error = _choose_points(scene, queries, from_neighbors)
+
         # The flow misses a thin structure, so no reconstructed point nearby has its depth.
         rows = np.flatnonzero(error > SWEEP_ERROR)
         unmatched = queries.subset(rows)
-        swept, lower = _choose_points(scene, unmatched, reconstruction.sweep_depths(unmatched))
-        is_better = lower < SWEEP_RATIO * error[rows]
+        candidates = reconstruction.sweep_depths(unmatched)
+        swept, swept_error = _choose_points(scene, unmatched, candidates)
+        is_better = swept_error < SWEEP_RATIO * error[rows]
         best[rows[is_better]] = swept[is_better]
-        points = np.stack([points[:, 0], best], 1)
+        points = np.stack([triangulated, best], axis=1)
     return reconstruction.reproject(points, np.arange(chain.shape[1]))
 
 
@@ -187,26 +238,28 @@ def _choose_points(
 def _choose_paths(
     scene: SceneAnalysis, queries: FrameQueries, paths: np.ndarray, strict: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray]:
-    """Return the best (N,) of paths (N, K, T, 2), and whether (N,) it agrees with the chain.
-
-    The first path is the chain, and the last is the fixed place.
-    """
+    """Return the best (N,) of paths (N, K, T, 2), and whether (N,) it agrees with the chain."""
     size = scene.store.size
     times = np.arange(paths.shape[2])
     weight = frame_weights(paths.swapaxes(1, 2), size)
     weight /= weight.sum(1, keepdims=True)
-    # The offset lets the factors decide between perfect matches.
-    cost = (_measure_mismatch(scene, queries, paths, times) * weight[:, None]).sum(2) + 0.01
-    distance = _measure_distance(paths, paths[:, 0], weight * strict, size)
+    cost = (_measure_mismatch(scene, queries, paths, times) * weight[:, None]).sum(2) + MIN_COST
+
+    distance = _measure_distance(paths, paths[:, _CHAIN_PATH], weight * strict, size)
     agrees = distance < AGREEMENT_PX
     is_backed = agrees & (strict.sum(1, keepdims=True) >= MIN_AGREEING_FRAMES)
-    cost[:, 1:-1] *= np.where(is_backed[:, 1:-1], AGREEING_FACTORS[: paths.shape[1] - 2], 1)
-    rests = is_backed[:, -1] & (distance[:, -1] < distance[:, 1])
-    cost[:, -1] *= np.where(rests, RESTING_FACTOR, FIXED_FACTOR)
+    static_backed = is_backed[:, _STATIC_PATHS]
+    num_static = static_backed.shape[1]
+    cost[:, _STATIC_PATHS] *= np.where(static_backed, AGREEING_FACTORS[:num_static], 1)
+
+    fixed_is_closer = distance[:, _FIXED_PATH] < distance[:, _TRIANGULATED_PATH]
+    is_fixed = is_backed[:, _FIXED_PATH] & fixed_is_closer
+    cost[:, _FIXED_PATH] *= np.where(is_fixed, RESTING_FACTOR, FIXED_FACTOR)
+
     # Inside a flat region, a position that stays behind keeps its color too. The chain follows the
     # region's outline, so it must win such a tie.
     cost += DISAGREEMENT_ERROR * ~agrees * (weight * strict).sum(1, keepdims=True)
-    cost[:, 0] = np.minimum(cost[:, 0], NEUTRAL_ERROR)
+    cost[:, _CHAIN_PATH] = np.minimum(cost[:, _CHAIN_PATH], NEUTRAL_ERROR)
     best = cost.argmin(1)
     return best, agrees[np.arange(len(best)), best]
 
@@ -223,23 +276,34 @@ def _restore_small_motion(
     # Evenly spaced frames could miss a vibration.
     phase = compared.cumsum(1) * _GOLDEN_RATIO % 1
     compared &= phase * compared.sum(1, keepdims=True) < NUM_COMPARED_FRAMES
-    errors = (scene.appearance.measure_misalignment(queries, v, compared) for v in (chain, xy))
-    moving, resting = (error + ROUNDING_VARIANCE for error in errors)
+
+    chain_error = scene.appearance.measure_misalignment(queries, chain, compared)
+    static_error = scene.appearance.measure_misalignment(queries, xy, compared)
+    chain_error += ROUNDING_VARIANCE
+    static_error += ROUNDING_VARIANCE
     # Normalized, a frame in which an occluder drags the chain does not outweigh the others.
-    total = moving + resting
-    moving, resting = ((compared * error / total).sum(1) for error in (moving, resting))
-    rows = moving < ERROR_RATIOS[1] * resting
-    share = np.interp(moving[rows] / resting[rows], ERROR_RATIOS, (1, 0))[:, None, None]
-    xy[rows] += share * bridge_gaps(chain[rows] - xy[rows], close[rows])
+    total = chain_error + static_error
+    chain_cost = (compared * chain_error / total).sum(1)
+    static_cost = (compared * static_error / total).sum(1)
+
+    rows = chain_cost < max(ERROR_RATIOS) * static_cost
+    chain_weight = np.interp(chain_cost[rows] / static_cost[rows], ERROR_RATIOS, (1, 0))
+    xy[rows] += chain_weight[:, None, None] * bridge_gaps(chain[rows] - xy[rows], close[rows])
 
 
 def _find_opposing_flow(scene: SceneAnalysis, xy: np.ndarray) -> np.ndarray:
     """Return a mask (N, T) of the positions of paths from which no adjacent flow follows them."""
+    if not len(xy):
+        return np.zeros(xy.shape[:2], bool)
+
     graph = scene.flow_graph
     deviation = np.full(xy.shape[:2], np.nan, np.float32)
-    for t in range(graph.num_frames) if len(xy) else ():
-        for other in (other for other in (t - 1, t + 1) if graph.has_pair(t, other)):
-            moved = xy[:, t] + sample_flow(graph.load_pair(t, other)[0], xy[:, t])
+    for t in range(graph.num_frames):
+        for other in (t - 1, t + 1):
+            if not graph.has_pair(t, other):
+                continue
+            flow, _ = graph.load_pair(t, other)
+            moved = xy[:, t] + sample_flow(flow, xy[:, t])
             deviation[:, t] = np.fmin(deviation[:, t], length(moved - xy[:, other]))
     return deviation > AGREEMENT_PX * tolerance_scale(graph.size)
 

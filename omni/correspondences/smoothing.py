@@ -67,6 +67,7 @@ def smooth_positions(
     xy = xy.copy()
     xy[query_index] = query
     weight[query_index] = QUERY_WEIGHT
+
     xy = fit_splines(xy, weight, camera, smoothing, timestamps)
     xy[query_index] = query
     return xy
@@ -97,35 +98,48 @@ def fit_splines(
         (N, T, 2) positions on the splines. A track with any non-finite input is NaN throughout.
     """
     # All tracks are solved together, so a NaN in one must not spread to the others.
-    frames = xy.shape[1]
     finite = np.isfinite(length(xy) * weight).all(1)[:, None, None]
     xy = np.where(finite, camera.stabilize(xy), 0)
     weight = np.where(finite[..., 0], weight, 1)
+
     data_weight = np.ones_like(weight)
     penalty_weight = np.ones_like(weight)
     stencil = _roughness_stencil(timestamps)
     for _ in range(NUM_ITERATIONS):
-        w = (weight * data_weight).astype(np.float64)
-        rhs = np.zeros((len(xy), frames + 2, 2))
-        measured = w[..., None] * xy
-        for k, coefficient in enumerate(BASIS_STENCIL):
-            rhs[:, k : k + frames] += coefficient * measured
-        control = _solve_banded(
-            _build_normal_bands(w, BASIS_STENCIL)
-            + smoothing * _build_normal_bands(penalty_weight, stencil),
-            rhs,
+        control = _solve_control_points(
+            xy, (weight * data_weight).astype(np.float64), penalty_weight, stencil, smoothing
         )
         fitted = _apply_stencil(BASIS_STENCIL, control)
         residual = length(fitted - xy)
-        data_weight = np.minimum(
-            1, RESIDUAL_HUBER_SIGMAS / np.maximum(residual * np.sqrt(weight), 1e-9)
-        )
-        penalty_weight = np.minimum(
-            1,
-            ACCELERATION_HUBER_PX
-            / np.maximum(length(_apply_stencil(stencil[..., None], control)), 1e-9),
-        )
-    return camera.restore(np.where(finite, fitted, np.nan), np.arange(frames))
+        acceleration = length(_apply_stencil(stencil[..., None], control))
+        data_weight = _compute_huber_weights(residual * np.sqrt(weight), RESIDUAL_HUBER_SIGMAS)
+        penalty_weight = _compute_huber_weights(acceleration, ACCELERATION_HUBER_PX)
+
+    return camera.restore(np.where(finite, fitted, np.nan), np.arange(xy.shape[1]))
+
+
+def _solve_control_points(
+    xy: np.ndarray,
+    weight: np.ndarray,
+    penalty_weight: np.ndarray,
+    stencil: np.ndarray,
+    smoothing: float,
+) -> np.ndarray:
+    """Return the least-squares control points (N, C, 2), given weights (N, T) of both terms."""
+    count, num_frames = weight.shape
+    rhs = np.zeros((count, num_frames + 2, 2))
+    weighted_xy = weight[..., None] * xy
+    for k, coefficient in enumerate(BASIS_STENCIL):
+        rhs[:, k : k + num_frames] += coefficient * weighted_xy
+
+    bands = _build_normal_bands(weight, BASIS_STENCIL)
+    bands += smoothing * _build_normal_bands(penalty_weight, stencil)
+    return _solve_banded(bands, rhs)
+
+
+def _compute_huber_weights(magnitude: np.ndarray, threshold: float) -> np.ndarray:
+    """Return the weights that make a squared penalty linear above a threshold."""
+    return np.minimum(1, threshold / np.maximum(magnitude, 1e-9))
 
 
 def _roughness_stencil(timestamps: np.ndarray | None) -> np.ndarray:
@@ -138,7 +152,9 @@ def _roughness_stencil(timestamps: np.ndarray | None) -> np.ndarray:
         return SECOND_DIFFERENCE
     # Differences of the control points of the spline that interpolates the timestamps.
     steps = spline_filter1d(np.pad(intervals, 1, mode="edge"))
-    stencil = np.stack([steps[1:], -steps[1:] - steps[:-1], steps[:-1]])
+    before = steps[:-1]
+    after = steps[1:]
+    stencil = np.stack([after, -after - before, before])
     return stencil * np.linalg.norm(SECOND_DIFFERENCE) / np.linalg.norm(stencil, axis=0)
 
 

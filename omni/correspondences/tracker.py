@@ -27,7 +27,7 @@ MAX_BATCH_POSITIONS = 2**18
 """Number of points times frames that a thread tracks at once."""
 
 BYTES_PER_POSITION = 600
-"""Peak memory of each of them."""
+"""Peak memory per point and frame of a batch."""
 
 
 class FlowTracker:
@@ -60,9 +60,12 @@ class FlowTracker:
         self._is_cutout = is_cutout
         self.scene = SceneAnalysis(store, config.tracking.reconstruction)
         self.imported = None if matches is None else ImportedStep(matches, store)
+
         self.steps: list[Step] = []
-        if config.sampling.tracker == "full" and (objects := self._open_objects()):
-            self.steps.append(CutoutStep(objects))
+        if config.sampling.tracker == "full":
+            objects = self._open_objects()
+            if objects:
+                self.steps.append(CutoutStep(objects))
         if self.imported is not None:
             self.steps.append(self.imported)
 
@@ -72,7 +75,9 @@ class FlowTracker:
             return Selection.lost(np.empty((0, self.store.num_frames, 2), np.float32))
         if self.config.sampling.tracker == "chains":
             threshold = self.config.flow.appearance_threshold
-            return self._refine(queries, track_chains(self.store, queries, threshold, self._device))
+            tracks = track_chains(self.store, queries, threshold, self._device)
+            return self._refine(queries, tracks)
+
         parts = run_in_slices(
             lambda rows: self._track_batch(queries.subset(rows)),
             len(queries),
@@ -82,9 +87,11 @@ class FlowTracker:
         return Selection.concatenate(parts)
 
     def _track_batch(self, queries: FrameQueries) -> Selection:
+        """Select, refine and smooth the tracks of one batch of queries."""
         scene = self.scene
         store = self.store
-        tracks = self._refine(queries, select_tracks(scene, queries, not self._is_cutout))
+        tracks = select_tracks(scene, queries, may_be_static=not self._is_cutout)
+        tracks = self._refine(queries, tracks)
         tracks.xy = smooth_positions(
             tracks.xy,
             tracks.sigma,
@@ -94,6 +101,7 @@ class FlowTracker:
             self.config.tracking.smoothing,
             store.timeline.time_based_numbers,
         )
+
         tracks.confidence *= inside(tracks.xy, store.size)
         if not self._is_cutout:  # there, the mask vouches for the object where the flow fails
             connected = scene.are_connected(queries.frames, np.arange(store.num_frames))
@@ -111,6 +119,6 @@ class FlowTracker:
         objects = []
         for cutout, store in self.store.open_cutouts():
             assert labels is not None
-            own = FlowTracker(store, self.config, is_cutout=True)
-            objects.append(ObjectTracker(cutout, labels, own.scene.flow_graph, own.track))
+            tracker = FlowTracker(store, self.config, is_cutout=True)
+            objects.append(ObjectTracker(cutout, labels, tracker.scene.flow_graph, tracker.track))
         return objects

@@ -20,8 +20,10 @@ from omni.storage.store import Store
 __all__ = ["track_chains"]
 
 MAX_POINTS_PER_THREAD = 1024
+"""Number of points that a thread tracks at once."""
 
 BYTES_PER_POSITION = 100
+"""Peak memory per point and frame of a batch."""
 
 
 def track_chains(
@@ -47,14 +49,17 @@ def track_chains(
         sigma = np.minimum(chains.sigma.T, max(store.size))
         xy = bridge_gaps(chains.xy.swapaxes(0, 1), level > LOST)
         confidence = CONFIDENCE_BY_LEVEL[level] * inside(xy, store.size)
-        return Selection(xy, confidence, confidence, sigma, np.full_like(level, OWN))
+        source = np.full_like(level, OWN)
+        return Selection(xy, confidence, visibility=confidence, sigma=sigma, source=source)
 
     thread_bytes = BYTES_PER_POSITION * store.num_frames * MAX_POINTS_PER_THREAD
     parts = run_in_slices(track_batch, len(queries), MAX_POINTS_PER_THREAD, thread_bytes)
     tracks = Selection.concatenate(parts)
+
     if min_similarity and store.descriptors is not None:
         unlike = _compare_appearance(store, queries.frames, tracks.xy, device) <= min_similarity
-        tracks.confidence[unlike] = tracks.visibility[unlike] = 0
+        tracks.confidence[unlike] = 0
+        tracks.visibility[unlike] = 0
     return tracks
 
 
@@ -70,10 +75,13 @@ def _compare_appearance(
         points = torch.tensor(xy[rows], dtype=torch.float32, device=device).permute(1, 2, 0)
         for target in range(store.num_frames):
             if abs(target - source) >= MIN_FILTERED_GAP:
-                codes = features[source, None], features[target, None]
-                ends = points[source, None], points[target, None]
-                similarity[rows, target] = (
-                    feature_similarity(*codes, *ends, store.size)[0].cpu().numpy()
+                (cosine,) = feature_similarity(
+                    features[source, None],
+                    features[target, None],
+                    points[source, None],
+                    points[target, None],
+                    store.size,
                 )
+                similarity[rows, target] = cosine.cpu().numpy()
         store.release()
     return similarity

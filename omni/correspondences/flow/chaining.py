@@ -136,9 +136,14 @@ def chain_flows(
         The states of all points in all frames.
     """
     chains = Chains.start(flow_graph.num_frames, frames, xy)
-    labels = flow_graph.lookup_labels(frames, xy)
-    outside = np.zeros(chains.level.shape, bool)
-    builder = _ChainBuilder(chains, flow_graph, frames, labels, np.zeros(len(xy), bool), outside)
+    builder = _ChainBuilder(
+        chains,
+        flow_graph,
+        frames,
+        labels=flow_graph.lookup_labels(frames, xy),
+        was_occluded=np.zeros(len(xy), bool),
+        outside=np.zeros(chains.level.shape, bool),
+    )
     sweeps = OUTWARD_SWEEPS + RETURN_SWEEPS
     sweep_chains(chains, flow_graph, frames, builder.advance, sweeps, report_fraction)
     return chains
@@ -172,6 +177,7 @@ def sweep_chains(
     schedule = [
         (side, step, t) for side, step, t in schedule if (t > first if side > 0 else t < last)
     ]
+
     for side, step, target in schedule:
         pending = ((target - frames) * side > 0) & (chains.level[target] < STRICT)
         advance(target, step, np.flatnonzero(pending))
@@ -192,7 +198,8 @@ def complete_chains(chains: Chains, camera: GlobalAffineMotion) -> np.ndarray:
     """
     level = chains.level.T
     measured = camera.stabilize(chains.xy.transpose(1, 0, 2))
-    xy = bridge_gaps(measured, (level > UNVERIFIED) | _find_unverified_ends(level))
+    known = (level > UNVERIFIED) | _find_unverified_ends(level)
+    xy = bridge_gaps(measured, known)
     return camera.restore(xy, np.arange(xy.shape[1]))
 
 
@@ -237,23 +244,41 @@ class _ChainBuilder:
         sources = [source for source in sources if flow_graph.has_pair(source, target)]
         if not len(rows) or not sources:
             return
-        states = np.array(sources)[:, None] * len(self.frames) + rows
-        start = chains.xy.reshape(-1, 2).take(states, 0)
+
+        states = np.array(sources)[:, None] * len(self.frames) + rows  # flat indices into (T, N)
+        start = chains.xy.reshape(-1, 2).take(states, axis=0)
         sigma = chains.sigma.take(states)
         level = chains.level.take(states)
         link = flow_graph.advect_from_many(sources, target, start)
+
         strict = level == STRICT
-        self.was_occluded[rows] |= 2 * (link.occluded & strict).sum(0) > strict.sum(0)
-        is_adjacent = abs(sources[0] - target) == 1
-        _extend_states(start, *link[:4], is_adjacent, sigma, level)
-        level[self._find_false_reentries(sources[0], target, rows, link, level > LOST)] = LOST
+        occluded_votes = (link.occluded & strict).sum(0)
+        self.was_occluded[rows] |= 2 * occluded_votes > strict.sum(0)
+
+        nearest = sources[0]
+        is_adjacent = abs(nearest - target) == 1
+        _extend_states(
+            start, link.xy, link.error, link.sigma, link.stretch, is_adjacent, sigma, level
+        )
+        spurious = self._find_false_reentries(nearest, target, rows, link, usable=level > LOST)
+        level[spurious] = LOST
+
         # Discard links that end on another masked object or outside the frame.
         label = flow_graph.lookup_labels(target, link.xy)
         expected = self.labels[rows]
         level *= (label == expected) | (label == UNKNOWN_LABEL) | (expected == UNKNOWN_LABEL)
         level *= inside(link.xy, flow_graph.size)
-        results = chains.xy[target], chains.sigma[target], chains.level[target]
-        _update_states(link.xy, sigma, level, self.was_occluded, rows, *results)
+
+        _update_states(
+            link.xy,
+            sigma,
+            level,
+            self.was_occluded,
+            rows,
+            chains.xy[target],
+            chains.sigma[target],
+            chains.level[target],
+        )
 
     def _find_false_reentries(
         self, nearest: int, target: int, rows: np.ndarray, link: FlowLinks, usable: np.ndarray
@@ -284,21 +309,27 @@ class _ChainBuilder:
             # A loose chain may have been dragged out of the image by a passing occluder.
             leaves = (level == STRICT) & ~inside(link.xy[0], size)
             outside[target, rows] = leaves | (outside[nearest, rows] & (level == LOST))
+
         has_left = outside[target, rows]
         spurious = has_left & (link.error >= STRICT_TOLERANCE_PX)
         if not outward:
             return spurious
-        k, n = np.nonzero(has_left & usable & ~spurious)
-        xy = link.xy[k, n]
+
+        # Trace the end of each remaining link back to the frame in which its point left.
+        proposal, point = np.nonzero(has_left & usable & ~spurious)
+        xy = link.xy[proposal, point]
         frame = target
-        while len(k):
+        while len(point):
             # Near the border, the error may instead be in the flow that left the image.
             within = inside(xy - LOOSE_TOLERANCE_PX, size) & inside(xy + LOOSE_TOLERANCE_PX, size)
-            has_just_left = ~outside[frame - step, rows[n]]
-            spurious[k, n] = within & has_just_left
-            k, n, xy = (array[within & ~has_just_left] for array in (k, n, xy))
-            xy = self.flow_graph.advect(frame, frame - step, xy)[0]
-            frame = frame - step
+            has_just_left = ~outside[frame - step, rows[point]]
+            spurious[proposal, point] = within & has_just_left
+
+            undecided = within & ~has_just_left
+            proposal = proposal[undecided]
+            point = point[undecided]
+            xy, _ = self.flow_graph.advect(frame, frame - step, xy[undecided])
+            frame -= step
         return spurious
 
 
@@ -360,15 +391,15 @@ def vote_inliers(xy: np.ndarray, sigma: np.ndarray, level: np.ndarray, was_occlu
 
     Args:
         xy: (K, 2) proposal positions.
-        sigma: (K,) standard deviations. Those of the outliers are set to inf.
-        level: (K,) consistency levels. Those outside the winning group are set to `LOST`.
+        sigma: (K,) standard deviations, which are set to inf for outliers.
+        level: (K,) consistency levels, which are set to `LOST` outside the winning group.
         was_occluded: Whether the point has been occluded. Its loose proposals may then lie on the
             occluder and do not vote.
     """
     count = len(sigma)
     min_level = STRICT if was_occluded else LOOSE
     winner = 0
-    best = 0
+    best_rank = 0
     is_strict = False
     for k in range(count):
         if level[k] >= min_level:
@@ -376,15 +407,17 @@ def vote_inliers(xy: np.ndarray, sigma: np.ndarray, level: np.ndarray, was_occlu
             is_strict = is_strict or level[k] == STRICT
             for other in range(count):
                 votes += (level[other] >= min_level) & _agree(xy, sigma, k, other)
-            rank = (STRICT + 1) * votes + level[k]
-            if rank > best or (rank == best and sigma[k] < sigma[winner]):
+            rank = (STRICT + 1) * votes + level[k]  # the level only breaks ties between votes
+            if rank > best_rank or (rank == best_rank and sigma[k] < sigma[winner]):
                 winner = k
-                best = rank
+                best_rank = rank
+
     highest = LOST
     for k in range(count):
         if is_strict and not ((level[k] >= min_level) & _agree(xy, sigma, winner, k)):
             level[k] = LOST
         highest = max(highest, level[k])
+
     for k in range(count):
         if level[k] < highest:  # a loose estimate may already lie on the occluder
             sigma[k] = np.inf
@@ -404,8 +437,8 @@ def merge_proposals(
 
     Args:
         xy: (K, 2) proposal positions.
-        sigma: (K,) standard deviations, at least one of which is finite. Those of missing
-            proposals are inf, and those of excluded ones are set to it.
+        sigma: (K,) standard deviations, at least one of which is finite. They are inf for missing
+            proposals, and are set to inf for excluded ones.
         correlation: Correlation between the errors of any two proposals.
 
     Returns:
@@ -414,31 +447,38 @@ def merge_proposals(
     best = 0
     for k in range(len(sigma)):
         best = k if sigma[k] < sigma[best] else best
+
+    # The threshold is `b sum(a)`. Excluding a proposal changes it, so repeat until none drops out.
     threshold = 0.0
     count = 0
-    previous = -1
-    while count != previous:
-        total, count, previous = 0.0, 0, count
+    previous_count = -1
+    while count != previous_count:
+        previous_count = count
+        count = 0
+        total = 0.0
         for k in range(len(sigma)):
             a = 1 / max(sigma[k], 1e-3)
             if a > threshold and _agree(xy, sigma, best, k):
-                total = total + a
-                count = count + 1
+                total += a
+                count += 1
             else:
                 sigma[k] = np.inf
         threshold = total * correlation / (1 + (count - 1) * correlation)
-    x = y = total = 0.0
+
+    x, y = 0.0, 0.0
+    total = 0.0
     for k in range(len(sigma)):
         a = 1 / max(sigma[k], 1e-3)
         weight = a * (a - threshold)
-        x = x + weight * xy[k, 0]
-        y = y + weight * xy[k, 1]
-        total = total + weight
+        x += weight * xy[k, 0]
+        y += weight * xy[k, 1]
+        total += weight
     return x / total, y / total, min(np.sqrt((1 - correlation) / total), sigma[best])
 
 
 @inline_kernel
 def _agree(xy: np.ndarray, sigma: np.ndarray, first: int, second: int) -> bool:
+    """Return whether two proposals lie within `GATE_SIGMAS` of each other."""
     dx = xy[first, 0] - xy[second, 0]
     dy = xy[first, 1] - xy[second, 1]
     return dx * dx + dy * dy <= GATE_SIGMAS**2 * (sigma[first] ** 2 + sigma[second] ** 2)

@@ -43,6 +43,9 @@ MIN_COMPONENT_FRAMES = 4
 CONFIDENCE_DECAY_PX2 = 8.0
 """Sum of squared forward-backward errors at which a composed flow's confidence falls to 1/e."""
 
+INVERSION_ITERATIONS = 3
+"""Fixed-point iterations that find the position from which a flow leads to a given one."""
+
 
 class FlowLinks(NamedTuple):
     """Result of moving N points from each of K source frames into one target frame.
@@ -73,7 +76,7 @@ class FlowGraph:
         size: Processing size (h, w).
         num_frames: Number of frames.
         gaps: Frame gaps of the stored flows, in ascending order.
-        typical_gaps: Those of the schedule of pairs. Use `follow`, as not every frame has them.
+        typical_gaps: Gaps of the schedule of pairs. Use `follow`, as not every frame has them.
         release: Function that frees the memory of the flows read so far; see `Store.release`.
     """
 
@@ -86,6 +89,7 @@ class FlowGraph:
         self.size = store.size
         self.num_frames = store.num_frames
         self._durations = store.durations
+
         self._index = {tuple(pair): k for k, pair in enumerate(store.pairs.tolist())}
         self.gaps = sorted({abs(target - source) for source, target in self._index})
         self._sigma = {int(gap): line for gap, line in store.meta("evidence")["sigma"].items()}
@@ -121,13 +125,16 @@ class FlowGraph:
         """
         nearest = np.rint(times).astype(int)
         moved = xy.copy()
-        pairs = np.column_stack([nearest, nearest + np.sign(times - nearest).astype(int)])
+        other = nearest + np.sign(times - nearest).astype(int)
+        pairs = np.column_stack([nearest, other])
         for source, target in np.unique(pairs, axis=0).tolist():
             if self.has_pair(source, target):
                 rows = np.flatnonzero((pairs == (source, target)).all(1))
                 fraction = np.abs(times - nearest)[rows, None]
-                for _ in range(3):  # the flow is stored at the position that is sought
-                    motion = self.advect(source, target, moved[rows])[0] - moved[rows]
+                # The flow is stored at the position that is sought.
+                for _ in range(INVERSION_ITERATIONS):
+                    target_xy, _error = self.advect(source, target, moved[rows])
+                    motion = target_xy - moved[rows]
                     moved[rows] = xy[rows] - fraction * motion
         return moved
 
@@ -152,8 +159,14 @@ class FlowGraph:
     def follow(
         self, source: int, target: int, xy: np.ndarray, longest: int | None = None
     ) -> tuple[np.ndarray, np.ndarray]:
-        """Do `compose`, but return forward-backward errors (N,), which may be infinite."""
-        xy, squared_error = xy.astype(np.float32), np.zeros(len(xy), np.float32)
+        """Move points (N, 2) as `compose` does, but return errors instead of confidences.
+
+        Returns:
+            (N, 2) positions, and the root sum of squares (N,) of the forward-backward errors in
+            pixels. It is infinite if no flows connect the frames.
+        """
+        xy = xy.astype(np.float32)
+        squared_error = np.zeros(len(xy), np.float32)
         step = 1 if target > source else -1
         while source != target:
             max_gap = min(longest or self.num_frames, abs(target - source))
@@ -161,9 +174,10 @@ class FlowGraph:
             stored = [frame for frame in ahead if self.has_pair(source, frame)]
             if not stored:
                 return xy, squared_error + np.inf
-            xy, error = self.advect(source, stored[-1], xy)
+            farthest = stored[-1]
+            xy, error = self.advect(source, farthest, xy)
             squared_error = squared_error + error**2
-            source = stored[-1]
+            source = farthest
         return xy, np.sqrt(squared_error)
 
     def advect_from_many(self, sources: Sequence[int], target: int, xy: np.ndarray) -> FlowLinks:
@@ -207,16 +221,17 @@ class FlowGraph:
         Returns:
             (T,) integer component labels.
         """
-        labels = np.cumsum([not self._is_reliable(t - 1, t) for t in range(self.num_frames)])
+        starts_component = [not self._is_reliable(t - 1, t) for t in range(self.num_frames)]
+        labels = np.cumsum(starts_component)
+        # The second round also skips the brief components that the first one has left.
         for _ in range(2):
             for shot in np.unique(self._shots):
                 frames = np.flatnonzero(~skipped & (self._shots == shot)).tolist()
                 for first, second in pairwise(frames):
                     if second > first + 1 and self._is_bridged(first, second):
                         labels[labels == labels[second]] = labels[first]
-            skipped = skipped | (
-                np.bincount(labels, self._durations)[labels] < MIN_COMPONENT_FRAMES
-            )
+            durations = np.bincount(labels, weights=self._durations)
+            skipped = skipped | (durations[labels] < MIN_COMPONENT_FRAMES)
         self.release()
         return labels
 
@@ -239,10 +254,8 @@ class FlowGraph:
         code = self._consistency[self._index[source, target]]
         stride = RELIABILITY_STRIDE_PX // self._get_spacing(code)
         consistency = unpack_consistency(code[::stride, ::stride])
-        return bool(
-            (consistency.valid & (consistency.error < RELIABLE_ERROR_PX)).mean()
-            > MIN_RELIABLE_FRACTION
-        )
+        reliable = consistency.valid & (consistency.error < RELIABLE_ERROR_PX)
+        return bool(reliable.mean() > MIN_RELIABLE_FRACTION)
 
     def lookup_labels(self, frames: int | np.ndarray, xy: np.ndarray) -> np.ndarray:
         """Look up the uint8 mask labels at positions (..., 2); `UNKNOWN_LABEL` without masks.
@@ -251,15 +264,14 @@ class FlowGraph:
         """
         if self._masks is None:
             return np.full(xy.shape[:-1], UNKNOWN_LABEL, np.uint8)
-        return np.asarray(self._masks[(frames, *self.locate_pixels(xy))])
+        row, column = self.locate_pixels(xy)
+        return np.asarray(self._masks[frames, row, column])
 
     def locate_pixels(self, xy: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Return the row and column indices of positions (..., 2), clamped to the frame."""
         height, width = self.size
-        row, column = (
-            np.clip(xy[..., axis], 0, size - 1).astype(np.int64)
-            for axis, size in ((1, height), (0, width))
-        )
+        row = np.clip(xy[..., 1], 0, height - 1).astype(np.int64)
+        column = np.clip(xy[..., 0], 0, width - 1).astype(np.int64)
         return row, column
 
 
@@ -287,6 +299,7 @@ def _get_unit(flow: np.ndarray) -> float:
 
 @kernel
 def _fill_samples(flow: np.ndarray, spacing: int, xy: np.ndarray, samples: np.ndarray) -> None:
+    """Fill `samples` (N, 2) with the flow at positions (N, 2), in the flow's own unit."""
     values = flow.reshape(-1, 2)
     height, width, _ = flow.shape
     for n in range(len(xy)):
@@ -311,24 +324,33 @@ def _fill_links(
 ) -> None:
     """Fill the arrays of `FlowLinks`, given `_locate_pair` (K, 5) and the model of sigma (K, 2)."""
     step = JACOBIAN_STEP_PX
-    slope = unit / (2 * JACOBIAN_STEP_PX)
+    gradient_scale = unit / (2 * JACOBIAN_STEP_PX)
     for k in range(start.shape[0]):
         forward, backward, height, width, spacing = pairs[k]
+        base_sigma = coefficients[k, 0]
+        sigma_per_error = coefficients[k, 1]
         for n in range(start.shape[1]):
             x = np.float64(start[k, n, 0])
             y = np.float64(start[k, n, 1])
             u, v = sample_vector(flow, forward, height, width, spacing, x, y)
-            xy[k, n, 0], xy[k, n, 1] = end_x, end_y = x + unit * u, y + unit * v
-            back = sample_vector(flow, backward, height, width, spacing, end_x, end_y)
-            error[k, n] = unit * np.sqrt((u + back[0]) ** 2 + (v + back[1]) ** 2)
-            sigma[k, n] = coefficients[k, 0] + coefficients[k, 1] * error[k, n]
+            end_x = x + unit * u
+            end_y = y + unit * v
+            xy[k, n, 0] = end_x
+            xy[k, n, 1] = end_y
+
+            back_u, back_v = sample_vector(flow, backward, height, width, spacing, end_x, end_y)
+            error[k, n] = unit * np.sqrt((u + back_u) ** 2 + (v + back_v) ** 2)
+            sigma[k, n] = base_sigma + sigma_per_error * error[k, n]
+
+            # The Jacobian is the identity plus the central differences of the flow.
             squares = np.float64(0)
             for dx, dy in ((step, 0.0), (0.0, step)):
                 after = sample_vector(flow, forward, height, width, spacing, x + dx, y + dy)
                 before = sample_vector(flow, forward, height, width, spacing, x - dx, y - dy)
-                squares += (dx / step + slope * (after[0] - before[0])) ** 2
-                squares += (dy / step + slope * (after[1] - before[1])) ** 2
+                squares += (dx / step + gradient_scale * (after[0] - before[0])) ** 2
+                squares += (dy / step + gradient_scale * (after[1] - before[1])) ** 2
             stretch[k, n] = np.sqrt(squares / 2)
+
             row = min(max(int(y / spacing), 0), height - 1)
             column = min(max(int(x / spacing), 0), width - 1)
             occluded[k, n] = occluded_by_code[codes[forward + row * width + column]]

@@ -34,7 +34,9 @@ class _Adapter:
         """
         if not self._parameters:
             return None
-        checksum = hashlib.sha256(repr({**vars(self), "model": None}).encode())
+
+        settings = {**vars(self), "model": None}
+        checksum = hashlib.sha256(repr(settings).encode())
         for name, module in self.model.named_modules():
             plain = {key: value for key, value in vars(module).items() if _is_plain(value)}
             checksum.update(repr((name, type(module), sorted(plain.items()))).encode())
@@ -47,6 +49,7 @@ class _Adapter:
         return list(self.model.parameters()) if isinstance(self.model, torch.nn.Module) else []
 
     def _to_batch(self, values: np.ndarray) -> torch.Tensor:
+        """Convert an array to a float32 batch of one on the model's device."""
         device = next((parameter.device for parameter in self._parameters), "cpu")
         if values.dtype == np.float64:  # which an Apple GPU does not have
             values = values.astype(np.float32)
@@ -83,11 +86,14 @@ class TapirAdapter(_Adapter):
         frames = np.stack([resize_frame(frame, self.size) for frame in video])
         points = queries.copy()
         original = video.shape[1:3]
-        points[:, :0:-1] = rescale(queries[:, :0:-1], original, self.size)
+        query_xy = queries[:, [2, 1]]  # of (t, y, x)
+        points[:, [2, 1]] = rescale(query_xy, original, self.size)
+
+        # TAPIR takes colors from -1 to 1, and returns logits of occlusion and of a large error.
         output = self.model(self._to_batch(frames) / 127.5 - 1, self._to_batch(points))
-        tracks, occlusion, distance = (
-            output[name][0].float().cpu() for name in ("tracks", "occlusion", "expected_dist")
-        )
+        tracks = output["tracks"][0].float().cpu()
+        occlusion = output["occlusion"][0].float().cpu()
+        distance = output["expected_dist"][0].float().cpu()
         visible = (1 - occlusion.sigmoid()) * (1 - distance.sigmoid()) > 0.5
         return rescale(tracks.numpy(), self.size, original), visible.numpy()
 
@@ -121,10 +127,12 @@ class CoTrackerAdapter(_Adapter):
         points = self._to_batch(queries[:, [0, 2, 1]] - [0, 0.5, 0.5])
         frames = self._to_batch(video).permute(0, 1, 4, 2, 3).contiguous()
         tracks, visible = self.model(frames, queries=points, backward_tracking=True)
-        return tracks[0].float().cpu().numpy().swapaxes(0, 1) + 0.5, visible[0].cpu().numpy().T
+        xy = tracks[0].float().cpu().numpy().swapaxes(0, 1) + 0.5
+        return xy, visible[0].cpu().numpy().T
 
 
 def _is_plain(value: object) -> bool:
+    """Return whether a value consists only of numbers, strings and None."""
     if isinstance(value, list | tuple):
         return all(map(_is_plain, value))
     return value is None or isinstance(value, str | int | float)

@@ -30,22 +30,20 @@ __all__ = [
 Matches = Tracks | Path | str | None
 """Tracks or a file of tracks, if there are any."""
 
-
 MatchesOrder = Literal["ntxy", "ntyx", "tnxy", "tnyx"]
 """Order of the axes of points (n) and frames (t), and of the coordinates."""
-
 
 MAX_OUTSIDE_FRACTION = 0.1
 """Fraction of the tracks that may be visible only outside the frame."""
 
-
 MIN_AGREEING_FRACTION = 0.5
 """Fraction of the compared tracks that must agree with confident flow."""
-
 
 MAX_TRACKS = 2**16
 """Number of tracks to which larger files, such as dense ones, are thinned."""
 
+MIN_NORMALIZED_FRACTION = 0.9
+"""Fraction of the coordinates between -1 and 1 from which positions count as normalized."""
 
 _INVERSION_ADVICE = "if its flags are inverted, save them as `occluded` in place of `visible`"
 
@@ -74,6 +72,7 @@ class Layout:
 
 
 def _describe(matches: Matches) -> str:
+    """Name imported tracks for messages."""
     return "matches" if isinstance(matches, Tracks) else str(matches)
 
 
@@ -88,31 +87,38 @@ def read_matches(
     name = _describe(matches)
     data = _read_arrays(matches)
     tracks = _convert(name, data, layout, timeline, size)
-    if not np.isin(timeline.numbers, tracks.timeline.numbers).sum() > 1:
+    num_covered = np.isin(timeline.numbers, tracks.timeline.numbers).sum()
+    if num_covered < 2:
         raise OmniError(
             f"{name} has tracks of the frames {tracks.timeline.describe()}, but the frames "
             f"{timeline.describe()} are processed: change --frames, "
             "or renumber the tracks with --matches-frames FIRST-LAST"
         )
+
     visible = tracks.visible & np.isfinite(tracks.tracks).all(-1)
     if not visible.any():
         raise OmniError(f"{name} has no visible position: {_INVERSION_ADVICE}")
     if "query_points" in data and not (layout.order or layout.size):
-        at_query = length(tracks.tracks - tracks.query_points[:, None, :0:-1]) < 1
-        at_query &= tracks.timeline.times == tracks.query_points[:, :1]
+        query_times = tracks.query_points[:, :1]
+        query_xy = tracks.query_points[:, [2, 1]]
+        at_query = length(tracks.tracks - query_xy[:, None]) < 1
+        at_query &= tracks.timeline.times == query_times
         if 2 * visible[at_query].sum() < at_query.sum():
             raise OmniError(
                 f"most tracks in {name} are hidden at their queries: {_INVERSION_ADVICE}"
             )
-    if np.quantile(np.abs(tracks.tracks[visible]), 0.9) <= 1:
+
+    if np.quantile(np.abs(tracks.tracks[visible]), MIN_NORMALIZED_FRACTION) <= 1:
         raise OmniError(
             f"the positions in {name} are normalized, not in pixels: if they range from 0 to 1, "
             "add --matches-size 1 1"
         )
-    if (outside := _measure_outside(tracks)) > MAX_OUTSIDE_FRACTION:
+    outside = _measure_outside(tracks)
+    if outside > MAX_OUTSIDE_FRACTION:
+        height, width = size
         raise OmniError(
             f"{outside:.0%} of the tracks in {name} lie outside the video's "
-            f"{size[1]}x{size[0]} pixels: {_LAYOUT_ADVICE}"
+            f"{width}x{height} pixels: {_LAYOUT_ADVICE}"
         )
     return tracks
 
@@ -127,6 +133,7 @@ def check_against_flow(matches: Matches, tracks: Tracks, store: Store) -> None:
 
 
 def _read_arrays(matches: Matches) -> dict[str, np.ndarray]:
+    """Read the arrays of imported tracks, and raise `OmniError` if their shapes are invalid."""
     data = matches.to_arrays() if isinstance(matches, Tracks) else read_track_arrays(str(matches))
     require_arrays(_describe(matches), data, ("tracks", "visible"))
     if data["tracks"].shape != (*data["visible"].shape, 2) or data["visible"].ndim != 2:
@@ -153,12 +160,15 @@ def _convert(
         arrays = {key: v.swapaxes(0, 1) if v.ndim > 1 else v for key, v in arrays.items()}
     if order.endswith("yx"):
         arrays["tracks"] = arrays["tracks"][..., ::-1]
+
     count, num_frames = arrays["visible"].shape
-    if layout.order or layout.size or np.shape(data.get("query_points", ())) != (count, 3):
+    has_queries = np.shape(data.get("query_points", ())) == (count, 3)
+    if layout.order or layout.size or not has_queries:
         arrays["query_points"] = first_visible_queries(arrays["tracks"], arrays["visible"])
     arrays["size"] = np.asarray(layout.size or data.get("size", size))
     tracks = Tracks.from_arrays(name, data | arrays)
     tracks = tracks.subset(evenly_spaced_indices(count, MAX_TRACKS)).resized(size)
+
     if layout.frames:
         numbers = parse_frame_range(layout.frames, reversible=True)
         if len(numbers) != num_frames:
@@ -166,15 +176,15 @@ def _convert(
                 f"--matches-frames {layout.frames} has {len(numbers)} frames, but {name} has "
                 f"tracks over {num_frames}: give one frame number for each"
             )
-        return replace(
-            tracks, timeline=replace(Timeline.uniform(num_frames), numbers=np.array(numbers, float))
-        )
+        renumbered = replace(Timeline.uniform(num_frames), numbers=np.array(numbers, float))
+        return replace(tracks, timeline=renumbered)
     if "frame_numbers" in data:
         return tracks
     if num_frames != len(timeline.numbers):
         advice = "run the tracker on the same frames, or give its frames with --matches-frames"
         if count == len(timeline.numbers):
-            advice = f"if its first axis is time, add --matches-order {order[1::-1]}{order[2:]}"
+            transposed = order[1] + order[0] + order[2:]
+            advice = f"if its first axis is time, add --matches-order {transposed}"
         raise OmniError(
             f"{name} has {count} tracks over {num_frames} frames, but {len(timeline.numbers)} "
             f"frames are processed: {advice}"

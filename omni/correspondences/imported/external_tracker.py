@@ -4,6 +4,7 @@ Shapes: N queries, T frames.
 """
 
 import logging
+import math
 import pkgutil
 import sys
 import traceback
@@ -63,6 +64,7 @@ code, weights or settings do.
 """
 
 ENTRY_POINT_GROUP = "omni.trackers"
+"""Group of the entry points by which other packages offer trackers."""
 
 MAX_WINDOW_FRAMES = 100
 """Maximum number of frames of one call."""
@@ -100,26 +102,31 @@ def resolve_tracker(tracker: TrackerFunction | str, device: torch.device) -> Tra
     Raises:
         OmniError: The name is unknown, its download or import fails, or the result is not callable.
     """
-    found: Any = tracker
-    if isinstance(tracker, str):
-        if tracker in NAMED_TRACKERS:
-            return NamedTracker(tracker, device)
-        plugins = entry_points(group=ENTRY_POINT_GROUP)
-        if ":" not in tracker and tracker not in plugins.names:
-            names = ", ".join([*NAMED_TRACKERS, *sorted(plugins.names)])
-            raise OmniError(f"unknown --tracker {tracker!r}: give {names} or module:function")
-        if str(Path.cwd()) not in sys.path:
-            sys.path.append(str(Path.cwd()))
-        try:
-            found = pkgutil.resolve_name(tracker) if ":" in tracker else plugins[tracker].load()
-        except Exception as error:  # a module can raise anything on import
-            raise OmniError(
-                f"--tracker {tracker} could not be loaded ({_describe_error(error)}): give "
-                "module:function of a module that is installed or in the working directory"
-            ) from error
-    if not callable(found):
+    function = _load_tracker(tracker, device) if isinstance(tracker, str) else tracker
+    if not callable(function):
         raise OmniError(f"the tracker {short_repr(tracker)} is not a function of video and queries")
-    return found
+    return function
+
+
+def _load_tracker(name: str, device: torch.device) -> Any:
+    """Return the object that a name refers to; see `resolve_tracker`."""
+    if name in NAMED_TRACKERS:
+        return NamedTracker(name, device)
+
+    plugins = entry_points(group=ENTRY_POINT_GROUP)
+    if ":" not in name and name not in plugins.names:
+        names = ", ".join([*NAMED_TRACKERS, *sorted(plugins.names)])
+        raise OmniError(f"unknown --tracker {name!r}: give {names} or module:function")
+
+    if str(Path.cwd()) not in sys.path:
+        sys.path.append(str(Path.cwd()))
+    try:
+        return pkgutil.resolve_name(name) if ":" in name else plugins[name].load()
+    except Exception as error:  # a module can raise anything on import
+        raise OmniError(
+            f"--tracker {name} could not be loaded ({_describe_error(error)}): give "
+            "module:function of a module that is installed or in the working directory"
+        ) from error
 
 
 def describe_tracker(tracker: TrackerFunction) -> str:
@@ -135,8 +142,8 @@ def hash_tracker_inputs(tracker: TrackerFunction, store: Store, config: Config) 
     So a tracker without a `cache_key` gets a new hash each time, and its tracks are never reused.
     """
     stated = getattr(tracker, "cache_key", None)
-    identity = describe_tracker(tracker), uuid4().hex if stated is None else str(stated)
-    return TRACKER.key(store.keys, config, identity)
+    version = uuid4().hex if stated is None else str(stated)
+    return TRACKER.key(store.keys, config, (describe_tracker(tracker), version))
 
 
 def run_tracker(
@@ -172,16 +179,18 @@ def run_tracker(
     while True:
         windows = [window for shot in shots for window in split_into_windows(shot, limit)]
         longest = max(map(len, windows), default=0)
-        limit = -(-longest // 2)
+        limit = math.ceil(longest / 2)  # for the next attempt
+        can_shorten = limit >= MIN_WINDOW_FRAMES
         chunker = AdaptiveChunker(MAX_BATCH_QUERIES, device)
-        if limit >= MIN_WINDOW_FRAMES:
+        if can_shorten:
             chunker.min_size = MIN_BATCH_QUERIES
+
         try:
             return _track_windows(tracker, store, config, video, windows, chunker)
         except Exception as error:
             if not is_out_of_memory(error):
                 raise
-            if limit < MIN_WINDOW_FRAMES:
+            if not can_shorten:
                 raise OmniError(
                     f"{describe_tracker(tracker)} runs out of memory even with {chunker.size} "
                     f"queries in {longest} frames: close other programs that use the memory, or "
@@ -199,14 +208,18 @@ def _track_windows(
     windows: list[range],
     chunker: AdaptiveChunker,
 ) -> Tracks:
+    """Make one attempt of `run_tracker`, with the given windows."""
     key = hash_tracker_inputs(tracker, store, config)
     size = processing_size(store.region.extent, min(*store.region.extent, MAX_SHORT_SIDE_PX))
     region = store.region if video is None else replace(store.region, size=size)
     samples = [sample_track_starts(select_window(store, window), config) for window in windows]
-    block = max(map(len, samples), default=0)
-    shape = block * min(len(windows), 2), store.num_frames
+
+    # Adjacent windows overlap, so they alternate between two blocks of rows.
+    block_size = max(map(len, samples), default=0)
+    num_rows = block_size * min(len(windows), 2)
+    shape = num_rows, store.num_frames
     tracks = np.full((*shape, 2), np.nan, np.float32)
-    queries = np.zeros((shape[0], 3), np.float32)
+    queries = np.zeros((num_rows, 3), np.float32)
     visibility = np.zeros(shape, np.float32)
     sigma = np.full(shape, np.inf, np.float32)
 
@@ -215,28 +228,36 @@ def _track_windows(
     ) -> np.ndarray:
         (packed,) = store.load_or_compute(
             f"tracker-{window.start}-{window.stop}-{batch.start}",
-            (key, region.size, points[batch].tolist()),
-            {"tracks": (len(points[batch]), len(window), 3)},
-            lambda: [call_tracker(tracker, read(), points[batch].astype(np.float32))],
+            settings=(key, region.size, points[batch].tolist()),
+            shapes={"tracks": (len(points[batch]), len(window), 3)},
+            compute=lambda: [call_tracker(tracker, read(), points[batch].astype(np.float32))],
         )
         bar.update(len(packed))
         return packed
 
     with progress_bar("tracker", sum(map(len, samples)), unit="tracks") as bar:
         for index, (window, starts) in enumerate(zip(windows, samples, strict=True)):
+            # The frames are read only if a batch is not cached, and then only once.
             read = cache(partial(_read_frames, store, video, window, region))
             original = store.region.to_original(starts.xy)
             points = np.column_stack([starts.frames, region.to_processing(original)[:, ::-1]])
             packed = np.vstack(chunker.map(partial(track_batch, window, read, points), len(points)))
-            rows = index % 2 * block + np.arange(len(points))
+            window_xy = packed[..., :2]
+            window_visibility = packed[..., 2]
+
+            rows = (index % 2) * block_size + np.arange(len(points))
             cells = rows, slice(window.start, window.stop)
-            located = np.where(packed[..., :2] < _NO_POSITION, packed[..., :2], np.nan)
+            located = np.where(window_xy < _NO_POSITION, window_xy, np.nan)
             tracks[cells] = region.to_original(located)
-            visibility[cells] = packed[..., 2]
-            sigma[cells] = np.nan
+            visibility[cells] = window_visibility
+            sigma[cells] = np.nan  # tracked, but with an unknown error
             queries[rows] = np.column_stack([starts.frames + window.start, original[:, ::-1]])
-    arrays = tracks, visibility > 0.5, visibility, visibility, sigma
-    return Tracks(*arrays, queries, store.video_size, store.timeline)
+
+    visible = visibility > 0.5
+    confidence = visibility  # a tracker reports no confidence of its own
+    return Tracks(
+        tracks, visible, visibility, confidence, sigma, queries, store.video_size, store.timeline
+    )
 
 
 def discard_batches(store: Store) -> None:
@@ -248,6 +269,7 @@ def discard_batches(store: Store) -> None:
 def _read_frames(
     store: Store, video: VideoSource | None, window: range, region: Region
 ) -> np.ndarray:
+    """Return a window's frames (T, H, W, 3) from the source video, or else from the store."""
     if video is None:
         return np.array(store.frames[window.start : window.stop])
     selected = replace(video, frames=video.frames[window.start : window.stop])
@@ -262,13 +284,6 @@ def call_tracker(tracker: TrackerFunction, video: np.ndarray, queries: np.ndarra
             memory pass unchanged.
     """
     name = describe_tracker(tracker)
-    contract = _CONTRACT
-    flags = "return `visible`, not `occluded`"
-    if isinstance(tracker, NamedTracker):  # its user has no code to repair
-        contract = flags = (
-            f"check that `omni weights list {tracker.__name__}` shows the published file, and "
-            f"report the output of `omni doctor --tracker {tracker.__name__}`"
-        )
     try:
         with as_caller():
             result = tracker(video, queries.copy())
@@ -279,44 +294,85 @@ def call_tracker(tracker: TrackerFunction, video: np.ndarray, queries: np.ndarra
             f"{name} failed on {len(queries)} queries in a video of shape {video.shape} "
             f"({_describe_error(error)}): repair it and run the command again to resume"
         ) from error
+
+    tracks, visibility = _unpack_result(result, name, len(queries), len(video))
+    located = np.abs(tracks).max(-1) < _NO_POSITION
+    tracks = np.where(located[..., None], tracks, np.float32(_NO_POSITION))
+    _check_at_queries(tracker, queries, tracks, visibility, video.shape[1:3])
+    return np.dstack([tracks, visibility * located])
+
+
+def _unpack_result(
+    result: Any, name: str, num_queries: int, num_frames: int
+) -> tuple[np.ndarray, np.ndarray]:
+    """Return the float32 positions (N, T, 2) and visibility (N, T), or raise `OmniError`."""
     try:
         pair = (result.tracks, result.visible) if isinstance(result, Tracks) else result
-        tracks, visibility = (
-            np.asarray(part.detach().float().cpu() if torch.is_tensor(part) else part, np.float32)
-            for part in pair
-        )
+        raw_tracks, raw_visibility = pair
+        tracks = _to_float_array(raw_tracks)
+        visibility = _to_float_array(raw_visibility)
     except (TypeError, ValueError):
         raise OmniError(f"{name} returned {short_repr(result)}: {_CONTRACT}") from None
-    shape = len(queries), len(video)
+
+    shape = num_queries, num_frames
     if tracks.shape != (*shape, 2) or visibility.shape != shape:
         raise OmniError(
-            f"{name} returned shapes {tracks.shape} and {visibility.shape} for N = {shape[0]} "
-            f"queries and T = {shape[1]} frames: {_CONTRACT}"
+            f"{name} returned shapes {tracks.shape} and {visibility.shape} for N = {num_queries} "
+            f"queries and T = {num_frames} frames: {_CONTRACT}"
         )
     if not ((visibility >= 0) & (visibility <= 1)).all():
         raise OmniError(f"{name} returned a visibility outside 0 to 1: convert its logits")
-    located = np.abs(tracks).max(-1) < _NO_POSITION
-    tracks = np.where(located[..., None], tracks, np.float32(_NO_POSITION))
-    at_query = tracks[np.arange(len(queries)), queries[:, 0].astype(int)]
-    distance = np.median(length(at_query - queries[:, :0:-1]))
+    return tracks, visibility
+
+
+def _to_float_array(values: Any) -> np.ndarray:
+    if torch.is_tensor(values):
+        values = values.detach().float().cpu()
+    return np.asarray(values, np.float32)
+
+
+def _check_at_queries(
+    tracker: TrackerFunction,
+    queries: np.ndarray,
+    tracks: np.ndarray,
+    visibility: np.ndarray,
+    size: tuple[int, int],
+) -> None:
+    """Raise `OmniError` unless most tracks pass through their queries and are visible there."""
+    name = describe_tracker(tracker)
+    position_advice = _CONTRACT
+    visibility_advice = "return `visible`, not `occluded`"
+    if isinstance(tracker, NamedTracker):  # its user has no code to repair
+        position_advice = (
+            f"check that `omni weights list {tracker.__name__}` shows the published file, and "
+            f"report the output of `omni doctor --tracker {tracker.__name__}`"
+        )
+        visibility_advice = position_advice
+
+    query_frames = queries[:, 0].astype(int)
+    query_xy = queries[:, [2, 1]]
+    at_query = np.arange(len(queries)), query_frames
+    distance = np.median(length(tracks[at_query] - query_xy))
     if distance >= _NO_POSITION / 2:
-        raise OmniError(f"{name} returned NaN or infinity at most of its own queries: {contract}")
-    if distance > MAX_QUERY_ERROR_PX * tolerance_scale(video.shape[1:3]):
+        raise OmniError(
+            f"{name} returned NaN or infinity at most of its own queries: {position_advice}"
+        )
+    if distance > MAX_QUERY_ERROR_PX * tolerance_scale(size):
         raise OmniError(
             f"the tracks of {name} miss their own queries (t, y, x) by {distance:.0f} px: "
-            f"{contract}"
+            f"{position_advice}"
         )
-    if np.median(visibility[np.arange(len(queries)), queries[:, 0].astype(int)]) < 0.5:
+    if np.median(visibility[at_query]) < 0.5:
         raise OmniError(
             f"{name} reports most points as hidden at their own queries, so its visibility seems "
-            f"inverted: {flags}"
+            f"inverted: {visibility_advice}"
         )
-    return np.dstack([tracks, visibility * located])
 
 
 def _describe_error(error: Exception) -> str:
     """Describe an exception and the line that raised it, in one line."""
     origin = traceback.extract_tb(error.__traceback__)[-1]
-    place = f", {Path(origin.filename).name} line {origin.lineno}"
+    file = Path(origin.filename)
+    location = f", {file.name} line {origin.lineno}" if file.is_file() else ""
     message = " ".join(str(error).split())
-    return f"{type(error).__name__}: {message:.300}{place * Path(origin.filename).is_file()}"
+    return f"{type(error).__name__}: {message:.300}{location}"

@@ -52,9 +52,9 @@ class _Recipe:
 
 def _define_tapir(**options: object) -> _Recipe:
     return _Recipe(
-        "torch.tapir_model",
-        lambda module: module.TAPIR(**options),
-        TapirAdapter,
+        module="torch.tapir_model",
+        build=lambda module: module.TAPIR(**options),
+        adapter=TapirAdapter,
         requirements={"einshape": "einshape", "tree": "dm-tree"},
     )
 
@@ -63,9 +63,9 @@ NAMED_TRACKERS = {
     "bootstapir": _define_tapir(pyramid_level=1),
     "tapir": _define_tapir(pyramid_level=0, extra_convs=False),
     "cotracker3": _Recipe(
-        "predictor",
-        lambda module: module.CoTrackerPredictor(checkpoint=None, window_len=60),
-        CoTrackerAdapter,
+        module="predictor",
+        build=lambda module: module.CoTrackerPredictor(checkpoint=None, window_len=60),
+        adapter=CoTrackerAdapter,
         submodule="model",
     ),
 }
@@ -90,12 +90,18 @@ class NamedTracker:
         self.__name__ = name
         self._device = device
         self._recipe = NAMED_TRACKERS[name]
-        required = self._recipe.requirements
-        if missing := [required[key] for key in required if importlib.util.find_spec(key) is None]:
+
+        missing = [
+            package
+            for module, package in self._recipe.requirements.items()
+            if importlib.util.find_spec(module) is None
+        ]
+        if missing:
             raise OmniError(
                 f"--tracker {name} needs {' and '.join(missing)}: "
                 f"run `pip install {' '.join(missing)}`, or install omni with its extra `trackers`"
             )
+
         _warn_about_license(name)
         find_code(name)
         code = PUBLISHED[name].code
@@ -115,9 +121,9 @@ class NamedTracker:
 
     @cached_property
     def _adapter(self) -> TapirAdapter | CoTrackerAdapter:
+        name = self.__name__
+        path = self._weights.path
         with PrivateGenerator():
-            name = self.__name__
-            path = self._weights.path
             model = self._recipe.build(self._module)
         with wrap_load_errors(path, name, f"delete the file and run `omni weights get {name}`"):
             model.get_submodule(self._recipe.submodule).load_state_dict(read_weights(path))
@@ -126,9 +132,12 @@ class NamedTracker:
 
 @cache
 def _warn_about_license(name: str) -> None:
-    if "-NC-" in (terms := PUBLISHED[name].license):
+    """Warn once per process if a tracker's license forbids commercial use."""
+    terms = PUBLISHED[name].license
+    if "-NC-" in terms:
         log.warning(
             "%s is licensed under %s, for non-commercial use only: otherwise, use "
             "--tracker bootstapir (Apache-2.0)",
-            *(name, terms),
+            name,
+            terms,
         )

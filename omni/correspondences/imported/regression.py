@@ -101,9 +101,11 @@ def measure_agreement(
         sigma: (N, T) standard deviations of these displacements.
         confidence: (N, T) probability that they are right. Without any, the result is 0.5.
     """
-    spread = _square(neighbors.offset)[..., None] * neighbors.deformation * NONAFFINE_FRACTION
+    spread = (
+        _squared_length(neighbors.offset)[..., None] * neighbors.deformation * NONAFFINE_FRACTION
+    )
     variance = neighbors.variance + sigma[:, None] ** 2 + spread
-    inlier = _weigh_residuals(_square(neighbors.motion - motion[:, None]) / variance)
+    inlier = _weigh_residuals(_squared_length(neighbors.motion - motion[:, None]) / variance)
     weight = confidence[:, None] * neighbors.visible * (neighbors.elapsed > 0)
     return ((weight * inlier).sum(2) + 0.5) / (weight.sum(2) + 1)
 
@@ -114,34 +116,47 @@ def regress_motion(neighbors: Neighborhood, weight: np.ndarray) -> RegressedMoti
     motion = neighbors.motion
     deformation = neighbors.deformation
     variance = neighbors.variance + OCCLUDED_SIGMA_PX**2 * ~neighbors.visible
-    variance = variance + _square(offset)[..., None] * deformation * NONAFFINE_FRACTION**2
+    variance = variance + _squared_length(offset)[..., None] * deformation * NONAFFINE_FRACTION**2
+
+    # The three coefficients are the point's own displacement, which has a flat prior, and the
+    # gradient of the displacement along x and y.
     design = np.dstack([np.ones_like(weight), offset]).astype(np.float64)
     products = (design[..., None] * design[..., None, :]).reshape(*weight.shape, 9)
     prior = np.diag([1e-8, 0, 0]) + np.diag([0, 1, 1]) / deformation[:, None, None]
+
     member = _find_group(neighbors, weight)
     inlier = member[..., None] * neighbors.located
     for _ in range(NUM_ITERATIONS):
         precision = (inlier / variance).swapaxes(1, 2)
-        covariance = np.linalg.inv((precision @ products).reshape(len(weight), -1, 3, 3) + prior)
-        weighted = design[:, None].swapaxes(2, 3) @ (precision[..., None] * motion.swapaxes(1, 2))
-        solution = covariance @ weighted
-        error = _square((design[:, None] @ solution).swapaxes(1, 2) - motion) / variance
+        normal = (precision @ products).reshape(len(weight), -1, 3, 3) + prior
+        covariance = np.linalg.inv(normal)
+        rhs = design[:, None].swapaxes(2, 3) @ (precision[..., None] * motion.swapaxes(1, 2))
+        solution = covariance @ rhs
+
+        error = _squared_length((design[:, None] @ solution).swapaxes(1, 2) - motion) / variance
         fits = _weigh_residuals(error) * neighbors.located
         # A neighbor on another surface misses in most frames, an outlier in a few.
         follows = ((fits * neighbors.visible).sum(2) + member) / (neighbors.visible.sum(2) + 1)
         inlier = (member * follows)[..., None] * fits
+
+    displacement = solution[:, :, 0]
+    displacement_variance = covariance[..., 0, 0]
+    # The mean squared residual per axis widens sigma if the neighbors fit worse than expected.
     scatter = ((inlier * error).sum(1) / 2 + 1) / (inlier.sum(1) + 1)
+
     vote = weight * member * follows
     supporting = (vote[..., None] * np.where(neighbors.located, fits, neighbors.tracked)).sum(1)
     competing = (weight[..., None] * neighbors.tracked).sum(1)
-    share = supporting / (competing + 1e-9)
-    voting = vote[..., None] ** 2 * neighbors.tracked
+    supporting_fraction = supporting / (competing + 1e-9)
+
+    visibility_votes = vote[..., None] ** 2 * neighbors.tracked
+    total_votes = visibility_votes.sum(1)
     return RegressedMotion(
-        motion=solution[:, :, 0],
-        sigma=np.sqrt(covariance[..., 0, 0] * np.maximum(scatter, 1)),
-        support=np.sqrt(share) * supporting / (supporting + UNEXPLAINED_WEIGHT),
-        visibility=(voting * neighbors.visible).sum(1) / (voting.sum(1) + 1e-20),
-        proximity=voting.sum(1) / (voting.sum(1) + VISIBILITY_WEIGHT**2),
+        motion=displacement,
+        sigma=np.sqrt(displacement_variance * np.maximum(scatter, 1)),
+        support=np.sqrt(supporting_fraction) * supporting / (supporting + UNEXPLAINED_WEIGHT),
+        visibility=(visibility_votes * neighbors.visible).sum(1) / (total_votes + 1e-20),
+        proximity=total_votes / (total_votes + VISIBILITY_WEIGHT**2),
     )
 
 
@@ -151,13 +166,19 @@ def _find_group(neighbors: Neighborhood, weight: np.ndarray) -> np.ndarray:
     motion = neighbors.motion[:, :, frames]
     variance = neighbors.variance[..., frames]
     visible = neighbors.visible[..., frames] & (neighbors.elapsed[frames] > 0)
-    distance = _square(neighbors.offset[:, None] - neighbors.offset[:, :, None])[..., None]
-    variance = variance[:, None] + variance[:, :, None] + distance * neighbors.deformation[frames]
-    inlier = _weigh_residuals(_square(motion[:, None] - motion[:, :, None]) / variance)
+
+    # From here on, the second and third axes list all pairs of neighbors.
+    squared_distance = _squared_length(neighbors.offset[:, None] - neighbors.offset[:, :, None])
+    deformation = neighbors.deformation[frames]
+    variance = variance[:, None] + variance[:, :, None] + squared_distance[..., None] * deformation
+    inlier = _weigh_residuals(_squared_length(motion[:, None] - motion[:, :, None]) / variance)
+
+    # The pseudocounts give 0.5 to a pair that is never visible in the same frame.
     shared = visible[:, None] & visible[:, :, None]
     together = ((inlier * shared).sum(3) + 0.1) / (shared.sum(3) + 0.2)
     together = np.maximum(together**2, np.eye(weight.shape[1]))
-    leader = (weight * (together * weight[:, None]).sum(2)).argmax(1)
+    group_weight = (together * weight[:, None]).sum(2)
+    leader = (weight * group_weight).argmax(1)
     return together[np.arange(len(weight)), leader]
 
 
@@ -166,5 +187,5 @@ def _weigh_residuals(squared_sigmas: np.ndarray) -> np.ndarray:
     return 1 / (1 + (squared_sigmas / OUTLIER_SIGMAS**2) ** 2)
 
 
-def _square(vectors: np.ndarray) -> np.ndarray:
+def _squared_length(vectors: np.ndarray) -> np.ndarray:
     return vectors[..., 0] ** 2 + vectors[..., 1] ** 2

@@ -9,6 +9,7 @@ Shapes: N points, M imported tracks, K neighbors, T frames. Positions are in pro
 """
 
 from functools import lru_cache
+from typing import NamedTuple
 
 import numpy as np
 from scipy.spatial import cKDTree
@@ -22,6 +23,7 @@ from omni.correspondences.imported.regression import (
 )
 from omni.correspondences.imported.verification import (
     compare_patches,
+    number_points,
     sample_patches,
     verify_tracks,
 )
@@ -45,6 +47,9 @@ NUM_NEIGHBORS = 12
 NEIGHBOR_SCALE_PX = 4.0
 """Distance at which a neighbor has a weight of about 1. Weights fall with its square."""
 
+MIN_SQUARED_DISTANCE = 0.1
+"""Added to a neighbor's squared distance, in units of `NEIGHBOR_SCALE_PX`, to bound its weight."""
+
 COLOR_SCALE = 20.0
 """Color difference, in gray levels, at which two patches are as likely as not to be one surface."""
 
@@ -63,7 +68,25 @@ MIN_PROBABILITY = 0.02
 MAX_BATCH_POSITIONS = 2**13
 """Points times frames that are estimated at once, at about 3 kB each."""
 
+MAX_INDEXED_FRAMES = 64
+"""Number of frames whose search trees are cached."""
+
 _REFERENCE_SIZE = REFERENCE_SIDE_PX, REFERENCE_SIDE_PX
+"""Frame size to which the lengths of `regress_motion` refer."""
+
+
+class _FrameIndex(NamedTuple):
+    """The imported tracks that are visible in one frame.
+
+    Attributes:
+        tree: Search tree of their positions in this frame.
+        rows: Their indices among the M tracks.
+        times: Indices of the frames that any of them covers.
+    """
+
+    tree: cKDTree
+    rows: np.ndarray
+    times: np.ndarray
 
 
 class ImportedStep:
@@ -72,27 +95,27 @@ class ImportedStep:
     Args:
         tracks: Tracks in original pixels, of which those that pass `verify_tracks` are used.
         store: Preprocessed video, or a window of it.
-        frames: Those of its frames that the tracks to refine have.
+        frames: Frames of the store that the tracks to refine cover.
     """
 
     def __init__(self, tracks: Tracks, store: Store, frames: slice = slice(None)):
-        tracks = verify_tracks(tracks, store).tracks.select_times(
-            np.arange(store.num_frames)[frames]
-        )
+        times = np.arange(store.num_frames)[frames]
+        tracks = verify_tracks(tracks, store).tracks.select_times(times)
         self._frames = store.frames[frames]
         self._size = store.size
         labels = store.tracked_labels
         self._labels = None if labels is None else labels[frames]
         self._unit = tolerance_scale(store.size)
+
         xy = store.region.to_processing(tracks.tracks)
         sigma = tracks.sigma
         self._tracked = np.isfinite(sigma)
-        self._point = np.isinf(sigma).cumsum(1, np.int32)
+        self._point = number_points(sigma)
         self._located = self._tracked & np.isfinite(xy).all(-1)
         self._visible = self._located & tracks.visible
         self._xy = np.where(self._located[..., None], xy, 0).astype(np.float32)
         self._sigma = np.where(self._tracked, sigma * store.region.scale, 1).astype(np.float32)
-        self._index_frame = lru_cache(64)(self._build_index)
+        self._index_frame = lru_cache(MAX_INDEXED_FRAMES)(self._build_index)
 
     def choose_points(self, frames: range, limit: int, rng: np.random.Generator) -> FrameQueries:
         """Return one point in `frames` on each of up to `limit` tracks.
@@ -107,23 +130,35 @@ class ImportedStep:
 
     def refine(self, queries: FrameQueries, tracks: Selection) -> None:
         """Combine `tracks` in place with the motion of the imported tracks around the queries."""
-        frames = queries.frames
-        xy = queries.xy
-        rows = np.arange(len(xy))
+        rows = np.arange(len(queries))
+        pending = np.arange(len(self._frames)) != queries.frames[:, None]
+        self._refine_pending(tracks, rows, queries.frames, queries.xy, pending)
+
+        has_windows = self._point.any()
+        if has_windows:
+            for step in (1, -1):
+                self._continue_through_windows(tracks, queries.frames, pending, step)
+
+    def _continue_through_windows(
+        self, tracks: Selection, start: np.ndarray, pending: np.ndarray, step: int
+    ) -> None:
+        """Refine the `pending` (N, T) positions beyond frames `start` (N,) in the direction `step`.
+
+        Where the tracker ran on several windows, a point continues with the next window's tracks,
+        from the farthest confident position that has been refined.
+        """
         times = np.arange(len(self._frames))
-        pending = times != frames[:, None]
-        self._refine_pending(tracks, rows, frames, xy, pending)
-        # Where the tracker ran on several windows, a point continues with the next one's tracks.
-        for step in (1, -1) if self._point.any() else ():
-            active = rows
-            start = frames
-            while len(active):
-                ahead = (times - start[:, None]) * step
-                reached = ahead * (~pending[active] & (tracks.confidence[active] > 0.5))
-                moved = (reached.max(1) > 0) & (pending[active] & (ahead > 0)).any(1)
-                active = active[moved]
-                start = reached.argmax(1)[moved]
-                self._refine_pending(tracks, active, start, tracks.xy[active, start], pending)
+        active = np.arange(len(start))
+        while len(active):
+            ahead = (times - start[:, None]) * step
+            reached = ahead * (~pending[active] & (tracks.confidence[active] > 0.5))
+            has_advanced = reached.max(1) > 0
+            is_unfinished = (pending[active] & (ahead > 0)).any(1)
+            continues = has_advanced & is_unfinished
+
+            active = active[continues]
+            start = reached.argmax(1)[continues]
+            self._refine_pending(tracks, active, start, tracks.xy[active, start], pending)
 
     def _refine_pending(
         self,
@@ -139,7 +174,9 @@ class ImportedStep:
             _, candidates, times = self._index_frame(frame)
             if not len(candidates):
                 continue
-            for batch in chunk_slices(len(group), max(1, MAX_BATCH_POSITIONS // len(times))):
+
+            batch_size = max(1, MAX_BATCH_POSITIONS // len(times))
+            for batch in chunk_slices(len(group), batch_size):
                 index = np.ix_(rows[group[batch]], times)
                 flow = Selection(*(values[index] for values in vars(tracks).values()))
                 combined, covered = self._combine(flow, frame, xy[group[batch]])
@@ -148,35 +185,40 @@ class ImportedStep:
                     values[index] = getattr(flow, name)
                 pending[index] &= ~covered
 
-    def _build_index(self, frame: int) -> tuple[cKDTree, np.ndarray, np.ndarray]:
-        """Return a tree of the tracks visible in a frame, their rows, and the frames they cover."""
+    def _build_index(self, frame: int) -> _FrameIndex:
+        """Index the tracks that are visible in a frame."""
         rows = np.flatnonzero(self._visible[:, frame])
         covered = self._tracked[rows] & (self._point[rows] == self._point[rows, frame, None])
-        return cKDTree(self._xy[rows, frame]), rows, np.flatnonzero(covered.any(0))
+        tree = cKDTree(self._xy[rows, frame])
+        return _FrameIndex(tree, rows, times=np.flatnonzero(covered.any(0)))
 
     def _find_neighbors(self, frame: int, xy: np.ndarray) -> tuple[Neighborhood, np.ndarray]:
         """Return the tracks around points (N, 2), and weights (N, K) from that frame alone."""
         tree, candidates, times = self._index_frame(frame)
-        nearest = tree.query(xy, range(1, min(NUM_NEIGHBORS, len(candidates)) + 1))[1]
+        ranks = range(1, min(NUM_NEIGHBORS, len(candidates)) + 1)
+        _, nearest = tree.query(xy, ranks)
         rows = candidates[nearest]
+
         index = (rows[..., None], times)
         start = self._xy[rows, frame]
-        same = self._point[index] == self._point[rows, frame, None]
+        same_point = self._point[index] == self._point[rows, frame, None]
         variance = self._sigma[index] ** 2 + self._sigma[rows, frame, None] ** 2
         neighbors = Neighborhood(
             offset=(start - xy[:, None]) / self._unit,
             motion=(self._xy[index] - start[:, :, None]) / self._unit,
             variance=variance / self._unit**2,
-            tracked=self._tracked[index] & same,
-            located=self._located[index] & same,
-            visible=self._visible[index] & same,
+            tracked=self._tracked[index] & same_point,
+            located=self._located[index] & same_point,
+            visible=self._visible[index] & same_point,
             elapsed=np.abs(times - frame),
         )
-        points = np.concatenate([xy[:, None], start], 1)
-        patches = sample_patches(self._frames[frame], points)
+
         # A noisy track that seems to be at the point may not be, so it must not outweigh the rest.
         distance = np.hypot(length(neighbors.offset), 2 * self._sigma[rows, frame] / self._unit)
-        weight = 1 / (0.1 + (distance / NEIGHBOR_SCALE_PX) ** 2)
+        weight = 1 / (MIN_SQUARED_DISTANCE + (distance / NEIGHBOR_SCALE_PX) ** 2)
+
+        points = np.concatenate([xy[:, None], start], axis=1)  # each point, then its neighbors
+        patches = sample_patches(self._frames[frame], points)
         weight *= _match_probability(compare_patches(patches[:, 1:], patches[:, :1]))
         if self._labels is not None:
             pixels = points.clip(0, np.subtract(self._size[::-1], 1)).astype(int)
@@ -186,7 +228,7 @@ class ImportedStep:
 
     def _combine(self, flow: Selection, frame: int, xy: np.ndarray) -> tuple[Selection, np.ndarray]:
         """Return the combined tracks of points (N, 2) in a frame, and where (N, T) they apply."""
-        times = self._index_frame(frame)[2]
+        times = self._index_frame(frame).times
         query = sample_patches(self._frames[frame], xy)
 
         def match_query(path: np.ndarray) -> np.ndarray:
@@ -197,10 +239,11 @@ class ImportedStep:
         flow_match = match_query(flow.xy)
         weight *= measure_agreement(
             neighbors,
-            (flow.xy - xy[:, None]) / self._unit,
-            flow.sigma / self._unit,
-            flow.confidence * flow_match,
+            motion=(flow.xy - xy[:, None]) / self._unit,
+            sigma=flow.sigma / self._unit,
+            confidence=flow.confidence * flow_match,
         )
+
         regressed = regress_motion(neighbors, weight)
         position = (xy[:, None] + regressed.motion * self._unit).astype(np.float32)
         ratio = match_query(position) / flow_match
@@ -232,30 +275,39 @@ def _combine_estimates(
     flow_correct = np.minimum(flow_correct, np.maximum(flow.confidence, 1 - regressed.visibility))
     appearance = np.log(match_ratio) * regressed.visibility
     preference = expit(_log_odds(correct) - _log_odds(flow_correct) + appearance)
+
     gate = np.minimum(GATE_SIGMAS * np.hypot(sigma, flow.sigma), CONFIDENCE_RADIUS_PX * unit)
     agree = (length(xy - flow.xy) < gate) & (correct > MIN_PROBABILITY)
     wins = ~agree & (preference > 0.5) & (correct > MIN_PROBABILITY)
     weight = np.where(agree, flow.sigma**2 / (flow.sigma**2 + sigma**2), wins)
+
     # The flow's visibility counts only as far as it was judged at the right position.
-    vote = regressed.proximity * correct
-    own = OWN_VISIBILITY_WEIGHT * np.select([agree, wins], [1, 1 - vote], 1 - preference)
+    imported_vote = regressed.proximity * correct
+    flow_vote = OWN_VISIBILITY_WEIGHT * np.select(
+        [agree, wins], [1, 1 - imported_vote], default=1 - preference
+    )
+    imported_fraction = imported_vote / (imported_vote + flow_vote + 1e-9)
     prior = np.where(wins, 0.5, flow.visibility)
-    visibility = prior + vote / (vote + own + 1e-9) * (regressed.visibility - prior)
+    visibility = prior + imported_fraction * (regressed.visibility - prior)
+
     confidence = np.where(
         agree | wins,
         visibility * np.maximum(correct, agree * flow_correct),
-        np.minimum(flow.confidence, visibility) * (1 - preference * vote),
+        np.minimum(flow.confidence, visibility) * (1 - preference * imported_vote),
     )
+    averaged_sigma = flow.sigma * np.sqrt(1 - weight)
+    winning_sigma = np.where(wins, sigma, flow.sigma)
     return Selection(
         xy=flow.xy + weight[..., None] * (xy - flow.xy),
         confidence=confidence,
         visibility=visibility,
-        sigma=np.where(agree, flow.sigma * np.sqrt(1 - weight), np.where(wins, sigma, flow.sigma)),
+        sigma=np.where(agree, averaged_sigma, winning_sigma),
         source=np.where(weight > 0.5, IMPORTED, flow.source),
     )
 
 
 def _match_probability(color_error: np.ndarray) -> np.ndarray:
+    """Return the probability that patches show one surface, given their error in gray levels."""
     return 1 / (1 + (color_error / COLOR_SCALE) ** 2)
 
 

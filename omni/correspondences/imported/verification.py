@@ -18,6 +18,7 @@ import numpy as np
 from omni.correspondences.flow.graph import FlowGraph
 from omni.geometry.bilinear import sample_colors
 from omni.geometry.coords import inside, length, tolerance_scale
+from omni.geometry.records import ArrayRecord
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.geometry.timeline import Timeline
 from omni.io.tracks.api import Tracks
@@ -28,6 +29,7 @@ __all__ = [
     "Verdict",
     "align_frames",
     "compare_patches",
+    "number_points",
     "sample_patches",
     "verify_tracks",
 ]
@@ -35,8 +37,14 @@ __all__ = [
 CONFIDENT_ERROR_PX = 0.5
 """Forward-backward error below which flow is confident."""
 
+TOLERANCE_SIGMAS = 4
+"""Distance from the flow up to which a link agrees, relative to the noise of the shortest links."""
+
 TOLERANCE_RANGE_PX = 4.0, 12.0
-"""Limits of the distance from the flow up to which a link agrees. It adapts to the noise."""
+"""Limits of the distance from the flow up to which a link agrees."""
+
+MIN_BALANCE = -1
+"""Supporting minus contradicted links below which a point or a single position is rejected."""
 
 COLOR_NOISE = 4.0
 """Color difference, in gray levels, that is no evidence."""
@@ -60,6 +68,7 @@ _MEDIAN_LINK_SIGMAS = float(np.sqrt(4 * np.log(2)))
 """Median distance between two positions that each have unit Gaussian noise per axis."""
 
 _PATCH_OFFSETS = np.stack(np.meshgrid((-1, 0, 1), (-1, 0, 1)), -1).reshape(-1, 2)
+"""The 3 x 3 samples (P, 2) of a patch, in pixels at a 256 px short side."""
 
 
 @dataclass(frozen=True)
@@ -70,7 +79,7 @@ class Verdict:
         tracks: The tracks on the store's frames. Sigma is NaN at missing or rejected positions.
         total: Number of tracks that are visible in any of these frames.
         compared: Number of tracks that confident flow confirms or contradicts.
-        agreeing: Number of those that it confirms.
+        agreeing: Number of compared tracks that the flow confirms.
         used: Number of tracks that are visible in two frames of the processed region, and are not
             contradicted.
         noise: Estimated sigma in original pixels; None if there is too little confident flow.
@@ -85,22 +94,38 @@ class Verdict:
 
 
 @dataclass(frozen=True)
-class _ImportedLinks:
-    """The links of imported tracks.
+class _ImportedLinks(ArrayRecord):
+    """L links of imported tracks.
 
     Attributes:
-        row: Index of each link's track.
-        frames: (2, n) source and target frames.
-        deviation: (n, 2) offset from the flow's position, in pixels at a 256 px short side.
-        confident: Whether the flow is cycle consistent.
-        better: 1 where the flow preserves the colors clearly better, -1 where the track does.
+        row: (L,) index of each link's track.
+        source: (L,) earlier frame.
+        target: (L,) later frame.
+        deviation: (L, 2) offset from the flow's position, in pixels at a 256 px short side.
+        confident: (L,) whether the flow is cycle consistent.
+        flow_is_better: (L,) whether the flow preserves the colors clearly better than the track.
+        track_is_better: (L,) whether the track preserves them clearly better than the flow.
     """
 
     row: np.ndarray
-    frames: np.ndarray
+    source: np.ndarray
+    target: np.ndarray
     deviation: np.ndarray
     confident: np.ndarray
-    better: np.ndarray
+    flow_is_better: np.ndarray
+    track_is_better: np.ndarray
+
+    @classmethod
+    def empty(cls) -> "_ImportedLinks":
+        """Create a record without links."""
+        indices = np.zeros(0, np.int32)
+        flags = np.zeros(0, bool)
+        return cls(indices, indices, indices, np.zeros((0, 2), np.float32), flags, flags, flags)
+
+
+def number_points(sigma: np.ndarray) -> np.ndarray:
+    """Return numbers (M, T) that are equal where a row of `sigma` (M, T) holds the same point."""
+    return np.isinf(sigma).cumsum(axis=1, dtype=np.int32)
 
 
 def align_frames(tracks: Tracks, timeline: Timeline) -> Tracks:
@@ -113,14 +138,18 @@ def align_frames(tracks: Tracks, timeline: Timeline) -> Tracks:
     index = np.searchsorted(numbers, timeline.numbers).clip(max=len(order) - 1)
     covered = numbers[index] == timeline.numbers
     aligned = tracks.select_times(order[index])
+
     sigma = np.where(covered, np.fmax(aligned.sigma, 0), np.nan).astype(np.float32)
     # The end of a point must survive even if its frame is skipped.
-    ends = np.isinf(tracks.sigma[:, order]).cumsum(1, np.int32)[:, index]
-    sigma[:, 1:][np.diff(ends) > 0] = np.inf
+    point = number_points(tracks.sigma[:, order])[:, index]
+    sigma[:, 1:][np.diff(point) > 0] = np.inf
     known = np.isfinite(sigma)
+
     queries = np.nan_to_num(tracks.query_points)
-    query_numbers = np.interp(queries[:, 0], tracks.timeline.times, tracks.timeline.numbers)
-    queries[:, 0] = np.interp(query_numbers, timeline.numbers, timeline.times)
+    query_times = queries[:, 0]
+    query_numbers = np.interp(query_times, tracks.timeline.times, tracks.timeline.numbers)
+    query_times[:] = np.interp(query_numbers, timeline.numbers, timeline.times)
+
     # TAP-Vid and others write (0, 0) for occluded points.
     located = known & (aligned.visible | aligned.tracks.any(-1))
     return replace(
@@ -149,31 +178,37 @@ def verify_tracks(tracks: Tracks, store: Store) -> Verdict:
     checksum = hashlib.sha256()
     for values in (tracks.tracks, tracks.visible, tracks.sigma):
         checksum.update(values.tobytes())
-    point = np.isinf(tracks.sigma).cumsum(1, np.int32)
-    point = point * len(point) + np.arange(len(point), dtype=np.int32)[:, None]
-    rejected, (compared, agreeing, noise) = store.load_or_compute(
+
+    num_rows = len(tracks.sigma)
+    rows = np.arange(num_rows, dtype=np.int32)[:, None]
+    point_ids = number_points(tracks.sigma) * num_rows + rows
+    rejected, statistics = store.load_or_compute(
         "verification",
-        checksum.hexdigest(),
-        {"rejected": point.shape, "statistics": (3,)},
-        lambda: _judge_tracks(tracks, point, store),
+        settings=checksum.hexdigest(),
+        shapes={"rejected": point_ids.shape, "statistics": (3,)},
+        compute=lambda: _judge_tracks(tracks, point_ids, store),
     )
+    compared, agreeing, noise = statistics
+
     unit = tolerance_scale(store.size) / store.region.scale
-    floor = noise or np.where(tracks.sigma == 0, DEFAULT_SIGMA_PX, MIN_SIGMA_PX)
-    sigma = np.maximum(tracks.sigma, floor * unit).astype(np.float32)
+    min_sigma = noise or np.where(tracks.sigma == 0, DEFAULT_SIGMA_PX, MIN_SIGMA_PX)
+    sigma = np.maximum(tracks.sigma, min_sigma * unit).astype(np.float32)
     sigma[(rejected > 0) & np.isfinite(sigma)] = np.nan
     visible = tracks.visible & np.isfinite(sigma)
+
+    num_sightings = np.bincount(point_ids[visible & store.region.contains(tracks.tracks)])
     return Verdict(
         tracks=replace(tracks, sigma=sigma, visible=visible),
-        total=len(np.unique(point[tracks.visible])),
+        total=len(np.unique(point_ids[tracks.visible])),
         compared=int(compared),
         agreeing=int(agreeing),
-        used=int((np.bincount(point[visible & store.region.contains(tracks.tracks)]) > 1).sum()),
+        used=int((num_sightings > 1).sum()),
         noise=round(float(noise * unit), 2) if noise else None,
     )
 
 
-def _judge_tracks(tracks: Tracks, point: np.ndarray, store: Store) -> list[np.ndarray]:
-    """Judge aligned tracks, given the index (M, T) of the point in each entry.
+def _judge_tracks(tracks: Tracks, point_ids: np.ndarray, store: Store) -> list[np.ndarray]:
+    """Judge aligned tracks, given the ID (M, T) of the point in each entry.
 
     Returns:
         A float mask (M, T) of the rejected positions, and an array of the numbers of compared and
@@ -181,28 +216,55 @@ def _judge_tracks(tracks: Tracks, point: np.ndarray, store: Store) -> list[np.nd
     """
     links = _measure_links(tracks, store)
     distance = length(links.deviation)
-    gap = links.frames[1] - links.frames[0]
-    noise = [
-        float(np.median(distance[usable])) / _MEDIAN_LINK_SIGMAS
-        for value in np.unique(gap)
-        if (usable := links.confident & (links.better >= 0) & (gap == value)).sum() >= MIN_LINKS
-    ]
-    close = distance < np.clip(4 * noise[0] if noise else 0, *TOLERANCE_RANGE_PX)
-    agrees = links.confident & close
-    contradicted = links.confident & ~close & (links.better > 0)
-    balance = np.where(contradicted, -1, close | (links.better < 0))
-    by_position = np.zeros(tracks.visible.shape, np.int32)
-    for frames in links.frames:
-        np.add.at(by_position, (links.row, frames), balance)
-    owner = point[links.row, links.frames[0]]
-    count = point.max() + 1
+    noise_by_gap = _estimate_noise_by_gap(links, distance)
     # The largest estimate includes the drift that only longer flows reveal.
-    estimate = max(*noise, MIN_SIGMA_PX) if noise else 0
-    rejected = np.bincount(owner, balance, count) < -1
-    compared = (np.bincount(owner, agrees, count) > 0) | rejected
-    rejected |= estimate > MAX_NOISE_PX
-    statistics = np.array([compared.sum(), (compared & ~rejected).sum(), estimate], np.float64)
-    return [(rejected[point] | (by_position < -1)).astype(np.float16), statistics]
+    noise = max(*noise_by_gap, MIN_SIGMA_PX) if noise_by_gap else 0
+    tolerance = TOLERANCE_SIGMAS * noise_by_gap[0] if noise_by_gap else 0
+
+    close = distance < np.clip(tolerance, *TOLERANCE_RANGE_PX)
+    agrees = links.confident & close
+    contradicted = links.confident & ~close & links.flow_is_better
+    votes = np.where(contradicted, -1, close | links.track_is_better)
+
+    position_balance = np.zeros(tracks.visible.shape, np.int32)
+    np.add.at(position_balance, (links.row, links.source), votes)
+    np.add.at(position_balance, (links.row, links.target), votes)
+
+    owner = point_ids[links.row, links.source]
+    num_ids = point_ids.max() + 1
+    rejected = np.bincount(owner, weights=votes, minlength=num_ids) < MIN_BALANCE
+    confirmed = np.bincount(owner, weights=agrees, minlength=num_ids) > 0
+    compared = confirmed | rejected
+    rejected |= noise > MAX_NOISE_PX
+
+    rejected_positions = rejected[point_ids] | (position_balance < MIN_BALANCE)
+    statistics = np.array([compared.sum(), (compared & ~rejected).sum(), noise], np.float64)
+    return [rejected_positions.astype(np.float16), statistics]
+
+
+def _estimate_noise_by_gap(links: _ImportedLinks, distance: np.ndarray) -> list[float]:
+    """Estimate sigma from the links' distances (L,) to the flow, for each ascending frame gap.
+
+    Gaps with fewer than `MIN_LINKS` links of trustworthy flow are left out.
+    """
+    gaps = links.target - links.source
+    trustworthy = links.confident & ~links.track_is_better
+    estimates = []
+    for gap in np.unique(gaps):
+        usable = trustworthy & (gaps == gap)
+        if usable.sum() >= MIN_LINKS:
+            estimates.append(float(np.median(distance[usable])) / _MEDIAN_LINK_SIGMAS)
+    return estimates
+
+
+def _choose_pairs(store: Store, has_tracks: np.ndarray) -> np.ndarray:
+    """Sample forward pairs (K, 2) of all gaps, among the frames of the mask `has_tracks` (T,)."""
+    sources, targets = store.pairs.T
+    pairs = store.pairs[(sources < targets) & has_tracks[sources] & has_tracks[targets]]
+
+    sources, targets = pairs.T
+    pairs = pairs[np.lexsort([sources, targets - sources])]
+    return pairs[evenly_spaced_indices(len(pairs), MAX_PAIRS_PER_FRAME * store.num_frames)]
 
 
 def _measure_links(tracks: Tracks, store: Store) -> _ImportedLinks:
@@ -210,29 +272,36 @@ def _measure_links(tracks: Tracks, store: Store) -> _ImportedLinks:
     graph = FlowGraph(store)
     unit = tolerance_scale(store.size)
     xy = store.region.to_processing(tracks.tracks)
-    point = np.isinf(tracks.sigma).cumsum(1, np.int32)
+    point = number_points(tracks.sigma)
     usable = tracks.visible & np.isfinite(tracks.sigma) & inside(xy, store.size)
-    pairs = store.pairs[store.pairs[:, 0] < store.pairs[:, 1]]
-    pairs = pairs[usable.any(0)[pairs].all(1)]
-    pairs = pairs[np.lexsort([pairs[:, 0], pairs[:, 1] - pairs[:, 0]])]
-    empty = np.zeros(0, np.int8)
-    parts: list[tuple[np.ndarray, ...]] = [(empty, *[empty.reshape(0, 2)] * 2, empty > 0, empty)]
-    max_pairs = MAX_PAIRS_PER_FRAME * store.num_frames
-    for source, target in pairs[evenly_spaced_indices(len(pairs), max_pairs)].tolist():
-        same = point[:, source] == point[:, target]
-        rows = np.flatnonzero(usable[:, source] & usable[:, target] & same)
+
+    parts = [_ImportedLinks.empty()]
+    for source, target in _choose_pairs(store, usable.any(0)).tolist():
+        same_point = point[:, source] == point[:, target]
+        rows = np.flatnonzero(usable[:, source] & usable[:, target] & same_point)
         if not len(rows) or not graph.has_pair(source, target):
             continue
+
         start = xy[rows, source]
         end = xy[rows, target]
-        moved, error = graph.advect(source, target, start)
-        patches = sample_patches(store.frames[target], np.stack([moved, end]))
-        by_flow, by_track = compare_patches(patches, sample_patches(store.frames[source], start))
-        better = (by_track > 2 * by_flow + COLOR_NOISE) * 1 - (by_flow > 2 * by_track + COLOR_NOISE)
-        frames = np.tile(np.array([source, target], np.int32), (len(rows), 1))
-        deviation = (end - moved) / unit
-        measures = error < CONFIDENT_ERROR_PX * unit, better.astype(np.int8)
-        parts.append((rows.astype(np.int32), frames, deviation, *measures))
+        moved, cycle_error = graph.advect(source, target, start)
+        start_patches = sample_patches(store.frames[source], start)
+        end_patches = sample_patches(store.frames[target], np.stack([moved, end]))
+        flow_error, track_error = compare_patches(end_patches, start_patches)
+        links = _ImportedLinks(
+            row=rows.astype(np.int32),
+            source=np.full(len(rows), source, np.int32),
+            target=np.full(len(rows), target, np.int32),
+            deviation=(end - moved) / unit,
+            confident=cycle_error < CONFIDENT_ERROR_PX * unit,
+            flow_is_better=_is_clearly_lower(flow_error, track_error),
+            track_is_better=_is_clearly_lower(track_error, flow_error),
+        )
+        parts.append(links)
         graph.release()
-    row, frames, *others = map(np.concatenate, zip(*parts, strict=True))
-    return _ImportedLinks(row, frames.T, *others)
+    return _ImportedLinks.concatenate(parts)
+
+
+def _is_clearly_lower(error: np.ndarray, other: np.ndarray) -> np.ndarray:
+    """Return where a color error is less than half of another, beyond what noise explains."""
+    return other > 2 * error + COLOR_NOISE

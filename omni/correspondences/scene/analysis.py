@@ -22,6 +22,9 @@ BLANK_CONTRAST_GRAY_LEVELS = 2.0
 LOW_CONTRAST_FRACTION = 0.75
 """Fraction of the median contrast below which a frame counts as part of a fade or flash."""
 
+CONTRAST_STRIDE_PX = 4
+"""Spacing of the pixels from which the contrast of a frame is measured."""
+
 
 class SceneAnalysis:
     """Properties of a video that do not depend on the query, computed on first use.
@@ -83,5 +86,6 @@ class SceneAnalysis:
 
     @locked_property
     def _contrast(self) -> np.ndarray:
-        """(T,) standard deviation of each frame, in gray levels."""
-        return np.array([frame[::4, ::4].std((0, 1)).max() for frame in self.store.frames])
+        """(T,) largest standard deviation of a channel of each frame, in gray levels."""
+        samples = (frame[::CONTRAST_STRIDE_PX, ::CONTRAST_STRIDE_PX] for frame in self.store.frames)
+        return np.array([colors.std(axis=(0, 1)).max() for colors in samples])

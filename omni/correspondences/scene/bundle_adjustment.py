@@ -58,14 +58,21 @@ PLANAR_INLIER_FRACTION = 0.85
 one pixel, as with a static or rotating camera or a distant scene."""
 
 DOMINANT_FRACTION = 2 / 3
-"""Fraction that is enough if the other observations are far off. They then lie on moving objects,
-because depth varies continuously."""
+"""Fraction of planar inliers that is enough if the other observations are far off. They then lie on
+moving objects, because depth varies continuously."""
 
-SMALL_PARALLAX_PX, SMALL_PARALLAX_FRACTION = 4.0, 0.08
-"""Error up to which an observation is not far off, and how many of those may be outliers."""
+SMALL_PARALLAX_PX = 4.0
+"""Error of a homography up to which an observation is not far off."""
+
+SMALL_PARALLAX_FRACTION = 0.08
+"""Fraction of the observations within `SMALL_PARALLAX_PX` that may be outliers of a plane."""
 
 MAX_PLANAR_POINTS = 500
-"""Number of points that are enough to fit these homographies."""
+"""Number of points that are enough to fit the homographies of a planar scene."""
+
+MAX_INITIAL_RESIDUAL = 0.1
+"""Limit on the norm of a chain's residuals, in short sides, when parallax is initialized. It bounds
+the influence of lost chains."""
 
 CAMERA_DAMPING = 3e-3
 """Damping of camera updates, relative to the mean diagonal of their normal equations. It is needed
@@ -86,8 +93,16 @@ def estimate_structure(
     An object that moves in front of a static background also looks like parallax, so a planar model
     is preferred unless it fits poorly. Parallax is initialized by a rank-1 factorization of the
     residuals of the global affine motion.
+
+    Args:
+        observed: (N, T, 2) observations in normalized coordinates.
+        weight: (N, T) their inverse variances, or 0 where a point is not observed.
+        motion: Global affine motion, which initializes the cameras.
+        frame_weights: (T,) motion that each frame adds.
+
+    Returns:
+        The cameras and the points. A planar scene keeps at most `MAX_PLANAR_POINTS` points.
     """
-    count = observed.shape[1]
     size = motion.size
     known = weight > 0
     cameras = make_affine_cameras(motion)
@@ -95,26 +110,29 @@ def estimate_structure(
     points[:, 2] = 1
     plane = to_normalized(motion.stabilize(to_pixels(observed, size)), size)
     points[:, :2] = np.nanmedian(np.where(known[..., None], plane, np.nan), axis=1)
+
     joint = sample_weighted_frames(frame_weights, NUM_JOINT_CAMERAS)
-    some = np.random.default_rng(0).permutation(len(points))[:MAX_PLANAR_POINTS]
-    planar = _bundle_adjust(points[some], cameras, observed[some], weight[some], joint)
-    error = length(observed[some] - project(*planar)) * REFERENCE_SIDE_PX
-    if _is_planar(error, known[some] * frame_weights):
-        return planar
-    residual = np.where(known[..., None], observed - project(cameras, points), 0).reshape(
-        len(points), -1
+    sample = np.random.default_rng(0).permutation(len(points))[:MAX_PLANAR_POINTS]
+    planar_cameras, planar_points = _bundle_adjust(
+        points[sample], cameras, observed[sample], weight[sample], joint
     )
-    # Limit the influence of lost chains: cap each chain's residual norm at 0.1 short sides.
-    residual *= np.minimum(1, 0.1 / np.maximum(length(residual), 1e-9))[:, None]
-    parallax, values, directions = np.linalg.svd(residual, full_matrices=False)
-    points[:, PARALLAX] = parallax[:, 0] * values[0]
-    cameras[:, :2, PARALLAX] = directions[0].reshape(count, 2)
+    error = length(observed[sample] - project(planar_cameras, planar_points)) * REFERENCE_SIDE_PX
+    if _is_planar(error, known[sample] * frame_weights):
+        return planar_cameras, planar_points
+
+    residual = np.where(known[..., None], observed - project(cameras, points), 0)
+    residual = residual.reshape(len(points), -1)
+    residual *= np.minimum(1, MAX_INITIAL_RESIDUAL / np.maximum(length(residual), 1e-9))[:, None]
+    parallax, singular_values, directions = np.linalg.svd(residual, full_matrices=False)
+    points[:, PARALLAX] = parallax[:, 0] * singular_values[0]
+    cameras[:, :2, PARALLAX] = directions[0].reshape(len(cameras), 2)
     return _bundle_adjust(points, cameras, observed, weight, joint)
 
 
 def _is_planar(error: np.ndarray, weight: np.ndarray) -> bool:
     """Return whether the errors (N, T) of homographies, in pixels, leave no sign of parallax."""
-    inliers, near = (np.average(error < limit, weights=weight) for limit in (1, SMALL_PARALLAX_PX))
+    inliers = np.average(error < 1, weights=weight)
+    near = np.average(error < SMALL_PARALLAX_PX, weights=weight)
     is_isolated = inliers > max(DOMINANT_FRACTION, (1 - SMALL_PARALLAX_FRACTION) * near)
     return bool(inliers > PLANAR_INLIER_FRACTION or is_isolated)
 
@@ -131,7 +149,8 @@ def triangulate(
         residuals = _ReprojectionErrors.compute(points, cameras, observed, weight, robust_scale)
         jacobian = residuals.point_jacobian(cameras)
         normal, rhs = residuals.point_normal_equations(jacobian, points[:, PARALLAX] - prior)
-        points = _update_points(points, np.linalg.solve(normal, rhs[..., None])[..., 0])
+        step = np.linalg.solve(normal, rhs[..., None])[..., 0]
+        points = _update_points(points, step)
     return points
 
 
@@ -139,7 +158,8 @@ def make_affine_cameras(motion: GlobalAffineMotion) -> np.ndarray:
     """Convert global affine motion to (T, 3, 4) cameras without parallax."""
     count = len(motion.maps)
     size = motion.size
-    corners = to_pixels(np.array([[0.0, 0], [1, 0], [0, 1]])[:, None].repeat(count, 1), size)
+    basis = np.array([[0.0, 0], [1, 0], [0, 1]])  # three points determine an affine map
+    corners = to_pixels(basis[:, None].repeat(count, axis=1), size)
     origin, right, down = to_normalized(motion.restore(corners, np.arange(count)), size)
     cameras = np.zeros((count, 3, 4))
     cameras[:, :2, :3] = np.stack([right - origin, down - origin, origin], -1)
@@ -197,15 +217,18 @@ class _ReprojectionErrors:
         factor = self.factor[..., 0]
         for axis in range(2):  # broadcasting over such short axes is much slower
             for k, column in enumerate(FREE_COORDINATES):
-                slope = cameras[:, axis, column] - self.projected[..., axis] * cameras[:, 2, column]
-                jacobian[..., axis, k] = slope * factor
+                depth_derivative = cameras[:, 2, column]
+                derivative = cameras[:, axis, column] - self.projected[..., axis] * depth_derivative
+                jacobian[..., axis, k] = derivative * factor
         return jacobian
 
     def camera_jacobian(self, points: np.ndarray) -> np.ndarray:
         """Compute the weighted Jacobian (N, T, 2, 12) with respect to the camera matrix."""
         jacobian = np.zeros((*self.projected.shape, 12))
         row = points[:, None] * self.factor
-        jacobian[..., 0, :4] = jacobian[..., 1, 4:8] = row
+        # The camera's first row affects only x, its second only y, and its third the depth.
+        jacobian[..., 0, :4] = row
+        jacobian[..., 1, 4:8] = row
         jacobian[..., 8:] = -self.projected[..., None] * row[..., None, :]
         return jacobian
 
@@ -217,9 +240,8 @@ class _ReprojectionErrors:
         `prior_residual` (N,) is the current parallax minus its prior mean.
         """
         jacobian = jacobian.reshape(len(self.projected), -1, 3).transpose(0, 2, 1)
-        normal = jacobian @ jacobian.transpose(0, 2, 1) + np.diag(
-            [1e-6, 1e-6, PARALLAX_PRIOR_PRECISION]
-        )
+        prior = np.diag([1e-6, 1e-6, PARALLAX_PRIOR_PRECISION])
+        normal = jacobian @ jacobian.transpose(0, 2, 1) + prior
         rhs = (jacobian @ self.value.reshape(len(self.projected), -1, 1))[..., 0]
         rhs[:, 2] -= PARALLAX_PRIOR_PRECISION * prior_residual
         return normal, rhs
@@ -230,7 +252,8 @@ class _ReprojectionErrors:
         normal = jacobian @ jacobian.transpose(0, 2, 1)
         damping = CAMERA_DAMPING * np.trace(normal, axis1=1, axis2=2) / 12 + 1e-3
         values = self.value.transpose(1, 0, 2).reshape(len(jacobian), -1, 1)
-        return normal + damping[:, None, None] * np.eye(12), (jacobian @ values)[..., 0]
+        rhs = (jacobian @ values)[..., 0]
+        return normal + damping[:, None, None] * np.eye(12), rhs
 
 
 def _bundle_adjust(
@@ -245,31 +268,41 @@ def _bundle_adjust(
     Only the cameras `joint` are optimized with the points. The other cameras are interpolated and
     then refined with the points fixed.
     """
-    cameras, active = cameras.copy(), cameras[joint]
+    active = cameras[joint]
     for robust_scale in np.geomspace(*ROBUST_SCALE_RANGE_PX, BUNDLE_ITERATIONS):
         # Rescale parallax to the unit variance that its prior assumes. The cameras compensate.
-        scale = np.append(np.ones(3), max(float(np.std(points[:, PARALLAX])), 1e-9))
+        deviation = max(float(np.std(points[:, PARALLAX])), 1e-9)
+        scale = np.array([1, 1, 1, deviation])
         points = points / scale
         active = active * scale
         residuals = _ReprojectionErrors.compute(
             points, active, observed[:, joint], weight[:, joint], robust_scale
         )
         points, active = _schur_step(points, active, residuals)
+    cameras = cameras.copy()
     cameras[joint] = active
+
     others = np.setdiff1d(np.arange(len(cameras)), joint)
     for start in range(0, len(others), NUM_JOINT_CAMERAS):
         batch = others[start : start + NUM_JOINT_CAMERAS]
-        after = np.searchsorted(joint, batch)
-        fraction = ((batch - joint[after - 1]) / (joint[after] - joint[after - 1]))[:, None, None]
-        active = (1 - fraction) * cameras[joint[after - 1]] + fraction * cameras[joint[after]]
-        for robust_scale in np.geomspace(*ROBUST_SCALE_RANGE_PX, REFINEMENT_ITERATIONS):
-            residuals = _ReprojectionErrors.compute(
-                points, active, observed[:, batch], weight[:, batch], robust_scale
-            )
-            normal, rhs = residuals.camera_normal_equations(residuals.camera_jacobian(points))
-            active = _update_cameras(active, np.linalg.solve(normal, rhs[..., None]))
-        cameras[batch] = active
+        index = np.searchsorted(joint, batch)
+        before = joint[index - 1]
+        after = joint[index]
+        fraction = ((batch - before) / (after - before))[:, None, None]
+        interpolated = (1 - fraction) * cameras[before] + fraction * cameras[after]
+        cameras[batch] = _resection(points, interpolated, observed[:, batch], weight[:, batch])
     return cameras, points
+
+
+def _resection(
+    points: np.ndarray, cameras: np.ndarray, observed: np.ndarray, weight: np.ndarray
+) -> np.ndarray:
+    """Refine cameras (T, 3, 4) to fit normalized observations (N, T, 2) of fixed points (N, 4)."""
+    for robust_scale in np.geomspace(*ROBUST_SCALE_RANGE_PX, REFINEMENT_ITERATIONS):
+        residuals = _ReprojectionErrors.compute(points, cameras, observed, weight, robust_scale)
+        normal, rhs = residuals.camera_normal_equations(residuals.camera_jacobian(points))
+        cameras = _update_cameras(cameras, np.linalg.solve(normal, rhs[..., None]))
+    return cameras
 
 
 def _schur_step(
@@ -283,25 +316,25 @@ def _schur_step(
     camera_jacobian = residuals.camera_jacobian(points)
     point_normal, point_rhs = residuals.point_normal_equations(point_jacobian, points[:, PARALLAX])
     camera_normal, camera_rhs = residuals.camera_normal_equations(camera_jacobian)
+
     coupling: np.ndarray = np.empty((len(points), 3, len(cameras), 12))
     np.matmul(point_jacobian.swapaxes(2, 3), camera_jacobian, out=coupling.swapaxes(1, 2))
     coupling = coupling.reshape(len(points), 3, -1)
     gain = np.linalg.inv(point_normal) @ coupling
+
     # Rounding depends on the thread count and on memory alignment. Torch controls both, which makes
     # the result bitwise reproducible.
-    gain_matrix, coupling_matrix = (
-        torch.tensor(blocks.reshape(-1, camera_rhs.size)) for blocks in (gain, coupling)
-    )
+    gain_matrix = torch.tensor(gain.reshape(-1, camera_rhs.size))
+    coupling_matrix = torch.tensor(coupling.reshape(-1, camera_rhs.size))
     reduced_rhs = torch.tensor(camera_rhs.ravel() - np.einsum("nkc,nk->c", gain, point_rhs))
     with torch_threads(1):
-        reduced = (
-            torch.block_diag(*torch.from_numpy(camera_normal)) - gain_matrix.T @ coupling_matrix
-        )
-        step = torch.linalg.solve(reduced, reduced_rhs).numpy()
-    points = _update_points(
-        points, np.linalg.solve(point_normal, (point_rhs - coupling @ step)[..., None])[..., 0]
-    )
-    return points, _update_cameras(cameras, step)
+        camera_matrix = torch.block_diag(*torch.from_numpy(camera_normal))
+        reduced = camera_matrix - gain_matrix.T @ coupling_matrix
+        camera_step = torch.linalg.solve(reduced, reduced_rhs).numpy()
+
+    remaining_rhs = point_rhs - coupling @ camera_step
+    point_step = np.linalg.solve(point_normal, remaining_rhs[..., None])[..., 0]
+    return _update_points(points, point_step), _update_cameras(cameras, camera_step)
 
 
 def _update_points(points: np.ndarray, step: np.ndarray) -> np.ndarray:

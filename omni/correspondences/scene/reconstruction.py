@@ -51,8 +51,11 @@ MIN_CHAIN_SIGMA_PX = 0.3
 QUERY_SIGMA_PX = 0.1
 """Standard deviation of a query position."""
 
-NUM_PLANES, SWEPT_QUANTILES = 64, (0.01, 0.99)
-"""Number of depths in a plane sweep, and their range among the reconstructed points."""
+NUM_PLANES = 64
+"""Number of depths in a plane sweep."""
+
+SWEPT_QUANTILES = 0.01, 0.99
+"""Range of a plane sweep, as quantiles of the parallax of the reconstructed points."""
 
 NUM_DEPTH_NEIGHBORS = 16
 """Number of nearest reconstructed points whose depths are tried for a query."""
@@ -92,12 +95,17 @@ class Reconstruction:
         query = to_normalized(queries.xy, self.size)
         if not self.cameras[..., PARALLAX].any():
             return self._unproject(query, frames, np.zeros((len(query), 1)))
+
         weight = _compute_weights(known, sigma) * self.weights
         weight[np.arange(len(xy)), frames] = 1 / QUERY_SIGMA_PX**2
-        parallax = self._gather_neighbor_parallax(query, frames)
-        points = self._unproject(query, frames, np.median(parallax, axis=1)[:, None])[:, 0]
+        neighbor_parallax = self._gather_neighbor_parallax(query, frames)
+        initial_parallax = np.median(neighbor_parallax, axis=1)[:, None]
+        points = self._unproject(query, frames, initial_parallax)[:, 0]
         points = triangulate(points, self.cameras, to_normalized(xy, self.size), weight)
-        return self._unproject(query, frames, np.hstack([points[:, PARALLAX:], parallax]))
+
+        # Only the triangulated parallax is kept, so that every path passes through its query.
+        parallax = np.hstack([points[:, PARALLAX:], neighbor_parallax])
+        return self._unproject(query, frames, parallax)
 
     def sweep_depths(self, queries: FrameQueries) -> np.ndarray:
         """Lift queries to scene points (N, D, 4) at evenly spaced parallaxes of the whole scene."""
@@ -126,10 +134,12 @@ class Reconstruction:
     def _unproject(self, query: np.ndarray, frames: np.ndarray, parallax: np.ndarray) -> np.ndarray:
         """Lift normalized queries (N, 2) to scene points (N, D, 4) with a given parallax (N, D)."""
         to_plane = np.linalg.inv(self.cameras[frames, :, :3])
-        on_plane = np.einsum("nij,nj->ni", to_plane, np.insert(query, 2, 1, axis=1))[:, None]
+        homogeneous = np.insert(query, 2, values=1, axis=1)
+        on_plane = np.einsum("nij,nj->ni", to_plane, homogeneous)[:, None]
         shift = np.einsum("nij,nj->ni", to_plane, self.cameras[frames, :, PARALLAX])[:, None]
         shift = shift * parallax[..., None]
-        points = on_plane * ((1 + shift[..., 2:]) / on_plane[..., 2:]) - shift
+        depth = (1 + shift[..., 2:]) / on_plane[..., 2:]  # makes the third coordinate 1
+        points = on_plane * depth - shift
         return np.concatenate([points, parallax[..., None]], -1)
 
 
@@ -160,19 +170,20 @@ def _collect_observations(
     flow_graph: FlowGraph, frame_weights: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray]:
     """Chain grids of points; return their normalized positions (N, T, 2) and weights (N, T)."""
-    starts = sample_weighted_frames(
-        frame_weights, 2 + int(frame_weights.sum() / SEED_INTERVAL_FRAMES)
-    )
+    size = flow_graph.size
+    num_starts = 2 + int(frame_weights.sum() / SEED_INTERVAL_FRAMES)
+    starts = sample_weighted_frames(frame_weights, num_starts)
     points_per_frame = MAX_POINTS / len(starts)
-    grid = pixel_centers(
-        flow_graph.size, int(np.ceil(np.sqrt(np.prod(flow_graph.size) / points_per_frame)))
-    )
-    grid = grid.reshape(-1, 2)
-    chains = chain_flows(flow_graph, np.repeat(starts, len(grid)), np.tile(grid, (len(starts), 1)))
-    weight = _compute_weights(
-        chains.level.T == STRICT, chains.sigma.T * (REFERENCE_SIDE_PX / min(flow_graph.size))
-    )
-    return to_normalized(chains.xy.transpose(1, 0, 2), flow_graph.size), weight
+    stride = int(np.ceil(np.sqrt(np.prod(size) / points_per_frame)))
+    grid = pixel_centers(size, stride).reshape(-1, 2)
+
+    frames = np.repeat(starts, len(grid))
+    xy = np.tile(grid, (len(starts), 1))
+    chains = chain_flows(flow_graph, frames, xy)
+
+    sigma = chains.sigma.T * (REFERENCE_SIDE_PX / min(size))
+    weight = _compute_weights(chains.level.T == STRICT, sigma)
+    return to_normalized(chains.xy.transpose(1, 0, 2), size), weight
 
 
 def _compute_weights(known: np.ndarray, sigma: np.ndarray) -> np.ndarray:
