@@ -249,7 +249,8 @@ def plan_batch(videos: Sequence[Path], runs: Path, **settings: Any) -> Batch:
         raise OmniError("no videos given: pass video paths or a CSV list of videos")
     owners: dict[str, Task] = {}
     for clip in clips:
-        if (other := owners.setdefault(clip.run, clip)) != clip:
+        other = owners.setdefault(clip.run, clip)
+        if other != clip:
             raise OmniError(
                 f"{other.video} and {clip.video} would share the run folder "
                 f"{clip.run}: pass a CSV list with a different name for each in the column run"
@@ -386,7 +387,7 @@ def run_worker(runs: Path, threads: int) -> None:
         threads: Number of CPU threads that this worker may use.
     """
     batch = read_batch(runs)
-    unwritable = set[Task]()
+    unwritable: set[Task] = set()
     while remaining := [
         clip for clip in batch.clips if clip not in unwritable and not _is_settled(batch, clip)
     ]:

@@ -142,8 +142,8 @@ class PredictionCache:
         """Return the path of a prediction, which may not exist yet."""
         points = sample_queries(self.truth, mode).query_points.tolist()
         stage = DENSE if method in FITTED_METHODS else UNFITTED_TRACKS
-        arguments = omni.__version__, self._input_key, points, self.truth.size
-        key = stage.key({}, self.experiment.config, *arguments)
+        config = self.experiment.config
+        key = stage.key({}, config, omni.__version__, self._input_key, points, self.truth.size)
         return RunPaths(self.folder).predictions / f"{method}-{mode}-{key}.npz"
 
     def load(self, method: str, mode: Mode) -> tuple[Tracks, dict[str, Any]] | None:

@@ -51,7 +51,8 @@ def run_batch(runs: Path, cluster: Cluster | None = None) -> None:
 def _supervise_workers(executor: JobExecutor, runs: Path, batch: Batch) -> None:
     """Keep the executor's jobs running until one of them finds no clip left."""
     # A crash uses up a try of a clip. More crashes without a finished clip have another cause.
-    restarts = max_restarts = executor.jobs * (batch.retries + 1)
+    max_restarts = executor.jobs * (batch.retries + 1)
+    restarts = max_restarts
     settled = 0
     last_active = time.monotonic()
     with TaskGroup(executor) as group, progress_bar("videos", len(batch.clips), 0, "videos") as bar:
@@ -61,7 +62,7 @@ def _supervise_workers(executor: JobExecutor, runs: Path, batch: Batch) -> None:
             states = [outcome.state for outcome in read_outcomes(batch)]
             if advance := states.count("done") + states.count("failed") - settled:
                 bar.update(advance)
-                settled = settled + advance
+                settled += advance
                 restarts = max_restarts
             if "running" in states:
                 last_active = time.monotonic()

@@ -122,12 +122,12 @@ def _list_changed_settings(previous: SavedRequest, inputs: Inputs) -> list[str]:
 def _spell_out(config: Config, flow_provider: str) -> Config:
     """Replace each provider `auto` by the one that it selects."""
     flow = config.flow
-    descriptors = config.descriptors
-    objects = config.objects
     if flow.provider == "auto":
         flow = replace(flow, provider=flow_provider or "raft")
+    descriptors = config.descriptors
     if descriptors.provider == "auto":
         descriptors = replace(descriptors, provider="dinov2")
+    objects = config.objects
     if objects.provider == "auto":
         objects = replace(objects, provider="sam2")
     return replace(config, flow=flow, descriptors=descriptors, objects=objects)
@@ -171,16 +171,15 @@ def _find_lost_files(previous: SavedRequest, inputs: Inputs) -> Iterator[tuple[s
     request = inputs.request
     # An option whose alternative is given is replaced rather than left out.
     left_out = previous.request.update(request.given).given.keys() - request.given.keys()
-    results = {}
+    results: dict[str, str] = {}
     if _has_stage(paths, stages.MASKS):
-        results["masks"] = results["objects"] = "the preprocessing"
+        results |= dict.fromkeys(("masks", "objects"), "the preprocessing")
     if paths.matches.exists() or any(paths.store.glob("tracker-*")):
         results |= dict.fromkeys(("tracker", "matches", *LAYOUT_OPTIONS), "the imported tracks")
-    for path in (
-        (paths.unfitted_tracks, paths.tracks) if inputs.command == "track" else (paths.tracks,)
-    ):
+    unfitted = [paths.unfitted_tracks] if inputs.command == "track" else []
+    for path in [*unfitted, paths.tracks]:
         if path.exists() and not read_key(path).is_grid:
-            results["queries"] = results["points"] = path.name
+            results |= dict.fromkeys(("queries", "points"), path.name)
     if paths.dense.exists() or any(paths.folder.glob(f".{paths.dense.name}.partial/*.npy")):
         results |= dict.fromkeys(("dense", *DENSE_OPTIONS), paths.dense.name)
     for name, result in results.items():

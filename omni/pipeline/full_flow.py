@@ -38,7 +38,8 @@ def open_full_flow(run: Run, adjacent_only: bool = False) -> Store:
         objects=ObjectConfig(provider="none"),
     )
     folder = store.folder / ("full_adjacent_flow" if adjacent_only else "full_flow")
-    provider = saved.flow_provider if (saved := read_request(run.folder)) else ""
+    saved = read_request(run.folder)
+    provider = saved.flow_provider if saved else ""
     with lock_run(folder):
         job = Job(run.video, Store.create(folder), config, {}, True, flow_provider=provider)
         if job.provider:

@@ -110,7 +110,8 @@ def protect_inputs(out: Path | str, run: Run | Path | str, *inputs: object) -> N
     """
     folder = run.folder if isinstance(run, Run) else Path(run)
     if not RunPaths(folder).is_run:
-        folder, inputs = default_folder(folder, None), (folder, *inputs)
+        inputs = (folder, *inputs)  # it is a video
+        folder = default_folder(folder, None)
     ProtectedInputs(*inputs, run=folder).check_output(out)
 
 

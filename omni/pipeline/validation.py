@@ -251,7 +251,8 @@ def _warn_if_renumbered(inputs: Inputs, inherited: Collection[str]) -> None:
     if not names or inputs.video is None:
         return
     try:
-        old, new = Store.open(inputs.folder).timeline, inputs.video.timeline
+        old = Store.open(inputs.folder).timeline
+        new = inputs.video.timeline
     except OmniError:  # there are no results to compare with
         return
     if any(a != b for a, b in zip(old.numbers, new.numbers, strict=False)):

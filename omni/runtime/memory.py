@@ -26,7 +26,11 @@ __all__ = [
     "retain_freed_memory",
 ]
 
-_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3  # parameters of mallopt(3)
+_M_TRIM_THRESHOLD = -1
+"""Parameter of mallopt(3): the free memory at the top of the heap above which it is released."""
+
+_M_MMAP_THRESHOLD = -3
+"""Parameter of mallopt(3): the size from which a block gets a memory map of its own."""
 
 _CGROUP_FILES = {
     1: ("memory.limit_in_bytes", "memory.usage_in_bytes", "total_"),

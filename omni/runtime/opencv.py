@@ -36,10 +36,8 @@ def format_repair() -> str:
     """Return the shell command that leaves one working OpenCV. All packages share their files."""
     pip = f"{'python' if sys.platform == 'win32' else shlex.quote(sys.executable)} -m pip"
     installed = " ".join(find_opencv_packages())
-    return (
-        f"{pip} uninstall -y {installed} && " * bool(installed)
-        + f"{pip} install {HEADLESS_PACKAGE}"
-    )
+    install = f"{pip} install {HEADLESS_PACKAGE}"
+    return f"{pip} uninstall -y {installed} && {install}" if installed else install
 
 
 @contextmanager

@@ -63,7 +63,7 @@ class ProcessExecutor(JobExecutor):
     def __init__(self, gpus: Sequence[str | None], threads: int, take_part: bool = False):
         super().__init__(len(gpus) + take_part, threads)
         self._workers = list(map(_Worker, gpus))
-        self._free = LifoQueue[_Worker]()
+        self._free: LifoQueue[_Worker] = LifoQueue()
         for worker in reversed(self._workers):
             self._free.put(worker)
         self._own_turn = threading.Semaphore(int(take_part))

@@ -80,7 +80,8 @@ class _Step(tqdm):
         self.is_open = True
         self.postfix = None
         self._count_lock = threading.Lock()
-        self._opened_at = self._updated_at = time.monotonic()
+        self._opened_at = time.monotonic()
+        self._updated_at = self._opened_at
 
     def update(self, n: float | None = 1) -> None:
         with self._count_lock:

@@ -46,7 +46,7 @@ def map_tasks(
     [1, 2, 3]
     """
     remaining = iter(items)
-    pending = deque[Future]()
+    pending: deque[Future] = deque()
     with TaskGroup(executor) as group:
         while True:
             for item in islice(remaining, ahead and ahead - len(pending)):
@@ -71,7 +71,7 @@ class TaskGroup:
         self.canceled = False
         self.first_error: BaseException | None = None
         self._executor = executor
-        self._unfinished = set[Future]()
+        self._unfinished: set[Future] = set()
 
     def submit(self, function: Callable[..., Any], *args: Any) -> Future:
         """Schedule `function(*args)` on the executor."""

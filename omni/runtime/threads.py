@@ -81,12 +81,15 @@ class locked_property(Generic[_Value]):
 
 def locked_cache(function: Callable[[Any], _Value], size: int) -> Callable[[Any], _Value]:
     """Return an `lru_cache` of a function, whose threads wait for a value that one computes."""
-    entries = lru_cache(size)(lambda key: (threading.Lock(), list[_Value]()))
     guard = threading.Lock()
+
+    @lru_cache(size)
+    def get_entry(key: Any) -> tuple[threading.Lock, list[_Value]]:
+        return threading.Lock(), []
 
     def look_up(key: Any) -> _Value:
         with guard:
-            lock, values = entries(key)
+            lock, values = get_entry(key)
         with lock:
             if not values:
                 values.append(function(key))

@@ -185,9 +185,9 @@ def pack_consistency(consistency: Consistency[Array]) -> np.ndarray:
     The error code is `round(12 log2(1 + 4 error))`: steps of 0.04 px at 0.5 px, 0.1 px at 1.5 px.
     Tensors are packed on their device, so that only the bytes are copied to the host.
     """
-    error, occluded, valid = map(
-        torch.as_tensor, (consistency.error, consistency.occluded, consistency.valid)
-    )
+    error = torch.as_tensor(consistency.error)
+    occluded = torch.as_tensor(consistency.occluded)
+    valid = torch.as_tensor(consistency.valid)
     code = (_ERROR_CODES_PER_OCTAVE * (1 + 4 * error.clamp(min=0)).log2()).round()
     code = code.nan_to_num(_ERROR_BITS).clamp(max=_ERROR_BITS).byte()
     return (code | occluded.byte() * _OCCLUDED_BIT | valid.byte() * _VALID_BIT).cpu().numpy()

@@ -14,7 +14,7 @@ class RunPaths:
         manifest: Source video and preprocessing stages; see `omni.storage.manifest`.
         store: Folder of the frames, flows and consistency maps.
         matches: Tracks imported from another tracker.
-        chains: Tracks without the fit.
+        unfitted_tracks: Tracks without the fit.
         long_tracks: Folder of the long tracks, with one file per segment and pass.
         checkpoint: State of the fit's first window.
         warm_start: State of that window's warm start, until the checkpoint exists.

@@ -180,7 +180,8 @@ def _describe_owner(paths: RunPaths) -> str:
     owner = read_json(paths.lock_owner)
     if not isinstance(owner, dict):
         return "another process"
-    pid, host = (str(owner.get(key, "?"))[:80] for key in ("pid", "host"))
+    pid = str(owner.get("pid", "?"))[:80]
+    host = str(owner.get("host", "?"))[:80]
     return f"process {pid} on {host}"
 
 

@@ -114,7 +114,9 @@ def announce_other_versions(run: Path) -> bool:
         log.warning(
             "%s has results of omni version %.80s, and this is %s: `omni optimize` and `omni fit` "
             "compute again the stages whose code has changed, and keep the others",
-            *(run, " and ".join(sorted(v or "(unknown)" for v in versions)), omni.__version__),
+            run,
+            " and ".join(sorted(v or "(unknown)" for v in versions)),
+            omni.__version__,
         )
     return bool(versions)
 

@@ -66,8 +66,9 @@ def cover_with_long_tracks(run: Run, stride: int, initial: Tracks) -> Tracks:
         xy = region.to_original(long.xy.numpy())
         confidence = long.confidence.numpy()
         values = np.dstack([xy, long.sigma.numpy() / region.scale, confidence])
-        given = initial.tracks[:, frames], initial.visible[:, frames]
-        for seed, cell, chosen in _fill_cells(*given, xy, confidence, stride):
+        initial_xy = initial.tracks[:, frames]
+        initial_visible = initial.visible[:, frames]
+        for seed, cell, chosen in _fill_cells(initial_xy, initial_visible, xy, confidence, stride):
             key = (*cell, seed, index % 2)  # adjacent windows overlap
             if key not in rows:
                 rows[key] = np.full((store.num_frames, 4), np.nan, np.float32)

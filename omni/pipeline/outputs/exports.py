@@ -125,13 +125,13 @@ def _assign_names(points: np.ndarray, names: Sequence[str], tracks: Tracks) -> l
     names_by_query: dict[tuple[float, ...], list[str]] = {}
     for point, name in zip(np.asarray(points, np.float32).tolist(), names, strict=True):
         names_by_query.setdefault(tuple(point), []).append(name)
-    return [
-        (names_by_query[key].pop(0) if names_by_query.get(key := tuple(point)) else "")
-        or default_name
-        for point, default_name in zip(
-            tracks.query_points.tolist(), default_track_names(tracks), strict=True
-        )
-    ]
+    assigned = []
+    default_names = default_track_names(tracks)
+    for point, default_name in zip(tracks.query_points.tolist(), default_names, strict=True):
+        unused_names = names_by_query.get(tuple(point))
+        name = unused_names.pop(0) if unused_names else ""
+        assigned.append(name or default_name)
+    return assigned
 
 
 def export_motion_maps(

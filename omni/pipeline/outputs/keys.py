@@ -115,7 +115,9 @@ def warn_about_outdated_outputs(run: Run, inputs: Inputs) -> None:
         if path.exists() and not (is_current and key.version == omni.__version__):
             log.warning(
                 "%s is out of date: delete it, or write it again with `omni %s %s`",
-                *(path, command, run.folder),
+                path,
+                command,
+                run.folder,
             )
 
 

@@ -91,7 +91,9 @@ def update_previews(
     if read_key(run.paths.overlay).outranks(key):
         log.info(
             "%s shows the fit: draw these tracks with `omni visualize %s --tracks %s -o FILE`",
-            *(run.paths.overlay, run.folder, file),
+            run.paths.overlay,
+            run.folder,
+            file,
         )
     elif all(read_key(path) == key for path in _list_videos(run, video)) and update_logs(run):
         log.info("the previews are up to date")

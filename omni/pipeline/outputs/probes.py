@@ -23,8 +23,11 @@ from omni.tracking.visibility.rules import VisibilityRules
 
 __all__ = ["Probes", "judge_tracks", "measure_areas", "place_probes", "place_small_object_probes"]
 
-NUM_OBJECT_POINTS, NUM_BACKGROUND_POINTS = 64, 128
-"""Numbers of points that start together. The background includes the objects without a mask."""
+NUM_OBJECT_POINTS = 64
+"""Number of points that start together on an object."""
+
+NUM_BACKGROUND_POINTS = 128
+"""Number of points that start together on the background, which includes objects without a mask."""
 
 NUM_BACKGROUND_FRAMES = 3
 """Number of frames in which they start on the background, besides the first of each shot, because a
@@ -48,8 +51,11 @@ FLOW_GAPS = 1, 4, 16
 MIN_FLOW_DISTANCE_PX = 3.0
 """Distance beyond which these are two different positions, at a 256 px short side."""
 
-MIN_ERROR_RATIO, MIN_ERROR_EXCESS = 2.0, 3.0
-"""Factor, and further gray levels, by which the flow's position must match the query better."""
+MIN_ERROR_RATIO = 2.0
+"""Factor by which the flow's position must match the query better than the track's position."""
+
+MIN_ERROR_EXCESS = 3.0
+"""Gray levels by which the track's error must also exceed that multiple of the flow's error."""
 
 
 @dataclass(frozen=True)
@@ -93,7 +99,8 @@ def place_small_object_probes(video: OriginalFrames, usable: np.ndarray) -> np.n
     """Return queries (N, 3) on markers and the like, which scattered points would miss."""
     parts = [np.empty((0, 3), np.float32)]
     for frames in filter(len, np.array_split(np.flatnonzero(usable), NUM_BACKGROUND_FRAMES)):
-        details = detect_details(video, t := int(frames[0]))
+        t = int(frames[0])
+        details = detect_details(video, t)
         count = sum(map(bool, details.silhouettes[:NUM_SMALL_OBJECTS]))
         parts.append(video.region.make_queries(t, details.xy[:count]))
     return np.concatenate(parts)
@@ -105,14 +112,15 @@ def judge_tracks(tracks: Tracks, rules: VisibilityRules, mismatched: np.ndarray 
     `mismatched` (N, T) marks the positions that the original frames have already contradicted.
     """
     store = rules.scene.store
-    locate = rules.scene.flow_graph.locate_pixels
     queries = tracks.query_points
     times = tracks.timeline.times
     starts = np.rint(queries[:, 0]).astype(int)
-    origins = store.region.query_positions(queries)
     visible = tracks.visible & (times != starts[:, None])
     contradicted = (tracks.lost & rules.scene.are_connected(starts, times)) | (mismatched & visible)
     contradicted |= rules.find_contradicted(queries, times, tracks.tracks, visible)
+
+    locate = rules.scene.flow_graph.locate_pixels
+    origins = store.region.query_positions(queries)
     labels = np.zeros(len(queries), int)
     patches = np.zeros((len(queries), 9, 3), np.float32)
     for t in np.unique(starts).tolist():
@@ -122,9 +130,9 @@ def judge_tracks(tracks: Tracks, rules: VisibilityRules, mismatched: np.ndarray 
         contradicted[rows] |= _find_better_matches(
             rules.scene, t, tracks.subset(rows), patches[rows]
         )
-    kernel = np.ones(
-        (2 * round(MASK_TOLERANCE_PX * tolerance_scale(store.size)) + 1,) * 2, np.uint8
-    )
+
+    side = 2 * round(MASK_TOLERANCE_PX * tolerance_scale(store.size)) + 1
+    kernel = np.ones((side, side), np.uint8)
     for t in store.span:
         shown = _load_labels(store, t)
         for label in set(labels[visible[:, t]].tolist()) - {0}:
@@ -132,9 +140,8 @@ def judge_tracks(tracks: Tracks, rules: VisibilityRules, mismatched: np.ndarray 
                 rows = np.flatnonzero(visible[:, t] & (labels == label))
                 xy = store.region.to_processing(tracks.tracks[rows, t])
                 near = cv2.dilate((shown != 0).view(np.uint8), kernel)[locate(xy)]
-                change = np.abs((_sample_patches(store.frames[t], xy) - patches[rows]).mean(1)).max(
-                    1
-                )
+                difference = _sample_patches(store.frames[t], xy) - patches[rows]
+                change = np.abs(difference.mean(1)).max(1)
                 contradicted[rows, t] |= (near == 0) & (change > MIN_COLOR_CHANGE)
         store.release()
     return Probes(tracks, labels, visible | contradicted, contradicted)
@@ -156,12 +163,10 @@ def _find_better_matches(
     for t, step in ((start + k * gap, k) for k in (-1, 1) for gap in FLOW_GAPS):
         if t in store.span:
             moved, cycle_error = graph.follow(start, t, xy[:, start])
-            own, other = (
-                np.abs(_sample_patches(store.frames[t], v) - patches).mean((1, 2))
-                for v in (xy[:, t], moved)
-            )
+            track_error = np.abs(_sample_patches(store.frames[t], xy[:, t]) - patches).mean((1, 2))
+            flow_error = np.abs(_sample_patches(store.frames[t], moved) - patches).mean((1, 2))
             apart = length(moved - xy[:, t]) > MIN_FLOW_DISTANCE_PX * scale
-            better = own > MIN_ERROR_RATIO * other + MIN_ERROR_EXCESS
+            better = track_error > MIN_ERROR_RATIO * flow_error + MIN_ERROR_EXCESS
             decided = tracks.visible[:, t] & (cycle_error < scale) & (better | ~apart)
             wrong[decided, t::step] = apart[decided, None]
     return wrong & tracks.visible
@@ -184,7 +189,8 @@ def _spread_queries(store: Store, label: int, t: int, grid: np.ndarray) -> np.nd
     count = min(NUM_OBJECT_POINTS if label else NUM_BACKGROUND_POINTS, len(xy))
     queries = grid[grid[:, 0] == t]
     x, y = store.region.query_positions(queries).clip(0, np.subtract(store.size[::-1], 1)).T
-    if len(queries := queries[interior[y.astype(int), x.astype(int)]]) < count:
+    queries = queries[interior[y.astype(int), x.astype(int)]]
+    if len(queries) < count:
         queries = store.region.make_queries(t, xy)
     return np.random.default_rng(t).choice(queries, count, replace=False)
 

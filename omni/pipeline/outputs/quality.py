@@ -39,12 +39,18 @@ WRONG_TRACK_FRACTION = 0.25
 """Fraction of a track's visible positions that must be contradicted. Single ones are common next to
 an occlusion."""
 
-MAX_WRONG_OBJECT, MAX_WRONG_BACKGROUND = 0.4, 0.04
-"""Fractions of wrong tracks above which there is a warning. The second is lower, because an object
-without a mask is only a part of the background."""
+MAX_WRONG_OBJECT = 0.4
+"""Fraction of wrong tracks on an object above which there is a warning."""
 
-MAX_WRONG_SMALL_OBJECTS, MIN_WRONG_SMALL_OBJECTS = 0.3, 2
-"""The same for small objects, and the number that it takes. One may be a passing highlight."""
+MAX_WRONG_BACKGROUND = 0.04
+"""Fraction of wrong tracks on the background above which there is a warning. It is low, because an
+object without a mask is only a part of the background."""
+
+MAX_WRONG_SMALL_OBJECTS = 0.3
+"""Fraction of wrong tracks on small objects above which there is a warning."""
+
+MIN_WRONG_SMALL_OBJECTS = 2
+"""Number of wrong tracks on small objects that a warning needs. One may be a passing highlight."""
 
 MIN_FRAME_CORRELATION = 0.5
 """Correlation of a frame with a warped neighbor below which the flow has only fitted noise."""
@@ -152,9 +158,11 @@ def summarize_quality(
     remedies.update(_judge_small_objects(run, *small_objects))
     if converged is False:
         remedies[verdict] = _suggest_for_fit(run, fit.get("diverged", False))
+    headline = f"{frames.mean():.0%} of the visible positions match their query's appearance"
+    if not usable.all():
+        headline += ", counting blank and damaged frames as none"
     lines = [
-        f"{frames.mean():.0%} of the visible positions match their query's appearance"
-        + ", counting blank and damaged frames as none" * (not usable.all()),
+        headline,
         *_state_facts(objects, store),
         *([verdict] if verdict and verdict not in remedies else []),
     ]
@@ -179,7 +187,8 @@ def _rate_frames(probes: Probes) -> np.ndarray:
     visible = probes.claimed & probes.tracks.visible
     count = visible.sum(0)
     good = (visible & ~probes.contradicted).sum(0)
-    if not len(judged := np.flatnonzero(count)):
+    judged = np.flatnonzero(count)
+    if not len(judged):
         return np.zeros(len(count))
     return np.interp(np.arange(len(count)), judged, good[judged] / count[judged])
 
@@ -189,9 +198,11 @@ def _count_fates(probes: Probes, store: Store, usable: np.ndarray) -> dict[int, 
     tracks = probes.tracks
     frames = np.arange(store.num_frames)
     starts = np.rint(tracks.query_points[:, :1]).astype(int)
-    ends = np.arange(len(starts)), (frames * (usable & (store.shots == store.shots[starts]))).max(1)
-    visible = tracks.visible[ends]
-    left = ~store.region.contains(tracks.tracks[ends])
+    in_shot = store.shots == store.shots[starts]
+    ends = (frames * (usable & in_shot)).max(1)
+    rows = np.arange(len(starts))
+    visible = tracks.visible[rows, ends]
+    left = ~store.region.contains(tracks.tracks[rows, ends])
     states = {
         "visible": visible,
         "left_frame": left & ~visible,
@@ -229,7 +240,8 @@ def _state_facts(objects: dict[int, dict[str, float]], store: Store) -> Iterator
         yield f"{len(objects) - MAX_LISTED} more objects are in report.json"
     if cuts := store.meta("frames")["cuts"]:
         numbers = _join([f"{number:.0f}" for number in store.timeline.numbers[cuts]])
-        resume = " and resume when their shot returns" * (len(np.unique(store.shots)) <= len(cuts))
+        shot_returns = len(np.unique(store.shots)) <= len(cuts)
+        resume = " and resume when their shot returns" if shot_returns else ""
         yield f"tracks end at the cuts before frames {numbers}{resume}"
 
 
@@ -266,7 +278,8 @@ def _find_problems(
     if wrong:
         warning = f"tracks lead to surfaces of another appearance: {_join(list(wrong.values()))}"
         yield warning, _suggest_for_tracks(run, list(wrong))
-    if len(breaks := _find_breaks(run)):
+    breaks = _find_breaks(run)
+    if len(breaks):
         numbers = _join([f"{number:.0f}" for number in store.timeline.numbers[breaks]])
         warning = f"tracks end before frames {numbers}, where optical flow fails"
         yield warning, _suggest_for_tracks(run, list(wrong))
@@ -285,8 +298,11 @@ def _find_unmatched(run: Run, usable: np.ndarray) -> np.ndarray:
     best = np.full(store.num_frames, np.nan)
     for t in np.flatnonzero(usable[:-1] & usable[1:]).tolist():
         if graph.has_pair(t, t + 1):
-            pairs = zip(store.frames[t : t + 2], (xy, graph.advect(t, t + 1, xy)[0]), strict=True)
-            a, b = (v - v.mean(0) for v in (sample_colors(*pair, center) for pair in pairs))
+            moved = graph.advect(t, t + 1, xy)[0]
+            colors = sample_colors(store.frames[t], xy, center)
+            next_colors = sample_colors(store.frames[t + 1], moved, center)
+            a = colors - colors.mean(0)
+            b = next_colors - next_colors.mean(0)
             correlation = (np.sum(a * b) + 1) / (np.sqrt(np.sum(a * a) * np.sum(b * b)) + 1)
             best[t : t + 2] = np.fmax(best[t : t + 2], correlation)
             store.release()
@@ -310,7 +326,8 @@ def _find_breaks(run: Run) -> np.ndarray:
 
 def _join(items: list[str]) -> str:
     rest = len(items) - MAX_LISTED
-    return ", ".join(items[:MAX_LISTED]) + f" and {rest} more" * (rest > 0)
+    listed = ", ".join(items[:MAX_LISTED])
+    return f"{listed} and {rest} more" if rest > 0 else listed
 
 
 def _judge_fit(fit: dict[str, Any], store: Store) -> tuple[bool | None, str]:
@@ -318,11 +335,12 @@ def _judge_fit(fit: dict[str, Any], store: Store) -> tuple[bool | None, str]:
     if fit.get("diverged"):
         return False, "the fit diverged and stopped early"
     if not fit.get("held_out"):
-        return None, "the fit has no held-out tracks to check its convergence" * bool(fit)
+        return None, "the fit has no held-out tracks to check its convergence" if fit else ""
     worst = min(fit["held_out"], key=lambda errors: errors.get("within_3px", 1))
     fraction = worst.get("within_3px", 1)
     where = ""
-    if len(windows := fit.get("windows", [])) > 1:
+    windows = fit.get("windows", [])
+    if len(windows) > 1:
         first, last = windows[worst.get("window", 0) % len(windows)]
         frames = np.arange(store.num_frames)[first : last + 1].tolist()
         where = f" in its worst window, frames {store.timeline.format_frames(frames)}"
@@ -350,5 +368,5 @@ def _suggest_for_tracks(run: Run, labels: list[int]) -> str:
     areas = measure_areas(store).max(0)[[label for label in labels if label]]
     if min(store.region.extent) >= 1.5 * side and (areas < SMALL_OBJECT_PX**2).any():
         return f"the object is small: try --set data.resolution={round(1.5 * side)}"
-    tracker = ", or try --tracker bootstapir" * (not run.paths.matches.is_file())
+    tracker = "" if run.paths.matches.is_file() else ", or try --tracker bootstapir"
     return f"check and pin the tracks that matter in `omni view`{tracker}"

@@ -33,10 +33,10 @@ def write_tracks(run: Run, points: np.ndarray | None) -> tuple[Path, Audit | Non
     Returns:
         Its path, and its tracks if they have just been computed.
     """
-    run, key = run.uncorrected(), hash_queries(points, run.config)
-    path, stage = (
-        (run.paths.tracks, TRACKS) if run.fitted else (run.paths.unfitted_tracks, UNFITTED_TRACKS)
-    )
+    run = run.uncorrected()
+    key = hash_queries(points, run.config)
+    path = run.paths.tracks if run.fitted else run.paths.unfitted_tracks
+    stage = TRACKS if run.fitted else UNFITTED_TRACKS
     apply_thread_limit(run.config)
     if has_tracks(run, path, stage, key):
         log.info("%s is up to date", path)
@@ -55,7 +55,9 @@ def write_tracks(run: Run, points: np.ndarray | None) -> tuple[Path, Audit | Non
 
 def write_dense_tracks(run: Run, request: Request) -> None:
     """Update `dense.npz` with the pixels that a request selects."""
-    run, path, key = run.uncorrected(), run.paths.dense, digest(request.select(DENSE_OPTIONS))
+    run = run.uncorrected()
+    path = run.paths.dense
+    key = digest(request.select(DENSE_OPTIONS))
     if has_tracks(run, path, DENSE, key):
         log.info("%s is up to date", path)
         return

@@ -83,7 +83,7 @@ class LongTrackFiles:
     def list_missing(self) -> list[int]:
         """List the files that are not up to date, or are computed from one that is not."""
         missing = set(self.files.list_missing())
-        stale = set[int]()
+        stale: set[int] = set()
         for index, segment in enumerate(self.plan):
             if missing.intersection([index, *segment.inputs]):
                 missing.add(index)
@@ -164,8 +164,8 @@ def compute_long_tracks(
         tracks.files.remove_other_windows(missing)
         if shots:
             task = partial(_track_shot, tracks, config, shots)
-            place = (device, cluster, store.run)
-            run_windows(task, spans, range(len(shots)), store, config, *place, "shots")
+            pending = range(len(shots))
+            run_windows(task, spans, pending, store, config, device, cluster, store.run, "shots")
         if fillings := missing[len(segments) :]:
             _fill_parts(tracks, fillings, store)
         ends = [[s.frames[0], s.frames[-1]] for s in plan if s.direction > 0]
@@ -178,7 +178,7 @@ def locate_long_tracks(store: Store, config: Config) -> LongTrackFiles:
     keys = store.key_frames
     windows = count_in_key_frames(store, plan_windows(store, config))
     shots = store.shots[keys]
-    plan = list[Segment]()
+    plan: list[Segment] = []
     # Another tracker may follow a point through any occlusion.
     margin = max(MARGIN_FRAMES, *map(len, windows)) if store.keys[MATCHES.name] else MARGIN_FRAMES
     for shot in dict.fromkeys(shots[window.start] for window in windows):
@@ -186,18 +186,19 @@ def locate_long_tracks(store: Store, config: Config) -> LongTrackFiles:
         # If every shot is a single frame, one window holds them all.
         frames = np.union1d(np.flatnonzero(shots == shot), own[0]).tolist()
         plan += plan_segments(frames, own, len(plan), margin)
-    folder = RunPaths(store.run.absolute()).long_tracks
-    key = LONG_TRACKS.key(store.keys, config)
+
     frames = [segment.frames for segment in plan]
-    fillings = dict[int, range]()
+    fillings: dict[int, range] = {}
     for window in windows if len(keys) < store.num_frames else ():
         previous = fillings.get(len(frames) - 1)  # windows overlap, but parts share only a frame
         first = max(window.start, previous[-1] if previous else 0)
         fillings[len(frames)] = range(first, window.stop)
         frames.append(range(keys[first], keys[window[-1]] + 1))
-    return LongTrackFiles(
-        plan, WindowResults(folder, frames, key, SegmentTracks.from_arrays), fillings
-    )
+
+    folder = RunPaths(store.run.absolute()).long_tracks
+    key = LONG_TRACKS.key(store.keys, config)
+    files = WindowResults(folder, frames, key, SegmentTracks.from_arrays)
+    return LongTrackFiles(plan, files, fillings)
 
 
 def _track_shot(

@@ -181,8 +181,8 @@ class Fit:
                     "share the run folder, then run the same command again"
                 )
             count = state["rollbacks"]
-            steps = steps + state["step"]
-            rollbacks = rollbacks + count
+            steps += state["step"]
+            rollbacks += count
             if count > MAX_ROLLBACKS:
                 diverged = True
                 log.warning("the fit stopped at step %d: its loss kept diverging", state["step"])

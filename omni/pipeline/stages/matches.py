@@ -142,7 +142,10 @@ def _report(tracks: Tracks, store: Store) -> dict[str, float | None]:
     log.log(
         logging.INFO if verdict.used >= 0.8 * verdict.total else logging.WARNING,
         "imported tracks: %d of %d are used; %d of %d compared agree with confident optical flow%s",
-        *(verdict.used, verdict.total, verdict.agreeing, verdict.compared),
+        verdict.used,
+        verdict.total,
+        verdict.agreeing,
+        verdict.compared,
         "" if verdict.noise is None else f"; their noise is about {verdict.noise:g} px",
     )
     missing = np.flatnonzero(~np.isin(store.timeline.numbers, tracks.timeline.numbers))
@@ -150,7 +153,8 @@ def _report(tracks: Tracks, store: Store) -> dict[str, float | None]:
         log.warning(
             "the imported tracks cover %d of %d frames, and the other frames (%.60s) use optical "
             "flow alone: give --matches with all frames to cover them",
-            *(store.num_frames - len(missing), store.num_frames),
+            store.num_frames - len(missing),
+            store.num_frames,
             store.timeline.format_frames(missing.tolist()),
         )
     counts = {name: getattr(verdict, name) for name in ("total", "used", "compared", "agreeing")}

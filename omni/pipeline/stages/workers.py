@@ -68,8 +68,10 @@ def run_windows(
     """
     count = len(windows)
     device_name = config.device if cluster else str(device)
-    arguments = task, store.run.absolute(), device_name, folder.absolute(), read_lock(folder)
-    work = partial(_process_window, *arguments)
+    owner = read_lock(folder)
+    work = partial(
+        _process_window, task, store.run.absolute(), device_name, folder.absolute(), owner
+    )
     show = bool(cluster) or count > 1
     with (
         torch_threads(config.threads or torch.get_num_threads()),
@@ -119,7 +121,8 @@ def _process_window(
 
 def _count_jobs(pending: int, window_bytes: int) -> int:
     """Choose how many of the `pending` windows this machine's CPU processes at once."""
-    cores = jobs = count_threads()
+    cores = count_threads()
+    jobs = cores
     if cores == count_usable_cores():  # no limit was asked for
         # Three windows that share two cores finish sooner than two and then one.
         balanced = (n for n in range(cores, 2 * cores) if not 0 < pending % n < cores)
