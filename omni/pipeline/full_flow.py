@@ -12,7 +12,7 @@ from omni.pipeline.run import Run
 from omni.pipeline.saved_request import read_request
 from omni.preprocess.job import Job
 from omni.preprocess.pipeline import compute_flow
-from omni.storage.lock import lock_run
+from omni.storage.lock import lock_run, wait_for_turn
 from omni.storage.store import Store
 
 __all__ = ["open_full_flow"]
@@ -40,10 +40,10 @@ def open_full_flow(run: Run, adjacent_only: bool = False) -> Store:
     folder = store.folder / ("full_adjacent_flow" if adjacent_only else "full_flow")
     saved = read_request(run.folder)
     provider = saved.flow_provider if saved else ""
-    with lock_run(folder):
+    with wait_for_turn(folder), lock_run(folder):
         job = Job(run.video, Store.create(folder), config, {}, True, flow_provider=provider)
         if job.provider:
             log.info("computing the full flow of every frame, which %s keeps", folder)
         job.check_resources()
         compute_flow(job)
-    return Store.open(folder)
+        return Store.open(folder)

@@ -27,6 +27,7 @@ class RunPaths:
         lock: Lock held by the process that writes the run.
         lock_owner: Identity of that process.
         soft_lock: Replaces `lock` on a file system without locks.
+        queue_lock: Lock at which readers take turns to compute a missing result.
         tensorboard: Folder of the TensorBoard event files.
         edit_log: History of the manual corrections.
         edit_images: Folder of the paint layers and masks drawn in the viewer.
@@ -59,6 +60,7 @@ class RunPaths:
         self.lock = folder / "lock"
         self.lock_owner = folder / "lock.owner"
         self.soft_lock = folder / "lock.soft"
+        self.queue_lock = folder / "lock.queue"
         self.tensorboard = folder / "tensorboard"
         self.edit_log = folder / "edits.json"
         self.edit_images = folder / "edits"

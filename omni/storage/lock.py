@@ -26,9 +26,10 @@ from filelock import BaseFileLock, FileLock, SoftFileLock, Timeout
 
 from omni.errors import BusyError, OmniError
 from omni.runtime.files import make_write_error, read_json, remove
+from omni.runtime.tasks import POLL_SECONDS, raise_if_canceled
 from omni.storage.layout import RunPaths
 
-__all__ = ["borrow_lock", "is_locked", "lock_run", "read_lock", "require_lock"]
+__all__ = ["borrow_lock", "is_locked", "lock_run", "read_lock", "require_lock", "wait_for_turn"]
 
 log = logging.getLogger(__name__)
 
@@ -63,7 +64,7 @@ def lock_run(run: Path) -> Iterator[None]:
     with ExitStack() as stack:
         try:
             folder.mkdir(parents=True, exist_ok=True)
-            lock = _acquire(paths, WAIT_SECONDS)
+            lock = _acquire(paths.lock, WAIT_SECONDS)
             stack.callback(lock.release)
             owner = stack.enter_context(_record_owner(paths))
         except Timeout:
@@ -79,6 +80,36 @@ def lock_run(run: Path) -> Iterator[None]:
         yield
 
 
+@contextmanager
+def wait_for_turn(run: Path) -> Iterator[None]:
+    """Admit one reader at a time to a block that computes a missing result; the others wait.
+
+    The block must check whether the result is still missing, and call `lock_run` before it writes.
+    Readers do not wait at that lock itself: a command can hold it for hours, and its holder may be
+    waiting for the reader.
+
+    Raises:
+        OmniError: The folder is not writable.
+    """
+    lock = None
+    has_waited = False
+    while lock is None:
+        raise_if_canceled()
+        try:
+            run.mkdir(parents=True, exist_ok=True)
+            lock = _acquire(RunPaths(run.resolve()).queue_lock, POLL_SECONDS)
+        except Timeout:
+            if not has_waited:
+                log.info("waiting for another query, which computes a missing result of %s", run)
+            has_waited = True
+        except OSError as error:
+            raise make_write_error(run, error) from None
+    try:
+        yield
+    finally:
+        lock.release()
+
+
 def is_locked(run: Path) -> bool:
     """Return whether a process holds the lock of a run folder.
 
@@ -88,7 +119,7 @@ def is_locked(run: Path) -> bool:
     if not paths.lock_owner.exists():
         return False
     try:
-        _acquire(paths, timeout=0).release()
+        _acquire(paths.lock, timeout=0).release()
     except OSError:  # includes `Timeout`
         return True
     return False
@@ -130,17 +161,18 @@ def require_lock(run: Path) -> None:
         )
 
 
-def _acquire(paths: RunPaths, timeout: float) -> BaseFileLock:
+def _acquire(path: Path, timeout: float) -> BaseFileLock:
     """Return the acquired lock; raise `Timeout` if it is still held after `timeout` seconds."""
     # The built-in fallback covers only ENOSYS, and takes a remaining `lock` for a held one.
-    lock: BaseFileLock = FileLock(paths.lock, fallback_to_soft=False)
+    lock: BaseFileLock = FileLock(path, fallback_to_soft=False)
     try:
         lock.acquire(timeout)
     except OSError as error:
         if error.errno not in _NO_LOCKS_ERRNOS:
             raise
-        _warn_of_soft_lock(paths.soft_lock.name)
-        lock = SoftFileLock(paths.soft_lock)
+        soft_path = path.with_name(f"{path.name}.soft")
+        _warn_of_soft_lock(soft_path.name)
+        lock = SoftFileLock(soft_path)
         lock.acquire(timeout)
     return lock
 

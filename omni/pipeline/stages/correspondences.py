@@ -38,7 +38,7 @@ from omni.runtime.progress import limit_progress, progress_bar
 from omni.runtime.threads import count_threads, locked_property, run_tasks
 from omni.storage.key_frames import select_key_frames
 from omni.storage.layout import RunPaths
-from omni.storage.lock import lock_run
+from omni.storage.lock import lock_run, wait_for_turn
 from omni.storage.report import record_stage
 from omni.storage.results import WindowResults
 from omni.storage.settings import read_settings
@@ -124,14 +124,18 @@ class LongTrackReader:
 
     def _complete(self) -> LongTrackFiles:
         tracks = locate_long_tracks(self._store, self._config)
-        folder = self._store.run
         if not tracks.list_missing():
             return tracks
+        with wait_for_turn(self._store.run):
+            return self._compute(tracks) if tracks.list_missing() else tracks
+
+    def _compute(self, tracks: LongTrackFiles) -> LongTrackFiles:
+        """Compute the missing files, unless they would replace the tracks of a later command."""
+        folder = self._store.run
         with lock_run(folder):
             saved = locate_long_tracks(Store.open(folder), read_settings(folder) or self._config)
-            if saved.files.key != tracks.files.key and len(saved.list_missing()) < len(
-                saved.files.windows
-            ):
+            is_outdated = saved.files.key != tracks.files.key
+            if is_outdated and len(saved.list_missing()) < len(saved.files.windows):
                 raise OmniError(
                     f"{folder} has been tracked with other settings or inputs than this open run "
                     "has: open it again with omni.load"
