@@ -18,7 +18,7 @@ from omni.pipeline.outputs.keys import read_key
 from omni.pipeline.request import (
     DATA_OPTIONS,
     DENSE_OPTIONS,
-    LAYOUT_OPTIONS,
+    IMPORT_OPTIONS,
     Request,
     format_option,
     parse_key,
@@ -175,7 +175,7 @@ def _find_lost_files(previous: SavedRequest, inputs: Inputs) -> Iterator[tuple[s
     if _has_stage(paths, stages.MASKS):
         results |= dict.fromkeys(("masks", "objects"), "the preprocessing")
     if paths.matches.exists() or any(paths.store.glob("tracker-*")):
-        results |= dict.fromkeys(("tracker", "matches", *LAYOUT_OPTIONS), "the imported tracks")
+        results |= dict.fromkeys(IMPORT_OPTIONS, "the imported tracks")
     unfitted = [paths.unfitted_tracks] if inputs.command == "track" else []
     for path in [*unfitted, paths.tracks]:
         if path.exists() and not read_key(path).is_grid:

@@ -1,6 +1,6 @@
 """`Inputs`, which `omni.pipeline.validation` opens and the stages receive."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 import numpy as np
@@ -33,6 +33,7 @@ class Inputs:
         masks: (H, W) uint8 labels by frame index, or None if the stored masks stand in for them.
         points: (N, 3) queries (t, y, x), or None for the grid.
         keeps_matches: Whether the stored imported tracks stand in for their file or tracker.
+        earlier_request: The options that the run had saved before this command.
     """
 
     command: Command
@@ -46,6 +47,7 @@ class Inputs:
     masks: dict[int, np.ndarray] | None = None
     points: np.ndarray | None = None
     keeps_matches: bool = False
+    earlier_request: Request = field(default_factory=Request)
 
     @property
     def request(self) -> Request:

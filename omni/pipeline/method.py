@@ -12,7 +12,7 @@ from omni.pipeline.request import Command, Request
 from omni.pipeline.run import Run
 from omni.pipeline.stages.correspondences import compute_long_tracks
 from omni.pipeline.stages.fitting import fit_field
-from omni.pipeline.stages.matches import import_matches
+from omni.pipeline.stages.matches import import_matches, withdraw_failed_import
 from omni.pipeline.stages.preprocessing import Preprocessing
 from omni.runtime.progress import StageProgress
 from omni.runtime.threads import count_threads, run_alongside
@@ -42,7 +42,7 @@ def run_stages(inputs: Inputs, preprocessing: Preprocessing) -> Run:
 
     # Check another tracker's tracks against the flow.
     if "imported tracks" in stages:
-        with progress.show("imported tracks"):
+        with progress.show("imported tracks"), withdraw_failed_import(inputs):
             import_matches(store, config, request, inputs.video, inputs.keeps_matches)
 
     # Chain the flow into long tracks, and fit the canonical volume and its bijections to them.

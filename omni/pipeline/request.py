@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 __all__ = [
     "DATA_OPTIONS",
     "DENSE_OPTIONS",
+    "IMPORT_OPTIONS",
     "LAYOUT_OPTIONS",
     "OPTIONS",
     "Command",
@@ -39,6 +40,9 @@ DATA_OPTIONS = "frames", "region", "colorspace"
 
 LAYOUT_OPTIONS = "matches_size", "matches_order", "matches_frames"
 """Options that only qualify `matches`."""
+
+IMPORT_OPTIONS = "tracker", "matches", *LAYOUT_OPTIONS
+"""Options that select the imported tracks."""
 
 DENSE_OPTIONS = "frame", "every", "grid", "label", "all_arrays"
 """Options that only qualify `dense`."""

@@ -100,6 +100,7 @@ def open_inputs(
 
     saved = SavedRequest(path, request, preset, flow_provider)
     inputs = Inputs(command, folder, saved, continues, config, saved_config, source, cluster)
+    inputs = replace(inputs, earlier_request=previous.request)
     if command in ("track", "optimize"):
         inputs = replace(inputs, points=_read_points(inputs, inherited))
     if command != "preprocess" and request.imports_tracks:

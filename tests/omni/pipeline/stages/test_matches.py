@@ -20,6 +20,7 @@ from omni.errors import OmniError
 from omni.geometry.coords import inside, pixel_centers
 from omni.pipeline.loading import open_preprocessed
 from omni.pipeline.optimize import preprocess_video
+from omni.pipeline.saved_request import read_request
 
 NUM_FRAMES, RADIUS = 10, 4
 TIMES = np.arange(NUM_FRAMES)
@@ -158,6 +159,39 @@ def test_a_file_of_another_layout_is_refused_until_converted(run, save, tracks, 
     assert read_files(run) == before
     import_into(run, save(tracks, visible), layout=layout)
     assert ball_error(run).max() < 2
+
+
+def test_a_run_continues_without_the_tracks_that_it_has_refused(video, run, save):
+    run = omni.load(run, video=video)
+    backward = {"matches": save(), "matches_frames": "9-0"}
+    malformed = {"tracker": lambda video, queries: None}
+    for options in (backward, malformed):
+        with pytest.raises(OmniError, match="has not saved this --"):
+            omni.track(run, previews=False, **options)
+        assert omni.track(run).matches is None
+
+
+def test_refused_tracks_do_not_replace_accepted_ones(video, run, save):
+    run = omni.track(omni.load(run, video=video), matches=save(), previews=False)
+    accepted = read_request(run.folder)
+    with pytest.raises(OmniError, match="agree.*has not saved this --matches"):
+        omni.track(run, matches_frames="9-0")
+    assert read_request(run.folder) == accepted
+
+    save(TRACKS[:, ::-1], VISIBLE[:, ::-1])
+    with pytest.raises(OmniError, match="agree.*To drop the saved --matches"):
+        omni.track(run)
+    assert read_request(run.folder) == accepted
+    assert ball_error(run).max() < 2
+
+
+def test_an_interrupted_import_stays_in_the_request(video, run):
+    def tracker(video, queries):
+        raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt):
+        omni.track(omni.load(run, video=video), tracker=tracker)
+    assert read_request(run.folder).request.imports_tracks
 
 
 @pytest.mark.parametrize("seed", range(3))
