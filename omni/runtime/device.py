@@ -3,6 +3,8 @@
 import logging
 import shutil
 import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import cache
 from typing import TYPE_CHECKING
 
@@ -15,6 +17,7 @@ if TYPE_CHECKING:
 __all__ = [
     "assign_gpus",
     "choose_device",
+    "explain_forked_cuda",
     "find_kernel_fault",
     "free_device_memory",
     "has_unusable_gpu",
@@ -22,6 +25,11 @@ __all__ = [
 ]
 
 log = logging.getLogger(__name__)
+
+_FORKED_CUDA = (
+    "a forked process cannot use CUDA after its parent has: start the workers with "
+    'multiprocessing_context="spawn", or open the run with omni.load(folder, device="cpu")'
+)
 
 
 def choose_device(name: str, cpu_option: str = "--set device=cpu") -> "torch.device":
@@ -57,6 +65,8 @@ def choose_device(name: str, cpu_option: str = "--set device=cpu") -> "torch.dev
         return torch.device("mps", 0)
     if not torch.cuda.is_available():
         raise OmniError(f"no CUDA device is available: use {cpu_option}, or a CUDA build of torch")
+    if _has_forked_cuda():
+        raise OmniError(_FORKED_CUDA)
     index = torch.cuda.current_device() if device.index is None else device.index
     if index >= torch.cuda.device_count():
         last = torch.cuda.device_count() - 1
@@ -70,12 +80,32 @@ def _choose_working_device() -> "torch.device":
     """Return the current GPU, or another one, or the CPU. Warn about each GPU that is skipped."""
     import torch
 
-    if torch.cuda.is_available():
+    if torch.cuda.is_available() and _has_forked_cuda():
+        _warn_once(f"{_FORKED_CUDA}. Continuing on the CPU")
+    elif torch.cuda.is_available():
         for index in (torch.cuda.current_device(), *range(torch.cuda.device_count())):
             if not (fault := find_kernel_fault(index)):
                 return torch.device("cuda", index)
             _warn_once(f"{': '.join(fault)}. Continuing without this GPU")
     return torch.device("cpu")
+
+
+def _has_forked_cuda() -> bool:
+    """Return whether a parent used CUDA before the fork. `is_available` does not check that."""
+    import torch
+
+    return bool(torch.cuda._is_in_bad_fork())
+
+
+@contextmanager
+def explain_forked_cuda() -> Iterator[None]:
+    """Raise an `OmniError` with the remedy if the block fails on a GPU chosen before a fork."""
+    try:
+        yield
+    except RuntimeError as error:
+        if "CUDA" in str(error) and _has_forked_cuda():
+            raise OmniError(_FORKED_CUDA) from None
+        raise
 
 
 def find_kernel_fault(index: int) -> tuple[str, str] | None:

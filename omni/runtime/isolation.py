@@ -18,6 +18,7 @@ from typing import Any, NamedTuple, ParamSpec, TypeVar, cast
 import numpy as np
 
 from omni.runtime.cores import count_usable_cores
+from omni.runtime.device import explain_forked_cuda
 from omni.runtime.threads import no_background_tasks, torch_threads
 
 __all__ = ["as_caller", "isolate", "isolate_methods"]
@@ -183,7 +184,7 @@ def _own_state(threads: int, differentiable: bool = False) -> Iterator[None]:
     threads = threads or min(torch.get_num_threads(), count_usable_cores())
     token = _caller.set(caller)
     try:
-        with _process_state, modes.applied(), torch_threads(threads):
+        with _process_state, modes.applied(), torch_threads(threads), explain_forked_cuda():
             yield
     finally:
         _caller.reset(token)

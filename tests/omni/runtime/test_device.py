@@ -4,7 +4,9 @@ import sys
 import pytest
 import torch
 
-from omni.runtime.device import assign_gpus, has_unusable_gpu
+from omni.errors import OmniError
+from omni.runtime.device import assign_gpus, choose_device, has_unusable_gpu
+from omni.runtime.isolation import isolate
 
 
 @pytest.mark.parametrize(
@@ -41,3 +43,14 @@ def test_unusable_gpu_is_detected(tmp_path, monkeypatch, output, expected):
     program.chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}{os.pathsep}{os.environ['PATH']}")
     assert has_unusable_gpu() == expected
+
+
+def test_a_forked_process_avoids_or_explains_the_gpu_of_its_parent(monkeypatch, caplog):
+    monkeypatch.setattr(torch.cuda, "is_available", lambda: True)
+    monkeypatch.setattr(torch.cuda, "_is_in_bad_fork", lambda: True)
+    assert choose_device("auto").type == "cpu"
+    assert "spawn" in caplog.text
+    with pytest.raises(OmniError, match="spawn"):
+        choose_device("cuda:0")
+    with pytest.raises(OmniError, match="spawn"):
+        isolate(torch.cuda.init)()  # torch does this before it puts a tensor on a GPU
