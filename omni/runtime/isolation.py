@@ -7,7 +7,6 @@ Only the outermost call does this, so public functions can call each other cheap
 
 import functools
 import inspect
-import os
 import sys
 import threading
 from collections.abc import Callable, Generator, Iterator
@@ -19,6 +18,7 @@ import numpy as np
 
 from omni.runtime.cores import count_usable_cores
 from omni.runtime.device import explain_forked_cuda
+from omni.runtime.forking import PerProcess
 from omni.runtime.threads import no_background_tasks, torch_threads
 
 __all__ = ["as_caller", "isolate", "isolate_methods"]
@@ -87,10 +87,6 @@ class _ProcessState:
             if not self._calls:
                 self._restore.close()
 
-    def renew_lock(self) -> None:
-        """Replace the lock, which a thread that a fork has left behind may hold."""
-        self._lock = threading.Lock()
-
     def _replace(self) -> None:
         import torch
 
@@ -111,12 +107,9 @@ class _ProcessState:
                 change(default)
 
 
-_process_state = _ProcessState()
+_process_state = PerProcess(_ProcessState)
 _caller: ContextVar[_ThreadModes | None] = ContextVar("caller", default=None)
 """The modes of the caller of the outermost public call, or None outside of one."""
-
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_process_state.renew_lock)
 
 
 def isolate(function: Callable[P, R], differentiable: bool = False) -> Callable[P, R]:
@@ -168,8 +161,9 @@ def as_caller() -> Iterator[None]:
     with ExitStack() as stack:
         if (modes := _caller.get()) is not None:
             stack.callback(_caller.reset, _caller.set(None))
-            _process_state.__exit__()
-            stack.callback(_process_state.__enter__)
+            state = _process_state.get()
+            state.__exit__()
+            stack.callback(state.__enter__)
             stack.enter_context(modes.applied())
         yield
 
@@ -184,7 +178,7 @@ def _own_state(threads: int, differentiable: bool = False) -> Iterator[None]:
     threads = threads or min(torch.get_num_threads(), count_usable_cores())
     token = _caller.set(caller)
     try:
-        with _process_state, modes.applied(), torch_threads(threads), explain_forked_cuda():
+        with _process_state.get(), modes.applied(), torch_threads(threads), explain_forked_cuda():
             yield
     finally:
         _caller.reset(token)

@@ -10,13 +10,14 @@ import math
 import os
 from collections.abc import Callable
 from contextlib import suppress
-from functools import lru_cache
 from itertools import pairwise
 from typing import Any, TypeVar, cast
 
 import numba
 import numpy as np
+from numba.core.compiler_lock import global_compiler_lock
 
+from omni.runtime.forking import PerProcess
 from omni.runtime.tasks import ThreadExecutor
 from omni.runtime.threads import count_cores
 
@@ -26,6 +27,17 @@ WAKING_OPERATIONS = 2**10
 """Number of interpolations, or the like, that take as long as waking a thread."""
 
 _Function = TypeVar("_Function", bound=Callable[..., Any])
+
+_kernel_pool = PerProcess(ThreadExecutor)
+
+if hasattr(os, "register_at_fork"):
+    # A fork waits while another thread compiles or loads a kernel. Otherwise, the child would
+    # inherit Numba's lock in the held state, and a compiler in the middle of its work.
+    os.register_at_fork(
+        before=global_compiler_lock.acquire,
+        after_in_parent=global_compiler_lock.release,
+        after_in_child=global_compiler_lock.release,
+    )
 
 
 def kernel(function: _Function) -> _Function:
@@ -70,16 +82,10 @@ def run_kernel(work: Callable[[int, int], Any], count: int, operations: int) -> 
     """
     parts = max(1, min(count_cores(), count, math.isqrt(operations // WAKING_OPERATIONS)))
     own, *others = pairwise(count * k // parts for k in range(parts + 1))
-    futures = [_get_kernel_pool(os.getpid()).submit(work, *bounds) for bounds in others]
+    futures = [_kernel_pool.get().submit(work, *bounds) for bounds in others]
     work(*own)
     for future in futures:
         future.result()
-
-
-@lru_cache(1)
-def _get_kernel_pool(process: int) -> ThreadExecutor:
-    """Return the pool of a process. A forked one lacks the threads of its parent."""
-    return ThreadExecutor()
 
 
 def _compile(function: _Function, fastmath: Any) -> _Function:

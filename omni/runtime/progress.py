@@ -8,7 +8,6 @@ bars with `redirect_progress`.
 import io
 import logging
 import sys
-import threading
 import time
 import warnings
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -17,6 +16,7 @@ from typing import Any, TypeVar
 
 from tqdm import tqdm
 
+from omni.runtime.forking import ForkSafeLock
 from omni.runtime.periodic import call_periodically
 
 __all__ = [
@@ -79,7 +79,7 @@ class _Step(tqdm):
         self.initial = done
         self.is_open = True
         self.postfix = None
-        self._count_lock = threading.Lock()
+        self._count_lock = ForkSafeLock()
         self._opened_at = time.monotonic()
         self._updated_at = self._opened_at
 

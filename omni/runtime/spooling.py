@@ -22,6 +22,9 @@ _ADVICE = "or set the environment variable TMPDIR to another folder"
 class FrameSpool:
     """A temporary file of frames (T, ...), which one thread at a time writes in any order.
 
+    Forked processes share the file. They need no lock between them as long as each reads only the
+    frames that it knows to be complete, and all write the same bytes for a frame.
+
     Attributes:
         frames: Read-only memory map of the file, which remains valid after `close`.
         close: Ends the writing.

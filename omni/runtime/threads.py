@@ -6,7 +6,6 @@ PyTorch and OpenCV use one thread, because their rounding depends on the number 
 Tasks may start tasks of their own, for which each has an equal share of the cores.
 """
 
-import os
 import threading
 from collections.abc import Callable, Generator, Iterable, Iterator, Sized
 from concurrent.futures import wait
@@ -17,7 +16,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 from weakref import WeakKeyDictionary
 
-from omni.runtime.cores import is_forked
+from omni.runtime.forking import ForkSafeLock, PerProcess, is_forked
 from omni.runtime.memory import available_memory
 from omni.runtime.tasks import POLL_SECONDS, TaskGroup, ThreadExecutor, map_tasks, raise_if_canceled
 
@@ -48,7 +47,7 @@ MIN_ITEMS_PER_THREAD = 256
 _task_cores = ContextVar("task_cores", default=0)
 """Number of cores of the current task, or 0 outside of one."""
 _may_work_ahead = ContextVar("may_work_ahead", default=True)
-_opencv_lock = threading.RLock()
+_opencv_lock = PerProcess(threading.RLock)
 _opencv_limits: list[int] = []
 """OpenCV's thread count before each open `single_threaded_opencv` block."""
 
@@ -65,7 +64,7 @@ class locked_property(Generic[_Value]):
         self._compute = compute
         self.__doc__ = compute.__doc__
         # An instance that held its own lock could not be copied or pickled.
-        self._locks: WeakKeyDictionary[object, threading.Lock] = WeakKeyDictionary()
+        self._locks: WeakKeyDictionary[object, ForkSafeLock] = WeakKeyDictionary()
 
     def __get__(self, instance: object, owner: type | None = None) -> _Value:
         """Compute the value and store it in the instance, where later lookups find it."""
@@ -73,7 +72,7 @@ class locked_property(Generic[_Value]):
             return self  # type: ignore[return-value]
         name = self._compute.__name__
         values = vars(instance)
-        with self._locks.setdefault(instance, threading.Lock()):
+        with self._locks.setdefault(instance, ForkSafeLock()):
             if name not in values:
                 values[name] = self._compute(instance)
         return values[name]
@@ -81,11 +80,11 @@ class locked_property(Generic[_Value]):
 
 def locked_cache(function: Callable[[Any], _Value], size: int) -> Callable[[Any], _Value]:
     """Return an `lru_cache` of a function, whose threads wait for a value that one computes."""
-    guard = threading.Lock()
+    guard = ForkSafeLock()
 
     @lru_cache(size)
-    def get_entry(key: Any) -> tuple[threading.Lock, list[_Value]]:
-        return threading.Lock(), []
+    def get_entry(key: Any) -> tuple[ForkSafeLock, list[_Value]]:
+        return ForkSafeLock(), []
 
     def look_up(key: Any) -> _Value:
         with guard:
@@ -273,7 +272,7 @@ def single_threaded_opencv() -> Iterator[None]:
     """
     import cv2
 
-    with _opencv_lock:
+    with _opencv_lock.get():
         _opencv_limits.append(cv2.getNumThreads())
         if _opencv_limits[-1] > 1:
             # 1 waits for the pool's threads to end, which a forked process lacks. 0 does not, but
@@ -282,17 +281,7 @@ def single_threaded_opencv() -> Iterator[None]:
     try:
         yield
     finally:
-        with _opencv_lock:
+        with _opencv_lock.get():
             previous = _opencv_limits.pop()
             if not _opencv_limits and previous > 1:
                 cv2.setNumThreads(previous)
-
-
-def _renew_opencv_lock() -> None:
-    """Replace the lock, which a thread that a fork has left behind may hold."""
-    global _opencv_lock
-    _opencv_lock = threading.RLock()
-
-
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_renew_opencv_lock)

@@ -26,6 +26,7 @@ from filelock import BaseFileLock, FileLock, SoftFileLock, Timeout
 
 from omni.errors import BusyError, OmniError
 from omni.runtime.files import make_write_error, read_json, remove
+from omni.runtime.forking import PerProcess
 from omni.runtime.tasks import POLL_SECONDS, raise_if_canceled
 from omni.storage.layout import RunPaths
 
@@ -43,7 +44,7 @@ _TEMPORARY_NAME = re.compile(r"\..+\.(\d{1,9})\.tmp(\.(?!txt$)\w+)?")
 """Matches the temporary files of `atomic_path` and captures the process ID. Text files are
 excluded, because they may be the user's notes."""
 
-_held_locks: dict[Path, tuple[int, dict]] = {}
+_held_locks: PerProcess[dict[Path, tuple[int, dict]]] = PerProcess(dict)
 """Thread ID and owner record of each lock held by this process, by resolved folder."""
 
 
@@ -56,8 +57,9 @@ def lock_run(run: Path) -> Iterator[None]:
         OmniError: The folder is not writable.
     """
     folder = run.resolve()
+    held = _held_locks.get()
     thread = threading.get_ident()
-    if folder in _held_locks and _held_locks[folder][0] == thread:
+    if folder in held and held[folder][0] == thread:
         yield
         return
     paths = RunPaths(folder)
@@ -74,8 +76,8 @@ def lock_run(run: Path) -> Iterator[None]:
             ) from None
         except OSError as error:
             raise make_write_error(run, error) from None
-        _held_locks[folder] = thread, owner
-        stack.callback(_held_locks.pop, folder)
+        held[folder] = thread, owner
+        stack.callback(held.pop, folder)
         _remove_orphaned_files(paths)
         yield
 
@@ -127,21 +129,22 @@ def is_locked(run: Path) -> bool:
 
 def read_lock(run: Path) -> dict | None:
     """Return the owner record of this process's lock on a run folder, or None if it has none."""
-    return _held_locks.get(run.resolve(), (0, None))[1]
+    return _held_locks.get().get(run.resolve(), (0, None))[1]
 
 
 @contextmanager
 def borrow_lock(run: Path, owner: dict | None) -> Iterator[None]:
     """Make `require_lock` check the lock of a worker's parent process; see `read_lock`."""
     folder = run.resolve()
-    if owner is None or folder in _held_locks:
+    held = _held_locks.get()
+    if owner is None or folder in held:
         yield
         return
-    _held_locks[folder] = 0, owner
+    held[folder] = 0, owner
     try:
         yield
     finally:
-        del _held_locks[folder]
+        del held[folder]
 
 
 def require_lock(run: Path) -> None:

@@ -10,7 +10,6 @@ centered at `0.5 + i * 2**l`.
 
 import logging
 import math
-import threading
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
@@ -23,6 +22,7 @@ from omni.geometry.bilinear import sample_plane
 from omni.geometry.region import Region
 from omni.io.video.source import VideoSource
 from omni.runtime.files import report_read_errors
+from omni.runtime.forking import ForkSafeLock
 from omni.runtime.kernels import as_input, kernel
 from omni.runtime.memory import release_pages
 from omni.runtime.progress import progress_bar, with_progress
@@ -85,7 +85,7 @@ class OriginalFrames:
         self._codes_per_gray_level = 1
         self.unit = 1.0
         self._is_decoded = np.zeros(0, bool)
-        self._lock = threading.Lock()
+        self._lock = ForkSafeLock()
         self._resident: set[int] = set()
 
     def __reduce__(self) -> tuple[type, tuple]:

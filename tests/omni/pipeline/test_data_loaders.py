@@ -3,6 +3,7 @@
 import multiprocessing
 import shutil
 import sys
+import threading
 
 import numpy as np
 import pytest
@@ -12,6 +13,7 @@ from torch.utils.data import DataLoader
 import omni
 from omni.pipeline.full_flow import open_full_flow
 from omni.pipeline.optimize import preprocess_video
+from omni.runtime.spooling import FrameSpool
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="other systems do not fork")
 
@@ -70,3 +72,27 @@ def test_workers_share_the_full_flow_that_one_of_them_computes(run):
 
     assert len(run.store.key_frames) < 12
     assert map_in_workers(count_key_frames) == [12, 12]
+
+
+def test_workers_are_forked_while_another_thread_decodes_the_video(run, monkeypatch):
+    halfway = threading.Event()
+    proceed = threading.Event()
+    decoder = threading.Thread(target=run.original_frames.preload)
+    write = FrameSpool.write
+
+    def write_with_a_pause(spool, index, frame):
+        if index == 6 and not halfway.is_set():
+            halfway.set()
+            proceed.wait()
+        write(spool, index, frame)
+
+    monkeypatch.setattr(FrameSpool, "write", write_with_a_pause)
+    decoder.start()
+    try:
+        assert halfway.wait(60)
+        found = map_in_workers(run.tracks)
+    finally:
+        proceed.set()
+        decoder.join()
+    assert_same_tracks(found, run)  # it shares the decoded frames with the workers
+    assert_same_tracks(found, omni.load(run))

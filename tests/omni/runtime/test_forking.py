@@ -1,0 +1,70 @@
+"""A process that is forked while other threads of its parent are at work."""
+
+import multiprocessing
+import os
+import sys
+import threading
+import time
+
+import pytest
+from numba.core.compiler_lock import global_compiler_lock
+
+from omni.errors import BusyError
+from omni.runtime.kernels import kernel
+from omni.runtime.threads import locked_cache, locked_property
+from omni.storage.lock import lock_run
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="other systems do not fork")
+
+
+def run_forked(function):
+    """Call a function in a forked process, which must neither fail nor hang."""
+    process = multiprocessing.get_context("fork").Process(target=function)
+    process.start()
+    process.join(30)
+    process.kill()
+    assert process.exitcode == 0
+
+
+def test_a_value_that_a_thread_of_the_parent_is_computing_is_computed_again():
+    parent = os.getpid()
+    started = threading.Event()
+    proceed = threading.Event()
+
+    class Owner:
+        @locked_property
+        def value(self):
+            if os.getpid() == parent:
+                started.set()
+                proceed.wait()
+
+    owner = Owner()
+    look_up = locked_cache(lambda key: owner.value, 1)
+    threading.Thread(target=look_up, args=[0]).start()
+    started.wait()
+    try:
+        run_forked(lambda: look_up(0))
+    finally:
+        proceed.set()
+
+
+def test_a_kernel_compiles_although_a_thread_of_the_parent_was_compiling():
+    started = threading.Event()
+
+    def occupy_compiler():
+        with global_compiler_lock:
+            started.set()
+            time.sleep(0.3)
+
+    threading.Thread(target=occupy_compiler).start()
+    started.wait()
+    run_forked(kernel(lambda: 1))
+
+
+def test_the_lock_of_a_run_stays_with_the_parent(tmp_path):
+    def try_to_lock():
+        with pytest.raises(BusyError), lock_run(tmp_path):
+            pass
+
+    with lock_run(tmp_path):
+        run_forked(try_to_lock)
