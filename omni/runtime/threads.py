@@ -6,6 +6,8 @@ PyTorch and OpenCV use one thread, because their rounding depends on the number 
 Tasks may start tasks of their own, for which each has an equal share of the cores.
 """
 
+import os
+import sys
 import threading
 from collections.abc import Callable, Generator, Iterable, Iterator, Sized
 from concurrent.futures import wait
@@ -16,7 +18,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 from weakref import WeakKeyDictionary
 
-from omni.runtime.forking import ForkSafeLock, PerProcess, is_forked
+from omni.runtime.forking import ForkSafeLock, is_forked
 from omni.runtime.memory import available_memory
 from omni.runtime.tasks import POLL_SECONDS, TaskGroup, ThreadExecutor, map_tasks, raise_if_canceled
 
@@ -47,7 +49,7 @@ MIN_ITEMS_PER_THREAD = 256
 _task_cores = ContextVar("task_cores", default=0)
 """Number of cores of the current task, or 0 outside of one."""
 _may_work_ahead = ContextVar("may_work_ahead", default=True)
-_opencv_lock = PerProcess(threading.RLock)
+_opencv_lock = threading.RLock()  # a forked process never takes it
 _opencv_limits: list[int] = []
 """OpenCV's thread count before each open `single_threaded_opencv` block."""
 
@@ -268,20 +270,39 @@ def torch_threads(count: int) -> Iterator[None]:
 def single_threaded_opencv() -> Iterator[None]:
     """Limit OpenCV to one thread within the block, which also makes DIS flow reproducible.
 
-    The limit applies to the whole process, and ends with the last of all open blocks.
+    The limit applies to the whole process, and ends with the last of all open blocks. In a forked
+    process, it does not end.
     """
     import cv2
 
-    with _opencv_lock.get():
+    if is_forked():
+        _abandon_opencv_threads()  # the fork may have come before the import of omni or of OpenCV
+        yield
+        return
+    with _opencv_lock:
         _opencv_limits.append(cv2.getNumThreads())
         if _opencv_limits[-1] > 1:
-            # 1 waits for the pool's threads to end, which a forked process lacks. 0 does not, but
-            # an operation that another thread has begun would divide by it.
-            cv2.setNumThreads(0 if is_forked() else 1)
+            cv2.setNumThreads(1)
     try:
         yield
     finally:
-        with _opencv_lock.get():
+        with _opencv_lock:
             previous = _opencv_limits.pop()
             if not _opencv_limits and previous > 1:
                 cv2.setNumThreads(previous)
+
+
+def _abandon_opencv_threads() -> None:
+    """Make OpenCV work without its thread pool, whose threads a forked process lacks.
+
+    A limit of 1 would wait forever for these threads to end. A limit of 0 does not, but an
+    operation that another thread has begun would divide by it. It is therefore set once, if
+    possible right after the fork, when there is no other thread.
+    """
+    cv2: Any = sys.modules.get("cv2")
+    if hasattr(cv2, "setNumThreads") and cv2.getNumThreads() > 1:
+        cv2.setNumThreads(0)
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_abandon_opencv_threads)

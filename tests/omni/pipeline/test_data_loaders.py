@@ -4,6 +4,7 @@ import multiprocessing
 import shutil
 import sys
 import threading
+from dataclasses import replace
 
 import numpy as np
 import pytest
@@ -96,3 +97,11 @@ def test_workers_are_forked_while_another_thread_decodes_the_video(run, monkeypa
         decoder.join()
     assert_same_tracks(found, run)  # it shares the decoded frames with the workers
     assert_same_tracks(found, omni.load(run))
+
+
+@pytest.mark.parametrize("threads", [1, 3])
+@pytest.mark.parametrize("start_method", ["fork", pytest.param("spawn", marks=pytest.mark.slow)])
+def test_workers_use_a_run_that_their_parent_has_queried(run, start_method, threads):
+    run = omni.Run(run.folder, replace(run.config, threads=threads))
+    run.tracks(run.queries(stride=4), times=[1])
+    assert_same_tracks(map_in_workers(run.tracks, start_method), run)

@@ -6,12 +6,14 @@ import sys
 import threading
 import time
 
+import cv2
+import numpy as np
 import pytest
 from numba.core.compiler_lock import global_compiler_lock
 
 from omni.errors import BusyError
 from omni.runtime.kernels import kernel
-from omni.runtime.threads import locked_cache, locked_property
+from omni.runtime.threads import locked_cache, locked_property, single_threaded_opencv
 from omni.storage.lock import lock_run
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="other systems do not fork")
@@ -68,3 +70,27 @@ def test_the_lock_of_a_run_stays_with_the_parent(tmp_path):
 
     with lock_run(tmp_path):
         run_forked(try_to_lock)
+
+
+def test_limiting_opencv_does_not_crash_another_thread_of_a_forked_process():
+    def convert(count):
+        for _ in range(count):
+            cv2.cvtColor(np.zeros((480, 640, 3), np.uint8), cv2.COLOR_RGB2GRAY)
+
+    def convert_beside_limits():
+        thread = threading.Thread(target=convert, args=[3000])
+        thread.start()
+        while thread.is_alive():
+            with single_threaded_opencv():
+                time.sleep(1e-5)
+            time.sleep(1e-5)
+        assert cv2.getNumThreads() == 1
+
+    previous = cv2.getNumThreads()
+    cv2.setNumThreads(2)
+    try:
+        convert(1)  # starts the pool's threads
+        run_forked(convert_beside_limits)
+        assert cv2.getNumThreads() == 2
+    finally:
+        cv2.setNumThreads(previous)
