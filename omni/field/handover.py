@@ -6,7 +6,6 @@ Shapes: N points, M times, P points of a patch. Positions are in processing pixe
 of the whole video and are kept on the host, until `to_window` converts them.
 """
 
-import threading
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
@@ -18,6 +17,7 @@ from omni.field.reader import SAME_POINT_PX, FieldReader, Seeds, WindowTracks
 from omni.field.windows import Route, Windows
 from omni.geometry.coords import tolerance_scale
 from omni.geometry.records import ArrayRecord
+from omni.runtime.forking import ForkSafeLock
 
 __all__ = ["BATCH_POSITIONS", "FieldPoints", "WindowFields"]
 
@@ -31,7 +31,7 @@ takes about 50 kB."""
 MIN_POSITIONS_PER_POINT = 8
 """Positions that a point counts as in a batch. Even at one time, a patch around it is evaluated."""
 
-_CACHE_LOCK = threading.Lock()
+_CACHE_LOCK = ForkSafeLock()
 """Guards the loaded readers. As an attribute, it would prevent pickling and copying a field."""
 
 

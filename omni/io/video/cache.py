@@ -2,7 +2,6 @@
 
 import shutil
 import tempfile
-import threading
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from dataclasses import replace
@@ -12,6 +11,7 @@ from typing import IO
 import numpy as np
 
 from omni.io.video.source import VideoSource
+from omni.runtime.forking import ForkSafeLock
 
 __all__ = ["cache_frames"]
 
@@ -41,7 +41,7 @@ class _Cache:
     def __init__(self, read: Callable[[range], Iterator[np.ndarray]], selected: range):
         self._read = read
         self._selected = selected
-        self._lock = threading.Lock()
+        self._lock = ForkSafeLock()
         self._pending: Iterator[np.ndarray] | None = read(selected)
         self._entries: list[tuple[int, tuple[int, ...], np.dtype]] = []
         self._file: IO[bytes] | None = None

@@ -14,7 +14,6 @@ Shapes: N queries, T frames, M times, S keypoints. Queries are (t, y, x) in orig
 """
 
 from dataclasses import dataclass, replace
-from functools import cached_property
 
 import numpy as np
 import torch
@@ -27,6 +26,7 @@ from omni.geometry.coords import inside, locate_pixels, tolerance_scale
 from omni.geometry.records import ArrayRecord
 from omni.geometry.region import Region
 from omni.io.tracks.api import Tracks
+from omni.runtime.threads import locked_property
 from omni.tracking.interface import VISIBLE_PROBABILITY, TrackEstimate
 from omni.tracking.result import compute_lost_sigma
 from omni.tracking.visibility.contradiction import AppearanceCheck
@@ -230,7 +230,7 @@ class VisibilityRules:
     def _upload(self, values: np.ndarray) -> Tensor:
         return torch.from_numpy(np.array(values)).to(self._device)
 
-    @cached_property
+    @locked_property
     def _verified_matches(self) -> Tracks | None:
         matches = self._matches
         return None if matches is None else verify_tracks(matches, self.scene.store).tracks
