@@ -1,8 +1,10 @@
 """Fill in the long tracks between key frames, from the flow of adjacent frames.
 
 A position is a weighted mean of three paths. Two are the flow chains from both key frames, which
-carry any shake and vibration. Each is bent to end where the track does, and counts by how little
-that takes. The third moves at a constant speed relative to the camera, for hidden points.
+carry any shake and vibration. Each misses the track in the other key frame by a closure error. That
+error is subtracted along a linear ramp, and the larger it is, the less weight the chain has. The
+third, steady path moves at a constant speed once camera motion is removed, and fills in for hidden
+points.
 
 Shapes: M tracks, F frames from one key frame to the next. Positions are in processing pixels.
 `_PX` constants apply at a 256 px short side.
@@ -26,7 +28,7 @@ from omni.storage.store import Store
 __all__ = ["extend_to_key_frames", "fill_tracks"]
 
 CLOSURE_PX = 1.0
-"""Distance by which a chain misses the track in the next key frame at half of its weight."""
+"""Closure error at which the weight of a chain is halved."""
 
 CLOSURE_GROWTH = 0.1
 """Growth of `CLOSURE_PX` per pixel that the track moves relative to the camera."""
@@ -38,7 +40,7 @@ STEP_SIGMA_PX = 0.1
 """Error of one step of a chain."""
 
 CHAIN_OFFSET_PX = 2
-"""Distance from the filled position at which the confidence of a chain counts by 1/e."""
+"""Distance from the filled position at which the confidence of a chain is scaled by 1/e."""
 
 
 class _Chain(NamedTuple):
@@ -56,7 +58,7 @@ class _Chain(NamedTuple):
 def fill_tracks(
     tracks: LongTracks, key_frames: np.ndarray, scene: SceneAnalysis, matches: Tracks | None = None
 ) -> LongTracks:
-    """Return tracks in all frames from the first key frame to the last, where they stay as given.
+    """Return tracks in all frames from the first key frame to the last; key frames are unchanged.
 
     Args:
         tracks: Tracks in K key frames.
@@ -69,6 +71,7 @@ def fill_tracks(
     nearest_key = np.rint(key_index).astype(int)
     filled = tracks.select_frames(nearest_key)
 
+    # Each frame starts as a copy of its nearest key frame, and is overwritten through a view.
     key_columns = key_frames - frames.start
     for first, last in pairwise(key_columns.tolist()):
         if last - first > 1:
@@ -84,7 +87,10 @@ def fill_tracks(
 
 
 def extend_to_key_frames(matches: Tracks, store: Store) -> Tracks:
-    """Extend imported tracks along the flow to the key frames that they skip, but come close to."""
+    """Extend imported tracks along the flow to the key frames on both sides of their frames.
+
+    Long tracks are computed in the key frames, which another tracker may have skipped.
+    """
     keys = store.key_frames
     region = store.region
     graph = FlowGraph(store)
@@ -130,6 +136,7 @@ def _fill_interval(tracks: LongTracks, frames: range, scene: SceneAnalysis) -> N
     backward = _chain_flow(graph, frames[::-1], xy[:, ::-1], confidence[:, ::-1], tolerance)
     backward = backward.reverse()
 
+    # Average the three paths. The steady one gets the weight that the chains leave.
     paths = np.array([forward.xy, backward.xy])
     weights = np.array([forward.weight, backward.weight])
     weights /= STEADY_WEIGHT + weights.sum(0)
@@ -137,7 +144,8 @@ def _fill_interval(tracks: LongTracks, frames: range, scene: SceneAnalysis) -> N
     squared_offsets = length(paths - mean) ** 2
     scatter = (weights * squared_offsets).sum(0)
 
-    # A point that only one key frame shows is seen for as long as the flow from there holds.
+    # The confidence is the mean of that by flow and a linear interpolation, but at least the lower
+    # of both key frames. A point that only one of them shows thus fades where its flow fails.
     before = confidence[:, :1]
     after = confidence[:, -1:]
     closeness = np.exp(-squared_offsets / (CHAIN_OFFSET_PX * scale) ** 2)
@@ -150,6 +158,7 @@ def _fill_interval(tracks: LongTracks, frames: range, scene: SceneAnalysis) -> N
     bridge = (STEP_SIGMA_PX * scale) ** 2 * phase * (1 - phase) * (len(frames) - 1)
     variance = inherited + bridge + scatter
 
+    # Results that are huge or NaN are not written, and their positions get no confidence.
     is_between = (phase > 0) & (phase < 1)
     usable = (length(mean) + np.sqrt(np.abs(variance)) < MAX_VALUE_PX) & is_between
     seen = seen.clip(0, MAX_TRACKED_CONFIDENCE) * inside(mean, scene.store.size)
@@ -178,7 +187,8 @@ def _chain_flow(
     residual = path[:, -1:] - xy[:, -1:]
     closure = 1 / (1 + (length(residual) / tolerance) ** 4)
 
-    # A hidden end is only a guess, so it neither bends the chain nor tests it.
+    # A hidden end is only a guess, so it neither bends the chain nor tests it. Cycle consistency
+    # then weighs the chain instead. An end counts as fully seen from a confidence of 0.5.
     start_seen = (2 * confidence[:, [0]]).clip(0, 1)
     end_seen = (2 * confidence[:, [-1]]).clip(0, 1)
     phase = np.linspace(0, 1, len(frames), dtype=np.float32)
@@ -192,7 +202,10 @@ def _chain_flow(
 def _follow_imported(
     tracks: LongTracks, starts: np.ndarray, key_columns: np.ndarray, step: ImportedStep
 ) -> None:
-    """Combine tracks from the frames `starts` (M,) with imported ones, except in key frames."""
+    """Correct tracks in place by imported ones, except in key frames.
+
+    The position of each track in its frame `starts` (M,) serves as its query.
+    """
     rows = np.flatnonzero(tracks.is_confident.any(1))
     own = {name: getattr(tracks, name).numpy() for name in ("xy", "sigma", "confidence", "source")}
     queries = FrameQueries(starts[rows], own["xy"][rows, starts[rows]])

@@ -1,8 +1,11 @@
 """Load the files of a fit, and read its progress from them.
 
-The checkpoint holds the first window. Each of the others has a file of the same format in the
-folder `RunPaths.windows`, so that they can be trained in any order. All of these files are
-untrusted.
+A fit has one field for each window, a range of frames. The checkpoint holds the first window. Each
+of the others has a file of the same format in the folder `RunPaths.windows`, so that they can be
+trained in any order. All of these files are untrusted.
+
+The content of a file is a training state. Its `key` is the hash of the fit's inputs and settings,
+`window` is its own index, and `windows` lists the (start, stop) frames of all planned windows.
 """
 
 import logging
@@ -71,7 +74,10 @@ def window_path(checkpoint: Path, index: int) -> Path:
 
 
 def warm_start_path(path: Path) -> Path:
-    """Return the file that holds the warm start of a window until its own file `path` exists."""
+    """Return the file that holds the warm start of a window until its own file `path` exists.
+
+    The warm start is the first phase of training, which fits the motion to the long tracks alone.
+    """
     return path.with_suffix(".warm.safetensors")
 
 
@@ -215,16 +221,17 @@ def _load_filled(
     path: Path, span: range, size: tuple[int, int], device: torch.device, state: dict[str, Any]
 ) -> LoadedField:
     """Load the field of a window, and add the frames between its key frames."""
-    keys = np.array(state.get("key_frames") or span) - span.start
-    loaded = load_field(path, len(keys), size, device, state)
-    if len(keys) == len(span):
+    # Only the key frames are trained. If the state lists none, every frame is one.
+    key_frames = np.array(state.get("key_frames") or span) - span.start
+    loaded = load_field(path, len(key_frames), size, device, state)
+    if len(key_frames) == len(span):
         return loaded
 
     with reject_inconsistent(path):
-        if keys[0] != 0 or keys[-1] != len(span) - 1 or np.diff(keys).min() < 1:
+        if key_frames[0] != 0 or key_frames[-1] != len(span) - 1 or np.diff(key_frames).min() < 1:
             raise ValueError("the key frames do not match the window")
-        field = interpolate_field(loaded.field, keys)
-        # Only a finished window holds the result of `fill_field`.
+        field = interpolate_field(loaded.field, key_frames)
+        # Only a finished window holds the corrections of `fill_field` to this interpolation.
         field.load_state_dict(state.get("filling", {}), strict=False)
         field.validate()
     return loaded._replace(field=field)

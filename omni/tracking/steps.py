@@ -14,7 +14,14 @@ scheduler divides both freely. If it needs data of the run, add an attribute to 
 it in `omni.tracking.factory`. If it needs data per query, add a field to `Points` and set it in
 `start`.
 
-Shapes: N queries, F frames, M times. Positions are in processing pixels.
+To hide a position, set its `visibility` to 0 if something covers the point, or set `lost` if the
+position is wrong, which also raises the reported sigma. Do so before step 7, which keeps a point
+visible at its query. A step that reads frames or `store.tracked_labels` belongs before step 6.
+
+The origin of a query is its position in the nearest frame. A pin is a position that the user has
+set, which is tracked like a query. For exits and pursuits, see `omni.tracking.points`.
+
+Shapes: N queries, F frames, M times. Positions are in processing pixels, those of `store.frames`.
 """
 
 from collections.abc import Sequence
@@ -73,6 +80,7 @@ class QuerySteps(Generic[TrackerState]):
             window: Index of the window.
             times: (M,) times in frames, which may be fractional and in any order.
             check_appearance: Whether to reject positions by their colors, in steps 3 and 5.
+                It is off in auxiliary passes, such as those for pins and handovers.
 
         Returns:
             Tracks (N, M). Dense tracks are interpolated between them. `finish_tracks` then derives
@@ -100,6 +108,8 @@ class QuerySteps(Generic[TrackerState]):
 
             # 4. Replace the tracks that a small object has left by the path of that object.
             tracks = self._track_small_objects(points, window, frames, tracks)
+
+            # Keep the templates of step 2 for `hand_over`.
             _record_exits(points, span, frames, last_templates)
 
         # 5. Report a point as lost where its color contradicts its query.

@@ -1,7 +1,8 @@
 """Start queries that lie between two frames.
 
 No frame shows such a query. It is tracked from its origin: the point of the nearest frame whose
-track passes through the query.
+track passes through the query. The origin is only approximate. The remaining offset of the query
+from that track is its miss, which `QuerySteps.track` adds back around the time of the query.
 
 Shapes: N queries, K small objects. Positions are in processing pixels.
 """
@@ -33,7 +34,7 @@ class OriginSearch(Generic[TrackerState]):
     Attributes:
         steps: The steps of a query.
         home: Index of the window.
-        track: Tracks points to times (M,) of that window, without checking their appearance.
+        track: Tracks points to an array of times in that window, without checking their appearance.
     """
 
     steps: QuerySteps[TrackerState]
@@ -113,7 +114,7 @@ class OriginSearch(Generic[TrackerState]):
         points = self.steps.start(centers, np.full(len(objects), frame), self.home)
         points = self.steps.find_small_objects(points, objects)
 
-        # Track them to each query, and on to the frame at its other side.
+        # A query lies between `frame` and a far frame. Track the objects to its time and to there.
         rows = np.flatnonzero((np.rint(times) == frame) & (times != frame))
         far_frames = frame + np.sign(times[rows] - frame)
         needed_times = np.concatenate([times[rows], far_frames]).astype(float)
@@ -121,10 +122,11 @@ class OriginSearch(Generic[TrackerState]):
         query_columns, far_columns = np.split(columns, 2)
         tracks = self.track(points, unique_times)
 
-        # An object that moves with the flow has given its query the right origin already.
+        # An object that moves with the flow has given its query the right origin already. One that
+        # has left the flow has `SILHOUETTE` as its first source in the far frame.
         has_own_path = tracks.visible & (tracks.source[..., 0] == SILHOUETTE)
         offsets = xy[rows] - tracks.xy[:, query_columns]  # (K, rows, 2)
-        scale = self.steps.store.region.scale
+        scale = self.steps.store.region.scale  # silhouettes are in original pixels
         radii = xy.new_tensor([silhouette.radius * scale for silhouette in objects])
         passes = has_own_path[:, far_columns] & (offsets.norm(dim=-1) < radii[:, None])
         return {int(rows[n]): centers[k] + offsets[k, n] for k, n in passes.nonzero().tolist()}

@@ -40,16 +40,19 @@ def track_chains(
         min_similarity: Cosine similarity to the query's DINOv2 features below which a position has
             no confidence. This appearance filter is skipped at 0, or without descriptors.
         device: Device of the appearance filter.
+
+    Returns:
+        Tracks (N, T), whose visibility equals their confidence.
     """
     graph = FlowGraph(store)
 
     def track_batch(rows: slice) -> Selection:
         chains = chain_flows(graph, queries.frames[rows], queries.xy[rows])
         level = chains.level.T
-        sigma = np.minimum(chains.sigma.T, max(store.size))
+        sigma = np.minimum(chains.sigma.T, max(store.size))  # finite even where a chain is lost
         xy = bridge_gaps(chains.xy.swapaxes(0, 1), level > LOST)
         confidence = CONFIDENCE_BY_LEVEL[level] * inside(xy, store.size)
-        source = np.full_like(level, OWN)
+        source = np.full_like(level, OWN)  # every position comes from the point's own flow chain
         return Selection(xy, confidence, visibility=confidence, sigma=sigma, source=source)
 
     thread_bytes = BYTES_PER_POSITION * store.num_frames * MAX_POINTS_PER_THREAD

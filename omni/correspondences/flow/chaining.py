@@ -251,11 +251,13 @@ class _ChainBuilder:
         level = chains.level.take(states)
         link = flow_graph.advect_from_many(sources, target, start)
 
+        # A point counts as occluded if most of its links from strict states find it so.
         strict = level == STRICT
         occluded_votes = (link.occluded & strict).sum(0)
         self.was_occluded[rows] |= 2 * occluded_votes > strict.sum(0)
 
-        nearest = sources[0]
+        # Turn `sigma` and `level` (K, N) of the source states into those of the proposals.
+        nearest = sources[0]  # the gaps ascend
         is_adjacent = abs(nearest - target) == 1
         _extend_states(
             start, link.xy, link.error, link.sigma, link.stretch, is_adjacent, sigma, level
@@ -263,7 +265,7 @@ class _ChainBuilder:
         spurious = self._find_false_reentries(nearest, target, rows, link, usable=level > LOST)
         level[spurious] = LOST
 
-        # Discard links that end on another masked object or outside the frame.
+        # Discard links that end on another masked object or outside the frame (`LOST` is 0).
         label = flow_graph.lookup_labels(target, link.xy)
         expected = self.labels[rows]
         level *= (label == expected) | (label == UNKNOWN_LABEL) | (expected == UNKNOWN_LABEL)
@@ -303,6 +305,8 @@ class _ChainBuilder:
         outside = self.outside
         size = self.flow_graph.size
         step = target - nearest
+        # Only adjacent flow that leads away from the query updates `outside`. In one sweep, the
+        # target is on the same side of all queries, so the first point stands for all.
         outward = abs(step) == 1 and (target - self.frames[rows[0]]) * step > 0
         if outward:
             level = self.chains.level[nearest, rows]
@@ -315,7 +319,8 @@ class _ChainBuilder:
         if not outward:
             return spurious
 
-        # Trace the end of each remaining link back to the frame in which its point left.
+        # Trace the end of each remaining link back to the frame in which its point left. If it
+        # stays inside the image all the way, it belongs to another point.
         proposal, point = np.nonzero(has_left & usable & ~spurious)
         xy = link.xy[proposal, point]
         frame = target
@@ -344,7 +349,11 @@ def _extend_states(
     sigma: np.ndarray,
     level: np.ndarray,
 ) -> None:
-    """Extend `sigma` and `level` (K, N) in place by links, of which the first may be adjacent."""
+    """Extend `sigma` and `level` (K, N) in place by links from `start` to `end` (K, N, 2).
+
+    A chain has the level of its worst link. `error`, `link_sigma` and `stretch` are those of
+    `FlowLinks`, and `is_adjacent` tells whether the first source frame is next to the target.
+    """
     for k in range(start.shape[0]):
         for n in range(start.shape[1]):
             dx = end[k, n, 0] - start[k, n, 0]
@@ -400,11 +409,11 @@ def vote_inliers(xy: np.ndarray, sigma: np.ndarray, level: np.ndarray, was_occlu
     min_level = STRICT if was_occluded else LOOSE
     winner = 0
     best_rank = 0
-    is_strict = False
+    any_strict = False
     for k in range(count):
         if level[k] >= min_level:
             votes = 0
-            is_strict = is_strict or level[k] == STRICT
+            any_strict = any_strict or level[k] == STRICT
             for other in range(count):
                 votes += (level[other] >= min_level) & _agree(xy, sigma, k, other)
             rank = (STRICT + 1) * votes + level[k]  # the level only breaks ties between votes
@@ -414,7 +423,7 @@ def vote_inliers(xy: np.ndarray, sigma: np.ndarray, level: np.ndarray, was_occlu
 
     highest = LOST
     for k in range(count):
-        if is_strict and not ((level[k] >= min_level) & _agree(xy, sigma, winner, k)):
+        if any_strict and not ((level[k] >= min_level) & _agree(xy, sigma, winner, k)):
             level[k] = LOST
         highest = max(highest, level[k])
 
@@ -430,10 +439,14 @@ def merge_proposals(
 ) -> tuple[float, float, float]:
     """Compute the best linear unbiased estimate from a point's equally correlated proposals.
 
-    With correlation p, `a = 1 / sigma` and `b = p / (1 + (K - 1) p)`, the weights are `a_k (a_k - b
-    sum(a))` and the variance is `(1 - p) / (sum(a^2) - b sum(a)^2)`. Proposals that are far from
-    the best one or would get a negative weight are excluded. The variance never exceeds that of the
-    best proposal.
+    For `count` proposals with `a = 1 / sigma`:
+
+        threshold = sum(a) * correlation / (1 + (count - 1) * correlation)
+        weight = a * (a - threshold)
+        variance = (1 - correlation) / sum(weight)
+
+    Proposals that are far from the best one or would get a negative weight are excluded. The
+    variance never exceeds that of the best proposal.
 
     Args:
         xy: (K, 2) proposal positions.
@@ -448,7 +461,7 @@ def merge_proposals(
     for k in range(len(sigma)):
         best = k if sigma[k] < sigma[best] else best
 
-    # The threshold is `b sum(a)`. Excluding a proposal changes it, so repeat until none drops out.
+    # Excluding a proposal changes the threshold, so repeat until none drops out.
     threshold = 0.0
     count = 0
     previous_count = -1

@@ -3,6 +3,8 @@
 A link moves a point along one flow. Its forward-backward error is evaluated at the point itself,
 which is more accurate than a lookup in the stored error map.
 
+`advect` moves points along one stored flow. `follow` and `compose` join flows to reach any frame.
+
 Shapes: N points, K source frames, T frames. Positions are in processing pixels.
 """
 
@@ -56,7 +58,8 @@ class FlowLinks(NamedTuple):
         sigma: (K, N) standard deviations in pixels, predicted from the frame gap and the error.
         stretch: (K, N) RMS factor by which the Jacobian J scales an isotropic error, `|J|_F /
             sqrt(2)`. It is 1 for rotations and high at motion boundaries.
-        occluded: (K, N) mask of the points that the double-cycle test finds occluded in the target.
+        occluded: (K, N) mask of the points that the double-cycle test finds occluded in the target:
+            they do not return to their start, but the flow at their end is cycle consistent.
     """
 
     xy: np.ndarray
@@ -76,7 +79,8 @@ class FlowGraph:
         size: Processing size (h, w).
         num_frames: Number of frames.
         gaps: Frame gaps of the stored flows, in ascending order.
-        typical_gaps: Gaps of the schedule of pairs. Use `follow`, as not every frame has them.
+        typical_gaps: Gaps at which key frames are paired, counted in key frames. Two frames this
+            far apart need not have a stored flow, so use `follow` instead of `advect`.
         release: Function that frees the memory of the flows read so far; see `Store.release`.
     """
 
@@ -92,6 +96,7 @@ class FlowGraph:
 
         self._index = {tuple(pair): k for k, pair in enumerate(store.pairs.tolist())}
         self.gaps = sorted({abs(target - source) for source, target in self._index})
+        # For each gap in key frames, (floor, slope) of sigma over the forward-backward error.
         self._sigma = {int(gap): line for gap, line in store.meta("evidence")["sigma"].items()}
         self._times = store.flow_times.tolist()
         self.typical_gaps = sorted(self._sigma)
@@ -131,7 +136,7 @@ class FlowGraph:
             if self.has_pair(source, target):
                 rows = np.flatnonzero((pairs == (source, target)).all(1))
                 fraction = np.abs(times - nearest)[rows, None]
-                # The flow is stored at the position that is sought.
+                # Solve `moved + fraction * flow(moved) = xy` by fixed-point iteration.
                 for _ in range(INVERSION_ITERATIONS):
                     target_xy, _error = self.advect(source, target, moved[rows])
                     motion = target_xy - moved[rows]
@@ -187,6 +192,7 @@ class FlowGraph:
         moved = np.empty(xy.shape, np.float32)
         occluded = np.empty(shape, bool)
         links = FlowLinks(moved, error, sigma, stretch, occluded)
+        # The model of sigma counts gaps in key frames. Shorter flows use that of a gap of 1.
         gaps = (abs(self._times[target] - self._times[source]) or 1 for source in sources)
         _fill_links(
             as_input(self._flow.values),
@@ -201,7 +207,7 @@ class FlowGraph:
         return links
 
     def _locate_pair(self, source: int, target: int) -> tuple[int, ...]:
-        """Return where the forward and the backward map start, and their shape and spacing."""
+        """Return the offsets of both flows in the flat array, their height, width and spacing."""
         forward = self._index[source, target]
         backward = self._index[target, source]
         start, shape, spacing = self._flow.locate(np.array(forward))
@@ -258,7 +264,7 @@ class FlowGraph:
         return bool(reliable.mean() > MIN_RELIABLE_FRACTION)
 
     def lookup_labels(self, frames: int | np.ndarray, xy: np.ndarray) -> np.ndarray:
-        """Look up the uint8 mask labels at positions (..., 2); `UNKNOWN_LABEL` without masks.
+        """Look up the user's uint8 masks at positions (..., 2); `UNKNOWN_LABEL` without masks.
 
         `frames` is one frame index, or an array of indices that broadcasts against the positions.
         """

@@ -1,4 +1,8 @@
-"""Read another tracker's tracks, and refuse those that do not fit the video or its flow."""
+"""Read another tracker's tracks, and refuse those that do not fit the video or its flow.
+
+Such tracks are called matches, after the option `--matches`. `read_matches` needs only the size and
+the timeline of the video, whereas `check_against_flow` needs its preprocessed flow.
+"""
 
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -98,6 +102,9 @@ def read_matches(
     visible = tracks.visible & np.isfinite(tracks.tracks).all(-1)
     if not visible.any():
         raise OmniError(f"{name} has no visible position: {_INVERSION_ADVICE}")
+
+    # A point is visible at its query, so the opposite reveals inverted flags. This test needs the
+    # file's own queries (t, y, x), which `_convert` replaces if an order or a size is given.
     if "query_points" in data and not (layout.order or layout.size):
         query_times = tracks.query_points[:, :1]
         query_xy = tracks.query_points[:, [2, 1]]
@@ -169,6 +176,7 @@ def _convert(
     tracks = Tracks.from_arrays(name, data | arrays)
     tracks = tracks.subset(evenly_spaced_indices(count, MAX_TRACKS)).resized(size)
 
+    # The frame numbers come from the layout, or else the file, or else the processed frames.
     if layout.frames:
         numbers = parse_frame_range(layout.frames, reversible=True)
         if len(numbers) != num_frames:
@@ -184,7 +192,7 @@ def _convert(
         advice = "run the tracker on the same frames, or give its frames with --matches-frames"
         if count == len(timeline.numbers):
             transposed = order[1] + order[0] + order[2:]
-            advice = f"if its first axis is time, add --matches-order {transposed}"
+            advice = f"if its first two axes are swapped, use --matches-order {transposed}"
         raise OmniError(
             f"{name} has {count} tracks over {num_frames} frames, but {len(timeline.numbers)} "
             f"frames are processed: {advice}"
@@ -200,7 +208,7 @@ def _measure_outside(tracks: Tracks) -> float:
 
 
 def require_agreement(verdict: Verdict, name: str, advice: str) -> None:
-    """Raise `OmniError` with the `advice` if the tracks of `name` are of no use."""
+    """Raise `OmniError` with the `advice` if too few tracks agree with flow, or none is usable."""
     if verdict.agreeing < MIN_AGREEING_FRACTION * verdict.compared:
         noise = f" (their noise is about {verdict.noise:g} px)" if verdict.noise else ""
         raise OmniError(

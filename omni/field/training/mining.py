@@ -1,5 +1,8 @@
 """Hard example mining: draw training examples more often the larger their recent error is.
 
+An example is a long track or an image tile. Errors have no unit: the caller divides them by the
+error that counts as hardest.
+
 Shapes: T frames, M examples per frame, N draws per frame.
 
 Source: OmniMotion, section 5.3. Its error maps are recomputed periodically; here they are moving
@@ -53,7 +56,7 @@ class HardMiner:
 
     def record(self, index: Tensor, error: Tensor, valid: Tensor) -> None:
         """Update the examples `index` (T, N) with their errors (T, N), where `valid` is set."""
-        # A skipped update can yield NaN, which would corrupt the sampling probabilities.
+        # A diverging training step can yield NaN, which would corrupt the sampling probabilities.
         error = error.nan_to_num(MAX_ERROR).clamp(MIN_ERROR, MAX_ERROR)
 
         valid = valid.float()

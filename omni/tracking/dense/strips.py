@@ -1,7 +1,15 @@
-"""Start the nodes around some rows of pixels, and decide with which nodes each pixel moves.
+"""Decide from which tracked points each pixel of a strip, some rows of a frame, is interpolated.
+
+Dense tracking divides a frame into square cells, and tracks only their centers, the nodes. A pixel
+is interpolated between the four nodes around it, its corners. To keep motion boundaries sharp, it
+first chooses an anchor: a nearby node on its own surface. The anchor replaces each corner that
+moves differently. A detail, a blob small enough to fall between the nodes, gets a node of its own.
+
+Start reading at `StripBuilder.build`. `omni.tracking.dense.blending` does the interpolation.
 
 Shapes: N pixels, G groups of pixels, C cells, Q nodes, K nodes around a cell. Positions are in
-processing pixels, unless they are called lattice positions.
+processing pixels, unless they are called lattice positions, which count cells. The key of a cell or
+its node is its index in row-major order. A cell has `side` x `side` queried pixels.
 """
 
 from dataclasses import dataclass, replace
@@ -28,10 +36,10 @@ REACH_CELLS = 2
 """Distance within which a pixel looks for its anchor, and by which an outline can thus move."""
 
 MIN_SURFACE_NODES = 3
-"""Number of nodes that must move together. Fewer that move unlike all others are mostly wrong."""
+"""Smallest number of nodes that form a surface. Smaller groups are usually tracking errors."""
 
 LONE_COST = 4.0
-"""Added to the cost of such nodes as anchors."""
+"""Extra cost, in gray levels, of an anchor in a group of fewer than `MIN_SURFACE_NODES`."""
 
 NUM_PROBE_FRAMES = 4
 """Number of frames of a window that tell surfaces apart, beside those of `SurfaceCosts`. They are
@@ -187,7 +195,8 @@ class StripBuilder:
         own_node = cells.neighbors[:, len(self._neighbor_offsets) // 2]
         anchors = own_node[:, None, None].repeat(1, side, side)
 
-        # Colors decide only in the cells that have more than one surface within reach.
+        # Colors decide only in the cells that have more than one surface within reach. A tear is a
+        # neighbor's distance from the affine motion of the cell's node, in units of the tolerance.
         is_torn = motion.measure_tears(own_node, cells.neighbors).mean(2) > 1
         is_contested = is_torn.any(1)
         if is_contested.any():
@@ -205,13 +214,14 @@ class StripBuilder:
     def _choose_by_color(
         self, costs: SurfaceCosts, tracks: TrackEstimate, neighbors: Tensor, penalty: Tensor
     ) -> Tensor:
-        """Return the best (C, side, side) of the nodes (C, K) around cells, for each pixel."""
+        """Return each pixel's node of least cost (C, side, side) among the `neighbors` (C, K)."""
         side = self._lattice.side
 
         # Rate each node once, on the pixels of all cells within its reach.
         nodes, node_index = neighbors.unique(return_inverse=True)
         grid = _make_offsets(_NEIGHBORHOOD_CELLS * side, self._device)
         ratings = costs.rate(tracks.subset(nodes), grid * self._lattice.spacing / side)
+        # One tile per cell. The axes are node, cell row, pixel row, cell column and pixel column.
         tiles = ratings.view(-1, _NEIGHBORHOOD_CELLS, side, _NEIGHBORHOOD_CELLS, side)
 
         # Seen from its neighbor, a cell lies at the opposite offset.
@@ -244,6 +254,7 @@ class StripBuilder:
         lattice = self._lattice
         # The top-left corner can have negative coordinates, which have no key.
         bottom_right = lattice.to_keys(xy / lattice.spacing + 0.5)
+        # Pack each pair of corner and anchor into one integer, to find the distinct pairs.
         codes, group = find_unique(bottom_right * num_nodes + anchor)
         top_left = lattice.to_cells(codes // num_nodes) - 1
         return group, codes % num_nodes, top_left
@@ -263,7 +274,7 @@ class StripBuilder:
         return torch.where(is_joined, corners, anchor[:, None])
 
     def _add_details(self, strip: Strip, queries: np.ndarray, home: int) -> Strip:
-        """Add a node for each detail under the pixels (N, 3) of a strip, if a frame shows them."""
+        """Add a node for each detail under the pixels (N, 3) of a strip, except between frames."""
         time = queries[0, 0]
         if self._video is None or time % 1:
             return strip

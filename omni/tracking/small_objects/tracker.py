@@ -1,5 +1,8 @@
 """Correct the tracks of queries on objects that are too small or too fast for optical flow.
 
+Flow leaves the track of such a query on the background, while the object moves on. A pursuit
+detects this departure by matching the object's silhouette frame by frame, and then follows it.
+
 `SmallObjectTracker` is used in three steps, of which the last two are repeated in each window:
 
 1. `start` gives each query on a small object a forward and a backward `Pursuit`.
@@ -49,7 +52,7 @@ class Pursuits(ArrayRecord):
     @property
     def rows(self) -> np.ndarray:
         """Indices of the queries on small objects."""
-        return np.flatnonzero(self.forward)
+        return np.flatnonzero(self.forward)  # None counts as zero
 
 
 class _Visit(NamedTuple):
@@ -152,7 +155,7 @@ class SmallObjectTracker:
             cell = (visit.track_index, visited_frames.searchsorted(visit.frame))
             visit.pursuit.advance(visit.frame, xy[cell], jacobian[cell])
             if visit.ends_window:
-                visit.pursuit.settle()
+                visit.pursuit.settle()  # later windows must not revise the frames of this one
 
     def apply(self, pursuits: Pursuits, frames: np.ndarray, tracks: TrackEstimate) -> TrackEstimate:
         """Replace tracks by the paths of the small objects that have left them.
@@ -171,6 +174,7 @@ class SmallObjectTracker:
             return tracks
 
         # Another tracker may well see an object that is lost because its silhouette has changed.
+        # So a lost sighting does not replace a position whose source or runner-up is imported.
         is_imported = (tracks.source[sightings.row, sightings.column] == IMPORTED).any(1)
         sightings = sightings.subset(~(sightings.lost & is_imported))
         cells = (sightings.row, sightings.column)

@@ -4,8 +4,11 @@ A small, fast object can vanish from optical flow altogether. The flow is then c
 tracker confidently leaves the point on the background, and only the colors reveal the fault.
 
 A position is contradicted if none of these explains its color: noise, a small offset, a change of
-exposure, a shadow, or blur. The direction of a color from the center is ignored, so rotation does
-not matter. Every decision depends on one query and one frame alone.
+exposure, a shadow, or blur. Every decision depends on one query and one frame alone.
+
+A patch consists of a center and three rings of samples. The query's color may be found anywhere on
+the two inner rings, so rotation does not matter. Tolerances are multiples of a frame's noise level:
+the color error that `estimate_noise` expects from its gradients and contrast, not sensor noise.
 
 Shapes: N queries, M frames, K suspect positions, P samples. Positions are in processing pixels, and
 colors in 8-bit gray levels.
@@ -121,7 +124,7 @@ class AppearanceCheck:
             mean, deviation, frame_noise = self._describe_frame(t)
             noise = torch.maximum(frame_noise, queries.noise)
 
-            # One sample clears most positions.
+            # Most positions have the color of their query at their center, and need no patch.
             change = _max_norm(_sample(frame, xy[:, column]) - query_colors)
             suspect = (change > STRICT_TOLERANCE * noise) & tested[:, column] & (query_frames != t)
             rows = suspect.nonzero()[:, 0]
@@ -195,6 +198,8 @@ def _compare(query: Tensor, seen: Tensor) -> Tensor:
     # A shadow darkens the surroundings too, whereas a lost object leaves them as they were.
     gain = (seen_around.sum(-1, keepdim=True) + 1) / (query_around.sum(-1, keepdim=True) + 1)
     query_shaded = (query_core * gain.clamp(1 / MAX_GAIN, MAX_GAIN)).clamp(0, 255)
+
+    # Blur mixes a point's color with its surroundings. These are the strongest mixtures allowed.
     query_blurred = seen_around + MIN_OPACITY * (query_core - seen_around)
     seen_blurred = query_around + MIN_OPACITY * (seen_core - query_around)
 
@@ -214,7 +219,7 @@ def _median(ring: Tensor) -> Tensor:
 
 
 def _subtract_blend(colors: Tensor, first: Tensor, second: Tensor) -> Tensor:
-    """Subtract from colors (K, P, 3) the nearest blend of two others (K, 1, 3)."""
+    """Return the offsets of colors (K, P, 3) from the line segment between two others (K, 1, 3)."""
     offset = colors - first
     axis = second - first
     weight = (offset * axis).sum(-1, keepdim=True) / (axis.square().sum(-1, keepdim=True) + 1)
