@@ -22,7 +22,7 @@ import torch
 
 from omni.config import Config
 from omni.correspondences.imported.named import NAMED_TRACKERS, NamedTracker
-from omni.correspondences.seeding import sample_track_starts
+from omni.correspondences.imported.queries import sample_track_starts
 from omni.errors import OmniError, short_repr
 from omni.geometry.coords import length, processing_size, resize_frame, tolerance_scale
 from omni.geometry.region import Region

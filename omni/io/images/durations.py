@@ -43,7 +43,7 @@ def _read_webp(path: Path) -> Iterator[float]:
 
 def _read_avif(path: Path) -> Iterator[float]:
     """Read the packets of the longest stream. Another stream holds a still image."""
-    from omni.io.video.decoding import open_container
+    from omni.io.containers import open_container
 
     with open_container(path) as container:
         stream = max(container.streams.video, key=lambda stream: stream.frames)

@@ -15,7 +15,7 @@ from av.audio.stream import AudioStream
 from av.container import OutputContainer
 from av.filter import Graph
 
-from omni.io.video.decoding import open_container
+from omni.io.containers import open_container
 from omni.io.video.properties import select_portable_tags
 
 __all__ = ["AudioTrack", "Excerpt", "plan_audio"]

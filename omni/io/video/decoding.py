@@ -19,6 +19,7 @@ from av.video.stream import VideoStream
 
 from omni.errors import OmniError
 from omni.geometry.timeline import Timeline
+from omni.io.containers import open_container
 from omni.io.images.display import DisplayTransform
 from omni.io.progress import report_slow_decoding
 from omni.io.video.damage import DamageLog, make_packet_check
@@ -31,7 +32,6 @@ __all__ = [
     "VideoInfo",
     "decode_frames",
     "decode_images",
-    "open_container",
     "probe_video",
 ]
 
@@ -374,27 +374,6 @@ def decode_images(
     """
     for frame, display in decode_frames(path, selected, table):
         yield display.apply(frame_to_image(frame))
-
-
-def open_container(path: Path) -> InputContainer:
-    """Open an untrusted media file.
-
-    Raises:
-        OmniError: The file cannot be read.
-    """
-    try:
-        # The whitelist keeps playlists disguised as videos from reaching the network.
-        return av.open(
-            str(path.absolute()),
-            options={"protocol_whitelist": "file"},
-            metadata_errors="replace",
-        )
-    except (av.FFmpegError, OSError, ValueError) as error:
-        reason = getattr(error, "strerror", None) or error
-        raise OmniError(
-            f"{path} is not a readable video ({reason}): check that it plays in a "
-            "video player, then convert it with `ffmpeg -i INPUT output.mp4`"
-        ) from None
 
 
 @contextmanager
