@@ -4,6 +4,7 @@ Such tracks are called matches, after the option `--matches`. `read_matches` nee
 the timeline of the video, whereas `check_against_flow` needs its preprocessed flow.
 """
 
+import logging
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Literal
@@ -30,6 +31,8 @@ __all__ = [
     "read_matches",
     "require_agreement",
 ]
+
+log = logging.getLogger(__name__)
 
 Matches = Tracks | Path | str | None
 """Tracks or a file of tracks, if there are any."""
@@ -208,7 +211,10 @@ def _measure_outside(tracks: Tracks) -> float:
 
 
 def require_agreement(verdict: Verdict, name: str, advice: str) -> None:
-    """Raise `OmniError` with the `advice` if too few tracks agree with flow, or none is usable."""
+    """Raise `OmniError` with the `advice` if too few tracks agree with flow, or none is usable.
+
+    If no track could be compared, this only warns: tracks are imported for what the flow loses.
+    """
     if verdict.agreeing < MIN_AGREEING_FRACTION * verdict.compared:
         noise = f" (their noise is about {verdict.noise:g} px)" if verdict.noise else ""
         raise OmniError(
@@ -218,4 +224,11 @@ def require_agreement(verdict: Verdict, name: str, advice: str) -> None:
     if not verdict.used:
         raise OmniError(
             f"no track of {name} is visible in two frames of the processed region: {advice}"
+        )
+    if not verdict.compared:
+        log.warning(
+            "no track of %s could be compared with confident optical flow, so they are used "
+            "unchecked. If the result looks wrong, %s",
+            name,
+            advice,
         )

@@ -1,6 +1,6 @@
 """Compare imported tracks with confident optical flow, estimate their noise and drop outliers.
 
-A link is a pair of visible positions of one track in two frames that a stored flow connects. Flow
+A link is a pair of visible positions of one track in two frames that stored flows connect. Flow
 can be consistent and still wrong, above all on the small, fast objects for which tracks are
 imported. It therefore contradicts a link only if it also preserves the colors clearly better.
 
@@ -33,6 +33,9 @@ __all__ = [
     "sample_patches",
     "verify_tracks",
 ]
+
+CACHE_VERSION = 1
+"""Increment this when the results change, to invalidate the verdicts cached in runs."""
 
 CONFIDENT_ERROR_PX = 0.5
 """Forward-backward error below which flow is confident."""
@@ -184,7 +187,7 @@ def verify_tracks(tracks: Tracks, store: Store) -> Verdict:
     point_ids = number_points(tracks.sigma) * num_rows + rows
     rejected, statistics = store.load_or_compute(
         "verification",
-        settings=checksum.hexdigest(),
+        settings=(CACHE_VERSION, checksum.hexdigest()),
         shapes={"rejected": point_ids.shape, "statistics": (3,)},
         compute=lambda: _judge_tracks(tracks, point_ids, store),
     )
@@ -257,10 +260,36 @@ def _estimate_noise_by_gap(links: _ImportedLinks, distance: np.ndarray) -> list[
     return estimates
 
 
-def _choose_pairs(store: Store, has_tracks: np.ndarray) -> np.ndarray:
-    """Sample forward pairs (K, 2) of all gaps, among the frames of the mask `has_tracks` (T,)."""
-    sources, targets = store.pairs.T
-    pairs = store.pairs[(sources < targets) & has_tracks[sources] & has_tracks[targets]]
+def _find_nearest_covered(covered: np.ndarray, shots: np.ndarray) -> np.ndarray:
+    """Map each frame (T,) to the nearest covered frame of its shot, or to itself if there is none.
+
+    >>> _find_nearest_covered(np.array([1, 0, 0, 1, 0], bool), np.array([0, 0, 0, 0, 1])).tolist()
+    [0, 0, 3, 3, 4]
+    """
+    nearest = np.arange(len(covered))
+    for shot in np.unique(shots[covered]):
+        frames = np.flatnonzero(shots == shot)
+        candidates = frames[covered[frames]]
+        midpoints = (candidates[:-1] + candidates[1:]) / 2
+        nearest[frames] = candidates[np.searchsorted(midpoints, frames)]
+    return nearest
+
+
+def _choose_pairs(store: Store, covered: np.ndarray, has_tracks: np.ndarray) -> np.ndarray:
+    """Sample the forward frame pairs (K, 2) in which tracks are compared, evenly over all gaps.
+
+    Tracks that skip frames may share no pair with the stored flows, so each stored pair moves to
+    the nearest covered frames. This keeps the long gaps, which alone reveal errors in slow motion.
+
+    Args:
+        store: Preprocessed video.
+        covered: (T,) mask of the frames that the tracker has processed.
+        has_tracks: (T,) mask of the frames in which any track is visible.
+    """
+    nearest = _find_nearest_covered(covered, store.shots)
+    pairs = np.unique(nearest[store.pairs], axis=0)
+    sources, targets = pairs.T
+    pairs = pairs[(sources < targets) & has_tracks[sources] & has_tracks[targets]]
 
     sources, targets = pairs.T
     pairs = pairs[np.lexsort([sources, targets - sources])]
@@ -268,23 +297,27 @@ def _choose_pairs(store: Store, has_tracks: np.ndarray) -> np.ndarray:
 
 
 def _measure_links(tracks: Tracks, store: Store) -> _ImportedLinks:
-    """Compare tracks with a sample of the forward flows."""
+    """Compare tracks with a sample of the forward flows, which are composed where necessary."""
     graph = FlowGraph(store)
     unit = tolerance_scale(store.size)
     xy = store.region.to_processing(tracks.tracks)
     point = number_points(tracks.sigma)
     usable = tracks.visible & np.isfinite(tracks.sigma) & inside(xy, store.size)
+    pairs = _choose_pairs(store, covered=np.isfinite(tracks.sigma).any(0), has_tracks=usable.any(0))
 
     parts = [_ImportedLinks.empty()]
-    for source, target in _choose_pairs(store, usable.any(0)).tolist():
+    for source, target in pairs.tolist():
         same_point = point[:, source] == point[:, target]
         rows = np.flatnonzero(usable[:, source] & usable[:, target] & same_point)
-        if not len(rows) or not graph.has_pair(source, target):
+        if not len(rows):
             continue
 
         start = xy[rows, source]
         end = xy[rows, target]
-        moved, cycle_error = graph.advect(source, target, start)
+        moved, cycle_error = graph.follow(source, target, start)
+        if np.isinf(cycle_error).all():  # no flows connect the frames
+            continue
+
         start_patches = sample_patches(store.frames[source], start)
         end_patches = sample_patches(store.frames[target], np.stack([moved, end]))
         flow_error, track_error = compare_patches(end_patches, start_patches)
