@@ -21,11 +21,12 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="other systems d
 SETTINGS = """device=cpu threads=1 flow.workers=1 objects.provider=none descriptors.provider=none
 data.resolution=0 sampling.num_tracks=200 sampling.tracker=chains""".split()
 QUERIES = [(0, 40, 60), (11, 50, 70)]
+NUM_FRAMES = 24  # a shorter video keeps every frame as a key frame
 
 
 @pytest.fixture(scope="module")
 def preprocessed(tmp_path_factory):
-    video = np.uint8(pan(12, x=1, y=0))
+    video = np.uint8(pan(NUM_FRAMES, x=1, y=0))
     return preprocess_video(
         video, tmp_path_factory.mktemp("run"), config="draft", overrides=SETTINGS
     ).folder
@@ -71,8 +72,8 @@ def test_workers_share_the_full_flow_that_one_of_them_computes(run):
         barrier.wait(60)
         return len(open_full_flow(run).key_frames)
 
-    assert len(run.store.key_frames) < 12
-    assert map_in_workers(count_key_frames) == [12, 12]
+    assert len(run.store.key_frames) < NUM_FRAMES
+    assert map_in_workers(count_key_frames) == [NUM_FRAMES, NUM_FRAMES]
 
 
 def test_workers_are_forked_while_another_thread_decodes_the_video(run, monkeypatch):
