@@ -1,5 +1,6 @@
 """A process that is forked while other threads of its parent are at work."""
 
+import gc
 import multiprocessing
 import os
 import sys
@@ -9,9 +10,11 @@ import time
 import cv2
 import numpy as np
 import pytest
+from footage import ffmpeg
 from numba.core.compiler_lock import global_compiler_lock
 
 from omni.errors import BusyError
+from omni.io.video.source import open_video
 from omni.runtime.kernels import kernel
 from omni.runtime.threads import locked_cache, locked_property, single_threaded_opencv
 from omni.storage.lock import lock_run
@@ -94,3 +97,17 @@ def test_limiting_opencv_does_not_crash_another_thread_of_a_forked_process():
         assert cv2.getNumThreads() == 2
     finally:
         cv2.setNumThreads(previous)
+
+
+def test_decoding_leaves_no_garbage_that_waits_for_threads(tmp_path):
+    path = tmp_path / "clip.avi"  # in RGB, which FFmpeg converts with threads
+    ffmpeg("-f", "lavfi", "-i", "testsrc=s=640x480:d=0.2", "-c:v", "ffv1", "-pix_fmt", "bgr0", path)
+    gc.collect()
+    gc.disable()
+    try:
+        video = open_video(path)
+        list(video.native_frames())
+        next(video.native_frames())
+        run_forked(gc.collect)
+    finally:
+        gc.enable()
