@@ -3,7 +3,6 @@
 Positions are in processing pixels. Shapes: N points, T frames, M times.
 """
 
-from functools import cached_property
 
 import numpy as np
 import torch
@@ -11,6 +10,7 @@ import torch
 from omni.geometry.coords import denormalize, normalize
 from omni.geometry.frame_weights import frame_weights
 from omni.geometry.splines import catmull_rom_weights, evaluate_spline
+from omni.runtime.threads import locked_property
 
 __all__ = ["GlobalAffineMotion"]
 
@@ -27,7 +27,7 @@ class GlobalAffineMotion:
         self.maps = maps.astype(np.float64)
         self.size = size
 
-    @cached_property
+    @locked_property
     def weights(self) -> np.ndarray:
         """Frame weights (T,): 1 while the camera moves, less in pauses; see `frame_weights`."""
         corners = np.array([[-1, 1, -1, 1], [-1, -1, 1, 1], [1, 1, 1, 1]])

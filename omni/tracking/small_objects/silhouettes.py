@@ -12,7 +12,7 @@ gray levels, and their distance is Euclidean. A sample is a pixel of the object'
 
 import math
 from dataclasses import dataclass
-from functools import cached_property, lru_cache
+from functools import lru_cache
 from itertools import product
 
 import cv2
@@ -20,6 +20,7 @@ import numpy as np
 
 from omni.geometry.coords import inside, pixel_centers
 from omni.runtime.kernels import kernel
+from omni.runtime.threads import locked_property
 from omni.tracking.original_frames import OriginalFrames, make_ring
 
 __all__ = ["MIN_CONTRAST", "Silhouette", "find_silhouettes"]
@@ -98,7 +99,7 @@ class Silhouette:
         """Pixels per sample."""
         return 1 << self.level
 
-    @cached_property
+    @locked_property
     def radius(self) -> float:
         """Radius of a disk of the same area, in pixels."""
         return self.spacing * math.sqrt(self.image.sum() / math.pi)
