@@ -213,14 +213,21 @@ READS = {
 @pytest.mark.parametrize("read", READS)
 @pytest.mark.usefixtures("few_nodes")
 def test_each_window_is_loaded_at_most_twice(long_run, read, tmp_path, monkeypatch):
-    loads, load_field, load_tracks = Counter(), loading.load_field, fused_tracker.TrackInterpolator
+    loads = Counter()
+    load_field = loading.load_field
+    load_tracks = fused_tracker.TrackInterpolator
+
+    def count_field(path, *arguments):
+        loads[path] += 1
+        return load_field(path, *arguments)
+
+    def count_tracks(tracks, jacobians, span, video, **options):
+        loads[span] += 1
+        return load_tracks(tracks, jacobians, span, video, **options)
+
+    monkeypatch.setattr(loading, "load_field", count_field)
+    monkeypatch.setattr(fused_tracker, "TrackInterpolator", count_tracks)
     monkeypatch.setattr("omni.tracking.dense.runner.MAX_STRIP_POSITIONS", 2**12)  # several strips
-    monkeypatch.setattr(
-        loading, "load_field", lambda path, *a: loads.update([path]) or load_field(path, *a)
-    )
-    monkeypatch.setattr(
-        fused_tracker, "TrackInterpolator", lambda *a: loads.update([a[2]]) or load_tracks(*a)
-    )
     monkeypatch.setattr("omni.field.windows.MAX_LOADED_FRAMES", 1)
     READS[read](Run(long_run.folder, long_run.config, "cpu"), tmp_path / "d.npz")
     assert sum(isinstance(key, Path) for key in loads) == 5 and max(loads.values()) <= 2, loads
@@ -228,9 +235,7 @@ def test_each_window_is_loaded_at_most_twice(long_run, read, tmp_path, monkeypat
 
 @pytest.mark.slow
 def test_an_interrupted_export_resumes_to_identical_arrays(long_run, tmp_path, monkeypatch):
-    monkeypatch.setattr(
-        "omni.tracking.dense.lattice.CELL_PX", 32.0
-    )  # so that this grid is interpolated
+    monkeypatch.setattr("omni.tracking.dense.lattice.CELL_PX", 32.0)  # interpolates this grid
     options = {"dense": True, "grid": 16, "every": 7, "all_arrays": True}
     omni.export(long_run, tmp_path / "whole.npz", **options)
     convert, calls = TrackPredictor.to_arrays, []

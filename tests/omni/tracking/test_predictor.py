@@ -115,9 +115,10 @@ def test_points_that_leave_the_frame_are_not_visible(predictor, scene):
     assert (result.visible == visible).mean() > 0.9
 
 
-@pytest.mark.parametrize("chunk", [5, 64])
-def test_chunking_does_not_change_results(predictor, fitted, scene, chunk):
-    queries = np.concatenate([make_queries(scene, frame, True)[:6] for frame in (0, 3)])
+def test_chunking_does_not_change_results(predictor, fitted, scene):
+    chunk = 16  # the smallest that the settings allow; the last one holds a single query
+    queries = np.concatenate([make_queries(scene, frame, True)[:11] for frame in (0, 2, 3)])
+    assert len(queries) == 2 * chunk + 1
     whole = predictor.tracks(queries)
     parts, done = make_predictor(fitted.trainer.store, fitted.field, chunk), []
     result = parts.tracks(queries, progress=done.append)
@@ -167,7 +168,7 @@ def test_corrections_leave_the_wrapped_predictor_unchanged(predictor):
     query = (0.0, 20.0, 44.0)
     view = CorrectedPredictor(predictor).with_corrections([Edit("hide", query, 2, 3)])
     assert view.tracks([query]).visible[0].tolist() == [True, True, False, False, True, True]
-    assert explain_track(view, query).invisible_reason[2] == "hidden manually"
+    assert explain_track(view, None, query).invisible_reason[2] == "hidden manually"
     assert view.with_corrections([]).tracks([query]).visible.all()
     assert predictor.tracks([query]).visible.all()
 

@@ -22,13 +22,18 @@ def factory(fitted):
 
 
 @pytest.fixture(scope="module")
-def build(factory, fitted):
-    return partial(factory.build, make_query_config(), fitted.field)
+def field(fitted):
+    return fitted.field
 
 
 @pytest.fixture(scope="module")
-def tracker(factory, fitted):
-    return factory.get_tracker(make_query_config(), fitted.field)
+def build(factory, field):
+    return partial(factory.build, make_query_config(), field)
+
+
+@pytest.fixture(scope="module")
+def tracker(factory, field):
+    return factory.get_tracker(make_query_config(), field)
 
 
 @pytest.fixture(scope="module")
