@@ -3,7 +3,6 @@
 Positions are in processing pixels. Shapes: N points, T frames, M times.
 """
 
-
 import numpy as np
 import torch
 

@@ -59,6 +59,15 @@ def test_ablation_scores_every_variant(run_script, capsys, monkeypatch):
         assert rows[variant]["psnr"] != rows["full"]["psnr"], f"{variant} changes the fit"
 
 
+def test_color_checks_only_remove_confident_errors(run_script, tmp_path):
+    (clip,) = load_clips([Path("tiny.npz")], tmp_path)
+    preprocess_video(clip.frames, "checks", config="draft", overrides=["data.resolution=0"])
+    rows = run_script("color_checks.py --clip checks tiny.npz --tolerance 0.5", settings=[])
+    wrong = {row["checks"]: row["confidently wrong"] for row in rows}
+    assert wrong["both"] <= min(wrong["patch"], wrong["color"]) <= wrong["neither"]
+    assert 0 < wrong["neither"] < rows[0]["positions"]
+
+
 def test_trained_tracker_scores_each_stand_in(run_script):
     rows = run_script("trained_tracker.py --scenes shake")
     scores = {(row["tracker"], row["source"]): row.get("AJ") for row in rows}

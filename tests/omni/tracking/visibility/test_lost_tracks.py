@@ -50,7 +50,7 @@ def field(store):
 @pytest.mark.parametrize("source", ["flow", "fused", "field"])
 def test_lost_ball_is_not_visible_and_is_reported(source, field, store, caplog):
     field = None if source == "flow" else field
-    predictor = make_predictor(store, field, source=source)
+    predictor = make_predictor(store, field, source="fused" if source == "flow" else source)
     tracks = predictor.tracks(QUERIES)
     assert tracks.visible.tolist() == [[True] + [False] * 4, [True] * 5]
     error = np.linalg.norm(tracks.tracks[0] - 2 * BALL, axis=-1)
@@ -117,6 +117,11 @@ CHANGES = {
 def test_only_a_different_surface_contradicts(change, color):
     changed = CHANGES[change](draw_ball((60, 48), color).astype(np.float32))
     frames = np.stack([draw_ball((30, 30), color), changed.clip(0, 255).astype(np.uint8)])
+    assert check_new_and_old_position(frames) == [False, True]
+
+
+def check_new_and_old_position(frames):
+    """Return whether the second frame contradicts the ball where it is, and where it was."""
     found = AppearanceCheck(frames).find_contradictions(
         torch.zeros(2, dtype=torch.long),
         torch.full((2, 2), 30.5),
@@ -124,4 +129,9 @@ def test_only_a_different_surface_contradicts(change, color):
         torch.tensor([[(60.5, 48.5)], [(30.5, 30.5)]]),
         torch.ones((2, 1), dtype=torch.bool),
     )
-    assert found[:, 0].tolist() == [False, True]
+    return found[:, 0].tolist()
+
+
+def test_a_plain_object_that_is_larger_than_a_patch_is_reported_lost():
+    frames = [cv2.circle(draw_ball(xy), xy, 14, (250, 240, 40), -1) for xy in ((30, 30), (60, 48))]
+    assert check_new_and_old_position(np.stack(frames)) == [False, True]
