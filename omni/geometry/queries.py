@@ -37,7 +37,7 @@ def convert_queries(query_points: np.ndarray, order: QueryOrder = "tyx") -> np.n
         >>> convert_queries([[[2, 40, 30]]], "txy").tolist()
         [[2.0, 30.5, 40.5]]
     """
-    points = np.asarray(query_points, np.float32)
+    points = np.array(query_points, np.float32, order="C")  # torch refuses reversed views
     if points.ndim == 3 and len(points) == 1:
         points = points[0]
     if points.ndim != 2 or points.shape[1] != 3 or not np.isfinite(points).all():
@@ -95,7 +95,7 @@ def check_times(times: np.ndarray, num_frames: int) -> np.ndarray:
     Raises:
         OmniError: The times have another shape, are not finite, or are outside the video.
     """
-    times = np.asarray(times, np.float64)
+    times = np.array(times, np.float64, order="C")
     if times.ndim != 1:
         raise OmniError(f"times must have shape (T,), not {times.shape}")
     if len(times) and not (times.min() >= 0 and times.max() <= num_frames - 1):

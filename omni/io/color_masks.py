@@ -1,6 +1,7 @@
 """Convert masks that show each object in a color of its own to labels."""
 
 import logging
+import textwrap
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from pathlib import Path
@@ -55,7 +56,7 @@ def convert_colors(
         np.arange(len(colors)) if np.any(distance) or any(background) else np.array(labels)
     ).astype(np.uint8)
     legend = (f"#{bytes(color).hex()} is {k}" for color, k in zip(colors, labels, strict=True))
-    log.info("labels of the colors in %s: %.200s", path, ", ".join(legend))
+    log.info("labels of the colors in %s: %s", path, textwrap.shorten(", ".join(legend), 200))
     tree = cKDTree(colors)
     converted = {}
     for index, mask in masks.items():

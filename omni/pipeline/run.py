@@ -160,7 +160,9 @@ class Run:
             config = resolve_settings(self.folder)
         if video is not None:
             fingerprint = read_source_record(self.folder).get("fingerprint", video.fingerprint)
-            if fingerprint != video.fingerprint or config.data != self.saved_config.data:
+            is_replaced = fingerprint != video.fingerprint or config.data != self.saved_config.data
+            has_moved = not all(version.is_current() for version in video.versions)
+            if is_replaced or has_moved:
                 video = None
         self._reset(config, video, settings_file)
 
@@ -521,7 +523,11 @@ class Run:
         Args:
             stride: Spacing of the grid in original pixels.
             exact: Whether to track every point as a sparse query, regardless of speed.
+
+        Raises:
+            OmniError: The stride is not positive.
         """
+        check_stride(stride)
         if exact:
             return self.predictor
         dense = self.get_predictor_factory().build(self.config, self.optional_field, stride)

@@ -11,6 +11,7 @@ pixels, in row-major order.
 import json
 import logging
 import re
+import textwrap
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -62,9 +63,9 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
         )
     if empty := [index for index, count in enumerate(counts) if not count]:
         _log.warning(
-            "no track starts in frame %.60s, whose files are empty: Shape of Motion expects tracks "
+            "no track starts in frame %s, whose files are empty: Shape of Motion expects tracks "
             "from the foreground of every frame",
-            ", ".join(stems[index] for index in empty),
+            textwrap.shorten(", ".join(stems[index] for index in empty), 60),
         )
     path.mkdir()
     (path / _INDEX_NAME).write_text(json.dumps(stems), encoding="utf-8")

@@ -4,6 +4,7 @@ A run keeps them in `matches.npz`, in original pixels and with their source fram
 """
 
 import logging
+import textwrap
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
@@ -188,11 +189,11 @@ def _report(tracks: Tracks, store: Store) -> dict[str, float | None]:
     missing = np.flatnonzero(~np.isin(store.timeline.numbers, tracks.timeline.numbers))
     if len(missing):
         log.warning(
-            "the imported tracks cover %d of %d frames, and the other frames (%.60s) use optical "
+            "the imported tracks cover %d of %d frames, and the other frames (%s) use optical "
             "flow alone: give --matches with all frames to cover them",
             store.num_frames - len(missing),
             store.num_frames,
-            store.timeline.format_frames(missing.tolist()),
+            textwrap.shorten(store.timeline.format_frames(missing.tolist()), 60),
         )
     counts = {name: getattr(verdict, name) for name in ("total", "used", "compared", "agreeing")}
     return counts | {"noise_px": verdict.noise, "covered_frames": store.num_frames - len(missing)}

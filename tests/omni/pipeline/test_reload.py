@@ -56,6 +56,13 @@ def test_reloading_keeps_a_moved_video(run, tmp_path):
     assert run.tracks(QUERY).refined
 
 
+def test_reloading_finds_a_moved_video_that_a_command_has_recorded(run, tmp_path):
+    moved = run.video.path.rename(tmp_path / "moved.mp4")
+    preprocess_video(moved, run.folder, config="cpu", overrides=SETTINGS, frames="0-3")
+    run.reload()
+    assert run.tracks(QUERY).refined
+
+
 def test_a_store_is_never_paired_with_other_frames(run):
     stale = omni.load(run.folder)
     preprocess_video(run.folder, frames="3-6", overwrite=True)

@@ -362,3 +362,18 @@ def test_run_without_a_fit_uses_optical_flow(run, tmp_path, caplog):
     main(["visualize", str(run)])
     assert len(open_video(run / "overlay.mp4")) == len(open_video(tmp_path / "v.mp4")) == 6
     assert len(omni.load(run, device="cpu").dense(0, stride=8).tracks) == 48
+
+
+def test_queries_and_times_may_be_reversed_views(run):
+    opened = load(run)
+    queries = np.array([[0, 10, 12], [1, 14, 9]], np.float32)
+    times = np.arange(3.0)
+    expected = opened.tracks(queries, times).tracks[::-1, ::-1]
+    np.testing.assert_allclose(
+        opened.tracks(queries[::-1], times[::-1]).tracks, expected, atol=1e-4
+    )
+
+
+def test_a_pixel_predictor_needs_a_positive_stride(run):
+    with pytest.raises(OmniError, match="stride is 0"):
+        load(run).pixel_predictor(0)

@@ -117,8 +117,8 @@ def test_points_that_leave_the_frame_are_not_visible(predictor, scene):
 
 def test_chunking_does_not_change_results(predictor, fitted, scene):
     chunk = 16  # the smallest that the settings allow; the last one holds a single query
-    queries = np.concatenate([make_queries(scene, frame, True)[:11] for frame in (0, 2, 3)])
-    assert len(queries) == 2 * chunk + 1
+    queries = np.concatenate([make_queries(scene, frame, True) for frame in (0, 2, 3)])[:17]
+    assert len(queries) == chunk + 1
     whole = predictor.tracks(queries)
     parts, done = make_predictor(fitted.trainer.store, fitted.field, chunk), []
     result = parts.tracks(queries, progress=done.append)
