@@ -21,7 +21,7 @@ from omni.geometry.coords import grid_queries, inside, pixel_centers
 from omni.runtime.files import write_atomic
 from scripts.synthetic.scene import Scene
 from scripts.synthetic.scenes import SCENES
-from scripts.synthetic.surfaces import Sheet, Surface, dot
+from scripts.synthetic.surfaces import Cone, Sheet, Surface, dot
 
 __all__ = ["SCENES", "SyntheticClip", "make_clip", "render"]
 
@@ -110,8 +110,11 @@ class SyntheticClip:
 
     def without(self, label: int) -> "SyntheticClip":
         """Render the clip again without the object that has this segmentation label."""
-        objects = tuple(surface for k, surface in enumerate(self.scene.objects, 1) if k != label)
-        return render(replace(self.scene, objects=objects), len(self.video), self.name, self.seed)
+        labeled = zip(self.scene.object_labels, self.scene.objects, strict=True)
+        objects = tuple(surface for other, surface in labeled if other != label)
+        labels = tuple(other for other in self.scene.labels if other != label)
+        scene = replace(self.scene, objects=objects, labels=labels)
+        return render(scene, len(self.video), self.name, self.seed)
 
     @cached_property
     def _flow(self) -> tuple[np.ndarray, np.ndarray]:
@@ -127,8 +130,9 @@ class SyntheticClip:
     def segmentation(self) -> np.ndarray:
         """Object labels (T, H, W) at the pixel centers, starting at 1; the background is 0."""
         first = len(self.scene.background) - 1
-        labels = [np.maximum(hits.index - first, 0).reshape(self.size) for hits in self._hits]
-        return np.stack(labels).astype(np.uint8)
+        numbers = [np.maximum(hits.index - first, 0).reshape(self.size) for hits in self._hits]
+        labels = np.array([0, *self.scene.object_labels], np.uint8)
+        return labels[np.stack(numbers)]
 
     @property
     def flow_fwd(self) -> np.ndarray:
@@ -219,9 +223,9 @@ def make_clip(
 
 def render(scene: Scene, frames: int, name: str = "scene", seed: int = 0) -> SyntheticClip:
     """Render the first `frames` frames of a scene."""
-    return SyntheticClip(
-        name, seed, scene, np.stack([_render_frame(scene, t) for t in range(frames)])
-    )
+    noise_rng = np.random.default_rng((seed, 2))
+    video = np.stack([_render_frame(scene, t, noise_rng) for t in range(frames)])
+    return SyntheticClip(name, seed, scene, video)
 
 
 def _cast_rays(scene: Scene, xy: np.ndarray, t: float) -> Hits:
@@ -229,8 +233,9 @@ def _cast_rays(scene: Scene, xy: np.ndarray, t: float) -> Hits:
     origin, directions = scene.camera.rays(xy, t)
     depth, index = np.full(len(xy), np.inf), np.full(len(xy), -1)
     material = np.zeros((len(xy), 3))
+    squared_norm = dot(directions, directions)
     for surface_index, surface in enumerate(scene.surfaces):
-        candidates = _cull_rays(surface, origin, directions, t)
+        candidates = _cull_rays(surface, origin, directions, squared_norm, t)
         hit_depth, hit_material = surface.intersect(origin, directions[candidates], t)
         closer = hit_depth < depth[candidates]
         rows = candidates[closer]
@@ -243,13 +248,12 @@ def _cast_rays(scene: Scene, xy: np.ndarray, t: float) -> Hits:
 
 
 def _cull_rays(
-    surface: Surface, origin: np.ndarray, directions: np.ndarray, t: float
+    surface: Surface, origin: np.ndarray, directions: np.ndarray, squared_norm: np.ndarray, t: float
 ) -> np.ndarray:
     """Return the indices of the rays that intersect the bounding sphere of a surface."""
     if not np.isfinite(surface.radius):
         return np.arange(len(directions))
     offset = surface.position(t) - origin
-    squared_norm = dot(directions, directions)
     scaled_distance = (offset @ offset) * squared_norm - (directions @ offset) ** 2
     return np.flatnonzero(scaled_distance <= surface.radius**2 * squared_norm)
 
@@ -268,8 +272,8 @@ def _project_hits(scene: Scene, hits: Hits, t: float) -> tuple[np.ndarray, np.nd
     return xy, visible
 
 
-def _render_frame(scene: Scene, t: float) -> np.ndarray:
-    """Render a uint8 frame (H, W, 3) with antialiasing and motion blur."""
+def _render_frame(scene: Scene, t: float, noise_rng: np.random.Generator) -> np.ndarray:
+    """Render a uint8 frame (H, W, 3) with antialiasing, motion blur and sensor noise."""
     centers = pixel_centers(scene.camera.size).reshape(-1, 2).astype(np.float64)
     offsets = np.tile(SAMPLE_OFFSETS_PX, (BLUR_SAMPLE_FACTOR if scene.shutter else 1, 1))
     times = t + scene.shutter * ((np.arange(len(offsets)) + 0.5) / len(offsets) - 0.5)
@@ -277,6 +281,8 @@ def _render_frame(scene: Scene, t: float) -> np.ndarray:
     for offset, time in zip(offsets, times, strict=True):
         image += _shade_hits(scene, _cast_rays(scene, centers + offset, time), time)
     image *= 255 / len(offsets) * scene.gain(t)
+    if scene.noise:
+        image += noise_rng.normal(0, scene.noise, image.shape)
     return image.clip(0, 255).round().astype(np.uint8).reshape(*scene.camera.size, 3)
 
 
@@ -306,9 +312,21 @@ def _compute_lighting(
     material: np.ndarray,
     t: float,
 ) -> np.ndarray:
-    """Compute the diffuse brightness (N,) of material points, with soft circular shadows."""
+    """Compute the diffuse brightness (N,) of material points, with shadows.
+
+    The default light gives every solid a soft, circular shadow.
+    """
     points, normals = surface.to_world(material, t), surface.normal(material, t)
     facing = dot(normals, scene.camera.position(t) - points)
+    if scene.lamps:
+        front_normals = np.sign(facing)[:, None] * normals
+        casters = [solid for solid, _ in solids if isinstance(solid, Cone) and solid is not surface]
+        # Only cones cast shadows, which would otherwise fall through a table onto the floor.
+        if any(surface is other for other in scene.background):
+            casters = []
+        direct = sum(lamp.illuminate(points, front_normals, casters, t) for lamp in scene.lamps)
+        return AMBIENT_BRIGHTNESS + direct
+
     diffuse = np.maximum(np.sign(facing) * (normals @ LIGHT_DIRECTION), 0)
     shadow = np.ones(len(points))
     for other, position in solids:

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 import numpy as np
 
 from scripts.synthetic import textures
+from scripts.synthetic.lamps import Lamp
 from scripts.synthetic.surfaces import Camera, Motion, Sheet, Surface
 
 WALL_Z = 7.0
@@ -34,10 +35,13 @@ class Scene:
     Attributes:
         camera: Pinhole camera.
         background: Surfaces with segmentation label 0.
-        objects: Surfaces with segmentation labels 1, 2, and so on.
+        objects: Surfaces with segmentation labels 1, 2, and so on, unless `labels` is given.
         shading: Strength of the lighting, from 0 (flat colors) to 1 (diffuse with soft shadows).
         shutter: Exposure time in frames, which determines the motion blur.
         gain: RGB gain over time.
+        labels: Segmentation label of each of `objects`, so that the parts of a body can share one.
+        lamps: Lights that replace the default light. Their shadows fall only on `objects`.
+        noise: Standard deviation of the sensor noise, in gray levels.
     """
 
     camera: Camera
@@ -46,6 +50,14 @@ class Scene:
     shading: float = 1.0
     shutter: float = 0.0
     gain: Motion = Motion((1.0, 1.0, 1.0))
+    labels: tuple[int, ...] = ()
+    lamps: tuple[Lamp, ...] = ()
+    noise: float = 0.0
+
+    @property
+    def object_labels(self) -> tuple[int, ...]:
+        """Segmentation label of each of `objects`."""
+        return self.labels or tuple(range(1, len(self.objects) + 1))
 
     @property
     def surfaces(self) -> tuple[Surface, ...]:

@@ -37,7 +37,15 @@ from scripts.synthetic.scene import (
     rectangle_outline,
     star_outline,
 )
+from scripts.synthetic.subtle_motion import (
+    make_belt_scene,
+    make_creep_scene,
+    make_sheet_scene,
+    make_tail_scene,
+    make_turntable_scene,
+)
 from scripts.synthetic.surfaces import Box, Camera, Ellipsoid, Motion, Ripple, Sheet
+from scripts.synthetic.tabletop import make_moving_tabletop_scene, make_tabletop_scene
 
 __all__ = [
     "SCENES",
@@ -294,5 +302,12 @@ SCENES: dict[str, Callable[[tuple[int, int], np.random.Generator], Scene]] = {
     "patterns": make_pattern_scene,
     "wheels": make_wheel_scene,
     "rests": make_delayed_motion_scene,
+    "tabletop": make_tabletop_scene,
+    "tabletop_moving": make_moving_tabletop_scene,
+    "belt": make_belt_scene,
+    "turntable": make_turntable_scene,
+    "sheet": make_sheet_scene,
+    "creep": make_creep_scene,
+    "tail": make_tail_scene,
 }
 """Maps scene names to functions that build a scene from a frame size and a random generator."""

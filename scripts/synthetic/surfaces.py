@@ -10,15 +10,31 @@ frames. N is the number of rays or points.
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import cache
 
 import numpy as np
 from scipy.spatial.transform import Rotation
 
 from scripts.synthetic.textures import Texture
 
-__all__ = ["Box", "Camera", "Ellipsoid", "Joint", "Motion", "Ripple", "Sheet", "Surface", "dot"]
+__all__ = [
+    "Box",
+    "Camera",
+    "Cone",
+    "Ellipsoid",
+    "Joint",
+    "Motion",
+    "Ripple",
+    "Sheet",
+    "Surface",
+    "Trajectory",
+    "dot",
+]
 
 NEAR_DEPTH = 0.05
+
+Trajectory = Callable[[float], np.ndarray]
+"""A vector (3,) as a function of time, such as a `Motion` or a `Joint`."""
 
 
 @dataclass(frozen=True)
@@ -110,8 +126,8 @@ class Surface(ABC):
     """
 
     texture: Texture
-    position: Motion | Joint = Motion()
-    rotation: Motion = Motion()
+    position: Trajectory = Motion()
+    rotation: Trajectory = Motion()
     repeats: float = 1.0
 
     @property
@@ -232,6 +248,93 @@ class Box(Surface):
 
 
 @dataclass(frozen=True)
+class Cone(Surface):
+    """A rigid, closed, truncated cone around the body's y axis, with body-frame coordinates.
+
+    Attributes:
+        half_length: Distance from the body origin to each flat end.
+        end_radii: Radii of the ends at negative and at positive y.
+    """
+
+    half_length: float = 0.5
+    end_radii: tuple[float, float] = (0.5, 0.5)
+
+    @classmethod
+    def between(
+        cls, texture: Texture, start: Trajectory, end: Trajectory, end_radii: tuple[float, float]
+    ) -> "Cone":
+        """Create a limb between two moving points, whose distance must be constant."""
+
+        def position(t: float) -> np.ndarray:
+            return (start(t) + end(t)) / 2
+
+        def rotation(t: float) -> np.ndarray:
+            shortest_turn, _ = Rotation.align_vectors(end(t) - start(t), (0, 1, 0))
+            return shortest_turn.as_rotvec()
+
+        half_length = float(np.linalg.norm(end(0) - start(0))) / 2
+        return cls(
+            texture, cache(position), cache(rotation), half_length=half_length, end_radii=end_radii
+        )
+
+    @property
+    def radius(self) -> float:
+        """Radius of a sphere that bounds the surface at all times, in scene units."""
+        return float(np.hypot(self.half_length, max(self.end_radii)))
+
+    def locate_ends(self, t: float) -> np.ndarray:
+        """Return the world positions (2, 3) of the centers of the two ends."""
+        return self.to_world(self.half_length * np.array([[0, -1, 0], [0, 1, 0]]), t)
+
+    def intersect(  # noqa: D102
+        self, origin: np.ndarray, directions: np.ndarray, t: float
+    ) -> tuple[np.ndarray, np.ndarray]:
+        origin, directions = self._rays_to_body_frame(origin, directions, t)
+        x, y, z = origin
+        dx, dy, dz = directions.T
+
+        # On the side, x^2 + z^2 = radius(y)^2, which gives a depth^2 + 2 b depth + c = 0.
+        a = dx**2 + dz**2 - (self._slope * dy) ** 2
+        b = x * dx + z * dz - self._radius_at(y) * self._slope * dy
+        c = x**2 + z**2 - self._radius_at(y) ** 2
+        near_end_y = np.copysign(self.half_length, y)
+        with np.errstate(divide="ignore", invalid="ignore"):  # a miss fails the tests below
+            side_depth = (-b - np.sqrt(b**2 - a * c)) / a
+            hits_side = np.abs(y + side_depth * dy) <= self.half_length
+            end_depth = (near_end_y - y) / dy
+            off_axis = np.hypot(x + end_depth * dx, z + end_depth * dz)
+            hits_end = off_axis <= self._radius_at(near_end_y)
+
+        side_depth[~hits_side] = np.inf
+        end_depth[~hits_end] = np.inf
+        depth = np.minimum(side_depth, end_depth)
+        depth[depth < NEAR_DEPTH] = np.inf
+        return depth, origin + _zero_if_infinite(depth)[:, None] * directions
+
+    def deform(self, material: np.ndarray, t: float) -> np.ndarray:  # noqa: D102
+        return material
+
+    def texture_coordinates(self, material: np.ndarray) -> np.ndarray:  # noqa: D102
+        x, y, z = material.T
+        return np.stack([np.arctan2(z, x) / (2 * np.pi), y * self.repeats], axis=-1)
+
+    def normal(self, material: np.ndarray, t: float) -> np.ndarray:  # noqa: D102
+        x, y, z = material.T
+        local = np.stack([x, -self._slope * self._radius_at(y), z], axis=-1)
+        on_end = np.isclose(np.abs(y), self.half_length)
+        local[on_end] = material[on_end] * (0, 1, 0)
+        return _normalize_rows(local) @ _rotation_matrix(self.rotation, t).T
+
+    @property
+    def _slope(self) -> float:
+        start_radius, end_radius = self.end_radii
+        return (end_radius - start_radius) / (2 * self.half_length)
+
+    def _radius_at(self, y: np.ndarray) -> np.ndarray:
+        return sum(self.end_radii) / 2 + self._slope * y
+
+
+@dataclass(frozen=True)
 class Ripple:
     """A non-rigid in-plane motion `p = u + sum_k a_k sin(k . u - w t + phase)`.
 
@@ -339,7 +442,7 @@ def dot(a: np.ndarray, b: np.ndarray) -> np.ndarray:
     return np.einsum("ni,ni->n", a, b)
 
 
-def _rotation_matrix(rotation: Motion, t: float) -> np.ndarray:
+def _rotation_matrix(rotation: Trajectory, t: float) -> np.ndarray:
     return Rotation.from_rotvec(rotation(t)).as_matrix()
 
 

@@ -81,7 +81,7 @@ def test_flow_is_the_displacement_of_tracks_and_valid_where_they_stay_visible(na
         moved = tracks[:, t + 1] - tracks[:, t]
         np.testing.assert_allclose(clip.flow_fwd[t, row, column], moved, atol=1e-3)
         np.testing.assert_array_equal(clip.flow_valid[t, row, column], visible[:, t + 1])
-    assert np.abs(clip.flow_fwd).max() > 0.3, "nothing moves"
+    assert np.abs(clip.flow_fwd).max() > (0.03 if name == "creep" else 0.3), "nothing moves"
 
 
 @pytest.mark.parametrize("name", select_scenes("demo", "cloth", "bars", "blocks"))
