@@ -11,7 +11,9 @@ from torch import Tensor
 from tqdm import tqdm
 
 from omni.preprocess.flow import tensors
+from omni.preprocess.flow.dis import DisFlow
 from omni.preprocess.flow.exposure import match_exposure
+from omni.preprocess.flow.foreground import estimate_around_changes
 from omni.preprocess.flow.outlines import OutlineMotion
 from omni.preprocess.flow.pairs import (
     CACHED_FRAMES,
@@ -126,10 +128,14 @@ class FlowWriter:
                 return provider.estimate_frames(shared, initial)
             with torch_threads(1):
                 prepared = list(map(prepare_pair, group, initial))
+            static = [self._background.has_static_camera(*pairs[k].tolist()) for k in group]
             if remote is None:
-                return provider.estimate_batch(prepared)
+                return _estimate(provider, prepared, [], static)
             images = [] if originals is None else [np.asarray(originals[pairs[k]]) for k in group]
-            batches = [(prepared[k], images[k]) for k in chunk_slices(len(group), provider.batch)]
+            batches = [
+                (prepared[k], images[k], static[k])
+                for k in chunk_slices(len(group), provider.batch)
+            ]
             return list(chain.from_iterable(remote.map(_estimate, batches)))
 
         def compose_initial(group: Sequence[int]) -> list[Tensor | None]:
@@ -197,8 +203,14 @@ def _estimate(
     provider: FlowProvider,
     pairs: Sequence[ImagePair],
     originals: Sequence[np.ndarray],
+    has_static_camera: Sequence[bool],
 ) -> list[np.ndarray]:
     """Estimate the flows of one batch, with the further inputs that the provider can use."""
     if isinstance(provider, RaftFlow):
         return provider.estimate_batch(pairs, originals)
+    if isinstance(provider, DisFlow):
+        return [
+            estimate_around_changes(provider, pair) if is_static else provider.estimate(*pair)
+            for pair, is_static in zip(pairs, has_static_camera, strict=True)
+        ]
     return provider.estimate_batch(pairs)

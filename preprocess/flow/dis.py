@@ -22,7 +22,7 @@ from omni.preprocess.flow.smoothing import smooth_flow
 from omni.preprocess.flow.variational import refine_flow
 from omni.preprocess.flow.warp import median_filter_flow, resize_flow
 
-__all__ = ["DisFlow", "SearchFlow", "sharpen_flow"]
+__all__ = ["DisFlow", "SearchFlow", "estimate_small_motion", "sharpen_flow"]
 
 FramePair = tuple[Frame, Frame]
 
@@ -144,6 +144,20 @@ class SearchFlow:
     def estimate_batch(self, pairs: Sequence[ImagePair]) -> list[np.ndarray]:
         """Estimate the flow of each `(image1, image2, flow_init)` in turn."""
         return [self.estimate(*pair) for pair in pairs]
+
+
+def estimate_small_motion(
+    image1: np.ndarray, image2: np.ndarray, flow_init: np.ndarray | None = None
+) -> np.ndarray:
+    """Estimate smooth flow of a few pixels, in about a tenth of the time of `DisFlow`.
+
+    See `FlowProvider.estimate` for the arguments and the result.
+    """
+    height, width = image1.shape[:2]
+    frames, pad = _pad_frames(image1, image2)
+    start = np.zeros((height, width, 2), np.float32) if flow_init is None else flow_init
+    flow = _smooth_flow(frames, _initialize_flow(frames, _pad(start, pad)), *_LIGHT_SMOOTHING)
+    return np.ascontiguousarray(flow[:height, :width])
 
 
 def sharpen_flow(

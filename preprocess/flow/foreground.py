@@ -1,22 +1,48 @@
-"""Optical flow of images that show an object on a uniform background, as cutouts do."""
+"""Run an expensive flow method only in the box around the foreground of two images.
+
+In a cutout, the foreground is the object on its uniform background. With a static camera, it is
+whatever differs between the images. There is one box, because separate ones could cut a fast object
+off from its destination, or the edges of a plain object from its interior.
+
+`_PX` constants apply at a 256 px short side.
+"""
 
 from collections.abc import Sequence
 
 import cv2
 import numpy as np
 
+from omni.geometry.coords import length, tolerance_scale
+from omni.preprocess.flat_regions import square_gradient
+from omni.preprocess.flow.dis import estimate_small_motion
 from omni.preprocess.flow.provider import FlowProvider, ImagePair
+from omni.preprocess.flow.texture import extract_texture, find_matching_texture
 
-__all__ = ["ForegroundFlow"]
+__all__ = ["ForegroundFlow", "estimate_around_changes"]
 
-MARGIN_PX = 8
-"""Width of the background that is kept around the object."""
+OBJECT_MARGIN = 8
+"""Width of the background that is kept around the object of a cutout, in its pixels."""
+
+CHANGE_MARGIN_PX = 16
+"""Width of the unchanged image that is kept around the changes, and at least as many pixels."""
+
+NOISE_GRAY_LEVELS = 5.0
+"""Difference between two denoised images that is no change."""
+
+SMALL_MOTION = 1.0
+"""Motion, in pixels, that is left to the cheap estimate."""
+
+MIN_CHANGED_PIXELS = 4
+"""Area of the smallest change that counts."""
+
+MAX_BOX_FRACTION = 0.8
+"""Area of the box, relative to the image, above which it saves less than the cheap flow costs."""
+
+_Box = tuple[slice, slice]
 
 
 class ForegroundFlow:
-    """Flow provider that runs another one only on the box around the object in both images.
-
-    Outside that box, the flow at its border is repeated.
+    """Flow provider for cutouts. Outside the box around the object, it repeats the box's border.
 
     Args:
         provider: Flow method that accepts images of any size, one pair at a time.
@@ -33,16 +59,12 @@ class ForegroundFlow:
     ) -> np.ndarray:
         """Estimate `(h, w, 2)` float32 flow in pixels; see `FlowProvider.estimate`."""
         height, width = image1.shape[:2]
-        x, y, columns, rows = cv2.boundingRect(_find_foreground(image1) | _find_foreground(image2))
-        left = max(x - MARGIN_PX, 0)
-        right = min(x + columns + MARGIN_PX, width)
-        top = max(y - MARGIN_PX, 0)
-        bottom = min(y + rows + MARGIN_PX, height)
-        box = np.s_[top:bottom, left:right]
-        start = None if flow_init is None else flow_init[box].copy()
-        flow = self._provider.estimate(image1[box].copy(), image2[box].copy(), start)
+        rows, columns = _find_box(_find_object(image1) | _find_object(image2), OBJECT_MARGIN)
+        flow = _estimate_in_box(self._provider, (image1, image2, flow_init), (rows, columns))
+        below = height - rows.stop
+        beside = width - columns.stop
         return cv2.copyMakeBorder(
-            flow, top, height - bottom, left, width - right, cv2.BORDER_REPLICATE
+            flow, rows.start, below, columns.start, beside, cv2.BORDER_REPLICATE
         )
 
     def estimate_batch(self, pairs: Sequence[ImagePair]) -> list[np.ndarray]:
@@ -50,8 +72,75 @@ class ForegroundFlow:
         return [self.estimate(*pair) for pair in pairs]
 
 
-def _find_foreground(image: np.ndarray) -> np.ndarray:
+def estimate_around_changes(provider: FlowProvider, pair: ImagePair) -> np.ndarray:
+    """Estimate the flow of a static camera: by a provider where the images differ, else cheaply.
+
+    Args:
+        provider: Flow method that accepts images of any size.
+        pair: Two images of the same exposure, and the initial flow.
+
+    Returns:
+        `(h, w, 2)` float32 flow in pixels. It keeps creep and vibration outside the changes too.
+    """
+    image1, image2, _ = pair
+    margin = round(CHANGE_MARGIN_PX * max(1, tolerance_scale(image1.shape[:2])))
+    changed = _find_changes(image1, image2)
+    if changed[_find_box(changed, margin)].size > MAX_BOX_FRACTION * changed.size:
+        return provider.estimate(*pair)
+
+    flow = estimate_small_motion(*pair)
+    changed |= _find_faint_motion(pair, flow, _find_box(changed, margin), margin)
+    if changed.any():
+        box = _find_box(changed, margin)
+        flow[box] = _estimate_in_box(provider, pair, box)
+    return flow
+
+
+def _estimate_in_box(provider: FlowProvider, pair: ImagePair, box: _Box) -> np.ndarray:
+    image1, image2, flow_init = pair
+    start = None if flow_init is None else flow_init[box].copy()
+    return provider.estimate(image1[box].copy(), image2[box].copy(), start)
+
+
+def _find_box(mask: np.ndarray, margin: int) -> _Box:
+    """Return the rows and columns around a uint8 mask (h, w), with a margin in pixels."""
+    height, width = mask.shape
+    x, y, num_columns, num_rows = cv2.boundingRect(mask)
+    rows = slice(max(y - margin, 0), min(y + num_rows + margin, height))
+    columns = slice(max(x - margin, 0), min(x + num_columns + margin, width))
+    return rows, columns
+
+
+def _find_object(image: np.ndarray) -> np.ndarray:
     """Return a uint8 mask (h, w) of the pixels that differ from the usual color of the border."""
     border = np.concatenate([image[0], image[-1], image[:, 0], image[:, -1]])
     background = np.median(border, 0)
     return cv2.bitwise_not(cv2.inRange(image, background - 1, background + 1))
+
+
+def _find_changes(image1: np.ndarray, image2: np.ndarray) -> np.ndarray:
+    """Return a uint8 mask (h, w) of the differences that noise and small motion do not explain."""
+    first = cv2.GaussianBlur(image1.astype(np.float32), (0, 0), 1)
+    second = cv2.GaussianBlur(image2.astype(np.float32), (0, 0), 1)
+    red, green, blue = cv2.split(cv2.absdiff(first, second))
+    difference = np.maximum(np.maximum(red, green), blue)
+    gradient = np.sqrt(square_gradient(cv2.cvtColor(first, cv2.COLOR_RGB2GRAY)))
+    changed = difference > NOISE_GRAY_LEVELS + SMALL_MOTION * gradient
+
+    _, regions, statistics, _ = cv2.connectedComponentsWithStats(changed.view(np.uint8))
+    is_large = statistics[:, cv2.CC_STAT_AREA] >= MIN_CHANGED_PIXELS
+    return (changed & is_large[regions]).view(np.uint8)
+
+
+def _find_faint_motion(pair: ImagePair, flow: np.ndarray, box: _Box, side: int) -> np.ndarray:
+    """Return a uint8 mask (h, w) of the squares outside a box whose texture moves with a flow.
+
+    A faint texture, as on a conveyor belt, can move far without much change of color.
+    """
+    square = np.ones((side, side), np.uint8)
+    moves = (length(flow) > SMALL_MOTION).view(np.uint8)
+    moves[box] = 0
+    if cv2.erode(moves, square).any():
+        image1, image2, _ = pair
+        moves &= find_matching_texture(extract_texture(image1), extract_texture(image2), flow)
+    return cv2.morphologyEx(moves, cv2.MORPH_OPEN, square)

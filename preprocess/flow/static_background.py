@@ -109,6 +109,10 @@ class StaticBackground:
             lambda t: _high_pass(_blur_to_gray(frames[t])), CACHED_FRAMES
         )
 
+    def has_static_camera(self, source: int, target: int) -> bool:
+        """Return whether the camera has the usual position of its shot in both of two frames."""
+        return self._segment_frame(source) is not None and self._segment_frame(target) is not None
+
     def zero_static_flow(self, source: int, target: int, flow: np.ndarray) -> np.ndarray:
         """Return a copy of `flow` that is zero on overlays and on the static background.
 

@@ -1,8 +1,9 @@
 import numpy as np
 from flow_images import make_texture
+from scipy.ndimage import shift
 
 from omni.preprocess.flow.dis import DisFlow
-from omni.preprocess.flow.foreground import ForegroundFlow
+from omni.preprocess.flow.foreground import ForegroundFlow, estimate_around_changes
 
 
 def place_object(x, y):
@@ -27,3 +28,19 @@ def test_images_without_an_object_have_no_flow():
     image = np.zeros((48, 48, 3), np.uint8)
     flow = ForegroundFlow(DisFlow()).estimate(image, image)
     assert flow.shape == (48, 48, 2) and np.abs(flow).max() < 0.1
+
+
+def test_a_static_camera_pays_for_the_moving_object_and_keeps_the_creep_around_it(monkeypatch):
+    first = make_texture((128, 192))
+    second = np.rint(shift(first.astype(float), (0, 0.1, 0), mode="nearest")).clip(0, 255)
+    second = second.astype(np.uint8)
+    first[50:80, 30:60] = second[47:77, 36:66] = 255 - make_texture((30, 30))
+    areas = []
+    estimate = DisFlow.estimate
+    monkeypatch.setattr(
+        DisFlow, "estimate", lambda *args: areas.append(args[1].size) or estimate(*args)
+    )
+    flow = estimate_around_changes(DisFlow(), (first, second, None))
+    assert sum(areas) < first.size / 4
+    assert np.median(np.abs(flow[50:80, 30:60] - (6, -3))) < 0.1
+    np.testing.assert_allclose(flow[:, 110:].mean((0, 1)), (0.1, 0), atol=0.02)
