@@ -51,6 +51,7 @@ from omni.storage.stage import (
     KEY_FRAMES,
     MASKS,
     OBJECTS,
+    SURFACES,
 )
 from omni.storage.store import Store
 
@@ -66,6 +67,7 @@ _PROGRESS_UNITS = {
     "masks": "frames",
     "key_frames": "frames",
     "descriptors": "frames",
+    "surfaces": "frames",
     "objects": "frames",
     "flow": "pairs",
     "evidence": "pairs",
@@ -151,7 +153,10 @@ class Job:
         self.keys["descriptors"] = self._descriptors_key(weights)
         self.keys["evidence"] = self._evidence_key(provider)
         self.keys["chained"] = CHAINED.key(self.keys, config) if config.flow.chain else ""
+        self.keys["surfaces"] = self._surfaces_key()
         self.keys["objects"], self.segmentation_weights = self._plan_objects()
+        if not self.keys["objects"]:  # SAM 2 is unavailable
+            self.keys["surfaces"] = ""
         has_objects = self.keys["objects"] and config.objects.provider != "none"
         has_cutouts = has_objects and config.objects.cutouts
         self.keys["cutouts"] = CUTOUTS.key(self.keys, config) if has_cutouts else ""
@@ -279,6 +284,13 @@ class Job:
             return ""
         return DESCRIPTORS.key(self.keys, self.config, self._video_key, name, *self.chosen_frames)
 
+    def _surfaces_key(self) -> str:
+        """Return the key of the plain surfaces, which only automatic segmentation finds."""
+        config = self.config.objects
+        if self.keys["masks"] or config.provider == "none" or not config.static_surfaces:
+            return ""
+        return SURFACES.key(self.keys, self.config, published_name("sam2"))
+
     def _plan_objects(self) -> tuple[str, Weights | None]:
         """Return the key of the segmentation stage, and SAM 2's weights if it still needs them."""
         config = self.config.objects
@@ -290,7 +302,9 @@ class Job:
         if config.provider == "none":  # keep the labels that an application has asked for
             is_kept = self.store.has("objects", key) and not self.store.tracks_objects
             return key if is_kept else "", None
-        if self.store.has("objects", key) or (keys["masks"] and self._has_complete_masks()):
+        has_surfaces = not keys["surfaces"] or self.store.has("surfaces", keys["surfaces"])
+        is_finished = has_surfaces and self.store.has("objects", key)
+        if is_finished or (keys["masks"] and self._has_complete_masks()):
             return key, None
         download = not self._finished_offline("objects")
         weights = self.segmentation_weights or segmentation_weights(config, download=download)
@@ -315,8 +329,9 @@ class Job:
             arrays["key_frames"] = shape[:1], np.bool_
         if self.config.flow.chain:
             arrays["chained"] = arrays["flow"]
-        if self.keys["objects"]:
-            arrays["objects"] = shape, np.uint8
+        for name in ("surfaces", "objects"):
+            if self.keys[name]:
+                arrays[name] = shape, np.uint8
         if self.extractor:
             descriptor_shape = self.source.num_frames, *self.extractor.shape(self.region.extent)
             arrays["descriptors"] = descriptor_shape, np.int8

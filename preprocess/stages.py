@@ -32,9 +32,14 @@ from omni.preprocess.flow.static_background import StaticBackground
 from omni.preprocess.flow.tensors import centers_like, upload
 from omni.preprocess.job import Job
 from omni.preprocess.key_frames import MAX_KEY_FRACTION, choose_key_frames
-from omni.preprocess.objects.stage import load_segmentation_network, write_object_labels
+from omni.preprocess.objects.stage import (
+    load_segmentation_network,
+    make_segmenter,
+    write_object_labels,
+)
 from omni.preprocess.parallel import NETWORK_THREAD_BYTES, run_items, worker_count
 from omni.preprocess.shots import assign_shot_ids, find_dissolves
+from omni.preprocess.surfaces.stage import write_surface_labels
 from omni.runtime.chunking import AdaptiveChunker
 from omni.runtime.threads import count_threads, map_in_order, run_tasks, torch_threads
 from omni.storage.codec import FLOW_SCALE, PairMaps, encode_descriptors, pack_consistency
@@ -354,15 +359,21 @@ def write_chained(job: Job) -> None:
 
 
 def write_objects(job: Job) -> None:
-    """Label the given objects in every frame or, without masks, find the moving ones."""
-    if not job.keys["objects"] or job.store.has("objects", job.keys["objects"]):
+    """Label the given objects in every frame or, without masks, the surfaces and moving objects."""
+    if not job.keys["objects"]:
         return
-    weights = job.segmentation_weights
-    load = (
-        partial(load_segmentation_network, weights, job.device, job.store.size) if weights else None
-    )
-    threads = count_threads(NETWORK_THREAD_BYTES) if weights and job.device == "cpu" else 1
-    fill = partial(write_object_labels, job.store, load, job.config.objects.limit, threads)
+    segmenter = None
+    if weights := job.segmentation_weights:
+        load = partial(load_segmentation_network, weights, job.device, job.store.size)
+        threads = count_threads(NETWORK_THREAD_BYTES) if job.device == "cpu" else 1
+        segmenter = make_segmenter(job.store, load, threads)
+    if segmenter is not None and job.keys["surfaces"]:
+        fill_surfaces = partial(write_surface_labels, job.store, segmenter)
+        job.run_stage("surfaces", job.source.num_frames, fill_surfaces)
+
+    if job.store.has("objects", job.keys["objects"]):
+        return
+    fill = partial(write_object_labels, job.store, segmenter, job.config.objects.limit)
     job.run_stage("objects", job.source.num_frames, fill)
     objects = job.store.objects
     found: set[int] = set()

@@ -117,8 +117,8 @@ class FlowConfig:
     """Move enclosed regions of one color with their outlines. Switch it off if such an outline is
     that of a shadow, a light or a window."""
     zero_static_background: StrictBool = True
-    """Set the flow to zero on the unchanged background of a static camera. Switch it off for very
-    faint, slow motion."""
+    """Set the flow to zero on the unchanged background of a static camera, and run DIS only
+    around what changes. Switch it off for very faint, slow motion."""
     detect_overlays: StrictBool = True
     """Treat uniform regions that never change as bars or logos, which rest and hide the scene."""
 
@@ -150,6 +150,9 @@ class ObjectConfig:
     cutouts: Annotated[Int, Field(ge=0, le=254)] = 2
     """Average number of objects per frame that get their own optical flow, which takes about half
     as long as that of the whole frame. Those with the least reliable flow come first."""
+    static_surfaces: StrictBool = True
+    """Find plain surfaces that do not move, such as a table, and keep their points in place under
+    shadows and beside passing objects. Given masks switch this off."""
 
 
 @settings_section("model.")

@@ -4,7 +4,7 @@ A position is a weighted mean of three paths. Two are the flow chains from both 
 carry any shake and vibration. Each misses the track in the other key frame by a closure error. That
 error is subtracted along a linear ramp, and the larger it is, the less weight the chain has. The
 third, steady path moves at a constant speed once camera motion is removed, and fills in for hidden
-points.
+points and for those on static surfaces, whose flow follows shadows.
 
 Shapes: M tracks, F frames from one key frame to the next. Positions are in processing pixels.
 `_PX` constants apply at a 256 px short side.
@@ -18,7 +18,7 @@ import numpy as np
 from omni.correspondences.flow.graph import FlowGraph
 from omni.correspondences.imported.step import ImportedStep
 from omni.correspondences.imported.verification import align_frames
-from omni.correspondences.interface import MIN_SIGMA_PX, FrameQueries, Selection
+from omni.correspondences.interface import MIN_SIGMA_PX, SURFACE, FrameQueries, Selection
 from omni.correspondences.long_tracks import MAX_TRACKED_CONFIDENCE, MAX_VALUE_PX, LongTracks
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.geometry.coords import inside, length, tolerance_scale
@@ -139,6 +139,7 @@ def _fill_interval(tracks: LongTracks, frames: range, scene: SceneAnalysis) -> N
     # Average the three paths. The steady one gets the weight that the chains leave.
     paths = np.array([forward.xy, backward.xy])
     weights = np.array([forward.weight, backward.weight])
+    weights *= tracks.source.numpy() != SURFACE
     weights /= STEADY_WEIGHT + weights.sum(0)
     mean = steady + (weights[..., None] * (paths - steady)).sum(0)
     squared_offsets = length(paths - mean) ** 2

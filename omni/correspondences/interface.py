@@ -25,6 +25,7 @@ __all__ = [
     "REDETECTED",
     "SILHOUETTE",
     "STATIC",
+    "SURFACE",
     "TRACK_SOURCES",
     "UNKNOWN_SIGMA_PX",
     "FrameQueries",
@@ -40,6 +41,7 @@ TRACK_SOURCES = (
     "re-detected",
     "object cutout",
     "imported tracks",
+    "static surface",
     "long tracks",
     "field",
     "silhouette",
@@ -63,6 +65,9 @@ CUTOUT = TRACK_SOURCES.index("object cutout")
 
 IMPORTED = TRACK_SOURCES.index("imported tracks")
 """Source: the tracks of another tracker."""
+
+SURFACE = TRACK_SOURCES.index("static surface")
+"""Source: the path of a plain, static surface, on which colors show only the light."""
 
 LONG_TRACKS = TRACK_SOURCES.index("long tracks")
 """Source of a query's track: the long tracks around it."""
@@ -103,6 +108,12 @@ class FrameQueries(ArrayRecord):
 
     frames: np.ndarray
     xy: np.ndarray
+
+    @staticmethod
+    def from_frames(points: dict[int, np.ndarray]) -> "FrameQueries":
+        """Concatenate positions (n, 2), which are given by frame."""
+        frames = np.repeat(list(points), [len(xy) for xy in points.values()])
+        return FrameQueries(frames, np.vstack(list(points.values()), dtype=np.float32))
 
 
 @dataclass

@@ -9,14 +9,12 @@ from collections.abc import Callable
 import cv2
 import numpy as np
 
-from omni.correspondences.interface import FrameQueries
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.geometry.coords import length, pixel_centers, transform_points
 
 __all__ = [
     "count_points",
     "get_adjacent_frame",
-    "join_points",
     "list_start_frames",
     "sample_points",
 ]
@@ -99,13 +97,6 @@ def count_points(frames: range, size: tuple[int, int], total: float, limit: int)
 def get_adjacent_frame(t: int) -> int:
     """Return the previous frame, or the next one at the start of the video."""
     return t - 1 if t else 1
-
-
-def join_points(points: dict[int, np.ndarray]) -> FrameQueries:
-    """Concatenate positions (n, 2), which are given by frame."""
-    counts = [len(xy) for xy in points.values()]
-    frames = np.repeat(list(points), counts)
-    return FrameQueries(frames, np.vstack(list(points.values())))
 
 
 def _weigh_parallax(xy: np.ndarray, moved: np.ndarray) -> np.ndarray:

@@ -12,7 +12,6 @@ from omni.correspondences.interface import FrameQueries, Selection
 from omni.correspondences.point_sampling import (
     count_points,
     get_adjacent_frame,
-    join_points,
     list_start_frames,
     sample_points,
 )
@@ -78,7 +77,11 @@ def seed_tracks(
     gap_frames = list_start_frames(frames, offset=2)
     num_gap_points = _count_gap_points(frames, store.size, total)
     num_random_points = math.ceil(FIRST_SET_FRACTION * num_gap_points)
-    add(join_points({t: sample_points(scene, t, num_random_points, rng) for t in random_frames}))
+    add(
+        FrameQueries.from_frames(
+            {t: sample_points(scene, t, num_random_points, rng) for t in random_frames}
+        )
+    )
 
     if tracker.imported is not None:
         limit = round(IMPORTED_FRACTION * len(seeds[0]))
@@ -90,7 +93,9 @@ def seed_tracks(
         known = Selection.concatenate(tracks)
         round_frames = gap_frames[round_index::NUM_GAP_ROUNDS]
         add(
-            join_points({t: _fill_gaps(scene, known, t, num_gap_points, rng) for t in round_frames})
+            FrameQueries.from_frames(
+                {t: _fill_gaps(scene, known, t, num_gap_points, rng) for t in round_frames}
+            )
         )
     return FrameQueries.concatenate(seeds), Selection.concatenate(tracks)
 

@@ -3,10 +3,12 @@
 A flow chain follows any motion, but it drifts and ends at occluders. The other two do neither, but
 hold only for some points.
 
-1. The path that preserves the colors of the point best wins. Pauses count little, and the static
-   scene is favored if the chain agrees with it.
-2. A wide patch tells whether a seemingly static point creeps or vibrates, as its chain claims.
-3. The confidence falls with the color error and with the doubts that the flow raises.
+1. A point on a plain, static surface moves with that surface, unless its chain follows a texture.
+   Colors cannot decide there, because a chain that follows a shadow preserves them better.
+2. Elsewhere, the path that preserves the colors of the point best wins. Pauses count little, and
+   the static scene is favored if the chain agrees with it.
+3. A wide patch tells whether a seemingly static point creeps or vibrates, as its chain claims.
+4. The confidence falls with the color error and with the doubts that the flow raises.
 
 Shapes: N points, K paths, T frames. Positions are in processing pixels, and color errors in noise
 levels. `_PX` constants apply at a 256 px short side.
@@ -27,11 +29,13 @@ from omni.correspondences.interface import (
     MIN_SIGMA_PX,
     OWN,
     STATIC,
+    SURFACE,
     FrameQueries,
     Selection,
 )
 from omni.correspondences.scene.analysis import SceneAnalysis
-from omni.geometry.coords import inside, length, tolerance_scale
+from omni.correspondences.scene.surfaces import SurfacePaths
+from omni.geometry.coords import inside, length, locate_pixels, tolerance_scale
 from omni.geometry.frame_weights import frame_weights, sample_weighted_frames
 from omni.geometry.gaps import bridge_gaps
 
@@ -113,6 +117,12 @@ STATIC_SIGMA_PX = 0.7
 OPPOSED_SIGMA_PX = 1.5
 """Standard deviation of a static path that the local flow opposes, if its colors match."""
 
+SURFACE_CONFIDENCE = 0.95
+"""Confidence of a point where the label of its static surface shows it, in any light."""
+
+COVERED_FACTOR = 0.3
+"""Factor on the confidence of such a point where the label of an object covers it."""
+
 MAX_SIGMA_PX = 20.0
 """Standard deviation of a lost chain."""
 
@@ -157,7 +167,58 @@ def select_tracks(scene: SceneAnalysis, queries: FrameQueries, may_be_static: bo
     close = agrees[:, None] | (length(chain - xy) < RESOLUTION_PX * scale)
     seems_static = best != _CHAIN_PATH
     _restore_small_motion(scene, queries, xy, chain, close & strict & seems_static[:, None])
-    return _rate_paths(scene, queries, chains, xy, sources[best])
+    source = sources[best]
+
+    rows, surface = _find_surface_paths(scene, queries, chain, strict)
+    if not len(rows):
+        return _rate_paths(scene, queries, chains, xy, source)
+
+    xy[rows] += bridge_gaps(surface.xy - xy[rows], surface.is_valid)
+    source[rows] = np.where(surface.is_fixed, STATIC, CAMERA)
+    tracks = _rate_paths(scene, queries, chains, xy, source)
+    by_labels = _rate_by_labels(scene, queries.subset(rows), tracks.subset(rows))
+    tracks.update(rows, surface.is_valid, by_labels)
+    return tracks
+
+
+def _find_surface_paths(
+    scene: SceneAnalysis, queries: FrameQueries, chain: np.ndarray, strict: np.ndarray
+) -> tuple[np.ndarray, SurfacePaths]:
+    """Return the rows (n,) of the points that move with a static surface, and their paths."""
+    surfaces = scene.static_surfaces
+    rows = np.flatnonzero(surfaces.look_up(queries.frames, queries.xy))
+    on_surfaces = queries.subset(rows)
+    paths = surfaces.compute_paths(on_surfaces)
+    if not len(rows):
+        return rows, paths
+
+    # A frame counts by the motion that the chain claims there, however small all of it is.
+    weight = strict[rows] * paths.is_valid * length(chain[rows] - paths.xy)
+    is_plain = ~surfaces.follows_texture(on_surfaces, chain[rows], weight)
+    return rows[is_plain], paths.subset(is_plain)
+
+
+def _rate_by_labels(scene: SceneAnalysis, queries: FrameQueries, tracks: Selection) -> Selection:
+    """Rate tracks on static surfaces by the labels at their positions, wherever there is one."""
+    store = scene.store
+    surfaces = scene.static_surfaces
+    times = np.arange(store.num_frames)
+    own_label = surfaces.look_up(queries.frames, queries.xy)
+    shown = surfaces.look_up(times, tracks.xy) == own_label[:, None]
+    shown &= inside(tracks.xy, store.size)
+    tracks.confidence[shown] = SURFACE_CONFIDENCE
+    tracks.visibility[shown] = SURFACE_CONFIDENCE
+
+    if store.objects is not None:
+        covered = store.objects[times, *locate_pixels(tracks.xy, store.size)] > 0
+        tracks.confidence[covered] *= COVERED_FACTOR
+        tracks.visibility[covered] *= COVERED_FACTOR
+
+    # The path is that of the whole surface, so it is no less certain behind an occluder.
+    sigma = np.where(tracks.source == STATIC, CONFIRMED_SIGMA_PX, STATIC_SIGMA_PX)
+    tracks.sigma = np.minimum(tracks.sigma, sigma * tolerance_scale(store.size))
+    tracks.source[:] = SURFACE
+    return tracks
 
 
 def _rate_paths(

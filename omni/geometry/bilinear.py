@@ -8,6 +8,7 @@ from typing import Any
 
 import numpy as np
 import torch
+from scipy.ndimage import map_coordinates
 from torch import Tensor
 
 from omni.geometry.splines import locate_cells
@@ -16,6 +17,7 @@ from omni.runtime.kernels import as_input, inline_kernel, kernel
 __all__ = [
     "sample_color",
     "sample_colors",
+    "sample_image",
     "sample_plane",
     "sample_vector",
     "sample_video",
@@ -96,6 +98,12 @@ def sample_plane(
     return _blend(
         values[top + a], values[top + b], values[bottom + a], values[bottom + b], right, down
     )
+
+
+def sample_image(image: np.ndarray, xy: np.ndarray) -> np.ndarray:
+    """Return the values (...) of a float image (h, w) at positions (..., 2), without a kernel."""
+    indices = np.moveaxis(xy, -1, 0)[::-1] - 0.5
+    return map_coordinates(image, indices, order=1, mode="nearest")
 
 
 def sample_colors(image: np.ndarray, xy: np.ndarray, offsets: np.ndarray) -> np.ndarray:

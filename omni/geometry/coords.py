@@ -127,12 +127,16 @@ def inside(xy: Array, size: tuple[int, int]) -> Array:
     return (x >= 0) & (x <= size[1]) & (y >= 0) & (y <= size[0])
 
 
-def locate_pixels(xy: Tensor, size: tuple[int, int]) -> tuple[Tensor, Tensor]:
+def locate_pixels(xy: Array, size: tuple[int, int]) -> tuple[Array, Array]:
     """Return the row and the column (...) of positions (..., 2), clamped to `size` (H, W).
 
     >>> [int(index) for index in locate_pixels(torch.tensor([7.9, -3.0]), (4, 10))]
     [0, 7]
     """
+    if isinstance(xy, np.ndarray):
+        row = np.fmin(np.fmax(xy[..., 1], 0), size[0] - 1)  # unlike `clip`, these replace NaN
+        column = np.fmin(np.fmax(xy[..., 0], 0), size[1] - 1)
+        return row.astype(np.int64), column.astype(np.int64)
     x, y = xy.nan_to_num().unbind(-1)
     return y.clamp(0, size[0] - 1).long(), x.clamp(0, size[1] - 1).long()
 

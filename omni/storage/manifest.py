@@ -110,12 +110,17 @@ class _CutoutsMeta(_Record):
     cutouts: list[_CutoutRecord]
 
 
+class _SurfacesMeta(_Record):
+    static: list[Annotated[int, Field(ge=1, le=254)]]
+
+
 _META_BY_STAGE: dict[str, type[_Record]] = {
     "frames": _FramesMeta,
     "key_frames": _KeyFramesMeta,
     "flow": _FlowMeta,
     "evidence": _ConsistencyMeta,
     "descriptors": _DescriptorsMeta,
+    "surfaces": _SurfacesMeta,
     "cutouts": _CutoutsMeta,
 }
 
@@ -292,6 +297,7 @@ def describes_arrays(manifest: dict[str, Any], load_array: Callable[[str], np.nd
         expected: dict[str, tuple[tuple[int, ...], Any]] = {
             "frames": ((count, *size, 3), np.uint8),
             "masks": ((count, *size), np.uint8),
+            "surfaces": ((count, *size), np.uint8),
             "objects": ((count, *size), np.uint8),
             "flow": ((num_pixels, 2), np.int16),
             "chained": ((num_pixels, 2), np.int16),

@@ -107,13 +107,15 @@ FLOW = Stage(
     (FRAMES,),
     tuple(f"flow.{name}" for name in ("pairs", "max_gap", *REPAIRS)),
     indirect=(*(f"flow.{name}" for name in _PROVIDER), *KEY_FRAMES.settings),
+    version=2,
 )
 EVIDENCE = Stage("evidence", (FLOW, MASKS), ("flow.cycle_threshold", "flow.appearance_threshold"))
 CHAINED = Stage("chained", (EVIDENCE,), indirect=("flow.chain",))
-OBJECTS = Stage("objects", (EVIDENCE,), ("objects.limit",), indirect=("objects.provider",))
+SURFACES = Stage("surfaces", (EVIDENCE,), indirect=("objects.provider", "objects.static_surfaces"))
+OBJECTS = Stage("objects", (EVIDENCE, SURFACES), ("objects.limit",), indirect=("objects.provider",))
 GIVEN_OBJECTS = Stage("objects", (MASKS, FLOW))  # replaces OBJECTS if there are masks
 CUTOUTS = Stage("cutouts", (OBJECTS, EVIDENCE), ("objects.cutouts",))
-PREPROCESSING = FRAMES, MASKS, DESCRIPTORS, FLOW, EVIDENCE, CHAINED, OBJECTS, CUTOUTS
+PREPROCESSING = FRAMES, MASKS, DESCRIPTORS, FLOW, EVIDENCE, CHAINED, SURFACES, OBJECTS, CUTOUTS
 
 # Another tracker. Its tracks may also come from a file, so their key is their checksum.
 TRACKER = Stage("tracker", (FRAMES,), ("seed", "sampling.num_tracks"))
@@ -123,9 +125,9 @@ MATCHES = Stage("matches")
 WINDOWS = Stage("windows", (EVIDENCE,), ("model.window",))
 LONG_TRACKS = Stage(
     "long_tracks",
-    (WINDOWS, CHAINED, DESCRIPTORS, OBJECTS, CUTOUTS, MATCHES),
+    (WINDOWS, CHAINED, DESCRIPTORS, SURFACES, OBJECTS, CUTOUTS, MATCHES),
     ("seed", "sampling.num_tracks", "sampling.tracker", *(f"tracking.{n}" for n in _TRACKER)),
-    version=3,
+    version=4,
 )
 FIT = Stage("fit", (LONG_TRACKS,), ("model", "sampling", "loss", "optim", "flow.cycle_threshold"))
 
@@ -135,7 +137,7 @@ UNFITTED_TRACKS = Stage(
     (*PREPROCESSING, LONG_TRACKS),
     ("data.fps", "tracking"),
     indirect=("output.grid", "output.frame"),
-    version=1,
+    version=2,
 )
 TRACKS = Stage("tracks", (UNFITTED_TRACKS, FIT), ("output.source",))
 DENSE = Stage("dense", (TRACKS,), ("output.frame",))

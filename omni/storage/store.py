@@ -334,6 +334,20 @@ class Store:
         return self._load_array("objects") if "objects" in self.manifest["stages"] else None
 
     @property
+    def static_surface_labels(self) -> list[int]:
+        """The labels that `read_static_surfaces` can return."""
+        return self.meta("surfaces")["static"] if "surfaces" in self.manifest["stages"] else []
+
+    def read_static_surfaces(self, t: int) -> np.ndarray:
+        """Return the (h, w) uint8 labels of the plain, static surfaces of a frame; 0 elsewhere."""
+        static = self.static_surface_labels
+        if not static:
+            return np.zeros(self.size, np.uint8)
+        table = np.zeros(256, np.uint8)
+        table[static] = static
+        return table[self._load_array("surfaces")[t]]
+
+    @property
     def labels(self) -> np.ndarray | None:
         """Labels (T, h, w) by which users select objects: `objects`, or else `masks`."""
         return self.masks if self.objects is None else self.objects

@@ -1,14 +1,18 @@
-"""The uncertainty of queries that no texture surrounds, as on a green screen or in a clear sky.
+"""The uncertainty of queries whose motion no texture measures.
 
-Within the convex hull of a frame's texture, motion is measured or interpolated. Outside, it is
-extrapolated, and the sources of a track agree only because they share that guess. A backdrop may
-be static or move with the object in front of it, so its error is a fraction of its displacement.
+All sources of such a track agree only because they share a guess, so sigma must cover that guess:
+
+- Outside the convex hull of a frame's texture, as on a green screen or in a clear sky, even the
+  camera's motion is extrapolated. The error is a fraction of the whole displacement.
+- In a large plain area, flow follows shadows and whatever passes. The error is a fraction of the
+  displacement relative to the camera, unless the area has an outline of its own: that of an object,
+  a static surface or a flat region.
 
 Shapes: N queries, M times, E edges of a hull. Positions are in processing pixels.
 """
 
-from dataclasses import replace
-from functools import cache
+from dataclasses import dataclass, replace
+from functools import cache, partial
 
 import cv2
 import numpy as np
@@ -16,12 +20,19 @@ import torch
 from scipy.spatial import ConvexHull
 from torch import Tensor
 
+from omni.correspondences.interface import IMPORTED, SURFACE
 from omni.correspondences.scene.analysis import SceneAnalysis
-from omni.geometry.coords import tolerance_scale
-from omni.preprocess.flat_regions import square_gradient
+from omni.geometry.bilinear import sample_image
+from omni.geometry.coords import pixel_centers, tolerance_scale
+from omni.geometry.records import ArrayRecord
+from omni.preprocess.flat_regions import find_flat_regions, square_gradient
+from omni.preprocess.flow.texture import extract_texture, find_matching_texture, find_plain_pixels
+from omni.runtime.threads import locked_cache
+from omni.storage.store import UNKNOWN_LABEL
 from omni.tracking.interface import TrackEstimate
+from omni.tracking.visibility.rules import Origins
 
-__all__ = ["TextureHulls", "add_extrapolation_error"]
+__all__ = ["Extrapolation", "TextureSupport"]
 
 BLUR_SIGMA_PX = 1.5
 """Smoothing that removes the noise, at a 256 px short side."""
@@ -35,43 +46,133 @@ WINDOW_RADIUS_PX = 4
 MAX_RELATIVE_ERROR = 0.5
 """Limit on sigma as a fraction of the displacement, which puts zero motion at two sigmas."""
 
+PLAIN_WINDOW_PX = 33
+"""Side of the window over which plain pixels are counted, at a 256 px short side."""
 
-class TextureHulls:
-    """The convex hull of the texture in each frame of a video, computed on first use."""
+PLAIN_FRACTIONS = 0.3, 0.6
+"""Fractions of plain pixels in that window between which a query becomes unsupported. Thin shadows
+count as texture, so even a plain table has some."""
+
+EDGE_GRAY_LEVELS = 16
+"""Contrast within three pixels at which a plain area ends."""
+
+NUM_CACHED_FRAMES = 16
+"""Number of frames whose plain areas are kept."""
+
+
+@dataclass
+class Extrapolation(ArrayRecord):
+    """How far the motion of N queries is from being measured.
+
+    Attributes:
+        hull_distance: (N,) distances outside the hull of the texture, in radii of the hull.
+        plainness: (N,) from 0 near texture or within an outline, to 1 in a large plain area.
+    """
+
+    hull_distance: Tensor
+    plainness: Tensor
+
+
+class TextureSupport:
+    """The parts of each frame of a video in which motion is measured, found on first use."""
 
     def __init__(self, scene: SceneAnalysis):
+        self._scene = scene
         self._find_edges = cache(lambda t: _find_edges(scene.store.frames[t], scene.overlay))
+        self._get_plainness = locked_cache(partial(_measure_plainness, scene), NUM_CACHED_FRAMES)
 
-    def measure_distance(self, frames: np.ndarray, xy: np.ndarray) -> np.ndarray:
-        """Return how far (N,) points (N, 2) of frames (N,) lie outside, in radii of the hull."""
-        distance = np.zeros(len(xy), np.float32)
+    def measure(self, frames: np.ndarray, xy: Tensor) -> Extrapolation:
+        """Rate queries (N, 2) in frames (N,), and return tensors on their device."""
+        points = xy.cpu().numpy()
+        distance = np.zeros(len(points), np.float32)
+        plainness = np.zeros(len(points), np.float32)
         for t in np.unique(frames).tolist():
             rows = frames == t
-            x, y = xy[rows].T[..., None]
+            x, y = points[rows].T[..., None]
             normal_x, normal_y, offset = self._find_edges(t)
             distance[rows] = (normal_x * x + normal_y * y + offset).max(1, initial=0)
-        return distance
+            plainness[rows] = sample_image(self._get_plainness(t), points[rows])
+        return Extrapolation(
+            torch.from_numpy(distance).to(xy.device), torch.from_numpy(plainness).to(xy.device)
+        )
+
+    def raise_sigma(
+        self,
+        origins: Origins,
+        extrapolation: Extrapolation,
+        frames: np.ndarray,
+        tracks: TrackEstimate,
+    ) -> TrackEstimate:
+        """Return tracks in frames (M,) whose sigma covers the motion that is only extrapolated."""
+        displacement = (tracks.xy - origins.xy[:, None]).norm(dim=-1)
+        relative_error = extrapolation.hull_distance.clamp(max=MAX_RELATIVE_ERROR)
+        sigma = relative_error[:, None] * displacement
+
+        # A large object can bias the camera's motion, so staying in place needs no support either.
+        from_static = (tracks.xy - self._move_with_camera(origins, frames)).norm(dim=-1)
+        unsupported = extrapolation.plainness[:, None] * torch.minimum(displacement, from_static)
+        has_other_evidence = (tracks.source == IMPORTED) | (tracks.source == SURFACE)
+        unsupported *= ~has_other_evidence.any(-1)
+        sigma = torch.maximum(sigma, MAX_RELATIVE_ERROR * unsupported)
+
+        is_raised = sigma > tracks.sigma  # the error ellipse then becomes a circle
+        return replace(
+            tracks,
+            sigma=torch.maximum(sigma, tracks.sigma),
+            aspect=tracks.aspect.masked_fill(is_raised, 1),
+            correlation=tracks.correlation.masked_fill(is_raised, 0),
+        )
+
+    def _move_with_camera(self, origins: Origins, frames: np.ndarray) -> Tensor:
+        """Return the positions (N, M, 2) that origins have in frames (M,) if they are static."""
+        camera = self._scene.camera
+        xy = origins.xy.cpu().numpy()
+        starts = origins.frame.cpu().numpy()
+        stabilized = np.empty_like(xy[:, None])
+        for t in np.unique(starts).tolist():
+            stabilized[starts == t] = camera.stabilize(xy[starts == t, None], t)
+        return torch.from_numpy(camera.restore(stabilized, frames)).to(origins.xy)
 
 
-def add_extrapolation_error(
-    tracks: TrackEstimate, origins: Tensor, distance: Tensor
-) -> TrackEstimate:
-    """Raise the sigma of tracks where their motion is extrapolated.
+def _measure_plainness(scene: SceneAnalysis, t: int) -> np.ndarray:
+    """Return `Extrapolation.plainness` (h, w) at each pixel of a frame."""
+    store = scene.store
+    texture = extract_texture(store.frames[t])
+    plain = find_plain_pixels(texture) & ~scene.overlay
+    # Even a faint texture measures motion if the next frame confirms it.
+    for other in (t + 1, t - 1):
+        if plain.any() and scene.flow_graph.has_pair(t, other):
+            pixels = pixel_centers(store.size)
+            moved, _ = scene.flow_graph.advect(t, other, pixels.reshape(-1, 2))
+            flow = moved.reshape(pixels.shape) - pixels
+            plain &= ~find_matching_texture(texture, extract_texture(store.frames[other]), flow)
+            break
 
-    Args:
-        tracks: Tracks at M times.
-        origins: (N, 2) positions of their queries.
-        distance: (N,) result of `TextureHulls.measure_distance`.
-    """
-    displacement = (tracks.xy - origins[:, None]).norm(dim=-1)
-    sigma = distance.clamp(max=MAX_RELATIVE_ERROR)[:, None] * displacement
-    is_raised = sigma > tracks.sigma  # the error ellipse then becomes a circle
-    return replace(
-        tracks,
-        sigma=torch.maximum(sigma, tracks.sigma),
-        aspect=tracks.aspect.masked_fill(is_raised, 1),
-        correlation=tracks.correlation.masked_fill(is_raised, 0),
-    )
+    side = round(PLAIN_WINDOW_PX * max(1, tolerance_scale(store.size)))
+    fraction = cv2.blur(plain.astype(np.float32), (side, side))
+    plainness = np.interp(fraction, PLAIN_FRACTIONS, (0, 1)).astype(np.float32)
+    plainness = _spread_to_edges(plainness, store.frames[t], side)
+
+    if store.tracked_labels is not None:
+        plainness[~np.isin(store.tracked_labels[t], (0, UNKNOWN_LABEL))] = 0
+    if plainness.any():
+        for region in find_flat_regions(store.frames[t]):
+            x, y = region.pixels.T
+            plainness[y, x] = 0
+    return plainness
+
+
+def _spread_to_edges(plainness: np.ndarray, frame: np.ndarray, distance: int) -> np.ndarray:
+    """Extend plain areas (h, w) up to the objects next to them, whose texture is not theirs."""
+    if not plainness.any():
+        return plainness
+    neighborhood = np.ones((3, 3), np.uint8)
+    contrast = cv2.morphologyEx(cv2.blur(frame, (3, 3)), cv2.MORPH_GRADIENT, neighborhood)
+    is_open = contrast.max(-1) < EDGE_GRAY_LEVELS
+    spread = plainness * is_open
+    for _ in range(distance):
+        spread = cv2.dilate(spread, neighborhood) * is_open
+    return np.maximum(plainness, spread)
 
 
 def _find_textureless(frame: np.ndarray, overlay: np.ndarray) -> np.ndarray:

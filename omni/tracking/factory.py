@@ -12,7 +12,7 @@ from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.field.motion import MotionField
 from omni.tracking.dense.lattice import Lattice, choose_cell_side
 from omni.tracking.dense.runner import DenseRunner
-from omni.tracking.extrapolation import TextureHulls
+from omni.tracking.extrapolation import TextureSupport
 from omni.tracking.interface import WindowTracker
 from omni.tracking.original_frames import OriginalFrames
 from omni.tracking.predictor import TrackPredictor
@@ -82,7 +82,7 @@ class PredictorFactory:
         steps = QuerySteps(
             store=self._scene.store,
             tracker=self.get_tracker(config, field),
-            texture_hulls=TextureHulls(self._scene),
+            texture_support=TextureSupport(self._scene),
             refiner=refiner,
             small_objects=small_objects,
             rules=self._rules,

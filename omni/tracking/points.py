@@ -10,6 +10,7 @@ import torch
 from torch import Tensor
 
 from omni.geometry.records import ArrayRecord
+from omni.tracking.extrapolation import Extrapolation
 from omni.tracking.interface import TrackerState
 from omni.tracking.refinement.refiner import Templates
 from omni.tracking.small_objects.tracker import Pursuits
@@ -59,7 +60,7 @@ class Points(ArrayRecord, Generic[TrackerState]):
         miss: (N, 2) offsets of the queries from the tracks of their origins. They are 0 unless a
             query lies between two frames; see `omni.tracking.subframe`.
         origin_sigma: (N,) standard deviations of the origins, which are 0 in the same case.
-        texture_distance: (N,) result of `TextureHulls.measure_distance` for the origins.
+        extrapolation: How far the origins are from any texture that measures their motion.
         state: What the `WindowTracker` knows of the queries in this window.
         forward_exit: State of the refinement in the window's last frame.
         backward_exit: State of the refinement in its first frame.
@@ -71,7 +72,7 @@ class Points(ArrayRecord, Generic[TrackerState]):
     origins: Origins
     miss: Tensor
     origin_sigma: Tensor
-    texture_distance: Tensor
+    extrapolation: Extrapolation
     state: TrackerState
     forward_exit: Exit
     backward_exit: Exit

@@ -33,7 +33,7 @@ import torch
 from torch import Tensor
 
 from omni.storage.store import Store
-from omni.tracking.extrapolation import TextureHulls, add_extrapolation_error
+from omni.tracking.extrapolation import TextureSupport
 from omni.tracking.interface import TrackerState, TrackEstimate, WindowTracker
 from omni.tracking.points import Exit, Points
 from omni.tracking.refinement.refiner import Refinement, Refiner, Templates, list_waypoints
@@ -55,7 +55,7 @@ class QuerySteps(Generic[TrackerState]):
     Attributes:
         store: The preprocessed video.
         tracker: Locates the queries by the long tracks, the field, or both.
-        texture_hulls: Parts of each frame in which motion can be measured.
+        texture_support: Parts of each frame in which motion can be measured.
         refiner: Aligns patches in the original frames. None if refinement is off or the video is
             missing.
         small_objects: Tracks the objects that optical flow misses. None if that is off, or without
@@ -65,7 +65,7 @@ class QuerySteps(Generic[TrackerState]):
 
     store: Store
     tracker: WindowTracker[TrackerState]
-    texture_hulls: TextureHulls
+    texture_support: TextureSupport
     refiner: Refiner | None
     small_objects: SmallObjectTracker | None
     rules: VisibilityRules
@@ -134,12 +134,11 @@ class QuerySteps(Generic[TrackerState]):
         """
         frames = np.rint(times).astype(int)
         origins = Origins(torch.from_numpy(times).to(xy.device), xy)
-        texture_distance = self.texture_hulls.measure_distance(frames, xy.cpu().numpy())
         return Points(
             origins=origins,
             miss=torch.zeros_like(xy),
             origin_sigma=torch.zeros_like(xy[:, 0]),
-            texture_distance=torch.from_numpy(texture_distance).to(xy.device),
+            extrapolation=self.texture_support.measure(frames, xy),
             state=self.tracker.start(home, xy, frames),
             forward_exit=Exit.make_pending(origins),
             backward_exit=Exit.make_pending(origins),
@@ -218,7 +217,9 @@ class QuerySteps(Generic[TrackerState]):
     ) -> TrackEstimate:
         """Track points to frames (F,), at the processing resolution."""
         tracks = self.tracker.track(points.state, window, frames)
-        return add_extrapolation_error(tracks, points.origins.xy, points.texture_distance)
+        return self.texture_support.raise_sigma(
+            points.origins, points.extrapolation, frames, tracks
+        )
 
     def _refine(
         self,

@@ -15,14 +15,17 @@ from omni.preprocess.objects.discovery import ObjectMasks, discover_objects, fin
 from omni.preprocess.objects.interpolation import MaskInterpolator
 from omni.preprocess.objects.motion import MotionDetector, MotionEvidence
 from omni.preprocess.objects.regions import fraction_inside, merge_labels, resize_mask
-from omni.preprocess.objects.segmenter import Course, FrameMask, Segmenter, split_shots
+from omni.preprocess.objects.segmenter import (
+    Course,
+    FrameMask,
+    Segmenter,
+    choose_segmented_frames,
+    split_shots,
+)
 from omni.runtime.threads import map_in_order
 from omni.storage.store import UNKNOWN_LABEL, Store
 
 __all__ = ["label_moving_objects"]
-
-SEGMENTED_SPACING_FRAMES = 4
-"""Largest distance between segmented frames."""
 
 MAX_IDLE_WINDOWS = 3
 """Number of consecutive windows in which an object may be hidden or at rest before it ends."""
@@ -64,8 +67,9 @@ def label_moving_objects(
     for windows in split_shots(store.shots):
         active: dict[int, _ActiveObject] = {}
         for frames in windows:
-            segmenter.retain({seen.t for o in active.values() for seen in (o.anchor, o.latest)})
-            segmented = _choose_segmented_frames(frames)
+            segmented = choose_segmented_frames(frames)
+            remembered = {seen.t for o in active.values() for seen in (o.anchor, o.latest)}
+            segmenter.retain({*remembered, *segmented})  # the surfaces may have encoded the latter
             evidence = dict(zip(segmented, map_in_order(detector.measure, segmented), strict=True))
             if not done[frames].all():
                 known = _continue_objects(segmenter, active, list(evidence), limit)
@@ -74,16 +78,11 @@ def label_moving_objects(
                 interpolated = interpolator.interpolate(objects, frames)
                 scores = dict(zip(available, interpolated, strict=False))
                 for t in frames:
-                    labels[t] = merge_labels({k: maps[t] for k, maps in scores.items()}, store.size)
+                    merged = merge_labels({k: maps[t] for k, maps in scores.items()}, store.size)
+                    labels[t] = merged * (store.read_static_surfaces(t) == 0)
             next_label = max(next_label, *(int(labels[t].max()) + 1 for t in frames))
             active = _update_objects(active, labels, evidence)
             yield frames
-
-
-def _choose_segmented_frames(frames: list[int]) -> list[int]:
-    """Return evenly spaced frames, including the first and the last."""
-    count = 1 + -(-(len(frames) - 1) // SEGMENTED_SPACING_FRAMES)
-    return [frames[round(k)] for k in np.linspace(0, len(frames) - 1, count)]
 
 
 def _continue_objects(

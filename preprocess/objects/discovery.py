@@ -24,10 +24,9 @@ from omni.preprocess.objects.regions import (
     dilate_square,
     erode_square,
     fraction_inside,
-    resize_mask,
     split_regions,
 )
-from omni.preprocess.objects.segmenter import Course, FrameMask, Segmenter
+from omni.preprocess.objects.segmenter import FrameMask, Segmenter
 
 __all__ = ["ObjectMasks", "discover_objects", "find_moving_frames"]
 
@@ -105,7 +104,7 @@ def discover_objects(
         if not proposals or len(rejected) == MAX_REJECTIONS:
             break
         best = proposals.pop(0)
-        masks = _follow_proposal(segmenter, best, list(evidence))
+        masks = segmenter.follow_both_ways(FrameMask(best.t, best.mask), list(evidence))
         if sum(f.is_static_occluder(masks[t]) for t, f in evidence.items()) >= MIN_DECIDING_FRAMES:
             # SAM 2 may have joined an object behind the occluder to it, which is tried again.
             rejected.append({t: evidence[t].dominant_part(mask) for t, mask in masks.items()})
@@ -167,19 +166,6 @@ def _trim(
     if fraction_inside(new, evidence.moving) < MIN_MOVING_FRACTION:
         return None
     return Proposal(proposal.t, new, proposal.score * fraction_inside(proposal.mask, new) ** 0.5)
-
-
-def _follow_proposal(segmenter: Segmenter, proposal: Proposal, segmented: list[int]) -> ObjectMasks:
-    """Follow a proposal forward and backward through the segmented frames."""
-    anchors = [segmenter.memorize(FrameMask(proposal.t, proposal.mask))]
-    masks = {proposal.t: proposal.mask}
-    start = segmented.index(proposal.t)
-    courses = [
-        Course(frames, anchors) for frames in (segmented[start + 1 :], segmented[:start][::-1])
-    ]
-    for logits in segmenter.follow(courses):
-        masks |= {t: resize_mask(values, proposal.mask.shape) for t, values in logits.items()}
-    return {t: masks[t] for t in segmented}
 
 
 def _is_lasting(masks: ObjectMasks) -> bool:

@@ -27,7 +27,7 @@ def fill_labels(
 
     Args:
         store: Store with finished flow.
-        known: Ascending frames that have labels, which include the key frames.
+        known: Ascending frames that have labels. Adjacent flow must connect those between them.
         labels: (T, h, w) uint8 labels.
         done: (T,) bool frames that an earlier attempt has finished.
     """

@@ -11,11 +11,13 @@ Maps have the shape (r, c) of a reduced grid, and lengths are in the pixels of t
 """
 
 from collections import defaultdict
+from collections.abc import Iterator
 from dataclasses import dataclass
 
 import cv2
 import numpy as np
 
+from omni.geometry.labels import resize_nearest
 from omni.preprocess.objects.regions import dilate_square, erode_square, split_regions
 from omni.storage.codec import CONSISTENCY_BY_CODE, decode_flow, upsample_map
 from omni.storage.store import Store
@@ -27,6 +29,9 @@ GRID_SIDE_PX = 128
 
 MIN_RESIDUAL_PX_BY_GAP = {1: 0.3, 4: 0.8}
 """Smallest residual that counts as motion, for each frame gap that is examined."""
+
+MAX_STATIC_CAMERA_PX = 0.1
+"""Largest motion of the dominant homography with a static camera."""
 
 EPIPOLAR_MEDIANS = 8.0
 """Distance from the epipolar line that counts as motion, in multiples of the frame's median."""
@@ -66,12 +71,15 @@ class MotionEvidence:
         decisive: (r, c) bool subset that is confirmed both forward and backward. It excludes slow
             drift from the epipolar lines, which also occurs where static edges cross in depth.
         velocity: (r, c, 2) flow per frame relative to the dominant homography.
+        has_static_camera: Whether that homography is the identity. There is no parallax then, so
+            all confirmed motion is decisive, such as that of the two ends of a plain object.
     """
 
     moving: np.ndarray
     confirmed: np.ndarray
     decisive: np.ndarray
     velocity: np.ndarray
+    has_static_camera: bool = False
 
     def prominence(self, mask: np.ndarray) -> float:
         """Return the area that the moving part of a mask sweeps per frame: size times speed."""
@@ -125,6 +133,7 @@ class MotionDetector:
         """Combine the evidence of the flows that start in frame `t`."""
         moving, confirmed, decisive = np.zeros((3, *self.size), bool)
         velocity = np.zeros_like(self._grid)
+        has_static_camera = True
         for gap in MIN_RESIDUAL_PX_BY_GAP:
             measured = (self._measure_pair(k, t, target) for k, target in self._pairs[t, gap])
             pairs = [pair for pair in measured if pair is not None]
@@ -137,12 +146,29 @@ class MotionDetector:
             moving |= agreed
             confirmed |= agreed & np.logical_or.reduce([pair.confirmed for pair in pairs])
             decisive |= np.logical_and.reduce([pair.decisive for pair in pairs])
+            has_static_camera &= all(pair.has_static_camera for pair in pairs)
+        if has_static_camera:
+            decisive = confirmed
+        # What seems to move on a static surface is a shadow, or flow that an object drags along.
+        # Its rim stays, without which a tail would be too thin to count.
+        on_surface = resize_nearest(self._store.read_static_surfaces(t), self.size) > 0
+        moving &= ~erode_square(on_surface, 2)
         kept = np.zeros_like(moving)
         for region in split_regions(dilate_square(erode_square(moving, 1), 1)):
             if confirmed[region].mean() >= MIN_CONFIRMED_FRACTION:
                 kept |= region
         moving &= dilate_square(kept, 3)
-        return MotionEvidence(moving, confirmed & moving, decisive & moving, velocity)
+        return MotionEvidence(
+            moving, confirmed & moving, decisive & moving, velocity, has_static_camera
+        )
+
+    def measure_longest_pairs(self, t: int) -> Iterator[tuple[int, int, MotionEvidence]]:
+        """Yield the index, the target and the raw evidence of a frame's longest examined flows."""
+        by_gap = [self._pairs[t, gap] for gap in MIN_RESIDUAL_PX_BY_GAP]
+        for k, target in next(filter(None, reversed(by_gap)), []):
+            evidence = self._measure_pair(k, t, target)
+            if evidence is not None:
+                yield k, target, evidence
 
     def _measure_pair(self, k: int, source: int, target: int) -> MotionEvidence | None:
         """Examine flow `k`; return None if too little of it is reliable to fit a camera motion."""
@@ -176,7 +202,9 @@ class MotionDetector:
         moving &= valid if gap == 1 else reliable
         confirmed &= reliable
         decisive = confirmed if gap == 1 else confirmed & off_plane
-        return MotionEvidence(moving, confirmed, decisive, (end - on_plane) / (target - source))
+        velocity = (end - on_plane) / (target - source)
+        has_static_camera = bool(np.abs(on_plane - self._grid).max() < MAX_STATIC_CAMERA_PX)
+        return MotionEvidence(moving, confirmed, decisive, velocity, has_static_camera)
 
     def _reduce(self, values: np.ndarray) -> np.ndarray:
         return cv2.resize(values, self.size[::-1], interpolation=cv2.INTER_AREA)

@@ -1,5 +1,6 @@
 """Apply SAM 2 to the frames of a video, encoding each frame once for all objects and prompts."""
 
+import math
 import threading
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
@@ -11,6 +12,7 @@ import numpy as np
 
 from omni.geometry.coords import resize_frame
 from omni.geometry.windows import split_into_windows
+from omni.preprocess.objects.regions import resize_mask
 from omni.runtime.tasks import raise_if_canceled
 from omni.runtime.threads import count_threads, run_tasks, torch_threads
 
@@ -18,10 +20,13 @@ if TYPE_CHECKING:  # torch takes seconds to import, and a static scene does not 
     from omni.preprocess.pretrained.sam2 import Embedding, Sam2
     from omni.preprocess.pretrained.sam2_memory import Memory
 
-__all__ = ["Course", "FrameMask", "Segmenter", "split_shots"]
+__all__ = ["Course", "FrameMask", "Segmenter", "choose_segmented_frames", "split_shots"]
 
 MAX_WINDOW_FRAMES = 41
 """Largest number of frames in a window. Their embeddings take 8 MB each at SAM 2's full size."""
+
+SEGMENTED_SPACING_FRAMES = 4
+"""Largest distance between the frames that are segmented without the help of flow."""
 
 GIVEN_LOGIT = 10.0
 """Magnitude of the logits that stand for a given mask."""
@@ -62,6 +67,12 @@ def split_shots(shots: np.ndarray) -> Iterator[list[list[int]]]:
         yield [frames[window].tolist() for window in windows]
 
 
+def choose_segmented_frames(frames: list[int]) -> list[int]:
+    """Return evenly spaced frames of a window, including the first and the last."""
+    count = 1 + math.ceil((len(frames) - 1) / SEGMENTED_SPACING_FRAMES)
+    return [frames[round(k)] for k in np.linspace(0, len(frames) - 1, count)]
+
+
 class Segmenter:
     """SAM 2 with a cache of encoded frames.
 
@@ -71,23 +82,24 @@ class Segmenter:
     Args:
         frames: (T, h, w, 3) uint8 RGB frames.
         load_network: Function that loads SAM 2. It is called on first use, if at all.
-        on_encode: Called with the index of each frame that has been encoded.
         threads: Number of calls that `map` runs at once.
         recent_frames: Number of the latest frames showing an object that SAM 2 attends to, besides
             the anchors. The time per frame grows with the first six.
+
+    Attributes:
+        on_encode: Called with the index of each frame that has been encoded.
     """
 
     def __init__(
         self,
         frames: np.ndarray,
         load_network: Callable[[], "Sam2"],
-        on_encode: Callable[[int], None] = lambda t: None,
         threads: int = 1,
         recent_frames: int = 1,
     ):
         self._frames = frames
         self._load_network = cache(load_network)
-        self._on_encode = on_encode
+        self.on_encode: Callable[[int], None] = lambda t: None
         self._embeddings: dict[int, Embedding] = {}
         self._threads = threads
         self._lock = threading.Lock()
@@ -105,7 +117,7 @@ class Segmenter:
     def _embed(self, t: int) -> "Embedding":
         if t not in self._embeddings:
             self._embeddings[t] = self._network.embed(self._frames[t])
-            self._on_encode(t)
+            self.on_encode(t)
         return self._embeddings[t]
 
     def retain(self, frames: Collection[int]) -> None:
@@ -144,6 +156,16 @@ class Segmenter:
             for k, t, logits in self._walk(courses):
                 results[k][t] = logits
         return results
+
+    def follow_both_ways(self, seen: FrameMask, frames: list[int]) -> dict[int, np.ndarray]:
+        """Follow a mask through ascending frames that include its own; return it by frame."""
+        anchors = [self.memorize(seen)]
+        start = frames.index(seen.t)
+        courses = [Course(frames[start + 1 :], anchors), Course(frames[:start][::-1], anchors)]
+        masks = {seen.t: seen.mask}
+        for logits in self.follow(courses):
+            masks |= {t: resize_mask(values, seen.mask.shape) for t, values in logits.items()}
+        return {t: masks[t] for t in frames}
 
     def propagate(
         self, objects: Sequence[Mapping[int, np.ndarray]]

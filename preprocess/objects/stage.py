@@ -27,7 +27,12 @@ from omni.storage.store import Store
 if TYPE_CHECKING:
     from omni.preprocess.pretrained.sam2 import Sam2
 
-__all__ = ["load_segmentation_network", "segmentation_weights", "write_object_labels"]
+__all__ = [
+    "load_segmentation_network",
+    "make_segmenter",
+    "segmentation_weights",
+    "write_object_labels",
+]
 
 CPU_INPUT_SIDE_PX = 448
 """Input size of SAM 2 on a CPU, for frames with a short side of 256 px or more. Its attention
@@ -67,11 +72,20 @@ def load_segmentation_network(weights: Weights, device: str, size: tuple[int, in
     return Sam2(weights.path, torch.device(device), side if device == "cpu" else None)
 
 
+def make_segmenter(store: Store, load_network: Callable[[], "Sam2"], threads: int) -> Segmenter:
+    """Return SAM 2 on the key frames and the frames with masks, `threads` of them at once."""
+    frames = select_rows(store.frames, _list_segmented_frames(store))
+    return Segmenter(frames, load_network, threads)
+
+
+def _list_segmented_frames(store: Store) -> np.ndarray:
+    return np.union1d(store.key_frames, list_annotated_frames(store))
+
+
 def write_object_labels(
     store: Store,
-    load_network: Callable[[], "Sam2"] | None,
+    segmenter: Segmenter | None,
     limit: int,
-    threads: int,
     stage: PartialStage,
     bar: tqdm,
 ) -> None:
@@ -81,9 +95,8 @@ def write_object_labels(
 
     Args:
         store: Store with finished masks, flow and consistency maps.
-        load_network: Function that loads SAM 2; None if the store has complete masks.
+        segmenter: Result of `make_segmenter`; None if the store has complete masks.
         limit: Largest number of simultaneous automatic objects.
-        threads: Number of frames that SAM 2 processes at once.
         stage: Stage with the (T, h, w) uint8 array `objects` and one item per frame.
         bar: Progress bar over the frames.
     """
@@ -95,10 +108,10 @@ def write_object_labels(
         bar.update(int(not counted[t]))
         counted[t] = True
 
-    known = np.union1d(store.key_frames, list_annotated_frames(store))
-    frames = select_rows(store.frames, known)
+    known = _list_segmented_frames(store)
     output = select_rows(labels, known)
-    segmenter = load_network and Segmenter(frames, load_network, lambda k: count(known[k]), threads)
+    if segmenter is not None:
+        segmenter.on_encode = lambda k: count(known[k])
     if segmenter is None or store.masks is not None:
         windows = label_given_objects(store, known, segmenter, output, stage.done[known])
     else:

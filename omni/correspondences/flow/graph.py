@@ -15,7 +15,7 @@ from typing import NamedTuple
 import numpy as np
 
 from omni.geometry.bilinear import sample_vector
-from omni.geometry.coords import length
+from omni.geometry.coords import length, locate_pixels
 from omni.runtime.kernels import as_input, kernel
 from omni.storage.codec import (
     COARSE_SPACING_PX,
@@ -275,10 +275,7 @@ class FlowGraph:
 
     def locate_pixels(self, xy: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Return the row and column indices of positions (..., 2), clamped to the frame."""
-        height, width = self.size
-        row = np.clip(xy[..., 1], 0, height - 1).astype(np.int64)
-        column = np.clip(xy[..., 0], 0, width - 1).astype(np.int64)
-        return row, column
+        return locate_pixels(xy, self.size)
 
 
 def sample_flow(flow: np.ndarray, xy: np.ndarray, spacing: int = 1) -> np.ndarray:

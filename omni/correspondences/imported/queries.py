@@ -8,7 +8,6 @@ from omni.correspondences.interface import FrameQueries
 from omni.correspondences.point_sampling import (
     count_points,
     get_adjacent_frame,
-    join_points,
     list_start_frames,
     sample_points,
 )
@@ -35,7 +34,9 @@ def sample_track_starts(store: Store, config: Config) -> FrameQueries:
     count = count_points(frames, store.size, config.sampling.num_tracks, MAX_QUERIES_PER_FRAME)
     scene = SceneAnalysis(store)
     starts = list_start_frames(frames, offset=1)
-    return join_points({t: sample_points(scene, t, count, rng, _weigh_failures) for t in starts})
+    return FrameQueries.from_frames(
+        {t: sample_points(scene, t, count, rng, _weigh_failures) for t in starts}
+    )
 
 
 def _weigh_failures(scene: SceneAnalysis, t: int, xy: np.ndarray) -> np.ndarray:

@@ -8,6 +8,7 @@ import numpy as np
 from omni.correspondences.appearance import Appearance
 from omni.correspondences.flow.graph import FlowGraph
 from omni.correspondences.scene.reconstruction import Reconstruction, reconstruct_scene
+from omni.correspondences.scene.surfaces import StaticSurfaces
 from omni.geometry.affine_motion import GlobalAffineMotion
 from omni.preprocess.global_motion import estimate_global_motion
 from omni.preprocess.static_overlay import find_overlay
@@ -53,6 +54,11 @@ class SceneAnalysis:
     def reconstruction(self) -> Reconstruction:
         """Reconstruct the static scene. The video must be one shot of bounded length."""
         return reconstruct_scene(self.store, self.camera, affine_only=not self._reconstruct)
+
+    @locked_property
+    def static_surfaces(self) -> StaticSurfaces:
+        """Plain surfaces of the static scene. The conditions of `reconstruction` apply."""
+        return StaticSurfaces(self.store, self.flow_graph, self.reconstruction)
 
     @locked_property
     def appearance(self) -> Appearance:

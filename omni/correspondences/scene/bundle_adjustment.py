@@ -23,6 +23,7 @@ from omni.geometry.frame_weights import sample_weighted_frames
 from omni.runtime.threads import torch_threads
 
 __all__ = [
+    "MIN_DEPTH",
     "PARALLAX",
     "estimate_structure",
     "make_affine_cameras",

@@ -30,8 +30,9 @@ from omni.correspondences.scene.bundle_adjustment import (
     triangulate,
 )
 from omni.geometry.affine_motion import GlobalAffineMotion
-from omni.geometry.coords import REFERENCE_SIDE_PX, pixel_centers
+from omni.geometry.coords import REFERENCE_SIDE_PX, locate_pixels, pixel_centers
 from omni.geometry.frame_weights import sample_weighted_frames
+from omni.preprocess.flow.texture import extract_texture, find_plain_pixels
 from omni.storage.store import Store
 
 __all__ = ["Reconstruction", "reconstruct_scene"]
@@ -41,6 +42,9 @@ CACHE_VERSION = 4
 
 MAX_POINTS = 1500
 """Maximum number of flow chains in a reconstruction."""
+
+MIN_MEASURED_FRACTION = 0.3
+"""Part of the chains that must lie beside the static surfaces, for those on them to be left out."""
 
 SEED_INTERVAL_FRAMES = 24
 """Maximum interval between the frames in which chains start."""
@@ -77,6 +81,11 @@ class Reconstruction:
     size: tuple[int, int]
     weights: np.ndarray
 
+    @property
+    def has_parallax(self) -> bool:
+        """Whether depth matters, which it does not for a camera that is fixed or only rotates."""
+        return bool(self.cameras[..., PARALLAX].any())
+
     def propose_points(
         self, queries: FrameQueries, xy: np.ndarray, known: np.ndarray, sigma: np.ndarray
     ) -> np.ndarray:
@@ -93,7 +102,7 @@ class Reconstruction:
         """
         frames = queries.frames
         query = to_normalized(queries.xy, self.size)
-        if not self.cameras[..., PARALLAX].any():
+        if not self.has_parallax:
             return self._unproject(query, frames, np.zeros((len(query), 1)))
 
         weight = _compute_weights(known, sigma) * self.weights
@@ -107,10 +116,15 @@ class Reconstruction:
         parallax = np.hstack([points[:, PARALLAX:], neighbor_parallax])
         return self._unproject(query, frames, parallax)
 
-    def sweep_depths(self, queries: FrameQueries) -> np.ndarray:
-        """Lift queries to scene points (N, D, 4) at evenly spaced parallaxes of the whole scene."""
+    def sweep_depths(self, queries: FrameQueries, margin: float = 0) -> np.ndarray:
+        """Lift queries to scene points (N, D, 4) at evenly spaced parallaxes of the whole scene.
+
+        `margin` extends their range on both sides, as a fraction of its length.
+        """
         low, high = np.quantile(self.points[:, PARALLAX], SWEPT_QUANTILES)
-        parallax = np.linspace(low, high, NUM_PLANES)
+        extension = margin * (high - low)
+        count = round(NUM_PLANES * (1 + margin))
+        parallax = np.linspace(low - extension, high + extension, count)
         query = to_normalized(queries.xy, self.size)
         return self._unproject(query, queries.frames, np.tile(parallax, (len(query), 1)))
 
@@ -158,7 +172,7 @@ def reconstruct_scene(
         return Reconstruction(make_affine_cameras(motion), np.empty((0, 4)), store.size, weights)
 
     def reconstruct() -> tuple[np.ndarray, np.ndarray]:
-        observed, weight = _collect_observations(FlowGraph(store), weights)
+        observed, weight = _collect_observations(store, weights)
         return estimate_structure(observed, weight, motion, weights)
 
     shapes = {"cameras": (store.num_frames, 3, 4), "points": (-1, 4)}
@@ -166,11 +180,9 @@ def reconstruct_scene(
     return Reconstruction(cameras, points, store.size, weights)
 
 
-def _collect_observations(
-    flow_graph: FlowGraph, frame_weights: np.ndarray
-) -> tuple[np.ndarray, np.ndarray]:
+def _collect_observations(store: Store, frame_weights: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     """Chain grids of points; return their normalized positions (N, T, 2) and weights (N, T)."""
-    size = flow_graph.size
+    size = store.size
     num_starts = 2 + int(frame_weights.sum() / SEED_INTERVAL_FRAMES)
     starts = sample_weighted_frames(frame_weights, num_starts)
     points_per_frame = MAX_POINTS / len(starts)
@@ -179,11 +191,23 @@ def _collect_observations(
 
     frames = np.repeat(starts, len(grid))
     xy = np.tile(grid, (len(starts), 1))
-    chains = chain_flows(flow_graph, frames, xy)
+
+    # Flow on a plain surface is a guess, which would bend the cameras.
+    pixels = locate_pixels(grid, size)
+    is_measured = np.concatenate([~_find_plain_surfaces(store, t)[pixels] for t in starts])
+    if is_measured.mean() >= MIN_MEASURED_FRACTION:
+        frames = frames[is_measured]
+        xy = xy[is_measured]
+    chains = chain_flows(FlowGraph(store), frames, xy)
 
     sigma = chains.sigma.T * (REFERENCE_SIDE_PX / min(size))
     weight = _compute_weights(chains.level.T == STRICT, sigma)
     return to_normalized(chains.xy.transpose(1, 0, 2), size), weight
+
+
+def _find_plain_surfaces(store: Store, t: int) -> np.ndarray:
+    """Return an (h, w) mask of the parts of a frame's static surfaces that have no texture."""
+    return (store.read_static_surfaces(t) > 0) & find_plain_pixels(extract_texture(store.frames[t]))
 
 
 def _compute_weights(known: np.ndarray, sigma: np.ndarray) -> np.ndarray:

@@ -22,6 +22,7 @@ from omni.correspondences.interface import (
     LONG_TRACKS,
     MIN_SIGMA_PX,
     REDETECTED,
+    SURFACE,
 )
 from omni.correspondences.long_tracks import LongTracks
 from omni.correspondences.scene.analysis import SceneAnalysis
@@ -184,7 +185,7 @@ class FusedTracker:
             field=Estimate(moved.xy, variance=sigma.square(), support=moved.visibility),
             error=error,
             disagreement=state.disagreement[:, None],
-            imported=tracks.source == IMPORTED,
+            source=tracks.source,
             scatter=scatter,
             elapsed=elapsed,
         )
@@ -219,7 +220,8 @@ class FusedTracker:
             aspect=aspect,
             correlation=correlation,
             source=_rank_sources(tracks.source, redetected, by_field=fused.field_weight > 0),
-            unverified=(visibility > VISIBLE_PROBABILITY) & (tracks.source != IMPORTED),
+            unverified=(visibility > VISIBLE_PROBABILITY)
+            & ~_is_independent_of_color(tracks.source),
             mismatched=torch.zeros_like(redetected),
         )
 
@@ -275,7 +277,15 @@ def _load_interpolator(
 
     labels = store.tracked_labels
     labels = None if labels is None else labels[frames]
-    return TrackInterpolator(tracks, jacobians, span, video, noise=255 * noise, labels=labels)
+    static = None
+    if store.static_surface_labels:
+        static = np.stack([store.read_static_surfaces(t) > 0 for t in span])
+    return TrackInterpolator(tracks, jacobians, span, video, 255 * noise, labels, static)
+
+
+def _is_independent_of_color(source: Tensor) -> Tensor:
+    """Return a mask of the sources that vouch for a position even if its color has changed."""
+    return (source == IMPORTED) | (source == SURFACE)
 
 
 def _rank_sources(source: Tensor, redetected: Tensor, by_field: Tensor) -> Tensor:
@@ -286,7 +296,7 @@ def _rank_sources(source: Tensor, redetected: Tensor, by_field: Tensor) -> Tenso
         redetected: (N, F) mask of the positions that a re-detection links to the query.
         by_field: (N, F) mask of the positions to which the field contributes.
     """
-    without_field = torch.where(source == IMPORTED, source, LONG_TRACKS)
+    without_field = torch.where(_is_independent_of_color(source), source, LONG_TRACKS)
     without_field = without_field.masked_fill(redetected, REDETECTED)
     best = without_field.masked_fill(by_field, FIELD)
     runner_up = torch.where(by_field | redetected, without_field, source)

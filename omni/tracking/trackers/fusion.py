@@ -8,6 +8,7 @@ structures, textureless planes and occluded points, but only of surfaces that it
 - Where they differ, the field wins if it renders the track well and confident long tracks rarely
   disagree with it. If it nearly wins, the point is less likely to be visible. It never contests a
   confident position of another tracker.
+- On a plain, static surface the field has no weight, because it renders a shadow best by moving it.
 
 Shapes: N points, M frames. Positions are in processing pixels.
 """
@@ -18,7 +19,7 @@ from typing import NamedTuple
 import torch
 from torch import Tensor
 
-from omni.correspondences.interface import AGREEMENT_RADIUS_PX
+from omni.correspondences.interface import AGREEMENT_RADIUS_PX, IMPORTED, SURFACE
 
 __all__ = ["Estimate", "Fused", "Fusion"]
 
@@ -101,7 +102,7 @@ class Fusion:
         field: Estimate,
         error: Tensor,
         disagreement: Tensor,
-        imported: Tensor,
+        source: Tensor,
         scatter: Tensor,
         elapsed: Tensor,
     ) -> Fused:
@@ -112,15 +113,16 @@ class Fusion:
             field: Estimate of the field.
             error: (N, 1) rendering error along the field's tracks, in noise levels.
             disagreement: (N, 1) result of `measure_disagreement`.
-            imported: (N, M) mask of the positions that come from another tracker.
+            source: (N, M) origins of the long tracks' positions, as indices into `TRACK_SOURCES`.
             scatter: (N, M) mean squared distance of the long tracks' proposals from their estimate.
             elapsed: (N, M) number of frames since the query.
         """
         distance = (field.xy - tracks.xy).norm(dim=-1) / self.scale
-        agree = distance < self.agreement_px
+        uses_field = source != SURFACE
+        agree = uses_field & (distance < self.agreement_px)
 
         # Decide which source wins if they differ.
-        contested = ~(imported & (tracks.support > 0.5))
+        contested = uses_field & ~((source == IMPORTED) & (tracks.support > 0.5))
         field_cost = error + disagreement
         field_wins = contested & (field_cost < self.max_error)
         field_loses = contested & (field_cost >= self.max_error)

@@ -6,7 +6,7 @@
 3. In each frame, an affine fit to the proposals around their weighted mode gives the position.
 4. The point is visible if the proposals agree, and the witnesses, which are the long tracks seen at
    this position, lead back to the query. If only some of its neighbors are seen, as at an outline,
-   its own color decides.
+   its own color decides. A point of a static surface is visible wherever its mask is, in any light.
 
 `TrackInterpolator.find_neighbors` does steps 1 and 2 once per query, and `interpolate` the others.
 
@@ -27,7 +27,7 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor
 
-from omni.correspondences.interface import UNKNOWN_SIGMA_PX
+from omni.correspondences.interface import CAMERA, SURFACE, UNKNOWN_SIGMA_PX
 from omni.correspondences.long_tracks import MAX_VALUE_PX, LongTracks
 from omni.field.reader import PATCH_OFFSETS
 from omni.geometry.bilinear import sample_video
@@ -48,8 +48,11 @@ NUM_NEIGHBORS = 10
 OTHER_LABEL_PX = 4.0
 """Distance that is added for a track on another object."""
 
-NUM_LABELS = 256
-"""Number of values that a uint8 object label can take."""
+STATIC_LABEL = 256
+"""Label of all static surfaces, which differs from that of any object."""
+
+NUM_LABELS = STATIC_LABEL + 1
+"""Number of values that a label can take."""
 
 UNCONFIDENT_PX = 3.0
 """Distance that is added per unit of `-log(confidence)` of a track in the query's frame."""
@@ -127,6 +130,7 @@ class Neighbors(ArrayRecord):
         frame: (N,) frame of each query.
         xy: (N, 2) position of each query.
         color: (N, 3) color of each query, in gray levels.
+        is_static: (N,) mask of the queries within the mask of a static surface.
         index: (N, K) rows of its neighbors among the long tracks of the current window.
         weight: (N, K) weights of the neighbors, which sum to 1.
         offset: (N, K, 2) offsets from the neighbors to the query, in the query's frame.
@@ -142,6 +146,7 @@ class Neighbors(ArrayRecord):
     frame: Tensor
     xy: Tensor
     color: Tensor
+    is_static: Tensor
     index: Tensor
     weight: Tensor
     offset: Tensor
@@ -238,6 +243,7 @@ class TrackInterpolator:
         video: (T, h, w, 3) uint8 images of these frames.
         noise: (T,) noise levels of the frames in gray levels; see `estimate_noise`.
         labels: (T, h, w) uint8 object labels of the window, or None.
+        static: (T, h, w) bool masks of its plain, static surfaces, or None.
     """
 
     @torch.no_grad()
@@ -249,6 +255,7 @@ class TrackInterpolator:
         video: Tensor,
         noise: Tensor,
         labels: np.ndarray | None,
+        static: np.ndarray | None = None,
     ):
         device = video.device
         size = (video.shape[1], video.shape[2])
@@ -256,6 +263,7 @@ class TrackInterpolator:
         self._video = video
         self._noise = noise.to(device)
         self._labels = None if labels is None else torch.from_numpy(labels).to(device)
+        self._static = None if static is None else torch.from_numpy(static).to(device)
         self._scale = tolerance_scale(size)
         self._patch = self._scale * torch.tensor(PATCH_OFFSETS, device=device)
         self._gaps = torch.tensor([[-gap for gap in PATCH_GAPS], PATCH_GAPS], device=device)
@@ -279,7 +287,7 @@ class TrackInterpolator:
 
         starts = self._confidence.argmax(1)
         start_xy = xy[torch.arange(len(xy), device=device), starts]
-        self._track_labels = _look_up_labels(self._labels, starts, start_xy)
+        self._track_labels = self._look_up_labels(starts, start_xy)
 
         self._witnesses = _WitnessTable(xy, self._confidence, size)
         self._last_located = WindowPositions(span, self._xy)
@@ -304,6 +312,7 @@ class TrackInterpolator:
             frame=frame,
             xy=xy,
             color=sample_video(self._video, xy, column),
+            is_static=self._look_up_labels(column, xy) == STATIC_LABEL,
             index=index,
             weight=score.softmax(1),
             offset=offset.movedim(0, -1)[each_query, best],
@@ -386,10 +395,22 @@ class TrackInterpolator:
         xy = torch.where(at_query, queries.xy.T[..., None], xy)
         jacobian = _combine_jacobians(jacobians.mul_(inliers), queries.axes, slope / self._scale)
 
+        # The source and the re-detections come from the most influential neighbor.
+        leader = inliers.max(0).indices
+        leader_rows = index.gather(0, leader.T).T
+        source = self._source[leader_rows, columns]
+
         # Visibility.
         support = self._measure_support(queries, xy, columns, home, inliers, confidence)
         residual = paths - xy[:, None]
         support *= self._measure_consensus(residual, weight, confidence)
+        if self._static is not None:
+            # A point next to the surface may follow its tracks, but the mask does not show it.
+            source = source.masked_fill((source == SURFACE) & ~queries.is_static[:, None], CAMERA)
+            is_shown = self._look_up_labels(columns, xy.movedim(0, -1)) == STATIC_LABEL
+            has_own_color = self._rate_colors(queries, xy, columns) > 0
+            by_mask = (support * has_own_color).masked_fill(is_shown, 1)
+            support = by_mask.where(source == SURFACE, support)
         support = support.masked_fill(at_query, 1)
 
         # Uncertainty.
@@ -397,9 +418,6 @@ class TrackInterpolator:
         sigma = (gather(self._sigma).square_() - queries.inherited.T[..., None]).abs_().sqrt_()
         variance = (inliers * sigma).sum(0).square()
 
-        # The source and the re-detections come from the most influential neighbor.
-        leader = inliers.max(0).indices
-        leader_rows = index.gather(0, leader.T).T
         link_variance_at_query = queries.link_variance.gather(1, leader)
         link_variance = self._link_variance[leader_rows, columns] - link_variance_at_query
 
@@ -408,8 +426,16 @@ class TrackInterpolator:
             jacobian=jacobian,
             scatter=scatter,
             link_variance=link_variance.abs(),
-            source=self._source[leader_rows, columns],
+            source=source,
         )
+
+    def _look_up_labels(self, columns: Tensor, xy: Tensor) -> Tensor:
+        """Return the labels (...) of the objects and static surfaces at positions (..., 2)."""
+        y, x = locate_pixels(xy, (self._video.shape[1], self._video.shape[2]))
+        labels = torch.zeros_like(x) if self._labels is None else self._labels[columns, y, x].long()
+        if self._static is None:
+            return labels
+        return labels.masked_fill(self._static[columns, y, x] & (labels == 0), STATIC_LABEL)
 
     def _match_rows(self, ids: Tensor) -> Tensor:
         """Return the rows (L' + 1,) of another window's tracks (L',), and of its ended ones."""
@@ -424,7 +450,7 @@ class TrackInterpolator:
         index = column.new_empty(len(xy), count)
 
         # Queries in one frame and on one object have the same penalties, so they share a search.
-        groups = NUM_LABELS * column + _look_up_labels(self._labels, column, xy)
+        groups = NUM_LABELS * column + self._look_up_labels(column, xy)
         for group in groups.unique().tolist():
             t, label = divmod(group, NUM_LABELS)
             penalty = -UNCONFIDENT_PX * (self._confidence[:, t] + 1e-6).log()
@@ -638,11 +664,3 @@ def _measure_scatter(residual: Tensor, votes: Tensor) -> Tensor:
     dx, dy = residual
     weight = votes / votes.sum(0)
     return torch.stack([(weight * product).sum(0) for product in (dx * dx, dy * dy, dx * dy)])
-
-
-def _look_up_labels(labels: Tensor | None, frames: Tensor | int, xy: Tensor) -> Tensor:
-    """Return the labels (N,) of a video (T, h, w) at positions (N, 2), or 0 without labels."""
-    if labels is None:
-        return xy.new_zeros(len(xy), dtype=torch.uint8)
-    y, x = locate_pixels(xy, (labels.shape[1], labels.shape[2]))
-    return labels[frames, y, x]

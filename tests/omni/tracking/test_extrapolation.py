@@ -2,12 +2,16 @@
 
 import numpy as np
 import pytest
+import torch
 from footage import pan
+from plain_table import render_table
 
 import omni
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.geometry.coords import pixel_centers
-from omni.tracking.extrapolation import TextureHulls
+from omni.tracking.extrapolation import TextureSupport
+from omni.tracking.interface import TrackEstimate
+from omni.tracking.visibility.rules import Origins
 
 
 def add_noise(frames, sigma):
@@ -43,7 +47,19 @@ def test_neither_texture_nor_a_plain_object_on_it_is_extrapolated(write_store, t
     frames[0, 20:70, 30:100] = 200
     xy = pixel_centers(frames.shape[1:3])
     flows = dict.fromkeys([(0, 1), (1, 0)], 0 * xy)
-    hulls = TextureHulls(
-        SceneAnalysis(write_store(tmp_path, add_noise(frames, 1), [*flows], flows))
-    )
-    assert hulls.measure_distance(np.zeros(xy.size // 2, int), xy.reshape(-1, 2)).max() == 0
+    scene = SceneAnalysis(write_store(tmp_path, add_noise(frames, 1), [*flows], flows))
+    points = torch.from_numpy(xy.reshape(-1, 2))
+    extrapolation = TextureSupport(scene).measure(np.zeros(len(points), int), points)
+    assert extrapolation.hull_distance.max() == 0
+
+
+def test_sigma_covers_motion_in_a_plain_area_but_neither_rest_nor_texture(write_store, tmp_path):
+    frames = render_table().frames[:2]
+    flows = dict.fromkeys([(0, 1), (1, 0)], np.zeros((*frames.shape[1:3], 2), np.float32))
+    support = TextureSupport(SceneAnalysis(write_store(tmp_path, frames, [*flows], flows)))
+    xy = torch.tensor([[60.0, 60], [60, 60], [60, 6]])
+    moved = xy + torch.tensor([[8, 0], [0, 0], [8, 0]])
+    tracks = TrackEstimate.from_positions(moved[:, None], torch.ones(3, 1), torch.full((3, 1), 0.1))
+    extrapolation = support.measure(np.zeros(3, int), xy)
+    raised = support.raise_sigma(Origins(torch.zeros(3), xy), extrapolation, np.array([1]), tracks)
+    assert raised.sigma[:, 0].tolist() == pytest.approx([4, 0.1, 0.1], abs=0.01)

@@ -36,3 +36,18 @@ def test_only_independent_motion_is_detected(write_store, tmp_path, parallax, ve
     moving = MotionDetector(store).measure(1).moving
     truth = square(velocity) if velocity else FLAT > 0
     assert (moving ^ truth).sum() <= 0.1 * truth.sum()
+
+
+@pytest.mark.parametrize("speed", [0, 2])
+def test_both_ends_of_a_plain_object_are_decisive_with_a_static_camera(
+    write_store, tmp_path, speed
+):
+    frames = pan(3, 0, 0)[..., None].repeat(3, -1).astype(np.uint8)
+    flows = {}
+    for t in range(3):
+        mask = square((speed * t, speed * t))
+        frames[t, mask] = 0
+        motion = np.dstack([speed * mask] * 2).astype(np.float32)
+        flows |= {(t, u): (u - t) * motion for u in (t - 1, t + 1) if 0 <= u < 3}
+    decisive = MotionDetector(write_store(tmp_path, frames, list(flows), flows)).measure(1).decisive
+    assert decisive[30, 50] == decisive[30, 74] == bool(speed)

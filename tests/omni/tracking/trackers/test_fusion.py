@@ -3,6 +3,7 @@
 import pytest
 import torch
 
+from omni.correspondences.interface import IMPORTED, OWN, SURFACE
 from omni.tracking.trackers.fusion import Estimate, Fusion
 
 
@@ -10,12 +11,12 @@ def fill(value, *shape):
     return torch.full((1, 5, *shape), float(value))
 
 
-def combine(offset, error, support=0.6, field_support=1.0, imported=False):
+def combine(offset, error, support=0.6, field_support=1.0, source=OWN):
     """Combine long tracks at x = 50 with a track of the field that is `offset` pixels away."""
     fusion, tracks = Fusion(scale=1), Estimate(fill(50, 2), fill(0.5**2), fill(support))
     field = Estimate(tracks.xy + torch.tensor([offset, 0]), fill(1.5**2), fill(field_support))
     trust = torch.tensor([[error]]), fusion.measure_disagreement(tracks, field.xy)[:, None]
-    return fusion.combine(tracks, field, *trust, fill(imported).bool(), fill(0), fill(1))
+    return fusion.combine(tracks, field, *trust, fill(source), fill(0), fill(1))
 
 
 def test_tracks_that_agree_are_averaged_in_favor_of_the_more_certain_one():
@@ -28,7 +29,7 @@ def test_tracks_that_agree_are_averaged_in_favor_of_the_more_certain_one():
         ({"error": 0.4}, True),
         ({"error": 1.2}, False),
         ({"error": 0.4, "support": 0.99}, False),
-        ({"error": 0.4, "imported": True}, False),
+        ({"error": 0.4, "source": IMPORTED}, False),
         ({"error": 1.2, "support": 0.1, "field_support": 0.1}, True),
         ({"error": 3.0, "support": 0.1, "field_support": 0.1}, False),
     ],
@@ -54,5 +55,12 @@ def test_only_a_well_rendered_track_can_hide_a_point_that_long_tracks_see():
 
 def test_a_plausible_field_that_disagrees_hides_only_doubtful_long_tracks():
     assert combine(20, error=1.3).visibility.max() < 0.5
-    for options in ({"error": 5.0}, {"error": 0.4, "support": 0.99}, {"imported": True}):
+    for options in ({"error": 5.0}, {"error": 0.4, "support": 0.99}, {"source": IMPORTED}):
         assert combine(20, **{"error": 1.3} | options).visibility.min() > 0.5
+
+
+@pytest.mark.parametrize("offset", [2, 20])
+def test_the_field_neither_moves_nor_hides_a_static_surface(offset):
+    fused = combine(offset, error=0.1, field_support=0.0, source=SURFACE)
+    assert (fused.xy[..., 0] == 50).all()
+    assert fused.visibility.min() > 0.5

@@ -1,0 +1,181 @@
+"""Estimate how a plain, static surface moves in the image, from its landmarks.
+
+The simplest of three models that explains the landmarks is chosen:
+
+1. The surface is fixed in the image.
+2. It is a plane of the reconstructed scene, whose depth the landmarks give.
+3. That plane is registered to the landmarks in each frame. The cameras come from texture, which is
+   often far behind a table, so they can be several pixels off on it.
+
+Source: Hartley and Zisserman, "Multiple View Geometry in Computer Vision", 2004, chapter 13.
+
+Shapes: N points, L landmarks, T frames, M compared frames, D depths. Positions are in processing
+pixels. `_PX` constants apply at a 256 px short side.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+
+import numpy as np
+from scipy.optimize import approx_fprime, least_squares
+
+from omni.correspondences.interface import FrameQueries
+from omni.correspondences.scene.bundle_adjustment import (
+    MIN_DEPTH,
+    PARALLAX,
+    to_normalized,
+    to_pixels,
+)
+from omni.correspondences.scene.landmarks import Landmarks
+from omni.correspondences.scene.reconstruction import Reconstruction
+from omni.geometry.coords import REFERENCE_SIDE_PX, inside
+
+__all__ = ["PlaneMotion", "estimate_plane_motion"]
+
+MIN_LANDMARKS = 20
+"""Number of landmarks without which the motion of a surface is unknown."""
+
+MAX_COST = 0.4
+"""Largest cost of a usable model, which is about the fraction of its outliers."""
+
+MIN_PLANE_GAIN = 0.02
+"""Cost by which a plane must beat the fixed position, which has no error of its own."""
+
+MIN_REGISTRATION_GAIN = 0.08
+"""Cost by which the registration must beat both. It gains a little by following noise."""
+
+NUM_HYPOTHESES = 300
+"""Number of planes through three random landmarks that are tried."""
+
+SWEEP_MARGIN = 1.0
+"""Extension of the scene's range of parallax on both sides. A table is nearer than all texture."""
+
+CORRECTION_PRIOR_PX = 4.0
+"""Correction from one frame to the next that costs as much as one outlier among the landmarks."""
+
+
+@dataclass(frozen=True)
+class PlaneMotion:
+    """The motion of a plane in the image.
+
+    Attributes:
+        homographies: (T, 3, 3) maps from the plane to the normalized coordinates of each frame.
+        size: Processing size (h, w).
+        is_fixed: Whether all maps are the identity.
+    """
+
+    homographies: np.ndarray
+    size: tuple[int, int]
+    is_fixed: bool = False
+
+    def move(self, points: FrameQueries, frames: np.ndarray) -> np.ndarray:
+        """Return the positions (N, M, 2) of points of the plane in frames (M,)."""
+        return _project(self.homographies[frames], self.lift(points), self.size)
+
+    def lift(self, points: FrameQueries) -> np.ndarray:
+        """Return the homogeneous coordinates (N, 3) of points on the plane."""
+        homogeneous = np.insert(to_normalized(points.xy, self.size), 2, values=1, axis=1)
+        to_plane = np.linalg.pinv(self.homographies)[points.frames]
+        return np.einsum("nij,nj->ni", to_plane, homogeneous)
+
+
+def estimate_plane_motion(landmarks: Landmarks, scene: Reconstruction) -> PlaneMotion | None:
+    """Return the motion of a surface, or None if it is unknown, or not that of a static plane."""
+    if len(landmarks.points) < MIN_LANDMARKS:
+        return None
+
+    def rate(motion: PlaneMotion) -> float:
+        return landmarks.rate(motion.move(landmarks.points, landmarks.frames))
+
+    best = PlaneMotion(np.tile(np.eye(3), (len(scene.cameras), 1, 1)), scene.size, is_fixed=True)
+    planar = _make_motion(scene, _fit_plane(landmarks, scene))
+    if rate(best) - rate(planar) > MIN_PLANE_GAIN:
+        best = planar
+
+    registered = _register(landmarks, best)
+    if rate(best) - rate(registered) > MIN_REGISTRATION_GAIN:
+        if best.is_fixed:  # no camera explains this motion, so the surface itself slides
+            return None
+        best = registered
+    return best if rate(best) <= MAX_COST else None
+
+
+def _make_motion(scene: Reconstruction, plane: np.ndarray) -> PlaneMotion:
+    """Return the motion of the scene points whose parallax is `plane @ (x, y, 1)`."""
+    return PlaneMotion(scene.cameras @ np.vstack([np.eye(3), plane]), scene.size)
+
+
+def _fit_plane(landmarks: Landmarks, scene: Reconstruction) -> np.ndarray:
+    """Return the plane (3,) of the landmarks.
+
+    A plane sweep gives each landmark a depth, RANSAC finds the plane of most of them, and robust
+    least squares refines it.
+    """
+    if not scene.has_parallax:
+        return np.zeros(3)
+    candidates = scene.sweep_depths(landmarks.points, SWEEP_MARGIN)  # (L, D, 4)
+    paths = scene.reproject(candidates.swapaxes(0, 1), landmarks.frames)
+    cost = landmarks.measure_costs(paths).sum(2).T
+    rows = np.arange(len(candidates))
+    points = candidates[rows, cost.argmin(1)]
+
+    def rate(plane: np.ndarray) -> float:
+        distance = np.abs(candidates[..., :PARALLAX] @ plane - candidates[..., PARALLAX])
+        return cost[rows, distance.argmin(1)].sum()
+
+    def move(plane: np.ndarray) -> np.ndarray:
+        return _make_motion(scene, plane).move(landmarks.points, landmarks.frames)
+
+    triples = np.random.default_rng(0).choice(points, (NUM_HYPOTHESES, 3))
+    planes = np.linalg.pinv(triples[..., :PARALLAX]) @ triples[..., PARALLAX:]
+    initial = min(planes[..., 0], key=rate)
+    in_view = inside(move(initial), scene.size)
+    return _minimize(
+        lambda plane: landmarks.measure_residuals(move(plane), landmarks.frames)[in_view], initial
+    )
+
+
+def _register(landmarks: Landmarks, prior: PlaneMotion) -> PlaneMotion:
+    """Correct a motion frame by frame, so that the landmarks of all earlier frames fit."""
+    motion = PlaneMotion(prior.homographies.copy(), prior.size)
+    for t in range(1, len(motion.homographies)):
+        step = prior.homographies[t] @ np.linalg.pinv(prior.homographies[t - 1])
+        predicted = step @ motion.homographies[t - 1]
+        points = motion.lift(landmarks.points)
+        motion.homographies[t] = _correct(predicted, points, landmarks, t, prior.size)
+    return motion
+
+
+def _correct(
+    predicted: np.ndarray, points: np.ndarray, landmarks: Landmarks, t: int, size: tuple[int, int]
+) -> np.ndarray:
+    """Fit a homography (3, 3) to the landmarks in one frame, given them (L, 3) on the plane."""
+    in_view = inside(_project(predicted[None], points, size), size)
+    is_used = in_view & (landmarks.points.frames[:, None] < t)
+
+    def apply(correction: np.ndarray) -> np.ndarray:
+        # In this unit, each of the eight entries moves a point by up to about a pixel.
+        change = np.append(correction, 0).reshape(3, 3) / REFERENCE_SIDE_PX
+        return (np.eye(3) + change) @ predicted
+
+    def compute_residuals(correction: np.ndarray) -> np.ndarray:
+        moved = _project(apply(correction)[None], points, size)
+        residuals = landmarks.measure_residuals(moved, np.array([t]))
+        return np.concatenate([residuals[is_used], correction / CORRECTION_PRIOR_PX])
+
+    return apply(_minimize(compute_residuals, np.zeros(8)))
+
+
+def _minimize(residuals: Callable[[np.ndarray], np.ndarray], initial: np.ndarray) -> np.ndarray:
+    """Solve a nonlinear least-squares problem whose parameters are of the order of 1."""
+    # Distances are float32, so the default step of the derivatives would vanish in their rounding.
+    jacobian = partial(approx_fprime, f=residuals, epsilon=1e-2)
+    return least_squares(residuals, initial, jacobian, ftol=1e-3, max_nfev=20).x
+
+
+def _project(homographies: np.ndarray, points: np.ndarray, size: tuple[int, int]) -> np.ndarray:
+    """Map homogeneous points (N, 3) by homographies (M, 3, 3) to positions (N, M, 2)."""
+    mapped = np.einsum("mij,nj->nmi", homographies, points)
+    xy = to_pixels(mapped[..., :2] / np.maximum(mapped[..., 2:], MIN_DEPTH), size)
+    return xy.clip(-max(size), 2 * max(size))  # they diverge near and behind the camera

@@ -1,0 +1,211 @@
+"""Label the plain surfaces of a video, and list those that are static throughout their shot.
+
+SAM 2 follows a surface through the segmented frames of each window until it is seen to move. All
+that passes from one window to the next is derived from the labels that were written, so a resumed
+run needs no other state to produce the same result.
+"""
+
+from collections.abc import Callable, Iterable, Mapping
+from functools import cache, partial
+from itertools import chain
+
+import numpy as np
+from tqdm import tqdm
+
+from omni.geometry.coords import length, tolerance_scale
+from omni.geometry.subsampling import evenly_spaced_indices
+from omni.preprocess.flow.texture import extract_texture, find_plain_pixels
+from omni.preprocess.objects.filling import fill_labels
+from omni.preprocess.objects.motion import MotionDetector
+from omni.preprocess.objects.regions import fraction_inside, resize_mask
+from omni.preprocess.objects.segmenter import (
+    Course,
+    FrameMask,
+    Segmenter,
+    choose_segmented_frames,
+    split_shots,
+)
+from omni.preprocess.surfaces.judgment import SurfaceJudge
+from omni.preprocess.surfaces.splitting import MIN_PLAIN_FRACTION, split_plain_area
+from omni.preprocess.surfaces.trimming import trim_mask
+from omni.storage.codec import decode_flow, upsample_map
+from omni.storage.key_frames import select_key_frames, select_rows
+from omni.storage.partial import PartialStage
+from omni.storage.store import UNKNOWN_LABEL, Store
+
+__all__ = ["write_surface_labels"]
+
+NUM_SPLIT_FRAMES = 3
+"""Number of frames of a window in which new surfaces are sought."""
+
+MAX_SURFACES = 3
+"""Number of surfaces that are followed through a window, which bounds the time."""
+
+MIN_MOVING_FRAMES = 2
+"""Number of consecutive segmented frames that must show a surface to move. Each sees the flow to
+its neighbors, so even a brief motion appears in two."""
+
+MIN_FLOW_PX = 1.0
+"""Flow, at a 256 px short side, without which a plain pixel is already tracked as static."""
+
+MIN_DISTURBED_FRACTION = 0.002
+"""Part of a frame that must be plain and have such flow, for SAM 2 to be run."""
+
+_Masks = dict[int, np.ndarray]
+"""(h, w) bool masks of one surface by segmented frame."""
+
+_Judges = Callable[[int], SurfaceJudge]
+
+
+def write_surface_labels(
+    store: Store, segmenter: Segmenter, stage: PartialStage, bar: tqdm
+) -> None:
+    """Write or resume the labels of the plain surfaces, and the metadata `static`.
+
+    Args:
+        store: Store with finished flow and consistency maps.
+        segmenter: SAM 2 on its key frames.
+        stage: Stage with the (T, h, w) uint8 array `surfaces` and one item per frame.
+        bar: Progress bar over the frames.
+    """
+    labels = stage.arrays["surfaces"]
+    keys = store.key_frames
+    key_store = select_key_frames(store)
+    labeler = _Labeler(key_store, segmenter, select_rows(labels, keys))
+
+    def finish(frames: Iterable[int]) -> None:
+        for t in frames:
+            bar.update(not stage.done[t])
+            stage.mark_done(t)
+        stage.flush()
+        store.release()
+
+    for windows in split_shots(key_store.shots):
+        labeler.start_shot()
+        for frames in windows:
+            labeler.advance(frames, is_written=bool(stage.done[keys[frames]].all()))
+            finish(keys[frames])
+    for between in fill_labels(store, keys, labels, stage.done):
+        _trim_labels(store, labels, between)
+        finish(between)
+    stage.meta["static"] = labeler.list_static()
+
+
+def _trim_labels(store: Store, labels: np.ndarray, frames: list[int]) -> None:
+    """Fit labels (T, h, w) in place to some frames, into which flow has carried them."""
+    for t in frames:
+        masks = {label: labels[t] == label for label in np.unique(labels[t]).tolist() if label}
+        labels[t] = _combine_masks(store.frames[t], masks)
+
+
+def _combine_masks(image: np.ndarray, masks: Mapping[int, np.ndarray]) -> np.ndarray:
+    """Trim the coarse masks of an image, and return labels (h, w) with the smaller ones on top."""
+    labels = np.zeros(image.shape[:2], np.uint8)
+    for label in sorted(masks, key=lambda label: -masks[label].sum()):
+        labels[trim_mask(image, masks[label])] = label
+    return labels
+
+
+class _Labeler:
+    """Labels the windows of a video in order. Each label is used in at most one shot."""
+
+    def __init__(self, store: Store, segmenter: Segmenter, labels: np.ndarray):
+        self._store = store
+        self._segmenter = segmenter
+        self._labels = labels
+        self._detector = MotionDetector(store)
+        self._latest: dict[int, FrameMask] = {}  # of the surfaces that reach the next window
+        self._moving_streak: dict[int, int] = {}  # of all labels so far
+        self._moved: set[int] = set()
+
+    def start_shot(self) -> None:
+        """End all surfaces."""
+        self._latest = {}
+
+    def advance(self, frames: list[int], is_written: bool) -> None:
+        """Label the frames of the next window unless that is done, and judge its surfaces."""
+        segmented = choose_segmented_frames(frames)
+        # Flow cannot fill in the labels next to a cutaway.
+        ends = [t for t in frames if t - 1 not in frames or t + 1 not in frames]
+        segmented = sorted({*segmented, *ends})
+        get_judge = cache(partial(SurfaceJudge, self._store, self._detector))
+        if not is_written:
+            self._segmenter.retain({seen.t for seen in self._latest.values()})
+            surfaces = self._continue_surfaces(segmented)
+            self._add_surfaces(surfaces, segmented, get_judge)
+            self._write(surfaces, segmented, frames)
+        self._judge(segmented, get_judge)
+
+    def list_static(self) -> list[int]:
+        """List the labels of the surfaces that have not been seen to move."""
+        return sorted(self._moving_streak.keys() - self._moved)
+
+    def _continue_surfaces(self, segmented: list[int]) -> dict[int, _Masks]:
+        """Follow the surfaces of the previous window, and return their masks by label."""
+        segmenter = self._segmenter
+        courses = [Course(segmented, [segmenter.memorize(seen)]) for seen in self._latest.values()]
+        return {
+            label: {t: resize_mask(logits[t], self._store.size) for t in segmented}
+            for label, logits in zip(self._latest, segmenter.follow(courses), strict=True)
+        }
+
+    def _add_surfaces(
+        self, surfaces: dict[int, _Masks], segmented: list[int], get_judge: _Judges
+    ) -> None:
+        """Add in place the new surfaces that no frame in which they are found shows to move."""
+        candidates: list[FrameMask] = []
+        for index in evenly_spaced_indices(len(segmented), NUM_SPLIT_FRAMES):
+            t = segmented[index]
+            image = self._store.frames[t]
+            plain = find_plain_pixels(extract_texture(image))
+            plain &= ~np.any([masks[t] for masks in surfaces.values()], 0)
+            if plain.mean() < MIN_PLAIN_FRACTION or not self._has_flow(t, plain):
+                continue
+            for mask in split_plain_area(self._segmenter, t, plain):
+                if not get_judge(t).is_moving(trim_mask(image, mask)):
+                    candidates.append(FrameMask(t, mask))
+
+        for candidate in sorted(candidates, key=lambda seen: -seen.mask.sum()):
+            label = 1 + max(chain(self._moving_streak, surfaces), default=0)
+            if len(surfaces) >= MAX_SURFACES or label == UNKNOWN_LABEL:
+                break
+            known = np.any([masks[candidate.t] for masks in surfaces.values()], 0)
+            if fraction_inside(candidate.mask, known) < 0.5:
+                surfaces[label] = self._segmenter.follow_both_ways(candidate, segmented)
+
+    def _has_flow(self, t: int, area: np.ndarray) -> bool:
+        """Return whether any flow from a frame moves a part of an area (h, w)."""
+        store = self._store
+        threshold = MIN_FLOW_PX * tolerance_scale(store.size)
+        for k in np.flatnonzero(store.pairs[:, 0] == t).tolist():
+            flow = upsample_map(decode_flow(store.flow[k]), store.size)
+            if (area & (length(flow) > threshold)).mean() >= MIN_DISTURBED_FRACTION:
+                return True
+        return False
+
+    def _write(
+        self, surfaces: Mapping[int, _Masks], segmented: list[int], frames: list[int]
+    ) -> None:
+        """Write the labels of all frames of a window, given the masks of the segmented ones."""
+        for t in segmented:
+            in_frame = {label: masks[t] for label, masks in surfaces.items()}
+            self._labels[t] = _combine_masks(self._store.frames[t], in_frame)
+        is_elsewhere = ~np.isin(self._store.span, frames)
+        for between in fill_labels(self._store, np.array(segmented), self._labels, is_elsewhere):
+            _trim_labels(self._store, self._labels, between)
+
+    def _judge(self, segmented: list[int], get_judge: _Judges) -> None:
+        """Note which of the written surfaces move, and where the others were last seen."""
+        latest = {}
+        for t in segmented:
+            labels = self._labels[t]
+            for label in np.unique(labels[labels > 0]).tolist():
+                mask = labels == label
+                streak = self._moving_streak.setdefault(label, 0)
+                if mask.mean() < MIN_PLAIN_FRACTION:  # its outline is then that of its occluders
+                    continue
+                self._moving_streak[label] = streak + 1 if get_judge(t).is_moving(mask) else 0
+                if self._moving_streak[label] >= MIN_MOVING_FRAMES:
+                    self._moved.add(label)
+                latest[label] = FrameMask(t, mask)
+        self._latest = latest

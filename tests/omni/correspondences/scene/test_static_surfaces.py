@@ -1,0 +1,53 @@
+"""The paths of the points within the mask of a static surface."""
+
+import numpy as np
+import pytest
+from plain_table import NUM_FRAMES, preprocess_table, render_table
+
+from omni.correspondences.interface import SURFACE, FrameQueries
+from omni.correspondences.scene.analysis import SceneAnalysis
+from omni.correspondences.selection import select_tracks
+
+IN_SHADOW = np.array([(34, 62), (48, 62), (44, 70)], np.float32)
+
+
+def label_as_static(store, masks):
+    with store.stage("surfaces", "key", {"surfaces": (masks.shape, np.uint8)}, len(masks)) as stage:
+        stage.arrays["surfaces"][:] = masks
+        stage.meta["static"] = [1]
+
+
+def track(store, xy, frame=0):
+    queries = FrameQueries(np.full(len(xy), frame), np.float32(xy))
+    return select_tracks(SceneAnalysis(store), queries, may_be_static=True)
+
+
+@pytest.mark.parametrize("camera", [0, 1])
+def test_the_mask_holds_points_that_would_follow_a_shadow(tmp_path, camera):
+    table = render_table(camera=camera)
+    store = preprocess_table(tmp_path, table)
+    truth = IN_SHADOW[:, None] + np.outer(range(NUM_FRAMES), (camera, 0))
+    assert np.abs(track(store, IN_SHADOW).xy - truth).max() > 10
+
+    label_as_static(store, table.masks)
+    tracks = track(store, IN_SHADOW)
+    assert np.abs(tracks.xy - truth).max() < 0.3
+    assert tracks.confidence.min() > 0.5
+
+
+@pytest.mark.parametrize("speed", [0.05, 1])
+def test_motion_that_texture_shows_wins_over_the_mask(tmp_path, speed):
+    table = render_table(grain=speed)
+    store = preprocess_table(tmp_path, table)
+    label_as_static(store, table.masks)
+    x = track(store, [(84, 40), (86, 50), (82, 34)]).xy[..., 0]
+    assert (x[:, -1] - x[:, 0]).mean() == pytest.approx(speed * (NUM_FRAMES - 1), rel=0.25)
+
+
+def test_a_surface_is_not_held_still_before_its_first_label(tmp_path):
+    table = render_table()
+    store = preprocess_table(tmp_path, table)
+    table.masks[:4] = False
+    label_as_static(store, table.masks)
+    source = track(store, [(60, 62)], frame=8).source[0]
+    assert np.flatnonzero(source == SURFACE).tolist() == [4, 5, 6, 7, 8]
