@@ -116,8 +116,8 @@ def select_suites(names: Sequence[str] | None, data: Path | None) -> list[Suite]
     for suite in suites:
         if suite.folders and data is None:
             raise OmniError(f"the suite {suite.name} needs datasets: give their folder with --data")
-        for path in (data / folder / clip for folder in suite.folders for clip in suite.clips):
-            if not path.is_dir() and not path.with_suffix(".npz").is_file():
+        for path in (path for clip in suite.clips for path in suite.locate_inputs(data, clip)):
+            if not path.exists() and not Path(f"{path}.npz").is_file():
                 raise OmniError(
                     f"{path} is missing: see docs/benchmark.md for the layout of --data, "
                     "or choose other --suites"

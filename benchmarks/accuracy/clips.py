@@ -10,7 +10,7 @@ import numpy as np
 
 from omni.evaluation.truth import load_truth
 from omni.io.images.encoding import write_png
-from omni.io.video.source import open_video
+from omni.io.video.source import VideoSource, open_video
 from omni.io.video.writing import write_video
 from omni.runtime.archives import read_arrays
 from omni.runtime.files import make_folder, read_json, remove, write_atomic
@@ -19,10 +19,12 @@ from scripts import synthetic
 from scripts.make_demo import FPS, choose_query_frames
 from scripts.synthetic.clip import make_clip
 
-__all__ = ["GeneratedClip", "assemble_full_length", "cut_excerpt"]
+__all__ = ["GeneratedClip", "assemble_full_length", "cut_excerpt", "cut_labeled_clip"]
 
 DITHERED_FRACTION = 0.01
 """Fraction of a video's values that a seed changes by one gray level."""
+LABELED_CLIP_QUERIES = 3072
+"""Number of random pixels that are queried in a clip with label maps."""
 
 
 @dataclass(frozen=True)
@@ -108,15 +110,50 @@ def cut_excerpt(source: Path, frames: range, folder: Path) -> None:
     key = digest(video.fingerprint, digest_files(source / "truth.npz", Path(__file__)))
     if read_json(folder / "key.json") == key:
         return
-    remove(folder)
-    make_folder(folder / "frames")
-    for t, image in enumerate(video):
-        write_png(folder / "frames" / f"{t:05d}.png", image)
+    _replace_with_frames(folder, video)
     xy, known = truth.tracks[:, frames], truth.known[:, frames]
     queries = np.c_[known.argmax(1), xy[np.arange(len(xy)), known.argmax(1), ::-1]]
     arrays = {"tracks": xy, "visible": known, "annotated": known, "query_points": queries}
     np.savez(folder / "truth.npz", **arrays, size=truth.size)
     write_atomic(folder / "key.json", json.dumps(key).encode())
+
+
+def cut_labeled_clip(source: Path, labels: Path, frames: range, folder: Path) -> None:
+    """Copy some frames of a video without loss, and its label maps, unless that is up to date.
+
+    The ground truth holds only queries, which are random pixels of the first frame. Nothing that
+    the tracker reads depends on the labels.
+
+    Args:
+        source: Video file.
+        labels: File of `tabletop.LabelMaps`, which becomes `labels.npz`.
+        frames: Consecutive frames of the video.
+        folder: Folder of the clip, which is replaced.
+
+    Raises:
+        OmniError: A file is missing or damaged.
+    """
+    video = open_video(source, frames.start, frames.stop)
+    key = digest(video.fingerprint, digest_files(labels, Path(__file__)))
+    if read_json(folder / "key.json") == key:
+        return
+    _replace_with_frames(folder, video)
+    shutil.copyfile(labels, folder / "labels.npz")
+
+    height, width = video.size
+    xy = np.random.default_rng(0).integers((width, height), size=(LABELED_CLIP_QUERIES, 2)) + 0.5
+    tracks = np.repeat(xy[:, None], len(frames), axis=1)
+    known = np.zeros(tracks.shape[:2], bool)
+    known[:, 0] = True
+    np.savez(folder / "truth.npz", tracks=tracks, visible=known, annotated=known, size=video.size)
+    write_atomic(folder / "key.json", json.dumps(key).encode())
+
+
+def _replace_with_frames(folder: Path, video: VideoSource) -> None:
+    remove(folder)
+    make_folder(folder / "frames")
+    for t, image in enumerate(video):
+        write_png(folder / "frames" / f"{t:05d}.png", image)
 
 
 def assemble_full_length(head: Path, rest: Path, folder: Path) -> None:

@@ -15,7 +15,8 @@ from typing import NamedTuple
 import numpy as np
 from pydantic import TypeAdapter, ValidationError
 
-from benchmarks.accuracy.suites import Suite
+from benchmarks.accuracy.suites import SUITES, Suite
+from benchmarks.accuracy.tabletop import ERROR_MEASURES, LabelMaps, score_tabletop
 from benchmarks.record import write_record
 from omni.errors import OmniError
 from omni.evaluation.choices import Mode
@@ -110,6 +111,22 @@ def _count_hidden_ends(rows: Sequence[Row]) -> float:
     return float((visible & ~predicted_visible).sum())
 
 
+@cache  # one pass gives all measures
+def _read_tabletop_scores(tracks_path: Path, labels_path: Path) -> dict[str, float]:
+    return score_tabletop(Tracks.load(tracks_path), LabelMaps.load(labels_path))
+
+
+def _define_tabletop_metric(name: str) -> Metric:
+    def read(row: Row) -> float | None:
+        labels_path = row["dataset"] / row["clip"] / "labels.npz"
+        return _read_tabletop_scores(row["tracks"], labels_path).get(name)
+
+    # An object has only a few dozen points.
+    min_tolerance = 1 if name.startswith("table") else 5
+    return Metric(_average(read), min_tolerance, sign=-1 if name.endswith(ERROR_MEASURES) else 1)
+
+
+_TABLETOP_MEASURES = [name for suite in SUITES if suite.labeled for name in suite.metrics]
 _PERCENTAGES = "AJ delta_avg OA delta_reappeared delta_occluded delta_seg delta_3px".split()
 
 METRICS = {
@@ -121,6 +138,7 @@ METRICS = {
     # One point changes these by about 1, and the count by 1.
     **{f"last {name}": Metric(_score_ends(name), 2) for name in ("AJ", "delta_avg", "OA")},
     "hidden ends": Metric(_count_hidden_ends, 2, sign=-1, digits=0),
+    **{name: _define_tabletop_metric(name) for name in _TABLETOP_MEASURES},
 }
 
 

@@ -18,7 +18,13 @@ from benchmarks.accuracy.cache import (
     read_hashes,
     watch_sources,
 )
-from benchmarks.accuracy.clips import GeneratedClip, assemble_full_length, cut_excerpt
+from benchmarks.accuracy.clips import (
+    GeneratedClip,
+    assemble_full_length,
+    cut_excerpt,
+    cut_labeled_clip,
+)
+from benchmarks.accuracy.tabletop import list_measures
 from omni.batch.benchmark import run_benchmark
 from omni.cluster.api import Cluster
 from omni.errors import OmniError
@@ -48,6 +54,9 @@ CROWD = GeneratedClip("crowd", 48, (64, 80), num_queries=128)
 SLOW = GeneratedClip("slow", 48, (128, 160), num_queries=128)
 """Slow motion with few key frames, between which there is shake, vibration and a passer-by."""
 
+TABLETOP = GeneratedClip("tabletop", 24, (128, 160), num_queries=256)
+"""An arm swaps two identical cups on a plain table, under moving shadows."""
+
 CLOTH = GeneratedClip("cloth", 16, (1080, 1920), num_queries=128, crf=18, corners=True)
 """A waving cloth behind a passing ball, at the size of the videos that users bring."""
 
@@ -57,6 +66,14 @@ MARKERS = {
     "board": ("Bent checkerboard", range(120, 240)),
 }
 """Titles and frames of real clips of distinct points. Their errors differ too much for a mean."""
+
+REAL_TABLETOPS = {
+    "coffee": list_measures(tilting=["kettle"], upright=["mug"], is_covered=False),
+    "cups": list_measures(
+        tilting=["left cup"], upright=["middle cup", "right cup"], is_covered=True
+    ),
+}
+"""Measures of the real clips of objects that are handled on a plain table."""
 
 FULL_LENGTH_CLIPS = """
     bike-packing breakdance camel dog gold-fish horsejump-high india libby paragliding-launch
@@ -103,7 +120,8 @@ class Suite:
         num_seeds: Number of seeds, including 0, on which the noise is measured.
         variant_of: Name of an earlier suite with the same clip, whose preprocessing it shares.
         slow: Whether it belongs to the long form, although it needs no dataset.
-        excerpt: The frames to score, if its clips are in the layout of `cut_excerpt`.
+        excerpt: The frames to score, if its clips are in the layout of `cut_excerpt` or `labeled`.
+        labeled: Whether its two `folders` hold videos and their label maps.
     """
 
     name: str
@@ -119,11 +137,19 @@ class Suite:
     variant_of: str = ""
     slow: bool = False
     excerpt: range | None = None
+    labeled: bool = False
 
     @property
     def in_short_form(self) -> bool:
         """Whether it is checked without the data folder."""
         return bool(self.generated) and not self.slow
+
+    def locate_inputs(self, data: Path, clip: str) -> list[Path]:
+        """Return the path of a clip in each of `folders`, given the data folder."""
+        if self.labeled:
+            videos, labels = self.folders
+            return [data / videos / f"{clip}.mp4", data / labels / f"{clip}.npz"]
+        return [data / folder / clip for folder in self.folders]
 
 
 SUITES = (
@@ -156,6 +182,7 @@ SUITES = (
         settings=["data.resolution=128", "objects.provider=none", "descriptors.provider=none"],
         num_seeds=4,
     ),
+    Suite("tabletop", "Tabletop", TABLETOP, num_seeds=3),
     Suite(
         "1080p",
         "Cloth, 1080p",
@@ -215,6 +242,19 @@ SUITES = (
         )
         for name, (title, frames) in MARKERS.items()
     ),
+    *(
+        Suite(
+            name,
+            name.capitalize(),
+            folders=["video", "tabletop"],
+            metrics=measures,
+            clips=[name],
+            num_seeds=2,
+            excerpt=range(150),
+            labeled=True,
+        )
+        for name, measures in REAL_TABLETOPS.items()
+    ),
 )
 
 
@@ -273,7 +313,10 @@ def _prepare_dataset(suite: Suite, workspace: Workspace, seed: int) -> Path:
         return dataset
     folder = workspace.work / "clips" / suite.name
     for name in suite.clips:
-        if suite.excerpt:
+        if suite.labeled:
+            video, labels = suite.locate_inputs(workspace.data, name)
+            cut_labeled_clip(video, labels, suite.excerpt, folder / name)
+        elif suite.excerpt:
             cut_excerpt(dataset / name, suite.excerpt, folder / name)
         else:
             assemble_full_length(dataset / name, rests[0] / name, folder / name)
