@@ -37,11 +37,12 @@ def render_table(camera=0, slide=0, grain=None):
     masks = []
     for t, frame in enumerate(frames):
         x = columns - camera * t
-        table = (abs(x - 58 - slide * t) < 44) & (abs(y - 52) < 32)
+        coverage = (44 - abs(x - 58 - slide * t)).clip(0, 1) * (abs(y - 52) < 32)
+        table = coverage > 0.5
         top = 210 - 60 * np.exp(-((np.hypot(x - 40 - 3 * t, y - 62) / 16) ** 2))
         if grain is not None:
             top += shift(pattern, (0, grain * t), mode="grid-wrap")
-        frame[table] = top[table, None]
+        frame += coverage[..., None] * (top[..., None] - frame)
 
         block = (abs(x - 40 - 3 * t) < 8) & (abs(y - 34) < 8)
         frame[block] = 20, 40, 200

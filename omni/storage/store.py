@@ -8,6 +8,7 @@
     RUN/store/evidence.npy     (P,) uint8 consistency maps; see `pack_consistency`
     RUN/store/chained.npy      (P, 2) int16 reliable direct or chained flow (optional)
     RUN/store/descriptors.npy  (T, C, r, c) int8 appearance features (optional)
+    RUN/store/surfaces.npy     (T, h, w) uint8 labels of the plain surfaces (optional)
     RUN/store/objects.npy      (T, h, w) uint8 labels of the segmented objects (optional)
     RUN/store/cutouts/KEY/     manifest and store of one object's cutout; see `Cutout`
     RUN/store/motion.npz       global affine motion, cached on first use

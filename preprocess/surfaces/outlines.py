@@ -8,6 +8,7 @@ from dataclasses import dataclass
 import cv2
 import numpy as np
 
+from omni.geometry.bilinear import sample_image
 from omni.geometry.coords import length, locate_pixels
 from omni.geometry.records import ArrayRecord
 from omni.preprocess.objects.regions import erode_square
@@ -16,6 +17,9 @@ __all__ = ["Outline", "trace_outline"]
 
 EDGE_RADIUS = 2.5
 """Distance from the outline, in pixels, at which the colors of both sides are compared."""
+
+PROFILE_RADIUS = 4
+"""Distance from the outline, in pixels, within which an edge is located."""
 
 MIN_EDGE_GRAY_LEVELS = 20
 """Smallest difference between these colors in any channel."""
@@ -31,6 +35,18 @@ class Outline(ArrayRecord):
     def look_up(self, image: np.ndarray, distance: float = 0) -> np.ndarray:
         """Return the values (N, ...) of an image (h, w, ...) some pixels outside the outline."""
         return image[locate_pixels(self.xy + distance * self.normals, image.shape[:2])]
+
+    def locate_edges(self, image: np.ndarray) -> np.ndarray:
+        """Return the subpixel distances (N,) along the normals to the edges of an RGB image.
+
+        An edge lies at the integral of the inner color's share, whatever its blur and brightness.
+        """
+        gray = cv2.cvtColor(np.asarray(image, np.float32), cv2.COLOR_RGB2GRAY)
+        steps = np.arange(-PROFILE_RADIUS, PROFILE_RADIUS + 1)[:, None, None]
+        profile = sample_image(gray, self.xy + steps * self.normals)
+        contrast = profile[0] - profile[-1]
+        share = (profile - profile[-1]) * contrast / (contrast**2 + 1)
+        return share.clip(0, 1).sum(0) - PROFILE_RADIUS - 0.5
 
 
 def trace_outline(image: np.ndarray, mask: np.ndarray) -> Outline:

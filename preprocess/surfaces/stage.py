@@ -1,8 +1,8 @@
 """Label the plain surfaces of a video, and list those that are static throughout their shot.
 
-SAM 2 follows a surface through the segmented frames of each window until it is seen to move. All
-that passes from one window to the next is derived from the labels that were written, so a resumed
-run needs no other state to produce the same result.
+SAM 2 follows a surface through the segmented frames of each window. It also follows one that has
+moved, which would otherwise be found again once it rests. All that passes from one window to the
+next is derived from the labels that were written, so a resumed run gives the same result.
 """
 
 from collections.abc import Callable, Iterable, Mapping

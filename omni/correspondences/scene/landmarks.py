@@ -58,6 +58,8 @@ class Landmarks:
         points: The L landmarks, with the corners last.
         frames: (M,) frames in which they are compared by default.
         is_compared: (L, T) mask of the frames that can test each landmark.
+        has_own_outline: Whether the outline is convex. Otherwise, it is that of things in front.
+        outline: The n landmarks on the outline in the frame that has the most.
     """
 
     def __init__(self, store: Store, graph: FlowGraph, masks: np.ndarray):
@@ -69,14 +71,23 @@ class Landmarks:
         sharp_masks = list(map(sharpen_outline, store.frames, masks))
         self._distances = np.stack([_measure_signed_distance(mask) for mask in sharp_masks])
 
-        edges = {}
+        outlines = {}
         corners = {}
+        is_own = []
         for t in self.frames[::2].tolist():
-            outline = _trace_own_outline(store, t, sharp_masks[t])
+            outline = _trace_without_objects(store, t, sharp_masks[t])
+            is_convex = _find_convex(outline, sharp_masks[t])
+            is_own.append(is_convex.sum() > MIN_CONVEX_FRACTION * len(outline))
+            rows = np.flatnonzero(is_convex) if is_own[-1] else np.arange(len(outline))
             # A regular stride through the rows of pixels could skip one side of the surface.
-            edges[t] = np.random.default_rng(0).permutation(outline.xy)[:MAX_OUTLINE_POINTS]
+            rows = np.random.default_rng(0).permutation(rows)[:MAX_OUTLINE_POINTS]
+            outlines[t] = outline.subset(rows)
             corners[t] = _find_corners(store.frames[t], masks[t])
-        on_outline = FrameQueries.from_frames(edges)
+        self.has_own_outline = bool(np.mean(is_own) >= 0.5)
+        self.outline = max(outlines.values(), key=len)
+        self._images = store.frames
+
+        on_outline = FrameQueries.from_frames({t: part.xy for t, part in outlines.items()})
         on_corners = FrameQueries.from_frames(corners)
         self.points = FrameQueries.concatenate([on_outline, on_corners])
         self._num_on_outline = len(on_outline)
@@ -111,26 +122,32 @@ class Landmarks:
         costs = self.measure_residuals(paths, self.frames) ** 2
         return np.where(inside(paths, self._size), costs, self.is_compared[:, self.frames] / 2)
 
+    def measure_edge_shifts(self) -> np.ndarray:
+        """Return the subpixel distances (T, n) of the edges at `outline` from their usual place."""
+        positions = np.array([self.outline.locate_edges(image) for image in self._images])
+        return positions - np.median(positions, axis=0)
+
     def rate(self, paths: np.ndarray) -> float:
         """Return the mean cost of paths (L, M, 2) within the frame, or 1 if none is compared."""
         is_rated = self.is_compared[:, self.frames] & inside(paths, self._size)
         return float(self.measure_costs(paths)[is_rated].mean()) if is_rated.any() else 1.0
 
 
-def _trace_own_outline(store: Store, t: int, mask: np.ndarray) -> Outline:
-    """Return the outline of a surface (h, w) in a frame, without that of its occluders."""
+def _trace_without_objects(store: Store, t: int, mask: np.ndarray) -> Outline:
+    """Return the outline of a surface (h, w) in a frame, without that of the moving objects."""
     outline = trace_outline(store.frames[t], mask)
-    if store.objects is not None:
-        margin = round(OBJECT_MARGIN_PX * tolerance_scale(store.size))
-        outline = outline.subset(~outline.look_up(dilate_square(store.objects[t] > 0, margin)))
-    if not len(outline):
+    if store.objects is None:
         return outline
+    margin = round(OBJECT_MARGIN_PX * tolerance_scale(store.size))
+    return outline.subset(~outline.look_up(dilate_square(store.objects[t] > 0, margin)))
 
-    # Whatever stands on a table cuts into its outline. A wall may have no other outline.
+
+def _find_convex(outline: Outline, mask: np.ndarray) -> np.ndarray:
+    """Return the points (n,) on the convex hull of a mask. What stands on a table cuts into it."""
     hull = np.zeros(mask.shape, np.uint8)
-    cv2.fillConvexPoly(hull, cv2.convexHull(cv2.findNonZero(mask.view(np.uint8))), (1,))
-    is_convex = ~outline.look_up(erode_square(hull > 0, HULL_DISTANCE))
-    return outline.subset(is_convex) if is_convex.mean() >= MIN_CONVEX_FRACTION else outline
+    if mask.any():
+        cv2.fillConvexPoly(hull, cv2.convexHull(cv2.findNonZero(mask.view(np.uint8))), (1,))
+    return ~outline.look_up(erode_square(hull > 0, HULL_DISTANCE))
 
 
 def _measure_signed_distance(mask: np.ndarray) -> np.ndarray:

@@ -2,7 +2,7 @@
 
 The simplest of three models that explains the landmarks is chosen:
 
-1. The surface is fixed in the image.
+1. The surface is fixed in the image, apart from any creep or vibration of its outline.
 2. It is a plane of the reconstructed scene, whose depth the landmarks give.
 3. That plane is registered to the landmarks in each frame. The cameras come from texture, which is
    often far behind a table, so they can be several pixels off on it.
@@ -44,6 +44,15 @@ MIN_PLANE_GAIN = 0.02
 
 MIN_REGISTRATION_GAIN = 0.08
 """Cost by which the registration must beat both. It gains a little by following noise."""
+
+EDGE_NOISE = 0.15
+"""Error of an edge's position, in pixels, beyond which a shadow or an occluder has moved it."""
+
+MAX_UNEXPLAINED_FRACTION = 0.5
+"""Part of the edges' motion that a true translation of the surface may leave."""
+
+NUM_REWEIGHTINGS = 8
+"""Iterations of reweighted least squares in the fit of that translation."""
 
 NUM_HYPOTHESES = 300
 """Number of planes through three random landmarks that are tried."""
@@ -89,6 +98,10 @@ def estimate_plane_motion(landmarks: Landmarks, scene: Reconstruction) -> PlaneM
         return landmarks.rate(motion.move(landmarks.points, landmarks.frames))
 
     best = PlaneMotion(np.tile(np.eye(3), (len(scene.cameras), 1, 1)), scene.size, is_fixed=True)
+    if not landmarks.has_own_outline:
+        # Occluders can show that the camera rests, but their motion is not that of the surface.
+        return best if rate(best) <= MAX_COST else None
+
     planar = _make_motion(scene, _fit_plane(landmarks, scene))
     if rate(best) - rate(planar) > MIN_PLANE_GAIN:
         best = planar
@@ -98,7 +111,33 @@ def estimate_plane_motion(landmarks: Landmarks, scene: Reconstruction) -> PlaneM
         if best.is_fixed:  # no camera explains this motion, so the surface itself slides
             return None
         best = registered
-    return best if rate(best) <= MAX_COST else None
+    if rate(best) > MAX_COST:
+        return None
+    return _add_subpixel_motion(landmarks, best) if best.is_fixed else best
+
+
+def _add_subpixel_motion(landmarks: Landmarks, fixed: PlaneMotion) -> PlaneMotion:
+    """Translate a seemingly fixed surface, if its whole outline creeps or vibrates."""
+    normals = landmarks.outline.normals
+    shifts = landmarks.measure_edge_shifts()
+    weight = np.ones_like(shifts)
+    for _ in range(NUM_REWEIGHTINGS):
+        weighted = weight[:, None] * normals.T
+        # The identity holds the surface in a direction that no edge measures.
+        inverse = np.linalg.inv(weighted @ normals + np.eye(2))
+        translation = (inverse @ weighted @ shifts[..., None])[..., 0]
+        residuals = shifts - translation @ normals.T
+        weight = 1 / (1 + (residuals / EDGE_NOISE) ** 2)
+
+    def rate(errors: np.ndarray) -> float:
+        return np.minimum(errors**2, EDGE_NOISE**2).mean()
+
+    if rate(residuals) >= MAX_UNEXPLAINED_FRACTION * rate(shifts):
+        return fixed
+    homographies = fixed.homographies.copy()
+    origin = to_normalized(np.zeros(2), fixed.size)
+    homographies[:, :2, 2] = to_normalized(translation, fixed.size) - origin
+    return PlaneMotion(homographies, fixed.size)
 
 
 def _make_motion(scene: Reconstruction, plane: np.ndarray) -> PlaneMotion:

@@ -2,7 +2,7 @@
 
 import numpy as np
 import pytest
-from plain_table import NUM_FRAMES, preprocess_table, render_table
+from plain_table import NUM_FRAMES, Table, preprocess_table, render_table
 
 from omni.correspondences.interface import SURFACE, FrameQueries
 from omni.correspondences.scene.analysis import SceneAnalysis
@@ -51,3 +51,21 @@ def test_a_surface_is_not_held_still_before_its_first_label(tmp_path):
     label_as_static(store, table.masks)
     source = track(store, [(60, 62)], frame=8).source[0]
     assert np.flatnonzero(source == SURFACE).tolist() == [4, 5, 6, 7, 8]
+
+
+@pytest.mark.parametrize("speed", [0, 0.05, 0.1])
+def test_a_plain_sheet_creeps_with_its_outline(tmp_path, speed):
+    table = render_table(slide=speed)
+    store = preprocess_table(tmp_path, table)
+    label_as_static(store, table.masks)
+    x = track(store, IN_SHADOW).xy[..., 0]
+    assert x[:, -1] - x[:, 0] == pytest.approx(speed * (NUM_FRAMES - 1), rel=0.1, abs=1e-4)
+
+
+def test_a_surface_that_fills_the_frame_does_not_follow_its_occluder(tmp_path):
+    table = Table(*(values[:, 22:82, 16:100] for values in render_table()))
+    store = preprocess_table(tmp_path, table)
+    label_as_static(store, table.masks)
+    tracks = track(store, [(24, 40), (70, 50)])
+    has_moved = np.abs(tracks.xy - tracks.xy[:, :1]).max(-1) > 1
+    assert not (has_moved & (tracks.source == SURFACE)).any()
