@@ -35,6 +35,9 @@ SMOOTHING_SCALES = (0.5, 0.6)
 REFINEMENT_SCALE = 0.7
 """Image scale of the first variational refinement, relative to the input frames."""
 
+_SMALL_MOTION_SCALE = 0.5
+"""Image scale at which `estimate_small_motion` refines the flow."""
+
 _MIN_SIDE_PX = 32
 """Smallest side of an image. DIS needs about 12 pixels, and the coarsest scale is about 1/3."""
 
@@ -149,14 +152,17 @@ class SearchFlow:
 def estimate_small_motion(
     image1: np.ndarray, image2: np.ndarray, flow_init: np.ndarray | None = None
 ) -> np.ndarray:
-    """Estimate smooth flow of a few pixels, in about a tenth of the time of `DisFlow`.
+    """Estimate smooth flow of a few pixels, in about a sixth of the time of `DisFlow`.
 
     See `FlowProvider.estimate` for the arguments and the result.
     """
     height, width = image1.shape[:2]
     frames, pad = _pad_frames(image1, image2)
     start = np.zeros((height, width, 2), np.float32) if flow_init is None else flow_init
-    flow = _smooth_flow(frames, _initialize_flow(frames, _pad(start, pad)), *_LIGHT_SMOOTHING)
+    flow = _initialize_flow(frames, _pad(start, pad))
+    # DIS alone overestimates creep by about 15%.
+    refined = refine_flow(*frames, _rescale_flow(frames[0], flow, _SMALL_MOTION_SCALE))
+    flow = _rescale_flow(frames[0], refined, 1)
     return np.ascontiguousarray(flow[:height, :width])
 
 

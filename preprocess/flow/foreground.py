@@ -16,7 +16,7 @@ from omni.geometry.coords import length, tolerance_scale
 from omni.preprocess.flat_regions import square_gradient
 from omni.preprocess.flow.dis import estimate_small_motion
 from omni.preprocess.flow.provider import FlowProvider, ImagePair
-from omni.preprocess.flow.texture import extract_texture, find_matching_texture
+from omni.preprocess.flow.texture import extract_texture, find_matching_texture, find_plain_pixels
 
 __all__ = ["ForegroundFlow", "estimate_around_changes"]
 
@@ -25,6 +25,12 @@ OBJECT_MARGIN = 8
 
 CHANGE_MARGIN_PX = 16
 """Width of the unchanged image that is kept around the changes, and at least as many pixels."""
+
+MAX_PLAIN_FRACTION = 0.5
+"""Plain part of the box above which nothing in it keeps the background from following an object."""
+
+PLAIN_MARGIN_FACTOR = 3
+"""Factor by which the margin then grows."""
 
 NOISE_GRAY_LEVELS = 5.0
 """Difference between two denoised images that is no change."""
@@ -83,13 +89,16 @@ def estimate_around_changes(provider: FlowProvider, pair: ImagePair) -> np.ndarr
         `(h, w, 2)` float32 flow in pixels. It keeps creep and vibration outside the changes too.
     """
     image1, image2, _ = pair
-    margin = round(CHANGE_MARGIN_PX * max(1, tolerance_scale(image1.shape[:2])))
+    side = round(CHANGE_MARGIN_PX * max(1, tolerance_scale(image1.shape[:2])))
     changed = _find_changes(image1, image2)
+    surroundings = image1[_find_box(changed, side)]
+    is_plain = find_plain_pixels(extract_texture(surroundings)).mean() > MAX_PLAIN_FRACTION
+    margin = PLAIN_MARGIN_FACTOR * side if is_plain else side
     if changed[_find_box(changed, margin)].size > MAX_BOX_FRACTION * changed.size:
         return provider.estimate(*pair)
 
     flow = estimate_small_motion(*pair)
-    changed |= _find_faint_motion(pair, flow, _find_box(changed, margin), margin)
+    changed |= _find_faint_motion(pair, flow, _find_box(changed, margin), side)
     if changed.any():
         box = _find_box(changed, margin)
         flow[box] = _estimate_in_box(provider, pair, box)

@@ -280,7 +280,9 @@ def _load_interpolator(
     static = None
     if store.static_surface_labels:
         static = np.stack([store.read_static_surfaces(t) > 0 for t in span])
-    return TrackInterpolator(tracks, jacobians, span, video, 255 * noise, labels, static)
+    return TrackInterpolator(
+        tracks, jacobians, span, video, noise=255 * noise, labels=labels, static=static
+    )
 
 
 def _is_independent_of_color(source: Tensor) -> Tensor:
