@@ -179,7 +179,7 @@ SUITES = (
         settings=["data.resolution=128", "objects.provider=none", "descriptors.provider=none"],
         num_seeds=4,
     ),
-    Suite("tabletop", "Tabletop", TABLETOP, num_seeds=3),
+    Suite("tabletop", "Tabletop", TABLETOP),
     Suite(
         "1080p",
         "Cloth, 1080p",
