@@ -16,6 +16,7 @@ import numpy as np
 from scipy.ndimage import distance_transform_edt
 
 from omni.errors import OmniError
+from omni.geometry.coords import locate_pixels
 from omni.io.tracks.api import Tracks
 
 __all__ = ["ERROR_MEASURES", "LabelMaps", "list_measures", "score_tabletop"]
@@ -149,9 +150,7 @@ def _score_object(
 
 def _measure_distance(mask: np.ndarray, xy: np.ndarray) -> np.ndarray:
     """Return the distances (N,) to a mask (h, w) from the pixels nearest to positions (N, 2)."""
-    height, width = mask.shape
-    x, y = xy.astype(int).clip(0, (width - 1, height - 1)).T
-    return distance_transform_edt(~mask)[y, x]
+    return distance_transform_edt(~mask)[locate_pixels(xy, mask.shape)]
 
 
 def _is_well_inside(mask: np.ndarray, xy: np.ndarray) -> np.ndarray:

@@ -67,7 +67,7 @@ _Value = TypeVar("_Value")
 
 @dataclass(frozen=True)
 class _View:
-    """What a view of a run leaves out of its tracks, and the source that it chooses, if any."""
+    """The steps that a view of a run omits, and the source that it chooses, if any."""
 
     source: TrackSource | None = None
     refined: bool = True

@@ -1,4 +1,4 @@
-"""What a query carries from step to step, and from window to window.
+"""The state of a query between its steps and between windows.
 
 Shapes: N queries. Positions are in processing pixels.
 """
@@ -61,7 +61,7 @@ class Points(ArrayRecord, Generic[TrackerState]):
             query lies between two frames; see `omni.tracking.subframe`.
         origin_sigma: (N,) standard deviations of the origins, which are 0 in the same case.
         extrapolation: How far the origins are from any texture that measures their motion.
-        state: What the `WindowTracker` knows of the queries in this window.
+        state: State of the `WindowTracker` in this window.
         forward_exit: State of the refinement in the window's last frame.
         backward_exit: State of the refinement in its first frame.
         entry_templates: Templates with which refinement enters the window. None in the home

@@ -22,7 +22,7 @@ PROFILE_RADIUS = 4
 """Distance from the outline, in pixels, within which an edge is located."""
 
 MIN_EDGE_GRAY_LEVELS = 20
-"""Smallest difference between these colors in any channel."""
+"""Smallest difference between the colors of both sides in any channel."""
 
 
 @dataclass
@@ -39,14 +39,14 @@ class Outline(ArrayRecord):
     def locate_edges(self, image: np.ndarray) -> np.ndarray:
         """Return the subpixel distances (N,) along the normals to the edges of an RGB image.
 
-        An edge lies at the integral of the inner color's share, whatever its blur and brightness.
+        An edge lies at the integral of the inner color's fraction, at any blur and brightness.
         """
         gray = cv2.cvtColor(np.asarray(image, np.float32), cv2.COLOR_RGB2GRAY)
         steps = np.arange(-PROFILE_RADIUS, PROFILE_RADIUS + 1)[:, None, None]
         profile = sample_image(gray, self.xy + steps * self.normals)
         contrast = profile[0] - profile[-1]
-        share = (profile - profile[-1]) * contrast / (contrast**2 + 1)
-        return share.clip(0, 1).sum(0) - PROFILE_RADIUS - 0.5
+        fraction = (profile - profile[-1]) * contrast / (contrast**2 + 1)
+        return fraction.clip(0, 1).sum(0) - PROFILE_RADIUS - 0.5
 
 
 def trace_outline(image: np.ndarray, mask: np.ndarray) -> Outline:

@@ -1,7 +1,7 @@
 """Label the plain surfaces of a video, and list those that are static throughout their shot.
 
 SAM 2 follows a surface through the segmented frames of each window. It also follows one that has
-moved, which would otherwise be found again once it rests. All that passes from one window to the
+moved, which would otherwise be re-detected once it stops. All that passes from one window to the
 next is derived from the labels that were written, so a resumed run gives the same result.
 """
 
@@ -92,7 +92,7 @@ def write_surface_labels(
 
 
 def _trim_labels(store: Store, labels: np.ndarray, frames: list[int]) -> None:
-    """Fit labels (T, h, w) in place to some frames, into which flow has carried them."""
+    """Fit labels (T, h, w) in place to some frames, into which flow has propagated them."""
     for t in frames:
         masks = {label: labels[t] == label for label in np.unique(labels[t]).tolist() if label}
         labels[t] = _combine_masks(store.frames[t], masks)
@@ -195,7 +195,7 @@ class _Labeler:
             _trim_labels(self._store, self._labels, between)
 
     def _judge(self, segmented: list[int], get_judge: _Judges) -> None:
-        """Note which of the written surfaces move, and where the others were last seen."""
+        """Note which of the written surfaces move, and where each was last seen."""
         latest = {}
         for t in segmented:
             labels = self._labels[t]

@@ -52,9 +52,10 @@ TINT_PER_SHADOW = 0.3
 def trim_mask(image: np.ndarray, mask: np.ndarray) -> np.ndarray:
     """Return the pixels in or next to a mask (h, w) that show its surface in a uint8 RGB image."""
     radius = max(1, round(MASK_ERROR_PX * tolerance_scale(mask.shape)))
+    colors = _to_logarithm(image)
     # A swallowed animal can be large enough to set the local color.
-    mask = mask & _has_dominant_color(image, mask)
-    shadow, tint = _compare_with_interior(image, mask, radius)
+    mask = mask & _has_dominant_color(colors, mask)
+    shadow, tint = _compare_with_interior(colors, mask, radius)
     has_same_hue = tint < MAX_TINT + TINT_PER_SHADOW * shadow
     has_same_brightness = shadow < np.where(mask, MAX_SHADOW, MAX_OUTLINE_SHADOW)
     return dilate_square(mask, radius) & has_same_hue & has_same_brightness & ~_find_marks(image)
@@ -63,25 +64,23 @@ def trim_mask(image: np.ndarray, mask: np.ndarray) -> np.ndarray:
 def sharpen_outline(image: np.ndarray, mask: np.ndarray) -> np.ndarray:
     """Shrink a trimmed mask (h, w) to the first edge in its rim, which all frames agree on."""
     radius = round(RIM_PX * tolerance_scale(mask.shape))
-    shadow, _ = _compare_with_interior(image, mask, radius)
+    shadow, _ = _compare_with_interior(_to_logarithm(image), mask, radius)
     return erode_square(mask, radius) | mask & (shadow < MAX_OUTLINE_SHADOW)
 
 
-def _has_dominant_color(image: np.ndarray, mask: np.ndarray) -> np.ndarray:
+def _has_dominant_color(colors: np.ndarray, mask: np.ndarray) -> np.ndarray:
     """Return the pixels (h, w) that light could give the median color of a mask."""
     if not mask.any():
         return mask
-    colors = _to_logarithm(image)
     shadow, tint = _split_difference(colors - np.median(colors[mask][::16], axis=0))
     return (shadow < MAX_SHADOW) & (tint < MAX_UNEVEN_TINT + TINT_PER_SHADOW * shadow)
 
 
 def _compare_with_interior(
-    image: np.ndarray, mask: np.ndarray, rim: int
+    colors: np.ndarray, mask: np.ndarray, rim: int
 ) -> tuple[np.ndarray, np.ndarray]:
     """Return the differences (h, w) in brightness and in hue from the local color of a mask."""
     window = (round(COLOR_WINDOW_PX * tolerance_scale(mask.shape)) | 1,) * 2
-    colors = _to_logarithm(image)
 
     # The rim counts only where the mask is too thin to have an interior.
     weight = (erode_square(mask, rim) + 0.01 * mask).astype(np.float32)

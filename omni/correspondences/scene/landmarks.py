@@ -58,7 +58,7 @@ class Landmarks:
         points: The L landmarks, with the corners last.
         frames: (M,) frames in which they are compared by default.
         is_compared: (L, T) mask of the frames that can test each landmark.
-        has_own_outline: Whether the outline is convex. Otherwise, it is that of things in front.
+        has_own_outline: Whether the outline is convex. Otherwise, it belongs to occluders.
         outline: The n landmarks on the outline in the frame that has the most.
     """
 
@@ -123,7 +123,7 @@ class Landmarks:
         return np.where(inside(paths, self._size), costs, self.is_compared[:, self.frames] / 2)
 
     def measure_edge_shifts(self) -> np.ndarray:
-        """Return the subpixel distances (T, n) of the edges at `outline` from their usual place."""
+        """Return the subpixel distances (T, n) of the edges at `outline` from their medians."""
         positions = np.array([self.outline.locate_edges(image) for image in self._images])
         return positions - np.median(positions, axis=0)
 
@@ -143,7 +143,7 @@ def _trace_without_objects(store: Store, t: int, mask: np.ndarray) -> Outline:
 
 
 def _find_convex(outline: Outline, mask: np.ndarray) -> np.ndarray:
-    """Return the points (n,) on the convex hull of a mask. What stands on a table cuts into it."""
+    """Return the points (n,) on the convex hull of a mask. Occluders cut into it."""
     hull = np.zeros(mask.shape, np.uint8)
     if mask.any():
         cv2.fillConvexPoly(hull, cv2.convexHull(cv2.findNonZero(mask.view(np.uint8))), (1,))

@@ -99,7 +99,7 @@ def estimate_plane_motion(landmarks: Landmarks, scene: Reconstruction) -> PlaneM
 
     best = PlaneMotion(np.tile(np.eye(3), (len(scene.cameras), 1, 1)), scene.size, is_fixed=True)
     if not landmarks.has_own_outline:
-        # Occluders can show that the camera rests, but their motion is not that of the surface.
+        # Occluders can show that the camera is static, but not how the surface moves.
         return best if rate(best) <= MAX_COST else None
 
     planar = _make_motion(scene, _fit_plane(landmarks, scene))

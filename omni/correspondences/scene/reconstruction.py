@@ -207,7 +207,10 @@ def _collect_observations(store: Store, frame_weights: np.ndarray) -> tuple[np.n
 
 def _find_plain_surfaces(store: Store, t: int) -> np.ndarray:
     """Return an (h, w) mask of the parts of a frame's static surfaces that have no texture."""
-    return (store.read_static_surfaces(t) > 0) & find_plain_pixels(extract_texture(store.frames[t]))
+    on_surface = store.read_static_surfaces(t) > 0
+    if not on_surface.any():
+        return on_surface
+    return on_surface & find_plain_pixels(extract_texture(store.frames[t]))
 
 
 def _compute_weights(known: np.ndarray, sigma: np.ndarray) -> np.ndarray:

@@ -39,7 +39,7 @@ class SurfacePaths(ArrayRecord):
     Attributes:
         xy: (N, T, 2) positions.
         is_valid: (N, T) mask of the frames from the first to the last that has the surface's label.
-            Nothing shows that it rests before or after them.
+            Nothing shows that it is static before or after them.
         is_fixed: (N,) mask of the points that are fixed in the image.
     """
 

@@ -33,7 +33,7 @@ Query = tuple[float, float, float]
 EditKind = Literal[
     "pin", "hide", "show", "split", "reject", "name", "group", "color", "paint", "mask"
 ]
-"""What an edit does; see `Edit`."""
+"""Type of an edit; see `Edit`."""
 
 EDIT_KINDS: tuple[EditKind, ...] = get_args(EditKind)
 """All kinds of edits."""

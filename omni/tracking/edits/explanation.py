@@ -72,7 +72,7 @@ class Explanation:
 
 
 class _Decisions(NamedTuple):
-    """What the tracker has decided for S keypoints, before any colors were compared.
+    """The tracker's decisions for S keypoints, before any colors were compared.
 
     Attributes:
         source: (S, T) name of the source of each position.

@@ -401,14 +401,16 @@ class TrackInterpolator:
         source = self._source[leader_rows, columns]
 
         # Visibility.
-        support = self._measure_support(queries, xy, columns, home, inliers, confidence)
+        returning = self._check_return(queries, xy, columns, home)
+        color_votes = self._rate_colors(queries, xy, columns)
+        support = _measure_support(inliers, confidence, returning, color_votes)
         residual = paths - xy[:, None]
         support *= self._measure_consensus(residual, weight, confidence)
         if self._static is not None:
             # A point next to the surface may follow its tracks, but the mask does not show it.
             source = source.masked_fill((source == SURFACE) & ~queries.is_static[:, None], CAMERA)
             is_shown = self._look_up_labels(columns, xy.movedim(0, -1)) == STATIC_LABEL
-            has_own_color = self._rate_colors(queries, xy, columns) > 0
+            has_own_color = color_votes > 0
             by_mask = (support * has_own_color).masked_fill(is_shown, 1)
             support = by_mask.where(source == SURFACE, support)
         support = support.masked_fill(at_query, 1)
@@ -500,28 +502,6 @@ class TrackInterpolator:
         # A single frame says little, unless the window has no more.
         usable = num_frames >= num_frames.amax(0).clamp(max=2)
         return error.masked_fill(~usable, MAX_COLOR_ERROR).amin(0)
-
-    def _measure_support(
-        self,
-        queries: Neighbors,
-        xy: Tensor,
-        columns: Tensor,
-        home: WindowPositions,
-        inliers: Tensor,
-        confidence: Tensor,
-    ) -> Tensor:
-        """Return the evidence (N, M), from 0 to 1, that queries are visible at `xy` (2, N, M).
-
-        `inliers` and `confidence` (K, N, M) are the weights and confidences of their neighbors.
-        """
-        returning = self._check_return(queries, xy, columns, home)
-        mean_confidence = (inliers * confidence).sum(0)
-        support = torch.lerp(mean_confidence, returning, RETURN_WEIGHT)
-
-        # The color matters only where some neighbors are seen and others are not.
-        confidence_std = (inliers * (confidence - mean_confidence).square_()).sum(0).sqrt_()
-        color_votes = self._rate_colors(queries, xy, columns)
-        return support.addcmul_(confidence_std, color_votes).clamp_(0, 1)
 
     def _measure_consensus(self, residual: Tensor, weight: Tensor, confidence: Tensor) -> Tensor:
         """Rate from 0 to 1 how well the confident proposals agree with the positions (N, M).
@@ -657,6 +637,25 @@ def _combine_jacobians(weighted: Tensor, axes: Tensor, slope: Tensor) -> Tensor:
     mean = torch.stack([_transform(weighted, axis).sum(1) for axis in axes], 1)
     jacobian = replace_degenerate((mean - slope).flatten(0, 1))
     return jacobian.movedim(0, -1).unflatten(2, (2, 2))
+
+
+def _measure_support(
+    inliers: Tensor, confidence: Tensor, returning: Tensor, color_votes: Tensor
+) -> Tensor:
+    """Return the evidence (N, M), from 0 to 1, that queries are visible at their positions.
+
+    Args:
+        inliers: (K, N, M) weights of the neighbors.
+        confidence: (K, N, M) confidences of the neighbors.
+        returning: (N, M) fractions of the witnesses that lead back to the queries.
+        color_votes: (N, M) votes of the colors at the positions.
+    """
+    mean_confidence = (inliers * confidence).sum(0)
+    support = torch.lerp(mean_confidence, returning, RETURN_WEIGHT)
+
+    # The color matters only where some neighbors are seen and others are not.
+    confidence_std = (inliers * (confidence - mean_confidence).square_()).sum(0).sqrt_()
+    return support.addcmul_(confidence_std, color_votes).clamp_(0, 1)
 
 
 def _measure_scatter(residual: Tensor, votes: Tensor) -> Tensor:

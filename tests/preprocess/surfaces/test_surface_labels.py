@@ -57,8 +57,12 @@ def test_a_shadow_neither_moves_nor_hides_the_table_but_a_block_hides_it(tmp_pat
 
 
 @pytest.mark.slow
-def test_a_surface_that_moves_later_is_never_static(tmp_path, short_windows):
-    parts = zip(render_table(), render_table(slide=1), strict=True)
+@pytest.mark.parametrize(
+    "speed",
+    [1, pytest.param(2, marks=pytest.mark.xfail(strict=True, reason="taken for the background"))],
+)
+def test_a_surface_that_moves_later_is_never_static(tmp_path, short_windows, speed):
+    parts = zip(render_table(), render_table(slide=speed), strict=True)
     table = Table(*(np.concatenate([resting[:0:-1], sliding]) for resting, sliding in parts))
     store = preprocess_table(tmp_path, table, "objects.provider=sam2")
     assert np.load(store.run / "store" / "surfaces.npy")[0].any()
