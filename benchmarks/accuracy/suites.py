@@ -69,6 +69,9 @@ MARKERS = {
 
 REAL_TABLETOPS = {
     "coffee": list_measures(tilting=["kettle"], upright=["mug"], is_covered=False),
+    "cups": list_measures(
+        tilting=["left cup"], upright=["middle cup", "right cup"], is_covered=True
+    ),
 }
 """Measures of the real clips of objects that are handled on a plain table."""
 
