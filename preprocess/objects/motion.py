@@ -42,6 +42,9 @@ PARALLAX_MEDIANS = 16.0
 MAX_CYCLE_ERROR_PX = 0.75
 """Largest forward-backward error of reliable flow."""
 
+MAX_RELATIVE_CYCLE_ERROR = 0.25
+"""That limit with a static camera, as a fraction of the displacement, if this is larger."""
+
 MIN_COLOR_GAIN_LEVELS = 4.0
 """Margin by which the flow must match colors better than a static scene to confirm motion."""
 
@@ -178,7 +181,8 @@ class MotionDetector:
         end = self._grid + flow * self._scale
         codes = cv2.resize(store.consistency[k], self.size[::-1], interpolation=cv2.INTER_NEAREST)
         valid = CONSISTENCY_BY_CODE.valid[codes]
-        reliable = valid & (CONSISTENCY_BY_CODE.error[codes] * self._scale < MAX_CYCLE_ERROR_PX)
+        cycle_error = CONSISTENCY_BY_CODE.error[codes] * self._scale
+        reliable = valid & (cycle_error < MAX_CYCLE_ERROR_PX)
         fit = _fit_static_scene(self._grid, end, reliable)
         if fit is None:
             return None
@@ -187,12 +191,18 @@ class MotionDetector:
         flow_error = _measure_color_error(images, end)
         parallax = cv2.magnitude(*cv2.split(end - on_plane))
         deviation = cv2.magnitude(*cv2.split(end - on_line))
-        min_residual = MIN_RESIDUAL_PX_BY_GAP[gap]
-        off_plane = parallax > max(min_residual, PARALLAX_MEDIANS * np.median(parallax[reliable]))
-        off_line = deviation > max(min_residual, EPIPOLAR_MEDIANS * np.median(deviation[reliable]))
-        for region in split_regions(off_plane):
-            if off_line[region].mean() < 0.25 and _is_attached(region, parallax, reliable):
-                off_plane &= ~region
+        off_plane = parallax > MIN_RESIDUAL_PX_BY_GAP[gap]
+        off_line = deviation > MIN_RESIDUAL_PX_BY_GAP[gap]
+        has_static_camera = bool(np.abs(on_plane - self._grid).max() < MAX_STATIC_CAMERA_PX)
+        if has_static_camera:
+            # Without parallax, all motion is independent, and a rough estimate of it suffices.
+            reliable |= valid & (cycle_error < MAX_RELATIVE_CYCLE_ERROR * parallax)
+        else:
+            off_plane &= parallax > PARALLAX_MEDIANS * np.median(parallax[reliable])
+            off_line &= deviation > EPIPOLAR_MEDIANS * np.median(deviation[reliable])
+            for region in split_regions(off_plane):
+                if off_line[region].mean() < 0.25 and _is_attached(region, parallax, reliable):
+                    off_plane &= ~region
         moving = off_plane | off_line
         confirmed = np.zeros_like(valid)
         for static, outlier in (on_plane, off_plane), (on_line, off_line):
@@ -203,7 +213,6 @@ class MotionDetector:
         confirmed &= reliable
         decisive = confirmed if gap == 1 else confirmed & off_plane
         velocity = (end - on_plane) / (target - source)
-        has_static_camera = bool(np.abs(on_plane - self._grid).max() < MAX_STATIC_CAMERA_PX)
         return MotionEvidence(moving, confirmed, decisive, velocity, has_static_camera)
 
     def _reduce(self, values: np.ndarray) -> np.ndarray:

@@ -6,10 +6,13 @@ surface's own if it moves against a neighbor that does not.
 `_PX` constants apply at a 256 px short side.
 """
 
+from typing import NamedTuple
+
+import cv2
 import numpy as np
 from scipy.ndimage import binary_fill_holes
 
-from omni.geometry.coords import tolerance_scale
+from omni.geometry.coords import length, tolerance_scale
 from omni.geometry.labels import resize_nearest
 from omni.preprocess.flow.texture import WINDOW_SIDE, extract_texture, find_matching_texture
 from omni.preprocess.objects.motion import MotionDetector
@@ -23,6 +26,10 @@ __all__ = ["SurfaceJudge"]
 NEIGHBOR_DISTANCE_PX = 8
 """Distance from the outline at which flow is that of the neighbor."""
 
+MAX_NEIGHBOR_SPEED = 0.5
+"""Speed of a static neighbor relative to the outline's. A fast object's flow is too unreliable to
+count as motion, but it is not slow."""
+
 MAX_OWN_OUTLINE_FRACTION = 0.1
 """Part of a static surface's outline that may seem to move against a static neighbor."""
 
@@ -31,6 +38,13 @@ MAX_MOVING_OUTLINE_FRACTION = 0.75
 
 MAX_MOVING_TEXTURE_FRACTION = 0.3
 """Part of its area in which texture may seem to move, as thin shadows do."""
+
+
+class _PairMotion(NamedTuple):
+    """The mask (h, w) of the confirmed motion in one flow, and its speed (h, w)."""
+
+    confirmed: np.ndarray
+    speed: np.ndarray
 
 
 class SurfaceJudge:
@@ -44,22 +58,26 @@ class SurfaceJudge:
 
     def __init__(self, store: Store, detector: MotionDetector, t: int):
         self._image = np.asarray(store.frames[t])
-        self._confirmed = np.zeros(store.size, bool)
+        self._moving = np.zeros(store.size, bool)
         self._moving_texture = np.zeros(store.size, bool)
-        self._moving: list[np.ndarray] = []
+        self._pairs: list[_PairMotion] = []
 
         texture = extract_texture(self._image)
         for k, target, evidence in detector.measure_longest_pairs(t):
             moving = resize_nearest(evidence.moving, store.size) > 0
             flow = upsample_map(decode_flow(store.flow[k]), store.size)
             matches = find_matching_texture(texture, extract_texture(store.frames[target]), flow)
-            self._moving.append(moving)
+            self._moving |= moving
             self._moving_texture |= moving & matches
-            self._confirmed |= resize_nearest(evidence.confirmed, store.size) > 0
+
+            confirmed = resize_nearest(evidence.confirmed, store.size) > 0
+            speed = length(evidence.velocity)
+            speed = cv2.resize(speed, store.size[::-1], interpolation=cv2.INTER_NEAREST)
+            self._pairs.append(_PairMotion(confirmed, speed))
 
     def is_moving(self, mask: np.ndarray) -> bool:
         """Return whether the frame shows that the surface of a mask (h, w) moves."""
-        if not self._moving:  # without reliable flow, nothing shows that it is static
+        if not self._pairs:  # without reliable flow, nothing shows that it is static
             return bool(mask.any())
         interior = erode_square(mask, WINDOW_SIDE // 2)
         if fraction_inside(interior, self._moving_texture) > MAX_MOVING_TEXTURE_FRACTION:
@@ -69,12 +87,14 @@ class SurfaceJudge:
         solid = binary_fill_holes(mask)
         outline = trace_outline(self._image, solid)
         perimeter = len(outline) + solid[[0, -1]].sum() + solid[:, [0, -1]].sum()
-        moves = outline.look_up(self._confirmed, -1)
-        if moves.sum() > MAX_MOVING_OUTLINE_FRACTION * perimeter:
+        moves = np.array([outline.look_up(pair.confirmed, -1) for pair in self._pairs])
+        if moves.any(0).sum() > MAX_MOVING_OUTLINE_FRACTION * perimeter:
             return True
 
         distance = NEIGHBOR_DISTANCE_PX * tolerance_scale(mask.shape)
-        is_static = ~np.any(self._moving, 0)
         # Beyond a thin occluder lies the surface itself.
-        has_static_neighbor = outline.look_up(is_static & ~dilate_square(solid, 1), distance)
-        return bool((moves & has_static_neighbor).sum() > MAX_OWN_OUTLINE_FRACTION * len(outline))
+        has_static_neighbor = outline.look_up(~self._moving & ~dilate_square(solid, 1), distance)
+        speed = np.array([outline.look_up(pair.speed, -1) for pair in self._pairs])
+        neighbor_speed = np.array([outline.look_up(pair.speed, distance) for pair in self._pairs])
+        is_own = moves & has_static_neighbor & (neighbor_speed < MAX_NEIGHBOR_SPEED * speed)
+        return bool(is_own.any(0).sum() > MAX_OWN_OUTLINE_FRACTION * len(outline))

@@ -33,13 +33,14 @@ def test_trimming_keeps_a_shadow_and_frees_what_the_mask_has_swallowed():
 
 @pytest.mark.parametrize(
     ("motion", "moves"),
-    [({}, False), ({"camera": 1}, False), ({"slide": 1}, True), ({"grain": 1}, True)],
+    [({}, False), ({"camera": 1}, False), ({"slide": 2}, True), ({"grain": 1}, True)],
     ids=["table", "pan", "sheet", "belt"],
 )
 def test_a_surface_moves_only_if_its_texture_or_own_outline_does(tmp_path, motion, moves):
     table = render_table(**motion)
     store = preprocess_table(tmp_path, table)
-    assert SurfaceJudge(store, MotionDetector(store), 4).is_moving(table.masks[4]) == moves
+    for t in 2, 4, 8:
+        assert SurfaceJudge(store, MotionDetector(store), t).is_moving(table.masks[t]) == moves
 
 
 def test_a_shadow_neither_moves_nor_hides_the_table_but_a_block_hides_it(tmp_path, short_windows):
@@ -57,10 +58,7 @@ def test_a_shadow_neither_moves_nor_hides_the_table_but_a_block_hides_it(tmp_pat
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "speed",
-    [1, pytest.param(2, marks=pytest.mark.xfail(strict=True, reason="taken for the background"))],
-)
+@pytest.mark.parametrize("speed", [1, 2, 3])
 def test_a_surface_that_moves_later_is_never_static(tmp_path, short_windows, speed):
     parts = zip(render_table(), render_table(slide=speed), strict=True)
     table = Table(*(np.concatenate([resting[:0:-1], sliding]) for resting, sliding in parts))
