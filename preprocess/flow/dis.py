@@ -56,6 +56,9 @@ _THOROUGH_SEARCH = (4, 25)
 _QUICK_SEARCH = (6, 12)
 """Patch stride in pixels, and gradient descent steps, of DIS with an initial flow."""
 
+_SPARSE_SEARCH = (8, 6)
+"""Patch stride in pixels, and gradient descent steps, of DIS for small, smooth motion."""
+
 _BLOCK_MATCH_PENALTY = 0.5
 """Photometric cost, in gray levels, by which block matching must beat the current flow."""
 
@@ -159,7 +162,7 @@ def estimate_small_motion(
     height, width = image1.shape[:2]
     frames, pad = _pad_frames(image1, image2)
     start = np.zeros((height, width, 2), np.float32) if flow_init is None else flow_init
-    flow = _initialize_flow(frames, _pad(start, pad))
+    flow = _run_dis(frames, _pad(start, pad), *_SPARSE_SEARCH)
     # DIS alone overestimates creep by about 15%.
     refined = refine_flow(*frames, _rescale_flow(frames[0], flow, _SMALL_MOTION_SCALE))
     flow = _rescale_flow(frames[0], refined, 1)

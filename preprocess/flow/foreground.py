@@ -12,7 +12,7 @@ from collections.abc import Sequence
 import cv2
 import numpy as np
 
-from omni.geometry.coords import length, tolerance_scale
+from omni.geometry.coords import length, locate_pixels, pixel_centers, tolerance_scale
 from omni.preprocess.flat_regions import square_gradient
 from omni.preprocess.flow.dis import estimate_small_motion
 from omni.preprocess.flow.provider import FlowProvider, ImagePair
@@ -40,6 +40,10 @@ SMALL_MOTION = 1.0
 
 MIN_CHANGED_PIXELS = 4
 """Area of the smallest change that counts."""
+
+MAX_SPECK_FRACTION = 0.001
+"""Area, relative to the image, up to which a change between distant frames is a speck of light,
+unless the frames between them have shown motion there."""
 
 MAX_BOX_FRACTION = 0.8
 """Area of the box, relative to the image, above which it saves less than the cheap flow costs."""
@@ -88,9 +92,9 @@ def estimate_around_changes(provider: FlowProvider, pair: ImagePair) -> np.ndarr
     Returns:
         `(h, w, 2)` float32 flow in pixels. It keeps creep and vibration outside the changes too.
     """
-    image1, image2, _ = pair
+    image1, _, _ = pair
     side = round(CHANGE_MARGIN_PX * max(1, tolerance_scale(image1.shape[:2])))
-    changed = _find_changes(image1, image2)
+    changed = _find_changes(*pair)
     surroundings = image1[_find_box(changed, side)]
     is_plain = find_plain_pixels(extract_texture(surroundings)).mean() > MAX_PLAIN_FRACTION
     margin = PLAIN_MARGIN_FACTOR * side if is_plain else side
@@ -127,7 +131,9 @@ def _find_object(image: np.ndarray) -> np.ndarray:
     return cv2.bitwise_not(cv2.inRange(image, background - 1, background + 1))
 
 
-def _find_changes(image1: np.ndarray, image2: np.ndarray) -> np.ndarray:
+def _find_changes(
+    image1: np.ndarray, image2: np.ndarray, flow_init: np.ndarray | None
+) -> np.ndarray:
     """Return a uint8 mask (h, w) of the differences that noise and small motion do not explain."""
     first = cv2.GaussianBlur(image1.astype(np.float32), (0, 0), 1)
     second = cv2.GaussianBlur(image2.astype(np.float32), (0, 0), 1)
@@ -137,8 +143,20 @@ def _find_changes(image1: np.ndarray, image2: np.ndarray) -> np.ndarray:
     changed = difference > NOISE_GRAY_LEVELS + SMALL_MOTION * gradient
 
     _, regions, statistics, _ = cv2.connectedComponentsWithStats(changed.view(np.uint8))
-    is_large = statistics[:, cv2.CC_STAT_AREA] >= MIN_CHANGED_PIXELS
-    return (changed & is_large[regions]).view(np.uint8)
+    area = statistics[:, cv2.CC_STAT_AREA]
+    counts = area >= MIN_CHANGED_PIXELS
+    if flow_init is not None:
+        has_motion = np.bincount(regions[_find_both_ends(flow_init)], minlength=len(area)) > 0
+        counts &= has_motion | (area > MAX_SPECK_FRACTION * changed.size)
+    return (changed & counts[regions]).view(np.uint8)
+
+
+def _find_both_ends(flow: np.ndarray) -> np.ndarray:
+    """Return a mask (h, w) of the pixels that a flow moves, and of those at which they arrive."""
+    mask = length(flow) > SMALL_MOTION
+    ends = pixel_centers(mask.shape)[mask] + flow[mask]
+    mask[locate_pixels(ends, mask.shape)] = True
+    return mask
 
 
 def _find_faint_motion(pair: ImagePair, flow: np.ndarray, box: _Box, side: int) -> np.ndarray:

@@ -44,3 +44,19 @@ def test_a_static_camera_pays_for_the_moving_object_and_keeps_the_creep_around_i
     assert sum(areas) < first.size / 4
     assert np.median(np.abs(flow[50:80, 30:60] - (6, -3))) < 0.1
     np.testing.assert_allclose(flow[:, 110:].mean((0, 1)), (0.1, 0), atol=0.02)
+
+
+def test_distant_frames_pay_for_an_insect_but_not_for_a_speck_of_light(monkeypatch):
+    first = make_texture((256, 384)) // 2
+    second = first.copy()
+    first[50:54, 30:34] = second[50:54, 70:74] = second[200:204, 300:304] = 255
+    composed = np.zeros((256, 384, 2), np.float32)
+    composed[50:54, 30:34] = 40, 0
+    sizes = []
+    estimate = DisFlow.estimate
+    monkeypatch.setattr(
+        DisFlow, "estimate", lambda *args: sizes.append(args[1].shape) or estimate(*args)
+    )
+    estimate_around_changes(DisFlow(), (first, second, composed))
+    [(height, width, _)] = sizes
+    assert height < 128 and width > height + 10
