@@ -20,7 +20,7 @@ import torch
 from scipy.spatial import ConvexHull
 from torch import Tensor
 
-from omni.correspondences.interface import IMPORTED, SURFACE
+from omni.correspondences.interface import IMPORTED, SILHOUETTE, SURFACE
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.geometry.bilinear import sample_image
 from omni.geometry.coords import pixel_centers, tolerance_scale
@@ -55,6 +55,10 @@ count as texture, so even a plain table has some."""
 
 EDGE_GRAY_LEVELS = 16
 """Contrast within three pixels at which a plain area ends."""
+
+MAX_MARK_SIGMA = 0.5
+"""Sigma of an aligned patch, in processing pixels, below which it shows a mark on a plain area. The
+soft edge of a shadow aligns too, but less precisely."""
 
 NUM_CACHED_FRAMES = 16
 """Number of frames whose plain areas are kept."""
@@ -96,32 +100,40 @@ class TextureSupport:
             torch.from_numpy(distance).to(xy.device), torch.from_numpy(plainness).to(xy.device)
         )
 
-    def raise_sigma(
+    def raise_sigma_outside_hull(
+        self, origins: Origins, extrapolation: Extrapolation, tracks: TrackEstimate
+    ) -> TrackEstimate:
+        """Return tracks whose sigma covers the motion that is extrapolated beyond all texture."""
+        displacement = (tracks.xy - origins.xy[:, None]).norm(dim=-1)
+        relative_error = extrapolation.hull_distance.clamp(max=MAX_RELATIVE_ERROR)
+        return _raise_sigma(tracks, relative_error[:, None] * displacement)
+
+    def raise_sigma_in_plain_areas(
         self,
         origins: Origins,
         extrapolation: Extrapolation,
         frames: np.ndarray,
         tracks: TrackEstimate,
+        is_aligned: Tensor,
     ) -> TrackEstimate:
-        """Return tracks in frames (M,) whose sigma covers the motion that is only extrapolated."""
-        displacement = (tracks.xy - origins.xy[:, None]).norm(dim=-1)
-        relative_error = extrapolation.hull_distance.clamp(max=MAX_RELATIVE_ERROR)
-        sigma = relative_error[:, None] * displacement
+        """Return tracks whose sigma covers the motion of a plain area that nothing supports.
 
+        Args:
+            origins: Where the tracks start.
+            extrapolation: Result of `measure` for them.
+            frames: (M,) frames of the tracks.
+            tracks: Refined tracks.
+            is_aligned: (N, M) mask of the positions at which the query's patch was aligned.
+        """
         # A large object can bias the camera's motion, so staying in place needs no support either.
+        displacement = (tracks.xy - origins.xy[:, None]).norm(dim=-1)
         from_static = (tracks.xy - self._move_with_camera(origins, frames)).norm(dim=-1)
         unsupported = extrapolation.plainness[:, None] * torch.minimum(displacement, from_static)
-        has_other_evidence = (tracks.source == IMPORTED) | (tracks.source == SURFACE)
-        unsupported *= ~has_other_evidence.any(-1)
-        sigma = torch.maximum(sigma, MAX_RELATIVE_ERROR * unsupported)
 
-        is_raised = sigma > tracks.sigma  # the error ellipse then becomes a circle
-        return replace(
-            tracks,
-            sigma=torch.maximum(sigma, tracks.sigma),
-            aspect=tracks.aspect.masked_fill(is_raised, 1),
-            correlation=tracks.correlation.masked_fill(is_raised, 0),
-        )
+        is_supported = is_aligned & (tracks.sigma < MAX_MARK_SIGMA)
+        for source in IMPORTED, SURFACE, SILHOUETTE:
+            is_supported |= (tracks.source == source).any(-1)
+        return _raise_sigma(tracks, MAX_RELATIVE_ERROR * unsupported * ~is_supported)
 
     def _move_with_camera(self, origins: Origins, frames: np.ndarray) -> Tensor:
         """Return the positions (N, M, 2) that origins have in frames (M,) if they are static."""
@@ -132,6 +144,17 @@ class TextureSupport:
         for t in np.unique(starts).tolist():
             stabilized[starts == t] = camera.stabilize(xy[starts == t, None], t)
         return torch.from_numpy(camera.restore(stabilized, frames)).to(origins.xy)
+
+
+def _raise_sigma(tracks: TrackEstimate, sigma: Tensor) -> TrackEstimate:
+    """Return tracks with at least a sigma (N, M). A raised error ellipse becomes a circle."""
+    is_raised = sigma > tracks.sigma
+    return replace(
+        tracks,
+        sigma=torch.maximum(sigma, tracks.sigma),
+        aspect=tracks.aspect.masked_fill(is_raised, 1),
+        correlation=tracks.correlation.masked_fill(is_raised, 0),
+    )
 
 
 def _measure_plainness(scene: SceneAnalysis, t: int) -> np.ndarray:

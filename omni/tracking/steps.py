@@ -94,6 +94,7 @@ class QuerySteps(Generic[TrackerState]):
         # 1. Locate the points by the long tracks and the field.
         route = self._plan_route(points, span, frames)
         tracks = self._locate(points, window, route)
+        is_aligned = torch.zeros_like(tracks.lost)
 
         if self.refiner is not None:
             # 2. Align the patch of each query in the original frames.
@@ -112,7 +113,11 @@ class QuerySteps(Generic[TrackerState]):
             # Keep the templates of step 2 for `hand_over`.
             _record_exits(points, span, frames, last_templates)
 
-        # 5. Report a point as lost where its color contradicts its query.
+        # 5. Raise sigma where a plain area moves without evidence, and report a point as lost where
+        #    its color contradicts its query.
+        tracks = self.texture_support.raise_sigma_in_plain_areas(
+            origins, points.extrapolation, frames, tracks, is_aligned
+        )
         if check_appearance:
             tracks = self.rules.check_appearance(origins, frames, tracks)
 
@@ -217,8 +222,8 @@ class QuerySteps(Generic[TrackerState]):
     ) -> TrackEstimate:
         """Track points to frames (F,), at the processing resolution."""
         tracks = self.tracker.track(points.state, window, frames)
-        return self.texture_support.raise_sigma(
-            points.origins, points.extrapolation, frames, tracks
+        return self.texture_support.raise_sigma_outside_hull(
+            points.origins, points.extrapolation, tracks
         )
 
     def _refine(
