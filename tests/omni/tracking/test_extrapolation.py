@@ -57,9 +57,19 @@ def test_sigma_covers_motion_in_a_plain_area_but_neither_rest_nor_texture(write_
     frames = render_table().frames[:2]
     flows = dict.fromkeys([(0, 1), (1, 0)], np.zeros((*frames.shape[1:3], 2), np.float32))
     support = TextureSupport(SceneAnalysis(write_store(tmp_path, frames, [*flows], flows)))
-    xy = torch.tensor([[60.0, 60], [60, 60], [60, 6]])
-    moved = xy + torch.tensor([[8, 0], [0, 0], [8, 0]])
-    tracks = TrackEstimate.from_positions(moved[:, None], torch.ones(3, 1), torch.full((3, 1), 0.1))
-    extrapolation = support.measure(np.zeros(3, int), xy)
-    raised = support.raise_sigma(Origins(torch.zeros(3), xy), extrapolation, np.array([1]), tracks)
-    assert raised.sigma[:, 0].tolist() == pytest.approx([4, 0.1, 0.1], abs=0.01)
+    cases = [  # y, displacement, sigma, whether its patch is aligned, expected sigma
+        (60.0, 8, 0.1, False, 4),
+        (60, 0, 0.1, False, 0.1),  # at rest
+        (6, 8, 0.1, False, 0.1),  # on texture
+        (60, 8, 0.1, True, 0.1),  # on a mark
+        (60, 8, 1.0, True, 4),  # on the edge of a shadow
+    ]
+    y, shift, sigma, is_aligned, expected = map(torch.tensor, zip(*cases, strict=True))
+    xy = torch.column_stack([torch.full_like(y, 60), y])
+    moved = torch.column_stack([60 + shift, y])
+    tracks = TrackEstimate.from_positions(moved[:, None], torch.ones(5, 1), sigma[:, None])
+    extrapolation = support.measure(np.zeros(5, int), xy)
+    raised = support.raise_sigma_in_plain_areas(
+        Origins(torch.zeros(5), xy), extrapolation, np.array([1]), tracks, is_aligned[:, None]
+    )
+    assert raised.sigma[:, 0].tolist() == pytest.approx(expected.tolist(), abs=0.01)
