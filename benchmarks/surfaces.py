@@ -48,6 +48,8 @@ CLIPS = TABLE_CLIPS | MOTION_CLIPS
 
 SUBJECT_LABEL = 1
 """Segmentation label of the subject in all of these scenes."""
+CUP_LABELS = 2, 3
+"""Segmentation labels of the two cups that are swapped on a table."""
 NUM_QUERIES = 1024
 """Number of random pixels that are queried anywhere in the frame."""
 QUERIES_PER_LABEL = 96
@@ -155,8 +157,12 @@ def score_clip(path: Path, found: omni.Tracks) -> Scores:
     with np.load(path) as saved:
         is_later = np.arange(truth.visible.shape[1]) > 0
         scored = saved["subject"][:, None] & is_later
+        on_cups = np.isin(saved["label"], CUP_LABELS)
     score_subject = _score_table if path.stem in TABLE_CLIPS else _score_motion
-    return score_subject(found, truth, scored) | {"AJ": evaluate(found, truth, "given")["AJ"]}
+    scores = score_subject(found, truth, scored)
+    if path.stem in TABLE_CLIPS:
+        scores |= _score_cups(found, truth, on_cups)
+    return scores | {"AJ": evaluate(found, truth, "given")["AJ"]}
 
 
 def _score_table(found: omni.Tracks, truth: Truth, scored: np.ndarray) -> Scores:
@@ -173,6 +179,20 @@ def _score_table(found: omni.Tracks, truth: Truth, scored: np.ndarray) -> Scores
         "right": _share(is_right[shown]),
         "confidently wrong": _share(is_wrong[shown]),
         "visible while covered": _share(found.visible[covered]),
+    }
+
+
+def _score_cups(found: omni.Tracks, truth: Truth, on_cups: np.ndarray) -> Scores:
+    """Score the queries `on_cups` (N,) that are truly visible in the last frame, after the swap."""
+    height, _ = truth.size
+    scale = REFERENCE_ROWS / height
+    last = on_cups & truth.visible[:, -1], -1
+    error = scale * np.linalg.norm(found.tracks[last] - truth.tracks[last], axis=-1)
+    sigma = scale * found.sigma[last]
+    return {
+        "cups right": _share(found.visible[last] & (error < 4)),
+        "cups within 2 sigma": _share(error < 2 * sigma),
+        "cups with sigma below 4 px": _share(sigma <= 4),
     }
 
 

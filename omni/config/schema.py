@@ -145,7 +145,7 @@ class ObjectConfig:
     provider: Annotated[Literal["auto", "sam2", "none"], _NULL_AS_NONE] = "auto"
     """Segmentation network. auto selects sam2, and continues without automatic objects if its
     weights cannot be downloaded. none disables segmentation and per-object tracking."""
-    limit: Annotated[Int, Field(ge=1, le=254)] = 4
+    limit: Annotated[Int, Field(ge=1, le=254)] = 8
     """Largest number of automatic objects at a time. Large, fast ones come first."""
     cutouts: Annotated[Int, Field(ge=0, le=254)] = 2
     """Average number of objects per frame that get their own optical flow, which takes about half

@@ -5,8 +5,9 @@
 1. `flow` chains the stored flows through a segment of the video.
 2. `selection` chooses by `appearance` between this chain and the reprojection of the static scene,
    which `scene` reconstructs.
-3. Two implementations of `interface.Step` refine the track: `cutouts` tracks the point in the
-   cutout of its object, and `imported.step` uses the tracks of another tracker.
+3. Implementations of `interface.Step` refine the track: `cutouts` tracks the point in the cutout
+   of its object, `membership` hides it on any other, `rigid` carries it where it is lost,
+   and `imported.step` uses the tracks of another tracker.
 4. `smoothing` fits a spline to the positions.
 
 `segments` continues such tracks through a whole shot, from the points that `seeding` chooses.

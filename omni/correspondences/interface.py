@@ -23,6 +23,7 @@ __all__ = [
     "MIN_SIGMA_PX",
     "OWN",
     "REDETECTED",
+    "RIGID",
     "SILHOUETTE",
     "STATIC",
     "SURFACE",
@@ -42,6 +43,7 @@ TRACK_SOURCES = (
     "object cutout",
     "imported tracks",
     "static surface",
+    "rigid object",
     "long tracks",
     "field",
     "silhouette",
@@ -69,6 +71,9 @@ IMPORTED = TRACK_SOURCES.index("imported tracks")
 SURFACE = TRACK_SOURCES.index("static surface")
 """Source: the path of a plain, static surface, on which colors show only the light."""
 
+RIGID = TRACK_SOURCES.index("rigid object")
+"""Source: the motion of a rigid object, fitted to its masks and to its confident tracks."""
+
 LONG_TRACKS = TRACK_SOURCES.index("long tracks")
 """Source of a query's track: the long tracks around it."""
 
@@ -78,7 +83,7 @@ FIELD = TRACK_SOURCES.index("field")
 SILHOUETTE = TRACK_SOURCES.index("silhouette")
 """Source of a query's track: the silhouette of a small object."""
 
-BRIDGING_SOURCES = CUTOUT, IMPORTED, REDETECTED
+BRIDGING_SOURCES = CUTOUT, IMPORTED, REDETECTED, RIGID
 """Sources that can cross the frames in which whole-frame flow fails."""
 
 AGREEMENT_RADIUS_PX = 3.0

@@ -30,6 +30,7 @@ from omni.correspondences.flow.graph import FlowGraph
 from omni.correspondences.interface import REDETECTED, SURFACE, FrameQueries, Selection
 from omni.correspondences.long_tracks import LongTracks
 from omni.correspondences.matching import FeatureMatcher, sample_templates, search_templates
+from omni.correspondences.membership import find_on_other_object
 from omni.geometry.coords import inside, length, tolerance_scale
 from omni.geometry.gaps import count_frames_to_known
 from omni.geometry.records import ArrayRecord
@@ -292,6 +293,10 @@ class Redetector:
         matches = self._match(entry, expected, searched)
         differs = np.abs(last.frames - entry.frames) > PROBE_INTERVAL_FRAMES
         matches.keep_better(self._match(last, expected, searched & differs[:, None]))
+        if (labels := self._store.tracked_labels) is not None:
+            # The last sighting may have slipped off the object of the entry.
+            probes = self._frames[self._probes]
+            matches.score[find_on_other_object(labels, entry, probes, matches.xy)] = 0
         return matches, last
 
     def _judge(

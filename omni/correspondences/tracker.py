@@ -5,6 +5,9 @@ To add a step, write a class with the method `Step.refine`, and list it in `Flow
 Shapes: N points, T frames. Positions are in processing pixels.
 """
 
+from collections.abc import Sequence
+from functools import partial
+
 import numpy as np
 import torch
 
@@ -13,6 +16,8 @@ from omni.correspondences.cutouts import CutoutStep, ObjectTracker
 from omni.correspondences.flow.chain_tracks import track_chains
 from omni.correspondences.imported.step import ImportedStep
 from omni.correspondences.interface import IMPORTED, FrameQueries, Selection, Step
+from omni.correspondences.membership import MembershipStep
+from omni.correspondences.rigid import RigidStep
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.correspondences.selection import select_tracks
 from omni.correspondences.smoothing import smooth_positions
@@ -66,6 +71,10 @@ class FlowTracker:
             objects = self._open_objects()
             if objects:
                 self.steps.append(CutoutStep(objects))
+            if store.objects is not None:
+                self.steps.append(MembershipStep(store.objects))
+                track_so_far = partial(_select_and_refine, self.scene, tuple(self.steps))
+                self.steps.append(RigidStep(self.scene, store.objects, track_so_far))
         if self.imported is not None:
             self.steps.append(self.imported)
 
@@ -76,7 +85,7 @@ class FlowTracker:
         if self.config.sampling.tracker == "chains":
             threshold = self.config.flow.appearance_threshold
             tracks = track_chains(self.store, queries, threshold, self._device)
-            return self._refine(queries, tracks)
+            return _refine(self.steps, queries, tracks)
 
         parts = run_in_slices(
             lambda rows: self._track_batch(queries.subset(rows)),
@@ -90,8 +99,7 @@ class FlowTracker:
         """Select, refine and smooth the tracks of one batch of queries."""
         scene = self.scene
         store = self.store
-        tracks = select_tracks(scene, queries, may_be_static=not self._is_cutout)
-        tracks = self._refine(queries, tracks)
+        tracks = _select_and_refine(scene, self.steps, queries, may_be_static=not self._is_cutout)
         tracks.xy = smooth_positions(
             tracks.xy,
             tracks.sigma,
@@ -108,11 +116,6 @@ class FlowTracker:
             tracks.confidence *= connected | (tracks.source == IMPORTED)
         return tracks
 
-    def _refine(self, queries: FrameQueries, tracks: Selection) -> Selection:
-        for step in self.steps:
-            step.refine(queries, tracks)
-        return tracks
-
     def _open_objects(self) -> list[ObjectTracker]:
         """Return trackers of the objects that have a cutout, which is a video of its own."""
         labels = self.store.objects
@@ -122,3 +125,15 @@ class FlowTracker:
             tracker = FlowTracker(store, self.config, is_cutout=True)
             objects.append(ObjectTracker(cutout, labels, tracker.scene.flow_graph, tracker.track))
         return objects
+
+
+def _select_and_refine(
+    scene: SceneAnalysis, steps: Sequence[Step], queries: FrameQueries, may_be_static: bool = True
+) -> Selection:
+    return _refine(steps, queries, select_tracks(scene, queries, may_be_static))
+
+
+def _refine(steps: Sequence[Step], queries: FrameQueries, tracks: Selection) -> Selection:
+    for step in steps:
+        step.refine(queries, tracks)
+    return tracks

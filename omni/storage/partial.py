@@ -36,6 +36,7 @@ class PartialStage:
             in every array, such as a slice of rows.
 
     Attributes:
+        key: Key of the stage.
         arrays: Writable memory maps by name.
         done: Boolean mask of the finished items, including those of an interrupted attempt.
         meta: JSON-serializable metadata to store in the manifest.
@@ -44,6 +45,7 @@ class PartialStage:
     def __init__(
         self, folder: Path, key: str, arrays: dict[str, tuple], items: int | Sequence[Any]
     ):
+        self.key = key
         self._folder = folder
         self._names = list(arrays)
         self._indices = range(items) if isinstance(items, int) else items
@@ -167,6 +169,12 @@ class PartialStage:
             final = f"{name}.{secrets.token_hex(4)}.npy"
             replace(self._partial_path(name), self._folder / final)
         return final
+
+    def discard(self) -> None:
+        """Remove all files of a released stage that served only as temporary storage."""
+        self.remove_resume_files()
+        for name in self._names:
+            remove(self._partial_path(name))
 
     def remove_resume_files(self) -> None:
         """Remove the bookkeeping files once the stage is recorded in the manifest."""

@@ -112,7 +112,9 @@ FLOW = Stage(
 EVIDENCE = Stage("evidence", (FLOW, MASKS), ("flow.cycle_threshold", "flow.appearance_threshold"))
 CHAINED = Stage("chained", (EVIDENCE,), indirect=("flow.chain",))
 SURFACES = Stage("surfaces", (EVIDENCE,), indirect=("objects.provider", "objects.static_surfaces"))
-OBJECTS = Stage("objects", (EVIDENCE, SURFACES), ("objects.limit",), indirect=("objects.provider",))
+OBJECTS = Stage(
+    "objects", (EVIDENCE, SURFACES), ("objects.limit",), indirect=("objects.provider",), version=2
+)
 GIVEN_OBJECTS = Stage("objects", (MASKS, FLOW))  # replaces OBJECTS if there are masks
 CUTOUTS = Stage("cutouts", (OBJECTS, EVIDENCE), ("objects.cutouts",))
 PREPROCESSING = FRAMES, MASKS, DESCRIPTORS, FLOW, EVIDENCE, CHAINED, SURFACES, OBJECTS, CUTOUTS
@@ -127,7 +129,7 @@ LONG_TRACKS = Stage(
     "long_tracks",
     (WINDOWS, CHAINED, DESCRIPTORS, SURFACES, OBJECTS, CUTOUTS, MATCHES),
     ("seed", "sampling.num_tracks", "sampling.tracker", *(f"tracking.{n}" for n in _TRACKER)),
-    version=4,
+    version=5,
 )
 FIT = Stage("fit", (LONG_TRACKS,), ("model", "sampling", "loss", "optim", "flow.cycle_threshold"))
 

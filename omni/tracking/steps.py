@@ -113,11 +113,12 @@ class QuerySteps(Generic[TrackerState]):
             # Keep the templates of step 2 for `hand_over`.
             _record_exits(points, span, frames, last_templates)
 
-        # 5. Raise sigma where a plain area moves without evidence, and report a point as lost where
-        #    its color contradicts its query.
+        # 5. Raise sigma where a plain area moves without evidence, hide a point on another object,
+        #    and report it as lost where its color contradicts its query.
         tracks = self.texture_support.raise_sigma_in_plain_areas(
             origins, points.extrapolation, frames, tracks, is_aligned
         )
+        tracks = self.rules.hide_on_other_objects(origins, frames, tracks)
         if check_appearance:
             tracks = self.rules.check_appearance(origins, frames, tracks)
 

@@ -1,23 +1,22 @@
-"""Find the moving objects in the segmented frames of a window.
+"""Find the parts that start to move in the segmented frames of a window.
 
-Proposals are followed through these frames, best first. A proposal is rejected if its masks do
-not keep moving, and joins a known object if it keeps moving with it. In one frame, SAM 2 often
-takes objects that touch for one. Such a group comes apart in other frames, and is then dropped
-in favor of the proposals of its members.
+Distinct parts come first, because SAM 2 knows their outlines without any help from the flow. Prompts
+on motion then cover what remains, such as people, of whom a click gives no stable mask. Proposals
+are followed through the window, best first, and rejected if their masks do not move.
 """
 
 from collections.abc import Mapping, Sequence
-from itertools import chain, combinations, pairwise
+from itertools import chain, pairwise
 
 import numpy as np
 
+from omni.preprocess.objects.following import Part, PartHistory, follow_both_ways
 from omni.preprocess.objects.motion import MotionEvidence
 from omni.preprocess.objects.proposals import (
-    MIN_MEMBER_FRACTION,
     Proposal,
-    is_member,
-    move_alike,
+    is_whole,
     move_together,
+    propose_distinct_parts,
     propose_objects,
 )
 from omni.preprocess.objects.regions import (
@@ -28,183 +27,232 @@ from omni.preprocess.objects.regions import (
 )
 from omni.preprocess.objects.segmenter import FrameMask, Segmenter
 
-__all__ = ["ObjectMasks", "discover_objects", "find_moving_frames"]
-
-ObjectMasks = dict[int, np.ndarray]
-"""(r, c) bool masks of one object by segmented frame."""
+__all__ = ["discover_parts"]
 
 MIN_DECISIVE_FRACTION = 0.25
-"""Part of a region whose motion must be decisive to start a search."""
+"""Fraction of a region whose motion must be decisive to start a search."""
 
 MIN_MOVING_FRACTION = 0.4
-"""Part of a followed mask that must move for a segmented frame to support it."""
+"""Fraction of a followed mask that must move for a segmented frame to support it."""
 
 MIN_CONFIRMED_FRACTION = 0.2
-"""Part of that mask whose motion must also be confirmed. It excludes blank areas like the sky."""
+"""Fraction of that mask whose motion must be confirmed. It excludes blank areas like the sky."""
+
+EDGE_RADIUS_PX = 3
+"""Distance from an edge, in pixels of the grid, within which it confirms the flow."""
 
 MIN_SUPPORTING_FRACTION = 0.3
-"""Part of the segmented frames showing an object that must support it."""
+"""Fraction of the segmented frames showing a part that must support it."""
 
 MIN_RELATIVE_PROMINENCE = 0.15
-"""Smallest prominence relative to the frame's most prominent object. It excludes bystanders."""
+"""Smallest prominence relative to the frame's most prominent part. It excludes bystanders."""
 
-MIN_DECIDING_FRAMES = 3
-"""Number of frames that must show a mask to be a group or a static occluder. The parts of a
-deforming object also move differently now and then."""
+MIN_OCCLUDER_FRAMES = 3
+"""Number of frames that must show a mask to be a static occluder."""
+
+NUM_CLICKED_FRAMES = 5
+"""Number of frames in most of which a click must give a distinct part again."""
+
+MAX_REGIONS = 4
+"""Number of moving regions that are prompted in a frame."""
 
 MAX_REJECTIONS = 3
-"""Number of rejected proposals that ends the search."""
+"""Number of rejected proposals of one kind that ends the search for that kind."""
+
+_Evidence = Mapping[int, MotionEvidence]
 
 
-def discover_objects(
-    segmenter: Segmenter,
-    evidence: Mapping[int, MotionEvidence],
-    known: Sequence[ObjectMasks],
-    limit: int,
-) -> list[ObjectMasks]:
-    """Segment the motion that known objects do not explain.
+def discover_parts(
+    segmenter: Segmenter, evidence: _Evidence, known: Sequence[Part], limit: int
+) -> list[Part]:
+    """Segment the motion that known parts do not explain.
 
     SAM 2 is used only if such motion is decisive in two consecutive segmented frames.
 
     Args:
         segmenter: SAM 2 on the video.
         evidence: Motion evidence by segmented frame, in temporal order.
-        known: Objects that continue from earlier windows.
-        limit: Largest number of objects, including the known ones.
+        known: Visible parts that continue from earlier windows.
+        limit: Largest number of parts of each kind, including the known ones.
 
     Returns:
-        The known objects, completed by any parts that they missed, followed by the new ones.
-        New objects that are visible only briefly come last, and are the first to exceed `limit`.
+        The new parts.
     """
-    objects = list(known)
-    rejected: list[ObjectMasks] = []
-    regions = _find_unexplained_regions(evidence, known)
+    distinct = [part for part in known if part.is_distinct]
+    prompted = [part for part in known if not part.is_distinct]
+    new = _find_distinct_parts(segmenter, evidence, distinct, limit)
+    new += _find_prompted_parts(segmenter, evidence, prompted, distinct + new, limit)
+
+    parts = [*known, *new]
+    least = _compute_least_prominence(parts, evidence)
+    subjects = [*known, *(part for part in new if _is_prominent(part, evidence, least))]
+    return [part for part in new if any(_accompanies(part, other, evidence) for other in subjects)]
+
+
+def _find_distinct_parts(
+    segmenter: Segmenter, evidence: _Evidence, known: list[Part], limit: int
+) -> list[Part]:
+    """Return new distinct parts, given the `known` ones."""
+    regions = _find_unexplained_regions(evidence, known) if len(known) < limit else {}
 
     def propose(t: int) -> list[Proposal]:
-        found = (propose_objects(segmenter, t, area, evidence[t]) for area in regions[t][:limit])
+        return propose_distinct_parts(segmenter, t, np.any(regions[t], 0), evidence[t])
+
+    proposals = chain.from_iterable(segmenter.map(propose, regions))
+    parts = list(known)
+    rejected: list[Part] = []
+    for best in sorted(proposals, key=lambda proposal: -proposal.score):
+        if len(parts) >= limit or len(rejected) == MAX_REJECTIONS:
+            break
+        followed = _unite(parts + rejected, best.t)
+        if fraction_inside(best.mask, followed) > 0.25:
+            continue
+        history = PartHistory.start(is_distinct=True, seen=FrameMask(best.t, best.mask & ~followed))
+        part = follow_both_ways(segmenter, history, list(evidence), parts)
+        moves = _is_supported(part, parts, evidence) and not _is_static_occluder(part, evidence)
+        if moves and _stays_whole(segmenter, part):
+            parts.append(part)
+        else:
+            rejected.append(part)
+    return parts[len(known) :]
+
+
+def _find_prompted_parts(
+    segmenter: Segmenter, evidence: _Evidence, known: list[Part], distinct: list[Part], limit: int
+) -> list[Part]:
+    """Return new parts from prompts on motion, given the `known` ones of this kind."""
+    # The regions keep the distinct parts. Without them, a prompt would often select their shadows.
+    regions = _find_unexplained_regions(evidence, known) if len(known) < limit else {}
+
+    def propose(t: int) -> list[Proposal]:
+        covered = _unite(distinct, t)
+        areas = [area for area in regions[t] if split_regions(erode_square(area & ~covered, 1))]
+        found = (propose_objects(segmenter, t, area, evidence[t]) for area in areas[:MAX_REGIONS])
         return list(chain.from_iterable(found))
 
     proposals = list(chain.from_iterable(segmenter.map(propose, regions)))
-    sightings = proposals  # the untrimmed proposals show where objects are seen separately
-    for _ in range(3 * limit):
-        least = {
-            t: MIN_RELATIVE_PROMINENCE * max((frame.prominence(o[t]) for o in objects), default=0)
-            for t, frame in evidence.items()
-        }
-        trimmed = (_trim(p, objects + rejected, evidence[p.t]) for p in proposals)
-        proposals = [p for p in trimmed if p and evidence[p.t].prominence(p.mask) >= least[p.t]]
-        proposals.sort(key=lambda proposal: -proposal.score)
-        is_full = len(known) + sum(map(_is_lasting, objects[len(known) :])) >= limit
-        if is_full:
-            proposals = [
-                p
-                for p in proposals
-                if any(move_together(p.mask, masks[p.t], evidence[p.t]) for masks in objects)
-            ]
-        if not proposals or len(rejected) == MAX_REJECTIONS:
+    parts = list(known)
+    rejected: list[Part] = []
+    while len(parts) < limit and len(rejected) < MAX_REJECTIONS:
+        least = _compute_least_prominence(parts + distinct, evidence)
+        # A proposal keeps the distinct parts in it, because SAM 2 follows a whole person better
+        # than one without a shirt. Only what it adds to them counts for it.
+        scores = {}
+        for proposal in proposals:
+            frame = evidence[proposal.t]
+            added = _trim(proposal, parts + rejected + distinct, frame)
+            if added and frame.prominence(added.mask) >= least[proposal.t]:
+                scores[proposal] = added.score
+        if not scores:
             break
-        best = proposals.pop(0)
-        masks = segmenter.follow_both_ways(FrameMask(best.t, best.mask), list(evidence))
-        if sum(f.is_static_occluder(masks[t]) for t, f in evidence.items()) >= MIN_DECIDING_FRAMES:
+        best = max(scores, key=scores.__getitem__)
+        proposals = [proposal for proposal in scores if proposal is not best]
+        anchor = _trim(best, parts + rejected, evidence[best.t])
+        if anchor is None:
+            continue
+
+        history = PartHistory.start(is_distinct=False, seen=FrameMask(anchor.t, anchor.mask))
+        part = follow_both_ways(segmenter, history, list(evidence), [])
+        if _is_static_occluder(part, evidence):
             # SAM 2 may have joined an object behind the occluder to it, which is tried again.
-            rejected.append({t: evidence[t].dominant_part(mask) for t, mask in masks.items()})
+            part.masks = {t: evidence[t].dominant_part(mask) for t, mask in part.masks.items()}
+            rejected.append(part)
             proposals.append(best)
-            continue
-        if _comes_apart(masks, sightings, evidence):
-            # Rejecting the group would also exclude its members, so only its repeats are dropped.
-            proposals = [
-                p
-                for p in proposals
-                if fraction_inside(masks[p.t], p.mask) < 1 - MIN_MEMBER_FRACTION
-            ]
-            continue
-        owners = [k for k, other in enumerate(objects) if _belong_together(masks, other, evidence)]
-        if not _is_supported(masks, evidence):
-            rejected.append(masks)
-        elif owners:
-            objects[owners[0]] = {t: mask | objects[owners[0]][t] for t, mask in masks.items()}
-        elif not is_full and _is_prominent(masks, evidence, least):
-            objects.append(masks)
+        elif _is_supported(part, distinct, evidence):
+            parts.append(part)
         else:
-            rejected.append(masks)
-    new = sorted(objects[len(known) :], key=lambda masks: not _is_lasting(masks))
-    return [*objects[: len(known)], *new][:limit]
+            rejected.append(part)
+    return parts[len(known) :]
 
 
-def find_moving_frames(masks: ObjectMasks, evidence: Mapping[int, MotionEvidence]) -> list[int]:
-    """List the segmented frames in which the motion supports an object's mask."""
-    return [
-        t
-        for t in masks
-        if fraction_inside(masks[t], evidence[t].moving) >= MIN_MOVING_FRACTION
-        and fraction_inside(masks[t], evidence[t].confirmed) >= MIN_CONFIRMED_FRACTION
-    ]
+def _unite(parts: Sequence[Part], t: int, margin: int = 0) -> np.ndarray:
+    """Return the union (r, c) of parts in a frame, with a margin; a scalar if there are none."""
+    return np.any([dilate_square(part.masks[t], margin) for part in parts], 0)
 
 
 def _find_unexplained_regions(
-    evidence: Mapping[int, MotionEvidence], known: Sequence[ObjectMasks]
+    evidence: _Evidence, known: Sequence[Part]
 ) -> dict[int, list[np.ndarray]]:
     """Return the moving regions outside `known` by segmented frame; none without lasting motion."""
     regions = {}
     is_decisive = []
     for t, frame in evidence.items():
-        moving = frame.moving & ~np.any([dilate_square(masks[t], 2) for masks in known], 0)
+        moving = frame.moving & ~_unite(known, t, margin=2)
         found = split_regions(dilate_square(erode_square(moving, 1), 1))
-        regions[t] = sorted(found, key=frame.prominence, reverse=True)
+        if found:
+            regions[t] = sorted(found, key=frame.prominence, reverse=True)
         is_decisive.append(any(frame.decisive[r].mean() >= MIN_DECISIVE_FRACTION for r in found))
     return regions if any(map(all, pairwise(is_decisive))) else {}
 
 
-def _trim(
-    proposal: Proposal, followed: Sequence[ObjectMasks], evidence: MotionEvidence
-) -> Proposal | None:
-    """Return the part of a proposal that has not been followed yet, if it is large and moves."""
-    new = proposal.mask & ~np.any([masks[proposal.t] for masks in followed], 0)
+def _trim(proposal: Proposal, followed: Sequence[Part], frame: MotionEvidence) -> Proposal | None:
+    """Return what has not been followed yet of a proposal, if that is large and moves."""
+    new = proposal.mask & ~_unite(followed, proposal.t)
     if fraction_inside(proposal.mask, new) > 0.9:
         return proposal
     new &= np.any(split_regions(dilate_square(erode_square(new, 1), 1)), 0)
-    if fraction_inside(new, evidence.moving) < MIN_MOVING_FRACTION:
+    if fraction_inside(new, frame.moving) < MIN_MOVING_FRACTION:
         return None
     return Proposal(proposal.t, new, proposal.score * fraction_inside(proposal.mask, new) ** 0.5)
 
 
-def _is_lasting(masks: ObjectMasks) -> bool:
-    """Return whether an object is visible in most segmented frames."""
-    return sum(bool(mask.any()) for mask in masks.values()) > len(masks) / 2
+def _find_moving_frames(part: Part, evidence: _Evidence) -> list[int]:
+    """List the segmented frames in which the motion supports a part's mask."""
+    return [
+        t
+        for t, mask in part.masks.items()
+        if fraction_inside(mask, evidence[t].moving) >= MIN_MOVING_FRACTION
+        and fraction_inside(mask, evidence[t].confirmed) >= MIN_CONFIRMED_FRACTION
+    ]
 
 
-def _is_supported(masks: ObjectMasks, evidence: Mapping[int, MotionEvidence]) -> bool:
-    visible = sum(mask.any() for mask in masks.values())
-    needed = max(2, round(MIN_SUPPORTING_FRACTION * visible))
-    return len(find_moving_frames(masks, evidence)) >= needed
-
-
-def _comes_apart(
-    masks: ObjectMasks, proposals: Sequence[Proposal], evidence: Mapping[int, MotionEvidence]
-) -> bool:
-    """Return whether the pieces of masks, or proposals in them, repeatedly move differently."""
-    count = 0
+def _is_supported(part: Part, others: Sequence[Part], evidence: _Evidence) -> bool:
+    """Return whether a part moves in more frames than parallax or wrong flow could explain."""
+    # The edge of another part confirms the flow that it drags along, as in the gap of a gripper.
+    part = Part(
+        part.is_distinct,
+        {t: mask & ~_unite(others, t, EDGE_RADIUS_PX) for t, mask in part.masks.items()},
+    )
+    moving = set(_find_moving_frames(part, evidence))
+    if not part.is_distinct:
+        num_visible = sum(mask.any() for mask in part.masks.values())
+        return len(moving) >= max(2, round(MIN_SUPPORTING_FRACTION * num_visible))
     for t, frame in evidence.items():
-        pieces = [*split_regions(masks[t]), *(p.mask for p in proposals if p.t == t)]
-        members = [piece for piece in pieces if is_member(piece, masks[t])]
-        count += any(
-            not (move_together(a, b, frame) or move_alike(a, b, frame))
-            for a, b in combinations(members, 2)
-        )
-    return count >= MIN_DECIDING_FRAMES
+        if fraction_inside(part.masks[t], frame.one_sided) > 0.5:
+            moving.add(t)
+    return len(moving) >= 2
 
 
-def _belong_together(
-    first: ObjectMasks, second: ObjectMasks, evidence: Mapping[int, MotionEvidence]
-) -> bool:
-    """Return whether two objects move together in most of the segmented frames that show both."""
-    shared = [t for t in evidence if first[t].any() and second[t].any()]
-    return sum(move_together(first[t], second[t], evidence[t]) for t in shared) > len(shared) / 2
+def _stays_whole(segmenter: Segmenter, part: Part) -> bool:
+    """Return whether a part is more than a piece, such as a head that a pole has cut off once."""
+    shown = [t for t, mask in part.masks.items() if mask.any()]
+    clearest = sorted(shown, key=lambda t: part.masks[t].sum())[-NUM_CLICKED_FRAMES:]
+    votes = segmenter.map(lambda t: is_whole(segmenter, t, part.masks[t]), clearest)
+    return sum(votes) > len(votes) / 2
 
 
-def _is_prominent(
-    masks: ObjectMasks, evidence: Mapping[int, MotionEvidence], least: Mapping[int, float]
-) -> bool:
-    """Return whether an object has the `least` prominence in most frames in which it moves."""
-    moving = find_moving_frames(masks, evidence)
-    return sum(evidence[t].prominence(masks[t]) >= least[t] for t in moving) > len(moving) / 2
+def _is_static_occluder(part: Part, evidence: _Evidence) -> bool:
+    votes = sum(frame.is_static_occluder(part.masks[t]) for t, frame in evidence.items())
+    return votes >= MIN_OCCLUDER_FRAMES
+
+
+def _compute_least_prominence(parts: Sequence[Part], evidence: _Evidence) -> dict[int, float]:
+    """Return the prominence below which a part is a bystander, by segmented frame."""
+    least = {}
+    for t, frame in evidence.items():
+        highest = max((frame.prominence(part.masks[t]) for part in parts), default=0)
+        least[t] = MIN_RELATIVE_PROMINENCE * highest
+    return least
+
+
+def _is_prominent(part: Part, evidence: _Evidence, least: Mapping[int, float]) -> bool:
+    """Return whether a part has the `least` prominence in most frames in which it moves."""
+    moving = _find_moving_frames(part, evidence)
+    return sum(evidence[t].prominence(part.masks[t]) >= least[t] for t in moving) > len(moving) / 2
+
+
+def _accompanies(part: Part, other: Part, evidence: _Evidence) -> bool:
+    """Return whether a part moves with another, or is that one, in most frames in which it moves."""
+    moving = _find_moving_frames(part, evidence)
+    together = sum(move_together(part.masks[t], other.masks[t], evidence[t]) for t in moving)
+    return together > len(moving) / 2

@@ -76,6 +76,8 @@ class MotionEvidence:
         velocity: (r, c, 2) flow per frame relative to the dominant homography.
         has_static_camera: Whether that homography is the identity. There is no parallax then, so
             all confirmed motion is decisive, such as that of the two ends of a plain object.
+        one_sided: (r, c) bool pixels whose motion at least one flow confirms. It suffices
+            for a mask that does not come from the flow, such as a cup about to pass behind another.
     """
 
     moving: np.ndarray
@@ -83,6 +85,7 @@ class MotionEvidence:
     decisive: np.ndarray
     velocity: np.ndarray
     has_static_camera: bool = False
+    one_sided: np.ndarray | np.bool_ = np.False_
 
     def prominence(self, mask: np.ndarray) -> float:
         """Return the area that the moving part of a mask sweeps per frame: size times speed."""
@@ -134,12 +137,13 @@ class MotionDetector:
 
     def measure(self, t: int) -> MotionEvidence:
         """Combine the evidence of the flows that start in frame `t`."""
-        moving, confirmed, decisive = np.zeros((3, *self.size), bool)
+        moving, confirmed, decisive, one_sided = np.zeros((4, *self.size), bool)
         velocity = np.zeros_like(self._grid)
         has_static_camera = True
         for gap in MIN_RESIDUAL_PX_BY_GAP:
             measured = (self._measure_pair(k, t, target) for k, target in self._pairs[t, gap])
             pairs = [pair for pair in measured if pair is not None]
+            one_sided |= np.any([pair.confirmed for pair in pairs], 0)
             if len(pairs) < (1 if gap == 1 else 2):
                 continue
             # Background next to an object is occluded, and has wrong flow, in one direction only.
@@ -162,7 +166,7 @@ class MotionDetector:
                 kept |= region
         moving &= dilate_square(kept, 3)
         return MotionEvidence(
-            moving, confirmed & moving, decisive & moving, velocity, has_static_camera
+            moving, confirmed & moving, decisive & moving, velocity, has_static_camera, one_sided
         )
 
     def measure_longest_pairs(self, t: int) -> Iterator[tuple[int, int, MotionEvidence]]:

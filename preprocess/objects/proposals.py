@@ -8,13 +8,21 @@ import numpy as np
 from omni.preprocess.objects.motion import MAX_VELOCITY_DIFFERENCE, MotionEvidence
 from omni.preprocess.objects.regions import (
     dilate_square,
+    find_innermost,
     fraction_inside,
     resize_mask,
     split_regions,
 )
-from omni.preprocess.objects.segmenter import Segmenter
+from omni.preprocess.objects.segmenter import Segmenter, find_stable
 
-__all__ = ["Proposal", "is_member", "move_alike", "move_together", "propose_objects"]
+__all__ = [
+    "Proposal",
+    "is_whole",
+    "move_alike",
+    "move_together",
+    "propose_distinct_parts",
+    "propose_objects",
+]
 
 MAX_POINT_PROMPTS = 4
 """Number of points that are tried in a region, besides its bounding box."""
@@ -32,8 +40,17 @@ object can be at rest, like the foot on the ground."""
 MIN_GAIN_FRACTION = 0.06
 """Part of a region that another mask must explain."""
 
-MIN_MEMBER_FRACTION = 0.1
-"""Part of a mask that can count as another object in it. Smaller parts are usually limbs."""
+MIN_CLEARANCE_PX = 2.5
+"""Distance of a point from the outline of what is left to cover, in pixels of the grid."""
+
+MAX_DISTINCT_PROMPTS = 6
+"""Number of points at which distinct parts are sought in a frame."""
+
+MIN_DISTINCT_QUALITY = 0.85
+"""Smallest IoU that SAM 2 must predict for a distinct part."""
+
+MIN_WHOLE_QUALITY = 0.7
+"""Predicted IoU from which a larger mask shows that a smaller one is only a piece of something."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -43,12 +60,54 @@ class Proposal:
     Attributes:
         t: Frame index.
         mask: (r, c) bool mask on the grid of the motion evidence.
-        score: Priority; high for large, fast objects whose outline agrees with the motion.
+        score: Priority among the proposals of its kind.
     """
 
     t: int
     mask: np.ndarray
     score: float
+
+
+def propose_distinct_parts(
+    segmenter: Segmenter, t: int, area: np.ndarray, evidence: MotionEvidence
+) -> list[Proposal]:
+    """Click into a moving `area` (r, c) of frame `t`, and return the stable masks that move.
+
+    The motion has no say in their outlines, so a cup includes neither a hand nor a shadow.
+    """
+    proposals = []
+    untried = area.astype(np.uint8)
+    for _ in range(MAX_DISTINCT_PROMPTS):
+        (x, y), clearance = find_innermost(untried)
+        if clearance < MIN_CLEARANCE_PX:
+            break
+        cv2.circle(untried, (x, y), round(clearance), (0,), cv2.FILLED)
+        mask, quality, is_stable = _click(segmenter, t, (x, y), area.shape)
+        untried[mask] = 0
+        is_distinct = is_stable and quality >= MIN_DISTINCT_QUALITY
+        is_moving = fraction_inside(mask, evidence.moving) >= MIN_MOVING_FRACTION
+        if is_distinct and is_moving and len(split_regions(mask)) == 1:
+            proposals.append(Proposal(t, mask, quality))
+    return proposals
+
+
+def is_whole(segmenter: Segmenter, t: int, mask: np.ndarray) -> bool:
+    """Return whether a click into a mask (r, c) of frame `t` gives that mask, and nothing larger."""
+    pixel, _ = find_innermost(mask)
+    found, _, _ = _click(segmenter, t, pixel, mask.shape)
+    iou = fraction_inside(mask | found, mask & found)
+    return iou >= MIN_WHOLE_QUALITY
+
+
+def _click(
+    segmenter: Segmenter, t: int, pixel: tuple[int, int], size: tuple[int, ...]
+) -> tuple[np.ndarray, float, bool]:
+    """Return the largest plausible mask at a pixel, its predicted IoU, and whether it is stable."""
+    logits, quality = segmenter.propose(t, (np.array([pixel]) + 0.5) / size[::-1])
+    is_plausible = quality >= MIN_WHOLE_QUALITY
+    best = np.argmax((logits > 0).sum((1, 2)) * is_plausible)
+    mask = resize_mask(logits[best], size) & is_plausible[best]
+    return mask, float(quality[best]), bool(find_stable(logits)[best])
 
 
 def propose_objects(
@@ -65,17 +124,15 @@ def propose_objects(
             is_moving = fraction_inside(mask, evidence.moving) >= MIN_MOVING_FRACTION
             if is_moving and quality >= MIN_QUALITY:
                 candidates.append((mask, float(quality)))
-        single = [pair for pair in candidates if not _is_group(*pair, candidates, evidence)]
-        parts = _select_parts(single, region, evidence.moving)
+        parts = _select_parts(candidates, region, evidence.moving)
         remaining = untried
         if len(prompt) == 1:  # always try a point, because a box can cut off parts at rest
             remaining = untried & ~np.any([mask for mask, _ in parts], 0)
-        padded = np.pad(remaining, 1).astype(np.uint8)
-        _, depth, _, (x, y) = cv2.minMaxLoc(cv2.distanceTransform(padded, cv2.DIST_L2, 3))
-        if depth < 2.5:
+        (x, y), clearance = find_innermost(remaining)
+        if clearance < MIN_CLEARANCE_PX:
             break
-        prompt = np.array([[x - 0.5, y - 0.5]])
-        cv2.circle(untried.view(np.uint8), (x - 1, y - 1), round(1.5 * depth), (0,), -1)
+        prompt = np.array([[x + 0.5, y + 0.5]])
+        cv2.circle(untried.view(np.uint8), (x, y), round(1.5 * clearance), (0,), cv2.FILLED)
 
     proposals = []
     while parts:
@@ -92,32 +149,6 @@ def propose_objects(
             score = quality * agreement**2 * evidence.prominence(mask) ** 0.5
             proposals.append(Proposal(t, mask, score))
     return proposals
-
-
-def _is_group(
-    mask: np.ndarray,
-    quality: float,
-    candidates: list[tuple[np.ndarray, float]],
-    evidence: MotionEvidence,
-) -> bool:
-    """Return whether a mask contains a better candidate that does not move with the rest of it."""
-    for part, part_quality in candidates:
-        rest = mask & ~dilate_square(part, 1)
-        if (
-            part_quality > quality
-            and is_member(part, mask)
-            and is_member(rest, mask)
-            and not move_together(part, rest, evidence)
-        ):
-            return True
-    return False
-
-
-def is_member(part: np.ndarray, group: np.ndarray) -> bool:
-    """Return whether an (r, c) mask lies mostly in another, and is a substantial part of it."""
-    return (
-        fraction_inside(part, group) > 0.5 and fraction_inside(group, part) >= MIN_MEMBER_FRACTION
-    )
 
 
 def _select_parts(

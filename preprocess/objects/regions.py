@@ -8,6 +8,7 @@ import numpy as np
 __all__ = [
     "dilate_square",
     "erode_square",
+    "find_innermost",
     "fraction_inside",
     "merge_labels",
     "resize_mask",
@@ -36,7 +37,15 @@ def erode_square(mask: np.ndarray, radius: int) -> np.ndarray:
     return ~dilate_square(~mask, radius)
 
 
-def fraction_inside(mask: np.ndarray, other: np.ndarray) -> float:
+def find_innermost(mask: np.ndarray) -> tuple[tuple[int, int], float]:
+    """Return the column and row of a mask's innermost pixel, and its distance from the outside."""
+    padded = np.pad(mask.astype(np.uint8), 1)
+    distances = cv2.distanceTransform(padded, cv2.DIST_L2, 3)[1:-1, 1:-1]
+    _, clearance, _, (x, y) = cv2.minMaxLoc(distances)
+    return (x, y), clearance
+
+
+def fraction_inside(mask: np.ndarray, other: np.ndarray | np.bool_) -> float:
     """Return the fraction of `mask` that lies in `other`; 0 if `mask` is empty."""
     return float(np.count_nonzero(mask & other) / (np.count_nonzero(mask) or 1))
 

@@ -20,10 +20,25 @@ if TYPE_CHECKING:  # torch takes seconds to import, and a static scene does not 
     from omni.preprocess.pretrained.sam2 import Embedding, Sam2
     from omni.preprocess.pretrained.sam2_memory import Memory
 
-__all__ = ["Course", "FrameMask", "Segmenter", "choose_segmented_frames", "split_shots"]
+__all__ = [
+    "GIVEN_LOGIT",
+    "MAX_RETAINED_FRAMES",
+    "Course",
+    "FrameMask",
+    "Segmenter",
+    "choose_segmented_frames",
+    "find_stable",
+    "split_shots",
+]
 
 MAX_WINDOW_FRAMES = 41
 """Largest number of frames in a window. Their embeddings take 8 MB each at SAM 2's full size."""
+
+MAX_RETAINED_FRAMES = 48
+"""Number of embeddings that are kept from one window to the next, for later passes."""
+
+MIN_STABILITY = 0.88
+"""Smallest ratio of a stable mask's areas at the logits 1 and -1."""
 
 SEGMENTED_SPACING_FRAMES = 4
 """Largest distance between the frames that are segmented without the help of flow."""
@@ -73,11 +88,19 @@ def choose_segmented_frames(frames: list[int]) -> list[int]:
     return [frames[round(k)] for k in np.linspace(0, len(frames) - 1, count)]
 
 
+def find_stable(logits: np.ndarray) -> np.ndarray:
+    """Return which (M,) masks, given as logits (M, s, s), hardly depend on their threshold.
+
+    Source: the stability score of Kirillov et al., "Segment Anything", ICCV 2023.
+    """
+    return (logits > 1).sum((1, 2)) > MIN_STABILITY * (logits > -1).sum((1, 2))
+
+
 class Segmenter:
     """SAM 2 with a cache of encoded frames.
 
-    `memorize` and `follow` use one thread per call, so that the rounding of stored results does not
-    depend on the number of cores.
+    `memorize`, `step` and `follow` use one thread per call, so that the rounding of stored results
+    does not depend on the number of cores.
 
     Args:
         frames: (T, h, w, 3) uint8 RGB frames.
@@ -87,6 +110,7 @@ class Segmenter:
             the anchors. The time per frame grows with the first six.
 
     Attributes:
+        frames: The frames.
         on_encode: Called with the index of each frame that has been encoded.
     """
 
@@ -97,7 +121,7 @@ class Segmenter:
         threads: int = 1,
         recent_frames: int = 1,
     ):
-        self._frames = frames
+        self.frames = frames
         self._load_network = cache(load_network)
         self.on_encode: Callable[[int], None] = lambda t: None
         self._embeddings: dict[int, Embedding] = {}
@@ -116,13 +140,14 @@ class Segmenter:
 
     def _embed(self, t: int) -> "Embedding":
         if t not in self._embeddings:
-            self._embeddings[t] = self._network.embed(self._frames[t])
+            self._embeddings[t] = self._network.embed(self.frames[t])
             self.on_encode(t)
         return self._embeddings[t]
 
     def retain(self, frames: Collection[int]) -> None:
-        """Free the embeddings of all other frames."""
-        self._embeddings = {t: value for t, value in self._embeddings.items() if t in frames}
+        """Free the embeddings of all other frames, and the oldest beyond `MAX_RETAINED_FRAMES`."""
+        kept = [t for t in self._embeddings if t in frames][-MAX_RETAINED_FRAMES:]
+        self._embeddings = {t: self._embeddings[t] for t in kept}
 
     def propose(self, t: int, prompt: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Return candidate mask logits (3, s, s) in frame `t` and their predicted IoU (3,).
@@ -141,6 +166,25 @@ class Segmenter:
         """Encode a known mask for `follow`."""
         with torch_threads(1):
             return self._network.memorize(self._embed(seen.t), seen.mask)
+
+    def step(self, t: int, objects: Sequence[list["Memory"]]) -> list[tuple[np.ndarray, "Memory"]]:
+        """Find objects in one frame, and return the mask logits (s, s) and the memory of each.
+
+        Args:
+            t: Frame index.
+            objects: Memories of each object: its anchor, and then recent ones, nearest last.
+        """
+        if not objects:
+            return []
+        raise_if_canceled()
+        with torch_threads(1):
+            embedding = self._embed(t)
+        if len(objects) > 1 and self._threads > 1:  # a CPU gains nothing from batches
+            return self.map(lambda memories: self.step(t, [memories])[0], objects)
+        anchors = [memories[:1] for memories in objects]
+        recent = [memories[1:] for memories in objects]
+        with torch_threads(1):
+            return list(zip(*self._network.track(embedding, anchors, recent), strict=True))
 
     def follow(self, courses: Sequence[Course]) -> list[dict[int, np.ndarray]]:
         """Follow objects through a few frames, and return the mask logits (s, s) of each by frame.
@@ -192,7 +236,7 @@ class Segmenter:
         courses = []
         for k, memories in enumerate(anchors):
             first = min(memories)
-            ends = pairwise([*memories, len(self._frames)])
+            ends = pairwise([*memories, len(self.frames)])
             spans = [(first, range(first)[::-1]), *((a, range(a + 1, b)) for a, b in ends)]
             for start, frames in spans:
                 others = (memory for t, memory in memories.items() if t != start)

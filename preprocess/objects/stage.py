@@ -116,7 +116,7 @@ def write_object_labels(
         windows = label_given_objects(store, known, segmenter, output, stage.done[known])
     else:
         windows = label_moving_objects(
-            select_key_frames(store), segmenter, limit, output, stage.done[known]
+            select_key_frames(store), segmenter, limit, stage.key, output, stage.done[known]
         )
     segmented = (known[window].tolist() for window in windows)
     for finished in chain(segmented, fill_labels(store, known, labels, stage.done)):

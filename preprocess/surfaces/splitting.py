@@ -1,13 +1,10 @@
-"""Split the plain parts of a frame into surfaces by their appearance, without regard to motion.
-
-Source: the stability score of Kirillov et al., "Segment Anything", ICCV 2023.
-"""
+"""Split the plain parts of a frame into surfaces by their appearance, without regard to motion."""
 
 import cv2
 import numpy as np
 
-from omni.preprocess.objects.regions import fraction_inside, resize_mask
-from omni.preprocess.objects.segmenter import Segmenter
+from omni.preprocess.objects.regions import find_innermost, fraction_inside, resize_mask
+from omni.preprocess.objects.segmenter import Segmenter, find_stable
 
 __all__ = ["MIN_PLAIN_FRACTION", "split_plain_area"]
 
@@ -19,9 +16,6 @@ MIN_CLEARANCE_FRACTION = 0.025
 
 MIN_QUALITY = 0.7
 """Smallest IoU that SAM 2 must predict for a mask."""
-
-MIN_STABILITY = 0.88
-"""Smallest ratio of a mask's areas at the logits 1 and -1."""
 
 MIN_PLAIN_FRACTION = 0.03
 """Plain area of a surface, as a fraction of the frame. Optical flow spans smaller ones."""
@@ -42,8 +36,7 @@ def split_plain_area(segmenter: Segmenter, t: int, plain: np.ndarray) -> list[np
     untried = plain.astype(np.uint8)
     masks = []
     for _ in range(MAX_PROMPTS):
-        distances = cv2.distanceTransform(np.pad(untried, 1), cv2.DIST_L2, 3)[1:-1, 1:-1]
-        _, clearance, _, (x, y) = cv2.minMaxLoc(distances)
+        (x, y), clearance = find_innermost(untried)
         is_covered = uncovered.mean() < MIN_PLAIN_FRACTION
         if is_covered or clearance < MIN_CLEARANCE_FRACTION * min(plain.shape):
             break
@@ -51,8 +44,7 @@ def split_plain_area(segmenter: Segmenter, t: int, plain: np.ndarray) -> list[np
 
         prompt = np.array([[x + 0.5, y + 0.5]]) / plain.shape[::-1]
         logits, quality = segmenter.propose(t, prompt)
-        is_stable = (logits > 1).sum((1, 2)) > MIN_STABILITY * (logits > -1).sum((1, 2))
-        score = quality * is_stable
+        score = quality * find_stable(logits)
         if score.max() < MIN_QUALITY:
             continue
 

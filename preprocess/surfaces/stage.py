@@ -130,7 +130,7 @@ class _Labeler:
         segmented = sorted({*segmented, *ends})
         get_judge = cache(partial(SurfaceJudge, self._store, self._detector))
         if not is_written:
-            self._segmenter.retain({seen.t for seen in self._latest.values()})
+            self._segmenter.retain(range(self._store.num_frames))  # the objects need them too
             surfaces = self._continue_surfaces(segmented)
             self._add_surfaces(surfaces, segmented, get_judge)
             self._write(surfaces, segmented, frames)

@@ -22,6 +22,7 @@ from omni.correspondences.interface import (
     LONG_TRACKS,
     MIN_SIGMA_PX,
     REDETECTED,
+    RIGID,
     SURFACE,
 )
 from omni.correspondences.long_tracks import LongTracks
@@ -202,7 +203,10 @@ class FusedTracker:
         query_frames = state.neighbors.frame
         at_query = torch.from_numpy(frames).to(self.device) == query_frames[:, None]
         visibility = fused.visibility.masked_fill(at_query, 1)
-        sigma = fused.sigma.hypot(tracks.link_variance.sqrt()).masked_fill(at_query, 0)
+        # Carried tracks agree because they share one motion, which says nothing of its error.
+        shared_sigma = tracks.estimate.variance.sqrt() * (tracks.source == RIGID)
+        sigma = fused.sigma.maximum(shared_sigma)
+        sigma = sigma.hypot(tracks.link_variance.sqrt()).masked_fill(at_query, 0)
         aspect, correlation = _compute_ellipse_shape(tracks.scatter, self.fusion.min_term_px)
 
         # A re-detection or a bridging source also reaches frames to which no flow leads.
@@ -287,7 +291,7 @@ def _load_interpolator(
 
 def _is_independent_of_color(source: Tensor) -> Tensor:
     """Return a mask of the sources that vouch for a position even if its color has changed."""
-    return (source == IMPORTED) | (source == SURFACE)
+    return (source == IMPORTED) | (source == SURFACE) | (source == RIGID)
 
 
 def _rank_sources(source: Tensor, redetected: Tensor, by_field: Tensor) -> Tensor:

@@ -19,7 +19,7 @@ from typing import NamedTuple
 import torch
 from torch import Tensor
 
-from omni.correspondences.interface import AGREEMENT_RADIUS_PX, IMPORTED, SURFACE
+from omni.correspondences.interface import AGREEMENT_RADIUS_PX, IMPORTED, RIGID, SURFACE
 
 __all__ = ["Estimate", "Fused", "Fusion"]
 
@@ -118,7 +118,7 @@ class Fusion:
             elapsed: (N, M) number of frames since the query.
         """
         distance = (field.xy - tracks.xy).norm(dim=-1) / self.scale
-        uses_field = source != SURFACE
+        uses_field = (source != SURFACE) & (source != RIGID)
         agree = uses_field & (distance < self.agreement_px)
 
         # Decide which source wins if they differ.

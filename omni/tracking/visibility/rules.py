@@ -3,7 +3,8 @@
 The rules apply in this order:
 
 1. The tracker gives a probability, and flags the points that it has lost.
-2. A point is lost too where its colors contradict the query. At its query, it is visible.
+2. A point is hidden where it lies on another object than its query, and lost where its colors
+   contradict the query. At its query, it is visible.
 3. A point is unobservable in another shot, outside the frame, in a blank frame and under a static
    overlay. Its visibility and confidence are exactly 0 there.
 4. Manual edits override all of this.
@@ -20,7 +21,8 @@ import torch
 from torch import Tensor
 
 from omni.correspondences.imported.verification import verify_tracks
-from omni.correspondences.interface import AGREEMENT_RADIUS_PX
+from omni.correspondences.interface import AGREEMENT_RADIUS_PX, IMPORTED, SILHOUETTE, FrameQueries
+from omni.correspondences.membership import find_on_other_object
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.geometry.coords import inside, locate_pixels, tolerance_scale
 from omni.geometry.records import ArrayRecord
@@ -32,6 +34,9 @@ from omni.tracking.result import compute_lost_sigma
 from omni.tracking.visibility.contradiction import AppearanceCheck
 
 __all__ = ["Origins", "VisibilityRules", "hide_outside", "measure_elapsed", "set_visible"]
+
+COVERED_FACTOR = 0.1
+"""Factor on the visibility of a position on another object. It is not 0, because masks can err."""
 
 QUERY_TOLERANCE_FRAMES = 1e-3
 """Time from its query within which a point is at the query."""
@@ -73,6 +78,23 @@ class VisibilityRules:
         self._region = scene.store.region
         self._matches = matches
         self._device = device
+
+    def hide_on_other_objects(
+        self, origins: Origins, frames: np.ndarray, tracks: TrackEstimate
+    ) -> TrackEstimate:
+        """Return tracks in whole frames (M,), hidden where another object's mask covers them."""
+        labels = self.scene.store.tracked_labels
+        if labels is None:
+            return tracks
+        queries = FrameQueries(origins.frame.cpu().numpy(), origins.xy.cpu().numpy())
+        covered = self._upload(
+            find_on_other_object(labels, queries, frames, tracks.xy.cpu().numpy())
+        )
+        # Masks swallow small objects, and another tracker's judgment is independent of them.
+        source = tracks.source[..., 0]
+        covered &= (source != SILHOUETTE) & (source != IMPORTED)
+        visibility = torch.where(covered, COVERED_FACTOR * tracks.visibility, tracks.visibility)
+        return replace(tracks, visibility=visibility)
 
     def check_appearance(
         self, origins: Origins, frames: np.ndarray, tracks: TrackEstimate

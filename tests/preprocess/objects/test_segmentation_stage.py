@@ -11,7 +11,7 @@ from simulated.devices import simulated
 
 from omni import OmniError
 from omni.config import load_config
-from omni.preprocess.objects.discovery import discover_objects
+from omni.preprocess.objects.discovery import discover_parts
 from omni.preprocess.objects.motion import MotionEvidence
 from omni.preprocess.objects.segmenter import Segmenter
 from omni.preprocess.pipeline import prepare
@@ -145,7 +145,7 @@ def test_mask_is_rejected_unless_it_keeps_moving(sam2):
     for num_moving, num_objects in (2, 0), (6, 1):
         moving = [(truth[t] == 1) & (t < num_moving) for t in range(9)]
         evidence = {t: MotionEvidence(mask, mask, mask, velocity) for t, mask in enumerate(moving)}
-        assert len(discover_objects(segmenter, evidence, [], 4)) == num_objects
+        assert len(discover_parts(segmenter, evidence, [], 4)) == num_objects
 
 
 @pytest.mark.slow

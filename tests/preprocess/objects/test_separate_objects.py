@@ -5,9 +5,10 @@ import pytest
 import torch
 from footage import SIZE, pan
 
-from omni.preprocess.objects.discovery import _comes_apart, discover_objects
+from omni.preprocess.objects.discovery import discover_parts
+from omni.preprocess.objects.grouping import group_parts
 from omni.preprocess.objects.motion import MotionEvidence
-from omni.preprocess.objects.proposals import Proposal, _is_group
+from omni.preprocess.objects.parts import FIRST_PROMPTED_LABEL
 from omni.preprocess.objects.segmenter import Segmenter
 from omni.preprocess.pretrained.sam2 import Sam2
 from omni.preprocess.pretrained.weights import find_weights
@@ -53,31 +54,24 @@ def make_pair(gap):
 
 
 @pytest.mark.parametrize(
-    ("gap", "velocities", "expected"),
+    ("first_label", "frames", "count"),
     [
-        (8, 5 * [(-2, 0)], True),
-        (0, 5 * [(0, 2)], True),
-        (8, 5 * [(2, 0)], False),
-        (0, 2 * [(-2, 0)] + 3 * [(2, 0)], False),
+        (FIRST_PROMPTED_LABEL, 9 * [(0, (2, 0))], 1),
+        (FIRST_PROMPTED_LABEL, 7 * [(0, (2, 0))] + 2 * [(9, (6, 0))], 2),
+        (FIRST_PROMPTED_LABEL, 9 * [(0, (0, 2))], 2),
+        (FIRST_PROMPTED_LABEL, 7 * [(0, (2, 0))] + 2 * [(9, (2, 0))], 1),
+        (1, 9 * [(0, (2, 0))], 2),
     ],
-    ids=["apart", "sliding past", "split by an occluder", "swinging limb"],
+    ids=["attached", "let go at the end", "sliding past", "split by a pole", "rigid and held"],
 )
-def test_mask_is_a_group_if_its_parts_keep_moving_differently(gap, velocities, expected):
-    a, b = make_pair(gap)
-    evidence = {t: make_evidence([(a, (2, 0)), (b, v)]) for t, v in enumerate(velocities)}
-    proposals = [Proposal(t, part, 1.0) for t in evidence for part in (a, b) if not gap]
-    assert _comes_apart(dict.fromkeys(evidence, a | b), proposals, evidence) == expected
-
-
-@pytest.mark.parametrize(
-    ("velocity", "quality", "expected"),
-    [((-2, 0), 0.9, True), ((2, 0), 0.9, False), ((-2, 0), 0.7, False)],
-    ids=["neighbor", "rider", "limb"],
-)
-def test_candidate_yields_to_a_better_part_with_its_own_motion(velocity, quality, expected):
-    a, b = make_pair(0)
-    evidence = make_evidence([(a, (2, 0)), (b, velocity)])
-    assert _is_group(a | b, 0.8, [(a | b, 0.8), (b, quality)], evidence) == expected
+def test_parts_share_an_object_only_if_they_stay_attached(first_label, frames, count):
+    labels = []
+    evidence = []
+    for gap, velocity in frames:
+        a, b = make_pair(gap)
+        labels.append(a * first_label + b * (FIRST_PROMPTED_LABEL + 1))
+        evidence.append(make_evidence([(a, (2, 0)), (b, velocity)]))
+    assert len(group_parts([*range(9)], labels.__getitem__, evidence.__getitem__, 8)) == count
 
 
 @pytest.mark.slow
@@ -92,7 +86,8 @@ def test_balls_that_touch_share_a_label_only_if_they_stay_together(sam2, speed, 
         velocities = (2, -speed * bool(t)), (2, speed * bool(t))
         evidence[t] = make_evidence(list(zip(balls[t], velocities, strict=True)))
     network = Sam2(find_weights("sam2").path, torch.device("cpu"), 224)
-    objects = discover_objects(Segmenter(frames.astype(np.uint8), lambda: network), evidence, [], 4)
+    parts = discover_parts(Segmenter(frames.astype(np.uint8), lambda: network), evidence, [], 4)
+    objects = [part.masks for part in parts]
     assert len(objects) == count
     for true in balls[4] if count == 2 else [balls[4][0] | balls[4][1]]:
         assert max((o[4] & true).sum() / (o[4] | true).sum() for o in objects) > 0.7

@@ -1,0 +1,196 @@
+"""Decide over a whole shot which parts belong to one object.
+
+Two parts are attached if they move together most of the time, and never move apart. Each part joins
+the larger one to which it is attached most firmly, so a hand cannot link two people. A distinct,
+rigid part stays an object of its own, like a mug that a hand never lets go of, unless it is as
+small as a cap on its wearer.
+
+Labels of parts are (r, c) maps; see `parts`.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from itertools import combinations
+
+import cv2
+import numpy as np
+from scipy.cluster.hierarchy import DisjointSet
+
+from omni.geometry.coords import length
+from omni.geometry.registration import register_masks
+from omni.geometry.subsampling import evenly_spaced_indices
+from omni.preprocess.objects.motion import MAX_VELOCITY_DIFFERENCE, MotionEvidence
+from omni.preprocess.objects.parts import is_distinct, list_parts
+from omni.preprocess.objects.proposals import move_alike, move_together
+from omni.preprocess.objects.regions import dilate_square, fraction_inside
+
+__all__ = ["group_parts"]
+
+MIN_MOVING_FRACTION = 0.25
+"""Fraction of one of two parts that must move, for a frame to tell whether they are attached."""
+
+MIN_GAP_PX = 6
+"""Distance, in pixels of the grid, beyond which two parts that move differently have parted."""
+
+MIN_PARTED_FRAMES = 2
+"""Number of segmented frames that must show this. A mask can miss a thin joint in one."""
+
+MAX_LIMB_FRACTION = 0.5
+"""Area of a limb relative to its body. Larger parts must move alike wherever they touch."""
+
+JOINT_WINDOW_PX = 15
+"""Side of the window, in pixels of the grid, in which velocities are compared across an outline."""
+
+JOINT_FRACTION = 0.25
+"""Fraction of their common outline along which joined parts move alike. An arm slides along the
+body everywhere but at the shoulder."""
+
+MAX_APPENDAGE_FRACTION = 0.15
+"""Relative area up to which a part joins another if either is rigid, as a wheel or a cap does."""
+
+NUM_REGISTERED_FRAMES = 24
+"""Number of frames in which the outline of a part is compared, to tell whether it is rigid."""
+
+
+@dataclass
+class _Relation:
+    """Counts of the segmented frames in which two parts are seen, and one of them moves."""
+
+    total: int = 0
+    together: int = 0
+    parted: int = 0
+
+    @property
+    def is_attached(self) -> bool:
+        return self.together > self.total / 2 and self.parted < MIN_PARTED_FRAMES
+
+    def add(
+        self, pair: tuple[int, int], masks: dict[int, np.ndarray], evidence: MotionEvidence
+    ) -> None:
+        """Count a frame, given the labels of both parts, and the (r, c) masks of all by label."""
+        first, second = (masks[label] for label in pair)
+        if not _are_near(first, second):
+            others = (mask for label, mask in masks.items() if label not in pair)
+            if any(_may_hide_joint(other, first, second, evidence) for other in others):
+                return
+            self.parted += not move_alike(first, second, evidence)
+        self.total += 1
+        self.together += _are_joined(first, second, evidence)
+
+
+@dataclass
+class _Summary:
+    """The frames that show a part, and the sums of its area and of its prominence in them."""
+
+    frames: list[int] = field(default_factory=list)
+    area: int = 0
+    prominence: float = 0.0
+
+
+_Relations = defaultdict[frozenset[int], _Relation]
+
+
+def group_parts(
+    frames: list[int],
+    read: Callable[[int], np.ndarray],
+    measure: Callable[[int], MotionEvidence],
+    limit: int,
+) -> list[list[int]]:
+    """Return the labels of the parts of each object, the most prominent object first.
+
+    Args:
+        frames: Segmented frames of a shot.
+        read: Returns the labels (r, c) of the parts in such a frame.
+        measure: Returns its motion evidence.
+        limit: Largest number of objects in a frame. Less prominent ones are dropped.
+    """
+    parts, relations = _survey(frames, read, measure)
+    rigid = {
+        label for label in filter(is_distinct, parts) if _is_rigid(label, parts[label].frames, read)
+    }
+    groups = DisjointSet(sorted(parts))
+
+    def may_join(label: int, other: int) -> bool:
+        fraction = MAX_APPENDAGE_FRACTION if rigid & {label, other} else 1
+        return parts[label].area <= fraction * parts[other].area
+
+    for label in parts:
+        firmness = {}
+        for other in parts:
+            relation = relations[frozenset((label, other))]
+            if relation.is_attached and may_join(label, other):
+                firmness[other] = relation.together / relation.total
+        if firmness:
+            groups.merge(label, max(firmness, key=firmness.__getitem__))
+
+    objects = []
+    num_objects: Counter[int] = Counter()
+    ranked = sorted(groups.subsets(), key=lambda group: -max(parts[k].prominence for k in group))
+    for group in ranked:
+        shown = {t for label in group for t in parts[label].frames}
+        if all(num_objects[t] < limit for t in shown):
+            objects.append(sorted(group))
+            num_objects.update(shown)
+    return objects
+
+
+def _survey(
+    frames: list[int], read: Callable[[int], np.ndarray], measure: Callable[[int], MotionEvidence]
+) -> tuple[dict[int, _Summary], _Relations]:
+    """Describe the parts and their pairs, with one frame in memory at a time."""
+    parts: dict[int, _Summary] = defaultdict(_Summary)
+    relations: _Relations = defaultdict(_Relation)
+    for t in frames:
+        labels = read(t)
+        masks = {label: labels == label for label in list_parts(labels)}
+        if not masks:
+            continue
+        evidence = measure(t)
+        for label, mask in masks.items():
+            parts[label].frames.append(t)
+            parts[label].area += int(mask.sum())
+            parts[label].prominence += evidence.prominence(mask)
+        is_moving = evidence.moving | evidence.one_sided
+        for pair in combinations(masks, 2):
+            moving = max(fraction_inside(masks[label], is_moving) for label in pair)
+            if moving >= MIN_MOVING_FRACTION:
+                relations[frozenset(pair)].add(pair, masks, evidence)
+    return parts, relations
+
+
+def _is_rigid(label: int, frames: list[int], read: Callable[[int], np.ndarray]) -> bool:
+    """Return whether a part keeps its outline in the frames that show it."""
+    rows = evenly_spaced_indices(len(frames), NUM_REGISTERED_FRAMES)
+    return register_masks(np.array([read(frames[row]) == label for row in rows])) is not None
+
+
+def _are_near(first: np.ndarray, second: np.ndarray) -> bool:
+    return bool((dilate_square(first, MIN_GAP_PX) & second).any())
+
+
+def _may_hide_joint(
+    other: np.ndarray, first: np.ndarray, second: np.ndarray, evidence: MotionEvidence
+) -> bool:
+    """Return whether a mask bridges two, and moves with one, as a held cup before a wrist does."""
+    is_between = _are_near(other, first) and _are_near(other, second)
+    return is_between and any(move_alike(other, mask, evidence) for mask in (first, second))
+
+
+def _are_joined(first: np.ndarray, second: np.ndarray, evidence: MotionEvidence) -> bool:
+    """Return whether two (r, c) masks touch, and move alike at a joint."""
+    areas = first.sum(), second.sum()
+    if min(areas) > MAX_LIMB_FRACTION * max(areas):
+        return move_together(first, second, evidence)
+    contact = dilate_square(first, 2) & dilate_square(second, 2)
+    if not contact.any():
+        return False
+
+    def average_velocity(mask: np.ndarray) -> np.ndarray:
+        window = (JOINT_WINDOW_PX, JOINT_WINDOW_PX)
+        total = cv2.blur(evidence.velocity * mask[..., None], window)
+        return total[contact] / cv2.blur(mask.astype(np.float32), window)[contact, None]
+
+    slip = np.quantile(length(average_velocity(first) - average_velocity(second)), JOINT_FRACTION)
+    speed = max(length(evidence.velocity[mask]).mean() for mask in (first, second))
+    return bool(slip <= MAX_VELOCITY_DIFFERENCE * speed)
