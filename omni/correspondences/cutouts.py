@@ -14,7 +14,13 @@ import numpy as np
 from scipy.ndimage import gaussian_filter1d
 
 from omni.correspondences.flow.graph import FlowGraph
-from omni.correspondences.interface import AGREEMENT_RADIUS_PX, CUTOUT, FrameQueries, Selection
+from omni.correspondences.interface import (
+    AGREEMENT_RADIUS_PX,
+    CUTOUT,
+    SURFACE,
+    FrameQueries,
+    Selection,
+)
 from omni.geometry.coords import REFERENCE_SIDE_PX, inside, length
 from omni.geometry.cutout import Cutout
 from omni.geometry.gaps import bridge_gaps
@@ -125,7 +131,8 @@ class CutoutStep:
         """Combine `tracks` in place with the tracks in the cutouts; see `combine_tracks`."""
         for tracker, rows in assign_objects(self.objects, queries.frames, queries.xy):
             combined = tracker.combine(queries.subset(rows), tracks.subset(rows))
-            tracks.update(rows, np.ones(combined.sigma.shape, bool), combined)
+            # The margin of a cutout may show a static surface, which never moves with the object.
+            tracks.update(rows, tracks.source[rows] != SURFACE, combined)
 
 
 def assign_objects(

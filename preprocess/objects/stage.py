@@ -1,7 +1,7 @@
 """Select the weights of the segmentation stage, and write its labels."""
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from itertools import chain
 from typing import TYPE_CHECKING
 
@@ -119,9 +119,19 @@ def write_object_labels(
             select_key_frames(store), segmenter, limit, output, stage.done[known]
         )
     segmented = (known[window].tolist() for window in windows)
-    for finished in chain(segmented, fill_labels(store, known, labels, stage.done)):
+    for finished in chain(segmented, _fill_around_surfaces(store, known, labels, stage.done)):
         for t in finished:
             stage.mark_done(t)
             count(t)
         stage.flush()
         store.release()
+
+
+def _fill_around_surfaces(
+    store: Store, known: np.ndarray, labels: np.ndarray, done: np.ndarray
+) -> Iterator[list[int]]:
+    """Apply `fill_labels`, but keep the flow from dragging an object onto a static surface."""
+    for frames in fill_labels(store, known, labels, done):
+        for t in frames:
+            labels[t][store.read_static_surfaces(t) > 0] = 0
+        yield frames

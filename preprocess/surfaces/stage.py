@@ -73,9 +73,17 @@ def write_surface_labels(
     key_store = select_key_frames(store)
     labeler = _Labeler(key_store, segmenter, select_rows(labels, keys))
 
+    counted = stage.done.copy()
+
+    def count(t: int) -> None:
+        bar.update(int(not counted[t]))
+        counted[t] = True
+
+    segmenter.on_encode = lambda k: count(keys[k])  # a window takes many seconds
+
     def finish(frames: Iterable[int]) -> None:
         for t in frames:
-            bar.update(not stage.done[t])
+            count(t)
             stage.mark_done(t)
         stage.flush()
         store.release()

@@ -15,7 +15,7 @@ from omni.apps.paint.surface_warp import SurfaceWarp, SurfaceWarper
 from omni.apps.paint.surfaces import MAX_TRACKS, track_surfaces
 from omni.apps.shared.messages import describe_frames
 from omni.errors import OmniError
-from omni.geometry.coords import inside, remap_image
+from omni.geometry.coords import inside, locate_pixels, remap_image
 from omni.io.images.levels import saturate_cast
 from omni.pipeline import Run
 from omni.runtime.arguments import validate_arguments
@@ -135,7 +135,10 @@ class Painter:
         for surface in chain.from_iterable(self._surfaces.values()):
             visible = (surface.visibility > 0.5) & inside(surface.xy, self._store.size)
             visible &= surface.active & (shots == shots[surface.frame])[:, None, None]
-            by_flow += (visible & ~surface.by_field).sum((1, 2))
+            # A static surface needs neither the field nor the flow.
+            nodes = locate_pixels(surface.nodes, self._store.size)
+            is_static = self._store.read_static_surfaces(surface.frame)[nodes] > 0
+            by_flow += (visible & ~surface.by_field & ~is_static).sum((1, 2))
             total += visible.sum((1, 2))
         frames = np.flatnonzero(by_flow > REPORTED_FLOW_FRACTION * total).tolist()
         return {t: by_flow[t] / total[t] for t in frames if t not in self._layers}

@@ -69,6 +69,10 @@ PATCH_COLOR_SCALE = 20.0
 MAX_COLOR_ERROR = 30.0
 """Color error, in gray levels, beyond which a pixel is simply wrong or occluded."""
 
+FOREIGN_ERROR = 3 * MAX_COLOR_ERROR
+"""Color error of a track from elsewhere, for a query on a static surface. It loses even against a
+track of that surface that is about to be covered."""
+
 COLOR_WEIGHT = 4.0
 """Log of the factor by which a weight falls if the color error is twice the lowest one."""
 
@@ -300,6 +304,10 @@ class TrackInterpolator:
         local = _solve(self._jacobian[:, candidates, column[:, None]], offset)
 
         error = self._compare_patches(column, xy, candidates, local)
+        # A track that flees from an occluder or a shadow keeps the color of a plain surface best.
+        is_static = self._look_up_labels(column, xy) == STATIC_LABEL
+        is_foreign = is_static[:, None] & (self._track_labels[candidates] != STATIC_LABEL)
+        error = error.masked_fill(is_foreign & ~is_foreign.all(1, keepdim=True), FOREIGN_ERROR)
         lowest = error.amin(1, keepdim=True)
         score = -distance / DISTANCE_SCALE_PX - COLOR_WEIGHT * (error - lowest) / (lowest + 1)
         score, best = score.topk(min(NUM_NEIGHBORS, candidates.shape[1]))
@@ -312,7 +320,7 @@ class TrackInterpolator:
             frame=frame,
             xy=xy,
             color=sample_video(self._video, xy, column),
-            is_static=self._look_up_labels(column, xy) == STATIC_LABEL,
+            is_static=is_static,
             index=index,
             weight=score.softmax(1),
             offset=offset.movedim(0, -1)[each_query, best],

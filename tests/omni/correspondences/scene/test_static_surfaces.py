@@ -2,11 +2,14 @@
 
 import numpy as np
 import pytest
+import torch
 from plain_table import NUM_FRAMES, Table, preprocess_table, render_table
 
 from omni.correspondences.interface import SURFACE, FrameQueries
+from omni.correspondences.long_tracks import LongTracks
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.correspondences.selection import select_tracks
+from omni.tracking.trackers.interpolation import TrackInterpolator
 
 IN_SHADOW = np.array([(34, 62), (48, 62), (44, 70)], np.float32)
 
@@ -69,3 +72,24 @@ def test_a_surface_that_fills_the_frame_does_not_follow_its_occluder(tmp_path):
     tracks = track(store, [(24, 40), (70, 50)])
     has_moved = np.abs(tracks.xy - tracks.xy[:, :1]).max(-1) > 1
     assert not (has_moved & (tracks.source == SURFACE)).any()
+
+
+def test_a_query_that_is_about_to_be_covered_does_not_flee_with_the_object():
+    video = torch.full((3, 32, 64, 3), 200, dtype=torch.uint8)
+    for t in range(3):
+        video[t, :, 12 * t : 12 * t + 16] = 30
+    on_table = [(22.0, 16)] * 3
+    on_object = [(14 + 12 * t, 16) for t in range(3)]
+    ones = torch.ones(2, 3)
+    tracks = LongTracks(
+        torch.tensor([on_table, on_object]), ones, ones, ones.byte(), 0 * ones, torch.arange(2)
+    )
+    jacobians = torch.eye(2).view(4, 1, 1) * ones
+
+    def find_leader(static):
+        interpolator = TrackInterpolator(tracks, jacobians, range(3), video, ones[0], None, static)
+        neighbors = interpolator.find_neighbors(torch.tensor([0]), torch.tensor([[21.0, 16]]))
+        return neighbors.index[0, neighbors.weight.argmax()]
+
+    assert find_leader(static=None) == 1
+    assert find_leader(static=(video[..., 0] == 200).numpy()) == 0
