@@ -38,6 +38,10 @@ NOISE_GRAY_LEVELS = 5.0
 SMALL_MOTION = 1.0
 """Motion, in pixels, that is left to the cheap estimate."""
 
+MAX_MEDIAN_MOTION = 0.25
+"""Median motion, in pixels, above which there is no static background, as when faint tissue slides
+under fixed highlights."""
+
 MIN_CHANGED_PIXELS = 4
 """Area of the smallest change that counts."""
 
@@ -102,6 +106,9 @@ def estimate_around_changes(provider: FlowProvider, pair: ImagePair) -> np.ndarr
         return provider.estimate(*pair)
 
     flow = estimate_small_motion(*pair)
+    if np.median(length(flow[::4, ::4])) > MAX_MEDIAN_MOTION:
+        return provider.estimate(*pair)
+
     changed |= _find_faint_motion(pair, flow, _find_box(changed, margin), side)
     if changed.any():
         box = _find_box(changed, margin)

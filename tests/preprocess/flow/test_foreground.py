@@ -60,3 +60,10 @@ def test_distant_frames_pay_for_an_insect_but_not_for_a_speck_of_light(monkeypat
     estimate_around_changes(DisFlow(), (first, second, composed))
     [(height, width, _)] = sizes
     assert height < 128 and width > height + 10
+
+
+def test_a_scene_that_slides_as_a_whole_gets_the_full_flow():
+    first = make_texture((96, 128)) // 4 + 60
+    second = np.rint(shift(first.astype(float), (0, 0.6, 0), mode="nearest")).astype(np.uint8)
+    flow = estimate_around_changes(DisFlow(), (first, second, None))
+    np.testing.assert_array_equal(flow, DisFlow().estimate(first, second))
