@@ -11,7 +11,7 @@ All sources of such a track agree only because they share a guess, so sigma must
 Shapes: N queries, M times, E edges of a hull. Positions are in processing pixels.
 """
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import cache, partial
 
 import cv2
@@ -106,7 +106,7 @@ class TextureSupport:
         """Return tracks whose sigma covers the motion that is extrapolated beyond all texture."""
         displacement = (tracks.xy - origins.xy[:, None]).norm(dim=-1)
         relative_error = extrapolation.hull_distance.clamp(max=MAX_RELATIVE_ERROR)
-        return _raise_sigma(tracks, relative_error[:, None] * displacement)
+        return tracks.raise_sigma(relative_error[:, None] * displacement)
 
     def raise_sigma_in_plain_areas(
         self,
@@ -133,7 +133,7 @@ class TextureSupport:
         is_supported = is_aligned & (tracks.sigma < MAX_MARK_SIGMA)
         for source in IMPORTED, SURFACE, SILHOUETTE:
             is_supported |= (tracks.source == source).any(-1)
-        return _raise_sigma(tracks, MAX_RELATIVE_ERROR * unsupported * ~is_supported)
+        return tracks.raise_sigma(MAX_RELATIVE_ERROR * unsupported * ~is_supported)
 
     def _move_with_camera(self, origins: Origins, frames: np.ndarray) -> Tensor:
         """Return the positions (N, M, 2) that origins have in frames (M,) if they are static."""
@@ -144,17 +144,6 @@ class TextureSupport:
         for t in np.unique(starts).tolist():
             stabilized[starts == t] = camera.stabilize(xy[starts == t, None], t)
         return torch.from_numpy(camera.restore(stabilized, frames)).to(origins.xy)
-
-
-def _raise_sigma(tracks: TrackEstimate, sigma: Tensor) -> TrackEstimate:
-    """Return tracks with at least a sigma (N, M). A raised error ellipse becomes a circle."""
-    is_raised = sigma > tracks.sigma
-    return replace(
-        tracks,
-        sigma=torch.maximum(sigma, tracks.sigma),
-        aspect=tracks.aspect.masked_fill(is_raised, 1),
-        correlation=tracks.correlation.masked_fill(is_raised, 0),
-    )
 
 
 def _measure_plainness(scene: SceneAnalysis, t: int) -> np.ndarray:

@@ -4,7 +4,7 @@ Shapes: N queries, F frames. Positions are in processing pixels. Frames are thos
 and stay on the host, whereas everything else is on the tracker's device.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Protocol, Self, TypeVar
 
 import numpy as np
@@ -55,6 +55,16 @@ class TrackEstimate(ArrayRecord):
     def visible(self) -> Tensor:
         """(N, F) mask of the positions at which the point is seen."""
         return (self.visibility > VISIBLE_PROBABILITY) & ~self.lost
+
+    def raise_sigma(self, floor: Tensor) -> Self:
+        """Return tracks with a sigma of at least `floor` (N, M), which is round where raised."""
+        is_raised = floor > self.sigma
+        return replace(
+            self,
+            sigma=self.sigma.maximum(floor),
+            aspect=self.aspect.masked_fill(is_raised, 1),
+            correlation=self.correlation.masked_fill(is_raised, 0),
+        )
 
     def select_times(self, columns: Tensor | slice) -> Self:
         """Select times by their index."""

@@ -168,13 +168,9 @@ def _downgrade_tracks(
     """Mark positions as `lost` (N, F), and widen errors below `min_sigma` (N, F) to circles."""
     floor = torch.from_numpy(min_sigma).to(tracks.xy.device)
     is_lost = torch.from_numpy(lost).to(tracks.xy.device)
-    is_widened = floor > tracks.sigma
     return replace(
-        tracks,
+        tracks.raise_sigma(floor),
         lost=tracks.lost | is_lost,
-        sigma=tracks.sigma.maximum(floor),
-        aspect=tracks.aspect.masked_fill(is_widened, 1),
-        correlation=tracks.correlation.masked_fill(is_widened, 0),
         mismatched=is_lost | (floor > MIN_MISMATCH_GROWTH * tracks.sigma),
     )
 
