@@ -33,8 +33,14 @@ def test_trimming_keeps_a_shadow_and_frees_what_the_mask_has_swallowed():
 
 @pytest.mark.parametrize(
     ("motion", "moves"),
-    [({}, False), ({"camera": 1}, False), ({"slide": 2}, True), ({"grain": 1}, True)],
-    ids=["table", "pan", "sheet", "belt"],
+    [
+        ({}, False),
+        ({"camera": 1}, False),
+        ({"slide": 1}, True),
+        ({"slide": 2}, True),
+        ({"grain": 1}, True),
+    ],
+    ids=["table", "pan", "sheet", "fast sheet", "belt"],
 )
 def test_a_surface_moves_only_if_its_texture_or_own_outline_does(tmp_path, motion, moves):
     table = render_table(**motion)
