@@ -6,8 +6,8 @@ bends, and if its confident tracks move with that outline, which excludes a ball
 
 That is decided once per object, from probe tracks that do not depend on the queries.
 
-Shapes: N points, T frames. Positions are in processing pixels. The *size* of an object is the square
-root of its area.
+Shapes: N points, T frames. Positions are in processing pixels. The *size* of an object is the
+square root of its area.
 """
 
 from collections.abc import Callable
@@ -42,8 +42,8 @@ MAX_SLIP = 0.08
 """Median distance of the probe tracks from their rigid paths, relative to the size."""
 
 SPIN_SIGMA = 0.06
-"""Standard deviation of a carried position, relative to the size. It admits the spin of a cup about
-its axis, which leaves the outline as it is."""
+"""Standard deviation of a carried position, relative to the size. It admits the spin of a cup
+about its axis, which leaves the outline as it is."""
 
 HIDDEN_SIGMA = 0.25
 """That standard deviation while too little of the object is visible to measure its pose."""
@@ -118,7 +118,7 @@ class _RigidObject:
         )
 
     def _estimate_heights(self, queries: FrameQueries) -> np.ndarray:
-        """Return how far (N,) points lie before the outline of a round body, relative to its size."""
+        """Return the heights (N,) of points on a round body, relative to its size."""
         heights = np.empty(len(queries))
         for t in np.unique(queries.frames).tolist():
             rows = queries.frames == t

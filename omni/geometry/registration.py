@@ -241,7 +241,10 @@ class _Target:
         return _Outline(self._outline.points[nearest], self._outline.normals[nearest])
 
     def measure_matched(self, points: np.ndarray) -> float:
-        """Return the fraction of complex points (P,) on the outline; half counts outside the frame."""
+        """Return the fraction of complex points (P,) on the outline.
+
+        A point outside the frame counts as half a miss.
+        """
         xy = _to_pairs(points)
         distance, _ = self._position_tree.query(xy)
         is_matched = distance < max(1, INLIER_DISTANCE * self._size)

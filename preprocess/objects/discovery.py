@@ -1,6 +1,6 @@
 """Find the parts that start to move in the segmented frames of a window.
 
-Distinct parts come first, because SAM 2 knows their outlines without any help from the flow. Prompts
+Distinct parts come first, because SAM 2 knows their outlines without help from the flow. Prompts
 on motion then cover what remains, such as people, of whom a click gives no stable mask. Proposals
 are followed through the window, best first, and rejected if their masks do not move.
 """
@@ -252,7 +252,7 @@ def _is_prominent(part: Part, evidence: _Evidence, least: Mapping[int, float]) -
 
 
 def _accompanies(part: Part, other: Part, evidence: _Evidence) -> bool:
-    """Return whether a part moves with another, or is that one, in most frames in which it moves."""
+    """Return whether a part moves with another, or is that one, in most of its motion."""
     moving = _find_moving_frames(part, evidence)
     together = sum(move_together(part.masks[t], other.masks[t], evidence[t]) for t in moving)
     return together > len(moving) / 2

@@ -1,6 +1,6 @@
 """Follow parts with SAM 2, frame by frame, so that no two of them take the same object.
 
-A *part* is anything that SAM 2 follows as one. It is *distinct* if a single click has given a stable
+A *part* is anything that SAM 2 follows as one. It is *distinct* if one click has given a stable
 mask of it, as of a cup or a ball. The other parts come from prompts on motion, and often include
 what they hold, so distinct parts lie on top of them.
 
@@ -118,7 +118,7 @@ def follow_parts(
 def follow_both_ways(
     segmenter: Segmenter, history: PartHistory, frames: list[int], known: Sequence[Part]
 ) -> Part:
-    """Follow a part from its anchor through ascending frames that include it; see `follow_parts`."""
+    """Follow a part from its anchor through ascending frames around it; see `follow_parts`."""
     start = frames.index(history.anchor.t)
     masks = {history.anchor.t: history.anchor.mask}
     halves = frames[start + 1 :], frames[:start][::-1]

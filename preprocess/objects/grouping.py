@@ -1,9 +1,9 @@
 """Decide over a whole shot which parts belong to one object.
 
-Two parts are attached if they move together most of the time, and never move apart. Each part joins
-the larger one to which it is attached most firmly, so a hand cannot link two people. A distinct,
-rigid part stays an object of its own, like a mug that a hand never lets go of, unless it is as
-small as a cap on its wearer.
+Two parts are attached if they never move apart, and either move together most of the time, or never
+cease to touch, like a nodding head and its body. Each part joins the larger one to which it is
+attached most firmly, so a hand cannot link two people. A distinct, rigid part stays an object of
+its own, like a mug that a hand never lets go of, unless it is as small as a cap on its wearer.
 
 Labels of parts are (r, c) maps; see `parts`.
 """
@@ -58,11 +58,14 @@ class _Relation:
     """Counts of the segmented frames in which two parts are seen, and one of them moves."""
 
     total: int = 0
+    touching: int = 0
     together: int = 0
     parted: int = 0
 
     @property
     def is_attached(self) -> bool:
+        if self.together and self.touching == self.total:
+            return True
         return self.together > self.total / 2 and self.parted < MIN_PARTED_FRAMES
 
     def add(
@@ -76,6 +79,7 @@ class _Relation:
                 return
             self.parted += not move_alike(first, second, evidence)
         self.total += 1
+        self.touching += bool((dilate_square(first, 1) & second).any())
         self.together += _are_joined(first, second, evidence)
 
 

@@ -92,7 +92,7 @@ def propose_distinct_parts(
 
 
 def is_whole(segmenter: Segmenter, t: int, mask: np.ndarray) -> bool:
-    """Return whether a click into a mask (r, c) of frame `t` gives that mask, and nothing larger."""
+    """Return whether a click into a mask (r, c) of frame `t` gives that mask, and no more."""
     pixel, _ = find_innermost(mask)
     found, _, _ = _click(segmenter, t, pixel, mask.shape)
     iou = fraction_inside(mask | found, mask & found)

@@ -9,6 +9,7 @@ structures, textureless planes and occluded points, but only of surfaces that it
   disagree with it. If it nearly wins, the point is less likely to be visible. It never contests a
   confident position of another tracker.
 - On a plain, static surface the field has no weight, because it renders a shadow best by moving it.
+  Nor has it any where a rigid object carries the point, because it could only repeat that guess.
 
 Shapes: N points, M frames. Positions are in processing pixels.
 """

@@ -104,9 +104,18 @@ def test_labels_do_not_depend_on_the_number_of_threads(tmp_path, encoded):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("given", [False, True], ids=["automatic", "given"])
+@pytest.mark.parametrize(
+    ("given", "array", "num_done"),
+    [
+        (False, "forward_parts", 7),
+        (False, "parts", 4),
+        (False, "objects", 13),
+        (True, "objects", 13),
+    ],
+    ids=["forward pass", "backward pass", "interpolation", "given"],
+)
 def test_objects_keep_their_labels_across_windows_and_interruptions(
-    tmp_path, encoded, monkeypatch, given
+    tmp_path, encoded, monkeypatch, given, array, num_done
 ):
     frames, truth = render_balls(18)
     masks = {t: np.where(truth[t] == k, truth[t], 255) for t, k in ((8, 1), (14, 2)) if given}
@@ -117,7 +126,7 @@ def test_objects_keep_their_labels_across_windows_and_interruptions(
     mark_done = PartialStage.mark_done
 
     def interrupt(stage, item):
-        if "objects" in stage.arrays and stage.done.sum() == 13:
+        if array in stage.arrays and stage.done.sum() == num_done:
             raise KeyboardInterrupt
         mark_done(stage, item)
 
@@ -127,6 +136,19 @@ def test_objects_keep_their_labels_across_windows_and_interruptions(
     encoded.clear()
     assert np.array_equal(segment(tmp_path, frames, masks=masks, run="resumed"), labels)
     assert len(encoded) < num_encoded
+
+
+@pytest.mark.slow
+def test_an_object_has_its_label_before_it_moves_and_rests_without_the_network(tmp_path, encoded):
+    y, x = np.indices(SIZE)
+    frames = pan(23, 0, 0)[..., None] * [0.5, 0.6, 0.5]
+    columns = 30 + 5 * (np.arange(23) - 11).clip(0)
+    truth = np.hypot(x - columns[:, None, None], y - 48) < 15
+    for frame, mask in zip(frames, truth, strict=True):
+        frame[mask] = (170, 10, 0) + pan(1)[0][truth[0], None] / 3
+    labels = segment(tmp_path, frames)
+    assert min(map(iou, labels == 1, truth)) > 0.8
+    assert encoded.count(frames[0].astype(np.uint8).tobytes()) <= 1
 
 
 @pytest.mark.slow

@@ -60,9 +60,10 @@ def make_pair(gap):
         (FIRST_PROMPTED_LABEL, 7 * [(0, (2, 0))] + 2 * [(9, (6, 0))], 2),
         (FIRST_PROMPTED_LABEL, 9 * [(0, (0, 2))], 2),
         (FIRST_PROMPTED_LABEL, 7 * [(0, (2, 0))] + 2 * [(9, (2, 0))], 1),
+        (FIRST_PROMPTED_LABEL, 3 * [(0, (2, 0))] + 6 * [(0, (0, 2))], 1),
         (1, 9 * [(0, (2, 0))], 2),
     ],
-    ids=["attached", "let go at the end", "sliding past", "split by a pole", "rigid and held"],
+    ids=["attached", "let go", "sliding past", "split by a pole", "nodding", "rigid and held"],
 )
 def test_parts_share_an_object_only_if_they_stay_attached(first_label, frames, count):
     labels = []
