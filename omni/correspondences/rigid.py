@@ -36,7 +36,7 @@ PROBES_PER_FRAME = 24
 """Number of probe tracks that start in each."""
 
 MIN_SLIP_FRAMES = 4
-"""Time from its start after which a probe track shows whether the texture moves with the outline."""
+"""Time from its start after which a probe track shows whether texture follows the outline."""
 
 MAX_SLIP = 0.08
 """Median distance of the probe tracks from their rigid paths, relative to the size."""

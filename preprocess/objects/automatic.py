@@ -97,5 +97,4 @@ def _write_window(
     """Write the labels of all frames of a window, given the result of `_assemble_objects`."""
     scores = dict(zip(masks, interpolator.interpolate(list(masks.values()), frames), strict=True))
     for t in frames:
-        merged = merge_labels({label: maps[t] for label, maps in scores.items()}, store.size)
-        labels[t] = merged * (store.read_static_surfaces(t) == 0)
+        labels[t] = merge_labels({label: maps[t] for label, maps in scores.items()}, store.size)

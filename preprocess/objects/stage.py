@@ -1,7 +1,7 @@
 """Select the weights of the segmentation stage, and write its labels."""
 
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from itertools import chain
 from typing import TYPE_CHECKING
 
@@ -13,6 +13,7 @@ from omni.geometry.coords import REFERENCE_SIDE_PX
 from omni.preprocess.objects.automatic import label_moving_objects
 from omni.preprocess.objects.filling import fill_labels
 from omni.preprocess.objects.given import label_given_objects, list_annotated_frames
+from omni.preprocess.objects.progress import LabelingProgress
 from omni.preprocess.objects.segmenter import Segmenter
 from omni.preprocess.pretrained.weights import (
     Weights,
@@ -101,17 +102,11 @@ def write_object_labels(
         bar: Progress bar over the frames.
     """
     labels = stage.arrays["objects"]
-    counted = stage.done.copy()
-
-    def count(t: int) -> None:
-        """Advance when a frame is encoded or finished, because a window takes many seconds."""
-        bar.update(int(not counted[t]))
-        counted[t] = True
-
+    progress = LabelingProgress(store, stage, bar)
     known = _list_segmented_frames(store)
     output = select_rows(labels, known)
     if segmenter is not None:
-        segmenter.on_encode = lambda k: count(known[k])
+        segmenter.on_encode = lambda k: progress.count(known[k])
     if segmenter is None or store.masks is not None:
         windows = label_given_objects(store, known, segmenter, output, stage.done[known])
     else:
@@ -119,19 +114,8 @@ def write_object_labels(
             select_key_frames(store), segmenter, limit, stage.key, output, stage.done[known]
         )
     segmented = (known[window].tolist() for window in windows)
-    for finished in chain(segmented, _fill_around_surfaces(store, known, labels, stage.done)):
+    for finished in chain(segmented, fill_labels(store, known, labels, stage.done)):
+        # A mask may include a shadow, and flow drags it along. The surface below takes precedence.
         for t in finished:
-            stage.mark_done(t)
-            count(t)
-        stage.flush()
-        store.release()
-
-
-def _fill_around_surfaces(
-    store: Store, known: np.ndarray, labels: np.ndarray, done: np.ndarray
-) -> Iterator[list[int]]:
-    """Apply `fill_labels`, but keep the flow from dragging an object onto a static surface."""
-    for frames in fill_labels(store, known, labels, done):
-        for t in frames:
             labels[t][store.read_static_surfaces(t) > 0] = 0
-        yield frames
+        progress.finish(finished)

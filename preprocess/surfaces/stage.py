@@ -5,7 +5,7 @@ moved, which would otherwise be re-detected once it stops. All that passes from 
 next is derived from the labels that were written, so a resumed run gives the same result.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from functools import cache, partial
 from itertools import chain
 
@@ -17,6 +17,7 @@ from omni.geometry.subsampling import evenly_spaced_indices
 from omni.preprocess.flow.texture import extract_texture, find_plain_pixels
 from omni.preprocess.objects.filling import fill_labels
 from omni.preprocess.objects.motion import MotionDetector
+from omni.preprocess.objects.progress import LabelingProgress
 from omni.preprocess.objects.regions import fraction_inside, resize_mask
 from omni.preprocess.objects.segmenter import (
     Course,
@@ -72,30 +73,17 @@ def write_surface_labels(
     keys = store.key_frames
     key_store = select_key_frames(store)
     labeler = _Labeler(key_store, segmenter, select_rows(labels, keys))
-
-    counted = stage.done.copy()
-
-    def count(t: int) -> None:
-        bar.update(int(not counted[t]))
-        counted[t] = True
-
-    segmenter.on_encode = lambda k: count(keys[k])  # a window takes many seconds
-
-    def finish(frames: Iterable[int]) -> None:
-        for t in frames:
-            count(t)
-            stage.mark_done(t)
-        stage.flush()
-        store.release()
+    progress = LabelingProgress(store, stage, bar)
+    segmenter.on_encode = lambda k: progress.count(keys[k])
 
     for windows in split_shots(key_store.shots):
         labeler.start_shot()
         for frames in windows:
             labeler.advance(frames, is_written=bool(stage.done[keys[frames]].all()))
-            finish(keys[frames])
+            progress.finish(keys[frames])
     for between in fill_labels(store, keys, labels, stage.done):
         _trim_labels(store, labels, between)
-        finish(between)
+        progress.finish(between)
     stage.meta["static"] = labeler.list_static()
 
 
