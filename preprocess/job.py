@@ -29,7 +29,7 @@ from omni.preprocess.flow.pairs import schedule_pairs
 from omni.preprocess.flow.provider import FLOW_BYTES_PER_PIXEL, FlowProvider
 from omni.preprocess.flow.raft import GPU_BATCH_PAIRS, RaftFlow
 from omni.preprocess.flow.registry import can_reuse_flow, resolve_provider, settle_provider
-from omni.preprocess.key_frames import MAX_GAP_FRAMES, MIN_FRAMES
+from omni.preprocess.key_frames.choice import MAX_GAP_FRAMES, MIN_FRAMES
 from omni.preprocess.objects.stage import segmentation_weights
 from omni.preprocess.pretrained.weights import Weights, published_name
 from omni.preprocess.sensor_pattern import enhance_video, has_fixed_layer

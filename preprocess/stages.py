@@ -31,7 +31,7 @@ from omni.preprocess.flow.remote import RemoteFlow
 from omni.preprocess.flow.static_background import StaticBackground
 from omni.preprocess.flow.tensors import centers_like, upload
 from omni.preprocess.job import Job
-from omni.preprocess.key_frames import MAX_KEY_FRACTION, choose_key_frames
+from omni.preprocess.key_frames.choice import MAX_KEY_FRACTION, choose_key_frames
 from omni.preprocess.objects.stage import (
     load_segmentation_network,
     make_segmenter,

@@ -18,6 +18,7 @@ import numpy as np
 from omni.geometry.coords import length, pixel_centers
 from omni.io.video.source import open_video
 from omni.tracking.original_frames import OriginalFrames
+from omni.tracking.small_objects.matching import Matcher
 from omni.tracking.small_objects.pursuit import SIGMA_COEFFICIENTS, Pursuit
 from omni.tracking.small_objects.silhouettes import find_silhouettes
 
@@ -52,11 +53,11 @@ def measure_clip(seed: int, folder: Path) -> Iterator[tuple[float, float]]:
     video.load()
     for silhouette, path in zip(find_silhouettes(video, 0, paths[:, 0]), paths, strict=True):
         if silhouette:
-            pursuit = Pursuit(silhouette, 0, path[0])
+            pursuit = Pursuit(Matcher(silhouette), 0, path[0])
             for t in range(1, NUM_FRAMES):
                 pursuit.advance(t, path[0], np.eye(2))
             for t, sighting in pursuit.sightings.items():
-                if not sighting.lost:
+                if np.isfinite(sighting.sigma):
                     yield float(length(sighting.xy - path[t])), sighting.sigma
 
 

@@ -6,6 +6,9 @@ error is subtracted along a linear ramp, and the larger it is, the less weight t
 third, steady path moves at a constant speed once camera motion is removed, and fills in for hidden
 points and for those on static surfaces, whose flow follows shadows.
 
+A point is visible only where the frame itself shows its colors, because a thin occluder can pass it
+between two key frames.
+
 Shapes: M tracks, F frames from one key frame to the next. Positions are in processing pixels.
 `_PX` constants apply at a 256 px short side.
 """
@@ -18,10 +21,10 @@ import numpy as np
 from omni.correspondences.flow.graph import FlowGraph
 from omni.correspondences.imported.step import ImportedStep
 from omni.correspondences.imported.verification import align_frames
-from omni.correspondences.interface import MIN_SIGMA_PX, SURFACE, FrameQueries, Selection
+from omni.correspondences.interface import MIN_SIGMA_PX, RIGID, SURFACE, FrameQueries, Selection
 from omni.correspondences.long_tracks import MAX_TRACKED_CONFIDENCE, MAX_VALUE_PX, LongTracks
 from omni.correspondences.scene.analysis import SceneAnalysis
-from omni.geometry.coords import inside, length, tolerance_scale
+from omni.geometry.coords import inside, length, locate_pixels, tolerance_scale
 from omni.io.tracks.api import Tracks
 from omni.storage.store import Store
 
@@ -41,6 +44,9 @@ STEP_SIGMA_PX = 0.1
 
 CHAIN_OFFSET_PX = 2
 """Distance from the filled position at which the confidence of a chain is scaled by 1/e."""
+
+COLOR_TOLERANCE = 1.5
+"""Color error, in noise levels, at which a point is as likely occluded as not."""
 
 
 class _Chain(NamedTuple):
@@ -145,13 +151,14 @@ def _fill_interval(tracks: LongTracks, frames: range, scene: SceneAnalysis) -> N
     squared_offsets = length(paths - mean) ** 2
     scatter = (weights * squared_offsets).sum(0)
 
-    # The confidence is the mean of that by flow and a linear interpolation, but at least the lower
-    # of both key frames. A point that only one of them shows thus fades where its flow fails.
+    # The position is as trustworthy as in the worse key frame, at least. A point that only one of
+    # them shows fades where its flow fails.
     before = confidence[:, :1]
     after = confidence[:, -1:]
     closeness = np.exp(-squared_offsets / (CHAIN_OFFSET_PX * scale) ** 2)
     by_flow = (np.array([forward.confidence, backward.confidence]) * closeness).max(0)
-    seen = np.maximum(np.minimum(before, after), (by_flow + before + phase * (after - before)) / 2)
+    trust = np.maximum(np.minimum(before, after), (by_flow + before + phase * (after - before)) / 2)
+    seen = trust * _measure_visibility(tracks, np.nan_to_num(mean), frames, scene)
 
     # Sigma leans toward the key frame that shows the point, and bulges like a Brownian bridge.
     end_weight = phase * (after + 1e-6) / (phase * after + (1 - phase) * before + 1e-6)
@@ -166,6 +173,34 @@ def _fill_interval(tracks: LongTracks, frames: range, scene: SceneAnalysis) -> N
     confidence[:, 1:-1] = np.where(usable, seen, 0)[:, 1:-1]
     xy[usable] = mean[usable]
     sigma[usable] = np.sqrt(variance[usable])
+
+
+def _measure_visibility(
+    tracks: LongTracks, xy: np.ndarray, frames: range, scene: SceneAnalysis
+) -> np.ndarray:
+    """Return the probability (M, F) that positions (M, F, 2) look as in one of the key frames."""
+    store = scene.store
+    times = np.array(frames)
+    confidence = tracks.confidence.numpy()[:, [0, -1]]
+    errors = []
+    for end in 0, -1:
+        queries = FrameQueries(np.full(len(xy), frames[end]), xy[:, end])
+        errors.append(scene.appearance.compare(queries, xy[:, None], times)[:, 0])
+
+    # A key frame that hides a point has the colors of its occluder.
+    shows = confidence >= confidence.max(1, keepdims=True).clip(max=0.5)
+    error = np.where(shows.T[..., None], errors, np.inf).min(0)
+    # Colors that differ between both key frames, as reflections do, also change on the way.
+    change = errors[0][:, -1] * shows.all(1)
+    tolerance = np.hypot(COLOR_TOLERANCE, change)[:, None]
+    visibility = 1 / (1 + (error / tolerance) ** 6)
+
+    # A mask vouches for these sources in any light, as it does in the key frames.
+    source = tracks.source.numpy()
+    for column, t in enumerate(frames):
+        on_surface = store.read_static_surfaces(t)[locate_pixels(xy[:, column], store.size)] > 0
+        visibility[on_surface & (source[:, column] == SURFACE), column] = 1
+    return np.where(source == RIGID, 1, visibility)
 
 
 def _chain_flow(

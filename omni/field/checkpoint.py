@@ -81,6 +81,7 @@ class _Checkpoint(_TrainingState):
     windows: list[Annotated[list[_Count], pydantic.Field(min_length=2, max_length=2)]]
     window: _Count
     key_frames: list[_Count] = []
+    held_out: dict[str, _Float] = {}
     finished: bool
     good: _TrainingState | None = None
 

@@ -22,7 +22,10 @@ from omni.field.reader import FieldReader, Seeds
 from omni.geometry.coords import pixel_centers, tolerance_scale
 from omni.geometry.splines import interpolate_rows
 
-__all__ = ["fill_field", "interpolate_field"]
+__all__ = ["FILLED_BUFFERS", "fill_field", "interpolate_field"]
+
+FILLED_BUFFERS = "bijection.planes.motion", "occupancy"
+"""Entries of the state dict in which the results of `fill_field` and `interpolate_field` differ."""
 
 MAX_TRACKS = 2000
 """Number of tracks from which the corrections between two key frames are estimated."""
@@ -60,7 +63,7 @@ def interpolate_field(field: Field, key_frames: np.ndarray) -> Field:
 @torch.no_grad()
 def fill_field(
     reader: FieldReader, key_frames: np.ndarray, tracks: LongTracks, graph: FlowGraph
-) -> dict[str, Tensor]:
+) -> Field:
     """Estimate the motion of the bands and the occupancy grid between the key frames of a field.
 
     Args:
@@ -70,7 +73,7 @@ def fill_field(
         graph: Flows of the whole video.
 
     Returns:
-        Entries of a state dict, to be loaded into the result of `interpolate_field`.
+        The field of all T frames.
     """
     local_keys = key_frames - int(key_frames[0])
     field = interpolate_field(reader.field, local_keys)
@@ -102,7 +105,8 @@ def fill_field(
             _apply_correction(motion[first + 1 : last], band_of_knot == band, correction[1:-1])
 
     occupancy = _warp_occupancy(reader.field.occupancy.cpu(), key_frames, graph)
-    return {"bijection.planes.motion": motion, "occupancy": occupancy}
+    field.load_state_dict(dict(zip(FILLED_BUFFERS, (motion, occupancy), strict=True)), strict=False)
+    return field
 
 
 def _fit_corrections(

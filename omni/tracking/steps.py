@@ -107,7 +107,7 @@ class QuerySteps(Generic[TrackerState]):
                     video, origins.frame, origins.xy, frames, tracks, is_aligned
                 )
 
-            # 4. Replace the tracks that a small object has left by the path of that object.
+            # 4. Measure the small objects under the points, and combine that with their tracks.
             tracks = self._track_small_objects(points, window, frames, tracks)
 
             # Keep the templates of step 2 for `hand_over`.

@@ -4,7 +4,7 @@ import cv2
 import numpy as np
 import pytest
 
-from omni.preprocess.key_frames import MAX_GAP_FRAMES, choose_key_frames
+from omni.preprocess.key_frames.choice import MAX_GAP_FRAMES, choose_key_frames
 from scripts.synthetic.slow_clips import DISK, SlowClip
 
 SIZE, TIMES = (128, 160), range(21)

@@ -53,11 +53,14 @@ def evaluate_held_out(reader: FieldReader, tracks: LongTracks) -> dict[str, floa
 
 
 def read_held_out_errors(checkpoint: Path, key: str) -> list[dict[str, float]]:
-    """Return the last evaluation of each window that has one, with the index as `window`."""
+    """Return the last evaluation of each window that has one, with the index as `window`.
+
+    That of a finished window includes the frames between its key frames.
+    """
     errors = []
     for state in read_windows(checkpoint, key):
         if state and state["history"]:
-            latest = state["history"][-1]
+            latest = state["history"][-1] | state.get("held_out", {})
             metrics = {name: value for name, value in latest.items() if name != "step"}
             errors.append({"window": state["window"], **metrics})
     return errors

@@ -53,7 +53,8 @@ class Trainer(TrainingLoop[RaySampler]):
 
     Attributes:
         on_images: Called with the trainer at the start, at intervals, and at the end.
-        fill: Called with the finished field, to return the result of `fill_field` if it needs one.
+        fill: Called with the finished field, if it lacks the frames between its key frames. Returns
+            the checkpoint's entries `filling` and `held_out`, which cover those too.
     """
 
     def __init__(
@@ -72,7 +73,7 @@ class Trainer(TrainingLoop[RaySampler]):
         self.path = path
         self.supervision = supervision
         self.on_images: Callable[[Trainer], None] = lambda trainer: None
-        self.fill: Callable[[FieldReader], dict[str, Tensor]] | None = None
+        self.fill: Callable[[FieldReader], dict[str, Any]] | None = None
         started_at = time.monotonic()
 
         windows = windows or [range(store.num_frames)]
@@ -119,8 +120,8 @@ class Trainer(TrainingLoop[RaySampler]):
         remove(warm_start_path(self.path))
 
     def _conclude(self) -> dict[str, Any]:
-        filling = self.fill(FieldReader(self.field, self.store.frames)) if self.fill else {}
-        return super()._conclude() | {"filling": filling}
+        entries = self.fill(FieldReader(self.field, self.store.frames)) if self.fill else {}
+        return super()._conclude() | entries
 
     def _show(self) -> None:
         self.on_images(self)

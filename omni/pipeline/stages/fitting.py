@@ -3,9 +3,11 @@
 import logging
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import torch
 
 from omni.cluster.api import Cluster
@@ -13,14 +15,15 @@ from omni.config import Config
 from omni.correspondences.flow.graph import FlowGraph
 from omni.correspondences.supervision import build_supervision
 from omni.errors import OmniError
-from omni.field.filling import fill_field
+from omni.field.filling import FILLED_BUFFERS, fill_field
 from omni.field.loading import (
     read_fit_progress,
     read_window,
     warm_start_path,
     window_path,
 )
-from omni.field.training.held_out import read_held_out_errors
+from omni.field.reader import FieldReader
+from omni.field.training.held_out import evaluate_held_out, read_held_out_errors
 from omni.field.training.loop import MAX_ROLLBACKS
 from omni.field.training.trainer import Trainer
 from omni.pipeline.stages.correspondences import LongTrackFiles
@@ -111,8 +114,7 @@ class Fit:
             window, config, path, device, supervision, self.key, self.windows, keys.tolist()
         )
         if len(keys) < len(span):
-            read = self.long_tracks.read
-            trainer.fill = lambda reader: fill_field(reader, keys, read(span), FlowGraph(store))
+            trainer.fill = partial(self._fill_window, store, keys, supervision.held_out.ids)
         return trainer
 
     def run(
@@ -134,6 +136,20 @@ class Fit:
         counted = count_in_key_frames(store, self.windows)
         run_windows(self._train_window, counted, pending, store, config, device, cluster, folder)
         return self._summarize()
+
+    def _fill_window(
+        self, store: Store, keys: np.ndarray, held_out_ids: torch.Tensor, reader: FieldReader
+    ) -> dict[str, Any]:
+        """Add the frames between the key frames `keys` to a field, and validate it in all."""
+        span = range(keys[0], keys[-1] + 1)
+        tracks = self.long_tracks.read(span)
+        is_held_out = torch.isin(tracks.ids, held_out_ids)
+        field = fill_field(reader, keys, tracks.subset(~is_held_out), FlowGraph(store))
+        filled_reader = FieldReader(field, store.frames[span.start : span.stop])
+        return {
+            "filling": {name: field.get_buffer(name).cpu() for name in FILLED_BUFFERS},
+            "held_out": evaluate_held_out(filled_reader, tracks.subset(is_held_out)),
+        }
 
     def _read_step(self, index: int) -> int | None:
         """Return the step at which a window resumes, or None if it is finished."""

@@ -137,7 +137,8 @@ class PixelBlend:
         result = nodes.subset((node, column))
         is_object = result.source[:, 0] == SILHOUETTE
         offset = strip.xy[pixel] - strip.node_xy[node]
-        result.xy = torch.where(is_object[:, None], result.xy + offset, tracks.xy[cells])
+        turned = (result.jacobian * offset[:, None]).sum(2)
+        result.xy = torch.where(is_object[:, None], result.xy + turned, tracks.xy[cells])
         result.visibility = torch.where(is_object, result.visibility, tracks.visibility[cells])
         result.visibility *= inside(result.xy, self._motion.size)
         result.lost |= tracks.lost[cells] & ~is_object

@@ -1,8 +1,8 @@
-"""Recognize small objects of one color in the original frames, and match their silhouettes.
+"""Recognize small objects in the original frames, by how they differ from their surroundings.
 
-A point is on a small object if the connected region of its color is compact, and if that color is
-rare around it. The silhouette is the likelihood of this color. Unlike a patch, it stays the same
-while the object moves over any background.
+The colors at a point that are rare around it form a palette. The point is on a small object if the
+connected region of these colors is compact. Its silhouette is their likelihood. Unlike a patch, it
+stays the same while the object moves over any background.
 
 Source: the back projection of Swain and Ballard, "Color Indexing", IJCV 1991.
 
@@ -14,6 +14,7 @@ import math
 from dataclasses import dataclass
 from functools import lru_cache
 from itertools import product
+from typing import NamedTuple
 
 import cv2
 import numpy as np
@@ -23,13 +24,19 @@ from omni.runtime.kernels import kernel
 from omni.runtime.threads import locked_property
 from omni.tracking.original_frames import OriginalFrames, make_ring
 
-__all__ = ["MIN_CONTRAST", "Silhouette", "find_silhouettes"]
+__all__ = ["MIN_CONTRAST", "Palette", "Silhouette", "add_margin", "find_silhouettes"]
 
 RIM_SAMPLES = 12
 """Radius of the rim, a circle that shows the background. An object must fit in it on some level."""
 
 MIN_CONTRAST = 60.0
 """Distance of an object's color from three quarters of the rim."""
+
+NUM_STRAY_SAMPLES = 1
+"""Number of the rim's 16 samples that may resemble a color of an object that has several."""
+
+MIN_ENCLOSING_FRACTION = 0.75
+"""Part of a ring around a point that must have such colors."""
 
 TOLERANCE_FRACTIONS = 0.5, 0.25
 """Color tolerances that are tried, relative to an object's contrast. The second is for a mottled
@@ -39,7 +46,13 @@ MIN_AREA_SAMPLES = 9
 """Area below which an object has no shape."""
 
 MAX_WIDTH_SAMPLES = 1.5 * RIM_SAMPLES
-"""Width or height above which an object is not small."""
+"""Width above which an object is not small."""
+
+MAX_LENGTH_SAMPLES = 2.5 * RIM_SAMPLES
+"""Length above which a slim one is not small either."""
+
+MAX_COLORS = 3
+"""Size of the largest palette."""
 
 MIN_OBJECT_LIKELIHOOD = 1 / 3
 """Likelihood above which a position in a silhouette belongs to the object."""
@@ -50,14 +63,14 @@ MARGIN_SAMPLES = 2
 MAX_CLUTTER = 0.1
 """Energy of the object's color in the margin, relative to the energy of the silhouette."""
 
-MAX_ELONGATION = 4.5
+WALL_RADII = 1.5
+"""Half of the side of a square that cannot fit into an object, in radii of the object."""
+
+MAX_ELONGATION = 6.0
 """Ratio of the axes beyond which a region is a piece of a line."""
 
 MAX_CHANGE = 1.25
 """Factor by which the radius or the elongation of one object may differ between two views."""
-
-MIN_BLURRED_CORRELATION = 0.5
-"""Correlation with its silhouette that a blurred or dimmed object keeps."""
 
 _CIRCLE = make_ring(count=16, radius=1)
 """Directions in which the background is sampled."""
@@ -66,10 +79,25 @@ _CORE = np.vstack([make_ring(count=1, radius=0), make_ring(count=8, radius=1.5)]
 """Offsets, in samples, of a point itself and of its close neighbors."""
 
 _RING = make_ring(count=8, radius=4)
-"""Offsets, in samples, at which an object may enclose a point of another color."""
+"""Offsets, in samples, at which an object that encloses a point shows its colors."""
 
 _PROBES = np.vstack([_CORE, _RING, RIM_SAMPLES * _CIRCLE])
 """Offsets of the core, the ring and the rim, which are sampled together."""
+
+
+class Palette(NamedTuple):
+    """Colors (C, 3), and the distance (C,) from each at which the likelihood is one half."""
+
+    colors: np.ndarray
+    tolerances: np.ndarray
+
+    def rate(self, image: np.ndarray) -> np.ndarray:
+        """Return the likelihood (h, w) that the pixels of an image (h, w, 3) show the object."""
+        likelihood = _compute_likelihood(image, self.colors, self.tolerances)
+        if len(self.colors) == 1:
+            return likelihood
+        # Where two of its colors meet, their mixture may look like the background.
+        return cv2.morphologyEx(likelihood, cv2.MORPH_CLOSE, np.ones((3, 3), np.uint8))
 
 
 @dataclass(frozen=True, eq=False)
@@ -80,8 +108,7 @@ class Silhouette:
         video: Loaded frames.
         level: Finest level of their pyramid on which the object is small.
         xy: (2,) its centroid.
-        color: (3,) its color.
-        tolerance: Distance from that color at which the likelihood is one half.
+        palette: Its colors.
         image: (S, S) likelihood around the centroid, without other objects.
         elongation: Ratio of its principal axes.
     """
@@ -89,8 +116,7 @@ class Silhouette:
     video: OriginalFrames
     level: int
     xy: np.ndarray
-    color: np.ndarray
-    tolerance: float
+    palette: Palette
     image: np.ndarray
     elongation: float
 
@@ -116,48 +142,13 @@ class Silhouette:
         column, row = index[..., 0], index[..., 1]
         return self.image[row, column] > MIN_OBJECT_LIKELIHOOD
 
-    def score(self, frame: int, xy: np.ndarray) -> float:
-        """Rate a centroid (2,): 1 for a perfect match, and 0 if nothing has the object's color."""
-        colors = _read_patch(self.video, frame, self.level, xy, len(self.image) // 2)
-        seen = _compute_likelihood(colors, self.color, self.tolerance)
-        return 1 - cv2.norm(seen, self.image, cv2.NORM_RELATIVE | cv2.NORM_L2) ** 2
-
-    def search(
-        self, frame: int, xy: np.ndarray, radius: float, min_score: float
-    ) -> tuple[np.ndarray, np.ndarray]:
-        """Find the local maxima of `score` in a square, to a fraction of a sample.
-
-        Args:
-            frame: Index of the frame.
-            xy: (2,) center of the square.
-            radius: Half of the square's side, in pixels.
-            min_score: Score that a maximum must exceed.
-
-        Returns:
-            The centroids (K, 2) at the maxima, and their scores (K,).
-        """
-        steps = math.ceil(radius / self.spacing) + 1
-        colors = _read_patch(self.video, frame, self.level, xy, steps + len(self.image) // 2)
-        seen = _compute_likelihood(colors, self.color, self.tolerance)
-        error: np.ndarray = cv2.matchTemplate(seen, self.image, cv2.TM_SQDIFF)
-        score = 1 - error / cv2.norm(self.image) ** 2
-
-        is_peak = (score > min_score) & (score == cv2.dilate(score, np.ones((5, 5), np.uint8)))
-        y, x = np.add(is_peak[1:-1, 1:-1].nonzero(), 1)  # a peak needs neighbors on all sides
-
-        # The vertex of a parabola through each peak and its neighbors, along x and along y.
-        before = score[[y, y - 1], [x - 1, x]]
-        after = score[[y, y + 1], [x + 1, x]]
-        shift = (after - before) / (4 * score[y, x] - 2 * (before + after) + 1e-6)
-        peaks = xy + self.spacing * (shift + (x, y) - steps).T
-        return peaks, score[y, x]
-
-    def is_blurred_at(self, frame: int, xy: np.ndarray) -> bool:
-        """Return whether a position (2,) shows the object with any contrast and sharpness."""
-        colors = _read_patch(self.video, frame, self.level, xy, len(self.image) // 2)
-        similarity = -np.linalg.norm(colors - self.color, axis=-1)
-        correlation = cv2.matchTemplate(similarity, self.image, cv2.TM_CCOEFF_NORMED)
-        return bool(correlation[0, 0] > MIN_BLURRED_CORRELATION)
+    def read_likelihood(self, frame: int, xy: np.ndarray, margin: int) -> np.ndarray:
+        """Return the likelihood around a position (2,), `margin` samples wider than `image`."""
+        radius = len(self.image) // 2 + margin
+        likelihood = self.palette.rate(_read_patch(self.video, frame, self.level, xy, radius))
+        # A much wider region of the same colors is not the object, but a wall that it may touch.
+        side = 2 * round(WALL_RADII * self.radius / self.spacing) + 1
+        return cv2.morphologyEx(likelihood, cv2.MORPH_TOPHAT, np.ones((side, side), np.uint8))
 
     def read_background(self, frame: int, xy: np.ndarray) -> np.ndarray:
         """Return the colors (16, 3) on a circle that clears the object if it is at `xy` (2,)."""
@@ -170,7 +161,7 @@ class Silhouette:
         Returns None if its color, size or shape differs too much, as under a partial occlusion.
         """
         (new,) = find_silhouettes(self.video, frame, xy[None])
-        if new is None or np.linalg.norm(new.color - self.color) > self.tolerance:
+        if new is None or self.palette.rate(new.palette.colors[None]).min() < 0.5:
             return None
         change = np.log([new.radius / self.radius, new.elongation / self.elongation])
         return new if np.abs(change).max() < math.log(MAX_CHANGE) else None
@@ -183,19 +174,37 @@ def find_silhouettes(video: OriginalFrames, frame: int, xy: np.ndarray) -> list[
         probes = video.sample_colors(frame, level, xy, _PROBES)
         core, ring, rim = np.split(probes, [len(_CORE), len(_CORE) + len(_RING)], axis=1)
 
+        # The center of a target, of a ring or of a shiny ball need not have any of its colors.
+        contrast = _measure_distance(ring, rim, NUM_STRAY_SAMPLES)
+        is_enclosed = (contrast > MIN_CONTRAST).mean(1) >= MIN_ENCLOSING_FRACTION
+        for n in np.flatnonzero(is_enclosed):
+            if objects[n] is None:
+                seed = xy[n] + 2**level * _RING[contrast[n].argmax()]
+                palette = _choose_palette(ring[n], contrast[n])
+                objects[n] = _segment(video, frame, level, seed, palette)
+
         colors, contrast = _measure_contrast(core, rim)
         for n, fraction in product(np.flatnonzero(contrast > MIN_CONTRAST), TOLERANCE_FRACTIONS):
-            tolerance = fraction * float(contrast[n])
-            objects[n] = objects[n] or _segment(video, frame, level, xy[n], colors[n], tolerance)
-
-        # The center of a ring, or of a ball with a highlight, does not have the object's color.
-        colors, contrast = _measure_contrast(ring, rim)
-        encloses = np.linalg.norm(ring - colors[:, None], axis=-1).max(1) < contrast / 2
-        for n in np.flatnonzero(encloses & (contrast > MIN_CONTRAST)):
-            seed = xy[n] + 2**level * _RING[0]
-            tolerance = float(contrast[n]) / 2
-            objects[n] = objects[n] or _segment(video, frame, level, seed, colors[n], tolerance)
+            palette = Palette(colors[[n]], fraction * contrast[[n]])
+            objects[n] = objects[n] or _segment(video, frame, level, xy[n], palette)
     return objects
+
+
+def _choose_palette(colors: np.ndarray, contrast: np.ndarray) -> Palette:
+    """Cover the colors (P, 3) that stand out by a few of them, the most distinct one first."""
+    chosen: list[int] = []
+    for index in np.argsort(-contrast, kind="stable"):
+        # A mixture with the background is closer to a chosen color than the background is.
+        is_new = (np.linalg.norm(colors[chosen] - colors[index], axis=1) > contrast[chosen]).all()
+        if is_new and contrast[index] > MIN_CONTRAST and len(chosen) < MAX_COLORS:
+            chosen.append(index)
+    return Palette(colors[chosen], TOLERANCE_FRACTIONS[0] * contrast[chosen])
+
+
+def _measure_distance(colors: np.ndarray, rim: np.ndarray, rank: int) -> np.ndarray:
+    """Return the distances (N, P) of colors (N, P, 3) from all but `rank` of a rim (N, 16, 3)."""
+    difference = colors[:, :, None] - rim[:, None]
+    return np.sqrt(np.sort(np.einsum("nprc,nprc->npr", difference, difference))[..., rank])
 
 
 def _measure_contrast(near: np.ndarray, rim: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
@@ -213,45 +222,40 @@ def _measure_contrast(near: np.ndarray, rim: np.ndarray) -> tuple[np.ndarray, np
     purity = np.einsum("npc,nc->np", near, seed_color - rim.mean(1))
     color = near[np.arange(len(near)), purity.argmax(1)]
 
-    rim_distances = np.linalg.norm(rim - color[:, None], axis=-1)
-    contrast = np.sort(rim_distances)[:, len(_CIRCLE) // 4]  # the lower quartile
+    contrast = _measure_distance(color[:, None], rim, len(_CIRCLE) // 4)[:, 0]
     is_on_object = np.linalg.norm(seed_color - color, axis=-1) < contrast / 2
     return color, contrast * is_on_object
 
 
 def _segment(
-    video: OriginalFrames,
-    frame: int,
-    level: int,
-    xy: np.ndarray,
-    color: np.ndarray,
-    tolerance: float,
+    video: OriginalFrames, frame: int, level: int, xy: np.ndarray, palette: Palette
 ) -> Silhouette | None:
-    """Return the region of a color around a point (2,), if it is compact and stands alone."""
+    """Return the region of some colors around a point (2,), if it is compact and stands alone."""
     radius = 2 * RIM_SAMPLES
-    colors = _read_patch(video, frame, level, xy, radius)
-    likelihood = _compute_likelihood(colors, color, tolerance)
+    likelihood = palette.rate(_read_patch(video, frame, level, xy, radius))
     if likelihood[radius, radius] <= 0.5:
         return None
 
     labels = (likelihood > 0.5).astype(np.uint8)
     object_label = 2
     area, _, _, (x, y, width, height) = cv2.floodFill(labels, None, (radius, radius), object_label)
-    if area < MIN_AREA_SAMPLES or max(width, height) > MAX_WIDTH_SAMPLES:
+    is_cut = min(x, y) == 0 or max(x + width, y + height) == len(labels)
+    if is_cut or area < MIN_AREA_SAMPLES or max(width, height) > MAX_LENGTH_SAMPLES:
         return None
 
     # Dilation includes the soft outline, where the likelihood is below one half.
     mask = cv2.dilate((labels == object_label).view(np.uint8), np.ones((3, 3), np.uint8))
     object_likelihood = likelihood * mask
     center, elongation = _measure_shape(object_likelihood)
-    if elongation > MAX_ELONGATION:
+    is_slim = elongation > MAX_LENGTH_SAMPLES / RIM_SAMPLES
+    if elongation > MAX_ELONGATION or (max(width, height) > MAX_WIDTH_SAMPLES and not is_slim):
         return None
 
     corners = [(x, y), (x + width - 1, y + height - 1)]
     reach = np.abs(np.subtract(corners, center)).max()
     side = 2 * (math.ceil(reach) + MARGIN_SAMPLES) + 1
     image = cv2.getRectSubPix(object_likelihood, (side, side), center)
-    with_clutter = cv2.getRectSubPix(likelihood, (side, side), center)
+    with_clutter = cv2.getRectSubPix(likelihood * add_margin(mask), (side, side), center)
     clutter = (cv2.norm(with_clutter, image) / cv2.norm(image)) ** 2
     if clutter > MAX_CLUTTER:
         return None
@@ -259,7 +263,12 @@ def _segment(
     centroid = xy + 2**level * (np.array(center) - radius)
     if not inside(centroid, video.region.extent):
         return None
-    return Silhouette(video, level, centroid, color, tolerance, image, elongation)
+    return Silhouette(video, level, centroid, palette, image, elongation)
+
+
+def add_margin(mask: np.ndarray) -> np.ndarray:
+    """Widen the uint8 mask (S, S) of an object by the background that belongs to its silhouette."""
+    return cv2.dilate(mask, np.ones((2 * MARGIN_SAMPLES + 1,) * 2, np.uint8))
 
 
 def _measure_shape(image: np.ndarray) -> tuple[tuple[float, float], float]:
@@ -287,12 +296,16 @@ def _make_grid(side: int) -> np.ndarray:
 
 
 @kernel
-def _compute_likelihood(colors: np.ndarray, color: np.ndarray, tolerance: float) -> np.ndarray:
-    """Return the likelihood (h, w) that the pixels of an image (h, w, 3) show a color (3,)."""
-    likelihood = np.empty(colors.shape[:2], np.float32)
-    for y, x in np.ndindex(likelihood.shape):
-        squared_distance = 0.0
-        for channel in range(3):
-            squared_distance += (colors[y, x, channel] - color[channel]) ** 2
-        likelihood[y, x] = tolerance**4 / (tolerance**4 + squared_distance**2)
+def _compute_likelihood(
+    image: np.ndarray, colors: np.ndarray, tolerances: np.ndarray
+) -> np.ndarray:
+    """Return the likelihood (h, w) that the pixels of an image (h, w, 3) show any color (C, 3)."""
+    likelihood = np.zeros(image.shape[:2], np.float32)
+    for k, tolerance in enumerate(tolerances):
+        for y, x in np.ndindex(likelihood.shape):
+            squared_distance = 0.0
+            for channel in range(3):
+                squared_distance += (image[y, x, channel] - colors[k, channel]) ** 2
+            value = tolerance**4 / (tolerance**4 + squared_distance**2)
+            likelihood[y, x] = max(likelihood[y, x], value)
     return likelihood

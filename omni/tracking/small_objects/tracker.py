@@ -1,14 +1,13 @@
 """Correct the tracks of queries on objects that are too small or too fast for optical flow.
 
 Flow leaves the track of such a query on the background, while the object moves on. A pursuit
-detects this departure by matching the object's silhouette frame by frame, and then follows it.
+measures the object in each frame, and both are combined by their uncertainties.
 
 `SmallObjectTracker` is used in three steps, of which the last two are repeated in each window:
 
 1. `start` gives each query on a small object a forward and a backward `Pursuit`.
-2. `advance` lets the pursuits examine more frames. Where an object has left its track, they record
-   a `Sighting` for each frame.
-3. `apply` writes the sightings into the tracks.
+2. `advance` lets the pursuits examine more frames, and record a `Sighting` for each.
+3. `apply` combines the sightings with the tracks.
 
 Shapes: N queries, F frames, S sightings. Tracks and queries are tensors in processing pixels,
 whereas pursuits work on the CPU in original pixels.
@@ -27,7 +26,8 @@ from omni.geometry.coords import rescale
 from omni.geometry.records import ArrayRecord
 from omni.tracking.interface import TrackEstimate
 from omni.tracking.original_frames import OriginalFrames
-from omni.tracking.small_objects.pursuit import MAX_REVISED_FRAMES, Pursuit
+from omni.tracking.small_objects.matching import Matcher
+from omni.tracking.small_objects.pursuit import Pursuit
 from omni.tracking.small_objects.silhouettes import Silhouette, find_silhouettes
 
 __all__ = ["Pursuits", "SmallObjectTracker"]
@@ -62,32 +62,32 @@ class _Visit(NamedTuple):
         pursuit: The pursuit.
         track_index: Index of its query among the queries on small objects.
         frame: Index of the frame in the video.
-        ends_window: Whether the pursuit leaves the window after this frame.
     """
 
     pursuit: Pursuit
     track_index: int
     frame: int
-    ends_window: bool
 
 
 @dataclass
 class _Sightings(ArrayRecord):
-    """Sightings as tensors, with the cells of the (N, F) tracks that they replace.
+    """Sightings as tensors, with the cells of the (N, F) tracks that they belong to.
 
     Attributes:
         row: (S,) indices among the N queries.
         column: (S,) indices among the F frames.
         xy: (S, 2) positions in original pixels.
-        sigma: (S,) standard deviations in original pixels; undefined where `lost`.
-        lost: (S,) mask of the positions at which the object was expected but not found.
+        jacobian: (S, 2, 2) their derivatives by the position of the query.
+        sigma: (S,) standard deviations in original pixels, which are infinite for a lost object.
+        track_error: (S,) least errors of the tracks, in original pixels.
     """
 
     row: Tensor
     column: Tensor
     xy: Tensor
+    jacobian: Tensor
     sigma: Tensor
-    lost: Tensor
+    track_error: Tensor
 
 
 @dataclass(frozen=True)
@@ -119,8 +119,9 @@ class SmallObjectTracker:
         for row, frame in enumerate(frames.tolist()):
             silhouette = objects[row]
             if silhouette is not None:
-                pursuits.forward[row] = Pursuit(silhouette, frame, points[row])
-                pursuits.backward[row] = Pursuit(silhouette, frame, points[row])
+                matcher = Matcher(silhouette)
+                pursuits.forward[row] = Pursuit(matcher, frame, points[row])
+                pursuits.backward[row] = Pursuit(matcher, frame, points[row])
         return pursuits
 
     def advance(
@@ -154,11 +155,9 @@ class SmallObjectTracker:
         for visit in visits:
             cell = (visit.track_index, visited_frames.searchsorted(visit.frame))
             visit.pursuit.advance(visit.frame, xy[cell], jacobian[cell])
-            if visit.ends_window:
-                visit.pursuit.settle()  # later windows must not revise the frames of this one
 
     def apply(self, pursuits: Pursuits, frames: np.ndarray, tracks: TrackEstimate) -> TrackEstimate:
-        """Replace tracks by the paths of the small objects that have left them.
+        """Combine tracks with the measurements of their small objects.
 
         Args:
             pursuits: Pursuits that `advance` has run for `frames`.
@@ -176,21 +175,34 @@ class SmallObjectTracker:
         # Another tracker may well see an object that is lost because its silhouette has changed.
         # So a lost sighting does not replace a position whose source or runner-up is imported.
         is_imported = (tracks.source[sightings.row, sightings.column] == IMPORTED).any(1)
-        sightings = sightings.subset(~(sightings.lost & is_imported))
+        sightings = sightings.subset(~(sightings.sigma.isinf() & is_imported))
         cells = (sightings.row, sightings.column)
 
-        region = self.video.region
-        replacement = TrackEstimate.from_positions(
-            xy=rescale(sightings.xy, region.extent, region.size),
-            visibility=torch.ones_like(sightings.sigma),
-            sigma=torch.where(sightings.lost, tracks.sigma[cells], sightings.sigma * region.scale),
-        )
-        replacement = replace(replacement, lost=sightings.lost, mismatched=sightings.lost)
-        replacement.source.fill_(SILHOUETTE)
-
         corrected = TrackEstimate(*(array.clone() for array in vars(tracks).values()))
-        corrected.assign(cells, replacement)
+        corrected.assign(cells, self._combine(tracks.subset(cells), sightings))
         return corrected
+
+    def _combine(self, tracks: TrackEstimate, sightings: _Sightings) -> TrackEstimate:
+        """Average positions (S,) with their sightings, weighted by their inverse variances."""
+        region = self.video.region
+        xy = rescale(sightings.xy, region.extent, region.size)
+        lost = sightings.sigma.isinf()
+        sigma = torch.where(lost, tracks.sigma, sightings.sigma * region.scale)
+
+        # A track that has stayed on the background is not aware of its error.
+        is_refuted = sightings.track_error > 0
+        track_sigma = tracks.sigma.hypot((xy - tracks.xy).norm(dim=1) * is_refuted)
+        weight = track_sigma.square() / (track_sigma.square() + sigma.square())
+        xy = tracks.xy.lerp(xy, weight.masked_fill(lost, 1)[:, None])
+
+        # Both come from the same pixels, so their mean is no more certain than the better one.
+        combined = replace(tracks, xy=xy, sigma=sigma.minimum(track_sigma))
+        measured = TrackEstimate.from_positions(xy, torch.ones_like(sigma), sigma)
+        measured = replace(measured, jacobian=sightings.jacobian, lost=lost, mismatched=lost)
+        measured.source.fill_(SILHOUETTE)
+        is_replaced = is_refuted | ~tracks.visible
+        combined.assign(is_replaced, measured.subset(is_replaced))
+        return combined
 
     def _find_objects(self, frames: np.ndarray, points: np.ndarray) -> list[Silhouette | None]:
         """Return the small object, if any, under original positions (N, 2) in frames (N,)."""
@@ -216,11 +228,8 @@ def _plan_visits(pursuits: np.ndarray, span: range, goal: int, direction: int) -
         goal: The farthest requested frame.
         direction: 1 if the pursuits run forward in time, and -1 if they run backward.
     """
-    # A pursuit that detects a departure revises earlier frames. It must therefore run past the
-    # goal, or a track would depend on which other frames are requested.
     route = np.array(span[::direction])
-    window_end = int(route[-1])
-    route = route[direction * (route - goal) < MAX_REVISED_FRAMES]
+    route = route[direction * (route - goal) <= 0]
 
     visits = []
     for track_index, pursuit in enumerate(pursuits):
@@ -228,7 +237,7 @@ def _plan_visits(pursuits: np.ndarray, span: range, goal: int, direction: int) -
             continue  # nothing is requested on this side of the query
         remaining = route[direction * (route - pursuit.frame) > 0]
         for frame in remaining.tolist():
-            visits.append(_Visit(pursuit, track_index, frame, ends_window=frame == window_end))
+            visits.append(_Visit(pursuit, track_index, frame))
 
     # The video is memory-mapped. Going frame by frame needs few of its pages at a time.
     return sorted(visits, key=lambda visit: direction * visit.frame)
@@ -240,7 +249,7 @@ def _collect_sightings(
     """Gather the sightings in frames (F,) on a device, or return None if there are none."""
     column_of_frame = {frame: column for column, frame in enumerate(frames.tolist())}
     entries = [
-        (row, column_of_frame[frame], sighting.xy, sighting.sigma, sighting.lost)
+        (row, column_of_frame[frame], *sighting)
         for row in pursuits.rows.tolist()
         for pursuit in (pursuits.forward[row], pursuits.backward[row])
         for frame, sighting in pursuit.sightings.items()
@@ -249,11 +258,9 @@ def _collect_sightings(
     if not entries:
         return None
 
-    rows, columns, xy, sigma, lost = zip(*entries, strict=True)
+    rows, columns, *values = zip(*entries, strict=True)
     return _Sightings(
-        row=torch.tensor(rows, device=device),
-        column=torch.tensor(columns, device=device),
-        xy=torch.tensor(np.array(xy, np.float32), device=device),
-        sigma=torch.tensor(np.array(sigma, np.float32), device=device),
-        lost=torch.tensor(lost, device=device),
+        torch.tensor(rows, device=device),
+        torch.tensor(columns, device=device),
+        *(torch.tensor(np.array(field, np.float32), device=device) for field in values),
     )

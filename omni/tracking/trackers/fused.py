@@ -37,6 +37,7 @@ from omni.geometry.subsampling import evenly_spaced_indices
 from omni.runtime.threads import locked_cache
 from omni.storage.store import Store
 from omni.tracking.interface import VISIBLE_PROBABILITY, TrackEstimate
+from omni.tracking.trackers.anchoring import add_key_frames, anchor_field
 from omni.tracking.trackers.fusion import Estimate, Fused, Fusion
 from omni.tracking.trackers.interpolation import Interpolation, Neighbors, TrackInterpolator
 from omni.tracking.trackers.local_motion import attach_to_field, estimate_jacobians
@@ -104,6 +105,7 @@ class FusedTracker:
         self.device = device
 
         store = scene.store
+        self._key_frames = store.key_frames
         self.fusion = Fusion(tolerance_scale(store.size))
         shots = store.shots[[span.start for span in spans]].tolist()
         self.windows = Windows(spans, shots)
@@ -165,12 +167,19 @@ class FusedTracker:
     @torch.no_grad()
     def track(self, state: _State, window: int, frames: np.ndarray) -> TrackEstimate:
         """Track queries to frames (F,). They are lost where nothing leads from their own frame."""
-        batch_size = BATCH_POSITIONS[self.device.type] // max(len(frames), MIN_QUERY_POSITIONS)
-        return state.map_batches(lambda batch: self._track_batch(batch, window, frames), batch_size)
+        needed = add_key_frames(frames, self._key_frames)
+        size = BATCH_POSITIONS[self.device.type] // max(len(needed), MIN_QUERY_POSITIONS)
+        tracks = state.map_batches(lambda batch: self._track_batch(batch, window, needed), size)
+        if np.array_equal(needed, frames):
+            return tracks
+        return tracks.select_times(torch.from_numpy(needed.searchsorted(frames)).to(self.device))
 
     @torch.no_grad()
     def fuse(self, state: _State, window: int, frames: np.ndarray) -> tuple[Interpolation, Fused]:
-        """Return the tracks in frames (F,) according to the long tracks, and to all sources."""
+        """Return the tracks in frames (F,) according to the long tracks, and to all sources.
+
+        The frames must be a result of `add_key_frames`.
+        """
         tracks = self._interpolate(state, window, frames)
         times = torch.from_numpy(frames).to(self.device)
         scatter = tracks.scatter[:2].sum(0)  # xx + yy, the mean squared distance
@@ -181,9 +190,10 @@ class FusedTracker:
         moved = self._fields.track(state.points, window, window, frames)
         error = state.points.error[:, None]
         sigma = self.fusion.scale * predict_sigma(error, elapsed, moved.visibility)
+        field = Estimate(moved.xy, variance=sigma.square(), support=moved.visibility)
         fused = self.fusion.combine(
             tracks=tracks.estimate,
-            field=Estimate(moved.xy, variance=sigma.square(), support=moved.visibility),
+            field=anchor_field(field, tracks.estimate, frames, self._key_frames, self.fusion.scale),
             error=error,
             disagreement=state.disagreement[:, None],
             source=tracks.source,

@@ -1,0 +1,186 @@
+"""Find the position and the angle of a silhouette in other frames.
+
+A match may be fainter than the silhouette, as a blurred object is. Only the object and a margin
+around it are compared, so that it can bend, and pass close to others.
+
+Source: the inverse compositional alignment of Baker and Matthews, "Lucas-Kanade 20 Years On", 2004.
+
+Shapes: P compared samples. Positions are in original pixels, and angles in radians from x toward y.
+"""
+
+import math
+from typing import NamedTuple
+
+import cv2
+import numpy as np
+
+from omni.geometry.bilinear import sample_plane
+from omni.geometry.coords import length, pixel_centers
+from omni.runtime.kernels import kernel
+from omni.runtime.threads import locked_property
+from omni.tracking.small_objects.silhouettes import Silhouette, add_margin
+
+__all__ = ["Match", "Matcher"]
+
+MAX_ITERATIONS = 12
+"""Largest number of Gauss-Newton steps."""
+
+CONVERGED_SAMPLES = 0.02
+"""Length of the step that ends them."""
+
+MIN_GAIN = 0.5
+"""Factor by which blur may lower the likelihood."""
+
+FADING_COST = 0.3
+"""Score that a match loses per unit of that factor."""
+
+MIN_ANISOTROPY = 0.12
+"""Part of a silhouette's gradients that a rotation must change, for its angle to be measured."""
+
+NUM_ANGLES = 8
+"""Number of angles from which a search starts."""
+
+HALF_TURN_COST = 0.05
+"""Score by which a match must be better if it has head and tail swapped."""
+
+MAX_CANDIDATES = 12
+"""Number of the nearest blobs that a search examines."""
+
+MIN_RESPONSE = 0.3
+"""Response of such a blob to the matched filter, relative to that of the silhouette."""
+
+
+class Match(NamedTuple):
+    """A place at which a silhouette fits.
+
+    Attributes:
+        xy: (2,) centroid.
+        angle: Rotation of the silhouette.
+        score: 1 for a perfect fit, and at most 0 if nothing has the object's colors.
+    """
+
+    xy: np.ndarray
+    angle: float
+    score: float
+
+
+class Matcher:
+    """Matches one silhouette.
+
+    Attributes:
+        silhouette: The silhouette.
+        shows_turn: Whether it has an angle, unlike a disk.
+    """
+
+    def __init__(self, silhouette: Silhouette):
+        self.silhouette = silhouette
+        image = silhouette.image
+        is_compared = add_margin((image > 0.5).view(np.uint8)) > 0
+        self._offsets = pixel_centers(image.shape)[is_compared] - np.float32(len(image) / 2)
+        self._values = image[is_compared]
+
+        along_y, along_x = (gradient[is_compared] for gradient in np.gradient(image))
+        x, y = self._offsets.T
+        along_angle = x * along_y - y * along_x
+        total = ((x * x + y * y) * (along_x**2 + along_y**2)).sum()
+        self.shows_turn = bool((along_angle**2).sum() > MIN_ANISOTROPY * total)
+        self._solver = np.linalg.pinv(np.c_[along_x, along_y, along_angle * self.shows_turn])
+
+    def align(self, frame: int, xy: np.ndarray, angle: float) -> Match:
+        """Return the match that is reached from a nearby centroid (2,) and angle."""
+        return self._align(frame, xy, [angle])[0]
+
+    def search(self, frame: int, xy: np.ndarray, angle: float, radius: float) -> list[Match]:
+        """Return the distinct matches in a square, at any angle.
+
+        Args:
+            frame: Index of the frame.
+            xy: (2,) center of the square.
+            angle: Expected angle, which decides between equally good ones.
+            radius: Half of the square's side, in pixels.
+        """
+        silhouette = self.silhouette
+        steps = math.ceil(radius / silhouette.spacing) + 1
+        likelihood = silhouette.read_likelihood(frame, xy, steps)
+        response = cv2.matchTemplate(likelihood, self._filter, cv2.TM_CCORR)
+        highest = cv2.dilate(response, np.ones((5, 5), np.uint8)).clip(MIN_RESPONSE)
+        offsets = np.argwhere(response >= highest)[:, ::-1] - steps
+        offsets = offsets[np.hypot(*offsets.T).argsort(kind="stable")[:MAX_CANDIDATES]]
+
+        def rate(match: Match) -> float:
+            return match.score + HALF_TURN_COST * math.cos(match.angle - angle) / 2
+
+        count = NUM_ANGLES if self.shows_turn else 1
+        angles = [angle + math.tau * k / count for k in range(count)]
+        starts = xy + silhouette.spacing * offsets
+        found = [max(self._align(frame, start, angles), key=rate) for start in starts]
+        matches: list[Match] = []
+        for match in sorted(found, key=rate, reverse=True):
+            if all(math.dist(match.xy, other.xy) > silhouette.radius for other in matches):
+                matches.append(match)
+        return matches
+
+    @locked_property
+    def _filter(self) -> np.ndarray:
+        """The silhouette averaged over all angles, with a mean of 0 and a response of 1 to it."""
+        image = self.silhouette.image
+        ring = np.rint(length(pixel_centers(image.shape) - len(image) / 2)).astype(int)
+        profile = np.bincount(ring.ravel(), image.ravel()) / np.bincount(ring.ravel()).clip(1)
+        weights = profile[ring] - image.mean()
+        return (weights / (weights * image).sum()).astype(np.float32)
+
+    def _align(self, frame: int, xy: np.ndarray, angles: list[float]) -> list[Match]:
+        silhouette = self.silhouette
+        seen = silhouette.read_likelihood(frame, xy, margin=len(silhouette.image) // 3)
+        matches = []
+        for start in angles:
+            *shift, angle, score = _fit(seen, self._offsets, self._values, self._solver, start)
+            matches.append(Match(xy + silhouette.spacing * np.array(shift), angle, score))
+        return matches
+
+
+@kernel
+def _fit(
+    seen: np.ndarray, offsets: np.ndarray, values: np.ndarray, solver: np.ndarray, angle: float
+) -> tuple[float, float, float, float]:
+    """Return the shift along x and y from the center of a likelihood, the angle, and the score.
+
+    Args:
+        seen: (S, S) likelihood in the frame.
+        offsets: (P, 2) positions of the samples of the silhouette.
+        values: (P,) its likelihood there.
+        solver: (3, P) linear map from the residuals to a step in x, y and the angle.
+        angle: Initial angle.
+    """
+    flat = seen.reshape(-1)
+    size = (len(seen), len(seen))
+    center = len(seen) // 2
+    energy = (values * values).sum()
+    samples = np.empty_like(values)
+    x = y = score = 0.0
+    for _ in range(MAX_ITERATIONS):
+        cos = math.cos(angle)
+        sin = math.sin(angle)
+        product = 0.0
+        for p in range(len(values)):
+            column = center + x + cos * offsets[p, 0] - sin * offsets[p, 1]
+            row = center + y + sin * offsets[p, 0] + cos * offsets[p, 1]
+            samples[p] = sample_plane(flat, 0, 1, size, column, row)
+            product += samples[p] * values[p]
+        gain = min(max(product / energy, MIN_GAIN), 1.0)
+
+        error = step_x = step_y = turn = 0.0
+        for p in range(len(values)):
+            residual = samples[p] / gain - values[p]
+            error += residual * residual
+            step_x += solver[0, p] * residual
+            step_y += solver[1, p] * residual
+            turn += solver[2, p] * residual
+        score = 1 - error / energy - FADING_COST * (1 - gain)
+
+        x -= cos * step_x - sin * step_y
+        y -= sin * step_x + cos * step_y
+        angle -= turn
+        if math.hypot(step_x, step_y) + abs(turn) < CONVERGED_SAMPLES:
+            break
+    return x, y, angle, score

@@ -1,0 +1,122 @@
+"""Predict each frame of an interval from its two ends, and find the one that departs most.
+
+The prediction is that every surface shows in at least one end, and moves at a constant velocity,
+apart from a homography for camera shake. A point departs from it in one of two ways:
+
+- In color, if neither end shows it: a surface comes and goes, or is too fast for the flow.
+- In position, if both ends show it, but it is far from its predicted place, as at a turning point.
+
+Colors may differ by noise, exposure and smooth shading. Only a coherent region of points counts.
+
+Shapes: r x c points.
+"""
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+import numpy as np
+
+from omni.geometry.coords import inside, length, pixel_centers
+from omni.preprocess.key_frames.steps import (
+    COLOR_TOLERANCE,
+    Step,
+    compare_colors,
+    count_neighbors,
+    follow_dominant_motion,
+    sample,
+)
+
+__all__ = ["find_unexplained_frame"]
+
+GRID_SPACING_PX = 2
+"""Spacing of the points."""
+
+OFFSET_PER_PX = 0.25
+"""Distance from its predicted place that is allowed to a point, per pixel of the allowed motion."""
+
+NOISE_FACTOR = 4.0
+"""Multiple of the median color error of a frame that noise can explain."""
+
+REGION_SIDE = 7
+"""Side of the square, in points, in which departing points are counted."""
+
+MIN_REGION_POINTS = 18
+"""Number of them that make a region. The seam along a moving outline has fewer."""
+
+
+class _Match(NamedTuple):
+    """The points of a frame in one end of its interval.
+
+    Attributes:
+        xy: (r, c, 2) positions along the flow.
+        is_reliable: (r, c) mask of the points whose flow is consistent all the way.
+        error: (r, c) color error along the flow.
+        static_error: (r, c) color error if the point moves with the camera. An object drags the
+            flow of the background beside it along.
+        is_in_view: (r, c) mask of the points that the end could show.
+    """
+
+    xy: np.ndarray
+    is_reliable: np.ndarray
+    error: np.ndarray
+    static_error: np.ndarray
+    is_in_view: np.ndarray
+
+
+def find_unexplained_frame(steps: Sequence[Step], motion: float) -> int | None:
+    """Return the frame of an interval that departs most from its prediction, if any does.
+
+    Args:
+        steps: The steps from one end of the interval to the other.
+        motion: Distance that an object may travel between two key frames.
+
+    Returns:
+        The number of steps from the start to that frame, or None if the ends explain all frames.
+    """
+    departures = {k: _measure_departure(steps, k, motion) for k in range(1, len(steps))}
+    return max(departures, key=departures.__getitem__) if any(departures.values()) else None
+
+
+def _measure_departure(steps: Sequence[Step], index: int, motion: float) -> float:
+    """Sum the errors, relative to their tolerances, in the regions of a frame that depart."""
+    image = steps[index].source
+    xy = pixel_centers(image.shape[:2], GRID_SPACING_PX)
+    colors = sample(image, xy)
+    before = _match(xy, colors, [step.reverse() for step in reversed(steps[:index])])
+    after = _match(xy, colors, steps[index:])
+
+    noise = np.median(np.minimum(before.error, after.error))
+    tolerance = max(COLOR_TOLERANCE, NOISE_FACTOR * noise)
+    error = np.min([before.error, before.static_error, after.error, after.static_error], 0)
+    in_color = error / tolerance * (before.is_in_view & after.is_in_view)
+
+    is_tracked = before.is_reliable & after.is_reliable
+    is_tracked &= np.maximum(before.error, after.error) < tolerance
+    steady = before.xy + index / len(steps) * (after.xy - before.xy)
+    predicted = follow_dominant_motion(steady, xy, is_tracked)
+    # The flow of a plain surface or of a soft shadow is arbitrary, but changes no colors.
+    is_evident = compare_colors(sample(image, predicted), colors, GRID_SPACING_PX) > tolerance / 2
+    in_position = length(predicted - xy) / (OFFSET_PER_PX * motion) * (is_tracked & is_evident)
+
+    departure = np.maximum(in_color, in_position)
+    departs = departure > 1
+    is_region = count_neighbors(departs, REGION_SIDE) >= MIN_REGION_POINTS
+    return float(departure[departs & is_region].sum())
+
+
+def _match(xy: np.ndarray, colors: np.ndarray, steps: Sequence[Step]) -> _Match:
+    """Follow points (r, c, 2) with uint8 colors (r, c, 3) through steps."""
+    end = steps[-1].target
+    moved = xy
+    is_reliable = np.ones(xy.shape[:2], bool)
+    for step in steps:
+        moved, is_consistent = step.advect(moved)
+        is_reliable &= is_consistent & inside(moved, end.shape[:2])
+    static = follow_dominant_motion(xy, moved, is_reliable)
+    return _Match(
+        xy=moved,
+        is_reliable=is_reliable,
+        error=compare_colors(sample(end, moved), colors, GRID_SPACING_PX),
+        static_error=compare_colors(sample(end, static), colors, GRID_SPACING_PX),
+        is_in_view=inside(static, end.shape[:2]),
+    )
