@@ -128,7 +128,7 @@ def _find_prompted_parts(
         covered = _unite(distinct, t)
         areas = [area for area in regions[t] if split_regions(erode_square(area & ~covered, 1))]
         found = (propose_objects(segmenter, t, area, evidence[t]) for area in areas[:MAX_REGIONS])
-        return list(chain.from_iterable(found))
+        return [item for item in chain.from_iterable(found) if not _is_cluster(item, distinct)]
 
     proposals = list(chain.from_iterable(segmenter.map(propose, regions)))
     parts = list(known)
@@ -163,6 +163,16 @@ def _find_prompted_parts(
         else:
             rejected.append(part)
     return parts[len(known) :]
+
+
+def _is_cluster(proposal: Proposal, distinct: Sequence[Part]) -> bool:
+    """Return whether a proposal mostly consists of several distinct parts, as a shoal of fish does.
+
+    It would gather whatever their masks have left out into one part.
+    """
+    t = proposal.t
+    members = [part for part in distinct if fraction_inside(part.masks[t], proposal.mask) > 0.5]
+    return len(members) > 1 and fraction_inside(proposal.mask, _unite(members, t)) > 0.5
 
 
 def _unite(parts: Sequence[Part], t: int, margin: int = 0) -> np.ndarray:

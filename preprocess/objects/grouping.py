@@ -47,7 +47,7 @@ JOINT_FRACTION = 0.25
 body everywhere but at the shoulder."""
 
 MAX_APPENDAGE_FRACTION = 0.15
-"""Relative area up to which a part joins another if either is rigid, as a wheel or a cap does."""
+"""Relative area up to which any attached part joins another, as a wheel or a cap does."""
 
 NUM_REGISTERED_FRAMES = 24
 """Number of frames in which the outline of a part is compared, to tell whether it is rigid."""
@@ -85,9 +85,10 @@ class _Relation:
 
 @dataclass
 class _Summary:
-    """The frames that show a part, and the sums of its area and of its prominence in them."""
+    """The frames that show a part, how many cut it off, and its total area and prominence."""
 
     frames: list[int] = field(default_factory=list)
+    num_cut: int = 0
     area: int = 0
     prominence: float = 0.0
 
@@ -116,7 +117,10 @@ def group_parts(
     groups = DisjointSet(sorted(parts))
 
     def may_join(label: int, other: int) -> bool:
-        fraction = MAX_APPENDAGE_FRACTION if rigid & {label, other} else 1
+        # A hand that reaches into the frame belongs to something larger than what it holds.
+        reaches_in = parts[label].num_cut > len(parts[label].frames) / 2
+        is_separate = label in rigid or (other in rigid and reaches_in)
+        fraction = MAX_APPENDAGE_FRACTION if is_separate else 1
         return parts[label].area <= fraction * parts[other].area
 
     for label in parts:
@@ -153,6 +157,7 @@ def _survey(
         evidence = measure(t)
         for label, mask in masks.items():
             parts[label].frames.append(t)
+            parts[label].num_cut += bool(mask[[0, -1]].any() or mask[:, [0, -1]].any())
             parts[label].area += int(mask.sum())
             parts[label].prominence += evidence.prominence(mask)
         is_moving = evidence.moving | evidence.one_sided
