@@ -47,6 +47,9 @@ MIN_SUPPORTING_FRACTION = 0.3
 MIN_RELATIVE_PROMINENCE = 0.15
 """Smallest prominence relative to the frame's most prominent part. It excludes bystanders."""
 
+MIN_CLUSTER_FRACTION = 0.6
+"""Fraction of a cluster that distinct parts cover. A shirt and a ball cover less of a player."""
+
 MIN_OCCLUDER_FRAMES = 3
 """Number of frames that must show a mask to be a static occluder."""
 
@@ -128,7 +131,7 @@ def _find_prompted_parts(
         covered = _unite(distinct, t)
         areas = [area for area in regions[t] if split_regions(erode_square(area & ~covered, 1))]
         found = (propose_objects(segmenter, t, area, evidence[t]) for area in areas[:MAX_REGIONS])
-        return [item for item in chain.from_iterable(found) if not _is_cluster(item, distinct)]
+        return [item for item in chain(*found) if not _is_cluster(item, distinct, evidence)]
 
     proposals = list(chain.from_iterable(segmenter.map(propose, regions)))
     parts = list(known)
@@ -165,14 +168,18 @@ def _find_prompted_parts(
     return parts[len(known) :]
 
 
-def _is_cluster(proposal: Proposal, distinct: Sequence[Part]) -> bool:
-    """Return whether a proposal mostly consists of several distinct parts, as a shoal of fish does.
+def _is_cluster(proposal: Proposal, distinct: Sequence[Part], evidence: _Evidence) -> bool:
+    """Return whether a proposal mostly consists of separate distinct parts, like a shoal of fish.
 
     It would gather whatever their masks have left out into one part.
     """
     t = proposal.t
     members = [part for part in distinct if fraction_inside(part.masks[t], proposal.mask) > 0.5]
-    return len(members) > 1 and fraction_inside(proposal.mask, _unite(members, t)) > 0.5
+    covered = fraction_inside(proposal.mask, _unite(members, t))
+    if len(members) < 2 or covered < MIN_CLUSTER_FRACTION:
+        return False
+    *others, largest = sorted(members, key=lambda part: part.masks[t].sum())
+    return not any(_accompanies(part, largest, evidence) for part in others)
 
 
 def _unite(parts: Sequence[Part], t: int, margin: int = 0) -> np.ndarray:

@@ -2,12 +2,13 @@
 
 Two parts are attached if they never move apart, and either move together most of the time, or never
 cease to touch, like a nodding head and its body. Each part joins the larger one to which it is
-attached most firmly, so a hand cannot link two people. A distinct, rigid part stays an object of
-its own, like a mug that a hand never lets go of, unless it is as small as a cap on its wearer.
+attached most firmly, so a hand cannot link two people. What reaches into the frame does not join
+a distinct, rigid part, so a mug stays an object of its own even if the hand never lets go of it.
 
 Labels of parts are (r, c) maps; see `parts`.
 """
 
+import math
 from collections import Counter, defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -33,8 +34,11 @@ MIN_MOVING_FRACTION = 0.25
 MIN_GAP_PX = 6
 """Distance, in pixels of the grid, beyond which two parts that move differently have parted."""
 
-MIN_PARTED_FRAMES = 2
-"""Number of segmented frames that must show this. A mask can miss a thin joint in one."""
+FRAMES_PER_MISSED_JOINT = 10
+"""Number of segmented frames among which one may seem so, because a mask misses a thin joint."""
+
+MAX_MISSED_JOINTS = 3
+"""Number of such frames beyond which two parts have parted, however long the shot is."""
 
 MAX_LIMB_FRACTION = 0.5
 """Area of a limb relative to its body. Larger parts must move alike wherever they touch."""
@@ -66,7 +70,8 @@ class _Relation:
     def is_attached(self) -> bool:
         if self.together and self.touching == self.total:
             return True
-        return self.together > self.total / 2 and self.parted < MIN_PARTED_FRAMES
+        excused = min(math.ceil(self.total / FRAMES_PER_MISSED_JOINT), MAX_MISSED_JOINTS)
+        return self.together > self.total / 2 and self.parted <= excused
 
     def add(
         self, pair: tuple[int, int], masks: dict[int, np.ndarray], evidence: MotionEvidence
@@ -75,9 +80,13 @@ class _Relation:
         first, second = (masks[label] for label in pair)
         if not _are_near(first, second):
             others = (mask for label, mask in masks.items() if label not in pair)
-            if any(_may_hide_joint(other, first, second, evidence) for other in others):
+            between = [
+                mask for mask in others if _are_near(mask, first) and _are_near(mask, second)
+            ]
+            # A part between them may hide their joint. A held cup does so before a wrist for long.
+            if any(move_alike(mask, own, evidence) for mask in between for own in (first, second)):
                 return
-            self.parted += not move_alike(first, second, evidence)
+            self.parted += not between and not move_alike(first, second, evidence)
         self.total += 1
         self.touching += bool((dilate_square(first, 1) & second).any())
         self.together += _are_joined(first, second, evidence)
@@ -91,6 +100,11 @@ class _Summary:
     num_cut: int = 0
     area: int = 0
     prominence: float = 0.0
+
+    @property
+    def reaches_in(self) -> bool:
+        """Whether it mostly continues outside the frame, as an arm over a table does."""
+        return self.num_cut > len(self.frames) / 2
 
 
 _Relations = defaultdict[frozenset[int], _Relation]
@@ -117,10 +131,9 @@ def group_parts(
     groups = DisjointSet(sorted(parts))
 
     def may_join(label: int, other: int) -> bool:
-        # A hand that reaches into the frame belongs to something larger than what it holds.
-        reaches_in = parts[label].num_cut > len(parts[label].frames) / 2
-        is_separate = label in rigid or (other in rigid and reaches_in)
-        fraction = MAX_APPENDAGE_FRACTION if is_separate else 1
+        pair = {label, other}
+        is_handled = pair & rigid and any(parts[k].reaches_in for k in pair)
+        fraction = MAX_APPENDAGE_FRACTION if is_handled else 1
         return parts[label].area <= fraction * parts[other].area
 
     for label in parts:
@@ -176,14 +189,6 @@ def _is_rigid(label: int, frames: list[int], read: Callable[[int], np.ndarray]) 
 
 def _are_near(first: np.ndarray, second: np.ndarray) -> bool:
     return bool((dilate_square(first, MIN_GAP_PX) & second).any())
-
-
-def _may_hide_joint(
-    other: np.ndarray, first: np.ndarray, second: np.ndarray, evidence: MotionEvidence
-) -> bool:
-    """Return whether a mask bridges two, and moves with one, as a held cup before a wrist does."""
-    is_between = _are_near(other, first) and _are_near(other, second)
-    return is_between and any(move_alike(other, mask, evidence) for mask in (first, second))
 
 
 def _are_joined(first: np.ndarray, second: np.ndarray, evidence: MotionEvidence) -> bool:

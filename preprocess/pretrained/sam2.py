@@ -61,7 +61,7 @@ class Sam2:
 
     Args:
         weights: Weights file. Its folder must also contain `config.json`.
-        device: Device to run the network on. CUDA devices use half precision.
+        device: Device to run the network on. CUDA devices and CPUs with AMX use half precision.
         side: Input size S in pixels, a multiple of 32. The default depends on the device.
 
     Raises:
@@ -191,11 +191,19 @@ class Sam2:
         return stacked.cpu().numpy(), [encoded[k] for k in sorted(encoded)]
 
     def _autocast(self) -> AbstractContextManager[object]:
-        """Enable half precision on CUDA: bfloat16, as in training, unless it would be emulated."""
+        """Enable half precision: bfloat16, as in training, unless it would be emulated."""
+        if self.device.type == "cpu" and _has_bfloat16_tiles():
+            return torch.autocast("cpu", torch.bfloat16)
         if self.device.type != "cuda":
             return nullcontext()
         has_bfloat16 = torch.cuda.get_device_capability(self.device) >= (8, 0)
         return torch.autocast("cuda", torch.bfloat16 if has_bfloat16 else torch.float16)
+
+
+def _has_bfloat16_tiles() -> bool:
+    """Return whether the CPU has AMX, with which the network takes half the time in bfloat16."""
+    get_capabilities = getattr(torch.cpu, "get_capabilities", dict)  # absent in older PyTorch
+    return bool(get_capabilities().get("amx_bf16"))
 
 
 def _normalize(image: np.ndarray) -> torch.Tensor:

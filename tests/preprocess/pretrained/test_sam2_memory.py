@@ -23,6 +23,7 @@ CPU, GPU = torch.device("cpu"), torch.device("cuda:1")
 def weights(sam2, monkeypatch):
     for device in ("CPU", "GPU"):
         monkeypatch.setattr(f"omni.preprocess.pretrained.sam2.{device}_INPUT_SIDE_PX", SIDE_PX)
+    monkeypatch.setattr("omni.preprocess.pretrained.sam2._has_bfloat16_tiles", lambda: False)
     return find_weights("sam2").path
 
 
