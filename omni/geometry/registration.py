@@ -29,8 +29,9 @@ MIN_AREA = 30
 MIN_FRAMES = 3
 """Number of masks that can show an object to be rigid."""
 
-TEMPLATE_QUANTILE = 0.7
-"""Rank of the template by area. Smaller masks may be occluded, and the largest ones wrong."""
+TEMPLATE_QUANTILES = 0.7, 0.95
+"""Ranks by area of the masks that are tried as the template. The largest masks may be wrong, but
+they alone are whole if the object is occluded most of the time."""
 
 MAX_POINTS = 160
 """Number of samples of an outline."""
@@ -133,10 +134,19 @@ def register_masks(masks: np.ndarray, tracks: np.ndarray | None = None) -> Rigid
     whole = shown[~is_cut[shown]]
     if len(whole) < MIN_FRAMES:
         return None
-    home = whole[np.argsort(area[whole], kind="stable")[int(TEMPLATE_QUANTILE * len(whole))]]
-    template = _Template(masks[home])
     paths = np.empty((0, len(masks))) if tracks is None else _to_complex(tracks)
+    by_area = whole[np.argsort(area[whole], kind="stable")]
+    for quantile in TEMPLATE_QUANTILES:
+        if motion := _register_from(by_area[int(quantile * len(whole))], shown, masks, paths):
+            return motion
+    return None
 
+
+def _register_from(
+    home: int, shown: np.ndarray, masks: np.ndarray, paths: np.ndarray
+) -> RigidMotion | None:
+    """Register the mask of one frame to those of the frames `shown`, given complex paths (N, T)."""
+    template = _Template(masks[home])
     poses = {home: template.home}
     matched = []
     for frames in shown[shown > home], shown[shown < home][::-1]:

@@ -263,9 +263,11 @@ def _compute_least_prominence(parts: Sequence[Part], evidence: _Evidence) -> dic
 
 
 def _is_prominent(part: Part, evidence: _Evidence, least: Mapping[int, float]) -> bool:
-    """Return whether a part has the `least` prominence in most frames in which it moves."""
+    """Return whether a part has the `least` prominence in enough frames in which it moves."""
     moving = _find_moving_frames(part, evidence)
-    return sum(evidence[t].prominence(part.masks[t]) >= least[t] for t in moving) > len(moving) / 2
+    count = sum(evidence[t].prominence(part.masks[t]) >= least[t] for t in moving)
+    # A handled object spends most of its time nearly at rest.
+    return count > len(moving) / (4 if part.is_distinct else 2)
 
 
 def _accompanies(part: Part, other: Part, evidence: _Evidence) -> bool:

@@ -2,15 +2,18 @@
 
 Two parts are attached if they never move apart, and either move together most of the time, or never
 cease to touch, like a nodding head and its body. Each part joins the larger one to which it is
-attached most firmly, so a hand cannot link two people. What reaches into the frame does not join
-a distinct, rigid part, so a mug stays an object of its own even if the hand never lets go of it.
+attached most firmly, so a hand cannot link two people.
+
+A group is a whole body if prompts on motion have found a part of it, and it lies within the frame.
+In any other group, a distinct, rigid part stays an object of its own, like a mug that a hand never
+lets go of, unless it is as small as a cap on its wearer.
 
 Labels of parts are (r, c) maps; see `parts`.
 """
 
 import math
 from collections import Counter, defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from itertools import combinations
 
@@ -125,35 +128,39 @@ def group_parts(
         limit: Largest number of objects in a frame. Less prominent ones are dropped.
     """
     parts, relations = _survey(frames, read, measure)
-    rigid = {
-        label for label in filter(is_distinct, parts) if _is_rigid(label, parts[label].frames, read)
-    }
-    groups = DisjointSet(sorted(parts))
-
-    def may_join(label: int, other: int) -> bool:
-        pair = {label, other}
-        is_handled = pair & rigid and any(parts[k].reaches_in for k in pair)
-        fraction = MAX_APPENDAGE_FRACTION if is_handled else 1
-        return parts[label].area <= fraction * parts[other].area
-
-    for label in parts:
-        firmness = {}
-        for other in parts:
-            relation = relations[frozenset((label, other))]
-            if relation.is_attached and may_join(label, other):
-                firmness[other] = relation.together / relation.total
-        if firmness:
-            groups.merge(label, max(firmness, key=firmness.__getitem__))
+    separate = set()
+    for group in _join(parts, relations, separate=()):
+        is_body = not all(map(is_distinct, group)) and not any(parts[k].reaches_in for k in group)
+        if len(group) > 1 and not is_body:
+            separate |= {k for k in group if is_distinct(k) and _is_rigid(k, parts[k].frames, read)}
+    groups = _join(parts, relations, separate)
 
     objects = []
     num_objects: Counter[int] = Counter()
-    ranked = sorted(groups.subsets(), key=lambda group: -max(parts[k].prominence for k in group))
+    ranked = sorted(groups, key=lambda group: -max(parts[k].prominence for k in group))
     for group in ranked:
         shown = {t for label in group for t in parts[label].frames}
         if all(num_objects[t] < limit for t in shown):
             objects.append(sorted(group))
             num_objects.update(shown)
     return objects
+
+
+def _join(
+    parts: dict[int, _Summary], relations: _Relations, separate: Collection[int]
+) -> list[set[int]]:
+    """Join each part with a larger one, but the `separate` ones only with or as an appendage."""
+    groups = DisjointSet(sorted(parts))
+    for label in parts:
+        firmness = {}
+        for other in parts:
+            relation = relations[frozenset((label, other))]
+            fraction = MAX_APPENDAGE_FRACTION if label in separate or other in separate else 1
+            if relation.is_attached and parts[label].area <= fraction * parts[other].area:
+                firmness[other] = relation.together / relation.total
+        if firmness:
+            groups.merge(label, max(firmness, key=firmness.__getitem__))
+    return list(groups.subsets())
 
 
 def _survey(
