@@ -2,14 +2,18 @@
 
 Two parts are attached if they never move apart, and either move together most of the time, or never
 cease to touch, like a nodding head and its body. Each part joins the larger one to which it is
-attached most firmly, so a hand cannot link two people. A distinct, rigid part stays an object of
-its own, like a mug that a hand never lets go of, unless it is as small as a cap on its wearer.
+attached most firmly, so a hand cannot link two people.
+
+A group is a whole body if prompts on motion have found a part of it, and it lies within the frame.
+In any other group, a distinct, rigid part stays an object of its own, like a mug that a hand never
+lets go of, unless it is as small as a cap on its wearer.
 
 Labels of parts are (r, c) maps; see `parts`.
 """
 
+import math
 from collections import Counter, defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from itertools import combinations
 
@@ -33,8 +37,11 @@ MIN_MOVING_FRACTION = 0.25
 MIN_GAP_PX = 6
 """Distance, in pixels of the grid, beyond which two parts that move differently have parted."""
 
-MIN_PARTED_FRAMES = 2
-"""Number of segmented frames that must show this. A mask can miss a thin joint in one."""
+FRAMES_PER_MISSED_JOINT = 10
+"""Number of segmented frames among which one may seem so, because a mask misses a thin joint."""
+
+MAX_MISSED_JOINTS = 3
+"""Number of such frames beyond which two parts have parted, however long the shot is."""
 
 MAX_LIMB_FRACTION = 0.5
 """Area of a limb relative to its body. Larger parts must move alike wherever they touch."""
@@ -47,7 +54,7 @@ JOINT_FRACTION = 0.25
 body everywhere but at the shoulder."""
 
 MAX_APPENDAGE_FRACTION = 0.15
-"""Relative area up to which a part joins another if either is rigid, as a wheel or a cap does."""
+"""Relative area up to which any attached part joins another, as a wheel or a cap does."""
 
 NUM_REGISTERED_FRAMES = 24
 """Number of frames in which the outline of a part is compared, to tell whether it is rigid."""
@@ -66,7 +73,8 @@ class _Relation:
     def is_attached(self) -> bool:
         if self.together and self.touching == self.total:
             return True
-        return self.together > self.total / 2 and self.parted < MIN_PARTED_FRAMES
+        excused = min(math.ceil(self.total / FRAMES_PER_MISSED_JOINT), MAX_MISSED_JOINTS)
+        return self.together > self.total / 2 and self.parted <= excused
 
     def add(
         self, pair: tuple[int, int], masks: dict[int, np.ndarray], evidence: MotionEvidence
@@ -75,9 +83,13 @@ class _Relation:
         first, second = (masks[label] for label in pair)
         if not _are_near(first, second):
             others = (mask for label, mask in masks.items() if label not in pair)
-            if any(_may_hide_joint(other, first, second, evidence) for other in others):
+            between = [
+                mask for mask in others if _are_near(mask, first) and _are_near(mask, second)
+            ]
+            # A part between them may hide their joint. A held cup does so before a wrist for long.
+            if any(move_alike(mask, own, evidence) for mask in between for own in (first, second)):
                 return
-            self.parted += not move_alike(first, second, evidence)
+            self.parted += not between and not move_alike(first, second, evidence)
         self.total += 1
         self.touching += bool((dilate_square(first, 1) & second).any())
         self.together += _are_joined(first, second, evidence)
@@ -85,11 +97,17 @@ class _Relation:
 
 @dataclass
 class _Summary:
-    """The frames that show a part, and the sums of its area and of its prominence in them."""
+    """The frames that show a part, how many cut it off, and its total area and prominence."""
 
     frames: list[int] = field(default_factory=list)
+    num_cut: int = 0
     area: int = 0
     prominence: float = 0.0
+
+    @property
+    def reaches_in(self) -> bool:
+        """Whether it mostly continues outside the frame, as an arm over a table does."""
+        return self.num_cut > len(self.frames) / 2
 
 
 _Relations = defaultdict[frozenset[int], _Relation]
@@ -110,33 +128,39 @@ def group_parts(
         limit: Largest number of objects in a frame. Less prominent ones are dropped.
     """
     parts, relations = _survey(frames, read, measure)
-    rigid = {
-        label for label in filter(is_distinct, parts) if _is_rigid(label, parts[label].frames, read)
-    }
-    groups = DisjointSet(sorted(parts))
-
-    def may_join(label: int, other: int) -> bool:
-        fraction = MAX_APPENDAGE_FRACTION if rigid & {label, other} else 1
-        return parts[label].area <= fraction * parts[other].area
-
-    for label in parts:
-        firmness = {}
-        for other in parts:
-            relation = relations[frozenset((label, other))]
-            if relation.is_attached and may_join(label, other):
-                firmness[other] = relation.together / relation.total
-        if firmness:
-            groups.merge(label, max(firmness, key=firmness.__getitem__))
+    separate = set()
+    for group in _join(parts, relations, separate=()):
+        is_body = not all(map(is_distinct, group)) and not any(parts[k].reaches_in for k in group)
+        if len(group) > 1 and not is_body:
+            separate |= {k for k in group if is_distinct(k) and _is_rigid(k, parts[k].frames, read)}
+    groups = _join(parts, relations, separate)
 
     objects = []
     num_objects: Counter[int] = Counter()
-    ranked = sorted(groups.subsets(), key=lambda group: -max(parts[k].prominence for k in group))
+    ranked = sorted(groups, key=lambda group: -max(parts[k].prominence for k in group))
     for group in ranked:
         shown = {t for label in group for t in parts[label].frames}
         if all(num_objects[t] < limit for t in shown):
             objects.append(sorted(group))
             num_objects.update(shown)
     return objects
+
+
+def _join(
+    parts: dict[int, _Summary], relations: _Relations, separate: Collection[int]
+) -> list[set[int]]:
+    """Join each part with a larger one, but the `separate` ones only with or as an appendage."""
+    groups = DisjointSet(sorted(parts))
+    for label in parts:
+        firmness = {}
+        for other in parts:
+            relation = relations[frozenset((label, other))]
+            fraction = MAX_APPENDAGE_FRACTION if label in separate or other in separate else 1
+            if relation.is_attached and parts[label].area <= fraction * parts[other].area:
+                firmness[other] = relation.together / relation.total
+        if firmness:
+            groups.merge(label, max(firmness, key=firmness.__getitem__))
+    return list(groups.subsets())
 
 
 def _survey(
@@ -153,6 +177,7 @@ def _survey(
         evidence = measure(t)
         for label, mask in masks.items():
             parts[label].frames.append(t)
+            parts[label].num_cut += bool(mask[[0, -1]].any() or mask[:, [0, -1]].any())
             parts[label].area += int(mask.sum())
             parts[label].prominence += evidence.prominence(mask)
         is_moving = evidence.moving | evidence.one_sided
@@ -171,14 +196,6 @@ def _is_rigid(label: int, frames: list[int], read: Callable[[int], np.ndarray]) 
 
 def _are_near(first: np.ndarray, second: np.ndarray) -> bool:
     return bool((dilate_square(first, MIN_GAP_PX) & second).any())
-
-
-def _may_hide_joint(
-    other: np.ndarray, first: np.ndarray, second: np.ndarray, evidence: MotionEvidence
-) -> bool:
-    """Return whether a mask bridges two, and moves with one, as a held cup before a wrist does."""
-    is_between = _are_near(other, first) and _are_near(other, second)
-    return is_between and any(move_alike(other, mask, evidence) for mask in (first, second))
 
 
 def _are_joined(first: np.ndarray, second: np.ndarray, evidence: MotionEvidence) -> bool:
