@@ -3,7 +3,8 @@
     python -m benchmarks.key_frames
 
 Queries and the given mask lie between key frames. The clip with camera shake also runs the
-applications, whose errors are in pixels or gray levels.
+applications, whose errors are in pixels or gray levels. The clips named like `8px-period5` have a
+part that oscillates, and report the fraction of its amplitude that the tracks keep.
 """
 
 import argparse
@@ -23,24 +24,32 @@ from omni.evaluation.truth import load_truth
 from omni.geometry.coords import length
 from omni.io.video.source import open_video
 from omni.runtime.files import make_folder, remove
-from scripts.synthetic.slow_clips import BALL, DISK, TRAITS, VIBRATION_PERIOD_FRAMES, SlowClip
+from scripts.synthetic.slow_clips import BALL, DISK, TRAITS, SlowClip
 
 SETTINGS = "threads=1", "flow.workers=1", "data.resolution=128", "descriptors.provider=none"
 QUERY_FRAMES = 3, 34
+CLIPS = {trait: SlowClip((trait,)) for trait in TRAITS} | {
+    f"{px}px-period{period}": SlowClip(
+        ("vibration",), vibration_px=px, vibration_period_frames=period
+    )
+    for px in (1, 8)
+    for period in (3, 5, 10, 20)
+}
 
 
 def main() -> None:
     """Run both variants on each clip, and print their scores."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--runs", type=Path, default=Path("runs/key_frames"), help="cache folder")
-    parser.add_argument("--traits", nargs="+", choices=TRAITS, default=TRAITS)
+    parser.add_argument("--clips", nargs="+", choices=CLIPS, default=list(CLIPS))
     parser.add_argument("-o", "--out", type=Path, help="JSON to write")
     options, rows = parser.parse_args(), []
-    for trait in options.traits:
-        clip, folder = SlowClip((trait,)), options.runs / trait
+    for title in options.clips:
+        clip = CLIPS[title]
+        folder = options.runs / title
         make_folder(folder)
         np.save(folder / "clip.npy", clip.render())
-        masks = write_mask(clip, folder) if trait == "shake" else None
+        masks = write_mask(clip, folder) if title == "shake" else None
         for name, extra in {"key": [], "every": ["flow.key_frame_motion=0"]}.items():
             settings = [*SETTINGS, *extra, *["objects.provider=none"] * (masks is None)]
             request = {"config": "cpu", "overrides": settings, "masks": masks, "previews": False}
@@ -50,7 +59,7 @@ def main() -> None:
                 score_applications(clip, run, folder) if masks else {}
             )
             rows.append(
-                {"clip": trait, "key frames": len(run.store.key_frames), "CPU s": round(seconds)}
+                {"clip": title, "key frames": len(run.store.key_frames), "CPU s": round(seconds)}
             )
             rows[-1] |= {metric: round(float(value), 3) for metric, value in scores.items()}
             print(rows[-1], flush=True)
@@ -85,10 +94,18 @@ def score_tracks(clip: SlowClip, run: omni.Run) -> dict[str, float]:
     if "ball" in clip.traits:
         scores["ball within 1 px"] = (tracks.visible & (error < 1))[0, visible[0]].mean()
     if "vibration" in clip.traits:
-        wave = np.exp(2j * np.pi * np.arange(clip.num_frames - 3) / VIBRATION_PERIOD_FRAMES)
-        true, found = (np.abs(np.diff(v[..., 1], 3) @ wave) for v in (xy, tracks.tracks))
+        true, found = (measure_amplitude(clip, paths) for paths in (xy, tracks.tracks))
         scores["amplitude"] = np.median(found[true > true.max() / 2]) / true.max()
     return scores
+
+
+def measure_amplitude(clip: SlowClip, xy: np.ndarray) -> np.ndarray:
+    """Fit the vibration and a slow drift to tracks (N, T, 2), and return its amplitudes (N,)."""
+    times = np.arange(clip.num_frames)
+    phase = 2 * np.pi * times / clip.vibration_period_frames
+    design = np.c_[np.sin(phase), np.cos(phase), np.vander(times, 3)]
+    sine, cosine, *_ = np.linalg.lstsq(design, xy[..., 1].T)[0]
+    return np.hypot(sine, cosine)
 
 
 def score_applications(clip: SlowClip, run: omni.Run, folder: Path) -> dict[str, float]:

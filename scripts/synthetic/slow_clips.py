@@ -15,7 +15,6 @@ TRAITS = "shake", "vibration", "occluder", "ball", "flash", "cut"
 GROUND, DISK, BALL, OCCLUDER = range(4)
 TINTS = (110, 130, 120), (200, 90, 60), (250, 240, 20), (60, 70, 170)
 
-VIBRATION_PX, VIBRATION_PERIOD_FRAMES = 0.5, 3
 BALL_RADIUS_PX = 4
 
 
@@ -26,6 +25,8 @@ class SlowClip:
     traits: tuple[str, ...] = ()
     num_frames: int = 48
     size: tuple[int, int] = (192, 256)
+    vibration_px: float = 0.5
+    vibration_period_frames: int = 3
 
     @property
     def event(self) -> int:
@@ -83,7 +84,7 @@ class SlowClip:
         (height, width), flight = self.size, np.maximum(t - self.event + 1, 0)
         shake = ("shake" in self.traits) * (1.5 * np.sin(2.3 * t) + 1.2j * np.sin(1.4 * t + 1))
         ground = (width + 1j * height) / 2 + (-0.35 + 0.1j) * t + shake
-        swing = VIBRATION_PX * np.sin(2 * np.pi * t / VIBRATION_PERIOD_FRAMES)
+        swing = self.vibration_px * np.sin(2 * np.pi * t / self.vibration_period_frames)
         offsets = (
             0,
             -0.15 * width + 0.9 * t + 1j * swing * ("vibration" in self.traits),

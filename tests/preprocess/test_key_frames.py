@@ -8,6 +8,8 @@ from omni.preprocess.key_frames.choice import MAX_GAP_FRAMES, choose_key_frames
 from scripts.synthetic.slow_clips import DISK, SlowClip
 
 SIZE, TIMES = (128, 160), range(21)
+GROUND = SlowClip(num_frames=1, size=SIZE).render(DISK)[0]
+PULSE = np.interp(TIMES, (11, 15, 19), (0, 1, 0))
 
 
 def choose(frames, motion=12, first=0):
@@ -16,14 +18,13 @@ def choose(frames, motion=12, first=0):
 
 def move_square(speed=0.0, degrees=0.0, growth=1.0):
     """Render a textured square of 44 px that travels, turns and grows over ground at rest."""
-    ground = SlowClip(num_frames=1, size=SIZE).render(DISK)[0]
-    texture, mask = cv2.convertScaleAbs(ground[::-1], alpha=2, beta=-110), np.zeros(SIZE)
+    texture, mask = cv2.convertScaleAbs(GROUND[::-1], alpha=2, beta=-110), np.zeros(SIZE)
     mask[42:86, 28:72] = 1
     for t in TIMES:
         matrix = cv2.getRotationMatrix2D((50, 64), degrees * t, growth**t)
         matrix[0, 2] += speed * t
         image, alpha = (cv2.warpAffine(v, matrix, SIZE[::-1]) for v in (texture, mask))
-        yield np.uint8(ground + alpha[..., None] * (1.0 * image - ground))
+        yield np.uint8(GROUND + alpha[..., None] * (1.0 * image - GROUND))
 
 
 @pytest.mark.parametrize(
@@ -41,11 +42,35 @@ def test_more_allowed_motion_gives_longer_gaps_and_any_key_frame_resumes_the_cho
     assert keys[1] in (5, 6) and choose(frames, 16, keys[1]) == keys[1:]
 
 
-@pytest.mark.parametrize("trait, length", [("flash", 1), ("occluder", 3)])
-def test_an_event_is_enclosed_by_key_frames(trait, length):
-    clip = SlowClip((trait,), 24, SIZE)
+def test_a_passing_occluder_is_in_no_skipped_frame():
+    clip = SlowClip(("occluder",), 24, SIZE)
     keys = choose(clip.render())
-    assert {*range(clip.event - 1, clip.event + length + 1)} <= {*keys} and len(keys) <= length + 6
+    assert {*range(clip.event, clip.event + 3)} <= {*keys} and len(keys) <= 9
+
+
+def test_the_turning_point_of_a_tap_is_a_key_frame():
+    positions = list(move_square(speed=1))
+    keys = choose([positions[round(8 * height)] for height in PULSE])
+    assert 15 in keys and len(keys) <= 6
+
+
+@pytest.mark.parametrize("is_plain", [False, True])
+def test_a_surface_that_comes_and_goes_is_in_a_key_frame(is_plain):
+    frames = np.array([np.full_like(GROUND, 150) if is_plain else GROUND] * len(TIMES))
+    for frame, height in zip(frames, PULSE, strict=True):
+        frame[50:70, 60 : 60 + round(12 * height)] = 70
+    keys = choose(frames)
+    assert {14, 15, 16} & {*keys} and len(keys) <= 6
+
+
+@pytest.mark.parametrize("is_plain", [False, True])
+def test_neither_flicker_nor_a_soft_shadow_calls_for_key_frames(is_plain):
+    ground = np.full_like(GROUND, 150) if is_plain else GROUND
+    y, x, _ = np.indices(ground.shape)
+    flicker = [0.85 + 0.15 * np.sin(2.1 * t) for t in TIMES]
+    shadow = [1 - 0.4 * np.exp(-((x - 50 - 40 * s) ** 2 + (y - 60) ** 2) / 400) for s in PULSE]
+    for lights in flicker, shadow:
+        assert choose([np.uint8(ground * light) for light in lights]) == [0, 10, 20]
 
 
 def test_neither_shake_nor_the_noise_of_a_plain_wall_calls_for_key_frames():

@@ -67,9 +67,6 @@ SIGMA_COEFFICIENTS = 0.11, 0.43
 TURN_PER_FRAME = 0.05
 """Standard deviation, in radians, of the spin that a round silhouette does not show."""
 
-SHAPE_SIGMA = 0.2
-"""Relative error of a point's offset from the centroid, as the object bends or tilts."""
-
 AGREEMENT_SIGMAS = 3.0
 """Distance from the track that the error of a match can explain."""
 
@@ -82,13 +79,13 @@ class Sighting(NamedTuple):
         jacobian: (2, 2) its derivative by the position of the query.
         sigma: Standard deviation of the position. It is infinite if the object has left its track
             and was not found, so that the position is only extrapolated.
-        track_error: Distance of the track from the object, beyond what `sigma` explains.
+        refutes_track: Whether the track is farther from the object than its error explains.
     """
 
     xy: np.ndarray
     jacobian: np.ndarray
     sigma: float
-    track_error: float
+    refutes_track: bool
 
 
 class _PathPoint(NamedTuple):
@@ -142,10 +139,10 @@ class Pursuit:
         self.frame = frame
         on_track = xy - jacobian @ self._offset
         if match := self._find(on_track):
-            self.sightings[frame] = self._describe(self._adapt(match, on_track), on_track)
+            self.sightings[frame] = self._describe(self._adapt(match, on_track), xy, on_track)
         elif self._has_own_path:
             expected = self._extrapolate() + self._offset
-            self.sightings[frame] = Sighting(expected, np.eye(2), math.inf, math.inf)
+            self.sightings[frame] = Sighting(expected, np.eye(2), math.inf, refutes_track=True)
 
     @property
     def _silhouette(self) -> Silhouette:
@@ -264,17 +261,24 @@ class Pursuit:
         silhouette = self._silhouette
         return floor * silhouette.spacing + growth * silhouette.radius * (1 - match.score)
 
-    def _describe(self, match: Match, on_track: np.ndarray) -> Sighting:
-        """Return the sighting of the point on a matched object."""
+    def _describe(self, match: Match, track_xy: np.ndarray, on_track: np.ndarray) -> Sighting:
+        """Return the sighting of the point on a match, given the point and centroid on the track."""
         turn = self._earlier_turn + self._angle
         rotation = np.array([[math.cos(turn), -math.sin(turn)], [math.sin(turn), math.cos(turn)]])
         jacobian = rotation * self._silhouette.radius / self._first.radius
         offset = jacobian @ self._offset
         lever = math.hypot(*offset)
+        xy = match.xy + offset
 
-        centroid_sigma = math.hypot(self._estimate_sigma(match), self._drift, SHAPE_SIGMA * lever)
-        track_error = max(0, math.dist(match.xy, on_track) - AGREEMENT_SIGMAS * centroid_sigma)
-        # The centroids are compared, because only the track may know how a disk has turned.
+        # Errors of the angle and of the scale grow with the distance from the centroid.
+        sigma = math.hypot(self._estimate_sigma(match), self._drift)
+        sigma *= math.hypot(1, lever / self._silhouette.radius)
+        distance = math.dist(xy, track_xy)
+        if self._matcher.shows_turn:
+            return Sighting(xy, jacobian, sigma, distance > AGREEMENT_SIGMAS * sigma)
+
+        # Only the track may know how a disk has turned, so it suffices if their centroids agree.
+        distance = min(distance, math.dist(match.xy, on_track))
         spin = min(1, TURN_PER_FRAME * abs(self.frame - self.start))
-        sigma = math.hypot(centroid_sigma, 0 if self._matcher.shows_turn else spin * lever / 2)
-        return Sighting(match.xy + offset, jacobian, sigma, track_error)
+        with_spin = math.hypot(sigma, spin * lever / 2)
+        return Sighting(xy, jacobian, with_spin, distance > AGREEMENT_SIGMAS * sigma)

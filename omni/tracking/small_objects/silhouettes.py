@@ -35,7 +35,7 @@ MIN_CONTRAST = 60.0
 NUM_STRAY_SAMPLES = 1
 """Number of the rim's 16 samples that may resemble a color of an object that has several."""
 
-MIN_ENCLOSING_FRACTION = 0.75
+MIN_ENCLOSING_FRACTION = 0.7
 """Part of a ring around a point that must have such colors."""
 
 TOLERANCE_FRACTIONS = 0.5, 0.25
@@ -78,8 +78,9 @@ _CIRCLE = make_ring(count=16, radius=1)
 _CORE = np.vstack([make_ring(count=1, radius=0), make_ring(count=8, radius=1.5)])
 """Offsets, in samples, of a point itself and of its close neighbors."""
 
-_RING = make_ring(count=8, radius=4)
-"""Offsets, in samples, at which an object that encloses a point shows its colors."""
+_RING = make_ring(count=7, radius=4)
+"""Offsets, in samples, at which an object that encloses a point shows its colors. Their number is
+odd, so that few of them lie between the quadrants of a target."""
 
 _PROBES = np.vstack([_CORE, _RING, RIM_SAMPLES * _CIRCLE])
 """Offsets of the core, the ring and the rim, which are sampled together."""

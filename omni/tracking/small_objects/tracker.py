@@ -79,7 +79,7 @@ class _Sightings(ArrayRecord):
         xy: (S, 2) positions in original pixels.
         jacobian: (S, 2, 2) their derivatives by the position of the query.
         sigma: (S,) standard deviations in original pixels, which are infinite for a lost object.
-        track_error: (S,) least errors of the tracks, in original pixels.
+        refutes_track: (S,) mask of the sightings that show the track to be wrong.
     """
 
     row: Tensor
@@ -87,7 +87,7 @@ class _Sightings(ArrayRecord):
     xy: Tensor
     jacobian: Tensor
     sigma: Tensor
-    track_error: Tensor
+    refutes_track: Tensor
 
 
 @dataclass(frozen=True)
@@ -190,7 +190,7 @@ class SmallObjectTracker:
         sigma = torch.where(lost, tracks.sigma, sightings.sigma * region.scale)
 
         # A track that has stayed on the background is not aware of its error.
-        is_refuted = sightings.track_error > 0
+        is_refuted = sightings.refutes_track
         track_sigma = tracks.sigma.hypot((xy - tracks.xy).norm(dim=1) * is_refuted)
         weight = track_sigma.square() / (track_sigma.square() + sigma.square())
         xy = tracks.xy.lerp(xy, weight.masked_fill(lost, 1)[:, None])
@@ -258,9 +258,10 @@ def _collect_sightings(
     if not entries:
         return None
 
-    rows, columns, *values = zip(*entries, strict=True)
+    rows, columns, *values, refutes_track = zip(*entries, strict=True)
     return _Sightings(
         torch.tensor(rows, device=device),
         torch.tensor(columns, device=device),
         *(torch.tensor(np.array(field, np.float32), device=device) for field in values),
+        torch.tensor(refutes_track, device=device),
     )

@@ -81,6 +81,32 @@ def test_tracks_keep_the_shake_and_the_vibration(run):
     assert np.median(measure_errors(CLIP, run.dense(34))) < 0.15
 
 
+def test_a_track_between_key_frames_does_not_depend_on_the_other_times(run):
+    queries = run.store.region.grid_queries(3, 12)
+    expected = run.tracks(queries).tracks[:, [34]]
+    np.testing.assert_allclose(run.tracks(queries, [34]).tracks, expected, atol=0.01)
+
+
+def test_held_out_errors_include_the_frames_between_key_frames(run):
+    state = load_checkpoint(run.folder / "checkpoint.safetensors")
+    reported = run.report["stages"]["fit"]["held_out"][0]["median"]
+    assert reported == state["held_out"]["median"] != state["history"][-1]["median"]
+    assert reported < 0.4
+
+
+def test_a_thin_pole_hides_what_it_passes_between_key_frames(tmp_path):
+    frames = SlowClip((), 1, CLIP.size).render(DISK).repeat(31, axis=0)
+    for t, frame in enumerate(frames):
+        frame[:, 30 + t : 36 + t] = frames[0, ::-1, :6] // (1, 2, 3)
+    np.save(video := tmp_path / "clip.npy", frames)
+    run = omni.track(video, tmp_path / "run", config="cpu", overrides=NO_OBJECTS, previews=False)
+    queries = np.array([(0, y, x + 0.5) for y in (20, 35, 50) for x in range(40, 60)])
+    visible = run.tracks(queries).visible
+    distance = np.abs(queries[:, 2:] - 33 - np.arange(31))
+    assert len(run.store.key_frames) <= 8
+    assert visible[distance < 2].mean() < 0.25 and visible[distance > 6].mean() > 0.9
+
+
 def test_the_filled_field_is_cycle_consistent(run):
     xy = np.float32([[20, 10], [36, 36], [80, 60]])
     np.testing.assert_allclose(run.field(run.field(xy, 3, 7), 7, 3), xy, atol=0.05)
