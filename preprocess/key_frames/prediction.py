@@ -1,10 +1,11 @@
 """Predict each frame of an interval from its two ends, and find the one that departs most.
 
-The prediction is that every surface shows in at least one end, and moves at a constant velocity,
-apart from a homography for camera shake. A point departs from it in one of two ways:
+A surface that both ends show is predicted to move at a constant velocity, apart from a homography
+for camera shake. One end alone gives no velocity, so a surface that only one shows is predicted to
+rest. A point departs from the prediction in one of two ways:
 
 - In color, if neither end shows it: a surface comes and goes, or is too fast for the flow.
-- In position, if both ends show it, but it is far from its predicted place, as at a turning point.
+- In position, if it is far from its predicted place, as at a turning point.
 
 Colors may differ by noise, exposure and smooth shading. Only a coherent region of points counts.
 
@@ -34,6 +35,13 @@ GRID_SPACING_PX = 2
 OFFSET_PER_PX = 0.25
 """Distance from its predicted place that is allowed to a point, per pixel of the allowed motion."""
 
+EMERGING_WEIGHT = 2.0
+"""Factor on that distance for a surface that only one end shows. It needs a second key frame while
+most of it is still in view, or it gets no tracks."""
+
+MAX_COVERED_SPEED = 0.7
+"""Its mean speed along the flow toward the end that hides it, relative to that toward the other."""
+
 NOISE_FACTOR = 4.0
 """Multiple of the median color error of a frame that noise can explain."""
 
@@ -49,6 +57,8 @@ class _Match(NamedTuple):
 
     Attributes:
         xy: (r, c, 2) positions along the flow.
+        travel: (r, c) their distances from the positions of a static scene.
+        speed: (r, c) these distances per frame.
         is_reliable: (r, c) mask of the points whose flow is consistent all the way.
         error: (r, c) color error along the flow.
         static_error: (r, c) color error if the point moves with the camera. An object drags the
@@ -57,6 +67,8 @@ class _Match(NamedTuple):
     """
 
     xy: np.ndarray
+    travel: np.ndarray
+    speed: np.ndarray
     is_reliable: np.ndarray
     error: np.ndarray
     static_error: np.ndarray
@@ -88,7 +100,7 @@ def _measure_departure(steps: Sequence[Step], index: int, motion: float) -> floa
     noise = np.median(np.minimum(before.error, after.error))
     tolerance = max(COLOR_TOLERANCE, NOISE_FACTOR * noise)
     error = np.min([before.error, before.static_error, after.error, after.static_error], 0)
-    in_color = error / tolerance * (before.is_in_view & after.is_in_view)
+    is_in_view = before.is_in_view & after.is_in_view
 
     is_tracked = before.is_reliable & after.is_reliable
     is_tracked &= np.maximum(before.error, after.error) < tolerance
@@ -96,9 +108,17 @@ def _measure_departure(steps: Sequence[Step], index: int, motion: float) -> floa
     predicted = follow_dominant_motion(steady, xy, is_tracked)
     # The flow of a plain surface or of a soft shadow is arbitrary, but changes no colors.
     is_evident = compare_colors(sample(image, predicted), colors, GRID_SPACING_PX) > tolerance / 2
-    in_position = length(predicted - xy) / (OFFSET_PER_PX * motion) * (is_tracked & is_evident)
+    offset = length(predicted - xy) * (is_tracked & is_evident)
 
-    departure = np.maximum(in_color, in_position)
+    for end, other in (before, after), (after, before):
+        is_moving = end.is_reliable & (end.static_error > end.error + tolerance / 2)
+        is_missing = np.minimum(other.error, other.static_error) > tolerance
+        # A reflection changes its colors too, but the flow does not stop at an occluder then.
+        is_covered = other.speed < MAX_COVERED_SPEED * end.speed
+        is_emerging = is_moving & is_missing & is_covered & is_in_view
+        offset += EMERGING_WEIGHT * end.travel * is_emerging
+
+    departure = np.maximum(error / tolerance * is_in_view, offset / (OFFSET_PER_PX * motion))
     departs = departure > 1
     is_region = count_neighbors(departs, REGION_SIDE) >= MIN_REGION_POINTS
     return float(departure[departs & is_region].sum())
@@ -113,8 +133,11 @@ def _match(xy: np.ndarray, colors: np.ndarray, steps: Sequence[Step]) -> _Match:
         moved, is_consistent = step.advect(moved)
         is_reliable &= is_consistent & inside(moved, end.shape[:2])
     static = follow_dominant_motion(xy, moved, is_reliable)
+    travel = length(moved - static)
     return _Match(
         xy=moved,
+        travel=travel,
+        speed=travel / len(steps),
         is_reliable=is_reliable,
         error=compare_colors(sample(end, moved), colors, GRID_SPACING_PX),
         static_error=compare_colors(sample(end, static), colors, GRID_SPACING_PX),

@@ -42,6 +42,9 @@ SEARCH_GROWTH = 0.3
 WIDE_SEARCH_PX = 72.0
 """Radius of the search for an object whose motion is unknown."""
 
+NEAR_RADII = 2.0
+"""Distance from the prediction, in radii of the object, within which a poor match will do."""
+
 NUM_PATH_MATCHES = 3
 """Number of recent matches from which the motion is predicted. Three determine a parabola."""
 
@@ -69,6 +72,12 @@ TURN_PER_FRAME = 0.05
 
 AGREEMENT_SIGMAS = 3.0
 """Distance from the track that the error of a match can explain."""
+
+RECOVERY_PER_FRAME = 0.01
+"""Rate at which the loss of score in a poor match is forgotten."""
+
+DRIFT_RADII = 0.5
+"""Standard deviation of the centroid within an object that deforms, as a fish or a sleeve does."""
 
 
 class Sighting(NamedTuple):
@@ -125,7 +134,7 @@ class Pursuit:
         self._matcher = matcher
         self._angle = 0.0  # of the object, relative to the current silhouette
         self._earlier_turn = 0.0  # of that silhouette, relative to the first
-        self._drift = 0.0  # standard deviation of its centroid on the object
+        self._lowest_score = 1.0
         self._path = deque([_PathPoint(frame, self._first.xy, self._first.xy)], NUM_PATH_MATCHES)
 
     def advance(self, frame: int, xy: np.ndarray, jacobian: np.ndarray) -> None:
@@ -152,7 +161,13 @@ class Pursuit:
     def _has_own_path(self) -> bool:
         """Whether the object was off its track when it was last seen."""
         last = self._path[-1]
-        return math.dist(last.xy, last.on_track) > self._silhouette.radius
+        return math.dist(last.xy, last.on_track) > self._silhouette.radius + 2 * self._drift
+
+    @property
+    def _drift(self) -> float:
+        """Standard deviation of the centroid within an object whose silhouette has changed."""
+        change = min(1, (1 - self._lowest_score) / (1 - FRESH_SCORE))
+        return DRIFT_RADII * self._silhouette.radius * change**2
 
     def _find(self, on_track: np.ndarray) -> Match | None:
         """Return the object in the current frame, given the centroid (2,) on its track."""
@@ -166,11 +181,15 @@ class Pursuit:
         is_in_place = math.dist(aligned.xy, expected) < radius / (1 if gap == 1 else 2)
         if is_in_place and aligned.score > FOUND_SCORE:
             return aligned
-        if gap > MAX_HIDDEN_FRAMES:
+        is_leaving = not inside(expected + [[radius], [-radius]], self._region.extent).all()
+        if gap > MAX_HIDDEN_FRAMES or (is_leaving and not self._has_own_path):
             return None
 
-        # If its surroundings have changed too, the object is rather covered than gone.
-        is_in_open = gap <= MAX_BRIEF_GAP_FRAMES and any(map(self._is_open, (with_track, last.xy)))
+        # If its surroundings have changed too, the object is rather covered than gone. Flow may
+        # have dragged the track a part of the way as the object set off.
+        was_resting = math.dist(self._path[0].xy, last.xy) < radius
+        places = [with_track, last.xy] if was_resting or self._has_own_path else [with_track]
+        is_in_open = gap <= MAX_BRIEF_GAP_FRAMES and any(map(self._is_open, places))
         if not (is_in_open or self._has_own_path):
             return None
         if len(self._path) > 1:
@@ -178,9 +197,30 @@ class Pursuit:
         match = self._search(expected, on_track, SEARCH_PX)
         if match is None and is_in_open:
             match = self._search(last.xy, on_track, WIDE_SEARCH_PX)
-            if match is not None:  # its earlier motion says nothing about the next
-                self._path = deque([last], NUM_PATH_MATCHES)
+        if match is None or math.dist(match.xy, expected) < NEAR_RADII * radius:
+            return match
+
+        if not (self._has_own_path or self._is_credible_leap(match)):
+            return None
+        self._path = deque([last], NUM_PATH_MATCHES)  # its earlier motion no longer applies
         return match
+
+    def _is_credible_leap(self, match: Match) -> bool:
+        """Return whether a far match is the object, and not one glint lighting up after another."""
+        if match.score > FRESH_SCORE:
+            return True
+        if self._lowest_score < FRESH_SCORE:
+            return False
+
+        # A struck ball is blurred, but the next frame shows it flying on.
+        last = self._path[-1]
+        following = self.frame + (1 if self.frame > last.frame else -1)
+        velocity = (match.xy - last.xy) / abs(self.frame - last.frame)
+        if not 0 <= following < self._silhouette.video.num_frames:
+            return False
+        radius = self._scale * SEARCH_PX + SEARCH_GROWTH * math.hypot(*velocity)
+        found = self._list_matches(following, match.xy + velocity, radius)
+        return any(other.score > FOUND_SCORE for other in found)
 
     def _is_open(self, xy: np.ndarray) -> bool:
         """Return whether a position (2,) has the surroundings in which the object was last seen."""
@@ -217,7 +257,7 @@ class Pursuit:
         scores = np.array([match.score for match in matches])
         distance = length(xy - expected)
         is_recent = abs(self.frame - last.frame) <= MAX_BRIEF_GAP_FRAMES
-        is_predicted = is_recent & (distance < 2 * self._silhouette.radius)  # a poor match will do
+        is_predicted = is_recent & (distance < NEAR_RADII * self._silhouette.radius)
         plausible = (scores > FOUND_SCORE) | is_predicted
 
         # Unless a match lies right at the prediction, look-alikes must be ruled out.
@@ -247,8 +287,8 @@ class Pursuit:
     def _adapt(self, match: Match, on_track: np.ndarray) -> Match:
         """Adapt the silhouette and the path to a match, and return it with its final centroid."""
         self._angle = match.angle
+        self._lowest_score = min(self._lowest_score + RECOVERY_PER_FRAME, match.score)
         if match.score < FRESH_SCORE and (renewed := self._silhouette.renew(self.frame, match.xy)):
-            self._drift = max(self._drift, self._estimate_sigma(match))
             self._matcher = Matcher(renewed)
             self._earlier_turn += match.angle
             self._angle = 0.0
@@ -273,12 +313,13 @@ class Pursuit:
         # Errors of the angle and of the scale grow with the distance from the centroid.
         sigma = math.hypot(self._estimate_sigma(match), self._drift)
         sigma *= math.hypot(1, lever / self._silhouette.radius)
+        limit = AGREEMENT_SIGMAS * sigma
         distance = math.dist(xy, track_xy)
         if self._matcher.shows_turn:
-            return Sighting(xy, jacobian, sigma, distance > AGREEMENT_SIGMAS * sigma)
+            return Sighting(xy, jacobian, sigma, distance > limit)
 
         # Only the track may know how a disk has turned, so it suffices if their centroids agree.
         distance = min(distance, math.dist(match.xy, on_track))
         spin = min(1, TURN_PER_FRAME * abs(self.frame - self.start))
         with_spin = math.hypot(sigma, spin * lever / 2)
-        return Sighting(xy, jacobian, with_spin, distance > AGREEMENT_SIGMAS * sigma)
+        return Sighting(xy, jacobian, with_spin, distance > limit)

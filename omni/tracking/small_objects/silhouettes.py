@@ -32,6 +32,9 @@ RIM_SAMPLES = 12
 MIN_CONTRAST = 60.0
 """Distance of an object's color from three quarters of the rim."""
 
+MIN_DEVIATIONS = 6.0
+"""Distance of an object's color from its surroundings, in their median absolute deviations."""
+
 NUM_STRAY_SAMPLES = 1
 """Number of the rim's 16 samples that may resemble a color of an object that has several."""
 
@@ -181,7 +184,7 @@ def find_silhouettes(video: OriginalFrames, frame: int, xy: np.ndarray) -> list[
         for n in np.flatnonzero(is_enclosed):
             if objects[n] is None:
                 seed = xy[n] + 2**level * _RING[contrast[n].argmax()]
-                palette = _choose_palette(ring[n], contrast[n])
+                palette = _choose_palette(np.vstack([core[n], ring[n]]), rim[n])
                 objects[n] = _segment(video, frame, level, seed, palette)
 
         colors, contrast = _measure_contrast(core, rim)
@@ -191,8 +194,9 @@ def find_silhouettes(video: OriginalFrames, frame: int, xy: np.ndarray) -> list[
     return objects
 
 
-def _choose_palette(colors: np.ndarray, contrast: np.ndarray) -> Palette:
-    """Cover the colors (P, 3) that stand out by a few of them, the most distinct one first."""
+def _choose_palette(colors: np.ndarray, rim: np.ndarray) -> Palette:
+    """Cover the colors (P, 3) that stand out from a rim (16, 3) by the most distinct ones."""
+    contrast = _measure_distance(colors[None], rim[None], NUM_STRAY_SAMPLES)[0]
     chosen: list[int] = []
     for index in np.argsort(-contrast, kind="stable"):
         # A mixture with the background is closer to a chosen color than the background is.
@@ -233,7 +237,8 @@ def _segment(
 ) -> Silhouette | None:
     """Return the region of some colors around a point (2,), if it is compact and stands alone."""
     radius = 2 * RIM_SAMPLES
-    likelihood = palette.rate(_read_patch(video, frame, level, xy, radius))
+    colors = _read_patch(video, frame, level, xy, radius)
+    likelihood = palette.rate(colors)
     if likelihood[radius, radius] <= 0.5:
         return None
 
@@ -258,13 +263,22 @@ def _segment(
     image = cv2.getRectSubPix(object_likelihood, (side, side), center)
     with_clutter = cv2.getRectSubPix(likelihood * add_margin(mask), (side, side), center)
     clutter = (cv2.norm(with_clutter, image) / cv2.norm(image)) ** 2
-    if clutter > MAX_CLUTTER:
+    if clutter > MAX_CLUTTER or not _stands_out(palette, colors):
         return None
 
     centroid = xy + 2**level * (np.array(center) - radius)
     if not inside(centroid, video.region.extent):
         return None
     return Silhouette(video, level, centroid, palette, image, elongation)
+
+
+def _stands_out(palette: Palette, patch: np.ndarray) -> bool:
+    """Return whether any color is an outlier in a patch (S, S, 3), unlike a spot of its texture."""
+    colors = patch[::3, ::3].reshape(-1, 3)
+    background = np.median(colors, 0)
+    directions = palette.colors - background
+    spread = np.median(np.abs((colors - background) @ directions.T), 0)
+    return bool((np.square(directions).sum(1) > MIN_DEVIATIONS * spread).any())
 
 
 def add_margin(mask: np.ndarray) -> np.ndarray:
