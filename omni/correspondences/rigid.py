@@ -3,8 +3,9 @@
 Flow slides on a plain or glossy object, and ends where something covers it. Its mask does neither.
 An object is rigid if one similarity explains its outline in most frames, which excludes a body that
 bends, and if its confident tracks move with that outline, which excludes a ball that spins.
+On a plain object, flow also counts as lost once it departs from that motion.
 
-That is decided once per object, from probe tracks that do not depend on the queries.
+All this is decided once per object, from probe tracks that do not depend on the queries.
 
 Shapes: N points, T frames. Positions are in processing pixels. The *size* of an object is the
 square root of its area.
@@ -23,6 +24,7 @@ from omni.correspondences.scene.calibration import measure_view_changes
 from omni.geometry.coords import inside, length, locate_pixels, pixel_centers
 from omni.geometry.registration import RigidMotion, register_masks
 from omni.geometry.subsampling import evenly_spaced_indices
+from omni.preprocess.flow.texture import extract_texture, find_plain_pixels
 from omni.preprocess.objects.regions import erode_square
 from omni.runtime.threads import locked_cache
 from omni.storage.store import UNKNOWN_LABEL
@@ -41,9 +43,18 @@ MIN_SLIP_FRAMES = 4
 MAX_SLIP = 0.08
 """Median distance of the probe tracks from their rigid paths, relative to the size."""
 
-SPIN_SIGMA = 0.06
+SPIN_SIGMA = 0.07
 """Standard deviation of a carried position, relative to the size. It admits the spin of a cup
 about its axis, which leaves the outline as it is."""
+
+MAX_EXPOSED_FRACTION = 0.3
+"""Fraction of the frames in which a rigid path may lie on no object. That of a tail does more."""
+
+MIN_PLAIN_FRACTION = 0.4
+"""Part of a plain object that has no texture. The rest lies near its outline and its creases."""
+
+MAX_PLAIN_SLIP_SIGMAS = 0.25
+"""Distance from its rigid path beyond which flow has lost a plain point, by following shading."""
 
 HIDDEN_SIGMA = 0.25
 """That standard deviation while too little of the object is visible to measure its pose."""
@@ -81,12 +92,13 @@ class RigidStep:
             rigid = self._get_object(label)
             if rigid is None:
                 continue
-            measured = np.flatnonzero(rigid.motion.is_measured)
-            rows = np.flatnonzero((own == label) & np.isin(queries.frames, measured))
+            rows = np.flatnonzero((own == label) & rigid.motion.is_measured[queries.frames])
+            carried = rigid.carry(queries.subset(rows))
             is_lost = ~_is_held(self._labels, label, tracks.subset(rows))
-            is_lost[:, : measured[0]] = False
-            is_lost[:, measured[-1] + 1 :] = False
-            tracks.update(rows, is_lost, rigid.carry(queries.subset(rows)))
+            if rigid.is_plain:
+                slip = length(tracks.xy[rows] - carried.xy)
+                is_lost |= slip > MAX_PLAIN_SLIP_SIGMAS * carried.sigma
+            tracks.update(rows, is_lost & rigid.supports(carried.xy), carried)
 
 
 @dataclass(frozen=True)
@@ -97,6 +109,7 @@ class _RigidObject:
     label: int
     motion: RigidMotion
     view_changes: np.ndarray
+    is_plain: bool
 
     def carry(self, queries: FrameQueries) -> Selection:
         """Return the rigid paths of points, which are visible where the mask shows them."""
@@ -116,6 +129,17 @@ class _RigidObject:
             sigma=np.broadcast_to(sigma, confidence.shape),
             source=np.full(confidence.shape, RIGID, np.uint8),
         )
+
+    def supports(self, xy: np.ndarray) -> np.ndarray:
+        """Return where (N, T) rigid paths (N, T, 2) lie between poses, unless their part bends."""
+        measured = np.flatnonzero(self.motion.is_measured)
+        is_exposed = _look_up(self.labels, measured, xy[:, measured]) == 0
+        is_exposed &= inside(xy[:, measured], self.labels.shape[1:])
+        is_supported = np.zeros(xy.shape[:2], bool)
+        is_supported[is_exposed.mean(1) <= MAX_EXPOSED_FRACTION, measured[0] : measured[-1] + 1] = (
+            True
+        )
+        return is_supported
 
     def _estimate_heights(self, queries: FrameQueries) -> np.ndarray:
         """Return the heights (N,) of points on a round body, relative to its size."""
@@ -150,7 +174,9 @@ def _fit_object(
         return None
 
     view_changes = measure_view_changes(scene.reconstruction, motion.center)
-    bodies = [_RigidObject(labels, label, motion, k * view_changes) for k in (0, 1)]
+    probed = np.unique(probes.frames)
+    is_plain = _is_plain(scene.store.frames[probed], masks[probed])
+    bodies = [_RigidObject(labels, label, motion, k * view_changes, is_plain) for k in (0, 1)]
     slips = [length(tracks.xy - body.carry(probes).xy) / motion.size for body in bodies]
     flat_slip, round_slip = (np.median(slip[is_compared]) for slip in slips)
     if min(flat_slip, round_slip) > MAX_SLIP:
@@ -168,6 +194,14 @@ def _place_probes(masks: np.ndarray) -> FrameQueries:
     for t in shown[evenly_spaced_indices(len(shown), NUM_PROBE_FRAMES)].tolist():
         points[t] = rng.permutation(pixels[erode_square(masks[t], 2)])[:PROBES_PER_FRAME]
     return FrameQueries.from_frames(points)
+
+
+def _is_plain(frames: np.ndarray, masks: np.ndarray) -> bool:
+    """Return whether masks (S, h, w) of frames (S, h, w, 3) hold no texture for flow to follow."""
+    is_plain = []
+    for frame, mask in zip(frames, masks, strict=True):
+        is_plain.append(find_plain_pixels(extract_texture(frame))[erode_square(mask, 2)])
+    return bool(np.concatenate(is_plain).mean() >= MIN_PLAIN_FRACTION)
 
 
 def _is_held(labels: np.ndarray, label: int, tracks: Selection) -> np.ndarray:

@@ -120,6 +120,14 @@ class _Matches(NamedTuple):
     on_template: np.ndarray
     in_frame: np.ndarray
 
+    def advance(self, last: _Pose) -> _Pose:
+        """Turn and shift the pose of the previous frame by the median motion of the tracks."""
+        before = last.apply(self.on_template)
+        turns = (self.in_frame - self.in_frame.mean()) * (before - before.mean()).conj()
+        factor = last.factor * np.exp(1j * np.median(np.angle(turns)))
+        offsets = _to_pairs(self.in_frame - factor * self.on_template)
+        return _Pose(factor, complex(*np.median(offsets, 0)))
+
 
 def register_masks(masks: np.ndarray, tracks: np.ndarray | None = None) -> RigidMotion | None:
     """Return the motion of an object, or None unless it keeps the shape of its outline.
@@ -189,8 +197,7 @@ class _Template:
         center = outline.points.mean()
         starts = [last, _Pose(last.factor, center), _Pose(self.home.factor, center)]
         if len(matches.in_frame):
-            shifts = _to_pairs(matches.in_frame - last.apply(matches.on_template))
-            starts.insert(0, _Pose(last.factor, last.offset + complex(*np.median(shifts, 0))))
+            starts.insert(0, matches.advance(last))
 
         best = last, 0.0
         for start in starts:

@@ -51,6 +51,9 @@ OTHER_LABEL_PX = 4.0
 STATIC_LABEL = 256
 """Label of all static surfaces, which differs from that of any object."""
 
+PIXEL_CORNERS = (-0.49, -0.49), (-0.49, 0.49), (0.49, -0.49), (0.49, 0.49)
+"""Offsets from a position to the pixels from which its color is interpolated."""
+
 NUM_LABELS = STATIC_LABEL + 1
 """Number of values that a label can take."""
 
@@ -304,8 +307,10 @@ class TrackInterpolator:
         local = _solve(self._jacobian[:, candidates, column[:, None]], offset)
 
         error = self._compare_patches(column, xy, candidates, local)
+        # At the very outline of a static surface, a query may as well be on its neighbor.
+        corners = xy + xy.new_tensor(PIXEL_CORNERS)[:, None]
+        is_static = (self._look_up_labels(column, corners) == STATIC_LABEL).all(0)
         # A track that flees from an occluder or a shadow keeps the color of a plain surface best.
-        is_static = self._look_up_labels(column, xy) == STATIC_LABEL
         is_foreign = is_static[:, None] & (self._track_labels[candidates] != STATIC_LABEL)
         error = error.masked_fill(is_foreign & ~is_foreign.all(1, keepdim=True), FOREIGN_ERROR)
         lowest = error.amin(1, keepdim=True)

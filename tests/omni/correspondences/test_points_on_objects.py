@@ -18,6 +18,12 @@ SPEED_PX = 3
 QUERIES = FrameQueries(np.zeros(3, int), np.float32([(30, 48), (24, 40), (34, 56)]))
 
 
+@pytest.fixture(autouse=True)
+def one_shot(monkeypatch):
+    """A large object that vanishes at once would look like a cut."""
+    monkeypatch.setattr("omni.preprocess.job.find_cuts", lambda frames: [])
+
+
 def open_tracker(folder, spin=0.0, bend=0.0):
     """Return a tracker of a textured ellipse that is hidden for longer than flow can bridge."""
     frames = pan(NUM_FRAMES, 0, 0)[..., None] * [0.5, 0.6, 0.5]

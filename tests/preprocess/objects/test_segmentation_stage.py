@@ -160,11 +160,11 @@ def test_each_shot_has_its_own_limited_objects(tmp_path, encoded, monkeypatch):
 
 
 @pytest.mark.slow
-def test_mask_is_rejected_unless_it_keeps_moving(sam2):
+def test_a_distinct_part_must_move_in_two_frames(sam2):
     frames, truth = render_balls(9)
     network = Sam2(find_weights("sam2").path, torch.device("cpu"), SIDE_PX)
     segmenter, velocity = Segmenter(frames, lambda: network), np.ones((*SIZE, 2))
-    for num_moving, num_objects in (2, 0), (6, 1):
+    for num_moving, num_objects in (1, 0), (2, 1):
         moving = [(truth[t] == 1) & (t < num_moving) for t in range(9)]
         evidence = {t: MotionEvidence(mask, mask, mask, velocity) for t, mask in enumerate(moving)}
         assert len(discover_parts(segmenter, evidence, [], 4)) == num_objects

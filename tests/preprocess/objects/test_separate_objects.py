@@ -62,15 +62,24 @@ def make_pair(gap):
         (FIRST_PROMPTED_LABEL, 7 * [(0, (2, 0))] + 2 * [(9, (2, 0))], 1),
         (FIRST_PROMPTED_LABEL, 3 * [(0, (2, 0))] + 6 * [(0, (0, 2))], 1),
         (1, 9 * [(0, (2, 0))], 2),
+        (FIRST_PROMPTED_LABEL - 1, 9 * [(0, (2, 0))], 1),
     ],
-    ids=["attached", "let go", "sliding past", "split by a pole", "nodding", "rigid and held"],
+    ids=[
+        "attached",
+        "let go",
+        "sliding past",
+        "split by a pole",
+        "nodding",
+        "rigid and held",
+        "a shirt",
+    ],
 )
 def test_parts_share_an_object_only_if_they_stay_attached(first_label, frames, count):
     labels = []
     evidence = []
     for gap, velocity in frames:
         a, b = make_pair(gap)
-        labels.append(a * first_label + b * (FIRST_PROMPTED_LABEL + 1))
+        labels.append(a * first_label + b * (first_label + 1))
         evidence.append(make_evidence([(a, (2, 0)), (b, velocity)]))
     assert len(group_parts([*range(9)], labels.__getitem__, evidence.__getitem__, 8)) == count
 
