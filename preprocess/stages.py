@@ -126,7 +126,7 @@ def write_key_frames(job: Job) -> bool:
     if not key or store.has("key_frames", key):
         return False
 
-    def choose(first: int) -> Iterator[int]:
+    def choose(first: int) -> Iterator[list[int]]:
         bounds = [first, *(cut for cut in _list_hard_cuts(job) if cut > first), count]
         for start, stop in pairwise(bounds):
             yield from choose_key_frames(
@@ -138,13 +138,14 @@ def write_key_frames(job: Job) -> bool:
         finished = int(np.r_[stage.done, False].argmin())
         previous = int(np.flatnonzero(is_key[:finished]).max(initial=-1))
         for chosen in choose(max(previous, 0)):
-            for t in range(previous + 1, chosen + 1):
-                is_key[t] = t == chosen
+            # In this order, an interruption never leaves a part of a group at the finished start.
+            for t in range(chosen[-1], previous, -1):
+                is_key[t] = t in chosen
                 bar.update(not stage.done[t])
                 stage.mark_done(t)
-            previous = chosen
+            previous = chosen[-1]
             store.release()
-            if is_key[: chosen + 1].sum() > MAX_KEY_FRACTION * count:
+            if is_key[: previous + 1].sum() > MAX_KEY_FRACTION * count:
                 stage.meta["frames"] = []
                 bar.update(int((~stage.done).sum()))
                 return

@@ -95,7 +95,7 @@ FRAMES = Stage(
 )
 MASKS = Stage("masks", (FRAMES,))
 # Its result is an argument of the next two keys, so the same choice outdates nothing.
-KEY_FRAMES = Stage("key_frames", (FRAMES,), ("flow.key_frame_motion",), version=2)
+KEY_FRAMES = Stage("key_frames", (FRAMES,), ("flow.key_frame_motion",), version=3)
 DESCRIPTORS = Stage(
     "descriptors",
     (FIXED_PATTERN,),

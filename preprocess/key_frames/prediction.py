@@ -1,4 +1,4 @@
-"""Predict each frame of an interval from its two ends, and find the one that departs most.
+"""Predict a frame from the two ends of its interval, and measure how it departs from that.
 
 A surface that both ends show is predicted to move at a constant velocity, apart from a homography
 for camera shake. One end alone gives no velocity, so a surface that only one shows is predicted to
@@ -27,7 +27,7 @@ from omni.preprocess.key_frames.steps import (
     sample,
 )
 
-__all__ = ["find_unexplained_frame"]
+__all__ = ["Departure", "measure_departure"]
 
 GRID_SPACING_PX = 2
 """Spacing of the points."""
@@ -35,9 +35,9 @@ GRID_SPACING_PX = 2
 OFFSET_PER_PX = 0.25
 """Distance from its predicted place that is allowed to a point, per pixel of the allowed motion."""
 
-EMERGING_WEIGHT = 2.0
-"""Factor on that distance for a surface that only one end shows. It needs a second key frame while
-most of it is still in view, or it gets no tracks."""
+EMERGING_OFFSET_PER_PX = 0.125
+"""That distance for a surface that an end does not show. It needs several key frames while it is in
+view, or it gets no tracks."""
 
 MAX_COVERED_SPEED = 0.7
 """Its mean speed along the flow toward the end that hides it, relative to that toward the other."""
@@ -50,6 +50,19 @@ REGION_SIDE = 7
 
 MIN_REGION_POINTS = 18
 """Number of them that make a region. The seam along a moving outline has fewer."""
+
+
+class Departure(NamedTuple):
+    """How a frame departs from its prediction.
+
+    Attributes:
+        total: Sum of the errors in position or color, relative to their tolerances, in the regions
+            that depart. It is 0 if there are none.
+        is_transient: Whether the frame shows a moving surface that an end does not show.
+    """
+
+    total: float
+    is_transient: bool
 
 
 class _Match(NamedTuple):
@@ -75,22 +88,14 @@ class _Match(NamedTuple):
     is_in_view: np.ndarray
 
 
-def find_unexplained_frame(steps: Sequence[Step], motion: float) -> int | None:
-    """Return the frame of an interval that departs most from its prediction, if any does.
+def measure_departure(steps: Sequence[Step], index: int, motion: float) -> Departure:
+    """Compare a frame with its prediction.
 
     Args:
-        steps: The steps from one end of the interval to the other.
+        steps: The steps from one end of its interval to the other.
+        index: Number of steps from the start to the frame, which is neither end.
         motion: Distance that an object may travel between two key frames.
-
-    Returns:
-        The number of steps from the start to that frame, or None if the ends explain all frames.
     """
-    departures = {k: _measure_departure(steps, k, motion) for k in range(1, len(steps))}
-    return max(departures, key=departures.__getitem__) if any(departures.values()) else None
-
-
-def _measure_departure(steps: Sequence[Step], index: int, motion: float) -> float:
-    """Sum the errors, relative to their tolerances, in the regions of a frame that depart."""
     image = steps[index].source
     xy = pixel_centers(image.shape[:2], GRID_SPACING_PX)
     colors = sample(image, xy)
@@ -110,15 +115,23 @@ def _measure_departure(steps: Sequence[Step], index: int, motion: float) -> floa
     is_evident = compare_colors(sample(image, predicted), colors, GRID_SPACING_PX) > tolerance / 2
     offset = length(predicted - xy) * (is_tracked & is_evident)
 
+    in_color = error / tolerance * is_in_view
+    total = _sum_regions(np.maximum(in_color, offset / (OFFSET_PER_PX * motion)))
+
+    min_travel = EMERGING_OFFSET_PER_PX * motion
+    transient = _sum_regions(in_color * (np.minimum(before.travel, after.travel) > min_travel))
     for end, other in (before, after), (after, before):
         is_moving = end.is_reliable & (end.static_error > end.error + tolerance / 2)
         is_missing = np.minimum(other.error, other.static_error) > tolerance
         # A reflection changes its colors too, but the flow does not stop at an occluder then.
         is_covered = other.speed < MAX_COVERED_SPEED * end.speed
-        is_emerging = is_moving & is_missing & is_covered & is_in_view
-        offset += EMERGING_WEIGHT * end.travel * is_emerging
+        travel = end.travel * (is_moving & is_missing & is_covered & is_in_view)
+        transient += _sum_regions(travel / min_travel)
+    return Departure(total, is_transient=transient > 0)
 
-    departure = np.maximum(error / tolerance * is_in_view, offset / (OFFSET_PER_PX * motion))
+
+def _sum_regions(departure: np.ndarray) -> float:
+    """Sum the values (r, c) above 1 that have enough such neighbors."""
     departs = departure > 1
     is_region = count_neighbors(departs, REGION_SIDE) >= MIN_REGION_POINTS
     return float(departure[departs & is_region].sum())

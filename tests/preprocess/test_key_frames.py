@@ -13,7 +13,7 @@ PULSE = np.interp(TIMES, (11, 15, 19), (0, 1, 0))
 
 
 def choose(frames, motion=12, first=0):
-    return list(choose_key_frames(np.array(frames), range(first, len(frames)), motion))
+    return sum(choose_key_frames(np.array(frames), range(first, len(frames)), motion), [])
 
 
 def move_square(speed=0.0, degrees=0.0, growth=1.0):
@@ -45,22 +45,22 @@ def test_more_allowed_motion_gives_longer_gaps_and_any_key_frame_resumes_the_cho
 def test_a_passing_occluder_is_in_no_skipped_frame():
     clip = SlowClip(("occluder",), 24, SIZE)
     keys = choose(clip.render())
-    assert {*range(clip.event, clip.event + 3)} <= {*keys} and len(keys) <= 9
+    assert {*range(clip.event, clip.event + 3)} <= {*keys} and len(keys) <= 11
 
 
 def test_the_turning_point_of_a_tap_is_a_key_frame():
     positions = list(move_square(speed=1))
     keys = choose([positions[round(8 * height)] for height in PULSE])
-    assert 15 in keys and len(keys) <= 6
+    assert 15 in keys and keys[1] == 10
 
 
 @pytest.mark.parametrize("is_plain", [False, True])
-def test_a_surface_that_comes_and_goes_is_in_a_key_frame(is_plain):
+def test_a_surface_that_comes_and_goes_keeps_its_frames(is_plain):
     frames = np.array([np.full_like(GROUND, 150) if is_plain else GROUND] * len(TIMES))
     for frame, height in zip(frames, PULSE, strict=True):
         frame[50:70, 60 : 60 + round(12 * height)] = 70
     keys = choose(frames)
-    assert {14, 15, 16} & {*keys} and len(keys) <= 6
+    assert {*range(13, 18)} <= {*keys} and keys[1] == 10
 
 
 @pytest.mark.parametrize("is_plain", [False, True])

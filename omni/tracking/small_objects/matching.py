@@ -122,7 +122,7 @@ class Matcher:
 
     @locked_property
     def _filter(self) -> np.ndarray:
-        """The silhouette averaged over all angles, with a mean of 0 and a response of 1 to it."""
+        """Average the silhouette over all angles, with a mean of 0 and a response of 1 to it."""
         image = self.silhouette.image
         ring = np.rint(length(pixel_centers(image.shape) - len(image) / 2)).astype(int)
         profile = np.bincount(ring.ravel(), image.ravel()) / np.bincount(ring.ravel()).clip(1)

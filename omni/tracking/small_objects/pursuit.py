@@ -7,6 +7,7 @@ Each frame takes the same steps, whatever the earlier ones have given:
    an unchanged background, it may have been thrown or struck, and is sought far around.
 3. A match counts only if no look-alike explains it: neither another match nearby, nor an object
    that was beside this one when it was last seen.
+4. Failing that, it may have come out from behind something, on its former course.
 
 Positions are in original pixels from the corner of the processed region. `_PX` constants are in
 processing pixels at a 256 px short side.
@@ -48,6 +49,9 @@ NEAR_RADII = 2.0
 NUM_PATH_MATCHES = 3
 """Number of recent matches from which the motion is predicted. Three determine a parabola."""
 
+NUM_CLEAR_VIEWS = 8
+"""Number of good matches over which the velocity for a long occlusion is averaged."""
+
 RIVAL_RATIO = 2.0
 """Factor by which any other explanation of a match must be farther from its prediction."""
 
@@ -58,7 +62,7 @@ UNCHANGED_FRACTION = 0.15
 """Median change of the background, in color tolerances, up to which nothing covers or shades it."""
 
 MAX_HIDDEN_FRAMES = 12
-"""Time for which an object is sought after its last sighting. Later, it must return in place."""
+"""Time for which an object is sought after its last sighting. Later, it must return on course."""
 
 MAX_BRIEF_GAP_FRAMES = 3
 """Time after which its predicted position no longer vouches for a poor match."""
@@ -125,6 +129,7 @@ class Pursuit:
         self.frame = frame
         self.sightings: dict[int, Sighting] = {}
 
+        self._first_matcher = matcher
         self._first = matcher.silhouette
         self._offset = xy - self._first.xy  # from the centroid to the point
         self._region = self._first.video.region
@@ -136,6 +141,7 @@ class Pursuit:
         self._earlier_turn = 0.0  # of that silhouette, relative to the first
         self._lowest_score = 1.0
         self._path = deque([_PathPoint(frame, self._first.xy, self._first.xy)], NUM_PATH_MATCHES)
+        self._clear_views = deque(self._path, NUM_CLEAR_VIEWS)
 
     def advance(self, frame: int, xy: np.ndarray, jacobian: np.ndarray) -> None:
         """Examine the next frame.
@@ -147,7 +153,8 @@ class Pursuit:
         """
         self.frame = frame
         on_track = xy - jacobian @ self._offset
-        if match := self._find(on_track):
+        match = self._find_returned(on_track) or self._find(on_track) or self._find_on_course()
+        if match is not None:
             self.sightings[frame] = self._describe(self._adapt(match, on_track), xy, on_track)
         elif self._has_own_path:
             expected = self._extrapolate() + self._offset
@@ -156,6 +163,11 @@ class Pursuit:
     @property
     def _silhouette(self) -> Silhouette:
         return self._matcher.silhouette
+
+    @property
+    def _next_frame(self) -> int | None:
+        following = self.frame + (1 if self.frame > self.start else -1)
+        return following if 0 <= following < self._first.video.num_frames else None
 
     @property
     def _has_own_path(self) -> bool:
@@ -197,6 +209,8 @@ class Pursuit:
         match = self._search(expected, on_track, SEARCH_PX)
         if match is None and is_in_open:
             match = self._search(last.xy, on_track, WIDE_SEARCH_PX)
+            if match is not None and self._is_bystander(match, (with_track - last.xy) / gap):
+                return None
         if match is None or math.dist(match.xy, expected) < NEAR_RADII * radius:
             return match
 
@@ -204,6 +218,44 @@ class Pursuit:
             return None
         self._path = deque([last], NUM_PATH_MATCHES)  # its earlier motion no longer applies
         return match
+
+    def _find_returned(self, on_track: np.ndarray) -> Match | None:
+        """Return the object if it is back on its track after one frame, as after a tap."""
+        if not self._has_own_path:
+            return None
+        before = self._path[-2]
+        tolerance = self._silhouette.radius / 2
+        if abs(self.frame - before.frame) > 2 or math.dist(before.xy, before.on_track) > tolerance:
+            return None
+        match = self._matcher.align(self.frame, on_track, self._angle)
+        is_back = match.score > FRESH_SCORE and math.dist(match.xy, on_track) < tolerance
+        return match if is_back else None
+
+    def _find_on_course(self) -> Match | None:
+        """Return the object if it reappears, after any time, where its last clear views lead."""
+        first, last = self._clear_views[0], self._clear_views[-1]
+        velocity = (last.xy - first.xy) / max(1, abs(last.frame - first.frame))
+        expected = last.xy + abs(self.frame - last.frame) * velocity
+        match = self._matcher.align(self.frame, expected, self._angle)
+        if match.score < FRESH_SCORE or math.dist(match.xy, expected) > self._silhouette.radius:
+            return None
+        has_moved = math.dist(match.xy, last.xy) > NEAR_RADII * self._silhouette.radius
+        if has_moved and self._is_seen(last.frame, match):
+            return None
+        self._path = deque([last], NUM_PATH_MATCHES)  # half-covered views have bent the path
+        return match
+
+    def _is_bystander(self, match: Match, drift: np.ndarray) -> bool:
+        """Return whether a far match rests, or drifts (2,) with the track, instead of flying."""
+        following = self._next_frame
+        if following is None:
+            return self._is_seen(self._path[-1].frame, match)
+        drifted = match._replace(xy=match.xy + drift)
+        return self._is_seen(following, match) or self._is_seen(following, drifted)
+
+    def _is_seen(self, frame: int, match: Match) -> bool:
+        """Return whether another frame shows such an object in the place of a match."""
+        return self._matcher.align(frame, match.xy, match.angle).score > MISSING_SCORE
 
     def _is_credible_leap(self, match: Match) -> bool:
         """Return whether a far match is the object, and not one glint lighting up after another."""
@@ -214,9 +266,9 @@ class Pursuit:
 
         # A struck ball is blurred, but the next frame shows it flying on.
         last = self._path[-1]
-        following = self.frame + (1 if self.frame > last.frame else -1)
+        following = self._next_frame
         velocity = (match.xy - last.xy) / abs(self.frame - last.frame)
-        if not 0 <= following < self._silhouette.video.num_frames:
+        if following is None:
             return False
         radius = self._scale * SEARCH_PX + SEARCH_GROWTH * math.hypot(*velocity)
         found = self._list_matches(following, match.xy + velocity, radius)
@@ -286,15 +338,39 @@ class Pursuit:
 
     def _adapt(self, match: Match, on_track: np.ndarray) -> Match:
         """Adapt the silhouette and the path to a match, and return it with its final centroid."""
-        self._angle = match.angle
         self._lowest_score = min(self._lowest_score + RECOVERY_PER_FRAME, match.score)
-        if match.score < FRESH_SCORE and (renewed := self._silhouette.renew(self.frame, match.xy)):
-            self._matcher = Matcher(renewed)
-            self._earlier_turn += match.angle
-            self._angle = 0.0
-            match = match._replace(xy=renewed.xy)
+        if match.score < FRESH_SCORE:
+            match = self._return_to_first(match) or self._renew(match) or match
+        self._angle = match.angle
         self._path.append(_PathPoint(self.frame, match.xy, on_track))
+        if match.score > FRESH_SCORE:
+            self._clear_views.append(self._path[-1])
         return match
+
+    def _return_to_first(self, match: Match) -> Match | None:
+        """Use the first silhouette again if it fits, which ends the drift of the renewed ones."""
+        if self._matcher is self._first_matcher:
+            return None
+        radius = self._first.radius
+        turn = self._earlier_turn + match.angle
+        for found in self._first_matcher.search(self.frame, match.xy, turn, radius):
+            if (
+                found.score > max(match.score, FOUND_SCORE)
+                and math.dist(found.xy, match.xy) < radius
+            ):
+                self._matcher = self._first_matcher
+                self._earlier_turn = 0.0
+                return found
+        return None
+
+    def _renew(self, match: Match) -> Match | None:
+        """Segment the object again, unless it is partly occluded or touches another."""
+        renewed = self._silhouette.renew(self.frame, match.xy)
+        if renewed is None:
+            return None
+        self._matcher = Matcher(renewed)
+        self._earlier_turn += match.angle
+        return match._replace(xy=renewed.xy, angle=0.0)
 
     def _estimate_sigma(self, match: Match) -> float:
         floor, growth = SIGMA_COEFFICIENTS
@@ -302,7 +378,7 @@ class Pursuit:
         return floor * silhouette.spacing + growth * silhouette.radius * (1 - match.score)
 
     def _describe(self, match: Match, track_xy: np.ndarray, on_track: np.ndarray) -> Sighting:
-        """Return the sighting of the point on a match, given the point and centroid on the track."""
+        """Return the sighting on a match, given the point and centroid on the track."""
         turn = self._earlier_turn + self._angle
         rotation = np.array([[math.cos(turn), -math.sin(turn)], [math.sin(turn), math.cos(turn)]])
         jacobian = rotation * self._silhouette.radius / self._first.radius

@@ -67,7 +67,9 @@ def test_a_head_stays_on_a_body_that_turns_and_bends(measure_errors, turn, bend)
         local = (PIXELS - center[t]) / heading[t]
         across = local.imag - bend * np.sin(t) * local.real.clip(max=0) ** 2
         frames.append(paint(3.5 - 3 * np.hypot(local.real / 11, across / 3), BLACK))
-    assert measure_errors(frames, center + 6 * heading).max() < 1.5
+    errors = measure_errors(frames, center + 6 * heading)
+    # A bent silhouette is too uncertain to refute a confident track that is still on the body.
+    assert errors[2 if bend else 0 :].max() < 0.5
 
 
 def test_a_ball_blurs_as_it_speeds_up(measure_errors):
@@ -100,3 +102,14 @@ def test_a_covered_marker_does_not_jump_to_its_neighbor(measure_errors):
     both = paint(cover_disk(60 + 80j) + cover_disk(78 + 80j), RED)
     frames = [paint((X < 68) * (3 < t < 8), BLACK, both) for t in TIMES]
     assert measure_errors(frames, 60 + 80j + 0 * TIMES).max() < 0.2
+
+
+def test_a_light_that_goes_out_is_not_the_one_that_comes_on(measure_errors):
+    frames = [paint(cover_disk((40 if t < 5 else 100) + 80j), RED) for t in TIMES]
+    assert measure_errors(frames, 40 + 80j + 0 * TIMES).max() < 0.2
+
+
+def test_a_tap_along_a_row_of_markers_does_not_swap_them(measure_errors):
+    path = 60 + 80j + 8 * (TIMES == 5)
+    frames = [paint(sum(cover_disk(z + 22 * k) for k in range(3)), RED) for z in path]
+    assert measure_errors(frames, path).max() < 0.3
