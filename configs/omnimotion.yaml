@@ -30,5 +30,5 @@ optim:
   lr_bijection: 1.0e-4
   lr_volume: 3.0e-3
   evaluate_every: 500
-output: {source: field, render_side: 256}
+output: {source: field}
 objects: {provider: none}

@@ -27,7 +27,6 @@ from omni.cli.main import main as run_cli
 from omni.io.video.source import open_video
 from omni.io.video.writing import write_video
 from omni.viewer.app import Application
-from omni.viz.images import depth_to_image
 
 IMAGE_FOLDER = Path(__file__).resolve().parents[1] / "docs" / "images"
 PANEL_SIZE_PX = (384, 288)
@@ -69,14 +68,13 @@ def write_ball_mask() -> None:
 
 
 def illustrate_tracks() -> Frames:
-    """Show the clip, the depth that its field renders, and its track overlay."""
-    frames, field = read_frames(), omni.load("run").field
-    size = frames[0].shape[:2]
-    depth = np.concatenate(
-        [field.render(t, size=size)[1].cpu().numpy() for t in range(len(frames))]
-    )
-    depth_images = np.split(depth_to_image(depth), len(frames))  # with one color scale
-    return join_panels(frames, depth_images, read_frames("run/overlay.mp4"))
+    """Show the trails of a grid beside the video of the dense tracks."""
+    run_omni("optimize run --dense")
+    videos = read_frames("run/overlay.mp4"), read_frames("run/dense.mp4")
+    return [
+        np.hstack([cv2.resize(image, (512, 384), interpolation=cv2.INTER_AREA) for image in pair])
+        for pair in zip(*videos, strict=True)
+    ]
 
 
 def illustrate_paint() -> Frames:

@@ -52,6 +52,8 @@ class TrackOptions:
             an interrupted export resumes.
         all_arrays: With --dense, also write the probabilities and error ellipses to .npz and .zarr
             files, and sigma in single precision: 29 bytes per position instead of 11.
+        compress: With --dense, round the positions to 1/64 px and sigma to within 7 percent, and
+            compress the .npz file to about a third. numpy.load still reads it.
         exact: With --dense or .flo files, track each pixel on its own instead of interpolating
             where the motion is smooth. This is slower.
         times: Frame indices at which to output positions. They may be fractional, such as 2.5
@@ -67,6 +69,7 @@ class TrackOptions:
     cover: bool = False
     dense: bool = False
     all_arrays: bool = False
+    compress: bool = False
     exact: bool = False
     times: Annotated[tuple[float, ...], arg(metavar="T ...")] = ()
     stabilize: bool = False
@@ -218,6 +221,7 @@ def _check_track_options(
         reject_options(reason, queries=queries, cover=tracking.cover, names=formatting.names)
     else:
         reject_options("--exact applies only to --dense exports", exact=tracking.exact)
+        reject_options("--dense is not given", compress=tracking.compress)
     if tracking.cover:
         reject_options("--cover looks for points in every frame", times=tracking.times)
     if queries is not None:
@@ -227,7 +231,7 @@ def _check_track_options(
     check_replaceable(out, formatting.format)
     file_format = find_format(out, formatting.format)
     file_format.writer()  # Fail early if an optional library is missing.
-    file_format.check_options(**formatting.to_arguments())
+    file_format.check_options(**formatting.to_arguments(), compress=tracking.compress)
     if not tracking.dense or file_format.dense_arrays != "either":
         reject_options(
             "only dense .npz and .zarr files omit arrays", all_arrays=tracking.all_arrays
@@ -258,9 +262,8 @@ def _write_tracks(
     options = formatting.to_arguments()
     options.update(times=tracking.select_times(), transform=transform)
     if tracking.dense:
-        export_dense(
-            run, out, grid, exact=tracking.exact, all_arrays=tracking.all_arrays, **options
-        )
+        options.update(all_arrays=tracking.all_arrays, compress=tracking.compress)
+        export_dense(run, out, grid, exact=tracking.exact, **options)
     else:
         is_placed = any(value is not None for value in tracking.placement.values())
         points = grid if is_placed else queries

@@ -94,8 +94,8 @@ def expose_command(command: Callable[..., Any]) -> Callable[..., None]:
             boxes.setdefault(option.heading, []).append(option)
         else:
             parameters.append(_make_option_parameter(option))
-    for heading, options in boxes.items():
-        parameters.append(_make_box_parameter(heading, options))
+    for heading in sorted(boxes, key=lambda heading: heading == "cluster"):  # few users need that
+        parameters.append(_make_box_parameter(heading, boxes[heading]))
     signature = Signature(parameters)
 
     def stand_in(*args: object, **kwargs: object) -> None:

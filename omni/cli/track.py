@@ -63,6 +63,8 @@ def optimize(
     saved = read_request(run.folder)
     if saved and saved.request.dense:
         print(f"dense tracks {run.paths.dense}")
+        if saved.request.previews:
+            print(f"dense video  {run.paths.dense_video}")
     print(f"tracks       {run.paths.tracks}")
     if saved and saved.request.previews:
         print(f"overlay      {run.paths.overlay}")

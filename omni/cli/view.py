@@ -56,7 +56,7 @@ def visualize(
     """Draw tracks on the video.
 
     Without -o, rewrites overlay.mp4 in the run folder and, for a fitted run, the motion field's
-    renderings (color.mp4, depth.mp4) and the TensorBoard summaries. The drawing options require -o.
+    videos (field.mp4, dense.mp4) and the TensorBoard summaries. The drawing options require -o.
 
     Args:
         out: Output file: .mp4, .gif, .webp, or an image sequence such as out.####.png.
@@ -91,7 +91,9 @@ def visualize(
             compare=compare,
             tracks=tracks,
         )
-        previews.write_previews(load(run, device=device, video=video))
+        loaded = load(run, device=device, video=video)
+        previews.write_previews(loaded)
+        previews.update_dense_video(loaded)
         print_result(RunPaths(run).overlay)
         return
     trail = 12 if trail is None else trail

@@ -298,10 +298,10 @@ class OutputConfig:
     """Frame of the default query grid, as an index from 0 into the frames that are read."""
     chunk: Annotated[Int, Field(ge=16, le=1 << 24)] = 8192
     """Number of points evaluated per batch. Lower it to save memory."""
-    render_side: Annotated[Int, Field(ge=16, le=1 << 14)] = 128
-    """Short side of the rendered color and depth videos in pixels."""
+    render_side: Annotated[Int, Field(ge=16, le=1 << 14)] = 1080
+    """Largest short side of the panels of `field.mp4`, which otherwise have the processing size."""
     render_frames: Annotated[Int, Field(ge=1, le=1 << 20)] = 60
-    """Maximum number of evenly spaced frames in the rendered color and depth videos."""
+    """Maximum number of evenly spaced frames in `field.mp4`."""
 
 
 @settings_section()

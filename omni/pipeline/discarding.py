@@ -90,6 +90,7 @@ def discard_unwanted(inputs: Inputs) -> None:
         log.info("removed the imported tracks of the earlier request: %s", paths.matches)
     if not request.dense and read_output_key(paths.dense):
         files.remove(paths.dense)
+        files.remove(paths.dense_video)
         log.info("removed the dense tracks of the earlier request: %s", paths.dense)
 
 

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from omni.pipeline.inputs import Inputs
-from omni.pipeline.outputs.previews import update_previews, write_plate
+from omni.pipeline.outputs.previews import update_dense_video, update_previews, write_plate
 from omni.pipeline.outputs.quality import log_quality, update_quality
 from omni.pipeline.outputs.track_files import write_dense_tracks, write_tracks
 from omni.pipeline.request import Command, Request
@@ -73,6 +73,8 @@ def run_stages(inputs: Inputs, preprocessing: Preprocessing) -> Run:
     if "dense tracks" in stages:
         with progress.show("dense tracks"):
             write_dense_tracks(run, request)
+            if request.previews:
+                update_dense_video(run, inputs.video)
     log_quality(quality)
     return run
 

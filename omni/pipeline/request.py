@@ -44,7 +44,7 @@ LAYOUT_OPTIONS = "matches_size", "matches_order", "matches_frames"
 IMPORT_OPTIONS = "tracker", "matches", *LAYOUT_OPTIONS
 """Options that select the imported tracks."""
 
-DENSE_OPTIONS = "frame", "every", "grid", "label", "all_arrays"
+DENSE_OPTIONS = "frame", "every", "grid", "label", "all_arrays", "compress"
 """Options that only qualify `dense`."""
 
 _EXCLUDED_OPTIONS = {
@@ -96,7 +96,7 @@ class Request:
         matches_frames: Source frames that the file covers, such as 0-49 or 0-98x2 (default: the
             frame numbers in the file, or else the processed frames).
         dense: Also write the track of every pixel of the first frame to dense.npz in the run
-            folder. `omni export --dense` has more options.
+            folder, and show them in dense.mp4. `omni export --dense` has more options.
         frame: With --dense, the frame numbers whose pixels are tracked (default: the first frame).
         every: With --dense, track the pixels of every Nth processed frame, starting at --frame.
         grid: With --dense, track only every Nth pixel of each row and column.
@@ -104,6 +104,8 @@ class Request:
             binary --masks or the first --object.
         all_arrays: With --dense, also write the probabilities and error ellipses, and sigma in
             single precision: 29 bytes per position instead of 11.
+        compress: With --dense, round the positions to 1/64 px and sigma to within 7 percent, and
+            compress the .npz file to about a third. numpy.load still reads it.
     """
 
     headings: ClassVar[Mapping[str, tuple[str, ...]]] = {
@@ -122,17 +124,18 @@ class Request:
     queries: Annotated["Queries", options.QueriesFile] = None
     points: options.Points = ()
     previews: Annotated[bool, FlagCreatePairsOff, arg(help_behavior_hint="")] = True
-    tracker: Annotated["TrackerFunction | str | None", options.TrackerName] = None
-    matches: Annotated["Matches", Path | None] = None
-    matches_size: options.FrameSize = None
-    matches_order: Literal["ntxy", "ntyx", "tnxy", "tnyx"] | None = None
-    matches_frames: options.FrameRange = ""
     dense: bool = False
     frame: options.FrameNumbers = ()
     every: int | None = None
     grid: int | None = None
     label: int | None = None
     all_arrays: bool = False
+    compress: bool = False
+    tracker: Annotated["TrackerFunction | str | None", options.TrackerName] = None
+    matches: Annotated["Matches", Path | None] = None
+    matches_size: options.FrameSize = None
+    matches_order: Literal["ntxy", "ntyx", "tnxy", "tnyx"] | None = None
+    matches_frames: options.FrameRange = ""
 
     @property
     def given(self) -> dict[str, Any]:

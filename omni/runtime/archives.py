@@ -3,7 +3,7 @@
 import math
 import struct
 import zipfile
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import numpy as np
@@ -11,7 +11,7 @@ import numpy as np
 from omni.errors import OmniError, wrap_errors
 from omni.runtime.memory import available_memory, require_memory
 
-__all__ = ["read_arrays", "require_arrays"]
+__all__ = ["read_arrays", "require_arrays", "stream_rows"]
 
 _BLOCK_BYTES = 1 << 22
 
@@ -73,6 +73,23 @@ def read_arrays(
                     arrays[name] = array
     require_arrays(path, arrays, required)
     return arrays
+
+
+def stream_rows(path: Path, name: str, count: int) -> Iterator[np.ndarray]:
+    """Yield an array of an `.npz` file of omni in blocks of `count` rows, even if it is compressed.
+
+    Raises:
+        OmniError: The file is unreadable, or lacks the array.
+    """
+    with (
+        wrap_errors(f"{path} is damaged", "delete it, and run the command again"),
+        zipfile.ZipFile(path) as archive,
+        archive.open(f"{name}.npy") as file,
+    ):
+        np.lib.format.read_magic(file)
+        (_, *shape), _, dtype = np.lib.format.read_array_header_1_0(file)
+        while block := file.read(count * math.prod(shape) * dtype.itemsize):
+            yield np.frombuffer(block, dtype).reshape(-1, *shape)
 
 
 def require_arrays(path: Path | str, arrays: dict[str, np.ndarray], names: Sequence[str]) -> None:

@@ -15,8 +15,10 @@ from typing import Any, TypeVar, cast
 
 import numba
 import numpy as np
+from numba.core import event
 from numba.core.compiler_lock import global_compiler_lock
 
+from omni.runtime.compilation import COMPILATION
 from omni.runtime.forking import PerProcess
 from omni.runtime.tasks import ThreadExecutor
 from omni.runtime.threads import count_cores
@@ -38,6 +40,17 @@ if hasattr(os, "register_at_fork"):
         after_in_parent=global_compiler_lock.release,
         after_in_child=global_compiler_lock.release,
     )
+
+
+class _CompilationListener(event.Listener):
+    def on_start(self, _: event.Event) -> None:
+        COMPILATION.start()
+
+    def on_end(self, _: event.Event) -> None:
+        COMPILATION.stop()
+
+
+event.register("numba:compile", _CompilationListener())  # not sent for a cached kernel
 
 
 def kernel(function: _Function) -> _Function:

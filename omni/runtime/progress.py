@@ -16,6 +16,7 @@ from typing import Any, TypeVar
 
 from tqdm import tqdm
 
+from omni.runtime.compilation import COMPILATION
 from omni.runtime.forking import ForkSafeLock
 from omni.runtime.periodic import call_periodically
 
@@ -43,6 +44,8 @@ LOG_INTERVAL_SECONDS = 20.0
 FIRST_LOG_INTERVAL_SECONDS = 5.0
 """Shorter minimum time before the first line of a new bar, which announces the task."""
 REFRESH_INTERVAL_SECONDS = 0.5
+STALE_SECONDS = 15.0
+"""Time without progress after which an estimate is dropped, unless an item takes about as long."""
 
 _STAGE_FORMAT = "{desc:<16} |{bar}| {elapsed}{postfix}"
 
@@ -80,13 +83,14 @@ class _Step(tqdm):
         self.is_open = True
         self.postfix = None
         self._count_lock = ForkSafeLock()
-        self._opened_at = time.monotonic()
+        self._opened_at = COMPILATION.read_working_time()
         self._updated_at = self._opened_at
 
     def update(self, n: float | None = 1) -> None:
         with self._count_lock:
             self.n += n or 0
-            self._updated_at = time.monotonic()
+            if n:
+                self._updated_at = COMPILATION.read_working_time()
         super().update(n)
 
     def close(self) -> None:
@@ -98,7 +102,9 @@ class _Step(tqdm):
         text = f"{done} of {self.total} {self.unit}" if self.total else f"{done} {self.unit}"
         if self.total and self.initial < done < self.total:
             seconds_per_item = (self._updated_at - self._opened_at) / (done - self.initial)
-            text += f" ({tqdm.format_interval(seconds_per_item * (self.total - done))} left)"
+            waited = COMPILATION.read_working_time() - self._updated_at
+            if waited < max(STALE_SECONDS, 3 * seconds_per_item):
+                text += f" ({tqdm.format_interval(seconds_per_item * (self.total - done))} left)"
         if self.postfix:
             text += f", {self.postfix}"
         return text if self.desc == self.unit else f"{self.desc}: {text}"
@@ -122,12 +128,16 @@ class _StageStatus:
         if steps := self._list_open_steps():
             oldest = steps[0]
             bar.n = min(1, oldest.n / oldest.total) if oldest.total else 0
-        bar.set_postfix_str(", ".join(step.describe() for step in steps))
+        bar.set_postfix_str(", ".join(self._describe()))
 
     def write_line(self) -> None:
         elapsed = tqdm.format_interval(time.monotonic() - self._started_at)
-        steps = "".join(f", {step.describe()}" for step in self._list_open_steps())
+        steps = "".join(f", {text}" for text in self._describe())
         log.info("%s: %s so far%s", self.label, elapsed, steps)
+
+    def _describe(self) -> list[str]:
+        steps = [step.describe() for step in self._list_open_steps()]
+        return ["compiling kernels", *steps] if COMPILATION.is_running else steps
 
     def _list_open_steps(self) -> list[_Step]:
         """List the two oldest. More would not fit on a line."""

@@ -34,8 +34,8 @@ class RunPaths:
         mask_logits: Cached output of SAM 2.
         clicked_masks: Cached masks of the objects that the run was given as clicks.
         overlay: Video with the tracks drawn on it.
-        color_video: Color rendered from the field.
-        depth_video: Pseudo-depth rendered from the field.
+        field_video: Video of the frames beside the color and depth that the field renders.
+        dense_video: Video of the dense tracks.
         outcome: Result of the run's batch job.
         log: Log of the run's batch job.
         predictions: Folder of the tracks predicted for a benchmark.
@@ -67,8 +67,8 @@ class RunPaths:
         self.mask_logits = folder / "followed.npz"
         self.clicked_masks = folder / "clicks.npz"
         self.overlay = folder / "overlay.mp4"
-        self.color_video = folder / "color.mp4"
-        self.depth_video = folder / "depth.mp4"
+        self.field_video = folder / "field.mp4"
+        self.dense_video = folder / "dense.mp4"
         self.outcome = folder / "outcome.json"
         self.log = folder / "log.txt"
         self.predictions = folder / "predictions"

@@ -40,6 +40,7 @@ class _HeldOutErrors(_Record):
     median: float
     within_1px: float
     within_3px: float = 1
+    decrease: float = 0
     window: int = 0
 
 
@@ -50,7 +51,7 @@ class _StageReport(_Record):
     peak_memory_mb: float
     held_out: list[_HeldOutErrors] = []
     windows: list[Annotated[list[int], Field(min_length=2, max_length=2)]] = []
-    reliable: float = 0
+    shares: dict[str, float] = {}
     frames: dict[str, float] = {}
     summary: list[str] = []
     warnings: list[str] = []

@@ -16,6 +16,7 @@ from werkzeug.wrappers import Request, Response
 from omni.errors import OmniError
 from omni.storage.layout import RunPaths
 from omni.viewer.discovery import find_runs
+from omni.viewer.poster import read_poster
 
 if TYPE_CHECKING:
     from omni.viewer.api import RunApi
@@ -47,7 +48,7 @@ _READ_ROUTES = (
 """Routes that query a run."""
 _WRITE_ROUTES = ("edit", "draw", "select", "save")
 """Routes that write files, and are only open to trusted requests."""
-ROUTES = (*_STATIC_FILES, "markup", "runs", *_READ_ROUTES, *_WRITE_ROUTES)
+ROUTES = (*_STATIC_FILES, "markup", "runs", "poster", *_READ_ROUTES, *_WRITE_ROUTES)
 """All routes that the viewer serves."""
 
 _MAX_REQUEST_BYTES = 64 * 2**20
@@ -126,6 +127,8 @@ class Application:
             return _json_response({"runs": list(runs)})
         if (name := request.args["run"]) not in runs:
             raise OmniError(f"unknown run {name!r:.100}: choose one from the list of runs")
+        if route == "poster":
+            return Response(read_poster(runs[name]), mimetype="image/jpeg")
         if route in _WRITE_ROUTES and not _is_same_origin_post(request):
             return _error_response("only the viewer's own page may change a run", 403)
         with self._open_lock:

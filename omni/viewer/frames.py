@@ -1,14 +1,18 @@
 """Video frames for display in the viewer."""
 
-from functools import cached_property
+import threading
+from collections.abc import Iterator
+from contextlib import suppress
+from itertools import islice
 from pathlib import Path
 
+import av
 import numpy as np
 from PIL import Image
 
 from omni.errors import OmniError
 from omni.io.images.encoding import decode_image, encode_image
-from omni.io.video.source import open_video
+from omni.io.video.previews import read_preview
 from omni.storage.layout import RunPaths
 from omni.storage.store import Store
 
@@ -24,7 +28,7 @@ def encode_jpeg(image: np.ndarray) -> bytes:
 
 
 class DisplayFrames:
-    """The frames of a run, cached as JPEG.
+    """The frames of a run, decoded as far as they are needed, and cached as JPEG.
 
     Frames come from the run's full-size `plate.mp4` if it exists, and otherwise from the store.
 
@@ -36,6 +40,9 @@ class DisplayFrames:
     def __init__(self, folder: Path, store: Store):
         self._video_path = RunPaths(folder).plate
         self._store = store
+        self._jpegs: list[bytes] = []
+        self._remaining = self._encode_frames()
+        self._lock = threading.Lock()
 
     def check_index(self, index: int) -> None:
         """Raise `OmniError` unless `index` is a valid zero-based frame index."""
@@ -45,6 +52,11 @@ class DisplayFrames:
     def get_jpeg(self, index: int) -> bytes:
         """Return a frame as JPEG. It may be smaller than the video; the browser scales it."""
         self.check_index(index)
+        with self._lock:
+            # Reading past the last frame closes the file.
+            self._jpegs += islice(self._remaining, max(0, index + 2 - len(self._jpegs)))
+        if index >= len(self._jpegs):
+            raise OmniError(f"{self._video_path} is damaged: delete it, and reload the viewer")
         return self._jpegs[index]
 
     def get_array(self, index: int) -> np.ndarray:
@@ -52,16 +64,22 @@ class DisplayFrames:
         image = Image.fromarray(decode_image(self.get_jpeg(index), "RGB"))
         return np.array(image.resize(self._store.video_size[::-1]))
 
-    @cached_property
-    def _jpegs(self) -> list[bytes]:
+    def _encode_frames(self) -> Iterator[bytes]:
         store = self._store
         region = store.region
-        video = open_video(self._video_path) if self._video_path.is_file() else None
         frames = iter(store.frames)
-        if video is not None and len(video) == store.num_frames:
-            frames = iter(video)
+        if self._has_plate():
+            frames = read_preview(self._video_path)
         elif region.extent != region.video or region.scale > 1:
             frames = map(store.to_video_size, frames)
         # Remove the padding that H.264 requires for odd frame sizes.
         height, width = store.video_size
-        return [encode_jpeg(frame[:height, :width]) for frame in frames]
+        return (encode_jpeg(frame[:height, :width]) for frame in frames)
+
+    def _has_plate(self) -> bool:
+        with (
+            suppress(OSError, av.FFmpegError),
+            av.open(str(self._video_path), format="mp4") as video,
+        ):
+            return [stream.frames for stream in video.streams.video] == [self._store.num_frames]
+        return False

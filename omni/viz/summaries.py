@@ -1,6 +1,8 @@
-"""Log the training progress and results of a run to TensorBoard."""
+"""Log the training progress and results of a run to TensorBoard.
 
-from collections.abc import Iterator
+TensorBoard sorts by name, so the tags are chosen to put the animations and the losses first.
+"""
+
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -16,16 +18,13 @@ from omni.field.model.volume import activate
 from omni.field.motion import MotionField
 from omni.field.training.trainer import Trainer
 from omni.geometry.coords import normalize, pixel_centers, processing_size, rescale
-from omni.io.tracks.api import Tracks
+from omni.io.video.previews import read_preview
 from omni.runtime.hashing import digest
-from omni.runtime.memory import release_pages
-from omni.runtime.tasks import raise_if_canceled
 from omni.runtime.threads import map_on_device
 from omni.storage.codec import decode_flow
 from omni.storage.store import Store
 from omni.viz.images import depth_to_image, error_to_image, flow_to_image, side_by_side
 from omni.viz.tensorboard_log import TensorBoardWriter, format_yaml_block
-from omni.viz.tracks import draw_tracks
 
 __all__ = ["Summaries", "draw_depth_slice", "format_summary_table"]
 
@@ -40,11 +39,6 @@ SLICE_SIDE_PX = 512
 
 CHECKER_SIZE_PX = 8
 """Side of the squares that show through the transparent parts of a slice."""
-
-
-MAX_ANIMATED_TRACKS = 400
-"""Number of tracks beyond which the animation shows a subset."""
-
 
 DEPTH_EXTENT = 0.5
 """Length of the depth range in the 3D view, relative to the short side. Depth is not metric."""
@@ -117,25 +111,22 @@ class Summaries:
             "field/surface", vertices.reshape(-1, 3), rendered.reshape(-1, 3), step
         )
 
-    def log_tracks(self, step: int, store: Store, tracks: Tracks) -> None:
-        """Log an animation of tracks."""
-        stride = -(-len(tracks.tracks) // MAX_ANIMATED_TRACKS)
-        subset = tracks.subset(slice(None, None, stride))
-        drawn = draw_tracks(_iter_frames(store), subset)
-        self.writer.add_animation(
-            "tracks/animation", drawn, store.num_frames, step, store.timeline.playback_fps
-        )
+    def log_video(self, step: int, path: Path, store: Store) -> None:
+        """Log one of the run's preview videos as an animation."""
+        tag = f"animation/{path.stem}"
+        fps = store.timeline.playback_fps
+        self.writer.add_animation(tag, read_preview(path), store.num_frames, step, fps)
 
     def log_results(self, step: int, report: dict[str, Any], quality: dict[str, Any]) -> None:
         """Log the settings and final scores of a run, and its quality record unless it is empty."""
         stages = report.get("stages", {})
-        scores = {"final/seconds": sum(record["seconds"] for record in stages.values())}
+        scores = {"result/seconds": sum(record["seconds"] for record in stages.values())}
         if windows := stages.get("fit", {}).get("held_out"):
-            scores["final/held_out_median_px"] = max(errors["median"] for errors in windows)
-            scores["final/held_out_within_1px"] = min(errors["within_1px"] for errors in windows)
+            scores["result/held_out_median_px"] = max(errors["median"] for errors in windows)
+            scores["result/held_out_within_1px"] = min(errors["within_1px"] for errors in windows)
         if quality:
-            scores["final/reliable"] = quality.get("reliable", 0)
-            scores["final/warnings"] = len(quality.get("warnings", ()))
+            scores |= {f"result/{name}": share for name, share in quality["shares"].items()}
+            scores["result/warnings"] = len(quality.get("warnings", ()))
             self._log_quality(step, quality)
         # The dashboard averages the runs of one name, which a copied or moved folder would share.
         settings = flatten_settings(self.config)
@@ -145,13 +136,12 @@ class Summaries:
         self.writer.add_text("run/summary", format_summary_table(report), step)
 
     def _log_quality(self, step: int, quality: dict[str, Any]) -> None:
-        """Log the summary and the reliable fractions in a report's stage `quality`."""
+        """Log the summary and each frame's tracked share in a report's stage `quality`."""
         lines = [f"- {line}" for line in quality.get("summary", [])]
         self.writer.add_text("quality/summary", "\n".join(lines), step)
         rows = [f"| {frame} | {value:.0%} |" for frame, value in quality.get("frames", {}).items()]
-        table = ["| frame | reliable |", "|---|---|", *rows]
-        self.writer.add_text("quality/frames", "\n".join(table), step)
-        self.writer.add_scalars({"quality/reliable": quality.get("reliable", 0)}, step)
+        table = ["| frame | tracked |", "|---|---|", *rows]
+        self.writer.add_text("quality/tracked by frame", "\n".join(table), step)
 
 
 def format_summary_table(report: dict[str, Any]) -> str:
@@ -188,14 +178,6 @@ def _draw_flow_comparison(
     panels = [flow_to_image(measured, limit), flow_to_image(rendered, limit)]
     first, second = store.timeline.numbers[pairs[k]]
     return side_by_side(panels, [f"measured {first:g} to {second:g}", "field"])
-
-
-def _iter_frames(store: Store) -> Iterator[np.ndarray]:
-    """Yield the stored frames without keeping them in memory."""
-    for frame in store.frames:
-        raise_if_canceled()
-        yield frame
-        release_pages([store.frames])
 
 
 def _resize(image: np.ndarray, size: tuple[int, int]) -> np.ndarray:

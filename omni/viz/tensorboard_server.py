@@ -6,20 +6,24 @@ import io
 import logging
 import os
 import socket
+import tempfile
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
 from tensorboard import program
 
 from omni.errors import OmniError
+from omni.storage.layout import RunPaths
 from omni.storage.lock import is_locked
+from omni.storage.store import Store
 from omni.viz.tensorboard_log import has_event_files
 
 __all__ = ["serve_tensorboard"]
 
 
 def serve_tensorboard(run: Path | str, port: int = 6006, host: str = "127.0.0.1") -> None:
-    """Start TensorBoard, print its URL, and block until Ctrl-C.
+    """Start TensorBoard, print the URL of its Tracks tab, and block until Ctrl-C.
 
     Args:
         run: Run folder, or a folder that contains runs.
@@ -34,9 +38,32 @@ def serve_tensorboard(run: Path | str, port: int = 6006, host: str = "127.0.0.1"
     _check_address(host, port)
     # Silence the startup messages, which would bury the URL.
     logging.disable(logging.INFO)
+    with _name_after_clip(folder.resolve()) as logs, contextlib.suppress(KeyboardInterrupt):
+        url = f"{_launch(logs, host, port)}#omni_tracks"
+        print(f"Serving TensorBoard for {run} at {url} (press Ctrl-C to stop)", flush=True)
+        while True:
+            time.sleep(1)  # Ctrl-C cannot interrupt an indefinite wait on Windows
+
+
+@contextlib.contextmanager
+def _name_after_clip(folder: Path) -> Iterator[Path]:
+    """Yield a folder in which TensorBoard finds a single run under the name of its video."""
+    paths = RunPaths(folder)
+    with tempfile.TemporaryDirectory(prefix="omni-board-") as parent:
+        try:
+            clip = Path(Store.open(folder).manifest["source"]["name"])
+            Path(parent, clip.stem).symlink_to(paths.tensorboard, target_is_directory=True)
+            logs = Path(parent)
+        except (OmniError, KeyError, OSError):  # a folder of runs, or a system without links
+            logs = folder
+        yield logs
+
+
+def _launch(logs: Path, host: str, port: int) -> str:
+    """Start TensorBoard in a thread, and return its URL."""
     board = program.TensorBoard()
     board.configure(
-        logdir=str(folder.resolve()),
+        logdir=str(logs),
         port=port,
         host=host,
         # The default of 10 images per tag is too few to follow training.
@@ -47,13 +74,7 @@ def serve_tensorboard(run: Path | str, port: int = 6006, host: str = "127.0.0.1"
     # Hide TensorBoard's notice about its fast loader, which mentions a flag
     # that this command does not have.
     with contextlib.redirect_stderr(io.StringIO()):
-        url = board.launch()
-    print(f"Serving TensorBoard for {run} at {url} (press Ctrl-C to stop)", flush=True)
-    try:
-        while True:
-            time.sleep(1)  # Ctrl-C cannot interrupt an indefinite wait on Windows
-    except KeyboardInterrupt:
-        pass
+        return str(board.launch())
 
 
 def _check_address(host: str, port: int) -> None:

@@ -41,6 +41,9 @@ _MAX_TRAIL_SPACINGS = 2.5
 _MAX_SIGMA_FRACTION = 0.25
 """Occluded points whose sigma exceeds this fraction of the short side are not drawn."""
 
+_MIN_CAMERA_STEP_PX = 0.3
+"""Motion of the camera below which trails are not warped, which would blur them."""
+
 _FixedPoints = tuple[np.ndarray, np.ndarray]
 """Fixed-point coordinates (N, 2) and an (N,) mask of the valid points."""
 
@@ -90,6 +93,7 @@ def draw_tracks(
     trail: int = 12,
     colors: np.ndarray | None = None,
     numbered: bool = False,
+    camera: np.ndarray | None = None,
 ) -> Iterator[np.ndarray]:
     """Draw anti-aliased tracks with fading trails on copies of the frames.
 
@@ -104,6 +108,8 @@ def draw_tracks(
             disables trails.
         colors: (N, 3) or (T, N, 3) uint8 RGB colors. Defaults to `track_colors`.
         numbered: Label each visible point with its track index.
+        camera: (T, 2, 3) affine maps from each frame to any one frame, in pixels of the tracks.
+            Trails then stay on the scene, so that only what moves through it has one.
 
     Yields:
         T annotated uint8 RGB frames.
@@ -117,7 +123,7 @@ def draw_tracks(
         _check_length(len(frames), num_frames)
     if colors is None:
         colors = track_colors(tracks.query_points, tracks.size)
-    return _render_overlay(frames, tracks, trail, np.asarray(colors), numbered)
+    return _render_overlay(frames, tracks, trail, np.asarray(colors), numbered, camera)
 
 
 def _check_length(actual: int, expected: int) -> None:
@@ -134,6 +140,7 @@ def _render_overlay(
     trail: int,
     colors: np.ndarray,
     numbered: bool,
+    camera: np.ndarray | None,
 ) -> Iterator[np.ndarray]:
     """Yield the annotated frames for `draw_tracks`.
 
@@ -161,6 +168,10 @@ def _render_overlay(
         if layer is None or previous is None:
             layer = np.zeros((*size, 4), np.uint8)
         elif trail > 0:
+            if camera is not None:
+                layer, previous = _follow_camera(
+                    layer, previous, camera[t - 1 : t + 1], tracks.size
+                )
             visible = tracks.visible[:, t - 1] & tracks.visible[:, t]
             # Truncated, not rounded: rounding would never bring a small value down to 0.
             fade_rate = max(
@@ -177,6 +188,20 @@ def _render_overlay(
         previous = current
         count = t + 1
     _check_length(count, num_frames)
+
+
+def _follow_camera(
+    layer: np.ndarray, positions: _FixedPoints, maps: np.ndarray, video_size: tuple[int, int]
+) -> tuple[np.ndarray, _FixedPoints]:
+    """Move trails and their ends to the next frame, given the camera maps (2, 2, 3) of both."""
+    height, width = layer.shape[:2]
+    step = cv2.invertAffineTransform(maps[1]) @ np.vstack([maps[0], (0, 0, 1)])
+    step[:, 2] *= height / video_size[0]
+    if (np.abs(step - np.eye(2, 3)) @ (width, height, 1)).max() < _MIN_CAMERA_STEP_PX:
+        return layer, positions
+    points, valid = positions
+    moved = np.rint(points @ step[:, :2].T + step[:, 2] * (1 << _SUBPIXEL_BITS)).astype(np.int64)
+    return cv2.warpAffine(layer, step, (width, height)), (moved, valid)
 
 
 def _measure_relative_speed(

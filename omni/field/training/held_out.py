@@ -25,7 +25,8 @@ def evaluate_held_out(reader: FieldReader, tracks: LongTracks) -> dict[str, floa
 
     Returns:
         The `median` and `mean` error in processing pixels, and the fractions `within_1px`,
-        `within_3px` and `outliers`. Empty if no track has a confident position to compare with.
+        `within_3px`, at a 256 px short side, and `outliers`. Empty if no track has a confident
+        position to compare with.
     """
     size = reader.field.size
     query_frames = tracks.compute_weights(size).argmax(1)
@@ -47,7 +48,7 @@ def evaluate_held_out(reader: FieldReader, tracks: LongTracks) -> dict[str, floa
         "median": float(error.median()),
         "mean": float(error.mean()),
         "within_1px": float((error < 1).float().mean()),
-        "within_3px": float((error < 3).float().mean()),
+        "within_3px": float((error < 3 * tolerance_scale(size)).float().mean()),
         "outliers": float(is_outlier.float().mean()),
     }
 
@@ -55,12 +56,15 @@ def evaluate_held_out(reader: FieldReader, tracks: LongTracks) -> dict[str, floa
 def read_held_out_errors(checkpoint: Path, key: str) -> list[dict[str, float]]:
     """Return the last evaluation of each window that has one, with the index as `window`.
 
-    That of a finished window includes the frames between its key frames.
+    That of a finished window includes the frames between its key frames. `decrease` is the
+    fraction by which the median error has fallen since the evaluation before.
     """
     errors = []
     for state in read_windows(checkpoint, key):
         if state and state["history"]:
             latest = state["history"][-1] | state.get("held_out", {})
             metrics = {name: value for name, value in latest.items() if name != "step"}
-            errors.append({"window": state["window"], **metrics})
+            medians = [entry["median"] + 1e-6 for entry in state["history"][-2:]]
+            decrease = 1 - medians[-1] / medians[0]
+            errors.append({"window": state["window"], **metrics, "decrease": decrease})
     return errors

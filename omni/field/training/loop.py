@@ -156,6 +156,11 @@ class TrainingLoop(Generic[_Sampler]):
         """Whether the loss diverged too often; the last good state is kept as the result."""
         return self.rollbacks > MAX_ROLLBACKS
 
+    @property
+    def _evaluation_interval(self) -> int:
+        """Steps between evaluations. It takes two to tell whether the error still falls."""
+        return min(self.optim.evaluate_every, (self.steps + 1) // 2)
+
     def evaluate(self) -> dict[str, float]:
         """Return metrics of the current model, which include `median` if there are any."""
         return {}
@@ -181,7 +186,7 @@ class TrainingLoop(Generic[_Sampler]):
         if self.step % LOG_INTERVAL_STEPS == 0:
             self._report_scalars(terms)
 
-        if self.step % self.optim.evaluate_every == 0 or self.step == self.steps:
+        if self.step % self._evaluation_interval == 0 or self.step == self.steps:
             metrics = self.evaluate()
             if not self._all_finite(metrics):
                 self._roll_back()
@@ -202,7 +207,7 @@ class TrainingLoop(Generic[_Sampler]):
     def _record_metrics(self, metrics: dict[str, float], bar: tqdm) -> None:
         """Add an evaluation to the history, and show it in the summaries and the progress bar."""
         self.history.append({"step": self.step, **metrics})
-        self.on_scalars(self.step, {f"held_out/{name}": value for name, value in metrics.items()})
+        self.on_scalars(self.step, {f"validation/{name}": value for name, value in metrics.items()})
         bar.set_postfix(held_out=f"{metrics['median']:.2f}px", refresh=False)
 
     def train_step(self) -> dict[str, Tensor] | None:
@@ -237,7 +242,7 @@ class TrainingLoop(Generic[_Sampler]):
 
     def _should_synchronize(self) -> bool:
         """Return whether to check for skipped updates now, which would stall a GPU."""
-        intervals = LOG_INTERVAL_STEPS, self.optim.evaluate_every, self.steps
+        intervals = LOG_INTERVAL_STEPS, self._evaluation_interval, self.steps
         is_report_due = any((self.step + 1) % interval == 0 for interval in intervals)
         return self.device.type == "cpu" or is_report_due
 

@@ -61,8 +61,8 @@ class Tracks(TrackData):
 
         Args:
             path: Output file, such as `tracks.npz`, `tracks.csv` or `tracks.nk`.
-            **options: Any of `format`, `names`, `first_frame`, `fps`, `images`, `max_sigma` and
-                `visible_only`; see `omni.io.tracks.registry.save_tracks`.
+            **options: Any of `format`, `names`, `first_frame`, `fps`, `images`, `max_sigma`,
+                `visible_only` and `compress`; see `omni.io.tracks.registry.save_tracks`.
 
         Raises:
             OmniError: The format is unknown or lacks its library, the file cannot be written, or

@@ -383,7 +383,7 @@ def _timeline_arrays(timeline: Timeline) -> dict[str, np.ndarray]:
     return {
         "times": timeline.times,
         "frame_numbers": timeline.numbers,
-        "positions": timeline.positions,
+        "source_indices": timeline.positions,
         "seconds": timeline.seconds,
         "names": timeline.names,
         "fps": np.array(timeline.fps),
@@ -401,7 +401,7 @@ def read_timeline(path: Path | str, data: dict[str, np.ndarray], count: int) -> 
     if len(fps) != 1 or not (np.isnan(fps[0]) or 0 < fps[0] < 1e6):
         raise OmniError(f"{path}: fps must be a positive number, not {short_repr(fps.tolist())}")
     defaults = _timeline_arrays(Timeline.uniform(count, float(fps[0])))
-    keys = ("times", "frame_numbers", "positions", "seconds", "names")
+    keys = ("times", "frame_numbers", "source_indices", "seconds", "names")
     columns = [data.get(name, defaults[name]) for name in keys]
     if any(array.shape != (count,) for array in columns):
         raise OmniError(f"{path}: {', '.join(keys)} must have one entry for each time ({count})")

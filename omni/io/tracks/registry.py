@@ -15,6 +15,7 @@ from pydantic import AliasPath, BaseModel, Field, ValidationError
 from omni.errors import OmniError, reject_options
 from omni.geometry.timeline import Timeline
 from omni.io.tracks.data import TrackData
+from omni.io.tracks.npz import write_compressed
 from omni.io.tracks.shape_of_motion import match_exported_files
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.files import atomic_path, make_folder, read_json, reject_folder
@@ -88,6 +89,8 @@ class Format:
         """Check whether an option of `save_tracks` affects files of this format."""
         if option == "visible_only":
             return self.is_long_table
+        if option == "compress":
+            return self.name == "npz"
         return option not in _UNSUPPORTED_OPTIONS.get(self.name, ())
 
     @validate_arguments
@@ -287,6 +290,7 @@ def save_tracks(
     images: Path | str | None = None,
     max_sigma: float | None = None,
     visible_only: bool = False,
+    compress: bool = False,
 ) -> None:
     """Export tracks, replacing any existing file atomically.
 
@@ -301,6 +305,7 @@ def save_tracks(
         images: Folder with one image per video frame, whose file names the export refers to.
         max_sigma: Mark positions with a larger uncertainty, in pixels, as not visible.
         visible_only: Omit the rows of positions that are not visible (`.csv` and `.parquet`).
+        compress: Round the positions to 1/64 px and sigma to within 7%, and deflate (`.npz`).
 
     Raises:
         OmniError: The format is unknown, lacks its library, or does not support an option or the
@@ -317,8 +322,9 @@ def save_tracks(
         first_frame=first_frame,
         images=images,
         visible_only=visible_only,
+        compress=compress,
     )
-    write = file_format.writer()
+    write = write_compressed if compress else file_format.writer()
     if names is None:  # naming millions of dense tracks is slow
         names = default_track_names(tracks) if file_format.supports("names") else []
     elif len(names) != len(tracks.tracks):

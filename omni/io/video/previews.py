@@ -1,19 +1,20 @@
-"""Write rendered previews as a video, an animated image or a PNG sequence."""
+"""Write previews as a video, an animated image or a PNG sequence, and read the videos."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
+import av
 import imageio.v3 as iio
 import numpy as np
 
-from omni.errors import OmniError
+from omni.errors import OmniError, wrap_errors
 from omni.io.images.encoding import write_png
 from omni.io.images.numbering import format_frame_path, warn_about_leftovers
 from omni.io.video.writing import write_video
 from omni.runtime.files import atomic_path, make_folder
 from omni.runtime.progress import progress_bar, with_progress
 
-__all__ = ["check_preview_path", "write_preview"]
+__all__ = ["check_preview_path", "read_preview", "write_preview"]
 
 
 def check_preview_path(path: Path) -> None:
@@ -27,6 +28,20 @@ def check_preview_path(path: Path) -> None:
         raise OmniError(
             f"unsupported preview output {path}: use .mp4, .gif, .webp or NAME.####.png"
         )
+
+
+def read_preview(path: Path) -> Iterator[np.ndarray]:
+    """Yield the (h, w, 3) uint8 RGB frames of an `.mp4` file that omni wrote, as they are decoded.
+
+    Raises:
+        OmniError: The file is unreadable.
+    """
+    with (
+        wrap_errors(f"{path} is damaged", "delete it, and write it again with `omni visualize`"),
+        av.open(str(path), format="mp4") as video,
+    ):
+        for frame in video.decode(video=0):
+            yield frame.to_ndarray(format="rgb24")
 
 
 def write_preview(

@@ -103,8 +103,8 @@ def warn_about_outdated_outputs(run: Run, inputs: Inputs) -> None:
         (paths.tracks, TRACKS, "optimize"),
         (paths.dense, DENSE, "optimize"),
         (paths.overlay, PREVIEWS, "visualize"),
-        (paths.color_video, PREVIEWS, "optimize" if request.previews else "visualize"),
-        (paths.depth_video, PREVIEWS, "optimize" if request.previews else "visualize"),
+        (paths.field_video, PREVIEWS, "optimize" if request.previews else "visualize"),
+        (paths.dense_video, DENSE, "optimize" if request.previews else "visualize"),
     ]
     knows_queries = inputs.points is not None or not {"queries", "points"} & request.given.keys()
     for path, stage, command in outputs:

@@ -16,7 +16,7 @@ from omni.io.video.cache import cache_frames
 from omni.io.video.previews import write_preview
 from omni.io.video.source import VideoSource
 from omni.io.video.writing import write_video
-from omni.pipeline.outputs.covering import cover_video, cover_with_long_tracks
+from omni.pipeline.outputs.covering import cover_video, cover_with_long_tracks, join_neighbors
 from omni.pipeline.outputs.keys import OutputKey, hash_output, read_key
 from omni.pipeline.outputs.logs import update_logs
 from omni.pipeline.run import Run
@@ -25,14 +25,16 @@ from omni.runtime.tasks import raise_if_canceled
 from omni.runtime.threads import count_threads, run_tasks
 from omni.storage.lock import lock_run
 from omni.storage.report import record_output, record_stage
-from omni.storage.stage import PREVIEWS
+from omni.storage.stage import DENSE, PREVIEWS
 from omni.tracking.grid import choose_grid_stride
-from omni.viz.field_videos import render_videos
+from omni.viz.dense import draw_dense_tracks
+from omni.viz.field_video import render_field_video
 from omni.viz.tracks import draw_tracks
 
 __all__ = [
     "read_display_frames",
     "select_drawn_tracks",
+    "update_dense_video",
     "update_previews",
     "write_plate",
     "write_previews",
@@ -53,7 +55,7 @@ log = logging.getLogger(__name__)
 def write_previews(
     run: Run, video: VideoSource | None = None, file: Path | None = None, has_plate: bool = False
 ) -> None:
-    """Write `overlay.mp4`, TensorBoard logs and, for a fitted run, color and depth videos.
+    """Write `overlay.mp4`, TensorBoard logs and, for a fitted run, `field.mp4`.
 
     Args:
         run: The run.
@@ -81,6 +83,7 @@ def write_previews(
                 _write_files(run, cached, tracks, has_plate)
         for path in filter(Path.is_file, _list_videos(run, video)):
             record_output(path, str(key))
+        update_logs(run)
 
 
 def update_previews(
@@ -95,10 +98,29 @@ def update_previews(
             run.folder,
             file,
         )
-    elif all(read_key(path) == key for path in _list_videos(run, video)) and update_logs(run):
+    elif all(read_key(path) == key for path in _list_videos(run, video)):
         log.info("the previews are up to date")
     else:
         write_previews(run, video, file, has_plate)
+
+
+def update_dense_video(run: Run, video: VideoSource | None = None) -> None:
+    """Draw the run's `dense.npz`, if it has one, in `dense.mp4` and in TensorBoard.
+
+    Raises:
+        OmniError: The run is locked or not writable, or the tracks are damaged.
+    """
+    paths = run.paths
+    store = run.store
+    key = read_key(paths.dense)
+    if key.stage != hash_output(run, DENSE).stage or read_key(paths.dense_video) == key:
+        return
+    with lock_run(run.folder), record_stage(run.folder, "dense_video"):
+        frames = _until_canceled(read_display_frames(run, video))
+        drawn = draw_dense_tracks(frames, paths.dense, store.video_size, store.num_frames)
+        write_preview(paths.dense_video, drawn, store.timeline.playback_fps, store.timeline.numbers)
+        record_output(paths.dense_video, str(key))
+        update_logs(run)
 
 
 def write_plate(run: Run, video: VideoSource) -> None:
@@ -120,7 +142,7 @@ def _list_videos(run: Run, video: VideoSource | None) -> list[Path]:
     if video is not None:
         videos.append(run.paths.plate)
     if run.fitted:
-        videos += [run.paths.color_video, run.paths.depth_video]
+        videos.append(run.paths.field_video)
     return videos
 
 
@@ -131,16 +153,17 @@ def _write_files(run: Run, video: VideoSource | None, tracks: Tracks, has_plate:
     fitted = run.fitted
     fps = store.timeline.playback_fps
     frames = read_display_frames(run, video)
+    camera = run.scene.camera.maps_to(0, store.region.corner, store.region.extent)
 
     def write_overlay() -> None:
-        overlay = draw_tracks(_until_canceled(frames), tracks)
+        overlay = draw_tracks(_until_canceled(frames), tracks, camera=camera)
         write_preview(run.paths.overlay, overlay, fps, store.timeline.numbers)
 
-    def write_field_videos() -> None:
+    def write_field_video() -> None:
         if fitted:
-            render_videos(fitted.field, store, output.render_side, output.render_frames)
+            render_field_video(fitted.field, store, output.render_side, output.render_frames)
 
-    tasks = [write_overlay, partial(update_logs, run, tracks), write_field_videos]
+    tasks = [write_overlay, write_field_video]
     if video is not None and not has_plate:
         tasks.append(partial(write_plate, run, video))
     list(run_tasks(call, tasks, min(len(tasks), count_threads())))
@@ -222,7 +245,7 @@ def _compute_overlay_tracks(
     is_alike = config.output.source == "fused" and config.sampling.tracker == "full"
     if reuse and is_alike and not run.edits.track_edits:
         return cover_with_long_tracks(run, step * spacing, initial)
-    return cover_video(run, step * spacing, initial)
+    return join_neighbors(cover_video(run, step * spacing, initial), initial)
 
 
 def read_display_frames(run: Run, video: VideoSource | None = None) -> Iterable[np.ndarray]:

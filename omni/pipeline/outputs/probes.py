@@ -75,6 +75,11 @@ class Probes:
     claimed: np.ndarray
     contradicted: np.ndarray
 
+    @property
+    def starts(self) -> np.ndarray:
+        """(N,) frames of the queries."""
+        return np.rint(self.tracks.query_points[:, 0]).astype(int)
+
 
 def place_probes(store: Store, usable: np.ndarray, grid: np.ndarray) -> np.ndarray:
     """Return queries (N, 3) on each object and the background, in the `usable` frames (T,).

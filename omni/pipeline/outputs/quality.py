@@ -11,9 +11,9 @@ from typing import Any
 
 import numpy as np
 
-from omni.config import OutputConfig
+from omni.config import OptimConfig, OutputConfig
 from omni.geometry.bilinear import sample_colors
-from omni.geometry.coords import REFERENCE_SIDE_PX, pixel_centers
+from omni.geometry.coords import REFERENCE_SIDE_PX, pixel_centers, tolerance_scale
 from omni.io.tracks.api import Tracks
 from omni.pipeline.outputs.keys import OutputKey, hash_output
 from omni.pipeline.outputs.probes import (
@@ -22,6 +22,13 @@ from omni.pipeline.outputs.probes import (
     measure_areas,
     place_probes,
     place_small_object_probes,
+)
+from omni.pipeline.outputs.shares import (
+    States,
+    classify,
+    find_last_frames,
+    is_lost_in_view,
+    measure_drifting_area,
 )
 from omni.pipeline.run import Run
 from omni.runtime.progress import progress_bar
@@ -55,13 +62,19 @@ MIN_WRONG_SMALL_OBJECTS = 2
 MIN_FRAME_CORRELATION = 0.5
 """Correlation of a frame with a warped neighbor below which the flow has only fitted noise."""
 
-MIN_FITTED_FRACTION = 0.8
-"""Fraction of the held-out positions that a converged field reproduces within 3 px."""
+MAX_DRIFTING_AREA = 0.1
+"""Share of the background that may be plain and move without evidence."""
+
+MIN_FITTED_FRACTION = 0.9
+"""Fraction of the held-out positions within 3 px from which a longer fit has little to gain."""
+
+MIN_DECREASE = 0.05
+"""Relative decrease of the held-out error between two evaluations from which it still falls."""
 
 SMALL_OBJECT_PX = 48
 """Side of a square with the area of an object that gains from a higher resolution."""
 
-MAX_LISTED = 6
+MAX_LISTED = 9
 """Number of objects, frame ranges or cuts that the summary names."""
 
 
@@ -150,69 +163,90 @@ def summarize_quality(
     faults = {"blank": run.scene.blank_frames, "damaged": store.damaged_frames}
     usable = ~(faults["blank"] | faults["damaged"])
     unmatched = _find_unmatched(run, usable)
-    frames = _rate_frames(probes) * (usable & ~unmatched)
-    objects = _count_fates(probes, store, usable)
+    states = classify(probes, store)
+    last_frames = find_last_frames(probes, store, usable)
+    at_end = States(*(mask[np.arange(len(mask)), last_frames] for mask in states))
+    shares = _count_shares(at_end, ~at_end.out_of_frame)
+    objects = _describe_objects(probes, store, at_end, last_frames)
+    frames = _rate_frames(probes, states, store) * (usable & ~unmatched)
+
     fit = run.report.get("stages", {}).get("fit", {}) if run.fitted else {}
-    converged, verdict = _judge_fit(fit, store)
-    remedies = dict(_find_problems(run, objects, faults, unmatched))
+    remedies = dict(_find_untracked_areas(run, probes, last_frames))
+    remedies.update(_find_problems(run, objects, faults, unmatched))
     remedies.update(_judge_small_objects(run, *small_objects))
-    if converged is False:
-        remedies[verdict] = _suggest_for_fit(run, fit.get("diverged", False))
-    headline = f"{frames.mean():.0%} of the visible positions match their query's appearance"
-    if not usable.all():
-        headline += ", counting blank and damaged frames as none"
+    remedies.update(_judge_fit(run, fit))
+
     lines = [
-        headline,
+        f"{_format_shares(shares)}, of the points that are in the frame at the end",
         *_state_facts(objects, store),
-        *([verdict] if verdict and verdict not in remedies else []),
+        *_describe_fit(fit, store),
     ]
     for warning, remedy in remedies.items():
         lines += [v for v in (f"warning: {warning}", f"suggestion: {remedy}") if v not in lines]
     numbers = np.rint(store.timeline.numbers).astype(int)
     return {
-        "reliable": round(float(frames.mean()), 3),
+        "shares": shares,
         "warnings": list(remedies),
         "suggestion": "; ".join(dict.fromkeys(remedies.values())) or None,
         "frames": dict(zip(map(str, numbers), frames.round(3).tolist(), strict=True)),
         "objects": {str(label): fate for label, fate in objects.items()},
         **{f"{name}_frames": numbers[mask].tolist() for name, mask in faults.items()},
         "small_objects": dict(zip(("contradicted", "tracked"), small_objects, strict=True)),
-        "converged": converged,
         "summary": lines,
     }
 
 
-def _rate_frames(probes: Probes) -> np.ndarray:
-    """Return the fraction (T,) of the positions reported as visible that are not contradicted."""
-    visible = probes.claimed & probes.tracks.visible
-    count = visible.sum(0)
-    good = (visible & ~probes.contradicted).sum(0)
-    judged = np.flatnonzero(count)
-    if not len(judged):
-        return np.zeros(len(count))
-    return np.interp(np.arange(len(count)), judged, good[judged] / count[judged])
+def _rate_frames(probes: Probes, states: States, store: Store) -> np.ndarray:
+    """Return the tracked share (T,) of the points that are in each frame."""
+    in_frame = ~states.out_of_frame & (store.shots == store.shots[probes.starts, None])
+    return states.tracked.sum(0) / in_frame.sum(0).clip(1)
 
 
-def _count_fates(probes: Probes, store: Store, usable: np.ndarray) -> dict[int, dict[str, float]]:
-    """Return by label the fractions of the points in each state at the end, and of wrong tracks."""
-    tracks = probes.tracks
-    frames = np.arange(store.num_frames)
-    starts = np.rint(tracks.query_points[:, :1]).astype(int)
-    in_shot = store.shots == store.shots[starts]
-    ends = (frames * (usable & in_shot)).max(1)
-    rows = np.arange(len(starts))
-    visible = tracks.visible[rows, ends]
-    left = ~store.region.contains(tracks.tracks[rows, ends])
-    states = {
-        "visible": visible,
-        "left_frame": left & ~visible,
-        "hidden_or_lost": ~visible & ~left,
-        "contradicted": _find_wrong_tracks(probes.claimed, probes.contradicted),
-    }
+def _count_shares(at_end: States, rows: np.ndarray) -> dict[str, float]:
+    """Return the share of some points (N,) in each state within the frame, given masks (N,)."""
     return {
-        label: {k: round(float(v[probes.labels == label].mean()), 3) for k, v in states.items()}
-        for label in np.unique(probes.labels).tolist()
+        name: round(float(getattr(at_end, name)[rows].sum() / max(1, rows.sum())), 3)
+        for name in ("tracked", "uncertain", "hidden_or_lost")
     }
+
+
+def _format_shares(shares: dict[str, float]) -> str:
+    names = [name for name in States._fields if name in shares]
+    return ", ".join(f"{shares[name]:.0%} {name.replace('_', ' ')}" for name in names)
+
+
+def _describe_objects(
+    probes: Probes, store: Store, at_end: States, last_frames: np.ndarray
+) -> dict[int, dict[str, float]]:
+    """Return by label the shares of the states and of wrong tracks, and the frame of the states."""
+    is_wrong = _find_wrong_tracks(probes.claimed, probes.contradicted)
+    objects = {}
+    for label in np.unique(probes.labels).tolist():
+        rows = probes.labels == label
+        objects[label] = _count_shares(at_end, rows) | {
+            "out_of_frame": round(float(at_end.out_of_frame[rows].mean()), 3),
+            "contradicted": round(float(is_wrong[rows].mean()), 3),
+            "frame": round(store.timeline.numbers[last_frames[rows].max()]),
+        }
+    return objects
+
+
+def _find_untracked_areas(
+    run: Run, probes: Probes, last_frames: np.ndarray
+) -> Iterator[tuple[str, str]]:
+    """Yield a warning with its remedy for each lost object, and for a drifting background."""
+    for label in sorted(set(probes.labels.tolist()) - {0}):
+        if is_lost_in_view(probes, run.store, label, last_frames[probes.labels == label].max()):
+            warning = f"{_name(label)} is in plain view, but most of its points are not"
+            yield warning, _suggest_for_tracks(run, [label])
+
+    share = measure_drifting_area(probes, run.scene, last_frames)
+    if share > MAX_DRIFTING_AREA:
+        remedy = _suggest_for_tracks(run, [])
+        if run.store.masks is None and not run.store.tracks_objects:
+            remedy = "keep static surfaces still with --set objects.provider=sam2"
+        area = f"a plain area, {share:.0%} of the background,"
+        yield f"{area} moves without evidence, as a table does under shadows", remedy
 
 
 def _find_wrong_tracks(claimed: np.ndarray, contradicted: np.ndarray) -> np.ndarray:
@@ -232,10 +266,7 @@ def _judge_small_objects(run: Run, wrong: int, count: int) -> Iterator[tuple[str
 
 def _state_facts(objects: dict[int, dict[str, float]], store: Store) -> Iterator[str]:
     for label, fate in list(objects.items())[:MAX_LISTED]:
-        yield (
-            f"{_name(label)} at the end: {fate['visible']:.0%} visible, {fate['left_frame']:.0%} "
-            f"out of frame, {fate['hidden_or_lost']:.0%} hidden or lost"
-        )
+        yield f"{_name(label)} in frame {fate['frame']}: {_format_shares(fate)}"
     if len(objects) > MAX_LISTED:
         yield f"{len(objects) - MAX_LISTED} more objects are in report.json"
     if cuts := store.meta("frames")["cuts"]:
@@ -330,32 +361,27 @@ def _join(items: list[str]) -> str:
     return f"{listed} and {rest} more" if rest > 0 else listed
 
 
-def _judge_fit(fit: dict[str, Any], store: Store) -> tuple[bool | None, str]:
-    """Return whether the fit in a report converged, or None if unknown, and a line that says so."""
-    if fit.get("diverged"):
-        return False, "the fit diverged and stopped early"
-    if not fit.get("held_out"):
-        return None, "the fit has no held-out tracks to check its convergence" if fit else ""
-    worst = min(fit["held_out"], key=lambda errors: errors.get("within_3px", 1))
-    fraction = worst.get("within_3px", 1)
-    where = ""
-    windows = fit.get("windows", [])
-    if len(windows) > 1:
-        first, last = windows[worst.get("window", 0) % len(windows)]
-        frames = np.arange(store.num_frames)[first : last + 1].tolist()
-        where = f" in its worst window, frames {store.timeline.format_frames(frames)}"
-    converged = fraction >= MIN_FITTED_FRACTION
-    return converged, (
-        f"the fit {'converged' if converged else 'did not converge'}: {fraction:.0%} of the "
-        f"held-out positions are within {3 / store.region.scale:.2g} px{where}"
-    )
+def _describe_fit(fit: dict[str, Any], store: Store) -> Iterator[str]:
+    """Yield a line on the fit in a report. A disagreement may as well be the long tracks' fault."""
+    if windows := fit.get("held_out"):
+        fraction = np.mean([errors.get("within_3px", 1) for errors in windows])
+        tolerance = 3 * tolerance_scale(store.size) / store.region.scale
+        yield f"the field is within {tolerance:.2g} px of {fraction:.0%} of the held-out positions"
 
 
-def _suggest_for_fit(run: Run, diverged: bool) -> str:
+def _judge_fit(run: Run, fit: dict[str, Any]) -> Iterator[tuple[str, str]]:
+    """Yield a warning with its remedy if the fit in a report has ended too early."""
     optim = run.config.optim
-    if diverged:
-        return f"lower the learning rate with --set optim.lr_bijection={optim.lr_bijection / 10:g}"
-    return f"fit longer with --set optim.steps={4 * optim.steps}"
+    if fit.get("diverged"):
+        setting = f"optim.lr_bijection={optim.lr_bijection / 10:g}"
+        yield "the fit diverged and stopped early", f"lower the learning rate with --set {setting}"
+    elif any(
+        errors.get("decrease", 0) > MIN_DECREASE
+        and errors.get("within_3px", 1) < MIN_FITTED_FRACTION
+        for errors in fit.get("held_out", ())
+    ):
+        setting = f"optim.steps={max(4 * optim.steps, OptimConfig().steps)}"
+        yield "the fit ended while its error was still falling", f"fit longer with --set {setting}"
 
 
 def _suggest_for_tracks(run: Run, labels: list[int]) -> str:
@@ -368,5 +394,4 @@ def _suggest_for_tracks(run: Run, labels: list[int]) -> str:
     areas = measure_areas(store).max(0)[[label for label in labels if label]]
     if min(store.region.extent) >= 1.5 * side and (areas < SMALL_OBJECT_PX**2).any():
         return f"the object is small: try --set data.resolution={round(1.5 * side)}"
-    tracker = "" if run.paths.matches.is_file() else ", or try --tracker bootstapir"
-    return f"check and pin the tracks that matter in `omni view`{tracker}"
+    return "check and pin the tracks that matter in `omni view`"

@@ -64,5 +64,5 @@ def write_dense_tracks(run: Run, request: Request) -> None:
     frames = list(map(run.store.timeline.index, request.frame))
     stride = request.grid or 1
     grid = place_grid(run, stride, frame=frames or None, every=request.every, label=request.label)
-    export_dense(run, path, grid, all_arrays=request.all_arrays)
+    export_dense(run, path, grid, all_arrays=request.all_arrays, compress=request.compress)
     record_tracks(run, path, DENSE, key)

@@ -5,7 +5,7 @@ import { byId, traceCircle, tracePolyline } from "./dom.js";
 import { affineMatrix, clamp, distance, errorEllipse, isInFrame } from "./geometry.js";
 import { toVideoLength } from "./viewport.js";
 
-const MARKER_RADIUS_PX = 2.4;
+export const MARKER_RADIUS_PX = 2.4;
 const SELECTION_RADIUS_PX = 6;
 const UNSELECTED_OPACITY = 0.35;
 const MAX_SPACING_TRACKS = 200; // bounds the quadratic search in minSpacing

@@ -24,6 +24,7 @@ export async function openPane(pane, preferredSource) {
   const { notice } = pane;
   const isCurrent = () => pane.notice === notice && (pane === state || pane === state.comparison);
   try {
+    await showPoster(pane);
     const info = await getJson("info", {}, pane);
     if (!isCurrent()) return false;
     Object.assign(pane, { info, images: new FrameCache(pane.run), notice: null });
@@ -33,6 +34,14 @@ export async function openPane(pane, preferredSource) {
     if (isCurrent()) setNotice(pane, "error", error.message);
     return false;
   }
+}
+
+/** Show a run's first frame behind the notice, before the server gets busy with opening the run. */
+async function showPoster(pane) {
+  const poster = paneElement(pane, ".poster");
+  poster.hidden = true;
+  poster.src = `./poster?${new URLSearchParams({ run: pane.run })}`;
+  poster.hidden = await poster.decode().then(() => false, () => true);
 }
 
 /** List a pane's sources in the toolbar, and use the preferred one or else the run's default. */

@@ -10,6 +10,7 @@ import { filterTracks } from "./display.js";
 import { byId, hasCommandKey } from "./dom.js";
 import { boxBetween, clampToFrame, distance, isInFrame } from "./geometry.js";
 import { layerEditor } from "./layer_editor.js";
+import { MARKER_RADIUS_PX } from "./markers.js";
 import { paneAtEvent } from "./panes.js";
 import { showPosition } from "./playback.js";
 import { listTracks, trackPoints } from "./queries.js";
@@ -101,17 +102,17 @@ function onPointerUp() {
 
 /** Return the listed track that a pane displays at a point, if there is one. */
 function pickUserTrack(pane, point) {
-  const picked = pickTrack(pane, pane.userTracks, point);
+  const picked = pickTrack(pane, pane.userTracks, point, PICK_RADIUS_PX);
   if (!picked || pane === state) return picked;
   return state.userTracks.find((track) => findComparedTrack(track) === picked);
 }
 
 /** Return the displayed track nearest to a point, or null if none is within reach. */
-function pickTrack(pane, tracks, mainPoint) {
+function pickTrack(pane, tracks, mainPoint, radiusPx) {
   if (!state.showMarkers) return null;
   const point = mapPoint(mainPoint, state, pane);
   let nearest = null;
-  let minDistance = toVideoLength(PICK_RADIUS_PX, pane);
+  let minDistance = toVideoLength(radiusPx, pane);
   for (const track of filterTracks(tracks, pane)) {
     const sample = track.at(pane.frame);
     if (distance(sample, point) < minDistance && (sample.visible || byId("show-occluded").checked)) {
@@ -124,7 +125,8 @@ function pickTrack(pane, tracks, mainPoint) {
 
 function selectOrTrack(point, append, pane) {
   if (!isInFrame(point, state.info)) return;
-  const track = pane === state && pickTrack(state, state.storedTracks, point);
+  // The stored tracks are so dense that any wider reach would snap every click to their grid.
+  const track = pane === state && pickTrack(state, state.storedTracks, point, MARKER_RADIUS_PX);
   if (track) listTracks([track], { append });
   else trackPoints([point], { pane, append });
 }

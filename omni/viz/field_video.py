@@ -1,25 +1,25 @@
-"""Render the color and depth of a fitted field as videos."""
+"""Render the color and depth of a fitted field beside the frames, as a video."""
 
 import numpy as np
 
 from omni.field.motion import MotionField
-from omni.geometry.coords import processing_size
+from omni.geometry.coords import processing_size, resize_frame
 from omni.runtime.progress import progress_bar
 from omni.runtime.tasks import raise_if_canceled
 from omni.storage.layout import RunPaths
 from omni.storage.store import Store
-from omni.viz.images import depth_to_image
+from omni.viz.images import depth_to_image, side_by_side
 
-__all__ = ["render_videos"]
+__all__ = ["render_field_video"]
 
 
-def render_videos(field: MotionField, store: Store, side: int, max_frames: int) -> None:
-    """Write `color.mp4` and `depth.mp4` into the run folder.
+def render_field_video(field: MotionField, store: Store, side: int, max_frames: int) -> None:
+    """Write `field.mp4` into the run folder.
 
     Args:
         field: Fitted field. Frames that it does not cover are black.
         store: Preprocessed data of the run.
-        side: Short side of the rendered frames in pixels.
+        side: Largest short side of a panel in pixels.
         max_frames: Maximum number of evenly spaced frames to render.
 
     Raises:
@@ -48,7 +48,9 @@ def render_videos(field: MotionField, store: Store, side: int, max_frames: int) 
             bar.update()
 
     rate = store.timeline.playback_fps / step
-    write_video(RunPaths(store.run).color_video, iter(colors), rate)
     # Stack the frames so that they share one color scale.
     depth_images = depth_to_image(np.concatenate(depths)).reshape(len(depths), *colors[0].shape)
-    write_video(RunPaths(store.run).depth_video, iter(depth_images), rate)
+    frames = (resize_frame(np.asarray(store.frames[time]), size) for time in times)
+    rows = zip(frames, colors, depth_images, strict=True)
+    labeled = (side_by_side(row, ["frame", "rendered", "depth (near is bright)"]) for row in rows)
+    write_video(RunPaths(store.run).field_video, labeled, rate, fast=True)

@@ -1,0 +1,129 @@
+"""Count which shares of the probes are tracked, uncertain, and hidden or lost.
+
+Shapes: N points, T frames. `_PX` constants apply at a 256 px short side.
+"""
+
+from typing import NamedTuple
+
+import cv2
+import numpy as np
+import torch
+
+from omni.correspondences.scene.analysis import SceneAnalysis
+from omni.geometry.coords import length, tolerance_scale
+from omni.geometry.subsampling import evenly_spaced_indices
+from omni.pipeline.outputs.probes import Probes, measure_areas
+from omni.storage.store import Store
+from omni.tracking.extrapolation import TextureSupport
+
+__all__ = ["States", "classify", "find_last_frames", "is_lost_in_view", "measure_drifting_area"]
+
+MAX_TRACKED_SIGMA_PX = 4.0
+"""Sigma beyond which a visible position is uncertain."""
+
+MIN_SHOWN_AREA = 0.7
+"""Area of an object, relative to its median, from which a frame shows enough of it."""
+
+NUM_COMPARED_FRAMES = 9
+"""Number of late frames in which the outline of an object is compared with its first one."""
+
+MIN_SAME_OUTLINE_IOU = 0.8
+"""IoU of two outlines, up to a similarity, from which an object shows the same side."""
+
+MIN_ROUND_IOU = 0.85
+"""IoU of an outline with all of its rotations from which it says nothing about the side."""
+
+MIN_DRIFT_PX = 2.0
+"""Sigma from which a point of a plain area counts as drifting."""
+
+
+class States(NamedTuple):
+    """Masks (N, T), of which exactly one holds for each position."""
+
+    tracked: np.ndarray
+    uncertain: np.ndarray
+    hidden_or_lost: np.ndarray
+    out_of_frame: np.ndarray
+
+
+def classify(probes: Probes, store: Store) -> States:
+    """Return the states. A visible position is uncertain if it is imprecise or contradicted."""
+    tracks = probes.tracks
+    is_precise = _scale_sigma(probes, store) <= MAX_TRACKED_SIGMA_PX
+    tracked = tracks.visible & is_precise & ~probes.contradicted
+    is_outside = ~tracks.visible & ~store.region.contains(tracks.tracks)
+    return States(tracked, tracks.visible & ~tracked, ~tracks.visible & ~is_outside, is_outside)
+
+
+def find_last_frames(probes: Probes, store: Store, usable: np.ndarray) -> np.ndarray:
+    """Return the last usable frame (N,) of each point's shot that shows most of its object."""
+    areas = measure_areas(store)
+    is_judged = usable & (store.shots == store.shots[probes.starts, None])
+    for label in set(probes.labels.tolist()) - {0}:
+        area = areas[:, label]
+        is_judged[probes.labels == label] &= area >= MIN_SHOWN_AREA * np.median(area[area > 0])
+    return np.maximum((np.arange(store.num_frames) * is_judged).max(1), probes.starts)
+
+
+def is_lost_in_view(probes: Probes, store: Store, label: int, last: int) -> bool:
+    """Return whether an object shows the side on which its points started, but not most of them.
+
+    That must hold in most of the second half of its frames, which end at `last`.
+    """
+    assert store.labels is not None
+    rows = probes.labels == label
+    start = probes.starts[rows].min()
+    first_views = [_normalize(store.labels[start] == label, angle) for angle in range(0, 360, 10)]
+    if min(_measure_iou(first_views[0], view) for view in first_views) >= MIN_ROUND_IOU:
+        return False  # a ball may have turned its points away
+
+    late = np.arange((start + last + 1) // 2, last + 1)
+    is_lost = []
+    for t in late[evenly_spaced_indices(len(late), NUM_COMPARED_FRAMES)]:
+        outline = _normalize(store.labels[t] == label, 0)
+        if max(_measure_iou(outline, view) for view in first_views) >= MIN_SAME_OUTLINE_IOU:
+            is_seen = probes.tracks.visible[rows, t] & ~probes.contradicted[rows, t]
+            is_lost.append(is_seen.mean() < 0.5)
+    return sum(is_lost) > max(1, len(is_lost) / 2)
+
+
+def measure_drifting_area(probes: Probes, scene: SceneAnalysis, last_frames: np.ndarray) -> float:
+    """Return the share of the background that is plain, and has moved without evidence.
+
+    The textured points around it would be such evidence, because they share its parallax.
+    """
+    store = scene.store
+    tracks = probes.tracks
+    rows = np.flatnonzero(probes.labels == 0)
+    rows = rows[tracks.visible[rows, last_frames[rows]]]
+    starts = probes.starts[rows]
+    origins = store.region.query_positions(tracks.query_points[rows])
+    is_plain = TextureSupport(scene).measure(starts, torch.tensor(origins)).plainness.numpy() > 0.5
+    cells = rows, last_frames[rows]
+    is_drifting = is_plain & (_scale_sigma(probes, store)[cells] > MIN_DRIFT_PX)
+    travel = length(store.region.to_processing(tracks.tracks[cells]) - origins)
+
+    shares = [0.0]
+    for t in np.unique(starts[~is_plain]):
+        camera_travel = np.median(travel[(starts == t) & ~is_plain])
+        shares.append((is_drifting & (travel > 2 * camera_travel))[starts == t].mean())
+    return float(max(shares))
+
+
+def _scale_sigma(probes: Probes, store: Store) -> np.ndarray:
+    return probes.tracks.sigma * (store.region.scale / tolerance_scale(store.size))
+
+
+def _normalize(mask: np.ndarray, degrees: float) -> np.ndarray:
+    """Center a mask (h, w) in a small image, at a fixed area and turned by an angle."""
+    side = 96
+    moments = cv2.moments(mask.view(np.uint8))
+    area = max(1, moments["m00"])
+    center = moments["m10"] / area, moments["m01"] / area
+    matrix = cv2.getRotationMatrix2D(center, degrees, side / 3 / np.sqrt(area))
+    matrix[:, 2] += side / 2 - np.array(center)
+    return cv2.warpAffine(mask.view(np.uint8), matrix, (side, side)) > 0
+
+
+def _measure_iou(first: np.ndarray, second: np.ndarray) -> float:
+    return float((first & second).sum() / max(1, (first | second).sum()))
