@@ -43,6 +43,12 @@ MIN_CONTESTED_CONTINUITY = 0.7
 CHANGE_GRAY_LEVELS = 12
 """Difference between two reduced frames beyond which a pixel has changed."""
 
+OTHER_GRAY_LEVELS = 48
+"""Difference beyond which it shows another surface."""
+
+MIN_VACATED_FRACTION = 0.3
+"""Fraction of a part's place that must do so for a while, for the skipped frames to be visited."""
+
 MAX_CHANGED_FRACTION = 0.01
 """Fraction of the pixels in and around a part that may change while it rests in plain view."""
 
@@ -156,11 +162,21 @@ class _Follower:
 
     def rests(self, t: int) -> bool:
         """Return whether a frame shows the part and its surroundings as its latest mask does."""
-        latest = self.history.latest
-        before = resize_frame(self._segmenter.frames[latest.t], latest.mask.shape)
-        after = resize_frame(self._segmenter.frames[t], latest.mask.shape)
-        has_changed = cv2.absdiff(before, after).max(-1) > CHANGE_GRAY_LEVELS
-        return fraction_inside(dilate_square(latest.mask, 1), has_changed) <= MAX_CHANGED_FRACTION
+        surroundings = dilate_square(self.history.latest.mask, 1)
+        return self._measure_change(t, surroundings, CHANGE_GRAY_LEVELS) <= MAX_CHANGED_FRACTION
+
+    def has_vacated(self, t: int, mask: np.ndarray) -> bool:
+        """Return whether a skipped frame shows something else where it seems to have stayed."""
+        kept = mask & self.history.latest.mask
+        frames = range(t, self.last_seen, 1 if t < self.last_seen else -1)
+        at_end, *skipped = (self._measure_change(s, kept, OTHER_GRAY_LEVELS) for s in frames)
+        return max(skipped) > at_end + MIN_VACATED_FRACTION
+
+    def _measure_change(self, t: int, area: np.ndarray, tolerance: int) -> float:
+        """Return the part of an area (r, c) that differs from the frame of the latest mask."""
+        before = resize_frame(self._segmenter.frames[self.history.latest.t], area.shape)
+        after = resize_frame(self._segmenter.frames[t], area.shape)
+        return fraction_inside(area, cv2.absdiff(before, after).max(-1) > tolerance)
 
     def recall(self) -> list["Memory"]:
         """Return the memories of its anchor and of its latest mask, unless they are the same."""
@@ -239,6 +255,8 @@ def _needs_smaller_step(
     if not (can_split and follower.history.is_distinct):
         return False
     mask = claims[follower].mask
+    if follower.has_vacated(t, mask):  # two look-alikes may have swapped places
+        return True
     continuity = follower.measure_continuity(mask)
     others = taken | np.any([claim.mask for item, claim in claims.items() if item != follower], 0)
     if fraction_inside(mask, others) > MAX_CONTESTED_FRACTION:

@@ -56,6 +56,9 @@ body everywhere but at the shoulder."""
 MAX_APPENDAGE_FRACTION = 0.15
 """Relative area up to which any attached part joins another, as a wheel or a cap does."""
 
+MIN_SOLIDITY = 0.93
+"""Part of its convex hull that a part without limbs fills."""
+
 NUM_REGISTERED_FRAMES = 24
 """Number of frames in which the outline of a part is compared, to tell whether it is rigid."""
 
@@ -189,9 +192,19 @@ def _survey(
 
 
 def _is_rigid(label: int, frames: list[int], read: Callable[[int], np.ndarray]) -> bool:
-    """Return whether a part keeps its outline in the frames that show it."""
+    """Return whether a part keeps its outline, or has no limbs that it could bend."""
     rows = evenly_spaced_indices(len(frames), NUM_REGISTERED_FRAMES)
-    return register_masks(np.array([read(frames[row]) == label for row in rows])) is not None
+    masks = np.array([read(frames[row]) == label for row in rows])
+    # A hand may cover a cup in most frames, so its best views decide.
+    is_convex = np.quantile(list(map(_measure_solidity, masks)), 0.75) >= MIN_SOLIDITY
+    return bool(is_convex) or register_masks(masks) is not None
+
+
+def _measure_solidity(mask: np.ndarray) -> float:
+    """Return the part of its convex hull that a nonempty mask (r, c) fills."""
+    hull = np.zeros(mask.shape, np.uint8)
+    cv2.fillConvexPoly(hull, cv2.convexHull(cv2.findNonZero(mask.view(np.uint8))), (1,))
+    return fraction_inside(hull > 0, mask)
 
 
 def _are_near(first: np.ndarray, second: np.ndarray) -> bool:
