@@ -54,7 +54,7 @@ def test_optimize_recovers_the_known_motion(finished):
     assert np.median(np.abs(moved[inner] - [8, 4])) < 0.25
     assert tracks.visible[inner, 4].mean() > 0.8
     assert tracks.tracks.shape == (96, 8, 2)
-    for name in ("overlay.mp4", "color.mp4", "depth.mp4"):
+    for name in ("overlay.mp4", "field.mp4"):
         assert len(list(open_video(finished / name))) >= 4
     report = json.loads((finished / "report.json").read_text())
     stages = "preprocess long_tracks fit export quality visualize"
@@ -109,18 +109,17 @@ def test_board_serves_scalars_images_and_an_animation(finished):
     try:
         scalars = fetch(port, "scalars/tags")
         names = {name for run in json.loads(scalars).values() for name in run}
-        expected = {"loss/flow", "loss/photometric", "held_out/median", "lr/bijection"}
+        expected = {"loss/flow", "loss/photometric", "validation/median", "lr/bijection"}
         assert expected <= names
-        images = json.loads(fetch(port, "images/tags"))["tensorboard"]
+        clip = omni.load(finished).video.path.stem
+        images = json.loads(fetch(port, "images/tags"))[clip]
         assert {"field/reconstruction", "field/depth", "field/flow"} <= set(images)
-        query = urllib.parse.urlencode(
-            {"run": "tensorboard", "tag": "tracks/animation", "sample": 0}
-        )
+        query = urllib.parse.urlencode({"run": clip, "tag": "animation/overlay", "sample": 0})
         listing = json.loads(fetch(port, f"images/images?{query}"))
         key = urllib.parse.urlencode({"blob_key": listing[0]["query"].split("blob_key=")[1]})
         animation = Image.open(BytesIO(fetch(port, f"images/individualImage?{key}")))
         assert animation.n_frames > 1
-        texts = json.loads(fetch(port, "text/tags"))["tensorboard"]
+        texts = json.loads(fetch(port, "text/tags"))[clip]
         assert any("config" in name for name in texts)
     finally:
         server.terminate()

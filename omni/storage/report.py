@@ -40,7 +40,7 @@ class _HeldOutErrors(_Record):
     median: float
     within_1px: float
     within_3px: float = 1
-    decrease: float = 0
+    trend: float = 0
     window: int = 0
 
 

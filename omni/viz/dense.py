@@ -1,7 +1,7 @@
 """Draw dense tracks, so that every pixel keeps the color of its origin.
 
 The pixels form a mesh whose cells are filled, so a surface that grows gets no holes. What none of
-them covers, because it was hidden or outside the frame at the start, stays dark gray.
+them covers, because it was hidden or outside the frame at the start, stays gray.
 
 Shapes: R x C drawn pixels of the query frame, T frames, h x w image size.
 """
@@ -68,7 +68,7 @@ def draw_dense_tracks(
     for t, frame in enumerate(frames):
         xy = rescale(np.array(by_mesh_row[:, t]), size, image_size)
         release_pages([by_mesh_row])
-        layer = np.full((*image_size, 3), 90, np.uint8)
+        layer = np.full((*image_size, 3), 130, np.uint8)
         _fill_cells(layer, xy, colors, spacing, MAX_STRETCH * max(spacing, _measure_spacing(xy)))
         gray = cv2.cvtColor(resize_frame(frame, image_size), cv2.COLOR_RGB2GRAY)
         shading = cv2.convertScaleAbs(gray, alpha=0.7, beta=95)

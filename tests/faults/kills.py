@@ -37,7 +37,7 @@ SETTINGS = [
         "output.render_frames=4",
     )
 ]
-RESULTS = ["tracks.npz", "overlay.mp4", "color.mp4", "depth.mp4"]
+RESULTS = ["tracks.npz", "overlay.mp4", "field.mp4"]
 SIGNALS = ["SIGINT", "SIGTERM", "SIGUSR1"]
 
 

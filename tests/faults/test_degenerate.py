@@ -122,6 +122,6 @@ def test_a_degenerate_video_finishes_with_finite_output(name, tmp_path):
     query = tracks.query_points
     at_query = tracks.tracks[np.arange(len(query)), query[:, 0].astype(int)]
     np.testing.assert_allclose(at_query, query[:, :0:-1], atol=0.01)
-    for view in ("overlay.mp4", "color.mp4", "depth.mp4"):
+    for view in ("overlay.mp4", "field.mp4"):
         assert len(iio.imread(run.folder / view, plugin="pyav")) >= 1
     EXTRA_CHECKS.get(name, lambda run, tracks: None)(run, tracks)

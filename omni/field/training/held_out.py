@@ -56,15 +56,22 @@ def evaluate_held_out(reader: FieldReader, tracks: LongTracks) -> dict[str, floa
 def read_held_out_errors(checkpoint: Path, key: str) -> list[dict[str, float]]:
     """Return the last evaluation of each window that has one, with the index as `window`.
 
-    That of a finished window includes the frames between its key frames. `decrease` is the
-    fraction by which the median error has fallen since the evaluation before.
+    That of a finished window includes the frames between its key frames. `trend` is the latest
+    growth of `within_3px` per step, or 0 if the median error has not fallen with it.
     """
     errors = []
     for state in read_windows(checkpoint, key):
         if state and state["history"]:
             latest = state["history"][-1] | state.get("held_out", {})
             metrics = {name: value for name, value in latest.items() if name != "step"}
-            medians = [entry["median"] + 1e-6 for entry in state["history"][-2:]]
-            decrease = 1 - medians[-1] / medians[0]
-            errors.append({"window": state["window"], **metrics, "decrease": decrease})
+            trend = _measure_trend(state["history"][-2:][0], state["history"][-1])
+            errors.append({"window": state["window"], **metrics, "trend": trend})
     return errors
+
+
+def _measure_trend(before: dict[str, float], after: dict[str, float]) -> float:
+    # The median alone would not do: it always falls at the end, with the learning rate.
+    if after["median"] >= before["median"]:
+        return 0.0
+    growth = after.get("within_3px", 0) - before.get("within_3px", 0)
+    return growth / max(1, after["step"] - before["step"])

@@ -65,11 +65,9 @@ MIN_FRAME_CORRELATION = 0.5
 MAX_DRIFTING_AREA = 0.1
 """Share of the background that may be plain and move without evidence."""
 
-MIN_FITTED_FRACTION = 0.9
-"""Fraction of the held-out positions within 3 px from which a longer fit has little to gain."""
-
-MIN_DECREASE = 0.05
-"""Relative decrease of the held-out error between two evaluations from which it still falls."""
+MIN_TREND = 0.03 / 50
+"""Growth per step of the reproduced held-out positions from which a fit is still improving. That of
+a finished fit is noise, of up to a third of this."""
 
 SMALL_OBJECT_PX = 48
 """Side of a square with the area of an object that gains from a higher resolution."""
@@ -375,12 +373,11 @@ def _judge_fit(run: Run, fit: dict[str, Any]) -> Iterator[tuple[str, str]]:
     if fit.get("diverged"):
         setting = f"optim.lr_bijection={optim.lr_bijection / 10:g}"
         yield "the fit diverged and stopped early", f"lower the learning rate with --set {setting}"
-    elif any(
-        errors.get("decrease", 0) > MIN_DECREASE
-        and errors.get("within_3px", 1) < MIN_FITTED_FRACTION
-        for errors in fit.get("held_out", ())
-    ):
-        setting = f"optim.steps={max(4 * optim.steps, OptimConfig().steps)}"
+    elif np.mean([errors.get("trend", 0) for errors in fit.get("held_out") or [{}]]) > MIN_TREND:
+        default = OptimConfig()
+        setting = f"optim.steps={max(4 * optim.steps, default.steps)}"
+        if optim.warm_start_steps < default.warm_start_steps:
+            setting += f" --set optim.warm_start_steps={default.warm_start_steps}"
         yield "the fit ended while its error was still falling", f"fit longer with --set {setting}"
 
 

@@ -320,7 +320,7 @@ def test_a_worker_process_fits_the_same_windows(store, tmp_path, monkeypatch, ca
     assert all(f"window {k} of 3" in caplog.text for k in (1, 2, 3))
     for name in ("", "window-2", "window-3"):
         tags = EventAccumulator(str(tmp_path / "tensorboard" / name)).Reload().Tags()
-        assert "held_out/median" in {*tags["scalars"], *tags["tensors"]}
+        assert "validation/median" in {*tags["scalars"], *tags["tensors"]}
 
 
 DAMAGE = {

@@ -55,6 +55,7 @@ EXAMPLES = {
     "grid": ("--dense", "4"),
     "label": ("--dense --masks mask.png", "1"),
     "all_arrays": ("--dense", ""),
+    "compress": ("--dense", ""),
 }
 """For each option, the others that it needs, and a value."""
 
@@ -94,7 +95,7 @@ def read_arrays(run):
 
 def read_board():
     tags = EventAccumulator("run/tensorboard", purge_orphaned_data=False).Reload().Tags()
-    return {"tracks/animation", "quality/reliable"} & {*tags["images"], *tags["scalars"]}
+    return {"animation/overlay", "result/tracked"} & {*tags["images"], *tags["scalars"]}
 
 
 @pytest.fixture(scope="module")
@@ -431,15 +432,15 @@ def test_a_fit_is_repeated_if_other_windows_are_planned(monkeypatch):
 def test_tensorboard_shows_only_the_latest_fit_with_its_settings():
     main("fit run --set optim.steps=4".split())
     events = EventAccumulator("run/tensorboard", purge_orphaned_data=False).Reload()
-    assert "quality/reliable" not in events.Tags()["scalars"]
-    assert "tracks/animation" not in events.Tags()["images"]
+    assert "result/tracked" not in events.Tags()["scalars"]
+    assert "animation/overlay" not in events.Tags()["images"]
     shutil.rmtree("run/tensorboard")
     assert not update_logs(omni.load("run"))
     sh("optimize run")
     events = EventAccumulator("run/tensorboard", purge_orphaned_data=False).Reload()
     (content,) = events.PluginTagToContent("hparams").values()
     assert parse_session_start_info_plugin_data(content).hparams["optim.steps"].number_value == 4
-    shown = *events.Scalars("final/reliable"), *events.Images("tracks/animation")
+    shown = *events.Scalars("result/tracked"), *events.Images("animation/overlay")
     assert [event.step for event in shown] == [4, 4]
 
 

@@ -1,7 +1,7 @@
 """The quality summary states facts, and warns only on evidence of a fault."""
 
 import json
-import shutil
+import re
 
 import numpy as np
 import pytest
@@ -46,12 +46,12 @@ def assess(write_store, tmp_path, monkeypatch):
 
 def test_good_result_gives_no_warning(assess, caplog):
     log_quality(record := assess())
-    assert record["reliable"] == 1 and record["suggestion"] is None and not caplog.messages
+    assert record["shares"]["tracked"] == 1 and record["suggestion"] is None and not caplog.messages
 
 
 def test_a_background_that_flow_loses_for_good_is_reported(assess, caplog, tmp_path):
     log_quality(record := assess(broken=range(5, 12)))
-    assert record["objects"]["0"]["visible"] < 0.5 and "optical flow fails" in record["warnings"][0]
+    assert record["objects"]["0"]["tracked"] < 0.5 and "optical flow fails" in record["warnings"][0]
     assert json.loads((tmp_path / "report.json").read_text())["stages"]["quality"] == record
 
 
@@ -68,7 +68,7 @@ def test_points_that_stay_behind_warn_only_if_their_appearance_changes(assess, c
     assert not assess(labels=labels)["warnings"], "the mask may be wrong"
     log_quality(record := assess(labels=labels, painted=labels == 3))
     assert "100% on object 3" in caplog.text and "data.resolution" in record["suggestion"]
-    assert record["objects"]["5"]["visible"] == 1 and len(record["warnings"]) == 1
+    assert record["objects"]["5"]["tracked"] == 1 and len(record["warnings"]) == 1
 
 
 @pytest.mark.parametrize("has_masks", [True, False])
@@ -82,12 +82,13 @@ def test_true_tracks_do_not_warn_unless_an_object_is_left_behind(tmp_path, has_m
         np.float32(xy), visible, *[np.float32(visible)] * 3, queries, clip.size, run.store.timeline
     )
     record, ball = summarize_quality(run, tracks), clip.segmentation[*queries.astype(int).T] == 2
-    assert not record["warnings"] and record["suggestion"] is None and record["reliable"] > 0.97
+    assert not record["warnings"] and record["suggestion"] is None
     if has_masks:  # the ball turns, and rolls out of the frame
-        outside = ((xy[ball, -1] < 0) | (xy[ball, -1] > (96, 72))).any(1).mean()
         fate = record["objects"]["2"]
-        assert fate["visible"] == round(visible[ball, -1].mean(), 3) < 0.7
-        assert fate["left_frame"] == round(outside, 3)
+        end = ball, fate["frame"]
+        outside = ((xy[end] < 0) | (xy[end] > (96, 72))).any(1).mean()
+        assert fate["tracked"] + fate["uncertain"] == pytest.approx(visible[end].mean(), abs=0.002)
+        assert fate["out_of_frame"] == round(outside, 3)
     tracks.tracks[ball], tracks.visible[ball] = queries[ball, None, :0:-1], True
     assert "another appearance" in summarize_quality(run, tracks)["warnings"][0]
 
@@ -95,31 +96,46 @@ def test_true_tracks_do_not_warn_unless_an_object_is_left_behind(tmp_path, has_m
 def test_frames_of_noise_warn_although_their_flow_is_consistent(assess):
     record = assess(noise=range(9, 12))
     assert "optical flow fails in frames 1010-1012" in record["warnings"]
-    assert record["reliable"] == 0.75
+    assert np.mean([*record["frames"].values()]) == pytest.approx(0.75, abs=0.02)
 
 
 def test_a_black_video_is_not_tracked(assess, caplog):
     log_quality(record := assess(black=range(12)))
-    assert record["reliable"] == 0 and "blank frames: 1001-1012" in caplog.text
+    assert record["shares"]["tracked"] == 0 and "blank frames: 1001-1012" in caplog.text
 
 
 def test_blank_and_damaged_frames_are_named_and_count_as_untracked(assess, caplog):
     log_quality(record := assess(black=(0, 1), damaged=(8,)))
     assert record["blank_frames"] == [1001, 1002] and record["damaged_frames"] == [1009]
-    assert record["reliable"] == 0.75 and "damaged frames: 1009" in caplog.text
+    assert (
+        np.mean([*record["frames"].values()]) == pytest.approx(0.75, abs=0.02)
+        and "damaged frames: 1009" in caplog.text
+    )
 
 
-@pytest.mark.slow
-def test_fitted_run_reports_its_quality_and_convergence(plate_run, tmp_path):
-    record = plate_run.report["stages"]["quality"]
-    assert record["converged"] and record["reliable"] > 0.8 and not record["warnings"]
-    assert list(record["objects"]) == ["0", "1"]
-    tags = EventAccumulator(str(plate_run.paths.tensorboard)).Reload().Tags()
-    assert "quality/reliable" in tags["scalars"]
-    run = omni.load(shutil.copytree(plate_run.folder, tmp_path / "run"))
-    report = run.report
-    report["stages"]["fit"]["held_out"][0]["within_3px"] = 0.4
-    del report["stages"]["quality"]
-    run.paths.report.write_text(json.dumps(report))
-    record = update_quality(run)
-    assert record["converged"] is False and "optim.steps" in record["suggestion"]
+@pytest.mark.parametrize("is_ball", [False, True])
+def test_a_lost_object_in_plain_view_warns_unless_it_may_have_turned(assess, tmp_path, is_ball):
+    _, y, x = np.indices((12, 48, 64))
+    assess(labels=np.uint8(np.hypot(x - 30, (y - 24) * (1 if is_ball else 2)) < 16))
+    run = Run(tmp_path, Config(device="cpu")).unrefined()
+    tracks = run.tracks([(0, 48, x) for x in range(44, 76, 4)])
+    assert not summarize_quality(run, tracks)["warnings"]
+    tracks.visible[:6, 4:] = False
+    tracks.sigma[6, 4:] = 30
+    record = summarize_quality(run, tracks)
+    assert record["shares"] == {"tracked": 0.125, "uncertain": 0.125, "hidden_or_lost": 0.75}
+    assert ("object 1 is in plain view" in str(record["warnings"])) != is_ball
+
+
+def test_a_truncated_fit_gets_advice_that_helps(tmp_path):
+    video = make_clip("demo", 16, (72, 96)).video
+    settings = ["optim.steps=10", "optim.warm_start_steps=2"]
+    run = omni.optimize(video, tmp_path, config="draft", overrides=settings, previews=False)
+    before = run.report["stages"]
+    advice = re.findall(r"--set (optim[\w.=]+)", before["quality"]["suggestion"])
+    after = omni.optimize(run, overrides=advice).report["stages"]
+    assert after["fit"]["held_out"][0]["median"] < 0.8 * before["fit"]["held_out"][0]["median"]
+    assert "optim." not in str(after["quality"]["suggestion"])
+
+    [logged] = EventAccumulator(str(run.paths.tensorboard)).Reload().Scalars("result/tracked")
+    assert logged.value == pytest.approx(after["quality"]["shares"]["tracked"])

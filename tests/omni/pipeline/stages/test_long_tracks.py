@@ -150,7 +150,7 @@ def test_a_fit_computes_missing_tracks_and_keeps_its_checkpoint(run):
         fit_field(run.store, run.config, locate(run))
     fit_store(run.folder, run.config)
     np.testing.assert_equal(read_files(run), expected)
-    assert update_quality(run)["reliable"] > 0.5
+    assert update_quality(run)["shares"]["tracked"] > 0.5
     shutil.rmtree(run.paths.long_tracks)
     checkpoint = run.paths.checkpoint.read_bytes()
     fit_store(run.folder, run.config)
