@@ -55,18 +55,16 @@ class OriginSearch(Generic[TrackerState]):
             return self.steps.start(origins, times, self.home)
 
         origins[between] = self._find_origins(xy[between], times[between])
-        miss = torch.zeros_like(xy)
-        sigma = torch.zeros_like(xy[:, 0])
-        miss[between], sigma[between] = self._measure_miss(
-            origins[between], xy[between], times[between]
-        )
-
         if on_small_objects:
             for frame in np.unique(np.rint(times[between])):
                 for row, origin in self._find_origins_on_objects(xy, times, frame).items():
                     origins[row] = origin
-                    miss[row] = 0
 
+        miss = torch.zeros_like(xy)
+        sigma = torch.zeros_like(xy[:, 0])
+        miss[between], sigma[between] = self._measure_miss(
+            origins[between], xy[between], times[between], on_small_objects
+        )
         points = self.steps.start(origins, times, self.home)
         return replace(points, miss=miss, origin_sigma=sigma)
 
@@ -79,10 +77,12 @@ class OriginSearch(Generic[TrackerState]):
         return guess + miss
 
     def _measure_miss(
-        self, origins: Tensor, xy: Tensor, times: np.ndarray
+        self, origins: Tensor, xy: Tensor, times: np.ndarray, on_small_objects: bool = False
     ) -> tuple[Tensor, Tensor]:
         """Return the offsets (N, 2) of queries from the tracks of origins, and sigma (N,) there."""
         points = self.steps.start(origins, times, self.home)
+        if on_small_objects:
+            points = self.steps.find_small_objects(points)
         miss = xy.clone()
         sigma = torch.zeros_like(xy[:, 0])
         # Each point needs only its own time, so track one interval between frames at a time.

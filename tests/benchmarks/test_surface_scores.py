@@ -21,7 +21,10 @@ def surfaces(monkeypatch):
 def test_errors_on_the_table_are_measured_at_256_rows(surfaces, tmp_path):
     path = surfaces.render_clip("tabletop", tmp_path)
     exact = Tracks.load(path)
-    assert surfaces.score_clip(path, exact) == {
+    assert surfaces.score_clip(path, replace(exact, sigma=np.full_like(exact.sigma, 0.1))) == {
+        "cups right": 1,
+        "cups within 2 sigma": 1,
+        "cups with sigma below 4 px": 1,
         "right": 1,
         "confidently wrong": 0,
         "visible while covered": 0,

@@ -91,7 +91,7 @@ def test_one_track_corrects_its_query_until_it_is_dropped(video, run, save):
     assert ball_error(run).max() < 2 and run.tracks(ON_BALL).visible.all()
     omni.track(video, run, config="draft", overrides=SETTINGS, overwrite=True)
     assert not run.paths.matches.exists() and "matches" not in run.report["stages"]
-    assert ball_error(run).max() > 20
+    assert ball_error(run.unrefined()).max() > 20
 
 
 @pytest.mark.parametrize("layout", ["mosca", "compact"])
