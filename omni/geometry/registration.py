@@ -138,7 +138,7 @@ def register_masks(masks: np.ndarray, tracks: np.ndarray | None = None) -> Rigid
     """
     area = masks.sum((1, 2))
     shown = np.flatnonzero(area >= MIN_AREA)
-    is_cut = masks[:, [0, -1]].any((1, 2)) | masks[:, :, [0, -1]].any((1, 2))
+    is_cut = masks[:, 1:-1, 1:-1].sum((1, 2)) < area
     whole = shown[~is_cut[shown]]
     if len(whole) < MIN_FRAMES:
         return None
@@ -266,7 +266,7 @@ class _Target:
         distance, _ = self._position_tree.query(xy)
         is_matched = distance < max(1, INLIER_DISTANCE * self._size)
         is_outside = ((xy < 0) | (xy > self._shape[::-1])).any(1) & ~is_matched
-        return float(is_matched.mean() / (1 - is_outside.mean() / 2))
+        return float(np.mean(is_matched) / (1 - is_outside.mean() / 2))
 
     def _describe(self, points: np.ndarray, normals: np.ndarray) -> np.ndarray:
         return np.hstack([_to_pairs(points), NORMAL_WEIGHT * self._size * _to_pairs(normals)])

@@ -202,8 +202,9 @@ class Sam2:
 
 def _has_bfloat16_tiles() -> bool:
     """Return whether the CPU has AMX, with which the network takes half the time in bfloat16."""
-    get_capabilities = getattr(torch.cpu, "get_capabilities", dict)  # absent in older PyTorch
-    return bool(get_capabilities().get("amx_bf16"))
+    if not hasattr(torch.cpu, "get_capabilities"):  # older PyTorch
+        return False
+    return bool(torch.cpu.get_capabilities().get("amx_bf16"))
 
 
 def _normalize(image: np.ndarray) -> torch.Tensor:

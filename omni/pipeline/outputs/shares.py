@@ -120,7 +120,7 @@ def _normalize(mask: np.ndarray, degrees: float) -> np.ndarray:
     moments = cv2.moments(mask.view(np.uint8))
     area = max(1, moments["m00"])
     center = moments["m10"] / area, moments["m01"] / area
-    matrix = cv2.getRotationMatrix2D(center, degrees, side / 3 / np.sqrt(area))
+    matrix: np.ndarray = cv2.getRotationMatrix2D(center, degrees, side / 3 / np.sqrt(area))
     matrix[:, 2] += side / 2 - np.array(center)
     return cv2.warpAffine(mask.view(np.uint8), matrix, (side, side)) > 0
 

@@ -258,10 +258,12 @@ def _collect_sightings(
     if not entries:
         return None
 
-    rows, columns, *values, refutes_track = zip(*entries, strict=True)
+    rows, columns, xy, jacobian, sigma, refutes_track = zip(*entries, strict=True)
     return _Sightings(
-        torch.tensor(rows, device=device),
-        torch.tensor(columns, device=device),
-        *(torch.tensor(np.array(field, np.float32), device=device) for field in values),
-        torch.tensor(refutes_track, device=device),
+        row=torch.tensor(rows, device=device),
+        column=torch.tensor(columns, device=device),
+        xy=torch.tensor(np.array(xy, np.float32), device=device),
+        jacobian=torch.tensor(np.array(jacobian, np.float32), device=device),
+        sigma=torch.tensor(np.array(sigma, np.float32), device=device),
+        refutes_track=torch.tensor(np.array(refutes_track), device=device),
     )
