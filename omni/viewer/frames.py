@@ -74,7 +74,8 @@ class DisplayFrames:
             frames = map(store.to_video_size, frames)
         # Remove the padding that H.264 requires for odd frame sizes.
         height, width = store.video_size
-        return (encode_jpeg(frame[:height, :width]) for frame in frames)
+        for frame in frames:
+            yield encode_jpeg(frame[:height, :width])
 
     def _has_plate(self) -> bool:
         with (

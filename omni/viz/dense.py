@@ -14,7 +14,7 @@ from typing import NamedTuple
 import cv2
 import numpy as np
 
-from omni.geometry.coords import processing_size, rescale, resize_frame
+from omni.geometry.coords import rescale, resize_frame
 from omni.runtime.archives import stream_rows
 from omni.runtime.kernels import kernel
 from omni.runtime.memory import release_pages
@@ -27,6 +27,9 @@ MAX_MESH_SIDE = 360
 
 SIDE_RANGE_PX = 480, 720
 """Limits of the short side of the images."""
+
+MAX_LONG_SIDE_PX = 3840
+"""Limit of their long side, which video encoders set."""
 
 MAX_STRETCH = 4.0
 """Size of a cell, relative to the usual one, beyond which the mesh has torn at an outline."""
@@ -61,7 +64,8 @@ def draw_dense_tracks(
         OmniError: The file is unreadable, or the temporary folder is full.
     """
     mesh = _read_mesh(path, size)
-    image_size = processing_size(size, int(np.clip(min(size), *SIDE_RANGE_PX)))
+    zoom = min(np.clip(min(size), *SIDE_RANGE_PX) / min(size), MAX_LONG_SIDE_PX / max(size))
+    image_size = max(1, round(zoom * size[0])), max(1, round(zoom * size[1]))
     colors = _color_origins(mesh.origins, size)
     spacing = mesh.spacing * image_size[0] / size[0]
     by_mesh_row = _spool_positions(path, mesh.rows, num_frames)

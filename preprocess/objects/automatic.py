@@ -15,6 +15,7 @@ from omni.preprocess.objects.grouping import group_parts
 from omni.preprocess.objects.interpolation import MaskInterpolator
 from omni.preprocess.objects.motion import MotionDetector
 from omni.preprocess.objects.parts import PartLabels, label_parts
+from omni.preprocess.objects.proposals import rate_mask
 from omni.preprocess.objects.regions import merge_labels
 from omni.preprocess.objects.segmenter import (
     MAX_RETAINED_FRAMES,
@@ -53,6 +54,10 @@ def label_moving_objects(
     all_segmented = [t for window in chain(*shots) for t in choose_segmented_frames(window)]
     free_labels = iter(range(1, UNKNOWN_LABEL))
 
+    def rate(t: int, mask: np.ndarray) -> float:
+        segmenter.retain(all_segmented)
+        return rate_mask(segmenter, t, mask)
+
     forward = PartLabels(store.folder / "forward_parts", key, all_segmented, detector.size)
     parts = PartLabels(store.folder / "parts", key, all_segmented, detector.size)
     with closing(forward), closing(parts):
@@ -62,7 +67,9 @@ def label_moving_objects(
                 segmenter.retain(all_segmented)
                 store.release()
 
-            groups = group_parts([*chain(*segmented)], lambda t: parts.read([t])[t], measure, limit)
+            groups = group_parts(
+                [*chain(*segmented)], lambda t: parts.read([t])[t], measure, limit, rate
+            )
             objects = {label: group for group, label in zip(groups, free_labels, strict=False)}
 
             for frames, known in zip(windows, segmented, strict=True):

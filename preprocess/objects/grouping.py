@@ -6,7 +6,8 @@ attached most firmly, so a hand cannot link two people.
 
 A group is a whole body if prompts on motion have found a part of it, and it lies within the frame.
 In any other group, a distinct, rigid part stays an object of its own, like a mug that a hand never
-lets go of, unless it is as small as a cap on its wearer.
+lets go of, unless it is as small as a cap on its wearer. In a body, it does so only if SAM 2 is
+sure of its outline.
 
 Labels of parts are (r, c) maps; see `parts`.
 """
@@ -16,6 +17,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from itertools import combinations
+from statistics import median
 
 import cv2
 import numpy as np
@@ -55,6 +57,12 @@ body everywhere but at the shoulder."""
 
 MAX_APPENDAGE_FRACTION = 0.15
 """Relative area up to which any attached part joins another, as a wheel or a cap does."""
+
+MIN_QUALITY = 0.92
+"""IoU that SAM 2 predicts for a mug or a cup, but not for a shirt or the trunk of a fish."""
+
+NUM_RATED_FRAMES = 5
+"""Number of frames in which it is predicted."""
 
 MIN_SOLIDITY = 0.93
 """Part of its convex hull that a part without limbs fills."""
@@ -121,6 +129,7 @@ def group_parts(
     read: Callable[[int], np.ndarray],
     measure: Callable[[int], MotionEvidence],
     limit: int,
+    rate: Callable[[int, np.ndarray], float],
 ) -> list[list[int]]:
     """Return the labels of the parts of each object, the most prominent object first.
 
@@ -129,13 +138,18 @@ def group_parts(
         read: Returns the labels (r, c) of the parts in such a frame.
         measure: Returns its motion evidence.
         limit: Largest number of objects in a frame. Less prominent ones are dropped.
+        rate: Does `rate_mask` for a frame and a mask (r, c).
     """
     parts, relations = _survey(frames, read, measure)
     separate = set()
     for group in _join(parts, relations, separate=()):
         is_body = not all(map(is_distinct, group)) and not any(parts[k].reaches_in for k in group)
-        if len(group) > 1 and not is_body:
-            separate |= {k for k in group if is_distinct(k) and _is_rigid(k, parts[k].frames, read)}
+        for label in filter(is_distinct, group if len(group) > 1 else ()):
+            shown = parts[label].frames
+            rated = (shown[k] for k in evenly_spaced_indices(len(shown), NUM_RATED_FRAMES))
+            qualities = (rate(t, read(t) == label) for t in rated)
+            if _is_rigid(label, shown, read) and (not is_body or median(qualities) > MIN_QUALITY):
+                separate.add(label)
     groups = _join(parts, relations, separate)
 
     objects = []

@@ -14,6 +14,7 @@ from omni.preprocess.objects.regions import (
     split_regions,
 )
 from omni.preprocess.objects.segmenter import Segmenter, find_stable
+from omni.runtime.threads import torch_threads
 
 __all__ = [
     "Proposal",
@@ -22,6 +23,7 @@ __all__ = [
     "move_together",
     "propose_distinct_parts",
     "propose_objects",
+    "rate_mask",
 ]
 
 MAX_POINT_PROMPTS = 4
@@ -97,6 +99,14 @@ def is_whole(segmenter: Segmenter, t: int, mask: np.ndarray) -> bool:
     found, _, _ = _click(segmenter, t, pixel, mask.shape)
     iou = fraction_inside(mask | found, mask & found)
     return iou >= MIN_WHOLE_QUALITY
+
+
+def rate_mask(segmenter: Segmenter, t: int, mask: np.ndarray) -> float:
+    """Return the IoU that SAM 2 predicts for a click into a mask (r, c) of frame `t`."""
+    pixel, _ = find_innermost(mask)
+    with torch_threads(1):
+        _, quality = segmenter.propose(t, (np.array([pixel]) + 0.5) / mask.shape[::-1])
+    return float(quality.max())
 
 
 def _click(

@@ -53,7 +53,7 @@ def test_help_shows_no_python_literals(help_texts):
 def test_help_shows_groups_of_options_apart(help_texts):
     for name in ("optimize", "fit", "batch", "benchmark"):
         assert "--partition NAME" in help_texts[name].partition("cluster options")[2]
-    parts = ["--points", "matches options", "--matches-size", "dense options", "--all-arrays"]
+    parts = ["--points", "dense options", "--all-arrays", "matches options", "cluster options"]
     assert sorted(parts, key=help_texts["optimize"].index) == parts
 
 

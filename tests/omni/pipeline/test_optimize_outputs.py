@@ -3,6 +3,7 @@
 import logging
 
 import numpy as np
+from scipy.spatial.distance import cdist, pdist
 
 import omni
 from omni.io.tracks.api import Tracks
@@ -27,6 +28,7 @@ def test_tracks_are_announced_before_the_previews(tmp_path, monkeypatch, caplog)
     assert str(run.paths.tracks) in announced[0]
     np.testing.assert_equal(Tracks.load(run.paths.tracks).arrays, run.tracks(grid).arrays)
     covered = cover_with_long_tracks(run, 16, run.tracks(grid[:1]))
-    for t in (0, 4):
-        cells = covered.tracks[covered.visible[:, t], t] // 16
-        assert len(np.unique(cells, axis=0)) >= 12, "every cell of 3 x 4 shows a track"
+    assert covered.visible[:, 0].sum() == 1, "the first frame shows only the grid"
+    shown = covered.tracks[covered.visible[:, 4], 4]
+    assert pdist(shown).min() > 12, "no clumps"
+    assert cdist(grid[:, :0:-1], shown).min(1).max() < 20, "no gaps"

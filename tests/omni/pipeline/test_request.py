@@ -352,9 +352,9 @@ def test_corrections_are_kept_while_their_frames_are_and_need_overwrite_otherwis
 @pytest.mark.parametrize(
     ("command", "outdated"),
     [
-        ("preprocess run --frames 1-2", "chains tracks dense overlay color depth"),
-        ("fit run --set optim.steps=3", "tracks dense overlay color depth"),
-        ("optimize run --set optim.steps=3 --no-previews", "overlay color depth"),
+        ("preprocess run --frames 1-2", "chains tracks dense overlay field dense"),
+        ("fit run --set optim.steps=3", "tracks dense overlay field dense"),
+        ("optimize run --set optim.steps=3 --no-previews", "overlay field dense"),
         ("optimize run --points 0,9,9", "chains"),
     ],
 )
@@ -406,10 +406,8 @@ def test_only_an_output_that_is_missing_or_changed_is_written():
     assert list_versions() == before
     os.remove("run/tracks.npz")
     sh("optimize run --grid 16")
-    assert {name for name, _ in list_versions().items() - before.items()} == {
-        "tracks.npz",
-        "dense.npz",
-    }
+    *files, events, tracks = sorted(name for name, _ in list_versions().items() - before.items())
+    assert files == ["dense.mp4", "dense.npz"] and ".dense-" in events and tracks == "tracks.npz"
 
 
 @pytest.mark.parametrize("stage", [None, FIT, FLOW])

@@ -29,6 +29,7 @@ def clock(monkeypatch):
     """Replace the module's clock by one that the test sets."""
     clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
     monkeypatch.setattr(progress, "time", clock)
+    monkeypatch.setattr(progress.COMPILATION, "read_working_time", clock.monotonic)
     return clock
 
 

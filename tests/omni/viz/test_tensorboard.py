@@ -66,7 +66,8 @@ class Server:
     """A running `serve_tensorboard` and its HTTP interface."""
 
     def __init__(self, url: str):
-        self.url = url.rstrip("/")
+        self.url, tab = url.split("/#")
+        assert tab == "omni_tracks"
 
     def get(self, path: str, **query) -> tuple[bytes, str]:
         address = f"{self.url}/data/{path}?{urllib.parse.urlencode(query)}"
@@ -190,7 +191,7 @@ def test_point_cloud_is_subsampled_to_20000_points(server):
 def test_a_fit_logs_its_losses_and_every_depth_slice_as_it_proceeds(plate_run):
     events = EventAccumulator(str(plate_run.folder / "tensorboard"), {"tensors": 0}).Reload()
     losses = {f"loss/{name}" for name in (*vars(plate_run.config.loss), "total")}
-    assert losses | {"lr/bijection", "held_out/median"} <= set(events.Tags()["tensors"])
+    assert losses | {"lr/bijection", "validation/median"} <= set(events.Tags()["tensors"])
     knots = range(plate_run.field.list_bands(0)[-1].far + 1)
     images = [f"field/{name}" for name in ("reconstruction", "depth", "flow")]
     for tag in (*images, *(f"volume/depth {knot:02d}" for knot in knots)):

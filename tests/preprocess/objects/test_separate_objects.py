@@ -81,7 +81,10 @@ def test_parts_share_an_object_only_if_they_stay_attached(first_label, frames, c
         a, b = make_pair(gap)
         labels.append(a * first_label + b * (first_label + 1))
         evidence.append(make_evidence([(a, (2, 0)), (b, velocity)]))
-    assert len(group_parts([*range(9)], labels.__getitem__, evidence.__getitem__, 8)) == count
+    arguments = [*range(9)], labels.__getitem__, evidence.__getitem__, 8
+    assert len(group_parts(*arguments, rate=lambda t, mask: 0.85)) == count
+    if first_label < FIRST_PROMPTED_LABEL:
+        assert len(group_parts(*arguments, rate=lambda t, mask: 0.97)) == 2, "a mug is no shirt"
 
 
 @pytest.mark.slow

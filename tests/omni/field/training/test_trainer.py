@@ -256,7 +256,7 @@ def test_a_non_finite_parameter_in_the_last_step_is_rolled_back(
     trainer.run()
     assert trainer.step == 8 and trainer.rollbacks == 1
     assert all(torch.isfinite(p).all() for p in trainer.field.parameters())
-    assert [entry["step"] for entry in trainer.history] == [8]
+    assert [entry["step"] for entry in trainer.history] == [4, 8]
 
 
 def test_a_fit_that_keeps_diverging_stops(small_store, tiny_config, tmp_path):
