@@ -27,6 +27,7 @@ from omni.cli.main import main as run_cli
 from omni.io.video.source import open_video
 from omni.io.video.writing import write_video
 from omni.viewer.app import Application
+from scripts.synthetic.clip import make_clip
 
 IMAGE_FOLDER = Path(__file__).resolve().parents[1] / "docs" / "images"
 PANEL_SIZE_PX = (384, 288)
@@ -69,8 +70,9 @@ def write_ball_mask() -> None:
 
 def illustrate_tracks() -> Frames:
     """Show the trails of a grid beside the video of the dense tracks."""
-    run_omni("optimize run --dense")
-    videos = read_frames("run/overlay.mp4"), read_frames("run/dense.mp4")
+    np.save("tabletop.npy", make_clip("tabletop", 40, (288, 384)).video)
+    run_omni("optimize tabletop.npy -o tabletop --config cpu --dense --set output.grid=14")
+    videos = read_frames("tabletop/overlay.mp4"), read_frames("tabletop/dense.mp4")
     return [
         np.hstack([cv2.resize(image, (512, 384), interpolation=cv2.INTER_AREA) for image in pair])
         for pair in zip(*videos, strict=True)
