@@ -129,7 +129,7 @@ LONG_TRACKS = Stage(
     "long_tracks",
     (WINDOWS, CHAINED, DESCRIPTORS, SURFACES, OBJECTS, CUTOUTS, MATCHES),
     ("seed", "sampling.num_tracks", "sampling.tracker", *(f"tracking.{n}" for n in _TRACKER)),
-    version=7,
+    version=8,
 )
 FIT = Stage("fit", (LONG_TRACKS,), ("model", "sampling", "loss", "optim", "flow.cycle_threshold"))
 

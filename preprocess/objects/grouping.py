@@ -145,10 +145,10 @@ def group_parts(
     for group in _join(parts, relations, separate=()):
         is_body = not all(map(is_distinct, group)) and not any(parts[k].reaches_in for k in group)
         for label in filter(is_distinct, group if len(group) > 1 else ()):
-            shown = parts[label].frames
-            rated = (shown[k] for k in evenly_spaced_indices(len(shown), NUM_RATED_FRAMES))
+            seen = parts[label].frames
+            rated = (seen[k] for k in evenly_spaced_indices(len(seen), NUM_RATED_FRAMES))
             qualities = (rate(t, read(t) == label) for t in rated)
-            if _is_rigid(label, shown, read) and (not is_body or median(qualities) > MIN_QUALITY):
+            if _is_rigid(label, seen, read) and (not is_body or median(qualities) > MIN_QUALITY):
                 separate.add(label)
     groups = _join(parts, relations, separate)
 

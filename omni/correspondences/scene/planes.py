@@ -39,6 +39,9 @@ MIN_LANDMARKS = 20
 MAX_COST = 0.4
 """Largest cost of a usable model, which is about the fraction of its outliers."""
 
+MAX_PLANE_COST = 0.2
+"""That cost under a moving camera. More outliers may be a second plane, as in a corner cabinet."""
+
 MIN_PLANE_GAIN = 0.02
 """Cost by which a plane must beat the fixed position, which has no error of its own."""
 
@@ -111,7 +114,7 @@ def estimate_plane_motion(landmarks: Landmarks, scene: Reconstruction) -> PlaneM
         if best.is_fixed:  # no camera explains this motion, so the surface itself slides
             return None
         best = registered
-    if rate(best) > MAX_COST:
+    if rate(best) > (MAX_COST if best.is_fixed else MAX_PLANE_COST):
         return None
     return _add_subpixel_motion(landmarks, best) if best.is_fixed else best
 

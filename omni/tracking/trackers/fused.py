@@ -31,7 +31,7 @@ from omni.field.handover import FieldPoints, WindowFields
 from omni.field.motion import predict_sigma
 from omni.field.reader import NUM_PROBE_FRAMES, Seeds
 from omni.field.windows import Windows
-from omni.geometry.coords import tolerance_scale
+from omni.geometry.coords import locate_pixels, tolerance_scale
 from omni.geometry.records import ArrayRecord
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.runtime.threads import locked_cache
@@ -291,12 +291,20 @@ def _load_interpolator(
 
     labels = store.tracked_labels
     labels = None if labels is None else labels[frames]
-    static = None
-    if store.static_surface_labels:
-        static = np.stack([store.read_static_surfaces(t) > 0 for t in span])
+    static = _read_used_surfaces(store, tracks, span)
     return TrackInterpolator(
         tracks, jacobians, span, video, noise=255 * noise, labels=labels, static=static
     )
+
+
+def _read_used_surfaces(store: Store, tracks: LongTracks, span: range) -> np.ndarray | None:
+    """Return masks (T, h, w) of the static surfaces whose paths the long tracks take, if any."""
+    rows, columns = ((tracks.source == SURFACE) & tracks.is_confident).cpu().numpy().nonzero()
+    if not len(rows):
+        return None
+    labels = np.stack([store.read_static_surfaces(t) for t in span])
+    used = labels[columns, *locate_pixels(tracks.xy.cpu().numpy()[rows, columns], store.size)]
+    return np.isin(labels, used[used > 0])
 
 
 def _is_independent_of_color(source: Tensor) -> Tensor:
