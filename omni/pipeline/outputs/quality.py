@@ -184,6 +184,7 @@ def summarize_quality(
     numbers = np.rint(store.timeline.numbers).astype(int)
     return {
         "shares": shares,
+        "reliable": round(float(frames.mean()), 3),
         "warnings": list(remedies),
         "suggestion": "; ".join(dict.fromkeys(remedies.values())) or None,
         "frames": dict(zip(map(str, numbers), frames.round(3).tolist(), strict=True)),

@@ -97,7 +97,7 @@ def test_true_tracks_do_not_warn_unless_an_object_is_left_behind(tmp_path, has_m
 def test_frames_of_noise_warn_although_their_flow_is_consistent(assess):
     record = assess(noise=range(9, 12))
     assert "optical flow fails in frames 1010-1012" in record["warnings"]
-    assert np.mean([*record["frames"].values()]) == pytest.approx(0.75, abs=0.02)
+    assert record["reliable"] == pytest.approx(0.75, abs=0.02)
 
 
 def test_a_black_video_is_not_tracked(assess, caplog):
@@ -109,7 +109,7 @@ def test_blank_and_damaged_frames_are_named_and_count_as_untracked(assess, caplo
     log_quality(record := assess(black=(0, 1), damaged=(8,)))
     assert record["blank_frames"] == [1001, 1002] and record["damaged_frames"] == [1009]
     assert (
-        np.mean([*record["frames"].values()]) == pytest.approx(0.75, abs=0.02)
+        record["reliable"] == pytest.approx(0.75, abs=0.02)
         and "damaged frames: 1009" in caplog.text
     )
 
