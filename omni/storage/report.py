@@ -51,6 +51,7 @@ class _StageReport(_Record):
     peak_memory_mb: float
     held_out: list[_HeldOutErrors] = []
     windows: list[Annotated[list[int], Field(min_length=2, max_length=2)]] = []
+    reliable: float = 0
     shares: dict[str, float] = {}
     frames: dict[str, float] = {}
     summary: list[str] = []

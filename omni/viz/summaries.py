@@ -142,6 +142,7 @@ class Summaries:
         rows = [f"| {frame} | {value:.0%} |" for frame, value in quality.get("frames", {}).items()]
         table = ["| frame | tracked |", "|---|---|", *rows]
         self.writer.add_text("quality/tracked by frame", "\n".join(table), step)
+        self.writer.add_scalars({"quality/reliable": quality.get("reliable", 0)}, step)
 
 
 def format_summary_table(report: dict[str, Any]) -> str:
