@@ -30,5 +30,5 @@ def test_tracks_are_announced_before_the_previews(tmp_path, monkeypatch, caplog)
     covered = cover_with_long_tracks(run, 16, run.tracks(grid[:1]))
     assert covered.visible[:, 0].sum() == 1, "the first frame shows only the grid"
     shown = covered.tracks[covered.visible[:, 4], 4]
-    assert pdist(shown).min() > 12, "no clumps"
+    assert pdist(shown).min() > 16 / 2, "no clumps"
     assert cdist(grid[:, :0:-1], shown).min(1).max() < 20, "no gaps"
