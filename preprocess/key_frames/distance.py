@@ -45,7 +45,7 @@ TURN_PER_PX = 0.009
 STRAIN_PER_PX = 0.01875
 """Relative stretch that is allowed per pixel of the allowed motion."""
 
-CHANGED_FRACTION_PER_PX = 0.01125
+CHANGED_FRACTION_PER_PX = 0.008
 """The same for the fraction of the points that have changed their color."""
 
 

@@ -15,6 +15,7 @@ Shapes: r x c points.
 from collections.abc import Sequence
 from typing import NamedTuple
 
+import cv2
 import numpy as np
 
 from omni.geometry.coords import inside, length, pixel_centers
@@ -42,6 +43,9 @@ view, or it gets no tracks."""
 MAX_COVERED_SPEED = 0.7
 """Its mean speed along the flow toward the end that hides it, relative to that toward the other."""
 
+CONTRAST_FACTOR = 0.25
+"""Fraction of the range of the colors in 5 x 5 pixels that an error of the flow can explain."""
+
 NOISE_FACTOR = 4.0
 """Multiple of the median color error of a frame that noise can explain."""
 
@@ -50,6 +54,9 @@ REGION_SIDE = 7
 
 MIN_REGION_POINTS = 18
 """Number of them that make a region. The seam along a moving outline has fewer."""
+
+MIN_EMERGING_POINTS = 12
+"""That number for a surface that one end shows. Its flow is confirmed, unlike that of a seam."""
 
 
 class Departure(NamedTuple):
@@ -120,20 +127,23 @@ def measure_departure(steps: Sequence[Step], index: int, motion: float) -> Depar
 
     min_travel = EMERGING_OFFSET_PER_PX * motion
     transient = _sum_regions(in_color * (np.minimum(before.travel, after.travel) > min_travel))
+    # Flow that just misses a sharp highlight gives a large error too.
+    contrast = sample(cv2.morphologyEx(image, cv2.MORPH_GRADIENT, np.ones((5, 5), np.uint8)), xy)
+    strict_tolerance = np.maximum(tolerance, CONTRAST_FACTOR * contrast.mean(-1))
     for end, other in (before, after), (after, before):
         is_moving = end.is_reliable & (end.static_error > end.error + tolerance / 2)
-        is_missing = np.minimum(other.error, other.static_error) > tolerance
+        is_missing = np.minimum(other.error, other.static_error) > strict_tolerance
         # A reflection changes its colors too, but the flow does not stop at an occluder then.
         is_covered = other.speed < MAX_COVERED_SPEED * end.speed
         travel = end.travel * (is_moving & is_missing & is_covered & is_in_view)
-        transient += _sum_regions(travel / min_travel)
+        transient += _sum_regions(travel / min_travel, MIN_EMERGING_POINTS)
     return Departure(total, is_transient=transient > 0)
 
 
-def _sum_regions(departure: np.ndarray) -> float:
+def _sum_regions(departure: np.ndarray, min_points: int = MIN_REGION_POINTS) -> float:
     """Sum the values (r, c) above 1 that have enough such neighbors."""
     departs = departure > 1
-    is_region = count_neighbors(departs, REGION_SIDE) >= MIN_REGION_POINTS
+    is_region = count_neighbors(departs, REGION_SIDE) >= min_points
     return float(departure[departs & is_region].sum())
 
 

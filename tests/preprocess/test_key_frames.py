@@ -77,3 +77,12 @@ def test_neither_shake_nor_the_noise_of_a_plain_wall_calls_for_key_frames():
     wall = np.uint8(np.random.default_rng(0).normal(120, 5, (len(TIMES), *SIZE, 3)))
     assert (np.diff(choose(wall)) == MAX_GAP_FRAMES).all()
     assert len(choose(SlowClip(("shake",), len(TIMES), SIZE).render())) <= 4
+
+
+@pytest.mark.parametrize("first", [3, 4, 5, 6, 7])
+def test_a_plunger_gets_several_key_frames_wherever_an_interval_ends(first):
+    plunger = np.uint8(GROUND[:24, :12] * (1, 0.6, 0.4))
+    frames = np.array([GROUND] * len(TIMES))
+    for frame, stroke in zip(frames, np.rint(12 * PULSE).astype(int), strict=True):
+        frame[50:74, 60 : 60 + stroke] = plunger[:, 12 - stroke :]
+    assert {14, 15, 16} <= {*choose(frames, first=first)}
