@@ -57,3 +57,10 @@ def preprocess_table(folder, table, *settings):
     np.save(folder / "clip.npy", table.frames)
     config = load_config("cpu", [*SETTINGS, *settings])
     return prepare(folder / "clip.npy", folder / "run", config, progress=False)
+
+
+def label_as_static(store, masks):
+    """Store masks (T, h, w) as those of one static surface."""
+    with store.stage("surfaces", "key", {"surfaces": (masks.shape, np.uint8)}, len(masks)) as stage:
+        stage.arrays["surfaces"][:] = masks
+        stage.meta["static"] = [1]

@@ -15,7 +15,7 @@ import cv2
 import numpy as np
 
 from omni.geometry.coords import resize_frame
-from omni.preprocess.objects.regions import dilate_square, fraction_inside
+from omni.preprocess.objects.regions import dilate_square, fraction_inside, measure_iou
 from omni.preprocess.objects.segmenter import (
     GIVEN_LOGIT,
     SEGMENTED_SPACING_FRAMES,
@@ -188,8 +188,7 @@ class _Follower:
 
     def measure_continuity(self, mask: np.ndarray) -> float:
         """Return the IoU of a mask (r, c) with that of the last visited frame."""
-        latest = self.history.latest.mask
-        return 0.0 if self.is_hidden else fraction_inside(mask | latest, mask & latest)
+        return 0.0 if self.is_hidden else measure_iou(mask, self.history.latest.mask)
 
     def accept(self, t: int, claim: _Claim, mask: np.ndarray) -> None:
         """Move on to a frame, given the mask (r, c) that the other parts have left of a claim."""

@@ -10,6 +10,7 @@ from omni.preprocess.objects.regions import (
     dilate_square,
     find_innermost,
     fraction_inside,
+    measure_iou,
     resize_mask,
     split_regions,
 )
@@ -97,8 +98,7 @@ def is_whole(segmenter: Segmenter, t: int, mask: np.ndarray) -> bool:
     """Return whether a click into a mask (r, c) of frame `t` gives that mask, and no more."""
     pixel, _ = find_innermost(mask)
     found, _, _ = _click(segmenter, t, pixel, mask.shape)
-    iou = fraction_inside(mask | found, mask & found)
-    return iou >= MIN_WHOLE_QUALITY
+    return measure_iou(mask, found) >= MIN_WHOLE_QUALITY
 
 
 def rate_mask(segmenter: Segmenter, t: int, mask: np.ndarray) -> float:
@@ -155,7 +155,7 @@ def propose_objects(
                 parts.append(part)
         if split_regions(mask):
             moving = evidence.moving & dilate_square(mask, 8)
-            agreement = fraction_inside(mask | moving, mask & moving)
+            agreement = measure_iou(mask, moving)
             score = quality * agreement**2 * evidence.prominence(mask) ** 0.5
             proposals.append(Proposal(t, mask, score))
     return proposals

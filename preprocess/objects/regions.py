@@ -10,6 +10,7 @@ __all__ = [
     "erode_square",
     "find_innermost",
     "fraction_inside",
+    "measure_iou",
     "merge_labels",
     "resize_mask",
     "split_regions",
@@ -48,6 +49,11 @@ def find_innermost(mask: np.ndarray) -> tuple[tuple[int, int], float]:
 def fraction_inside(mask: np.ndarray, other: np.ndarray | np.bool_) -> float:
     """Return the fraction of `mask` that lies in `other`; 0 if `mask` is empty."""
     return float(np.count_nonzero(mask & other) / (np.count_nonzero(mask) or 1))
+
+
+def measure_iou(first: np.ndarray, second: np.ndarray) -> float:
+    """Return the intersection over the union of two bool masks; 0 if both are empty."""
+    return fraction_inside(first | second, first & second)
 
 
 def resize_mask(logits: np.ndarray, size: tuple[int, ...]) -> np.ndarray:

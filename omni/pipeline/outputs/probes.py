@@ -132,6 +132,8 @@ def judge_tracks(tracks: Tracks, rules: VisibilityRules, mismatched: np.ndarray 
         rows = starts == t
         labels[rows] = _load_labels(store, t)[locate(origins[rows])] % UNKNOWN_LABEL
         patches[rows] = _sample_patches(store.frames[t], origins[rows])
+        # On a static surface, the flow finds the shadow that has moved on, and not the point.
+        rows &= store.read_static_surfaces(t)[locate(origins)] == 0
         contradicted[rows] |= _find_better_matches(
             rules.scene, t, tracks.subset(rows), patches[rows]
         )

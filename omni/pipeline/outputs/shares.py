@@ -13,6 +13,7 @@ from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.geometry.coords import length, tolerance_scale
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.pipeline.outputs.probes import Probes, measure_areas
+from omni.preprocess.objects.regions import measure_iou
 from omni.storage.store import Store
 from omni.tracking.extrapolation import TextureSupport
 
@@ -74,14 +75,14 @@ def is_lost_in_view(probes: Probes, store: Store, label: int, last: int) -> bool
     rows = probes.labels == label
     start = probes.starts[rows].min()
     first_views = [_normalize(store.labels[start] == label, angle) for angle in range(0, 360, 10)]
-    if min(_measure_iou(first_views[0], view) for view in first_views) >= MIN_ROUND_IOU:
+    if min(measure_iou(first_views[0], view) for view in first_views) >= MIN_ROUND_IOU:
         return False  # a ball may have turned its points away
 
     late = np.arange((start + last + 1) // 2, last + 1)
     is_lost = []
     for t in late[evenly_spaced_indices(len(late), NUM_COMPARED_FRAMES)]:
         outline = _normalize(store.labels[t] == label, 0)
-        if max(_measure_iou(outline, view) for view in first_views) >= MIN_SAME_OUTLINE_IOU:
+        if max(measure_iou(outline, view) for view in first_views) >= MIN_SAME_OUTLINE_IOU:
             is_seen = probes.tracks.visible[rows, t] & ~probes.contradicted[rows, t]
             is_lost.append(is_seen.mean() < 0.5)
     return sum(is_lost) > max(1, len(is_lost) / 2)
@@ -104,8 +105,9 @@ def measure_drifting_area(probes: Probes, scene: SceneAnalysis, last_frames: np.
     travel = length(store.region.to_processing(tracks.tracks[cells]) - origins)
 
     shares = [0.0]
-    for t in np.unique(starts[~is_plain]):
-        camera_travel = np.median(travel[(starts == t) & ~is_plain])
+    for t in np.unique(starts):
+        on_texture = travel[(starts == t) & ~is_plain]
+        camera_travel = np.median(on_texture) if len(on_texture) else 0
         shares.append((is_drifting & (travel > 2 * camera_travel))[starts == t].mean())
     return float(max(shares))
 
@@ -123,7 +125,3 @@ def _normalize(mask: np.ndarray, degrees: float) -> np.ndarray:
     matrix: np.ndarray = cv2.getRotationMatrix2D(center, degrees, side / 3 / np.sqrt(area))
     matrix[:, 2] += side / 2 - np.array(center)
     return cv2.warpAffine(mask.view(np.uint8), matrix, (side, side)) > 0
-
-
-def _measure_iou(first: np.ndarray, second: np.ndarray) -> float:
-    return float((first & second).sum() / max(1, (first | second).sum()))

@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 import torch
-from plain_table import NUM_FRAMES, Table, preprocess_table, render_table
+from plain_table import NUM_FRAMES, Table, label_as_static, preprocess_table, render_table
 
 from omni.correspondences.interface import SURFACE, FrameQueries
 from omni.correspondences.long_tracks import LongTracks
@@ -12,12 +12,6 @@ from omni.correspondences.selection import select_tracks
 from omni.tracking.trackers.interpolation import TrackInterpolator
 
 IN_SHADOW = np.array([(34, 62), (48, 62), (44, 70)], np.float32)
-
-
-def label_as_static(store, masks):
-    with store.stage("surfaces", "key", {"surfaces": (masks.shape, np.uint8)}, len(masks)) as stage:
-        stage.arrays["surfaces"][:] = masks
-        stage.meta["static"] = [1]
 
 
 def track(store, xy, frame=0):

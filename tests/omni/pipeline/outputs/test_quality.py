@@ -6,10 +6,11 @@ import re
 import numpy as np
 import pytest
 from footage import pan
+from plain_table import SETTINGS, label_as_static, preprocess_table, render_table
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
 import omni
-from omni.config import Config
+from omni.config import Config, load_config
 from omni.pipeline.outputs.probes import place_probes
 from omni.pipeline.outputs.quality import log_quality, summarize_quality, update_quality
 from omni.pipeline.run import Run
@@ -140,3 +141,15 @@ def test_a_truncated_fit_gets_advice_that_helps(tmp_path):
 
     [logged] = EventAccumulator(str(run.paths.tensorboard)).Reload().Scalars("result/tracked")
     assert logged.value == pytest.approx(after["quality"]["shares"]["tracked"])
+
+
+@pytest.mark.parametrize("is_held", [False, True])
+def test_a_table_under_a_shadow_warns_only_if_it_drifts(tmp_path, monkeypatch, is_held):
+    table = render_table()
+    store = preprocess_table(tmp_path, table)
+    if is_held:
+        label_as_static(store, table.masks)
+    monkeypatch.setattr(Run, "store", store)
+    record = update_quality(Run(tmp_path / "run", load_config("cpu", SETTINGS)).unrefined())
+    assert bool(record["warnings"]) != is_held
+    assert ("moves without evidence" in str(record["warnings"])) != is_held
