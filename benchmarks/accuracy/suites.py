@@ -64,6 +64,7 @@ MARKERS = {
     "ball": ("Tossed ball", range(13)),
     "robot": ("Marker on a robot", range(160)),
     "board": ("Bent checkerboard", range(120, 240)),
+    "zebrafish": ("Zebrafish", range(30)),
 }
 """Titles and frames of real clips of distinct points. Their errors differ too much for a mean."""
 

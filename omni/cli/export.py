@@ -53,7 +53,7 @@ class TrackOptions:
         all_arrays: With --dense, also write the probabilities and error ellipses to .npz and .zarr
             files, and sigma in single precision: 29 bytes per position instead of 11.
         compress: With --dense, round the positions to 1/64 px and sigma to within 7 percent, and
-            compress the .npz file to about a third. numpy.load still reads it.
+            compress the .npz file to under a half. numpy.load still reads it.
         exact: With --dense or .flo files, track each pixel on its own instead of interpolating
             where the motion is smooth. This is slower.
         times: Frame indices at which to output positions. They may be fractional, such as 2.5

@@ -135,10 +135,9 @@ class _RigidObject:
         measured = np.flatnonzero(self.motion.is_measured)
         is_exposed = _look_up(self.labels, measured, xy[:, measured]) == 0
         is_exposed &= inside(xy[:, measured], self.labels.shape[1:])
+        is_attached = is_exposed.mean(1) <= MAX_EXPOSED_FRACTION
         is_supported = np.zeros(xy.shape[:2], bool)
-        is_supported[is_exposed.mean(1) <= MAX_EXPOSED_FRACTION, measured[0] : measured[-1] + 1] = (
-            True
-        )
+        is_supported[is_attached, measured[0] : measured[-1] + 1] = True
         return is_supported
 
     def _estimate_heights(self, queries: FrameQueries) -> np.ndarray:
@@ -179,10 +178,10 @@ def _fit_object(
     bodies = [_RigidObject(labels, label, motion, k * view_changes, is_plain) for k in (0, 1)]
     slips = [length(tracks.xy - body.carry(probes).xy) / motion.size for body in bodies]
     flat_slip, round_slip = (np.median(slip[is_compared]) for slip in slips)
-    if min(flat_slip, round_slip) > MAX_SLIP:
-        return None
     flat_body, round_body = bodies
-    return flat_body if flat_slip < MAX_FLAT_SLIP_RATIO * round_slip else round_body
+    is_flat = flat_slip < MAX_FLAT_SLIP_RATIO * round_slip
+    body, slip = (flat_body, flat_slip) if is_flat else (round_body, round_slip)
+    return body if slip <= MAX_SLIP else None
 
 
 def _place_probes(masks: np.ndarray) -> FrameQueries:

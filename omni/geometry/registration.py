@@ -156,19 +156,19 @@ def _register_from(
     """Register the mask of one frame to those of the frames `shown`, given complex paths (N, T)."""
     template = _Template(masks[home])
     poses = {home: template.home}
-    matched = []
+    num_deformed = 0
     for frames in shown[shown > home], shown[shown < home][::-1]:
         last = home
         for t in frames:
             is_tracked = np.isfinite(paths[:, [last, t]]).all(1)
             matches = _Matches(poses[last].invert(paths[is_tracked, last]), paths[is_tracked, t])
             pose, fraction = template.register(masks[t], poses[last], matches)
-            matched.append(fraction)
+            num_deformed += fraction < MIN_RIGID_FRACTION
+            if num_deformed > (len(shown) - 1) / 2:
+                return None
             if fraction >= MIN_MATCHED_FRACTION:
                 poses[t] = pose
                 last = t
-    if np.median(matched) < MIN_RIGID_FRACTION:
-        return None
 
     measured = sorted(poses)
     factor, offset = np.array([poses[t] for t in measured]).T

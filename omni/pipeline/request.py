@@ -105,7 +105,7 @@ class Request:
         all_arrays: With --dense, also write the probabilities and error ellipses, and sigma in
             single precision: 29 bytes per position instead of 11.
         compress: With --dense, round the positions to 1/64 px and sigma to within 7 percent, and
-            compress the .npz file to about a third. numpy.load still reads it.
+            compress the .npz file to under a half. numpy.load still reads it.
     """
 
     headings: ClassVar[Mapping[str, tuple[str, ...]]] = {

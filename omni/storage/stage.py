@@ -95,7 +95,7 @@ FRAMES = Stage(
 )
 MASKS = Stage("masks", (FRAMES,))
 # Its result is an argument of the next two keys, so the same choice outdates nothing.
-KEY_FRAMES = Stage("key_frames", (FRAMES,), ("flow.key_frame_motion",), version=3)
+KEY_FRAMES = Stage("key_frames", (FRAMES,), ("flow.key_frame_motion",), version=4)
 DESCRIPTORS = Stage(
     "descriptors",
     (FIXED_PATTERN,),
@@ -129,7 +129,7 @@ LONG_TRACKS = Stage(
     "long_tracks",
     (WINDOWS, CHAINED, DESCRIPTORS, SURFACES, OBJECTS, CUTOUTS, MATCHES),
     ("seed", "sampling.num_tracks", "sampling.tracker", *(f"tracking.{n}" for n in _TRACKER)),
-    version=8,
+    version=9,
 )
 FIT = Stage("fit", (LONG_TRACKS,), ("model", "sampling", "loss", "optim", "flow.cycle_threshold"))
 

@@ -49,7 +49,7 @@ def extract_texture(image: np.ndarray) -> np.ndarray:
     denoised = cv2.blur(gray, (3, 3))
     # The median of every second pixel spans twice the side, at the same cost.
     median = np.empty_like(denoised)
-    for y, x in np.ndindex(2, 2):
+    for y, x in np.ndindex(denoised[:2, :2].shape):
         median[y::2, x::2] = cv2.medianBlur(denoised[y::2, x::2].copy(), MEDIAN_SIDE)
     texture = denoised - median
 

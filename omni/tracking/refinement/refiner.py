@@ -20,6 +20,7 @@ import numpy as np
 import torch
 from torch import Tensor
 
+from omni.correspondences.interface import RIGID
 from omni.geometry.coords import inside, rescale
 from omni.geometry.covariance import covariance, decompose_covariance
 from omni.geometry.records import ArrayRecord
@@ -41,6 +42,10 @@ WAYPOINT_INTERVAL = 4
 
 MIN_GAIN = 0.5
 """Fraction of the variance that an alignment must remove, for its result to be propagated."""
+
+MIN_CARRIED_GAIN = 0.9
+"""That fraction for moving a position that a rigid object carries. Texture achieves it, but neither
+shading nor the outline, which stay in place as the object spins."""
 
 RENEWAL_CORRELATION = 0.98
 """Correlation below which a template has begun to fail."""
@@ -152,6 +157,7 @@ class Refiner:
         ellipses = covariance(tracks.sigma, tracks.aspect, tracks.correlation)
         poses = PatchPose(xy, tracks.jacobian.clone(), ellipses)
         usable = tracks.visible & inside(xy, self.frames.region.size)
+        is_carried = (tracks.source == RIGID).any(-1)
 
         is_aligned = torch.zeros_like(usable)
         final_templates = {}
@@ -163,8 +169,10 @@ class Refiner:
             for rows, columns in _list_batches(pending, frames, direction):
                 track = poses.subset((rows, columns))
                 aligned = self._refine_batch(queries, templates, rows, targets[columns], track)
+                is_weak = is_carried[rows, columns] & (aligned.gain < MIN_CARRIED_GAIN)
+                aligned.pose.assign(is_weak, track.subset(is_weak))
                 poses.assign((rows, columns), aligned.pose)
-                is_aligned[rows, columns] = aligned.correlation > MIN_CORRELATION
+                is_aligned[rows, columns] = (aligned.correlation > MIN_CORRELATION) & ~is_weak
             final_templates[direction] = templates
 
         sigma, aspect, correlation = decompose_covariance(poses.covariance)

@@ -262,7 +262,7 @@ def test_an_omnimotion_preset_runs_end_to_end_with_random_weights(
     )
     assert "4/6 fit" in caplog.messages
     assert len(np.unique(run.store.pairs, axis=0)) == len(run.store.chained) == 5 * 4
-    assert {"overlay", "color", "depth"} <= {path.stem for path in run.folder.glob("*.mp4")}
+    assert {"overlay", "field"} <= {path.stem for path in run.folder.glob("*.mp4")}
     tags = EventAccumulator(str(run.folder / "tensorboard")).Reload().Tags()
     assert {f"loss/{name}" for name in GRADIENTS} <= {*tags["scalars"], *tags["tensors"]}
     exported = omni.Tracks.load(run.folder / "tracks.npz")

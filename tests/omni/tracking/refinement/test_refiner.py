@@ -7,6 +7,7 @@ import numpy as np
 import pytest
 import torch
 
+from omni.correspondences.interface import FIELD, RIGID
 from omni.geometry.coords import length, pixel_centers
 from omni.io.video.source import open_video
 from omni.tracking.interface import TrackEstimate
@@ -38,6 +39,7 @@ def refine(tmp_path):
         visible=True,
         verify=False,
         dtype=np.uint8,
+        source=FIELD,
     ):
         """Return the positions and the estimate of POINTS in a second image."""
         noisy = np.stack([first, second]) + np.random.default_rng(1).normal(0, 1, (2, *SIZE))
@@ -51,6 +53,7 @@ def refine(tmp_path):
         tracks = TrackEstimate.from_positions(xy[:, None], visible * ones, sigma * SCALE * ones)
         linear = torch.tensor(jacobian).float() @ tracks.jacobian
         tracks = replace(tracks, jacobian=linear, unverified=tracks.visible)
+        tracks.source.fill_(source)
         starts, refiner = torch.zeros(len(xy), dtype=torch.long), Refiner(frames, xy.device)
         queries = Templates.at_queries(starts, origins)
         found, is_aligned, _ = refiner.refine(queries, queries, np.array([1]), tracks)
@@ -235,3 +238,16 @@ def test_gpu_with_room_for_few_frames_returns_the_patches_in_order(tmp_path, mon
         search = PatchSearch(video, torch.device("cuda:0"))
         found = search.locate(pairs, origins, PatchPose(truth + 0.5, identity, identity))[0]
     assert (found.xy - truth).norm(dim=1).quantile(0.9) < 0.1
+
+
+def test_a_carried_position_follows_texture_but_not_shading(refine):
+    truth = POINTS + SHIFT
+    xy, _ = refine(texture(PIXELS), texture(PIXELS - SHIFT), truth + ERRORS, sigma=4, source=RIGID)
+    assert np.median(length(xy - truth)) < 0.1
+
+    shading = 120 + 60 * np.sin(PIXELS[..., 0] / 8)
+    turned = POINTS + (2, 0)
+    assert np.median(length(refine(shading, shading, turned, sigma=4)[0] - turned)) > 1
+    xy, found = refine(shading, shading, turned, sigma=4, source=RIGID)
+    assert xy == pytest.approx(turned, abs=0.01)
+    assert found.sigma.min() > 3.9 * SCALE
