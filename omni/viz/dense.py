@@ -143,6 +143,7 @@ def _fill_cells(
     image: np.ndarray, xy: np.ndarray, colors: np.ndarray, spacing: float, max_gap: float
 ) -> None:
     """Paint a box around each visible position (R, C, 2) that reaches halfway to its neighbors."""
+    height, width = image.shape[:2]
     rows, columns = xy.shape[:2]
     for r in range(rows):
         for c in range(columns):
@@ -160,9 +161,7 @@ def _fill_cells(
                         right = max(right, dx)
                         top = max(top, -dy)
                         bottom = max(bottom, dy)
-            for v in range(max(int(y - top / 2), 0), min(round(y + bottom / 2), image.shape[0])):
-                for u in range(
-                    max(int(x - left / 2), 0), min(round(x + right / 2), image.shape[1])
-                ):
+            for v in range(max(int(y - top / 2), 0), min(round(y + bottom / 2), height)):
+                for u in range(max(int(x - left / 2), 0), min(round(x + right / 2), width)):
                     for channel in range(3):
                         image[v, u, channel] = colors[r, c, channel]

@@ -10,6 +10,7 @@ import numpy as np
 from omni.errors import OmniError, wrap_errors
 from omni.io.images.encoding import write_png
 from omni.io.images.numbering import format_frame_path, warn_about_leftovers
+from omni.io.video.pixels import frame_to_image
 from omni.io.video.writing import write_video
 from omni.runtime.files import atomic_path, make_folder
 from omni.runtime.progress import progress_bar, with_progress
@@ -40,8 +41,7 @@ def read_preview(path: Path) -> Iterator[np.ndarray]:
         wrap_errors(f"{path} is damaged", "delete it, and write it again with `omni visualize`"),
         av.open(str(path), format="mp4") as video,
     ):
-        for frame in video.decode(video=0):
-            yield frame.to_ndarray(format="rgb24")
+        yield from map(frame_to_image, video.decode(video=0))
 
 
 def write_preview(

@@ -8,6 +8,7 @@ import sys
 import threading
 from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+from urllib.parse import urljoin
 
 import numpy as np
 import pytest
@@ -80,9 +81,9 @@ def page(request, browser, plate_run, tmp_path):
         tab.goto(url)
         frame = tab
     else:
-        while not tab.request.get(url + "data/runs").json():
+        while not tab.request.get(urljoin(url, "data/runs")).json():
             tab.wait_for_timeout(100)
-        tab.goto(url + "#omni_tracks")
+        tab.goto(url)
         element = tab.wait_for_selector("iframe", timeout=60000)
         frame = element.content_frame()
     frame.wait_for_selector("#main-pane .notice[hidden]", state="attached", timeout=60000)
@@ -233,7 +234,7 @@ def test_bulk_group_color_and_reject(page):
 @standalone_and_in_tensorboard
 def test_select_explain_and_review_a_stored_track(page):
     (query,) = omni.load(page.run, device="cpu").store.region.grid_queries(0, 24)[[7]].tolist()
-    page.tab.mouse.click(*to_screen(page, query[2] + 0.5, query[1]))
+    page.tab.mouse.click(*to_screen(page, query[2] + 0.1, query[1]))
     assert url_queries(page) == [tuple(query)], "the click must not create a new query"
     page.wait_for_function(
         "document.getElementById('explanation').textContent.startsWith('Source: ')"
