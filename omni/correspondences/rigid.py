@@ -162,7 +162,8 @@ def _fit_object(
         return None
     tracks = track(probes)
     is_held = _is_held(labels, label, tracks)
-    motion = register_masks(masks, np.where(is_held[..., None], tracks.xy, np.nan))
+    occluders = ~np.isin(labels, (0, label, UNKNOWN_LABEL))
+    motion = register_masks(masks, np.where(is_held[..., None], tracks.xy, np.nan), occluders)
     if motion is None:
         return None
 

@@ -18,6 +18,8 @@ import cv2
 import numpy as np
 from scipy.spatial import cKDTree
 
+from omni.geometry.coords import inside, locate_pixels
+from omni.geometry.labels import dilate
 from omni.geometry.robust import geman_mcclure
 from omni.geometry.subsampling import evenly_spaced_indices
 
@@ -129,12 +131,15 @@ class _Matches(NamedTuple):
         return _Pose(factor, complex(*np.median(offsets, 0)))
 
 
-def register_masks(masks: np.ndarray, tracks: np.ndarray | None = None) -> RigidMotion | None:
+def register_masks(
+    masks: np.ndarray, tracks: np.ndarray | None = None, occluders: np.ndarray | None = None
+) -> RigidMotion | None:
     """Return the motion of an object, or None unless it keeps the shape of its outline.
 
     Args:
         masks: (T, h, w) bool masks of its visible part, in temporal order.
         tracks: (N, T, 2) positions of points on it, which are NaN where they are not confident.
+        occluders: (T, h, w) bool masks of the other objects, which may cover its outline.
     """
     area = masks.sum((1, 2))
     shown = np.flatnonzero(area >= MIN_AREA)
@@ -143,15 +148,18 @@ def register_masks(masks: np.ndarray, tracks: np.ndarray | None = None) -> Rigid
     if len(whole) < MIN_FRAMES:
         return None
     paths = np.empty((0, len(masks))) if tracks is None else _to_complex(tracks)
+    if occluders is None:
+        occluders = np.zeros_like(masks)
     by_area = whole[np.argsort(area[whole], kind="stable")]
     for quantile in TEMPLATE_QUANTILES:
-        if motion := _register_from(by_area[int(quantile * len(whole))], shown, masks, paths):
+        home = by_area[int(quantile * len(whole))]
+        if motion := _register_from(home, shown, masks, occluders, paths):
             return motion
     return None
 
 
 def _register_from(
-    home: int, shown: np.ndarray, masks: np.ndarray, paths: np.ndarray
+    home: int, shown: np.ndarray, masks: np.ndarray, occluders: np.ndarray, paths: np.ndarray
 ) -> RigidMotion | None:
     """Register the mask of one frame to those of the frames `shown`, given complex paths (N, T)."""
     template = _Template(masks[home])
@@ -163,7 +171,9 @@ def _register_from(
             is_tracked = np.isfinite(paths[:, [last, t]]).all(1)
             matches = _Matches(poses[last].invert(paths[is_tracked, last]), paths[is_tracked, t])
             pose, fraction = template.register(masks[t], poses[last], matches)
-            num_deformed += fraction < MIN_RIGID_FRACTION
+            # The other object may as well be behind it, so that only excuses half of a miss.
+            excused = template.measure_covered(pose, masks[t], occluders[t]) / 2
+            num_deformed += fraction < MIN_RIGID_FRACTION * (1 - excused)
             if num_deformed > (len(shown) - 1) / 2:
                 return None
             if fraction >= MIN_MATCHED_FRACTION:
@@ -210,6 +220,12 @@ class _Template:
             if fraction >= COMPLETE_FRACTION:
                 break
         return best
+
+    def measure_covered(self, pose: _Pose, mask: np.ndarray, occluders: np.ndarray) -> float:
+        """Return the fraction of the outline that lies off a mask (h, w), on occluders (h, w)."""
+        xy = _to_pairs(pose.apply(self._outline.points))
+        is_covered = occluders & ~dilate(mask, 1)
+        return float(np.mean(is_covered[locate_pixels(xy, mask.shape)] & inside(xy, mask.shape)))
 
     def _refine(self, target: "_Target", start: _Pose, matches: _Matches) -> _Pose:
         """Run ICP. Each track counts as two points, with normals along x and along y."""

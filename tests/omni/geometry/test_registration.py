@@ -58,3 +58,13 @@ def test_a_body_that_bends_is_not_rigid():
 @pytest.mark.parametrize("mask", [X < 0, X < 50, X > 0], ids=["empty", "cut off", "full"])
 def test_an_object_that_is_never_whole_has_no_motion(mask):
     assert register_masks(np.array(5 * [mask])) is None
+
+
+def test_an_object_that_a_hand_holds_most_of_the_time_is_rigid():
+    t, y, x = np.indices((12, 96, 128))
+    cup = (abs(x - 40 - 3 * t) < 20) & (abs(y - 48) < 20)
+    angle = np.arctan2(y - 48, x - 40 - 3 * t) - 2.4 * t
+    hand = (t > 0) & (np.cos(angle) > 0.4) & (np.hypot(y - 48, x - 40 - 3 * t) > 8)
+    assert register_masks(cup & ~hand) is None
+    motion = register_masks(cup & ~hand, occluders=hand)
+    assert np.diff(motion.center[:, 0]) == pytest.approx(3, abs=1)
