@@ -46,6 +46,10 @@ FIRST_LOG_INTERVAL_SECONDS = 5.0
 REFRESH_INTERVAL_SECONDS = 0.5
 STALE_SECONDS = 15.0
 """Time without progress after which an estimate is dropped, unless an item takes about as long."""
+MIN_TIMED_ITEMS = 20
+"""Number of items that an estimate needs, because the first ones include loading a network."""
+MIN_TIMED_FRACTION = 0.05
+"""Fraction of all items that suffices too."""
 
 _STAGE_FORMAT = "{desc:<16} |{bar}| {elapsed}{postfix}"
 
@@ -97,10 +101,11 @@ class _Step(tqdm):
         self.is_open = False
 
     def describe(self) -> str:
-        """Return the title and the count, such as `flow: 3 of 150 pairs (01:38 left)`."""
+        """Return the title and the count, such as `flow: 30 of 150 pairs (01:38 left)`."""
         done = self.n
         text = f"{done} of {self.total} {self.unit}" if self.total else f"{done} {self.unit}"
-        if self.total and self.initial < done < self.total:
+        needed = min(MIN_TIMED_ITEMS, MIN_TIMED_FRACTION * (self.total or 0))
+        if self.total and self.initial + needed <= done < self.total:
             seconds_per_item = (self._updated_at - self._opened_at) / (done - self.initial)
             waited = COMPILATION.read_working_time() - self._updated_at
             if waited < max(STALE_SECONDS, 3 * seconds_per_item):

@@ -29,7 +29,7 @@ from omni.geometry.subsampling import evenly_spaced_indices
 from omni.preprocess.objects.motion import MAX_VELOCITY_DIFFERENCE, MotionEvidence
 from omni.preprocess.objects.parts import is_distinct, list_parts
 from omni.preprocess.objects.proposals import move_alike, move_together
-from omni.preprocess.objects.regions import dilate_square, fraction_inside
+from omni.preprocess.objects.regions import dilate_square, fraction_inside, touches_border
 
 __all__ = ["group_parts"]
 
@@ -194,7 +194,7 @@ def _survey(
         evidence = measure(t)
         for label, mask in masks.items():
             parts[label].frames.append(t)
-            parts[label].num_cut += bool(mask[[0, -1]].any() or mask[:, [0, -1]].any())
+            parts[label].num_cut += touches_border(mask)
             parts[label].area += int(mask.sum())
             parts[label].prominence += evidence.prominence(mask)
         is_moving = evidence.moving | evidence.one_sided

@@ -257,7 +257,7 @@ def _find_wrong_tracks(claimed: np.ndarray, contradicted: np.ndarray) -> np.ndar
 def _judge_small_objects(run: Run, wrong: int, count: int) -> Iterator[tuple[str, str]]:
     """Yield a warning with its remedy if too many of the tracks on small objects are wrong."""
     if wrong >= max(MIN_WRONG_SMALL_OBJECTS, MAX_WRONG_SMALL_OBJECTS * count):
-        remedy = "if they matter, enlarge them with --region, or pin them in `omni view`"
+        remedy = "if they matter, pin them in `omni view`"
         if not run.config.tracking.small_objects:
             remedy = "follow them with --set tracking.small_objects=true"
         yield f"{wrong} of {count} tracks on small objects lose them", remedy
@@ -288,7 +288,7 @@ def _find_problems(
         "damaged": "use an intact copy of the video, or leave the damaged frames out with --frames",
     }
     if faults["blank"].all():
-        remedies["blank"] = "check the file, and data.colorspace if it has over 8 bits"
+        remedies["blank"] = "no frame shows anything: check that this is the right file"
     for name, mask in faults.items():
         if mask.any():
             ranges = store.timeline.format_frames(np.flatnonzero(mask).tolist())

@@ -13,7 +13,7 @@ from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.geometry.coords import length, tolerance_scale
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.pipeline.outputs.probes import Probes, measure_areas
-from omni.preprocess.objects.regions import measure_iou
+from omni.preprocess.objects.regions import measure_iou, touches_border
 from omni.storage.store import Store
 from omni.tracking.extrapolation import TextureSupport
 
@@ -35,7 +35,7 @@ MIN_ROUND_IOU = 0.85
 """IoU of an outline with all of its rotations from which it says nothing about the side."""
 
 MIN_DRIFT_PX = 2.0
-"""Sigma from which a point of a plain area counts as drifting."""
+"""Sigma, and distance moved, from which a point of a plain area counts as drifting."""
 
 
 class States(NamedTuple):
@@ -81,9 +81,12 @@ def is_lost_in_view(probes: Probes, store: Store, label: int, last: int) -> bool
     late = np.arange((start + last + 1) // 2, last + 1)
     is_lost = []
     for t in late[evenly_spaced_indices(len(late), NUM_COMPARED_FRAMES)]:
-        outline = _normalize(store.labels[t] == label, 0)
+        mask = store.labels[t] == label
+        outline = _normalize(mask, 0)
         if max(measure_iou(outline, view) for view in first_views) >= MIN_SAME_OUTLINE_IOU:
             is_seen = probes.tracks.visible[rows, t] & ~probes.contradicted[rows, t]
+            if touches_border(mask):
+                is_seen |= ~store.region.contains(probes.tracks.tracks[rows, t])
             is_lost.append(is_seen.mean() < 0.5)
     return sum(is_lost) > max(1, len(is_lost) / 2)
 
@@ -108,7 +111,8 @@ def measure_drifting_area(probes: Probes, scene: SceneAnalysis, last_frames: np.
     for t in np.unique(starts):
         on_texture = travel[(starts == t) & ~is_plain]
         camera_travel = np.median(on_texture) if len(on_texture) else 0
-        shares.append((is_drifting & (travel > 2 * camera_travel))[starts == t].mean())
+        has_moved = travel > max(2 * camera_travel, MIN_DRIFT_PX * tolerance_scale(store.size))
+        shares.append((is_drifting & has_moved)[starts == t].mean())
     return float(max(shares))
 
 

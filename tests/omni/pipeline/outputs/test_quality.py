@@ -153,3 +153,15 @@ def test_a_table_under_a_shadow_warns_only_if_it_drifts(tmp_path, monkeypatch, i
     record = update_quality(Run(tmp_path / "run", load_config("cpu", SETTINGS)).unrefined())
     assert bool(record["warnings"]) != is_held
     assert ("moves without evidence" in str(record["warnings"])) != is_held
+
+
+def test_points_that_leave_the_frame_with_their_object_are_not_lost(assess, tmp_path):
+    labels = np.zeros((12, 48, 64), np.uint8)
+    labels[:, :30, 24:36] = 1
+    assess(labels=labels)
+    run = Run(tmp_path, Config(device="cpu")).unrefined()
+    tracks = run.tracks([(0, y, 60) for y in range(4, 20, 4)])
+    tracks.visible[:, 4:] = False
+    assert summarize_quality(run, tracks)["warnings"]
+    tracks.tracks[:, 4:, 1] -= 30
+    assert not summarize_quality(run, tracks)["warnings"]
