@@ -113,7 +113,7 @@ EVIDENCE = Stage("evidence", (FLOW, MASKS), ("flow.cycle_threshold", "flow.appea
 CHAINED = Stage("chained", (EVIDENCE,), indirect=("flow.chain",))
 SURFACES = Stage("surfaces", (EVIDENCE,), indirect=("objects.provider", "objects.static_surfaces"))
 OBJECTS = Stage(
-    "objects", (EVIDENCE, SURFACES), ("objects.limit",), indirect=("objects.provider",), version=6
+    "objects", (EVIDENCE, SURFACES), ("objects.limit",), indirect=("objects.provider",), version=7
 )
 GIVEN_OBJECTS = Stage("objects", (MASKS, FLOW))  # replaces OBJECTS if there are masks
 CUTOUTS = Stage("cutouts", (OBJECTS, EVIDENCE), ("objects.cutouts",))

@@ -14,7 +14,7 @@ Labels of parts are (r, c) maps; see `parts`.
 
 import math
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, field
 from itertools import combinations
 from statistics import median
@@ -141,15 +141,10 @@ def group_parts(
         rate: Does `rate_mask` for a frame and a mask (r, c).
     """
     parts, relations = _survey(frames, read, measure)
-    separate = set()
+    separate: set[int] = set()
     for group in _join(parts, relations, separate=()):
-        is_body = not all(map(is_distinct, group)) and not any(parts[k].reaches_in for k in group)
-        for label in filter(is_distinct, group if len(group) > 1 else ()):
-            seen = parts[label].frames
-            rated = (seen[k] for k in evenly_spaced_indices(len(seen), NUM_RATED_FRAMES))
-            qualities = (rate(t, read(t) == label) for t in rated)
-            if _is_rigid(label, seen, read) and (not is_body or median(qualities) > MIN_QUALITY):
-                separate.add(label)
+        if len(group) > 1:
+            separate.update(_find_separate({label: parts[label] for label in group}, read, rate))
     groups = _join(parts, relations, separate)
 
     objects = []
@@ -161,6 +156,26 @@ def group_parts(
             objects.append(sorted(group))
             num_objects.update(shown)
     return objects
+
+
+def _find_separate(
+    group: dict[int, _Summary],
+    read: Callable[[int], np.ndarray],
+    rate: Callable[[int, np.ndarray], float],
+) -> Iterator[int]:
+    """Yield the labels in a group of attached parts that are objects of their own."""
+    reaches_in = any(part.reaches_in for part in group.values())
+    is_body = not reaches_in and not all(map(is_distinct, group))
+    total_area = sum(part.area for part in group.values())
+    for label in filter(is_distinct, group):
+        seen = group[label].frames
+        # Hair is small for its body, although not for the face, which may be all that it touches.
+        is_appendage = is_body and group[label].area <= MAX_APPENDAGE_FRACTION * total_area
+        if is_appendage or not _is_rigid(label, seen, read):
+            continue
+        rated = (seen[k] for k in evenly_spaced_indices(len(seen), NUM_RATED_FRAMES))
+        if not is_body or median(rate(t, read(t) == label) for t in rated) > MIN_QUALITY:
+            yield label
 
 
 def _join(

@@ -87,6 +87,17 @@ def test_parts_share_an_object_only_if_they_stay_attached(first_label, frames, c
         assert len(group_parts(*arguments, rate=lambda t, mask: 0.97)) == 2, "a mug is no shirt"
 
 
+def test_hair_stays_with_a_body_although_it_touches_only_the_face():
+    hair, face, trunk = (
+        (abs(X - 60) < radius) & (Y >= top) & (Y < bottom)
+        for radius, top, bottom in [(6, 8, 16), (6, 16, 28), (18, 28, 80)]
+    )
+    labels = hair + 2 * face + FIRST_PROMPTED_LABEL * trunk
+    evidence = make_evidence([(labels > 0, (2, 0))])
+    groups = group_parts([*range(9)], lambda t: labels, lambda t: evidence, 8, lambda t, mask: 0.97)
+    assert groups == [[1, 2, FIRST_PROMPTED_LABEL]]
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(("speed", "count"), [(3, 2), (0, 1)], ids=["parting", "attached"])
 def test_balls_that_touch_share_a_label_only_if_they_stay_together(sam2, speed, count):
