@@ -116,6 +116,11 @@ class _Summary:
     prominence: float = 0.0
 
     @property
+    def mean_area(self) -> float:
+        """Its area in the frames that show it."""
+        return self.area / len(self.frames)
+
+    @property
     def reaches_in(self) -> bool:
         """Whether it mostly continues outside the frame, as an arm over a table does."""
         return self.num_cut > len(self.frames) / 2
@@ -166,11 +171,11 @@ def _find_separate(
     """Yield the labels in a group of attached parts that are objects of their own."""
     reaches_in = any(part.reaches_in for part in group.values())
     is_body = not reaches_in and not all(map(is_distinct, group))
-    total_area = sum(part.area for part in group.values())
+    total_area = sum(part.mean_area for part in group.values())
     for label in filter(is_distinct, group):
         seen = group[label].frames
         # Hair is small for its body, although not for the face, which may be all that it touches.
-        is_appendage = is_body and group[label].area <= MAX_APPENDAGE_FRACTION * total_area
+        is_appendage = is_body and group[label].mean_area <= MAX_APPENDAGE_FRACTION * total_area
         if is_appendage or not _is_rigid(label, seen, read):
             continue
         rated = (seen[k] for k in evenly_spaced_indices(len(seen), NUM_RATED_FRAMES))
@@ -183,12 +188,15 @@ def _join(
 ) -> list[set[int]]:
     """Join each part with a larger one, but the `separate` ones only with or as an appendage."""
     groups = DisjointSet(sorted(parts))
-    for label in parts:
+    for label, part in parts.items():
         firmness = {}
-        for other in parts:
+        for other, host in parts.items():
             relation = relations[frozenset((label, other))]
-            fraction = MAX_APPENDAGE_FRACTION if label in separate or other in separate else 1
-            if relation.is_attached and parts[label].area <= fraction * parts[other].area:
+            may_join = part.area <= host.area
+            if label in separate or other in separate:
+                # Fingers that have a mask of their own for a few frames are no handle of a cup.
+                may_join &= part.mean_area <= MAX_APPENDAGE_FRACTION * host.mean_area
+            if relation.is_attached and may_join:
                 firmness[other] = relation.together / relation.total
         if firmness:
             groups.merge(label, max(firmness, key=firmness.__getitem__))

@@ -98,6 +98,15 @@ def test_hair_stays_with_a_body_although_it_touches_only_the_face():
     assert groups == [[1, 2, FIRST_PROMPTED_LABEL]]
 
 
+def test_fingers_that_are_seen_briefly_do_not_join_the_cup_in_them():
+    cup, _ = make_pair(0)
+    fingers = (abs(Y - 40) < 6) & (X >= 40) & (X < 50)
+    labels = [cup + FIRST_PROMPTED_LABEL * fingers * (t < 3) for t in range(9)]
+    evidence = make_evidence([(cup | fingers, (2, 0))])
+    groups = group_parts([*range(9)], labels.__getitem__, lambda t: evidence, 8, lambda *_: 0.97)
+    assert groups == [[1], [FIRST_PROMPTED_LABEL]]
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(("speed", "count"), [(3, 2), (0, 1)], ids=["parting", "attached"])
 def test_balls_that_touch_share_a_label_only_if_they_stay_together(sam2, speed, count):
