@@ -6,7 +6,14 @@ from collections.abc import Iterable, Iterator, Mapping
 import cv2
 import numpy as np
 
-__all__ = ["PackedLabels", "dilate", "find_bounding_box", "resize_labels", "resize_nearest"]
+__all__ = [
+    "PackedLabels",
+    "dilate",
+    "find_bounding_box",
+    "resize_labels",
+    "resize_nearest",
+    "touches_border",
+]
 
 
 class PackedLabels(Mapping[int, np.ndarray]):
@@ -74,3 +81,8 @@ def find_bounding_box(mask: np.ndarray, margin: int = 0) -> tuple[slice, slice]:
     return np.s_[
         max(0, top - margin) : top + height + margin, max(0, left - margin) : left + width + margin
     ]
+
+
+def touches_border(mask: np.ndarray) -> bool:
+    """Return whether a bool mask (h, w) may continue outside the frame."""
+    return bool(mask[[0, -1]].any() or mask[:, [0, -1]].any())

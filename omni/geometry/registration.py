@@ -19,7 +19,7 @@ import numpy as np
 from scipy.spatial import cKDTree
 
 from omni.geometry.coords import inside, locate_pixels
-from omni.geometry.labels import dilate
+from omni.geometry.labels import dilate, touches_border
 from omni.geometry.robust import geman_mcclure
 from omni.geometry.subsampling import evenly_spaced_indices
 
@@ -143,8 +143,7 @@ def register_masks(
     """
     area = masks.sum((1, 2))
     shown = np.flatnonzero(area >= MIN_AREA)
-    is_cut = masks[:, 1:-1, 1:-1].sum((1, 2)) < area
-    whole = shown[~is_cut[shown]]
+    whole = shown[[not touches_border(masks[t]) for t in shown]]
     if len(whole) < MIN_FRAMES:
         return None
     paths = np.empty((0, len(masks))) if tracks is None else _to_complex(tracks)

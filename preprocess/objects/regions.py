@@ -14,7 +14,6 @@ __all__ = [
     "merge_labels",
     "resize_mask",
     "split_regions",
-    "touches_border",
 ]
 
 MIN_AREA_FRACTION = 0.002
@@ -55,11 +54,6 @@ def fraction_inside(mask: np.ndarray, other: np.ndarray | np.bool_) -> float:
 def measure_iou(first: np.ndarray, second: np.ndarray) -> float:
     """Return the intersection over the union of two bool masks; 0 if both are empty."""
     return fraction_inside(first | second, first & second)
-
-
-def touches_border(mask: np.ndarray) -> bool:
-    """Return whether a bool mask (h, w) may continue outside the frame."""
-    return bool(mask[[0, -1]].any() or mask[:, [0, -1]].any())
 
 
 def resize_mask(logits: np.ndarray, size: tuple[int, ...]) -> np.ndarray:

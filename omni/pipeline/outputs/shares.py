@@ -11,9 +11,10 @@ import torch
 
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.geometry.coords import length, tolerance_scale
+from omni.geometry.labels import touches_border
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.pipeline.outputs.probes import Probes, measure_areas
-from omni.preprocess.objects.regions import measure_iou, touches_border
+from omni.preprocess.objects.regions import measure_iou
 from omni.storage.store import Store
 from omni.tracking.extrapolation import TextureSupport
 
