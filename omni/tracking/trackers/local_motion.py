@@ -38,6 +38,10 @@ MAX_POINTS = {"cpu": 2**15, "cuda": 2**18, "mps": 2**18}
 NUM_NEIGHBORS = 11
 """Number of tracks whose offsets from a track show its rotation and scale."""
 
+NEIGHBOR_SPACING_PX = 4.0
+"""Spacing to which these tracks are thinned out. On a small object, the nearest ones are closer to
+each other than their errors, and show no rotation."""
+
 TOLERANCE_PX = 1.0
 """Residual that a close neighbor on the same surface may have."""
 
@@ -65,13 +69,15 @@ def estimate_jacobians(tracks: LongTracks, size: tuple[int, int]) -> Tensor:
     factor = np.ones_like(paths)
     for t in np.unique(starts).tolist():
         seen = np.flatnonzero(confidence[:, t] > 0.5)
-        if len(seen) <= NUM_NEIGHBORS:
+        _, one_per_cell = np.unique(xy[seen, t] // NEIGHBOR_SPACING_PX, axis=0, return_index=True)
+        candidates = seen[one_per_cell]
+        if len(candidates) <= NUM_NEIGHBORS:
             continue
         rows = seen[starts[seen] == t]
         features = describe_motion(xy, t)
-        ranks = range(2, NUM_NEIGHBORS + 2)  # the nearest track is the track itself
-        _, nearest = cKDTree(features[seen]).query(features[rows], ranks)
-        neighbors = seen[nearest]
+        ranks = range(2, NUM_NEIGHBORS + 2)  # the nearest is the track itself, or too close to it
+        _, nearest = cKDTree(features[candidates]).query(features[rows], ranks)
+        neighbors = candidates[nearest]
         offset = paths[neighbors] - paths[rows, None]
         factor[rows] = _fit_similarity(offset[..., t, None], offset, confidence[neighbors])
 

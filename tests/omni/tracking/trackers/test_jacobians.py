@@ -27,6 +27,22 @@ def test_a_turning_disk_and_the_ground_beside_it_have_their_own_jacobians():
     np.testing.assert_allclose(found, maps @ np.linalg.inv(maps[rows, starts, None]), atol=0.1)
 
 
+def test_tracks_that_are_closer_than_their_errors_show_the_turn_of_a_small_object():
+    rng = np.random.default_rng(0)
+    offsets = rng.uniform(-16, 16, (1500, 2))
+    maps = np.array([*map(turn, range(6))])
+    drift = rng.normal(0, 0.4, (len(offsets), len(maps), 2)).cumsum(1)
+    xy = torch.tensor(128 + np.einsum("tij,nj->nti", maps, offsets) + drift).float()
+    zero = 0 * xy[..., 0]
+    confidence = zero + 0.9
+    confidence[:, 0] = 1
+    tracks = LongTracks(xy, zero + 0.1, confidence, zero.byte(), zero, torch.arange(len(xy)))
+
+    cos, _, sin, _ = estimate_jacobians(tracks, (256, 256))[..., 5]
+
+    assert (sin.atan2(cos) - 1).abs().median() < 0.15
+
+
 def test_queries_between_few_long_tracks_turn_with_them(write_store, scene, tmp_path):
     class Turntable(type(scene)):
         def background_pose(self, t):
