@@ -111,7 +111,7 @@ class Segmenter:
 
     Attributes:
         frames: The frames.
-        on_encode: Called with the index of each frame that has been encoded.
+        on_visit: Called with the index of a frame whenever the network works on it.
     """
 
     def __init__(
@@ -123,7 +123,7 @@ class Segmenter:
     ):
         self.frames = frames
         self._load_network = cache(load_network)
-        self.on_encode: Callable[[int], None] = lambda t: None
+        self.on_visit: Callable[[int], None] = lambda t: None
         self._embeddings: dict[int, Embedding] = {}
         self._threads = threads
         self._lock = threading.Lock()
@@ -141,7 +141,7 @@ class Segmenter:
     def _embed(self, t: int) -> "Embedding":
         if t not in self._embeddings:
             self._embeddings[t] = self._network.embed(self.frames[t])
-            self.on_encode(t)
+        self.on_visit(t)
         return self._embeddings[t]
 
     def retain(self, frames: Collection[int]) -> None:

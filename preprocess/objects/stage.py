@@ -106,7 +106,7 @@ def write_object_labels(
     known = _list_segmented_frames(store)
     output = select_rows(labels, known)
     if segmenter is not None:
-        segmenter.on_encode = lambda k: progress.count(known[k])
+        progress.watch(segmenter, known)
     if segmenter is None or store.masks is not None:
         windows = label_given_objects(store, known, segmenter, output, stage.done[known])
     else:

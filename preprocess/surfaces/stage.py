@@ -74,7 +74,7 @@ def write_surface_labels(
     key_store = select_key_frames(store)
     labeler = _Labeler(key_store, segmenter, select_rows(labels, keys))
     progress = LabelingProgress(store, stage, bar)
-    segmenter.on_encode = lambda k: progress.count(keys[k])
+    progress.watch(segmenter, keys)
 
     for windows in split_shots(key_store.shots):
         labeler.start_shot()
