@@ -13,7 +13,7 @@ from itertools import pairwise
 
 import cv2
 import numpy as np
-from scipy.ndimage import median_filter
+from scipy.ndimage import binary_dilation, label, median_filter
 
 from omni.preprocess.flow.warp import sample
 from omni.runtime.threads import single_threaded_opencv
@@ -48,6 +48,12 @@ _THUMBNAIL_SIZE_PX = (96, 64)
 _NOISE_VARIANCE = 50.0
 """Image variance, in squared gray levels, below which contrast is insignificant."""
 
+_CHANGE_GRAY_LEVELS = 10
+"""Difference above which a pixel of a thumbnail has changed."""
+
+_MAX_PASSING_FRACTION = 0.25
+"""Part of a frame that something may cover or reveal at once as it enters or leaves."""
+
 _DISSOLVE_GAP_FRAMES = 16
 """Distance between the frames that are compared to detect a dissolve."""
 
@@ -80,7 +86,8 @@ def find_cuts(frames: np.ndarray) -> list[int]:
             _MIN_CUT_DISSIMILARITY, _MIN_CUT_PEAK_RATIO * np.median(neighbors)
         )
         long_enough = not cuts or t - cuts[-1] >= _MIN_SHOT_FRAMES
-        if spike and long_enough and _stays_different(dis, thumbnails, t):
+        is_new_view = spike and long_enough and _stays_different(dis, thumbnails, t)
+        if is_new_view and not _keeps_background(*thumbnails[t - 1 : t + 1]):
             cuts.append(t)
     return cuts
 
@@ -210,6 +217,23 @@ def _stays_different(dis: cv2.DISOpticalFlow, thumbnails: list[np.ndarray], t: i
     before = thumbnails[max(0, t - _CONTEXT_FRAMES) : t]
     after = thumbnails[t : t + _CONTEXT_FRAMES]
     return all(_dissimilarity(dis, a, b) > _MIN_CUT_DISSIMILARITY for a in before for b in after)
+
+
+def _keeps_background(first: np.ndarray, second: np.ndarray) -> bool:
+    """Check that two thumbnails show the same details, except in one small region.
+
+    An actor has nearly all the contrast of a green screen, so that leaving it resembles a cut.
+    """
+    changed = cv2.absdiff(first, second).max(-1) > _CHANGE_GRAY_LEVELS
+    regions, _ = label(changed)
+    largest = regions == np.bincount(regions[changed], minlength=1).argmax()
+    passing = binary_dilation(largest)
+    if passing.mean() > _MAX_PASSING_FRACTION:
+        return False
+    a = first[~passing] - first[~passing].mean(0)
+    b = second[~passing] - second[~passing].mean(0)
+    correlation = (a * b).mean() / np.sqrt((a.var() + 1) * (b.var() + 1))
+    return bool(1 - correlation < _MIN_CUT_DISSIMILARITY)
 
 
 def _dissimilarity(dis: cv2.DISOpticalFlow, first: np.ndarray, second: np.ndarray) -> float:

@@ -74,6 +74,22 @@ def test_sudden_motion_is_not_a_cut():
     assert find_cuts(np.stack([image[40:130, 10 + s : 130 + s] for s in steps])) == []
 
 
+def test_an_actor_who_leaves_a_green_screen_is_no_cut():
+    frames = np.full((12, 128, 192, 3), (40, 180, 60), np.uint8)
+    frames[:, 20::30, 20::30] = 255
+    frames[:, 21::30, 20::30] = 255
+    for t in range(6):
+        frames[t, 20:, 150 + 4 * t :] = 200, 60, 120
+    assert find_cuts(frames) == []
+
+
+def test_a_cut_between_subjects_on_the_same_plain_background_is_found():
+    frames = np.zeros((12, 128, 192, 3), np.uint8)
+    frames[:6, 40:90, 70:120] = make_scene(0)[:50, :50] * (1, 0, 0)
+    frames[6:, 40:90, 70:120] = make_scene(1)[:50, :50] * (0, 1, 1)
+    assert find_cuts(frames) == [6]
+
+
 def test_fades_and_dissolves_have_no_cut():
     frames = pan(0, 24, 2)
     levels = np.concatenate([np.linspace(1, 0, 12), np.linspace(0, 1, 12)])
