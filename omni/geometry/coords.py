@@ -30,6 +30,7 @@ __all__ = [
     "length",
     "locate_pixels",
     "make_coarse_grid",
+    "make_ring",
     "normalize",
     "pixel_centers",
     "processing_size",
@@ -178,6 +179,12 @@ def transform_points(matrices: np.ndarray, xy: np.ndarray) -> np.ndarray:
     """
     homogeneous = (matrices[..., :2] @ xy[..., None])[..., 0] + matrices[..., 2]
     return homogeneous[..., :2] / homogeneous[..., 2:]
+
+
+def make_ring(count: int, radius: float) -> np.ndarray:
+    """Return evenly spaced float32 offsets (count, 2) on a circle."""
+    angles = 2 * np.pi * np.arange(count) / count
+    return (radius * np.c_[np.cos(angles), np.sin(angles)]).astype(np.float32)
 
 
 def pixel_centers(size: tuple[int, int], stride: int = 1) -> np.ndarray:

@@ -29,7 +29,7 @@ from omni.runtime.progress import progress_bar, with_progress
 from omni.runtime.spooling import FrameSpool
 from omni.runtime.threads import map_in_order
 
-__all__ = ["OriginalFrames", "make_ring"]
+__all__ = ["OriginalFrames"]
 
 log = logging.getLogger(__name__)
 
@@ -248,12 +248,6 @@ class OriginalFrames:
 
     def _read(self, frame: int) -> np.ndarray:
         return self.access([frame])[frame]
-
-
-def make_ring(count: int, radius: float) -> np.ndarray:
-    """Return evenly spaced float32 offsets (count, 2) on a circle, for `sample_colors`."""
-    angles = 2 * np.pi * np.arange(count) / count
-    return (radius * np.c_[np.cos(angles), np.sin(angles)]).astype(np.float32)
 
 
 @kernel

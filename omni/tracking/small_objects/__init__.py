@@ -5,7 +5,7 @@ its colors in every original frame, and combines that with the track.
 
 - `tracker` is the entry point. It runs the pursuits of a batch of queries and corrects the tracks.
 - `pursuit` decides, frame by frame, which match is the object, and how certain that is.
-- `matching` finds the position and the angle of a silhouette in another frame.
+- `matching` finds the position, the angle and the bend of a silhouette in another frame.
 - `silhouettes` recognizes the object under a point.
 - `details` detects the small objects and other blobs of a whole frame, which a grid of queries
   could miss.

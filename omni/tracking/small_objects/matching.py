@@ -1,7 +1,7 @@
-"""Find the position and the angle of a silhouette in other frames.
+"""Find the position, the angle and the bend of a silhouette in other frames.
 
 A match may be fainter than the silhouette, as a blurred object is. Only the object and a margin
-around it are compared, so that it can bend, and pass close to others.
+around it are compared, so that it can pass close to others. A slim object bends along a parabola.
 
 Source: the inverse compositional alignment of Baker and Matthews, "Lucas-Kanade 20 Years On", 2004.
 
@@ -20,7 +20,7 @@ from omni.runtime.kernels import kernel
 from omni.runtime.threads import locked_property
 from omni.tracking.small_objects.silhouettes import Silhouette, add_margin
 
-__all__ = ["Match", "Matcher"]
+__all__ = ["Match", "Matcher", "make_rotation"]
 
 MAX_ITERATIONS = 12
 """Largest number of Gauss-Newton steps."""
@@ -36,6 +36,9 @@ FADING_COST = 0.3
 
 MIN_ANISOTROPY = 0.12
 """Part of a silhouette's gradients that a rotation must change, for its angle to be measured."""
+
+MAX_BEND = 0.6
+"""Largest `Match.bend`, at which both ends of a body have turned by about 60 degrees."""
 
 NUM_ANGLES = 8
 """Number of angles from which a search starts."""
@@ -56,11 +59,13 @@ class Match(NamedTuple):
     Attributes:
         xy: (2,) centroid.
         angle: Rotation of the silhouette.
+        bend: Sideways shift of the ends of a slim object, relative to half of its length.
         score: 1 for a perfect fit, and at most 0 if nothing has the object's colors.
     """
 
     xy: np.ndarray
     angle: float
+    bend: float
     score: float
 
 
@@ -84,7 +89,20 @@ class Matcher:
         along_angle = x * along_y - y * along_x
         total = ((x * x + y * y) * (along_x**2 + along_y**2)).sum()
         self.shows_turn = bool((along_angle**2).sum() > MIN_ANISOTROPY * total)
-        self._solver = np.linalg.pinv(np.c_[along_x, along_y, along_angle * self.shows_turn])
+
+        moments = np.cov(self._offsets.T, aweights=self._values, ddof=0)
+        (_, self._axial_variance), axes = np.linalg.eigh(moments)
+        self._normal, self._axis = axes.T
+        self._bending = self._compute_bending(self._offsets)
+        along_bend = along_x * self._bending[:, 0] + along_y * self._bending[:, 1]
+        derivatives = np.c_[along_x, along_y, along_angle * self.shows_turn, along_bend]
+        self._solver = np.linalg.pinv(derivatives)
+
+    def transform(self, offset: np.ndarray, match: Match) -> np.ndarray:
+        """Bend and turn an offset (2,) from the centroid of the silhouette as in a match."""
+        spacing = self.silhouette.spacing
+        bent = offset + match.bend * spacing * self._compute_bending(offset / spacing)
+        return make_rotation(match.angle) @ bent
 
     def align(self, frame: int, xy: np.ndarray, angle: float) -> Match:
         """Return the match that is reached from a nearby centroid (2,) and angle."""
@@ -120,6 +138,12 @@ class Matcher:
                 matches.append(match)
         return matches
 
+    def _compute_bending(self, offsets: np.ndarray) -> np.ndarray:
+        """Return the shifts (..., 2) of samples per unit of bend, which keep the centroid."""
+        half_length = 2 * math.sqrt(self._axial_variance)  # as of an ellipse
+        sideways = (np.square(offsets @ self._axis) - self._axial_variance) / half_length
+        return self.silhouette.is_slim * np.multiply.outer(sideways, self._normal)
+
     @locked_property
     def _filter(self) -> np.ndarray:
         """Average the silhouette over all angles, with a mean of 0 and a response of 1 to it."""
@@ -134,22 +158,37 @@ class Matcher:
         seen = silhouette.read_likelihood(frame, xy, margin=len(silhouette.image) // 3)
         matches = []
         for start in angles:
-            *shift, angle, score = _fit(seen, self._offsets, self._values, self._solver, start)
-            matches.append(Match(xy + silhouette.spacing * np.array(shift), angle, score))
+            *shift, angle, bend, score = _fit(
+                seen, self._offsets, self._bending, self._values, self._solver, start
+            )
+            matches.append(Match(xy + silhouette.spacing * np.array(shift), angle, bend, score))
         return matches
+
+
+def make_rotation(angle: float) -> np.ndarray:
+    """Return the matrix (2, 2) that turns by an angle."""
+    cos = math.cos(angle)
+    sin = math.sin(angle)
+    return np.array([[cos, -sin], [sin, cos]])
 
 
 @kernel
 def _fit(
-    seen: np.ndarray, offsets: np.ndarray, values: np.ndarray, solver: np.ndarray, angle: float
-) -> tuple[float, float, float, float]:
-    """Return the shift along x and y from the center of a likelihood, the angle, and the score.
+    seen: np.ndarray,
+    offsets: np.ndarray,
+    bending: np.ndarray,
+    values: np.ndarray,
+    solver: np.ndarray,
+    angle: float,
+) -> tuple[float, float, float, float, float]:
+    """Return the shift (x, y) from the center of a likelihood, the angle, the bend and the score.
 
     Args:
         seen: (S, S) likelihood in the frame.
         offsets: (P, 2) positions of the samples of the silhouette.
+        bending: (P, 2) their shifts per unit of bend.
         values: (P,) its likelihood there.
-        solver: (3, P) linear map from the residuals to a step in x, y and the angle.
+        solver: (4, P) linear map from the residuals to a step in x, y, the angle and the bend.
         angle: Initial angle.
     """
     flat = seen.reshape(-1)
@@ -157,30 +196,34 @@ def _fit(
     center = len(seen) // 2
     energy = (values * values).sum()
     samples = np.empty_like(values)
-    x = y = score = 0.0
+    x = y = bend = score = 0.0
     for _ in range(MAX_ITERATIONS):
         cos = math.cos(angle)
         sin = math.sin(angle)
         product = 0.0
         for p in range(len(values)):
-            column = center + x + cos * offsets[p, 0] - sin * offsets[p, 1]
-            row = center + y + sin * offsets[p, 0] + cos * offsets[p, 1]
+            u = offsets[p, 0] + bend * bending[p, 0]
+            v = offsets[p, 1] + bend * bending[p, 1]
+            column = center + x + cos * u - sin * v
+            row = center + y + sin * u + cos * v
             samples[p] = sample_plane(flat, 0, 1, size, column, row)
             product += samples[p] * values[p]
         gain = min(max(product / energy, MIN_GAIN), 1.0)
 
-        error = step_x = step_y = turn = 0.0
+        error = step_x = step_y = turn = step_bend = 0.0
         for p in range(len(values)):
             residual = samples[p] / gain - values[p]
             error += residual * residual
             step_x += solver[0, p] * residual
             step_y += solver[1, p] * residual
             turn += solver[2, p] * residual
+            step_bend += solver[3, p] * residual
         score = 1 - error / energy - FADING_COST * (1 - gain)
 
         x -= cos * step_x - sin * step_y
         y -= sin * step_x + cos * step_y
         angle -= turn
-        if math.hypot(step_x, step_y) + abs(turn) < CONVERGED_SAMPLES:
+        bend = min(max(bend - step_bend, -MAX_BEND), MAX_BEND)
+        if math.hypot(step_x, step_y) + abs(turn) + abs(step_bend) < CONVERGED_SAMPLES:
             break
-    return x, y, angle, score
+    return x, y, angle, bend, score

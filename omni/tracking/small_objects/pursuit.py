@@ -20,8 +20,8 @@ from typing import NamedTuple
 import numpy as np
 
 from omni.geometry.coords import inside, length, tolerance_scale
-from omni.tracking.small_objects.matching import Match, Matcher
-from omni.tracking.small_objects.silhouettes import Silhouette
+from omni.tracking.small_objects.matching import Match, Matcher, make_rotation
+from omni.tracking.small_objects.silhouettes import MIN_CONTRAST, Silhouette
 
 __all__ = ["Pursuit", "Sighting"]
 
@@ -139,6 +139,7 @@ class Pursuit:
         self._matcher = matcher
         self._angle = 0.0  # of the object, relative to the current silhouette
         self._earlier_turn = 0.0  # of that silhouette, relative to the first
+        self._current_offset = self._offset  # in that silhouette
         self._lowest_score = 1.0
         self._path = deque([_PathPoint(frame, self._first.xy, self._first.xy)], NUM_PATH_MATCHES)
         self._clear_views = deque(self._path, NUM_CLEAR_VIEWS)
@@ -176,6 +177,14 @@ class Pursuit:
         return math.dist(last.xy, last.on_track) > self._silhouette.radius + 2 * self._drift
 
     @property
+    def _is_steady(self) -> bool:
+        """Whether the object's last two steps were about the same."""
+        if len(self._path) < NUM_PATH_MATCHES:
+            return False
+        first, middle, last = (point.xy for point in self._path)
+        return math.dist(last - middle, middle - first) < self._silhouette.radius / 2
+
+    @property
     def _drift(self) -> float:
         """Standard deviation of the centroid within an object whose silhouette has changed."""
         change = min(1, (1 - self._lowest_score) / (1 - FRESH_SCORE))
@@ -189,10 +198,18 @@ class Pursuit:
         with_track = last.xy + on_track - last.on_track
         expected = self._extrapolate() if self._has_own_path else with_track
 
-        aligned = self._matcher.align(self.frame, expected, self._angle)
-        is_in_place = math.dist(aligned.xy, expected) < radius / (1 if gap == 1 else 2)
-        if is_in_place and aligned.score > FOUND_SCORE:
-            return aligned
+        # In a row of look-alikes, a track that leaves the object's course has slipped to the next.
+        predictions = [expected]
+        if gap == 1 and self._is_steady:
+            on_course = self._extrapolate()
+            if math.dist(on_course, expected) > NEAR_RADII * radius:
+                predictions = [on_course, expected]
+        for xy in predictions:
+            aligned = self._matcher.align(self.frame, xy, self._angle)
+            is_in_place = math.dist(aligned.xy, xy) < radius / (1 if gap == 1 else 2)
+            if is_in_place and aligned.score > FOUND_SCORE:
+                return aligned
+
         is_leaving = not inside(expected + [[radius], [-radius]], self._region.extent).all()
         if gap > MAX_HIDDEN_FRAMES or (is_leaving and not self._has_own_path):
             return None
@@ -211,7 +228,9 @@ class Pursuit:
             match = self._search(last.xy, on_track, WIDE_SEARCH_PX)
             if match is not None and self._is_bystander(match, (with_track - last.xy) / gap):
                 return None
-        if match is None or math.dist(match.xy, expected) < NEAR_RADII * radius:
+        if match is None or self._is_on_occluder(match):
+            return None
+        if math.dist(match.xy, expected) < NEAR_RADII * radius:
             return match
 
         if not (self._has_own_path or self._is_credible_leap(match)):
@@ -221,7 +240,7 @@ class Pursuit:
 
     def _find_returned(self, on_track: np.ndarray) -> Match | None:
         """Return the object if it is back on its track after one frame, as after a tap."""
-        if not self._has_own_path:
+        if not self._has_own_path or self._is_steady:
             return None
         before = self._path[-2]
         tolerance = self._silhouette.radius / 2
@@ -244,6 +263,15 @@ class Pursuit:
             return None
         self._path = deque([last], NUM_PATH_MATCHES)  # half-covered views have bent the path
         return match
+
+    def _is_on_occluder(self, match: Match) -> bool:
+        """Return whether a poor match is rather a spot on something that has covered the object."""
+        if match.score > FOUND_SCORE:
+            return False
+        last = self._path[-1]
+        before = np.median(self._silhouette.read_background(last.frame, last.xy), 0)
+        now = np.median(self._silhouette.read_background(self.frame, match.xy), 0)
+        return math.dist(before, now) > MIN_CONTRAST
 
     def _is_bystander(self, match: Match, drift: np.ndarray) -> bool:
         """Return whether a far match rests, or drifts (2,) with the track, instead of flying."""
@@ -322,7 +350,10 @@ class Pursuit:
                 if math.dist(rival.xy, last.xy) > self._silhouette.radius:
                     gaps = length(xy[:, None] - rival.xy - shifts).min(1)
                     is_similar = rival.score > scores - MAX_SCORE_CHANGE
-                    plausible &= ~(is_similar & (gaps == gaps.min()) & (gaps <= required))
+                    is_explained = (gaps == gaps.min()) & (gaps <= required)
+                    if gaps.min() > self._silhouette.radius:  # it has left its place too
+                        is_explained |= RIVAL_RATIO * gaps < distance
+                    plausible &= ~(is_similar & is_explained)
         if not plausible.any():
             return None
 
@@ -360,6 +391,7 @@ class Pursuit:
             ):
                 self._matcher = self._first_matcher
                 self._earlier_turn = 0.0
+                self._current_offset = self._offset
                 return found
         return None
 
@@ -368,9 +400,11 @@ class Pursuit:
         renewed = self._silhouette.renew(self.frame, match.xy)
         if renewed is None:
             return None
+        growth = renewed.radius / self._silhouette.radius
+        self._current_offset = growth * self._matcher.transform(self._current_offset, match)
         self._matcher = Matcher(renewed)
         self._earlier_turn += match.angle
-        return match._replace(xy=renewed.xy, angle=0.0)
+        return match._replace(xy=renewed.xy, angle=0.0, bend=0.0)
 
     def _estimate_sigma(self, match: Match) -> float:
         floor, growth = SIGMA_COEFFICIENTS
@@ -380,9 +414,8 @@ class Pursuit:
     def _describe(self, match: Match, track_xy: np.ndarray, on_track: np.ndarray) -> Sighting:
         """Return the sighting on a match, given the point and centroid on the track."""
         turn = self._earlier_turn + self._angle
-        rotation = np.array([[math.cos(turn), -math.sin(turn)], [math.sin(turn), math.cos(turn)]])
-        jacobian = rotation * self._silhouette.radius / self._first.radius
-        offset = jacobian @ self._offset
+        jacobian = make_rotation(turn) * self._silhouette.radius / self._first.radius
+        offset = self._matcher.transform(self._current_offset, match)
         lever = math.hypot(*offset)
         xy = match.xy + offset
 

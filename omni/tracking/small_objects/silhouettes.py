@@ -19,10 +19,10 @@ from typing import NamedTuple
 import cv2
 import numpy as np
 
-from omni.geometry.coords import inside, pixel_centers
+from omni.geometry.coords import inside, make_ring, pixel_centers
 from omni.runtime.kernels import kernel
 from omni.runtime.threads import locked_property
-from omni.tracking.original_frames import OriginalFrames, make_ring
+from omni.tracking.original_frames import OriginalFrames
 
 __all__ = ["MIN_CONTRAST", "Palette", "Silhouette", "add_margin", "find_silhouettes"]
 
@@ -54,6 +54,9 @@ MAX_WIDTH_SAMPLES = 1.5 * RIM_SAMPLES
 MAX_LENGTH_SAMPLES = 2.5 * RIM_SAMPLES
 """Length above which a slim one is not small either."""
 
+MIN_SLIM_ELONGATION = MAX_LENGTH_SAMPLES / RIM_SAMPLES
+"""Ratio of the axes above which an object is slim."""
+
 MAX_COLORS = 3
 """Size of the largest palette."""
 
@@ -73,7 +76,10 @@ MAX_ELONGATION = 6.0
 """Ratio of the axes beyond which a region is a piece of a line."""
 
 MAX_CHANGE = 1.25
-"""Factor by which the radius or the elongation of one object may differ between two views."""
+"""Factor by which an object's radius may shrink between two views, or its elongation differ."""
+
+MAX_GROWTH = 1.5
+"""Factor by which its radius may grow, which no occlusion causes."""
 
 _CIRCLE = make_ring(count=16, radius=1)
 """Directions in which the background is sampled."""
@@ -129,6 +135,11 @@ class Silhouette:
         """Pixels per sample."""
         return 1 << self.level
 
+    @property
+    def is_slim(self) -> bool:
+        """Whether it is much longer than wide, as a fish is."""
+        return self.elongation > MIN_SLIM_ELONGATION
+
     @locked_property
     def radius(self) -> float:
         """Radius of a disk of the same area, in pixels."""
@@ -167,8 +178,9 @@ class Silhouette:
         (new,) = find_silhouettes(self.video, frame, xy[None])
         if new is None or self.palette.rate(new.palette.colors[None]).min() < 0.5:
             return None
-        change = np.log([new.radius / self.radius, new.elongation / self.elongation])
-        return new if np.abs(change).max() < math.log(MAX_CHANGE) else None
+        keeps_size = 1 / MAX_CHANGE < new.radius / self.radius < MAX_GROWTH
+        keeps_shape = 1 / MAX_CHANGE < new.elongation / self.elongation < MAX_CHANGE
+        return new if keeps_size and keeps_shape else None
 
 
 def find_silhouettes(video: OriginalFrames, frame: int, xy: np.ndarray) -> list[Silhouette | None]:
@@ -253,7 +265,7 @@ def _segment(
     mask = cv2.dilate((labels == object_label).view(np.uint8), np.ones((3, 3), np.uint8))
     object_likelihood = likelihood * mask
     center, elongation = _measure_shape(object_likelihood)
-    is_slim = elongation > MAX_LENGTH_SAMPLES / RIM_SAMPLES
+    is_slim = elongation > MIN_SLIM_ELONGATION
     if elongation > MAX_ELONGATION or (max(width, height) > MAX_WIDTH_SAMPLES and not is_slim):
         return None
 

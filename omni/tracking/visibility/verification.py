@@ -21,10 +21,10 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from omni.geometry.coords import inside, rescale
+from omni.geometry.coords import inside, make_ring, rescale
 from omni.runtime.threads import chunk_slices
 from omni.tracking.interface import TrackEstimate
-from omni.tracking.original_frames import OriginalFrames, make_ring
+from omni.tracking.original_frames import OriginalFrames
 
 __all__ = ["verify_patches"]
 

@@ -33,19 +33,20 @@ def cover_disk(center, radius=5):
 def measure_errors(tmp_path):
     """Return a function that gives the errors (T,) of a path; infinite where it is not visible."""
 
-    def measure(frames, path):
+    def measure(frames, path, track=None):
         np.save(tmp_path / "clip.npy", np.uint8(frames))
         source = open_video(tmp_path / "clip.npy")
         video = OriginalFrames(lambda: source, source.region(SIDE // REDUCTION))
         video.load()
-        start = torch.tensor([[path[0].real, path[0].imag]]).float() / REDUCTION
+        track = path[0] + 0 * TIMES if track is None else track
+        xy = torch.tensor(np.c_[track.real, track.imag]).float() / REDUCTION
         ones = torch.ones(1, len(TIMES))
-        resting = TrackEstimate.from_positions(ones[..., None] * start, ones, 0.15 * ones)
+        given = TrackEstimate.from_positions(xy[None], ones, 0.15 * ones)
 
         tracker = SmallObjectTracker(video)
-        pursuits = tracker.start(TIMES[:1], start)
-        tracker.advance(pursuits, range(len(TIMES)), TIMES, lambda _, t: resting.select_times(t))
-        tracks = tracker.apply(pursuits, TIMES, resting)
+        pursuits = tracker.start(TIMES[:1], xy[:1])
+        tracker.advance(pursuits, range(len(TIMES)), TIMES, lambda _, t: given.select_times(t))
+        tracks = tracker.apply(pursuits, TIMES, given)
         errors = abs(REDUCTION * tracks.xy[0].numpy() @ (1, 1j) - path)
         return np.where(tracks.visible[0], errors, np.inf)
 
@@ -70,6 +71,43 @@ def test_a_head_stays_on_a_body_that_turns_and_bends(measure_errors, turn, bend)
     errors = measure_errors(frames, center + 6 * heading)
     # A bent silhouette is too uncertain to refute a confident track that is still on the body.
     assert errors[2 if bend else 0 :].max() < 0.5
+
+
+@pytest.mark.parametrize("along", [0, 9])
+def test_a_body_that_bends_to_both_sides_keeps_head_and_tail(measure_errors, along):
+    heading = np.exp(0.15j * TIMES)
+    center = 60 + 50j + 5 * heading.cumsum()
+    bend = 0.035 * np.sin(TIMES)
+    frames = []
+    for t in TIMES:
+        local = (PIXELS - center[t]) / heading[t]
+        across = local.imag - bend[t] * local.real**2
+        frames.append(paint(3.5 - np.hypot(local.real / 4.5, across), BLACK))
+    assert measure_errors(frames, center + (along + 1j * bend * along**2) * heading).max() < 1
+
+
+def test_an_approaching_ball_grows(measure_errors):
+    frames = [paint(cover_disk(z, 4 + 0.5 * t), RED) for t, z in enumerate(LINE)]
+    assert measure_errors(frames, LINE).max() < 1
+
+
+def test_a_marker_keeps_its_course_when_its_track_slips_to_the_next(measure_errors):
+    frames = [paint(cover_disk(z) + cover_disk(z + 24), RED) for z in LINE]
+    assert measure_errors(frames, LINE, track=LINE + 24 * (TIMES > 4)).max() < 0.3
+
+
+def test_a_spot_on_an_occluder_is_not_the_marker_behind_it(measure_errors):
+    frames = [paint(cover_disk(z), RED) for z in LINE]
+    for t in 5, 6:
+        frames[t] = paint(cover_disk(LINE[t] + 7j, 3.8), RED, paint(abs(X - 62) < 25, YELLOW))
+    errors = measure_errors(frames, LINE)
+    assert np.isinf(errors[5:7]).all() and errors[7:].max() < 0.3
+
+
+def test_a_jolt_of_a_row_does_not_lead_to_its_far_end(measure_errors):
+    path = 30 + 80j + 16 * (TIMES == 5)
+    frames = [paint(sum(cover_disk(z + 24 * k) for k in range(3)), RED) for z in path]
+    assert measure_errors(frames, path)[5] < 17  # its track, which stays in place
 
 
 def test_a_ball_blurs_as_it_speeds_up(measure_errors):
