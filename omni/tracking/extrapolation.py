@@ -76,6 +76,11 @@ class Extrapolation(ArrayRecord):
     hull_distance: Tensor
     plainness: Tensor
 
+    @property
+    def is_plain(self) -> Tensor:
+        """(N,) mask of the queries in large plain areas."""
+        return self.plainness > 0.5
+
 
 class TextureSupport:
     """The parts of each frame of a video in which motion is measured, found on first use."""

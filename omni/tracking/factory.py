@@ -56,6 +56,7 @@ class PredictorFactory:
         output_guard: Callable[[Path], None] | None = None,
     ):
         self._scene = scene
+        self._texture_support = TextureSupport(scene)
         self._spans = list(spans)
         self._read_long_tracks = read_long_tracks
         self._original_frames = original_frames
@@ -82,7 +83,7 @@ class PredictorFactory:
         steps = QuerySteps(
             store=self._scene.store,
             tracker=self.get_tracker(config, field),
-            texture_support=TextureSupport(self._scene),
+            texture_support=self._texture_support,
             refiner=refiner,
             small_objects=small_objects,
             rules=self._rules,
@@ -115,7 +116,14 @@ class PredictorFactory:
             folder = self._scene.store.run
             log.warning("the fit of %s lacks some windows, so tracks do without it", folder)
             fields = None
-        return FusedTracker(self._scene, self._spans, self._read_long_tracks, self._device, fields)
+        return FusedTracker(
+            self._scene,
+            self._texture_support,
+            self._spans,
+            self._read_long_tracks,
+            self._device,
+            fields,
+        )
 
 
 def needs_original_frames(config: Config, has_field: bool) -> bool:

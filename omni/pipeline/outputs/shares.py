@@ -103,7 +103,7 @@ def measure_drifting_area(probes: Probes, scene: SceneAnalysis, last_frames: np.
     rows = rows[tracks.visible[rows, last_frames[rows]]]
     starts = probes.starts[rows]
     origins = store.region.query_positions(tracks.query_points[rows])
-    is_plain = TextureSupport(scene).measure(starts, torch.tensor(origins)).plainness.numpy() > 0.5
+    is_plain = TextureSupport(scene).measure(starts, torch.tensor(origins)).is_plain.numpy()
     cells = rows, last_frames[rows]
     is_drifting = is_plain & (_scale_sigma(probes, store)[cells] > MIN_DRIFT_PX)
     travel = length(store.region.to_processing(tracks.tracks[cells]) - origins)

@@ -36,8 +36,10 @@ from omni.geometry.records import ArrayRecord
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.runtime.threads import locked_cache
 from omni.storage.store import Store
+from omni.tracking.extrapolation import TextureSupport
 from omni.tracking.interface import VISIBLE_PROBABILITY, TrackEstimate
 from omni.tracking.trackers.anchoring import add_key_frames, anchor_field
+from omni.tracking.trackers.arbitration import cut_patches, find_refuted
 from omni.tracking.trackers.fusion import Estimate, Fused, Fusion
 from omni.tracking.trackers.interpolation import Interpolation, Neighbors, TrackInterpolator
 from omni.tracking.trackers.local_motion import attach_to_field, estimate_jacobians
@@ -67,6 +69,8 @@ class _State(ArrayRecord):
         entry_frame: (N,) frame of the query, or the frame in which the previous window ends.
         entry_xy: (N, 2) positions in the entry frame.
         disagreement: (N,) largest result of `Fusion.measure_disagreement` in the windows so far.
+        is_plain: (N,) mask of the queries in large plain areas.
+        patches: Result of `cut_patches` for the queries.
         points: The queries in the field, if there is one.
     """
 
@@ -75,6 +79,8 @@ class _State(ArrayRecord):
     entry_frame: Tensor
     entry_xy: Tensor
     disagreement: Tensor
+    is_plain: Tensor
+    patches: Tensor
     points: FieldPoints | None = None
 
 
@@ -83,6 +89,7 @@ class FusedTracker:
 
     Args:
         scene: Properties of the video.
+        texture_support: Parts of each frame in which motion can be measured.
         spans: Frames of each window.
         read_long_tracks: Returns the long tracks in a range of frames.
         device: Device to compute on.
@@ -95,12 +102,14 @@ class FusedTracker:
     def __init__(
         self,
         scene: SceneAnalysis,
+        texture_support: TextureSupport,
         spans: Sequence[range],
         read_long_tracks: Callable[[range], LongTracks],
         device: torch.device,
         fields: WindowFields | None = None,
     ):
         self._scene = scene
+        self._texture_support = texture_support
         self._fields = fields
         self.device = device
 
@@ -129,6 +138,8 @@ class FusedTracker:
             entry_frame=frame,
             entry_xy=xy,
             disagreement=torch.zeros_like(xy[:, 0]),
+            is_plain=self._texture_support.measure(frames, xy).is_plain,
+            patches=cut_patches(interpolator.video, xy, frame - self.windows.spans[window].start),
         )
         if self._fields is None:
             return state
@@ -191,12 +202,18 @@ class FusedTracker:
         error = state.points.error[:, None]
         sigma = self.fusion.scale * predict_sigma(error, elapsed, moved.visibility)
         field = Estimate(moved.xy, variance=sigma.square(), support=moved.visibility)
+        field = anchor_field(field, tracks.estimate, frames, self._key_frames, self.fusion.scale)
+
+        video = self._get_interpolator(window).video
+        columns = times - self.windows.spans[window].start
+        is_refuted = find_refuted(video, state.patches, columns, tracks.estimate.xy, field.xy)
         fused = self.fusion.combine(
             tracks=tracks.estimate,
-            field=anchor_field(field, tracks.estimate, frames, self._key_frames, self.fusion.scale),
+            field=field,
             error=error,
             disagreement=state.disagreement[:, None],
             source=tracks.source,
+            is_field_doubtful=is_refuted | state.is_plain[:, None],
             scatter=scatter,
             elapsed=elapsed,
         )

@@ -10,6 +10,8 @@ structures, textureless planes and occluded points, but only of surfaces that it
   confident position of another tracker.
 - On a plain, static surface the field has no weight, because it renders a shadow best by moving it.
   Nor has it any where a rigid object carries the point, because it could only repeat that guess.
+- It also yields to confident long tracks in a large plain area, which any motion renders well, and
+  in a frame that refutes it; see `arbitration`.
 
 Shapes: N points, M frames. Positions are in processing pixels.
 """
@@ -104,6 +106,7 @@ class Fusion:
         error: Tensor,
         disagreement: Tensor,
         source: Tensor,
+        is_field_doubtful: Tensor,
         scatter: Tensor,
         elapsed: Tensor,
     ) -> Fused:
@@ -115,15 +118,19 @@ class Fusion:
             error: (N, 1) rendering error along the field's tracks, in noise levels.
             disagreement: (N, 1) result of `measure_disagreement`.
             source: (N, M) origins of the long tracks' positions, as indices into `TRACK_SOURCES`.
+            is_field_doubtful: (N, M) mask of the positions at which a good rendering does not vouch
+                for the field.
             scatter: (N, M) mean squared distance of the long tracks' proposals from their estimate.
             elapsed: (N, M) number of frames since the query.
         """
         distance = (field.xy - tracks.xy).norm(dim=-1) / self.scale
+        is_confident = tracks.support > self.visible_support
         uses_field = (source != SURFACE) & (source != RIGID)
+        uses_field &= ~(is_field_doubtful & is_confident)
         agree = uses_field & (distance < self.agreement_px)
 
         # Decide which source wins if they differ.
-        contested = uses_field & ~((source == IMPORTED) & (tracks.support > 0.5))
+        contested = uses_field & ~((source == IMPORTED) & is_confident)
         field_cost = error + disagreement
         field_wins = contested & (field_cost < self.max_error)
         field_loses = contested & (field_cost >= self.max_error)

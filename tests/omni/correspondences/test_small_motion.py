@@ -1,4 +1,4 @@
-"""Motion below a pixel keeps its size without refinement, and noise alone moves nothing."""
+"""Small and brief motion keeps its size without refinement, and nothing else moves."""
 
 import cv2
 import numpy as np
@@ -6,7 +6,7 @@ import pytest
 from footage import SIZE, pan
 
 from omni.geometry.coords import grid_queries, length, pixel_centers
-from omni.pipeline.optimize import track
+from omni.pipeline.optimize import optimize, track
 
 SETTINGS = "tracking.refinement=false objects.provider=none descriptors.provider=none".split()
 
@@ -26,3 +26,21 @@ def test_creep_and_vibration_are_tracked_and_the_ground_rests(shifts, tmp_path):
     distance = length(queries[:, :0:-1] - (60, 48))
     assert motion[distance < 16, :, 0] @ shifts / (shifts @ shifts) == pytest.approx(1, abs=0.25)
     assert length(motion[distance > 36]).mean() < 0.01
+
+
+def test_a_tap_in_one_key_frame_outlasts_the_static_path_and_the_field(tmp_path):
+    ground = pan(1)[0]
+    frames = np.stack([ground] * 23)
+    for t, frame in enumerate(frames):
+        left = 30 + 10 * (t == 9)
+        frame[28:68, left : left + 40] = ground[:40, :40].T
+    queries = grid_queries(SIZE, 0, 4)
+    settings = [*SETTINGS, "data.resolution=128", "sampling.num_tracks=800"]
+    video = np.uint8(frames.clip(0, 255))
+    run = optimize(video, tmp_path, config="cpu", overrides=settings, previews=False)
+    tracks = run.tracks(queries)
+    motion = tracks.tracks[:, 9] - queries[:, :0:-1]
+    distance = np.abs(queries[:, :0:-1] - (50, 48)).max(1)
+    is_followed = tracks.visible[:, 9] & (length(motion - (10, 0)) < 2.5)
+    assert is_followed[distance < 13].mean() > 0.9
+    assert np.quantile(length(motion[distance > 33]), 0.99) < 0.5

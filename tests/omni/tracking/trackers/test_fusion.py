@@ -11,12 +11,14 @@ def fill(value, *shape):
     return torch.full((1, 5, *shape), float(value))
 
 
-def combine(offset, error, support=0.6, field_support=1.0, source=OWN):
+def combine(offset, error, support=0.6, field_support=1.0, source=OWN, is_doubtful=False):
     """Combine long tracks at x = 50 with a track of the field that is `offset` pixels away."""
     fusion, tracks = Fusion(scale=1), Estimate(fill(50, 2), fill(0.5**2), fill(support))
     field = Estimate(tracks.xy + torch.tensor([offset, 0]), fill(1.5**2), fill(field_support))
     trust = torch.tensor([[error]]), fusion.measure_disagreement(tracks, field.xy)[:, None]
-    return fusion.combine(tracks, field, *trust, fill(source), fill(0), fill(1))
+    return fusion.combine(
+        tracks, field, *trust, fill(source), fill(is_doubtful).bool(), fill(0), fill(1)
+    )
 
 
 def test_tracks_that_agree_are_averaged_in_favor_of_the_more_certain_one():
@@ -30,6 +32,8 @@ def test_tracks_that_agree_are_averaged_in_favor_of_the_more_certain_one():
         ({"error": 1.2}, False),
         ({"error": 0.4, "support": 0.99}, False),
         ({"error": 0.4, "source": IMPORTED}, False),
+        ({"error": 0.4, "is_doubtful": True}, False),
+        ({"error": 0.4, "is_doubtful": True, "support": 0.1}, True),
         ({"error": 1.2, "support": 0.1, "field_support": 0.1}, True),
         ({"error": 3.0, "support": 0.1, "field_support": 0.1}, False),
     ],
@@ -40,7 +44,7 @@ def test_the_rendering_error_settles_a_disagreement(options, field_wins):
 
 def test_lost_long_tracks_do_not_blur_a_point_that_the_field_sees():
     fusion, lost = Fusion(scale=1), Estimate(fill(50, 2), fill(100**2), fill(0))
-    cues = fill(0.4), fill(0), fill(False).bool(), fill(100**2), fill(10)
+    cues = fill(0.4), fill(0), fill(OWN), fill(False).bool(), fill(100**2), fill(10)
     seen, hidden = (
         fusion.combine(lost, Estimate(fill(90, 2), fill(1), fill(k)), *cues) for k in (1, 0)
     )
