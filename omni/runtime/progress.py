@@ -12,6 +12,7 @@ import time
 import warnings
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, redirect_stderr
+from functools import cache
 from typing import Any, TypeVar
 
 from tqdm import tqdm
@@ -109,7 +110,8 @@ class _Step(tqdm):
             seconds_per_item = (self._updated_at - self._opened_at) / (done - self.initial)
             waited = COMPILATION.read_working_time() - self._updated_at
             if waited < max(STALE_SECONDS, 3 * seconds_per_item):
-                text += f" ({tqdm.format_interval(seconds_per_item * (self.total - done))} left)"
+                left = seconds_per_item * (self.total - done) - min(waited, seconds_per_item)
+                text += f" ({tqdm.format_interval(left)} left)" if left >= 1 else ""
         if self.postfix:
             text += f", {self.postfix}"
         return text if self.desc == self.unit else f"{self.desc}: {text}"
@@ -145,8 +147,10 @@ class _StageStatus:
         return ["compiling kernels", *steps] if COMPILATION.is_running else steps
 
     def _list_open_steps(self) -> list[_Step]:
-        """List the two oldest. More would not fit on a line."""
-        return [step for step in self._steps if step.is_open][:2]
+        """List the two oldest, preferably unfinished ones. More would not fit on a line."""
+        steps = [step for step in self._steps if step.is_open]
+        unfinished = [step for step in steps if step.n != step.total]
+        return (unfinished or steps)[:2]
 
 
 class StageProgress:
@@ -212,7 +216,7 @@ def log_progress(title: str, total: int | None, done: int, unit: str) -> tqdm:
         FIRST_LOG_INTERVAL_SECONDS, LOG_INTERVAL_SECONDS
     ):
         _ThrottledLog.last_logged -= LOG_INTERVAL_SECONDS
-    return tqdm(
+    return _exclude_compilation(tqdm)(
         desc=title,
         total=total,
         initial=done,
@@ -316,7 +320,27 @@ def _make_bar(**options: Any) -> tqdm:
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")  # without ipywidgets a notebook shows a text bar
         from tqdm.auto import tqdm as bar
-    return bar(**options)
+    return _exclude_compilation(bar)(**options)
+
+
+@cache
+def _exclude_compilation(base: Any) -> Callable[..., tqdm]:
+    """Derive a class of bars whose rate, and thus their estimate, leaves out compilation."""
+
+    class Bar(base):
+        def __init__(self, **options: Any):
+            self._opened_at = COMPILATION.read_working_time()
+            super().__init__(**options)
+
+        @property
+        def format_dict(self) -> dict[str, Any]:
+            seconds = COMPILATION.read_working_time() - self._opened_at
+            values: dict[str, Any] = super().format_dict
+            if seconds > 0:
+                values["rate"] = (self.n - values.get("initial", 0)) / seconds
+            return values
+
+    return Bar
 
 
 def _is_interactive() -> bool:

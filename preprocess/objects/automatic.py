@@ -23,6 +23,7 @@ from omni.preprocess.objects.segmenter import (
     choose_segmented_frames,
     split_shots,
 )
+from omni.runtime.progress import progress_bar
 from omni.runtime.threads import locked_cache
 from omni.storage.store import UNKNOWN_LABEL, Store
 
@@ -72,12 +73,14 @@ def label_moving_objects(
             )
             objects = {label: group for group, label in zip(groups, free_labels, strict=False)}
 
-            for frames, known in zip(windows, segmented, strict=True):
-                if not done[frames].all():
-                    masks = _assemble_objects(objects, parts.read(known))
-                    _write_window(store, interpolator, masks, frames, labels)
-                    segmenter.retain(all_segmented)
-                yield frames
+            with progress_bar("masks", len(windows), unit="windows") as bar:
+                for frames, known in zip(windows, segmented, strict=True):
+                    if not done[frames].all():
+                        masks = _assemble_objects(objects, parts.read(known))
+                        _write_window(store, interpolator, masks, frames, labels)
+                        segmenter.retain(all_segmented)
+                    bar.update()
+                    yield frames
     forward.remove()
     parts.remove()
 

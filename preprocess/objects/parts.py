@@ -19,6 +19,7 @@ from omni.preprocess.objects.following import Part, PartHistory, follow_parts
 from omni.preprocess.objects.motion import MotionEvidence
 from omni.preprocess.objects.regions import dilate_square, erode_square
 from omni.preprocess.objects.segmenter import FrameMask, Segmenter
+from omni.runtime.progress import progress_bar
 from omni.runtime.threads import map_in_order
 from omni.storage.partial import PartialStage
 
@@ -120,16 +121,18 @@ def label_parts(
         yield
 
     active = _ActiveParts(segmenter, limit)
-    for index in reversed(range(len(windows))):
-        frames = windows[index][::-1]
-        if not backward.has(frames):
-            maps = forward.read(frames)
-            parts = _extract_parts(maps)
-            parts |= active.follow(frames, parts)
-            backward.write({t: _draw(parts, t, maps[t].shape) for t in frames})
-        found_later = {label for label, first in first_window.items() if first >= index}
-        active.update(backward.read(frames), found_later)
-        yield
+    with progress_bar("following back", len(windows), unit="windows") as bar:
+        for index in reversed(range(len(windows))):
+            frames = windows[index][::-1]
+            if not backward.has(frames):
+                maps = forward.read(frames)
+                parts = _extract_parts(maps)
+                parts |= active.follow(frames, parts)
+                backward.write({t: _draw(parts, t, maps[t].shape) for t in frames})
+            found_later = {label for label, first in first_window.items() if first >= index}
+            active.update(backward.read(frames), found_later)
+            bar.update()
+            yield
 
 
 class _ActiveParts:

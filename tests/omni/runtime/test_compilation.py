@@ -28,3 +28,17 @@ def test_an_estimate_excludes_compilation_and_expires(monkeypatch):
         assert "(00:20 left)" in bar.describe()
         now += 30
         assert "left" not in bar.describe()
+
+
+def test_a_bar_outside_a_stage_excludes_compilation_too(monkeypatch):
+    now = 1000
+    clock = compilation.CompilationClock()
+    monkeypatch.setattr(compilation.time, "monotonic", lambda: now)
+    monkeypatch.setattr(progress, "COMPILATION", clock)
+    with progress.progress_bar("export", 11) as bar:
+        clock.start()
+        now += 60
+        clock.stop()
+        now += 2
+        bar.update()
+        assert "00:20 left" in str(bar)

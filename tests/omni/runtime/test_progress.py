@@ -105,6 +105,20 @@ def test_time_left_of_a_resumed_step_follows_from_its_new_items(clock, caplog, m
         wait_until(lambda: expected in caplog.messages)
 
 
+def test_a_finished_step_gives_way_to_one_whose_estimate_counts_down(clock, caplog, monkeypatch):
+    caplog.set_level(logging.INFO, "omni")
+    monkeypatch.setattr(progress, "LOG_INTERVAL_SECONDS", 0.001)
+    with (
+        STAGES.show("fit"),
+        progress.progress_bar("frames", 5, 5),
+        progress.progress_bar("windows", 2, unit="windows") as bar,
+    ):
+        clock.now = 30
+        bar.update()
+        clock.now = 50
+        wait_until(lambda: "2/2 fit: 00:50 so far, 1 of 2 windows (00:10 left)" in caplog.messages)
+
+
 def test_a_stage_of_a_batch_stays_off_the_terminal(caplog, monkeypatch):
     caplog.set_level(logging.INFO, "omni")
     terminal = open_terminal(monkeypatch)
