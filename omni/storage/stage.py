@@ -143,7 +143,7 @@ UNFITTED_TRACKS = Stage(
 )
 TRACKS = Stage("tracks", (UNFITTED_TRACKS, FIT), ("output.source",))
 DENSE = Stage("dense", (TRACKS,), ("output.frame",))
-QUALITY = Stage("quality", (TRACKS,), version=2)
+QUALITY = Stage("quality", (TRACKS,), version=3)
 PREVIEWS = Stage(
     "previews", (TRACKS,), ("output.grid", "output.render_side", "output.render_frames"), version=2
 )

@@ -29,6 +29,7 @@ from omni.pipeline.outputs.shares import (
     find_last_frames,
     is_lost_in_view,
     measure_drifting_area,
+    weight_by_area,
 )
 from omni.pipeline.run import Run
 from omni.runtime.progress import progress_bar
@@ -164,9 +165,10 @@ def summarize_quality(
     states = classify(probes, store)
     last_frames = find_last_frames(probes, store, usable)
     at_end = States(*(mask[np.arange(len(mask)), last_frames] for mask in states))
-    shares = _count_shares(at_end, ~at_end.out_of_frame)
+    weights = weight_by_area(probes, store)
+    shares = _count_shares(at_end, weights * ~at_end.out_of_frame)
     objects = _describe_objects(probes, store, at_end, last_frames)
-    frames = _rate_frames(probes, states, store) * (usable & ~unmatched)
+    frames = _rate_frames(probes, states, weights, store) * (usable & ~unmatched)
 
     fit = run.report.get("stages", {}).get("fit", {}) if run.fitted else {}
     remedies = dict(_find_untracked_areas(run, probes, last_frames))
@@ -175,7 +177,7 @@ def summarize_quality(
     remedies.update(_judge_fit(run, fit))
 
     lines = [
-        f"{_format_shares(shares)}, of the points that are in the frame at the end",
+        f"{_format_shares(shares)}, of the pixels that stay in the frame",
         *_state_facts(objects, store),
         *_describe_fit(fit, store),
     ]
@@ -195,16 +197,16 @@ def summarize_quality(
     }
 
 
-def _rate_frames(probes: Probes, states: States, store: Store) -> np.ndarray:
-    """Return the tracked share (T,) of the points that are in each frame."""
+def _rate_frames(probes: Probes, states: States, weights: np.ndarray, store: Store) -> np.ndarray:
+    """Return the tracked share (T,) of the points in each frame, given their weights (N,)."""
     in_frame = ~states.out_of_frame & (store.shots == store.shots[probes.starts, None])
-    return states.tracked.sum(0) / in_frame.sum(0).clip(1)
+    return weights @ states.tracked / (weights @ in_frame + 1e-9)
 
 
-def _count_shares(at_end: States, rows: np.ndarray) -> dict[str, float]:
-    """Return the share of some points (N,) in each state within the frame, given masks (N,)."""
+def _count_shares(at_end: States, weights: np.ndarray) -> dict[str, float]:
+    """Return the share of each state within the frame, given masks and weights (N,)."""
     return {
-        name: round(float(getattr(at_end, name)[rows].sum() / max(1, rows.sum())), 3)
+        name: round(float(weights[getattr(at_end, name)].sum() / (weights.sum() + 1e-9)), 3)
         for name in ("tracked", "uncertain", "hidden_or_lost")
     }
 

@@ -15,10 +15,17 @@ from omni.geometry.labels import touches_border
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.pipeline.outputs.probes import Probes, measure_areas
 from omni.preprocess.objects.regions import measure_iou
-from omni.storage.store import Store
+from omni.storage.store import UNKNOWN_LABEL, Store
 from omni.tracking.extrapolation import TextureSupport
 
-__all__ = ["States", "classify", "find_last_frames", "is_lost_in_view", "measure_drifting_area"]
+__all__ = [
+    "States",
+    "classify",
+    "find_last_frames",
+    "is_lost_in_view",
+    "measure_drifting_area",
+    "weight_by_area",
+]
 
 MAX_TRACKED_SIGMA_PX = 4.0
 """Sigma beyond which a visible position is uncertain."""
@@ -65,6 +72,13 @@ def find_last_frames(probes: Probes, store: Store, usable: np.ndarray) -> np.nda
         area = areas[:, label]
         is_judged[probes.labels == label] &= area >= MIN_SHOWN_AREA * np.median(area[area > 0])
     return np.maximum((np.arange(store.num_frames) * is_judged).max(1), probes.starts)
+
+
+def weight_by_area(probes: Probes, store: Store) -> np.ndarray:
+    """Return the pixels (N,) that each point stands for, as objects have more than their share."""
+    areas = measure_areas(store).mean(0)
+    areas[0] += areas[UNKNOWN_LABEL]
+    return areas[probes.labels] / np.bincount(probes.labels)[probes.labels]
 
 
 def is_lost_in_view(probes: Probes, store: Store, label: int, last: int) -> bool:

@@ -129,6 +129,16 @@ def test_a_lost_object_in_plain_view_warns_unless_it_may_have_turned(assess, tmp
     assert ("object 1 is in plain view" in str(record["warnings"])) != is_ball
 
 
+def test_the_first_line_weights_an_object_by_its_area(assess, tmp_path):
+    labels = np.zeros((12, 48, 64), np.uint8)
+    labels[:, :24, :16] = 1
+    assess(labels=labels)
+    run = Run(tmp_path, Config(device="cpu")).unrefined()
+    tracks = run.tracks([(0, 10, 10), (0, 20, 20), (0, 70, 90)])
+    tracks.visible[:2, 4:] = False
+    assert summarize_quality(run, tracks)["shares"]["hidden_or_lost"] == 1 / 8
+
+
 def test_a_truncated_fit_gets_advice_that_helps(tmp_path):
     video = make_clip("demo", 16, (72, 96)).video
     settings = ["optim.steps=10", "optim.warm_start_steps=2"]
