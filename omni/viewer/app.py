@@ -16,7 +16,7 @@ from werkzeug.wrappers import Request, Response
 from omni.errors import OmniError
 from omni.storage.layout import RunPaths
 from omni.viewer.discovery import find_runs
-from omni.viewer.poster import read_poster
+from omni.viz.poster import read_poster
 
 if TYPE_CHECKING:
     from omni.viewer.api import RunApi

@@ -1,5 +1,6 @@
 """Launch a TensorBoard server for one or more runs."""
 
+import base64
 import contextlib
 import errno
 import io
@@ -8,18 +9,30 @@ import os
 import socket
 import tempfile
 import time
+import zipfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from tensorboard import program
+from tensorboard import assets, program
 
 from omni.errors import OmniError
 from omni.storage.layout import RunPaths
 from omni.storage.lock import is_locked
 from omni.storage.store import Store
+from omni.viz.poster import read_poster
 from omni.viz.tensorboard_log import has_event_files
 
 __all__ = ["serve_tensorboard"]
+
+_POSTER_HTML = b"""
+<style>
+  #omni_tracks { position: fixed; inset: 25vh 0 auto; width: 78vw; height: 69vh; }
+  #omni_tracks { object-fit: contain; pointer-events: none; }
+  #omni_tracks:not(:target) { display: none; }
+</style>
+<img id="omni_tracks" alt="" src="data:image/jpeg;base64,%b">
+"""
+"""An image that shows only at the address of the Tracks tab, about where the tab will draw it."""
 
 
 def serve_tensorboard(run: Path | str, port: int = 6006, host: str = "127.0.0.1") -> None:
@@ -39,7 +52,7 @@ def serve_tensorboard(run: Path | str, port: int = 6006, host: str = "127.0.0.1"
     # Silence the startup messages, which would bury the URL.
     logging.disable(logging.INFO)
     with _name_after_clip(folder.resolve()) as logs, contextlib.suppress(KeyboardInterrupt):
-        url = f"{_launch(logs, host, port)}#omni_tracks"
+        url = f"{_launch(logs, _pack_web_files(folder), host, port)}#omni_tracks"
         print(f"Serving TensorBoard for {run} at {url} (press Ctrl-C to stop)", flush=True)
         while True:
             time.sleep(1)  # Ctrl-C cannot interrupt an indefinite wait on Windows
@@ -59,9 +72,33 @@ def _name_after_clip(folder: Path) -> Iterator[Path]:
         yield logs
 
 
-def _launch(logs: Path, host: str, port: int) -> str:
+def _pack_web_files(folder: Path) -> bytes:
+    """Return TensorBoard's web files as a zip archive, with the first frame of a run on its page.
+
+    Its scripts take seconds to start, during which the page would be blank.
+    """
+    try:
+        poster = _POSTER_HTML % base64.b64encode(read_poster(folder))
+    except OmniError:  # a folder of runs
+        poster = b""
+
+    packed = io.BytesIO()
+    with (
+        assets.get_default_assets_zip_provider()() as file,
+        zipfile.ZipFile(file) as original,
+        zipfile.ZipFile(packed, "w") as copy,
+    ):
+        for name in original.namelist():
+            content = original.read(name)
+            if name == "index.html":
+                content = content.replace(b"<body>", b"<body>" + poster, 1)
+            copy.writestr(name, content)
+    return packed.getvalue()
+
+
+def _launch(logs: Path, web_files: bytes, host: str, port: int) -> str:
     """Start TensorBoard in a thread, and return its URL."""
-    board = program.TensorBoard()
+    board = program.TensorBoard(assets_zip_provider=lambda: io.BytesIO(web_files))
     board.configure(
         logdir=str(logs),
         port=port,

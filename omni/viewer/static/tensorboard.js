@@ -13,6 +13,7 @@ export async function render() {
     document.head.append(stylesheet);
   });
   document.body.replaceChildren(...page.body.children);
+  parent.document.getElementById("omni_tracks")?.remove(); // the first frame, from `omni board`
   await start();
 }
 

@@ -140,6 +140,25 @@ def test_click_scrub_pin_and_undo(page):
     assert EditLog(page.run).active == []
 
 
+def test_tensorboard_shows_the_first_frame_only_until_its_scripts_have_started(browser, plate_run):
+    command = [sys.executable, "-m", "omni.cli", "board", str(plate_run.folder), "--port", "0"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            url = re.search(r"http://[^ ]+", process.stdout.readline())[0]
+            with browser.new_page(java_script_enabled=False) as tab:
+                tab.goto(url)
+                assert tab.locator("img").is_visible()
+                tab.goto(urljoin(url, "#scalars"))
+                assert tab.locator("img").is_hidden()
+            with browser.new_page() as tab:
+                while not tab.request.get(urljoin(url, "data/runs")).json():
+                    tab.wait_for_timeout(100)
+                tab.goto(url)
+                tab.wait_for_selector("img#omni_tracks", state="detached", timeout=60000)
+        finally:
+            process.terminate()
+
+
 def wait_for_status(page, text):
     """Wait for a status message, then return the run's active edits."""
     page.wait_for_function(

@@ -1,4 +1,4 @@
-"""The first frame of a run, which the viewer shows while it opens that run.
+"""The first frame of a run, which the viewer and TensorBoard show while they start.
 
 Opening a run imports torch and reads the fit, which takes seconds. This module does neither.
 """
