@@ -49,6 +49,13 @@ __all__ = ["FusedTracker"]
 MAX_ELONGATION = 0.5
 """Weight of the scatter of the proposals in the shape of an error ellipse. The rest is a circle."""
 
+MAX_BRIEF_DISAGREEMENT = 0.25
+"""Result of `Fusion.measure_disagreement` up to which single frames can refute the field. Sources
+that differ for longer follow two surfaces, and the patch of a thin one shows mostly the other."""
+
+MAX_RESTING_PX = 1.0
+"""Distance from its query within which a point rests, at a 256 px short side."""
+
 BATCH_POSITIONS = {"cpu": 2**15, "cuda": 2**18, "mps": 2**18}
 """Number of positions that are interpolated at once, by device type. Each takes about 1 kB."""
 
@@ -204,16 +211,14 @@ class FusedTracker:
         field = Estimate(moved.xy, variance=sigma.square(), support=moved.visibility)
         field = anchor_field(field, tracks.estimate, frames, self._key_frames, self.fusion.scale)
 
-        video = self._get_interpolator(window).video
-        columns = times - self.windows.spans[window].start
-        is_refuted = find_refuted(video, state.patches, columns, tracks.estimate.xy, field.xy)
+        is_doubtful = self._find_doubtful(state, window, times, tracks.estimate.xy, field.xy)
         fused = self.fusion.combine(
             tracks=tracks.estimate,
             field=field,
             error=error,
             disagreement=state.disagreement[:, None],
             source=tracks.source,
-            is_field_doubtful=is_refuted | state.is_plain[:, None],
+            is_field_doubtful=is_doubtful,
             scatter=scatter,
             elapsed=elapsed,
         )
@@ -222,6 +227,19 @@ class FusedTracker:
         at_entry = (times == state.entry_frame[:, None])[..., None]
         xy = torch.where(at_entry, state.entry_xy[:, None], fused.xy)
         return tracks, fused._replace(xy=xy)
+
+    def _find_doubtful(
+        self, state: _State, window: int, frames: Tensor, tracks_xy: Tensor, field_xy: Tensor
+    ) -> Tensor:
+        """Return a mask (N, F) of the field's positions that its rendering does not vouch for."""
+        video = self._get_interpolator(window).video
+        columns = frames - self.windows.spans[window].start
+        is_refuted = find_refuted(video, state.patches, columns, tracks_xy, field_xy)
+        is_brief = state.disagreement[:, None] < MAX_BRIEF_DISAGREEMENT
+
+        travel = (tracks_xy - state.neighbors.xy[:, None]).norm(dim=-1)
+        is_resting = travel < MAX_RESTING_PX * self.fusion.scale
+        return (is_refuted & is_brief) | (is_resting & state.is_plain[:, None])
 
     def _track_batch(self, state: _State, window: int, frames: np.ndarray) -> TrackEstimate:
         """Fuse the sources in frames (F,), and add the error ellipses and flags of the tracks."""
