@@ -68,6 +68,7 @@ def optimize(
     print(f"tracks       {run.paths.tracks}")
     if saved and saved.request.previews:
         print(f"overlay      {run.paths.overlay}")
+        print(f"field video  {run.paths.field_video}")
     if num_edits := len(run.edits.active):
         print(f"corrections  {num_edits}, not included in tracks.npz: `omni export` applies them")
     print(f"report       {run.paths.report}")

@@ -83,7 +83,7 @@ class Request:
         masks: Object masks that keep tracks on their objects: a folder, a video or one image
             (default: automatic objects). A single image belongs to the frame numbered in its file
             name, or to the first processed frame if the name has no number.
-        previews: The preview videos and TensorBoard's animation of the tracks take about 0.3 s per
+        previews: The preview videos and TensorBoard's animation of the tracks take about 0.1 s per
             frame of 1080p. If they are skipped, `omni visualize` can write them later.
         tracker: Correct the tracks and supervise the fit with a trained point tracker: bootstapir
             (recommended), tapir or cotracker3 (non-commercial), which are downloaded on first use;

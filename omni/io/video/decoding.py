@@ -700,11 +700,11 @@ def _warn_about_defects(
         return
     problem = "is truncated" if is_truncated else "is damaged" if has_errors else "has pauses"
     facts = [f"it lacks frames {', '.join(gaps)}" if gaps else "no frame is missing"]
-    facts.append(f"using {len(numbers)} frames")
+    facts.append(f"{len(numbers)} frames are available")
     if damaged.any():
         facts.append(
             f"frames {timeline.format_frames(np.flatnonzero(damaged).tolist())} may show wrong "
-            "content, so tracks in them are unreliable: use an intact copy of the file, or select "
-            "other frames with --frames"
+            "content, so tracks in them are unreliable: use an intact copy of the file, unless "
+            "--frames leaves them out"
         )
     _log.warning("%s %s: %s", path, problem, "; ".join(facts))

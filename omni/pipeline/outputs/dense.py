@@ -89,7 +89,10 @@ def write_dense(
     blocks: list[Block] = []
     checksums: list[str] = []
     count = 0
-    for _, points in grid:
+    for frame, points in grid:
+        if run.scene.blank_frames[round(frame)]:
+            number = store.timeline.numbers[round(frame)]
+            log.warning("frame %.0f is blank, so its pixels are lost: use another --frame", number)
         blocks += predictor.uncorrected.plan(points, staged_times, count)
         checksums.append(hashlib.sha256(points.tobytes()).hexdigest())
         count += len(points)
@@ -97,13 +100,14 @@ def write_dense(
     num_bytes = _count_bytes(_lay_out(dtypes, count, len(times))) + QUERY_BYTES * count
     output_bytes = max(num_bytes, file_format.position_bytes * count * len(times))
     log.info(
-        "%s: %s tracks from %d frame%s at %d times, %s of arrays",
+        "%s: %s tracks from %d frame%s at %d times, %s of arrays%s",
         path,
         f"{count:,}",
         len(checksums),
         "s" if len(checksums) > 1 else "",
         len(times),
         format_bytes(output_bytes),
+        " before compression" if options.get("compress") else "",
     )
     fit = run.fitted and (run.fitted.key, run.fitted.step)  # it may be unfinished
     refined = predictor.uncorrected.is_refined

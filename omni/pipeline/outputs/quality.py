@@ -70,6 +70,9 @@ MIN_TREND = 0.03 / 50
 """Growth per step of the reproduced held-out positions from which a fit is still improving. That of
 a finished fit is noise, of up to a third of this."""
 
+MIN_REPRODUCED = 0.1
+"""Share of the held-out positions that the field must reproduce, or else the fit has failed."""
+
 SMALL_OBJECT_PX = 48
 """Side of a square with the area of an object that gains from a higher resolution."""
 
@@ -181,8 +184,9 @@ def summarize_quality(
         *_state_facts(objects, store),
         *_describe_fit(fit, store),
     ]
-    for warning, remedy in remedies.items():
-        lines += [v for v in (f"warning: {warning}", f"suggestion: {remedy}") if v not in lines]
+    for remedy in dict.fromkeys(remedies.values()):
+        lines += [f"warning: {warning}" for warning in remedies if remedies[warning] == remedy]
+        lines.append(f"suggestion: {remedy}")
     numbers = np.rint(store.timeline.numbers).astype(int)
     return {
         "shares": shares,
@@ -238,7 +242,7 @@ def _find_untracked_areas(
     """Yield a warning with its remedy for each lost object, and for a drifting background."""
     for label in sorted(set(probes.labels.tolist()) - {0}):
         if is_lost_in_view(probes, run.store, label, last_frames[probes.labels == label].max()):
-            warning = f"{_name(label)} is in plain view, but most of its points are not"
+            warning = f"{_name(label)} is in plain view, but most of its points are lost"
             yield warning, _suggest_for_tracks(run, [label])
 
     share = measure_drifting_area(probes, run.scene, last_frames)
@@ -270,6 +274,8 @@ def _state_facts(objects: dict[int, dict[str, float]], store: Store) -> Iterator
         yield f"{_name(label)} in frame {fate['frame']}: {_format_shares(fate)}"
     if len(objects) > MAX_LISTED:
         yield f"{len(objects) - MAX_LISTED} more objects are in report.json"
+    if store.labels is None:
+        yield "objects were not segmented, so a lost one shows only as a part of the background"
     if cuts := store.meta("frames")["cuts"]:
         numbers = _join([f"{number:.0f}" for number in store.timeline.numbers[cuts]])
         shot_returns = len(np.unique(store.shots)) <= len(cuts)
@@ -371,12 +377,16 @@ def _describe_fit(fit: dict[str, Any], store: Store) -> Iterator[str]:
 
 
 def _judge_fit(run: Run, fit: dict[str, Any]) -> Iterator[tuple[str, str]]:
-    """Yield a warning with its remedy if the fit in a report has ended too early."""
+    """Yield a warning with its remedy if the fit in a report has failed or ended too early."""
     optim = run.config.optim
-    if fit.get("diverged"):
-        setting = f"optim.lr_bijection={optim.lr_bijection / 10:g}"
-        yield "the fit diverged and stopped early", f"lower the learning rate with --set {setting}"
-    elif np.mean([errors.get("trend", 0) for errors in fit.get("held_out") or [{}]]) > MIN_TREND:
+    windows = fit.get("held_out") or [{}]
+    reproduced = np.mean([errors.get("within_3px", 1) for errors in windows])
+    if fit.get("diverged") or reproduced < MIN_REPRODUCED:
+        remedy = (
+            "undo any changes to the settings optim and loss, or skip the fit with `omni track`"
+        )
+        yield "the fit has failed", remedy
+    elif np.mean([errors.get("trend", 0) for errors in windows]) > MIN_TREND:
         default = OptimConfig()
         setting = f"optim.steps={max(4 * optim.steps, default.steps)}"
         if optim.warm_start_steps < default.warm_start_steps:

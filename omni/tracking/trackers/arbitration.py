@@ -17,7 +17,7 @@ from omni.geometry.coords import tolerance_scale
 __all__ = ["cut_patches", "find_refuted"]
 
 SAMPLE_TICKS_PX = -4.5, -1.5, 1.5, 4.5
-"""Offsets of the rows and columns of a patch from its center, up to a 256 px short side."""
+"""Offsets of the rows and columns of a patch from its center, at a 256 px short side."""
 
 MAX_MATCH_ERROR = 0.5
 """Squared error up to which a patch matches, relative to its variance."""
@@ -34,7 +34,7 @@ def cut_patches(video: Tensor, xy: Tensor, frames: Tensor) -> Tensor:
         xy: (N, 2) positions.
         frames: (N,) their indices into `video`.
     """
-    scale = max(1, tolerance_scale((video.shape[1], video.shape[2])))
+    scale = tolerance_scale((video.shape[1], video.shape[2]))
     ticks = scale * xy.new_tensor(SAMPLE_TICKS_PX)
     colors = sample_video(video, xy[:, None] + torch.cartesian_prod(ticks, ticks), frames[:, None])
     return colors - colors.mean(1, keepdim=True)

@@ -153,6 +153,24 @@ def test_a_truncated_fit_gets_advice_that_helps(tmp_path):
     assert logged.value == pytest.approx(after["quality"]["shares"]["tracked"])
 
 
+def test_a_ruined_fit_is_not_told_to_run_longer(tmp_path):
+    settings = [f"optim.lr_{name}=10" for name in ("bijection", "warm_start", "volume")]
+    settings += ["optim.steps=10", "optim.warm_start_steps=10"]
+    video = make_clip("demo", 8, (72, 96)).video
+    run = omni.optimize(video, tmp_path, config="draft", overrides=settings, previews=False)
+    record = run.report["stages"]["quality"]
+    assert "the fit has failed" in record["warnings"] and "optim.steps" not in record["suggestion"]
+
+
+def test_dense_tracks_of_a_blank_frame_warn(tmp_path, caplog):
+    video = make_clip("demo", 6, (72, 96)).video.copy()
+    video[0] = 0
+    run = omni.track(video, tmp_path / "run", config="draft", previews=False)
+    for frame in 1, 0:
+        omni.export(run, tmp_path / "dense.npz", dense=True, frame=frame)
+        assert ("is blank" in caplog.text) == (frame == 0)
+
+
 @pytest.mark.parametrize("is_held", [False, True])
 def test_a_table_under_a_shadow_warns_only_if_it_drifts(tmp_path, monkeypatch, is_held):
     table = render_table()
