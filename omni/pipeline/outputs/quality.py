@@ -19,7 +19,6 @@ from omni.pipeline.outputs.keys import OutputKey, hash_output
 from omni.pipeline.outputs.probes import (
     Probes,
     judge_tracks,
-    measure_areas,
     place_probes,
     place_small_object_probes,
 )
@@ -72,9 +71,6 @@ a finished fit is noise, of up to a third of this."""
 
 MIN_REPRODUCED = 0.1
 """Share of the held-out positions that the field must reproduce, or else the fit has failed."""
-
-SMALL_OBJECT_PX = 48
-"""Side of a square with the area of an object that gains from a higher resolution."""
 
 MAX_LISTED = 9
 """Number of objects, frame ranges or cuts that the summary names."""
@@ -243,11 +239,11 @@ def _find_untracked_areas(
     for label in sorted(set(probes.labels.tolist()) - {0}):
         if is_lost_in_view(probes, run.store, label, last_frames[probes.labels == label].max()):
             warning = f"{_name(label)} is in plain view, but most of its points are lost"
-            yield warning, _suggest_for_tracks(run, [label])
+            yield warning, _suggest_for_tracks(run)
 
     share = measure_drifting_area(probes, run.scene, last_frames)
     if share > MAX_DRIFTING_AREA:
-        remedy = _suggest_for_tracks(run, [])
+        remedy = _suggest_for_tracks(run)
         if run.store.masks is None and not run.store.tracks_objects:
             remedy = "keep static surfaces still with --set objects.provider=sam2"
         area = f"a plain area, {share:.0%} of the background,"
@@ -315,12 +311,12 @@ def _find_problems(
     }
     if wrong:
         warning = f"tracks lead to surfaces of another appearance: {_join(list(wrong.values()))}"
-        yield warning, _suggest_for_tracks(run, list(wrong))
+        yield warning, _suggest_for_tracks(run)
     breaks = _find_breaks(run)
     if len(breaks):
         numbers = _join([f"{number:.0f}" for number in store.timeline.numbers[breaks]])
         warning = f"tracks end before frames {numbers}, where optical flow fails"
-        yield warning, _suggest_for_tracks(run, list(wrong))
+        yield warning, _suggest_for_tracks(run)
     if unmatched.any():
         ranges = store.timeline.format_frames(np.flatnonzero(unmatched).tolist())
         warning = f"optical flow fails in frames {_join(ranges.split(', '))}"
@@ -394,14 +390,9 @@ def _judge_fit(run: Run, fit: dict[str, Any]) -> Iterator[tuple[str, str]]:
         yield "the fit ended while its error was still falling", f"fit longer with --set {setting}"
 
 
-def _suggest_for_tracks(run: Run, labels: list[int]) -> str:
+def _suggest_for_tracks(run: Run) -> str:
     """Return a remedy for wrong tracks. A longer fit is none, because it learns from them."""
-    store = run.store
     config = run.config
-    side = min(run.store.size)
     if config.flow.provider == "search" and config.data.resolution < REFERENCE_SIDE_PX:
         return "these settings favor speed: try --config cpu, or --config default with a GPU"
-    areas = measure_areas(store).max(0)[[label for label in labels if label]]
-    if min(store.region.extent) >= 1.5 * side and (areas < SMALL_OBJECT_PX**2).any():
-        return f"the object is small: try --set data.resolution={round(1.5 * side)}"
     return "check and pin the tracks that matter in `omni view`"

@@ -68,7 +68,7 @@ def test_points_that_stay_behind_warn_only_if_their_appearance_changes(assess, c
         labels[t, 10:18, 10 + 2 * t : 18 + 2 * t] = 3
     assert not assess(labels=labels)["warnings"], "the mask may be wrong"
     log_quality(record := assess(labels=labels, painted=labels == 3))
-    assert "100% on object 3" in caplog.text and "data.resolution" in record["suggestion"]
+    assert "100% on object 3" in caplog.text and "pin the tracks" in record["suggestion"]
     assert record["objects"]["5"]["tracked"] == 1
     assert all("object 3" in warning for warning in record["warnings"])
 
