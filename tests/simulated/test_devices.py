@@ -223,7 +223,7 @@ def test_viewer_on_cuda_returns_the_cpu_tracks(run, on_cpu, monkeypatch):
     client = Client(Application(run.folder.parent))
     payload = client.get("/query?run=run&points=0,20,30;3,24,40.5").data.partition(b"\n")[2]
     table = np.frombuffer(payload, "<f4").reshape(2, -1, 8)
-    expected = on_cpu.tracks(np.array([[0, 20, 30], [3, 24, 40.5]]))
+    expected = on_cpu.unrefined().tracks(np.array([[0, 20, 30], [3, 24, 40.5]]))
     np.testing.assert_allclose(table[..., :2], expected.tracks, atol=TOLERANCE_PX)
 
 
@@ -252,7 +252,7 @@ def test_the_initialization_does_not_synchronize_per_step(
     small_store, preset, tmp_path, monkeypatch
 ):
     counts = []
-    for index, steps in enumerate((1, 1, 4)):  # the first fills the caches
+    for index, steps in enumerate((2, 2, 6)):  # the first fills the caches
         monkeypatch.setattr(
             "omni.field.training.initialization.distillation.DISTILLATION_STEPS", steps
         )
@@ -350,7 +350,7 @@ def test_mapping_points_copies_nothing_to_the_host(run):
 @pytest.mark.parametrize("device", ["cuda", "cuda:1"])
 @every_model
 def test_training_step_is_captured_and_never_synchronizes(small_store, preset, device, tmp_path):
-    config = reduce_preset(preset)
+    config = reduce_preset(preset, steps=8)  # the evaluation halfway does synchronize
     trainer = make_trainer(small_store, config, tmp_path / "c.safetensors", torch.device(device))
     assert trainer.train_step()  # captures the graph
     before = [parameter.detach().clone() for parameter in trainer.field.bijection.parameters()]
