@@ -19,6 +19,7 @@ from omni.pipeline.outputs.keys import OutputKey, hash_output
 from omni.pipeline.outputs.probes import (
     Probes,
     judge_tracks,
+    measure_areas,
     place_probes,
     place_small_object_probes,
 )
@@ -162,9 +163,10 @@ def summarize_quality(
     usable = ~(faults["blank"] | faults["damaged"])
     unmatched = _find_unmatched(run, usable)
     states = classify(probes, store)
-    last_frames = find_last_frames(probes, store, usable)
+    areas = measure_areas(store)
+    last_frames = find_last_frames(probes, store, areas, usable)
     at_end = States(*(mask[np.arange(len(mask)), last_frames] for mask in states))
-    weights = weight_by_area(probes, store)
+    weights = weight_by_area(probes, areas)
     shares = _count_shares(at_end, weights * ~at_end.out_of_frame)
     objects = _describe_objects(probes, store, at_end, last_frames)
     frames = _rate_frames(probes, states, weights, store) * (usable & ~unmatched)
@@ -364,10 +366,16 @@ def _join(items: list[str]) -> str:
     return f"{listed} and {rest} more" if rest > 0 else listed
 
 
+def _average_held_out(fit: dict[str, Any], metric: str, default: float) -> float:
+    """Average a held-out metric over the windows of the fit in a report."""
+    windows = fit.get("held_out") or [{}]
+    return float(np.mean([errors.get(metric, default) for errors in windows]))
+
+
 def _describe_fit(fit: dict[str, Any], store: Store) -> Iterator[str]:
     """Yield a line on the fit in a report. A disagreement may as well be the long tracks' fault."""
-    if windows := fit.get("held_out"):
-        fraction = np.mean([errors.get("within_3px", 1) for errors in windows])
+    if fit.get("held_out"):
+        fraction = _average_held_out(fit, "within_3px", default=1)
         tolerance = 3 * tolerance_scale(store.size) / store.region.scale
         yield f"the field is within {tolerance:.2g} px of {fraction:.0%} of the held-out positions"
 
@@ -375,14 +383,13 @@ def _describe_fit(fit: dict[str, Any], store: Store) -> Iterator[str]:
 def _judge_fit(run: Run, fit: dict[str, Any]) -> Iterator[tuple[str, str]]:
     """Yield a warning with its remedy if the fit in a report has failed or ended too early."""
     optim = run.config.optim
-    windows = fit.get("held_out") or [{}]
-    reproduced = np.mean([errors.get("within_3px", 1) for errors in windows])
+    reproduced = _average_held_out(fit, "within_3px", default=1)
     if fit.get("diverged") or reproduced < MIN_REPRODUCED:
         remedy = (
             "undo any changes to the settings optim and loss, or skip the fit with `omni track`"
         )
         yield "the fit has failed", remedy
-    elif np.mean([errors.get("trend", 0) for errors in windows]) > MIN_TREND:
+    elif _average_held_out(fit, "trend", default=0) > MIN_TREND:
         default = OptimConfig()
         setting = f"optim.steps={max(4 * optim.steps, default.steps)}"
         if optim.warm_start_steps < default.warm_start_steps:

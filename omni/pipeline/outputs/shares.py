@@ -13,7 +13,7 @@ from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.geometry.coords import length, tolerance_scale
 from omni.geometry.labels import touches_border
 from omni.geometry.subsampling import evenly_spaced_indices
-from omni.pipeline.outputs.probes import Probes, measure_areas
+from omni.pipeline.outputs.probes import Probes
 from omni.preprocess.objects.regions import measure_iou
 from omni.storage.store import UNKNOWN_LABEL, Store
 from omni.tracking.extrapolation import TextureSupport
@@ -64,9 +64,13 @@ def classify(probes: Probes, store: Store) -> States:
     return States(tracked, tracks.visible & ~tracked, ~tracks.visible & ~is_outside, is_outside)
 
 
-def find_last_frames(probes: Probes, store: Store, usable: np.ndarray) -> np.ndarray:
-    """Return the last usable frame (N,) of each point's shot that shows most of its object."""
-    areas = measure_areas(store)
+def find_last_frames(
+    probes: Probes, store: Store, areas: np.ndarray, usable: np.ndarray
+) -> np.ndarray:
+    """Return the last usable frame (N,) of each point's shot that shows most of its object.
+
+    `areas` (T, 256) is the result of `measure_areas`.
+    """
     is_judged = usable & (store.shots == store.shots[probes.starts, None])
     for label in set(probes.labels.tolist()) - {0}:
         area = areas[:, label]
@@ -74,11 +78,14 @@ def find_last_frames(probes: Probes, store: Store, usable: np.ndarray) -> np.nda
     return np.maximum((np.arange(store.num_frames) * is_judged).max(1), probes.starts)
 
 
-def weight_by_area(probes: Probes, store: Store) -> np.ndarray:
-    """Return the pixels (N,) that each point stands for, as objects have more than their share."""
-    areas = measure_areas(store).mean(0)
-    areas[0] += areas[UNKNOWN_LABEL]
-    return areas[probes.labels] / np.bincount(probes.labels)[probes.labels]
+def weight_by_area(probes: Probes, areas: np.ndarray) -> np.ndarray:
+    """Return the pixels (N,) that each point stands for, as objects have more than their share.
+
+    `areas` (T, 256) is the result of `measure_areas`.
+    """
+    mean_areas = areas.mean(0)
+    mean_areas[0] += mean_areas[UNKNOWN_LABEL]
+    return mean_areas[probes.labels] / np.bincount(probes.labels)[probes.labels]
 
 
 def is_lost_in_view(probes: Probes, store: Store, label: int, last: int) -> bool:
