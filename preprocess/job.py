@@ -8,7 +8,7 @@ import logging
 import math
 import zlib
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import replace
 from functools import cached_property
 from pathlib import Path
@@ -40,6 +40,7 @@ from omni.runtime.memory import available_memory
 from omni.runtime.progress import progress_bar
 from omni.storage.codec import PairMaps, list_filling_pairs
 from omni.storage.partial import PartialStage
+from omni.storage.report import record_stage
 from omni.storage.stage import (
     CHAINED,
     CUTOUTS,
@@ -97,6 +98,7 @@ class Job:
         cluster: Connected cluster that estimates the flow, if any.
         flow_provider: What `flow.provider=auto` stands for, if that has already been chosen.
         needs_objects: Whether to label the objects even if the settings could do without them.
+        is_timed: Whether to record the time of each stage in the run's report.
         region: Processed region of the video.
         size: Processing size (h, w).
         flow_size: (h, w) at which flow is computed.
@@ -119,7 +121,9 @@ class Job:
         cluster: Cluster | None = None,
         flow_provider: str = "",
         needs_objects: bool = False,
+        is_timed: bool = False,
     ):
+        self.is_timed = is_timed
         self.needs_objects = needs_objects
         self.source = source
         self.store = store
@@ -424,13 +428,19 @@ class Job:
             return
         shots = self.store.shots if self.store.has("frames") else None
         arrays = {name: self._array_specs(shots)[name]}
-        with self.store.stage(name, key, arrays, items) as stage:
+        with self.time_stage(name), self.store.stage(name, key, arrays, items) as stage:
             finished = int(stage.done.sum())
             count = len(stage.done)
             title = self.title.format(name.replace("_", " "))
             unit = _PROGRESS_UNITS[name]
             with progress_bar(title, count, finished, unit, self.progress) as bar:
                 fill(stage, bar)
+
+    def time_stage(self, name: str) -> AbstractContextManager[object]:
+        """Record the time of a block that works on a stage, if the job `is_timed`."""
+        if not self.is_timed:
+            return nullcontext()
+        return record_stage(self.store.run, name, self.keys[name], section="preprocessing")
 
     def find_cuts(self, frames: np.ndarray) -> list[int]:
         """Return the index of the first frame after each cut in the stored frames."""

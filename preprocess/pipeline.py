@@ -82,8 +82,10 @@ def find_objects(job: Job, cutouts: bool = True) -> None:
     """Run the stages that follow `compute_flow`; see `prepare` for `cutouts`."""
     stages.write_chained(job)
     stages.write_objects(job)
-    if cutouts:
-        _write_cutouts(job)
+    key = job.keys["cutouts"]
+    if cutouts and key and not job.store.has("cutouts", key):
+        with job.time_stage("cutouts"):
+            _write_cutouts(job)
     job.store.check()
 
 
@@ -96,9 +98,6 @@ def _plan_again(job: Job) -> None:
 
 def _write_cutouts(job: Job) -> None:
     """Preprocess the cutout of each object that is hard to track, as a video of its own."""
-    key = job.keys["cutouts"]
-    if not key or job.store.has("cutouts", key):
-        return
     planned = plan_cutouts(select_key_frames(job.store), job.config.objects.cutouts)
     planned = [replace(cutout, frames=job.store.key_frames[cutout.frames]) for cutout in planned]
     cutouts = {hash_cutout(cutout, job.store): cutout for cutout in planned}
@@ -110,4 +109,4 @@ def _write_cutouts(job: Job) -> None:
         part = CutoutJob(video, job.store.file("cutouts") / name, job)
         part.check_resources()
         compute_flow(part)
-    job.store.record_cutouts(key, cutouts)
+    job.store.record_cutouts(job.keys["cutouts"], cutouts)

@@ -284,9 +284,10 @@ def _predict(run: Run, cache: PredictionCache, method: str, mode: Mode) -> None:
     cpu_start = time.process_time()
     tracks = predict_queries(partial(predict_tracks, run, method), run.store, cache.truth, mode)
     elapsed = {"seconds": time.monotonic() - start, "cpu_seconds": time.process_time() - cpu_start}
-    report = run.report.get("stages", {})
+    report = run.report.get("stages", {}) | run.report.get("preprocessing", {})
+    # The total of the preprocessing would include the stages that other settings have needed.
+    parts = {} if method == "lk" else {"preprocess": list(run.store.manifest["stages"])}
     # The long tracks count as a part of the fit, which is all of it for `track`.
-    parts = {} if method == "lk" else {"preprocess": ["preprocess"]}
     if method in (*FITTED_METHODS, "track"):
         parts["fit"] = ["long_tracks"] if method == "track" else ["long_tracks", "fit"]
 

@@ -5,6 +5,7 @@ from typing import Annotated, Literal
 
 from pydantic import BeforeValidator, Field, StrictBool
 
+from omni.config.switches import Switch
 from omni.config.validation import Float, Int, settings_section
 
 __all__ = [
@@ -69,7 +70,7 @@ class DataConfig:
     fps: Annotated[Float, Field(ge=0, le=1e6)] = 0.0
     """Capture rate in frames per second, for image sequences or slow motion; 0 uses the rate stored
     in the video."""
-    remove_fixed_pattern: StrictBool = False
+    remove_fixed_pattern: Annotated[StrictBool, Switch("Sensor pattern")] = False
     """Remove detail that stays in place while the image moves, such as the pattern of a sensor or
     of a fiber bundle. It would also remove static ground under moving light or haze."""
 
@@ -95,7 +96,7 @@ class FlowConfig:
     resolution: Annotated[Int, Field(ge=0, le=1 << 16)] = 0
     """Short side in pixels at which DIS runs and flow is refined, at least data.resolution; 0 uses
     data.resolution."""
-    key_frame_motion: Annotated[Float, Field(ge=0, le=1e3)] = 12.0
+    key_frame_motion: Annotated[Float, Field(ge=0, le=1e3), Switch("Key frames", off="0")] = 12.0
     """Distance that an object may travel between two key frames, in pixels at a short side of at
     most 256. The expensive stages run only on key frames. Larger is faster; 0 keeps every frame."""
     pairs: Literal["sparse", "log", "exhaustive"] = "sparse"
@@ -113,13 +114,13 @@ class FlowConfig:
     chain: StrictBool = False
     """Supervise the fit with chained adjacent flow where direct flow is unreliable. Requires
     flow.pairs=exhaustive."""
-    fill_flat_regions: StrictBool = True
+    fill_flat_regions: Annotated[StrictBool, Switch("Flat regions")] = True
     """Move enclosed regions of one color with their outlines. Switch it off if such an outline is
     that of a shadow, a light or a window."""
-    zero_static_background: StrictBool = True
+    zero_static_background: Annotated[StrictBool, Switch("Static background")] = True
     """Set the flow to zero on the unchanged background of a static camera, and run DIS only
     around what changes. Switch it off for very faint, slow motion."""
-    detect_overlays: StrictBool = True
+    detect_overlays: Annotated[StrictBool, Switch("Overlays")] = True
     """Treat uniform regions that never change as bars or logos, which rest and hide the scene."""
 
 
@@ -147,10 +148,10 @@ class ObjectConfig:
     weights cannot be downloaded. none disables segmentation and per-object tracking."""
     limit: Annotated[Int, Field(ge=1, le=254)] = 8
     """Largest number of automatic objects at a time. Large, fast ones come first."""
-    cutouts: Annotated[Int, Field(ge=0, le=254)] = 2
+    cutouts: Annotated[Int, Field(ge=0, le=254), Switch("Cutouts", off="0")] = 2
     """Average number of objects per frame that get their own optical flow, which takes about half
     as long as that of the whole frame. Those with the least reliable flow come first."""
-    static_surfaces: StrictBool = True
+    static_surfaces: Annotated[StrictBool, Switch("Static surfaces")] = True
     """Find plain surfaces that do not move, such as a table, and keep their points in place under
     shadows and beside passing objects. Given masks switch this off."""
 
@@ -268,20 +269,41 @@ class OptimConfig:
 
 @settings_section("tracking.")
 class TrackingConfig:
-    """Long tracks and queries. Changing any but the first two settings repeats the fit."""
+    """Long tracks and queries. Changing `smoothing` or a setting after it repeats the fit."""
 
-    refinement: StrictBool = True
+    refinement: Annotated[StrictBool, Switch("Patch alignment")] = True
     """Refine tracks to a fraction of a pixel in the original frames, which needs the video."""
-    small_objects: StrictBool = True
+    small_objects: Annotated[StrictBool, Switch("Small objects")] = True
     """During refinement, follow markers, balls and other small objects that optical flow misses."""
+    patch_check: Annotated[StrictBool, Switch("Patch check")] = True
+    """During refinement, raise sigma or report a point as lost where its patch is missing."""
+    color_check: Annotated[StrictBool, Switch("Color check")] = True
+    """Report a point as lost where its colors contradict those of its query."""
+    extrapolation: Annotated[StrictBool, Switch("Extrapolation")] = True
+    """Raise sigma where no texture measures the motion, and keep the field from moving a plain
+    area that rests."""
+    arbitration: Annotated[StrictBool, Switch("Arbitration")] = True
+    """Overrule the field in single frames that show the query's texture on the long tracks."""
     smoothing: Annotated[Float, Field(ge=1e-3, le=1e3)] = 0.2
     """Weight of the acceleration penalty on long tracks. Larger values remove more jitter but
     round off sharp turns."""
-    redetection: StrictBool = True
-    """Re-detect points that have been lost for long, by their colors and their DINOv2 features."""
+    static_scene: Annotated[StrictBool, Switch("Static scene")] = True
+    """Let a point move with the static scene, or rest, if its colors favor that over its flow."""
     reconstruction: StrictBool = True
     """Reconstruct the static scene to track background points through occlusions. If false, the
     background is modeled by global affine motion, which is faster but ignores parallax."""
+    small_motion: Annotated[StrictBool, Switch("Creep and vibration")] = True
+    """Keep the creep and the vibration of a point that otherwise moves with the static scene."""
+    brief_motion: Annotated[StrictBool, Switch("Taps")] = True
+    """Keep the single frames in which such a point leaves its place."""
+    membership: Annotated[StrictBool, Switch("Membership")] = True
+    """Hide a point of an object where it lies on another object."""
+    rigid_objects: Annotated[StrictBool, Switch("Rigid carrying")] = True
+    """Move the lost points of a rigid object with its outline."""
+    redetection: Annotated[StrictBool, Switch("Re-detection")] = True
+    """Re-detect points that have been lost for long, by their colors and their DINOv2 features."""
+    imported_tracks: Annotated[StrictBool, Switch("Imported tracks")] = True
+    """Use the tracks of --matches or --tracker. If false, the run keeps them but ignores them."""
 
 
 @settings_section("output.")

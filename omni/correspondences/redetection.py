@@ -196,10 +196,14 @@ class Redetector:
         store: The whole preprocessed video.
         frames: (T,) ascending indices of the frames of the tracks.
         searched: Indices into `frames` of the frames in which points are sought.
+        checks_membership: Whether to reject the matches on another object than their point's.
     """
 
-    def __init__(self, store: Store, frames: np.ndarray, searched: range):
+    def __init__(
+        self, store: Store, frames: np.ndarray, searched: range, checks_membership: bool = True
+    ):
         self._store = store
+        self._checks_membership = checks_membership
         self._frames = frames
         self._graph = FlowGraph(store)
         self._described = store.described_frames
@@ -293,7 +297,8 @@ class Redetector:
         matches = self._match(entry, expected, searched)
         differs = np.abs(last.frames - entry.frames) > PROBE_INTERVAL_FRAMES
         matches.keep_better(self._match(last, expected, searched & differs[:, None]))
-        if (labels := self._store.tracked_labels) is not None:
+        labels = self._store.tracked_labels
+        if labels is not None and self._checks_membership:
             # The last sighting may have slipped off the object of the entry.
             probes = self._frames[self._probes]
             matches.score[find_on_other_object(labels, entry, probes, matches.xy)] = 0

@@ -310,8 +310,10 @@ def track_segment(
         return tracks.subset(find_uncovered(frames, tracks.tracks, old.tracks))
 
     redetector = None
-    if tracker.config.tracking.redetection and tracker.config.sampling.tracker == "full":
-        redetector = Redetector(store, np.array(tracker.store.span), segment.columns)
+    settings = tracker.config.tracking
+    if settings.redetection and tracker.config.sampling.tracker == "full":
+        span = np.array(tracker.store.span)
+        redetector = Redetector(store, span, segment.columns, settings.membership)
     if redetector and len(old):
         # A new track has no past, so it is a witness only where there is no other.
         others = history(segment.frames) or _pack(keep_uncovered(new), segment).tracks

@@ -19,6 +19,7 @@ from functools import partial
 
 import numpy as np
 
+from omni.config import TrackingConfig
 from omni.correspondences.flow.chaining import (
     CONFIDENCE_BY_LEVEL,
     STRICT,
@@ -148,33 +149,27 @@ _FIXED_PATH = -1
 """Index of the fixed position in the image."""
 
 
-def select_tracks(scene: SceneAnalysis, queries: FrameQueries, may_be_static: bool) -> Selection:
+def select_tracks(
+    scene: SceneAnalysis, queries: FrameQueries, settings: TrackingConfig, may_be_static: bool
+) -> Selection:
     """Select the path of each point, and rate it in every frame.
 
     Args:
         scene: The video in which the points are tracked.
         queries: Points to track.
+        settings: Switches of the steps 2 and 3.
         may_be_static: Whether there are other paths than the flow chains.
     """
     chains = chain_flows(scene.flow_graph, queries.frames, queries.xy)
     chain = complete_chains(chains, scene.camera)
     strict = chains.level.T == STRICT
+    source = np.full(len(queries), OWN, np.uint8)
     if not may_be_static:
-        return _rate_paths(scene, queries, chains, chain, np.full(len(queries), OWN, np.uint8))
+        return _rate_paths(scene, queries, chains, chain, source)
 
-    scale = tolerance_scale(scene.store.size)
-    static = _reproject(scene, queries, chain, strict, chains.sigma.T / scale)
-    fixed = np.broadcast_to(queries.xy[:, None], chain.shape)
-    paths = np.concatenate([chain[:, None], static, fixed[:, None]], 1)
-    sources = np.array([OWN] + [CAMERA] * static.shape[1] + [STATIC], np.uint8)
-
-    best, agrees = _choose_paths(scene, queries, paths, strict)
-    xy = paths[np.arange(len(queries)), best]
-    is_apart = length(chain - xy) >= RESOLUTION_PX * scale
-    is_overruled = strict & (best != _CHAIN_PATH)[:, None]
-    _restore_small_motion(scene, queries, xy, chain, is_overruled & (agrees[:, None] | ~is_apart))
-    _restore_brief_motion(scene, queries, xy, chain, is_overruled & is_apart)
-    source = sources[best]
+    xy = chain.copy()
+    if settings.static_scene:
+        xy, source = _prefer_static_paths(scene, queries, settings, chains, chain)
 
     rows, surface = _find_surface_paths(scene, queries, chain, strict)
     if not len(rows):
@@ -186,6 +181,33 @@ def select_tracks(scene: SceneAnalysis, queries: FrameQueries, may_be_static: bo
     by_labels = _rate_by_labels(scene, queries.subset(rows), tracks.subset(rows))
     tracks.update(rows, surface.is_valid, by_labels)
     return tracks
+
+
+def _prefer_static_paths(
+    scene: SceneAnalysis,
+    queries: FrameQueries,
+    settings: TrackingConfig,
+    chains: Chains,
+    chain: np.ndarray,
+) -> tuple[np.ndarray, np.ndarray]:
+    """Return the best paths (N, T, 2) and their sources (N,), given the completed chains."""
+    scale = tolerance_scale(scene.store.size)
+    strict = chains.level.T == STRICT
+    static = _reproject(scene, queries, chain, strict, chains.sigma.T / scale)
+    fixed = np.broadcast_to(queries.xy[:, None], chain.shape)
+    paths = np.concatenate([chain[:, None], static, fixed[:, None]], 1)
+    sources = np.array([OWN] + [CAMERA] * static.shape[1] + [STATIC], np.uint8)
+
+    best, agrees = _choose_paths(scene, queries, paths, strict)
+    xy = paths[np.arange(len(queries)), best]
+    is_apart = length(chain - xy) >= RESOLUTION_PX * scale
+    is_overruled = strict & (best != _CHAIN_PATH)[:, None]
+    if settings.small_motion:
+        is_close = is_overruled & (agrees[:, None] | ~is_apart)
+        _restore_small_motion(scene, queries, xy, chain, is_close)
+    if settings.brief_motion:
+        _restore_brief_motion(scene, queries, xy, chain, is_overruled & is_apart)
+    return xy, sources[best]
 
 
 def _find_surface_paths(

@@ -11,7 +11,7 @@ from functools import partial
 import numpy as np
 import torch
 
-from omni.config import Config
+from omni.config import Config, TrackingConfig
 from omni.correspondences.cutouts import CutoutStep, ObjectTracker
 from omni.correspondences.flow.chain_tracks import track_chains
 from omni.correspondences.imported.step import ImportedStep
@@ -63,7 +63,8 @@ class FlowTracker:
         self.config = config
         self._device = device
         self._is_cutout = is_cutout
-        self.scene = SceneAnalysis(store, config.tracking.reconstruction)
+        settings = config.tracking
+        self.scene = SceneAnalysis(store, settings.reconstruction)
         self.imported = None if matches is None else ImportedStep(matches, store)
 
         self.steps: list[Step] = []
@@ -71,9 +72,10 @@ class FlowTracker:
             objects = self._open_objects()
             if objects:
                 self.steps.append(CutoutStep(objects))
-            if store.objects is not None:
+            if store.objects is not None and settings.membership:
                 self.steps.append(MembershipStep(store.objects))
-                track_so_far = partial(_select_and_refine, self.scene, tuple(self.steps))
+            if store.objects is not None and settings.rigid_objects:
+                track_so_far = partial(_select_and_refine, self.scene, settings, tuple(self.steps))
                 self.steps.append(RigidStep(self.scene, store.objects, track_so_far))
         if self.imported is not None:
             self.steps.append(self.imported)
@@ -99,14 +101,16 @@ class FlowTracker:
         """Select, refine and smooth the tracks of one batch of queries."""
         scene = self.scene
         store = self.store
-        tracks = _select_and_refine(scene, self.steps, queries, may_be_static=not self._is_cutout)
+        settings = self.config.tracking
+        may_be_static = not self._is_cutout
+        tracks = _select_and_refine(scene, settings, self.steps, queries, may_be_static)
         tracks.xy = smooth_positions(
             tracks.xy,
             tracks.sigma,
             queries.frames,
             queries.xy,
             scene.camera,
-            self.config.tracking.smoothing,
+            settings.smoothing,
             store.timeline.time_based_numbers,
         )
 
@@ -128,9 +132,13 @@ class FlowTracker:
 
 
 def _select_and_refine(
-    scene: SceneAnalysis, steps: Sequence[Step], queries: FrameQueries, may_be_static: bool = True
+    scene: SceneAnalysis,
+    settings: TrackingConfig,
+    steps: Sequence[Step],
+    queries: FrameQueries,
+    may_be_static: bool = True,
 ) -> Selection:
-    return _refine(steps, queries, select_tracks(scene, queries, may_be_static))
+    return _refine(steps, queries, select_tracks(scene, queries, settings, may_be_static))
 
 
 def _refine(steps: Sequence[Step], queries: FrameQueries, tracks: Selection) -> Selection:

@@ -282,7 +282,12 @@ class Run:
     @property
     def visibility_rules(self) -> VisibilityRules:
         """The rules that decide the visibility of a position, whichever tracker has found it."""
-        return self._cached("rules", lambda: VisibilityRules(self.scene, self.matches, self.device))
+
+        def make_rules() -> VisibilityRules:
+            matches = self.matches if self.config.tracking.imported_tracks else None
+            return VisibilityRules(self.scene, matches, self.device)
+
+        return self._cached("rules", make_rules)
 
     @property
     def corrections(self) -> Corrections:

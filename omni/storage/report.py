@@ -67,16 +67,20 @@ class _Report(_Record):
     """The entries that run summaries rely on. Stages may record others."""
 
     stages: dict[str, _StageReport]
+    preprocessing: dict[str, _StageReport] = {}
     outputs: dict[str, _Output] = {}
 
 
 @contextmanager
-def record_stage(run: Path, stage: str, key: str = "") -> Iterator[dict[str, Any]]:
+def record_stage(
+    run: Path, stage: str, key: str = "", section: str = "stages"
+) -> Iterator[dict[str, Any]]:
     """Record the block's wall time, CPU time and peak memory under `stage` in `report.json`.
 
     The CPU time includes local worker processes, and the memory does not. Entries added to the
     yielded dict are stored too. A resumable stage gives its `key`: its times accumulate until the
-    key changes. A write failure is only logged, so that read-only runs remain usable.
+    key changes. A write failure is only logged, so that read-only runs remain usable. The parts of
+    the stage `preprocess` are recorded in the `section` "preprocessing".
     """
     import torch
 
@@ -87,8 +91,8 @@ def record_stage(run: Path, stage: str, key: str = "") -> Iterator[dict[str, Any
         with _record_peak_memory(record):
             yield record
     finally:
-        report = read_report(run)
-        stages = report.setdefault("stages", {})
+        report = {"stages": {}} | read_report(run)
+        stages = report.setdefault(section, {})
         previous = stages.get(stage, {})
         if not key or previous.get("key") != key:
             previous = {}

@@ -81,7 +81,11 @@ REPAIRS = "fill_flat_regions", "zero_static_background", "detect_overlays"
 """Settings of the section `flow` that switch its automatic repairs."""
 
 _SELECTION = "resolution", "start", "stop", "stride", "frames", "region", "colorspace"
-_TRACKER = "smoothing", "redetection", "reconstruction"
+_TRACKER = (
+    *("smoothing", "static_scene", "reconstruction", "small_motion", "brief_motion"),
+    *("membership", "rigid_objects", "redetection", "imported_tracks"),
+)
+_QUERY = "refinement", "small_objects", "patch_check", "color_check", "extrapolation"
 _PROVIDER = "provider", "weights", "raft", "updates", "raft_resolution", "resolution"
 
 # Preprocessing. The video, the masks and the names of the networks are arguments of these keys.
@@ -137,11 +141,11 @@ FIT = Stage("fit", (LONG_TRACKS,), ("model", "sampling", "loss", "optim", "flow.
 UNFITTED_TRACKS = Stage(
     "chains",
     (*PREPROCESSING, LONG_TRACKS),
-    ("data.fps", "tracking"),
+    ("data.fps", *(f"tracking.{name}" for name in _QUERY)),
     indirect=("output.grid", "output.frame"),
     version=5,
 )
-TRACKS = Stage("tracks", (UNFITTED_TRACKS, FIT), ("output.source",))
+TRACKS = Stage("tracks", (UNFITTED_TRACKS, FIT), ("output.source", "tracking.arbitration"))
 DENSE = Stage("dense", (TRACKS,), ("output.frame",))
 QUALITY = Stage("quality", (TRACKS,), version=3)
 PREVIEWS = Stage(

@@ -83,10 +83,16 @@ class Extrapolation(ArrayRecord):
 
 
 class TextureSupport:
-    """The parts of each frame of a video in which motion is measured, found on first use."""
+    """The parts of each frame of a video in which motion is measured, found on first use.
 
-    def __init__(self, scene: SceneAnalysis):
+    Args:
+        scene: Properties of the video.
+        is_enabled: If false, the motion of every query counts as measured.
+    """
+
+    def __init__(self, scene: SceneAnalysis, is_enabled: bool = True):
         self._scene = scene
+        self._is_enabled = is_enabled
         self._find_edges = cache(lambda t: _find_edges(scene.store.frames[t], scene.overlay))
         self._get_plainness = locked_cache(partial(_measure_plainness, scene), NUM_CACHED_FRAMES)
 
@@ -95,7 +101,7 @@ class TextureSupport:
         points = xy.cpu().numpy()
         distance = np.zeros(len(points), np.float32)
         plainness = np.zeros(len(points), np.float32)
-        for t in np.unique(frames).tolist():
+        for t in np.unique(frames).tolist() if self._is_enabled else ():
             rows = frames == t
             x, y = points[rows].T[..., None]
             normal_x, normal_y, offset = self._find_edges(t)
@@ -172,7 +178,8 @@ def _measure_plainness(scene: SceneAnalysis, t: int) -> np.ndarray:
 
     if store.tracked_labels is not None:
         plainness[~np.isin(store.tracked_labels[t], (0, UNKNOWN_LABEL))] = 0
-    if plainness.any():
+    follows_outlines = "fill_flat_regions" not in store.meta("flow").get("skipped_repairs", ())
+    if follows_outlines and plainness.any():
         for region in find_flat_regions(store.frames[t]):
             x, y = region.pixels.T
             plainness[y, x] = 0

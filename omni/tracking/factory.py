@@ -2,6 +2,7 @@
 
 import logging
 from collections.abc import Callable, Sequence
+from functools import cache, partial
 from pathlib import Path
 
 import torch
@@ -56,14 +57,14 @@ class PredictorFactory:
         output_guard: Callable[[Path], None] | None = None,
     ):
         self._scene = scene
-        self._texture_support = TextureSupport(scene)
+        self._get_texture_support = cache(partial(TextureSupport, scene))
         self._spans = list(spans)
         self._read_long_tracks = read_long_tracks
         self._original_frames = original_frames
         self._rules = rules
         self._device = device
         self._output_guard = output_guard
-        self._fused_trackers: dict[MotionField | None, FusedTracker] = {}
+        self._fused_trackers: dict[tuple[MotionField | None, bool, bool], FusedTracker] = {}
 
     def build(
         self, config: Config, field: MotionField | None, grid_stride: int | None = None
@@ -82,8 +83,9 @@ class PredictorFactory:
             small_objects = SmallObjectTracker(self._original_frames)
         steps = QuerySteps(
             store=self._scene.store,
+            settings=config.tracking,
             tracker=self.get_tracker(config, field),
-            texture_support=self._texture_support,
+            texture_support=self._get_texture_support(config.tracking.extrapolation),
             refiner=refiner,
             small_objects=small_objects,
             rules=self._rules,
@@ -106,11 +108,14 @@ class PredictorFactory:
         """Return the tracker that the setting `output.source` selects."""
         if field is not None and config.output.source == "field":
             return FieldAloneTracker(field.window_fields, self._scene.store.size)
-        if field not in self._fused_trackers:
-            self._fused_trackers[field] = self._make_fused_tracker(field)
-        return self._fused_trackers[field]
+        key = field, config.tracking.extrapolation, config.tracking.arbitration
+        if key not in self._fused_trackers:
+            self._fused_trackers[key] = self._make_fused_tracker(*key)
+        return self._fused_trackers[key]
 
-    def _make_fused_tracker(self, field: MotionField | None) -> FusedTracker:
+    def _make_fused_tracker(
+        self, field: MotionField | None, extrapolation: bool, arbitration: bool
+    ) -> FusedTracker:
         fields = None if field is None else field.window_fields
         if fields is not None and list(fields.windows.spans) != self._spans:
             folder = self._scene.store.run
@@ -118,11 +123,12 @@ class PredictorFactory:
             fields = None
         return FusedTracker(
             self._scene,
-            self._texture_support,
+            self._get_texture_support(extrapolation),
             self._spans,
             self._read_long_tracks,
             self._device,
             fields,
+            arbitration,
         )
 
 

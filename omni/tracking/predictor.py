@@ -57,6 +57,7 @@ class TrackPredictor:
         store: The preprocessed video.
         rules: The visibility rules, which also apply to corrected tracks.
         is_refined: Whether the tracks are refined in the original frames.
+        checks_colors: Whether a position is lost if its colors contradict its query.
     """
 
     def __init__(self, runner: BatchRunner, output_guard: Callable[[Path], None] | None = None):
@@ -66,6 +67,7 @@ class TrackPredictor:
         self.store = self._steps.store
         self.rules = self._steps.rules
         self.is_refined = self._steps.refiner is not None
+        self.checks_colors = self._steps.settings.color_check
 
     def tracks(
         self,

@@ -32,6 +32,7 @@ import numpy as np
 import torch
 from torch import Tensor
 
+from omni.config import TrackingConfig
 from omni.storage.store import Store
 from omni.tracking.extrapolation import TextureSupport
 from omni.tracking.interface import TrackerState, TrackEstimate, WindowTracker
@@ -54,6 +55,7 @@ class QuerySteps(Generic[TrackerState]):
 
     Attributes:
         store: The preprocessed video.
+        settings: Switches of the steps 3 and 5.
         tracker: Locates the queries by the long tracks, the field, or both.
         texture_support: Parts of each frame in which motion can be measured.
         refiner: Aligns patches in the original frames. None if refinement is off or the video is
@@ -64,6 +66,7 @@ class QuerySteps(Generic[TrackerState]):
     """
 
     store: Store
+    settings: TrackingConfig
     tracker: WindowTracker[TrackerState]
     texture_support: TextureSupport
     refiner: Refiner | None
@@ -101,7 +104,7 @@ class QuerySteps(Generic[TrackerState]):
             tracks, is_aligned, last_templates = self._refine(points, tracks, route, frames)
 
             # 3. Raise sigma, or report the point as lost, where its patch is clearly missing.
-            if check_appearance:
+            if check_appearance and self.settings.patch_check:
                 video = self.refiner.frames
                 tracks = verify_patches(
                     video, origins.frame, origins.xy, frames, tracks, is_aligned
@@ -118,8 +121,9 @@ class QuerySteps(Generic[TrackerState]):
         tracks = self.texture_support.raise_sigma_in_plain_areas(
             origins, points.extrapolation, frames, tracks, is_aligned
         )
-        tracks = self.rules.hide_on_other_objects(origins, frames, tracks)
-        if check_appearance:
+        if self.settings.membership:
+            tracks = self.rules.hide_on_other_objects(origins, frames, tracks)
+        if check_appearance and self.settings.color_check:
             tracks = self.rules.check_appearance(origins, frames, tracks)
 
         # 6. Interpolate the times between frames.

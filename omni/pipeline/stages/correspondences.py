@@ -171,7 +171,7 @@ def compute_long_tracks(
             pending = range(len(shots))
             run_windows(task, spans, pending, store, config, device, cluster, store.run, "shots")
         if fillings := missing[len(segments) :]:
-            _fill_parts(tracks, fillings, store)
+            _fill_parts(tracks, fillings, store, config)
         ends = [[s.frames[0], s.frames[-1]] for s in plan if s.direction > 0]
         record["segments"] = store.key_frames[ends].tolist()
     return tracks
@@ -184,7 +184,8 @@ def locate_long_tracks(store: Store, config: Config) -> LongTrackFiles:
     shots = store.shots[keys]
     plan: list[Segment] = []
     # Another tracker may follow a point through any occlusion.
-    margin = max(MARGIN_FRAMES, *map(len, windows)) if store.keys[MATCHES.name] else MARGIN_FRAMES
+    has_matches = store.keys[MATCHES.name] and config.tracking.imported_tracks
+    margin = max(MARGIN_FRAMES, *map(len, windows)) if has_matches else MARGIN_FRAMES
     for shot in dict.fromkeys(shots[window.start] for window in windows):
         own = [window for window in windows if shots[window.start] == shot]
         # If every shot is a single frame, one window holds them all.
@@ -215,7 +216,7 @@ def _track_shot(
 ) -> None:
     """Track and save the missing segments of a shot in order, while the next ones are opened."""
     segments = [tracks.plan[index] for index in shots[shot]]
-    matches = _load_matches(store)
+    matches = _load_matches(store, config)
     store = select_key_frames(store)
     counts = {segment.index: count_tracks(segment, store.size, config) for segment in segments}
     longest = max(len(segment.span) for segment in segments)
@@ -237,10 +238,12 @@ def _track_shot(
                 advance[index](counts[index])
 
 
-def _fill_parts(tracks: LongTrackFiles, indices: Sequence[int], store: Store) -> None:
+def _fill_parts(
+    tracks: LongTrackFiles, indices: Sequence[int], store: Store, config: Config
+) -> None:
     """Compute and save some of `LongTrackFiles.fillings`."""
     scene = SceneAnalysis(store)
-    matches = _load_matches(store)
+    matches = _load_matches(store, config)
     spans = tracks.files.windows
     with progress_bar("filling in", sum(len(spans[k]) for k in indices), unit="frames") as bar:
         for index in indices:
@@ -252,8 +255,8 @@ def _fill_parts(tracks: LongTrackFiles, indices: Sequence[int], store: Store) ->
             bar.update(len(spans[index]))
 
 
-def _load_matches(store: Store) -> Tracks | None:
-    matches = load_matches(store.run)
+def _load_matches(store: Store, config: Config) -> Tracks | None:
+    matches = load_matches(store.run) if config.tracking.imported_tracks else None
     return None if matches is None else extend_to_key_frames(matches, store)
 
 

@@ -44,6 +44,7 @@ class Preprocessing:
                 cluster=inputs.cluster,
                 flow_provider=inputs.saved.flow_provider,
                 needs_objects=needs == OBJECTS,
+                is_timed=True,
             )
             self._job.check_resources()
 

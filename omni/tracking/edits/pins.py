@@ -81,7 +81,8 @@ def track_through_pins(
     )
     pinned = join_at_pins(tracks, len(keypoints), region)
     # Colors are compared only now, because pins move the positions between them.
-    predictor.rules.mark_contradicted_by_all(pinned.corrected, keypoints)
+    if predictor.checks_colors:
+        predictor.rules.mark_contradicted_by_all(pinned.corrected, keypoints)
     return pinned
 
 

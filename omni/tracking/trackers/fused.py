@@ -101,6 +101,7 @@ class FusedTracker:
         read_long_tracks: Returns the long tracks in a range of frames.
         device: Device to compute on.
         fields: Fields of the windows, on `device`, or None without a fit.
+        arbitrates: Whether single frames can refute the field.
 
     Attributes:
         fusion: The rule that combines both sources.
@@ -114,7 +115,9 @@ class FusedTracker:
         read_long_tracks: Callable[[range], LongTracks],
         device: torch.device,
         fields: WindowFields | None = None,
+        arbitrates: bool = True,
     ):
+        self._arbitrates = arbitrates
         self._scene = scene
         self._texture_support = texture_support
         self._fields = fields
@@ -232,14 +235,17 @@ class FusedTracker:
         self, state: _State, window: int, frames: Tensor, tracks_xy: Tensor, field_xy: Tensor
     ) -> Tensor:
         """Return a mask (N, F) of the field's positions that its rendering does not vouch for."""
+        travel = (tracks_xy - state.neighbors.xy[:, None]).norm(dim=-1)
+        is_resting = travel < MAX_RESTING_PX * self.fusion.scale
+        is_doubtful = is_resting & state.is_plain[:, None]
+        if not self._arbitrates:
+            return is_doubtful
+
         video = self._get_interpolator(window).video
         columns = frames - self.windows.spans[window].start
         is_refuted = find_refuted(video, state.patches, columns, tracks_xy, field_xy)
         is_brief = state.disagreement[:, None] < MAX_BRIEF_DISAGREEMENT
-
-        travel = (tracks_xy - state.neighbors.xy[:, None]).norm(dim=-1)
-        is_resting = travel < MAX_RESTING_PX * self.fusion.scale
-        return (is_refuted & is_brief) | (is_resting & state.is_plain[:, None])
+        return is_doubtful | (is_refuted & is_brief)
 
     def _track_batch(self, state: _State, window: int, frames: np.ndarray) -> TrackEstimate:
         """Fuse the sources in frames (F,), and add the error ellipses and flags of the tracks."""

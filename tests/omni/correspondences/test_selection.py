@@ -4,6 +4,7 @@ import numpy as np
 import pytest
 from footage import SIZE, pan
 
+from omni.config import TrackingConfig
 from omni.correspondences.interface import CAMERA, OWN, STATIC, FrameQueries
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.correspondences.selection import select_tracks
@@ -36,7 +37,7 @@ def select(write_store, tmp_path):
         frames = np.uint8(frames * np.reshape(gain, (-1, 1, 1)))[..., None].repeat(3, -1)
         scene = SceneAnalysis(write_store(tmp_path, frames, [*flows], flows), ground.ndim > 1)
         queries = FrameQueries(np.zeros(len(OFFSETS), int), np.float32(OFFSETS + (x, 48)))
-        tracks = select_tracks(scene, queries, may_be_static)
+        tracks = select_tracks(scene, queries, TrackingConfig(), may_be_static)
         return tracks, tracks.xy - queries.xy[:, None]
 
     return select

@@ -5,6 +5,7 @@ import pytest
 import torch
 from plain_table import NUM_FRAMES, Table, label_as_static, preprocess_table, render_table
 
+from omni.config import TrackingConfig
 from omni.correspondences.interface import SURFACE, FrameQueries
 from omni.correspondences.long_tracks import LongTracks
 from omni.correspondences.scene.analysis import SceneAnalysis
@@ -16,7 +17,7 @@ IN_SHADOW = np.array([(34, 62), (48, 62), (44, 70)], np.float32)
 
 def track(store, xy, frame=0):
     queries = FrameQueries(np.full(len(xy), frame), np.float32(xy))
-    return select_tracks(SceneAnalysis(store), queries, may_be_static=True)
+    return select_tracks(SceneAnalysis(store), queries, TrackingConfig(), may_be_static=True)
 
 
 @pytest.mark.parametrize("camera", [0, 1])

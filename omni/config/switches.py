@@ -1,0 +1,34 @@
+"""Declare the setting that switches a mechanism of the method off.
+
+A mechanism is a part of the method that can be left out, so that its worth can be measured. Each
+has exactly one switch: a setting whose type is annotated with `Switch`. Like any setting, it is
+listed by the stages that read it, in `omni.storage.stage`.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+__all__ = ["Switch", "find_switches"]
+
+
+@dataclass(frozen=True)
+class Switch:
+    """Marks a setting as the switch of a mechanism.
+
+    Attributes:
+        mechanism: Name of the mechanism.
+        off: Value that switches it off, as written after `--set KEY=`.
+    """
+
+    mechanism: str
+    off: str = "false"
+
+
+def find_switches(types: Mapping[str, object]) -> dict[str, Switch]:
+    """Return the switches among some settings, given their types by dotted key."""
+    return {
+        key: annotation
+        for key, kind in types.items()
+        for annotation in getattr(kind, "__metadata__", ())
+        if isinstance(annotation, Switch)
+    }
