@@ -58,13 +58,17 @@ test-all: test
 
 # Arguments of `make accuracy`, which the environment must not set by accident.
 DATA :=
+BASE :=
+SET :=
 REUSE :=
 OPTIONS :=
 
-# Fail if the cpu preset tracks worse than recorded. DATA=FOLDER adds real clips, REUSE=preprocess or
-# REUSE=fit keeps those stages after a change, and OPTIONS=--help lists the other options.
+# Fail if the cpu preset tracks worse than recorded. DATA=FOLDER adds real clips. BASE=COMMIT and
+# SET="KEY=VALUE ..." compare two commits or settings, REUSE=preprocess or REUSE=fit keeps those
+# stages after a change, and OPTIONS=--help lists the other options.
 accuracy: .venv/runtime.stamp
-	$(BIN)/python -m benchmarks.accuracy $(if $(DATA),--data "$(DATA)") $(if $(REUSE),--reuse $(REUSE)) $(OPTIONS)
+	$(BIN)/python -m benchmarks.accuracy $(if $(DATA),--data "$(DATA)") $(if $(BASE),--base "$(BASE)") \
+		$(addprefix --set ,$(SET)) $(if $(REUSE),--reuse $(REUSE)) $(OPTIONS)
 
 # Build the documentation site in build/site.
 docs: .venv/docs.stamp

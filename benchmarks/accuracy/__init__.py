@@ -1,9 +1,11 @@
-"""The accuracy check behind `make accuracy`.
+"""The accuracy check behind `make accuracy`, which compares two variants of omni clip by clip.
 
-clips     generates and assembles the videos with their ground truth
-suites    declares the groups of clips, and tracks them with `omni benchmark`
-cache     discards the runs that other source code computed, and copies runs for variants
-tabletop  scores real clips of a table against their label maps
-figures   reduces the scores to figures, and compares them with the recorded ones
-tables    formats that comparison, and the tables of the documents
+suites       declares the groups of clips, and the figures that gate a change
+clips        generates and assembles the videos with their ground truth
+variants     tracks clips with a commit and its settings, in parallel
+cache        decides which stages of a run can be kept or shared
+measures     scores the tracks of one clip; `tabletop` does so against label maps
+comparison   pools the scores of two variants, and judges their difference
+report       formats a comparison
+documents    records the figures, and writes the tables of the documents
 """

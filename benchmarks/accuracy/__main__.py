@@ -1,184 +1,213 @@
-"""Track clips with the `cpu` preset, and fail if the accuracy is below the recorded figures.
+"""Track clips with the `cpu` preset, and fail if a change has made a gated figure worse.
 
-    python -m benchmarks.accuracy                              generated clips, in a few minutes
-    python -m benchmarks.accuracy --data DATA                  also real clips, in hours
-    python -m benchmarks.accuracy --data DATA --reuse fit      after a change to the queries alone
+    python -m benchmarks.accuracy                    generated clips, against the recorded figures
+    python -m benchmarks.accuracy --data DATA        also real clips, against the parent commit
+    python -m benchmarks.accuracy --data DATA --base COMMIT --reuse preprocess
+    python -m benchmarks.accuracy --data DATA --suites davis/dog --set tracking.color_check=false
 
-Results are cached until the source code changes, so the same command resumes. The exit code is
-1 if a figure has fallen by more than its tolerance or is not recorded. See docs/benchmark.md.
+Results are cached until the source code changes, so the same command resumes. The exit code is 1 if
+a gate fails, and 2 if the comparison could not be made. See docs/benchmark.md.
 """
 
 import argparse
 import logging
-import math
 import sys
-from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import get_args
 
-from benchmarks.accuracy.cache import Reuse
-from benchmarks.accuracy.figures import (
-    Figure,
-    Key,
-    compute_figures,
-    estimate_noise,
-    has_fallen,
-    read_figures,
-    write_figures,
+from benchmarks.accuracy import documents
+from benchmarks.accuracy.cache import SOURCE_FOLDERS, Reuse, read_hashes
+from benchmarks.accuracy.comparison import (
+    Comparison,
+    compare_cpu_times,
+    compare_figures,
+    score_jobs,
 )
-from benchmarks.accuracy.suites import PRESET, SUITES, Suite, Workspace, track_suite
-from benchmarks.accuracy.tables import describe_figure, fill_tables, format_comparison
+from benchmarks.accuracy.report import METHOD_NAMES, format_comparison, format_value
+from benchmarks.accuracy.suites import SUITES, Suite, select_suites
+from benchmarks.accuracy.variants import (
+    PRESET,
+    Checkout,
+    Job,
+    Variant,
+    Workspace,
+    run_git,
+    track_suites,
+)
 from benchmarks.record import REPO, code_revision
 from omni.config import load_config
 from omni.errors import OmniError
-from omni.evaluation.scores import Row
 from omni.preprocess.pretrained.weights import find_weights
-from omni.runtime.files import write_atomic
 from omni.runtime.signals import interruptible
 
-log = logging.getLogger("omni.accuracy")
-
-RECORD = REPO / "benchmarks" / "results" / "accuracy.json"
-DOCUMENTS = REPO / "README.md", REPO / "docs" / "results.md"
 NETWORKS = "dinov2", "sam2"
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the check, print its table, and return the exit code."""
+    """Run the check, print its tables, and return the exit code."""
     options = parse_arguments(arguments)
-    workspace = Workspace(options.work, options.data, options.reuse, tuple(options.set))
-    suites, recorded = select_suites(options.suites, options.data), read_figures(RECORD)
+    suites = choose_suites(options)
+    workspace = make_workspace(options)
+    recorded = documents.read_record(documents.RECORD)
     commit = code_revision()
     load_config(PRESET, options.set)  # fail before any work
-    for network in NETWORKS:
-        find_weights(network)  # the preset would continue without them
-    values, noise, rows = dict[Key, float](), dict[Key, float](), dict[str, list[Row]]()
-    for suite in suites:
-        seeds = []
-        for seed in range(suite.num_seeds if options.noise else 1):
-            log.info("%s, seed %d", suite.title, seed)
-            seeds.append(track_suite(suite, workspace, seed))
-        values |= compute_figures(suite, seeds[0])
-        noise |= estimate_noise(suite, seeds) if options.noise else {}
-        rows[suite.name] = seeds[0]
+    after = Variant(Checkout.open_current(), tuple(options.set))
+    before = choose_base(options, suites, after)
+    require_networks()
 
-    print(format_comparison(values, recorded), *describe_reuse(rows, recorded), sep="\n")
-    new = [key for key in values if key not in recorded]
-    fallen = [k for k in values if k in recorded and has_fallen(k, values[k], recorded[k])]
-    for key in fallen:
-        print(f"FAILED: {describe_figure(key)} is worse than recorded by more than its tolerance")
-    if options.record and (options.allow_lower or not fallen):
-        record_figures(values, noise, recorded, commit, rows)
-        return 0
-    if options.record:
+    print(f"Before: {before or 'the recorded figures'}. After: {after}.\n", flush=True)
+    jobs = track_suites(suites, [before, after] if before else [after], workspace)
+    comparisons = []
+    failures = []
+    for suite in suites:
+        old, new = (select_jobs(jobs, suite, variant) for variant in (before, after))
+        figures = score_jobs(old) if before else documents.get_figures(recorded, suite)
+        differences = compare_figures(figures, score_jobs(new))
+        comparison = Comparison(suite, differences, compare_cpu_times(old, new) if before else None)
+        comparisons.append(comparison)
+        print(format_comparison(comparison, options.all))
+        failures += describe_failed_gates(comparison)
+        for gate in suite.gates if options.faults else ():
+            faulty = Comparison(suite, compare_figures(figures, score_jobs(new, gate.fault)))
+            figure = faulty.differences[faulty.locate(gate.measure, gate.method)]
+            name = f"{gate.measure} of {METHOD_NAMES[gate.method]} tracks ({suite.name})"
+            print(f"With a {gate.fault}, {name} is {format_value(gate.measure, figure.after)}")
+            if not faulty.fails(gate):
+                failures.append(f"{name} passes despite a {gate.fault}")
+
+    for line in describe_reuse(jobs, before):
+        print(line)
+    for failure in failures:
+        print(f"FAILED: {failure}")
+    print(f"{sum(len(suite.gates) for suite in suites)} gates, {len(failures)} failures")
+    if options.record and failures and not options.allow_lower:
         print("Nothing was recorded: add --allow-lower if the loss is intended")
-    if new:
-        print(f"FAILED: {len(new)} figures are not recorded: add --record --noise")
-    return 1 if fallen or new else 0
+    elif options.record:
+        documents.record(comparisons, commit)
+        print(f"Recorded in {documents.RECORD.name}, and in the tables of the documents")
+        return 0
+    return 1 if failures else 0
 
 
 def parse_arguments(arguments: Sequence[str] | None) -> argparse.Namespace:
     """Parse the command line, or exit with code 2."""
-    parser = argparse.ArgumentParser(
-        "python -m benchmarks.accuracy",
-        description=__doc__,
-        formatter_class=argparse.RawDescriptionHelpFormatter,
-    )
-    add, names = parser.add_argument, [suite.name for suite in SUITES]
-    add(
-        "--data",
-        type=lambda text: Path(text).expanduser(),
-        help="folder of the datasets, which adds the long form",
-    )
-    add("--suites", nargs="+", choices=names, metavar="NAME", help=f"some of: {', '.join(names)}")
-    add("--reuse", choices=get_args(Reuse), default="none", help="last stage that is unchanged")
-    add("--set", action="append", default=[], metavar="KEY=VALUE", help="try another setting")
-    add("--work", type=Path, default=REPO / "runs" / "accuracy", help="folder of the cached runs")
+    parser = make_parser("python -m benchmarks.accuracy", __doc__)
+    add = parser.add_argument
+    names = ", ".join(suite.name for suite in SUITES)
+    setting = {"action": "append", "default": [], "metavar": "KEY=VALUE"}
+    add("--suites", nargs="+", metavar="NAME", help=f"some of {names}; or SUITE/CLIP, with * and ?")
+    add("--base", metavar="COMMIT", help="commit to compare with")
+    add("--set", **setting, help="setting to try in this checkout")
+    add("--base-set", **setting, help="setting of the other side")
+    add("--from-previous", action="store_true", help="reuse this checkout's runs, not the base's")
+    add("--all", action="store_true", help="print the interval and the worst clip of every figure")
+    add("--faults", action="store_true", help="also check that each gate fails with its fault")
     add("--record", action="store_true", help="record the figures, and update the documents")
-    add("--noise", action="store_true", help="with --record, run more seeds for the tolerances")
-    add("--allow-lower", action="store_true", help="with --record, accept figures that failed")
+    add("--allow-lower", action="store_true", help="with --record, accept gates that failed")
     options = parser.parse_args(arguments)
-    if (options.noise or options.allow_lower) and not options.record:
-        parser.error("--noise and --allow-lower need --record")
-    if options.record and options.set:
-        parser.error("only the unchanged preset can be recorded: leave out --set")
+    if options.allow_lower and not options.record:
+        parser.error("--allow-lower needs --record")
+    if options.from_previous and options.reuse == "none":
+        parser.error("--from-previous needs --reuse")
+    if options.record and (options.set or any("/" in name for name in options.suites or ())):
+        parser.error("only whole suites can be recorded, and only without --set")
     return options
 
 
-def select_suites(names: Sequence[str] | None, data: Path | None) -> list[Suite]:
-    """Return the named suites, or else all that are available.
+def make_parser(program: str, description: str) -> argparse.ArgumentParser:
+    """Return a parser with the options of `make_workspace`."""
+    formatter = argparse.RawDescriptionHelpFormatter
+    parser = argparse.ArgumentParser(program, description=description, formatter_class=formatter)
+    add = parser.add_argument
+    add("--data", type=Path, help="folder of the datasets, which adds the long form")
+    add("--work", type=Path, default=REPO / "runs" / "accuracy", help="folder of the cached runs")
+    add("--reuse", choices=get_args(Reuse), default="none", help="last stage that is unchanged")
+    parser.set_defaults(from_previous=False)
+    return parser
+
+
+def make_workspace(options: argparse.Namespace) -> Workspace:
+    """Return the folders and the cache policy that the options ask for."""
+    work, data = (path.expanduser().absolute() for path in (options.work, options.data or Path()))
+    return Workspace(work, data, options.reuse, reuses_base=not options.from_previous)
+
+
+def require_networks() -> None:
+    """Raise `OmniError` without the pretrained weights, which the preset would do without."""
+    for network in NETWORKS:
+        find_weights(network)
+
+
+def choose_suites(options: argparse.Namespace) -> list[Suite]:
+    """Return the named suites, or else the short form, and the long form if there are datasets."""
+    forms = ("short", "long") if options.data else ("short",)
+    return select_suites(options.suites or [suite.name for suite in SUITES if suite.form in forms])
+
+
+def choose_base(options: argparse.Namespace, suites: list[Suite], after: Variant) -> Variant | None:
+    """Return the variant to compare with, or None for the recorded figures.
+
+    Only the gates of the short form allow for the processor that these were recorded on.
 
     Raises:
-        OmniError: A suite needs the data folder, and that or its dataset is missing.
+        OmniError: The commit is unknown, or both sides are the same.
     """
-    suites = [s for s in SUITES if (s.name in names if names else data or s.in_short_form)]
-    for suite in suites:
-        if suite.folders and data is None:
-            raise OmniError(f"the suite {suite.name} needs datasets: give their folder with --data")
-        for path in (path for clip in suite.clips for path in suite.locate_inputs(data, clip)):
-            if not path.exists() and not Path(f"{path}.npz").is_file():
-                raise OmniError(
-                    f"{path} is missing: see docs/benchmark.md for the layout of --data, "
-                    "or choose other --suites"
-                )
-    return suites
+    revision = options.base
+    if not revision and (options.set or options.base_set):
+        load_config(PRESET, options.base_set)
+        before = Variant(after.checkout, tuple(options.base_set))
+        if before == after:
+            raise OmniError("--set and --base-set are the same: change one, or add --base")
+        return before
+    if not revision and all(suite.form == "short" for suite in suites):
+        return None
+    if not revision:
+        is_edited = run_git("status", "--porcelain", "--", *SOURCE_FOLDERS)
+        revision = "HEAD" if is_edited else "HEAD~1"
+    checkout = Checkout.open_commit(revision, make_workspace(options).work)
+    return Variant(checkout, tuple(options.base_set))
 
 
-def describe_reuse(rows: Mapping[str, list[Row]], recorded: Mapping[Key, Figure]) -> Iterator[str]:
-    """Yield a line for each stage that other code computed, given the rows by suite."""
-    code, suites = {key.suite: figure.code for key, figure in recorded.items()}, defaultdict(dict)
-    for name, suite_rows in rows.items():
-        for row in suite_rows:
-            for stage in row["reused"]:
-                suites[stage, row["code"][stage] == code.get(name, {}).get(stage)][name] = None
-    for (stage, is_recorded), names in suites.items():
-        origin = (
-            "the recorded figures" if is_recorded else "UNRECORDED code, which must still apply"
-        )
+def select_jobs(jobs: Sequence[Job], suite: Suite, variant: Variant | None) -> list[Job]:
+    """Return the jobs of one suite and variant."""
+    return [job for job in jobs if job.suite is suite and job.variant == variant]
+
+
+def describe_failed_gates(comparison: Comparison) -> Iterator[str]:
+    """Yield a message for each gate of a suite that fails."""
+    for gate in filter(comparison.fails, comparison.suite.gates):
+        name = f"{gate.measure} of {METHOD_NAMES[gate.method]} tracks ({comparison.suite.name})"
+        yield f"{name} has lost more than its tolerance, or one of its values is missing"
+
+
+def describe_reuse(jobs: Sequence[Job], before: Variant | None) -> Iterator[str]:
+    """Yield a line for each stage that other code has computed, with the suites that reuse it."""
+    suites: dict[tuple[str, str], dict[str, None]] = {}
+    for job in jobs:
+        for stage, code in read_hashes(job.run).items():
+            if code != job.code:
+                is_base = before is not None and code == before.checkout.code
+                origin = before.checkout.name if is_base else "EARLIER code, which must still apply"
+                suites.setdefault((stage, origin), {})[job.suite.name] = None
+    for (stage, origin), names in suites.items():
         yield f"Reused the stage {stage} of {origin}: {', '.join(names)}"
 
 
-def record_figures(
-    values: Mapping[Key, float],
-    noise: Mapping[Key, float],
-    recorded: Mapping[Key, Figure],
-    commit: str,
-    rows: Mapping[str, list[Row]],
-) -> None:
-    """Replace the recorded figures of the measured suites, and update the documents.
-
-    Raises:
-        OmniError: A value is undefined, or its noise has never been measured.
-    """
-    noise = {key: figure.noise for key, figure in recorded.items()} | noise
-    names = [suite.name for suite in SUITES]
-    kept = set(names) - {key.suite for key in values}
-    figures = {key: figure for key, figure in recorded.items() if key.suite in kept}
-    for key, value in values.items():
-        if math.isnan(value):
-            raise OmniError(f"{describe_figure(key)} is undefined: remove it from its suite")
-        if key not in noise:
-            raise OmniError(f"the noise of {describe_figure(key)} is unknown: add --noise")
-        code = {stage: rows[key.suite][0]["code"][stage] for stage in ("preprocess", "fit")}
-        figures[key] = Figure(round(value, 5), round(noise[key], 3), commit, code)
-    write_figures(
-        RECORD, dict(sorted(figures.items(), key=lambda item: names.index(item[0].suite)))
-    )
-    for path in DOCUMENTS:
-        write_atomic(path, fill_tables(path.read_text(encoding="utf-8"), figures).encode())
-    print(f"Recorded in {', '.join(path.name for path in (RECORD, *DOCUMENTS))}")
-
-
-if __name__ == "__main__":
+def run_command(name: str, command: Callable[[], int]) -> None:
+    """Exit with the code that a command returns, or with one line if it cannot finish."""
     logging.basicConfig(format="%(message)s")
     logging.getLogger("omni").setLevel(logging.INFO)
     try:
         with interruptible():
-            sys.exit(main())
+            sys.exit(command())
     except OmniError as error:
-        print(f"accuracy: {error}", file=sys.stderr)
+        print(f"{name}: {error}", file=sys.stderr)
         sys.exit(2)
     except KeyboardInterrupt:
-        print("accuracy: stopped; run the same command again to continue", file=sys.stderr)
+        print(f"{name}: stopped; run the same command again to continue", file=sys.stderr)
         sys.exit(130)
+
+
+if __name__ == "__main__":
+    run_command("accuracy", main)

@@ -1,8 +1,10 @@
-"""Generate and assemble clips in the layouts of `omni.evaluation.datasets`."""
+"""The kinds of clips, each of which prepares itself in a layout of `omni.evaluation.datasets`."""
 
 import json
 import shutil
-from dataclasses import asdict, dataclass
+from abc import ABC, abstractmethod
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 from pathlib import Path
 
 import cv2
@@ -17,169 +19,225 @@ from omni.runtime.files import make_folder, read_json, remove, write_atomic
 from omni.runtime.hashing import digest, digest_files
 from scripts import synthetic
 from scripts.make_demo import FPS, choose_query_frames
-from scripts.synthetic.clip import make_clip
+from scripts.synthetic.clip import SyntheticClip, make_clip
 
-__all__ = ["GeneratedClip", "assemble_full_length", "cut_excerpt", "cut_labeled_clip"]
+__all__ = [
+    "AnnotatedVideo",
+    "Clip",
+    "FullLengthClip",
+    "GeneratedClip",
+    "LabeledVideo",
+    "StoredClip",
+    "locate_truth",
+]
 
-DITHERED_FRACTION = 0.01
-"""Fraction of a video's values that a seed changes by one gray level."""
-LABELED_CLIP_QUERIES = 3072
-"""Number of random pixels that are queried in a clip with label maps."""
+LABELED_VIDEO_QUERIES = 3072
+"""Number of random pixels that are queried in a video with label maps."""
 
 
 @dataclass(frozen=True)
-class GeneratedClip:
-    """A clip of a scene from `scripts.synthetic`.
+class Clip(ABC):
+    """A video with ground truth.
 
     Attributes:
-        scene: Name of the scene.
-        num_frames: Length of the clip.
-        size: Frame size (H, W).
-        num_queries: Number of random pixels that are queried in each of four frames. A regular grid
-            would coincide with the nodes of the dense tracks, and miss their interpolation.
-        crf: Quality of the video. Only 0, which is lossless, gives the same frames every time.
-        corners: Whether to query the strongest corners instead, as a compositor would.
+        name: Name within its suite.
+        folder: Its dataset, which tells clips of the same name apart.
+        tolerance_px: Error up to which a keypoint counts as found, in pixels of the video. By
+            default, that of BADJA or of DyCheck applies.
+        parts: Indices of the tracks that are scored apart, by name.
     """
 
-    scene: str
+    name: str
+    folder: str
+    tolerance_px: float | None = field(default=None, kw_only=True)
+    parts: Mapping[str, range] = field(default_factory=dict, kw_only=True, compare=False)
+
+    @abstractmethod
+    def locate_inputs(self, data: Path) -> list[Path]:
+        """Return the files and folders that it needs, given the folder of the datasets."""
+
+    def prepare(self, data: Path, cache: Path) -> Path:
+        """Write the clip into `cache` unless it is up to date; return its path as a dataset.
+
+        Raises:
+            OmniError: An input is unreadable.
+        """
+        folder = cache / self.folder / self.name
+        inputs = self.locate_inputs(data)
+        files = [file for path in inputs for file in [path, *sorted(path.rglob("*"))]]
+        key = digest(repr(self), digest_files(Path(__file__), *filter(Path.is_file, files)))
+        if read_json(folder / "key.json") != key:
+            remove(folder)
+            make_folder(folder)
+            self._write(inputs, folder)
+            write_atomic(folder / "key.json", json.dumps(key).encode())
+        return folder
+
+    def _write(self, inputs: list[Path], folder: Path) -> None:
+        raise NotImplementedError
+
+
+def locate_truth(dataset: Path) -> Path:
+    """Return the file of the ground truth, given a result of `Clip.prepare`."""
+    return dataset / "truth.npz" if dataset.is_dir() else dataset
+
+
+@dataclass(frozen=True)
+class StoredClip(Clip):
+    """A clip that `omni benchmark` reads as it is: a folder, or a file with the `suffix` .npz."""
+
+    suffix: str = ""
+
+    def locate_inputs(self, data: Path) -> list[Path]:  # noqa: D102
+        return [data / self.folder / f"{self.name}{self.suffix}"]
+
+    def prepare(self, data: Path, cache: Path) -> Path:  # noqa: D102
+        return self.locate_inputs(data)[0]
+
+
+@dataclass(frozen=True, kw_only=True)
+class GeneratedClip(Clip):
+    """A clip of the scene `name` from `scripts.synthetic`.
+
+    Attributes:
+        num_frames: Length of the clip.
+        size: Frame size (H, W).
+        num_queries: Number of queries in each of four frames.
+        queried: Where the queries lie: at random `pixels`, at those of the `objects`, or at the
+            strongest `corners`, which a compositor would choose. A regular grid would coincide with
+            the nodes of the dense tracks, and miss their interpolation.
+        crf: Quality of the video. Only 0, which is lossless, gives the same frames every time.
+    """
+
+    folder: str = "generated"
     num_frames: int
     size: tuple[int, int]
     num_queries: int
+    queried: str = "pixels"
     crf: int = 0
-    corners: bool = False
 
-    def write(self, parent: Path, seed: int) -> Path:
-        """Render the clip into a folder of `parent` unless it is up to date, and return the folder.
+    def locate_inputs(self, data: Path) -> list[Path]:  # noqa: D102
+        return sorted(Path(synthetic.__file__).parent.glob("*.py"))
 
-        Every seed but 0 dithers the video invisibly. Flow and segmentation take no seed, but they
-        amplify rounding errors, which differ between processors and between equivalent programs.
-        """
-        folder = parent / f"{self.scene}-{self.size[0]}-seed{seed}"
-        sources = [Path(__file__), *sorted(Path(synthetic.__file__).parent.glob("*.py"))]
-        key = digest(asdict(self), FPS, digest_files(*sources))
-        if read_json(folder / "key.json") == key:
-            return folder
-        remove(folder)
-        make_folder(folder)
-        clip = make_clip(self.scene, self.num_frames, self.size)
-        queries = self._find_corners(clip.video) if self.corners else self._draw_queries()
+    def prepare(self, data: Path, cache: Path) -> Path:  # noqa: D102
+        return super().prepare(data, cache) / f"{self.name}.npz"
+
+    def _write(self, inputs: list[Path], folder: Path) -> None:
+        clip = make_clip(self.name, self.num_frames, self.size)
+        queries = np.float32(self._choose_queries(clip))
         tracks, visible = clip.track(queries)
         truth = {"tracks": tracks, "visible": visible, "query_points": queries, "size": self.size}
-        np.savez(folder / f"{self.scene}.npz", **truth)
-        video = _dither(clip.video, seed) if seed else clip.video
-        write_video(folder / f"{self.scene}.mp4", video, FPS, crf=self.crf)
-        write_atomic(folder / "key.json", json.dumps(key).encode())
-        return folder
+        np.savez(folder / f"{self.name}.npz", **truth)
+        write_video(folder / f"{self.name}.mp4", clip.video, FPS, crf=self.crf)
 
-    def _draw_queries(self) -> np.ndarray:
+    def _choose_queries(self, clip: SyntheticClip) -> np.ndarray:
         """Return (N, 3) queries (t, y, x) at pixel centers."""
-        frames = np.repeat(choose_query_frames(self.num_frames), self.num_queries)
-        pixels = np.random.default_rng(0).integers(self.size, size=(len(frames), 2))
-        return np.column_stack([frames, pixels + 0.5]).astype(np.float32)
-
-    def _find_corners(self, video: np.ndarray) -> np.ndarray:
-        """Return (N, 3) queries (t, y, x) at Shi-Tomasi corners."""
+        rng = np.random.default_rng(0)
         queries = []
         for t in choose_query_frames(self.num_frames):
-            gray = cv2.cvtColor(video[t], cv2.COLOR_RGB2GRAY)
-            xy = cv2.goodFeaturesToTrack(gray, self.num_queries, 0.01, len(gray) / 25, blockSize=7)
-            queries += [(t, y + 0.5, x + 0.5) for x, y in xy.reshape(-1, 2)]
-        return np.array(queries, np.float32)
+            if self.queried == "corners":
+                pixels = _find_corners(clip.video[t], self.num_queries)
+            elif self.queried == "objects":
+                pixels = rng.permutation(np.argwhere(clip.segmentation[t]))[: self.num_queries]
+            else:
+                pixels = rng.integers(self.size, size=(self.num_queries, 2))
+            queries += [(t, y + 0.5, x + 0.5) for y, x in pixels]
+        return np.array(queries)
 
 
-def _dither(video: np.ndarray, seed: int) -> np.ndarray:
-    changed = np.random.default_rng(seed).random(video.shape, np.float32) < DITHERED_FRACTION
-    return video ^ changed
+def _find_corners(frame: np.ndarray, count: int) -> np.ndarray:
+    """Return the rows and columns (N, 2) of the strongest Shi-Tomasi corners."""
+    gray = cv2.cvtColor(frame, cv2.COLOR_RGB2GRAY)
+    xy = cv2.goodFeaturesToTrack(gray, count, 0.01, len(gray) / 25, blockSize=7)
+    return xy.reshape(-1, 2)[:, ::-1]
 
 
-def cut_excerpt(source: Path, frames: range, folder: Path) -> None:
-    """Copy some frames of a clip without loss, unless that is up to date.
+@dataclass(frozen=True)
+class AnnotatedVideo(Clip):
+    """Some frames of a `video.mp4`, with the positions of a few points in `truth.npz`.
 
-    Each point is queried in the first of them in which it is annotated.
-
-    Args:
-        source: Folder with `video.mp4` and `truth.npz`.
-        frames: Consecutive frames of it.
-        folder: Folder of the excerpt, which is replaced.
-
-    Raises:
-        OmniError: A file is missing or damaged.
+    Attributes:
+        frames: Consecutive frames, which are copied without loss.
+        all_pairs: Whether a point is queried at each of its annotations, as in DyCheck's PCK-T,
+            instead of at its first.
     """
-    truth = load_truth(source / "truth.npz")
-    video = open_video(source / "video.mp4", frames.start, frames.stop)
-    key = digest(video.fingerprint, digest_files(source / "truth.npz", Path(__file__)))
-    if read_json(folder / "key.json") == key:
-        return
-    _replace_with_frames(folder, video)
-    xy, known = truth.tracks[:, frames], truth.known[:, frames]
-    queries = np.c_[known.argmax(1), xy[np.arange(len(xy)), known.argmax(1), ::-1]]
-    arrays = {"tracks": xy, "visible": known, "annotated": known, "query_points": queries}
-    np.savez(folder / "truth.npz", **arrays, size=truth.size)
-    write_atomic(folder / "key.json", json.dumps(key).encode())
+
+    frames: range
+    all_pairs: bool = False
+
+    def locate_inputs(self, data: Path) -> list[Path]:  # noqa: D102
+        return [data / self.folder / self.name / name for name in ("video.mp4", "truth.npz")]
+
+    def _write(self, inputs: list[Path], folder: Path) -> None:
+        video_path, truth_path = inputs
+        _write_frames(folder, open_video(video_path, self.frames.start, self.frames.stop))
+
+        truth = load_truth(truth_path)
+        xy = truth.tracks[:, self.frames]
+        known = truth.known[:, self.frames]
+        rows, starts = np.nonzero(known if self.all_pairs else known & (known.cumsum(1) == 1))
+        np.savez(
+            folder / "truth.npz",
+            tracks=xy[rows],
+            visible=known[rows],
+            annotated=known[rows],
+            query_points=np.c_[starts, xy[rows, starts, ::-1]],
+            size=truth.size,
+        )
 
 
-def cut_labeled_clip(source: Path, labels: Path, frames: range, folder: Path) -> None:
-    """Copy some frames of a video without loss, and its label maps, unless that is up to date.
+@dataclass(frozen=True)
+class LabeledVideo(Clip):
+    """Some `frames` of a video in the dataset `video`, whose label maps become `labels.npz`.
 
     The ground truth holds only queries, which are random pixels of the first frame. Nothing that
     the tracker reads depends on the labels.
-
-    Args:
-        source: Video file.
-        labels: File of `tabletop.LabelMaps`, which becomes `labels.npz`.
-        frames: Consecutive frames of the video.
-        folder: Folder of the clip, which is replaced.
-
-    Raises:
-        OmniError: A file is missing or damaged.
     """
-    video = open_video(source, frames.start, frames.stop)
-    key = digest(video.fingerprint, digest_files(labels, Path(__file__)))
-    if read_json(folder / "key.json") == key:
-        return
-    _replace_with_frames(folder, video)
-    shutil.copyfile(labels, folder / "labels.npz")
 
-    height, width = video.size
-    xy = np.random.default_rng(0).integers((width, height), size=(LABELED_CLIP_QUERIES, 2)) + 0.5
-    tracks = np.repeat(xy[:, None], len(frames), axis=1)
-    known = np.zeros(tracks.shape[:2], bool)
-    known[:, 0] = True
-    np.savez(folder / "truth.npz", tracks=tracks, visible=known, annotated=known, size=video.size)
-    write_atomic(folder / "key.json", json.dumps(key).encode())
+    frames: range
+
+    def locate_inputs(self, data: Path) -> list[Path]:  # noqa: D102
+        return [data / "video" / f"{self.name}.mp4", data / self.folder / f"{self.name}.npz"]
+
+    def _write(self, inputs: list[Path], folder: Path) -> None:
+        video_path, labels_path = inputs
+        video = open_video(video_path, self.frames.start, self.frames.stop)
+        _write_frames(folder, video)
+        shutil.copyfile(labels_path, folder / "labels.npz")
+
+        size = video.size
+        xy = np.random.default_rng(0).integers(size[::-1], size=(LABELED_VIDEO_QUERIES, 2)) + 0.5
+        tracks = np.repeat(xy[:, None], len(self.frames), axis=1)
+        known = np.zeros(tracks.shape[:2], bool)
+        known[:, 0] = True
+        np.savez(folder / "truth.npz", tracks=tracks, visible=known, annotated=known, size=size)
 
 
-def _replace_with_frames(folder: Path, video: VideoSource) -> None:
-    remove(folder)
+def _write_frames(folder: Path, video: VideoSource) -> None:
     make_folder(folder / "frames")
     for t, image in enumerate(video):
         write_png(folder / "frames" / f"{t:05d}.png", image)
 
 
-def assemble_full_length(head: Path, rest: Path, folder: Path) -> None:
-    """Join the first frames of a clip with its remaining ones, unless that is up to date.
+@dataclass(frozen=True)
+class FullLengthClip(Clip):
+    """A clip of the dataset `davis`, joined with its remaining JPEG frames.
 
-    Args:
-        head: Folder with JPEG files in `frames/`, and `truth.npz`.
-        rest: Folder with the remaining JPEG files, and `last.npz`. Its arrays `last_xy` (N, 2),
-            `last_visible` (N,) and `last_known` (N,) annotate the last frame.
-        folder: Folder of the whole clip, which is replaced.
-
-    Raises:
-        OmniError: A file is missing or unreadable.
+    The folder of the latter also holds `last.npz`. Its arrays `last_xy` (N, 2), `last_visible` (N,)
+    and `last_known` (N,) annotate the last frame.
     """
-    frames = [*sorted(head.glob("frames/*.jpg")), *sorted(rest.glob("*.jpg"))]
-    truths = head / "truth.npz", rest / "last.npz"
-    key = digest(digest_files(*frames, *truths))
-    if read_json(folder / "key.json") == key:
-        return
-    truth = _extend_truth(*truths, len(frames))
-    remove(folder)
-    make_folder(folder / "frames")
-    for frame in frames:
-        shutil.copyfile(frame, folder / "frames" / frame.name)
-    np.savez(folder / "truth.npz", **truth)
-    write_atomic(folder / "key.json", json.dumps(key).encode())
+
+    def locate_inputs(self, data: Path) -> list[Path]:  # noqa: D102
+        return [data / "davis" / self.name, data / self.folder / self.name]
+
+    def _write(self, inputs: list[Path], folder: Path) -> None:
+        head, rest = inputs
+        frames = [*sorted(head.glob("frames/*.jpg")), *sorted(rest.glob("*.jpg"))]
+        make_folder(folder / "frames")
+        for frame in frames:
+            shutil.copyfile(frame, folder / "frames" / frame.name)
+        truth = _extend_truth(head / "truth.npz", rest / "last.npz", len(frames))
+        np.savez(folder / "truth.npz", **truth)
 
 
 def _extend_truth(head_path: Path, last_path: Path, num_frames: int) -> dict[str, np.ndarray]:

@@ -1,339 +1,326 @@
-"""Declare the groups of clips that are scored, and track them with the `cpu` preset.
-
-WORK/clips/                 generated and assembled clips
-WORK/SUITE/                 output folder of `omni benchmark`, with a run for each clip
-WORK/SUITE-seedK/           the same for another seed, to measure the noise
-WORK/SUITE-HASH/            the same for other settings
-"""
+"""Declare the groups of clips that are scored, and the figures that gate a change."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
-from pathlib import Path
+from dataclasses import dataclass, replace
+from fnmatch import fnmatchcase
+from typing import Literal
 
-from benchmarks.accuracy.cache import (
-    Reuse,
-    copy_run,
-    discard_outdated,
-    hash_sources,
-    read_hashes,
-    watch_sources,
-)
 from benchmarks.accuracy.clips import (
+    AnnotatedVideo,
+    Clip,
+    FullLengthClip,
     GeneratedClip,
-    assemble_full_length,
-    cut_excerpt,
-    cut_labeled_clip,
+    LabeledVideo,
+    StoredClip,
 )
-from benchmarks.accuracy.tabletop import list_measures
-from omni.batch.benchmark import run_benchmark
-from omni.cluster.api import Cluster
+from benchmarks.accuracy.measures import Scorer, score_keypoints, score_last_frame, score_tracks
+from benchmarks.accuracy.tabletop import score_tabletop
 from omni.errors import OmniError
 from omni.evaluation.choices import FITTED_METHODS, Mode
-from omni.evaluation.scores import Row
-from omni.runtime.cores import count_usable_cores
-from omni.runtime.files import remove
-from omni.runtime.hashing import digest
-from omni.storage.layout import RunPaths
 from scripts.make_demo import CRF
 
-__all__ = ["MARKERS", "SUITES", "Suite", "Workspace", "track_suite"]
-
-PRESET = "cpu"
-UNFITTED_METHODS = "track", "mft"
-OCCLUSION_METRICS = "AJ", "delta_avg", "OA", "delta_reappeared", "delta_occluded"
-
-DEMO = GeneratedClip("demo", 32, (192, 256), num_queries=256, crf=CRF)
-"""The video of `make demo`."""
-
-SHAKE = GeneratedClip("shake", 12, (288, 320), num_queries=256)
-"""Fast, blurred objects, which get cutouts, and hide and reveal points within a few frames."""
-
-CROWD = GeneratedClip("crowd", 48, (64, 80), num_queries=128)
-"""A long shot in miniature: passers-by hide the points, which the camera also loses from view."""
-
-SLOW = GeneratedClip("slow", 48, (128, 160), num_queries=128)
-"""Slow motion with few key frames, between which there is shake, vibration and a passer-by."""
-
-TABLETOP = GeneratedClip("tabletop", 24, (128, 160), num_queries=256)
-"""An arm swaps two identical cups on a plain table, under moving shadows."""
-
-CLOTH = GeneratedClip("cloth", 16, (1080, 1920), num_queries=128, crf=18, corners=True)
-"""A waving cloth behind a passing ball, at the size of the videos that users bring."""
-
-MARKERS = {
-    "ball": ("Tossed ball", range(13)),
-    "robot": ("Marker on a robot", range(160)),
-    "board": ("Bent checkerboard", range(120, 240)),
-    "zebrafish": ("Zebrafish", range(30)),
-}
-"""Titles and frames of real clips of distinct points. Their errors differ too much for a mean."""
-
-REAL_TABLETOPS = {
-    "coffee": list_measures(tilting=["kettle"], upright=["mug"], is_covered=False),
-    "cups": list_measures(
-        tilting=["left cup"], upright=["middle cup", "right cup"], is_covered=True
-    ),
-}
-"""Measures of the real clips of objects that are handled on a plain table."""
-
-FULL_LENGTH_CLIPS = """
-    bike-packing breakdance camel dog gold-fish horsejump-high india libby paragliding-launch
-    parkour
-""".split()
-DAVIS_CLIPS = sorted(
-    [*FULL_LENGTH_CLIPS, "car-shadow", "drift-straight", "judo", "motocross-jump", "scooter-black"]
-)
+__all__ = ["SUITES", "Gate", "Suite", "select_suites"]
 
 
 @dataclass(frozen=True)
-class Workspace:
-    """The folders and the cache policy of one check.
+class Gate:
+    """A figure of a whole suite, in its first query mode, that a change must not make worse.
 
     Attributes:
-        work: Folder for the clips and the runs.
-        data: Folder of the datasets, or None for the generated clips alone.
-        reuse: Last stage to keep even if other code computed it.
-        settings: Overrides of the preset for all suites.
-        code: Hash of the source code at the start of the check.
+        measure: Name of the measure.
+        tolerance: Largest loss: in points for a percentage, and in percent for a length.
+        method: Method of `omni benchmark`.
+        fault: Key of `measures.FAULTS` that makes the gate fail.
     """
 
-    work: Path
-    data: Path | None = None
-    reuse: Reuse = "none"
-    settings: tuple[str, ...] = ()
-    code: str = field(default_factory=hash_sources)
+    measure: str
+    tolerance: float
+    method: str = "optimize"
+    fault: str = "shift by 1 px"
 
 
 @dataclass(frozen=True)
 class Suite:
-    """A group of clips whose scores are averaged.
+    """A group of clips whose scores are combined.
 
     Attributes:
-        name: Name of its folder, and on the command line.
-        title: Name in the tables.
-        generated: Its clip, unless it has `folders`.
-        folders: Its dataset within the data folder, or the two that `assemble_full_length` joins.
-        metrics: Keys of `figures.METRICS`.
+        name: Name on the command line.
+        title: Name in the documents.
+        clips: Its clips. A figure of other clips would not be comparable.
+        gates: The figures that can fail.
+        form: The check that includes it. The long form includes the short one.
+        score: Function that scores a clip.
+        own_measures: The measures that it reports, besides those of sigma. The first is its main.
         methods: Methods of `omni benchmark`.
         modes: Query modes.
         settings: Overrides of the preset.
-        clips: Names of its clips in that dataset. A mean of other clips would not be comparable.
-        num_seeds: Number of seeds, including 0, on which the noise is measured.
-        variant_of: Name of an earlier suite with the same clip, whose preprocessing it shares.
-        slow: Whether it belongs to the long form, although it needs no dataset.
-        excerpt: The frames to score, if its clips are in the layout of `cut_excerpt` or `labeled`.
-        labeled: Whether its two `folders` hold videos and their label maps.
+        pools_positions: Whether every position has the same weight, instead of every clip or part.
+        lists_parts: Whether each clip or part is also reported on its own.
     """
 
     name: str
     title: str
-    generated: GeneratedClip | None = None
-    folders: Sequence[str] = ()
-    metrics: Sequence[str] = OCCLUSION_METRICS
+    clips: Sequence[Clip]
+    gates: Sequence[Gate]
+    form: Literal["short", "long", "on request"] = "long"
+    score: Scorer = score_tracks
+    own_measures: Sequence[str] = ("AJ", "delta_avg", "OA", "delta_reappeared", "delta_occluded")
     methods: Sequence[str] = FITTED_METHODS
     modes: Sequence[Mode] = ("given",)
     settings: Sequence[str] = ()
-    clips: Sequence[str] = ()
-    num_seeds: int = 6
-    variant_of: str = ""
-    slow: bool = False
-    excerpt: range | None = None
-    labeled: bool = False
+    pools_positions: bool = False
+    lists_parts: bool = False
 
     @property
-    def in_short_form(self) -> bool:
-        """Whether it is checked without the data folder."""
-        return bool(self.generated) and not self.slow
+    def measures(self) -> list[str]:
+        """All measures that it reports."""
+        return [*self.own_measures, "confidently wrong", "median sigma"]
 
-    def locate_inputs(self, data: Path, clip: str) -> list[Path]:
-        """Return the path of a clip in each of `folders`, given the data folder."""
-        if self.labeled:
-            videos, labels = self.folders
-            return [data / videos / f"{clip}.mp4", data / labels / f"{clip}.npz"]
-        return [data / folder / clip for folder in self.folders]
+
+_JUMP = "shift by 32 px"
+_NO_NETWORKS = "objects.provider=none", "descriptors.provider=none"
+_WITH_UNFITTED = *FITTED_METHODS, "track"
+_KEYPOINT_METHODS = "optimize", "dense", "track"
+_KEYPOINT_MEASURES = "within", "followed", "astray"
+_TABLETOP_MEASURES = "kept", "astray", "in place", "right", "right near objects"
+
+_DEMO = GeneratedClip("demo", num_frames=32, size=(192, 256), num_queries=256, crf=CRF)
+
+_FULL_LENGTH_CLIPS = """
+    bike-packing breakdance camel dog gold-fish horsejump-high india libby paragliding-launch
+    parkour
+""".split()
+_DAVIS_CLIPS = sorted(
+    [*_FULL_LENGTH_CLIPS, "car-shadow", "drift-straight", "judo", "motocross-jump", "scooter-black"]
+)
+_SYNTHETIC_CLIPS = "curtain", "dash", "fence", "stack", "tumble"
+_CASE_FRAMES = {"cartoon": 10, "creep": 24, "night": 8, "post": 14, "tap": 12}
+
+
+def _make_case(name: str, num_frames: int) -> GeneratedClip:
+    size = 128, 160
+    return GeneratedClip(name, num_frames=num_frames, size=size, num_queries=64, queried="objects")
 
 
 SUITES = (
-    Suite("demo", "Demo, one window", DEMO),
+    Suite(
+        "demo",
+        "Demo, one window",
+        [_DEMO],
+        [Gate("AJ", 2), Gate("AJ", 2, "dense"), Gate("confidently wrong", 1, fault=_JUMP)],
+        form="short",
+    ),
     Suite(
         "two_windows",
         "Demo, two windows",
-        DEMO,
+        [_DEMO],
+        [Gate("AJ", 2.5, "field")],
+        form="short",
         settings=["model.window=18"],
-        variant_of="demo",
     ),
     # Tolerances scale with the resolution, so only this suite runs them as a GPU's preset does.
     Suite(
-        "384_rows", "Fast objects, 384 rows", SHAKE, settings=["data.resolution=384"], num_seeds=12
+        "384_rows",
+        "Fast objects, 384 rows",
+        [GeneratedClip("shake", num_frames=12, size=(288, 320), num_queries=256)],
+        [Gate("AJ", 2)],
+        form="short",
+        settings=["data.resolution=384"],
     ),
     Suite(
         "long_shot",
         "Passers-by, three segments",
-        CROWD,
+        [GeneratedClip("crowd", num_frames=48, size=(64, 80), num_queries=128)],
+        [Gate("delta_avg", 3)],  # its AJ is twice as noisy
+        form="short",
         settings=[
             *("model.window=20", "sampling.num_tracks=800"),
-            *("optim.steps=30", "optim.warm_start_steps=30"),
-            *("objects.provider=none", "descriptors.provider=none"),
+            *("optim.steps=30", "optim.warm_start_steps=30", *_NO_NETWORKS),
         ],
     ),
     Suite(
         "slow",
         "Slow, key frames",
-        SLOW,
-        settings=["data.resolution=128", "objects.provider=none", "descriptors.provider=none"],
-        num_seeds=4,
+        [GeneratedClip("slow", num_frames=48, size=(128, 160), num_queries=128)],
+        [Gate("AJ", 1)],
+        form="short",
+        settings=["data.resolution=128", *_NO_NETWORKS],
     ),
-    Suite("tabletop", "Tabletop", TABLETOP),
+    Suite(
+        "tabletop",
+        "Tabletop",
+        [GeneratedClip("tabletop", num_frames=24, size=(128, 160), num_queries=256)],
+        [Gate("AJ", 2)],
+        form="short",
+    ),
+    Suite(
+        "cases",
+        "Special cases",
+        [_make_case(name, num_frames) for name, num_frames in _CASE_FRAMES.items()],
+        [Gate("confidently wrong", 3, fault=_JUMP)],
+        own_measures=("AJ", "median px"),
+        methods=("optimize", "track"),
+        settings=_NO_NETWORKS,
+        lists_parts=True,
+    ),
     Suite(
         "1080p",
         "Cloth, 1080p",
-        CLOTH,
-        metrics=("median px", "p90 px", "AJ"),
-        methods=(*FITTED_METHODS, "track", "lk"),
-        num_seeds=2,
-        slow=True,
+        [
+            GeneratedClip(
+                "cloth",
+                num_frames=16,
+                size=(1080, 1920),
+                num_queries=128,
+                queried="corners",
+                crf=18,
+            )
+        ],
+        [Gate("median px", 20)],
+        own_measures=("median px", "p90 px", "AJ"),
+        methods=(*_WITH_UNFITTED, "lk"),
     ),
     Suite(
         "davis",
         "DAVIS",
-        folders=["davis"],
-        metrics=("AJ", "delta_avg", "OA", "TC", "delta_reappeared", "within 2 sigma"),
-        methods=(*FITTED_METHODS, *UNFITTED_METHODS),
-        modes=("first", "strided"),
-        clips=DAVIS_CLIPS,
-        num_seeds=2,
+        [StoredClip(name, "davis") for name in _DAVIS_CLIPS],
+        [
+            Gate("AJ", 1),
+            Gate("AJ", 1, "dense"),
+            Gate("AJ", 1.5, "field"),
+            Gate("AJ", 1, "track"),
+            Gate("confidently wrong", 1, fault=_JUMP),
+            Gate("median sigma", 20, fault="doubled sigma"),
+        ],
+        own_measures=("AJ", "delta_avg", "OA", "TC", "delta_reappeared", "within 2 sigma"),
+        methods=(*_WITH_UNFITTED, "mft"),
+        modes=("strided", "first"),
     ),
     Suite(
         "full_length",
         "DAVIS, last frame",
-        folders=["davis", "davis_rest"],
-        metrics=("last AJ", "last delta_avg", "last OA", "hidden ends"),
+        [FullLengthClip(name, "davis_rest") for name in _FULL_LENGTH_CLIPS],
+        [Gate("AJ", 6, fault=_JUMP), Gate("delta_avg", 5, fault=_JUMP)],
+        score=score_last_frame,
+        own_measures=("AJ", "delta_avg", "OA", "hidden ends"),
         modes=("first",),
-        clips=FULL_LENGTH_CLIPS,
-        num_seeds=2,
+        pools_positions=True,
     ),
     Suite(
         "synthetic",
         "Synthetic",
-        folders=["synthetic/dev"],
-        metrics=(*OCCLUSION_METRICS, "within 2 sigma"),
-        methods=(*FITTED_METHODS, *UNFITTED_METHODS),
-        clips=("curtain", "dash", "fence", "stack", "tumble"),
-        num_seeds=2,
+        [StoredClip(name, "synthetic/dev", ".npz") for name in _SYNTHETIC_CLIPS],
+        [Gate("AJ", 1)],
+        own_measures=(*Suite.own_measures, "within 2 sigma"),
+        methods=(*_WITH_UNFITTED, "mft"),
+    ),
+    Suite(
+        "kitchens",
+        "Kitchens",
+        [StoredClip(name, "real") for name in ("kitchen-A", "kitchen-C")],
+        [Gate("AJ", 1.5)],
+        own_measures=("AJ", "delta_avg", "OA", "TC"),
+        methods=_WITH_UNFITTED,
     ),
     Suite(
         "animals",
         "Animal joints",
-        folders=["real"],
-        metrics=("delta_seg", "delta_3px"),
-        methods=(*FITTED_METHODS, *UNFITTED_METHODS),
-        clips=("camel", "dog", "horsejump-high"),
-        num_seeds=2,
+        [StoredClip(name, "real") for name in ("camel", "dog", "horsejump-high")],
+        [Gate("within", 3, "track", _JUMP)],  # which legs a fit confuses depends on its seed
+        score=score_keypoints,
+        own_measures=(*_KEYPOINT_MEASURES, "delta_3px"),
+        methods=(*_WITH_UNFITTED, "mft"),
     ),
-    *(
-        Suite(
-            name,
-            title,
-            folders=["markers"],
-            metrics=("median px", "p90 px"),
-            methods=("optimize", "dense", "track", "lk"),
-            clips=[name],
-            num_seeds=2,
-            excerpt=frames,
-        )
-        for name, (title, frames) in MARKERS.items()
+    Suite(
+        "keypoints",
+        "Keypoints",
+        [
+            AnnotatedVideo(
+                "highway",
+                "keypoints",
+                range(20),
+                tolerance_px=5,
+                parts={"marks": range(8), "asphalt": range(8, 23)},
+            ),
+            AnnotatedVideo("balance", "keypoints", range(24), tolerance_px=25),
+            AnnotatedVideo("crossing", "keypoints", range(32), tolerance_px=5),
+        ],
+        [Gate("followed", 3, fault=_JUMP), Gate("confidently wrong", 3, fault=_JUMP)],
+        score=score_keypoints,
+        own_measures=_KEYPOINT_MEASURES,
+        methods=_KEYPOINT_METHODS,
+        pools_positions=True,
+        lists_parts=True,
     ),
-    *(
-        Suite(
-            name,
-            name.capitalize(),
-            folders=["video", "tabletop"],
-            metrics=measures,
-            clips=[name],
-            num_seeds=2,
-            excerpt=range(150),
-            labeled=True,
-        )
-        for name, measures in REAL_TABLETOPS.items()
+    Suite(
+        "apple",
+        "Apple",
+        [AnnotatedVideo("apple", "keypoints", range(396), all_pairs=True)],
+        [Gate("within", 3, fault=_JUMP)],
+        form="on request",
+        score=score_keypoints,
+        own_measures=_KEYPOINT_MEASURES,
+        methods=_KEYPOINT_METHODS,
+    ),
+    Suite(
+        "markers",
+        "Markers",
+        [
+            AnnotatedVideo("ball", "markers", range(13)),
+            AnnotatedVideo("robot", "markers", range(160)),
+            AnnotatedVideo("board", "markers", range(120, 240)),
+            AnnotatedVideo("zebrafish", "markers", range(30)),
+        ],
+        [Gate("median px", 20)],
+        own_measures=("median px", "p90 px"),
+        methods=(*_KEYPOINT_METHODS, "lk"),
+        lists_parts=True,
+    ),
+    Suite(
+        "coffee",
+        "Coffee",
+        [LabeledVideo("coffee", "tabletop", range(150))],
+        [Gate("right", 2), Gate("kept", 3, fault=_JUMP)],
+        score=score_tabletop,
+        own_measures=_TABLETOP_MEASURES,
+        lists_parts=True,
+    ),
+    Suite(
+        "cups",
+        "Cups",
+        [LabeledVideo("cups", "tabletop", range(150))],
+        [Gate("right", 2), Gate("kept", 6, fault=_JUMP)],
+        score=score_tabletop,
+        own_measures=(*_TABLETOP_MEASURES, "visible while covered"),
+        lists_parts=True,
     ),
 )
 
 
-def track_suite(suite: Suite, workspace: Workspace, seed: int = 0) -> list[Row]:
-    """Track the clips of a suite as far as they are not cached, and score them.
+def select_suites(names: Sequence[str]) -> list[Suite]:
+    """Return the suites that names like "davis" or "davis/d*" select, with only those clips.
 
-    Args:
-        suite: Clips, methods and settings.
-        workspace: Folders and cache policy.
-        seed: Seed of the long tracks and the fit.
-
-    Returns:
-        The rows of `run_benchmark`, whose entry `tracks` is the full path of the prediction. The
-        entry `dataset` is the folder of the clips, `code` has the hash of the source code behind
-        each stage, and `reused` lists the stages that other code computed.
+    A part of a suite has no gates, because their tolerances apply to all of its clips.
 
     Raises:
-        OmniError: A dataset is missing, a clip failed, or the source code changed meanwhile.
+        OmniError: A name selects nothing.
     """
-    out = _locate_runs(workspace.work, suite.name, seed, workspace.settings)
-    dataset = _prepare_dataset(suite, workspace, seed)
-    if original := _locate_original_runs(suite, workspace, seed):
-        for run in original.glob("*/"):
-            if RunPaths(run).is_run:
-                copy_run(run, out / run.name)
-    names = [suite.generated.scene] if suite.generated else suite.clips
-    runs = [out / name for name in names]
-    for run in runs:
-        if discard_outdated(run, workspace.code, workspace.reuse):
-            remove(out / "_clips")  # omni's code also unpacks the frames and the ground truth
-    with watch_sources(runs, workspace.code):
-        record = run_benchmark(
-            [dataset],
-            out,
-            config=PRESET,
-            overrides=["device=cpu", f"seed={seed}", *suite.settings, *workspace.settings],
-            clips=names,
-            methods=suite.methods,
-            modes=suite.modes,
-            cluster=Cluster(jobs=count_usable_cores()),
-        )
-    for name, reason in record["failed"].items():
-        raise OmniError(f"the clip {name} of {suite.name} failed: {reason}")
-    for row in record["results"]:
-        hashes = read_hashes(out / row["clip"])
-        reused = [stage for stage in row["seconds"] if hashes[stage] != workspace.code]
-        row.update(tracks=out / row["tracks"], dataset=dataset, code=hashes, reused=reused)
-    return record["results"]
+    patterns = {name: name if "/" in name else f"{name}/*" for name in names}
+    paths = [f"{suite.name}/{clip.name}" for suite in SUITES for clip in suite.clips]
+    for name, pattern in patterns.items():
+        if not any(fnmatchcase(path, pattern) for path in paths):
+            siblings = [path for path in paths if path.startswith(pattern.split("/")[0] + "/")]
+            choices = ", ".join(siblings or [suite.name for suite in SUITES])
+            raise OmniError(f"there is no suite or clip {name!r}: choose from {choices}")
 
-
-def _prepare_dataset(suite: Suite, workspace: Workspace, seed: int) -> Path:
-    if suite.generated:
-        return suite.generated.write(workspace.work / "clips", seed)
-    dataset, *rests = (workspace.data / folder for folder in suite.folders)
-    if not rests and not suite.excerpt:
-        return dataset
-    folder = workspace.work / "clips" / suite.name
-    for name in suite.clips:
-        if suite.labeled:
-            video, labels = suite.locate_inputs(workspace.data, name)
-            cut_labeled_clip(video, labels, suite.excerpt, folder / name)
-        elif suite.excerpt:
-            cut_excerpt(dataset / name, suite.excerpt, folder / name)
-        else:
-            assemble_full_length(dataset / name, rests[0] / name, folder / name)
-    return folder
-
-
-def _locate_runs(work: Path, name: str, seed: int, settings: Sequence[str] = ()) -> Path:
-    """Return a folder for each variant, because a run holds only one set of flows and one fit."""
-    parts = name, f"seed{seed}" if seed else "", digest(*settings) if settings else ""
-    return work / "-".join(filter(None, parts))
-
-
-def _locate_original_runs(suite: Suite, workspace: Workspace, seed: int) -> Path | None:
-    """Return the folder of the runs that a variant starts from, if it has any."""
-    if workspace.settings:
-        return _locate_runs(workspace.work, suite.name, seed)
-    if suite.variant_of:
-        return _locate_runs(workspace.work, suite.variant_of, seed)
-    return _locate_runs(workspace.work, suite.name, 0) if seed and not suite.generated else None
+    selected = []
+    for suite in SUITES:
+        clips = [
+            clip
+            for clip in suite.clips
+            if any(fnmatchcase(f"{suite.name}/{clip.name}", p) for p in patterns.values())
+        ]
+        if clips:
+            is_whole = len(clips) == len(suite.clips)
+            selected.append(suite if is_whole else replace(suite, clips=clips, gates=()))
+    return selected

@@ -6,8 +6,6 @@ points near an outline do not count. docs/benchmark.md defines the measures.
 Shapes: N points, S labeled frames. Lengths are in pixels of the label maps, which have 256 rows.
 """
 
-import math
-from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 from zipfile import BadZipFile
@@ -15,14 +13,12 @@ from zipfile import BadZipFile
 import numpy as np
 from scipy.ndimage import distance_transform_edt
 
+from benchmarks.accuracy.measures import Prediction, Ratio, Scores, find_confidently_wrong
 from omni.errors import OmniError
 from omni.geometry.coords import locate_pixels
-from omni.io.tracks.api import Tracks
 
-__all__ = ["ERROR_MEASURES", "LabelMaps", "list_measures", "score_tabletop"]
+__all__ = ["LabelMaps", "score_tabletop"]
 
-ERROR_MEASURES = "confidently wrong", "visible while covered", "astray"
-"""Endings of the names of the measures for which lower is better."""
 MARGIN_PX = 3
 """Distance from an outline within which the labels are not trusted."""
 NEAR_PX = 25
@@ -74,20 +70,10 @@ class _Samples(NamedTuple):
     sigma: np.ndarray
 
 
-def list_measures(tilting: Sequence[str], upright: Sequence[str], is_covered: bool) -> list[str]:
-    """Name the measures of a clip, given its objects and whether they cover enough of the table."""
-    measures = ["table right", "table right near objects", "table confidently wrong"]
-    if is_covered:
-        measures.append("table visible while covered")
-    for name in (*tilting, *upright):
-        measures += [f"{name} kept", f"{name} astray"]
-        if name in upright:
-            measures.append(f"{name} in place")
-    return measures
-
-
-def score_tabletop(tracks: Tracks, maps: LabelMaps) -> dict[str, float]:
-    """Return the measures of tracks that start in frame 0, as fractions; NaN if undefined."""
+def score_tabletop(prediction: Prediction) -> Scores:
+    """Score tracks that start in frame 0, with the table and each object as a part."""
+    tracks = prediction.tracks
+    maps = LabelMaps.load(prediction.dataset / "labels.npz")
     scale_y, scale_x = np.divide(maps.labels.shape[1:], tracks.size)
     samples = _Samples(
         xy=tracks.tracks[:, maps.times].swapaxes(0, 1) * (scale_x, scale_y),
@@ -105,11 +91,11 @@ def score_tabletop(tracks: Tracks, maps: LabelMaps) -> dict[str, float]:
             measures = _score_table(own, masks, swept)
         else:
             measures = _score_object(own, masks, maps.whole[index], maps.upright[index])
-        scores |= {f"{name} {measure}": value for measure, value in measures.items()}
+        scores[str(name)] = measures
     return scores
 
 
-def _score_table(samples: _Samples, masks: np.ndarray, swept: np.ndarray) -> dict[str, float]:
+def _score_table(samples: _Samples, masks: np.ndarray, swept: np.ndarray) -> dict[str, Ratio]:
     """Score the second half of a clip, given the area (h, w) that the objects ever cover."""
     start = samples.xy[0]
     late = slice(len(masks) // 2, None)
@@ -120,19 +106,21 @@ def _score_table(samples: _Samples, masks: np.ndarray, swept: np.ndarray) -> dic
     visible = samples.visible[late]
     error = np.linalg.norm(samples.xy[late] - start, axis=-1)
     is_right = visible & (error < 1)
-    is_wrong = visible & (error > 2) & (error > 4 * samples.sigma[late])
-    has_cover = covered.sum() > TOO_FEW_COVERED
-    return {
-        "right": _share(is_right[shown]),
-        "right near objects": _share(is_right[shown & near]),
-        "confidently wrong": _share(is_wrong[shown]),
-        "visible while covered": _share(visible[covered]) if has_cover else math.nan,
+    is_wrong = find_confidently_wrong(visible, error, samples.sigma[late])
+    scores = {
+        "right": Ratio.from_flags(is_right[shown]),
+        "right near objects": Ratio.from_flags(is_right[shown & near]),
+        "confidently wrong": Ratio.from_flags(is_wrong[shown]),
+        "median sigma": Ratio.from_median(samples.sigma[late][shown]),
     }
+    if covered.sum() > TOO_FEW_COVERED:
+        scores["visible while covered"] = Ratio.from_flags(visible[covered])
+    return scores
 
 
 def _score_object(
     samples: _Samples, masks: np.ndarray, whole: np.ndarray, is_upright: bool
-) -> dict[str, float]:
+) -> dict[str, Ratio]:
     """Score the frames in the mask `whole` (S,)."""
     start_height = _measure_relative_height(masks[0], samples.xy[0])
     on_object = np.zeros_like(samples.visible)
@@ -145,7 +133,7 @@ def _score_object(
     flags = {"kept": samples.visible & on_object, "astray": samples.visible & ~on_object}
     if is_upright:
         flags["in place"] = flags["kept"] & same_height
-    return {measure: _share(values[whole]) for measure, values in flags.items()}
+    return {measure: Ratio.from_flags(values[whole]) for measure, values in flags.items()}
 
 
 def _measure_distance(mask: np.ndarray, xy: np.ndarray) -> np.ndarray:
@@ -164,7 +152,3 @@ def _measure_relative_height(mask: np.ndarray, xy: np.ndarray) -> np.ndarray:
     top, bottom = rows[0], rows[-1] + 1
     _, y = xy.T
     return (y - top) / (bottom - top)
-
-
-def _share(flags: np.ndarray) -> float:
-    return float(flags.mean()) if flags.size else math.nan

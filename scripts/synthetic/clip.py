@@ -283,6 +283,8 @@ def _render_frame(scene: Scene, t: float, noise_rng: np.random.Generator) -> np.
     image *= 255 / len(offsets) * scene.gain(t)
     if scene.noise:
         image += noise_rng.normal(0, scene.noise, image.shape)
+    if scene.fixed_noise:
+        image += np.random.default_rng(0).normal(0, scene.fixed_noise, (len(image), 1))
     return image.clip(0, 255).round().astype(np.uint8).reshape(*scene.camera.size, 3)
 
 

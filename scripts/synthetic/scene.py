@@ -42,6 +42,7 @@ class Scene:
         labels: Segmentation label of each of `objects`, so that the parts of a body can share one.
         lamps: Lights that replace the default light. Their shadows fall only on `objects`.
         noise: Standard deviation of the sensor noise, in gray levels.
+        fixed_noise: The same for the offsets of its pixels, which all frames share.
     """
 
     camera: Camera
@@ -53,6 +54,7 @@ class Scene:
     labels: tuple[int, ...] = ()
     lamps: tuple[Lamp, ...] = ()
     noise: float = 0.0
+    fixed_noise: float = 0.0
 
     @property
     def object_labels(self) -> tuple[int, ...]:

@@ -37,6 +37,12 @@ from scripts.synthetic.scene import (
     rectangle_outline,
     star_outline,
 )
+from scripts.synthetic.special_cases import (
+    make_cartoon_scene,
+    make_night_scene,
+    make_post_scene,
+    make_tap_scene,
+)
 from scripts.synthetic.subtle_motion import (
     make_belt_scene,
     make_creep_scene,
@@ -309,5 +315,9 @@ SCENES: dict[str, Callable[[tuple[int, int], np.random.Generator], Scene]] = {
     "sheet": make_sheet_scene,
     "creep": make_creep_scene,
     "tail": make_tail_scene,
+    "tap": make_tap_scene,
+    "post": make_post_scene,
+    "cartoon": make_cartoon_scene,
+    "night": make_night_scene,
 }
 """Maps scene names to functions that build a scene from a frame size and a random generator."""

@@ -19,6 +19,7 @@ __all__ = [
     "make_sheet_scene",
     "make_tail_scene",
     "make_turntable_scene",
+    "place_on_ground",
 ]
 
 DEPTH = 4.0
@@ -46,7 +47,7 @@ def make_belt_scene(size: tuple[int, int], rng: np.random.Generator) -> Scene:
     housing = Sheet(paint, Motion((0, 0, DEPTH - 2 * GAP)), covers=is_on_housing)
 
     # The belt is endless, so it runs beneath the ground.
-    scene = _place_on_ground(size, rng, belt, housing)
+    scene = place_on_ground(size, rng, belt, housing)
     (ground,) = scene.background
     cover = replace(ground, position=Motion((0, 0, DEPTH - GAP)), covers=is_around_opening)
     return replace(scene, background=(cover,))
@@ -63,14 +64,14 @@ def make_turntable_scene(size: tuple[int, int], rng: np.random.Generator) -> Sce
         covers=lambda xy: np.hypot(*xy.T) <= radius,
         extent=radius,
     )
-    return _place_on_ground(size, rng, disk)
+    return place_on_ground(size, rng, disk)
 
 
 def make_sheet_scene(size: tuple[int, int], rng: np.random.Generator) -> Scene:
     """Create a sheet without texture, which slides along its long edges by 1 pixel per frame."""
     paper = textures.plain(rng, CREAM, contrast=0)
     slide = Motion((-0.2, 0, DEPTH), rate=(0.025, 0, 0))
-    return _place_on_ground(size, rng, Sheet(paper, slide, **rectangle_outline(2.2, 1.55)))
+    return place_on_ground(size, rng, Sheet(paper, slide, **rectangle_outline(2.2, 1.55)))
 
 
 def make_creep_scene(size: tuple[int, int], rng: np.random.Generator) -> Scene:
@@ -80,7 +81,7 @@ def make_creep_scene(size: tuple[int, int], rng: np.random.Generator) -> Scene:
     creep = Motion((0, 0, DEPTH), rate=(0.8 * speed, 0.6 * speed, 0))
     speckles = textures.noise(rng, [(0.45, 0.25, 0.15), CREAM], roughness=0.8)
     specimen = Sheet(speckles, creep, repeats=0.2, **rectangle_outline(2.4, 1.5))
-    return _place_on_ground(size, rng, specimen)
+    return place_on_ground(size, rng, specimen)
 
 
 def make_tail_scene(size: tuple[int, int], rng: np.random.Generator) -> Scene:
@@ -110,11 +111,11 @@ def make_tail_scene(size: tuple[int, int], rng: np.random.Generator) -> Scene:
 
     plastic = textures.plain(rng, (0.82, 0.82, 0.8), contrast=0.002)
     mat = Sheet(plastic, Motion((0, 0, DEPTH + GAP)), **rectangle_outline(3.3, 2.4))
-    scene = _place_on_ground(size, rng, *tail, *body, mat)
+    scene = place_on_ground(size, rng, *tail, *body, mat)
     return replace(scene, labels=(1,) * len(tail) + (2,) * len(body) + (3,))
 
 
-def _place_on_ground(size: tuple[int, int], rng: np.random.Generator, *objects: Surface) -> Scene:
+def place_on_ground(size: tuple[int, int], rng: np.random.Generator, *objects: Surface) -> Scene:
     """Create an evenly lit scene of objects on stone paving, with a little sensor noise."""
     ground = Sheet(textures.stones(rng, ROCK), Motion((0, 0, DEPTH + 2 * GAP)), repeats=0.25)
     return Scene(Camera(size), (ground,), objects, shading=0, noise=1.0)
