@@ -236,15 +236,21 @@ def _plan_jobs(
 
 
 def _run_jobs(jobs: Sequence[Job]) -> None:
-    """Run jobs in order as soon as they can start, on as many cores as the memory allows."""
+    """Run jobs in order as soon as they can start, on as many cores as the memory allows.
+
+    A failure stops only the jobs that wait for it, so that one clip does not waste a night.
+    """
     slots = max(1, min(count_usable_cores(), available_memory() // JOB_BYTES))
     waiting = list(jobs)
     running: dict[Job, subprocess.Popen] = {}
+    failed: list[Job] = []
     with progress_bar("tracking", len(jobs), unit="clips") as bar:
         try:
-            while waiting or running:
-                unfinished = {*waiting, *running}
+            while True:
+                unfinished = {*waiting, *running, *failed}
                 ready = [job for job in waiting if unfinished.isdisjoint(job.waits_for)]
+                if not ready and not running:
+                    break
                 if ready and len(running) < slots:
                     waiting.remove(job := ready[0])
                     _update_cache(job)
@@ -256,13 +262,16 @@ def _run_jobs(jobs: Sequence[Job]) -> None:
 
                 time.sleep(POLL_SECONDS)
                 for job in [job for job, process in running.items() if process.poll() is not None]:
-                    _finish(job, running.pop(job).returncode)
+                    if not _finish(job, running.pop(job).returncode):
+                        failed.append(job)
                     bar.update()
         finally:
             for job, process in running.items():
                 process.terminate()
                 process.wait()
                 _notice_edit(job)
+    if failed:
+        raise OmniError("; ".join(map(_describe_failure, failed)))
 
 
 def _update_cache(job: Job) -> None:
@@ -314,15 +323,20 @@ def _start(job: Job) -> subprocess.Popen:
         return subprocess.Popen(command, cwd=folder, env=environment, stdout=output, stderr=output)
 
 
-def _finish(job: Job, exit_code: int) -> None:
+def _finish(job: Job, exit_code: int) -> bool:
+    """Return whether a job has succeeded, and if so, mark it as finished."""
     if _notice_edit(job):
         raise OmniError(f"the source code in {REPO} changed during the check: run it again")
-    if exit_code:
-        path = job.out / "output.txt"
-        lines = path.read_text(encoding="utf-8", errors="replace").splitlines()
-        reasons = [line for line in lines if " failed and is excluded: " in line] or lines[-1:]
-        raise OmniError(f"{job} failed: {''.join(reasons)} (see {path})")
-    write_atomic(job.out / "finished.json", json.dumps(_hash_job(job)).encode())
+    if not exit_code:
+        write_atomic(job.out / "finished.json", json.dumps(_hash_job(job)).encode())
+    return not exit_code
+
+
+def _describe_failure(job: Job) -> str:
+    path = job.out / "output.txt"
+    lines = path.read_text(encoding="utf-8", errors="replace").splitlines()
+    reasons = [line for line in lines if " failed and is excluded: " in line] or lines[-1:]
+    return f"{job} failed: {''.join(reasons)} (see {path})"
 
 
 def _notice_edit(job: Job) -> bool:

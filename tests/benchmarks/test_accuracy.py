@@ -1,165 +1,163 @@
-"""The accuracy check: its figures, tolerances, verdicts and records."""
+"""The accuracy check: its comparison, gates, records and command line."""
 
 import json
 import math
+import subprocess
 from dataclasses import replace
 
 import numpy as np
 import pytest
 
 from benchmarks.accuracy import __main__ as command
-from benchmarks.accuracy.clips import assemble_full_length
-from benchmarks.accuracy.figures import (
-    Figure,
-    Key,
-    compute_figures,
-    estimate_noise,
-    has_fallen,
-    read_figures,
-)
-from benchmarks.accuracy.suites import SUITES
-from benchmarks.accuracy.tables import fill_tables
+from benchmarks.accuracy import documents, variants
+from benchmarks.accuracy.comparison import Comparison, Difference, Key, compare_figures
+from benchmarks.accuracy.measures import FAULTS, LENGTHS, Ratio
+from benchmarks.accuracy.suites import SUITES, Gate, select_suites
 from omni.errors import OmniError
-from omni.evaluation.truth import load_truth
-from omni.io.tracks.api import Tracks
 
 SUITE = {suite.name: suite for suite in SUITES}
-ONE_FIGURE = replace(SUITE["demo"], metrics=["AJ"], methods=["dense"])
-KEY = Key("demo", "given", "AJ", "dense")
+KEY = Key("", "given", "optimize", "AJ")
 
 
-def make_rows(**scores):
-    return [
-        {"clip": clip, "mode": "given", "method": "dense", "AJ": score}
-        for clip, score in scores.items()
-    ]
+def compare(before, after, measure="AJ"):
+    """Compare two lists of scores, of the clips a, b, c, ..."""
+    key = KEY._replace(measure=measure)
+    figures = (
+        {key: {chr(ord("a") + k): Ratio(*np.atleast_1d(score)) for k, score in enumerate(scores)}}
+        for scores in (before, after)
+    )
+    return compare_figures(*figures)[key]
 
 
-def test_every_figure_is_recorded_and_the_documents_show_the_record():
-    recorded = read_figures(command.RECORD)
-    assert recorded.keys() == {
-        Key(suite.name, mode, metric, method)
-        for suite in SUITES
-        for mode in suite.modes
-        for metric in suite.metrics
-        for method in suite.methods
-    }
-    lowered = {key: replace(figure, value=figure.value - 1) for key, figure in recorded.items()}
-    for path in command.DOCUMENTS:
-        text = path.read_text(encoding="utf-8")
-        assert fill_tables(text, recorded) == text != fill_tables(text, lowered)
+def test_the_interval_is_that_of_the_paired_differences():
+    """Clips differ by tens of points, but their changes have a standard error of 0.1."""
+    rng = np.random.default_rng(0)
+    before = rng.uniform(20, 90, 25)
+    changes = rng.normal(size=25)
+    changes = 1 + 0.5 * (changes - changes.mean()) / changes.std()
+    difference = compare(before, before + changes)
+    assert difference.change == pytest.approx(1)
+    assert difference.interval == pytest.approx((1 - 0.196, 1 + 0.196), abs=0.02)
 
 
-def test_a_figure_is_the_mean_of_the_clips_that_define_it():
-    assert compute_figures(ONE_FIGURE, make_rows(a=0.5, b=None, c=0.7)) == {KEY: pytest.approx(60)}
-    assert math.isnan(compute_figures(ONE_FIGURE, make_rows(a=None))[KEY])
+@pytest.mark.parametrize(("measure", "worst"), [("AJ", ("a", -2)), ("astray", ("b", 4))])
+def test_the_worst_clip_is_the_one_that_loses_most(measure, worst):
+    assert compare([50, 10, 30], [48, 14, 30], measure).worst == worst
 
 
-def test_the_noise_of_one_clip_is_its_standard_deviation():
-    seeds = [make_rows(a=score) for score in (0.79, 0.80, 0.81)]
-    assert estimate_noise(ONE_FIGURE, seeds) == {KEY: pytest.approx(1)}
-
-
-def test_the_noise_of_a_mean_falls_with_the_root_of_the_number_of_clips():
-    """Each of four clips has a standard deviation of the root of 2."""
-    seeds = [make_rows(a=0.5, b=0.6, c=0.7, d=0.8), make_rows(a=0.52, b=0.62, c=0.68, d=0.82)]
-    assert estimate_noise(ONE_FIGURE, seeds) == {KEY: pytest.approx(math.sqrt(2 / 4))}
+def test_counts_are_pooled_and_one_clip_has_no_interval():
+    assert compare([(100, 1), (0, 9)], [(0, 1), (900, 9)]).change == 80
+    assert compare([50], [48]) == Difference(50, 48)
 
 
 @pytest.mark.parametrize(
-    ("metric", "noise", "passing", "failing"),
+    ("gate", "passing", "failing"),
     [
-        ("AJ", 0.2, [79, 80, 99], [78.5, math.nan]),
-        ("AJ", 0, [79.6], [79.4]),
-        ("hidden ends", 1, [0, 85], [86, math.nan]),
+        (Gate("AJ", 2), [48, 99], [47.9, math.nan]),
+        (Gate("confidently wrong", 1), [0, 51], [51.1, math.nan]),
+        (Gate("median px", 20), [0, 60], [60.1, math.nan]),
     ],
 )
-def test_only_a_loss_beyond_the_noise_fails(metric, noise, passing, failing):
-    key, recorded = KEY._replace(metric=metric), Figure(80, noise, "commit", {})
-    assert not any(has_fallen(key, value, recorded) for value in passing)
-    assert all(has_fallen(key, value, recorded) for value in failing)
+def test_only_a_loss_beyond_the_tolerance_fails(gate, passing, failing):
+    def fails(value):
+        differences = {KEY._replace(measure=gate.measure): Difference(50, value)}
+        return Comparison(SUITE["demo"], differences).fails(gate)
+
+    assert not any(map(fails, passing))
+    assert all(map(fails, failing))
+    assert Comparison(SUITE["demo"], {}).fails(gate)
 
 
-def test_the_ends_of_full_length_clips_are_pooled(tmp_path):
-    """Of three visible ends, one has no error, one is 3 px off, and one is reported occluded."""
-    clips = tmp_path / "clips"
-    rows, ends = [], {"a": [(0, True), (3, True), (50, True)], "b": [(0, False)]}
-    for name, points in ends.items():
-        head, rest, count = tmp_path / "heads" / name, tmp_path / "rests" / name, len(points)
-        (head / "frames").mkdir(parents=True), rest.mkdir(parents=True)
-        for path in (head / "frames/0.jpg", head / "frames/1.jpg", rest / "2.jpg", rest / "3.jpg"):
-            path.touch()
-        xy, known = np.full((count, 4, 2), 100, np.float32), np.arange(count) < 2
-        visible = np.ones((count, 2), bool)
-        np.savez(head / "truth.npz", tracks=xy[:, :2], visible=visible, size=(512, 512))
-        np.savez(rest / "last.npz", last_xy=xy[:, 0], last_visible=known, last_known=known)
-        assemble_full_length(head, rest, clips / name)
-        xy[:, -1, 0] += [2 * error for error, _ in points]
-        seen = np.repeat([[flag] for _, flag in points], 4, 1)
-        arrays = {"query_points": np.float32([[0, 100, 100]] * count), "size": np.array([512, 512])}
-        Tracks.from_arrays(name, arrays | {"tracks": xy, "visible": seen}).save(head / "t.npz")
-        rows.append({"clip": name, "mode": "first", "method": "dense", "tracks": head / "t.npz"})
-    assert load_truth(clips / "a/truth.npz").annotated.sum(0).tolist() == [3, 3, 0, 2]
-    suite = replace(SUITE["full_length"], methods=["dense"])
-    figures = compute_figures(suite, [row | {"dataset": clips} for row in rows])
-    assert {key.metric: value for key, value in figures.items()} == pytest.approx(
-        {
-            "last AJ": 100 * (2 * 1 / 4 + 3 * 2 / 3) / 5,
-            "last delta_avg": 100 * (2 * 2 / 3 + 3) / 5,
-            "last OA": 100 * 2 / 3,
-            "hidden ends": 1,
-        }
-    )
+def test_the_gates_are_few_and_tight():
+    assert sum(len(suite.gates) for suite in SUITES) <= 30
+    for suite in SUITES:
+        assert suite.gates
+        for gate in suite.gates:
+            is_noisy = suite.name == "full_length" or (suite.name, gate.measure) == ("cups", "kept")
+            assert gate.measure in LENGTHS or gate.tolerance <= (6 if is_noisy else 3)
+            assert gate.measure in suite.measures
+            assert gate.method in suite.methods
+            assert gate.fault in FAULTS
 
 
-@pytest.fixture
-def check(tmp_path, monkeypatch):
-    """Return a function that runs the command on one figure, given its value for each seed."""
-    monkeypatch.setattr(command, "RECORD", tmp_path / "accuracy.json")
-    monkeypatch.setattr(command, "DOCUMENTS", ())
+def test_the_short_form_is_recorded_and_the_documents_show_the_record():
+    entries = documents.read_record(documents.RECORD)
+    for suite in (suite for suite in SUITES if suite.form == "short"):
+        figures = documents.get_figures(entries, suite)
+        comparison = Comparison(suite, compare_figures(figures, figures))
+        assert not any(map(comparison.fails, suite.gates))
+
+    lowered = [replace(entry, figures=dict.fromkeys(entry.figures, 0)) for entry in entries]
+    for path in documents.DOCUMENTS:
+        text = path.read_text(encoding="utf-8")
+        assert documents.fill_tables(text, entries) == text != documents.fill_tables(text, lowered)
+
+
+def test_a_part_of_a_suite_has_no_gates():
+    whole, part = select_suites(["davis/d*", "demo"])
+    assert whole is SUITE["demo"]
+    assert [clip.name for clip in part.clips] == ["dog", "drift-straight"]
+    assert not part.gates
+
+
+def test_only_the_named_suites_include_the_apple():
+    def choose(*arguments):
+        return {suite.name for suite in command.choose_suites(command.parse_arguments(arguments))}
+
+    assert choose() < choose("--data=x") == set(SUITE) - {"apple"}
+    assert choose("--suites", "apple") == {"apple"}
+
+
+def test_the_long_form_is_compared_with_the_parent_of_the_change(tmp_path, monkeypatch):
+    source = tmp_path / "omni" / "module.py"
+    source.parent.mkdir()
+    for folder in "preprocess", "configs":
+        (tmp_path / folder).mkdir()
+        (tmp_path / folder / "empty").touch()
+    git = ["git", "-C", tmp_path, "-c", "user.name=A", "-c", "user.email=a@example.com"]
+    subprocess.run([*git, "init", "-q"], check=True)
+    for text in "first", "second":
+        source.write_text(text)
+        subprocess.run([*git, "add", "."], check=True)
+        subprocess.run([*git, "commit", "-qm", text], check=True)
+    monkeypatch.setattr(variants, "REPO", tmp_path)
+
+    def read_base(*arguments):
+        options = command.parse_arguments([*arguments, f"--work={tmp_path / 'work'}"])
+        after = variants.Variant(variants.Checkout.open_current(), tuple(options.set))
+        base = command.choose_base(options, command.choose_suites(options), after)
+        return base and (base.checkout.folder / "omni" / "module.py").read_text()
+
+    assert read_base() is None
+    assert read_base("--data=x") == "first"
+    source.write_text("edited")
+    assert read_base("--data=x") == "second"
+    assert read_base("--base=HEAD~1") == "first"
+    assert read_base("--data=x", "--set=seed=1") == "edited"
+
+
+@pytest.mark.parametrize(
+    ("arguments", "fact"),
+    [
+        ("--suites davis --set seed=1", "bike-packing is missing"),
+        ("--suites davis/cat", "davis/dog"),
+        ("--set optim.step=1", "optim.steps"),
+        ("--base-set optim.step=1", "optim.steps"),
+        ("--set seed=1 --base-set seed=1", "the same"),
+        ("--base no-such-commit", "no-such-commit"),
+    ],
+)
+def test_invalid_options_are_refused_before_any_work(tmp_path, monkeypatch, arguments, fact):
     monkeypatch.setattr(command, "NETWORKS", ())
-
-    def check(values, *options, reused=(), fit="a"):
-        suite = replace(ONE_FIGURE, num_seeds=len(values))
-        monkeypatch.setattr(command, "SUITES", [suite])
-        origin = {"reused": reused, "code": {"preprocess": "a", "fit": fit}}
-        rows = [[row | origin for row in make_rows(a=value / 100)] for value in values]
-        monkeypatch.setattr(command, "track_suite", lambda _, __, seed: rows[seed])
-        return command.main(options)
-
-    return check
+    with pytest.raises(OmniError, match=fact):
+        command.main([*arguments.split(), "--work", str(tmp_path)])
+    assert not list(tmp_path.iterdir())
 
 
-def test_the_command_fails_for_a_loss_and_records_one_only_on_request(check, capsys):
-    assert check([80]) == 1 and "not recorded" in capsys.readouterr().out
-    with pytest.raises(OmniError, match="--noise"):
-        check([80], "--record")
-    assert check([80, 80.2, 79.8], "--record", "--noise") == 0
-    assert check([79]) == 0 and "79.0 (80.0 -1.1)\n" in capsys.readouterr().out
-    assert check([78]) == 1 and "FAILED: AJ of dense tracks" in capsys.readouterr().out
-    assert check([78], "--record") == 1 and read_figures(command.RECORD)[KEY].value == 80
-    assert check([78], "--record", "--allow-lower") == 0
-    figure = read_figures(command.RECORD)[KEY]
-    assert (figure.value, figure.noise) == (78, 0.2)
-
-
-def test_a_reused_fit_is_reported_if_it_is_not_the_recorded_one(check, capsys):
-    check([80, 80], "--record", "--noise")
-    for fit in "ab":
-        check([80], reused=["fit"], fit=fit)
-        assert ("fit of UNRECORDED code" in capsys.readouterr().out) == (fit == "b")
-
-
-def test_the_check_does_not_run_without_its_networks_data_or_record(tmp_path, monkeypatch):
-    for options, fact in {
-        (): "dinov2",
-        ("--suites", "davis"): "--data",
-        ("--data", str(tmp_path)): "bike-packing is missing",
-        ("--set", "optim.step=1"): "optim.steps",
-    }.items():
-        with pytest.raises(OmniError, match=fact):
-            command.main([*options, "--work", str(tmp_path)])
-    monkeypatch.setattr(command, "RECORD", tmp_path / "record.json")
-    command.RECORD.write_text(json.dumps({"results": [{"suite": "demo"}]}))
+def test_the_check_does_not_run_without_its_networks_or_record(tmp_path, monkeypatch):
+    with pytest.raises(OmniError, match="dinov2"):
+        command.main(["--work", str(tmp_path)])
+    monkeypatch.setattr(documents, "RECORD", tmp_path / "record.json")
+    documents.RECORD.write_text(json.dumps({"results": [{"suite": "demo"}]}))
     with pytest.raises(OmniError, match="damaged"):
         command.main([])

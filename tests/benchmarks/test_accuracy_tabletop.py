@@ -1,18 +1,17 @@
 """The measures of real tabletop clips, on hand-made labels and tracks."""
 
-from dataclasses import replace
-
 import numpy as np
 import pytest
 
-from benchmarks.accuracy.clips import cut_labeled_clip
-from benchmarks.accuracy.figures import METRICS, compute_figures
-from benchmarks.accuracy.suites import SUITES
-from benchmarks.accuracy.tabletop import LabelMaps, list_measures
+from benchmarks.accuracy.clips import LabeledVideo
+from benchmarks.accuracy.measures import Prediction
+from benchmarks.accuracy.tabletop import LabelMaps, score_tabletop
 from omni.evaluation.metrics import evaluate
 from omni.evaluation.truth import load_truth
 from omni.io.tracks.api import Tracks
 from omni.io.video.writing import write_video
+
+VIDEO = LabeledVideo("mug", "labels", range(3))
 
 
 @pytest.fixture
@@ -23,10 +22,12 @@ def clip(tmp_path):
     labels[1, 10:40, 50:70] = 1
     whole = [[False, True], [False, False]]
     maps = LabelMaps([0, 2], labels, ["mug", "table"], whole, upright=[True, False])
-    np.savez(tmp_path / "labels.npz", **maps._asdict())
-    write_video(tmp_path / "video.mp4", np.zeros((4, 200, 240, 3), np.uint8), 30)
-    cut_labeled_clip(tmp_path / "video.mp4", tmp_path / "labels.npz", range(3), tmp_path / "clip")
-    return tmp_path / "clip"
+    video_path, labels_path = VIDEO.locate_inputs(tmp_path)
+    for path in video_path, labels_path:
+        path.parent.mkdir()
+    np.savez(labels_path, **maps._asdict())
+    write_video(video_path, np.zeros((4, 200, 240, 3), np.uint8), 30)
+    return VIDEO.prepare(tmp_path, tmp_path / "clips")
 
 
 def test_a_labeled_clip_has_queries_but_neither_masks_nor_true_tracks(clip):
@@ -60,19 +61,19 @@ def test_each_measure_counts_its_own_points(clip):
         size=(200, 240),
     )
 
-    measures = list_measures(tilting=[], upright=["mug"], is_covered=True)
-    suite = replace(SUITES[0], metrics=measures, methods=["dense"])
-    row = {"clip": clip.name, "dataset": clip.parent, "tracks": clip / "found.npz"}
-    figures = compute_figures(suite, [row | {"mode": "given", "method": "dense"}])
-    assert {key.metric: value for key, value in figures.items()} == pytest.approx(
+    scores = score_tabletop(Prediction(Tracks.load(clip / "found.npz"), VIDEO, clip, "given"))
+    values = {
+        f"{part} {name}": scores[part][name].value for part in scores for name in scores[part]
+    }
+    assert values == pytest.approx(
         {
             "table right": 20,
             "table right near objects": 50,
             "table confidently wrong": 20,
+            "table median sigma": 0.1,
             "table visible while covered": 10,
             "mug kept": 50,
             "mug astray": 25,
             "mug in place": 25,
         }
     )
-    assert [METRICS[name].sign for name in measures] == [1, 1, -1, -1, 1, -1, 1]

@@ -7,8 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from omni.evaluation.datasets import load_clips
-from omni.pipeline.optimize import preprocess_video
 from omni.preprocess.flow.raft import GPU_BATCH_PAIRS
 from scripts.synthetic.clip import make_clip
 
@@ -49,46 +47,11 @@ def run_script(folder, tmp_path, monkeypatch):
     return run
 
 
-def test_ablation_scores_every_variant(run_script, capsys, monkeypatch):
-    monkeypatch.setattr("omni.field.training.initialization.distillation.DISTILLATION_STEPS", 5)
-    rows = {row["method"]: row for row in run_script("ablation.py --data tiny.npz")}
-    assert len(rows) == 13 and all(0 < row["AJ"] <= 1 for row in rows.values())
-    assert "| mean | strided | no pseudo-depth |" in capsys.readouterr().out
-    assert 0 < rows["full"]["field AJ"] <= 1 and rows["full"]["psnr"] > 15
-    for variant in rows.keys() - {"no fit", "full"}:
-        assert rows[variant]["psnr"] != rows["full"]["psnr"], f"{variant} changes the fit"
-
-
-def test_color_checks_only_remove_confident_errors(run_script, tmp_path):
-    (clip,) = load_clips([Path("tiny.npz")], tmp_path)
-    preprocess_video(clip.frames, "checks", config="draft", overrides=["data.resolution=0"])
-    rows = run_script("color_checks.py --clip checks tiny.npz --tolerance 0.5", settings=[])
-    wrong = {row["checks"]: row["confidently wrong"] for row in rows}
-    assert wrong["both"] <= min(wrong["patch"], wrong["color"]) <= wrong["neither"]
-    assert 0 < wrong["neither"] < rows[0]["positions"]
-
-
 def test_trained_tracker_scores_each_stand_in(run_script):
     rows = run_script("trained_tracker.py --scenes shake")
     scores = {(row["tracker"], row["source"]): row.get("AJ") for row in rows}
     assert 0 < scores["none", "fused"] != scores["noisy", "fused"]
     assert any(tracker == "random" for tracker, _ in scores)
-
-
-def test_ablation_reuses_a_preprocessed_run_and_resumes(run_script, tmp_path, monkeypatch):
-    (clip,) = load_clips([Path("tiny.npz")], tmp_path)
-    preprocess_video(
-        clip.frames, tmp_path / "runs" / "tiny", config="cpu", overrides=["data.resolution=0"]
-    )
-    command = "ablation.py --data tiny.npz --variants full --modes first given"
-    settings = [*TINY_SETTINGS, f"--preprocessed={tmp_path / 'runs'}", f"--runs={tmp_path / 'new'}"]
-    rows = run_script(command, settings)
-    assert [row["mode"] for row in rows] == ["first", "given"]
-    assert not list(tmp_path.glob("new/*/store")) and not list(
-        tmp_path.glob("runs/*/*.safetensors")
-    )
-    monkeypatch.setattr("omni.pipeline.stages.fitting.Trainer", None)
-    assert run_script(command, settings) == rows
 
 
 def test_kernel_benchmark_compares_both_versions(run_script):
