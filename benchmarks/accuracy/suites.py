@@ -94,7 +94,7 @@ _DAVIS_CLIPS = sorted(
     [*_FULL_LENGTH_CLIPS, "car-shadow", "drift-straight", "judo", "motocross-jump", "scooter-black"]
 )
 _SYNTHETIC_CLIPS = "curtain", "dash", "fence", "stack", "tumble"
-_CASE_FRAMES = {"cartoon": 10, "creep": 24, "night": 8, "post": 14, "tap": 12}
+_CASE_FRAMES = {"cartoon": 10, "creep": 24, "night": 8, "post": 14, "tap": 23}
 
 
 def _make_case(name: str, num_frames: int) -> GeneratedClip:

@@ -14,15 +14,15 @@ from scripts.synthetic.surfaces import Camera, Motion, Sheet, Trajectory
 
 __all__ = ["make_cartoon_scene", "make_night_scene", "make_post_scene", "make_tap_scene"]
 
-TAP_FRAME = 5
+TAP_FRAME = 4
 """The only frame in which the tapped disk is displaced."""
 
 
 def make_tap_scene(size: tuple[int, int], rng: np.random.Generator) -> Scene:
-    """Create a textured disk that jumps by 6 pixels in one frame, and returns in the next."""
+    """Create a textured disk that jumps by 10 pixels in one frame, and returns in the next."""
 
     def locate(t: float) -> np.ndarray:
-        return np.array([0.15 * max(0, 1 - abs(t - TAP_FRAME)), 0, DEPTH])
+        return np.array([0.25 * max(0, 1 - abs(t - TAP_FRAME)), 0, DEPTH])
 
     return place_on_ground(size, rng, _make_disk(rng, locate, radius=0.7))
 

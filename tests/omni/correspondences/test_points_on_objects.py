@@ -54,6 +54,9 @@ def test_a_rigid_object_carries_its_points_through_an_occlusion(tmp_path):
     alone = FlowTracker(tracker.store, tracker.config).track(QUERIES.subset([1]))
     assert alone.xy[0] == pytest.approx(tracks.xy[1], abs=1e-3)
 
+    switched_off = load_config(tracker.config, ["tracking.rigid_objects=false"])
+    assert not (FlowTracker(tracker.store, switched_off).track(QUERIES).source == RIGID).any()
+
 
 @pytest.mark.parametrize("trait", [{"spin": 1.5}, {"bend": 0.005}], ids=["ball", "body"])
 def test_nothing_is_carried_if_the_texture_turns_or_the_outline_bends(tmp_path, trait):

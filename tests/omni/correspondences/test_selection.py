@@ -17,7 +17,7 @@ OFFSETS = pixel_centers((12, 12), 4).reshape(-1, 2) - 6
 
 @pytest.fixture
 def select(write_store, tmp_path):
-    def select(x, ground, left, sprite=SPRITE, flow=None, gain=1, may_be_static=True):
+    def select(x, ground, left, sprite=SPRITE, flow=None, gain=1, may_be_static=True, **switches):
         """Track points around (x, 48) of frame 0, given only the flow between adjacent frames.
 
         The ground is shifted by `ground`, (T,) or per row (T, h). A sprite starts in the columns
@@ -37,7 +37,7 @@ def select(write_store, tmp_path):
         frames = np.uint8(frames * np.reshape(gain, (-1, 1, 1)))[..., None].repeat(3, -1)
         scene = SceneAnalysis(write_store(tmp_path, frames, [*flows], flows), ground.ndim > 1)
         queries = FrameQueries(np.zeros(len(OFFSETS), int), np.float32(OFFSETS + (x, 48)))
-        tracks = select_tracks(scene, queries, TrackingConfig(), may_be_static)
+        tracks = select_tracks(scene, queries, TrackingConfig(**switches), may_be_static)
         return tracks, tracks.xy - queries.xy[:, None]
 
     return select
@@ -57,8 +57,9 @@ def test_a_static_point_is_followed_through_an_occlusion(select, case):
     assert tracks.confidence[:, 5:7].max() < 0.5 and tracks.confidence[:, 9:].min() > 0.8
 
 
-def test_a_cutout_has_no_static_scene(select):
-    tracks, _ = select(72, -2 * TIMES, 8 * TIMES, may_be_static=False)
+@pytest.mark.parametrize("option", ["may_be_static", "static_scene"])
+def test_the_static_scene_is_left_out_in_a_cutout_and_on_request(select, option):
+    tracks, _ = select(72, -2 * TIMES, 8 * TIMES, **{option: False})
     assert (tracks.source == OWN).all() and tracks.confidence[:, 5:].max() < 0.5
 
 

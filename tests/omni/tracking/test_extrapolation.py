@@ -40,6 +40,11 @@ def test_a_plain_backdrop_is_right_or_unsure_and_its_object_is_sure(tmp_path, no
     assert moved[0] == pytest.approx((12, 0), abs=0.3) and sigma[0] < 0.5
     assert (np.linalg.norm(moved[1:], axis=1) < 3 * sigma[1:]).all()
 
+    switched_off = omni.Run(
+        run.folder, omni.load_config(run.config, ["tracking.extrapolation=false"])
+    )
+    assert switched_off.tracks(queries).sigma[1:, -1].sum() < 0.7 * sigma[1:].sum()
+
 
 @pytest.mark.parametrize("contrast", [1, 0.3])
 def test_neither_texture_nor_a_plain_object_on_it_is_extrapolated(write_store, tmp_path, contrast):

@@ -2,7 +2,7 @@ import logging
 import signal
 import sys
 import weakref
-from dataclasses import replace
+from dataclasses import fields, replace
 
 import numpy as np
 import pytest
@@ -10,7 +10,7 @@ import torch
 from fits import get_field, make_predictor
 from training_helpers import at_step, both_models, diff_states, make_cpu_trainer
 
-from omni.config import Term
+from omni.config import LossConfig, Term, load_config
 from omni.field.checkpoint import load_checkpoint, save_checkpoint
 from omni.field.loading import read_fit_progress
 from omni.field.training.loop import MAX_ROLLBACKS
@@ -305,6 +305,24 @@ def test_photometric_loss_corrects_drifting_flow(write_store, small_config, scen
         estimate = get_field(trainer).track(queries, times).xy / 2
         medians.append(np.median(np.linalg.norm(estimate - truth, axis=-1)[in_frame][:, -1]))
     assert medians[0] > 0.4 and medians[1] < 0.6 * medians[0], medians
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "setting",
+    [
+        *(f"loss.{term.name}" for term in fields(LossConfig)),
+        "sampling.mining",
+        "optim.warm_start_steps",
+    ],
+)
+def test_every_part_of_the_fit_has_an_effect(small_store, small_config, tmp_path, setting):
+    shifts = []
+    for index, config in enumerate([small_config, load_config(small_config, [f"{setting}=0"])]):
+        trainer = make_cpu_trainer(small_store, config, tmp_path / f"{index}.safetensors", steps=5)
+        trainer.run()
+        shifts.append(trainer.field.state_dict()[SHIFTS])
+    assert not torch.equal(*shifts)
 
 
 @both_models

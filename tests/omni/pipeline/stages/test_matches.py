@@ -94,6 +94,13 @@ def test_one_track_corrects_its_query_until_it_is_dropped(video, run, save):
     assert ball_error(run.unrefined()).max() > 20
 
 
+def test_imported_tracks_can_be_switched_off_without_losing_them(run, save):
+    import_into(run, save(TRACKS[:1], VISIBLE[:1]))
+    ignoring = omni.fit(run, overrides=["tracking.imported_tracks=false"])
+    assert ball_error(ignoring.unrefined()).max() > 20
+    assert run.paths.matches.exists()
+
+
 @pytest.mark.parametrize("layout", ["mosca", "compact"])
 def test_files_of_mosca_and_compact_files_need_no_options(run, tmp_path, layout):
     arrays = {"tracks": TRACKS.swapaxes(0, 1), "visibility": VISIBLE.T}

@@ -129,6 +129,18 @@ def test_markers_that_are_not_followed_are_uncertain_and_reported(run):
     assert "tracking.small_objects=true" in update_quality(run)["suggestion"]
 
 
+def test_the_patch_check_alone_catches_markers_that_are_not_followed(run):
+    queries, paths = query(0, "slow", "late", "thrown", "passing")
+    wrong = {}
+    for is_on in True, False:
+        switches = {"small_objects": False, "color_check": False, "patch_check": is_on}
+        config = replace(run.config, tracking=replace(run.config.tracking, **switches))
+        tracks = omni.Run(run.folder, config).tracks(queries)
+        is_off = length(tracks.tracks - paths) > np.maximum(2, 4 * tracks.sigma)
+        wrong[is_on] = (tracks.visible & is_off).mean()
+    assert wrong[True] < 0.1 < wrong[False]
+
+
 @pytest.mark.simulated
 def test_markers_are_followed_on_cuda(run):
     queries, paths = query(0, "thrown")

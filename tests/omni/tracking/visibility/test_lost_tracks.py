@@ -4,7 +4,7 @@ import cv2
 import numpy as np
 import pytest
 import torch
-from fits import get_field, make_predictor, make_trainer
+from fits import get_field, make_factory, make_predictor, make_query_config, make_trainer
 from footage import pan
 
 from omni.config import load_config
@@ -63,6 +63,21 @@ def test_lost_ball_is_not_visible_and_is_reported(source, field, store, caplog):
         "appearance"
         in explain_track(CorrectedPredictor(predictor), field, QUERIES[0]).invisible_reason[3]
     )
+
+
+def test_without_the_color_check_the_lost_ball_stays_visible(store):
+    config = load_config(make_query_config(), ["tracking.color_check=false"])
+    assert make_factory(store).build(config, None).tracks(QUERIES).visible.all()
+
+
+def test_a_point_is_hidden_on_another_object_unless_membership_is_off(store, monkeypatch):
+    labels = np.full(store.frames.shape[:3], 2, np.uint8)
+    labels[0] = 1
+    monkeypatch.setattr(type(store), "tracked_labels", labels)
+    for is_on in True, False:
+        config = load_config(make_query_config(), [f"tracking.membership={is_on}"])
+        visible = make_factory(store).build(config, None).tracks(QUERIES[1:]).visible
+        assert visible[0, 1:].tolist() == [not is_on] * 4
 
 
 @pytest.mark.parametrize("reason", [None, "returns", "leaves", "covered", "few times"])
