@@ -29,6 +29,9 @@ STUDIES = REPO / "benchmarks" / "mechanisms.toml"
 RECORD = REPO / "benchmarks" / "results" / "mechanisms.json"
 DOCUMENT = REPO / "docs" / "design.md"
 
+FURTHER_MEASURES = "followed", "astray", "confidently wrong"
+"""What the table shows besides the main measure of a suite, as far as the suite has it."""
+
 _TABLE = re.compile(r"(<!-- mechanisms -->\n).*?(<!-- /mechanisms -->)", re.DOTALL)
 
 
@@ -93,14 +96,17 @@ def read_rows() -> list[Row]:
 
 
 def measure(study: Study, workspace: Workspace) -> Iterator[Row]:
-    """Yield a row per clip, with figures of its sparse tracks without and with the mechanism."""
-    key = study.switch
+    """Yield a row per clip, with figures without and with the mechanism.
+
+    The main one is also given without a fit, whose noise can hide a small effect.
+    """
+    switch = study.switch
     checkout = Checkout.open_current()
-    with_it = Variant(checkout, (f"{key}=true",))
+    with_it = Variant(checkout, (f"{switch}=true",))
     without = Variant(checkout)
-    if attrgetter(key)(Config()):  # only a mechanism that is on by default needs switching off
+    if attrgetter(switch)(Config()):  # only a mechanism that is on by default needs switching off
         with_it = Variant(checkout)
-        without = Variant(checkout, (f"{key}={SWITCHES[key].off}",))
+        without = Variant(checkout, (f"{switch}={SWITCHES[switch].off}",))
 
     commit = code_revision()
     suites = select_suites([*study.real, *study.generated])
@@ -110,10 +116,14 @@ def measure(study: Study, workspace: Workspace) -> Iterator[Row]:
         suite = job.suite
         (other,) = (j for j in jobs if (j.suite, j.clip, j.variant) == (suite, job.clip, without))
         differences = compare_figures(score_jobs([other]), score_jobs([job]))
-        figures = {}
-        for name in suite.measures[0], "confidently wrong":
-            figure = differences[Key("", suite.modes[0], "optimize", name)]
-            figures[name] = [round(figure.before, 3), round(figure.after, 3)]
+        main, mode = suite.measures[0], suite.modes[0]
+        keys = {main: Key("", mode, "optimize", main), "no fit": Key("", mode, "track", main)}
+        keys |= {name: Key("", mode, "optimize", name) for name in FURTHER_MEASURES}
+        figures = {
+            name: [round(differences[key].before, 3), round(differences[key].after, 3)]
+            for name, key in keys.items()
+            if key in differences
+        }
         yield {
             "mechanism": study.name,
             "clip": f"{suite.name}/{job.clip.name}",
@@ -157,8 +167,9 @@ def _format_evidence(rows: Sequence[Row], note: str) -> str | None:
     lines = []
     for row in rows:
         changes = []
+        main = next(iter(row["figures"]))
         for name, values in row["figures"].items():
-            without, with_it = (format_value(name, value) for value in values)
+            without, with_it = (format_value(main if name == "no fit" else name, v) for v in values)
             changes.append(f"{name.removeprefix('confidently ')} {without} → {with_it}")
         suite, clip = row["clip"].split("/")
         title = f"`{clip}`, last frame" if suite == "full_length" else f"`{clip}`"
