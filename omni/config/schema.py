@@ -114,9 +114,6 @@ class FlowConfig:
     chain: StrictBool = False
     """Supervise the fit with chained adjacent flow where direct flow is unreliable. Requires
     flow.pairs=exhaustive."""
-    fill_flat_regions: Annotated[StrictBool, Switch("Flat regions")] = True
-    """Move enclosed regions of one color with their outlines. Switch it off if such an outline is
-    that of a shadow, a light or a window."""
     zero_static_background: Annotated[StrictBool, Switch("Static background")] = True
     """Set the flow to zero on the unchanged background of a static camera, and run DIS only
     around what changes. Switch it off for very faint, slow motion."""
@@ -282,8 +279,6 @@ class TrackingConfig:
     extrapolation: Annotated[StrictBool, Switch("Extrapolation")] = True
     """Raise sigma where no texture measures the motion, and keep the field from moving a plain
     area that rests."""
-    arbitration: Annotated[StrictBool, Switch("Arbitration")] = True
-    """Overrule the field in single frames that show the query's texture on the long tracks."""
     smoothing: Annotated[Float, Field(ge=1e-3, le=1e3)] = 0.2
     """Weight of the acceleration penalty on long tracks. Larger values remove more jitter but
     round off sharp turns."""
@@ -294,8 +289,6 @@ class TrackingConfig:
     background is modeled by global affine motion, which is faster but ignores parallax."""
     small_motion: Annotated[StrictBool, Switch("Creep and vibration")] = True
     """Keep the creep and the vibration of a point that otherwise moves with the static scene."""
-    brief_motion: Annotated[StrictBool, Switch("Taps")] = True
-    """Keep the single frames in which such a point leaves its place."""
     membership: Annotated[StrictBool, Switch("Membership")] = True
     """Hide a point of an object where it lies on another object."""
     rigid_objects: Annotated[StrictBool, Switch("Rigid carrying")] = True

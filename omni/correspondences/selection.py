@@ -7,15 +7,12 @@ hold only for some points.
    Colors cannot decide there, because a chain that follows a shadow preserves them better.
 2. Elsewhere, the path that preserves the colors of the point best wins. Pauses count little, and
    the static scene is favored if the chain agrees with it.
-3. A wide patch tells whether a seemingly static point creeps or vibrates, as its chain claims,
-   and whether it leaves its place for a few frames, as in a tap.
+3. A wide patch tells whether a seemingly static point creeps or vibrates, as its chain claims.
 4. The confidence falls with the color error and with the doubts that the flow raises.
 
 Shapes: N points, K paths, T frames. Positions are in processing pixels, and color errors in noise
 levels. `_PX` constants apply at a 256 px short side.
 """
-
-from functools import partial
 
 import numpy as np
 
@@ -39,7 +36,7 @@ from omni.correspondences.interface import (
 )
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.correspondences.scene.surfaces import SurfacePaths
-from omni.geometry.coords import inside, length, locate_pixels, make_ring, tolerance_scale
+from omni.geometry.coords import inside, length, locate_pixels, tolerance_scale
 from omni.geometry.frame_weights import frame_weights, sample_weighted_frames
 from omni.geometry.gaps import bridge_gaps
 
@@ -92,9 +89,6 @@ RESOLUTION_PX = 1.5
 ERROR_RATIOS = 0.88, 0.96
 """Ratios of the squared errors of the wide patches between which the chain fades out. One that
 merely follows the noise of the images explains only a few percent of it."""
-
-MAX_DISTINCT_ERROR_RATIO = 0.5
-"""That ratio, against the positions all around it, up to which a single frame confirms a chain."""
 
 ROUNDING_VARIANCE = 1 / 6
 """Squared error, in gray levels, between two rounded samples of the same color."""
@@ -200,13 +194,10 @@ def _prefer_static_paths(
 
     best, agrees = _choose_paths(scene, queries, paths, strict)
     xy = paths[np.arange(len(queries)), best]
-    is_apart = length(chain - xy) >= RESOLUTION_PX * scale
-    is_overruled = strict & (best != _CHAIN_PATH)[:, None]
     if settings.small_motion:
-        is_close = is_overruled & (agrees[:, None] | ~is_apart)
-        _restore_small_motion(scene, queries, xy, chain, is_close)
-    if settings.brief_motion:
-        _restore_brief_motion(scene, queries, xy, chain, is_overruled & is_apart)
+        is_overruled = strict & (best != _CHAIN_PATH)[:, None]
+        is_close = agrees[:, None] | (length(chain - xy) < RESOLUTION_PX * scale)
+        _restore_small_motion(scene, queries, xy, chain, is_overruled & is_close)
     return xy, sources[best]
 
 
@@ -346,8 +337,8 @@ def _choose_paths(
     is_fixed = is_backed[:, _FIXED_PATH] & fixed_is_closer
     cost[:, _FIXED_PATH] *= np.where(is_fixed, RESTING_FACTOR, FIXED_FACTOR)
 
-    # Inside a flat region, a position that stays behind keeps its color too. The chain follows the
-    # region's outline, so it must win such a tie.
+    # On a plain surface, a position that stays behind keeps its color too. Only the chain has
+    # measured anything there, so it must win such a tie.
     cost += DISAGREEMENT_ERROR * ~agrees * (weight * strict).sum(1, keepdims=True)
     cost[:, _CHAIN_PATH] = np.minimum(cost[:, _CHAIN_PATH], NEUTRAL_ERROR)
     best = cost.argmin(1)
@@ -379,31 +370,6 @@ def _restore_small_motion(
     rows = chain_cost < max(ERROR_RATIOS) * static_cost
     chain_weight = np.interp(chain_cost[rows] / static_cost[rows], ERROR_RATIOS, (1, 0))
     xy[rows] += chain_weight[:, None, None] * bridge_gaps(chain[rows] - xy[rows], close[rows])
-
-
-def _restore_brief_motion(
-    scene: SceneAnalysis,
-    queries: FrameQueries,
-    xy: np.ndarray,
-    chain: np.ndarray,
-    is_apart: np.ndarray,
-) -> None:
-    """Move paths (N, T, 2) in place onto the positions `is_apart` (N, T) that chains have found.
-
-    A few frames cannot outweigh the others in the choice of a path, so each is judged on its own.
-    A chain that an occluder pushes along an edge or over a plain surface matches too, but no better
-    than the positions around it.
-    """
-    rows = np.flatnonzero(is_apart.any(1))
-    measure = partial(scene.appearance.measure_misalignment, queries.subset(rows))
-    chain = chain[rows]
-    is_found = is_apart[rows]
-    min_error = (measure(chain, is_found) + ROUNDING_VARIANCE) / MAX_DISTINCT_ERROR_RATIO
-
-    is_found &= measure(xy[rows], is_found) > min_error
-    for offset in make_ring(count=8, radius=RESOLUTION_PX):
-        is_found &= measure(chain + offset, is_found) > min_error
-    xy[rows] = np.where(is_found[..., None], chain, xy[rows])
 
 
 def _find_opposing_flow(scene: SceneAnalysis, xy: np.ndarray) -> np.ndarray:

@@ -77,12 +77,12 @@ def _read_setting(config: Config | None, name: str) -> object:
     return {key: entry for key, entry in asdict(value).items() if key not in _NEUTRAL_SETTINGS}
 
 
-REPAIRS = "fill_flat_regions", "zero_static_background", "detect_overlays"
+REPAIRS = "zero_static_background", "detect_overlays"
 """Settings of the section `flow` that switch its automatic repairs."""
 
 _SELECTION = "resolution", "start", "stop", "stride", "frames", "region", "colorspace"
 _TRACKER = (
-    *("smoothing", "static_scene", "reconstruction", "small_motion", "brief_motion"),
+    *("smoothing", "static_scene", "reconstruction", "small_motion"),
     *("membership", "rigid_objects", "redetection", "imported_tracks"),
 )
 _QUERY = "refinement", "small_objects", "patch_check", "color_check", "extrapolation"
@@ -111,7 +111,7 @@ FLOW = Stage(
     (FRAMES,),
     tuple(f"flow.{name}" for name in ("pairs", "max_gap", *REPAIRS)),
     indirect=(*(f"flow.{name}" for name in _PROVIDER), *KEY_FRAMES.settings),
-    version=2,
+    version=3,
 )
 EVIDENCE = Stage("evidence", (FLOW, MASKS), ("flow.cycle_threshold", "flow.appearance_threshold"))
 CHAINED = Stage("chained", (EVIDENCE,), indirect=("flow.chain",))
@@ -133,7 +133,7 @@ LONG_TRACKS = Stage(
     "long_tracks",
     (WINDOWS, CHAINED, DESCRIPTORS, SURFACES, OBJECTS, CUTOUTS, MATCHES),
     ("seed", "sampling.num_tracks", "sampling.tracker", *(f"tracking.{n}" for n in _TRACKER)),
-    version=10,
+    version=11,
 )
 FIT = Stage("fit", (LONG_TRACKS,), ("model", "sampling", "loss", "optim", "flow.cycle_threshold"))
 
@@ -143,9 +143,9 @@ UNFITTED_TRACKS = Stage(
     (*PREPROCESSING, LONG_TRACKS),
     ("data.fps", *(f"tracking.{name}" for name in _QUERY)),
     indirect=("output.grid", "output.frame"),
-    version=5,
+    version=6,
 )
-TRACKS = Stage("tracks", (UNFITTED_TRACKS, FIT), ("output.source", "tracking.arbitration"))
+TRACKS = Stage("tracks", (UNFITTED_TRACKS, FIT), ("output.source",))
 DENSE = Stage("dense", (TRACKS,), ("output.frame",))
 QUALITY = Stage("quality", (TRACKS,), version=3)
 PREVIEWS = Stage(

@@ -64,7 +64,7 @@ class PredictorFactory:
         self._rules = rules
         self._device = device
         self._output_guard = output_guard
-        self._fused_trackers: dict[tuple[MotionField | None, bool, bool], FusedTracker] = {}
+        self._fused_trackers: dict[tuple[MotionField | None, bool], FusedTracker] = {}
 
     def build(
         self, config: Config, field: MotionField | None, grid_stride: int | None = None
@@ -108,14 +108,12 @@ class PredictorFactory:
         """Return the tracker that the setting `output.source` selects."""
         if field is not None and config.output.source == "field":
             return FieldAloneTracker(field.window_fields, self._scene.store.size)
-        key = field, config.tracking.extrapolation, config.tracking.arbitration
+        key = field, config.tracking.extrapolation
         if key not in self._fused_trackers:
             self._fused_trackers[key] = self._make_fused_tracker(*key)
         return self._fused_trackers[key]
 
-    def _make_fused_tracker(
-        self, field: MotionField | None, extrapolation: bool, arbitration: bool
-    ) -> FusedTracker:
+    def _make_fused_tracker(self, field: MotionField | None, extrapolation: bool) -> FusedTracker:
         fields = None if field is None else field.window_fields
         if fields is not None and list(fields.windows.spans) != self._spans:
             folder = self._scene.store.run
@@ -128,7 +126,6 @@ class PredictorFactory:
             self._read_long_tracks,
             self._device,
             fields,
-            arbitration,
         )
 
 

@@ -4,6 +4,6 @@ Two trackers implement `omni.tracking.interface.WindowTracker`:
 
 - `fused` is the default. It interpolates the long tracks at the query (`interpolation`, with the
   Jacobians of `local_motion`), and fuses the result with the field if there is one (`fusion`).
-  `anchoring` and `arbitration` keep the field from erasing brief motion.
+  `anchoring` keeps the field from erasing the motion between key frames.
 - `field_alone` maps the query through the canonical volume of the field.
 """

@@ -39,7 +39,6 @@ from omni.storage.store import Store
 from omni.tracking.extrapolation import TextureSupport
 from omni.tracking.interface import VISIBLE_PROBABILITY, TrackEstimate
 from omni.tracking.trackers.anchoring import add_key_frames, anchor_field
-from omni.tracking.trackers.arbitration import cut_patches, find_refuted
 from omni.tracking.trackers.fusion import Estimate, Fused, Fusion
 from omni.tracking.trackers.interpolation import Interpolation, Neighbors, TrackInterpolator
 from omni.tracking.trackers.local_motion import attach_to_field, estimate_jacobians
@@ -48,10 +47,6 @@ __all__ = ["FusedTracker"]
 
 MAX_ELONGATION = 0.5
 """Weight of the scatter of the proposals in the shape of an error ellipse. The rest is a circle."""
-
-MAX_BRIEF_DISAGREEMENT = 0.25
-"""Result of `Fusion.measure_disagreement` up to which single frames can refute the field. Sources
-that differ for longer follow two surfaces, and the patch of a thin one shows mostly the other."""
 
 MAX_RESTING_PX = 1.0
 """Distance from its query within which a point rests, at a 256 px short side."""
@@ -77,7 +72,6 @@ class _State(ArrayRecord):
         entry_xy: (N, 2) positions in the entry frame.
         disagreement: (N,) largest result of `Fusion.measure_disagreement` in the windows so far.
         is_plain: (N,) mask of the queries in large plain areas.
-        patches: Result of `cut_patches` for the queries.
         points: The queries in the field, if there is one.
     """
 
@@ -87,7 +81,6 @@ class _State(ArrayRecord):
     entry_xy: Tensor
     disagreement: Tensor
     is_plain: Tensor
-    patches: Tensor
     points: FieldPoints | None = None
 
 
@@ -101,7 +94,6 @@ class FusedTracker:
         read_long_tracks: Returns the long tracks in a range of frames.
         device: Device to compute on.
         fields: Fields of the windows, on `device`, or None without a fit.
-        arbitrates: Whether single frames can refute the field.
 
     Attributes:
         fusion: The rule that combines both sources.
@@ -115,9 +107,7 @@ class FusedTracker:
         read_long_tracks: Callable[[range], LongTracks],
         device: torch.device,
         fields: WindowFields | None = None,
-        arbitrates: bool = True,
     ):
-        self._arbitrates = arbitrates
         self._scene = scene
         self._texture_support = texture_support
         self._fields = fields
@@ -149,7 +139,6 @@ class FusedTracker:
             entry_xy=xy,
             disagreement=torch.zeros_like(xy[:, 0]),
             is_plain=self._texture_support.measure(frames, xy).is_plain,
-            patches=cut_patches(interpolator.video, xy, frame - self.windows.spans[window].start),
         )
         if self._fields is None:
             return state
@@ -214,14 +203,15 @@ class FusedTracker:
         field = Estimate(moved.xy, variance=sigma.square(), support=moved.visibility)
         field = anchor_field(field, tracks.estimate, frames, self._key_frames, self.fusion.scale)
 
-        is_doubtful = self._find_doubtful(state, window, times, tracks.estimate.xy, field.xy)
+        travel = (tracks.estimate.xy - state.neighbors.xy[:, None]).norm(dim=-1)
+        is_resting = travel < MAX_RESTING_PX * self.fusion.scale
         fused = self.fusion.combine(
             tracks=tracks.estimate,
             field=field,
             error=error,
             disagreement=state.disagreement[:, None],
             source=tracks.source,
-            is_field_doubtful=is_doubtful,
+            is_field_doubtful=is_resting & state.is_plain[:, None],
             scatter=scatter,
             elapsed=elapsed,
         )
@@ -230,22 +220,6 @@ class FusedTracker:
         at_entry = (times == state.entry_frame[:, None])[..., None]
         xy = torch.where(at_entry, state.entry_xy[:, None], fused.xy)
         return tracks, fused._replace(xy=xy)
-
-    def _find_doubtful(
-        self, state: _State, window: int, frames: Tensor, tracks_xy: Tensor, field_xy: Tensor
-    ) -> Tensor:
-        """Return a mask (N, F) of the field's positions that its rendering does not vouch for."""
-        travel = (tracks_xy - state.neighbors.xy[:, None]).norm(dim=-1)
-        is_resting = travel < MAX_RESTING_PX * self.fusion.scale
-        is_doubtful = is_resting & state.is_plain[:, None]
-        if not self._arbitrates:
-            return is_doubtful
-
-        video = self._get_interpolator(window).video
-        columns = frames - self.windows.spans[window].start
-        is_refuted = find_refuted(video, state.patches, columns, tracks_xy, field_xy)
-        is_brief = state.disagreement[:, None] < MAX_BRIEF_DISAGREEMENT
-        return is_doubtful | (is_refuted & is_brief)
 
     def _track_batch(self, state: _State, window: int, frames: np.ndarray) -> TrackEstimate:
         """Fuse the sources in frames (F,), and add the error ellipses and flags of the tracks."""

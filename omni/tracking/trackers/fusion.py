@@ -11,7 +11,7 @@ structures, textureless planes and occluded points, but only of surfaces that it
 - On a plain, static surface the field has no weight, because it renders a shadow best by moving it.
   Nor has it any where a rigid object carries the point, because it could only repeat that guess.
 - It also yields to confident long tracks that rest in a large plain area, which any motion renders
-  well, and in a frame that refutes it; see `arbitration`.
+  well.
 
 Shapes: N points, M frames. Positions are in processing pixels.
 """

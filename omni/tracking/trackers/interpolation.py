@@ -251,9 +251,6 @@ class TrackInterpolator:
         noise: (T,) noise levels of the frames in gray levels; see `estimate_noise`.
         labels: (T, h, w) uint8 object labels of the window, or None.
         static: (T, h, w) bool masks of its plain, static surfaces, or None.
-
-    Attributes:
-        video: The images of the window.
     """
 
     @torch.no_grad()
@@ -270,7 +267,7 @@ class TrackInterpolator:
         device = video.device
         size = (video.shape[1], video.shape[2])
         self._span = span
-        self.video = video
+        self._video = video
         self._noise = noise.to(device)
         self._labels = None if labels is None else torch.from_numpy(labels).to(device)
         self._static = None if static is None else torch.from_numpy(static).to(device)
@@ -327,7 +324,7 @@ class TrackInterpolator:
         return Neighbors(
             frame=frame,
             xy=xy,
-            color=sample_video(self.video, xy, column),
+            color=sample_video(self._video, xy, column),
             is_static=is_static,
             index=index,
             weight=score.softmax(1),
@@ -449,7 +446,7 @@ class TrackInterpolator:
 
     def _look_up_labels(self, columns: Tensor, xy: Tensor) -> Tensor:
         """Return the labels (...) of the objects and static surfaces at positions (..., 2)."""
-        y, x = locate_pixels(xy, (self.video.shape[1], self.video.shape[2]))
+        y, x = locate_pixels(xy, (self._video.shape[1], self._video.shape[2]))
         labels = torch.zeros_like(x) if self._labels is None else self._labels[columns, y, x].long()
         if self._static is None:
             return labels
@@ -493,9 +490,9 @@ class TrackInterpolator:
         Only the better direction in time counts, because the point may be occluded in the other.
         """
         targets = (column + self._gaps[..., None])[..., None]  # (directions, gaps, N, 1)
-        exists = (targets >= 0) & (targets < len(self.video))
+        exists = (targets >= 0) & (targets < len(self._video))
         directions = exists.flatten(1).any(1)  # nothing precedes the first frame
-        targets = targets[directions].clamp(0, len(self.video) - 1)
+        targets = targets[directions].clamp(0, len(self._video) - 1)
         exists = exists[directions]
 
         paths = _propose(
@@ -505,11 +502,11 @@ class TrackInterpolator:
         paths = paths.movedim(0, -1).contiguous()
 
         # Pixels that differ from the center count less, because they may lie on another surface.
-        patch = sample_video(self.video, xy + self._patch[:, None], column)
+        patch = sample_video(self._video, xy + self._patch[:, None], column)
         center = patch[0]
         pixel_weights = ((patch - center).abs().mean(-1) / -PATCH_COLOR_SCALE).softmax(0)
         for offset, color, weight in zip(self._patch, patch, pixel_weights, strict=True):
-            difference = sample_video(self.video, paths + offset, targets) - color[:, None]
+            difference = sample_video(self._video, paths + offset, targets) - color[:, None]
             red, green, blue = difference.abs_().unbind(-1)
             error += weight[:, None] * ((red + green + blue) / 3).clamp_(max=MAX_COLOR_ERROR)
 
@@ -535,7 +532,7 @@ class TrackInterpolator:
 
     def _rate_colors(self, queries: Neighbors, xy: Tensor, columns: Tensor) -> Tensor:
         """Return the votes (N, M) of the colors at positions (2, N, M) for their visibility."""
-        difference = sample_video(self.video, xy.movedim(0, -1), columns) - queries.color[:, None]
+        difference = sample_video(self._video, xy.movedim(0, -1), columns) - queries.color[:, None]
         red, green, blue = difference.abs_().unbind(-1)
         error = (red + green + blue) / (3 * MATCHING_ERROR * self._noise[columns])
         return MISMATCH_VOTE + (MATCH_VOTE - MISMATCH_VOTE) / (1 + error.square_())

@@ -13,14 +13,12 @@ STAGES = """
 FIRST_AFFECTED = {
     "data.remove_fixed_pattern": "frames",
     "flow.key_frame_motion": "key_frames",
-    "flow.fill_flat_regions": "flow",
     "flow.zero_static_background": "flow",
     "flow.detect_overlays": "flow",
     "objects.static_surfaces": "surfaces",
     "objects.cutouts": "cutouts",
     "tracking.static_scene": "long_tracks",
     "tracking.small_motion": "long_tracks",
-    "tracking.brief_motion": "long_tracks",
     "tracking.membership": "long_tracks",
     "tracking.rigid_objects": "long_tracks",
     "tracking.redetection": "long_tracks",
@@ -30,7 +28,6 @@ FIRST_AFFECTED = {
     "tracking.patch_check": "unfitted_tracks",
     "tracking.color_check": "unfitted_tracks",
     "tracking.extrapolation": "unfitted_tracks",
-    "tracking.arbitration": "tracks",
 }
 
 

@@ -8,7 +8,7 @@ from plain_table import render_table
 
 import omni
 from omni.correspondences.scene.analysis import SceneAnalysis
-from omni.geometry.coords import pixel_centers
+from omni.geometry.coords import length, pixel_centers
 from omni.tracking.extrapolation import TextureSupport
 from omni.tracking.interface import TrackEstimate
 from omni.tracking.visibility.rules import Origins
@@ -40,10 +40,31 @@ def test_a_plain_backdrop_is_right_or_unsure_and_its_object_is_sure(tmp_path, no
     assert moved[0] == pytest.approx((12, 0), abs=0.3) and sigma[0] < 0.5
     assert (np.linalg.norm(moved[1:], axis=1) < 3 * sigma[1:]).all()
 
-    switched_off = omni.Run(
-        run.folder, omni.load_config(run.config, ["tracking.extrapolation=false"])
-    )
-    assert switched_off.tracks(queries).sigma[1:, -1].sum() < 0.7 * sigma[1:].sum()
+
+@pytest.mark.parametrize(("speed", "has_masks"), [(3, False), (3, True), (0, False)])
+def test_a_bar_of_one_color_is_uncertain_only_if_it_slides(tmp_path, speed, has_masks):
+    """Flow sees only its ends. A small square crosses the resting one, and must not disturb it."""
+    masks = np.zeros((6, 96, 128), np.uint8)
+    for t, mask in enumerate(masks):
+        mask[36:60, 15 + speed * t : 95 + speed * t] = 1
+    frames = np.uint8(255 - 130 * masks)[..., None].repeat(3, -1)
+    for t, frame in enumerate(frames if not speed else ()):
+        frame[30:39, 40 + 4 * t : 49 + 4 * t] = 0
+    options = {"config": "draft", "overrides": ["data.resolution=0"], "previews": False}
+    run = omni.track(frames, tmp_path, masks=masks if has_masks else None, **options)
+    queries = np.float32([(0, y, x) for y in (48, 54) for x in range(25, 90, 10)])
+
+    def find_wrong(run):
+        tracks = run.tracks(queries)
+        error = length(tracks.tracks[:, -1] - queries[:, :0:-1] - (5 * speed, 0))
+        return tracks.visible[:, -1] & (error > np.maximum(2, 4 * tracks.sigma[:, -1]))
+
+    assert not find_wrong(run).any()
+    if speed:
+        config = omni.load_config(run.config, ["tracking.extrapolation=false"])
+        assert find_wrong(omni.Run(run.folder, config)).mean() > 0.5
+    else:
+        assert np.median(run.tracks(queries).sigma[:, -1]) < 0.5
 
 
 @pytest.mark.parametrize("contrast", [1, 0.3])
