@@ -8,13 +8,14 @@
 those of `benchmarks.accuracy`, so both commands share their stages.
 """
 
+import math
 import re
 import tomllib
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from operator import attrgetter
 
-from benchmarks.accuracy.__main__ import make_parser, make_workspace, require_networks, run_command
+from benchmarks.accuracy.command import make_parser, make_workspace, require_networks, run_command
 from benchmarks.accuracy.comparison import Key, compare_cpu_times, compare_figures, score_jobs
 from benchmarks.accuracy.report import format_value
 from benchmarks.accuracy.suites import select_suites
@@ -122,7 +123,7 @@ def measure(study: Study, workspace: Workspace) -> Iterator[Row]:
         figures = {
             name: [round(differences[key].before, 3), round(differences[key].after, 3)]
             for name, key in keys.items()
-            if key in differences
+            if key in differences and not math.isnan(differences[key].change)
         }
         yield {
             "mechanism": study.name,
@@ -171,9 +172,7 @@ def _format_evidence(rows: Sequence[Row], note: str) -> str | None:
         for name, values in row["figures"].items():
             without, with_it = (format_value(main if name == "no fit" else name, v) for v in values)
             changes.append(f"{name.removeprefix('confidently ')} {without} → {with_it}")
-        suite, clip = row["clip"].split("/")
-        title = f"`{clip}`, last frame" if suite == "full_length" else f"`{clip}`"
-        lines.append(f"{title}: {', '.join(changes)}")
+        lines.append(f"`{row['clip'].partition('/')[2]}`: {', '.join(changes)}")
     return "<br>".join(filter(None, [*lines, note])) or None
 
 

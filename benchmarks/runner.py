@@ -5,7 +5,6 @@ which are None if undefined.
 """
 
 import argparse
-import json
 import os
 import shutil
 import sys
@@ -25,13 +24,13 @@ from omni.evaluation.datasets import Clip, load_clips
 from omni.pipeline.loading import load
 from omni.pipeline.optimize import optimize, preprocess_video
 from omni.pipeline.run import Run
-from omni.runtime.files import make_folder, read_json, write_atomic
+from omni.runtime.files import make_folder
 from omni.runtime.hashing import digest
 from omni.storage.store import Store
 from scripts.synthetic.clip import SyntheticClip, make_clip
 from scripts.synthetic.scenes import SCENES
 
-__all__ = ["GeneratedClip", "Row", "fit_clip", "load_or_score", "preprocess_clip", "run_benchmark"]
+__all__ = ["GeneratedClip", "Row", "fit_clip", "run_benchmark"]
 
 Row = dict[str, Any]
 
@@ -132,15 +131,6 @@ def _generate_clip(scene: str, options: argparse.Namespace) -> Clip:
         rendered.save_clip(path)
     (clip,) = load_clips([path], options.runs)
     return GeneratedClip(**asdict(clip) | {"name": scene}, scene=rendered)
-
-
-def load_or_score(path: Path, score: Callable[[], Any]) -> Any:
-    """Read the scores in a JSON file; if there are none, compute and save them."""
-    if not (scores := read_json(path)):
-        scores = score()
-        make_folder(path.parent)
-        write_atomic(path, json.dumps(scores).encode())
-    return scores
 
 
 def preprocess_clip(clip: Clip, cache: Path, config: Config) -> Path:

@@ -10,38 +10,31 @@ a gate fails, and 2 if the comparison could not be made. See docs/benchmark.md.
 """
 
 import argparse
-import logging
-import sys
-from collections.abc import Callable, Iterator, Sequence
-from pathlib import Path
-from typing import get_args
+from collections.abc import Iterator, Sequence
 
 from benchmarks.accuracy import documents
-from benchmarks.accuracy.cache import SOURCE_FOLDERS, Reuse, read_hashes
+from benchmarks.accuracy.cache import SOURCE_FOLDERS, read_hashes
+from benchmarks.accuracy.command import make_parser, make_workspace, require_networks, run_command
 from benchmarks.accuracy.comparison import (
     Comparison,
+    Figures,
     compare_cpu_times,
     compare_figures,
     score_jobs,
 )
 from benchmarks.accuracy.report import METHOD_NAMES, format_comparison, format_value
-from benchmarks.accuracy.suites import SUITES, Suite, select_suites
+from benchmarks.accuracy.suites import SUITES, Gate, Suite, select_suites
 from benchmarks.accuracy.variants import (
     PRESET,
     Checkout,
     Job,
     Variant,
-    Workspace,
     run_git,
     track_suites,
 )
-from benchmarks.record import REPO, code_revision
+from benchmarks.record import code_revision
 from omni.config import load_config
 from omni.errors import OmniError
-from omni.preprocess.pretrained.weights import find_weights
-from omni.runtime.signals import interruptible
-
-NETWORKS = "dinov2", "sam2"
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -68,13 +61,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         comparisons.append(comparison)
         print(format_comparison(comparison, options.all))
         failures += describe_failed_gates(comparison)
-        for gate in suite.gates if options.faults else ():
-            faulty = Comparison(suite, compare_figures(figures, score_jobs(new, gate.fault)))
-            figure = faulty.differences[faulty.locate(gate.measure, gate.method)]
-            name = f"{gate.measure} of {METHOD_NAMES[gate.method]} tracks ({suite.name})"
-            print(f"With a {gate.fault}, {name} is {format_value(gate.measure, figure.after)}")
-            if not faulty.fails(gate):
-                failures.append(f"{name} passes despite a {gate.fault}")
+        if options.faults:
+            failures += try_faults(suite, figures, new)
 
     for line in describe_reuse(jobs, before):
         print(line)
@@ -115,30 +103,6 @@ def parse_arguments(arguments: Sequence[str] | None) -> argparse.Namespace:
     return options
 
 
-def make_parser(program: str, description: str) -> argparse.ArgumentParser:
-    """Return a parser with the options of `make_workspace`."""
-    formatter = argparse.RawDescriptionHelpFormatter
-    parser = argparse.ArgumentParser(program, description=description, formatter_class=formatter)
-    add = parser.add_argument
-    add("--data", type=Path, help="folder of the datasets, which adds the long form")
-    add("--work", type=Path, default=REPO / "runs" / "accuracy", help="folder of the cached runs")
-    add("--reuse", choices=get_args(Reuse), default="none", help="last stage that is unchanged")
-    parser.set_defaults(from_previous=False)
-    return parser
-
-
-def make_workspace(options: argparse.Namespace) -> Workspace:
-    """Return the folders and the cache policy that the options ask for."""
-    work, data = (path.expanduser().absolute() for path in (options.work, options.data or Path()))
-    return Workspace(work, data, options.reuse, reuses_base=not options.from_previous)
-
-
-def require_networks() -> None:
-    """Raise `OmniError` without the pretrained weights, which the preset would do without."""
-    for network in NETWORKS:
-        find_weights(network)
-
-
 def choose_suites(options: argparse.Namespace) -> list[Suite]:
     """Return the named suites, or else the short form, and the long form if there are datasets."""
     forms = ("short", "long") if options.data else ("short",)
@@ -177,8 +141,26 @@ def select_jobs(jobs: Sequence[Job], suite: Suite, variant: Variant | None) -> l
 def describe_failed_gates(comparison: Comparison) -> Iterator[str]:
     """Yield a message for each gate of a suite that fails."""
     for gate in filter(comparison.fails, comparison.suite.gates):
-        name = f"{gate.measure} of {METHOD_NAMES[gate.method]} tracks ({comparison.suite.name})"
+        name = name_gate(comparison.suite, gate)
         yield f"{name} has lost more than its tolerance, or one of its values is missing"
+
+
+def try_faults(suite: Suite, before: Figures, jobs: Sequence[Job]) -> Iterator[str]:
+    """Print each gated figure with its fault in the jobs' tracks; yield a message if it passes."""
+    faults = dict.fromkeys(gate.fault for gate in suite.gates)
+    differences = {fault: compare_figures(before, score_jobs(jobs, fault)) for fault in faults}
+    for gate in suite.gates:
+        comparison = Comparison(suite, differences[gate.fault])
+        figure = comparison.differences[comparison.locate(gate.measure, gate.method)]
+        name = name_gate(suite, gate)
+        print(f"With a {gate.fault}, {name} is {format_value(gate.measure, figure.after)}")
+        if not comparison.fails(gate):
+            yield f"{name} passes despite a {gate.fault}"
+
+
+def name_gate(suite: Suite, gate: Gate) -> str:
+    """Name a gated figure in a message."""
+    return f"{gate.measure} of {METHOD_NAMES[gate.method]} tracks ({suite.name})"
 
 
 def describe_reuse(jobs: Sequence[Job], before: Variant | None) -> Iterator[str]:
@@ -192,21 +174,6 @@ def describe_reuse(jobs: Sequence[Job], before: Variant | None) -> Iterator[str]
                 suites.setdefault((stage, origin), {})[job.suite.name] = None
     for (stage, origin), names in suites.items():
         yield f"Reused the stage {stage} of {origin}: {', '.join(names)}"
-
-
-def run_command(name: str, command: Callable[[], int]) -> None:
-    """Exit with the code that a command returns, or with one line if it cannot finish."""
-    logging.basicConfig(format="%(message)s")
-    logging.getLogger("omni").setLevel(logging.INFO)
-    try:
-        with interruptible():
-            sys.exit(command())
-    except OmniError as error:
-        print(f"{name}: {error}", file=sys.stderr)
-        sys.exit(2)
-    except KeyboardInterrupt:
-        print(f"{name}: stopped; run the same command again to continue", file=sys.stderr)
-        sys.exit(130)
 
 
 if __name__ == "__main__":

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from benchmarks.accuracy.measures import ERRORS, FAULTS, LENGTHS, Prediction, Ratio, pool
+from benchmarks.accuracy.measures import ERRORS, FAULTS, LENGTHS, Prediction, Ratio, Scores, pool
 from benchmarks.accuracy.suites import Gate, Suite
 from benchmarks.accuracy.variants import Job
 from omni.io.tracks.api import Tracks
@@ -98,19 +98,22 @@ def score_jobs(jobs: Iterable[Job], fault: str | None = None) -> Figures:
                 tracks = FAULTS[fault](tracks)
             scores = suite.score(Prediction(tracks, job.clip, job.dataset, row["mode"]))
             for measure in suite.measures:
-                parts = {part: own[measure] for part, own in scores.items() if measure in own}
-                parts = {part: ratio for part, ratio in parts.items() if np.all(ratio.denominator)}
-                if not suite.pools_positions:
-                    parts = {part: Ratio(ratio.value) for part, ratio in parts.items()}
-                elif measure not in LENGTHS:  # a clip without such positions has no weight
-                    parts = {part: own[measure] for part, own in scores.items()}
-                if not parts:
-                    continue
                 key = Key("", row["mode"], row["method"], measure)
-                figures[key][job.clip.name] = pool(list(parts.values()))
-                for part, ratio in parts.items() if suite.lists_parts else ():
-                    figures[key._replace(part=part)][job.clip.name] = ratio
+                parts = _weigh_parts(scores, measure, suite.pools_positions)
+                if parts:
+                    figures[key][job.clip.name] = pool(list(parts.values()))
+                if suite.lists_parts:
+                    for part, ratio in parts.items():
+                        figures[key._replace(part=part)][job.clip.name] = ratio
     return dict(figures)
+
+
+def _weigh_parts(scores: Scores, measure: str, pools_positions: bool) -> dict[str, Ratio]:
+    """Return the parts that have a measure, weighted by their positions or else equally."""
+    parts = {part: own[measure] for part, own in scores.items() if measure in own}
+    if pools_positions:
+        return parts
+    return {part: Ratio(ratio.value) for part, ratio in parts.items() if np.all(ratio.denominator)}
 
 
 def compare_figures(before: Figures, after: Figures) -> dict[Key, Difference]:
@@ -126,14 +129,14 @@ def _compare(measure: str, before: Mapping[str, Ratio], after: Mapping[str, Rati
         return evaluate(after, clips) - evaluate(before, clips)
 
     paired = [clip for clip in after if clip in before]
-    if len(paired) < 2:
+    changes = {clip: measure_change([clip]) for clip in paired}
+    changes = {clip: change for clip, change in changes.items() if not math.isnan(change)}
+    if len(changes) < 2:
         return Difference(evaluate(before, paired or before), evaluate(after, paired or after))
 
     samples = np.random.default_rng(0).choice(paired, (NUM_RESAMPLES, len(paired))).tolist()
     low, high = np.nanpercentile(list(map(measure_change, samples)), INTERVAL_PERCENTILES)
-    changes = {clip: measure_change([clip]) for clip in paired}
-    defined = [clip for clip in paired if not math.isnan(changes[clip])]
-    worst = (max if measure in ERRORS else min)(defined, key=changes.__getitem__)
+    worst = (max if measure in ERRORS else min)(changes, key=changes.__getitem__)
     values = evaluate(before, paired), evaluate(after, paired)
     return Difference(*values, interval=(float(low), float(high)), worst=(worst, changes[worst]))
 

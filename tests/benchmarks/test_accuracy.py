@@ -148,7 +148,7 @@ def test_the_long_form_is_compared_with_the_parent_of_the_change(tmp_path, monke
     ],
 )
 def test_invalid_options_are_refused_before_any_work(tmp_path, monkeypatch, arguments, fact):
-    monkeypatch.setattr(command, "NETWORKS", ())
+    monkeypatch.setattr("benchmarks.accuracy.command.NETWORKS", ())
     with pytest.raises(OmniError, match=fact):
         command.main([*arguments.split(), "--work", str(tmp_path)])
     assert not list(tmp_path.iterdir())

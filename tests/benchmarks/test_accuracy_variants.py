@@ -200,7 +200,7 @@ def test_the_command_fails_for_a_loss_and_records_one_only_on_request(
 ):
     monkeypatch.setattr(documents, "RECORD", tmp_path / "accuracy.json")
     monkeypatch.setattr(documents, "DOCUMENTS", ())
-    monkeypatch.setattr(command, "NETWORKS", ())
+    monkeypatch.setattr("benchmarks.accuracy.command.NETWORKS", ())
 
     def check(*options, tolerance=2):
         suite = replace(UNFITTED, gates=[Gate("AJ", tolerance, "mft", "shift by 32 px")])

@@ -94,9 +94,10 @@ def test_one_track_corrects_its_query_until_it_is_dropped(video, run, save):
     assert ball_error(run.unrefined()).max() > 20
 
 
-def test_imported_tracks_can_be_switched_off_without_losing_them(run, save):
-    import_into(run, save(TRACKS[:1], VISIBLE[:1]))
-    ignoring = omni.fit(run, overrides=["tracking.imported_tracks=false"])
+def test_imported_tracks_can_be_switched_off_without_losing_them(video, run, save):
+    settings = [*SETTINGS, "tracking.imported_tracks=false"]
+    matches = save(TRACKS[:1], VISIBLE[:1])
+    ignoring = omni.track(video, run, config="draft", overrides=settings, matches=matches)
     assert ball_error(ignoring.unrefined()).max() > 20
     assert run.paths.matches.exists()
 
