@@ -11,6 +11,7 @@ flow:
   cycle_threshold: 3.0
   appearance_threshold: 0.5
   chain: true
+  fill_flat_regions: false
   zero_static_background: false
 descriptors: {provider: dinov2}
 sampling: {tracker: chains, flow_rays: 128}

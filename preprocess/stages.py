@@ -25,6 +25,7 @@ from omni.preprocess.consistency.sigma import estimate_sigma_coefficients
 from omni.preprocess.descriptors import group_frames
 from omni.preprocess.flow.compute import FlowWriter
 from omni.preprocess.flow.dis import SearchFlow
+from omni.preprocess.flow.outlines import OutlineMotion
 from omni.preprocess.flow.pairs import levels_by_gap
 from omni.preprocess.flow.remote import RemoteFlow
 from omni.preprocess.flow.static_background import StaticBackground
@@ -230,6 +231,7 @@ def write_flow(job: Job) -> None:
         background = StaticBackground(
             video, shots, flow.zero_static_background, flow.detect_overlays
         )
+        outlines = OutlineMotion(video) if flow.fill_flat_regions else None
         writer = FlowWriter(stage, bar, pairs, job.size, keys, shots, background, not job.cluster)
         writer.write(writer.filling_levels, video, SearchFlow(worker_count(flow.workers)))
         with ExitStack() as stack:
@@ -241,7 +243,7 @@ def write_flow(job: Job) -> None:
                 remote = RemoteFlow(job.cluster, job.provider, job.config, job.flow_size)
                 stack.enter_context(remote.executor)
             larger = next(iter(originals), None)
-            writer.write(writer.key_levels, frames, job.provider, larger, remote)
+            writer.write(writer.key_levels, frames, job.provider, outlines, larger, remote)
         metadata = {"provider": job.provider.name, "size": job.size}
         skipped = [name for name in REPAIRS if not getattr(job.config.flow, name)]
         stage.meta.update(pairs=pairs.tolist(), skipped_repairs=skipped, **metadata)

@@ -208,7 +208,7 @@ def _shift(tracks: Tracks, distance_px: float) -> Tracks:
 
 
 FAULTS: dict[str, Callable[[Tracks], Tracks]] = {
-    "shift by 1 px": lambda tracks: _shift(tracks, 1),
+    "shift by 4 px": lambda tracks: _shift(tracks, 4),
     "shift by 32 px": lambda tracks: _shift(tracks, 32),
     "doubled sigma": lambda tracks: replace(tracks, sigma=2 * tracks.sigma),
 }

@@ -36,7 +36,7 @@ class Gate:
     measure: str
     tolerance: float
     method: str = "optimize"
-    fault: str = "shift by 1 px"
+    fault: str = "shift by 4 px"
 
 
 @dataclass(frozen=True)
@@ -157,7 +157,7 @@ SUITES = (
         "cases",
         "Special cases",
         [_make_case(name, num_frames) for name, num_frames in _CASE_FRAMES.items()],
-        [Gate("confidently wrong", 3, fault=_JUMP)],
+        [Gate("AJ", 3)],
         own_measures=("AJ", "median px"),
         methods=("optimize", "track"),
         settings=_NO_NETWORKS,
@@ -226,7 +226,7 @@ SUITES = (
         "animals",
         "Animal joints",
         [StoredClip(name, "real") for name in ("camel", "dog", "horsejump-high")],
-        [Gate("within", 3, "track", _JUMP)],  # which legs a fit confuses depends on its seed
+        [Gate("within", 3, fault=_JUMP), Gate("within", 3, "track", _JUMP)],
         score=score_keypoints,
         own_measures=(*_KEYPOINT_MEASURES, "delta_3px"),
         methods=(*_WITH_UNFITTED, "mft"),

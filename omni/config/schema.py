@@ -114,6 +114,9 @@ class FlowConfig:
     chain: StrictBool = False
     """Supervise the fit with chained adjacent flow where direct flow is unreliable. Requires
     flow.pairs=exhaustive."""
+    fill_flat_regions: Annotated[StrictBool, Switch("Flat regions")] = True
+    """Move enclosed regions of one color with their outlines. Switch it off if such an outline is
+    that of a shadow, a light or a window."""
     zero_static_background: Annotated[StrictBool, Switch("Static background")] = True
     """Set the flow to zero on the unchanged background of a static camera, and run DIS only
     around what changes. Switch it off for very faint, slow motion."""

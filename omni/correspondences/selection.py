@@ -337,8 +337,8 @@ def _choose_paths(
     is_fixed = is_backed[:, _FIXED_PATH] & fixed_is_closer
     cost[:, _FIXED_PATH] *= np.where(is_fixed, RESTING_FACTOR, FIXED_FACTOR)
 
-    # On a plain surface, a position that stays behind keeps its color too. Only the chain has
-    # measured anything there, so it must win such a tie.
+    # Inside a flat region, a position that stays behind keeps its color too. The chain follows the
+    # region's outline, so it must win such a tie.
     cost += DISAGREEMENT_ERROR * ~agrees * (weight * strict).sum(1, keepdims=True)
     cost[:, _CHAIN_PATH] = np.minimum(cost[:, _CHAIN_PATH], NEUTRAL_ERROR)
     best = cost.argmin(1)

@@ -77,7 +77,7 @@ def _read_setting(config: Config | None, name: str) -> object:
     return {key: entry for key, entry in asdict(value).items() if key not in _NEUTRAL_SETTINGS}
 
 
-REPAIRS = "zero_static_background", "detect_overlays"
+REPAIRS = "fill_flat_regions", "zero_static_background", "detect_overlays"
 """Settings of the section `flow` that switch its automatic repairs."""
 
 _SELECTION = "resolution", "start", "stop", "stride", "frames", "region", "colorspace"
@@ -111,7 +111,7 @@ FLOW = Stage(
     (FRAMES,),
     tuple(f"flow.{name}" for name in ("pairs", "max_gap", *REPAIRS)),
     indirect=(*(f"flow.{name}" for name in _PROVIDER), *KEY_FRAMES.settings),
-    version=3,
+    version=2,
 )
 EVIDENCE = Stage("evidence", (FLOW, MASKS), ("flow.cycle_threshold", "flow.appearance_threshold"))
 CHAINED = Stage("chained", (EVIDENCE,), indirect=("flow.chain",))

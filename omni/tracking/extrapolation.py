@@ -5,10 +5,8 @@ All sources of such a track agree only because they share a guess, so sigma must
 - Outside the convex hull of a frame's texture, as on a green screen or in a clear sky, even the
   camera's motion is extrapolated. The error is a fraction of the whole displacement.
 - In a large plain area, flow follows shadows and whatever passes. The error is a fraction of the
-  displacement relative to the camera, unless the track follows an outline: that of a static
-  surface, a rigid object or a small one.
-- If edges enclose that area, as on a sheet of paper, flow also leaves its inside behind. The error
-  is then at least that fraction of the displacement relative to these edges.
+  displacement relative to the camera, unless the area has an outline of its own: that of an object,
+  a static surface or a flat region.
 
 Shapes: N queries, M times, E edges of a hull. Positions are in processing pixels.
 """
@@ -22,18 +20,15 @@ import torch
 from scipy.spatial import ConvexHull
 from torch import Tensor
 
-from omni.correspondences.interface import IMPORTED, RIGID, SILHOUETTE, SURFACE
+from omni.correspondences.interface import IMPORTED, SILHOUETTE, SURFACE
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.geometry.bilinear import sample_image
-from omni.geometry.coords import length, locate_pixels, pixel_centers, tolerance_scale
+from omni.geometry.coords import pixel_centers, tolerance_scale
 from omni.geometry.records import ArrayRecord
-from omni.preprocess.flow.texture import (
-    extract_texture,
-    find_matching_texture,
-    find_plain_pixels,
-    square_gradient,
-)
+from omni.preprocess.flat_regions import find_flat_regions, square_gradient
+from omni.preprocess.flow.texture import extract_texture, find_matching_texture, find_plain_pixels
 from omni.runtime.threads import locked_cache
+from omni.storage.store import UNKNOWN_LABEL
 from omni.tracking.interface import TrackEstimate
 from omni.tracking.visibility.rules import Origins
 
@@ -75,7 +70,7 @@ class Extrapolation(ArrayRecord):
 
     Attributes:
         hull_distance: (N,) distances outside the hull of the texture, in radii of the hull.
-        plainness: (N,) from 0 near texture, to 1 in a large plain area.
+        plainness: (N,) from 0 near texture or within an outline, to 1 in a large plain area.
     """
 
     hull_distance: Tensor
@@ -100,7 +95,6 @@ class TextureSupport:
         self._is_enabled = is_enabled
         self._find_edges = cache(lambda t: _find_edges(scene.store.frames[t], scene.overlay))
         self._get_plainness = locked_cache(partial(_measure_plainness, scene), NUM_CACHED_FRAMES)
-        self._get_areas = locked_cache(partial(_find_enclosed_areas, scene), NUM_CACHED_FRAMES)
 
     def measure(self, frames: np.ndarray, xy: Tensor) -> Extrapolation:
         """Rate queries (N, 2) in frames (N,), and return tensors on their device."""
@@ -145,15 +139,10 @@ class TextureSupport:
         # A large object can bias the camera's motion, so staying in place needs no support either.
         displacement = (tracks.xy - origins.xy[:, None]).norm(dim=-1)
         from_static = (tracks.xy - self._move_with_camera(origins, frames)).norm(dim=-1)
-        doubtful = torch.minimum(displacement, from_static)
-        rows = extrapolation.plainness > 0
-        if rows.any():
-            slip = self._measure_slip(origins.subset(rows), frames, tracks.xy[rows])
-            doubtful[rows] = doubtful[rows].maximum(slip)
-        unsupported = extrapolation.plainness[:, None] * doubtful
+        unsupported = extrapolation.plainness[:, None] * torch.minimum(displacement, from_static)
 
         is_supported = is_aligned & (tracks.sigma < MAX_MARK_SIGMA)
-        for source in IMPORTED, SURFACE, RIGID, SILHOUETTE:
+        for source in IMPORTED, SURFACE, SILHOUETTE:
             is_supported |= (tracks.source == source).any(-1)
         return tracks.raise_sigma(MAX_RELATIVE_ERROR * unsupported * ~is_supported)
 
@@ -166,48 +155,6 @@ class TextureSupport:
         for t in np.unique(starts).tolist():
             stabilized[starts == t] = camera.stabilize(xy[starts == t, None], t)
         return torch.from_numpy(camera.restore(stabilized, frames)).to(origins.xy)
-
-    def _measure_slip(self, origins: Origins, frames: np.ndarray, xy: Tensor) -> Tensor:
-        """Return how far (N, M) positions (N, M, 2) have moved within their enclosed areas."""
-        starts = origins.frame.cpu().numpy()
-        start_xy = origins.xy.cpu().numpy()
-        start_margins = np.empty((len(starts), 2, 2), np.float32)
-        for t in np.unique(starts).tolist():
-            start_margins[starts == t] = self._measure_margins(t, start_xy[starts == t])
-        if np.isnan(start_margins).all():
-            return torch.zeros_like(xy[..., 0])
-
-        positions = xy.cpu().numpy()
-        margins = [self._measure_margins(t, positions[:, k]) for k, t in enumerate(frames.tolist())]
-        change = np.nan_to_num(np.stack(margins, 1) - start_margins[:, None])
-        # An occluder moves only one side of an area, and rounding moves both by up to a pixel.
-        shared = np.maximum(change.min(2), -change.max(2)) - 1
-        return torch.from_numpy(length(shared.clip(0))).to(xy)
-
-    def _measure_margins(self, t: int, xy: np.ndarray) -> np.ndarray:
-        """Return the offsets (N, 2, 2) of points from both corners of their areas' boxes."""
-        labels, boxes = self._get_areas(t)
-        return xy[:, None] - boxes[labels[locate_pixels(xy, self._scene.store.size)]]
-
-
-def _find_enclosed_areas(scene: SceneAnalysis, t: int) -> tuple[np.ndarray, np.ndarray]:
-    """Return the labels (h, w) of the areas between a frame's edges, and their boxes (L, 2, 2).
-
-    The boxes are NaN for the edges themselves, and for the areas that the frame cuts off.
-    """
-    is_open = _find_open_pixels(scene.store.frames[t]).view(np.uint8)
-    _, labels, stats, _ = cv2.connectedComponentsWithStats(is_open, connectivity=4)
-    corner, extent = stats[:, :2], stats[:, 2:4]
-    boxes = np.stack([corner, corner + extent], 1).astype(np.float32)
-    boxes[np.r_[0, labels[0], labels[-1], labels[:, 0], labels[:, -1]]] = np.nan
-    return labels, boxes
-
-
-def _find_open_pixels(frame: np.ndarray) -> np.ndarray:
-    """Return a mask (h, w) of the pixels that are not on an edge."""
-    neighborhood = np.ones((3, 3), np.uint8)
-    contrast = cv2.morphologyEx(cv2.blur(frame, (3, 3)), cv2.MORPH_GRADIENT, neighborhood)
-    return contrast.max(-1) < EDGE_GRAY_LEVELS
 
 
 def _measure_plainness(scene: SceneAnalysis, t: int) -> np.ndarray:
@@ -227,7 +174,16 @@ def _measure_plainness(scene: SceneAnalysis, t: int) -> np.ndarray:
     side = round(PLAIN_WINDOW_PX * max(1, tolerance_scale(store.size)))
     fraction = cv2.blur(plain.astype(np.float32), (side, side))
     plainness = np.interp(fraction, PLAIN_FRACTIONS, (0, 1)).astype(np.float32)
-    return _spread_to_edges(plainness, store.frames[t], side)
+    plainness = _spread_to_edges(plainness, store.frames[t], side)
+
+    if store.tracked_labels is not None:
+        plainness[~np.isin(store.tracked_labels[t], (0, UNKNOWN_LABEL))] = 0
+    follows_outlines = "fill_flat_regions" not in store.meta("flow").get("skipped_repairs", ())
+    if follows_outlines and plainness.any():
+        for region in find_flat_regions(store.frames[t]):
+            x, y = region.pixels.T
+            plainness[y, x] = 0
+    return plainness
 
 
 def _spread_to_edges(plainness: np.ndarray, frame: np.ndarray, distance: int) -> np.ndarray:
@@ -235,7 +191,8 @@ def _spread_to_edges(plainness: np.ndarray, frame: np.ndarray, distance: int) ->
     if not plainness.any():
         return plainness
     neighborhood = np.ones((3, 3), np.uint8)
-    is_open = _find_open_pixels(frame)
+    contrast = cv2.morphologyEx(cv2.blur(frame, (3, 3)), cv2.MORPH_GRADIENT, neighborhood)
+    is_open = contrast.max(-1) < EDGE_GRAY_LEVELS
     spread = plainness * is_open
     for _ in range(distance):
         spread = cv2.dilate(spread, neighborhood) * is_open

@@ -14,6 +14,7 @@ from omni.preprocess.flow import tensors
 from omni.preprocess.flow.dis import DisFlow
 from omni.preprocess.flow.exposure import match_exposure
 from omni.preprocess.flow.foreground import estimate_around_changes
+from omni.preprocess.flow.outlines import OutlineMotion
 from omni.preprocess.flow.pairs import (
     CACHED_FRAMES,
     composition_path,
@@ -87,6 +88,7 @@ class FlowWriter:
         levels: Sequence[Sequence[int]],
         frames: np.ndarray,
         provider: FlowProvider,
+        outlines: OutlineMotion | None = None,
         originals: np.ndarray | None = None,
         remote: RemoteFlow | None = None,
     ) -> None:
@@ -96,6 +98,7 @@ class FlowWriter:
             levels: One of these.
             frames: `(T, H, W, 3)` uint8 RGB frames at the resolution for flow estimation.
             provider: Flow method.
+            outlines: If given, regions of one color get the motion of their outlines.
             originals: The frames at a higher resolution, for the network of a `RaftFlow`.
             remote: Copies of the provider on a cluster, which are used instead of it.
         """
@@ -142,12 +145,18 @@ class FlowWriter:
             return work(group)
 
         def compute_group(group: Sequence[int]) -> None:
-            estimated = estimate(group, compose_initial(group))
-            for k, values in zip(group, estimated, strict=True):
+            initial = compose_initial(group)
+            estimated = estimate(group, initial)
+            for k, composed, values in zip(group, initial, estimated, strict=True):
                 source, target = pairs[k].tolist()
                 stored = self._background.zero_static_flow(
                     source, target, resize_flow(values, self._size)
                 )
+                if outlines is not None and outlines.has_regions(source):
+                    guess = stored
+                    if composed is not None:
+                        guess = resize_flow(download(composed[None])[0], self._size)
+                    stored = outlines.fill_flat_regions(source, target, stored, guess)
                 flow[k][:] = encode_flow(stored[:: flow.spacing[k], :: flow.spacing[k]])
             release_pages(video for video in (frames, originals) if video is not None)
 

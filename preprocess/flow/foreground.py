@@ -13,14 +13,10 @@ import cv2
 import numpy as np
 
 from omni.geometry.coords import length, locate_pixels, pixel_centers, tolerance_scale
+from omni.preprocess.flat_regions import square_gradient
 from omni.preprocess.flow.dis import estimate_small_motion
 from omni.preprocess.flow.provider import FlowProvider, ImagePair
-from omni.preprocess.flow.texture import (
-    extract_texture,
-    find_matching_texture,
-    find_plain_pixels,
-    square_gradient,
-)
+from omni.preprocess.flow.texture import extract_texture, find_matching_texture, find_plain_pixels
 
 __all__ = ["ForegroundFlow", "estimate_around_changes"]
 

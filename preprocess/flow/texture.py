@@ -19,7 +19,6 @@ __all__ = [
     "extract_texture",
     "find_matching_texture",
     "find_plain_pixels",
-    "square_gradient",
 ]
 
 MEDIAN_SIDE = 5
@@ -79,10 +78,3 @@ def correlate_moments(product: np.ndarray, energy: np.ndarray) -> np.ndarray:
 
 def _average(values: np.ndarray) -> np.ndarray:
     return cv2.blur(values, (WINDOW_SIDE, WINDOW_SIDE))
-
-
-def square_gradient(image: np.ndarray) -> np.ndarray:
-    """Return the squared length `(h, w, C)` of the gradient, per pixel, of a float32 image."""
-    dx = cv2.Sobel(image, -1, 1, 0, scale=1 / 8)
-    dy = cv2.Sobel(image, -1, 0, 1, scale=1 / 8)
-    return dx * dx + dy * dy

@@ -133,8 +133,8 @@ def test_an_annotated_video_is_queried_at_its_annotations(tmp_path, all_pairs, f
 
 def test_a_shift_is_stated_at_256_rows_and_spares_the_queries(tmp_path):
     tracks = make_tracks(write_truth(tmp_path, [[0, 1, 1]]), 0)
-    assert FAULTS["shift by 1 px"](tracks).tracks[0].tolist() == [
-        [102, 100],
+    assert FAULTS["shift by 4 px"](tracks).tracks[0].tolist() == [
+        [108, 100],
         [100, 100],
-        [102, 100],
+        [108, 100],
     ]

@@ -44,7 +44,7 @@ def analyze(tmp_path):
     ],
 )
 def test_no_repair_overrides_the_motion_of_a_faint_texture(analyze, frames, speed):
-    switches = "detect_overlays", "zero_static_background"
+    switches = "detect_overlays", "fill_flat_regions", "zero_static_background"
     on, off = analyze(frames)[1], analyze(frames, *(f"flow.{name}=false" for name in switches))[1]
     error, unrepaired = (length(flow[CENTER] - (speed, 0)).mean() for flow in (on, off))
     assert error < unrepaired + 0.02 < 0.7
@@ -64,3 +64,10 @@ def test_the_static_background_can_be_switched_off(analyze):
     assert analyze(frames, "flow.detect_overlays=false", "flow.zero_static_background=false")[1][
         plain
     ].any()
+
+
+def test_flat_regions_can_be_switched_off(analyze):
+    frames = GROUND / 2 * (1 - DISK) + 230 * DISK
+    filled, plain = analyze(frames)[1], analyze(frames, "flow.fill_flat_regions=false")[1]
+    assert (filled != plain).any()
+    assert filled[CENTER].mean(0) == pytest.approx((2, 0), abs=0.2)

@@ -13,6 +13,7 @@ STAGES = """
 FIRST_AFFECTED = {
     "data.remove_fixed_pattern": "frames",
     "flow.key_frame_motion": "key_frames",
+    "flow.fill_flat_regions": "flow",
     "flow.zero_static_background": "flow",
     "flow.detect_overlays": "flow",
     "objects.static_surfaces": "surfaces",

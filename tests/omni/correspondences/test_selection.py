@@ -79,7 +79,7 @@ def test_a_moving_point_keeps_its_chain_even_after_a_long_pause(select, pan_px, 
 
 
 @pytest.mark.parametrize("speed", [1, 0])
-def test_a_plain_object_follows_its_flow_although_all_paths_keep_their_color(select, speed):
+def test_a_flat_region_follows_its_flow_although_all_paths_keep_their_color(select, speed):
     shift = speed * TIMES[:8]
     tracks, motion = select(64, 0 * shift, 44 + shift, 0 * SPRITE + 10.5)
     assert ((tracks.source == OWN) == (speed > 0)).all() and measure_error(motion, shift) < 0.1

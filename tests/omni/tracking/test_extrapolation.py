@@ -8,7 +8,7 @@ from plain_table import render_table
 
 import omni
 from omni.correspondences.scene.analysis import SceneAnalysis
-from omni.geometry.coords import length, pixel_centers
+from omni.geometry.coords import pixel_centers
 from omni.tracking.extrapolation import TextureSupport
 from omni.tracking.interface import TrackEstimate
 from omni.tracking.visibility.rules import Origins
@@ -41,32 +41,6 @@ def test_a_plain_backdrop_is_right_or_unsure_and_its_object_is_sure(tmp_path, no
     assert (np.linalg.norm(moved[1:], axis=1) < 3 * sigma[1:]).all()
 
 
-@pytest.mark.parametrize(("speed", "has_masks"), [(3, False), (3, True), (0, False)])
-def test_a_bar_of_one_color_is_uncertain_only_if_it_slides(tmp_path, speed, has_masks):
-    """Flow sees only its ends. A small square crosses the resting one, and must not disturb it."""
-    masks = np.zeros((6, 96, 128), np.uint8)
-    for t, mask in enumerate(masks):
-        mask[36:60, 15 + speed * t : 95 + speed * t] = 1
-    frames = np.uint8(255 - 130 * masks)[..., None].repeat(3, -1)
-    for t, frame in enumerate(frames if not speed else ()):
-        frame[30:39, 40 + 4 * t : 49 + 4 * t] = 0
-    options = {"config": "draft", "overrides": ["data.resolution=0"], "previews": False}
-    run = omni.track(frames, tmp_path, masks=masks if has_masks else None, **options)
-    queries = np.float32([(0, y, x) for y in (48, 54) for x in range(25, 90, 10)])
-
-    def find_wrong(run):
-        tracks = run.tracks(queries)
-        error = length(tracks.tracks[:, -1] - queries[:, :0:-1] - (5 * speed, 0))
-        return tracks.visible[:, -1] & (error > np.maximum(2, 4 * tracks.sigma[:, -1]))
-
-    assert not find_wrong(run).any()
-    if speed:
-        config = omni.load_config(run.config, ["tracking.extrapolation=false"])
-        assert find_wrong(omni.Run(run.folder, config)).mean() > 0.5
-    else:
-        assert np.median(run.tracks(queries).sigma[:, -1]) < 0.5
-
-
 @pytest.mark.parametrize("contrast", [1, 0.3])
 def test_neither_texture_nor_a_plain_object_on_it_is_extrapolated(write_store, tmp_path, contrast):
     frames = contrast * pan(2)[..., None].repeat(3, -1)
@@ -82,7 +56,8 @@ def test_neither_texture_nor_a_plain_object_on_it_is_extrapolated(write_store, t
 def test_sigma_covers_motion_in_a_plain_area_but_neither_rest_nor_texture(write_store, tmp_path):
     frames = render_table().frames[:2]
     flows = dict.fromkeys([(0, 1), (1, 0)], np.zeros((*frames.shape[1:3], 2), np.float32))
-    support = TextureSupport(SceneAnalysis(write_store(tmp_path, frames, [*flows], flows)))
+    scene = SceneAnalysis(write_store(tmp_path, frames, [*flows], flows))
+    support = TextureSupport(scene)
     cases = [  # y, displacement, sigma, whether its patch is aligned, expected sigma
         (60.0, 8, 0.1, False, 4),
         (60, 0, 0.1, False, 0.1),  # at rest
@@ -99,3 +74,4 @@ def test_sigma_covers_motion_in_a_plain_area_but_neither_rest_nor_texture(write_
         Origins(torch.zeros(5), xy), extrapolation, np.array([1]), tracks, is_aligned[:, None]
     )
     assert raised.sigma[:, 0].tolist() == pytest.approx(expected.tolist(), abs=0.01)
+    assert not TextureSupport(scene, is_enabled=False).measure(np.zeros(5, int), xy).plainness.any()

@@ -186,11 +186,11 @@ def test_both_refinements_give_the_same_flow():
     assert np.median(difference[OBJECT]) < 0.05 and np.mean(difference > 1) < 0.005
 
 
-def test_a_plain_wall_rests_beside_a_moving_object(make_provider, tmp_path, monkeypatch):
+def test_a_flat_object_moves_and_a_plain_wall_rests(make_provider, tmp_path, monkeypatch):
     frames = np.tile(make_texture((64, 192)), (4, 1, 1, 1))
     frames[:, :, 110:] = 120
     for t, frame in enumerate(frames):
         frame[12:52, 10 + 5 * t : 60 + 5 * t] = 250, 20, 20
     store = preprocess(frames, make_provider(FixedNetwork(0, 2)), tmp_path, monkeypatch)
     flow = decode_flow(store.flow[store.pairs.tolist().index([0, 1])])
-    assert not flow[:, 130:].any()
+    assert np.abs(flow[20:44, 18:52] - (5, 0)).max() < 0.3 and not flow[:, 130:].any()
