@@ -31,7 +31,7 @@ RECORD = REPO / "benchmarks" / "results" / "mechanisms.json"
 DOCUMENT = REPO / "docs" / "design.md"
 
 FURTHER_MEASURES = "followed", "astray", "confidently wrong"
-"""What the table shows besides the main measure of a suite, as far as the suite has it."""
+"""Measures that the table shows after the main one, if the suite reports them."""
 
 _TABLE = re.compile(r"(<!-- mechanisms -->\n).*?(<!-- /mechanisms -->)", re.DOTALL)
 

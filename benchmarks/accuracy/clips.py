@@ -56,12 +56,19 @@ class Clip(ABC):
     def locate_inputs(self, data: Path) -> list[Path]:
         """Return the files and folders that it needs, given the folder of the datasets."""
 
+    @abstractmethod
     def prepare(self, data: Path, cache: Path) -> Path:
-        """Write the clip into `cache` unless it is up to date; return its path as a dataset.
+        """Return its path as a dataset, which may first be written into `cache`.
 
         Raises:
             OmniError: An input is unreadable.
         """
+
+
+class _CachedClip(Clip):
+    """A clip that is written into the cache, unless it is up to date there."""
+
+    def prepare(self, data: Path, cache: Path) -> Path:
         folder = cache / self.folder / self.name
         inputs = self.locate_inputs(data)
         files = [file for path in inputs for file in [path, *sorted(path.rglob("*"))]]
@@ -73,8 +80,9 @@ class Clip(ABC):
             write_atomic(folder / "key.json", json.dumps(key).encode())
         return folder
 
+    @abstractmethod
     def _write(self, inputs: list[Path], folder: Path) -> None:
-        raise NotImplementedError
+        """Write the frames and the ground truth into an empty folder."""
 
 
 def locate_truth(dataset: Path) -> Path:
@@ -96,7 +104,7 @@ class StoredClip(Clip):
 
 
 @dataclass(frozen=True, kw_only=True)
-class GeneratedClip(Clip):
+class GeneratedClip(_CachedClip):
     """A clip of the scene `name` from `scripts.synthetic`.
 
     Attributes:
@@ -153,7 +161,7 @@ def _find_corners(frame: np.ndarray, count: int) -> np.ndarray:
 
 
 @dataclass(frozen=True)
-class AnnotatedVideo(Clip):
+class AnnotatedVideo(_CachedClip):
     """Some frames of a `video.mp4`, with the positions of a few points in `truth.npz`.
 
     Attributes:
@@ -187,7 +195,7 @@ class AnnotatedVideo(Clip):
 
 
 @dataclass(frozen=True)
-class LabeledVideo(Clip):
+class LabeledVideo(_CachedClip):
     """Some `frames` of a video in the dataset `video`, whose label maps become `labels.npz`.
 
     The ground truth holds only queries, which are random pixels of the first frame. Nothing that
@@ -220,7 +228,7 @@ def _write_frames(folder: Path, video: VideoSource) -> None:
 
 
 @dataclass(frozen=True)
-class FullLengthClip(Clip):
+class FullLengthClip(_CachedClip):
     """A clip of the dataset `davis`, joined with its remaining JPEG frames.
 
     The folder of the latter also holds `last.npz`. Its arrays `last_xy` (N, 2), `last_visible` (N,)

@@ -1,4 +1,4 @@
-"""What the commands `benchmarks.accuracy` and `benchmarks.mechanisms` share."""
+"""The options and the error handling of `benchmarks.accuracy` and `benchmarks.mechanisms`."""
 
 import argparse
 import logging

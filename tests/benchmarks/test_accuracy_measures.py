@@ -61,7 +61,7 @@ def test_confidently_wrong_is_visible_and_beyond_both_tolerances(tmp_path):
 
 
 def test_the_ends_of_full_length_clips_are_pooled(tmp_path):
-    """Of three visible ends, one has no error, one is 3 px off, and one is reported occluded."""
+    """Of three points in the last frame, one is exact, one 3 px off, and one reported occluded."""
     ends = {"a": [(0, True), (3, True), (50, True)], "b": [(0, False)]}
     scores = []
     for name, points in ends.items():
