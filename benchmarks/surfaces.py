@@ -16,6 +16,7 @@ import numpy as np
 from record import REPO, format_markdown, write_record
 
 import omni
+from benchmarks.accuracy.measures import REFERENCE_ROWS, find_confidently_wrong
 from omni.evaluation.metrics import evaluate
 from omni.evaluation.truth import Truth, load_truth
 from omni.geometry.coords import inside
@@ -54,8 +55,6 @@ NUM_QUERIES = 1024
 """Number of random pixels that are queried anywhere in the frame."""
 QUERIES_PER_LABEL = 96
 """Most pixels that are also queried on each label, so that cups and tails have enough."""
-REFERENCE_ROWS = 256
-"""Frame height at which the errors on a table are measured."""
 
 
 def main() -> None:
@@ -171,7 +170,7 @@ def _score_table(found: omni.Tracks, truth: Truth, scored: np.ndarray) -> Scores
     scale = REFERENCE_ROWS / height
     error = scale * np.linalg.norm(found.tracks - truth.tracks, axis=-1)
     is_right = found.visible & (error < 1)
-    is_wrong = found.visible & (error > 2) & (error > 4 * scale * found.sigma)
+    is_wrong = find_confidently_wrong(found.visible, error, scale * found.sigma)
 
     shown = scored & truth.visible
     covered = scored & ~truth.visible & inside(truth.tracks, truth.size)

@@ -161,9 +161,10 @@ def select_tracks(
     if not may_be_static:
         return _rate_paths(scene, queries, chains, chain, source)
 
-    xy = chain.copy()
     if settings.static_scene:
         xy, source = _prefer_static_paths(scene, queries, settings, chains, chain)
+    else:
+        xy = chain.copy()
 
     rows, surface = _find_surface_paths(scene, queries, chain, strict)
     if not len(rows):
