@@ -66,6 +66,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
     for line in describe_reuse(jobs, before):
         print(line)
+    for suite in (suite for suite in suites if not suite.gates):
+        print(f"Not gated: {suite.name}, because its tolerances apply only to all of its clips")
     for failure in failures:
         print(f"FAILED: {failure}")
     print(f"{sum(len(suite.gates) for suite in suites)} gates, {len(failures)} failures")
@@ -100,6 +102,8 @@ def parse_arguments(arguments: Sequence[str] | None) -> argparse.Namespace:
         parser.error("--from-previous needs --reuse")
     if options.record and (options.set or any("/" in name for name in options.suites or ())):
         parser.error("only whole suites can be recorded, and only without --set")
+    if options.faults and any("/" in name for name in options.suites or ()):
+        parser.error("--faults needs whole suites, because only these have gates")
     return options
 
 

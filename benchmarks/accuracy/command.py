@@ -12,6 +12,7 @@ from benchmarks.accuracy.variants import Workspace
 from benchmarks.record import REPO
 from omni.errors import OmniError
 from omni.preprocess.pretrained.weights import find_weights
+from omni.runtime.files import make_folder
 from omni.runtime.signals import interruptible
 
 __all__ = ["make_parser", "make_workspace", "require_networks", "run_command"]
@@ -32,8 +33,16 @@ def make_parser(program: str, description: str) -> argparse.ArgumentParser:
 
 
 def make_workspace(options: argparse.Namespace) -> Workspace:
-    """Return the folders and the cache policy that the options ask for."""
+    """Return the folders and the cache policy that the options ask for.
+
+    Raises:
+        OmniError: The folder of the runs is not writable.
+    """
     work, data = (path.expanduser().absolute() for path in (options.work, options.data or Path()))
+    try:
+        make_folder(work)
+    except OmniError:
+        raise OmniError(f"cannot write into {work}: choose another folder with --work") from None
     return Workspace(work, data, options.reuse, reuses_base=not options.from_previous)
 
 

@@ -45,7 +45,7 @@ def format_comparison(comparison: Comparison, details_all: bool = False) -> str:
 def _list_overview(comparison: Comparison) -> Iterator[list[str]]:
     """Yield a line per part, mode and method, with a column per measure."""
     measures = comparison.suite.measures
-    yield ["", *measures]
+    yield ["after (change)", *measures]
     keys = sorted(comparison.differences, key=lambda key: _rank(comparison, key))
     for row in dict.fromkeys(key._replace(measure="") for key in keys):
         figures = (comparison.differences.get(row._replace(measure=name)) for name in measures)
@@ -73,7 +73,7 @@ def _list_details(comparison: Comparison, details_all: bool) -> Iterator[list[st
         line += [format_value(measure, value) for value in (figure.before, figure.after)]
         line.append(format_value(measure, figure.change, "+"))
         line.append(" to ".join(format_value(measure, end, "+") for end in figure.interval or ()))
-        if figure.worst:
+        if figure.worst and figure.worst[1]:
             clip, change = figure.worst
             line.append(f"{clip} {format_value(measure, change, '+')}")
         else:

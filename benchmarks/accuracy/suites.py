@@ -310,6 +310,7 @@ def select_suites(names: Sequence[str]) -> list[Suite]:
     for name, pattern in patterns.items():
         if not any(fnmatchcase(path, pattern) for path in paths):
             siblings = [path for path in paths if path.startswith(pattern.split("/")[0] + "/")]
+            siblings += [path for path in paths if path.endswith(f"/{name}")]
             choices = ", ".join(siblings or [suite.name for suite in SUITES])
             raise OmniError(f"there is no suite or clip {name!r}: choose from {choices}")
 
