@@ -14,13 +14,8 @@ import numpy as np
 from scipy.ndimage import gaussian_filter1d
 
 from omni.correspondences.flow.graph import FlowGraph
-from omni.correspondences.interface import (
-    AGREEMENT_RADIUS_PX,
-    CUTOUT,
-    SURFACE,
-    FrameQueries,
-    Selection,
-)
+from omni.correspondences.interface import AGREEMENT_RADIUS_PX, FrameQueries, Selection
+from omni.correspondences.sources import CUTOUT, Trait, has_trait
 from omni.geometry.coords import REFERENCE_SIDE_PX, inside, length
 from omni.geometry.cutout import Cutout
 from omni.geometry.gaps import bridge_gaps
@@ -132,7 +127,7 @@ class CutoutStep:
         for tracker, rows in assign_objects(self.objects, queries.frames, queries.xy):
             combined = tracker.combine(queries.subset(rows), tracks.subset(rows))
             # The margin of a cutout may show a static surface, which never moves with the object.
-            tracks.update(rows, tracks.source[rows] != SURFACE, combined)
+            tracks.update(rows, ~has_trait(tracks.source[rows], Trait.STATIONARY), combined)
 
 
 def assign_objects(

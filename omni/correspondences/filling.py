@@ -21,9 +21,10 @@ import numpy as np
 from omni.correspondences.flow.graph import FlowGraph
 from omni.correspondences.imported.step import ImportedStep
 from omni.correspondences.imported.verification import align_frames
-from omni.correspondences.interface import MIN_SIGMA_PX, RIGID, SURFACE, FrameQueries, Selection
+from omni.correspondences.interface import MIN_SIGMA_PX, FrameQueries, Selection
 from omni.correspondences.long_tracks import MAX_TRACKED_CONFIDENCE, MAX_VALUE_PX, LongTracks
 from omni.correspondences.scene.analysis import SceneAnalysis
+from omni.correspondences.sources import Trait, has_trait
 from omni.geometry.coords import inside, length, locate_pixels, tolerance_scale
 from omni.io.tracks.api import Tracks
 from omni.storage.store import Store
@@ -145,7 +146,7 @@ def _fill_interval(tracks: LongTracks, frames: range, scene: SceneAnalysis) -> N
     # Average the three paths. The steady one gets the weight that the chains leave.
     paths = np.array([forward.xy, backward.xy])
     weights = np.array([forward.weight, backward.weight])
-    weights *= tracks.source.numpy() != SURFACE
+    weights *= ~has_trait(tracks.source.numpy(), Trait.STATIONARY)
     weights /= STEADY_WEIGHT + weights.sum(0)
     mean = steady + (weights[..., None] * (paths - steady)).sum(0)
     squared_offsets = length(paths - mean) ** 2
@@ -195,12 +196,13 @@ def _measure_visibility(
     tolerance = np.hypot(COLOR_TOLERANCE, change)[:, None]
     visibility = 1 / (1 + (error / tolerance) ** 6)
 
-    # A mask vouches for these sources in any light, as it does in the key frames.
-    source = tracks.source.numpy()
+    # A mask vouches for an assumed position in any light, as it does in the key frames.
+    is_shown = has_trait(tracks.source.numpy(), Trait.ASSUMED)
+    is_stationary = has_trait(tracks.source.numpy(), Trait.STATIONARY)
     for column, t in enumerate(frames):
         on_surface = store.read_static_surfaces(t)[locate_pixels(xy[:, column], store.size)] > 0
-        visibility[on_surface & (source[:, column] == SURFACE), column] = 1
-    return np.where(source == RIGID, 1, visibility)
+        is_shown[:, column] &= on_surface | ~is_stationary[:, column]
+    return np.where(is_shown, 1, visibility)
 
 
 def _chain_flow(

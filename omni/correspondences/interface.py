@@ -8,83 +8,20 @@ from typing import Protocol, Self
 
 import numpy as np
 
+from omni.correspondences.sources import CAMERA
 from omni.geometry.coords import REFERENCE_SIDE_PX, Array
 from omni.geometry.records import ArrayRecord
 
 __all__ = [
     "AGREEMENT_RADIUS_PX",
-    "BRIDGING_SOURCES",
-    "CAMERA",
     "CONFIDENCE_RADIUS_PX",
-    "CUTOUT",
-    "FIELD",
-    "IMPORTED",
-    "LONG_TRACKS",
     "MIN_SIGMA_PX",
-    "OWN",
-    "REDETECTED",
-    "RIGID",
-    "SILHOUETTE",
-    "STATIC",
-    "SURFACE",
-    "TRACK_SOURCES",
     "UNKNOWN_SIGMA_PX",
     "FrameQueries",
     "Selection",
     "Step",
     "estimate_inlier_probability",
 ]
-
-TRACK_SOURCES = (
-    "flow chain",
-    "camera motion",
-    "static",
-    "re-detected",
-    "object cutout",
-    "imported tracks",
-    "static surface",
-    "rigid object",
-    "long tracks",
-    "field",
-    "silhouette",
-)
-"""Names of the values of `Selection.source`. Runs store the indices, so the order is fixed."""
-
-OWN = TRACK_SOURCES.index("flow chain")
-"""Source: the point's own flow chain."""
-
-CAMERA = TRACK_SOURCES.index("camera motion")
-"""Source: the reprojection of the static scene."""
-
-STATIC = TRACK_SOURCES.index("static")
-"""Source: a fixed position in the image, as for logos or lens dirt."""
-
-REDETECTED = TRACK_SOURCES.index("re-detected")
-"""Source: a tracklet that was linked to the track after a long occlusion."""
-
-CUTOUT = TRACK_SOURCES.index("object cutout")
-"""Source: the flow in the cutout of the point's object."""
-
-IMPORTED = TRACK_SOURCES.index("imported tracks")
-"""Source: the tracks of another tracker."""
-
-SURFACE = TRACK_SOURCES.index("static surface")
-"""Source: the path of a plain, static surface, on which colors show only the light."""
-
-RIGID = TRACK_SOURCES.index("rigid object")
-"""Source: the motion of a rigid object, fitted to its masks and to its confident tracks."""
-
-LONG_TRACKS = TRACK_SOURCES.index("long tracks")
-"""Source of a query's track: the long tracks around it."""
-
-FIELD = TRACK_SOURCES.index("field")
-"""Source of a query's track: the fitted field."""
-
-SILHOUETTE = TRACK_SOURCES.index("silhouette")
-"""Source of a query's track: the silhouette of a small object."""
-
-BRIDGING_SOURCES = CUTOUT, IMPORTED, REDETECTED, RIGID
-"""Sources that can cross the frames in which whole-frame flow fails."""
 
 AGREEMENT_RADIUS_PX = 3.0
 """Distance within which two positions are the same hypothesis, at a 256 px short side."""
@@ -130,7 +67,7 @@ class Selection(ArrayRecord):
         confidence: (N, T) probability that the point is visible and the position within 6 px.
         visibility: (N, T) probability that the point is visible.
         sigma: (N, T) standard deviation per axis before smoothing, processing pixels.
-        source: (N, T) uint8 indices into `TRACK_SOURCES`.
+        source: (N, T) uint8 indices into `SOURCES`.
     """
 
     xy: np.ndarray

@@ -11,7 +11,8 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from omni.correspondences.interface import TRACK_SOURCES, UNKNOWN_SIGMA_PX
+from omni.correspondences.interface import UNKNOWN_SIGMA_PX
+from omni.correspondences.sources import SOURCES
 from omni.geometry.coords import inside, tolerance_scale
 from omni.geometry.gaps import find_known_neighbors
 from omni.geometry.records import ArrayRecord
@@ -37,7 +38,7 @@ class LongTracks(ArrayRecord):
         sigma: (M, T) standard deviations in pixels, which accumulate from the seed.
         confidence: (M, T) probability that the point is visible and its position is right. It is
             1 only in the frame of its seed.
-        source: (M, T) uint8 origin of each position, as an index into `TRACK_SOURCES`.
+        source: (M, T) uint8 origin of each position, as an index into `SOURCES`.
         link_variance: (M, T) running total of the variances of a track's re-detections. Its
             difference between two frames is the variance that they add to the displacement.
         ids: (M,) int64 numbers, which identify a track throughout the video.
@@ -111,7 +112,7 @@ class LongTracks(ArrayRecord):
             and (self.xy.abs() < MAX_VALUE_PX).all()
             and ((self.sigma > 0) & (self.sigma < MAX_VALUE_PX)).all()
             and ((self.confidence >= 0) & (self.confidence <= 1)).all()
-            and (self.source < len(TRACK_SOURCES)).all()
+            and (self.source < len(SOURCES)).all()
             and self.link_variance.isfinite().all()
         )
 

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 import numpy as np
 
 from omni.correspondences.interface import FrameQueries, Selection
+from omni.correspondences.verdict import judge_selection
 from omni.geometry.coords import locate_pixels, tolerance_scale
 from omni.storage.store import UNKNOWN_LABEL
 
@@ -31,9 +32,7 @@ class MembershipStep:
     def refine(self, queries: FrameQueries, tracks: Selection) -> None:
         """Set the confidence and the visibility of these positions to 0, in place."""
         frames = np.arange(len(self.labels))
-        is_hidden = find_on_other_object(self.labels, queries, frames, tracks.xy)
-        tracks.confidence[is_hidden] = 0
-        tracks.visibility[is_hidden] = 0
+        judge_selection(tracks, find_on_other_object(self.labels, queries, frames, tracks.xy))
 
 
 def look_up_objects(labels: np.ndarray, frames: np.ndarray, xy: np.ndarray) -> np.ndarray:

@@ -27,10 +27,11 @@ from scipy.ndimage import minimum_filter1d
 from scipy.spatial import cKDTree
 
 from omni.correspondences.flow.graph import FlowGraph
-from omni.correspondences.interface import REDETECTED, SURFACE, FrameQueries, Selection
+from omni.correspondences.interface import FrameQueries, Selection
 from omni.correspondences.long_tracks import LongTracks
 from omni.correspondences.matching import FeatureMatcher, sample_templates, search_templates
 from omni.correspondences.membership import find_on_other_object
+from omni.correspondences.sources import REDETECTED, Trait, has_trait
 from omni.geometry.coords import inside, length, tolerance_scale
 from omni.geometry.gaps import count_frames_to_known
 from omni.geometry.records import ArrayRecord
@@ -245,7 +246,7 @@ class Redetector:
         elapsed = self._frames - entry.frames[:, None]
         seen = (tracks.confidence > 0.5) | (elapsed == 0)
         due = self._schedule_probes(seen, elapsed)
-        due &= tracks.source[:, self._probes] != SURFACE  # such a point is covered, never lost
+        due &= ~has_trait(tracks.source[:, self._probes], Trait.STATIONARY)
         for step in (1, -1):
             # A link takes at least two matches, and thus two probes.
             searched = due & (step * elapsed[:, self._probes] > 0)

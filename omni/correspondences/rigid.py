@@ -18,9 +18,10 @@ from functools import partial
 import cv2
 import numpy as np
 
-from omni.correspondences.interface import RIGID, FrameQueries, Selection
+from omni.correspondences.interface import FrameQueries, Selection
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.correspondences.scene.calibration import measure_view_changes
+from omni.correspondences.sources import RIGID
 from omni.geometry.coords import inside, length, locate_pixels, pixel_centers
 from omni.geometry.registration import RigidMotion, register_masks
 from omni.geometry.subsampling import evenly_spaced_indices

@@ -25,17 +25,10 @@ from omni.correspondences.flow.chaining import (
     complete_chains,
 )
 from omni.correspondences.flow.graph import sample_flow
-from omni.correspondences.interface import (
-    CAMERA,
-    MIN_SIGMA_PX,
-    OWN,
-    STATIC,
-    SURFACE,
-    FrameQueries,
-    Selection,
-)
+from omni.correspondences.interface import MIN_SIGMA_PX, FrameQueries, Selection
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.correspondences.scene.surfaces import SurfacePaths
+from omni.correspondences.sources import CAMERA, OWN, STATIC, SURFACE, Trait, has_trait
 from omni.geometry.coords import inside, length, locate_pixels, tolerance_scale
 from omni.geometry.frame_weights import frame_weights, sample_weighted_frames
 from omni.geometry.gaps import bridge_gaps
@@ -173,7 +166,7 @@ def select_tracks(
     xy[rows] += bridge_gaps(surface.xy - xy[rows], surface.is_valid)
     source[rows] = np.where(surface.is_fixed, STATIC, CAMERA)
     tracks = _rate_paths(scene, queries, chains, xy, source)
-    by_labels = _rate_by_labels(scene, queries.subset(rows), tracks.subset(rows))
+    by_labels = _rate_by_labels(scene, queries.subset(rows), tracks.subset(rows), surface.is_fixed)
     tracks.update(rows, surface.is_valid, by_labels)
     return tracks
 
@@ -219,7 +212,9 @@ def _find_surface_paths(
     return rows[is_plain], paths.subset(is_plain)
 
 
-def _rate_by_labels(scene: SceneAnalysis, queries: FrameQueries, tracks: Selection) -> Selection:
+def _rate_by_labels(
+    scene: SceneAnalysis, queries: FrameQueries, tracks: Selection, is_fixed: np.ndarray
+) -> Selection:
     """Rate tracks on static surfaces by the labels at their positions, wherever there is one."""
     store = scene.store
     surfaces = scene.static_surfaces
@@ -236,7 +231,7 @@ def _rate_by_labels(scene: SceneAnalysis, queries: FrameQueries, tracks: Selecti
         tracks.visibility[covered] *= COVERED_FACTOR
 
     # The path is that of the whole surface, so it is no less certain behind an occluder.
-    sigma = np.where(tracks.source == STATIC, CONFIRMED_SIGMA_PX, STATIC_SIGMA_PX)
+    sigma = np.where(is_fixed[:, None], CONFIRMED_SIGMA_PX, STATIC_SIGMA_PX)
     tracks.sigma = np.minimum(tracks.sigma, sigma * tolerance_scale(store.size))
     tracks.source[:] = SURFACE
     return tracks
@@ -252,11 +247,12 @@ def _rate_paths(
     level = chains.level.T
     sigma = chains.sigma.T.clip(MIN_SIGMA_PX)
 
-    is_chain = source[:, None] == OWN
+    is_chain = has_trait(source[:, None], Trait.CHAINED)
+    is_static = ~is_chain[:, 0]
     near_chain = length(chains.xy.swapaxes(0, 1) - xy) < RESOLUTION_PX * scale
     confirmed = (level == STRICT) & near_chain
     opposed = np.zeros_like(confirmed)
-    opposed[source != OWN] = _find_opposing_flow(scene, xy[source != OWN])
+    opposed[is_static] = _find_opposing_flow(scene, xy[is_static])
 
     tolerance = np.select(
         [confirmed, is_chain, opposed],

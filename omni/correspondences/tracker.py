@@ -15,12 +15,13 @@ from omni.config import Config, TrackingConfig
 from omni.correspondences.cutouts import CutoutStep, ObjectTracker
 from omni.correspondences.flow.chain_tracks import track_chains
 from omni.correspondences.imported.step import ImportedStep
-from omni.correspondences.interface import IMPORTED, FrameQueries, Selection, Step
+from omni.correspondences.interface import FrameQueries, Selection, Step
 from omni.correspondences.membership import MembershipStep
 from omni.correspondences.rigid import RigidStep
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.correspondences.selection import select_tracks
 from omni.correspondences.smoothing import smooth_positions
+from omni.correspondences.sources import Trait, has_trait
 from omni.geometry.coords import inside
 from omni.io.tracks.api import Tracks
 from omni.runtime.threads import run_in_slices
@@ -117,7 +118,7 @@ class FlowTracker:
         tracks.confidence *= inside(tracks.xy, store.size)
         if not self._is_cutout:  # there, the mask vouches for the object where the flow fails
             connected = scene.are_connected(queries.frames, np.arange(store.num_frames))
-            tracks.confidence *= connected | (tracks.source == IMPORTED)
+            tracks.confidence *= connected | has_trait(tracks.source, Trait.INDEPENDENT)
         return tracks
 
     def _open_objects(self) -> list[ObjectTracker]:

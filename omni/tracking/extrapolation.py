@@ -20,8 +20,8 @@ import torch
 from scipy.spatial import ConvexHull
 from torch import Tensor
 
-from omni.correspondences.interface import IMPORTED, SILHOUETTE, SURFACE
 from omni.correspondences.scene.analysis import SceneAnalysis
+from omni.correspondences.sources import Trait, has_trait
 from omni.geometry.bilinear import sample_image
 from omni.geometry.coords import pixel_centers, tolerance_scale
 from omni.geometry.records import ArrayRecord
@@ -119,15 +119,15 @@ class TextureSupport:
         relative_error = extrapolation.hull_distance.clamp(max=MAX_RELATIVE_ERROR)
         return tracks.raise_sigma(relative_error[:, None] * displacement)
 
-    def raise_sigma_in_plain_areas(
+    def measure_ambiguity(
         self,
         origins: Origins,
         extrapolation: Extrapolation,
         frames: np.ndarray,
         tracks: TrackEstimate,
         is_aligned: Tensor,
-    ) -> TrackEstimate:
-        """Return tracks whose sigma covers the motion of a plain area that nothing supports.
+    ) -> Tensor:
+        """Return the sigma (N, M) that covers the motion of a plain area that nothing supports.
 
         Args:
             origins: Where the tracks start.
@@ -142,9 +142,8 @@ class TextureSupport:
         unsupported = extrapolation.plainness[:, None] * torch.minimum(displacement, from_static)
 
         is_supported = is_aligned & (tracks.sigma < MAX_MARK_SIGMA)
-        for source in IMPORTED, SURFACE, SILHOUETTE:
-            is_supported |= (tracks.source == source).any(-1)
-        return tracks.raise_sigma(MAX_RELATIVE_ERROR * unsupported * ~is_supported)
+        is_supported |= has_trait(tracks.source, Trait.INDEPENDENT | Trait.STATIONARY).any(-1)
+        return MAX_RELATIVE_ERROR * unsupported * ~is_supported
 
     def _move_with_camera(self, origins: Origins, frames: np.ndarray) -> Tensor:
         """Return the positions (N, M, 2) that origins have in frames (M,) if they are static."""

@@ -11,7 +11,7 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from omni.correspondences.interface import STATIC
+from omni.correspondences.sources import STATIC
 from omni.field.windows import Windows
 from omni.geometry.records import ArrayRecord
 
@@ -35,7 +35,7 @@ class TrackEstimate(ArrayRecord):
         sigma: (N, F) size of the error ellipse if they do; see `omni.geometry.covariance`.
         aspect: (N, F) its aspect ratio.
         correlation: (N, F) its correlation.
-        source: (N, F, 2) uint8 indices into `TRACK_SOURCES` of the position and its runner-up.
+        source: (N, F, 2) uint8 indices into `SOURCES` of the position and its runner-up.
         unverified: (N, F) mask of the positions whose colors remain to be compared with the query.
         mismatched: (N, F) mask of the positions that the original frames have shown to be wrong.
     """

@@ -12,7 +12,8 @@ from typing import Generic
 import torch
 from torch import Tensor
 
-from omni.correspondences.interface import FIELD, MIN_SIGMA_PX, estimate_inlier_probability
+from omni.correspondences.interface import MIN_SIGMA_PX, estimate_inlier_probability
+from omni.correspondences.sources import Trait, has_trait
 from omni.geometry.coords import Array
 from omni.tracking.interface import VISIBLE_PROBABILITY, TrackEstimate
 
@@ -35,7 +36,7 @@ class TrackResult(Generic[Array]):
         sigma: (N, M) size of the error ellipse; see `omni.geometry.covariance`.
         aspect: (N, M) aspect ratio of the ellipse.
         correlation: (N, M) correlation of the errors along x and y.
-        source: (N, M, 2) indices into `TRACK_SOURCES` of the position and its runner-up.
+        source: (N, M, 2) indices into `SOURCES` of the position and its runner-up.
         mismatched: (N, M) mask of the positions that the original frames have shown to be wrong.
     """
 
@@ -52,7 +53,7 @@ class TrackResult(Generic[Array]):
     @property
     def by_field(self) -> Array:
         """(N, M) mask of the positions that come from the field."""
-        return self.source[..., 0] == FIELD
+        return has_trait(self.source[..., 0], Trait.IN_VOLUME)
 
 
 def finish_tracks(

@@ -42,6 +42,7 @@ from omni.tracking.resampling import Resampler
 from omni.tracking.small_objects.silhouettes import Silhouette
 from omni.tracking.small_objects.tracker import SmallObjectTracker
 from omni.tracking.visibility.rules import Origins, VisibilityRules, measure_elapsed
+from omni.tracking.visibility.verdict import Evidence, judge_estimate
 from omni.tracking.visibility.verification import verify_patches
 
 __all__ = ["QuerySteps"]
@@ -106,9 +107,11 @@ class QuerySteps(Generic[TrackerState]):
             # 3. Raise sigma, or report the point as lost, where its patch is clearly missing.
             if check_appearance and self.settings.patch_check:
                 video = self.refiner.frames
-                tracks = verify_patches(
+                evidence = Evidence.make_empty(tracks)
+                evidence.drift, evidence.is_missing = verify_patches(
                     video, origins.frame, origins.xy, frames, tracks, is_aligned
                 )
+                tracks = judge_estimate(tracks, evidence)
 
             # 4. Measure the small objects under the points, and combine that with their tracks.
             tracks = self._track_small_objects(points, window, frames, tracks)
@@ -118,13 +121,15 @@ class QuerySteps(Generic[TrackerState]):
 
         # 5. Raise sigma where a plain area moves without evidence, hide a point on another object,
         #    and report it as lost where its color contradicts its query.
-        tracks = self.texture_support.raise_sigma_in_plain_areas(
+        evidence = Evidence.make_empty(tracks)
+        evidence.ambiguity = self.texture_support.measure_ambiguity(
             origins, points.extrapolation, frames, tracks, is_aligned
         )
         if self.settings.membership:
-            tracks = self.rules.hide_on_other_objects(origins, frames, tracks)
+            evidence.is_off_object = self.rules.check_membership(origins, frames, tracks.xy)
         if check_appearance and self.settings.color_check:
-            tracks = self.rules.check_appearance(origins, frames, tracks)
+            evidence.is_contradicted = self.rules.check_colors(origins, frames, tracks)
+        tracks = judge_estimate(tracks, evidence)
 
         # 6. Interpolate the times between frames.
         tracks = resampler.resample(tracks)

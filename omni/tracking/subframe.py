@@ -15,7 +15,7 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from omni.correspondences.interface import SILHOUETTE
+from omni.correspondences.sources import Trait, has_trait
 from omni.tracking.interface import TrackerState, TrackEstimate
 from omni.tracking.points import Points
 from omni.tracking.small_objects.details import detect_details
@@ -123,8 +123,8 @@ class OriginSearch(Generic[TrackerState]):
         tracks = self.track(points, unique_times)
 
         # An object that moves with the flow has given its query the right origin already. One that
-        # has left the flow has `SILHOUETTE` as its first source in the far frame.
-        has_own_path = tracks.visible & (tracks.source[..., 0] == SILHOUETTE)
+        # has left the flow has a local source in the far frame.
+        has_own_path = tracks.visible & has_trait(tracks.source[..., 0], Trait.LOCAL)
         offsets = xy[rows] - tracks.xy[:, query_columns]  # (K, rows, 2)
         scale = self.steps.store.region.scale  # silhouettes are in original pixels
         radii = xy.new_tensor([silhouette.radius * scale for silhouette in objects])

@@ -10,7 +10,8 @@ import torch
 
 from omni.correspondences.flow.chaining import CONFIDENCE_BY_LEVEL, LOST, chain_flows
 from omni.correspondences.flow.graph import FlowGraph
-from omni.correspondences.interface import OWN, FrameQueries, Selection
+from omni.correspondences.interface import FrameQueries, Selection
+from omni.correspondences.sources import OWN
 from omni.geometry.coords import inside
 from omni.geometry.gaps import bridge_gaps
 from omni.preprocess.consistency.appearance import MIN_FILTERED_GAP, feature_similarity

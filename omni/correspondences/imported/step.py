@@ -29,11 +29,11 @@ from omni.correspondences.imported.verification import (
 )
 from omni.correspondences.interface import (
     CONFIDENCE_RADIUS_PX,
-    IMPORTED,
     FrameQueries,
     Selection,
     estimate_inlier_probability,
 )
+from omni.correspondences.sources import IMPORTED
 from omni.geometry.coords import REFERENCE_SIDE_PX, inside, length, tolerance_scale
 from omni.io.tracks.api import Tracks
 from omni.runtime.threads import chunk_slices

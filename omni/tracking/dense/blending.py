@@ -7,7 +7,7 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor
 
-from omni.correspondences.interface import SILHOUETTE
+from omni.correspondences.sources import Trait, has_trait
 from omni.geometry.coords import inside
 from omni.tracking.dense.lattice import Lattice, find_unique
 from omni.tracking.dense.node_motion import NodeMotion
@@ -127,7 +127,7 @@ class PixelBlend:
         nodes = self._motion.tracks
         is_in_rows = (details.pixel >= self._rows.start) & (details.pixel < self._rows.stop)
         members = is_in_rows.nonzero()[:, 0]
-        departs = nodes.mismatched | (nodes.source[..., 0] == SILHOUETTE)
+        departs = nodes.mismatched | has_trait(nodes.source[..., 0], Trait.LOCAL)
         member, column = departs[details.node[members]].nonzero().T
         pixel = details.pixel[members[member]]
         node = details.node[members[member]]
@@ -135,7 +135,7 @@ class PixelBlend:
 
         # A small object moves its pixels. Any other detail only passes on its error and its flags.
         result = nodes.subset((node, column))
-        is_object = result.source[:, 0] == SILHOUETTE
+        is_object = has_trait(result.source[:, 0], Trait.LOCAL)
         offset = strip.xy[pixel] - strip.node_xy[node]
         turned = (result.jacobian * offset[:, None]).sum(2)
         result.xy = torch.where(is_object[:, None], result.xy + turned, tracks.xy[cells])

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from omni.correspondences.interface import FIELD, TRACK_SOURCES
+from omni.correspondences.sources import SOURCES, Trait, has_trait
 from omni.field.motion import MotionField
 from omni.geometry.coords import length
 from omni.geometry.subsampling import evenly_spaced_indices
@@ -136,9 +136,9 @@ def _trace_decisions(
 ) -> _Decisions:
     """Track keypoints (S, 3), and name the sources of their positions."""
     selected = predictor.select(keypoints)
-    names = np.array(TRACK_SOURCES)[selected.source]
+    names = np.array([source.name for source in SOURCES])[selected.source]
     source, runner_up = np.moveaxis(names, -1, 0)
-    runner_up = np.where(runner_up == TRACK_SOURCES[FIELD], "", runner_up)
+    runner_up = np.where(has_trait(selected.source[..., 1], Trait.IN_VOLUME), "", runner_up)
 
     occluder = np.full(selected.visibility.shape, np.nan)
     if field is not None:

@@ -20,7 +20,7 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from omni.correspondences.interface import RIGID
+from omni.correspondences.sources import Trait, has_trait
 from omni.geometry.coords import inside, rescale
 from omni.geometry.covariance import covariance, decompose_covariance
 from omni.geometry.records import ArrayRecord
@@ -157,7 +157,7 @@ class Refiner:
         ellipses = covariance(tracks.sigma, tracks.aspect, tracks.correlation)
         poses = PatchPose(xy, tracks.jacobian.clone(), ellipses)
         usable = tracks.visible & inside(xy, self.frames.region.size)
-        is_carried = (tracks.source == RIGID).any(-1)
+        is_carried = has_trait(tracks.source, Trait.SHARES_ERROR).any(-1)
 
         is_aligned = torch.zeros_like(usable)
         final_templates = {}

@@ -21,7 +21,7 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from omni.correspondences.interface import IMPORTED, SILHOUETTE
+from omni.correspondences.sources import SILHOUETTE, Trait, has_trait
 from omni.geometry.coords import rescale
 from omni.geometry.records import ArrayRecord
 from omni.tracking.interface import TrackEstimate
@@ -173,9 +173,9 @@ class SmallObjectTracker:
             return tracks
 
         # Another tracker may well see an object that is lost because its silhouette has changed.
-        # So a lost sighting does not replace a position whose source or runner-up is imported.
-        is_imported = (tracks.source[sightings.row, sightings.column] == IMPORTED).any(1)
-        sightings = sightings.subset(~(sightings.sigma.isinf() & is_imported))
+        sources = tracks.source[sightings.row, sightings.column]
+        is_independent = has_trait(sources, Trait.INDEPENDENT).any(1)
+        sightings = sightings.subset(~(sightings.sigma.isinf() & is_independent))
         cells = (sightings.row, sightings.column)
 
         corrected = TrackEstimate(*(array.clone() for array in vars(tracks).values()))

@@ -9,7 +9,8 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from omni.correspondences.interface import FIELD, MIN_SIGMA_PX
+from omni.correspondences.interface import MIN_SIGMA_PX
+from omni.correspondences.sources import FIELD
 from omni.field.handover import FieldPoints, WindowFields
 from omni.field.motion import predict_sigma
 from omni.field.reader import Seeds

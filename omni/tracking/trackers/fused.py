@@ -15,18 +15,16 @@ import torch
 from torch import Tensor
 
 from omni.correspondences.appearance import estimate_noise
-from omni.correspondences.interface import (
-    BRIDGING_SOURCES,
-    FIELD,
-    IMPORTED,
-    LONG_TRACKS,
-    MIN_SIGMA_PX,
-    REDETECTED,
-    RIGID,
-    SURFACE,
-)
+from omni.correspondences.interface import MIN_SIGMA_PX
 from omni.correspondences.long_tracks import LongTracks
 from omni.correspondences.scene.analysis import SceneAnalysis
+from omni.correspondences.sources import (
+    FIELD,
+    LONG_TRACKS,
+    REDETECTED,
+    Trait,
+    has_trait,
+)
 from omni.field.handover import FieldPoints, WindowFields
 from omni.field.motion import predict_sigma
 from omni.field.reader import NUM_PROBE_FRAMES, Seeds
@@ -191,68 +189,77 @@ class FusedTracker:
         The frames must be a result of `add_key_frames`.
         """
         tracks = self._interpolate(state, window, frames)
-        times = torch.from_numpy(frames).to(self.device)
         scatter = tracks.scatter[:2].sum(0)  # xx + yy, the mean squared distance
-        elapsed = (times - state.neighbors.frame[:, None]).abs().float()
-        if self._fields is None or state.points is None:
+        elapsed = self._measure_elapsed(state, frames)
+        if state.points is None:
             return tracks, self.fusion.without_field(tracks.estimate, scatter, elapsed)
 
-        moved = self._fields.track(state.points, window, window, frames)
-        error = state.points.error[:, None]
-        sigma = self.fusion.scale * predict_sigma(error, elapsed, moved.visibility)
-        field = Estimate(moved.xy, variance=sigma.square(), support=moved.visibility)
-        field = anchor_field(field, tracks.estimate, frames, self._key_frames, self.fusion.scale)
-
-        travel = (tracks.estimate.xy - state.neighbors.xy[:, None]).norm(dim=-1)
-        is_resting = travel < MAX_RESTING_PX * self.fusion.scale
         fused = self.fusion.combine(
             tracks=tracks.estimate,
-            field=field,
-            error=error,
+            field=self._read_field(state, window, frames, tracks.estimate),
+            error=state.points.error[:, None],
             disagreement=state.disagreement[:, None],
             source=tracks.source,
-            is_field_doubtful=is_resting & state.is_plain[:, None],
+            is_field_doubtful=self._find_resting_in_plain_area(state, tracks.estimate),
             scatter=scatter,
             elapsed=elapsed,
         )
-
-        # Two fields differ slightly, so a window takes over from the position of the previous one.
-        at_entry = (times == state.entry_frame[:, None])[..., None]
-        xy = torch.where(at_entry, state.entry_xy[:, None], fused.xy)
-        return tracks, fused._replace(xy=xy)
+        return tracks, self._continue_from_entry(state, frames, fused)
 
     def _track_batch(self, state: _State, window: int, frames: np.ndarray) -> TrackEstimate:
         """Fuse the sources in frames (F,), and add the error ellipses and flags of the tracks."""
         tracks, fused = self.fuse(state, window, frames)
-
-        query_frames = state.neighbors.frame
-        at_query = torch.from_numpy(frames).to(self.device) == query_frames[:, None]
+        at_query = self._measure_elapsed(state, frames) == 0
         visibility = fused.visibility.masked_fill(at_query, 1)
-        # Carried tracks agree because they share one motion, which says nothing of its error.
-        shared_sigma = tracks.estimate.variance.sqrt() * (tracks.source == RIGID)
-        sigma = fused.sigma.maximum(shared_sigma)
-        sigma = sigma.hypot(tracks.link_variance.sqrt()).masked_fill(at_query, 0)
+        sigma = _add_shared_errors(fused.sigma, tracks).masked_fill(at_query, 0)
         aspect, correlation = _compute_ellipse_shape(tracks.scatter, self.fusion.min_term_px)
-
-        # A re-detection or a bridging source also reaches frames to which no flow leads.
-        redetected = tracks.link_variance > 0
-        by_bridging_source = [tracks.source == source for source in BRIDGING_SOURCES]
-        bridged = torch.stack([redetected, *by_bridging_source]).any(0)
-        connected = self._scene.are_connected(query_frames.cpu().numpy(), frames)
-
+        is_refutable = has_trait(tracks.source, Trait.REFUTABLE)
         return TrackEstimate(
             xy=fused.xy,
             jacobian=tracks.jacobian,
             visibility=visibility,
-            lost=~(bridged | torch.from_numpy(connected).to(self.device)),
+            lost=~self._find_reached(state, frames, tracks),
             sigma=sigma + MIN_SIGMA_PX,
             aspect=aspect,
             correlation=correlation,
-            source=_rank_sources(tracks.source, redetected, by_field=fused.field_weight > 0),
-            unverified=(visibility > VISIBLE_PROBABILITY)
-            & ~_is_independent_of_color(tracks.source),
-            mismatched=torch.zeros_like(redetected),
+            source=_rank_sources(tracks, by_field=fused.field_weight > 0),
+            unverified=(visibility > VISIBLE_PROBABILITY) & is_refutable,
+            mismatched=torch.zeros_like(at_query),
         )
+
+    def _measure_elapsed(self, state: _State, frames: np.ndarray) -> Tensor:
+        """Return the number of frames (N, F) between the queries and frames (F,)."""
+        times = torch.from_numpy(frames).to(self.device)
+        return (times - state.neighbors.frame[:, None]).abs().float()
+
+    def _read_field(
+        self, state: _State, window: int, frames: np.ndarray, tracks: Estimate
+    ) -> Estimate:
+        """Return the field's estimate in frames (F,), anchored to that of the long tracks."""
+        assert self._fields is not None and state.points is not None
+        moved = self._fields.track(state.points, window, window, frames)
+        elapsed = self._measure_elapsed(state, frames)
+        scale = self.fusion.scale
+        sigma = scale * predict_sigma(state.points.error[:, None], elapsed, moved.visibility)
+        field = Estimate(moved.xy, variance=sigma.square(), support=moved.visibility)
+        return anchor_field(field, tracks, frames, self._key_frames, scale)
+
+    def _find_resting_in_plain_area(self, state: _State, tracks: Estimate) -> Tensor:
+        """Return a mask (N, F) of the positions at which a query in a plain area has not moved."""
+        travel = (tracks.xy - state.neighbors.xy[:, None]).norm(dim=-1)
+        return (travel < MAX_RESTING_PX * self.fusion.scale) & state.is_plain[:, None]
+
+    def _continue_from_entry(self, state: _State, frames: np.ndarray, fused: Fused) -> Fused:
+        """Take over from the position of the previous window, whose field differs slightly."""
+        at_entry = torch.from_numpy(frames).to(self.device) == state.entry_frame[:, None]
+        xy = torch.where(at_entry[..., None], state.entry_xy[:, None], fused.xy)
+        return fused._replace(xy=xy)
+
+    def _find_reached(self, state: _State, frames: np.ndarray, tracks: Interpolation) -> Tensor:
+        """Return a mask (N, F) of the frames to which flow, a link or the source itself leads."""
+        connected = self._scene.are_connected(state.neighbors.frame.cpu().numpy(), frames)
+        is_bridged = tracks.is_linked | has_trait(tracks.source, Trait.BRIDGES_GAPS)
+        return is_bridged | torch.from_numpy(connected).to(self.device)
 
     def _probe_field(self, fields: WindowFields, state: _State, window: int) -> _State:
         """Update the disagreement between the long tracks and the field of a window.
@@ -314,7 +321,8 @@ def _load_interpolator(
 
 def _read_used_surfaces(store: Store, tracks: LongTracks, span: range) -> np.ndarray | None:
     """Return masks (T, h, w) of the static surfaces whose paths the long tracks take, if any."""
-    rows, columns = ((tracks.source == SURFACE) & tracks.is_confident).cpu().numpy().nonzero()
+    is_used = has_trait(tracks.source, Trait.STATIONARY) & tracks.is_confident
+    rows, columns = is_used.cpu().numpy().nonzero()
     if not len(rows):
         return None
     labels = np.stack([store.read_static_surfaces(t) for t in span])
@@ -322,23 +330,24 @@ def _read_used_surfaces(store: Store, tracks: LongTracks, span: range) -> np.nda
     return np.isin(labels, used[used > 0])
 
 
-def _is_independent_of_color(source: Tensor) -> Tensor:
-    """Return a mask of the sources that vouch for a position even if its color has changed."""
-    return (source == IMPORTED) | (source == SURFACE) | (source == RIGID)
+def _add_shared_errors(sigma: Tensor, tracks: Interpolation) -> Tensor:
+    """Widen sigma (N, F) by the errors that do not show in the scatter of the long tracks."""
+    shared_sigma = tracks.estimate.variance.sqrt() * has_trait(tracks.source, Trait.SHARES_ERROR)
+    return sigma.maximum(shared_sigma).hypot(tracks.link_variance.sqrt())
 
 
-def _rank_sources(source: Tensor, redetected: Tensor, by_field: Tensor) -> Tensor:
+def _rank_sources(tracks: Interpolation, by_field: Tensor) -> Tensor:
     """Return the source of each position and its runner-up (N, F, 2), for `TrackEstimate.source`.
 
     Args:
-        source: (N, F) source of the most influential long track.
-        redetected: (N, F) mask of the positions that a re-detection links to the query.
+        tracks: The tracks according to the long tracks.
         by_field: (N, F) mask of the positions to which the field contributes.
     """
-    without_field = torch.where(_is_independent_of_color(source), source, LONG_TRACKS)
-    without_field = without_field.masked_fill(redetected, REDETECTED)
+    source = tracks.source
+    without_field = source.masked_fill(has_trait(source, Trait.REFUTABLE), LONG_TRACKS)
+    without_field = without_field.masked_fill(tracks.is_linked, REDETECTED)
     best = without_field.masked_fill(by_field, FIELD)
-    runner_up = torch.where(by_field | redetected, without_field, source)
+    runner_up = torch.where(by_field | tracks.is_linked, without_field, source)
     return torch.stack([best, runner_up], -1)
 
 

@@ -22,7 +22,8 @@ from typing import NamedTuple
 import torch
 from torch import Tensor
 
-from omni.correspondences.interface import AGREEMENT_RADIUS_PX, IMPORTED, RIGID, SURFACE
+from omni.correspondences.interface import AGREEMENT_RADIUS_PX
+from omni.correspondences.sources import Trait, has_trait
 
 __all__ = ["Estimate", "Fused", "Fusion"]
 
@@ -117,7 +118,7 @@ class Fusion:
             field: Estimate of the field.
             error: (N, 1) rendering error along the field's tracks, in noise levels.
             disagreement: (N, 1) result of `measure_disagreement`.
-            source: (N, M) origins of the long tracks' positions, as indices into `TRACK_SOURCES`.
+            source: (N, M) origins of the long tracks' positions, as indices into `SOURCES`.
             is_field_doubtful: (N, M) mask of the positions at which a good rendering does not vouch
                 for the field.
             scatter: (N, M) mean squared distance of the long tracks' proposals from their estimate.
@@ -125,12 +126,12 @@ class Fusion:
         """
         distance = (field.xy - tracks.xy).norm(dim=-1) / self.scale
         is_confident = tracks.support > self.visible_support
-        uses_field = (source != SURFACE) & (source != RIGID)
+        uses_field = ~has_trait(source, Trait.ASSUMED)
         uses_field &= ~(is_field_doubtful & is_confident)
         agree = uses_field & (distance < self.agreement_px)
 
         # Decide which source wins if they differ.
-        contested = uses_field & ~((source == IMPORTED) & is_confident)
+        contested = uses_field & ~(has_trait(source, Trait.INDEPENDENT) & is_confident)
         field_cost = error + disagreement
         field_wins = contested & (field_cost < self.max_error)
         field_loses = contested & (field_cost >= self.max_error)

@@ -27,8 +27,9 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor
 
-from omni.correspondences.interface import CAMERA, SURFACE, UNKNOWN_SIGMA_PX
+from omni.correspondences.interface import UNKNOWN_SIGMA_PX
 from omni.correspondences.long_tracks import MAX_VALUE_PX, LongTracks
+from omni.correspondences.sources import CAMERA, Trait, has_trait
 from omni.field.reader import PATCH_OFFSETS
 from omni.geometry.bilinear import sample_video
 from omni.geometry.coords import locate_pixels, pixel_centers, tolerance_scale
@@ -179,6 +180,11 @@ class Interpolation(NamedTuple):
     scatter: Tensor
     link_variance: Tensor
     source: Tensor
+
+    @property
+    def is_linked(self) -> Tensor:
+        """(N, M) mask of the positions that a re-detection links to their query."""
+        return self.link_variance > 0
 
 
 class WindowPositions(NamedTuple):
@@ -421,11 +427,12 @@ class TrackInterpolator:
         support *= self._measure_consensus(residual, weight, confidence)
         if self._static is not None:
             # A point next to the surface may follow its tracks, but the mask does not show it.
-            source = source.masked_fill((source == SURFACE) & ~queries.is_static[:, None], CAMERA)
+            is_stationary = has_trait(source, Trait.STATIONARY)
+            source = source.masked_fill(is_stationary & ~queries.is_static[:, None], CAMERA)
             is_shown = self._look_up_labels(columns, xy.movedim(0, -1)) == STATIC_LABEL
             has_own_color = color_votes > 0
             by_mask = (support * has_own_color).masked_fill(is_shown, 1)
-            support = by_mask.where(source == SURFACE, support)
+            support = by_mask.where(is_stationary & queries.is_static[:, None], support)
         support = support.masked_fill(at_query, 1)
 
         # Uncertainty.

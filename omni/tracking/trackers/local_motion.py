@@ -13,9 +13,9 @@ import torch
 from scipy.spatial import cKDTree
 from torch import Tensor
 
-from omni.correspondences.interface import CUTOUT, OWN
 from omni.correspondences.long_tracks import LongTracks
 from omni.correspondences.seeding import describe_motion
+from omni.correspondences.sources import Trait, has_trait
 from omni.field.reader import FieldReader, Seeds
 from omni.geometry.coords import as_complex, tolerance_scale
 from omni.geometry.gaps import bridge_gaps
@@ -153,8 +153,7 @@ def _fill_gaps(tracks: LongTracks, surface_xy: Tensor) -> LongTracks:
 
     The paths are shifted in place, so that they meet the tracks at both ends of each gap.
     """
-    is_chained = (tracks.source == OWN) | (tracks.source == CUTOUT)
-    keep = tracks.is_confident | ~is_chained
+    keep = tracks.is_confident | ~has_trait(tracks.source, Trait.CHAINED)
     keep |= ~tracks.is_confident.any(1, keepdim=True)  # the surface of such a track is unknown
 
     surface_xy += torch.from_numpy(bridge_gaps((tracks.xy - surface_xy).numpy(), keep.numpy()))

@@ -21,7 +21,7 @@ import torch
 from torch import Tensor
 
 from omni.correspondences.imported.verification import verify_tracks
-from omni.correspondences.interface import AGREEMENT_RADIUS_PX, IMPORTED, SILHOUETTE, FrameQueries
+from omni.correspondences.interface import AGREEMENT_RADIUS_PX, FrameQueries
 from omni.correspondences.membership import find_on_other_object
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.geometry.coords import inside, locate_pixels, tolerance_scale
@@ -34,9 +34,6 @@ from omni.tracking.result import compute_lost_sigma
 from omni.tracking.visibility.contradiction import AppearanceCheck
 
 __all__ = ["Origins", "VisibilityRules", "hide_outside", "measure_elapsed", "set_visible"]
-
-COVERED_FACTOR = 0.1
-"""Factor on the visibility of a position on another object. It is not 0, because masks can err."""
 
 QUERY_TOLERANCE_FRAMES = 1e-3
 """Time from its query within which a point is at the query."""
@@ -79,30 +76,18 @@ class VisibilityRules:
         self._matches = matches
         self._device = device
 
-    def hide_on_other_objects(
-        self, origins: Origins, frames: np.ndarray, tracks: TrackEstimate
-    ) -> TrackEstimate:
-        """Return tracks in whole frames (M,), hidden where another object's mask covers them."""
+    def check_membership(self, origins: Origins, frames: np.ndarray, xy: Tensor) -> Tensor:
+        """Return a mask (N, M) of the positions (N, M, 2) in frames (M,) on another object."""
         labels = self.scene.store.tracked_labels
         if labels is None:
-            return tracks
+            return torch.zeros_like(xy[..., 0], dtype=torch.bool)
         queries = FrameQueries(origins.frame.cpu().numpy(), origins.xy.cpu().numpy())
-        covered = self._upload(
-            find_on_other_object(labels, queries, frames, tracks.xy.cpu().numpy())
-        )
-        # Masks swallow small objects, and another tracker's judgment is independent of them.
-        source = tracks.source[..., 0]
-        covered &= (source != SILHOUETTE) & (source != IMPORTED)
-        visibility = torch.where(covered, COVERED_FACTOR * tracks.visibility, tracks.visibility)
-        return replace(tracks, visibility=visibility)
+        return self._upload(find_on_other_object(labels, queries, frames, xy.cpu().numpy()))
 
-    def check_appearance(
-        self, origins: Origins, frames: np.ndarray, tracks: TrackEstimate
-    ) -> TrackEstimate:
-        """Return tracks in whole frames (M,), flagged as lost where they contradict their query."""
+    def check_colors(self, origins: Origins, frames: np.ndarray, tracks: TrackEstimate) -> Tensor:
+        """Return a mask (N, M) of the positions in frames (M,) that contradict their query."""
         tested = tracks.unverified & ~tracks.lost & self._is_observable(origins, frames, tracks.xy)
-        contradicted = self._find_contradicted(origins, frames, tracks.xy, tested)
-        return replace(tracks, lost=tracks.lost | contradicted)
+        return self._find_contradicted(origins, frames, tracks.xy, tested)
 
     def apply(self, origins: Origins, times: np.ndarray, tracks: TrackEstimate) -> TrackEstimate:
         """Return tracks at times (M,) that are visible at their query, but only if observable."""

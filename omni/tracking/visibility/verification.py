@@ -14,7 +14,6 @@ Shapes: N queries, F frames, n positions, P samples. Colors are RGB in gray leve
 distance is Euclidean. A sample is a pixel of the pyramid level on which the query stands out most.
 """
 
-from dataclasses import replace
 from typing import NamedTuple
 
 import numpy as np
@@ -64,9 +63,6 @@ DRIFT_SAMPLES = 1.5
 DETAIL_SPEED_SAMPLES = 0.7
 """Least sigma of a detail that has moved, per frame since its query."""
 
-MIN_MISMATCH_GROWTH = 2.0
-"""Factor by which sigma must grow, for the track to count as having been wrong."""
-
 BATCH_POSITIONS = 2**11
 """Number of positions that are compared at once."""
 
@@ -114,8 +110,8 @@ def verify_patches(
     frames: np.ndarray,
     tracks: TrackEstimate,
     is_aligned: Tensor,
-) -> TrackEstimate:
-    """Return tracks that are lost, or have a larger sigma, where their query's patch is missing.
+) -> tuple[Tensor, Tensor]:
+    """Compare the patch of each query with those along its track.
 
     Args:
         video: Loaded frames.
@@ -125,6 +121,9 @@ def verify_patches(
         tracks: Refined tracks, whose visible and unverified positions are tested.
         is_aligned: (N, F) mask of the positions at which a template matches, which may be newer
             than the query's.
+
+    Returns:
+        `Evidence.drift` and `Evidence.is_missing`, both (N, F).
     """
     region = video.region
     starts = query_frames.cpu().numpy()
@@ -159,20 +158,8 @@ def verify_patches(
         lost[cells] = (moved & evidence.detail_gone) | (replaced & evidence.other_surface)
 
     min_sigma *= region.scale * 2.0 ** levels[:, None]  # from samples to processing pixels
-    return _downgrade_tracks(tracks, min_sigma, lost)
-
-
-def _downgrade_tracks(
-    tracks: TrackEstimate, min_sigma: np.ndarray, lost: np.ndarray
-) -> TrackEstimate:
-    """Mark positions as `lost` (N, F), and widen errors below `min_sigma` (N, F) to circles."""
-    floor = torch.from_numpy(min_sigma).to(tracks.xy.device)
-    is_lost = torch.from_numpy(lost).to(tracks.xy.device)
-    return replace(
-        tracks.raise_sigma(floor),
-        lost=tracks.lost | is_lost,
-        mismatched=is_lost | (floor > MIN_MISMATCH_GROWTH * tracks.sigma),
-    )
+    device = tracks.xy.device
+    return torch.from_numpy(min_sigma).to(device), torch.from_numpy(lost).to(device)
 
 
 def _describe_queries(

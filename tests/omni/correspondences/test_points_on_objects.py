@@ -7,8 +7,9 @@ from plain_table import SETTINGS, Table, preprocess_table
 from scipy.ndimage import shift
 
 from omni.config import load_config
-from omni.correspondences.interface import RIGID, FrameQueries
+from omni.correspondences.interface import FrameQueries
 from omni.correspondences.membership import find_on_other_object
+from omni.correspondences.sources import RIGID
 from omni.correspondences.tracker import FlowTracker
 
 Y, X = np.indices(SIZE) + 0.5

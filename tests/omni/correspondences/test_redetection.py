@@ -7,8 +7,9 @@ import pytest
 from fits import fit_run, make_predictor
 
 from omni.config import load_config
-from omni.correspondences.interface import REDETECTED, FrameQueries
+from omni.correspondences.interface import FrameQueries
 from omni.correspondences.redetection import Redetector
+from omni.correspondences.sources import REDETECTED
 from omni.correspondences.tracker import FlowTracker
 from omni.geometry.coords import length, pixel_centers
 from omni.pipeline.stages.correspondences import compute_long_tracks

@@ -5,9 +5,10 @@ import pytest
 from footage import SIZE, pan
 
 from omni.config import TrackingConfig
-from omni.correspondences.interface import CAMERA, OWN, STATIC, FrameQueries
+from omni.correspondences.interface import FrameQueries
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.correspondences.selection import select_tracks
+from omni.correspondences.sources import CAMERA, OWN, STATIC
 from omni.geometry.coords import length, pixel_centers
 
 TIMES, GROUND = np.arange(12), pan(1)[0] - 1

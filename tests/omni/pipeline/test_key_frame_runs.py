@@ -17,7 +17,7 @@ from omni.apps.keypoints.appearance import load_extractor, locate_points
 from omni.apps.keypoints.transfer import KeypointSet, sample_descriptors
 from omni.apps.layers.command import layers
 from omni.apps.measure.command import measure
-from omni.correspondences.interface import IMPORTED
+from omni.correspondences.sources import IMPORTED
 from omni.errors import DamagedError
 from omni.field.checkpoint import load_checkpoint, save_checkpoint
 from omni.field.filling import interpolate_field

@@ -70,8 +70,8 @@ def test_sigma_covers_motion_in_a_plain_area_but_neither_rest_nor_texture(write_
     moved = torch.column_stack([60 + shift, y])
     tracks = TrackEstimate.from_positions(moved[:, None], torch.ones(5, 1), sigma[:, None])
     extrapolation = support.measure(np.zeros(5, int), xy)
-    raised = support.raise_sigma_in_plain_areas(
+    ambiguity = support.measure_ambiguity(
         Origins(torch.zeros(5), xy), extrapolation, np.array([1]), tracks, is_aligned[:, None]
     )
-    assert raised.sigma[:, 0].tolist() == pytest.approx(expected.tolist(), abs=0.01)
+    assert ambiguity[:, 0].maximum(sigma).tolist() == pytest.approx(expected.tolist(), abs=0.01)
     assert not TextureSupport(scene, is_enabled=False).measure(np.zeros(5, int), xy).plainness.any()

@@ -13,7 +13,7 @@ from sliding_square import SIZE, compute_truth, get_velocity, is_on_square, make
 
 import omni
 from omni.config import load_config
-from omni.correspondences.interface import FIELD, LONG_TRACKS
+from omni.correspondences.sources import FIELD, LONG_TRACKS
 from omni.correspondences.tracker import FlowTracker
 from omni.field import loading
 from omni.geometry.coords import grid_queries, inside, length, pixel_centers

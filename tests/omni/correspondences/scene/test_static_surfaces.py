@@ -6,10 +6,11 @@ import torch
 from plain_table import NUM_FRAMES, Table, label_as_static, preprocess_table, render_table
 
 from omni.config import TrackingConfig
-from omni.correspondences.interface import SURFACE, FrameQueries
+from omni.correspondences.interface import FrameQueries
 from omni.correspondences.long_tracks import LongTracks
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.correspondences.selection import select_tracks
+from omni.correspondences.sources import SURFACE
 from omni.tracking.trackers.interpolation import TrackInterpolator
 
 IN_SHADOW = np.array([(34, 62), (48, 62), (44, 70)], np.float32)

@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 import torch
 
-from omni.correspondences.interface import FIELD, RIGID
+from omni.correspondences.sources import FIELD, RIGID
 from omni.geometry.coords import length, pixel_centers
 from omni.io.video.source import open_video
 from omni.tracking.interface import TrackEstimate
@@ -15,6 +15,7 @@ from omni.tracking.original_frames import OriginalFrames
 from omni.tracking.refinement.alignment import PatchPose
 from omni.tracking.refinement.patch_search import PatchSearch
 from omni.tracking.refinement.refiner import Refiner, Templates
+from omni.tracking.visibility.verdict import Evidence, judge_estimate
 from omni.tracking.visibility.verification import verify_patches
 
 SIZE, SCALE, CENTER = (192, 256), 0.25, np.array([128, 96])
@@ -58,7 +59,11 @@ def refine(tmp_path):
         queries = Templates.at_queries(starts, origins)
         found, is_aligned, _ = refiner.refine(queries, queries, np.array([1]), tracks)
         if verify:
-            found = verify_patches(frames, starts, origins, np.array([1]), found, is_aligned)
+            evidence = Evidence.make_empty(found)
+            evidence.drift, evidence.is_missing = verify_patches(
+                frames, starts, origins, np.array([1]), found, is_aligned
+            )
+            found = judge_estimate(found, evidence)
         return found.xy[:, 0].numpy() / SCALE, found
 
     return refine

@@ -12,7 +12,7 @@ from fits import get_tracker
 from simulated.devices import simulated
 
 import omni
-from omni.correspondences.interface import SILHOUETTE
+from omni.correspondences.sources import SILHOUETTE
 from omni.geometry.coords import length, pixel_centers
 from omni.pipeline.outputs.quality import update_quality
 

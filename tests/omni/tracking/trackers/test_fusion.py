@@ -3,7 +3,7 @@
 import pytest
 import torch
 
-from omni.correspondences.interface import IMPORTED, OWN, SURFACE
+from omni.correspondences.sources import IMPORTED, OWN, SURFACE
 from omni.tracking.trackers.fusion import Estimate, Fusion
 
 

@@ -1,0 +1,66 @@
+"""Turn the evidence against the positions of a query into their visibility, sigma and `lost`.
+
+A check only reports what it has found. `judge_estimate` alone decides what follows from that.
+
+Shapes: N queries, F frames. Lengths are in processing pixels.
+"""
+
+from dataclasses import dataclass, replace
+from typing import Self
+
+import torch
+from torch import Tensor
+
+from omni.correspondences.sources import Trait, has_trait
+from omni.tracking.interface import TrackEstimate
+
+__all__ = ["Evidence", "judge_estimate"]
+
+COVERED_FACTOR = 0.1
+"""Factor on the visibility of a position on another object. It is not 0, because masks can err."""
+
+MIN_MISMATCH_GROWTH = 2.0
+"""Factor by which a drift must exceed sigma, for the track to count as having been wrong."""
+
+
+@dataclass
+class Evidence:
+    """What the checks have found against the positions of tracks.
+
+    Attributes:
+        ambiguity: (N, F) sigma that covers the motions which the images cannot tell apart.
+        is_off_object: (N, F) mask of the positions that the masks put off their query's object.
+        is_contradicted: (N, F) mask of the positions whose colors contradict their query.
+        drift: (N, F) sigma that covers the error which the original frames have revealed.
+        is_missing: (N, F) mask of the positions at which these frames show something else.
+    """
+
+    ambiguity: Tensor
+    is_off_object: Tensor
+    is_contradicted: Tensor
+    drift: Tensor
+    is_missing: Tensor
+
+    @classmethod
+    def make_empty(cls, tracks: TrackEstimate) -> Self:
+        """Create the evidence of checks that have found nothing against some tracks."""
+        return cls(
+            ambiguity=torch.zeros_like(tracks.sigma),
+            is_off_object=torch.zeros_like(tracks.lost),
+            is_contradicted=torch.zeros_like(tracks.lost),
+            drift=torch.zeros_like(tracks.sigma),
+            is_missing=torch.zeros_like(tracks.lost),
+        )
+
+
+def judge_estimate(tracks: TrackEstimate, evidence: Evidence) -> TrackEstimate:
+    """Return tracks (N, F) that are hidden, lost or less precise where the evidence says so."""
+    source = tracks.source[..., 0]
+    is_hidden = evidence.is_off_object & ~has_trait(source, Trait.INDEPENDENT)
+    has_drifted = evidence.drift > MIN_MISMATCH_GROWTH * tracks.sigma
+    return replace(
+        tracks.raise_sigma(evidence.ambiguity.maximum(evidence.drift)),
+        visibility=torch.where(is_hidden, COVERED_FACTOR * tracks.visibility, tracks.visibility),
+        lost=tracks.lost | evidence.is_contradicted | evidence.is_missing,
+        mismatched=tracks.mismatched | evidence.is_missing | has_drifted,
+    )
