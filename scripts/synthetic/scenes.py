@@ -9,6 +9,12 @@ import numpy as np
 
 from scripts.synthetic import textures
 from scripts.synthetic.outdoors import make_outdoor_scene, make_pattern_scene
+from scripts.synthetic.plain_areas import (
+    make_corridor_scene,
+    make_drone_scene,
+    make_horizon_scene,
+    make_mouse_scene,
+)
 from scripts.synthetic.random_scenes import (
     make_delayed_motion_scene,
     make_desk_scene,
@@ -319,5 +325,9 @@ SCENES: dict[str, Callable[[tuple[int, int], np.random.Generator], Scene]] = {
     "post": make_post_scene,
     "cartoon": make_cartoon_scene,
     "night": make_night_scene,
+    "drone": make_drone_scene,
+    "horizon": make_horizon_scene,
+    "corridor": make_corridor_scene,
+    "mouse": make_mouse_scene,
 }
 """Maps scene names to functions that build a scene from a frame size and a random generator."""
