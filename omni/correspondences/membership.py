@@ -6,16 +6,14 @@ a position. A point that starts near an outline, or on no object, is therefore n
 Shapes: N points, T frames, M requested frames. Positions are in processing pixels.
 """
 
-from dataclasses import dataclass
-
 import numpy as np
 
-from omni.correspondences.interface import FrameQueries, Selection
-from omni.correspondences.verdict import judge_selection
+from omni.correspondences.interface import FrameQueries
+from omni.correspondences.sources import Trait, has_trait
 from omni.geometry.coords import locate_pixels, tolerance_scale
 from omni.storage.store import UNKNOWN_LABEL
 
-__all__ = ["MembershipStep", "find_on_other_object", "look_up_objects"]
+__all__ = ["check_membership", "find_on_other_object", "look_up_objects"]
 
 MASK_ERROR_PX = 2.0
 """Distance along each axis by which the outline of a mask can be wrong, at a 256 px short side."""
@@ -23,16 +21,27 @@ MASK_ERROR_PX = 2.0
 _NEIGHBORHOOD = np.array([(x, y) for x in (-1, 0, 1) for y in (-1, 0, 1) if x or y])
 
 
-@dataclass(frozen=True)
-class MembershipStep:
-    """Hides the positions on another object than their query's, given (T, h, w) uint8 `labels`."""
+def check_membership(
+    labels: np.ndarray,
+    queries: FrameQueries,
+    frames: np.ndarray,
+    xy: np.ndarray,
+    source: np.ndarray,
+) -> np.ndarray:
+    """Return an (N, M) mask of the positions that the labels put off their object or surface.
 
-    labels: np.ndarray
-
-    def refine(self, queries: FrameQueries, tracks: Selection) -> None:
-        """Set the confidence and the visibility of these positions to 0, in place."""
-        frames = np.arange(len(self.labels))
-        judge_selection(tracks, find_on_other_object(self.labels, queries, frames, tracks.xy))
+    Args:
+        labels: (T, h, w) uint8 object labels.
+        queries: Starts of the tracks.
+        frames: (M,) frames of the positions.
+        xy: (N, M, 2) positions.
+        source: (N, M) their sources.
+    """
+    is_covered = has_trait(source, Trait.STATIONARY)
+    rows, columns = is_covered.nonzero()
+    reached = labels[frames[columns], *locate_pixels(xy[rows, columns], labels.shape[1:])]
+    is_covered[rows, columns] = ~np.isin(reached, (0, UNKNOWN_LABEL))
+    return is_covered | find_on_other_object(labels, queries, frames, xy)
 
 
 def look_up_objects(labels: np.ndarray, frames: np.ndarray, xy: np.ndarray) -> np.ndarray:

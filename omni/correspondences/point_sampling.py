@@ -75,8 +75,8 @@ def sample_points(
     if weigh_extra is not None:
         probability += weigh_extra(scene, t, xy)
 
-    if store.objects is not None and store.tracks_objects:
-        on_object = store.objects[t][pixels] > 0
+    if store.tracked_objects is not None:
+        on_object = store.tracked_objects[t][pixels] > 0
         probability += OBJECT_SAMPLING_WEIGHT * on_object / max(1, on_object.sum())
 
     return xy[rng.choice(len(xy), count, replace=False, p=probability / probability.sum())]

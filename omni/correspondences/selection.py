@@ -29,7 +29,7 @@ from omni.correspondences.interface import MIN_SIGMA_PX, FrameQueries, Selection
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.correspondences.scene.surfaces import SurfacePaths
 from omni.correspondences.sources import CAMERA, OWN, STATIC, SURFACE, Trait, has_trait
-from omni.geometry.coords import inside, length, locate_pixels, tolerance_scale
+from omni.geometry.coords import inside, length, tolerance_scale
 from omni.geometry.frame_weights import frame_weights, sample_weighted_frames
 from omni.geometry.gaps import bridge_gaps
 
@@ -113,9 +113,6 @@ OPPOSED_SIGMA_PX = 1.5
 
 SURFACE_CONFIDENCE = 0.95
 """Confidence of a point where the label of its static surface shows it, in any light."""
-
-COVERED_FACTOR = 0.3
-"""Factor on the confidence of such a point where the label of an object covers it."""
 
 MAX_SIGMA_PX = 20.0
 """Standard deviation of a lost chain."""
@@ -224,11 +221,6 @@ def _rate_by_labels(
     shown &= inside(tracks.xy, store.size)
     tracks.confidence[shown] = SURFACE_CONFIDENCE
     tracks.visibility[shown] = SURFACE_CONFIDENCE
-
-    if store.objects is not None:
-        covered = store.objects[times, *locate_pixels(tracks.xy, store.size)] > 0
-        tracks.confidence[covered] *= COVERED_FACTOR
-        tracks.visibility[covered] *= COVERED_FACTOR
 
     # The path is that of the whole surface, so it is no less certain behind an occluder.
     sigma = np.where(is_fixed[:, None], CONFIRMED_SIGMA_PX, STATIC_SIGMA_PX)

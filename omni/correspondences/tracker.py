@@ -12,16 +12,15 @@ import numpy as np
 import torch
 
 from omni.config import Config, TrackingConfig
+from omni.correspondences.checks import CheckStep
 from omni.correspondences.cutouts import CutoutStep, ObjectTracker
 from omni.correspondences.flow.chain_tracks import track_chains
 from omni.correspondences.imported.step import ImportedStep
 from omni.correspondences.interface import FrameQueries, Selection, Step
-from omni.correspondences.membership import MembershipStep
 from omni.correspondences.rigid import RigidStep
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.correspondences.selection import select_tracks
 from omni.correspondences.smoothing import smooth_positions
-from omni.correspondences.sources import Trait, has_trait
 from omni.geometry.coords import inside
 from omni.io.tracks.api import Tracks
 from omni.runtime.threads import run_in_slices
@@ -70,14 +69,9 @@ class FlowTracker:
 
         self.steps: list[Step] = []
         if config.sampling.tracker == "full":
-            objects = self._open_objects()
-            if objects:
-                self.steps.append(CutoutStep(objects))
-            if store.objects is not None and settings.membership:
-                self.steps.append(MembershipStep(store.objects))
-            if store.objects is not None and settings.rigid_objects:
-                track_so_far = partial(_select_and_refine, self.scene, settings, tuple(self.steps))
-                self.steps.append(RigidStep(self.scene, store.objects, track_so_far))
+            self.steps = self._list_object_steps()
+            if not is_cutout:  # there, the mask vouches for the object where the flow fails
+                self.steps.append(CheckStep(self.scene, settings))
         if self.imported is not None:
             self.steps.append(self.imported)
 
@@ -116,20 +110,25 @@ class FlowTracker:
         )
 
         tracks.confidence *= inside(tracks.xy, store.size)
-        if not self._is_cutout:  # there, the mask vouches for the object where the flow fails
-            connected = scene.are_connected(queries.frames, np.arange(store.num_frames))
-            tracks.confidence *= connected | has_trait(tracks.source, Trait.INDEPENDENT)
         return tracks
 
-    def _open_objects(self) -> list[ObjectTracker]:
-        """Return trackers of the objects that have a cutout, which is a video of its own."""
-        labels = self.store.objects
+    def _list_object_steps(self) -> list[Step]:
+        """Return the steps that propose positions for the points on objects."""
+        labels = self.store.tracked_objects
+        if labels is None:
+            return []
+
         objects = []
-        for cutout, store in self.store.open_cutouts():
-            assert labels is not None
+        for cutout, store in self.store.open_cutouts():  # a cutout is a video of its own
             tracker = FlowTracker(store, self.config, is_cutout=True)
             objects.append(ObjectTracker(cutout, labels, tracker.scene.flow_graph, tracker.track))
-        return objects
+        steps: list[Step] = [CutoutStep(objects)] if objects else []
+
+        settings = self.config.tracking
+        if settings.rigid_objects:
+            track_so_far = partial(_select_and_refine, self.scene, settings, tuple(steps))
+            steps.append(RigidStep(self.scene, labels, track_so_far))
+        return steps
 
 
 def _select_and_refine(

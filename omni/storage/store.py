@@ -359,6 +359,11 @@ class Store:
         return "objects" in self.manifest.get("planned", ["objects"])
 
     @property
+    def tracked_objects(self) -> np.ndarray | None:
+        """The `objects` if they guide the tracking, or else None."""
+        return self.objects if self.tracks_objects else None
+
+    @property
     def tracked_labels(self) -> np.ndarray | None:
         """The `labels` that guide the tracking."""
         return self.labels if self.tracks_objects else self.masks

@@ -14,9 +14,9 @@ scheduler divides both freely. If it needs data of the run, add an attribute to 
 it in `omni.tracking.factory`. If it needs data per query, add a field to `Points` and set it in
 `start`.
 
-To hide a position, set its `visibility` to 0 if something covers the point, or set `lost` if the
-position is wrong, which also raises the reported sigma. Do so before step 7, which keeps a point
-visible at its query. A step that reads frames or `store.tracked_labels` belongs before step 6.
+A step that proposes positions comes before step 4, and declares a source in
+`omni.correspondences.sources`. One that only doubts them is a check: it returns `Evidence` in step
+4, and leaves visibility, sigma and `lost` to the verdict.
 
 The origin of a query is its position in the nearest frame. A pin is a position that the user has
 set, which is tracked like a query. For exits and pursuits, see `omni.tracking.points`.
@@ -56,14 +56,14 @@ class QuerySteps(Generic[TrackerState]):
 
     Attributes:
         store: The preprocessed video.
-        settings: Switches of the steps 3 and 5.
+        settings: Switches of the checks.
         tracker: Locates the queries by the long tracks, the field, or both.
         texture_support: Parts of each frame in which motion can be measured.
         refiner: Aligns patches in the original frames. None if refinement is off or the video is
             missing.
         small_objects: Tracks the objects that optical flow misses. None if that is off, or without
             a refiner.
-        rules: Decides the visibility.
+        rules: Checks masks and colors, and hides what cannot be observed.
     """
 
     store: Store
@@ -83,14 +83,13 @@ class QuerySteps(Generic[TrackerState]):
             points: Result of `start` or `hand_over`. Their exits and pursuits advance in place.
             window: Index of the window.
             times: (M,) times in frames, which may be fractional and in any order.
-            check_appearance: Whether to reject positions by their colors, in steps 3 and 5.
-                It is off in auxiliary passes, such as those for pins and handovers.
+            check_appearance: Whether to reject positions by their colors, in step 4. It is off in
+                auxiliary passes, such as those for pins and handovers.
 
         Returns:
             Tracks (N, M). Dense tracks are interpolated between them. `finish_tracks` then derives
             the reported confidence and sigma, and manual corrections apply last.
         """
-        origins = points.origins
         span = self.tracker.windows.spans[window]
         resampler = Resampler(span, times, self.tracker.device)
         frames = resampler.frames  # steps 1 to 5 know only whole frames
@@ -98,37 +97,18 @@ class QuerySteps(Generic[TrackerState]):
         # 1. Locate the points by the long tracks and the field.
         route = self._plan_route(points, span, frames)
         tracks = self._locate(points, window, route)
-        is_aligned = torch.zeros_like(tracks.lost)
 
-        if self.refiner is not None:
-            # 2. Align the patch of each query in the original frames.
-            tracks, is_aligned, last_templates = self._refine(points, tracks, route, frames)
+        # 2. Align the patch of each query in the original frames.
+        tracks, is_aligned, last_templates = self._refine(points, tracks, route, frames)
 
-            # 3. Raise sigma, or report the point as lost, where its patch is clearly missing.
-            if check_appearance and self.settings.patch_check:
-                video = self.refiner.frames
-                evidence = Evidence.make_empty(tracks)
-                evidence.drift, evidence.is_missing = verify_patches(
-                    video, origins.frame, origins.xy, frames, tracks, is_aligned
-                )
-                tracks = judge_estimate(tracks, evidence)
+        # 3. Measure the small objects under the points, and combine that with their tracks.
+        tracks = self._track_small_objects(points, window, frames, tracks)
+        _record_exits(points, span, frames, last_templates)
 
-            # 4. Measure the small objects under the points, and combine that with their tracks.
-            tracks = self._track_small_objects(points, window, frames, tracks)
+        # 4. Gather the evidence against the positions.
+        evidence = self._run_checks(points, span, frames, tracks, is_aligned, check_appearance)
 
-            # Keep the templates of step 2 for `hand_over`.
-            _record_exits(points, span, frames, last_templates)
-
-        # 5. Raise sigma where a plain area moves without evidence, hide a point on another object,
-        #    and report it as lost where its color contradicts its query.
-        evidence = Evidence.make_empty(tracks)
-        evidence.ambiguity = self.texture_support.measure_ambiguity(
-            origins, points.extrapolation, frames, tracks, is_aligned
-        )
-        if self.settings.membership:
-            evidence.is_off_object = self.rules.check_membership(origins, frames, tracks.xy)
-        if check_appearance and self.settings.color_check:
-            evidence.is_contradicted = self.rules.check_colors(origins, frames, tracks)
+        # 5. Turn it into visibility, sigma and `lost`.
         tracks = judge_estimate(tracks, evidence)
 
         # 6. Interpolate the times between frames.
@@ -136,7 +116,7 @@ class QuerySteps(Generic[TrackerState]):
         tracks = _pass_through_queries(points, times, tracks)
 
         # 7. Hide the positions that cannot be observed, such as those outside the frame.
-        return self.rules.apply(origins, times, tracks)
+        return self.rules.apply(points.origins, times, tracks)
 
     def start(self, xy: Tensor, times: np.ndarray, home: int) -> Points[TrackerState]:
         """Prepare queries for `track` in their home window.
@@ -164,7 +144,7 @@ class QuerySteps(Generic[TrackerState]):
         points: Points[TrackerState],
         silhouettes: Sequence[Silhouette | None] | None = None,
     ) -> Points[TrackerState]:
-        """Attach the small objects under started points, which step 4 of `track` then tracks.
+        """Attach the small objects under started points, which step 3 of `track` then tracks.
 
         Args:
             points: Result of `start`.
@@ -244,7 +224,8 @@ class QuerySteps(Generic[TrackerState]):
         frames: np.ndarray,
     ) -> Refinement:
         """Refine tracks in the frames of a route, and keep only its requested frames (F,)."""
-        assert self.refiner is not None
+        if self.refiner is None:
+            return Refinement(tracks, is_aligned=torch.zeros_like(tracks.lost), templates={})
         at_queries = Templates.at_queries(points.origins.frame, points.origins.xy)
         latest = at_queries if points.entry_templates is None else points.entry_templates
         tracks, is_aligned, last_templates = self.refiner.refine(at_queries, latest, route, tracks)
@@ -271,6 +252,32 @@ class QuerySteps(Generic[TrackerState]):
         self.small_objects.advance(points.pursuits, span, frames, get_refined_tracks)
         return self.small_objects.apply(points.pursuits, frames, tracks)
 
+    def _run_checks(
+        self,
+        points: Points[TrackerState],
+        span: range,
+        frames: np.ndarray,
+        tracks: TrackEstimate,
+        is_aligned: Tensor,
+        check_appearance: bool,
+    ) -> Evidence:
+        """Return what the checks find against tracks in frames (F,) of a window."""
+        origins = points.origins
+        settings = self.settings
+        evidence = Evidence.make_empty(tracks)
+        evidence.ambiguity = self.texture_support.measure_ambiguity(
+            origins, points.extrapolation, frames, tracks, is_aligned
+        )
+        if settings.membership:
+            evidence.is_off_object = self.rules.check_membership(origins, frames, tracks)
+        if check_appearance and settings.color_check:
+            evidence.is_contradicted = self.rules.check_colors(origins, frames, tracks)
+        if check_appearance and settings.patch_check and self.refiner is not None:
+            evidence.drift, evidence.is_missing = verify_patches(
+                self.refiner.frames, origins.frame, origins.xy, frames, tracks, is_aligned
+            )
+        return evidence
+
     def _reach_exit(self, points: Points[TrackerState], window: int, is_forward: bool) -> Templates:
         """Track points to an end of a window unless that is done, and return their templates."""
         window_exit = points.forward_exit if is_forward else points.backward_exit
@@ -289,6 +296,8 @@ def _record_exits(
     points: Points[TrackerState], span: range, frames: np.ndarray, templates: dict[int, Templates]
 ) -> None:
     """Keep the templates, given by direction, at the ends of the window that frames (F,) reach."""
+    if not templates:  # without refinement
+        return
     if frames[-1] == span[-1]:
         points.forward_exit.record(templates[1])
     if frames[0] == span[0]:

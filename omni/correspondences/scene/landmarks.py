@@ -136,10 +136,10 @@ class Landmarks:
 def _trace_without_objects(store: Store, t: int, mask: np.ndarray) -> Outline:
     """Return the outline of a surface (h, w) in a frame, without that of the moving objects."""
     outline = trace_outline(store.frames[t], mask)
-    if store.objects is None:
+    if store.tracked_objects is None:
         return outline
     margin = round(OBJECT_MARGIN_PX * tolerance_scale(store.size))
-    return outline.subset(~outline.look_up(dilate_square(store.objects[t] > 0, margin)))
+    return outline.subset(~outline.look_up(dilate_square(store.tracked_objects[t] > 0, margin)))
 
 
 def _find_convex(outline: Outline, mask: np.ndarray) -> np.ndarray:

@@ -168,7 +168,7 @@ class Trainer(TrainingLoop[RaySampler]):
             field, _, _ = load_field(self.path, store.num_frames, store.size, device, state)
             return field.requires_grad_(), None
 
-        objects = store.objects if store.tracks_objects else None
+        objects = store.tracked_objects
         warm_start_file = checkpoint._replace(path=warm_start_path(self.path))
         tracks = self.supervision.training
         return initialize_field(store.frames, objects, tracks, config, device, warm_start_file)

@@ -20,9 +20,10 @@ import numpy as np
 import torch
 from torch import Tensor
 
+from omni.correspondences.contradiction import AppearanceCheck
 from omni.correspondences.imported.verification import verify_tracks
 from omni.correspondences.interface import AGREEMENT_RADIUS_PX, FrameQueries
-from omni.correspondences.membership import find_on_other_object
+from omni.correspondences.membership import check_membership
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.geometry.coords import inside, locate_pixels, tolerance_scale
 from omni.geometry.records import ArrayRecord
@@ -31,7 +32,6 @@ from omni.io.tracks.api import Tracks
 from omni.runtime.threads import locked_property
 from omni.tracking.interface import VISIBLE_PROBABILITY, TrackEstimate
 from omni.tracking.result import compute_lost_sigma
-from omni.tracking.visibility.contradiction import AppearanceCheck
 
 __all__ = ["Origins", "VisibilityRules", "hide_outside", "measure_elapsed", "set_visible"]
 
@@ -76,13 +76,17 @@ class VisibilityRules:
         self._matches = matches
         self._device = device
 
-    def check_membership(self, origins: Origins, frames: np.ndarray, xy: Tensor) -> Tensor:
-        """Return a mask (N, M) of the positions (N, M, 2) in frames (M,) on another object."""
+    def check_membership(
+        self, origins: Origins, frames: np.ndarray, tracks: TrackEstimate
+    ) -> Tensor:
+        """Return a mask (N, M) of the positions in frames (M,) that are off their object."""
         labels = self.scene.store.tracked_labels
         if labels is None:
-            return torch.zeros_like(xy[..., 0], dtype=torch.bool)
+            return torch.zeros_like(tracks.lost)
         queries = FrameQueries(origins.frame.cpu().numpy(), origins.xy.cpu().numpy())
-        return self._upload(find_on_other_object(labels, queries, frames, xy.cpu().numpy()))
+        xy = tracks.xy.cpu().numpy()
+        source = tracks.source[..., 0].cpu().numpy()
+        return self._upload(check_membership(labels, queries, frames, xy, source))
 
     def check_colors(self, origins: Origins, frames: np.ndarray, tracks: TrackEstimate) -> Tensor:
         """Return a mask (N, M) of the positions in frames (M,) that contradict their query."""

@@ -12,12 +12,10 @@ import torch
 from torch import Tensor
 
 from omni.correspondences.sources import Trait, has_trait
+from omni.correspondences.verdict import weigh_visibility
 from omni.tracking.interface import TrackEstimate
 
 __all__ = ["Evidence", "judge_estimate"]
-
-COVERED_FACTOR = 0.1
-"""Factor on the visibility of a position on another object. It is not 0, because masks can err."""
 
 MIN_MISMATCH_GROWTH = 2.0
 """Factor by which a drift must exceed sigma, for the track to count as having been wrong."""
@@ -56,11 +54,15 @@ class Evidence:
 def judge_estimate(tracks: TrackEstimate, evidence: Evidence) -> TrackEstimate:
     """Return tracks (N, F) that are hidden, lost or less precise where the evidence says so."""
     source = tracks.source[..., 0]
-    is_hidden = evidence.is_off_object & ~has_trait(source, Trait.INDEPENDENT)
+    is_contradicted = evidence.is_contradicted | evidence.is_missing
+    factor = weigh_visibility(source, evidence.is_off_object, is_contradicted)
+
+    # A measurement that has reached another surface has lost the point.
+    is_measured = ~has_trait(source, Trait.ASSUMED)
     has_drifted = evidence.drift > MIN_MISMATCH_GROWTH * tracks.sigma
     return replace(
         tracks.raise_sigma(evidence.ambiguity.maximum(evidence.drift)),
-        visibility=torch.where(is_hidden, COVERED_FACTOR * tracks.visibility, tracks.visibility),
-        lost=tracks.lost | evidence.is_contradicted | evidence.is_missing,
-        mismatched=tracks.mismatched | evidence.is_missing | has_drifted,
+        visibility=factor * tracks.visibility,
+        lost=tracks.lost | (is_contradicted & is_measured),
+        mismatched=tracks.mismatched | (evidence.is_missing & is_measured) | has_drifted,
     )

@@ -8,10 +8,10 @@ from fits import get_field, make_factory, make_predictor, make_query_config, mak
 from footage import pan
 
 from omni.config import load_config
+from omni.correspondences.contradiction import AppearanceCheck
 from omni.tracking.edits.corrections import Edit
 from omni.tracking.edits.explanation import explain_track
 from omni.tracking.edits.predictor import CorrectedPredictor
-from omni.tracking.visibility.contradiction import AppearanceCheck
 from omni.tracking.visibility.lost_tracks import warn_about_lost_tracks
 
 BALL = np.array([(20.5 + 14 * t, 40.5 + 3 * t) for t in range(5)])
