@@ -64,3 +64,11 @@ def label_as_static(store, masks):
     with store.stage("surfaces", "key", {"surfaces": (masks.shape, np.uint8)}, len(masks)) as stage:
         stage.arrays["surfaces"][:] = masks
         stage.meta["static"] = [1]
+
+
+def label_objects(store, labels, is_planned=True):
+    """Store labels (T, h, w) of objects, as for tracking, or else as an application does."""
+    with store.stage("objects", "key", {"objects": (labels.shape, np.uint8)}, len(labels)) as stage:
+        stage.arrays["objects"][:] = labels
+    if is_planned:
+        store.update_manifest(planned=[*store.manifest["planned"], "objects"])

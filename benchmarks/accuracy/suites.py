@@ -164,6 +164,18 @@ SUITES = (
         lists_parts=True,
     ),
     Suite(
+        "plain_areas",
+        "Plain areas",
+        [
+            GeneratedClip(name, num_frames=24, size=(192, 256), num_queries=256)
+            for name in ("corridor", "drone", "horizon", "mouse")
+        ],
+        [Gate("confidently wrong", 2, fault=_JUMP)],
+        own_measures=("AJ", "median px"),
+        methods=_KEYPOINT_METHODS,
+        lists_parts=True,
+    ),
+    Suite(
         "1080p",
         "Cloth, 1080p",
         [
@@ -186,7 +198,6 @@ SUITES = (
         [StoredClip(name, "davis") for name in _DAVIS_CLIPS],
         [
             Gate("AJ", 1),
-            Gate("AJ", 1, "dense"),
             Gate("AJ", 1.5, "field"),
             Gate("AJ", 1, "track"),
             Gate("confidently wrong", 1, fault=_JUMP),

@@ -293,7 +293,7 @@ class TrackingConfig:
     small_motion: Annotated[StrictBool, Switch("Creep and vibration")] = True
     """Keep the creep and the vibration of a point that otherwise moves with the static scene."""
     membership: Annotated[StrictBool, Switch("Membership")] = True
-    """Hide a point of an object where it lies on another object."""
+    """Hide a point where the masks put it clearly off its own object or surface."""
     rigid_objects: Annotated[StrictBool, Switch("Rigid carrying")] = True
     """Move the lost points of a rigid object with its outline."""
     redetection: Annotated[StrictBool, Switch("Re-detection")] = True

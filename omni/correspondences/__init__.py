@@ -6,9 +6,13 @@
 2. `selection` chooses by `appearance` between this chain and the reprojection of the static scene,
    which `scene` reconstructs.
 3. Implementations of `interface.Step` refine the track: `cutouts` tracks the point in the cutout
-   of its object, `membership` hides it on any other, `rigid` carries it where it is lost,
-   and `imported.step` uses the tracks of another tracker.
-4. `smoothing` fits a spline to the positions.
+   of its object, and `rigid` carries it where it is lost.
+4. `checks` gathers the evidence of `membership` and `contradiction` against these positions, and
+   `verdict` turns it into their visibility.
+5. `imported.step` uses the tracks of another tracker, to which that evidence does not apply.
+6. `smoothing` fits a spline to the positions.
+
+Each position records one of the `sources`, whose traits tell later steps how far to trust it.
 
 `segments` continues such tracks through a whole shot, from the points that `seeding` chooses.
 `redetection` links a lost track to a new one, which `matching` has found. All of this happens in

@@ -27,7 +27,7 @@ class CheckStep:
 
     def __init__(self, scene: SceneAnalysis, settings: TrackingConfig):
         self._scene = scene
-        self._labels = scene.store.tracked_objects if settings.membership else None
+        self._checks_membership = settings.membership
         self._colors = AppearanceCheck(scene.store.frames)
         self._frames = np.arange(scene.store.num_frames)
 
@@ -41,19 +41,20 @@ class CheckStep:
         judge_selection(tracks, evidence)
 
     def _check_membership(self, queries: FrameQueries, tracks: Selection) -> np.ndarray:
-        if self._labels is None:
+        if not self._checks_membership:
             return np.zeros(tracks.source.shape, bool)
-        return check_membership(self._labels, queries, self._frames, tracks.xy, tracks.source)
+        return check_membership(self._scene.store, queries, self._frames, tracks.xy, tracks.source)
 
     def _check_colors(self, queries: FrameQueries, tracks: Selection) -> np.ndarray:
         """Test the assumed positions. A source that measures has compared the colors itself."""
-        tested = has_trait(tracks.source, Trait.ASSUMED) & (tracks.visibility > 0)
-        tested &= has_trait(tracks.source, Trait.REFUTABLE)
+        is_assumed = has_trait(tracks.source, Trait.ASSUMED)
+        tested = is_assumed & has_trait(tracks.source, Trait.REFUTABLE) & (tracks.visibility > 0)
         contradicted = self._colors.find_contradictions(
             query_frames=torch.tensor(queries.frames),
             query_xy=torch.tensor(queries.xy).float(),
             frames=self._frames,
             xy=torch.tensor(tracks.xy).float(),
             tested=torch.from_numpy(tested),
+            is_assumed=torch.from_numpy(is_assumed),
         )
         return contradicted.numpy()

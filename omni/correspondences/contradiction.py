@@ -102,7 +102,13 @@ class AppearanceCheck:
         self._offsets = torch.from_numpy(np.vstack([(0, 0), *rings])).float().to(device)
 
     def find_contradictions(
-        self, query_frames: Tensor, query_xy: Tensor, frames: np.ndarray, xy: Tensor, tested: Tensor
+        self,
+        query_frames: Tensor,
+        query_xy: Tensor,
+        frames: np.ndarray,
+        xy: Tensor,
+        tested: Tensor,
+        is_assumed: Tensor | None = None,
     ) -> Tensor:
         """Return an (N, M) mask of the positions that cannot show the surface of their query.
 
@@ -112,6 +118,8 @@ class AppearanceCheck:
             frames: (M,) frame indices of the positions.
             xy: (N, M, 2) positions.
             tested: (N, M) mask of the positions to test. The others are never contradicted.
+            is_assumed: (N, M) mask of the positions that a model has given. They cannot have been
+                left behind, so even a shadow that spares their surroundings explains a change.
         """
         contradicted = torch.zeros_like(tested)
         if not tested.any():
@@ -134,8 +142,11 @@ class AppearanceCheck:
             # Most of the others have only moved a little.
             seen = _sample(frame, xy[rows, column, None] + self._offsets)
             tolerance = _choose_tolerance(queries.patch[rows], seen, noise[rows])
-            nearby_change = _max_norm(seen[:, _INSIDE] - query_colors[rows, None]).amin(1)
-            remaining = (nearby_change > tolerance).nonzero()[:, 0]
+            change = seen[:, _INSIDE] - query_colors[rows, None]
+            if is_assumed is not None:
+                unshaded = _subtract_shading(seen[:, _INSIDE], query_colors[rows, None])
+                change = unshaded.where(is_assumed[rows, column, None, None], change)
+            remaining = (_max_norm(change).amin(1) > tolerance).nonzero()[:, 0]
             rows = rows[remaining]
 
             # The rest must match their query either as it is, or at the exposure of this frame.
@@ -216,6 +227,11 @@ def _median(ring: Tensor) -> Tensor:
     """Return the median (K, 1, ...) of a ring (K, P, ...) as the mean of its two middle values."""
     middle = NUM_DIRECTIONS // 2
     return ring.sort(1).values[:, middle - 1 : middle + 1].mean(1, keepdim=True)
+
+
+def _subtract_shading(colors: Tensor, query: Tensor) -> Tensor:
+    """Return the offsets of colors (K, P, 3) from their query (K, 1, 3) in any light."""
+    return _subtract_blend(colors, query / MAX_GAIN, query * MAX_GAIN)
 
 
 def _subtract_blend(colors: Tensor, first: Tensor, second: Tensor) -> Tensor:

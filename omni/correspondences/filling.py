@@ -24,6 +24,7 @@ from omni.correspondences.imported.verification import align_frames
 from omni.correspondences.interface import MIN_SIGMA_PX, FrameQueries, Selection
 from omni.correspondences.long_tracks import MAX_TRACKED_CONFIDENCE, MAX_VALUE_PX, LongTracks
 from omni.correspondences.scene.analysis import SceneAnalysis
+from omni.correspondences.scene.patches import read_bare_surfaces
 from omni.correspondences.sources import Trait, has_trait
 from omni.geometry.coords import inside, length, locate_pixels, tolerance_scale
 from omni.io.tracks.api import Tracks
@@ -196,13 +197,12 @@ def _measure_visibility(
     tolerance = np.hypot(COLOR_TOLERANCE, change)[:, None]
     visibility = 1 / (1 + (error / tolerance) ** 6)
 
-    # A mask vouches for an assumed position in any light, as it does in the key frames.
-    is_shown = has_trait(tracks.source.numpy(), Trait.ASSUMED)
+    # The mask of a static surface has been fitted to the colors, and shows it in any light.
     is_stationary = has_trait(tracks.source.numpy(), Trait.STATIONARY)
     for column, t in enumerate(frames):
-        on_surface = store.read_static_surfaces(t)[locate_pixels(xy[:, column], store.size)] > 0
-        is_shown[:, column] &= on_surface | ~is_stationary[:, column]
-    return np.where(is_shown, 1, visibility)
+        on_surface = read_bare_surfaces(store, t)[locate_pixels(xy[:, column], store.size)] > 0
+        visibility[on_surface & is_stationary[:, column], column] = 1
+    return visibility
 
 
 def _chain_flow(

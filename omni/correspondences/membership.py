@@ -1,47 +1,99 @@
-"""Keep each point on its object: a position on another object cannot show it.
+"""Keep each point on its object: a position that is clearly off it cannot show the point.
 
-Masks are wrong at outlines and on thin parts, so a label counts only where it also holds all around
-a position. A point that starts near an outline, or on no object, is therefore never rejected.
+- Masks are wrong at outlines, so another object's label counts only where it holds all around a
+  position, and the query's own label all around the query.
+- Far from its object, a point is off it on the background too. Its color can excuse that, because
+  an automatic mask may miss a whole leg, and any mask may include its surroundings at its outline.
+- A point of a static surface is covered wherever an object is.
 
-Shapes: N points, T frames, M requested frames. Positions are in processing pixels.
+Shapes: N points, T frames, M requested frames. Positions are in processing pixels. `_PX` constants
+apply at a 256 px short side.
 """
 
 import numpy as np
 
+from omni.correspondences.appearance import estimate_noise, sample_query_patches
 from omni.correspondences.interface import FrameQueries
 from omni.correspondences.sources import Trait, has_trait
+from omni.geometry.bilinear import sample_colors
 from omni.geometry.coords import locate_pixels, tolerance_scale
-from omni.storage.store import UNKNOWN_LABEL
+from omni.preprocess.objects.regions import dilate_square
+from omni.storage.store import UNKNOWN_LABEL, Store
 
 __all__ = ["check_membership", "find_on_other_object", "look_up_objects"]
 
 MASK_ERROR_PX = 2.0
-"""Distance along each axis by which the outline of a mask can be wrong, at a 256 px short side."""
+"""Distance along each axis by which the outline of a mask can be wrong."""
+
+MAX_MISSED_PX = 8.0
+"""Distance along each axis beyond a mask at which a position is clearly off its object."""
+
+MAX_MISSED_PART_ERROR = 2.0
+"""Change of color, in noise levels, up to which a position may be on a part that a mask misses."""
+
+MAX_SURROUNDINGS_ERROR = 0.5
+"""That change for a point of the surroundings that a mask has included at its outline."""
 
 _NEIGHBORHOOD = np.array([(x, y) for x in (-1, 0, 1) for y in (-1, 0, 1) if x or y])
 
 
 def check_membership(
-    labels: np.ndarray,
-    queries: FrameQueries,
-    frames: np.ndarray,
-    xy: np.ndarray,
-    source: np.ndarray,
+    store: Store, queries: FrameQueries, frames: np.ndarray, xy: np.ndarray, source: np.ndarray
 ) -> np.ndarray:
     """Return an (N, M) mask of the positions that the labels put off their object or surface.
 
     Args:
-        labels: (T, h, w) uint8 object labels.
+        store: The preprocessed video. Without labels, nothing is rejected.
         queries: Starts of the tracks.
         frames: (M,) frames of the positions.
         xy: (N, M, 2) positions.
         source: (N, M) their sources.
     """
-    is_covered = has_trait(source, Trait.STATIONARY)
-    rows, columns = is_covered.nonzero()
-    reached = labels[frames[columns], *locate_pixels(xy[rows, columns], labels.shape[1:])]
-    is_covered[rows, columns] = ~np.isin(reached, (0, UNKNOWN_LABEL))
-    return is_covered | find_on_other_object(labels, queries, frames, xy)
+    labels = store.tracked_labels
+    if labels is None:
+        return np.zeros(source.shape, bool)
+
+    reached = labels[frames, *locate_pixels(xy, store.size)]
+    is_off = has_trait(source, Trait.STATIONARY) & (reached != 0) & (reached != UNKNOWN_LABEL)
+    is_off |= find_on_other_object(labels, queries, frames, xy)
+
+    own = labels[queries.frames, *locate_pixels(queries.xy, store.size)]
+    has_left = ~np.isin(own, (0, UNKNOWN_LABEL))[:, None] & (reached != own[:, None]) & ~is_off
+    for column in np.flatnonzero(has_left.any(0)):
+        rows = np.flatnonzero(has_left[:, column])
+        t = int(frames[column])
+        rows = rows[_find_far(labels[t], own[rows], xy[rows, column])]
+        if len(rows):
+            is_off[rows, column] = _doubt_colors(store, queries.subset(rows), t, xy[rows, column])
+    return is_off
+
+
+def _find_far(labels: np.ndarray, own: np.ndarray, xy: np.ndarray) -> np.ndarray:
+    """Return which positions (N, 2) are far from their objects (N,) among labels (h, w)."""
+    pixels = locate_pixels(xy, labels.shape)
+    radius = round(MAX_MISSED_PX * tolerance_scale(labels.shape))
+    is_near = np.zeros(len(xy), bool)
+    for label in np.unique(own).tolist():
+        near_object = dilate_square((labels == label) | (labels == UNKNOWN_LABEL), radius)
+        is_near |= near_object[pixels] & (own == label)
+    return ~is_near
+
+
+def _doubt_colors(store: Store, queries: FrameQueries, t: int, xy: np.ndarray) -> np.ndarray:
+    """Return which positions (N, 2) in a frame lack the color that could excuse their label."""
+    labels = store.tracked_labels
+    assert labels is not None
+    image = store.frames[t]
+    center = np.zeros((1, 2), np.float32)
+    change = sample_colors(image, xy, center) - sample_query_patches(store.frames, queries, center)
+    error = np.abs(change).mean((1, 2)) / (255 * estimate_noise(image))
+
+    is_automatic = store.masks is None or UNKNOWN_LABEL in store.masks[t]
+    may_be_missed = is_automatic & (labels[t][locate_pixels(xy, store.size)] == 0)
+    starts_at_outline = look_up_objects(labels, queries.frames, queries.xy) == 0
+    is_excused = may_be_missed & (error <= MAX_MISSED_PART_ERROR)
+    is_excused |= starts_at_outline & (error <= MAX_SURROUNDINGS_ERROR)
+    return ~is_excused
 
 
 def look_up_objects(labels: np.ndarray, frames: np.ndarray, xy: np.ndarray) -> np.ndarray:

@@ -3,9 +3,10 @@
 Flow slides on a plain or glossy object, and ends where something covers it. Its mask does neither.
 An object is rigid if one similarity explains its outline in most frames, which excludes a body that
 bends, and if its confident tracks move with that outline, which excludes a ball that spins.
-On a plain object, flow also counts as lost once it departs from that motion.
+That is decided once per object, from probe tracks that do not depend on the queries.
 
-All this is decided once per object, from probe tracks that do not depend on the queries.
+On a plain object, flow also counts as lost once it departs from the rigid motion. But a track that
+keeps the texture at its own point is right, whatever the rest of the object does.
 
 Shapes: N points, T frames. Positions are in processing pixels. The *size* of an object is the
 square root of its area.
@@ -22,12 +23,13 @@ from omni.correspondences.interface import FrameQueries, Selection
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.correspondences.scene.calibration import measure_view_changes
 from omni.correspondences.sources import RIGID
+from omni.correspondences.texture import MaskedTexture
 from omni.geometry.coords import inside, length, locate_pixels, pixel_centers
 from omni.geometry.registration import RigidMotion, register_masks
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.preprocess.flow.texture import extract_texture, find_plain_pixels
 from omni.preprocess.objects.regions import erode_square
-from omni.runtime.threads import locked_cache
+from omni.runtime.threads import locked_cache, locked_property
 from omni.storage.store import UNKNOWN_LABEL
 
 __all__ = ["RigidStep"]
@@ -83,6 +85,7 @@ class RigidStep:
     """
 
     def __init__(self, scene: SceneAnalysis, labels: np.ndarray, track: _Track):
+        self._frames = scene.store.frames
         self._labels = labels
         self._get_object = locked_cache(partial(_fit_object, scene, labels, track), UNKNOWN_LABEL)
 
@@ -94,12 +97,23 @@ class RigidStep:
             if rigid is None:
                 continue
             rows = np.flatnonzero((own == label) & rigid.motion.is_measured[queries.frames])
-            carried = rigid.carry(queries.subset(rows))
-            is_lost = ~_is_held(self._labels, label, tracks.subset(rows))
-            if rigid.is_plain:
-                slip = length(tracks.xy[rows] - carried.xy)
-                is_lost |= slip > MAX_PLAIN_SLIP_SIGMAS * carried.sigma
-            tracks.update(rows, is_lost & rigid.supports(carried.xy), carried)
+            points = queries.subset(rows)
+            by_flow = tracks.subset(rows)
+            carried = rigid.carry(points)
+            is_held = _is_held(self._labels, label, by_flow)
+            slip = length(by_flow.xy - carried.xy) / carried.sigma
+
+            # A frame counts by the motion that the flow claims there, beyond that of the object.
+            weight = (by_flow.confidence > 0.5) * slip
+            is_textured = self._texture.is_followed(points, by_flow.xy, weight)[:, None]
+            is_lost = ~is_held | (rigid.is_plain & ~is_textured & (slip > MAX_PLAIN_SLIP_SIGMAS))
+            # The outline says nothing about a part that its texture has shown to move otherwise.
+            moves_apart = is_textured & (weight > 1).any(1, keepdims=True)
+            tracks.update(rows, is_lost & ~moves_apart & rigid.supports(carried.xy), carried)
+
+    @locked_property
+    def _texture(self) -> MaskedTexture:
+        return MaskedTexture(self._frames, np.asarray(self._labels) > 0)
 
 
 @dataclass(frozen=True)

@@ -205,7 +205,7 @@ def _find_surface_paths(
 
     # A frame counts by the motion that the chain claims there, however small all of it is.
     weight = strict[rows] * paths.is_valid * length(chain[rows] - paths.xy)
-    is_plain = ~surfaces.follows_texture(on_surfaces, chain[rows], weight)
+    is_plain = ~surfaces.texture.is_followed(on_surfaces, chain[rows], weight)
     return rows[is_plain], paths.subset(is_plain)
 
 

@@ -39,7 +39,7 @@ class Trait(Flag):
     """It crosses the frames in which the flow of the whole frame fails."""
 
     REFUTABLE = auto()
-    """Colors that differ from those of the query show that it has lost the point."""
+    """Colors that differ from those of the query show that the point is not seen there."""
 
     SHARES_ERROR = auto()
     """Neighboring tracks have the same error, so their agreement says nothing about it."""
@@ -97,7 +97,9 @@ IMPORTED = _declare("imported tracks", Trait.INDEPENDENT | Trait.BRIDGES_GAPS)
 SURFACE = _declare("static surface", Trait.ASSUMED | Trait.STATIONARY)
 """The path of a plain, static surface, on which colors show only the light."""
 
-RIGID = _declare("rigid object", Trait.ASSUMED | Trait.BRIDGES_GAPS | Trait.SHARES_ERROR)
+RIGID = _declare(
+    "rigid object", Trait.ASSUMED | Trait.REFUTABLE | Trait.BRIDGES_GAPS | Trait.SHARES_ERROR
+)
 """The motion of a rigid object, fitted to its masks and to its confident tracks."""
 
 LONG_TRACKS = _declare("long tracks", Trait.REFUTABLE)

@@ -1,6 +1,7 @@
 """Track points through one span of frames with optical flow: select a path, then refine it.
 
 To add a step, write a class with the method `Step.refine`, and list it in `FlowTracker.steps`.
+If it proposes positions, it comes before `CheckStep`, and declares a source in `sources`.
 
 Shapes: N points, T frames. Positions are in processing pixels.
 """

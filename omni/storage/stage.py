@@ -133,7 +133,7 @@ LONG_TRACKS = Stage(
     "long_tracks",
     (WINDOWS, CHAINED, DESCRIPTORS, SURFACES, OBJECTS, CUTOUTS, MATCHES),
     ("seed", "sampling.num_tracks", "sampling.tracker", *(f"tracking.{n}" for n in _TRACKER)),
-    version=11,
+    version=12,
 )
 FIT = Stage("fit", (LONG_TRACKS,), ("model", "sampling", "loss", "optim", "flow.cycle_threshold"))
 
@@ -143,11 +143,11 @@ UNFITTED_TRACKS = Stage(
     (*PREPROCESSING, LONG_TRACKS),
     ("data.fps", *(f"tracking.{name}" for name in _QUERY)),
     indirect=("output.grid", "output.frame"),
-    version=6,
+    version=7,
 )
 TRACKS = Stage("tracks", (UNFITTED_TRACKS, FIT), ("output.source",))
 DENSE = Stage("dense", (TRACKS,), ("output.frame",))
-QUALITY = Stage("quality", (TRACKS,), version=3)
+QUALITY = Stage("quality", (TRACKS,), version=4)
 PREVIEWS = Stage(
     "previews", (TRACKS,), ("output.grid", "output.render_side", "output.render_frames"), version=2
 )

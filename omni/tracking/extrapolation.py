@@ -1,18 +1,21 @@
-"""The uncertainty of queries whose motion no texture measures.
+"""Find how far queries are from any texture that measures their motion.
 
 All sources of such a track agree only because they share a guess, so sigma must cover that guess:
 
 - Outside the convex hull of a frame's texture, as on a green screen or in a clear sky, even the
   camera's motion is extrapolated. The error is a fraction of the whole displacement.
-- In a large plain area, flow follows shadows and whatever passes. The error is a fraction of the
-  displacement relative to the camera, unless the area has an outline of its own: that of an object,
-  a static surface or a flat region.
+- In a large plain area, flow follows shadows and whatever passes, or else stays at rest. An edge or
+  a line says nothing along itself, so it belongs to such an area. `omni.tracking.ambiguity` finds
+  the error there, unless the area is a flat region, whose outline the flow follows.
+- A round outline says nothing along itself either, so a flat region within it may have turned.
 
 Shapes: N queries, M times, E edges of a hull. Positions are in processing pixels.
 """
 
+import math
 from dataclasses import dataclass
 from functools import cache, partial
+from typing import NamedTuple
 
 import cv2
 import numpy as np
@@ -21,18 +24,23 @@ from scipy.spatial import ConvexHull
 from torch import Tensor
 
 from omni.correspondences.scene.analysis import SceneAnalysis
-from omni.correspondences.sources import Trait, has_trait
 from omni.geometry.bilinear import sample_image
-from omni.geometry.coords import pixel_centers, tolerance_scale
+from omni.geometry.coords import length, locate_pixels, pixel_centers, tolerance_scale
 from omni.geometry.records import ArrayRecord
 from omni.preprocess.flat_regions import find_flat_regions, square_gradient
-from omni.preprocess.flow.texture import extract_texture, find_matching_texture, find_plain_pixels
+from omni.preprocess.flow.texture import (
+    extract_texture,
+    find_corner_pixels,
+    find_matching_texture,
+    find_oriented_pixels,
+    find_plain_pixels,
+)
 from omni.runtime.threads import locked_cache
 from omni.storage.store import UNKNOWN_LABEL
 from omni.tracking.interface import TrackEstimate
 from omni.tracking.visibility.rules import Origins
 
-__all__ = ["Extrapolation", "TextureSupport"]
+__all__ = ["MAX_RELATIVE_ERROR", "Extrapolation", "TextureSupport"]
 
 BLUR_SIGMA_PX = 1.5
 """Smoothing that removes the noise, at a 256 px short side."""
@@ -56,12 +64,18 @@ count as texture, so even a plain table has some."""
 EDGE_GRAY_LEVELS = 16
 """Contrast within three pixels at which a plain area ends."""
 
-MAX_MARK_SIGMA = 0.5
-"""Sigma of an aligned patch, in processing pixels, below which it shows a mark on a plain area. The
-soft edge of a shadow aligns too, but less precisely."""
+MAX_BORDER_GRAY_LEVEL = 32
+"""Brightness up to which an overlay is a black border, which surely rests in the image."""
 
-NUM_CACHED_FRAMES = 16
-"""Number of frames whose plain areas are kept."""
+MAX_ROUND_RADIUS = 2.15
+"""Mahalanobis distance of the farthest pixel of a round region. It is 2 in an ellipse, and 2.45 in
+a rectangle."""
+
+SPIN_SIGMA = 0.25
+"""Sigma of a point of a round, flat region, relative to its distance from the center."""
+
+CACHED_PIXELS = 2**23
+"""Number of pixels whose ratings are kept, at 10 bytes each."""
 
 
 @dataclass
@@ -70,16 +84,31 @@ class Extrapolation(ArrayRecord):
 
     Attributes:
         hull_distance: (N,) distances outside the hull of the texture, in radii of the hull.
-        plainness: (N,) from 0 near texture or within an outline, to 1 in a large plain area.
+        plainness: (N,) from 0 near texture or in an unlabeled flat region, to 1 in a plain area.
+        label: (N,) objects under the queries, or 0.
+        is_on_corner: (N,) mask of the queries on a corner of texture, even in a plain area.
+        spin_sigma: (N,) standard deviations that cover the unseen turn of a round, flat region.
     """
 
     hull_distance: Tensor
     plainness: Tensor
+    label: Tensor
+    is_on_corner: Tensor
+    spin_sigma: Tensor
 
     @property
     def is_plain(self) -> Tensor:
-        """(N,) mask of the queries in large plain areas."""
-        return self.plainness > 0.5
+        """(N,) mask of the queries in large plain areas of the background."""
+        return (self.plainness > 0.5) & (self.label == 0)
+
+
+class _TextureMaps(NamedTuple):
+    """The ratings of `Extrapolation` that depend on texture, at each pixel (h, w) of a frame."""
+
+    corners: np.ndarray
+    plainness: np.ndarray
+    labels: np.ndarray
+    spin_sigma: np.ndarray
 
 
 class TextureSupport:
@@ -88,28 +117,43 @@ class TextureSupport:
     Args:
         scene: Properties of the video.
         is_enabled: If false, the motion of every query counts as measured.
+
+    Attributes:
+        num_cached_frames: Number of frames whose ratings are kept.
     """
 
     def __init__(self, scene: SceneAnalysis, is_enabled: bool = True):
         self._scene = scene
         self._is_enabled = is_enabled
         self._find_edges = cache(lambda t: _find_edges(scene.store.frames[t], scene.overlay))
-        self._get_plainness = locked_cache(partial(_measure_plainness, scene), NUM_CACHED_FRAMES)
+        self.num_cached_frames = math.ceil(CACHED_PIXELS / math.prod(scene.store.size))
+        self._get_maps = locked_cache(partial(_map_texture, scene), self.num_cached_frames)
 
     def measure(self, frames: np.ndarray, xy: Tensor) -> Extrapolation:
         """Rate queries (N, 2) in frames (N,), and return tensors on their device."""
         points = xy.cpu().numpy()
         distance = np.zeros(len(points), np.float32)
         plainness = np.zeros(len(points), np.float32)
+        label = np.zeros(len(points), np.uint8)
+        is_on_corner = np.ones(len(points), bool)
+        spin_sigma = np.zeros(len(points), np.float32)
         for t in np.unique(frames).tolist() if self._is_enabled else ():
             rows = frames == t
             x, y = points[rows].T[..., None]
             normal_x, normal_y, offset = self._find_edges(t)
             distance[rows] = (normal_x * x + normal_y * y + offset).max(1, initial=0)
-            plainness[rows] = sample_image(self._get_plainness(t), points[rows])
-        return Extrapolation(
-            torch.from_numpy(distance).to(xy.device), torch.from_numpy(plainness).to(xy.device)
-        )
+            maps = self._get_maps(t)
+            plainness[rows] = sample_image(maps.plainness, points[rows])
+            pixels = locate_pixels(points[rows], self._scene.store.size)
+            label[rows] = maps.labels[pixels]
+            is_on_corner[rows] = maps.corners[pixels]
+            spin_sigma[rows] = maps.spin_sigma[pixels]
+        ratings = distance, plainness, label, is_on_corner, spin_sigma
+        return Extrapolation(*(torch.from_numpy(values).to(xy.device) for values in ratings))
+
+    def get_corners(self, t: int) -> np.ndarray:
+        """Return the pixels (h, w) of a frame whose texture measures motion in both directions."""
+        return self._get_maps(t).corners
 
     def raise_sigma_outside_hull(
         self, origins: Origins, extrapolation: Extrapolation, tracks: TrackEstimate
@@ -119,70 +163,58 @@ class TextureSupport:
         relative_error = extrapolation.hull_distance.clamp(max=MAX_RELATIVE_ERROR)
         return tracks.raise_sigma(relative_error[:, None] * displacement)
 
-    def measure_ambiguity(
-        self,
-        origins: Origins,
-        extrapolation: Extrapolation,
-        frames: np.ndarray,
-        tracks: TrackEstimate,
-        is_aligned: Tensor,
-    ) -> Tensor:
-        """Return the sigma (N, M) that covers the motion of a plain area that nothing supports.
 
-        Args:
-            origins: Where the tracks start.
-            extrapolation: Result of `measure` for them.
-            frames: (M,) frames of the tracks.
-            tracks: Refined tracks.
-            is_aligned: (N, M) mask of the positions at which the query's patch was aligned.
-        """
-        # A large object can bias the camera's motion, so staying in place needs no support either.
-        displacement = (tracks.xy - origins.xy[:, None]).norm(dim=-1)
-        from_static = (tracks.xy - self._move_with_camera(origins, frames)).norm(dim=-1)
-        unsupported = extrapolation.plainness[:, None] * torch.minimum(displacement, from_static)
-
-        is_supported = is_aligned & (tracks.sigma < MAX_MARK_SIGMA)
-        is_supported |= has_trait(tracks.source, Trait.INDEPENDENT | Trait.STATIONARY).any(-1)
-        return MAX_RELATIVE_ERROR * unsupported * ~is_supported
-
-    def _move_with_camera(self, origins: Origins, frames: np.ndarray) -> Tensor:
-        """Return the positions (N, M, 2) that origins have in frames (M,) if they are static."""
-        camera = self._scene.camera
-        xy = origins.xy.cpu().numpy()
-        starts = origins.frame.cpu().numpy()
-        stabilized = np.empty_like(xy[:, None])
-        for t in np.unique(starts).tolist():
-            stabilized[starts == t] = camera.stabilize(xy[starts == t, None], t)
-        return torch.from_numpy(camera.restore(stabilized, frames)).to(origins.xy)
-
-
-def _measure_plainness(scene: SceneAnalysis, t: int) -> np.ndarray:
-    """Return `Extrapolation.plainness` (h, w) at each pixel of a frame."""
+def _map_texture(scene: SceneAnalysis, t: int) -> _TextureMaps:
+    """Find the textured pixels and the plain areas of a frame."""
     store = scene.store
     texture = extract_texture(store.frames[t])
-    plain = find_plain_pixels(texture) & ~scene.overlay
+    textured = ~find_plain_pixels(texture)
     # Even a faint texture measures motion if the next frame confirms it.
     for other in (t + 1, t - 1):
-        if plain.any() and scene.flow_graph.has_pair(t, other):
+        if not textured.all() and scene.flow_graph.has_pair(t, other):
             pixels = pixel_centers(store.size)
             moved, _ = scene.flow_graph.advect(t, other, pixels.reshape(-1, 2))
             flow = moved.reshape(pixels.shape) - pixels
-            plain &= ~find_matching_texture(texture, extract_texture(store.frames[other]), flow)
+            textured |= find_matching_texture(texture, extract_texture(store.frames[other]), flow)
             break
+    textured &= ~find_oriented_pixels(texture)
 
-    side = round(PLAIN_WINDOW_PX * max(1, tolerance_scale(store.size)))
-    fraction = cv2.blur(plain.astype(np.float32), (side, side))
-    plainness = np.interp(fraction, PLAIN_FRACTIONS, (0, 1)).astype(np.float32)
-    plainness = _spread_to_edges(plainness, store.frames[t], side)
+    # The floor of a corridor passes for an overlay too, if the camera moves along its edges.
+    is_border = scene.overlay & (store.frames[t].max(-1) <= MAX_BORDER_GRAY_LEVEL)
+    plainness = _measure_plainness(store.frames[t], plain=~textured & ~is_border) * ~is_border
 
+    labels = np.zeros(store.size, np.uint8)
     if store.tracked_labels is not None:
-        plainness[~np.isin(store.tracked_labels[t], (0, UNKNOWN_LABEL))] = 0
+        labels = store.tracked_labels[t] * (store.tracked_labels[t] != UNKNOWN_LABEL)
+    # A plain background must not make a small, textured object plain.
+    plainness[textured & (labels > 0)] = 0
+
+    corners = textured & find_corner_pixels(store.frames[t]) & ~scene.overlay
+
+    spin_sigma = np.zeros_like(plainness)
     follows_outlines = "fill_flat_regions" not in store.meta("flow").get("skipped_repairs", ())
     if follows_outlines and plainness.any():
         for region in find_flat_regions(store.frames[t]):
             x, y = region.pixels.T
-            plainness[y, x] = 0
-    return plainness
+            plainness[y, x] = labels[y, x] > 0  # a mask is a second opinion on the outline
+            spin_sigma[y, x] = _estimate_spin_sigma(region.pixels)
+    return _TextureMaps(corners, plainness, labels, spin_sigma)
+
+
+def _estimate_spin_sigma(pixels: np.ndarray) -> np.ndarray:
+    """Return `Extrapolation.spin_sigma` (P,) at the pixels (P, 2) of a flat region."""
+    offsets = pixels - pixels.mean(0)
+    squared_radii = (offsets @ np.linalg.inv(np.cov(offsets.T)) * offsets).sum(1)
+    is_round = squared_radii.max() < MAX_ROUND_RADIUS**2
+    return is_round * SPIN_SIGMA * length(offsets)
+
+
+def _measure_plainness(frame: np.ndarray, plain: np.ndarray) -> np.ndarray:
+    """Return the plainness (h, w) of a frame, given its plain pixels (h, w)."""
+    side = round(PLAIN_WINDOW_PX * max(1, tolerance_scale(plain.shape)))
+    fraction = cv2.blur(plain.astype(np.float32), (side, side))
+    plainness = np.interp(fraction, PLAIN_FRACTIONS, (0, 1)).astype(np.float32)
+    return _spread_to_edges(plainness, frame, side)
 
 
 def _spread_to_edges(plainness: np.ndarray, frame: np.ndarray, distance: int) -> np.ndarray:

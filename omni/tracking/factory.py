@@ -11,6 +11,9 @@ from omni.config import Config
 from omni.correspondences.long_tracks import LongTracks
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.field.motion import MotionField
+from omni.field.windows import Windows
+from omni.runtime.threads import locked_cache
+from omni.tracking.ambiguity import AmbiguityCheck
 from omni.tracking.dense.lattice import Lattice, choose_cell_side
 from omni.tracking.dense.runner import DenseRunner
 from omni.tracking.extrapolation import TextureSupport
@@ -58,8 +61,9 @@ class PredictorFactory:
     ):
         self._scene = scene
         self._get_texture_support = cache(partial(TextureSupport, scene))
-        self._spans = list(spans)
-        self._read_long_tracks = read_long_tracks
+        self._windows = Windows(spans, scene.store.shots[[span.start for span in spans]].tolist())
+        # A query also reads the long tracks of its own window, which it may have left.
+        self._read_long_tracks = locked_cache(read_long_tracks, self._windows.count_cached() + 1)
         self._original_frames = original_frames
         self._rules = rules
         self._device = device
@@ -81,11 +85,15 @@ class PredictorFactory:
         small_objects = None
         if refiner is not None and config.tracking.small_objects:
             small_objects = SmallObjectTracker(self._original_frames)
+        texture_support = self._get_texture_support(config.tracking.extrapolation)
         steps = QuerySteps(
             store=self._scene.store,
             settings=config.tracking,
             tracker=self.get_tracker(config, field),
-            texture_support=self._get_texture_support(config.tracking.extrapolation),
+            texture_support=texture_support,
+            ambiguity=AmbiguityCheck(
+                self._scene.store, texture_support, self._windows, self._read_long_tracks
+            ),
             refiner=refiner,
             small_objects=small_objects,
             rules=self._rules,
@@ -115,14 +123,14 @@ class PredictorFactory:
 
     def _make_fused_tracker(self, field: MotionField | None, extrapolation: bool) -> FusedTracker:
         fields = None if field is None else field.window_fields
-        if fields is not None and list(fields.windows.spans) != self._spans:
+        if fields is not None and list(fields.windows.spans) != list(self._windows.spans):
             folder = self._scene.store.run
             log.warning("the fit of %s lacks some windows, so tracks do without it", folder)
             fields = None
         return FusedTracker(
             self._scene,
             self._get_texture_support(extrapolation),
-            self._spans,
+            self._windows,
             self._read_long_tracks,
             self._device,
             fields,

@@ -34,6 +34,7 @@ from torch import Tensor
 
 from omni.config import TrackingConfig
 from omni.storage.store import Store
+from omni.tracking.ambiguity import AmbiguityCheck
 from omni.tracking.extrapolation import TextureSupport
 from omni.tracking.interface import TrackerState, TrackEstimate, WindowTracker
 from omni.tracking.points import Exit, Points
@@ -59,6 +60,7 @@ class QuerySteps(Generic[TrackerState]):
         settings: Switches of the checks.
         tracker: Locates the queries by the long tracks, the field, or both.
         texture_support: Parts of each frame in which motion can be measured.
+        ambiguity: Finds the uncertainty in the other parts.
         refiner: Aligns patches in the original frames. None if refinement is off or the video is
             missing.
         small_objects: Tracks the objects that optical flow misses. None if that is off, or without
@@ -70,6 +72,7 @@ class QuerySteps(Generic[TrackerState]):
     settings: TrackingConfig
     tracker: WindowTracker[TrackerState]
     texture_support: TextureSupport
+    ambiguity: AmbiguityCheck
     refiner: Refiner | None
     small_objects: SmallObjectTracker | None
     rules: VisibilityRules
@@ -265,8 +268,8 @@ class QuerySteps(Generic[TrackerState]):
         origins = points.origins
         settings = self.settings
         evidence = Evidence.make_empty(tracks)
-        evidence.ambiguity = self.texture_support.measure_ambiguity(
-            origins, points.extrapolation, frames, tracks, is_aligned
+        evidence.ambiguity = self.ambiguity.measure(
+            origins, points.extrapolation, span, frames, tracks, is_aligned
         )
         if settings.membership:
             evidence.is_off_object = self.rules.check_membership(origins, frames, tracks)

@@ -13,11 +13,14 @@ import numpy as np
 from omni.preprocess.flow.warp import sample
 
 __all__ = [
+    "CORNER_SIDE",
     "MIN_CORRELATION",
     "WINDOW_SIDE",
     "correlate_moments",
     "extract_texture",
+    "find_corner_pixels",
     "find_matching_texture",
+    "find_oriented_pixels",
     "find_plain_pixels",
 ]
 
@@ -42,6 +45,15 @@ MIN_CORRELATION = 0.4
 MAX_PLAIN_VARIANCE = 1.0
 """Variance of the texture below which a shadow or a passing object can dominate optical flow."""
 
+CORNER_SIDE = 5
+"""Side of the window in which a corner must vary in both directions."""
+
+MIN_CORNER_RESPONSE = 16.0
+"""Smaller eigenvalue of the structure tensor there, for a gradient of 2 gray levels per pixel."""
+
+MAX_ORIENTED_RATIO = 0.1
+"""Ratio of the eigenvalues of the structure tensor below which a texture is a line or stripes."""
+
 
 def extract_texture(image: np.ndarray) -> np.ndarray:
     """Return the `(h, w)` float32 texture of an `(h, w, 3)` uint8 RGB image."""
@@ -61,6 +73,22 @@ def extract_texture(image: np.ndarray) -> np.ndarray:
 def find_plain_pixels(texture: np.ndarray) -> np.ndarray:
     """Return an `(h, w)` mask of the pixels that have little `texture` (h, w) around them."""
     return _average(texture * texture) < MAX_PLAIN_VARIANCE
+
+
+def find_corner_pixels(image: np.ndarray) -> np.ndarray:
+    """Return the pixels `(h, w)` at which a uint8 RGB image varies clearly in both directions."""
+    gray = cv2.cvtColor(np.asarray(image, np.float32), cv2.COLOR_RGB2GRAY)
+    return cv2.cornerMinEigenVal(gray, CORNER_SIDE) > MIN_CORNER_RESPONSE
+
+
+def find_oriented_pixels(texture: np.ndarray) -> np.ndarray:
+    """Return an `(h, w)` mask of the pixels around which `texture` (h, w) varies in one direction.
+
+    Source: Shi and Tomasi, "Good Features to Track", 1994.
+    """
+    smooth = cv2.GaussianBlur(texture, (0, 0), 1)  # removes the steps of a slanted line
+    eigenvalues = cv2.cornerEigenValsAndVecs(smooth, WINDOW_SIDE, ksize=3)
+    return eigenvalues[..., 1] < MAX_ORIENTED_RATIO * eigenvalues[..., 0]
 
 
 def find_matching_texture(first: np.ndarray, second: np.ndarray, flow: np.ndarray) -> np.ndarray:

@@ -13,7 +13,7 @@ import numpy as np
 from omni.geometry.coords import tolerance_scale
 from omni.preprocess.objects.regions import dilate_square, erode_square
 
-__all__ = ["sharpen_outline", "trim_mask"]
+__all__ = ["sharpen_outline", "to_logarithm", "trim_mask"]
 
 MASK_ERROR_PX = 3
 """Distance by which the outline of a coarse mask can be wrong."""
@@ -52,7 +52,7 @@ TINT_PER_SHADOW = 0.3
 def trim_mask(image: np.ndarray, mask: np.ndarray) -> np.ndarray:
     """Return the pixels in or next to a mask (h, w) that show its surface in a uint8 RGB image."""
     radius = max(1, round(MASK_ERROR_PX * tolerance_scale(mask.shape)))
-    colors = _to_logarithm(image)
+    colors = to_logarithm(image)
     # A swallowed animal can be large enough to set the local color.
     mask = mask & _has_dominant_color(colors, mask)
     shadow, tint = _compare_with_interior(colors, mask, radius)
@@ -64,7 +64,7 @@ def trim_mask(image: np.ndarray, mask: np.ndarray) -> np.ndarray:
 def sharpen_outline(image: np.ndarray, mask: np.ndarray) -> np.ndarray:
     """Shrink a trimmed mask (h, w) to the first edge in its rim, which all frames agree on."""
     radius = round(RIM_PX * tolerance_scale(mask.shape))
-    shadow, _ = _compare_with_interior(_to_logarithm(image), mask, radius)
+    shadow, _ = _compare_with_interior(to_logarithm(image), mask, radius)
     return erode_square(mask, radius) | mask & (shadow < MAX_OUTLINE_SHADOW)
 
 
@@ -99,9 +99,10 @@ def _find_marks(image: np.ndarray) -> np.ndarray:
     """Return a mask (h, w) of the thin lines and spots that are too distinct to be shadows."""
     gray = cv2.cvtColor(image, cv2.COLOR_RGB2GRAY)
     side = round(THIN_WINDOW_PX * max(1, tolerance_scale(gray.shape))) | 1
-    contrast = _to_logarithm(gray) - _to_logarithm(cv2.medianBlur(gray, side))
+    contrast = to_logarithm(gray) - to_logarithm(cv2.medianBlur(gray, side))
     return np.abs(contrast) > MAX_THIN_SHADOW
 
 
-def _to_logarithm(image: np.ndarray) -> np.ndarray:
+def to_logarithm(image: np.ndarray) -> np.ndarray:
+    """Convert gray levels (h, w) or (h, w, 3) to float32 colors whose differences are ratios."""
     return cv2.log(np.asarray(image, np.float32) + BLACK_GRAY_LEVELS)

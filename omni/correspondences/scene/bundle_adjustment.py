@@ -75,6 +75,9 @@ MAX_INITIAL_RESIDUAL = 0.1
 """Limit on the norm of a chain's residuals, in short sides, when parallax is initialized. It bounds
 the influence of lost chains."""
 
+MIN_FORWARD_GAIN = 0.02
+"""Additional fraction of inliers from which the camera is taken to travel forward or backward."""
+
 CAMERA_DAMPING = 3e-3
 """Damping of camera updates, relative to the mean diagonal of their normal equations. It is needed
 because the scale of a projective camera is unconstrained."""
@@ -93,7 +96,8 @@ def estimate_structure(
 
     An object that moves in front of a static background also looks like parallax, so a planar model
     is preferred unless it fits poorly. Parallax is initialized by a rank-1 factorization of the
-    residuals of the global affine motion.
+    residuals of the global affine motion, once for a camera that travels sideways and once for one
+    that travels forward.
 
     Args:
         observed: (N, T, 2) observations in normalized coordinates.
@@ -121,13 +125,53 @@ def estimate_structure(
     if _is_planar(error, known[sample] * frame_weights):
         return planar_cameras, planar_points
 
+    def count_inliers(structure: tuple[np.ndarray, np.ndarray]) -> float:
+        error = length(observed - project(*structure)) * REFERENCE_SIDE_PX
+        return np.average(error < 1, weights=known * frame_weights)
+
+    # Bundle adjustment cannot turn one direction of travel into the other.
+    residual = _measure_initial_residuals(points, cameras, observed, known)
+    sideways, forward = (
+        _bundle_adjust(*start(points, cameras, residual), observed, weight, joint)
+        for start in (_start_sideways, _start_forward)
+    )
+    is_forward = count_inliers(forward) > count_inliers(sideways) + MIN_FORWARD_GAIN
+    return forward if is_forward else sideways
+
+
+def _measure_initial_residuals(
+    points: np.ndarray, cameras: np.ndarray, observed: np.ndarray, known: np.ndarray
+) -> np.ndarray:
+    """Return the residuals (N, T, 2) of the affine cameras, limited for each point."""
     residual = np.where(known[..., None], observed - project(cameras, points), 0)
-    residual = residual.reshape(len(points), -1)
-    residual *= np.minimum(1, MAX_INITIAL_RESIDUAL / np.maximum(length(residual), 1e-9))[:, None]
-    parallax, singular_values, directions = np.linalg.svd(residual, full_matrices=False)
-    points[:, PARALLAX] = parallax[:, 0] * singular_values[0]
-    cameras[:, :2, PARALLAX] = directions[0].reshape(len(cameras), 2)
-    return _bundle_adjust(points, cameras, observed, weight, joint)
+    norm = length(residual.reshape(len(points), -1))
+    return residual * np.minimum(1, MAX_INITIAL_RESIDUAL / np.maximum(norm, 1e-9))[:, None, None]
+
+
+def _start_sideways(
+    points: np.ndarray, cameras: np.ndarray, residual: np.ndarray
+) -> tuple[np.ndarray, np.ndarray]:
+    """Return points and cameras whose parallax shifts all points in the same direction."""
+    factors = np.linalg.svd(residual.reshape(len(points), -1), full_matrices=False)
+    points = points.copy()
+    points[:, PARALLAX] = factors.U[:, 0] * factors.S[0]
+    cameras = cameras.copy()
+    cameras[:, :2, PARALLAX] = factors.Vh[0].reshape(len(cameras), 2)
+    return points, cameras
+
+
+def _start_forward(
+    points: np.ndarray, cameras: np.ndarray, residual: np.ndarray
+) -> tuple[np.ndarray, np.ndarray]:
+    """Return points and cameras whose parallax shifts the points away from the image's center."""
+    distance = np.hypot(length(points[:, :2]), MAX_INITIAL_RESIDUAL)  # never 0
+    outward = np.einsum("nti,ni->nt", residual, points[:, :2] / distance[:, None])
+    factors = np.linalg.svd(outward, full_matrices=False)
+    points = points.copy()
+    points[:, PARALLAX] = factors.U[:, 0] * factors.S[0] / distance
+    cameras = cameras.copy()
+    cameras[:, 2, PARALLAX] = -factors.Vh[0]
+    return points, cameras
 
 
 def _is_planar(error: np.ndarray, weight: np.ndarray) -> bool:

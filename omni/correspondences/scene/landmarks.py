@@ -13,6 +13,7 @@ import numpy as np
 from omni.correspondences.flow.chaining import STRICT, chain_flows
 from omni.correspondences.flow.graph import FlowGraph
 from omni.correspondences.interface import FrameQueries
+from omni.correspondences.scene.marks import Marks, find_marks
 from omni.geometry.bilinear import sample_image
 from omni.geometry.coords import inside, length, locate_pixels, tolerance_scale
 from omni.geometry.subsampling import evenly_spaced_indices
@@ -42,6 +43,9 @@ HULL_DISTANCE = 4
 MIN_CONVEX_FRACTION = 0.3
 """Part of the outline that must be convex, for the rest to be ignored."""
 
+MIN_MARKS = 20
+"""Number of marks, in all frames together, from which they can place a plane."""
+
 INLIER_PX = 1.5
 """Error at which a landmark costs half as much as an outlier. It is at least one pixel."""
 
@@ -60,6 +64,8 @@ class Landmarks:
         is_compared: (L, T) mask of the frames that can test each landmark.
         has_own_outline: Whether the outline is convex. Otherwise, it belongs to occluders.
         outline: The n landmarks on the outline in the frame that has the most.
+        marks: The corners in and around the surface, or None if there are too few. Not all of them
+            belong to it, so they decide only what the landmarks leave open.
     """
 
     def __init__(self, store: Store, graph: FlowGraph, masks: np.ndarray):
@@ -86,6 +92,11 @@ class Landmarks:
         self.has_own_outline = bool(np.mean(is_own) >= 0.5)
         self.outline = max(outlines.values(), key=len)
         self._images = store.frames
+
+        points = find_marks(store, {t: masks[t] for t in outlines})
+        # The rim of a sky has many corners, but all of them belong to occluders.
+        num_own = len(points) if self.has_own_outline else _count_enclosed(points, masks)
+        self.marks = Marks(graph, points) if num_own >= MIN_MARKS else None
 
         on_outline = FrameQueries.from_frames({t: part.xy for t, part in outlines.items()})
         on_corners = FrameQueries.from_frames(corners)
@@ -140,6 +151,17 @@ def _trace_without_objects(store: Store, t: int, mask: np.ndarray) -> Outline:
         return outline
     margin = round(OBJECT_MARGIN_PX * tolerance_scale(store.size))
     return outline.subset(~outline.look_up(dilate_square(store.tracked_objects[t] > 0, margin)))
+
+
+def _count_enclosed(points: FrameQueries, masks: np.ndarray) -> int:
+    """Count the points that masks (T, h, w) enclose, as a road does its lane marks."""
+    size = masks.shape[1:]
+    margin = round(OBJECT_MARGIN_PX * tolerance_scale(size))
+    count = 0
+    for t in np.unique(points.frames).tolist():
+        enclosed = erode_square(dilate_square(masks[t], margin), 2 * margin)
+        count += enclosed[locate_pixels(points.xy[points.frames == t], size)].sum()
+    return count
 
 
 def _find_convex(outline: Outline, mask: np.ndarray) -> np.ndarray:

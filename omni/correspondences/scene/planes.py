@@ -7,6 +7,9 @@ The simplest of three models that explains the landmarks is chosen:
 3. That plane is registered to the landmarks in each frame. The cameras come from texture, which is
    often far behind a table, so they can be several pixels off on it.
 
+An outline that slides along itself fits any of them. The plane of the surface's `marks` therefore
+replaces the chosen model if it explains these far better, and the landmarks about as well.
+
 Source: Hartley and Zisserman, "Multiple View Geometry in Computer Vision", 2004, chapter 13.
 
 Shapes: N points, L landmarks, T frames, M compared frames, D depths. Positions are in processing
@@ -28,6 +31,7 @@ from omni.correspondences.scene.bundle_adjustment import (
     to_pixels,
 )
 from omni.correspondences.scene.landmarks import Landmarks
+from omni.correspondences.scene.marks import Marks
 from omni.correspondences.scene.reconstruction import Reconstruction
 from omni.geometry.coords import REFERENCE_SIDE_PX, inside
 
@@ -47,6 +51,9 @@ MIN_PLANE_GAIN = 0.02
 
 MIN_REGISTRATION_GAIN = 0.08
 """Cost by which the registration must beat both. It gains a little by following noise."""
+
+MIN_MARK_GAIN = 0.1
+"""Cost of the marks by which their own plane must beat the model that the landmarks chose."""
 
 EDGE_NOISE = 0.15
 """Error of an edge's position, in pixels, beyond which a shadow or an occluder has moved it."""
@@ -96,11 +103,31 @@ def estimate_plane_motion(landmarks: Landmarks, scene: Reconstruction) -> PlaneM
     """Return the motion of a surface, or None if it is unknown, or not that of a static plane."""
     if len(landmarks.points) < MIN_LANDMARKS:
         return None
+    by_landmarks = _choose_model(landmarks, scene)
+    marks = landmarks.marks
+    if marks is None:
+        return by_landmarks
 
-    def rate(motion: PlaneMotion) -> float:
-        return landmarks.rate(motion.move(landmarks.points, landmarks.frames))
+    rival = by_landmarks or _make_fixed_motion(scene)
+    by_marks = _make_motion(scene, _fit_plane_to_marks(marks, scene))
+    gain = _rate_by_marks(marks, rival) - _rate_by_marks(marks, by_marks)
+    max_cost = min(MAX_PLANE_COST, _rate(landmarks, rival) + MIN_REGISTRATION_GAIN)
+    is_preferred = gain > MIN_MARK_GAIN and _rate(landmarks, by_marks) <= max_cost
+    return by_marks if is_preferred else by_landmarks
 
-    best = PlaneMotion(np.tile(np.eye(3), (len(scene.cameras), 1, 1)), scene.size, is_fixed=True)
+
+def _rate(landmarks: Landmarks, motion: PlaneMotion) -> float:
+    return landmarks.rate(motion.move(landmarks.points, landmarks.frames))
+
+
+def _rate_by_marks(marks: Marks, motion: PlaneMotion) -> float:
+    return marks.rate(motion.move(marks.points, np.arange(len(motion.homographies))))
+
+
+def _choose_model(landmarks: Landmarks, scene: Reconstruction) -> PlaneMotion | None:
+    """Return the simplest model that explains the landmarks, if any does."""
+    rate = partial(_rate, landmarks)
+    best = _make_fixed_motion(scene)
     if not landmarks.has_own_outline:
         # Occluders can show that the camera is static, but not how the surface moves.
         return best if rate(best) <= MAX_COST else None
@@ -143,6 +170,10 @@ def _add_subpixel_motion(landmarks: Landmarks, fixed: PlaneMotion) -> PlaneMotio
     return PlaneMotion(homographies, fixed.size)
 
 
+def _make_fixed_motion(scene: Reconstruction) -> PlaneMotion:
+    return PlaneMotion(np.tile(np.eye(3), (len(scene.cameras), 1, 1)), scene.size, is_fixed=True)
+
+
 def _make_motion(scene: Reconstruction, plane: np.ndarray) -> PlaneMotion:
     """Return the motion of the scene points whose parallax is `plane @ (x, y, 1)`."""
     return PlaneMotion(scene.cameras @ np.vstack([np.eye(3), plane]), scene.size)
@@ -169,13 +200,31 @@ def _fit_plane(landmarks: Landmarks, scene: Reconstruction) -> np.ndarray:
     def move(plane: np.ndarray) -> np.ndarray:
         return _make_motion(scene, plane).move(landmarks.points, landmarks.frames)
 
-    triples = np.random.default_rng(0).choice(points, (NUM_HYPOTHESES, 3))
-    planes = np.linalg.pinv(triples[..., :PARALLAX]) @ triples[..., PARALLAX:]
-    initial = min(planes[..., 0], key=rate)
+    initial = min(_propose_planes(points), key=rate)
     in_view = inside(move(initial), scene.size)
     return _minimize(
         lambda plane: landmarks.measure_residuals(move(plane), landmarks.frames)[in_view], initial
     )
+
+
+def _fit_plane_to_marks(marks: Marks, scene: Reconstruction) -> np.ndarray:
+    """Return the plane (3,) of most marks, by RANSAC and robust least squares."""
+    if not scene.has_parallax:
+        return np.zeros(3)
+    frames = np.arange(len(scene.cameras))
+
+    def move(plane: np.ndarray) -> np.ndarray:
+        return _make_motion(scene, plane).move(marks.points, frames)
+
+    triangulated = scene.propose_points(marks.points, marks.xy, marks.is_strict, marks.sigma)[:, 0]
+    initial = min(_propose_planes(triangulated), key=lambda plane: marks.rate(move(plane)))
+    return _minimize(lambda plane: marks.measure_residuals(move(plane)).ravel(), initial)
+
+
+def _propose_planes(points: np.ndarray) -> np.ndarray:
+    """Return the planes (NUM_HYPOTHESES, 3) through random triples of scene points (N, 4)."""
+    triples = np.random.default_rng(0).choice(points, (NUM_HYPOTHESES, 3))
+    return (np.linalg.pinv(triples[..., :PARALLAX]) @ triples[..., PARALLAX:])[..., 0]
 
 
 def _register(landmarks: Landmarks, prior: PlaneMotion) -> PlaneMotion:

@@ -29,6 +29,7 @@ from omni.correspondences.scene.bundle_adjustment import (
     to_pixels,
     triangulate,
 )
+from omni.correspondences.scene.marks import find_marks
 from omni.geometry.affine_motion import GlobalAffineMotion
 from omni.geometry.coords import REFERENCE_SIDE_PX, locate_pixels, pixel_centers
 from omni.geometry.frame_weights import sample_weighted_frames
@@ -37,7 +38,7 @@ from omni.storage.store import Store
 
 __all__ = ["Reconstruction", "reconstruct_scene"]
 
-CACHE_VERSION = 4
+CACHE_VERSION = 5
 """Increment this when the results change, to invalidate the reconstructions cached in runs."""
 
 MAX_POINTS = 1500
@@ -198,7 +199,11 @@ def _collect_observations(store: Store, frame_weights: np.ndarray) -> tuple[np.n
     if is_measured.mean() >= MIN_MEASURED_FRACTION:
         frames = frames[is_measured]
         xy = xy[is_measured]
-    chains = chain_flows(FlowGraph(store), frames, xy)
+    points = FrameQueries(frames, xy)
+    if store.static_surface_labels:  # the grid misses the few marks on them
+        masks = {t: store.read_static_surfaces(t) > 0 for t in starts.tolist()}
+        points = FrameQueries.concatenate([points, find_marks(store, masks)])
+    chains = chain_flows(FlowGraph(store), points.frames, points.xy)
 
     sigma = chains.sigma.T * (REFERENCE_SIDE_PX / min(size))
     weight = _compute_weights(chains.level.T == STRICT, sigma)

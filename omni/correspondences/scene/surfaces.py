@@ -3,7 +3,7 @@
 `omni.preprocess.surfaces` has labeled these surfaces, and `planes` estimates their motion. A
 surface for which that fails, because it is curved or slides very slowly, is not used.
 
-Shapes: N points, T frames, P samples of a patch. Positions are in processing pixels.
+Shapes: N points, T frames. Positions are in processing pixels.
 """
 
 from dataclasses import dataclass
@@ -13,23 +13,16 @@ import numpy as np
 from omni.correspondences.flow.graph import FlowGraph
 from omni.correspondences.interface import FrameQueries
 from omni.correspondences.scene.landmarks import Landmarks
+from omni.correspondences.scene.patches import read_bare_surfaces
 from omni.correspondences.scene.planes import PlaneMotion, estimate_plane_motion
 from omni.correspondences.scene.reconstruction import Reconstruction
-from omni.geometry.bilinear import sample_image
-from omni.geometry.coords import locate_pixels, pixel_centers
+from omni.correspondences.texture import MaskedTexture
+from omni.geometry.coords import locate_pixels
 from omni.geometry.records import ArrayRecord
-from omni.preprocess.flow.texture import MIN_CORRELATION, correlate_moments, extract_texture
-from omni.preprocess.objects.regions import erode_square
+from omni.runtime.threads import locked_property
 from omni.storage.store import Store
 
 __all__ = ["StaticSurfaces", "SurfacePaths"]
-
-PATCH_OFFSETS = pixel_centers((21, 21), 3).reshape(-1, 2) - 10.5
-"""(P, 2) samples at which the texture around a point is compared."""
-
-MIN_MATCHING_FRACTION = 0.4
-"""Part of these samples that must match along a path. Texture fills its patch, whereas a thin
-shadow only crosses it."""
 
 
 @dataclass
@@ -72,11 +65,9 @@ class StaticSurfaces:
                 shown = np.flatnonzero(masks.any((1, 2)))
                 self._spans[label] = slice(shown[0], shown[-1] + 1)
 
-        self._textures = []
-        if self._motions:
-            for image, labels in zip(store.frames, self._labels, strict=True):
-                # The texture of an object must not speak for the surface next to it.
-                self._textures.append(extract_texture(image) * erode_square(labels > 0, 2))
+        # Only now, because a hole that moves would count as a part of the surface's outline.
+        for t in np.flatnonzero(self._labels.any((1, 2))).tolist():
+            self._labels[t, read_bare_surfaces(store, t) == 0] = 0
 
     def look_up(self, frames: np.ndarray, xy: np.ndarray) -> np.ndarray:
         """Return the labels (...) of the surfaces at positions (..., 2) in frames (...), or 0."""
@@ -96,23 +87,7 @@ class StaticSurfaces:
             is_fixed[rows] = motion.is_fixed
         return SurfacePaths(paths, is_valid, is_fixed)
 
-    def follows_texture(
-        self, queries: FrameQueries, paths: np.ndarray, weight: np.ndarray
-    ) -> np.ndarray:
-        """Return which (N,) paths (N, T, 2) keep the texture of their query, in weighted frames."""
-        templates = np.empty((len(queries), len(PATCH_OFFSETS)), np.float32)
-        for t in np.unique(queries.frames).tolist():
-            rows = queries.frames == t
-            templates[rows] = self._sample_texture(t, queries.xy[rows])
-
-        weight = weight / (weight.sum(1, keepdims=True) + 1e-9)
-        correlation = np.zeros_like(templates)
-        for t in range(self._store.num_frames):
-            patches = self._sample_texture(t, paths[:, t])
-            energy = templates**2 + patches**2
-            correlation += weight[:, t, None] * correlate_moments(templates * patches, energy)
-        return (correlation > MIN_CORRELATION).mean(1) > MIN_MATCHING_FRACTION
-
-    def _sample_texture(self, t: int, xy: np.ndarray) -> np.ndarray:
-        """Return the patches (N, P) of a frame's texture around positions (N, 2)."""
-        return sample_image(self._textures[t], xy[:, None] + PATCH_OFFSETS)
+    @locked_property
+    def texture(self) -> MaskedTexture:
+        """Texture within the masks of the surfaces."""
+        return MaskedTexture(self._store.frames, self._labels > 0)

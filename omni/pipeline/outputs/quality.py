@@ -28,7 +28,7 @@ from omni.pipeline.outputs.shares import (
     classify,
     find_last_frames,
     is_lost_in_view,
-    measure_drifting_area,
+    measure_uncertain_area,
     weight_by_area,
 )
 from omni.pipeline.run import Run
@@ -63,8 +63,8 @@ MIN_WRONG_SMALL_OBJECTS = 2
 MIN_FRAME_CORRELATION = 0.5
 """Correlation of a frame with a warped neighbor below which the flow has only fitted noise."""
 
-MAX_DRIFTING_AREA = 0.1
-"""Share of the background that may be plain and move without evidence."""
+MAX_UNCERTAIN_AREA = 0.1
+"""Share of the background that may be plain and uncertain."""
 
 MIN_TREND = 0.03 / 50
 """Growth per step of the reproduced held-out positions from which a fit is still improving. That of
@@ -172,7 +172,7 @@ def summarize_quality(
     frames = _rate_frames(probes, states, weights, store) * (usable & ~unmatched)
 
     fit = run.report.get("stages", {}).get("fit", {}) if run.fitted else {}
-    remedies = dict(_find_untracked_areas(run, probes, last_frames))
+    remedies = dict(_find_untracked_areas(run, probes, states, last_frames))
     remedies.update(_find_problems(run, objects, faults, unmatched))
     remedies.update(_judge_small_objects(run, *small_objects))
     remedies.update(_judge_fit(run, fit))
@@ -235,21 +235,21 @@ def _describe_objects(
 
 
 def _find_untracked_areas(
-    run: Run, probes: Probes, last_frames: np.ndarray
+    run: Run, probes: Probes, states: States, last_frames: np.ndarray
 ) -> Iterator[tuple[str, str]]:
-    """Yield a warning with its remedy for each lost object, and for a drifting background."""
+    """Yield a warning with its remedy for each lost object, and for a large uncertain area."""
     for label in sorted(set(probes.labels.tolist()) - {0}):
         if is_lost_in_view(probes, run.store, label, last_frames[probes.labels == label].max()):
             warning = f"{_name(label)} is in plain view, but most of its points are lost"
             yield warning, _suggest_for_tracks(run)
 
-    share = measure_drifting_area(probes, run.scene, last_frames)
-    if share > MAX_DRIFTING_AREA:
+    share = measure_uncertain_area(probes, run.scene, states)
+    if share > MAX_UNCERTAIN_AREA:
         remedy = _suggest_for_tracks(run)
         if run.store.masks is None and not run.store.tracks_objects:
-            remedy = "keep static surfaces still with --set objects.provider=sam2"
+            remedy = "follow plain surfaces with --set objects.provider=sam2"
         area = f"a plain area, {share:.0%} of the background,"
-        yield f"{area} moves without evidence, as a table does under shadows", remedy
+        yield f"{area} is uncertain: it rests or moves without evidence", remedy
 
 
 def _find_wrong_tracks(claimed: np.ndarray, contradicted: np.ndarray) -> np.ndarray:

@@ -10,7 +10,7 @@ import numpy as np
 import torch
 
 from omni.correspondences.scene.analysis import SceneAnalysis
-from omni.geometry.coords import length, tolerance_scale
+from omni.geometry.coords import tolerance_scale
 from omni.geometry.labels import touches_border
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.pipeline.outputs.probes import Probes
@@ -23,7 +23,7 @@ __all__ = [
     "classify",
     "find_last_frames",
     "is_lost_in_view",
-    "measure_drifting_area",
+    "measure_uncertain_area",
     "weight_by_area",
 ]
 
@@ -41,9 +41,6 @@ MIN_SAME_OUTLINE_IOU = 0.8
 
 MIN_ROUND_IOU = 0.85
 """IoU of an outline with all of its rotations from which it says nothing about the side."""
-
-MIN_DRIFT_PX = 2.0
-"""Sigma, and distance moved, from which a point of a plain area counts as drifting."""
 
 
 class States(NamedTuple):
@@ -113,29 +110,19 @@ def is_lost_in_view(probes: Probes, store: Store, label: int, last: int) -> bool
     return sum(is_lost) > max(1, len(is_lost) / 2)
 
 
-def measure_drifting_area(probes: Probes, scene: SceneAnalysis, last_frames: np.ndarray) -> float:
-    """Return the share of the background that is plain, and has moved without evidence.
+def measure_uncertain_area(probes: Probes, scene: SceneAnalysis, states: States) -> float:
+    """Return the share of the background that is plain, and uncertain where it is last seen.
 
-    The textured points around it would be such evidence, because they share its parallax.
+    This is the largest share among the frames in which points start.
     """
-    store = scene.store
     tracks = probes.tracks
     rows = np.flatnonzero(probes.labels == 0)
-    rows = rows[tracks.visible[rows, last_frames[rows]]]
     starts = probes.starts[rows]
-    origins = store.region.query_positions(tracks.query_points[rows])
+    origins = scene.store.region.query_positions(tracks.query_points[rows])
     is_plain = TextureSupport(scene).measure(starts, torch.tensor(origins)).is_plain.numpy()
-    cells = rows, last_frames[rows]
-    is_drifting = is_plain & (_scale_sigma(probes, store)[cells] > MIN_DRIFT_PX)
-    travel = length(store.region.to_processing(tracks.tracks[cells]) - origins)
-
-    shares = [0.0]
-    for t in np.unique(starts):
-        on_texture = travel[(starts == t) & ~is_plain]
-        camera_travel = np.median(on_texture) if len(on_texture) else 0
-        has_moved = travel > max(2 * camera_travel, MIN_DRIFT_PX * tolerance_scale(store.size))
-        shares.append((is_drifting & has_moved)[starts == t].mean())
-    return float(max(shares))
+    last_seen = (np.arange(scene.store.num_frames) * tracks.visible[rows]).argmax(1)
+    is_uncertain = is_plain & states.uncertain[rows, last_seen]
+    return float(max((is_uncertain[starts == t].mean() for t in np.unique(starts)), default=0))
 
 
 def _scale_sigma(probes: Probes, store: Store) -> np.ndarray:

@@ -18,13 +18,8 @@ from omni.correspondences.appearance import estimate_noise
 from omni.correspondences.interface import MIN_SIGMA_PX
 from omni.correspondences.long_tracks import LongTracks
 from omni.correspondences.scene.analysis import SceneAnalysis
-from omni.correspondences.sources import (
-    FIELD,
-    LONG_TRACKS,
-    REDETECTED,
-    Trait,
-    has_trait,
-)
+from omni.correspondences.scene.patches import read_bare_surfaces
+from omni.correspondences.sources import FIELD, LONG_TRACKS, REDETECTED, Trait, has_trait
 from omni.field.handover import FieldPoints, WindowFields
 from omni.field.motion import predict_sigma
 from omni.field.reader import NUM_PROBE_FRAMES, Seeds
@@ -88,8 +83,8 @@ class FusedTracker:
     Args:
         scene: Properties of the video.
         texture_support: Parts of each frame in which motion can be measured.
-        spans: Frames of each window.
-        read_long_tracks: Returns the long tracks in a range of frames.
+        windows: Frames of each window.
+        read_long_tracks: Returns the long tracks in a range of frames, from a cache.
         device: Device to compute on.
         fields: Fields of the windows, on `device`, or None without a fit.
 
@@ -101,7 +96,7 @@ class FusedTracker:
         self,
         scene: SceneAnalysis,
         texture_support: TextureSupport,
-        spans: Sequence[range],
+        windows: Windows,
         read_long_tracks: Callable[[range], LongTracks],
         device: torch.device,
         fields: WindowFields | None = None,
@@ -114,13 +109,11 @@ class FusedTracker:
         store = scene.store
         self._key_frames = store.key_frames
         self.fusion = Fusion(tolerance_scale(store.size))
-        shots = store.shots[[span.start for span in spans]].tolist()
-        self.windows = Windows(spans, shots)
+        self.windows = windows
 
-        # The caches do not refer to the tracker, so that deleting it unmaps the store at once.
-        # A query also reads the long tracks of its own window, which it may have left.
-        self._read = locked_cache(read_long_tracks, self.windows.count_cached() + 1)
-        load = partial(_load_interpolator, store, spans, self._read, device, fields)
+        # The cache does not refer to the tracker, so that deleting it unmaps the store at once.
+        self._read = read_long_tracks
+        load = partial(_load_interpolator, store, windows.spans, self._read, device, fields)
         self._get_interpolator = locked_cache(load, self.windows.count_cached())
 
     @torch.no_grad()
@@ -325,7 +318,7 @@ def _read_used_surfaces(store: Store, tracks: LongTracks, span: range) -> np.nda
     rows, columns = is_used.cpu().numpy().nonzero()
     if not len(rows):
         return None
-    labels = np.stack([store.read_static_surfaces(t) for t in span])
+    labels = np.stack([read_bare_surfaces(store, t) for t in span])
     used = labels[columns, *locate_pixels(tracks.xy.cpu().numpy()[rows, columns], store.size)]
     return np.isin(labels, used[used > 0])
 
@@ -344,7 +337,8 @@ def _rank_sources(tracks: Interpolation, by_field: Tensor) -> Tensor:
         by_field: (N, F) mask of the positions to which the field contributes.
     """
     source = tracks.source
-    without_field = source.masked_fill(has_trait(source, Trait.REFUTABLE), LONG_TRACKS)
+    keeps_name = has_trait(source, Trait.ASSUMED | Trait.INDEPENDENT)
+    without_field = source.masked_fill(~keeps_name, LONG_TRACKS)
     without_field = without_field.masked_fill(tracks.is_linked, REDETECTED)
     best = without_field.masked_fill(by_field, FIELD)
     runner_up = torch.where(by_field | tracks.is_linked, without_field, source)

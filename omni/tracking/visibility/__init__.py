@@ -3,9 +3,8 @@
 A tracker estimates whether a point is *occluded*. A point can also be *lost*, if its position
 probably belongs to another surface, or *unobservable*, for example outside the frame.
 
-- `rules` holds the decisions that all trackers share, and lists their order.
-- `contradiction` is the color test that `rules` uses. It works on the processed frames.
-- `verification` tests refined tracks in the original frames, which show smaller details. It raises
-  sigma or marks the point as lost, before `rules` applies.
+- `rules` checks the masks and the colors of the processed frames, and hides what is unobservable.
+- `verification` checks refined tracks in the original frames, which show smaller details.
+- `verdict` turns the evidence of all checks into visibility, sigma and `lost`.
 - `lost_tracks` warns the user about finished tracks that are lost.
 """

@@ -3,8 +3,8 @@
 The rules apply in this order:
 
 1. The tracker gives a probability, and flags the points that it has lost.
-2. A point is hidden where it lies on another object than its query, and lost where its colors
-   contradict the query. At its query, it is visible.
+2. Two checks find the positions that are off their object, or whose colors contradict the query.
+   `verdict` decides what follows. At its query, a point is visible.
 3. A point is unobservable in another shot, outside the frame, in a blank frame and under a static
    overlay. Its visibility and confidence are exactly 0 there.
 4. Manual edits override all of this.
@@ -25,6 +25,7 @@ from omni.correspondences.imported.verification import verify_tracks
 from omni.correspondences.interface import AGREEMENT_RADIUS_PX, FrameQueries
 from omni.correspondences.membership import check_membership
 from omni.correspondences.scene.analysis import SceneAnalysis
+from omni.correspondences.sources import Trait, has_trait
 from omni.geometry.coords import inside, locate_pixels, tolerance_scale
 from omni.geometry.records import ArrayRecord
 from omni.geometry.region import Region
@@ -80,18 +81,19 @@ class VisibilityRules:
         self, origins: Origins, frames: np.ndarray, tracks: TrackEstimate
     ) -> Tensor:
         """Return a mask (N, M) of the positions in frames (M,) that are off their object."""
-        labels = self.scene.store.tracked_labels
-        if labels is None:
+        store = self.scene.store
+        if store.tracked_labels is None:  # which saves the copies from the device
             return torch.zeros_like(tracks.lost)
         queries = FrameQueries(origins.frame.cpu().numpy(), origins.xy.cpu().numpy())
         xy = tracks.xy.cpu().numpy()
         source = tracks.source[..., 0].cpu().numpy()
-        return self._upload(check_membership(labels, queries, frames, xy, source))
+        return self._upload(check_membership(store, queries, frames, xy, source))
 
     def check_colors(self, origins: Origins, frames: np.ndarray, tracks: TrackEstimate) -> Tensor:
         """Return a mask (N, M) of the positions in frames (M,) that contradict their query."""
         tested = tracks.unverified & ~tracks.lost & self._is_observable(origins, frames, tracks.xy)
-        return self._find_contradicted(origins, frames, tracks.xy, tested)
+        is_assumed = has_trait(tracks.source[..., 0], Trait.ASSUMED)
+        return self._find_contradicted(origins, frames, tracks.xy, tested, is_assumed)
 
     def apply(self, origins: Origins, times: np.ndarray, tracks: TrackEstimate) -> TrackEstimate:
         """Return tracks at times (M,) that are visible at their query, but only if observable."""
@@ -164,11 +166,18 @@ class VisibilityRules:
         return np.select(conditions, [*reasons, occlusion], "low confidence")
 
     def _find_contradicted(
-        self, origins: Origins, times: np.ndarray, xy: Tensor, tested: Tensor
+        self,
+        origins: Origins,
+        times: np.ndarray,
+        xy: Tensor,
+        tested: Tensor,
+        is_assumed: Tensor | None = None,
     ) -> Tensor:
         """Do `find_contradicted` on the device, for positions (N, M, 2) in processing pixels."""
         frames = np.rint(times).astype(int)
-        lost = self._appearance.find_contradictions(origins.frame, origins.xy, frames, xy, tested)
+        lost = self._appearance.find_contradictions(
+            origins.frame, origins.xy, frames, xy, tested, is_assumed
+        )
         if lost.any():  # otherwise, the imported tracks need not be verified
             self._clear_confirmed(lost, origins, frames, xy)
         return lost

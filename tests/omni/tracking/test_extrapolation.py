@@ -4,14 +4,11 @@ import numpy as np
 import pytest
 import torch
 from footage import pan
-from plain_table import render_table
 
 import omni
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.geometry.coords import pixel_centers
 from omni.tracking.extrapolation import TextureSupport
-from omni.tracking.interface import TrackEstimate
-from omni.tracking.visibility.rules import Origins
 
 
 def add_noise(frames, sigma):
@@ -53,25 +50,24 @@ def test_neither_texture_nor_a_plain_object_on_it_is_extrapolated(write_store, t
     assert extrapolation.hull_distance.max() == 0
 
 
-def test_sigma_covers_motion_in_a_plain_area_but_neither_rest_nor_texture(write_store, tmp_path):
-    frames = render_table().frames[:2]
-    flows = dict.fromkeys([(0, 1), (1, 0)], np.zeros((*frames.shape[1:3], 2), np.float32))
-    scene = SceneAnalysis(write_store(tmp_path, frames, [*flows], flows))
-    support = TextureSupport(scene)
-    cases = [  # y, displacement, sigma, whether its patch is aligned, expected sigma
-        (60.0, 8, 0.1, False, 4),
-        (60, 0, 0.1, False, 0.1),  # at rest
-        (6, 8, 0.1, False, 0.1),  # on texture
-        (60, 8, 0.1, True, 0.1),  # on a mark
-        (60, 8, 1.0, True, 4),  # on the edge of a shadow
-    ]
-    y, shift, sigma, is_aligned, expected = map(torch.tensor, zip(*cases, strict=True))
-    xy = torch.column_stack([torch.full_like(y, 60), y])
-    moved = torch.column_stack([60 + shift, y])
-    tracks = TrackEstimate.from_positions(moved[:, None], torch.ones(5, 1), sigma[:, None])
-    extrapolation = support.measure(np.zeros(5, int), xy)
-    ambiguity = support.measure_ambiguity(
-        Origins(torch.zeros(5), xy), extrapolation, np.array([1]), tracks, is_aligned[:, None]
-    )
-    assert ambiguity[:, 0].maximum(sigma).tolist() == pytest.approx(expected.tolist(), abs=0.01)
-    assert not TextureSupport(scene, is_enabled=False).measure(np.zeros(5, int), xy).plainness.any()
+def test_a_line_is_as_plain_as_the_area_around_it_but_a_texture_is_not(write_store, tmp_path):
+    frames = np.full((2, 96, 128, 3), 120.0)
+    frames[:, :24] = pan(1)[0, :24, :, None]
+    frames[:, 70:72] = 230
+    flows = dict.fromkeys([(0, 1), (1, 0)], np.zeros((96, 128, 2), np.float32))
+    scene = SceneAnalysis(write_store(tmp_path, add_noise(frames, 0.7), [*flows], flows))
+    points = np.zeros(3, int), torch.tensor([(60.0, 10), (60, 55), (60, 71)])
+    assert TextureSupport(scene).measure(*points).is_plain.tolist() == [False, True, True]
+    assert not TextureSupport(scene, is_enabled=False).measure(*points).plainness.any()
+
+
+def test_a_flat_region_may_have_turned_only_if_it_is_round(write_store, tmp_path):
+    y, x = np.indices((96, 192)) + 0.5
+    frames = np.full((2, 96, 192, 3), 220.0)
+    frames[:, np.hypot((x - 48) / 24, (y - 48) / 14) < 1] = 120
+    frames[:, 34:62, 120:168] = 120
+    flows = dict.fromkeys([(0, 1), (1, 0)], np.zeros((96, 192, 2), np.float32))
+    scene = SceneAnalysis(write_store(tmp_path, add_noise(frames, 0.7), [*flows], flows))
+    points = torch.tensor([(48.0, 48), (68, 48), (164, 48)])
+    center, rim, on_rectangle = TextureSupport(scene).measure(np.zeros(3, int), points).spin_sigma
+    assert center < 0.5 and rim > 4 and on_rectangle == 0

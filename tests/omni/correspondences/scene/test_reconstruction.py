@@ -82,6 +82,16 @@ def test_static_point_is_reprojected_where_its_chain_is_lost(projections, static
     assert error[:, 30].max() < 0.1
 
 
+def test_a_camera_that_travels_forward_is_reconstructed():
+    rng = np.random.default_rng(0)
+    points = rng.uniform((-3, -2, 3.5), (3, 2, 20), (300, 1, 3))
+    moved = points - np.outer(np.linspace(0, 1.5, FRAMES), (0, 0, 1))
+    xy = np.float32(90 * moved[..., :2] / moved[..., 2:] + np.divide(SIZE[::-1], 2))
+    known = np.ones(xy.shape[:2], bool)
+    paths = reproject(reconstruct(xy, known), xy, known, 0)[:, 0]
+    assert np.quantile(np.linalg.norm(paths - xy, axis=-1)[:, -1], 0.95) < 0.5
+
+
 def test_static_camera_gives_constant_positions():
     rng = np.random.default_rng(0)
     xy = rng.uniform(0, 96, (50, 1, 2)).repeat(FRAMES, 1).astype(np.float32)

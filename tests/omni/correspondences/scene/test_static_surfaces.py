@@ -3,7 +3,15 @@
 import numpy as np
 import pytest
 import torch
-from plain_table import NUM_FRAMES, Table, label_as_static, preprocess_table, render_table
+from footage import SIZE, pan
+from plain_table import (
+    NUM_FRAMES,
+    Table,
+    label_as_static,
+    label_objects,
+    preprocess_table,
+    render_table,
+)
 
 from omni.config import TrackingConfig
 from omni.correspondences.interface import FrameQueries
@@ -41,6 +49,41 @@ def test_motion_that_texture_shows_wins_over_the_mask(tmp_path, speed):
     label_as_static(store, table.masks)
     x = track(store, [(84, 40), (86, 50), (82, 34)]).xy[..., 0]
     assert (x[:, -1] - x[:, 0]).mean() == pytest.approx(speed * (NUM_FRAMES - 1), rel=0.25)
+
+
+def add_noise(frames):
+    noise = np.random.default_rng(0).normal(0, 0.7, frames.shape)
+    return np.rint(frames + noise).clip(0, 255).astype(np.uint8)
+
+
+@pytest.mark.parametrize("camera", [0, 2])
+def test_a_surface_moves_with_the_camera_along_its_straight_edge(tmp_path, camera):
+    frames = pan(NUM_FRAMES, -camera, 0)[..., None].repeat(3, -1)
+    masks = np.zeros(frames.shape[:3], bool)
+    masks[:, 48:] = True
+    frames[masks] = 200, 180, 150
+    store = preprocess_table(tmp_path, Table(add_noise(frames), masks))
+    label_as_static(store, masks)
+    x = track(store, [(30, 60), (70, 85)]).xy[..., 0]
+    assert x[:, -1] - x[:, 0] == pytest.approx(camera * (NUM_FRAMES - 1), abs=0.5)
+
+
+@pytest.mark.parametrize("is_shadow", [False, True])
+def test_a_pale_disk_moves_over_its_surface_unless_an_object_casts_it(tmp_path, is_shadow):
+    y, x = np.indices(SIZE) + 0.5
+    frames = pan(NUM_FRAMES, 0, 0)[..., None].repeat(3, -1)
+    table = (abs(x - 64) < 52) & (abs(y - 52) < 36)
+    frames[:, table] = 200
+    objects = np.zeros(frames.shape[:3], np.uint8)
+    for t in range(NUM_FRAMES):
+        frames[t] -= 30 * (9.5 - np.hypot(x - 40 - 2 * t, y - 60)).clip(0, 1)[..., None]
+        objects[t] = is_shadow & (abs(x - 40 - 2 * t) < 8) & (abs(y - 46) < 8)
+    frames[objects > 0] = 20, 40, 200
+    store = preprocess_table(tmp_path, Table(add_noise(frames), table & (objects == 0)))
+    label_as_static(store, table & (objects == 0))
+    label_objects(store, objects)
+    path = track(store, [(40, 62)]).xy[0, :, 0]
+    assert path[-1] - path[0] == pytest.approx(0 if is_shadow else 2 * (NUM_FRAMES - 1), abs=1)
 
 
 def test_a_surface_is_not_held_still_before_its_first_label(tmp_path):

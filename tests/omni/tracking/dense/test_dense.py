@@ -7,6 +7,7 @@ import numpy as np
 import pytest
 from fits import make_factory, make_query_config
 
+from omni.config import load_config
 from omni.geometry.coords import grid_queries, length
 from omni.tracking.edits.corrections import Corrections, Edit
 from omni.tracking.edits.predictor import CorrectedPredictor
@@ -109,13 +110,18 @@ def test_a_labeled_pixel_between_the_corners_is_tracked_itself(predictor, build,
     predictor.tracks(query)  # loads the long tracks without the labels
     monkeypatch.setattr(type(store), "labels", labels)
     dense = build(grid_stride=1).tracks(query)
-    np.testing.assert_allclose(dense.sigma, predictor.tracks(query).sigma, rtol=1e-4)
+    np.testing.assert_allclose(dense.sigma, build().tracks(query).sigma, rtol=1e-4)
 
 
 @pytest.mark.parametrize("lost", [False, True], ids=["occluded", "lost"])
 def test_pixels_share_neither_visibility_nor_sigma_across_an_edge(
-    build, tracker, monkeypatch, lost
+    factory, field, monkeypatch, lost
 ):
+    # Points that rest while the camera moves would be uncertain for that reason.
+    config = load_config(make_query_config(), ["tracking.extrapolation=false"])
+    build = partial(factory.build, config, field)
+    tracker = factory.get_tracker(config, field)
+
     def track(state, window, frames):
         """Leave the points in place, and hide or lose those to the right of an edge."""
         xy = state.neighbors.xy[:, None].repeat(1, len(frames), 1)
