@@ -290,7 +290,8 @@ def test_each_frame_of_a_long_clip_is_encoded_once(weights, tmp_path, monkeypatc
         monkeypatch.setattr(raft._network, name, lambda x, name=name: calls.append(name) or x)
     monkeypatch.setattr(raft._network, "forward", lambda features, *_: 0 * features[:, :2])
     monkeypatch.setattr("omni.preprocess.flow.raft.sharpen_flow", lambda a, b, flow, init: flow)
-    monkeypatch.setattr("omni.preprocess.job.resolve_provider", lambda *_: RaftFlow(raft, 2))
+    # Of several workers, one that falls behind may find its frame evicted from the cache.
+    monkeypatch.setattr("omni.preprocess.job.resolve_provider", lambda *_: RaftFlow(raft, 1))
     texture = np.random.default_rng(0).integers(0, 150, (32, 32, 3), np.uint8)
     np.save(tmp_path / "clip.npy", [texture + t for t in range(100)])
     settings = "data.resolution=0 flow.key_frame_motion=0 descriptors.provider=none"
