@@ -29,7 +29,7 @@ __all__ = [
 
 
 class Trait(Flag):
-    """What later steps need to know about a source."""
+    """A property of a source on which later steps depend."""
 
     ASSUMED = auto()
     """A mask has assigned the point to a model of a whole surface or object. Without this trait, a

@@ -23,7 +23,7 @@ the positions that cannot be observed at all."""
 
 @dataclass
 class Evidence:
-    """What the checks have found against the positions of long tracks, as masks (N, T).
+    """Results of the checks on the positions of long tracks, as masks (N, T).
 
     Attributes:
         is_off_object: The masks put the position off its query's object.

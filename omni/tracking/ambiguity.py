@@ -1,6 +1,6 @@
 """The uncertainty of a query in a plain area, which any motion leaves as it is.
 
-What the images do show is the motion of the *marks*, which are the long tracks on corners of the
+The images show only the motion of the *marks*, which are the long tracks on corners of the
 background's texture. The nearest one in each direction is a possible motion of the query.
 
 - If most of these rest, so does the camera. Rest is then certain, but following a shadow is not.
@@ -35,7 +35,12 @@ from omni.geometry.records import ArrayRecord
 from omni.preprocess.objects.regions import dilate_square
 from omni.runtime.threads import chunk_slices, locked_cache
 from omni.storage.store import UNKNOWN_LABEL, Store
-from omni.tracking.extrapolation import MAX_RELATIVE_ERROR, Extrapolation, TextureSupport
+from omni.tracking.extrapolation import (
+    MAX_RELATIVE_ERROR,
+    MAX_RESTING_PX,
+    Extrapolation,
+    TextureSupport,
+)
 from omni.tracking.interface import TrackEstimate
 from omni.tracking.visibility.rules import Origins
 
@@ -46,9 +51,6 @@ NUM_SECTORS = 8
 
 MARK_SPACING_PX = 8
 """Spacing to which the marks are thinned out, and their least distance from an object."""
-
-MAX_RESTING_PX = 1.0
-"""Distance that a resting mark may move."""
 
 MIN_STRAIGHTNESS = 0.75
 """Displacement of a straight path, relative to its length. A person who sways has far less."""

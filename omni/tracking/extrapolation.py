@@ -40,7 +40,7 @@ from omni.storage.store import UNKNOWN_LABEL
 from omni.tracking.interface import TrackEstimate
 from omni.tracking.visibility.rules import Origins
 
-__all__ = ["MAX_RELATIVE_ERROR", "Extrapolation", "TextureSupport"]
+__all__ = ["MAX_RELATIVE_ERROR", "MAX_RESTING_PX", "Extrapolation", "TextureSupport"]
 
 BLUR_SIGMA_PX = 1.5
 """Smoothing that removes the noise, at a 256 px short side."""
@@ -53,6 +53,9 @@ WINDOW_RADIUS_PX = 4
 
 MAX_RELATIVE_ERROR = 0.5
 """Limit on sigma as a fraction of the displacement, which puts zero motion at two sigmas."""
+
+MAX_RESTING_PX = 1.0
+"""Displacement below which a track is static, at a 256 px short side."""
 
 PLAIN_WINDOW_PX = 33
 """Side of the window over which plain pixels are counted, at a 256 px short side."""

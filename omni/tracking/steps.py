@@ -264,7 +264,7 @@ class QuerySteps(Generic[TrackerState]):
         is_aligned: Tensor,
         check_appearance: bool,
     ) -> Evidence:
-        """Return what the checks find against tracks in frames (F,) of a window."""
+        """Return the results of the checks on tracks in frames (F,) of a window."""
         origins = points.origins
         settings = self.settings
         evidence = Evidence.make_empty(tracks)

@@ -1,7 +1,7 @@
 """The marks of a plain surface: the corners in its holes and along its rim, with their flow chains.
 
 An outline says nothing along itself, so that of a road, a corridor or a horizon seems to rest. The
-lane marks and the verge do move. Some marks belong to other things, so their cost is robust.
+lane marks and the roadside do move. Some marks lie on other surfaces, so their cost is robust.
 
 Shapes: N marks, T frames. Positions are in processing pixels. `_PX` constants apply at a 256 px
 short side.

@@ -29,20 +29,18 @@ from omni.geometry.records import ArrayRecord
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.runtime.threads import locked_cache
 from omni.storage.store import Store
-from omni.tracking.extrapolation import TextureSupport
+from omni.tracking.extrapolation import MAX_RESTING_PX, TextureSupport
 from omni.tracking.interface import VISIBLE_PROBABILITY, TrackEstimate
 from omni.tracking.trackers.anchoring import add_key_frames, anchor_field
 from omni.tracking.trackers.fusion import Estimate, Fused, Fusion
 from omni.tracking.trackers.interpolation import Interpolation, Neighbors, TrackInterpolator
 from omni.tracking.trackers.local_motion import attach_to_field, estimate_jacobians
+from omni.tracking.visibility.rules import measure_elapsed
 
 __all__ = ["FusedTracker"]
 
 MAX_ELONGATION = 0.5
 """Weight of the scatter of the proposals in the shape of an error ellipse. The rest is a circle."""
-
-MAX_RESTING_PX = 1.0
-"""Distance from its query within which a point rests, at a 256 px short side."""
 
 BATCH_POSITIONS = {"cpu": 2**15, "cuda": 2**18, "mps": 2**18}
 """Number of positions that are interpolated at once, by device type. Each takes about 1 kB."""
@@ -183,13 +181,13 @@ class FusedTracker:
         """
         tracks = self._interpolate(state, window, frames)
         scatter = tracks.scatter[:2].sum(0)  # xx + yy, the mean squared distance
-        elapsed = self._measure_elapsed(state, frames)
+        elapsed = measure_elapsed(state.neighbors.frame.float(), frames)
         if state.points is None:
             return tracks, self.fusion.without_field(tracks.estimate, scatter, elapsed)
 
         fused = self.fusion.combine(
             tracks=tracks.estimate,
-            field=self._read_field(state, window, frames, tracks.estimate),
+            field=self._read_field(state, window, frames, elapsed, tracks.estimate),
             error=state.points.error[:, None],
             disagreement=state.disagreement[:, None],
             source=tracks.source,
@@ -202,7 +200,7 @@ class FusedTracker:
     def _track_batch(self, state: _State, window: int, frames: np.ndarray) -> TrackEstimate:
         """Fuse the sources in frames (F,), and add the error ellipses and flags of the tracks."""
         tracks, fused = self.fuse(state, window, frames)
-        at_query = self._measure_elapsed(state, frames) == 0
+        at_query = measure_elapsed(state.neighbors.frame.float(), frames) == 0
         visibility = fused.visibility.masked_fill(at_query, 1)
         sigma = _add_shared_errors(fused.sigma, tracks).masked_fill(at_query, 0)
         aspect, correlation = _compute_ellipse_shape(tracks.scatter, self.fusion.min_term_px)
@@ -220,18 +218,12 @@ class FusedTracker:
             mismatched=torch.zeros_like(at_query),
         )
 
-    def _measure_elapsed(self, state: _State, frames: np.ndarray) -> Tensor:
-        """Return the number of frames (N, F) between the queries and frames (F,)."""
-        times = torch.from_numpy(frames).to(self.device)
-        return (times - state.neighbors.frame[:, None]).abs().float()
-
     def _read_field(
-        self, state: _State, window: int, frames: np.ndarray, tracks: Estimate
+        self, state: _State, window: int, frames: np.ndarray, elapsed: Tensor, tracks: Estimate
     ) -> Estimate:
         """Return the field's estimate in frames (F,), anchored to that of the long tracks."""
         assert self._fields is not None and state.points is not None
         moved = self._fields.track(state.points, window, window, frames)
-        elapsed = self._measure_elapsed(state, frames)
         scale = self.fusion.scale
         sigma = scale * predict_sigma(state.points.error[:, None], elapsed, moved.visibility)
         field = Estimate(moved.xy, variance=sigma.square(), support=moved.visibility)

@@ -23,7 +23,7 @@ MIN_MISMATCH_GROWTH = 2.0
 
 @dataclass
 class Evidence:
-    """What the checks have found against the positions of tracks.
+    """Results of the checks on the positions of tracks.
 
     Attributes:
         ambiguity: (N, F) sigma that covers the motions which the images cannot tell apart.
