@@ -23,6 +23,7 @@ from omni.io.masks import is_partial
 from omni.io.video.source import VideoSource
 from omni.preprocess.consistency.sigma import SENSOR_NOISE_PX, load_calibration
 from omni.preprocess.descriptors import FeatureExtractor, descriptor_weights, load_feature_extractor
+from omni.preprocess.features import NUM_CHANNELS, plan_cells
 from omni.preprocess.flow.dis import DisFlow
 from omni.preprocess.flow.foreground import ForegroundFlow
 from omni.preprocess.flow.pairs import schedule_pairs
@@ -31,7 +32,12 @@ from omni.preprocess.flow.raft import GPU_BATCH_PAIRS, RaftFlow
 from omni.preprocess.flow.registry import can_reuse_flow, resolve_provider, settle_provider
 from omni.preprocess.key_frames.choice import MAX_GAP_FRAMES, MIN_FRAMES
 from omni.preprocess.objects.stage import segmentation_weights
-from omni.preprocess.pretrained.weights import Weights, published_name
+from omni.preprocess.pretrained.weights import (
+    Weights,
+    cached_weights,
+    optional_weights,
+    published_name,
+)
 from omni.preprocess.sensor_pattern import enhance_video, has_fixed_layer
 from omni.preprocess.shots import find_cuts
 from omni.runtime.device import choose_device
@@ -42,6 +48,7 @@ from omni.storage.codec import PairMaps, list_filling_pairs
 from omni.storage.partial import PartialStage
 from omni.storage.report import record_stage
 from omni.storage.stage import (
+    APPEARANCE,
     CHAINED,
     CUTOUTS,
     DESCRIPTORS,
@@ -70,6 +77,7 @@ _PROGRESS_UNITS = {
     "descriptors": "frames",
     "surfaces": "frames",
     "objects": "frames",
+    "appearance": "frames",
     "flow": "pairs",
     "evidence": "pairs",
     "chained": "pairs",
@@ -106,6 +114,7 @@ class Job:
         provider: Flow provider; None if the flow is finished.
         extractor: Feature extractor; None if the descriptors are finished or skipped.
         segmentation_weights: Weights of SAM 2; None if they are not needed or unavailable.
+        appearance_weights: Weights of DINOv2 and ResNet-18, or None in the same cases.
     """
 
     title = "{}"
@@ -144,6 +153,7 @@ class Job:
         self.provider: FlowProvider | None = None
         self.extractor: FeatureExtractor | None = None
         self.segmentation_weights: Weights | None = None
+        self.appearance_weights: tuple[Weights, Weights] | None = None
         self.plan()
 
     def plan(self) -> None:
@@ -164,6 +174,7 @@ class Job:
         has_objects = self.keys["objects"] and config.objects.provider != "none"
         has_cutouts = has_objects and config.objects.cutouts
         self.keys["cutouts"] = CUTOUTS.key(self.keys, config) if has_cutouts else ""
+        self.keys["appearance"], self.appearance_weights = self._plan_appearance(weights)
         loaded = self.extractor
         self.extractor = None
         if weights and not store.has("descriptors", self.keys["descriptors"]):
@@ -314,6 +325,26 @@ class Job:
         weights = self.segmentation_weights or segmentation_weights(config, download=download)
         return key if weights else "", weights
 
+    def _plan_appearance(
+        self, dinov2: Weights | None
+    ) -> tuple[str, tuple[Weights, Weights] | None]:
+        """Return the key of the appearance stage, and the weights if it still needs them."""
+        if not self._wants_appearance():
+            return "", None
+        keys = self.keys | ({"objects": ""} if self.config.objects.provider == "none" else {})
+        key = APPEARANCE.key(keys, self.config, published_name("resnet18"))
+        if self.store.has("appearance", key):
+            return key, None
+        is_offline = self._finished_offline("appearance")
+        resnet = cached_weights("resnet18") if is_offline else optional_weights("resnet18")
+        if resnet and not dinov2:  # the descriptors are finished
+            dinov2 = descriptor_weights(self.config.descriptors, "" if is_offline else None)
+        return (key, (dinov2, resnet)) if dinov2 and resnet else ("", None)
+
+    def _wants_appearance(self) -> bool:
+        """Return whether there are features to learn from, and a tracker that re-detects points."""
+        return bool(self.keys["descriptors"]) and self.config.sampling.tracker == "full"
+
     def _has_complete_masks(self) -> bool:
         """Return whether the given or stored masks leave nothing to propagate."""
         masks = self.labels.values() if self.labels else self.store.masks
@@ -339,16 +370,29 @@ class Job:
         if self.extractor:
             descriptor_shape = self.source.num_frames, *self.extractor.shape(self.region.extent)
             arrays["descriptors"] = descriptor_shape, np.int8
+        if self.appearance_weights:
+            cells = plan_cells(self.region.extent)
+            arrays["appearance"] = (self._count_described(), NUM_CHANNELS, *cells), np.int8
         return arrays | ({"masks": (shape, np.uint8)} if self.labels else {})
+
+    def _count_described(self) -> int:
+        """Return the number of frames with descriptors, or an estimate while these are pending."""
+        if self.store.has("descriptors", self.keys["descriptors"]):
+            return len(self.store.described_frames)
+        return len(self._estimate_key_frames()) // self.config.descriptors.stride
+
+    def _estimate_key_frames(self) -> np.ndarray:
+        """Return the key frames or, while their choice is pending, the fewest that it may make."""
+        last = self.source.num_frames - 1
+        if self.keys["key_frames"] and not self.store.has("key_frames", self.keys["key_frames"]):
+            return np.r_[0:last:MAX_GAP_FRAMES, last]
+        return self.key_frames
 
     def pair_offsets(self, shots: np.ndarray | None) -> list[int]:
         """Return the offset of each pair's map in the flat arrays, followed by the total length."""
         if self.store.has("flow", self.keys["flow"]):
             return self.store.flow.starts
-        keys = self.key_frames
-        last = self.source.num_frames - 1
-        if self.keys["key_frames"] and not self.store.has("key_frames", self.keys["key_frames"]):
-            keys = np.r_[0:last:MAX_GAP_FRAMES, last]  # the fewest that may be chosen
+        keys = self._estimate_key_frames()
         return PairMaps.layout(keys.searchsorted(self.schedule_pairs(keys, shots)), self.size)
 
     def schedule_pairs(self, keys: np.ndarray, shots: np.ndarray | None = None) -> np.ndarray:
@@ -372,6 +416,7 @@ class Job:
         source = self.source
         optional = "descriptors", "objects"
         wanted = [name for name in optional if getattr(self.config, name).provider != "none"]
+        wanted += ["appearance"] if self._wants_appearance() else []
         planned = {name for name, key in self.keys.items() if key}
         if "objects" not in wanted:  # see `Store.tracks_objects`
             planned.discard("objects")

@@ -20,7 +20,7 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from omni.correspondences.appearance import estimate_noise
+from omni.correspondences.colors import estimate_noise
 from omni.geometry.bilinear import sample_video
 from omni.geometry.coords import tolerance_scale
 from omni.geometry.records import ArrayRecord

@@ -187,7 +187,7 @@ def _measure_visibility(
     errors = []
     for end in 0, -1:
         queries = FrameQueries(np.full(len(xy), frames[end]), xy[:, end])
-        errors.append(scene.appearance.compare(queries, xy[:, None], times)[:, 0])
+        errors.append(scene.colors.compare(queries, xy[:, None], times)[:, 0])
 
     # A key frame that hides a point has the colors of its occluder.
     shows = confidence >= confidence.max(1, keepdims=True).clip(max=0.5)

@@ -17,7 +17,13 @@ from omni.geometry.coords import inside, tolerance_scale
 from omni.geometry.gaps import find_known_neighbors
 from omni.geometry.records import ArrayRecord
 
-__all__ = ["MAX_TRACKED_CONFIDENCE", "MAX_VALUE_PX", "LongTracks", "Supervision"]
+__all__ = [
+    "MAX_TRACKED_CONFIDENCE",
+    "MAX_VALUE_PX",
+    "LongTracks",
+    "Supervision",
+    "add_link_variances",
+]
 
 MIN_CONFIDENCE = 0.02
 """Confidence below which a position does not supervise the field."""
@@ -39,8 +45,8 @@ class LongTracks(ArrayRecord):
         confidence: (M, T) probability that the point is visible and its position is right. It is
             1 only in the frame of its seed.
         source: (M, T) uint8 origin of each position, as an index into `SOURCES`.
-        link_variance: (M, T) running total of the variances of a track's re-detections. Its
-            difference between two frames is the variance that they add to the displacement.
+        link_variance: (M, T) variance of the re-detection from which a position stems, or 0; see
+            `add_link_variances`.
         ids: (M,) int64 numbers, which identify a track throughout the video.
     """
 
@@ -113,7 +119,7 @@ class LongTracks(ArrayRecord):
             and ((self.sigma > 0) & (self.sigma < MAX_VALUE_PX)).all()
             and ((self.confidence >= 0) & (self.confidence <= 1)).all()
             and (self.source < len(SOURCES)).all()
-            and self.link_variance.isfinite().all()
+            and ((self.link_variance >= 0) & (self.link_variance < MAX_VALUE_PX)).all()
         )
 
     def compute_weights(self, size: tuple[int, int]) -> Tensor:
@@ -122,8 +128,9 @@ class LongTracks(ArrayRecord):
         Doubtful positions keep some weight, because they are all that is known of fast limbs.
         """
         usable = (self.confidence > MIN_CONFIDENCE) & inside(self.xy, size)
-        linked = self.link_variance - self.link_variance.gather(1, self.starts[:, None])
-        variance = self.sigma.square() - self.inherited_variance[:, None] + linked.abs()
+        at_start = self.link_variance.gather(1, self.starts[:, None])
+        linked = add_link_variances(at_start, self.link_variance)
+        variance = self.sigma.square() - self.inherited_variance[:, None] + linked
         deviation = (1 + variance / tolerance_scale(size) ** 2).sqrt()
         return (usable * self.confidence / deviation).sqrt()
 
@@ -146,3 +153,14 @@ class Supervision:
 
     training: LongTracks
     held_out: LongTracks
+
+
+def add_link_variances(first: Tensor, second: Tensor) -> Tensor:
+    """Return the variance that re-detections add to the displacement between two positions.
+
+    Positions with the same `LongTracks.link_variance` stem from one match, whose error cancels.
+
+    >>> add_link_variances(torch.tensor([0.0, 2.0, 2.0]), torch.tensor([3.0, 3.0, 2.0])).tolist()
+    [3.0, 5.0, 0.0]
+    """
+    return (first + second) * (first != second)

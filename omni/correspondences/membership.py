@@ -12,7 +12,7 @@ apply at a 256 px short side.
 
 import numpy as np
 
-from omni.correspondences.appearance import estimate_noise, sample_query_patches
+from omni.correspondences.colors import estimate_noise, sample_query_patches
 from omni.correspondences.interface import FrameQueries
 from omni.correspondences.sources import Trait, has_trait
 from omni.geometry.bilinear import sample_colors
@@ -20,7 +20,7 @@ from omni.geometry.coords import locate_pixels, tolerance_scale
 from omni.preprocess.objects.regions import dilate_square
 from omni.storage.store import UNKNOWN_LABEL, Store
 
-__all__ = ["check_membership", "find_on_other_object", "look_up_objects"]
+__all__ = ["check_membership", "find_on_other_label", "find_on_other_object", "look_up_objects"]
 
 MASK_ERROR_PX = 2.0
 """Distance along each axis by which the outline of a mask can be wrong."""
@@ -131,4 +131,21 @@ def find_on_other_object(
 
     rows, columns = differs.nonzero()
     differs[rows, columns] = look_up_objects(labels, frames[columns], xy[rows, columns]) > 0
+    return differs
+
+
+def find_on_other_label(
+    labels: np.ndarray, queries: FrameQueries, frames: np.ndarray, xy: np.ndarray
+) -> np.ndarray:
+    """Return an (N, M) mask of the positions that lack their query's label, which may be 0.
+
+    This is only a hint, because masks miss parts, and objects get their labels late. The arguments
+    are those of `find_on_other_object`.
+    """
+    size = labels.shape[1:]
+    own = np.asarray(labels[queries.frames, *locate_pixels(queries.xy, size)])[:, None]
+    differs = np.broadcast_to(own != UNKNOWN_LABEL, xy.shape[:2])
+    for offset in np.vstack([(0, 0), _NEIGHBORHOOD]) * MASK_ERROR_PX * tolerance_scale(size):
+        reached = labels[frames, *locate_pixels(xy + offset, size)]
+        differs = differs & (reached != own) & (reached != UNKNOWN_LABEL)
     return differs

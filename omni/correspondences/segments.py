@@ -8,8 +8,8 @@ a segment of its own, with a margin.
    they leave gaps. A backward pass continues these toward the start. Cutaways are skipped.
 
 A track continues from its last sighting, whose confidence and variance it inherits. If that lies
-beyond the margin, the track moves with the camera until it is re-detected, or else retired. The
-work per frame is thus bounded.
+beyond the margin, the track moves with the camera until it is re-detected. If there are too many
+tracks, those that have been unseen for longest are retired. The work per frame is thus bounded.
 
 The video here consists of the key frames; `omni.correspondences.filling` adds the others.
 
@@ -32,7 +32,9 @@ from omni.correspondences.interface import (
     Selection,
 )
 from omni.correspondences.long_tracks import MAX_TRACKED_CONFIDENCE, MAX_VALUE_PX, LongTracks
-from omni.correspondences.redetection import Redetector, Witnesses, find_last_sightings
+from omni.correspondences.redetection.redetector import Redetector
+from omni.correspondences.redetection.sightings import find_last_sightings
+from omni.correspondences.redetection.witnesses import Witnesses
 from omni.correspondences.seeding import count_seeds, find_uncovered, seed_tracks
 from omni.correspondences.tracker import FlowTracker
 from omni.geometry.coords import length
@@ -62,9 +64,6 @@ MARGIN_FRAMES = 20
 """Time before and after a segment from which optical flow carries a hidden point into it. Longer
 occlusions are left to re-detection, as they are within a segment."""
 
-MAX_UNSEEN_FRAMES = 300
-"""Time since its last sighting after which a track is retired."""
-
 _IDS_PER_SEGMENT = 2**32
 """Size of each segment's block of track IDs, so that an ID tells where its track was seeded."""
 
@@ -79,8 +78,10 @@ _FILE_DTYPES = {
     "entry_xy": "<f4",
     "entry_confidence": "<f4",
     "entry_sigma": "<f4",
+    "entry_link_variance": "<f4",
+    "templates": "<f2",
 }
-"""Names and data types in a file of the fields of `LongTracks` and `Entries`, in their order."""
+"""Names and data types in a file of the fields of `SegmentTracks`, in their order."""
 
 
 @dataclass(frozen=True)
@@ -123,10 +124,11 @@ class Segment:
 
 @dataclass(frozen=True)
 class Entries(FrameQueries):
-    """The points of the video from which tracks are followed, with confidence and sigma (M,)."""
+    """The points of the video from which tracks are followed, with their errors (M,) there."""
 
     confidence: np.ndarray
     sigma: np.ndarray
+    link_variance: np.ndarray
 
     @classmethod
     def from_cells(
@@ -138,23 +140,32 @@ class Entries(FrameQueries):
             xy=tracks.xy.numpy()[rows, columns],
             confidence=tracks.confidence.numpy()[rows, columns],
             sigma=tracks.sigma.numpy()[rows, columns],
+            link_variance=tracks.link_variance.numpy()[rows, columns],
         )
 
     def is_plausible(self, count: int) -> bool:
         """Return whether untrusted entries are finite and have the shapes of `count` tracks."""
+        scalars = self.frames, self.confidence, self.sigma, self.link_variance
         return (
             self.xy.shape == (count, 2)
-            and self.frames.shape == self.confidence.shape == self.sigma.shape == (count,)
-            and all(np.isfinite(values).all() for values in (self.xy, self.confidence, self.sigma))
+            and all(values.shape == (count,) for values in scalars)
+            and all(np.isfinite(values).all() for values in (self.xy, *scalars))
         )
 
 
 @dataclass
 class SegmentTracks(ArrayRecord):
-    """Tracks in the frames of a segment, with the point in the video that each was tracked from."""
+    """Tracks in the frames of a segment, with all that is needed to continue them.
+
+    Attributes:
+        tracks: The tracks.
+        entry: The point in the video that each was tracked from.
+        templates: (M, C) what each has looked like so far; C is 0 without an appearance model.
+    """
 
     tracks: LongTracks
     entry: Entries
+    templates: np.ndarray
 
     @classmethod
     def from_arrays(cls, arrays: Arrays) -> Self:
@@ -180,21 +191,26 @@ class SegmentTracks(ArrayRecord):
             xy=arrays["entry_xy"],
             confidence=arrays["entry_confidence"],
             sigma=arrays["entry_sigma"],
+            link_variance=arrays["entry_link_variance"],
         )
+        templates = arrays["templates"]
         if not (tracks.is_plausible(len(arrays["times"])) and entry.is_plausible(len(tracks))):
             raise ValueError("the long tracks have invalid shapes or values")
-        return cls(tracks, entry)
+        if templates.shape[:-1] != (len(tracks),) or not np.isfinite(templates).all():
+            raise ValueError("the long tracks have invalid templates")
+        return cls(tracks, entry, templates)
 
     @classmethod
     def from_tracks(cls, tracks: LongTracks, frames: Sequence[int]) -> Self:
         """Wrap tracks in some frames of the video, which enter where they are most certain."""
         rows = np.arange(len(tracks))
         columns = tracks.starts.numpy()
-        return cls(tracks, Entries.from_cells(tracks, rows, columns, np.take(frames, columns)))
+        entry = Entries.from_cells(tracks, rows, columns, np.take(frames, columns))
+        return cls(tracks, entry, templates=np.empty((len(tracks), 0)))
 
     def to_arrays(self) -> Arrays:
         """Return the arrays of a file, which `docs/data_format.md` describes."""
-        fields = [*vars(self.tracks).values(), *vars(self.entry).values()]
+        fields = [*vars(self.tracks).values(), *vars(self.entry).values(), self.templates]
         return {
             name: np.asarray(values, dtype)
             for (name, dtype), values in zip(_FILE_DTYPES.items(), fields, strict=True)
@@ -300,42 +316,58 @@ def track_segment(
         xy=seeds.xy,
         confidence=np.ones(len(seeds), np.float32),
         sigma=np.zeros(len(seeds), np.float32),
+        link_variance=np.zeros(len(seeds), np.float32),
     )
     ids = np.arange(len(seeds)) + segment.index * _IDS_PER_SEGMENT
-    new = _SpanTracks(seeded, entry, ids, link_variance=0 * seeded.sigma)
+    templates = np.zeros((len(seeds), store.appearance_channels), np.float32)
+    new = _SpanTracks(seeded, entry, ids, np.zeros_like(seeded.sigma), templates)
     old = _continue_tracks(segment, tracker, inputs) if inputs else new.subset(slice(0))
 
     def keep_uncovered(tracks: _SpanTracks) -> _SpanTracks:
         frames = np.searchsorted(tracker.store.span, tracks.entry.frames)
         return tracks.subset(find_uncovered(frames, tracks.tracks, old.tracks))
 
-    redetector = None
-    settings = tracker.config.tracking
-    if settings.redetection and tracker.config.sampling.tracker == "full":
-        span = np.array(tracker.store.span)
-        redetector = Redetector(store, span, segment.columns, settings.membership)
-    if redetector and len(old):
-        # A new track has no past, so it is a witness only where there is no other.
-        others = history(segment.frames) or _pack(keep_uncovered(new), segment).tracks
+    def redetect(part: _SpanTracks, others: LongTracks) -> None:
         known = LongTracks.concatenate([_pack(old, segment).tracks, others])
-        witnesses = Witnesses(known, segment.columns, lambda t: history([t]), store.size)
-        old.link_variance += redetector.link(old.entry, old.tracks, tracker.track, witnesses)
+        witnesses = _summon_witnesses(segment, known, history, store.size)
+        redetector = Redetector(store, tracker, witnesses)
+        variance = redetector.redetect(part.entry, part.tracks, part.templates)
+        part.link_variance = np.where(variance > 0, variance, part.link_variance)
 
+    config = tracker.config
+    redetects = config.tracking.redetection and config.sampling.tracker == "full"
+    if redetects and len(old):
+        # A new track has no past, so it is a witness only where there is no other.
+        redetect(old, history(segment.frames) or _pack(keep_uncovered(new), segment).tracks)
     if segment.num_windows > MAX_UNTHINNED_WINDOWS:
         new = keep_uncovered(new)
-    if redetector:
-        new.link_variance += redetector.link(new.entry, new.tracks, tracker.track)
+    if redetects and len(new):
+        redetect(new, _pack(new, segment).tracks)
     return _pack(_SpanTracks.concatenate([old, new]), segment)
+
+
+def _summon_witnesses(
+    segment: Segment, tracks: LongTracks, history: History, size: tuple[int, int]
+) -> Witnesses:
+    """Make witnesses of tracks in the own frames of a segment, which no history has yet."""
+    tracks = tracks.subset(tracks.ids.argsort())
+
+    def recall(t: int) -> LongTracks | None:
+        columns = np.flatnonzero(np.equal(segment.frames, t))
+        return tracks.select_frames(columns) if len(columns) else history([t])
+
+    return Witnesses(tracks, segment.columns, recall, size)
 
 
 @dataclass
 class _SpanTracks(ArrayRecord):
-    """Tracks in the span of a segment, with their entries, IDs and `LongTracks.link_variance`."""
+    """Tracks in the span of a segment, with the other fields of `SegmentTracks`."""
 
     tracks: Selection
     entry: Entries
     ids: np.ndarray
     link_variance: np.ndarray
+    templates: np.ndarray
 
 
 def _continue_tracks(
@@ -363,9 +395,8 @@ def _continue_tracks(
 
     start = np.searchsorted(segment.shot[:-1], previous.entry.frames)
     frames_unseen = np.abs(boundary - start)
-    alive = frames_unseen <= MAX_UNSEEN_FRAMES
     most_recent_first = np.argsort(frames_unseen, kind="stable")
-    alive[most_recent_first[tracker.config.sampling.num_tracks :]] = False
+    alive = np.sort(most_recent_first[: tracker.config.sampling.num_tracks])
     old = old.subset(alive)
     entry = previous.entry.subset(alive)
     start = start[alive] - span.start
@@ -379,8 +410,9 @@ def _continue_tracks(
     in_span = (start >= 0) & (start < len(span))
     queries = FrameQueries(start, entry.xy).subset(in_span)
     tracks.assign(in_span, tracker.track(queries))
-    link_variance = old.link_variance[:, -1:].repeat(1, len(span)).numpy()
-    return _SpanTracks(tracks, entry, old.ids.numpy(), link_variance)
+    link_variance = entry.link_variance[:, None].repeat(len(span), axis=1)
+    templates = previous.templates[alive].astype(np.float32)
+    return _SpanTracks(tracks, entry, old.ids.numpy(), link_variance, templates)
 
 
 def _pack(part: _SpanTracks, segment: Segment) -> SegmentTracks:
@@ -410,4 +442,4 @@ def _pack(part: _SpanTracks, segment: Segment) -> SegmentTracks:
         link_variance=torch.tensor(part.link_variance[:, own]),
         ids=torch.tensor(part.ids),
     )
-    return SegmentTracks(packed, entry)
+    return SegmentTracks(packed, entry, part.templates)

@@ -251,7 +251,7 @@ def _rate_paths(
         [CONFIRMED_TOLERANCE, CHAIN_TOLERANCE, OPPOSED_TOLERANCE],
         default=STATIC_TOLERANCE,
     ).astype(np.float32)
-    error = scene.appearance.compare(queries, xy[:, None], times)[:, 0]
+    error = scene.colors.compare(queries, xy[:, None], times)[:, 0]
     visibility = inside(xy, size) / (1 + (error / tolerance) ** 2)
 
     sigma = np.select(
@@ -347,8 +347,8 @@ def _restore_small_motion(
     phase = compared.cumsum(1) * _GOLDEN_RATIO % 1
     compared &= phase * compared.sum(1, keepdims=True) < NUM_COMPARED_FRAMES
 
-    chain_error = scene.appearance.measure_misalignment(queries, chain, compared)
-    static_error = scene.appearance.measure_misalignment(queries, xy, compared)
+    chain_error = scene.colors.measure_misalignment(queries, chain, compared)
+    static_error = scene.colors.measure_misalignment(queries, xy, compared)
     chain_error += ROUNDING_VARIANCE
     static_error += ROUNDING_VARIANCE
     # Normalized, a frame in which an occluder drags the chain does not outweigh the others.
@@ -382,7 +382,7 @@ def _measure_mismatch(
     scene: SceneAnalysis, queries: FrameQueries, paths: np.ndarray, frames: np.ndarray
 ) -> np.ndarray:
     """Return the limited color errors (N, K, M) of paths (N, K, M, 2) in frames (M,)."""
-    error = np.minimum(scene.appearance.compare(queries, paths, frames), MISMATCH_ERROR)
+    error = np.minimum(scene.colors.compare(queries, paths, frames), MISMATCH_ERROR)
     return np.where(inside(paths, scene.store.size), error, NEUTRAL_ERROR)
 
 

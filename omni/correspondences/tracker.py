@@ -43,7 +43,7 @@ class FlowTracker:
         store: Preprocessed frames and flows; see `select_window`.
         config: Settings of the run.
         matches: Another tracker's tracks in original pixels, if any.
-        device: Device of the appearance filter of plain chains.
+        device: Device of the appearance filter of plain chains, and of re-detection.
         is_cutout: Whether the video shows one moving object, and thus no static scene.
 
     Attributes:
@@ -62,7 +62,7 @@ class FlowTracker:
     ):
         self.store = store
         self.config = config
-        self._device = device
+        self.device = device
         self._is_cutout = is_cutout
         settings = config.tracking
         self.scene = SceneAnalysis(store, settings.reconstruction)
@@ -82,7 +82,7 @@ class FlowTracker:
             return Selection.lost(np.empty((0, self.store.num_frames, 2), np.float32))
         if self.config.sampling.tracker == "chains":
             threshold = self.config.flow.appearance_threshold
-            tracks = track_chains(self.store, queries, threshold, self._device)
+            tracks = track_chains(self.store, queries, threshold, self.device)
             return _refine(self.steps, queries, tracks)
 
         parts = run_in_slices(

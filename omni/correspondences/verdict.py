@@ -14,7 +14,7 @@ from omni.correspondences.interface import Selection
 from omni.correspondences.sources import Trait, has_trait
 from omni.geometry.coords import Array
 
-__all__ = ["Evidence", "judge_selection", "weigh_visibility"]
+__all__ = ["Evidence", "judge_outmatched", "judge_selection", "weigh_visibility"]
 
 HIDDEN_FACTOR = 0.01
 """Factor on the visibility of a position that a check has hidden. Checks can err, so 0 is left to
@@ -42,6 +42,12 @@ def judge_selection(tracks: Selection, evidence: Evidence) -> None:
     tracks.visibility *= factor
     tracks.confidence *= factor
     tracks.confidence[evidence.is_disconnected] = 0
+
+
+def judge_outmatched(tracks: Selection, is_outmatched: np.ndarray) -> None:
+    """Hide in place the positions (N, T) that look far less like their point than another place."""
+    tracks.visibility[is_outmatched] *= HIDDEN_FACTOR
+    tracks.confidence[is_outmatched] *= HIDDEN_FACTOR
 
 
 def weigh_visibility(source: Array, is_off_object: Array, is_contradicted: Array) -> Array:

@@ -15,7 +15,7 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 
-from omni.correspondences.appearance import estimate_noise
+from omni.correspondences.colors import estimate_noise
 from omni.field.model.field import Field, Rays
 from omni.field.model.rendering import composite
 from omni.geometry.bilinear import sample_video

@@ -8,7 +8,7 @@ import torch
 
 __all__ = ["ArrayRecord"]
 
-_Index = slice | np.ndarray | torch.Tensor | tuple[torch.Tensor, ...]
+_Index = slice | np.ndarray | torch.Tensor | tuple[Any, ...]
 _Record = TypeVar("_Record", bound="ArrayRecord")
 
 

@@ -23,7 +23,7 @@ from omni.runtime.files import atomic_path, find_recorded, make_folder, read_jso
 from omni.storage.layout import RunPaths
 from omni.storage.manifest import read_source_record
 from omni.storage.settings import read_settings, resolve_settings
-from omni.storage.stage import CUTOUTS, FLOW, OBJECTS, PREPROCESSING, Stage
+from omni.storage.stage import APPEARANCE, CUTOUTS, FLOW, OBJECTS, PREPROCESSING, Stage
 from omni.storage.store import Store
 
 __all__ = [
@@ -123,8 +123,9 @@ def is_preprocessed(folder: Path, video: VideoSource | None = None, needs: Stage
     Args:
         folder: Run folder, which need not exist.
         video: Video to compare the stored frames with.
-        needs: FLOW for all planned stages except the cutouts, which only tracking needs. CUTOUTS
-            includes those, and OBJECTS requires object labels even if they were not planned.
+        needs: FLOW for all planned stages except the cutouts and the appearance, which only
+            tracking needs. CUTOUTS includes those, and OBJECTS requires object labels even if
+            they were not planned.
 
     Raises:
         OmniError: The run was written in an unsupported format.
@@ -134,7 +135,7 @@ def is_preprocessed(folder: Path, video: VideoSource | None = None, needs: Stage
         return False
     try:
         store = Store(folder)
-        if store.pending - (set() if needs == CUTOUTS else {CUTOUTS.name}):
+        if store.pending - (set() if needs == CUTOUTS else {CUTOUTS.name, APPEARANCE.name}):
             return False
         store.check()
     except DamagedError:

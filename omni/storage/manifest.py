@@ -305,12 +305,20 @@ def describes_arrays(manifest: dict[str, Any], load_array: Callable[[str], np.nd
         }
         if "descriptors" in stages:
             expected["descriptors"] = (count, *load_array("descriptors").shape[1:4]), np.int8
+        if "appearance" in stages:
+            described = len(stages["descriptors"]["meta"]["frames"])
+            expected["appearance"] = (described, *load_array("appearance").shape[1:4]), np.int8
         arrays_match = all(
             any(file.partition(".")[0] == name for file in stages[name]["files"])
             and (load_array(name).shape, load_array(name).dtype) == expected[name]
             for name in expected.keys() & stages.keys()
         )
-    except (ValueError, AttributeError):  # np.load returns no array if the file is an archive
+    except (
+        ValueError,
+        AttributeError,
+        KeyError,
+        TypeError,
+    ):  # np.load returns no array if the file is an archive
         return False
     gaps = np.unique(np.abs(np.diff(keys.searchsorted(pairs))).clip(1)).tolist()
     return (

@@ -121,7 +121,11 @@ OBJECTS = Stage(
 )
 GIVEN_OBJECTS = Stage("objects", (MASKS, FLOW))  # replaces OBJECTS if there are masks
 CUTOUTS = Stage("cutouts", (OBJECTS, EVIDENCE), ("objects.cutouts",))
-PREPROCESSING = FRAMES, MASKS, DESCRIPTORS, FLOW, EVIDENCE, CHAINED, SURFACES, OBJECTS, CUTOUTS
+APPEARANCE = Stage("appearance", (DESCRIPTORS, EVIDENCE, OBJECTS), indirect=("sampling.tracker",))
+PREPROCESSING = (
+    *(FRAMES, MASKS, DESCRIPTORS, FLOW, EVIDENCE, CHAINED),
+    *(SURFACES, OBJECTS, CUTOUTS, APPEARANCE),
+)
 
 # Another tracker. Its tracks may also come from a file, so their key is their checksum.
 TRACKER = Stage("tracker", (FRAMES,), ("seed", "sampling.num_tracks"))
@@ -131,9 +135,9 @@ MATCHES = Stage("matches")
 WINDOWS = Stage("windows", (EVIDENCE,), ("model.window",))
 LONG_TRACKS = Stage(
     "long_tracks",
-    (WINDOWS, CHAINED, DESCRIPTORS, SURFACES, OBJECTS, CUTOUTS, MATCHES),
+    (WINDOWS, CHAINED, DESCRIPTORS, SURFACES, OBJECTS, CUTOUTS, APPEARANCE, MATCHES),
     ("seed", "sampling.num_tracks", "sampling.tracker", *(f"tracking.{n}" for n in _TRACKER)),
-    version=12,
+    version=13,
 )
 FIT = Stage("fit", (LONG_TRACKS,), ("model", "sampling", "loss", "optim", "flow.cycle_threshold"))
 

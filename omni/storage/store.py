@@ -7,9 +7,10 @@
     RUN/store/flow.npy         (P, 2) int16 flow from source to target; see `PairMaps`
     RUN/store/evidence.npy     (P,) uint8 consistency maps; see `pack_consistency`
     RUN/store/chained.npy      (P, 2) int16 reliable direct or chained flow (optional)
-    RUN/store/descriptors.npy  (T, C, r, c) int8 appearance features (optional)
+    RUN/store/descriptors.npy  (T, C, r, c) int8 generic features (optional)
     RUN/store/surfaces.npy     (T, h, w) uint8 labels of the plain surfaces (optional)
     RUN/store/objects.npy      (T, h, w) uint8 labels of the segmented objects (optional)
+    RUN/store/appearance.npy   (D, C, r, c) int8 learned descriptors of D frames (optional)
     RUN/store/cutouts/KEY/     manifest and store of one object's cutout; see `Cutout`
     RUN/store/motion.npz       global affine motion, cached on first use
     RUN/store/structure-*.npz  reconstructions of the static scene, cached on first use
@@ -42,7 +43,7 @@ from omni.geometry.timeline import Timeline
 from omni.runtime.files import describe_file, is_intact, make_write_error, remove
 from omni.runtime.hashing import digest
 from omni.runtime.memory import release_pages
-from omni.storage.codec import PairMaps
+from omni.storage.codec import PairMaps, decode_descriptors
 from omni.storage.layout import RunPaths
 from omni.storage.lock import require_lock
 from omni.storage.manifest import describes_arrays, parse_timeline, read_manifest, write_manifest
@@ -401,6 +402,17 @@ class Store:
     def descriptors(self) -> np.ndarray | None:
         """Encoded features (T, C, r, c) of r x c patches, or None; see `decode_descriptors`."""
         return self._load_array("descriptors") if "descriptors" in self.manifest["stages"] else None
+
+    @property
+    def appearance_channels(self) -> int:
+        """Length of the learned descriptors of the `described_frames`; 0 if there are none."""
+        has_model = "appearance" in self.manifest["stages"]
+        return self._load_array("appearance").shape[1] if has_model else 0
+
+    def read_appearance(self, t: int) -> np.ndarray:
+        """Return the learned unit descriptors (C, r, c) of one of the `described_frames`."""
+        row = self.described_frames.searchsorted(t)
+        return decode_descriptors(self._load_array("appearance")[row])
 
     @property
     def pairs(self) -> np.ndarray:

@@ -42,6 +42,15 @@ class StoreView(Store):
         return np.flatnonzero(np.isin(self._frames, self._parent.described_frames))
 
     @property
+    def appearance_channels(self) -> int:
+        """Length of the learned descriptors; 0 if there are none."""
+        return self._parent.appearance_channels
+
+    def read_appearance(self, t: int) -> np.ndarray:
+        """Return the learned descriptors of one of the `described_frames`."""
+        return self._parent.read_appearance(int(self._frames[t]))
+
+    @property
     def shots(self) -> np.ndarray:
         """Shot ID (T,) of each frame."""
         return self._parent.shots[self._frames]

@@ -1,14 +1,23 @@
 """Constants and preparation shared by the pretrained networks."""
 
-from torch import nn
+import numpy as np
+import torch
+from torch import Tensor, nn
 
-__all__ = ["IMAGENET_MEAN", "IMAGENET_STD", "transpose_linear_weights"]
+__all__ = ["IMAGENET_MEAN", "IMAGENET_STD", "standardize", "transpose_linear_weights"]
 
 IMAGENET_MEAN = (0.485, 0.456, 0.406)
 """Channel means for normalizing RGB images in [0, 1]."""
 
 IMAGENET_STD = (0.229, 0.224, 0.225)
 """Channel standard deviations for normalizing RGB images in [0, 1]."""
+
+
+def standardize(images: np.ndarray, device: torch.device) -> Tensor:
+    """Convert uint8 RGB images (B, H, W, 3) to the input (B, 3, H, W) of an ImageNet network."""
+    colors = torch.from_numpy(images).to(device) / 255
+    mean, deviation = colors.new_tensor([IMAGENET_MEAN, IMAGENET_STD])
+    return ((colors - mean) / deviation).permute(0, 3, 1, 2)
 
 
 def transpose_linear_weights(network: nn.Module) -> None:

@@ -13,14 +13,14 @@ from typing import Any
 import numpy as np
 import torch
 import torch.nn.functional as F
-from torch import Tensor, nn
+from torch import Tensor
 
 from omni.geometry.coords import resize_frame
-from omni.preprocess.pretrained.common import IMAGENET_MEAN, IMAGENET_STD, transpose_linear_weights
+from omni.preprocess.pretrained.common import standardize, transpose_linear_weights
 from omni.preprocess.pretrained.weights import Weights, read_weights, wrap_load_errors
 from omni.runtime.memory import pause_garbage_collection
 
-__all__ = ["DinoV2"]
+__all__ = ["MAX_PATCHES", "DinoV2"]
 
 logger = logging.getLogger(__name__)
 
@@ -31,7 +31,7 @@ CHANNELS_PER_HEAD = 64
 """Width of an attention head."""
 
 SHORT_SIDE_PATCHES = 16
-"""Patches along the short side of a frame. A finer grid does not improve re-detection."""
+"""Patches along the short side of a frame."""
 
 MAX_PATCHES = 2048
 """Approximate limit on the patches per frame, which only very elongated frames reach."""
@@ -41,6 +41,9 @@ GPU_BATCH_IMAGES = 16
 
 USED_LAYER_FRACTION = 5 / 6
 """Fraction of the layers to run. The last layers encode object class rather than object part."""
+
+LAYER_FRACTIONS = 0.3, 0.6, 0.8, 1.0
+"""Depths, among the layers that run, whose features `extract_layers` returns."""
 
 
 class DinoV2:
@@ -70,8 +73,6 @@ class DinoV2:
             network = _build_network(state)
         self._network = network.to(self._device)
         self.batch = 1 if self._device.type == "cpu" else GPU_BATCH_IMAGES
-        self._mean = torch.tensor(IMAGENET_MEAN, device=self._device).view(3, 1, 1)
-        self._std = torch.tensor(IMAGENET_STD, device=self._device).view(3, 1, 1)
         logger.info("descriptors: DINOv2 (%s) on %s", weights.path, self._device)
 
     def shape(self, size: tuple[int, int]) -> tuple[int, int, int]:
@@ -95,16 +96,37 @@ class DinoV2:
     ) -> np.ndarray:
         """Like `extract` for B images of one size, giving (B, channels, rows, columns)."""
         rows, columns = patches or self.shape(images[0].shape[:2])[1:]
-        size = PATCH_SIDE_PX * rows, PATCH_SIDE_PX * columns
-        resized = np.stack([resize_frame(image, size) for image in images])
-        batch = torch.from_numpy(resized).to(self._device).permute(0, 3, 1, 2) / 255
+        return self._run(images, (rows, columns), fractions=[1.0]).half().cpu().numpy()
+
+    @torch.no_grad()
+    def extract_layers(self, image: np.ndarray, patches: tuple[int, int]) -> Tensor:
+        """Return the features (4 * channels, rows, columns) of four layers, each of unit length.
+
+        Args:
+            image: (H, W, 3) uint8 RGB frame.
+            patches: Rows and columns of the result, which is on the device.
+        """
+        return self._run([image], patches, LAYER_FRACTIONS)[0]
+
+    def _run(
+        self, images: Sequence[np.ndarray], patches: tuple[int, int], fractions: Sequence[float]
+    ) -> Tensor:
+        """Return the normalized features (B, C, rows, columns) at some depths of the network."""
+        size = PATCH_SIDE_PX * patches[0], PATCH_SIDE_PX * patches[1]
+        batch = standardize(np.stack([resize_frame(image, size) for image in images]), self._device)
+        layers = self._network.encoder.layer
+        depths = [math.ceil(fraction * len(layers)) for fraction in fractions]
+        features = {}
         with torch.autocast(self._device.type, enabled=self._device.type == "cuda"):
-            tokens = self._network((batch - self._mean) / self._std).last_hidden_state
-            descriptors = F.normalize(tokens[:, 1:], dim=-1)  # token 0 is the class token
-        return descriptors.mT.reshape(len(images), -1, rows, columns).half().cpu().numpy()
+            tokens = self._network.embeddings(batch)
+            for depth, layer in enumerate(layers, 1):
+                tokens = layer(tokens)
+                if depth in depths:
+                    features[depth] = F.normalize(tokens[:, 1:], dim=-1)  # 0 is the class token
+        return torch.cat([features[depth] for depth in depths], -1).mT.unflatten(2, patches)
 
 
-def _build_network(state: dict[str, Tensor]) -> nn.Module:
+def _build_network(state: dict[str, Tensor]) -> Any:
     """Build a truncated `Dinov2Model`, inferring its configuration from the state dict.
 
     Raises:
@@ -136,10 +158,8 @@ def _build_network(state: dict[str, Tensor]) -> nn.Module:
     model, report = loaded
     if invalid := [*report["missing_keys"], *(name for name, *_ in report["mismatched_keys"])]:
         raise KeyError(min(invalid))  # transformers would silently use random values
-    network: nn.Module = model
-    network.layernorm = nn.Identity()  # it was trained for the output of the last layer
-    transpose_linear_weights(network)
-    return network.eval().requires_grad_(False)
+    transpose_linear_weights(model)
+    return model.eval().requires_grad_(False)
 
 
 @contextmanager

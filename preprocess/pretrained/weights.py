@@ -263,6 +263,13 @@ PUBLISHED: dict[str, Published] = {
         346,
         HubSource("facebook/dinov2-base", "f9e44c814b77203eaa57a6bdbbd535f21ede1415", "d73036b5"),
     ),
+    "resnet18": Published(
+        "re-detection of lost points",
+        "Apache-2.0",
+        47,
+        HubSource("timm/resnet18.a1_in1k", "491b427b45c94c7fb0e78b5474cc919aff584bbf", "80c49dee"),
+        "lost points will rarely be re-detected",
+    ),
     "raft-large": _define_raft(
         21, "https://download.pytorch.org/models/raft_large_C_T_SKHT_V2-ff5fadd5.pth"
     ),

@@ -5,7 +5,7 @@ Shapes: T frames, h x w processing pixels.
 
 import numpy as np
 
-from omni.correspondences.appearance import Appearance
+from omni.correspondences.colors import ColorModel
 from omni.correspondences.flow.graph import FlowGraph
 from omni.correspondences.scene.reconstruction import Reconstruction, reconstruct_scene
 from omni.correspondences.scene.surfaces import StaticSurfaces
@@ -61,9 +61,9 @@ class SceneAnalysis:
         return StaticSurfaces(self.store, self.flow_graph, self.reconstruction)
 
     @locked_property
-    def appearance(self) -> Appearance:
+    def colors(self) -> ColorModel:
         """Frames with their exposure and noise."""
-        return Appearance.measure(self.store.frames, self.flow_graph)
+        return ColorModel.measure(self.store.frames, self.flow_graph)
 
     @locked_property
     def components(self) -> np.ndarray:

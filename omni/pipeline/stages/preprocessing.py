@@ -5,6 +5,7 @@ import logging
 import numpy as np
 
 from omni.pipeline.inputs import Inputs
+from omni.pipeline.stages.appearance import write_appearance
 from omni.preprocess.job import Job
 from omni.preprocess.objects.clicks import cache_clicked_masks
 from omni.preprocess.pipeline import compute_flow, find_objects
@@ -32,7 +33,7 @@ class Preprocessing:
 
     def __init__(self, inputs: Inputs, needs: Stage = CUTOUTS):
         self._inputs = inputs
-        self._cutouts = needs == CUTOUTS
+        self._is_for_tracking = needs == CUTOUTS
         self._job: Job | None = None
         if inputs.video is not None:
             self._job = Job(
@@ -76,7 +77,9 @@ class Preprocessing:
         self._job = None
         if job is not None:
             with record_stage(folder, "preprocess", job.keys["flow"]) as record:
-                find_objects(job, self._cutouts)
+                find_objects(job, self._is_for_tracking)
+                if self._is_for_tracking:
+                    write_appearance(job)
                 record["num_frames"] = job.store.num_frames
                 record["num_key_frames"] = len(job.store.key_frames)
                 record["pairs"] = len(job.store.pairs)

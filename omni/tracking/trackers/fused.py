@@ -14,7 +14,7 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from omni.correspondences.appearance import estimate_noise
+from omni.correspondences.colors import estimate_noise
 from omni.correspondences.interface import MIN_SIGMA_PX
 from omni.correspondences.long_tracks import LongTracks
 from omni.correspondences.scene.analysis import SceneAnalysis

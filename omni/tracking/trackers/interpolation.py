@@ -28,7 +28,7 @@ import torch.nn.functional as F
 from torch import Tensor
 
 from omni.correspondences.interface import UNKNOWN_SIGMA_PX
-from omni.correspondences.long_tracks import MAX_VALUE_PX, LongTracks
+from omni.correspondences.long_tracks import MAX_VALUE_PX, LongTracks, add_link_variances
 from omni.correspondences.sources import CAMERA, Trait, has_trait
 from omni.field.reader import PATCH_OFFSETS
 from omni.geometry.bilinear import sample_video
@@ -441,13 +441,15 @@ class TrackInterpolator:
         variance = (inliers * sigma).sum(0).square()
 
         link_variance_at_query = queries.link_variance.gather(1, leader)
-        link_variance = self._link_variance[leader_rows, columns] - link_variance_at_query
+        link_variance = add_link_variances(
+            link_variance_at_query, self._link_variance[leader_rows, columns]
+        )
 
         return Interpolation(
             estimate=Estimate(xy.movedim(0, -1), variance, support),
             jacobian=jacobian,
             scatter=scatter,
-            link_variance=link_variance.abs(),
+            link_variance=link_variance,
             source=source,
         )
 

@@ -17,7 +17,7 @@ from omni.geometry.bilinear import sample_color, sample_colors
 from omni.geometry.coords import inside, pixel_centers, tolerance_scale
 from omni.runtime.kernels import as_input, inline_kernel, kernel
 
-__all__ = ["Appearance", "estimate_noise", "sample_query_patches"]
+__all__ = ["ColorModel", "estimate_noise", "sample_query_patches"]
 
 MISALIGNMENT_PX = 0.5
 """Misalignment whose color error is part of a frame's noise level."""
@@ -60,7 +60,7 @@ MIN_EXPOSURE_FRACTION = 0.4
 
 
 @dataclass(frozen=True)
-class Appearance:
+class ColorModel:
     """A video with the statistics that make the colors of its frames comparable.
 
     Attributes:
@@ -190,7 +190,7 @@ def _fill_errors(
     times: np.ndarray,
     errors: np.ndarray,
 ) -> None:
-    """Fill the `errors` of `Appearance.compare`, given the weights `support` (N, P) of samples."""
+    """Fill the `errors` of `ColorModel.compare`, given the weights `support` (N, P) of samples."""
     expected = np.empty((len(offsets), 3), np.float32)
     seen = np.empty_like(expected)
     for m, t in enumerate(times):
@@ -248,7 +248,7 @@ def _fill_variances(
     compared: np.ndarray,
     variance: np.ndarray,
 ) -> None:
-    """Fill the `variance` of `Appearance.measure_misalignment`."""
+    """Fill the `variance` of `ColorModel.measure_misalignment`."""
     for t in range(len(video)):
         image = video[t]
         for n in range(len(xy)):

@@ -1,0 +1,94 @@
+"""Fit a metric to the features of tracked points, by linear discriminant analysis.
+
+Each track is a class. With the covariance `W` of the features along the tracks, and the covariance
+`B` of the tracks' means, the projection consists of the leading solutions `v` of
+
+    B v = lambda (W + shrinkage) v.
+
+It removes what changes with pose and light, and keeps what tells points apart.
+
+Sources: Fisher, "The Use of Multiple Measurements in Taxonomic Problems", 1936. DINO-Tracker
+(Tumanyan et al., 2024) trains a network on one video toward the same end.
+
+Shapes: N points, F frames, C channels of the features, D channels of a descriptor.
+"""
+
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple, Self
+
+import torch
+import torch.nn.functional as F
+from torch import Tensor
+
+from omni.correspondences.appearance.examples import Examples
+from omni.preprocess.features import NUM_CHANNELS, Features
+
+__all__ = ["Metric", "sample_map"]
+
+SHRINKAGE = 0.1
+"""Fraction of the mean variance along the tracks that every channel is assumed to have."""
+
+
+class Metric(NamedTuple):
+    """The `mean` (C,) of the features, and their `projection` (C, D) to descriptors."""
+
+    mean: Tensor
+    projection: Tensor
+
+    @classmethod
+    def fit(cls, excerpts: Iterable[tuple[Examples, Sequence[Features]]]) -> Self:
+        """Fit the metric, on the CPU, to the examples and the features of some excerpts."""
+        centers, scatters = zip(*(_summarize(*excerpt) for excerpt in excerpts), strict=True)
+        means = torch.cat(centers)
+        mean = means.mean(0)
+        between = (means - mean).T @ (means - mean)
+        within = torch.stack(scatters).sum(0)
+
+        # Without any change along the tracks, this becomes a principal component analysis.
+        floor = SHRINKAGE * within.diagonal().mean() + torch.finfo(within.dtype).eps
+        lower = torch.linalg.cholesky(within / floor + torch.eye(len(mean)))
+        whitening = torch.linalg.inv(lower)
+        _, directions = torch.linalg.eigh(whitening @ between @ whitening.T)
+        return cls(mean, whitening.T @ directions[:, -NUM_CHANNELS:])
+
+    def describe(self, features: Features) -> Tensor:
+        """Return the unit descriptors (D, r, c) of a frame, on the device of its features."""
+        coarse, fine = features
+        projection = self.projection.to(fine.device)
+        offset = self.mean.to(fine.device) @ projection
+        # The projection is linear, so the coarse map is enlarged only after it has been reduced.
+        coarse = torch.einsum("chw,cd->dhw", coarse.float(), projection[: len(coarse)])
+        fine = torch.einsum("chw,cd->dhw", fine.float(), projection[-len(fine) :])
+        coarse = F.interpolate(coarse[None], fine.shape[1:], mode="bilinear")[0]
+        return F.normalize(coarse + fine - offset[:, None, None], dim=0)
+
+
+def sample_map(values: Tensor, uv: Tensor) -> Tensor:
+    """Sample a map (C, r, c) bilinearly at positions (N, 2) from 0 to 1, giving float32 (N, C)."""
+    grid = 2 * uv[None, None] - 1
+    samples = F.grid_sample(values[None].float(), grid, padding_mode="border", align_corners=False)
+    return samples[0, :, 0].T
+
+
+def _summarize(examples: Examples, features: Sequence[Features]) -> tuple[Tensor, Tensor]:
+    """Return the mean features (N, C) of the tracks, and the scatter matrix (C, C) around them."""
+    device = features[0].fine.device
+    uv = torch.from_numpy(examples.uv).to(device)
+    is_seen = torch.from_numpy(examples.is_seen).to(device)
+
+    def sample_frame(column: int) -> Tensor:
+        seen = uv[is_seen[:, column], column]
+        return torch.cat([sample_map(values, seen) for values in features[column]], 1)
+
+    num_channels = sum(map(len, features[0]))
+    centers = uv.new_zeros(len(uv), num_channels)
+    for column in range(len(features)):
+        centers[is_seen[:, column]] += sample_frame(column)
+    centers /= is_seen.sum(1, keepdim=True)
+
+    # Sampling twice takes less memory than keeping the samples of all frames.
+    scatter = uv.new_zeros(num_channels, num_channels)
+    for column in range(len(features)):
+        residuals = sample_frame(column) - centers[is_seen[:, column]]
+        scatter += residuals.T @ residuals
+    return centers.cpu(), scatter.cpu()
