@@ -126,11 +126,11 @@ class FlowConfig:
 
 @settings_section("descriptors.")
 class DescriptorConfig:
-    """Appearance features for re-detecting lost points."""
+    """Pretrained features, from which the appearance model of the video is learned."""
 
     provider: Annotated[Literal["auto", "dinov2", "dinov2-base", "none"], _NULL_AS_NONE] = "auto"
-    """Feature extractor. auto selects dinov2, or none if its weights cannot be downloaded.
-    dinov2-base re-detects more points but takes three times as long."""
+    """Feature extractor, which is used together with ResNet-18. auto selects dinov2, or none if its
+    weights cannot be downloaded. With none, lost points are sought only by their colors."""
     weights: str = ""
     """Path of a DINOv2 checkpoint without registers, .pth or .safetensors. Empty downloads the
     published weights."""
@@ -275,10 +275,9 @@ class TrackingConfig:
     """Refine tracks to a fraction of a pixel in the original frames, which needs the video."""
     small_objects: Annotated[StrictBool, Switch("Small objects")] = True
     """During refinement, follow markers, balls and other small objects that optical flow misses."""
-    patch_check: Annotated[StrictBool, Switch("Patch check")] = True
-    """During refinement, raise sigma or report a point as lost where its patch is missing."""
     color_check: Annotated[StrictBool, Switch("Color check")] = True
-    """Report a point as lost where its colors contradict those of its query."""
+    """Report a point as lost where its colors contradict those of its query. During refinement,
+    fine details are compared in the original frames."""
     extrapolation: Annotated[StrictBool, Switch("Extrapolation")] = True
     """Raise sigma where no texture measures the motion, and keep the field from moving a plain
     area that rests."""
@@ -297,7 +296,7 @@ class TrackingConfig:
     rigid_objects: Annotated[StrictBool, Switch("Rigid carrying")] = True
     """Move the lost points of a rigid object with its outline."""
     redetection: Annotated[StrictBool, Switch("Re-detection")] = True
-    """Re-detect points that have been lost for long, by their colors and their DINOv2 features."""
+    """Find lost points again, by the appearance that is learned from the video or else by color."""
     imported_tracks: Annotated[StrictBool, Switch("Imported tracks")] = True
     """Use the tracks of --matches or --tracker. If false, the run keeps them but ignores them."""
 

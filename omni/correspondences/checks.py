@@ -7,7 +7,7 @@ import numpy as np
 import torch
 
 from omni.config import TrackingConfig
-from omni.correspondences.contradiction import AppearanceCheck
+from omni.correspondences.contradiction import ColorCheck
 from omni.correspondences.interface import FrameQueries, Selection
 from omni.correspondences.membership import check_membership
 from omni.correspondences.scene.analysis import SceneAnalysis
@@ -28,7 +28,7 @@ class CheckStep:
     def __init__(self, scene: SceneAnalysis, settings: TrackingConfig):
         self._scene = scene
         self._checks_membership = settings.membership
-        self._colors = AppearanceCheck(scene.store.frames)
+        self._colors = ColorCheck(scene.store.frames)
         self._frames = np.arange(scene.store.num_frames)
 
     def refine(self, queries: FrameQueries, tracks: Selection) -> None:

@@ -1,4 +1,4 @@
-"""Find positions whose appearance plainly contradicts that of their query.
+"""Find positions whose colors plainly contradict those of their query.
 
 A small, fast object can vanish from optical flow altogether. The flow is then consistent, so the
 tracker confidently leaves the point on the background, and only the colors reveal the fault.
@@ -22,10 +22,10 @@ from torch import Tensor
 
 from omni.correspondences.colors import estimate_noise
 from omni.geometry.bilinear import sample_video
-from omni.geometry.coords import tolerance_scale
+from omni.geometry.coords import make_ring, tolerance_scale
 from omni.geometry.records import ArrayRecord
 
-__all__ = ["AppearanceCheck"]
+__all__ = ["PATCH_OFFSETS", "ColorCheck", "find_vanished_details", "measure_detail"]
 
 TOLERANCE = 6.0
 """Unexplained color difference above which a position is contradicted, in noise levels."""
@@ -50,6 +50,12 @@ MAX_GAIN = 4.0
 
 MIN_OPACITY = 0.5
 """Smallest fraction of a point's own color that blur leaves."""
+
+PATCH_OFFSETS = np.vstack(
+    [(0, 0), *(make_ring(NUM_DIRECTIONS, r) for r in (*OFFSET_RADII_PX, SURROUND_RADIUS_PX))],
+    dtype=np.float32,
+)
+"""(P, 2) offsets of the samples of a patch from its center, at a 256 px short side."""
 
 _CORE = slice(1 + NUM_DIRECTIONS)
 """Samples of a patch at its center, which comes first, and on its innermost ring."""
@@ -83,7 +89,7 @@ class _Queries(ArrayRecord):
         return ((self.patch - self.frame_mean) * gain + mean).clamp(0, 255)
 
 
-class AppearanceCheck:
+class ColorCheck:
     """Compares the colors at tracked positions with the colors at their queries.
 
     Args:
@@ -95,11 +101,12 @@ class AppearanceCheck:
         self._frames = frames
         self._device = device
         self._statistics: dict[int, Tensor] = {}
+        self._offsets = tolerance_scale(frames.shape[1:3]) * torch.tensor(PATCH_OFFSETS).to(device)
 
-        angle = 2 * np.pi * np.arange(NUM_DIRECTIONS) / NUM_DIRECTIONS
-        ring = np.stack([np.cos(angle), np.sin(angle)], -1) * tolerance_scale(frames.shape[1:3])
-        rings = [radius * ring for radius in (*OFFSET_RADII_PX, SURROUND_RADIUS_PX)]
-        self._offsets = torch.from_numpy(np.vstack([(0, 0), *rings])).float().to(device)
+    def measure_noise(self, frames: Tensor) -> Tensor:
+        """Return the noise levels (N,) of some frames (N,), in gray levels."""
+        distinct, index = frames.unique(return_inverse=True)
+        return torch.stack([self._describe_frame(t)[2] for t in distinct.tolist()])[index]
 
     def find_contradictions(
         self,
@@ -186,6 +193,25 @@ class AppearanceCheck:
         return mean, deviation, channel_noise[0]
 
 
+def measure_detail(patch: Tensor, noise: Tensor) -> Tensor:
+    """Return how much (K,) the centers of patches (K, P, 3) stand out, given noise levels (K,).
+
+    Only above 1 can `find_vanished_details` tell a missing detail from a blurred one.
+    """
+    contrast = _max_norm(patch[:, _CORE].mean(1) - _median(patch[:, _SURROUNDINGS])[:, 0])
+    return MIN_OPACITY * contrast / (STRICT_TOLERANCE * noise)
+
+
+def find_vanished_details(query: Tensor, seen: Tensor, noise: Tensor) -> Tensor:
+    """Return which (K,) patches (K, P, 3) have changed at their center, but far less around it.
+
+    This is the strict test alone. At a high resolution, a track that is merely imprecise would fail
+    the other one.
+    """
+    noise = noise.maximum(_measure_change_around(query, seen) / UNCHANGED_TOLERANCE)
+    return _compare(query, seen) > STRICT_TOLERANCE * noise
+
+
 def _sample(frame: Tensor, xy: Tensor) -> Tensor:
     """Return the colors (..., 3) of one frame (1, h, w, 3) at positions (..., 2)."""
     return sample_video(frame, xy, xy.new_zeros((), dtype=torch.long))
@@ -193,9 +219,13 @@ def _sample(frame: Tensor, xy: Tensor) -> Tensor:
 
 def _choose_tolerance(query: Tensor, seen: Tensor, noise: Tensor) -> Tensor:
     """Return the color difference (K,) that patches (K, P, 3) may have at noise levels (K,)."""
-    changes = _max_norm((seen - query)[:, _SURROUNDINGS])
-    is_unchanged = _median(changes)[:, 0] / noise < UNCHANGED_TOLERANCE
+    is_unchanged = _measure_change_around(query, seen) / noise < UNCHANGED_TOLERANCE
     return torch.where(is_unchanged, STRICT_TOLERANCE, TOLERANCE) * noise
+
+
+def _measure_change_around(query: Tensor, seen: Tensor) -> Tensor:
+    """Return the median color difference (K,) of the surroundings of patches (K, P, 3)."""
+    return _median(_max_norm((seen - query)[:, _SURROUNDINGS]))[:, 0]
 
 
 def _compare(query: Tensor, seen: Tensor) -> Tensor:

@@ -85,7 +85,7 @@ _TRACKER = (
     *("smoothing", "static_scene", "reconstruction", "small_motion"),
     *("membership", "rigid_objects", "redetection", "imported_tracks"),
 )
-_QUERY = "refinement", "small_objects", "patch_check", "color_check", "extrapolation"
+_QUERY = "refinement", "small_objects", "color_check", "extrapolation"
 _PROVIDER = "provider", "weights", "raft", "updates", "raft_resolution", "resolution"
 
 # Preprocessing. The video, the masks and the names of the networks are arguments of these keys.
@@ -147,7 +147,7 @@ UNFITTED_TRACKS = Stage(
     (*PREPROCESSING, LONG_TRACKS),
     ("data.fps", *(f"tracking.{name}" for name in _QUERY)),
     indirect=("output.grid", "output.frame"),
-    version=7,
+    version=8,
 )
 TRACKS = Stage("tracks", (UNFITTED_TRACKS, FIT), ("output.source",))
 DENSE = Stage("dense", (TRACKS,), ("output.frame",))

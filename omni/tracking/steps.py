@@ -44,7 +44,7 @@ from omni.tracking.small_objects.silhouettes import Silhouette
 from omni.tracking.small_objects.tracker import SmallObjectTracker
 from omni.tracking.visibility.rules import Origins, VisibilityRules, measure_elapsed
 from omni.tracking.visibility.verdict import Evidence, judge_estimate
-from omni.tracking.visibility.verification import verify_patches
+from omni.tracking.visibility.details import check_details
 
 __all__ = ["QuerySteps"]
 
@@ -275,10 +275,10 @@ class QuerySteps(Generic[TrackerState]):
             evidence.is_off_object = self.rules.check_membership(origins, frames, tracks)
         if check_appearance and settings.color_check:
             evidence.is_contradicted = self.rules.check_colors(origins, frames, tracks)
-        if check_appearance and settings.patch_check and self.refiner is not None:
-            evidence.drift, evidence.is_missing = verify_patches(
-                self.refiner.frames, origins.frame, origins.xy, frames, tracks, is_aligned
-            )
+            if self.refiner is not None:
+                evidence.is_missing = check_details(
+                    self.refiner.frames, self.rules.colors, origins.frame, origins.xy, frames, tracks
+                )
         return evidence
 
     def _reach_exit(self, points: Points[TrackerState], window: int, is_forward: bool) -> Templates:

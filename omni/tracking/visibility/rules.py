@@ -20,7 +20,7 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from omni.correspondences.contradiction import AppearanceCheck
+from omni.correspondences.contradiction import ColorCheck
 from omni.correspondences.imported.verification import verify_tracks
 from omni.correspondences.interface import AGREEMENT_RADIUS_PX, FrameQueries
 from omni.correspondences.membership import check_membership
@@ -68,11 +68,12 @@ class VisibilityRules:
 
     Attributes:
         scene: Properties of the video.
+        colors: The color check of the processed frames.
     """
 
     def __init__(self, scene: SceneAnalysis, matches: Tracks | None, device: torch.device):
         self.scene = scene
-        self._appearance = AppearanceCheck(scene.store.frames, device)
+        self.colors = ColorCheck(scene.store.frames, device)
         self._region = scene.store.region
         self._matches = matches
         self._device = device
@@ -175,7 +176,7 @@ class VisibilityRules:
     ) -> Tensor:
         """Do `find_contradicted` on the device, for positions (N, M, 2) in processing pixels."""
         frames = np.rint(times).astype(int)
-        lost = self._appearance.find_contradictions(
+        lost = self.colors.find_contradictions(
             origins.frame, origins.xy, frames, xy, tested, is_assumed
         )
         if lost.any():  # otherwise, the imported tracks need not be verified

@@ -17,9 +17,6 @@ from omni.tracking.interface import TrackEstimate
 
 __all__ = ["Evidence", "judge_estimate"]
 
-MIN_MISMATCH_GROWTH = 2.0
-"""Factor by which a drift must exceed sigma, for the track to count as having been wrong."""
-
 
 @dataclass
 class Evidence:
@@ -29,14 +26,12 @@ class Evidence:
         ambiguity: (N, F) sigma that covers the motions which the images cannot tell apart.
         is_off_object: (N, F) mask of the positions that the masks put off their query's object.
         is_contradicted: (N, F) mask of the positions whose colors contradict their query.
-        drift: (N, F) sigma that covers the error which the original frames have revealed.
-        is_missing: (N, F) mask of the positions at which these frames show something else.
+        is_missing: (N, F) mask of those at which the original frames lack its detail.
     """
 
     ambiguity: Tensor
     is_off_object: Tensor
     is_contradicted: Tensor
-    drift: Tensor
     is_missing: Tensor
 
     @classmethod
@@ -46,7 +41,6 @@ class Evidence:
             ambiguity=torch.zeros_like(tracks.sigma),
             is_off_object=torch.zeros_like(tracks.lost),
             is_contradicted=torch.zeros_like(tracks.lost),
-            drift=torch.zeros_like(tracks.sigma),
             is_missing=torch.zeros_like(tracks.lost),
         )
 
@@ -59,10 +53,9 @@ def judge_estimate(tracks: TrackEstimate, evidence: Evidence) -> TrackEstimate:
 
     # A measurement that has reached another surface has lost the point.
     is_measured = ~has_trait(source, Trait.ASSUMED)
-    has_drifted = evidence.drift > MIN_MISMATCH_GROWTH * tracks.sigma
     return replace(
-        tracks.raise_sigma(evidence.ambiguity.maximum(evidence.drift)),
+        tracks.raise_sigma(evidence.ambiguity),
         visibility=factor * tracks.visibility,
         lost=tracks.lost | (is_contradicted & is_measured),
-        mismatched=tracks.mismatched | (evidence.is_missing & is_measured) | has_drifted,
+        mismatched=tracks.mismatched | (evidence.is_missing & is_measured),
     )

@@ -26,7 +26,6 @@ FIRST_AFFECTED = {
     "tracking.imported_tracks": "long_tracks",
     "tracking.refinement": "unfitted_tracks",
     "tracking.small_objects": "unfitted_tracks",
-    "tracking.patch_check": "unfitted_tracks",
     "tracking.color_check": "unfitted_tracks",
     "tracking.extrapolation": "unfitted_tracks",
 }

@@ -129,11 +129,11 @@ def test_markers_that_are_not_followed_are_uncertain_and_reported(run):
     assert "tracking.small_objects=true" in update_quality(run)["suggestion"]
 
 
-def test_the_patch_check_alone_catches_markers_that_are_not_followed(run):
+def test_the_color_check_catches_markers_that_are_not_followed(run):
     queries, paths = query(0, "slow", "late", "thrown", "passing")
     wrong = {}
     for is_on in True, False:
-        switches = {"small_objects": False, "color_check": False, "patch_check": is_on}
+        switches = {"small_objects": False, "color_check": is_on}
         config = replace(run.config, tracking=replace(run.config.tracking, **switches))
         tracks = omni.Run(run.folder, config).tracks(queries)
         is_off = length(tracks.tracks - paths) > np.maximum(2, 4 * tracks.sigma)

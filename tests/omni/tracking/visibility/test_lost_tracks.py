@@ -8,7 +8,7 @@ from fits import get_field, make_factory, make_predictor, make_query_config, mak
 from footage import pan
 
 from omni.config import load_config
-from omni.correspondences.contradiction import AppearanceCheck
+from omni.correspondences.contradiction import ColorCheck
 from omni.tracking.edits.corrections import Edit
 from omni.tracking.edits.explanation import explain_track
 from omni.tracking.edits.predictor import CorrectedPredictor
@@ -137,7 +137,7 @@ def test_only_a_different_surface_contradicts(change, color):
 
 def check_new_and_old_position(frames):
     """Return whether the second frame contradicts the ball where it is, and where it was."""
-    found = AppearanceCheck(frames).find_contradictions(
+    found = ColorCheck(frames).find_contradictions(
         torch.zeros(2, dtype=torch.long),
         torch.full((2, 2), 30.5),
         np.array([1]),
