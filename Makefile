@@ -122,7 +122,7 @@ faults: .venv/dev.stamp
 
 # Tests never download; those that need pretrained weights use the cache.
 weights: .venv/dev.stamp
-	$(BIN)/omni weights get dinov2 sam2 || echo "tests that need these weights will be skipped"
+	$(BIN)/omni weights get dinov2 resnet18 sam2 || echo "tests that need these weights will be skipped"
 
 # Let editors resolve omni.preprocess and omni.configs. It always runs, because a checkout may move.
 links: | .venv/pyvenv.cfg

@@ -30,6 +30,7 @@ from omni.config import load_config
 from omni.errors import OmniError
 from omni.pipeline import method, optimize
 from omni.pipeline.optimize import preprocess_video
+from omni.pipeline.stages import preprocessing
 from omni.preprocess import stages
 from omni.runtime.threads import torch_threads
 from omni.storage.store import Store
@@ -43,6 +44,7 @@ STAGES = {
     "consistency": (stages, "write_consistency"),
     "chaining": (stages, "write_chained"),
     "segmentation": (stages, "write_objects"),
+    "appearance": (preprocessing, "write_appearance"),
     "long tracks": (method, "compute_long_tracks"),
     "fit": (method, "fit_field"),
     "export": (method, "write_tracks"),

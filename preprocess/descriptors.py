@@ -7,7 +7,7 @@ from typing import Protocol
 
 import numpy as np
 
-from omni.config import DescriptorConfig
+from omni.config import Config, DescriptorConfig
 from omni.errors import OmniError
 from omni.preprocess.pretrained.weights import (
     Weights,
@@ -17,7 +17,13 @@ from omni.preprocess.pretrained.weights import (
     published_name,
 )
 
-__all__ = ["FeatureExtractor", "descriptor_weights", "group_frames", "load_feature_extractor"]
+__all__ = [
+    "FeatureExtractor",
+    "descriptor_weights",
+    "group_frames",
+    "load_feature_extractor",
+    "resnet_weights",
+]
 
 logger = logging.getLogger(__name__)
 
@@ -83,6 +89,13 @@ def descriptor_weights(config: DescriptorConfig, finished: str | None = None) ->
     if config.provider != "auto":
         return find_weights(network)
     return cached_weights(network) if finished == "" else optional_weights(network)
+
+
+def resnet_weights(config: Config, download: bool = True) -> Weights | None:
+    """Return the weights of ResNet-18, or None if they are unavailable or not needed."""
+    if config.descriptors.provider == "none" or config.sampling.tracker != "full":
+        return None
+    return optional_weights("resnet18") if download else cached_weights("resnet18")
 
 
 def group_frames(num_frames: int, cuts: Sequence[int], stride: int) -> dict[int, list[int]]:

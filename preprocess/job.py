@@ -22,7 +22,12 @@ from omni.config import Config, DataConfig, DescriptorConfig, FlowConfig, Object
 from omni.io.masks import is_partial
 from omni.io.video.source import VideoSource
 from omni.preprocess.consistency.sigma import SENSOR_NOISE_PX, load_calibration
-from omni.preprocess.descriptors import FeatureExtractor, descriptor_weights, load_feature_extractor
+from omni.preprocess.descriptors import (
+    FeatureExtractor,
+    descriptor_weights,
+    load_feature_extractor,
+    resnet_weights,
+)
 from omni.preprocess.features import NUM_CHANNELS, plan_cells
 from omni.preprocess.flow.dis import DisFlow
 from omni.preprocess.flow.foreground import ForegroundFlow
@@ -32,12 +37,7 @@ from omni.preprocess.flow.raft import GPU_BATCH_PAIRS, RaftFlow
 from omni.preprocess.flow.registry import can_reuse_flow, resolve_provider, settle_provider
 from omni.preprocess.key_frames.choice import MAX_GAP_FRAMES, MIN_FRAMES
 from omni.preprocess.objects.stage import segmentation_weights
-from omni.preprocess.pretrained.weights import (
-    Weights,
-    cached_weights,
-    optional_weights,
-    published_name,
-)
+from omni.preprocess.pretrained.weights import Weights, published_name
 from omni.preprocess.sensor_pattern import enhance_video, has_fixed_layer
 from omni.preprocess.shots import find_cuts
 from omni.runtime.device import choose_device
@@ -336,7 +336,7 @@ class Job:
         if self.store.has("appearance", key):
             return key, None
         is_offline = self._finished_offline("appearance")
-        resnet = cached_weights("resnet18") if is_offline else optional_weights("resnet18")
+        resnet = resnet_weights(self.config, download=not is_offline)
         if resnet and not dinov2:  # the descriptors are finished
             dinov2 = descriptor_weights(self.config.descriptors, "" if is_offline else None)
         return (key, (dinov2, resnet)) if dinov2 and resnet else ("", None)

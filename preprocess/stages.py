@@ -156,7 +156,7 @@ def write_key_frames(job: Job) -> bool:
 
 
 def write_descriptors(job: Job) -> None:
-    """Store the patch descriptors used to re-detect lost points; see `group_frames`."""
+    """Store the generic features, for dissolves and the appearance filter; see `group_frames`."""
     extractor = job.extractor
     if extractor is None:
         return

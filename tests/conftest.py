@@ -79,7 +79,7 @@ def default_signal_handlers():
 @pytest.fixture(scope="session", autouse=True)
 def weights_of_the_user(tmp_path_factory):
     """Hide cached weights and disable downloads, also in subprocesses; yield the hidden ones."""
-    before = {network: cached_weights(network) for network in ("dinov2", "sam2")}
+    before = {network: cached_weights(network) for network in ("dinov2", "resnet18", "sam2")}
     cache = tmp_path_factory.mktemp("cache")
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("huggingface_hub.constants.HF_HUB_CACHE", str(cache / "hub"))
@@ -111,14 +111,23 @@ def published_weights(weights_of_the_user):
 
 
 @pytest.fixture
-def sam2(weights_of_the_user, monkeypatch):
+def expose_weights(weights_of_the_user, monkeypatch):
+    """Return a function that exposes the user's cache, or skips the test without some weights."""
+
+    def expose(*networks):
+        if not all(weights_of_the_user[network] for network in networks):
+            pytest.skip(f"needs the published weights: omni weights get {' '.join(networks)}")
+        hub = weights_of_the_user[networks[0]].path.parents[3]
+        monkeypatch.setattr("huggingface_hub.constants.HF_HUB_CACHE", str(hub))
+        monkeypatch.setenv("HF_HUB_CACHE", str(hub))
+
+    return expose
+
+
+@pytest.fixture
+def sam2(expose_weights):
     """Expose the cached SAM 2 weights, or skip the test without them."""
-    weights = weights_of_the_user["sam2"]
-    if weights is None:
-        pytest.skip("needs the published weights: omni weights get sam2")
-    hub = weights.path.parents[3]
-    monkeypatch.setattr("huggingface_hub.constants.HF_HUB_CACHE", str(hub))
-    monkeypatch.setenv("HF_HUB_CACHE", str(hub))
+    expose_weights("sam2")
 
 
 @dataclass(frozen=True)

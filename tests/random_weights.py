@@ -1,5 +1,12 @@
 """Small, randomly initialized stand-ins for pretrained networks."""
 
+from contextlib import contextmanager
+from unittest.mock import patch
+
+import torch
+
+from omni.preprocess.pretrained.weights import Weights
+
 
 def make_dinov2(num_layers=2, channels=64):
     """Build a DINOv2 model with position embeddings for 4 x 4 patches."""
@@ -13,3 +20,18 @@ def make_dinov2(num_layers=2, channels=64):
         image_size=4 * 14,
     )
     return Dinov2Model(config).eval()
+
+
+def save_resnet(folder):
+    """Write a ResNet-18, and return its weights."""
+    from torchvision.models import resnet18
+
+    torch.save(resnet18().state_dict(), folder / "resnet18.pth")
+    return Weights(folder / "resnet18.pth", "resnet18", "given")
+
+
+@contextmanager
+def provide_resnet(weights):
+    """Make preprocessing take some weights for the published ResNet-18."""
+    with patch("omni.preprocess.job.resnet_weights", return_value=weights):
+        yield

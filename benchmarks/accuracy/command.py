@@ -17,7 +17,7 @@ from omni.runtime.signals import interruptible
 
 __all__ = ["make_parser", "make_workspace", "require_networks", "run_command"]
 
-NETWORKS = "dinov2", "sam2"
+NETWORKS = "dinov2", "resnet18", "sam2"
 
 
 def make_parser(program: str, description: str) -> argparse.ArgumentParser:

@@ -64,7 +64,8 @@ class Experiment:
         settings: Resolved configuration.
         methods: Names from METHODS.
         modes: Query modes.
-        resolved: The `device` type, and the `flow`, `descriptors` and `objects` providers with
+        resolved: The `device` type, and the providers of `flow`, `descriptors`, `appearance` and
+            `objects`, with
             their weights.
     """
 
@@ -85,7 +86,7 @@ def define_experiment(config: Config, methods: Sequence[str], modes: Sequence[Mo
     Raises:
         OmniError: No method or mode, an unknown one, or the device or weights are unavailable.
     """
-    from omni.preprocess.descriptors import descriptor_weights
+    from omni.preprocess.descriptors import descriptor_weights, resnet_weights
     from omni.preprocess.flow.registry import resolve_provider
     from omni.preprocess.objects.stage import segmentation_weights
 
@@ -96,11 +97,13 @@ def define_experiment(config: Config, methods: Sequence[str], modes: Sequence[Mo
     weights = descriptor_weights(config.descriptors)
     if weights is None:
         config = replace(config, descriptors=replace(config.descriptors, provider="none"))
+    resnet = resnet_weights(config)
     segmentation = segmentation_weights(config.objects)
     resolved = {
         "device": device.type,
         "flow": resolve_provider(config.flow, str(device)).name,
         "descriptors": weights.name if weights else "none",
+        "appearance": resnet.name if resnet else "none",
         "objects": segmentation.name if segmentation else "none",
     }
     return Experiment(to_dict(config), [*dict.fromkeys(methods)], [*dict.fromkeys(modes)], resolved)

@@ -93,7 +93,7 @@ def _prefetch_weights(batch: Batch, on_gpu: bool) -> None:
 
     Workers log to files, where the user would see neither the download nor the offline warning.
     """
-    from omni.preprocess.descriptors import descriptor_weights
+    from omni.preprocess.descriptors import descriptor_weights, resnet_weights
     from omni.preprocess.flow.registry import flow_weights
     from omni.preprocess.objects.stage import segmentation_weights
 
@@ -106,5 +106,6 @@ def _prefetch_weights(batch: Batch, on_gpu: bool) -> None:
     # The presets of both devices need the same networks, and choosing one would occupy a GPU.
     config = load_config(batch.request.config or "", batch.request.overrides)
     flow_weights(config.flow, on_gpu)
-    descriptor_weights(config.descriptors)
+    if descriptor_weights(config.descriptors):
+        resnet_weights(config)
     segmentation_weights(config.objects)

@@ -27,7 +27,7 @@ def weights(
 
     Examples:
         omni weights
-        omni weights get dinov2 sam2
+        omni weights get dinov2 resnet18 sam2
     """
     from omni.preprocess.pretrained.weights import (
         PUBLISHED,

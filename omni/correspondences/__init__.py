@@ -3,7 +3,7 @@
 `tracker.FlowTracker` takes each point through these steps:
 
 1. `flow` chains the stored flows through a segment of the video.
-2. `selection` chooses by `appearance` between this chain and the reprojection of the static scene,
+2. `selection` chooses by `colors` between this chain and the reprojection of the static scene,
    which `scene` reconstructs.
 3. Implementations of `interface.Step` refine the track: `cutouts` tracks the point in the cutout
    of its object, and `rigid` carries it where it is lost.
@@ -15,9 +15,9 @@
 Each position records one of the `sources`, whose traits tell later steps how far to trust it.
 
 `segments` continues such tracks through a whole shot, from the points that `seeding` chooses.
-`redetection` links a lost track to a new one, which `matching` has found. All of this happens in
-the key frames, and `filling` adds the frames between them. The result is a
-`long_tracks.LongTracks`, from which `supervision` selects the training data of the field.
+`redetection` finds lost points again, by a model of their `appearance`. All of this happens in the
+key frames, and `filling` adds the frames between them. The result is a `long_tracks.LongTracks`,
+from which `supervision` selects the training data of the field.
 """
 
 import lazy_loader

@@ -51,6 +51,9 @@ MAX_GAIN = 4.0
 MIN_OPACITY = 0.5
 """Smallest fraction of a point's own color that blur leaves."""
 
+MIN_DETAIL_OPACITY = 0.3
+"""That fraction for a detail that is finer than the processed frames."""
+
 PATCH_OFFSETS = np.vstack(
     [(0, 0), *(make_ring(NUM_DIRECTIONS, r) for r in (*OFFSET_RADII_PX, SURROUND_RADIUS_PX))],
     dtype=np.float32,
@@ -199,7 +202,7 @@ def measure_detail(patch: Tensor, noise: Tensor) -> Tensor:
     Only above 1 can `find_vanished_details` tell a missing detail from a blurred one.
     """
     contrast = _max_norm(patch[:, _CORE].mean(1) - _median(patch[:, _SURROUNDINGS])[:, 0])
-    return MIN_OPACITY * contrast / (STRICT_TOLERANCE * noise)
+    return MIN_DETAIL_OPACITY * contrast / (STRICT_TOLERANCE * noise)
 
 
 def find_vanished_details(query: Tensor, seen: Tensor, noise: Tensor) -> Tensor:
@@ -209,7 +212,7 @@ def find_vanished_details(query: Tensor, seen: Tensor, noise: Tensor) -> Tensor:
     the other one.
     """
     noise = noise.maximum(_measure_change_around(query, seen) / UNCHANGED_TOLERANCE)
-    return _compare(query, seen) > STRICT_TOLERANCE * noise
+    return _compare(query, seen, MIN_DETAIL_OPACITY) > STRICT_TOLERANCE * noise
 
 
 def _sample(frame: Tensor, xy: Tensor) -> Tensor:
@@ -228,7 +231,7 @@ def _measure_change_around(query: Tensor, seen: Tensor) -> Tensor:
     return _median(_max_norm((seen - query)[:, _SURROUNDINGS]))[:, 0]
 
 
-def _compare(query: Tensor, seen: Tensor) -> Tensor:
+def _compare(query: Tensor, seen: Tensor, min_opacity: float = MIN_OPACITY) -> Tensor:
     """Return the color difference (K,) of patches (K, P, 3) that no local effect explains."""
     query_center = query[:, :1]
     query_core = query[:, _CORE].mean(1, keepdim=True)
@@ -241,8 +244,8 @@ def _compare(query: Tensor, seen: Tensor) -> Tensor:
     query_shaded = (query_core * gain.clamp(1 / MAX_GAIN, MAX_GAIN)).clamp(0, 255)
 
     # Blur mixes a point's color with its surroundings. These are the strongest mixtures allowed.
-    query_blurred = seen_around + MIN_OPACITY * (query_core - seen_around)
-    seen_blurred = query_around + MIN_OPACITY * (seen_core - query_around)
+    query_blurred = seen_around + min_opacity * (query_core - seen_around)
+    seen_blurred = query_around + min_opacity * (seen_core - query_around)
 
     residuals = [
         seen[:, _INSIDE] - query_center,  # after a small offset

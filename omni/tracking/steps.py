@@ -42,9 +42,9 @@ from omni.tracking.refinement.refiner import Refinement, Refiner, Templates, lis
 from omni.tracking.resampling import Resampler
 from omni.tracking.small_objects.silhouettes import Silhouette
 from omni.tracking.small_objects.tracker import SmallObjectTracker
+from omni.tracking.visibility.details import check_details
 from omni.tracking.visibility.rules import Origins, VisibilityRules, measure_elapsed
 from omni.tracking.visibility.verdict import Evidence, judge_estimate
-from omni.tracking.visibility.details import check_details
 
 __all__ = ["QuerySteps"]
 
@@ -277,7 +277,12 @@ class QuerySteps(Generic[TrackerState]):
             evidence.is_contradicted = self.rules.check_colors(origins, frames, tracks)
             if self.refiner is not None:
                 evidence.is_missing = check_details(
-                    self.refiner.frames, self.rules.colors, origins.frame, origins.xy, frames, tracks
+                    self.refiner.frames,
+                    self.rules.colors,
+                    origins.frame,
+                    origins.xy,
+                    frames,
+                    tracks,
                 )
         return evidence
 

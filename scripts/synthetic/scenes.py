@@ -8,6 +8,7 @@ from collections.abc import Callable
 import numpy as np
 
 from scripts.synthetic import textures
+from scripts.synthetic.gallop import make_gallop_scene
 from scripts.synthetic.outdoors import make_outdoor_scene, make_pattern_scene
 from scripts.synthetic.plain_areas import (
     make_corridor_scene,
@@ -329,5 +330,6 @@ SCENES: dict[str, Callable[[tuple[int, int], np.random.Generator], Scene]] = {
     "horizon": make_horizon_scene,
     "corridor": make_corridor_scene,
     "mouse": make_mouse_scene,
+    "gallop": make_gallop_scene,
 }
 """Maps scene names to functions that build a scene from a frame size and a random generator."""

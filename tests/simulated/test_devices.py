@@ -16,7 +16,7 @@ import torch
 from commands import run_cli
 from fits import fit_run, get_field, get_tracker, make_trainer
 from footage import pan
-from random_weights import make_dinov2
+from random_weights import make_dinov2, provide_resnet, save_resnet
 from safetensors.torch import save_file
 from simulated import devices as simulation
 from simulated.devices import MEMORY_BYTES, WAITS, simulated
@@ -109,7 +109,10 @@ def run(request, clip, weights, tmp_path_factory):
     """Optimize a run on a simulated device."""
     settings = [f"device={request.param}", f"descriptors.weights={weights['dinov2'].path}"]
     folder = tmp_path_factory.mktemp("run") / "run"
-    return omni.optimize(clip, folder, config="cpu", overrides=[*SMALL_SETTINGS, *settings])
+    with provide_resnet(save_resnet(folder.parent)):
+        run = omni.optimize(clip, folder, config="cpu", overrides=[*SMALL_SETTINGS, *settings])
+    assert run.store.appearance_channels
+    return run
 
 
 @pytest.fixture(scope="module")

@@ -24,7 +24,7 @@ def diagnose_pipeline(run: Path | None = None) -> Iterator[Finding]:
     """
     repair = "pip install --force-reinstall av, and check the free disk space"
     yield run_check("H.264 encoding and decoding", check_codecs, repair)
-    networks = ["dinov2", "sam2"]
+    networks = ["dinov2", "resnet18", "sam2"]
     if torch.cuda.is_available():
         networks.append("raft-large")
     yield from map(_check_weights, networks)  # used by the `auto` settings

@@ -9,7 +9,7 @@ that last showed the point. That margin is most of the evidence. The log odds of
                - LABEL_ODDS * [on another label] - WITNESS_ODDS * [on a surface that was elsewhere].
 
 Shapes: N points, T frames, P probe frames, C channels. Positions are in processing pixels, and
-similarities are cosines.
+similarities are cosines. `_PX` constants apply at a 256 px short side.
 """
 
 from typing import NamedTuple
@@ -39,8 +39,9 @@ __all__ = ["DescriptorSearch", "SearchResult"]
 SURE_SIMILARITY = 0.8
 """Similarity to its template from which a confident position needs no search."""
 
-MIN_SIMILARITY = 0.4
-"""Similarity below which a match is not worth rating."""
+CHANCE_SIMILARITY = 0.5
+"""Similarity that a surface reaches by chance. It is the look-alike of one that is new to the view,
+and a match below it is ignored."""
 
 MIN_ADVANTAGE = 0.1
 """Similarity by which a match must exceed the track's own position, to speak against it."""
@@ -57,6 +58,12 @@ DETOUR_ODDS = 0.4
 TIME_ODDS = 0.7
 """Gain in the log odds per unit of the log of the time since a sighting. Soon after one, the flow
 is usually right that the point is hidden, and about where."""
+
+MAX_DETOUR_PX = 32.0
+"""Distance from the expected place beyond which all places are equally likely."""
+
+MAX_UNSEEN_FRAMES = 40
+"""Time since a sighting after which the flow knows nothing about a point."""
 
 LABEL_ODDS = 1.5
 """Loss in the log odds of a match that lacks the label of its point."""
@@ -115,12 +122,17 @@ class DescriptorSearch:
 
         distance = length(peaks.xy - expected) / self._scale
         is_searched &= ~is_seen | (distance > MATCH_ERROR_PX)  # otherwise, both agree
-        is_rated = is_searched & (peaks.similarity > MIN_SIMILARITY)
-        margin = peaks.similarity - self._measure_look_alikes(home, peaks.xy, is_rated)
+        is_rated = is_searched & (peaks.similarity > CHANCE_SIMILARITY)
+        look_alikes = self._measure_look_alikes(home, peaks.xy, is_rated)
+        margin = peaks.similarity - look_alikes.clip(CHANCE_SIMILARITY)
         unseen_frames = probes.count_unseen_frames(entry, tracks)
 
-        odds = PRIOR_ODDS + MARGIN_ODDS * margin - DETOUR_ODDS * np.log1p(distance)
-        odds += TIME_ODDS * np.log1p(unseen_frames)
+        odds = (
+            PRIOR_ODDS
+            + MARGIN_ODDS * margin
+            - DETOUR_ODDS * np.log1p(distance.clip(max=MAX_DETOUR_PX))
+        )
+        odds += TIME_ODDS * np.log1p(unseen_frames.clip(max=MAX_UNSEEN_FRAMES))
         odds -= WITNESS_ODDS * self._find_foreign(entry, peaks.xy, is_rated, witnesses)
         if (labels := self._store.tracked_labels) is not None:
             odds -= LABEL_ODDS * find_on_other_label(labels, entry, probes.frames, peaks.xy)

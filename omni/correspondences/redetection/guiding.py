@@ -72,8 +72,7 @@ def guide_tracks(
     is_confirmed = length(xy - own_xy) < MATCH_ERROR_PX * tolerance_scale(size)
     xy[is_confirmed] = own_xy[is_confirmed]
 
-    # Without a tracklet, both the match and the way from it to this frame must be right.
-    confidence = np.square(probability[rows]) * inside(xy, size)
+    confidence = probability[rows] * inside(xy, size)
     confidence = np.maximum(confidence, tracks.confidence[rows] * is_confirmed)
     sigma = probes.smooth(matches.sigma[rows], is_used)
     # Far from any match, a position is as uncertain as at the worst one.

@@ -45,7 +45,7 @@ MIN_UNSEEN_FRAMES = 4
 POOLING_FRAMES = 8.0
 """Standard deviation of the time over which the matches that a tracklet meets vouch for it."""
 
-SURE_PROBABILITY = 0.6
+SURE_PROBABILITY = 0.5
 """Mean probability of these matches from which a tracklet keeps all of its confidence."""
 
 MAX_CONFLICT = 0.1
@@ -101,13 +101,13 @@ class Linker:
                 break
 
             best = ((matches.probability + steady) * may_start)[rows].argmax(1)
-            starts, sigma = self._refine_matches(entry.subset(rows), matches.subset(rows), best)
+            own_entry = entry.subset(rows)
+            starts, sigma, is_refined = self._refine_matches(own_entry, matches.subset(rows), best)
             tracklets = track(rows, starts)
             is_met = self._find_met(tracklets, matches.xy[rows])
             is_untried[rows] &= ~is_met
             is_untried[rows, best] = False
 
-            own_entry = entry.subset(rows)
             lost = tracks.subset(rows)
             taken, is_nearby = self._find_takeover(own_entry, lost, tracklets, starts.frames)
             is_look_alike = ~is_nearby | self._has_conflicts(lost, seen_by_flow[rows], tracklets)
@@ -117,7 +117,10 @@ class Linker:
             is_confirmed = (is_met & is_open[rows]).sum(1) > 1
             taken &= (is_confirmed & ~is_look_alike)[:, None]
 
-            self._rate(tracklets, lost, matches.subset(rows), is_met, unseen_frames[rows] > 0)
+            self._rate(tracklets, matches.subset(rows), is_met, unseen_frames[rows] > 0)
+            radius = MATCH_ERROR_PX * tolerance_scale(self.store.size)
+            keeps_path = (length(tracklets.xy - lost.xy) < radius) & ~is_refined[:, None]
+            tracklets.xy[keeps_path] = lost.xy[keeps_path]
             tracks.update(rows, taken, tracklets)
             variance[rows] = np.where(taken, np.square(sigma[:, None]), variance[rows])
             matches.probability[rows] *= ~(is_met & is_look_alike[:, None])
@@ -125,14 +128,14 @@ class Linker:
 
     def _refine_matches(
         self, entry: FrameQueries, matches: Matches, probe: np.ndarray
-    ) -> tuple[FrameQueries, np.ndarray]:
-        """Return one match of each point with its sigma (N,), refined where its colors allow."""
+    ) -> tuple[FrameQueries, np.ndarray, np.ndarray]:
+        """Return one match of each point, its sigma (N,), and whether (N,) colors refined it."""
         cells = np.arange(len(entry)), probe
         patches = search_patches(self.store, entry, self.probes.frames[probe], matches.xy[cells])
         is_refined = (patches.quality > 0) & patches.is_distinct
         xy = np.where(is_refined[:, None], patches.xy, matches.xy[cells])
         sigma = np.where(is_refined, patches.sigma, matches.sigma[cells])
-        return FrameQueries(self.probes.columns[probe], xy), sigma
+        return FrameQueries(self.probes.columns[probe], xy), sigma, is_refined
 
     def _find_met(self, tracklets: Selection, xy: np.ndarray) -> np.ndarray:
         """Return a mask (N, P) of the matches (N, P, 2) at which tracklets are seen."""
@@ -185,7 +188,6 @@ class Linker:
     def _rate(
         self,
         tracklets: Selection,
-        lost: Selection,
         matches: Matches,
         is_met: np.ndarray,
         is_unseen: np.ndarray,
@@ -200,7 +202,3 @@ class Linker:
         tracklets.confidence *= factor
         tracklets.visibility *= factor
         tracklets.source[:] = REDETECTED
-
-        radius = MATCH_ERROR_PX * tolerance_scale(self.store.size)
-        is_confirmed = length(tracklets.xy - lost.xy) < radius
-        tracklets.xy[is_confirmed] = lost.xy[is_confirmed]

@@ -62,6 +62,7 @@ class _State(ArrayRecord):
         entry_frame: (N,) frame of the query, or the frame in which the previous window ends.
         entry_xy: (N, 2) positions in the entry frame.
         disagreement: (N,) largest result of `Fusion.measure_disagreement` in the windows so far.
+            It is infinite where the field must never win.
         is_plain: (N,) mask of the queries in large plain areas.
         points: The queries in the field, if there is one.
     """
@@ -262,6 +263,9 @@ class FusedTracker:
             seeds = Seeds(*(values[:, None] for values in batch.points.seeds))
             field_xy = reader.move(seeds, columns)[..., :2]
             disagreement = self.fusion.measure_disagreement(tracks.estimate, field_xy)
+            # A limb that the field has left behind may still be rendered well, as the background.
+            is_missed = self._get_interpolator(window).find_missed(batch.neighbors)
+            disagreement = disagreement.masked_fill(is_missed, torch.inf)
             return replace(batch, disagreement=disagreement.maximum(batch.disagreement))
 
         return state.map_batches(probe_batch, BATCH_POSITIONS[self.device.type] // len(probes))
@@ -290,18 +294,17 @@ def _load_interpolator(
         video = torch.tensor(store.frames[frames], device=device)
         jacobians = estimate_jacobians(tracks, store.size).to(device)
         noise = torch.tensor(list(map(estimate_noise, store.frames[frames])))
+        is_missed = None
     else:
         reader = fields.get_reader(window)
         video = reader.frames
         noise = reader.noise
-        tracks, jacobians = attach_to_field(tracks, reader)
+        tracks, jacobians, is_missed = attach_to_field(tracks, reader)
 
     labels = store.tracked_labels
     labels = None if labels is None else labels[frames]
     static = _read_used_surfaces(store, tracks, span)
-    return TrackInterpolator(
-        tracks, jacobians, span, video, noise=255 * noise, labels=labels, static=static
-    )
+    return TrackInterpolator(tracks, jacobians, span, video, 255 * noise, labels, static, is_missed)
 
 
 def _read_used_surfaces(store: Store, tracks: LongTracks, span: range) -> np.ndarray | None:

@@ -7,7 +7,7 @@ structures, textureless planes and occluded points, but only of surfaces that it
   the visibility.
 - Where they differ, the field wins if it renders the track well and confident long tracks rarely
   disagree with it. If it nearly wins, the point is less likely to be visible. It never contests a
-  confident position of another tracker.
+  confident position of another tracker, nor a part whose long tracks it has failed to fit.
 - On a plain, static surface the field has no weight, because it renders a shadow best by moving it.
   Nor has it any where a rigid object carries the point, because it could only repeat that guess.
 - It also yields to confident long tracks that rest in a large plain area, which any motion renders

@@ -257,6 +257,7 @@ class TrackInterpolator:
         noise: (T,) noise levels of the frames in gray levels; see `estimate_noise`.
         labels: (T, h, w) uint8 object labels of the window, or None.
         static: (T, h, w) bool masks of its plain, static surfaces, or None.
+        is_missed: (L,) mask of the tracks that the field has failed to fit, or None.
     """
 
     @torch.no_grad()
@@ -269,6 +270,7 @@ class TrackInterpolator:
         noise: Tensor,
         labels: np.ndarray | None,
         static: np.ndarray | None = None,
+        is_missed: Tensor | None = None,
     ):
         device = video.device
         size = (video.shape[1], video.shape[2])
@@ -297,6 +299,7 @@ class TrackInterpolator:
         self._jacobian = F.pad(jacobians, (0, 0, 0, 1))
         self._jacobian[:, self._ended_row] = torch.eye(2, device=device).view(4, 1)
         self._inherited = tracks.inherited_variance.to(device)
+        self._is_missed = append_ended(torch.zeros(len(tracks)) if is_missed is None else is_missed)
 
         starts = self._confidence.argmax(1)
         start_xy = xy[torch.arange(len(xy), device=device), starts]
@@ -364,6 +367,10 @@ class TrackInterpolator:
         local = _solve(new_jacobian, exit_offset)
         return replace(queries, index=index, local=local.movedim(0, -1), axes=axes.movedim(0, 2))
 
+    def find_missed(self, queries: Neighbors) -> Tensor:
+        """Return a mask (N,) of the queries whose neighbors the field has mostly failed to fit."""
+        return (queries.weight * self._is_missed[queries.index]).sum(1) > 0.5
+
     def locate_tracks(self, span: range, read: Callable[[range], LongTracks]) -> WindowPositions:
         """Locate this window's long tracks in any window. The last result is cached.
 
@@ -418,13 +425,18 @@ class TrackInterpolator:
         leader = inliers.max(0).indices
         leader_rows = index.gather(0, leader.T).T
         source = self._source[leader_rows, columns]
+        link_variance_at_query = queries.link_variance.gather(1, leader)
+        link_variance = add_link_variances(
+            link_variance_at_query, self._link_variance[leader_rows, columns]
+        )
 
-        # Visibility.
-        returning = self._check_return(queries, xy, columns, home)
+        # Visibility. Tracks that were re-detected one by one disagree by the errors of the matches.
+        slack = link_variance.sqrt().clamp(max=CONSENSUS_RADIUS_PX * self._scale)
+        returning = self._check_return(queries, xy, columns, home, slack)
         color_votes = self._rate_colors(queries, xy, columns)
         support = _measure_support(inliers, confidence, returning, color_votes)
         residual = paths - xy[:, None]
-        support *= self._measure_consensus(residual, weight, confidence)
+        support *= self._measure_consensus(residual, weight, confidence, slack)
         if self._static is not None:
             # A point next to the surface may follow its tracks, but the mask does not show it.
             is_stationary = has_trait(source, Trait.STATIONARY)
@@ -439,11 +451,6 @@ class TrackInterpolator:
         scatter = _measure_scatter(residual, votes)
         sigma = (gather(self._sigma).square_() - queries.inherited.T[..., None]).abs_().sqrt_()
         variance = (inliers * sigma).sum(0).square()
-
-        link_variance_at_query = queries.link_variance.gather(1, leader)
-        link_variance = add_link_variances(
-            link_variance_at_query, self._link_variance[leader_rows, columns]
-        )
 
         return Interpolation(
             estimate=Estimate(xy.movedim(0, -1), variance, support),
@@ -525,16 +532,19 @@ class TrackInterpolator:
         usable = num_frames >= num_frames.amax(0).clamp(max=2)
         return error.masked_fill(~usable, MAX_COLOR_ERROR).amin(0)
 
-    def _measure_consensus(self, residual: Tensor, weight: Tensor, confidence: Tensor) -> Tensor:
+    def _measure_consensus(
+        self, residual: Tensor, weight: Tensor, confidence: Tensor, slack: Tensor
+    ) -> Tensor:
         """Rate from 0 to 1 how well the confident proposals agree with the positions (N, M).
 
         Args:
             residual: (2, K, N, M) offsets of the proposals from the positions.
             weight: (K, N, 1) weights of the neighbors.
             confidence: (K, N, M) confidences of the neighbors.
+            slack: (N, M) further distance that is tolerated.
         """
         dx, dy = residual
-        radius = CONSENSUS_RADIUS_PX * self._scale
+        radius = CONSENSUS_RADIUS_PX * self._scale + slack
         agreement = 1 / (1 + ((dx * dx + dy * dy) / radius**2).square_())
         votes = weight * (confidence + CONSENSUS_FLOOR)
         return ((votes * agreement).sum(0) / votes.sum(0)).sqrt_()
@@ -547,12 +557,12 @@ class TrackInterpolator:
         return MISMATCH_VOTE + (MATCH_VOTE - MISMATCH_VOTE) / (1 + error.square_())
 
     def _check_return(
-        self, queries: Neighbors, xy: Tensor, columns: Tensor, home: WindowPositions
+        self, queries: Neighbors, xy: Tensor, columns: Tensor, home: WindowPositions, slack: Tensor
     ) -> Tensor:
         """Return the weighted fraction (N, M) of the witnesses at `xy` (2, N, M) that lead back.
 
         A witness leads back if it had about the same offset from the point in the query's frame.
-        A witness on an occluder usually had another.
+        A witness on an occluder usually had another. A change by `slack` (N, M) is tolerated.
         """
         witnesses = self._witnesses.find(xy, columns)
 
@@ -568,7 +578,7 @@ class TrackInterpolator:
         dx = dx - (home_x.take(home_entries) - queries.xy[:, :1])
         dy = dy - (home_y.take(home_entries) - queries.xy[:, 1:])
 
-        radius = self._scale * (RETURN_RADIUS_PX + RETURN_RADIUS_GROWTH * distance)
+        radius = self._scale * (RETURN_RADIUS_PX + RETURN_RADIUS_GROWTH * distance) + slack
         leads_back = 1 / (1 + ((dx * dx + dy * dy) / radius.square()).square())
         weight = (distance / -WITNESS_SCALE_PX).softmax(0)
         return (weight * leads_back).sum(0)

@@ -7,12 +7,14 @@ first axis. Positions are in processing pixels. `_PX` constants apply at a 256 p
 """
 
 from dataclasses import replace
+from typing import NamedTuple
 
 import numpy as np
 import torch
 from scipy.spatial import cKDTree
 from torch import Tensor
 
+from omni.correspondences.interface import CONFIDENCE_RADIUS_PX
 from omni.correspondences.long_tracks import LongTracks
 from omni.correspondences.seeding import describe_motion
 from omni.correspondences.sources import Trait, has_trait
@@ -21,7 +23,7 @@ from omni.geometry.coords import as_complex, tolerance_scale
 from omni.geometry.gaps import bridge_gaps
 from omni.geometry.subsampling import evenly_spaced_indices
 
-__all__ = ["attach_to_field", "estimate_jacobians", "replace_degenerate"]
+__all__ = ["Attachment", "attach_to_field", "estimate_jacobians", "replace_degenerate"]
 
 JACOBIAN_STEP_PX = 4.0
 """Half-width of the central differences of the field."""
@@ -31,6 +33,9 @@ NUM_DEPTH_FRAMES = 8
 
 CONFIDENCE_FLOOR = 0.02
 """Added to the weights of these frames, so that a track that none of them shows has a depth."""
+
+MAX_MISFIT = 0.2
+"""Fraction of a track's sightings that the field may miss, and still count as fitted to it."""
 
 MAX_POINTS = {"cpu": 2**15, "cuda": 2**18, "mps": 2**18}
 """Number of points that the field maps at once, by device type."""
@@ -53,6 +58,20 @@ RIDGE_PX2 = 16.0
 
 MAX_ANISOTROPY = 4.0
 """Largest sum of the ratio of a Jacobian's singular values and its reciprocal."""
+
+
+class Attachment(NamedTuple):
+    """Long tracks on the surfaces of the field.
+
+    Attributes:
+        tracks: The tracks. Those that the field fits move with it where their flow chains fail.
+        jacobians: (4, L, T) Jacobians of their surfaces, on the device of the field.
+        is_missed: (L,) mask of the tracks that the field has failed to fit, as on a fast limb.
+    """
+
+    tracks: LongTracks
+    jacobians: Tensor
+    is_missed: Tensor
 
 
 def estimate_jacobians(tracks: LongTracks, size: tuple[int, int]) -> Tensor:
@@ -86,13 +105,8 @@ def estimate_jacobians(tracks: LongTracks, size: tuple[int, int]) -> Tensor:
 
 
 @torch.no_grad()
-def attach_to_field(tracks: LongTracks, reader: FieldReader) -> tuple[LongTracks, Tensor]:
-    """Attach each track to the surface of the field that moves most like it.
-
-    Returns:
-        The tracks, whose flow chains move with that surface where they are not confident, and its
-        Jacobians (4, L, T) on the device of the field.
-    """
+def attach_to_field(tracks: LongTracks, reader: FieldReader) -> Attachment:
+    """Attach each track to the surface of the field that moves most like it."""
     device = reader.frames.device
     xy = tracks.xy.to(device)
     starts = tracks.starts.to(device)
@@ -111,7 +125,10 @@ def attach_to_field(tracks: LongTracks, reader: FieldReader) -> tuple[LongTracks
 
     ahead, behind = moved.split(2)
     jacobians = (ahead - behind).movedim(3, 0).flatten(0, 1) / (2 * step)
-    return _fill_gaps(tracks, surface_xy=moved.mean(0).cpu()), replace_degenerate(jacobians)
+    surface_xy = moved.mean(0).cpu()
+    is_missed = _find_missed(tracks, surface_xy, reader.field.size)
+    filled = _fill_gaps(tracks, surface_xy, is_missed)
+    return Attachment(filled, replace_degenerate(jacobians), is_missed)
 
 
 def replace_degenerate(jacobian: Tensor) -> Tensor:
@@ -148,13 +165,20 @@ def _fit_similarity(start: np.ndarray, offset: np.ndarray, confidence: np.ndarra
     return numerator / denominator
 
 
-def _fill_gaps(tracks: LongTracks, surface_xy: Tensor) -> LongTracks:
-    """Move unconfident flow chains along the paths (L, T, 2) of their surfaces.
+def _find_missed(tracks: LongTracks, surface_xy: Tensor, size: tuple[int, int]) -> Tensor:
+    """Return a mask (L,) of the tracks that are often seen far from their surfaces (L, T, 2)."""
+    is_far = (surface_xy - tracks.xy).norm(dim=-1) > CONFIDENCE_RADIUS_PX * tolerance_scale(size)
+    return (tracks.confidence * is_far).sum(1) > MAX_MISFIT * tracks.confidence.sum(1)
+
+
+def _fill_gaps(tracks: LongTracks, surface_xy: Tensor, is_missed: Tensor) -> LongTracks:
+    """Move unconfident flow chains along the paths (L, T, 2) of their surfaces, unless missed (L,).
 
     The paths are shifted in place, so that they meet the tracks at both ends of each gap.
     """
     keep = tracks.is_confident | ~has_trait(tracks.source, Trait.CHAINED)
     keep |= ~tracks.is_confident.any(1, keepdim=True)  # the surface of such a track is unknown
+    keep |= is_missed[:, None]
 
     surface_xy += torch.from_numpy(bridge_gaps((tracks.xy - surface_xy).numpy(), keep.numpy()))
     xy = torch.where(keep[..., None] | ~surface_xy.isfinite(), tracks.xy, surface_xy)

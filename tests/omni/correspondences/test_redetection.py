@@ -1,16 +1,13 @@
-"""Re-detection of a square that vanishes and reappears, with synthetic features."""
+"""Re-detection of a square that vanishes and reappears, with synthetic descriptors."""
 
 from typing import NamedTuple
 
 import numpy as np
 import pytest
-from fits import fit_run, make_predictor
+from fits import fit_run, make_predictor, track_samples
 
 from omni.config import load_config
-from omni.correspondences.interface import FrameQueries
-from omni.correspondences.redetection import Redetector
 from omni.correspondences.sources import REDETECTED
-from omni.correspondences.tracker import FlowTracker
 from omni.geometry.coords import length, pixel_centers
 from omni.pipeline.stages.correspondences import compute_long_tracks
 from omni.storage.codec import encode_descriptors
@@ -25,7 +22,7 @@ CONFIG = load_config("default", SETTINGS.split())
 
 
 class Square(NamedTuple):
-    """A square in front of a static background. All squares have the same features."""
+    """A square in front of a static background. All squares have the same descriptors."""
 
     center: tuple[int, int]
     frames: range
@@ -63,7 +60,7 @@ def render(squares, t, xy, channels, scale_px):
     return image
 
 
-def write_scene(write_store, folder, squares, features=True, count=FRAMES.size):
+def write_scene(write_store, folder, squares, features=True, count=FRAMES.size, has_flow=True):
     """Write a store with the frames, exact flows, labels and features of squares."""
     xy, cells = pixel_centers(SIZE), CELL_PX * pixel_centers((16, 24))
     frames = np.uint8([127 + 100 * render(squares, t, xy, 3, 3) for t in range(count)])
@@ -71,18 +68,20 @@ def write_scene(write_store, folder, squares, features=True, count=FRAMES.size):
     for square in squares:
         for t in square.frames:
             mask = square.find_offsets(xy, t)[1]
-            labels[t, mask], speed[t, mask] = square.label, square.speed_px
+            labels[t, mask], speed[t, mask] = square.label, square.speed_px * has_flow
     pairs = [p for t in range(1, count) for p in ((t - 1, t), (t, t - 1))]
     flows = {(i, j): np.float32(speed[i, ..., None] * np.array([j - i, 0])) for i, j in pairs}
     store = write_store(folder, frames, pairs, flows)
-    maps = [render(squares, t, cells, CHANNELS, 8).transpose(2, 0, 1) for t in range(count)]
+    described = list(range(0, count, 4))
+    maps = [render(squares, t, cells, CHANNELS, 8).transpose(2, 0, 1) for t in described]
     arrays = {"masks": labels}
     if features:
-        arrays["descriptors"] = np.stack([*map(encode_descriptors, maps)])
+        arrays["descriptors"] = np.ones((count, 1, 1, 1), np.int8)
+        arrays["appearance"] = np.stack([*map(encode_descriptors, maps)])
     for name, values in arrays.items():
-        with store.stage(name, name, {name: (values.shape, values.dtype)}, count) as stage:
+        with store.stage(name, name, {name: (values.shape, values.dtype)}, len(values)) as stage:
             stage.arrays[name][:] = values
-            stage.meta["network"] = "waves"
+            stage.meta.update(network="waves", frames=described)
     return Store.open(folder)
 
 
@@ -117,22 +116,32 @@ def test_a_patch_places_a_point_after_a_long_occlusion(track, first, second):
     assert (tracks.sigma[:, second.frames] > 2 * tracks.sigma[:, first.frames].max()).all()
 
 
-def test_neighbors_place_a_point_whose_colors_have_changed_with_a_larger_sigma(
-    write_store, tmp_path
-):
-    variances = []
-    for paint in (1, 2):
-        store = write_scene(
-            write_store, tmp_path / str(paint), [BEFORE, AFTER._replace(paint=paint)]
-        )
-        flow = FlowTracker(store, CONFIG)
-        queries = FrameQueries(np.ones(3, int), np.float32(BEFORE.locate(OFFSETS, [1])[:, 0]))
-        redetector = Redetector(store, FRAMES, store.span)
-        tracks = flow.track(queries)
-        variances.append(redetector.link(queries, tracks, flow.track)[:, -1])
-        assert length(tracks.xy[:, -1:] - AFTER.locate(OFFSETS, FRAMES[-1:])).max() < 2
-        assert (tracks.source[:, -1] == REDETECTED).all()
-    assert (variances[1] > 2 * variances[0]).all()
+def test_descriptors_place_a_point_whose_colors_have_changed_with_a_larger_sigma(track):
+    same, repainted = (track(BEFORE, AFTER._replace(paint=paint)) for paint in (1, 2))
+    assert measure_error(repainted, AFTER)[:, 1:-1].max() < 2
+    assert (repainted.sigma[:, -2] ** 2 > 2 * same.sigma[:, -2] ** 2).all()
+
+
+def test_a_point_is_found_as_often_as_it_is_lost(write_store, tmp_path):
+    squares = BEFORE, Square((50, 48), range(15, 26)), Square((30, 20), range(39, 50))
+    store = write_scene(write_store, tmp_path, squares, count=50)
+    tracks = make_predictor(store, config=CONFIG).tracks(make_queries(BEFORE, 1))
+    assert all(measure_error(tracks, square)[:, 1:-1].max() < 0.5 for square in squares)
+    assert not tracks.visible[:, [*range(6, 13), *range(28, 37)]].any()
+
+
+def test_matches_lead_a_point_that_the_flow_leaves_behind(write_store, tmp_path):
+    """No tracklet can follow the square either, because the flow is 0 everywhere."""
+    square = Square((16, 32), range(17), speed_px=4)
+    store = write_scene(write_store, tmp_path, [square], count=17, has_flow=False)
+    errors = {}
+    for is_on in True, False:
+        tracks = track_samples(store, load_config(CONFIG, [f"tracking.redetection={is_on}"]))
+        starts, xy = tracks.starts.numpy(), tracks.xy.numpy()
+        offsets = xy[np.arange(len(xy)), starts] - square.locate(np.zeros((1, 2)), starts)[0]
+        on_square = (np.abs(offsets) < RADIUS_PX / 2).all(1) & (starts == 4)
+        errors[is_on] = length(xy - square.locate(offsets, square.frames))[on_square, 12:]
+    assert np.median(errors[True]) < 3 and np.median(errors[False]) > 20
 
 
 def test_without_features_a_point_is_found_only_where_it_is_expected(track):
@@ -144,8 +153,7 @@ def test_without_features_a_point_is_found_only_where_it_is_expected(track):
 OTHERS = {
     "seen beside it": [BEFORE, Square((40, 48), range(33))],
     "another object": [BEFORE, AFTER._replace(label=2)],
-    "too soon": [BEFORE._replace(frames=range(8, 17)), AFTER],
-    "in one probe frame": [BEFORE, AFTER._replace(frames=range(26, 31))],
+    "seen only before it": [BEFORE, Square((56, 48), range(4)), AFTER],
     "next on a conveyor": [BEFORE._replace(center=(84, 48)), AFTER._replace(center=(12, 48))],
     "on a fast conveyor": [Square((58, 48), range(4), 9), AFTER._replace(center=(12, 48))],
 }

@@ -7,16 +7,17 @@ import numpy as np
 import pytest
 import torch
 
+from omni.correspondences.contradiction import ColorCheck
 from omni.correspondences.sources import FIELD, RIGID
-from omni.geometry.coords import length, pixel_centers
+from omni.geometry.coords import length, pixel_centers, resize_frame
 from omni.io.video.source import open_video
 from omni.tracking.interface import TrackEstimate
 from omni.tracking.original_frames import OriginalFrames
 from omni.tracking.refinement.alignment import PatchPose
 from omni.tracking.refinement.patch_search import PatchSearch
 from omni.tracking.refinement.refiner import Refiner, Templates
+from omni.tracking.visibility.details import check_details
 from omni.tracking.visibility.verdict import Evidence, judge_estimate
-from omni.tracking.visibility.verification import verify_patches
 
 SIZE, SCALE, CENTER = (192, 256), 0.25, np.array([128, 96])
 PIXELS, RNG = pixel_centers(SIZE), np.random.default_rng(0)
@@ -57,11 +58,12 @@ def refine(tmp_path):
         tracks.source.fill_(source)
         starts, refiner = torch.zeros(len(xy), dtype=torch.long), Refiner(frames, xy.device)
         queries = Templates.at_queries(starts, origins)
-        found, is_aligned, _ = refiner.refine(queries, queries, np.array([1]), tracks)
+        found, _, _ = refiner.refine(queries, queries, np.array([1]), tracks)
         if verify:
             evidence = Evidence.make_empty(found)
-            evidence.drift, evidence.is_missing = verify_patches(
-                frames, starts, origins, np.array([1]), found, is_aligned
+            small = np.stack([resize_frame(image, frames.region.size) for image in video])
+            evidence.is_missing = check_details(
+                frames, ColorCheck(small), starts, origins, np.array([1]), found
             )
             found = judge_estimate(found, evidence)
         return found.xy[:, 0].numpy() / SCALE, found
@@ -175,9 +177,13 @@ def test_detail_of_less_than_one_gray_level_is_aligned_in_16_bits(refine):
     assert np.median(length(xy - POINTS - SHIFT)) < np.median(length(ERRORS)) / 2
 
 
-def test_sigma_grows_where_another_pattern_has_replaced_the_patch(refine):
-    _, found = refine(texture(PIXELS), texture(PIXELS + 900), POINTS, sigma=0.2, verify=True)
-    assert found.mismatched.float().mean() > 0.5 and found.sigma.median() / SCALE > 1
+def test_a_point_is_lost_where_its_dot_has_left_the_surface(refine):
+    dot = 120 * (length(PIXELS - POINTS[0]) < 3)
+    _, found = refine(
+        texture(PIXELS) / 2 + dot, texture(PIXELS) / 2, POINTS, sigma=0.2, verify=True
+    )
+    assert found.lost[0] and found.mismatched[0]
+    assert not found.lost[length(POINTS - POINTS[0]) > 5].any()
 
 
 @pytest.mark.parametrize("surface", ["plain", "texture", "dots"])
