@@ -117,4 +117,6 @@ def load_feature_extractor(weights: Weights, device: str) -> FeatureExtractor:
     """
     from omni.preprocess.pretrained.dinov2 import DinoV2
 
-    return DinoV2(weights, device)
+    extractor = DinoV2(weights, device)
+    logger.info("descriptors: DINOv2 (%s) on %s", weights.path, device)
+    return extractor

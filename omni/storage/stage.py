@@ -120,7 +120,7 @@ OBJECTS = Stage(
     "objects", (EVIDENCE, SURFACES), ("objects.limit",), indirect=("objects.provider",), version=7
 )
 GIVEN_OBJECTS = Stage("objects", (MASKS, FLOW))  # replaces OBJECTS if there are masks
-CUTOUTS = Stage("cutouts", (OBJECTS, EVIDENCE), ("objects.cutouts",))
+CUTOUTS = Stage("cutouts", (OBJECTS, EVIDENCE), ("objects.cutouts",), version=2)
 APPEARANCE = Stage("appearance", (DESCRIPTORS, EVIDENCE, OBJECTS), indirect=("sampling.tracker",))
 PREPROCESSING = (
     *(FRAMES, MASKS, DESCRIPTORS, FLOW, EVIDENCE, CHAINED),

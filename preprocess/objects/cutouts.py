@@ -13,7 +13,7 @@ import cv2
 import numpy as np
 from scipy.ndimage import find_objects, gaussian_filter1d
 
-from omni.geometry.coords import REFERENCE_SIDE_PX, inside, pixel_centers, rescale
+from omni.geometry.coords import REFERENCE_SIDE_PX, inside, pixel_centers, rescale, tolerance_scale
 from omni.geometry.cutout import Cutout
 from omni.storage.codec import decode_flow, unpack_consistency
 from omni.storage.stage import FRAMES, Stage
@@ -51,6 +51,14 @@ MIN_UNRELIABLE_FRACTION = 0.1
 CONTEXT_FRAMES = 32
 """Frames that a cutout covers before its first difficult frame and after its last. Only queries in
 its frames use it."""
+
+
+MAX_LIGHT_RATIO = 2.2
+"""Change of an object's brightness beyond which its cutout shows only its texture. The flow would
+otherwise stop at the edge of a shadow. Turning and partial occlusion cause changes of up to 2."""
+
+TEXTURE_RADIUS_PX = 5.0
+"""Radius up to which a change of color is texture rather than light, at a 256 px short side."""
 
 
 def choose_cutout_side(size: tuple[int, int]) -> int:
@@ -162,11 +170,14 @@ def hash_cutout(cutout: Cutout, store: Store) -> str:
     for t in cutout.frames:
         checksum = zlib.crc32((store.objects[t] == cutout.label).tobytes(), checksum)
         store.release()
-    return Stage("cutout", (FRAMES,)).key(store.keys, None, cutout.to_json(), checksum)
+    filters = ["texture"] if _changes_light(_average_colors(cutout, store)) else []
+    return Stage("cutout", (FRAMES,)).key(store.keys, None, cutout.to_json(), checksum, *filters)
 
 
 def make_cutout_renderer(cutout: Cutout, store: Store) -> Callable[[int, np.ndarray], np.ndarray]:
     """Prepare a cutout's square uint8 RGB frames, with the object's mean color as background.
+
+    If the light on the object changes strongly, its shading is removed.
 
     Args:
         cutout: Crop to render.
@@ -176,7 +187,9 @@ def make_cutout_renderer(cutout: Cutout, store: Store) -> Callable[[int, np.ndar
         A function of an index into `cutout.frames`, and of that (H, W, 3) uint8 source frame.
     """
     side = choose_cutout_side(store.size)
-    background = _average_color(cutout, store)
+    mean_colors = _average_colors(cutout, store)
+    background = mean_colors.mean(0)
+    changes_light = _changes_light(mean_colors)
     margin = max(1, round(MASK_MARGIN_PX * min(store.size) / REFERENCE_SIDE_PX))
     kernel = np.ones((2 * margin + 1,) * 2, np.uint8)
 
@@ -192,20 +205,40 @@ def make_cutout_renderer(cutout: Cutout, store: Store) -> Callable[[int, np.ndar
         if scale < 1:  # interpolation alone would alias
             crop = cv2.GaussianBlur(crop, (0, 0), 0.5 * np.sqrt(scale**-2 - 1))
         colors = _resample(crop, rescale(xy, store.size, store.region.extent), cv2.INTER_CUBIC)
+        if changes_light:
+            radius = TEXTURE_RADIUS_PX * tolerance_scale(store.size) * cutout.zoom[index]
+            colors = _remove_shading(colors, round(radius), background)
         store.release()
         return np.rint(alpha * colors + (1 - alpha) * background).astype(np.uint8)
 
     return render
 
 
-def _average_color(cutout: Cutout, store: Store) -> np.ndarray:
-    """Return the object's mean RGB color (3,) over all frames of its cutout."""
+def _changes_light(colors: np.ndarray) -> bool:
+    """Return whether an object with some mean colors (S, 3) is both in the light and in shade."""
+    dark, bright = np.percentile(colors.sum(1), (10, 90))
+    return bool(bright > MAX_LIGHT_RATIO * dark)
+
+
+def _remove_shading(image: np.ndarray, radius: int, color: np.ndarray) -> np.ndarray:
+    """Return the fine texture of a uint8 RGB image, as if painted on a surface of one color (3,).
+
+    Unlike a mean, a median keeps the edge of a shadow, which thus leaves no trace in the quotient.
+
+    Source: Wang et al., "Self Quotient Image for Face Recognition", 2004.
+    """
+    shading = cv2.medianBlur(image, 2 * max(radius, 1) + 1)
+    return (color * (image + 1.0) / (shading + 1.0)).clip(0, 255)
+
+
+def _average_colors(cutout: Cutout, store: Store) -> np.ndarray:
+    """Return the object's mean RGB color (S, 3) in each frame of its cutout."""
     assert store.objects is not None
     colors = []
     for t in cutout.frames:
         colors.append(store.frames[t][store.objects[t] == cutout.label].mean(0))
         store.release()
-    return np.mean(colors, 0)
+    return np.array(colors)
 
 
 def _resample(image: np.ndarray, xy: np.ndarray, interpolation: int) -> np.ndarray:

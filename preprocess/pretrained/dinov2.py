@@ -22,8 +22,6 @@ from omni.runtime.memory import pause_garbage_collection
 
 __all__ = ["MAX_PATCHES", "DinoV2"]
 
-logger = logging.getLogger(__name__)
-
 PATCH_SIDE_PX = 14
 """Side of the image patch that one token describes."""
 
@@ -73,7 +71,6 @@ class DinoV2:
             network = _build_network(state)
         self._network = network.to(self._device)
         self.batch = 1 if self._device.type == "cpu" else GPU_BATCH_IMAGES
-        logger.info("descriptors: DINOv2 (%s) on %s", weights.path, self._device)
 
     def shape(self, size: tuple[int, int]) -> tuple[int, int, int]:
         """Return the descriptor shape (channels, rows, columns) for frames of `size` (H, W)."""

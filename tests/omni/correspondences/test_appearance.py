@@ -93,7 +93,7 @@ def test_the_cells_of_the_fine_features_are_centered(tmp_path):
 
 @pytest.fixture
 def preprocess(tmp_path):
-    """Return a function that preprocesses a small clip with random networks, and opens the store."""
+    """Return a function that preprocesses a small clip with random networks into a store."""
     torch.manual_seed(0)
     np.save(tmp_path / "clip.npy", make_clip("demo", 8, (48, 64)).video)
     torch.save(make_dinov2().state_dict(), tmp_path / "dinov2.pth")
