@@ -119,7 +119,7 @@ class LongTracks(ArrayRecord):
             and ((self.sigma > 0) & (self.sigma < MAX_VALUE_PX)).all()
             and ((self.confidence >= 0) & (self.confidence <= 1)).all()
             and (self.source < len(SOURCES)).all()
-            and ((self.link_variance >= 0) & (self.link_variance < MAX_VALUE_PX)).all()
+            and ((self.link_variance >= 0) & self.link_variance.isfinite()).all()
         )
 
     def compute_weights(self, size: tuple[int, int]) -> Tensor:

@@ -78,5 +78,5 @@ def track_examples(store: Store, frames: np.ndarray) -> Examples:
     columns = frames - frames[0]
     seeds = FrameQueries.from_frames({t: sample_points(scene, t, count, rng) for t in columns})
     chains = chain_flows(scene.flow_graph, seeds.frames, seeds.xy)
-    uv = chains.xy[columns].swapaxes(0, 1) / np.float32(store.size[::-1])
+    uv = chains.xy[columns].swapaxes(0, 1) / np.array(store.size[::-1], np.float32)
     return Examples(uv, is_seen=chains.level[columns].T == STRICT)

@@ -136,7 +136,7 @@ class DescriptorSearch:
         odds -= WITNESS_ODDS * self._find_foreign(entry, peaks.xy, is_rated, witnesses)
         if (labels := self._store.tracked_labels) is not None:
             odds -= LABEL_ODDS * find_on_other_label(labels, entry, probes.frames, peaks.xy)
-        probability = np.float32(expit(odds) * is_rated)
+        probability = expit(odds).astype(np.float32) * is_rated
         self._store.release()
 
         # The more likely a match is another point, the farther the true one may be.

@@ -74,10 +74,11 @@ def guide_tracks(
 
     confidence = probability[rows] * inside(xy, size)
     confidence = np.maximum(confidence, tracks.confidence[rows] * is_confirmed)
-    sigma = probes.smooth(matches.sigma[rows], is_used)
-    # Far from any match, a position is as uncertain as at the worst one.
-    worst_sigma = np.max(matches.sigma[rows], axis=1, where=is_used, initial=0, keepdims=True)
-    sigma = np.where(probability[rows] > MIN_PROBABILITY, sigma, worst_sigma)
+    sigma = np.zeros_like(confidence)
+    sigma[is_match] = matches.sigma[rows][is_used]
+    sigma = bridge_gaps(sigma[..., None], is_match)[..., 0]
+    # Far from any match, a position is as uncertain as it was.
+    sigma = np.maximum(sigma, tracks.sigma[rows] * (probability[rows] <= MIN_PROBABILITY))
 
     taken = _find_next_to(is_match, is_known) & ~is_seen[rows] & is_movable[rows]
     taken &= is_better[rows] | (tracks.confidence[rows] < MIN_PROBABILITY)
@@ -89,8 +90,9 @@ def guide_tracks(
 
 def _find_next_to(is_match: np.ndarray, is_known: np.ndarray) -> np.ndarray:
     """Return a mask (N, T) of the frames whose previous or next known position is a match."""
-    neighbors = np.clip(find_known_neighbors(is_known), 0, is_known.shape[1] - 1)
-    return np.take_along_axis(is_match[None], neighbors, axis=2).any(0)
+    rows = np.arange(len(is_known))[:, None]
+    before, after = np.clip(find_known_neighbors(is_known), 0, is_known.shape[1] - 1)
+    return is_match[rows, before] | is_match[rows, after]
 
 
 def _connect(scene: SceneAnalysis, xy: np.ndarray, is_known: np.ndarray) -> np.ndarray:
@@ -105,14 +107,16 @@ def _connect(scene: SceneAnalysis, xy: np.ndarray, is_known: np.ndarray) -> np.n
 
     for order in times, times[::-1]:
         chain = steady[:, order[0]].copy()
-        consistency, steps = np.zeros((2, len(xy)), np.float32)
+        consistency, steps = np.zeros((2, len(xy)))
         for source, target in pairwise(order.tolist()):
             restarts = is_known[:, source]
             chain[restarts] = xy[restarts, source]
+            consistency[restarts] = 1
+            steps[restarts] = 0
             chain, error = graph.follow(source, target, chain)
-            consistency = np.where(restarts, 1, consistency) / (1 + (error / tolerance) ** 2)
-            steps = np.where(restarts, 0, steps) + 1
+            consistency /= 1 + (error / tolerance) ** 2
+            steps += 1
             weight = consistency / steps**2  # the error of a chain grows with its length
             total[:, target] += weight[:, None] * chain
             total_weight[:, target] += weight
-    return np.where(is_known[..., None], xy, np.float32(total / total_weight[..., None]))
+    return np.where(is_known[..., None], xy, total / total_weight[..., None])

@@ -127,6 +127,13 @@ def test_the_stage_resumes_to_the_same_bytes_with_any_threads(preprocess, monkey
     assert preprocess("resumed", has_resnet=False).appearance_channels and len(calls) == 7
 
 
+def test_damaged_descriptors_are_computed_again(preprocess):
+    path = preprocess("run").file("appearance")
+    expected = path.read_bytes()
+    path.write_bytes(expected[:-1])
+    assert preprocess("run").file("appearance").read_bytes() == expected
+
+
 def test_without_resnet_a_run_warns_and_gains_its_model_later(preprocess, caplog):
     offline = preprocess("run", has_resnet=False)
     assert "omni weights get resnet18" in caplog.text
