@@ -98,8 +98,8 @@ FIELD_CLIPS = [
 ]
 """Clips for calibrating the sigma of the tracks."""
 
-LINK_CLIPS = _make_alternating("crowd mixed blocks outdoors", 520, frames=32, flow="search")
-"""Clips for calibrating the sigma of re-detections, which hardly depends on the flow."""
+LINK_CLIPS = _make_alternating("gallop mixed walk outdoors", 520, frames=32, flow="search")
+"""Clips for checking the sigma of re-detections, which hardly depends on the flow."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

@@ -1,5 +1,6 @@
 """Re-detection of a square that vanishes and reappears, with synthetic descriptors."""
 
+from functools import partial
 from typing import NamedTuple
 
 import numpy as np
@@ -12,6 +13,7 @@ from omni.geometry.coords import length, pixel_centers
 from omni.pipeline.stages.correspondences import compute_long_tracks
 from omni.storage.codec import encode_descriptors
 from omni.storage.store import UNKNOWN_LABEL, Store
+from omni.tracking.trackers.fusion import Fusion
 
 SIZE, FRAMES, CHANNELS, CELL_PX, RADIUS_PX = (64, 96), np.arange(33), 48, 4, 12
 OFFSETS = np.array([(-3, -3), (0, 0), (5, 2)])
@@ -108,7 +110,7 @@ def track(write_store, tmp_path_factory):
 
 
 @pytest.mark.parametrize(
-    "first, second", [(BEFORE, AFTER), (AFTER, BEFORE._replace(frames=range(8)))]
+    "first, second", [(BEFORE, AFTER), (AFTER, BEFORE._replace(frames=range(9)))]
 )
 def test_a_patch_places_a_point_after_a_long_occlusion(track, first, second):
     tracks = track(first, second)
@@ -142,6 +144,23 @@ def test_matches_lead_a_point_that_the_flow_leaves_behind(write_store, tmp_path)
         on_square = (np.abs(offsets) < RADIUS_PX / 2).all(1) & (starts == 4)
         errors[is_on] = length(xy - square.locate(offsets, square.frames))[on_square, 12:]
     assert np.median(errors[True]) < 3 and np.median(errors[False]) > 20
+
+
+@pytest.mark.parametrize("is_guarded", [True, False])
+def test_a_field_that_misses_a_part_leaves_its_tracks_alone(
+    write_store, tmp_path, monkeypatch, is_guarded
+):
+    """The field is fitted to the flow alone, and any rendering would otherwise let it win."""
+    square = Square((16, 32), range(17), speed_px=4)
+    store = write_scene(write_store, tmp_path, [square], count=17, has_flow=False)
+    settings = "optim.steps=1 optim.warm_start_steps=0 tracking.redetection=false".split()
+    field = fit_run(store, load_config(CONFIG, settings)).field
+    monkeypatch.setattr("omni.tracking.trackers.fused.Fusion", partial(Fusion, max_error=100))
+    if not is_guarded:
+        monkeypatch.setattr("omni.tracking.trackers.local_motion.MAX_MISFIT", 1)
+    tracks = make_predictor(store, field, config=CONFIG).tracks(make_queries(square, 4))
+    error = length(tracks.tracks / 2 - square.locate(OFFSETS, square.frames))[:, 12:]
+    assert np.median(error) < 4 if is_guarded else np.median(error) > 20
 
 
 def test_without_features_a_point_is_found_only_where_it_is_expected(track):

@@ -68,12 +68,12 @@ def test_tracks_start_only_where_the_view_reveals_something(write_store, tmp_pat
         assert (x < 48).sum() < 0.1 * len(first) and ((x > 48).sum() > 20) == (speed > 0)
 
 
-def test_tracks_that_have_been_gone_for_long_are_retired(write_store, tmp_path, monkeypatch):
-    monkeypatch.setattr("omni.correspondences.segments.MAX_UNSEEN_FRAMES", 6)
-    files = compute(write_pan(write_store, tmp_path, 40, 6), "sampling.tracker=chains")
-    first, middle, last = (files.read(range(t, t + 1)) for t in (0, 20, 39))
+def test_the_tracks_that_have_been_gone_for_longest_make_room(write_store, tmp_path):
+    store = write_pan(write_store, tmp_path, 40, 6)
+    files = compute(store, "sampling.tracker=chains", "sampling.num_tracks=60")
+    first, last = (files.files.read(k).tracks for k in (0, len(files.plan) // 2))
     assert not np.isin(first.ids, last.ids).any() and last.is_confident.sum() > 20
-    assert len(middle) < 0.75 * len(files.read(range(40)))
+    assert np.isin(last.ids, files.files.read(len(files.plan) // 2 - 1).tracks.ids).sum() == 60
 
 
 def test_every_track_is_certain_at_its_seed_and_nowhere_else(square):
