@@ -25,7 +25,7 @@ from omni.geometry.bilinear import sample_video
 from omni.geometry.coords import make_ring, tolerance_scale
 from omni.geometry.records import ArrayRecord
 
-__all__ = ["PATCH_OFFSETS", "ColorCheck", "find_vanished_details", "measure_detail"]
+__all__ = ["ColorCheck", "find_vanished_details", "make_patch_offsets", "measure_detail"]
 
 TOLERANCE = 6.0
 """Unexplained color difference above which a position is contradicted, in noise levels."""
@@ -53,12 +53,6 @@ MIN_OPACITY = 0.5
 
 MIN_DETAIL_OPACITY = 0.3
 """That fraction for a detail that is finer than the processed frames."""
-
-PATCH_OFFSETS = np.vstack(
-    [(0, 0), *(make_ring(NUM_DIRECTIONS, r) for r in (*OFFSET_RADII_PX, SURROUND_RADIUS_PX))],
-    dtype=np.float32,
-)
-"""(P, 2) offsets of the samples of a patch from its center, at a 256 px short side."""
 
 _CORE = slice(1 + NUM_DIRECTIONS)
 """Samples of a patch at its center, which comes first, and on its innermost ring."""
@@ -104,7 +98,8 @@ class ColorCheck:
         self._frames = frames
         self._device = device
         self._statistics: dict[int, Tensor] = {}
-        self._offsets = tolerance_scale(frames.shape[1:3]) * torch.tensor(PATCH_OFFSETS).to(device)
+        offsets = tolerance_scale(frames.shape[1:3]) * make_patch_offsets()
+        self._offsets = torch.from_numpy(offsets).to(device)
 
     def measure_noise(self, frames: Tensor) -> Tensor:
         """Return the noise levels (N,) of some frames (N,), in gray levels."""
@@ -194,6 +189,12 @@ class ColorCheck:
             self._statistics[t] = torch.from_numpy(values).to(self._device)
         mean, deviation, channel_noise = self._statistics[t]
         return mean, deviation, channel_noise[0]
+
+
+def make_patch_offsets() -> np.ndarray:
+    """Return the offsets (P, 2) of the samples of a patch, at a 256 px short side."""
+    rings = (make_ring(NUM_DIRECTIONS, radius) for radius in (*OFFSET_RADII_PX, SURROUND_RADIUS_PX))
+    return np.vstack([(0, 0), *rings], dtype=np.float32)
 
 
 def measure_detail(patch: Tensor, noise: Tensor) -> Tensor:

@@ -30,7 +30,7 @@ from omni.geometry.coords import inside, length, locate_pixels, tolerance_scale
 from omni.io.tracks.api import Tracks
 from omni.storage.store import Store
 
-__all__ = ["extend_to_key_frames", "fill_tracks"]
+__all__ = ["STEADY_WEIGHT", "extend_to_key_frames", "fill_tracks"]
 
 CLOSURE_PX = 1.0
 """Closure error at which the weight of a chain is halved."""

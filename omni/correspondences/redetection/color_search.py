@@ -16,6 +16,7 @@ from numpy.lib.stride_tricks import sliding_window_view
 from omni.correspondences.colors import sample_query_patches
 from omni.correspondences.interface import FrameQueries, Selection
 from omni.correspondences.redetection.matches import Matches, Probes
+from omni.correspondences.redetection.sightings import LONG_OCCLUSION_FRAMES
 from omni.correspondences.sources import Trait, has_trait
 from omni.geometry.bilinear import sample_colors
 from omni.geometry.coords import inside, length, tolerance_scale
@@ -27,10 +28,6 @@ __all__ = ["PATCH_SIGMA_PX", "PatchMatches", "match_colors", "search_patches"]
 
 PATCH_SIGMA_PX = 1.5
 """Standard deviation of a patch that matches perfectly. `scripts/calibrate_links.py` checks it."""
-
-MIN_OCCLUSION_FRAMES = 16
-"""Time from a sighting up to which colors alone link nothing. Stored flows bridge such a gap more
-precisely, and a point that has just turned away has the colors of its neighbors."""
 
 BATCH_POINTS = 512
 """Number of patches that are sought at once, at about 60 kB each."""
@@ -89,7 +86,8 @@ def match_colors(store: Store, probes: Probes, entry: FrameQueries, tracks: Sele
         tracks: Their tracks. Where they are lost, these are the expected paths.
     """
     expected = tracks.xy[:, probes.columns]
-    is_searched = probes.count_unseen_frames(entry, tracks) > MIN_OCCLUSION_FRAMES
+    # A point that has only just turned away has the colors of its neighbors.
+    is_searched = probes.count_unseen_frames(entry, tracks) > LONG_OCCLUSION_FRAMES
     is_searched &= ~has_trait(tracks.source[:, probes.columns], Trait.STATIONARY)
     is_searched &= inside(expected, store.size)
 

@@ -6,7 +6,7 @@ that last showed the point. That margin is most of the evidence. The log odds of
 
     PRIOR_ODDS + MARGIN_ODDS * margin
                + TIME_ODDS * log(1 + frames unseen) - DETOUR_ODDS * log(1 + pixels from expected)
-               - LABEL_ODDS * [on another label] - WITNESS_ODDS * [on a surface that was elsewhere].
+               - OBJECTION_ODDS * ([on another label] + [on a surface that was elsewhere]).
 
 Shapes: N points, T frames, P probe frames, C channels. Positions are in processing pixels, and
 similarities are cosines. `_PX` constants apply at a 256 px short side.
@@ -20,10 +20,9 @@ from scipy.special import expit
 
 from omni.correspondences.appearance.search import DescriptorMap, Peaks
 from omni.correspondences.flow.graph import FlowGraph
-from omni.correspondences.interface import FrameQueries, Selection
+from omni.correspondences.interface import CONFIDENCE_RADIUS_PX, FrameQueries, Selection
 from omni.correspondences.membership import find_on_other_label
 from omni.correspondences.redetection.matches import (
-    MATCH_ERROR_PX,
     MIN_PROBABILITY,
     Matches,
     Probes,
@@ -65,11 +64,8 @@ MAX_DETOUR_PX = 32.0
 MAX_UNSEEN_FRAMES = 40
 """Time since a sighting after which the flow knows nothing about a point."""
 
-LABEL_ODDS = 1.5
-"""Loss in the log odds of a match that lacks the label of its point."""
-
-WITNESS_ODDS = 1.0
-"""Loss in the log odds of a match on a surface that was elsewhere; see `Witnesses`."""
+OBJECTION_ODDS = 1.25
+"""Loss in the log odds if its label speaks against it, and again if the `Witnesses` do."""
 
 
 class SearchResult(NamedTuple):
@@ -121,7 +117,7 @@ class DescriptorSearch:
         peaks = self._find_peaks(templates, expected, is_searched)
 
         distance = length(peaks.xy - expected) / self._scale
-        is_searched &= ~is_seen | (distance > MATCH_ERROR_PX)  # otherwise, both agree
+        is_searched &= ~is_seen | (distance > CONFIDENCE_RADIUS_PX)  # otherwise, both agree
         is_rated = is_searched & (peaks.similarity > CHANCE_SIMILARITY)
         look_alikes = self._measure_look_alikes(home, peaks.xy, is_rated)
         margin = peaks.similarity - look_alikes.clip(CHANCE_SIMILARITY)
@@ -133,9 +129,9 @@ class DescriptorSearch:
             - DETOUR_ODDS * np.log1p(distance.clip(max=MAX_DETOUR_PX))
         )
         odds += TIME_ODDS * np.log1p(unseen_frames.clip(max=MAX_UNSEEN_FRAMES))
-        odds -= WITNESS_ODDS * self._find_foreign(entry, peaks.xy, is_rated, witnesses)
+        odds -= OBJECTION_ODDS * self._find_foreign(entry, peaks.xy, is_rated, witnesses)
         if (labels := self._store.tracked_labels) is not None:
-            odds -= LABEL_ODDS * find_on_other_label(labels, entry, probes.frames, peaks.xy)
+            odds -= OBJECTION_ODDS * find_on_other_label(labels, entry, probes.frames, peaks.xy)
         probability = expit(odds).astype(np.float32) * is_rated
         self._store.release()
 
@@ -156,7 +152,7 @@ class DescriptorSearch:
         matches = result.matches.subset(rows)
         xy = xy[:, probes.columns]
         is_elsewhere = matches.is_searched & (
-            length(matches.xy - xy) > MATCH_ERROR_PX * self._scale
+            length(matches.xy - xy) > CONFIDENCE_RADIUS_PX * self._scale
         )
         advantage = result.similarity[rows] - self._compare(result.templates[rows], xy)
         advantage = probes.smooth(advantage * is_elsewhere, np.ones_like(is_elsewhere))

@@ -11,9 +11,14 @@ from itertools import pairwise
 
 import numpy as np
 
-from omni.correspondences.interface import AGREEMENT_RADIUS_PX, FrameQueries, Selection
+from omni.correspondences.filling import STEADY_WEIGHT
+from omni.correspondences.interface import (
+    AGREEMENT_RADIUS_PX,
+    CONFIDENCE_RADIUS_PX,
+    FrameQueries,
+    Selection,
+)
 from omni.correspondences.redetection.matches import (
-    MATCH_ERROR_PX,
     MIN_PROBABILITY,
     Matches,
     Probes,
@@ -24,9 +29,6 @@ from omni.geometry.coords import inside, length, tolerance_scale
 from omni.geometry.gaps import bridge_gaps, find_known_neighbors
 
 __all__ = ["guide_tracks"]
-
-STEADY_WEIGHT = 0.1
-"""Weight of the path of constant speed. One step of perfect flow has a weight of 1."""
 
 
 def guide_tracks(
@@ -69,7 +71,7 @@ def guide_tracks(
     xy[is_match] = matches.xy[rows][is_used]
     is_known = is_match | is_seen[rows]
     xy = _connect(scene, xy, is_known)
-    is_confirmed = length(xy - own_xy) < MATCH_ERROR_PX * tolerance_scale(size)
+    is_confirmed = length(xy - own_xy) < CONFIDENCE_RADIUS_PX * tolerance_scale(size)
     xy[is_confirmed] = own_xy[is_confirmed]
 
     confidence = probability[rows] * inside(xy, size)

@@ -17,10 +17,10 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from omni.correspondences.interface import FrameQueries, Selection
+from omni.correspondences.interface import CONFIDENCE_RADIUS_PX, FrameQueries, Selection
 from omni.correspondences.redetection.color_search import search_patches
 from omni.correspondences.redetection.matches import (
-    MATCH_ERROR_PX,
+    PROBE_INTERVAL_FRAMES,
     SAME_POINT_PX,
     Matches,
     Probes,
@@ -39,14 +39,8 @@ NUM_ROUNDS = 2
 MIN_LINK_PROBABILITY = 0.4
 """Probability from which a match starts or confirms a tracklet."""
 
-MIN_UNSEEN_FRAMES = 4
-"""Time from a sighting up to which no tracklet starts, because the flow has just failed there."""
-
 POOLING_FRAMES = 8.0
 """Standard deviation of the time over which the matches that a tracklet meets vouch for it."""
-
-SURE_PROBABILITY = 0.5
-"""Mean probability of these matches from which a tracklet keeps all of its confidence."""
 
 MAX_CONFLICT = 0.1
 """Fraction of a point's sightings in which its tracklet may be seen elsewhere."""
@@ -95,7 +89,8 @@ class Linker:
         for _ in range(NUM_ROUNDS):
             unseen_frames = probes.count_unseen_frames(entry, tracks)
             is_open = is_probable & (unseen_frames > 0)
-            may_start = is_untried & (unseen_frames > MIN_UNSEEN_FRAMES)
+            # Next to a sighting, a tracklet would fail just as the track has.
+            may_start = is_untried & (unseen_frames > PROBE_INTERVAL_FRAMES)
             rows = np.flatnonzero(may_start.any(1) & (is_open.sum(1) > 1))
             if not len(rows):
                 break
@@ -118,7 +113,8 @@ class Linker:
             taken &= (is_confirmed & ~is_look_alike)[:, None]
 
             self._rate(tracklets, matches.subset(rows), is_met, unseen_frames[rows] > 0)
-            radius = MATCH_ERROR_PX * tolerance_scale(self.store.size)
+            radius = CONFIDENCE_RADIUS_PX * tolerance_scale(self.store.size)
+            # A coarse match confirms a path nearby, but cannot improve it.
             keeps_path = (length(tracklets.xy - lost.xy) < radius) & ~is_refined[:, None]
             tracklets.xy[keeps_path] = lost.xy[keeps_path]
             tracks.update(rows, taken, tracklets)
@@ -198,7 +194,7 @@ class Linker:
             matches.is_searched & is_unseen & (tracklets.confidence[:, probes.columns] > 0.5)
         )
         support = probes.smooth(matches.probability * is_met, is_tested, POOLING_FRAMES)
-        factor = np.minimum(support / SURE_PROBABILITY, 1)
+        factor = np.minimum(2 * support, 1)  # no loss if they are more likely right than not
         tracklets.confidence *= factor
         tracklets.visibility *= factor
         tracklets.source[:] = REDETECTED

@@ -13,10 +13,7 @@ from omni.correspondences.interface import FrameQueries, Selection
 from omni.geometry.gaps import count_frames_to_known
 from omni.geometry.records import ArrayRecord
 
-__all__ = ["MATCH_ERROR_PX", "MIN_PROBABILITY", "SAME_POINT_PX", "Matches", "Probes"]
-
-MATCH_ERROR_PX = 5.0
-"""Distance from a track within which a match confirms it, but is too coarse to correct it."""
+__all__ = ["MIN_PROBABILITY", "PROBE_INTERVAL_FRAMES", "SAME_POINT_PX", "Matches", "Probes"]
 
 SAME_POINT_PX = 8.0
 """Distance up to which two positions may belong to one point."""
@@ -24,8 +21,8 @@ SAME_POINT_PX = 8.0
 MIN_PROBABILITY = 0.1
 """Probability below which a match says nothing about its point."""
 
-SMOOTHING_FRAMES = 3.0
-"""Standard deviation of the time over which the evidence of adjacent probes is averaged."""
+PROBE_INTERVAL_FRAMES = 4
+"""Usual spacing of the probe frames, and the time over which their evidence is averaged."""
 
 
 @dataclass
@@ -71,7 +68,7 @@ class Probes(NamedTuple):
         return np.minimum(to_sighting, np.abs(self.frames - entry.frames[:, None]))
 
     def smooth(
-        self, values: np.ndarray, is_known: np.ndarray, width: float = SMOOTHING_FRAMES
+        self, values: np.ndarray, is_known: np.ndarray, width: float = PROBE_INTERVAL_FRAMES
     ) -> np.ndarray:
         """Return Gaussian means (N, T) of values (N, P); 0 far from any that `is_known` (N, P).
 

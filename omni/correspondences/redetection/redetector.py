@@ -13,7 +13,7 @@ from omni.correspondences.redetection.color_search import match_colors
 from omni.correspondences.redetection.descriptor_search import DescriptorSearch
 from omni.correspondences.redetection.guiding import guide_tracks
 from omni.correspondences.redetection.linking import Linker
-from omni.correspondences.redetection.matches import Matches, Probes
+from omni.correspondences.redetection.matches import PROBE_INTERVAL_FRAMES, Matches, Probes
 from omni.correspondences.redetection.witnesses import Witnesses
 from omni.correspondences.sources import Trait, has_trait
 from omni.correspondences.tracker import FlowTracker
@@ -23,9 +23,6 @@ from omni.geometry.subsampling import evenly_spaced_indices
 from omni.storage.store import UNKNOWN_LABEL, Store
 
 __all__ = ["Redetector"]
-
-PROBE_INTERVAL_FRAMES = 4
-"""Spacing of the probe frames of a search by color, and how far any search exceeds its segment."""
 
 
 class Redetector:

@@ -6,7 +6,7 @@ Shapes: N points, T frames.
 import numpy as np
 from scipy.ndimage import minimum_filter1d
 
-__all__ = ["find_last_sightings"]
+__all__ = ["LONG_OCCLUSION_FRAMES", "find_last_sightings"]
 
 SIGHTING_FRAMES = 5
 """Length of a run of confident frames whose middle one is clear of any occluder."""
@@ -14,8 +14,8 @@ SIGHTING_FRAMES = 5
 SIGHTING_FRACTION = 0.85
 """Fraction of the best recent confidence that a run of `SIGHTING_FRAMES` must have."""
 
-RECENT_FRAMES = 16
-"""Time before the last run over which that best confidence is taken."""
+LONG_OCCLUSION_FRAMES = 16
+"""Time beyond which a sighting is no longer recent, and stored flows rarely lead from it."""
 
 
 def find_last_sightings(confidence: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
@@ -33,7 +33,7 @@ def find_last_sightings(confidence: np.ndarray) -> tuple[np.ndarray, np.ndarray]
 
     # An occluder of a similar color leaves some confidence, but less than there was just before.
     last = np.where(usable, times, -1).max(1)
-    recent = times > last[:, None] - RECENT_FRAMES
+    recent = times > last[:, None] - LONG_OCCLUSION_FRAMES
     best_recent = (steady * usable * recent).max(1, keepdims=True)
     usable &= steady >= SIGHTING_FRACTION * best_recent
 

@@ -12,9 +12,9 @@ import torch
 from torch import Tensor
 
 from omni.correspondences.contradiction import (
-    PATCH_OFFSETS,
     ColorCheck,
     find_vanished_details,
+    make_patch_offsets,
     measure_detail,
 )
 from omni.geometry.coords import inside, rescale
@@ -51,8 +51,9 @@ def check_details(
     origins = rescale(query_xy, region.size, region.extent).cpu().numpy()
     noise = colors.measure_noise(query_frames).cpu()
 
+    patch_offsets = make_patch_offsets()
     all_levels = range(video.processing_level + 1)
-    samples = [video.sample_colors(starts, level, origins, PATCH_OFFSETS) for level in all_levels]
+    samples = [video.sample_colors(starts, level, origins, patch_offsets) for level in all_levels]
     pyramid = torch.from_numpy(np.stack(samples))
     prominence, best = torch.stack([measure_detail(patch, noise) for patch in pyramid]).max(0)
     patches = pyramid[best, torch.arange(len(best))]
@@ -69,7 +70,7 @@ def check_details(
     for batch in chunk_slices(len(tested_rows), BATCH_POSITIONS):
         rows = tested_rows[batch]
         cells = rows, tested_columns[batch]
-        offsets = PATCH_OFFSETS @ jacobian[cells].swapaxes(1, 2)
+        offsets = patch_offsets @ jacobian[cells].swapaxes(1, 2)
         seen = video.sample_colors(frames[cells[1]], levels[rows], xy[cells], offsets)
         found = find_vanished_details(patches[rows], torch.from_numpy(seen), noise[rows])
         has_vanished[cells] = found.numpy()
