@@ -45,7 +45,7 @@ and a match below it is ignored."""
 MIN_ADVANTAGE = 0.1
 """Similarity by which a match must exceed the track's own position, to speak against it."""
 
-PRIOR_ODDS = -1.15
+PRIOR_ODDS = -1.7
 """Log odds of a match without a margin, at the expected place, of a point that was just seen."""
 
 MARGIN_ODDS = 6.0
@@ -54,7 +54,7 @@ MARGIN_ODDS = 6.0
 DETOUR_ODDS = 0.4
 """Loss in the log odds per unit of the log of the distance from the expected place."""
 
-TIME_ODDS = 0.7
+TIME_ODDS = 0.85
 """Gain in the log odds per unit of the log of the time since a sighting. Soon after one, the flow
 is usually right that the point is hidden, and about where."""
 
