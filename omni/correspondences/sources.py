@@ -53,6 +53,9 @@ class Trait(Flag):
     CHAINED = auto()
     """It adds up optical flow, and thus knows no path for a point that is hidden."""
 
+    MATCHED = auto()
+    """The appearance of the point has led to the position, which may still be a look-alike."""
+
     LOCAL = auto()
     """It follows one small object, whose motion the points around it do not share."""
 
@@ -85,8 +88,8 @@ CAMERA = _declare("camera motion", Trait.REFUTABLE)
 STATIC = _declare("static", Trait.REFUTABLE)
 """A fixed position in the image, as for logos or lens dirt."""
 
-REDETECTED = _declare("re-detected", Trait.REFUTABLE | Trait.BRIDGES_GAPS)
-"""A tracklet that was linked to the track after a long occlusion."""
+REDETECTED = _declare("re-detected", Trait.REFUTABLE | Trait.BRIDGES_GAPS | Trait.MATCHED)
+"""A match of the point after the flow had lost it, or a tracklet that starts at one."""
 
 CUTOUT = _declare("object cutout", Trait.REFUTABLE | Trait.BRIDGES_GAPS | Trait.CHAINED)
 """The flow in the cutout of the point's object."""

@@ -304,7 +304,16 @@ def _load_interpolator(
     labels = store.tracked_labels
     labels = None if labels is None else labels[frames]
     static = _read_used_surfaces(store, tracks, span)
-    return TrackInterpolator(tracks, jacobians, span, video, 255 * noise, labels, static, is_missed)
+    return TrackInterpolator(
+        tracks,
+        jacobians,
+        span,
+        video,
+        noise=255 * noise,
+        labels=labels,
+        static=static,
+        is_missed=is_missed,
+    )
 
 
 def _read_used_surfaces(store: Store, tracks: LongTracks, span: range) -> np.ndarray | None:

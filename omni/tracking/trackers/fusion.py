@@ -7,7 +7,8 @@ structures, textureless planes and occluded points, but only of surfaces that it
   the visibility.
 - Where they differ, the field wins if it renders the track well and confident long tracks rarely
   disagree with it. If it nearly wins, the point is less likely to be visible. It never contests a
-  confident position of another tracker, nor a part whose long tracks it has failed to fit.
+  confident position of another tracker, a plausible re-detection, or a part whose long tracks it
+  has failed to fit.
 - On a plain, static surface the field has no weight, because it renders a shadow best by moving it.
   Nor has it any where a rigid object carries the point, because it could only repeat that guess.
 - It also yields to confident long tracks that rest in a large plain area, which any motion renders
@@ -24,6 +25,7 @@ from torch import Tensor
 
 from omni.correspondences.interface import AGREEMENT_RADIUS_PX
 from omni.correspondences.sources import Trait, has_trait
+from omni.tracking.trackers.local_motion import MIN_SEEN_CONFIDENCE
 
 __all__ = ["Estimate", "Fused", "Fusion"]
 
@@ -132,6 +134,7 @@ class Fusion:
 
         # Decide which source wins if they differ.
         contested = uses_field & ~(has_trait(source, Trait.INDEPENDENT) & is_confident)
+        contested &= ~(has_trait(source, Trait.MATCHED) & (tracks.support > MIN_SEEN_CONFIDENCE))
         field_cost = error + disagreement
         field_wins = contested & (field_cost < self.max_error)
         field_loses = contested & (field_cost >= self.max_error)

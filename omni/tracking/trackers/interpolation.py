@@ -36,7 +36,7 @@ from omni.geometry.coords import locate_pixels, pixel_centers, tolerance_scale
 from omni.geometry.nearest import NearestPoints
 from omni.geometry.records import ArrayRecord
 from omni.tracking.trackers.fusion import Estimate
-from omni.tracking.trackers.local_motion import replace_degenerate
+from omni.tracking.trackers.local_motion import MIN_SEEN_CONFIDENCE, replace_degenerate
 
 __all__ = ["Interpolation", "Neighbors", "TrackInterpolator", "WindowPositions"]
 
@@ -101,9 +101,6 @@ CONSENSUS_FLOOR = 0.02
 
 NUM_WITNESSES = 8
 """Number of tracks that are consulted about the surface at a position."""
-
-MIN_WITNESS_CONFIDENCE = 0.25
-"""Confidence above which a track counts as seen in a frame."""
 
 WITNESS_CELL_PX = 4.0
 """Cell size of the table in which witnesses are looked up."""
@@ -223,7 +220,7 @@ class _WitnessTable:
 
         # The most confident tracks always count as seen, so that each frame has enough witnesses.
         confidence = confidence.T.contiguous()
-        seen = confidence > MIN_WITNESS_CONFIDENCE
+        seen = confidence > MIN_SEEN_CONFIDENCE
         seen.scatter_(1, confidence.topk(self._count).indices, True)
         far_away = 8.0 * MAX_VALUE_PX
         self._search = NearestPoints(xy.transpose(0, 1).where(seen[..., None], far_away))

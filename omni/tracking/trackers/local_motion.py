@@ -23,7 +23,13 @@ from omni.geometry.coords import as_complex, tolerance_scale
 from omni.geometry.gaps import bridge_gaps
 from omni.geometry.subsampling import evenly_spaced_indices
 
-__all__ = ["Attachment", "attach_to_field", "estimate_jacobians", "replace_degenerate"]
+__all__ = [
+    "MIN_SEEN_CONFIDENCE",
+    "Attachment",
+    "attach_to_field",
+    "estimate_jacobians",
+    "replace_degenerate",
+]
 
 JACOBIAN_STEP_PX = 4.0
 """Half-width of the central differences of the field."""
@@ -34,8 +40,8 @@ NUM_DEPTH_FRAMES = 8
 CONFIDENCE_FLOOR = 0.02
 """Added to the weights of these frames, so that a track that none of them shows has a depth."""
 
-MAX_MISFIT = 0.2
-"""Fraction of a track's sightings that the field may miss, and still count as fitted to it."""
+MIN_SEEN_CONFIDENCE = 0.25
+"""Confidence above which a track may be seen in a frame, and is more than a guess."""
 
 MAX_POINTS = {"cpu": 2**15, "cuda": 2**18, "mps": 2**18}
 """Number of points that the field maps at once, by device type."""
@@ -64,7 +70,7 @@ class Attachment(NamedTuple):
     """Long tracks on the surfaces of the field.
 
     Attributes:
-        tracks: The tracks. Those that the field fits move with it where their flow chains fail.
+        tracks: The tracks. Those that the field fits move with it where they are lost.
         jacobians: (4, L, T) Jacobians of their surfaces, on the device of the field.
         is_missed: (L,) mask of the tracks that the field has failed to fit, as on a fast limb.
     """
@@ -166,17 +172,19 @@ def _fit_similarity(start: np.ndarray, offset: np.ndarray, confidence: np.ndarra
 
 
 def _find_missed(tracks: LongTracks, surface_xy: Tensor, size: tuple[int, int]) -> Tensor:
-    """Return a mask (L,) of the tracks that are often seen far from their surfaces (L, T, 2)."""
+    """Return a mask (L,) of the tracks that are mostly seen far from their surfaces (L, T, 2)."""
     is_far = (surface_xy - tracks.xy).norm(dim=-1) > CONFIDENCE_RADIUS_PX * tolerance_scale(size)
-    return (tracks.confidence * is_far).sum(1) > MAX_MISFIT * tracks.confidence.sum(1)
+    weight = tracks.confidence * tracks.is_confident
+    return (weight * is_far).sum(1) > weight.sum(1) / 2
 
 
 def _fill_gaps(tracks: LongTracks, surface_xy: Tensor, is_missed: Tensor) -> LongTracks:
-    """Move unconfident flow chains along the paths (L, T, 2) of their surfaces, unless missed (L,).
+    """Move lost chains and guessed matches with their surfaces (L, T, 2), unless missed (L,).
 
     The paths are shifted in place, so that they meet the tracks at both ends of each gap.
     """
     keep = tracks.is_confident | ~has_trait(tracks.source, Trait.CHAINED)
+    keep &= (tracks.confidence > MIN_SEEN_CONFIDENCE) | ~has_trait(tracks.source, Trait.MATCHED)
     keep |= ~tracks.is_confident.any(1, keepdim=True)  # the surface of such a track is unknown
     keep |= is_missed[:, None]
 

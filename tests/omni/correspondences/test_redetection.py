@@ -13,6 +13,7 @@ from omni.geometry.coords import length, pixel_centers
 from omni.pipeline.stages.correspondences import compute_long_tracks
 from omni.storage.codec import encode_descriptors
 from omni.storage.store import UNKNOWN_LABEL, Store
+from omni.tracking.trackers import local_motion
 from omni.tracking.trackers.fusion import Fusion
 
 SIZE, FRAMES, CHANNELS, CELL_PX, RADIUS_PX = (64, 96), np.arange(33), 48, 4, 12
@@ -157,7 +158,8 @@ def test_a_field_that_misses_a_part_leaves_its_tracks_alone(
     field = fit_run(store, load_config(CONFIG, settings)).field
     monkeypatch.setattr("omni.tracking.trackers.fused.Fusion", partial(Fusion, max_error=100))
     if not is_guarded:
-        monkeypatch.setattr("omni.tracking.trackers.local_motion.MAX_MISFIT", 1)
+        monkeypatch.setattr(local_motion, "_find_missed", lambda tracks, *_: tracks.ids < 0)
+        monkeypatch.setattr("omni.tracking.trackers.fusion.MIN_SEEN_CONFIDENCE", 1)
     tracks = make_predictor(store, field, config=CONFIG).tracks(make_queries(square, 4))
     error = length(tracks.tracks / 2 - square.locate(OFFSETS, square.frames))[:, 12:]
     assert np.median(error) < 4 if is_guarded else np.median(error) > 20

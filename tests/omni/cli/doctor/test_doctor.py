@@ -40,7 +40,8 @@ def test_doctor_finds_a_second_opencv_and_a_damaged_run(small_store, tmp_path):
 def test_doctor_explains_missing_weights():
     missing = [str(finding) for finding in diagnose_pipeline() if "not cached" in finding.message]
     assert "re-detection" in missing[0]
-    assert "object segmentation" in missing[1] and "omni weights get sam2" in missing[1]
+    assert "omni weights get resnet18" in missing[1]
+    assert "object segmentation" in missing[2] and "omni weights get sam2" in missing[2]
 
 
 def test_doctor_accepts_unfitted_run(small_store):

@@ -147,7 +147,7 @@ def test_a_truncated_fit_gets_advice_that_helps(tmp_path):
         overrides = [*settings, f"seed={seed}"]
         run = omni.optimize(video, tmp_path, config="draft", overrides=overrides, previews=False)
         before = run.report["stages"]
-        advice = re.findall(r"--set (optim[\w.=]+)", before["quality"]["suggestion"])
+        advice = re.findall(r"--set (optim[\w.=]+)", before["quality"]["suggestion"] or "")
         if advice:
             break
     after = omni.optimize(run, overrides=advice).report["stages"]

@@ -3,7 +3,7 @@
 import pytest
 import torch
 
-from omni.correspondences.sources import IMPORTED, OWN, SURFACE
+from omni.correspondences.sources import IMPORTED, OWN, REDETECTED, SURFACE
 from omni.tracking.trackers.fusion import Estimate, Fusion
 
 
@@ -32,6 +32,8 @@ def test_tracks_that_agree_are_averaged_in_favor_of_the_more_certain_one():
         ({"error": 1.2}, False),
         ({"error": 0.4, "support": 0.99}, False),
         ({"error": 0.4, "source": IMPORTED}, False),
+        ({"error": 0.4, "source": REDETECTED, "support": 0.4}, False),
+        ({"error": 0.4, "source": REDETECTED, "support": 0.1}, True),
         ({"error": 0.4, "is_doubtful": True}, False),
         ({"error": 0.4, "is_doubtful": True, "support": 0.1}, True),
         ({"error": 1.2, "support": 0.1, "field_support": 0.1}, True),
