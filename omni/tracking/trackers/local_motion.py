@@ -43,6 +43,9 @@ CONFIDENCE_FLOOR = 0.02
 MIN_SEEN_CONFIDENCE = 0.25
 """Confidence above which a track may be seen in a frame, and is more than a guess."""
 
+MAX_MISFIT = 0.2
+"""Fraction of a track's sightings and matches that a field which fits it may miss."""
+
 MAX_POINTS = {"cpu": 2**15, "cuda": 2**18, "mps": 2**18}
 """Number of points that the field maps at once, by device type."""
 
@@ -172,10 +175,10 @@ def _fit_similarity(start: np.ndarray, offset: np.ndarray, confidence: np.ndarra
 
 
 def _find_missed(tracks: LongTracks, surface_xy: Tensor, size: tuple[int, int]) -> Tensor:
-    """Return a mask (L,) of the tracks that are mostly seen far from their surfaces (L, T, 2)."""
+    """Return a mask (L,) of the tracks that are often found far from their surfaces (L, T, 2)."""
     is_far = (surface_xy - tracks.xy).norm(dim=-1) > CONFIDENCE_RADIUS_PX * tolerance_scale(size)
-    weight = tracks.confidence * tracks.is_confident
-    return (weight * is_far).sum(1) > weight.sum(1) / 2
+    weight = tracks.confidence * (tracks.is_confident | has_trait(tracks.source, Trait.MATCHED))
+    return (weight * is_far).sum(1) > MAX_MISFIT * weight.sum(1)
 
 
 def _fill_gaps(tracks: LongTracks, surface_xy: Tensor, is_missed: Tensor) -> LongTracks:

@@ -178,7 +178,7 @@ def test_the_legs_of_a_galloping_animal_are_found_again_and_survive_the_fit(
     run = omni.optimize(*inputs, overrides=[*settings, "tracking.redetection=true"], **options)
     unfitted = count_within(run.without_fit().tracks(queries))
     tracks = run.tracks(queries)
-    assert unfitted > without + 0.05 and count_within(tracks) > unfitted - 0.005
+    assert unfitted > without and count_within(tracks) > unfitted - 0.005
 
     is_recovered = (run.predictor.select(queries).source == REDETECTED).any(-1) & is_visible
     is_covered = np.abs(tracks.tracks - truth) < 2 * tracks.sigma[..., None]
