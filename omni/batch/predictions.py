@@ -65,8 +65,7 @@ class Experiment:
         methods: Names from METHODS.
         modes: Query modes.
         resolved: The `device` type, and the providers of `flow`, `descriptors`, `appearance` and
-            `objects`, with
-            their weights.
+            `objects`, with their weights.
     """
 
     settings: dict[str, Any]

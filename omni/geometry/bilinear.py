@@ -8,6 +8,7 @@ from typing import Any
 
 import numpy as np
 import torch
+import torch.nn.functional as F
 from scipy.ndimage import map_coordinates
 from torch import Tensor
 
@@ -18,6 +19,7 @@ __all__ = [
     "sample_color",
     "sample_colors",
     "sample_image",
+    "sample_map",
     "sample_plane",
     "sample_vector",
     "sample_video",
@@ -104,6 +106,13 @@ def sample_image(image: np.ndarray, xy: np.ndarray) -> np.ndarray:
     """Return the values (...) of a float image (h, w) at positions (..., 2), without a kernel."""
     indices = np.moveaxis(xy, -1, 0)[::-1] - 0.5
     return map_coordinates(image, indices, order=1, mode="nearest")
+
+
+def sample_map(values: Tensor, uv: Tensor) -> Tensor:
+    """Sample a map (C, r, c) bilinearly at positions (N, 2) from 0 to 1, giving float32 (N, C)."""
+    grid = 2 * uv[None, None] - 1
+    samples = F.grid_sample(values[None].float(), grid, padding_mode="border", align_corners=False)
+    return samples[0, :, 0].T
 
 
 def sample_colors(image: np.ndarray, xy: np.ndarray, offsets: np.ndarray) -> np.ndarray:

@@ -4,7 +4,7 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 
-__all__ = ["IMAGENET_MEAN", "IMAGENET_STD", "standardize", "transpose_linear_weights"]
+__all__ = ["standardize", "transpose_linear_weights"]
 
 IMAGENET_MEAN = (0.485, 0.456, 0.406)
 """Channel means for normalizing RGB images in [0, 1]."""

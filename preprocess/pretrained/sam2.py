@@ -22,7 +22,7 @@ import numpy as np
 import torch
 
 from omni.geometry.coords import resize_frame
-from omni.preprocess.pretrained.common import IMAGENET_MEAN, IMAGENET_STD, transpose_linear_weights
+from omni.preprocess.pretrained.common import standardize, transpose_linear_weights
 from omni.preprocess.pretrained.sam2_memory import Memory, encode_masks, find_objects
 from omni.preprocess.pretrained.weights import read_weights, wrap_load_errors
 from omni.runtime.seeding import PrivateGenerator
@@ -209,8 +209,7 @@ def _has_bfloat16_tiles() -> bool:
 
 def _normalize(image: np.ndarray) -> torch.Tensor:
     """Convert an (S, S, 3) uint8 image to the network's (3, S, S) input."""
-    colors = torch.from_numpy(np.array(image)) / 255
-    return ((colors - torch.tensor(IMAGENET_MEAN)) / torch.tensor(IMAGENET_STD)).permute(2, 0, 1)
+    return standardize(np.array([image]), torch.device("cpu"))[0]
 
 
 def _load_network(weights: Path, side: int) -> torch.nn.Module:

@@ -17,6 +17,7 @@ import torch.nn.functional as F
 from pydantic import BaseModel, ConfigDict, Field, ValidationError, model_validator
 
 from omni.errors import OmniError
+from omni.geometry.bilinear import sample_map
 from omni.geometry.coords import length
 from omni.runtime.files import read_json, write_atomic
 
@@ -234,7 +235,6 @@ def sample_descriptors(
         (N, C) unit-length float32 descriptors.
     """
     left, top, right, bottom = box
-    grid = torch.from_numpy(2 * (xy - (left, top)) / (right - left, bottom - top) - 1).float()
-    features = torch.from_numpy(descriptors.astype(np.float32))[None]
-    sampled = F.grid_sample(features, grid[None, None], padding_mode="border", align_corners=False)
-    return F.normalize(sampled[0, :, 0].T, dim=1, eps=1e-6).numpy()
+    uv = torch.from_numpy((xy - (left, top)) / (right - left, bottom - top)).float()
+    sampled = sample_map(torch.from_numpy(descriptors.astype(np.float32)), uv)
+    return F.normalize(sampled, dim=1, eps=1e-6).numpy()

@@ -21,9 +21,10 @@ import torch.nn.functional as F
 from torch import Tensor
 
 from omni.correspondences.appearance.examples import Examples
+from omni.geometry.bilinear import sample_map
 from omni.preprocess.features import NUM_CHANNELS, Features
 
-__all__ = ["Metric", "sample_map"]
+__all__ = ["Metric"]
 
 SHRINKAGE = 0.1
 """Fraction of the mean variance along the tracks that every channel is assumed to have."""
@@ -61,13 +62,6 @@ class Metric(NamedTuple):
         fine = torch.einsum("chw,cd->dhw", fine.float(), projection[-len(fine) :])
         coarse = F.interpolate(coarse[None], fine.shape[1:], mode="bilinear")[0]
         return F.normalize(coarse + fine - offset[:, None, None], dim=0)
-
-
-def sample_map(values: Tensor, uv: Tensor) -> Tensor:
-    """Sample a map (C, r, c) bilinearly at positions (N, 2) from 0 to 1, giving float32 (N, C)."""
-    grid = 2 * uv[None, None] - 1
-    samples = F.grid_sample(values[None].float(), grid, padding_mode="border", align_corners=False)
-    return samples[0, :, 0].T
 
 
 def _summarize(examples: Examples, features: Sequence[Features]) -> tuple[Tensor, Tensor]:

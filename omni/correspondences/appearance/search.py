@@ -12,7 +12,7 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor
 
-from omni.correspondences.appearance.metric import sample_map
+from omni.geometry.bilinear import sample_map
 from omni.geometry.records import ArrayRecord
 from omni.runtime.threads import chunk_slices
 from omni.storage.store import Store

@@ -97,9 +97,10 @@ class Linker:
 
             best = ((matches.probability + steady) * may_start)[rows].argmax(1)
             own_entry = entry.subset(rows)
-            starts, sigma, is_refined = self._refine_matches(own_entry, matches.subset(rows), best)
+            own_matches = matches.subset(rows)
+            starts, sigma, is_refined = self._refine_matches(own_entry, own_matches, best)
             tracklets = track(rows, starts)
-            is_met = self._find_met(tracklets, matches.xy[rows])
+            is_met = self._find_met(tracklets, own_matches.xy)
             is_untried[rows] &= ~is_met
             is_untried[rows, best] = False
 
@@ -107,19 +108,20 @@ class Linker:
             taken, is_nearby = self._find_takeover(own_entry, lost, tracklets, starts.frames)
             is_look_alike = ~is_nearby | self._has_conflicts(lost, seen_by_flow[rows], tracklets)
             is_look_alike |= self._is_foreign(own_entry, tracklets, taken)
-            is_probable[rows] &= ~(is_met & is_look_alike[:, None])
+            is_refuted = is_met & is_look_alike[:, None]
+            is_probable[rows] &= ~is_refuted
             is_untried &= is_probable
             is_confirmed = (is_met & is_open[rows]).sum(1) > 1
             taken &= (is_confirmed & ~is_look_alike)[:, None]
 
-            self._rate(tracklets, matches.subset(rows), is_met, unseen_frames[rows] > 0)
+            self._rate(tracklets, own_matches, is_met, unseen_frames[rows] > 0)
             radius = CONFIDENCE_RADIUS_PX * tolerance_scale(self.store.size)
             # A coarse match confirms a path nearby, but cannot improve it.
             keeps_path = (length(tracklets.xy - lost.xy) < radius) & ~is_refined[:, None]
             tracklets.xy[keeps_path] = lost.xy[keeps_path]
             tracks.update(rows, taken, tracklets)
             variance[rows] = np.where(taken, np.square(sigma[:, None]), variance[rows])
-            matches.probability[rows] *= ~(is_met & is_look_alike[:, None])
+            matches.probability[rows] *= ~is_refuted
         return variance
 
     def _refine_matches(
