@@ -4,7 +4,8 @@ A small, fast object can vanish from optical flow altogether. The flow is then c
 tracker confidently leaves the point on the background, and only the colors reveal the fault.
 
 A position is contradicted if none of these explains its color: noise, a small offset, a change of
-exposure, a shadow, or blur. Every decision depends on one query and one frame alone.
+exposure, a shadow, or blur. Light and pose change the brightness far more than the hue, which has a
+limit of its own. Every decision depends on one query and one frame alone.
 
 A patch consists of a center and three rings of samples. The query's color may be found anywhere on
 the two inner rings, so rotation does not matter. Tolerances are multiples of a frame's noise level:
@@ -35,6 +36,9 @@ STRICT_TOLERANCE = 2.0
 
 UNCHANGED_TOLERANCE = 0.5
 """Median difference up to which the surroundings have not changed, in noise levels."""
+
+MAX_HUE_CHANGE = 30.0
+"""Unexplained change of hue above which a position is contradicted at any noise, in gray levels."""
 
 OFFSET_RADII_PX = (1.0, 2.5)
 """Radii of the rings on which the query's color may also be found, at a 256 px short side."""
@@ -151,14 +155,18 @@ class ColorCheck:
             if is_assumed is not None:
                 unshaded = _subtract_shading(seen[:, _INSIDE], query_colors[rows, None])
                 change = unshaded.where(is_assumed[rows, column, None, None], change)
-            remaining = (_max_norm(change).amin(1) > tolerance).nonzero()[:, 0]
+            has_changed = _max_norm(change).amin(1) > tolerance
+            has_changed |= _has_other_hue(queries.patch[rows], seen)
+            remaining = has_changed.nonzero()[:, 0]
             rows = rows[remaining]
 
             # The rest must match their query either as it is, or at the exposure of this frame.
             suspects = queries.subset(rows)
             variants = torch.cat([suspects.patch, suspects.match_exposure(mean, deviation)])
-            error = _compare(variants, seen[remaining].repeat(2, 1, 1))
-            contradicted[rows, column] = error.view(2, len(rows)).amin(0) > tolerance[remaining]
+            seen = seen[remaining].repeat(2, 1, 1)
+            differs = _compare(variants, seen) > tolerance[remaining].repeat(2)
+            differs |= _has_other_hue(variants, seen)
+            contradicted[rows, column] = differs.view(2, len(rows)).all(0)
         return contradicted
 
     def _describe_queries(self, frames: Tensor, xy: Tensor) -> _Queries:
@@ -255,6 +263,30 @@ def _compare(query: Tensor, seen: Tensor, min_opacity: float = MIN_OPACITY) -> T
         _subtract_blend(query_core, seen_core, seen_blurred),  # after blur in the query's frame
     ]
     return _max_norm(torch.cat(residuals, 1)).amin(1)
+
+
+def _has_other_hue(query: Tensor, seen: Tensor) -> Tensor:
+    """Return which (K,) patches (K, P, 3) share no hue with their queries, for more than blur."""
+    query_core = query[:, _CORE].mean(1)
+    seen_core = seen[:, _CORE].mean(1)
+
+    # Blur moves a hue only a part of the way to that of its surroundings.
+    to_seen_around = _measure_hue_distance(query_core, _median(seen[:, _SURROUNDINGS])[:, 0])
+    to_query_around = _measure_hue_distance(seen_core, _median(query[:, _SURROUNDINGS])[:, 0])
+    by_blur = (1 - MIN_OPACITY) * torch.maximum(to_seen_around, to_query_around)
+    differs = _measure_hue_distance(query_core, seen_core) > by_blur.clamp(min=MAX_HUE_CHANGE)
+
+    # At an outline, either patch may lie slightly on the other side.
+    rows = differs.nonzero()[:, 0]
+    pairs = _measure_hue_distance(query[rows, _INSIDE, None], seen[rows, None, _INSIDE])
+    differs[rows] = pairs.amin((1, 2)) > MAX_HUE_CHANGE
+    return differs
+
+
+def _measure_hue_distance(first: Tensor, second: Tensor) -> Tensor:
+    """Return how far (...) the darker of two colors (..., 3) is from all multiples of the other."""
+    brightness = torch.maximum(first.norm(dim=-1), second.norm(dim=-1))
+    return torch.linalg.cross(first, second).norm(dim=-1) / (brightness + 1)
 
 
 def _median(ring: Tensor) -> Tensor:

@@ -150,3 +150,14 @@ def check_new_and_old_position(frames):
 def test_a_plain_object_that_is_larger_than_a_patch_is_reported_lost():
     frames = [cv2.circle(draw_ball(xy), xy, 14, (250, 240, 40), -1) for xy in ((30, 30), (60, 48))]
     assert check_new_and_old_position(np.stack(frames)) == [False, True]
+
+
+def test_a_lost_object_of_another_hue_is_reported_on_strongly_textured_ground():
+    """Such ground raises the noise level so far that the colors alone would be tolerated."""
+    grain = cv2.GaussianBlur(np.random.default_rng(0).normal(size=(96, 128)), (0, 0), 1)
+    ground = np.dstack([128 + 30 * grain / grain.std()] * 3).clip(0, 255).astype(np.uint8)
+    frames = [
+        cv2.circle(np.roll(ground, pan, axis=1), xy, 9, (190, 90, 70), -1)
+        for pan, xy in ((0, (30, 30)), (5, (60, 48)))
+    ]
+    assert check_new_and_old_position(np.stack(frames)) == [False, True]
