@@ -406,10 +406,6 @@ class Job:
         """Drop stages made from other inputs, so that an interrupted run never mixes the two."""
         stages = self.store.manifest["stages"]
         outdated = [n for n, key in self.keys.items() if n in stages and stages[n]["key"] != key]
-        # The store is checked before this last stage has had a chance to repair itself.
-        if "appearance" in stages.keys() - outdated and not self.store.has("appearance"):
-            logger.warning("%s is damaged: computing it again", self.store.file("appearance"))
-            outdated.append("appearance")
         for name in outdated:
             del stages[name]
         if outdated:

@@ -60,6 +60,7 @@ def prepare(
     job.check_resources()
     compute_flow(job)
     find_objects(job, cutouts)
+    job.store.check()
     return job.store
 
 
@@ -86,7 +87,6 @@ def find_objects(job: Job, cutouts: bool = True) -> None:
     if cutouts and key and not job.store.has("cutouts", key):
         with job.time_stage("cutouts"):
             _write_cutouts(job)
-    job.store.check()
 
 
 def _plan_again(job: Job) -> None:

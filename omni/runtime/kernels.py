@@ -68,8 +68,12 @@ def fma_kernel(function: _Function) -> _Function:
 
 
 def reduction_kernel(function: _Function) -> _Function:
-    """Compile a `kernel` that may reorder its sums, which lets them be vectorized."""
-    return _compile(function, fastmath={"reassoc", "contract", "nsz"})
+    """Compile a `kernel` that may reorder its sums, which lets them be vectorized.
+
+    It is inlined into the kernels that call it. Otherwise, the process that compiles them would
+    run another copy of it than those that load the cache, with another order of the sums.
+    """
+    return _compile(function, fastmath={"reassoc", "contract", "nsz"}, forceinline=True)
 
 
 def inline_kernel(function: _Function) -> _Function:
@@ -101,8 +105,8 @@ def run_kernel(work: Callable[[int, int], Any], count: int, operations: int) -> 
         future.result()
 
 
-def _compile(function: _Function, fastmath: Any) -> _Function:
-    compiled: Any = numba.njit(nogil=True, error_model="numpy", fastmath=fastmath)(function)
+def _compile(function: _Function, **options: Any) -> _Function:
+    compiled: Any = numba.njit(nogil=True, error_model="numpy", **options)(function)
     if compiled is not function:  # NUMBA_DISABLE_JIT=1 runs kernels in Python, for debugging
         with suppress(RuntimeError):
             compiled.enable_caching()

@@ -147,7 +147,7 @@ UNFITTED_TRACKS = Stage(
     (*PREPROCESSING, LONG_TRACKS),
     ("data.fps", *(f"tracking.{name}" for name in _QUERY)),
     indirect=("output.grid", "output.frame"),
-    version=8,
+    version=9,
 )
 TRACKS = Stage("tracks", (UNFITTED_TRACKS, FIT), ("output.source",))
 DENSE = Stage("dense", (TRACKS,), ("output.frame",))

@@ -10,7 +10,10 @@ from torch import Tensor
 from omni.geometry.coords import tolerance_scale
 from omni.tracking.interface import TrackEstimate
 
-__all__ = ["NodeMotion"]
+__all__ = ["HIDDEN_WEIGHT", "NodeMotion"]
+
+HIDDEN_WEIGHT = 0.1
+"""Weight of a frame that hides a node. A frame that shows the node weighs 1 more."""
 
 TEAR_PX = 1.0
 """Distance from the affine motion of one node beyond which another is on a different surface, at a
@@ -55,3 +58,12 @@ class NodeMotion:
         separation = (xy - self.xy[nodes, None]).norm(dim=-1, keepdim=True)
         tolerance = TEAR_PX * tolerance_scale(self.size) + TEAR_GROWTH * separation
         return (dx * dx + dy * dy).sqrt_() / tolerance
+
+    def find_joined(self, nodes: Tensor, neighbors: Tensor) -> Tensor:
+        """Return a mask (G, K) of the neighbors that stay on the surface of their nodes (G,).
+
+        The times at which both are visible count most, because a hidden position is a guess.
+        """
+        visibility = self.tracks.visibility
+        weight = visibility[nodes, None] * visibility[neighbors] + HIDDEN_WEIGHT
+        return (weight * self.measure_tears(nodes, neighbors)).sum(2) <= weight.sum(2)

@@ -195,12 +195,10 @@ class StripBuilder:
         own_node = cells.neighbors[:, len(self._neighbor_offsets) // 2]
         anchors = own_node[:, None, None].repeat(1, side, side)
 
-        # Colors decide only in the cells that have more than one surface within reach. A tear is a
-        # neighbor's distance from the affine motion of the cell's node, in units of the tolerance.
-        is_torn = motion.measure_tears(own_node, cells.neighbors).mean(2) > 1
-        is_contested = is_torn.any(1)
+        # Colors decide only in the cells that have more than one surface within reach.
+        is_joined = motion.find_joined(own_node, cells.neighbors)
+        is_contested = ~is_joined.all(1)
         if is_contested.any():
-            is_joined = ~is_torn
             is_lone = is_joined & (is_joined.sum(1, keepdim=True) < MIN_SURFACE_NODES)
             penalty = torch.where(cells.in_frame, 0, torch.inf) + LONE_COST * is_lone
             anchors[is_contested] = self._choose_by_color(
@@ -269,8 +267,8 @@ class StripBuilder:
 
         # The nodes of missed pixels come last. They have no probed motion, and join no corner.
         on_lattice = anchor < len(node_keys)
-        tears = motion.measure_tears(anchor.clamp(max=len(node_keys) - 1), corners)
-        is_joined = (tears.mean(2) <= 1) & on_lattice[:, None]
+        is_joined = motion.find_joined(anchor.clamp(max=len(node_keys) - 1), corners)
+        is_joined &= on_lattice[:, None]
         return torch.where(is_joined, corners, anchor[:, None])
 
     def _add_details(self, strip: Strip, queries: np.ndarray, home: int) -> Strip:

@@ -24,6 +24,7 @@ from omni.geometry.coords import locate_pixels, rescale, tolerance_scale
 from omni.geometry.guided_filter import make_guided_filter
 from omni.runtime.threads import chunk_slices, map_on_device
 from omni.storage.store import Store
+from omni.tracking.dense.node_motion import HIDDEN_WEIGHT
 from omni.tracking.interface import TrackEstimate
 
 __all__ = ["SurfaceCosts"]
@@ -37,9 +38,6 @@ MAX_COLOR_ERROR = 20.0
 
 OCCLUDED_ERROR = 5.0
 """Limit on the error in frames that hide the node, if there are frames in only one direction."""
-
-HIDDEN_WEIGHT = 0.1
-"""Weight of a frame that hides the node. A frame that shows the node weighs 1 more."""
 
 FILTER_RADIUS_PX = 1.0
 """Radius of the guided filter."""

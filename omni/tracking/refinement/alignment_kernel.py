@@ -5,7 +5,7 @@ All buffers of a patch are fields of one record. They stay in the processor's ca
 compiler knows their lengths and that they do not overlap, so it vectorizes the loops.
 
 The samples of a patch are stored row by row, with the two columns that its gradients need. These
-have no weight. Neighbors thus lie at constant offsets.
+have no weight. Neighbors thus lie at constant offsets. All helpers are inlined into their callers.
 
 Shapes: N patches, P samples of a patch.
 """

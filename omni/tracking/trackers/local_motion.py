@@ -115,7 +115,10 @@ def estimate_jacobians(tracks: LongTracks, size: tuple[int, int]) -> Tensor:
 
 @torch.no_grad()
 def attach_to_field(tracks: LongTracks, reader: FieldReader) -> Attachment:
-    """Attach each track to the surface of the field that moves most like it."""
+    """Attach each track to the surface of the field that moves most like it.
+
+    Where that surface fails to follow the track, the Jacobian comes from the nearby tracks.
+    """
     device = reader.frames.device
     xy = tracks.xy.to(device)
     starts = tracks.starts.to(device)
@@ -135,7 +138,12 @@ def attach_to_field(tracks: LongTracks, reader: FieldReader) -> Attachment:
     ahead, behind = moved.split(2)
     jacobians = (ahead - behind).movedim(3, 0).flatten(0, 1) / (2 * step)
     surface_xy = moved.mean(0).cpu()
-    is_missed = _find_missed(tracks, surface_xy, reader.field.size)
+    size = reader.field.size
+    is_far = (surface_xy - tracks.xy).norm(dim=-1) > CONFIDENCE_RADIUS_PX * tolerance_scale(size)
+    is_missed = _find_missed(tracks, is_far)
+
+    is_unfitted = (is_far | is_missed[:, None]).to(device)
+    jacobians = torch.where(is_unfitted, estimate_jacobians(tracks, size).to(device), jacobians)
     filled = _fill_gaps(tracks, surface_xy, is_missed)
     return Attachment(filled, replace_degenerate(jacobians), is_missed)
 
@@ -174,9 +182,8 @@ def _fit_similarity(start: np.ndarray, offset: np.ndarray, confidence: np.ndarra
     return numerator / denominator
 
 
-def _find_missed(tracks: LongTracks, surface_xy: Tensor, size: tuple[int, int]) -> Tensor:
-    """Return a mask (L,) of the tracks that are often found far from their surfaces (L, T, 2)."""
-    is_far = (surface_xy - tracks.xy).norm(dim=-1) > CONFIDENCE_RADIUS_PX * tolerance_scale(size)
+def _find_missed(tracks: LongTracks, is_far: Tensor) -> Tensor:
+    """Return a mask (L,) of the tracks that are often found far (L, T) from their surfaces."""
     weight = tracks.confidence * (tracks.is_confident | has_trait(tracks.source, Trait.MATCHED))
     return (weight * is_far).sum(1) > MAX_MISFIT * weight.sum(1)
 

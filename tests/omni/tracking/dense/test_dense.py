@@ -5,10 +5,12 @@ from functools import partial
 
 import numpy as np
 import pytest
+import torch
 from fits import make_factory, make_query_config
 
 from omni.config import load_config
 from omni.geometry.coords import grid_queries, length
+from omni.tracking.dense.node_motion import NodeMotion
 from omni.tracking.edits.corrections import Corrections, Edit
 from omni.tracking.edits.predictor import CorrectedPredictor
 from omni.tracking.interface import TrackEstimate
@@ -144,3 +146,15 @@ def test_corrections_apply_to_interpolated_pixels(predictor, build):
     corrected = CorrectedPredictor(predictor, corrections, build(grid_stride=1))
     visible = corrected.tracks(np.array([query]), np.array([1, 3])).visible
     assert visible.tolist() == [[True, False]]
+
+
+@pytest.mark.parametrize("is_visible", [True, False])
+def test_a_node_that_jumps_leaves_its_surface_only_if_it_is_seen(is_visible):
+    xy = torch.tensor([(10.0, 10), (14, 10)])
+    paths = xy[:, None].repeat(1, 6, 1)
+    paths[1, -1] += 20
+    visibility = torch.ones(2, 6)
+    visibility[1, -1] = is_visible
+    tracks = TrackEstimate.from_positions(paths, visibility, sigma=torch.ones(2, 6))
+    is_joined = NodeMotion(xy, tracks, (64, 64)).find_joined(torch.tensor([0]), torch.tensor([[1]]))
+    assert is_joined.item() != is_visible

@@ -1,10 +1,12 @@
 """Refined tracks of a run that is processed at a quarter of its video's size."""
 
 import shutil
+import subprocess
 import threading
 
 import numpy as np
 import pytest
+from commands import OMNI
 from simulated.devices import simulated
 
 import omni
@@ -165,3 +167,15 @@ def test_refinement_on_cuda_equals_that_on_the_cpu(run, fitted, monkeypatch):
             assert (
                 found.refined and np.quantile(length(found.tracks - reference.tracks), 0.98) < 0.01
             )
+
+
+@pytest.mark.slow
+def test_the_process_that_compiles_the_kernels_gives_the_tracks_of_later_ones(
+    run, tmp_path, monkeypatch
+):
+    monkeypatch.setenv("NUMBA_CACHE_DIR", str(tmp_path))
+    for name in "first.npz", "second.npz":
+        subprocess.run([*OMNI, "export", run.folder, "-o", tmp_path / name], check=True)
+    first, second = (omni.Tracks.load(tmp_path / name) for name in ("first.npz", "second.npz"))
+    assert first.refined
+    np.testing.assert_array_equal(first.tracks, second.tracks)
