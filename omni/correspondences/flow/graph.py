@@ -213,6 +213,11 @@ class FlowGraph:
         start, shape, spacing = self._flow.locate(np.array(forward))
         return int(start), self._flow.starts[backward], *shape, int(spacing)
 
+    def is_continuous(self, source: int, target: int) -> bool:
+        """Return whether reliable flow connects all adjacent frames from one frame to another."""
+        first, last = sorted((source, target))
+        return all(self._is_reliable(t, t + 1) for t in range(first, last))
+
     def find_components(self, skipped: np.ndarray) -> np.ndarray:
         """Group the frames into components within which points can be tracked.
 

@@ -106,8 +106,10 @@ class DescriptorSearch:
         probes = self._probes
         expected = tracks.xy[:, probes.columns]
         is_seen = probes.find_sightings(entry, tracks)[:, probes.columns]
-        home = self._choose_homes(entry, expected, is_seen)
+        home, has_home = self._choose_homes(entry, expected, is_seen)
+        is_unknown = ~has_home & ~templates.any(1)
         self._add_sightings(templates, home, expected, is_seen)
+        templates[is_unknown] = 0  # which matches nothing
         templates = _normalize(templates)
 
         own_similarity = self._compare(templates, expected)
@@ -161,8 +163,11 @@ class DescriptorSearch:
 
     def _choose_homes(
         self, entry: FrameQueries, xy: np.ndarray, is_seen: np.ndarray
-    ) -> FrameQueries:
-        """Return each point in the described frame nearest to its entry, if possible a sighting."""
+    ) -> tuple[FrameQueries, np.ndarray]:
+        """Return each point in the described frame nearest to its entry, if possible a sighting.
+
+        A mask (N,) tells whether flow leads there. It does not from a frame of another scene.
+        """
         frames = self._probes.frames
         elapsed = np.where(is_seen, np.abs(frames - entry.frames[:, None]), np.inf)
         nearest = elapsed.argmin(1)
@@ -171,13 +176,15 @@ class DescriptorSearch:
         graph = FlowGraph(self._store)
         described = self._store.described_frames
         is_unseen = ~is_seen.any(1)
+        has_home = ~is_unseen
         for t in np.unique(entry.frames[is_unseen]).tolist():
             rows = is_unseen & (entry.frames == t)
             candidates = described[self._store.shots[described] == self._store.shots[t]]
             target = int(candidates[np.abs(candidates - t).argmin()])
             home.frames[rows] = target
             home.xy[rows], _ = graph.compose(t, target, entry.xy[rows])
-        return home
+            has_home[rows] = graph.is_continuous(t, target)
+        return home, has_home
 
     def _add_sightings(
         self, templates: np.ndarray, home: FrameQueries, xy: np.ndarray, is_seen: np.ndarray

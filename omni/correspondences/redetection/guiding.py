@@ -74,7 +74,9 @@ def guide_tracks(
     is_confirmed = length(xy - own_xy) < CONFIDENCE_RADIUS_PX * tolerance_scale(size)
     xy[is_confirmed] = own_xy[is_confirmed]
 
-    confidence = probability[rows] * inside(xy, size)
+    # A match says nothing about a frame to which no flow leads from its own, such as a flash frame.
+    is_reached = scene.are_connected(probes.columns, np.arange(len(probes.span))).any(0)
+    confidence = probability[rows] * (inside(xy, size) & is_reached)
     confidence = np.maximum(confidence, tracks.confidence[rows] * is_confirmed)
     sigma = np.zeros_like(confidence)
     sigma[is_match] = matches.sigma[rows][is_used]

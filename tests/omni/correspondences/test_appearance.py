@@ -154,6 +154,18 @@ def test_plain_chains_need_no_model(preprocess):
     assert not preprocess("run", "sampling.tracker=chains").appearance_channels
 
 
+def test_no_point_is_found_in_a_frame_of_another_video(expose_weights, tmp_path):
+    """That frame has no descriptors, and those on both sides of it show most points."""
+    expose_weights("dinov2", "resnet18")
+    video = make_clip("gallop", 9, (96, 128)).video.copy()
+    video[4] = make_clip("demo", 2, (96, 128)).video[0]
+    settings = "threads=1 flow.workers=1 descriptors.provider=dinov2 descriptors.stride=5".split()
+    run = omni.track(video, tmp_path, config="draft", overrides=settings, previews=False)
+    visible = omni.Tracks.load(run.paths.unfitted_tracks).visible
+    assert 4 not in run.store.described_frames
+    assert visible[:, 4].mean() < 0.02 and visible[:, 6].mean() > 0.4
+
+
 @pytest.mark.slow
 def test_the_legs_of_a_galloping_animal_are_found_again_and_survive_the_fit(
     expose_weights, tmp_path
