@@ -17,6 +17,9 @@ PARALLEL := -n 2 --dist loadfile
 QUICK := $(PYTEST) -m "not slow and not simulated"
 CORE_TESTS := $(addprefix tests/omni/,correspondences field pipeline tracking) tests/test_end_to_end.py
 
+# Debian's packages for a private cluster of one node.
+SLURM := slurm-wlm munge iproute2
+
 # The package as the wheel lays it out, in which omni.preprocess is a real folder.
 WHEEL := build/installed
 TYPES := types-linux types-win32 types-darwin
@@ -41,19 +44,22 @@ test-core: .venv/dev.stamp
 test-others: .venv/dev.stamp
 	$(QUICK) $(addprefix --ignore=,$(CORE_TESTS)) --doctest-modules tests omni preprocess scripts/synthetic
 
-# One test of each slow kind: kill and resume, browser, Ray, simulated CUDA, simulated Windows.
+# One test of each slow kind: kill and resume, browser, Ray, Slurm, simulated CUDA and Windows.
 test-smoke: weights
-	$(PYTEST) $(PARALLEL) -rs \
+	scripts/install_programs.sh $(SLURM)
+	$(PYTEST) $(PARALLEL) -rs --require-programs \
 		tests/faults/test_interruption.py::test_killed_moved_and_corrupted_run_resumes_to_identical_tracks \
 		"tests/omni/viewer/test_browser.py::test_click_scrub_pin_and_undo[view]" \
-		"tests/omni/cluster/test_engines.py::test_one_video_on_a_cluster_gives_the_local_tracks[ray]"
+		tests/omni/cluster/test_engines.py::test_one_video_on_ray_gives_the_local_tracks \
+		"tests/omni/cluster/test_slurm.py::test_a_killed_job_is_replaced[no_accounting-optimize]"
 	$(PYTEST) $(PARALLEL) -rs \
 		"tests/simulated/test_devices.py::test_sparse_and_dense_tracks_on_cuda_equal_those_on_the_cpu[cuda:1-fused]" \
 		"tests/simulated/test_systems.py::test_killed_run_resumes_immediately_and_matches_linux[win]"
 
 # Adds the exhaustive fault, format and simulation suites. The simulated device needs fresh processes.
 test-all: test
-	$(PYTEST) $(PARALLEL) -m "slow and not simulated"
+	scripts/install_programs.sh $(SLURM) slurmdbd mariadb-server colmap blender chromium
+	$(PYTEST) $(PARALLEL) --require-programs -m "slow and not simulated"
 	$(PYTEST) $(PARALLEL) -m simulated
 
 # Arguments of `make accuracy`, which the environment must not set by accident.

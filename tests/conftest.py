@@ -2,7 +2,10 @@
 
 import gc
 import logging
+import os
+import shutil
 import signal
+import subprocess
 from dataclasses import dataclass
 
 import numpy as np
@@ -33,6 +36,30 @@ collect_ignore = ["simulated/sitecustomize.py", "simulated/systems.py"]
 THRESHOLD = 1.5
 SIGMA = (0.25, 0.6)
 """Intercept (pixels) and slope of the flow's standard deviation as a function of cycle error."""
+
+
+def pytest_addoption(parser):
+    parser.addoption(
+        "--require-programs",
+        action="store_true",
+        help="fail, rather than skip, the tests of Slurm, COLMAP or Blender if these cannot run",
+    )
+
+
+@pytest.fixture(scope="session")
+def require_program(pytestconfig):
+    """Return a function that skips the test without a program, given its Debian packages."""
+    stop = pytest.fail if pytestconfig.getoption("--require-programs") else pytest.skip
+
+    def require(name, packages, isolated=False):
+        if shutil.which(name) is None:
+            stop(f"needs {name}: apt-get install {packages}")
+        if isolated and (
+            os.geteuid() or subprocess.call(["unshare", "--net", "--pid", "-f", "true"])
+        ):
+            stop(f"needs to run {name} in namespaces: test as root, or in a privileged container")
+
+    return require
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -16,14 +16,37 @@ concurrency:
   cancel-in-progress: true
 
 jobs:
-  test:
+  # Debian has the programs that the tests run, and Slurm needs namespaces of its own.
+  linux:
     strategy:
       fail-fast: false
       matrix:
-        include:
-          - {os: ubuntu-latest, command: .ci/run}
-          - {os: macos-latest, command: make demo test}
-          - {os: windows-latest, command: make demo test}
+        command: >-
+          ${{ fromJSON(contains(fromJSON('["schedule", "workflow_dispatch"]'), github.event_name)
+          && '[".ci/run", "make test-all", "make fresh"]' || '[".ci/run"]') }}
+    runs-on: ubuntu-latest
+    container:
+      image: python:3.11-bookworm
+      options: --privileged --init --shm-size=2g
+    timeout-minutes: 240
+    steps:
+      - uses: actions/checkout@v5
+      - name: Trust the checkout, which belongs to another user
+        run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - name: Install the libraries of OpenCV
+        run: scripts/install_programs.sh libgl1 libglib2.0-0
+      - name: Cache pretrained weights
+        uses: actions/cache@v4
+        with:
+          path: ~/.cache/huggingface
+          key: weights-${{ runner.os }}-${{ hashFiles('preprocess/pretrained/weights.py') }}
+      - run: ${{ matrix.command }}
+
+  desktop:
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [macos-latest, windows-latest]
     runs-on: ${{ matrix.os }}
     timeout-minutes: 60
     defaults:
@@ -44,26 +67,4 @@ jobs:
       - name: Install make
         if: runner.os == 'Windows'
         run: choco install make --no-progress
-      - run: ${{ matrix.command }}
-
-  exhaustive:
-    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
-    strategy:
-      fail-fast: false
-      matrix:
-        target: [test-all, fresh]
-    runs-on: ubuntu-latest
-    timeout-minutes: 150
-    steps:
-      - uses: actions/checkout@v5
-      - uses: actions/setup-python@v6
-        with:
-          python-version: "3.11"
-          cache: pip
-          cache-dependency-path: constraints*.txt
-      - name: Cache pretrained weights
-        uses: actions/cache@v4
-        with:
-          path: ~/.cache/huggingface
-          key: weights-${{ runner.os }}-${{ hashFiles('preprocess/pretrained/weights.py') }}
-      - run: make ${{ matrix.target }}
+      - run: make demo test

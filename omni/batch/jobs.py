@@ -162,12 +162,14 @@ class Outcome:
         state: Processing state.
         message: Error message if the clip failed.
         seconds: Duration of the last attempt.
+        tries: Number of attempts so far.
     """
 
     clip: Task
     state: Literal["waiting", "running", "done", "failed"]
     message: str = ""
     seconds: float = 0.0
+    tries: int = 0
 
 
 class _Record(BaseModel):
@@ -365,8 +367,9 @@ def format_json(outcomes: Sequence[Outcome]) -> str:
 def _read_outcome(batch: Batch, clip: Task) -> Outcome:
     record = _read_record(batch, clip)
     if record.state == "started":  # Without a live lock, its worker was killed.
-        return Outcome(clip, "running" if is_locked(Path(clip.run)) else "waiting")
-    return Outcome(clip, record.state, record.message, record.seconds)
+        is_running = is_locked(Path(clip.run))
+        return Outcome(clip, "running" if is_running else "waiting", tries=record.tries)
+    return Outcome(clip, record.state, record.message, record.seconds, record.tries)
 
 
 def _read_record(batch: Batch, clip: Task) -> _Record:

@@ -1,4 +1,4 @@
-"""Start the workers of a batch, show their progress, and replace those that crash.
+"""Start the workers of a batch, and show their progress.
 
 Each worker is a task that runs `omni.batch.jobs.run_worker`, and so claims its own clips.
 """
@@ -12,7 +12,7 @@ from pathlib import Path
 from omni.batch.jobs import Batch, read_batch, read_outcomes, run_worker
 from omni.cluster.api import Cluster
 from omni.config import load_config
-from omni.runtime.executor import QUEUE_CHECK_SECONDS, JobExecutor, LostJobError
+from omni.runtime.executor import QUEUE_CHECK_SECONDS, JobExecutor
 from omni.runtime.progress import progress_bar
 from omni.runtime.tasks import TaskGroup
 from omni.storage.layout import RunPaths
@@ -50,20 +50,23 @@ def run_batch(runs: Path, cluster: Cluster | None = None) -> None:
 
 def _supervise_workers(executor: JobExecutor, runs: Path, batch: Batch) -> None:
     """Keep the executor's jobs running until one of them finds no clip left."""
-    # A crash uses up a try of a clip. More crashes without a finished clip have another cause.
-    max_restarts = executor.jobs * (batch.retries + 1)
-    restarts = max_restarts
     settled = 0
+    tries = 0
     last_active = time.monotonic()
     with TaskGroup(executor) as group, progress_bar("videos", len(batch.clips), 0, "videos") as bar:
         workers = {group.submit(run_worker, runs, executor.threads) for _ in range(executor.jobs)}
         while True:
             ended, workers = wait(workers, _PROGRESS_INTERVAL_SECONDS, FIRST_COMPLETED)
-            states = [outcome.state for outcome in read_outcomes(batch)]
+            outcomes = read_outcomes(batch)
+            # A crash within a clip uses up one of that clip's tries, and is no fault of the worker.
+            previous_tries = tries
+            tries = sum(outcome.tries for outcome in outcomes)
+            if tries > previous_tries:
+                executor.forget_crashes()
+            states = [outcome.state for outcome in outcomes]
             if advance := states.count("done") + states.count("failed") - settled:
                 bar.update(advance)
                 settled += advance
-                restarts = max_restarts
             if "running" in states:
                 last_active = time.monotonic()
             elif time.monotonic() - last_active > QUEUE_CHECK_SECONDS:
@@ -73,12 +76,10 @@ def _supervise_workers(executor: JobExecutor, runs: Path, batch: Batch) -> None:
             if len(errors) < len(ended):
                 wait(workers, _FINISH_SECONDS)
                 return
-            for error in errors:
-                if isinstance(error, LostJobError) and restarts:
-                    restarts -= 1
-                    workers.add(group.submit(run_worker, runs, executor.threads))
             if not workers:
                 raise errors[0]
+            for error in errors:
+                log.warning("going on with fewer jobs, because %s", error)
 
 
 def _read_device(batch: Batch) -> str:

@@ -1,7 +1,9 @@
 """`Cluster`: where the jobs of a video or of a batch run, and the resources of each."""
 
 import importlib.util
+import logging
 import os
+import shutil
 from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass
 from pathlib import Path
@@ -11,10 +13,12 @@ from omni.cluster.resources import Resources
 from omni.errors import OmniError, reject_options
 from omni.runtime.cores import count_usable_cores
 from omni.runtime.device import assign_gpus
-from omni.runtime.executor import JobExecutor
+from omni.runtime.executor import MAX_RESTARTS, JobExecutor
 from omni.runtime.processes import ProcessExecutor
 
 __all__ = ["Cluster"]
+
+log = logging.getLogger(__name__)
 
 Engine = Literal["local", "ray", "slurm"]
 
@@ -127,7 +131,7 @@ class Cluster:
         gpus = assign_gpus(device, self.jobs, cpu_jobs, gpu_count, visible)[: max_jobs or None]
         threads = self.cpus_per_job or max(1, cores // len(gpus))
         self._has_gpus = any(gpus) or device not in ("auto", "cpu")
-        return lambda gpu: ProcessExecutor(gpus, threads)
+        return lambda gpu: ProcessExecutor(gpus, threads, restarts=MAX_RESTARTS)
 
     def _plan_ray(self, folder: Path, device: str, max_jobs: int) -> _ExecutorFactory:
         _require_package("ray")
@@ -140,13 +144,24 @@ class Cluster:
         return lambda gpu: RayExecutor(jobs, request if gpu else request | {"GPU": 0}, folder)
 
     def _plan_slurm(self, folder: Path, device: str, max_jobs: int) -> _ExecutorFactory:
+        if shutil.which("srun") is None:
+            reason = "Slurm (srun) was not found, so the jobs run on this machine"
+            reject_options(
+                reason,
+                gpus_per_job=self.gpus_per_job,
+                memory_per_job=self.memory_per_job,
+                partition=self.partition,
+            )
+            log.warning("%s", reason)
+            return self._plan_local(folder, device, max_jobs)
+
         _require_package("submitit")
         from omni.cluster.slurm import SlurmExecutor, plan_slurm_jobs
 
         jobs = _apply_limit(self.jobs or SLURM_DEFAULT_JOBS, max_jobs)
-        with_gpu = plan_slurm_jobs(jobs, self._resources, device)
-        without_gpu = with_gpu | {"slurm_gres": None}
-        self._has_gpus = bool(with_gpu["slurm_gres"])
+        with_gpu = plan_slurm_jobs(self._resources, device)
+        without_gpu = with_gpu | {"gres": None}
+        self._has_gpus = bool(with_gpu["gres"])
         return lambda gpu: SlurmExecutor(jobs, with_gpu if gpu else without_gpu, folder)
 
 

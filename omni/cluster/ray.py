@@ -7,14 +7,18 @@ import ray
 
 from omni.cluster.resources import Resources
 from omni.errors import OmniError
-from omni.runtime.executor import SAVE_SECONDS, Call, JobExecutor, LostJobError, Outcome
+from omni.runtime.executor import (
+    MAX_RESTARTS,
+    SAVE_SECONDS,
+    Call,
+    JobExecutor,
+    LostJobError,
+    Outcome,
+)
 
 __all__ = ["RayExecutor", "connect_ray"]
 
 log = logging.getLogger(__name__)
-
-MAX_RESTARTS = 3
-"""Number of times that Ray starts a job again whose process or node is lost."""
 
 Amounts = dict[str, float]
 """Resources of a node or a job: `CPU`, `GPU`, and `memory` in bytes."""
@@ -30,14 +34,14 @@ class RayExecutor(JobExecutor):
     """
 
     def __init__(self, jobs: int, request: Amounts, folder: Path):
-        super().__init__(jobs, int(request["CPU"]))
+        super().__init__(jobs, int(request["CPU"]), MAX_RESTARTS)
         self._request = request
         self._folder = folder
         self._remote = ray.remote(
             num_cpus=request["CPU"],
             num_gpus=request["GPU"],
             memory=request["memory"],
-            max_retries=MAX_RESTARTS,
+            max_retries=0,  # `JobExecutor` replaces the jobs of every engine
         )(Call.run)
 
     def _run_job(self, call: Call) -> Outcome:

@@ -1,14 +1,16 @@
-"""An executor whose jobs are Slurm jobs, submitted through submitit."""
+"""An executor whose jobs are Slurm jobs.
+
+submitit submits a job and carries its result. Whether it has ended is for `slurm_queue` to say. A
+job that is stopped saves its state and ends, and this process decides whether it runs again.
+"""
 
 import logging
-import re
-import shutil
+import os
 import signal
-import subprocess
+import sys
 import tempfile
 import time
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -16,12 +18,19 @@ import submitit
 from submitit.core.utils import FailedJobError, FailedSubmissionError, UncompletedJobError
 
 from omni.cluster.resources import Resources
-from omni.errors import OmniError, reject_options
-from omni.runtime.cores import count_usable_cores
-from omni.runtime.executor import SAVE_SECONDS, Call, JobExecutor, LostJobError, Outcome
+from omni.cluster.slurm_queue import Action, Queue, Status
+from omni.errors import OmniError
+from omni.runtime.executor import (
+    MAX_RESTARTS,
+    SAVE_SECONDS,
+    Call,
+    JobExecutor,
+    LostJobError,
+    Outcome,
+)
 from omni.runtime.files import remove
 from omni.runtime.signals import Interrupted
-from omni.runtime.tasks import POLL_SECONDS
+from omni.runtime.tasks import POLL_SECONDS, raise_if_canceled
 
 __all__ = ["SlurmExecutor", "plan_slurm_jobs"]
 
@@ -29,20 +38,24 @@ log = logging.getLogger(__name__)
 
 DEFAULT_CPUS = 4
 DEFAULT_MINUTES = 240
-MAX_REQUEUES = 1000
-"""Number of times that a job is requeued at its time limit. Its task resumes each time."""
 
-_PERMANENT_REASON = re.compile(
-    r"Partition(Config|NodeLimit|TimeLimit)|BadConstraints|Invalid(Account|QOS)|NotAllowed"
-    r"|Max\w*Per(Job|Node|Limit)|QOSMin"
-)
-"""Slurm's reasons for a pending job that waiting does not resolve."""
+MAX_REQUEUES = 1000
+"""Number of times that a task may reach the time limit or be preempted. It resumes each time."""
+
+STATUS_SECONDS = 10.0
+"""Interval at which the controller, which all users share, is asked about a job."""
+
+ENDING_STATUS_SECONDS = 1.0
+"""That interval once the job is about to end."""
+
+_CLUSTER_VARIABLES = "SLURM_CONF", "SLURM_CONF_SERVER", "SLURM_CLUSTERS", "SLURM_JWT"
+"""Environment variables that describe the cluster rather than a job."""
 
 _REMEDY = "check --partition, --time, --gpus-per-job, --cpus-per-job and --memory-per-job"
 
 
 class SlurmExecutor(JobExecutor):
-    """Runs each task as a Slurm job, which is requeued at its time limit.
+    """Runs each task as a Slurm job, and as another one after a time limit or a preemption.
 
     Args:
         jobs: Number of tasks at once.
@@ -51,110 +64,173 @@ class SlurmExecutor(JobExecutor):
     """
 
     def __init__(self, jobs: int, parameters: dict[str, Any], folder: Path):
-        super().__init__(jobs, parameters["cpus_per_task"])
+        super().__init__(jobs, parameters["cpus_per_task"], MAX_RESTARTS)
         self._parameters = parameters
         self._folder = folder
+        self._queue = Queue()
 
     def _run_job(self, call: Call) -> Outcome:
-        logs = Path(tempfile.mkdtemp(prefix="slurm-", dir=self._folder))
-        failed = False
-        try:
-            job = self._submit(call, logs)
-            try:
-                self._wait(partial(_is_done, job), partial(self._explain_wait, job))
-            except BaseException:
-                job.cancel(check=False)
-                if job.paths.stdout.exists():  # it has started
-                    _is_done(job, SAVE_SECONDS)
-                raise
-            return job.result()
-        except UncompletedJobError:
-            failed = True
-            state = job.state
-            raise (OmniError if state.startswith("CANCELLED") else LostJobError)(
-                f"Slurm job {job.job_id} failed ({state}): see the logs in {logs}, then run the "
-                "command again"
-            ) from None
-        finally:
-            if not failed:
-                with suppress(OSError, OmniError):
-                    remove(logs)
-
-    def _submit(self, call: Call, logs: Path) -> submitit.Job:
-        executor = submitit.AutoExecutor(logs, slurm_max_num_timeout=MAX_REQUEUES)
-        executor.update_parameters(**self._parameters)
-        try:
-            return executor.submit(_RequeuedCall(), call)
-        except (FailedJobError, FailedSubmissionError) as error:
-            raise OmniError(f"Slurm rejected a job ({str(error).strip()}): {_REMEDY}") from None
-
-    def _explain_wait(self, job: submitit.Job) -> str:
-        """Describe why a job is pending, if known; raise `OmniError` if it can never start."""
-        command = [
-            "squeue",
-            "--noheader",
-            "--states=PENDING",
-            "--format=%r",
-            f"--jobs={job.job_id}",
-        ]
-        try:
-            output = subprocess.run(command, capture_output=True, text=True, timeout=60).stdout
-        except (OSError, subprocess.TimeoutExpired):
-            return ""
-        reason = output.strip()
-        partitions = self._parameters["slurm_partition"] or ""
-        # With several partitions, the reason may apply to only one of them.
-        if _PERMANENT_REASON.search(reason) and "," not in partitions:
-            raise OmniError(f"canceled a job that Slurm cannot start ({reason}): {_REMEDY}")
-        return reason and f"waiting for Slurm: {reason}"
+        _shield_from_terminal()
+        for _ in range(MAX_REQUEUES):
+            with _Job(call, self._parameters, self._folder, self._queue) as job:
+                self._wait(job.wait_for_decision, job.explain_wait)
+                if (outcome := job.collect()) is not None:
+                    return outcome
+            raise_if_canceled()
+        raise OmniError(f"a Slurm job was stopped {MAX_REQUEUES} times: {_REMEDY}")
 
 
-class _RequeuedCall(submitit.helpers.Checkpointable):
-    """The function of a job. Its task saves its state before submitit handles a stop signal."""
-
-    def __call__(self, call: Call) -> Outcome:
-        outcome = call.run()
-        if isinstance(outcome, Interrupted):
-            signal.raise_signal(outcome.number)  # at the time limit, submitit requeues the job
-            raise outcome  # without a result, Slurm decides whether a preempted job runs again
-        return outcome
-
-
-def _is_done(job: submitit.Job, timeout: float) -> bool:
-    """Wait up to `timeout` seconds for a job to end; return whether it has."""
-    deadline = time.monotonic() + timeout
-    while not job.done():
-        if time.monotonic() >= deadline:
-            return False
-        time.sleep(POLL_SECONDS)
-    return True
-
-
-def plan_slurm_jobs(jobs: int, resources: Resources, device: str) -> dict[str, Any]:
-    """Return submitit's parameters. Without Slurm, submitit runs the jobs on this machine.
+class _Job:
+    """A submitted job, which is out of the queue at the end of a `with` block.
 
     Raises:
-        OmniError: The resources need Slurm, which is missing.
+        OmniError: Slurm rejects the job.
     """
+
+    def __init__(self, call: Call, parameters: dict[str, Any], folder: Path, queue: Queue):
+        self._logs = Path(tempfile.mkdtemp(prefix="slurm-", dir=folder))
+        self._keeps_logs = False
+        self._queue = queue
+        self._status = Status("RUNNING")  # until Slurm says otherwise
+
+        submitter = _Submitter(self._logs)
+        submitter.update_parameters(**parameters)
+        try:
+            self._job = submitter.submit(_run_in_job, call)
+        except (FailedJobError, FailedSubmissionError) as error:
+            remove(self._logs)
+            raise OmniError(f"Slurm rejected a job ({str(error).strip()}): {_REMEDY}") from None
+        self._checked = time.monotonic()
+
+    def __enter__(self) -> "_Job":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if not self._status.has_ended:
+            self._cancel()
+        # It may have crashed just before its task was canceled.
+        has_crashed = self._status.action is Action.REPLACE and not self._has_result()
+        if not (self._keeps_logs or has_crashed):
+            with suppress(OSError, OmniError):
+                remove(self._logs)
+
+    def wait_for_decision(self, timeout: float) -> bool:
+        """Wait for `timeout` seconds, and return whether waiting longer is of no use."""
+        time.sleep(timeout)
+        is_ending = self._status.is_active and self._has_result()
+        self._update_status(ENDING_STATUS_SECONDS if is_ending else STATUS_SECONDS)
+        return self._status.action is not Action.WAIT
+
+    def explain_wait(self) -> str:
+        """Describe why the job is not running, or return "" if it is."""
+        return "" if self._status.is_active else f"waiting for a Slurm job ({self._status})"
+
+    def collect(self) -> Outcome | None:
+        """Return the outcome of the task, or None if it must be submitted again.
+
+        Raises:
+            LostJobError: The job has crashed.
+            OmniError: It was canceled, or can never start.
+        """
+        status = self._status
+        outcome = self._read_outcome()
+        was_stopped = isinstance(outcome, Interrupted)
+        if outcome is not None and not was_stopped:
+            self._keeps_logs = isinstance(outcome, BaseException)
+            return outcome
+
+        name = f"Slurm job {self._job.job_id}"
+        if status.action is Action.FAIL and not status.has_ended:
+            raise OmniError(f"canceled a job that Slurm cannot start ({status.reason}): {_REMEDY}")
+        if status.action is Action.REQUEUE or (was_stopped and status.action is Action.REPLACE):
+            log.info("%s was stopped (%s): its task resumes in a new job", name, status)
+            return None
+
+        self._keeps_logs = True
+        if status.action is Action.FAIL:
+            raise OmniError(
+                f"{name} was canceled ({status}): see the logs in {self._logs}, or run the same "
+                "command again to continue"
+            )
+        raise LostJobError(f"{name} crashed ({status}): see the logs in {self._logs}")
+
+    def _read_outcome(self) -> Outcome | None:
+        # A shared file system may show the file late, for which `result` waits a few seconds.
+        if self._has_result() or self._status.state == "COMPLETED":
+            with suppress(UncompletedJobError):
+                return self._job.result()
+        return None
+
+    def _has_result(self) -> bool:
+        return bool(self._job.paths.result_pickle.exists())
+
+    def _update_status(self, interval: float) -> None:
+        """Read the status again if it was read more than `interval` seconds ago."""
+        if time.monotonic() - self._checked >= interval:
+            since = self._checked + interval / 2  # another job's request since then will do
+            self._status = self._queue.read_status(self._job.job_id, since)
+            self._checked = time.monotonic()
+
+    def _cancel(self) -> None:
+        """Cancel the job, and wait while it saves its state."""
+        self._job.cancel(check=False)
+        self._checked = time.monotonic()
+        deadline = self._checked + SAVE_SECONDS
+        while not self._status.has_ended and time.monotonic() < deadline:
+            time.sleep(POLL_SECONDS)
+            self._update_status(ENDING_STATUS_SECONDS)
+
+
+class _SubmittedJob(submitit.SlurmJob):
+    """A job whose result is read only after its end, so that submitit never runs `sacct`."""
+
+    state = "ENDED"
+
+    def done(self, force_check: bool = False) -> bool:
+        return True
+
+
+class _Submitter(submitit.SlurmExecutor):
+    """Submits jobs that inherit nothing from the job in which this process may run."""
+
+    job_class = _SubmittedJob
+
+    def _make_submission_command(self, submission_file_path: Path) -> list[str]:
+        inherited = [
+            name
+            for name in os.environ
+            if name.startswith(("SLURM_", "SLURMD_", "SRUN_")) and name not in _CLUSTER_VARIABLES
+        ]
+        removals = [f"--unset={name}" for name in inherited if "SLURM_JOB_ID" in os.environ]
+        return ["env", *removals, *super()._make_submission_command(submission_file_path)]
+
+
+def _run_in_job(call: Call) -> Outcome:
+    # If Slurm itself has requeued the job, its previous run has left a result.
+    submitit.JobEnvironment().paths.result_pickle.unlink(missing_ok=True)
+    return call.run()
+
+
+def _shield_from_terminal() -> None:
+    """Keep Ctrl-C from the commands that this thread starts, as `sbatch` must report its job."""
+    if sys.platform != "win32":
+        signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT, signal.SIGHUP})
+
+
+def plan_slurm_jobs(resources: Resources, device: str) -> dict[str, Any]:
+    """Return the parameters of `submitit.SlurmExecutor`, given the setting `device`."""
     gpus = int(resources.count_gpus(device, available=False))
     minutes = resources.minutes or DEFAULT_MINUTES
-    if shutil.which("srun") is None:
-        reject_options(
-            "Slurm (srun) was not found, so the jobs run on this machine",
-            gpus_per_job=resources.gpus,
-            memory_per_job=resources.memory,
-            partition=resources.partition,
-        )
-        log.warning("Slurm (srun) was not found: the jobs run on this machine")
-        threads = resources.cpus or max(1, count_usable_cores() // jobs)
-    else:
-        threads = resources.cpus or DEFAULT_CPUS
-        log.info("each Slurm job requests %d CPUs, %d GPUs, %d minutes", threads, gpus, minutes)
+    threads = resources.cpus or DEFAULT_CPUS
+    log.info("each Slurm job requests %d CPUs, %d GPUs, %d minutes", threads, gpus, minutes)
     return {
-        "name": "omni",
+        "job_name": "omni",
         "cpus_per_task": threads,
-        "timeout_min": minutes,
-        "slurm_gres": f"gpu:{gpus}" if gpus else None,
-        "slurm_mem": f"{resources.memory_mib}M" if resources.memory else None,
-        "slurm_partition": resources.partition or None,
+        "srun_args": [
+            f"--cpus-per-task={threads}"
+        ],  # since Slurm 22.05, a step does not inherit it
+        "time": minutes,
+        "gres": f"gpu:{gpus}" if gpus else None,
+        "mem": f"{resources.memory_mib}M" if resources.memory else None,
+        "partition": resources.partition or None,
     }

@@ -6,6 +6,7 @@ import signal
 import time
 import traceback
 from abc import ABC, abstractmethod
+from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import chdir
@@ -20,12 +21,23 @@ from omni.runtime.signals import Interrupted, interruptible
 from omni.runtime.tasks import POLL_SECONDS, ThreadExecutor, raise_if_canceled
 from omni.runtime.threads import torch_threads
 
-__all__ = ["QUEUE_CHECK_SECONDS", "SAVE_SECONDS", "Call", "JobExecutor", "LostJobError", "Outcome"]
+__all__ = [
+    "MAX_RESTARTS",
+    "QUEUE_CHECK_SECONDS",
+    "SAVE_SECONDS",
+    "Call",
+    "JobExecutor",
+    "LostJobError",
+    "Outcome",
+]
 
 log = logging.getLogger(__name__)
 
 QUEUE_CHECK_SECONDS = 30.0
 """Interval at which a cluster is asked why a job is waiting."""
+
+MAX_RESTARTS = 3
+"""Number of times in a row that the crashed job of a task is replaced on a `Cluster`."""
 
 SAVE_SECONDS = 20.0
 """Time that a canceled job on a cluster gets to save its state."""
@@ -69,27 +81,37 @@ class JobExecutor(ThreadExecutor, ABC):
     """Runs each task as a job in another process, which a thread of this process attends.
 
     Tasks and their results must be picklable, and a task must be safe to repeat. The job of a
-    canceled task receives a stop signal. A future raises the exception of its task, `LostJobError`,
-    or `OmniError` if its job cannot start or was stopped by someone else.
+    canceled task receives a stop signal. A future raises the exception of its task, `LostJobError`
+    if its jobs keep crashing, or `OmniError` if one cannot start or was stopped by someone else.
+
+    Args:
+        jobs: Number of tasks that run at once.
+        threads: Number of cores of each.
+        restarts: Number of times in a row that the crashed job of a task is replaced.
 
     Attributes:
         jobs: Number of tasks that run at once.
         threads: Number of cores of each.
     """
 
-    def __init__(self, jobs: int, threads: int):
+    def __init__(self, jobs: int, threads: int, restarts: int = 0):
         super().__init__(jobs)
         self.jobs = jobs
         self.threads = threads
+        self._restarts = restarts
+        self._crashes: Counter[object] = Counter()
         self._reported_reasons = {""}
 
     def submit(self, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future:
         """Schedule `function(*args, **kwargs)`."""
         return super().submit(self._attend, partial(function, *args, **kwargs))
 
+    def forget_crashes(self) -> None:
+        """Count the crashes of all tasks from 0 again, because the tasks have made progress."""
+        self._crashes.clear()
+
     def _attend(self, function: Callable[[], Any]) -> Any:
-        raise_if_canceled()
-        outcome = self._run_job(Call(pickle.dumps(function, 4), self.threads, Path.cwd()))
+        outcome = self._run_until_outcome(Call(pickle.dumps(function, 4), self.threads, Path.cwd()))
         if isinstance(outcome, bytes):
             return pickle.loads(outcome)
         raise_if_canceled()
@@ -97,6 +119,19 @@ class JobExecutor(ThreadExecutor, ABC):
             name = signal.Signals(outcome.number).name
             raise OmniError(f"a job was stopped by {name}: run the same command again to continue")
         raise outcome
+
+    def _run_until_outcome(self, call: Call) -> Outcome:
+        """Run a job, and replace it if it crashes."""
+        task = object()  # equal calls are counted apart
+        while True:
+            raise_if_canceled()
+            try:
+                return self._run_job(call)
+            except LostJobError as error:
+                self._crashes[task] += 1
+                if self._crashes[task] > self._restarts:
+                    raise
+                log.warning("replacing a job, because %s", error)
 
     @abstractmethod
     def _run_job(self, call: Call) -> Outcome:

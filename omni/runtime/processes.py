@@ -58,10 +58,13 @@ class ProcessExecutor(JobExecutor):
         gpus: For each worker, its `CUDA_VISIBLE_DEVICES`, or None to inherit it.
         threads: Number of cores of each task.
         take_part: Whether this process also runs one task at a time, which saves a worker.
+        restarts: See `JobExecutor`.
     """
 
-    def __init__(self, gpus: Sequence[str | None], threads: int, take_part: bool = False):
-        super().__init__(len(gpus) + take_part, threads)
+    def __init__(
+        self, gpus: Sequence[str | None], threads: int, take_part: bool = False, restarts: int = 0
+    ):
+        super().__init__(len(gpus) + take_part, threads, restarts)
         self._workers = list(map(_Worker, gpus))
         self._free: LifoQueue[_Worker] = LifoQueue()
         for worker in reversed(self._workers):

@@ -22,7 +22,9 @@ CREATE TABLE cameras (camera_id INTEGER PRIMARY KEY AUTOINCREMENT NOT NULL, mode
     width INTEGER NOT NULL, height INTEGER NOT NULL, params BLOB,
     prior_focal_length INTEGER NOT NULL);
 CREATE TABLE images (image_id INTEGER PRIMARY KEY AUTOINCREMENT NOT NULL, name TEXT NOT NULL UNIQUE,
-    camera_id INTEGER NOT NULL, FOREIGN KEY(camera_id) REFERENCES cameras(camera_id));
+    camera_id INTEGER NOT NULL, prior_qw REAL, prior_qx REAL, prior_qy REAL, prior_qz REAL,
+    prior_tx REAL, prior_ty REAL, prior_tz REAL,
+    FOREIGN KEY(camera_id) REFERENCES cameras(camera_id));
 CREATE UNIQUE INDEX index_name ON images(name);
 CREATE TABLE keypoints (image_id INTEGER PRIMARY KEY NOT NULL, rows INTEGER NOT NULL,
     cols INTEGER NOT NULL, data BLOB);
@@ -34,7 +36,7 @@ CREATE TABLE two_view_geometries (pair_id INTEGER PRIMARY KEY NOT NULL, rows INT
     cols INTEGER NOT NULL, data BLOB, config INTEGER NOT NULL, F BLOB, E BLOB, H BLOB, qvec BLOB,
     tvec BLOB);
 """
-"""Tables of a COLMAP database."""
+"""Tables of a COLMAP database. COLMAP 3.8 needs the images' priors, which newer ones ignore."""
 
 _log = logging.getLogger(__name__)
 
@@ -74,7 +76,10 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
         database.execute("INSERT INTO cameras VALUES (?, ?, ?, ?, ?, ?)", camera_row)
         for t, image_name in enumerate(image_names):
             points = tracks.tracks[visible[t], t].astype(np.float32)
-            database.execute("INSERT INTO images VALUES (?, ?, ?)", (t + 1, image_name, 1))
+            image = (t + 1, image_name, 1)
+            database.execute(
+                "INSERT INTO images (image_id, name, camera_id) VALUES (?, ?, ?)", image
+            )
             row = (t + 1, len(points), 2, points.tobytes())
             database.execute("INSERT INTO keypoints VALUES (?, ?, ?, ?)", row)
         for first, second in combinations(range(len(image_names)), 2):

@@ -239,8 +239,8 @@ cluster.shutdown()
 
 
 @pytest.mark.slow
-def test_slurm_engine_runs_locally_without_slurm(videos, tmp_path):
-    pytest.importorskip("submitit", reason='needs submitit: pip install "omni-motion[cluster]"')
+def test_slurm_engine_runs_locally_without_slurm(videos, tmp_path, monkeypatch):
+    monkeypatch.setenv("PATH", str(tmp_path))
     process = start_batch(videos[:4], tmp_path / "runs", "--engine", "slurm")
     printed, errors = process.communicate(timeout=300)
     assert printed.startswith("4 videos: 3 done, 1 failed"), printed + errors

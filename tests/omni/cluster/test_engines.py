@@ -1,8 +1,6 @@
-"""Resource requests, against a real Ray instance and scripts that stand in for Slurm's commands."""
+"""Resource requests, against a real Ray instance and local workers."""
 
 import os
-import shutil
-import sys
 import time
 from pathlib import Path
 
@@ -80,11 +78,7 @@ def test_ray_tracks_a_video_given_by_a_relative_path(ray, runs, capsys):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("engine", ["ray", "slurm"])
-def test_one_video_on_a_cluster_gives_the_local_tracks(engine, request, runs, monkeypatch):
-    request.getfixturevalue("ray") if engine == "ray" else pytest.importorskip("submitit")
-    if engine == "slurm" and shutil.which("srun"):
-        pytest.skip("would submit real jobs")
+def test_one_video_on_ray_gives_the_local_tracks(ray, runs, monkeypatch):
     tasks, submit = [], JobExecutor.submit
 
     def count_task(self, work, item):
@@ -96,13 +90,12 @@ def test_one_video_on_a_cluster_gives_the_local_tracks(engine, request, runs, mo
     settings = "device=cpu model.window=4 flow.max_gap=1 optim.steps=3 optim.warm_start_steps=3"
     command = ["optimize", "a.mp4", *FAST_OPTIONS, *(f"--set={s}" for s in settings.split())]
     main([*command, "-o", "local"])
-    main([*command, "-o", "spread", "--engine", engine, "--jobs", "2"])
+    main([*command, "-o", "spread", "--engine", "ray", "--jobs", "2"])
     assert tasks == ["_run_task"] + ["_process_window"] * 3  # flow, one shot and two windows
     with np.load("local/tracks.npz") as local, np.load("spread/tracks.npz") as spread:
         for name in ("tracks", "sigma"):
             np.testing.assert_array_equal(spread[name], local[name])
     assert list(Path("spread/tensorboard/window-2").glob("events.*"))
-    assert not list(Path("spread").glob("slurm-*"))
 
 
 @pytest.mark.parametrize("options", ["--jobs 2", "--engine ray --time 4h"])
@@ -110,87 +103,6 @@ def test_options_of_another_engine_are_rejected_for_one_video(runs, capsys, opti
     with pytest.raises(SystemExit, match="2"):
         main(["optimize", "a.mp4", *options.split()])
     assert f"leave out {options.split()[-2]}" in capsys.readouterr().err
-
-
-@pytest.fixture
-def slurm(runs, tmp_path, monkeypatch):
-    pytest.importorskip("submitit").SlurmJob.watcher.clear()
-    if sys.platform == "win32":
-        pytest.skip("needs a POSIX shell")
-    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
-    monkeypatch.setattr("omni.runtime.executor.QUEUE_CHECK_SECONDS", 0)
-
-    def install(**scripts):
-        for name, script in scripts.items():
-            Path(name).write_text(f"#!/bin/sh\n{script}\n")
-            Path(name).chmod(0o755)
-
-    install(sbatch='cp "$1" submitted; echo job 7', scancel="touch canceled")
-    install(srun="", sacct="", squeue="")
-    return install
-
-
-def test_slurm_receives_the_request_and_an_impossible_one_is_canceled(slurm, capsys, caplog):
-    slurm(squeue="if [ -e polled ]; then echo PartitionTimeLimit; else echo Priority; fi; :>polled")
-    options = "--gpus-per-job 1 --cpus-per-job 6 --memory-per-job 1.5G --time 1-02:30:00"
-    with pytest.raises(SystemExit, match="2"):
-        main(
-            ["batch", "a.mp4", *f"--engine slurm --partition gpu {options}".split(), *FAST_OPTIONS]
-        )
-    for line in "gres=gpu:1", "cpus-per-task=6", "mem=1536M", "time=1590", "partition=gpu":
-        assert f"#SBATCH --{line}\n" in Path("submitted").read_text()
-    assert "waiting for Slurm: Priority" in caplog.text
-    assert "PartitionTimeLimit" in capsys.readouterr().err and Path("canceled").exists()
-
-
-def test_a_job_of_one_video_that_cannot_start_is_reported(slurm, runs):
-    cluster = Cluster("slurm", gpus_per_job=1)
-    cluster.connect(runs, "auto")
-    slurm(squeue="echo PartitionTimeLimit")
-    with cluster.open_executor(gpu=False) as executor:
-        with pytest.raises(OmniError, match="PartitionTimeLimit"):
-            executor.submit(abs, -1).result()
-    assert Path("canceled").exists() and "gres" not in Path("submitted").read_text()
-    assert not list(runs.glob("slurm-*"))
-
-
-@pytest.mark.parametrize(("state", "submissions"), [("OUT_OF_MEMORY", 3), ("CANCELLED by 5", 1)])
-def test_failed_slurm_jobs_are_replaced_unless_canceled(
-    slurm, runs, monkeypatch, state, submissions
-):
-    monkeypatch.setattr("submitit.Job._results_timeout_s", 0)
-    slurm(sacct=f"echo 'JobID|State'; echo '7|{state}'")
-    with pytest.raises(OmniError, match=state):
-        run_batch(runs, Cluster("slurm", jobs=1))
-    assert len(list(runs.glob("slurm-*"))) == submissions
-
-
-def test_a_rejected_slurm_job_is_reported(slurm, runs):
-    slurm(sbatch="echo invalid partition >&2; exit 1")
-    with pytest.raises(OmniError, match="Slurm rejected .*invalid partition"):
-        run_batch(runs, Cluster("slurm", jobs=1))
-
-
-REACH_TIME_LIMIT_ONCE = """
-import pathlib, signal
-if not pathlib.Path("saved").exists():
-    try:
-        signal.raise_signal(signal.SIGUSR2)
-    finally:
-        pathlib.Path("saved").touch()
-pathlib.Path("resumed").touch()
-"""
-
-
-@pytest.mark.slow
-@pytest.mark.skipif(sys.platform == "win32" or shutil.which("srun"), reason="runs jobs locally")
-def test_a_slurm_job_saves_its_state_and_is_requeued(runs):
-    pytest.importorskip("submitit")
-    cluster = Cluster("slurm")
-    cluster.connect(runs, "cpu")
-    with cluster.open_executor() as executor:
-        executor.submit(exec, REACH_TIME_LIMIT_ONCE).result()
-    assert Path("saved").exists() and Path("resumed").exists()
 
 
 @pytest.mark.parametrize(
