@@ -59,6 +59,8 @@ def format_syntax(option: Option) -> str:
     """Format the spellings of an option and the placeholder of its value."""
     if not option.flag:
         return f"`{option.parameter.name.upper()}`"
+    if option.kind is bool and option.parameter.default is None:
+        return f"`{option.flag}`, `--no-{option.flag[2:]}`"
     if option.parameter.default is True:
         return f"`--no-{option.flag[2:]}`"
     flags = ", ".join(f"`{flag}`" for flag in (*option.aliases, option.flag))

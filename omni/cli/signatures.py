@@ -7,7 +7,7 @@ from dataclasses import dataclass, is_dataclass, replace
 from types import NoneType, UnionType
 from typing import Annotated, Any, ForwardRef, Literal, Union, cast, get_args, get_origin
 
-from tyro.conf import Suppress, UseAppendAction
+from tyro.conf import DisallowNone, Suppress, UseAppendAction
 
 __all__ = ["Fields", "Option", "call_command", "list_options"]
 
@@ -96,7 +96,15 @@ def _list_fields(parameter: inspect.Parameter, replaced: Mapping[str, str]) -> d
     options = _list_options(fields.owner, replaced)
     for heading, names in fields.owner.headings.items():
         options |= {name: replace(options[name], heading=heading) for name in names}
-    return {name: options[name] for name in fields.names}
+    return {name: _make_reversible(options[name]) for name in fields.names}
+
+
+def _make_reversible(option: Option) -> Option:
+    """Give a switch both its forms, and no default, so that either can replace a saved value."""
+    if option.kind is not bool:
+        return option
+    parameter = option.parameter.replace(annotation=DisallowNone[bool | None], default=None)
+    return replace(option, parameter=parameter, metavar="")
 
 
 def _read_option(parameter: inspect.Parameter, description: str | None, heading: str) -> Option:

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from omni.pipeline.inputs import Inputs
 from omni.pipeline.outputs.previews import update_dense_video, update_previews, write_plate
 from omni.pipeline.outputs.quality import log_quality, update_quality
-from omni.pipeline.outputs.track_files import write_dense_tracks, write_tracks
+from omni.pipeline.outputs.track_files import select_dense_pixels, write_dense_tracks, write_tracks
 from omni.pipeline.request import Command, Request
 from omni.pipeline.run import Run
 from omni.pipeline.stages.correspondences import compute_long_tracks
@@ -50,6 +50,8 @@ def run_stages(inputs: Inputs, preprocessing: Preprocessing) -> Run:
         with progress.show("long tracks"):
             long_tracks = compute_long_tracks(store, config, cluster)
     run = Run(inputs.folder, inputs.saved_config, config.device, inputs.video)
+    if "dense tracks" in stages and request.label is not None:
+        select_dense_pixels(run, request)  # a wrong label must not cost the time of a fit
     has_plate = False
     if "fit" in stages:
         with progress.show("fit"), _work_ahead(run, inputs, stages) as has_plate:

@@ -19,8 +19,8 @@ from omni.io.video.cache import cache_frames
 from omni.pipeline.discarding import check_discards, discard_unwanted
 from omni.pipeline.inputs import Inputs
 from omni.pipeline.method import run_stages
-from omni.pipeline.outputs.keys import warn_about_outdated_outputs
 from omni.pipeline.outputs.logs import update_logs
+from omni.pipeline.outputs.outdated import warn_about_outdated_outputs
 from omni.pipeline.request import OPTIONS, Command, parse_key
 from omni.pipeline.run import Run
 from omni.pipeline.saved_request import convert_options, write_request

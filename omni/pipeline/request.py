@@ -8,8 +8,6 @@ from dataclasses import dataclass, fields, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal, Self
 
-from tyro.conf import FlagCreatePairsOff, arg
-
 from omni import options
 from omni.errors import OmniError, reject_options
 
@@ -83,8 +81,8 @@ class Request:
         masks: Object masks that keep tracks on their objects: a folder, a video or one image
             (default: automatic objects). A single image belongs to the frame numbered in its file
             name, or to the first processed frame if the name has no number.
-        previews: The preview videos and TensorBoard's animation of the tracks take about 0.1 s per
-            frame of 1080p. If they are skipped, `omni visualize` can write them later.
+        previews: Write the preview videos and TensorBoard's animation of the tracks, which take
+            about 0.1 s per frame of 1080p (default). `omni visualize` can also write them later.
         tracker: Correct the tracks and supervise the fit with a trained point tracker: bootstapir
             (recommended), tapir or cotracker3 (non-commercial), which are downloaded on first use;
             a Python function of video and queries; or an entry point of omni.trackers.
@@ -123,7 +121,7 @@ class Request:
     objects: Annotated["Objects", options.Objects] = ()
     queries: Annotated["Queries", options.QueriesFile] = None
     points: options.Points = ()
-    previews: Annotated[bool, FlagCreatePairsOff, arg(help_behavior_hint="")] = True
+    previews: bool = True
     dense: bool = False
     frame: options.FrameNumbers = ()
     every: int | None = None

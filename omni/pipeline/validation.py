@@ -235,10 +235,11 @@ def _check_dense(inputs: Inputs) -> None:
         raise OmniError("the frames are repeated: give each --frame once")
     if request.label is None or inputs.masks is None:
         return
-    objects = inputs.config.objects
-    labels = list(range(objects.limit + 1)) if objects.provider != "none" else []
+    labels = []
     if inputs.masks:
         labels = sorted({0}.union(*(np.unique(mask).tolist() for mask in inputs.masks.values())))
+    elif inputs.config.objects.provider != "none":
+        return  # automatic labels count on through the video, and are known only after that stage
     if request.label not in labels:
         raise OmniError(
             f"no object can have --label {request.label} (possible: "

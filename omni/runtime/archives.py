@@ -16,8 +16,8 @@ __all__ = ["read_arrays", "require_arrays", "stream_rows"]
 _BLOCK_BYTES = 1 << 22
 
 
-def _open_archive(path: Path) -> zipfile.ZipFile:
-    """Open a zip file after checking that its contents fit in half of the available memory.
+def _open_archive(path: Path, copies: int) -> zipfile.ZipFile:
+    """Open a zip file after checking that some copies of its contents fit in the available memory.
 
     A member never unpacks to more than its size in the central directory, so the check holds even
     if the member's own header is forged.
@@ -31,7 +31,7 @@ def _open_archive(path: Path) -> zipfile.ZipFile:
     try:
         unpacked_bytes = sum(member.file_size for member in archive.infolist())
         require_memory(
-            2 * unpacked_bytes, f"unpacking {path}", "use a smaller file or free some memory"
+            copies * unpacked_bytes, f"unpacking {path}", "use a smaller file or free some memory"
         )
     except BaseException:
         archive.close()
@@ -65,7 +65,8 @@ def read_arrays(
         "copy it again from its source, or write it with numpy.savez without object arrays",
     ):
         mapped = may_map and 4 * path.stat().st_size > available_memory() and _is_stored(path)
-        with zipfile.ZipFile(path) if mapped else _open_archive(path) as archive:
+        copies = 1 if may_map else 2  # arrays that may be maps are used as they are
+        with zipfile.ZipFile(path) if mapped else _open_archive(path, copies) as archive:
             for member in archive.infolist():
                 name = member.filename.removesuffix(".npy")
                 array = _read_array(archive, member, path if mapped else None)

@@ -65,12 +65,20 @@ def find_tensorboard_runs(context: "TBContext") -> dict[str, Path]:
 
 def _find_logging_run(log_folder: Path) -> Path | None:
     """Return the run whose fit writes its event files to `log_folder`, if there is one."""
-    # The log folder can be a link into a run, or a link from a run to another disk.
-    for path in (log_folder.absolute(), log_folder.resolve()):
+    # The log folder can be a link into a run, or a link from a run to another disk, or both.
+    for path in _follow_links(log_folder):
         run = path.parent
         if path == RunPaths(run).tensorboard and _is_run(run):
             return run.resolve()
     return None
+
+
+def _follow_links(path: Path) -> list[Path]:
+    """Return a path, the target of each link from there, and the final target."""
+    paths = [path.absolute()]
+    while paths[-1].is_symlink() and paths[-1].exists():  # a cycle of links does not exist
+        paths.append(paths[-1].parent / paths[-1].readlink())
+    return [*paths, path.resolve()]
 
 
 def _is_run(folder: Path) -> bool:

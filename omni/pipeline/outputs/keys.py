@@ -1,6 +1,5 @@
 """Tell whether an output in the run folder is up to date; see `omni.storage.stage`."""
 
-import logging
 from pathlib import Path
 from typing import NamedTuple, Self
 
@@ -8,11 +7,11 @@ import numpy as np
 
 import omni
 from omni.config import Config
-from omni.pipeline.inputs import Inputs
+from omni.pipeline.request import DENSE_OPTIONS, Request
 from omni.pipeline.run import Run
 from omni.runtime.hashing import digest
 from omni.storage.report import read_output_key, record_output
-from omni.storage.stage import DENSE, PREVIEWS, TRACKS, UNFITTED_TRACKS, Stage
+from omni.storage.stage import Stage
 from omni.tracking.factory import needs_original_frames
 
 __all__ = [
@@ -22,10 +21,11 @@ __all__ = [
     "hash_queries",
     "read_key",
     "record_tracks",
-    "warn_about_outdated_outputs",
+    "hash_edits",
+    "hash_pixels",
+    "hash_tracked_output",
+    "is_up_to_date",
 ]
-
-log = logging.getLogger(__name__)
 
 
 class OutputKey(NamedTuple):
@@ -77,48 +77,41 @@ def hash_queries(points: np.ndarray | None, config: Config) -> str:
     return digest(points.astype(np.float32).tolist())
 
 
+def hash_pixels(request: Request) -> str:
+    """Hash the options that select the dense tracks."""
+    return digest(request.select(DENSE_OPTIONS))
+
+
+def hash_edits(run: Run) -> str:
+    """Hash the manual corrections that the previews show."""
+    return digest(list(map(vars, run.edits.track_edits)))
+
+
 def read_key(path: Path) -> OutputKey:
     """Return the recorded key of a file in the run folder."""
     return OutputKey.parse(read_output_key(path))
 
 
-def has_tracks(run: Run, path: Path, stage: Stage, queries: str) -> bool:
-    """Return whether a file is as `record_tracks` left it, and would not come out better now."""
-    if (key := read_key(path)) == hash_output(run, stage, queries, False):
+def hash_tracked_output(run: Run, stage: Stage, queries: str = "") -> OutputKey:
+    """Return `hash_output` of an output that is worse if the original frames are missing."""
+    return hash_output(run, stage, queries, _misses_video(run))
+
+
+def is_up_to_date(key: OutputKey, run: Run, stage: Stage, queries: str = "") -> bool:
+    """Return whether an output with a key of `hash_tracked_output` would come out no better now."""
+    if key == hash_output(run, stage, queries, False):
         return True
     return key == hash_output(run, stage, queries, True) and _misses_video(run)
 
 
+def has_tracks(run: Run, path: Path, stage: Stage, queries: str) -> bool:
+    """Return whether a file is as `record_tracks` left it, and would not come out better now."""
+    return is_up_to_date(read_key(path), run, stage, queries)
+
+
 def record_tracks(run: Run, path: Path, stage: Stage, queries: str) -> None:
     """Record the key of a file of tracks; raise `OmniError` if the report cannot be written."""
-    record_output(path, str(hash_output(run, stage, queries, _misses_video(run))))
-
-
-def warn_about_outdated_outputs(run: Run, inputs: Inputs) -> None:
-    """Name the outputs that a command has left as they were, although they no longer match."""
-    paths = run.paths
-    request = inputs.request
-    outputs = [
-        (paths.unfitted_tracks, UNFITTED_TRACKS, "track"),
-        (paths.tracks, TRACKS, "optimize"),
-        (paths.dense, DENSE, "optimize"),
-        (paths.overlay, PREVIEWS, "visualize"),
-        (paths.field_video, PREVIEWS, "optimize" if request.previews else "visualize"),
-        (paths.dense_video, DENSE, "optimize" if request.previews else "visualize"),
-    ]
-    knows_queries = inputs.points is not None or not {"queries", "points"} & request.given.keys()
-    for path, stage, command in outputs:
-        key = read_key(path)
-        is_current = key.stage == stage.key(run.store.keys, run.config)
-        if stage in (UNFITTED_TRACKS, TRACKS) and knows_queries:
-            is_current = is_current and key.queries == hash_queries(inputs.points, run.config)
-        if path.exists() and not (is_current and key.version == omni.__version__):
-            log.warning(
-                "%s is out of date: delete it, or write it again with `omni %s %s`",
-                path,
-                command,
-                run.folder,
-            )
+    record_output(path, str(hash_tracked_output(run, stage, queries)))
 
 
 def _misses_video(run: Run) -> bool:

@@ -17,7 +17,7 @@ from omni.io.video.previews import write_preview
 from omni.io.video.source import VideoSource
 from omni.io.video.writing import write_video
 from omni.pipeline.outputs.covering import cover_video, cover_with_long_tracks, join_neighbors
-from omni.pipeline.outputs.keys import OutputKey, hash_output, read_key
+from omni.pipeline.outputs.keys import OutputKey, hash_edits, hash_output, read_key
 from omni.pipeline.outputs.logs import update_logs
 from omni.pipeline.run import Run
 from omni.runtime.progress import progress_bar, with_progress
@@ -133,8 +133,7 @@ def write_plate(run: Run, video: VideoSource) -> None:
 def _hash_previews(run: Run, file: Path | None) -> OutputKey:
     """Return the key of the videos, which has queries if the points of `file` are drawn."""
     tracks = read_key(file) if file and not run.fitted else OutputKey()
-    edits = list(map(vars, run.edits.track_edits))
-    return hash_output(run, PREVIEWS, "" if tracks.is_grid else tracks.queries, edits)
+    return hash_output(run, PREVIEWS, "" if tracks.is_grid else tracks.queries, hash_edits(run))
 
 
 def _list_videos(run: Run, video: VideoSource | None) -> list[Path]:

@@ -15,7 +15,7 @@ from omni.config import OptimConfig, OutputConfig
 from omni.geometry.bilinear import sample_colors
 from omni.geometry.coords import REFERENCE_SIDE_PX, pixel_centers, tolerance_scale
 from omni.io.tracks.api import Tracks
-from omni.pipeline.outputs.keys import OutputKey, hash_output
+from omni.pipeline.outputs.keys import OutputKey, hash_output, hash_tracked_output, is_up_to_date
 from omni.pipeline.outputs.probes import (
     Probes,
     judge_tracks,
@@ -83,10 +83,10 @@ def update_quality(run: Run, known: Audit | None = None) -> dict[str, Any]:
     A view without the run's fit is assessed too, but does not replace the record of that fit.
     Uncorrected tracks that are `known` save time, but do not change the result.
     """
-    key = hash_output(run, QUALITY)
     recorded, record = _read_record(run)
-    if recorded == key:
+    if is_up_to_date(recorded, run, QUALITY):
         return record
+    key = hash_tracked_output(run, QUALITY)
     if recorded.outranks(key):
         return _assess(run, known)
     with record_stage(run.folder, QUALITY.name, str(key)) as record:

@@ -7,18 +7,18 @@ from pathlib import Path
 import numpy as np
 
 from omni.pipeline.outputs.exports import export_dense, place_grid
-from omni.pipeline.outputs.keys import has_tracks, hash_queries, record_tracks
-from omni.pipeline.request import DENSE_OPTIONS, Request
+from omni.pipeline.outputs.keys import has_tracks, hash_pixels, hash_queries, record_tracks
+from omni.pipeline.request import Request
 from omni.pipeline.run import Run
-from omni.runtime.hashing import digest
 from omni.runtime.progress import progress_bar
 from omni.storage.report import record_stage
 from omni.storage.settings import apply_thread_limit
 from omni.storage.stage import DENSE, TRACKS, UNFITTED_TRACKS
+from omni.tracking.grid import Grid
 from omni.tracking.predictor import Audit
 from omni.tracking.visibility.lost_tracks import warn_about_lost_tracks
 
-__all__ = ["write_dense_tracks", "write_tracks"]
+__all__ = ["select_dense_pixels", "write_dense_tracks", "write_tracks"]
 
 log = logging.getLogger(__name__)
 
@@ -57,12 +57,17 @@ def write_dense_tracks(run: Run, request: Request) -> None:
     """Update `dense.npz` with the pixels that a request selects."""
     run = run.uncorrected()
     path = run.paths.dense
-    key = digest(request.select(DENSE_OPTIONS))
+    key = hash_pixels(request)
     if has_tracks(run, path, DENSE, key):
         log.info("%s is up to date", path)
         return
-    frames = list(map(run.store.timeline.index, request.frame))
-    stride = request.grid or 1
-    grid = place_grid(run, stride, frame=frames or None, every=request.every, label=request.label)
+    grid = select_dense_pixels(run, request)
     export_dense(run, path, grid, all_arrays=request.all_arrays, compress=request.compress)
     record_tracks(run, path, DENSE, key)
+
+
+def select_dense_pixels(run: Run, request: Request) -> Grid:
+    """Return the pixels of `dense.npz`; raise `OmniError` if the label has none."""
+    frames = list(map(run.store.timeline.index, request.frame))
+    stride = request.grid or 1
+    return place_grid(run, stride, frame=frames or None, every=request.every, label=request.label)

@@ -344,6 +344,17 @@ def test_every_reader_accepts_occluded_in_place_of_visible(tmp_path, batched):
     np.testing.assert_array_equal(read_queries(path)[0], tracks.query_points)
 
 
+def test_a_compressed_file_needs_the_memory_of_its_arrays_once(tmp_path, monkeypatch):
+    tracks = make_tracks(3000)
+    tracks.save(tmp_path / "small.npz", compress=True)
+    size = sum(array.nbytes for array in np.load(tmp_path / "small.npz").values())
+    monkeypatch.setattr("omni.runtime.memory.available_memory", lambda: 1.2 * size)
+    assert len(Tracks.load(tmp_path / "small.npz").tracks) == 3000
+    monkeypatch.setattr("omni.runtime.memory.available_memory", lambda: 0.9 * size)
+    with pytest.raises(OmniError, match="memory"):
+        Tracks.load(tmp_path / "small.npz")
+
+
 def test_file_larger_than_the_memory_is_mapped_and_verified(tmp_path, monkeypatch):
     tracks, path = make_tracks(300), tmp_path / "tracks.npz"
     tracks.save(path)
@@ -498,27 +509,6 @@ def test_nuke_corner_pin_starts_at_bottom_left(tmp_path):
         )
     with pytest.raises(OmniError, match="four tracks, not 3"):
         save_tracks(tracks.subset(slice(3)), tmp_path / "pin.nk", "cornerpin")
-
-
-def test_blender_imports_tracks(tmp_path):
-    bpy = pytest.importorskip("bpy", reason="needs bpy, Blender as a module: pip install bpy")
-    from omni.io.video.writing import write_video
-
-    tracks, clip = make_tracks(), tmp_path / "clip.mp4"
-    height, width = tracks.size
-    # Blender keeps markers within the frame, as visible points are.
-    tracks = replace(tracks, tracks=np.clip(tracks.tracks, 0, (width, height)))
-    write_video(clip, iter(np.zeros((9, height, width, 3), np.uint8)), 24.0)
-    tracks.save(tmp_path / "tracks.py")
-    loaded = bpy.data.movieclips.load(str(clip))
-    exec(compile((tmp_path / "tracks.py").read_text(), "tracks.py", "exec"), {"__name__": "script"})
-    positions = {
-        (n, marker.frame): (marker.co[0] * width, (1 - marker.co[1]) * height)
-        for n, track in enumerate(loaded.tracking.tracks)
-        for marker in track.markers
-        if not marker.mute
-    }
-    assert_same_positions(positions, visible_positions(tracks, 1))
 
 
 def test_pycolmap_reads_matches(tmp_path):

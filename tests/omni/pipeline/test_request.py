@@ -3,6 +3,7 @@
 import json
 import os
 import shutil
+from dataclasses import fields
 from pathlib import Path
 
 import imageio.v3 as iio
@@ -19,7 +20,8 @@ from omni.cli.main import main
 from omni.config.merging import flatten_settings
 from omni.pipeline.optimize import preprocess_video
 from omni.pipeline.outputs.logs import update_logs
-from omni.pipeline.request import OPTIONS, format_option
+from omni.pipeline.request import DENSE_OPTIONS, OPTIONS, Request, format_option
+from omni.pipeline.saved_request import read_request
 from omni.storage.stage import FIT, FLOW, PREVIEWS
 
 SETTINGS = (
@@ -291,8 +293,82 @@ def test_values_in_memory_are_continued_while_the_run_has_what_it_needs():
         omni.optimize("clip.npy", "new", "draft")
 
 
-def test_dense_tracks_can_be_switched_off_in_python():
-    assert not omni.optimize("run", dense=False).paths.dense.exists()
+@pytest.mark.parametrize("name", [f.name for f in fields(Request) if f.type is bool])
+def test_each_saved_switch_can_be_undone(name):
+    switch = format_option(name)
+    opposite = f"--{switch[5:]}" if switch.startswith("--no-") else f"--no-{switch[2:]}"
+    sh(f"optimize run {switch}")
+    sh("optimize run")
+    assert name in read_request(Path("run")).request.given
+    sh(f"optimize run {opposite}")
+    assert name not in read_request(Path("run")).request.given
+    assert Path("run/dense.npz").exists() == (name != "dense")
+
+
+CHANGES = [
+    *(
+        f"{needed} {format_option(name)} {value}"
+        for name, (needed, value) in EXAMPLES.items()
+        if name in ("queries", "points", "tracker", "matches", *DENSE_OPTIONS)
+    ),
+    *("--frames 1-2", "--region 4,4,40,24", "--config cpu", "--masks other.png"),
+    *(f"--set {setting}" for setting in ("seed=5", "data.fps=7", "optim.steps=3")),
+    *(f"--set tracking.{name}=false" for name in ("refinement", "color_check", "membership")),
+    *(f"--set output.{text}" for text in ("grid=5", "frame=1", "source=field", "render_side=32")),
+]
+"""Options that may change some output of the first run."""
+
+
+def read_outputs(run):
+    """Return the contents of each output file by its name, and the quality summary."""
+    names = "tracks.npz", "dense.npz", "overlay.mp4", "field.mp4", "dense.mp4"
+    quality = omni.load(run).report["stages"]["quality"]
+    return {name: Path(run, name).read_bytes() for name in names} | {"quality": quality["summary"]}
+
+
+@pytest.mark.parametrize(
+    "change",
+    [pytest.param(text, marks=[] if "--frame " in text else pytest.mark.slow) for text in CHANGES],
+)
+def test_each_output_is_renewed_or_named_when_an_option_changes_it(change, caplog):
+    iio.imwrite("other.png", np.roll(MASK, 8, axis=1))
+    sh(f"optimize run {change} --no-previews")
+    named = {Path(line.split()[0]).name for line in caplog.messages if "out of date:" in line}
+    left = read_outputs("run")
+
+    omni.optimize("clip.npy", "new", **read_request(Path("run")).request.given | {"previews": True})
+    expected = read_outputs("new")
+    assert {name for name in expected if left[name] != expected[name]} <= named
+    sh("optimize run --previews")
+    assert read_outputs("run") == expected
+
+
+def test_outputs_that_were_made_without_the_video_are_renewed_when_it_returns():
+    os.rename("clip.npy", "away.npy")
+    sh("optimize run --set optim.steps=3")
+    without_video = omni.load("run").report["stages"]["quality"]["key"]
+    os.rename("away.npy", "clip.npy")
+    sh("optimize run")
+    assert omni.load("run").report["stages"]["quality"]["key"] != without_video
+    sh(f"optimize clip.npy -o new {FIRST.replace('optim.steps=2', 'optim.steps=3')}")
+    assert read_outputs("run") == read_outputs("new")
+
+
+def test_an_overlay_that_lacks_a_correction_is_named(caplog):
+    sh("edit run --reject 0,16,30")
+    sh("optimize run --no-previews")
+    assert [line.split()[0] for line in caplog.messages if "out of date:" in line] == [
+        str(Path("run/overlay.mp4"))
+    ]
+
+
+def test_an_automatic_label_is_checked_once_the_objects_are_known(sam2, capsys):
+    """Labels count on through a video, so `objects.limit` does not bound them."""
+    options = f"{TINY} --set objects.provider=sam2 --set objects.limit=1 --dense --label 2"
+    assert run_cli(*f"optimize clip.npy -o new {options}".split()) == 2
+    assert "choose another --label" in capsys.readouterr().err
+    run = omni.load("new")
+    assert run.store.objects is not None and not run.paths.checkpoint.exists()
 
 
 @pytest.mark.parametrize("name", ["dense.npz", "tracks.npz", "request.json"])

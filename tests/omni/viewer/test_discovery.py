@@ -141,3 +141,11 @@ def test_board_command_accepts_a_folder_of_links(root, monkeypatch):
     monkeypatch.setattr("logging.disable", lambda level: None)
     with pytest.raises(InterruptedError, match="links"):
         serve_tensorboard(root / "links", port=0)
+
+
+def test_a_link_to_logs_that_lie_on_another_disk_leads_to_their_run(root):
+    """`omni board` makes such a link, to name the run after its video."""
+    (root / "board").mkdir()
+    (root / "board/clip").symlink_to(root / "scratch/c/tensorboard")
+    found = find_tensorboard_runs(load_tensorboard("--logdir ../board"))
+    assert found == {"clip": root / "scratch/c"}
