@@ -65,7 +65,18 @@ nav:
       - how-to/batch.md
   - Background:
       - method.md
+      - Stages:
+          - method/key_frames.md
+          - method/flow.md
+          - method/objects.md
+          - method/long_tracks.md
+          - method/field.md
+          - method/queries.md
+          - method/refinement.md
+          - method/applications.md
+          - method/presets.md
       - results.md
+      - limitations.md
       - design.md
       - architecture.md
   - Reference:

@@ -1,5 +1,5 @@
 # The omnimotion preset for two CPU cores: RAFT-small, and grids instead of MLPs.
-# See docs/method.md.
+# See docs/method/presets.md.
 data: {resolution: 256}
 flow:
   provider: raft

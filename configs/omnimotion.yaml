@@ -1,4 +1,4 @@
-# Closest to OmniMotion (Wang et al., ICCV 2023), for a GPU. docs/method.md lists the differences.
+# Closest to OmniMotion (Wang et al., ICCV 2023), for a GPU. See docs/method/presets.md.
 data: {resolution: 480}
 flow:
   provider: raft

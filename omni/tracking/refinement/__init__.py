@@ -10,5 +10,5 @@ From the entry point downward:
 - `alignment` takes the Gauss-Newton steps on one level, with tensors on any device.
 - `alignment_kernel` is a faster implementation of `alignment` for CPUs.
 
-The frames come from `omni.tracking.original_frames`. See "Refinement" in `docs/method.md`.
+The frames come from `omni.tracking.original_frames`. See `docs/method/refinement.md`.
 """

@@ -10,5 +10,5 @@ its colors in every original frame, and combines that with the track.
 - `details` detects the small objects and other blobs of a whole frame, which a grid of queries
   could miss.
 
-See "Small objects" in `docs/method.md`.
+See "Small objects" in `docs/method/refinement.md`.
 """
