@@ -103,7 +103,9 @@ def _make_reversible(option: Option) -> Option:
     """Give a switch both its forms, and no default, so that either can replace a saved value."""
     if option.kind is not bool:
         return option
-    parameter = option.parameter.replace(annotation=DisallowNone[bool | None], default=None)
+    parameter = option.parameter.replace(
+        annotation=Annotated[bool | None, DisallowNone], default=None
+    )
     return replace(option, parameter=parameter, metavar="")
 
 

@@ -15,8 +15,6 @@ import time
 from enum import Enum, auto
 from typing import NamedTuple
 
-import psutil
-
 __all__ = ["Action", "Queue", "Status"]
 
 log = logging.getLogger(__name__)
@@ -130,8 +128,7 @@ class Queue:
 
 def _list_jobs() -> dict[str, Status] | None:
     """Return the status of each job by its ID, or None if the request fails."""
-    user = psutil.Process().uids().real  # unlike $USER, it is right after `su`
-    options = ["--noheader", "--all", "--states=all", f"--user={user}", "--format=%i|%T|%r|%P"]
+    options = ["--noheader", "--all", "--states=all", "--me", "--format=%i|%T|%r|%P"]
     # A user's defaults, such as SQUEUE_PARTITION, would hide jobs.
     environment = {key: text for key, text in os.environ.items() if not key.startswith("SQUEUE_")}
     try:

@@ -176,7 +176,7 @@ class DescriptorSearch:
         graph = FlowGraph(self._store)
         described = self._store.described_frames
         is_unseen = ~is_seen.any(1)
-        has_home = ~is_unseen
+        has_home = np.ones(len(xy), bool)
         for t in np.unique(entry.frames[is_unseen]).tolist():
             rows = is_unseen & (entry.frames == t)
             candidates = described[self._store.shots[described] == self._store.shots[t]]

@@ -233,7 +233,9 @@ def test_ctrl_c_returns_as_soon_as_the_jobs_have_ended(slurm):
 
 def test_slurm_receives_the_request_and_an_impossible_one_is_canceled(slurm):
     options = "--cpus-per-job=6 --memory-per-job=1.5G --time=1-02:30:00 --partition=grace"
-    process = slurm.start(*OMNI, "batch", "clip.mp4", "-o", "out", "--engine=slurm", *options.split())
+    process = slurm.start(
+        *OMNI, "batch", "clip.mp4", "-o", "out", "--engine=slurm", *options.split()
+    )
     (job,) = wait_until(slurm.list_jobs)
     request = slurm.run("squeue", "--noheader", f"--jobs={job}", "--format=%c %m %l %P")
     assert request == "6 1.50G 1-02:30:00 grace"
