@@ -155,6 +155,8 @@ class Cluster:
             log.warning("%s", reason)
             return self._plan_local(folder, device, max_jobs)
 
+        if "%" in str(folder):
+            raise OmniError(f"Slurm would replace the % in {folder}: choose another folder with -o")
         _require_package("submitit")
         from omni.cluster.slurm import SlurmExecutor, plan_slurm_jobs
 

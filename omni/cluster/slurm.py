@@ -6,8 +6,7 @@ job that is stopped saves its state and ends, and this process decides whether i
 
 import logging
 import os
-import signal
-import sys
+import re
 import tempfile
 import time
 from contextlib import suppress
@@ -18,7 +17,7 @@ import submitit
 from submitit.core.utils import FailedJobError, FailedSubmissionError, UncompletedJobError
 
 from omni.cluster.resources import Resources
-from omni.cluster.slurm_queue import Action, Queue, Status
+from omni.cluster.slurm_queue import Action, Queue, Status, cancel_job
 from omni.errors import OmniError
 from omni.runtime.executor import (
     MAX_RESTARTS,
@@ -51,6 +50,9 @@ ENDING_STATUS_SECONDS = 1.0
 _CLUSTER_VARIABLES = "SLURM_CONF", "SLURM_CONF_SERVER", "SLURM_CLUSTERS", "SLURM_JWT"
 """Environment variables that describe the cluster rather than a job."""
 
+_TEMPORARY_ERROR = re.compile(r"Unable to contact|timed out|temporarily|MaxSubmitJob")
+"""Errors of `sbatch` that waiting resolves, as while the controller restarts."""
+
 _REMEDY = "check --partition, --time, --gpus-per-job, --cpus-per-job and --memory-per-job"
 
 
@@ -70,7 +72,6 @@ class SlurmExecutor(JobExecutor):
         self._queue = Queue()
 
     def _run_job(self, call: Call) -> Outcome:
-        _shield_from_terminal()
         for _ in range(MAX_REQUEUES):
             with _Job(call, self._parameters, self._folder, self._queue) as job:
                 self._wait(job.wait_for_decision, job.explain_wait)
@@ -96,10 +97,10 @@ class _Job:
         submitter = _Submitter(self._logs)
         submitter.update_parameters(**parameters)
         try:
-            self._job = submitter.submit(_run_in_job, call)
-        except (FailedJobError, FailedSubmissionError) as error:
+            self._job = _submit(submitter, call)
+        except BaseException:
             remove(self._logs)
-            raise OmniError(f"Slurm rejected a job ({str(error).strip()}): {_REMEDY}") from None
+            raise
         self._checked = time.monotonic()
 
     def __enter__(self) -> "_Job":
@@ -149,8 +150,8 @@ class _Job:
         self._keeps_logs = True
         if status.action is Action.FAIL:
             raise OmniError(
-                f"{name} was canceled ({status}): see the logs in {self._logs}, or run the same "
-                "command again to continue"
+                f"{name} was canceled ({status}): see the logs in {self._logs}. The same "
+                "command resumes unfinished work"
             )
         raise LostJobError(f"{name} crashed ({status}): see the logs in {self._logs}")
 
@@ -173,12 +174,15 @@ class _Job:
 
     def _cancel(self) -> None:
         """Cancel the job, and wait while it saves its state."""
-        self._job.cancel(check=False)
+        job_id = self._job.job_id
+        cancel_job(job_id)
         self._checked = time.monotonic()
         deadline = self._checked + SAVE_SECONDS
         while not self._status.has_ended and time.monotonic() < deadline:
             time.sleep(POLL_SECONDS)
             self._update_status(ENDING_STATUS_SECONDS)
+        if not self._status.has_ended and self._status.state != "COMPLETING":
+            log.warning("a job may still be queued (%s): run `scancel %s`", self._status, job_id)
 
 
 class _SubmittedJob(submitit.SlurmJob):
@@ -202,19 +206,29 @@ class _Submitter(submitit.SlurmExecutor):
             if name.startswith(("SLURM_", "SLURMD_", "SRUN_")) and name not in _CLUSTER_VARIABLES
         ]
         removals = [f"--unset={name}" for name in inherited if "SLURM_JOB_ID" in os.environ]
-        return ["env", *removals, *super()._make_submission_command(submission_file_path)]
+        sbatch = super()._make_submission_command(submission_file_path)
+        # In a session of its own, `sbatch` survives Ctrl-C and reports the job to be canceled.
+        return ["setsid", "--wait", "env", *removals, *sbatch]
+
+
+def _submit(submitter: _Submitter, call: Call) -> submitit.Job:
+    """Submit a job as soon as Slurm accepts any; raise `OmniError` if it rejects this one."""
+    while True:
+        try:
+            return submitter.submit(_run_in_job, call)
+        except (FailedJobError, FailedSubmissionError) as error:
+            if not _TEMPORARY_ERROR.search(str(error)):
+                raise OmniError(f"Slurm rejected a job ({str(error).strip()}): {_REMEDY}") from None
+        log.warning("Slurm accepts no job at the moment: trying again")
+        for _ in range(round(STATUS_SECONDS / POLL_SECONDS)):
+            raise_if_canceled()
+            time.sleep(POLL_SECONDS)
 
 
 def _run_in_job(call: Call) -> Outcome:
     # If Slurm itself has requeued the job, its previous run has left a result.
     submitit.JobEnvironment().paths.result_pickle.unlink(missing_ok=True)
     return call.run()
-
-
-def _shield_from_terminal() -> None:
-    """Keep Ctrl-C from the commands that this thread starts, as `sbatch` must report its job."""
-    if sys.platform != "win32":
-        signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT, signal.SIGHUP})
 
 
 def plan_slurm_jobs(resources: Resources, device: str) -> dict[str, Any]:

@@ -15,7 +15,7 @@ import time
 from enum import Enum, auto
 from typing import NamedTuple
 
-__all__ = ["Action", "Queue", "Status"]
+__all__ = ["Action", "Queue", "Status", "cancel_job"]
 
 log = logging.getLogger(__name__)
 
@@ -126,21 +126,36 @@ class Queue:
             return self._jobs.get(job_id, Status(_FORGOTTEN))
 
 
+def cancel_job(job_id: str) -> None:
+    """Ask the controller to cancel a job. Only its status tells whether that has worked."""
+    _run_command("scancel", job_id)
+
+
 def _list_jobs() -> dict[str, Status] | None:
     """Return the status of each job by its ID, or None if the request fails."""
-    options = ["--noheader", "--all", "--states=all", "--me", "--format=%i|%T|%r|%P"]
+    output = _run_command(
+        "squeue", "--noheader", "--all", "--states=all", "--me", "--format=%i|%T|%r|%P"
+    )
+    if output is None:
+        return None
+    rows = (line.split("|", 3) for line in output.splitlines())
+    return {job_id: Status(*fields) for job_id, *fields in rows if fields}
+
+
+def _run_command(*command: str) -> str | None:
+    """Return the output of one of Slurm's commands, or None if it fails."""
     # A user's defaults, such as SQUEUE_PARTITION, would hide jobs.
-    environment = {key: text for key, text in os.environ.items() if not key.startswith("SQUEUE_")}
+    filters = ("SQUEUE_", "SCANCEL_")
+    environment = {name: text for name, text in os.environ.items() if not name.startswith(filters)}
     try:
-        output = subprocess.check_output(
-            ["squeue", *options],
+        return subprocess.check_output(
+            command,
             stderr=subprocess.DEVNULL,
             env=environment,
             text=True,
             timeout=COMMAND_SECONDS,
+            start_new_session=True,  # out of the reach of Ctrl-C
         )
     except (OSError, subprocess.SubprocessError) as error:
-        log.debug("cannot list the Slurm jobs: %s", error)
+        log.debug("%s failed: %s", command[0], error)
         return None
-    rows = (line.split("|", 3) for line in output.splitlines())
-    return {job_id: Status(*fields) for job_id, *fields in rows if fields}

@@ -3,6 +3,7 @@
 import os
 import re
 import shlex
+import shutil
 import signal
 import sys
 import tempfile
@@ -249,3 +250,33 @@ def test_slurm_receives_the_request_and_an_impossible_one_is_canceled(slurm):
 def test_a_rejected_job_is_reported(slurm, option, reason):
     output = finish(slurm, start_omni(slurm, "batch", option), code=2)
     assert "Slurm rejected" in output and reason in output
+
+
+def test_an_output_folder_that_slurm_would_rename_is_refused(slurm):
+    process = slurm.start(*OMNI, "batch", "clip.mp4", "-o", "100%j", *ON_SLURM)
+    assert "choose another folder" in finish(slurm, process, code=2)
+
+
+def wrap_sbatch(script, monkeypatch):
+    """Put a script before the real `sbatch`, as many clusters do."""
+    Path("sbatch").write_text(f"#!/bin/sh\nreal={shutil.which('sbatch')}\n{script}\n")
+    Path("sbatch").chmod(0o755)
+    monkeypatch.setenv("PATH", str(Path.cwd()), prepend=os.pathsep)
+
+
+def test_a_submission_is_repeated_if_the_controller_does_not_answer(slurm, monkeypatch):
+    configuration = (slurm.folder / "slurm.conf").read_text()
+    Path("deaf.conf").write_text(f"{configuration}SlurmctldPort=1\nMessageTimeout=2\n")
+    first_call = "[ -e tried ] || export SLURM_CONF=$PWD/deaf.conf; touch tried"
+    wrap_sbatch(f'{first_call}; $real "$@"', monkeypatch)
+    assert "trying again" in finish(slurm, start_omni(slurm, "batch", "--command=track"))
+
+
+def test_ctrl_c_during_a_submission_leaves_no_job(slurm, monkeypatch):
+    wrap_sbatch('reply=$($real --hold "$@"); sleep 3; echo "$reply"', monkeypatch)
+    process = start_omni(slurm, "optimize")
+    wait_until(slurm.list_jobs)
+    for _ in range(2):
+        os.killpg(process.pid, signal.SIGINT)
+        time.sleep(0.7)
+    finish(slurm, process, code=128 + signal.SIGINT)
