@@ -324,6 +324,8 @@ def test_weights_are_downloaded_only_for_unfinished_work(
     config = replace(
         make_config(), descriptors=DescriptorConfig(provider), objects=ObjectConfig("none")
     )
+    # The full tracker would leave work unfinished: its appearance model, which `prepare` lacks.
+    config = replace(config, sampling=replace(config.sampling, tracker="chains"))
     for _ in range(2):
         assert prepare(clip, tmp_path / "run", config, progress=False).descriptors is not None
         assert len(downloads) == 1
