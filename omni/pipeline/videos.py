@@ -147,6 +147,8 @@ def _can_resume_without_video(video: Path, folder: Path, config: Config) -> bool
     """Return whether the video is gone but was fully preprocessed with the same settings."""
     if video.exists() or list_sequence_files(video) or not (saved := read_settings(folder)):
         return False
+    if saved.sampling.tracker == "full":  # any other tracker needs only less of the preprocessing
+        config = replace(config, sampling=saved.sampling)
     return (
         _list_preprocessing_settings(saved) == _list_preprocessing_settings(config)
         and read_source_record(folder).get("name") == video.name
