@@ -7,14 +7,7 @@ import ray
 
 from omni.cluster.resources import Resources
 from omni.errors import OmniError
-from omni.runtime.executor import (
-    MAX_RESTARTS,
-    SAVE_SECONDS,
-    Call,
-    JobExecutor,
-    LostJobError,
-    Outcome,
-)
+from omni.runtime.executor import SAVE_SECONDS, Call, JobExecutor, LostJobError, Outcome
 
 __all__ = ["RayExecutor", "connect_ray"]
 
@@ -34,7 +27,7 @@ class RayExecutor(JobExecutor):
     """
 
     def __init__(self, jobs: int, request: Amounts, folder: Path):
-        super().__init__(jobs, int(request["CPU"]), MAX_RESTARTS)
+        super().__init__(jobs, int(request["CPU"]))
         self._request = request
         self._folder = folder
         self._remote = ray.remote(

@@ -19,14 +19,7 @@ from submitit.core.utils import FailedJobError, FailedSubmissionError, Uncomplet
 from omni.cluster.resources import Resources
 from omni.cluster.slurm_queue import Action, Queue, Status, cancel_job
 from omni.errors import OmniError
-from omni.runtime.executor import (
-    MAX_RESTARTS,
-    SAVE_SECONDS,
-    Call,
-    JobExecutor,
-    LostJobError,
-    Outcome,
-)
+from omni.runtime.executor import SAVE_SECONDS, Call, JobExecutor, LostJobError, Outcome
 from omni.runtime.files import remove
 from omni.runtime.signals import Interrupted
 from omni.runtime.tasks import POLL_SECONDS, raise_if_canceled
@@ -66,7 +59,7 @@ class SlurmExecutor(JobExecutor):
     """
 
     def __init__(self, jobs: int, parameters: dict[str, Any], folder: Path):
-        super().__init__(jobs, parameters["cpus_per_task"], MAX_RESTARTS)
+        super().__init__(jobs, parameters["cpus_per_task"])
         self._parameters = parameters
         self._folder = folder
         self._queue = Queue()
@@ -240,9 +233,8 @@ def plan_slurm_jobs(resources: Resources, device: str) -> dict[str, Any]:
     return {
         "job_name": "omni",
         "cpus_per_task": threads,
-        "srun_args": [
-            f"--cpus-per-task={threads}"
-        ],  # since Slurm 22.05, a step does not inherit it
+        # Since Slurm 22.05, a step does not inherit the CPUs of its job.
+        "srun_args": [f"--cpus-per-task={threads}"],
         "time": minutes,
         "gres": f"gpu:{gpus}" if gpus else None,
         "mem": f"{resources.memory_mib}M" if resources.memory else None,

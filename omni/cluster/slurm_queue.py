@@ -24,7 +24,7 @@ COMMAND_SECONDS = 30.0
 
 
 class Action(Enum):
-    """What omni does about a job that has not delivered its result."""
+    """What omni does about a job that has returned no result."""
 
     WAIT = auto()
     """The job is queued, running or paused. That includes a job that Slurm itself has requeued."""
@@ -88,7 +88,7 @@ class Status(NamedTuple):
 
     @property
     def action(self) -> Action:
-        """What follows if the job has not delivered its result."""
+        """What follows if the job has returned no result."""
         if self.has_ended:
             return _FINAL_STATES[self.state]
         if _HELD_AFTER_CRASH.search(f"{self.state} {self.reason}"):

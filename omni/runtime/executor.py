@@ -94,7 +94,7 @@ class JobExecutor(ThreadExecutor, ABC):
         threads: Number of cores of each.
     """
 
-    def __init__(self, jobs: int, threads: int, restarts: int = 0):
+    def __init__(self, jobs: int, threads: int, restarts: int = MAX_RESTARTS):
         super().__init__(jobs)
         self.jobs = jobs
         self.threads = threads
