@@ -114,7 +114,7 @@ class GeneratedClip(_CachedClip):
         queried: Where the queries lie: at random `pixels`, at those of the `objects`, or at the
             strongest `corners`, which a compositor would choose. A regular grid would coincide with
             the nodes of the dense tracks, and miss their interpolation.
-        crf: Quality of the video. Only 0, which is lossless, gives the same frames every time.
+        crf: Constant rate factor of the video, where 0 is lossless.
     """
 
     folder: str = "generated"

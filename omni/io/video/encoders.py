@@ -160,7 +160,9 @@ def build_encoder_settings(
     match target.codec:
         case "h264":
             options = {"qp": "0"} if crf == 0 else options
-            options["x264-params"] = join({"mastering-display": display, "cll": light})
+            # Otherwise, the same frames give different files on processors with AVX-512.
+            general = {"cpu-independent": "1"}
+            options["x264-params"] = join(general | {"mastering-display": display, "cll": light})
         case "hevc":
             general = {"log-level": "none", "lossless": str(int(crf == 0))}
             options["x265-params"] = join(general | {"master-display": display, "max-cll": light})

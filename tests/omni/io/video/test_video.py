@@ -454,6 +454,18 @@ def test_written_video_is_browser_compatible_and_round_trips(tmp_path):
     assert np.abs(frames[4][20, 10].astype(int) - (220, 30, 30)).max() < 6
 
 
+def test_the_same_frames_give_the_same_file_whatever_the_memory_held_before(tmp_path):
+    rng = np.random.default_rng(0)
+    blocks = rng.integers(0, 255, (4, 6, 3), np.uint8).repeat(12, 0).repeat(12, 1)
+    frames = [np.roll(blocks, 2 * t, axis=1) for t in range(6)]
+    contents = set()
+    for _ in range(20):
+        rng.bytes(rng.integers(3_000_000))  # leaves noise in memory that the encoder may get next
+        write_video(tmp_path / "clip.mp4", frames, fps=24)
+        contents.add((tmp_path / "clip.mp4").read_bytes())
+    assert len(contents) == 1
+
+
 def test_failed_write_keeps_old_file_and_removes_temporary_files(tmp_path):
     path = tmp_path / "out.mp4"
     path.write_bytes(b"old")
