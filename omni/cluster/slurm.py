@@ -168,11 +168,12 @@ class _Job:
     def _cancel(self) -> None:
         """Cancel the job, and wait while it saves its state."""
         job_id = self._job.job_id
-        cancel_job(job_id)
-        self._checked = time.monotonic()
-        deadline = self._checked + SAVE_SECONDS
+        is_accepted = False  # a controller that restarts misses the request
+        deadline = time.monotonic() + SAVE_SECONDS
         while not self._status.has_ended and time.monotonic() < deadline:
-            time.sleep(POLL_SECONDS)
+            is_accepted = is_accepted or cancel_job(job_id)
+            self._checked = time.monotonic()
+            time.sleep(ENDING_STATUS_SECONDS)
             self._update_status(ENDING_STATUS_SECONDS)
         if not self._status.has_ended and self._status.state != "COMPLETING":
             log.warning("a job may still be queued (%s): run `scancel %s`", self._status, job_id)

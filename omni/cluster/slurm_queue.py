@@ -126,9 +126,9 @@ class Queue:
             return self._jobs.get(job_id, Status(_FORGOTTEN))
 
 
-def cancel_job(job_id: str) -> None:
-    """Ask the controller to cancel a job. Only its status tells whether that has worked."""
-    _run_command("scancel", job_id)
+def cancel_job(job_id: str) -> bool:
+    """Ask the controller to cancel a job, and return whether it has accepted the request."""
+    return _run_command("scancel", job_id) is not None
 
 
 def _list_jobs() -> dict[str, Status] | None:

@@ -257,23 +257,51 @@ def test_an_output_folder_that_slurm_would_rename_is_refused(slurm):
     assert "choose another folder" in finish(slurm, process, code=2)
 
 
-def wrap_sbatch(script, monkeypatch):
-    """Put a script before the real `sbatch`, as many clusters do."""
-    Path("sbatch").write_text(f"#!/bin/sh\nreal={shutil.which('sbatch')}\n{script}\n")
-    Path("sbatch").chmod(0o755)
+def wrap_program(name, script, monkeypatch):
+    """Put a script before one of Slurm's programs, as many clusters do."""
+    Path(name).write_text(f"#!/bin/sh\nreal={shutil.which(name)}\n{script}\n")
+    Path(name).chmod(0o755)
     monkeypatch.setenv("PATH", str(Path.cwd()), prepend=os.pathsep)
 
 
-def test_a_submission_is_repeated_if_the_controller_does_not_answer(slurm, monkeypatch):
+def miss_controller_once(slurm, name, monkeypatch):
+    """Send the first call of a program to a port on which no controller listens."""
     configuration = (slurm.folder / "slurm.conf").read_text()
     Path("deaf.conf").write_text(f"{configuration}SlurmctldPort=1\nMessageTimeout=2\n")
     first_call = "[ -e tried ] || export SLURM_CONF=$PWD/deaf.conf; touch tried"
-    wrap_sbatch(f'{first_call}; $real "$@"', monkeypatch)
+    wrap_program(name, f'{first_call}; $real "$@"', monkeypatch)
+
+
+def test_a_submission_is_repeated_if_the_controller_does_not_answer(slurm, monkeypatch):
+    miss_controller_once(slurm, "sbatch", monkeypatch)
     assert "trying again" in finish(slurm, start_omni(slurm, "batch", "--command=track"))
 
 
+def start_held_job(slurm, monkeypatch):
+    """Return the process of a batch, and the ID of its job, which stays in the queue."""
+    wrap_program("sbatch", '$real --hold "$@"', monkeypatch)
+    process = start_omni(slurm, "batch")
+    (job,) = wait_until(slurm.list_jobs)
+    return process, job
+
+
+def test_a_cancellation_is_repeated_if_the_controller_does_not_answer(slurm, monkeypatch):
+    miss_controller_once(slurm, "scancel", monkeypatch)
+    process, _ = start_held_job(slurm, monkeypatch)
+    os.killpg(process.pid, signal.SIGINT)
+    finish(slurm, process, code=128 + signal.SIGINT)
+
+
+def test_a_job_that_cannot_be_canceled_is_named(slurm, monkeypatch):
+    wrap_program("scancel", '[ "$1" = --user=root ] && $real "$@"', monkeypatch)  # for the fixture
+    process, job = start_held_job(slurm, monkeypatch)
+    os.killpg(process.pid, signal.SIGINT)
+    output, _ = process.communicate(timeout=REACTION_SECONDS)
+    assert f"run `scancel {job}`" in output
+
+
 def test_ctrl_c_during_a_submission_leaves_no_job(slurm, monkeypatch):
-    wrap_sbatch('reply=$($real --hold "$@"); sleep 3; echo "$reply"', monkeypatch)
+    wrap_program("sbatch", 'reply=$($real --hold "$@"); sleep 3; echo "$reply"', monkeypatch)
     process = start_omni(slurm, "optimize")
     wait_until(slurm.list_jobs)
     for _ in range(2):
