@@ -43,6 +43,24 @@ ENDING_STATUS_SECONDS = 1.0
 _CLUSTER_VARIABLES = "SLURM_CONF", "SLURM_CONF_SERVER", "SLURM_CLUSTERS", "SLURM_JWT"
 """Environment variables that describe the cluster rather than a job."""
 
+_OVERRIDING_VARIABLES = {
+    "gres": ("SBATCH_GRES",),
+    "job_name": ("SBATCH_JOB_NAME",),
+    "mem": ("SBATCH_MEM_PER_CPU", "SBATCH_MEM_PER_GPU", "SBATCH_MEM_PER_NODE"),
+    "partition": ("SBATCH_PARTITION",),
+    "time": ("SBATCH_TIMELIMIT",),
+}
+"""The defaults of a user that `sbatch` would prefer to each parameter in a job's script."""
+
+_RESERVED_VARIABLES = (
+    "SBATCH_ARRAY_INX",
+    "SBATCH_ERROR",
+    "SBATCH_OUTPUT",
+    "SBATCH_SIGNAL",
+    "SBATCH_WAIT",
+)
+"""Defaults that would change how a job is submitted, stopped or logged."""
+
 _TEMPORARY_ERROR = re.compile(r"Unable to contact|timed out|temporarily|MaxSubmitJob")
 """Errors of `sbatch` that waiting resolves, as while the controller restarts."""
 
@@ -135,17 +153,16 @@ class _Job:
 
         name = f"Slurm job {self._job.job_id}"
         if status.action is Action.FAIL and not status.has_ended:
-            raise OmniError(f"canceled a job that Slurm cannot start ({status.reason}): {_REMEDY}")
+            raise OmniError(f"{name} cannot start ({status.reason}), and was canceled: {_REMEDY}")
         if status.action is Action.REQUEUE or (was_stopped and status.action is Action.REPLACE):
             log.info("%s was stopped (%s): its task resumes in a new job", name, status)
             return None
 
-        self._keeps_logs = True
         if status.action is Action.FAIL:
-            raise OmniError(
-                f"{name} was canceled ({status}): see the logs in {self._logs}. The same "
-                "command resumes unfinished work"
-            )
+            self._keeps_logs = self._job.paths.stderr.exists()  # unless it never started
+            logs = f", and left its logs in {self._logs}" if self._keeps_logs else ""
+            raise OmniError(f"{name} was canceled ({status}){logs}: repeat the command to resume")
+        self._keeps_logs = True
         raise LostJobError(f"{name} crashed ({status}): see the logs in {self._logs}")
 
     def _read_outcome(self) -> Outcome | None:
@@ -189,20 +206,27 @@ class _SubmittedJob(submitit.SlurmJob):
 
 
 class _Submitter(submitit.SlurmExecutor):
-    """Submits jobs that inherit nothing from the job in which this process may run."""
+    """Submits jobs as they are requested, whatever the environment of this process holds."""
 
     job_class = _SubmittedJob
 
     def _make_submission_command(self, submission_file_path: Path) -> list[str]:
-        inherited = [
-            name
-            for name in os.environ
-            if name.startswith(("SLURM_", "SLURMD_", "SRUN_")) and name not in _CLUSTER_VARIABLES
-        ]
-        removals = [f"--unset={name}" for name in inherited if "SLURM_JOB_ID" in os.environ]
+        removals = [f"--unset={name}" for name in self._list_unwanted_variables()]
         sbatch = super()._make_submission_command(submission_file_path)
         # In a session of its own, `sbatch` survives Ctrl-C and reports the job to be canceled.
         return ["setsid", "--wait", "env", *removals, *sbatch]
+
+    def _list_unwanted_variables(self) -> list[str]:
+        """Name the variables that override the request, or that describe this process's job."""
+        unwanted = list(_RESERVED_VARIABLES)
+        for parameter, names in _OVERRIDING_VARIABLES.items():
+            if self.parameters[parameter] is not None:
+                unwanted += names
+        if "SLURM_JOB_ID" in os.environ:
+            prefixes = "SLURM_", "SLURMD_", "SRUN_"
+            inherited = {name for name in os.environ if name.startswith(prefixes)}
+            unwanted += inherited.difference(_CLUSTER_VARIABLES)
+        return unwanted
 
 
 def _submit(submitter: _Submitter, call: Call) -> submitit.Job:
@@ -234,8 +258,8 @@ def plan_slurm_jobs(resources: Resources, device: str) -> dict[str, Any]:
     return {
         "job_name": "omni",
         "cpus_per_task": threads,
-        # Since Slurm 22.05, a step does not inherit the CPUs of its job.
-        "srun_args": [f"--cpus-per-task={threads}"],
+        # A step does not inherit the CPUs of its job, nor its variables with SBATCH_EXPORT=NONE.
+        "srun_args": [f"--cpus-per-task={threads}", "--export=ALL"],
         "time": minutes,
         "gres": f"gpu:{gpus}" if gpus else None,
         "mem": f"{resources.memory_mib}M" if resources.memory else None,

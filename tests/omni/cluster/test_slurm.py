@@ -233,15 +233,22 @@ def test_ctrl_c_returns_as_soon_as_the_jobs_have_ended(slurm):
 
 
 def test_slurm_receives_the_request_and_an_impossible_one_is_canceled(slurm):
+    defaults = "SBATCH_MEM_PER_CPU=1G SBATCH_TIMELIMIT=10 SBATCH_PARTITION=requeue SBATCH_WAIT=1"
     options = "--cpus-per-job=6 --memory-per-job=1.5G --time=1-02:30:00 --partition=grace"
-    process = slurm.start(
-        *OMNI, "batch", "clip.mp4", "-o", "out", "--engine=slurm", *options.split()
-    )
+    command = [*OMNI, "batch", "clip.mp4", "-o", "out", "--engine=slurm", *options.split()]
+    process = slurm.start("env", *defaults.split(), *command)
     (job,) = wait_until(slurm.list_jobs)
     request = slurm.run("squeue", "--noheader", f"--jobs={job}", "--format=%c %m %l %P")
     assert request == "6 1.50G 1-02:30:00 grace"
     assert "cannot start (PartitionTimeLimit)" in finish(slurm, process, code=2)
     assert not list(Path("out").glob("slurm-*"))
+
+
+def test_the_environment_sets_what_omni_does_not_request(slurm):
+    command = [*OMNI, "batch", "clip.mp4", "-o", "out", "--command=track", *SETTINGS, *ON_SLURM]
+    process = slurm.start("env", "SBATCH_PARTITION=requeue", "SBATCH_EXPORT=NONE", *command)
+    wait_until(lambda: slurm.list_jobs("--partition=requeue"))
+    assert "1 done" in finish(slurm, process)
 
 
 @pytest.mark.parametrize(
@@ -283,6 +290,14 @@ def start_held_job(slurm, monkeypatch):
     process = start_omni(slurm, "batch")
     (job,) = wait_until(slurm.list_jobs)
     return process, job
+
+
+def test_a_job_that_is_canceled_before_its_start_leaves_no_logs(slurm, monkeypatch):
+    process, job = start_held_job(slurm, monkeypatch)
+    slurm.run("scancel", job)
+    message = finish(slurm, process, code=2).splitlines()[-1]
+    assert f"Slurm job {job} was canceled" in message and "logs" not in message
+    assert not list(Path("out").glob("slurm-*"))
 
 
 def test_a_cancellation_is_repeated_if_the_controller_does_not_answer(slurm, monkeypatch):
