@@ -5,7 +5,7 @@ there. Any number of machines that share the disk can therefore work on one batc
 worker is killed is resumed by another one.
 
     RUNS/batch.json         clips and settings
-    RUNS/NAME/outcome.json  state, number of attempts and error message
+    RUNS/NAME/outcome.json  state, number of attempts, error message and warnings
     RUNS/NAME/log.txt       log of the clip
 """
 
@@ -15,7 +15,7 @@ import logging
 import secrets
 import time
 import traceback
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, field, replace
@@ -150,7 +150,9 @@ class Batch:
     def list_options(self, clip: Task) -> dict[str, Any]:
         """Return all attributes of `Request` that are given for a clip."""
         own = {"masks": clip.masks, "queries": clip.queries, "frames": clip.frames}
-        return self.request.update(convert_options({**own, "objects": clip.objects.split()})).given
+        request = self.request.update(convert_options({**own, "objects": clip.objects.split()}))
+        # An option that is given with its default value still replaces a saved one.
+        return request.given | request.select(tuple(convert_options(self.options)))
 
 
 @dataclass(frozen=True)
@@ -163,6 +165,7 @@ class Outcome:
         message: Error message if the clip failed.
         seconds: Duration of the last attempt.
         tries: Number of attempts so far.
+        warnings: Warnings of the last attempt.
     """
 
     clip: Task
@@ -170,6 +173,7 @@ class Outcome:
     message: str = ""
     seconds: float = 0.0
     tries: int = 0
+    warnings: tuple[str, ...] = ()
 
 
 class _Record(BaseModel):
@@ -185,6 +189,7 @@ class _Record(BaseModel):
     tries: int
     message: str = ""
     seconds: float = 0.0
+    warnings: tuple[str, ...] = ()
     files: str = ""
 
 
@@ -349,14 +354,25 @@ def read_outcomes(batch: Batch) -> list[Outcome]:
 
 
 def format_summary(outcomes: Sequence[Outcome]) -> str:
-    """Format the number of clips in each state, followed by one line per failure."""
+    """Format the number of clips in each state, followed by one line per failure and warning."""
     counts = Counter(outcome.state for outcome in outcomes)
     lines = [f"{len(outcomes)} videos: " + ", ".join(f"{n} {state}" for state, n in counts.items())]
     failed = [
         (outcome.clip.video, outcome.message) for outcome in outcomes if outcome.state == "failed"
     ]
     lines += [text if video in text else f"{video}: {text}" for video, text in failed]
-    return "\n".join(lines)
+    return "\n".join([*lines, *_format_warnings(outcomes)])
+
+
+def _format_warnings(outcomes: Sequence[Outcome]) -> Iterator[str]:
+    """Yield each warning once, because all videos of a large batch may have the same."""
+    videos = defaultdict(list)
+    for outcome in outcomes:
+        for text in outcome.warnings:
+            videos[text].append(outcome.clip.video)
+    for text, (first, *others) in videos.items():
+        names = f"{first} and {len(others)} more" if others else first
+        yield f"warning for {names}: {text}"
 
 
 def format_json(outcomes: Sequence[Outcome]) -> str:
@@ -369,7 +385,9 @@ def _read_outcome(batch: Batch, clip: Task) -> Outcome:
     if record.state == "started":  # Without a live lock, its worker was killed.
         is_running = is_locked(Path(clip.run))
         return Outcome(clip, "running" if is_running else "waiting", tries=record.tries)
-    return Outcome(clip, record.state, record.message, record.seconds, record.tries)
+    return Outcome(
+        clip, record.state, record.message, record.seconds, record.tries, record.warnings
+    )
 
 
 def _read_record(batch: Batch, clip: Task) -> _Record:
@@ -417,7 +435,7 @@ def _attempt_clip(batch: Batch, clip: Task, threads: int) -> bool:
     folder = Path(clip.run)
     _wait_for_memory()
     try:
-        with lock_run(folder), _redirect_log(RunPaths(folder).log):
+        with lock_run(folder), _redirect_log(RunPaths(folder).log) as log_file:
             if _is_settled(batch, clip):
                 return True
             tries = _read_record(batch, clip).tries + 1
@@ -435,7 +453,8 @@ def _attempt_clip(batch: Batch, clip: Task, threads: int) -> bool:
             if not message and batch.keep == "tracks":
                 _remove_intermediates(folder)
             elapsed = time.monotonic() - start
-            _write_record(batch, clip, "failed" if message else "done", tries, message, elapsed)
+            state: Literal["done", "failed"] = "failed" if message else "done"
+            _write_record(batch, clip, state, tries, message, elapsed, log_file.warnings)
     except BusyError:
         return False
     return True
@@ -469,6 +488,7 @@ def _write_record(
     tries: int,
     message: str = "",
     seconds: float = 0.0,
+    warnings: Sequence[str] = (),
 ) -> None:
     record = _Record(
         key=batch.hash_task(clip),
@@ -477,6 +497,7 @@ def _write_record(
         tries=tries,
         message=message,
         seconds=round(seconds, 1),
+        warnings=tuple(warnings),
         files=_hash_files(batch, clip) if state == "done" else "",
     )
     # Unlike pydantic's encoder, json accepts the surrogates of undecodable file names.
@@ -508,12 +529,25 @@ def _wait_for_memory() -> None:
         time.sleep(POLL_INTERVAL_SECONDS)
 
 
+class _LogFile(logging.FileHandler):
+    """The log of a clip. Its `warnings` are kept for the summary, because few users open it."""
+
+    def __init__(self, path: Path):
+        super().__init__(path, encoding="utf-8")
+        self.setFormatter(logging.Formatter("%(asctime)s %(message)s"))
+        self.warnings: list[str] = []
+
+    def emit(self, record: logging.LogRecord) -> None:
+        super().emit(record)
+        if record.levelno == logging.WARNING and record.getMessage() not in self.warnings:
+            self.warnings.append(record.getMessage())
+
+
 @contextmanager
-def _redirect_log(path: Path) -> Iterator[None]:
+def _redirect_log(path: Path) -> Iterator[_LogFile]:
     """Redirect all log records and progress bars of this process to a file."""
     root = logging.getLogger()
-    handler = logging.FileHandler(path, encoding="utf-8")
-    handler.setFormatter(logging.Formatter("%(asctime)s %(message)s"))
+    handler = _LogFile(path)
     package = logging.getLogger("omni")
     previous_handlers = root.handlers[:]
     level = package.level
@@ -521,7 +555,7 @@ def _redirect_log(path: Path) -> Iterator[None]:
     package.setLevel(logging.INFO)  # a worker's logging is not configured
     try:
         with redirect_progress(log_progress):
-            yield
+            yield handler
     finally:
         root.handlers[:] = previous_handlers
         package.setLevel(level)

@@ -2,7 +2,8 @@
 
 import logging
 import os
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -107,7 +108,7 @@ def open_inputs(
         inputs = replace(inputs, keeps_matches=_check_import(inputs, options))
     inputs = replace(inputs, masks=_read_masks(inputs, previous.request, inherited))
     if command == "optimize" and request.dense:
-        _check_dense(inputs)
+        _check_dense(inputs, inherited)
     _warn_if_renumbered(inputs, inherited)
     return inputs
 
@@ -147,11 +148,18 @@ def _read_points(inputs: Inputs, inherited: Collection[str]) -> np.ndarray | Non
         points = read_queries(points, timeline, region.video)[0]
     if points is None:
         return None
-    try:
+    with _name_saved_option({"queries", "points"}.intersection(inherited), inputs.folder):
         return check_queries(points, len(timeline.times), region)
+
+
+@contextmanager
+def _name_saved_option(names: Collection[str], folder: Path) -> Iterator[None]:
+    """Say in an `OmniError` that it concerns a saved option, if `names` holds one."""
+    try:
+        yield
     except OmniError as error:
-        for name in {"queries", "points"}.intersection(inherited):
-            raise OmniError(f"the saved --{name} of {inputs.folder}: {error}") from None
+        for name in names:
+            raise OmniError(f"the saved {format_option(name)} of {folder}: {error}") from None
         raise
 
 
@@ -224,15 +232,16 @@ def _check_substitute(name: str, value: object, folder: Path, is_stored: bool) -
         log.warning("%s no longer exists: using what %s has stored of it", value, folder)
 
 
-def _check_dense(inputs: Inputs) -> None:
+def _check_dense(inputs: Inputs, inherited: Collection[str]) -> None:
     """Raise `OmniError` for a selection of pixels that would be refused only after the fit."""
     request = inputs.request
     timeline = (inputs.video or Store(inputs.folder)).timeline
     check_every(request.every, len(request.frame))
     check_stride(request.grid)
     check_label("--label", request.label)
-    if len(set(map(timeline.index, request.frame))) < len(request.frame):
-        raise OmniError("the frames are repeated: give each --frame once")
+    with _name_saved_option({"frame"}.intersection(inherited), inputs.folder):
+        if len(set(map(timeline.index, request.frame))) < len(request.frame):
+            raise OmniError("the frames are repeated: give each --frame once")
     if request.label is None or inputs.masks is None:
         return
     labels = []

@@ -15,7 +15,7 @@ from tensorboard.backend.event_processing.event_accumulator import EventAccumula
 from tensorboard.plugins.hparams.metadata import parse_session_start_info_plugin_data
 
 import omni
-from omni.batch.jobs import plan_batch, run_worker
+from omni.batch.jobs import format_summary, plan_batch, read_outcomes, run_worker
 from omni.cli.main import main
 from omni.config.merging import flatten_settings
 from omni.pipeline.optimize import preprocess_video
@@ -303,6 +303,22 @@ def test_each_saved_switch_can_be_undone(name):
     sh(f"optimize run {opposite}")
     assert name not in read_request(Path("run")).request.given
     assert Path("run/dense.npz").exists() == (name != "dense")
+
+
+def test_a_batch_names_outdated_previews_and_can_switch_them_on_again():
+    def run_batch(**options):
+        batch = plan_batch([Path("run")], Path("runs"), options=options)
+        run_worker(Path("runs"), 1)
+        return format_summary(read_outcomes(batch))
+
+    assert "overlay.mp4 is out of date" in run_batch(previews=False, overrides=["seed=5"])
+    assert "out of date" not in run_batch(previews=True)
+    assert read_request(Path("run")).request.previews
+
+
+def test_an_error_says_that_it_concerns_a_saved_frame(refused):
+    sh("optimize run --frame 3")
+    assert "the saved --frame of run" in refused("optimize run --frames 1-2")
 
 
 CHANGES = [
