@@ -26,8 +26,9 @@ def open_clip():
     for area in bpy.context.screen.areas if bpy.context.screen else ():
         if area.type == "CLIP_EDITOR" and area.spaces.active.clip:
             return area.spaces.active.clip
-    (clip,) = bpy.data.movieclips  # open the clip in the movie clip editor first
-    return clip
+    if len(bpy.data.movieclips) != 1:
+        raise RuntimeError("open the clip in the Movie Clip Editor, and run this script again")
+    return bpy.data.movieclips[0]
 
 
 def add(clip, name, frames, places, hidden):

@@ -70,6 +70,7 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
     ]
     visible = tracks.visible.T
     keypoint_index = np.cumsum(visible, axis=1) - 1  # (T, N) row among the keypoints of each frame
+    is_matched = np.zeros(len(image_names), bool)
     with sqlite3.connect(path) as database:
         database.executescript(_SCHEMA_SQL)
         camera_row = (1, _SIMPLE_RADIAL_MODEL_ID, width, height, camera.tobytes(), 0)
@@ -86,6 +87,7 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
             covisible = visible[first] & visible[second]
             if covisible.sum() < _MIN_MATCHES:
                 continue
+            is_matched[[first, second]] = True
             matched = np.stack(
                 [keypoint_index[first, covisible], keypoint_index[second, covisible]], axis=1
             ).astype(np.uint32)
@@ -95,3 +97,11 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
             placeholders = ", ".join("?" * len(geometry))
             database.execute(f"INSERT INTO two_view_geometries VALUES ({placeholders})", geometry)
     database.close()
+    if not is_matched.all():
+        _log.warning(
+            "COLMAP cannot register %d of the %d frames, which share fewer than %d visible tracks "
+            "with any other: export more tracks, as with `omni export RUN -o colmap.db --cover`",
+            np.count_nonzero(~is_matched),
+            len(is_matched),
+            _MIN_MATCHES,
+        )

@@ -85,6 +85,14 @@ def test_pycolmap_recovers_the_cameras(tracks):
     assert_has_true_cameras(pycolmap.incremental_mapping("tracks.db", ".", ".")[0])
 
 
+def test_blender_asks_for_a_clip_if_none_is_open(tracks, tmp_path, require_program):
+    require_program("blender", "blender")
+    tracks.save("tracks.py")
+    command = ["blender", "--background", "--factory-startup", "--python", tmp_path / "tracks.py"]
+    result = subprocess.run(command, capture_output=True, text=True, timeout=300)
+    assert "RuntimeError: open the clip" in result.stdout + result.stderr
+
+
 def test_blender_has_a_marker_at_each_visible_position(tracks, tmp_path, require_program):
     require_program("blender", "blender")
     write_video(tmp_path / "clip.mp4", iter(np.zeros((NUM_FRAMES, *SIZE, 3), np.uint8)), 24.0)

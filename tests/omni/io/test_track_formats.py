@@ -421,6 +421,15 @@ def test_non_utf8_names_are_exported(tmp_path):
     assert "é.0.png" in (tmp_path / "t.csv").read_text(encoding="utf-8")
 
 
+def test_frames_that_colmap_cannot_register_are_reported(tmp_path, caplog):
+    tracks = replace(make_tracks(15, 4), visible=np.ones((15, 4), bool))
+    tracks.save(tmp_path / "all.db")
+    assert not caplog.text
+    tracks.visible[0, 2] = False
+    tracks.save(tmp_path / "some.db")
+    assert "cannot register 1 of the 4 frames" in caplog.text
+
+
 def test_colmap_uses_image_file_names(tmp_path, caplog):
     """FFmpeg names the first extracted frame 000001."""
     tracks = make_tracks(20, 4)
