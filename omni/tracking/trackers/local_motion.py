@@ -117,7 +117,8 @@ def estimate_jacobians(tracks: LongTracks, size: tuple[int, int]) -> Tensor:
 def attach_to_field(tracks: LongTracks, reader: FieldReader) -> Attachment:
     """Attach each track to the surface of the field that moves most like it.
 
-    Where that surface fails to follow the track, the Jacobian comes from the nearby tracks.
+    Where that surface fails to follow the track, the Jacobian comes from the nearby tracks. So it
+    does on a plain, static surface, which the field distorts to render its shadows.
     """
     device = reader.frames.device
     xy = tracks.xy.to(device)
@@ -142,7 +143,8 @@ def attach_to_field(tracks: LongTracks, reader: FieldReader) -> Attachment:
     is_far = (surface_xy - tracks.xy).norm(dim=-1) > CONFIDENCE_RADIUS_PX * tolerance_scale(size)
     is_missed = _find_missed(tracks, is_far)
 
-    is_unfitted = (is_far | is_missed[:, None]).to(device)
+    is_stationary = has_trait(tracks.source, Trait.STATIONARY)
+    is_unfitted = (is_far | is_missed[:, None] | is_stationary).to(device)
     jacobians = torch.where(is_unfitted, estimate_jacobians(tracks, size).to(device), jacobians)
     filled = _fill_gaps(tracks, surface_xy, is_missed)
     return Attachment(filled, replace_degenerate(jacobians), is_missed)
