@@ -7,13 +7,15 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+import torch
 from fits import fit_run
 from footage import pan
 from sliding_square import SIZE, compute_truth, get_velocity, is_on_square, make_video
 
 import omni
 from omni.config import load_config
-from omni.correspondences.sources import FIELD, LONG_TRACKS
+from omni.correspondences.long_tracks import LongTracks
+from omni.correspondences.sources import FIELD, LONG_TRACKS, OWN, SURFACE
 from omni.correspondences.tracker import FlowTracker
 from omni.field import loading
 from omni.geometry.coords import grid_queries, inside, length, pixel_centers
@@ -23,6 +25,7 @@ from omni.storage.store import Store
 from omni.tracking.edits.corrections import Edit
 from omni.tracking.predictor import TrackPredictor
 from omni.tracking.trackers import fused as fused_tracker
+from omni.tracking.trackers.local_motion import attach_to_field
 
 SETTINGS = "threads=1 optim.steps=4 optim.warm_start_steps=0 sampling.num_tracks=300"
 CONFIG = load_config("default", SETTINGS.split())
@@ -318,3 +321,27 @@ def test_a_query_in_a_blank_frame_is_lost(run_copy):
     tracks = run_copy.tracks([(3, 20, 150), (2, 20, 150)])
     assert not tracks.visible[0].any() and tracks.sigma[0, 0] > 20
     assert tracks.visible[1].tolist() == [t != 3 for t in range(8)]
+
+
+def test_the_field_does_not_distort_a_static_surface(run, monkeypatch):
+    reader = run.field.window_fields.get_reader(0)
+    inverse = reader.field.bijection.inverse
+
+    def add_ripples(points, frames):
+        moved = inverse(points, frames)
+        return moved + 0.3 * (moved / 4).sin()
+
+    monkeypatch.setattr(reader.field.bijection, "inverse", add_ripples)
+    starts = pixel_centers(SIZE, 8).reshape(-1, 1, 2)
+    xy = torch.tensor(starts - np.arange(8)[:, None]).float()  # with the panning background
+    zero = 0 * xy[..., 0]
+    confidence = zero + 0.9
+    confidence[:, 0] = 1
+
+    def measure_distortion(source):
+        arrays = xy.clone(), zero + 0.1, confidence, zero.byte() + source, zero
+        jacobians = attach_to_field(LongTracks(*arrays, torch.arange(len(xy))), reader).jacobians
+        return (jacobians.movedim(0, -1) - torch.eye(2).flatten()).abs().max()
+
+    assert measure_distortion(OWN) > 0.01
+    assert measure_distortion(SURFACE) < 1e-5
