@@ -372,7 +372,7 @@ def _format_warnings(outcomes: Sequence[Outcome]) -> Iterator[str]:
             videos[text].append(outcome.clip.video)
     for text, (first, *others) in videos.items():
         names = f"{first} and {len(others)} more" if others else first
-        yield f"warning for {names}: {text}"
+        yield f"warning for {names}: {text.removeprefix('warning: ')}"
 
 
 def format_json(outcomes: Sequence[Outcome]) -> str:

@@ -148,7 +148,9 @@ def test_batch_expands_a_glob_and_keeps_only_tracks(system, clip, linux_run, tmp
     output, _ = system.omni(
         "batch", tmp_path / "clips" / "*", "-o", runs, *options, "--config", "cpu", *TINY_SETTINGS
     )
-    assert output == "2 videos: 2 done\n"
+    summary, warning = output.splitlines()
+    assert summary == "2 videos: 2 done"
+    assert "and 1 more: sam2 weights could not be downloaded" in warning
     flow_run = omni.load(linux_run, device="cpu").without_fit()
     expected = flow_run.tracks(flow_run.queries()).to_bytes()
     for run in (runs / "clips-a", runs / "clips-b"):
