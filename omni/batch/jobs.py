@@ -354,7 +354,7 @@ def read_outcomes(batch: Batch) -> list[Outcome]:
 
 
 def format_summary(outcomes: Sequence[Outcome]) -> str:
-    """Format the number of clips in each state, followed by one line per failure and warning."""
+    """Format the number of clips in each state, followed by the failures and the warnings."""
     counts = Counter(outcome.state for outcome in outcomes)
     lines = [f"{len(outcomes)} videos: " + ", ".join(f"{n} {state}" for state, n in counts.items())]
     failed = [
@@ -372,7 +372,7 @@ def _format_warnings(outcomes: Sequence[Outcome]) -> Iterator[str]:
             videos[text].append(outcome.clip.video)
     for text, (first, *others) in videos.items():
         names = f"{first} and {len(others)} more" if others else first
-        yield f"warning for {names}: {text.removeprefix('warning: ')}"
+        yield f"warning for {names}: {text}"
 
 
 def format_json(outcomes: Sequence[Outcome]) -> str:

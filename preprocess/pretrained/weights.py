@@ -189,9 +189,7 @@ def optional_weights(network: str) -> Weights | None:
     except OmniError as error:
         _unavailable.add(network)
         # A handler that keeps the record must not keep the traceback and its callers' mapped files.
-        logger.warning(
-            "warning: %s. Continuing without: %s.", str(error), PUBLISHED[network].fallback
-        )
+        logger.warning("%s. Continuing without: %s.", str(error), PUBLISHED[network].fallback)
         return None
 
 
