@@ -18,11 +18,7 @@ def open_container(path: Path) -> InputContainer:
     """
     try:
         # The whitelist keeps playlists disguised as videos from reaching the network.
-        return av.open(
-            str(path.absolute()),
-            options={"protocol_whitelist": "file"},
-            metadata_errors="replace",
-        )
+        return av.open(str(path.absolute()), options={"protocol_whitelist": "file"})
     except (av.FFmpegError, OSError, ValueError) as error:
         reason = getattr(error, "strerror", None) or error
         raise OmniError(
