@@ -10,7 +10,7 @@ import inspect
 import sys
 import threading
 from collections.abc import Callable, Generator, Iterator
-from contextlib import ExitStack, contextmanager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from contextvars import ContextVar
 from typing import Any, NamedTuple, ParamSpec, TypeVar, cast
 
@@ -21,13 +21,27 @@ from omni.runtime.device import explain_forked_cuda
 from omni.runtime.forking import PerProcess
 from omni.runtime.threads import no_background_tasks, torch_threads
 
-__all__ = ["as_caller", "isolate", "isolate_methods"]
+__all__ = ["as_caller", "isolate", "isolate_methods", "without_cudnn"]
 
 P = ParamSpec("P")
 R = TypeVar("R")
 _Class = TypeVar("_Class", bound=type)
 
 _AUTOCAST_DEVICES = "cpu", "cuda", "mps"
+
+_PRECISION_SCOPES = (
+    ("generic", "all"),
+    ("cuda", "all"),
+    ("mkldnn", "all"),
+    ("cuda", "matmul"),
+    ("mkldnn", "matmul"),
+    ("mkldnn", "conv"),
+    ("mkldnn", "rnn"),
+)
+"""Backend and operation of each `fp32_precision` of torch, after those that it inherits from.
+
+cuDNN's operations are left out: their default is already the lowest, and cannot be set again.
+"""
 
 
 class _ThreadModes(NamedTuple):
@@ -68,9 +82,14 @@ class _ThreadModes(NamedTuple):
 
 
 class _ProcessState:
-    """The state that threads share. The first of concurrent calls saves it, the last restores."""
+    """State that threads share. The first of concurrent calls saves it, the last restores.
 
-    def __init__(self) -> None:
+    Args:
+        replace: Changes the state, and adds the callbacks that restore it to a stack.
+    """
+
+    def __init__(self, replace: Callable[[ExitStack], None]) -> None:
+        self._replace = replace
         self._lock = threading.Lock()
         self._calls = 0
         self._restore = ExitStack()
@@ -78,7 +97,7 @@ class _ProcessState:
     def __enter__(self) -> None:
         with self._lock:
             if not self._calls:
-                self._replace()
+                self._replace(self._restore)
             self._calls += 1
 
     def __exit__(self, *_: object) -> None:
@@ -87,27 +106,47 @@ class _ProcessState:
             if not self._calls:
                 self._restore.close()
 
-    def _replace(self) -> None:
-        import torch
 
-        try:
-            precision = torch.get_float32_matmul_precision()
-        except RuntimeError:  # the caller has set it for single backends
-            precision = "highest"
-        settings: list[tuple[Callable[[Any], None], object, object]] = [
-            (torch.set_default_dtype, torch.get_default_dtype(), torch.float32),
-            # With fewer bits, positions would be rounded to about a pixel.
-            (torch.set_float32_matmul_precision, precision, "highest"),
-            # On a GPU, the gradient of `grid_sample` has no deterministic algorithm.
-            (torch.set_deterministic_debug_mode, torch.get_deterministic_debug_mode(), 0),
-        ]
-        for change, current, default in settings:
-            if current != default:
-                self._restore.callback(change, current)
-                change(default)
+def _set_defaults(restore: ExitStack) -> None:
+    import torch
+
+    settings: list[tuple[Callable[[Any], None], object, object]] = [
+        (torch.set_default_dtype, torch.get_default_dtype(), torch.float32),
+        # On a GPU, the gradient of `grid_sample` has no deterministic algorithm.
+        (torch.set_deterministic_debug_mode, torch.get_deterministic_debug_mode(), 0),
+    ]
+    for change, current, default in settings:
+        if current != default:
+            restore.callback(change, current)
+            change(default)
+    _set_default_precision(restore)
 
 
-_process_state = PerProcess(_ProcessState)
+def _set_default_precision(restore: ExitStack) -> None:
+    """Compute with all bits of float32. With fewer, positions would be rounded to about a pixel."""
+    import torch
+
+    # `torch.backends` wraps these functions, but its setter for mkldnn changes the generic scope.
+    change = torch._C._set_fp32_precision_setter
+    for scope in _PRECISION_SCOPES:
+        # A scope shows its own value, and not an inherited one, once those above it are cleared.
+        restore.callback(change, *scope, torch._C._get_fp32_precision_getter(*scope))
+        change(*scope, "none")
+    # The legacy setting can be read only now that no scope contradicts it.
+    if (legacy := torch.get_float32_matmul_precision()) != "highest":
+        restore.callback(torch.set_float32_matmul_precision, legacy)
+        torch.set_float32_matmul_precision("highest")
+
+
+def _disable_cudnn(restore: ExitStack) -> None:
+    from torch.backends import cudnn
+
+    restore.callback(setattr, cudnn, "enabled", cudnn.enabled)
+    cudnn.enabled = False
+
+
+_process_state = PerProcess(lambda: _ProcessState(_set_defaults))
+_cudnn_state = PerProcess(lambda: _ProcessState(_disable_cudnn))
 _caller: ContextVar[_ThreadModes | None] = ContextVar("caller", default=None)
 """The modes of the caller of the outermost public call, or None outside of one."""
 
@@ -166,6 +205,14 @@ def as_caller() -> Iterator[None]:
             stack.callback(state.__enter__)
             stack.enter_context(modes.applied())
         yield
+
+
+def without_cudnn() -> AbstractContextManager[None]:
+    """Return a context in which torch uses its own kernels instead of cuDNN's.
+
+    `cudnn.flags` also resets other settings, and fails if the caller has set an `fp32_precision`.
+    """
+    return _cudnn_state.get()
 
 
 @contextmanager

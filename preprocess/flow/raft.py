@@ -46,6 +46,7 @@ from omni.preprocess.flow.tensor_variational import TensorRefinement
 from omni.preprocess.flow.tensors import download, median_filter, resize_flow, upload, warp
 from omni.preprocess.flow.variational import compute_noise_factor
 from omni.runtime.device import release_device_memory
+from omni.runtime.isolation import without_cudnn
 from omni.runtime.memory import is_out_of_memory
 from omni.runtime.threads import chunk_slices, locked_property, torch_threads
 
@@ -325,7 +326,7 @@ class RaftFlow:
             flow[rows] += warp(initial[rows], flow[rows])
         if self.refines_on_host:
             return flow
-        with torch.backends.cudnn.flags(enabled=False):  # it may round the inputs of filters
+        with without_cudnn():  # it may round the inputs of filters
             return _sharpen_batch(pairs, flow, initial)
 
 

@@ -10,6 +10,7 @@ import torch.nn.functional as F
 from torch import Tensor, nn
 from torchvision.models import optical_flow
 
+from omni.runtime.isolation import without_cudnn
 from omni.runtime.seeding import PrivateGenerator
 
 __all__ = ["MIN_SIDE_PX", "FlowNetwork"]
@@ -79,7 +80,7 @@ class FlowNetwork(nn.Module):
         cells = [_ConditionedGru(gru, context) for gru in update.recurrent_block.children()]
         for _ in range(updates):
             # This samples one image per pair and cell, and cuDNN rejects more than 65,535.
-            with torch.backends.cudnn.flags(enabled=False):
+            with without_cudnn():
                 correlation = raft.corr_block.index_pyramid(origin + flow)
             motion = update.motion_encoder(_to_channels_last(flow), _to_channels_last(correlation))
             for cell in cells:
