@@ -31,6 +31,15 @@ _FORKED_CUDA = (
     'multiprocessing_context="spawn", or open the run with omni.load(folder, device="cpu")'
 )
 
+_INSTALL_FOR_OLDER_GPUS = (
+    'pip install --force-reinstall "torch<2.15" torchvision '
+    "--index-url https://download.pytorch.org/whl/cu126"
+)
+"""Installs the last build with kernels for GPUs before sm_75, also over another of its version."""
+
+_MIN_MPS_TORCH = (2, 13)
+"""First version known to have `grid_sample` with border padding on an Apple GPU."""
+
 
 def choose_device(name: str, cpu_option: str = "--set device=cpu") -> "torch.device":
     """Return the torch device called `name`; a GPU includes its index.
@@ -58,6 +67,12 @@ def choose_device(name: str, cpu_option: str = "--set device=cpu") -> "torch.dev
     if device.type == "mps":
         if not torch.backends.mps.is_available():
             raise OmniError(f"no Apple GPU (mps) is available: use {cpu_option}")
+        if torch.__version__ < _MIN_MPS_TORCH:
+            version = ".".join(map(str, _MIN_MPS_TORCH))
+            raise OmniError(
+                f"device mps needs torch {version} or newer, but {torch.__version__} is installed: "
+                f"run `pip install --upgrade torch torchvision`, or use {cpu_option}"
+            )
         _warn_once(
             "device mps is untested: check it with `omni doctor --gpu --device mps`. If an "
             "operation is missing, set the environment variable PYTORCH_ENABLE_MPS_FALLBACK=1"
@@ -124,8 +139,11 @@ def find_kernel_fault(index: int) -> tuple[str, str] | None:
         remedy = "check it with nvidia-smi"
         if "kernel image" in reason:
             major, minor = torch.cuda.get_device_capability(index)
-            build = "CUDA 12.6 (cu126)" if (major, minor) < (7, 5) else "the newest CUDA"
-            remedy = f"for sm_{major}{minor}, install the build for {build} from pytorch.org"
+            remedy = f"for sm_{major}{minor}, "
+            if (major, minor) < (7, 5):
+                remedy += f"run `{_INSTALL_FOR_OLDER_GPUS}`"
+            else:
+                remedy += "install the build for the newest CUDA from pytorch.org"
         gpu = f"cuda:{index}, {torch.cuda.get_device_name(index)}"
         return f"torch {torch.__version__} cannot use {gpu} ({reason})", remedy
     return None

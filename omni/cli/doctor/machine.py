@@ -21,11 +21,8 @@ __all__ = ["examine_machine"]
 
 _PACKAGES = "omni-motion torch torchvision numpy scipy av pillow tensorboard tyro"
 """Distributions whose versions are reported."""
-_INSTALL_TINY_CUDA_NN = (
-    "pip install --no-build-isolation "
-    '"git+https://github.com/NVlabs/tiny-cuda-nn/#subdirectory=bindings/torch"'
-)
-"""Shell command that builds and installs tiny-cuda-nn."""
+_TINY_CUDA_NN_GUIDE = 'see "tiny-cuda-nn" in docs/installation.md'
+"""Where the build is described. It takes several commands, and an edit of the source."""
 _LOW_DISK_BYTES = 5e9
 """Free disk space below which the user is warned."""
 _LOW_MEMORY_BYTES = 3e9
@@ -118,12 +115,12 @@ def _check_tiny_cuda_nn() -> Finding:
     import torch
 
     if importlib.util.find_spec("tinycudann") is None:
-        advice = f"optional, for hash grids on CUDA: {_INSTALL_TINY_CUDA_NN}"
+        advice = f"optional, for hash grids on CUDA: {_TINY_CUDA_NN_GUIDE}"
         return Finding("note", "tiny-cuda-nn is not installed", advice)
     if not torch.cuda.is_available():
         return Finding("note", "tiny-cuda-nn is installed, but needs a CUDA device")
     if not _command_succeeds(sys.executable, "-c", "import tinycudann"):
-        advice = f"build it for this GPU and torch: {_INSTALL_TINY_CUDA_NN} --force-reinstall"
+        advice = f"build it for this GPU and torch: {_TINY_CUDA_NN_GUIDE}"
         return Finding("problem", "tiny-cuda-nn does not import", advice)
     return Finding("ok", "tiny-cuda-nn")
 

@@ -1,11 +1,13 @@
 import os
 import sys
+from pathlib import Path
 
 import pytest
 import torch
+from torch.torch_version import TorchVersion
 
 from omni.errors import OmniError
-from omni.runtime.device import assign_gpus, choose_device, has_unusable_gpu
+from omni.runtime.device import assign_gpus, choose_device, find_kernel_fault, has_unusable_gpu
 from omni.runtime.isolation import isolate
 
 
@@ -54,3 +56,27 @@ def test_a_forked_process_avoids_or_explains_the_gpu_of_its_parent(monkeypatch, 
         choose_device("cuda:0")
     with pytest.raises(OmniError, match="spawn"):
         isolate(torch.cuda.init)()  # torch does this before it puts a tensor on a GPU
+
+
+def test_an_apple_gpu_needs_a_recent_torch(monkeypatch):
+    monkeypatch.setattr(torch.backends.mps, "is_available", lambda: True)
+    monkeypatch.setattr("omni.runtime.device._warn_once", lambda _: None)
+    monkeypatch.setattr(torch, "__version__", TorchVersion("2.9.1"))
+    with pytest.raises(OmniError, match="torch 2.13.*2.9.1.*device=cpu"):
+        choose_device("mps")
+    monkeypatch.setattr(torch, "__version__", TorchVersion("2.13.0"))
+    assert choose_device("mps").type == "mps"
+
+
+def test_an_older_gpu_gets_the_documented_command(monkeypatch):
+    def fail(*_, **__):
+        raise RuntimeError("CUDA error: no kernel image is available")
+
+    monkeypatch.setattr(torch, "ones", fail)
+    monkeypatch.setattr(torch.cuda, "get_device_name", lambda _: "GPU")
+    monkeypatch.setattr(torch.cuda, "get_device_capability", lambda _: (7, 0))
+    command = find_kernel_fault(0)[1].split("`")[1]
+    guide = (Path(__file__).parents[3] / "docs/installation.md").read_text(encoding="utf-8")
+    assert "torch<2.15" in command and command in guide
+    monkeypatch.setattr(torch.cuda, "get_device_capability", lambda _: (12, 0))
+    assert "cu126" not in find_kernel_fault(0)[1]
