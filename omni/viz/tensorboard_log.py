@@ -3,10 +3,12 @@
 Only built-in dashboards are used (Scalars, Images, Text, Mesh, HParams).
 """
 
+import os
+import socket
 import sys
 import time
-from collections.abc import Iterable, Mapping
-from contextlib import suppress
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -14,12 +16,12 @@ from typing import Any
 import imageio.v3 as iio
 import numpy as np
 import torch
+from tensorboard.compat.proto.event_pb2 import Event, SessionLog
 from tensorboard.compat.proto.summary_pb2 import Summary
 
-from omni.errors import OmniError
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.io.images.encoding import encode_image
-from omni.runtime.files import remove_others
+from omni.runtime.files import make_write_error, remove_others
 from omni.viz.animation import encode_animation
 
 __all__ = ["TensorBoardWriter", "format_yaml_block", "has_event_files", "remove_event_files"]
@@ -38,7 +40,9 @@ if "tensorflow" not in sys.modules:
 
 
 class TensorBoardWriter:
-    """Event file writer that flushes every ten seconds.
+    """Event file writer that stores each event at once.
+
+    torch's `SummaryWriter` writes in a thread, which prints a traceback if the disk is full.
 
     Args:
         folder: Log folder. It is created if necessary.
@@ -47,27 +51,24 @@ class TensorBoardWriter:
         suffix: End of the name of the new event file.
 
     Raises:
-        OmniError: The folder is not writable.
+        OmniError: The folder is not writable, or full. Every method can raise this.
     """
 
     def __init__(self, folder: Path | str, purge_step: int | None = None, suffix: str = ""):
-        from torch.utils.tensorboard import SummaryWriter  # only after the marker above
+        # TensorBoard's writers are imported only after the marker above.
+        from tensorboard.summary.writer.record_writer import RecordWriter
 
-        try:
-            Path(folder).mkdir(parents=True, exist_ok=True)
-            if purge_step is None and not has_event_files(Path(folder)):
+        self._folder = Path(folder)
+        with self._report_errors():
+            self._folder.mkdir(parents=True, exist_ok=True)
+            if purge_step is None and not has_event_files(self._folder):
                 # TensorBoard ignores the first session start it reads, so the first session has
                 # to mark one too, or the mark of the resumed one would be ignored.
                 purge_step = 0
-            _wait_for_new_name(Path(folder))
-            self._writer = SummaryWriter(
-                str(folder), purge_step=purge_step, flush_secs=10, filename_suffix=suffix
-            )
-        except OSError as error:
-            raise OmniError(
-                f"cannot write TensorBoard files to {folder} ({error.strerror}): "
-                "choose another run folder with -o"
-            ) from None
+            self._records = RecordWriter(open(_choose_file(self._folder, suffix), "xb"))
+        self._add_event(0, file_version="brain.Event:2")
+        if purge_step is not None:
+            self._add_event(purge_step, session_log=SessionLog(status=SessionLog.START))
 
     def __enter__(self) -> "TensorBoardWriter":
         return self
@@ -78,7 +79,7 @@ class TensorBoardWriter:
     def add_scalars(self, values: Mapping[str, float], step: int) -> None:
         """Log scalars by name. The name `a/b` puts curve `b` into group `a`."""
         for name, value in values.items():
-            self._writer.add_scalar(name, float(value), step)
+            self._add_value(step, tag=name, simple_value=float(value))
 
     def add_image(self, tag: str, image: np.ndarray, step: int) -> None:
         """Log an (h, w, 3) uint8 RGB image as JPEG."""
@@ -89,29 +90,25 @@ class TensorBoardWriter:
     def add_animation(
         self, tag: str, frames: Iterable[np.ndarray], count: int, step: int, fps: float = 12.0
     ) -> None:
-        """Log `count` (h, w, 3) uint8 RGB frames as an animated image.
-
-        This avoids `SummaryWriter.add_video`, which is incompatible with current moviepy.
-        """
+        """Log `count` (h, w, 3) uint8 RGB frames as an animated image."""
         self._add_encoded_image(tag, encode_animation(frames, count, fps), step)
 
     def _add_encoded_image(self, tag: str, data: bytes, step: int) -> None:
         height, width = iio.improps(data, plugin="pillow", index=0).shape[:2]
         image = Summary.Image(encoded_image_string=data, height=height, width=width, colorspace=3)
-        writer: Any = self._writer.file_writer  # typed as None, its value after closing
-        writer.add_summary(Summary(value=[Summary.Value(tag=tag, image=image)]), step)
+        self._add_value(step, tag=tag, image=image)
 
     def add_text(self, tag: str, markdown: str, step: int = 0) -> None:
         """Log Markdown text."""
-        self._writer.add_text(tag, markdown, step)
+        from torch.utils.tensorboard.summary import text
+
+        self._add_event(step, summary=text(tag, markdown))
 
     def add_hparams(self, values: Mapping[str, bool | float | str], name: str) -> None:
         """Log settings to the HParams dashboard, which shows them beside the latest scalars."""
         from tensorboard.plugins.hparams.summary_v2 import hparams_pb
 
-        # `SummaryWriter.add_hparams` would add a run, and hide the values of other runs.
-        writer: Any = self._writer.file_writer
-        writer.add_summary(hparams_pb(values, trial_id=name))
+        self._add_event(0, summary=hparams_pb(values, trial_id=name))
 
     def add_point_cloud(
         self, tag: str, vertices: np.ndarray, colors: np.ndarray, step: int
@@ -125,6 +122,8 @@ class TensorBoardWriter:
             colors: (N, 3) uint8 RGB colors.
             step: Training step or frame index.
         """
+        from torch.utils.tensorboard.summary import mesh
+
         rows = np.flatnonzero(np.isfinite(vertices).all(1))
         if not len(rows):
             return
@@ -134,26 +133,51 @@ class TensorBoardWriter:
         # Size the points by their spacing so that they form a closed surface.
         low, high = np.percentile(upright, (5, 95), axis=0)
         size = float(max((high - low).max(), 1e-6) / np.sqrt(len(rows)))
-        self._writer.add_mesh(
+        cloud = mesh(
             tag,
             torch.from_numpy(upright)[None],
             torch.from_numpy(np.asarray(colors, np.uint8)[rows])[None],
+            faces=None,
             config_dict={"material": {"cls": "PointsMaterial", "size": size}},
-            global_step=step,
         )
+        self._add_event(step, summary=cloud)
 
     def close(self) -> None:
-        """Flush pending events and close the file."""
-        self._writer.close()
+        """Close the file."""
+        with self._report_errors():
+            self._records.close()
+
+    def _add_value(self, step: int, **fields: Any) -> None:
+        self._add_event(step, summary=Summary(value=[Summary.Value(**fields)]))
+
+    def _add_event(self, step: int, **fields: Any) -> None:
+        event = Event(wall_time=time.time(), step=int(step), **fields)
+        with self._report_errors():
+            try:
+                self._records.write(event.SerializeToString())
+                self._records.flush()
+            except OSError:
+                self._records.close()  # nothing can follow an incomplete record
+                raise
+
+    @contextmanager
+    def _report_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            raise make_write_error(self._folder, error) from None
 
 
-def _wait_for_new_name(folder: Path) -> None:
-    """Wait until a new event file would sort after the existing ones.
+def _choose_file(folder: Path, suffix: str) -> Path:
+    """Return the path of a new event file, waiting until it would sort after the existing ones.
 
     TensorBoard reads the files in the order of their names, which hold the time in whole seconds.
     Within one second that order is arbitrary, and a resumed curve would lose its newest steps.
     """
-    while any(folder.glob(f"events.out.tfevents.{int(time.time()):010d}.*")):
+    while True:
+        prefix = f"events.out.tfevents.{int(time.time()):010d}"
+        if not any(folder.glob(f"{prefix}.*")):
+            return folder / f"{prefix}.{socket.gethostname()}.{os.getpid()}{suffix}"
         time.sleep(0.05)
 
 

@@ -4,9 +4,11 @@ COLMAP uses the same pixel convention as omni. To estimate cameras and poses fro
 `colmap mapper --database_path ...`.
 """
 
+import errno
 import logging
 import sqlite3
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
 from itertools import combinations
 from pathlib import Path
 
@@ -71,7 +73,7 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
     visible = tracks.visible.T
     keypoint_index = np.cumsum(visible, axis=1) - 1  # (T, N) row among the keypoints of each frame
     is_matched = np.zeros(len(image_names), bool)
-    with sqlite3.connect(path) as database:
+    with _open_database(path) as database:
         database.executescript(_SCHEMA_SQL)
         camera_row = (1, _SIMPLE_RADIAL_MODEL_ID, width, height, camera.tobytes(), 0)
         database.execute("INSERT INTO cameras VALUES (?, ?, ?, ?, ?, ?)", camera_row)
@@ -96,7 +98,6 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
             geometry = (*row, _UNCALIBRATED_GEOMETRY_ID, None, None, None, None, None)
             placeholders = ", ".join("?" * len(geometry))
             database.execute(f"INSERT INTO two_view_geometries VALUES ({placeholders})", geometry)
-    database.close()
     if not is_matched.all():
         _log.warning(
             "COLMAP cannot register %d of the %d frames, which share fewer than %d visible tracks "
@@ -105,3 +106,15 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
             len(is_matched),
             _MIN_MATCHES,
         )
+
+
+@contextmanager
+def _open_database(path: Path) -> Iterator[sqlite3.Connection]:
+    """Yield a database, then commit and close it. Like any file, it raises `OSError` on failure."""
+    try:
+        with closing(sqlite3.connect(path)) as database, database:
+            database.execute("PRAGMA journal_mode = OFF")  # a failed export is discarded anyway
+            yield database
+    except sqlite3.OperationalError as error:
+        code = errno.ENOSPC if error.sqlite_errorcode == sqlite3.SQLITE_FULL else errno.EIO
+        raise OSError(code, str(error)) from None

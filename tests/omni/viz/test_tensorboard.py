@@ -2,6 +2,7 @@
 
 import io
 import json
+import os
 import socket
 import subprocess
 import sys
@@ -247,6 +248,19 @@ def test_folder_that_cannot_be_written_is_an_error(tmp_path):
     (tmp_path / "file").write_text("")
     with pytest.raises(OmniError, match="cannot write"):
         TensorBoardWriter(tmp_path / "file" / "tensorboard")
+
+
+@pytest.mark.skipif(not Path("/dev/full").exists(), reason="needs a device that is always full")
+@pytest.mark.filterwarnings("error")  # pytest reports the traceback of a thread as a warning
+def test_a_disk_that_fills_up_is_one_error(tmp_path):
+    with pytest.raises(OmniError, match="free some disk"), TensorBoardWriter(tmp_path) as writer:
+        writer.add_scalars({"loss": 1}, 0)
+        with open("/dev/full", "wb") as full:
+            os.dup2(full.fileno(), writer._records._writer.fileno())
+        writer.add_scalars({"loss": 2}, 1)
+    events = EventAccumulator(str(tmp_path))
+    events.Reload()
+    assert len(events.Tensors("loss")) == 1
 
 
 @pytest.mark.slow
