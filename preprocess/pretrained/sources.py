@@ -9,11 +9,9 @@ import json
 import logging
 import os
 import sys
-import threading
 import zipfile
 import zipimport
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future, wait
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -21,13 +19,12 @@ from tempfile import TemporaryDirectory
 from types import ModuleType
 from typing import ClassVar
 from urllib.parse import urlsplit
-from urllib.request import Request, urlopen
 
 from filelock import FileLock, Timeout
 
+from omni.preprocess.pretrained.transfer import Transfer
 from omni.runtime.files import remove, replace
 from omni.runtime.hashing import digest_file
-from omni.runtime.progress import progress_bar
 
 __all__ = ["CodeSource", "HubSource", "UrlSource", "download_once", "hash_file"]
 
@@ -36,23 +33,11 @@ logger = logging.getLogger(__name__)
 _reported: set[Path] = set()
 """Damaged files that this process has warned about."""
 
-CONNECT_TIMEOUT_S = 5.0
-"""A host that does not respond within this time is considered unreachable."""
-
-READ_TIMEOUT_S = 30.0
-"""A download from a plain URL fails after receiving no data for this long."""
-
-_CHUNK_BYTES = 1_000_000
-"""Size of one read of a download: a megabyte, the unit of its progress bar."""
-
 _HUB_CONFIG = "config.json"
 """Name of a network's configuration file on the Hugging Face Hub."""
 
 _HUB_WEIGHTS = "model.safetensors"
 """Name of a network's weights file on the Hugging Face Hub."""
-
-_CHECKSUM_ERROR = "the downloaded file has the wrong checksum"
-"""Message for a corrupt download."""
 
 
 @dataclass(frozen=True)
@@ -90,31 +75,28 @@ class HubSource:
             return path
         return None
 
-    def check_connection(self) -> None:
-        """Raise promptly if the Hub is unreachable; its client would retry for minutes."""
-        from huggingface_hub import constants, get_hf_file_metadata, get_session
+    def connect(self) -> Transfer:
+        """Start a transfer with the user's token, if any; raise `HostError` if it is blocked."""
+        from huggingface_hub.utils import build_hf_headers
 
-        config_url = self._file_url(_HUB_CONFIG)
-        _call_with_timeout(lambda: get_hf_file_metadata(config_url, timeout=2 * CONNECT_TIMEOUT_S))
-        # A caching mirror may fetch the whole file before it responds, so wait longer here.
-        location = get_hf_file_metadata(
-            self.url, timeout=constants.HF_HUB_DOWNLOAD_TIMEOUT
-        ).location
-        # Large files are served by another host, which firewalls often block separately.
-        if urlsplit(location).netloc not in ("", urlsplit(self.url).netloc):
-            _call_with_timeout(lambda: get_session().head(location, timeout=2 * CONNECT_TIMEOUT_S))
-
-    def download(self) -> Path:
-        """Download and verify the model, and return the path of its weights file."""
-        from huggingface_hub import hf_hub_download
-
-        self._remove_corrupt_files()
+        transfer = Transfer(build_hf_headers())
+        # The small file comes first, because even a caching mirror answers promptly for it.
         for name in (_HUB_CONFIG, _HUB_WEIGHTS):
-            hf_hub_download(self.repository, name, revision=self.revision)
-        if path := self.find():
-            return path
+            transfer.check_hosts(self._file_url(name))
+        return transfer
+
+    def download(self, transfer: Transfer) -> Path:
+        """Download and verify the model, and return the path of its weights file."""
+        from huggingface_hub import constants
+
         self._remove_corrupt_files()
-        raise OSError(_CHECKSUM_ERROR)
+        # Plain files in a snapshot are the Hub's own layout for file systems without links.
+        model = Path(constants.HF_HUB_CACHE, "--".join(["models", *self.repository.split("/")]))
+        snapshot = model / "snapshots" / self.revision
+        for name in (_HUB_CONFIG, _HUB_WEIGHTS):
+            if not self._find_file(name):
+                _download_file(transfer, self._file_url(name), snapshot / name, self._is_intact)
+        return snapshot / _HUB_WEIGHTS
 
     def _file_url(self, name: str) -> str:
         from huggingface_hub import hf_hub_url
@@ -177,33 +159,16 @@ class UrlSource:
         _warn_if_present(path)
         return None
 
-    def check_connection(self) -> None:
-        """Raise promptly if the host is unreachable."""
-        request = Request(self.url, method="HEAD")
-        _call_with_timeout(lambda: urlopen(request, timeout=2 * CONNECT_TIMEOUT_S).close())
+    def connect(self) -> Transfer:
+        """Start a transfer; raise `HostError` if it is blocked."""
+        transfer = Transfer({})
+        transfer.check_hosts(self.url)
+        return transfer
 
-    def download(self) -> Path:
+    def download(self, transfer: Transfer) -> Path:
         """Download and verify the checkpoint, and return its path."""
-        path = self._path
-        for leftover in path.parent.glob(f".{path.name}.*"):  # from killed processes
-            remove(leftover)
-        # torch.hub.download_url_to_file has no timeout, and hangs on a stalled connection.
-        with (
-            urlopen(self.url, timeout=READ_TIMEOUT_S) as response,
-            TemporaryDirectory(prefix=f".{path.name}.", dir=path.parent) as folder,
-        ):
-            temporary = Path(folder, path.name)
-            total = -(-int(response.headers.get("Content-Length", 0)) // _CHUNK_BYTES) or None
-            with open(temporary, "xb") as file, progress_bar(path.name, total, unit="MB") as bar:
-                while chunk := response.read(_CHUNK_BYTES):
-                    file.write(chunk)
-                    bar.update()
-                file.flush()
-                os.fsync(file.fileno())  # a network drive reports a full disk only now
-            if not self._has_digest(temporary):
-                raise OSError(_CHECKSUM_ERROR)
-            replace(temporary, path)
-        return path
+        _download_file(transfer, self.url, self._path, self._has_digest)
+        return self._path
 
     def _has_digest(self, path: Path) -> bool:
         return hash_file(path) == self.digest
@@ -268,6 +233,24 @@ class CodeSource(UrlSource):
         return False
 
 
+def _download_file(
+    transfer: Transfer, url: str, path: Path, is_intact: Callable[[Path], bool]
+) -> None:
+    """Download a file, which appears at `path` only if it is complete and intact."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    for leftover in path.parent.glob(f".{path.name}.*"):  # from killed processes
+        remove(leftover)
+    with TemporaryDirectory(prefix=f".{path.name}.", dir=path.parent) as folder:
+        temporary = Path(folder, path.name)
+        with open(temporary, "xb") as file:
+            transfer.download(url, file, path.name)
+            file.flush()
+            os.fsync(file.fileno())  # a network drive reports a full disk only now
+        if not is_intact(temporary):
+            raise OSError("the downloaded file has the wrong checksum")
+        replace(temporary, path)
+
+
 def _warn_if_present(path: Path) -> None:
     if path.is_file() and path not in _reported:
         _reported.add(path)
@@ -291,18 +274,19 @@ def download_once(source: HubSource | UrlSource, title: str) -> Path:
         title: Description for log messages.
 
     Raises:
-        Exception: Offline mode is on, or the HTTP client or the file system failed.
+        HostError: A host is blocked, refuses the request, or stays busy.
+        OSError: Offline mode is on, the file is corrupt, or the cache cannot be written.
     """
     from huggingface_hub import constants
 
     if constants.HF_HUB_OFFLINE:
         raise ConnectionError("HF_HUB_OFFLINE is set")
-    source.check_connection()  # before locking, so that offline jobs do not time out in turn
+    transfer = source.connect()  # before locking, so that offline jobs do not time out in turn
     with _lock_download(source.lock_path, title):
         if path := source.find():
             return path
         logger.info("downloading %s from %s", title, urlsplit(source.url).hostname)
-        return source.download()
+        return source.download(transfer)
 
 
 @contextmanager
@@ -321,25 +305,6 @@ def _lock_download(path: Path, title: str) -> Iterator[None]:
         yield
     finally:
         lock.release()
-
-
-def _call_with_timeout(request: Callable[[], object]) -> None:
-    """Run a request with a limit on its total time.
-
-    Socket timeouts are not enough: they exclude DNS lookups, and restart for each IP address.
-    """
-    future: Future[object] = Future()
-
-    def run() -> None:
-        try:
-            future.set_result(request())
-        except Exception as error:
-            future.set_exception(error)
-
-    threading.Thread(target=run, daemon=True).start()  # an executor would delay interpreter exit
-    if not wait([future], CONNECT_TIMEOUT_S).done:
-        raise TimeoutError(f"no response within {CONNECT_TIMEOUT_S:g} s")
-    future.result()
 
 
 def _is_intact_archive(path: Path) -> bool:

@@ -18,6 +18,7 @@ from omni.preprocess.pretrained.sources import (
     download_once,
     hash_file,
 )
+from omni.preprocess.pretrained.transfer import BusyHostError, HostError
 
 if TYPE_CHECKING:  # torch takes seconds to import, and DIS does not need it
     from torch import Tensor
@@ -216,12 +217,14 @@ def _download(network: str, source: HubSource | UrlSource) -> Path:
         title += f" ({published.size_mb} MB)"
     try:
         return download_once(source, title)
-    except Exception as error:  # the Hub client's exception types depend on its HTTP backend
+    except Exception as error:  # invalid proxy or certificate settings can raise any type
         reason = short_reason(error)
         if isinstance(error, OSError) and error.errno in _CACHE_ERRNOS:
             remedy = f"set {source.cache_variable} to a writable folder with free space"
+        elif isinstance(error, BusyHostError):
+            remedy = f"try again later, with the same command or `omni weights get {network}`"
         else:
-            host = urlsplit(source.url).hostname
+            host = error.host if isinstance(error, HostError) else urlsplit(source.url).hostname
             remedy = f"run `omni weights get {network}` with access to {host}"
         if published.setting:
             remedy += f", or set {published.setting} to a local file"

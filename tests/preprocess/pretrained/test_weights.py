@@ -10,14 +10,15 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from types import SimpleNamespace
 
 import pytest
-from huggingface_hub import constants
+from huggingface_hub import constants, hf_hub_download, scan_cache_dir
 from torchvision.models import optical_flow
 
 from omni.cli import main
 from omni.errors import OmniError
-from omni.preprocess.pretrained import sources
+from omni.preprocess.pretrained import sources, transfer
 from omni.preprocess.pretrained.weights import (
     PUBLISHED,
     cached_weights,
@@ -34,16 +35,19 @@ both_sources = pytest.mark.parametrize("network", ["dinov2", "raft-small"])
 
 class Handler(BaseHTTPRequestHandler):
     def do_HEAD(self):
+        server = self.server
         is_config = self.path.endswith(".json")
-        self.body = b"{}" if is_config else self.server.content
-        redirect = not is_config and self.server.redirect
-        self.send_response(302 if redirect else self.server.status)
-        if redirect:
-            self.send_header("Location", redirect)
-        self.send_header("Content-Length", len(self.body))
-        self.send_header("X-Linked-Size", len(self.body))
-        self.send_header("ETag", "config" if is_config else "weights")
-        self.send_header("X-Repo-Commit", REVISION)
+        start = int(self.headers.get("Range", "bytes=0-")[6:-1]) if server.has_ranges else 0
+        self.body = b"{}" if is_config else server.content[start:]
+        server.tokens[self.headers["Host"].partition(":")[0]] = self.headers["Authorization"]
+        status, headers = 206 if start else 200, {}
+        if self.command == "GET" and server.errors:
+            status, headers = server.errors.pop(0)
+        elif server.redirect and not is_config and self.path != "/cdn.pth":
+            status, headers = 302, {"Location": f"{server.redirect}/cdn.pth"}
+        self.send_response(status)
+        for name, value in (headers | {"Content-Length": len(self.body)}).items():
+            self.send_header(name, value)
         self.end_headers()
 
     def do_GET(self):
@@ -51,7 +55,7 @@ class Handler(BaseHTTPRequestHandler):
         if self.path.endswith((".pth", ".safetensors")):
             self.server.downloads += 1
             self.server.on_download()
-        self.wfile.write(self.body)
+        self.wfile.write(self.body[: self.server.max_bytes])
 
     def log_message(self, *_):
         pass
@@ -81,7 +85,8 @@ def publish(tmp_path, monkeypatch):
 @pytest.fixture
 def server(publish):
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
-        server.content, server.status, server.redirect = CONTENT, 200, None
+        server.content, server.errors, server.redirect = CONTENT, [], None
+        server.max_bytes, server.has_ranges, server.tokens = None, True, {}
         server.downloads, server.on_download = 0, lambda: None
         server.url = f"http://127.0.0.1:{server.server_port}"
         threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
@@ -93,10 +98,19 @@ def server(publish):
 @pytest.fixture
 def black_hole(monkeypatch):
     """Yield the URL of a host that never responds."""
-    monkeypatch.setattr(sources, "CONNECT_TIMEOUT_S", 0.5)
-    monkeypatch.setattr(constants, "HF_HUB_ETAG_TIMEOUT", 10**9)
+    monkeypatch.setattr(transfer, "CONNECT_TIMEOUT_S", 0.5)
+    monkeypatch.setattr(constants, "HF_HUB_DOWNLOAD_TIMEOUT", 300)
     with socket.create_server(("127.0.0.1", 0)) as listener:
         yield f"http://localhost:{listener.getsockname()[1]}"
+
+
+@pytest.fixture
+def pauses(monkeypatch):
+    """Return the list of the pauses of transfers, which take no real time."""
+    pauses = []
+    clock = SimpleNamespace(sleep=pauses.append, monotonic=lambda: sum(pauses))
+    monkeypatch.setattr(transfer, "time", clock)
+    return pauses
 
 
 @both_sources
@@ -161,17 +175,93 @@ def test_killed_download_does_not_block_the_next(network, server, monkeypatch):
 @both_sources
 @pytest.mark.parametrize("fault", ["offline mode", "silent host", "silent CDN", "server error"])
 def test_optional_weights_warn_once_and_promptly(
-    network, fault, server, publish, black_hole, monkeypatch, caplog
+    network, fault, server, publish, black_hole, pauses, monkeypatch, caplog
 ):
     monkeypatch.setattr(constants, "HF_HUB_OFFLINE", fault == "offline mode")
     publish(black_hole if fault == "silent host" else server.url)
     server.redirect = black_hole if fault == "silent CDN" else None
-    server.status = 503 if fault == "server error" else 200
+    server.errors = [(503, {})] * 100 if fault == "server error" else []
     start = time.monotonic()
     assert [optional_weights(network) for _ in range(20)] == [None] * 20
     assert time.monotonic() - start < 5
     (warning,) = [record.message for record in caplog.records if record.levelname == "WARNING"]
     assert f"omni weights get {network}" in warning and "Continuing without" in warning
+
+
+@both_sources
+@pytest.mark.parametrize(
+    ("errors", "expected"),
+    [
+        ([(429, {}), (500, {}), (503, {"Retry-After": "soon"})], [1, 2, 4]),
+        ([(503, {"Retry-After": 20})], [20]),
+        ([(429, {"RateLimit": '"resolvers";r=0;t=290'})], [290]),
+        ([(502, {"RateLimit": '"resolvers";r=2990;t=290'})], [1]),
+    ],
+)
+def test_a_busy_host_is_asked_again(network, errors, expected, server, pauses):
+    server.errors = list(errors)
+    assert find_weights(network).path.read_bytes() == CONTENT and pauses == expected
+
+
+@pytest.mark.parametrize(
+    ("error", "seconds", "message"),
+    [
+        ((503, {}), 30, "127.0.0.1 answered 503.*again later"),
+        ((429, {"Retry-After": 200}), 200, "answered 429.*again later"),
+        ((429, {"Retry-After": 3600}), 0, "answered 429.*again later"),
+        ((403, {}), 0, "answered 403.*access to 127.0.0.1"),
+    ],
+)
+def test_waiting_is_bounded(error, seconds, message, server, pauses):
+    server.errors = [error] * 100
+    with pytest.raises(OmniError, match=message):
+        find_weights("dinov2")
+    assert sum(pauses) == seconds
+
+
+@both_sources
+@pytest.mark.parametrize("problem", ["no response", "refused"])
+def test_the_blocked_host_is_named(network, problem, server, black_hole, pauses):
+    with socket.socket() as deaf:
+        deaf.bind(("127.0.0.1", 0))
+        refusing = f"http://localhost:{deaf.getsockname()[1]}"
+        server.redirect = refusing if problem == "refused" else black_hole
+        with pytest.raises(OmniError, match=f"localhost is unre.*{problem}.*access to localhost"):
+            find_weights(network)
+    assert not pauses
+
+
+def test_a_broken_transfer_resumes_only_while_it_advances(server):
+    server.max_bytes, server.has_ranges = 40_000, False
+    with pytest.raises(OmniError, match="stopped sending"):
+        find_weights("dinov2")
+    server.has_ranges = True
+    assert find_weights("dinov2").path.read_bytes() == CONTENT and server.downloads == 2 + 3
+
+
+def test_the_token_goes_only_to_the_hub(server, monkeypatch):
+    monkeypatch.setenv("HF_TOKEN", "mock")
+    find_weights("raft-small")
+    assert server.tokens == {"127.0.0.1": None}
+    server.redirect = server.url.replace("127.0.0.1", "localhost")
+    find_weights("dinov2")
+    assert server.tokens == {"127.0.0.1": "Bearer mock", "localhost": None}
+
+
+def test_xet_is_neither_used_nor_switched_off(server, black_hole, monkeypatch):
+    monkeypatch.setattr(constants, "HF_HUB_DISABLE_XET", False)
+    offer = {"X-Xet-Hash": "0" * 64, "X-Xet-Refresh-Route": f"{black_hole}/token"}
+    server.errors = [(200, offer)] * 2
+    seen = []
+    server.on_download = lambda: seen.append(constants.HF_HUB_DISABLE_XET)
+    assert find_weights("dinov2").path.read_bytes() == CONTENT and seen == [False]
+
+
+def test_the_hubs_client_shares_the_cache(server):
+    path = find_weights("dinov2").path
+    found = hf_hub_download("test/model", path.name, revision=REVISION, local_files_only=True)
+    (model,) = scan_cache_dir(constants.HF_HUB_CACHE).repos
+    assert found == str(path) and model.size_on_disk == len(CONTENT) + len("{}")
 
 
 @pytest.mark.parametrize("network", PUBLISHED)
