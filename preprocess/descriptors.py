@@ -11,7 +11,6 @@ from omni.config import Config, DescriptorConfig
 from omni.errors import OmniError
 from omni.preprocess.pretrained.weights import (
     Weights,
-    cached_weights,
     find_weights,
     optional_weights,
     published_name,
@@ -19,6 +18,7 @@ from omni.preprocess.pretrained.weights import (
 
 __all__ = [
     "FeatureExtractor",
+    "descriptor_network",
     "descriptor_weights",
     "group_frames",
     "load_feature_extractor",
@@ -54,13 +54,18 @@ class FeatureExtractor(Protocol):
         """Like `extract` for B images of one size, giving (B, channels, rows, columns)."""
 
 
+def descriptor_network(config: DescriptorConfig) -> str:
+    """Return the name of the network that enabled descriptors use."""
+    return "dinov2" if config.provider == "auto" else config.provider
+
+
 def descriptor_weights(config: DescriptorConfig, finished: str | None = None) -> Weights | None:
     """Return the weights for computing descriptors, downloading them only if they are needed.
 
     Args:
         config: Descriptor settings.
-        finished: `Weights.name` of the run's finished descriptors; an empty string if it was
-            preprocessed without weights; None if that work is still to be done.
+        finished: `Weights.name` of the run's finished descriptors; an empty string if `auto`
+            must leave it without any; None if that work is still to be done.
 
     Returns:
         None if descriptors are disabled, if `auto` has no weights, or if the requested descriptors
@@ -76,7 +81,7 @@ def descriptor_weights(config: DescriptorConfig, finished: str | None = None) ->
                 "descriptors.provider=dinov2, or clear it with --set descriptors.weights="
             )
         return None
-    network = "dinov2" if config.provider == "auto" else config.provider
+    network = descriptor_network(config)
     if config.weights and finished and not Path(config.weights).exists():
         logger.warning(
             "descriptors.weights %s is missing: reusing the stored features", config.weights
@@ -88,14 +93,14 @@ def descriptor_weights(config: DescriptorConfig, finished: str | None = None) ->
         return None
     if config.provider != "auto":
         return find_weights(network)
-    return cached_weights(network) if finished == "" else optional_weights(network)
+    return None if finished == "" else optional_weights(network)
 
 
-def resnet_weights(config: Config, download: bool = True) -> Weights | None:
+def resnet_weights(config: Config) -> Weights | None:
     """Return the weights of ResNet-18, or None if they are unavailable or not needed."""
     if config.descriptors.provider == "none" or config.sampling.tracker != "full":
         return None
-    return optional_weights("resnet18") if download else cached_weights("resnet18")
+    return optional_weights("resnet18")
 
 
 def group_frames(num_frames: int, cuts: Sequence[int], stride: int) -> dict[int, list[int]]:

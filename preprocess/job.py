@@ -19,8 +19,10 @@ from tqdm import tqdm
 
 from omni.cluster.api import Cluster
 from omni.config import Config, DataConfig, DescriptorConfig, FlowConfig, ObjectConfig
+from omni.errors import OmniError
 from omni.io.masks import is_partial
 from omni.io.video.source import VideoSource
+from omni.preprocess.additions import can_add_network
 from omni.preprocess.consistency.sigma import SENSOR_NOISE_PX, load_calibration
 from omni.preprocess.descriptors import (
     FeatureExtractor,
@@ -69,6 +71,9 @@ logger = logging.getLogger(__name__)
 
 Labels = dict[int, np.ndarray]
 """`(H, W)` uint8 object labels by frame index."""
+
+MAX_FRAME_SIDE_PX = 32_000
+"""Longest side of a frame, also after upscaling. OpenCV cannot warp images beyond 32,766 px."""
 
 _PROGRESS_UNITS = {
     "frames": "frames",
@@ -145,6 +150,7 @@ class Job:
         self.size = self.region.size
         flow_region = source.region(config.flow.resolution or config.data.resolution)
         self.flow_size = max(self.size, flow_region.size)
+        self._check_size()
         self._video_key = source.fingerprint, source.crop
         self.keys = {"frames": hash_frames(source, config)}
         self.keys["masks"] = self._masks_key()
@@ -155,6 +161,16 @@ class Job:
         self.segmentation_weights: Weights | None = None
         self.appearance_weights: tuple[Weights, Weights] | None = None
         self.plan()
+
+    def _check_size(self) -> None:
+        """Raise `OmniError` if the frames are too wide or too tall to be warped."""
+        height, width = self.region.extent
+        if (side := max(height, width, *self.flow_size)) > MAX_FRAME_SIDE_PX:
+            upscaled = f", upscaled to {side} px for the flow" if side > max(height, width) else ""
+            raise OmniError(
+                f"the frames have {width} x {height} px{upscaled}, but a side can have at most "
+                f"{MAX_FRAME_SIDE_PX} px: select a part with --region"
+            )
 
     def plan(self) -> None:
         """Determine the keys that follow the frames and masks, and load the networks they need."""
@@ -272,16 +288,21 @@ class Job:
     def _finished_descriptors(self) -> str | None:
         """Return the name of the weights that produced this video's stored descriptors.
 
-        The name is empty if preprocessing finished without any weights, and None if it is pending.
+        The name is empty if the run stays without descriptors, and None if they are pending.
         """
         if self.store.has("descriptors"):
             name: str = self.store.meta("descriptors").get("network", "")
             return name if self.store.has("descriptors", self._hash_descriptors(name)) else None
-        return "" if self._finished_offline("descriptors") else None
+        return "" if self._stays_without("descriptors") else None
 
-    def _finished_offline(self, stage: str) -> bool:
-        """Return whether a stage had no weights, for which a repeated run must not wait again."""
-        return self.provider is None and stage in self.store.manifest.get("unavailable", ())
+    def _stays_without(self, stage: str) -> bool:
+        """Return whether a stage was skipped for lack of weights, and cannot safely be added."""
+        was_skipped = self.provider is None and stage in self.store.manifest.get("unavailable", ())
+        return was_skipped and not self._can_add_network
+
+    @cached_property
+    def _can_add_network(self) -> bool:
+        return can_add_network(self.store, self.config)
 
     def _descriptors_key(self, weights: Weights | None) -> str:
         """Return the stage key. Finished descriptors of the requested network need no weights."""
@@ -321,8 +342,9 @@ class Job:
         is_finished = has_surfaces and self.store.has("objects", key)
         if is_finished or (keys["masks"] and self._has_complete_masks()):
             return key, None
-        download = not self._finished_offline("objects")
-        weights = self.segmentation_weights or segmentation_weights(config, download=download)
+        if config.provider == "auto" and self._stays_without("objects"):
+            return "", None
+        weights = self.segmentation_weights or segmentation_weights(config)
         return key if weights else "", weights
 
     def _plan_appearance(
@@ -335,10 +357,9 @@ class Job:
         key = APPEARANCE.key(keys, self.config, published_name("resnet18"))
         if self.store.has("appearance", key):
             return key, None
-        is_offline = self._finished_offline("appearance")
-        resnet = resnet_weights(self.config, download=not is_offline)
+        resnet = resnet_weights(self.config)
         if resnet and not dinov2:  # the descriptors are finished
-            dinov2 = descriptor_weights(self.config.descriptors, "" if is_offline else None)
+            dinov2 = descriptor_weights(self.config.descriptors)
         return (key, (dinov2, resnet)) if dinov2 and resnet else ("", None)
 
     def _wants_appearance(self) -> bool:

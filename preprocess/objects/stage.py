@@ -17,7 +17,6 @@ from omni.preprocess.objects.progress import LabelingProgress
 from omni.preprocess.objects.segmenter import Segmenter
 from omni.preprocess.pretrained.weights import (
     Weights,
-    cached_weights,
     find_weights,
     optional_weights,
 )
@@ -43,18 +42,14 @@ MIN_INPUT_SIDE_PX = 352
 """Size down to which that input shrinks with smaller frames, which have less detail to resolve."""
 
 
-def segmentation_weights(config: ObjectConfig, download: bool = True) -> Weights | None:
+def segmentation_weights(config: ObjectConfig) -> Weights | None:
     """Return SAM 2's weights, or None if segmentation is disabled or `auto` has none.
-
-    Args:
-        config: Object settings.
-        download: Whether `auto` tries to download missing weights, and warns once if it cannot.
 
     Raises:
         OmniError: The weights were explicitly requested and are unavailable.
     """
     if config.provider == "auto":
-        return optional_weights("sam2") if download else cached_weights("sam2")
+        return optional_weights("sam2")
     return None if config.provider == "none" else find_weights(config.provider)
 
 

@@ -70,6 +70,13 @@ def finished(clip, tmp_path_factory):
     return run
 
 
+@pytest.mark.parametrize("size", [(2, 20_000), (20_000, 2), (40, 33_000)])
+def test_frames_that_cannot_be_warped_are_refused(size, tmp_path):
+    np.save(tmp_path / "clip.npy", np.zeros((2, *size, 3), np.uint8))
+    with pytest.raises(OmniError, match="at most 32000 px.*--region"):
+        prepare(tmp_path / "clip.npy", tmp_path / "run", DRAFT, progress=False)
+
+
 def test_store_holds_frames_flow_and_consistency_at_processing_size(finished):
     store = Store.open(finished)
     assert store.frames.shape == (10, 40, 53, 3)
@@ -312,15 +319,13 @@ def dinov2(tmp_path):
 @pytest.mark.parametrize("provider", ["auto", "dinov2"])
 @pytest.mark.slow
 def test_weights_are_downloaded_only_for_unfinished_work(
-    provider, clip, finished, dinov2, tmp_path, monkeypatch
+    provider, clip, dinov2, tmp_path, monkeypatch
 ):
     entry, downloads = published.PUBLISHED["dinov2"], []
     source = replace(entry.source, digest=published.weights_digest(str(dinov2)))
     monkeypatch.setitem(published.PUBLISHED, "dinov2", replace(entry, source=source))
     # The cache stays empty, as if each call ran on a new machine.
     monkeypatch.setattr(published, "download_once", lambda *_: downloads.append(1) or dinov2)
-    prepare(clip, shutil.copytree(finished, tmp_path / "offline"), make_config(), progress=False)
-    assert not downloads
     config = replace(
         make_config(), descriptors=DescriptorConfig(provider), objects=ObjectConfig("none")
     )

@@ -1,0 +1,58 @@
+"""A run that went on without a network gets it later, and loses nothing in exchange."""
+
+import numpy as np
+import pytest
+import torch
+from footage import pan
+from random_weights import make_dinov2, save_resnet
+
+from omni.errors import OmniError
+from omni.pipeline.optimize import preprocess_video
+from omni.preprocess.pretrained import weights as published
+
+SETTINGS = """
+    device=cpu data.resolution=48 flow.resolution=0 flow.workers=1 flow.max_gap=1 objects.cutouts=0
+    objects.static_surfaces=false
+""".split()
+STAGES = {"descriptors", "appearance", "objects"}
+
+
+@pytest.fixture
+def preprocess(tmp_path, monkeypatch):
+    """Return a function that repeats a command with an empty cache, and some networks on offer."""
+    np.save(tmp_path / "clip.npy", pan(3)[..., None].repeat(3, -1).astype(np.uint8))
+    torch.manual_seed(0)
+    torch.save(make_dinov2().state_dict(), tmp_path / "dinov2.pth")
+    save_resnet(tmp_path)  # SAM 2 needs no file, because a static scene never loads it
+    monkeypatch.setattr(published.Weights, "name", property(lambda w: get_name(w.network)))
+    get_name = published.published_name
+
+    def preprocess(*offered):
+        def download(network, _):
+            if network not in offered:
+                raise OmniError(f"{network} could not be downloaded")
+            return tmp_path / f"{network}.pth"
+
+        monkeypatch.setattr(published, "_download", download)
+        published._unavailable.clear()
+        video, folder = tmp_path / "clip.npy", tmp_path / "run"
+        store = preprocess_video(video, folder, config="cpu", overrides=SETTINGS).store
+        assert not store.pending
+        return set(filter(store.has, STAGES))
+
+    return preprocess
+
+
+def test_each_repetition_adds_what_has_become_available(preprocess):
+    assert preprocess() == preprocess() == set()
+    assert preprocess("dinov2") == {"descriptors"}
+    assert preprocess("sam2") == {"descriptors", "objects"}
+    assert preprocess("dinov2", "resnet18") == STAGES
+    assert preprocess() == STAGES
+
+
+def test_objects_do_not_cost_the_appearance_model(preprocess, caplog):
+    assert preprocess("dinov2", "resnet18") == {"descriptors", "appearance"}
+    assert preprocess("dinov2", "sam2") == {"descriptors", "appearance"}
+    assert "resnet18 could not be downloaded" in caplog.text
+    assert preprocess("dinov2", "resnet18", "sam2") == STAGES
