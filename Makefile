@@ -25,7 +25,7 @@ WHEEL := build/installed
 TYPES := types-linux types-win32 types-darwin
 
 .PHONY: demo test test-core test-others test-smoke test-all accuracy docs lint style imports \
-	$(TYPES) wheel readme fresh newest faults weights links clean
+	$(TYPES) wheel readme fresh oldest faults weights links clean
 
 # Render a clip with known motion, track it, and print the accuracy.
 demo: .venv/runtime.stamp
@@ -98,28 +98,41 @@ wheel: .venv/dev.stamp
 	rm -rf $(WHEEL)
 	$(INSTALL) --no-deps --target $(WHEEL) .
 
-# Run the commands of the README on the built wheel, with the dependencies in .venv.
-readme: wheel weights
-	rm -rf build/readme
-	PYTHONPATH="$(abspath $(WHEEL))" $(BIN)/python scripts/documented_commands.py README.md \
-		--folder build/readme
+# The next three targets install the wheel as a user does: in a new environment in build/TARGET,
+# and without constraints.txt, which would hide a dependency that has changed.
+USER_PYTHON = build/$@/$(SCRIPTS)/python
+USER_INSTALL = $(USER_PYTHON) $(PIP) install --no-compile
+NEW_ENVIRONMENT = rm -rf build/$@ && $(PYTHON) -m venv build/$@
+RUN_EXAMPLES = $(USER_PYTHON) scripts/repair_opencv.py && \
+	$(USER_PYTHON) scripts/documented_commands.py --folder build/$@/work README.md
+GUIDES := docs/tutorial.md docs/how-to/*.md
+SITE_PACKAGES := -c "import sysconfig; print(sysconfig.get_path('purelib'))"
 
-# Install the wheel without extras in a new environment, and run every documented command.
-FRESH := build/fresh
-FRESH_PYTHON := $(FRESH)/$(SCRIPTS)/python
+# Run the commands of the README with the newest dependencies. PyTorch takes gigabytes, so it is
+# linked from .venv, in a folder outside the environment, where pip removes nothing.
+readme: weights
+	$(NEW_ENVIRONMENT)
+	rm -rf build/torch && mkdir build/torch
+	find "$$($(BIN)/python $(SITE_PACKAGES))" -maxdepth 1 \( -name "*torch*" -o -name "triton*" \
+		-o -name "nvidia*" -o -name "cuda*" \) -exec ln -s {} build/torch \;
+	echo "$(abspath build/torch)" > "$$($(USER_PYTHON) $(SITE_PACKAGES))/torch.pth"
+	$(USER_INSTALL) .
+	build/$@/$(SCRIPTS)/omni doctor
+	$(RUN_EXAMPLES)
+
+# Run every documented command with the newest dependencies, PyTorch among them.
 fresh:
-	rm -rf $(FRESH)
-	$(PYTHON) -m venv $(FRESH)
-	$(FRESH_PYTHON) $(PIP) install --no-compile -c constraints-newest.txt .
-	$(FRESH_PYTHON) scripts/repair_opencv.py
-	$(FRESH_PYTHON) scripts/documented_commands.py README.md docs/tutorial.md docs/how-to/*.md \
-		--folder $(FRESH)/work
+	$(NEW_ENVIRONMENT)
+	$(USER_INSTALL) .
+	$(RUN_EXAMPLES) $(GUIDES)
 
-# Record the newest dependency versions, provided that `make fresh` passes with them.
-newest:
-	echo > constraints-newest.txt
-	$(MAKE) fresh
-	$(FRESH_PYTHON) -m pip freeze --exclude omni-motion > constraints-newest.txt
+# Do the same with the minimum versions of pyproject.toml, and write and read every export format.
+oldest:
+	$(NEW_ENVIRONMENT)
+	$(USER_PYTHON) scripts/minimum_versions.py > build/$@/minimum.txt
+	$(USER_INSTALL) -c build/$@/minimum.txt ".[cluster,matting,science,trackers,vfx]" pytest hypothesis
+	$(RUN_EXAMPLES) $(GUIDES)
+	$(USER_PYTHON) -m pytest -q tests/omni/io/test_track_formats.py tests/preprocess/pretrained
 
 # Kill 30 runs and fuzz each file reader with 20,000 inputs. Takes hours.
 faults: .venv/dev.stamp

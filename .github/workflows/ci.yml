@@ -23,7 +23,7 @@ jobs:
       matrix:
         command: >-
           ${{ fromJSON(contains(fromJSON('["schedule", "workflow_dispatch"]'), github.event_name)
-          && '[".ci/run", "make test-all", "make fresh"]' || '[".ci/run"]') }}
+          && '[".ci/run", "make test-all", "make fresh", "make oldest"]' || '[".ci/run"]') }}
     runs-on: ubuntu-latest
     container:
       image: python:3.11-bookworm
@@ -58,7 +58,7 @@ jobs:
         with:
           python-version: "3.11"
           cache: pip
-          cache-dependency-path: constraints*.txt
+          cache-dependency-path: constraints.txt
       - name: Cache pretrained weights
         uses: actions/cache@v4
         with:
