@@ -13,6 +13,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any
 
+import cv2
 import imageio.v3 as iio
 import numpy as np
 import torch
@@ -28,6 +29,9 @@ __all__ = ["TensorBoardWriter", "format_yaml_block", "has_event_files", "remove_
 
 _MAX_POINTS = 20_000
 """Number of points beyond which a point cloud is subsampled."""
+
+_MAX_IMAGE_SIDE_PX = 8192
+"""Side beyond which an image is shrunk. Panels of wide frames can exceed the limit of JPEG."""
 
 _JPEG_QUALITY = 90
 """Quality of the logged images, from 0 to 100."""
@@ -83,6 +87,9 @@ class TensorBoardWriter:
 
     def add_image(self, tag: str, image: np.ndarray, step: int) -> None:
         """Log an (h, w, 3) uint8 RGB image as JPEG."""
+        if (scale := _MAX_IMAGE_SIDE_PX / max(image.shape)) < 1:
+            height, width = (max(1, round(side * scale)) for side in image.shape[:2])
+            image = cv2.resize(image, (width, height), interpolation=cv2.INTER_AREA)
         # TensorBoard computes checksums in pure Python, which takes seconds for a run's PNGs.
         data = encode_image(image, ".jpg", quality=_JPEG_QUALITY, subsampling="4:4:4")
         self._add_encoded_image(tag, data, step)

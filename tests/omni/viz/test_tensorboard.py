@@ -250,6 +250,14 @@ def test_folder_that_cannot_be_written_is_an_error(tmp_path):
         TensorBoardWriter(tmp_path / "file" / "tensorboard")
 
 
+def test_an_image_too_wide_for_jpeg_is_shrunk(tmp_path):
+    with TensorBoardWriter(tmp_path) as writer:
+        writer.add_image("wide", np.zeros((4, 96_000, 3), np.uint8), 0)
+    events = EventAccumulator(str(tmp_path))
+    events.Reload()
+    assert events.Tensors("wide")[0].tensor_proto.string_val[:2] == [b"8192", b"1"]
+
+
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="needs a device that is always full")
 @pytest.mark.filterwarnings("error")  # pytest reports the traceback of a thread as a warning
 def test_a_disk_that_fills_up_is_one_error(tmp_path):
