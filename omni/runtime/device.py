@@ -37,7 +37,7 @@ _INSTALL_FOR_OLDER_GPUS = (
 )
 """Installs the last build with kernels for GPUs before sm_75, also over another of its version."""
 
-_MIN_MPS_TORCH = (2, 13)
+_MIN_MPS_TORCH = "2.13"
 """First version known to have `grid_sample` with border padding on an Apple GPU."""
 
 
@@ -67,10 +67,9 @@ def choose_device(name: str, cpu_option: str = "--set device=cpu") -> "torch.dev
     if device.type == "mps":
         if not torch.backends.mps.is_available():
             raise OmniError(f"no Apple GPU (mps) is available: use {cpu_option}")
-        if torch.__version__ < _MIN_MPS_TORCH:
-            version = ".".join(map(str, _MIN_MPS_TORCH))
+        if torch.__version__ < _MIN_MPS_TORCH:  # torch compares these as versions
             raise OmniError(
-                f"device mps needs torch {version} or newer, but {torch.__version__} is installed: "
+                f"device mps needs torch {_MIN_MPS_TORCH} or newer, not {torch.__version__}: "
                 f"run `pip install --upgrade torch torchvision`, or use {cpu_option}"
             )
         _warn_once(

@@ -77,7 +77,8 @@ class HubSource:
 
     def connect(self) -> Transfer:
         """Start a transfer with the user's token, if any; raise `HostError` if it is blocked."""
-        from huggingface_hub.utils import build_hf_headers
+        # This is the documented import, although the module declares no exports.
+        from huggingface_hub.utils import build_hf_headers  # type: ignore[attr-defined]
 
         transfer = Transfer(build_hf_headers())
         # The small file comes first, because even a caching mirror answers promptly for it.
