@@ -73,9 +73,9 @@ class AudioTrack:
             source = container.streams.audio[self.index]
             if self.encoder is None:
                 stream = output.add_stream_from_template(source)
-                stream.time_base = Fraction(1, source.rate)
+                stream.time_base = Fraction(1, source.codec_context.rate)
             else:
-                stream = _add_encoder(output, self.encoder, source)
+                stream = _add_encoder(output, self.encoder, source.codec_context)
             stream.metadata.update(select_portable_tags(source.metadata))
             if self.language:
                 stream.metadata["language"] = self.language
@@ -149,7 +149,9 @@ class AudioTrack:
         yield from stream.encode(None)
 
 
-def _add_encoder(output: OutputContainer, encoder: str, source: AudioStream) -> AudioStream:
+def _add_encoder(
+    output: OutputContainer, encoder: str, source: av.AudioCodecContext
+) -> AudioStream:
     codec = av.Codec(encoder, "w")
     rate = source.rate if source.rate in (codec.audio_rates or [source.rate]) else 48_000
     lossy = encoder in ("aac", "libopus")
@@ -158,11 +160,12 @@ def _add_encoder(output: OutputContainer, encoder: str, source: AudioStream) -> 
         with suppress(ValueError):  # some channel counts have no default layout
             layout = av.AudioLayout(f"{source.channels}c").name
     stream = cast(AudioStream, output.add_stream(encoder, rate, layout=layout))
-    stream.codec_context.time_base = Fraction(1, rate)
+    context = stream.codec_context
+    context.time_base = Fraction(1, rate)
     formats = codec.audio_formats or [source.format]
-    stream.format = min(formats, key=lambda candidate: abs(candidate.bits - source.format.bits))
+    context.format = min(formats, key=lambda candidate: abs(candidate.bits - source.format.bits))
     if lossy:
-        stream.bit_rate = _BIT_RATE_PER_CHANNEL * source.channels
+        context.bit_rate = _BIT_RATE_PER_CHANNEL * source.channels
     return stream
 
 

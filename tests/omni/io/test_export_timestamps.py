@@ -25,8 +25,8 @@ def encode_video(path, ticks, rate):
     """Encode one frame at each timestamp in `ticks`, in units of 1 / rate seconds."""
     with av.open(str(path), "w") as container:
         stream = container.add_stream(CODECS[path.suffix[1:]], rate=rate)
-        stream.height, stream.width = SIZE
-        stream.pix_fmt = "yuvj420p" if path.suffix == ".avi" else "yuv420p"
+        stream.cctx.height, stream.cctx.width = SIZE
+        stream.cctx.pix_fmt = "yuvj420p" if path.suffix == ".avi" else "yuv420p"
         stream.codec_context.time_base = 1 / Fraction(rate)
         for tick in ticks:
             frame = av.VideoFrame.from_ndarray(np.full((*SIZE, 3), 9 * tick % 256, np.uint8))

@@ -256,7 +256,7 @@ def test_layer_is_linear_premultiplied_exr_or_straight_prores(tmp_path):
     assert exr == pytest.approx([0.5, 0, 0.108, 0.5], abs=1e-3)
     assert decode_samples("out.mov")[:4].tolist() == pytest.approx([255, 0, 128, 128], abs=2)
     with av.open("out.mov") as file:
-        assert file.streams.video[0].codec_tag == "ap4h"
+        assert file.streams.video[0].cctx.codec_tag == "ap4h"
 
 
 def test_conversions_are_correct_and_reported_in_one_line(caplog):

@@ -23,8 +23,8 @@ def write_clips(folder, suffix, encoder, number, garbage=bytes(8)):
     frames = np.uint8(pan(18))
     with av.open(intact, "w") as container:
         stream = container.add_stream(encoder[0], 24, {"g": "6", **encoder[1]})
-        stream.height, stream.width = frames.shape[1:]
-        stream.pix_fmt = "yuvj420p" if encoder[0] == "mjpeg" else "yuv420p"
+        stream.cctx.height, stream.cctx.width = frames.shape[1:]
+        stream.cctx.pix_fmt = "yuvj420p" if encoder[0] == "mjpeg" else "yuv420p"
         stream.codec_context.thread_count = 1
         for frame in frames:
             container.mux(stream.encode(av.VideoFrame.from_ndarray(frame, "gray")))

@@ -28,7 +28,7 @@ def record(path, times_ms=STEADY_MS, b_frames=0, frames=FRAMES):
     with av.open(path, "w") as container:
         options = {"g": "10", "bf": str(b_frames), "x264-params": "b-adapt=0:scenecut=0"}
         stream = container.add_stream("libx264", 25, options)
-        stream.height, stream.width = frames[0].shape[:2]
+        stream.cctx.height, stream.cctx.width = frames[0].shape[:2]
         stream.codec_context.time_base = Fraction(1, 50)
         for image, time_ms in zip(frames, times_ms, strict=True):
             frame = av.VideoFrame.from_ndarray(image)

@@ -331,7 +331,7 @@ def test_variable_rate_is_distinguished_from_dropped_frames(tmp_path, caplog):
     for name, times in timestamps.items():
         with av.open(str(tmp_path / f"{name}.mp4"), "w") as container:
             stream = container.add_stream("libx264", rate=30)
-            stream.width, stream.height, stream.pix_fmt = 64, 48, "yuv420p"
+            stream.cctx.width, stream.cctx.height, stream.cctx.pix_fmt = 64, 48, "yuv420p"
             stream.codec_context.time_base = Fraction(1, 1000)
             for time in times:
                 frame = av.VideoFrame(64, 48, "yuv420p")

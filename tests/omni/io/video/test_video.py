@@ -37,8 +37,8 @@ def write_av(path, codec, numbers, timestamps=None, pixel_format="yuv420p"):
     """Encode numbered frames; `timestamps` are presentation times in milliseconds."""
     with av.open(str(path), "w") as container:
         stream = container.add_stream(codec, rate=25)
-        stream.height, stream.width = SIZE
-        stream.pix_fmt = pixel_format
+        stream.cctx.height, stream.cctx.width = SIZE
+        stream.cctx.pix_fmt = pixel_format
         if timestamps is not None:
             stream.codec_context.time_base = Fraction(1, 1000)
         for index, number in enumerate(numbers):
@@ -173,7 +173,7 @@ def test_truncated_video_yields_intact_frames_and_warns(tmp_path, caplog, suffix
     path = tmp_path / f"clip.{suffix}"
     with av.open(str(path), "w") as container:
         stream = container.add_stream(codec, rate=25)
-        stream.height, stream.width, stream.pix_fmt = *SIZE, pixel_format
+        stream.cctx.height, stream.cctx.width, stream.cctx.pix_fmt = *SIZE, pixel_format
         for image in noise:
             container.mux(stream.encode(av.VideoFrame.from_ndarray(image, format="rgb24")))
         container.mux(stream.encode(None))
