@@ -165,6 +165,16 @@ class Timeline:
         """Return a copy in which the source frame numbers start at `first`."""
         return replace(self, numbers=self.numbers - self.first + first, first=first)
 
+    def count_movie_from_one(self) -> "Timeline":
+        """Return Nuke's numbering: a movie starts at 1, and image files keep their numbers.
+
+        So does a timeline that has been renumbered.
+
+        >>> Timeline.uniform(9).select_range(range(2, 7, 2)).count_movie_from_one().describe()
+        '3 to 7 in steps of 2'
+        """
+        return self.renumber(1) if self.first == 0 and not any(self.names) else self
+
     def with_rate(self, rate: float) -> "Timeline":
         """Return a copy retimed to `rate` source frame numbers per second."""
         seconds = (self.time_based_numbers - self.first) / rate

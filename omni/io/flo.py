@@ -4,12 +4,14 @@ import struct
 from pathlib import Path
 from typing import NamedTuple
 
+import cv2
 import numpy as np
 
 from omni.errors import OmniError
+from omni.geometry.raster import Raster
 from omni.runtime.files import make_folder, write_atomic
 
-__all__ = ["Flow"]
+__all__ = ["Flow", "convert_flow"]
 
 _UNKNOWN_FLOW = 1e10
 """Value of unknown pixels in Middlebury's flowIO.h; readers test for more than 1e9."""
@@ -45,3 +47,10 @@ class Flow(NamedTuple):
         height, width = known.shape
         make_folder(path.parent)
         write_atomic(path, struct.pack("<4sii", b"PIEH", width, height) + values.tobytes())
+
+
+def convert_flow(flow: Flow, raster: Raster) -> Flow:
+    """Convert a flow from displayed pixels to those of the frames that FFmpeg extracts."""
+    raster = raster.drop_border()
+    visible = raster.resample(flow.visible.astype(np.uint8), cv2.INTER_NEAREST_EXACT) > 0
+    return Flow(raster.scale_vectors(raster.resample(flow.flow)), visible)

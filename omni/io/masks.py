@@ -64,7 +64,7 @@ def load_masks(path: Path | str, source: VideoSource) -> dict[int, np.ndarray]:
     Palette images hold labels, with 255 for unknown. So do gray images, unless they have only one
     foreground value apart from soft edges and compression artifacts; that object gets label 1.
     In color images, each color is an object; see `convert_colors`. Masks of another
-    resolution are resized.
+    resolution are resized, and those in the video's stored pixels are converted as its frames are.
 
     Args:
         path: A folder of masks, a single mask, or a video or stack with one mask per frame.
@@ -88,14 +88,24 @@ def load_masks(path: Path | str, source: VideoSource) -> dict[int, np.ndarray]:
         raw = {}
         for index, file in files.items():
             raw[index] = read_mask(file)
-            check_mask_size(f"mask {file}", raw[index][0].shape[:2], source.size)
+            if not _is_stored_size(raw[index][0].shape[:2], source):
+                check_mask_size(f"mask {file}", raw[index][0].shape[:2], source.size)
             if len(raw) == 1:
                 _require_mask_memory(path, len(files), raw[index][0].shape, source)
         lossy = any(file.suffix.lower() in _LOSSY_SUFFIXES for file in files.values())
     masks = _convert_to_labels(path, raw, _COMPRESSION_ERROR_FRACTION if lossy else 0.0)
+    if (raster := source.raster) and raster.stored_size != source.size:
+        for index, labels in masks.items():
+            masks[index] = raster.crop(labels) if labels.shape == raster.stored_size else labels
     for height, width in sorted({labels.shape for labels in masks.values()} - {source.size}):
         _log.info("resizing the %dx%d masks in %s to the video's size", width, height, path)
     return {index: resize_labels(labels, source.size) for index, labels in masks.items()}
+
+
+def _is_stored_size(shape: tuple[int, ...], source: VideoSource) -> bool:
+    """Return whether a mask was drawn on the stored pixels of a video, as compositors do."""
+    raster = source.raster
+    return raster is not None and shape in (raster.stored_size, raster.aperture_size)
 
 
 def check_mask_size(description: str, shape: tuple[int, ...], size: tuple[int, int]) -> None:
@@ -185,7 +195,8 @@ def _open_mask_video(path: Path, source: VideoSource) -> VideoSource:
 def _read_mask_video(path: Path, source: VideoSource) -> dict[int, tuple[np.ndarray, bool]]:
     """Read the alpha or gray values of a mask video by selected index, as `read_mask` does."""
     mask_video = _open_mask_video(path, source)
-    check_mask_size(f"{path}: a mask", mask_video.size, source.size)
+    if not _is_stored_size(mask_video.size, source):
+        check_mask_size(f"{path}: a mask", mask_video.size, source.size)
     _require_mask_memory(path, len(source), mask_video.size, source)
     if path.suffix.lower() in ANIMATED_SUFFIXES:
         frames = read_animation(path, mask_video.frames, alpha=True)

@@ -145,7 +145,7 @@ def _find_moved_video(run: Path, name: str, out: Path) -> Iterator[Path]:
     for path in filter(_list_files, dict.fromkeys(map(_resolve, candidates))):
         with suppress(OmniError, OSError):
             data = load_config(str(RunPaths(run).config)).data
-            if open_configured_video(path, data).fingerprint == fingerprint:
+            if open_configured_video(path, data, False, fingerprint).fingerprint == fingerprint:
                 yield path
 
 

@@ -17,7 +17,7 @@ from omni.errors import DamagedError, OmniError
 from omni.io.images.numbering import list_sequence_files
 from omni.io.images.tone_curve import ToneCurve
 from omni.io.video.arrays import VideoData, convert_frames
-from omni.io.video.source import VideoSource, open_configured_video
+from omni.io.video.source import VideoSource, open_configured_video, select_frames, select_region
 from omni.preprocess.sensor_pattern import enhance_video
 from omni.runtime.files import atomic_path, find_recorded, make_folder, read_json, remove
 from omni.storage.layout import RunPaths
@@ -107,7 +107,7 @@ def open_run_video(path: Path, folder: Path, config: Config) -> VideoSource | No
     if _can_resume_without_video(path, folder, config):
         log.warning("%s no longer exists: using the frames stored in %s", path, folder)
         return None
-    source = open_configured_video(path, config.data)
+    source = _open_in_run_coordinates(path, folder, config.data)
     if other := find_other_video(source, folder):
         raise OmniError(
             f"{folder} holds the run of another video, {other}, not of {source.path}: choose "
@@ -115,6 +115,41 @@ def open_run_video(path: Path, folder: Path, config: Config) -> VideoSource | No
         )
     _warn_if_time_is_last(source)
     return source
+
+
+def _open_in_run_coordinates(path: Path, folder: Path, data: DataConfig) -> VideoSource:
+    """Open a video to be processed in a run folder, which need not exist.
+
+    A run that has stored the border around the clean aperture keeps it, because its points, region,
+    masks and corrections refer to those coordinates. The upgrade to tone mapping is announced.
+
+    Raises:
+        OmniError: The video is unreadable.
+    """
+    source = open_configured_video(path, replace(data, region=""))
+    stored = source
+    if (source.is_cropped or source.tone_map) and "fingerprint" in read_source_record(folder):
+        with suppress(OmniError):  # the run is of another video
+            stored = open_source_video(folder, path)
+    if (
+        source.tone_map
+        and not stored.tone_map
+        and resolve_settings(folder).data.colorspace == "auto"
+    ):
+        log.warning(
+            "since the upgrade of omni, HDR video is tracked as it looks, so the results in %s are "
+            "out of date",
+            folder,
+        )
+    if source.is_cropped and not stored.is_cropped:
+        log.warning(
+            "%s keeps its coordinates, which include the border around the clean aperture of %s: "
+            "for those of a video player, choose a new folder with -o",
+            folder,
+            path,
+        )
+        source = select_frames(source.media.keep_border(), source.frames, data.colorspace)
+    return select_region(source, data.region)
 
 
 def is_preprocessed(folder: Path, video: VideoSource | None = None, needs: Stage = FLOW) -> bool:
@@ -204,7 +239,8 @@ def open_source_video(
     path = Path(video or find_recorded(record.get("path", record.get("name", "")), folder))
     try:
         is_seekable = record.get("seekable") is True and "fingerprint" in record
-        source = open_configured_video(path, resolve_settings(folder).data, is_seekable)
+        data = resolve_settings(folder).data
+        source = open_configured_video(path, data, is_seekable, record.get("fingerprint"))
     except OmniError:
         if video:
             raise

@@ -8,13 +8,15 @@ import json
 import math
 import zlib
 from collections.abc import Callable
+from dataclasses import asdict
 from pathlib import Path
 from typing import Annotated, Any, Self
 
 import numpy as np
-from pydantic import BaseModel, ConfigDict, Field, model_validator
+from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, model_validator
 
 from omni.errors import DamagedError, OmniError
+from omni.geometry.raster import Raster
 from omni.geometry.timeline import Timeline
 from omni.runtime.files import read_json, write_atomic
 from omni.storage.codec import PairMaps, list_filling_pairs
@@ -23,9 +25,11 @@ from omni.storage.layout import RunPaths
 __all__ = [
     "FORMAT_VERSION",
     "describes_arrays",
+    "parse_raster",
     "parse_timeline",
     "read_manifest",
     "read_source_record",
+    "serialize_raster",
     "serialize_timeline",
     "write_manifest",
 ]
@@ -174,6 +178,7 @@ class _VideoRecord(_Record):
         damaged: Indices of the stored frames that are damaged in the source; absent if none are.
         fps: Stored frames per second; None if unknown.
         frames: Source numbering of the stored frames; see `Timeline`.
+        raster: The fields of the video's `Raster`; None if it has none, and absent if unknown.
     """
 
     size: Annotated[list[_Side], Field(min_length=2, max_length=2)]
@@ -182,9 +187,13 @@ class _VideoRecord(_Record):
     damaged: list[_Index] = []
     fps: _Positive | None
     frames: _TimelineRecord
+    raster: dict[str, Any] | None = None
 
     @model_validator(mode="after")
     def _check_sizes(self) -> Self:
+        raster = parse_raster({"raster": self.raster})
+        if raster and list(raster.displayed_size) != self.size:
+            raise ValueError("the raster is of other frames")
         if math.prod(self.size) > _MAX_FRAME_PIXELS:
             raise ValueError("the frames are too large")
         if self.region:
@@ -278,6 +287,18 @@ def parse_timeline(video: dict[str, Any], count: int) -> Timeline:
         fps,
         frames["first"],
     )
+
+
+def serialize_raster(raster: Raster | None) -> dict[str, Any]:
+    """Convert a raster to the `raster` field of the manifest's `video` entry."""
+    # Lists in place of tuples, so that the entry equals what is read back.
+    return {"raster": raster and json.loads(json.dumps(asdict(raster)))}
+
+
+def parse_raster(video: dict[str, Any]) -> Raster | None:
+    """Invert `serialize_raster`; raise `ValueError` if the field is invalid."""
+    record = video["raster"]
+    return None if record is None else TypeAdapter(Raster).validate_python(record)
 
 
 def describes_arrays(manifest: dict[str, Any], load_array: Callable[[str], np.ndarray]) -> bool:

@@ -12,6 +12,7 @@ from omni.correspondences.long_tracks import LongTracks
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.field.motion import MotionField
 from omni.field.windows import Windows
+from omni.io.video.stored_raster import find_raster
 from omni.runtime.threads import locked_cache
 from omni.tracking.ambiguity import AmbiguityCheck
 from omni.tracking.dense.lattice import Lattice, choose_cell_side
@@ -68,6 +69,7 @@ class PredictorFactory:
         self._rules = rules
         self._device = device
         self._output_guard = output_guard
+        self._raster = find_raster(scene.store)
         self._fused_trackers: dict[tuple[MotionField | None, bool], FusedTracker] = {}
 
     def build(
@@ -102,9 +104,9 @@ class PredictorFactory:
 
         region = self._scene.store.region
         if grid_stride is None or choose_cell_side(region, grid_stride) <= 1:
-            return TrackPredictor(sparse, self._output_guard)
+            return TrackPredictor(sparse, self._output_guard, self._raster)
         lattice = Lattice(region, grid_stride, steps.tracker.device)
-        return TrackPredictor(DenseRunner(sparse, lattice), self._output_guard)
+        return TrackPredictor(DenseRunner(sparse, lattice), self._output_guard, self._raster)
 
     def load_refiner(self, config: Config, field: MotionField | None) -> Refiner | None:
         """Open the video and return its refiner, or None if it is not needed or is missing."""

@@ -16,6 +16,7 @@ from torch import Tensor
 
 from omni.geometry.coords import rescale
 from omni.geometry.queries import check_queries, check_times
+from omni.geometry.raster import Raster
 from omni.io.tracks.api import Tracks
 from omni.io.tracks.data import ARRAY_DTYPES
 from omni.runtime.memory import require_memory
@@ -52,6 +53,7 @@ class TrackPredictor:
     Args:
         runner: Computes batches of sparse or of dense queries.
         output_guard: Check that the returned tracks apply to a path before saving to it.
+        raster: Stored pixels of the video, for the exports of the returned tracks.
 
     Attributes:
         store: The preprocessed video.
@@ -60,7 +62,13 @@ class TrackPredictor:
         checks_colors: Whether a position is lost if its colors contradict its query.
     """
 
-    def __init__(self, runner: BatchRunner, output_guard: Callable[[Path], None] | None = None):
+    def __init__(
+        self,
+        runner: BatchRunner,
+        output_guard: Callable[[Path], None] | None = None,
+        raster: Raster | None = None,
+    ):
+        self.raster = raster
         self._steps = runner.steps
         self._scheduler = Scheduler(runner)
         self._output_guard = output_guard
@@ -213,4 +221,5 @@ class TrackPredictor:
             timeline=self.store.timeline.at(times),
             output_guard=self._output_guard,
             refined=self.is_refined,
+            raster=self.raster,
         )

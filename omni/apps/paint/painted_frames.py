@@ -6,12 +6,13 @@ from itertools import islice
 from pathlib import Path
 from typing import Self
 
+import cv2
 import numpy as np
 
 from omni.apps.paint.difference import extract_edit
 from omni.errors import OmniError
 from omni.geometry.queries import check_frames
-from omni.io.images.levels import white_level
+from omni.io.images.levels import reduce_to_8bit, white_level
 from omni.io.images.profiles import SRGB, parse_cicp
 from omni.io.images.reading import read_layer, read_profile
 from omni.io.video.source import VideoSource, check_size
@@ -71,6 +72,8 @@ def extract_paint_layers(images: Mapping[int, np.ndarray], video: VideoSource) -
             colors = video.to_native(image[..., :3], background)
             if image.shape[2] == 4:
                 alpha = image[..., 3].astype(np.float32) / white_level(image.dtype)
+            elif (edit := _extract_tone_mapped_edit(image, background, video)) is not None:
+                colors, alpha = edit
             else:
                 colors, alpha = extract_edit(background, colors)
             layers.append(PaintLayer.from_colors(t, colors, alpha, background))
@@ -81,6 +84,27 @@ def extract_paint_layers(images: Mapping[int, np.ndarray], video: VideoSource) -
             "video frame; check --image and --frame"
         )
     return layers
+
+
+def _extract_tone_mapped_edit(
+    image: np.ndarray, background: np.ndarray, video: VideoSource
+) -> tuple[np.ndarray, np.ndarray] | None:
+    """Do `extract_edit` if the image is a copy of an HDR frame as omni shows it.
+
+    Returns:
+        None if the image is more like the frame's own signal, as frame grabbers save it.
+    """
+    if video.tone_map is None or image.dtype.kind != "u":
+        return None
+    copy = reduce_to_8bit(image)
+    shown = reduce_to_8bit(video.tone_map(background))
+    if cv2.absdiff(copy, shown).mean() >= cv2.absdiff(copy, reduce_to_8bit(background)).mean():
+        return None
+    colors, alpha = extract_edit(shown, copy)
+    signal = SRGB.convert(
+        (colors / 255).clip(0, 1), parse_cicp(video.tone_map.primaries, video.tone_map.transfer)
+    )
+    return signal * white_level(background.dtype), alpha
 
 
 def _check_image(name: str, image: np.ndarray, size: tuple[int, int]) -> None:

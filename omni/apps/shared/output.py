@@ -332,23 +332,31 @@ class EditOutput:
         info = self._source.media.info
         display = info.display if info else DisplayTransform()
         is_same_format = (pixels, target.size) == (self._stream.pixels, self._stream.size)
-        reuses = info is not None and is_same_format and self._content == "edited"
+        top, _, left, _ = display.border
+        x, y = pixels.chroma_steps
+        is_aligned = left % x == 0 and top % y == 0
+        reuses = info is not None and is_same_format and is_aligned and self._content == "edited"
         originals = decode_frames(source.path, source.frames) if reuses else None
         for image in images:
             planes = pixels.to_planes(display.invert(image, target.size))
             if originals is not None:
-                original = pixels.read_planes(next(originals)[0])
-                displayed = display.apply(pixels.to_image(original))
+                whole = pixels.read_planes(next(originals)[0])
+                displayed = display.apply(pixels.to_image(whole))
                 unedited = pixels.to_planes(display.invert(displayed, target.size))
-                for plane, before, samples in zip(planes, unedited, original, strict=True):
-                    np.copyto(plane, samples, where=plane == before)
+                for k, (plane, before) in enumerate(zip(planes, unedited, strict=True)):
+                    samples = display.crop(whole[k], (x, y) if k in (1, 2) else (1, 1))
+                    np.copyto(plane, samples[: len(plane), : plane.shape[1]], where=plane == before)
             yield planes
 
 
 def _describe_source(source: VideoSource, dtype: np.dtype) -> StreamProperties:
     """Return the properties of a video file, or their equivalent for images."""
-    if source.media.info is not None:
-        return source.media.info.properties
+    if (info := source.media.info) is not None:
+        stream = info.properties
+        # PyAV cannot write a clean aperture, and players would show the border without one.
+        border = ("border around the clean aperture",) if source.is_cropped else ()
+        size = info.display.crop_size(stream.size)
+        return replace(stream, size=size, extras=stream.extras + border)
     if files := [file for file in source.files if file is not None]:
         is_gray = all(describe_header(file)[0] for file in files)
         extras = describe_header(files[0])[1]

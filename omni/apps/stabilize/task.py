@@ -129,7 +129,11 @@ def write_transforms(out: Path, transforms: Transforms, source: VideoSource) -> 
         output_corners = transform_points(
             transforms.output_matrices, np.repeat(corners[:, None], len(timeline.times), 1)
         )
-        numbers = np.rint(timeline.numbers).astype(int)
+        if raster := source.raster:
+            corners = raster.to_stored(corners)
+            output_corners = raster.to_stored(output_corners)
+            height = raster.stored_size[0]
+        numbers = np.rint(timeline.count_movie_from_one().numbers).astype(int)
         make_folder(out.parent)
         write_atomic(out, format_corner_pin(corners, output_corners, numbers, height).encode())
         return

@@ -16,6 +16,7 @@ import numpy as np
 from PIL import Image, ImageOps
 
 from omni.errors import OmniError, wrap_errors
+from omni.geometry.raster import Raster
 from omni.io.images.display import DisplayTransform, drop_alpha
 from omni.io.images.levels import reduce_to_8bit, saturate_cast, white_level
 from omni.io.images.numbering import infer_pattern, natural_key, replace_numbers
@@ -34,6 +35,7 @@ __all__ = [
     "list_images",
     "read_image",
     "read_image_fps",
+    "read_image_raster",
     "read_image_size",
     "read_layer",
     "read_mask",
@@ -176,12 +178,28 @@ def read_image_size(path: Path) -> tuple[int, int]:
     Raises:
         OmniError: The file is not an image.
     """
+    display, stored = _read_geometry(path)
+    return display.size(stored)
+
+
+def read_image_raster(path: Path) -> Raster | None:
+    """Read the stored pixels from the header of an image; None unless it is anamorphic.
+
+    Raises:
+        OmniError: The file is not an image.
+    """
+    display, stored = _read_geometry(path)
+    return display.to_raster(stored)
+
+
+def _read_geometry(path: Path) -> tuple[DisplayTransform, tuple[int, int]]:
+    """Read how an image is displayed, and its stored size (h, w)."""
     with _open_image(path) as image:
         if isinstance(image, Image.Image):
             orientation = image.getexif().get(_ORIENTATION_TAG, 1)
-            return DisplayTransform.from_orientation(orientation).size((image.height, image.width))
+            return DisplayTransform.from_orientation(orientation), (image.height, image.width)
         spec = image.spec()
-        return _read_display_transform(spec).size((spec.full_height, spec.full_width))
+        return _read_display_transform(spec), (spec.full_height, spec.full_width)
 
 
 def count_frames(path: Path) -> int:

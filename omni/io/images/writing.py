@@ -49,7 +49,7 @@ def write_image(
     names: tuple[str, ...] = (),
     half: bool = False,
     premultiplied: bool = False,
-    attributes: dict[str, int] | None = None,
+    attributes: dict[str, float] | None = None,
 ) -> None:
     """Write an image atomically, in the format given by its extension.
 

@@ -35,7 +35,8 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
             "the frame rate of the video is unknown: assuming %g fps; set it with --fps", rate
         )
     header = {"Units Per Second": f"{rate:.7g}", "Source Width": width, "Source Height": height}
-    header |= {"Source Pixel Aspect Ratio": 1, "Comp Pixel Aspect Ratio": 1}
+    aspect = f"{tracks.raster.pixel_aspect if tracks.raster else 1:.7g}"
+    header |= {"Source Pixel Aspect Ratio": aspect, "Comp Pixel Aspect Ratio": aspect}
     order = list(range(len(tracks.tracks)))
     visible = tracks.visible
     tracker = "Motion Trackers\tTracker #1"

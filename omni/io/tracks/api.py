@@ -71,7 +71,7 @@ class Tracks(TrackData):
         save_tracks(self, path, **options)
 
     def to_torch(self, device: "torch.device | str" = "cpu") -> "tuple[torch.Tensor, torch.Tensor]":
-        """Return the tracks as CoTracker does, and as the format `cotracker` stores them.
+        """Return the tracks in the layout of CoTracker, and in displayed pixels.
 
         Returns:
             Positions (1, T, N, 2) as float32 (x, y), and bool visibility (1, T, N). Pixel centers

@@ -6,16 +6,18 @@ Shapes: N points, T times. Positions are (x, y) in original pixels; queries are 
 import html
 import io
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import asdict, dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any, Self
 
 import numpy as np
 from numpy.typing import DTypeLike
+from pydantic import TypeAdapter
 
 from omni.errors import OmniError, short_repr
 from omni.geometry.coords import inside, rescale
 from omni.geometry.covariance import covariance
+from omni.geometry.raster import Raster
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.geometry.timeline import Timeline
 from omni.runtime.archives import require_arrays
@@ -29,6 +31,7 @@ __all__ = [
     "TrackData",
     "cast_array",
     "parse_frame_size",
+    "raster_arrays",
     "read_timeline",
 ]
 
@@ -88,6 +91,8 @@ class TrackData:
             and are never saved: NaN for the probabilities, and the defaults for the error's shape.
         refined: Whether the tracks were refined in the frames of the original video. They are not
             if `tracking.refinement` is off, the video is missing, or the source is the field alone.
+        raster: How the video stores its pixels, if it is anamorphic or has a clean aperture.
+            Exports for programs that count stored pixels convert the positions with it.
     """
 
     tracks: np.ndarray
@@ -103,6 +108,7 @@ class TrackData:
     output_guard: Callable[[Path], None] | None = field(default=None, compare=False)
     compact: bool = False
     refined: bool = False
+    raster: Raster | None = None
 
     def __post_init__(self) -> None:
         if self.compact:
@@ -149,6 +155,7 @@ class TrackData:
             "query_points": np.asarray(self.query_points, np.float32),
             "size": np.asarray(self.size, np.int64),
             **_timeline_arrays(self.timeline),
+            **raster_arrays(self.raster),
             "refined": np.array(self.refined),
             "format_version": np.array(FORMAT_VERSION, np.int64),
         }
@@ -224,6 +231,8 @@ class TrackData:
     def resized(self, size: tuple[int, int]) -> Self:
         """Rescale positions and their covariances to frames of another `size` (H, W).
 
+        The result has no `raster`, since it is meant for other footage.
+
         Raises:
             OmniError: `size` is not two positive integers.
         """
@@ -245,6 +254,7 @@ class TrackData:
             aspect=aspect,
             query_points=points,
             size=size,
+            raster=None,
         )
 
     @validate_arguments
@@ -349,7 +359,7 @@ class TrackData:
                 f"{path}: tracks must be (N, T, 2), {other_names} (N, T), query_points (N, 3); "
                 f"got tracks {tracks.shape}, visible {visible.shape}, query_points {points.shape}"
             )
-        return cls.from_fields(
+        loaded = cls.from_fields(
             **{
                 name: values.astype(dtypes[name], copy=False)
                 for name, values in arrays.items()
@@ -360,6 +370,29 @@ class TrackData:
             timeline=read_timeline(path, data, tracks.shape[1]),
             refined=np.array_equal(data.get("refined", False), True),
         )
+        raster = _read_raster(path, data)
+        if raster is None or loaded.size not in (raster.displayed_size, raster.aperture_size):
+            return loaded
+        # The files for CoTracker and MoSca are in stored pixels.
+        return replace(loaded.resized(raster.displayed_size), raster=raster)
+
+
+def raster_arrays(raster: Raster | None) -> dict[str, Any]:
+    """Convert a raster to its arrays in the `.npz` format."""
+    return {name: np.array(value) for name, value in asdict(raster).items()} if raster else {}
+
+
+def _read_raster(path: Path | str, data: dict[str, np.ndarray]) -> Raster | None:
+    """Invert `raster_arrays` for untrusted arrays; raise `OmniError` if they are invalid."""
+    names = [entry.name for entry in fields(Raster)]
+    if not data.keys() >= set(names):
+        return None
+    try:
+        return TypeAdapter(Raster).validate_python({name: data[name].tolist() for name in names})
+    except ValueError:
+        raise OmniError(
+            f"{path}: {', '.join(names)} do not describe a frame: export the tracks again"
+        ) from None
 
 
 def cast_array(values: np.ndarray, dtype: DTypeLike) -> np.ndarray:

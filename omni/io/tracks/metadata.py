@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Iterator, Sequence
+from dataclasses import asdict
 from typing import Any
 
 import numpy as np
@@ -24,6 +25,9 @@ CONVENTION = (
 )
 """Description of the coordinates in the metadata of exports."""
 
+STORED_CONVENTION = "x, y in pixels of the video as stored, in the convention of the target program"
+"""The same for an export that has been converted by a `Raster`."""
+
 COLUMNS = "track frame x y visible visibility confidence sigma time seconds name file".split()
 COLUMNS += ["aspect", "correlation"]  # appended, so that the other columns keep their indices
 """Columns of long-format tables, which have one row per track and frame. `frame` is the source
@@ -40,6 +44,8 @@ def build_metadata(tracks: TrackData) -> dict[str, Any]:
     """Return the JSON-serializable metadata needed to interpret tracks without their video."""
     height, width = tracks.size
     numbers = tracks.timeline.numbers
+    raster = tracks.raster
+    is_stored = raster is not None and tracks.size != raster.displayed_size
     return {
         "made_by": "omni",
         "format_version": FORMAT_VERSION,
@@ -48,7 +54,8 @@ def build_metadata(tracks: TrackData) -> dict[str, Any]:
         "fps": None if np.isnan(tracks.fps) else tracks.fps,
         "frames": numbers[[0, -1] if len(numbers) else []].astype(float).tolist(),
         "refined": tracks.refined,
-        "convention": CONVENTION,
+        "convention": STORED_CONVENTION if is_stored else CONVENTION,
+        **(asdict(raster) if raster else {}),
     }
 
 

@@ -17,6 +17,7 @@ from omni.geometry.timeline import Timeline
 from omni.io.tracks.data import TrackData
 from omni.io.tracks.npz import write_compressed
 from omni.io.tracks.shape_of_motion import match_exported_files
+from omni.io.tracks.stored_pixels import Pixels, convert_pixels
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.files import atomic_path, make_folder, read_json, reject_folder
 
@@ -63,6 +64,8 @@ class Format:
         extra: Name of the pip extra that the writer requires, or empty.
         is_long_table: Whether each position has its own row, so occluded ones can be omitted.
         first: Number that the target program gives the first frame; None keeps the source number.
+        counts_movies_from_one: Whether a movie starts at 1, but image files keep their numbers.
+        pixels: The pixels that the target program counts.
         counts_decoded_frames: Whether frames are numbered without gaps for dropped frames.
         read_as: What omni itself reads the files as: tracks wherever it accepts any, only ground
             truth, or nothing.
@@ -79,6 +82,8 @@ class Format:
     extra: str = ""
     is_long_table: bool = False
     first: int | None = None
+    counts_movies_from_one: bool = False
+    pixels: Pixels = "displayed"
     counts_decoded_frames: bool = False
     read_as: Literal["tracks", "truth", ""] = ""
     is_folder: bool = False
@@ -128,14 +133,25 @@ FORMATS = (
     Format("npz", (".npz",), "numpy, omni", read_as="tracks", dense_arrays="either"),
     Format("csv", (".csv",), "pandas, napari, R, any spreadsheet", is_long_table=True),
     Format("parquet", (".parquet",), "pandas, polars, DuckDB", extra="science", is_long_table=True),
-    Format("nuke", (".nk",), "Nuke: Tracker4"),
-    Format("cornerpin", (), "Nuke: CornerPin2D, of four tracks"),
-    Format("equalizer", (".txt",), "3DEqualizer, Syntheyes, PFTrack", first=1),
-    Format("aftereffects", (), "After Effects: keyframe data to paste", first=0),
-    Format("blender", (".py",), "Blender: run it in the text editor", first=1),
-    Format("colmap", (".db",), "COLMAP, GLOMAP, pycolmap"),
+    Format("nuke", (".nk",), "Nuke: Tracker4", counts_movies_from_one=True, pixels="stored"),
     Format(
-        "deeplabcut", (), "DeepLabCut and compatible tools", first=0, counts_decoded_frames=True
+        "cornerpin",
+        (),
+        "Nuke: CornerPin2D, of four tracks",
+        counts_movies_from_one=True,
+        pixels="stored",
+    ),
+    Format("equalizer", (".txt",), "3DEqualizer, Syntheyes, PFTrack", first=1, pixels="stored"),
+    Format("aftereffects", (), "After Effects: keyframe data to paste", first=0, pixels="stored"),
+    Format("blender", (".py",), "Blender: run it in the text editor", first=1, pixels="stored"),
+    Format("colmap", (".db",), "COLMAP, GLOMAP, pycolmap", pixels="extracted"),
+    Format(
+        "deeplabcut",
+        (),
+        "DeepLabCut and compatible tools",
+        first=0,
+        pixels="stored",
+        counts_decoded_frames=True,
     ),
     Format(
         "deeplabcut_h5",
@@ -143,6 +159,7 @@ FORMATS = (
         "DeepLabCut, napari",
         extra="science",
         first=0,
+        pixels="stored",
         counts_decoded_frames=True,
     ),
     Format("tapvid", (".pkl",), "TAP-Vid's evaluation", read_as="truth", dense_arrays="compact"),
@@ -150,15 +167,17 @@ FORMATS = (
         "cotracker",
         (),
         "code written for CoTracker's output",
+        pixels="extracted",
         read_as="tracks",
         dense_arrays="compact",
     ),
-    Format("mosca", (), "MoSca", read_as="tracks", dense_arrays="compact"),
+    Format("mosca", (), "MoSca", pixels="extracted", read_as="tracks", dense_arrays="compact"),
     Format(
         "shape_of_motion",
         (),
         "Shape of Motion",
         first=1,
+        pixels="extracted",
         is_folder=True,
         dense_arrays="compact",
         position_bytes=16,
@@ -176,9 +195,9 @@ FORMATS = (
 )
 """Built-in formats. Those without an extension of their own are selected with `--format`.
 
-Sources for the frame numbering: tracksperanto's import/equalizer4.rb, After Effects' clipboard
-data, the default of bpy.types.MovieClip.frame_start, deeplabcut.utils.auxfun_videos, and Shape of
-Motion's preproc/extract_frames.py.
+Sources for the frame numbering: ayon-nuke's load_clip.py, tracksperanto's import/equalizer4.rb,
+After Effects' clipboard data, the default of bpy.types.MovieClip.frame_start,
+deeplabcut.utils.auxfun_videos, and Shape of Motion's preproc/extract_frames.py.
 """
 
 
@@ -339,12 +358,17 @@ def save_tracks(
     if visible_only:
         visible = tracks.visible[..., None]
         tracks = replace(tracks, tracks=np.where(visible, tracks.tracks, np.float32(np.nan)))
-    timeline = tracks.timeline if images is None else _attach_image_names(tracks, Path(images))
+    image_files = [] if images is None else _list_images(Path(images))
+    tracks = convert_pixels(tracks, file_format.pixels, *image_files[:1])
+    timeline = _attach_image_names(tracks.timeline, image_files) if image_files else tracks.timeline
     timeline = timeline if fps is None else timeline.with_rate(fps)
     if file_format.counts_decoded_frames:
         timeline = replace(timeline, numbers=timeline.positions, first=0)
     first = file_format.first if first_frame is None else first_frame
-    timeline = timeline if first is None else timeline.renumber(first)
+    if first is not None:
+        timeline = timeline.renumber(first)
+    elif file_format.counts_movies_from_one:
+        timeline = timeline.count_movie_from_one()
     texts = (_decode_non_utf8_names(np.asarray(text, str)) for text in (timeline.names, names))
     files = next(texts)
     names = next(texts).tolist()
@@ -366,20 +390,20 @@ def _decode_non_utf8_names(names: np.ndarray) -> np.ndarray:
     )
 
 
-def _attach_image_names(tracks: TrackData, folder: Path) -> Timeline:
-    """Return the timeline of the tracks with frame names taken from the images in a folder."""
-    from omni.io.images.reading import list_images, read_image_size
-    from omni.io.video.source import check_size
+def _list_images(folder: Path) -> list[Path]:
+    from omni.io.images.reading import list_images
 
-    files = list_images(folder)
-    timeline = tracks.timeline
-    check_size(f"{files[0]}", read_image_size(files[0]), tracks.size)
+    return list_images(folder)
+
+
+def _attach_image_names(timeline: Timeline, files: Sequence[Path]) -> Timeline:
+    """Return a timeline with the frame names taken from the images of a folder."""
     # When extracting images, FFmpeg fills in dropped frames; other programs do not.
     has_only_decoded_frames = len(files) == timeline.positions.max() + 1
     indices = timeline.positions if has_only_decoded_frames else timeline.numbers - timeline.first
     if indices.max() >= len(files):
         raise OmniError(
-            f"{folder} holds {len(files)} images, but the tracks reach frame "
+            f"{files[0].parent} holds {len(files)} images, but the tracks reach frame "
             f"{timeline.numbers.max():g}: give a folder with all frames"
         )
     return replace(timeline, names=np.array([files[round(index)].name for index in indices]))

@@ -112,7 +112,8 @@ def _sort_by_pixel(tracks: TrackData, source: int) -> np.ndarray:
     if inside(yx[:, ::-1] + 0.5, tracks.size).all():
         pixels = np.ravel_multi_index(tuple(yx.astype(int).T), tracks.size)
         order = np.unique(pixels, return_index=True)[1]
-        if len(order) == len(rows):
+        # Distinct displayed pixels can share a stored one, which then gets the first track.
+        if len(order) == len(rows) or (tracks.raster and tracks.raster.pixel_aspect != 1):
             return rows[order]
     raise OmniError(
         f"tracks start in the same pixel or outside the image in frame "

@@ -2,6 +2,7 @@
 
 import logging
 import math
+import struct
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -33,6 +34,7 @@ __all__ = [
     "decode_frames",
     "decode_images",
     "probe_video",
+    "read_geometry",
 ]
 
 _DECODING_BYTES_PER_PIXEL = 12
@@ -93,6 +95,11 @@ class VideoInfo:
     damaged: np.ndarray
     seek_table: SeekTable | None = None
     is_partial: bool = False
+
+    def keep_border(self) -> "VideoInfo":
+        """Describe the same video with the pixels outside its clean aperture."""
+        display = self.display.keep_border()
+        return replace(self, display=display, size=display.size(self.properties.size))
 
 
 @dataclass(frozen=True)
@@ -364,16 +371,25 @@ def decode_frames(
                 return
 
 
-def decode_images(
-    path: Path, selected: range, table: SeekTable | None = None
-) -> Iterator[np.ndarray]:
+def decode_images(path: Path, selected: range, info: VideoInfo) -> Iterator[np.ndarray]:
     """Yield frames as displayed RGB(A) (H, W, 3 or 4): uint8, or uint16 beyond 8 bits.
 
     Raises:
         OmniError: The file is not a readable video.
     """
-    for frame, display in decode_frames(path, selected, table):
-        yield display.apply(frame_to_image(frame))
+    for frame, display in decode_frames(path, selected, info.seek_table):
+        yield replace(display, border=info.display.border).apply(frame_to_image(frame))
+
+
+def read_geometry(path: Path) -> tuple[DisplayTransform, tuple[int, int]]:
+    """Read how the first frame of a video is displayed, and its stored size (h, w).
+
+    Raises:
+        OmniError: The file is not a readable video.
+    """
+    for frame, display in decode_frames(path, range(1)):
+        return display, (frame.height, frame.width)
+    raise OmniError(f"{path} is not a readable video: no frame can be decoded")
 
 
 @contextmanager
@@ -390,7 +406,7 @@ def _open_video_stream(path: Path) -> Iterator[tuple[InputContainer, VideoStream
         max_pixels = min(available_memory() // _DECODING_BYTES_PER_PIXEL, (1 << 31) - 1)
         codec.options = {"max_pixels": str(max_pixels)}
         # Frame threading would make the detection of damaged frames nondeterministic.
-        stream.thread_type = "SLICE"
+        codec.thread_type = "SLICE"
         if codec.name == "h264":  # With slice threads, it neither conceals nor flags errors.
             codec.thread_count = 1
         elif codec.name == "libdav1d":  # It has its own frame threads, which report errors late.
@@ -606,6 +622,16 @@ def _choose_decoder(stream: VideoStream) -> av.VideoCodecContext:
 
 
 def _read_display_transform(stream: VideoStream, frame: av.VideoFrame) -> DisplayTransform:
+    whole = _read_orientation_and_aspect(stream, frame)
+    # QuickTime's `clap` atom and Matroska's `PixelCrop`. The decoder applies only the codec's own.
+    if cropping := stream.codec_context.coded_side_data.get("frame_cropping"):
+        cropped = replace(whole, border=struct.unpack_from("<4I", cropping))
+        if min(cropped.crop_size((frame.height, frame.width))) > 0:
+            return cropped
+    return whole
+
+
+def _read_orientation_and_aspect(stream: VideoStream, frame: av.VideoFrame) -> DisplayTransform:
     aspect = float(stream.sample_aspect_ratio or 1)
     if matrix := read_side_data(frame, "DISPLAYMATRIX"):
         return DisplayTransform.from_matrix(np.frombuffer(matrix, np.int32), aspect)

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 import numpy as np
 
 from omni.errors import OmniError
+from omni.geometry.raster import Raster
 from omni.geometry.timeline import Timeline
 from omni.io.images.display import drop_alpha
 from omni.io.images.numbering import list_sequence_files, parse_frame_numbers
@@ -20,6 +21,7 @@ from omni.io.images.reading import (
     list_images,
     read_image,
     read_image_fps,
+    read_image_raster,
     require_single_sequence,
 )
 from omni.io.images.stacks import (
@@ -36,7 +38,7 @@ from omni.io.images.stacks import (
 if TYPE_CHECKING:  # Reading the tracks of a run does not need to load FFmpeg.
     from omni.io.video.decoding import VideoInfo
 
-__all__ = ["Media", "expand_video_glob", "open_media"]
+__all__ = ["Media", "expand_video_glob", "open_media", "read_raster"]
 
 _log = logging.getLogger(__name__)
 
@@ -68,6 +70,12 @@ class Media:
     def is_sequence(self) -> bool:
         """Whether each frame is a file."""
         return self.size is None
+
+    def keep_border(self) -> "Media":
+        """Return the same input with the pixels outside the clean aperture of a video file."""
+        if self.info is None or not any(self.info.display.border):
+            return self
+        return replace(_open_video(self.path, self.info.keep_border()), timeline=self.timeline)
 
     def __len__(self) -> int:
         return len(self.timeline.times)
@@ -130,7 +138,31 @@ def open_media(
             raise OmniError(f"{path} is DICOM, which omni does not read: save it as a TIFF stack")
     from omni.io.video.decoding import probe_video
 
-    info = probe_video(path, stop, is_seekable, count_needed)
+    return _open_video(path, probe_video(path, stop, is_seekable, count_needed))
+
+
+def read_raster(path: Path, size: tuple[int, int]) -> Raster | None:
+    """Read only the raster of an input that was tracked at `size` (H, W).
+
+    Returns:
+        None if its pixels are stored as they are displayed, or if it has another size.
+
+    Raises:
+        OmniError: The input is unreadable.
+    """
+    rasters: list[Raster | None] = []
+    if not path.is_file():
+        files = list_images(path) if path.is_dir() else list_sequence_files(path)
+        rasters = [read_image_raster(file) for file in files[:1]]
+    elif path.suffix.lower() not in (*IMAGE_SUFFIXES, ".npy", ".npz"):
+        from omni.io.video.decoding import read_geometry
+
+        display, stored = read_geometry(path)
+        rasters = [display.to_raster(stored), display.keep_border().to_raster(stored)]
+    return next((raster for raster in rasters if raster and raster.displayed_size == size), None)
+
+
+def _open_video(path: Path, info: "VideoInfo") -> Media:
     return Media(
         path,
         info.size,
@@ -145,7 +177,7 @@ def open_media(
 def _read_video(path: Path, info: "VideoInfo", frames: range) -> Iterator[np.ndarray]:
     from omni.io.video.decoding import decode_images
 
-    for image in decode_images(path, frames, info.seek_table):
+    for image in decode_images(path, frames, info):
         yield drop_alpha(image) if image.shape[2] == 4 else image
 
 

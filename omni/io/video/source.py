@@ -21,15 +21,18 @@ import numpy as np
 from omni.config import DataConfig
 from omni.errors import OmniError
 from omni.geometry.coords import processing_size
+from omni.geometry.raster import Raster
 from omni.geometry.region import Region
 from omni.geometry.timeline import Timeline
 from omni.io.images.levels import Levels, normalize, reduce_to_8bit, white_level
 from omni.io.images.reading import (
     read_image,
+    read_image_raster,
     read_image_size,
     read_rgba,
 )
 from omni.io.images.tone_curve import ToneCurve
+from omni.io.images.transfer_functions import HDR_TRANSFERS, ToneMap
 from omni.io.video.media import Media, open_media
 from omni.io.video.selection import (
     count_needed_frames,
@@ -41,7 +44,14 @@ from omni.io.video.selection import (
 from omni.runtime.hashing import digest_file
 from omni.runtime.threads import map_in_order
 
-__all__ = ["VideoSource", "check_size", "open_configured_video", "open_video", "select_frames"]
+__all__ = [
+    "VideoSource",
+    "check_size",
+    "open_configured_video",
+    "open_video",
+    "select_frames",
+    "select_region",
+]
 
 _LINEAR_SUFFIXES = {".exr", ".hdr"}
 """Formats that store linear light by convention."""
@@ -82,13 +92,14 @@ class VideoSource:
 
     Attributes:
         media: The whole input, including frames that are not selected.
-        size: Frame size (H, W) after applying orientation and pixel aspect ratio.
+        size: Frame size (H, W) after applying clean aperture, pixel aspect ratio and orientation.
         frames: Positions of the selected frames in the input.
         fingerprint: Hash of the content and selection, independent of location and file dates.
         levels: Black and white levels of high-bit-depth input; None to use the full range.
         curve: Tone curve for tracking, which `contrast_enhanced` sets.
         crop: Region to process as (x, y, width, height) in pixels; None for the whole frame.
         versions: The files behind the fingerprint.
+        tone_map: Conversion of HDR video to what is shown and tracked; None for other input.
     """
 
     media: Media
@@ -99,6 +110,7 @@ class VideoSource:
     curve: ToneCurve | None = None
     crop: tuple[int, int, int, int] | None = None
     versions: tuple[_FileVersion, ...] = field(default=(), compare=False, repr=False)
+    tone_map: ToneMap | None = None
 
     def check_unchanged(self) -> None:
         """Raise `OmniError` if one of its files no longer has the content of the fingerprint."""
@@ -140,6 +152,19 @@ class VideoSource:
         """Bool mask (T,) of the selected frames that a damaged video file may show wrongly."""
         info = self.media.info
         return np.zeros(len(self), bool) if info is None else info.damaged[self.frames]
+
+    @property
+    def raster(self) -> Raster | None:
+        """The stored pixels; None if they are the displayed ones."""
+        if info := self.media.info:
+            return info.display.to_raster(info.properties.size)
+        first = self.files[0]
+        return None if first is None else read_image_raster(first)
+
+    @property
+    def is_cropped(self) -> bool:
+        """Whether the frames are the clean aperture of larger ones."""
+        return bool(self.media.info and any(self.media.info.display.border))
 
     @property
     def is_seekable(self) -> bool:
@@ -198,7 +223,7 @@ class VideoSource:
         if self.media.info is not None:
             from omni.io.video.decoding import decode_images
 
-            yield from decode_images(self.path, self.frames, self.media.info.seek_table)
+            yield from decode_images(self.path, self.frames, self.media.info)
         for file in filter(None, self.files):
             if (image := read_rgba(file)) is None:
                 colors = read_image(file)
@@ -215,7 +240,7 @@ class VideoSource:
 
             return replace(self, media=replace(self.media, read=read))
 
-        return select([0, 1, 2]), select([3, 3, 3])
+        return select([0, 1, 2]), replace(select([3, 3, 3]), tone_map=None)
 
     def derive(
         self,
@@ -246,17 +271,22 @@ class VideoSource:
     def to_uint8(self, image: np.ndarray) -> np.ndarray:
         """Convert a frame from `native_frames` to the uint8 values that iteration yields."""
         if self.curve is None or self.curve.is_identity:
+            image = self._map_tones(image)
             return reduce_to_8bit(image) if self.levels is None else self.levels.to_uint8(image)
         return cv2.convertScaleAbs(self.to_gray_levels(image))
 
     def to_gray_levels(self, image: np.ndarray) -> np.ndarray:
         """Do `to_uint8` without rounding, and return float32 values from 0 to 255."""
         curve = self.curve or ToneCurve()
+        image = self._map_tones(image)
         if image.dtype.kind == "f":
             return curve(normalize(image, self.levels))
         codes = np.arange(white_level(image.dtype) + 1).astype(image.dtype)
         table = curve(normalize(codes, self.levels))
         return cv2.LUT(image, table) if image.dtype == np.uint8 else table[image]
+
+    def _map_tones(self, image: np.ndarray) -> np.ndarray:
+        return image if self.tone_map is None else self.tone_map(image)
 
     def to_native(self, image: np.ndarray, like: np.ndarray) -> np.ndarray:
         """Convert an (H, W, 3) image to float32 in the value range of the native frame `like`."""
@@ -276,12 +306,13 @@ class VideoSource:
             media = open_media(self.path, 0, count_needed=lambda _: self.frames[-1] + 1)
         if media.is_partial:  # its packets do not tell the number of frames
             media = open_media(self.path, 0)
-        return replace(self, media=media)
+        return replace(self, media=media if self.is_cropped else media.keep_border())
 
     def contrast_enhanced(self) -> "VideoSource":
         """Return a copy with the `ToneCurve` in which its processed region is best tracked."""
         samples = self.media.read(self.frames[:: -(-len(self.frames) // _LEVEL_SAMPLE_FRAMES)])
-        curve = ToneCurve.estimate(map(self.region(0).crop, samples), self.levels)
+        crops = map(self.region(0).crop, samples)
+        curve = ToneCurve.estimate(map(self._map_tones, crops), self.levels)
         if not curve.is_identity:
             _log.info("%s is dark or low in contrast: enhancing it for tracking", self.path.name)
         return replace(self, curve=curve)
@@ -311,7 +342,7 @@ def open_video(
         numbers: Inclusive range of frame numbers, such as `1001-1096` or `1001-1096x2`; empty for
             all frames. `start`, `stop` and `stride` apply within this range.
         colorspace: Interpretation of high-bit-depth values: `linear` light, `display`-encoded, or
-            `auto`, which treats only EXR and HDR files as linear.
+            `auto`, which treats only EXR and HDR files as linear, and tone-maps HLG and PQ video.
         fps: Frame rate of the input; 0 reads it from the file, if available.
         is_seekable: `VideoSource.is_seekable` of an earlier result, which saves the decoding. The
             caller must check that both have the same fingerprint.
@@ -339,8 +370,12 @@ def open_video(
     return select_frames(media, frames, colorspace)
 
 
-def select_frames(media: Media, frames: range, colorspace: str = "auto") -> VideoSource:
+def select_frames(
+    media: Media, frames: range, colorspace: str = "auto", maps_tones: bool = True
+) -> VideoSource:
     """Return the frames at some positions of an open input. See `open_video` for `colorspace`.
+
+    Without `maps_tones`, the signal of HDR video is shown as it is.
 
     Raises:
         OmniError: The frames are unreadable or differ in size.
@@ -348,18 +383,39 @@ def select_frames(media: Media, frames: range, colorspace: str = "auto") -> Vide
     size = media.size or _read_common_size(media, frames)
     fingerprint, versions = _compute_fingerprint(media, frames)
     source = VideoSource(media, size, frames, fingerprint, None, versions=versions)
+    if media.info and source.is_cropped:
+        source = _extend_fingerprint(source, f"border {media.info.display.border}")
+    stream = media.info.properties if media.info else None
+    if maps_tones and colorspace == "auto" and stream and stream.transfer in HDR_TRANSFERS:
+        source = replace(source, tone_map=ToneMap(stream.transfer, stream.primaries))
+        return _extend_fingerprint(source, "tone-mapped")
     levels = _estimate_levels(source, colorspace)
     if levels is None:
         return source
     _log.info("%s: %s", media.path.name, levels)
-    fingerprint = hashlib.sha256(f"{source.fingerprint} {levels}".encode()).hexdigest()[:16]
-    return replace(source, fingerprint=fingerprint, levels=levels)
+    return _extend_fingerprint(replace(source, levels=levels), str(levels))
+
+
+def _extend_fingerprint(source: VideoSource, conversion: str) -> VideoSource:
+    """Add the description of a conversion, which changes the frames, to their fingerprint."""
+    fingerprint = hashlib.sha256(f"{source.fingerprint} {conversion}".encode()).hexdigest()[:16]
+    return replace(source, fingerprint=fingerprint)
 
 
 def open_configured_video(
-    path: Path | str, data: DataConfig, is_seekable: bool = False
+    path: Path | str,
+    data: DataConfig,
+    is_seekable: bool = False,
+    fingerprint: str | None = None,
 ) -> VideoSource:
     """Open a video with the frame selection, color space and region of the `data` settings.
+
+    Args:
+        path: See `open_video`.
+        data: The settings.
+        is_seekable: See `open_video`.
+        fingerprint: That of a run's frames. If they were stored without the clean aperture or the
+            tone mapping, the video is read in the same way.
 
     Raises:
         OmniError: `open_video` fails, or the region is not inside the frame.
@@ -374,17 +430,38 @@ def open_configured_video(
         fps=data.fps,
         is_seekable=is_seekable,
     )
-    if not data.region:
+    if fingerprint is not None:
+        readings = _list_readings(source, data.colorspace)
+        source = next((other for other in readings if other.fingerprint == fingerprint), source)
+    return select_region(source, data.region)
+
+
+def select_region(source: VideoSource, region: str) -> VideoSource:
+    """Return a video of which only `X,Y,WIDTH,HEIGHT` is processed, unless that is empty.
+
+    Raises:
+        OmniError: The region is invalid, or not inside the frame.
+    """
+    if not region:
         return source
-    x, y, width, height = parse_region(data.region)
+    x, y, width, height = parse_region(region)
     right = source.size[1] - x - width
     bottom = source.size[0] - y - height
     if min(x, y, right, bottom) < 0 or min(width, height) < 2:
         raise OmniError(
-            f"the region {data.region} does not fit in {path}: choose X,Y,WIDTH,HEIGHT of at "
+            f"the region {region} does not fit in {source.path}: choose X,Y,WIDTH,HEIGHT of at "
             f"least 2x2 within {source.size[1]}x{source.size[0]} pixels"
         )
     return replace(source, crop=(x, y, width, height))
+
+
+def _list_readings(source: VideoSource, colorspace: str) -> Iterator[VideoSource]:
+    """Yield a video, then also without its clean aperture, then also without its tone mapping."""
+    yield source
+    if source.is_cropped:
+        yield select_frames(source.media.keep_border(), source.frames, colorspace)
+    if source.tone_map:
+        yield select_frames(source.media.keep_border(), source.frames, colorspace, maps_tones=False)
 
 
 def check_size(description: str, size: tuple[int, ...], expected: tuple[int, int]) -> None:

@@ -132,6 +132,7 @@ def write_dense(
                             size=store.video_size,
                             timeline=timeline,
                             refined=refined,
+                            raster=predictor.uncorrected.raster,
                         ),
                         steps,
                         dtypes,
@@ -223,7 +224,11 @@ def _transform_batches(
         mapped: dict[str, Any] = _map_batches(transform(), folder)
     # The transform may have changed the size or the timeline.
     return Tracks.from_fields(
-        **mapped, size=batch.size, timeline=batch.timeline, refined=batch.refined
+        **mapped,
+        size=batch.size,
+        timeline=batch.timeline,
+        refined=batch.refined,
+        raster=batch.raster,
     )
 
 

@@ -4,7 +4,7 @@
 """
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Literal
@@ -15,11 +15,13 @@ from omni.config import TrackSource
 from omni.correspondences.flow.graph import FlowGraph
 from omni.errors import OmniError, reject_options
 from omni.geometry.queries import check_frames, check_times
-from omni.io.exr_maps import check_exr_pattern, write_maps
+from omni.io.exr_maps import check_exr_pattern, convert_to_stored, write_maps
+from omni.io.flo import convert_flow
 from omni.io.images.numbering import format_frame_path, warn_about_leftovers
 from omni.io.tracks.api import Tracks
 from omni.io.tracks.queries import Queries, read_queries
 from omni.io.tracks.registry import default_track_names, find_format
+from omni.io.video.stored_raster import find_raster
 from omni.pipeline.loading import as_run, open_preprocessed
 from omni.pipeline.outputs.covering import cover_video
 from omni.pipeline.outputs.dense import write_dense
@@ -162,8 +164,9 @@ def export_motion_maps(
     make_folder(pattern.parent)
     if kind == "motion":
         reject_options("the motion map copies stored optical flow", device=device)
-        store = _open_best_flow(run if isinstance(run, Run) else open_preprocessed(run), True)
-        return write_maps(pattern, store.timeline.numbers, compute_motion_vectors(store), half=True)
+        opened = run if isinstance(run, Run) else open_preprocessed(run)
+        maps = compute_motion_vectors(_open_best_flow(opened, True))
+        return _write_for_nuke(pattern, opened.store, kind, maps, half=True)
     opened = as_run(run, device).with_source(source)
     if kind == "smartvector":
         graph = FlowGraph(_open_best_flow(opened, False))
@@ -185,9 +188,22 @@ def export_motion_maps(
         else:
             maps = compute_dense_maps(tracks, stride, kind, region)
     with progress_bar(kind, opened.store.num_frames, unit="frames") as bar:
-        return write_maps(
-            pattern, opened.store.timeline.numbers, with_progress(maps, bar.update), refined=refined
-        )
+        maps = with_progress(maps, bar.update)
+        return _write_for_nuke(pattern, opened.store, kind, maps, refined=refined)
+
+
+def _write_for_nuke(
+    pattern: Path,
+    store: Store,
+    kind: MapKind,
+    maps: Iterator[dict[str, np.ndarray]],
+    **options: Any,
+) -> list[Path]:
+    """Call `write_maps` with the frame numbers and the pixels that the video has in Nuke."""
+    if raster := find_raster(store):
+        maps = (convert_to_stored(channels, kind, raster) for channels in maps)
+        options["pixel_aspect"] = raster.pixel_aspect
+    return write_maps(pattern, store.timeline.count_movie_from_one().numbers, maps, **options)
 
 
 def export_flow(
@@ -212,6 +228,8 @@ def export_flow(
     make_folder(pattern.parent)
     tracker = run.pixel_predictor(1, exact=exact)
     flows = iter_pixel_flows(tracker, store.region, reference, times.tolist())
+    if raster := find_raster(store):
+        flows = (convert_flow(flow, raster) for flow in flows)
     for path, flow in zip(paths, flows, strict=True):
         flow.save(path, visible_only=visible_only)
     warn_about_leftovers(pattern, numbers)

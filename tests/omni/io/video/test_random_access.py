@@ -31,7 +31,7 @@ def encode(folder, name="closed.mp4"):
     )
     with av.open(folder / name, "w") as container:
         stream = container.add_stream(codec, 25, {"g": "10", **options})
-        stream.width = stream.height = 64
+        stream.cctx.width = stream.cctx.height = 64
         for t in range(45):
             container.mux(stream.encode(av.VideoFrame.from_ndarray(texture[:, t : t + 64].copy())))
         container.mux(stream.encode())
@@ -53,7 +53,7 @@ def test_a_wrong_table_only_costs_time(tmp_path):
     video = open_video(path := encode(tmp_path))
     table = video.media.info.seek_table
     del table.timestamps[24]
-    found = decoding.decode_images(path, range(22, 28), table)
+    found = decoding.decode_images(path, range(22, 28), video.media.info)
     np.testing.assert_array_equal(list(found), list(video)[22:28])
 
 

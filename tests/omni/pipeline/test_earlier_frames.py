@@ -1,0 +1,60 @@
+"""Runs whose frames were stored without the clean aperture or the tone mapping."""
+
+import numpy as np
+import pytest
+
+import omni
+from omni.io.video import source
+from omni.storage.store import Store
+from tests.commands import FAST_OPTIONS, run_cli
+from tests.footage import encode_hdr, linear, pan, write_movie
+
+HLG = "arib-std-b67"
+APERTURE = 8, 8, 112, 80
+FRAMES = pan(3)[..., None] * [1, 0.8, 0.6]
+
+
+def make_earlier_run(folder, monkeypatch, *options, aperture=None, hdr=""):
+    """Preprocess a movie as version 0.1 did, and return it with the run folder."""
+    frames = encode_hdr(linear(FRAMES), hdr) if hdr else np.uint8(FRAMES)
+    clip = write_movie(folder / "clip.mov", frames, aperture=aperture, hdr=hdr)
+    select = source.select_frames
+    with monkeypatch.context() as patch:
+        patch.setattr(source, "select_frames", lambda m, f, c: select(m.keep_border(), f, c, False))
+        assert run_cli("preprocess", clip, "-o", folder / "run", *FAST_OPTIONS, *options) == 0
+    return clip, folder / "run"
+
+
+@pytest.mark.parametrize("aperture, hdr", [(APERTURE, ""), (None, HLG), (APERTURE, HLG)])
+def test_queries_are_refined_in_the_stored_frames(tmp_path, monkeypatch, aperture, hdr):
+    _, folder = make_earlier_run(tmp_path, monkeypatch, aperture=aperture, hdr=hdr)
+    run = omni.load(folder)
+    assert run.video.size == (96, 128) and run.video.tone_map is None
+    tracks = run.tracks([[0, 48, 64]])
+    assert tracks.refined and tracks.raster is None
+    np.testing.assert_allclose(tracks.tracks[0, 2], (60, 46), atol=0.2)
+
+
+def test_processing_keeps_the_coordinates(tmp_path, monkeypatch):
+    region = "--region", "64,0,64,96"  # which does not fit in the aperture
+    _, folder = make_earlier_run(tmp_path, monkeypatch, *region, aperture=APERTURE)
+    keys = Store(folder).keys
+    assert run_cli("preprocess", folder) == 0
+    assert Store(folder).keys == keys
+
+
+def test_processing_repeats_hdr_frames_once(tmp_path, monkeypatch, caplog):
+    clip, folder = make_earlier_run(tmp_path, monkeypatch, aperture=APERTURE, hdr=HLG)
+    for is_outdated in True, False:
+        keys = Store(folder).keys
+        caplog.clear()
+        assert run_cli("preprocess", folder) == 0
+        assert (Store(folder).keys["frames"] != keys["frames"]) == is_outdated
+        assert ("HDR" in caplog.text) == is_outdated
+    video = omni.load(folder).video
+    assert video.size == (96, 128) and video.tone_map == source.open_video(clip).tone_map
+
+
+def test_ordinary_video_keeps_its_fingerprint(tmp_path):
+    video = source.open_video(write_movie(tmp_path / "clip.mov", np.uint8(FRAMES), aspect=2))
+    assert video.fingerprint == source._compute_fingerprint(video.media, video.frames)[0]
