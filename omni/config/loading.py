@@ -12,14 +12,14 @@ import yaml
 from omni import configs
 from omni.config.merging import SETTING_TYPES, merge_settings, to_dict
 from omni.config.schema import Config
+from omni.config.yaml_files import parse_settings
 from omni.errors import OmniError, short_repr
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.device import choose_device
+from omni.runtime.limits import MAX_YAML_BYTES
+from omni.runtime.text import read_text
 
 __all__ = ["load_config", "parse_config", "preset_for", "presets", "to_yaml"]
-
-_MAX_YAML_CHARACTERS = 1 << 16
-"""Size limit of a settings file. PyYAML needs about 15 seconds for a million characters."""
 
 PRESET_FOLDER = Path(configs.__file__).parent
 """Folder with one YAML file per preset."""
@@ -39,13 +39,14 @@ def load_config(base: Config | Path | str = "", overrides: Sequence[str] = ()) -
     """Resolve a preset or YAML file plus `key=value` overrides into a `Config`.
 
     Args:
-        base: A `Config`, a preset name, or the path of a YAML file. Empty uses the defaults.
+        base: A `Config`, a preset name, or the path of a YAML file, whose keys may be nested or
+            dotted. Empty uses the defaults.
         overrides: Strings of the form `section.key=value`. Values are parsed as YAML, except
             unquoted values of string settings, which are taken literally.
 
     Raises:
-        OmniError: The file is unreadable, a key is unknown, a value is invalid, or an override has
-            no effect with the other settings.
+        OmniError: The file is unreadable, a key is unknown or repeated, a value is invalid, or an
+            override has no effect with the other settings.
 
     >>> load_config("cpu", ["optim.steps=500"]).optim.steps
     500
@@ -98,7 +99,7 @@ def _parse_override(text: str) -> dict:
         raise OmniError(f"--set {short_repr(text)} is not of the form section.key=value")
     # YAML would read 2:10 as the number 130 and truncate a path at " #".
     is_literal = SETTING_TYPES.get(key) is str and not value.startswith(("'", '"'))
-    tree: Any = value if is_literal else _parse_yaml(value, f"--set {short_repr(text)}")
+    tree: Any = value if is_literal else parse_settings(value, f"--set {short_repr(text)}")
     for name in reversed(key.split(".")):
         tree = {name: tree}
     return tree
@@ -121,30 +122,8 @@ def _read_yaml(name: str) -> dict:
     if not path.is_file():
         preset_names = ", ".join(presets())
         raise OmniError(f"config {name!r} is neither a file nor a preset (presets: {preset_names})")
-    try:
-        with open(path, encoding="utf-8") as file:
-            text = file.read(_MAX_YAML_CHARACTERS + 1)
-    except (OSError, UnicodeDecodeError) as error:
-        raise OmniError(
-            f"config {path} cannot be read: {error}; give a readable UTF-8 YAML file"
-        ) from None
-    if len(text) > _MAX_YAML_CHARACTERS:
-        raise OmniError(
-            f"config {path} has more than {_MAX_YAML_CHARACTERS} characters: "
-            "pass a YAML file of settings"
-        )
-    tree = _parse_yaml(text, f"config {path}")
+    tree = parse_settings(read_text(path, MAX_YAML_BYTES), f"config {path}")
     return {} if tree is None else tree
-
-
-def _parse_yaml(text: str, source: str) -> Any:
-    """Parse untrusted YAML; raise an `OmniError` that names `source` if it is invalid."""
-    try:
-        return yaml.safe_load(text)
-    except (yaml.YAMLError, ValueError, TypeError, RecursionError, AttributeError) as error:
-        # PyYAML leaks built-in errors for overlong numbers, invalid dates and unhashable keys.
-        reason = " ".join(str(error).split())[:300]
-        raise OmniError(f"{source} cannot be read as YAML: {reason}") from None
 
 
 def _check_dependencies(config: Config) -> None:

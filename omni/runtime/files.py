@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from omni.errors import OmniError
+from omni.runtime.limits import MAX_JSON_BYTES
 
 __all__ = [
     "atomic_path",
@@ -39,7 +40,6 @@ __all__ = [
 _Item = TypeVar("_Item")
 
 _DISK_FULL_ERRNOS = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
-_MAX_JSON_BYTES = 256 << 20
 _BLOCK_BYTES = 1 << 22
 _RETRY_SECONDS = 2.0
 """Time to keep retrying on Windows while another program has a file open."""
@@ -198,7 +198,7 @@ def report_read_errors(items: Iterable[_Item], *kinds: type[Exception]) -> Itera
 def read_json(path: Path) -> Any:
     """Parse a JSON file; return None if it is missing, invalid, too large or not a regular file."""
     try:
-        if not path.is_file() or path.stat().st_size > _MAX_JSON_BYTES:
+        if not path.is_file() or path.stat().st_size > MAX_JSON_BYTES:
             return None
         return json.loads(path.read_text(encoding="utf-8"))
     except (OSError, ValueError, RecursionError, MemoryError):

@@ -1,0 +1,34 @@
+"""Limits on the files that users give to omni, so that a larger one is refused within seconds.
+
+`docs/files.md` lists them.
+"""
+
+MAX_TABLE_BYTES = 256 << 20
+"""Size of a text table."""
+
+MAX_TABLE_ROWS = 5_000_000
+"""Number of rows of a text table, including empty ones."""
+
+MAX_TABLE_CELLS = 30_000_000
+"""Number of cells of a text table, including empty ones."""
+
+MAX_HEADER_CHARACTERS = 100_000
+"""Length of a table's header together with the titles and comments above it."""
+
+MAX_YAML_BYTES = 256 << 10
+"""Size of a YAML file. PyYAML needs up to 15 seconds for a million characters."""
+
+MAX_YAML_DEPTH = 20
+"""Levels of nesting in a YAML file."""
+
+MAX_YAML_VALUES = 50_000
+"""Number of keys and values in a YAML file, where an alias counts as all that it repeats."""
+
+MAX_YAML_DIGITS = 100
+"""Length of an integer in a YAML file."""
+
+MAX_JSON_BYTES = 256 << 20
+"""Size of a JSON file."""
+
+MAX_NAME_CHARACTERS = 100
+"""Length of a keypoint's name. Longer names in a keypoint file are truncated."""
