@@ -9,7 +9,6 @@ worker is killed is resumed by another one.
     RUNS/NAME/log.txt       log of the clip
 """
 
-import csv
 import json
 import logging
 import secrets
@@ -33,6 +32,7 @@ from omni.correspondences.imported.external_tracker import resolve_tracker
 from omni.errors import BusyError, OmniError
 from omni.io.images.numbering import list_sequence_files
 from omni.io.protection import ProtectedInputs
+from omni.io.tables.reading import read_table
 from omni.pipeline.discarding import check_discards
 from omni.pipeline.inputs import Inputs
 from omni.pipeline.optimize import execute
@@ -205,29 +205,26 @@ def read_task_list(path: Path, runs: Path) -> list[Task]:
         runs: Parent of the run folders, whose default names derive from the video and frames.
 
     Raises:
-        OmniError: The file is unreadable or empty, or a column is missing or unknown.
+        OmniError: The file is unreadable, empty or malformed, or a column is missing or unknown.
     """
-    try:
-        with open(path, newline="", encoding="utf-8-sig") as file:
-            rows = list(csv.DictReader(file))
-    except (OSError, UnicodeDecodeError, csv.Error) as error:
-        raise OmniError(f"{path} cannot be read ({error}): give a CSV file in UTF-8") from None
-    allowed = {"video", "run", "masks", "objects", "queries", "frames"}
-    columns = set(rows[0]) - {None} if rows else set()
-    if "video" not in columns or not columns <= allowed:
-        raise OmniError(
-            f"invalid video list {path}: it needs at least one row and the column video; "
-            "the only other columns allowed are run, masks, objects, queries and frames"
-        )
+    optional = ("run", "masks", "objects", "queries", "frames")
+    table = read_table(
+        path,
+        lambda header: {*header} - {*optional, ""} == {"video"},
+        f"the column video, and no others than {', '.join(optional)}",
+    )
+    if not table.rows:
+        raise OmniError(f"{path} lists no videos: add a row below the header video")
+    columns = {name: table.read_texts(table.find_column(name)) for name in table.header if name}
     clips = []
-    for row in rows:
-        values = {name: (row.get(name) or "").strip() for name in allowed}
+    for row in range(len(table.rows)):
+        values = dict.fromkeys(optional, "") | {name: columns[name][row] for name in columns}
+        if not values["video"]:
+            raise table.error(row, "video is empty: enter its path, or delete the row")
         for name in ("video", "masks", "queries"):
             values[name] = str(path.parent / values[name]) if values[name] else ""
         default = _locate_run(Path(values["video"]), runs, values["frames"])
         values["run"] = str(runs / values["run"] if values["run"] else default)
-        if None in row:
-            raise OmniError(f"a row of {path} has too many cells: quote values that contain commas")
         for text in values["objects"].split():
             Click.parse(text)
         clips.append(Task(**values))

@@ -20,11 +20,9 @@ from omni.errors import OmniError
 from omni.geometry.bilinear import sample_map
 from omni.geometry.coords import length
 from omni.runtime.files import read_json, write_atomic
+from omni.runtime.limits import MAX_NAME_CHARACTERS
 
 __all__ = ["KeypointMatch", "KeypointSet", "sample_descriptors"]
-
-MAX_NAME_LENGTH = 100
-"""Number of characters at which names read from a file are truncated."""
 
 NUM_RANSAC_TRIALS = 3000
 """Number of affine transforms sampled."""
@@ -215,7 +213,7 @@ class KeypointSet:
                 "`omni points save`"
             ) from None
         return cls(
-            tuple(point.name[:MAX_NAME_LENGTH] for point in points),
+            tuple(point.name[:MAX_NAME_CHARACTERS] for point in points),
             np.array([[point.x, point.y] for point in points], np.float64),
             np.array([point.descriptor for point in points], np.float32),
         )

@@ -149,7 +149,9 @@ def _read_named_points(
     points = check_queries(points, len(source), source.region(min(source.size)))
     if not len(points):
         raise OmniError("there are no points to measure: pass at least one with --points")
-    names = list(names or file_names or (f"point{k}" for k in range(len(points))))
+    names = list(
+        names or (name or f"point{k}" for k, name in enumerate(file_names or [""] * len(points)))
+    )
     if len(names) != len(points):
         raise OmniError(
             f"--names has {len(names)} names for {len(points)} points: give one name per point"

@@ -1,6 +1,5 @@
 """Write numeric tables as CSV or Parquet files."""
 
-import csv
 import json
 from collections.abc import Mapping
 from pathlib import Path
@@ -9,6 +8,7 @@ from typing import Any
 import numpy as np
 
 from omni.errors import OmniError
+from omni.io.tables.writing import write_csv
 from omni.runtime.files import atomic_path, make_folder
 
 __all__ = ["TABLE_SUFFIXES", "write_table"]
@@ -30,18 +30,11 @@ def write_table(path: Path, columns: Mapping[str, np.ndarray], metadata: Mapping
         OmniError: Parquet is requested without pyarrow, or the file cannot be written.
     """
     make_folder(path.parent)
-    metadata_json = json.dumps(dict(metadata))
     with atomic_path(path) as temporary:
         if path.suffix.lower() == ".parquet":
-            _write_parquet(temporary, columns, metadata_json)
-            return
-        with open(temporary, "w", encoding="utf-8", newline="") as file:
-            file.write(f"# {metadata_json}\n")
-            writer = csv.writer(file)
-            writer.writerow(columns)
-            values = (column.tolist() for column in columns.values())
-            for row in zip(*values, strict=True):
-                writer.writerow("" if value != value else f"{value:.7g}" for value in row)
+            _write_parquet(temporary, columns, json.dumps(dict(metadata)))
+        else:
+            write_csv(temporary, [list(columns)], [list(columns.values())], metadata, ".7g")
 
 
 def _write_parquet(path: Path, columns: Mapping[str, np.ndarray], metadata_json: str) -> None:

@@ -4,16 +4,16 @@ Pixel centers are at integer coordinates. The likelihood column holds P(visible)
 compact tracks.
 """
 
-import csv
 from collections.abc import Sequence
 from pathlib import Path
 
 import numpy as np
 
+from omni.io.tables.writing import write_csv
 from omni.io.tracks.data import TrackData
 from omni.io.tracks.metadata import require_integer_frames
 
-__all__ = ["SCORER", "build_prediction_table", "write"]
+__all__ = ["SCORER", "build_header", "build_prediction_table", "write"]
 
 SCORER = "omni"
 """Name in the `scorer` row of the header."""
@@ -21,15 +21,21 @@ SCORER = "omni"
 
 def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
     """Write the table, using the track names as body parts."""
-    with open(path, "w", newline="", encoding="utf-8") as file:
-        writer = csv.writer(file)
-        writer.writerow(["scorer", *[SCORER] * (3 * len(names))])
-        writer.writerow(["bodyparts", *np.repeat(np.asarray(names, object), 3).tolist()])
-        writer.writerow(["coords", *["x", "y", "likelihood"] * len(names)])
-        for number, row in zip(
-            require_integer_frames(tracks).tolist(), build_prediction_table(tracks), strict=True
-        ):
-            writer.writerow([number, *("" if np.isnan(v) else round(v, 4) for v in row.tolist())])
+    header = build_header(SCORER, names, ("x", "y", "likelihood"))
+    columns = [require_integer_frames(tracks), *build_prediction_table(tracks).round(4).T]
+    write_csv(path, header, [columns])
+
+
+def build_header(
+    scorer: str, names: Sequence[str], coords: Sequence[str], num_index_columns: int = 1
+) -> list[list[str]]:
+    """Return the three header rows of a table with the columns `coords` for each body part."""
+    padding = [""] * (num_index_columns - 1)
+    return [
+        ["scorer", *padding, *[scorer] * (len(coords) * len(names))],
+        ["bodyparts", *padding, *(name for name in names for _ in coords)],
+        ["coords", *padding, *list(coords) * len(names)],
+    ]
 
 
 def build_prediction_table(tracks: TrackData) -> np.ndarray:

@@ -1,7 +1,5 @@
 """Read query points from `.npz` files and text tables."""
 
-import csv
-import re
 from pathlib import Path
 
 import numpy as np
@@ -11,6 +9,7 @@ from omni.geometry.coords import rescale
 from omni.geometry.queries import QueryOrder, convert_queries
 from omni.geometry.timeline import Timeline
 from omni.io.tracks.data import parse_frame_size, read_timeline
+from omni.io.tracks.query_tables import read_query_table
 from omni.io.tracks.reading import first_visible_queries, read_track_arrays
 from omni.runtime.archives import require_arrays
 
@@ -21,14 +20,6 @@ Queries = Path | str | np.ndarray | None
 
 _TABLE_SUFFIXES = (".csv", ".tsv", ".txt")
 """Extensions of the query files that are read as text tables."""
-_COLUMN_LAYOUTS = {
-    ("t", "y", "x"): (0, 0, 0),
-    ("time", "y", "x"): (0, 0, 0),  # track tables exported by omni
-    ("axis-0", "axis-1", "axis-2"): (0, 0.5, 0.5),  # napari has integer pixel centers
-    ("slice", "y", "x", " "): (-1, 0, 0),  # ImageJ counts from 1; its first column has no name
-    ("frame", "y", "x", " "): (-1, 0, 0),
-}
-"""Column names of (t, y, x) in each supported layout, and the offsets to omni's convention."""
 
 
 def apply_order(queries: Queries, order: QueryOrder) -> Queries:
@@ -52,19 +43,20 @@ def read_queries(
     Args:
         path: An `.npz` file with `query_points` (N, 3) or with tracks, a table with the columns
             `t`, `y`, `x` and optionally `name`, or a point table saved by napari or ImageJ. Tables
-            may use commas, tabs or semicolons as separators, and decimal commas.
+            may use commas, semicolons, tabs or spaces as separators, and decimal commas.
         timeline: Processed frames, to which t is converted if the file states frame numbers.
         size: Frame size (H, W), to which y and x are converted if the file states its own.
 
     Returns:
-        (N, 3) float32 queries (t, y, x), and their names, or None unless every query has one.
+        (N, 3) float32 queries (t, y, x), and their names, or None if no query has one. The name of
+        an unnamed query is empty.
 
     Raises:
         OmniError: The file is missing, unreadable, empty or malformed, a value is not finite, or a
             query lies in a frame that is not processed.
     """
     path = Path(path)
-    data, names = (_read_table if path.suffix.lower() in _TABLE_SUFFIXES else _read_npz)(path)
+    data, names = (read_query_table if path.suffix.lower() in _TABLE_SUFFIXES else _read_npz)(path)
     points = data["query_points"]
     if len(points) == 0:
         raise OmniError(f"{path} holds no queries: add at least one point")
@@ -117,47 +109,3 @@ def _read_npz(path: Path) -> tuple[dict[str, np.ndarray], None]:
     if not np.isfinite(points).all():
         raise OmniError(f"{path}: query_points holds values that are not finite: remove those rows")
     return data | {"query_points": points}, None
-
-
-def _read_table(path: Path) -> tuple[dict[str, np.ndarray], list[str] | None]:
-    """Return the queries and what a table states about them, as the arrays of an `.npz` file."""
-    separator = ","
-    header_text = "no columns"
-    try:
-        with open(path, newline="", encoding="utf-8-sig") as file:
-            text = list(file)
-        header, *lines = [line for line in text if not line.startswith("#")] or [","]
-        if not lines:
-            return {"query_points": np.empty((0, 3), np.float32)}, None
-        separator = max(";\t,", key=header.count)
-        skip_spaces = not header.startswith(" ")  # ImageJ names its first column " "
-        table = csv.DictReader(
-            [header.lower(), *lines], delimiter=separator, skipinitialspace=skip_spaces
-        )
-        table.fieldnames = [name.strip() or name for name in table.fieldnames or ()]
-        header_text = f"{', '.join(table.fieldnames)!r:.200}"
-        rows = list(table)
-        columns, offset = next(
-            layout for layout in _COLUMN_LAYOUTS.items() if {*layout[0]} <= {*table.fieldnames}
-        )
-        # Accept decimal commas.
-        values = [[float(row[name].replace(",", ".")) for name in columns[:3]] for row in rows]
-        points = np.array(values, np.float32).reshape(-1, 3) + np.array(offset, np.float32)
-        if not np.isfinite(points).all():
-            raise ValueError("a value is not finite")
-        data = {"query_points": points}
-        if columns[0] == "time" and "frame" in table.fieldnames:
-            times, index = np.unique(points[:, 0], return_index=True)
-            numbers = [float(rows[k]["frame"].replace(",", ".")) for k in index]
-            # The number of the first source frame is unknown, so the numbers apply as they are.
-            data |= {"times": times, "frame_numbers": np.array(numbers)}
-            data["first_number"] = np.array(np.nan)
-        if sides := re.match(r'# {"made_by": "omni".*"width": (\d+), "height": (\d+)', text[0]):
-            data["size"] = np.array(sides.groups()[::-1], float)
-    except (OSError, StopIteration, AttributeError, ValueError, csv.Error) as error:
-        raise OmniError(
-            f"{path} must be a table with the numeric columns t, y and x; it has {header_text}, "
-            f"separated by {separator!r} ({error!s:.200})".replace(" ()", "")
-        ) from None
-    has_names = bool(rows) and all(row.get("name") for row in rows)
-    return data, [row["name"] for row in rows] if has_names else None

@@ -143,8 +143,11 @@ def test_missing_weights_stop_a_batch_before_any_clip(videos, tmp_path):
 def test_invalid_video_lists_are_rejected(tmp_path):
     video_list = tmp_path / "list.csv"
     for text, message in (
-        ("file\na.mp4\n", "invalid video list"),
-        ("video\n", "invalid video list"),
+        ("file\na.mp4\n", "the column video.*row 1 is 'file'"),
+        ("video,mask\na.mp4,m\n", "no others than run, masks"),
+        ("video,run\na.mp4,x\n,y\n", "row 3: video is empty"),
+        ("video,objects\na.mp4,0,103,95\n", "row 2: there are more cells"),
+        ("video\n", "lists no videos"),
         ("video,run\na.mp4,x\nb.mp4,x\n", "would share the run folder"),
         ("video,run,frames\na.mp4,x,1-50\na.mp4,x,51-100\n", "would share the run folder"),
         ("video,masks\na.mp4,first\na.mp4,second\n", "would share the run folder"),
@@ -154,6 +157,13 @@ def test_invalid_video_lists_are_rejected(tmp_path):
             plan_batch([video_list], tmp_path / "runs")
     with pytest.raises(OmniError, match="no valid batch.json"):
         read_batch(tmp_path)
+
+
+def test_a_video_list_is_read_as_a_spreadsheet_saves_it(tmp_path):
+    text = "My clips;;\r\nVideo;Run ;\r\n#1 Käfer.mp4;a,b;\r\n;;\r\n"
+    (tmp_path / "list.csv").write_bytes(text.encode("cp1252"))
+    (clip,) = plan_batch([tmp_path / "list.csv"], tmp_path / "runs").clips
+    assert (Path(clip.video).name, Path(clip.run).name) == ("#1 Käfer.mp4", "a,b")
 
 
 def test_frame_ranges_of_one_video_get_separate_run_folders(tmp_path):

@@ -59,6 +59,13 @@ def test_motion_is_relative_to_a_masked_object_in_a_calibrated_plane(plate_run, 
     np.testing.assert_allclose(velocity, [4, 10], atol=0.5)  # (-5, -2) px; x points up, y left
 
 
+def test_an_unnamed_point_gets_a_default_and_names_stay_text(plate_run, tmp_path):
+    (tmp_path / "q.csv").write_text("name,t,y,x\n=a,0,35,55\n,0,80,20\n")
+    columns = measure(plate_run.folder, tmp_path / "m.csv", queries=tmp_path / "q.csv")
+    assert {"=a_x_px", "point1_x_px"} <= columns.keys()
+    assert ",'=a_x_px," in (tmp_path / "m.csv").read_text()
+
+
 @pytest.mark.parametrize("name", ["m.png", "m.mp4", "m.parquet"])
 def test_extension_selects_the_output_format(plate_run, tmp_path, name):
     points = [*POINTS[:4], "corner_se", "left_angle"]  # names that resemble parts of column names
