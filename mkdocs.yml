@@ -86,6 +86,7 @@ nav:
       - conventions.md
       - media.md
       - formats.md
+      - files.md
       - data_format.md
       - weights.md
       - benchmark.md
