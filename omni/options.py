@@ -33,7 +33,8 @@ Overwrite = Annotated[
     bool,
     arg(
         help="Discard results that were made with an option that is now left out, and manual "
-        "corrections that were made on other frames. Stages that are up to date are still reused."
+        "corrections that were made on other frames. Replace results by worse ones if the video "
+        "or a network is unavailable. Stages that are up to date are still reused."
     ),
 ]
 RunFolder = Annotated[

@@ -49,6 +49,7 @@ __all__ = [
     "Segment",
     "SegmentTracks",
     "count_tracks",
+    "decode_long_tracks",
     "open_segment",
     "plan_segments",
     "track_segment",
@@ -67,13 +68,17 @@ occlusions are left to re-detection, as they are within a segment."""
 _IDS_PER_SEGMENT = 2**32
 """Size of each segment's block of track IDs, so that an ID tells where its track was seeded."""
 
-_FILE_DTYPES = {
+_TRACK_DTYPES = {
     "tracks": "<f4",
     "sigma": "<f4",
     "confidence": "<f4",
     "source": "|u1",
     "link_variance": "<f4",
     "ids": "<i8",
+}
+"""Names and data types in a file of the fields of `LongTracks`, in their order."""
+
+_CONTINUATION_DTYPES = {
     "entry_frames": "<i8",
     "entry_xy": "<f4",
     "entry_confidence": "<f4",
@@ -81,7 +86,7 @@ _FILE_DTYPES = {
     "entry_link_variance": "<f4",
     "templates": "<f2",
 }
-"""Names and data types in a file of the fields of `SegmentTracks`, in their order."""
+"""The same for the other fields of `SegmentTracks`, which no query needs."""
 
 
 @dataclass(frozen=True)
@@ -175,17 +180,8 @@ class SegmentTracks(ArrayRecord):
             KeyError: An array is missing.
             ValueError: The arrays, which are untrusted, are not valid tracks.
         """
-        if any(arrays[name].dtype != dtype for name, dtype in _FILE_DTYPES.items()):
-            raise ValueError("the long tracks have other data types")
-
-        tracks = LongTracks(
-            xy=torch.tensor(arrays["tracks"]),
-            sigma=torch.tensor(arrays["sigma"]),
-            confidence=torch.tensor(arrays["confidence"]),
-            source=torch.tensor(arrays["source"]),
-            link_variance=torch.tensor(arrays["link_variance"]),
-            ids=torch.tensor(arrays["ids"]),
-        )
+        tracks = decode_long_tracks(arrays)
+        _check_dtypes(arrays, _CONTINUATION_DTYPES)
         entry = Entries(
             frames=arrays["entry_frames"],
             xy=arrays["entry_xy"],
@@ -194,8 +190,8 @@ class SegmentTracks(ArrayRecord):
             link_variance=arrays["entry_link_variance"],
         )
         templates = arrays["templates"]
-        if not (tracks.is_plausible(len(arrays["times"])) and entry.is_plausible(len(tracks))):
-            raise ValueError("the long tracks have invalid shapes or values")
+        if not entry.is_plausible(len(tracks)):
+            raise ValueError("the long tracks have invalid entries")
         if templates.shape[:-1] != (len(tracks),) or not np.isfinite(templates).all():
             raise ValueError("the long tracks have invalid templates")
         return cls(tracks, entry, templates)
@@ -211,10 +207,25 @@ class SegmentTracks(ArrayRecord):
     def to_arrays(self) -> Arrays:
         """Return the arrays of a file, which `docs/data_format.md` describes."""
         fields = [*vars(self.tracks).values(), *vars(self.entry).values(), self.templates]
+        dtypes = _TRACK_DTYPES | _CONTINUATION_DTYPES
         return {
             name: np.asarray(values, dtype)
-            for (name, dtype), values in zip(_FILE_DTYPES.items(), fields, strict=True)
+            for (name, dtype), values in zip(dtypes.items(), fields, strict=True)
         }
+
+
+def decode_long_tracks(arrays: Arrays) -> LongTracks:
+    """Return the `tracks` of `SegmentTracks.from_arrays`, which the files of every release hold."""
+    _check_dtypes(arrays, _TRACK_DTYPES)
+    tracks = LongTracks(*(torch.tensor(arrays[name]) for name in _TRACK_DTYPES))
+    if not tracks.is_plausible(len(arrays["times"])):
+        raise ValueError("the long tracks have invalid shapes or values")
+    return tracks
+
+
+def _check_dtypes(arrays: Arrays, dtypes: dict[str, str]) -> None:
+    if any(arrays[name].dtype != dtype for name, dtype in dtypes.items()):
+        raise ValueError("the long tracks have other data types")
 
 
 class OpenSegment(NamedTuple):

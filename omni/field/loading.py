@@ -43,11 +43,21 @@ log = logging.getLogger(__name__)
 
 
 class LoadedFit(NamedTuple):
-    """A fitted field, its number of training steps over all windows, and its key."""
+    """A fit as it is stored.
+
+    Attributes:
+        field: The fitted field.
+        step: Number of training steps, summed over the windows.
+        key: Key that it was stored with.
+        config: Settings that it was trained with.
+        finished: Whether all windows of the video are saved and fully trained.
+    """
 
     field: MotionField
     step: int
     key: str
+    config: Config
+    finished: bool
 
 
 class LoadedWindows(NamedTuple):
@@ -125,8 +135,8 @@ def read_fit_progress(checkpoint: Path, key: str) -> tuple[int, bool]:
     return step, finished
 
 
-def load_fit(checkpoint: Path, key: str, store: Store, device: torch.device) -> LoadedFit | None:
-    """Load a fit, with a warning unless it is finished and has the given key.
+def load_fit(checkpoint: Path, store: Store, device: torch.device) -> LoadedFit | None:
+    """Load a fit, with a warning unless it is finished.
 
     Returns:
         The fit, or None if it is a fit of other frames.
@@ -152,9 +162,7 @@ def load_fit(checkpoint: Path, key: str, store: Store, device: torch.device) -> 
             last_number = store.timeline.numbers[field.frames[-1]]
             problem += f" and has no field after frame {last_number:g}"
         warn(problem)
-    elif state["key"] != key:
-        warn("is out of date because its inputs or settings changed")
-    return LoadedFit(field, step, state["key"])
+    return LoadedFit(field, step, state["key"], config, finished)
 
 
 def load_windows(

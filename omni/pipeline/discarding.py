@@ -1,7 +1,7 @@
 """Refuse a command that would discard finished work by accident.
 
 An option that is given says what the user wants. One that is left out may just be forgotten, so it
-must not cost anything without `--overwrite`. Nor must manual corrections.
+must not cost anything without `--overwrite`. Nor must manual corrections, or a missing video.
 """
 
 import logging
@@ -10,11 +10,13 @@ from dataclasses import replace
 from itertools import count
 from pathlib import Path
 
+import omni
 from omni.config import Config
 from omni.config.merging import flatten_settings
 from omni.errors import OmniError
 from omni.pipeline.inputs import Inputs
-from omni.pipeline.outputs.keys import read_key
+from omni.pipeline.outputs.keys import hash_pixels, hash_queries, read_key
+from omni.pipeline.outputs.track_files import refuse_unrefined
 from omni.pipeline.request import (
     DATA_OPTIONS,
     DENSE_OPTIONS,
@@ -32,7 +34,9 @@ from omni.storage.manifest import read_source_record
 from omni.storage.report import read_output_key, reset_timing
 from omni.storage.settings import read_settings
 from omni.storage.stage import Stage
+from omni.storage.store import Store
 from omni.tracking.edits.log import EditLog, check_edits
+from omni.tracking.factory import needs_original_frames
 
 __all__ = ["check_discards", "discard_unwanted"]
 
@@ -64,6 +68,8 @@ def check_discards(inputs: Inputs) -> None:
                 f"{RunPaths(folder).request} is missing or damaged, and this command would discard "
                 f"{results}: repeat the options of the run ({options}), or add --overwrite"
             )
+    if inputs.video is None:
+        _check_refinement(inputs)
     if _outdates_corrections(inputs):
         raise OmniError(
             f"the manual corrections of {folder} do not fit the new video, frames or region: start "
@@ -92,6 +98,30 @@ def discard_unwanted(inputs: Inputs) -> None:
         files.remove(paths.dense)
         files.remove(paths.dense_video)
         log.info("removed the dense tracks of the earlier request: %s", paths.dense)
+
+
+def _check_refinement(inputs: Inputs) -> None:
+    """Refuse before any work what writing the tracks without the video would refuse after it."""
+    paths = RunPaths(inputs.folder)
+    config = inputs.config
+    has_fit = "fit" in inputs.stages
+    if not needs_original_frames(config, has_fit):
+        return
+    points = hash_queries(inputs.points, config)
+    outputs = {
+        "tracks": (
+            (paths.tracks, stages.TRACKS, points)
+            if has_fit
+            else (paths.unfitted_tracks, stages.UNFITTED_TRACKS, points)
+        ),
+        "dense tracks": (paths.dense, stages.DENSE, hash_pixels(inputs.request)),
+    }
+    keys = Store(inputs.folder).keys
+    for name, (path, stage, queries) in outputs.items():
+        if name in inputs.stages and name not in inputs.kept:
+            recorded = read_key(path)
+            if (recorded.stage, recorded.version) != (stage.key(keys, config), omni.__version__):
+                refuse_unrefined(path, queries)
 
 
 def _find_lost_by_settings(previous: SavedRequest, inputs: Inputs) -> Iterator[tuple[str, str]]:

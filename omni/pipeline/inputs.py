@@ -34,6 +34,8 @@ class Inputs:
         points: (N, 3) queries (t, y, x), or None for the grid.
         keeps_matches: Whether the stored imported tracks stand in for their file or tracker.
         earlier_request: The options that the run had saved before this command.
+        overwrite: Whether results may be discarded, or replaced by worse ones.
+        kept: The `stages` that stay as an earlier release has made them.
     """
 
     command: Command
@@ -48,11 +50,33 @@ class Inputs:
     points: np.ndarray | None = None
     keeps_matches: bool = False
     earlier_request: Request = field(default_factory=Request)
+    overwrite: bool = False
+    kept: frozenset[str] = frozenset()
 
     @property
     def request(self) -> Request:
         """The options of the command, with those that it takes from the run."""
         return self.saved.request
+
+    @property
+    def stages(self) -> list[str]:
+        """Names of the stages of the command in the order of execution."""
+        command = self.command
+        request = self.request
+        stages = ["flow", "objects"]
+        if command != "preprocess" and request.imports_tracks:
+            stages.append("imported tracks")
+        if command != "preprocess":
+            stages.append("long tracks")
+        if command in ("fit", "optimize"):
+            stages.append("fit")
+        if command in ("track", "optimize"):
+            stages.append("tracks")
+            if request.previews:
+                stages.append("previews")
+        if command == "optimize" and request.dense:
+            stages.append("dense tracks")
+        return stages
 
     @property
     def frames_key(self) -> str:

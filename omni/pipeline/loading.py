@@ -21,8 +21,9 @@ from omni.runtime.arguments import validate_arguments
 from omni.runtime.device import choose_device
 from omni.storage.layout import RunPaths
 from omni.storage.manifest import read_source_record
-from omni.storage.report import announce_other_versions
+from omni.storage.report import describe_other_versions
 from omni.storage.settings import apply_thread_limit, inference_device, resolve_settings
+from omni.storage.stage import FIT, LONG_TRACKS
 from omni.storage.store import Store
 from omni.tracking.grid import check_output_frame
 
@@ -43,6 +44,7 @@ def load(
     Logs a warning if the fit is missing, unfinished or out of date. Without a fit, tracks come from
     the long tracks alone. If these are missing, the first query computes and stores them, which
     needs write access. Settings come from RUN/config.yaml or, if that is missing, from the fit.
+    A finished run of an earlier release is read as it was stored.
 
     Args:
         run: The run folder, or an open run to read again.
@@ -73,7 +75,8 @@ def load(
                 "the run's video instead"
             )
     opened = Run(folder, config, inference_device(config, device), video)
-    announce_other_versions(folder)
+    if versions := describe_other_versions(folder, [LONG_TRACKS.name, FIT.name]):
+        log.info("%s was made by %s: using the results that it has stored", folder, versions)
     if opened.fitted is None:
         log.warning("%s has no fit: its tracks come from the long tracks alone", folder)
     if "cutouts" in opened.store.pending:

@@ -7,8 +7,12 @@ from contextlib import contextmanager
 from omni.pipeline.inputs import Inputs
 from omni.pipeline.outputs.previews import update_dense_video, update_previews, write_plate
 from omni.pipeline.outputs.quality import log_quality, update_quality
-from omni.pipeline.outputs.track_files import select_dense_pixels, write_dense_tracks, write_tracks
-from omni.pipeline.request import Command, Request
+from omni.pipeline.outputs.track_files import (
+    locate_tracks,
+    select_dense_pixels,
+    write_dense_tracks,
+    write_tracks,
+)
 from omni.pipeline.run import Run
 from omni.pipeline.stages.correspondences import compute_long_tracks
 from omni.pipeline.stages.fitting import fit_field
@@ -18,7 +22,7 @@ from omni.runtime.progress import StageProgress
 from omni.runtime.threads import count_threads, run_alongside
 from omni.tracking.factory import needs_original_frames
 
-__all__ = ["list_stages", "run_stages"]
+__all__ = ["run_stages"]
 
 log = logging.getLogger(__name__)
 
@@ -31,7 +35,7 @@ def run_stages(inputs: Inputs, preprocessing: Preprocessing) -> Run:
     request = inputs.request
     config = inputs.config
     cluster = inputs.cluster
-    stages = list_stages(inputs.command, request)
+    stages = [name for name in inputs.stages if name not in inputs.kept]
     progress = StageProgress(stages)
 
     # Compute the optical flow between pairs of frames, and then that of each moving object.
@@ -58,45 +62,26 @@ def run_stages(inputs: Inputs, preprocessing: Preprocessing) -> Run:
             fit_field(store, config, long_tracks, cluster)
 
     # The run can now track any point.
-    if "fit" not in stages:
+    if "fit" not in inputs.stages:
         run = run.without_fit()  # the folder may hold the fit of an earlier command
-    if "tracks" not in stages:
-        return run
-
-    with progress.show("tracks"):
-        path, tracks = write_tracks(run, inputs.points)
-        quality = update_quality(run, tracks)
-        del tracks  # dense tracks need the memory
-    if stages[-1] != "tracks":  # the rest takes a while
-        log.info("the tracks are ready: %s", path)
+    path, _ = locate_tracks(run)
+    quality = None
+    if "tracks" in stages:
+        with progress.show("tracks"):
+            quality = update_quality(run, write_tracks(run, inputs))
+        if stages[-1] != "tracks":  # the rest takes a while
+            log.info("the tracks are ready: %s", path)
     if "previews" in stages:
         with progress.show("previews"):
             update_previews(run, inputs.video, path, has_plate)
     if "dense tracks" in stages:
         with progress.show("dense tracks"):
-            write_dense_tracks(run, request)
+            write_dense_tracks(run, inputs)
             if request.previews:
                 update_dense_video(run, inputs.video)
-    log_quality(quality)
+    if quality is not None:
+        log_quality(quality)
     return run
-
-
-def list_stages(command: Command, request: Request) -> list[str]:
-    """Name the stages of a command in the order of execution."""
-    stages = ["flow", "objects"]
-    if command != "preprocess" and request.imports_tracks:
-        stages.append("imported tracks")
-    if command != "preprocess":
-        stages.append("long tracks")
-    if command in ("fit", "optimize"):
-        stages.append("fit")
-    if command in ("track", "optimize"):
-        stages.append("tracks")
-        if request.previews:
-            stages.append("previews")
-    if command == "optimize" and request.dense:
-        stages.append("dense tracks")
-    return stages
 
 
 @contextmanager

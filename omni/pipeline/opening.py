@@ -6,14 +6,12 @@ from pathlib import Path
 
 from omni.config import Config, DataConfig
 from omni.errors import OmniError
-from omni.field.loading import read_fit_progress
 from omni.io.video.media import expand_video_glob
 from omni.io.video.source import VideoSource, open_configured_video
 from omni.pipeline.loading import load
 from omni.pipeline.optimize import execute
 from omni.pipeline.run import Run
-from omni.pipeline.stages.correspondences import locate_long_tracks
-from omni.pipeline.stages.fit_key import hash_fit
+from omni.pipeline.stored import LongTrackReader, has_usable_fit
 from omni.pipeline.validation import open_inputs
 from omni.pipeline.videos import (
     default_folder,
@@ -137,8 +135,7 @@ def open_run(
 
 
 def _is_fitted(folder: Path, config: Config) -> bool:
-    """Return whether the long tracks and the fit of a preprocessed run are up to date."""
+    """Return whether a preprocessed run has its long tracks and its fit, of any release."""
     store = Store.open(folder)
-    if locate_long_tracks(store, config).list_missing():
-        return False
-    return read_fit_progress(RunPaths(folder).checkpoint, hash_fit(store, config))[1]
+    long_tracks = LongTrackReader(store, config)
+    return long_tracks.exist() and has_usable_fit(store, config, long_tracks)

@@ -25,6 +25,7 @@ from omni.pipeline.request import OPTIONS, Command, parse_key
 from omni.pipeline.run import Run
 from omni.pipeline.saved_request import convert_options, write_request
 from omni.pipeline.stages.preprocessing import Preprocessing
+from omni.pipeline.upgrading import announce_upgrade, confirm_upgrade, find_kept_stages
 from omni.pipeline.validation import open_inputs
 from omni.pipeline.videos import locate_video
 from omni.runtime.arguments import validate_arguments
@@ -32,7 +33,6 @@ from omni.runtime.device import has_unusable_gpu
 from omni.runtime.files import make_folder
 from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
-from omni.storage.report import announce_other_versions
 from omni.storage.settings import save_settings
 from omni.storage.stage import CUTOUTS, Stage
 
@@ -66,7 +66,8 @@ def optimize(
             or run folder to continue.
         run: Run folder or open run of the video. Defaults to `runs/VIDEO_NAME`.
         overwrite: Whether to discard results that were made with an option that is now left out,
-            and manual corrections that were made on other frames.
+            and manual corrections that were made on other frames; and to replace results by worse
+            ones, because the video or a network is unavailable.
         order: Convention of an array of queries; see `Run.tracks`.
         cluster: An `omni.Cluster` that computes the optical flow, the long tracks and the fit.
         **options: Attributes of `omni.Request`, such as `config="cpu"`, `overrides=["seed=1"]`,
@@ -156,19 +157,22 @@ def execute(inputs: Inputs, *, overwrite: bool = False, needs: Stage = CUTOUTS) 
     folder = inputs.folder
     make_folder(folder)
     with lock_run(folder), cache_frames(inputs.video) as video:
-        inputs = replace(inputs, video=video)
+        inputs = replace(inputs, video=video, overwrite=overwrite)
+        inputs = replace(inputs, kept=find_kept_stages(inputs))
         if not overwrite:
             check_discards(inputs)
         # This checks the weights and the disk space, without which the run must stay as it is.
         preprocessing = Preprocessing(inputs, needs)
-        announce_other_versions(folder)
+        announce_upgrade(inputs)
         discard_unwanted(inputs)
         save_settings(folder, inputs.saved_config)
         write_request(folder, inputs.saved)
         run = run_stages(inputs, preprocessing)
-        if inputs.command != "preprocess":
-            update_logs(run)
-        warn_about_outdated_outputs(run, inputs)
+        confirm_upgrade(inputs)
+        if not inputs.kept:  # both would take the kept results for outdated ones
+            if inputs.command != "preprocess":
+                update_logs(run)
+            warn_about_outdated_outputs(run, inputs)
     return (
         run if run.fitted else Run(folder, inputs.saved_config, inputs.config.device, inputs.video)
     )

@@ -6,7 +6,7 @@
 
 import copy
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -19,7 +19,7 @@ import torch
 from omni.config import Config, DataConfig, TrackSource
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.errors import OmniError
-from omni.field.loading import LoadedFit, load_fit
+from omni.field.loading import LoadedFit
 from omni.field.motion import MotionField
 from omni.geometry.queries import QueryOrder, check_frames, check_times, convert_queries
 from omni.io.flo import Flow
@@ -28,9 +28,8 @@ from omni.io.protection import ProtectedInputs
 from omni.io.tracks.api import Tracks
 from omni.io.tracks.queries import Queries, apply_order, read_queries
 from omni.io.video.source import VideoSource
-from omni.pipeline.stages.correspondences import LongTrackReader
-from omni.pipeline.stages.fit_key import hash_fit
 from omni.pipeline.stages.matches import load_matches
+from omni.pipeline.stored import LongTrackReader, open_fit
 from omni.pipeline.videos import open_source_video, open_tracked_video
 from omni.preprocess.windows import plan_windows
 from omni.runtime.arguments import validate_arguments
@@ -241,15 +240,21 @@ class Run:
     @property
     def fitted(self) -> LoadedFit | None:
         """The field with its number of training steps and its key, or None without a fit."""
+        return self._open_fit() if self._view.uses_fit else None
+
+    def _open_fit(self) -> LoadedFit | None:
         path = self.paths.checkpoint
-        if not self._view.uses_fit or (path not in self._cache and not path.is_file()):
+        if path not in self._cache and not path.is_file():
             return None
+        return self._cached(
+            path, lambda: open_fit(self.store, self.config, self.device, self.long_tracks)
+        )
 
-        def load() -> LoadedFit | None:
-            key = hash_fit(self.store, self.config)
-            return load_fit(path, key, self.store, self.device)
-
-        return self._cached(path, load)
+    def _list_windows(self) -> Sequence[range]:
+        """Return the frames of each window, which an earlier release may have planned otherwise."""
+        if self.long_tracks.are_earlier and (fit := self._open_fit()) and fit.finished:
+            return fit.field.window_fields.windows.spans
+        return plan_windows(self.store, self.config)
 
     @property
     def field(self) -> MotionField:
@@ -329,7 +334,7 @@ class Run:
         def make_factory() -> PredictorFactory:
             return PredictorFactory(
                 scene=self.scene,
-                spans=plan_windows(self.store, self.config),
+                spans=self._list_windows(),
                 read_long_tracks=self.long_tracks.read,
                 original_frames=self.original_frames,
                 rules=self.visibility_rules,

@@ -11,7 +11,7 @@ import numpy as np
 from omni.errors import OmniError, wrap_errors
 from omni.runtime.memory import available_memory, require_memory
 
-__all__ = ["read_arrays", "require_arrays", "stream_rows"]
+__all__ = ["read_arrays", "read_flag", "require_arrays", "stream_rows"]
 
 _BLOCK_BYTES = 1 << 22
 
@@ -74,6 +74,16 @@ def read_arrays(
                     arrays[name] = array
     require_arrays(path, arrays, required)
     return arrays
+
+
+def read_flag(path: Path, name: str) -> bool:
+    """Return a scalar bool of an untrusted `.npz` file of any size, or False if it has none."""
+    try:
+        with zipfile.ZipFile(path) as archive:
+            member = archive.getinfo(f"{name}.npy")
+            return member.file_size < _BLOCK_BYTES and bool(_read_array(archive, member, None))
+    except Exception:  # a damaged file can raise anything
+        return False
 
 
 def stream_rows(path: Path, name: str, count: int) -> Iterator[np.ndarray]:

@@ -3,7 +3,7 @@
 import json
 import logging
 import time
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Annotated, Any
@@ -18,7 +18,8 @@ from omni.runtime.periodic import call_periodically
 from omni.storage.layout import RunPaths
 
 __all__ = [
-    "announce_other_versions",
+    "confirm_stages",
+    "describe_other_versions",
     "read_output_key",
     "read_report",
     "record_output",
@@ -47,6 +48,7 @@ class _HeldOutErrors(_Record):
 class _StageReport(_Record):
     seconds: float
     version: str = ""
+    confirmed_by: str = ""
     cpu_seconds: float = 0
     peak_memory_mb: float
     held_out: list[_HeldOutErrors] = []
@@ -112,19 +114,34 @@ def record_stage(
                 log.warning("%s", error)
 
 
-def announce_other_versions(run: Path) -> bool:
-    """Log which other versions of omni made a run's stored stages, and return whether any did."""
-    stages = read_report(run).get("stages", {}).values()
-    versions = {stage.get("version", "") for stage in stages if "key" in stage} - {omni.__version__}
-    if versions:
-        log.warning(
-            "%s has results of omni version %.80s, and this is %s: `omni optimize` and `omni fit` "
-            "compute again the stages whose code has changed, and keep the others",
-            run,
-            " and ".join(sorted(v or "(unknown)" for v in versions)),
-            omni.__version__,
-        )
-    return bool(versions)
+def describe_other_versions(run: Path, stages: Collection[str]) -> str:
+    """Name the other versions of omni that made some stages, or return "" if there are none.
+
+    A stage that `confirm_stages` has recorded counts as one of this version.
+    """
+    versions = {
+        record.get("version") or "(unknown)"
+        for name, record in read_report(run).get("stages", {}).items()
+        if name in stages and not _is_of_this_version(record)
+    }
+    return f"omni version {' and '.join(sorted(versions)):.80}" if versions else ""
+
+
+def confirm_stages(run: Path, stages: Collection[str]) -> None:
+    """Record that this version has found some stages to be up to date, whichever made them.
+
+    Raises:
+        OmniError: The report cannot be written.
+    """
+    if describe_other_versions(run, stages):
+        report = read_report(run)
+        for name in report["stages"].keys() & stages:
+            report["stages"][name]["confirmed_by"] = omni.__version__
+        _write_report(run, report)
+
+
+def _is_of_this_version(record: dict[str, Any]) -> bool:
+    return omni.__version__ in (record.get("version"), record.get("confirmed_by"))
 
 
 def record_output(path: Path, key: str) -> None:

@@ -22,6 +22,8 @@ __all__ = ["ArrayFile", "Arrays", "WindowResults"]
 Arrays = Mapping[str, np.ndarray]
 """Numeric or boolean arrays by name. The names `key` and `times` are reserved."""
 
+_WINDOW_FILES = "[0-9]" * 4 + ".npz"
+
 _Result = TypeVar("_Result")
 
 
@@ -92,6 +94,33 @@ class WindowResults(Generic[_Result]):
     key: str
     decode: Callable[[Arrays], _Result]
 
+    @classmethod
+    def find(
+        cls, folder: Path, keys: Collection[str], decode: Callable[[Arrays], _Result]
+    ) -> "WindowResults[_Result] | None":
+        """Return the files that exist, whatever their frames, if all are valid and share a key.
+
+        Args:
+            folder: Folder of the files.
+            keys: Keys that are accepted.
+            decode: See the attribute.
+        """
+        windows = []
+        try:
+            for path in sorted(folder.glob(_WINDOW_FILES)):
+                arrays = read_arrays(path, ("key", "times"), text=("key",))
+                key = str(arrays["key"])
+                times = arrays["times"]
+                if key not in keys or times.dtype.kind != "i" or times.ndim != 1 or not len(times):
+                    return None
+                windows.append(times.tolist())
+        except OmniError:
+            return None
+        if not windows:
+            return None
+        results = cls(folder, windows, key, decode)
+        return None if results.list_missing() else results
+
     def read(self, index: int) -> _Result:
         """Load the result of a window.
 
@@ -128,7 +157,7 @@ class WindowResults(Generic[_Result]):
         if self.folder.is_symlink() or self.folder.is_file():
             raise OmniError(f"{self.folder} is a link or a file instead of a folder: remove it")
         planned = [self._locate(k).path for k in range(len(self.windows)) if k not in outdated]
-        remove_others(self.folder, "[0-9]" * 4 + ".npz", planned)
+        remove_others(self.folder, _WINDOW_FILES, planned)
 
     def _locate(self, index: int) -> ArrayFile:
         return ArrayFile(self.folder / f"{index:04d}.npz", self.key)

@@ -25,6 +25,7 @@ __all__ = [
     "hash_pixels",
     "hash_tracked_output",
     "is_up_to_date",
+    "misses_video",
 ]
 
 
@@ -94,14 +95,14 @@ def read_key(path: Path) -> OutputKey:
 
 def hash_tracked_output(run: Run, stage: Stage, queries: str = "") -> OutputKey:
     """Return `hash_output` of an output that is worse if the original frames are missing."""
-    return hash_output(run, stage, queries, _misses_video(run))
+    return hash_output(run, stage, queries, misses_video(run))
 
 
 def is_up_to_date(key: OutputKey, run: Run, stage: Stage, queries: str = "") -> bool:
     """Return whether an output with a key of `hash_tracked_output` would come out no better now."""
     if key == hash_output(run, stage, queries, False):
         return True
-    return key == hash_output(run, stage, queries, True) and _misses_video(run)
+    return key == hash_output(run, stage, queries, True) and misses_video(run)
 
 
 def has_tracks(run: Run, path: Path, stage: Stage, queries: str) -> bool:
@@ -114,6 +115,7 @@ def record_tracks(run: Run, path: Path, stage: Stage, queries: str) -> None:
     record_output(path, str(hash_tracked_output(run, stage, queries)))
 
 
-def _misses_video(run: Run) -> bool:
+def misses_video(run: Run) -> bool:
+    """Return whether tracks would be refined if the original frames could be read."""
     is_needed = needs_original_frames(run.config, has_field=run.fitted is not None)
     return is_needed and not run.original_frames.load()

@@ -4,43 +4,61 @@ import logging
 from dataclasses import replace
 from pathlib import Path
 
-import numpy as np
-
+from omni.errors import OmniError
+from omni.pipeline.inputs import Inputs
 from omni.pipeline.outputs.exports import export_dense, place_grid
-from omni.pipeline.outputs.keys import has_tracks, hash_pixels, hash_queries, record_tracks
+from omni.pipeline.outputs.keys import (
+    has_tracks,
+    hash_pixels,
+    hash_queries,
+    misses_video,
+    read_key,
+    record_tracks,
+)
 from omni.pipeline.request import Request
 from omni.pipeline.run import Run
+from omni.runtime.archives import read_flag
 from omni.runtime.progress import progress_bar
 from omni.storage.report import record_stage
 from omni.storage.settings import apply_thread_limit
-from omni.storage.stage import DENSE, TRACKS, UNFITTED_TRACKS
+from omni.storage.stage import DENSE, TRACKS, UNFITTED_TRACKS, Stage
 from omni.tracking.grid import Grid
 from omni.tracking.predictor import Audit
 from omni.tracking.visibility.lost_tracks import warn_about_lost_tracks
 
-__all__ = ["select_dense_pixels", "write_dense_tracks", "write_tracks"]
+__all__ = [
+    "locate_tracks",
+    "refuse_unrefined",
+    "select_dense_pixels",
+    "write_dense_tracks",
+    "write_tracks",
+]
 
 log = logging.getLogger(__name__)
 
 
-def write_tracks(run: Run, points: np.ndarray | None) -> tuple[Path, Audit | None]:
-    """Update `tracks.npz` or, without a fit, `chains.npz`.
+def locate_tracks(run: Run) -> tuple[Path, Stage]:
+    """Return `tracks.npz` or, without a fit, `chains.npz`, with its stage."""
+    paths = run.paths
+    return (paths.tracks, TRACKS) if run.fitted else (paths.unfitted_tracks, UNFITTED_TRACKS)
 
-    Args:
-        run: The run.
-        points: (N, 3) queries (t, y, x), or None for the default grid.
 
-    Returns:
-        Its path, and its tracks if they have just been computed.
+def write_tracks(run: Run, inputs: Inputs) -> Audit | None:
+    """Update the file of `locate_tracks`, and return its tracks if they have just been computed.
+
+    Raises:
+        OmniError: `refuse_unrefined` does.
     """
     run = run.uncorrected()
+    points = inputs.points
     key = hash_queries(points, run.config)
-    path = run.paths.tracks if run.fitted else run.paths.unfitted_tracks
-    stage = TRACKS if run.fitted else UNFITTED_TRACKS
+    path, stage = locate_tracks(run)
     apply_thread_limit(run.config)
     if has_tracks(run, path, stage, key):
         log.info("%s is up to date", path)
-        return path, None
+        return None
+    if not inputs.overwrite and misses_video(run):
+        refuse_unrefined(path, key)
     queries = run.queries(points)
     with record_stage(run.folder, "export" if run.fitted else "chains") as record:
         with progress_bar("export", len(queries), unit="tracks") as bar:
@@ -50,20 +68,38 @@ def write_tracks(run: Run, points: np.ndarray | None) -> tuple[Path, Audit | Non
         lost = [] if points is None else warn_about_lost_tracks(tracks, run.scene)
         record["lost_tracks"] = lost
     record_tracks(run, path, stage, key)
-    return path, audit
+    return audit
 
 
-def write_dense_tracks(run: Run, request: Request) -> None:
-    """Update `dense.npz` with the pixels that a request selects."""
+def write_dense_tracks(run: Run, inputs: Inputs) -> None:
+    """Update `dense.npz` with the requested pixels; raise `OmniError` as `write_tracks` does."""
     run = run.uncorrected()
+    request = inputs.request
     path = run.paths.dense
     key = hash_pixels(request)
     if has_tracks(run, path, DENSE, key):
         log.info("%s is up to date", path)
         return
+    if not inputs.overwrite and misses_video(run):
+        refuse_unrefined(path, key)
     grid = select_dense_pixels(run, request)
     export_dense(run, path, grid, all_arrays=request.all_arrays, compress=request.compress)
     record_tracks(run, path, DENSE, key)
+
+
+def refuse_unrefined(path: Path, queries: str) -> None:
+    """Raise `OmniError` if a file that is to get unrefined tracks has refined ones of these points.
+
+    Args:
+        path: File of tracks in the run folder, which need not exist.
+        queries: Result of `hash_queries` or `hash_pixels`.
+    """
+    if read_key(path).queries in ("", queries) and read_flag(path, "refined"):
+        raise OmniError(
+            f"{path} holds refined tracks, and without the frames of the video this command would "
+            "replace them by unrefined ones: restore the video, or add --overwrite "
+            "(overwrite=True in Python)"
+        )
 
 
 def select_dense_pixels(run: Run, request: Request) -> Grid:

@@ -28,24 +28,22 @@ from omni.correspondences.segments import (
     plan_segments,
     track_segment,
 )
-from omni.errors import DamagedError, OmniError
 from omni.io.tracks.api import Tracks
 from omni.pipeline.stages.matches import load_matches
 from omni.pipeline.stages.workers import estimate_window_memory, run_windows
 from omni.preprocess.windows import count_in_key_frames, plan_windows
 from omni.runtime.device import choose_device
 from omni.runtime.progress import limit_progress, progress_bar
-from omni.runtime.threads import count_threads, locked_property, run_tasks
+from omni.runtime.threads import count_threads, run_tasks
 from omni.storage.key_frames import select_key_frames
 from omni.storage.layout import RunPaths
-from omni.storage.lock import lock_run, wait_for_turn
+from omni.storage.lock import lock_run
 from omni.storage.report import record_stage
 from omni.storage.results import WindowResults
-from omni.storage.settings import read_settings
 from omni.storage.stage import LONG_TRACKS, MATCHES
 from omni.storage.store import Store
 
-__all__ = ["LongTrackFiles", "LongTrackReader", "compute_long_tracks", "locate_long_tracks"]
+__all__ = ["LongTrackFiles", "assemble_files", "compute_long_tracks", "locate_long_tracks"]
 
 log = logging.getLogger(__name__)
 
@@ -91,57 +89,12 @@ class LongTrackFiles:
         return sorted(missing.union(k for k, keys in self.fillings.items() if stale & {*keys}))
 
     def _read(self, indices: Iterable[int], span: range) -> LongTracks:
-        tracks = _assemble(self.files.windows, indices, self.files.read, span)
+        tracks = assemble_files(self.files.windows, indices, self._read_tracks, span)
         assert tracks is not None
         return tracks
 
-
-class LongTrackReader:
-    """Reads the long tracks of a run for its queries, and first computes any that are missing."""
-
-    def __init__(self, store: Store, config: Config):
-        self._store = store
-        self._config = config
-
-    def read(self, span: range) -> LongTracks:
-        """Call `LongTrackFiles.read`.
-
-        Raises:
-            OmniError: `compute_long_tracks` fails, or the run now has other long tracks.
-        """
-        try:
-            return self._files.read(span)
-        except DamagedError:  # the file has changed since the first query
-            return self._complete().read(span)
-
-    def exist(self) -> bool:
-        """Return whether they can be read without computing any."""
-        return not locate_long_tracks(self._store, self._config).list_missing()
-
-    @locked_property
-    def _files(self) -> LongTrackFiles:
-        return self._complete()
-
-    def _complete(self) -> LongTrackFiles:
-        tracks = locate_long_tracks(self._store, self._config)
-        if not tracks.list_missing():
-            return tracks
-        with wait_for_turn(self._store.run):
-            return self._compute(tracks) if tracks.list_missing() else tracks
-
-    def _compute(self, tracks: LongTrackFiles) -> LongTrackFiles:
-        """Compute the missing files, unless they would replace the tracks of a later command."""
-        folder = self._store.run
-        with lock_run(folder):
-            saved = locate_long_tracks(Store.open(folder), read_settings(folder) or self._config)
-            is_outdated = saved.files.key != tracks.files.key
-            if is_outdated and len(saved.list_missing()) < len(saved.files.windows):
-                raise OmniError(
-                    f"{folder} has been tracked with other settings or inputs than this open run "
-                    "has: open it again with omni.load"
-                )
-            log.info("computing the long tracks of %s, which later queries reuse", folder)
-            return compute_long_tracks(self._store, self._config)
+    def _read_tracks(self, index: int) -> LongTracks:
+        return self.files.read(index).tracks
 
 
 def compute_long_tracks(
@@ -232,7 +185,9 @@ def _track_shot(
             for opened in prepared:
                 index = opened.segment.index
                 inputs = list(map(read, opened.segment.inputs))
-                history = partial(_assemble, tracks.files.windows, range(index), read)
+                history = partial(
+                    assemble_files, tracks.files.windows, range(index), lambda k: read(k).tracks
+                )
                 tracks.files.write(index, track_segment(opened, store, inputs, history).to_arrays())
                 store.release()
                 advance[index](counts[index])
@@ -260,10 +215,10 @@ def _load_matches(store: Store, config: Config) -> Tracks | None:
     return None if matches is None else extend_to_key_frames(matches, store)
 
 
-def _assemble(
+def assemble_files(
     spans: Sequence[Sequence[int]],
     indices: Iterable[int],
-    read: Callable[[int], SegmentTracks],
+    read: Callable[[int], LongTracks],
     frames: Sequence[int],
 ) -> LongTracks | None:
     """Join the tracks that some files have in ascending frames; None if their spans have none."""
@@ -273,5 +228,5 @@ def _assemble(
             continue
         _, own, columns = np.intersect1d(spans[index], frames, return_indices=True)
         if len(own):
-            parts.append((read(index).tracks.select_frames(own), columns))
+            parts.append((read(index).select_frames(own), columns))
     return LongTracks.assemble(parts, len(frames)) if parts else None

@@ -361,7 +361,7 @@ def test_each_output_is_renewed_or_named_when_an_option_changes_it(change, caplo
 
 def test_outputs_that_were_made_without_the_video_are_renewed_when_it_returns():
     os.rename("clip.npy", "away.npy")
-    sh("optimize run --set optim.steps=3")
+    sh("optimize run --set optim.steps=3 --overwrite")
     without_video = omni.load("run").report["stages"]["quality"]["key"]
     os.rename("away.npy", "clip.npy")
     sh("optimize run")

@@ -1,0 +1,52 @@
+"""Recognize the results that an earlier release has computed from a run's present inputs.
+
+Such a result has another key than this release would give it, but queries still read it. A key that
+the earlier declaration reproduces proves that only the code has changed since.
+
+Raising the `version` of a stage needs nothing here. Before you change the inputs or the settings of
+`LONG_TRACKS` after a release, add the released declaration to `_EARLIER_LONG_TRACKS`.
+"""
+
+from collections.abc import Mapping
+from dataclasses import replace
+
+from omni.config import Config
+from omni.storage.stage import LONG_TRACKS, Stage
+
+__all__ = ["list_earlier_long_track_keys"]
+
+
+def _declare(inputs: str, tracking: str, version: int) -> Stage:
+    """Declare the long tracks by names alone, so that no later change to a stage reaches them."""
+    windows = Stage("windows", (Stage("evidence"),), ("model.window",))
+    settings = "seed", "sampling.num_tracks", "sampling.tracker"
+    return Stage(
+        "long_tracks",
+        (windows, *map(Stage, inputs.split())),
+        (*settings, *(f"tracking.{name}" for name in tracking.split())),
+        version,
+    )
+
+
+_EARLIER_LONG_TRACKS = (
+    _declare(  # before the appearance model
+        "chained descriptors surfaces objects cutouts matches",
+        "smoothing redetection reconstruction",
+        version=10,
+    ),
+    _declare(  # 0.1.0
+        "chained descriptors surfaces objects cutouts appearance matches",
+        "smoothing static_scene reconstruction small_motion membership rigid_objects redetection "
+        "imported_tracks",
+        version=14,
+    ),
+)
+
+
+def list_earlier_long_track_keys(keys: Mapping[str, str], config: Config) -> set[str]:
+    """Return the keys that earlier code gave the long tracks; see `Stage.key` for the arguments."""
+    return {
+        replace(stage, version=version).key(keys, config)
+        for stage in (*_EARLIER_LONG_TRACKS, LONG_TRACKS)
+        for version in range(1, stage.version + 1)
+    } - {LONG_TRACKS.key(keys, config)}
