@@ -112,6 +112,7 @@ class Job:
         flow_provider: What `flow.provider=auto` stands for, if that has already been chosen.
         needs_objects: Whether to label the objects even if the settings could do without them.
         is_timed: Whether to record the time of each stage in the run's report.
+        keeps_networks: Whether a run that went on without a network must stay without it.
         region: Processed region of the video.
         size: Processing size (h, w).
         flow_size: (h, w) at which flow is computed.
@@ -136,7 +137,9 @@ class Job:
         flow_provider: str = "",
         needs_objects: bool = False,
         is_timed: bool = False,
+        keeps_networks: bool = False,
     ):
+        self.keeps_networks = keeps_networks
         self.is_timed = is_timed
         self.needs_objects = needs_objects
         self.source = source
@@ -297,8 +300,10 @@ class Job:
 
     def _stays_without(self, stage: str) -> bool:
         """Return whether a stage was skipped for lack of weights, and cannot safely be added."""
-        was_skipped = self.provider is None and stage in self.store.manifest.get("unavailable", ())
-        return was_skipped and not self._can_add_network
+        if self.provider is not None or stage not in self.store.manifest.get("unavailable", ()):
+            return False
+        # No other stage of the preprocessing depends on the appearance model.
+        return self.keeps_networks or (stage != "appearance" and not self._can_add_network)
 
     @cached_property
     def _can_add_network(self) -> bool:
@@ -357,6 +362,8 @@ class Job:
         key = APPEARANCE.key(keys, self.config, published_name("resnet18"))
         if self.store.has("appearance", key):
             return key, None
+        if self._stays_without("appearance"):
+            return "", None
         resnet = resnet_weights(self.config)
         if resnet and not dinov2:  # the descriptors are finished
             dinov2 = descriptor_weights(self.config.descriptors)

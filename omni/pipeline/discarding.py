@@ -154,7 +154,7 @@ def _spell_out(config: Config, flow_provider: str) -> Config:
     """Replace each provider `auto` by the one that it selects."""
     flow = config.flow
     if flow.provider == "auto":
-        flow = replace(flow, provider=flow_provider or "raft")
+        flow = replace(flow, provider="dis" if flow_provider in ("dis", "fallback") else "raft")
     descriptors = config.descriptors
     if descriptors.provider == "auto":
         descriptors = replace(descriptors, provider="dinov2")

@@ -12,6 +12,7 @@ from omni.io.video.source import VideoSource
 from omni.pipeline.request import Command, Request
 from omni.pipeline.saved_request import SavedRequest
 from omni.preprocess.job import hash_frames
+from omni.storage.layout import RunPaths
 from omni.storage.store import Store
 
 __all__ = ["Inputs"]
@@ -77,6 +78,13 @@ class Inputs:
         if command == "optimize" and request.dense:
             stages.append("dense tracks")
         return stages
+
+    @property
+    def keeps_networks(self) -> bool:
+        """Whether adding a network would outdate results that this command cannot renew."""
+        paths = RunPaths(self.folder)
+        has_fit = paths.checkpoint.exists() or any(paths.windows.glob("*"))
+        return self.video is None or (has_fit and "fit" not in self.stages)
 
     @property
     def frames_key(self) -> str:

@@ -28,6 +28,7 @@ from omni.pipeline.stages.preprocessing import Preprocessing
 from omni.pipeline.upgrading import announce_upgrade, confirm_upgrade, find_kept_stages
 from omni.pipeline.validation import open_inputs
 from omni.pipeline.videos import locate_video
+from omni.preprocess.pretrained.weights import retry_downloads
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.device import has_unusable_gpu
 from omni.runtime.files import make_folder
@@ -194,6 +195,7 @@ def _run_command(
     options = convert_options(options)
     if "queries" in options:
         options["queries"] = apply_order(options["queries"], order)
+    retry_downloads()
     inputs = _open_arguments(command, video, run, options, cluster)
     open_runs = [value for value in (video, run) if isinstance(value, Run)]
     for opened in open_runs:

@@ -43,6 +43,7 @@ class SavedRequest:
         request: The options.
         preset: Preset that was chosen for the device, if the request has no `config`.
         flow_provider: What `flow.provider=auto` was taken to mean, if that is the setting.
+            `fallback` is DIS in place of a RAFT whose weights were unavailable.
     """
 
     video: Path
@@ -55,7 +56,7 @@ class _Schema(BaseModel):
     video: str
     options: dict[str, Any]
     preset: Literal["", "cpu", "default"]
-    flow_provider: Literal["", "dis", "raft"]
+    flow_provider: Literal["", "dis", "raft", "fallback"]
 
 
 def read_request(folder: Path) -> SavedRequest | None:

@@ -22,7 +22,8 @@ from omni.pipeline.request import OPTIONS, Command, Request, format_option
 from omni.pipeline.saved_request import IN_MEMORY, SavedRequest, read_request
 from omni.pipeline.stages.matches import check_matches, has_matches
 from omni.pipeline.videos import open_run_video
-from omni.preprocess.flow.registry import settle_provider
+from omni.preprocess.additions import can_add_network
+from omni.preprocess.flow.registry import flow_weights, settle_provider
 from omni.preprocess.objects.clicks import resolve_masks
 from omni.runtime.device import choose_device
 from omni.storage.layout import RunPaths
@@ -95,13 +96,11 @@ def open_inputs(
     if cluster:
         cluster.connect(folder, config.device)
     on_gpu = cluster.has_gpus if cluster else choose_device(config.device).type != "cpu"
-    flow_provider = ""
-    if config.flow.provider == "auto" and not config.flow.weights:
-        flow_provider = settle_provider(config.flow, on_gpu, previous.flow_provider).provider
-
-    saved = SavedRequest(path, request, preset, flow_provider)
+    saved = SavedRequest(path, request, preset)
     inputs = Inputs(command, folder, saved, continues, config, saved_config, source, cluster)
-    inputs = replace(inputs, earlier_request=previous.request)
+    flow_provider = _choose_flow_provider(inputs, on_gpu, previous.flow_provider)
+    saved = replace(saved, flow_provider=flow_provider)
+    inputs = replace(inputs, saved=saved, earlier_request=previous.request)
     if command in ("track", "optimize"):
         inputs = replace(inputs, points=_read_points(inputs, inherited))
     if command != "preprocess" and request.imports_tracks:
@@ -111,6 +110,21 @@ def open_inputs(
         _check_dense(inputs, inherited)
     _warn_if_renumbered(inputs, inherited)
     return inputs
+
+
+def _choose_flow_provider(inputs: Inputs, on_gpu: bool, previous: str) -> str:
+    """Return `SavedRequest.flow_provider`. The `previous` choice stays, except for a fallback."""
+    flow = inputs.config.flow
+    if flow.provider != "auto" or flow.weights:
+        return ""
+    if previous == "fallback":
+        if inputs.keeps_networks or not flow_weights(flow, on_gpu):
+            return previous
+        if inputs.keeps_frames and not can_add_network(Store(inputs.folder), inputs.config):
+            return previous
+        return "raft"
+    provider = settle_provider(flow, on_gpu, previous).provider
+    return "fallback" if on_gpu and not previous and provider == "dis" else provider
 
 
 def _complete_request(

@@ -140,9 +140,10 @@ def settle_provider(config: FlowConfig, on_gpu: bool, chosen: str = "") -> FlowC
         return config
     if config.weights:
         return replace(config, provider="raft")
-    provider = chosen or ("raft" if flow_weights(config, on_gpu) else "dis")
+    uses_raft = chosen == "raft" if chosen else flow_weights(config, on_gpu) is not None
+    provider = "raft" if uses_raft else "dis"
     tunes_raft = (config.raft, config.updates) != (FlowConfig.raft, FlowConfig.updates)
-    if provider == "dis" and tunes_raft and not on_gpu:
+    if provider == "dis" and tunes_raft and not on_gpu and chosen != "fallback":
         raise OmniError(
             "flow.raft and flow.updates have no effect because flow.provider=auto uses DIS on "
             "a CPU: set flow.provider=raft to use RAFT"

@@ -34,6 +34,7 @@ __all__ = [
     "optional_weights",
     "published_name",
     "read_weights",
+    "retry_downloads",
     "weights_digest",
 ]
 
@@ -43,7 +44,7 @@ _CACHE_ERRNOS = (errno.EACCES, errno.EROFS, errno.ENOSPC, errno.EDQUOT, errno.EN
 """Errors caused by the cache folder rather than by the connection."""
 
 _unavailable: set[str] = set()
-"""Networks whose optional download has already failed in this process."""
+"""Networks whose optional download has failed since `retry_downloads`."""
 
 
 @dataclass(frozen=True)
@@ -177,7 +178,7 @@ def find_code(network: str) -> Path | None:
 def optional_weights(network: str) -> Weights | None:
     """Return weights for an `auto` setting, downloading them if necessary.
 
-    If the download fails, log a warning and return None. Later calls in the same process only
+    If the download fails, log a warning and return None. Until `retry_downloads`, later calls only
     check the cache, so they neither wait nor warn again.
 
     Args:
@@ -192,6 +193,11 @@ def optional_weights(network: str) -> Weights | None:
         # A handler that keeps the record must not keep the traceback and its callers' mapped files.
         logger.warning("%s. Continuing without: %s.", str(error), PUBLISHED[network].fallback)
         return None
+
+
+def retry_downloads() -> None:
+    """Forget which downloads have failed, so that a new command tries them again."""
+    _unavailable.clear()
 
 
 def cached_weights(network: str) -> Weights | None:

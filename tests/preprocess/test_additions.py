@@ -5,14 +5,18 @@ import pytest
 import torch
 from footage import pan
 from random_weights import make_dinov2, save_resnet
+from torchvision.models.optical_flow import raft_large
 
 from omni.errors import OmniError
 from omni.pipeline.optimize import preprocess_video
+from omni.pipeline.saved_request import read_request
 from omni.preprocess.pretrained import weights as published
+from omni.storage.layout import RunPaths
+from omni.storage.store import Store
 
 SETTINGS = """
     device=cpu data.resolution=48 flow.resolution=0 flow.workers=1 flow.max_gap=1 objects.cutouts=0
-    objects.static_surfaces=false
+    objects.static_surfaces=false flow.raft_resolution=128
 """.split()
 STAGES = {"descriptors", "appearance", "objects"}
 
@@ -34,7 +38,6 @@ def preprocess(tmp_path, monkeypatch):
             return tmp_path / f"{network}.pth"
 
         monkeypatch.setattr(published, "_download", download)
-        published._unavailable.clear()
         video, folder = tmp_path / "clip.npy", tmp_path / "run"
         store = preprocess_video(video, folder, config="cpu", overrides=SETTINGS).store
         assert not store.pending
@@ -56,3 +59,35 @@ def test_objects_do_not_cost_the_appearance_model(preprocess, caplog):
     assert preprocess("dinov2", "sam2") == {"descriptors", "appearance"}
     assert "resnet18 could not be downloaded" in caplog.text
     assert preprocess("dinov2", "resnet18", "sam2") == STAGES
+
+
+def test_a_command_that_does_not_fit_leaves_a_fitted_run_alone(preprocess, tmp_path):
+    assert preprocess("dinov2") == {"descriptors"}
+    RunPaths(tmp_path / "run").checkpoint.touch()
+    assert preprocess("dinov2", "resnet18", "sam2") == {"descriptors"}
+
+
+@pytest.mark.parametrize("starts_on_gpu", [True, False])
+@pytest.mark.slow
+def test_raft_replaces_only_the_flow_that_stood_in_for_it(
+    starts_on_gpu, preprocess, tmp_path, monkeypatch
+):
+    def use_gpu():
+        monkeypatch.setattr(
+            "omni.pipeline.validation.choose_device", lambda _: torch.device("cuda")
+        )
+
+    def has_raft():
+        stored = Store.open(tmp_path / "run").meta("flow")["provider"].startswith("raft")
+        assert stored == (read_request(tmp_path / "run").flow_provider == "raft")
+        return stored
+
+    torch.save(raft_large().state_dict(), tmp_path / "raft-large.pth")
+    if starts_on_gpu:
+        use_gpu()
+    networks = "dinov2", "resnet18"
+    stages = preprocess(*networks)
+    use_gpu()
+    assert preprocess("raft-large") == stages and not has_raft()
+    assert preprocess("raft-large", *networks) == stages and has_raft() == starts_on_gpu
+    assert preprocess() == stages and has_raft() == starts_on_gpu

@@ -20,4 +20,8 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
     table = pd.DataFrame(
         build_prediction_table(tracks), index=require_integer_frames(tracks), columns=columns
     )
-    table.to_hdf(path, key="df_with_missing", mode="w")
+    # Built in memory, because HDF5 reports a full disk without its cause.
+    with pd.HDFStore(path, "w", driver="H5FD_CORE", driver_core_backing_store=0) as store:
+        store.put("df_with_missing", table, track_times=False)
+        store.flush()
+        path.write_bytes(store.root._v_file.get_file_image())

@@ -19,7 +19,7 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
     """Log the visible points to the entities `video/points` and `video/trails`."""
     numbers = require_integer_frames(tracks).tolist()
     recording = rr.RecordingStream("omni")
-    recording.save(path)
+    memory = recording.memory_recording()  # Rerun's own file writer hangs on a full disk
     ids = np.arange(len(names), dtype=np.uint16)
     labels = list(names)
     for t, number in enumerate(numbers):
@@ -38,4 +38,5 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
         recording.log("video/points", points)
         trails = tracks.tracks[visible, max(0, t - _TRAIL_LENGTH_FRAMES) : t + 1]
         recording.log("video/trails", rr.LineStrips2D(trails, class_ids=ids[visible]))
+    path.write_bytes(memory.drain_as_bytes())
     recording.disconnect()

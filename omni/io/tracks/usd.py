@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import numpy as np
-from pxr import Sdf, Usd, UsdGeom, Vt
+from pxr import Sdf, Tf, Usd, UsdGeom, Vt
 
 from omni.io.tracks.data import TrackData
 from omni.io.tracks.metadata import build_metadata
@@ -18,7 +18,7 @@ __all__ = ["write"]
 
 def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
     """Write the stage. Occluded points have zero width and a false `visible` primvar."""
-    stage = Usd.Stage.CreateNew(str(path))
+    stage = Usd.Stage.CreateInMemory()
     numbers = tracks.timeline.numbers.tolist()  # time codes may be fractional
     rate = tracks.timeline.rate
     if np.isfinite(rate):
@@ -48,4 +48,7 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
         visible = tracks.visible[:, t]
         cloud.GetWidthsAttr().Set(Vt.FloatArray.FromNumpy(visible.astype(np.float32) * 3), number)
         visible_primvar.Set(Vt.BoolArray(visible.tolist()), number)
-    stage.Save()
+    try:
+        stage.GetRootLayer().Export(str(path))
+    except Tf.ErrorException as error:
+        raise OSError(error.args[0].commentary) from None

@@ -17,6 +17,7 @@ from av.container import OutputContainer
 from av.video.stream import VideoStream
 
 from omni.errors import OmniError
+from omni.geometry.coords import resize_frame
 from omni.io.video.audio import AudioTrack
 from omni.io.video.encoders import build_encoder_settings
 from omni.io.video.properties import StreamProperties
@@ -24,6 +25,9 @@ from omni.io.video.source import check_size, open_video
 from omni.runtime.files import atomic_path, make_folder, report_read_errors
 
 __all__ = ["VideoWriter", "check_codecs", "write_video"]
+
+_MAX_H264_SIDE_PX = 16_384
+"""Longest side that x264 encodes."""
 
 
 @dataclass(frozen=True)
@@ -181,6 +185,7 @@ def write_video(
     Args:
         path: The file to create or replace.
         frames: (H, W, 3) uint8 RGB each; odd sizes are padded by repeating the last row or column.
+            Frames that are too large for H.264 are shrunk.
         fps: Frames per second.
         crf: x264 quality, from 0 (lossless) to 51.
         fast: Whether to favor encoding speed over compression, as for previews.
@@ -193,11 +198,15 @@ def write_video(
     if first is None:
         raise OmniError(f"cannot write {path}: there are no frames")
     height, width = first.shape[:2]
-    padding = ((0, height % 2), (0, width % 2), (0, 0))
-    target = StreamProperties((height + height % 2, width + width % 2))
+    scale = min(1, _MAX_H264_SIDE_PX / max(height, width))
+    rows, columns = (max(1, round(side * scale)) for side in (height, width))
+    padding = ((0, rows % 2), (0, columns % 2), (0, 0))
+    target = StreamProperties((rows + rows % 2, columns + columns % 2))
 
     def convert(frame: np.ndarray) -> list[np.ndarray]:
         check_size(f"{path}: a frame to write", frame.shape[:2], (height, width))
+        if scale < 1:
+            frame = resize_frame(frame, (rows, columns))
         return target.pixels.to_planes(np.pad(frame, padding, mode="edge"), fast)
 
     writer = VideoWriter(

@@ -46,6 +46,7 @@ class Preprocessing:
                 flow_provider=inputs.saved.flow_provider,
                 needs_objects=needs == OBJECTS,
                 is_timed=True,
+                keeps_networks=inputs.keeps_networks,
             )
             self._job.check_resources()
 

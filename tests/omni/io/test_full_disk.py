@@ -32,3 +32,20 @@ def test_colmap_reports_a_full_disk_and_keeps_the_earlier_file(tracks, tmp_path,
     assert [file.read_text() for file in path.parent.iterdir()] == ["earlier"]
     with pytest.raises(sqlite3.ProgrammingError, match="closed"):  # or it would keep its space
         databases[0].execute("SELECT 1")
+
+
+@pytest.mark.parametrize(
+    ("name", "library"),
+    [("a.h5", "tables"), ("a.rrd", "rerun"), ("a.usdc", "pxr"), ("a.usda", "pxr")],
+)
+def test_a_write_that_fails_midway_is_one_error(name, library, tracks, tmp_path):
+    pytest.importorskip(library)
+    resource = pytest.importorskip("resource")
+    limits = resource.getrlimit(resource.RLIMIT_FSIZE)
+    resource.setrlimit(resource.RLIMIT_FSIZE, (50_000, limits[1]))
+    try:
+        with pytest.raises(OmniError, match=f"cannot write .*{name}.*too large"):
+            tracks.save(tmp_path / "out" / name)
+    finally:
+        resource.setrlimit(resource.RLIMIT_FSIZE, limits)
+    assert not list((tmp_path / "out").iterdir())
