@@ -44,7 +44,7 @@ from omni.runtime.chunking import AdaptiveChunker
 from omni.runtime.threads import count_threads, map_in_order, run_tasks, torch_threads
 from omni.storage.codec import FLOW_SCALE, PairMaps, encode_descriptors, pack_consistency
 from omni.storage.key_frames import select_key_frames, select_rows
-from omni.storage.manifest import serialize_timeline
+from omni.storage.manifest import serialize_raster, serialize_timeline
 from omni.storage.partial import PartialStage
 from omni.storage.stage import REPAIRS
 from omni.storage.store import UNKNOWN_LABEL
@@ -98,6 +98,7 @@ def write_frames(job: Job) -> None:
             "num_frames": source.num_frames,
             **({"damaged": damaged} if damaged else {}),
             **serialize_timeline(source.timeline),
+            **serialize_raster(source.raster),
         }
     )
 

@@ -21,6 +21,7 @@ from omni.pipeline.videos import (
 )
 from omni.runtime.device import choose_device
 from omni.storage.layout import RunPaths
+from omni.storage.manifest import read_source_record
 from omni.storage.settings import apply_thread_limit, inference_device, resolve_settings
 from omni.storage.stage import CUTOUTS, FIT, Stage
 from omni.storage.store import Store
@@ -59,7 +60,8 @@ def locate_run(path: Path | str, video: Path | str | None) -> tuple[Path, VideoS
         raise OmniError(f"{path} matches {1 + len(others)} videos: give one")
     folder = default_folder(first, None)
     data = resolve_settings(folder).data
-    source = open_configured_video(first, data)
+    fingerprint = read_source_record(folder).get("fingerprint")
+    source = open_configured_video(first, data, fingerprint=fingerprint)
     if other := find_other_video(source, folder):
         raise OmniError(
             f"{folder} holds the run of another video, {other}: run `omni optimize {first} -o RUN` "
@@ -127,7 +129,8 @@ def open_run(
             continues=RunPaths(folder).is_run,
             device=device,
         )
-        config = execute(inputs, needs=preprocessing).config
+        # An application adds stages to the stored frames, even if omni would now read them anew.
+        config = execute(replace(inputs, video=source), needs=preprocessing).config
     if needs == FIT:
         return load(folder, device=device, video=source)
     apply_thread_limit(config)

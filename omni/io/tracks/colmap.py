@@ -44,6 +44,8 @@ _log = logging.getLogger(__name__)
 
 _SIMPLE_RADIAL_MODEL_ID = 2
 """COLMAP's code for a camera with one focal length and one distortion coefficient."""
+_OPENCV_MODEL_ID = 4
+"""COLMAP's code for a camera with a focal length per axis, as non-square pixels need."""
 _UNCALIBRATED_GEOMETRY_ID = 3
 """COLMAP's code for a two-view geometry with unknown intrinsics."""
 _MAX_IMAGE_ID = 2147483647
@@ -58,7 +60,11 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
     """Write visible positions as keypoints, and match all frames that share enough tracks."""
     height, width = tracks.size
     focal = _FOCAL_LENGTH_FACTOR * max(height, width)
-    camera = np.array([focal, width / 2, height / 2, 0.0])
+    model, camera = _SIMPLE_RADIAL_MODEL_ID, np.array([focal, width / 2, height / 2, 0.0])
+    if tracks.raster and (aspect := tracks.raster.pixel_aspect) != 1:
+        focal = _FOCAL_LENGTH_FACTOR * max(height, width * aspect)
+        model = _OPENCV_MODEL_ID
+        camera = np.array([focal / aspect, focal, width / 2, height / 2, 0, 0, 0, 0])
     if not tracks.timeline.names.all():
         _log.warning(
             "assuming the images are named frame000000.png, ...: pass --images FOLDER to use "
@@ -75,7 +81,7 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
     is_matched = np.zeros(len(image_names), bool)
     with _open_database(path) as database:
         database.executescript(_SCHEMA_SQL)
-        camera_row = (1, _SIMPLE_RADIAL_MODEL_ID, width, height, camera.tobytes(), 0)
+        camera_row = (1, model, width, height, camera.tobytes(), 0)
         database.execute("INSERT INTO cameras VALUES (?, ?, ?, ?, ?, ?)", camera_row)
         for t, image_name in enumerate(image_names):
             points = tracks.tracks[visible[t], t].astype(np.float32)

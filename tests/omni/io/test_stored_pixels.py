@@ -148,8 +148,11 @@ def test_colmap_gets_the_pixels_of_the_given_images(tmp_path, size, xy):
     make_tracks().save(tmp_path / "a.db", images=tmp_path)
     with closing(sqlite3.connect(tmp_path / "a.db")) as database:
         assert database.execute("SELECT height, width FROM cameras").fetchone() == size
+        (camera,) = database.execute("SELECT params FROM cameras").fetchone()
         (points,) = database.execute("SELECT data FROM keypoints").fetchone()
     assert tuple(np.frombuffer(points, np.float32)[:2]) == xy
+    fx, *others = np.frombuffer(camera)
+    assert len(others) == 3 if size == RASTER.displayed_size else others[0] == 2 * fx
 
 
 def test_shape_of_motion_gets_one_track_per_stored_pixel(tmp_path):
@@ -193,6 +196,7 @@ def test_all_exports_of_a_run_use_stored_pixels(tmp_path, monkeypatch):
     clip = write_movie(tmp_path / "clip.mov", frames, 2, 0, RASTER.aperture)
     options = *FAST_OPTIONS, "--set", "data.resolution=80"
     assert run_cli("preprocess", clip, "-o", "run", *options) == 0
+    clip.unlink()  # the run knows its raster
     run = omni.load("run")
 
     def read_center(path):

@@ -5,6 +5,8 @@ import pytest
 
 import omni
 from omni.io.video import source
+from omni.pipeline import locate_run, open_run
+from omni.storage.stage import FLOW
 from omni.storage.store import Store
 from tests.commands import FAST_OPTIONS, run_cli
 from tests.footage import encode_hdr, linear, pan, write_movie
@@ -53,6 +55,19 @@ def test_processing_repeats_hdr_frames_once(tmp_path, monkeypatch, caplog):
         assert ("HDR" in caplog.text) == is_outdated
     video = omni.load(folder).video
     assert video.size == (96, 128) and video.tone_map == source.open_video(clip).tone_map
+
+
+@pytest.mark.parametrize("is_complete", [True, False])
+def test_applications_use_the_stored_frames(tmp_path, monkeypatch, is_complete):
+    monkeypatch.chdir(tmp_path)
+    clip, folder = make_earlier_run(tmp_path, monkeypatch, aperture=APERTURE, hdr=HLG)
+    (tmp_path / "runs").mkdir()
+    folder = folder.rename(tmp_path / "runs/clip")
+    keys = Store(folder).keys
+    if not is_complete:
+        next((folder / "store").glob("flow.*")).unlink()
+    run = open_run(clip, locate_run(clip, None)[1], FLOW)
+    assert run.store.keys == keys and run.video.size == run.store.video_size
 
 
 def test_ordinary_video_keeps_its_fingerprint(tmp_path):
