@@ -162,8 +162,9 @@ def _add_encoder(
     stream = cast(AudioStream, output.add_stream(encoder, rate, layout=layout))
     context = stream.codec_context
     context.time_base = Fraction(1, rate)
-    formats = codec.audio_formats or [source.format]
-    context.format = min(formats, key=lambda candidate: abs(candidate.bits - source.format.bits))
+    original = source.format or av.AudioFormat("fltp")  # unknown if no packet can be decoded
+    formats = codec.audio_formats or [original]
+    context.format = min(formats, key=lambda candidate: abs(candidate.bits - original.bits))
     if lossy:
         context.bit_rate = _BIT_RATE_PER_CHANNEL * source.channels
     return stream

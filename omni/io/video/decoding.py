@@ -208,7 +208,7 @@ class _Probe:
         is_partial = len(timeline.times) == self._stop or self._list_undecoded() is None
         self._log_defects(timeline, damaged, is_partial)
 
-        has_free_clock = container.format.flags & cast(int, av.format.Flags.ts_discont.value)
+        has_free_clock = container.format.flags & av.format.Flags.ts_discont.value
         return VideoInfo(
             size,
             timeline,

@@ -89,6 +89,7 @@ class StreamProperties:
                 read_side_data(frame, name) for name in ("DOVI_METADATA", "DYNAMIC_HDR_PLUS")
             ),
         }
+        aspect = stream.sample_aspect_ratio
         return cls(
             size=(frame.height, frame.width),
             codec=stream.codec_context.codec.canonical_name,
@@ -100,7 +101,7 @@ class StreamProperties:
             transfer=int(frame.color_trc),
             mastering_display=_format_mastering(unpack("MASTERING_DISPLAY_METADATA", "20i")),
             light_level=",".join(map(str, unpack("CONTENT_LIGHT_LEVEL", "2I"))),
-            aspect=stream.sample_aspect_ratio or Fraction(1),
+            aspect=Fraction(aspect.num, aspect.den) if aspect else Fraction(1),
             display_matrix=unpack("DISPLAYMATRIX", "9i"),
             timecode=next(timecodes, ""),
             metadata=select_portable_tags(container.metadata),
