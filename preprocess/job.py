@@ -44,6 +44,7 @@ from omni.preprocess.sensor_pattern import enhance_video, has_fixed_layer
 from omni.preprocess.shots import find_cuts
 from omni.runtime.device import choose_device
 from omni.runtime.files import record_path, require_disk_space
+from omni.runtime.limits import MAX_FRAME_SIDE_PX
 from omni.runtime.memory import available_memory
 from omni.runtime.progress import progress_bar
 from omni.storage.codec import PairMaps, list_filling_pairs
@@ -71,9 +72,6 @@ logger = logging.getLogger(__name__)
 
 Labels = dict[int, np.ndarray]
 """`(H, W)` uint8 object labels by frame index."""
-
-MAX_FRAME_SIDE_PX = 32_000
-"""Longest side of a frame, also after upscaling. OpenCV cannot warp images beyond 32,766 px."""
 
 _PROGRESS_UNITS = {
     "frames": "frames",
@@ -113,6 +111,7 @@ class Job:
         needs_objects: Whether to label the objects even if the settings could do without them.
         is_timed: Whether to record the time of each stage in the run's report.
         keeps_networks: Whether a run that went on without a network must stay without it.
+        may_lose_networks: Whether to drop an outdated stage whose weights are unavailable.
         region: Processed region of the video.
         size: Processing size (h, w).
         flow_size: (h, w) at which flow is computed.
@@ -138,7 +137,9 @@ class Job:
         needs_objects: bool = False,
         is_timed: bool = False,
         keeps_networks: bool = False,
+        may_lose_networks: bool = False,
     ):
+        self.may_lose_networks = may_lose_networks
         self.keeps_networks = keeps_networks
         self.is_timed = is_timed
         self.needs_objects = needs_objects
@@ -442,14 +443,11 @@ class Job:
     def record_plan(self) -> None:
         """Record the video and the planned stages, so that any command can resume the work."""
         source = self.source
-        optional = "descriptors", "objects"
-        wanted = [name for name in optional if getattr(self.config, name).provider != "none"]
-        wanted += ["appearance"] if self._wants_appearance() else []
         planned = {name for name, key in self.keys.items() if key}
-        if "objects" not in wanted:  # see `Store.tracks_objects`
+        if self.config.objects.provider == "none":  # see `Store.tracks_objects`
             planned.discard("objects")
         self.update_manifest(
-            unavailable=[name for name in wanted if not self.keys[name]],
+            unavailable=self._list_unavailable(),
             planned=sorted(planned),
             source={
                 "name": source.path.name,
@@ -461,16 +459,35 @@ class Job:
             },
         )
 
+    def _list_unavailable(self) -> list[str]:
+        """List the stages that the settings ask for, but whose weights are unavailable."""
+        optional = "descriptors", "objects"
+        wanted = [name for name in optional if getattr(self.config, name).provider != "none"]
+        wanted += ["appearance"] if self._wants_appearance() else []
+        return [name for name in wanted if not self.keys[name]]
+
+    def _check_networks(self) -> None:
+        """Raise `OmniError` if a finished stage is out of date, and cannot be made again."""
+        lost = [name for name in self._list_unavailable() if self.store.keys[name]]
+        recorded = self.store.manifest.get("source", {}).get("fingerprint")
+        if lost and not self.may_lose_networks and recorded == self.source.fingerprint:
+            raise OmniError(
+                f"the {' and '.join(lost)} of {self.store.run} must be computed again, but the "
+                "weights for that are unavailable: get them with `omni weights get NETWORK`, or "
+                "go on without them by adding --overwrite (overwrite=True in Python)"
+            )
+
     def update_manifest(self, **entries: Any) -> None:
         """Write entries to the manifest, leaving the file untouched if nothing changed."""
         if any(self.store.manifest.get(name) != value for name, value in entries.items()):
             self.store.update_manifest(**entries)
 
     def check_resources(self) -> None:
-        """Check the disk space, and limit the flow threads to fit in memory.
+        """Check the weights and the disk space, and limit the flow threads to fit in memory.
 
         Cuts only remove pairs, and are ignored. Call this again once the key frames are chosen.
         """
+        self._check_networks()
         arrays = self._array_specs()
         done = {n: self.store.has(n, key) for n, key in self.keys.items()}
         missing = {n: a for n, a in arrays.items() if not done[n]}

@@ -31,4 +31,13 @@ MAX_JSON_BYTES = 256 << 20
 """Size of a JSON file."""
 
 MAX_NAME_CHARACTERS = 100
-"""Length of a keypoint's name. Longer names in a keypoint file are truncated."""
+"""Length of a track's name or group. Longer names in a keypoint file are truncated."""
+
+MAX_EDITS = 10_000
+"""Number of edits of a run, including undone ones."""
+
+MAX_FRAME_PIXELS = 1 << 27
+"""Area of a frame. A query grid over a larger one would not fit in memory."""
+
+MAX_FRAME_SIDE_PX = 32_000
+"""Longest processed side, also after upscaling. OpenCV cannot warp images beyond 32,766 px."""

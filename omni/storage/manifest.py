@@ -19,6 +19,7 @@ from omni.errors import DamagedError, OmniError
 from omni.geometry.raster import Raster
 from omni.geometry.timeline import Timeline
 from omni.runtime.files import read_json, write_atomic
+from omni.runtime.limits import MAX_FRAME_PIXELS
 from omni.storage.codec import PairMaps, list_filling_pairs
 from omni.storage.layout import RunPaths
 
@@ -36,9 +37,6 @@ __all__ = [
 
 FORMAT_VERSION = 2
 """Version of the run folder format. Runs in any other format are rejected."""
-
-_MAX_FRAME_PIXELS = 1 << 27
-"""Largest accepted frame area; a query grid over a larger frame would not fit in memory."""
 
 _Index = Annotated[int, Field(ge=0, lt=1 << 31)]
 _IndexPair = Annotated[list[_Index], Field(min_length=2, max_length=2)]
@@ -194,7 +192,7 @@ class _VideoRecord(_Record):
         raster = parse_raster({"raster": self.raster})
         if raster and list(raster.displayed_size) != self.size:
             raise ValueError("the raster is of other frames")
-        if math.prod(self.size) > _MAX_FRAME_PIXELS:
+        if math.prod(self.size) > MAX_FRAME_PIXELS:
             raise ValueError("the frames are too large")
         if self.region:
             x, y, width, height = self.region

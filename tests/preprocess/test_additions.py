@@ -12,6 +12,7 @@ from omni.pipeline.optimize import preprocess_video
 from omni.pipeline.saved_request import read_request
 from omni.preprocess.pretrained import weights as published
 from omni.storage.layout import RunPaths
+from omni.storage.stage import APPEARANCE, DESCRIPTORS, OBJECTS
 from omni.storage.store import Store
 
 SETTINGS = """
@@ -31,7 +32,7 @@ def preprocess(tmp_path, monkeypatch):
     monkeypatch.setattr(published.Weights, "name", property(lambda w: get_name(w.network)))
     get_name = published.published_name
 
-    def preprocess(*offered):
+    def preprocess(*offered, **options):
         def download(network, _):
             if network not in offered:
                 raise OmniError(f"{network} could not be downloaded")
@@ -39,7 +40,7 @@ def preprocess(tmp_path, monkeypatch):
 
         monkeypatch.setattr(published, "_download", download)
         video, folder = tmp_path / "clip.npy", tmp_path / "run"
-        store = preprocess_video(video, folder, config="cpu", overrides=SETTINGS).store
+        store = preprocess_video(video, folder, config="cpu", overrides=SETTINGS, **options).store
         assert not store.pending
         return set(filter(store.has, STAGES))
 
@@ -59,6 +60,19 @@ def test_objects_do_not_cost_the_appearance_model(preprocess, caplog):
     assert preprocess("dinov2", "sam2") == {"descriptors", "appearance"}
     assert "resnet18 could not be downloaded" in caplog.text
     assert preprocess("dinov2", "resnet18", "sam2") == STAGES
+
+
+@pytest.mark.parametrize("stage", [OBJECTS, DESCRIPTORS, APPEARANCE], ids=lambda stage: stage.name)
+def test_an_upgrade_drops_a_stage_without_weights_only_with_overwrite(
+    stage, preprocess, tmp_path, monkeypatch
+):
+    assert preprocess("dinov2", "resnet18", "sam2") == STAGES
+    manifest = Store(tmp_path / "run").manifest
+    monkeypatch.setitem(vars(stage), "version", stage.version + 1)
+    with pytest.raises(OmniError, match=f"{stage.name}.*--overwrite"):
+        preprocess()
+    assert Store(tmp_path / "run").manifest == manifest
+    assert stage.name not in preprocess(overwrite=True)
 
 
 def test_a_command_that_does_not_fit_leaves_a_fitted_run_alone(preprocess, tmp_path):

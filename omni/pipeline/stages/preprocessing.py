@@ -47,6 +47,7 @@ class Preprocessing:
                 needs_objects=needs == OBJECTS,
                 is_timed=True,
                 keeps_networks=inputs.keeps_networks,
+                may_lose_networks=inputs.overwrite,
             )
             self._job.check_resources()
 

@@ -23,6 +23,7 @@ from omni.io.images.reading import read_mask
 from omni.io.masks import write_labels
 from omni.io.video.source import check_size
 from omni.runtime.files import make_folder, read_json, write_atomic
+from omni.runtime.limits import MAX_EDITS, MAX_NAME_CHARACTERS
 from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
 from omni.storage.store import UNKNOWN_LABEL, Store
@@ -35,12 +36,6 @@ FORMAT_VERSION = 2
 
 IMAGE_KINDS = ("paint", "mask")
 """Kinds of edits that attach an image to a frame instead of changing a track."""
-
-MAX_TEXT_CHARACTERS = 100
-"""Maximum length of a track's name or group."""
-
-MAX_EDITS = 10_000
-"""Maximum number of edits per run, including undone ones."""
 
 _Number = Annotated[float, Field(strict=True, gt=-(2**31), lt=2**31, allow_inf_nan=False)]
 """A finite JSON number within the range of a 32-bit integer."""
@@ -55,7 +50,7 @@ class _EditSchema(BaseModel, extra="forbid"):
     last: _Number = 0
     x: _Number = 0.0
     y: _Number = 0.0
-    text: str = Field("", max_length=MAX_TEXT_CHARACTERS)
+    text: str = Field("", max_length=MAX_NAME_CHARACTERS)
 
     @model_validator(mode="after")
     def _check_fields(self) -> Self:

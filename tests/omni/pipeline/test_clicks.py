@@ -107,7 +107,7 @@ def test_batch_lists_take_quoted_objects():
     path.write_text('video,objects\nclip,"0,28,30 2,68,90"\n')
     assert read_task_list(path, Path("runs"))[0].objects == "0,28,30 2,68,90"
     path.write_text("video,objects\nclip,0,28,30\n")
-    with pytest.raises(omni.OmniError, match="quote values"):
+    with pytest.raises(omni.OmniError, match="row 2.*quote"):
         read_task_list(path, Path("runs"))
 
 

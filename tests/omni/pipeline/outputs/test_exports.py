@@ -205,7 +205,11 @@ def test_quickstart_notebook_runs(tmp_path):
     embedded = base64.b64decode(re.search('data:video/mp4;base64,([^"]+)', pages)[1])
     with av.open(io.BytesIO(embedded)) as movie:
         stream = movie.streams.video[0]
-        assert (stream.codec_context.name, stream.pix_fmt, stream.frames) == ("h264", "yuv420p", 12)
+        assert (stream.codec_context.name, stream.cctx.pix_fmt, stream.frames) == (
+            "h264",
+            "yuv420p",
+            12,
+        )
     assert "fit" in "".join(output.get("text", "") for output in outputs)  # progress bars
     assert (
         max(len(output["data"].get("text/plain", "")) for output in outputs if "data" in output)
@@ -272,7 +276,7 @@ def test_query_tables_from_common_programs_are_read(tmp_path):
         path.write_text(text)
         assert read_queries(path)[0].tolist() == [[0, 100.5, 200.5]], program
     path.write_text("frame;x;y\n1;2;3\n")
-    with pytest.raises(OmniError, match="it has 'frame, x, y', separated by ';'"):
+    with pytest.raises(OmniError, match="t, y and x; row 1 is 'frame;x;y'"):
         read_queries(path)
     for text in ("", "t,y,x\n"):
         path.write_text(text)
