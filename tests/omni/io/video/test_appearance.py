@@ -111,11 +111,11 @@ def test_paint_is_found_on_either_copy_of_an_hdr_frame(tmp_path, as_shown):
 def test_tags_that_are_not_utf8_are_written_back(tmp_path, suffix):
     path = tmp_path / f"clip{suffix}"
     inputs = "-f lavfi -i testsrc=s=64x48:d=0.2 -f lavfi -i sine=d=0.2 -c:a aac".split()
-    ffmpeg(*inputs, "-metadata", "title=cafX", "-metadata:s:a", "handler_name=thX", path)
-    path.write_bytes(path.read_bytes().replace(b"cafX", b"caf\xe9").replace(b"thX", b"th\xe9"))
+    ffmpeg(*inputs, "-metadata", "title=rosX", "-metadata:s:a", "handler_name=thX", path)
+    path.write_bytes(path.read_bytes().replace(b"rosX", b"ros\xe9").replace(b"thX", b"th\xe9"))
     video = open_video(path)
     out = path.with_stem("out")
     EditOutput(out, video).write(video.native_frames())
     copy = open_video(out)
     assert len(copy) == 5 and copy.media.info.has_audio
-    assert copy.media.info.properties.metadata["title"].startswith("caf")
+    assert copy.media.info.properties.metadata["title"].startswith("ros")
