@@ -16,6 +16,7 @@ from omni.geometry.splines import locate_cells
 from omni.runtime.kernels import as_input, inline_kernel, kernel
 
 __all__ = [
+    "bracket",
     "sample_color",
     "sample_colors",
     "sample_image",
@@ -57,8 +58,8 @@ def sample_vector(
     """
     half = np.float32(0.5)
     step = np.float32(spacing)
-    x0, x1, right = _bracket((np.float32(x) - half) / step, width)
-    y0, y1, down = _bracket((np.float32(y) - half) / step, height)
+    x0, x1, right = bracket((np.float32(x) - half) / step, width)
+    y0, y1, down = bracket((np.float32(y) - half) / step, height)
     top = np.uint64(start + y0 * width)
     bottom = np.uint64(start + y1 * width)
     a = top + x0
@@ -74,8 +75,8 @@ def sample_vector(
 @inline_kernel
 def sample_color(image: np.ndarray, x: float, y: float) -> tuple[np.float32, ...]:
     """Return the three channels of an image (h, w, 3) at one position, for use in other kernels."""
-    x0, x1, right = _bracket(np.float32(x) - np.float32(0.5), image.shape[1])
-    y0, y1, down = _bracket(np.float32(y) - np.float32(0.5), image.shape[0])
+    x0, x1, right = bracket(np.float32(x) - np.float32(0.5), image.shape[1])
+    y0, y1, down = bracket(np.float32(y) - np.float32(0.5), image.shape[0])
     return (
         _blend(image[y0, x0, 0], image[y0, x1, 0], image[y1, x0, 0], image[y1, x1, 0], right, down),
         _blend(image[y0, x0, 1], image[y0, x1, 1], image[y1, x0, 1], image[y1, x1, 1], right, down),
@@ -91,8 +92,8 @@ def sample_plane(
 
     The image has `size` (h, w), begins at `start`, and has `stride` values per pixel.
     """
-    x0, x1, right = _bracket(np.float32(x), size[1])
-    y0, y1, down = _bracket(np.float32(y), size[0])
+    x0, x1, right = bracket(np.float32(x), size[1])
+    y0, y1, down = bracket(np.float32(y), size[0])
     top = np.uint64(start + stride * y0 * size[1])
     bottom = np.uint64(start + stride * y1 * size[1])
     a = np.uint64(stride * x0)
@@ -255,7 +256,7 @@ def _blend(a: Any, b: Any, c: Any, d: Any, right: np.float32, down: np.float32) 
 
 
 @kernel
-def _bracket(position: np.float32, size: int) -> tuple[np.uint32, np.uint32, np.float32]:
+def bracket(position: np.float32, size: int) -> tuple[np.uint32, np.uint32, np.float32]:
     """Return the indices below `size` on both sides of a position, and the weight of the second."""
     last = np.float32(size - 1)
     position = position if position > np.float32(0) else np.float32(0)  # also replaces NaN
