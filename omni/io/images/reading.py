@@ -416,9 +416,9 @@ def extract_mask(image: np.ndarray) -> np.ndarray:
             # The object may be translucent or absent, and lossy alpha is never exactly 0.
             return (alpha > max(alpha.max() / 2, white / 10)).astype(np.uint8) * np.uint8(255)
     colors = image[..., :3]
-    if np.ptp(colors, axis=-1).max() > _MAX_TINT_FRACTION * max(
-        float(colors.max()), white_level(image.dtype) / 4
-    ):
+    channels = np.ascontiguousarray(np.moveaxis(colors, -1, 0))  # a short last axis is slow
+    brightest = max(float(channels.max()), white_level(image.dtype) / 4)
+    if np.ptp(channels, axis=0).max() > _MAX_TINT_FRACTION * brightest:
         return np.ascontiguousarray(reduce_to_8bit(colors))
     return colors[..., 1].copy()
 
