@@ -7,7 +7,6 @@ copied checkout, they may lead to the original checkout, or have become outdated
 """
 
 import sys
-from importlib.abc import MetaPathFinder
 from importlib.machinery import ModuleSpec, PathFinder
 from pathlib import Path
 
@@ -15,7 +14,7 @@ _PACKAGE_FOLDER = Path(__file__).parent
 _SIBLING_PACKAGES = ("omni.preprocess", "omni.configs")
 
 
-class _SiblingFinder(MetaPathFinder):
+class _SiblingFinder:  # `importlib.abc`, which has its base class, is slow to import
     def find_spec(self, fullname: str, path: object, target: object = None) -> ModuleSpec | None:
         if fullname not in _SIBLING_PACKAGES:
             return None

@@ -5,8 +5,9 @@ Like the modules that define commands, this one imports no numerical library unt
 
 import functools
 import inspect
+import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
 from dataclasses import fields, is_dataclass
 from inspect import Parameter
@@ -15,11 +16,13 @@ from typing import Annotated, Any, TypeVar, get_args, get_origin
 
 from omni.runtime.memory import pause_garbage_collection
 
-__all__ = ["print_result", "printing_results", "public_command"]
+__all__ = ["loading_libraries", "print_result", "printing_results", "public_command"]
 
 R = TypeVar("R")
 
 _is_printing = ContextVar("is_printing", default=False)
+_command_scope: ContextVar[ExitStack | None] = ContextVar("command_scope", default=None)
+"""The contexts that end with the current `public_command`."""
 
 
 def public_command(function: Callable[..., R]) -> Callable[..., R]:
@@ -59,16 +62,45 @@ def public_command(function: Callable[..., R]) -> Callable[..., R]:
     def command(*args: Any, **kwargs: Any) -> R:
         from omni.runtime.arguments import validate_arguments
 
-        with pause_garbage_collection():  # this imports PyTorch
-            accepted = signature.replace(parameters=list(map(_accept_python_values, parameters)))
-        return validate_arguments(call_with_groups, signature=accepted)(*args, **kwargs)
+        accepted = list(map(_drop_annotations, parameters))
+        if not _is_printing.get() or "torch" in sys.modules:  # else, see `loading_libraries`
+            with pause_garbage_collection():  # this imports PyTorch
+                accepted = list(map(_accept_python_values, accepted))
+        call = validate_arguments(
+            call_with_groups, signature=signature.replace(parameters=accepted)
+        )
+        with ExitStack() as scope:
+            scope.callback(_command_scope.reset, _command_scope.set(scope))
+            return call(*args, **kwargs)
 
     vars(command)["__signature__"] = signature
     return command
 
 
+@contextmanager
+def loading_libraries() -> Iterator[None]:
+    """Enclose the imports of a command's implementation, after the checks that need none.
+
+    On the command line, a `public_command` starts without PyTorch, so that it reports a mistake at
+    once. It is isolated from the end of this block.
+    """
+    from omni.runtime.isolation import isolated
+
+    with pause_garbage_collection():
+        yield
+    if (scope := _command_scope.get()) is not None:
+        scope.enter_context(isolated())
+
+
+def _drop_annotations(parameter: Parameter) -> Parameter:
+    hint = parameter.annotation
+    return parameter.replace(
+        annotation=get_args(hint)[0] if get_origin(hint) is Annotated else hint
+    )
+
+
 def _accept_python_values(parameter: Parameter) -> Parameter:
-    """Give a parameter its plain type, with the values that a command line cannot express."""
+    """Widen the type of a parameter by the values that a command line cannot express."""
     import numpy as np
 
     from omni.io.mask_arrays import Masks
@@ -81,9 +113,7 @@ def _accept_python_values(parameter: Parameter) -> Parameter:
         "masks": Path | np.ndarray | Masks | None,
         "objects": Objects,
     }
-    hint = parameter.annotation
-    kind = get_args(hint)[0] if get_origin(hint) is Annotated else hint
-    return parameter.replace(annotation=wider_types.get(parameter.name, kind))
+    return parameter.replace(annotation=wider_types.get(parameter.name, parameter.annotation))
 
 
 def print_result(line: object) -> None:

@@ -5,14 +5,12 @@ parameter with one of these types. A parameter that is annotated with a dataclas
 its fields, which the `Attributes:` section of the dataclass describes. The `Args:` section of the
 command's docstring describes its own options, and replaces the help of a shared one. `--help`
 shows the fields of a dataclass apart if it has the class variable `heading`. A parameter of the
-type `tyro.conf.Suppress[...]` is for Python only.
+type `PythonOnly[...]` has no option.
 """
 
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal
-
-from tyro.conf import UseAppendAction, arg
+from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal, NamedTuple, TypeVar
 
 from omni.errors import OmniError, reject_options
 
@@ -20,6 +18,32 @@ if TYPE_CHECKING:
     import numpy as np
 
     from omni.cluster.api import Cluster
+
+
+class Arg(NamedTuple):
+    """Annotates a parameter with its form on the command line. The outermost takes precedence.
+
+    Attributes:
+        name: Name of the option, if it is not that of the parameter.
+        aliases: Short forms, such as `-o`.
+        metavar: Placeholder for the value.
+        help: Description, unless the command's docstring has one.
+        repeatable: Whether each occurrence adds one value to a tuple, as with `--set`.
+        hidden: Whether the command line lacks the option.
+    """
+
+    name: str = ""
+    aliases: tuple[str, ...] = ()
+    metavar: str = ""
+    help: str = ""
+    repeatable: bool = False
+    hidden: bool = False
+
+
+_Value = TypeVar("_Value")
+
+PythonOnly = Annotated[_Value, Arg(hidden=True)]
+Repeated = Annotated[tuple[str, ...], Arg(repeatable=True)]
 
 PRESETS_HELP = (
     "Presets: default (for a GPU), cpu (lower resolution), draft (fastest, less accurate), "
@@ -31,41 +55,41 @@ PRESETS_HELP = (
 # Options that mean the same in every command.
 Overwrite = Annotated[
     bool,
-    arg(
+    Arg(
         help="Discard results that were made with an option that is now left out, and manual "
         "corrections that were made on other frames. Replace results by worse ones if the video "
         "or a network is unavailable. Stages that are up to date are still reused."
     ),
 ]
 RunFolder = Annotated[
-    Path, arg(metavar="RUN", help="Run folder created by `omni optimize` or `omni track`.")
+    Path, Arg(metavar="RUN", help="Run folder created by `omni optimize` or `omni track`.")
 ]
-MovedVideo = Annotated[Path | None, arg(help="Path of the run's source video, if it has moved.")]
+MovedVideo = Annotated[Path | None, Arg(help="Path of the run's source video, if it has moved.")]
 Device = Annotated[
     str | None,
-    arg(
+    Arg(
         metavar="DEVICE",
         help="Compute device: auto, cpu, cuda, cuda:N or mps (default: the run's setting).",
     ),
 ]
 ConfigSource = Annotated[
     str | None,
-    arg(
+    Arg(
         metavar="NAME|FILE",
         help=f"Preset or YAML file (default: a preset that suits the device). {PRESETS_HELP}",
     ),
 ]
 Overrides = Annotated[
-    UseAppendAction[tuple[str, ...]],
-    arg(
+    Repeated,
+    Arg(
         name="set",
         metavar="KEY=VALUE",
         help="Override one setting, such as data.resolution=384. `omni config` lists them all.",
     ),
 ]
 Objects = Annotated[
-    UseAppendAction[tuple[str, ...]],
-    arg(
+    Repeated,
+    Arg(
         name="object",
         metavar="T,Y,X",
         help="Select an object instead of giving --masks: a point T,Y,X on it or a box "
@@ -75,14 +99,14 @@ Objects = Annotated[
 ]
 QueriesFile = Annotated[
     Path | None,
-    arg(
+    Arg(
         help="File of points to track: a CSV table with the columns t, y, x and optionally name, "
         "or an .npz file with the array query_points."
     ),
 ]
 Points = Annotated[
     tuple[str, ...],
-    arg(
+    Arg(
         metavar="T,Y,X ...",
         help="Points to track, each as frame index (0 is the first processed frame), y and x in "
         "pixels.",
@@ -90,16 +114,16 @@ Points = Annotated[
 ]
 
 # Options that have the same form in every command, which describes them itself.
-OutputFile = Annotated[Path, arg(aliases=["-o"], metavar="FILE")]
-OptionalOutput = Annotated[Path | None, arg(aliases=["-o"])]
-TracksFile = Annotated[Path, arg(metavar="TRACKS")]
-FrameRange = Annotated[str, arg(metavar="FIRST-LAST")]
-FrameNumbers = Annotated[tuple[int, ...], arg(metavar="N ...")]
-FrameSize = Annotated[tuple[int, int] | None, arg(metavar="HEIGHT WIDTH")]
-Region = Annotated[str, arg(metavar="X,Y,W,H")]
-Names = Annotated[tuple[str, ...], arg(metavar="NAME ...")]
-TrackerName = Annotated[str | None, arg(metavar="NAME|MODULE:FUNCTION")]
-Rate = Annotated[float | None, arg(metavar="RATE")]
+OutputFile = Annotated[Path, Arg(aliases=("-o",), metavar="FILE")]
+OptionalOutput = Annotated[Path | None, Arg(aliases=("-o",))]
+TracksFile = Annotated[Path, Arg(metavar="TRACKS")]
+FrameRange = Annotated[str, Arg(metavar="FIRST-LAST")]
+FrameNumbers = Annotated[tuple[int, ...], Arg(metavar="N ...")]
+FrameSize = Annotated[tuple[int, int] | None, Arg(metavar="HEIGHT WIDTH")]
+Region = Annotated[str, Arg(metavar="X,Y,W,H")]
+Names = Annotated[tuple[str, ...], Arg(metavar="NAME ...")]
+TrackerName = Annotated[str | None, Arg(metavar="NAME|MODULE:FUNCTION")]
+Rate = Annotated[float | None, Arg(metavar="RATE")]
 
 
 @dataclass(frozen=True)
@@ -143,12 +167,12 @@ class ClusterOptions:
 
     engine: Literal["local", "ray", "slurm"] | None = None
     jobs: int | None = None
-    address: Annotated[str | None, arg(metavar="ADDRESS")] = None
-    gpus_per_job: Annotated[float | None, arg(metavar="N")] = None
+    address: Annotated[str | None, Arg(metavar="ADDRESS")] = None
+    gpus_per_job: Annotated[float | None, Arg(metavar="N")] = None
     cpus_per_job: int | None = None
-    memory_per_job: Annotated[str | None, arg(metavar="SIZE")] = None
-    time: Annotated[str | None, arg(metavar="DURATION")] = None
-    partition: Annotated[str | None, arg(metavar="NAME")] = None
+    memory_per_job: Annotated[str | None, Arg(metavar="SIZE")] = None
+    time: Annotated[str | None, Arg(metavar="DURATION")] = None
+    partition: Annotated[str | None, Arg(metavar="NAME")] = None
 
     def to_cluster(self) -> "Cluster":
         """Return the cluster that the options describe.
@@ -189,12 +213,12 @@ class FormatOptions:
             or mark them as unknown in the .flo files of `omni export`.
     """
 
-    format: Annotated[str, arg(metavar="NAME")] = ""
+    format: Annotated[str, Arg(metavar="NAME")] = ""
     names: Names = ()
     first_frame: int | None = None
     fps: Rate = None
     images: Path | None = None
-    max_sigma: Annotated[float | None, arg(metavar="PIXELS")] = None
+    max_sigma: Annotated[float | None, Arg(metavar="PIXELS")] = None
     visible_only: bool = False
 
     def to_arguments(self) -> dict[str, Any]:

@@ -23,7 +23,7 @@ import numpy as np
 import omni
 from omni.apps.keypoints import save_points
 from omni.io.video.writing import write_video
-from omni.tracking.edits.corrections import Edit
+from omni.tracking.edits.edit import Edit
 
 # Last on the path, so that an installed release takes precedence over the checkout's omni/.
 sys.path.append(str(Path(__file__).resolve().parents[1]))

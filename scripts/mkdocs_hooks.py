@@ -72,7 +72,7 @@ def describe_option(option: Option) -> str:
     description, default = option.help, option.parameter.default
     if choices := list_choices(option.kind):
         description += f" Choices: {', '.join(f'`{choice}`' for choice in choices)}."
-    if default is option.parameter.empty:
+    if option.is_required:
         return f"{description} **Required.**"
     return (
         f"{description} Default: `{default}`." if default and default is not True else description

@@ -31,7 +31,7 @@ from omni.apps.measure import NamedTracks, Plane
 from omni.apps.stabilize import Transforms
 from omni.runtime.isolation import isolate
 from omni.runtime.threads import map_in_order
-from omni.tracking.edits.corrections import Edit
+from omni.tracking.edits.edit import Edit
 
 SIZE = 48, 64
 VIDEO = np.stack([np.dstack([frame[:48, :64]] * 3) for frame in pan(4)]).astype(np.uint8)

@@ -19,7 +19,7 @@ from werkzeug.test import Client
 import omni
 from omni.apps.keypoints.transfer import KeypointSet
 from omni.storage import stage as stages
-from omni.tracking.edits.corrections import EDIT_KINDS
+from omni.tracking.edits.edit import EDIT_KINDS
 from omni.viewer.app import Application
 
 ARCHIVES = sorted((Path(__file__).parent / "data" / "releases").glob("*.tar.xz"))

@@ -1,6 +1,7 @@
 """The `omni` command line.
 
-Commands import their implementation when they are called, so that `--help` does not load torch.
+A command imports its implementation when it is called and has checked its options, so that neither
+`--help` nor a mistake waits for torch.
 """
 
 from omni.cli.main import main

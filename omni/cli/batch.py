@@ -4,11 +4,11 @@ import sys
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
-from tyro.conf import arg
-
 from omni.cli.signatures import Fields
+from omni.command import loading_libraries
 from omni.errors import OmniError, reject_options
 from omni.options import (
+    Arg,
     ClusterOptions,
     OptionalOutput,
     Overwrite,
@@ -19,10 +19,10 @@ __all__ = ["batch"]
 
 
 def batch(
-    videos: Annotated[list[Path], arg(metavar="VIDEO ...", help_behavior_hint="")],
+    videos: Annotated[list[Path], Arg(metavar="VIDEO ...")],
     /,
     *,
-    out: Annotated[OptionalOutput, arg(metavar="RUNS")] = None,
+    out: Annotated[OptionalOutput, Arg(metavar="RUNS")] = None,
     command: Literal["track", "optimize"] | None = None,
     overwrite: Overwrite = False,
     cluster: ClusterOptions,
@@ -51,17 +51,11 @@ def batch(
         omni batch "videos/*.mp4" -o runs --jobs 4
         omni batch status runs
     """
-    from omni.batch.jobs import (
-        format_json,
-        format_summary,
-        plan_batch,
-        read_batch,
-        read_outcomes,
-    )
-    from omni.batch.supervisor import run_batch
+    from omni.config.loading import check_settings
     from omni.io.video.media import expand_video_glob
 
-    if videos and str(videos[0]) == "status":
+    is_status = bool(videos) and str(videos[0]) == "status"
+    if is_status:
         if len(videos) != 2:
             raise OmniError("status takes exactly one folder: use `omni batch status RUNS`")
         reject_options(
@@ -74,11 +68,23 @@ def batch(
             retries=retries,
             **{format_option(name).removeprefix("--"): True for name in options},
         )
+    machines = cluster.to_cluster()
+    check_settings(options.get("config"), options.get("overrides", ()))
+    with loading_libraries():
+        from omni.batch.jobs import (
+            format_json,
+            format_summary,
+            plan_batch,
+            read_batch,
+            read_outcomes,
+        )
+        from omni.batch.supervisor import run_batch
+
+    if is_status:
         outcomes = read_outcomes(read_batch(videos[1]))
         print(format_json(outcomes) if json else format_summary(outcomes))
         return
     out = out or Path("runs")
-    machines = cluster.to_cluster()
     paths = [video for pattern in videos for video in expand_video_glob(pattern)]
     planned = plan_batch(
         paths,

@@ -5,11 +5,12 @@ from json import dumps
 from pathlib import Path
 from typing import Annotated, Literal
 
-from tyro.conf import arg
-
+from omni.command import loading_libraries
+from omni.errors import OmniError
 from omni.evaluation.choices import METHODS, Method, Mode
 from omni.options import (
     PRESETS_HELP,
+    Arg,
     ClusterOptions,
     ConfigSource,
     FrameSize,
@@ -25,14 +26,14 @@ CONFIG_HELP = f"Preset or YAML file (default: a preset that suits the device). {
 
 
 def benchmark(
-    datasets: Annotated[list[Path], arg(metavar="DATASET ...", help_behavior_hint="")],
+    datasets: Annotated[list[Path], Arg(metavar="DATASET ...")],
     /,
     *,
     out: OptionalOutput = None,
     clips: Names = (),
-    methods: Annotated[tuple[Method, ...], arg(metavar="METHOD ...")] = METHODS,
-    modes: Annotated[tuple[Mode, ...], arg(metavar="MODE ...")] = ("first", "strided"),
-    config: Annotated[ConfigSource, arg(help=CONFIG_HELP)] = None,
+    methods: Annotated[tuple[Method, ...], Arg(metavar="METHOD ...")] = METHODS,
+    modes: Annotated[tuple[Mode, ...], Arg(metavar="MODE ...")] = ("first", "strided"),
+    config: Annotated[ConfigSource, Arg(help=CONFIG_HELP)] = None,
     overrides: Overrides = (),
     masks: bool = False,
     resize: FrameSize = None,
@@ -64,8 +65,16 @@ def benchmark(
     Examples:
         omni benchmark tapvid_davis.pkl --resize 256 256 --methods optimize track
     """
-    from omni.batch.benchmark import run_benchmark
-    from omni.evaluation.scores import format_results
+    from omni.config.loading import check_settings
+
+    machines = cluster.to_cluster()
+    check_settings(config, overrides)
+    for dataset in datasets:
+        if not dataset.exists():
+            raise OmniError(f"dataset {dataset} does not exist: check the path")
+    with loading_libraries():
+        from omni.batch.benchmark import run_benchmark
+        from omni.evaluation.scores import format_results
 
     if out is None:
         parts = [dataset.resolve().stem for dataset in datasets[:3]]
@@ -82,7 +91,7 @@ def benchmark(
         masks=masks,
         resize=resize,
         keep=keep,
-        cluster=cluster.to_cluster(),
+        cluster=machines,
     )
     print(dumps(record, indent=1) if json else format_results(record))
     print(f"wrote {out / 'results.json'}", file=sys.stderr)

@@ -2,17 +2,23 @@
 
 from typing import Annotated
 
-from tyro.conf import arg
-
+from omni.command import loading_libraries
 from omni.evaluation.choices import Baseline, Mode
-from omni.options import OptionalOutput, OutputFile, QueryOptions, RunFolder, TracksFile
+from omni.options import (
+    Arg,
+    OptionalOutput,
+    OutputFile,
+    QueryOptions,
+    RunFolder,
+    TracksFile,
+)
 
 __all__ = ["baseline", "evaluate"]
 
 
 def evaluate(
     prediction: TracksFile,
-    truth: Annotated[str, arg(metavar="TRUTH")],
+    truth: Annotated[str, Arg(metavar="TRUTH")],
     /,
     mode: Mode = "given",
     out: OptionalOutput = None,
@@ -53,7 +59,7 @@ def baseline(
     run: RunFolder,
     /,
     *,
-    out: Annotated[OutputFile, arg(metavar="FILE.npz")],
+    out: Annotated[OutputFile, Arg(metavar="FILE.npz")],
     method: Baseline = "mft",
     queries: QueryOptions,
 ) -> None:
@@ -69,14 +75,18 @@ def baseline(
     Examples:
         omni baseline runs/clip -o chain.npz --method chain
     """
-    from omni.evaluation.baselines import predict_baseline
-    from omni.pipeline.full_flow import open_full_flow
-    from omni.pipeline.loading import open_preprocessed, protect_inputs
+    from omni.pipeline import check_inputs, protect_inputs
     from omni.runtime.files import reject_folder
 
     points = queries.select()
     protect_inputs(out, run, points)
     reject_folder(out)
+    check_inputs(run=run, queries=points)
+    with loading_libraries():
+        from omni.evaluation.baselines import predict_baseline
+        from omni.pipeline.full_flow import open_full_flow
+        from omni.pipeline.loading import open_preprocessed
+
     opened = open_preprocessed(run)
     checked = opened.queries(points)
     predict_baseline(open_full_flow(opened), checked, method).save(out)

@@ -7,16 +7,16 @@ from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
-from tyro.conf import Suppress, arg
-
-from omni.command import print_result, public_command
+from omni.command import loading_libraries, print_result, public_command
 from omni.errors import OmniError, reject_options
 from omni.options import (
+    Arg,
     Device,
     FormatOptions,
     FrameNumbers,
     FrameSize,
     OutputFile,
+    PythonOnly,
     QueryOptions,
     RunFolder,
     TracksFile,
@@ -71,7 +71,7 @@ class TrackOptions:
     all_arrays: bool = False
     compress: bool = False
     exact: bool = False
-    times: Annotated[tuple[float, ...], arg(metavar="T ...")] = ()
+    times: Annotated[tuple[float, ...], Arg(metavar="T ...")] = ()
     stabilize: bool = False
 
     @property
@@ -102,8 +102,8 @@ def export(
     edits: bool = True,
     source: Literal["auto", "fused", "field"] = "auto",
     device: Device = None,
-    order: Suppress[Literal["tyx", "txy"]] = "tyx",
-    transform: Suppress[Callable[["Tracks"], "Tracks"] | None] = None,
+    order: PythonOnly[Literal["tyx", "txy"]] = "tyx",
+    transform: PythonOnly[Callable[["Tracks"], "Tracks"] | None] = None,
 ) -> list[Path]:
     """Export tracks, flow or motion maps for another program.
 
@@ -143,18 +143,37 @@ def export(
         omni export runs/clip -o "maps/st.####.exr" --map stmap
     """
     from omni.io.tracks.queries import apply_order
-    from omni.pipeline.loading import as_run, protect_inputs
-    from omni.pipeline.outputs import exports
+    from omni.pipeline import check_inputs, protect_inputs
 
     def select_tracker(loaded: "Run") -> "Run":
         return (loaded if edits else loaded.uncorrected()).with_source(source)
 
     track_options = {**vars(queries), **vars(tracking), "transform": transform, **vars(formatting)}
     protect_inputs(out, run, queries.queries, tracking.masks, formatting.images)
+    is_flow = out.suffix.lower() == ".flo" and not formatting.format
+    points = None
     if map is not None:
         unused = track_options | {"grid": None}
         reject_options("--map writes images, not tracks", **unused, no_edits=not edits)
-        start = None if reference is None else _to_index(run, reference)
+    elif is_flow:
+        unused = track_options | dict.fromkeys(["exact", "times", "visible_only"])
+        reason = ".flo files hold the flow of every pixel of the --reference frame"
+        reject_options(reason, **unused, v_down=v_down)
+    else:
+        reject_options("map options need --map", reference=reference, v_down=v_down)
+        points = apply_order(queries.select(), order)
+        _check_track_options(out, points, tracking, formatting)
+        if transform:
+            reject_options("a transform is given", stabilize=tracking.stabilize)
+    check_inputs(
+        run=run, device=device, queries=points, masks=tracking.masks, images=formatting.images
+    )
+    start = None if reference is None else _to_index(run, reference)
+    with loading_libraries():
+        from omni.pipeline.loading import as_run
+        from omni.pipeline.outputs import exports
+
+    if map is not None:
         paths = exports.export_motion_maps(
             run,
             out,
@@ -165,27 +184,18 @@ def export(
             source=source,
             device=device,
         )
-    elif out.suffix.lower() == ".flo" and not formatting.format:
-        unused = track_options | dict.fromkeys(["exact", "times", "visible_only"])
-        reason = ".flo files hold the flow of every pixel of the --reference frame"
-        reject_options(reason, **unused, v_down=v_down)
-        start = 0 if reference is None else _to_index(run, reference)
+    elif is_flow:
         paths = exports.export_flow(
             select_tracker(as_run(run, device)),
             out,
-            start,
+            start or 0,
             times=tracking.select_times(),
             visible_only=formatting.visible_only,
             exact=tracking.exact,
         )
     else:
-        reject_options("map options need --map", reference=reference, v_down=v_down)
-        points = apply_order(queries.select(), order)
-        _check_track_options(out, points, tracking, formatting)
         loaded = as_run(run, device)
-        if transform:
-            reject_options("a transform is given", stabilize=tracking.stabilize)
-        elif tracking.stabilize:
+        if tracking.stabilize:
             transform = _make_stabilizer(loaded)
         _write_tracks(select_tracker(loaded), out, points, tracking, formatting, transform)
         paths = [out]

@@ -1,19 +1,19 @@
 """Dispatch commands and report failures as one-line messages."""
 
+import atexit
+import gc
 import io
 import logging
 import os
 import signal
 import sys
-from difflib import get_close_matches
 from typing import NoReturn
-
-import tyro
 
 from omni import __version__
 from omni.cli.commands import find_command_groups, find_commands
-from omni.cli.help import expose_command, format_overview, list_examples
-from omni.cli.repeats import merge_repeated_options
+from omni.cli.help import format_overview, suggest_name
+from omni.cli.parsing import parse_options
+from omni.cli.signatures import call_command
 from omni.command import printing_results
 from omni.errors import OmniError
 from omni.runtime.memory import is_out_of_memory, retain_freed_memory
@@ -37,11 +37,13 @@ def main(args: list[str] | None = None) -> None:
     os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")
     # Run operations that Apple GPUs lack on the CPU. Torch also reads this on import.
     os.environ.setdefault("PYTORCH_ENABLE_MPS_FALLBACK", "1")
-    retain_freed_memory()
     if isinstance(sys.stdout, io.TextIOWrapper):
         # Pipes on Windows use a legacy code page that cannot encode every character.
         sys.stdout.reconfigure(errors="backslashreplace")
-    args = sys.argv[1:] if args is None else args
+    if args is None:
+        args = sys.argv[1:]
+        # The process ends with the command. Its shutdown would search all objects for cycles.
+        atexit.register(gc.freeze)
     try:
         with interruptible(), explain_opencv_errors(), printing_results():
             _dispatch(args)
@@ -81,18 +83,11 @@ def _dispatch(args: list[str]) -> None:
         return
     commands = find_commands()
     if name not in commands:
-        similar = get_close_matches(name, commands, n=1)
-        hint = f"did you mean `omni {similar[0]}`?" if similar else "see `omni --help`"
+        hint = suggest_name(name, commands, "omni ") or "see `omni --help`"
         raise OmniError(f"unknown command {name!r}: {hint}")
-    command = commands[name]
-    options = merge_repeated_options(command, options)
-    try:
-        tyro.cli(expose_command(command), prog=f"omni {name}", args=options)
-    except SystemExit as stop:
-        # Examples are printed outside of tyro's boxes, unwrapped, so that they can be copied.
-        if not stop.code and {"-h", "--help"}.intersection(options):
-            print("\nExamples:", *list_examples(command), sep="\n  ")
-        raise
+    values = parse_options(commands[name], options)
+    retain_freed_memory()
+    call_command(commands[name], values)
 
 
 def _exit_with_error(message: object, code: int) -> NoReturn:

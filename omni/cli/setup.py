@@ -2,10 +2,8 @@
 
 from typing import Annotated, Literal
 
-from tyro.conf import arg
-
 from omni.errors import OmniError
-from omni.options import PRESETS_HELP, ConfigSource, Overrides
+from omni.options import PRESETS_HELP, Arg, ConfigSource, Overrides
 
 __all__ = ["config", "weights"]
 
@@ -15,7 +13,7 @@ CONFIG_HELP = f"Preset or YAML file to show (default: the built-in values). {PRE
 
 def weights(
     action: Literal["list", "get"] = "list",
-    networks: Annotated[tuple[str, ...], arg(metavar="[NETWORK ...]")] = (),
+    networks: Annotated[tuple[str, ...], Arg(metavar="[NETWORK ...]")] = (),
     /,
 ) -> None:
     """List pretrained weights, or download them for offline use.
@@ -59,7 +57,7 @@ def weights(
 
 
 def config(
-    config: Annotated[ConfigSource, arg(help=CONFIG_HELP)] = None, overrides: Overrides = ()
+    config: Annotated[ConfigSource, Arg(help=CONFIG_HELP)] = None, overrides: Overrides = ()
 ) -> None:
     """List all settings with their values and descriptions.
 

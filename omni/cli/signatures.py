@@ -7,7 +7,7 @@ from dataclasses import dataclass, is_dataclass, replace
 from types import NoneType, UnionType
 from typing import Annotated, Any, ForwardRef, Literal, Union, cast, get_args, get_origin
 
-from tyro.conf import DisallowNone, Suppress, UseAppendAction
+from omni.options import Arg
 
 __all__ = ["Fields", "Option", "call_command", "list_options"]
 
@@ -21,7 +21,7 @@ class Option:
         kind: Its type, without annotations and without None.
         flag: Long form, such as `--max-sigma`; empty for a positional argument.
         aliases: Short forms, such as `-o`.
-        metavar: Placeholder for the value; empty to let tyro choose one.
+        metavar: Placeholder for the value; empty for a switch.
         help: Description on one line; empty if there is none.
         repeatable: Whether each occurrence adds one value, as with `--set`.
         heading: Name of the group under which the help shows it, such as `cluster`; or empty.
@@ -35,6 +35,11 @@ class Option:
     help: str
     repeatable: bool
     heading: str
+
+    @property
+    def is_required(self) -> bool:
+        """Whether the option has no default."""
+        return self.parameter.default is self.parameter.empty
 
 
 @dataclass(frozen=True)
@@ -83,7 +88,7 @@ def _list_options(owner: Callable[..., Any], replaced: Mapping[str, str]) -> dic
             options |= _list_options(cast(type, parameter.annotation), descriptions)
         elif parameter.kind is parameter.VAR_KEYWORD:
             options |= _list_fields(parameter, descriptions)
-        elif Suppress not in get_args(parameter.annotation):
+        elif Arg(hidden=True) not in get_args(parameter.annotation):
             options[name] = _read_option(
                 parameter, descriptions.get(name), getattr(owner, "heading", "")
             )
@@ -103,10 +108,8 @@ def _make_reversible(option: Option) -> Option:
     """Give a switch both its forms, and no default, so that either can replace a saved value."""
     if option.kind is not bool:
         return option
-    parameter = option.parameter.replace(
-        annotation=Annotated[bool | None, DisallowNone], default=None
-    )
-    return replace(option, parameter=parameter, metavar="")
+    parameter = option.parameter.replace(default=None)
+    return replace(option, parameter=parameter)
 
 
 def _read_option(parameter: inspect.Parameter, description: str | None, heading: str) -> Option:
@@ -120,23 +123,22 @@ def _read_option(parameter: inspect.Parameter, description: str | None, heading:
     kind, *metadata = get_args(hint) if get_origin(hint) is Annotated else (hint,)
     if get_origin(kind) in (Union, UnionType):
         kind = next(member for member in get_args(kind) if member is not NoneType)
-    settings = {  # those of `tyro.conf.arg`, of which the outermost takes precedence
+    settings = {
         key: value
         for item in metadata
-        for key in ("name", "aliases", "metavar", "help")
-        if (value := getattr(item, key, None))
+        if isinstance(item, Arg)
+        for key, value in item._asdict().items()
+        if value
     }
-    if parameter.default is None:  # Tyro's own placeholder would mention None.
-        settings.setdefault("metavar", _name_value(kind))
     flag = "--" + settings.get("name", parameter.name).replace("_", "-")
     return Option(
         parameter,
         kind,
         flag="" if parameter.kind is parameter.POSITIONAL_ONLY else flag,
-        aliases=tuple(settings.get("aliases", ())),
-        metavar=settings.get("metavar", ""),
+        aliases=settings.get("aliases", ()),
+        metavar=settings.get("metavar") or _name_value(kind),
         help=description or settings.get("help", ""),
-        repeatable=UseAppendAction in metadata,
+        repeatable="repeatable" in settings,
         heading=heading,
     )
 
@@ -145,4 +147,6 @@ def _name_value(kind: Any) -> str:
     """Return a placeholder for a value of a type, such as `N`, `PATH` or `h264|hevc`."""
     if get_origin(kind) is Literal:
         return "|".join(map(str, get_args(kind)))
-    return "N" if kind is int else kind.__name__.upper()
+    if get_origin(kind) in (tuple, list):
+        return " ".join("..." if item is ... else _name_value(item) for item in get_args(kind))
+    return {int: "N", bool: ""}.get(kind, kind.__name__.upper())

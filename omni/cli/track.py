@@ -3,26 +3,30 @@
 from pathlib import Path
 from typing import Annotated, Any
 
-from tyro.conf import arg
-
 from omni.cli.signatures import Fields
+from omni.command import loading_libraries
 from omni.errors import OmniError
-from omni.options import ClusterOptions, OptionalOutput, Overwrite, RunFolder
+from omni.options import (
+    Arg,
+    ClusterOptions,
+    OptionalOutput,
+    Overwrite,
+    RunFolder,
+)
 from omni.pipeline.request import OPTIONS, Request
-from omni.runtime.memory import pause_garbage_collection
 
 __all__ = ["fit", "optimize", "preprocess", "track"]
 
 VideoOrRun = Annotated[
     Path,
-    arg(
+    Arg(
         metavar="VIDEO|RUN",
         help="Video file, folder of frames, or pattern such as shot.####.exr; or a run folder to "
         "continue with its saved options.",
     ),
 ]
 NewRunFolder = Annotated[
-    OptionalOutput, arg(help="Run folder for all results (default: runs/VIDEO_NAME).")
+    OptionalOutput, Arg(help="Run folder for all results (default: runs/VIDEO_NAME).")
 ]
 
 
@@ -53,12 +57,12 @@ def optimize(
         omni optimize clip.mp4 -o runs/test --frames 0-49 --points 0,240,320
         omni optimize runs/test --dense
     """
-    with pause_garbage_collection():
+    machines = cluster.to_remote_cluster()
+    video = _check_video(video, out, options)
+    with loading_libraries():
         from omni.pipeline import optimize as pipeline
         from omni.pipeline.saved_request import read_request
 
-    machines = cluster.to_remote_cluster()
-    video = _resolve_video(video)
     run = pipeline.optimize(video, out, overwrite=overwrite, cluster=machines, **options)
     saved = read_request(run.folder)
     if saved and saved.request.dense:
@@ -92,10 +96,11 @@ def track(
         omni track clip.mp4
         omni track clip.mp4 --points 0,240,320 10,100,150
     """
-    with pause_garbage_collection():
+    video = _check_video(video, out, options)
+    with loading_libraries():
         from omni.pipeline import optimize as pipeline
 
-    run = pipeline.track(_resolve_video(video), out, overwrite=overwrite, **options)
+    run = pipeline.track(video, out, overwrite=overwrite, **options)
     print(run.paths.unfitted_tracks)
 
 
@@ -115,9 +120,11 @@ def preprocess(
     Examples:
         omni preprocess clip.mp4 -o runs/clip
     """
-    from omni.pipeline.optimize import preprocess_video
+    video = _check_video(video, out, options)
+    with loading_libraries():
+        from omni.pipeline.optimize import preprocess_video
 
-    print(preprocess_video(_resolve_video(video), out, overwrite=overwrite, **options).folder)
+    print(preprocess_video(video, out, overwrite=overwrite, **options).folder)
 
 
 def fit(
@@ -142,16 +149,24 @@ def fit(
     Examples:
         omni fit runs/clip --set optim.steps=2000
     """
-    from omni.pipeline import optimize as pipeline
+    from omni.pipeline.prechecks import check_request, require_run
 
-    pipeline.fit(run, overwrite=overwrite, cluster=cluster.to_remote_cluster(), **options)
+    machines = cluster.to_remote_cluster()
+    require_run(run)
+    check_request(run, None, options)
+    with loading_libraries():
+        from omni.pipeline import optimize as pipeline
+
+    pipeline.fit(run, overwrite=overwrite, cluster=machines, **options)
 
 
-def _resolve_video(video: Path) -> Path:
-    """Expand a pattern such as `*.mp4`, which must match a single video."""
+def _check_video(video: Path, out: Path | None, options: dict[str, Any]) -> Path:
+    """Check a request, and return its video: a pattern such as `*.mp4` must match a single one."""
     from omni.io.video.media import expand_video_glob
+    from omni.pipeline.prechecks import check_request
 
     matches = expand_video_glob(video)
     if len(matches) > 1:
         raise OmniError(f"{video} matches {len(matches)} videos: give one, or use `omni batch`")
+    check_request(matches[0], out, options)
     return matches[0]

@@ -4,16 +4,14 @@ import os
 from pathlib import Path
 from typing import Annotated, Literal, NoReturn
 
-from tyro.conf import UseAppendAction, arg
-
-from omni.command import print_result, public_command
+from omni.command import loading_libraries, print_result, public_command
 from omni.errors import OmniError, reject_options
-from omni.options import Device, MovedVideo, OptionalOutput, RunFolder
+from omni.options import Arg, Device, MovedVideo, OptionalOutput, Repeated, RunFolder
 from omni.storage.layout import RunPaths
 
 __all__ = ["board", "edit", "view", "visualize"]
 
-Host = Annotated[str, arg(metavar="ADDRESS")]
+Host = Annotated[str, Arg(metavar="ADDRESS")]
 
 
 def view(
@@ -74,12 +72,9 @@ def visualize(
     """
     import numpy as np
 
-    from omni.apps import stabilize as stabilization
     from omni.io.video.previews import check_preview_path, write_preview
-    from omni.pipeline.loading import load, protect_inputs
-    from omni.pipeline.outputs import previews
+    from omni.pipeline import check_inputs, protect_inputs
     from omni.pipeline.videos import open_source_video
-    from omni.viz.tracks import draw_tracks, value_colors
 
     if out is None:
         reject_options(
@@ -91,16 +86,25 @@ def visualize(
             compare=compare,
             tracks=tracks,
         )
+    elif trail is not None and trail < 0:
+        raise OmniError(f"invalid --trail {trail}: give a number of frames, or 0 for no trail")
+    else:
+        protect_inputs(out, run, video, compare, tracks)
+        check_preview_path(out)
+    check_inputs(run=run, device=device, compare=compare, tracks=tracks)
+    with loading_libraries():
+        from omni.apps import stabilize as stabilization
+        from omni.pipeline.loading import load
+        from omni.pipeline.outputs import previews
+        from omni.viz.tracks import draw_tracks, value_colors
+
+    if out is None:
         loaded = load(run, device=device, video=video)
         previews.write_previews(loaded)
         previews.update_dense_video(loaded)
         print_result(RunPaths(run).overlay)
         return
     trail = 12 if trail is None else trail
-    if trail < 0:
-        raise OmniError(f"invalid --trail {trail}: give a number of frames, or 0 for no trail")
-    protect_inputs(out, run, video, compare, tracks)
-    check_preview_path(out)
     opened = load(run, device=device)
     source = None if video is None else open_source_video(opened.folder, video)
     files = [tracks] if compare is None else [tracks, compare]
@@ -132,7 +136,10 @@ def board(run: RunFolder, /, port: int = 6006, host: Host = "127.0.0.1") -> None
     Examples:
         omni board runs/clip
     """
-    from omni.viz.tensorboard_server import serve_tensorboard
+    if not run.is_dir():
+        raise OmniError(f"run folder {run} does not exist: create it with `omni optimize VIDEO`")
+    with loading_libraries():
+        from omni.viz.tensorboard_server import serve_tensorboard
 
     serve_tensorboard(run, port=port, host=host)
     _exit_immediately()
@@ -141,9 +148,9 @@ def board(run: RunFolder, /, port: int = 6006, host: Host = "127.0.0.1") -> None
 def edit(
     run: RunFolder,
     /,
-    pin: Annotated[UseAppendAction[tuple[str, ...]], arg(metavar="T,Y,X:T,Y,X")] = (),
-    reject: Annotated[UseAppendAction[tuple[str, ...]], arg(metavar="T,Y,X")] = (),
-    name: Annotated[UseAppendAction[tuple[str, ...]], arg(metavar="T,Y,X:NAME")] = (),
+    pin: Annotated[Repeated, Arg(metavar="T,Y,X:T,Y,X")] = (),
+    reject: Annotated[Repeated, Arg(metavar="T,Y,X")] = (),
+    name: Annotated[Repeated, Arg(metavar="T,Y,X:NAME")] = (),
     undo: bool = False,
     redo: bool = False,
     history: bool = False,
@@ -168,7 +175,7 @@ def edit(
         omni edit runs/clip --undo
     """
     from omni.geometry.queries import parse_points
-    from omni.tracking.edits.corrections import Edit
+    from omni.tracking.edits.edit import Edit
     from omni.tracking.edits.log import EditLog
 
     if undo or redo:

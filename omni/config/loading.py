@@ -15,11 +15,11 @@ from omni.config.schema import Config
 from omni.config.yaml_files import parse_settings
 from omni.errors import OmniError, short_repr
 from omni.runtime.arguments import validate_arguments
-from omni.runtime.device import choose_device
+from omni.runtime.device import check_device_name, choose_device
 from omni.runtime.limits import MAX_YAML_BYTES
 from omni.runtime.text import read_text
 
-__all__ = ["load_config", "parse_config", "preset_for", "presets", "to_yaml"]
+__all__ = ["check_settings", "load_config", "parse_config", "preset_for", "presets", "to_yaml"]
 
 PRESET_FOLDER = Path(configs.__file__).parent
 """Folder with one YAML file per preset."""
@@ -51,16 +51,16 @@ def load_config(base: Config | Path | str = "", overrides: Sequence[str] = ()) -
     >>> load_config("cpu", ["optim.steps=500"]).optim.steps
     500
     """
-    layers = []
-    if isinstance(base, Config):
-        layers.append(("config", to_dict(base)))
-    elif base:
-        layers.append((str(base), _read_yaml(str(base))))
-    layers += [("--set", _parse_override(text)) for text in overrides]
-    config = merge_settings(layers)
+    config = merge_settings(_list_layers(base, overrides))
     _check_dependencies(config)
     _reject_unused(config, [text.partition("=")[0].strip() for text in overrides])
     return config
+
+
+def check_settings(base: str | None, overrides: Sequence[str]) -> None:
+    """Raise the errors of `load_config`; without a `base`, only those that any base would give."""
+    config = load_config(base, overrides) if base else merge_settings(_list_layers("", overrides))
+    check_device_name(config.device)
 
 
 def preset_for(overrides: Sequence[str]) -> str:
@@ -90,6 +90,16 @@ def parse_config(tree: Any, source: str) -> Config:
     config = merge_settings([(source, tree)])
     _check_dependencies(config)
     return config
+
+
+def _list_layers(base: Config | Path | str, overrides: Sequence[str]) -> list[tuple[str, Any]]:
+    """Return the layers of `merge_settings` for the arguments of `load_config`."""
+    layers = []
+    if isinstance(base, Config):
+        layers.append(("config", to_dict(base)))
+    elif base:
+        layers.append((str(base), _read_yaml(str(base))))
+    return layers + [("--set", _parse_override(text)) for text in overrides]
 
 
 def _parse_override(text: str) -> dict:

@@ -10,14 +10,18 @@
 Sizes are (height, width). Queries are (t, y, x) as in TAP-Vid, with t in frames.
 """
 
+import sys
 from collections.abc import Callable
 from functools import lru_cache
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 import cv2
 import numpy as np
-import torch
-from torch import Tensor
+
+if TYPE_CHECKING:  # Reading videos, runs and tracks does not need to load PyTorch.
+    import torch
+    from torch import Tensor
+    from typing_extensions import TypeIs
 
 __all__ = [
     "REFERENCE_SIDE_PX",
@@ -27,6 +31,7 @@ __all__ = [
     "denormalize",
     "grid_queries",
     "inside",
+    "is_tensor",
     "length",
     "locate_pixels",
     "make_coarse_grid",
@@ -42,7 +47,7 @@ __all__ = [
     "transform_points",
 ]
 
-Array = TypeVar("Array", np.ndarray, Tensor)
+Array = TypeVar("Array", np.ndarray, "Tensor")
 """A NumPy array or PyTorch tensor; functions return the type that they receive."""
 
 REFERENCE_SIDE_PX = 256
@@ -131,7 +136,7 @@ def inside(xy: Array, size: tuple[int, int]) -> Array:
 def locate_pixels(xy: Array, size: tuple[int, int]) -> tuple[Array, Array]:
     """Return the row and the column (...) of positions (..., 2), clamped to `size` (H, W).
 
-    >>> [int(index) for index in locate_pixels(torch.tensor([7.9, -3.0]), (4, 10))]
+    >>> [int(index) for index in locate_pixels(np.array([7.9, -3.0]), (4, 10))]
     [0, 7]
     """
     if isinstance(xy, np.ndarray):
@@ -246,15 +251,25 @@ def remap_image(
     return cv2.remap(image, indices, None, interpolation, None, border, (fill or 0,) * 4)  # type: ignore[call-overload]
 
 
+def is_tensor(value: object) -> "TypeIs[Tensor]":
+    """Return whether a value is a tensor, without importing PyTorch."""
+    # The class is also missing while another thread imports PyTorch.
+    return isinstance(value, getattr(sys.modules.get("torch"), "Tensor", ()))
+
+
 def constant_like(array: Array, values: tuple[float, float]) -> Array:
     """Convert two numbers to the array type, dtype and device of `array`."""
-    if isinstance(array, Tensor):
+    if is_tensor(array):
         return _cached_tensor(values, array.dtype, array.device)
     return np.asarray(values, dtype=np.asarray(array).dtype)
 
 
 @lru_cache(maxsize=64)
-def _cached_tensor(values: tuple[float, float], dtype: torch.dtype, device: torch.device) -> Tensor:
+def _cached_tensor(
+    values: tuple[float, float], dtype: "torch.dtype", device: "torch.device"
+) -> "Tensor":
     """Return a cached constant, because each copy to a GPU would synchronize with it."""
+    import torch
+
     with torch.inference_mode(False):  # inference tensors cannot be used in training
         return torch.tensor(values, dtype=dtype, device=device)

@@ -19,6 +19,7 @@ __all__ = [
     "check_queries",
     "check_times",
     "convert_queries",
+    "parse_object",
     "parse_points",
 ]
 
@@ -104,6 +105,27 @@ def check_times(times: np.ndarray, num_frames: int) -> np.ndarray:
             f"frames 0 to {num_frames - 1}"
         )
     return times
+
+
+def parse_object(value: str | Sequence[float]) -> tuple[int, tuple[float, ...]]:
+    """Parse a point `t,y,x` or a box `t,y0,x0,y1,x1` into its frame index and its coordinates.
+
+    Raises:
+        OmniError: It is neither a point nor a box with an area.
+    """
+    try:
+        frame, *yx = map(float, value.split(",") if isinstance(value, str) else value)
+        if len(yx) not in (2, 4) or not frame.is_integer() or not np.isfinite(yx).all():
+            raise ValueError
+    except ValueError:
+        raise OmniError(
+            f"invalid object {value!r:.80}: give a point T,Y,X or a box T,Y0,X0,Y1,X1 (a whole "
+            "frame index, then pixels), such as 0,240,400"
+        ) from None
+    if len(yx) == 4 and not (yx[0] < yx[2] and yx[1] < yx[3]):
+        box = ",".join(f"{number:g}" for number in (frame, *yx))
+        raise OmniError(f"the box {box} is empty: give T,Y0,X0,Y1,X1 with Y0 < Y1, X0 < X1")
+    return int(frame), tuple(yx)
 
 
 def parse_points(texts: Sequence[str]) -> np.ndarray:

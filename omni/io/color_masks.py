@@ -8,7 +8,6 @@ from pathlib import Path
 
 import cv2
 import numpy as np
-from scipy.spatial import cKDTree
 
 from omni.errors import OmniError
 from omni.storage.store import UNKNOWN_LABEL
@@ -51,6 +50,8 @@ def convert_colors(
     colors = _find_colors(path, masks.values(), tolerance)
     background = next((color for color in colors if max(color) <= tolerance), colors[0])
     colors = [background, *sorted(set(colors) - {background}, reverse=True)]
+    from scipy.spatial import cKDTree  # slow to import, and few masks are in color
+
     distance, labels = cKDTree(PALETTE).query(np.array(colors))
     labels = (
         np.arange(len(colors)) if np.any(distance) or any(background) else np.array(labels)

@@ -3,6 +3,7 @@
 Start at `method.run_stages`, which calls the `stages` in order. A `request` says what to compute,
 `validation` checks it, and `optimize` carries it out. `run` tracks points with the results, and
 `outputs` writes files from them. `opening` completes the stages that an application needs.
+`prechecks` and `locating` report the mistakes that can be found before PyTorch is loaded.
 """
 
 import lazy_loader

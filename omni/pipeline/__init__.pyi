@@ -1,11 +1,12 @@
 from .loading import as_run as as_run
 from .loading import load as load
-from .loading import protect_inputs as protect_inputs
-from .opening import locate_run as locate_run
+from .locating import locate_run as locate_run
+from .locating import protect_inputs as protect_inputs
+from .locating import unpack_run as unpack_run
 from .opening import open_run as open_run
-from .opening import unpack_run as unpack_run
 from .optimize import preprocess_video as preprocess_video
 from .outputs.previews import read_display_frames as read_display_frames
+from .prechecks import check_inputs as check_inputs
 from .queries import object_queries as object_queries
 from .queries import require_label as require_label
 from .run import Run as Run

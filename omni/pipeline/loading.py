@@ -10,11 +10,9 @@ from omni.config import Config
 from omni.errors import OmniError
 from omni.field.checkpoint import load_checkpoint
 from omni.field.loading import load_windows
-from omni.io.protection import ProtectedInputs
 from omni.io.video.source import VideoSource
 from omni.pipeline.run import Run
 from omni.pipeline.videos import (
-    default_folder,
     open_source_video,
 )
 from omni.runtime.arguments import validate_arguments
@@ -27,7 +25,7 @@ from omni.storage.stage import FIT, LONG_TRACKS
 from omni.storage.store import Store
 from omni.tracking.grid import check_output_frame
 
-__all__ = ["as_run", "load", "open_preprocessed", "protect_inputs"]
+__all__ = ["as_run", "load", "open_preprocessed"]
 
 log = logging.getLogger(__name__)
 
@@ -103,19 +101,6 @@ def as_run(run: Run | Path | str, device: str | None = None) -> Run:
             f"omit the device, or reopen the run with omni.load(folder, device={device!r})"
         )
     return run
-
-
-def protect_inputs(out: Path | str, run: Run | Path | str, *inputs: object) -> None:
-    """Check the output of a command that takes a run, its folder or its video.
-
-    Raises:
-        OmniError: Writing `out` would damage the run, its video or one of `inputs`.
-    """
-    folder = run.folder if isinstance(run, Run) else Path(run)
-    if not RunPaths(folder).is_run:
-        inputs = (folder, *inputs)  # it is a video
-        folder = default_folder(folder, None)
-    ProtectedInputs(*inputs, run=folder).check_output(out)
 
 
 def open_preprocessed(

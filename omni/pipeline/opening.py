@@ -1,13 +1,10 @@
 """Open the run of a command that accepts a run folder or a video, and complete its stages."""
 
-import logging
 from dataclasses import replace
 from pathlib import Path
 
-from omni.config import Config, DataConfig
-from omni.errors import OmniError
-from omni.io.video.media import expand_video_glob
-from omni.io.video.source import VideoSource, open_configured_video
+from omni.config import Config
+from omni.io.video.source import VideoSource
 from omni.pipeline.loading import load
 from omni.pipeline.optimize import execute
 from omni.pipeline.run import Run
@@ -15,79 +12,15 @@ from omni.pipeline.stored import LongTrackReader, has_usable_fit
 from omni.pipeline.validation import open_inputs
 from omni.pipeline.videos import (
     default_folder,
-    find_other_video,
     is_preprocessed,
-    open_source_video,
 )
 from omni.runtime.device import choose_device
 from omni.storage.layout import RunPaths
-from omni.storage.manifest import read_source_record
 from omni.storage.settings import apply_thread_limit, inference_device, resolve_settings
 from omni.storage.stage import CUTOUTS, FIT, Stage
 from omni.storage.store import Store
 
-__all__ = ["locate_run", "open_run", "unpack_run"]
-
-log = logging.getLogger(__name__)
-
-
-def unpack_run(
-    run: Run | Path | str, video: Path | str | None, device: str | None
-) -> tuple[Path | str, Path | str | None, str | None]:
-    """Replace an open run by its folder, and default to its video and device."""
-    if isinstance(run, Run):
-        return run.folder, video or run.video.path, device or str(run.device)
-    return run, video, device
-
-
-def locate_run(path: Path | str, video: Path | str | None) -> tuple[Path, VideoSource]:
-    """Return the run folder, which need not exist, and the video. Nothing is written.
-
-    Args:
-        path: A run folder, or a video file, folder of frames or pattern.
-        video: New location of a run folder's video.
-
-    Raises:
-        OmniError: The video is unreadable, or the run belongs to another video.
-    """
-    path = Path(path)
-    if RunPaths(path).is_run:
-        return path, open_source_video(path, video)
-    if video is not None:
-        raise OmniError(f"--video applies to a run folder, but {path} is not one: omit --video")
-    first, *others = expand_video_glob(path)
-    if others:
-        raise OmniError(f"{path} matches {1 + len(others)} videos: give one")
-    folder = default_folder(first, None)
-    data = resolve_settings(folder).data
-    fingerprint = read_source_record(folder).get("fingerprint")
-    source = open_configured_video(first, data, fingerprint=fingerprint)
-    if other := find_other_video(source, folder):
-        raise OmniError(
-            f"{folder} holds the run of another video, {other}: run `omni optimize {first} -o RUN` "
-            "with a new folder, then give that folder"
-        )
-    _warn_if_partial(folder, source, data)
-    return folder, source
-
-
-def _warn_if_partial(folder: Path, source: VideoSource, data: DataConfig) -> None:
-    """Warn that a video inherits the frame selection or region of its run."""
-    limits = []
-    if len(source) < len(source.media) or source.media.is_partial:
-        first, last = source.timeline.numbers[[0, -1]]
-        limits.append(f"{len(source)} frames ({first:g} to {last:g})")
-    if source.crop not in (None, (0, 0, *source.size[::-1])):
-        limits.append(f"the region {data.region}")
-    if limits:
-        log.warning(
-            "using only %s of %s, as selected for its run %s. For the whole video, run "
-            "`omni optimize %s -o NEW_RUN` and give NEW_RUN instead of the video",
-            " and ".join(limits),
-            source.path,
-            folder,
-            source.path,
-        )
+__all__ = ["open_run"]
 
 
 def open_run(

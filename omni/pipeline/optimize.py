@@ -21,6 +21,7 @@ from omni.pipeline.inputs import Inputs
 from omni.pipeline.method import run_stages
 from omni.pipeline.outputs.logs import update_logs
 from omni.pipeline.outputs.outdated import warn_about_outdated_outputs
+from omni.pipeline.prechecks import require_run
 from omni.pipeline.request import OPTIONS, Command, parse_key
 from omni.pipeline.run import Run
 from omni.pipeline.saved_request import convert_options, write_request
@@ -136,8 +137,8 @@ def fit(
     Returns:
         The fitted run. No tracks are written.
     """
-    if not isinstance(run, Run) and not RunPaths(Path(run)).is_run:
-        raise OmniError(f"{run} is not a run folder: make one with `omni optimize VIDEO`")
+    if not isinstance(run, Run):
+        require_run(Path(run))
     return _run_command("fit", run, None, options, overwrite, cluster)
 
 

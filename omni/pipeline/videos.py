@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import numpy as np
 
@@ -16,15 +17,16 @@ from omni.config.merging import flatten_settings
 from omni.errors import DamagedError, OmniError
 from omni.io.images.numbering import list_sequence_files
 from omni.io.images.tone_curve import ToneCurve
-from omni.io.video.arrays import VideoData, convert_frames
 from omni.io.video.source import VideoSource, open_configured_video, select_frames, select_region
-from omni.preprocess.sensor_pattern import enhance_video
 from omni.runtime.files import atomic_path, find_recorded, make_folder, read_json, remove
 from omni.storage.layout import RunPaths
 from omni.storage.manifest import read_source_record
 from omni.storage.settings import read_settings, resolve_settings
 from omni.storage.stage import APPEARANCE, CUTOUTS, FLOW, OBJECTS, PREPROCESSING, Stage
 from omni.storage.store import Store
+
+if TYPE_CHECKING:  # The command line looks for a video before it loads PyTorch and SciPy.
+    from omni.io.video.arrays import VideoData
 
 __all__ = [
     "default_folder",
@@ -61,7 +63,7 @@ def default_folder(video: Path | str, run: Path | str | None) -> Path:
 
 
 @contextmanager
-def locate_video(video: VideoData, run: Path | str | None) -> Iterator[tuple[Path, Path]]:
+def locate_video(video: "VideoData", run: Path | str | None) -> Iterator[tuple[Path, Path]]:
     """Yield the path of a video and its run folder; save frames as `RUN/array-HASH.npy`.
 
     Validate the remaining inputs inside the block: if it fails, a newly saved copy is removed.
@@ -73,6 +75,8 @@ def locate_video(video: VideoData, run: Path | str | None) -> Iterator[tuple[Pat
     if isinstance(video, str | os.PathLike):
         yield Path(video), default_folder(Path(video), run)
         return
+    from omni.io.video.arrays import convert_frames
+
     frames = convert_frames(video)
     checksum = hashlib.sha256(f"{frames.shape} {frames.dtype}".encode())
     checksum.update(frames.data)
@@ -268,6 +272,8 @@ def open_tracked_video(
     remedy = f"the run's first command and -o {folder}, which keeps all results"
     video = video or open_source_video(folder, remedy=remedy)
     if data.remove_fixed_pattern:
+        from omni.preprocess.sensor_pattern import enhance_video
+
         return enhance_video(video, data, folder)
     record = Store(folder).meta("frames").get("curve")
     if not record or record["noise"] is None:

@@ -1,6 +1,7 @@
 """Selection of the PyTorch device, and access to its memory."""
 
 import logging
+import re
 import shutil
 import subprocess
 from collections.abc import Iterator
@@ -16,6 +17,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "assign_gpus",
+    "check_device_name",
     "choose_device",
     "explain_forked_cuda",
     "find_kernel_fault",
@@ -41,6 +43,12 @@ _MIN_MPS_TORCH = "2.13"
 """First version known to have `grid_sample` with border padding on an Apple GPU."""
 
 
+def check_device_name(name: str) -> None:
+    """Raise `OmniError` if no machine has a device of this name. This needs no PyTorch."""
+    if not re.fullmatch(r"auto|(cpu|cuda|mps)(:(0|[1-9][0-9]{0,8}))?", str(name)):
+        raise OmniError(f"device {name!r} is not one of auto, cpu, cuda, cuda:N, mps")
+
+
 def choose_device(name: str, cpu_option: str = "--set device=cpu") -> "torch.device":
     """Return the torch device called `name`; a GPU includes its index.
 
@@ -52,16 +60,12 @@ def choose_device(name: str, cpu_option: str = "--set device=cpu") -> "torch.dev
     Raises:
         OmniError: The device is unavailable or unsupported.
     """
+    check_device_name(name)
     import torch
 
     if name == "auto":
         return _choose_working_device()
-    try:
-        device = torch.device(name)
-    except RuntimeError:
-        device = None
-    if device is None or device.type not in ("cpu", "cuda", "mps"):
-        raise OmniError(f"device {name!r} is not one of auto, cpu, cuda, cuda:N, mps")
+    device = torch.device(name)
     if device.type == "cpu":
         return torch.device("cpu")
     if device.type == "mps":

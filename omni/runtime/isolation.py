@@ -21,7 +21,7 @@ from omni.runtime.device import explain_forked_cuda
 from omni.runtime.forking import PerProcess
 from omni.runtime.threads import no_background_tasks, torch_threads
 
-__all__ = ["as_caller", "isolate", "isolate_methods", "without_cudnn"]
+__all__ = ["as_caller", "isolate", "isolate_methods", "isolated", "without_cudnn"]
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -163,7 +163,7 @@ def isolate(function: Callable[P, R], differentiable: bool = False) -> Callable[
     """
 
     @functools.wraps(function)
-    def isolated(*args: P.args, **kwargs: P.kwargs) -> R:
+    def call(*args: P.args, **kwargs: P.kwargs) -> R:
         # Functions that need no torch, such as `load_config`, must not spend seconds importing it.
         if _caller.get() is not None or "torch" not in sys.modules:
             return function(*args, **kwargs)
@@ -173,7 +173,12 @@ def isolate(function: Callable[P, R], differentiable: bool = False) -> Callable[
             result = function(*args, **kwargs)
         return cast(R, _isolate_iterators(result, threads))
 
-    return isolated
+    return call
+
+
+def isolated() -> AbstractContextManager[None]:
+    """Return a context that isolates the rest of a call which began before torch was imported."""
+    return _own_state(0) if _caller.get() is None and "torch" in sys.modules else nullcontext()
 
 
 def isolate_methods(differentiable: bool = False) -> Callable[[_Class], _Class]:

@@ -1,6 +1,8 @@
-"""Memory availability checks and detection of out-of-memory errors."""
+"""Memory availability checks and detection of out-of-memory errors.
 
-import ctypes
+`omni --help` imports this module, so its functions import the libraries that they need.
+"""
+
 import gc
 import mmap
 import re
@@ -9,12 +11,10 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
-import psutil
-
 from omni.errors import OmniError
 from omni.runtime.cgroups import iter_cgroups, read_system_file
 
-if TYPE_CHECKING:  # `omni --help` imports this module.
+if TYPE_CHECKING:
     import numpy as np
 
 __all__ = [
@@ -50,6 +50,8 @@ def available_memory() -> int:
 
     The page cache counts as available, because the system can reclaim it.
     """
+    import psutil
+
     return min([psutil.virtual_memory().available, *_iter_cgroup_headroom()])
 
 
@@ -88,6 +90,8 @@ def retain_freed_memory() -> None:
     By default, it returns the temporary tensors of each training step to the system, and the next
     step pays for page faults. This affects the whole process, so only the command line calls it.
     """
+    import ctypes
+
     if sys.platform == "linux" and (mallopt := getattr(ctypes.CDLL(None), "mallopt", None)):
         mallopt(_M_MMAP_THRESHOLD, 32 << 20)
         mallopt(_M_TRIM_THRESHOLD, 256 << 20)

@@ -9,7 +9,6 @@ import sys
 import traceback
 from collections.abc import Iterator
 from contextlib import contextmanager
-from importlib import metadata
 
 from omni.errors import OmniError, short_reason
 
@@ -27,6 +26,8 @@ _PACKAGES = (
 
 def find_opencv_packages() -> dict[str, str]:
     """Return the version of each installed package that provides `cv2`, by name."""
+    from importlib import metadata  # slow to import, and every command imports this module
+
     return {
         name: found.version for name in _PACKAGES for found in metadata.distributions(name=name)
     }

@@ -6,10 +6,8 @@ from typing import Generic
 
 import cv2
 import numpy as np
-import torch
-from torch import Tensor
 
-from omni.geometry.coords import Array
+from omni.geometry.coords import Array, is_tensor
 
 __all__ = [
     "COARSE_SPACING_PX",
@@ -46,7 +44,7 @@ _VALID_BIT = 0x80
 def encode_flow(flow: Array) -> Array:
     """Quantize flow in pixels to int16 fixed point, saturating just below 1024 pixels."""
     code = (flow * FLOW_SCALE).round().clip(-32767, 32767)
-    return code.short() if isinstance(code, Tensor) else code.astype(np.int16)
+    return code.short() if is_tensor(code) else code.astype(np.int16)
 
 
 def decode_flow(code: np.ndarray) -> np.ndarray:
@@ -185,6 +183,8 @@ def pack_consistency(consistency: Consistency[Array]) -> np.ndarray:
     The error code is `round(12 log2(1 + 4 error))`: steps of 0.04 px at 0.5 px, 0.1 px at 1.5 px.
     Tensors are packed on their device, so that only the bytes are copied to the host.
     """
+    import torch  # Reading a store does not need it.
+
     error = torch.as_tensor(consistency.error)
     occluded = torch.as_tensor(consistency.occluded)
     valid = torch.as_tensor(consistency.valid)

@@ -1,5 +1,5 @@
 from .edits.control_points import ControlPoints as ControlPoints
-from .edits.corrections import Edit as Edit
+from .edits.edit import Edit as Edit
 from .edits.log import EditLog as EditLog
 from .grid import check_label as check_label
 from .grid import get_labels as get_labels

@@ -13,9 +13,10 @@ from omni.geometry.region import Region
 from omni.io.mask_arrays import Masks, MaskSource, prepare_mask_arrays
 from omni.io.masks import load_masks
 from omni.io.video.source import VideoSource
+from omni.preprocess.objects.caching import CachingSam2, SelectionCache
 from omni.preprocess.pretrained.sam2 import Sam2
 from omni.preprocess.pretrained.sam2_image import select_object
-from omni.preprocess.pretrained.weights import find_weights
+from omni.preprocess.pretrained.weights import find_weights, published_name
 from omni.runtime.device import choose_device
 from omni.storage.layout import RunPaths
 from omni.storage.results import ArrayFile
@@ -105,13 +106,13 @@ def resolve_masks(
     folder: Path,
     device: str | None = None,
 ) -> dict[int, np.ndarray] | None:
-    """Load the masks of `--masks`, or segment the objects of `--object`. Nothing is written.
+    """Load the masks of `--masks`, or segment the objects of `--object`.
 
     Args:
         masks: Mask file, folder or video, or arrays.
         objects: Clicked objects, which get the labels 1, 2, ... in this order.
         source: Video that the masks or clicks refer to.
-        folder: Run folder, which need not exist. It may have cached the masks of these clicks.
+        folder: Run folder, which need not exist. Only the cache of an existing run is written.
         device: auto, cpu, cuda, cuda:N or mps. Defaults to the run's setting.
 
     Returns:
@@ -132,15 +133,18 @@ def resolve_masks(
     for click in clicks:
         click.locate(len(source), source.region(0))
     frames = sorted({click.frame for click in clicks})
-    cache = _locate_cache(objects, source, folder).load()
-    labels = cache.get("labels", np.empty(0))
+    own = _locate_cache(objects, source, folder)
+    cache = SelectionCache(folder, "masks")
+    key = Stage("selection").key({}, None, own.key, published_name("sam2"))
+    labels = (own.load() or cache.load(key)).get("labels", np.empty(0))
     if labels.shape != (len(frames), *source.size) or labels.dtype != np.uint8:
         device = device or inference_device(resolve_settings(folder))
-        network = load_segmenter(choose_device(device))
+        network = load_segmenter(choose_device(device), folder)
         enhanced = source.contrast_enhanced()
         labels = np.stack([_segment_frame(network, enhanced, t, clicks) for t in frames])
         if len(frames) > 1:
             labels[labels == 0] = UNKNOWN_LABEL
+        cache.save(key, {"labels": labels})
     return dict(zip(frames, labels, strict=True))
 
 
@@ -154,8 +158,8 @@ def cache_clicked_masks(
     _locate_cache(objects, source, folder).try_save({"labels": np.stack(list(masks.values()))})
 
 
-def load_segmenter(device: torch.device) -> Sam2:
-    """Load SAM 2 to segment clicked objects.
+def load_segmenter(device: torch.device, folder: Path) -> Sam2:
+    """Load SAM 2 to segment clicked objects in the video of a run folder, which need not exist.
 
     Raises:
         OmniError: The weights are unavailable or corrupt.
@@ -164,7 +168,7 @@ def load_segmenter(device: torch.device) -> Sam2:
         weights = find_weights("sam2")
     except OmniError as error:
         raise OmniError(f"selecting an object needs SAM 2, but {error}, or draw a mask") from None
-    return Sam2(weights.path, device)
+    return CachingSam2(weights, device, folder)
 
 
 def _name_area(region: Region) -> str:

@@ -302,7 +302,7 @@ class ReportReader(Reader):
 
 class EditsReader(Reader):
     def make(self):
-        from omni.tracking.edits.corrections import Edit
+        from omni.tracking.edits.edit import Edit
 
         query = (0.0, 3.0, 4.0)
         edits = Edit("pin", query, 2, 0, 5.0, 6.0), Edit("reject", query)

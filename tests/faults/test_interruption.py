@@ -126,7 +126,7 @@ def test_frame_deleted_during_reading_raises_clear_error(tmp_path):
 @pytest.mark.parametrize("name", ["SIGHUP", "SIGUSR2", "SIGXCPU"])
 def test_termination_signal_exits_with_one_line_message(name):
     script = (
-        "import os, signal, omni.cli, omni.cli.doctor.command as doctor\n"
+        "import os, signal, omni.cli, omni.cli.doctor.machine as doctor\n"
         f"doctor.examine_machine = lambda run: os.kill(os.getpid(), signal.{name})\n"
         "omni.cli.main(['doctor'])"
     )
@@ -141,12 +141,12 @@ def test_termination_signal_exits_with_one_line_message(name):
 )
 def test_signal_stops_process_even_if_its_exception_is_suppressed(discarding):
     script = (
-        "import contextlib, signal, time, weakref, omni.cli\n"
+        "import contextlib, signal, time, weakref, omni.cli.doctor.machine\n"
         "stop = lambda: signal.raise_signal(signal.SIGTERM)\n"
         "def work(run):\n"
         f"    {discarding}\n"
         "    for _ in range(200): time.sleep(0.1)\n"
-        "omni.cli.doctor.command.examine_machine = work\n"
+        "omni.cli.doctor.machine.examine_machine = work\n"
         "omni.cli.main(['doctor'])"
     )
     result = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True)

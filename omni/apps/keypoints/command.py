@@ -4,6 +4,7 @@ from pathlib import Path
 from typing import Literal
 
 from omni.apps.shared.options import RunOrVideo
+from omni.command import loading_libraries
 from omni.errors import OmniError, reject_options
 from omni.options import OptionalOutput
 
@@ -38,7 +39,7 @@ def points(
         omni points find mouse2.mp4 --like runs/mouse1
         omni points label runs/mouse1 -o dlc-project --count 30
     """
-    from omni.apps.keypoints.task import find_points, label_frames, save_points
+    from omni.pipeline import check_inputs
 
     reject_options(
         f"not used by `omni points {action}`",
@@ -46,6 +47,10 @@ def points(
         like=action != "find" and like,
         count=action != "label" and count,
     )
+    check_inputs(run, like=like)
+    with loading_libraries():
+        from omni.apps.keypoints.task import find_points, label_frames, save_points
+
     if action == "find":
         if like is None:
             raise OmniError("`omni points find` needs reference points: add --like RUN")

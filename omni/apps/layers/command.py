@@ -5,7 +5,7 @@ from typing import Any, Literal
 
 from omni.apps.shared.messages import print_unseen
 from omni.apps.shared.options import MaskModeOptions, OutputFolder, RunOrVideo
-from omni.command import print_result, public_command
+from omni.command import loading_libraries, print_result, public_command
 from omni.options import Device, MovedVideo, Objects
 
 __all__ = ["COMMANDS", "layers"]
@@ -55,11 +55,19 @@ def layers(
         omni layers clip.mp4 -o layers
         omni layers runs/clip --object 0,240,400 --with-shadow --format prores -o layers
     """
-    from omni.apps.layers.writing import MANIFEST_NAME, check_folder, plan_background, write_layers
-    from omni.apps.shared.masks.annotations import select_objects
-    from omni.pipeline import locate_run
+    from omni.pipeline import check_inputs, locate_run
 
     static_mask = mask_mode.is_static()
+    check_inputs(run, objects=objects, device=device, masks=masks)
+    with loading_libraries():
+        from omni.apps.layers.writing import (
+            MANIFEST_NAME,
+            check_folder,
+            plan_background,
+            write_layers,
+        )
+        from omni.apps.shared.masks.annotations import select_objects
+
     check_folder(out, run, masks, video)
     folder, source = locate_run(run, video)
     if format == "auto":

@@ -5,7 +5,7 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from omni.apps.shared.options import OutputFolder, RunOrVideo
-from omni.command import print_result, public_command
+from omni.command import loading_libraries, print_result, public_command
 from omni.errors import OmniError
 from omni.options import Device, MovedVideo, Objects
 
@@ -37,7 +37,7 @@ def segment(
         omni segment clip.mp4 -o labels
     """
     from omni.apps.masks.segmentation import PREVIEW_NAME, write_objects
-    from omni.pipeline import locate_run, open_run, protect_inputs
+    from omni.pipeline import check_inputs, locate_run, protect_inputs
     from omni.storage.stage import OBJECTS
 
     for name in ("*.png", PREVIEW_NAME):
@@ -45,6 +45,10 @@ def segment(
     if out.is_file():
         raise OmniError(f"{out} is a file: give a folder for the labels with -o")
     folder, source = locate_run(run, video)
+    check_inputs(device=device)
+    with loading_libraries():
+        from omni.pipeline import open_run
+
     store = open_run(run, source, OBJECTS, device).store
     if store.masks is not None:
         log.info("writing the objects that were selected for %s with --masks or --object", folder)
@@ -92,11 +96,7 @@ def propagate(
         omni propagate runs/clip --masks mask.png -o masks
         omni propagate clip.mp4 --object 0,240,400 --object 12,50,80,200,160 -o masks
     """
-    from omni.apps.masks.propagation import list_object_labels, write_masks
-    from omni.apps.shared.masks.annotations import describe_origin, read_viewer_masks
-    from omni.apps.shared.masks.video import propagate_labels
-    from omni.pipeline import locate_run, protect_inputs
-    from omni.preprocess import resolve_masks
+    from omni.pipeline import check_inputs, locate_run, protect_inputs
     from omni.tracking import check_label
 
     check_label("--unknown", unknown)
@@ -107,6 +107,13 @@ def propagate(
     if matte and find_spec("pymatting") is None:
         raise OmniError('--matte requires pymatting: pip install "omni-motion[matting]"')
     folder, source = locate_run(run, video)
+    check_inputs(objects=objects, device=device, masks=masks)
+    with loading_libraries():
+        from omni.apps.masks.propagation import list_object_labels, write_masks
+        from omni.apps.shared.masks.annotations import describe_origin, read_viewer_masks
+        from omni.apps.shared.masks.video import propagate_labels
+        from omni.preprocess import resolve_masks
+
     annotated = resolve_masks(masks, objects, source, folder, device) or read_viewer_masks(folder)
     object_labels = list_object_labels(annotated, describe_origin(masks, folder))
     enhanced = source.contrast_enhanced()

@@ -4,7 +4,7 @@ from typing import Any
 
 from omni.apps.measure.options import KinematicsOptions, StrainOptions
 from omni.apps.shared.options import RunOrVideo
-from omni.command import print_result, public_command
+from omni.command import loading_libraries, print_result, public_command
 from omni.errors import OmniError, reject_options
 from omni.options import Device, MovedVideo, OutputFile, QueryOptions
 
@@ -48,18 +48,25 @@ def measure(
         omni measure runs/clip -o gap.csv --points 0,90,50 0,160,60 --names a b --distance a,b
         omni measure runs/clip -o strain.mp4 --strain --region 100,50,400,300
     """
-    from omni.apps.measure.kinematics_task import measure_points
-    from omni.apps.measure.strain_task import measure_strain
+    from omni.pipeline import check_inputs
 
+    points = None
     if strain:
         reason = "--strain measures a surface in pixels, not points over time"
         reject_options(reason, **vars(queries), **vars(motion))
-        arrays = measure_strain(run, out, surface, video, device)
     else:
         points = queries.select()
         if points is None:
             raise OmniError("nothing to measure: give --points, --queries or --strain")
         reject_options("surface options need --strain", **vars(surface))
+    check_inputs(run, device=device, queries=points)
+    with loading_libraries():
+        from omni.apps.measure.kinematics_task import measure_points
+        from omni.apps.measure.strain_task import measure_strain
+
+    if points is None:
+        arrays = measure_strain(run, out, surface, video, device)
+    else:
         arrays = measure_points(run, out, points, motion, video, device)
     print_result(out)
     return arrays

@@ -3,9 +3,7 @@
 from dataclasses import dataclass
 from typing import Annotated, Literal
 
-from tyro.conf import arg
-
-from omni.options import Names, Rate, Region
+from omni.options import Arg, Names, Rate, Region
 
 __all__ = ["KinematicsOptions", "StrainOptions"]
 
@@ -34,13 +32,13 @@ class KinematicsOptions:
     """
 
     names: Names = ()
-    distance: Annotated[tuple[str, ...], arg(metavar="NAME,NAME ...")] = ()
-    angle: Annotated[tuple[str, ...], arg(metavar="NAME,NAME,NAME ...")] = ()
+    distance: Annotated[tuple[str, ...], Arg(metavar="NAME,NAME ...")] = ()
+    angle: Annotated[tuple[str, ...], Arg(metavar="NAME,NAME,NAME ...")] = ()
     frequency: Names = ()
-    scale: Annotated[str, arg(metavar="POINT:POINT=LENGTH")] = ""
-    plane: Annotated[str, arg(metavar="POINT:POINT:POINT:POINT=SIZE")] = ""
-    axis: Annotated[str, arg(metavar="POINT:POINT")] = ""
-    still: Annotated[str, arg(metavar="camera|PATH|T,Y,X")] = ""
+    scale: Annotated[str, Arg(metavar="POINT:POINT=LENGTH")] = ""
+    plane: Annotated[str, Arg(metavar="POINT:POINT:POINT:POINT=SIZE")] = ""
+    axis: Annotated[str, Arg(metavar="POINT:POINT")] = ""
+    still: Annotated[str, Arg(metavar="camera|PATH|T,Y,X")] = ""
     fps: Rate = None
     cutoff: Rate = None
 

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from omni.apps.shared.options import EncodingOptions, OutputVideo, RunOrVideo
-from omni.command import print_result, public_command
+from omni.command import loading_libraries, print_result, public_command
 from omni.errors import reject_options
 from omni.options import Device, MovedVideo
 
@@ -48,11 +48,8 @@ def paint(
     """
     import numpy as np
 
-    from omni.apps.paint.inputs import check_shots, read_painted_frames
-    from omni.apps.paint.painted_frames import extract_paint_layers
-    from omni.apps.paint.painting import Painter
     from omni.apps.shared.output import EditOutput, check_output_format
-    from omni.pipeline import locate_run, open_run, protect_inputs
+    from omni.pipeline import check_inputs, locate_run, protect_inputs
     from omni.runtime.progress import progress_bar, with_progress
 
     if image is None:
@@ -60,6 +57,13 @@ def paint(
     protect_inputs(out, run, image, video)
     check_output_format(out, layer, codec=encoding.codec, crf=encoding.crf)
     folder, source = locate_run(run, video)
+    check_inputs(device=device, image=image)
+    with loading_libraries():
+        from omni.apps.paint.inputs import check_shots, read_painted_frames
+        from omni.apps.paint.painted_frames import extract_paint_layers
+        from omni.apps.paint.painting import Painter
+        from omni.pipeline import open_run
+
     painted_frames = read_painted_frames(image, frame, folder, source)
     painted = extract_paint_layers(painted_frames, source)  # validate before the slow tracking
     check_shots(painted_frames, folder, source)

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from omni.apps.shared.messages import print_unseen
 from omni.apps.shared.options import EncodingOptions, MaskModeOptions, OutputVideo, RunOrVideo
-from omni.command import public_command
+from omni.command import loading_libraries, public_command
 from omni.options import Device, MovedVideo, Objects
 
 __all__ = ["COMMANDS", "inpaint"]
@@ -61,11 +61,8 @@ def inpaint(
     """
     import numpy as np
 
-    from omni.apps.shared.inpainting.removal import Removal
-    from omni.apps.shared.masks.annotations import select_objects
-    from omni.apps.shared.masks.shadows import label_shadows
     from omni.apps.shared.output import EditOutput, check_output_format
-    from omni.pipeline import locate_run, protect_inputs
+    from omni.pipeline import check_inputs, locate_run, protect_inputs
     from omni.runtime.progress import progress_bar, with_progress
 
     static_mask = mask_mode.is_static()
@@ -74,6 +71,12 @@ def inpaint(
     folder, source = locate_run(run, video)
     indices = range(len(source)) if plate is None else [source.timeline.index(plate)]
     still = None if plate is None else indices[0]
+
+    check_inputs(objects=objects, device=device, masks=masks)
+    with loading_libraries():
+        from omni.apps.shared.inpainting.removal import Removal
+        from omni.apps.shared.masks.annotations import select_objects
+        from omni.apps.shared.masks.shadows import label_shadows
 
     @cache
     def plan_output() -> EditOutput:

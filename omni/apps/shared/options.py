@@ -4,22 +4,20 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Literal
 
-from tyro.conf import arg
-
 from omni.errors import OmniError
-from omni.options import OutputFile
+from omni.options import Arg, OutputFile
 
 RunOrVideo = Annotated[
     Path,
-    arg(
+    Arg(
         metavar="RUN|VIDEO",
         help="Run folder, or a video, whose run is created or resumed automatically.",
     ),
 ]
-OutputFolder = Annotated[Path, arg(aliases=["-o"], metavar="FOLDER")]
+OutputFolder = Annotated[Path, Arg(aliases=("-o",), metavar="FOLDER")]
 OutputVideo = Annotated[
     OutputFile,
-    arg(
+    Arg(
         help="Output video (.mp4, .mov, .mkv, .webm) or image sequence (such as out.####.png or "
         "out.####.exr)."
     ),

@@ -3,13 +3,18 @@
 from pathlib import Path
 from typing import Annotated, Literal
 
-from tyro.conf import arg
-
 from omni.apps.shared.messages import format_percent
 from omni.apps.shared.options import EncodingOptions, RunOrVideo
-from omni.command import print_result, public_command
+from omni.command import loading_libraries, print_result, public_command
 from omni.errors import OmniError, reject_options
-from omni.options import Device, MovedVideo, Objects, OutputFile, QueryOptions
+from omni.options import (
+    Arg,
+    Device,
+    MovedVideo,
+    Objects,
+    OutputFile,
+    QueryOptions,
+)
 
 __all__ = ["COMMANDS", "stabilize"]
 
@@ -26,7 +31,7 @@ def stabilize(
     queries: QueryOptions,
     frame: int | None = None,
     model: Literal["translation", "similarity", "affine", "perspective", "warp"] = "similarity",
-    smooth: Annotated[str, arg(metavar="DURATION")] = "",
+    smooth: Annotated[str, Arg(metavar="DURATION")] = "",
     crop: bool = False,
     encoding: EncodingOptions,
     video: MovedVideo = None,
@@ -66,18 +71,21 @@ def stabilize(
     import numpy as np
 
     from omni.apps.shared.output import EditOutput
-    from omni.apps.stabilize import task
-    from omni.apps.stabilize.estimation import estimate_transforms
-    from omni.pipeline import locate_run, protect_inputs
-    from omni.preprocess import resolve_masks
+    from omni.pipeline import check_inputs, locate_run, protect_inputs
 
     target_queries = queries.select()
     if target_queries is not None:
         reject_options("the points already select the target", label=label, object=objects)
     protect_inputs(out, run, masks, target_queries, video)
-    task.check_output(out, model, encoding)
     if masks is not None and target_queries is not None:
         raise OmniError("--masks and --points both select the stabilization target: use only one")
+    check_inputs(run, objects=objects, device=device, masks=masks, queries=target_queries)
+    with loading_libraries():
+        from omni.apps.stabilize import task
+        from omni.apps.stabilize.estimation import estimate_transforms
+        from omni.preprocess import resolve_masks
+
+    task.check_output(out, model, encoding)
     folder, source = locate_run(run, video)
     reference_index = None if frame is None else source.timeline.index(frame)
     is_table = out.suffix.lower() in task.TRANSFORM_SUFFIXES

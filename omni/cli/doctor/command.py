@@ -5,22 +5,18 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Annotated
 
-from tyro.conf import arg
-
 from omni.cli.doctor.findings import Finding
-from omni.cli.doctor.machine import examine_machine
 from omni.errors import OmniError
-from omni.options import Device, Overrides
-from omni.runtime.device import choose_device
+from omni.options import Arg, Device, Overrides
 
 __all__ = ["doctor"]
 
 
 def doctor(
-    run: Annotated[Path | None, arg(metavar="[RUN]")] = None,
+    run: Annotated[Path | None, Arg(metavar="[RUN]")] = None,
     /,
     gpu: bool = False,
-    tracker: Annotated[str | None, arg(metavar="NAME|MODULE:FUNCTION")] = None,
+    tracker: Annotated[str | None, Arg(metavar="NAME|MODULE:FUNCTION")] = None,
     device: Device = None,
     overrides: Overrides = (),
 ) -> None:
@@ -60,6 +56,10 @@ def _run_checks(
     run: Path | None, gpu: bool, tracker: str | None, device: str, overrides: Sequence[str]
 ) -> Iterator[Finding]:
     """Check the machine and, if the required libraries load, everything else that is asked for."""
+    from omni.cli.doctor.machine import examine_machine
+    from omni.runtime.device import check_device_name, choose_device
+
+    check_device_name(device)
     if (yield from examine_machine(Path.cwd() if run is None else run)):
         from omni.cli.doctor.pipeline import diagnose_pipeline
 

@@ -19,7 +19,7 @@ from omni.runtime.opencv import find_opencv_packages, format_repair
 
 __all__ = ["examine_machine"]
 
-_PACKAGES = "omni-motion torch torchvision numpy scipy av pillow tensorboard tyro"
+_PACKAGES = "omni-motion torch torchvision numpy scipy av pillow tensorboard pydantic"
 """Distributions whose versions are reported."""
 _TINY_CUDA_NN_GUIDE = 'see "tiny-cuda-nn" in docs/installation.md'
 """Where the build is described. It takes several commands, and an edit of the source."""

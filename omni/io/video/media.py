@@ -38,7 +38,7 @@ from omni.io.images.stacks import (
 if TYPE_CHECKING:  # Reading the tracks of a run does not need to load FFmpeg.
     from omni.io.video.decoding import VideoInfo
 
-__all__ = ["Media", "expand_video_glob", "open_media", "read_raster"]
+__all__ = ["Media", "expand_video_glob", "open_media", "read_raster", "require_media"]
 
 _log = logging.getLogger(__name__)
 
@@ -95,6 +95,15 @@ def expand_video_glob(video: Path) -> list[Path]:
     return matches
 
 
+def require_media(path: Path) -> None:
+    """Raise `OmniError` unless a file or folder exists, or a pattern matches images."""
+    if not path.exists() and not list_sequence_files(path):
+        raise OmniError(
+            f"{path} does not exist: give a video file, a folder of frames, or a pattern such as "
+            "plate.####.exr"
+        )
+
+
 def open_media(
     path: Path,
     stop: int,
@@ -108,15 +117,11 @@ def open_media(
     Raises:
         OmniError: The input is missing, unreadable or a single image, or mixes sequences.
     """
+    require_media(path)
     if path.is_dir():
         return _open_sequence(path, list_images(path))
     if not path.exists():
-        if files := list_sequence_files(path):
-            return _open_sequence(path, require_single_sequence(files, path))
-        raise OmniError(
-            f"{path} does not exist: give a video file, a folder of frames, or a pattern such as "
-            "plate.####.exr"
-        )
+        return _open_sequence(path, require_single_sequence(list_sequence_files(path), path))
     if not path.is_file():
         raise OmniError(f"{path} is neither a file nor a folder: give a video file")
     suffix = path.suffix.lower()

@@ -9,17 +9,18 @@ Shapes: N points, T times, S keypoints. Positions are in original pixels.
 from collections.abc import Callable, Sequence
 from copy import deepcopy
 from dataclasses import dataclass, field
-from typing import Literal, NamedTuple, get_args
+from typing import NamedTuple
 
 import numpy as np
 from scipy.ndimage import gaussian_filter1d
 
 from omni.geometry.coords import length
 from omni.io.tracks.api import Tracks
+from omni.tracking.edits.edit import Edit, EditKind, Query
 from omni.tracking.edits.pins import PinnedTrack
 from omni.tracking.visibility.rules import set_visible
 
-__all__ = ["EDIT_KINDS", "Corrections", "Edit", "compute_review_priority", "match_query"]
+__all__ = ["Corrections", "compute_review_priority", "match_query"]
 
 QUERY_TOLERANCE_PX = 0.5
 """Distance below which two queries in the same frame identify the same track."""
@@ -27,72 +28,8 @@ QUERY_TOLERANCE_PX = 0.5
 PIN_INFLUENCE_FRAMES = 4.0
 """Standard deviation of the time over which a pin is expected to improve its track."""
 
-Query = tuple[float, float, float]
-"""A point (t, y, x)."""
-
-EditKind = Literal[
-    "pin", "hide", "show", "split", "reject", "name", "group", "color", "paint", "mask"
-]
-"""Type of an edit; see `Edit`."""
-
-EDIT_KINDS: tuple[EditKind, ...] = get_args(EditKind)
-"""All kinds of edits."""
-
 PinSolver = Callable[[np.ndarray, np.ndarray], PinnedTrack]
 """Computes the track through keypoints (S, 3), the first of which is the query, at times (T,)."""
-
-
-@dataclass(frozen=True)
-class Edit:
-    """One manual correction.
-
-    The kinds of edit are:
-
-    - `pin`: the point is at (`x`, `y`) in frame `first`.
-    - `hide`, `show`: the point is invisible or visible from frame `first` to `last`.
-    - `split`: the track ends before frame `first`, and a new one starts there at (`x`, `y`).
-    - `reject`: the whole track is wrong.
-    - `name`, `group`, `color`: the track is labeled with `text`.
-    - `paint`, `mask`: the image file named `text` belongs to frame `first`.
-
-    Attributes:
-        kind: Kind of edit.
-        query: Query (t, y, x) of the edited track.
-        first: Index of the edited frame, or of the first one in a range.
-        last: Index of the last frame in a range, inclusive.
-        x: Horizontal position in original pixels.
-        y: Vertical position in original pixels.
-        text: Label or file name.
-    """
-
-    kind: EditKind
-    query: Query = (0.0, 0.0, 0.0)
-    first: int = 0
-    last: int = 0
-    x: float = 0.0
-    y: float = 0.0
-    text: str = ""
-
-    @property
-    def target(self) -> Query:
-        """Position (t, y, x) of a pin or split."""
-        return float(self.first), self.y, self.x
-
-    def __str__(self) -> str:
-        """Format the edit as `omni edit` lists it, with positions as t,y,x.
-
-        >>> str(Edit("hide", (0, 35, 55), 3, 8))
-        'hide 0,35,55 from 3 to 8'
-        """
-        query = _format_point(self.query)
-        match self.kind:
-            case "pin" | "split":
-                return f"{self.kind} {query} at {_format_point(self.target)}"
-            case "hide" | "show":
-                return f"{self.kind} {query} from {self.first} to {self.last}"
-            case "paint" | "mask":
-                return f"{self.kind} frame {self.first}"
-        return f"{self.kind} {query} {self.text}".rstrip()
 
 
 class _CachedTrack(NamedTuple):
@@ -217,10 +154,6 @@ def match_query(queries: np.ndarray, query: Query) -> np.ndarray:
     same_frame = np.abs(queries[:, 0] - t) < 0.5
     distance = length(queries[:, 1:] - np.array([y, x], np.float32))
     return same_frame & (distance < QUERY_TOLERANCE_PX)
-
-
-def _format_point(point: Query) -> str:
-    return ",".join(f"{value:g}" for value in point)
 
 
 def _apply_visibility_edit(tracks: Tracks, edit: Edit) -> None:

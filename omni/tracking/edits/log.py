@@ -27,7 +27,7 @@ from omni.runtime.limits import MAX_EDITS, MAX_NAME_CHARACTERS
 from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
 from omni.storage.store import UNKNOWN_LABEL, Store
-from omni.tracking.edits.corrections import Edit, EditKind
+from omni.tracking.edits.edit import Edit, EditKind
 
 __all__ = ["Change", "EditLog", "check_edits", "parse_edit"]
 

@@ -14,7 +14,8 @@ from omni.geometry.queries import check_times
 from omni.io.tracks.api import Tracks
 from omni.runtime.isolation import isolate_methods
 from omni.runtime.progress import Progress, no_progress
-from omni.tracking.edits.corrections import Corrections, Edit
+from omni.tracking.edits.corrections import Corrections
+from omni.tracking.edits.edit import Edit
 from omni.tracking.edits.pins import PinnedTrack, track_through_pins
 from omni.tracking.predictor import Audit, TrackPredictor
 from omni.tracking.result import TrackResult

@@ -19,7 +19,7 @@ from omni.cli.main import main
 from omni.cli.signatures import call_command, list_options
 from omni.io.protection import ProtectedInputs
 from omni.io.video.writing import write_video
-from omni.pipeline.opening import locate_run
+from omni.pipeline.locating import locate_run
 from omni.pipeline.optimize import preprocess_video
 from omni.storage.layout import RUN_ENTRIES
 

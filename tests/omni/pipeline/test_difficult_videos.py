@@ -8,7 +8,7 @@ from footage import SIZE, ffmpeg, linear, pan, write_plate
 
 import omni
 from omni.io.tracks.api import Tracks
-from omni.tracking.edits.corrections import Edit
+from omni.tracking.edits.edit import Edit
 
 SETTINGS = ["data.resolution=0", "threads=1", "flow.workers=1"]
 

@@ -23,7 +23,8 @@ from omni.field.loading import read_fit_progress
 from omni.io.video.arrays import convert_frames
 from omni.io.video.source import open_video
 from omni.io.video.writing import write_video
-from omni.pipeline.opening import locate_run, open_run
+from omni.pipeline.locating import locate_run
+from omni.pipeline.opening import open_run
 from omni.pipeline.optimize import execute, preprocess_video
 from omni.pipeline.stages.fit_key import hash_fit
 from omni.pipeline.validation import open_inputs

@@ -6,7 +6,6 @@ import numpy as np
 import pytest
 import torch
 
-from omni.runtime import memory
 from omni.runtime.memory import available_memory, is_out_of_memory
 
 GIB = 1 << 30
@@ -67,7 +66,7 @@ def cgroup_v1_files(folder, limit, used, **stat):
 )
 def test_available_memory_respects_cgroup_limits(monkeypatch, files, expected):
     machine = SimpleNamespace(available=20 * GIB)
-    monkeypatch.setattr(memory.psutil, "virtual_memory", lambda: machine)
+    monkeypatch.setattr("psutil.virtual_memory", lambda: machine)
     monkeypatch.setattr(Path, "read_text", lambda path, **_: files.get(path.as_posix(), ""))
     assert available_memory() == expected
 

@@ -22,7 +22,7 @@ from omni.geometry.coords import grid_queries, inside, length, pixel_centers
 from omni.pipeline.run import Run
 from omni.preprocess.flow.pairs import schedule_pairs
 from omni.storage.store import Store
-from omni.tracking.edits.corrections import Edit
+from omni.tracking.edits.edit import Edit
 from omni.tracking.predictor import TrackPredictor
 from omni.tracking.trackers import fused as fused_tracker
 from omni.tracking.trackers.local_motion import attach_to_field

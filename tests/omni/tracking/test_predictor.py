@@ -12,7 +12,7 @@ from omni.errors import OmniError
 from omni.geometry.coords import grid_queries, pixel_centers
 from omni.io.tracks.api import Tracks
 from omni.pipeline.run import Run
-from omni.tracking.edits.corrections import Edit
+from omni.tracking.edits.edit import Edit
 from omni.tracking.edits.explanation import explain_track
 from omni.tracking.edits.predictor import CorrectedPredictor
 

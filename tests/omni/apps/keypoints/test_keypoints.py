@@ -12,7 +12,7 @@ from omni.apps.keypoints import find_points, label_frames, save_points
 from omni.apps.keypoints.deeplabcut_labels import read_best_labeled_frame
 from omni.errors import OmniError
 from omni.pipeline.optimize import preprocess_video
-from omni.tracking.edits.corrections import Edit
+from omni.tracking.edits.edit import Edit
 from omni.tracking.edits.log import EditLog
 
 KEYPOINTS = {"nose": (35.0, 50.0), "ear": (28.0, 62.0), "paw": (45.0, 66.0), "floor": (80.0, 20.0)}

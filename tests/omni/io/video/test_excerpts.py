@@ -15,7 +15,7 @@ from omni.errors import OmniError
 from omni.io.masks import load_masks
 from omni.io.video import decoding
 from omni.io.video.source import open_video, select_frames
-from omni.pipeline.opening import locate_run
+from omni.pipeline.locating import locate_run
 
 TEXTURE = np.random.default_rng(0).integers(0, 256, (16, 16, 3), np.uint8).repeat(4, 0).repeat(4, 1)
 FRAMES = [np.roll(TEXTURE, t, axis=1) for t in range(60)]

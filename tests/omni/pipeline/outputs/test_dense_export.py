@@ -17,7 +17,7 @@ import omni
 from omni.evaluation.truth import load_truth
 from omni.geometry.coords import pixel_centers
 from omni.io.tracks.registry import FORMATS
-from omni.tracking.edits.corrections import Edit
+from omni.tracking.edits.edit import Edit
 from omni.tracking.predictor import TrackPredictor
 
 SIZE = (48, 64)

@@ -11,7 +11,8 @@ from fits import make_factory, make_query_config
 from omni.config import load_config
 from omni.geometry.coords import grid_queries, length
 from omni.tracking.dense.node_motion import NodeMotion
-from omni.tracking.edits.corrections import Corrections, Edit
+from omni.tracking.edits.corrections import Corrections
+from omni.tracking.edits.edit import Edit
 from omni.tracking.edits.predictor import CorrectedPredictor
 from omni.tracking.interface import TrackEstimate
 

@@ -17,7 +17,7 @@ from omni.errors import OmniError
 from omni.geometry.coords import length, pixel_centers
 from omni.io.tracks.api import Tracks
 from omni.storage.lock import lock_run
-from omni.tracking.edits.corrections import Edit
+from omni.tracking.edits.edit import Edit
 from omni.tracking.edits.log import EditLog, parse_edit
 
 ON_SQUARE, NEIGHBOR, ON_BACKGROUND = (0.0, 35.0, 55.0), (0.0, 36.0, 56.0), (0.0, 80.0, 100.0)

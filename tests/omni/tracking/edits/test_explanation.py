@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 import omni
-from omni.tracking.edits.corrections import Edit
+from omni.tracking.edits.edit import Edit
 from omni.tracking.edits.explanation import explain_track
 
 pytestmark = pytest.mark.slow

@@ -9,7 +9,7 @@ from footage import pan
 
 from omni.config import load_config
 from omni.correspondences.contradiction import ColorCheck
-from omni.tracking.edits.corrections import Edit
+from omni.tracking.edits.edit import Edit
 from omni.tracking.edits.explanation import explain_track
 from omni.tracking.edits.predictor import CorrectedPredictor
 from omni.tracking.visibility.lost_tracks import warn_about_lost_tracks
