@@ -1,6 +1,8 @@
 from .descriptors import FeatureExtractor as FeatureExtractor
 from .descriptors import descriptor_weights as descriptor_weights
 from .descriptors import load_feature_extractor as load_feature_extractor
+from .objects.caching import CachingSam2 as CachingSam2
+from .objects.caching import SelectionCache as SelectionCache
 from .objects.clicks import Objects as Objects
 from .objects.clicks import resolve_masks as resolve_masks
 from .objects.segmenter import Segmenter as Segmenter

@@ -31,7 +31,7 @@ class RunPaths:
         tensorboard: Folder of the TensorBoard event files.
         edit_log: History of the manual corrections.
         edit_images: Folder of the paint layers and masks drawn in the viewer.
-        mask_logits: Cached output of SAM 2.
+        selections: Folder of the frames that SAM 2 has encoded, and of its masks.
         clicked_masks: Cached masks of the objects that the run was given as clicks.
         overlay: Video with the tracks drawn on it.
         field_video: Video of the frames beside the color and depth that the field renders.
@@ -64,7 +64,7 @@ class RunPaths:
         self.tensorboard = folder / "tensorboard"
         self.edit_log = folder / "edits.json"
         self.edit_images = folder / "edits"
-        self.mask_logits = folder / "followed.npz"
+        self.selections = folder / "sam2_cache"
         self.clicked_masks = folder / "clicks.npz"
         self.overlay = folder / "overlay.mp4"
         self.field_video = folder / "field.mp4"

@@ -35,7 +35,7 @@ class ObjectSelector:
         region = run.store.region
         t = click.frame
         xy = click.locate(run.store.num_frames, region)
-        network = self._network or load_segmenter(run.device)
+        network = self._network or load_segmenter(run.device, run.folder)
         self._network = network
         if t not in self._embeddings:
             self._embeddings = {t: network.embed(region.crop(self._frames.get_array(t)))}

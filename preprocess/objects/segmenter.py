@@ -13,6 +13,7 @@ import numpy as np
 from omni.geometry.coords import resize_frame
 from omni.geometry.windows import split_into_windows
 from omni.preprocess.objects.regions import resize_mask
+from omni.preprocess.objects.skipping import MAX_STEP_FRAMES, Carry, Itinerary
 from omni.runtime.tasks import raise_if_canceled
 from omni.runtime.threads import count_threads, run_tasks, torch_threads
 
@@ -212,9 +213,9 @@ class Segmenter:
         return {t: masks[t] for t in frames}
 
     def propagate(
-        self, objects: Sequence[Mapping[int, np.ndarray]]
+        self, objects: Sequence[Mapping[int, np.ndarray]], carry: Carry | None = None
     ) -> Iterator[tuple[int, int, np.ndarray]]:
-        """Follow objects through all frames, keeping only one encoded frame at a time.
+        """Follow objects through all frames, keeping only a few encoded frames at a time.
 
         Each of an object's masks starts a new course, so that it ends any drift. All of them are
         its anchors.
@@ -222,6 +223,7 @@ class Segmenter:
         Args:
             objects: Each object's bool masks by frame index, at any resolution. An empty mask
                 states that the object is hidden.
+            carry: The flow of the video, if frames may be skipped; see `skipping`.
 
         Yields:
             The index of an object, that of a frame, and the mask logits (s, s), once for each pair.
@@ -242,32 +244,36 @@ class Segmenter:
                 others = (memory for t, memory in memories.items() if t != start)
                 owners.append(k)
                 courses.append(Course(frames, [*others, memories[start]]))
-        for k, t, logits in self._walk(courses):
-            self.retain(())
+        # Objects with other steps, and steps that are repeated, return to the frames nearby.
+        reach = MAX_STEP_FRAMES if carry else 0
+        for k, t, logits in self._walk(courses, carry):
+            self.retain(range(t - reach, t + reach + 1) if reach else ())
             yield owners[k], t, logits
 
-    def _walk(self, courses: Sequence[Course]) -> Iterator[tuple[int, int, np.ndarray]]:
+    def _walk(
+        self, courses: Sequence[Course], carry: Carry | None = None
+    ) -> Iterator[tuple[int, int, np.ndarray]]:
         """Yield the index of a course, that of a frame, and the mask logits (s, s) at each step.
 
         Objects that visit the same frame next go through the network together. Frames in which an
         object is hidden are not remembered, so that an occlusion of any length does not displace
         its last appearance.
         """
-        remaining = [deque(course.frames) for course in courses]
+        itineraries = [Itinerary(course.frames, carry) for course in courses]
         recent = [deque(course.recent, self._recent_frames) for course in courses]
-        while any(remaining):
+        while any(itineraries):
             raise_if_canceled()
-            t = max(remaining, key=len)[0]  # longer courses catch up with shorter ones
-            batch = [k for k, frames in enumerate(remaining) if frames and frames[0] == t]
-            for k in batch:
-                remaining[k].popleft()
+            t = max(itineraries, key=len).target  # longer courses catch up with shorter ones
+            batch = [k for k, ahead in enumerate(itineraries) if ahead and ahead.target == t]
             logits, memories = self._network.track(
                 self._embed(t),
                 [courses[k].anchors for k in batch],
                 [recent[k] for k in batch],
-                remember=any(remaining[k] for k in batch),
+                remember=any(t != courses[k].frames[-1] for k in batch),
             )
             for index, k in enumerate(batch):
-                if remaining[k] and (logits[index] > 0).any():
+                masks = itineraries[k].advance(logits[index])
+                if masks and itineraries[k] and (logits[index] > 0).any():
                     recent[k].append(memories[index])
-                yield k, t, logits[index]
+                for frame, values in masks.items():
+                    yield k, frame, values

@@ -15,7 +15,7 @@ from omni.apps.shared.masks.propagation import MaskPropagator
 from omni.apps.shared.masks.video import compute_logits, load_logits, make_flow_propagator
 from omni.io.masks import is_partial
 from omni.pipeline import Run
-from omni.preprocess import Sam2, optional_weights
+from omni.preprocess import CachingSam2, optional_weights
 
 __all__ = ["MaskRenderer"]
 
@@ -80,7 +80,7 @@ class MaskRenderer:
         needs_sam2.set_result(weights is not None)
         if weights is None:
             return
-        network = Sam2(weights.path, run.device)
+        network = CachingSam2(weights, run.device, run.folder)
         frames = (run.store.region.crop(self._read_frame(t)) for t in range(count))
         for _ in compute_logits(propagator, network, frames, count, run.folder):
             if key not in self._jobs or not threading.main_thread().is_alive():

@@ -15,6 +15,7 @@ from omni.correspondences import FlowGraph
 from omni.geometry.coords import inside, length, pixel_centers
 
 __all__ = [
+    "FLOW_TOLERANCE_PX",
     "compute_motion_logits",
     "iterate_residuals",
     "suppress_boundary_logits",

@@ -3,24 +3,31 @@
 import hashlib
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
+from functools import partial
 from pathlib import Path
 
 import numpy as np
 import torch
 
+from omni.apps.shared.masks.motion_cues import FLOW_TOLERANCE_PX
 from omni.apps.shared.masks.propagation import MaskPropagator
 from omni.correspondences import FlowGraph
 from omni.errors import OmniError
-from omni.geometry.coords import resize_frame
+from omni.geometry.coords import pixel_centers, remap_image, rescale, resize_frame
 from omni.io.video.source import VideoSource
 from omni.pipeline import Run, is_preprocessed, open_run
-from omni.preprocess import Sam2, Segmenter, optional_weights, published_name
+from omni.preprocess import (
+    CachingSam2,
+    Sam2,
+    Segmenter,
+    SelectionCache,
+    optional_weights,
+    published_name,
+)
 from omni.runtime.device import choose_device
 from omni.runtime.progress import progress_bar
 from omni.runtime.spooling import spool_frames
 from omni.runtime.threads import map_in_order
-from omni.storage.layout import RunPaths
-from omni.storage.results import ArrayFile
 from omni.storage.settings import inference_device, resolve_settings
 from omni.storage.stage import FLOW, FRAMES, Stage
 from omni.storage.store import Store
@@ -29,6 +36,9 @@ __all__ = ["compute_logits", "load_logits", "make_flow_propagator", "propagate_l
 
 RECENT_FRAMES = 15
 """Length of SAM 2's memory, as in its training. Preprocessing uses a shorter and faster one."""
+
+CPU_RECENT_FRAMES = 2
+"""Its length on a CPU, where attending to the memory takes most of the time."""
 
 
 def propagate_labels(
@@ -57,16 +67,17 @@ def propagate_labels(
     propagator = MaskPropagator({t: region.crop(labels) for t, labels in masks.items()})
     if not (num_objects := len(propagator.values) - 1):
         raise OmniError("the masks are empty: mark an object inside the processed region")
+    folder = run.folder if isinstance(run, Run) else run
     cache: Path | None
     if isinstance(run, Run):
-        cache = run.folder
+        cache = folder
         sam_device = run.device
     else:
         cache = run if is_preprocessed(run, video) else None
         sam_device = choose_device(inference_device(resolve_settings(run), device))
     if cache is None or not load_logits(propagator, len(video), sam_device, cache):
         if weights := optional_weights("sam2"):
-            network = Sam2(weights.path, sam_device)
+            network = CachingSam2(weights, sam_device, folder)
             frames = map(region.crop, video)
             with progress_bar("tracking masks", len(video) * num_objects, unit="masks") as bar:
                 for _ in compute_logits(propagator, network, frames, len(video), cache):
@@ -93,7 +104,8 @@ def load_logits(
     propagator: MaskPropagator, num_frames: int, device: torch.device, run: Path
 ) -> bool:
     """Fill `propagator.sam_logits` from the cache of a run folder; return whether it had them."""
-    logits = _locate_cache(propagator, device, run).load().get("logits", np.empty(0))
+    cached = SelectionCache(run, "masks").load(_make_key(propagator, device, run))
+    logits = cached.get("logits", np.empty(0))
     if logits.ndim != 4 or logits.shape[:2] != (num_frames, len(propagator.values) - 1):
         return False
     propagator.sam_logits.update(enumerate(logits))
@@ -114,34 +126,49 @@ def compute_logits(
         network: SAM 2.
         frames: All (H, W, 3) uint8 RGB frames of the processed region.
         num_frames: Number of frames.
-        run: Run folder that caches the result. None disables the cache.
+        run: Preprocessed run folder, which caches the result. On a CPU, its flow replaces SAM 2
+            in the frames where it can. None disables both.
 
     Raises:
         OmniError: The temporary folder has no room for the frames.
     """
     objects = propagator.list_object_masks()
     size = (network.side, network.side)
-    cache = None if run is None else _locate_cache(propagator, network.device, run)
+    on_cpu = network.device.type == "cpu"
+    recent_frames = CPU_RECENT_FRAMES if on_cpu else RECENT_FRAMES
+    carry = partial(_carry, FlowGraph(Store(run))) if run and on_cpu else None
+    key = _make_key(propagator, network.device, run) if run else ""
     incomplete: defaultdict[int, dict[int, np.ndarray]] = defaultdict(dict)
     with spool_frames((resize_frame(frame, size) for frame in frames), num_frames) as resized:
-        segmenter = Segmenter(resized, lambda: network, recent_frames=RECENT_FRAMES)
-        for index, t, logits in segmenter.propagate(objects):
+        segmenter = Segmenter(resized, lambda: network, recent_frames=recent_frames)
+        for index, t, logits in segmenter.propagate(objects, carry):
             incomplete[t][index] = logits.astype(np.float16)
             if len(incomplete[t]) == len(objects):
                 found = incomplete.pop(t)
                 propagator.sam_logits[t] = np.stack([found[k] for k in sorted(found)])
             yield
-    if cache is not None:
+    if run is not None:
         stacked = np.stack([propagator.sam_logits[t] for t in range(num_frames)])
-        cache.try_save({"logits": stacked})
+        SelectionCache(run, "masks").save(key, {"logits": stacked})
 
 
-def _locate_cache(propagator: MaskPropagator, device: torch.device, run: Path) -> ArrayFile:
-    """Return the file of SAM 2's output for the current weights, device type, masks and video."""
+def _carry(
+    graph: FlowGraph, logits: np.ndarray, source: int, target: int
+) -> tuple[np.ndarray, np.ndarray]:
+    """Warp mask logits (s, s) to another frame, and return where (s, s) the flow is reliable."""
+    size = len(logits), len(logits)
+    points = rescale(pixel_centers(size), size, graph.size).reshape(-1, 2)
+    xy, error = graph.follow(target, source, points)
+    warped = remap_image(logits, rescale(xy, graph.size, size).reshape(*size, 2))
+    return warped, error.reshape(size) < FLOW_TOLERANCE_PX
+
+
+def _make_key(propagator: MaskPropagator, device: torch.device, run: Path) -> str:
+    """Return the key of SAM 2's output for the current weights, device type, masks and video."""
     objects = [
         {t: hashlib.sha256(np.packbits(mask).data).hexdigest() for t, mask in masks.items()}
         for masks in propagator.list_object_masks()
     ]
     stage = Stage("mask_logits", (FRAMES,))
-    key = stage.key(Store(run).keys, None, published_name("sam2"), device.type, objects)
-    return ArrayFile(RunPaths(run).mask_logits, key)
+    keys = Store(run).keys
+    return stage.key(keys, None, keys[FLOW.name], published_name("sam2"), device.type, objects)
