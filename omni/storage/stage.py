@@ -150,7 +150,7 @@ UNFITTED_TRACKS = Stage(
     version=9,
 )
 TRACKS = Stage("tracks", (UNFITTED_TRACKS, FIT), ("output.source",))
-DENSE = Stage("dense", (TRACKS,), ("output.frame",))
+DENSE = Stage("dense", (TRACKS,), ("output.frame",), version=2)
 QUALITY = Stage("quality", (TRACKS,), version=4)
 PREVIEWS = Stage(
     "previews", (TRACKS,), ("output.grid", "output.render_side", "output.render_frames"), version=2
