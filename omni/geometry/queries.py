@@ -3,7 +3,7 @@
 Shapes: N queries, T times. Queries are (t, y, x) in frames and original pixels.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Literal
 
 import numpy as np
@@ -49,13 +49,19 @@ def convert_queries(query_points: np.ndarray, order: QueryOrder = "tyx") -> np.n
     return points[:, [0, 2, 1]] + np.array([0, 0.5, 0.5], np.float32) if order == "txy" else points
 
 
-def check_queries(query_points: np.ndarray, num_frames: int, region: Region) -> np.ndarray:
+def check_queries(
+    query_points: np.ndarray,
+    num_frames: int,
+    region: Region,
+    describe: Callable[[int], str] = "query {}".format,
+) -> np.ndarray:
     """Validate queries and return them as an (N, 3) float32 array.
 
     Args:
         query_points: (N, 3) or (1, N, 3) queries (t, y, x) in frames and original pixels.
         num_frames: Number of frames in the video.
         region: Processed region of the video.
+        describe: Returns what an error calls the query of an index.
 
     Raises:
         OmniError: The shape is wrong, or a query is not finite or outside the video or region.
@@ -77,7 +83,7 @@ def check_queries(query_points: np.ndarray, num_frames: int, region: Region) -> 
     ):
         if invalid.any():
             index = int(np.flatnonzero(invalid)[0])
-            query = f"query {index} {points[index].tolist()} (t, y, x)"
+            query = f"{describe(index)} {points[index].tolist()} (t, y, x)"
             raise OmniError(f"{query} lies outside the {domain}: {bounds}")
     return points
 

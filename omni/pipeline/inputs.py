@@ -33,6 +33,7 @@ class Inputs:
         cluster: Connected cluster, if one is used.
         masks: (H, W) uint8 labels by frame index, or None if the stored masks stand in for them.
         points: (N, 3) queries (t, y, x), or None for the grid.
+        point_names: Their N names, or None if no query has one.
         keeps_matches: Whether the stored imported tracks stand in for their file or tracker.
         earlier_request: The options that the run had saved before this command.
         overwrite: Whether results may be discarded, or replaced by worse ones.
@@ -49,6 +50,7 @@ class Inputs:
     cluster: Cluster | None = None
     masks: dict[int, np.ndarray] | None = None
     points: np.ndarray | None = None
+    point_names: list[str] | None = None
     keeps_matches: bool = False
     earlier_request: Request = field(default_factory=Request)
     overwrite: bool = False

@@ -64,7 +64,7 @@ def load(
     else:
         config = resolve_settings(folder)
     if isinstance(video, Path | str):
-        video = open_source_video(folder, video, "the argument `video`")
+        video = open_source_video(folder, video, "pass the path of that video as `video`")
     elif video is not None:
         recorded = read_source_record(folder).get("fingerprint", video.fingerprint)
         if recorded != video.fingerprint:

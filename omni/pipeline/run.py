@@ -26,7 +26,7 @@ from omni.io.flo import Flow
 from omni.io.mask_arrays import MaskSource
 from omni.io.protection import ProtectedInputs
 from omni.io.tracks.api import Tracks
-from omni.io.tracks.queries import Queries, apply_order, read_queries
+from omni.io.tracks.queries import Queries, apply_order, read_valid_queries
 from omni.io.video.source import VideoSource
 from omni.pipeline.stages.matches import load_matches
 from omni.pipeline.stored import LongTrackReader, open_fit
@@ -426,12 +426,15 @@ class Run:
 
         Returns:
             (N, 3) queries (t, y, x).
+
+        Raises:
+            OmniError: The file is unreadable, or has a point outside the video.
         """
         check_stride(stride)
         if (points := apply_order(points, order)) is not None:
             if isinstance(points, np.ndarray):
                 return points
-            return read_queries(points, self.store.timeline, self.store.video_size)[0]
+            return read_valid_queries(points, self.store.timeline, self.store.region)[0]
         return make_default_queries(self.store, self.config.output, stride)
 
     @validate_arguments

@@ -16,12 +16,12 @@ from omni.errors import OmniError
 from omni.geometry.queries import check_queries, parse_points
 from omni.io.images.numbering import list_sequence_files
 from omni.io.protection import ProtectedInputs
-from omni.io.tracks.queries import read_queries
+from omni.io.tracks.queries import read_valid_queries
 from omni.pipeline.inputs import Inputs
 from omni.pipeline.request import OPTIONS, Command, Request, format_option
 from omni.pipeline.saved_request import IN_MEMORY, SavedRequest, read_request
 from omni.pipeline.stages.matches import check_matches, has_matches
-from omni.pipeline.videos import open_run_video
+from omni.pipeline.videos import advise_on_missing_video, open_run_video
 from omni.preprocess.additions import can_add_network
 from omni.preprocess.flow.registry import flow_weights, settle_provider
 from omni.preprocess.objects.clicks import resolve_masks
@@ -89,7 +89,7 @@ def open_inputs(
             raise
         raise OmniError(
             f"the video of {folder} is no longer at {path}, but its preprocessing needs it: "
-            f"restore it, or repeat the run's first command with the new path and -o {folder}"
+            f"{advise_on_missing_video(folder)}"
         ) from None
     check_output_frame(config, (source or Store(folder)).num_frames)
 
@@ -102,7 +102,8 @@ def open_inputs(
     saved = replace(saved, flow_provider=flow_provider)
     inputs = replace(inputs, saved=saved, earlier_request=previous.request)
     if command in ("track", "optimize"):
-        inputs = replace(inputs, points=_read_points(inputs, inherited))
+        points, names = _read_points(inputs, inherited)
+        inputs = replace(inputs, points=points, point_names=names)
     if command != "preprocess" and request.imports_tracks:
         inputs = replace(inputs, keeps_matches=_check_import(inputs, options))
     inputs = replace(inputs, masks=_read_masks(inputs, previous.request, inherited))
@@ -150,20 +151,23 @@ def _load_settings(
     return load_config(base, request.settings)
 
 
-def _read_points(inputs: Inputs, inherited: Collection[str]) -> np.ndarray | None:
+def _read_points(
+    inputs: Inputs, inherited: Collection[str]
+) -> tuple[np.ndarray | None, list[str] | None]:
+    """Return `Inputs.points` and `Inputs.point_names`."""
     request = inputs.request
     video = inputs.video
     timeline = (video or Store(inputs.folder)).timeline
     region = video.region(inputs.config.data.resolution) if video else Store(inputs.folder).region
     points = parse_points(request.points) if request.points else request.queries
-    if isinstance(points, Path | str):
-        if "queries" in inherited and _is_gone(points):
-            _check_substitute("queries", points, inputs.folder, is_stored=False)
-        points = read_queries(points, timeline, region.video)[0]
     if points is None:
-        return None
+        return None, None
+    if "queries" in inherited and _is_gone(points):
+        _check_substitute("queries", points, inputs.folder, is_stored=False)
     with _name_saved_option({"queries", "points"}.intersection(inherited), inputs.folder):
-        return check_queries(points, len(timeline.times), region)
+        if isinstance(points, Path | str):
+            return read_valid_queries(points, timeline, region)
+        return check_queries(points, len(timeline.times), region), None
 
 
 @contextmanager

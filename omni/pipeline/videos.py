@@ -21,14 +21,25 @@ from omni.io.video.source import VideoSource, open_configured_video, select_fram
 from omni.runtime.files import atomic_path, find_recorded, make_folder, read_json, remove
 from omni.storage.layout import RunPaths
 from omni.storage.manifest import read_source_record
+from omni.storage.report import describe_other_versions
 from omni.storage.settings import read_settings, resolve_settings
-from omni.storage.stage import APPEARANCE, CUTOUTS, FLOW, OBJECTS, PREPROCESSING, Stage
+from omni.storage.stage import (
+    APPEARANCE,
+    CUTOUTS,
+    FIT,
+    FLOW,
+    LONG_TRACKS,
+    OBJECTS,
+    PREPROCESSING,
+    Stage,
+)
 from omni.storage.store import Store
 
 if TYPE_CHECKING:  # The command line looks for a video before it loads PyTorch and SciPy.
     from omni.io.video.arrays import VideoData
 
 __all__ = [
+    "advise_on_missing_video",
     "default_folder",
     "find_other_video",
     "is_preprocessed",
@@ -227,14 +238,16 @@ def find_other_video(source: VideoSource, folder: Path) -> str | None:
 
 
 def open_source_video(
-    folder: Path, video: Path | str | None = None, remedy: str = "--video"
+    folder: Path,
+    video: Path | str | None = None,
+    remedy: str = "give the path of that video with --video",
 ) -> VideoSource:
     """Open the source video of a run and verify its fingerprint.
 
     Args:
         folder: Run folder.
         video: Path of the video, if it has moved.
-        remedy: What an error recommends to give that path with.
+        remedy: What an error recommends.
 
     Raises:
         OmniError: The video is missing, or differs from the one that was preprocessed.
@@ -248,15 +261,22 @@ def open_source_video(
     except OmniError:
         if video:
             raise
-        raise OmniError(
-            f"the video of {folder} is not at {path}: give its new path with {remedy}"
-        ) from None
+        raise OmniError(f"the video of {folder} is not at {path}: {remedy}") from None
     if record.get("fingerprint", source.fingerprint) != source.fingerprint:
         change = "" if video else "has changed on disk, and "
-        raise OmniError(
-            f"{path} {change}is not the video of {folder}: give the original with {remedy}"
-        )
+        raise OmniError(f"{path} {change}is not the video of {folder}: {remedy}")
     return source
+
+
+def advise_on_missing_video(folder: Path) -> str:
+    """Say how a run gets its video back in a command without --video, and what that costs."""
+    advice = (
+        "put that video back. If it has moved, you can also repeat the command that made the run "
+        f"with the new path, as in `omni optimize NEW_PATH -o {folder} [the same options]`"
+    )
+    if versions := describe_other_versions(folder, [LONG_TRACKS.name, FIT.name]):
+        return f"{advice}, but that upgrades the run from {versions} and computes results again"
+    return advice
 
 
 def open_tracked_video(
@@ -269,8 +289,7 @@ def open_tracked_video(
     Raises:
         OmniError: The video is missing, or differs from the one that was preprocessed.
     """
-    remedy = f"the run's first command and -o {folder}, which keeps all results"
-    video = video or open_source_video(folder, remedy=remedy)
+    video = video or open_source_video(folder, remedy=advise_on_missing_video(folder))
     if data.remove_fixed_pattern:
         from omni.preprocess.sensor_pattern import enhance_video
 

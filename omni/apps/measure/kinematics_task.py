@@ -18,7 +18,7 @@ from omni.apps.shared.tables import TABLE_SUFFIXES, write_table
 from omni.errors import OmniError, reject_options
 from omni.geometry.queries import check_queries
 from omni.io.images.numbering import format_frame_path
-from omni.io.tracks.queries import read_queries
+from omni.io.tracks.queries import read_valid_queries
 from omni.io.video.previews import check_preview_path, write_preview
 from omni.io.video.source import VideoSource
 from omni.pipeline import locate_run, object_queries, open_run, protect_inputs
@@ -141,12 +141,12 @@ def _read_named_points(
     queries: Path | str | np.ndarray, names: Sequence[str], source: VideoSource
 ) -> tuple[np.ndarray, list[str]]:
     """Return (N, 3) valid queries and their names: those given, those in the file, or defaults."""
+    region = source.region(min(source.size))
     points, file_names = (
-        read_queries(queries, source.timeline, source.size)
+        read_valid_queries(queries, source.timeline, region)
         if isinstance(queries, Path | str)
-        else (queries, None)
+        else (check_queries(queries, len(source), region), None)
     )
-    points = check_queries(points, len(source), source.region(min(source.size)))
     if not len(points):
         raise OmniError("there are no points to measure: pass at least one with --points")
     names = list(

@@ -9,8 +9,9 @@ from omni.errors import OmniError
 from omni.io.tracks.cotracker import to_cotracker
 from omni.io.tracks.data import TrackData
 from omni.io.tracks.metadata import iter_table_chunks
+from omni.io.tracks.naming import list_track_names
 from omni.io.tracks.reading import first_visible_queries, read_track_arrays
-from omni.io.tracks.registry import default_track_names, save_tracks
+from omni.io.tracks.registry import save_tracks
 from omni.runtime.archives import require_arrays
 from omni.runtime.arguments import validate_arguments
 
@@ -88,16 +89,21 @@ class Tracks(TrackData):
         import pandas as pd
 
         chunks = [
-            pd.DataFrame(columns) for columns in iter_table_chunks(self, default_track_names(self))
+            pd.DataFrame(columns) for columns in iter_table_chunks(self, list_track_names(self))
         ]
         return pd.concat(chunks, ignore_index=True) if chunks else pd.DataFrame()
 
     def to_xarray(self) -> Any:
-        """Return an xarray Dataset with the dimensions `track`, `time` and `xy`."""
+        """Return an xarray Dataset with the dimensions `track`, `time` and `xy`.
+
+        If any point has a name, the coordinate `name` holds those of the tracks.
+        """
         import xarray as xr
 
         attributes = {"size": list(self.size), "fps": self.fps}
         dataset = xr.Dataset(self.to_labeled_arrays(), {"xy": ["x", "y"]}, attributes)
+        if self.point_names is not None:
+            dataset = dataset.assign_coords(name=("track", list_track_names(self)))
         return dataset.set_coords(["frame", "seconds"]).rename(query_points="query")
 
 

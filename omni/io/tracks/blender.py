@@ -12,8 +12,12 @@ import numpy as np
 
 from omni.io.tracks.data import TrackData
 from omni.io.tracks.metadata import format_metadata, require_integer_frames
+from omni.io.tracks.naming import adapt_names
 
 __all__ = ["write"]
+
+_MAX_NAME_BYTES = 63
+"""Blender cuts a track's name after this many bytes of UTF-8."""
 
 _SCRIPT = '''"""Tracks by omni: run this in Blender with the clip open in the movie clip editor."""
 
@@ -63,7 +67,7 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
     prefix, suffix = _SCRIPT.split("%s")
     with open(path, "w", encoding="utf-8", newline="\n") as file:
         file.write(f"# {format_metadata(tracks)}\n{prefix}[")
-        for index, name in enumerate(names):
+        for index, name in enumerate(adapt_names(names, max_bytes=_MAX_NAME_BYTES)):
             muted = (~tracks.visible[index]).astype(int).tolist()
             record = [name, numbers, normalized_xy[index].round(7).tolist(), muted]
             if index:

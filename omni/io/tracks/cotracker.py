@@ -5,7 +5,7 @@ from pathlib import Path
 
 import numpy as np
 
-from omni.io.tracks.data import TrackData, raster_arrays
+from omni.io.tracks.data import TrackData, optional_arrays
 
 __all__ = ["to_cotracker", "write"]
 
@@ -32,5 +32,5 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
             queries=queries[None],
             size=np.asarray(tracks.size),
             fps=np.float64(tracks.fps),
-            **raster_arrays(tracks.raster),
+            **optional_arrays(tracks),
         )

@@ -30,8 +30,9 @@ __all__ = [
     "ENTRY_BYTES",
     "TrackData",
     "cast_array",
+    "optional_arrays",
     "parse_frame_size",
-    "raster_arrays",
+    "read_point_names",
     "read_timeline",
 ]
 
@@ -93,6 +94,8 @@ class TrackData:
             if `tracking.refinement` is off, the video is missing, or the source is the field alone.
         raster: How the video stores its pixels, if it is anamorphic or has a clean aperture.
             Exports for programs that count stored pixels convert the positions with it.
+        point_names: (N,) text: the name of each point, which is empty for an unnamed one. None if
+            no point has a name; see `with_names`.
     """
 
     tracks: np.ndarray
@@ -109,6 +112,7 @@ class TrackData:
     compact: bool = False
     refined: bool = False
     raster: Raster | None = None
+    point_names: np.ndarray | None = None
 
     def __post_init__(self) -> None:
         if self.compact:
@@ -155,7 +159,7 @@ class TrackData:
             "query_points": np.asarray(self.query_points, np.float32),
             "size": np.asarray(self.size, np.int64),
             **_timeline_arrays(self.timeline),
-            **raster_arrays(self.raster),
+            **optional_arrays(self),
             "refined": np.array(self.refined),
             "format_version": np.array(FORMAT_VERSION, np.int64),
         }
@@ -224,8 +228,29 @@ class TrackData:
             OmniError: The index is out of range.
         """
         index = _check_index(index, len(self.tracks), "tracks")
-        arrays = (*self.arrays, "query_points")
+        arrays = [*self.arrays, "query_points"]
+        if self.point_names is not None:
+            arrays.append("point_names")
         return replace(self, **{name: getattr(self, name)[index] for name in arrays})
+
+    @validate_arguments
+    def with_names(self, names: Sequence[str] | None) -> Self:
+        """Give the points N names, of which an empty one stands for none; None removes them all.
+
+        Raises:
+            OmniError: The number of names is wrong, or the memory does not suffice.
+        """
+        if names is not None and len(names) != len(self.tracks):
+            raise OmniError(
+                f"there are {len(names)} names for {len(self.tracks)} tracks: give one name per "
+                "track"
+            )
+        if names is None or not any(names):
+            return replace(self, point_names=None)
+        # NumPy pads every name to the longest one, with 4 bytes per character.
+        size = 4 * len(names) * max(map(len, names))
+        require_memory(size, "storing the names of the points", "shorten the longest name")
+        return replace(self, point_names=np.array(names, str))
 
     @validate_arguments
     def resized(self, size: tuple[int, int]) -> Self:
@@ -310,6 +335,12 @@ class TrackData:
             name: np.concatenate([getattr(part, name) for part in parts])
             for name in (*ARRAY_DTYPES, "query_points")
         }
+        if any(p.point_names is not None for p in parts):
+            names = [
+                np.full(len(p.tracks), "") if p.point_names is None else p.point_names
+                for p in parts
+            ]
+            arrays["point_names"] = np.concatenate(names)
         compact = any(p.compact for p in parts)
         refined = all(p.refined for p in parts)
         return replace(parts[0], **arrays, compact=compact, refined=refined)
@@ -369,6 +400,7 @@ class TrackData:
             size=parse_frame_size(path, data["size"]),
             timeline=read_timeline(path, data, tracks.shape[1]),
             refined=np.array_equal(data.get("refined", False), True),
+            point_names=read_point_names(path, data, len(tracks)),
         )
         raster = _read_raster(path, data)
         if raster is None or loaded.size not in (raster.displayed_size, raster.aperture_size):
@@ -377,13 +409,41 @@ class TrackData:
         return replace(loaded.resized(raster.displayed_size), raster=raster)
 
 
-def raster_arrays(raster: Raster | None) -> dict[str, Any]:
-    """Convert a raster to its arrays in the `.npz` format."""
-    return {name: np.array(value) for name, value in asdict(raster).items()} if raster else {}
+def optional_arrays(tracks: TrackData) -> dict[str, Any]:
+    """Return the `.npz` arrays of the raster and of the point names, if the tracks have them."""
+    values = asdict(tracks.raster) if tracks.raster else {}
+    if tracks.point_names is not None:
+        values["point_names"] = tracks.point_names
+    return {name: np.asarray(value) for name, value in values.items()}
+
+
+def read_point_names(
+    path: Path | str, data: dict[str, np.ndarray], count: int
+) -> np.ndarray | None:
+    """Read the names of `count` points from untrusted arrays, or return None if none has one.
+
+    Raises:
+        OmniError: `point_names` has the wrong shape, or is not valid text.
+    """
+    if (names := data.get("point_names")) is None:
+        return None
+    if names.shape != (count,):
+        raise OmniError(
+            f"{path}: point_names must have one entry for each point ({count}), not the shape "
+            f"{names.shape}"
+        )
+    try:
+        names = np.asarray(
+            np.char.decode(names, "utf-8") if names.dtype.kind == "S" else names, "<U"
+        )
+        names.tobytes().decode("utf-32-le")  # NumPy takes any 4 bytes for a character
+    except UnicodeError:
+        raise OmniError(f"{path}: point_names is not valid text: save it in Unicode") from None
+    return names if (names != "").any() else None
 
 
 def _read_raster(path: Path | str, data: dict[str, np.ndarray]) -> Raster | None:
-    """Invert `raster_arrays` for untrusted arrays; raise `OmniError` if they are invalid."""
+    """Read the raster of `optional_arrays`, untrusted; raise `OmniError` if they are invalid."""
     names = [entry.name for entry in fields(Raster)]
     if not data.keys() >= set(names):
         return None

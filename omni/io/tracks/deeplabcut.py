@@ -12,6 +12,7 @@ import numpy as np
 from omni.io.tables.writing import write_csv
 from omni.io.tracks.data import TrackData
 from omni.io.tracks.metadata import require_integer_frames
+from omni.io.tracks.naming import adapt_names
 
 __all__ = ["SCORER", "build_header", "build_prediction_table", "write"]
 
@@ -21,7 +22,7 @@ SCORER = "omni"
 
 def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
     """Write the table, using the track names as body parts."""
-    header = build_header(SCORER, names, ("x", "y", "likelihood"))
+    header = build_header(SCORER, adapt_names(names), ("x", "y", "likelihood"))
     columns = [require_integer_frames(tracks), *build_prediction_table(tracks).round(4).T]
     write_csv(path, header, [columns])
 

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from omni.io.tracks.data import TrackData
 from omni.io.tracks.metadata import require_integer_frames
+from omni.io.tracks.naming import adapt_names
 
 __all__ = ["write"]
 
@@ -16,10 +17,11 @@ __all__ = ["write"]
 def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
     """Write the visible positions, collapsing any whitespace in the names to single spaces."""
     numbers = require_integer_frames(tracks)
+    names = adapt_names(names, lambda name: " ".join(name.split()) or "_")
     height = tracks.size[0]
     with open(path, "w", encoding="utf-8", newline="\n") as file:
         file.write(f"{len(names)}\n")
         for xy, visible, name in zip(tracks.tracks, tracks.visible, names, strict=True):
             keys = zip(numbers[visible].tolist(), xy[visible].tolist(), strict=True)
-            file.write(f"{' '.join(name.split()) or '_'}\n0\n{visible.sum()}\n")
+            file.write(f"{name}\n0\n{visible.sum()}\n")
             file.writelines(f"{frame} {x:.4f} {height - y:.4f}\n" for frame, (x, y) in keys)

@@ -10,7 +10,7 @@ from pathlib import Path
 import numpy as np
 
 from omni.errors import OmniError
-from omni.io.tracks.data import TrackData, raster_arrays
+from omni.io.tracks.data import TrackData, optional_arrays
 from omni.io.tracks.metadata import require_integer_frames
 
 __all__ = ["write"]
@@ -35,5 +35,5 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
             query_points=tracks.query_points,
             size=np.asarray(tracks.size),
             fps=np.float64(tracks.fps),
-            **raster_arrays(tracks.raster),
+            **optional_arrays(tracks),
         )

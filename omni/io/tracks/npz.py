@@ -25,7 +25,7 @@ BLOCK_POSITIONS = 2**20
 
 
 def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
-    """Write the tracks as NumPy arrays. The format does not store track names.
+    """Write the tracks as NumPy arrays. Their names are those in `point_names`, if any.
 
     Memory-mapped tracks are copied block by block, so they may be larger than the memory.
     """

@@ -12,8 +12,9 @@ import numpy as np
 
 from omni.io.tracks.data import TrackData
 from omni.io.tracks.metadata import format_metadata, require_integer_frames
+from omni.io.tracks.naming import adapt_names
 
-__all__ = ["format_curve", "sanitize_name", "write"]
+__all__ = ["format_curve", "write"]
 
 _DISPLAYED_COLUMNS = (
     "5 1 20 enable e 1,3 1 75 name name 1,2 1 58 track_x track_x 1,2 1 58 track_y track_y 1,"
@@ -35,6 +36,7 @@ _TRACKER_BOXES_PX = "-32 -32 32 32 -22 -22 22 22"
 def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
     """Write all tracks into a single Tracker4 node."""
     numbers = require_integer_frames(tracks)
+    names = adapt_names(names, _sanitize_name)
     height = tracks.size[0]
     hidden = [(kind, name) for kind, text in _INTERNAL_COLUMNS.items() for name in text.split()]
     columns = [*_DISPLAYED_COLUMNS, *(f"{kind} 1 0 {name} {name} 1" for kind, name in hidden)]
@@ -49,7 +51,7 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
             y = format_curve(height - xy[:, 1], visible, numbers)
             error = format_curve(np.nan_to_num(sigma), visible, numbers)
             enabled = f"{{curve K x{numbers[0] if len(numbers) else 1} 1}}"
-            file.write(f' {{ {enabled} "{sanitize_name(name)}" {x} {y} {{0}} {{0}} 1 0 0 {error} ')
+            file.write(f' {{ {enabled} "{name}" {x} {y} {{0}} {{0}} 1 0 0 {error} ')
             file.write(f"1 0 {_TRACKER_BOXES_PX}{' {}' * 11} }} \n")
         file.write("} \n}\n name omni_tracks\n}\n")
 
@@ -71,6 +73,6 @@ def format_curve(values: np.ndarray, visible: np.ndarray, numbers: np.ndarray) -
     return "{curve " + " ".join(texts) + "}" if texts else "{}"
 
 
-def sanitize_name(name: str) -> str:
+def _sanitize_name(name: str) -> str:
     """Replace the characters that are special in Nuke scripts with underscores."""
     return re.sub(r'[\s{}\[\]"\\$;#]', "_", name)

@@ -4,16 +4,17 @@ from pathlib import Path
 
 import numpy as np
 
-from omni.errors import OmniError
+from omni.errors import OmniError, short_repr
 from omni.geometry.coords import rescale
-from omni.geometry.queries import QueryOrder, convert_queries
+from omni.geometry.queries import QueryOrder, check_queries, convert_queries
+from omni.geometry.region import Region
 from omni.geometry.timeline import Timeline
-from omni.io.tracks.data import parse_frame_size, read_timeline
+from omni.io.tracks.data import parse_frame_size, read_point_names, read_timeline
 from omni.io.tracks.query_tables import read_query_table
 from omni.io.tracks.reading import first_visible_queries, read_track_arrays
 from omni.runtime.archives import require_arrays
 
-__all__ = ["Queries", "apply_order", "read_queries"]
+__all__ = ["Queries", "apply_order", "read_queries", "read_valid_queries"]
 
 Queries = Path | str | np.ndarray | None
 """(N, 3) or (1, N, 3) points in original pixels, a file of points, or None for a grid."""
@@ -41,9 +42,10 @@ def read_queries(
     """Read query points and their optional names.
 
     Args:
-        path: An `.npz` file with `query_points` (N, 3) or with tracks, a table with the columns
-            `t`, `y`, `x` and optionally `name`, or a point table saved by napari or ImageJ. Tables
-            may use commas, semicolons, tabs or spaces as separators, and decimal commas.
+        path: An `.npz` file with `query_points` (N, 3) or with tracks, and optionally
+            `point_names` (N,); a table with the columns `t`, `y`, `x` and optionally `name`; or a
+            point table saved by napari or ImageJ. Tables may use commas, semicolons, tabs or spaces
+            as separators, and decimal commas.
         timeline: Processed frames, to which t is converted if the file states frame numbers.
         size: Frame size (H, W), to which y and x are converted if the file states its own.
 
@@ -55,8 +57,32 @@ def read_queries(
         OmniError: The file is missing, unreadable, empty or malformed, a value is not finite, or a
             query lies in a frame that is not processed.
     """
-    path = Path(path)
-    data, names = (read_query_table if path.suffix.lower() in _TABLE_SUFFIXES else _read_npz)(path)
+    return _read_file(Path(path), timeline, size)[:2]
+
+
+def read_valid_queries(
+    path: Path | str, timeline: Timeline, region: Region
+) -> tuple[np.ndarray, list[str] | None]:
+    """Do `read_queries` for the processed frames and region of a video, and check the points.
+
+    Raises:
+        OmniError: `read_queries` or `check_queries` does. It names the point's row and name.
+    """
+    points, names, rows = _read_file(Path(path), timeline, region.video)
+
+    def describe(index: int) -> str:
+        query = f"{path}, row {rows[index]}: the point" if rows else f"{path}: query {index}"
+        return f"{query} {short_repr(names[index])} at" if names and names[index] else query
+
+    return check_queries(points, len(timeline.times), region, describe), names
+
+
+def _read_file(
+    path: Path, timeline: Timeline | None, size: tuple[int, int] | None
+) -> tuple[np.ndarray, list[str] | None, list[int]]:
+    """Return the results of `read_queries`, and the row of each query if the file is a table."""
+    read = read_query_table if path.suffix.lower() in _TABLE_SUFFIXES else _read_npz
+    data, names, rows = read(path)
     points = data["query_points"]
     if len(points) == 0:
         raise OmniError(f"{path} holds no queries: add at least one point")
@@ -69,7 +95,7 @@ def read_queries(
         and (own := parse_frame_size(path, data["size"])) != size
     ):
         points[:, :0:-1] = rescale(points[:, :0:-1], own, size)
-    return points, names
+    return points, names, rows
 
 
 def _convert_times(path: Path, t: np.ndarray, stated: Timeline, timeline: Timeline) -> np.ndarray:
@@ -94,7 +120,7 @@ def _convert_times(path: Path, t: np.ndarray, stated: Timeline, timeline: Timeli
     return times
 
 
-def _read_npz(path: Path) -> tuple[dict[str, np.ndarray], None]:
+def _read_npz(path: Path) -> tuple[dict[str, np.ndarray], list[str] | None, list[int]]:
     data = read_track_arrays(path)
     if "query_points" not in data and {"tracks", "visible"} <= data.keys():
         data["query_points"] = first_visible_queries(data["tracks"], data["visible"])
@@ -108,4 +134,5 @@ def _read_npz(path: Path) -> tuple[dict[str, np.ndarray], None]:
         points = points.astype(np.float32)
     if not np.isfinite(points).all():
         raise OmniError(f"{path}: query_points holds values that are not finite: remove those rows")
-    return data | {"query_points": points}, None
+    names = read_point_names(path, data, len(points))
+    return data | {"query_points": points}, None if names is None else names.tolist(), []

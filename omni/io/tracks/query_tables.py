@@ -31,12 +31,12 @@ _SPREADSHEET_ERROR = re.compile(r"#(N/A|NV|[A-Z/0]+[!?])")
 _TOTAL = re.compile(r"(grand |sub)?totals?:?|sum(me)?:?", re.IGNORECASE)
 
 
-def read_query_table(path: Path) -> tuple[dict[str, np.ndarray], list[str] | None]:
+def read_query_table(path: Path) -> tuple[dict[str, np.ndarray], list[str] | None, list[int]]:
     """Read N queries, and what the table states about them.
 
     Returns:
-        The arrays that an `.npz` file would hold, with `query_points` (N, 3) as (t, y, x), and N
-        names, or None if no query has one.
+        The arrays that an `.npz` file would hold, with `query_points` (N, 3) as (t, y, x); N
+        names, or None if no query has one; and the number of each query's row in the file.
 
     Raises:
         OmniError: The table is unreadable, malformed or ambiguous.
@@ -45,7 +45,7 @@ def read_query_table(path: Path) -> tuple[dict[str, np.ndarray], list[str] | Non
         path, lambda header: bool(_find_layout(header)), "the columns t, y and x", _is_comment
     )
     if not table.rows:
-        return {"query_points": np.empty((0, 3), np.float32)}, None
+        return {"query_points": np.empty((0, 3), np.float32)}, None, []
     layout = _find_layout(table.header)
     has_numbers = layout[0] == "time" and "frame" in table.header
     columns = [*layout[:3], "frame"] if has_numbers else layout[:3]
@@ -61,7 +61,7 @@ def read_query_table(path: Path) -> tuple[dict[str, np.ndarray], list[str] | Non
     if sides := _STATED_SIZE.match(table.preamble):
         data["size"] = np.array(sides.groups()[::-1], float)
     names = table.read_texts(table.find_column("name")) if "name" in table.header else []
-    return data, names if any(names) else None
+    return data, names if any(names) else None, table.rows
 
 
 def _find_layout(header: list[str]) -> tuple[str, ...]:

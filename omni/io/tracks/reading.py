@@ -29,7 +29,7 @@ def read_track_arrays(path: Path | str) -> dict[str, np.ndarray]:
     suffix = Path(path).suffix.lower()
     if any(suffix in other.suffixes and other.read_as != "tracks" for other in FORMATS):
         raise OmniError(f"omni cannot read tracks from {path}: export them as an .npz file")
-    data = read_arrays(path, (), text=("names",), may_map=True)
+    data = read_arrays(path, (), text=("names", "point_names"), may_map=True)
     for name in _UNBATCHED_NDIMS.keys() & data.keys():
         data[name] = _squeeze(data[name], _UNBATCHED_NDIMS[name])
     if "pred_tracks" in data:

@@ -1,5 +1,6 @@
 """The registry of track formats, and atomic export to any of them."""
 
+import logging
 import os
 import re
 from collections.abc import Callable, Sequence
@@ -15,13 +16,16 @@ from pydantic import AliasPath, BaseModel, Field, ValidationError
 from omni.errors import OmniError, reject_options
 from omni.geometry.timeline import Timeline
 from omni.io.tracks.data import TrackData
+from omni.io.tracks.naming import list_track_names
 from omni.io.tracks.npz import write_compressed
 from omni.io.tracks.shape_of_motion import match_exported_files
 from omni.io.tracks.stored_pixels import Pixels, convert_pixels
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.files import atomic_path, make_folder, read_json, reject_folder
 
-__all__ = ["FORMATS", "check_replaceable", "default_track_names", "find_format", "save_tracks"]
+__all__ = ["FORMATS", "check_replaceable", "find_format", "save_tracks"]
+
+log = logging.getLogger(__name__)
 
 TrackWriter = Callable[[TrackData, Sequence[str], Path], None]
 
@@ -33,7 +37,6 @@ _SURROGATE_ESCAPES = re.compile("[\udc80-\udcff]")
 """Characters by which Python represents the undecodable bytes of a file name."""
 
 _UNSUPPORTED_OPTIONS = {
-    "npz": ("names",),
     "nuke": ("images",),
     "cornerpin": ("names", "images", "max_sigma"),
     "equalizer": ("fps", "images"),
@@ -43,8 +46,8 @@ _UNSUPPORTED_OPTIONS = {
     "deeplabcut": ("fps", "images"),
     "deeplabcut_h5": ("fps", "images"),
     "tapvid": ("names", "first_frame", "fps", "images"),
-    "cotracker": ("names", "first_frame", "images"),
-    "mosca": ("names", "first_frame", "images"),
+    "cotracker": ("first_frame", "images"),
+    "mosca": ("first_frame", "images"),
     "shape_of_motion": ("names", "first_frame", "fps"),
     "rerun": ("images",),
     "usd": ("images",),
@@ -292,12 +295,6 @@ def check_replaceable(path: Path, format: str = "") -> None:
             )
 
 
-def default_track_names(tracks: TrackData) -> list[str]:
-    """Return the names `track_0`, `track_1`, ..., zero-padded to equal length."""
-    digits = len(str(max(0, len(tracks.tracks) - 1)))
-    return [f"track_{index:0{digits}d}" for index in range(len(tracks.tracks))]
-
-
 @validate_arguments
 def save_tracks(
     tracks: TrackData,
@@ -317,7 +314,8 @@ def save_tracks(
         tracks: Tracks to export.
         path: Output file. Its extension selects the format unless `format` is given.
         format: Name of a format in `FORMATS`, or of a plugin format.
-        names: Names of the N tracks. Defaults to `track_0`, `track_1`, ...
+        names: Names of the N tracks. Defaults to their `point_names`. In formats other than
+            `.npz`, unnamed tracks are called `track_0`, `track_1`, ...
         first_frame: Number of the video's first frame. Defaults to the convention of the target
             program if it has one, and otherwise to the source frame number.
         fps: Frame rate of the source video, overriding the recorded one.
@@ -344,13 +342,8 @@ def save_tracks(
         compress=compress,
     )
     write = write_compressed if compress else file_format.writer()
-    if names is None:  # naming millions of dense tracks is slow
-        names = default_track_names(tracks) if file_format.supports("names") else []
-    elif len(names) != len(tracks.tracks):
-        raise OmniError(
-            f"--names has {len(names)} names for {len(tracks.tracks)} tracks: give one name per "
-            "track"
-        )
+    if names is not None:
+        tracks = tracks.with_names(names)
     if max_sigma is not None:
         if tracks.sigma.size and np.isnan(tracks.sigma).all():
             reject_options("these tracks have no uncertainty", max_sigma=max_sigma)
@@ -369,14 +362,18 @@ def save_tracks(
         timeline = timeline.renumber(first)
     elif file_format.counts_movies_from_one:
         timeline = timeline.count_movie_from_one()
-    texts = (_decode_non_utf8_names(np.asarray(text, str)) for text in (timeline.names, names))
-    files = next(texts)
-    names = next(texts).tolist()
+    files = _decode_non_utf8_names(timeline.names)
     tracks = replace(tracks, timeline=replace(timeline, names=files))
+    if tracks.point_names is not None:
+        tracks = replace(tracks, point_names=_decode_non_utf8_names(tracks.point_names))
+    # The files that omni reads back hold only `point_names`, so that unnamed points stay so.
+    needs_names = file_format.supports("names") and file_format.read_as != "tracks"
     check_replaceable(path, format)
     make_folder(path.parent)
     with atomic_path(path) as temporary:
-        write(tracks, names, temporary)
+        write(tracks, list_track_names(tracks) if needs_names else [], temporary)
+    if tracks.point_names is not None and not file_format.supports("names"):
+        log.warning("the %s format has no place for the names of the points", file_format.name)
 
 
 def _decode_non_utf8_names(names: np.ndarray) -> np.ndarray:

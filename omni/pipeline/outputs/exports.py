@@ -19,8 +19,7 @@ from omni.io.exr_maps import check_exr_pattern, convert_to_stored, write_maps
 from omni.io.flo import convert_flow
 from omni.io.images.numbering import format_frame_path, warn_about_leftovers
 from omni.io.tracks.api import Tracks
-from omni.io.tracks.queries import Queries, read_queries
-from omni.io.tracks.registry import default_track_names, find_format
+from omni.io.tracks.queries import Queries, read_valid_queries
 from omni.io.video.stored_raster import find_raster
 from omni.pipeline.loading import as_run, open_preprocessed
 from omni.pipeline.outputs.covering import cover_video
@@ -74,11 +73,11 @@ def export_tracks(
     `stride` is the spacing in pixels of the default grid and of the points that `cover` adds.
     Rejected tracks are omitted, and a split adds a track.
     """
-    names = options.get("names")
+    names = options.pop("names", None)
     make_folder(path.parent)
     with record_stage(run.folder, "export") as record:
         if isinstance(queries, Path | str):
-            points, file_names = read_queries(queries, run.store.timeline, run.store.video_size)
+            points, file_names = read_valid_queries(queries, run.store.timeline, run.store.region)
             names = names or file_names
         elif isinstance(queries, Grid):
             points = np.concatenate([frame_points for _, frame_points in queries])
@@ -86,15 +85,14 @@ def export_tracks(
             points = run.queries(queries, stride=stride)
         if names and len(names) != len(points):
             raise OmniError(f"there are {len(names)} names for {len(points)} tracks: give one each")
-        tracks, manual_names = _track_corrected(run, points, times)
+        tracks = _track_corrected(run, points, times)
         is_grid = queries is None or isinstance(queries, Grid)
         record["lost_tracks"] = [] if is_grid else warn_about_lost_tracks(tracks, run.scene)
         if cover:
             tracks = cover_video(run, stride or run.config.output.grid, tracks)
-        file_format = find_format(path, options.get("format", ""))
-        if (names := names or manual_names) and file_format.supports("names"):
-            options["names"] = _assign_names(points, names, tracks)
+        names = _assign_names(run, points, names, tracks)
         tracks = transform(tracks) if transform else tracks
+        tracks = tracks.with_names(names) if any(names) else tracks
         # The caller has checked the path.
         replace(tracks, output_guard=None).save(path, **options)
 
@@ -106,33 +104,25 @@ def export_dense(run: Run, path: Path, grid: Grid, **options: Any) -> None:
         write_dense(run, grid, path, **options)
 
 
-def _track_corrected(
-    run: Run, points: np.ndarray, times: np.ndarray | None
-) -> tuple[Tracks, Sequence[str] | None]:
-    """Track (N, 3) queries without the rejected ones, and with those that a split adds.
-
-    Returns:
-        The tracks, and the N names that were given by edits, or None if there is none.
-    """
-    corrections = run.corrections
-    active_points = corrections.update_queries(points)
-    names = corrections.get_labels("name", points)
+def _track_corrected(run: Run, points: np.ndarray, times: np.ndarray | None) -> Tracks:
+    """Track (N, 3) queries without the rejected ones, and with those that a split adds."""
+    active_points = run.corrections.update_queries(points)
     with progress_bar("export", len(active_points), unit="tracks") as bar:
-        tracks = run.predictor.tracks(active_points, times, bar.update)
-    return tracks, names if any(names) else None
+        return run.predictor.tracks(active_points, times, bar.update)
 
 
-def _assign_names(points: np.ndarray, names: Sequence[str], tracks: Tracks) -> list[str]:
-    """Match the names of (N, 3) queries to their tracks; added tracks get default names."""
-    names_by_query: dict[tuple[float, ...], list[str]] = {}
-    for point, name in zip(np.asarray(points, np.float32).tolist(), names, strict=True):
-        names_by_query.setdefault(tuple(point), []).append(name)
-    assigned = []
-    default_names = default_track_names(tracks)
-    for point, default_name in zip(tracks.query_points.tolist(), default_names, strict=True):
-        unused_names = names_by_query.get(tuple(point))
-        name = unused_names.pop(0) if unused_names else ""
-        assigned.append(name or default_name)
+def _assign_names(
+    run: Run, points: np.ndarray, names: Sequence[str] | None, tracks: Tracks
+) -> list[str]:
+    """Return each track's name among those of (N, 3) queries, or else from the edits, or ""."""
+    assigned = run.corrections.get_labels("name", tracks.query_points)
+    if names:
+        names_by_query: dict[tuple[float, ...], list[str]] = {}
+        for point, name in zip(np.asarray(points, np.float32).tolist(), names, strict=True):
+            names_by_query.setdefault(tuple(point), []).append(name)
+        for index, point in enumerate(tracks.query_points.tolist()):
+            if unused_names := names_by_query.get(tuple(point)):
+                assigned[index] = unused_names.pop(0) or assigned[index]
     return assigned
 
 

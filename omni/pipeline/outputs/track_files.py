@@ -5,6 +5,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from omni.errors import OmniError
+from omni.io.tracks.api import Tracks
 from omni.pipeline.inputs import Inputs
 from omni.pipeline.outputs.exports import export_dense, place_grid
 from omni.pipeline.outputs.keys import (
@@ -19,7 +20,7 @@ from omni.pipeline.request import Request
 from omni.pipeline.run import Run
 from omni.runtime.archives import read_flag
 from omni.runtime.progress import progress_bar
-from omni.storage.report import record_stage
+from omni.storage.report import record_output, record_stage
 from omni.storage.settings import apply_thread_limit
 from omni.storage.stage import DENSE, TRACKS, UNFITTED_TRACKS, Stage
 from omni.tracking.grid import Grid
@@ -55,7 +56,10 @@ def write_tracks(run: Run, inputs: Inputs) -> Audit | None:
     path, stage = locate_tracks(run)
     apply_thread_limit(run.config)
     if has_tracks(run, path, stage, key):
-        log.info("%s is up to date", path)
+        if points is not None and _rename_points(path, inputs.point_names):
+            log.info("updated the names of the points in %s", path)
+        else:
+            log.info("%s is up to date", path)
         return None
     if not inputs.overwrite and misses_video(run):
         refuse_unrefined(path, key)
@@ -63,12 +67,23 @@ def write_tracks(run: Run, inputs: Inputs) -> Audit | None:
     with record_stage(run.folder, "export" if run.fitted else "chains") as record:
         with progress_bar("export", len(queries), unit="tracks") as bar:
             audit = run.predictor.audit(queries, bar.update)
-        tracks = audit.tracks
+        tracks = audit.tracks.with_names(inputs.point_names)
         replace(tracks, output_guard=None).save(path)  # the guard protects this very file
         lost = [] if points is None else warn_about_lost_tracks(tracks, run.scene)
         record["lost_tracks"] = lost
     record_tracks(run, path, stage, key)
     return audit
+
+
+def _rename_points(path: Path, names: list[str] | None) -> bool:
+    """Give stored tracks these names, which are no part of their key; return whether any is new."""
+    tracks = Tracks.load(path)
+    if names == (None if tracks.point_names is None else tracks.point_names.tolist()):
+        return False
+    key = read_key(path)
+    tracks.with_names(names).save(path)
+    record_output(path, str(key))
+    return True
 
 
 def write_dense_tracks(run: Run, inputs: Inputs) -> None:

@@ -166,3 +166,26 @@ def test_refined_tracks_stay_if_the_frames_of_the_video_cannot_be_read(upgrade, 
     with pytest.raises(omni.OmniError, match="refined"):
         omni.optimize("run")
     assert is_refined()
+
+
+def test_an_export_does_not_hide_the_upgrade(upgrade, caplog):
+    before, outputs = list_times(), omni.load("run").report["outputs"]
+    upgrade()
+    omni.export("run", "out.npz", queries=POINT)
+    assert omni.load("run").report["outputs"] == outputs and not list_changed(before)
+    omni.optimize("run")
+    assert "tracks.npz" in list_changed(before) and "because of the upgrade" in caplog.text
+
+
+@pytest.mark.parametrize("is_upgraded", [False, True])
+def test_the_advice_on_a_moved_video_works_and_tells_its_cost(is_upgraded, upgrade, caplog):
+    before = list_times()
+    if is_upgraded:
+        upgrade()
+    os.rename("clip.npy", "moved.npy")
+    assert not omni.load("run").tracks(POINT).refined
+    assert "omni optimize NEW_PATH" in caplog.text
+    assert ("upgrades the run" in caplog.text) == is_upgraded
+    omni.optimize("moved.npy", "run", config="draft", overrides=SETTINGS, dense=True, grid=8)
+    assert omni.load("run").tracks(POINT).refined
+    assert bool(list_changed(before)) == is_upgraded
