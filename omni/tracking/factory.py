@@ -103,9 +103,9 @@ class PredictorFactory:
         sparse = SparseRunner(steps, config.output.chunk)
 
         region = self._scene.store.region
-        if grid_stride is None or choose_cell_side(region, grid_stride) <= 1:
+        if grid_stride is None or (side_px := choose_cell_side(region, grid_stride)) is None:
             return TrackPredictor(sparse, self._output_guard, self._raster)
-        lattice = Lattice(region, grid_stride, steps.tracker.device)
+        lattice = Lattice(region, grid_stride, side_px, steps.tracker.device)
         return TrackPredictor(DenseRunner(sparse, lattice), self._output_guard, self._raster)
 
     def load_refiner(self, config: Config, field: MotionField | None) -> Refiner | None:

@@ -3,6 +3,8 @@
 Lattice positions (x, y) count cells. A key is the index of a cell in row-major order.
 """
 
+import math
+
 import numpy as np
 import torch
 from torch import Tensor
@@ -12,21 +14,27 @@ from omni.geometry.region import Region
 
 __all__ = ["Lattice", "choose_cell_side", "find_unique"]
 
-CELL_PX = 2.9
-"""Largest side of a cell, at a 256 px short side. An object between the nodes is found only if it
-has a label or is a detail."""
+FINE_CELL_PX = 2.9
+"""Largest side of a cell under a fine grid, at a 256 px short side. An object between the nodes is
+found only if it has a label or is a detail."""
+
+COARSE_CELL_PX = 4.3
+"""Side up to which cells grow with the spacing of the grid, in the same unit."""
 
 MIN_CELL_SCALE = 0.55
 """Factor to which cells shrink in smaller frames. Finer ones would exceed the flow's resolution."""
 
 
-def choose_cell_side(region: Region, stride: int) -> int:
-    """Return the side of a cell in points of a grid whose spacing is `stride` original pixels.
+def choose_cell_side(region: Region, stride: int) -> int | None:
+    """Return the side of a cell under a grid whose spacing is `stride`, both in original pixels.
 
-    A lattice saves work only if the result exceeds 1.
+    It never shrinks as the grid gets coarser, so that fewer points never take more nodes. It is
+    None if the grid has no more points than a lattice has nodes, and is best tracked itself.
     """
-    scale = max(min(region.size) / REFERENCE_SIDE_PX, MIN_CELL_SCALE)
-    return int(CELL_PX * scale / (stride * region.scale))
+    scale = max(min(region.size) / REFERENCE_SIDE_PX, MIN_CELL_SCALE) / region.scale
+    fine = int(FINE_CELL_PX * scale)
+    side = min(max(2 * stride, fine), int(COARSE_CELL_PX * scale))
+    return side if fine > 1 and side > stride else None
 
 
 class Lattice:
@@ -35,19 +43,21 @@ class Lattice:
     Args:
         region: Processed region of the video.
         stride: Spacing of the grid in original pixels; see `Region.grid_queries`.
+        side_px: Result of `choose_cell_side`.
         device: Device of all tensors.
 
     Attributes:
-        side: Side of a cell in points of the grid.
         side_px: Side of a cell in original pixels.
+        side: Side of a cell in samples, the places at which surfaces are told apart. They are the
+            points of the grid if its spacing divides `side_px`, and otherwise slightly denser.
         spacing: (2,) width and height of a cell in processing pixels.
         width: Number of keys per row, with room for positions just beyond the frame.
         corner_offsets: (4, 2) lattice positions of four adjacent nodes, from the top-left one.
     """
 
-    def __init__(self, region: Region, stride: int, device: torch.device):
-        self.side = choose_cell_side(region, stride)
-        self.side_px = self.side * stride
+    def __init__(self, region: Region, stride: int, side_px: int, device: torch.device):
+        self.side_px = side_px
+        self.side = math.ceil(side_px / stride)
         num_cells = np.divide(region.extent[::-1], self.side_px)  # along x and y
         self.width = int(num_cells[0]) + 2
         self.spacing = torch.from_numpy(region.size[::-1] / num_cells).float().to(device)

@@ -9,7 +9,7 @@ Start reading at `StripBuilder.build`. `omni.tracking.dense.blending` does the i
 
 Shapes: N pixels, G groups of pixels, C cells, Q nodes, K nodes around a cell. Positions are in
 processing pixels, unless they are called lattice positions, which count cells. The key of a cell or
-its node is its index in row-major order. A cell has `side` x `side` queried pixels.
+its node is its index in row-major order. A cell has `side` x `side` samples.
 """
 
 from dataclasses import dataclass, replace

@@ -98,6 +98,16 @@ def test_bands_give_the_same_tracks_from_few_queries(build, tracker, pixels, mon
     assert sum(asked) < len(pixels.tracks) / 2
 
 
+def test_a_coarser_grid_starts_no_more_points(predictor, build, tracker, monkeypatch):
+    counts, start = [], tracker.start
+    monkeypatch.setattr(tracker, "start", lambda *a: counts[-1].append(len(a[1])) or start(*a))
+    for stride in 1, 2, 3, 4, 6, 8, 16:
+        counts.append([])
+        build(grid_stride=stride).tracks(grid_queries(predictor.store.video_size, FRAME, stride))
+    totals = list(map(sum, counts))
+    assert totals == sorted(totals, reverse=True) and totals[0] > 2 * totals[-1] > 0
+
+
 @pytest.mark.parametrize("frame, stride", [(FRAME, 3), (0.5, 2), (5, 100)])
 def test_any_grid_and_time_is_supported(predictor, build, frame, stride):
     queries, times = grid_queries(predictor.store.video_size, frame, stride), np.array([3.5])
