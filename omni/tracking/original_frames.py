@@ -13,17 +13,18 @@ import math
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
+from typing import Any
 
 import cv2
 import numpy as np
 
 from omni.errors import OmniError
-from omni.geometry.bilinear import sample_plane
+from omni.geometry.bilinear import bracket, sample_plane
 from omni.geometry.region import Region
 from omni.io.video.source import VideoSource
 from omni.runtime.files import report_read_errors
 from omni.runtime.forking import ForkSafeLock
-from omni.runtime.kernels import as_input, kernel
+from omni.runtime.kernels import as_input, inline_kernel, kernel
 from omni.runtime.memory import release_pages
 from omni.runtime.progress import progress_bar, with_progress
 from omni.runtime.spooling import FrameSpool
@@ -201,6 +202,16 @@ class OriginalFrames:
             as_input(offsets.reshape(-1, *offsets.shape[-2:]), np.float32),
         )
 
+    def read_patch(self, frame: int, level: int, xy: np.ndarray, radius: int) -> np.ndarray:
+        """Return `sample_colors` (S, S, 3) within `radius` pixels of a level around a point (2,).
+
+        All rows of a square share their interpolation, which makes this several times as fast.
+        """
+        packed = self._read(frame)
+        x, y = xy.tolist()
+        codes = self._codes_per_gray_level
+        return _read_patch(packed, self._starts, self._sizes, codes, level, x, y, radius)
+
     def _open(self, video: VideoSource) -> None:
         video.check_unchanged()
         dtype: np.dtype = np.dtype(np.uint8)
@@ -288,7 +299,82 @@ def _sample_colors(
                 unit * sample_plane(flat, chroma_start + 1, 2, small, ratio * x, ratio * y)
                 - neutral
             )
-            colors[n, p, 0] = luma + np.float32(1.403) * red  # ITU-R BT.601
-            colors[n, p, 1] = luma - np.float32(0.714) * red - np.float32(0.344) * blue
-            colors[n, p, 2] = luma + np.float32(1.773) * blue
+            colors[n, p, 0], colors[n, p, 1], colors[n, p, 2] = _to_rgb(luma, red, blue)
     return colors
+
+
+@kernel
+def _read_patch(
+    frame: np.ndarray,
+    starts: np.ndarray,
+    sizes: np.ndarray,
+    codes: int,
+    level: int,
+    x: float,
+    y: float,
+    radius: int,
+) -> np.ndarray:
+    """Do `OriginalFrames.read_patch` in a packed frame."""
+    side = 2 * radius + 1
+    left = (x - 0.5) * 0.5**level - radius
+    top = (y - 0.5) * 0.5**level - radius
+    coarse = max(level, 1)
+    ratio = 0.5 ** (coarse - level)
+    chroma = starts[len(sizes) + coarse - 1]
+    lumas = _sample_square(frame[starts[level] :], 1, sizes[level], left, top, 1.0, side)
+    reds = _sample_square(frame[chroma:], 2, sizes[coarse], left, top, ratio, side)
+    blues = _sample_square(frame[chroma + 1 :], 2, sizes[coarse], left, top, ratio, side)
+
+    colors = np.empty(3 * side * side, np.float32)
+    unit = np.float32(1 / codes)
+    neutral = np.float32(128)
+    for p in range(side * side):
+        rgb = _to_rgb(unit * lumas[p], unit * reds[p] - neutral, unit * blues[p] - neutral)
+        colors[3 * p], colors[3 * p + 1], colors[3 * p + 2] = rgb
+    return colors.reshape(side, side, 3)
+
+
+@kernel
+def _sample_square(
+    plane: np.ndarray,
+    stride: int,
+    size: np.ndarray,
+    left: float,
+    top: float,
+    scale: float,
+    side: int,
+) -> np.ndarray:
+    """Interpolate a flat channel of `size` (h, w) at the indices `scale * (left + i, top + j)`.
+
+    `stride` is the number of values per pixel, and `scale` is at most 1. The result is flat too.
+    """
+    height, width = size[0], size[1]
+    columns = np.empty((2, side), np.uint64)
+    weights = np.empty(side, np.float32)
+    for i in range(side):
+        before, after, weights[i] = bracket(np.float32(scale * (left + i)), width)
+        columns[0, i], columns[1, i] = stride * before, stride * after
+
+    # Interpolate each row that is needed once, and then between the rows.
+    first = np.int64(bracket(np.float32(scale * top), height)[0])
+    last = np.int64(bracket(np.float32(scale * (top + (side - 1))), height)[1])
+    rows = np.empty((last + 1 - first, side), np.float32)
+    for j in range(len(rows)):
+        row = plane[stride * width * (first + j) :]
+        for i in range(side):
+            value = np.float32(row[columns[0, i]])
+            rows[j, i] = value + weights[i] * (np.float32(row[columns[1, i]]) - value)
+    square = np.empty((side, side), np.float32)
+    for j in range(side):
+        before, after, weight = bracket(np.float32(scale * (top + j)), height)
+        above, below = rows[before - first], rows[after - first]
+        for i in range(side):
+            square[j, i] = above[i] + weight * (below[i] - above[i])
+    return square.reshape(-1)
+
+
+@inline_kernel
+def _to_rgb(luma: Any, red: Any, blue: Any) -> tuple[Any, Any, Any]:
+    """Convert a float32 luma and color differences as in ITU-R BT.601."""
+    green = luma - np.float32(0.714) * red - np.float32(0.344) * blue
+    return luma + np.float32(1.403) * red, green, luma + np.float32(1.773) * blue

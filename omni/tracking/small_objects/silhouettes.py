@@ -12,14 +12,12 @@ gray levels, and their distance is Euclidean. A sample is a pixel of the object'
 
 import math
 from dataclasses import dataclass
-from functools import lru_cache
-from itertools import product
 from typing import NamedTuple
 
 import cv2
 import numpy as np
 
-from omni.geometry.coords import inside, make_ring, pixel_centers
+from omni.geometry.coords import inside, make_ring
 from omni.runtime.kernels import kernel
 from omni.runtime.threads import locked_property
 from omni.tracking.original_frames import OriginalFrames
@@ -103,7 +101,7 @@ class Palette(NamedTuple):
 
     def rate(self, image: np.ndarray) -> np.ndarray:
         """Return the likelihood (h, w) that the pixels of an image (h, w, 3) show the object."""
-        likelihood = _compute_likelihood(image, self.colors, self.tolerances)
+        likelihood = _compute_likelihood(np.ascontiguousarray(image), self.colors, self.tolerances)
         if len(self.colors) == 1:
             return likelihood
         # Where two of its colors meet, their mixture may look like the background.
@@ -160,7 +158,7 @@ class Silhouette:
     def read_likelihood(self, frame: int, xy: np.ndarray, margin: int) -> np.ndarray:
         """Return the likelihood around a position (2,), `margin` samples wider than `image`."""
         radius = len(self.image) // 2 + margin
-        likelihood = self.palette.rate(_read_patch(self.video, frame, self.level, xy, radius))
+        likelihood = self.palette.rate(self.video.read_patch(frame, self.level, xy, radius))
         # A much wider region of the same colors is not the object, but a wall that it may touch.
         side = 2 * round(WALL_RADII * self.radius / self.spacing) + 1
         return cv2.morphologyEx(likelihood, cv2.MORPH_TOPHAT, np.ones((side, side), np.uint8))
@@ -197,12 +195,14 @@ def find_silhouettes(video: OriginalFrames, frame: int, xy: np.ndarray) -> list[
             if objects[n] is None:
                 seed = xy[n] + 2**level * _RING[contrast[n].argmax()]
                 palette = _choose_palette(np.vstack([core[n], ring[n]]), rim[n])
-                objects[n] = _segment(video, frame, level, seed, palette)
+                objects[n] = _segment(video, frame, level, seed, [palette])
 
         colors, contrast = _measure_contrast(core, rim)
-        for n, fraction in product(np.flatnonzero(contrast > MIN_CONTRAST), TOLERANCE_FRACTIONS):
-            palette = Palette(colors[[n]], fraction * contrast[[n]])
-            objects[n] = objects[n] or _segment(video, frame, level, xy[n], palette)
+        for n in np.flatnonzero(contrast > MIN_CONTRAST).tolist():
+            if objects[n] is None:
+                row = slice(n, n + 1)
+                palettes = [Palette(colors[row], k * contrast[row]) for k in TOLERANCE_FRACTIONS]
+                objects[n] = _segment(video, frame, level, xy[n], palettes)
     return objects
 
 
@@ -245,11 +245,21 @@ def _measure_contrast(near: np.ndarray, rim: np.ndarray) -> tuple[np.ndarray, np
 
 
 def _segment(
-    video: OriginalFrames, frame: int, level: int, xy: np.ndarray, palette: Palette
+    video: OriginalFrames, frame: int, level: int, xy: np.ndarray, palettes: list[Palette]
 ) -> Silhouette | None:
-    """Return the region of some colors around a point (2,), if it is compact and stands alone."""
-    radius = 2 * RIM_SAMPLES
-    colors = _read_patch(video, frame, level, xy, radius)
+    """Return the first object that any of some palettes, of the same colors, gives at a point."""
+    colors = video.read_patch(frame, level, xy, 2 * RIM_SAMPLES)
+    if not _stands_out(palettes[0].colors, colors):
+        return None
+    regions = (_find_region(video, level, xy, colors, palette) for palette in palettes)
+    return next(filter(None, regions), None)
+
+
+def _find_region(
+    video: OriginalFrames, level: int, xy: np.ndarray, colors: np.ndarray, palette: Palette
+) -> Silhouette | None:
+    """Return a palette's region in a patch (S, S, 3) at `xy`, if it is compact and stands alone."""
+    radius = len(colors) // 2
     likelihood = palette.rate(colors)
     if likelihood[radius, radius] <= 0.5:
         return None
@@ -275,7 +285,7 @@ def _segment(
     image = cv2.getRectSubPix(object_likelihood, (side, side), center)
     with_clutter = cv2.getRectSubPix(likelihood * add_margin(mask), (side, side), center)
     clutter = (cv2.norm(with_clutter, image) / cv2.norm(image)) ** 2
-    if clutter > MAX_CLUTTER or not _stands_out(palette, colors):
+    if clutter > MAX_CLUTTER:
         return None
 
     centroid = xy + 2**level * (np.array(center) - radius)
@@ -284,12 +294,13 @@ def _segment(
     return Silhouette(video, level, centroid, palette, image, elongation)
 
 
-def _stands_out(palette: Palette, patch: np.ndarray) -> bool:
-    """Return whether any color is an outlier in a patch (S, S, 3), unlike a spot of its texture."""
-    colors = patch[::3, ::3].reshape(-1, 3)
-    background = np.median(colors, 0)
-    directions = palette.colors - background
-    spread = np.median(np.abs((colors - background) @ directions.T), 0)
+def _stands_out(colors: np.ndarray, patch: np.ndarray) -> bool:
+    """Return whether any color (C, 3) is an outlier in a patch (S, S, 3), unlike its texture."""
+    samples = patch[::3, ::3].reshape(-1, 3)
+    middle = len(samples) // 2  # of an odd number; sorting is several times as fast as `np.median`
+    background = np.sort(samples, 0)[middle]
+    directions = colors - background
+    spread = np.sort(np.abs((samples - background) @ directions.T), 0)[middle]
     return bool((np.square(directions).sum(1) > MIN_DEVIATIONS * spread).any())
 
 
@@ -308,31 +319,19 @@ def _measure_shape(image: np.ndarray) -> tuple[tuple[float, float], float]:
     return centroid, math.sqrt((total + difference) / (total - difference + 1e-6))
 
 
-def _read_patch(
-    video: OriginalFrames, frame: int, level: int, xy: np.ndarray, radius: int
-) -> np.ndarray:
-    """Return the colors (S, S, 3) within `radius` samples of a position (2,)."""
-    side = 2 * radius + 1
-    return video.sample_colors(frame, level, xy[None], _make_grid(side)).reshape(side, side, 3)
-
-
-@lru_cache(32)
-def _make_grid(side: int) -> np.ndarray:
-    """Return the offsets (side * side, 2) of the samples of a square from its center."""
-    return pixel_centers((side, side)).reshape(-1, 2) - side / 2
-
-
 @kernel
 def _compute_likelihood(
     image: np.ndarray, colors: np.ndarray, tolerances: np.ndarray
 ) -> np.ndarray:
     """Return the likelihood (h, w) that the pixels of an image (h, w, 3) show any color (C, 3)."""
     likelihood = np.zeros(image.shape[:2], np.float32)
-    for k, tolerance in enumerate(tolerances):
-        for y, x in np.ndindex(likelihood.shape):
-            squared_distance = 0.0
-            for channel in range(3):
-                squared_distance += (image[y, x, channel] - colors[k, channel]) ** 2
-            value = tolerance**4 / (tolerance**4 + squared_distance**2)
-            likelihood[y, x] = max(likelihood[y, x], value)
+    values = image.reshape(-1)
+    flat = likelihood.reshape(-1)
+    for k in range(len(tolerances)):
+        red, green, blue = colors[k, 0], colors[k, 1], colors[k, 2]
+        scale = np.float32(tolerances[k] ** 4)
+        for p in range(len(flat)):
+            r, g, b = values[3 * p] - red, values[3 * p + 1] - green, values[3 * p + 2] - blue
+            squared_distance = r * r + g * g + b * b
+            flat[p] = max(flat[p], scale / (scale + squared_distance * squared_distance))
     return likelihood
