@@ -16,6 +16,7 @@ import torch
 from omni.geometry.coords import resize_frame
 from omni.preprocess.pretrained.sam2 import Embedding, Sam2
 from omni.preprocess.pretrained.weights import Weights
+from omni.runtime.memory import pause_garbage_collection
 from omni.storage.layout import RunPaths
 from omni.storage.results import ArrayFile
 from omni.storage.stage import Stage
@@ -23,10 +24,10 @@ from omni.storage.stage import Stage
 __all__ = ["CachingSam2", "SelectionCache"]
 
 MAX_BYTES = {"frame": 2**29, "masks": 2**27}
-"""Size of all files of each kind. An encoded frame takes 2 MB."""
+"""Size of all files of each kind. An encoded frame takes 2.6 MB."""
 
-_LEVELS = {"fine": (4, 32), "middle": (8, 64), "coarse": (16, 256)}
-"""Stride and number of channels of each level of an embedding."""
+_ARRAYS = {"fine": (4, 32), "middle": (8, 64), "coarse": (16, 256), "positions": (16, 256)}
+"""Stride and channels of each level of an embedding, and of the last one's positional encoding."""
 
 
 class SelectionCache:
@@ -96,7 +97,8 @@ class CachingSam2(Sam2):
     """
 
     def __init__(self, weights: Weights, device: torch.device, run: Path):
-        super().__init__(weights.path, device)
+        with pause_garbage_collection():  # the first call imports transformers
+            super().__init__(weights.path, device)
         self._name = weights.name
         self._cache = SelectionCache(run, "frame")
 
@@ -107,17 +109,18 @@ class CachingSam2(Sam2):
         resized = resize_frame(image, (self.side, self.side))
         pixels = hashlib.sha256(resized.tobytes()).hexdigest()
         key = Stage("embedding").key({}, None, self._name, pixels)
-        # The first image also gives the network its positional encoding.
-        arrays = self._cache.load(key) if self._positions.numel() else {}
+        arrays = self._cache.load(key)
         if not self._is_embedding(arrays):
-            levels = (level.contiguous().numpy() for level in super().embed(resized).levels)
-            arrays = dict(zip(_LEVELS, levels, strict=True))
+            tensors = *super().embed(resized).levels, self._positions.half()
+            arrays = {k: v.contiguous().numpy() for k, v in zip(_ARRAYS, tensors, strict=True)}
             self._cache.save(key, arrays)
-        return Embedding(tuple(torch.tensor(arrays[name]) for name in _LEVELS), image.shape[:2])
+        *levels, positions = (torch.tensor(arrays[name]) for name in _ARRAYS)
+        self._positions = positions.float()  # `track` needs them, even if nothing was encoded
+        return Embedding(tuple(levels), image.shape[:2])
 
     def _is_embedding(self, arrays: Mapping[str, np.ndarray]) -> bool:
         expected = {
             name: (((self.side // stride) ** 2, 1, channels), np.dtype(np.float16))
-            for name, (stride, channels) in _LEVELS.items()
+            for name, (stride, channels) in _ARRAYS.items()
         }
         return expected == {name: (array.shape, array.dtype) for name, array in arrays.items()}

@@ -1,8 +1,8 @@
 """Let SAM 2 skip the frames into which optical flow can carry an object's masks.
 
 SAM 2 begins by visiting every frame. Its step doubles while flow predicts its masks well. The masks
-at both ends of a step are carried into the frames between them, and if they disagree there, the step
-is repeated at half its length. A fast, thin or hidden object is therefore segmented in every frame.
+at both ends of a step are carried into the frames between them, and if they disagree there, the
+step is repeated at half its length. A fast, thin or hidden object is thus segmented in every frame.
 
 Masks are float32 logits (s, s) over the whole frame.
 """

@@ -148,6 +148,26 @@ def test_run_with_clicks_labels_all_frames_and_resumes_without_the_network(sam2,
 
 
 @pytest.mark.slow
+def test_later_selections_reuse_the_encoded_frames_and_the_masks(sam2, monkeypatch):
+    def select(click, out):
+        assert run_cli("propagate", "run", "--object", click, "-o", out) == 0
+        return np.stack(list(load_masks(out, open_video("clip")).values()))
+
+    preprocess_video("clip", "run", config="draft", overrides=SETTINGS)
+    first = select("0,28,30", "first")
+    RunApi(Path("run")).select_object("1,28,35", 1, remove=False)  # the viewer has its own frames
+    with monkeypatch.context() as patch:
+        patch.delattr("omni.preprocess.pretrained.sam2.Sam2.embed")
+        second = select("2,68,90", "second")
+        RunApi(Path("run")).select_object("1,68,95", 2, remove=False)
+        patch.delattr("omni.preprocess.pretrained.sam2._load_network")
+        np.testing.assert_array_equal(select("0,28,30", "again"), first)
+    assert_both_balls(np.maximum(first, 2 * second))
+    shutil.rmtree("run/sam2_cache")
+    np.testing.assert_array_equal(select("2,68,90", "uncached"), second)
+
+
+@pytest.mark.slow
 def test_viewer_clicks_in_different_frames_are_propagated_to_all(sam2):
     api = RunApi(preprocess_video("clip", "run", config="draft", overrides=SETTINGS).folder)
     api.select_object("0,28,30", 1, remove=False)

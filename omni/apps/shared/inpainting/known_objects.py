@@ -90,14 +90,17 @@ class KnownObjects:
         """Mark the cells (R, C) that an alignment takes from an object that is not at them."""
         found = remap_image(self._get_grown(alignment.source), alignment.xy, 0, cv2.INTER_NEAREST)
         misplaced = np.zeros_like(hole.cells)
-        for label in np.unique(found[hole.cells & (found > 0)]).tolist():
+        labels = set(np.flatnonzero(np.bincount(found[hole.cells])).tolist()) - {0}
+        if labels:
+            labels.discard(self._find_backdrop(hole))
+        for label in labels:
             cells = found == label
             if (motion := self._follow(label, alignment.source, hole.t)) is None:
                 misplaced |= cells
             else:
-                xy = transform_points(motion.matrix, alignment.xy[cells])
-                misplaced[cells] = length(xy - hole.grid[cells]) > motion.deviation
-        return misplaced & (found != self._find_backdrop(hole))
+                xy = cv2.transform(alignment.xy, motion.matrix[:2])
+                misplaced |= cells & (length(xy - hole.grid) > motion.deviation)
+        return misplaced
 
     def find_foreign(self, hole: Hole) -> np.ndarray:
         """Mark the cells (R, C) around a hole whose texture must not be continued into it."""

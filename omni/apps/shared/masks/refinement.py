@@ -52,8 +52,9 @@ def refine_logits(image: np.ndarray, logits: np.ndarray) -> np.ndarray:
     """
     unary = logits + _compute_color_logits(image, logits)
     lab = cv2.cvtColor(image, cv2.COLOR_RGB2LAB).astype(np.float32)
-    horizontal = np.square(np.diff(lab, axis=1)).sum(-1)
-    vertical = np.square(np.diff(lab, axis=0)).sum(-1)
+    channels = np.ones(3, np.float32)  # a product sums a short last axis much faster than `sum`
+    horizontal = np.square(np.diff(lab, axis=1)) @ channels
+    vertical = np.square(np.diff(lab, axis=0)) @ channels
     scale = EDGE_SENSITIVITY / max(1.0, float(horizontal.mean() + vertical.mean()))
     horizontal = np.exp(-scale * horizontal) + 1e-3
     vertical = np.exp(-scale * vertical) + 1e-3
@@ -115,30 +116,30 @@ def _compute_color_logits(image: np.ndarray, logits: np.ndarray) -> np.ndarray:
 
     with ThreadPoolExecutor(1) as thread:
         thread.submit(fit_color_models).result()
-    levels = (np.arange(NUM_COLOR_BINS) + 0.5) * (256 / NUM_COLOR_BINS)
-    colors = np.stack(np.meshgrid(levels, levels, levels, indexing="ij"), -1).reshape(-1, 3)
+    red, green, blue = np.moveaxis(image // (256 // NUM_COLOR_BINS), -1, 0).astype(np.int32)
+    bins = (red * NUM_COLOR_BINS + green) * NUM_COLOR_BINS + blue
+    used = np.flatnonzero(np.bincount(bins.ravel()))
+    colors = (np.array(np.unravel_index(used, (NUM_COLOR_BINS,) * 3)) + 0.5) * 256 / NUM_COLOR_BINS
     ratio = np.log(
         (_evaluate_mixture(foreground, colors) + DENSITY_FLOOR)
         / (_evaluate_mixture(background, colors) + DENSITY_FLOOR)
     )
-    red, green, blue = np.moveaxis(image // (256 // NUM_COLOR_BINS), -1, 0).astype(np.int32)
-    color_logits = ratio.clip(-MAX_COLOR_LOGIT, MAX_COLOR_LOGIT).astype(np.float32)[
-        (red * NUM_COLOR_BINS + green) * NUM_COLOR_BINS + blue
-    ]
-    return discount_logits(color_logits, logits > 0)
+    table = np.zeros(NUM_COLOR_BINS**3, np.float32)
+    table[used] = ratio.clip(-MAX_COLOR_LOGIT, MAX_COLOR_LOGIT)
+    return discount_logits(table[bins], logits > 0)
 
 
 def _evaluate_mixture(mixture: np.ndarray, colors: np.ndarray) -> np.ndarray:
-    """Return the (N,) density of (N, 3) colors under a (1, 65) GrabCut model of five Gaussians."""
-    from scipy.stats import Covariance, multivariate_normal  # slow to import
-
+    """Return the (N,) density of (3, N) colors under a (1, 65) GrabCut model of five Gaussians."""
     weights, means, covariances = np.split(mixture[0], (5, 20))
-    total = np.zeros(len(colors))
+    total = np.zeros(colors.shape[1])
     for weight, mean, covariance in zip(
         weights, means.reshape(5, 3), covariances.reshape(5, 3, 3), strict=True
     ):
         if weight > 0:
             # A Cholesky factor also accepts the nearly singular covariances of gray images.
-            factor = Covariance.from_cholesky(np.linalg.cholesky(covariance))
-            total += weight * multivariate_normal.pdf(colors, mean, factor)
+            factor = np.linalg.cholesky(covariance)
+            whitened = np.linalg.inv(factor) @ (colors - mean[:, None])
+            volume = (2 * np.pi) ** 1.5 * factor.diagonal().prod()
+            total += weight / volume * np.exp(-0.5 * np.square(whitened).sum(0))
     return total

@@ -1,5 +1,6 @@
 """Masks for all frames. In `plate_run`, a square moves by (3, 1) px per frame."""
 
+import shutil
 from itertools import islice
 
 import cv2
@@ -11,6 +12,7 @@ from omni.apps.masks import propagate, propagate_masks
 from omni.apps.masks.matte import estimate_matte
 from omni.errors import OmniError
 from omni.io.masks import write_labels
+from omni.storage.layout import RunPaths
 
 NAMES = [f"shot.{number}.png" for number in range(1001, 1009)]
 MASK = np.eye(96, 128, dtype=np.uint8)
@@ -25,7 +27,7 @@ def mask_tracker(request, plate_run):
     if request.param == "sam2":
         request.getfixturevalue("sam2")
     yield
-    (plate_run.folder / "followed.npz").unlink(missing_ok=True)  # the run is shared
+    shutil.rmtree(RunPaths(plate_run.folder).selections, ignore_errors=True)  # the run is shared
 
 
 @pytest.mark.usefixtures("mask_tracker")
