@@ -9,6 +9,7 @@ import numpy as np
 import torch
 
 from omni.errors import OmniError
+from omni.geometry.queries import parse_object
 from omni.geometry.region import Region
 from omni.io.mask_arrays import Masks, MaskSource, prepare_mask_arrays
 from omni.io.masks import load_masks
@@ -58,19 +59,7 @@ class Click:
             >>> Click.parse("3,240,400.5")
             Click(frame=3, yx=(240.0, 400.5))
         """
-        try:
-            frame, *yx = map(float, value.split(",") if isinstance(value, str) else value)
-            if len(yx) not in (2, 4) or not frame.is_integer() or not np.isfinite(yx).all():
-                raise ValueError
-        except ValueError:
-            raise OmniError(
-                f"invalid object {value!r:.80}: give a point T,Y,X or a box T,Y0,X0,Y1,X1 (a whole "
-                "frame index, then pixels), such as 0,240,400"
-            ) from None
-        click = cls(int(frame), tuple(yx))
-        if len(yx) == 4 and not (yx[0] < yx[2] and yx[1] < yx[3]):
-            raise OmniError(f"the box {click} is empty: give T,Y0,X0,Y1,X1 with Y0 < Y1, X0 < X1")
-        return click
+        return cls(*parse_object(value))
 
     def __str__(self) -> str:
         """Format the click as on the command line."""
