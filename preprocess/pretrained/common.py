@@ -1,10 +1,10 @@
-"""Constants and preparation shared by the pretrained networks."""
+"""Convert images to the input of the pretrained networks."""
 
 import numpy as np
 import torch
-from torch import Tensor, nn
+from torch import Tensor
 
-__all__ = ["standardize", "transpose_linear_weights"]
+__all__ = ["standardize"]
 
 IMAGENET_MEAN = (0.485, 0.456, 0.406)
 """Channel means for normalizing RGB images in [0, 1]."""
@@ -18,13 +18,3 @@ def standardize(images: np.ndarray, device: torch.device) -> Tensor:
     colors = torch.from_numpy(images).to(device) / 255
     mean, deviation = colors.new_tensor([IMAGENET_MEAN, IMAGENET_STD])
     return ((colors - mean) / deviation).permute(0, 3, 1, 2)
-
-
-def transpose_linear_weights(network: nn.Module) -> None:
-    """Store the weights of the linear layers in column-major order, keeping their values.
-
-    CPU matrix products with narrow inputs are then up to 1.7 times as fast.
-    """
-    for layer in network.modules():
-        if isinstance(layer, nn.Linear):
-            layer.weight.data = layer.weight.data.T.contiguous().T

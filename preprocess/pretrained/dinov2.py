@@ -16,7 +16,8 @@ import torch.nn.functional as F
 from torch import Tensor
 
 from omni.geometry.coords import resize_frame
-from omni.preprocess.pretrained.common import standardize, transpose_linear_weights
+from omni.preprocess.pretrained.common import standardize
+from omni.preprocess.pretrained.precision import choose_attention, prepare_network, reduce_precision
 from omni.preprocess.pretrained.weights import Weights, read_weights, wrap_load_errors
 from omni.runtime.memory import pause_garbage_collection
 
@@ -50,7 +51,7 @@ class DinoV2:
     Args:
         weights: Small, base or large DINOv2 checkpoint without registers, in the format of
             transformers. No `config.json` is needed.
-        device: Torch device. CUDA devices use half precision.
+        device: Torch device; see `precision` for its number format.
 
     Attributes:
         name: Identifier of the network and its weights.
@@ -68,8 +69,8 @@ class DinoV2:
         with wrap_load_errors(weights.path, "DINOv2", remedy):
             state = read_weights(weights.path)
             self.channels = state["embeddings.cls_token"].shape[-1]
-            network = _build_network(state)
-        self._network = network.to(self._device)
+            network = _build_network(state, self._device)
+        self._network = prepare_network(network, self._device)
         self.batch = 1 if self._device.type == "cpu" else GPU_BATCH_IMAGES
 
     def shape(self, size: tuple[int, int]) -> tuple[int, int, int]:
@@ -114,7 +115,7 @@ class DinoV2:
         layers = self._network.encoder.layer
         depths = [math.ceil(fraction * len(layers)) for fraction in fractions]
         features = {}
-        with torch.autocast(self._device.type, enabled=self._device.type == "cuda"):
+        with reduce_precision(self._device):
             tokens = self._network.embeddings(batch)
             for depth, layer in enumerate(layers, 1):
                 tokens = layer(tokens)
@@ -123,7 +124,7 @@ class DinoV2:
         return torch.cat([features[depth] for depth in depths], -1).mT.unflatten(2, patches)
 
 
-def _build_network(state: dict[str, Tensor]) -> Any:
+def _build_network(state: dict[str, Tensor], device: torch.device) -> Any:
     """Build a truncated `Dinov2Model`, inferring its configuration from the state dict.
 
     Raises:
@@ -149,14 +150,14 @@ def _build_network(state: dict[str, Tensor]) -> Any:
             config=config,
             state_dict=state,
             dtype=torch.float32,
+            attn_implementation=choose_attention(device),
             ignore_mismatched_sizes=True,
             output_loading_info=True,
         )
     model, report = loaded
     if invalid := [*report["missing_keys"], *(name for name, *_ in report["mismatched_keys"])]:
         raise KeyError(min(invalid))  # transformers would silently use random values
-    transpose_linear_weights(model)
-    return model.eval().requires_grad_(False)
+    return model
 
 
 @contextmanager

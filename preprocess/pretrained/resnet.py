@@ -11,6 +11,7 @@ from torch import Tensor
 
 from omni.geometry.coords import resize_frame
 from omni.preprocess.pretrained.common import standardize
+from omni.preprocess.pretrained.precision import prepare_network, reduce_precision
 from omni.preprocess.pretrained.weights import Weights, read_weights, wrap_load_errors
 
 __all__ = ["CELL_SIDE_PX", "ResNet"]
@@ -24,7 +25,7 @@ class ResNet:
 
     Args:
         weights: Checkpoint in the format of torchvision.
-        device: Torch device. CUDA devices use half precision.
+        device: Torch device; see `precision` for its number format.
 
     Raises:
         OmniError: The weights are unreadable or belong to another network.
@@ -39,9 +40,8 @@ class ResNet:
                 network = resnet18()
             network.load_state_dict(read_weights(weights.path), assign=True)
         stem = network.conv1, network.bn1, network.relu, network.maxpool
-        self._stages = torch.nn.ModuleList([torch.nn.Sequential(*stem, network.layer1)])
-        self._stages.append(network.layer2)
-        self._stages.eval().requires_grad_(False).to(self._device)
+        stages = torch.nn.ModuleList([torch.nn.Sequential(*stem, network.layer1), network.layer2])
+        self._stages = prepare_network(stages, self._device)
 
     @torch.no_grad()
     def extract_layers(self, image: np.ndarray, cells: tuple[int, int]) -> Tensor:
@@ -55,7 +55,7 @@ class ResNet:
         # A strided convolution is centered on the first pixel of its cell, not on the middle.
         margin = (CELL_SIDE_PX - 1) // 2
         batch = standardize(resized[None], self._device)[..., margin:, margin:]
-        with torch.autocast(self._device.type, enabled=self._device.type == "cuda"):
+        with reduce_precision(self._device):
             first = self._stages[0](batch)
             second = self._stages[1](first)
         first = F.avg_pool2d(first.float(), kernel_size=3, stride=2, padding=1)

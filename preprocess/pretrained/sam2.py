@@ -12,8 +12,9 @@ Shapes: L objects, S x S network input size.
 import json
 from collections import defaultdict
 from collections.abc import Sequence
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -22,7 +23,8 @@ import numpy as np
 import torch
 
 from omni.geometry.coords import resize_frame
-from omni.preprocess.pretrained.common import standardize, transpose_linear_weights
+from omni.preprocess.pretrained.common import standardize
+from omni.preprocess.pretrained.precision import choose_attention, prepare_network, reduce_precision
 from omni.preprocess.pretrained.sam2_memory import Memory, encode_masks, find_objects
 from omni.preprocess.pretrained.weights import read_weights, wrap_load_errors
 from omni.runtime.seeding import PrivateGenerator
@@ -61,7 +63,7 @@ class Sam2:
 
     Args:
         weights: Weights file. Its folder must also contain `config.json`.
-        device: Device to run the network on. CUDA devices and CPUs with AMX use half precision.
+        device: Device to run the network on. See `precision` for its number format.
         side: Input size S in pixels, a multiple of 32. The default depends on the device.
 
     Raises:
@@ -71,7 +73,7 @@ class Sam2:
     def __init__(self, weights: Path, device: torch.device, side: int | None = None):
         self.device = device
         self.side = side or (CPU_INPUT_SIDE_PX if device.type == "cpu" else GPU_INPUT_SIDE_PX)
-        self._network: Any = _load_network(weights, self.side).to(device)
+        self._network = _load_network(weights, self.side, device)
         self._batch_size = 1 if device.type == "cpu" else GPU_BATCH_OBJECTS
         self._positions = torch.empty(0)
 
@@ -192,19 +194,10 @@ class Sam2:
 
     def _autocast(self) -> AbstractContextManager[object]:
         """Enable half precision: bfloat16, as in training, unless it would be emulated."""
-        if self.device.type == "cpu" and _has_bfloat16_tiles():
-            return torch.autocast("cpu", torch.bfloat16)
-        if self.device.type != "cuda":
-            return nullcontext()
-        has_bfloat16 = torch.cuda.get_device_capability(self.device) >= (8, 0)
-        return torch.autocast("cuda", torch.bfloat16 if has_bfloat16 else torch.float16)
-
-
-def _has_bfloat16_tiles() -> bool:
-    """Return whether the CPU has AMX, with which the network takes half the time in bfloat16."""
-    if not hasattr(torch.cpu, "get_capabilities"):  # older PyTorch
-        return False
-    return bool(torch.cpu.get_capabilities().get("amx_bf16"))
+        device = self.device
+        if device.type == "cuda" and torch.cuda.get_device_capability(device) >= (8, 0):
+            return reduce_precision(device, torch.bfloat16)
+        return reduce_precision(device)
 
 
 def _normalize(image: np.ndarray) -> torch.Tensor:
@@ -212,8 +205,8 @@ def _normalize(image: np.ndarray) -> torch.Tensor:
     return standardize(np.array([image]), torch.device("cpu"))[0]
 
 
-def _load_network(weights: Path, side: int) -> torch.nn.Module:
-    """Load SAM 2, configured for square inputs of `side` pixels."""
+def _load_network(weights: Path, side: int, device: torch.device) -> Any:
+    """Load SAM 2 onto a device, configured for square inputs of `side` pixels."""
     from transformers import Sam2VideoConfig, Sam2VideoModel
     from transformers.initialization import no_init_weights
 
@@ -225,10 +218,12 @@ def _load_network(weights: Path, side: int) -> torch.nn.Module:
         settings["vision_config"]["backbone_config"]["image_size"] = [side, side]
         settings["vision_config"]["backbone_feature_sizes"] = [[side // k] * 2 for k in (4, 8, 16)]
         settings["memory_attention_rope_feat_sizes"] = [side // 16] * 2
-        config = Sam2VideoConfig.from_dict(settings)
+        config = Sam2VideoConfig.from_dict(settings, attn_implementation=choose_attention(device))
         # Random values would take a second, only to be replaced. A few are drawn anyway.
         with no_init_weights(), PrivateGenerator():
-            network: torch.nn.Module = Sam2VideoModel(config)
+            network: Any = Sam2VideoModel(config)
         network.load_state_dict(read_weights(weights))
-    transpose_linear_weights(network)
-    return network.eval()
+    # Transformers would compute the positional encodings of all levels again for each image.
+    encoding = network.vision_encoder.neck.position_encoding
+    encoding.forward = cache(encoding.forward)
+    return prepare_network(network, device)

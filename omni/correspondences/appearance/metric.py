@@ -14,6 +14,7 @@ Shapes: N points, F frames, C channels of the features, D channels of a descript
 """
 
 from collections.abc import Iterable, Sequence
+from functools import partial
 from typing import NamedTuple, Self
 
 import torch
@@ -21,6 +22,7 @@ import torch.nn.functional as F
 from torch import Tensor
 
 from omni.correspondences.appearance.examples import Examples
+from omni.correspondences.appearance.products import multiply
 from omni.geometry.bilinear import sample_map
 from omni.preprocess.features import NUM_CHANNELS, Features
 
@@ -42,15 +44,16 @@ class Metric(NamedTuple):
         centers, scatters = zip(*(_summarize(*excerpt) for excerpt in excerpts), strict=True)
         means = torch.cat(centers)
         mean = means.mean(0)
-        between = (means - mean).T @ (means - mean)
+        between = multiply((means - mean).T, means - mean)
         within = torch.stack(scatters).sum(0)
 
         # Without any change along the tracks, this becomes a principal component analysis.
         floor = SHRINKAGE * within.diagonal().mean() + torch.finfo(within.dtype).eps
         lower = torch.linalg.cholesky(within / floor + torch.eye(len(mean)))
-        whitening = torch.linalg.inv(lower)
-        _, directions = torch.linalg.eigh(whitening @ between @ whitening.T)
-        return cls(mean, whitening.T @ directions[:, -NUM_CHANNELS:])
+        whiten = partial(torch.linalg.solve_triangular, lower, upper=False)
+        _, directions = torch.linalg.eigh(whiten(whiten(between).T))
+        leading = directions[:, -NUM_CHANNELS:]
+        return cls(mean, torch.linalg.solve_triangular(lower.T, leading, upper=True))
 
     def describe(self, features: Features) -> Tensor:
         """Return the unit descriptors (D, r, c) of a frame, on the device of its features."""
@@ -84,5 +87,5 @@ def _summarize(examples: Examples, features: Sequence[Features]) -> tuple[Tensor
     scatter = uv.new_zeros(num_channels, num_channels)
     for column in range(len(features)):
         residuals = sample_frame(column) - centers[is_seen[:, column]]
-        scatter += residuals.T @ residuals
+        scatter += multiply(residuals.T, residuals)
     return centers.cpu(), scatter.cpu()

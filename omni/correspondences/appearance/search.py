@@ -12,6 +12,7 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor
 
+from omni.correspondences.appearance.products import multiply
 from omni.geometry.bilinear import sample_map
 from omni.geometry.records import ArrayRecord
 from omni.runtime.threads import chunk_slices
@@ -76,8 +77,10 @@ class DescriptorMap:
     def _correlate(self, templates: np.ndarray) -> Iterator[tuple[slice, Tensor]]:
         """Yield batches of templates with their similarities (n, r, c) to all cells."""
         size = max(1, BATCH_SIMILARITIES // self._values[0].numel())
+        cells = self._values.flatten(1).T.contiguous().T  # the layout that `multiply` needs
         for rows in chunk_slices(len(templates), size):
-            yield rows, torch.tensordot(self._upload(templates[rows]), self._values, dims=1)
+            similarity = multiply(self._upload(templates[rows]), cells)
+            yield rows, similarity.unflatten(1, self._values.shape[1:])
 
     def _locate_peaks(self, similarity: Tensor) -> Peaks:
         """Locate the maxima of similarities (n, r, c) to a fraction of a cell, by a soft argmax."""

@@ -10,6 +10,7 @@ from random_weights import make_dinov2, provide_resnet, save_resnet
 import omni
 from omni.correspondences.appearance.examples import Examples, choose_excerpts
 from omni.correspondences.appearance.metric import Metric
+from omni.correspondences.appearance.products import multiply
 from omni.correspondences.appearance.search import DescriptorMap
 from omni.correspondences.sources import REDETECTED
 from omni.geometry.coords import length, pixel_centers
@@ -195,3 +196,10 @@ def test_the_legs_of_a_galloping_animal_are_found_again_and_survive_the_fit(
     is_recovered = (run.predictor.select(queries).source == REDETECTED).any(-1) & is_visible
     is_covered = np.abs(tracks.tracks - truth) < 2 * tracks.sigma[..., None]
     assert is_recovered.sum() > 50 and is_covered[is_recovered].mean() > 0.85
+
+
+@pytest.mark.parametrize("shape", [(5, 7, 3), (1, 1, 1), (0, 7, 3), (5, 0, 3)])
+def test_products_equal_those_of_pytorch_in_any_layout(shape):
+    rows, inner, columns = shape
+    first, second = torch.randn(inner, rows).T, torch.randn(inner, columns)
+    torch.testing.assert_close(multiply(first, second), first @ second)

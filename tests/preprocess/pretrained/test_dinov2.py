@@ -1,3 +1,4 @@
+import cv2
 import numpy as np
 import pytest
 import torch
@@ -5,6 +6,7 @@ from random_weights import make_dinov2
 from safetensors.torch import save_file
 
 from omni.errors import OmniError
+from omni.preprocess.pretrained import precision
 from omni.preprocess.pretrained.dinov2 import DinoV2
 from omni.preprocess.pretrained.weights import find_weights, read_weights
 
@@ -23,7 +25,7 @@ def load_extractor(state, folder):
 
 
 @torch.no_grad()
-def test_descriptors_are_the_normalized_tokens_of_layer_10_of_12(tmp_path, capfd):
+def test_descriptors_are_the_normalized_tokens_of_layer_10_of_12(tmp_path, capfd, float32):
     torch.manual_seed(0)
     model = make_dinov2(num_layers=12, channels=128)
     model.save_pretrained(tmp_path / "model")  # uses the published parameter names
@@ -38,6 +40,17 @@ def test_descriptors_are_the_normalized_tokens_of_layer_10_of_12(tmp_path, capfd
     np.testing.assert_allclose(extractor.extract(image, (3, 7)), expected.numpy(), atol=3e-4)
 
 
+def test_bfloat16_keeps_the_published_descriptors(published_weights, tmp_path, monkeypatch):
+    image = cv2.resize(np.random.default_rng(0).integers(0, 256, (9, 9, 3), np.uint8), (84, 56))
+    descriptors = []
+    for has_bfloat16 in (False, True):
+        monkeypatch.setattr(precision, "has_bfloat16", lambda value=has_bfloat16: value)
+        extractor = load_extractor(published_weights("dinov2"), tmp_path)
+        descriptors.append(extractor.extract(image, (4, 6)).astype(np.float32))
+    assert not np.array_equal(*descriptors)
+    assert np.prod(descriptors, 0).sum(0).min() > 0.995
+
+
 @pytest.mark.parametrize("fault", ["missing", "wrong shape"])
 def test_invalid_parameters_are_rejected(tmp_path, fault):
     state, name = make_dinov2().state_dict(), "encoder.layer.0.mlp.fc1.bias"
@@ -49,7 +62,7 @@ def test_invalid_parameters_are_rejected(tmp_path, fault):
 
 
 @pytest.mark.slow
-def test_published_weights_give_the_reference_descriptors(published_weights, tmp_path):
+def test_published_weights_give_the_reference_descriptors(published_weights, tmp_path, float32):
     extractor = load_extractor(published_weights("dinov2"), tmp_path)
     y, x = np.mgrid[:224, :224]
     image = (np.dstack([3 * x + y, x + 2 * y, x * y // 64]) % 256).astype(np.uint8)

@@ -20,10 +20,9 @@ CPU, GPU = torch.device("cpu"), torch.device("cuda:1")
 
 
 @pytest.fixture
-def weights(sam2, monkeypatch):
+def weights(sam2, monkeypatch, float32):
     for device in ("CPU", "GPU"):
         monkeypatch.setattr(f"omni.preprocess.pretrained.sam2.{device}_INPUT_SIDE_PX", SIDE_PX)
-    monkeypatch.setattr("omni.preprocess.pretrained.sam2._has_bfloat16_tiles", lambda: False)
     return find_weights("sam2").path
 
 
@@ -42,7 +41,7 @@ def propagate_with_transformers(weights, frames, masks):
     """Return the logits (T, L, s, s) of objects whose masks are given in the first frame."""
     from transformers import Sam2VideoInferenceSession
 
-    network = _load_network(weights, SIDE_PX)
+    network = _load_network(weights, SIDE_PX, CPU)
     # In a shorter video, transformers would stretch the encoding of the ages.
     padded = np.resize(frames, (MEMORY_FRAMES, *frames.shape[1:]))
     session = Sam2VideoInferenceSession(
@@ -119,8 +118,8 @@ def test_cuda_uses_the_half_precision_that_it_supports(weights, monkeypatch, maj
 
 
 def test_half_precision_finds_the_objects(weights, monkeypatch):
-    """The simulation ignores autocast, so the CPU's stands in for it."""
-    monkeypatch.setattr(Sam2, "_autocast", lambda self: torch.autocast("cpu", torch.bfloat16))
+    """The simulation ignores autocast, so this also stands in for a GPU."""
+    monkeypatch.setattr("omni.preprocess.pretrained.precision.has_bfloat16", lambda: True)
     frames, masks = render_balls()
     segmenter = Segmenter(frames, lambda: Sam2(weights, CPU))
     (logits,) = segmenter.follow([Course([1, 2], [segmenter.memorize(FrameMask(0, masks[0, 0]))])])
