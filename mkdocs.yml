@@ -76,6 +76,7 @@ nav:
           - method/applications.md
           - method/presets.md
       - results.md
+      - speed.md
       - limitations.md
       - design.md
       - architecture.md
