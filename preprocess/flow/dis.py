@@ -35,13 +35,16 @@ SMOOTHING_SCALES = (0.5, 0.6)
 REFINEMENT_SCALE = 0.7
 """Image scale of the first variational refinement, relative to the input frames."""
 
+COARSE_WARPS = 1
+"""Number of warps of that refinement, whose result is refined again."""
+
 _SMALL_MOTION_SCALE = 0.5
 """Image scale at which `estimate_small_motion` refines the flow."""
 
 _MIN_SIDE_PX = 32
 """Smallest side of an image. DIS needs about 12 pixels, and the coarsest scale is about 1/3."""
 
-STRONG_SMOOTHING = (5, 15, 3.0)
+STRONG_SMOOTHING = (3, 12, 3.0)
 """Fixed-point iterations, SOR iterations and smoothness weight at reduced image scales."""
 
 _LIGHT_SMOOTHING = (3, 5, 3.0)
@@ -233,7 +236,8 @@ def _refine_coarse_to_fine(frames: FramePair, flow: np.ndarray) -> np.ndarray:
     flow = _rescale_flow(
         frames[0], _smooth_multiscale(frames, flow, SMOOTHING_SCALES), REFINEMENT_SCALE
     )
-    return _rescale_flow(frames[0], median_filter_flow(refine_flow(*frames, flow), 5), 1)
+    flow = refine_flow(*frames, flow, COARSE_WARPS)
+    return _rescale_flow(frames[0], median_filter_flow(flow, 5), 1)
 
 
 def _smooth_multiscale(frames: FramePair, flow: np.ndarray, scales: Sequence[float]) -> np.ndarray:

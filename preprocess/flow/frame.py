@@ -78,16 +78,16 @@ class Frame:
             self._smoothed_by_size[size] = level
         return self._smoothed_by_size[size]
 
-    def opponent_channels(self, size: Size) -> list[np.ndarray]:
-        """Return blurred luma and two opponent colors at `size` (w, h), in float32 gray levels."""
-        return [
-            cv2.resize(channel, size, interpolation=cv2.INTER_AREA) for channel in self._opponents
-        ]
+    def opponent_colors(self, size: Size) -> np.ndarray:
+        """Return blurred luma and two opponent colors (h, w, 3) at `size` (w, h), as float32."""
+        if size == self.size:
+            return self._opponents
+        return cv2.resize(self._opponents, size, interpolation=cv2.INTER_AREA)
 
     @cached_property
-    def _opponents(self) -> list[np.ndarray]:
-        channels = cv2.split(cv2.transform(self.image.astype(np.float32), RGB_TO_OPPONENT))
-        return [cv2.GaussianBlur(channel, (0, 0), BLUR_SIGMA_PX) for channel in channels]
+    def _opponents(self) -> np.ndarray:
+        colors = cv2.transform(self.image.astype(np.float32), RGB_TO_OPPONENT)
+        return cv2.GaussianBlur(colors, (0, 0), BLUR_SIGMA_PX)
 
 
 def matching_features(image: np.ndarray) -> np.ndarray:

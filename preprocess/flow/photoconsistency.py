@@ -91,8 +91,9 @@ class PhotoConsistency:
         """
         flow = flow.copy()
         min_cost = self.cost(flow) - margin
+        gradients = _differentiate_flow(flow)
         for distance in PROPAGATION_STEPS_PX:
-            for candidate in _extrapolate_neighbors(flow, distance):
+            for candidate in _extrapolate_neighbors(flow, gradients, distance):
                 _keep_lower_cost(flow, min_cost, as_input(candidate), self.cost(candidate))
         return flow
 
@@ -110,26 +111,32 @@ def _keep_lower_cost(
                 flow[y, x, 1] = candidate[y, x, 1]
 
 
-def _extrapolate_neighbors(flow: np.ndarray, distance: int) -> Iterator[np.ndarray]:
+def _differentiate_flow(flow: np.ndarray) -> list[np.ndarray]:
+    """Return the derivatives (h, w, 2) of a flow along x and y, without its motion boundaries."""
+    height, width = flow.shape[:2]
+    size = -(-width // GRADIENT_CELL_PX), -(-height // GRADIENT_CELL_PX)
+    cells = cv2.resize(flow, size, interpolation=cv2.INTER_AREA)
+    taps = np.array([[0, -1, 1]], np.float32) / GRADIENT_CELL_PX
+    differences = (
+        cv2.filter2D(cells, -1, along, borderType=cv2.BORDER_REPLICATE) for along in (taps, taps.T)
+    )
+    # A motion boundary affects at most two of five differences, so the median rejects it.
+    return [cv2.resize(median_filter_flow(values, 5), (width, height)) for values in differences]
+
+
+def _extrapolate_neighbors(
+    flow: np.ndarray, gradients: Sequence[np.ndarray], distance: int
+) -> Iterator[np.ndarray]:
     """Yield four candidate flows, from the neighbors `distance` pixels left, right, up and down.
 
     Each neighbor's flow is extrapolated along its gradient, because flow varies across a rotating
     or scaling surface.
     """
-    height, width = flow.shape[:2]
-    size = -(-width // GRADIENT_CELL_PX), -(-height // GRADIENT_CELL_PX)
-    cells = cv2.resize(flow, size, interpolation=cv2.INTER_AREA)
     flow = flow.copy()
-    for dx, dy in ((1, 0), (0, 1)):
-        # A motion boundary affects at most two of five differences, so the median rejects it.
-        forward_difference = (
-            np.array([0, -1, 1], np.float32).reshape(1 + 2 * dy, -1) / GRADIENT_CELL_PX
-        )
-        gradient = cv2.filter2D(cells, -1, forward_difference, borderType=cv2.BORDER_REPLICATE)
-        gradient = cv2.resize(median_filter_flow(gradient, 5), (width, height))
+    for (dx, dy), gradient in zip(((1, 0), (0, 1)), gradients, strict=True):
         for step in (-distance, distance):
             candidate = np.empty_like(flow)
-            rows = (values.reshape(height, -1) for values in (flow, gradient, candidate))
+            rows = (values.reshape(len(flow), -1) for values in (flow, gradient, candidate))
             _extrapolate(dx * step, dy * step, *rows)
             yield candidate
 

@@ -27,6 +27,7 @@ from torch import Tensor
 
 from omni.geometry.coords import length, rescale
 from omni.preprocess.flow.dis import (
+    COARSE_WARPS,
     NARROW_WINDOW_PENALTY,
     REFINEMENT_SCALE,
     SMOOTHING_SCALES,
@@ -376,7 +377,7 @@ def _sharpen_batch(pairs: Sequence[_Pair], flow: Tensor, initial: Tensor) -> Ten
     for scale in SMOOTHING_SCALES:
         flow = median_filter(refinement.smooth(shrink(flow, scale), *STRONG_SMOOTHING), 3)
     flow = shrink(flow, REFINEMENT_SCALE)
-    flow = resize_flow(median_filter(refinement.refine(flow), 5), (height, width))
+    flow = resize_flow(median_filter(refinement.refine(flow, COARSE_WARPS), 5), (height, width))
     flow = wide.propagate(flow)
     flow = TensorPhotoConsistency(sources, targets, 1).propagate(flow, NARROW_WINDOW_PENALTY)
     return refinement.refine(median_filter(flow, 3))

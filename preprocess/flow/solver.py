@@ -7,7 +7,7 @@ float32. A pixel's right and lower neighbors are at the index offsets (`step`) 1
 import cv2
 import numpy as np
 
-from omni.runtime.kernels import fma_kernel, kernel
+from omni.runtime.kernels import fma_kernel, reduction_kernel
 
 __all__ = ["NormalEquations"]
 
@@ -62,15 +62,14 @@ class NormalEquations:
         step_size = 0.0
         # Memory bounds the speed, so each step is applied when its arrays are next read anyway.
         for _ in range(iterations):
+            energy = 0.0
             for axis, inverse in enumerate(inverses):
                 cv2.scaleAdd(product[axis], -step_size, residual[axis], residual[axis])
-                self._apply_preconditioner(residual[axis], inverse, descent[axis])
-            energy = _dot(residual, descent)
+                energy += self._apply_preconditioner(residual[axis], inverse, descent[axis])
             if energy < 1e-9:
                 break
             _step_and_turn(solution, direction, descent, step_size, energy / previous_energy)
-            _multiply(self._diagonal, self._coupling, self._weights, direction, product)
-            curvature = _dot(direction[:, width:-width], product)
+            curvature = _multiply(self._diagonal, self._coupling, self._weights, direction, product)
             step_size = energy / curvature
             previous_energy = energy
         return cv2.scaleAdd(direction[:, width:-width], step_size, solution)
@@ -94,10 +93,11 @@ class NormalEquations:
 
     def _apply_preconditioner(
         self, residual: np.ndarray, inverse: list[np.ndarray], result: np.ndarray
-    ) -> None:
+    ) -> float:
         """Sum the Jacobi steps of one axis (n,) over several pyramid levels into `result` (n,).
 
         With the finest level alone, information would spread only one pixel per iteration.
+        Returns the dot product of `residual` and `result`.
 
         Source: Bramble, Pasciak and Xu, "Parallel Multilevel Preconditioners", 1990.
         """
@@ -106,8 +106,9 @@ class NormalEquations:
         rows = np.empty((2, self._size[1] + 2), np.float32)
         for level, values in reversed(list(enumerate(levels))):
             finer = np.empty_like(values) if level else result.reshape(self._size)
-            _upsample_and_add(total, values, inverse[level], rows, finer)
+            energy = _upsample_and_add(total, values, inverse[level], rows, finer)
             total = finer
+        return energy
 
     def _build_pyramid(self, values: np.ndarray) -> list[np.ndarray]:
         levels = [values.reshape(self._size)]
@@ -129,20 +130,25 @@ def _step_and_turn(
             padded[axis, j] = descent[axis, i] + np.float32(momentum) * padded[axis, j]
 
 
-@kernel
+@reduction_kernel
 def _multiply(
     diagonal: np.ndarray,
     coupling: np.ndarray,
     weights: tuple[np.ndarray, ...],
     padded: np.ndarray,
     product: np.ndarray,
-) -> None:
-    """Multiply the system's matrix by `padded` (2, n + 2 w), and write `product` (2, n)."""
+) -> float:
+    """Write the system's matrix times `padded` (2, n + 2 w) to `product` (2, n).
+
+    Returns the dot product of both.
+    """
+    curvature = 0.0
     across, down = weights
     width = np.uint64(len(down) - len(coupling))
     one = np.uint64(1)
     for start in range(0, len(coupling), _BLOCK_PIXELS):
         for axis in range(2):
+            subtotal = np.float32(0)
             for k in range(min(_BLOCK_PIXELS, len(coupling) - start)):
                 i = np.uint64(start + k)
                 j = i + width
@@ -153,13 +159,20 @@ def _multiply(
                 total += down[i] * (value - padded[axis, i])
                 total += down[j] * (value - padded[axis, j + width])
                 product[axis, i] = total
+                subtotal += total * value
+            curvature += subtotal
+    return curvature
 
 
-@kernel
+@reduction_kernel
 def _upsample_and_add(
     coarse: np.ndarray, values: np.ndarray, weight: np.ndarray, rows: np.ndarray, result: np.ndarray
-) -> None:
-    """Write `cv2.pyrUp(coarse) + values * weight` to `result` (h, w), via `rows` (2, w + 2)."""
+) -> float:
+    """Write `cv2.pyrUp(coarse) + values * weight` to `result` (h, w), via `rows` (2, w + 2).
+
+    Returns the dot product of `values` and `result`.
+    """
+    energy = 0.0
     height, width = coarse.shape
     narrow = rows[0]
     wide = rows[1]
@@ -181,10 +194,10 @@ def _upsample_and_add(
             right = narrow[np.uint64(x + 2)]
             wide[np.uint64(2 * x)] = side * (left + right) + center * middle
             wide[np.uint64(2 * x + 1)] = half * (middle + right)
+        subtotal = np.float32(0)
         for x in range(result.shape[1]):
-            result[y, x] = wide[x] + values[y, x] * weight[y, x]
-
-
-def _dot(first: np.ndarray, second: np.ndarray) -> float:
-    # Avoid BLAS, whose rounding depends on the number of threads.
-    return float(np.einsum("cn,cn->", first, second))
+            value = wide[x] + values[y, x] * weight[y, x]
+            result[y, x] = value
+            subtotal += value * values[y, x]
+        energy += subtotal
+    return energy

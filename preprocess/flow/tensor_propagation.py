@@ -3,6 +3,7 @@
 A CPU runs the compiled loops of `omni.preprocess.flow.photoconsistency` several times as fast.
 """
 
+from collections.abc import Sequence
 from functools import partial
 
 import torch
@@ -50,8 +51,9 @@ class TensorPhotoConsistency:
     def propagate(self, flow: Tensor, margin: float = 0.5) -> Tensor:
         """Let each pixel adopt the flow of a neighbor that costs `margin` gray levels less."""
         min_cost = self._compute_costs([flow]) - margin
+        gradients = _differentiate_flow(flow)
         for distance in PROPAGATION_STEPS_PX:
-            candidates = _extrapolate_neighbors(flow, distance)
+            candidates = _extrapolate_neighbors(flow, gradients, distance)
             costs = self._compute_costs(candidates).split(1, 1)
             for candidate, cost in zip(candidates, costs, strict=True):
                 flow = torch.where(cost < min_cost, candidate, flow)
@@ -80,12 +82,18 @@ def _compute_features(images: Tensor) -> Tensor:
     return torch.cat([gray, torch.cat([chroma, *gradients], 1).floor_().clamp_(-128, 127)], 1)
 
 
-def _extrapolate_neighbors(flow: Tensor, distance: int) -> list[Tensor]:
-    """Extrapolate the flow of the four neighbors `distance` pixels away along its gradient."""
+def _differentiate_flow(flow: Tensor) -> Sequence[Tensor]:
+    """Return the change of a flow per cell along x and y, without its motion boundaries."""
     height, width = flow.shape[-2:]
     cells = resize(flow, (-(-height // GRADIENT_CELL_PX), -(-width // GRADIENT_CELL_PX)))
     differences = torch.cat([shift(cells, 1, axis) - cells for axis in (-1, -2)], 1)
-    gradients = resize(median_filter(differences, 5), (height, width)).split(2, 1)
+    return resize(median_filter(differences, 5), (height, width)).split(2, 1)
+
+
+def _extrapolate_neighbors(
+    flow: Tensor, gradients: Sequence[Tensor], distance: int
+) -> list[Tensor]:
+    """Extrapolate the flow of the four neighbors `distance` pixels away along its gradient."""
     return [
         shift(flow.add(gradient, alpha=-step / GRADIENT_CELL_PX), step, axis)
         for axis, gradient in zip((-1, -2), gradients, strict=True)

@@ -96,7 +96,7 @@ class TensorRefinement:
             update = update + _relax(diagonal, coupling, weights, rhs, sweeps)
         return flow + update
 
-    def refine(self, flow: Tensor) -> Tensor:
+    def refine(self, flow: Tensor, warps: int = variational.NUM_WARPS) -> Tensor:
         """Refine `(B, 2, r, c)` flow that is accurate to one or two pixels, at any resolution."""
         size = flow.shape[-2], flow.shape[-1]
         first, second = (resize(colors, size) for colors in self._colors)
@@ -108,7 +108,7 @@ class TensorRefinement:
         ]
         scale = size[1] / self._colors[0].shape[-1]
         smoothness = variational.SMOOTHNESS_WEIGHT * scale * self._contrast
-        for _ in range(variational.NUM_WARPS):
+        for _ in range(warps):
             diagonal, coupling, gradient = self._linearize(texture, second, flow)
             local_flow = flow - affine_flow
             weights = [

@@ -22,7 +22,7 @@ from omni.runtime.kernels import as_input, kernel
 __all__ = ["compute_noise_factor", "fit_affine_motion", "refine_flow", "select_affine_samples"]
 
 NUM_WARPS = 2
-"""Number of times that the data term is linearized."""
+"""Number of warps that give subpixel accuracy."""
 
 CG_ITERATIONS = 10
 """Conjugate gradient iterations per warp."""
@@ -79,21 +79,23 @@ _ONE = np.float32(1)
 """One in single precision, since a literal would promote a kernel's arithmetic to double."""
 
 
-def refine_flow(source: Frame, target: Frame, flow: np.ndarray) -> np.ndarray:
+def refine_flow(
+    source: Frame, target: Frame, flow: np.ndarray, warps: int = NUM_WARPS
+) -> np.ndarray:
     """Refine a flow that is already accurate to one or two pixels.
 
     Args:
         source: Source frame of the flow.
         target: Target frame of the same size.
         flow: `(h, w, 2)` float32 flow in pixels, at the frames' resolution or a lower one.
+        warps: Number of times that the data term is linearized.
 
     Returns:
         The refined flow, with the same shape and units.
     """
     height, width = flow.shape[:2]
-    first = source.opponent_channels((width, height))
-    second = target.opponent_channels((width, height))
-    colors = cv2.merge(second)  # warping all channels at once is faster
+    first = list(cv2.split(source.opponent_colors((width, height))))
+    colors = target.opponent_colors((width, height))
     noise_factor = compute_noise_factor(source)
     textures = [_extract_texture(channel, noise_factor) for channel in first]
     edges = _compute_edge_strength(first)
@@ -101,7 +103,7 @@ def refine_flow(source: Frame, target: Frame, flow: np.ndarray) -> np.ndarray:
     matrix = fit_affine_motion(flow[select_affine_samples((height, width))], (height, width))
     affine_flow = cv2.transform(pixel_grid((height, width)), matrix) - pixel_grid((height, width))
     weight = SMOOTHNESS_WEIGHT * source.contrast * width / source.size[0]
-    for _ in range(NUM_WARPS):
+    for _ in range(warps):
         tensor = _compute_motion_tensor(textures, colors, flow, noise_factor)
         local_flow = np.stack(cv2.split(flow - affine_flow)).reshape(2, -1)
         neighbor_weights = {

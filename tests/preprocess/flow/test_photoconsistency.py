@@ -6,7 +6,11 @@ from flow_images import compute_reference_cost, make_texture
 from omni.preprocess.flow.frame import Frame, matching_features
 from omni.preprocess.flow.guided_filter import GuidedFilter
 from omni.preprocess.flow.matching import compute_warped_cost
-from omni.preprocess.flow.photoconsistency import PhotoConsistency, _extrapolate_neighbors
+from omni.preprocess.flow.photoconsistency import (
+    PhotoConsistency,
+    _differentiate_flow,
+    _extrapolate_neighbors,
+)
 from omni.preprocess.flow.warp import pixel_grid, sample
 
 SIZE = (96, 128)
@@ -149,7 +153,9 @@ def test_propagation_and_selection_match_a_reference_and_preserve_their_input(pa
     consistency, original, expected = make_consistency(*pair), flow.copy(), flow
     min_cost = consistency.cost(flow) - np.float32(0.5)
     for distance in (12, 6, 3):
-        for candidate in list(_extrapolate_neighbors(expected, distance)):
+        for candidate in list(
+            _extrapolate_neighbors(expected, _differentiate_flow(flow), distance)
+        ):
             cost = consistency.cost(candidate)
             expected = np.where((cost < min_cost)[..., None], candidate, expected)
             min_cost = np.minimum(cost, min_cost)
@@ -173,4 +179,5 @@ def test_candidates_are_shifted_copies_where_the_flow_has_no_slope():
     flow[0, 20], flow[20, -1], flow[-1, 8], flow[8, 0] = (1, 2), (3, 4), (5, 6), (7, 8)
     padded = np.pad(flow, ((3, 3), (3, 3), (0, 0)), "edge")
     expected = [padded[y : y + 40, x : x + 44] for y, x in ((3, 0), (3, 6), (0, 3), (6, 3))]
-    np.testing.assert_array_equal(list(_extrapolate_neighbors(flow, 3)), expected)
+    candidates = _extrapolate_neighbors(flow, _differentiate_flow(flow), 3)
+    np.testing.assert_array_equal(list(candidates), expected)
