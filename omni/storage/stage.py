@@ -111,7 +111,7 @@ FLOW = Stage(
     (FRAMES,),
     tuple(f"flow.{name}" for name in ("pairs", "max_gap", *REPAIRS)),
     indirect=(*(f"flow.{name}" for name in _PROVIDER), *KEY_FRAMES.settings),
-    version=2,
+    version=3,
 )
 EVIDENCE = Stage("evidence", (FLOW, MASKS), ("flow.cycle_threshold", "flow.appearance_threshold"))
 CHAINED = Stage("chained", (EVIDENCE,), indirect=("flow.chain",))
@@ -139,7 +139,12 @@ LONG_TRACKS = Stage(
     ("seed", "sampling.num_tracks", "sampling.tracker", *(f"tracking.{n}" for n in _TRACKER)),
     version=14,
 )
-FIT = Stage("fit", (LONG_TRACKS,), ("model", "sampling", "loss", "optim", "flow.cycle_threshold"))
+FIT = Stage(
+    "fit",
+    (LONG_TRACKS,),
+    ("model", "sampling", "loss", "optim", "flow.cycle_threshold"),
+    version=2,
+)
 
 # Tracks of queries, without and with the fit.
 UNFITTED_TRACKS = Stage(

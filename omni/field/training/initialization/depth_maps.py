@@ -30,7 +30,7 @@ from omni.geometry.nearest import NearestPoints
 
 __all__ = ["DepthTracks", "estimate_depth_maps"]
 
-COMPARED_GAPS = (1, 2, 4)
+COMPARED_GAPS = (1, 3)
 """Frame gaps at which the motion at a knot is checked against the images."""
 
 LUMA_WEIGHTS = 0.299, 0.587, 0.114
