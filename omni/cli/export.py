@@ -142,8 +142,10 @@ def export(
         omni export runs/clip -o "flow/####.flo"
         omni export runs/clip -o "maps/st.####.exr" --map stmap
     """
+    from omni.io.exr_maps import check_exr_pattern
     from omni.io.tracks.queries import apply_order
     from omni.pipeline import check_inputs, protect_inputs
+    from omni.tracking.grid import check_stride
 
     def select_tracker(loaded: "Run") -> "Run":
         return (loaded if edits else loaded.uncorrected()).with_source(source)
@@ -151,10 +153,12 @@ def export(
     track_options = {**vars(queries), **vars(tracking), "transform": transform, **vars(formatting)}
     protect_inputs(out, run, queries.queries, tracking.masks, formatting.images)
     is_flow = out.suffix.lower() == ".flo" and not formatting.format
+    check_stride(tracking.grid)
     points = None
     if map is not None:
         unused = track_options | {"grid": None}
         reject_options("--map writes images, not tracks", **unused, no_edits=not edits)
+        check_exr_pattern(out)
     elif is_flow:
         unused = track_options | dict.fromkeys(["exact", "times", "visible_only"])
         reason = ".flo files hold the flow of every pixel of the --reference frame"
@@ -223,7 +227,6 @@ def _check_track_options(
 ) -> None:
     """Raise `OmniError` for options that contradict each other or the format of `out`."""
     from omni.io.tracks.registry import check_replaceable, find_format
-    from omni.tracking.grid import check_stride
 
     _check_names(formatting.names)
     if tracking.dense:
@@ -237,7 +240,6 @@ def _check_track_options(
     if queries is not None:
         grid = None if tracking.cover else tracking.grid
         reject_options("explicit points replace the grid", **tracking.placement, grid=grid)
-    check_stride(tracking.grid)
     check_replaceable(out, formatting.format)
     file_format = find_format(out, formatting.format)
     file_format.writer()  # Fail early if an optional library is missing.

@@ -1,7 +1,5 @@
 """Dispatch commands and report failures as one-line messages."""
 
-import atexit
-import gc
 import io
 import logging
 import os
@@ -40,13 +38,9 @@ def main(args: list[str] | None = None) -> None:
     if isinstance(sys.stdout, io.TextIOWrapper):
         # Pipes on Windows use a legacy code page that cannot encode every character.
         sys.stdout.reconfigure(errors="backslashreplace")
-    if args is None:
-        args = sys.argv[1:]
-        # The process ends with the command. Its shutdown would search all objects for cycles.
-        atexit.register(gc.freeze)
     try:
         with interruptible(), explain_opencv_errors(), printing_results():
-            _dispatch(args)
+            _dispatch(sys.argv[1:] if args is None else args)
     except OmniError as error:
         _exit_with_error(error, 2)
     except BrokenPipeError:  # The reader, such as `head`, has closed the pipe.

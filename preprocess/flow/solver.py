@@ -160,7 +160,7 @@ def _multiply(
                 total += down[j] * (value - padded[axis, j + width])
                 product[axis, i] = total
                 subtotal += total * value
-            curvature += subtotal
+            curvature += float(subtotal)
     return curvature
 
 
@@ -199,5 +199,5 @@ def _upsample_and_add(
             value = wide[x] + values[y, x] * weight[y, x]
             result[y, x] = value
             subtotal += value * values[y, x]
-        energy += subtotal
+        energy += float(subtotal)
     return energy

@@ -109,6 +109,13 @@ def test_corrections_are_made_and_listed_without_slow_libraries(folder):
     assert code == 0 and "(undone) name 0,20,20 nose" in said
 
 
+def test_a_command_ends_without_complaints_of_its_libraries(folder):
+    """OpenImageIO reports leaks if the last garbage collection is skipped to save time."""
+    command = [sys.executable, "-m", "omni.cli", "export", "run", "-o", "m.#.exr", "--map=motion"]
+    process = subprocess.run(command, cwd=folder, capture_output=True, text=True)
+    assert process.returncode == 0 and "leak" not in process.stderr, process.stderr
+
+
 @pytest.mark.slow
 def test_a_command_is_isolated_once_it_has_loaded_torch():
     script = """

@@ -15,7 +15,7 @@ from omni.config import TrackSource
 from omni.correspondences.flow.graph import FlowGraph
 from omni.errors import OmniError, reject_options
 from omni.geometry.queries import check_frames, check_times
-from omni.io.exr_maps import check_exr_pattern, convert_to_stored, write_maps
+from omni.io.exr_maps import convert_to_stored, write_maps
 from omni.io.flo import convert_flow
 from omni.io.images.numbering import format_frame_path, warn_about_leftovers
 from omni.io.tracks.api import Tracks
@@ -29,7 +29,7 @@ from omni.runtime.files import make_folder
 from omni.runtime.progress import progress_bar, with_progress
 from omni.storage.report import record_stage
 from omni.storage.store import Store
-from omni.tracking.grid import Frames, Grid, check_stride, select_grid
+from omni.tracking.grid import Frames, Grid, select_grid
 from omni.tracking.motion_maps import (
     MapKind,
     compute_dense_maps,
@@ -142,8 +142,6 @@ def export_motion_maps(
     Maps are interpolated from tracks that start in the frame of index `reference`, `grid` pixels
     apart. The default is about one pixel at the processing resolution.
     """
-    check_exr_pattern(pattern)
-    check_stride(grid)
     if kind in ("motion", "smartvector"):
         reject_options(
             f"--map {kind} is not computed from tracks", source=source != "auto", grid=grid

@@ -191,7 +191,7 @@ def find_silhouettes(video: OriginalFrames, frame: int, xy: np.ndarray) -> list[
         # The center of a target, of a ring or of a shiny ball need not have any of its colors.
         contrast = _measure_distance(ring, rim, NUM_STRAY_SAMPLES)
         is_enclosed = (contrast > MIN_CONTRAST).mean(1) >= MIN_ENCLOSING_FRACTION
-        for n in np.flatnonzero(is_enclosed):
+        for n in np.flatnonzero(is_enclosed).tolist():
             if objects[n] is None:
                 seed = xy[n] + 2**level * _RING[contrast[n].argmax()]
                 palette = _choose_palette(np.vstack([core[n], ring[n]]), rim[n])
