@@ -122,6 +122,7 @@ CALLS = {
     "Tracks.save": lambda f, c: f(c.tracks, c.out / "tracks.csv"),
     "Tracks.select_times": lambda f, c: f(c.tracks, np.arange(2)),
     "Tracks.subset": lambda f, c: f(c.tracks, slice(2)),
+    "Tracks.with_names": lambda f, c: f(c.tracks.subset(slice(2)), ["nose", "tail"]),
     "Flow.save": lambda f, c: f(c.run.flow(0, 1), c.out / "flow.flo"),
     "CoTrackerAdapter.__call__": lambda f, c: omni.CoTrackerAdapter(cotracker)(VIDEO, QUERY),
     "TapirAdapter.__call__": lambda f, c: omni.TapirAdapter(tapir)(VIDEO, QUERY),

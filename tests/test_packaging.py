@@ -78,6 +78,7 @@ def test_every_imported_package_is_declared():
     optional = [item for name in extras.keys() - {"dev", "docs"} for item in extras[name]]
     declared = set(map(normalize, PROJECT["dependencies"] + optional))
     declared |= {"tinycudann", "opencv-python-headless"}  # see docs/installation.md
+    declared |= {"typing-extensions"}  # imported only by type checkers, which include it
     providers = packages_distributions() | {"rerun": ["rerun-sdk"]}  # installed via a .pth file
     imported = {name.split(".")[0] for name in list_imports()} - {"omni", *sys.stdlib_module_names}
     for name in imported:

@@ -18,6 +18,9 @@ from omni.options import (
 
 __all__ = ["COMMANDS", "stabilize"]
 
+TRANSFORM_SUFFIXES = (".csv", ".parquet", ".nk")
+"""Output extensions for which the transforms are written instead of a video."""
+
 
 @public_command
 def stabilize(
@@ -79,16 +82,16 @@ def stabilize(
     protect_inputs(out, run, masks, target_queries, video)
     if masks is not None and target_queries is not None:
         raise OmniError("--masks and --points both select the stabilization target: use only one")
+    is_table = out.suffix.lower() in TRANSFORM_SUFFIXES
+    _check_output(out, is_table, model, encoding)
     check_inputs(run, objects=objects, device=device, masks=masks, queries=target_queries)
     with loading_libraries():
         from omni.apps.stabilize import task
         from omni.apps.stabilize.estimation import estimate_transforms
         from omni.preprocess import resolve_masks
 
-    task.check_output(out, model, encoding)
     folder, source = locate_run(run, video)
     reference_index = None if frame is None else source.timeline.index(frame)
-    is_table = out.suffix.lower() in task.TRANSFORM_SUFFIXES
     output = None if is_table else EditOutput(out, source, "warped", encoding.codec, encoding.crf)
     window = task.parse_window(smooth, source.timeline)
     label_maps = resolve_masks(masks, objects, source, folder, device)
@@ -124,6 +127,22 @@ def stabilize(
         f"{out}: {format_percent(unfilled)} of the pixels remain unfilled" if unfilled else out
     )
     return unfilled
+
+
+def _check_output(out: Path, is_table: bool, model: str, encoding: EncodingOptions) -> None:
+    """Raise `OmniError` if the format of `out` cannot hold the model or take the encoding."""
+    from omni.apps.shared.output import check_output_format
+
+    if is_table and model == "warp":
+        raise OmniError(
+            "--model warp is non-rigid and cannot be exported as .csv, .parquet or .nk: use "
+            "translation, similarity, affine or perspective, or write a video or image "
+            "sequence"
+        )
+    if not is_table:
+        check_output_format(out, codec=encoding.codec, crf=encoding.crf)
+    elif encoding.codec is not None or encoding.crf is not None:
+        raise OmniError(f"--codec and --crf apply only to video files: omit them for {out}")
 
 
 COMMANDS = {"Edit video": [stabilize]}

@@ -5,10 +5,8 @@ from pathlib import Path
 
 import numpy as np
 
-from omni.apps.shared.camera.motion_models import MotionModel
 from omni.apps.shared.masks.annotations import open_labeled_run
-from omni.apps.shared.options import EncodingOptions
-from omni.apps.shared.output import EditOutput, check_output_format
+from omni.apps.shared.output import EditOutput
 from omni.apps.shared.tables import write_table
 from omni.apps.stabilize.rendering import stabilize_frames
 from omni.apps.stabilize.transforms import Transforms
@@ -29,31 +27,11 @@ from omni.runtime.progress import progress_bar, with_progress
 from omni.storage.stage import FIT, FLOW
 
 __all__ = [
-    "TRANSFORM_SUFFIXES",
-    "check_output",
     "open_target",
     "parse_window",
     "write_frames",
     "write_transforms",
 ]
-
-TRANSFORM_SUFFIXES = (".csv", ".parquet", ".nk")
-"""Output extensions for which the transforms are written instead of a video."""
-
-
-def check_output(out: Path, model: MotionModel, encoding: EncodingOptions) -> None:
-    """Raise `OmniError` if the format of `out` cannot hold the model or take the encoding."""
-    is_table = out.suffix.lower() in TRANSFORM_SUFFIXES
-    if is_table and model == "warp":
-        raise OmniError(
-            "--model warp is non-rigid and cannot be exported as .csv, .parquet or .nk: use "
-            "translation, similarity, affine or perspective, or write a video or image "
-            "sequence"
-        )
-    if not is_table:
-        check_output_format(out, codec=encoding.codec, crf=encoding.crf)
-    elif encoding.codec is not None or encoding.crf is not None:
-        raise OmniError(f"--codec and --crf apply only to video files: omit them for {out}")
 
 
 def open_target(

@@ -113,7 +113,7 @@ def server(tmp_path_factory) -> Iterator[Server]:
         yield server
     finally:
         process.kill()
-        process.wait()
+        process.communicate()
 
 
 RUN = "first/tensorboard"
