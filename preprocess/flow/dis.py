@@ -55,8 +55,12 @@ _SMALL_MOTION_SCALE = 0.5
 _MIN_SIDE_PX = 32
 """Smallest side of an image. DIS needs about 12 pixels, and the coarsest scale is about 1/3."""
 
+_FILLING_SMOOTHING = (5, 15, 3.0)
+"""Fixed-point iterations, SOR iterations and smoothness weight at `_INITIAL_SCALES`. Motion needs
+that many to spread across a plain area."""
+
 STRONG_SMOOTHING = (3, 12, 3.0)
-"""Fixed-point iterations, SOR iterations and smoothness weight at reduced image scales."""
+"""Fixed-point iterations, SOR iterations and smoothness weight at `SMOOTHING_SCALES`."""
 
 _LIGHT_SMOOTHING = (3, 5, 3.0)
 """Fixed-point iterations, SOR iterations and smoothness weight for a candidate flow."""
@@ -252,7 +256,8 @@ def _initialize_flow(frames: FramePair, flow_init: np.ndarray | None) -> np.ndar
     if flow_init is not None:
         return _run_dis(frames, flow_init, *_QUICK_SEARCH)
     flow = _run_dis(frames, None, *_THOROUGH_SEARCH)
-    smooth = _rescale_flow(frames[0], _smooth_multiscale(frames, flow, _INITIAL_SCALES), 1)
+    smooth = _smooth_multiscale(frames, flow, _INITIAL_SCALES, _FILLING_SMOOTHING)
+    smooth = _rescale_flow(frames[0], smooth, 1)
     return PhotoConsistency(*frames).choose([flow, smooth], [0, _SMOOTHED_FLOW_PENALTY])
 
 
@@ -274,18 +279,18 @@ def _run_dis(
 
 def _refine_coarse_to_fine(frames: FramePair, flow: np.ndarray) -> np.ndarray:
     """Refine `(h, w, 2)` flow on downscaled images, to correct errors of several pixels."""
-    flow = _rescale_flow(
-        frames[0], _smooth_multiscale(frames, flow, SMOOTHING_SCALES), REFINEMENT_SCALE
-    )
-    flow = refine_flow(*frames, flow, COARSE_WARPS)
+    flow = _smooth_multiscale(frames, flow, SMOOTHING_SCALES, STRONG_SMOOTHING)
+    flow = refine_flow(*frames, _rescale_flow(frames[0], flow, REFINEMENT_SCALE), COARSE_WARPS)
     return _rescale_flow(frames[0], median_filter_flow(flow, 5), 1)
 
 
-def _smooth_multiscale(frames: FramePair, flow: np.ndarray, scales: Sequence[float]) -> np.ndarray:
+def _smooth_multiscale(
+    frames: FramePair, flow: np.ndarray, scales: Sequence[float], settings: tuple[int, int, float]
+) -> np.ndarray:
     """Smooth the flow at each scale in turn, and return it at the last scale."""
     for scale in scales:
         flow = median_filter_flow(
-            _smooth_flow(frames, _rescale_flow(frames[0], flow, scale), *STRONG_SMOOTHING), 3
+            _smooth_flow(frames, _rescale_flow(frames[0], flow, scale), *settings), 3
         )
     return flow
 

@@ -57,7 +57,8 @@ def run_copy(run, tmp_path):
 @pytest.fixture
 def few_nodes(monkeypatch):
     """Track every fourth pixel at most, as in a video that is much larger than its flow."""
-    monkeypatch.setattr("omni.tracking.dense.lattice.CELL_PX", 8.0)
+    monkeypatch.setattr("omni.tracking.dense.lattice.FINE_CELL_PX", 8.0)
+    monkeypatch.setattr("omni.tracking.dense.lattice.COARSE_CELL_PX", 8.0)
 
 
 @pytest.fixture
