@@ -1,4 +1,4 @@
-"""Switch each mechanism off alone, and write what it is worth into the table of docs/design.md.
+"""Switch each mechanism off alone, and write what it is worth into results/mechanisms.md.
 
     python -m benchmarks.mechanisms --data DATA                        all, in about two CPU hours
     python -m benchmarks.mechanisms --data DATA tracking.color_check   one, by its switch
@@ -28,7 +28,7 @@ from omni.runtime.files import read_json, write_atomic
 
 STUDIES = REPO / "benchmarks" / "mechanisms.toml"
 RECORD = REPO / "benchmarks" / "results" / "mechanisms.json"
-DOCUMENT = REPO / "docs" / "design.md"
+DOCUMENT = RECORD.with_suffix(".md")
 
 FURTHER_MEASURES = "followed", "astray", "confidently wrong"
 """Measures that the table shows after the main one, if the suite reports them."""

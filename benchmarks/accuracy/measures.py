@@ -152,7 +152,7 @@ def score_last_frame(prediction: Prediction) -> Scores:
 
 
 def score_keypoints(prediction: Prediction) -> Scores:
-    """Score a few hand-annotated points by a tolerance that suits their annotation.
+    """Score a few annotated points by a tolerance that suits their annotation.
 
     Source of the default tolerances: BADJA (Biggs et al. 2018), and DyCheck (Gao et al. 2022).
     """
