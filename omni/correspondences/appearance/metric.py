@@ -25,6 +25,7 @@ from omni.correspondences.appearance.examples import Examples
 from omni.correspondences.appearance.products import multiply
 from omni.geometry.bilinear import sample_map
 from omni.preprocess.features import NUM_CHANNELS, Features
+from omni.runtime.threads import map_on_device
 
 __all__ = ["Metric"]
 
@@ -79,13 +80,17 @@ def _summarize(examples: Examples, features: Sequence[Features]) -> tuple[Tensor
 
     num_channels = sum(map(len, features[0]))
     centers = uv.new_zeros(len(uv), num_channels)
-    for column in range(len(features)):
-        centers[is_seen[:, column]] += sample_frame(column)
+    columns = range(len(features))
+    for column, samples in enumerate(map_on_device(sample_frame, columns, device)):
+        centers[is_seen[:, column]] += samples
     centers /= is_seen.sum(1, keepdim=True)
 
     # Sampling twice takes less memory than keeping the samples of all frames.
-    scatter = uv.new_zeros(num_channels, num_channels)
-    for column in range(len(features)):
+    def scatter_frame(column: int) -> Tensor:
         residuals = sample_frame(column) - centers[is_seen[:, column]]
-        scatter += multiply(residuals.T, residuals)
+        return multiply(residuals.T, residuals)
+
+    scatter = uv.new_zeros(num_channels, num_channels)
+    for part in map_on_device(scatter_frame, columns, device):
+        scatter += part
     return centers.cpu(), scatter.cpu()
