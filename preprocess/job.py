@@ -41,7 +41,7 @@ from omni.preprocess.key_frames.choice import MAX_GAP_FRAMES, MIN_FRAMES
 from omni.preprocess.objects.stage import segmentation_weights
 from omni.preprocess.pretrained.weights import Weights, published_name
 from omni.preprocess.sensor_pattern import enhance_video, has_fixed_layer
-from omni.preprocess.shots import find_cuts
+from omni.preprocess.shots import Discontinuities, find_discontinuities
 from omni.runtime.device import choose_device
 from omni.runtime.files import record_path, require_disk_space
 from omni.runtime.limits import MAX_FRAME_SIDE_PX
@@ -215,12 +215,18 @@ class Job:
 
     @property
     def key_frames(self) -> np.ndarray:
-        """The chosen frames, and those on both sides of each dissolve."""
+        """The chosen frames, and those on both sides of each dissolve and jump."""
         frames = np.arange(self.source.num_frames)
         if not (chosen := self.chosen_frames):
             return frames
         cuts = np.array([0, *self.store.meta("frames")["cuts"], len(frames)])
-        return np.intersect1d(frames, np.r_[chosen, cuts, cuts - 1])
+        jumps = [t for before, after in self.jumps for t in range(before, after + 1)]
+        return np.intersect1d(frames, [*chosen, *cuts, *(cuts - 1), *jumps])
+
+    @property
+    def jumps(self) -> list[list[int]]:
+        """The indices of the stored frames before and after each jump of the camera."""
+        return self.store.meta("frames").get("jumps", [])
 
     @cached_property
     def device(self) -> str:
@@ -532,9 +538,9 @@ class Job:
             return nullcontext()
         return record_stage(self.store.run, name, self.keys[name], section="preprocessing")
 
-    def find_cuts(self, frames: np.ndarray) -> list[int]:
-        """Return the index of the first frame after each cut in the stored frames."""
-        return find_cuts(frames)
+    def find_discontinuities(self, frames: np.ndarray) -> Discontinuities:
+        """Return the cuts and the jumps in the stored frames."""
+        return find_discontinuities(frames)
 
 
 class CutoutJob(Job):
@@ -580,9 +586,9 @@ class CutoutJob(Job):
             return ForegroundFlow(DisFlow(provider.workers, sharpen_distant=False))
         return provider
 
-    def find_cuts(self, frames: np.ndarray) -> list[int]:
-        """Return no cuts."""
-        return []
+    def find_discontinuities(self, frames: np.ndarray) -> Discontinuities:
+        """Return none, because a cutout moves with its object."""
+        return Discontinuities([], [])
 
 
 @contextmanager

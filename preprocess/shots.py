@@ -1,8 +1,11 @@
-"""Detect shot boundaries (cuts and dissolves), and recognize shots that resume later.
+"""Detect shot boundaries (cuts and dissolves) and jumps, and recognize shots that resume later.
 
-Cuts are found by comparing adjacent frames. The comparison is motion-compensated and invariant to
-brightness and contrast, so it ignores fast motion, fades and flicker. On 16 continuous clips the
-dissimilarity was at most 0.13; between different clips it was at least 0.46.
+A cut is a sudden, lasting change across which no alignment exists; see `alignment`. A shadow, a
+bumped camera or a frozen picture changes the colors as much, but the frames can still be aligned.
+
+Sudden changes are found by a cheap comparison of adjacent frames, which is motion-compensated and
+invariant to brightness and contrast, so it ignores fast motion, blur, fades and flicker. On 16
+continuous clips the dissimilarity was at most 0.13; between different clips it was at least 0.46.
 
 Adjacent frames of a dissolve are similar, so dissolves are found by matching the patch descriptors
 of more distant frames. Fast camera motion also changes the content, but only a blend of two shots
@@ -10,22 +13,33 @@ loses detail and then regains it.
 """
 
 from itertools import pairwise
+from typing import NamedTuple
 
 import cv2
 import numpy as np
 from scipy.ndimage import binary_dilation, label, median_filter
 
+from omni.preprocess.alignment import find_alignment, is_jump, make_thumbnail
 from omni.preprocess.flow.warp import sample
 from omni.runtime.threads import single_threaded_opencv
 from omni.storage.codec import decode_descriptors
 
-__all__ = ["find_cuts", "find_dissolves", "assign_shot_ids"]
+__all__ = [
+    "Discontinuities",
+    "assign_shot_ids",
+    "find_cuts",
+    "find_discontinuities",
+    "find_dissolves",
+]
 
 _MIN_CUT_DISSIMILARITY = 0.35
 """Dissimilarity above which two frames may belong to different shots."""
 
-_MIN_CUT_PEAK_RATIO = 4.0
-"""Factor by which the dissimilarity at a cut must exceed the local median."""
+_MIN_JUMP_DISSIMILARITY = 0.1
+"""Dissimilarity above which the camera may have jumped. Sky above ground matches after any pan."""
+
+_MIN_PEAK_RATIO = 4.0
+"""Factor by which the dissimilarity at a cut or a jump must exceed the local median."""
 
 _MEDIAN_RADIUS_FRAMES = 8
 """Radius of the window for the local median dissimilarity."""
@@ -41,9 +55,6 @@ _MAX_RECENT_SHOTS = 8
 
 _MAX_INTERRUPTION_FRAMES = 4
 """Longest interruption after which the previous shot is assumed to resume."""
-
-_THUMBNAIL_SIZE_PX = (96, 64)
-"""Width and height at which frames are compared, regardless of aspect ratio."""
 
 _NOISE_VARIANCE = 50.0
 """Image variance, in squared gray levels, below which contrast is insignificant."""
@@ -70,26 +81,69 @@ _MIN_CONTRAST_RATIO = 0.75
 """Fraction of the median contrast below which a frame is skipped as part of a fade."""
 
 
+class Discontinuities(NamedTuple):
+    """The places at which optical flow alone cannot connect adjacent frames.
+
+    Attributes:
+        cuts: Index of the first frame after each cut.
+        jumps: Indices of the frames before and after each jump of the camera within a shot. One
+            frame that matches neither may lie between them.
+    """
+
+    cuts: list[int]
+    jumps: list[list[int]]
+
+
 @single_threaded_opencv()
+def find_discontinuities(frames: np.ndarray) -> Discontinuities:
+    """Find the cuts and the jumps in `(T, h, w, 3)` uint8 RGB frames."""
+    dis = _create_dis()
+    thumbnails = list(map(make_thumbnail, frames))
+    cuts: list[int] = []
+    jumps: list[list[int]] = []
+    for t in _find_sudden_changes(dis, thumbnails):
+        if aligned := _align_across(frames, t):
+            span, motion = aligned
+            if is_jump(motion, frames.shape[1:3]) and span not in jumps:
+                jumps.append(span)
+        elif (
+            max(cuts, default=0) + _MIN_SHOT_FRAMES <= t <= len(frames) - _MIN_SHOT_FRAMES
+            and _stays_different(dis, thumbnails, t)
+            and not _keeps_background(*thumbnails[t - 1 : t + 1])
+        ):
+            cuts.append(t)
+    return Discontinuities(cuts, jumps)
+
+
 def find_cuts(frames: np.ndarray) -> list[int]:
     """Return the index of the first frame after each cut in `(T, h, w, 3)` uint8 RGB frames."""
-    dis = _create_dis()
-    thumbnails = list(map(_make_thumbnail, frames))
-    count = len(frames)
-    changes = np.array([_dissimilarity(dis, *thumbnails[t - 1 : t + 1]) for t in range(1, count)])
-    cuts: list[int] = []
-    for t in range(_MIN_SHOT_FRAMES, count - _MIN_SHOT_FRAMES + 1):
-        neighbors = np.delete(changes, t - 1)[
-            max(0, t - 1 - _MEDIAN_RADIUS_FRAMES) : t - 1 + _MEDIAN_RADIUS_FRAMES
+    return find_discontinuities(frames).cuts
+
+
+def _find_sudden_changes(dis: cv2.DISOpticalFlow, thumbnails: list[np.ndarray]) -> list[int]:
+    """List the frames that differ from their predecessors far more than the frames nearby do."""
+    changes = np.array([_dissimilarity(dis, *pair) for pair in pairwise(thumbnails)])
+    sudden = []
+    for k in np.flatnonzero(changes > _MIN_JUMP_DISSIMILARITY).tolist():
+        nearby = np.delete(changes, k)[
+            max(0, k - _MEDIAN_RADIUS_FRAMES) : k + _MEDIAN_RADIUS_FRAMES
         ]
-        spike = changes[t - 1] > max(
-            _MIN_CUT_DISSIMILARITY, _MIN_CUT_PEAK_RATIO * np.median(neighbors)
-        )
-        long_enough = not cuts or t - cuts[-1] >= _MIN_SHOT_FRAMES
-        is_new_view = spike and long_enough and _stays_different(dis, thumbnails, t)
-        if is_new_view and not _keeps_background(*thumbnails[t - 1 : t + 1]):
-            cuts.append(t)
-    return cuts
+        if len(nearby) and changes[k] > _MIN_PEAK_RATIO * np.median(nearby):
+            sudden.append(k + 1)
+    return sudden
+
+
+def _align_across(frames: np.ndarray, t: int) -> tuple[list[int], np.ndarray] | None:
+    """Return the closest two frames around the start of frame `t` that align, and their motion.
+
+    One frame may be skipped, because a bump blurs the frame in which it happens.
+    """
+    for before, after in (t - 1, t), (t - 1, t + 1), (t - 2, t):
+        if before >= 0 and after < len(frames):
+            motion = find_alignment(frames[before], frames[after])
+            if motion is not None:
+                return [before, after], motion
+    return None
 
 
 def find_dissolves(frames: np.ndarray, descriptors: np.ndarray, cuts: list[int]) -> list[int]:
@@ -139,7 +193,7 @@ def _is_blend(frames: np.ndarray, center: int) -> bool:
     """
     first = max(0, center - _DISSOLVE_GAP_FRAMES)
     window = frames[first : center + _DISSOLVE_GAP_FRAMES + 1]
-    energy = np.array([cv2.Laplacian(_make_thumbnail(f), cv2.CV_32F).var() + 1e-6 for f in window])
+    energy = np.array([cv2.Laplacian(make_thumbnail(f), cv2.CV_32F).var() + 1e-6 for f in window])
     before = np.maximum.accumulate(energy)
     after = np.maximum.accumulate(energy[::-1])[::-1]
     threshold = (np.minimum(before, after) + before * after / (before + after)) / 2
@@ -176,7 +230,7 @@ def assign_shot_ids(frames: np.ndarray, cuts: list[int]) -> list[int]:
     shot_tails: dict[int, list[np.ndarray]] = {}
     for start, stop in pairwise([0, *cuts, len(frames)]):
         head = [
-            _make_thumbnail(frame) for frame in frames[start : min(stop, start + _CONTEXT_FRAMES)]
+            make_thumbnail(frame) for frame in frames[start : min(stop, start + _CONTEXT_FRAMES)]
         ]
         if start:
             distances = {
@@ -197,7 +251,7 @@ def assign_shot_ids(frames: np.ndarray, cuts: list[int]) -> list[int]:
             shot_ids.append(best)
         shot_tails.pop(shot_ids[-1], None)
         shot_tails[shot_ids[-1]] = [
-            _make_thumbnail(frame) for frame in frames[max(start, stop - _CONTEXT_FRAMES) : stop]
+            make_thumbnail(frame) for frame in frames[max(start, stop - _CONTEXT_FRAMES) : stop]
         ]
         previous_was_brief = stop - start <= _MAX_INTERRUPTION_FRAMES
         last_long_shot = last_long_shot if previous_was_brief else shot_ids[-1]
@@ -206,10 +260,6 @@ def assign_shot_ids(frames: np.ndarray, cuts: list[int]) -> list[int]:
 
 def _create_dis() -> cv2.DISOpticalFlow:
     return cv2.DISOpticalFlow.create(cv2.DISOPTICAL_FLOW_PRESET_ULTRAFAST)
-
-
-def _make_thumbnail(frame: np.ndarray) -> np.ndarray:
-    return cv2.resize(frame, _THUMBNAIL_SIZE_PX, interpolation=cv2.INTER_AREA)
 
 
 def _stays_different(dis: cv2.DISOpticalFlow, thumbnails: list[np.ndarray], t: int) -> bool:

@@ -25,6 +25,7 @@ from omni.preprocess.consistency.sigma import estimate_sigma_coefficients
 from omni.preprocess.descriptors import group_frames
 from omni.preprocess.flow.compute import FlowWriter
 from omni.preprocess.flow.dis import SearchFlow
+from omni.preprocess.flow.jumps import Jumps
 from omni.preprocess.flow.outlines import OutlineMotion
 from omni.preprocess.flow.pairs import levels_by_gap
 from omni.preprocess.flow.remote import RemoteFlow
@@ -71,7 +72,7 @@ _GROUP_PAIRS = 16
 
 
 def write_frames(job: Job) -> None:
-    """Decode, resize and store the frames; find the cuts between them."""
+    """Decode, resize and store the frames; find the cuts and jumps between them."""
 
     def fill(stage: PartialStage, bar: tqdm) -> None:
         frames = stage.arrays["frames"]
@@ -84,7 +85,8 @@ def write_frames(job: Job) -> None:
         if curve := job.enhanced_source.curve:
             stage.meta["curve"] = curve.to_record()
         stage.meta["two_layers"] = job.has_two_layers()
-        cuts = job.find_cuts(frames)
+        cuts, jumps = job.find_discontinuities(frames)
+        stage.meta["jumps"] = jumps
         stage.meta["cuts"] = cuts
         stage.meta["shots"] = assign_shot_ids(frames, cuts)
 
@@ -219,6 +221,8 @@ def write_flow(job: Job) -> None:
     """Compute cheap flow along the frames between key frames, and then full flow between these."""
     if cuts := job.store.meta("frames")["cuts"]:
         logger.info("detected cuts before frames %s", ", ".join(map(str, cuts)))
+    if job.jumps:
+        logger.info("detected jumps before frames %s", ", ".join(str(t) for _, t in job.jumps))
     shots = job.store.shots
     keys = job.key_frames
     pairs = job.schedule_pairs(keys, shots)
@@ -233,7 +237,10 @@ def write_flow(job: Job) -> None:
             video, shots, flow.zero_static_background, flow.detect_overlays
         )
         outlines = OutlineMotion(video) if flow.fill_flat_regions else None
-        writer = FlowWriter(stage, bar, pairs, job.size, keys, shots, background, not job.cluster)
+        jumps = Jumps(video, job.jumps)
+        writer = FlowWriter(
+            stage, bar, pairs, job.size, keys, shots, jumps, background, not job.cluster
+        )
         writer.write(writer.filling_levels, video, SearchFlow(worker_count(flow.workers)))
         with ExitStack() as stack:
             frames, *originals = (

@@ -63,6 +63,7 @@ class _FramesMeta(_Record):
     cuts: list[_Index]
     shots: list[_Index]
     dissolves: list[_Index] = []
+    jumps: list[_IndexPair] = []
     curve: _ToneCurveRecord | None = None
 
     @model_validator(mode="after")

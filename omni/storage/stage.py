@@ -95,7 +95,7 @@ FRAMES = Stage(
     (FIXED_PATTERN,),
     ("data.remove_fixed_pattern",),
     indirect=tuple(f"data.{name}" for name in _SELECTION),
-    version=2,
+    version=3,
 )
 MASKS = Stage("masks", (FRAMES,))
 # Its result is an argument of the next two keys, so the same choice outdates nothing.
@@ -105,6 +105,7 @@ DESCRIPTORS = Stage(
     (FIXED_PATTERN,),
     ("data.remove_fixed_pattern", "descriptors.stride"),
     indirect=("descriptors", *KEY_FRAMES.settings),
+    version=2,
 )
 FLOW = Stage(
     "flow",

@@ -14,6 +14,7 @@ from omni.preprocess.flow import tensors
 from omni.preprocess.flow.dis import DisFlow
 from omni.preprocess.flow.exposure import match_exposure
 from omni.preprocess.flow.foreground import estimate_around_changes
+from omni.preprocess.flow.jumps import Jumps
 from omni.preprocess.flow.outlines import OutlineMotion
 from omni.preprocess.flow.pairs import (
     CACHED_FRAMES,
@@ -50,6 +51,7 @@ class FlowWriter:
         size: Processing size (h, w), to which the flow is downsampled.
         key_frames: Ascending indices of the key frames.
         shots: `(T,)` shot ID of each frame.
+        jumps: Jumps of the camera, across which the flow starts from an alignment.
         background: Static pixels, whose flow is set to zero.
         in_blocks: Whether to order the pairs for the caches of this machine. A cluster needs larger
             levels.
@@ -67,6 +69,7 @@ class FlowWriter:
         size: tuple[int, int],
         key_frames: np.ndarray,
         shots: np.ndarray,
+        jumps: Jumps,
         background: StaticBackground,
         in_blocks: bool,
     ):
@@ -74,6 +77,7 @@ class FlowWriter:
         self._bar = bar
         self._pairs = pairs
         self._size = size
+        self._jumps = jumps
         self._background = background
         counted = key_frames.searchsorted(pairs)
         self._flow = PairMaps(stage.arrays["flow"], counted, size)
@@ -172,15 +176,18 @@ class FlowWriter:
         """Compose the initial flow of each pair on a device.
 
         Returns:
-            The `(2, h, w)` flows at `size`, on the host, with None for adjacent frames.
+            The `(2, h, w)` flows at `size`, on the host, with None for adjacent frames that no
+                jump separates.
         """
         batches: defaultdict[tuple, dict[int, list[int]]] = defaultdict(dict)
+        composed: dict[int, Tensor] = {}
         for k in group:
-            links = self._list_links(*self._pairs[k].tolist())
-            if len(links) > 1:
+            source, target = self._pairs[k].tolist()
+            if (aligned := self._jumps.estimate_flow(source, target, size)) is not None:
+                composed[k] = upload([aligned], torch.device("cpu"))[0]
+            elif len(links := self._list_links(source, target)) > 1:
                 batches[tuple(self._flow.spacing[links].tolist())][k] = links
 
-        composed: dict[int, Tensor] = {}
         for spacings, paths in batches.items():
             total = torch.zeros(len(paths), 2, *self._size, device=device)
             for step, spacing in enumerate(spacings):

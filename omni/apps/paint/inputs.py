@@ -45,7 +45,9 @@ def check_shots(painted: Collection[int], folder: Path, source: VideoSource) -> 
     else:
         from omni.preprocess import assign_shot_ids, find_cuts
 
-        thumbnails = np.stack([cv2.resize(frame, (96, 64)) for frame in source])
+        thumbnails = np.stack(
+            [cv2.resize(frame, (96, 64), interpolation=cv2.INTER_AREA) for frame in source]
+        )
         cuts = find_cuts(thumbnails)
         shots = assign_shots(cuts, assign_shot_ids(thumbnails, cuts), len(source))
     unpainted = np.flatnonzero(~np.isin(shots, shots[list(painted)]))

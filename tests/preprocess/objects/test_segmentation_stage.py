@@ -153,7 +153,7 @@ def test_an_object_has_its_label_before_it_moves_and_rests_without_the_network(t
 
 @pytest.mark.slow
 def test_each_shot_has_its_own_limited_objects(tmp_path, encoded, monkeypatch):
-    monkeypatch.setattr("omni.preprocess.job.find_cuts", lambda frames: [4])
+    monkeypatch.setattr("omni.preprocess.job.find_discontinuities", lambda frames: ([4], []))
     monkeypatch.setattr("omni.preprocess.stages.assign_shot_ids", lambda frames, cuts: [0, 1])
     labels = segment(tmp_path, render_balls(18)[0][10:], "objects.limit=1")
     assert [np.unique(frame).tolist() for frame in labels] == 4 * [[0, 1]] + 4 * [[0, 2]]
