@@ -15,6 +15,7 @@ from omni.config import OptimConfig, OutputConfig
 from omni.geometry.bilinear import sample_colors
 from omni.geometry.coords import REFERENCE_SIDE_PX, pixel_centers, tolerance_scale
 from omni.io.tracks.api import Tracks
+from omni.pipeline.outputs.interleaving import count_channels
 from omni.pipeline.outputs.keys import OutputKey, hash_output, hash_tracked_output, is_up_to_date
 from omni.pipeline.outputs.probes import (
     Probes,
@@ -322,7 +323,8 @@ def _find_problems(
     if unmatched.any():
         ranges = store.timeline.format_frames(np.flatnonzero(unmatched).tolist())
         warning = f"optical flow fails in frames {_join(ranges.split(', '))}"
-        yield warning, "they resemble no adjacent frame: check them for noise, flashes and blur"
+        remedy = "they resemble no adjacent frame: check them for noise, flashes and blur"
+        yield warning, _suggest_stride(store) or remedy
 
 
 def _find_unmatched(run: Run, usable: np.ndarray) -> np.ndarray:
@@ -397,8 +399,24 @@ def _judge_fit(run: Run, fit: dict[str, Any]) -> Iterator[tuple[str, str]]:
         yield "the fit ended while its error was still falling", f"fit longer with --set {setting}"
 
 
+def _suggest_stride(store: Store) -> str | None:
+    """Return the option that selects the first channel, if the frames alternate between several."""
+    count = count_channels(store.frames)
+    if count == 1:
+        return None
+    timeline = store.timeline
+    stride = timeline.positions[count] - timeline.positions[0]
+    return (
+        f"the frames alternate between {count} appearances, as interleaved channels do: track one "
+        f"at a time, the first with --frames {timeline.numbers[0]:.0f}-{timeline.numbers[-1]:.0f}"
+        f"x{stride:.0f}"
+    )
+
+
 def _suggest_for_tracks(run: Run) -> str:
     """Return a remedy for wrong tracks. A longer fit is none, because it learns from them."""
+    if remedy := _suggest_stride(run.store):
+        return remedy
     config = run.config
     if config.flow.provider == "search" and config.data.resolution < REFERENCE_SIDE_PX:
         return "these settings favor speed: try --config cpu, or --config default with a GPU"
