@@ -30,14 +30,14 @@ class Jumps:
         of objects. They cannot if a blurred frame lies within the jump.
         """
         first, last = sorted((source, target))
-        spanned = [
-            after - before for before, after in self.spans if first <= before < after <= last
-        ]
-        if not spanned or max(spanned) == 1 < last - first:
+        if not any(
+            first <= before and after <= last and (last - first == 1 or after - before > 1)
+            for before, after in self.spans
+        ):
             return None
         motion = find_alignment(self.frames[first], self.frames[last])
         if motion is None:
             return None
-        return motion_to_flow(
-            motion if source < target else cv2.invertAffineTransform(motion), size
-        )
+        if target < source:
+            motion = cv2.invertAffineTransform(motion)
+        return motion_to_flow(motion, size)
