@@ -95,7 +95,7 @@ FRAMES = Stage(
     (FIXED_PATTERN,),
     ("data.remove_fixed_pattern",),
     indirect=tuple(f"data.{name}" for name in _SELECTION),
-    version=3,
+    version=2,
 )
 MASKS = Stage("masks", (FRAMES,))
 # Its result is an argument of the next two keys, so the same choice outdates nothing.
@@ -105,7 +105,6 @@ DESCRIPTORS = Stage(
     (FIXED_PATTERN,),
     ("data.remove_fixed_pattern", "descriptors.stride"),
     indirect=("descriptors", *KEY_FRAMES.settings),
-    version=2,
 )
 FLOW = Stage(
     "flow",
