@@ -221,7 +221,9 @@ def _estimate_distant(
     frames: FramePair, consistency: PhotoConsistency, composed: np.ndarray
 ) -> np.ndarray:
     """Correct a composed flow `(h, w, 2)` in reduced frames, and finish it in the given ones."""
-    scale = min(1, max(DISTANT_SCALE, MIN_DISTANT_SIDE_PX / min(frames[0].size)))
+    scale = max(DISTANT_SCALE, MIN_DISTANT_SIDE_PX / min(frames[0].size))
+    if scale >= 1:
+        return _sharpen(frames, consistency, _search(frames, consistency, composed))
     start = _rescale_flow(frames[0], composed, scale)
     source, target = (Frame(resize_frame(frame.image, start.shape[:2])) for frame in frames)
     coarse = PhotoConsistency(source, target)
