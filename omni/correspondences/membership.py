@@ -4,6 +4,7 @@
   position, and the query's own label all around the query.
 - Far from its object, a point is off it on the background too. Its color can excuse that, because
   an automatic mask may miss a whole leg, and any mask may include its surroundings at its outline.
+  If the color suits the object too, as on a thin limb before a similar wall, a given mask decides.
 - A point of a static surface is covered wherever an object is.
 
 Shapes: N points, T frames, M requested frames. Positions are in processing pixels. `_PX` constants
@@ -86,14 +87,30 @@ def _doubt_colors(store: Store, queries: FrameQueries, t: int, xy: np.ndarray) -
     image = store.frames[t]
     center = np.zeros((1, 2), np.float32)
     change = sample_colors(image, xy, center) - sample_query_patches(store.frames, queries, center)
-    error = np.abs(change).mean((1, 2)) / (255 * estimate_noise(image))
+    noise = 255 * estimate_noise(image)
+    error = np.abs(change).mean((1, 2)) / noise
 
     is_automatic = store.masks is None or UNKNOWN_LABEL in store.masks[t]
     may_be_missed = is_automatic & (labels[t][locate_pixels(xy, store.size)] == 0)
     starts_at_outline = look_up_objects(labels, queries.frames, queries.xy) == 0
-    is_excused = may_be_missed & (error <= MAX_MISSED_PART_ERROR)
-    is_excused |= starts_at_outline & (error <= MAX_SURROUNDINGS_ERROR)
-    return ~is_excused
+    may_be_included = starts_at_outline & (error <= MAX_SURROUNDINGS_ERROR)
+    if not is_automatic:
+        may_be_included &= _compare_with_object(store, queries) > MAX_SURROUNDINGS_ERROR * noise
+    return ~(may_be_included | (may_be_missed & (error <= MAX_MISSED_PART_ERROR)))
+
+
+def _compare_with_object(store: Store, queries: FrameQueries) -> np.ndarray:
+    """Return by how many gray levels (N,) queries differ from their object's mean color nearby."""
+    labels = store.tracked_labels
+    assert labels is not None
+    steps = np.array([MASK_ERROR_PX, MAX_MISSED_PX / 2, MAX_MISSED_PX])
+    offsets = np.vstack([(0, 0), *np.multiply.outer(steps, _NEIGHBORHOOD)])
+    xy = queries.xy[:, None] + offsets * tolerance_scale(store.size)
+    pixels = queries.frames[:, None], *locate_pixels(xy, store.size)
+    colors = store.frames[pixels].astype(np.float32)
+    is_own = labels[pixels] == labels[pixels][:, :1]
+    mean = (colors * is_own[..., None]).sum(1) / is_own.sum(1, keepdims=True)
+    return np.abs(colors[:, 0] - mean).mean(1)
 
 
 def look_up_objects(labels: np.ndarray, frames: np.ndarray, xy: np.ndarray) -> np.ndarray:

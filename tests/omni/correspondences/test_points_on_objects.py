@@ -134,6 +134,28 @@ def test_a_position_far_from_its_object_is_off_it_on_the_background_too(
 
 
 @pytest.mark.parametrize(
+    ("object_color", "expected"), [(200, False), (100, True)], ids=["included wall", "camouflage"]
+)
+def test_color_excuses_a_point_at_a_given_outline_only_if_it_is_not_the_objects(
+    write_store, tmp_path, object_color, expected
+):
+    frames = np.full((2, *SIZE, 3), 100, np.uint8)
+    labels = np.zeros(frames.shape[:3], np.uint8)
+    for t, left in enumerate((40, 90)):
+        frames[t, :, left + 2 : left + 20] = object_color
+        labels[t, :, left : left + 20] = 1
+    flows = dict.fromkeys([(0, 1), (1, 0)], np.zeros((*SIZE, 2), np.float32))
+    store = write_store(tmp_path, frames, [*flows], flows)
+    with store.stage("masks", "key", {"masks": (labels.shape, np.uint8)}, len(labels)) as stage:
+        stage.arrays["masks"][:] = labels
+    store.update_manifest(planned=["masks"])
+
+    queries = FrameQueries(np.zeros(1, int), np.float32([(40.5, 48)]))
+    position = np.ones(1, int), queries.xy[None], np.full((1, 1), OWN)
+    assert check_membership(store, queries, *position).item() == expected
+
+
+@pytest.mark.parametrize(
     ("start", "end", "expected"),
     [(20, 60, True), (20, 30, False), (20, 90, False), (20, 40, False), (39, 60, False)]
     + [(20, 111, False), (90, 60, False)],
