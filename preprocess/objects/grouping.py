@@ -148,10 +148,14 @@ def group_parts(
     """
     parts, relations = _survey(frames, read, measure)
     separate: set[int] = set()
-    for group in _join(parts, relations, separate=()):
-        if len(group) > 1:
-            separate.update(_find_separate({label: parts[label] for label in group}, read, rate))
+    examined: set[int] = set()
     groups = _join(parts, relations, separate)
+    # A part that loses its host joins the next best, which may be an object of its own too.
+    while pending := [group for group in groups if len(group) > 1 and group - examined]:
+        for group in pending:
+            separate.update(_find_separate({label: parts[label] for label in group}, read, rate))
+            examined |= group
+        groups = _join(parts, relations, separate)
 
     objects = []
     num_objects: Counter[int] = Counter()

@@ -98,6 +98,15 @@ def test_hair_stays_with_a_body_although_it_touches_only_the_face():
     assert groups == [[1, 2, FIRST_PROMPTED_LABEL]]
 
 
+def test_a_sleeve_that_cannot_join_a_rigid_hand_does_not_join_the_kettle_instead():
+    hand, kettle = ((abs(Y - 20) < 12) & (X >= x) & (X < x + 24) for x in (20, 54))
+    sleeve = (Y < 32) & (X >= 44) & (X < 54)
+    labels = hand + 2 * kettle + FIRST_PROMPTED_LABEL * sleeve
+    evidence = make_evidence([(labels > 0, (2, 0))])
+    groups = group_parts([*range(9)], lambda t: labels, lambda t: evidence, 8, lambda *_: 0.97)
+    assert sorted(groups) == [[1], [2], [FIRST_PROMPTED_LABEL]]
+
+
 def test_fingers_that_are_seen_briefly_do_not_join_the_cup_in_them():
     cup, _ = make_pair(0)
     fingers = (abs(Y - 40) < 6) & (X >= 40) & (X < 50)
