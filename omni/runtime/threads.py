@@ -80,7 +80,7 @@ class locked_property(Generic[_Value]):
         return values[name]
 
 
-def locked_cache(function: Callable[[Any], _Value], size: int) -> Callable[[Any], _Value]:
+def locked_cache(function: Callable[..., _Value], size: int) -> Callable[..., _Value]:
     """Return an `lru_cache` of a function, whose threads wait for a value that one computes."""
     guard = ForkSafeLock()
 
@@ -88,12 +88,12 @@ def locked_cache(function: Callable[[Any], _Value], size: int) -> Callable[[Any]
     def get_entry(key: Any) -> tuple[ForkSafeLock, list[_Value]]:
         return ForkSafeLock(), []
 
-    def look_up(key: Any) -> _Value:
+    def look_up(*key: Any) -> _Value:
         with guard:
             lock, values = get_entry(key)
         with lock:
             if not values:
-                values.append(function(key))
+                values.append(function(*key))
         return values[0]
 
     return look_up

@@ -8,7 +8,6 @@ Shapes: B bands, K source frames, R x C cells around a hole.
 """
 
 from collections.abc import Iterator, Sequence
-from functools import lru_cache
 
 import cv2
 import numpy as np
@@ -19,6 +18,7 @@ from omni.apps.shared.inpainting.spatial import spread
 from omni.field import MotionField
 from omni.geometry.coords import length, make_coarse_grid, remap_image
 from omni.geometry.labels import resize_nearest
+from omni.runtime.threads import locked_cache
 
 __all__ = ["BandViews", "HoleBands"]
 
@@ -64,7 +64,7 @@ class BandViews:
     def __init__(self, footage: Footage, field: MotionField):
         self.footage = footage
         self.field = field
-        self.get_view = lru_cache(CACHED_FRAMES)(self._render_view)
+        self.get_view = locked_cache(self._render_view, CACHED_FRAMES)
         self._volumes: dict[range, int] = {}
 
     def find_volume(self, t: int) -> int | None:

@@ -4,7 +4,6 @@ Source: Xu et al., Deep Flow-Guided Video Inpainting, 2019, with interpolation i
 """
 
 from collections.abc import Iterator, Sequence
-from functools import lru_cache
 
 import cv2
 import numpy as np
@@ -14,6 +13,7 @@ from omni.apps.shared.inpainting.spatial import spread
 from omni.correspondences import FlowGraph
 from omni.geometry.coords import inside, length, pixel_centers, remap_image
 from omni.geometry.labels import dilate
+from omni.runtime.threads import locked_cache
 
 __all__ = ["FlowAligner"]
 
@@ -43,9 +43,9 @@ class FlowAligner:
         self.footage = footage
         self.graph = graph
         self._grid = pixel_centers(footage.size, FLOW_SPACING_CELLS)
-        self._get_flow = lru_cache(2 * CACHED_FRAMES)(self._complete_flow)
-        self._get_static = lru_cache(CACHED_FRAMES)(self._find_static)
-        self._get_plane = lru_cache(CACHED_FRAMES)(self._fit_plane)
+        self._get_flow = locked_cache(self._complete_flow, 2 * CACHED_FRAMES)
+        self._get_static = locked_cache(self._find_static, CACHED_FRAMES)
+        self._get_plane = locked_cache(self._fit_plane, CACHED_FRAMES)
 
     def align_by_chain(self, hole: Hole, sources: Sequence[int]) -> Iterator[HoleAlignment]:
         """Follow the completed flow to frames on one side of a hole's frame, nearest first."""

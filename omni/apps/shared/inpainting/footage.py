@@ -97,7 +97,7 @@ class Footage:
         return remap_image(self.get_masked(t).view(np.uint8), xy, 1, cv2.INTER_NEAREST) == 0
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, eq=False)
 class Hole:
     """A masked part of frame `t` with its surroundings.
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from functools import lru_cache, partial
+from functools import partial
 
 import cv2
 import numpy as np
@@ -21,6 +21,7 @@ from omni.geometry.coords import remap_image
 from omni.geometry.labels import dilate, find_bounding_box
 from omni.geometry.region import Region
 from omni.io.images.levels import saturate_cast
+from omni.runtime.threads import locked_cache
 
 __all__ = ["InpaintedFrame", "Inpainter", "find_extra_sources", "find_parents"]
 
@@ -85,7 +86,8 @@ class Inpainter:
         ]
         self._flow = FlowAligner(self._footage, flow_graph)
         self._views = None if field is None else BandViews(self._footage, field)
-        self._get_frame = lru_cache(4 * len(frames).bit_length())(self._render_frame)
+        # Adjacent frames share their parents, which one thread renders while the others wait.
+        self._get_frame = locked_cache(self._render_frame, 4 * len(frames).bit_length())
 
     def inpaint(self, t: int) -> InpaintedFrame:
         """Inpaint the frame with index `t`. The result does not depend on earlier calls."""

@@ -21,6 +21,9 @@ from omni.storage.store import UNKNOWN_LABEL, Store
 
 __all__ = ["KnownObjects", "find_other_objects"]
 
+CACHED_HOLES = 4
+"""Number of holes whose backdrop is kept. Several threads fill one each."""
+
 MAX_OTHER_OVERLAP = 0.3
 """A run's object is distinct from the masked ones if they cover less than this fraction of it."""
 
@@ -85,6 +88,9 @@ class KnownObjects:
         self._get_labels = lru_cache(CACHED_FRAMES)(read_labels)
         self._get_grown = lru_cache(CACHED_FRAMES)(self._grow_labels)
         self._get_step = cache(self._fit_step)
+        # All alignments of a hole ask for the same.
+        self._get_motion = lru_cache(CACHED_FRAMES)(self._follow)
+        self._get_backdrop = lru_cache(CACHED_HOLES)(self._find_backdrop)
 
     def find_misplaced(self, hole: Hole, alignment: HoleAlignment) -> np.ndarray:
         """Mark the cells (R, C) that an alignment takes from an object that is not at them."""
@@ -92,10 +98,10 @@ class KnownObjects:
         misplaced = np.zeros_like(hole.cells)
         labels = set(np.flatnonzero(np.bincount(found[hole.cells])).tolist()) - {0}
         if labels:
-            labels.discard(self._find_backdrop(hole))
+            labels.discard(self._get_backdrop(hole))
         for label in labels:
             cells = found == label
-            if (motion := self._follow(label, alignment.source, hole.t)) is None:
+            if (motion := self._get_motion(label, alignment.source, hole.t)) is None:
                 misplaced |= cells
             else:
                 xy = cv2.transform(alignment.xy, motion.matrix[:2])
@@ -104,7 +110,7 @@ class KnownObjects:
 
     def find_foreign(self, hole: Hole) -> np.ndarray:
         """Mark the cells (R, C) around a hole whose texture must not be continued into it."""
-        return ~np.isin(self._get_grown(hole.t)[hole.box], (0, self._find_backdrop(hole)))
+        return ~np.isin(self._get_grown(hole.t)[hole.box], (0, self._get_backdrop(hole)))
 
     def _find_backdrop(self, hole: Hole) -> int:
         """Return the label of the object that surrounds a hole, as a shirt does a logo, or 0."""

@@ -88,7 +88,8 @@ class Mosaic:
         min_gain = MIN_GAIN_FRACTION * wanted.sum()
         for alignment in alignments:
             valid = alignment.visible & self.footage.is_unmasked(alignment.source, alignment.xy)
-            valid = self._drop_misplaced(alignment, valid)
+            if (valid & self.hole.cells).any():
+                valid = self._drop_misplaced(alignment, valid)
             if (valid & wanted).sum() > min_gain:
                 self._add_source(alignment, valid)
                 wanted = wanted & ~valid
