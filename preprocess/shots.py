@@ -1,6 +1,6 @@
 """Detect shot boundaries (cuts and dissolves) and jumps, and recognize shots that resume later.
 
-A cut is a sudden, lasting change across which no alignment exists; see `alignment`. A shadow, a
+A cut is a sudden, lasting change across which no alignment exists; see `flow.alignment`. A shadow, a
 bumped camera or a frozen picture changes the colors as much, but the frames can still be aligned.
 
 Sudden changes are found by a cheap comparison of adjacent frames, which is motion-compensated and
@@ -19,7 +19,7 @@ import cv2
 import numpy as np
 from scipy.ndimage import binary_dilation, label, median_filter
 
-from omni.preprocess.alignment import find_alignment, is_jump, make_thumbnail
+from omni.preprocess.flow.alignment import find_alignment, is_jump, make_thumbnail
 from omni.preprocess.flow.warp import sample
 from omni.runtime.threads import single_threaded_opencv
 from omni.storage.codec import decode_descriptors

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 import cv2
 import numpy as np
 
-from omni.preprocess.alignment import find_alignment, motion_to_flow
+from omni.preprocess.flow.alignment import find_alignment, motion_to_flow
 
 __all__ = ["Jumps"]
 

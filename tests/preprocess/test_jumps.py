@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 from omni.config import Config, DataConfig, FlowConfig
-from omni.preprocess.alignment import find_alignment, motion_to_flow
+from omni.preprocess.flow.alignment import find_alignment, motion_to_flow
 from omni.preprocess.flow.jumps import Jumps
 from omni.preprocess.flow.warp import pixel_grid
 from omni.preprocess.pipeline import prepare

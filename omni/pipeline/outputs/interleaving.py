@@ -3,7 +3,7 @@
 import numpy as np
 
 from omni.geometry.subsampling import evenly_spaced_indices
-from omni.preprocess.alignment import make_thumbnail
+from omni.preprocess.flow.alignment import make_thumbnail
 
 __all__ = ["count_channels"]
 
