@@ -1,6 +1,6 @@
 """Detect shot boundaries (cuts and dissolves) and jumps, and recognize shots that resume later.
 
-A cut is a sudden, lasting change across which no alignment exists; see `flow.alignment`. A shadow, a
+A cut is a sudden, lasting change across which `flow.alignment` finds no alignment. A shadow, a
 bumped camera or a frozen picture changes the colors as much, but the frames can still be aligned.
 
 Sudden changes are found by a cheap comparison of adjacent frames, which is motion-compensated and

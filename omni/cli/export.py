@@ -226,9 +226,14 @@ def _check_track_options(
     out: Path, queries: "Queries", tracking: TrackOptions, formatting: FormatOptions
 ) -> None:
     """Raise `OmniError` for options that contradict each other or the format of `out`."""
+    import numpy as np
+
+    from omni.io.tracks.naming import check_name_count
     from omni.io.tracks.registry import check_replaceable, find_format
 
     _check_names(formatting.names)
+    if isinstance(queries, np.ndarray):
+        check_name_count(formatting.names, len(queries))
     if tracking.dense:
         reason = "--dense tracks the pixels of a grid"
         reject_options(reason, queries=queries, cover=tracking.cover, names=formatting.names)

@@ -150,7 +150,7 @@ def _format_help(option: Option) -> str:
     default = option.parameter.default
     if option.is_required:
         remark = " (required)"
-    elif option.repeatable:
+    elif option.flag and _is_list(option) and not default:
         remark = " (repeatable)"
     elif default is False or default in (None, "", ()):
         remark = ""
@@ -168,6 +168,8 @@ def _read_value(option: Option, occurrences: list[list[str]]) -> Any:
     if _is_list(option):
         values = [_convert(name, word, members[0]) for words in occurrences for word in words]
         return values if get_origin(option.kind) is list else tuple(values)
+    if option.kind is bool and any(repeat != words for repeat in repeats):
+        raise OmniError(f"{' and '.join(_list_flags(option))} cannot be combined: give one of them")
     if any(option.kind is bool or repeat != words for repeat in repeats):
         raise OmniError(f"{name} cannot be repeated: give it once")
     if option.kind is bool:

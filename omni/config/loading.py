@@ -57,10 +57,11 @@ def load_config(base: Config | Path | str = "", overrides: Sequence[str] = ()) -
     return config
 
 
-def check_settings(base: str | None, overrides: Sequence[str]) -> None:
-    """Raise the errors of `load_config`; without a `base`, only those that any base would give."""
+def check_settings(base: str | None, overrides: Sequence[str]) -> Config:
+    """Do `load_config`, but without a `base` raise only the errors that any base would give."""
     config = load_config(base, overrides) if base else merge_settings(_list_layers("", overrides))
     check_device_name(config.device)
+    return config
 
 
 def preset_for(overrides: Sequence[str]) -> str:

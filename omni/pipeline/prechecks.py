@@ -11,6 +11,7 @@ from omni.config.loading import check_settings
 from omni.errors import OmniError
 from omni.geometry.queries import parse_object, parse_points
 from omni.io.video.media import expand_video_glob, require_media
+from omni.io.video.selection import parse_frame_range, parse_region
 from omni.pipeline.request import Request
 from omni.pipeline.videos import default_folder
 from omni.runtime.device import check_device_name
@@ -67,10 +68,15 @@ def check_request(video: Path, out: Path | None, options: Mapping[str, Any]) -> 
     """
     request = Request(**options)
     if RunPaths(video).is_run:  # Its saved options complete the given ones.
-        check_settings(None, request.settings)
+        check_settings(options.get("config"), ())
+        data = check_settings(None, request.settings).data
     else:
         request.check()
-        check_settings(options.get("config"), request.settings)
+        data = check_settings(options.get("config"), request.settings).data
+    if data.frames:
+        parse_frame_range(data.frames)
+    if data.region:
+        parse_region(data.region)
     if request.points:
         parse_points(request.points)
     has_run = RunPaths(default_folder(video, out)).is_run  # its frames can replace the video

@@ -2,9 +2,10 @@
 
 from collections.abc import Callable, Sequence
 
+from omni.errors import OmniError
 from omni.io.tracks.data import TrackData
 
-__all__ = ["adapt_names", "list_track_names"]
+__all__ = ["adapt_names", "check_name_count", "list_track_names"]
 
 
 def list_track_names(tracks: TrackData) -> list[str]:
@@ -55,3 +56,9 @@ def _shorten(name: str, suffix: str, max_bytes: int | None) -> str:
     if max_bytes is not None:
         name = name.encode()[: max_bytes - len(suffix)].decode(errors="ignore")
     return name + suffix
+
+
+def check_name_count(names: Sequence[str], num_tracks: int) -> None:
+    """Raise `OmniError` unless there are no names, or one for each track."""
+    if names and len(names) != num_tracks:
+        raise OmniError(f"there are {len(names)} names for {num_tracks} tracks: give one each")

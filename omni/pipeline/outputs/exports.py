@@ -19,6 +19,7 @@ from omni.io.exr_maps import convert_to_stored, write_maps
 from omni.io.flo import convert_flow
 from omni.io.images.numbering import format_frame_path, warn_about_leftovers
 from omni.io.tracks.api import Tracks
+from omni.io.tracks.naming import check_name_count
 from omni.io.tracks.queries import Queries, read_valid_queries
 from omni.io.video.stored_raster import find_raster
 from omni.pipeline.loading import as_run, open_preprocessed
@@ -83,8 +84,7 @@ def export_tracks(
             points = np.concatenate([frame_points for _, frame_points in queries])
         else:
             points = run.queries(queries, stride=stride)
-        if names and len(names) != len(points):
-            raise OmniError(f"there are {len(names)} names for {len(points)} tracks: give one each")
+        check_name_count(names or (), len(points))
         tracks = _track_corrected(run, points, times)
         is_grid = queries is None or isinstance(queries, Grid)
         record["lost_tracks"] = [] if is_grid else warn_about_lost_tracks(tracks, run.scene)

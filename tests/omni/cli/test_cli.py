@@ -126,7 +126,7 @@ def test_repeated_list_options_accumulate(record_calls, line, expected):
     [
         ("export run -o a.csv --out b.csv", "--out cannot be repeated"),
         ("export run -o a.csv --max-sigma 1 --max_sigma=2", "--max-sigma cannot be repeated"),
-        ("export run -o a.csv --edits --no-edits", "--edits cannot be repeated"),
+        ("export run -o a.csv --edits --no-edits", "--edits and --no-edits cannot be combined"),
         ("config --config cpu --config draft", "--config cannot be repeated"),
         ("export run -o a.csv --points", "--points: expected at least one"),
         ("export run -o a.csv --max-sigm 1", "did you mean `--max-sigma`?"),
