@@ -43,10 +43,12 @@ class Metric(NamedTuple):
     def fit(cls, excerpts: Iterable[tuple[Examples, Sequence[Features]]]) -> Self:
         """Fit the metric, on the CPU, to the examples and the features of some excerpts."""
         centers, scatters = zip(*(_summarize(*excerpt) for excerpt in excerpts), strict=True)
-        means = torch.cat(centers)
-        mean = means.mean(0)
-        between = multiply((means - mean).T, means - mean)
         within = torch.stack(scatters).sum(0)
+        means = torch.cat(centers)
+        del centers, scatters  # this is the peak memory of a short run
+        mean = means.mean(0)
+        between = _multiply_transposed(means.sub_(mean))
+        del means
 
         # Without any change along the tracks, this becomes a principal component analysis.
         floor = SHRINKAGE * within.diagonal().mean() + torch.finfo(within.dtype).eps
@@ -68,6 +70,12 @@ class Metric(NamedTuple):
         return F.normalize(coarse + fine - offset[:, None, None], dim=0)
 
 
+def _multiply_transposed(samples: Tensor) -> Tensor:
+    """Return `samples.T @ samples` for samples (N, C), with one transposed copy of them."""
+    samples = samples.T.contiguous()
+    return multiply(samples, samples.T)
+
+
 def _summarize(examples: Examples, features: Sequence[Features]) -> tuple[Tensor, Tensor]:
     """Return the mean features (N, C) of the tracks, and the scatter matrix (C, C) around them."""
     device = features[0].fine.device
@@ -87,8 +95,7 @@ def _summarize(examples: Examples, features: Sequence[Features]) -> tuple[Tensor
 
     # Sampling twice takes less memory than keeping the samples of all frames.
     def scatter_frame(column: int) -> Tensor:
-        residuals = sample_frame(column) - centers[is_seen[:, column]]
-        return multiply(residuals.T, residuals)
+        return _multiply_transposed(sample_frame(column).sub_(centers[is_seen[:, column]]))
 
     scatter = uv.new_zeros(num_channels, num_channels)
     for part in map_on_device(scatter_frame, columns, device):
