@@ -1,6 +1,7 @@
 from .descriptors import FeatureExtractor as FeatureExtractor
 from .descriptors import descriptor_weights as descriptor_weights
 from .descriptors import load_feature_extractor as load_feature_extractor
+from .flow.alignment import make_thumbnail as make_thumbnail
 from .objects.caching import CachingSam2 as CachingSam2
 from .objects.caching import SelectionCache as SelectionCache
 from .objects.clicks import Objects as Objects

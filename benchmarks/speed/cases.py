@@ -1,4 +1,4 @@
-"""What is timed: at least one case for every command.
+"""The benchmark cases, at least one for every command.
 
 A case runs in an empty folder, with a fresh copy of the clip's fitted run if it names `run`. Its
 texts can use these placeholders, which depend on the size:

@@ -3,7 +3,6 @@
 from collections.abc import Collection
 from pathlib import Path
 
-import cv2
 import numpy as np
 
 from omni.apps.paint.painted_frames import read_painted_frame
@@ -43,11 +42,9 @@ def check_shots(painted: Collection[int], folder: Path, source: VideoSource) -> 
     if is_preprocessed(folder, source):
         shots = Store.open(folder).shots
     else:
-        from omni.preprocess import assign_shot_ids, find_cuts
+        from omni.preprocess import assign_shot_ids, find_cuts, make_thumbnail
 
-        thumbnails = np.stack(
-            [cv2.resize(frame, (96, 64), interpolation=cv2.INTER_AREA) for frame in source]
-        )
+        thumbnails = np.stack([make_thumbnail(frame) for frame in source])
         cuts = find_cuts(thumbnails)
         shots = assign_shots(cuts, assign_shot_ids(thumbnails, cuts), len(source))
     unpainted = np.flatnonzero(~np.isin(shots, shots[list(painted)]))
