@@ -6,7 +6,6 @@
 3. Propagation from neighboring pixels restores the motion boundaries that smoothing blurred.
 4. Edge-preserving variational refinement gives subpixel accuracy.
 
-Distant frames are searched at a reduced size, because the composition already has the details.
 The constants were tuned empirically.
 """
 
@@ -15,13 +14,12 @@ from collections.abc import Sequence
 import cv2
 import numpy as np
 
-from omni.geometry.coords import resize_frame
 from omni.preprocess.flow.blockmatch import block_match
 from omni.preprocess.flow.frame import Frame, Size
 from omni.preprocess.flow.photoconsistency import PhotoConsistency
 from omni.preprocess.flow.provider import ImagePair
 from omni.preprocess.flow.smoothing import smooth_flow
-from omni.preprocess.flow.variational import NUM_WARPS, refine_flow
+from omni.preprocess.flow.variational import refine_flow
 from omni.preprocess.flow.warp import median_filter_flow, resize_flow
 
 __all__ = ["DisFlow", "SearchFlow", "estimate_small_motion", "sharpen_flow"]
@@ -39,15 +37,6 @@ REFINEMENT_SCALE = 0.7
 
 COARSE_WARPS = 1
 """Number of warps of that refinement, whose result is refined again."""
-
-DISTANT_WARPS = 1
-"""Number of warps of the last refinement of distant frames, which is stored at half the size."""
-
-DISTANT_SCALE = 0.5
-"""Image scale at which distant frames are searched."""
-
-MIN_DISTANT_SIDE_PX = 128
-"""Short side below which they are not reduced for that."""
 
 _SMALL_MOTION_SCALE = 0.5
 """Image scale at which `estimate_small_motion` refines the flow."""
@@ -121,12 +110,10 @@ class DisFlow:
         height, width = image1.shape[:2]
         frames, pad = _pad_frames(image1, image2)
         consistency = PhotoConsistency(*frames)
-        if flow_init is None:
-            flow = _sharpen(frames, consistency, _search(frames, consistency, None))
-        elif self._sharpen_distant:
-            flow = _estimate_distant(frames, consistency, _pad(flow_init, pad))
+        flow = _search(frames, consistency, None if flow_init is None else _pad(flow_init, pad))
+        if flow_init is None or self._sharpen_distant:
+            flow = _sharpen(frames, consistency, flow)
         else:
-            flow = _search(frames, consistency, _pad(flow_init, pad))
             flow = refine_flow(*frames, median_filter_flow(flow, 3))
         return np.ascontiguousarray(flow[:height, :width])
 
@@ -217,37 +204,11 @@ def _search(
     return consistency.choose([found, alternative], [0, penalty])
 
 
-def _estimate_distant(
-    frames: FramePair, consistency: PhotoConsistency, composed: np.ndarray
-) -> np.ndarray:
-    """Correct a composed flow `(h, w, 2)` in reduced frames, and finish it in the given ones."""
-    scale = max(DISTANT_SCALE, MIN_DISTANT_SIDE_PX / min(frames[0].size))
-    if scale >= 1:
-        return _sharpen(frames, consistency, _search(frames, consistency, composed))
-    start = _rescale_flow(frames[0], composed, scale)
-    source, target = (Frame(resize_frame(frame.image, start.shape[:2])) for frame in frames)
-    coarse = PhotoConsistency(source, target)
-    flow = _correct((source, target), coarse, _search((source, target), coarse, start))
-    flow = consistency.choose([_rescale_flow(frames[0], flow, 1), composed], [0, 0])
-    return _finish(frames, consistency, flow, DISTANT_WARPS)
-
-
 def _sharpen(frames: FramePair, consistency: PhotoConsistency, flow: np.ndarray) -> np.ndarray:
     """Align the motion boundaries of a flow `(h, w, 2)` to image edges, and refine it."""
-    return _finish(frames, consistency, _correct(frames, consistency, flow), NUM_WARPS)
-
-
-def _correct(frames: FramePair, consistency: PhotoConsistency, flow: np.ndarray) -> np.ndarray:
-    """Refine from coarse to fine, and propagate flow up to motion boundaries."""
-    return consistency.propagate(_refine_coarse_to_fine(frames, flow))
-
-
-def _finish(
-    frames: FramePair, consistency: PhotoConsistency, flow: np.ndarray, warps: int
-) -> np.ndarray:
-    """Propagate flow into thin structures, and refine it to a fraction of a pixel."""
-    flow = consistency.with_radius(1).propagate(flow, NARROW_WINDOW_PENALTY)
-    return refine_flow(*frames, median_filter_flow(flow, 3), warps)
+    flow = consistency.propagate(_refine_coarse_to_fine(frames, flow))
+    flow = consistency.with_radius(1).propagate(flow, NARROW_WINDOW_PENALTY)  # thin structures
+    return refine_flow(*frames, median_filter_flow(flow, 3))
 
 
 def _initialize_flow(frames: FramePair, flow_init: np.ndarray | None) -> np.ndarray:

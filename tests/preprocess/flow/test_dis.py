@@ -32,7 +32,6 @@ def test_a_good_initial_flow_rescues_a_motion_too_large_to_search(provider):
 
 
 def test_distant_frames_keep_subpixel_accuracy_and_a_bar_that_only_the_initial_flow_knows():
-    """The frames are large enough to be searched at half their size, which blurs the bar away."""
     scene, bar = make_texture((256, 320)), make_texture((256, 320), 1)[:, :6]
     first, second = scene.copy(), translate(scene, 20.4, -3.3)
     first[:, 150:156] = second[:, 110:116] = bar
