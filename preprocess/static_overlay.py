@@ -2,11 +2,14 @@
 
 Overlays are textureless, so optical flow from the adjacent scene bleeds into them. A region counts
 as an overlay if it is uniform, constant over all frames, and bounded by a stationary edge. The edge
-test separates it from walls and sky.
+test separates it from most walls and skies, and `RestTest` from those that slide along their edge.
 """
 
 import cv2
 import numpy as np
+
+from omni.geometry.subsampling import evenly_spaced_indices
+from omni.preprocess.rest import RestTest
 
 __all__ = ["find_overlay"]
 
@@ -20,6 +23,10 @@ MIN_EDGE_FRACTION = 0.6
 """Minimum fraction of a region's boundary that must be an edge, over all sampled frames."""
 MIN_AREA_FRACTION = 5e-4
 """Minimum area of an overlay, as a fraction of the frame."""
+NUM_TESTED_FRAMES = 3
+"""Number of frames around which a region must not be shown to move."""
+MAX_MOVING_FRACTION = 0.25
+"""Part of a region that may be, because compression carries some of the scene's grain into it."""
 
 
 def find_overlay(frames: np.ndarray) -> np.ndarray | None:
@@ -63,6 +70,10 @@ def find_overlay(frames: np.ndarray) -> np.ndarray | None:
         has_boundary |= length > 0
     is_overlay &= has_boundary
     is_overlay[0] = False
+    rest = RestTest(frames)
+    for t in evenly_spaced_indices(len(frames), NUM_TESTED_FRAMES) if is_overlay.any() else ():
+        moving = np.bincount(labels[rest.find_motion(t)], minlength=count)
+        is_overlay &= moving <= MAX_MOVING_FRACTION * stats[:, cv2.CC_STAT_AREA]
     if not is_overlay.any():
         return None
     return (cv2.dilate(is_overlay[labels].astype(np.uint8), kernel) > 0) & constant

@@ -68,7 +68,7 @@ EDGE_GRAY_LEVELS = 16
 """Contrast within three pixels at which a plain area ends."""
 
 MAX_BORDER_GRAY_LEVEL = 32
-"""Brightness up to which an overlay is a black border, which surely rests in the image."""
+"""Brightness up to which an overlay can be a black border."""
 
 MAX_ROUND_RADIUS = 2.15
 """Mahalanobis distance of the farthest pixel of a round region. It is 2 in an ellipse, and 2.45 in
@@ -182,8 +182,7 @@ def _map_texture(scene: SceneAnalysis, t: int) -> _TextureMaps:
             break
     textured &= ~find_oriented_pixels(texture)
 
-    # The floor of a corridor passes for an overlay too, if the camera moves along its edges.
-    is_border = scene.overlay & (store.frames[t].max(-1) <= MAX_BORDER_GRAY_LEVEL)
+    is_border = _find_black_borders(store.frames[t], scene.overlay)
     plainness = _measure_plainness(store.frames[t], plain=~textured & ~is_border) * ~is_border
 
     labels = np.zeros(store.size, np.uint8)
@@ -202,6 +201,21 @@ def _map_texture(scene: SceneAnalysis, t: int) -> _TextureMaps:
             plainness[y, x] = labels[y, x] > 0  # a mask is a second opinion on the outline
             spin_sigma[y, x] = _estimate_spin_sigma(region.pixels)
     return _TextureMaps(corners, plainness, labels, spin_sigma)
+
+
+def _find_black_borders(frame: np.ndarray, overlay: np.ndarray) -> np.ndarray:
+    """Return the part (h, w) of an overlay that was not filmed, and so surely rests in the image.
+
+    A floor or a wall passes for an overlay too, if the camera moves along its edges. Even a dark
+    one has the noise of the sensor.
+    """
+    is_dark = overlay & (frame.max(-1) <= MAX_BORDER_GRAY_LEVEL)
+    if not is_dark.any():
+        return is_dark
+    variation = cv2.morphologyEx(frame, cv2.MORPH_GRADIENT, np.ones((3, 3), np.uint8)).max(-1)
+    _, regions = cv2.connectedComponents(is_dark.view(np.uint8))
+    is_even = np.bincount(regions.ravel(), variation.ravel() <= 1) > np.bincount(regions.ravel()) / 2
+    return is_dark & is_even[regions]
 
 
 def _estimate_spin_sigma(pixels: np.ndarray) -> np.ndarray:

@@ -20,6 +20,7 @@ from omni.geometry.coords import length, remap_image
 from omni.geometry.robust import geman_mcclure
 from omni.preprocess.flat_regions import FlatRegion, find_flat_regions
 from omni.preprocess.flow.pairs import CACHED_FRAMES
+from omni.preprocess.rest import RestTest
 from omni.runtime.threads import locked_cache
 
 __all__ = ["OutlineMotion"]
@@ -99,6 +100,7 @@ class OutlineMotion:
 
     def __init__(self, frames: np.ndarray):
         self._frames = frames
+        self._rest = RestTest(frames)
         self._find_regions = locked_cache(lambda t: find_flat_regions(frames[t]), CACHED_FRAMES)
 
     def has_regions(self, frame: int) -> bool:
@@ -111,6 +113,7 @@ class OutlineMotion:
         """Return a copy of `flow` in which flat regions move with their outlines.
 
         A region keeps its flow if that agrees with the outline, or the outline is not matched.
+        It also does so if its grain moves within an outline that rests, as that of a belt does.
 
         Args:
             source: Index of the source frame.
@@ -131,6 +134,9 @@ class OutlineMotion:
             x, y = region.pixels.T
             if matches and (found := _register(region, matches, guess)):
                 motion, error = found
+                rests = length(motion).mean() < INLIER_DISTANCE_PX
+                if rests and self._rest.find_motion(source)[y, x].mean() > 0.5:
+                    continue
                 if np.sqrt(np.mean(length(flow[y, x] - motion) ** 2)) > MIN_SIGNIFICANCE * error:
                     flow[y, x] = motion
         return flow

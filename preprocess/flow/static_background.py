@@ -14,6 +14,7 @@ import numpy as np
 from omni.geometry.coords import length
 from omni.preprocess.flow.pairs import CACHED_FRAMES
 from omni.preprocess.flow.warp import sample
+from omni.preprocess.rest import RestTest
 from omni.preprocess.static_overlay import find_overlay
 from omni.runtime.threads import locked_cache
 
@@ -66,15 +67,6 @@ _SINGLE_FRAME_TOLERANCE = 2.0
 _MAX_MOVING_ERROR_RATIO = 0.7
 """A region has moved if its flow reduces the photometric error below this fraction."""
 
-_MAX_TEXTURE_ERROR_RATIO = 0.7
-"""A window has moved if its flow reduces the error of its fine detail below this fraction."""
-
-_TEXTURE_NOISE_GRAY_LEVELS = 0.05
-"""Error that is added to the differences of fine detail, so that rounding does not decide."""
-
-_MAX_FAINT_GRAY_LEVELS = 8.0
-"""Largest amplitude of the detail that can pass for unchanged background while it moves."""
-
 
 class StaticBackground:
     """Identifies the static pixels in each frame of a video.
@@ -105,9 +97,7 @@ class StaticBackground:
             return background.segment(frames[frame]) if background else None
 
         self._segment_frame = locked_cache(segment_frame, CACHED_FRAMES)
-        self._get_detail = locked_cache(
-            lambda t: _high_pass(_blur_to_gray(frames[t])), CACHED_FRAMES
-        )
+        self._rest = RestTest(frames)
 
     def has_static_camera(self, source: int, target: int) -> bool:
         """Return whether the camera has the usual position of its shot in both of two frames."""
@@ -117,8 +107,8 @@ class StaticBackground:
         """Return a copy of `flow` that is zero on overlays and on the static background.
 
         The background is only affected while the camera is static. Subpixel flow on textured
-        background is preserved, because it may be real vibration or strain. So is flow that
-        follows a faint texture, such as that of water or of cells.
+        background is preserved, because it may be real vibration or strain. So is that of a
+        plain area whose grain moves, such as a belt, water or cells.
 
         Args:
             source: Index of the source frame.
@@ -130,14 +120,9 @@ class StaticBackground:
         after = self._segment_frame(target)
         if before and after:
             subpixel = before.textured & (length(flow) < _SUBPIXEL_FLOW_PX)
-            static = static | (
-                before.background & ~subpixel & ~_find_moving_regions(before, after, flow)
-            )
-        if not static.any():
-            return flow.copy()
-        static = static & ~_follows_texture(
-            self._get_detail(source), self._get_detail(target), flow, static
-        )
+            moves = self._rest.find_motion(source) | self._rest.find_motion(target)
+            moves |= _find_moving_regions(before, after, flow)
+            static = static | (before.background & ~subpixel & ~moves)
         return cv2.copyTo(flow, _as_uint8(~static), np.zeros_like(flow))
 
 
@@ -148,28 +133,6 @@ class _Segmentation:
     gray: np.ndarray
     textured: np.ndarray
     background: np.ndarray
-
-
-def _follows_texture(
-    first: np.ndarray, second: np.ndarray, flow: np.ndarray, static: np.ndarray
-) -> np.ndarray:
-    """Return where `(h, w)` the flow explains the detail of two frames clearly better than rest.
-
-    Only the pixels `static` count, and none near a strong edge, which the filters spread.
-    """
-    faint = np.maximum(np.abs(first), np.abs(second)) < _MAX_FAINT_GRAY_LEVELS
-    inner = cv2.erode(_as_uint8(faint), np.ones((11, 11), np.uint8)) & static
-    # Both errors are taken at the flow's target. At its source, an occluder would refute rest too.
-    arrived = sample(second, flow)
-
-    def measure_error(expected: np.ndarray) -> np.ndarray:
-        return _local_mean(
-            inner * (np.abs(arrived - expected).clip(max=1) + _TEXTURE_NOISE_GRAY_LEVELS)
-        )
-
-    moving_error = measure_error(first)
-    static_error = measure_error(sample(first, flow))
-    return moving_error + 1e-3 < _MAX_TEXTURE_ERROR_RATIO * static_error
 
 
 def _find_moving_regions(

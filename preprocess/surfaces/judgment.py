@@ -17,6 +17,7 @@ from omni.geometry.labels import resize_nearest
 from omni.preprocess.flow.texture import WINDOW_SIDE, extract_texture, find_matching_texture
 from omni.preprocess.objects.motion import MotionDetector
 from omni.preprocess.objects.regions import dilate_square, erode_square, fraction_inside
+from omni.preprocess.rest import RestTest
 from omni.preprocess.surfaces.outlines import trace_outline
 from omni.storage.codec import decode_flow, upsample_map
 from omni.storage.store import Store
@@ -53,22 +54,25 @@ class SurfaceJudge:
     Args:
         store: Store with finished flow and consistency maps.
         detector: Motion detector of that store.
+        rest: Test of its frames.
         t: Index of the frame.
     """
 
-    def __init__(self, store: Store, detector: MotionDetector, t: int):
+    def __init__(self, store: Store, detector: MotionDetector, rest: RestTest, t: int):
         self._image = np.asarray(store.frames[t])
         self._moving = np.zeros(store.size, bool)
         self._moving_texture = np.zeros(store.size, bool)
         self._pairs: list[_PairMotion] = []
 
-        texture = extract_texture(self._image)
         for k, target, evidence in detector.measure_longest_pairs(t):
             moving = resize_nearest(evidence.moving, store.size) > 0
-            flow = upsample_map(decode_flow(store.flow[k]), store.size)
-            matches = find_matching_texture(texture, extract_texture(store.frames[target]), flow)
             self._moving |= moving
-            self._moving_texture |= moving & matches
+            if evidence.has_static_camera:
+                self._moving_texture |= rest.find_motion(t)
+            else:  # all grain moves in the image, so it must confirm the flow
+                flow = upsample_map(decode_flow(store.flow[k]), store.size)
+                first, second = (extract_texture(store.frames[frame]) for frame in (t, target))
+                self._moving_texture |= moving & find_matching_texture(first, second, flow)
 
             confirmed = resize_nearest(evidence.confirmed, store.size) > 0
             speed = length(evidence.velocity)

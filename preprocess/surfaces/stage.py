@@ -26,6 +26,7 @@ from omni.preprocess.objects.segmenter import (
     choose_segmented_frames,
     split_shots,
 )
+from omni.preprocess.rest import RestTest
 from omni.preprocess.surfaces.judgment import SurfaceJudge
 from omni.preprocess.surfaces.splitting import MIN_PLAIN_FRACTION, split_plain_area
 from omni.preprocess.surfaces.trimming import trim_mask
@@ -109,7 +110,9 @@ class _Labeler:
         self._store = store
         self._segmenter = segmenter
         self._labels = labels
-        self._detector = MotionDetector(store)
+        self._make_judge = partial(
+            SurfaceJudge, store, MotionDetector(store), RestTest(store.frames)
+        )
         self._latest: dict[int, FrameMask] = {}  # of the surfaces that reach the next window
         self._moving_streak: dict[int, int] = {}  # of all labels so far
         self._moved: set[int] = set()
@@ -124,7 +127,7 @@ class _Labeler:
         # Flow cannot fill in the labels next to a cutaway.
         ends = [t for t in frames if t - 1 not in frames or t + 1 not in frames]
         segmented = sorted({*segmented, *ends})
-        get_judge = cache(partial(SurfaceJudge, self._store, self._detector))
+        get_judge = cache(self._make_judge)
         if not is_written:
             self._segmenter.retain(range(self._store.num_frames))  # the objects need them too
             surfaces = self._continue_surfaces(segmented)

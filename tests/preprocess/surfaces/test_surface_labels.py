@@ -6,6 +6,7 @@ from plain_table import NUM_FRAMES, SETTINGS, Table, preprocess_table, render_ta
 
 import omni
 from omni.preprocess.objects.motion import MotionDetector
+from omni.preprocess.rest import RestTest
 from omni.preprocess.surfaces.judgment import SurfaceJudge
 from omni.preprocess.surfaces.trimming import trim_mask
 from omni.storage.partial import PartialStage
@@ -46,7 +47,8 @@ def test_a_surface_moves_only_if_its_texture_or_own_outline_does(tmp_path, motio
     table = render_table(**motion)
     store = preprocess_table(tmp_path, table)
     for t in 2, 4, 8:
-        assert SurfaceJudge(store, MotionDetector(store), t).is_moving(table.masks[t]) == moves
+        judge = SurfaceJudge(store, MotionDetector(store), RestTest(store.frames), t)
+        assert judge.is_moving(table.masks[t]) == moves
 
 
 def test_a_shadow_neither_moves_nor_hides_the_table_but_a_block_hides_it(tmp_path, short_windows):
