@@ -133,11 +133,12 @@ class FlowWriter:
             with torch_threads(1):
                 prepared = list(map(prepare_pair, group, initial))
             static = [self._background.has_static_camera(*pairs[k].tolist()) for k in group]
+            coarse = [bool(flow.spacing[k] > 1) for k in group]
             if remote is None:
-                return _estimate(provider, prepared, [], static)
+                return _estimate(provider, prepared, [], static, coarse)
             images = [] if originals is None else [np.asarray(originals[pairs[k]]) for k in group]
             batches = [
-                (prepared[k], images[k], static[k])
+                (prepared[k], images[k], static[k], coarse[k])
                 for k in chunk_slices(len(group), provider.batch)
             ]
             return list(chain.from_iterable(remote.map(_estimate, batches)))
@@ -211,13 +212,15 @@ def _estimate(
     pairs: Sequence[ImagePair],
     originals: Sequence[np.ndarray],
     has_static_camera: Sequence[bool],
+    is_coarse: Sequence[bool],
 ) -> list[np.ndarray]:
     """Estimate the flows of one batch, with the further inputs that the provider can use."""
     if isinstance(provider, RaftFlow):
         return provider.estimate_batch(pairs, originals)
     if isinstance(provider, DisFlow):
+        methods = [provider.make_coarse() if coarse else provider for coarse in is_coarse]
         return [
-            estimate_around_changes(provider, pair) if is_static else provider.estimate(*pair)
-            for pair, is_static in zip(pairs, has_static_camera, strict=True)
+            estimate_around_changes(method, pair) if is_static else method.estimate(*pair)
+            for method, pair, is_static in zip(methods, pairs, has_static_camera, strict=True)
         ]
     return provider.estimate_batch(pairs)

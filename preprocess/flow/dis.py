@@ -6,6 +6,8 @@
 3. Propagation from neighboring pixels restores the motion boundaries that smoothing blurred.
 4. Edge-preserving variational refinement gives subpixel accuracy.
 
+Flow that is stored at half the size is also searched at that size, because the composition already
+has the details.
 The constants were tuned empirically.
 """
 
@@ -14,6 +16,7 @@ from collections.abc import Sequence
 import cv2
 import numpy as np
 
+from omni.geometry.coords import resize_frame
 from omni.preprocess.flow.blockmatch import block_match
 from omni.preprocess.flow.frame import Frame, Size
 from omni.preprocess.flow.photoconsistency import PhotoConsistency
@@ -37,6 +40,12 @@ REFINEMENT_SCALE = 0.7
 
 COARSE_WARPS = 1
 """Number of warps of that refinement, whose result is refined again."""
+
+COARSE_SCALE = 0.5
+"""Image scale of a coarse search."""
+
+MIN_COARSE_SIDE_PX = 128
+"""Short side below which frames are not reduced for it."""
 
 _SMALL_MOTION_SCALE = 0.5
 """Image scale at which `estimate_small_motion` refines the flow."""
@@ -85,14 +94,20 @@ class DisFlow:
         workers: Maximum number of concurrent `estimate` calls.
         sharpen_distant: Whether distant frames also get step 3 and its coarse refinement, which
             take most of their time. They matter where an object meets a textured background.
+        is_coarse: Whether they are searched at a reduced size.
     """
 
     name = "dis-wide"
     batch = 1
 
-    def __init__(self, workers: int = 1, sharpen_distant: bool = True):
+    def __init__(self, workers: int = 1, sharpen_distant: bool = True, is_coarse: bool = False):
         self.workers = workers
         self._sharpen_distant = sharpen_distant
+        self._is_coarse = is_coarse
+
+    def make_coarse(self) -> "DisFlow":
+        """Return the provider for the pairs whose flow is stored at half the size."""
+        return DisFlow(self.workers, self._sharpen_distant, is_coarse=True)
 
     def estimate(
         self,
@@ -110,11 +125,14 @@ class DisFlow:
         height, width = image1.shape[:2]
         frames, pad = _pad_frames(image1, image2)
         consistency = PhotoConsistency(*frames)
-        flow = _search(frames, consistency, None if flow_init is None else _pad(flow_init, pad))
-        if flow_init is None or self._sharpen_distant:
-            flow = _sharpen(frames, consistency, flow)
-        else:
+        composed = None if flow_init is None else _pad(flow_init, pad)
+        if composed is not None and not self._sharpen_distant:
+            flow = _search(frames, consistency, composed)
             flow = refine_flow(*frames, median_filter_flow(flow, 3))
+        elif composed is not None and self._is_coarse and min(height, width) > MIN_COARSE_SIDE_PX:
+            flow = _estimate_coarsely(frames, consistency, composed)
+        else:
+            flow = _sharpen(frames, consistency, _search(frames, consistency, composed))
         return np.ascontiguousarray(flow[:height, :width])
 
     def estimate_batch(self, pairs: Sequence[ImagePair]) -> list[np.ndarray]:
@@ -204,10 +222,32 @@ def _search(
     return consistency.choose([found, alternative], [0, penalty])
 
 
+def _estimate_coarsely(
+    frames: FramePair, consistency: PhotoConsistency, composed: np.ndarray
+) -> np.ndarray:
+    """Correct a composed flow `(h, w, 2)` in reduced frames, and finish it in the given ones."""
+    scale = max(COARSE_SCALE, MIN_COARSE_SIDE_PX / min(frames[0].size))
+    start = _rescale_flow(frames[0], composed, scale)
+    source, target = (Frame(resize_frame(frame.image, start.shape[:2])) for frame in frames)
+    coarse = PhotoConsistency(source, target)
+    flow = _correct((source, target), coarse, _search((source, target), coarse, start))
+    flow = consistency.choose([_rescale_flow(frames[0], flow, 1), composed], [0, 0])
+    return _finish(frames, consistency, flow)
+
+
 def _sharpen(frames: FramePair, consistency: PhotoConsistency, flow: np.ndarray) -> np.ndarray:
     """Align the motion boundaries of a flow `(h, w, 2)` to image edges, and refine it."""
-    flow = consistency.propagate(_refine_coarse_to_fine(frames, flow))
-    flow = consistency.with_radius(1).propagate(flow, NARROW_WINDOW_PENALTY)  # thin structures
+    return _finish(frames, consistency, _correct(frames, consistency, flow))
+
+
+def _correct(frames: FramePair, consistency: PhotoConsistency, flow: np.ndarray) -> np.ndarray:
+    """Refine from coarse to fine, and propagate flow up to motion boundaries."""
+    return consistency.propagate(_refine_coarse_to_fine(frames, flow))
+
+
+def _finish(frames: FramePair, consistency: PhotoConsistency, flow: np.ndarray) -> np.ndarray:
+    """Propagate flow into thin structures, and refine it to a fraction of a pixel."""
+    flow = consistency.with_radius(1).propagate(flow, NARROW_WINDOW_PENALTY)
     return refine_flow(*frames, median_filter_flow(flow, 3))
 
 

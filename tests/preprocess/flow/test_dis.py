@@ -32,12 +32,13 @@ def test_a_good_initial_flow_rescues_a_motion_too_large_to_search(provider):
 
 
 def test_distant_frames_keep_subpixel_accuracy_and_a_bar_that_only_the_initial_flow_knows():
+    """The frames are large enough to be searched at half their size, which blurs the bar away."""
     scene, bar = make_texture((256, 320)), make_texture((256, 320), 1)[:, :6]
     first, second = scene.copy(), translate(scene, 20.4, -3.3)
     first[:, 150:156] = second[:, 110:116] = bar
     flow_init = np.full((256, 320, 2), (18, -2), np.float32)
     flow_init[:, 150:156] = -40, 0
-    flow = DisFlow().estimate(first, second, flow_init)[20:-20]
+    flow = DisFlow().make_coarse().estimate(first, second, flow_init)[20:-20]
     assert np.median(np.abs(flow[:, 180:280] - np.float32([20.4, -3.3]))) < 0.05
     assert (np.abs(flow[:, 151:155] - np.float32([-40, 0])).max(-1) < 0.5).mean() > 0.9
 
