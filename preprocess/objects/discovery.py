@@ -44,7 +44,7 @@ EDGE_RADIUS_PX = 3
 MIN_SUPPORTING_FRACTION = 0.3
 """Fraction of the segmented frames showing a part that must support it."""
 
-MIN_RELATIVE_PROMINENCE = 0.15
+MIN_RELATIVE_PROMINENCE = 0.12
 """Smallest prominence relative to the frame's most prominent part. It excludes bystanders."""
 
 MIN_CLUSTER_FRACTION = 0.6
