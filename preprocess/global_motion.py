@@ -6,7 +6,7 @@ from omni.geometry.coords import REFERENCE_SIDE_PX, normalize, pixel_centers
 from omni.storage.codec import decode_flow, unpack_consistency
 from omni.storage.store import Store
 
-__all__ = ["estimate_global_motion"]
+__all__ = ["compose_global_motion", "estimate_global_motion"]
 
 CACHE_VERSION = 1
 """Increment when the algorithm changes, to invalidate the results cached in run folders."""
@@ -34,12 +34,12 @@ def estimate_global_motion(store: Store, threshold: float) -> np.ndarray:
     shapes = {"maps": (store.num_frames, 2, 3)}
     settings = CACHE_VERSION, threshold
     return store.load_or_compute(
-        "motion", settings, shapes, lambda: [_compose_transforms(store, threshold)]
+        "motion", settings, shapes, lambda: [compose_global_motion(store, threshold)]
     )[0]
 
 
-def _compose_transforms(store: Store, threshold: float) -> np.ndarray:
-    """Accumulate frame-to-frame affine fits into `(T, 2, 3)` transforms to the middle frame."""
+def compose_global_motion(store: Store, threshold: float) -> np.ndarray:
+    """Do `estimate_global_motion` without its cache, which needs all stages to be finished."""
     middle = store.num_frames // 2
     pair_index = {tuple(pair): k for k, pair in enumerate(store.pairs.tolist())}
     transforms = np.tile(np.eye(3), (store.num_frames, 1, 1))

@@ -41,9 +41,11 @@ class CheckStep:
         judge_selection(tracks, evidence)
 
     def _check_membership(self, queries: FrameQueries, tracks: Selection) -> np.ndarray:
-        if not self._checks_membership:
+        scene = self._scene
+        if not self._checks_membership or scene.store.tracked_labels is None:
             return np.zeros(tracks.source.shape, bool)
-        return check_membership(self._scene.store, queries, self._frames, tracks.xy, tracks.source)
+        is_off = check_membership(scene.store, queries, self._frames, tracks.xy, tracks.source)
+        return is_off | scene.background.find_left_behind(queries, self._frames, tracks.xy)
 
     def _check_colors(self, queries: FrameQueries, tracks: Selection) -> np.ndarray:
         """Test the assumed positions. A source that measures has compared the colors itself."""

@@ -25,6 +25,7 @@ from omni.tracking.refinement.refiner import Refiner
 from omni.tracking.small_objects.tracker import SmallObjectTracker
 from omni.tracking.sparse import SparseRunner
 from omni.tracking.steps import QuerySteps
+from omni.tracking.strays import StrayReturn
 from omni.tracking.trackers.field_alone import FieldAloneTracker
 from omni.tracking.trackers.fused import FusedTracker
 from omni.tracking.visibility.rules import VisibilityRules
@@ -67,6 +68,7 @@ class PredictorFactory:
         self._read_long_tracks = locked_cache(read_long_tracks, self._windows.count_cached() + 1)
         self._original_frames = original_frames
         self._rules = rules
+        self._strays = None if scene.store.tracked_labels is None else StrayReturn(scene.store)
         self._device = device
         self._output_guard = output_guard
         self._raster = find_raster(scene.store)
@@ -99,6 +101,7 @@ class PredictorFactory:
             refiner=refiner,
             small_objects=small_objects,
             rules=self._rules,
+            strays=self._strays if config.tracking.membership else None,
         )
         sparse = SparseRunner(steps, config.output.chunk)
 

@@ -42,6 +42,7 @@ from omni.tracking.refinement.refiner import Refinement, Refiner, Templates, lis
 from omni.tracking.resampling import Resampler
 from omni.tracking.small_objects.silhouettes import Silhouette
 from omni.tracking.small_objects.tracker import SmallObjectTracker
+from omni.tracking.strays import StrayReturn
 from omni.tracking.visibility.details import check_details
 from omni.tracking.visibility.rules import Origins, VisibilityRules, measure_elapsed
 from omni.tracking.visibility.verdict import Evidence, judge_estimate
@@ -66,6 +67,7 @@ class QuerySteps(Generic[TrackerState]):
         small_objects: Tracks the objects that optical flow misses. None if that is off, or without
             a refiner.
         rules: Checks masks and colors, and hides what cannot be observed.
+        strays: Moves lost points back to their objects. None without labels, or if that is off.
     """
 
     store: Store
@@ -76,6 +78,7 @@ class QuerySteps(Generic[TrackerState]):
     refiner: Refiner | None
     small_objects: SmallObjectTracker | None
     rules: VisibilityRules
+    strays: StrayReturn | None = None
 
     def track(
         self, points: Points[TrackerState], window: int, times: np.ndarray, check_appearance: bool
@@ -111,8 +114,10 @@ class QuerySteps(Generic[TrackerState]):
         # 4. Gather the evidence against the positions.
         evidence = self._run_checks(points, span, frames, tracks, is_aligned, check_appearance)
 
-        # 5. Turn it into visibility, sigma and `lost`.
+        # 5. Turn it into visibility, sigma and `lost`, and keep lost points with their objects.
         tracks = judge_estimate(tracks, evidence)
+        if self.strays is not None:
+            tracks = self.strays.apply(points.origins, frames, tracks)
 
         # 6. Interpolate the times between frames.
         tracks = resampler.resample(tracks)

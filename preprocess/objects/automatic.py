@@ -3,14 +3,20 @@
 1. `parts` follows whatever moves at some time through the segmented frames of the shot.
 2. `grouping` decides which of these parts belong to one object.
 3. `interpolation` fills in the objects' masks between the segmented frames.
+4. `completion` adds the limbs that they have missed, where the background is known.
 """
 
 from collections.abc import Iterator
 from contextlib import closing
+from functools import cache
 from itertools import chain
 
 import numpy as np
 
+from omni.geometry.affine_motion import GlobalAffineMotion
+from omni.preprocess.global_motion import compose_global_motion
+from omni.preprocess.objects.background import Plate
+from omni.preprocess.objects.completion import complete_labels
 from omni.preprocess.objects.grouping import group_parts
 from omni.preprocess.objects.interpolation import MaskInterpolator
 from omni.preprocess.objects.motion import MotionDetector
@@ -59,6 +65,11 @@ def label_moving_objects(
         segmenter.retain(all_segmented)
         return rate_mask(segmenter, t, mask)
 
+    @cache
+    def get_camera() -> GlobalAffineMotion:
+        threshold = store.meta("evidence")["threshold"]
+        return GlobalAffineMotion(compose_global_motion(store, threshold), store.size)
+
     forward = PartLabels(store.folder / "forward_parts", key, all_segmented, detector.size)
     parts = PartLabels(store.folder / "parts", key, all_segmented, detector.size)
     with closing(forward), closing(parts):
@@ -78,6 +89,8 @@ def label_moving_objects(
                     if not done[frames].all():
                         masks = _assemble_objects(objects, parts.read(known))
                         _write_window(store, interpolator, masks, frames, labels)
+                        if masks:
+                            _complete_window(store.frames, get_camera(), frames, labels)
                         segmenter.retain(all_segmented)
                     bar.update()
                     yield frames
@@ -108,3 +121,12 @@ def _write_window(
     scores = dict(zip(masks, interpolator.interpolate(list(masks.values()), frames), strict=True))
     for t in frames:
         labels[t] = merge_labels({label: maps[t] for label, maps in scores.items()}, store.size)
+
+
+def _complete_window(
+    video: np.ndarray, camera: GlobalAffineMotion, frames: list[int], labels: np.ndarray
+) -> None:
+    """Complete in place the labels (T, h, w) of the frames of a window."""
+    plate = Plate(video, labels, camera, frames)
+    for t in frames if plate.exists else ():
+        labels[t] = complete_labels(labels[t], video[t], plate.compare(t))

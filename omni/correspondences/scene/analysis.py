@@ -7,6 +7,7 @@ import numpy as np
 
 from omni.correspondences.colors import ColorModel
 from omni.correspondences.flow.graph import FlowGraph
+from omni.correspondences.scene.background import KnownBackground
 from omni.correspondences.scene.reconstruction import Reconstruction, reconstruct_scene
 from omni.correspondences.scene.surfaces import StaticSurfaces
 from omni.geometry.affine_motion import GlobalAffineMotion
@@ -59,6 +60,11 @@ class SceneAnalysis:
     def static_surfaces(self) -> StaticSurfaces:
         """Plain surfaces of the static scene. The conditions of `reconstruction` apply."""
         return StaticSurfaces(self.store, self.flow_graph, self.reconstruction)
+
+    @locked_property
+    def background(self) -> KnownBackground:
+        """Background behind the objects. The store must have `tracked_labels`."""
+        return KnownBackground(self.store, self.camera)
 
     @locked_property
     def colors(self) -> ColorModel:

@@ -88,7 +88,8 @@ class VisibilityRules:
         queries = FrameQueries(origins.frame.cpu().numpy(), origins.xy.cpu().numpy())
         xy = tracks.xy.cpu().numpy()
         source = tracks.source[..., 0].cpu().numpy()
-        return self._upload(check_membership(store, queries, frames, xy, source))
+        is_off = check_membership(store, queries, frames, xy, source)
+        return self._upload(is_off | self.scene.background.find_left_behind(queries, frames, xy))
 
     def check_colors(self, origins: Origins, frames: np.ndarray, tracks: TrackEstimate) -> Tensor:
         """Return a mask (N, M) of the positions in frames (M,) that contradict their query."""
