@@ -1,6 +1,7 @@
 from .descriptors import FeatureExtractor as FeatureExtractor
 from .descriptors import descriptor_weights as descriptor_weights
 from .descriptors import load_feature_extractor as load_feature_extractor
+from .fixed_layer.removal import enhance_video as enhance_video
 from .flow.alignment import make_thumbnail as make_thumbnail
 from .objects.caching import CachingSam2 as CachingSam2
 from .objects.caching import SelectionCache as SelectionCache
@@ -11,6 +12,5 @@ from .pretrained.sam2 import Sam2 as Sam2
 from .pretrained.weights import find_weights as find_weights
 from .pretrained.weights import optional_weights as optional_weights
 from .pretrained.weights import published_name as published_name
-from .sensor_pattern import enhance_video as enhance_video
 from .shots import assign_shot_ids as assign_shot_ids
 from .shots import find_cuts as find_cuts

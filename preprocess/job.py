@@ -31,6 +31,8 @@ from omni.preprocess.descriptors import (
     resnet_weights,
 )
 from omni.preprocess.features import NUM_CHANNELS, plan_cells
+from omni.preprocess.fixed_layer.detection import Layers, detect_layers
+from omni.preprocess.fixed_layer.removal import remove_fixed_layer
 from omni.preprocess.flow.dis import DisFlow
 from omni.preprocess.flow.foreground import ForegroundFlow
 from omni.preprocess.flow.pairs import schedule_pairs
@@ -40,7 +42,6 @@ from omni.preprocess.flow.registry import can_reuse_flow, resolve_provider, sett
 from omni.preprocess.key_frames.choice import MAX_GAP_FRAMES, MIN_FRAMES
 from omni.preprocess.objects.stage import segmentation_weights
 from omni.preprocess.pretrained.weights import Weights, published_name
-from omni.preprocess.sensor_pattern import enhance_video, has_fixed_layer
 from omni.preprocess.shots import Discontinuities, find_discontinuities
 from omni.runtime.device import choose_device
 from omni.runtime.files import record_path, require_disk_space
@@ -235,12 +236,28 @@ class Job:
 
     @cached_property
     def enhanced_source(self) -> VideoSource:
-        """The video with its contrast enhanced if needed, and its sensor pattern removed if set."""
-        return enhance_video(self.source, self.config.data, self.store.run)
+        """The video `with_contrast`, and without any fixed layer that is removed."""
+        video = self.with_contrast
+        return remove_fixed_layer(video, self.store.folder) if self.removes_layer else video
 
-    def has_two_layers(self) -> bool:
-        """Return whether a fixed layer remains in front of, or behind, a moving one."""
-        return not self.config.data.remove_fixed_pattern and has_fixed_layer(self.enhanced_source)
+    @cached_property
+    def with_contrast(self) -> VideoSource:
+        """The video with its contrast enhanced if needed."""
+        return self.source.contrast_enhanced()
+
+    @cached_property
+    def layers(self) -> Layers:
+        """What the video consists of."""
+        return detect_layers(self.with_contrast)
+
+    @cached_property
+    def removes_layer(self) -> bool:
+        """Whether a layer that is fixed in the image is removed from the frames."""
+        if (setting := self.config.data.remove_fixed_pattern) != "auto":
+            return setting
+        if self.store.has("frames", self.keys["frames"]):
+            return bool(self.store.meta("frames").get("fixed_layer"))
+        return self.layers is Layers.FIXED
 
     @cached_property
     def _flow_settings(self) -> FlowConfig:
@@ -551,7 +568,7 @@ class CutoutJob(Job):
     def __init__(self, video: VideoSource, folder: Path, parent: Job):
         config = replace(
             parent.config,
-            data=DataConfig(resolution=0),
+            data=DataConfig(resolution=0, remove_fixed_pattern=False),
             flow=replace(
                 parent.config.flow,
                 resolution=0,
@@ -576,9 +593,10 @@ class CutoutJob(Job):
         """The video itself."""
         return self.source
 
-    def has_two_layers(self) -> bool:
-        """Leave that to the whole video."""
-        return False
+    @cached_property
+    def layers(self) -> Layers:
+        """One, because the whole video has been examined."""
+        return Layers.ONE
 
     def _load_provider(self) -> FlowProvider:
         provider = self._parent_provider or super()._load_provider()

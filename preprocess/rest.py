@@ -59,8 +59,8 @@ MIN_AREA = 200
 """Number of pixels that an area, or its part in a window, needs."""
 
 MIN_SIGNIFICANCE = 24.0
-"""Margin by which a shift must beat rest, relative to the noise over the root of the number of samples.
-Pure noise reaches about 10, because its grain is smoothed and there are many shifts."""
+"""Margin by which a shift must beat rest, in units of the noise's energy over the root of the
+number of samples. Pure noise reaches about 10, because it is smoothed and there are many shifts."""
 
 MIN_COVARIANCE = 0.002
 """That margin per pixel, in squared gray levels. Without noise, rounding would be significant."""

@@ -23,9 +23,12 @@ from omni.preprocess.consistency.cycle import check_consistency, gap_statistics
 from omni.preprocess.consistency.replacement import FlowReplacer
 from omni.preprocess.consistency.sigma import estimate_sigma_coefficients
 from omni.preprocess.descriptors import group_frames
+from omni.preprocess.fixed_layer.detection import Layers
+from omni.preprocess.fixed_layer.fence import write_fence
 from omni.preprocess.flow.compute import FlowWriter
 from omni.preprocess.flow.dis import SearchFlow
 from omni.preprocess.flow.jumps import Jumps
+from omni.preprocess.flow.lighting import MovingLight
 from omni.preprocess.flow.outlines import OutlineMotion
 from omni.preprocess.flow.pairs import levels_by_gap
 from omni.preprocess.flow.remote import RemoteFlow
@@ -84,7 +87,11 @@ def write_frames(job: Job) -> None:
                 bar.update()
         if curve := job.enhanced_source.curve:
             stage.meta["curve"] = curve.to_record()
-        stage.meta["two_layers"] = job.has_two_layers()
+        stage.meta["fixed_layer"] = job.removes_layer
+        stage.meta["two_layers"] = not job.removes_layer and job.layers is not Layers.ONE
+        if job.removes_layer:
+            logger.info("removing a layer that is fixed in the image")
+            write_fence(job.store, stage.key, job.with_contrast)
         cuts, jumps = job.find_discontinuities(frames)
         stage.meta["jumps"] = jumps
         stage.meta["cuts"] = cuts
@@ -238,8 +245,9 @@ def write_flow(job: Job) -> None:
         )
         outlines = OutlineMotion(video) if flow.fill_flat_regions else None
         jumps = Jumps(video, job.jumps)
+        light = MovingLight(video, keys)
         writer = FlowWriter(
-            stage, bar, pairs, job.size, keys, shots, jumps, background, not job.cluster
+            stage, bar, pairs, job.size, keys, shots, jumps, background, light, not job.cluster
         )
         writer.write(writer.filling_levels, video, SearchFlow(worker_count(flow.workers)))
         with ExitStack() as stack:

@@ -70,9 +70,10 @@ class DataConfig:
     fps: Annotated[Float, Field(ge=0, le=1e6)] = 0.0
     """Capture rate in frames per second, for image sequences or slow motion; 0 uses the rate stored
     in the video."""
-    remove_fixed_pattern: Annotated[StrictBool, Switch("Sensor pattern")] = False
-    """Remove detail that stays in place while the image moves, such as the pattern of a sensor or
-    of a fiber bundle. It would also remove static ground under moving light or haze."""
+    remove_fixed_pattern: Annotated[StrictBool | Literal["auto"], Switch("Fixed layer")] = "auto"
+    """Remove detail that stays in place while the image moves, such as a sensor's pattern,
+    projected dots or a fine fence. auto spares what may be static ground under moving light or
+    haze."""
 
 
 @settings_section("flow.")

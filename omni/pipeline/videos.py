@@ -42,6 +42,7 @@ __all__ = [
     "advise_on_missing_video",
     "default_folder",
     "find_other_video",
+    "has_removed_layer",
     "is_preprocessed",
     "locate_video",
     "open_run_video",
@@ -279,6 +280,11 @@ def advise_on_missing_video(folder: Path) -> str:
     return advice
 
 
+def has_removed_layer(store: Store, data: DataConfig) -> bool:
+    """Return whether preprocessing has removed a fixed layer, on request or by itself."""
+    return data.remove_fixed_pattern is True or bool(store.meta("frames").get("fixed_layer"))
+
+
 def open_tracked_video(
     folder: Path, data: DataConfig, video: VideoSource | None = None
 ) -> VideoSource:
@@ -290,11 +296,12 @@ def open_tracked_video(
         OmniError: The video is missing, or differs from the one that was preprocessed.
     """
     video = video or open_source_video(folder, remedy=advise_on_missing_video(folder))
-    if data.remove_fixed_pattern:
-        from omni.preprocess.sensor_pattern import enhance_video
+    store = Store(folder)
+    if has_removed_layer(store, data):
+        from omni.preprocess import enhance_video
 
-        return enhance_video(video, data, folder)
-    record = Store(folder).meta("frames").get("curve")
+        return enhance_video(video, folder, removes_layer=True)
+    record = store.meta("frames").get("curve")
     if not record or record["noise"] is None:
         return video
     return replace(video, curve=ToneCurve.from_record(record))

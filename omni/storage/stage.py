@@ -111,13 +111,13 @@ FLOW = Stage(
     (FRAMES,),
     tuple(f"flow.{name}" for name in ("pairs", "max_gap", *REPAIRS)),
     indirect=(*(f"flow.{name}" for name in _PROVIDER), *KEY_FRAMES.settings),
-    version=3,
+    version=4,
 )
 EVIDENCE = Stage("evidence", (FLOW, MASKS), ("flow.cycle_threshold", "flow.appearance_threshold"))
 CHAINED = Stage("chained", (EVIDENCE,), indirect=("flow.chain",))
 SURFACES = Stage("surfaces", (EVIDENCE,), indirect=("objects.provider", "objects.static_surfaces"))
 OBJECTS = Stage(
-    "objects", (EVIDENCE, SURFACES), ("objects.limit",), indirect=("objects.provider",), version=7
+    "objects", (EVIDENCE, SURFACES), ("objects.limit",), indirect=("objects.provider",), version=8
 )
 GIVEN_OBJECTS = Stage("objects", (MASKS, FLOW))  # replaces OBJECTS if there are masks
 CUTOUTS = Stage("cutouts", (OBJECTS, EVIDENCE), ("objects.cutouts",), version=2)
@@ -137,7 +137,7 @@ LONG_TRACKS = Stage(
     "long_tracks",
     (WINDOWS, CHAINED, DESCRIPTORS, SURFACES, OBJECTS, CUTOUTS, APPEARANCE, MATCHES),
     ("seed", "sampling.num_tracks", "sampling.tracker", *(f"tracking.{n}" for n in _TRACKER)),
-    version=14,
+    version=15,
 )
 FIT = Stage(
     "fit",
@@ -152,7 +152,7 @@ UNFITTED_TRACKS = Stage(
     (*PREPROCESSING, LONG_TRACKS),
     ("data.fps", *(f"tracking.{name}" for name in _QUERY)),
     indirect=("output.grid", "output.frame"),
-    version=9,
+    version=10,
 )
 TRACKS = Stage("tracks", (UNFITTED_TRACKS, FIT), ("output.source",))
 DENSE = Stage("dense", (TRACKS,), ("output.frame",), version=2)

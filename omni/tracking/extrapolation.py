@@ -214,8 +214,8 @@ def _find_black_borders(frame: np.ndarray, overlay: np.ndarray) -> np.ndarray:
         return is_dark
     variation = cv2.morphologyEx(frame, cv2.MORPH_GRADIENT, np.ones((3, 3), np.uint8)).max(-1)
     _, regions = cv2.connectedComponents(is_dark.view(np.uint8))
-    is_even = np.bincount(regions.ravel(), variation.ravel() <= 1) > np.bincount(regions.ravel()) / 2
-    return is_dark & is_even[regions]
+    votes = np.bincount(regions.ravel(), np.where(variation.ravel() <= 1, 1, -1))
+    return is_dark & (votes[regions] > 0)
 
 
 def _estimate_spin_sigma(pixels: np.ndarray) -> np.ndarray:

@@ -19,8 +19,10 @@ from omni.geometry.queries import check_queries, check_times
 from omni.geometry.raster import Raster
 from omni.io.tracks.api import Tracks
 from omni.io.tracks.data import ARRAY_DTYPES
+from omni.preprocess.fixed_layer.fence import read_fence
 from omni.runtime.memory import require_memory
 from omni.runtime.progress import Progress, no_progress
+from omni.tracking.fence import hold_on_fence
 from omni.tracking.interface import TrackEstimate
 from omni.tracking.result import TrackResult, finish_tracks
 from omni.tracking.schedule import BatchRunner, Block, Scheduler
@@ -74,6 +76,7 @@ class TrackPredictor:
         self._output_guard = output_guard
         self.store = self._steps.store
         self.rules = self._steps.rules
+        self._fence = read_fence(self.store)
         self.is_refined = self._steps.refiner is not None
         self.checks_colors = self._steps.settings.color_check
 
@@ -207,6 +210,8 @@ class TrackPredictor:
         self, queries: np.ndarray, times: np.ndarray, tracks: TrackEstimate
     ) -> TrackResult[Tensor]:
         """Derive the reported confidence and sigma of the tracks of queries (N, 3)."""
+        if self._fence is not None:
+            tracks = hold_on_fence(self._fence, self.rules, queries, times, tracks)
         query_times = queries[:, 0]
         if (query_times == query_times[:1]).all():
             query_times = query_times[:1]  # one row broadcasts, which saves time in dense tracks

@@ -15,6 +15,7 @@ from omni.preprocess.flow.dis import DisFlow
 from omni.preprocess.flow.exposure import match_exposure
 from omni.preprocess.flow.foreground import estimate_around_changes
 from omni.preprocess.flow.jumps import Jumps
+from omni.preprocess.flow.lighting import MovingLight, match_lighting
 from omni.preprocess.flow.outlines import OutlineMotion
 from omni.preprocess.flow.pairs import (
     CACHED_FRAMES,
@@ -53,6 +54,7 @@ class FlowWriter:
         shots: `(T,)` shot ID of each frame.
         jumps: Jumps of the camera, across which the flow starts from an alignment.
         background: Static pixels, whose flow is set to zero.
+        light: Tells which pairs need the same light.
         in_blocks: Whether to order the pairs for the caches of this machine. A cluster needs larger
             levels.
 
@@ -71,6 +73,7 @@ class FlowWriter:
         shots: np.ndarray,
         jumps: Jumps,
         background: StaticBackground,
+        light: MovingLight,
         in_blocks: bool,
     ):
         self._stage = stage
@@ -79,6 +82,7 @@ class FlowWriter:
         self._size = size
         self._jumps = jumps
         self._background = background
+        self._light = light
         counted = key_frames.searchsorted(pairs)
         self._flow = PairMaps(stage.arrays["flow"], counted, size)
         self._index = {(int(i), int(j)): k for k, (i, j) in enumerate(pairs)}
@@ -117,26 +121,42 @@ class FlowWriter:
 
         get_frame = locked_cache(load_frame, CACHED_FRAMES)
 
-        def prepare_pair(k: int, initial: Tensor | None) -> ImagePair:
+        def read_pair(video: np.ndarray, k: int, initial: Tensor | None) -> ImagePair:
             source, target = pairs[k].tolist()
-            first = np.asarray(frames[source])
-            second = np.asarray(frames[target])
+            first = np.asarray(video[source])
+            second = np.asarray(video[target])
             flow_init = None if initial is None else download(initial[None])[0]
+            if self._light.misleads(source, target):
+                second = match_lighting(first, second, flow_init)
+            return first, second, flow_init
+
+        def share_pair(k: int, initial: Tensor | None) -> list[RaftFrame]:
+            source, target = pairs[k].tolist()
+            if not self._light.misleads(source, target):
+                return [get_frame(source), get_frame(target)]
+            image = read_pair(frames, k, initial)[1]
+            original = image if originals is None else read_pair(originals, k, initial)[1]
+            return [get_frame(source), RaftFrame(image, original, device)]
+
+        def prepare_pair(k: int, initial: Tensor | None) -> ImagePair:
+            first, second, flow_init = read_pair(frames, k, initial)
             if getattr(provider, "handles_exposure", False):
                 return first, second, flow_init
             return first, match_exposure(first, second, flow_init), flow_init
 
         def estimate(group: Sequence[int], initial: list[Tensor | None]) -> list[np.ndarray]:
             if remote is None and isinstance(provider, RaftFlow):
-                shared = [list(map(get_frame, pairs[k].tolist())) for k in group]
-                return provider.estimate_frames(shared, initial)
+                return provider.estimate_frames(list(map(share_pair, group, initial)), initial)
             with torch_threads(1):
                 prepared = list(map(prepare_pair, group, initial))
             static = [self._background.has_static_camera(*pairs[k].tolist()) for k in group]
             coarse = [bool(flow.spacing[k] > 1) for k in group]
             if remote is None:
                 return _estimate(provider, prepared, [], static, coarse)
-            images = [] if originals is None else [np.asarray(originals[pairs[k]]) for k in group]
+            images = []
+            if originals is not None:
+                read = partial(read_pair, originals)
+                images = [np.array(pair[:2]) for pair in map(read, group, initial)]
             batches = [
                 (prepared[k], images[k], static[k], coarse[k])
                 for k in chunk_slices(len(group), provider.batch)

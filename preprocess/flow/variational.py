@@ -19,7 +19,13 @@ from omni.preprocess.flow.solver import NormalEquations
 from omni.preprocess.flow.warp import pixel_grid, sample
 from omni.runtime.kernels import as_input, kernel
 
-__all__ = ["compute_noise_factor", "fit_affine_motion", "refine_flow", "select_affine_samples"]
+__all__ = [
+    "compute_noise_factor",
+    "fit_affine_flow",
+    "fit_affine_motion",
+    "refine_flow",
+    "select_affine_samples",
+]
 
 NUM_WARPS = 2
 """Number of warps that give subpixel accuracy."""
@@ -100,8 +106,7 @@ def refine_flow(
     textures = [_extract_texture(channel, noise_factor) for channel in first]
     edges = _compute_edge_strength(first)
     # Penalize only non-affine motion, so that camera zoom and roll extend into textureless areas.
-    matrix = fit_affine_motion(flow[select_affine_samples((height, width))], (height, width))
-    affine_flow = cv2.transform(pixel_grid((height, width)), matrix) - pixel_grid((height, width))
+    affine_flow = fit_affine_flow(flow)
     weight = SMOOTHNESS_WEIGHT * source.contrast * width / source.size[0]
     for _ in range(warps):
         tensor = _compute_motion_tensor(textures, colors, flow, noise_factor)
@@ -122,6 +127,13 @@ def refine_flow(
 def compute_noise_factor(frame: Frame) -> float:
     """Return the scale of the noise-dependent parameters, which is 1 for a clean image."""
     return min(max(frame.noise_ratio, 1) ** 2, MAX_NOISE_FACTOR)
+
+
+def fit_affine_flow(flow: np.ndarray) -> np.ndarray:
+    """Return the dominant affine motion of a flow `(h, w, 2)`, as another such flow."""
+    size = flow.shape[0], flow.shape[1]
+    matrix = fit_affine_motion(flow[select_affine_samples(size)], size)
+    return cv2.transform(pixel_grid(size), matrix) - pixel_grid(size)
 
 
 def select_affine_samples(size: tuple[int, int]) -> tuple[slice, slice]:

@@ -303,8 +303,8 @@ def _find_problems(
     if store.meta("frames").get("two_layers"):
         yield (
             "two layers move differently: fine detail stays in place while the coarse image moves, "
-            "and data.remove_fixed_pattern is off",
-            "if the detail belongs to the sensor or the optics, add --set "
+            "and data.remove_fixed_pattern has left it",
+            "if the detail belongs to the sensor, the optics or a fence, add --set "
             "data.remove_fixed_pattern=true; if it is ground under moving light or haze, do not",
         )
     wrong = {

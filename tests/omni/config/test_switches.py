@@ -40,5 +40,4 @@ def test_every_mechanism_has_one_switch():
 def test_a_switch_outdates_its_stage_and_the_later_ones(key):
     outdated = [name for name in STAGES if getattr(stage, name.upper()).depends_on(key)]
     assert outdated == STAGES[STAGES.index(FIRST_AFFECTED[key]) :]
-    is_opt_in = key == "data.remove_fixed_pattern"
-    assert (load_config("", [f"{key}={SWITCHES[key].off}"]) == Config()) == is_opt_in
+    assert load_config("", [f"{key}={SWITCHES[key].off}"]) != Config()

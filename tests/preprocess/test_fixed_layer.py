@@ -1,4 +1,4 @@
-"""Removal of a pattern that is fixed to the sensor."""
+"""A layer that is fixed in the image is found and removed, and static ground is not."""
 
 from dataclasses import replace
 
@@ -9,7 +9,9 @@ from footage import SIZE, pan
 
 import omni
 from omni.io.video.source import open_video
-from omni.preprocess.sensor_pattern import has_fixed_layer, remove_sensor_pattern
+from omni.preprocess.fixed_layer.detection import Layers, detect_layers
+from omni.preprocess.fixed_layer.fence import find_wires
+from omni.preprocess.fixed_layer.removal import remove_fixed_layer
 
 _RNG = np.random.default_rng(1)
 PATTERNS = {
@@ -33,7 +35,8 @@ def decode(video):
 @pytest.mark.parametrize("kind", PATTERNS)
 def test_pattern_is_removed(tmp_path, kind):
     scene, pattern = 0.15 * pan(6), PATTERNS[kind]
-    remainder = decode(remove_sensor_pattern(record(tmp_path, scene + pattern), tmp_path)) - scene
+    assert detect_layers(record(tmp_path, scene + pattern).contrast_enhanced()) is Layers.FIXED
+    remainder = decode(remove_fixed_layer(record(tmp_path, scene + pattern), tmp_path)) - scene
     assert remainder.mean(0)[8:-8, 8:-8].std() < 0.4 * pattern.std()
 
 
@@ -42,17 +45,17 @@ def test_the_pattern_is_estimated_once_for_each_video(tmp_path):
         record(tmp_path, 0.15 * pan(6) + PATTERNS["pixels"]),
         tmp_path / "fixed_pattern.npz",
     )
-    first, written = decode(remove_sensor_pattern(video, tmp_path)), file.stat().st_mtime_ns
-    assert np.array_equal(decode(remove_sensor_pattern(video, tmp_path)), first)
+    first, written = decode(remove_fixed_layer(video, tmp_path)), file.stat().st_mtime_ns
+    assert np.array_equal(decode(remove_fixed_layer(video, tmp_path)), first)
     assert file.stat().st_mtime_ns == written
     clean = record(tmp_path, 0.15 * pan(6))
-    assert np.abs(decode(remove_sensor_pattern(clean, tmp_path)) - decode(clean)).mean() < 0.5
+    assert np.abs(decode(remove_fixed_layer(clean, tmp_path)) - decode(clean)).mean() < 0.5
 
 
 def test_only_the_processed_region_is_corrected(tmp_path):
     scene = 0.15 * pan(6)
     video = replace(record(tmp_path, scene + PATTERNS["pixels"]), crop=(48, 0, 80, 96))
-    corrected = decode(remove_sensor_pattern(video, tmp_path))
+    corrected = decode(remove_fixed_layer(video, tmp_path))
     assert np.array_equal(corrected[..., :48], decode(video)[..., :48])
     assert (corrected - scene).mean(0)[8:-8, 56:-8].std() < 1.2
 
@@ -62,7 +65,7 @@ def test_static_background_is_kept_beside_a_moving_object(tmp_path):
     for t in range(8):
         scene[t, 24:72, 10 + 2 * t : 58 + 2 * t] = 0.2 * pan(1)[0, 48:, 80:]
     video = record(tmp_path, scene + PATTERNS["pixels"])
-    corrected = decode(remove_sensor_pattern(video, tmp_path))
+    corrected = decode(remove_fixed_layer(video, tmp_path))
     assert np.abs(corrected - decode(video))[..., 96:].mean() < 0.05
     assert (corrected - scene).mean(0)[32:64, 30:52].std() < 1.5
 
@@ -78,7 +81,7 @@ def test_other_video_has_no_fixed_layer(tmp_path, kind):
         elif kind == "fast object":
             scene[t, 30:60, 10 * t : 30 + 10 * t] = 10
     video = record(tmp_path, scene)
-    assert not has_fixed_layer(video)
+    assert detect_layers(video) is (Layers.DOUBTFUL if kind == "haze" else Layers.ONE)
 
 
 @pytest.mark.parametrize("period, attenuates", [(4.3, True), (6.1, True), (3.7, False)])
@@ -86,8 +89,9 @@ def test_a_strong_honeycomb_is_detected_and_removed(tmp_path, period, attenuates
     (y, x), angles, scene = np.indices(SIZE), 0.2 + np.arange(3) * np.pi / 3, 0.6 * pan(6) + 30
     comb = sum(np.cos(2 * np.pi / period * (x * np.cos(a) + y * np.sin(a))) for a in angles) / 6
     video = record(tmp_path, scene * (1 + 0.7 * comb) if attenuates else scene + 80 * comb)
-    assert has_fixed_layer(video)
-    assert (decode(remove_sensor_pattern(video, tmp_path)) - scene)[:, 8:-8, 8:-8].std() < 2.5
+    assert detect_layers(video) is Layers.FIXED
+    assert not find_wires(list(video)).any()
+    assert (decode(remove_fixed_layer(video, tmp_path)) - scene)[:, 8:-8, 8:-8].std() < 2.5
 
 
 def test_ground_under_moving_light_rests_and_the_summary_names_the_setting(tmp_path):
@@ -104,16 +108,43 @@ def test_ground_under_moving_light_rests_and_the_summary_names_the_setting(tmp_p
     assert "data.remove_fixed_pattern" in run.report["stages"]["quality"]["warnings"][0]
 
 
-@pytest.mark.slow
-def test_dark_pan_is_tracked_through_the_pattern(tmp_path):
-    video = record(tmp_path, 0.1 * pan(4) + PATTERNS["pixels"] + PATTERNS["columns"] / 2)
-    settings = [
-        "data.resolution=0",
-        "threads=1",
-        "flow.workers=1",
-        "data.remove_fixed_pattern=true",
-    ]
-    queries = np.array([[0, y, x] for y in (35, 60) for x in (50, 90)], np.float32)
-    found = omni.track_points(video.path, queries, config="draft", overrides=settings, fit=False)
-    truth = queries[:, None, :0:-1] - np.arange(4)[:, None] * [2, 1]
+def test_the_pattern_is_removed_from_the_plain_part_of_a_pan_too(tmp_path):
+    scene = 0.15 * pan(6, 2, 0)
+    scene[:, 64:] = 20
+    corrected = decode(remove_fixed_layer(record(tmp_path, scene + PATTERNS["pixels"]), tmp_path))
+    assert (corrected - scene).mean(0)[76:-4, 8:-8].std() < 1.2
+
+
+@pytest.mark.parametrize("sigma", [0.6, 2], ids=["sand", "pebbles"])
+def test_ground_under_hard_light_is_no_fixed_layer(tmp_path, sigma):
+    ground = cv2.GaussianBlur(PATTERNS["pixels"], (0, 0), sigma)
+    leaves = np.stack([cv2.GaussianBlur(frame, (0, 0), 4) for frame in pan(6, 2, 0)])
+    light = 0.3 + 0.7 / (1 + np.exp(-5 * (leaves - leaves.mean()) / leaves.std()))
+    video = record(tmp_path, (150 + 25 * ground / ground.std()) * light)
+    assert detect_layers(video) is not Layers.FIXED
+
+
+def track(video, queries, *settings):
+    overrides = ["data.resolution=0", "threads=1", "flow.workers=1", *settings]
+    return omni.track_points(video.path, queries, config="draft", overrides=overrides, fit=False)
+
+
+def test_a_scene_moves_behind_a_fence_whose_own_points_rest(tmp_path):
+    y, x = np.indices(SIZE)
+    video = record(tmp_path, np.where((x % 10 == 0) | (y % 10 == 0), 250, 0.6 * pan(6)))
+    queries = np.float32([(0, 45.5, 65.5), (0, 55.5, 85.5), (0, 45.5, 60.5), (0, 50.5, 85.5)])
+    speed = np.float32([1, 1, 0, 0])[:, None, None]
+    truth = queries[:, None, :0:-1] - speed * np.arange(6)[:, None] * [2, 1]
+    found = track(video, queries)
     assert np.abs(found.tracks - truth).max() < 1
+    assert found.visible[2:].all()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("setting", ["auto", "true", "false"])
+def test_a_dark_pan_is_tracked_through_the_pattern_unless_that_is_switched_off(tmp_path, setting):
+    video = record(tmp_path, 0.1 * pan(6) + PATTERNS["pixels"] + PATTERNS["columns"] / 2)
+    queries = np.array([[0, y, x] for y in (35, 60) for x in (50, 90)], np.float32)
+    found = track(video, queries, f"data.remove_fixed_pattern={setting}")
+    truth = queries[:, None, :0:-1] - np.arange(6)[:, None] * [2, 1]
+    assert (np.abs(found.tracks - truth).max() < 1) == (setting != "false")

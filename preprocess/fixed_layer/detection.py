@@ -1,0 +1,198 @@
+"""Decide whether a fixed layer and a moving scene explain a video better than one layer does.
+
+Static ground under moving light or haze also keeps its fine detail in place while the coarse image
+moves. Three things tell it from a layer that should be removed:
+
+- Ground has coarse structure too, which the motion leaves unexplained.
+- Ground with nothing but grain, such as sand, is brighter where the light is. The offsets of a
+  sensor are not. Dots and wires are, but they are sparse or regular.
+- So are tiles. But light has one color, whereas a scene has many, unless the video is gray.
+"""
+
+from collections.abc import Sequence
+from enum import Enum, auto
+from typing import NamedTuple
+
+import cv2
+import numpy as np
+from scipy import fft
+
+from omni.geometry.coords import inside, length
+from omni.io.video.source import VideoSource
+from omni.preprocess.fixed_layer.samples import (
+    BLUR_SIGMA_PX,
+    DETECTION_SIDE_PX,
+    blur,
+    estimate_coarse_flow,
+    read_samples,
+    to_gray,
+)
+from omni.preprocess.flow.variational import fit_affine_flow
+from omni.preprocess.flow.warp import pixel_grid, sample
+
+__all__ = ["Layers", "detect_layers"]
+
+WINDOW_PX = 25
+"""Side of the windows in which frames are compared."""
+
+MIN_MOTION_PX = 3.0
+"""Displacement from which the detail of the scene no longer correlates with itself in place."""
+
+MIN_MOVING_FRACTION = 0.25
+"""Part of a frame that must move so far, for a pair to count."""
+
+COARSE_SIGMAS_PX = 4.0, 9.0
+"""Blurs whose difference is the coarse structure."""
+
+BLACK_OFFSET_GRAY_LEVELS = 10.0
+"""Added to the brightness before its logarithm is taken, which would amplify the noise of black."""
+
+MIN_FIXED_FRACTION = 0.25
+"""Part of the energy of the fine detail that must stay in place."""
+
+MAX_UNEXPLAINED_CHANGE = 0.85
+"""Part of the change of the coarse structure that the motion may leave, as an amplitude."""
+
+MAX_COARSE_RATIO = 0.6
+"""What it leaves, relative to the fixed detail. Ground has about 1, and a pattern below 0.5."""
+
+MAX_MODULATION = 0.15
+"""Part of a relative change of brightness by which the detail of an additive pattern changes."""
+
+MIN_SPARSE_KURTOSIS = 6.0
+"""Kurtosis from which the fixed detail consists of separate dots or lines. Grain has 3."""
+
+MIN_REPETITION = 0.3
+"""Correlation with a shifted copy of itself from which it is regular."""
+
+MIN_PERIOD_PX = 3
+"""Shift up to which any detail may correlate with itself."""
+
+MIN_SATURATION_GRAY_LEVELS = 3.0
+"""Mean difference between the channels from which a video has color."""
+
+MAX_HUE_CHANGE = 0.05
+"""Change of the colors that one light leaves unexplained, relative to that which it explains."""
+
+
+class Layers(Enum):
+    """What a video consists of."""
+
+    ONE = auto()
+    """Nothing stays in place while the rest moves."""
+
+    DOUBTFUL = auto()
+    """Something does, but it may be the scene itself, under moving light or haze."""
+
+    FIXED = auto()
+    """A fixed layer lies over a moving scene."""
+
+
+class _Measures(NamedTuple):
+    """The medians over the moving part of a pair, named after the constants that limit them."""
+
+    fixed_fraction: float
+    unexplained_change: float
+    coarse_ratio: float
+    modulation: float
+
+
+def detect_layers(video: VideoSource) -> Layers:
+    """Examine some samples of a video.
+
+    Raises:
+        OmniError: A frame cannot be decoded.
+    """
+    images, pairs = read_samples(video, DETECTION_SIDE_PX)
+    if not pairs or min(images[0].shape[:2]) < 2 * WINDOW_PX:
+        return Layers.ONE
+    grays = list(map(to_gray, images))
+    mean = np.mean(grays, axis=0)
+    coarse = [blur(gray, COARSE_SIGMAS_PX[0]) for gray in grays]
+    bands = list(map(_Bands.split, grays))
+
+    found = []
+    for i, j in pairs:
+        # Unlike a dense flow, one motion cannot follow both layers.
+        flow = fit_affine_flow(estimate_coarse_flow(coarse[i], coarse[j]))
+        moving = (length(flow) > MIN_MOTION_PX) & inside(flow + pixel_grid(mean.shape), mean.shape)
+        if moving.mean() >= MIN_MOVING_FRACTION:
+            found.append(_measure_pair(bands[i], bands[j], mean, flow, moving))
+    if not found:
+        return Layers.ONE
+
+    fixed_fraction, unexplained_change, coarse_ratio, modulation = np.median(found, 0)
+    if fixed_fraction < MIN_FIXED_FRACTION or unexplained_change > MAX_UNEXPLAINED_CHANGE:
+        return Layers.ONE
+    if coarse_ratio > MAX_COARSE_RATIO:
+        return Layers.DOUBTFUL
+    may_be_lit = modulation > MAX_MODULATION and (
+        _is_grain(_extract_detail(mean)) or _keeps_hue(images)
+    )
+    return Layers.DOUBTFUL if may_be_lit else Layers.FIXED
+
+
+class _Bands(NamedTuple):
+    """A frame's `gray` levels, and the `fine` and `coarse` bands of their logarithm, all (h, w)."""
+
+    gray: np.ndarray
+    fine: np.ndarray
+    coarse: np.ndarray
+
+    @classmethod
+    def split(cls, gray: np.ndarray) -> "_Bands":
+        logarithm = cv2.log(gray + BLACK_OFFSET_GRAY_LEVELS)
+        narrow, wide = (blur(logarithm, sigma) for sigma in COARSE_SIGMAS_PX)
+        return cls(gray, _extract_detail(logarithm), narrow - wide)
+
+
+def _measure_pair(
+    first: _Bands, second: _Bands, mean: np.ndarray, flow: np.ndarray, moving: np.ndarray
+) -> _Measures:
+    """Compare two frames where (h, w) a flow (h, w, 2) moves them, given the mean of all."""
+
+    def divide(numerator: np.ndarray, denominator: np.ndarray) -> float:
+        ratios = _window_mean(numerator) / (_window_mean(denominator) + 1e-9)
+        return float(np.median(ratios[moving]))
+
+    fixed = first.fine * second.fine
+    unexplained = np.square(first.coarse - sample(second.coarse, flow))
+    change = first.gray - second.gray
+    light = blur(change, BLUR_SIGMA_PX) / blur(mean + 1, BLUR_SIGMA_PX)
+    lit = moving * light * _extract_detail(mean)  # how the detail of ground would change
+    return _Measures(
+        fixed_fraction=divide(fixed, np.square(first.fine)),
+        unexplained_change=divide(unexplained, np.square(first.coarse - second.coarse)) ** 0.5,
+        coarse_ratio=divide(unexplained, fixed) ** 0.5,
+        modulation=float((lit * _extract_detail(change)).sum() / (np.square(lit).sum() + 1e-9)),
+    )
+
+
+def _is_grain(detail: np.ndarray) -> bool:
+    """Return whether the fine detail (h, w) of an image is neither sparse nor regular."""
+    squares = np.square(detail)
+    energy = _window_mean(squares) + 1e-9
+    kurtosis = np.median(_window_mean(squares**2) / energy**2)
+    correlation = fft.irfft2(np.abs(fft.rfft2(detail / np.sqrt(energy))) ** 2, detail.shape)
+    rows, columns = (np.abs(fft.fftfreq(side, 1 / side)) for side in detail.shape)
+    # Stripes repeat along themselves at every distance, and a mesh at its period.
+    repetition = correlation[np.hypot(rows[:, None], columns) > MIN_PERIOD_PX].max()
+    return bool(kurtosis < MIN_SPARSE_KURTOSIS and repetition < MIN_REPETITION * correlation[0, 0])
+
+
+def _keeps_hue(images: Sequence[np.ndarray]) -> bool:
+    """Return whether uint8 RGB samples have color, but change only as one light would make them."""
+    colors = np.array([blur(np.float32(image), COARSE_SIGMAS_PX[0])[::4, ::4] for image in images])
+    if np.ptp(colors, axis=-1).mean() < MIN_SATURATION_GRAY_LEVELS:
+        return False
+    changes = np.diff(np.log(colors + 1), axis=0).reshape(-1, 3)
+    *hue, light = np.linalg.eigvalsh(np.cov(changes.T))
+    return bool(sum(hue) < MAX_HUE_CHANGE**2 * light)
+
+
+def _extract_detail(image: np.ndarray) -> np.ndarray:
+    return image - blur(image, BLUR_SIGMA_PX)
+
+
+def _window_mean(values: np.ndarray) -> np.ndarray:
+    return cv2.blur(values, (WINDOW_PX, WINDOW_PX)).clip(0)
