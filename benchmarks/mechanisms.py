@@ -13,7 +13,6 @@ import re
 import tomllib
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from operator import attrgetter
 
 from benchmarks.accuracy.command import make_parser, make_workspace, require_networks, run_command
 from benchmarks.accuracy.comparison import Key, compare_cpu_times, compare_figures, score_jobs
@@ -21,7 +20,6 @@ from benchmarks.accuracy.report import format_value
 from benchmarks.accuracy.suites import select_suites
 from benchmarks.accuracy.variants import Checkout, Variant, Workspace, track_suites
 from benchmarks.record import REPO, code_revision, format_markdown, write_record
-from omni.config import Config
 from omni.config.merging import SWITCHES
 from omni.evaluation.scores import Row
 from omni.runtime.files import read_json, write_atomic
@@ -103,16 +101,13 @@ def measure(study: Study, workspace: Workspace) -> Iterator[Row]:
     """
     switch = study.switch
     checkout = Checkout.open_current()
-    with_it = Variant(checkout, (f"{switch}=true",))
-    without = Variant(checkout)
-    if attrgetter(switch)(Config()):  # only a mechanism that is on by default needs switching off
-        with_it = Variant(checkout)
-        without = Variant(checkout, (f"{switch}={SWITCHES[switch].off}",))
+    with_it = Variant(checkout)
+    without = Variant(checkout, (f"{switch}={SWITCHES[switch].off}",))
 
     commit = code_revision()
     suites = select_suites([*study.real, *study.generated])
     # The unchanged preset goes first, because all studies share its stages.
-    jobs = track_suites(suites, sorted([with_it, without], key=attrgetter("settings")), workspace)
+    jobs = track_suites(suites, [with_it, without], workspace)
     for job in (job for job in jobs if job.variant == with_it):
         suite = job.suite
         (other,) = (j for j in jobs if (j.suite, j.clip, j.variant) == (suite, job.clip, without))
