@@ -2,7 +2,8 @@
 
 Two parts are attached if they never move apart, and either move together most of the time, or never
 cease to touch, like a nodding head and its body. Each part joins the larger one to which it is
-attached most firmly, so a hand cannot link two people.
+attached most firmly, so a hand cannot link two people. Parts that meet without an edge in the image
+are one surface. Their border would wander, so they always share an object.
 
 A group is a whole body if prompts on motion have found a part of it, and it lies within the frame.
 In any other group, a distinct, rigid part stays an object of its own, like a mug that a hand never
@@ -46,6 +47,9 @@ FRAMES_PER_MISSED_JOINT = 10
 MAX_MISSED_JOINTS = 3
 """Number of such frames beyond which two parts have parted, however long the shot is."""
 
+MIN_SEAM_PX = 8
+"""Length of a border without an edge from which two parts may be one surface."""
+
 MAX_LIMB_FRACTION = 0.5
 """Area of a limb relative to its body. Larger parts must move alike wherever they touch."""
 
@@ -80,13 +84,23 @@ class _Relation:
     touching: int = 0
     together: int = 0
     parted: int = 0
+    seamless: int = 0
+
+    @property
+    def is_one_surface(self) -> bool:
+        return self.seamless > max(1, self.touching / 2) and self._stays_close
+
+    @property
+    def _stays_close(self) -> bool:
+        return self.parted <= min(
+            math.ceil(self.total / FRAMES_PER_MISSED_JOINT), MAX_MISSED_JOINTS
+        )
 
     @property
     def is_attached(self) -> bool:
         if self.together and self.touching == self.total:
             return True
-        excused = min(math.ceil(self.total / FRAMES_PER_MISSED_JOINT), MAX_MISSED_JOINTS)
-        return self.together > self.total / 2 and self.parted <= excused
+        return self.together > self.total / 2 and self._stays_close
 
     def add(
         self, pair: tuple[int, int], masks: dict[int, np.ndarray], evidence: MotionEvidence
@@ -103,7 +117,10 @@ class _Relation:
                 return
             self.parted += not between and not move_alike(first, second, evidence)
         self.total += 1
-        self.touching += bool((dilate_square(first, 1) & second).any())
+        border = dilate_square(first, 1) & second
+        self.touching += bool(border.any())
+        smooth = np.count_nonzero(border & evidence.smooth)
+        self.seamless += smooth >= max(MIN_SEAM_PX, np.count_nonzero(border) / 2)
         self.together += _are_joined(first, second, evidence)
 
 
@@ -148,13 +165,13 @@ def group_parts(
     """
     parts, relations = _survey(frames, read, measure)
     separate: set[int] = set()
-    examined: set[int] = set()
+    examined: list[set[int]] = []
     groups = _join(parts, relations, separate)
     # A part that loses its host joins the next best, which may be an object of its own too.
-    while pending := [group for group in groups if len(group) > 1 and group - examined]:
+    while pending := [group for group in groups if len(group) > 1 and group not in examined]:
         for group in pending:
             separate.update(_find_separate({label: parts[label] for label in group}, read, rate))
-            examined |= group
+            examined.append(group)
         groups = _join(parts, relations, separate)
 
     objects = []
@@ -197,6 +214,8 @@ def _join(
         firmness = {}
         for other, host in parts.items():
             relation = relations[frozenset((label, other))]
+            if relation.is_one_surface:
+                groups.merge(label, other)
             may_join = part.area <= host.area
             if label in separate or other in separate:
                 # Fingers that have a mask of their own for a few frames are no handle of a cup.

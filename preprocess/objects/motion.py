@@ -57,6 +57,9 @@ MIN_SCENE_PARALLAX_FRACTION = 0.05
 MAX_VELOCITY_DIFFERENCE = 0.5
 """Largest relative difference between velocities that count as alike."""
 
+EDGE_GRAY_LEVELS = 20
+"""Contrast within three pixels from which the image has an edge."""
+
 _SAMPLE_SPACING_PX = 5
 """Spacing of the flow vectors to which the motion of the static scene is fitted."""
 
@@ -78,6 +81,7 @@ class MotionEvidence:
             all confirmed motion is decisive, such as that of the two ends of a plain object.
         one_sided: (r, c) bool pixels whose motion at least one flow confirms. It suffices
             for a mask that does not come from the flow, such as a cup about to pass behind another.
+        smooth: (r, c) bool pixels that are not at an edge of the image.
     """
 
     moving: np.ndarray
@@ -86,6 +90,7 @@ class MotionEvidence:
     velocity: np.ndarray
     has_static_camera: bool = False
     one_sided: np.ndarray | np.bool_ = np.False_
+    smooth: np.ndarray | np.bool_ = np.False_
 
     def prominence(self, mask: np.ndarray) -> float:
         """Return the area that the moving part of a mask sweeps per frame: size times speed."""
@@ -165,8 +170,16 @@ class MotionDetector:
             if confirmed[region].mean() >= MIN_CONFIRMED_FRACTION:
                 kept |= region
         moving &= dilate_square(kept, 3)
+        image = self._reduce(self._store.frames[t])
+        contrast = cv2.morphologyEx(image, cv2.MORPH_GRADIENT, np.ones((3, 3), np.uint8)).max(-1)
         return MotionEvidence(
-            moving, confirmed & moving, decisive & moving, velocity, has_static_camera, one_sided
+            moving,
+            confirmed & moving,
+            decisive & moving,
+            velocity,
+            has_static_camera,
+            one_sided,
+            smooth=contrast < EDGE_GRAY_LEVELS,
         )
 
     def measure_longest_pairs(self, t: int) -> Iterator[tuple[int, int, MotionEvidence]]:

@@ -1,5 +1,7 @@
 """Test that objects are told apart from each other and from static occluders."""
 
+from dataclasses import replace
+
 import numpy as np
 import pytest
 import torch
@@ -105,6 +107,30 @@ def test_a_sleeve_that_cannot_join_a_rigid_hand_does_not_join_the_kettle_instead
     evidence = make_evidence([(labels > 0, (2, 0))])
     groups = group_parts([*range(9)], lambda t: labels, lambda t: evidence, 8, lambda *_: 0.97)
     assert sorted(groups) == [[1], [2], [FIRST_PROMPTED_LABEL]]
+
+
+def test_a_kettle_with_a_spout_is_examined_again_when_the_sleeve_joins_it():
+    hand, kettle = ((abs(Y - 20) < 12) & (X >= x) & (X < x + 24) for x in (20, 54))
+    sleeve, spout = (Y < 32) & (X >= 44) & (X < 54), (abs(Y - 20) < 2) & (abs(X - 82) < 5)
+    labels = hand + 2 * kettle + FIRST_PROMPTED_LABEL * sleeve + (FIRST_PROMPTED_LABEL + 1) * spout
+    evidence = make_evidence([(labels > 0, (2, 0))])
+    groups = group_parts([*range(9)], lambda t: labels, lambda t: evidence, 8, lambda *_: 0.8)
+    assert sorted(groups) == [[1], [2, FIRST_PROMPTED_LABEL + 1], [FIRST_PROMPTED_LABEL]]
+
+
+@pytest.mark.parametrize(
+    ("is_smooth", "gaps", "count"),
+    [(True, 9 * [0], 1), (False, 9 * [0], 2), (True, 6 * [0] + 3 * [9], 2)],
+    ids=["one surface", "with an edge", "look-alikes that part"],
+)
+def test_parts_that_meet_without_an_edge_are_one_object(is_smooth, gaps, count):
+    labels, evidence = [], []
+    for first, second in map(make_pair, gaps):
+        labels.append(first + 2 * second)
+        sliding = make_evidence([(first, (2, 0)), (second, (0, 2))])
+        evidence.append(replace(sliding, smooth=np.full(SIZE, is_smooth)))
+    groups = group_parts([*range(9)], labels.__getitem__, evidence.__getitem__, 8, lambda *_: 0.97)
+    assert len(groups) == count
 
 
 def test_fingers_that_are_seen_briefly_do_not_join_the_cup_in_them():
