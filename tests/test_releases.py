@@ -18,6 +18,7 @@ from werkzeug.test import Client
 
 import omni
 from omni.apps.keypoints.transfer import KeypointSet
+from omni.pipeline.validation import open_inputs
 from omni.storage import stage as stages
 from omni.tracking.edits.edit import EDIT_KINDS
 from omni.viewer.app import Application
@@ -154,6 +155,15 @@ def test_processing_without_the_video_keeps_every_result(release, caplog):
         del before[Path("run", name)], after[Path("run", name)]
     assert after == before
     assert "omni version 0." in caplog.text and "--overwrite" in caplog.text
+
+
+def test_a_run_looks_for_a_fixed_layer_only_on_request_if_its_release_did_not(release):
+    def read_setting(*overrides):
+        inputs = open_inputs("optimize", None, Path("run"), {"overrides": overrides}, True)
+        return inputs.config.data.remove_fixed_pattern
+
+    assert read_setting() is False
+    assert read_setting("data.remove_fixed_pattern=auto") == "auto"
 
 
 @pytest.mark.slow

@@ -18,7 +18,7 @@ from omni.io.images.numbering import list_sequence_files
 from omni.io.protection import ProtectedInputs
 from omni.io.tracks.queries import read_valid_queries
 from omni.pipeline.inputs import Inputs
-from omni.pipeline.request import OPTIONS, Command, Request, format_option
+from omni.pipeline.request import OPTIONS, Command, Request, format_option, parse_key
 from omni.pipeline.saved_request import IN_MEMORY, SavedRequest, read_request
 from omni.pipeline.stages.matches import check_matches, has_matches
 from omni.pipeline.videos import advise_on_missing_video, open_run_video
@@ -34,6 +34,8 @@ from omni.tracking.grid import check_every, check_label, check_output_frame, che
 __all__ = ["open_inputs"]
 
 log = logging.getLogger(__name__)
+
+_LAYER_SETTING = "data.remove_fixed_pattern"
 
 
 def open_inputs(
@@ -76,6 +78,9 @@ def open_inputs(
     if request.config is None:
         preset = previous.preset or preset_for([f"device={device}"] if device else request.settings)
     saved_config = _load_settings(folder, request, preset, inherited)
+    if _predates_layer_detection(folder, request, saved_config):
+        request = request.update({"overrides": (f"{_LAYER_SETTING}=false",)})
+        saved_config = _load_settings(folder, request, preset, inherited)
     config = replace(saved_config, device=device or saved_config.device)
 
     path = video or previous.video
@@ -149,6 +154,20 @@ def _load_settings(
         _check_substitute("config", base, folder, is_stored=stored is not None)
         base = stored or base
     return load_config(base, request.settings)
+
+
+def _predates_layer_detection(folder: Path, request: Request, config: Config) -> bool:
+    """Return whether only the default would outdate frames that omni 0.1 has stored."""
+    is_given = _LAYER_SETTING in map(parse_key, request.overrides)
+    stored = read_settings(folder)
+    if is_given or config.data.remove_fixed_pattern != "auto" or stored is None:
+        return False
+    try:
+        store = Store(folder)
+    except OmniError:
+        return False
+    is_earlier = bool(store.keys["frames"]) and "fixed_layer" not in store.meta("frames")
+    return is_earlier and stored.data.remove_fixed_pattern is False
 
 
 def _read_points(

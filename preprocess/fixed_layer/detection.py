@@ -36,7 +36,7 @@ WINDOW_PX = 25
 """Side of the windows in which frames are compared."""
 
 MIN_MOTION_PX = 3.0
-"""Displacement from which the detail of the scene no longer correlates with itself in place."""
+"""Displacement from which the scene is told from a fixed layer."""
 
 MIN_MOVING_FRACTION = 0.25
 """Part of a frame that must move so far, for a pair to count."""
@@ -155,7 +155,8 @@ def _measure_pair(
         ratios = _window_mean(numerator) / (_window_mean(denominator) + 1e-9)
         return float(np.median(ratios[moving]))
 
-    fixed = first.fine * second.fine
+    # Soft or repeated detail of the scene matches in place as well as it matches its shifted self.
+    fixed = first.fine * (second.fine - sample(first.fine, -flow, cv2.INTER_CUBIC))
     unexplained = np.square(first.coarse - sample(second.coarse, flow))
     change = first.gray - second.gray
     light = blur(change, BLUR_SIGMA_PX) / blur(mean + 1, BLUR_SIGMA_PX)

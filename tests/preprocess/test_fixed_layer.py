@@ -108,6 +108,12 @@ def test_ground_under_moving_light_rests_and_the_summary_names_the_setting(tmp_p
     assert "data.remove_fixed_pattern" in run.report["stages"]["quality"]["warnings"][0]
 
 
+@pytest.mark.parametrize("contrast", [0.1, 1])
+def test_a_soft_scene_that_moves_slowly_has_no_fixed_layer(tmp_path, contrast):
+    scene = np.stack([cv2.GaussianBlur(frame, (0, 0), 3) for frame in pan(14, 1, 0)])
+    assert detect_layers(record(tmp_path, 5 * contrast * (scene - 120))) is Layers.ONE
+
+
 def test_the_pattern_is_removed_from_the_plain_part_of_a_pan_too(tmp_path):
     scene = 0.15 * pan(6, 2, 0)
     scene[:, 64:] = 20

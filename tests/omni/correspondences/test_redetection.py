@@ -157,6 +157,7 @@ def test_a_field_that_misses_a_part_leaves_its_tracks_alone(
     settings = "optim.steps=1 optim.warm_start_steps=0 tracking.redetection=false".split()
     field = fit_run(store, load_config(CONFIG, settings)).field
     monkeypatch.setattr("omni.tracking.trackers.fused.Fusion", partial(Fusion, max_error=100))
+    monkeypatch.setattr("omni.tracking.factory.StrayReturn", lambda store: None)
     if not is_guarded:
         monkeypatch.setattr(local_motion, "_find_missed", lambda tracks, *_: tracks.ids < 0)
         monkeypatch.setattr("omni.tracking.trackers.fusion.MIN_SEEN_CONFIDENCE", 1)
