@@ -32,7 +32,7 @@ from omni.preprocess.descriptors import (
 )
 from omni.preprocess.features import NUM_CHANNELS, plan_cells
 from omni.preprocess.fixed_layer.detection import Layers, detect_layers
-from omni.preprocess.fixed_layer.removal import remove_fixed_layer
+from omni.preprocess.fixed_layer.removal import leaves_residue, remove_fixed_layer
 from omni.preprocess.flow.dis import DisFlow
 from omni.preprocess.flow.foreground import ForegroundFlow
 from omni.preprocess.flow.pairs import schedule_pairs
@@ -249,6 +249,12 @@ class Job:
     def layers(self) -> Layers:
         """What the video consists of."""
         return detect_layers(self.with_contrast)
+
+    def has_two_layers(self) -> bool:
+        """Return whether a fixed layer remains, because it was spared or its removal has failed."""
+        if self.removes_layer:
+            return leaves_residue(self.with_contrast, self.store.folder)
+        return self.layers is not Layers.ONE
 
     @cached_property
     def removes_layer(self) -> bool:

@@ -23,7 +23,6 @@ from omni.preprocess.consistency.cycle import check_consistency, gap_statistics
 from omni.preprocess.consistency.replacement import FlowReplacer
 from omni.preprocess.consistency.sigma import estimate_sigma_coefficients
 from omni.preprocess.descriptors import group_frames
-from omni.preprocess.fixed_layer.detection import Layers
 from omni.preprocess.fixed_layer.fence import write_fence
 from omni.preprocess.flow.compute import FlowWriter
 from omni.preprocess.flow.dis import SearchFlow
@@ -88,7 +87,7 @@ def write_frames(job: Job) -> None:
         if curve := job.enhanced_source.curve:
             stage.meta["curve"] = curve.to_record()
         stage.meta["fixed_layer"] = job.removes_layer
-        stage.meta["two_layers"] = not job.removes_layer and job.layers is not Layers.ONE
+        stage.meta["two_layers"] = job.has_two_layers()
         if job.removes_layer:
             logger.info("removing a layer that is fixed in the image")
             write_fence(job.store, stage.key, job.with_contrast)

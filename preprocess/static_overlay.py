@@ -9,6 +9,7 @@ import cv2
 import numpy as np
 
 from omni.geometry.subsampling import evenly_spaced_indices
+from omni.preprocess.objects.regions import dilate_square
 from omni.preprocess.rest import RestTest
 
 __all__ = ["find_overlay"]
@@ -17,6 +18,10 @@ NUM_SAMPLED_FRAMES = 32
 """Approximate number of evenly spaced frames used for the edge test."""
 MAX_CHANGE_GRAY_LEVELS = 8
 """Temporal variation that is tolerated as compression noise."""
+RINGING_PX = 4
+"""Width of the rim of an overlay in which a codec leaves the ringing of the scene."""
+MAX_RINGING_GRAY_LEVELS = 20
+"""Temporal variation that is tolerated there."""
 MIN_EDGE_GRAY_LEVELS = 16
 """Minimum intensity difference across an edge."""
 MIN_EDGE_FRACTION = 0.6
@@ -27,6 +32,10 @@ NUM_TESTED_FRAMES = 3
 """Number of frames around which a region must not be shown to move."""
 MAX_MOVING_FRACTION = 0.25
 """Part of a region that may be, because compression carries some of the scene's grain into it."""
+MAX_BLACK_GRAY_LEVEL = 4
+"""Mean brightness up to which a region at the border is a black bar, with no grain but that."""
+EDGE_REACH_PX = 3
+"""Distance from a region's boundary to the other side of its edge, beyond blur and ringing."""
 
 
 def find_overlay(frames: np.ndarray) -> np.ndarray | None:
@@ -45,42 +54,55 @@ def find_overlay(frames: np.ndarray) -> np.ndarray | None:
     for frame in frames:  # use every frame, because an object may pass between two samples
         np.minimum(darkest, frame, out=darkest)
         np.maximum(brightest, frame, out=brightest)
-    constant = (brightest - darkest).max(-1) <= MAX_CHANGE_GRAY_LEVELS
+    change = (brightest - darkest).max(-1)
+    constant = change <= MAX_CHANGE_GRAY_LEVELS
+    constant |= dilate_square(constant, RINGING_PX) & (change <= MAX_RINGING_GRAY_LEVELS)
     # Split regions at edges, so that a bar does not merge with an adjacent constant wall. A square
-    # kernel would erode diagonal edges beyond the two-pixel reach of the edge test.
+    # kernel would erode diagonal edges beyond the reach of the edge test.
     cross = cv2.getStructuringElement(cv2.MORPH_CROSS, (3, 3))
     uniform = (cv2.dilate(samples[0], cross) - cv2.erode(samples[0], cross)).max(
         -1
     ) <= MIN_EDGE_GRAY_LEVELS
     areas = (constant & uniform).astype(np.uint8)
     count, labels, stats, _ = cv2.connectedComponentsWithStats(areas, connectivity=4)
-    is_overlay = stats[:, cv2.CC_STAT_AREA] > MIN_AREA_FRACTION * areas.size
-    has_boundary = np.zeros(count, bool)
-    for inner, outer in _find_boundary_pairs(areas.astype(bool)):
-        label = labels[inner]
-        edge_count = np.zeros(count)
-        for frame in samples:
-            is_edge = (
-                np.abs(frame[inner].astype(np.int16) - frame[outer]).max(-1) > MIN_EDGE_GRAY_LEVELS
-            )
-            edge_count += np.bincount(label, is_edge, count)
-        length = len(samples) * np.bincount(label, minlength=count)
-        # Test all four directions: a long object that slides lengthwise has two stationary edges.
-        is_overlay &= edge_count >= MIN_EDGE_FRACTION * length
-        has_boundary |= length > 0
-    is_overlay &= has_boundary
+    sizes = stats[:, cv2.CC_STAT_AREA]
+    brightness = np.bincount(labels.ravel(), samples[0].max(-1).ravel(), count)
+    at_border = np.isin(range(count), np.r_[labels[[0, -1]].ravel(), labels[:, [0, -1]].ravel()])
+    is_black = at_border & (brightness <= MAX_BLACK_GRAY_LEVEL * sizes)
+
+    edges, lengths = _count_edges(samples, labels, count)
+    # Test all four directions: a long object that slides lengthwise has two stationary edges.
+    # Ringing makes the boundary of a black bar ragged, with steps that are no edges.
+    is_overlay = (edges >= MIN_EDGE_FRACTION * lengths).all(0) | is_black
+    is_overlay &= edges.sum(0) > MIN_EDGE_FRACTION * lengths.sum(0)
+    is_overlay &= sizes > MIN_AREA_FRACTION * areas.size
     is_overlay[0] = False
     rest = RestTest(frames)
-    for t in evenly_spaced_indices(len(frames), NUM_TESTED_FRAMES) if is_overlay.any() else ():
-        moving = np.bincount(labels[rest.find_motion(t)], minlength=count)
-        is_overlay &= moving <= MAX_MOVING_FRACTION * stats[:, cv2.CC_STAT_AREA]
+    for t in evenly_spaced_indices(len(frames), NUM_TESTED_FRAMES):
+        if (is_overlay & ~is_black).any():
+            moving = np.bincount(labels[rest.find_motion(t)], minlength=count)
+            is_overlay &= is_black | (moving <= MAX_MOVING_FRACTION * sizes)
     if not is_overlay.any():
         return None
     return (cv2.dilate(is_overlay[labels].astype(np.uint8), kernel) > 0) & constant
 
 
+def _count_edges(
+    samples: np.ndarray, labels: np.ndarray, count: int
+) -> tuple[np.ndarray, np.ndarray]:
+    """Count the boundary pixels (4, count) of regions in each direction: at edges, and in all."""
+    edges, lengths = np.zeros((2, 4, count))
+    for direction, (inner, outer) in enumerate(_find_boundary_pairs(labels > 0)):
+        label = labels[inner]
+        for frame in samples:
+            contrast = np.abs(frame[inner].astype(np.int16) - frame[outer]).max(-1)
+            edges[direction] += np.bincount(label, contrast > MIN_EDGE_GRAY_LEVELS, count)
+        lengths[direction] = len(samples) * np.bincount(label, minlength=count)
+    return edges, lengths
+
+
 def _find_boundary_pairs(area: np.ndarray) -> list[tuple[tuple, tuple]]:
-    """Index the boundary pixels of an `(h, w)` mask and the pixels two steps outside them.
+    """Index the boundary pixels of an `(h, w)` mask and the pixels beyond their edges.
 
     Returns:
         An `(inner, outer)` pair of index tuples for each of the four directions.
@@ -89,11 +111,13 @@ def _find_boundary_pairs(area: np.ndarray) -> list[tuple[tuple, tuple]]:
     for axis in range(2):
         length = area.shape[axis]
         for step in (1, -1):
-            positions = np.arange(length - 2) if step > 0 else np.arange(2, length)
+            positions = np.arange(length - EDGE_REACH_PX) + EDGE_REACH_PX * (step < 0)
             inner = area.take(positions, axis)
             neighbor = area.take(positions + step, axis)
             edge = np.nonzero(inner & ~neighbor)
             first = tuple(positions[index] if a == axis else index for a, index in enumerate(edge))
-            second = tuple(index + 2 * step * (a == axis) for a, index in enumerate(first))
+            second = tuple(
+                index + EDGE_REACH_PX * step * (a == axis) for a, index in enumerate(first)
+            )
             pairs.append((first, second))
     return pairs

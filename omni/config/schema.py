@@ -70,7 +70,7 @@ class DataConfig:
     fps: Annotated[Float, Field(ge=0, le=1e6)] = 0.0
     """Capture rate in frames per second, for image sequences or slow motion; 0 uses the rate stored
     in the video."""
-    remove_fixed_pattern: Annotated[StrictBool | Literal["auto"], Switch("Fixed layer")] = "auto"
+    remove_fixed_pattern: Annotated[Literal["auto", True, False], Switch("Fixed layer")] = "auto"
     """Remove detail that stays in place while the image moves, such as a sensor's pattern,
     projected dots or a fine fence. auto spares what may be static ground under moving light or
     haze."""

@@ -25,6 +25,7 @@ from omni.preprocess.fixed_layer.samples import (
     blur,
     estimate_coarse_flow,
     read_samples,
+    remove_specks,
     to_gray,
 )
 from omni.preprocess.flow.variational import fit_affine_flow
@@ -71,8 +72,9 @@ MIN_PERIOD_PX = 3
 MIN_SATURATION_GRAY_LEVELS = 3.0
 """Mean difference between the channels from which a video has color."""
 
-MAX_HUE_CHANGE = 0.05
-"""Change of the colors that one light leaves unexplained, relative to that which it explains."""
+MAX_HUE_CHANGE = 0.11
+"""Change of the colors that one light leaves unexplained, relative to that which it explains.
+Compression causes up to about 0.08."""
 
 
 class Layers(Enum):
@@ -108,13 +110,12 @@ def detect_layers(video: VideoSource) -> Layers:
         return Layers.ONE
     grays = list(map(to_gray, images))
     mean = np.mean(grays, axis=0)
-    coarse = [blur(gray, COARSE_SIGMAS_PX[0]) for gray in grays]
     bands = list(map(_Bands.split, grays))
 
     found = []
     for i, j in pairs:
         # Unlike a dense flow, one motion cannot follow both layers.
-        flow = fit_affine_flow(estimate_coarse_flow(coarse[i], coarse[j]))
+        flow = fit_affine_flow(estimate_coarse_flow(bands[i].blurred, bands[j].blurred))
         moving = (length(flow) > MIN_MOTION_PX) & inside(flow + pixel_grid(mean.shape), mean.shape)
         if moving.mean() >= MIN_MOVING_FRACTION:
             found.append(_measure_pair(bands[i], bands[j], mean, flow, moving))
@@ -133,17 +134,20 @@ def detect_layers(video: VideoSource) -> Layers:
 
 
 class _Bands(NamedTuple):
-    """A frame's `gray` levels, and the `fine` and `coarse` bands of their logarithm, all (h, w)."""
+    """A frame's `gray` levels, also `blurred`, and two bands of their logarithm, all (h, w)."""
 
     gray: np.ndarray
+    blurred: np.ndarray
     fine: np.ndarray
     coarse: np.ndarray
 
     @classmethod
     def split(cls, gray: np.ndarray) -> "_Bands":
-        logarithm = cv2.log(gray + BLACK_OFFSET_GRAY_LEVELS)
-        narrow, wide = (blur(logarithm, sigma) for sigma in COARSE_SIGMAS_PX)
-        return cls(gray, _extract_detail(logarithm), narrow - wide)
+        scene = remove_specks(gray)  # even blurred, bright dots would outweigh a soft scene
+        logarithm, of_scene = (cv2.log(image + BLACK_OFFSET_GRAY_LEVELS) for image in (gray, scene))
+        narrow, wide = (blur(of_scene, sigma) for sigma in COARSE_SIGMAS_PX)
+        blurred = blur(scene, COARSE_SIGMAS_PX[0])
+        return cls(gray, blurred, _extract_detail(logarithm), narrow - wide)
 
 
 def _measure_pair(

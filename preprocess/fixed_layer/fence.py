@@ -1,8 +1,7 @@
-"""Find the pixels that a fixed layer covers entirely: the scene is filled in, and points rest.
+"""Find the pixels that wires or bright dots hide, which no gain or offset can restore.
 
-A wire hides the scene, so its pixels hardly change while those between the wires do. A sensor's
-pattern and projected dots hide nothing. Nor does the cladding of a fiber bundle, for a user, who
-means the tissue. It differs from a fence in leaving only small parts of the image clear.
+The scene is filled in there. Points on a wire rest, unlike those under a projected dot. Neither
+applies to a sensor's pattern or to the cladding of a fiber bundle, which leave no wide gaps.
 """
 
 from collections.abc import Sequence
@@ -13,20 +12,20 @@ from scipy import ndimage
 
 from omni.geometry.labels import resize_nearest
 from omni.io.video.source import VideoSource
+from omni.preprocess.fixed_layer.regular import find_regular_pattern
 from omni.preprocess.fixed_layer.samples import (
     BLUR_SIGMA_PX,
     MAX_SIDE_PX,
+    SPECK_WINDOW_PX,
     blur,
     read_samples,
+    remove_specks,
     to_gray,
 )
 from omni.storage.results import ArrayFile
 from omni.storage.store import Store
 
-__all__ = ["fill_wires", "find_wires", "read_fence", "write_fence"]
-
-WINDOW_PX = 9
-"""Side of the window whose median is the scene, because wires cover less than half of it."""
+__all__ = ["fill_hidden", "find_hidden", "find_wires", "read_fence", "write_fence"]
 
 MIN_CONTRAST_GRAY_LEVELS = 16
 """Difference between a wire and the scene around it, in the mean frame."""
@@ -43,19 +42,32 @@ MIN_GAP_PX = 5
 MIN_OPEN_FRACTION = 0.3
 """Part of a fence that such gaps fill."""
 
+MIN_DOT_GAPS_FRACTION = 0.6
+"""Part of a field of dots that they fill. The pixels of a noisy sensor leave far less."""
+
+
+def find_hidden(images: Sequence[np.ndarray]) -> np.ndarray:
+    """Return the mask (h, w) of the wires in uint8 RGB samples, or else of scattered dots."""
+    if (wires := find_wires(images)).any() or find_regular_pattern(images):
+        return wires
+    excess = np.min([gray - remove_specks(gray) for gray in map(to_gray, images)], 0)
+    dots = excess > MIN_CONTRAST_GRAY_LEVELS / 2
+    has_gaps = _find_gaps(dots).mean() > MIN_DOT_GAPS_FRACTION
+    return cv2.medianBlur(dots.view(np.uint8), 3).view(bool) & has_gaps
+
 
 def find_wires(images: Sequence[np.ndarray]) -> np.ndarray:
     """Return the mask (h, w) of the wires in uint8 RGB samples of a video."""
     grays = np.array(list(map(to_gray, images)))
     mean, change = grays.mean(0), grays.std(0)
-    scene, scene_change = (ndimage.median_filter(values, WINDOW_PX) for values in (mean, change))
+    scene, scene_change = (
+        ndimage.median_filter(values, SPECK_WINDOW_PX) for values in (mean, change)
+    )
     contrast = np.abs(mean - scene)
     is_core = contrast > cv2.dilate(contrast, np.ones((3, 3), np.uint8)) / 2
     stands_out = is_core & (contrast > MIN_CONTRAST_GRAY_LEVELS)
 
-    disk = cv2.getStructuringElement(cv2.MORPH_ELLIPSE, (MIN_GAP_PX, MIN_GAP_PX))
-    gaps = cv2.morphologyEx((~stands_out).view(np.uint8), cv2.MORPH_OPEN, disk)
-    openness = cv2.blur(gaps.astype(np.float32), (2 * WINDOW_PX + 1,) * 2)
+    openness = cv2.blur(_find_gaps(stands_out), (2 * SPECK_WINDOW_PX + 1,) * 2)
 
     # An edge of the scene that runs along its motion stands out too, but it changes.
     is_still = change < scene_change + 1
@@ -68,12 +80,18 @@ def find_wires(images: Sequence[np.ndarray]) -> np.ndarray:
     return (is_wire & (opened > MIN_OPEN_FRACTION * area))[pieces] & (pieces > 0)
 
 
-def fill_wires(image: np.ndarray, wires: np.ndarray) -> np.ndarray:
-    """Return a uint8 RGB image whose wires (h, w), with their edges, show the scene around them."""
-    if not wires.any():
+def _find_gaps(covered: np.ndarray) -> np.ndarray:
+    """Return the wide gaps in a mask (h, w), as float32 ones among zeros."""
+    disk = cv2.getStructuringElement(cv2.MORPH_ELLIPSE, (MIN_GAP_PX, MIN_GAP_PX))
+    return cv2.morphologyEx((~covered).astype(np.float32), cv2.MORPH_OPEN, disk)
+
+
+def fill_hidden(image: np.ndarray, hidden: np.ndarray) -> np.ndarray:
+    """Return a uint8 RGB image whose hidden pixels (h, w), with their rims, show the scene."""
+    if not hidden.any():
         return image
     cross = cv2.getStructuringElement(cv2.MORPH_CROSS, (3, 3))
-    is_clear = cv2.dilate(wires.view(np.uint8), cross)[..., None] == 0
+    is_clear = cv2.dilate(hidden.view(np.uint8), cross)[..., None] == 0
     weight = np.repeat(is_clear + np.float32(1e-4), 3, -1)
     filled = blur(weight * image, BLUR_SIGMA_PX) / blur(weight, BLUR_SIGMA_PX)
     return np.where(is_clear, image, np.rint(filled).astype(np.uint8))

@@ -11,6 +11,7 @@ import logging
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import NamedTuple
 
 import cv2
 import numpy as np
@@ -18,7 +19,7 @@ import numpy as np
 from omni.geometry.coords import inside, length, resize_frame
 from omni.geometry.labels import resize_nearest
 from omni.io.video.source import VideoSource
-from omni.preprocess.fixed_layer.fence import fill_wires, find_wires
+from omni.preprocess.fixed_layer.fence import fill_hidden, find_hidden
 from omni.preprocess.fixed_layer.regular import find_regular_pattern
 from omni.preprocess.fixed_layer.samples import (
     BLUR_SIGMA_PX,
@@ -31,13 +32,14 @@ from omni.preprocess.fixed_layer.samples import (
     shrink,
     to_gray,
 )
+from omni.preprocess.flow.dis import DisFlow
 from omni.preprocess.flow.variational import fit_affine_flow
 from omni.preprocess.flow.warp import pixel_grid, resize_flow, sample
 from omni.storage.layout import RunPaths
 from omni.storage.results import ArrayFile
 from omni.storage.stage import FIXED_PATTERN
 
-__all__ = ["enhance_video", "remove_fixed_layer"]
+__all__ = ["enhance_video", "leaves_residue", "remove_fixed_layer"]
 
 logger = logging.getLogger(__name__)
 
@@ -59,6 +61,18 @@ MIN_PANNING_FRACTION = 0.4
 MIN_PRESENCE = 0.85
 """Fraction of an estimate that the frames must contain. Wrong flow on a repeated texture gives an
 estimate that they do not, and subtracting it would add a pattern."""
+
+RESIDUE_SIGMAS_PX = 0.0, 1.0, 2.0, 4.0
+"""Blurs that are tried against what the correction leaves of a pattern."""
+
+MIN_MEDIAN_OFFSET = 0.25
+"""Offset, in gray levels, below which most of the frame was found to rest, and stays sharp."""
+
+MIN_FREE_SPEED = 0.93
+"""Speed of flow that does not stick to it, relative to the speed with the strongest blur."""
+
+SPEED_NOISE_PX = 0.05
+"""Difference between these speeds that means nothing."""
 
 NUM_ROUNDS = 2
 """Rounds of flow estimation."""
@@ -97,40 +111,93 @@ def remove_fixed_layer(video: VideoSource, cache: Path) -> VideoSource:
         OmniError: A frame cannot be decoded.
     """
     region = video.region(0)
-    key = FIXED_PATTERN.key({}, None, video.fingerprint, video.crop)
-    file = ArrayFile(cache / f"{FIXED_PATTERN.name}.npz", key)
-    shape = *shrink(np.zeros(region.extent, np.uint8), MAX_SIDE_PX).shape, 3
-    shapes = {"gain": shape, "offset": shape, "wires": shape[:2]}
-    gain, offset, wires = file.load_or_compute(shapes, lambda: _estimate_pattern(video))
-    if (gain == 1).all() and not offset.any() and not wires.any():
+    correction = _load_correction(video, cache)
+    if correction.is_empty:
         return video
 
-    def subtract(_: int, frame: np.ndarray) -> np.ndarray:
+    def correct(_: int, frame: np.ndarray) -> np.ndarray:
         # Refinement would lock onto any pattern that is finer than the estimate.
-        image = fill_wires(shrink(region.crop(frame), MAX_SIDE_PX), wires > 0)
-        clean = np.rint(image * gain - offset).clip(0, 255)
+        clean = correction.apply(shrink(region.crop(frame), MAX_SIDE_PX))
         frame = frame.copy()
-        region.crop(frame)[:] = resize_frame(clean.astype(np.uint8), region.extent)
+        region.crop(frame)[:] = resize_frame(clean, region.extent)
         return frame
 
-    corrected = video.derive(np.arange(len(video)), video.size, subtract, video.fingerprint)
+    corrected = video.derive(np.arange(len(video)), video.size, correct, video.fingerprint)
     return replace(corrected, crop=video.crop)
 
 
-def _estimate_pattern(video: VideoSource) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-    """Return the gain and offset `(h, w, 3)` that correct the samples, and their wires `(h, w)`."""
-    images, pairs = read_samples(video, MAX_SIDE_PX)
-    wires = find_wires(images)
-    images = [fill_wires(image, wires) for image in images]
-    regular = find_regular_pattern(images)
+def leaves_residue(video: VideoSource, cache: Path) -> bool:
+    """Return whether `remove_fixed_layer` leaves so much of a pattern that it may still mislead."""
+    return bool(_load_correction(video, cache).sigma >= RESIDUE_SIGMAS_PX[-2])
+
+
+class _Correction(NamedTuple):
+    """What is done to each frame, in this order.
+
+    Attributes:
+        hidden: (h, w) ones where the scene is filled in.
+        gain: (h, w, 3) factors.
+        offset: (h, w, 3) gray levels to subtract.
+        sigma: () blur that hides what is left, in pixels at `DETECTION_SIDE_PX`.
+    """
+
+    hidden: np.ndarray
+    gain: np.ndarray
+    offset: np.ndarray
+    sigma: np.ndarray
+
+    @property
+    def is_empty(self) -> bool:
+        return bool((self.gain == 1).all() and not self.offset.any() and not self.hidden.any())
+
+    def apply(self, image: np.ndarray) -> np.ndarray:
+        """Correct a uint8 RGB image (h, w, 3)."""
+        clean = fill_hidden(image, self.hidden > 0) * self.gain - self.offset
+        if self.sigma:
+            scale = max(1, min(self.hidden.shape) / DETECTION_SIDE_PX)
+            clean = blur(clean, float(self.sigma) * scale)
+        return np.rint(clean).clip(0, 255).astype(np.uint8)
+
+
+def _load_correction(video: VideoSource, cache: Path) -> _Correction:
+    key = FIXED_PATTERN.key({}, None, video.fingerprint, video.crop)
+    file = ArrayFile(cache / f"{FIXED_PATTERN.name}.npz", key)
+    size = shrink(np.zeros(video.region(0).extent, np.uint8), MAX_SIDE_PX).shape
+    shapes = {"hidden": size, "gain": (*size, 3), "offset": (*size, 3), "sigma": ()}
+    return _Correction(*file.load_or_compute(shapes, lambda: _estimate_correction(video)))
+
+
+def _estimate_correction(video: VideoSource) -> _Correction:
+    samples, pairs = read_samples(video, MAX_SIDE_PX)
+    hidden = find_hidden(samples)
+    images = [fill_hidden(image, hidden) for image in samples]
     gain, offset = np.empty((2, *images[0].shape), np.float32)
-    gain[:], offset[:] = regular or (1, 0)
+    gain[:], offset[:] = find_regular_pattern(images) or (1, 0)
     irregular = _estimate_irregular_pattern([image * gain - offset for image in images], pairs)
     if irregular is not None:
         offset += irregular
-    elif regular is None and not wires.any():
+
+    correction = _Correction(hidden.astype(np.float32), gain, offset, np.zeros(()))
+    if correction.is_empty:
         logger.warning("%s shows no fixed pattern that could be removed", video.path.name)
-    return gain, offset, wires.astype(np.float32)
+    elif pairs and (hidden.any() or np.median(np.abs(offset)) > MIN_MEDIAN_OFFSET):
+        return _blur_residue(correction, [samples[k] for k in pairs[0]])
+    return correction
+
+
+def _blur_residue(correction: _Correction, images: Sequence[np.ndarray]) -> _Correction:
+    """Add the least blur with which the flow between two samples no longer sticks to the pattern.
+
+    A codec changes the pattern from frame to frame, and faint wires are missed.
+    """
+    *options, strongest = (correction._replace(sigma=np.array(s)) for s in RESIDUE_SIGMAS_PX)
+
+    def measure_speed(option: _Correction) -> float:
+        first, second = (shrink(option.apply(image), DETECTION_SIDE_PX) for image in images)
+        return float(np.hypot(*np.median(DisFlow().estimate(first, second), (0, 1))))
+
+    least_speed = MIN_FREE_SPEED * measure_speed(strongest) - SPEED_NOISE_PX
+    return next((option for option in options if measure_speed(option) >= least_speed), strongest)
 
 
 def _estimate_irregular_pattern(images: Sequence[np.ndarray], pairs: Pairs) -> np.ndarray | None:

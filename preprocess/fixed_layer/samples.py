@@ -12,10 +12,12 @@ __all__ = [
     "BLUR_SIGMA_PX",
     "DETECTION_SIDE_PX",
     "MAX_SIDE_PX",
+    "SPECK_WINDOW_PX",
     "Pairs",
     "blur",
     "estimate_coarse_flow",
     "read_samples",
+    "remove_specks",
     "shrink",
     "to_gray",
 ]
@@ -34,6 +36,9 @@ DETECTION_SIDE_PX = 256
 
 BLUR_SIGMA_PX = 1.5
 """Blur that separates the coarse image from the fine detail."""
+
+SPECK_WINDOW_PX = 9
+"""Side of the window whose median is the scene, because dots and wires cover under half of it."""
 
 Pairs = Sequence[tuple[int, int]]
 """Indices of the samples to compare."""
@@ -66,6 +71,11 @@ def estimate_coarse_flow(first: np.ndarray, second: np.ndarray) -> np.ndarray:
     gain = 255 / (max(first.max(), second.max()) - low + 1)
     source, target = (cv2.convertScaleAbs(image - low, alpha=gain) for image in (first, second))
     return np.nan_to_num(search.calc(source, target, None))  # type: ignore[call-overload]
+
+
+def remove_specks(gray: np.ndarray) -> np.ndarray:
+    """Return float32 gray levels without dots and thin lines, rounded to whole levels."""
+    return cv2.medianBlur(cv2.convertScaleAbs(gray), SPECK_WINDOW_PX).astype(np.float32)
 
 
 def blur(image: np.ndarray, sigma: float) -> np.ndarray:

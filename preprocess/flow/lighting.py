@@ -18,7 +18,9 @@ from numpy.lib.stride_tricks import sliding_window_view
 from scipy import fft
 
 from omni.geometry.coords import REFERENCE_SIDE_PX, inside, length, processing_size, resize_frame
+from omni.geometry.labels import resize_nearest
 from omni.preprocess.flat_regions import square_gradient
+from omni.preprocess.flow.texture import extract_texture
 from omni.preprocess.flow.variational import fit_affine_flow
 from omni.preprocess.flow.warp import pixel_grid, resize_flow, sample
 
@@ -41,6 +43,12 @@ WINDOW_SIDE = 21
 
 MIN_CORRELATION_GAIN = 0.1
 """Correlation by which the detail must prefer one motion to another."""
+
+MIN_MATCHING_CORRELATION = 0.2
+"""Correlation below which a motion is not that of the detail."""
+
+MIN_TEXTURE_VARIANCE = 2.0
+"""Variance of `extract_texture` from which noise is not the reason."""
 
 MIN_DISAGREEMENT = 0.4
 """Distance between ordinary flow and the ground's motion from which the former may be misled."""
@@ -95,10 +103,19 @@ def match_lighting(source: np.ndarray, target: np.ndarray, flow: np.ndarray | No
 
     light = cv2.cvtColor(ratio, cv2.COLOR_RGB2GRAY)
     is_light = np.abs(ratio - light[..., None]).max(-1) < MAX_TINT * (1 + np.abs(light))
+    is_light &= ~resize_nearest(_find_strangers(target, pair).view(np.uint8), size).view(bool)
     is_light &= inside(motion + pixel_grid(size) + 0.5, size)
     gain = cv2.exp(ratio * cv2.blur(is_light.astype(np.float32), (5, 5))[..., None])
     relit = (target + np.float32(BLACK_OFFSET_GRAY_LEVELS)) * gain - BLACK_OFFSET_GRAY_LEVELS
     return np.rint(relit).clip(0, 255).astype(np.uint8)
+
+
+def _find_strangers(target: np.ndarray, pair: "_Pair") -> np.ndarray:
+    """Return the reduced pixels (h, w) of the target whose clear texture follows neither motion."""
+    texture = extract_texture(resize_frame(target, pair.by_ground.shape))
+    variance = cv2.blur(texture * texture, (WINDOW_SIDE, WINDOW_SIDE))
+    is_unmatched = np.maximum(pair.by_ground, pair.by_ordinary) < MIN_MATCHING_CORRELATION
+    return is_unmatched & (variance > MIN_TEXTURE_VARIANCE)
 
 
 def _misleads_flow(source: np.ndarray, target: np.ndarray) -> bool:

@@ -8,10 +8,13 @@ import pytest
 from footage import SIZE, pan
 
 import omni
+from omni.config import load_config
 from omni.io.video.source import open_video
+from omni.io.video.writing import write_video
 from omni.preprocess.fixed_layer.detection import Layers, detect_layers
 from omni.preprocess.fixed_layer.fence import find_wires
-from omni.preprocess.fixed_layer.removal import remove_fixed_layer
+from omni.preprocess.fixed_layer.removal import leaves_residue, remove_fixed_layer
+from omni.preprocess.flow.dis import DisFlow
 
 _RNG = np.random.default_rng(1)
 PATTERNS = {
@@ -128,6 +131,32 @@ def test_ground_under_hard_light_is_no_fixed_layer(tmp_path, sigma):
     light = 0.3 + 0.7 / (1 + np.exp(-5 * (leaves - leaves.mean()) / leaves.std()))
     video = record(tmp_path, (150 + 25 * ground / ground.std()) * light)
     assert detect_layers(video) is not Layers.FIXED
+
+
+def test_bright_dots_are_filled_in_although_they_outweigh_a_soft_scene(tmp_path):
+    scene = np.stack([cv2.GaussianBlur(frame, (0, 0), 3) for frame in pan(6)])
+    dots = cv2.GaussianBlur(np.float32(np.random.default_rng(2).random(SIZE) < 0.018), (0, 0), 0.9)
+    video = record(tmp_path, scene * (1 + 1.1 * (5 * dots).clip(max=1)))
+    assert detect_layers(video) is Layers.FIXED
+    assert not find_wires(list(video)).any()
+    assert (decode(remove_fixed_layer(video, tmp_path)) - scene)[:, 8:-8, 8:-8].std() < 4
+
+
+@pytest.mark.parametrize("is_compressed", [False, True])
+def test_what_a_codec_leaves_of_a_pattern_is_blurred_and_reported(tmp_path, is_compressed):
+    scene = np.stack([cv2.GaussianBlur(frame, (0, 0), 3) for frame in pan(12, 1, 1)])
+    video = record(tmp_path, scene + 3 * PATTERNS["pixels"])
+    if is_compressed:
+        write_video(tmp_path / "video.mp4", list(video), 24, crf=26)
+        video = open_video(tmp_path / "video.mp4")
+    assert leaves_residue(video, tmp_path) == is_compressed
+    flow = DisFlow().estimate(*list(remove_fixed_layer(video, tmp_path))[4:6])
+    assert np.median(flow) < -0.6
+
+
+def test_an_invalid_setting_gets_a_message():
+    with pytest.raises(omni.OmniError, match="must be 'auto', True or False"):
+        load_config("cpu", ["data.remove_fixed_pattern=maybe"])
 
 
 def track(video, queries, *settings):

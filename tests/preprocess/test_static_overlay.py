@@ -1,6 +1,8 @@
 import numpy as np
 import pytest
 
+from omni.io.video.source import open_video
+from omni.io.video.writing import write_video
 from omni.preprocess.static_overlay import find_overlay
 
 
@@ -23,6 +25,15 @@ def test_bars_borders_and_logos_are_segmented_accurately(video):
         frames[:, truth] = 10
         overlay = find_overlay(frames)
         assert overlay is not None and (overlay ^ truth).mean() < 0.01
+
+
+def test_black_bars_are_found_in_a_compressed_video(video, tmp_path):
+    frames = video.copy()
+    frames[:, :12] = frames[:, 76:] = 0
+    write_video(tmp_path / "bars.mp4", frames, 24, crf=23)
+    overlay = find_overlay(np.array(list(open_video(tmp_path / "bars.mp4"))))
+    assert overlay is not None and overlay[:8].all() and overlay[80:].all()
+    assert not overlay[14:74].any()
 
 
 def test_textureless_wall_is_not_an_overlay(video):

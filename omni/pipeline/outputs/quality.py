@@ -300,7 +300,12 @@ def _find_problems(
         if mask.any():
             ranges = store.timeline.format_frames(np.flatnonzero(mask).tolist())
             yield f"{name} frames: {_join(ranges.split(', '))}", remedies[name]
-    if store.meta("frames").get("two_layers"):
+    if store.meta("frames").get("two_layers") and store.meta("frames").get("fixed_layer"):
+        yield (
+            "a fixed layer could be removed only in part, and points may stick to what is left",
+            "check the tracks in `omni view`, and use less compressed footage if there is any",
+        )
+    elif store.meta("frames").get("two_layers"):
         yield (
             "two layers move differently: fine detail stays in place while the coarse image moves, "
             "and data.remove_fixed_pattern has left it",
