@@ -42,6 +42,9 @@ MIN_GAP_PX = 5
 MIN_OPEN_FRACTION = 0.3
 """Part of a fence that such gaps fill."""
 
+MIN_SCENE_CHANGE_GRAY_LEVELS = 1.0
+"""Median standard deviation over time below which the scene rests, with specks of its own."""
+
 MIN_DOT_GAPS_FRACTION = 0.6
 """Part of a field of dots that they fill. The pixels of a noisy sensor leave far less."""
 
@@ -50,8 +53,11 @@ def find_hidden(images: Sequence[np.ndarray]) -> np.ndarray:
     """Return the mask (h, w) of the wires in uint8 RGB samples, or else of scattered dots."""
     if (wires := find_wires(images)).any() or find_regular_pattern(images):
         return wires
-    excess = np.min([gray - remove_specks(gray) for gray in map(to_gray, images)], 0)
-    dots = excess > MIN_CONTRAST_GRAY_LEVELS / 2
+    grays = np.array(list(map(to_gray, images)))
+    scenes = np.array(list(map(remove_specks, grays)))
+    if np.median(scenes.std(0)) < MIN_SCENE_CHANGE_GRAY_LEVELS:
+        return wires
+    dots = (grays - scenes).min(0) > MIN_CONTRAST_GRAY_LEVELS / 2
     has_gaps = _find_gaps(dots).mean() > MIN_DOT_GAPS_FRACTION
     return cv2.medianBlur(dots.view(np.uint8), 3).view(bool) & has_gaps
 
