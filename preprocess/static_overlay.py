@@ -19,7 +19,7 @@ NUM_SAMPLED_FRAMES = 32
 MAX_CHANGE_GRAY_LEVELS = 8
 """Temporal variation that is tolerated as compression noise."""
 RINGING_PX = 4
-"""Width of the rim of an overlay in which a codec leaves the ringing of the scene."""
+"""Width of the rim of a black bar in which a codec leaves the ringing of the scene."""
 MAX_RINGING_GRAY_LEVELS = 20
 """Temporal variation that is tolerated there."""
 MIN_EDGE_GRAY_LEVELS = 16
@@ -34,8 +34,8 @@ MAX_MOVING_FRACTION = 0.25
 """Part of a region that may be, because compression carries some of the scene's grain into it."""
 MAX_BLACK_GRAY_LEVEL = 4
 """Mean brightness up to which a region at the border is a black bar, with no grain but that."""
-EDGE_REACH_PX = 3
-"""Distance from a region's boundary to the other side of its edge, beyond blur and ringing."""
+EDGE_REACH_PX = 2
+"""Distance from a region's boundary to the other side of its edge."""
 
 
 def find_overlay(frames: np.ndarray) -> np.ndarray | None:
@@ -56,7 +56,8 @@ def find_overlay(frames: np.ndarray) -> np.ndarray | None:
         np.maximum(brightest, frame, out=brightest)
     change = (brightest - darkest).max(-1)
     constant = change <= MAX_CHANGE_GRAY_LEVELS
-    constant |= dilate_square(constant, RINGING_PX) & (change <= MAX_RINGING_GRAY_LEVELS)
+    near_black = dilate_square(brightest.max(-1) <= MAX_CHANGE_GRAY_LEVELS, RINGING_PX)
+    constant |= near_black & (change <= MAX_RINGING_GRAY_LEVELS)
     # Split regions at edges, so that a bar does not merge with an adjacent constant wall. A square
     # kernel would erode diagonal edges beyond the reach of the edge test.
     cross = cv2.getStructuringElement(cv2.MORPH_CROSS, (3, 3))
@@ -70,11 +71,12 @@ def find_overlay(frames: np.ndarray) -> np.ndarray | None:
     at_border = np.isin(range(count), np.r_[labels[[0, -1]].ravel(), labels[:, [0, -1]].ravel()])
     is_black = at_border & (brightness <= MAX_BLACK_GRAY_LEVEL * sizes)
 
-    edges, lengths = _count_edges(samples, labels, count)
     # Test all four directions: a long object that slides lengthwise has two stationary edges.
-    # Ringing makes the boundary of a black bar ragged, with steps that are no edges.
-    is_overlay = (edges >= MIN_EDGE_FRACTION * lengths).all(0) | is_black
-    is_overlay &= edges.sum(0) > MIN_EDGE_FRACTION * lengths.sum(0)
+    edges, lengths = _count_edges(samples, labels, count, EDGE_REACH_PX)
+    is_overlay = (edges >= MIN_EDGE_FRACTION * lengths).all(0) & lengths.any(0)
+    if is_black.any():  # ringing moves its boundary back from the edge, and makes it ragged
+        edges, lengths = _count_edges(samples, labels, count, RINGING_PX)
+        is_overlay |= is_black & (edges.sum(0) > MIN_EDGE_FRACTION * lengths.sum(0))
     is_overlay &= sizes > MIN_AREA_FRACTION * areas.size
     is_overlay[0] = False
     rest = RestTest(frames)
@@ -88,11 +90,11 @@ def find_overlay(frames: np.ndarray) -> np.ndarray | None:
 
 
 def _count_edges(
-    samples: np.ndarray, labels: np.ndarray, count: int
+    samples: np.ndarray, labels: np.ndarray, count: int, reach: int
 ) -> tuple[np.ndarray, np.ndarray]:
     """Count the boundary pixels (4, count) of regions in each direction: at edges, and in all."""
     edges, lengths = np.zeros((2, 4, count))
-    for direction, (inner, outer) in enumerate(_find_boundary_pairs(labels > 0)):
+    for direction, (inner, outer) in enumerate(_find_boundary_pairs(labels > 0, reach)):
         label = labels[inner]
         for frame in samples:
             contrast = np.abs(frame[inner].astype(np.int16) - frame[outer]).max(-1)
@@ -101,8 +103,8 @@ def _count_edges(
     return edges, lengths
 
 
-def _find_boundary_pairs(area: np.ndarray) -> list[tuple[tuple, tuple]]:
-    """Index the boundary pixels of an `(h, w)` mask and the pixels beyond their edges.
+def _find_boundary_pairs(area: np.ndarray, reach: int) -> list[tuple[tuple, tuple]]:
+    """Index the boundary pixels of an `(h, w)` mask and the pixels `reach` steps outside them.
 
     Returns:
         An `(inner, outer)` pair of index tuples for each of the four directions.
@@ -111,13 +113,11 @@ def _find_boundary_pairs(area: np.ndarray) -> list[tuple[tuple, tuple]]:
     for axis in range(2):
         length = area.shape[axis]
         for step in (1, -1):
-            positions = np.arange(length - EDGE_REACH_PX) + EDGE_REACH_PX * (step < 0)
+            positions = np.arange(length - reach) + reach * (step < 0)
             inner = area.take(positions, axis)
             neighbor = area.take(positions + step, axis)
             edge = np.nonzero(inner & ~neighbor)
             first = tuple(positions[index] if a == axis else index for a, index in enumerate(edge))
-            second = tuple(
-                index + EDGE_REACH_PX * step * (a == axis) for a, index in enumerate(first)
-            )
+            second = tuple(index + reach * step * (a == axis) for a, index in enumerate(first))
             pairs.append((first, second))
     return pairs

@@ -40,6 +40,15 @@ def test_textureless_wall_is_not_an_overlay(video):
     assert find_overlay(video) is None
 
 
+def test_the_plain_parts_of_a_resting_scene_get_no_tolerance_for_ringing():
+    frames = np.full((12, 64, 96, 3), 120, np.uint8)
+    frames[:, 40:] = np.random.default_rng(0).integers(160, 255, (24, 96, 3))
+    for t in range(12):
+        frames[t, 18:22, 8 * t : 8 * t + 4] = 135  # a faint speck
+    overlay = find_overlay(frames)
+    assert overlay is None or not overlay[18:22, :4].any()
+
+
 def test_moving_objects_are_not_overlays():
     """A ball crosses a uniform panel between sampled frames, and a bar slides lengthwise."""
     rng = np.random.default_rng(0)

@@ -90,6 +90,14 @@ def preprocess(frames, provider, folder, monkeypatch):
     return pipeline.prepare(folder / "clip.npy", folder / "run", load_config("cpu", settings))
 
 
+def test_the_network_sees_both_frames_in_the_same_light(tmp_path, monkeypatch):
+    monkeypatch.setattr(compute.MovingLight, "misleads", lambda *_: True)
+    monkeypatch.setattr(compute, "match_lighting", lambda source, target, flow: target // 2)
+    network = PyramidNetwork()
+    preprocess_pan(RaftFlow(network), tmp_path, monkeypatch)
+    assert all(second.mean() < 0.7 * first.mean() for first, second, _ in network.inputs)
+
+
 def test_the_network_sees_the_frames_at_its_own_resolution(tmp_path, monkeypatch):
     network = PyramidNetwork()
     store = preprocess_pan(RaftFlow(network), tmp_path, monkeypatch)
