@@ -20,7 +20,7 @@ import numpy as np
 from numpy.lib.stride_tricks import sliding_window_view
 from scipy import fft
 
-from omni.preprocess.objects.regions import dilate_square, erode_square
+from omni.geometry.labels import dilate_square, erode_square
 from omni.runtime.threads import locked_cache
 
 __all__ = ["RestTest"]

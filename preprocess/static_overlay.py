@@ -8,8 +8,8 @@ test separates it from most walls and skies, and `RestTest` from those that slid
 import cv2
 import numpy as np
 
+from omni.geometry.labels import dilate_square
 from omni.geometry.subsampling import evenly_spaced_indices
-from omni.preprocess.objects.regions import dilate_square
 from omni.preprocess.rest import RestTest
 
 __all__ = ["find_overlay"]

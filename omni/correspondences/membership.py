@@ -18,7 +18,7 @@ from omni.correspondences.interface import FrameQueries
 from omni.correspondences.sources import Trait, has_trait
 from omni.geometry.bilinear import sample_colors
 from omni.geometry.coords import locate_pixels, tolerance_scale
-from omni.preprocess.objects.regions import dilate_square
+from omni.geometry.labels import dilate_square
 from omni.storage.store import UNKNOWN_LABEL, Store
 
 __all__ = ["check_membership", "find_on_other_label", "find_on_other_object", "look_up_objects"]

@@ -25,10 +25,10 @@ from omni.correspondences.scene.calibration import measure_view_changes
 from omni.correspondences.sources import RIGID
 from omni.correspondences.texture import MaskedTexture
 from omni.geometry.coords import inside, length, locate_pixels, pixel_centers
+from omni.geometry.labels import erode_square
 from omni.geometry.registration import RigidMotion, register_masks
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.preprocess.flow.texture import extract_texture, find_plain_pixels
-from omni.preprocess.objects.regions import erode_square
 from omni.runtime.threads import locked_cache, locked_property
 from omni.storage.store import UNKNOWN_LABEL
 

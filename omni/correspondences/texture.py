@@ -8,8 +8,8 @@ import numpy as np
 from omni.correspondences.interface import FrameQueries
 from omni.geometry.bilinear import sample_image
 from omni.geometry.coords import pixel_centers
+from omni.geometry.labels import erode_square
 from omni.preprocess.flow.texture import MIN_CORRELATION, correlate_moments, extract_texture
-from omni.preprocess.objects.regions import erode_square
 
 __all__ = ["MaskedTexture"]
 

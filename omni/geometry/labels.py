@@ -9,6 +9,8 @@ import numpy as np
 __all__ = [
     "PackedLabels",
     "dilate",
+    "dilate_square",
+    "erode_square",
     "find_bounding_box",
     "resize_labels",
     "resize_nearest",
@@ -86,3 +88,13 @@ def find_bounding_box(mask: np.ndarray, margin: int = 0) -> tuple[slice, slice]:
 def touches_border(mask: np.ndarray) -> bool:
     """Return whether a bool mask (h, w) may continue outside the frame."""
     return bool(mask[[0, -1]].any() or mask[:, [0, -1]].any())
+
+
+def dilate_square(mask: np.ndarray, radius: int) -> np.ndarray:
+    """Grow a bool mask by `radius` pixels along both axes."""
+    return cv2.dilate(mask.astype(np.uint8), np.ones((2 * radius + 1,) * 2, np.uint8)) > 0
+
+
+def erode_square(mask: np.ndarray, radius: int) -> np.ndarray:
+    """Shrink a bool mask by `radius` pixels along both axes."""
+    return ~dilate_square(~mask, radius)

@@ -42,7 +42,6 @@ __all__ = [
     "advise_on_missing_video",
     "default_folder",
     "find_other_video",
-    "has_removed_layer",
     "is_preprocessed",
     "locate_video",
     "open_run_video",
@@ -280,11 +279,6 @@ def advise_on_missing_video(folder: Path) -> str:
     return advice
 
 
-def has_removed_layer(store: Store, data: DataConfig) -> bool:
-    """Return whether preprocessing has removed a fixed layer, on request or by itself."""
-    return data.remove_fixed_pattern is True or bool(store.meta("frames").get("fixed_layer"))
-
-
 def open_tracked_video(
     folder: Path, data: DataConfig, video: VideoSource | None = None
 ) -> VideoSource:
@@ -297,7 +291,7 @@ def open_tracked_video(
     """
     video = video or open_source_video(folder, remedy=advise_on_missing_video(folder))
     store = Store(folder)
-    if has_removed_layer(store, data):
+    if store.has_removed_layer(data.remove_fixed_pattern):
         from omni.preprocess import enhance_video
 
         return enhance_video(video, folder, removes_layer=True)

@@ -369,6 +369,10 @@ class Store:
         """The `labels` that guide the tracking."""
         return self.labels if self.tracks_objects else self.masks
 
+    def has_removed_layer(self, setting: bool | str) -> bool:
+        """Return whether the frames lack a fixed layer, given `data.remove_fixed_pattern`."""
+        return setting is True or bool(self.meta("frames").get("fixed_layer"))
+
     @property
     def described_frames(self) -> np.ndarray:
         """Indices of the frames with `descriptors` of their own; the others repeat nearby ones."""

@@ -31,8 +31,8 @@ from omni.correspondences.long_tracks import LongTracks
 from omni.correspondences.sources import Trait, has_trait
 from omni.field.windows import Windows
 from omni.geometry.coords import length, locate_pixels, tolerance_scale
+from omni.geometry.labels import dilate_square
 from omni.geometry.records import ArrayRecord
-from omni.preprocess.objects.regions import dilate_square
 from omni.runtime.threads import chunk_slices, locked_cache
 from omni.storage.store import UNKNOWN_LABEL, Store
 from omni.tracking.extrapolation import (

@@ -19,8 +19,7 @@ import numpy as np
 import torch
 
 from omni.geometry.coords import inside, length, locate_pixels
-from omni.geometry.labels import touches_border
-from omni.preprocess.objects.regions import dilate_square
+from omni.geometry.labels import dilate_square, touches_border
 from omni.runtime.threads import locked_cache
 from omni.storage.store import UNKNOWN_LABEL, Store
 from omni.tracking.interface import TrackEstimate

@@ -14,8 +14,8 @@ import numpy as np
 
 from omni.geometry.affine_motion import GlobalAffineMotion
 from omni.geometry.coords import tolerance_scale
+from omni.geometry.labels import dilate_square, erode_square
 from omni.geometry.subsampling import evenly_spaced_indices
-from omni.preprocess.objects.regions import dilate_square, erode_square
 
 __all__ = ["Comparison", "Plate"]
 

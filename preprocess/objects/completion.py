@@ -10,11 +10,11 @@ import numpy as np
 from scipy.spatial import KDTree
 
 from omni.geometry.coords import tolerance_scale
-from omni.geometry.labels import find_bounding_box
+from omni.geometry.labels import dilate_square, erode_square, find_bounding_box
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.preprocess.flat_regions import square_gradient
 from omni.preprocess.objects.background import Comparison
-from omni.preprocess.objects.regions import dilate_square, erode_square, fraction_inside
+from omni.preprocess.objects.regions import fraction_inside
 
 __all__ = ["complete_labels"]
 

@@ -10,6 +10,7 @@ from itertools import chain, pairwise
 
 import numpy as np
 
+from omni.geometry.labels import dilate_square, erode_square
 from omni.preprocess.objects.following import Part, PartHistory, follow_both_ways
 from omni.preprocess.objects.motion import MotionEvidence
 from omni.preprocess.objects.proposals import (
@@ -19,12 +20,7 @@ from omni.preprocess.objects.proposals import (
     propose_distinct_parts,
     propose_objects,
 )
-from omni.preprocess.objects.regions import (
-    dilate_square,
-    erode_square,
-    fraction_inside,
-    split_regions,
-)
+from omni.preprocess.objects.regions import fraction_inside, split_regions
 from omni.preprocess.objects.segmenter import FrameMask, Segmenter
 
 __all__ = ["discover_parts"]

@@ -15,7 +15,8 @@ import cv2
 import numpy as np
 
 from omni.geometry.coords import resize_frame
-from omni.preprocess.objects.regions import dilate_square, fraction_inside, measure_iou
+from omni.geometry.labels import dilate_square
+from omni.preprocess.objects.regions import fraction_inside, measure_iou
 from omni.preprocess.objects.segmenter import (
     GIVEN_LOGIT,
     SEGMENTED_SPACING_FRAMES,

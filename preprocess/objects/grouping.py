@@ -25,13 +25,13 @@ import numpy as np
 from scipy.cluster.hierarchy import DisjointSet
 
 from omni.geometry.coords import length
-from omni.geometry.labels import touches_border
+from omni.geometry.labels import dilate_square, touches_border
 from omni.geometry.registration import register_masks
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.preprocess.objects.motion import MAX_VELOCITY_DIFFERENCE, MotionEvidence
 from omni.preprocess.objects.parts import is_distinct, list_parts
 from omni.preprocess.objects.proposals import move_alike, move_together
-from omni.preprocess.objects.regions import dilate_square, fraction_inside
+from omni.preprocess.objects.regions import fraction_inside
 
 __all__ = ["group_parts"]
 

@@ -11,7 +11,8 @@ from itertools import pairwise
 import cv2
 import numpy as np
 
-from omni.preprocess.objects.regions import dilate_square, fraction_inside, split_regions
+from omni.geometry.labels import dilate_square
+from omni.preprocess.objects.regions import fraction_inside, split_regions
 from omni.preprocess.objects.segmenter import Course, FrameMask, Segmenter
 from omni.storage.codec import decode_flow, upsample_map
 from omni.storage.store import Store

@@ -17,8 +17,8 @@ from dataclasses import dataclass
 import cv2
 import numpy as np
 
-from omni.geometry.labels import resize_nearest
-from omni.preprocess.objects.regions import dilate_square, erode_square, split_regions
+from omni.geometry.labels import dilate_square, erode_square, resize_nearest
+from omni.preprocess.objects.regions import split_regions
 from omni.storage.codec import CONSISTENCY_BY_CODE, decode_flow, upsample_map
 from omni.storage.store import Store
 

@@ -5,9 +5,9 @@ from dataclasses import dataclass
 import cv2
 import numpy as np
 
+from omni.geometry.labels import dilate_square
 from omni.preprocess.objects.motion import MAX_VELOCITY_DIFFERENCE, MotionEvidence
 from omni.preprocess.objects.regions import (
-    dilate_square,
     find_innermost,
     fraction_inside,
     measure_iou,

@@ -6,8 +6,6 @@ import cv2
 import numpy as np
 
 __all__ = [
-    "dilate_square",
-    "erode_square",
     "find_innermost",
     "fraction_inside",
     "measure_iou",
@@ -20,22 +18,12 @@ MIN_AREA_FRACTION = 0.002
 """Smallest region that is worth segmenting, as a fraction of the frame."""
 
 
-def dilate_square(mask: np.ndarray, radius: int) -> np.ndarray:
-    """Grow a bool mask by `radius` pixels along both axes."""
-    return cv2.dilate(mask.astype(np.uint8), np.ones((2 * radius + 1,) * 2, np.uint8)) > 0
-
-
 def split_regions(mask: np.ndarray) -> list[np.ndarray]:
     """Return the connected regions of a bool mask that are large enough, largest first."""
     _, labels, statistics, _ = cv2.connectedComponentsWithStats(mask.astype(np.uint8))
     areas = statistics[1:, cv2.CC_STAT_AREA]
     order = np.argsort(-areas, kind="stable")
     return [labels == k + 1 for k in order if areas[k] >= MIN_AREA_FRACTION * mask.size]
-
-
-def erode_square(mask: np.ndarray, radius: int) -> np.ndarray:
-    """Shrink a bool mask by `radius` pixels along both axes."""
-    return ~dilate_square(~mask, radius)
 
 
 def find_innermost(mask: np.ndarray) -> tuple[tuple[int, int], float]:

@@ -13,10 +13,10 @@ import numpy as np
 from scipy.ndimage import binary_fill_holes
 
 from omni.geometry.coords import length, tolerance_scale
-from omni.geometry.labels import resize_nearest
+from omni.geometry.labels import dilate_square, erode_square, resize_nearest
 from omni.preprocess.flow.texture import WINDOW_SIDE, extract_texture, find_matching_texture
 from omni.preprocess.objects.motion import MotionDetector
-from omni.preprocess.objects.regions import dilate_square, erode_square, fraction_inside
+from omni.preprocess.objects.regions import fraction_inside
 from omni.preprocess.rest import RestTest
 from omni.preprocess.surfaces.outlines import trace_outline
 from omni.storage.codec import decode_flow, upsample_map

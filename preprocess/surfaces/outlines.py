@@ -10,8 +10,8 @@ import numpy as np
 
 from omni.geometry.bilinear import sample_image
 from omni.geometry.coords import length, locate_pixels
+from omni.geometry.labels import erode_square
 from omni.geometry.records import ArrayRecord
-from omni.preprocess.objects.regions import erode_square
 
 __all__ = ["Outline", "trace_outline"]
 

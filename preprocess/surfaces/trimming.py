@@ -11,7 +11,7 @@ import cv2
 import numpy as np
 
 from omni.geometry.coords import tolerance_scale
-from omni.preprocess.objects.regions import dilate_square, erode_square
+from omni.geometry.labels import dilate_square, erode_square
 
 __all__ = ["sharpen_outline", "to_logarithm", "trim_mask"]
 

@@ -26,7 +26,6 @@ from omni.io.exr_maps import check_exr_pattern, write_maps
 from omni.io.video.previews import check_preview_path, write_preview
 from omni.io.video.selection import parse_region
 from omni.pipeline import Run, locate_run, open_run, protect_inputs
-from omni.pipeline.videos import has_removed_layer
 from omni.preprocess import enhance_video
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.files import write_atomic
@@ -148,7 +147,8 @@ def compute_strain_maps(
     # The matcher refines these tracks itself, with the larger patches that strain needs.
     with progress_bar("tracking the grid", len(queries), unit="tracks") as bar:
         tracks = run.unrefined().predictor.tracks(queries, progress=bar.update)
-    video = enhance_video(run.video, run.folder, has_removed_layer(run.store, run.config.data))
+    removes_layer = run.store.has_removed_layer(run.config.data.remove_fixed_pattern)
+    video = enhance_video(run.video, run.folder, removes_layer)
     gray_frames = [cv2.cvtColor(frame, cv2.COLOR_RGB2GRAY) for frame in video]
     matcher = SubsetMatcher(gray_frames[reference], points.reshape(-1, 2), SUBSET_SIZE_PX)
 

@@ -15,8 +15,8 @@ from omni.correspondences.interface import FrameQueries
 from omni.geometry.affine_motion import GlobalAffineMotion
 from omni.geometry.bilinear import sample_colors
 from omni.geometry.coords import inside, locate_pixels
+from omni.geometry.labels import dilate_square
 from omni.preprocess.objects.background import Plate
-from omni.preprocess.objects.regions import dilate_square
 from omni.preprocess.objects.segmenter import split_shots
 from omni.runtime.threads import locked_cache
 from omni.storage.store import UNKNOWN_LABEL, Store

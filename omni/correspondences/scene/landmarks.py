@@ -16,9 +16,9 @@ from omni.correspondences.interface import FrameQueries
 from omni.correspondences.scene.marks import Marks, find_marks
 from omni.geometry.bilinear import sample_image
 from omni.geometry.coords import inside, length, locate_pixels, tolerance_scale
+from omni.geometry.labels import dilate_square, erode_square
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.preprocess.flow.texture import extract_texture, find_plain_pixels
-from omni.preprocess.objects.regions import dilate_square, erode_square
 from omni.preprocess.surfaces.outlines import Outline, trace_outline
 from omni.preprocess.surfaces.trimming import sharpen_outline
 from omni.storage.store import Store

@@ -16,8 +16,8 @@ from omni.correspondences.flow.chaining import STRICT, chain_flows
 from omni.correspondences.flow.graph import FlowGraph
 from omni.correspondences.interface import FrameQueries
 from omni.geometry.coords import length, tolerance_scale
+from omni.geometry.labels import dilate_square
 from omni.preprocess.flow.texture import CORNER_SIDE, find_corner_pixels
-from omni.preprocess.objects.regions import dilate_square
 from omni.storage.store import Store
 
 __all__ = ["Marks", "find_marks"]

@@ -9,7 +9,7 @@ Brightness is the natural logarithm of a gray level. Lengths are in processing p
 import cv2
 import numpy as np
 
-from omni.preprocess.objects.regions import dilate_square, erode_square
+from omni.geometry.labels import dilate_square, erode_square
 from omni.preprocess.surfaces.trimming import to_logarithm
 from omni.storage.store import Store
 
