@@ -59,6 +59,10 @@ MIN_LIGHT_CHANGE = 0.02
 MIN_MISLED_FRACTION = 0.15
 """Part of the frame in which it must be misled. Motion boundaries account for up to a tenth."""
 
+MIN_GROUND_CORRELATION = 0.47
+"""Mean correlation of the detail there. Light leaves it intact, whereas motion blur, which also
+misleads the flow, lowers it to about 0.4."""
+
 LENS_SIGMA = 1.2
 """Blur that the detail of ground survives, unlike that of single pixels."""
 
@@ -128,6 +132,8 @@ def _misleads_flow(source: np.ndarray, target: np.ndarray) -> bool:
     is_misled &= length(pair.ordinary - pair.ground) > MIN_DISAGREEMENT
     is_misled &= pair.by_ground > pair.by_ordinary + MIN_CORRELATION_GAIN
     if is_misled.mean() < MIN_MISLED_FRACTION:
+        return False
+    if pair.by_ground[is_misled].mean() < MIN_GROUND_CORRELATION:
         return False
 
     # On a soft scene, the finest detail may be a sensor's pattern or the blocks of a codec.

@@ -6,6 +6,7 @@ import pytest
 
 from omni.preprocess.flow.dis import DisFlow
 from omni.preprocess.flow.lighting import MovingLight, match_lighting
+from scripts.synthetic.clip import make_clip
 
 SIZE = 128, 192
 Y, X = np.indices(SIZE, np.float32)
@@ -65,6 +66,11 @@ def test_other_footage_is_left_as_it_is(kind):
         encoded = (cv2.imencode(".jpg", frame, [cv2.IMWRITE_JPEG_QUALITY, 50]) for frame in frames)
         frames = np.array([cv2.imdecode(data, cv2.IMREAD_COLOR) for _, data in encoded])
     assert not MovingLight(frames, np.arange(2)).misleads(0, 1)
+
+
+def test_the_blur_of_a_shaken_camera_is_no_light():
+    frames = make_clip("shake", 12, (288, 320)).video[2:6]
+    assert not MovingLight(frames, np.arange(4)).misleads(0, 3)
 
 
 def test_only_the_pairs_that_span_the_moving_light_are_relit():
