@@ -93,7 +93,9 @@ def _find_moving_grain(images: Sequence[np.ndarray]) -> np.ndarray:
     moving = np.zeros(images[0].shape[:2], bool)
     if len(images) < 2:
         return moving
-    grays = np.array([cv2.cvtColor(np.float32(image), cv2.COLOR_RGB2GRAY) for image in images])
+    grays = np.array(
+        [cv2.cvtColor(image.astype(np.float32), cv2.COLOR_RGB2GRAY) for image in images]
+    )
     coarse = np.array([cv2.blur(gray, (GRAIN_SIDE, GRAIN_SIDE)) for gray in grays])
     denoised = np.array([cv2.GaussianBlur(gray, (3, 3), 0) for gray in grays])
 
@@ -149,7 +151,7 @@ def _test_area(grain: np.ndarray, usable: np.ndarray) -> np.ndarray:
         else:
             resting.append(k)
     # The windows that have shown motion must not speak for those that rest beside them.
-    remaining = np.count_nonzero(usable & ~moving)
+    remaining = int(np.count_nonzero(usable & ~moving))
     return moving | (remaining < MIN_AREA or beats_rest(np.array(resting), remaining))
 
 

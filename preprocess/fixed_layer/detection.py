@@ -187,7 +187,9 @@ def _is_grain(detail: np.ndarray) -> bool:
 
 def _keeps_hue(images: Sequence[np.ndarray]) -> bool:
     """Return whether uint8 RGB samples have color, but change only as one light would make them."""
-    colors = np.array([blur(np.float32(image), COARSE_SIGMAS_PX[0])[::4, ::4] for image in images])
+    colors = np.array(
+        [blur(image.astype(np.float32), COARSE_SIGMAS_PX[0])[::4, ::4] for image in images]
+    )
     if np.ptp(colors, axis=-1).mean() < MIN_SATURATION_GRAY_LEVELS:
         return False
     changes = np.diff(np.log(colors + 1), axis=0).reshape(-1, 3)

@@ -127,7 +127,7 @@ def _misleads_flow(source: np.ndarray, target: np.ndarray) -> bool:
     if min(source.shape[:2]) < 1.5 * TILE_SIDE:
         return False
     pair = _Pair(source, target, None)
-    light = _measure_ratio(*pair.grays, pair.ground, 2 * LIGHT_SIGMA)
+    light = _measure_ratio(pair.grays[0], pair.grays[1], pair.ground, 2 * LIGHT_SIGMA)
     is_misled = np.abs(light - np.median(light[::4, ::4])) > MIN_LIGHT_CHANGE
     is_misled &= length(pair.ordinary - pair.ground) > MIN_DISAGREEMENT
     is_misled &= pair.by_ground > pair.by_ordinary + MIN_CORRELATION_GAIN

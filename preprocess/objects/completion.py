@@ -84,7 +84,7 @@ def _is_ghost(limb: np.ndarray, labels: np.ndarray, image: np.ndarray, plate: np
     outline = limb & ~erode_square(limb, 2) & ~dilate_square(labels > 0, 2)
     in_frame, in_plate = (
         np.sqrt(square_gradient(colors).sum(-1))
-        for colors in (cv2.GaussianBlur(np.float32(image), (3, 3), 0), plate)
+        for colors in (cv2.GaussianBlur(image.astype(np.float32), (3, 3), 0), plate)
     )
     outline &= np.isfinite(in_plate)
     return bool(in_plate[outline].sum() > MAX_GHOST_CONTRAST * in_frame[outline].sum())
@@ -93,4 +93,4 @@ def _is_ghost(limb: np.ndarray, labels: np.ndarray, image: np.ndarray, plate: np
 def _compare_colors(limb: np.ndarray, body: np.ndarray) -> float:
     """Return the mean distance from some colors (N, 3) to the nearest of others (M, 3)."""
     limb, body = (colors[evenly_spaced_indices(len(colors), NUM_COLORS)] for colors in (limb, body))
-    return float(KDTree(body).query(limb)[0].mean())
+    return float(np.mean(KDTree(body).query(limb)[0]))

@@ -120,7 +120,7 @@ class _Relation:
         border = dilate_square(first, 1) & second
         self.touching += bool(border.any())
         smooth = np.count_nonzero(border & evidence.smooth)
-        self.seamless += smooth >= max(MIN_SEAM_PX, np.count_nonzero(border) / 2)
+        self.seamless += bool(smooth >= max(MIN_SEAM_PX, np.count_nonzero(border) / 2))
         self.together += _are_joined(first, second, evidence)
 
 
