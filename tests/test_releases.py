@@ -159,7 +159,8 @@ def test_processing_without_the_video_keeps_every_result(release, caplog):
 
 def test_a_run_looks_for_a_fixed_layer_only_on_request_if_its_release_did_not(release):
     def read_setting(*overrides):
-        inputs = open_inputs("optimize", None, Path("run"), {"overrides": overrides}, True)
+        options = {"overrides": overrides}
+        inputs = open_inputs("optimize", None, Path("run"), options, continues=True)
         return inputs.config.data.remove_fixed_pattern
 
     assert read_setting() is False
