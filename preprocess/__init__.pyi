@@ -6,7 +6,10 @@ from .flow.alignment import make_thumbnail as make_thumbnail
 from .objects.caching import CachingSam2 as CachingSam2
 from .objects.caching import SelectionCache as SelectionCache
 from .objects.clicks import Objects as Objects
+from .objects.clicks import find_segmenter_weights as find_segmenter_weights
+from .objects.clicks import parse_clicks as parse_clicks
 from .objects.clicks import resolve_masks as resolve_masks
+from .objects.known import match_known_objects as match_known_objects
 from .objects.segmenter import Segmenter as Segmenter
 from .pretrained.sam2 import Sam2 as Sam2
 from .pretrained.weights import find_weights as find_weights

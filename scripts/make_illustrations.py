@@ -22,11 +22,11 @@ from playwright.sync_api import sync_playwright
 from werkzeug.serving import make_server
 
 import omni
-from omni.apps.masks.drawing import draw_objects
 from omni.cli.main import main as run_cli
 from omni.io.video.source import open_video
 from omni.io.video.writing import write_video
 from omni.viewer.app import Application
+from omni.viz.objects import draw_objects
 from scripts.synthetic.clip import make_clip
 
 IMAGE_FOLDER = Path(__file__).resolve().parents[1] / "docs" / "images"

@@ -14,6 +14,7 @@ from omni.config import load_config, to_yaml
 from omni.errors import OmniError
 from omni.io.images.numbering import compile_pattern, format_frame_path
 from omni.io.images.reading import IMAGE_SUFFIXES
+from omni.io.video.relocation import find_input
 from omni.io.video.source import open_configured_video
 from omni.runtime.files import read_json
 from omni.storage.layout import FILE_OPTIONS, RUN_ENTRIES, RunPaths
@@ -105,7 +106,7 @@ class ProtectedInputs:
                 continue
             # These are written before anything that identifies the folder as a run.
             paths = RunPaths(folder)
-            early = [paths.lock, paths.lock_owner, paths.soft_lock, paths.log]
+            early = [paths.lock, paths.lock_owner, paths.soft_lock, paths.log, paths.selection]
             early += [paths.report] if read_report(folder).get("stages") else []
             for path in _list_folder(folder):
                 reserved = _fold(path.name) in RUN_ENTRIES and path not in early
@@ -126,8 +127,8 @@ def _find_run_inputs(run: Path, out: Path) -> Iterator[Path]:
     for path in _select_paths([video, *given]):
         if path == Path("masks"):  # the viewer must be able to save its masks again
             continue
-        # The two differ if the run is reached through a symbolic link.
-        locations = [run / path, Path(os.path.abspath(run / path))]
+        # These differ if the run is reached through a symbolic link, or has moved.
+        locations = [run / path, Path(os.path.abspath(run / path)), find_input(path, run)]
         if path in _select_paths([video]) and not any(map(_list_files, locations)):
             yield from _find_moved_video(run, path.name, out)
         yield from filter(_list_files, locations)

@@ -33,6 +33,7 @@ class RunPaths:
         edit_images: Folder of the paint layers and masks drawn in the viewer.
         selections: Folder of the frames that SAM 2 has encoded, and of its masks.
         clicked_masks: Cached masks of the objects that the run was given as clicks.
+        selection: Image of the objects that the latest command selected.
         overlay: Video with the tracks drawn on it.
         field_video: Video of the frames beside the color and depth that the field renders.
         dense_video: Video of the dense tracks.
@@ -66,6 +67,7 @@ class RunPaths:
         self.edit_images = folder / "edits"
         self.selections = folder / "sam2_cache"
         self.clicked_masks = folder / "clicks.npz"
+        self.selection = folder / "selection.jpg"
         self.overlay = folder / "overlay.mp4"
         self.field_video = folder / "field.mp4"
         self.dense_video = folder / "dense.mp4"

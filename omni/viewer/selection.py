@@ -5,8 +5,10 @@ import numpy as np
 from omni.errors import OmniError
 from omni.pipeline.run import Run
 from omni.preprocess.objects.clicks import Click, load_segmenter
+from omni.preprocess.objects.known import match_known_objects
 from omni.preprocess.pretrained.sam2 import Embedding, Sam2
 from omni.preprocess.pretrained.sam2_image import select_object, select_part
+from omni.tracking.grid import get_labels
 from omni.viewer.frames import DisplayFrames
 
 __all__ = ["ObjectSelector"]
@@ -35,6 +37,8 @@ class ObjectSelector:
         region = run.store.region
         t = click.frame
         xy = click.locate(run.store.num_frames, region)
+        if not mask.any() and (known := match_known_objects(run.store, [click])):
+            return run.store.labels_to_video_size(get_labels(run.store)[t]) == known[1]
         network = self._network or load_segmenter(run.device, run.folder)
         self._network = network
         if t not in self._embeddings:

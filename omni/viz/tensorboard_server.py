@@ -18,7 +18,6 @@ from tensorboard import assets, program
 from omni.errors import OmniError
 from omni.storage.layout import RunPaths
 from omni.storage.lock import is_locked
-from omni.storage.store import Store
 from omni.viz.poster import read_poster
 from omni.viz.tensorboard_log import has_event_files
 
@@ -51,7 +50,7 @@ def serve_tensorboard(run: Path | str, port: int = 6006, host: str = "127.0.0.1"
     _check_address(host, port)
     # Silence the startup messages, which would bury the URL.
     logging.disable(logging.INFO)
-    with _name_after_clip(folder.resolve()) as logs, contextlib.suppress(KeyboardInterrupt):
+    with _name_after_run(folder.resolve()) as logs, contextlib.suppress(KeyboardInterrupt):
         url = f"{_launch(logs, _pack_web_files(folder), host, port)}#omni_tracks"
         print(f"Serving TensorBoard for {run} at {url} (press Ctrl-C to stop)", flush=True)
         while True:
@@ -59,16 +58,15 @@ def serve_tensorboard(run: Path | str, port: int = 6006, host: str = "127.0.0.1"
 
 
 @contextlib.contextmanager
-def _name_after_clip(folder: Path) -> Iterator[Path]:
-    """Yield a folder in which TensorBoard finds a single run under the name of its video."""
+def _name_after_run(folder: Path) -> Iterator[Path]:
+    """Yield a folder in which TensorBoard finds a single run under the name of its folder."""
     paths = RunPaths(folder)
     with tempfile.TemporaryDirectory(prefix="omni-board-") as parent:
-        try:
-            clip = Path(Store.open(folder).manifest["source"]["name"])
-            Path(parent, clip.stem).symlink_to(paths.tensorboard, target_is_directory=True)
-            logs = Path(parent)
-        except (OmniError, KeyError, OSError):  # a folder of runs, or a system without links
-            logs = folder
+        logs = folder
+        if paths.is_run:
+            with contextlib.suppress(OSError):  # a system without links
+                Path(parent, folder.name).symlink_to(paths.tensorboard, target_is_directory=True)
+                logs = Path(parent)
         yield logs
 
 

@@ -1,7 +1,7 @@
 """Convert clicks and boxes to object masks, which are then treated like masks from a file."""
 
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -17,7 +17,7 @@ from omni.io.video.source import VideoSource
 from omni.preprocess.objects.caching import CachingSam2, SelectionCache
 from omni.preprocess.pretrained.sam2 import Sam2
 from omni.preprocess.pretrained.sam2_image import select_object
-from omni.preprocess.pretrained.weights import find_weights, published_name
+from omni.preprocess.pretrained.weights import Weights, find_weights, published_name
 from omni.runtime.device import choose_device
 from omni.storage.layout import RunPaths
 from omni.storage.results import ArrayFile
@@ -25,7 +25,15 @@ from omni.storage.settings import inference_device, resolve_settings
 from omni.storage.stage import Stage
 from omni.storage.store import UNKNOWN_LABEL
 
-__all__ = ["Click", "Objects", "cache_clicked_masks", "load_segmenter", "resolve_masks"]
+__all__ = [
+    "Click",
+    "Objects",
+    "cache_clicked_masks",
+    "find_segmenter_weights",
+    "load_segmenter",
+    "parse_clicks",
+    "resolve_masks",
+]
 
 Objects = Sequence[str | Sequence[float]]
 """One point (t, y, x) or box (t, y0, x0, y1, x1) per object, as numbers or comma-separated text."""
@@ -61,6 +69,11 @@ class Click:
         """
         return cls(*parse_object(value))
 
+    @property
+    def is_point(self) -> bool:
+        """Whether it is a point rather than a box."""
+        return len(self.yx) == 2
+
     def __str__(self) -> str:
         """Format the click as on the command line."""
         return ",".join(f"{value:g}" for value in (self.frame, *self.yx))
@@ -88,12 +101,29 @@ class Click:
         return [float(value) for value in (xy - region.corner).flat]
 
 
+def parse_clicks(objects: Objects, source: VideoSource, masks: MaskSource = None) -> list[Click]:
+    """Read the values of `--object`.
+
+    Raises:
+        OmniError: They are invalid, too many, outside the video, or given together with `masks`.
+    """
+    if objects and masks is not None:
+        raise OmniError("--masks and --object cannot be combined: give one of them")
+    if len(objects) >= UNKNOWN_LABEL:
+        raise OmniError(f"{len(objects)} objects are selected: give at most {UNKNOWN_LABEL - 1}")
+    clicks = [Click.parse(value) for value in objects]
+    for click in clicks:
+        click.locate(len(source), source.region(0))
+    return clicks
+
+
 def resolve_masks(
     masks: MaskSource,
     objects: Objects,
     source: VideoSource,
     folder: Path,
     device: str | None = None,
+    skipped: Collection[int] = (),
 ) -> dict[int, np.ndarray] | None:
     """Load the masks of `--masks`, or segment the objects of `--object`.
 
@@ -103,6 +133,7 @@ def resolve_masks(
         source: Video that the masks or clicks refer to.
         folder: Run folder, which need not exist. Only the cache of an existing run is written.
         device: auto, cpu, cuda, cuda:N or mps. Defaults to the run's setting.
+        skipped: Labels of the objects whose masks the caller has already.
 
     Returns:
         (H, W) uint8 labels by frame index, or None without masks and objects. If several frames are
@@ -114,18 +145,15 @@ def resolve_masks(
     """
     if not objects:
         return None if masks is None else _load_object_masks(masks, source)
-    if masks is not None:
-        raise OmniError("--masks and --object cannot be combined: give one of them")
-    if len(objects) >= UNKNOWN_LABEL:
-        raise OmniError(f"{len(objects)} objects are selected: give at most {UNKNOWN_LABEL - 1}")
-    clicks = [Click.parse(value) for value in objects]
-    for click in clicks:
-        click.locate(len(source), source.region(0))
-    frames = sorted({click.frame for click in clicks})
+    numbered = enumerate(parse_clicks(objects, source, masks), 1)
+    clicks = {label: click for label, click in numbered if label not in skipped}
+    if not clicks:
+        return None
+    frames = sorted({click.frame for click in clicks.values()})
     own = _locate_cache(objects, source, folder)
     cache = SelectionCache(folder, "masks")
-    key = Stage("selection").key({}, None, own.key, published_name("sam2"))
-    labels = (own.load() or cache.load(key)).get("labels", np.empty(0))
+    key = Stage("selection").key({}, None, own.key, published_name("sam2"), *sorted(skipped))
+    labels = ((not skipped and own.load()) or cache.load(key)).get("labels", np.empty(0))
     if labels.shape != (len(frames), *source.size) or labels.dtype != np.uint8:
         device = device or inference_device(resolve_settings(folder))
         network = load_segmenter(choose_device(device), folder)
@@ -153,11 +181,15 @@ def load_segmenter(device: torch.device, folder: Path) -> Sam2:
     Raises:
         OmniError: The weights are unavailable or corrupt.
     """
+    return CachingSam2(find_segmenter_weights(), device, folder)
+
+
+def find_segmenter_weights() -> Weights:
+    """Return the weights of SAM 2, or raise `OmniError` with the advice to draw a mask."""
     try:
-        weights = find_weights("sam2")
+        return find_weights("sam2")
     except OmniError as error:
         raise OmniError(f"selecting an object needs SAM 2, but {error}, or draw a mask") from None
-    return CachingSam2(weights, device, folder)
 
 
 def _name_area(region: Region) -> str:
@@ -190,13 +222,15 @@ def _locate_cache(objects: Objects, source: VideoSource, folder: Path) -> ArrayF
     return ArrayFile(RunPaths(folder).clicked_masks, key)
 
 
-def _segment_frame(network: Sam2, source: VideoSource, t: int, clicks: list[Click]) -> np.ndarray:
+def _segment_frame(
+    network: Sam2, source: VideoSource, t: int, clicks: Mapping[int, Click]
+) -> np.ndarray:
     """Return the (H, W) uint8 labels of the objects that were clicked in frame `t`."""
     region = source.region(0)
     (image,) = replace(source, frames=source.frames[t : t + 1])
     embedding = network.embed(region.crop(image))
     masks: dict[int, np.ndarray] = {}
-    for label, click in enumerate(clicks, 1):
+    for label, click in clicks.items():
         if click.frame != t:
             continue
         mask = select_object(network, embedding, click.locate(len(source), region))

@@ -1,7 +1,7 @@
 """Compute object masks for every frame.
 
 `propagation` extends given masks, optionally with a soft `matte`, and `preview` does so for the
-viewer. `segmentation` writes the moving objects, with a `drawing` of their labels.
+viewer. `segmentation` writes the moving objects.
 """
 
 import lazy_loader

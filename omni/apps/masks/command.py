@@ -109,15 +109,19 @@ def propagate(
     folder, source = locate_run(run, video)
     check_inputs(objects=objects, device=device, masks=masks)
     with loading_libraries():
-        from omni.apps.masks.propagation import list_object_labels, write_masks
+        from omni.apps.masks.propagation import label_frames, list_object_labels, write_masks
         from omni.apps.shared.masks.annotations import describe_origin, read_viewer_masks
-        from omni.apps.shared.masks.video import propagate_labels
-        from omni.preprocess import resolve_masks
+        from omni.apps.shared.masks.selection import Selection, resolve_selection
+        from omni.viz.selection import save_selection
 
-    annotated = resolve_masks(masks, objects, source, folder, device) or read_viewer_masks(folder)
-    object_labels = list_object_labels(annotated, describe_origin(masks, folder))
+    selection = resolve_selection(None, folder, source, masks, objects, device)
+    if masks is None and not objects:
+        selection = Selection(read_viewer_masks(folder))
+    selected = selection.combine()
+    object_labels = list_object_labels(selected, describe_origin(masks, folder))
+    save_selection(folder, source, selected)
     enhanced = source.contrast_enhanced()
-    propagated = propagate_labels(folder, enhanced, annotated, unknown, device)
+    propagated = label_frames(folder, enhanced, selection, unknown, device)
     write_masks(out, enhanced, propagated, object_labels if matte else [])
     print_result(out)
 

@@ -6,6 +6,8 @@ from pathlib import Path
 import numpy as np
 
 from omni.apps.masks.matte import estimate_matte
+from omni.apps.shared.masks.propagation import refine_labels
+from omni.apps.shared.masks.selection import Selection, stack_labels
 from omni.apps.shared.masks.video import propagate_labels
 from omni.errors import OmniError
 from omni.io.images.writing import write_image
@@ -20,7 +22,7 @@ from omni.runtime.threads import map_in_order
 from omni.storage.store import UNKNOWN_LABEL
 from omni.tracking import check_label
 
-__all__ = ["list_object_labels", "propagate_masks", "write_masks"]
+__all__ = ["label_frames", "list_object_labels", "propagate_masks", "write_masks"]
 
 
 @validate_arguments
@@ -48,6 +50,25 @@ def propagate_masks(run: Run, masks: Masks, *, unknown: int | None = None) -> It
     check_label("unknown", unknown)
     labels = prepare_masks(masks, run.store)
     return propagate_labels(run, run.video.contrast_enhanced(), labels, unknown)
+
+
+def label_frames(
+    folder: Path, video: VideoSource, selection: Selection, unknown: int | None, device: str | None
+) -> Iterator[np.ndarray]:
+    """Yield the (H, W) labels of a selection in every frame; see `propagate_labels`."""
+    region = video.region(0)
+
+    def refine_known(item: tuple[int, np.ndarray]) -> np.ndarray:
+        t, frame = item
+        labels = region.crop(selection.known[t])
+        return region.paste(refine_labels(labels, region.crop(frame), unknown))
+
+    if not selection.annotated:
+        return map_in_order(refine_known, enumerate(video))
+    tracked = propagate_labels(folder, video, selection.annotated, unknown, device)
+    if not selection.known:
+        return tracked
+    return map(stack_labels, tracked, map_in_order(refine_known, enumerate(video)))
 
 
 def list_object_labels(annotated: Mapping[int, np.ndarray], origin: str) -> list[int]:

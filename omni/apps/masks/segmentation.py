@@ -5,12 +5,12 @@ from pathlib import Path
 
 import numpy as np
 
-from omni.apps.masks.drawing import draw_objects
 from omni.io.masks import list_mask_names, write_labels
 from omni.io.video.previews import write_preview
 from omni.io.video.source import VideoSource
 from omni.runtime.files import make_folder
 from omni.storage.store import Store
+from omni.viz.objects import draw_objects
 
 __all__ = ["PREVIEW_NAME", "write_objects"]
 

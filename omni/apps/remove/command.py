@@ -5,7 +5,13 @@ from functools import cache
 from pathlib import Path
 
 from omni.apps.shared.messages import print_unseen
-from omni.apps.shared.options import EncodingOptions, MaskModeOptions, OutputVideo, RunOrVideo
+from omni.apps.shared.options import (
+    EncodingOptions,
+    MaskModeOptions,
+    OutlineOptions,
+    OutputVideo,
+    RunOrVideo,
+)
 from omni.command import loading_libraries, public_command
 from omni.options import Device, MovedVideo, Objects
 
@@ -24,6 +30,7 @@ def inpaint(
     objects: Objects = (),
     label: int | None = None,
     with_shadow: bool = False,
+    outline: OutlineOptions,
     mask_mode: MaskModeOptions,
     holes: bool = False,
     plate: int | None = None,
@@ -66,6 +73,7 @@ def inpaint(
     from omni.runtime.progress import progress_bar, with_progress
 
     static_mask = mask_mode.is_static()
+    outline.check()
     protect_inputs(out, run, masks, video)
     check_output_format(out, holes, plate is not None, encoding.codec, encoding.crf)
     folder, source = locate_run(run, video)
@@ -74,8 +82,10 @@ def inpaint(
 
     check_inputs(objects=objects, device=device, masks=masks)
     with loading_libraries():
+        from omni.apps.remove.feathering import feather_fills
         from omni.apps.shared.inpainting.removal import Removal
         from omni.apps.shared.masks.annotations import select_objects
+        from omni.apps.shared.masks.outline import grow_masks
         from omni.apps.shared.masks.shadows import label_shadows
 
     @cache
@@ -94,10 +104,13 @@ def inpaint(
         log.warning(
             "%d of %d frames have no mask and are left unchanged", num_unmasked, len(source)
         )
-    removal = Removal(opened, object_masks, others)
+    object_masks = grow_masks(object_masks, outline.grow)
+    removal = Removal(opened, grow_masks(object_masks, outline.feather), others)
+    results = removal.render(indices)
+    if outline.feather:
+        results = feather_fills(results, source, indices, object_masks, outline.feather)
     frames = (
-        np.dstack([result.image, ~result.unseen]) if holes else result.image
-        for result in removal.render(indices)
+        np.dstack([result.image, ~result.unseen]) if holes else result.image for result in results
     )
     with progress_bar("inpainting", len(indices), unit="frames") as bar:
         plan_output().write(with_progress(frames, bar.update))

@@ -7,6 +7,9 @@ from typing import Annotated, Literal
 from omni.errors import OmniError
 from omni.options import Arg, OutputFile
 
+MAX_OUTLINE_PX = 200
+"""Largest distance by which masks are grown or feathered."""
+
 RunOrVideo = Annotated[
     Path,
     Arg(
@@ -36,6 +39,27 @@ class EncodingOptions:
 
     codec: Literal["h264", "hevc", "prores", "ffv1", "vp9"] | None = None
     crf: int | None = None
+
+
+@dataclass(frozen=True)
+class OutlineOptions:
+    """How the outlines of the masks are changed.
+
+    Attributes:
+        grow: Grow the masks by this many pixels of the video, or shrink them if it is negative.
+        feather: Let the masks fade out over this many more pixels.
+    """
+
+    grow: int = 0
+    feather: int = 0
+
+    def check(self) -> None:
+        """Raise `OmniError` if a distance is out of range."""
+        for name, lowest in (("grow", -MAX_OUTLINE_PX), ("feather", 0)):
+            if not lowest <= (value := getattr(self, name)) <= MAX_OUTLINE_PX:
+                raise OmniError(
+                    f"invalid --{name} {value}: give {lowest} to {MAX_OUTLINE_PX} pixels"
+                )
 
 
 @dataclass(frozen=True)

@@ -86,15 +86,15 @@ def stabilize(
     _check_output(out, is_table, model, encoding)
     check_inputs(run, objects=objects, device=device, masks=masks, queries=target_queries)
     with loading_libraries():
+        from omni.apps.shared.masks.annotations import select_target
         from omni.apps.stabilize import task
         from omni.apps.stabilize.estimation import estimate_transforms
-        from omni.preprocess import resolve_masks
 
     folder, source = locate_run(run, video)
     reference_index = None if frame is None else source.timeline.index(frame)
     output = None if is_table else EditOutput(out, source, "warped", encoding.codec, encoding.crf)
     window = task.parse_window(smooth, source.timeline)
-    label_maps = resolve_masks(masks, objects, source, folder, device)
+    label_maps = select_target(run, folder, source, masks, objects, label, device)
 
     prepared_run, points = task.open_target(
         run,

@@ -5,7 +5,6 @@ from pathlib import Path
 
 import numpy as np
 
-from omni.apps.shared.masks.annotations import open_labeled_run
 from omni.apps.shared.output import EditOutput
 from omni.apps.shared.tables import write_table
 from omni.apps.stabilize.rendering import stabilize_frames
@@ -16,12 +15,7 @@ from omni.geometry.timeline import Timeline
 from omni.io.tracks.cornerpin import format_corner_pin
 from omni.io.tracks.queries import Queries
 from omni.io.video.source import VideoSource
-from omni.pipeline import (
-    Run,
-    object_queries,
-    open_run,
-    require_label,
-)
+from omni.pipeline import Run, object_queries, open_run
 from omni.runtime.files import make_folder, write_atomic
 from omni.runtime.progress import progress_bar, with_progress
 from omni.storage.stage import FIT, FLOW
@@ -47,13 +41,9 @@ def open_target(
     """Complete the run, and return it with (N, 3) points on the target, or None for the background.
 
     Raises:
-        OmniError: The label does not exist, or the object is not in the frame of index `frame`.
+        OmniError: The object is not in the frame of index `frame`.
     """
-    if label_maps is not None:
-        require_label(label_maps.values(), label)
-    elif label is not None:
-        open_labeled_run(run, source, label, device)
-    elif queries is None:
+    if label_maps is None and label is None and queries is None:
         return open_run(run, source, FLOW, device=device), None
     opened = open_run(run, source, FIT, device=device)
     if queries is not None:

@@ -14,6 +14,7 @@ from omni.storage.layout import RunPaths
 from omni.storage.report import record_stage
 from omni.storage.stage import CUTOUTS, OBJECTS, Stage
 from omni.storage.store import Store
+from omni.viz.selection import save_selection
 
 __all__ = ["Preprocessing"]
 
@@ -64,6 +65,8 @@ class Preprocessing:
             )
         if inputs.request.objects and inputs.masks:
             cache_clicked_masks(inputs.masks, inputs.request.objects, job.source, inputs.folder)
+        if inputs.masks and not (inputs.continues and job.store.has("masks", job.keys["masks"])):
+            save_selection(inputs.folder, job.source, inputs.masks)
         if not inputs.keeps_frames:
             remove(RunPaths(inputs.folder).plate)  # the viewer's copy of the frames
         with record_stage(inputs.folder, "preprocess", job.keys["flow"]) as record:

@@ -9,6 +9,12 @@ from typing import Literal
 import numpy as np
 
 from omni.apps.shared.masks.logos import covers_static_logo
+from omni.apps.shared.masks.selection import (
+    Selection,
+    read_run_labels,
+    resolve_selection,
+    stack_labels,
+)
 from omni.apps.shared.masks.video import propagate_labels
 from omni.errors import OmniError
 from omni.geometry.labels import PackedLabels
@@ -19,13 +25,14 @@ from omni.preprocess import Objects, resolve_masks
 from omni.storage.stage import FLOW, OBJECTS
 from omni.storage.store import UNKNOWN_LABEL
 from omni.tracking import EditLog, get_labels
+from omni.viz.selection import save_selection
 
 __all__ = [
     "describe_origin",
     "list_viewer_images",
-    "open_labeled_run",
     "read_viewer_masks",
     "select_objects",
+    "select_target",
 ]
 
 MAX_MASKED_FRACTION = 0.9
@@ -61,7 +68,7 @@ def describe_origin(masks: MaskSource, folder: Path) -> str:
     return f"in {origin}" if isinstance(origin, Path | str) else "in the given arrays"
 
 
-def open_labeled_run(path: Path | str, video: VideoSource, label: int, device: str | None) -> Run:
+def _open_labeled_run(path: Path | str, video: VideoSource, label: int, device: str | None) -> Run:
     """Preprocess a run without fitting it, and check that it has an object with this label.
 
     Raises:
@@ -97,10 +104,13 @@ def select_objects(
     Raises:
         OmniError: The masks are missing, empty or nearly full, or the label does not exist.
     """
-    label_maps: Mapping[int, np.ndarray] | None
-    label_maps = resolve_masks(masks, objects, source, folder, device)
-    is_sparse = label_maps is None or len(label_maps) == 1 or bool(objects)
-    is_unmasked = label_maps is None and not EditLog(folder).image_paths("mask")
+    if static_mask:  # it is the mask of the clicked frame, not the path of an object
+        selection = Selection(resolve_masks(masks, objects, source, folder, device) or {})
+    else:
+        selection = resolve_selection(run, folder, source, masks, objects, device, on_validated)
+    label_maps = selection.combine()
+    is_sparse = len(label_maps) <= 1 or bool(objects)
+    is_unmasked = not label_maps and not EditLog(folder).image_paths("mask")
     if is_unmasked and (default_to_all or label is not None):
         label_maps, is_sparse = _read_run_objects(run, source, label, device)
     label_maps = label_maps or read_viewer_masks(folder)
@@ -114,10 +124,18 @@ def select_objects(
         origin = "from --object" if objects else describe_origin(masks, folder)
         raise OmniError(f"the masks {origin} {problem}: mask only the objects")
     on_validated()
+    save_selection(folder, source, selected)
     opened = open_run(run, source, device=device)  # first, so that it caches the propagated masks
     if static_mask or (static_mask is None and _is_logo_mask(selected, source)):
         mask = next(iter(selected.values()))
         selected = PackedLabels((t, mask) for t in range(len(source)))
+    elif selection.known:
+        if selection.annotated:
+            tracked = propagate_labels(opened, source.contrast_enhanced(), selection.annotated)
+            label_maps = PackedLabels(
+                (t, stack_labels(labels, selection.known[t])) for t, labels in enumerate(tracked)
+            )
+            selected = _keep_selected(label_maps, label)
     elif static_mask is False or is_sparse:
         tracked = propagate_labels(opened, source.contrast_enhanced(), label_maps)
         label_maps = PackedLabels(enumerate(tracked))
@@ -128,21 +146,46 @@ def select_objects(
     return opened, selected, PackedLabels(others)
 
 
+def select_target(
+    run: Path | str,
+    folder: Path,
+    source: VideoSource,
+    masks: MaskSource,
+    objects: Objects,
+    label: int | None,
+    device: str | None,
+) -> Mapping[int, np.ndarray] | None:
+    """Select an object on which points will be tracked, so that its masks need no tracking.
+
+    The arguments are those of `select_objects`.
+
+    Returns:
+        (H, W) uint8 labels by frame index, starting with the clicked frames. None if nothing is
+        selected, or if `label` names an object of the run.
+
+    Raises:
+        OmniError: The masks or clicks are invalid, or the label does not exist.
+    """
+    label_maps = resolve_selection(run, folder, source, masks, objects, device).combine()
+    shown = label_maps
+    if not label_maps and label is not None:
+        shown = PackedLabels(read_run_labels(_open_labeled_run(run, source, label, device).store))
+    require_label(shown.values(), label)
+    save_selection(folder, source, _keep_selected(shown, label))
+    return label_maps or None
+
+
 def _read_run_objects(
     run: Path | str, source: VideoSource, label: int | None, device: str | None
 ) -> tuple[PackedLabels, bool]:
     """Return the labels (H, W) of a run's objects by frame, and whether some frames lack them."""
     if label is not None:
-        store = open_labeled_run(run, source, label, device).store
+        store = _open_labeled_run(run, source, label, device).store
     else:
         store = open_run(run, source, FLOW, device).store
         if store.labels is None:
             store = open_run(run, source, OBJECTS, device).store
-    label_maps = PackedLabels(
-        (t, store.labels_to_video_size(labels))
-        for t, labels in enumerate(get_labels(store))
-        if (labels != UNKNOWN_LABEL).any()
-    )
+    label_maps = PackedLabels(read_run_labels(store))
     if not any(labels.any() for labels in label_maps.values()):
         raise OmniError(
             f"no moving objects were found in {source.path}: select one with --object or --masks"

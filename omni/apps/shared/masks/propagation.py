@@ -19,7 +19,7 @@ from omni.io.masks import is_partial
 from omni.storage.store import UNKNOWN_LABEL
 from omni.tracking import ControlPoints
 
-__all__ = ["MaskPropagator"]
+__all__ = ["MaskPropagator", "refine_labels"]
 
 BOX_MARGIN_FRACTION = 0.3
 """Padding of the refined region, as a fraction of the object size."""
@@ -97,8 +97,7 @@ class MaskPropagator:
             if not (label_logits > 0).any():
                 continue
             if t in self.sam_logits:
-                box = _find_padded_box(label_logits > 0)
-                label_logits[box] = refine_logits(frame[box], label_logits[box])
+                _refine_in_place(frame, label_logits)
             else:
                 assert self._flow_graph is not None
                 motion = compute_motion_logits(t, self._flow_graph, label_logits)
@@ -110,8 +109,7 @@ class MaskPropagator:
                 label_logits[distractors] = np.log(MIN_PROBABILITY)
         labels = self._to_labels(t, logits)
         if unknown is not None and t not in self.annotated:
-            threshold = np.log(CONFIDENT_PROBABILITY / (1 - CONFIDENT_PROBABILITY))
-            labels[np.abs(logits).min(0) < threshold] = unknown
+            labels[_find_uncertain(logits)] = unknown
         return labels
 
     def _to_labels(self, t: int, logits: np.ndarray) -> np.ndarray:
@@ -155,6 +153,33 @@ class MaskPropagator:
         probabilities = total / np.maximum(np.sum(total, 0), 1e-6)
         probabilities = ((1 + certainty) * probabilities + (1 - certainty) / len(probabilities)) / 2
         return probabilities[1:].astype(np.float32)
+
+
+def refine_labels(labels: np.ndarray, frame: np.ndarray, unknown: int | None = None) -> np.ndarray:
+    """Align (H, W) uint8 labels of a lower resolution with a frame; see `MaskPropagator.labels`."""
+    values = np.setdiff1d(labels, (0, UNKNOWN_LABEL)).astype(np.uint8)
+    if not len(values):
+        return labels
+    limit = np.float32(-np.log(MIN_PROBABILITY))
+    logits = np.where(labels == values[:, None, None], limit, -limit)
+    for label_logits in logits:
+        label_logits[:] = cv2.blur(label_logits, (3, 3))
+        _refine_in_place(frame, label_logits)
+    refined = values[logits.argmax(0)] * (logits.max(0) > 0)
+    if unknown is not None:
+        refined[_find_uncertain(logits)] = unknown
+    return refined
+
+
+def _refine_in_place(frame: np.ndarray, logits: np.ndarray) -> None:
+    """Align the (H, W) logits of one object with the frame (H, W, 3) around it."""
+    box = _find_padded_box(logits > 0)
+    logits[box] = refine_logits(frame[box], logits[box])
+
+
+def _find_uncertain(logits: np.ndarray) -> np.ndarray:
+    """Mark the (H, W) pixels that may or may not belong to an object of (L - 1, H, W) logits."""
+    return np.abs(logits).min(0) < np.log(CONFIDENT_PROBABILITY / (1 - CONFIDENT_PROBABILITY))
 
 
 def _find_distractors(region: np.ndarray, motion: np.ndarray) -> np.ndarray:

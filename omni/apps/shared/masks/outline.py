@@ -1,0 +1,77 @@
+"""Grow, shrink and feather masks and mattes. Distances are in pixels of the video."""
+
+from collections.abc import Mapping
+
+import cv2
+import numpy as np
+from scipy.ndimage import distance_transform_edt
+
+from omni.errors import OmniError
+from omni.geometry.labels import PackedLabels, find_bounding_box
+from omni.storage.store import UNKNOWN_LABEL
+
+__all__ = ["extend_values", "grow_labels", "grow_masks", "measure_distance", "reshape_matte"]
+
+
+def measure_distance(mask: np.ndarray) -> np.ndarray:
+    """Return the (H, W) float32 distance of each pixel from the nearest one in a bool mask."""
+    distance = cv2.distanceTransform((~mask).view(np.uint8), cv2.DIST_L2, cv2.DIST_MASK_PRECISE)
+    return distance if mask.any() else np.full_like(distance, np.inf)
+
+
+def extend_values(values: np.ndarray, known: np.ndarray) -> np.ndarray:
+    """Give each pixel of (H, W, ...) the value of the nearest one in the (H, W) mask `known`."""
+    return values[*distance_transform_edt(~known, return_distances=False, return_indices=True)]
+
+
+def grow_labels(labels: np.ndarray, distance: int) -> np.ndarray:
+    """Grow the objects of (H, W) uint8 labels, or shrink them by a negative distance.
+
+    Objects grow only into the background and into unknown pixels, never into each other.
+    """
+    mask = (labels > 0) & (labels != UNKNOWN_LABEL)
+    if distance == 0 or not mask.any():
+        return labels
+    if distance < 0:
+        return np.where(mask & (measure_distance(~mask) <= -distance), 0, labels)
+    box = find_bounding_box(mask, distance)
+    is_near = measure_distance(mask[box]) <= distance
+    grown = labels.copy()
+    grown[box][is_near] = extend_values(labels[box], mask[box])[is_near]
+    return grown
+
+
+def grow_masks(masks: Mapping[int, np.ndarray], distance: int) -> Mapping[int, np.ndarray]:
+    """Apply `grow_labels` to (H, W) uint8 labels by frame index.
+
+    Raises:
+        OmniError: No object or no background is left.
+    """
+    if not distance:
+        return masks
+    grown = PackedLabels((t, grow_labels(labels, distance)) for t, labels in masks.items())
+    if not any(labels.any() for labels in grown.values()):
+        raise OmniError(f"--grow {distance} leaves nothing of the masks: shrink them less")
+    if all(labels.all() for labels in grown.values()):
+        raise OmniError("the grown masks cover every frame: give a smaller --grow or --feather")
+    return grown
+
+
+def reshape_matte(alpha: np.ndarray, grow: int, feather: int) -> np.ndarray:
+    """Move the outline of an (H, W) float32 matte outward by `grow`, then soften it.
+
+    The feather extends the matte by up to `feather`, and takes nothing away from thin parts.
+    """
+    if feather:
+        alpha = reshape_matte(alpha, grow, 0)
+        half = (feather + 1) // 2
+        size = (2 * half + 1,) * 2
+        blurred = cv2.GaussianBlur(reshape_matte(alpha, feather - half, 0), size, half / 2)
+        return np.maximum(alpha, blurred.clip(0, 1))
+    if not grow or not alpha.any():
+        return alpha
+    box = find_bounding_box(alpha > 0, abs(grow))
+    disk = cv2.getStructuringElement(cv2.MORPH_ELLIPSE, (2 * abs(grow) + 1,) * 2)
+    moved = np.zeros_like(alpha)
+    moved[box] = (cv2.dilate if grow > 0 else cv2.erode)(alpha[box], disk)
+    return moved
