@@ -3,7 +3,6 @@
 from pathlib import Path
 from typing import Annotated, Literal
 
-from omni.apps.shared.messages import format_percent
 from omni.apps.shared.options import EncodingOptions, RunOrVideo
 from omni.command import loading_libraries, print_result, public_command
 from omni.errors import OmniError, reject_options
@@ -33,7 +32,7 @@ def stabilize(
     label: int | None = None,
     queries: QueryOptions,
     frame: int | None = None,
-    model: Literal["translation", "similarity", "affine", "perspective", "warp"] = "similarity",
+    model: Literal["translation", "similarity", "affine", "perspective", "warp"] | None = None,
     smooth: Annotated[str, Arg(metavar="DURATION")] = "",
     crop: bool = False,
     encoding: EncodingOptions,
@@ -55,7 +54,8 @@ def stabilize(
         label: Mask value of the target object, in --masks or among the run's objects.
         frame: Frame number of the reference frame to align to (default: the first frame with a mask
             or points, otherwise the first frame).
-        model: Motion model to remove. warp also removes non-rigid motion.
+        model: Motion model to remove. warp also removes non-rigid motion (default: similarity, or
+            perspective if a locked background needs it, as in a wide pan).
         smooth: Smooth the camera path instead of locking it. Give the window in frames (24) or
             seconds (1s).
         crop: Zoom in to hide the empty borders instead of filling them from other frames.
@@ -88,7 +88,7 @@ def stabilize(
     with loading_libraries():
         from omni.apps.shared.masks.annotations import select_target
         from omni.apps.stabilize import task
-        from omni.apps.stabilize.estimation import estimate_transforms
+        from omni.apps.stabilize.estimation import estimate_transforms, lock_background
 
     folder, source = locate_run(run, video)
     reference_index = None if frame is None else source.timeline.index(frame)
@@ -107,9 +107,12 @@ def stabilize(
     )
     if reference_index is None:
         reference_index = 0 if points is None else int(points[0, 0])
-    transforms = estimate_transforms(
-        prepared_run, frame=reference_index, model=model, query_points=points
-    )
+    if model is None and points is None and not window:
+        transforms = lock_background(prepared_run, reference_index)
+    else:
+        transforms = estimate_transforms(
+            prepared_run, frame=reference_index, model=model or "similarity", query_points=points
+        )
     if window:
         times = source.timeline.seconds * source.timeline.fps
         transforms = transforms.smooth(
@@ -120,16 +123,14 @@ def stabilize(
 
     if output is None:
         task.write_transforms(out, transforms, source)
-        unfilled = 0.0
+        shares = task.BorderShares()
     else:
-        unfilled = task.write_frames(output, prepared_run, transforms, fill=not crop)
-    print_result(
-        f"{out}: {format_percent(unfilled)} of the pixels remain unfilled" if unfilled else out
-    )
-    return unfilled
+        shares = task.write_frames(output, prepared_run, transforms, fill=not crop)
+    print_result(f"{out}: {shares.describe()}" if any(shares) else out)
+    return shares.unfilled
 
 
-def _check_output(out: Path, is_table: bool, model: str, encoding: EncodingOptions) -> None:
+def _check_output(out: Path, is_table: bool, model: str | None, encoding: EncodingOptions) -> None:
     """Raise `OmniError` if the format of `out` cannot hold the model or take the encoding."""
     from omni.apps.shared.output import check_output_format
 

@@ -1,34 +1,32 @@
 """Render the stabilized frames of a run."""
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
-from functools import lru_cache
+from functools import partial
 
 import numpy as np
 
-from omni.apps.shared.camera.alignment import Alignment
 from omni.apps.shared.camera.shots import estimate_alignment
-from omni.apps.stabilize.border_fill import render_stabilized_frame
+from omni.apps.stabilize.border_fill import BorderFiller, StabilizedFrame
 from omni.apps.stabilize.estimation import estimate_transforms
-from omni.apps.stabilize.static_pixels import find_moving_objects, find_static_pixels
+from omni.apps.stabilize.parallax import Parallax
+from omni.apps.stabilize.static_pixels import find_background
 from omni.apps.stabilize.transforms import Transforms
 from omni.correspondences import FlowGraph
 from omni.errors import OmniError
 from omni.geometry.coords import inside
-from omni.geometry.labels import resize_nearest
 from omni.io.images.levels import white_level
 from omni.io.tracks.api import Tracks
 from omni.io.video.source import VideoSource
 from omni.pipeline import Run
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.spooling import spool_frames
-from omni.runtime.threads import map_in_order
-from omni.storage.store import Store
+from omni.runtime.threads import locked_cache, map_in_order
 
-__all__ = ["stabilize_frames", "stabilize_preview"]
+__all__ = ["render_frames", "stabilize_frames", "stabilize_preview"]
 
 CACHED_BACKGROUNDS = 128
-"""Number of frames whose static pixels are kept. It covers the sources of a frame's borders."""
+"""Number of frames whose static pixels are kept at full size."""
 
 
 @validate_arguments
@@ -59,24 +57,35 @@ def stabilize_frames(
             f"the transforms cover {len(transforms.matrices)} frames, but the video has "
             f"{run.store.num_frames}: use the transforms of this run"
         )
-    video = run.video
-    camera = estimate_alignment(run) if fill else None
-    background = None if camera is None else _make_background_finder(run.store, camera)
+    return ((frame.image, frame.unfilled) for frame in render_frames(run, transforms, fill, alpha))
 
-    def render(source: VideoSource) -> Iterator[tuple[np.ndarray, np.ndarray]]:
+
+def render_frames(
+    run: Run, transforms: Transforms, fill: bool, alpha: bool
+) -> Iterator[StabilizedFrame]:
+    """Do `stabilize_frames`, and keep the origin of every pixel."""
+    video = run.video
+    camera = background = parallax = None
+    if fill:
+        store = run.store
+        flow_graph = FlowGraph(store)
+        camera = estimate_alignment(run)
+        find = partial(find_background, store, flow_graph, camera.matrices)
+        background = locked_cache(find, CACHED_BACKGROUNDS)
+        parallax = Parallax(flow_graph, store.region, camera.matrices, background)
+
+    def render(source: VideoSource) -> Iterator[StabilizedFrame]:
         with spool_frames(source.native_frames(), len(source)) as frames:
-            yield from map_in_order(
-                lambda t: render_stabilized_frame(t, frames, transforms, camera, background),
-                range(len(frames)),
-            )
+            filler = BorderFiller(frames, transforms, camera, background, parallax)
+            yield from map_in_order(filler.render, range(len(frames)))
+
+    def add_alpha(frame: StabilizedFrame, matte: StabilizedFrame) -> StabilizedFrame:
+        opacity = matte.image[..., 0].clip(0, white_level(matte.image.dtype))
+        return replace(frame, image=np.dstack([frame.image, opacity]))
 
     if not (alpha and video.has_alpha):
         return render(video)
-    colors, mattes = map(render, video.split_alpha())
-    return (
-        (np.dstack([image, matte[..., 0].clip(0, white_level(matte.dtype))]), unfilled)
-        for (image, unfilled), (matte, _) in zip(colors, mattes, strict=True)
-    )
+    return map(add_alpha, *map(render, video.split_alpha()))
 
 
 @validate_arguments
@@ -95,19 +104,3 @@ def stabilize_preview(
     stabilized_xy = transforms.apply(tracks.tracks.astype(np.float64)).astype(np.float32)
     in_frame = inside(tracks.tracks, size)[..., None]
     return replace(tracks, tracks=np.where(in_frame, stabilized_xy, np.float32(np.nan))), warped
-
-
-def _make_background_finder(store: Store, camera: Alignment) -> Callable[[int], np.ndarray]:
-    """Return a cached function from a frame index to the (H, W) bool mask of its static pixels."""
-    flow_graph = FlowGraph(store)
-    region = store.region
-
-    @lru_cache(CACHED_BACKGROUNDS)
-    def find_background(t: int) -> np.ndarray:
-        static = find_static_pixels(t, flow_graph, region, camera.matrices)
-        if store.labels is None:
-            return static
-        moving = find_moving_objects(t, store.labels, store.shots, region, camera.matrices)
-        return static & ~region.paste(resize_nearest(moving, region.extent) > 0)
-
-    return find_background

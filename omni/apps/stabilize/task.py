@@ -1,13 +1,16 @@
 """The steps of `omni stabilize`: find the target, and write the video or its transforms."""
 
+import logging
 from collections.abc import Iterator, Mapping
 from pathlib import Path
+from typing import NamedTuple
 
 import numpy as np
 
+from omni.apps.shared.messages import describe_frames, format_percent
 from omni.apps.shared.output import EditOutput
 from omni.apps.shared.tables import write_table
-from omni.apps.stabilize.rendering import stabilize_frames
+from omni.apps.stabilize.rendering import render_frames
 from omni.apps.stabilize.transforms import Transforms
 from omni.errors import OmniError
 from omni.geometry.coords import transform_points
@@ -21,11 +24,37 @@ from omni.runtime.progress import progress_bar, with_progress
 from omni.storage.stage import FIT, FLOW
 
 __all__ = [
+    "BorderShares",
     "open_target",
     "parse_window",
     "write_frames",
     "write_transforms",
 ]
+
+MIN_REPORTED_FRACTION = 0.02
+"""Fraction of a frame that must be guessed for it to be reported."""
+
+log = logging.getLogger(__name__)
+
+
+class BorderShares(NamedTuple):
+    """Fractions of the output's pixels by their origin; see `StabilizedFrame`."""
+
+    copied: float = 0.0
+    guessed: float = 0.0
+    unfilled: float = 0.0
+
+    def describe(self) -> str:
+        """Say where the borders come from.
+
+        >>> BorderShares(0.25, 0.01).describe()
+        '25.0 % of the pixels come from other frames, 1.0 % are guessed, and 0.0 % remain unfilled'
+        """
+        copied, guessed, unfilled = map(format_percent, self)
+        return (
+            f"{copied} of the pixels come from other frames, {guessed} are guessed, "
+            f"and {unfilled} remain unfilled"
+        )
 
 
 def open_target(
@@ -51,21 +80,26 @@ def open_target(
     return opened, object_queries(opened, label_maps, label, frame)
 
 
-def write_frames(output: EditOutput, run: Run, transforms: Transforms, fill: bool) -> float:
-    """Write the stabilized video, and return the fraction of its pixels that no frame covers."""
+def write_frames(output: EditOutput, run: Run, transforms: Transforms, fill: bool) -> BorderShares:
+    """Write the stabilized video, and warn of the frames in which much had to be guessed."""
     source = run.video
-    rendered = stabilize_frames(run, transforms, fill=fill, alpha=True)
-    uncovered_fraction = 0.0
+    shares = np.zeros((len(source), len(BorderShares._fields)))
 
-    def render_frames() -> Iterator[np.ndarray]:
-        nonlocal uncovered_fraction
-        for image, missing in rendered:
-            uncovered_fraction += float(missing.mean()) / len(source)
-            yield image
+    def count_pixels() -> Iterator[np.ndarray]:
+        for t, frame in enumerate(render_frames(run, transforms, fill, alpha=True)):
+            shares[t] = frame.copied.mean(), frame.guessed.mean(), frame.unfilled.mean()
+            yield frame.image
 
     with progress_bar("stabilizing", len(source), unit="frames") as bar:
-        output.write(with_progress(render_frames(), bar.update))
-    return uncovered_fraction
+        output.write(with_progress(count_pixels(), bar.update))
+    guessed = {t: share for t, share in enumerate(shares[:, 1]) if share > MIN_REPORTED_FRACTION}
+    if guessed:
+        log.warning(
+            "no frame shows the background of parts of the border, which were guessed; "
+            "check these frames: %s",
+            describe_frames(source, guessed),
+        )
+    return BorderShares(*shares.mean(0).tolist())
 
 
 def parse_window(text: str, timeline: Timeline) -> float:
@@ -114,4 +148,4 @@ def write_transforms(out: Path, transforms: Transforms, source: VideoSource) -> 
         "convention": "m @ (x, y, 1) maps a frame position to the stabilized output; the center of "
         "the top-left pixel is (0.5, 0.5) and y points down",
     }
-    write_table(out, columns, metadata)
+    write_table(out, columns, metadata, as_comment=True)

@@ -1,14 +1,50 @@
 """Filling the borders of stabilized frames from other frames."""
 
+from dataclasses import astuple
+from types import SimpleNamespace
+
 import cv2
 import numpy as np
 import pytest
 from camera_motion import from_matrices, from_shifts
 
-from omni.apps.stabilize.border_fill import render_stabilized_frame
-from omni.apps.stabilize.static_pixels import find_moving_objects
+from omni.apps.stabilize.border_fill import BorderFiller
+from omni.apps.stabilize.parallax import Parallax
+from omni.apps.stabilize.static_pixels import (
+    find_background,
+    find_moving_objects,
+    find_near_scenery,
+)
 from omni.errors import OmniError
 from omni.geometry.region import Region
+
+SIZE = (96, 128)
+REGION = Region(SIZE, (0, 0), SIZE, SIZE)
+PAN = from_shifts([(8 * t, 0) for t in range(10)])
+
+
+def film_pan(scene):
+    return np.stack([scene[:, 8 * t : 128 + 8 * t] for t in range(10)])
+
+
+def make_scene():
+    noise = cv2.GaussianBlur(np.random.default_rng(0).normal(size=(96, 200, 3)), (0, 0), 2)
+    return (120 + 60 * noise).astype(np.float32)
+
+
+def make_flow(velocity):
+    """Stand in for a flow graph, given the velocity (N, 2) as a function of positions (N, 2)."""
+
+    def move(value):
+        return lambda t, s, xy: (xy + (s - t) * velocity(xy), np.full(len(xy), value))
+
+    return SimpleNamespace(
+        size=SIZE, num_frames=10, typical_gaps=[1, 2], follow=move(0.0), compose=move(1.0)
+    )
+
+
+def pan_velocity(xy):
+    return np.full_like(xy, (-8, 0))
 
 
 @pytest.mark.parametrize("width", [1, 5])
@@ -17,17 +53,16 @@ def test_every_border_is_filled_from_a_distant_reference_frame(side, width):
     scene = np.random.default_rng(0).integers(1, 256, (60, 80, 3), np.uint8)
     shifts = np.outer(np.arange(200) != 3, side) * width
     frames = [scene[6 + y : 54 + y, 6 + x : 70 + x] for x, y in shifts]
-    frame, missing = render_stabilized_frame(150, frames, from_shifts(shifts), from_shifts(shifts))
-    assert not missing.any()
-    np.testing.assert_array_equal(frame, frames[3])
+    result = BorderFiller(frames, from_shifts(shifts), from_shifts(shifts)).render(150)
+    assert result.copied.any() and not (result.unfilled | result.guessed).any()
+    np.testing.assert_array_equal(result.image, frames[3])
 
 
 def test_a_narrow_border_that_no_frame_covers_is_inpainted():
     shifted = from_shifts([(-3, 3)] * 2)
-    frame, missing = render_stabilized_frame(
-        0, np.full((2, 96, 128, 3), 90, np.uint8), shifted, shifted
-    )
-    assert (frame == 90).all() and not missing.any()
+    result = BorderFiller(np.full((2, 96, 128, 3), 90, np.uint8), shifted, shifted).render(0)
+    assert (result.image == 90).all() and not (result.unfilled | result.copied).any()
+    assert result.guessed.sum() == 96 * 128 - 93 * 125
 
 
 def test_borders_are_filled_or_cropped():
@@ -37,9 +72,9 @@ def test_borders_are_filled_or_cropped():
     matrices = np.tile(np.eye(3), (8, 1, 1))
     matrices[:, 0, 2] = 10 * np.arange(8)
     transforms = from_matrices(matrices)
-    black, missing = render_stabilized_frame(5, frames, transforms, None)
+    black, _, _, missing = astuple(BorderFiller(frames, transforms).render(5))
     assert missing[:, :50].all() and not missing[:, 51:].any() and not black[:, :50].any()
-    filled, missing = render_stabilized_frame(5, frames, transforms, transforms)
+    filled, _, _, missing = astuple(BorderFiller(frames, transforms, transforms).render(5))
     assert not missing.any()
     assert np.abs(filled.astype(int) - frames[0]).max() <= 3
     cropped = transforms.crop((200, 300))
@@ -57,3 +92,73 @@ def test_labeled_objects_fill_borders_only_if_they_stay_in_place():
     region = Region((40, 60), (0, 0), (40, 60), (40, 60))
     moving = find_moving_objects(2, labels, np.zeros(5), region, camera)
     assert moving[labels[2] == 2].all() and not moving[:20].any()
+
+
+@pytest.mark.parametrize("scale", [1, 1e-3])
+def test_the_border_has_the_exposure_and_white_balance_of_its_frame(scale):
+    scene, gains = scale * make_scene(), np.float32([1.03, 1, 0.97]) ** np.arange(10)[:, None]
+    frames = film_pan(scene) * gains[:, None, None].astype(np.float32)
+    result = BorderFiller(frames, PAN, PAN).render(9)
+    np.testing.assert_allclose(result.image, scene[:, :128] * gains[9], rtol=0.01)
+
+
+def test_vignetting_and_a_red_post_at_the_seam_leave_no_step_or_tint():
+    frames = np.full((10, *SIZE, 3), 150, np.float32)
+    frames *= 1 - 0.2 * np.linspace(-1, 1, 128, dtype=np.float32)[:, None] ** 2
+    frames[9, :, :10] = 200, 0, 0
+    border = BorderFiller(frames, PAN, PAN).render(9).image[2:-2, :72]
+    assert np.ptp(border, axis=2).max() < 1.5 and np.ptp(border) < 12
+
+
+def test_what_only_a_moving_object_covers_is_guessed_from_the_background():
+    frames = np.full((10, *SIZE, 3), 90, np.uint8)
+    frames[0, 30:50, :20] = frames[9, 60:80, :20] = 255
+    result = BorderFiller(frames, PAN, PAN, lambda t: frames[t, ..., 0] == 90).render(9)
+    assert np.abs(result.image[:, :70] - 90.0).max() < 2
+    assert result.guessed[30:50, :8].all() and result.guessed.sum() < 24 * 10
+
+
+def test_frames_that_look_the_other_way_are_not_used():
+    lens = np.array([[100, 0, 64], [0, 100, 48], [0, 0, 1.0]])
+    turned = lens @ np.diag([-1, 1, -1]) @ np.linalg.inv(lens)
+    camera = from_matrices(np.stack([np.eye(3), turned / turned[2, 2]]))
+    frames = np.full((2, *SIZE, 3), [[[[50]]], [[[200]]]], np.uint8)
+    result = BorderFiller(frames, camera, camera).render(1)
+    assert result.copied.all() and np.ptp(result.image) == 0
+
+
+@pytest.mark.parametrize("drift", [0, 1])
+def test_a_near_post_that_leaves_the_frame_stays_straight(drift):
+    """The camera tilts by 2 px per frame, while the whole scene drifts sideways."""
+    tilt, frames = from_shifts([(0, 2 * t) for t in range(10)]), np.zeros((10, *SIZE, 3), np.uint8)
+    for t in range(10):
+        frames[t, :, 50 + drift * t : 60 + drift * t] = 200
+    flow = make_flow(lambda xy: np.full_like(xy, (drift, -2)))
+    parallax = Parallax(flow, REGION, tilt.matrices, lambda t: np.ones(SIZE, bool))
+    image = BorderFiller(frames, tilt, tilt, None, parallax).render(9).image[..., 0]
+    centers = image @ np.arange(128.0) / image.sum(1)
+    assert np.ptp(centers[10:]) <= 1.5 * drift + 0.01  # 6 px without the parallax
+
+
+@pytest.mark.parametrize("depth", [0, 0.4])
+def test_a_shadow_that_the_flow_misses_is_not_background(depth):
+    frames = film_pan(make_scene())
+    frames[:, 60:70, 50:70] *= 1 - depth
+    frames *= np.linspace(0.8, 1.2, 10, dtype=np.float32)[:, None, None, None]
+    store = SimpleNamespace(frames=frames.astype(np.uint8), region=REGION, size=SIZE)
+    store.shots, store.labels, store.objects = np.zeros(10), None, None
+    moving = ~find_background(store, make_flow(pan_velocity), PAN.matrices, 4)
+    assert moving[60:70, 50:70].mean() == (depth > 0) and not moving[:50].any()
+
+
+@pytest.mark.parametrize(("width", "is_scenery"), [(30, True), (2, False)])
+def test_parallax_excuses_large_scenery_but_no_small_object(width, is_scenery):
+    suspects = np.zeros(SIZE, bool)
+    suspects[24:48, 2 : 2 + width] = True
+
+    def velocity(xy):
+        x, y = xy.astype(int).T
+        return pan_velocity(xy) * np.where(suspects[y, x], -0.5, 0.2)[:, None]
+
+    scenery = find_near_scenery(4, make_flow(velocity), suspects, ~suspects)
+    np.testing.assert_array_equal(scenery, suspects & is_scenery)

@@ -1,0 +1,44 @@
+"""Estimate how exposure and white balance differ between two views of a scene."""
+
+import numpy as np
+
+from omni.geometry.robust import geman_mcclure
+
+__all__ = ["estimate_gain"]
+
+MIN_SAMPLES = 16
+"""Number of pairs of colors below which the views count as equally exposed."""
+
+MAX_GAIN = 4.0
+"""Limit on the gain and its inverse, since a black frame would call for any."""
+
+OUTLIER_FACTOR = 4.0
+"""Scale of the robust loss, relative to the median residual."""
+
+MIN_RESIDUAL = 0.01
+"""Lower bound of that median, relative to the brightness. It keeps rounding from counting."""
+
+NUM_ITERATIONS = 3
+"""Number of reweighting steps."""
+
+
+def estimate_gain(source: np.ndarray, target: np.ndarray) -> np.ndarray:
+    """Return the float32 factors (C,) that turn colors `source` (N, C) into `target` (N, C).
+
+    Up to half of the pairs may show different things. The colors can have any range.
+
+    >>> colors = np.full((20, 3), 100)
+    >>> estimate_gain(colors, colors * (1.5, 1, 0.5)).round(2).tolist()
+    [1.5, 1.0, 0.5]
+    """
+    pairs = np.array([source, target], np.float32)
+    pairs = pairs[:, np.isfinite(pairs).all((0, 2))].clip(0)
+    if pairs.shape[1] < MIN_SAMPLES or not (brightness := np.median(pairs)):
+        return np.ones(pairs.shape[2], np.float32)
+    source, target = pairs / brightness + 1e-3
+    gain = np.median(target / source, 0)
+    for _ in range(NUM_ITERATIONS):
+        residual = np.abs(gain * source - target).max(1)
+        weight = geman_mcclure(residual, OUTLIER_FACTOR * max(np.median(residual), MIN_RESIDUAL))
+        gain = (weight @ target) / (weight @ source)
+    return gain.clip(1 / MAX_GAIN, MAX_GAIN).astype(np.float32)
