@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from omni.apps.measure.options import KinematicsOptions, StrainOptions
+from omni.apps.measure.options import CenterOptions, KinematicsOptions, StrainOptions
 from omni.apps.shared.options import RunOrVideo
 from omni.command import loading_libraries, print_result, public_command
 from omni.errors import OmniError, reject_options
@@ -18,6 +18,7 @@ def measure(
     out: OutputFile,
     *,
     queries: QueryOptions,
+    centers: CenterOptions,
     motion: KinematicsOptions,
     strain: bool = False,
     surface: StrainOptions,
@@ -29,11 +30,13 @@ def measure(
     Point measurements include standard errors and are in pixels unless --scale or --plane
     calibrates them. A POINT is T,Y,X: frame index (0 is the first processed frame), then y and x in
     pixels. Frame numbers (--reference) are those of the source: 1001 for shot.1001.exr, or counted
-    from 0 in a video file.
+    from 0 in a video file. A position that omni does not believe gives empty cells, and a warning
+    that says how to pin it. An object (--object, --label, --masks) is measured at its center.
 
     Args:
         out: Output table (.csv, .parquet), plot (.png, .svg, .pdf) or annotated video (.mp4).
-            Strain can also be written to .npz or NAME.####.exr.
+            NAME.csv gets its description in NAME.csv.json. Strain can also be written to .npz or
+            NAME.####.exr.
         strain: Measure the deformation of a surface instead of individual points.
 
     Returns:
@@ -46,6 +49,7 @@ def measure(
 
     Examples:
         omni measure runs/clip -o gap.csv --points 0,90,50 0,160,60 --names a b --distance a,b
+        omni measure runs/clip -o flight.png --object 0,103,95 --names ball --fill-gaps 3
         omni measure runs/clip -o strain.mp4 --strain --region 100,50,400,300
     """
     from omni.pipeline import check_inputs
@@ -53,21 +57,22 @@ def measure(
     points = None
     if strain:
         reason = "--strain measures a surface in pixels, not points over time"
-        reject_options(reason, **vars(queries), **vars(motion))
+        selection = {"masks": centers.masks, "object": centers.objects, "label": centers.label}
+        reject_options(reason, **vars(queries), **selection, **vars(motion))
     else:
         points = queries.select()
-        if points is None:
-            raise OmniError("nothing to measure: give --points, --queries or --strain")
+        if points is None and not centers.is_given:
+            raise OmniError("nothing to measure: give --points, --queries, --object or --strain")
         reject_options("surface options need --strain", **vars(surface))
-    check_inputs(run, device=device, queries=points)
+    check_inputs(run, device=device, queries=points, masks=centers.masks)
     with loading_libraries():
         from omni.apps.measure.kinematics_task import measure_points
         from omni.apps.measure.strain_task import measure_strain
 
-    if points is None:
+    if strain:
         arrays = measure_strain(run, out, surface, video, device)
     else:
-        arrays = measure_points(run, out, points, motion, video, device)
+        arrays = measure_points(run, out, points, centers, motion, video, device)
     print_result(out)
     return arrays
 

@@ -1,22 +1,16 @@
-"""Visualize measurements as video annotations, plots and heatmaps."""
+"""Visualize measurements as video annotations and heatmaps."""
 
-import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from pathlib import Path
+from collections.abc import Iterable, Iterator, Sequence
 
 import cv2
 import numpy as np
 
-from omni.errors import OmniError
+from omni.apps.measure.curves import POINT_COLORS, Columns, Curve
 from omni.geometry.coords import rescale
 from omni.io.tracks.api import Tracks
-from omni.runtime.files import atomic_path, make_folder
 from omni.viz.tracks import draw_tracks
 
-__all__ = ["draw_measurements", "draw_heatmap", "plot_measurements"]
-
-_COLUMN = re.compile(r"(.+)_(speed|distance|angle)_([^_]+(?:_per_[^_]+)?)")
-"""Splits the name of a drawn column into label, quantity and unit."""
+__all__ = ["draw_measurements", "draw_heatmap"]
 
 HEATMAP_OPACITY = 0.65
 """Opacity of a heat map over its frame."""
@@ -31,107 +25,61 @@ _WHITE = (255, 255, 255)
 _DARK = (20, 20, 20)
 """RGB color of the outline of text."""
 
-_Columns = Mapping[str, np.ndarray]
-"""Columns (T,) of `omni.apps.measure.kinematics.measure_kinematics`."""
-
 
 def draw_measurements(
     frames: Iterable[np.ndarray],
     tracks: Tracks,
     names: Sequence[str],
-    columns: _Columns,
-    distances: Sequence[Sequence[str]] = (),
-    angles: Sequence[Sequence[str]] = (),
+    columns: Columns,
+    curves: Sequence[Curve],
 ) -> Iterator[np.ndarray]:
-    """Annotate frames with distances and angles, or with speeds if neither is requested.
+    """Name the points in each frame, and show distances and angles, or else speeds.
 
     Args:
         frames: T frames (h, w, 3), uint8 RGB.
-        tracks: N tracks over the same frames.
+        tracks: N tracks over the same frames, NaN where they are not measured. Interpolated
+            positions are not `visible`, and become rings.
         names: Names of the tracks.
         columns: Columns returned by `measure_kinematics`.
-        distances: Pairs of point names.
-        angles: Triples of point names with the vertex second.
+        curves: Result of `list_curves`.
 
     Yields:
         Annotated uint8 RGB frames.
     """
     index = {name: k for k, name in enumerate(names)}
-    labels = [
-        ([index[name] for name in group], "", *_find_column(columns, "_".join([*group, quantity])))
-        for quantity, groups in (("distance", distances), ("angle", angles))
-        for group in groups
-    ]
-    if not labels:
-        labels = [
-            ([k], f"{name} ", *_find_column(columns, f"{name}_speed")) for name, k in index.items()
-        ]
-    for t, image in enumerate(draw_tracks(frames, tracks, trail=0)):
+    shown = [curve for curve in curves if curve.quantity in ("distance", "angle")]
+    shown = shown or [curve for curve in curves if curve.quantity == "speed"]
+    colors = np.resize(POINT_COLORS, (len(names), 3))
+    for t, image in enumerate(draw_tracks(frames, tracks, trail=0, colors=colors)):
         size = image.shape[:2]
         positions = np.rint(rescale(tracks.tracks[:, t], tracks.size, size) - 0.5)
-        scale = max(0.5, min(size) / 900)
-        for group, name, values, unit in labels:
-            if not (tracks.visible[group, t].all() and np.isfinite(values[t])):
+        labels = {
+            (k,): name if tracks.visible[k, t] else f"{name} (interpolated)"
+            for name, k in index.items()
+            if np.isfinite(positions[k]).all()
+        }
+        for curve in shown:
+            if not np.isfinite(value := columns[curve.column][t]):
                 continue
-            corners = positions[group].astype(np.int32)
-            cv2.polylines(image, [corners], False, _WHITE, 1, cv2.LINE_AA)
+            group = [index[name] for name in curve.points]
+            cv2.polylines(image, [positions[group].astype(np.int32)], False, _WHITE, 1, cv2.LINE_AA)
             # Label the point, the vertex of an angle, or the midpoint of a distance.
-            position = corners[1] if len(group) == 3 else corners.mean(0)
-            x, y = (position + 8 * scale).astype(int).tolist()
-            _draw_text(image, f"{name}{values[t]:.3g} {unit}", (x, y), scale)
+            anchor = (group[1],) if len(group) == 3 else tuple(group)
+            number = np.format_float_positional(value, 3, fractional=False, trim="-")
+            labels[anchor] = f"{labels.get(anchor, '')} {number} {curve.unit}".lstrip()
+        for anchor, text in labels.items():
+            _draw_label(image, text, positions[list(anchor)].mean(0))
         yield image
 
 
-def _find_column(columns: _Columns, prefix: str) -> tuple[np.ndarray, str]:
-    """Return the column whose name starts with a label and quantity, and its unit."""
-    return next(
-        (columns[f"{prefix}_{unit}"], unit.replace("_per_", "/"))
-        for label, quantity, unit in _list_quantities(columns)
-        if f"{label}_{quantity}" == prefix
-    )
-
-
-def _list_quantities(columns: _Columns) -> Iterator[tuple[str, ...]]:
-    """Yield the label, quantity and unit of each speed, distance and angle."""
-    for match in map(_COLUMN.fullmatch, columns):
-        if match and match.expand(r"\1_\2_se_\3") in columns:
-            yield match.groups()
-
-
-def plot_measurements(path: Path, columns: _Columns, times: np.ndarray, time_unit: str) -> None:
-    """Plot speeds, distances and angles over time, with bands of one standard error.
-
-    Args:
-        path: Output file, `.png`, `.svg` or `.pdf`.
-        columns: Columns returned by `measure_kinematics`.
-        times: (T,) timestamps.
-        time_unit: Unit of `times`.
-
-    Raises:
-        OmniError: matplotlib is not installed, or the file cannot be written.
-    """
-    try:
-        from matplotlib.figure import Figure
-    except ImportError:
-        raise OmniError('plots need matplotlib: pip install "omni-motion[science]"') from None
-    panels: dict[tuple[str, str], list[str]] = {}
-    for label, quantity, unit in _list_quantities(columns):
-        panels.setdefault((quantity, unit), []).append(label)
-    figure = Figure((9, 2.6 * len(panels)), layout="constrained")
-    axes = np.ravel(figure.subplots(len(panels), sharex=True))
-    for axis, ((quantity, unit), labels) in zip(axes, panels.items(), strict=True):
-        for label in labels:
-            values = columns[f"{label}_{quantity}_{unit}"]
-            error = columns[f"{label}_{quantity}_se_{unit}"]
-            axis.plot(times, values, label=label.replace("_", " "))
-            axis.fill_between(times, values - error, values + error, alpha=0.25)
-        axis.set_ylabel(f"{quantity} ({unit.replace('_per_', '/')})")
-        axis.legend(loc="upper right", fontsize="small")
-        axis.grid(alpha=0.3)
-    axes[-1].set_xlabel(f"time ({time_unit})")
-    make_folder(path.parent)
-    with atomic_path(path) as temporary:
-        figure.savefig(temporary, dpi=150)
+def _draw_label(image: np.ndarray, text: str, xy: np.ndarray) -> None:
+    """Write a text beside a position (2,), within the image."""
+    scale = max(0.5, min(image.shape[:2]) / 900)
+    (width, height), _ = cv2.getTextSize(text, cv2.FONT_HERSHEY_SIMPLEX, scale, 1)
+    x, y = (xy + 12 * scale).astype(int).tolist()
+    x = max(0, min(x, image.shape[1] - width))
+    y = max(height, min(y, image.shape[0] - height // 3))
+    _draw_text(image, text, (x, y), scale)
 
 
 def draw_heatmap(

@@ -1,17 +1,21 @@
 """Position, speed, distance, angle and frequency of points in a plane, with standard errors.
 
 Positions are low-pass filtered and differentiated at their timestamps, never across frames in which
-a point is occluded. Shapes: N points, T frames.
+a point is unknown. Each point is treated on its own, so that no other changes its result.
+
+Shapes: N points, T frames.
 """
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 
 import numpy as np
-from scipy.optimize import minimize_scalar
 
-from omni.apps.measure.filtering import MIN_SEGMENT_FRAMES, check_cutoff, low_pass
+from omni.apps.measure.filtering import check_cutoff, low_pass
+from omni.apps.measure.frequency import estimate_frequency
+from omni.apps.measure.interpolation import check_max_gap, fill_gaps
 from omni.apps.measure.plane import Plane
 from omni.apps.measure.uncertainty import (
     compute_covariance_roots,
@@ -24,14 +28,14 @@ from omni.geometry.coords import length
 from omni.geometry.covariance import covariance, decompose_covariance, standard_deviations
 from omni.runtime.arguments import validate_arguments
 
-__all__ = ["NamedTracks", "check_names", "measure_kinematics"]
+__all__ = ["NamedTracks", "check_names", "measure_kinematics", "name_rate_unit"]
 
 ANGLE_SIGN_SIGMAS = 4.0
 """Deviation from a straight line, in standard errors, that determines the sign of an angle."""
 
 CUTOFF_HEADROOM = 1.6
-"""Factor applied to the result of `find_lowest_cutoff`. That also removes some real motion, because
-sigma covers the heavy tails of the errors, and so exceeds their typical size."""
+"""Factor applied to the result of `find_lowest_cutoff`. That removes as much as the noise, of
+which the filter passes a part, and so it also removes some real motion."""
 
 
 @dataclass(frozen=True)
@@ -41,7 +45,7 @@ class NamedTracks:
     Attributes:
         names: Names of the N points.
         xy: (N, T, 2) positions in pixels.
-        visible: (N, T) bool visibility.
+        visible: (N, T) bool mask of the positions to measure.
         sigma: (N, T) standard deviations in pixels.
         times: (T,) timestamps in seconds, or frame numbers if the frame rate is unknown.
         time_unit: Unit of `times`, `s` or `frame`.
@@ -59,6 +63,24 @@ class NamedTracks:
     correlation: np.ndarray | float = 0.0
 
 
+class _Motion(NamedTuple):
+    """The filtered motion of one point in the plane. Vectors are (T, 2), and NaN where unknown.
+
+    Attributes:
+        raw: Positions as they were tracked.
+        derivatives: (3, T, 2) position, velocity and acceleration.
+        covariances: (3, T, 2, 2) covariances of their errors.
+        cutoffs: (T,) cutoff of each position in cycles per unit of time; 0 if it is not filtered.
+        interpolated: (T,) mask of the interpolated positions.
+    """
+
+    raw: np.ndarray
+    derivatives: np.ndarray
+    covariances: np.ndarray
+    cutoffs: np.ndarray
+    interpolated: np.ndarray
+
+
 @validate_arguments
 def measure_kinematics(
     points: NamedTracks,
@@ -68,6 +90,7 @@ def measure_kinematics(
     distances: Sequence[Sequence[str]] = (),
     angles: Sequence[Sequence[str]] = (),
     frequencies: Sequence[str] = (),
+    max_gap: int = 0,
 ) -> tuple[dict[str, np.ndarray], float]:
     """Compute positions, speeds, distances, angles and frequencies with standard errors.
 
@@ -75,20 +98,22 @@ def measure_kinematics(
         points: Tracks to measure. Their timestamps may be unevenly spaced.
         plane: Plane in which the points move.
         cutoff: Low-pass cutoff in cycles per unit of time. 0 disables the filter, and None selects
-            the cutoff from the errors of the tracks.
+            a cutoff for each point from the errors of its track.
         distances: Pairs of point names.
         angles: Triples of names with the vertex second. Angles are unwrapped, in degrees.
         frequencies: Names of oscillating points.
+        max_gap: Interpolate gaps of up to this many frames.
 
     Returns:
-        Columns (T,), whose names include the unit and `se` for standard errors, and the applied
-        cutoff, which is 0 if nothing was filtered. `NAME_filtered` is 1 in filtered frames.
+        Columns (T,), whose names include the unit and `se` for standard errors, and the highest
+        cutoff that was applied, which is 0 if nothing was filtered. The columns have each point's.
 
     Raises:
         OmniError: Invalid names, timestamps or cutoff, or a point is never visible.
     """
     check_names(points.names, distances, angles, frequencies)
     check_cutoff(cutoff, points.times, points.time_unit)
+    check_max_gap(max_gap)
     never_visible = [
         name
         for name, visible in zip(points.names, points.visible, strict=True)
@@ -102,54 +127,34 @@ def measure_kinematics(
     raw = np.where(points.visible[..., None], plane.locate(points.xy.astype(np.float64)), np.nan)
     pixel_covariances = covariance(points.sigma, points.aspect, points.correlation)
     covariances = propagate_covariance(plane.locate, points.xy, pixel_covariances)
-    if cutoff is None:
-        cutoff = CUTOFF_HEADROOM * find_lowest_cutoff(
-            raw, decompose_covariance(covariances)[0], points.times
-        )
-    positions, filtered = low_pass(raw, points.times, cutoff)
+    times = points.times
     time_unit = points.time_unit
     unit = plane.unit
-    velocity = _differentiate(positions, points.times)
-    acceleration = _differentiate(velocity, points.times)
-    position_error, speed_error, acceleration_error = propagate_errors(
-        raw, compute_covariance_roots(covariances, points.visible), points.times, cutoff * filtered
-    )
+    estimates = _estimate_motions(raw, covariances, times, cutoff, max_gap)
+    motions = dict(zip(points.names, estimates, strict=True))
     columns: dict[str, np.ndarray] = {}
-    for k, name in enumerate(points.names):
-        for axis, letter in enumerate("xy"):
-            columns[f"{name}_{letter}_{unit}"] = positions[k, :, axis]
-            columns[f"{name}_{letter}_se_{unit}"] = standard_deviations(position_error[k])[:, axis]
-            columns[f"{name}_raw_{letter}_{unit}"] = raw[k, :, axis]
-            columns[f"{name}_velocity_{letter}_{unit}_per_{time_unit}"] = velocity[k, :, axis]
-        start = points.visible[k].argmax()
-        displacement = positions[k] - positions[k, start]
-        for quantity, vector, error, suffix in (
-            ("displacement", displacement, position_error[k] + position_error[k, start], ""),
-            ("speed", velocity[k], speed_error[k], f"_per_{time_unit}"),
-            ("acceleration", acceleration[k], acceleration_error[k], f"_per_{time_unit}2"),
-        ):
-            columns[f"{name}_{quantity}_{unit}{suffix}"] = length(vector)
-            columns[f"{name}_{quantity}_se_{unit}{suffix}"] = _compute_length_error(vector, error)
-        columns[f"{name}_filtered"] = filtered[k].astype(np.uint8)
-    index = {name: k for k, name in enumerate(points.names)}
-    for first, second in distances:
-        separation = positions[index[first]] - positions[index[second]]
-        error = position_error[index[first]] + position_error[index[second]]
-        columns[f"{first}_{second}_distance_{unit}"] = length(separation)
-        columns[f"{first}_{second}_distance_se_{unit}"] = _compute_length_error(separation, error)
+    for name, motion in motions.items():
+        own_columns = _tabulate_motion(motion, unit, time_unit)
+        columns |= {f"{name}_{column}": values for column, values in own_columns.items()}
+    for pair in distances:
+        first, second = (motions[name] for name in pair)
+        separation = first.derivatives[0] - second.derivatives[0]
+        error = _compute_length_error(separation, first.covariances[0] + second.covariances[0])
+        columns["_".join([*pair, "distance", unit])] = length(separation)
+        columns["_".join([*pair, "distance_se", unit])] = error
     for names in angles:
-        indices = [index[name] for name in names]
-        angle, error = _measure_angle(positions[indices], position_error[indices])
-        columns["_".join([*names, "angle_deg"])] = angle
-        columns["_".join([*names, "angle_se_deg"])] = error
-    suffix = "hz" if time_unit == "s" else f"per_{time_unit}"
+        own_columns = _tabulate_angle([motions[name] for name in names], times, time_unit)
+        columns |= {"_".join([*names, column]): values for column, values in own_columns.items()}
     for name in frequencies:
-        estimate = _estimate_frequency(raw[index[name]], points.times)
-        for column, value in zip(
-            (f"frequency_{suffix}", f"frequency_se_{suffix}"), estimate, strict=True
-        ):
-            columns[f"{name}_{column}"] = np.full(len(points.times), value)
-    return columns, float(cutoff) if filtered.any() else 0.0
+        estimate = estimate_frequency(motions[name].raw, times)
+        for column, value in zip(("frequency", "frequency_se"), estimate, strict=True):
+            columns[f"{name}_{column}_{name_rate_unit(time_unit)}"] = np.full(len(times), value)
+    return columns, max((float(motion.cutoffs.max()) for motion in motions.values()), default=0.0)
+
+
+def name_rate_unit(time_unit: str) -> str:
+    """Return the unit in the names of the columns that hold cycles per `time_unit`."""
+    return "hz" if time_unit == "s" else f"per_{time_unit}"
 
 
 def check_names(
@@ -189,20 +194,85 @@ def check_names(
             raise OmniError(f"{','.join(group)} names a point twice: use {count} different points")
 
 
+def _estimate_motions(
+    raw: np.ndarray, covariances: np.ndarray, times: np.ndarray, cutoff: float | None, max_gap: int
+) -> Iterator[_Motion]:
+    """Interpolate, filter and differentiate positions (N, T, 2) with covariances (N, T, 2, 2)."""
+    xy, covariances, interpolated = fill_gaps(raw, covariances, times, max_gap)
+    positions = np.empty_like(xy)
+    cutoffs = np.zeros(xy.shape[:2])
+    for k, sigma in enumerate(decompose_covariance(covariances)[0]):
+        own = (
+            CUTOFF_HEADROOM * find_lowest_cutoff(xy[k], sigma, times) if cutoff is None else cutoff
+        )
+        (positions[k],), (filtered,) = low_pass(xy[k, None], times, own)
+        cutoffs[k, filtered] = own
+    roots = compute_covariance_roots(covariances, np.isfinite(xy[..., 0]))
+    errors = propagate_errors(xy, roots, times, cutoffs, interpolated)
+    for k, position in enumerate(positions):
+        velocity = _differentiate(position, times)
+        derivatives = np.stack([position, velocity, _differentiate(velocity, times)])
+        yield _Motion(raw[k], derivatives, errors[:, k], cutoffs[k], interpolated[k])
+
+
+def _tabulate_motion(motion: _Motion, unit: str, time_unit: str) -> dict[str, np.ndarray]:
+    """Return the (T,) columns of one point, without its name."""
+    columns = {}
+
+    def add(quantity: str, order: int, values: np.ndarray, error: np.ndarray) -> None:
+        full_unit = unit + ("", f"_per_{time_unit}", f"_per_{time_unit}2")[order]
+        columns[f"{quantity}_{full_unit}"] = values
+        columns[f"{quantity}_se_{full_unit}"] = np.where(np.isnan(values), np.nan, error)
+
+    errors = standard_deviations(motion.covariances)
+    for axis, letter in enumerate("xy"):
+        for order, quantity in enumerate((letter, f"velocity_{letter}", f"acceleration_{letter}")):
+            add(quantity, order, motion.derivatives[order, :, axis], errors[order, :, axis])
+        columns[f"raw_{letter}_{unit}"] = motion.raw[:, axis]
+    position, velocity, acceleration = motion.derivatives
+    position_error, velocity_error, acceleration_error = motion.covariances
+    start = np.isfinite(position[:, 0]).argmax()
+    for order, (quantity, vector, error) in enumerate(
+        (
+            ("displacement", position - position[start], position_error + position_error[start]),
+            ("speed", velocity, velocity_error),
+            ("acceleration", acceleration, acceleration_error),
+        )
+    ):
+        add(quantity, order, length(vector), _compute_length_error(vector, error))
+    heading = _normalize(velocity)
+    normal = heading[:, ::-1] * (-1, 1)
+    # An error of the heading turns the acceleration across the path into one along it.
+    heading_variance = (
+        _propagate_variance(normal, velocity_error) / length(velocity).clip(1e-12) ** 2
+    )
+    variance = _propagate_variance(heading, acceleration_error)
+    variance += (acceleration * normal).sum(-1) ** 2 * heading_variance.clip(max=1)
+    add("acceleration_along", 2, (acceleration * heading).sum(-1), np.sqrt(variance))
+    columns["filtered"] = (motion.cutoffs > 0).astype(np.uint8)
+    columns[f"cutoff_{name_rate_unit(time_unit)}"] = np.full(len(position), motion.cutoffs.max())
+    columns["interpolated"] = motion.interpolated.astype(np.uint8)
+    return columns
+
+
 def _differentiate(values: np.ndarray, times: np.ndarray) -> np.ndarray:
-    """Differentiate values (N, T, 2) with the parabola through each frame and its neighbors."""
+    """Differentiate values (T, ...) with the parabola through each frame and its neighbors."""
     derivative = np.full_like(values, np.nan)
     if len(times) > 2:
-        derivative[:, 1:-1] = np.gradient(values, times, axis=1)[:, 1:-1]
-    # Do not differentiate across an occluded frame.
+        derivative[1:-1] = np.gradient(values, times, axis=0)[1:-1]
+    # Do not differentiate across a gap of one frame.
     return np.where(np.isfinite(values), derivative, np.nan)
+
+
+def _normalize(vectors: np.ndarray) -> np.ndarray:
+    """Return the directions of (T, 2) vectors, and a diagonal for those of no length."""
+    norms = length(vectors)[:, None]
+    return np.where(norms < 1e-12, np.sqrt(0.5), vectors / np.maximum(norms, 1e-12))
 
 
 def _compute_length_error(vectors: np.ndarray, covariances: np.ndarray) -> np.ndarray:
     """Return the (T,) standard errors of the lengths of (T, 2) vectors, given their covariances."""
-    norms = length(vectors)[:, None]
-    directions = np.where(norms < 1e-12, np.sqrt(0.5), vectors / np.maximum(norms, 1e-12))
-    return np.sqrt(_propagate_variance(directions, covariances))
+    return np.sqrt(_propagate_variance(_normalize(vectors), covariances))
 
 
 def _propagate_variance(gradients: np.ndarray, covariances: np.ndarray) -> np.ndarray:
@@ -210,21 +280,28 @@ def _propagate_variance(gradients: np.ndarray, covariances: np.ndarray) -> np.nd
     return np.einsum("ti,tij,tj->t", gradients, covariances, gradients)
 
 
-def _measure_angle(positions: np.ndarray, covariances: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """Return the (T,) angle at the second of three points and its standard error, in degrees.
+def _tabulate_angle(
+    motions: Sequence[_Motion], times: np.ndarray, time_unit: str
+) -> dict[str, np.ndarray]:
+    """Return the (T,) columns of the angle at the second of three points, without their names.
 
-    `positions` is (3, T, 2) and `covariances` is (3, T, 2, 2). The angle starts between 0 and 180
-    degrees and is unwrapped over time.
+    The angle starts between 0 and 180 degrees and is unwrapped over time. Its velocity is positive
+    while it grows.
     """
-    first = positions[0] - positions[1]
-    second = positions[2] - positions[1]
+    first, second = (motions[k].derivatives[0] - motions[1].derivatives[0] for k in (0, 2))
     angle = np.arctan2(
         first[:, 0] * second[:, 1] - first[:, 1] * second[:, 0], (first * second).sum(-1)
     )
-    # Gradients of the angle with respect to the two end points and the vertex.
+    # Gradients of the angle with respect to the three points.
     ends = [arm[:, ::-1] * (-1, 1) / (arm**2).sum(-1)[:, None] for arm in (first, second)]
-    gradients = (ends[0], ends[1], ends[1] - ends[0])
-    error = np.sqrt(sum(map(_propagate_variance, gradients, covariances[[0, 2, 1]])))
+    variance = np.zeros(len(times))
+    velocity_variance = np.zeros(len(times))
+    for gradient, motion in zip((ends[0], ends[1] - ends[0], ends[1]), motions, strict=True):
+        position_error, velocity_error, _ = motion.covariances
+        variance += _propagate_variance(gradient, position_error)
+        velocity_variance += _propagate_variance(gradient, velocity_error)
+        velocity_variance += _propagate_variance(_differentiate(gradient, times), position_error)
+    error = np.sqrt(variance)
     known = np.isfinite(angle)
     if known.any():
         # Noise decides the sign for collinear points, so take it from the first clear bend.
@@ -233,43 +310,9 @@ def _measure_angle(positions: np.ndarray, covariances: np.ndarray) -> tuple[np.n
         start = angle[first_bend]
         angle[known] = np.unwrap(angle[known])
         angle += start - angle[first_bend]
-    return np.degrees(angle), np.degrees(error)
-
-
-def _estimate_frequency(positions: np.ndarray, times: np.ndarray) -> tuple[float, float]:
-    """Fit a sinusoid and a linear trend to (T, 2) positions.
-
-    Source: least-squares periodogram for unevenly spaced samples (Lomb, 1976).
-
-    Returns:
-        The frequency and its standard error in cycles per unit of time; NaN for a short track.
-    """
-    known = np.isfinite(positions[:, 0])
-    t = times[known] - times[known].mean()
-    values = positions[known]
-    if len(t) < MIN_SEGMENT_FRAMES:
-        return np.nan, np.nan
-    span = float(np.ptp(t))
-    step = float(np.median(np.diff(t)))
-
-    def build_basis(frequency: float) -> np.ndarray:
-        """Build the design matrix of a linear trend plus a sinusoid."""
-        angle = 2 * np.pi * frequency * t
-        return np.stack([np.ones_like(t), t, np.cos(angle), np.sin(angle)], -1)
-
-    def compute_cost(frequency: float) -> float:
-        terms = build_basis(frequency)
-        return float(((values - terms @ np.linalg.lstsq(terms, values, rcond=None)[0]) ** 2).sum())
-
-    # Search from 0.7 cycles per recording to the Nyquist frequency. A peak is about 1 / span wide,
-    # so steps of a tenth of that cannot miss it.
-    grid = np.arange(0.7 / span, 0.5 / step, 0.1 / span)
-    best = grid[np.argmin([compute_cost(candidate) for candidate in grid])]
-    bounds = best - 0.1 / span, best + 0.1 / span
-    peak = float(minimize_scalar(compute_cost, bounds=bounds, method="bounded").x)
-    terms = build_basis(peak)
-    weights = np.linalg.lstsq(terms, values, rcond=None)[0]
-    jacobian = 2 * np.pi * t[:, None] * (terms[:, 3:] * -weights[2] + terms[:, 2:3] * weights[3])
-    jacobian -= terms @ np.linalg.lstsq(terms, jacobian, rcond=None)[0]
-    noise = compute_cost(peak) / max(1, 2 * len(t) - 9)
-    return peak, float(np.sqrt(noise / max((jacobian**2).sum(), 1e-300)))
+    return {
+        "angle_deg": np.degrees(angle),
+        "angle_se_deg": np.degrees(error),
+        f"angular_velocity_deg_per_{time_unit}": np.degrees(_differentiate(angle, times)),
+        f"angular_velocity_se_deg_per_{time_unit}": np.degrees(np.sqrt(velocity_variance)),
+    }

@@ -2,22 +2,38 @@
 
 import logging
 import re
+import shlex
+import textwrap
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 
 from omni.apps.measure.calibration import calibrate
-from omni.apps.measure.drawing import draw_measurements, plot_measurements
+from omni.apps.measure.centers import track_centers
+from omni.apps.measure.curves import Columns, list_curves
+from omni.apps.measure.drawing import draw_measurements
+from omni.apps.measure.dropped_frames import warn_about_dropped_frames
 from omni.apps.measure.filtering import MIN_SEGMENT_FRAMES, check_cutoff
-from omni.apps.measure.kinematics import NamedTracks, check_names, measure_kinematics
-from omni.apps.measure.options import KinematicsOptions
+from omni.apps.measure.interpolation import check_max_gap, fill_gaps
+from omni.apps.measure.kinematics import (
+    NamedTracks,
+    check_names,
+    measure_kinematics,
+    name_rate_unit,
+)
+from omni.apps.measure.options import CenterOptions, KinematicsOptions
+from omni.apps.measure.plotting import plot_measurements
 from omni.apps.shared.camera.alignment import Alignment
 from omni.apps.shared.camera.shots import estimate_alignment
-from omni.apps.shared.tables import TABLE_SUFFIXES, write_table
+from omni.apps.shared.tables import TABLE_SUFFIXES, list_table_files, write_table
 from omni.errors import OmniError, reject_options
 from omni.geometry.queries import check_queries
 from omni.io.images.numbering import format_frame_path
+from omni.io.tracks.api import Tracks
+from omni.io.tracks.gaps import MIN_CONFIDENCE, check_thresholds, describe_gaps, find_believed
 from omni.io.tracks.queries import read_valid_queries
 from omni.io.video.previews import check_preview_path, write_preview
 from omni.io.video.source import VideoSource
@@ -31,18 +47,24 @@ log = logging.getLogger(__name__)
 PLOT_SUFFIXES = (".png", ".svg", ".pdf")
 """Suffixes of the outputs that hold a plot."""
 
+_CUTOFF_UNITS = {"s": "Hz", "frame": "cycles per frame"}
+"""Unit of a cutoff, by the unit of time."""
+
 
 def measure_points(
     run: Path,
     out: Path,
-    queries: Path | np.ndarray,
+    queries: Path | np.ndarray | None,
+    centers: CenterOptions,
     options: KinematicsOptions,
     video: Path | None,
     device: str | None,
 ) -> dict[str, np.ndarray]:
     """Track points, write their kinematics, and return the (T,) columns; see `measure`."""
     still = options.still
-    protect_inputs(out, run, queries, None if still == "camera" else still, video)
+    still_path = None if still == "camera" else still
+    for file in list_table_files(out):
+        protect_inputs(file, run, queries, centers.masks, still_path, video)
     is_sequence = out.suffix.lower() == ".png" and format_frame_path(out, 0) != out
     is_table_or_plot = out.suffix.lower() in (*TABLE_SUFFIXES, *PLOT_SUFFIXES) and not is_sequence
     if not is_table_or_plot:
@@ -54,16 +76,26 @@ def measure_points(
     fps = options.fps
     if fps is not None and not 0 < fps < np.inf:
         raise OmniError(f"invalid --fps {fps:g}: use a positive number")
+    check_thresholds(options.min_confidence, options.max_sigma)
+    max_gap = options.fill_gaps or 0
+    check_max_gap(max_gap)
     folder, source = locate_run(run, video)
     if len(source) < 3:
         raise OmniError(
             f"{source.path} has {len(source)} frames: measuring motion needs at least 3"
         )
-    points, names = _read_named_points(queries, options.names, source)
+    points, point_names = _read_points(queries, source)
     distances = [text.split(",") for text in options.distance]
     angles = [text.split(",") for text in options.angle]
     # Validate the names, cutoff and calibration before the slow tracking.
-    check_names(names, distances, angles, options.frequency)
+
+    def name_all(labels: Sequence[int]) -> list[str]:
+        names = _choose_names(options.names, [*point_names, *(f"object{k}" for k in labels)])
+        check_names(names, distances, angles, options.frequency)
+        return names
+
+    if (labels := centers.list_labels()) is not None:
+        name_all(labels)
     timeline = source.timeline if fps is None else source.timeline.with_rate(fps)
     has_rate = bool(np.isfinite(timeline.seconds).all())
     # Frame numbers, unlike indices, account for files that are missing from a sequence.
@@ -78,8 +110,13 @@ def measure_points(
         masks = resolve_masks(None, [still], source, folder, device)
     elif still not in ("", "camera"):
         masks = resolve_masks(still, (), source, folder)
+    by_label = track_centers(run, folder, source, centers, device)
+    names = name_all(list(by_label))
     opened = open_run(run, source, device=device)
-    tracks = opened.tracks(points)
+    # `Run.tracks` would add a warning of its own about some of the gaps that are named below.
+    point_tracks = [opened.predictor.tracks(points)] if len(points) else []
+    predicted = Tracks.concatenate([*point_tracks, *by_label.values()])
+    tracks = _keep_believed(predicted, names, options)
     if masks is not None:
         target = opened.tracks(object_queries(opened, masks, None))
         alignment = estimate_alignment(opened, int(target.query_points[0, 0]), "similarity", target)
@@ -97,63 +134,137 @@ def measure_points(
         aligned.aspect,
         aligned.correlation,
     )
-    columns, applied_cutoff = measure_kinematics(
+    columns, _ = measure_kinematics(
         measured,
         calibrated_plane,
         cutoff=options.cutoff,
         distances=distances,
         angles=angles,
         frequencies=options.frequency,
+        max_gap=max_gap,
     )
-    unfiltered = aligned.visible.sum() - sum(columns[f"{name}_filtered"].sum() for name in names)
-    if (options.cutoff or applied_cutoff) and unfiltered:
-        log.warning(
-            "%d of %d positions were not filtered: the filter needs %d consecutive visible frames",
-            unfiltered,
-            aligned.visible.sum(),
-            MIN_SEGMENT_FRAMES,
-        )
+    for k, name in enumerate(names):
+        columns[f"{name}_confidence"] = predicted.confidence[k]
+        columns[f"{name}_sigma_px"] = predicted.sigma[k]
+    cutoffs = {name: columns[f"{name}_cutoff_{name_rate_unit(time_unit)}"][0] for name in names}
+    curves = list_curves(names, distances, angles, calibrated_plane.unit, time_unit)
     if out.suffix.lower() in TABLE_SUFFIXES:
-        metadata = {
-            "made_by": "omni",
-            "origin": "given"
-            if options.axis or options.plane
-            else "bottom-left corner of the frame",
-            "axes": "x as given, y to its left" if options.axis else "x to the right, y up",
-            "filter": "Butterworth, order 2, forward and backward" if applied_cutoff else "none",
-            "cutoff": float(f"{applied_cutoff:.6g}"),
-            "cutoff_unit": "Hz" if has_rate else "cycles per frame",
-            "still": still or "nothing",
-            "se": "standard error; cells are empty where a point is occluded in the same or an "
-            "adjacent frame",
-        }
         time_columns = {"frame": timeline.numbers, "seconds": timeline.seconds}
-        write_table(out, time_columns | columns, metadata)
+        write_table(out, time_columns | columns, _build_metadata(options, cutoffs, time_unit))
     elif is_table_or_plot:
-        plot_measurements(out, columns, times, time_unit)
+        plot_measurements(out, columns, curves, times, time_unit)
     else:
-        drawn = draw_measurements(iter(source), tracks, names, columns, distances, angles)
+        xy = np.where(tracks.visible[..., None], tracks.tracks, np.nan)
+        shown = replace(tracks, tracks=fill_gaps(xy, tracks.covariance, times, max_gap).xy)
+        drawn = draw_measurements(iter(source), shown, names, columns, curves)
         write_preview(out, drawn, timeline.playback_fps, timeline.numbers)
+    warn_about_dropped_frames(opened.store.frames, times, tracks)
+    _report_filter(columns, cutoffs, tracks.visible, options.cutoff, time_unit)
+    _warn_about_gaps(predicted, tracks.visible, names, columns, folder)
     return columns
 
 
-def _read_named_points(
-    queries: Path | str | np.ndarray, names: Sequence[str], source: VideoSource
+def _read_points(
+    queries: Path | str | np.ndarray | None, source: VideoSource
 ) -> tuple[np.ndarray, list[str]]:
-    """Return (N, 3) valid queries and their names: those given, those in the file, or defaults."""
+    """Return (N, 3) valid queries and their names: those in the file, or defaults."""
+    if queries is None:
+        return np.empty((0, 3), np.float32), []
     region = source.region(min(source.size))
-    points, file_names = (
+    points, names = (
         read_valid_queries(queries, source.timeline, region)
         if isinstance(queries, Path | str)
         else (check_queries(queries, len(source), region), None)
     )
     if not len(points):
         raise OmniError("there are no points to measure: pass at least one with --points")
-    names = list(
-        names or (name or f"point{k}" for k, name in enumerate(file_names or [""] * len(points)))
-    )
-    if len(names) != len(points):
+    return points, [name or f"point{k}" for k, name in enumerate(names or [""] * len(points))]
+
+
+def _choose_names(given: Sequence[str], defaults: Sequence[str]) -> list[str]:
+    """Return the names of `--names`, which must be as many as the defaults, or else those."""
+    if given and len(given) != len(defaults):
         raise OmniError(
-            f"--names has {len(names)} names for {len(points)} points: give one name per point"
+            f"--names has {len(given)} names for {len(defaults)} points: give one name for each "
+            "point, and then one for each object"
         )
-    return points, names
+    return list(given or defaults)
+
+
+def _keep_believed(tracks: Tracks, names: Sequence[str], options: KinematicsOptions) -> Tracks:
+    """Return tracks that are `visible` only where they pass the thresholds.
+
+    Raises:
+        OmniError: The thresholds leave nothing of a track.
+    """
+    believed = find_believed(tracks, options.min_confidence, options.max_sigma)
+    for k in np.flatnonzero(tracks.visible.any(1) & ~believed.any(1)):
+        visible = tracks.visible[k]
+        raise OmniError(
+            f"no position of {names[k]} is believed: its confidence is at most "
+            f"{tracks.confidence[k, visible].max():.2g}, and its sigma at least "
+            f"{tracks.sigma[k, visible].min():.2g} px. Lower --min-confidence or raise --max-sigma"
+        )
+    return replace(tracks, visible=believed)
+
+
+def _build_metadata(
+    options: KinematicsOptions, cutoffs: dict[str, float], time_unit: str
+) -> dict[str, Any]:
+    """Describe how a table was measured, given the applied cutoff of each point."""
+    rounded = {name: float(f"{cutoff:.6g}") for name, cutoff in cutoffs.items()}
+    applied = set(rounded.values()) - {0.0}
+    confidence = options.min_confidence
+    return {
+        "made_by": "omni",
+        "origin": "given" if options.axis or options.plane else "bottom-left corner of the frame",
+        "axes": "x as given, y to its left" if options.axis else "x to the right, y up",
+        "filter": "Butterworth, order 2, forward and backward" if applied else "none",
+        "cutoff": max(applied, default=0.0) if len(applied) < 2 else None,
+        "cutoffs": rounded,
+        "cutoff_unit": _CUTOFF_UNITS[time_unit],
+        "still": options.still or "nothing",
+        "min_confidence": MIN_CONFIDENCE if confidence is None else confidence,
+        "max_sigma": options.max_sigma,
+        "fill_gaps": options.fill_gaps or 0,
+        "se": "standard error; cells are empty where a position that they need is not believed",
+    }
+
+
+def _report_filter(
+    columns: Columns,
+    cutoffs: dict[str, float],
+    believed: np.ndarray,
+    requested: float | None,
+    time_unit: str,
+) -> None:
+    """Log the automatic cutoffs, and warn of the believed positions (N, T) that a filter skips."""
+    if requested is None:
+        unit = _CUTOFF_UNITS[time_unit]
+        texts = [f"{name} {f'{c:.3g} {unit}' if c else 'none'}" for name, c in cutoffs.items()]
+        log.info("cutoff of the filter: %s", textwrap.shorten(", ".join(texts), 400))
+    has_filter = np.array([bool(requested or cutoff) for cutoff in cutoffs.values()])
+    filtered = np.array([columns[f"{name}_filtered"] for name in cutoffs], bool)
+    if skipped := (believed & ~filtered)[has_filter].sum():
+        log.warning(
+            "%d of %d positions were not filtered: the filter needs %d consecutive frames",
+            skipped,
+            believed.sum(),
+            MIN_SEGMENT_FRAMES,
+        )
+
+
+def _warn_about_gaps(
+    predicted: Tracks, believed: np.ndarray, names: Sequence[str], columns: Columns, folder: Path
+) -> None:
+    """Name the points and frames that are not `believed` (N, T)."""
+    if believed.all():
+        return
+    interpolated = np.array([columns[f"{name}_interpolated"] for name in names], bool)
+    gaps = {"empty": ~believed & ~interpolated, "interpolated": interpolated}
+    log.warning(
+        "omni does not believe every position of %d of %d points:%s",
+        (~believed).any(1).sum(),
+        len(names),
+        describe_gaps(predicted, names, gaps, predicted.timeline, shlex.quote(str(folder))),
+    )

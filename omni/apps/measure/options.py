@@ -1,11 +1,39 @@
 """The options of the two modes of `omni measure`."""
 
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Annotated, Literal
 
-from omni.options import Arg, Names, Rate, Region
+from omni.options import Arg, Names, Objects, Rate, Region
 
-__all__ = ["KinematicsOptions", "StrainOptions"]
+__all__ = ["CenterOptions", "KinematicsOptions", "StrainOptions"]
+
+
+@dataclass(frozen=True)
+class CenterOptions:
+    """The objects whose centers are measured.
+
+    Attributes:
+        masks: Measure the center of each object in these masks: one image, whose objects are then
+            tracked, or a folder or video of per-frame masks.
+        label: Measure the center of the object with this label, in --masks or as numbered by
+            `omni segment`.
+    """
+
+    masks: Path | None = None
+    objects: Objects = ()
+    label: int | None = None
+
+    @property
+    def is_given(self) -> bool:
+        """Whether any object is selected."""
+        return self.masks is not None or bool(self.objects) or self.label is not None
+
+    def list_labels(self) -> list[int] | None:
+        """Return the labels of the selected objects, or None if only the masks can tell."""
+        if self.label is not None:
+            return [self.label]
+        return list(range(1, len(self.objects) + 1)) if self.masks is None else None
 
 
 @dataclass(frozen=True)
@@ -13,7 +41,8 @@ class KinematicsOptions:
     """The quantities to measure on points, and their coordinate system.
 
     Attributes:
-        names: Point names, one per point, for use in --distance, --angle and --frequency.
+        names: One name for each point and then each object, for use in --distance, --angle and
+            --frequency.
         distance: Measure the distance between two named points, such as hip,knee.
         angle: Measure the angle at the middle of three named points, such as hip,knee,ankle.
         frequency: Measure the oscillation frequency of these named points.
@@ -27,8 +56,14 @@ class KinematicsOptions:
             background when the camera moves, or give an object's masks, a point on it or a box
             T,Y0,X0,Y1,X1 to measure relative to that object (default: subtract nothing).
         fps: Capture frame rate, if it differs from the playback rate, as in slow motion.
-        cutoff: Cutoff of the low-pass filter in Hz; 0 disables it (default: estimated from the
-            tracking noise).
+        cutoff: Cutoff of the low-pass filter in Hz; 0 disables it (default: estimated for each
+            point from its tracking noise).
+        min_confidence: Leave out the positions that are right with a lower probability than this. 0
+            keeps all that are visible (default: 0.5).
+        max_sigma: Leave out the positions whose estimated standard deviation exceeds this many
+            pixels.
+        fill_gaps: Interpolate gaps of up to this many frames, and flag them in the column
+            NAME_interpolated (default: none).
     """
 
     names: Names = ()
@@ -41,6 +76,9 @@ class KinematicsOptions:
     still: Annotated[str, Arg(metavar="camera|PATH|T,Y,X")] = ""
     fps: Rate = None
     cutoff: Rate = None
+    min_confidence: Annotated[float | None, Arg(metavar="PROBABILITY")] = None
+    max_sigma: Annotated[float | None, Arg(metavar="PIXELS")] = None
+    fill_gaps: Annotated[int | None, Arg(metavar="FRAMES")] = None
 
 
 @dataclass(frozen=True)

@@ -18,7 +18,7 @@ from omni.apps.measure.deformation import (
 )
 from omni.apps.measure.drawing import draw_heatmap
 from omni.apps.measure.options import StrainOptions
-from omni.apps.shared.tables import TABLE_SUFFIXES, write_table
+from omni.apps.shared.tables import TABLE_SUFFIXES, list_table_files, write_table
 from omni.errors import OmniError
 from omni.geometry.coords import pixel_centers
 from omni.geometry.queries import check_frames
@@ -49,7 +49,8 @@ def measure_strain(
     step = 8 if options.step is None else options.step
     window = 40 if options.window is None else options.window
     tensor: StrainMeasure = options.tensor or "green-lagrange"
-    protect_inputs(out, run, video)
+    for file in list_table_files(out):
+        protect_inputs(file, run, video)
     suffix = out.suffix.lower()
     for option, value in (("step", step), ("window", window)):
         if value < 1:

@@ -4,6 +4,8 @@ The errors along a track are modeled as a first-order autoregressive process. Sh
 frames.
 """
 
+from functools import cache
+
 import numpy as np
 from numpy.lib.stride_tricks import sliding_window_view
 from scipy.ndimage import convolve1d, distance_transform_edt
@@ -40,20 +42,25 @@ RESIDUAL_TOLERANCE = 1.5
 
 
 def propagate_errors(
-    raw: np.ndarray, roots: np.ndarray, times: np.ndarray, cutoffs: np.ndarray
+    raw: np.ndarray,
+    roots: np.ndarray,
+    times: np.ndarray,
+    cutoffs: np.ndarray,
+    interpolated: np.ndarray,
 ) -> np.ndarray:
     """Compute the covariances (3, N, T, 2, 2) of position, velocity and acceleration.
 
     Each frame is treated as part of an evenly spaced track with the local frame interval.
 
     Args:
-        raw: (N, T, 2) unfiltered positions, NaN where occluded.
+        raw: (N, T, 2) unfiltered positions, NaN where unknown.
         roots: (N, T, 2, 2) square roots of their covariances.
         times: (T,) timestamps.
         cutoffs: (N, T) cutoff applied to each position, in cycles per unit of time.
+        interpolated: (N, T) mask of the positions that are smooth only because they were not seen.
     """
-    jitter, jump = _measure_roughness(raw, roots, times)
-    jitter = jitter[..., None, None]
+    jitter, jump = _measure_roughness(np.where(interpolated[..., None], np.nan, raw), roots, times)
+    jitter = np.maximum(jitter, interpolated)[..., None, None]
     jump = jump[..., None, None]
     intervals = np.broadcast_to(_local_intervals(times), cutoffs.shape)
     visible = np.isfinite(raw[..., 0])
@@ -170,27 +177,44 @@ def _measure_roughness(
 def find_lowest_cutoff(raw: np.ndarray, sigma: np.ndarray, times: np.ndarray) -> float:
     """Find the strongest low-pass filter that removes no more than the expected tracking noise.
 
-    Each track gets the lowest such cutoff. The highest of these is returned, in cycles per unit of
-    time, so that no track is oversmoothed; 0 (no filter) if a point moves too fast for any cutoff.
-
     Source: the discrepancy principle (Morozov, 1966).
+
+    Args:
+        raw: (T, 2) positions of one point, NaN where unknown.
+        sigma: (T,) their standard deviations.
+        times: (T,) timestamps.
+
+    Returns:
+        The cutoff in cycles per unit of time; 0 (no filter) if the point moves too fast for any
+        cutoff, or is never known for long enough.
     """
-    chosen = 0.0
-    limits = []
-    for cutoff in CANDIDATE_CUTOFFS:
-        weights = -impulse_response(cutoff)
-        weights[len(weights) // 2] += 1
-        # Variance that this filter removes from tracking noise of unit variance.
-        removed_variance = _filter_covariance(np.eye(2)[None, None], weights)[0, 0, 0, 0]
-        limits.append(RESIDUAL_TOLERANCE * removed_variance)
-    for track, track_sigma in zip(raw, sigma[..., None], strict=True):
-        # Filtering spreads errors into the query frame, whose own sigma is near zero.
-        error = np.maximum(track_sigma, np.median(track_sigma[np.isfinite(track[:, 0])]))
-        for cutoff, limit in zip(CANDIDATE_CUTOFFS / frame_interval(times), limits, strict=True):
-            residuals = (track - low_pass(track[None], times, cutoff)[0][0]) / error
-            if np.nanmean(residuals**2) <= limit:
-                break
-        else:
-            return 0.0
-        chosen = max(chosen, float(cutoff))
-    return chosen
+    # Filtering spreads errors into the query frame, whose own sigma is near zero.
+    error = np.maximum(sigma, np.median(sigma[np.isfinite(raw[:, 0])]))
+    # Sigma also covers drift, which no filter removes: a smooth track has little noise to lose.
+    error = (error * _measure_jitter_ratio(raw, error, times))[:, None]
+    for candidate in CANDIDATE_CUTOFFS.tolist():
+        cutoff = candidate / frame_interval(times)
+        (positions,), (filtered,) = low_pass(raw[None], times, cutoff)
+        if not filtered.any():
+            break
+        residuals = ((raw - positions) / error)[filtered]
+        if np.mean(residuals**2) <= RESIDUAL_TOLERANCE * _compute_removed_variance(candidate):
+            return cutoff
+    return 0.0
+
+
+def _measure_jitter_ratio(raw: np.ndarray, sigma: np.ndarray, times: np.ndarray) -> float:
+    """Return the RMS ratio, at most 1, of a track's jitter to what its sigma (T,) predicts."""
+    expected = np.trace(_filter_covariance(np.eye(2)[None, None], CUBIC_RESIDUAL_KERNEL)[0, 0])
+    ratios = _cubic_residuals(raw[None], times)[0] / sigma
+    if np.isnan(ratios).all():
+        return 1.0
+    return float(np.sqrt(np.nanmean(ratios**2) / expected).clip(MIN_JITTER_RATIO, 1))
+
+
+@cache
+def _compute_removed_variance(cutoff: float) -> float:
+    """Return what a cutoff in cycles per frame removes from tracking noise of unit variance."""
+    weights = -impulse_response(cutoff)
+    weights[len(weights) // 2] += 1
+    return float(_filter_covariance(np.eye(2)[None, None], weights)[0, 0, 0, 0])

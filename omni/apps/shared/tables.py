@@ -9,22 +9,40 @@ import numpy as np
 
 from omni.errors import OmniError
 from omni.io.tables.writing import write_csv
-from omni.runtime.files import atomic_path, make_folder
+from omni.runtime.files import atomic_path, make_folder, write_atomic
 
-__all__ = ["TABLE_SUFFIXES", "write_table"]
+__all__ = ["TABLE_SUFFIXES", "list_table_files", "write_table"]
 
 TABLE_SUFFIXES = (".csv", ".parquet")
 """File extensions that `write_table` supports."""
 
 
-def write_table(path: Path, columns: Mapping[str, np.ndarray], metadata: Mapping[str, Any]) -> None:
+def list_table_files(path: Path) -> list[Path]:
+    """Return an output path and, for a CSV file, the path of its metadata.
+
+    The whole name is kept, so that `report.csv` does not replace an unrelated `report.json`.
+
+    >>> [file.name for file in list_table_files(Path("motion.csv"))]
+    ['motion.csv', 'motion.csv.json']
+    """
+    return [path, path.with_name(f"{path.name}.json")] if path.suffix.lower() == ".csv" else [path]
+
+
+def write_table(
+    path: Path,
+    columns: Mapping[str, np.ndarray],
+    metadata: Mapping[str, Any],
+    *,
+    as_comment: bool = False,
+) -> None:
     """Write a table and its metadata atomically.
 
     Args:
-        path: Output file. A `.csv` file has the metadata as a JSON comment in its first line; a
+        path: Output file. A `.csv` file has the metadata beside it (see `list_table_files`); a
             `.parquet` file has it in the schema metadata under `omni`.
         columns: One-dimensional arrays of equal length, keyed by name. NaN is an empty CSV cell.
         metadata: JSON-serializable description of the table, such as its units.
+        as_comment: Put the metadata of a `.csv` file into its first line instead.
 
     Raises:
         OmniError: Parquet is requested without pyarrow, or the file cannot be written.
@@ -33,8 +51,12 @@ def write_table(path: Path, columns: Mapping[str, np.ndarray], metadata: Mapping
     with atomic_path(path) as temporary:
         if path.suffix.lower() == ".parquet":
             _write_parquet(temporary, columns, json.dumps(dict(metadata)))
-        else:
-            write_csv(temporary, [list(columns)], [list(columns.values())], metadata, ".7g")
+            return
+        comment = metadata if as_comment else None
+        write_csv(temporary, [list(columns)], [list(columns.values())], comment, ".7g")
+        if not as_comment:
+            text = json.dumps(dict(metadata), indent=2) + "\n"
+            write_atomic(list_table_files(path)[1], text.encode())
 
 
 def _write_parquet(path: Path, columns: Mapping[str, np.ndarray], metadata_json: str) -> None:

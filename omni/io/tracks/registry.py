@@ -16,6 +16,8 @@ from pydantic import AliasPath, BaseModel, Field, ValidationError
 from omni.errors import OmniError, reject_options
 from omni.geometry.timeline import Timeline
 from omni.io.tracks.data import TrackData
+from omni.io.tracks.gaps import check_thresholds
+from omni.io.tracks.keyframes import warn_about_keyframes
 from omni.io.tracks.naming import list_track_names
 from omni.io.tracks.npz import write_compressed
 from omni.io.tracks.shape_of_motion import match_exported_files
@@ -108,8 +110,7 @@ class Format:
         """Raise `OmniError` if an option of `save_tracks` is out of range or unsupported."""
         if fps is not None and not 0 < fps < 1e6:
             raise OmniError(f"invalid --fps {fps:g}: give a positive frame rate")
-        if max_sigma is not None and max_sigma <= 0:
-            raise OmniError(f"--max-sigma {max_sigma:g} hides every position: give more than 0 px")
+        check_thresholds(max_sigma=max_sigma)
         options = {"fps": fps, "max_sigma": max_sigma, **others}
         unsupported = {name: value for name, value in options.items() if not self.supports(name)}
         reject_options(f"not supported by the {self.name} format", **unsupported)
@@ -310,6 +311,8 @@ def save_tracks(
 ) -> None:
     """Export tracks, replacing any existing file atomically.
 
+    An export to a compositing program logs a warning that names its missing and doubtful keys.
+
     Args:
         tracks: Tracks to export.
         path: Output file. Its extension selects the format unless `format` is given.
@@ -344,6 +347,7 @@ def save_tracks(
     write = write_compressed if compress else file_format.writer()
     if names is not None:
         tracks = tracks.with_names(names)
+    predicted = tracks
     if max_sigma is not None:
         if tracks.sigma.size and np.isnan(tracks.sigma).all():
             reject_options("these tracks have no uncertainty", max_sigma=max_sigma)
@@ -372,6 +376,7 @@ def save_tracks(
     make_folder(path.parent)
     with atomic_path(path) as temporary:
         write(tracks, list_track_names(tracks) if needs_names else [], temporary)
+    warn_about_keyframes(file_format.name, predicted, tracks.visible, tracks.timeline)
     if tracks.point_names is not None and not file_format.supports("names"):
         log.warning("the %s format has no place for the names of the points", file_format.name)
 

@@ -1,5 +1,6 @@
 """Speeds, distances, angles and frequencies of points whose motion is known in closed form."""
 
+import re
 from dataclasses import replace
 
 import numpy as np
@@ -193,7 +194,7 @@ def test_tracking_jump_increases_the_local_error():
 
 def test_anisotropic_time_varying_errors_match_a_simulation():
     """The axes of the plane are rotated, and the error is 0 in frame 10, as at a query."""
-    count, frames = 3000, np.arange(24)
+    count, frames = 1800, np.arange(24)
     root = np.array([[0.3, 0.0], [0.15, 0.1]]) * np.sqrt(abs(frames - 10))[:, None, None]
     errors = (root @ sample_errors((count, 24, 2), np.random.default_rng(3))[..., None])[..., 0]
     starts = np.tile([[100.0, 100], [160, 150], [100, 230]], (count // 3, 1))
@@ -206,8 +207,18 @@ def test_anisotropic_time_varying_errors_match_a_simulation():
     groups = np.reshape(names, (-1, 3))
     plane = PLANE.with_axis(np.zeros(2), np.array([2.0, 1]))
     columns, _ = measure_kinematics(points, plane, cutoff=0, distances=groups[:, :2], angles=groups)
-    for quantity, t in (("x", 20), ("y", 20), ("distance", 20), ("angle", 20), ("speed", 10)):
-        error_columns = [name for name in columns if f"_{quantity}_se_" in name][::3]
+    for quantity, t in (
+        ("x", 20),
+        ("y", 20),
+        ("distance", 20),
+        ("angle", 20),
+        ("speed", 10),
+        ("angular_velocity", 18),
+        ("acceleration_y", 18),
+        ("acceleration_along", 18),
+    ):
+        pattern = re.compile(rf"[\d_]+_{quantity}_se_")
+        error_columns = [name for name in columns if pattern.match(name)][::3]
         spread = np.std([columns[name.replace("_se_", "_")][t] for name in error_columns])
         assert np.median([columns[name][t] for name in error_columns]) == pytest.approx(
             spread, 0.1
@@ -303,3 +314,99 @@ def test_names_cannot_overwrite_columns(names, distances, message):
             cutoff=0,
             distances=distances,
         )
+
+
+def test_a_point_is_measured_alike_among_any_others():
+    rng = np.random.default_rng(0)
+    slow, fast = (make_pendulum(30, frequency, 2)[2][0] for frequency in (0.2, 0.5))
+    points = make_tracks(np.stack([slow, fast, rng.uniform(0, 400, slow.shape)]), 30, rng)
+    points.visible[0, 20:22] = False
+    together, _ = measure_kinematics(points, PLANE, max_gap=2)
+    cutoffs = [together[f"{name}_cutoff_hz"][0] for name in "abc"]
+    assert cutoffs[2] == 0 < cutoffs[0] < cutoffs[1]
+    for k, name in enumerate("abc"):
+        arrays = (array[k, None] for array in (points.xy, points.visible, points.sigma))
+        alone, _ = measure_kinematics(NamedTracks([name], *arrays, points.times), PLANE, max_gap=2)
+        for column, values in alone.items():
+            np.testing.assert_array_equal(together[column], values, column)
+
+
+def test_a_large_sigma_does_not_smooth_a_clean_motion_away():
+    _, _, paths = make_pendulum(30, 1.0, 2)
+    points = make_tracks(paths[:1], 30, np.random.default_rng(0))
+    speeds = [
+        measure_kinematics(replace(points, sigma=factor * points.sigma), PLANE)[0][
+            "a_speed_mm_per_s"
+        ]
+        for factor in (1, 100)
+    ]
+    assert np.nanmax(speeds[1]) == pytest.approx(np.nanmax(speeds[0]), rel=0.01)
+
+
+def test_short_segments_do_not_lower_the_cutoff_of_a_long_one():
+    points = make_tracks(make_pendulum(30, 0.5, 8)[2][:1], 30, np.random.default_rng(0))
+    points.visible[:, 40:] = False
+    _, baseline = measure_kinematics(points, PLANE)
+    points.visible[:, 41:] = np.arange(199) % 4 > 0
+    assert measure_kinematics(points, PLANE)[1] == baseline > 0
+
+
+def test_error_bars_grow_with_sigma():
+    points = make_tracks(make_pendulum(30, 1.0, 1)[2], 30, np.random.default_rng(0))
+    small, large = (
+        measure_kinematics(replace(points, sigma=sigma), PLANE, cutoff=0, angles=[list("abc")])[0]
+        for sigma in (points.sigma, 4 * points.sigma)
+    )
+    np.testing.assert_allclose(small["a_x_se_mm"], SIGMA / 4)
+    for column in (name for name in small if "_se_" in name and name.startswith("a_")):
+        assert np.nanmin(large[column] / small[column]) > 2, column
+
+
+def test_accelerations_of_a_throw_have_signs():
+    t = np.arange(31) / 30
+    paths = np.stack([100 + 20 * t, 400 - 300 * t + 300 * t**2], -1)[None]
+    columns, _ = measure_kinematics(make_tracks(paths, 30), Plane.from_image_size(SIZE), cutoff=0)
+    np.testing.assert_allclose(columns["a_acceleration_y_px_per_s2"][2:-2], -600)
+    np.testing.assert_allclose(columns["a_acceleration_x_px_per_s2"][2:-2], 0, atol=1e-6)
+    rise = 300 - 600 * t
+    along = -600 * rise / np.hypot(20, rise)
+    np.testing.assert_allclose(
+        columns["a_acceleration_along_px_per_s2"][2:-2], along[2:-2], atol=1e-6
+    )
+    for column in (name for name in columns if "_se_" in name):
+        values = columns[column.replace("_se_", "_")]
+        np.testing.assert_array_equal(np.isnan(columns[column]), np.isnan(values), column)
+
+
+def test_angular_velocity_is_positive_while_the_angle_grows():
+    t, _, paths = make_pendulum(120, 1.0, 1)
+    columns, _ = measure_kinematics(make_tracks(paths, 120), PLANE, cutoff=0, angles=[list("abc")])
+    expected = 30 * 2 * np.pi * np.cos(2 * np.pi * t)
+    np.testing.assert_allclose(
+        columns["a_b_c_angular_velocity_deg_per_s"][1:-1], expected[1:-1], atol=0.2
+    )
+
+
+def test_only_short_inner_gaps_are_interpolated():
+    t = np.arange(40.0)
+    points = make_tracks(np.stack([10 * t, 0.2 * t**2], -1)[None], 1)
+    points.visible[0, [0, 10, 11, 12, 20, 21, 22, 23, 39]] = False
+    plane = Plane.from_image_size(SIZE)
+    assert not measure_kinematics(points, plane)[0]["a_interpolated"].any()
+    columns, _ = measure_kinematics(points, plane, cutoff=0, max_gap=3)
+    assert np.flatnonzero(columns["a_interpolated"]).tolist() == [10, 11, 12]
+    assert np.flatnonzero(np.isnan(columns["a_y_px"])).tolist() == [0, 20, 21, 22, 23, 39]
+    np.testing.assert_allclose(columns["a_y_px"][10:13], SIZE[0] - 0.2 * t[10:13] ** 2)
+    assert np.isnan(columns["a_raw_y_px"][10:13]).all()
+    paused = replace(points, times=t + 30 * (t > 11))
+    assert not measure_kinematics(paused, plane, max_gap=3)[0]["a_interpolated"].any()
+
+
+def test_the_error_of_an_interpolation_covers_a_hidden_bounce():
+    t = np.arange(21.0)
+    height = 100 + 8 * np.abs(t - 10)
+    points = make_tracks(np.stack([5 * t, SIZE[0] - height], -1)[None], 1)
+    points.visible[0, 9:12] = False
+    columns, _ = measure_kinematics(points, Plane.from_image_size(SIZE), cutoff=0, max_gap=3)
+    assert (np.abs(columns["a_y_px"] - height) < 2 * columns["a_y_se_px"]).all()
+    assert columns["a_y_se_px"][5] == pytest.approx(SIGMA)

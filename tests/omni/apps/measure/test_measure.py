@@ -7,6 +7,7 @@ import json
 
 import cv2
 import numpy as np
+import pandas as pd
 import pytest
 from footage import SIZE
 
@@ -14,19 +15,20 @@ from omni.apps.measure import compute_strain_maps, measure
 from omni.cli.main import main
 from omni.errors import OmniError
 from omni.pipeline.optimize import track
+from omni.tracking.edits.predictor import CorrectedPredictor
 
 POINTS = ["--points", "0,35,55", "0,80,20", "--names", "square", "ground"]
 
 
 def read_table(path):
-    return np.genfromtxt(path, delimiter=",", names=True, skip_header=1)
+    return np.genfromtxt(path, delimiter=",", names=True)
 
 
 def test_speeds_are_relative_to_the_background_and_calibrated(plate_run, tmp_path):
     out = tmp_path / "m.csv"
     command = ["measure", str(plate_run.folder), "-o", str(out), *POINTS, "--still", "camera"]
     main([*command, "--distance", "square,ground"])
-    columns, metadata = read_table(out), json.loads(out.read_text().splitlines()[0][2:])
+    columns, metadata = read_table(out), json.loads((tmp_path / "m.csv.json").read_text())
     assert metadata["still"] == "camera" and metadata["cutoff_unit"] == "cycles per frame"
     assert (
         columns["frame"].tolist() == list(range(1001, 1009)) and np.isnan(columns["seconds"]).all()
@@ -59,6 +61,60 @@ def test_motion_is_relative_to_a_masked_object_in_a_calibrated_plane(plate_run, 
     np.testing.assert_allclose(velocity, [4, 10], atol=0.5)  # (-5, -2) px; x points up, y left
 
 
+@pytest.fixture
+def doubted(monkeypatch):
+    """Make the first point uncertain in the frames 3 and 4, and imprecise in frame 6."""
+    predict = CorrectedPredictor.tracks
+
+    def doubt(self, *arguments):
+        tracks = predict(self, *arguments)
+        tracks.confidence[0, 3:5] = 0.2
+        tracks.sigma[0, 6] = 5
+        return tracks
+
+    monkeypatch.setattr(CorrectedPredictor, "tracks", doubt)
+
+
+@pytest.mark.parametrize(
+    ("options", "empty", "message"),
+    [
+        ({}, [3, 4], "a (0,35,55): empty in frames 1004-1005 (uncertain)"),
+        ({"max_sigma": 4}, [3, 4, 6], "empty in frames 1004-1005, 1007"),
+        ({"fill_gaps": 2}, [], "interpolated in frames 1004-1005"),
+        ({"min_confidence": 0.1}, [], ""),
+    ],
+)
+def test_what_omni_does_not_believe_is_empty_and_named(
+    plate_run, doubted, tmp_path, caplog, options, empty, message
+):
+    queries = [[0, 35, 55], [0, 80, 20]]
+    out = tmp_path / "m.csv"
+    measure(plate_run.folder, out, queries=queries, names=["a", "b"], distance=["a,b"], **options)
+    table = pd.read_csv(out)
+    for column in ("a_x_px", "a_x_se_px", "a_displacement_px", "a_b_distance_px"):
+        assert np.flatnonzero(table[column].isna()).tolist() == empty
+    assert table["b_x_px"].notna().all()
+    assert table["a_confidence"][3] == pytest.approx(0.2) and table["a_sigma_px"][6] == 5
+    assert table["a_interpolated"].sum() == options.get("fill_gaps", 0)
+    assert message in caplog.text and "b (" not in caplog.text
+    assert ("--pin 0,35,55:4,Y,X" in caplog.text) == bool(message)
+
+
+def test_an_object_is_measured_at_its_center(plate_run, tmp_path):
+    masks = plate_run.folder.parent / "masks"
+    columns = measure(plate_run.folder, tmp_path / "m.mp4", masks=masks, queries=[[0, 80, 20]])
+    np.testing.assert_allclose(columns["object1_x_px"], 55 + 3 * np.arange(8), atol=0.01)
+    np.testing.assert_allclose(columns["object1_y_px"], SIZE[0] - 35 - np.arange(8), atol=0.01)
+    assert columns["point0_raw_x_px"][0] == pytest.approx(20)
+
+
+def test_the_description_of_a_table_replaces_no_input(plate_run, tmp_path):
+    queries = tmp_path / "m.csv.json"
+    queries.write_text("t,y,x\n0,35,55\n")
+    with pytest.raises(OmniError, match="overwrite the input"):
+        measure(plate_run.folder, tmp_path / "m.csv", queries=queries)
+
+
 def test_an_unnamed_point_gets_a_default_and_names_stay_text(plate_run, tmp_path):
     (tmp_path / "q.csv").write_text("name,t,y,x\n=a,0,35,55\n,0,80,20\n")
     columns = measure(plate_run.folder, tmp_path / "m.csv", queries=tmp_path / "q.csv")
@@ -68,7 +124,8 @@ def test_an_unnamed_point_gets_a_default_and_names_stay_text(plate_run, tmp_path
 
 @pytest.mark.parametrize("name", ["m.png", "m.mp4", "m.parquet"])
 def test_extension_selects_the_output_format(plate_run, tmp_path, name):
-    points = [*POINTS[:4], "corner_se", "left_angle"]  # names that resemble parts of column names
+    points = [*POINTS[:4], "_corner_se", r"$\left_angle$"]  # like column names, or a formula
+    points += ["--distance", ",".join(points[-2:]), "--fill-gaps", "2"]
     main(["measure", str(plate_run.folder), "-o", str(tmp_path / name), *points])
     assert (tmp_path / name).stat().st_size > 1000
 
@@ -109,6 +166,13 @@ def test_pure_translation_has_no_strain(plate_run, tmp_path):
         ([*POINTS, "--fps", "30", "--cutoff", "13"], "--cutoff 13"),
         ([*POINTS, "--reference", "0", "--step", "4"], "--reference, --step"),
         (["--strain", "--scale", "x", "--plane", "x", "--still", "x"], "--scale, --plane, --still"),
+        ([*POINTS, "--min-confidence", "50"], "--min-confidence 50"),
+        ([*POINTS, "--max-sigma", "0"], "--max-sigma 0"),
+        ([*POINTS, "--max-sigma", "1e-9"], "no position of square"),
+        ([*POINTS, "--fill-gaps", "-1"], "--fill-gaps -1"),
+        ([*POINTS, "--label", "1"], "2 names for 3"),
+        (["--label", "7"], "label 7"),
+        (["--strain", "--label", "1", "--max-sigma", "2"], "--label, --max-sigma"),
         (["--strain", "--window", "0"], "--window"),
         (["--strain", "--region", "wide"], "X,Y,WIDTH,HEIGHT"),
     ],
@@ -150,4 +214,5 @@ def test_speed_is_constant_across_a_missing_file(tmp_path):
     np.testing.assert_allclose(
         read_table(tmp_path / "m.csv")["a_speed_px_per_frame"][1:-1], 2, 0.07
     )
-    assert '"filter": "none", "cutoff": 0.0' in (tmp_path / "m.csv").read_text()  # too few frames
+    metadata = json.loads((tmp_path / "m.csv.json").read_text())
+    assert (metadata["filter"], metadata["cutoff"]) == ("none", 0)  # too few frames

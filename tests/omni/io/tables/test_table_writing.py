@@ -61,7 +61,7 @@ def test_every_writer_marks_names_and_leaves_negative_numbers(tmp_path):
     _, parts, _, values = read_rows(tmp_path / "d.csv")
     assert parts == ["bodyparts", *["'-x"] * 3] and values == ["0", "-2.5", "9.5", "1.0"]
     write_table(tmp_path / "m.csv", {"@a_x": np.array([-1 / 3]), "b": np.array([np.nan])}, {})
-    assert read_rows(tmp_path / "m.csv")[1:] == [["'@a_x", "b"], ["-0.3333333", ""]]
+    assert read_rows(tmp_path / "m.csv") == [["'@a_x", "b"], ["-0.3333333", ""]]
 
 
 @pytest.mark.parametrize("name", ["a;=1", "a\t=1"])
