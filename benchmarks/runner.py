@@ -39,6 +39,8 @@ COLUMN_FORMATS = {
     "warping error": (1, 1),
     "changed outside": (1, 0),
     "cpu seconds": (1, 1),
+    "median error": (1, 3),
+    "median se": (1, 3),
 }
 """Scale factor and number of decimals by column. Other columns are shown in percent."""
 SCENE_FRAMES = 32

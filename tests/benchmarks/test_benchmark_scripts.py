@@ -75,8 +75,8 @@ def test_painting_scores_paint(run_script):
 
 def test_error_bars_scores_every_quantity(run_script):
     rows = run_script("error_bars.py --scenes cloth")
-    assert [row["quantity"] for row in rows] == ["position", "speed", "distance", "angle"]
-    assert all(0 < row["within 1"] <= row["within 2"] <= 1 for row in rows)
+    assert len({(row["filter"], row["quantity"]) for row in rows}) == 2 * 6
+    assert all(0 < row["within 1"] <= row["within 2"] <= row["within 2, net"] for row in rows)
 
 
 def test_measurement_finds_no_strain_in_a_static_sheet(run_script):
