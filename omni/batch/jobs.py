@@ -303,9 +303,10 @@ def _open_clip(batch: Batch, clip: Task, device: str | None = None) -> Inputs:
 
 
 def _hash_files(batch: Batch, clip: Task) -> str:
-    """Hash the release, and the content of the request, the inputs and the tracks of a clip."""
+    """Hash the release, and the content of the request, inputs, tracks and edits of a clip."""
     paths = RunPaths(Path(clip.run))
     files = [paths.request, paths.unfitted_tracks if batch.command == "track" else paths.tracks]
+    files += filter(Path.is_file, [paths.edit_log])
     if saved := read_request(paths.folder):
         for value in (saved.video, *saved.request.select(FILE_OPTIONS).values()):
             if isinstance(value, Path | str):

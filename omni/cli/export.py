@@ -107,8 +107,9 @@ def export(
 ) -> list[Path]:
     """Export tracks, flow or motion maps for another program.
 
-    Tracks a grid of points by default. Frame numbers (--frame, --reference) are those of the
-    source, such as 1001 for shot.1001.exr. The frame index T counts processed frames from 0.
+    By default, writes the run's own tracks: its saved points or else a grid, and every track that
+    was corrected or named. Frame numbers (--frame, --reference) are those of the source, such as
+    1001 for shot.1001.exr. The frame index T counts processed frames from 0.
 
     Args:
         out: Output file. The extension selects the format: .npz, .csv, .parquet, .zarr, .nk (Nuke),
@@ -307,7 +308,13 @@ def _make_stabilizer(run: "Run") -> "Callable[[Tracks], Tracks]":
 
 @public_command
 def convert(
-    tracks: TracksFile, /, out: OutputFile, *, size: FrameSize = None, formatting: FormatOptions
+    tracks: TracksFile,
+    /,
+    out: OutputFile,
+    *,
+    size: FrameSize = None,
+    formatting: FormatOptions,
+    edits: bool = True,
 ) -> None:
     """Convert a file of tracks to another format.
 
@@ -315,6 +322,7 @@ def convert(
         tracks: Tracks (.npz) from omni, CoTracker, TAPIR or MoSca.
         out: Output file. The extension selects the format; see `omni export --help`.
         size: Frame size in pixels, if the input file does not record it.
+        edits: Give a run's own file of tracks the manual corrections that the run has now.
 
     Raises:
         OmniError: The format or its library is unavailable, or a file cannot be read or written.
@@ -324,13 +332,13 @@ def convert(
         omni convert cotracker.npz -o tracker.nk --size 1080 1920
     """
     from omni.io.protection import ProtectedInputs
-    from omni.io.tracks.api import Tracks
     from omni.io.tracks.registry import find_format
+    from omni.pipeline.track_loading import load_corrected_tracks
 
     ProtectedInputs(tracks, formatting.images).check_output(out)
     find_format(out, formatting.format).writer()
     _check_names(formatting.names)
-    loaded = Tracks.load(tracks, size=size)
+    loaded = load_corrected_tracks(tracks, size, edits)
     if loaded.size != size:
         reject_options(f"{tracks} already records the frame size {loaded.size}", size=size)
     loaded.save(out, **formatting.to_arguments())

@@ -73,8 +73,8 @@ def optimize(
     if saved and saved.request.previews:
         print(f"overlay      {run.paths.overlay}")
         print(f"field video  {run.paths.field_video}")
-    if num_edits := len(run.edits.active):
-        print(f"corrections  {num_edits}, not included in tracks.npz: `omni export` applies them")
+    if num_edits := len(run.edits.track_edits):
+        print(f"corrections  {num_edits}, included in the tracks")
     print(f"report       {run.paths.report}")
     print(f"TensorBoard  omni board {run.folder}")
 

@@ -1,5 +1,6 @@
 """Commands that inspect and correct tracks."""
 
+import logging
 import os
 from pathlib import Path
 from typing import Annotated, Literal, NoReturn
@@ -10,6 +11,8 @@ from omni.options import Arg, Device, MovedVideo, OptionalOutput, Repeated, RunF
 from omni.storage.layout import RunPaths
 
 __all__ = ["board", "edit", "view", "visualize"]
+
+log = logging.getLogger(__name__)
 
 Host = Annotated[str, Arg(metavar="ADDRESS")]
 
@@ -175,6 +178,7 @@ def edit(
         omni edit runs/clip --undo
     """
     from omni.geometry.queries import parse_points
+    from omni.pipeline.track_loading import list_outdated_files
     from omni.tracking.edits.edit import Edit
     from omni.tracking.edits.log import EditLog
 
@@ -219,6 +223,9 @@ def edit(
     edits.add(*added)
     if history:
         print("\n".join(map(str, edits.history)))
+    for path in list_outdated_files(run):
+        command = "track" if path == RunPaths(run).unfitted_tracks else "optimize"
+        log.info("%s is out of date: `omni %s %s` writes it again", path, command, run)
     print(f"{len(edits.active)} corrections in {RunPaths(run).edit_log}")
 
 

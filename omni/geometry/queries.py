@@ -83,7 +83,8 @@ def check_queries(
     ):
         if invalid.any():
             index = int(np.flatnonzero(invalid)[0])
-            query = f"{describe(index)} {points[index].tolist()} (t, y, x)"
+            values = [round(value, 3) for value in points[index].tolist()]
+            query = f"{describe(index)} {values} (t, y, x)"
             raise OmniError(f"{query} lies outside the {domain}: {bounds}")
     return points
 

@@ -42,6 +42,7 @@ from omni.storage.settings import resolve_settings
 from omni.storage.store import Store
 from omni.tracking.edits.control_points import ControlPoints
 from omni.tracking.edits.corrections import Corrections
+from omni.tracking.edits.edit import Edit
 from omni.tracking.edits.log import EditLog, check_edits
 from omni.tracking.edits.predictor import CorrectedPredictor
 from omni.tracking.factory import PredictorFactory
@@ -66,11 +67,11 @@ _Value = TypeVar("_Value")
 
 @dataclass(frozen=True)
 class _View:
-    """The steps that a view of a run omits, and the source that it chooses, if any."""
+    """The steps that a view of a run omits, and the source and edits that it chooses, if any."""
 
     source: TrackSource | None = None
     refined: bool = True
-    corrected: bool = True
+    edits: tuple[Edit, ...] | None = None
     uses_fit: bool = True
 
     def restrict(self, config: Config) -> Config:
@@ -301,7 +302,7 @@ class Run:
         Raises:
             OmniError: An edit lies outside the video.
         """
-        edits = self.edits.track_edits if self._view.corrected else ()
+        edits = self.edits.track_edits if self._view.edits is None else self._view.edits
         if edits:
             check_edits(edits, self.store.num_frames, self.store.region)
         return Corrections(edits)
@@ -325,7 +326,7 @@ class Run:
             reopen = partial(getattr, copy.copy(self), "predictor")
             return CorrectedPredictor(sparse, reopen=reopen)
 
-        key = self.config.output.source, field, self._view.corrected, self.config.tracking
+        key = self.config.output.source, field, self.config.tracking
         return self._cached(key, build).with_corrections(edits)
 
     def get_predictor_factory(self) -> PredictorFactory:
@@ -387,9 +388,13 @@ class Run:
 
     def uncorrected(self) -> "Run":
         """Return a view of this run without manual corrections."""
-        if not self._view.corrected or not self.edits.active:
+        if self._view.edits == () or not self.edits.active:
             return self
-        return self._make_view(replace(self._view, corrected=False))
+        return self._make_view(replace(self._view, edits=()))
+
+    def freeze_edits(self) -> "Run":
+        """Return a view of this run that keeps the current corrections while others are made."""
+        return self._make_view(replace(self._view, edits=tuple(self.corrections.edits)))
 
     def unrefined(self) -> "Run":
         """Return a view of this run whose tracks are not refined, and need no video."""

@@ -20,10 +20,11 @@ from omni.correspondences.imported.external_tracker import TrackerFunction
 from omni.errors import OmniError
 from omni.io.mask_arrays import MaskSource
 from omni.io.tracks.queries import Queries
+from omni.io.video.relocation import find_input
 from omni.pipeline.request import OPTIONS, Request, parse_key
 from omni.preprocess.objects.clicks import Objects
 from omni.runtime.arguments import convert_argument
-from omni.runtime.files import find_recorded, read_json, record_path, write_atomic
+from omni.runtime.files import read_json, record_path, write_atomic
 from omni.storage.layout import FILE_OPTIONS, RunPaths
 
 __all__ = ["IN_MEMORY", "SavedRequest", "convert_options", "read_request", "write_request"]
@@ -66,8 +67,8 @@ def read_request(folder: Path) -> SavedRequest | None:
         options = convert_options(saved.options)
     except (ValidationError, OmniError):
         return None
-    options = _map_paths(options, lambda path: str(find_recorded(path, folder)))
-    video = find_recorded(saved.video, folder)
+    options = _map_paths(options, lambda path: str(find_input(path, folder)))
+    video = find_input(saved.video, folder)
     return SavedRequest(video, Request(**options), saved.preset, saved.flow_provider)
 
 

@@ -17,6 +17,7 @@ from omni.config.merging import flatten_settings
 from omni.errors import DamagedError, OmniError
 from omni.io.images.numbering import list_sequence_files
 from omni.io.images.tone_curve import ToneCurve
+from omni.io.video.relocation import find_input
 from omni.io.video.source import VideoSource, open_configured_video, select_frames, select_region
 from omni.runtime.files import atomic_path, find_recorded, make_folder, read_json, remove
 from omni.storage.layout import RunPaths
@@ -253,7 +254,7 @@ def open_source_video(
         OmniError: The video is missing, or differs from the one that was preprocessed.
     """
     record = read_source_record(folder)
-    path = Path(video or find_recorded(record.get("path", record.get("name", "")), folder))
+    path = Path(video or find_input(record.get("path", record.get("name", "")), folder))
     try:
         is_seekable = record.get("seekable") is True and "fingerprint" in record
         data = resolve_settings(folder).data

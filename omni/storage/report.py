@@ -18,9 +18,11 @@ from omni.runtime.periodic import call_periodically
 from omni.storage.layout import RunPaths
 
 __all__ = [
+    "OutputRecord",
     "confirm_stages",
     "describe_other_versions",
     "read_output_key",
+    "read_output_record",
     "read_report",
     "record_output",
     "record_stage",
@@ -60,8 +62,23 @@ class _StageReport(_Record):
     warnings: list[str] = []
 
 
-class _Output(_Record):
-    key: str
+class OutputRecord(_Record):
+    """What a run knows about one of its output files.
+
+    Attributes:
+        key: Everything that determines the file; see `omni.pipeline.outputs.keys`.
+        edits: Hash of the manual corrections in a file of tracks; empty if it has none.
+        corrected: Queries (t, y, x) at which these have changed its positions or visibility.
+        num_added: Number of tracks at its end that it holds only because they have an edit.
+    """
+
+    key: str = ""
+    edits: str = ""
+    corrected: list[Annotated[list[float], Field(min_length=3, max_length=3)]] = []
+    num_added: Annotated[int, Field(ge=0)] = 0
+
+
+class _Output(OutputRecord):
     file: dict[str, int]
 
 
@@ -144,21 +161,29 @@ def _is_of_this_version(record: dict[str, Any]) -> bool:
     return omni.__version__ in (record.get("version"), record.get("confirmed_by"))
 
 
-def record_output(path: Path, key: str) -> None:
+def record_output(path: Path, key: str, **entries: Any) -> None:
     """Store the key and the checksum of a file that was written directly into the run folder.
+
+    The `entries` are further attributes of `OutputRecord`.
 
     Raises:
         OmniError: The report cannot be written.
     """
     report = {"stages": {}, "outputs": {}} | read_report(path.parent)
-    report["outputs"][path.name] = {"key": key, "file": describe_file(path)}
+    report["outputs"][path.name] = {"key": key, **entries, "file": describe_file(path)}
     _write_report(path.parent, report)
 
 
 def read_output_key(path: Path) -> str:
     """Return the key that `record_output` has for a file, or "" if it is unknown or has changed."""
+    return read_output_record(path).key
+
+
+def read_output_record(path: Path) -> OutputRecord:
+    """Return what `record_output` has stored, which is empty if the file is unknown or changed."""
     output = read_report(path.parent).get("outputs", {}).get(path.name)
-    return output["key"] if output and output["file"] == describe_file(path) else ""
+    is_known = output and output["file"] == describe_file(path)
+    return OutputRecord.model_validate(output if is_known else {})
 
 
 def reset_timing(run: Path, stage: str) -> None:

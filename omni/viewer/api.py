@@ -4,7 +4,6 @@ import io
 import json
 import subprocess
 import sys
-import tempfile
 import threading
 from contextlib import suppress
 from pathlib import Path
@@ -15,13 +14,10 @@ from PIL import Image
 
 from omni.correspondences.imported.verification import align_frames
 from omni.errors import OmniError
-from omni.geometry.subsampling import evenly_spaced_indices
 from omni.io.images.encoding import encode_image
 from omni.io.masks import is_partial
 from omni.io.tracks.api import Tracks
-from omni.io.tracks.registry import FORMATS, find_format
 from omni.pipeline.loading import load
-from omni.pipeline.outputs.exports import export_tracks
 from omni.pipeline.queries import lookup_labels
 from omni.pipeline.run import Run
 from omni.preprocess.objects.clicks import Click
@@ -30,17 +26,17 @@ from omni.storage.store import UNKNOWN_LABEL, Store
 from omni.tracking.edits.corrections import compute_review_priority
 from omni.tracking.edits.explanation import explain_track
 from omni.tracking.edits.log import parse_edit
+from omni.viewer.downloads import DOWNLOAD_FORMATS, export_download
 from omni.viewer.frames import DisplayFrames, encode_jpeg
 from omni.viewer.renderers import LayerKind, LayerRenderer, load_renderer
 from omni.viewer.selection import ObjectSelector
+from omni.viewer.track_sources import StoredTracks, limit_tracks, list_user_queries
 from omni.viz.contact_sheet import draw_contact_sheet
 
 __all__ = ["RunApi"]
 
 _MAX_QUERIES = 256
 """Largest number of points that one request may track."""
-_MAX_STORED_TRACKS = 4096
-"""Largest number of a run's saved tracks that are shown."""
 _NO_TRACKS = b"[] \n"
 """An empty result in the format of `RunApi._encode_tracks`."""
 _PREVIEW_STRIDE_PX = 4
@@ -72,7 +68,7 @@ class RunApi:
         self._run: Run | None = None
         self._is_warm = False
         self._fit_mtimes: tuple[float, ...] = ()
-        self._retracked: dict[str, Tracks] = {}
+        self._stored = StoredTracks()
         self._renderers: dict[LayerKind, LayerRenderer] = {}
         self._selector = ObjectSelector(self.frames)
         self._save_processes: dict[str, subprocess.Popen] = {}
@@ -88,7 +84,7 @@ class RunApi:
             self._run = load(self.folder)
             self._fit_mtimes = mtimes
             self._unrefined = self._run.unrefined()
-            self._retracked.clear()
+            self._stored = StoredTracks()
             if previous is not None:
                 self._run.original_frames = previous.original_frames
             elif self._run.config.tracking.refinement:  # no click should wait for this
@@ -118,33 +114,30 @@ class RunApi:
             "sources": self._list_sources(),
             "imported": self.run.paths.matches.is_file(),
             "labels": [] if masks is None else np.unique(masks[:, ::4, ::4]).tolist(),
-            "formats": [track_format.name for track_format in FORMATS],
+            "formats": DOWNLOAD_FORMATS,
             "camera": camera.reshape(-1, 6).tolist(),
             "edits": self._list_edits(),
         }
 
     def load_tracks(self, source: str) -> bytes:
-        """Return the encoded tracks of the run's stored queries, or of a subset if they are many.
-
-        They are read from the run's best file if this source wrote it, or else tracked again.
-        """
+        """Return the encoded tracks of the run's stored queries, or a subset if they are many."""
         run = self._select_source(source)
-        paths = RunPaths(self.folder)
-        default = self._list_sources()[0]
-        source = default if source in ("auto", "uncorrected") else source
-        candidates = (default, paths.tracks), ("flow", paths.unfitted_tracks)
-        written = next(((name, path) for name, path in candidates if path.is_file()), None)
-        if written is None:
+        stored = self._read_stored(run, source)
+        if stored is None:
             return _NO_TRACKS
-        tracks = _limit_tracks(Tracks.load(written[1]))
-        if source != written[0]:
-            cached = self._retracked.get(source)
-            if cached is None or not np.array_equal(cached.query_points, tracks.query_points):
-                self._retracked[source] = run.uncorrected().predictor.tracks(tracks.query_points)
-            tracks = self._retracked[source]
-        tracks = run.predictor.apply_corrections(tracks)
+        tracks = run.predictor.apply_corrections(stored)
         rejected = run.corrections.is_rejected(tracks.query_points)
         return self._encode_tracks(tracks.subset(~rejected))
+
+    def load_listed_tracks(self, source: str) -> bytes:
+        """Return the encoded tracks that the page always lists: saved queries and edited tracks."""
+        run = self._select_source(source)
+        queries, names = list_user_queries(self.run)
+        if not len(queries):
+            return _NO_TRACKS
+        self._read_stored(run, source)
+        tracks = self._stored.track(run, self._name_tracker(source), queries)
+        return self._encode_tracks(run.predictor.apply_corrections(tracks), names)
 
     def warm_up(self) -> None:
         """Load the kernels, long tracks and caches of a query, so that the first click is fast."""
@@ -159,10 +152,15 @@ class RunApi:
         matches = self.run.matches
         if matches is None:
             return _NO_TRACKS
-        return self._encode_tracks(align_frames(_limit_tracks(matches), self.store.timeline))
+        return self._encode_tracks(align_frames(limit_tracks(matches), self.store.timeline))
 
     def track_points(self, points: list[list[float]], source: str) -> bytes:
         """Return the encoded tracks of (t, y, x) queries, omitting rejected tracks."""
+        if len(points) > _MAX_QUERIES:
+            raise OmniError(
+                f"the viewer tracks at most {_MAX_QUERIES} points at once, got {len(points)}: "
+                "select fewer, or use `omni export`"
+            )
         run = self._select_source(source)
         queries = _to_queries(points)
         rejected = run.corrections.is_rejected(queries)
@@ -190,16 +188,13 @@ class RunApi:
         self, points: list[list[float]], format: str, source: str
     ) -> tuple[str, bytes]:
         """Export the tracks of (t, y, x) queries, and return the file's name and content."""
-        file_format = find_format(Path("tracks"), format)
-        name = f"tracks{file_format.suffixes[0] if file_format.suffixes else '.txt'}"
-        if file_format.is_folder:
-            raise OmniError(f"{format} is a folder and cannot be downloaded: use `omni export`")
         if self.run.saved_config.tracking.refinement:
             self.run.original_frames.preload()  # unlike a click, a file is worth the wait
-        with tempfile.TemporaryDirectory() as folder:
-            path = Path(folder) / name
-            export_tracks(self._select_source(source), path, _to_queries(points), format=format)
-            return name, path.read_bytes()
+        queries = _to_queries(points)
+        listed, listed_names = list_user_queries(self.run)
+        names_by_query = dict(zip(map(tuple, listed.tolist()), listed_names, strict=True))
+        names = [names_by_query.get(tuple(query), "") for query in queries.tolist()]
+        return export_download(self._select_source(source), queries, names, format)
 
     def apply_change(self, change: Any) -> dict[str, Any]:
         """Apply a list of edits, `"undo"` or `"redo"`, and return the active edits."""
@@ -320,6 +315,13 @@ class RunApi:
             dict.fromkeys([run.config.output.source, "fused", "field", "flow", "uncorrected"])
         )
 
+    def _name_tracker(self, source: str) -> str:
+        """Return the source from which the tracks of a source come before any correction."""
+        return self._list_sources()[0] if source in ("auto", "uncorrected") else source
+
+    def _read_stored(self, view: Run, source: str) -> Tracks | None:
+        return self._stored.read(view, self._name_tracker(source), self._list_sources()[0])
+
     def _select_source(self, source: str) -> Run:
         """Return the view of the run whose tracks come from a source."""
         if source == "auto":
@@ -335,13 +337,14 @@ class RunApi:
     def _list_edits(self) -> list[dict[str, Any]]:
         return [vars(edit) for edit in self.run.edits.active]
 
-    def _encode_tracks(self, tracks: Tracks) -> bytes:
+    def _encode_tracks(self, tracks: Tracks, names: list[str] | None = None) -> bytes:
         """Encode tracks for `static/track.js`: one JSON line, then (N, T, 8) float32 samples."""
         queries = tracks.query_points
         corrections = self.run.corrections
         columns = {"query": queries.tolist(), "label": self._lookup_labels(queries)}
         for kind in ("name", "group", "color"):
             columns[kind] = corrections.get_labels(kind, queries)
+        columns["name"] = names or columns["name"]
         rows = [{key: values[i] for key, values in columns.items()} for i in range(len(queries))]
         header = json.dumps(rows).encode()
         padding = b" " * (-(len(header) + 1) % 4)  # Float32Array needs 4-byte alignment
@@ -365,14 +368,5 @@ class RunApi:
         return lookup_labels(self.run, queries).tolist()
 
 
-def _limit_tracks(tracks: Tracks) -> Tracks:
-    return tracks.subset(evenly_spaced_indices(len(tracks.tracks), _MAX_STORED_TRACKS))
-
-
 def _to_queries(points: list[list[float]]) -> np.ndarray:
-    if len(points) > _MAX_QUERIES:
-        raise OmniError(
-            f"the viewer tracks at most {_MAX_QUERIES} points at once, got {len(points)}: "
-            "select fewer, or use `omni export`"
-        )
     return np.array(points, np.float32).reshape(-1, 3)

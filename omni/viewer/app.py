@@ -14,6 +14,7 @@ from werkzeug.exceptions import HTTPException
 from werkzeug.wrappers import Request, Response
 
 from omni.errors import OmniError
+from omni.runtime.hashing import digest
 from omni.storage.layout import RunPaths
 from omni.viewer.discovery import find_runs
 from omni.viz.poster import read_poster
@@ -37,6 +38,7 @@ _READ_ROUTES = (
     "info",
     "frame",
     "tracks",
+    "listed",
     "imported",
     "query",
     "explain",
@@ -48,7 +50,7 @@ _READ_ROUTES = (
 """Routes that query a run."""
 _WRITE_ROUTES = ("edit", "draw", "select", "save")
 """Routes that write files, and are only open to trusted requests."""
-ROUTES = (*_STATIC_FILES, "markup", "runs", "poster", *_READ_ROUTES, *_WRITE_ROUTES)
+ROUTES = (*_STATIC_FILES, "markup", "runs", "poster", "changes", *_READ_ROUTES, *_WRITE_ROUTES)
 """All routes that the viewer serves."""
 
 _MAX_REQUEST_BYTES = 64 * 2**20
@@ -129,6 +131,8 @@ class Application:
             raise OmniError(f"unknown run {name!r:.100}: choose one from the list of runs")
         if route == "poster":
             return Response(read_poster(runs[name]), mimetype="image/jpeg")
+        if route == "changes":  # every page polls this, so it must not open the run
+            return _json_response(_describe_changes(runs[name]))
         if route in _WRITE_ROUTES and not _is_same_origin_post(request):
             return _error_response("only the viewer's own page may change a run", 403)
         with self._open_lock:
@@ -161,6 +165,17 @@ class Application:
         return api
 
 
+def _describe_changes(folder: Path) -> dict[str, Any]:
+    """Return a run's active edits, and a `revision` that changes with them or its stored tracks."""
+    from omni.tracking.edits.log import EditLog  # would slow TensorBoard's start
+
+    paths = RunPaths(folder)
+    files = paths.request, paths.tracks, paths.unfitted_tracks
+    mtimes = [file.stat().st_mtime_ns if file.is_file() else 0 for file in files]
+    edits = [vars(edit) for edit in EditLog(folder).active]
+    return {"edits": edits, "revision": digest(edits, mtimes)}
+
+
 def _handle_write(route: str, request: Request, api: "RunApi") -> Response:
     body = request.get_data()
     if route == "draw":
@@ -182,6 +197,8 @@ def _handle_read(route: str, request: Request, api: "RunApi") -> Response:
         return _json_response(api.info())
     if route == "tracks":
         return _binary_response(api.load_tracks(source))
+    if route == "listed":
+        return _binary_response(api.load_listed_tracks(source))
     if route == "imported":
         return _binary_response(api.load_imported_tracks())
     if route == "save_status":
@@ -190,7 +207,8 @@ def _handle_read(route: str, request: Request, api: "RunApi") -> Response:
         preview = args.get("preview") == "1"
         png, provisional = api.render_layer(_parse_layer_kind(request), int(args["frame"]), preview)
         return Response(png, mimetype="image/png", headers={"X-Provisional": str(int(provisional))})
-    points = [[float(value) for value in point.split(",")] for point in args["points"].split(";")]
+    text = args.get("points") or request.get_data(as_text=True)  # a long list exceeds a URL
+    points = [[float(value) for value in point.split(",")] for point in text.split(";")]
     if route == "query":
         return _binary_response(api.track_points(points, source))
     if route == "explain":

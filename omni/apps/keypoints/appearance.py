@@ -49,7 +49,9 @@ def track_named_points(run: Run) -> tuple[list[str], Tracks]:
     """
     named = {edit.text: edit.query for edit in run.edits.active if edit.kind == "name"}
     points = np.array(list(named.values()), np.float32).reshape(-1, 3)
-    accepted = ~run.corrections.is_rejected(points)
+    corrections = run.corrections
+    is_latest = np.array(corrections.get_labels("name", points), str) == np.array(list(named), str)
+    accepted = is_latest & ~corrections.is_rejected(points)
     names = [name for name, keep in zip(named, accepted, strict=True) if name and keep]
     if not names:
         raise OmniError(f"no track of {run.folder} has a name: name tracks in `omni view` first")

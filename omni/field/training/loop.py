@@ -207,8 +207,11 @@ class TrainingLoop(Generic[_Sampler]):
     def _record_metrics(self, metrics: dict[str, float], bar: tqdm) -> None:
         """Add an evaluation to the history, and show it in the summaries and the progress bar."""
         self.history.append({"step": self.step, **metrics})
-        self.on_scalars(self.step, {f"validation/{name}": value for name, value in metrics.items()})
+        self._report_metrics(metrics)
         bar.set_postfix(held_out=f"{metrics['median']:.2f}px", refresh=False)
+
+    def _report_metrics(self, metrics: dict[str, float]) -> None:
+        self.on_scalars(self.step, {f"validation/{name}": value for name, value in metrics.items()})
 
     def train_step(self) -> dict[str, Tensor] | None:
         """Run one update and return its loss terms, or None after a rollback or memory error."""

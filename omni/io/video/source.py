@@ -8,7 +8,6 @@ is the input's own label (`shot.1001.exr` is frame 1001). An *index* counts the 
 
 import hashlib
 import logging
-import os
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -34,6 +33,7 @@ from omni.io.images.reading import (
 from omni.io.images.tone_curve import ToneCurve
 from omni.io.images.transfer_functions import HDR_TRANSFERS, ToneMap
 from omni.io.video.media import Media, open_media
+from omni.io.video.relocation import hash_path
 from omni.io.video.selection import (
     count_needed_frames,
     parse_frame_range,
@@ -135,7 +135,7 @@ class VideoSource:
     @property
     def path_hash(self) -> str:
         """Hash of the resolved path, which identifies the input without revealing its location."""
-        return hashlib.sha256(os.fsencode(os.path.realpath(self.path))).hexdigest()[:16]
+        return hash_path(self.path)
 
     @property
     def num_frames(self) -> int:

@@ -5,7 +5,7 @@ from contextlib import suppress
 from omni.errors import OmniError
 from omni.geometry.raster import Raster
 from omni.io.video.media import read_raster
-from omni.runtime.files import find_recorded
+from omni.io.video.relocation import find_input
 from omni.storage.manifest import parse_raster
 from omni.storage.store import Store
 
@@ -22,5 +22,5 @@ def find_raster(store: Store) -> Raster | None:
         return parse_raster(store.manifest["video"])
     with suppress(OmniError, OSError):
         if recorded := store.manifest.get("source", {}).get("path"):
-            return read_raster(find_recorded(recorded, store.run), store.video_size)
+            return read_raster(find_input(recorded, store.run), store.video_size)
     return None

@@ -6,6 +6,7 @@
 import logging
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
+from itertools import compress
 from pathlib import Path
 from typing import Any, Literal
 
@@ -25,6 +26,7 @@ from omni.io.video.stored_raster import find_raster
 from omni.pipeline.loading import as_run, open_preprocessed
 from omni.pipeline.outputs.covering import cover_video
 from omni.pipeline.outputs.dense import write_dense
+from omni.pipeline.own_tracks import NamedQueries, add_edited_queries, read_saved_queries
 from omni.pipeline.run import Run
 from omni.runtime.files import make_folder
 from omni.runtime.progress import progress_bar, with_progress
@@ -69,11 +71,16 @@ def export_tracks(
     transform: Callable[[Tracks], Tracks] | None = None,
     **options: Any,
 ) -> None:
-    """Track points, or else the default grid, and write them with the `options` of `Tracks.save`.
+    """Track points, and write them with the `options` of `Tracks.save`.
 
-    `stride` is the spacing in pixels of the default grid and of the points that `cover` adds.
-    Rejected tracks are omitted, and a split adds a track.
+    Without `queries`, they are a grid with a spacing of `stride` pixels, or else the run's own
+    tracks. `cover` adds points at that spacing. Rejected tracks are omitted, and a split adds one.
+
+    Raises:
+        OmniError: All the points were rejected, or the file cannot be written.
     """
+    run = run.freeze_edits()
+    is_grid = queries is None or isinstance(queries, Grid)
     names = options.pop("names", None)
     make_folder(path.parent)
     with record_stage(run.folder, "export") as record:
@@ -82,11 +89,14 @@ def export_tracks(
             names = names or file_names
         elif isinstance(queries, Grid):
             points = np.concatenate([frame_points for _, frame_points in queries])
+        elif queries is None and stride is None:
+            saved = read_saved_queries(run)
+            is_grid = saved is None
+            points, names = _list_own_queries(run, saved, names)
         else:
             points = run.queries(queries, stride=stride)
         check_name_count(names or (), len(points))
         tracks = _track_corrected(run, points, times)
-        is_grid = queries is None or isinstance(queries, Grid)
         record["lost_tracks"] = [] if is_grid else warn_about_lost_tracks(tracks, run.scene)
         if cover:
             tracks = cover_video(run, stride or run.config.output.grid, tracks)
@@ -104,9 +114,31 @@ def export_dense(run: Run, path: Path, grid: Grid, **options: Any) -> None:
         write_dense(run, grid, path, **options)
 
 
+def _list_own_queries(
+    run: Run, saved: NamedQueries | None, names: Sequence[str] | None
+) -> NamedQueries:
+    """Return the run's own tracks without the rejected ones, under other `names` if given."""
+    points, own_names = add_edited_queries(run, *(saved or (run.queries(), None)))
+    kept = _require_tracks(run, points)
+    return NamedQueries(points[kept], list(names or compress(own_names, kept)))
+
+
+def _require_tracks(run: Run, points: np.ndarray) -> np.ndarray:
+    """Return the (N,) mask of the queries that are not rejected; raise `OmniError` if all are."""
+    kept = ~run.corrections.is_rejected(points)
+    if len(points) and not kept.any():
+        raise OmniError(
+            f"all {len(points)} tracks to export were rejected: undo that with `omni edit "
+            f"{run.folder} --undo`, or add --no-edits"
+        )
+    return kept
+
+
 def _track_corrected(run: Run, points: np.ndarray, times: np.ndarray | None) -> Tracks:
     """Track (N, 3) queries without the rejected ones, and with those that a split adds."""
     active_points = run.corrections.update_queries(points)
+    if not len(active_points):
+        _require_tracks(run, points)
     with progress_bar("export", len(active_points), unit="tracks") as bar:
         return run.predictor.tracks(active_points, times, bar.update)
 

@@ -10,18 +10,21 @@ from omni.config import Config
 from omni.pipeline.request import DENSE_OPTIONS, Request
 from omni.pipeline.run import Run
 from omni.runtime.hashing import digest
-from omni.storage.report import read_output_key, record_output
+from omni.storage.report import read_output_key, read_output_record, record_output
 from omni.storage.stage import Stage
+from omni.tracking.edits.corrections import Corrections
+from omni.tracking.edits.log import hash_edits
 from omni.tracking.factory import needs_original_frames
 
 __all__ = [
     "OutputKey",
+    "has_current_edits",
     "has_tracks",
     "hash_output",
     "hash_queries",
     "read_key",
     "record_tracks",
-    "hash_edits",
+    "hash_shown_edits",
     "hash_pixels",
     "hash_tracked_output",
     "is_up_to_date",
@@ -83,7 +86,7 @@ def hash_pixels(request: Request) -> str:
     return digest(request.select(DENSE_OPTIONS))
 
 
-def hash_edits(run: Run) -> str:
+def hash_shown_edits(run: Run) -> str:
     """Hash the manual corrections that the previews show."""
     return digest(list(map(vars, run.edits.track_edits)))
 
@@ -107,12 +110,25 @@ def is_up_to_date(key: OutputKey, run: Run, stage: Stage, queries: str = "") -> 
 
 def has_tracks(run: Run, path: Path, stage: Stage, queries: str) -> bool:
     """Return whether a file is as `record_tracks` left it, and would not come out better now."""
-    return is_up_to_date(read_key(path), run, stage, queries)
+    return has_current_edits(run, path) and is_up_to_date(read_key(path), run, stage, queries)
 
 
-def record_tracks(run: Run, path: Path, stage: Stage, queries: str) -> None:
-    """Record the key of a file of tracks; raise `OmniError` if the report cannot be written."""
-    record_output(path, str(hash_tracked_output(run, stage, queries)))
+def has_current_edits(run: Run, path: Path) -> bool:
+    """Return whether a file of tracks was written with the corrections that the run has now."""
+    return read_output_record(path).edits == hash_edits(run.corrections.edits)
+
+
+def record_tracks(path: Path, key: OutputKey, corrections: Corrections, num_added: int = 0) -> None:
+    """Record the key of a file of tracks, and the corrections in it; see `OutputRecord`.
+
+    Raises:
+        OmniError: The report cannot be written.
+    """
+    if not corrections.edits:
+        return record_output(path, str(key))
+    edits = hash_edits(corrections.edits)
+    corrected = corrections.list_changed_queries().tolist()
+    record_output(path, str(key), edits=edits, corrected=corrected, num_added=num_added)
 
 
 def misses_video(run: Run) -> bool:

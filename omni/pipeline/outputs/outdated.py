@@ -6,10 +6,11 @@ from pathlib import Path
 from omni.pipeline.inputs import Inputs
 from omni.pipeline.outputs.keys import (
     OutputKey,
-    hash_edits,
+    has_current_edits,
     hash_output,
     hash_pixels,
     hash_queries,
+    hash_shown_edits,
     read_key,
 )
 from omni.pipeline.run import Run
@@ -44,8 +45,10 @@ def warn_about_outdated_outputs(run: Run, inputs: Inputs) -> None:
 
 def _is_current(path: Path, stage: Stage, run: Run, inputs: Inputs) -> bool:
     key = read_key(path)
-    expected = hash_output(run, stage, details=hash_edits(run))
+    expected = hash_output(run, stage, details=hash_shown_edits(run))
     if (key.stage, key.version) != (expected.stage, expected.version):
+        return False
+    if path.suffix == ".npz" and not has_current_edits(run, path):
         return False
     if stage is DENSE:
         return key.queries == hash_pixels(inputs.request) and key == read_key(run.paths.dense)

@@ -17,14 +17,15 @@ from omni.io.video.previews import write_preview
 from omni.io.video.source import VideoSource
 from omni.io.video.writing import write_video
 from omni.pipeline.outputs.covering import cover_video, cover_with_long_tracks, join_neighbors
-from omni.pipeline.outputs.keys import OutputKey, hash_edits, hash_output, read_key
+from omni.pipeline.outputs.keys import OutputKey, hash_output, hash_shown_edits, read_key
 from omni.pipeline.outputs.logs import update_logs
 from omni.pipeline.run import Run
+from omni.pipeline.track_loading import load_corrected_tracks
 from omni.runtime.progress import progress_bar, with_progress
 from omni.runtime.tasks import raise_if_canceled
 from omni.runtime.threads import count_threads, run_tasks
 from omni.storage.lock import lock_run
-from omni.storage.report import record_output, record_stage
+from omni.storage.report import read_output_record, record_output, record_stage
 from omni.storage.stage import DENSE, PREVIEWS
 from omni.tracking.grid import choose_grid_stride
 from omni.viz.dense import draw_dense_tracks
@@ -113,13 +114,16 @@ def update_dense_video(run: Run, video: VideoSource | None = None) -> None:
     paths = run.paths
     store = run.store
     key = read_key(paths.dense)
-    if key.stage != hash_output(run, DENSE).stage or read_key(paths.dense_video) == key:
+    edits = read_output_record(paths.dense).edits
+    video_record = read_output_record(paths.dense_video)
+    is_drawn = (video_record.key, video_record.edits) == (str(key), edits)
+    if key.stage != hash_output(run, DENSE).stage or is_drawn:
         return
     with lock_run(run.folder), record_stage(run.folder, "dense_video"):
         frames = _until_canceled(read_display_frames(run, video))
         drawn = draw_dense_tracks(frames, paths.dense, store.video_size, store.num_frames)
         write_preview(paths.dense_video, drawn, store.timeline.playback_fps, store.timeline.numbers)
-        record_output(paths.dense_video, str(key))
+        record_output(paths.dense_video, str(key), edits=edits)
         update_logs(run)
 
 
@@ -133,7 +137,8 @@ def write_plate(run: Run, video: VideoSource) -> None:
 def _hash_previews(run: Run, file: Path | None) -> OutputKey:
     """Return the key of the videos, which has queries if the points of `file` are drawn."""
     tracks = read_key(file) if file and not run.fitted else OutputKey()
-    return hash_output(run, PREVIEWS, "" if tracks.is_grid else tracks.queries, hash_edits(run))
+    queries = "" if tracks.is_grid else tracks.queries
+    return hash_output(run, PREVIEWS, queries, hash_shown_edits(run))
 
 
 def _list_videos(run: Run, video: VideoSource | None) -> list[Path]:
@@ -185,7 +190,7 @@ def select_drawn_tracks(run: Run, file: Path | None, numbered: bool) -> Tracks:
             run, NUM_LABELED_TRACKS if numbered else NUM_OVERLAY_TRACKS
         )
     else:
-        tracks = Tracks.load(file, size=run.store.video_size)
+        tracks = load_corrected_tracks(file, run.store.video_size)
     if not numbered:  # the numbers are the indices in the file
         tracks = _thin(tracks)
     return _rescale_to_video(tracks, run)

@@ -1,4 +1,4 @@
-"""The files of tracks in the run folder. None of them includes manual corrections."""
+"""The files of tracks in the run folder, which include the manual corrections."""
 
 import logging
 from dataclasses import replace
@@ -12,17 +12,20 @@ from omni.pipeline.outputs.keys import (
     has_tracks,
     hash_pixels,
     hash_queries,
+    hash_tracked_output,
     misses_video,
     read_key,
     record_tracks,
 )
+from omni.pipeline.own_tracks import add_edited_queries
 from omni.pipeline.request import Request
 from omni.pipeline.run import Run
 from omni.runtime.archives import read_flag
 from omni.runtime.progress import progress_bar
-from omni.storage.report import record_output, record_stage
+from omni.storage.report import record_stage
 from omni.storage.settings import apply_thread_limit
 from omni.storage.stage import DENSE, TRACKS, UNFITTED_TRACKS, Stage
+from omni.tracking.edits.corrections import Corrections
 from omni.tracking.grid import Grid
 from omni.tracking.predictor import Audit
 from omni.tracking.visibility.lost_tracks import warn_about_lost_tracks
@@ -45,50 +48,53 @@ def locate_tracks(run: Run) -> tuple[Path, Stage]:
 
 
 def write_tracks(run: Run, inputs: Inputs) -> Audit | None:
-    """Update the file of `locate_tracks`, and return its tracks if they have just been computed.
+    """Update the file of `locate_tracks`; return its uncorrected tracks if they are new.
 
     Raises:
         OmniError: `refuse_unrefined` does.
     """
-    run = run.uncorrected()
+    run = run.freeze_edits()
+    corrections = run.corrections
     points = inputs.points
     key = hash_queries(points, run.config)
     path, stage = locate_tracks(run)
     apply_thread_limit(run.config)
+    given = run.queries(points)
+    queries, names = add_edited_queries(run, given, inputs.point_names)
+    num_added = len(queries) - len(given)
     if has_tracks(run, path, stage, key):
-        if points is not None and _rename_points(path, inputs.point_names):
+        if points is not None and _rename_points(path, names, corrections, num_added):
             log.info("updated the names of the points in %s", path)
         else:
             log.info("%s is up to date", path)
         return None
     if not inputs.overwrite and misses_video(run):
         refuse_unrefined(path, key)
-    queries = run.queries(points)
     with record_stage(run.folder, "export" if run.fitted else "chains") as record:
         with progress_bar("export", len(queries), unit="tracks") as bar:
             audit = run.predictor.audit(queries, bar.update)
-        tracks = audit.tracks.with_names(inputs.point_names)
+        tracks = run.predictor.apply_corrections(audit.tracks).with_names(names)
         replace(tracks, output_guard=None).save(path)  # the guard protects this very file
         lost = [] if points is None else warn_about_lost_tracks(tracks, run.scene)
         record["lost_tracks"] = lost
-    record_tracks(run, path, stage, key)
+    record_tracks(path, hash_tracked_output(run, stage, key), corrections, num_added)
     return audit
 
 
-def _rename_points(path: Path, names: list[str] | None) -> bool:
+def _rename_points(path: Path, names: list[str], corrections: Corrections, num_added: int) -> bool:
     """Give stored tracks these names, which are no part of their key; return whether any is new."""
     tracks = Tracks.load(path)
-    if names == (None if tracks.point_names is None else tracks.point_names.tolist()):
+    if names == ([""] * len(names) if tracks.point_names is None else tracks.point_names.tolist()):
         return False
     key = read_key(path)
     tracks.with_names(names).save(path)
-    record_output(path, str(key))
+    record_tracks(path, key, corrections, num_added)
     return True
 
 
 def write_dense_tracks(run: Run, inputs: Inputs) -> None:
     """Update `dense.npz` with the requested pixels; raise `OmniError` as `write_tracks` does."""
-    run = run.uncorrected()
+    run = run.freeze_edits()
     request = inputs.request
     path = run.paths.dense
     key = hash_pixels(request)
@@ -99,7 +105,7 @@ def write_dense_tracks(run: Run, inputs: Inputs) -> None:
         refuse_unrefined(path, key)
     grid = select_dense_pixels(run, request)
     export_dense(run, path, grid, all_arrays=request.all_arrays, compress=request.compress)
-    record_tracks(run, path, DENSE, key)
+    record_tracks(path, hash_tracked_output(run, DENSE, key), run.corrections)
 
 
 def refuse_unrefined(path: Path, queries: str) -> None:

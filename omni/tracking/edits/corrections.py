@@ -14,16 +14,14 @@ from typing import NamedTuple
 import numpy as np
 from scipy.ndimage import gaussian_filter1d
 
-from omni.geometry.coords import length
 from omni.io.tracks.api import Tracks
-from omni.tracking.edits.edit import Edit, EditKind, Query
+from omni.storage.store import Store
+from omni.tracking.edits.edit import MOTION_KINDS, Edit, EditKind, Query
+from omni.tracking.edits.identity import is_split, list_edited_queries, match_query
 from omni.tracking.edits.pins import PinnedTrack
 from omni.tracking.visibility.rules import set_visible
 
-__all__ = ["Corrections", "compute_review_priority", "match_query"]
-
-QUERY_TOLERANCE_PX = 0.5
-"""Distance below which two queries in the same frame identify the same track."""
+__all__ = ["Corrections", "compute_review_priority"]
 
 PIN_INFLUENCE_FRAMES = 4.0
 """Standard deviation of the time over which a pin is expected to improve its track."""
@@ -52,12 +50,13 @@ class Corrections:
     edits: Sequence[Edit] = ()
     cache: dict[Query, _CachedTrack] = field(default_factory=dict)
 
-    def apply(self, tracks: Tracks, solver: PinSolver) -> Tracks:
+    def apply(self, tracks: Tracks, solver: PinSolver, store: Store) -> Tracks:
         """Return corrected tracks without modifying the input; rejected ones become invisible.
 
         Args:
             tracks: Uncorrected tracks, which must include every frame.
             solver: Function that computes a track through its pins.
+            store: Preprocessed video, whose region and shots limit where a point can be shown.
         """
         if not self.edits:
             return tracks
@@ -69,8 +68,8 @@ class Corrections:
             for name, values in corrected.arrays.items():
                 values[rows] = pinned.corrected.arrays[name]
 
-        for edit in self.edits:
-            _apply_visibility_edit(corrected, edit)
+        _apply_visibility_edits(corrected, self.edits, store)
+        _apply_endings(corrected, self.edits)
         return corrected
 
     def solve_pins(
@@ -102,10 +101,20 @@ class Corrections:
         """Return the queries (N, 3) with split-off tracks appended and rejected ones removed."""
         points = np.asarray(query_points, np.float32)
         for edit in self.edits:
-            is_new = edit.kind == "split" and not match_query(points, edit.target).any()
+            is_new = is_split(edit) and not match_query(points, edit.target).any()
             if is_new and match_query(points, edit.query).any():
                 points = np.concatenate([points, np.array([edit.target], np.float32)])
         return points[~self.is_rejected(points)]
+
+    def list_other_queries(self, query_points: np.ndarray) -> np.ndarray:
+        """Return the queries (M, 3) of edited tracks that are not rejected or among (N, 3) ones."""
+        edited = list_edited_queries(self.edits)
+        is_given = np.array([match_query(query_points, query).any() for query in edited], bool)
+        return edited[~is_given & ~self.is_rejected(edited)]
+
+    def list_changed_queries(self) -> np.ndarray:
+        """Return the queries (M, 3) at which an edit changes positions or visibility."""
+        return list_edited_queries(edit for edit in self.edits if edit.kind in MOTION_KINDS)
 
     def get_labels(self, kind: EditKind, query_points: np.ndarray) -> list[str]:
         """Return the name, group or color of each query (N, 3), or "" where none was set."""
@@ -148,27 +157,44 @@ def compute_review_priority(tracks: Tracks) -> np.ndarray:
     return smoothed * (mislocated > 0)
 
 
-def match_query(queries: np.ndarray, query: Query) -> np.ndarray:
-    """Return an (N,) mask of the `queries` (N, 3) that equal `query` up to rounding."""
-    t, y, x = query
-    same_frame = np.abs(queries[:, 0] - t) < 0.5
-    distance = length(queries[:, 1:] - np.array([y, x], np.float32))
-    return same_frame & (distance < QUERY_TOLERANCE_PX)
-
-
-def _apply_visibility_edit(tracks: Tracks, edit: Edit) -> None:
-    """Apply a hide, show, split or reject edit in place; ignore other kinds."""
+def _apply_visibility_edits(tracks: Tracks, edits: Sequence[Edit], store: Store) -> None:
+    """Hide and show positions in place."""
     times = tracks.timeline.times
-    edited = match_query(tracks.query_points, edit.query)[:, None]
-    match edit.kind:
-        case "hide" | "show":
-            mask = edited & (times >= edit.first) & (times <= edit.last)
-        case "split":
+    shots = store.shots[np.rint(times).astype(int)]
+    # By row: the (T,) visibility that the user has declared as 0 or 1, or NaN.
+    declared: dict[int, np.ndarray] = {}
+    for edit in edits:
+        if edit.kind not in ("hide", "show", "pin"):
+            continue
+        later = times >= edit.first
+        for row in np.flatnonzero(match_query(tracks.query_points, edit.query)).tolist():
+            values = declared.setdefault(row, np.full(len(times), np.nan))
+            if edit.kind == "pin":  # the user sees the point, so an occlusion ends here
+                values[later & np.logical_and.accumulate(~later | (values == 0))] = np.nan
+            elif edit.kind == "hide":
+                values[later & (times <= edit.last)] = 0
+            else:
+                values[later & (times <= edit.last) & (shots == shots[later][0])] = 1
+
+    for row, values in declared.items():
+        track = tracks.subset(slice(row, row + 1))  # a view
+        shown = (values == 1) & store.region.contains(track.tracks)
+        # To say that a point is visible does not make its position more accurate.
+        was_visible = shown & track.visible
+        accuracy = track.confidence[was_visible] / track.visibility[was_visible]
+        set_visible(track, shown, True)
+        track.confidence[was_visible] = accuracy.clip(max=1)
+        set_visible(track, (values == 0)[None], False)
+
+
+def _apply_endings(tracks: Tracks, edits: Sequence[Edit]) -> None:
+    """Apply splits and rejections in place. No other edit can show what they hide."""
+    times = tracks.timeline.times
+    for edit in edits:
+        if edit.kind == "reject":
+            set_visible(tracks, match_query(tracks.query_points, edit.query), False)
+        elif is_split(edit):
             # The new track is hidden before the split, and the old one from then on.
-            split_off = match_query(tracks.query_points, edit.target)[:, None]
-            mask = np.where(times < edit.first, split_off, edited)
-        case "reject":
-            mask = edited[:, 0]
-        case _:
-            return
-    set_visible(tracks, mask, edit.kind == "show")
+            old = match_query(tracks.query_points, edit.query)[:, None]
+            new = match_query(tracks.query_points, edit.target)[:, None]
+            set_visible(tracks, np.where(times < edit.first, new, old), False)

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Literal, get_args
 
-__all__ = ["EDIT_KINDS", "Edit", "EditKind", "Query"]
+__all__ = ["EDIT_KINDS", "MOTION_KINDS", "Edit", "EditKind", "Query", "format_point"]
 
 Query = tuple[float, float, float]
 """A point (t, y, x)."""
@@ -16,6 +16,9 @@ EditKind = Literal[
 EDIT_KINDS: tuple[EditKind, ...] = get_args(EditKind)
 """All kinds of edits."""
 
+MOTION_KINDS: tuple[EditKind, ...] = ("pin", "hide", "show", "split", "reject")
+"""Kinds of edits that change the positions or the visibility of a track."""
+
 
 @dataclass(frozen=True)
 class Edit:
@@ -23,8 +26,9 @@ class Edit:
 
     The kinds of edit are:
 
-    - `pin`: the point is at (`x`, `y`) in frame `first`.
-    - `hide`, `show`: the point is invisible or visible from frame `first` to `last`.
+    - `pin`: the point is at (`x`, `y`) in frame `first`. This ends an earlier `hide` there.
+    - `hide`, `show`: the point is invisible or visible from frame `first` to `last`. It is never
+      shown outside the frame, or beyond a cut.
     - `split`: the track ends before frame `first`, and a new one starts there at (`x`, `y`).
     - `reject`: the whole track is wrong.
     - `name`, `group`, `color`: the track is labeled with `text`.
@@ -59,10 +63,10 @@ class Edit:
         >>> str(Edit("hide", (0, 35, 55), 3, 8))
         'hide 0,35,55 from 3 to 8'
         """
-        query = _format_point(self.query)
+        query = format_point(self.query)
         match self.kind:
             case "pin" | "split":
-                return f"{self.kind} {query} at {_format_point(self.target)}"
+                return f"{self.kind} {query} at {format_point(self.target)}"
             case "hide" | "show":
                 return f"{self.kind} {query} from {self.first} to {self.last}"
             case "paint" | "mask":
@@ -70,5 +74,6 @@ class Edit:
         return f"{self.kind} {query} {self.text}".rstrip()
 
 
-def _format_point(point: Query) -> str:
+def format_point(point: Query) -> str:
+    """Format a point as t,y,x."""
     return ",".join(f"{value:g}" for value in point)

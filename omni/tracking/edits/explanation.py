@@ -14,7 +14,7 @@ from omni.field.motion import MotionField
 from omni.geometry.coords import length
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.io.tracks.api import Tracks
-from omni.tracking.edits.corrections import match_query
+from omni.tracking.edits.identity import match_query
 from omni.tracking.edits.predictor import CorrectedPredictor
 
 __all__ = ["Explanation", "explain_track"]

@@ -23,13 +23,15 @@ from omni.io.images.reading import read_mask
 from omni.io.masks import write_labels
 from omni.io.video.source import check_size
 from omni.runtime.files import make_folder, read_json, write_atomic
+from omni.runtime.hashing import digest
 from omni.runtime.limits import MAX_EDITS, MAX_NAME_CHARACTERS
 from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
 from omni.storage.store import UNKNOWN_LABEL, Store
 from omni.tracking.edits.edit import Edit, EditKind
+from omni.tracking.edits.identity import check_effect
 
-__all__ = ["Change", "EditLog", "check_edits", "parse_edit"]
+__all__ = ["Change", "EditLog", "check_edits", "hash_edits", "parse_edit"]
 
 FORMAT_VERSION = 2
 """Version of the layout of `edits.json`. Files of any other version are refused."""
@@ -171,8 +173,8 @@ class EditLog:
         """Add corrections as one change, discarding the changes that could have been redone.
 
         Raises:
-            OmniError: An edit is invalid or outside the video, there are too many, another process
-                is changing them, or the file cannot be written.
+            OmniError: An edit is invalid, outside the video or without effect, there are too many,
+                another process is changing them, or the file cannot be written.
         """
         if not edits:
             return
@@ -193,6 +195,11 @@ class EditLog:
         with lock_run(self._image_folder):
             timestamp = datetime.now(UTC).isoformat(timespec="seconds")
             applied = [change for change in self.history if not change.undone]
+            earlier = [edit for change in applied for edit in change.edits]
+            endings = [edit for edit in earlier if edit.kind in ("split", "reject")]
+            for edit in edits:
+                check_effect(edit, endings)
+                endings += [edit] if edit.kind == "split" else []
             self._save([*applied, Change(edits, timestamp)])
 
     def undo(self) -> bool:
@@ -290,12 +297,18 @@ class EditLog:
         write_atomic(self._path, json.dumps(data, indent=1).encode())
 
 
+def hash_edits(edits: Sequence[Edit]) -> str:
+    """Hash edits, or return "" if there are none."""
+    return digest(list(map(vars, edits))) if edits else ""
+
+
 def check_edits(edits: Sequence[Edit], num_frames: int, region: Region) -> None:
     """Raise `OmniError` if an edit is outside the video, as when copied from another run."""
     last = num_frames - 1
     if not all(0 <= edit.first <= last and edit.last >= 0 for edit in edits):
         raise OmniError(f"a correction is outside the video: use frame indices 0 to {last}")
 
-    points = [edit.query for edit in edits if edit.kind not in IMAGE_KINDS]
-    points += [edit.target for edit in edits if edit.kind in ("pin", "split")]
-    check_queries(np.array(points).reshape(-1, 3), num_frames, region)
+    points = [("the track", edit.query) for edit in edits if edit.kind not in IMAGE_KINDS]
+    points += [(f"the {e.kind} at", e.target) for e in edits if e.kind in ("pin", "split")]
+    queries = np.array([point for _, point in points]).reshape(-1, 3)
+    check_queries(queries, num_frames, region, lambda index: points[index][0])

@@ -97,7 +97,7 @@ class CorrectedPredictor:
 
     def apply_corrections(self, tracks: Tracks) -> Tracks:
         """Return a corrected copy of uncorrected tracks, which must include every frame."""
-        return self.corrections.apply(tracks, self._solver)
+        return self.corrections.apply(tracks, self._solver, self._sparse.store)
 
     def track_pinned(self, query_points: np.ndarray | None = None) -> list[PinnedTrack]:
         """Return the pinned tracks among queries (N, 3), or all of them, in every frame."""

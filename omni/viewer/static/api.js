@@ -18,14 +18,19 @@ export const get = (route, parameters, pane = state) => request(route, parameter
 
 export const getJson = async (...args) => (await get(...args)).json();
 
-/** Send a Blob or a JSON value. Return the server's reply, or undefined after showing an error. */
-export function post(route, payload, parameters, status = "Saving…") {
+/** Send a Blob or a JSON value to a route of the main pane, and return the response. */
+export function send(route, payload, parameters) {
   const body = payload instanceof Blob
     ? payload
     : new Blob([JSON.stringify(payload)], { type: "application/json" });
+  return request(route, parameters, state, { method: "POST", body });
+}
+
+/** Do send with a status. Return the server's reply, or undefined after showing an error. */
+export function post(route, payload, parameters, status = "Saving…") {
   const { info } = state;
   return withStatus(status, async () => {
-    const reply = await (await request(route, parameters, state, { method: "POST", body })).json();
+    const reply = await (await send(route, payload, parameters)).json();
     if (reply.edits) info.edits = reply.edits;
     return reply;
   });

@@ -2,10 +2,13 @@
 
 import * as corrections from "./corrections.js";
 import { byId, hasCommandKey } from "./dom.js";
+import { exportTracks } from "./export.js";
 import { clampToFrame } from "./geometry.js";
+import { bindKeyboard } from "./keyboard.js";
 import { saveOutput } from "./layer_editor.js";
 import { seek, setPlaybackRate, shuttle } from "./playback.js";
-import { exportTracks, listTracks, trackPoints } from "./queries.js";
+import { listTracks, trackPoints } from "./queries.js";
+import { reviewNext } from "./review.js";
 import { requestRedraw, state } from "./state.js";
 import { fitToWindow, zoom } from "./viewport.js";
 
@@ -13,7 +16,7 @@ const ZOOM_STEP = 1.25;
 const CURSOR_STEP_PX = 8;
 const ARROWS = { ArrowLeft: [-1, 0], ArrowRight: [1, 0], ArrowUp: [0, -1], ArrowDown: [0, 1] };
 
-const COMMANDS = [
+const COMMON_COMMANDS = [
   { keys: [" "], button: "play", run: () => setPlaybackRate(state.playbackRate ? 0 : 1) },
   { keys: ["j"], run: () => shuttle(-1) },
   { keys: ["k"], run: () => setPlaybackRate(0) },
@@ -25,50 +28,52 @@ const COMMANDS = [
   { keys: ["+"], run: () => zoom(ZOOM_STEP) },
   { keys: ["-"], run: () => zoom(1 / ZOOM_STEP) },
   { keys: ["0"], run: fitToWindow },
-  { keys: ["m"], run: toggleMarkers },
-  { keys: ["enter"], run: () => state.cursor && trackPoints([state.cursor]) },
-  { keys: ["escape"], button: "clear", run: clearList },
-  { keys: ["p"], run: () => state.cursor && corrections.pinSelected(state.cursor) },
-  { keys: ["n"], button: "review", run: corrections.reviewNext },
-  { keys: ["s"], button: "split", run: corrections.splitSelected },
-  { keys: ["h"], button: "hide", run: () => corrections.setVisibleFromHere(false) },
-  { keys: ["v"], button: "show", run: () => corrections.setVisibleFromHere(true) },
-  { keys: ["delete"], button: "reject", run: () => corrections.editSelected("reject") },
   { keys: ["ctrl+z", "u"], button: "undo", run: () => corrections.applyChange("undo") },
   { keys: ["ctrl+y", "ctrl+shift+z"], button: "redo", run: () => corrections.applyChange("redo") },
-  { button: "export", run: exportTracks },
   { button: "save", run: () => saveOutput(state.mode) },
   { button: "inpaint", run: () => saveOutput("inpaint") },
 ];
 
+/** The other modes show no tracks, so these would act unseen there. */
+const TRACK_COMMANDS = [
+  { keys: ["m"], run: toggleMarkers },
+  { keys: ["enter"], run: () => state.cursor && trackPoints([state.cursor]) },
+  { keys: ["escape"], button: "clear", run: clearList },
+  { keys: ["p"], run: () => state.cursor && corrections.pinSelected(state.cursor) },
+  { keys: ["n"], button: "review", run: reviewNext },
+  { keys: ["s"], button: "split", run: corrections.splitSelected },
+  { keys: ["h"], button: "hide", run: () => corrections.setVisibleFromHere(false) },
+  { keys: ["v"], button: "show", run: () => corrections.setVisibleFromHere(true) },
+  { keys: ["delete"], button: "reject", run: () => corrections.editSelected("reject") },
+  { button: "export", run: exportTracks },
+];
+
+const ALL_COMMANDS = [...COMMON_COMMANDS, ...TRACK_COMMANDS];
+
 export function bindCommands() {
-  addEventListener("keydown", onKeyDown);
-  for (const { button, run } of COMMANDS) {
+  bindKeyboard(runShortcut);
+  for (const { button, run } of ALL_COMMANDS) {
     if (button) byId(button).addEventListener("click", () => state.info && run());
   }
 }
 
-function onKeyDown(event) {
-  if (!state.info || isHandledByControl(event)) return;
+/** Run the command of a key, and return whether it has one. */
+function runShortcut(event) {
+  if (!state.info) return false;
   if (event.shiftKey && event.key in ARROWS) {
     moveCursor(ARROWS[event.key], event.ctrlKey ? 1 : CURSOR_STEP_PX);
-  } else {
-    const command = COMMANDS.find(({ keys }) => keys?.includes(shortcutName(event)));
-    if (!command) return;
-    command.run();
+    return true;
   }
-  event.preventDefault();
+  const commands = state.mode === "tracks" ? ALL_COMMANDS : COMMON_COMMANDS;
+  const command = commands.find(({ keys }) => keys?.includes(shortcutName(event)));
+  command?.run();
+  return Boolean(command);
 }
 
 function shortcutName(event) {
   const key = event.key.toLowerCase();
   if (!hasCommandKey(event)) return key;
   return event.shiftKey ? `ctrl+shift+${key}` : `ctrl+${key}`;
-}
-
-function isHandledByControl({ target, key }) {
-  if (target.matches("input, select")) return key !== "Escape";
-  return target.matches("button, summary") && (key === " " || key === "Enter");
 }
 
 function moveCursor([dx, dy], step) {

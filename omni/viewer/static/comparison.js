@@ -1,6 +1,7 @@
 // The second pane, which tracks the user's points with another run or source.
 
 import { byId, setOptions } from "./dom.js";
+import { isInRegion } from "./geometry.js";
 import { drawGraph } from "./graph.js";
 import { downloadFrames, openPane, showSources } from "./panes.js";
 import { seek, seekFrame } from "./playback.js";
@@ -9,11 +10,17 @@ import { buildTimeline, mapFrame, mapPoint } from "./timeline.js";
 import { fetchStoredTracks, fetchTracks, formatQuery } from "./track.js";
 import { updateUrl } from "./url.js";
 
+let lastSource; // of the pane that was open last
+
+/** Close the pane or reopen it as it was, after the mode has changed. */
+export const followMode = () => openComparison(state.comparison?.source ?? lastSource);
+
 /** Open the run selected under "Compare with", or close the pane if there is none. */
 export async function openComparison(source, step) {
   const run = state.info && state.mode === "tracks" ? byId("compare-run").value : "";
   const pane = run ? { ...initialPaneState(), run, remark: "", tracksByQuery: new Map() } : null;
   state.comparison?.images?.cancel();
+  if (state.comparison?.info) lastSource = state.comparison.source;
   state.comparison = pane;
   byId("compare-pane").hidden = !pane;
   byId("compare-source").disabled = !pane;
@@ -108,6 +115,5 @@ function mapQuery([frame, mainY, mainX]) {
   const pane = state.comparison;
   const time = mapFrame(frame, state, pane);
   const { x, y } = mapPoint({ x: mainX, y: mainY }, state, pane);
-  const { left, right, top, bottom } = new DOMRect(...pane.info.region);
-  return time !== null && left <= x && x <= right && top <= y && y <= bottom ? [time, y, x] : null;
+  return time !== null && isInRegion({ x, y }, pane.info) ? [time, y, x] : null;
 }

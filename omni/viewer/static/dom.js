@@ -18,8 +18,23 @@ export function chooseOption(id, value) {
   if ([...byId(id).options].some((option) => option.value === value)) byId(id).value = value;
 }
 
+let holdsError = false;
+
 export function setStatus(text) {
+  if (holdsError) return;
   byId("status").textContent = text;
+  byId("status").classList.remove("error");
+}
+
+/** Show an error or a refusal. No other message replaces it before releaseError is called. */
+export function showError(text) {
+  byId("status").textContent = text;
+  byId("status").classList.add("error");
+  holdsError = true;
+}
+
+export function releaseError() {
+  holdsError = false;
 }
 
 /** Await a task. If it fails, show its error and return undefined. */
@@ -27,7 +42,7 @@ export async function reportErrors(task) {
   try {
     return await task();
   } catch (error) {
-    setStatus(error.message);
+    showError(error.message);
     return undefined;
   }
 }
@@ -41,7 +56,7 @@ export function withStatus(text, task) {
   runningTasks.add(entry);
   return reportErrors(async () => {
     const result = await task().finally(() => runningTasks.delete(entry));
-    // Leave the message of another task, which may be an error.
+    // Leave the message of another task.
     if (byId("status").textContent === text) setStatus([...runningTasks].at(-1)?.text ?? "");
     return result;
   });

@@ -8,6 +8,11 @@ export function isInFrame({ x, y }, { width, height }) {
   return x >= 0 && y >= 0 && x <= width && y <= height;
 }
 
+/** Check whether a point is in the part of the frame that a run has processed. */
+export function isInRegion({ x, y }, { region: [left, top, width, height] }) {
+  return isInFrame({ x: x - left, y: y - top }, { width, height });
+}
+
 export function clampToFrame({ x, y }, { width, height }) {
   return { x: clamp(x, 0, width), y: clamp(y, 0, height) };
 }

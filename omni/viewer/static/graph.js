@@ -4,18 +4,23 @@ import { greenToRed } from "./display.js";
 import { byId, resizeCanvas, traceCircle, tracePolyline } from "./dom.js";
 import { clamp, distance } from "./geometry.js";
 import { openPanes, state } from "./state.js";
-import { coversCurrentTime, mapPoint } from "./timeline.js";
+import { coversCurrentTime, frameAtStep, mapPoint } from "./timeline.js";
 import { hasPosition } from "./track.js";
 
 const MAX_PLOTTED_TRACKS = 20;
 const AXIS_COLORS = { x: "#39f", y: "#e5a" };
 const LAYOUT = { curveBottom: 0.84, curveHeight: 0.8, barHeight: 0.06 }; // fractions of the height
 
+const curves = document.createElement("canvas"); // kept, because playback moves only the playhead
+let hoveredStep = null;
+
+const getStepWidth = () => curves.width / Math.max(1, state.timeline.length - 1);
+
 export function drawGraph() {
-  const canvas = byId("graph");
-  resizeCanvas(canvas);
+  resizeCanvas(byId("graph"));
+  const canvas = Object.assign(curves, { width: byId("graph").width, height: byId("graph").height });
   const context = canvas.getContext("2d");
-  const stepWidth = canvas.width / Math.max(1, state.timeline.length - 1);
+  const stepWidth = getStepWidth();
   const steps = new Map(state.timeline.map((time, step) => [time, step]));
   const toX = (pane, frame) => steps.get(pane.times[frame]) * stepWidth;
   for (const [axis, color] of Object.entries(AXIS_COLORS)) {
@@ -41,8 +46,18 @@ export function drawGraph() {
       context.fillRect(left, canvas.height - (row + 1) * barHeight + 1, width + 1, barHeight - 1);
     }
   }
+  drawPlayhead();
+}
+
+/** Update what depends on the current frame: the playhead, and the numbers below the plot. */
+export function drawPlayhead() {
+  const { width, height } = curves;
+  const context = byId("graph").getContext("2d");
+  context.clearRect(0, 0, width, height);
+  if (width && height) context.drawImage(curves, 0, 0);
   context.fillStyle = "#8888";
-  context.fillRect(state.step * stepWidth - 1, 0, 2, canvas.height);
+  context.fillRect(state.step * getStepWidth() - 1, 0, 2, height);
+  showValues();
   showDifference();
 }
 
@@ -109,8 +124,18 @@ export function stepAtEvent(event) {
   return Math.round(fraction * (state.timeline.length - 1));
 }
 
-export function showValues({ frame, x, y, visibility, sigma }) {
-  byId("values").textContent =
-    `Frame ${state.info.numbers[frame]}: x ${x.toFixed(1)}, y ${y.toFixed(1)}, `
+/** Show the numbers of another step than the current one, or of the current one again for null. */
+export function hoverStep(step) {
+  hoveredStep = step;
+  showValues();
+}
+
+function showValues() {
+  const [track] = state.selected;
+  byId("values").textContent = track ? describe(track.at(frameAtStep(state, hoveredStep ?? state.step))) : "";
+}
+
+function describe({ frame, x, y, visibility, sigma }) {
+  return `Frame ${state.info.numbers[frame]}: x ${x.toFixed(1)}, y ${y.toFixed(1)}, `
     + `visibility ${Math.round(100 * visibility)}%, sigma ${sigma.toFixed(2)}`;
 }

@@ -1,7 +1,7 @@
 // Paint and mask modes: the user draws on one frame, and the server propagates it to the others.
 
 import { getJson, post } from "./api.js";
-import { byId, reportErrors, setStatus, tracePolyline, withStatus } from "./dom.js";
+import { byId, reportErrors, setStatus, showError, tracePolyline, withStatus } from "./dom.js";
 import { fetchLayer } from "./layer.js";
 import { brushShape, imageShape, polygonShape, textShape } from "./shapes.js";
 import { requestRedraw, state } from "./state.js";
@@ -126,7 +126,7 @@ class LayerEditor {
   }
 
   async dropImage(file, point) {
-    if (state.mode !== "paint") return setStatus("Switch to paint mode to add an image");
+    if (state.mode !== "paint") return showError("Switch to paint mode to add an image");
     const image = await withStatus("Reading image…", () => createImageBitmap(file));
     if (image) await this.#stamp(imageShape(image, point));
   }

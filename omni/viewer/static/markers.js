@@ -8,12 +8,12 @@ import { toVideoLength } from "./viewport.js";
 export const MARKER_RADIUS_PX = 2.4;
 const SELECTION_RADIUS_PX = 6;
 const UNSELECTED_OPACITY = 0.35;
-const MAX_SPACING_TRACKS = 200; // bounds the quadratic search in minSpacing
+const MAX_SPACING_TRACKS = 200; // bounds the quadratic search in typicalSpacing
 
 export function drawMarkers(context, pane) {
   drawTracks(context, pane, pane.storedTracks, new Set(), Infinity);
   // Markers shrink so that they do not cover closely spaced points.
-  drawTracks(context, pane, pane.userTracks, new Set(pane.selected), minSpacing(pane) / 3);
+  drawTracks(context, pane, pane.userTracks, new Set(pane.selected), typicalSpacing(pane) / 3);
   context.globalAlpha = 1;
 }
 
@@ -84,12 +84,10 @@ function drawSelection(context, point, name, radius, pixel) {
   context.fillText(name, point.x + 9 * pixel, point.y - 7 * pixel);
 }
 
-/** Return the smallest nonzero distance between two of the user's tracks in the current frame. */
-function minSpacing(pane) {
-  const points = pane.userTracks.slice(0, MAX_SPACING_TRACKS).map((track) => track.at(pane.frame));
-  let spacing = Infinity;
-  for (const a of points) {
-    for (const b of points) spacing = Math.min(spacing, distance(a, b) || Infinity);
-  }
-  return spacing;
+/** Return the median distance from a listed track to the nearest other, among the visible ones. */
+function typicalSpacing(pane) {
+  const points = pane.userTracks.map((track) => track.at(pane.frame))
+    .filter(({ visible }) => visible).slice(-MAX_SPACING_TRACKS);
+  const spacings = points.map((a) => Math.min(...points.map((b) => distance(a, b) || Infinity)));
+  return spacings.sort((a, b) => a - b)[Math.floor(spacings.length / 2)] ?? Infinity;
 }

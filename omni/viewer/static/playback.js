@@ -3,7 +3,7 @@
 import { byId } from "./dom.js";
 import { showExplanation } from "./explanation.js";
 import { isInFrame } from "./geometry.js";
-import { drawGraph } from "./graph.js";
+import { drawGraph, drawPlayhead } from "./graph.js";
 import { layerEditor } from "./layer_editor.js";
 import { requestRedraw, state } from "./state.js";
 import { coversCurrentTime, setStep } from "./timeline.js";
@@ -25,10 +25,10 @@ export function seek(step) {
   showPosition();
   requestRedraw();
   layerEditor.showCurrentFrame();
-  if (state.playbackRate) return;
+  showExplanation();
+  if (state.playbackRate) return drawPlayhead();
   updateUrl();
   drawGraph();
-  showExplanation();
 }
 
 /** Show the source frame number, and the mouse position in the format of --points. */

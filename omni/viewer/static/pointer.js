@@ -13,13 +13,14 @@ import { layerEditor } from "./layer_editor.js";
 import { MARKER_RADIUS_PX } from "./markers.js";
 import { paneAtEvent } from "./panes.js";
 import { showPosition } from "./playback.js";
-import { listTracks, trackPoints } from "./queries.js";
+import { findListed, listStoredTracks, trackPoints } from "./queries.js";
 import { select } from "./selection.js";
 import { requestRedraw, state } from "./state.js";
 import { mapPoint } from "./timeline.js";
 import { pan, toVideoLength, toVideoPoint, zoom } from "./viewport.js";
 
 const PICK_RADIUS_PX = 9;
+const STORED_PICK_RADIUS_PX = MARKER_RADIUS_PX + 1; // with the outline of a hollow marker
 const MIN_DRAG_PX = 4;
 const GRID_POINTS = 64;
 const MIN_GRID_SPACING_PX = 2;
@@ -59,7 +60,8 @@ function onPointerDown(event) {
   } else {
     const append = hasCommandKey(event);
     const pane = paneAtEvent(event);
-    const track = pickUserTrack(pane, start);
+    // With Ctrl, a drag selects a box wherever it starts.
+    const track = pickUserTrack(pane, start) ?? (append ? null : listStoredAt(pane, start, false));
     // Corrections apply to the main pane's run, so the other pane cannot pin.
     if (!track) state.drag = { kind: "select", start, append, pane };
     else if (pane === state) state.drag = { kind: "pin", start };
@@ -111,24 +113,30 @@ function pickUserTrack(pane, point) {
 function pickTrack(pane, tracks, mainPoint, radiusPx) {
   if (!state.showMarkers) return null;
   const point = mapPoint(mainPoint, state, pane);
-  let nearest = null;
-  let minDistance = toVideoLength(radiusPx, pane);
+  const reach = toVideoLength(radiusPx, pane);
+  let nearest = { track: null, rank: Infinity };
   for (const track of filterTracks(tracks, pane)) {
     const sample = track.at(pane.frame);
-    if (distance(sample, point) < minDistance && (sample.visible || byId("show-occluded").checked)) {
-      nearest = track;
-      minDistance = distance(sample, point);
-    }
+    if (distance(sample, point) >= reach || !(sample.visible || byId("show-occluded").checked)) continue;
+    // A visible marker wins, because the two halves of a split track lie on top of each other.
+    const rank = distance(sample, point) + (sample.visible ? 0 : reach);
+    if (rank < nearest.rank) nearest = { track, rank };
   }
-  return nearest;
+  return nearest.track;
 }
 
 function selectOrTrack(point, append, pane) {
   if (!isInFrame(point, state.info)) return;
+  if (!listStoredAt(pane, point, append)) trackPoints([point], { pane, append });
+}
+
+/** List and return the stored track whose marker is at a point, if there is one. */
+function listStoredAt(pane, point, append) {
   // The stored tracks are so dense that any wider reach would snap every click to their grid.
-  const track = pane === state && pickTrack(state, state.storedTracks, point, MARKER_RADIUS_PX);
-  if (track) listTracks([track], { append });
-  else trackPoints([point], { pane, append });
+  const track = pane === state && pickTrack(state, state.storedTracks, point, STORED_PICK_RADIUS_PX);
+  if (!track) return null;
+  listStoredTracks([track], { append });
+  return findListed(track.query);
 }
 
 function selectInBox({ left, right, top, bottom }) {
@@ -136,9 +144,8 @@ function selectInBox({ left, right, top, bottom }) {
     const { x, y } = track.at(state.frame);
     return left < x && x < right && top < y && y < bottom;
   });
-  const isUnlisted = ({ query }) => !state.userTracks.some((track) => track.hasQuery(query));
   select(inBox(state.userTracks));
-  listTracks(inBox(state.storedTracks).filter(isUnlisted), { append: true });
+  listStoredTracks(inBox(state.storedTracks), { append: true });
 }
 
 function trackGrid({ left, right, top, bottom }, pane) {

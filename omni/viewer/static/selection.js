@@ -8,14 +8,25 @@ import { drawGraph } from "./graph.js";
 import { requestRedraw, state } from "./state.js";
 import { formatQuery } from "./track.js";
 
-/** Replace the selection and update the sidebar. */
+/** Replace the selection. */
 export function select(tracks) {
+  state.selectionCount++;
+  showSelection(tracks);
+}
+
+/** Select the same points again after the listed tracks have been replaced. */
+export function keepSelection() {
+  const findSame = ({ query }) => state.userTracks.find((track) => track.hasQuery(query));
+  showSelection(state.selected.map(findSame).filter(Boolean));
+}
+
+function showSelection(tracks) {
   state.selected = [...new Set(tracks)];
   const [first] = state.selected;
   const isSingle = state.selected.length === 1;
   byId("selection").textContent = summarize(state.selected);
-  byId("name").value = isSingle ? first.name : "";
-  byId("group").value = first?.group ?? "";
+  showLabel("name", isSingle ? first.name : null);
+  showLabel("group", first ? first.group : null);
   byId("contact-sheet").open = false;
   byId("contact-sheet").hidden = !isSingle;
   const byPriority = [...state.userTracks].sort((a, b) => b.maxPriority - a.maxPriority);
@@ -24,6 +35,13 @@ export function select(tracks) {
   drawGraph();
   showExplanation();
   requestRedraw();
+}
+
+/** Show a label, or disable its field for null. Text that is being typed stays. */
+function showLabel(id, text) {
+  const field = byId(id);
+  if (text === null || field !== document.activeElement) field.value = text ?? "";
+  field.disabled = text === null || state.source === "uncorrected";
 }
 
 function summarize(tracks) {

@@ -13,7 +13,7 @@ export function initialPaneState() {
     times: [], // time of each frame on the timeline; see timeline.js
     frame: 0, // index of the displayed frame
     storedTracks: [], // tracks of the queries that were saved with the run
-    userTracks: [], // tracks of the user's queries
+    userTracks: [], // the listed tracks; see queries.js
     selected: [], // subset of userTracks
   };
 }
@@ -25,8 +25,11 @@ export function initialRunState() {
     timeline: [], // times of the frames of all panes, in order
     step: 0, // index into timeline
     playbackRate: 0, // 0 is paused; negative rates play in reverse
-    queries: [], // the user's queries, including rejected ones, which undo can restore
-    reviewed: new Set(), // track segments that "Review next" has already shown
+    runTracks: [], // tracks of the run's saved queries, and those with an edit
+    queries: [], // the clicked points, including rejected ones, which undo can restore
+    clickedTracks: new Map(), // their tracks, by formatted query
+    revision: null, // state of the run that the tracks show, or null if they may be out of date
+    reviewed: new Map(), // ranges of frames that "Review next" has shown, by formatted query
   };
 }
 
@@ -35,6 +38,7 @@ export const state = {
   ...initialRunState(),
   comparison: null, // second pane; see comparison.js
   mode: "tracks", // "tracks", "paint" or "mask"
+  selectionCount: 0, // grows whenever the user selects, so that a late response can tell
   showMarkers: true,
   pointer: null, // position of the mouse
   cursor: null, // position of the keyboard cursor

@@ -1,5 +1,6 @@
 // Entry point of the TensorBoard tab. TensorBoard calls render() in an empty iframe.
 
+import { listenForKeys } from "./keyboard.js";
 import { start } from "./main.js";
 
 /** Copy the standalone page into the iframe and start the viewer. */
@@ -14,6 +15,8 @@ export async function render() {
   });
   document.body.replaceChildren(...page.body.children);
   parent.document.getElementById("omni_tracks")?.remove(); // the first frame, from `omni board`
+  // TensorBoard has the focus until the user clicks into the tab, which stays loaded when hidden.
+  listenForKeys(parent, () => frameElement?.getBoundingClientRect().width > 0);
   await start();
 }
 

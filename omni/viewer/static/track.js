@@ -30,11 +30,14 @@ class Track {
     return Array.from({ length }, (_, frame) => this.at(frame));
   }
 
-  /** Check whether a query is this track's, to within half a frame and half a pixel. */
-  hasQuery([t, y, x]) {
-    const [ownT, ownY, ownX] = this.query;
-    return Math.abs(t - ownT) < 0.5 && Math.hypot(y - ownY, x - ownX) < 0.5;
+  hasQuery(query) {
+    return isSameQuery(this.query, query);
   }
+}
+
+/** Check whether two queries identify the same track, as match_query does on the server. */
+export function isSameQuery(a, b) {
+  return Math.abs(a[0] - b[0]) < 0.5 && (a[1] - b[1]) ** 2 + (a[2] - b[2]) ** 2 < 0.5 ** 2;
 }
 
 /** Decode a response that holds one line of JSON followed by float32 samples. */
@@ -52,6 +55,9 @@ export async function fetchStoredTracks(kind, pane) {
   const route = { stored: "tracks", imported: "imported" }[kind];
   return route ? decodeTracks(await get(route, {}, pane)) : [];
 }
+
+/** Fetch the tracks that a pane's run records: its saved queries, and all that have an edit. */
+export const fetchRunTracks = async (pane) => decodeTracks(await get("listed", {}, pane));
 
 /** Track queries with a pane's run and source. Rejected tracks are omitted. */
 export async function fetchTracks(queries, pane) {
@@ -73,4 +79,7 @@ export const formatQuery = (query) => query.map((value) => Number(value.toFixed(
 
 export const formatQueries = (queries) => queries.map(formatQuery).join(";");
 
-export const parseQueries = (text) => text.split(";").map((query) => query.split(",").map(Number));
+export function parseQueries(text) {
+  const parseNumber = (value) => (value.trim() ? Number(value) : NaN);
+  return text.split(";").filter(Boolean).map((query) => query.split(",").map(parseNumber));
+}

@@ -1,8 +1,6 @@
 """Test the viewer in a real browser, standalone and as a TensorBoard tab."""
 
-import os
 import re
-import shutil
 import subprocess
 import sys
 import threading
@@ -12,6 +10,15 @@ from urllib.parse import urljoin
 
 import numpy as np
 import pytest
+from browsing import (
+    standalone_and_in_tensorboard,
+    to_screen,
+    url_queries,
+    wait_for_marker,
+    wait_for_status,
+    wait_for_text,
+    wait_until_idle,
+)
 from PIL import Image
 
 import omni
@@ -21,11 +28,6 @@ from omni.storage.lock import is_locked
 from omni.tracking.edits.log import EditLog
 
 pytestmark = pytest.mark.slow
-
-BROWSER = next(
-    filter(None, map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))), None
-)
-
 
 ATTACK = """async ([base, run, method, mode, kind]) => {
     const body = method == "POST" ? '[{"kind": "reject", "query": [0, 35, 55]}]' : undefined;
@@ -46,73 +48,6 @@ DELAY_UPLOADS = """() => {
     };
 }"""
 """Script that delays layer uploads by one second, as on a busy machine."""
-
-
-@pytest.fixture(scope="module")
-def browser():
-    api = pytest.importorskip(
-        "playwright.sync_api", reason="needs playwright: pip install playwright"
-    )
-    if BROWSER is None:
-        pytest.skip("needs a browser: apt install chromium")
-    with api.sync_playwright() as playwright:
-        yield playwright.chromium.launch(executable_path=BROWSER, args=["--no-sandbox"])
-
-
-standalone_and_in_tensorboard = pytest.mark.parametrize("page", ["view", "board"], indirect=True)
-
-
-@pytest.fixture
-def page(request, browser, plate_run, tmp_path):
-    """Open the viewer on a copy of the run, whose folder is `page.run`."""
-    folder = shutil.copytree(plate_run.folder, tmp_path / "run")
-    shutil.copytree(plate_run.folder.parent / "plate", tmp_path / "plate")
-    server = getattr(request, "param", "view")
-    command = [sys.executable, "-m", "omni.cli", server, str(tmp_path), "--port", "0"]
-    command += ["--no-browser"] * (server == "view")
-    process = subprocess.Popen(
-        command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True, env=dict(os.environ)
-    )
-    url = re.search(r"http://[^ ]+", process.stdout.readline())[0]
-    tab = browser.new_page(viewport={"width": 1200, "height": 800})
-    errors = []
-    tab.on("pageerror", lambda error: errors.append(error))
-    if server == "view":
-        tab.goto(url)
-        frame = tab
-    else:
-        while not tab.request.get(urljoin(url, "data/runs")).json():
-            tab.wait_for_timeout(100)
-        tab.goto(url)
-        element = tab.wait_for_selector("iframe", timeout=60000)
-        frame = element.content_frame()
-    frame.wait_for_selector("#main-pane .notice[hidden]", state="attached", timeout=60000)
-    wait_until_idle(frame)
-    frame.run, frame.tab = folder, tab
-    yield frame
-    tab.close()
-    process.terminate()
-    process.wait()
-    assert not errors
-
-
-def wait_until_idle(frame):
-    frame.wait_for_function("document.getElementById('status').textContent === ''", timeout=60000)
-
-
-def to_screen(frame, x, y, canvas="#view"):
-    """Convert video coordinates to screen coordinates."""
-    box = frame.locator(canvas).bounding_box()
-    scale = min(box["width"] / 128, box["height"] / 96)
-    left, top = (box["width"] - 128 * scale) / 2, (box["height"] - 96 * scale) / 2
-    return box["x"] + left + x * scale, box["y"] + top + y * scale
-
-
-def url_queries(frame):
-    """Return the queries in the viewer's URL."""
-    url = frame.evaluate("location.hash")
-    text = re.search(r"points=([^&]*)", url)[1].replace("%2C", ",").replace("%3B", ";")
-    return [tuple(map(float, query.split(","))) for query in text.split(";") if query]
 
 
 @standalone_and_in_tensorboard
@@ -159,14 +94,6 @@ def test_tensorboard_shows_the_first_frame_only_until_its_scripts_have_started(b
             process.terminate()
 
 
-def wait_for_status(page, text):
-    """Wait for a status message, then return the run's active edits."""
-    page.wait_for_function(
-        f"document.getElementById('status').textContent === '{text}'", timeout=60000
-    )
-    return EditLog(page.run).active
-
-
 def test_corrections_apply_to_the_selected_track(page):
     mouse, keys = page.tab.mouse, page.tab.keyboard
     mouse.click(*to_screen(page, 55, 35))
@@ -208,7 +135,8 @@ def test_corrections_apply_to_the_selected_track(page):
     keys.press("s")
     page.wait_for_function("document.querySelectorAll('#list li').length === 3")
     split = EditLog(page.run).active[-1]
-    assert split.kind == "split" and abs(url_queries(page)[-1][2] - split.x) < 0.02
+    assert split.kind == "split"
+    assert abs(float(wait_for_text(page, "#selection", r"t,y,x 1,.*,(.*)")[1]) - split.x) < 0.02
 
 
 def test_bulk_group_color_and_reject(page):
@@ -430,22 +358,6 @@ def test_other_origins_cannot_read_or_change_a_run(browser, page, tmp_path):
     assert not (page.run / "edits.json").exists()
 
 
-def wait_for_text(page, selector, pattern):
-    """Wait until an element's text matches a regular expression, and return the match."""
-    element = page.locator(selector).filter(has_text=re.compile(pattern))
-    return re.search(pattern, element.text_content(timeout=60000))
-
-
-def wait_for_marker(page, canvas, x, y):
-    """Wait for the white ring of a selected track around a position in the 128 x 96 plate."""
-    box, (x, y) = page.locator(canvas).bounding_box(), to_screen(page, x, y, canvas)
-    page.wait_for_function(
-        """([canvas, x, y]) => new Uint32Array(document.querySelector(canvas).getContext("2d")
-            .getImageData(x - 12, y - 12, 24, 24).data.buffer).includes(0xffffffff)""",
-        arg=[canvas, x - box["x"], y - box["y"]],
-    )
-
-
 @pytest.mark.parametrize("page", ["board"], indirect=True)
 def test_tab_follows_the_theme_and_fits_a_laptop(page):
     page.tab.set_viewport_size({"width": 1366, "height": 768})
@@ -471,7 +383,7 @@ def test_empty_loading_and_error_states(page):
     hidden = page.run.rename(page.run.with_name("hidden"))
     (hidden / "request.json").unlink()
     (hidden / "manifest.json").rename(hidden / "manifest")
-    page.reload()
+    page.goto(page.address)
     assert "omni optimize" in wait_for_notice("empty")
 
     held = []

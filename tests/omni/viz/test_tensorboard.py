@@ -193,6 +193,7 @@ def test_a_fit_logs_its_losses_and_every_depth_slice_as_it_proceeds(plate_run):
     events = EventAccumulator(str(plate_run.folder / "tensorboard"), {"tensors": 0}).Reload()
     losses = {f"loss/{name}" for name in (*vars(plate_run.config.loss), "total")}
     assert losses | {"lr/bijection", "validation/median"} <= set(events.Tags()["tensors"])
+    assert [event.step for event in events.Tensors("validation/median")] == [0, 10, 20, 30, 40]
     knots = range(plate_run.field.list_bands(0)[-1].far + 1)
     images = [f"field/{name}" for name in ("reconstruction", "depth", "flow")]
     for tag in (*images, *(f"volume/depth {knot:02d}" for knot in knots)):

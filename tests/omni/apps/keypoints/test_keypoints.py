@@ -9,6 +9,7 @@ from PIL import Image
 
 import omni
 from omni.apps.keypoints import find_points, label_frames, save_points
+from omni.apps.keypoints.appearance import track_named_points
 from omni.apps.keypoints.deeplabcut_labels import read_best_labeled_frame
 from omni.errors import OmniError
 from omni.pipeline.optimize import preprocess_video
@@ -26,6 +27,11 @@ def named_run(plate_run, tmp_path):
         *(Edit("name", (0.0, *position), text=name) for name, position in KEYPOINTS.items())
     )
     return run
+
+
+def test_a_corrected_name_replaces_the_earlier_one(named_run):
+    named_run.edits.add(Edit("name", (0.0, *KEYPOINTS["nose"]), text="snout"))
+    assert track_named_points(named_run)[0] == ["ear", "paw", "floor", "snout"]
 
 
 def test_labels_are_written_in_deeplabcut_format(named_run, tmp_path):

@@ -98,6 +98,49 @@ def test_tracks_are_rejected_hidden_shown_and_split(run_copy, tmp_path):
     assert kept == [0, 5], "the rejected track is omitted, but its split-off part remains"
 
 
+def test_a_pin_ends_only_the_occlusion_that_it_lies_in(run_copy):
+    run_copy.edits.add(Edit("hide", ON_SQUARE, 1, 3), Edit("hide", ON_SQUARE, 6, 7))
+    run_copy.edits.add(Edit("pin", ON_SQUARE, 2, x=61, y=37))
+    assert np.flatnonzero(~track_points(run_copy, ON_SQUARE).visible[0]).tolist() == [1, 6, 7]
+
+
+def test_showing_a_track_neither_improves_it_nor_extends_it(run_copy):
+    leaving = (0.0, 70.0, 4.0), (0.0, 70.0, 124.0)
+    before = track_points(run_copy, ON_SQUARE, *leaving)
+    run_copy.edits.add(Edit("split", ON_SQUARE, 5, x=70, y=40))
+    run_copy.edits.add(*(Edit("show", query, 1, 7) for query in (ON_SQUARE, *leaving)))
+    after = track_points(run_copy, ON_SQUARE, *leaving)
+    assert after.visible[0].sum() == 5
+    accuracy = before.confidence[0, :5] / before.visibility[0, :5]
+    np.testing.assert_allclose(after.confidence[0, :5], accuracy, rtol=1e-5)
+    is_outside = ~run_copy.store.region.contains(after.tracks)
+    assert is_outside.any() and not (after.visible | (after.confidence > 0))[is_outside].any()
+
+
+@pytest.mark.parametrize(
+    ("edit", "reason"),
+    [
+        (Edit("split", NEIGHBOR, 0, x=56, y=36), "starts at t = 0"),
+        (Edit("split", ON_SQUARE, 4, x=67, y=39), "was split at t = 4"),
+        (Edit("pin", ON_SQUARE, 6, x=67, y=39), "correct the track 4,39,67"),
+        (Edit("split", (4, 39, 67), 4, x=67, y=39), "starts at t = 4"),
+        (Edit("pin", (4, 39, 67), 2, x=67, y=39), "split off at t = 4"),
+        (Edit("pin", ON_BACKGROUND, 2, x=67, y=39), "rejected"),
+    ],
+)
+def test_an_edit_that_could_not_be_seen_is_refused(run_copy, edit, reason):
+    run_copy.edits.add(Edit("split", ON_SQUARE, 4, x=67, y=39), Edit("reject", ON_BACKGROUND))
+    with pytest.raises(OmniError, match=reason):
+        run_copy.edits.add(edit)
+    run_copy.edits.add(Edit("pin", ON_SQUARE, 3, x=9, y=9), Edit("split", (4, 39, 67), 5, x=9, y=9))
+
+
+def test_a_stored_split_at_the_query_leaves_its_track_alone(run_copy):
+    log = {"version": 2, "changes": [{"edits": [vars(Edit("split", ON_SQUARE, 0, x=55, y=35))]}]}
+    run_copy.paths.edit_log.write_text(json.dumps(log))
+    assert track_points(run_copy, ON_SQUARE).visible.all()
+
+
 @pytest.mark.slow
 def test_corrections_apply_to_all_outputs_and_undo_restores_them(run_copy, tmp_path):
     points = np.array([ON_SQUARE, NEIGHBOR, ON_BACKGROUND], np.float32)

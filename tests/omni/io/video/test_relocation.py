@@ -1,0 +1,28 @@
+"""A run that has moved without its video finds it again."""
+
+import shutil
+from pathlib import Path
+
+import numpy as np
+import pytest
+from footage import pan
+
+import omni
+from omni.pipeline.optimize import preprocess_video
+from omni.pipeline.saved_request import read_request
+
+SETTINGS = ["threads=1", "flow.workers=1", "data.resolution=32"]
+
+
+@pytest.mark.parametrize("place", ["run", "runs/old/january/run"])
+def test_inputs_are_found_from_another_depth_but_never_guessed(place, tmp_path):
+    video = tmp_path / "clips/clip.npy"
+    video.parent.mkdir()
+    np.save(video, pan(3)[:, :32, :48].astype(np.uint8))
+    made = preprocess_video(video, tmp_path / "runs/run", config="draft", overrides=SETTINGS)
+    moved = Path(shutil.copytree(made.folder, tmp_path / place))
+    assert omni.load(moved).video.path == read_request(moved).video == video
+
+    shutil.move(video.parent, tmp_path / "runs/clips")
+    with pytest.raises(omni.OmniError, match="is not at"):
+        print(omni.load(moved).video)

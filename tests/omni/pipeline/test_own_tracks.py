@@ -1,0 +1,129 @@
+"""The run's files, their conversions and a plain export all hold its corrected tracks."""
+
+import shutil
+from contextlib import chdir
+from pathlib import Path
+
+import numpy as np
+import pytest
+from commands import run_cli
+from footage import pan
+
+import omni
+from omni.pipeline.outputs import track_files
+from omni.tracking.edits.edit import Edit
+from omni.tracking.edits.log import EditLog
+
+SETTINGS = """threads=1 flow.workers=1 data.resolution=32 sampling.num_tracks=100
+optim.steps=2 optim.warm_start_steps=2""".split()
+NOSE, TAIL, OTHER = (0.0, 16.5, 30.5), (0.0, 10.5, 20.5), (1.0, 25.0, 25.0)
+PIN = Edit("pin", NOSE, 3, x=40, y=5)
+
+
+@pytest.fixture(scope="module")
+def fitted(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("project")
+    with chdir(folder):
+        np.save("clip.npy", pan(4)[:, :32, :48].astype(np.uint8))
+        Path("q.csv").write_text("name,t,y,x\nnose,0,16.5,30.5\ntail,0,10.5,20.5\n")
+        options = {"config": "draft", "overrides": SETTINGS, "previews": False}
+        omni.optimize("clip.npy", "run", queries="q.csv", dense=True, **options)
+    return folder
+
+
+@pytest.fixture(autouse=True)
+def edits(fitted, tmp_path, monkeypatch):
+    monkeypatch.chdir(shutil.copytree(fitted, tmp_path / "project"))
+    return EditLog(Path("run"))
+
+
+def write(command):
+    """Run a command that writes tracks, and return them."""
+    assert run_cli(*command.split(), "-o", "out.npz") == 0
+    return omni.Tracks.load("out.npz")
+
+
+def holds_pin(tracks):
+    return bool(np.isclose(tracks.tracks[:, 3], (PIN.x, PIN.y), atol=0.01).all(1).any())
+
+
+def test_a_plain_export_has_the_saved_queries_and_every_edited_track(edits):
+    assert write("export run").point_names.tolist() == ["nose", "tail"]
+    edits.add(PIN, Edit("name", NOSE, text="snout"), Edit("reject", TAIL))
+    edits.add(Edit("name", OTHER, text="pwa"), Edit("name", (1, 25.1, 25), text="paw"))
+    edits.add(Edit("split", OTHER, 2, x=20, y=20))
+    exported = write("export run")
+    assert exported.point_names.tolist() == ["snout", "paw", ""] and holds_pin(exported)
+    assert not holds_pin(write("export run --no-edits"))
+    assert write("export run --grid 16").point_names is None
+
+
+def test_without_saved_queries_the_edited_tracks_follow_the_grid(edits):
+    omni.track("clip.npy", "run", config="draft", overrides=SETTINGS, overwrite=True)
+    grid = write("export run").query_points.tolist()
+    edits.add(Edit("hide", OTHER, 2, 3))
+    assert write("export run").query_points.tolist() == [*grid, list(OTHER)]
+    assert write("convert run/chains.npz").query_points.tolist() == [*grid, list(OTHER)]
+
+
+@pytest.mark.parametrize("name", ["tracks.npz", "dense.npz"])
+def test_optimize_writes_the_edits_and_convert_does_not_wait_for_that(edits, name):
+    path = Path("run", name)
+    original = omni.Tracks.load(path)
+    edits.add(PIN, Edit("name", NOSE, text="snout"), Edit("hide", OTHER, 2, 3))
+    early = write(f"convert {path}")
+    omni.optimize("run")
+    written = omni.Tracks.load(path)
+    assert holds_pin(early) and holds_pin(written)
+    np.testing.assert_allclose(early.tracks, written.tracks, atol=1e-3)
+    np.testing.assert_array_equal(early.point_names, written.point_names)
+    modified = path.stat().st_mtime_ns
+    omni.optimize("run")
+    assert path.stat().st_mtime_ns == modified
+
+    uncorrected = write(f"convert {path} --no-edits")
+    edits.undo()
+    for tracks in (uncorrected, write(f"convert {path}")):
+        np.testing.assert_allclose(tracks.tracks, original.tracks, atol=0.3)
+        np.testing.assert_array_equal(tracks.point_names, original.point_names)
+    omni.optimize("run")
+    assert omni.Tracks.load(path).to_bytes() == original.to_bytes()
+
+
+def test_a_rejected_track_keeps_its_row_in_the_file_of_the_run(edits):
+    edits.add(Edit("reject", NOSE))
+    omni.optimize("run", dense=False)
+    assert omni.Tracks.load("run/tracks.npz").visible.any(1).tolist() == [False, True]
+
+
+def test_paint_outdates_no_tracks_and_other_files_are_converted_as_they_are(edits):
+    modified = Path("run/tracks.npz").stat().st_mtime_ns
+    edits.add_image("paint", 0, np.zeros((32, 48, 4), np.uint8))
+    omni.optimize("run")
+    assert Path("run/tracks.npz").stat().st_mtime_ns == modified
+    edits.add(PIN)
+    shutil.copy("run/tracks.npz", "run/before.npz")
+    assert not holds_pin(write("convert run/before.npz"))
+    assert run_cli("convert", "run/before.npz", "-o", "out.csv", "--no-edits") == 2
+
+
+def test_an_edit_that_is_made_while_the_tracks_are_written_is_not_lost(edits, monkeypatch):
+    edits.add(Edit("hide", TAIL, 1, 1))
+    monkeypatch.setattr(track_files, "warn_about_lost_tracks", lambda *_: edits.add(PIN) or [])
+    omni.optimize("run", dense=False)
+    assert holds_pin(write("convert run/tracks.npz"))
+
+
+def test_the_saved_queries_outlive_their_file(edits):
+    edits.add(Edit("name", OTHER, text="paw"))
+    omni.optimize("run", dense=False)
+    edits.undo()
+    Path("q.csv").unlink()
+    assert write("export run").point_names.tolist() == ["nose", "tail"]
+
+
+@pytest.mark.parametrize("points", [[], ["--points", "0,16.5,30.5"]])
+def test_an_export_of_rejected_tracks_only_is_refused(edits, points, capsys):
+    edits.add(Edit("reject", NOSE), Edit("reject", TAIL))
+    assert run_cli("export", "run", "-o", "out.csv", *points) == 2
+    assert "rejected" in capsys.readouterr().err and not Path("out.csv").exists()
