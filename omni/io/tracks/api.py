@@ -77,7 +77,8 @@ class Tracks(TrackData):
         Returns:
             Positions (1, T, N, 2) as float32 (x, y), and bool visibility (1, T, N). Pixel centers
             are at integers, so the positions are 0.5 less than in `tracks`, and a query given with
-            `order="txy"` comes back unchanged in its frame.
+            `order="txy"` comes back unchanged in its frame. `sigma.T[None]` and
+            `confidence.T[None]` have the layout of the visibility.
         """
         import torch
 
