@@ -14,6 +14,7 @@ from scipy.ndimage import median_filter
 from omni.apps.measure.options import CenterOptions
 from omni.apps.shared.masks.annotations import select_objects
 from omni.geometry.coords import REFERENCE_SIDE_PX
+from omni.geometry.covariance import decompose_covariance
 from omni.io.tracks.api import Tracks
 from omni.io.video.source import VideoSource
 from omni.storage.store import Store
@@ -28,6 +29,9 @@ TOLERANCE_PX = 8.0
 
 AREA_WINDOW_FRAMES = 15
 """Length of the window whose median is an object's usual area."""
+
+SIGMA_PER_MEDIAN = 1.4826
+"""Standard deviation of a Gaussian, relative to its median absolute deviation."""
 
 CUT_AREA_RATIO = np.pi / 8
 """Area beyond the edge of the frame per squared length of the cut, as for a half disk."""
@@ -63,7 +67,9 @@ def track_center(labels: Mapping[int, np.ndarray], label: int, store: Store) -> 
     """Return the centroids of an object's masks as one track, whose query is NaN.
 
     A part that is covered, cut off by the frame, or wrongly added moves the centroid by about its
-    fraction of the area, times the object's radius. Sigma and the confidence follow from that.
+    fraction of the area, times the object's radius in each direction. The error ellipse covers
+    every change of the area. The confidence falls only with those that its usual changes, as of a
+    dancer's outline, do not explain.
 
     Args:
         labels: (H, W) labels by frame index. Frames may be missing.
@@ -74,31 +80,53 @@ def track_center(labels: Mapping[int, np.ndarray], label: int, store: Store) -> 
     xy = np.full((store.num_frames, 2), np.nan)
     area = np.zeros(store.num_frames)
     cut_area = np.zeros(store.num_frames)
+    spread = np.full((store.num_frames, 2, 2), np.nan)
     for t, frame_labels in labels.items():
         mask = frame_labels == label
         moments = cv2.moments(mask.astype(np.uint8), binaryImage=True)
         if moments["m00"]:
             area[t] = moments["m00"]
             xy[t] = np.array([moments["m10"], moments["m01"]]) / area[t] + 0.5
+            spread[t] = [[moments["mu20"], moments["mu11"]], [moments["mu11"], moments["mu02"]]]
+            spread[t] /= area[t]
             mask = store.region.crop(mask)
             edges = mask[0], mask[-1], mask[:, 0], mask[:, -1]
             cut_area[t] = CUT_AREA_RATIO * sum(edge.sum() ** 2 for edge in edges)
     # Motion has no meaning across a cut.
     visible = (area > 0) & (store.shots == np.bincount(store.shots[area > 0]).argmax())
-    usual_area = median_filter(area[visible], AREA_WINDOW_FRAMES, mode="reflect")
-    changed_area = np.maximum(np.abs(area[visible] - usual_area), cut_area[visible])
-    shift = changed_area / np.sqrt(np.pi * usual_area)
-    sigma = np.full(store.num_frames, np.nan)
-    sigma[visible] = np.hypot(OUTLINE_SIGMA_PX / store.region.scale, shift)
+    changed, missing = np.full((2, store.num_frames), np.nan)
+    changed[visible], missing[visible] = _compare_areas(area[visible], cut_area[visible])
+    # The radius of an ellipse is twice its standard deviation.
+    squared_radii = 4 * spread
+    outline = (OUTLINE_SIGMA_PX / store.region.scale) ** 2 * np.eye(2)
+    covariances = outline + changed[:, None, None] ** 2 * squared_radii
+    sigma, aspect, correlation = decompose_covariance(covariances[None]).astype(np.float32)
+    variance = decompose_covariance(outline + missing[:, None, None] ** 2 * squared_radii)[0] ** 2
     tolerance = TOLERANCE_PX * min(store.region.extent) / REFERENCE_SIDE_PX
-    confidence = np.where(visible, 1 - np.exp(-((tolerance / sigma) ** 2) / 2), 0)
+    confidence = np.where(visible, 1 - np.exp(-(tolerance**2) / (2 * variance)), 0)
     return Tracks(
         tracks=xy[None].astype(np.float32),
         visible=visible[None],
         visibility=visible[None].astype(np.float32),
         confidence=confidence[None].astype(np.float32),
-        sigma=sigma[None].astype(np.float32),
+        sigma=sigma,
         query_points=np.full((1, 3), np.nan, np.float32),
         size=store.video_size,
         timeline=store.timeline,
+        aspect=aspect,
+        correlation=correlation,
     )
+
+
+def _compare_areas(area: np.ndarray, cut_area: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    """Compare the areas (M,) of masks with their neighbors, given the areas beyond the frame.
+
+    Returns:
+        The (M,) fractions of the usual area that are in doubt, and that are clearly wrong.
+    """
+    usual = median_filter(area, AREA_WINDOW_FRAMES)
+    deviation = np.abs(area - usual)
+    # Among masks that vary, one of the usual area is no better than its neighbors.
+    variation = SIGMA_PER_MEDIAN * median_filter(deviation, AREA_WINDOW_FRAMES)
+    changed = np.maximum.reduce([deviation, variation, cut_area])
+    return changed / usual, np.maximum(deviation - variation, cut_area) / usual

@@ -1,6 +1,7 @@
 """Visualize measurements as video annotations and heatmaps."""
 
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import product
 
 import cv2
 import numpy as np
@@ -21,9 +22,6 @@ _TURBO = cv2.applyColorMap(_LEVELS, cv2.COLORMAP_TURBO)[:, 0, ::-1]
 
 _WHITE = (255, 255, 255)
 """RGB color of lines and text."""
-
-_DARK = (20, 20, 20)
-"""RGB color of the outline of text."""
 
 
 def draw_measurements(
@@ -53,7 +51,7 @@ def draw_measurements(
     for t, image in enumerate(draw_tracks(frames, tracks, trail=0, colors=colors)):
         size = image.shape[:2]
         positions = np.rint(rescale(tracks.tracks[:, t], tracks.size, size) - 0.5)
-        labels = {
+        labels: dict[tuple[int, ...], str] = {
             (k,): name if tracks.visible[k, t] else f"{name} (interpolated)"
             for name, k in index.items()
             if np.isfinite(positions[k]).all()
@@ -67,19 +65,30 @@ def draw_measurements(
             anchor = (group[1],) if len(group) == 3 else tuple(group)
             number = np.format_float_positional(value, 3, fractional=False, trim="-")
             labels[anchor] = f"{labels.get(anchor, '')} {number} {curve.unit}".lstrip()
-        for anchor, text in labels.items():
-            _draw_label(image, text, positions[list(anchor)].mean(0))
+        anchors = np.array([positions[list(anchor)].mean(0) for anchor in labels])
+        _draw_labels(image, list(labels.values()), anchors)
         yield image
 
 
-def _draw_label(image: np.ndarray, text: str, xy: np.ndarray) -> None:
-    """Write a text beside a position (2,), within the image."""
+def _draw_labels(image: np.ndarray, texts: Sequence[str], anchors: np.ndarray) -> None:
+    """Write each text at the corner of its position (N, 2) where it covers the least, in place."""
     scale = max(0.5, min(image.shape[:2]) / 900)
-    (width, height), _ = cv2.getTextSize(text, cv2.FONT_HERSHEY_SIMPLEX, scale, 1)
-    x, y = (xy + 12 * scale).astype(int).tolist()
-    x = max(0, min(x, image.shape[1] - width))
-    y = max(height, min(y, image.shape[0] - height // 3))
-    _draw_text(image, text, (x, y), scale)
+    gap = round(12 * scale)
+    taken = np.zeros(image.shape[:2], np.uint8)
+    for x, y in anchors.astype(int).tolist():
+        cv2.circle(taken, (x, y), gap, 1, cv2.FILLED)
+    for text, (x, y) in zip(texts, anchors.astype(int).tolist(), strict=True):
+        (width, ascent), descent = cv2.getTextSize(text, cv2.FONT_HERSHEY_SIMPLEX, scale, 1)
+        height = ascent + descent
+        boxes = []
+        for top, left in product((y - gap - height, y + gap), (x + gap, x - gap - width)):
+            row = max(0, min(top, image.shape[0] - height))
+            column = max(0, min(left, image.shape[1] - width))
+            boxes.append((slice(row, row + height), slice(column, column + width)))
+        rows, columns = min(boxes, key=lambda box: taken[box].sum())
+        taken[rows, columns] = 1
+        image[rows, columns] //= 3
+        _draw_text(image, text, (columns.start, rows.start + ascent), scale)
 
 
 def draw_heatmap(
@@ -129,8 +138,5 @@ def _draw_colorbar(width: int, low: float, high: float, title: str) -> np.ndarra
 
 
 def _draw_text(image: np.ndarray, text: str, position: tuple[int, int], scale: float) -> None:
-    """Draw white text with a dark outline, in place."""
-    for color, width in ((_DARK, 3), (_WHITE, 1)):
-        cv2.putText(
-            image, text, position, cv2.FONT_HERSHEY_SIMPLEX, scale, color, width, cv2.LINE_AA
-        )
+    """Draw white text in place, from the left end of its baseline."""
+    cv2.putText(image, text, position, cv2.FONT_HERSHEY_SIMPLEX, scale, _WHITE, 1, cv2.LINE_AA)

@@ -198,7 +198,8 @@ def _keep_believed(tracks: Tracks, names: Sequence[str], options: KinematicsOpti
         OmniError: The thresholds leave nothing of a track.
     """
     believed = find_believed(tracks, options.min_confidence, options.max_sigma)
-    for k in np.flatnonzero(tracks.visible.any(1) & ~believed.any(1)):
+    if (is_emptied := tracks.visible.any(1) & ~believed.any(1)).any():
+        k = int(is_emptied.argmax())
         visible = tracks.visible[k]
         raise OmniError(
             f"no position of {names[k]} is believed: its confidence is at most "

@@ -48,6 +48,13 @@ def test_a_covered_part_raises_sigma_by_the_shift_that_it_causes():
     np.testing.assert_allclose(tracks.sigma[0, [5, 9]], errors, rtol=0.3)
 
 
+def test_an_outline_that_always_changes_is_believed_with_a_larger_sigma():
+    radii = 30 + 5 * np.sin(2 * np.pi * np.arange(20) / 7)
+    masks = {t: np.uint8(length(pixel_centers(SIZE) - CENTERS[t]) < radii[t]) for t in range(20)}
+    tracks = track(masks)
+    assert find_believed(tracks).all() and tracks.sigma.min() > 3
+
+
 def test_an_object_that_leaves_the_frame_is_not_believed():
     centers = CENTERS + (110, 0)
     tracks = track(draw_disks(centers))
