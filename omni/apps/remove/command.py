@@ -83,6 +83,7 @@ def inpaint(
     check_inputs(objects=objects, device=device, masks=masks)
     with loading_libraries():
         from omni.apps.remove.feathering import feather_fills
+        from omni.apps.remove.loose_parts import add_loose_parts
         from omni.apps.shared.inpainting.removal import Removal
         from omni.apps.shared.masks.annotations import select_objects
         from omni.apps.shared.masks.outline import grow_masks
@@ -98,6 +99,8 @@ def inpaint(
     opened, labels, others = select_objects(
         run, folder, source, masks, objects, label, static_mask, device, on_validated=plan_output
     )
+    if masks is None and not static_mask:  # a mask from a file is taken as it is
+        labels = add_loose_parts(opened.store, opened.scene.flow_graph, labels)
     object_masks = label_shadows(opened, labels) if with_shadow else labels
     if plate is None and len(object_masks) < len(source):
         num_unmasked = len(source) - len(object_masks)

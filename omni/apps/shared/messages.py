@@ -25,6 +25,7 @@ def print_unseen(out: Path, fraction: float) -> None:
     """Print the fraction of the masked area that had to be synthesized."""
     print_result(
         f"{out}: {format_percent(fraction)} of the masked area is not visible in any frame"
+        + (" and was guessed" if fraction else "")
     )
 
 

@@ -37,7 +37,11 @@ MIN_PLANE_POINTS = 12
 
 
 class FlowAligner:
-    """Aligns the frames of a masked video by the stored flows of its unmasked parts."""
+    """Aligns the frames of a masked video by the stored flows of its unmasked parts.
+
+    Attributes:
+        get_plane: Function of two frames; see `_fit_plane`.
+    """
 
     def __init__(self, footage: Footage, graph: FlowGraph):
         self.footage = footage
@@ -45,7 +49,7 @@ class FlowAligner:
         self._grid = pixel_centers(footage.size, FLOW_SPACING_CELLS)
         self._get_flow = locked_cache(self._complete_flow, 2 * CACHED_FRAMES)
         self._get_static = locked_cache(self._find_static, CACHED_FRAMES)
-        self._get_plane = locked_cache(self._fit_plane, CACHED_FRAMES)
+        self.get_plane = locked_cache(self._fit_plane, CACHED_FRAMES)
 
     def align_by_chain(self, hole: Hole, sources: Sequence[int]) -> Iterator[HoleAlignment]:
         """Follow the completed flow to frames on one side of a hole's frame, nearest first."""
@@ -67,7 +71,7 @@ class FlowAligner:
     def align_by_plane(self, hole: Hole, sources: Sequence[int]) -> Iterator[HoleAlignment]:
         """Follow the dominant motion, which reaches any frame of the shot without much drift."""
         for s in sources:
-            if (homography := self._get_plane(hole.t, s)) is not None:
+            if (homography := self.get_plane(hole.t, s)) is not None:
                 xy = cv2.perspectiveTransform(hole.grid, homography)
                 static = remap_image(self._get_static(s), xy / FLOW_SPACING_CELLS) > 0
                 yield HoleAlignment(s, xy, static, True)
@@ -108,7 +112,7 @@ class FlowAligner:
         """Return a uint8 mask of the points of the flow grid that follow the dominant motion."""
         static = np.ones(self._grid.shape[:2], bool)
         for s in (t - 1, t + 1):
-            if self.graph.has_pair(t, s) and (homography := self._get_plane(t, s)) is not None:
+            if self.graph.has_pair(t, s) and (homography := self.get_plane(t, s)) is not None:
                 expected = cv2.perspectiveTransform(self._grid, homography) - self._grid
                 static &= length(self._get_flow(t, s) - expected) < PLANE_TOLERANCE_CELLS
         return static.view(np.uint8)

@@ -2,18 +2,20 @@
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from functools import partial
+from functools import lru_cache, partial
+from itertools import product
 
 import cv2
 import numpy as np
 
 from omni.apps.shared.inpainting.band_alignment import BandViews, HoleBands
 from omni.apps.shared.inpainting.blur import match_blur
+from omni.apps.shared.inpainting.carrier import find_carrier
 from omni.apps.shared.inpainting.flow_alignment import FlowAligner
-from omni.apps.shared.inpainting.footage import Footage, Hole, Images
-from omni.apps.shared.inpainting.known_objects import KnownObjects
+from omni.apps.shared.inpainting.footage import CACHED_FRAMES, Footage, Hole, Images
+from omni.apps.shared.inpainting.known_objects import KnownObjects, list_labels
 from omni.apps.shared.inpainting.mosaic import Mosaic
-from omni.apps.shared.inpainting.seam import blend_seam
+from omni.apps.shared.inpainting.seam import blend_seam, soften_outlines
 from omni.apps.shared.inpainting.spatial import synthesize_texture
 from omni.correspondences import FlowGraph
 from omni.field import MotionField
@@ -33,6 +35,9 @@ SOURCE_GAPS = (1, 2, 4, 7, 11, 17, 27, 44)
 
 NUM_EXTRA_SOURCES = 8
 """Number of evenly spaced frames tried when the regular sources leave a hole."""
+
+MAX_OBJECT_GAP_FRAMES = 8
+"""Distance in time up to which synthesized texture follows an object, which turns and bends."""
 
 NUM_PROBE_PIXELS = 800
 """Approximate number of missing pixels that are looked up in the masks of all frames."""
@@ -80,11 +85,12 @@ class Inpainter:
     ):
         self._footage = Footage(frames, masks, region)
         self._shots = shots
-        self._objects = [
-            KnownObjects(self._footage, flow_graph, partial(self._sample_labels, read))
-            for read in objects
-        ]
         self._flow = FlowAligner(self._footage, flow_graph)
+        labeled = [lru_cache(CACHED_FRAMES)(partial(self._sample_labels, read)) for read in objects]
+        carrier = lru_cache(CACHED_FRAMES)(partial(find_carrier, self._flow, labeled))
+        self._objects = [
+            KnownObjects(self._footage, flow_graph, read) for read in (*labeled, carrier)
+        ]
         self._views = None if field is None else BandViews(self._footage, field)
         # Adjacent frames share their parents, which one thread renders while the others wait.
         self._get_frame = locked_cache(self._render_frame, 4 * len(frames).bit_length())
@@ -117,10 +123,11 @@ class Inpainter:
             missing = region & ~rendered
             if missing.any():
                 image = np.where(region[..., None], fill, original)
-                excluded = dilated[box] & ~region
-                for objects in self._objects:
-                    excluded |= hole.to_pixels(objects.find_foreign(hole))
-                fill[missing] = synthesize_texture(image, missing, excluded)[missing]
+                image = self._synthesize(hole, image, missing, dilated[box] & ~region)
+                fill[missing] = image[missing]
+            for objects in self._objects:
+                surfaces = hole.to_pixels(objects.find_surfaces(hole)[0], cv2.INTER_NEAREST)
+                fill = soften_outlines(fill, surfaces, hole.to_pixels(unseen), footage.cell_px)
             context = rendered & ~dilated[box]
             fill = match_blur(fill, original, ~dilate(~context, 2))
             fill = blend_seam(fill, original, mask[box], context, footage.margin_px)
@@ -128,6 +135,25 @@ class Inpainter:
             result.unseen[box] |= region & hole.to_pixels(unseen)
             result.by_flow[box] |= region & by_flow & ~result.unseen[box]
         return result, labels
+
+    def _synthesize(
+        self, hole: Hole, image: np.ndarray, missing: np.ndarray, excluded: np.ndarray
+    ) -> np.ndarray:
+        """Fill the `missing` pixels of a hole's image, each from the surface it is on."""
+        near_objects = np.zeros_like(missing)
+        for objects in self._objects:
+            labels, grown = objects.find_surfaces(hole)
+            near_objects |= hole.to_pixels(grown)
+            for label in list_labels(labels[hole.cells]):
+                surface = hole.to_pixels(labels == label)
+                if (part := missing & surface).any():
+                    # The edge of a label often shows the background.
+                    outside = dilate(~surface, self._footage.margin_px)
+                    image = synthesize_texture(image, part, excluded | outside)
+                    missing = missing & ~part
+        if missing.any():
+            image = synthesize_texture(image, missing, excluded | near_objects)
+        return image
 
     def _find_holes(self, t: int) -> Iterator[Hole]:
         """Split the mask of a frame into parts that are far enough apart to be filled alone."""
@@ -162,31 +188,41 @@ class Inpainter:
         for align in (*by_bands, partial(self._flow.align_by_chain, hole)):
             for side in sides:
                 mosaic.add_sources(align(side), hole.cells)
+        for objects, side in product(self._objects, sides):
+            if mosaic.missing.any():
+                mosaic.add_sources(objects.align(hole, side), mosaic.missing)
         mosaic.add_skipped()
-        if mosaic.missing.any():
+        background = np.ones_like(hole.cells)
+        for objects in self._objects:
+            background &= objects.find_surfaces(hole)[0] == 0
+        if (wanted := mosaic.missing & background).any():
             masks = (self._footage.get_masked(s)[hole.box] for s in shot)
-            extra = find_extra_sources(masks, mosaic.missing, {position})
+            extra = find_extra_sources(masks, wanted, {position})
             sources = sorted((shot[k] for k in extra), key=lambda s: abs(s - t))
-            mosaic.add_sources(self._flow.align_by_plane(hole, sources), mosaic.missing)
+            mosaic.add_sources(self._flow.align_by_plane(hole, sources), wanted)
             mosaic.add_skipped()
         unseen = mosaic.missing
-        if unseen.any():
-            parents = [shot[k] for k in find_parents(position, len(shot))]
-            self._inherit_texture(mosaic, parents, bands)
+        for s in (shot[k] for k in find_parents(position, len(shot))):
+            if (unseen & background).any():
+                self._inherit_background(mosaic, s, unseen & background, bands)
+            if (unseen & ~background).any() and abs(s - t) <= MAX_OBJECT_GAP_FRAMES:
+                for objects in self._objects:
+                    for alignment in objects.align(hole, [s]):
+                        mosaic.add_completed(alignment, self._get_frame(s)[0].image, unseen)
         return mosaic, unseen
 
-    def _inherit_texture(self, mosaic: Mosaic, parents: list[int], bands: HoleBands | None) -> None:
-        """Offer the inpainted frames `parents` for the cells that are still missing."""
-        missing = mosaic.missing
-        for s in parents:
-            parent, filled = self._get_frame(s)
-            # The bands keep an object that passes in the parent out of the background.
-            if bands and bands.views.find_volume(s) == bands.volume:
-                alignments = bands.align([s], bands.proposals[0], filled)
-            else:
-                alignments = self._flow.align_by_plane(mosaic.hole, [s])
-            for alignment in alignments:
-                mosaic.add_completed(alignment, parent.image, missing)
+    def _inherit_background(
+        self, mosaic: Mosaic, s: int, wanted: np.ndarray, bands: HoleBands | None
+    ) -> None:
+        """Offer the inpainted frame `s` for the cells `wanted` (R, C)."""
+        parent, filled = self._get_frame(s)
+        # The bands keep an object that passes in the parent out of the background.
+        if bands and bands.views.find_volume(s) == bands.volume:
+            alignments = bands.align([s], bands.proposals[0], filled)
+        else:
+            alignments = self._flow.align_by_plane(mosaic.hole, [s])
+        for alignment in alignments:
+            mosaic.add_completed(alignment, parent.image, wanted)
 
 
 def find_parents(t: int, count: int) -> list[int]:

@@ -1,30 +1,31 @@
-"""Keep the pixels of other objects out of a hole, unless those objects are behind it.
+"""Decide which object lies behind each cell of a hole, and take its pixels only from that object.
 
 An alignment that follows the background, or a wrong depth band, may land on an object that passes
 in the source frame. Its pixels belong in the hole only if the object's motion brings them there.
+Conversely, the ground that other frames show behind a rider's leg is not what the leg hides.
 
 Shapes: h x w cells of a frame, R x C cells around a hole. Positions are in cells.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
 from functools import cache, lru_cache
+from itertools import product
 from typing import NamedTuple
 
 import cv2
 import numpy as np
 
+from omni.apps.shared.inpainting.backdrop import SLIVER_RADIUS_CELLS, continue_outline, drop_slivers
 from omni.apps.shared.inpainting.footage import CACHED_FRAMES, Footage, Hole, HoleAlignment
 from omni.correspondences import FlowGraph
 from omni.geometry.coords import length, remap_image, transform_points
-from omni.geometry.labels import dilate, resize_nearest
+from omni.geometry.labels import dilate, find_bounding_box, resize_nearest
+from omni.runtime.threads import locked_cache
 from omni.storage.store import UNKNOWN_LABEL, Store
 
-__all__ = ["KnownObjects", "find_other_objects"]
+__all__ = ["KnownObjects", "find_other_objects", "list_labels"]
 
-CACHED_HOLES = 4
-"""Number of holes whose backdrop is kept. Several threads fill one each."""
-
-MAX_OTHER_OVERLAP = 0.3
+MAX_OTHER_OVERLAP = 0.6
 """A run's object is distinct from the masked ones if they cover less than this fraction of it."""
 
 TOLERANCE_CELLS = 1.5
@@ -48,8 +49,18 @@ MAX_AREA_CHANGE = 0.2
 MIN_OVERLAP_GAIN = 0.1
 """Fraction of an object that the centroid's motion must explain beyond the flow to replace it."""
 
-MIN_SURROUNDING_FRACTION = 0.75
-"""Fraction of the rim of a hole that an object must form for the hole to lie on it."""
+VOTING_GAPS = (-12, -9, -6, -4, -2, -1, 0, 1, 2, 4, 6, 9, 12)
+"""Offsets of the frames that vote on what lies behind a hole. They outlast a post that passes."""
+
+GUESS_WEIGHT = 0.05
+"""Weight of the vote of a frame that masks the point too, relative to seeing it in the next."""
+
+SLOW_REVEALED_FRACTION = 0.5
+"""Fraction of the voters showing a hidden part, below which the background may not replace it."""
+
+CARRIED_REVEALED_FRACTION = 0.3
+"""The same, below which the object carries the masked one. Alignments then tend to slip off the
+hidden part onto its neighbors, and must agree with the object's overall motion."""
 
 
 def find_other_objects(store: Store, t: int, mask: np.ndarray) -> np.ndarray:
@@ -64,11 +75,29 @@ def find_other_objects(store: Store, t: int, mask: np.ndarray) -> np.ndarray:
     return labels * is_other[labels]
 
 
+def list_labels(labels: np.ndarray) -> list[int]:
+    """Return the values other than 0 of a uint8 array."""
+    return (np.flatnonzero(np.bincount(labels.ravel())[1:]) + 1).tolist()
+
+
 class _ObjectMotion(NamedTuple):
     """An object's motion (3, 3) to an adjacent frame, and how far its parts deviate from that."""
 
     matrix: np.ndarray
     deviation: float
+
+
+class _Backdrop(NamedTuple):
+    """What a frame would show without its masks.
+
+    Attributes:
+        labels: (h, w) labels of the objects.
+        revealed: (h, w) fraction of the nearby frames that show the hidden part of each object; 0
+            in the cells that none shows, and 1 outside those parts.
+    """
+
+    labels: np.ndarray
+    revealed: np.ndarray
 
 
 class KnownObjects:
@@ -78,6 +107,7 @@ class KnownObjects:
         footage: The masked video.
         graph: Stored flows.
         read_labels: Returns the uint8 labels (h, w) of a frame, which are 0 outside the objects.
+            It should cache them.
     """
 
     def __init__(
@@ -85,42 +115,119 @@ class KnownObjects:
     ):
         self._footage = footage
         self._graph = graph
-        self._get_labels = lru_cache(CACHED_FRAMES)(read_labels)
+        self._get_labels = read_labels
         self._get_grown = lru_cache(CACHED_FRAMES)(self._grow_labels)
         self._get_step = cache(self._fit_step)
+        self._get_guess = locked_cache(self._guess_labels, CACHED_FRAMES)
+        self._get_clearance = lru_cache(CACHED_FRAMES)(self._measure_clearance)
+        self._get_completed = locked_cache(self._complete_labels, CACHED_FRAMES)
         # All alignments of a hole ask for the same.
         self._get_motion = lru_cache(CACHED_FRAMES)(self._follow)
-        self._get_backdrop = lru_cache(CACHED_HOLES)(self._find_backdrop)
 
-    def find_misplaced(self, hole: Hole, alignment: HoleAlignment) -> np.ndarray:
-        """Mark the cells (R, C) that an alignment takes from an object that is not at them."""
-        found = remap_image(self._get_grown(alignment.source), alignment.xy, 0, cv2.INTER_NEAREST)
+    def find_misplaced(self, hole: Hole, alignment: HoleAlignment, inpainted: bool) -> np.ndarray:
+        """Mark the cells (R, C) that an alignment takes from another surface than theirs.
+
+        Unless the source is `inpainted`, that includes the points of an object that it masks too.
+        """
+        s = alignment.source
+        backdrop, revealed = (part[hole.box] for part in self._get_completed(hole.t))
+        found = remap_image(self._get_grown(s, inpainted), alignment.xy, 0, cv2.INTER_NEAREST)
         misplaced = np.zeros_like(hole.cells)
-        labels = set(np.flatnonzero(np.bincount(found[hole.cells])).tolist()) - {0}
-        if labels:
-            labels.discard(self._get_backdrop(hole))
-        for label in labels:
-            cells = found == label
-            if (motion := self._get_motion(label, alignment.source, hole.t)) is None:
-                misplaced |= cells
-            else:
+        # A mask that passes quickly is left to the alignments, which also follow bending limbs.
+        slow = hole.cells & (revealed < SLOW_REVEALED_FRACTION)
+        for label in list_labels(backdrop[slow]):
+            labels = self._get_completed(s).labels if inpainted else self._get_labels(s)
+            wrong = remap_image(labels, alignment.xy, 0, cv2.INTER_NEAREST) != label
+            if not inpainted and (motion := self._get_motion(label, s, hole.t)) is not None:
+                xy = cv2.transform(hole.grid, np.linalg.inv(motion.matrix)[:2])
+                clearance = remap_image(self._get_clearance(s), xy)
+                slipped = clearance <= motion.deviation - TOLERANCE_CELLS
+                slipped |= length(xy - alignment.xy) > motion.deviation
+                wrong |= slipped & (revealed < CARRIED_REVEALED_FRACTION)
+            misplaced |= wrong & (slow | ~hole.cells) & (backdrop == label)
+        for label in list_labels(found[hole.cells]):
+            on_object = backdrop == label
+            if on_object[hole.cells].all():  # as a logo on a shirt: there is no other surface
+                continue
+            cells = (found == label) & ~(on_object & (slow | ~hole.cells))
+            if (motion := self._get_motion(label, s, hole.t)) is not None:
                 xy = cv2.transform(alignment.xy, motion.matrix[:2])
-                misplaced |= cells & (length(xy - hole.grid) > motion.deviation)
+                cells &= length(xy - hole.grid) > motion.deviation
+            misplaced |= cells
         return misplaced
 
-    def find_foreign(self, hole: Hole) -> np.ndarray:
-        """Mark the cells (R, C) around a hole whose texture must not be continued into it."""
-        return ~np.isin(self._get_grown(hole.t)[hole.box], (0, self._get_backdrop(hole)))
+    def align(self, hole: Hole, sources: Sequence[int]) -> Iterator[HoleAlignment]:
+        """Move the cells of a hole that lie on an object with that object."""
+        expected = self._get_completed(hole.t).labels[hole.box]
+        for s, label in product(sources, list_labels(expected[hole.cells])):
+            if (motion := self._get_motion(label, hole.t, s)) is not None:
+                xy = cv2.transform(hole.grid, motion.matrix[:2])
+                yield HoleAlignment(s, xy, expected == label, True)
 
-    def _find_backdrop(self, hole: Hole) -> int:
-        """Return the label of the object that surrounds a hole, as a shirt does a logo, or 0."""
-        rim = dilate(hole.cells, 1) & ~hole.cells
-        counts = np.bincount(self._get_labels(hole.t)[hole.box][rim], minlength=1)
-        return int(counts.argmax()) if counts.max() > MIN_SURROUNDING_FRACTION * rim.sum() else 0
+    def find_surfaces(self, hole: Hole) -> tuple[np.ndarray, np.ndarray]:
+        """Return the labels (R, C) behind and around a hole, and a mask that adds soft edges."""
+        labels = self._get_completed(hole.t).labels[hole.box]
+        return labels, self._get_grown(hole.t, True)[hole.box] > 0
 
-    def _grow_labels(self, t: int) -> np.ndarray:
+    def _guess_labels(self, t: int) -> np.ndarray:
+        """Return the labels (h, w) of a frame, continued into its masks from this frame alone."""
+        masked = self._footage.get_masked(t)
+        labels = self._get_labels(t) * ~masked
+        guess = labels.copy()
+        near = dilate(masked, 2 * SLIVER_RADIUS_CELLS)
+        for label in list_labels(labels[near]):
+            visible = drop_slivers(labels == label)
+            guess[(labels == label) & ~visible & near] = 0
+            guess[continue_outline(visible, masked)] = label
+        return guess
+
+    def _complete_labels(self, t: int) -> _Backdrop:
+        """Let the frames around `t` vote on the objects behind its masks."""
+        footage = self._footage
+        masked = footage.get_masked(t)
+        result = _Backdrop(self._get_labels(t) * ~masked, np.ones(masked.shape, np.float32))
+        if not masked.any():
+            return result
+        box = find_bounding_box(masked, 2)
+        voters = [t + gap for gap in VOTING_GAPS if self._is_continuous(t, t + gap)]
+        hidden = np.concatenate([self._get_guess(s)[footage.get_masked(s)] for s in voters])
+        for label in list_labels(hidden):
+            ballots = [self._vote(label, t, s, footage.grid[box]) for s in voters]
+            votes, revealed = cv2.split(np.mean(ballots, 0))
+            elected = cv2.medianBlur((votes > 0).view(np.uint8), 2 * SLIVER_RADIUS_CELLS + 1) > 0
+            if (elected := elected & masked[box]).any():
+                result.labels[box][elected] = label
+                result.revealed[box][elected] = revealed[elected].mean() * (revealed[elected] > 0)
+        return result
+
+    def _is_continuous(self, t: int, s: int) -> bool:
+        """Test whether frame `s` exists, and no cut separates it from frame `t`."""
+        return 0 <= s < len(self._footage.frames) and all(
+            self._graph.has_pair(k, k + 1) for k in range(min(t, s), max(t, s))
+        )
+
+    def _vote(self, label: int, t: int, s: int, xy: np.ndarray) -> np.ndarray:
+        """Ask frame `s` whether positions (R, C, 2) of frame `t` lie on an object.
+
+        Returns:
+            (R, C, 2) votes, which are positive for yes, and flags for the points that it shows.
+        """
+        seen = ~self._footage.get_masked(s)
+        is_object = self._get_guess(s) == label
+        votes = np.zeros(seen.shape)
+        if is_object.any() and (motion := self._get_motion(label, t, s)) is not None:
+            votes = np.where(seen, max(1, abs(s - t)) ** -2.0, GUESS_WEIGHT) * (2 * is_object - 1)
+            xy = cv2.transform(xy, motion.matrix[:2])
+        return remap_image(np.dstack([votes, seen]).astype(np.float32), xy, 0)
+
+    def _measure_clearance(self, t: int) -> np.ndarray:
+        """Return the distance (h, w) of the cells of a frame from its masks."""
+        unmasked = ~self._footage.get_masked(t)
+        return cv2.distanceTransform(unmasked.view(np.uint8), cv2.DIST_L2, 3)
+
+    def _grow_labels(self, t: int, inpainted: bool) -> np.ndarray:
         """Extend the labels of a frame over the soft edges of the objects."""
-        labels = self._get_labels(t)
+        labels = self._get_completed(t).labels if inpainted else self._get_labels(t)
         radius = 1 + self._footage.margin_px // self._footage.cell_px
         grown = cv2.dilate(labels, np.ones((2 * radius + 1,) * 2, np.uint8))
         return np.where(labels > 0, labels, grown)

@@ -112,7 +112,7 @@ class Mosaic:
     ) -> None:
         """Offer an inpainted frame (H, W, 3) for the cells `wanted` (R, C)."""
         valid = alignment.visible & inside(alignment.xy, self.footage.size)
-        valid = self._drop_misplaced(alignment, valid)
+        valid = self._drop_misplaced(alignment, valid, inpainted=True)
         if (valid & wanted).any():
             colors = self.footage.to_cells(frame)
             xy = self._refine(colors, alignment.xy, valid)
@@ -137,10 +137,12 @@ class Mosaic:
                 total += weight
         return image / np.maximum(total, 1e-9)[..., None], total > 0, hole.to_pixels(by_flow > 0.5)
 
-    def _drop_misplaced(self, alignment: HoleAlignment, valid: np.ndarray) -> np.ndarray:
-        """Remove from a mask (R, C) the cells that would show an object where it is not."""
+    def _drop_misplaced(
+        self, alignment: HoleAlignment, valid: np.ndarray, inpainted: bool = False
+    ) -> np.ndarray:
+        """Remove from a mask (R, C) the cells that would show another surface than theirs."""
         for objects in self._objects:
-            valid = valid & ~objects.find_misplaced(self.hole, alignment)
+            valid = valid & ~objects.find_misplaced(self.hole, alignment, inpainted)
         return valid
 
     def _compute_weights(self) -> np.ndarray:

@@ -6,7 +6,7 @@ import numpy as np
 from omni.apps.shared.inpainting.spatial import spread
 from omni.geometry.labels import dilate
 
-__all__ = ["blend_seam"]
+__all__ = ["blend_seam", "soften_outlines"]
 
 FADE_MARGINS = 2.0
 """Distance over which the mismatch at the seam falls to 1/e, in multiples of the margin."""
@@ -42,3 +42,14 @@ def blend_seam(
     keep = (np.minimum(filled, 2 * to_object) / (own + 1e-12) - 1).clip(0, 1) * ~mask
     fill = fill + fade[..., None] * spread(frame - fill, context)
     return fill + keep[..., None] * (frame - fill)
+
+
+def soften_outlines(
+    fill: np.ndarray, labels: np.ndarray, guessed: np.ndarray, cell_px: int
+) -> np.ndarray:
+    """Hide the steps in the `guessed` outlines (H, W) of objects, whose `labels` come in cells."""
+    outline = cv2.morphologyEx(labels, cv2.MORPH_GRADIENT, np.ones((3, 3), np.uint8)) > 0
+    if not (outline := outline & guessed).any():
+        return fill
+    weight = cv2.GaussianBlur(dilate(outline, cell_px).astype(np.float32), (0, 0), cell_px / 2)
+    return fill + weight[..., None] * (cv2.GaussianBlur(fill, (0, 0), 0.6 * cell_px) - fill)

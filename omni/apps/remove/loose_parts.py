@@ -1,0 +1,134 @@
+"""Add to automatic masks the parts that they miss, such as hair, which would be left floating.
+
+A loose part is not what other frames show in its place. Unlike a hand that holds the object, it
+has the object's colors, ends near the mask, and touches no other known object.
+
+Shapes: h x w processing pixels. The size of an object is the square root of its area.
+"""
+
+from collections.abc import Iterator, Mapping
+
+import cv2
+import numpy as np
+
+from omni.apps.shared.inpainting.backdrop import drop_slivers
+from omni.apps.shared.inpainting.known_objects import find_other_objects
+from omni.apps.shared.inpainting.transients import View, find_transients
+from omni.correspondences import FlowGraph
+from omni.geometry.coords import inside, pixel_centers, remap_image, tolerance_scale
+from omni.geometry.labels import PackedLabels, dilate, find_bounding_box, resize_nearest
+from omni.runtime.threads import map_in_order
+from omni.storage.store import Store
+
+__all__ = ["add_loose_parts"]
+
+VIEW_GAPS = (2, 4, 7, 11)
+"""Frame offsets of the frames to compare with, in both directions."""
+
+REACH = 0.5
+"""Distance from an object within which a loose part must end, in object sizes."""
+
+MARGIN_PX = 2
+"""Width of the gaps within a part, and of its faint edge, at a 256 px short side."""
+
+PARALLAX_PX = 0.1
+"""Misalignment per frame that the comparison tolerates, at a 256 px short side."""
+
+NUM_POINTS = 400
+"""Approximate number of points around an object by which other frames are aligned."""
+
+MIN_POINTS = 12
+"""Number of those that must have reliable flow."""
+
+COLOR_STEP_GRAY_LEVELS = 16
+"""Side of the bins of an object's color histogram."""
+
+MIN_COLOR_FRACTION = 1e-4
+"""Fraction of an object's pixels that a bin needs to be one of its colors."""
+
+MIN_OWN_FRACTION = 0.5
+"""Fraction of a part that must have colors of the object."""
+
+
+def add_loose_parts(
+    store: Store, flow_graph: FlowGraph, masks: Mapping[int, np.ndarray]
+) -> PackedLabels:
+    """Return (H, W) masks by frame index together with their loose parts, which get label 1."""
+    small = PackedLabels(
+        (t, resize_nearest(store.region.crop(mask), store.size)) for t, mask in masks.items()
+    )
+    finder = _PartFinder(store, flow_graph, small)
+
+    def complete(t: int) -> tuple[int, np.ndarray]:
+        others = (find_other_objects(store, t, masks[t]) > 0) & (small[t] == 0)
+        parts = finder.find(t, drop_slivers(others))
+        return t, np.maximum(masks[t], store.labels_to_video_size(parts.view(np.uint8)))
+
+    return PackedLabels(map_in_order(complete, masks))
+
+
+class _PartFinder:
+    """Finds the loose parts of the objects that have masks (h, w) by frame index."""
+
+    def __init__(self, store: Store, flow_graph: FlowGraph, masks: Mapping[int, np.ndarray]):
+        self._store = store
+        self._flow_graph = flow_graph
+        self._masks = masks
+        self._scale = tolerance_scale(store.size)
+        counts = np.zeros((256 // COLOR_STEP_GRAY_LEVELS) ** 3)
+        for t, mask in masks.items():
+            colors = store.frames[t][~dilate(mask == 0, self._scale)]
+            counts += np.bincount(_find_bins(colors), minlength=len(counts))
+        self._is_own_color = counts > MIN_COLOR_FRACTION * counts.sum()
+
+    def find(self, t: int, others: np.ndarray) -> np.ndarray:
+        """Mark the loose parts (h, w) of a frame, given the mask of the objects that stay."""
+        found = np.zeros_like(others)
+        if not (mask := self._masks[t] > 0).any():
+            return found
+        margin = MARGIN_PX * self._scale
+        reach = REACH * np.sqrt(mask.sum()) + margin
+        box = find_bounding_box(mask, round(2 * reach))
+        image = np.ascontiguousarray(self._store.frames[t][box])
+        distance = cv2.distanceTransform((~mask[box]).view(np.uint8), cv2.DIST_L2, 3)
+        views = self._align_views(t, box, (distance > 2 * margin) & ~others[box])
+        transients = find_transients(image, views)
+        # The object's soft edge would join all parts.
+        transients = (transients | others[box]) & (distance > margin / 2)
+        count, parts = cv2.connectedComponents(dilate(transients, margin / 2).view(np.uint8))
+
+        def count_pixels(selected: np.ndarray) -> np.ndarray:
+            return np.bincount(parts[transients & selected], minlength=count)
+
+        is_loose = count_pixels(distance <= 2 * margin) > 0
+        is_loose &= count_pixels((distance > reach) | others[box]) == 0
+        own = count_pixels(self._is_own_color[_find_bins(image)])
+        is_loose &= own >= MIN_OWN_FRACTION * count_pixels(transients)
+        found[box] = dilate(is_loose[parts], margin / 2)
+        return found
+
+    def _align_views(self, t: int, box: tuple[slice, slice], free: np.ndarray) -> Iterator[View]:
+        """Yield other frames, aligned with a box of frame `t` by the flow of its `free` pixels."""
+        store = self._store
+        pixels = np.ascontiguousarray(pixel_centers(store.size)[box])
+        points = pixels[free][:: 1 + free.sum() // NUM_POINTS]
+        for s in (t + step for gap in VIEW_GAPS for step in (-gap, gap)):
+            if s not in self._masks or store.shots[s] != store.shots[t] or len(points) < MIN_POINTS:
+                continue
+            end, confidence = self._flow_graph.compose(t, s, points)
+            if (reliable := confidence > 0.5).sum() < MIN_POINTS:
+                continue
+            plane, _ = cv2.findHomography(
+                points[reliable], end[reliable], cv2.RANSAC, 1.5 * self._scale, maxIters=200
+            )
+            if plane is not None:
+                xy = cv2.perspectiveTransform(pixels, plane)
+                masked = dilate(self._masks[s] > 0, MARGIN_PX * self._scale).view(np.uint8)
+                valid = inside(xy, store.size) & (remap_image(masked, xy) == 0)
+                tolerance = (1 + PARALLAX_PX * abs(s - t)) * self._scale
+                yield View(remap_image(store.frames[s], xy), valid, tolerance)
+
+
+def _find_bins(colors: np.ndarray) -> np.ndarray:
+    """Return the histogram bins (...) of uint8 colors (..., 3)."""
+    return colors // COLOR_STEP_GRAY_LEVELS @ (256 // COLOR_STEP_GRAY_LEVELS) ** np.arange(3)

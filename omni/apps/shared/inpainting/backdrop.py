@@ -1,0 +1,71 @@
+"""Continue the outline of an object into a hole, as that of a horse behind its rider's leg."""
+
+import cv2
+import numpy as np
+from scipy.sparse import coo_array, diags_array
+from scipy.sparse.csgraph import laplacian
+from scipy.sparse.linalg import spsolve
+
+from omni.geometry.labels import dilate, find_bounding_box
+
+__all__ = ["SLIVER_RADIUS_CELLS", "continue_outline", "drop_slivers"]
+
+SLIVER_RADIUS_CELLS = 2
+"""Half the width up to which a labeled area is taken for a disagreement between two masks."""
+
+MIN_PROBABILITY = 0.5
+"""Chance of meeting the object that a cell needs."""
+
+MIN_JOINING_PROBABILITY = 0.25
+"""The same where the hole cuts the object in two, so that it must pass through."""
+
+MAX_UNKNOWNS = 3000
+"""Number of cells of a hole above which the outline is continued on a coarser grid."""
+
+
+def drop_slivers(mask: np.ndarray) -> np.ndarray:
+    """Remove the thin parts of a bool mask (h, w)."""
+    return dilate(~dilate(~mask, SLIVER_RADIUS_CELLS), SLIVER_RADIUS_CELLS)
+
+
+def continue_outline(visible: np.ndarray, hidden: np.ndarray) -> np.ndarray:
+    """Guess which of the `hidden` cells (h, w) belong to an object that is `visible` in others.
+
+    A cell belongs to it if a random walk from there is likely to leave the hole on the object. The
+    outline only bridges gaps: an object that merely touches a hole does not grow into it.
+    """
+    guess = np.zeros_like(hidden)
+    count, holes = cv2.connectedComponents(hidden.view(np.uint8))
+    _, pieces = cv2.connectedComponents(visible.view(np.uint8))
+    touching = np.bincount(holes[dilate(visible, 1)], minlength=count)
+    for k in np.flatnonzero(touching[1:]) + 1:
+        box = find_bounding_box(holes == k, 2)
+        hole = holes[box] == k
+        hull = np.zeros(hole.shape, np.uint8)
+        rim = cv2.findNonZero((visible[box] & dilate(hole, 2)).view(np.uint8))
+        cv2.fillConvexPoly(hull, cv2.convexHull(rim), 1)
+        is_cut = len(np.unique(pieces[box][visible[box] & dilate(hole, 1)])) > 1
+        threshold = MIN_JOINING_PROBABILITY if is_cut else MIN_PROBABILITY
+        guess[box] |= hole & (hull > 0) & (_interpolate(visible[box], hole) > threshold)
+    return guess
+
+
+def _interpolate(values: np.ndarray, unknown: np.ndarray) -> np.ndarray:
+    """Solve Laplace's equation for the `unknown` cells of values (R, C)."""
+    size = values.shape
+    step = int(np.ceil((unknown.sum() / MAX_UNKNOWNS) ** 0.5))
+    # Padding by the border keeps the known rim of the hole on the coarser grid.
+    values, unknown = (np.pad(a, (0, step - 1), "edge")[::step, ::step] for a in (values, unknown))
+    index = np.arange(values.size).reshape(values.shape)
+    start = np.r_[index[:-1].ravel(), index[:, :-1].ravel()]
+    end = np.r_[index[1:].ravel(), index[:, 1:].ravel()]
+    edges = coo_array((np.ones(len(start)), (start, end)), (values.size,) * 2)
+    # The small diagonal keeps a hole without any known cell solvable.
+    matrix = (laplacian(edges + edges.T) + diags_array(np.full(values.size, 1e-9))).tocsr()
+    free = unknown.ravel()
+    result = np.where(unknown, 0, values).astype(np.float32).ravel()
+    result[free] = spsolve(matrix[free][:, free], -(matrix @ result)[free])
+    xy = (np.indices(size, np.float32)[::-1] / step).astype(np.float32)
+    return cv2.remap(
+        result.reshape(values.shape), *xy, cv2.INTER_LINEAR, None, cv2.BORDER_REPLICATE
+    )
