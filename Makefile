@@ -130,7 +130,7 @@ fresh:
 oldest:
 	$(NEW_ENVIRONMENT)
 	$(USER_PYTHON) scripts/minimum_versions.py > build/$@/minimum.txt
-	$(USER_INSTALL) -c build/$@/minimum.txt ".[cluster,matting,science,trackers,vfx]" \
+	$(USER_INSTALL) -c build/$@/minimum.txt ".[cluster,science,trackers,vfx]" \
 		pytest hypothesis imageio-ffmpeg
 	$(RUN_EXAMPLES) $(GUIDES)
 	$(USER_PYTHON) -m pytest -q tests/omni/io/test_track_formats.py tests/preprocess/pretrained

@@ -1,7 +1,8 @@
 """Split a video into RGBA objects and a clean background.
 
-`writing` removes the objects to get the background, and separates them from it by `matting`. Their
-order comes from `depth_order`, and their canonical images from `object_surfaces`.
+`writing` mattes the objects, removes them to get the background, and solves the colors of both by
+`separation`, with a `spool` on disk. Their order comes from `depth_order`, and their canonical
+images from `object_surfaces`.
 """
 
 import lazy_loader

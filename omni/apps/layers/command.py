@@ -4,7 +4,7 @@ from pathlib import Path
 from typing import Any, Literal
 
 from omni.apps.shared.messages import print_unseen
-from omni.apps.shared.options import MaskModeOptions, OutputFolder, RunOrVideo
+from omni.apps.shared.options import MaskModeOptions, OutlineOptions, OutputFolder, RunOrVideo
 from omni.command import loading_libraries, print_result, public_command
 from omni.options import Device, MovedVideo, Objects
 
@@ -22,6 +22,7 @@ def layers(
     label: int | None = None,
     with_shadow: bool = False,
     format: Literal["auto", "png", "exr", "prores"] = "auto",
+    outline: OutlineOptions,
     mask_mode: MaskModeOptions,
     video: MovedVideo = None,
     device: Device = None,
@@ -58,6 +59,7 @@ def layers(
     from omni.pipeline import check_inputs, locate_run
 
     static_mask = mask_mode.is_static()
+    outline.check()
     check_inputs(run, objects=objects, device=device, masks=masks)
     with loading_libraries():
         from omni.apps.layers.writing import (
@@ -67,6 +69,7 @@ def layers(
             write_layers,
         )
         from omni.apps.shared.masks.annotations import select_objects
+        from omni.apps.shared.masks.outline import grow_masks
 
     check_folder(out, run, masks, video)
     folder, source = locate_run(run, video)
@@ -75,10 +78,27 @@ def layers(
     known_labels = [label] if label is not None else range(1, len(objects) + 1) or None
     background = plan_background(out, source, format, known_labels)
     opened, labels, others = select_objects(
-        run, folder, source, masks, objects, label, static_mask, device, default_to_all=True
+        run,
+        folder,
+        source,
+        masks,
+        objects,
+        label,
+        static_mask,
+        device,
+        default_to_all=True,
+        detailed=True,
     )
+    grow_masks(labels, outline.grow)  # raises if nothing would be left
     manifest = write_layers(
-        opened, out, background, labels, others, format=format, with_shadow=with_shadow
+        opened,
+        out,
+        background,
+        labels,
+        others,
+        format=format,
+        with_shadow=with_shadow,
+        outline=outline,
     )
     for layer in manifest["layers"]:
         print_result(f"{layer['name']:<12}{out / layer['path']}")

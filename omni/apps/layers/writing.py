@@ -4,30 +4,31 @@ import json
 import logging
 import re
 from collections.abc import Collection, Iterator, Mapping
-from dataclasses import dataclass, field
 from functools import partial
 from itertools import combinations
-from os import SEEK_END
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import IO, Any
+from typing import Any
 
 import numpy as np
 
 from omni.apps.layers.depth_order import find_occlusions, order_by_occlusion
-from omni.apps.layers.matting import extract_objects
 from omni.apps.layers.object_surfaces import (
     ObjectSurface,
     find_object_surfaces,
     render_canonical_image,
     sort_by_depth,
 )
+from omni.apps.layers.separation import extract_objects, restore_background
+from omni.apps.layers.spool import LayerSpool
 from omni.apps.shared.inpainting.inpainter import InpaintedFrame
 from omni.apps.shared.inpainting.removal import Removal
 from omni.apps.shared.masks.shadows import label_shadows
+from omni.apps.shared.matting.video import estimate_mattes, reshape_mattes
+from omni.apps.shared.options import OutlineOptions
 from omni.apps.shared.output import EditOutput
 from omni.errors import OmniError
-from omni.geometry.labels import PackedLabels, find_bounding_box
+from omni.geometry.labels import PackedLabels
 from omni.io.images.levels import saturate_cast, white_level
 from omni.io.images.numbering import format_frame_path
 from omni.io.images.writing import write_image
@@ -46,6 +47,9 @@ CANONICAL_FOLDER = "canonical"
 
 BACKGROUND = 0
 """Label of the background layer."""
+
+MIN_REMOVED_ALPHA = 0.1
+"""Alpha from which a pixel is filled in the background. The removal adds a margin."""
 
 _CODECS = {"png": None, "exr": None, "prores": "prores"}
 """Video codec of each output format, or None for an image sequence."""
@@ -77,6 +81,7 @@ def write_layers(
     *,
     format: str,
     with_shadow: bool,
+    outline: OutlineOptions,
 ) -> dict[str, Any]:
     """Write the layers of the result of `select_objects`, and return the manifest."""
     source = run.video
@@ -93,8 +98,8 @@ def write_layers(
     order = list(behind)
     stills = [_describe_canonical(run, surface, format) for surface in surfaces]
     _reject_stale_layers(out, source, format, order, [out / still["path"] for still in stills])
-    owners = label_shadows(run, labels) if with_shadow else labels
-    removal = Removal(run, owners, others)
+    owners = label_shadows(run, labels) if with_shadow else {}
+    shadows = PackedLabels((t, image * (labels[t] == 0)) for t, image in owners.items())
     entries: dict[int, dict[str, Any]] = {
         k: {"name": _name_layer(k), "label": k, "path": _make_path(k, format), "canonical": []}
         for k in (BACKGROUND, *order)
@@ -105,10 +110,21 @@ def write_layers(
     try:
         (out / MANIFEST_NAME).unlink(missing_ok=True)  # it marks a complete export
         with TemporaryFile(dir=out) as file:
-            spool = _Spool(file, source.size)
+            spool = LayerSpool(file, source.size)
+            mattes = LayerSpool(file, source.size, channels=1)
+            holes = PackedLabels(_spool_mattes(source, labels, shadows, outline.grow, mattes))
+            removal = Removal(run, holes, others)
             inpainted = removal.render(range(len(source)))
             frames = _split_frames(
-                source, inpainted, labels, owners, order, surfaces, background, spool
+                source,
+                inpainted,
+                mattes,
+                shadows,
+                outline.feather,
+                order,
+                surfaces,
+                background,
+                spool,
             )
             with progress_bar("separating", len(source), unit="frames") as bar:
                 background.write(with_progress(report_read_errors(frames), bar.update))
@@ -147,60 +163,52 @@ def _order_objects(
     return behind
 
 
-@dataclass
-class _Spool:
-    """RGBA frames (H, W, 4) by label and frame index, cropped and kept in a temporary file.
-
-    All layers of a frame are computed together, but encoded one after another.
-    """
-
-    file: IO[bytes]
-    size: tuple[int, int]
-    index: dict[tuple[int, int], tuple[int, tuple[slice, slice]]] = field(default_factory=dict)
-
-    def add(self, label: int, t: int, image: np.ndarray) -> None:
-        """Store a frame."""
-        box = find_bounding_box(image[..., 3] > 0)
-        self.index[label, t] = self.file.seek(0, SEEK_END), box
-        self.file.write(image[box].astype(np.float32).tobytes())
-
-    def read(self, label: int, t: int) -> np.ndarray:
-        """Return a frame, which is transparent if it was never stored."""
-        image = np.zeros((*self.size, 4), np.float32)
-        if (label, t) in self.index:
-            offset, box = self.index[label, t]
-            self.file.seek(offset)
-            crop = image[box]
-            crop[:] = np.frombuffer(self.file.read(crop.nbytes), np.float32).reshape(crop.shape)
-        return image
+def _spool_mattes(
+    source: VideoSource,
+    labels: Mapping[int, np.ndarray],
+    shadows: Mapping[int, np.ndarray],
+    grow: int,
+    spool: LayerSpool,
+) -> Iterator[tuple[int, np.ndarray]]:
+    """Spool the mattes of each frame, and yield its index and the (H, W) mask of what to remove."""
+    with progress_bar("mattes", len(source), unit="frames") as bar:
+        for t, mattes in enumerate(with_progress(estimate_mattes(source, labels), bar.update)):
+            hole = shadows[t] > 0 if t in shadows else np.zeros(source.size, bool)
+            for label, alpha in reshape_mattes(mattes, grow, 0).items():
+                spool.add(label, t, alpha[..., None])
+                hole |= alpha > MIN_REMOVED_ALPHA
+            yield t, hole
 
 
 def _split_frames(
     source: VideoSource,
     inpainted: Iterator[InpaintedFrame],
-    labels: Mapping[int, np.ndarray],
-    owners: Mapping[int, np.ndarray],
+    mattes: LayerSpool,
+    shadows: Mapping[int, np.ndarray],
+    feather: int,
     order: list[int],
     surfaces: list[ObjectSurface],
     output: EditOutput,
-    spool: _Spool,
+    spool: LayerSpool,
 ) -> Iterator[np.ndarray]:
     """Yield the background frames for `output`, and spool the objects and the canonical views."""
     views = {t for surface in surfaces if surface.label == BACKGROUND for t in surface.frames}
     frames = source.native_rgba_frames() if source.has_alpha else source.native_frames()
     opaque = np.ones(source.size, bool)
     for t, (frame, clean) in enumerate(zip(frames, inpainted, strict=True)):
-        # Mattes are only valid in the color space in which they were solved.
-        original = output.to_output_colors(frame)
-        background = output.to_output_colors(np.dstack([clean.image, frame[..., 3:]]))
+        shadow = shadows[t] if t in shadows else np.zeros(source.size, np.uint8)
+        shares = {k: mattes.read(k, t)[..., 0] for k in order if (k, t) in mattes}
+        shown, restored = restore_background(frame[..., :3], clean.image, shares, shadow)
+        # The colors of a layer are only valid in the color space in which they were solved.
+        original = output.to_output_colors(np.dstack([shown, frame[..., 3:]]))
+        background = output.to_output_colors(np.dstack([restored, frame[..., 3:]]))
         alpha = frame[..., 3] / white_level(frame.dtype) if source.has_alpha else opaque
-        if t in labels:
-            for label, image in extract_objects(original, background, labels[t], order, owners[t]):
-                image[..., 3] *= alpha
-                spool.add(label, t, image)
+        for label, image in extract_objects(original, background, shares, order, shadow, feather):
+            image[..., 3] *= alpha
+            spool.add(label, t, image)
         if t in views:
             spool.add(BACKGROUND, t, np.dstack([background, alpha]))
-        yield np.dstack([clean.image, opaque])
+        yield np.dstack([restored, opaque])
 
 
 def _write_canonical(
@@ -208,7 +216,7 @@ def _write_canonical(
     run: Run,
     surface: ObjectSurface,
     labels: Mapping[int, np.ndarray],
-    spool: _Spool,
+    spool: LayerSpool,
     source_dtype: np.dtype,
 ) -> None:
     """Write the canonical image of a surface."""

@@ -1,6 +1,6 @@
 """Compute object masks for every frame.
 
-`propagation` extends given masks, optionally with a soft `matte`, and `preview` does so for the
+`propagation` extends given masks, optionally with soft mattes, and `preview` does so for the
 viewer. `segmentation` writes the moving objects.
 """
 

@@ -1,10 +1,9 @@
 """The commands `omni segment` and `omni propagate`."""
 
 import logging
-from importlib.util import find_spec
 from pathlib import Path
 
-from omni.apps.shared.options import OutputFolder, RunOrVideo
+from omni.apps.shared.options import OutlineOptions, OutputFolder, RunOrVideo
 from omni.command import loading_libraries, print_result, public_command
 from omni.errors import OmniError
 from omni.options import Device, MovedVideo, Objects
@@ -74,6 +73,7 @@ def propagate(
     objects: Objects = (),
     unknown: int | None = None,
     matte: bool = False,
+    outline: OutlineOptions,
     video: MovedVideo = None,
     device: Device = None,
 ) -> None:
@@ -86,11 +86,12 @@ def propagate(
             to the first processed frame if the name has no number.
         unknown: Value to write where the label is uncertain, such as 255 (default: the most likely
             label).
-        matte: Also write soft alpha mattes as EXR files, for hair and motion blur.
+        matte: Also write soft alpha mattes as EXR files, for hair and motion blur. --feather
+            implies it.
 
     Raises:
-        OmniError: The masks are missing or uniform, the output would overwrite an input, `matte` is
-            set without pymatting installed, or a file cannot be read or written.
+        OmniError: The masks are missing or uniform, the output would overwrite an input, or a file
+            cannot be read or written.
 
     Examples:
         omni propagate runs/clip --masks mask.png -o masks
@@ -100,18 +101,25 @@ def propagate(
     from omni.tracking import check_label
 
     check_label("--unknown", unknown)
+    outline.check()
+    matte = matte or outline.feather > 0
     protect_inputs(out / "*.png", run, masks, video)
     if matte:
         for directory in (out, *(path for path in out.glob("*") if path.name.isdigit())):
             protect_inputs(directory / "*.exr", run, masks, video)
-    if matte and find_spec("pymatting") is None:
-        raise OmniError('--matte requires pymatting: pip install "omni-motion[matting]"')
     folder, source = locate_run(run, video)
     check_inputs(objects=objects, device=device, masks=masks)
     with loading_libraries():
-        from omni.apps.masks.propagation import label_frames, list_object_labels, write_masks
+        from omni.apps.masks.propagation import (
+            label_frames,
+            list_object_labels,
+            write_masks,
+            write_mattes,
+        )
         from omni.apps.shared.masks.annotations import describe_origin, read_viewer_masks
+        from omni.apps.shared.masks.outline import grow_masks
         from omni.apps.shared.masks.selection import Selection, resolve_selection
+        from omni.storage.store import UNKNOWN_LABEL
         from omni.viz.selection import save_selection
 
     selection = resolve_selection(None, folder, source, masks, objects, device)
@@ -119,10 +127,14 @@ def propagate(
         selection = Selection(read_viewer_masks(folder))
     selected = selection.combine()
     object_labels = list_object_labels(selected, describe_origin(masks, folder))
+    grow_masks(selected, outline.grow)  # raises if nothing would be left
     save_selection(folder, source, selected)
     enhanced = source.contrast_enhanced()
-    propagated = label_frames(folder, enhanced, selection, unknown, device)
-    write_masks(out, enhanced, propagated, object_labels if matte else [])
+    uncertain = None if unknown is None else UNKNOWN_LABEL
+    propagated = label_frames(folder, enhanced, selection, uncertain, device)
+    labels = write_masks(out, source, propagated, outline.grow, unknown)
+    if matte:
+        write_mattes(out, source, labels, object_labels, outline)
     print_result(out)
 
 

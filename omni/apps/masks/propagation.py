@@ -5,11 +5,14 @@ from pathlib import Path
 
 import numpy as np
 
-from omni.apps.masks.matte import estimate_matte
-from omni.apps.shared.masks.propagation import refine_labels
+from omni.apps.shared.masks.detail import add_detail
+from omni.apps.shared.masks.outline import grow_labels
 from omni.apps.shared.masks.selection import Selection, stack_labels
 from omni.apps.shared.masks.video import propagate_labels
+from omni.apps.shared.matting.video import estimate_mattes, reshape_mattes
+from omni.apps.shared.options import OutlineOptions
 from omni.errors import OmniError
+from omni.geometry.labels import PackedLabels
 from omni.io.images.writing import write_image
 from omni.io.mask_arrays import Masks, prepare_masks
 from omni.io.masks import list_mask_names, write_labels
@@ -17,12 +20,11 @@ from omni.io.video.source import VideoSource
 from omni.pipeline import Run
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.files import make_folder
-from omni.runtime.progress import progress_bar
-from omni.runtime.threads import map_in_order
+from omni.runtime.progress import progress_bar, with_progress
 from omni.storage.store import UNKNOWN_LABEL
 from omni.tracking import check_label
 
-__all__ = ["label_frames", "list_object_labels", "propagate_masks", "write_masks"]
+__all__ = ["label_frames", "list_object_labels", "propagate_masks", "write_masks", "write_mattes"]
 
 
 @validate_arguments
@@ -56,19 +58,12 @@ def label_frames(
     folder: Path, video: VideoSource, selection: Selection, unknown: int | None, device: str | None
 ) -> Iterator[np.ndarray]:
     """Yield the (H, W) labels of a selection in every frame; see `propagate_labels`."""
-    region = video.region(0)
-
-    def refine_known(item: tuple[int, np.ndarray]) -> np.ndarray:
-        t, frame = item
-        labels = region.crop(selection.known[t])
-        return region.paste(refine_labels(labels, region.crop(frame), unknown))
-
     if not selection.annotated:
-        return map_in_order(refine_known, enumerate(video))
+        return add_detail(folder, video, selection.known, unknown, device)
     tracked = propagate_labels(folder, video, selection.annotated, unknown, device)
     if not selection.known:
         return tracked
-    return map(stack_labels, tracked, map_in_order(refine_known, enumerate(video)))
+    return map(stack_labels, tracked, add_detail(folder, video, selection.known, unknown, device))
 
 
 def list_object_labels(annotated: Mapping[int, np.ndarray], origin: str) -> list[int]:
@@ -87,29 +82,43 @@ def list_object_labels(annotated: Mapping[int, np.ndarray], origin: str) -> list
 
 
 def write_masks(
-    out: Path, source: VideoSource, propagated: Iterable[np.ndarray], matte_labels: Sequence[int]
-) -> None:
-    """Write the (H, W) labels of each frame as an indexed PNG, and the mattes of `matte_labels`.
+    out: Path, source: VideoSource, propagated: Iterable[np.ndarray], grow: int, unknown: int | None
+) -> PackedLabels:
+    """Write the (H, W) labels of each frame as an indexed PNG, and return them as they came.
 
-    A matte is `NAME.exr`, or `LABEL/NAME.exr` if there are several objects.
+    The files are grown by `grow` pixels, and have the value `unknown` in place of `UNKNOWN_LABEL`.
     """
 
-    def add_mattes(frame: tuple[np.ndarray, np.ndarray]) -> tuple[np.ndarray, list[np.ndarray]]:
-        labels, image = frame
-        return labels, [estimate_matte(image, labels == value) for value in matte_labels]
+    def write_frames() -> Iterator[np.ndarray]:
+        for name, labels in zip(list_mask_names(source), propagated, strict=True):
+            grown = grow_labels(labels, grow)
+            if unknown is not None:
+                grown = np.where(grown == UNKNOWN_LABEL, np.uint8(unknown), grown)
+            write_labels(out / f"{name}.png", grown)
+            yield labels
 
-    names = list_mask_names(source)
-    matte_folders = [out / str(value) if len(matte_labels) > 1 else out for value in matte_labels]
-    for directory in (out, *matte_folders):
-        make_folder(directory)
+    make_folder(out)
     with progress_bar("masks", len(source), unit="frames") as bar:
-        frames: Iterable[tuple[np.ndarray, list[np.ndarray]]]
-        if matte_labels:
-            frames = map_in_order(add_mattes, zip(propagated, source, strict=True))
-        else:
-            frames = ((labels, []) for labels in propagated)
-        for name, (labels, mattes) in zip(names, frames, strict=True):
-            write_labels(out / f"{name}.png", labels)
-            for directory, alpha in zip(matte_folders, mattes, strict=True):
-                write_image(directory / f"{name}.exr", alpha, half=True)
+        return PackedLabels(enumerate(with_progress(write_frames(), bar.update)))
+
+
+def write_mattes(
+    out: Path,
+    source: VideoSource,
+    labels: Mapping[int, np.ndarray],
+    objects: Sequence[int],
+    outline: OutlineOptions,
+) -> None:
+    """Write the mattes of (H, W) labels as `NAME.exr`, or `LABEL/NAME.exr` for several objects."""
+    folders = {label: out / str(label) if len(objects) > 1 else out for label in objects}
+    for folder in folders.values():
+        make_folder(folder)
+    empty = np.zeros(source.size, np.float32)
+    with progress_bar("mattes", len(source), unit="frames") as bar:
+        for name, mattes in zip(
+            list_mask_names(source), estimate_mattes(source, labels), strict=True
+        ):
+            reshaped = reshape_mattes(mattes, outline.grow, outline.feather)
+            for label, folder in folders.items():
+                write_image(folder / f"{name}.exr", reshaped.get(label, empty), half=True)
             bar.update()

@@ -28,6 +28,7 @@ from omni.apps.measure.options import CenterOptions, KinematicsOptions
 from omni.apps.measure.plotting import plot_measurements
 from omni.apps.shared.camera.alignment import Alignment
 from omni.apps.shared.camera.shots import estimate_alignment
+from omni.apps.shared.masks.annotations import select_target
 from omni.apps.shared.tables import TABLE_SUFFIXES, list_table_files, write_table
 from omni.errors import OmniError, reject_options
 from omni.geometry.queries import check_queries
@@ -38,7 +39,6 @@ from omni.io.tracks.queries import read_valid_queries
 from omni.io.video.previews import check_preview_path, write_preview
 from omni.io.video.source import VideoSource
 from omni.pipeline import locate_run, object_queries, open_run, protect_inputs
-from omni.preprocess import resolve_masks
 
 __all__ = ["measure_points"]
 
@@ -107,9 +107,9 @@ def measure_points(
 
     masks = None
     if re.fullmatch(r"[-\d.]+(,[-\d.]+)+", still):
-        masks = resolve_masks(None, [still], source, folder, device)
+        masks = select_target(run, folder, source, None, [still], None, device)
     elif still not in ("", "camera"):
-        masks = resolve_masks(still, (), source, folder)
+        masks = select_target(run, folder, source, still, (), None, device)
     by_label = track_centers(run, folder, source, centers, device)
     names = name_all(list(by_label))
     opened = open_run(run, source, device=device)

@@ -8,6 +8,7 @@ from typing import Literal
 
 import numpy as np
 
+from omni.apps.shared.masks.detail import add_detail
 from omni.apps.shared.masks.logos import covers_static_logo
 from omni.apps.shared.masks.selection import (
     Selection,
@@ -89,13 +90,14 @@ def select_objects(
     static_mask: bool | None,
     device: str | None,
     default_to_all: bool = False,
+    detailed: bool = False,
     on_validated: Callable[[], object] = lambda: None,
 ) -> tuple[Run, PackedLabels, PackedLabels | None]:
     """Validate a selection of objects, then complete the run and track the masks if necessary.
 
     `folder` and `source` are the result of `locate_run`. With `default_to_all`, an empty selection
-    stands for all of the run's objects. `on_validated` is called before the fit and the tracking.
-    See `omni inpaint` for the other arguments.
+    stands for all of the run's objects. With `detailed`, these get `add_detail`. `on_validated` is
+    called before the fit and the tracking. See `omni inpaint` for the other arguments.
 
     Returns:
         The run; (H, W) uint8 labels by frame index, which are 0 outside the selected objects; and
@@ -113,6 +115,8 @@ def select_objects(
     is_unmasked = not label_maps and not EditLog(folder).image_paths("mask")
     if is_unmasked and (default_to_all or label is not None):
         label_maps, is_sparse = _read_run_objects(run, source, label, device)
+        if not is_sparse:
+            selection = Selection(known=_keep_selected(label_maps, label))
     label_maps = label_maps or read_viewer_masks(folder)
     require_label(label_maps.values(), label)
     selected = _keep_selected(label_maps, label)
@@ -129,13 +133,15 @@ def select_objects(
     if static_mask or (static_mask is None and _is_logo_mask(selected, source)):
         mask = next(iter(selected.values()))
         selected = PackedLabels((t, mask) for t in range(len(source)))
-    elif selection.known:
+    elif known := selection.known:
+        enhanced = source.contrast_enhanced() if detailed or selection.annotated else source
+        if detailed:
+            known = PackedLabels(enumerate(add_detail(folder, enhanced, known, device=device)))
         if selection.annotated:
-            tracked = propagate_labels(opened, source.contrast_enhanced(), selection.annotated)
-            label_maps = PackedLabels(
-                (t, stack_labels(labels, selection.known[t])) for t, labels in enumerate(tracked)
-            )
-            selected = _keep_selected(label_maps, label)
+            tracked = enumerate(propagate_labels(opened, enhanced, selection.annotated))
+            known = PackedLabels((t, stack_labels(labels, known[t])) for t, labels in tracked)
+        label_maps = known
+        selected = _keep_selected(label_maps, label)
     elif static_mask is False or is_sparse:
         tracked = propagate_labels(opened, source.contrast_enhanced(), label_maps)
         label_maps = PackedLabels(enumerate(tracked))

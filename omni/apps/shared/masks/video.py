@@ -14,6 +14,7 @@ from omni.apps.shared.masks.propagation import MaskPropagator
 from omni.correspondences import FlowGraph
 from omni.errors import OmniError
 from omni.geometry.coords import pixel_centers, remap_image, rescale, resize_frame
+from omni.io.masks import is_partial
 from omni.io.video.source import VideoSource
 from omni.pipeline import Run, is_preprocessed, open_run
 from omni.preprocess import (
@@ -67,6 +68,8 @@ def propagate_labels(
     propagator = MaskPropagator({t: region.crop(labels) for t, labels in masks.items()})
     if not (num_objects := len(propagator.values) - 1):
         raise OmniError("the masks are empty: mark an object inside the processed region")
+    if all(t in masks and not is_partial(masks[t]) for t in range(len(video))):
+        return (region.paste(propagator.annotated[t]) for t in range(len(video)))
     folder = run.folder if isinstance(run, Run) else run
     cache: Path | None
     if isinstance(run, Run):

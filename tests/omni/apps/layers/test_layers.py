@@ -17,6 +17,7 @@ from omni.apps.layers.object_surfaces import (
     render_canonical_image,
     sort_by_depth,
 )
+from omni.apps.masks import propagate
 from omni.apps.remove import add_shadows
 from omni.apps.shared.masks.shadows import ShadowDetector
 from omni.field.motion import MotionField
@@ -93,13 +94,25 @@ def test_ffmpeg_composites_sequences_and_prores_into_the_source(run, exported, t
     assert all(b"ap4h" in path.read_bytes() for path in tmp_path.glob("*.mov"))
 
 
-@pytest.mark.slow
-def test_the_background_equals_the_removal(run, exported, tmp_path):
-    options = "--masks", run.folder.parent / "masks.npy", "--with-shadow"
-    assert run_cli("inpaint", run.folder, *options, "-o", tmp_path / "####.png") == 0
+def test_the_background_has_neither_objects_nor_shadows(exported):
     colors, alpha = np.split(read_sequence(exported / "background"), [3], -1)
-    assert (colors == read_sequence(tmp_path)).all() and (alpha == 255).all()
-    assert np.median(np.abs(colors - CLEAN)[SHADOWS]) < 8
+    assert (alpha == 255).all()
+    for removed in (SHADOWS, LABELS > 0):
+        assert np.median(np.abs(colors - CLEAN)[removed]) < 8
+
+
+def test_a_layer_has_the_matte_that_propagate_writes(run, exported, tmp_path):
+    propagate(run, tmp_path, masks=LABELS, matte=True)
+    matte = oiio.ImageBuf(str(tmp_path / "2" / "1005.exr")).get_pixels()[..., 0]
+    assert np.abs(read_sequence(exported / "object_2")[4, ..., 3] / 255 - matte).max() < 0.02
+
+
+@pytest.mark.slow
+def test_grown_and_feathered_layers_still_composite_into_the_source(run, tmp_path):
+    layers(run, tmp_path, grow=2, feather=5)
+    assert_psnr(composite_with_ffmpeg(tmp_path, "-start_number", 1001), FRAMES, 44)
+    alpha = read_sequence(tmp_path / "object_5")[0, 20, 32:, 3]
+    assert alpha[1] > 240 > alpha[4] > 15 > alpha[8]
 
 
 def test_a_layer_holds_its_object_and_a_translucent_shadow(exported):
@@ -186,7 +199,7 @@ def test_deep_formats_in_a_region_without_a_fit(kind, format, tmp_path, caplog):
         assert str(image.nativespec().format) == ("uint16" if kind == "uint16" else "float")
         colors, alpha = np.dsplit(image.get_pixels(), [3])
         result = colors * (alpha if manifest["alpha"] == "straight" else 1) + (1 - alpha) * result
-    assert_psnr(result, expected[1], 50, expected.max())
+    assert_psnr(result, expected[1], 45, expected.max())
 
 
 @pytest.mark.parametrize("encoding", ["libx264 -pix_fmt yuv420p", "png -pix_fmt rgba"])

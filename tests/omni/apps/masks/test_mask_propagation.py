@@ -5,11 +5,11 @@ from itertools import islice
 
 import cv2
 import numpy as np
+import OpenImageIO as oiio
 import pytest
 from PIL import Image
 
 from omni.apps.masks import propagate, propagate_masks
-from omni.apps.masks.matte import estimate_matte
 from omni.errors import OmniError
 from omni.io.masks import write_labels
 from omni.storage.layout import RunPaths
@@ -61,15 +61,22 @@ def test_uniform_masks_are_rejected(plate_run, tmp_path, value, message):
         propagate(plate_run.folder, tmp_path, masks=tmp_path / NAMES[0])
 
 
-def test_matte_recovers_fractional_coverage(monkeypatch):
-    monkeypatch.setattr("numba.config.DISABLE_JIT", True)  # the import would compile for a minute
-    pytest.importorskip("pymatting")
-    y, x = np.mgrid[:250, :70]
-    disc = ((y - 120) ** 2 + (x - 35) ** 2 < 20**2).astype(np.float32)
-    covered = cv2.GaussianBlur(disc, (0, 0), 1)
-    image = covered[..., None] * (200, 60, 40) + (1 - covered[..., None]) * (50, 110, 180)
-    predicted = estimate_matte(image.astype(np.uint8), covered > 0.5)
-    assert np.abs(predicted - covered).max() < 0.03
+def test_masks_and_mattes_grow_and_fade_out(plate_run, tmp_path):
+    masks = plate_run.folder.parent / "masks"
+    propagate(plate_run, tmp_path, masks=masks, grow=3, feather=4)
+    given, grown = (np.array(Image.open(folder / NAMES[3])) > 0 for folder in (masks, tmp_path))
+    alpha = oiio.ImageBuf(str(tmp_path / "shot.1004.exr")).get_pixels()[..., 0]
+    row = round(np.argwhere(given)[:, 0].mean())
+    edge = np.flatnonzero(given[row])[-1]
+    assert np.flatnonzero(grown[row])[-1] == edge + 3
+    assert alpha[row, edge + 2] > 0.9 > alpha[row, edge + 5] > 0.1 > alpha[row, edge + 9]
+
+
+@pytest.mark.parametrize("options", [{"grow": -90}, {"grow": 10**6}, {"feather": -1}])
+def test_an_impossible_outline_is_rejected(plate_run, tmp_path, options):
+    with pytest.raises(OmniError, match=f"--{next(iter(options))}"):
+        propagate(plate_run, tmp_path / "out", masks=plate_run.folder.parent / "masks", **options)
+    assert not (tmp_path / "out").exists()
 
 
 @pytest.mark.parametrize(("scale", "blur"), [(1, 1), (2, 1), (2, 9)])

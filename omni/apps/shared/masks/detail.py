@@ -1,0 +1,168 @@
+"""Give the masks of a run's objects the detail that cut-outs need.
+
+A run segments whole frames at a low resolution, which loses limbs and fills the gaps between them.
+SAM 2 therefore looks at a close-up of each mask, which still decides what the object is.
+"""
+
+import hashlib
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+
+import cv2
+import numpy as np
+
+from omni.apps.shared.masks.outline import measure_distance
+from omni.apps.shared.masks.propagation import refine_labels
+from omni.geometry.labels import find_bounding_box
+from omni.io.video.source import VideoSource
+from omni.preprocess import Sam2, SelectionCache, optional_weights, published_name
+from omni.runtime.device import choose_device
+from omni.runtime.memory import pause_garbage_collection
+from omni.runtime.progress import progress_bar, with_progress
+from omni.runtime.threads import map_in_order
+from omni.storage.settings import inference_device, resolve_settings
+from omni.storage.stage import FRAMES, Stage
+from omni.storage.store import UNKNOWN_LABEL, Store
+
+__all__ = ["add_detail", "merge_close_up"]
+
+VIEW_MARGIN = 0.25
+"""Margin of a close-up, relative to the long side of the mask's box."""
+
+BOX_MARGIN = 0.08
+"""Margin of the box that prompts SAM 2, likewise. It leaves room for the missing parts."""
+
+NUM_POINTS = 6
+"""Number of points that prompt SAM 2."""
+
+LOGIT_SIDE = 128
+"""Side of the stored logits of a close-up."""
+
+MIN_AREA_PX = 200
+"""Area of a mask below which a close-up shows nothing new."""
+
+MAX_TRIM_FRACTION = 0.015
+"""Width of the rim that a close-up may remove from a mask, relative to the frame's short side."""
+
+MAX_ADDED_FRACTION = 0.15
+"""Largest area of a part that it may add, relative to the mask. More is another object."""
+
+
+def add_detail(
+    folder: Path,
+    video: VideoSource,
+    known: Mapping[int, np.ndarray],
+    unknown: int | None = None,
+    device: str | None = None,
+) -> Iterator[np.ndarray]:
+    """Yield finer (H, W) uint8 labels of each frame. Masks that the user gave stay as they are.
+
+    Args:
+        folder: Run folder, which caches SAM 2's work.
+        video: Contrast-enhanced source video.
+        known: (H, W) labels of some of the run's objects in every frame, with any numbers.
+        unknown: Label for uncertain pixels. If None, they get the most likely label.
+        device: Compute device. Defaults to the run's setting.
+    """
+    store = Store(folder)
+    region = store.region
+    given = () if store.masks is None else store.masks
+    trusted = {t for t, labels in enumerate(given) if UNKNOWN_LABEL not in labels}
+    close_ups = _segment_close_ups(store, video, known, trusted, device)
+
+    def refine_frame(item: tuple[int, np.ndarray]) -> np.ndarray:
+        t, frame = item
+        if t in trusted:
+            return known[t]
+        assert store.labels is not None
+        coarse = region.crop(known[t])
+        is_taken = region.crop(store.labels_to_video_size(store.labels[t])) > 0
+        labels = coarse.copy()
+        for label, mask, box in _list_close_ups(coarse):
+            if (logits := close_ups.get(f"{t}-{label}")) is not None:
+                found = cv2.resize(logits.astype(np.float32), mask.shape[::-1]) > 0
+                trim = MAX_TRIM_FRACTION * min(region.extent)
+                merged = merge_close_up(mask, found & (mask | ~is_taken[box]), trim)
+                labels[box][mask] = 0
+                labels[box][merged] = label
+        return region.paste(refine_labels(labels, region.crop(frame), unknown))
+
+    return map_in_order(refine_frame, enumerate(video))
+
+
+def merge_close_up(mask: np.ndarray, found: np.ndarray, trim: float) -> np.ndarray:
+    """Correct an (h, w) bool mask by what SAM 2 has `found` in it.
+
+    Small attached parts are added, and a rim of up to `trim` pixels is removed. Whatever else SAM 2
+    leaves out, such as the rider of a horse, is kept.
+    """
+    added = found & ~mask
+    count, parts = cv2.connectedComponents(added.view(np.uint8))
+    area = np.bincount(parts[added], minlength=count)
+    contact = np.bincount(parts[added & (measure_distance(mask) <= trim / 2)], minlength=count)
+    is_limb = (contact > 0) & (area <= MAX_ADDED_FRACTION * mask.sum())
+    omitted = mask & (measure_distance(found & mask) > trim)
+    return is_limb[parts] | (mask & (found | (measure_distance(omitted) <= 1.5 * trim)))
+
+
+def _list_close_ups(labels: np.ndarray) -> Iterator[tuple[int, np.ndarray, tuple[slice, slice]]]:
+    """Yield the label, the (h, w) mask, and the rows and columns of each object's close-up."""
+    areas = np.bincount(labels.ravel())[:UNKNOWN_LABEL]
+    for label in (1 + np.flatnonzero(areas[1:] >= MIN_AREA_PX)).tolist():
+        mask = labels == label
+        side = max(cv2.boundingRect(mask.view(np.uint8))[2:])
+        box = find_bounding_box(mask, round(VIEW_MARGIN * side))
+        yield label, mask[box], box
+
+
+def _segment_close_ups(
+    store: Store,
+    video: VideoSource,
+    known: Mapping[int, np.ndarray],
+    skipped: set[int],
+    device: str | None,
+) -> dict[str, np.ndarray]:
+    """Load or compute the logits of each close-up by `FRAME-LABEL`; none without SAM 2."""
+    if len(skipped) == len(video):
+        return {}
+    target = choose_device(inference_device(resolve_settings(store.run), device))
+    masks = hashlib.sha256()
+    for t in range(len(video)):
+        masks.update(known[t].data)
+    settings = masks.hexdigest(), published_name("sam2"), target.type
+    key = Stage("close_ups", (FRAMES,)).key(store.keys, None, *settings)
+    stored = SelectionCache(store.run, "masks")
+    logits = stored.load(key)
+    if logits and all(values.shape == (LOGIT_SIDE,) * 2 for values in logits.values()):
+        return logits
+    if not (weights := optional_weights("sam2")):
+        return {}
+    with pause_garbage_collection():  # the first call imports transformers
+        network = Sam2(weights.path, target)
+    logits = {}
+    with progress_bar("refining masks", len(video), unit="frames") as bar:
+        for t, frame in enumerate(with_progress(video, bar.update)):
+            if t not in skipped:
+                image = store.region.crop(frame)
+                for label, mask, box in _list_close_ups(store.region.crop(known[t])):
+                    logits[f"{t}-{label}"] = _segment(network, image[box], mask)
+    stored.save(key, logits)
+    return logits
+
+
+def _segment(network: Sam2, image: np.ndarray, mask: np.ndarray) -> np.ndarray:
+    """Return float16 logits of the object that an (h, w) mask covers in an (h, w, 3) image."""
+    depth = measure_distance(~np.pad(mask, 1))[1:-1, 1:-1]
+    xy = np.argwhere(mask)[:, ::-1] + 0.5
+    weight = depth[mask].clip(max=depth.max() / 2)
+    points = [xy[depth[mask].argmax()]]
+    spacing = np.full(len(xy), np.inf)
+    while len(points) < NUM_POINTS:  # deep inside, and far from each other
+        spacing = np.minimum(spacing, np.linalg.norm(xy - points[-1], axis=1))
+        points.append(xy[(weight * spacing).argmax()])
+    margin = BOX_MARGIN * np.ptp(xy, axis=0).max()
+    box = [*xy.min(0) - margin, *xy.max(0) + margin]
+    embedding = network.embed(image)
+    # A box keeps the parts together that an occluder separates, and points alone find more limbs.
+    logits = np.maximum(*(network.propose(embedding, points, box=b)[0][0] for b in (None, box)))
+    return cv2.resize(logits, (LOGIT_SIDE,) * 2, interpolation=cv2.INTER_AREA).astype(np.float16)
