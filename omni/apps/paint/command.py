@@ -1,11 +1,13 @@
 """The command `omni paint`."""
 
 from pathlib import Path
+from typing import Annotated
 
+from omni.apps.paint.options import check_shutter
 from omni.apps.shared.options import EncodingOptions, OutputVideo, RunOrVideo
 from omni.command import loading_libraries, print_result, public_command
 from omni.errors import reject_options
-from omni.options import Device, MovedVideo
+from omni.options import Arg, Device, MovedVideo
 
 __all__ = ["COMMANDS", "paint"]
 
@@ -21,6 +23,7 @@ def paint(
     keep_light: bool = False,
     layer: bool = False,
     rigid: bool = False,
+    shutter: Annotated[float | None, Arg(metavar="DEGREES")] = None,
     encoding: EncodingOptions,
     video: MovedVideo = None,
     device: Device = None,
@@ -38,6 +41,8 @@ def paint(
         keep_light: Apply brightness changes of the surface, such as shadows, to the paint.
         layer: Write only the paint, with alpha, instead of compositing it over the video.
         rigid: Keep the paint flat, for signs and screens: each patch moves by one homography.
+        shutter: Shutter angle of the paint's motion blur: 0 for none, 180 for half a frame
+            (default: measured in the video).
 
     Raises:
         OmniError: An image does not match the video, nothing is painted, a shot has no image, or a
@@ -54,6 +59,7 @@ def paint(
 
     if image is None:
         reject_options("no --image is given", frame=frame)
+    check_shutter(shutter)
     protect_inputs(out, run, image, video)
     check_output_format(out, layer, codec=encoding.codec, crf=encoding.crf)
     folder, source = locate_run(run, video)
@@ -62,6 +68,7 @@ def paint(
         from omni.apps.paint.inputs import check_shots, read_painted_frames
         from omni.apps.paint.painted_frames import extract_paint_layers
         from omni.apps.paint.painting import Painter
+        from omni.apps.paint.shutter import choose_shutter
         from omni.pipeline import open_run
 
     painted_frames = read_painted_frames(image, frame, folder, source)
@@ -71,7 +78,8 @@ def paint(
     output = EditOutput(
         out, source, "layer" if layer else "edited", encoding.codec, encoding.crf, adds_color
     )
-    painter = Painter(open_run(run, source, device=device), painted, rigid)
+    opened = open_run(run, source, device=device)
+    painter = Painter(opened, painted, rigid, shutter=choose_shutter(opened, shutter))
     frames = painter.render_video(keep_light, layer)
     with progress_bar("painting", len(source), unit="frames") as bar:
         output.write(with_progress(frames, bar.update))

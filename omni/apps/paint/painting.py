@@ -6,16 +6,20 @@ Paint is stored as premultiplied RGBA, warped to each frame, and composited over
 import logging
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain
+from typing import NamedTuple
 
 import numpy as np
 
 from omni.apps.paint.mesh import blur
+from omni.apps.paint.motion_blur import MIN_BLUR_PX, blur_paint
+from omni.apps.paint.options import check_shutter
 from omni.apps.paint.painted_frames import PaintLayer, extract_paint_layers
+from omni.apps.paint.shutter import choose_shutter
 from omni.apps.paint.surface_warp import SurfaceWarp, SurfaceWarper
 from omni.apps.paint.surfaces import MAX_TRACKS, track_surfaces
 from omni.apps.shared.messages import describe_frames
 from omni.errors import OmniError
-from omni.geometry.coords import inside, locate_pixels, remap_image
+from omni.geometry.coords import inside, length, locate_pixels, remap_image
 from omni.io.images.levels import saturate_cast
 from omni.pipeline import Run
 from omni.runtime.arguments import validate_arguments
@@ -30,6 +34,12 @@ ILLUMINATION_SIGMAS_PER_HEIGHT = 24
 
 REPORTED_FLOW_FRACTION = 0.25
 """Fraction of the visible paint that has to follow flow for a frame to be reported."""
+
+MAX_DOUBT = 2 / 3
+"""Probability that its surface is hidden or elsewhere, above which visible paint is doubtful."""
+
+REPORTED_DOUBT_FRACTION = 0.5
+"""Fraction of the visible paint that has to be doubtful for a frame to be reported."""
 
 MIN_GAIN = 0.25
 """Lower bound of the brightness factor applied to paint."""
@@ -46,11 +56,12 @@ def paint_frames(
     keep_light: bool = False,
     layer: bool = False,
     rigid: bool = False,
+    shutter: float | None = None,
 ) -> Iterator[np.ndarray]:
     """Propagate paint from one or more frames to the whole video.
 
-    Paint from several frames is blended by temporal distance and visibility. Logs a warning with
-    the frames in which optical flow had to replace the field.
+    Paint from several frames is blended by temporal distance and visibility. Logs warnings with
+    the frames in which optical flow had to replace the field, and those with unreliable tracks.
 
     Args:
         run: Run of the video, with or without a fit.
@@ -59,6 +70,8 @@ def paint_frames(
         keep_light: Whether to apply brightness changes of the surface to the paint.
         layer: Whether to return only the paint instead of compositing it over the video.
         rigid: Whether to move each connected patch of paint by one homography, as on a sign.
+        shutter: Shutter angle of the motion blur, from 0 to 360 degrees. By default, it is measured
+            in the video.
 
     Returns:
         An iterator over (H, W, 3) frames in the video's native dtype or, with `layer`, over
@@ -73,11 +86,23 @@ def paint_frames(
         >>> edited[100:150, 200:260] = 255, 0, 0  # doctest: +SKIP
         >>> frames = list(paint_frames(run, {0: edited}))  # doctest: +SKIP
     """
+    check_shutter(shutter)
     for frame, image in images.items():
         if not np.isfinite(image).all():
             raise OmniError(f"images[{frame}] contains NaN or infinity: replace them")
     layers = extract_paint_layers(images, run.video)
-    return Painter(run, layers, rigid).render_video(keep_light, layer)
+    return Painter(run, layers, rigid, shutter=choose_shutter(run, shutter)).render_video(
+        keep_light, layer
+    )
+
+
+class _Warped(NamedTuple):
+    """Paint (H, W, 4), the coverage (H, W, 1) of its surfaces, and its areas in pixels."""
+
+    layer: np.ndarray
+    coverage: np.ndarray
+    area: float
+    doubtful_area: float
 
 
 class Painter:
@@ -88,6 +113,7 @@ class Painter:
         layers: Paint of one or more painted frames.
         rigid: Move each connected patch of paint by one homography.
         max_tracks: Approximate limit on the number of tracks under the paint of a painted frame.
+        shutter: Exposure time in frames, over which the paint is blurred.
     """
 
     def __init__(
@@ -96,7 +122,9 @@ class Painter:
         layers: Sequence[PaintLayer],
         rigid: bool = False,
         max_tracks: int = MAX_TRACKS,
+        shutter: float = 0.0,
     ):
+        self._shutter = shutter
         self._layers = {key.frame: key for key in layers}
         self._run = run
         self._store = run.store
@@ -110,10 +138,10 @@ class Painter:
         """Render all frames of the run's video, in parallel and in order; see `paint_frames`."""
         video = self._run.video
 
-        def render_frame(item: tuple[int, np.ndarray]) -> np.ndarray:
+        def render_frame(item: tuple[int, np.ndarray]) -> tuple[np.ndarray, float]:
             t, frame = item
-            warped = self.render(t, frame, keep_light)
-            return warped if layer else composite_over(warped, frame)
+            warped, doubtful_fraction = self._render(t, frame, keep_light)
+            return warped if layer else composite_over(warped, frame), doubtful_fraction
 
         if by_flow := self.find_flow_frames():
             log.warning(
@@ -121,7 +149,19 @@ class Painter:
                 "check these frames: %s",
                 describe_frames(video, by_flow),
             )
-        return map_in_order(render_frame, enumerate(video.native_frames()))
+        doubtful = []
+        for t, (image, fraction) in enumerate(
+            map_in_order(render_frame, enumerate(video.native_frames()))
+        ):
+            if fraction > REPORTED_DOUBT_FRACTION:
+                doubtful.append(t)
+            yield image
+        if doubtful:
+            log.warning(
+                "the surface under the paint is tracked unreliably, so the paint may slide or "
+                "distort; paint one of these frames too, or pin a track there: %s",
+                video.timeline.format_frames(doubtful),
+            )
 
     def find_flow_frames(self) -> dict[int, float]:
         """Return the fraction of the visible paint that falls back to flow, by frame index.
@@ -156,38 +196,60 @@ class Painter:
         Returns:
             (H, W, 4) float32 premultiplied RGBA.
         """
+        return self._render(t, background, keep_light)[0]
+
+    def _render(self, t: int, background: np.ndarray, keep_light: bool) -> tuple[np.ndarray, float]:
+        """Do `render`, and also return the fraction of the paint whose tracks are doubtful."""
         if t in self._layers:
-            return self._layers[t].layer
+            if not self._is_blurred(t):
+                return self._layers[t].layer, 0.0
+            return self._warp_layer(t, t, background, False).layer, 0.0
         if len(self._layers) == 1:
-            return self._warp_layer(next(iter(self._layers)), t, background, keep_light)[0]
+            warped = self._warp_layer(next(iter(self._layers)), t, background, keep_light)
+            return warped.layer, warped.doubtful_area / max(warped.area, 1)
         total = np.zeros((*background.shape[:2], 4), np.float32)
         weight, max_coverage = np.zeros((2, *background.shape[:2], 1), np.float32)
+        areas = np.zeros(2)
         for frame in self._layers:
-            layer, coverage = self._warp_layer(frame, t, background, keep_light)
+            layer, coverage, area, doubtful_area = self._warp_layer(
+                frame, t, background, keep_light
+            )
             layer_weight = coverage / (1 + abs(t - frame))
             total += layer_weight * layer
             weight += layer_weight * coverage
             np.maximum(max_coverage, coverage, out=max_coverage)
-        return total * (max_coverage / np.maximum(weight, 1e-12))
+            areas += np.array([area, doubtful_area]) / (1 + abs(t - frame))
+        return total * (max_coverage / np.maximum(weight, 1e-12)), areas[1] / max(areas[0], 1)
 
-    def _warp_layer(
-        self, frame: int, t: int, background: np.ndarray, keep_light: bool
-    ) -> tuple[np.ndarray, np.ndarray]:
-        """Return the visible paint (H, W, 4) of one layer in `t`, and its coverage (H, W, 1)."""
+    def _is_blurred(self, t: int) -> bool:
+        """Test whether the paint of a painted frame moves enough to be blurred in that frame."""
+        if not self._shutter:
+            return False
+        warps = (self._warper.warp(surface, t) for surface in self._surfaces[t])
+        speed = max((length(warp.velocity).max() for warp in warps if warp), default=0)
+        return self._shutter * speed >= MIN_BLUR_PX
+
+    def _warp_layer(self, frame: int, t: int, background: np.ndarray, keep_light: bool) -> _Warped:
+        """Warp the paint of one painted frame to frame `t`."""
         key = self._layers[frame]
-        total = np.zeros((*background.shape[:2], 4), np.float32)
-        coverage = np.zeros((*background.shape[:2], 1), np.float32)
+        size = background.shape[:2]
+        total = np.zeros((*size, 4), np.float32)
+        coverage = np.zeros((*size, 1), np.float32)
+        area = doubtful_area = 0.0
         for surface in self._surfaces[frame]:
             if (warp := self._warper.warp(surface, t)) is None:
                 continue
             layer = remap_image(key.layer, warp.xy) * warp.coverage[..., None]
             if keep_light:
                 layer[..., :3] *= _estimate_gain(warp, key.plate, background)[..., None]
+            area += float(layer[..., 3].sum())
+            doubtful_area += float(layer[warp.doubt > MAX_DOUBT, 3].sum())
+            layer, covered, box = blur_paint(layer, warp, self._shutter, size)
             # Unlike compositing, adding leaves no seam between adjacent surfaces.
-            layer += total[warp.box]
-            total[warp.box] = layer / np.maximum(layer[..., 3:], 1)
-            coverage[warp.box] = np.minimum(coverage[warp.box] + warp.coverage[..., None], 1)
-        return total, coverage
+            layer += total[box]
+            total[box] = layer / np.maximum(layer[..., 3:], 1)
+            coverage[box] = np.minimum(coverage[box] + covered[..., None], 1)
+        return _Warped(total, coverage, area, doubtful_area)
 
 
 def _estimate_gain(warp: SurfaceWarp, plate: np.ndarray, background: np.ndarray) -> np.ndarray:

@@ -39,6 +39,9 @@ COLOR_SIGMA_GRAY_LEVELS = 12.0
 OBJECT_BIAS = 0.35
 """Visibility that paint gains on its object's mask, so that uncertain tracks leave no holes."""
 
+MAX_OBJECT_GAIN = 3.0
+"""Limit on that gain as a factor, so that paint on the far side does not shine through."""
+
 MAX_HOLE_PX = 15
 """Width up to which lost tracks on that mask count as visible, at a 256 px short side."""
 
@@ -73,11 +76,17 @@ class SurfaceWarp:
     Attributes:
         xy: (H, W, 2) float32 positions (x, y) in the painted frame, in original pixels.
         coverage: (H, W) float32 fraction of each pixel that shows the surface.
+        occlusion: (H, W) float32 fraction of each pixel in which something hides the surface.
+        velocity: (H, W, 2) float32 motion of the surface in original pixels per frame.
+        doubt: (H, W) float32 probability that the surface is not really seen there.
         box: Rows and columns of the target frame that the arrays cover, in original pixels.
     """
 
     xy: np.ndarray
     coverage: np.ndarray
+    occlusion: np.ndarray
+    velocity: np.ndarray
+    doubt: np.ndarray
     box: _Box
 
 
@@ -113,9 +122,11 @@ class SurfaceWarper:
         box = np.s_[top:bottom, left:right]
         probes = self._choose_probes(t)
         cues = surface.visibility[t], surface.support[t], surface.by_field[t], pinned
+        doubt = (1 - pinned) * (1 if surface.jumps[t] else 1 - surface.confidence[t])
+        passed_on = self._measure_velocity(surface, t), doubt
         values, covered = rasterize_mesh(
             xy - start.astype(np.float32),
-            np.dstack([nodes - xy, *cues, *surface.xy[probes]]),
+            np.dstack([nodes - xy, *cues, *passed_on, *surface.xy[probes]]),
             np.where(surface.active, surface.support[t] + 2 * pinned, np.nan),
             (bottom - top, right - left),
         )
@@ -128,9 +139,11 @@ class SurfaceWarper:
         on_mask = self._find_own_object(surface, t, box, support, covered)
         if on_mask is not None and surface.label:
             visibility = grey_closing(visibility, (round(MAX_HOLE_PX * self._scale),) * 2)
-            visibility = np.minimum(visibility + OBJECT_BIAS, 1)
+            visibility = np.minimum(visibility + OBJECT_BIAS, MAX_OBJECT_GAIN * visibility).clip(
+                max=1
+            )
         if probes:
-            paths = values[covered][:, 6:].reshape(-1, len(probes), 2).swapaxes(0, 1)
+            paths = values[covered][:, 9:].reshape(-1, len(probes), 2).swapaxes(0, 1)
             transmittance, trust = self._cast_rays(surface, t, pixels[covered], probes, paths)
             share = FIELD_WEIGHT * trust * by_field[covered]
             visibility[covered] += share * (transmittance - visibility[covered])
@@ -142,12 +155,30 @@ class SurfaceWarper:
         visibility = _filter_guided(
             visibility, store.frames[t][box], covered, EDGE_SIGMA_PX * self._scale
         )
-        return self._upsample(surface, np.dstack([motion, visibility, covered]), start, stop)
+        located = np.dstack([motion, visibility, covered])
+        return self._upsample(surface, located, values[..., 6:9], start, stop)
+
+    def _measure_velocity(self, surface: Surface, t: int) -> np.ndarray:
+        """Return the motion (R, C, 2) of the mesh per frame, from the neighbors in its shot."""
+        shots = self._store.shots
+        first, last = (
+            s if 0 <= s < len(shots) and shots[s] == shots[t] else t for s in (t - 1, t + 1)
+        )
+        return (surface.xy[last] - surface.xy[first]) / max(1, last - first)
 
     def _upsample(
-        self, surface: Surface, values: np.ndarray, start: np.ndarray, stop: np.ndarray
+        self,
+        surface: Surface,
+        values: np.ndarray,
+        extras: np.ndarray,
+        start: np.ndarray,
+        stop: np.ndarray,
     ) -> SurfaceWarp:
-        """Convert the motion, visibility and mesh coverage (h, w, 4) of a box to full size."""
+        """Convert the values of a box to full size.
+
+        `values` (h, w, 4) are the motion, visibility and mesh coverage, and `extras` (h, w, 3) the
+        velocity and the doubt.
+        """
         region = self._store.region
         corners = region.to_original(np.array([start, stop], float)).round(3)
         left, top = np.floor(corners[0]).astype(int).tolist()
@@ -157,9 +188,18 @@ class SurfaceWarper:
         values = remap_image(values, pixels - start)
         source = pixels + values[..., :2] / np.maximum(values[..., 3:], 1e-3)
         coverage = np.clip((values[..., 2] - 0.5) / EDGE_SOFTNESS + 0.5, 0, 1) * values[..., 3]
+        occlusion = values[..., 3] - coverage
+        extras = remap_image(extras, pixels - start) / np.maximum(values[..., 3:], 1e-3)
         coverage *= remap_image(surface.mask.astype(np.float32), source)
         coverage *= inside(source, region.size)
-        return SurfaceWarp(region.to_original(source), coverage, np.s_[top:bottom, left:right])
+        return SurfaceWarp(
+            xy=region.to_original(source),
+            coverage=coverage,
+            occlusion=occlusion,
+            velocity=extras[..., :2] / np.float32(region.scale),
+            doubt=extras[..., 2],
+            box=np.s_[top:bottom, left:right],
+        )
 
     def _compare_colors(
         self, surface: Surface, t: int, box: _Box, source: np.ndarray, visibility: np.ndarray

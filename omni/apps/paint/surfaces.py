@@ -16,6 +16,7 @@ from scipy.sparse import coo_array
 from scipy.sparse.csgraph import connected_components
 
 from omni.apps.paint.mesh import fit_global_motion, fit_planar_motion, refine_mesh
+from omni.apps.paint.steadying import steady_shape
 from omni.geometry.coords import inside, length, pixel_centers, remap_image, tolerance_scale
 from omni.pipeline import Run
 from omni.runtime.progress import progress_bar
@@ -74,6 +75,8 @@ class Surface:
         visibility: (T, R, C) visibility of the nearest track.
         support: (T, R, C) confidence of that track, if it agrees with the mesh.
         by_field: (T, R, C) whether that track comes from the field.
+        confidence: (T, R, C) confidence of that track.
+        jumps: (T,) whether the tracks change the shape abruptly; see `steady_shape`.
     """
 
     frame: int
@@ -85,6 +88,8 @@ class Surface:
     visibility: np.ndarray
     support: np.ndarray
     by_field: np.ndarray
+    confidence: np.ndarray
+    jumps: np.ndarray
 
 
 def track_surfaces(
@@ -131,7 +136,7 @@ def track_surfaces(
         active = _dilate(own & covered, MARGIN_CELLS)
         (box,) = ndimage.find_objects(active.astype(np.uint8))
         prior = (own & tracked & (labels == label)) * np.where(covered, 1, MARGIN_WEIGHT)
-        motion = _fit_surface(nodes[box], tracks, index[box], prior[box], rigid, size)
+        motion = _fit_surface(nodes[box], tracks, index[box], prior[box], frame, rigid, size)
         yield Surface(frame, label, own[cells], nodes[box], active[box], *motion)
 
 
@@ -140,9 +145,10 @@ def _fit_surface(
     tracks: TrackResult[np.ndarray],
     index: np.ndarray,
     prior: np.ndarray,
+    frame: int,
     rigid: bool,
     size: tuple[int, int],
-) -> tuple[np.ndarray, np.ndarray, np.ndarray, np.ndarray]:
+) -> tuple[np.ndarray, ...]:
     """Return the per-frame arrays of `Surface`, given each node's track and weight (R, C)."""
 
     def gather_nodes(values: np.ndarray) -> np.ndarray:
@@ -159,11 +165,13 @@ def _fit_surface(
         mesh = fit_planar_motion(nodes, xy, weight)
     else:
         mesh = refine_mesh(fit_global_motion(nodes, xy, weight), xy, weight, TOLERANCE_PX * scale)
+    steady, jumps = steady_shape(mesh, nodes, xy, weight, frame)
     support = confidence * (length(mesh - xy) < TOLERANCE_PX * scale)
     visibility = gather_nodes(tracks.visibility)
     by_field = gather_nodes(tracks.by_field)
     y, x = _find_nearest(prior == 1)
-    return mesh, visibility[:, y, x], support[:, y, x], by_field[:, y, x]
+    cues = (values[:, y, x] for values in (visibility, support, by_field, confidence))
+    return steady, *cues, jumps
 
 
 def _group_nodes(

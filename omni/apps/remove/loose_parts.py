@@ -22,7 +22,7 @@ from omni.storage.store import Store
 
 __all__ = ["add_loose_parts"]
 
-VIEW_GAPS = (2, 4, 7, 11)
+VIEW_GAPS = (2, 4, 7, 11, 17, 27)
 """Frame offsets of the frames to compare with, in both directions."""
 
 REACH = 0.5

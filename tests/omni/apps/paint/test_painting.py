@@ -2,6 +2,7 @@
 
 from contextlib import nullcontext
 from copy import deepcopy
+from dataclasses import replace
 from types import SimpleNamespace
 
 import cv2
@@ -12,8 +13,9 @@ from fits import plan_fit
 from sliding_square import SIZE, get_velocity, is_on_square, make_video
 
 from omni.apps.paint.painted_frames import PaintLayer
-from omni.apps.paint.painting import Painter, composite_over
+from omni.apps.paint.painting import Painter, composite_over, paint_frames
 from omni.config import load_config
+from omni.errors import OmniError
 from omni.field.motion import MotionField
 from omni.geometry.coords import length, pixel_centers, remap_image, transform_points
 from omni.pipeline import Run
@@ -146,3 +148,40 @@ def test_keep_light_darkens_paint_at_any_bit_depth(store, level):
 
 def test_a_single_pixel_in_the_corner_leaves_the_frame(store):
     assert not make_painter(store, make_paint((0, 0))).render(9, GRAY).any()
+
+
+@pytest.mark.parametrize("t", [0, 2])
+def test_paint_is_blurred_along_the_motion_of_its_surface(store, t):
+    """The square moves to the right by 8 px per frame."""
+    paint = make_paint(np.s_[56:72, 32:48])
+    sharp, blurred = (make_painter(store, paint, shutter=s).render(t, GRAY)[..., 3] for s in (0, 1))
+    expected = cv2.filter2D(sharp, -1, np.float32([[0.5, *[1] * 7, 0.5]]) / 8)
+    assert np.abs(blurred - expected).max() < 0.1 < np.abs(blurred - sharp).max()
+
+
+def test_blur_does_not_smear_paint_over_an_occluder(store):
+    paint = make_paint(IN_ITS_PATH)
+    sharp, blurred = (make_painter(store, paint, shutter=s).render(7, GRAY)[..., 3] for s in (0, 1))
+    middle = np.s_[56:72, 96:130]
+    assert sharp[middle].min() == 0 and sharp[middle].max() == 1
+    np.testing.assert_allclose(blurred[middle], sharp[middle], atol=0.05)
+
+
+@pytest.mark.parametrize("shutter", [-1, 400])
+def test_an_impossible_shutter_is_rejected(plate_run, shutter):
+    with pytest.raises(OmniError, match="0 to 360"):
+        paint_frames(plate_run, {0: GRAY}, shutter=shutter)
+
+
+def test_frames_with_unreliable_tracks_are_reported(plate_run, caplog):
+    frame = next(iter(plate_run.video))
+    alpha = np.zeros(frame.shape[:2])
+    alpha[28:42, 48:62] = 1
+    painter = Painter(plate_run, [PaintLayer.from_colors(0, 255 - frame, alpha, frame)])
+    list(painter.render_video())
+    assert "unreliably" not in caplog.text
+    (surface,) = painter._surfaces[0]
+    surface.confidence[3] = 0.1
+    painter._surfaces[0] = [replace(surface, jumps=np.arange(8) == 6)]
+    list(painter.render_video())
+    assert "unreliably" in caplog.messages[-1] and caplog.messages[-1].endswith(": 1004, 1007")
