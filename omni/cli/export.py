@@ -333,7 +333,7 @@ def convert(
     """
     from omni.io.protection import ProtectedInputs
     from omni.io.tracks.registry import find_format
-    from omni.pipeline.track_loading import load_corrected_tracks
+    from omni.pipeline.outputs.track_loading import load_corrected_tracks
 
     ProtectedInputs(tracks, formatting.images).check_output(out)
     find_format(out, formatting.format).writer()

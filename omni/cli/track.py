@@ -61,6 +61,7 @@ def optimize(
     video = _check_video(video, out, options)
     with loading_libraries():
         from omni.pipeline import optimize as pipeline
+        from omni.pipeline.outputs.track_loading import list_outdated_files
         from omni.pipeline.saved_request import read_request
 
     run = pipeline.optimize(video, out, overwrite=overwrite, cluster=machines, **options)
@@ -74,7 +75,10 @@ def optimize(
         print(f"overlay      {run.paths.overlay}")
         print(f"field video  {run.paths.field_video}")
     if num_edits := len(run.edits.track_edits):
-        print(f"corrections  {num_edits}, included in the tracks")
+        # Without the video, the tracks of an earlier release stay as they are.
+        is_kept = run.paths.tracks in list_outdated_files(run.folder)
+        state = "not in tracks.npz: `omni export` applies them" if is_kept else "in the tracks"
+        print(f"corrections  {num_edits}, {state}")
     print(f"report       {run.paths.report}")
     print(f"TensorBoard  omni board {run.folder}")
 

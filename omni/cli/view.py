@@ -178,7 +178,7 @@ def edit(
         omni edit runs/clip --undo
     """
     from omni.geometry.queries import parse_points
-    from omni.pipeline.track_loading import list_outdated_files
+    from omni.pipeline.outputs.track_loading import list_outdated_files
     from omni.tracking.edits.edit import Edit
     from omni.tracking.edits.log import EditLog
 
@@ -225,7 +225,7 @@ def edit(
         print("\n".join(map(str, edits.history)))
     for path in list_outdated_files(run):
         command = "track" if path == RunPaths(run).unfitted_tracks else "optimize"
-        log.info("%s is out of date: `omni %s %s` writes it again", path, command, run)
+        log.info("%s lacks the change: `omni %s %s` writes it again", path, command, run)
     print(f"{len(edits.active)} corrections in {RunPaths(run).edit_log}")
 
 

@@ -14,8 +14,7 @@ from omni.config import load_config, to_yaml
 from omni.errors import OmniError
 from omni.io.images.numbering import compile_pattern, format_frame_path
 from omni.io.images.reading import IMAGE_SUFFIXES
-from omni.io.video.relocation import find_input
-from omni.io.video.source import open_configured_video
+from omni.io.video.relocation import find_input, has_fingerprint
 from omni.runtime.files import read_json
 from omni.storage.layout import FILE_OPTIONS, RUN_ENTRIES, RunPaths
 from omni.storage.report import read_report
@@ -139,15 +138,13 @@ def _find_run_inputs(run: Path, out: Path) -> Iterator[Path]:
 
 def _find_moved_video(run: Path, name: str, out: Path) -> Iterator[Path]:
     """Yield the videos and sequences at `out` that have the fingerprint of a run's video."""
-    fingerprint = _read_mapping(RunPaths(run).manifest)["source"].get("fingerprint")
+    record = _read_mapping(RunPaths(run).manifest)["source"]
     candidates = [file for file in _match_files(out) if _fold(file.name) == _fold(out.name)]
     candidates += [out, out / name]
     candidates += [_resolve(out).parent, out.with_name(name)] if _is_image(out) else []
     for path in filter(_list_files, dict.fromkeys(map(_resolve, candidates))):
-        with suppress(OmniError, OSError):
-            data = load_config(str(RunPaths(run).config)).data
-            if open_configured_video(path, data, False, fingerprint).fingerprint == fingerprint:
-                yield path
+        if has_fingerprint(path, run, record):
+            yield path
 
 
 def _is_run(folder: Path) -> bool:

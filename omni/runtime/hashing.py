@@ -2,10 +2,11 @@
 
 import hashlib
 import json
+import os
 from pathlib import Path
 from typing import Any
 
-__all__ = ["digest", "digest_file", "digest_files"]
+__all__ = ["digest", "digest_file", "digest_files", "digest_path"]
 
 
 def digest(*parts: Any) -> str:
@@ -16,6 +17,11 @@ def digest(*parts: Any) -> str:
     """
     text = json.dumps(parts, sort_keys=True, separators=(",", ":"))
     return hashlib.sha256(text.encode()).hexdigest()[:16]
+
+
+def digest_path(path: Path) -> str:
+    """Hash a resolved path, which identifies a file without revealing its location."""
+    return hashlib.sha256(os.fsencode(os.path.realpath(path))).hexdigest()[:16]
 
 
 def digest_file(path: Path) -> str:

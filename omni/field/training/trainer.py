@@ -20,7 +20,7 @@ from omni.field.model.field import Field
 from omni.field.reader import FieldReader
 from omni.field.training.held_out import evaluate_held_out
 from omni.field.training.initialization.initial_field import initialize_field
-from omni.field.training.loop import LOG_INTERVAL_STEPS, CheckpointFile, TrainingLoop
+from omni.field.training.loop import CheckpointFile, TrainingLoop
 from omni.field.training.objective import make_update, term_weights
 from omni.field.training.sampling import RaySampler
 from omni.runtime.files import remove
@@ -28,8 +28,8 @@ from omni.storage.store import Store
 
 __all__ = ["Trainer"]
 
-MIN_VALIDATION_POINTS = 6
-"""Number of points after the first on the validation curves of a short fit."""
+VALIDATION_PLOT_STEPS = 10
+"""Steps between the points of the validation curves, up to the second regular evaluation."""
 
 IMAGE_INTERVAL_STEPS = 1000
 """Largest number of steps between image summaries. Short fits get one halfway through."""
@@ -128,7 +128,7 @@ class Trainer(TrainingLoop[RaySampler]):
 
     def _show(self) -> None:
         self.on_images(self)
-        if self.step == 0:
+        if self.step == 0 and not self.finished:
             self._plot_validation()
 
     def _plot_validation(self) -> None:
@@ -140,10 +140,10 @@ class Trainer(TrainingLoop[RaySampler]):
         interval = min(IMAGE_INTERVAL_STEPS, math.ceil(self.steps / 2))
         if is_kept and self.step % interval == 0 and not self.finished:
             self._show()
-        plot_interval = max(LOG_INTERVAL_STEPS, self.steps // MIN_VALIDATION_POINTS)
+        # A short fit has only two regular evaluations, which make no curve.
+        is_due = self.step % VALIDATION_PLOT_STEPS == 0 and len(self.history) < 2
         is_evaluated = self.step % self._evaluation_interval == 0 or self.finished
-        is_sparse = plot_interval < self._evaluation_interval
-        if is_kept and is_sparse and self.step % plot_interval == 0 and not is_evaluated:
+        if is_kept and is_due and not is_evaluated:
             self._plot_validation()
         return is_kept
 

@@ -1,24 +1,24 @@
 """Find the inputs of a run whose folder has moved without them.
 
-A run records relative paths, and only a hash of its video's absolute path, so that it can be shared
-without revealing a location. That hash tells for certain whether a guess is right.
+A run records relative paths, so that it can be shared without revealing a location. The hash of its
+video's absolute path, or else the video's fingerprint, tells for certain whether a guess is right.
 """
 
-import hashlib
 import os
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
+from omni.config import load_config
+from omni.errors import OmniError
 from omni.io.images.numbering import list_sequence_files
+from omni.io.video.source import open_configured_video
 from omni.runtime.files import find_recorded
+from omni.runtime.hashing import digest_path
+from omni.storage.layout import RunPaths
 from omni.storage.manifest import read_source_record
 
-__all__ = ["find_input", "hash_path"]
-
-
-def hash_path(path: Path) -> str:
-    """Hash a resolved path, which identifies an input without revealing its location."""
-    return hashlib.sha256(os.fsencode(os.path.realpath(path))).hexdigest()[:16]
+__all__ = ["find_input", "has_fingerprint"]
 
 
 def find_input(recorded: object, run: Path) -> Path:
@@ -44,11 +44,26 @@ def _find_origin(run: Path) -> Path | None:
         starts.append(Path.cwd())
     for folder in (folder for start in starts for folder in (start, *start.parents)):
         origin = folder.joinpath(*unknown_names)
+        video = find_recorded(recorded, origin)
         with suppress(OSError, ValueError):
-            if hash_path(find_recorded(recorded, origin)) == record.get("place"):
+            if digest_path(video) == record.get("place") or has_fingerprint(video, run, record):
                 return origin
     return None
 
 
+def has_fingerprint(path: Path, run: Path, record: dict[str, Any]) -> bool:
+    """Return whether a path holds the video that a run's `read_source_record` describes."""
+    fingerprint = record.get("fingerprint")
+    with suppress(OmniError, OSError):
+        if fingerprint and _exists(path):
+            data = load_config(str(RunPaths(run).config)).data
+            return bool(
+                open_configured_video(path, data, False, fingerprint).fingerprint == fingerprint
+            )
+    return False
+
+
 def _exists(path: Path) -> bool:
-    return os.path.exists(path) or bool(list_sequence_files(path))
+    with suppress(OSError):  # such as a folder that the user may not read
+        return os.path.exists(path) or bool(list_sequence_files(path))
+    return False

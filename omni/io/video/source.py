@@ -33,7 +33,6 @@ from omni.io.images.reading import (
 from omni.io.images.tone_curve import ToneCurve
 from omni.io.images.transfer_functions import HDR_TRANSFERS, ToneMap
 from omni.io.video.media import Media, open_media
-from omni.io.video.relocation import hash_path
 from omni.io.video.selection import (
     count_needed_frames,
     parse_frame_range,
@@ -41,7 +40,7 @@ from omni.io.video.selection import (
     select_by_number,
     select_by_position,
 )
-from omni.runtime.hashing import digest_file
+from omni.runtime.hashing import digest_file, digest_path
 from omni.runtime.threads import map_in_order
 
 __all__ = [
@@ -135,7 +134,7 @@ class VideoSource:
     @property
     def path_hash(self) -> str:
         """Hash of the resolved path, which identifies the input without revealing its location."""
-        return hash_path(self.path)
+        return digest_path(self.path)
 
     @property
     def num_frames(self) -> int:

@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 
@@ -54,10 +55,10 @@ def _track_again(run: Run, tracks: Tracks, rows: np.ndarray, path: Path) -> Trac
     advice = f"write it again with `omni optimize {run.folder}`"
     require_memory(num_bytes, f"correcting {path}", advice)
     new = run.predictor.tracks(tracks.query_points[rows])
-    arrays = {name: np.array(values) for name, values in tracks.arrays.items()}
+    arrays: dict[str, Any] = {name: np.array(values) for name, values in tracks.arrays.items()}
     for name, values in arrays.items():
         values[rows] = cast_array(new.arrays[name], values.dtype)
-    return replace(tracks, **arrays)  # type: ignore[arg-type]
+    return replace(tracks, refined=tracks.refined and new.refined, **arrays)
 
 
 def _list_given_names(run: Run, tracks: Tracks) -> list[str] | None:

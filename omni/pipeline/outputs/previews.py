@@ -19,8 +19,8 @@ from omni.io.video.writing import write_video
 from omni.pipeline.outputs.covering import cover_video, cover_with_long_tracks, join_neighbors
 from omni.pipeline.outputs.keys import OutputKey, hash_output, hash_shown_edits, read_key
 from omni.pipeline.outputs.logs import update_logs
+from omni.pipeline.outputs.track_loading import load_corrected_tracks
 from omni.pipeline.run import Run
-from omni.pipeline.track_loading import load_corrected_tracks
 from omni.runtime.progress import progress_bar, with_progress
 from omni.runtime.tasks import raise_if_canceled
 from omni.runtime.threads import count_threads, run_tasks

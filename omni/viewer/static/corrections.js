@@ -10,11 +10,14 @@ import { state } from "./state.js";
 import { coversCurrentTime } from "./timeline.js";
 import { hasPosition } from "./track.js";
 
+let numChanges = 0;
+
 /** Send a list of edits, "undo" or "redo", and reload what depends on edits. Return true if done. */
 export function applyChange(change) {
   if (state.mode === "tracks" && state.source === "uncorrected") {
     return showError("The source “uncorrected” shows no corrections: choose another one to edit");
   }
+  const number = ++numChanges;
   return enqueue("Saving…", async () => {
     const { info } = state;
     await send("edit", change);
@@ -24,7 +27,7 @@ export function applyChange(change) {
       throw new Error(`Saved, but the tracks shown are out of date. ${message}`);
     });
     if (info !== state.info) return false;
-    showEditCount();
+    if (number === numChanges) showEditCount(); // a later change is still being saved otherwise
     return true;
   });
 }

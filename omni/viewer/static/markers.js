@@ -81,6 +81,8 @@ function drawSelection(context, point, name, radius, pixel) {
   if (!name) return;
   context.font = `${12 * pixel}px system-ui, sans-serif`;
   context.fillStyle = "white";
+  context.strokeStyle = "black";
+  context.strokeText(name, point.x + 9 * pixel, point.y - 7 * pixel);
   context.fillText(name, point.x + 9 * pixel, point.y - 7 * pixel);
 }
 

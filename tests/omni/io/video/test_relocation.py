@@ -23,6 +23,12 @@ def test_inputs_are_found_from_another_depth_but_never_guessed(place, tmp_path):
     moved = Path(shutil.copytree(made.folder, tmp_path / place))
     assert omni.load(moved).video.path == read_request(moved).video == video
 
-    shutil.move(video.parent, tmp_path / "runs/clips")
+    # In a project that was copied from elsewhere, only the content identifies the video.
+    project = tmp_path / "project"
+    project.mkdir()
+    video = Path(shutil.move(video.parent, project)) / video.name
+    moved = Path(shutil.move(moved, project))
+    assert omni.load(moved).video.path == video
+    np.save(video, np.load(video)[::-1])
     with pytest.raises(omni.OmniError, match="is not at"):
         print(omni.load(moved).video)
