@@ -93,3 +93,8 @@ def test_gpu_memory_counts_the_correlation_pyramids(run_script):
     pyramid_gb = 4 * (60 * 80) ** 2 * (1 + 1 / 4 + 1 / 16 + 1 / 64) / 1e9
     assert GPU_BATCH_PAIRS * pyramid_gb < row["RAFT"] < 4 * GPU_BATCH_PAIRS * pyramid_gb
     assert row["fit"] > 0 and row["SAM 2"] == 0
+
+
+def test_both_commands_matte_blurred_legs_better_than_their_masks(run_script):
+    for row in run_script("mattes.py generated gallop --work mattes", settings=[]):
+        assert max(row["propagate"], row["layers"]) < 0.5 * row["hard mask"]

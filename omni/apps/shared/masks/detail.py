@@ -44,6 +44,9 @@ MIN_AREA_PX = 200
 MAX_TRIM_FRACTION = 0.015
 """Width of the rim that a close-up may remove from a mask, relative to the frame's short side."""
 
+MIN_KEPT_FRACTION = 0.025
+"""Area, relative to the mask, below which a piece that it leaves out is a stray."""
+
 MAX_ADDED_FRACTION = 0.15
 """Largest area of a part that it may add, relative to the mask. More is another object."""
 
@@ -93,8 +96,8 @@ def add_detail(
 def merge_close_up(mask: np.ndarray, found: np.ndarray, trim: float) -> np.ndarray:
     """Correct an (h, w) bool mask by what SAM 2 has `found` in it.
 
-    Small attached parts are added, and a rim of up to `trim` pixels is removed. Whatever else SAM 2
-    leaves out, such as the rider of a horse, is kept.
+    Small attached parts are added, and a rim of up to `trim` pixels and small strays are removed.
+    Whatever else SAM 2 leaves out, such as the rider of a horse, is kept.
     """
     added = found & ~mask
     count, parts = cv2.connectedComponents(added.view(np.uint8))
@@ -102,7 +105,10 @@ def merge_close_up(mask: np.ndarray, found: np.ndarray, trim: float) -> np.ndarr
     contact = np.bincount(parts[added & (measure_distance(mask) <= trim / 2)], minlength=count)
     is_limb = (contact > 0) & (area <= MAX_ADDED_FRACTION * mask.sum())
     omitted = mask & (measure_distance(found & mask) > trim)
-    return is_limb[parts] | (mask & (found | (measure_distance(omitted) <= 1.5 * trim)))
+    omitted = mask & ~found & (measure_distance(omitted) <= 1.5 * trim)
+    _, pieces, stats, _ = cv2.connectedComponentsWithStats(omitted.view(np.uint8))
+    is_part = stats[:, cv2.CC_STAT_AREA] >= MIN_KEPT_FRACTION * mask.sum()
+    return is_limb[parts] | (mask & found) | (omitted & is_part[pieces])
 
 
 def _list_close_ups(labels: np.ndarray) -> Iterator[tuple[int, np.ndarray, tuple[slice, slice]]]:

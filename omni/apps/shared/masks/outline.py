@@ -1,4 +1,4 @@
-"""Grow, shrink and feather masks and mattes. Distances are in pixels of the video."""
+"""Grow, feather and mend masks and mattes. Distances are in pixels of the video."""
 
 from collections.abc import Mapping
 
@@ -7,10 +7,17 @@ import numpy as np
 from scipy.ndimage import distance_transform_edt
 
 from omni.errors import OmniError
-from omni.geometry.labels import PackedLabels, find_bounding_box
+from omni.geometry.labels import PackedLabels, dilate, dilate_square, find_bounding_box
 from omni.storage.store import UNKNOWN_LABEL
 
-__all__ = ["extend_values", "grow_labels", "grow_masks", "measure_distance", "reshape_matte"]
+__all__ = [
+    "extend_values",
+    "find_bridges",
+    "grow_labels",
+    "grow_masks",
+    "measure_distance",
+    "reshape_matte",
+]
 
 
 def measure_distance(mask: np.ndarray) -> np.ndarray:
@@ -22,6 +29,31 @@ def measure_distance(mask: np.ndarray) -> np.ndarray:
 def extend_values(values: np.ndarray, known: np.ndarray) -> np.ndarray:
     """Give each pixel of (H, W, ...) the value of the nearest one in the (H, W) mask `known`."""
     return values[*distance_transform_edt(~known, return_distances=False, return_indices=True)]
+
+
+def find_bridges(kept: np.ndarray, mask: np.ndarray, limbs: np.ndarray, scale: float) -> np.ndarray:
+    """Return the (h, w) pieces of a mask's limbs without which the `kept` pixels fall apart.
+
+    A white sock on white sand has no color of its own, but the hoof below shows that it is there.
+
+    Args:
+        kept: (h, w) bool mask that the colors of the image have made of `mask`.
+        mask: (h, w) bool mask of the object.
+        limbs: (h, w) bool mask of the middle of its thin parts.
+        scale: Size of the frame relative to a short side of 480.
+    """
+    bridges = np.zeros_like(mask)
+    lost = mask & ~kept & dilate(limbs & ~dilate(kept, max(1, scale)), 3 * max(1, scale))
+    if lost.any():
+        _, parts = cv2.connectedComponents(kept.view(np.uint8))
+        count, gaps, stats, _ = cv2.connectedComponentsWithStats(lost.view(np.uint8))
+        for label in range(1, count):
+            left, top, width, height = stats[label, :4] + (-1, -1, 2, 2)
+            near = np.s_[max(0, top) : top + height, max(0, left) : left + width]
+            gap = gaps[near] == label
+            if len(np.unique(parts[near][dilate_square(gap, 1) & kept[near]])) > 1:
+                bridges[near] |= gap
+    return bridges
 
 
 def grow_labels(labels: np.ndarray, distance: int) -> np.ndarray:

@@ -12,9 +12,11 @@ import cv2
 import numpy as np
 
 from omni.apps.shared.masks.motion_cues import compute_motion_logits, suppress_boundary_logits
+from omni.apps.shared.masks.outline import find_bridges
 from omni.apps.shared.masks.refinement import refine_logits
 from omni.correspondences import FlowGraph
 from omni.geometry.coords import inside, pixel_centers, remap_image, rescale
+from omni.geometry.labels import erode_square
 from omni.io.masks import is_partial
 from omni.storage.store import UNKNOWN_LABEL
 from omni.tracking import ControlPoints
@@ -163,8 +165,11 @@ def refine_labels(labels: np.ndarray, frame: np.ndarray, unknown: int | None = N
     limit = np.float32(-np.log(MIN_PROBABILITY))
     logits = np.where(labels == values[:, None, None], limit, -limit)
     for label_logits in logits:
+        mask = label_logits > 0
         label_logits[:] = cv2.blur(label_logits, (3, 3))
         _refine_in_place(frame, label_logits)
+        scale = min(mask.shape) / 480
+        label_logits[find_bridges(label_logits > 0, mask, erode_square(mask, 1), scale)] = limit
     refined = values[logits.argmax(0)] * (logits.max(0) > 0)
     if unknown is not None:
         refined[_find_uncertain(logits)] = unknown

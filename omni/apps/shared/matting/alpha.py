@@ -6,12 +6,13 @@ Shapes: h x w pixels of a crop, N pixels of the band, K levels of alpha.
 import cv2
 import numpy as np
 
+from omni.apps.shared.masks.outline import find_bridges
 from omni.apps.shared.matting.backdrop import Backdrop
 from omni.apps.shared.matting.band import Band, keep_connected, make_band
 from omni.apps.shared.matting.color_models import LEVELS, compute_likelihood, fit_color_models
 from omni.apps.shared.matting.prior import AlphaPrior
 from omni.apps.shared.matting.smoothing import Smoother
-from omni.geometry.labels import dilate, dilate_square
+from omni.geometry.labels import dilate
 
 __all__ = ["solve_alpha"]
 
@@ -66,6 +67,9 @@ def solve_alpha(
         scale: Size of the frame relative to a short side of 480.
     """
     mask = mask & ~excluded
+    if excluded.any():  # the rim of an occluder is no thin part of the object
+        radius = max(1, 2 * scale)
+        mask &= dilate(~dilate(~mask, radius), radius) | ~dilate(excluded, 2 * radius)
     alpha = mask.astype(np.float32)
     if mask.all() or not mask.any():
         return alpha
@@ -98,7 +102,7 @@ def solve_alpha(
         front = purity * (opaque + LIMB_SAMPLE_WEIGHT * band.front * alpha**4)
         back = (1 - 10 * cv2.dilate(alpha, square)).clip(0) ** 2 + np.float32(1e-6) * band.back
     alpha[band.pixels] = _decide_doubts(alpha, band, mean, variance, scale)
-    alpha = np.maximum(alpha, _find_bridges(alpha > 0.5, mask, band.limbs, scale))
+    alpha = np.maximum(alpha, find_bridges(alpha > 0.5, mask, band.limbs, scale))
     return _remove_specks(alpha, mask, MAX_SPECK_AREA_PX * scale**2)
 
 
@@ -156,27 +160,6 @@ def _decide_doubts(
     # Blurring would erase a thin part.
     doubt *= ~dilate(band.limbs & (cv2.blur(alpha, (5, 5)) < 0.7), 2)[band.pixels]
     return values + doubt * (edge - values)
-
-
-def _find_bridges(
-    kept: np.ndarray, mask: np.ndarray, limbs: np.ndarray, scale: float
-) -> np.ndarray:
-    """Return the (h, w) pieces of a mask's limbs without which the `kept` pixels fall apart.
-
-    A white sock on white sand has no color of its own, but the hoof below shows that it is there.
-    """
-    bridges = np.zeros_like(mask)
-    lost = mask & ~kept & dilate(limbs & ~dilate(kept, max(1, scale)), 3 * max(1, scale))
-    if lost.any():
-        _, parts = cv2.connectedComponents(kept.view(np.uint8))
-        count, gaps, stats, _ = cv2.connectedComponentsWithStats(lost.view(np.uint8))
-        for label in range(1, count):
-            left, top, width, height = stats[label, :4] + (-1, -1, 2, 2)
-            near = np.s_[max(0, top) : top + height, max(0, left) : left + width]
-            gap = gaps[near] == label
-            if len(np.unique(parts[near][dilate_square(gap, 1) & kept[near]])) > 1:
-                bridges[near] |= gap
-    return bridges
 
 
 def _remove_specks(alpha: np.ndarray, mask: np.ndarray, max_area: float) -> np.ndarray:

@@ -25,6 +25,10 @@ def test_a_rider_that_the_close_up_omits_is_kept():
     np.testing.assert_array_equal(merge_close_up(mask, np.zeros_like(mask), 7), mask)
 
 
+def test_a_stray_that_the_close_up_omits_is_removed():
+    np.testing.assert_array_equal(merge_close_up(add(BODY, (35, 50), (90, 96)), BODY, 7), BODY)
+
+
 def test_large_neighbors_and_detached_parts_are_not_added():
     found = add(add(BODY, (100, 150), (40, 100)), (10, 20), (10, 20))
     np.testing.assert_array_equal(merge_close_up(BODY, found, 7), BODY)

@@ -2,6 +2,7 @@
 
 import re
 import shutil
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -9,9 +10,11 @@ from commands import run_cli
 from footage import SIZE, pan
 from PIL import Image
 
+from omni.apps.shared.masks import detail
 from omni.apps.shared.masks.annotations import select_objects, select_target
 from omni.pipeline import locate_run
 from omni.pipeline.optimize import preprocess_video
+from omni.storage.store import Store
 from omni.viewer.api import RunApi
 
 LABELS = np.zeros((3, *SIZE), np.uint8)
@@ -151,3 +154,27 @@ def test_a_removal_grows_and_fades_out(run, tmp_path):
     assert measure_red()[0] == 180 and measure_red("--grow", 13).max() < 20
     faded = measure_red("--feather", 14)
     assert 20 < faded[0] < 170 and faded[0] > faded[4] > faded[8]
+
+
+def test_close_ups_complete_automatic_masks_once_and_leave_given_ones(run, monkeypatch):
+    class Network:
+        def __init__(self, *_):
+            pass
+
+        def embed(self, image):
+            return image
+
+        def propose(self, image, points, box):
+            return np.where(image[None, ..., 2] > image[None, ..., 0] + 50.0, 5.0, -5.0), None
+
+    monkeypatch.setattr(detail, "Sam2", Network)
+    monkeypatch.setattr(detail, "optional_weights", lambda _: SimpleNamespace(path=None))
+    cut = (LABELS == 2).astype(np.uint8)
+    cut[:, 81:] = 0
+    arguments = *locate_run(run, None), dict(enumerate(cut))
+    np.testing.assert_array_equal(list(detail.add_detail(*arguments)), cut)
+    monkeypatch.setattr(Store, "masks", None)
+    monkeypatch.setattr(Store, "labels", cut)
+    np.testing.assert_array_equal(list(detail.add_detail(*arguments)), LABELS == 2)
+    monkeypatch.delattr(detail, "Sam2")
+    np.testing.assert_array_equal(list(detail.add_detail(*arguments)), LABELS == 2)
