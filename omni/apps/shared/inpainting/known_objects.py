@@ -8,7 +8,7 @@ Shapes: h x w cells of a frame, R x C cells around a hole. Positions are in cell
 """
 
 from collections.abc import Callable, Iterator, Sequence
-from functools import cache, lru_cache
+from functools import lru_cache
 from itertools import product
 from typing import NamedTuple
 
@@ -17,8 +17,9 @@ import numpy as np
 
 from omni.apps.shared.inpainting.backdrop import SLIVER_RADIUS_CELLS, continue_outline, drop_slivers
 from omni.apps.shared.inpainting.footage import CACHED_FRAMES, Footage, Hole, HoleAlignment
+from omni.apps.shared.inpainting.object_motion import TOLERANCE_CELLS, ObjectMotions
 from omni.correspondences import FlowGraph
-from omni.geometry.coords import length, remap_image, transform_points
+from omni.geometry.coords import length, remap_image
 from omni.geometry.labels import dilate, find_bounding_box, resize_nearest
 from omni.runtime.threads import locked_cache
 from omni.storage.store import UNKNOWN_LABEL, Store
@@ -27,27 +28,6 @@ __all__ = ["KnownObjects", "find_other_objects", "list_labels"]
 
 MAX_OTHER_OVERLAP = 0.6
 """A run's object is distinct from the masked ones if they cover less than this fraction of it."""
-
-TOLERANCE_CELLS = 1.5
-"""Distance within which a point moves with an object."""
-
-DRIFT_CELLS = 0.1
-"""Growth of that distance per frame."""
-
-MAX_MOTION_POINTS = 400
-"""Number of cells of an object to which its motion is fitted."""
-
-MIN_MOTION_POINTS = 4
-"""Number of reliable points that determine a translation."""
-
-MIN_ROTATION_POINTS = 100
-"""Number of reliable points that determine a rotation and a scale as well as a translation."""
-
-MAX_AREA_CHANGE = 0.2
-"""Relative change of an object's area up to which its centroid tells its motion."""
-
-MIN_OVERLAP_GAIN = 0.1
-"""Fraction of an object that the centroid's motion must explain beyond the flow to replace it."""
 
 VOTING_GAPS = (-12, -9, -6, -4, -2, -1, 0, 1, 2, 4, 6, 9, 12)
 """Offsets of the frames that vote on what lies behind a hole. They outlast a post that passes."""
@@ -80,13 +60,6 @@ def list_labels(labels: np.ndarray) -> list[int]:
     return (np.flatnonzero(np.bincount(labels.ravel())[1:]) + 1).tolist()
 
 
-class _ObjectMotion(NamedTuple):
-    """An object's motion (3, 3) to an adjacent frame, and how far its parts deviate from that."""
-
-    matrix: np.ndarray
-    deviation: float
-
-
 class _Backdrop(NamedTuple):
     """What a frame would show without its masks.
 
@@ -117,12 +90,10 @@ class KnownObjects:
         self._graph = graph
         self._get_labels = read_labels
         self._get_grown = lru_cache(CACHED_FRAMES)(self._grow_labels)
-        self._get_step = cache(self._fit_step)
         self._get_guess = locked_cache(self._guess_labels, CACHED_FRAMES)
         self._get_clearance = lru_cache(CACHED_FRAMES)(self._measure_clearance)
         self._get_completed = locked_cache(self._complete_labels, CACHED_FRAMES)
-        # All alignments of a hole ask for the same.
-        self._get_motion = lru_cache(CACHED_FRAMES)(self._follow)
+        self._get_motion = ObjectMotions(footage, graph, read_labels).get
 
     def find_misplaced(self, hole: Hole, alignment: HoleAlignment, inpainted: bool) -> np.ndarray:
         """Mark the cells (R, C) that an alignment takes from another surface than theirs.
@@ -231,71 +202,3 @@ class KnownObjects:
         radius = 1 + self._footage.margin_px // self._footage.cell_px
         grown = cv2.dilate(labels, np.ones((2 * radius + 1,) * 2, np.uint8))
         return np.where(labels > 0, labels, grown)
-
-    def _follow(self, label: int, source: int, target: int) -> _ObjectMotion | None:
-        """Compose the motion of an object between two frames; return None if it is unknown.
-
-        While the object is hidden, it keeps its last motion.
-        """
-        direction = 1 if target > source else -1
-        step = self._get_step(label, source - direction, source)
-        matrix = np.eye(3)
-        variance = 0.0
-        for t in range(source, target, direction):
-            if (step := self._get_step(label, t, t + direction) or step) is None:
-                return None
-            matrix = step.matrix @ matrix
-            variance = variance + step.deviation**2
-        return _ObjectMotion(
-            matrix, TOLERANCE_CELLS + variance**0.5 + DRIFT_CELLS * abs(target - source)
-        )
-
-    def _fit_step(self, label: int, t: int, s: int) -> _ObjectMotion | None:
-        """Estimate the motion of an object from frame `t` to `s`, by its flow or its outline.
-
-        Flow tends to miss small, fast objects, whereas an occlusion displaces the centroid.
-        """
-        frames = range(len(self._footage.frames))
-        if not (t in frames and s in frames and self._graph.has_pair(t, s)):
-            return None
-        before = self._footage.grid[self._get_labels(t) == label]
-        after = self._footage.grid[self._get_labels(s) == label]
-        if min(len(before), len(after)) < MIN_MOTION_POINTS:
-            return None
-        points = before[:: 1 + len(before) // MAX_MOTION_POINTS]
-        by_flow = self._fit_flow(label, t, s, points)
-        if abs(len(after) / len(before) - 1) > MAX_AREA_CHANGE:
-            return by_flow
-        shift = np.eye(3)
-        shift[:2, 2] = after.mean(0) - before.mean(0)
-        if by_flow is not None:
-            shifted = self._is_on(label, s, transform_points(shift, points)).mean()
-            flowed = self._is_on(label, s, transform_points(by_flow.matrix, points)).mean()
-            if shifted < flowed + MIN_OVERLAP_GAIN:
-                return by_flow
-        return _ObjectMotion(shift, 0.0)
-
-    def _is_on(self, label: int, t: int, xy: np.ndarray) -> np.ndarray:
-        """Test whether positions (N, 2) of frame `t` are on an object."""
-        return remap_image(self._get_labels(t), xy[None], 0, cv2.INTER_NEAREST)[0] == label
-
-    def _fit_flow(self, label: int, t: int, s: int, start: np.ndarray) -> _ObjectMotion | None:
-        """Fit a similarity to the reliable flow of points (N, 2) that stay on an object."""
-        footage = self._footage
-        end, confidence = self._graph.compose(t, s, footage.to_processing(start))
-        end = footage.from_processing(end)
-        valid = (confidence > 0.5) & self._is_on(label, s, end)
-        if valid.sum() < MIN_MOTION_POINTS:
-            return None
-        start = start[valid]
-        end = end[valid]
-        matrix = np.eye(3)
-        matrix[:2, 2] = np.median(end - start, 0)
-        if len(start) >= MIN_ROTATION_POINTS:
-            similarity, _ = cv2.estimateAffinePartial2D(
-                start, end, ransacReprojThreshold=TOLERANCE_CELLS
-            )
-            if similarity is not None:
-                matrix[:2] = similarity
-        residuals = length(transform_points(matrix, start) - end)
-        return _ObjectMotion(matrix, float(np.percentile(residuals, 80)))
