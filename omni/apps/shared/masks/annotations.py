@@ -174,7 +174,9 @@ def select_target(
     """
     label_maps = resolve_selection(run, folder, source, masks, objects, device).combine()
     shown = label_maps
-    if not label_maps and label is not None:
+    if not label_maps:
+        if label is None:
+            return None
         shown = PackedLabels(read_run_labels(_open_labeled_run(run, source, label, device).store))
     require_label(shown.values(), label)
     save_selection(folder, source, _keep_selected(shown, label))

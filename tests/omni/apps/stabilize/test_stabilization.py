@@ -127,3 +127,12 @@ def test_lost_target_is_reported_and_recovered_with_pins(plate_run, tmp_path, ca
     for t, (x, y) in enumerate(truth[0, 1:], 1):
         main(["edit", str(folder), "--pin", f"0,18,26:{t},{y},{x}"])
     assert measure_drift() < 0.5 and "is lost" not in caplog.text
+
+
+def test_the_command_locks_the_background_and_says_where_the_borders_come_from(
+    plate_run, tmp_path, capsys
+):
+    """The background moves by (-2, -1) px per frame, which uncovers 9% of the frame on average."""
+    main(["stabilize", str(plate_run.folder), "-o", str(tmp_path / "s.####.png")])
+    copied, guessed, unfilled = map(float, re.findall(r"([\d.]+) %", capsys.readouterr().out))
+    assert copied + guessed + unfilled == pytest.approx(9, abs=0.5) and copied > 8
