@@ -138,8 +138,8 @@ def select_objects(
         if detailed:
             known = PackedLabels(enumerate(add_detail(folder, enhanced, known, device=device)))
         if selection.annotated:
-            tracked = enumerate(propagate_labels(opened, enhanced, selection.annotated))
-            known = PackedLabels((t, stack_labels(labels, known[t])) for t, labels in tracked)
+            added = enumerate(propagate_labels(opened, enhanced, selection.annotated))
+            known = PackedLabels((t, stack_labels(labels, known[t])) for t, labels in added)
         label_maps = known
         selected = _keep_selected(label_maps, label)
     elif static_mask is False or is_sparse:

@@ -102,7 +102,9 @@ def merge_close_up(mask: np.ndarray, found: np.ndarray, trim: float) -> np.ndarr
     added = found & ~mask
     count, parts = cv2.connectedComponents(added.view(np.uint8))
     area = np.bincount(parts[added], minlength=count)
-    contact = np.bincount(parts[added & (measure_distance(mask) <= trim / 2)], minlength=count)
+    contact = np.bincount(
+        parts[added & (measure_distance(mask) <= max(1, trim / 2))], minlength=count
+    )
     is_limb = (contact > 0) & (area <= MAX_ADDED_FRACTION * mask.sum())
     omitted = mask & (measure_distance(found & mask) > trim)
     omitted = mask & ~found & (measure_distance(omitted) <= 1.5 * trim)

@@ -8,7 +8,7 @@ import numpy as np
 
 from omni.apps.shared.masks.outline import find_bridges
 from omni.apps.shared.matting.backdrop import Backdrop
-from omni.apps.shared.matting.band import Band, keep_connected, make_band
+from omni.apps.shared.matting.band import Band, find_darkened, keep_connected, make_band
 from omni.apps.shared.matting.color_models import LEVELS, compute_likelihood, fit_color_models
 from omni.apps.shared.matting.prior import AlphaPrior
 from omni.apps.shared.matting.smoothing import Smoother
@@ -31,6 +31,9 @@ LIMB_LOSS_ODDS = 0.02
 LIMB_SAMPLE_WEIGHT = 0.2
 """Weight as a color sample of an opaque pixel of the mask whose neighbors are not opaque."""
 
+SHADOW_DISTANCE_PX = 2.0
+"""Distance from the mask beyond which a dark pixel may be a shadow."""
+
 MIN_VARIANCE = 0.003
 """Variance of alpha that even the clearest color leaves."""
 
@@ -45,6 +48,12 @@ DOUBT_GAIN = 2.0
 
 TOE = 0.03
 """Distance from 0 and 1 within which alpha is noise."""
+
+MIN_GAP_AREA_PX = 6
+"""Smallest area of a hole in a mask that may be a gap in the object."""
+
+MIN_GAP_CONTRAST = 0.05
+"""Standard deviation of a channel in and around such a hole, from which it is one."""
 
 MAX_SPECK_AREA_PX = 20
 """Largest area of an island or a hole that is removed from a matte."""
@@ -77,6 +86,7 @@ def solve_alpha(
     if not band.back.any() or not len(band.pixels[0]):
         return alpha
     colors = image[band.pixels]
+    is_beyond = band.depth[band.pixels] < -SHADOW_DISTANCE_PX
     prior = AlphaPrior(band, scale)
     smoother = Smoother(image, band.pixels)
     purity = _weigh_thin_parts(image, band, backdrop, excluded, scale)
@@ -94,6 +104,10 @@ def solve_alpha(
             likelihood = (1 - weight) * likelihood + weight * revealed
         likelihood = np.ascontiguousarray(np.transpose(likelihood)) + 1e-12
         likelihood[np.ix_(band.limbs[band.pixels], LEVELS < 0.5)] *= LIMB_LOSS_ODDS
+        # The shadow at a dark foot has its color, so beyond the mask, color does not claim it.
+        is_shadow = is_beyond & find_darkened(colors, backs[1][:, :3])
+        is_shadow &= LEVELS[likelihood.argmax(1)] > 0.5
+        likelihood[is_shadow, 0] = likelihood[is_shadow].max(1)
         posterior = prior.update(likelihood)
         alpha[band.pixels] = mean = posterior @ LEVELS
         variance = posterior @ LEVELS**2 - mean**2
@@ -103,7 +117,8 @@ def solve_alpha(
         back = (1 - 10 * cv2.dilate(alpha, square)).clip(0) ** 2 + np.float32(1e-6) * band.back
     alpha[band.pixels] = _decide_doubts(alpha, band, mean, variance, scale)
     alpha = np.maximum(alpha, find_bridges(alpha > 0.5, mask, band.limbs, scale))
-    return _remove_specks(alpha, mask, MAX_SPECK_AREA_PX * scale**2)
+    alpha = _remove_specks(alpha, mask, MAX_SPECK_AREA_PX * scale**2)
+    return _reopen_gaps(alpha, mask, image, scale)
 
 
 def _model_backdrop(
@@ -173,6 +188,25 @@ def _remove_specks(alpha: np.ndarray, mask: np.ndarray, max_area: float) -> np.n
         )
         alpha[specks] = 0
     return alpha * keep_connected(alpha > 0, mask & (alpha > 0.25))
+
+
+def _reopen_gaps(
+    alpha: np.ndarray, mask: np.ndarray, image: np.ndarray, scale: float
+) -> np.ndarray:
+    """Restore the holes of an (h, w) mask that its matte has closed, unless the image is even.
+
+    The gap between an arm and the body is too small to have a color model of its own.
+    """
+    count, holes, stats, _ = cv2.connectedComponentsWithStats(
+        (~mask).view(np.uint8), connectivity=4
+    )
+    area = stats[:, cv2.CC_STAT_AREA]
+    is_closed = np.bincount(holes[alpha < 0.5], minlength=count) < 0.25 * area
+    for label in 1 + np.flatnonzero((is_closed & (area >= MIN_GAP_AREA_PX * scale**2))[1:]):
+        hole = holes == label
+        if image[dilate(hole, 2 * scale)].std(0).max() > MIN_GAP_CONTRAST:
+            alpha *= 1 - cv2.GaussianBlur(hole.astype(np.float32), (3, 3), 0.5)
+    return alpha
 
 
 def _find_small(region: np.ndarray, max_area: float) -> np.ndarray:

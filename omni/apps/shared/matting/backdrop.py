@@ -50,7 +50,7 @@ def find_backdrop(
     """
     colors = np.full((*wanted.shape, 3), np.nan, np.float32)
     variance = np.zeros(wanted.shape, np.float32)
-    arrays = map(as_input, (frames, covered, *motion, wanted))
+    arrays = as_input(frames), as_input(covered), motion.sources, motion.matrices, as_input(wanted)
     _collect(*arrays, box[0].start, box[1].start, colors, variance)
     is_seen = np.isfinite(colors.sum(-1) + variance)
     variance = np.where(is_seen, variance / white**2, 0).clip(max=MAX_BRIGHTNESS**2)

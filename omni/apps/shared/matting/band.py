@@ -9,7 +9,7 @@ from omni.apps.shared.masks.outline import measure_distance
 from omni.apps.shared.matting.backdrop import Backdrop
 from omni.apps.shared.matting.color_models import Pixels, fit_color_models
 
-__all__ = ["INNER_PX", "OUTER_PX", "Band", "keep_connected", "make_band"]
+__all__ = ["INNER_PX", "OUTER_PX", "Band", "find_darkened", "keep_connected", "make_band"]
 
 INNER_PX = 7
 """Width of the band inside the mask."""
@@ -97,6 +97,16 @@ def keep_connected(region: np.ndarray, seeds: np.ndarray) -> np.ndarray:
     return (np.bincount(parts[seeds & region], minlength=count) > 0)[parts]
 
 
+def find_darkened(colors: np.ndarray, lit: np.ndarray) -> np.ndarray:
+    """Mark the (N, 3) colors that could be the (N, 3) `lit` ones in a shadow."""
+    change = lit - colors
+    return _dot(change, lit).clip(0) ** 2 > SHADOW_ALIGNMENT * _dot(change, change) * _dot(lit, lit)
+
+
+def _dot(first: np.ndarray, second: np.ndarray) -> np.ndarray:
+    return np.einsum("nc,nc->n", first, second)
+
+
 def _find_trails(
     image: np.ndarray, backdrop: Backdrop, solid: np.ndarray, outside: np.ndarray
 ) -> np.ndarray:
@@ -108,19 +118,14 @@ def _find_trails(
     behind = backdrop.colors[rows, columns]
     change = image[rows, columns] - behind
     contrast = fit_color_models(image, solid, (rows, columns))[0][:, :3] - behind
-
-    def dot(first: np.ndarray, second: np.ndarray) -> np.ndarray:
-        return np.einsum("nc,nc->n", first, second)
-
-    energy = dot(change, change)
-    alpha = dot(change, contrast) / (dot(contrast, contrast) + 1e-9)
+    energy = _dot(change, change)
+    alpha = _dot(change, contrast) / (_dot(contrast, contrast) + 1e-9)
     noise = np.median(energy) + 3 * backdrop.variance[rows, columns] + 1e-4
-    darkening = dot(change, -behind).clip(0) ** 2 / (dot(behind, behind) + 1e-9)
     trails[rows, columns] = (
         (alpha > TRAIL_ALPHA[0])
         & (alpha < TRAIL_ALPHA[1])
         & (energy > MIN_TRAIL_CONTRAST * noise)
-        & (alpha * dot(change, contrast) > MIN_TRAIL_ALIGNMENT * energy)
-        & (darkening < SHADOW_ALIGNMENT * energy)
+        & (alpha * _dot(change, contrast) > MIN_TRAIL_ALIGNMENT * energy)
+        & ~find_darkened(image[rows, columns], behind)
     )
     return cv2.medianBlur(trails, 5) > 0

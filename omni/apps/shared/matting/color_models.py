@@ -5,6 +5,8 @@ Approach to Digital Matting", 2001). A model is nine numbers per pixel: the mean
 upper triangle of its covariance.
 """
 
+from itertools import combinations_with_replacement
+
 import cv2
 import numpy as np
 
@@ -27,8 +29,6 @@ FALLOFF = 0.1
 WIDE_LEVEL = 3
 """Number of halvings of the resolution between the narrow model and the wide one."""
 
-_ROWS, _COLUMNS = np.triu_indices(3)
-
 
 def fit_color_models(
     image: np.ndarray, weight: np.ndarray, pixels: Pixels
@@ -46,7 +46,7 @@ def fit_color_models(
     weight = weight.astype(np.float32)
     planes = cv2.split(image)
     weighted = [weight * plane for plane in planes]
-    products = (weighted[a] * planes[b] for a, b in zip(_ROWS, _COLUMNS, strict=True))
+    products = (weighted[a] * planes[b] for a, b in combinations_with_replacement(range(3), 2))
     pyramid = [cv2.merge([cv2.pyrDown(plane) for plane in (weight, *weighted, *products)])]
     while max(pyramid[-1].shape[:2]) > 2 or len(pyramid) <= WIDE_LEVEL:
         pyramid.append(cv2.pyrDown(pyramid[-1]))
@@ -54,15 +54,16 @@ def fit_color_models(
         size = pyramid[level].shape[1::-1]
         pyramid[level] += FALLOFF * cv2.pyrUp(pyramid[level + 1], dstsize=size)
     models = np.empty((2, len(pixels[0]), 9), np.float32)
+    rows, columns = map(as_input, pixels)
     for model, level in zip(models, (0, WIDE_LEVEL), strict=True):
-        _read_models(as_input(pyramid[level]), 0.5 ** (level + 1), *map(as_input, pixels), model)
+        _read_models(as_input(pyramid[level]), 0.5 ** (level + 1), rows, columns, model)
     return models[0], models[1]
 
 
 def compute_likelihood(colors: np.ndarray, front: np.ndarray, back: np.ndarray) -> np.ndarray:
     """Return the (K, N) density of (N, 3) colors at each of `LEVELS`, given two (N, 9) models."""
     density = np.empty((len(LEVELS), len(colors)), np.float32)
-    _evaluate(*map(as_input, (colors.T, front.T, back.T, LEVELS)), density)
+    _evaluate(as_input(colors.T), as_input(front.T), as_input(back.T), LEVELS, density)
     return density
 
 

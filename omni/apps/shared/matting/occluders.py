@@ -118,7 +118,7 @@ def _list_patches(
         if on_object.sum() < max(1, MIN_RING_FRACTION * ring.sum()):
             continue
         origin = box[0].start + near[0].start, box[1].start + near[1].start
-        samples = [
+        inside, around, neighbors = [
             _sample(pixels, values, tolerance[near], origin)
             for pixels, values in (
                 (patch, colors),
@@ -127,7 +127,7 @@ def _list_patches(
             )
         ]
         area = dilate(patch, max(1, scale)) | (dilate_square(patch, reach) & ~is_other)
-        yield near, area, _Patch(*samples, max(1, scale))
+        yield near, area, _Patch(inside, around, neighbors, max(1, scale))
 
 
 class _Samples(NamedTuple):
@@ -185,7 +185,8 @@ class _Patch(NamedTuple):
         for s in path:
             frame = as_input(frames[s])
             radius = round(self.scale * (MAX_ACCELERATION_PX if shifts else MAX_SPEED_PX))
-            is_found, *change = _search(frame, *self.inside, *self.ring, *shift + velocity, radius)
+            y, x = shift + velocity
+            is_found, *change = _search(frame, *self.inside, *self.ring, y, x, radius)
             velocity = velocity + change
             shift = shift + velocity
             points = self.inside.points + shift

@@ -45,7 +45,7 @@ class AlphaPrior:
         centers = np.sinh((edges[:-1] + edges[1:]) / 2)[:, None]
         bounds = np.r_[-np.inf, np.linspace(-0.5, 0.5, len(LEVELS) - 1), np.inf]
         initial = [w * np.diff(ndtr(bounds - centers / px)) for px, w in MASK_ERRORS_PX.items()]
-        self._initial = np.sum(initial, 0, np.float32)
+        self._initial = np.array(sum(initial), np.float32)
         self._probabilities = self._initial[bins]
         self._frame_weight = FRAME_WEIGHT * scale**2
 

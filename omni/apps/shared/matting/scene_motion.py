@@ -119,7 +119,7 @@ def _follow(
         image, previous, moved, xy.copy(), winSize=(15, 15)
     )
     pixels = np.rint(np.nan_to_num(moved)).clip(0, np.subtract(image.shape[::-1], 1)).astype(int)
-    is_alive = (found & returned).ravel() & free[pixels[:, 1], pixels[:, 0]] > 0
+    is_alive = np.all([found[:, 0], returned[:, 0], free[pixels[:, 1], pixels[:, 0]]], 0)
     return moved, is_alive & (length(back - xy) < MAX_CYCLE_ERROR_PX) & (length(moved - pixels) < 1)
 
 

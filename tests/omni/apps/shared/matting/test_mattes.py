@@ -72,6 +72,24 @@ def test_a_stray_piece_of_a_mask_is_dropped():
     assert not estimate(frames, masks)[1][:30].any()
 
 
+def test_a_small_gap_stays_open_and_a_flaw_of_the_mask_is_closed():
+    frames, truth = render()
+    frames = frames.copy()
+    masks = truth > 0.5
+    masks[MIDDLE, 60:64, 100:104] = masks[MIDDLE, 90:94, 130:134] = False
+    frames[MIDDLE, 60:64, 100:104] = 170, 110, 70
+    alpha = estimate(frames, masks)[1]
+    assert alpha[61:63, 101:103].max() < 0.1 and alpha[85:99, 125:139].min() == 1
+
+
+def test_the_shadow_at_a_dark_object_is_left_out():
+    _, truth = render()
+    frames = np.where(truth[..., None] > 0, 0.3 * GROUND.mean((0, 1)), GROUND)
+    frames[MIDDLE, 110:118, 120:148] = 0.3 * GROUND[110:118, 120:148]
+    alpha = estimate(frames.clip(0, 255).astype(np.uint8), truth > 0.5)[1]
+    assert alpha[113:118, 122:146].max() < 0.5 < alpha[45:108, 95:145].min()
+
+
 def test_a_post_and_a_flag_in_front_are_left_out_although_the_masks_cover_them():
     frames, truth = render()
     frames = frames.copy()
