@@ -4,7 +4,7 @@ Paint is stored as premultiplied RGBA, warped to each frame, and composited over
 """
 
 import logging
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 from typing import NamedTuple
 
@@ -149,10 +149,12 @@ class Painter:
                 "check these frames: %s",
                 describe_frames(video, by_flow),
             )
+        return self._report_doubt(map_in_order(render_frame, enumerate(video.native_frames())))
+
+    def _report_doubt(self, results: Iterable[tuple[np.ndarray, float]]) -> Iterator[np.ndarray]:
+        """Pass on all frames, then warn of those with a large fraction of doubtful paint."""
         doubtful = []
-        for t, (image, fraction) in enumerate(
-            map_in_order(render_frame, enumerate(video.native_frames()))
-        ):
+        for t, (image, fraction) in enumerate(results):
             if fraction > REPORTED_DOUBT_FRACTION:
                 doubtful.append(t)
             yield image
@@ -160,7 +162,7 @@ class Painter:
             log.warning(
                 "the surface under the paint is tracked unreliably, so the paint may slide or "
                 "distort; paint one of these frames too, or pin a track there: %s",
-                video.timeline.format_frames(doubtful),
+                self._run.video.timeline.format_frames(doubtful),
             )
 
     def find_flow_frames(self) -> dict[int, float]:

@@ -107,11 +107,11 @@ def inpaint(
         log.warning(
             "%d of %d frames have no mask and are left unchanged", num_unmasked, len(source)
         )
-    object_masks = grow_masks(object_masks, outline.grow)
-    removal = Removal(opened, grow_masks(object_masks, outline.feather), others)
+    grown = grow_masks(object_masks, outline.grow)
+    removal = Removal(opened, grow_masks(grown, outline.feather), others)
     results = removal.render(indices)
     if outline.feather:
-        results = feather_fills(results, source, indices, object_masks, outline.feather)
+        results = feather_fills(results, source, indices, grown, outline.feather)
     frames = (
         np.dstack([result.image, ~result.unseen]) if holes else result.image for result in results
     )

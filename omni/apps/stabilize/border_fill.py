@@ -145,7 +145,7 @@ class BorderFiller:
         total = np.zeros_like(transmittance)
         colors = np.zeros((*total.shape, self._frames[t].shape[2]), np.float32)
         covered = np.zeros_like(is_missing)
-        unfinished = is_missing.any(1)
+        unfinished = transmittance.max(1) > OPAQUE_TRANSMITTANCE
         corners = positions[:, tiles.corners]
         height, width = self._size
         for s, gain, outline in self._list_sources(t, corners):

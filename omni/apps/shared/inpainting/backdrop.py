@@ -3,9 +3,9 @@
 import cv2
 import numpy as np
 from scipy.sparse import coo_array, diags_array
-from scipy.sparse.csgraph import laplacian
 from scipy.sparse.linalg import spsolve
 
+from omni.geometry.coords import pixel_centers, remap_image
 from omni.geometry.labels import dilate, find_bounding_box
 
 __all__ = ["SLIVER_RADIUS_CELLS", "continue_outline", "drop_slivers"]
@@ -60,12 +60,10 @@ def _interpolate(values: np.ndarray, unknown: np.ndarray) -> np.ndarray:
     start = np.r_[index[:-1].ravel(), index[:, :-1].ravel()]
     end = np.r_[index[1:].ravel(), index[:, 1:].ravel()]
     edges = coo_array((np.ones(len(start)), (start, end)), (values.size,) * 2)
-    # The small diagonal keeps a hole without any known cell solvable.
-    matrix = (laplacian(edges + edges.T) + diags_array(np.full(values.size, 1e-9))).tocsr()
+    adjacent = (edges + edges.T).tocsr()
+    # The small excess keeps a hole without any known cell solvable.
+    matrix = (diags_array(adjacent.sum(1) + 1e-9) - adjacent).tocsr()
     free = unknown.ravel()
     result = np.where(unknown, 0, values).astype(np.float32).ravel()
     result[free] = spsolve(matrix[free][:, free], -(matrix @ result)[free])
-    xy = (np.indices(size, np.float32)[::-1] / step).astype(np.float32)
-    return cv2.remap(
-        result.reshape(values.shape), *xy, cv2.INTER_LINEAR, None, cv2.BORDER_REPLICATE
-    )
+    return remap_image(result.reshape(values.shape), (pixel_centers(size) - 0.5) / step + 0.5)
