@@ -247,7 +247,7 @@ class Job:
 
     @cached_property
     def layers(self) -> Layers:
-        """What the video consists of."""
+        """Whether the video seems to have a fixed layer."""
         return detect_layers(self.with_contrast)
 
     def has_two_layers(self) -> bool:

@@ -67,10 +67,10 @@ MIN_COVARIANCE = 0.002
 
 
 class RestTest:
-    """Finds the plain areas of `(T, h, w, 3)` uint8 RGB frames whose grain moves."""
+    """Finds the plain areas of `(T, h, w, 3)` uint8 RGB `frames` whose grain moves."""
 
     def __init__(self, frames: np.ndarray):
-        self._count = len(frames)
+        self.frames = frames
         self._test_series = locked_cache(
             lambda series: _find_moving_grain([frames[t] for t in series]), 4 * len(STRIDES)
         )
@@ -82,10 +82,11 @@ class RestTest:
 
     def _choose_series(self, t: int, stride: int) -> range:
         """Return the frames around `t`, which it shares with its neighbors."""
-        stride = max(1, min(stride, self._count - 1))
+        count = len(self.frames)
+        stride = max(1, min(stride, count - 1))
         span = SERIES_PAIRS * stride
-        start = max(0, min(t - t % span, self._count - 1 - span))
-        return range(start, min(start + span + 1, self._count), stride)
+        start = max(0, min(t - t % span, count - 1 - span))
+        return range(start, min(start + span + 1, count), stride)
 
 
 def _find_moving_grain(images: Sequence[np.ndarray]) -> np.ndarray:

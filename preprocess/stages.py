@@ -41,6 +41,7 @@ from omni.preprocess.objects.stage import (
     write_object_labels,
 )
 from omni.preprocess.parallel import NETWORK_THREAD_BYTES, run_items, worker_count
+from omni.preprocess.rest import RestTest
 from omni.preprocess.shots import assign_shot_ids, find_dissolves
 from omni.preprocess.surfaces.stage import write_surface_labels
 from omni.runtime.chunking import AdaptiveChunker
@@ -239,10 +240,11 @@ def write_flow(job: Job) -> None:
         assert job.provider is not None  # None only if the flow is already finished
         flow = job.config.flow
         video = job.store.frames
+        rest = RestTest(video)
         background = StaticBackground(
-            video, shots, flow.zero_static_background, flow.detect_overlays
+            rest, shots, flow.zero_static_background, flow.detect_overlays
         )
-        outlines = OutlineMotion(video) if flow.fill_flat_regions else None
+        outlines = OutlineMotion(rest) if flow.fill_flat_regions else None
         jumps = Jumps(video, job.jumps)
         light = MovingLight(video, keys)
         writer = FlowWriter(

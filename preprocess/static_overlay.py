@@ -38,15 +38,16 @@ EDGE_REACH_PX = 2
 """Distance from a region's boundary to the other side of its edge."""
 
 
-def find_overlay(frames: np.ndarray) -> np.ndarray | None:
+def find_overlay(rest: RestTest) -> np.ndarray | None:
     """Find uniform regions that never change and are bounded by stationary edges.
 
     Args:
-        frames: (T, h, w, 3) uint8 RGB frames.
+        rest: Test of the frames to examine.
 
     Returns:
         An (h, w) bool mask, or None if there is no overlay.
     """
+    frames = rest.frames
     samples = np.asarray(frames[:: max(1, len(frames) // NUM_SAMPLED_FRAMES)])
     kernel = np.ones((3, 3), np.uint8)
     darkest = samples[0].copy()
@@ -79,7 +80,6 @@ def find_overlay(frames: np.ndarray) -> np.ndarray | None:
         is_overlay |= is_black & (edges.sum(0) > MIN_EDGE_FRACTION * lengths.sum(0))
     is_overlay &= sizes > MIN_AREA_FRACTION * areas.size
     is_overlay[0] = False
-    rest = RestTest(frames)
     for t in evenly_spaced_indices(len(frames), NUM_TESTED_FRAMES):
         if (is_overlay & ~is_black).any():
             moving = np.bincount(labels[rest.find_motion(t)], minlength=count)

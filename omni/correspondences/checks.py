@@ -9,7 +9,6 @@ import torch
 from omni.config import TrackingConfig
 from omni.correspondences.contradiction import ColorCheck
 from omni.correspondences.interface import FrameQueries, Selection
-from omni.correspondences.membership import check_membership
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.correspondences.sources import Trait, has_trait
 from omni.correspondences.verdict import Evidence, judge_selection
@@ -41,11 +40,9 @@ class CheckStep:
         judge_selection(tracks, evidence)
 
     def _check_membership(self, queries: FrameQueries, tracks: Selection) -> np.ndarray:
-        scene = self._scene
-        if not self._checks_membership or scene.store.tracked_labels is None:
+        if not self._checks_membership:
             return np.zeros(tracks.source.shape, bool)
-        is_off = check_membership(scene.store, queries, self._frames, tracks.xy, tracks.source)
-        return is_off | scene.background.find_left_behind(queries, self._frames, tracks.xy)
+        return self._scene.find_off_object(queries, self._frames, tracks.xy, tracks.source)
 
     def _check_colors(self, queries: FrameQueries, tracks: Selection) -> np.ndarray:
         """Test the assumed positions. A source that measures has compared the colors itself."""

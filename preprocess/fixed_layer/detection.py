@@ -24,6 +24,7 @@ from omni.preprocess.fixed_layer.samples import (
     DETECTION_SIDE_PX,
     blur,
     estimate_coarse_flow,
+    extract_detail,
     read_samples,
     remove_specks,
     to_gray,
@@ -55,7 +56,8 @@ MAX_UNEXPLAINED_CHANGE = 0.85
 """Part of the change of the coarse structure that the motion may leave, as an amplitude."""
 
 MAX_COARSE_RATIO = 0.6
-"""What it leaves, relative to the fixed detail. Ground has about 1, and a pattern below 0.5."""
+"""Unexplained change of the coarse structure, divided by the amplitude of the fixed detail. Ground
+under moving light has about 1, and a pattern less than 0.5."""
 
 MAX_MODULATION = 0.15
 """Part of a relative change of brightness by which the detail of an additive pattern changes."""
@@ -78,7 +80,7 @@ Compression causes up to about 0.08."""
 
 
 class Layers(Enum):
-    """What a video consists of."""
+    """Whether something stays in place in the image while the scene moves."""
 
     ONE = auto()
     """Nothing stays in place while the rest moves."""
@@ -128,7 +130,7 @@ def detect_layers(video: VideoSource) -> Layers:
     if coarse_ratio > MAX_COARSE_RATIO:
         return Layers.DOUBTFUL
     may_be_lit = modulation > MAX_MODULATION and (
-        _is_grain(_extract_detail(mean)) or _keeps_hue(images)
+        _is_grain(extract_detail(mean)) or _keeps_hue(images)
     )
     return Layers.DOUBTFUL if may_be_lit else Layers.FIXED
 
@@ -147,7 +149,7 @@ class _Bands(NamedTuple):
         logarithm, of_scene = (cv2.log(image + BLACK_OFFSET_GRAY_LEVELS) for image in (gray, scene))
         narrow, wide = (blur(of_scene, sigma) for sigma in COARSE_SIGMAS_PX)
         blurred = blur(scene, COARSE_SIGMAS_PX[0])
-        return cls(gray, blurred, _extract_detail(logarithm), narrow - wide)
+        return cls(gray, blurred, extract_detail(logarithm), narrow - wide)
 
 
 def _measure_pair(
@@ -164,12 +166,12 @@ def _measure_pair(
     unexplained = np.square(first.coarse - sample(second.coarse, flow))
     change = first.gray - second.gray
     light = blur(change, BLUR_SIGMA_PX) / blur(mean + 1, BLUR_SIGMA_PX)
-    lit = moving * light * _extract_detail(mean)  # how the detail of ground would change
+    lit = moving * light * extract_detail(mean)  # how the detail of ground would change
     return _Measures(
         fixed_fraction=divide(fixed, np.square(first.fine)),
         unexplained_change=divide(unexplained, np.square(first.coarse - second.coarse)) ** 0.5,
         coarse_ratio=divide(unexplained, fixed) ** 0.5,
-        modulation=float((lit * _extract_detail(change)).sum() / (np.square(lit).sum() + 1e-9)),
+        modulation=float((lit * extract_detail(change)).sum() / (np.square(lit).sum() + 1e-9)),
     )
 
 
@@ -195,10 +197,6 @@ def _keeps_hue(images: Sequence[np.ndarray]) -> bool:
     changes = np.diff(np.log(colors + 1), axis=0).reshape(-1, 3)
     *hue, light = np.linalg.eigvalsh(np.cov(changes.T))
     return bool(sum(hue) < MAX_HUE_CHANGE**2 * light)
-
-
-def _extract_detail(image: np.ndarray) -> np.ndarray:
-    return image - blur(image, BLUR_SIGMA_PX)
 
 
 def _window_mean(values: np.ndarray) -> np.ndarray:

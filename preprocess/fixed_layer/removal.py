@@ -28,6 +28,7 @@ from omni.preprocess.fixed_layer.samples import (
     Pairs,
     blur,
     estimate_coarse_flow,
+    extract_detail,
     read_samples,
     shrink,
     to_gray,
@@ -132,7 +133,7 @@ def leaves_residue(video: VideoSource, cache: Path) -> bool:
 
 
 class _Correction(NamedTuple):
-    """What is done to each frame, in this order.
+    """The steps that remove a fixed layer from a frame, in the order in which they apply.
 
     Attributes:
         hidden: (h, w) ones where the scene is filled in.
@@ -224,10 +225,8 @@ def _estimate_irregular_pattern(images: Sequence[np.ndarray], pairs: Pairs) -> n
 
 def _measure_presence(pattern: np.ndarray, images: Sequence[np.ndarray]) -> float:
     """Regress the detail of the mean image on that of a pattern, giving 1 for a true pattern."""
-    pattern_gray = to_gray(pattern)
-    mean_gray = np.mean(list(map(to_gray, images)), axis=0)
-    detail = pattern_gray - blur(pattern_gray, BLUR_SIGMA_PX)
-    shown = mean_gray - blur(mean_gray, BLUR_SIGMA_PX)
+    detail = extract_detail(to_gray(pattern))
+    shown = extract_detail(np.mean(list(map(to_gray, images)), axis=0))
     return float((detail * shown).sum() / (np.square(detail).sum() + 1e-6))
 
 

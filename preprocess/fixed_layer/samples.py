@@ -16,6 +16,7 @@ __all__ = [
     "Pairs",
     "blur",
     "estimate_coarse_flow",
+    "extract_detail",
     "read_samples",
     "remove_specks",
     "shrink",
@@ -71,6 +72,11 @@ def estimate_coarse_flow(first: np.ndarray, second: np.ndarray) -> np.ndarray:
     gain = 255 / (max(first.max(), second.max()) - low + 1)
     source, target = (cv2.convertScaleAbs(image - low, alpha=gain) for image in (first, second))
     return np.nan_to_num(search.calc(source, target, None))  # type: ignore[call-overload]
+
+
+def extract_detail(image: np.ndarray) -> np.ndarray:
+    """Return the part (h, w) of a float32 image that is as fine as a fixed layer."""
+    return image - blur(image, BLUR_SIGMA_PX)
 
 
 def remove_specks(gray: np.ndarray) -> np.ndarray:

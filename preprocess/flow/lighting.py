@@ -10,8 +10,6 @@ the detail refutes ordinary flow on a large part of the frame.
 Lengths are in pixels at a short side of at most 256, and light is the logarithm of a factor.
 """
 
-from functools import cache
-
 import cv2
 import numpy as np
 from numpy.lib.stride_tricks import sliding_window_view
@@ -23,6 +21,7 @@ from omni.preprocess.flat_regions import square_gradient
 from omni.preprocess.flow.texture import extract_texture
 from omni.preprocess.flow.variational import fit_affine_flow
 from omni.preprocess.flow.warp import pixel_grid, resize_flow, sample
+from omni.runtime.threads import locked_cache
 
 __all__ = ["MovingLight", "match_lighting"]
 
@@ -81,7 +80,9 @@ class MovingLight:
 
     def __init__(self, frames: np.ndarray, key_frames: np.ndarray):
         self._key_frames = key_frames
-        self._misleads_after = cache(lambda k: _misleads_flow(*frames[key_frames[k : k + 2]]))
+        self._misleads_after = locked_cache(
+            lambda k: _misleads_flow(*frames[key_frames[k : k + 2]]), len(key_frames)
+        )
 
     def misleads(self, source: int, target: int) -> bool:
         """Return whether a pair of frames of one shot needs `match_lighting`."""

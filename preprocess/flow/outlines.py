@@ -96,11 +96,11 @@ which the region is not registered. Outlines are rarely precise enough to correc
 
 
 class OutlineMotion:
-    """Corrects the flow of the flat regions in `(T, h, w, 3)` uint8 RGB frames."""
+    """Corrects the flow of the flat regions in the frames of a `RestTest`."""
 
-    def __init__(self, frames: np.ndarray):
-        self._frames = frames
-        self._rest = RestTest(frames)
+    def __init__(self, rest: RestTest):
+        self._frames = frames = rest.frames
+        self._rest = rest
         self._find_regions = locked_cache(lambda t: find_flat_regions(frames[t]), CACHED_FRAMES)
 
     def has_regions(self, frame: int) -> bool:

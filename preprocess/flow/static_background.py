@@ -72,16 +72,17 @@ class StaticBackground:
     """Identifies the static pixels in each frame of a video.
 
     Args:
-        frames: `(T, h, w, 3)` uint8 RGB frames.
+        rest: Test of the frames.
         shots: `(T,)` shot ID of each frame.
         scenery: Whether to look for the background of a static camera.
         overlays: Whether to look for bars, borders and logos.
     """
 
     def __init__(
-        self, frames: np.ndarray, shots: np.ndarray, scenery: bool = True, overlays: bool = True
+        self, rest: RestTest, shots: np.ndarray, scenery: bool = True, overlays: bool = True
     ):
-        self._overlay = find_overlay(frames) if overlays else None
+        frames = rest.frames
+        self._overlay = find_overlay(rest) if overlays else None
         backgrounds: dict[int, _BackgroundModel] = {}
         for shot in np.unique(shots).tolist() if scenery else ():
             shot_frames = np.flatnonzero(shots == shot)
@@ -97,7 +98,7 @@ class StaticBackground:
             return background.segment(frames[frame]) if background else None
 
         self._segment_frame = locked_cache(segment_frame, CACHED_FRAMES)
-        self._rest = RestTest(frames)
+        self._rest = rest
 
     def has_static_camera(self, source: int, target: int) -> bool:
         """Return whether the camera has the usual position of its shot in both of two frames."""

@@ -6,6 +6,7 @@ surface's own if it moves against a neighbor that does not.
 `_PX` constants apply at a 256 px short side.
 """
 
+from functools import cache
 from typing import NamedTuple
 
 import cv2
@@ -64,6 +65,7 @@ class SurfaceJudge:
         self._moving_texture = np.zeros(store.size, bool)
         self._pairs: list[_PairMotion] = []
 
+        get_texture = cache(lambda frame: extract_texture(store.frames[frame]))
         for k, target, evidence in detector.measure_longest_pairs(t):
             moving = resize_nearest(evidence.moving, store.size) > 0
             self._moving |= moving
@@ -71,7 +73,7 @@ class SurfaceJudge:
                 self._moving_texture |= rest.find_motion(t)
             else:  # all grain moves in the image, so it must confirm the flow
                 flow = upsample_map(decode_flow(store.flow[k]), store.size)
-                first, second = (extract_texture(store.frames[frame]) for frame in (t, target))
+                first, second = get_texture(t), get_texture(target)
                 self._moving_texture |= moving & find_matching_texture(first, second, flow)
 
             confirmed = resize_nearest(evidence.confirmed, store.size) > 0

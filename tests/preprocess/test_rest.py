@@ -60,5 +60,5 @@ def test_tiny_videos_rest(shape):
 @pytest.mark.parametrize(("amplitude", "is_overlay"), [(0, True), (0.5, False)])
 def test_a_dark_band_is_an_overlay_unless_it_slides_with_the_scene(amplitude, is_overlay):
     frames = np.where(Y < 48, 20 + amplitude * slide(2), 150 + 30 * slide(2))
-    overlay = find_overlay(record(frames, 0.7))
+    overlay = find_overlay(RestTest(record(frames, 0.7)))
     assert (overlay is not None and overlay[:44].mean() > 0.9) == is_overlay

@@ -3,6 +3,7 @@ import pytest
 
 from omni.io.video.source import open_video
 from omni.io.video.writing import write_video
+from omni.preprocess.rest import RestTest
 from omni.preprocess.static_overlay import find_overlay
 
 
@@ -23,7 +24,7 @@ def test_bars_borders_and_logos_are_segmented_accurately(video):
         frames, truth = video.copy(), np.zeros(video.shape[1:3], bool)
         truth[region] = True
         frames[:, truth] = 10
-        overlay = find_overlay(frames)
+        overlay = find_overlay(RestTest(frames))
         assert overlay is not None and (overlay ^ truth).mean() < 0.01
 
 
@@ -31,13 +32,13 @@ def test_black_bars_are_found_in_a_compressed_video(video, tmp_path):
     frames = video.copy()
     frames[:, :12] = frames[:, 76:] = 0
     write_video(tmp_path / "bars.mp4", frames, 24, crf=23)
-    overlay = find_overlay(np.array(list(open_video(tmp_path / "bars.mp4"))))
+    overlay = find_overlay(RestTest(np.array(list(open_video(tmp_path / "bars.mp4")))))
     assert overlay is not None and overlay[:8].all() and overlay[80:].all()
     assert not overlay[14:74].any()
 
 
 def test_textureless_wall_is_not_an_overlay(video):
-    assert find_overlay(video) is None
+    assert find_overlay(RestTest(video)) is None
 
 
 def test_the_plain_parts_of_a_resting_scene_get_no_tolerance_for_ringing():
@@ -45,7 +46,7 @@ def test_the_plain_parts_of_a_resting_scene_get_no_tolerance_for_ringing():
     frames[:, 40:] = np.random.default_rng(0).integers(160, 255, (24, 96, 3))
     for t in range(12):
         frames[t, 18:22, 8 * t : 8 * t + 4] = 135  # a faint speck
-    overlay = find_overlay(frames)
+    overlay = find_overlay(RestTest(frames))
     assert overlay is None or not overlay[18:22, :4].any()
 
 
@@ -58,11 +59,11 @@ def test_moving_objects_are_not_overlays():
     for t in range(101, 119):
         x = 4 * (t - 101)
         panel[t, 20:32, x : min(x + 12, 72)] = ball[:, : 72 - x]
-    overlay = find_overlay(panel)
+    overlay = find_overlay(RestTest(panel))
     assert overlay is None or not overlay[20:32, 12:60].any()
     bar = np.kron(rng.integers(60, 120, (12, 24, 3), np.uint8), np.ones((8, 8, 1), np.uint8))
     frames = np.repeat(bar[None], 6, axis=0)
     for t in range(6):
         frames[t, 30:55, 20 + 4 * t : 130 + 4 * t] = 220
-    overlay = find_overlay(frames)
+    overlay = find_overlay(RestTest(frames))
     assert overlay is None or not overlay[32:53, 45:125].any()

@@ -7,11 +7,14 @@ import numpy as np
 
 from omni.correspondences.colors import ColorModel
 from omni.correspondences.flow.graph import FlowGraph
+from omni.correspondences.interface import FrameQueries
+from omni.correspondences.membership import check_membership
 from omni.correspondences.scene.background import KnownBackground
 from omni.correspondences.scene.reconstruction import Reconstruction, reconstruct_scene
 from omni.correspondences.scene.surfaces import StaticSurfaces
 from omni.geometry.affine_motion import GlobalAffineMotion
 from omni.preprocess.global_motion import estimate_global_motion
+from omni.preprocess.rest import RestTest
 from omni.preprocess.static_overlay import find_overlay
 from omni.runtime.threads import locked_property
 from omni.storage.store import Store
@@ -62,9 +65,21 @@ class SceneAnalysis:
         return StaticSurfaces(self.store, self.flow_graph, self.reconstruction)
 
     @locked_property
-    def background(self) -> KnownBackground:
+    def _background(self) -> KnownBackground:
         """Background behind the objects. The store must have `tracked_labels`."""
         return KnownBackground(self.store, self.camera)
+
+    def find_off_object(
+        self, queries: FrameQueries, frames: np.ndarray, xy: np.ndarray, source: np.ndarray
+    ) -> np.ndarray:
+        """Return an (N, M) mask of the positions that are known to be off their object.
+
+        See `check_membership` for the arguments.
+        """
+        if self.store.tracked_labels is None:
+            return np.zeros(source.shape, bool)
+        is_off = check_membership(self.store, queries, frames, xy, source)
+        return is_off | self._background.find_left_behind(queries, frames, xy)
 
     @locked_property
     def colors(self) -> ColorModel:
@@ -93,7 +108,7 @@ class SceneAnalysis:
     def overlay(self) -> np.ndarray:
         """(h, w) mask of static overlays: letterbox bars, borders and logos."""
         is_off = "detect_overlays" in self.store.meta("flow").get("skipped_repairs", ())
-        mask = None if is_off else find_overlay(self.store.frames)
+        mask = None if is_off else find_overlay(RestTest(self.store.frames))
         return np.zeros(self.store.size, bool) if mask is None else mask
 
     @locked_property

@@ -23,7 +23,6 @@ from torch import Tensor
 from omni.correspondences.contradiction import ColorCheck
 from omni.correspondences.imported.verification import verify_tracks
 from omni.correspondences.interface import AGREEMENT_RADIUS_PX, FrameQueries
-from omni.correspondences.membership import check_membership
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.correspondences.sources import Trait, has_trait
 from omni.geometry.coords import inside, locate_pixels, tolerance_scale
@@ -82,14 +81,12 @@ class VisibilityRules:
         self, origins: Origins, frames: np.ndarray, tracks: TrackEstimate
     ) -> Tensor:
         """Return a mask (N, M) of the positions in frames (M,) that are off their object."""
-        store = self.scene.store
-        if store.tracked_labels is None:  # which saves the copies from the device
+        if self.scene.store.tracked_labels is None:  # which saves the copies from the device
             return torch.zeros_like(tracks.lost)
         queries = FrameQueries(origins.frame.cpu().numpy(), origins.xy.cpu().numpy())
         xy = tracks.xy.cpu().numpy()
         source = tracks.source[..., 0].cpu().numpy()
-        is_off = check_membership(store, queries, frames, xy, source)
-        return self._upload(is_off | self.scene.background.find_left_behind(queries, frames, xy))
+        return self._upload(self.scene.find_off_object(queries, frames, xy, source))
 
     def check_colors(self, origins: Origins, frames: np.ndarray, tracks: TrackEstimate) -> Tensor:
         """Return a mask (N, M) of the positions in frames (M,) that contradict their query."""

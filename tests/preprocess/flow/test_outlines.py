@@ -8,6 +8,7 @@ from footage import SIZE, pan
 import omni
 from omni.preprocess.flat_regions import find_flat_regions
 from omni.preprocess.flow.outlines import OutlineMotion
+from omni.preprocess.rest import RestTest
 
 TEE = np.array([[-30, -24], [30, -24], [30, -6], [9, -6], [9, 30], [-9, 30], [-9, -6], [-30, -6]])
 BOX = np.array([[-30, -24], [30, -24], [30, 24], [-30, 24]])
@@ -34,7 +35,7 @@ def advect(frames, xy, flow=None):
     """Move positions with the corrected flow, which is zero to begin with unless it is given."""
     flow = np.zeros((*SIZE, 2), np.float32) if flow is None else flow
     x, y = xy.astype(int).T
-    return xy + OutlineMotion(np.stack(frames)).fill_flat_regions(0, 1, flow, flow)[y, x]
+    return xy + OutlineMotion(RestTest(np.stack(frames))).fill_flat_regions(0, 1, flow, flow)[y, x]
 
 
 @pytest.mark.parametrize(
@@ -91,7 +92,7 @@ def test_a_tile_with_correct_flow_keeps_it_beside_an_identical_one():
     first = draw(*(BOX / 2 + (x, 48) for x in (25, 75)))
     frames = first, np.roll(first, 3, 1)
     flow = np.full((*SIZE, 2), (3.1, 0), np.float32)
-    filled = OutlineMotion(np.stack(frames)).fill_flat_regions(0, 1, flow, flow + (50, 0))
+    filled = OutlineMotion(RestTest(np.stack(frames))).fill_flat_regions(0, 1, flow, flow + (50, 0))
     np.testing.assert_array_equal(filled, flow)
 
 

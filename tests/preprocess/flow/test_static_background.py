@@ -7,6 +7,7 @@ from omni.config import Config, DataConfig, DescriptorConfig, FlowConfig
 from omni.io.images.writing import write_image
 from omni.preprocess.flow.static_background import StaticBackground
 from omni.preprocess.pipeline import prepare
+from omni.preprocess.rest import RestTest
 from omni.storage.codec import decode_flow
 
 SIZE, NUM_FRAMES = (120, 160), 30
@@ -35,7 +36,7 @@ def make_video(radius, contrast, speed, steps=NUM_FRAMES):
 
 def find_zeroed_pixels(frames, frame, length=5.0):
     """Return a mask of the pixels where a constant flow of `length` pixels is set to zero."""
-    background = StaticBackground(frames, np.zeros(len(frames), int))
+    background = StaticBackground(RestTest(frames), np.zeros(len(frames), int))
     flow = np.full((*frames.shape[1:3], 2), length / np.sqrt(2), np.float32)
     return (background.zero_static_flow(frame, frame, flow) == 0).all(-1)
 
@@ -85,7 +86,7 @@ def test_flow_into_a_pan_that_follows_a_long_pause_is_kept():
     image = make_texture((120, 260))
     frames = np.stack([image[:, 5 * max(0, t - 40) :][:, :160] for t in range(44)])
     background, flow = (
-        StaticBackground(frames, np.zeros(44, int)),
+        StaticBackground(RestTest(frames), np.zeros(44, int)),
         np.full((*SIZE, 2), (-5, 0), np.float32),
     )
     assert not background.zero_static_flow(39, 40, flow).any()
@@ -95,7 +96,7 @@ def test_flow_into_a_pan_that_follows_a_long_pause_is_kept():
 def test_mostly_static_object_keeps_its_flow_when_it_moves():
     frames, discs = (values[[0] * 40 + [1, 2, 3]] for values in make_video(12, 0.9, 30, steps=4))
     flow = np.full((*SIZE, 2), (30, 0), np.float32)
-    background = StaticBackground(frames, np.zeros(len(frames), int))
+    background = StaticBackground(RestTest(frames), np.zeros(len(frames), int))
     assert not background.zero_static_flow(38, 39, flow).any()
     assert background.zero_static_flow(39, 40, flow)[discs[39], 0].mean() > 29
     assert not background.zero_static_flow(40, 41, flow)[discs[41]].any()
@@ -104,7 +105,7 @@ def test_mostly_static_object_keeps_its_flow_when_it_moves():
 def test_each_shot_has_its_own_background():
     first, second = make_video(10, 0.9, 2)[0], np.stack([make_texture(SIZE)] * NUM_FRAMES)
     frames, shots = np.concatenate([first, second]), np.repeat([0, 1], NUM_FRAMES)
-    background = StaticBackground(frames, shots)
+    background = StaticBackground(RestTest(frames), shots)
     flow = np.full((*SIZE, 2), 5, np.float32)
     assert (background.zero_static_flow(5, 6, flow) == 0).mean() > 0.8
     assert (background.zero_static_flow(45, 46, flow) == 0).mean() > 0.95
