@@ -91,6 +91,7 @@ def fill_tracks(
         step = ImportedStep(matches, scene.store, slice(frames.start, frames.stop))
         starts = key_columns[tracks.starts.numpy()]
         _follow_imported(filled, starts, key_columns, step)
+        filled.visibility = filled.visibility.maximum(filled.confidence)
     return filled
 
 
@@ -128,6 +129,7 @@ def _fill_interval(tracks: LongTracks, frames: range, scene: SceneAnalysis) -> N
     xy = tracks.xy.numpy()
     sigma = tracks.sigma.numpy()
     confidence = tracks.confidence.numpy()
+    visibility = tracks.visibility.numpy()
     camera = scene.camera
     graph = scene.flow_graph
     scale = tolerance_scale(scene.store.size)
@@ -160,7 +162,8 @@ def _fill_interval(tracks: LongTracks, frames: range, scene: SceneAnalysis) -> N
     closeness = np.exp(-squared_offsets / (CHAIN_OFFSET_PX * scale) ** 2)
     by_flow = (np.array([forward.confidence, backward.confidence]) * closeness).max(0)
     trust = np.maximum(np.minimum(before, after), (by_flow + before + phase * (after - before)) / 2)
-    seen = trust * _measure_visibility(tracks, np.nan_to_num(mean), frames, scene)
+    is_uncovered = _measure_visibility(tracks, np.nan_to_num(mean), frames, scene)
+    seen = trust * is_uncovered
 
     # Sigma leans toward the key frame that shows the point, and bulges like a Brownian bridge.
     end_weight = phase * (after + 1e-6) / (phase * after + (1 - phase) * before + 1e-6)
@@ -173,6 +176,8 @@ def _fill_interval(tracks: LongTracks, frames: range, scene: SceneAnalysis) -> N
     usable = (length(mean) + np.sqrt(np.abs(variance)) < MAX_VALUE_PX) & is_between
     seen = seen.clip(0, MAX_TRACKED_CONFIDENCE) * inside(mean, scene.store.size)
     confidence[:, 1:-1] = np.where(usable, seen, 0)[:, 1:-1]
+    shown = visibility[:, [0, -1]].min(1, keepdims=True) * is_uncovered
+    visibility[:, 1:-1] = np.maximum(confidence, np.where(usable, shown, 0))[:, 1:-1]
     xy[usable] = mean[usable]
     sigma[usable] = np.sqrt(variance[usable])
 

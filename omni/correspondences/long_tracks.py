@@ -41,12 +41,15 @@ class LongTracks(ArrayRecord):
 
     Attributes:
         xy: (M, T, 2) positions.
-        sigma: (M, T) standard deviations in pixels, which accumulate from the seed.
+        sigma: (M, T) standard deviations in pixels, which accumulate from the seed or from a
+            re-detection, without the error of that match.
         confidence: (M, T) probability that the point is visible and its position is right. It is
             1 only in the frame of its seed.
         source: (M, T) uint8 origin of each position, as an index into `SOURCES`.
         link_variance: (M, T) variance of the re-detection from which a position stems, or 0; see
             `add_link_variances`.
+        visibility: (M, T) probability that the point is visible, wherever it is. It exceeds the
+            confidence where only the position is in doubt.
         ids: (M,) int64 numbers, which identify a track throughout the video.
     """
 
@@ -55,6 +58,7 @@ class LongTracks(ArrayRecord):
     confidence: Tensor
     source: Tensor
     link_variance: Tensor
+    visibility: Tensor
     ids: Tensor
 
     @classmethod
@@ -113,11 +117,12 @@ class LongTracks(ArrayRecord):
         return bool(
             self.xy.shape == (*shape, 2)
             and self.sigma.shape == self.confidence.shape == self.source.shape == shape
-            and self.link_variance.shape == shape
+            and self.link_variance.shape == self.visibility.shape == shape
             and self.ids.shape == shape[:1]
             and (self.xy.abs() < MAX_VALUE_PX).all()
             and ((self.sigma > 0) & (self.sigma < MAX_VALUE_PX)).all()
             and ((self.confidence >= 0) & (self.confidence <= 1)).all()
+            and ((self.visibility >= 0) & (self.visibility <= 1)).all()
             and (self.source < len(SOURCES)).all()
             and ((self.link_variance >= 0) & self.link_variance.isfinite()).all()
         )

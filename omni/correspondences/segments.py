@@ -74,6 +74,7 @@ _TRACK_DTYPES = {
     "confidence": "<f4",
     "source": "|u1",
     "link_variance": "<f4",
+    "visibility": "<f4",
     "ids": "<i8",
 }
 """Names and data types in a file of the fields of `LongTracks`, in their order."""
@@ -216,6 +217,7 @@ class SegmentTracks(ArrayRecord):
 
 def decode_long_tracks(arrays: Arrays) -> LongTracks:
     """Return the `tracks` of `SegmentTracks.from_arrays`, which the files of every release hold."""
+    arrays = {"visibility": arrays["confidence"], **arrays}  # 0.1.0 stored only the latter
     _check_dtypes(arrays, _TRACK_DTYPES)
     tracks = LongTracks(*(torch.tensor(arrays[name]) for name in _TRACK_DTYPES))
     if not tracks.is_plausible(len(arrays["times"])):
@@ -444,6 +446,7 @@ def _pack(part: _SpanTracks, segment: Segment) -> SegmentTracks:
     xy[diverged] = 0
     sigma[diverged] = UNKNOWN_SIGMA_PX
     confidence[diverged] = 0
+    visibility = np.where(diverged, 0, tracks.visibility[:, own]).clip(confidence, 1)
 
     packed = LongTracks(
         xy=torch.tensor(xy).float(),
@@ -451,6 +454,7 @@ def _pack(part: _SpanTracks, segment: Segment) -> SegmentTracks:
         confidence=torch.tensor(confidence).float(),
         source=torch.tensor(tracks.source[:, own]),
         link_variance=torch.tensor(part.link_variance[:, own]),
+        visibility=torch.tensor(visibility).float(),
         ids=torch.tensor(part.ids),
     )
     return SegmentTracks(packed, entry, part.templates)

@@ -78,17 +78,17 @@ def guide_tracks(
     is_reached = scene.are_connected(probes.columns, np.arange(len(probes.span))).any(0)
     confidence = probability[rows] * (inside(xy, size) & is_reached)
     confidence = np.maximum(confidence, tracks.confidence[rows] * is_confirmed)
-    sigma = np.zeros_like(confidence)
-    sigma[is_match] = matches.sigma[rows][is_used]
-    sigma = bridge_gaps(sigma[..., None], is_match)[..., 0]
-    # Far from any match, a position is as uncertain as it was.
-    sigma = np.maximum(sigma, tracks.sigma[rows] * (probability[rows] <= MIN_PROBABILITY))
+    match_sigma = np.zeros_like(confidence)
+    match_sigma[is_match] = matches.sigma[rows][is_used]
+    match_sigma = bridge_gaps(match_sigma[..., None], is_match)[..., 0]
+    # Near a match, its error is the only one. Far from any, a position is as uncertain as it was.
+    sigma = tracks.sigma[rows] * (probability[rows] <= MIN_PROBABILITY)
 
     taken = _find_next_to(is_match, is_known) & ~is_seen[rows] & is_movable[rows]
     taken &= is_better[rows] | (tracks.confidence[rows] < MIN_PROBABILITY)
     source = np.full(taken.shape, REDETECTED, np.uint8)
     tracks.update(rows, taken, Selection(xy, confidence, confidence, sigma, source))
-    variance[rows] = np.square(sigma) * taken
+    variance[rows] = np.square(match_sigma) * taken
     return variance
 
 
