@@ -13,6 +13,7 @@ from scipy.ndimage import median_filter
 
 from omni.apps.measure.options import CenterOptions
 from omni.apps.shared.masks.annotations import select_objects
+from omni.correspondences import CONFIDENCE_RADIUS_PX
 from omni.geometry.coords import REFERENCE_SIDE_PX
 from omni.geometry.covariance import decompose_covariance
 from omni.io.tracks.api import Tracks
@@ -23,9 +24,6 @@ __all__ = ["track_center", "track_centers"]
 
 OUTLINE_SIGMA_PX = 0.5
 """Error of the centroid of a whole mask, in pixels at the resolution of the run."""
-
-TOLERANCE_PX = 8.0
-"""Error up to which `Tracks.confidence` counts a position as right, at `REFERENCE_SIDE_PX`."""
 
 AREA_WINDOW_FRAMES = 15
 """Length of the window whose median is an object's usual area."""
@@ -102,7 +100,7 @@ def track_center(labels: Mapping[int, np.ndarray], label: int, store: Store) -> 
     covariances = outline + changed[:, None, None] ** 2 * squared_radii
     sigma, aspect, correlation = decompose_covariance(covariances[None]).astype(np.float32)
     variance = decompose_covariance(outline + missing[:, None, None] ** 2 * squared_radii)[0] ** 2
-    tolerance = TOLERANCE_PX * min(store.region.extent) / REFERENCE_SIDE_PX
+    tolerance = CONFIDENCE_RADIUS_PX * min(store.region.extent) / REFERENCE_SIDE_PX
     confidence = np.where(visible, 1 - np.exp(-(tolerance**2) / (2 * variance)), 0)
     return Tracks(
         tracks=xy[None].astype(np.float32),

@@ -55,7 +55,7 @@ def make_tracks(count=600):
     xy[::2] = displace(np.float64(32), start[::2]) + rng.uniform(-20, 20, (count // 2, 2))
     tracks, visible = compute_truth(xy, start)
     sigma = np.where(TIMES == start[:, None], 0.25, 0.3)
-    arrays = (torch.from_numpy(np.float32(values)) for values in (tracks, sigma, visible))
+    arrays = [torch.from_numpy(np.float32(values)) for values in (tracks, sigma, visible)]
     source = torch.zeros(visible.shape, dtype=torch.uint8)
     link_variance, ids = torch.zeros(visible.shape), torch.arange(len(visible))
-    return LongTracks(*arrays, source, link_variance, ids), is_on_flag(xy, start)
+    return LongTracks(*arrays, source, link_variance, arrays[2], ids), is_on_flag(xy, start)

@@ -32,7 +32,9 @@ def check(write_store, tmp_path_factory):
     def check(first, second, third, xy, sigma=0.1, is_aligned=False, is_on_corner=False):
         ones = torch.ones(len(first), 3)
         paths = torch.stack([first, second, third], 1)
-        tracks = LongTracks(paths, ones, ones, 0 * ones.byte(), 0 * ones, torch.arange(len(first)))
+        tracks = LongTracks(
+            paths, ones, ones, 0 * ones.byte(), 0 * ones, ones, torch.arange(len(first))
+        )
         ambiguity = AmbiguityCheck(store, support, Windows([range(3)]), lambda span: tracks)
         zero = torch.zeros(1)
         return ambiguity.measure(

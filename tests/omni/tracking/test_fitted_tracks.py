@@ -340,7 +340,7 @@ def test_the_field_does_not_distort_a_static_surface(run, monkeypatch):
     confidence[:, 0] = 1
 
     def measure_distortion(source):
-        arrays = xy.clone(), zero + 0.1, confidence, zero.byte() + source, zero
+        arrays = xy.clone(), zero + 0.1, confidence, zero.byte() + source, zero, confidence
         jacobians = attach_to_field(LongTracks(*arrays, torch.arange(len(xy))), reader).jacobians
         return (jacobians.movedim(0, -1) - torch.eye(2).flatten()).abs().max()
 

@@ -121,7 +121,13 @@ def test_a_query_that_is_about_to_be_covered_does_not_flee_with_the_object():
     on_object = [(14 + 12 * t, 16) for t in range(3)]
     ones = torch.ones(2, 3)
     tracks = LongTracks(
-        torch.tensor([on_table, on_object]), ones, ones, ones.byte(), 0 * ones, torch.arange(2)
+        torch.tensor([on_table, on_object]),
+        ones,
+        ones,
+        ones.byte(),
+        0 * ones,
+        ones,
+        torch.arange(2),
     )
     jacobians = torch.eye(2).view(4, 1, 1) * ones
 

@@ -33,8 +33,10 @@ def make_scene(order):
     visible = inside(paths, SIZE) & (find_surface(paths, TIMES, order) == surface)
     arrays = paths, np.where(TIMES == start, 0.25, 0.3), visible
     source = torch.zeros(visible.shape, dtype=torch.uint8)
-    tensors = (torch.from_numpy(np.float32(values)) for values in arrays)
-    tracks = LongTracks(*tensors, source, torch.zeros(visible.shape), torch.arange(len(visible)))
+    tensors = [torch.from_numpy(np.float32(values)) for values in arrays]
+    tracks = LongTracks(
+        *tensors, source, torch.zeros(visible.shape), tensors[2], torch.arange(len(visible))
+    )
     return tracks, 255 * np.eye(3, dtype=np.uint8)[surfaces], surfaces, surface[:, 0]
 
 
