@@ -22,7 +22,7 @@ def test_a_turning_disk_and_the_ground_beside_it_have_their_own_jacobians():
     xy = torch.tensor(128 + np.einsum("ntij,nj->nti", maps, offsets)).float()
     confidence, rows = 0.9 + 0.1 * torch.eye(16)[starts], torch.arange(len(xy))
     zero = 0 * confidence
-    tracks = LongTracks(xy, zero + 0.1, confidence, zero.byte(), zero, rows)
+    tracks = LongTracks(xy, zero + 0.1, confidence, zero.byte(), zero, confidence, rows)
     found = estimate_jacobians(tracks, (256, 256)).movedim(0, -1).reshape(maps.shape)
     np.testing.assert_allclose(found, maps @ np.linalg.inv(maps[rows, starts, None]), atol=0.1)
 
@@ -36,7 +36,9 @@ def test_tracks_that_are_closer_than_their_errors_show_the_turn_of_a_small_objec
     zero = 0 * xy[..., 0]
     confidence = zero + 0.9
     confidence[:, 0] = 1
-    tracks = LongTracks(xy, zero + 0.1, confidence, zero.byte(), zero, torch.arange(len(xy)))
+    tracks = LongTracks(
+        xy, zero + 0.1, confidence, zero.byte(), zero, confidence, torch.arange(len(xy))
+    )
 
     cos, _, sin, _ = estimate_jacobians(tracks, (256, 256))[..., 5]
 
