@@ -196,7 +196,7 @@ def fit(store, folder, windows=(0, 1, 2), stop_at=None):
         trainer.on_scalars = lambda step, _, k=index: (steps.add((k, step)), stop((k, step), _))
         with torch_threads(1):
             trainer.run()
-    return sorted(steps)
+    return sorted((index, step) for index, step in steps if step)  # step 0 is only validated
 
 
 def open_windows(store, folder, **changes):
