@@ -1,0 +1,89 @@
+"""Turn the evidence about the positions of a query into their sigma, confidence and visibility.
+
+Sigma has one meaning: 90% of the Euclidean errors are within 2 sigma.
+
+Visibility is first decided without the model, by the tracker's support and the checks. The model
+overrules that only where it is sure, because alone it hides much of any footage that is unlike its
+training clips.
+
+Shapes: N queries, F frames. Lengths are in processing pixels.
+"""
+
+from dataclasses import replace
+
+import torch
+from torch import Tensor
+
+from omni.correspondences.sources import Trait, has_trait
+from omni.correspondences.verdict import weigh_visibility
+from omni.tracking.errors.evidence import Checks
+from omni.tracking.errors.model import ErrorModel
+from omni.tracking.interface import VISIBLE_PROBABILITY, TrackEstimate
+
+__all__ = ["apply_checks", "judge_tracks"]
+
+MIN_VISIBLE_CONFIDENCE = 0.1
+"""Confidence below which the model hides a position. Above `VISIBLE_PROBABILITY`, it shows one."""
+
+REAL_SIGMA_FACTOR = 1.3
+"""Sigma on real footage where the model predicts 1 px, at a 256 px short side."""
+
+REAL_SIGMA_EXPONENT = 0.85
+"""Exponent of that prediction. Real surfaces change as generated ones do not, which adds most to
+the smallest errors."""
+
+MIN_VISIBILITY = 1e-4
+"""Least visibility that the model gives, because 0 marks what cannot be observed at all."""
+
+
+def apply_checks(tracks: TrackEstimate, checks: Checks) -> TrackEstimate:
+    """Return tracks (N, F) that are provisionally hidden or lost where a check objects."""
+    source = tracks.source[..., 0]
+    is_contradicted = checks.is_contradicted | checks.is_missing
+    factor = weigh_visibility(source, checks.is_off_object, is_contradicted)
+
+    # A measurement that has reached another surface has lost the point.
+    is_measured = ~has_trait(source, Trait.ASSUMED)
+    return replace(
+        tracks,
+        visibility=factor * tracks.visibility,
+        lost=tracks.lost | (is_contradicted & is_measured),
+        mismatched=tracks.mismatched | (checks.is_missing & is_measured),
+    )
+
+
+def judge_tracks(
+    model: ErrorModel,
+    tracks: TrackEstimate,
+    features: dict[str, Tensor],
+    scale: float,
+    may_hide: bool,
+) -> TrackEstimate:
+    """Return tracks (N, F) with the sigma and the confidence that omni reports.
+
+    Args:
+        model: The error model.
+        tracks: Result of `apply_checks`.
+        features: Result of `list_features` for these tracks.
+        scale: Result of `tolerance_scale`.
+        may_hide: Whether the model may hide a position that is provisionally visible.
+    """
+    log_sigma, logit = (values.view_as(tracks.sigma) for values in model(model.stack(features)))
+    sigma = scale * REAL_SIGMA_FACTOR * (REAL_SIGMA_EXPONENT * log_sigma).exp()
+    confidence = logit.sigmoid().clamp(min=MIN_VISIBILITY)
+
+    visibility = torch.maximum(tracks.visibility, confidence)
+    if may_hide:
+        visibility = visibility.minimum(confidence * (VISIBLE_PROBABILITY / MIN_VISIBLE_CONFIDENCE))
+
+    # The ellipse has the shape of the measured error, and is round where others outweigh that.
+    measured_share = (tracks.sigma / sigma).clamp(max=1)
+    return replace(
+        tracks,
+        visibility=visibility,
+        confidence=confidence,
+        lost=tracks.lost & (confidence <= VISIBLE_PROBABILITY),
+        sigma=sigma,
+        aspect=tracks.aspect**measured_share,
+        correlation=tracks.correlation * measured_share,
+    )
