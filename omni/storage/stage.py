@@ -156,7 +156,7 @@ UNFITTED_TRACKS = Stage(
 )
 TRACKS = Stage("tracks", (UNFITTED_TRACKS, FIT), ("output.source",))
 DENSE = Stage("dense", (TRACKS,), ("output.frame",), version=2)
-QUALITY = Stage("quality", (TRACKS,), version=6)
+QUALITY = Stage("quality", (TRACKS,), version=5)
 PREVIEWS = Stage(
     "previews", (TRACKS,), ("output.grid", "output.render_side", "output.render_frames"), version=2
 )

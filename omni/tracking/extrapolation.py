@@ -1,6 +1,6 @@
 """Find how far queries are from any texture that measures their motion.
 
-All sources of such a track agree only because they share a guess:
+All sources of such a track agree only because they share a guess, so sigma must cover that guess:
 
 - Outside the convex hull of a frame's texture, as on a green screen or in a clear sky, even the
   camera's motion is extrapolated. The error is a fraction of the whole displacement.
@@ -37,8 +37,10 @@ from omni.preprocess.flow.texture import (
 )
 from omni.runtime.threads import locked_cache
 from omni.storage.store import UNKNOWN_LABEL
+from omni.tracking.interface import TrackEstimate
+from omni.tracking.visibility.rules import Origins
 
-__all__ = ["MAX_RESTING_PX", "Extrapolation", "TextureSupport"]
+__all__ = ["MAX_RELATIVE_ERROR", "MAX_RESTING_PX", "Extrapolation", "TextureSupport"]
 
 BLUR_SIGMA_PX = 1.5
 """Smoothing that removes the noise, at a 256 px short side."""
@@ -48,6 +50,9 @@ MIN_GRADIENT = 1.0
 
 WINDOW_RADIUS_PX = 4
 """Radius over which the squared gradient is averaged, so that no peak of the noise counts."""
+
+MAX_RELATIVE_ERROR = 0.5
+"""Limit on sigma as a fraction of the displacement, which puts zero motion at two sigmas."""
 
 MAX_RESTING_PX = 1.0
 """Displacement below which a track is static, at a 256 px short side."""
@@ -72,14 +77,8 @@ a rectangle."""
 SPIN_SIGMA = 0.25
 """Sigma of a point of a round, flat region, relative to its distance from the center."""
 
-CORNER_SIGMAS_PX = 1.5, 6.0
-"""Gaussian windows in which the texture at a query is rated, at a 256 px short side."""
-
-MAX_CORNERNESS = 8.0
-"""Rating beyond which more texture does not help."""
-
 CACHED_PIXELS = 2**23
-"""Number of pixels whose ratings are kept, at 14 bytes each."""
+"""Number of pixels whose ratings are kept, at 10 bytes each."""
 
 
 @dataclass
@@ -90,15 +89,14 @@ class Extrapolation(ArrayRecord):
         hull_distance: (N,) distances outside the hull of the texture, in radii of the hull.
         plainness: (N,) from 0 near texture or in an unlabeled flat region, to 1 in a plain area.
         label: (N,) objects under the queries, or 0.
-        cornerness: (N, 2) gradient along the least textured direction, in the windows of
-            `CORNER_SIGMAS_PX`. It is in gray levels per pixel at a 256 px short side.
+        is_on_corner: (N,) mask of the queries on a corner of texture, even in a plain area.
         spin_sigma: (N,) standard deviations that cover the unseen turn of a round, flat region.
     """
 
     hull_distance: Tensor
     plainness: Tensor
     label: Tensor
-    cornerness: Tensor
+    is_on_corner: Tensor
     spin_sigma: Tensor
 
     @property
@@ -111,7 +109,6 @@ class _TextureMaps(NamedTuple):
     """The ratings of `Extrapolation` that depend on texture, at each pixel (h, w) of a frame."""
 
     corners: np.ndarray
-    cornerness: np.ndarray
     plainness: np.ndarray
     labels: np.ndarray
     spin_sigma: np.ndarray
@@ -141,7 +138,7 @@ class TextureSupport:
         distance = np.zeros(len(points), np.float32)
         plainness = np.zeros(len(points), np.float32)
         label = np.zeros(len(points), np.uint8)
-        cornerness = np.full((len(points), 2), MAX_CORNERNESS, np.float32)
+        is_on_corner = np.ones(len(points), bool)
         spin_sigma = np.zeros(len(points), np.float32)
         for t in np.unique(frames).tolist() if self._is_enabled else ():
             rows = frames == t
@@ -152,14 +149,22 @@ class TextureSupport:
             plainness[rows] = sample_image(maps.plainness, points[rows])
             pixels = locate_pixels(points[rows], self._scene.store.size)
             label[rows] = maps.labels[pixels]
-            cornerness[rows] = maps.cornerness[pixels]
+            is_on_corner[rows] = maps.corners[pixels]
             spin_sigma[rows] = maps.spin_sigma[pixels]
-        ratings = distance, plainness, label, cornerness, spin_sigma
+        ratings = distance, plainness, label, is_on_corner, spin_sigma
         return Extrapolation(*(torch.from_numpy(values).to(xy.device) for values in ratings))
 
     def get_corners(self, t: int) -> np.ndarray:
         """Return the pixels (h, w) of a frame whose texture measures motion in both directions."""
         return self._get_maps(t).corners
+
+    def raise_sigma_outside_hull(
+        self, origins: Origins, extrapolation: Extrapolation, tracks: TrackEstimate
+    ) -> TrackEstimate:
+        """Return tracks whose sigma covers the motion that is extrapolated beyond all texture."""
+        displacement = (tracks.xy - origins.xy[:, None]).norm(dim=-1)
+        relative_error = extrapolation.hull_distance.clamp(max=MAX_RELATIVE_ERROR)
+        return tracks.raise_sigma(relative_error[:, None] * displacement)
 
 
 def _map_texture(scene: SceneAnalysis, t: int) -> _TextureMaps:
@@ -195,22 +200,7 @@ def _map_texture(scene: SceneAnalysis, t: int) -> _TextureMaps:
             x, y = region.pixels.T
             plainness[y, x] = labels[y, x] > 0  # a mask is a second opinion on the outline
             spin_sigma[y, x] = _estimate_spin_sigma(region.pixels)
-    return _TextureMaps(
-        corners, _measure_cornerness(store.frames[t]), plainness, labels, spin_sigma
-    )
-
-
-def _measure_cornerness(frame: np.ndarray) -> np.ndarray:
-    """Return `Extrapolation.cornerness` (h, w, 2), from the structure tensor of a frame."""
-    scale = tolerance_scale(frame.shape[:2])
-    gray = cv2.GaussianBlur(cv2.cvtColor(frame.astype(np.float32), cv2.COLOR_RGB2GRAY), (0, 0), 1)
-    dx, dy = (cv2.Sobel(gray, -1, *order, scale=scale / 8) for order in ((1, 0), (0, 1)))
-    tensor = cv2.merge([dx * dx, dy * dy, dx * dy])
-    least = []
-    for sigma in CORNER_SIGMAS_PX:
-        xx, yy, xy = cv2.split(cv2.GaussianBlur(tensor, (0, 0), sigma * scale))
-        least.append((xx + yy) / 2 - cv2.magnitude((xx - yy) / 2, xy))
-    return np.sqrt(np.dstack(least).clip(0, MAX_CORNERNESS**2)).astype(np.float16)
+    return _TextureMaps(corners, plainness, labels, spin_sigma)
 
 
 def _find_black_borders(frame: np.ndarray, overlay: np.ndarray) -> np.ndarray:
