@@ -63,7 +63,7 @@ class _StageReport(_Record):
 
 
 class OutputRecord(_Record):
-    """What a run knows about one of its output files.
+    """The record of one output file of a run.
 
     Attributes:
         key: Everything that determines the file; see `omni.pipeline.outputs.keys`.

@@ -41,7 +41,7 @@ MAX_PATCHES = 40
 """Number of patches of each size per frame."""
 
 MAX_INDEPENDENT = 100
-"""Number of patches that count as independent. Others show the same things again."""
+"""Number of patches that count as independent. Further patches are correlated with them."""
 
 MIN_SIGNIFICANCE = 5.0
 """Depth of the dip in standard errors, below which the video counts as sharp."""

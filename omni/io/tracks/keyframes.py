@@ -21,7 +21,7 @@ _AT_HIDDEN_POSITIONS = {
     "blender": "disabled markers",
     "cornerpin": "guessed keys",
 }
-"""What the file of each compositing format holds where a point is not visible."""
+"""How each compositing format stores a frame in which a point is not visible."""
 
 _TIME_BASED_FORMATS = ("aftereffects", "blender")
 """Formats that number the frames by their timestamps."""

@@ -50,7 +50,7 @@ def read_current_tracks(run: Run, path: Path) -> Tracks:
 
 
 def _track_again(run: Run, tracks: Tracks, rows: np.ndarray, path: Path) -> Tracks:
-    """Return a copy of tracks in which those of an (N,) mask are computed anew."""
+    """Return a copy of tracks in which those of an (N,) mask are recomputed."""
     num_bytes = sum(values.nbytes for values in tracks.arrays.values())
     advice = f"write it again with `omni optimize {run.folder}`"
     require_memory(num_bytes, f"correcting {path}", advice)

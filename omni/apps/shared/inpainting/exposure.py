@@ -25,7 +25,7 @@ NUM_ITERATIONS = 3
 def estimate_gain(source: np.ndarray, target: np.ndarray) -> np.ndarray:
     """Return the float32 factors (C,) that turn colors `source` (N, C) into `target` (N, C).
 
-    Up to half of the pairs may show different things. The colors can have any range.
+    Up to half of the pairs may be outliers. The colors can have any range.
 
     >>> colors = np.full((20, 3), 100)
     >>> estimate_gain(colors, colors * (1.5, 1, 0.5)).round(2).tolist()

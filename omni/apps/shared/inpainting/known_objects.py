@@ -30,7 +30,7 @@ MAX_OTHER_OVERLAP = 0.6
 """A run's object is distinct from the masked ones if they cover less than this fraction of it."""
 
 VOTING_GAPS = (-12, -9, -6, -4, -2, -1, 0, 1, 2, 4, 6, 9, 12)
-"""Offsets of the frames that vote on what lies behind a hole. They outlast a post that passes."""
+"""Offsets of the frames that vote on the background of a hole. They outlast a post that passes."""
 
 GUESS_WEIGHT = 0.05
 """Weight of the vote of a frame that masks the point too, relative to seeing it in the next."""
@@ -61,7 +61,7 @@ def list_labels(labels: np.ndarray) -> list[int]:
 
 
 class _Backdrop(NamedTuple):
-    """What a frame would show without its masks.
+    """The estimated background of a frame inside its masks.
 
     Attributes:
         labels: (h, w) labels of the objects.

@@ -20,7 +20,7 @@ NUM_ROUNDS = 3
 """Number of times that alpha is solved. Each result chooses the color samples of the next."""
 
 BACKDROP_WEIGHT = 0.9
-"""Probability that the backdrop is what lies behind a pixel. Else it resembles the surroundings."""
+"""Probability that the backdrop is the background of a pixel. Else its surroundings are."""
 
 OWN_COLOR_DENSITY = 50.0
 """Density of a color that only a thin part has, in the units of `compute_likelihood`."""
