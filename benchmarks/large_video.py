@@ -7,6 +7,7 @@ omni's processes, which includes memory-mapped files and counts shared libraries
 """
 
 import argparse
+import os
 import sys
 import tempfile
 import time
@@ -34,10 +35,17 @@ def build_video(clip: Path, path: Path, count: int, size: tuple[int, int]) -> No
     write_video(path, resized, 24, fast=True)
 
 
+def read_children_seconds() -> float:
+    """Return the CPU time of all finished child processes, which is 0 on Windows."""
+    times = os.times()
+    return times.children_user + times.children_system
+
+
 def measure_run(video: Path, run: Path, options: list[str]) -> dict[str, float]:
     """Run `omni optimize` with some options, and return its time, peak memory and disk space."""
     command = [sys.executable, "-m", "omni.cli", "optimize", str(video), "-o", str(run)]
-    start, peak = time.monotonic(), 0
+    start, cpu_start = time.monotonic(), read_children_seconds()
+    peak = 0
     process = psutil.Popen([*command, "--config=cpu", *options])
     while process.poll() is None:
         with suppress(psutil.NoSuchProcess):
@@ -48,6 +56,7 @@ def measure_run(video: Path, run: Path, options: list[str]) -> dict[str, float]:
         sys.exit("omni optimize failed")
     return {
         "seconds": round(time.monotonic() - start, 1),
+        "cpu_seconds": round(read_children_seconds() - cpu_start, 1),
         "peak_memory_mb": round(peak / 2**20),
         "disk_mb": round(sum(f.stat().st_size for f in run.rglob("*") if f.is_file()) / 2**20),
     }

@@ -12,7 +12,13 @@ from benchmarks.record import REPO
 from benchmarks.speed.cases import CASES, Case
 from benchmarks.speed.commands import MAX_GROWTH, Bench, Timing, prepare_inputs
 from benchmarks.speed.main_job import alternate, count_frames, time_main_job, time_peer
-from benchmarks.speed.report import describe_processor, format_commands, format_main_job, record
+from benchmarks.speed.report import (
+    describe_processor,
+    format_commands,
+    format_main_job,
+    record,
+    write_table,
+)
 from benchmarks.speed.timing import Checkout, Cost
 from omni.errors import OmniError
 
@@ -25,7 +31,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     shared.add_argument("--base", type=Path, help="another checkout to time in turn with this one")
     shared.add_argument("--work", type=Path, default=Path("runs/speed"), help="cache folder")
     shared.add_argument("--cores", type=int, default=2, help="cores for the wall time")
-    shared.add_argument("--record", action="store_true", help="write the table to docs/speed.md")
+    shared.add_argument("--record", action="store_true", help="write to benchmarks/results")
     parser = argparse.ArgumentParser("python -m benchmarks.speed")
     parts = parser.add_subparsers(required=True)
 
@@ -97,8 +103,7 @@ def run_commands(options: argparse.Namespace, checkouts: Sequence[Checkout]) -> 
     print(caption, format_commands(timings, bases), sep="\n\n")
     if options.record:
         rows = [asdict(timing) | {"costs": _round_costs(timing.costs)} for timing in timings]
-        text = f"{caption}\n\n{format_commands(timings)}"
-        record("commands", text, rows, cores=options.cores, shape=[options.frames, height, width])
+        record("commands", rows, cores=options.cores, shape=[options.frames, height, width])
     if problems:
         raise OmniError("; ".join(problems))
 
@@ -130,13 +135,14 @@ def run_main_job(options: argparse.Namespace, checkouts: Sequence[Checkout]) -> 
 
     clip = options.clip.resolve()
     name = clip.parent.name if clip.name == "frames" else clip.name
-    caption = f"{describe_processor()}. `{name}`, {frames} frames, {options.rounds} of each run."
-    print(caption, format_main_job(costs, frames), sep="\n\n")
+    caption = f"{describe_processor()}. `{name}`, {frames} frames, {options.rounds} rounds."
+    shows_wall = options.cores > 1
+    print(caption, format_main_job(costs, frames, shows_wall), sep="\n\n")
     if options.record:
         costs.pop("base, 1 core", None)  # the documentation describes one version
         rows = [{"job": job, "costs": _round_costs(rounds)} for job, rounds in costs.items()]
-        text = f"{caption}\n\n{format_main_job(costs, frames)}"
-        record("main-job", text, rows, clip=name, frames=frames)
+        record("main-job", rows, clip=name, frames=frames)
+        write_table(f"{caption}\n\n{format_main_job(costs, frames, shows_wall)}")
 
 
 def _name_cores(count: int) -> str:

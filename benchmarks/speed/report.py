@@ -1,6 +1,6 @@
-"""Format the results as tables, and write them into the documentation.
+"""Format the results as tables, and record them.
 
-It has a table between the lines `<!-- speed:NAME -->` and `<!-- /speed -->`.
+The documentation has the main job's table between `<!-- speed:main-job -->` and `<!-- /speed -->`.
 """
 
 import re
@@ -13,7 +13,7 @@ from benchmarks.speed.cases import CASES
 from benchmarks.speed.commands import MAX_GROWTH, Timing
 from benchmarks.speed.timing import Cost
 
-__all__ = ["describe_processor", "format_commands", "format_main_job", "record"]
+__all__ = ["describe_processor", "format_commands", "format_main_job", "record", "write_table"]
 
 DOCUMENT = REPO / "docs" / "speed.md"
 RESULTS = REPO / "benchmarks" / "results"
@@ -55,28 +55,39 @@ def _format_seconds(seconds: float) -> str:
     return f"{seconds:.{3 if seconds < 0.1 else 2 if seconds < 10 else 1}f}"
 
 
-def format_main_job(costs: Mapping[str, Sequence[Cost]], frames: int) -> str:
-    """Format the medians of each job, and the ratios of the first job to it within each round."""
+def format_main_job(costs: Mapping[str, Sequence[Cost]], frames: int, shows_wall: bool) -> str:
+    """Format the medians of each job, and the ratios of the first job to it within each round.
+
+    Args:
+        costs: The cost of each job in every round.
+        frames: Length of the clip.
+        shows_wall: Whether to compare the wall times, which matter only with several cores.
+    """
     own_name, own = next(iter(costs.items()))
+    kinds = ["cpu", "wall"] if shows_wall else ["cpu"]
     rows = []
     for name, rounds in costs.items():
-        cpu, wall, megabytes = map(median, zip(*rounds, strict=True))
-        row = [name, f"{cpu / frames:.2f}", f"{wall:.1f}", f"{megabytes:.0f}"]
-        for index in (0, 1):
-            ratios = [a[index] / b[index] for a, b in zip(own, rounds, strict=True)]
+        cpu, _, megabytes = map(median, zip(*rounds, strict=True))
+        row = [name, f"{cpu / frames:.2f}", f"{megabytes:.0f}"]
+        for kind in kinds:
+            ratios = [getattr(a, kind) / getattr(b, kind) for a, b in zip(own, rounds, strict=True)]
             spread = f" ({min(ratios):.2f} to {max(ratios):.2f})" if ratios[1:] else ""
             row.append("1" if name == own_name else f"{median(ratios):.2f}{spread}")
         rows.append(row)
-    ratio_columns = [f"{kind} time of the first line / this" for kind in ("CPU", "Wall")]
-    return format_markdown(["Job", "CPU s per frame", "Wall s", "Peak MB", *ratio_columns], rows)
+    ratio_columns = ["omni's CPU time / this", "omni's wall time / this"][: len(kinds)]
+    return format_markdown(["Job", "CPU s per frame", "Peak MB", *ratio_columns], rows)
 
 
-def record(name: str, text: str, results: Sequence[object], **metadata: object) -> None:
-    """Replace a table of the documentation, and write its figures to `speed_NAME.json`."""
-    table = re.compile(rf"(<!-- speed:{name} -->\n).*?(<!-- /speed -->)", re.DOTALL)
+def write_table(text: str) -> None:
+    """Replace the main job's table in the documentation."""
+    table = re.compile(r"(<!-- speed:main-job -->\n).*?(<!-- /speed -->)", re.DOTALL)
     document = DOCUMENT.read_text(encoding="utf-8")
-    document = table.sub(lambda match: f"{match[1]}{text}\n{match[2]}", document)
+    document = table.sub(lambda match: f"{match[1]}{text}\n\n{match[2]}", document)
     DOCUMENT.write_text(document, encoding="utf-8")
+
+
+def record(name: str, results: Sequence[object], **metadata: object) -> None:
+    """Write the figures of a part of the benchmark to `speed_NAME.json`."""
     # The command line is replaced, because that of a peer names the files of this machine.
     header = {"command": [name], "processor": describe_processor()}
     write_record(RESULTS / f"speed_{name.replace('-', '_')}.json", results, **header, **metadata)

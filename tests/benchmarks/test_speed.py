@@ -81,9 +81,11 @@ def test_jobs_alternate_and_are_compared_within_each_round():
     def job():
         return Cost(value := next(seconds), value, 1)
 
-    table = report.format_main_job(alternate({"omni": job, "peer": job}, 2), frames=10)
+    costs = alternate({"omni": job, "peer": job}, 2)
+    table = report.format_main_job(costs, frames=10, shows_wall=False)
     assert "| omni | 2.00 |" in table and "| peer | 4.00 |" in table
-    assert "0.50 (0.50 to 0.50)" in table
+    assert table.count("0.50 (0.50 to 0.50)") == 1
+    assert report.format_main_job(costs, 10, shows_wall=True).count("0.50 (0.50 to 0.50)") == 2
 
 
 def test_recording_replaces_only_its_table(tmp_path, monkeypatch):
@@ -93,8 +95,9 @@ def test_recording_replaces_only_its_table(tmp_path, monkeypatch):
     monkeypatch.setattr(report, "RESULTS", tmp_path)
     monkeypatch.setattr("benchmarks.record.describe_machine", dict)
     monkeypatch.setattr("sys.argv", ["speed", "--peer", "python private.py"])
-    report.record("main-job", "new table", [])
+    report.record("main-job", [])
+    report.write_table("new table")
     after = document.read_text(encoding="utf-8")
-    assert "<!-- speed:main-job -->\nnew table\n<!-- /speed -->" in after
-    assert after.endswith(before[before.index("<!-- speed:commands -->") :])
+    assert "<!-- speed:main-job -->\nnew table\n\n<!-- /speed -->" in after
+    assert after.endswith(before[before.index("<!-- /speed -->") :])
     assert "private" not in (tmp_path / "speed_main_job.json").read_text(encoding="utf-8")
