@@ -69,7 +69,7 @@ def layers(
             write_layers,
         )
         from omni.apps.shared.masks.annotations import select_objects
-        from omni.apps.shared.masks.outline import grow_masks
+        from omni.apps.shared.masks.outline import check_growth
 
     check_folder(out, run, masks, video)
     folder, source = locate_run(run, video)
@@ -89,7 +89,7 @@ def layers(
         default_to_all=True,
         detailed=True,
     )
-    grow_masks(labels, outline.grow)  # raises if nothing would be left
+    check_growth(labels, outline.grow)
     manifest = write_layers(
         opened,
         out,

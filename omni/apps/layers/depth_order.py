@@ -9,6 +9,8 @@ from itertools import permutations
 import cv2
 import numpy as np
 
+from omni.apps.shared.regions import list_labels
+
 __all__ = ["find_occlusions", "order_by_occlusion"]
 
 MIN_HIDDEN_FRACTION = 0.05
@@ -29,7 +31,7 @@ def find_occlusions(labels: Mapping[int, np.ndarray]) -> set[tuple[int, int]]:
     for t in sorted(labels):
         image = labels[t]
         padded = np.pad(image.astype(np.uint16), 1, constant_values=_BORDER)
-        for label in np.unique(image[image > 0]).tolist():
+        for label in list_labels(image):
             mask = (padded == label).view(np.uint8)
             near = cv2.dilate(mask, np.ones((5, 5), np.uint8)) > mask
             areas.setdefault(label, {})[t] = int(np.count_nonzero(mask))

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 import numpy as np
 import torch
 
+from omni.apps.shared.regions import list_labels
 from omni.field import MotionField
 from omni.geometry.coords import make_coarse_grid, remap_image
 from omni.geometry.labels import find_bounding_box
@@ -118,7 +119,7 @@ def sort_by_depth(labels: Mapping[int, np.ndarray], surfaces: list[ObjectSurface
     for surface in surfaces:
         depths[surface.label].append(surface.relative_depth)
     for image in labels.values():
-        for label in np.unique(image[image > 0]).tolist():
+        for label in list_labels(image):
             bottoms[label].append(find_bounding_box(image == label)[0].stop)
     return sorted(bottoms, key=lambda k: (-np.mean(depths[k] or 0), np.mean(bottoms[k])))
 

@@ -11,8 +11,8 @@ from collections.abc import Iterator, Sequence
 
 import numpy as np
 
-from omni.apps.shared.masks.outline import extend_values, measure_distance
 from omni.apps.shared.matting.video import Mattes, reshape_mattes
+from omni.apps.shared.regions import extend_values, measure_distance
 from omni.geometry.labels import find_bounding_box
 from omni.io.images.levels import saturate_cast, white_level
 

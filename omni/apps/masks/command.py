@@ -110,14 +110,13 @@ def propagate(
     folder, source = locate_run(run, video)
     check_inputs(objects=objects, device=device, masks=masks)
     with loading_libraries():
-        from omni.apps.masks.propagation import (
-            label_frames,
-            list_object_labels,
-            write_masks,
-            write_mattes,
+        from omni.apps.masks.propagation import list_object_labels, write_masks, write_mattes
+        from omni.apps.shared.masks.annotations import (
+            describe_origin,
+            label_selection,
+            read_viewer_masks,
         )
-        from omni.apps.shared.masks.annotations import describe_origin, read_viewer_masks
-        from omni.apps.shared.masks.outline import grow_masks
+        from omni.apps.shared.masks.outline import check_growth
         from omni.apps.shared.masks.selection import Selection, resolve_selection
         from omni.storage.store import UNKNOWN_LABEL
         from omni.viz.selection import save_selection
@@ -127,11 +126,10 @@ def propagate(
         selection = Selection(read_viewer_masks(folder))
     selected = selection.combine()
     object_labels = list_object_labels(selected, describe_origin(masks, folder))
-    grow_masks(selected, outline.grow)  # raises if nothing would be left
+    check_growth(selected, outline.grow)
     save_selection(folder, source, selected)
-    enhanced = source.contrast_enhanced()
     uncertain = None if unknown is None else UNKNOWN_LABEL
-    propagated = label_frames(folder, enhanced, selection, uncertain, device)
+    propagated = label_selection(folder, source, selection, True, uncertain, device)
     labels = write_masks(out, source, propagated, outline.grow, unknown)
     if matte:
         write_mattes(out, source, labels, object_labels, outline)

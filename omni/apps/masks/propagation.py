@@ -5,9 +5,7 @@ from pathlib import Path
 
 import numpy as np
 
-from omni.apps.shared.masks.detail import add_detail
 from omni.apps.shared.masks.outline import grow_labels
-from omni.apps.shared.masks.selection import Selection, stack_labels
 from omni.apps.shared.masks.video import propagate_labels
 from omni.apps.shared.matting.video import estimate_mattes, reshape_mattes
 from omni.apps.shared.options import OutlineOptions
@@ -24,7 +22,7 @@ from omni.runtime.progress import progress_bar, with_progress
 from omni.storage.store import UNKNOWN_LABEL
 from omni.tracking import check_label
 
-__all__ = ["label_frames", "list_object_labels", "propagate_masks", "write_masks", "write_mattes"]
+__all__ = ["list_object_labels", "propagate_masks", "write_masks", "write_mattes"]
 
 
 @validate_arguments
@@ -52,18 +50,6 @@ def propagate_masks(run: Run, masks: Masks, *, unknown: int | None = None) -> It
     check_label("unknown", unknown)
     labels = prepare_masks(masks, run.store)
     return propagate_labels(run, run.video.contrast_enhanced(), labels, unknown)
-
-
-def label_frames(
-    folder: Path, video: VideoSource, selection: Selection, unknown: int | None, device: str | None
-) -> Iterator[np.ndarray]:
-    """Yield the (H, W) labels of a selection in every frame; see `propagate_labels`."""
-    if not selection.annotated:
-        return add_detail(folder, video, selection.known, unknown, device)
-    tracked = propagate_labels(folder, video, selection.annotated, unknown, device)
-    if not selection.known:
-        return tracked
-    return map(stack_labels, tracked, add_detail(folder, video, selection.known, unknown, device))
 
 
 def list_object_labels(annotated: Mapping[int, np.ndarray], origin: str) -> list[int]:

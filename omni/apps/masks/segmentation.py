@@ -5,6 +5,7 @@ from pathlib import Path
 
 import numpy as np
 
+from omni.apps.shared.regions import list_labels
 from omni.io.masks import list_mask_names, write_labels
 from omni.io.video.previews import write_preview
 from omni.io.video.source import VideoSource
@@ -32,4 +33,4 @@ def write_objects(out: Path, store: Store, source: VideoSource) -> list[int]:
             yield draw_objects(frame, labels)
 
     write_preview(out / PREVIEW_NAME, write_and_draw(), timeline.playback_fps, timeline.numbers)
-    return sorted({int(label) for labels in objects for label in np.unique(labels)} - {0})
+    return sorted(set().union(*map(list_labels, objects)))

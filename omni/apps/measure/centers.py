@@ -13,6 +13,7 @@ from scipy.ndimage import median_filter
 
 from omni.apps.measure.options import CenterOptions
 from omni.apps.shared.masks.annotations import select_objects
+from omni.apps.shared.regions import list_labels
 from omni.correspondences import CONFIDENCE_RADIUS_PX
 from omni.geometry.coords import REFERENCE_SIDE_PX
 from omni.geometry.covariance import decompose_covariance
@@ -57,7 +58,7 @@ def track_centers(
     opened, masks, _ = select_objects(
         run, folder, source, options.masks, options.objects, options.label, None, device
     )
-    labels = {label for frame in masks.values() for label in np.unique(frame).tolist()} - {0}
+    labels = {label for frame in masks.values() for label in list_labels(frame)}
     return {label: track_center(masks, label, opened.store) for label in sorted(labels)}
 
 

@@ -10,6 +10,8 @@ from itertools import permutations
 import cv2
 import numpy as np
 
+from omni.apps.shared.regions import keep_connected
+from omni.geometry.labels import dilate_square, erode_square
 from omni.io.images.levels import white_level
 
 __all__ = ["extract_edit"]
@@ -62,7 +64,7 @@ def extract_edit(frame: np.ndarray, copy: np.ndarray) -> tuple[np.ndarray, np.nd
     difference = np.abs(after - before).max(-1)
     expected = None if _is_exact(before, difference) else _match_colors(before, after)
     if expected is None:
-        edited = _grow_seeds(difference > 3.5 * LEVEL, difference > 1.5 * LEVEL)
+        edited = keep_connected(difference > 1.5 * LEVEL, difference > 3.5 * LEVEL)
         return colors, edited.astype(np.float32)
     if np.percentile(np.abs(_sample(expected) - _sample(before)), 99) > 2 * LEVEL:
         inverse = _fit_shift(_sample(expected), _sample(before))
@@ -170,12 +172,12 @@ def _detect_changes(expected: np.ndarray, copy: np.ndarray) -> np.ndarray:
     ringing = np.minimum(0.5 * edges, (100 - quality) * LEVEL)
     edited = np.zeros(detailed.shape, bool)
     for sigma, floor in SCALES:
-        error = _blur(difference * (_dilate(edited, 1) == 0)[..., None], sigma)
+        error = _blur(difference * ~dilate_square(edited, 1)[..., None], sigma)
         local = _dilate(np.abs(_blur(artifacts, sigma)), 4)
         limit = floor + 1.5 * local + 2 * estimate_sigma(_blur(difference, sigma))
         score = (np.abs(error) / np.maximum(limit, 2 * ringing / (1 + sigma) ** 1.5)).max(-1)
         # Hysteresis: grow from pixels above the limit into those above 60% of it.
-        edited |= _grow_seeds(score > 1, score > 0.6)
+        edited |= keep_connected(score > 0.6, score > 1)
     # Compressing the copy on a shifted block grid predicts the ringing around painted strokes.
     padded = np.pad(copy, ((3, 0), (3, 0), (0, 0)), "edge")
     errors = artifacts[..., 0], _simulate_jpeg_error(padded, quality)[3:, 3:, 0]
@@ -192,7 +194,7 @@ def _find_regions(difference: np.ndarray, noise: np.ndarray, seeds: np.ndarray) 
     """
     votes = (np.abs(difference) > 1.2 * noise + LEVEL).astype(np.float32)
     vote_fraction = _blur(votes, 3.0)
-    regions = _grow_seeds(seeds & (vote_fraction > 0.65), vote_fraction > 0.35)
+    regions = keep_connected(vote_fraction > 0.35, seeds & (vote_fraction > 0.65))
     return _close(regions & (votes > 0), MAX_GAP_PX // 2)
 
 
@@ -203,12 +205,6 @@ def _simulate_jpeg_error(image: np.ndarray, quality: int) -> np.ndarray:
     encoded = cv2.imencode(".jpg", bgr, [cv2.IMWRITE_JPEG_QUALITY, quality])[1]
     decoded = np.asarray(cv2.imdecode(encoded, cv2.IMREAD_COLOR), np.float32)
     return _to_ycc(decoded[..., ::-1] / 255 - clipped)
-
-
-def _grow_seeds(seeds: np.ndarray, candidates: np.ndarray) -> np.ndarray:
-    """Keep the connected components of `candidates` (H, W) that contain a seed."""
-    components = cv2.connectedComponents(candidates.astype(np.uint8))[1]
-    return np.isin(components, np.unique(components[seeds]))
 
 
 def _find_detail(image: np.ndarray) -> np.ndarray:
@@ -242,7 +238,7 @@ def _dilate(image: np.ndarray, radius: int) -> np.ndarray:
 
 def _close(mask: np.ndarray, radius: int) -> np.ndarray:
     """Fill small gaps in a mask by morphological closing."""
-    return _dilate(_dilate(mask, radius) == 0, radius) == 0
+    return erode_square(dilate_square(mask, radius), radius)
 
 
 def _local_range(image: np.ndarray) -> np.ndarray:

@@ -203,18 +203,21 @@ class Painter:
     def _render(self, t: int, background: np.ndarray, keep_light: bool) -> tuple[np.ndarray, float]:
         """Do `render`, and also return the fraction of the paint whose tracks are doubtful."""
         if t in self._layers:
-            if not self._is_blurred(t):
+            warps = list(self._warp_surfaces(t, t)) if self._shutter else []
+            speed = max((length(warp.velocity).max() for warp in warps), default=0)
+            if self._shutter * speed < MIN_BLUR_PX:
                 return self._layers[t].layer, 0.0
-            return self._warp_layer(t, t, background, False).layer, 0.0
+            return self._warp_layer(t, warps, background, False).layer, 0.0
         if len(self._layers) == 1:
-            warped = self._warp_layer(next(iter(self._layers)), t, background, keep_light)
+            (frame,) = self._layers
+            warped = self._warp_layer(frame, self._warp_surfaces(frame, t), background, keep_light)
             return warped.layer, warped.doubtful_area / max(warped.area, 1)
         total = np.zeros((*background.shape[:2], 4), np.float32)
         weight, max_coverage = np.zeros((2, *background.shape[:2], 1), np.float32)
         areas = np.zeros(2)
         for frame in self._layers:
             layer, coverage, area, doubtful_area = self._warp_layer(
-                frame, t, background, keep_light
+                frame, self._warp_surfaces(frame, t), background, keep_light
             )
             layer_weight = coverage / (1 + abs(t - frame))
             total += layer_weight * layer
@@ -223,24 +226,20 @@ class Painter:
             areas += np.array([area, doubtful_area]) / (1 + abs(t - frame))
         return total * (max_coverage / np.maximum(weight, 1e-12)), areas[1] / max(areas[0], 1)
 
-    def _is_blurred(self, t: int) -> bool:
-        """Test whether the paint of a painted frame moves enough to be blurred in that frame."""
-        if not self._shutter:
-            return False
-        warps = (self._warper.warp(surface, t) for surface in self._surfaces[t])
-        speed = max((length(warp.velocity).max() for warp in warps if warp), default=0)
-        return self._shutter * speed >= MIN_BLUR_PX
+    def _warp_surfaces(self, frame: int, t: int) -> Iterator[SurfaceWarp]:
+        """Yield the warps of the surfaces of a painted frame that frame `t` shows."""
+        return filter(None, (self._warper.warp(surface, t) for surface in self._surfaces[frame]))
 
-    def _warp_layer(self, frame: int, t: int, background: np.ndarray, keep_light: bool) -> _Warped:
-        """Warp the paint of one painted frame to frame `t`."""
+    def _warp_layer(
+        self, frame: int, warps: Iterable[SurfaceWarp], background: np.ndarray, keep_light: bool
+    ) -> _Warped:
+        """Apply the warps of its surfaces to the paint of one painted frame."""
         key = self._layers[frame]
         size = background.shape[:2]
         total = np.zeros((*size, 4), np.float32)
         coverage = np.zeros((*size, 1), np.float32)
         area = doubtful_area = 0.0
-        for surface in self._surfaces[frame]:
-            if (warp := self._warper.warp(surface, t)) is None:
-                continue
+        for warp in warps:
             layer = remap_image(key.layer, warp.xy) * warp.coverage[..., None]
             if keep_light:
                 layer[..., :3] *= _estimate_gain(warp, key.plate, background)[..., None]

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator
 import cv2
 import numpy as np
 
+from omni.apps.shared.sampling import read_samples
 from omni.correspondences import FlowGraph
 from omni.geometry.coords import length, locate_pixels, pixel_centers, remap_image
 from omni.geometry.region import Region
@@ -56,8 +57,8 @@ def choose_shutter(run: Run, degrees: float | None) -> float:
     """Convert a shutter angle to frames or, if there is none, measure that of a run's video."""
     if degrees is not None:
         return degrees / 360
-    chosen = set(evenly_spaced_indices(run.store.num_frames, NUM_FRAMES).tolist())
-    frames = ((t, frame) for t, frame in enumerate(run.video) if t in chosen)
+    chosen = evenly_spaced_indices(run.store.num_frames, NUM_FRAMES)
+    frames = zip(chosen.tolist(), read_samples(run.video, chosen), strict=True)
     if shutter := estimate_shutter(frames, run.scene.flow_graph, run.store.region):
         log.info("the paint gets the video's motion blur, as with --shutter %.0f", 360 * shutter)
     return shutter

@@ -17,7 +17,9 @@ from scipy.sparse.csgraph import connected_components
 
 from omni.apps.paint.mesh import fit_global_motion, fit_planar_motion, refine_mesh
 from omni.apps.paint.steadying import steady_shape
+from omni.apps.shared.regions import extend_values
 from omni.geometry.coords import inside, length, pixel_centers, remap_image, tolerance_scale
+from omni.geometry.labels import dilate_square
 from omni.pipeline import Run
 from omni.runtime.progress import progress_bar
 from omni.tracking import TrackResult
@@ -116,7 +118,7 @@ def track_surfaces(
     nodes = (pixel_centers((rows, columns)) - MARGIN_CELLS) * spacing
     covered = np.zeros((rows, columns), bool)
     covered[_locate_cells(pixels, spacing)] = True
-    tracked = covered | _dilate(covered, 1) & inside(nodes, size)
+    tracked = covered | dilate_square(covered, 1) & inside(nodes, size)
     queries = nodes[tracked].clip(0.5, np.subtract(size[::-1], 0.5, dtype=np.float32))
     with progress_bar("tracking the paint", len(queries), unit="tracks") as bar:
         tracks = run.predictor.select(region.make_queries(frame, queries), bar.update)
@@ -133,7 +135,7 @@ def track_surfaces(
     for group in np.unique(owner[covered]):
         own = owner == group
         label = int(labels[groups == group][0])
-        active = _dilate(own & covered, MARGIN_CELLS)
+        active = dilate_square(own & covered, MARGIN_CELLS)
         (box,) = ndimage.find_objects(active.astype(np.uint8))
         prior = (own & tracked & (labels == label)) * np.where(covered, 1, MARGIN_WEIGHT)
         motion = _fit_surface(nodes[box], tracks, index[box], prior[box], frame, rigid, size)
@@ -169,7 +171,8 @@ def _fit_surface(
     support = confidence * (length(mesh - xy) < TOLERANCE_PX * scale)
     visibility = gather_nodes(tracks.visibility)
     by_field = gather_nodes(tracks.by_field)
-    y, x = _find_nearest(prior == 1)
+    nearest = extend_values(np.arange(prior.size).reshape(prior.shape), prior == 1)
+    y, x = np.unravel_index(nearest, prior.shape)
     cues = (values[:, y, x] for values in (visibility, support, by_field, confidence))
     return steady, *cues, jumps
 
@@ -208,7 +211,7 @@ def _group_nodes(
 
 def _assign_surfaces(groups: np.ndarray, covered: np.ndarray, rigid: bool) -> np.ndarray:
     """Give each node (R, C) the nearest of the major groups under its patch of paint."""
-    patches, count = ndimage.label(_dilate(covered, MARGIN_CELLS if rigid else 1))
+    patches, count = ndimage.label(dilate_square(covered, MARGIN_CELLS if rigid else 1))
     owner = np.zeros_like(groups)
     for patch in range(1, count + 1):
         members = covered & (patches == patch)
@@ -217,20 +220,11 @@ def _assign_surfaces(groups: np.ndarray, covered: np.ndarray, rigid: bool) -> np
         major = (areas >= max(needed, MIN_SURFACE_CELLS)) & (not rigid)
         major[areas.argmax()] = True
         seeds = members & np.isin(groups, np.flatnonzero(major))
-        owner[members] = groups[_find_nearest(seeds)][members]
-    return owner[_find_nearest(covered)]
+        owner[members] = extend_values(groups, seeds)[members]
+    return extend_values(owner, covered)
 
 
 def _locate_cells(xy: np.ndarray, spacing: float) -> tuple[np.ndarray, np.ndarray]:
     """Return the rows and columns of the nodes nearest to positions (..., 2)."""
     cells = (xy / spacing).astype(int) + MARGIN_CELLS
     return cells[..., 1], cells[..., 0]
-
-
-def _dilate(mask: np.ndarray, radius: int) -> np.ndarray:
-    return ndimage.maximum_filter(mask, 2 * radius + 1)
-
-
-def _find_nearest(mask: np.ndarray) -> tuple[np.ndarray, ...]:
-    """Return the row and column of the nearest true element, for each element of a mask."""
-    return tuple(ndimage.distance_transform_edt(~mask, return_distances=False, return_indices=True))

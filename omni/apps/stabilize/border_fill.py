@@ -18,6 +18,7 @@ import numpy as np
 from omni.apps.shared.camera.alignment import Alignment
 from omni.apps.shared.inpainting.exposure import estimate_gain
 from omni.apps.shared.inpainting.spatial import inpaint_spatial
+from omni.apps.shared.regions import measure_distance
 from omni.apps.stabilize.parallax import Parallax
 from omni.apps.stabilize.transforms import Transforms, sample_image
 from omni.geometry.coords import inside, pixel_centers, remap_image, tolerance_scale
@@ -232,8 +233,7 @@ class BorderFiller:
         cell = self._cell_px
         static = np.ones(self._size, bool) if self._background is None else self._background(t)
         cells = erode_square(static, cell // 2)[cell // 2 :: cell, cell // 2 :: cell]
-        distance = cv2.distanceTransform(cells.astype(np.uint8), cv2.DIST_L2, 3)
-        return distance.clip(max=255).astype(np.uint8)
+        return measure_distance(~cells, exact=False).clip(max=255).astype(np.uint8)
 
 
 class _Tiles:

@@ -5,13 +5,19 @@ from collections.abc import Iterator
 import cv2
 import numpy as np
 
-from omni.apps.shared.inpainting.transients import MIN_VOTES, View, find_transients
+from omni.apps.shared.inpainting.transients import (
+    MIN_VOTES,
+    find_transients,
+    list_neighbors,
+    make_view,
+)
 from omni.apps.shared.masks.motion_cues import (
     FLOW_TOLERANCE_PX,
     GRID_STEP_PX,
     MIN_FIT_POINTS,
     iterate_residuals,
 )
+from omni.apps.shared.regions import keep_connected, measure_distance
 from omni.correspondences import FlowGraph
 from omni.geometry.coords import (
     inside,
@@ -72,21 +78,24 @@ def find_background(store: Store, flow_graph: FlowGraph, camera: np.ndarray, t: 
     """
     region = store.region
     scale = tolerance_scale(store.size)
-    views = list(_align_views(store, camera, t))
+    views = [
+        make_view(store.frames[s], xy, PARALLAX_PX * abs(s - t))
+        for s, xy in _follow_camera(t, VIEW_GAPS, store.shots, region, camera)
+    ]
     transients = find_transients(np.asarray(store.frames[t]), views)
     # Flow is arbitrary in a clear sky, so colors must confirm it wherever they can be compared.
     is_compared = np.sum([view.valid for view in views], 0) >= MIN_VOTES
     by_flow = _find_moving_pixels(t, flow_graph, region, camera)
-    moving = _keep_parts(by_flow, transients | ~is_compared, min_fraction=MIN_CONFIRMED_FRACTION)
+    moving = keep_connected(by_flow, transients | ~is_compared, min_fraction=MIN_CONFIRMED_FRACTION)
     objects = np.zeros_like(moving)
     if store.labels is not None:
         objects = find_moving_objects(t, store.labels, store.shots, region, camera)
     moving |= objects
     # Lone specks are fine texture that parallax or the lens has displaced.
     grown = dilate(transients, TRANSIENT_MARGIN_PX * scale) | moving
-    moving |= _keep_parts(grown, transients | moving, min_area=MIN_TRANSIENT_AREA_PX2 * scale**2)
+    moving |= keep_connected(grown, transients | moving, min_area=MIN_TRANSIENT_AREA_PX2 * scale**2)
     if store.objects is not None and store.masks is None:  # all large moving objects are labeled
-        distance = cv2.distanceTransform((~objects).view(np.uint8), cv2.DIST_L2, 3)
+        distance = measure_distance(objects, exact=False)
         apart = distance > SHADOW_RADIUS * np.sqrt(objects.sum())
         moving &= ~find_near_scenery(t, flow_graph, moving & apart, ~moving)
     return ~region.paste(resize_nearest(moving, region.extent) > 0)
@@ -126,31 +135,14 @@ def find_near_scenery(
     return suspects & (resize_nearest(movers, flow_graph.size) == 0)
 
 
-def _keep_parts(
-    mask: np.ndarray, evidence: np.ndarray, min_area: float = 0, min_fraction: float = 0
-) -> np.ndarray:
-    """Keep the connected parts of a mask (h, w) that hold enough pixels of another."""
-    count, parts = cv2.connectedComponents(mask.view(np.uint8))
-    found = np.bincount(parts[mask & evidence], minlength=count)
-    return (found > np.maximum(min_area, min_fraction * np.bincount(parts.ravel())))[parts]
-
-
-def _align_views(store: Store, camera: np.ndarray, t: int) -> Iterator[View]:
-    """Yield other frames of the shot, with their background aligned to frame `t`."""
-    for s, xy in _follow_camera(t, VIEW_GAPS, store.shots, store.region, camera):
-        tolerance = (1 + PARALLAX_PX * abs(s - t)) * tolerance_scale(store.size)
-        yield View(remap_image(store.frames[s], xy), inside(xy, store.size), tolerance)
-
-
 def _follow_camera(
     t: int, gaps: tuple[int, ...], shots: np.ndarray, region: Region, camera: np.ndarray
 ) -> Iterator[tuple[int, np.ndarray]]:
     """Yield the frames at `gaps` from `t`, with its processing pixels (h, w, 2) in them."""
     points = region.to_original(pixel_centers(region.size))
-    for s in (t + step for gap in gaps for step in (-gap, gap)):
-        if 0 <= s < len(shots) and shots[s] == shots[t]:
-            xy = cv2.perspectiveTransform(points, np.linalg.solve(camera[s], camera[t]))
-            yield s, region.to_processing(xy)
+    for s in list_neighbors(t, gaps, shots):
+        xy = cv2.perspectiveTransform(points, np.linalg.solve(camera[s], camera[t]))
+        yield s, region.to_processing(xy)
 
 
 def _find_moving_pixels(

@@ -2,6 +2,7 @@
 
 `band_alignment` and `flow_alignment` propose where the hidden pixels are in other frames, `mosaic`
 weighs the proposals by how well they continue the surroundings, `known_objects` rejects those that
-land on another surface than the `backdrop` of the hole, and `spatial` synthesizes what no frame
-shows. `inpainter` combines them for one frame, and `removal` applies it to the video of a run.
+land on another surface than the one whose `hidden_outline` crosses the hole, and `spatial`
+synthesizes what no frame shows. `inpainter` combines them for one frame, and `removal` applies it
+to the video of a run.
 """

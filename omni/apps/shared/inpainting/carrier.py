@@ -8,8 +8,8 @@ from collections.abc import Callable, Sequence
 import cv2
 import numpy as np
 
-from omni.apps.shared.inpainting.backdrop import drop_slivers
 from omni.apps.shared.inpainting.flow_alignment import FlowAligner
+from omni.apps.shared.inpainting.hidden_outline import drop_slivers
 from omni.geometry.coords import length, remap_image
 from omni.geometry.labels import dilate, find_bounding_box
 

@@ -13,6 +13,7 @@ from functools import cache, cached_property, lru_cache
 import cv2
 import numpy as np
 
+from omni.apps.shared.regions import DETAIL_SIDE_PX
 from omni.geometry.coords import pixel_centers, remap_image, tolerance_scale
 from omni.geometry.labels import dilate
 from omni.geometry.region import Region
@@ -22,7 +23,7 @@ __all__ = ["CACHED_FRAMES", "HoleAlignment", "Footage", "Hole", "Images"]
 Images = Sequence[np.ndarray] | Mapping[int, np.ndarray] | np.ndarray
 
 MASK_MARGIN_PX = 4
-"""Mask dilation that covers the soft edge of the object, at a frame height of 480 px."""
+"""Mask dilation that covers the soft edge of the object, at a frame height of `DETAIL_SIDE_PX`."""
 
 CACHED_FRAMES = 100
 """Number of frames whose cells are kept in memory. It covers the regular sources of a frame."""
@@ -62,7 +63,7 @@ class Footage:
         self.region = region
         height, width = region.video
         self.cell_px = round(tolerance_scale(region.video))
-        self.margin_px = max(1, round(MASK_MARGIN_PX * height / 480))
+        self.margin_px = max(1, round(MASK_MARGIN_PX * height / DETAIL_SIDE_PX))
         self.size = -(-height // self.cell_px), -(-width // self.cell_px)
         self.grid = pixel_centers(self.size)
         self.get_colors = lru_cache(CACHED_FRAMES)(lambda t: self.to_cells(frames[t]))

@@ -13,10 +13,11 @@ from omni.apps.shared.inpainting.blur import match_blur
 from omni.apps.shared.inpainting.carrier import find_carrier
 from omni.apps.shared.inpainting.flow_alignment import FlowAligner
 from omni.apps.shared.inpainting.footage import CACHED_FRAMES, Footage, Hole, Images
-from omni.apps.shared.inpainting.known_objects import KnownObjects, list_labels
+from omni.apps.shared.inpainting.known_objects import KnownObjects
 from omni.apps.shared.inpainting.mosaic import Mosaic
 from omni.apps.shared.inpainting.seam import blend_seam, soften_outlines
 from omni.apps.shared.inpainting.spatial import synthesize_texture
+from omni.apps.shared.regions import list_labels
 from omni.correspondences import FlowGraph
 from omni.field import MotionField
 from omni.geometry.coords import remap_image

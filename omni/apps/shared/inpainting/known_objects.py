@@ -15,16 +15,21 @@ from typing import NamedTuple
 import cv2
 import numpy as np
 
-from omni.apps.shared.inpainting.backdrop import SLIVER_RADIUS_CELLS, continue_outline, drop_slivers
 from omni.apps.shared.inpainting.footage import CACHED_FRAMES, Footage, Hole, HoleAlignment
+from omni.apps.shared.inpainting.hidden_outline import (
+    SLIVER_RADIUS_CELLS,
+    continue_outline,
+    drop_slivers,
+)
 from omni.apps.shared.inpainting.object_motion import TOLERANCE_CELLS, ObjectMotions
+from omni.apps.shared.regions import list_labels, measure_distance
 from omni.correspondences import FlowGraph
 from omni.geometry.coords import length, remap_image
 from omni.geometry.labels import dilate, find_bounding_box, resize_nearest
 from omni.runtime.threads import locked_cache
 from omni.storage.store import UNKNOWN_LABEL, Store
 
-__all__ = ["KnownObjects", "find_other_objects", "list_labels"]
+__all__ = ["KnownObjects", "find_other_objects"]
 
 MAX_OTHER_OVERLAP = 0.6
 """A run's object is distinct from the masked ones if they cover less than this fraction of it."""
@@ -55,13 +60,8 @@ def find_other_objects(store: Store, t: int, mask: np.ndarray) -> np.ndarray:
     return labels * is_other[labels]
 
 
-def list_labels(labels: np.ndarray) -> list[int]:
-    """Return the values other than 0 of a uint8 array."""
-    return (np.flatnonzero(np.bincount(labels.ravel())[1:]) + 1).tolist()
-
-
-class _Backdrop(NamedTuple):
-    """The estimated background of a frame inside its masks.
+class _HiddenObjects(NamedTuple):
+    """The objects of a frame, continued behind its masks.
 
     Attributes:
         labels: (h, w) labels of the objects.
@@ -101,12 +101,12 @@ class KnownObjects:
         Unless the source is `inpainted`, that includes the points of an object that it masks too.
         """
         s = alignment.source
-        backdrop, revealed = (part[hole.box] for part in self._get_completed(hole.t))
+        behind, revealed = (part[hole.box] for part in self._get_completed(hole.t))
         found = remap_image(self._get_grown(s, inpainted), alignment.xy, 0, cv2.INTER_NEAREST)
         misplaced = np.zeros_like(hole.cells)
         # A mask that passes quickly is left to the alignments, which also follow bending limbs.
         slow = hole.cells & (revealed < SLOW_REVEALED_FRACTION)
-        for label in list_labels(backdrop[slow]):
+        for label in list_labels(behind[slow]):
             labels = self._get_completed(s).labels if inpainted else self._get_labels(s)
             wrong = remap_image(labels, alignment.xy, 0, cv2.INTER_NEAREST) != label
             if not inpainted and (motion := self._get_motion(label, s, hole.t)) is not None:
@@ -115,9 +115,9 @@ class KnownObjects:
                 slipped = clearance <= motion.deviation - TOLERANCE_CELLS
                 slipped |= length(xy - alignment.xy) > motion.deviation
                 wrong |= slipped & (revealed < CARRIED_REVEALED_FRACTION)
-            misplaced |= wrong & (slow | ~hole.cells) & (backdrop == label)
+            misplaced |= wrong & (slow | ~hole.cells) & (behind == label)
         for label in list_labels(found[hole.cells]):
-            on_object = backdrop == label
+            on_object = behind == label
             if on_object[hole.cells].all():  # as a logo on a shirt: there is no other surface
                 continue
             cells = (found == label) & ~(on_object & (slow | ~hole.cells))
@@ -152,11 +152,11 @@ class KnownObjects:
             guess[continue_outline(visible, masked)] = label
         return guess
 
-    def _complete_labels(self, t: int) -> _Backdrop:
+    def _complete_labels(self, t: int) -> _HiddenObjects:
         """Let the frames around `t` vote on the objects behind its masks."""
         footage = self._footage
         masked = footage.get_masked(t)
-        result = _Backdrop(self._get_labels(t) * ~masked, np.ones(masked.shape, np.float32))
+        result = _HiddenObjects(self._get_labels(t) * ~masked, np.ones(masked.shape, np.float32))
         if not masked.any():
             return result
         box = find_bounding_box(masked, 2)
@@ -193,8 +193,7 @@ class KnownObjects:
 
     def _measure_clearance(self, t: int) -> np.ndarray:
         """Return the distance (h, w) of the cells of a frame from its masks."""
-        unmasked = ~self._footage.get_masked(t)
-        return cv2.distanceTransform(unmasked.view(np.uint8), cv2.DIST_L2, 3)
+        return measure_distance(self._footage.get_masked(t), exact=False)
 
     def _grow_labels(self, t: int, inpainted: bool) -> np.ndarray:
         """Extend the labels of a frame over the soft edges of the objects."""

@@ -4,6 +4,7 @@ import cv2
 import numpy as np
 
 from omni.apps.shared.inpainting.spatial import spread
+from omni.apps.shared.regions import measure_distance
 from omni.geometry.labels import dilate
 
 __all__ = ["blend_seam", "soften_outlines"]
@@ -28,7 +29,7 @@ def blend_seam(
         margin: Width of the margin in pixels.
     """
     dilated = dilate(mask, margin)
-    depth = cv2.distanceTransform(dilated.view(np.uint8), cv2.DIST_L2, 3).clip(max=sum(mask.shape))
+    depth = measure_distance(~dilated, exact=False).clip(max=sum(mask.shape))
     fade = np.exp(-depth / (FADE_MARGINS * margin))
     outer = spread(frame, ~dilated)
     inner = spread(frame, mask)

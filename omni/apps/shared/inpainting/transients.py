@@ -3,7 +3,7 @@
 Flow and object masks miss these, because they are thin, blurred or change their shape.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 import cv2
@@ -11,9 +11,10 @@ import numpy as np
 
 from omni.apps.shared.inpainting.exposure import estimate_gain
 from omni.apps.shared.inpainting.spatial import spread
+from omni.geometry.coords import inside, remap_image, tolerance_scale
 from omni.geometry.robust import geman_mcclure
 
-__all__ = ["MIN_VOTES", "View", "find_transients"]
+__all__ = ["MIN_VOTES", "View", "find_transients", "list_neighbors", "make_view"]
 
 MIN_DIFFERENCE_GRAY_LEVELS = 16
 """Distance by which a color must lie outside the range of the colors that a view has nearby."""
@@ -43,6 +44,18 @@ class View(NamedTuple):
     image: np.ndarray
     valid: np.ndarray
     tolerance: float
+
+
+def list_neighbors(t: int, gaps: Iterable[int], shots: np.ndarray) -> Iterator[int]:
+    """Yield the frames at `gaps` before and after frame `t` that share its shot of (T,) `shots`."""
+    frames = (t + step for gap in gaps for step in (-gap, gap))
+    return (s for s in frames if 0 <= s < len(shots) and shots[s] == shots[t])
+
+
+def make_view(frame: np.ndarray, xy: np.ndarray, parallax_px: float) -> View:
+    """Sample a frame at positions (h, w, 2), which may be off by a parallax at a 256 px side."""
+    size = frame.shape[:2]
+    return View(remap_image(frame, xy), inside(xy, size), (1 + parallax_px) * tolerance_scale(size))
 
 
 def find_transients(image: np.ndarray, views: Iterable[View]) -> np.ndarray:

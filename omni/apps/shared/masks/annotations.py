@@ -1,7 +1,7 @@
 """Read what the user selected: `--masks`, `--object`, `--label` and drawings in the viewer."""
 
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from functools import reduce
 from pathlib import Path
 from typing import Literal
@@ -17,6 +17,7 @@ from omni.apps.shared.masks.selection import (
     stack_labels,
 )
 from omni.apps.shared.masks.video import propagate_labels
+from omni.apps.shared.sampling import read_samples
 from omni.errors import OmniError
 from omni.geometry.labels import PackedLabels
 from omni.io.mask_arrays import MaskSource
@@ -30,6 +31,7 @@ from omni.viz.selection import save_selection
 
 __all__ = [
     "describe_origin",
+    "label_selection",
     "list_viewer_images",
     "read_viewer_masks",
     "select_objects",
@@ -133,23 +135,40 @@ def select_objects(
     if static_mask or (static_mask is None and _is_logo_mask(selected, source)):
         mask = next(iter(selected.values()))
         selected = PackedLabels((t, mask) for t in range(len(source)))
-    elif known := selection.known:
-        enhanced = source.contrast_enhanced() if detailed or selection.annotated else source
-        if detailed:
-            known = PackedLabels(enumerate(add_detail(folder, enhanced, known, device=device)))
-        if selection.annotated:
-            added = enumerate(propagate_labels(opened, enhanced, selection.annotated))
-            known = PackedLabels((t, stack_labels(labels, known[t])) for t, labels in added)
-        label_maps = known
-        selected = _keep_selected(label_maps, label)
-    elif static_mask is False or is_sparse:
-        tracked = propagate_labels(opened, source.contrast_enhanced(), label_maps)
+    elif selection.known or static_mask is False or is_sparse:
+        selection = selection if selection.known else Selection(label_maps)
+        tracked = label_selection(opened, source, selection, detailed, device=device)
         label_maps = PackedLabels(enumerate(tracked))
         selected = _keep_selected(label_maps, label)
     if label is None or (is_unmasked and not is_sparse):
         return opened, selected, None
     others = ((t, k * ((k != label) & (k != UNKNOWN_LABEL))) for t, k in label_maps.items())
     return opened, selected, PackedLabels(others)
+
+
+def label_selection(
+    run: Run | Path,
+    source: VideoSource,
+    selection: Selection,
+    detailed: bool,
+    unknown: int | None = None,
+    device: str | None = None,
+) -> Iterator[np.ndarray]:
+    """Yield the (H, W) uint8 labels of a selection in every frame.
+
+    With `detailed`, the run's objects get `add_detail`. See `propagate_labels` for the rest.
+    """
+    known: Iterator[np.ndarray] = (selection.known[t] for t in range(len(source)))
+    if not (detailed or selection.annotated):
+        return known
+    enhanced = source.contrast_enhanced()
+    if detailed and selection.known:
+        folder = run.folder if isinstance(run, Run) else run
+        known = add_detail(folder, enhanced, selection.known, unknown, device)
+    if not selection.annotated:
+        return known
+    tracked = propagate_labels(run, enhanced, selection.annotated, unknown, device)
+    return map(stack_labels, tracked, known) if selection.known else tracked
 
 
 def select_target(
@@ -213,8 +232,7 @@ def _is_logo_mask(masks: Mapping[int, np.ndarray], source: VideoSource) -> bool:
     """Test whether there is a single mask (H, W) and it covers a logo fixed to the screen."""
     if len(masks) != 1:
         return False
-    sampled = set(np.linspace(0, len(source) - 1, 12).astype(int).tolist())
-    frames = (frame for t, frame in enumerate(source) if t in sampled)
+    frames = read_samples(source, np.unique(np.linspace(0, len(source) - 1, 12).astype(int)))
     is_logo = covers_static_logo(next(iter(masks.values())) > 0, frames)
     if is_logo:
         log.info("the mask covers a static logo and stays in place (--track-mask tracks it)")

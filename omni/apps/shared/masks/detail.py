@@ -11,8 +11,8 @@ from pathlib import Path
 import cv2
 import numpy as np
 
-from omni.apps.shared.masks.outline import measure_distance
 from omni.apps.shared.masks.propagation import refine_labels
+from omni.apps.shared.regions import measure_distance
 from omni.geometry.labels import find_bounding_box
 from omni.io.video.source import VideoSource
 from omni.preprocess import Sam2, SelectionCache, optional_weights, published_name

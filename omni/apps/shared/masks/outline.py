@@ -4,31 +4,19 @@ from collections.abc import Mapping
 
 import cv2
 import numpy as np
-from scipy.ndimage import distance_transform_edt
 
+from omni.apps.shared.regions import extend_values, measure_distance
 from omni.errors import OmniError
 from omni.geometry.labels import PackedLabels, dilate, dilate_square, find_bounding_box
 from omni.storage.store import UNKNOWN_LABEL
 
 __all__ = [
-    "extend_values",
+    "check_growth",
     "find_bridges",
     "grow_labels",
     "grow_masks",
-    "measure_distance",
     "reshape_matte",
 ]
-
-
-def measure_distance(mask: np.ndarray) -> np.ndarray:
-    """Return the (H, W) float32 distance of each pixel from the nearest one in a bool mask."""
-    distance = cv2.distanceTransform((~mask).view(np.uint8), cv2.DIST_L2, cv2.DIST_MASK_PRECISE)
-    return distance if mask.any() else np.full_like(distance, np.inf)
-
-
-def extend_values(values: np.ndarray, known: np.ndarray) -> np.ndarray:
-    """Give each pixel of (H, W, ...) the value of the nearest one in the (H, W) mask `known`."""
-    return values[*distance_transform_edt(~known, return_distances=False, return_indices=True)]
 
 
 def find_bridges(kept: np.ndarray, mask: np.ndarray, limbs: np.ndarray, scale: float) -> np.ndarray:
@@ -73,20 +61,24 @@ def grow_labels(labels: np.ndarray, distance: int) -> np.ndarray:
     return grown
 
 
-def grow_masks(masks: Mapping[int, np.ndarray], distance: int) -> Mapping[int, np.ndarray]:
-    """Apply `grow_labels` to (H, W) uint8 labels by frame index.
+def check_growth(masks: Mapping[int, np.ndarray], distance: int) -> None:
+    """Raise `OmniError` if growing (H, W) labels by frame would leave no object or no background.
 
-    Raises:
-        OmniError: No object or no background is left.
+    The first frame usually decides this.
     """
+    grown = (grow_labels(labels, distance) for labels in masks.values())
+    if distance < 0 and not any(labels.any() for labels in grown):
+        raise OmniError(f"--grow {distance} leaves nothing of the masks: shrink them less")
+    if distance > 0 and all(labels.all() for labels in grown):
+        raise OmniError("the grown masks cover every frame: give a smaller --grow or --feather")
+
+
+def grow_masks(masks: Mapping[int, np.ndarray], distance: int) -> Mapping[int, np.ndarray]:
+    """Apply `check_growth` and `grow_labels` to (H, W) uint8 labels by frame index."""
     if not distance:
         return masks
-    grown = PackedLabels((t, grow_labels(labels, distance)) for t, labels in masks.items())
-    if not any(labels.any() for labels in grown.values()):
-        raise OmniError(f"--grow {distance} leaves nothing of the masks: shrink them less")
-    if all(labels.all() for labels in grown.values()):
-        raise OmniError("the grown masks cover every frame: give a smaller --grow or --feather")
-    return grown
+    check_growth(masks, distance)
+    return PackedLabels((t, grow_labels(labels, distance)) for t, labels in masks.items())
 
 
 def reshape_matte(alpha: np.ndarray, grow: int, feather: int) -> np.ndarray:

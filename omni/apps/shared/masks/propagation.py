@@ -14,6 +14,7 @@ import numpy as np
 from omni.apps.shared.masks.motion_cues import compute_motion_logits, suppress_boundary_logits
 from omni.apps.shared.masks.outline import find_bridges
 from omni.apps.shared.masks.refinement import refine_logits
+from omni.apps.shared.regions import DETAIL_SIDE_PX
 from omni.correspondences import FlowGraph
 from omni.geometry.coords import inside, pixel_centers, remap_image, rescale
 from omni.geometry.labels import erode_square
@@ -168,7 +169,7 @@ def refine_labels(labels: np.ndarray, frame: np.ndarray, unknown: int | None = N
         mask = label_logits > 0
         label_logits[:] = cv2.blur(label_logits, (3, 3))
         _refine_in_place(frame, label_logits)
-        scale = min(mask.shape) / 480
+        scale = min(mask.shape) / DETAIL_SIDE_PX
         label_logits[find_bridges(label_logits > 0, mask, erode_square(mask, 1), scale)] = limit
     refined = values[logits.argmax(0)] * (logits.max(0) > 0)
     if unknown is not None:

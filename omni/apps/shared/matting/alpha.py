@@ -8,10 +8,11 @@ import numpy as np
 
 from omni.apps.shared.masks.outline import find_bridges
 from omni.apps.shared.matting.backdrop import Backdrop
-from omni.apps.shared.matting.band import Band, find_darkened, keep_connected, make_band
+from omni.apps.shared.matting.band import Band, find_darkened, make_band
 from omni.apps.shared.matting.color_models import LEVELS, compute_likelihood, fit_color_models
 from omni.apps.shared.matting.prior import AlphaPrior
 from omni.apps.shared.matting.smoothing import Smoother
+from omni.apps.shared.regions import keep_connected
 from omni.geometry.labels import dilate
 
 __all__ = ["solve_alpha"]

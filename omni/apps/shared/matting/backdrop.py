@@ -5,6 +5,7 @@ from typing import NamedTuple
 import numpy as np
 
 from omni.apps.shared.matting.scene_motion import SceneMotion
+from omni.geometry.bilinear import sample_color
 from omni.runtime.kernels import as_input, inline_kernel, kernel
 
 __all__ = ["Backdrop", "find_backdrop", "normalize_colors"]
@@ -78,14 +79,9 @@ def _sample_scene(
     y = (matrix[1, 0] * column + matrix[1, 1] * row + matrix[1, 2]) / depth
     if not (0 <= x < frames.shape[2] - 1 and 0 <= y < frames.shape[1] - 1):
         return False
-    i, j = int(y), int(x)
-    if covered[s, i, j]:
+    if covered[s, int(y), int(x)]:
         return False
-    v, u = y - i, x - j
-    for c in range(3):
-        upper = (1 - u) * frames[s, i, j, c] + u * frames[s, i, j + 1, c]
-        lower = (1 - u) * frames[s, i + 1, j, c] + u * frames[s, i + 1, j + 1, c]
-        color[c] = (1 - v) * upper + v * lower
+    color[0], color[1], color[2] = sample_color(frames[s], x + 0.5, y + 0.5)
     return True
 
 

@@ -5,11 +5,11 @@ from dataclasses import dataclass
 import cv2
 import numpy as np
 
-from omni.apps.shared.masks.outline import measure_distance
 from omni.apps.shared.matting.backdrop import Backdrop
 from omni.apps.shared.matting.color_models import Pixels, fit_color_models
+from omni.apps.shared.regions import keep_connected, measure_distance
 
-__all__ = ["INNER_PX", "OUTER_PX", "Band", "find_darkened", "keep_connected", "make_band"]
+__all__ = ["INNER_PX", "OUTER_PX", "Band", "find_darkened", "make_band"]
 
 INNER_PX = 7
 """Width of the band inside the mask."""
@@ -89,12 +89,6 @@ def make_band(
     rows, columns = np.nonzero((distance < INNER_PX) & (distance > -OUTER_PX) & ~excluded)
     back = ((depth <= -0.99 * SAMPLE_DEPTH_PX) & ~trails) | excluded
     return Band((rows, columns), depth, front, back, solid, front & is_thin & is_large[parts])
-
-
-def keep_connected(region: np.ndarray, seeds: np.ndarray) -> np.ndarray:
-    """Return the components of an (h, w) bool mask that contain one of the (h, w) `seeds`."""
-    count, parts = cv2.connectedComponents(region.view(np.uint8))
-    return (np.bincount(parts[seeds & region], minlength=count) > 0)[parts]
 
 
 def find_darkened(colors: np.ndarray, lit: np.ndarray) -> np.ndarray:

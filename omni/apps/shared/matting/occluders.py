@@ -10,7 +10,7 @@ from typing import NamedTuple
 import cv2
 import numpy as np
 
-from omni.apps.shared.masks.outline import extend_values, measure_distance
+from omni.apps.shared.regions import extend_values, measure_distance
 from omni.geometry.labels import dilate, dilate_square
 from omni.runtime.kernels import as_input, kernel
 

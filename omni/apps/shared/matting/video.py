@@ -5,12 +5,13 @@ from collections.abc import Iterator, Mapping
 import cv2
 import numpy as np
 
-from omni.apps.shared.masks.outline import measure_distance, reshape_matte
+from omni.apps.shared.masks.outline import reshape_matte
 from omni.apps.shared.matting.alpha import solve_alpha
 from omni.apps.shared.matting.backdrop import find_backdrop, normalize_colors
 from omni.apps.shared.matting.band import INNER_PX
 from omni.apps.shared.matting.occluders import find_occluders
 from omni.apps.shared.matting.scene_motion import SceneTracks
+from omni.apps.shared.regions import DETAIL_SIDE_PX, list_labels, measure_distance
 from omni.geometry.labels import dilate, find_bounding_box
 from omni.io.video.source import VideoSource
 from omni.runtime.spooling import spool_frames
@@ -22,11 +23,8 @@ __all__ = ["Matter", "Mattes", "estimate_mattes", "reshape_mattes"]
 Mattes = dict[int, np.ndarray]
 """Each object's (H, W) float32 share of the pixels of a frame, by label. The sum is at most 1."""
 
-REFERENCE_SIDE_PX = 480
-"""Short side of the frames for which lengths are given."""
-
 MIN_SCALE = 0.4
-"""Smallest factor on these lengths. Edges are a pixel or two wide in any frame."""
+"""Smallest factor on the lengths. Edges are a pixel or two wide in any frame."""
 
 COVER_MARGIN_PX = 6
 """Distance from a mask within which another frame may still show the object."""
@@ -82,8 +80,8 @@ class Matter:
 
     def matte(self, t: int, labels: np.ndarray) -> Mattes:
         """Return the mattes of the objects in frame `t`, which has the (H, W) uint8 labels."""
-        values = np.flatnonzero(np.bincount(labels.ravel())[1:UNKNOWN_LABEL]) + 1
-        mattes = {label: self._matte_object(t, labels, label) for label in values.tolist()}
+        values = [label for label in list_labels(labels) if label != UNKNOWN_LABEL]
+        mattes = {label: self._matte_object(t, labels, label) for label in values}
         if len(mattes) < 2:
             return mattes
         # No background shows between objects that touch.
@@ -120,7 +118,7 @@ class Matter:
 
 
 def _measure_scale(size: tuple[int, ...]) -> float:
-    return max(MIN_SCALE, min(size) / REFERENCE_SIDE_PX)
+    return max(MIN_SCALE, min(size) / DETAIL_SIDE_PX)
 
 
 def _measure_white(image: np.ndarray) -> float:

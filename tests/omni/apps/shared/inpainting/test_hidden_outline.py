@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 from riders import HORSE, NUM_FRAMES, REGION, RIDER, make_scene
 
-from omni.apps.shared.inpainting.backdrop import continue_outline
+from omni.apps.shared.inpainting.hidden_outline import continue_outline
 from omni.apps.shared.inpainting.inpainter import Inpainter
 
 LEG = np.s_[54:66, 43:53]
