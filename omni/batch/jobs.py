@@ -45,7 +45,7 @@ from omni.runtime.files import describe_file, make_folder, read_json, remove, wr
 from omni.runtime.hashing import digest
 from omni.runtime.isolation import isolate
 from omni.runtime.memory import available_memory
-from omni.runtime.progress import log_progress, redirect_progress
+from omni.runtime.progress import LoggedBar, redirect_progress
 from omni.runtime.threads import torch_threads
 from omni.storage.layout import FILE_OPTIONS, RunPaths
 from omni.storage.lock import is_locked, lock_run
@@ -552,7 +552,7 @@ def _redirect_log(path: Path) -> Iterator[_LogFile]:
     root.handlers[:] = [handler]
     package.setLevel(logging.INFO)  # a worker's logging is not configured
     try:
-        with redirect_progress(log_progress):
+        with redirect_progress(LoggedBar):
             yield handler
     finally:
         root.handlers[:] = previous_handlers

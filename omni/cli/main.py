@@ -30,6 +30,7 @@ def main(args: list[str] | None = None) -> None:
         args: Arguments without the program name. Defaults to `sys.argv[1:]`.
     """
     logging.basicConfig(format="%(message)s", stream=sys.stderr)
+    logging.captureWarnings(True)  # The log is written above the progress bars.
     logging.getLogger("omni").setLevel(logging.INFO)  # Libraries stay at WARNING.
     # Keep idle OpenMP threads from spinning. This must be set before torch is imported.
     os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")

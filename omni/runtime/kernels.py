@@ -6,10 +6,12 @@ arguments. Scalar loops compile much faster than array expressions. They are vec
 count from 0 over contiguous rows, with explicit casts that prevent promotion to 64 bits.
 """
 
+import logging
 import math
 import os
 from collections.abc import Callable
 from contextlib import suppress
+from functools import cache
 from itertools import pairwise
 from typing import Any, TypeVar, cast
 
@@ -18,12 +20,13 @@ import numpy as np
 from numba.core import event
 from numba.core.compiler_lock import global_compiler_lock
 
-from omni.runtime.compilation import COMPILATION
 from omni.runtime.forking import PerProcess
 from omni.runtime.tasks import ThreadExecutor
 from omni.runtime.threads import count_cores
 
 __all__ = ["as_input", "fma_kernel", "inline_kernel", "kernel", "reduction_kernel", "run_kernel"]
+
+log = logging.getLogger(__name__)
 
 WAKING_OPERATIONS = 2**10
 """Number of interpolations, or the like, that take as long as waking a thread."""
@@ -42,12 +45,18 @@ if hasattr(os, "register_at_fork"):
     )
 
 
+@cache
+def _announce_compilation() -> None:
+    """Say once why a first run seems to be stuck."""
+    log.info("compiling kernels for this processor, which later runs reuse")
+
+
 class _CompilationListener(event.Listener):
     def on_start(self, _: event.Event) -> None:
-        COMPILATION.start()
+        _announce_compilation()
 
     def on_end(self, _: event.Event) -> None:
-        COMPILATION.stop()
+        pass
 
 
 event.register("numba:compile", _CompilationListener())  # not sent for a cached kernel

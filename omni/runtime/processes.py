@@ -137,8 +137,8 @@ class _Worker:
                 match self._pipe.recv():
                     case ("log", name, level, text):
                         logging.getLogger(name).log(level, "%s", text)
-                    case ("open", key, title, total, done, unit):
-                        bars[key] = stack.enter_context(progress_bar(title, total, done, unit))
+                    case ("open", key, *arguments):
+                        bars[key] = stack.enter_context(progress_bar(*arguments))
                     case ("update", key, done) if key in bars:
                         bars[key].update(done - bars[key].n)
                     case ("close", key) if key in bars:
@@ -199,8 +199,8 @@ class _ForwardedBar(tqdm):
 
     send: Callable[..., None]
 
-    def __init__(self, title: str, total: int | None, done: int, unit: str):
-        self.send("open", id(self), title, total, done, unit)
+    def __init__(self, title: str, total: int | None, done: int, unit: str, delay: float):
+        self.send("open", id(self), title, total, done, unit, delay)
         super().__init__(total=total, initial=done, file=io.StringIO())
 
     def display(self, *_: Any, **__: Any) -> Any:

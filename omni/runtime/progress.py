@@ -9,34 +9,33 @@ import io
 import logging
 import sys
 import time
-import warnings
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, redirect_stderr
-from functools import cache
+from contextlib import contextmanager
+from itertools import islice
 from typing import Any, TypeVar
 
-from tqdm import tqdm
+from tqdm import auto, tqdm
+from tqdm.contrib.logging import logging_redirect_tqdm
 
-from omni.runtime.compilation import COMPILATION
-from omni.runtime.forking import ForkSafeLock
 from omni.runtime.periodic import call_periodically
 
 __all__ = [
+    "LoggedBar",
     "Progress",
     "StageProgress",
     "fractional_progress",
     "limit_progress",
-    "log_progress",
     "no_progress",
     "progress_bar",
     "redirect_progress",
+    "report_slow_decoding",
     "with_progress",
 ]
 
 Progress = Callable[[int], object]
 """Callback that receives the number of items finished since the last call, like `tqdm.update`."""
 
-_BarFactory = Callable[[str, int | None, int, str], tqdm]
+_BarFactory = Callable[[str, int | None, int, str, float], tqdm]
 
 Item = TypeVar("Item")
 
@@ -45,18 +44,10 @@ LOG_INTERVAL_SECONDS = 20.0
 FIRST_LOG_INTERVAL_SECONDS = 5.0
 """Shorter minimum time before the first line of a new bar, which announces the task."""
 REFRESH_INTERVAL_SECONDS = 0.5
-STALE_SECONDS = 15.0
-"""Time without progress after which an estimate is dropped, unless an item takes about as long."""
-MIN_TIMED_ITEMS = 20
-"""Number of items that an estimate needs, because the first ones include loading a network."""
-MIN_TIMED_FRACTION = 0.05
-"""Fraction of all items that suffices too."""
+QUIET_DECODING_SECONDS = 2.0
+"""Duration up to which `report_slow_decoding` shows nothing."""
 
 _STAGE_FORMAT = "{desc:<16} |{bar}| {elapsed}{postfix}"
-
-_LOG_FORMAT = "{desc}: {n_fmt} of {total_fmt} {unit}, {elapsed} so far, about {remaining} left"
-
-_NO_ESTIMATE_SUFFIX = ", 00:00 so far, about ? left"
 
 log = logging.getLogger(__name__)
 
@@ -64,57 +55,42 @@ _factories: list[_BarFactory] = []
 """The argument of each open `redirect_progress` block, innermost last."""
 
 
-class _ThrottledLog(io.TextIOBase):
-    """Text stream that forwards tqdm's status to the log at a limited rate."""
-
-    last_logged = time.monotonic()
-
-    def write(self, text: str) -> int:
-        line = text.strip("\r\n \x1b[A").removesuffix(_NO_ESTIMATE_SUFFIX).replace(" of ? ", " ")
-        if line and time.monotonic() - _ThrottledLog.last_logged > LOG_INTERVAL_SECONDS:
-            _ThrottledLog.last_logged = time.monotonic()
-            log.info("%s", line)
-        return len(text)
-
-
 class _Step(tqdm):
-    """A bar that only counts, for the display of its stage."""
+    """A `progress_bar` that is described in words, instead of being drawn."""
 
-    def __init__(self, title: str, total: int | None, done: int, unit: str):
-        super().__init__(total=total, initial=done, disable=True)
-        self.desc = title
-        self.unit = unit
-        self.initial = done
-        self.is_open = True
-        self.postfix = None
-        self._count_lock = ForkSafeLock()
-        self._opened_at = COMPILATION.read_working_time()
-        self._updated_at = self._opened_at
+    is_due = False
+    """Whether its delay has passed."""
 
-    def update(self, n: float | None = 1) -> None:
-        with self._count_lock:
-            self.n += n or 0
-            if n:
-                self._updated_at = COMPILATION.read_working_time()
-        super().update(n)
+    def __init__(self, title: str, total: int | None, done: int, unit: str, delay: float):
+        super().__init__(
+            desc=title, total=total, initial=done, unit=unit, delay=delay, file=io.StringIO()
+        )
 
-    def close(self) -> None:
-        self.is_open = False
+    def display(self, *_: Any, **__: Any) -> Any:
+        self.is_due = True
 
-    def describe(self) -> str:
+    def __str__(self) -> str:
         """Return the title and the count, such as `flow: 30 of 150 pairs (01:38 left)`."""
-        done = self.n
-        text = f"{done} of {self.total} {self.unit}" if self.total else f"{done} {self.unit}"
-        needed = min(MIN_TIMED_ITEMS, MIN_TIMED_FRACTION * (self.total or 0))
-        if self.total and self.initial + needed <= done < self.total:
-            seconds_per_item = (self._updated_at - self._opened_at) / (done - self.initial)
-            waited = COMPILATION.read_working_time() - self._updated_at
-            if waited < max(STALE_SECONDS, 3 * seconds_per_item):
-                left = seconds_per_item * (self.total - done) - min(waited, seconds_per_item)
-                text += f" ({tqdm.format_interval(left)} left)" if left >= 1 else ""
-        if self.postfix:
-            text += f", {self.postfix}"
-        return text if self.desc == self.unit else f"{self.desc}: {text}"
+        title = "" if self.desc == self.unit else "{desc}: "
+        count = "{n} of {total} {unit}" if self.total else "{n} {unit}"
+        estimate = " ({remaining} left)" if self.initial < self.n < (self.total or 0) else ""
+        layout = title + count + estimate + "{postfix}"
+        return self.format_meter(**{**self.format_dict, "bar_format": layout})
+
+
+class LoggedBar(_Step):
+    """A `progress_bar` that writes lines to the log."""
+
+    _last_logged = time.monotonic()
+    _is_announced = False
+
+    def display(self, *_: Any, **__: Any) -> Any:
+        """Log the count, unless a line of any bar is too recent."""
+        interval = LOG_INTERVAL_SECONDS if self._is_announced else FIRST_LOG_INTERVAL_SECONDS
+        if not self.disable and time.monotonic() - LoggedBar._last_logged > interval:
+            LoggedBar._last_logged = time.monotonic()
+            self._is_announced = True
+            log.info("%s", str(self))
 
 
 class _StageStatus:
@@ -125,8 +101,8 @@ class _StageStatus:
         self._started_at = time.monotonic()
         self._steps: list[_Step] = []
 
-    def open_step(self, title: str, total: int | None, done: int, unit: str) -> _Step:
-        step = _Step(title, total, done, unit)
+    def open_step(self, title: str, total: int | None, done: int, unit: str, delay: float) -> _Step:
+        step = _Step(title, total, done, unit, delay)
         self._steps.append(step)
         return step
 
@@ -135,20 +111,16 @@ class _StageStatus:
         if steps := self._list_open_steps():
             oldest = steps[0]
             bar.n = min(1, oldest.n / oldest.total) if oldest.total else 0
-        bar.set_postfix_str(", ".join(self._describe()))
+        bar.set_postfix_str(", ".join(map(str, steps)))
 
     def write_line(self) -> None:
         elapsed = tqdm.format_interval(time.monotonic() - self._started_at)
-        steps = "".join(f", {text}" for text in self._describe())
+        steps = "".join(f", {step}" for step in self._list_open_steps())
         log.info("%s: %s so far%s", self.label, elapsed, steps)
-
-    def _describe(self) -> list[str]:
-        steps = [step.describe() for step in self._list_open_steps()]
-        return ["compiling kernels", *steps] if COMPILATION.is_running else steps
 
     def _list_open_steps(self) -> list[_Step]:
         """List the two oldest, preferably unfinished ones. More would not fit on a line."""
-        steps = [step for step in self._steps if step.is_open]
+        steps = [step for step in self._steps if step.is_due and not step.disable]
         unfinished = [step for step in steps if step.n != step.total]
         return (unfinished or steps)[:2]
 
@@ -181,7 +153,7 @@ class StageProgress:
 
 @contextmanager
 def redirect_progress(factory: _BarFactory) -> Iterator[None]:
-    """Let `factory(title, total, done, unit)` create the bars of all threads within the block."""
+    """Let `factory` take the arguments of each `progress_bar` of all threads within the block."""
     _factories.append(factory)
     try:
         yield
@@ -190,7 +162,12 @@ def redirect_progress(factory: _BarFactory) -> Iterator[None]:
 
 
 def progress_bar(
-    title: str, total: int | None, done: int = 0, unit: str = "items", show: bool = True
+    title: str,
+    total: int | None,
+    done: int = 0,
+    unit: str = "items",
+    delay: float = 0,
+    show: bool = True,
 ) -> tqdm:
     """Create a progress bar; use it as a context manager and advance it with `update(count)`.
 
@@ -199,33 +176,16 @@ def progress_bar(
         total: Number of items, or None if unknown.
         done: Number of items already finished, when resuming.
         unit: Plural noun for the items.
+        delay: Seconds before which the bar does not appear.
         show: Whether to report progress at all.
     """
     if not show or sys.stderr is None:
         return tqdm(disable=True)
     if _factories:
-        return _factories[-1](title, total, done, unit)
+        return _factories[-1](title, total, done, unit, delay)
     if _is_interactive():
-        return _make_bar(desc=title, total=total, initial=done, unit=f" {unit}")
-    return log_progress(title, total, done, unit)
-
-
-def log_progress(title: str, total: int | None, done: int, unit: str) -> tqdm:
-    """Create a `progress_bar` that writes lines to the log."""
-    if time.monotonic() - _ThrottledLog.last_logged > min(
-        FIRST_LOG_INTERVAL_SECONDS, LOG_INTERVAL_SECONDS
-    ):
-        _ThrottledLog.last_logged -= LOG_INTERVAL_SECONDS
-    return _exclude_compilation(tqdm)(
-        desc=title,
-        total=total,
-        initial=done,
-        unit=unit,
-        file=_ThrottledLog(),
-        mininterval=min(1.0, LOG_INTERVAL_SECONDS),
-        bar_format=_LOG_FORMAT,
-        leave=False,
-    )
+        return auto.tqdm(desc=title, total=total, initial=done, unit=f" {unit}", delay=delay)
+    return LoggedBar(title, total, done, unit, delay)
 
 
 def no_progress(count: float) -> None:
@@ -237,6 +197,15 @@ def with_progress(items: Iterable[Item], progress: Progress) -> Iterator[Item]:
     for item in items:
         yield item
         progress(1)
+
+
+def report_slow_decoding(frames: Iterable[Item], count: int) -> Iterator[Item]:
+    """Yield all frames, and show progress through the first `count` if they take long."""
+    remaining = iter(frames)
+    if count > 0:
+        with progress_bar("reading", count, unit="frames", delay=QUIET_DECODING_SECONDS) as bar:
+            yield from with_progress(islice(remaining, count), bar.update)
+    yield from remaining
 
 
 def fractional_progress(progress: Progress, count: int) -> Callable[[float], None]:
@@ -284,9 +253,9 @@ def limit_progress(progress: Progress, count: int) -> Progress:
 def _draw_stage(status: _StageStatus) -> Iterator[None]:
     # A fixed width keeps the bar still while the text changes. Widgets only accept a plain {bar}.
     layout = _STAGE_FORMAT if _in_notebook() else _STAGE_FORMAT.replace("{bar}", "{bar:10}")
-    with _make_bar(desc=status.label, total=1, bar_format=layout, dynamic_ncols=True) as bar:
+    with auto.tqdm(desc=status.label, total=1, bar_format=layout, dynamic_ncols=True) as bar:
         with (
-            _write_above_bars(),
+            logging_redirect_tqdm(),
             call_periodically(lambda: status.draw(bar), REFRESH_INTERVAL_SECONDS),
         ):
             yield
@@ -299,48 +268,6 @@ def _log_stage(status: _StageStatus) -> Iterator[None]:
     log.info("%s", status.label)
     with call_periodically(status.write_line, LOG_INTERVAL_SECONDS):
         yield
-
-
-@contextmanager
-def _write_above_bars() -> Iterator[None]:
-    """Give log messages and warnings on stderr lines of their own, above the bars."""
-    from tqdm.contrib import DummyTqdmFile  # imports tqdm.auto, whose warning `_make_bar` hides
-
-    stderr = sys.stderr
-    above: Any = DummyTqdmFile(stderr)
-    with redirect_stderr(above), ExitStack() as stack:
-        for handler in logging.getLogger().handlers:
-            if isinstance(handler, logging.StreamHandler) and handler.stream is stderr:
-                handler.setStream(above)
-                stack.callback(handler.setStream, stderr)
-        yield
-
-
-def _make_bar(**options: Any) -> tqdm:
-    with warnings.catch_warnings():
-        warnings.simplefilter("ignore")  # without ipywidgets a notebook shows a text bar
-        from tqdm.auto import tqdm as bar
-    return _exclude_compilation(bar)(**options)
-
-
-@cache
-def _exclude_compilation(base: Any) -> Callable[..., tqdm]:
-    """Derive a class of bars whose rate, and thus their estimate, leaves out compilation."""
-
-    class Bar(base):
-        def __init__(self, **options: Any):
-            self._opened_at = COMPILATION.read_working_time()
-            super().__init__(**options)
-
-        @property
-        def format_dict(self) -> dict[str, Any]:
-            seconds = COMPILATION.read_working_time() - self._opened_at
-            values: dict[str, Any] = super().format_dict
-            if seconds > 0:
-                values["rate"] = (self.n - values.get("initial", 0)) / seconds
-            return values
-
-    return Bar
 
 
 def _is_interactive() -> bool:

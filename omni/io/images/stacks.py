@@ -13,9 +13,9 @@ from PIL import Image
 from omni.errors import OmniError, short_reason, wrap_errors
 from omni.io.images.display import drop_alpha
 from omni.io.images.durations import read_durations_ms
-from omni.io.progress import report_slow_decoding
 from omni.runtime.archives import read_arrays
 from omni.runtime.memory import require_memory
+from omni.runtime.progress import report_slow_decoding
 
 __all__ = [
     "ANIMATED_SUFFIXES",
@@ -218,7 +218,7 @@ def read_animation(
     """
     with _open_animation(path) as image:
         skipped = range(min(positions, default=0))
-        for position in report_slow_decoding(skipped, path, len(skipped)):
+        for position in report_slow_decoding(skipped, len(skipped)):
             image.seek(position)
             image.load()  # each frame builds on the previous one
         for position in positions:

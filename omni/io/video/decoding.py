@@ -22,11 +22,11 @@ from omni.errors import OmniError
 from omni.geometry.timeline import Timeline
 from omni.io.containers import open_container
 from omni.io.images.display import DisplayTransform
-from omni.io.progress import report_slow_decoding
 from omni.io.video.damage import DamageLog, make_packet_check
 from omni.io.video.pixels import frame_to_image
 from omni.io.video.properties import StreamProperties, read_side_data
 from omni.runtime.memory import available_memory, require_memory
+from omni.runtime.progress import report_slow_decoding
 
 __all__ = [
     "SeekTable",
@@ -226,7 +226,7 @@ class _Probe:
         """Record the frames after the first, until the needed ones and their damage are known."""
         needed = self._estimate_needed()
         remaining = min(needed, len(self._index.timestamps)) - 1
-        for frame in report_slow_decoding(frames, self._path, remaining):
+        for frame in report_slow_decoding(frames, remaining):
             position = len(self._timestamps)
             self._record(frame)
 
@@ -364,7 +364,7 @@ def decode_frames(
         return
     with _open_video_stream(path) as (container, stream):
         frames = _deinterlace(_decode_stream(container, stream, DamageLog()))
-        for position, frame in enumerate(report_slow_decoding(frames, path, selected[0])):
+        for position, frame in enumerate(report_slow_decoding(frames, selected[0])):
             if position in selected:
                 yield frame, _read_display_transform(stream, frame)
             if position >= selected[-1]:
@@ -466,7 +466,7 @@ def _decode_after_seek(
             lambda frame: frame.pts is not None and frame.pts < times[0],
             (frame for packet in packets for frame in decoder.decode(packet)),
         )
-        reported = report_slow_decoding(frames, path, selected[0] - entry)
+        reported = report_slow_decoding(frames, selected[0] - entry)
         for position, (pts, frame) in enumerate(zip(times, reported, strict=False), entry):
             if frame.pts != pts or frame.is_corrupt or not (position > entry or frame.key_frame):
                 return

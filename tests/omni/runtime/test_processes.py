@@ -47,7 +47,7 @@ def wait_until(condition):
 def test_results_messages_and_errors_reach_the_caller(caplog):
     bars = []
 
-    def open_bar(title, total, done, unit):
+    def open_bar(title, total, done, unit, delay):
         bars.append(tqdm(desc=title, total=total, initial=done, file=io.StringIO()))
         return bars[-1]
 

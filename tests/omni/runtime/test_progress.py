@@ -1,7 +1,6 @@
 import io
 import logging
 import math
-import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
@@ -12,7 +11,7 @@ from omni.runtime import progress
 
 
 def test_log_output_announces_task_and_is_throttled(caplog, monkeypatch):
-    monkeypatch.setattr(progress._ThrottledLog, "last_logged", -math.inf)
+    monkeypatch.setattr(progress.LoggedBar, "_last_logged", -math.inf)
     with (
         caplog.at_level(logging.INFO, "omni"),
         progress.progress_bar("fit", 3, unit="steps") as bar,
@@ -26,10 +25,10 @@ def test_log_output_announces_task_and_is_throttled(caplog, monkeypatch):
 
 @pytest.fixture
 def clock(monkeypatch):
-    """Replace the module's clock by one that the test sets."""
+    """Replace the clocks of the module and of tqdm by one that the test sets."""
     clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
     monkeypatch.setattr(progress, "time", clock)
-    monkeypatch.setattr(progress.COMPILATION, "read_working_time", clock.monotonic)
+    monkeypatch.setattr("tqdm.std.time", clock.monotonic)
     return clock
 
 
@@ -79,12 +78,11 @@ def test_messages_appear_above_the_bar_and_a_failed_stage_is_not_done(monkeypatc
     monkeypatch.setattr(logging.getLogger(), "handlers", [handler])
     with pytest.raises(KeyboardInterrupt), STAGES.show("flow"):
         logging.getLogger("omni").warning("logged")
-        print("printed", file=sys.stderr)
         raise KeyboardInterrupt
     *messages, bar = read_screen(terminal)
-    assert messages == ["logged", "printed"]
+    assert messages == ["logged"]
     assert bar.startswith("1/2 flow") and "done" not in bar
-    assert handler.stream is sys.stderr is terminal
+    assert logging.getLogger().handlers == [handler]
 
 
 def test_without_a_terminal_a_short_stage_logs_one_line(caplog, capsys):
@@ -105,7 +103,7 @@ def test_time_left_of_a_resumed_step_follows_from_its_new_items(clock, caplog, m
         wait_until(lambda: expected in caplog.messages)
 
 
-def test_a_finished_step_gives_way_to_one_whose_estimate_counts_down(clock, caplog, monkeypatch):
+def test_a_finished_step_gives_way_to_one_that_is_unfinished(clock, caplog, monkeypatch):
     caplog.set_level(logging.INFO, "omni")
     monkeypatch.setattr(progress, "LOG_INTERVAL_SECONDS", 0.001)
     with (
@@ -116,12 +114,43 @@ def test_a_finished_step_gives_way_to_one_whose_estimate_counts_down(clock, capl
         clock.now = 30
         bar.update()
         clock.now = 50
-        wait_until(lambda: "2/2 fit: 00:50 so far, 1 of 2 windows (00:10 left)" in caplog.messages)
+        wait_until(lambda: "2/2 fit: 00:50 so far, 1 of 2 windows (00:30 left)" in caplog.messages)
 
 
 def test_a_stage_of_a_batch_stays_off_the_terminal(caplog, monkeypatch):
     caplog.set_level(logging.INFO, "omni")
     terminal = open_terminal(monkeypatch)
-    with progress.redirect_progress(progress.log_progress), STAGES.show("fit"):
+    with progress.redirect_progress(progress.LoggedBar), STAGES.show("fit"):
         pass
     assert caplog.messages == ["2/2 fit"] and not terminal.getvalue()
+
+
+def test_a_long_task_is_logged_periodically(clock, caplog, monkeypatch):
+    caplog.set_level(logging.INFO, "omni")
+    monkeypatch.setattr(progress.LoggedBar, "_last_logged", 0.0)
+    with progress.progress_bar("export", 50) as bar:
+        for clock.now in range(1, 51):
+            bar.update()
+    counts = (6, 44), (27, 23), (48, 2)
+    assert caplog.messages == [f"export: {n} of 50 items (00:{s:02} left)" for n, s in counts]
+
+
+@pytest.mark.parametrize("seconds", [0.5, 1])
+def test_only_slow_decoding_is_shown(clock, monkeypatch, seconds):
+    terminal = open_terminal(monkeypatch)
+    frames = []
+    for frame in progress.report_slow_decoding(range(9), 3):
+        frames.append(frame)
+        clock.now += seconds
+    assert frames == list(range(9))
+    assert ("3/3" in terminal.getvalue()) == bool(terminal.getvalue()) == (seconds == 1)
+
+
+def test_a_stage_lists_a_delayed_step_only_after_its_delay(clock, caplog, monkeypatch):
+    caplog.set_level(logging.INFO, "omni")
+    monkeypatch.setattr(progress, "LOG_INTERVAL_SECONDS", 0.001)
+    with STAGES.show("flow"), progress.progress_bar("reading", None, delay=2) as bar:
+        wait_until(lambda: "1/2 flow: 00:00 so far" in caplog.messages)
+        clock.now = 3
+        bar.update()
+        wait_until(lambda: "1/2 flow: 00:03 so far, reading: 1 items" in caplog.messages)

@@ -150,8 +150,8 @@ def test_later_images_and_pages_may_be_unreadable(tmp_path):
 
 
 def test_a_long_way_to_the_first_frame_shows_progress(tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr("omni.io.progress.QUIET_SECONDS", 0)
-    monkeypatch.setattr("omni.runtime.progress.LOG_INTERVAL_SECONDS", 0)
+    monkeypatch.setattr("omni.runtime.progress.QUIET_DECODING_SECONDS", 0)
+    monkeypatch.setattr("omni.runtime.progress.FIRST_LOG_INTERVAL_SECONDS", 0)
     caplog.set_level(logging.INFO, "omni")
     source = open_video(record(tmp_path / "unseekable.h264"), numbers="50-53")
     assert "of 53 frames" in caplog.text

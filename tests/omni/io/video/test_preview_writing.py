@@ -1,5 +1,6 @@
 """Progress reporting and frame timing of previews."""
 
+import itertools
 import logging
 
 import numpy as np
@@ -13,6 +14,8 @@ from omni.runtime import progress
 @pytest.mark.parametrize("name", ["preview.mp4", "preview.gif", "preview.####.png"])
 def test_writing_reports_progress(name, tmp_path, caplog, monkeypatch):
     monkeypatch.setattr(progress, "LOG_INTERVAL_SECONDS", 0.0)
+    monkeypatch.setattr(progress, "FIRST_LOG_INTERVAL_SECONDS", 0.0)
+    monkeypatch.setattr("tqdm.std.time", itertools.count().__next__)  # a second per item
     frames = (np.full((16, 16, 3), 80 * t, np.uint8) for t in range(3))
     with caplog.at_level(logging.INFO, "omni"):
         write_preview(tmp_path / name, frames, 10.0, np.arange(3))
