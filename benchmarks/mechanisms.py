@@ -4,7 +4,7 @@
     python -m benchmarks.mechanisms --data DATA tracking.color_check   one, by its switch
     python -m benchmarks.mechanisms                                    only rewrite the table
 
-`benchmarks/mechanisms.toml` says where each is measured, and what has been decided. The runs are
+`benchmarks/mechanisms.toml` says where each is measured, and why it is kept. The runs are
 those of `benchmarks.accuracy`, so both commands share their stages.
 """
 
@@ -40,32 +40,32 @@ class Study:
 
     Attributes:
         name: Name of the mechanism.
-        decision: What has become of it, and why.
         real: Real clips on which it fires, as SUITE/CLIP.
         generated: Generated clips likewise.
         real_note: Real evidence from elsewhere.
         generated_note: Generated evidence from elsewhere.
         time_note: Its time according to that evidence.
+        remark: Why it is kept, if the figures do not show that.
     """
 
     name: str
-    decision: str
     real: Sequence[str] = ()
     generated: Sequence[str] = ()
     real_note: str = ""
     generated_note: str = ""
     time_note: str = ""
+    remark: str = ""
 
     @property
-    def switch(self) -> str | None:
-        """Key of its setting, or None if it has been deleted."""
-        return next((key for key in SWITCHES if SWITCHES[key].mechanism == self.name), None)
+    def switch(self) -> str:
+        """Key of its setting."""
+        return next(key for key in SWITCHES if SWITCHES[key].mechanism == self.name)
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Measure the chosen mechanisms, record the results, and rewrite the table."""
     studies = read_studies()
-    measurable = {s.switch: s for s in studies if s.switch and (s.real or s.generated)}
+    measurable = {s.switch: s for s in studies if s.real or s.generated}
     parser = make_parser("python -m benchmarks.mechanisms", __doc__)
     parser.add_argument("switches", nargs="*", help=f"some of {', '.join(measurable)}")
     options = parser.parse_args(arguments)
@@ -147,14 +147,14 @@ def format_table(studies: Sequence[Study], rows: Sequence[Row]) -> str:
         time = f"{sum(ratios) / len(ratios) - 1:+z.0%}" if ratios else None
         lines.append(
             [
-                f"**{study.name}**" + (f"<br>`{study.switch}`" if study.switch else ""),
+                f"**{study.name}**<br>`{study.switch}`",
                 _format_evidence(real, study.real_note),
                 _format_evidence(generated, study.generated_note),
                 study.time_note or time,
-                study.decision,
+                study.remark or None,
             ]
         )
-    columns = "Mechanism and switch", "Real footage", "Generated clips", "CPU time", "Decision"
+    columns = "Mechanism and switch", "Real footage", "Generated clips", "CPU time", "Remark"
     commits = " and ".join(sorted({f"`{row['commit']}`" for row in rows}))
     return f"{format_markdown(columns, lines)}\n\nCommit {commits}."
 

@@ -1,13 +1,13 @@
 """Record the figures of the suites, and write the tables of the documents from that record.
 
-A document has a table between the lines `<!-- accuracy:NAME -->` and `<!-- /accuracy -->`.
+A document has a table between the lines `<!-- accuracy:NAMES -->` and `<!-- /accuracy -->`. NAMES
+are suites, separated by spaces, or `summary` for the README's table, or `all` for every figure.
 """
 
 import math
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 
 from pydantic import TypeAdapter, ValidationError
@@ -15,7 +15,7 @@ from pydantic import TypeAdapter, ValidationError
 from benchmarks.accuracy.comparison import Comparison, Figures, Key
 from benchmarks.accuracy.measures import Ratio
 from benchmarks.accuracy.report import format_value
-from benchmarks.accuracy.suites import SUITES, Suite
+from benchmarks.accuracy.suites import SUITES, Suite, select_suites
 from benchmarks.record import REPO, format_markdown, write_record
 from omni.errors import OmniError
 from omni.runtime.files import read_json, write_atomic
@@ -23,7 +23,7 @@ from omni.runtime.files import read_json, write_atomic
 __all__ = ["DOCUMENTS", "RECORD", "Entry", "fill_tables", "get_figures", "read_record", "record"]
 
 RECORD = REPO / "benchmarks" / "results" / "accuracy.json"
-DOCUMENTS = REPO / "README.md", REPO / "docs" / "results.md"
+DOCUMENTS = REPO / "README.md", REPO / "docs" / "results.md", RECORD.with_suffix(".md")
 
 METHOD_TITLES = {
     "optimize": "`omni optimize`",
@@ -33,7 +33,7 @@ METHOD_TITLES = {
     "mft": "`mft` baseline",
     "lk": "OpenCV's Lucas-Kanade",
 }
-_TABLE = re.compile(r"(<!-- accuracy:(\w+) -->\n).*?(<!-- /accuracy -->)", re.DOTALL)
+_TABLE = re.compile(r"(<!-- accuracy:([\w ]+) -->\n).*?(<!-- /accuracy -->)", re.DOTALL)
 
 
 @dataclass(frozen=True)
@@ -94,14 +94,18 @@ def fill_tables(text: str, entries: Sequence[Entry]) -> str:
     """Return a Markdown document with its tables made from the recorded figures.
 
     Raises:
-        OmniError: The document names an unknown table.
+        OmniError: The document names an unknown suite.
     """
 
     def fill(match: re.Match[str]) -> str:
-        start, name, end = match.groups()
-        if name not in _TABLES:
-            raise OmniError(f"unknown accuracy table {name!r}: use one of {', '.join(_TABLES)}")
-        return f"{start}\n{_TABLES[name](entries)}\n\n{end}"
+        start, names, end = match.groups()
+        if names == "summary":
+            table = _format_summary(entries)
+        elif names == "all":
+            table = _format_details(entries)
+        else:
+            table = _format_overview(select_suites(names.split()), entries)
+        return f"{start}\n{table}\n\n{end}"
 
     return _TABLE.sub(fill, text)
 
@@ -120,32 +124,34 @@ def _find_figures(entries: Sequence[Entry], suite: str, mode: str, method: str) 
 def _format_summary(entries: Sequence[Entry]) -> str:
     """Format the table of the README."""
     rows = {
-        METHOD_TITLES[method]: _find_figures(entries, "davis", "strided", method)
-        for method in ("optimize", "dense", "field", "track")
+        "Queries, in 32 frames": _find_figures(entries, "davis", "strided", "optimize"),
+        "Dense tracks, in 32 frames": _find_figures(entries, "davis", "strided", "dense"),
+        "From the first to the last of 49-100 frames": _find_figures(
+            entries, "full_length", "first", "optimize"
+        ),
     }
-    last_frame = _find_figures(entries, "full_length", "first", "optimize")
-    rows["`omni optimize`, first to last of 49-100 frames"] = last_frame
     lines = [[title, *_format_figures(rows[title], ("AJ", "delta_avg", "OA"))] for title in rows]
-    columns = "Method", "Average Jaccard", "Position accuracy", "Occlusion accuracy"
+    columns = "Tracks", "Average Jaccard", "Position accuracy", "Occlusion accuracy"
     return format_markdown(columns, lines)
 
 
-def _format_precision(entries: Sequence[Entry]) -> str:
-    """Format the README's table of errors in original pixels."""
-    lines = []
-    for method in ("optimize", "dense", "track", "lk"):
-        figures = _find_figures(entries, "1080p", "given", method)
-        lines.append(
-            [METHOD_TITLES[method], *_format_figures(figures, ("median px", "p90 px", "AJ"))]
-        )
-    columns = "Method", "Median error (px)", "90th percentile (px)", "Average Jaccard"
-    return format_markdown(columns, lines)
+def _format_overview(suites: Sequence[Suite], entries: Sequence[Entry]) -> str:
+    """Format the figures of whole suites, without those of their parts and of dense tracks."""
+    return _format_suites(suites, [e for e in entries if not e.part and e.method != "dense"])
+
+
+def _format_details(entries: Sequence[Entry]) -> str:
+    """Format a section with all figures for each suite that has been recorded."""
+    recorded = [suite for suite in SUITES if any(e.suite == suite.name for e in entries)]
+    return "\n\n".join(f"## {s.title}\n\n{_format_suites([s], entries)}" for s in recorded)
 
 
 def _format_suites(suites: Sequence[Suite], entries: Sequence[Entry]) -> str:
-    """Format all figures of suites that have the same measures, followed by their commit."""
+    """Format the figures of some suites as one table, followed by their commits."""
     rows = [(suite, entry) for suite in suites for entry in _sort_entries(suite, entries)]
-    measures = [name for name in suites[0].measures if any(name in e.figures for _, e in rows)]
+    own_measures = [name for suite in suites for name in suite.own_measures]
+    ordered = dict.fromkeys([*own_measures, *suites[0].measures])  # those of sigma come last
+    measures = [name for name in ordered if any(name in entry.figures for _, entry in rows)]
     lines = []
     for suite, entry in rows:
         title = entry.part or suite.title
@@ -165,11 +171,3 @@ def _sort_entries(suite: Suite, entries: Sequence[Entry]) -> list[Entry]:
         return entry.part, suite.modes.index(entry.mode), suite.methods.index(entry.method)
 
     return sorted((entry for entry in entries if entry.suite == suite.name), key=rank)
-
-
-_TABLES: dict[str, Callable[[Sequence[Entry]], str]] = {
-    "summary": _format_summary,
-    "precision": _format_precision,
-    "generated": partial(_format_suites, [suite for suite in SUITES if suite.form == "short"]),
-    **{suite.name: partial(_format_suites, [suite]) for suite in SUITES if suite.form != "short"},
-}

@@ -8,15 +8,13 @@ STUDIES = mechanisms.read_studies()
 ROWS = mechanisms.read_rows()
 
 
-def test_every_mechanism_has_evidence_and_a_decision():
-    assert {study.switch for study in STUDIES} - {None} == set(SWITCHES)
+def test_every_mechanism_has_evidence():
+    assert {study.switch for study in STUDIES} == set(SWITCHES)
     planned = {(study.name, clip) for study in STUDIES for clip in (*study.real, *study.generated)}
     assert {(row["mechanism"], row["clip"]) for row in ROWS} == planned
     for study in STUDIES:
-        assert study.decision.startswith("**Deleted") == (study.switch is None)
         assert study.real or study.generated or study.real_note or study.generated_note
-        if study.switch:
-            select_suites([*study.real, *study.generated])
+        select_suites([*study.real, *study.generated])
 
 
 def test_the_document_shows_the_record():
