@@ -141,7 +141,7 @@ def open_media(
     with open(path, "rb") as file:
         if file.read(132)[128:] == b"DICM":
             raise OmniError(f"{path} is DICOM, which omni does not read: save it as a TIFF stack")
-    from omni.io.video.decoding import probe_video
+    from omni.io.video.probing import probe_video
 
     return _open_video(path, probe_video(path, stop, is_seekable, count_needed))
 

@@ -43,7 +43,7 @@ def test_any_range_equals_that_of_a_whole_pass(tmp_path, monkeypatch, name):
     video = open_video(encode(tmp_path, name))
     frames = list(video)
     if name in list(ENCODINGS)[:5]:
-        monkeypatch.delattr(decoding, "_decode_stream")  # which starts at the first frame
+        monkeypatch.delattr(decoding, "decode_stream")  # which starts at the first frame
     for start in range(12, 45):
         part = replace(video, frames=video.frames[start : start + 7 : 3])
         np.testing.assert_array_equal(list(part), frames[start : start + 7 : 3])
