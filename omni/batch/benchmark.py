@@ -13,7 +13,8 @@ from pathlib import Path
 from typing import Any, Literal
 
 import omni
-from omni.batch.jobs import Batch, Task, read_outcomes, write_batch
+from omni.batch.jobs import Batch, Task, write_batch
+from omni.batch.outcomes import read_outcomes
 from omni.batch.predictions import PredictionCache, define_experiment
 from omni.batch.supervisor import run_batch
 from omni.cluster.api import Cluster

@@ -1,6 +1,6 @@
 """Start the workers of a batch, and show their progress.
 
-Each worker is a task that runs `omni.batch.jobs.run_worker`, and so claims its own clips.
+Each worker is a task that runs `omni.batch.worker.run_worker`, and so claims its own clips.
 """
 
 import logging
@@ -9,7 +9,9 @@ import time
 from concurrent.futures import FIRST_COMPLETED, wait
 from pathlib import Path
 
-from omni.batch.jobs import Batch, read_batch, read_outcomes, run_worker
+from omni.batch.jobs import Batch, read_batch
+from omni.batch.outcomes import read_outcomes
+from omni.batch.worker import run_worker
 from omni.cluster.api import Cluster
 from omni.config import load_config
 from omni.runtime.executor import QUEUE_CHECK_SECONDS, JobExecutor
@@ -32,7 +34,7 @@ def run_batch(runs: Path, cluster: Cluster | None = None) -> None:
     """Run a batch until every clip is done or has failed.
 
     Args:
-        runs: Folder of the batch, written by `omni.batch.jobs.plan_batch`.
+        runs: Folder of the batch, written by `omni.batch.planning.plan_batch`.
         cluster: Where the workers run, and how many; by default on this machine.
 
     Raises:

@@ -71,13 +71,10 @@ def batch(
     machines = cluster.to_cluster()
     check_settings(options.get("config"), options.get("overrides", ()))
     with loading_libraries():
-        from omni.batch.jobs import (
-            format_json,
-            format_summary,
-            plan_batch,
-            read_batch,
-            read_outcomes,
-        )
+        from omni.batch.jobs import read_batch
+        from omni.batch.outcomes import read_outcomes
+        from omni.batch.planning import plan_batch
+        from omni.batch.summary import format_json, format_summary
         from omni.batch.supervisor import run_batch
 
     if is_status:

@@ -14,7 +14,7 @@ from benchmarks.accuracy.suites import Gate, Suite
 from benchmarks.accuracy.variants import Checkout, Variant, Workspace, track_suites
 from benchmarks.record import REPO
 from omni.batch import benchmark
-from omni.batch.jobs import run_worker
+from omni.batch.worker import run_worker
 from omni.cli.main import main
 from omni.errors import OmniError
 from omni.storage.report import read_report

@@ -11,8 +11,11 @@ import pytest
 from commands import FAST_OPTIONS, OMNI, run_cli, write_clip
 from locks import lock_in_other_process
 
-from omni.batch.jobs import plan_batch, read_batch, read_outcomes, run_worker
+from omni.batch.jobs import read_batch
+from omni.batch.outcomes import read_outcomes
+from omni.batch.planning import plan_batch
 from omni.batch.supervisor import run_batch
+from omni.batch.worker import run_worker
 from omni.errors import OmniError
 
 CORRUPT_CLIPS = (3, 7)
@@ -277,7 +280,7 @@ def test_an_interruption_does_not_use_up_a_try(videos, tmp_path, monkeypatch):
         raise KeyboardInterrupt
 
     batch = plan_batch(videos[:1], tmp_path / "runs", command="track", retries=0)
-    monkeypatch.setattr("omni.batch.jobs.execute", interrupt)
+    monkeypatch.setattr("omni.batch.worker.execute", interrupt)
     for _ in range(2):
         with pytest.raises(KeyboardInterrupt):
             run_worker(tmp_path / "runs", 1)

@@ -11,8 +11,8 @@ import pytest
 import omni
 from omni.batch import benchmark, predictions
 from omni.batch.benchmark import run_benchmark
-from omni.batch.jobs import run_worker
 from omni.batch.predictions import predict_tracks
+from omni.batch.worker import run_worker
 from omni.cli import main
 from omni.errors import OmniError
 from omni.evaluation.choices import METHODS

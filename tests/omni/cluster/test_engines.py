@@ -10,7 +10,7 @@ import torch
 from commands import FAST_OPTIONS, write_clip
 
 from omni.batch import supervisor
-from omni.batch.jobs import plan_batch
+from omni.batch.planning import plan_batch
 from omni.batch.supervisor import run_batch
 from omni.cli.main import main
 from omni.cluster.api import Cluster

@@ -13,7 +13,7 @@ from PIL import Image
 import omni
 from omni.apps.masks import propagate_masks
 from omni.apps.shared.masks.video import make_flow_propagator
-from omni.batch.jobs import read_task_list
+from omni.batch.planning import read_task_list
 from omni.io.masks import load_masks
 from omni.io.video.source import open_video
 from omni.pipeline.optimize import preprocess_video

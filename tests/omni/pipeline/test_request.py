@@ -15,7 +15,10 @@ from tensorboard.backend.event_processing.event_accumulator import EventAccumula
 from tensorboard.plugins.hparams.metadata import parse_session_start_info_plugin_data
 
 import omni
-from omni.batch.jobs import format_summary, plan_batch, read_outcomes, run_worker
+from omni.batch.outcomes import read_outcomes
+from omni.batch.planning import plan_batch
+from omni.batch.summary import format_summary
+from omni.batch.worker import run_worker
 from omni.cli.main import main
 from omni.config.merging import flatten_settings
 from omni.pipeline.optimize import preprocess_video
