@@ -39,9 +39,6 @@ _INSTALL_FOR_OLDER_GPUS = (
 )
 """Installs the last build with kernels for GPUs before sm_75, also over another of its version."""
 
-_MIN_MPS_TORCH = "2.13"
-"""First version known to have `grid_sample` with border padding on an Apple GPU."""
-
 
 def check_device_name(name: str) -> None:
     """Raise `OmniError` if no machine has a device of this name. This needs no PyTorch."""
@@ -71,11 +68,6 @@ def choose_device(name: str, cpu_option: str = "--set device=cpu") -> "torch.dev
     if device.type == "mps":
         if not torch.backends.mps.is_available():
             raise OmniError(f"no Apple GPU (mps) is available: use {cpu_option}")
-        if torch.__version__ < _MIN_MPS_TORCH:  # torch compares these as versions
-            raise OmniError(
-                f"device mps needs torch {_MIN_MPS_TORCH} or newer, not {torch.__version__}: "
-                f"run `pip install --upgrade torch torchvision`, or use {cpu_option}"
-            )
         _warn_once(
             "device mps is untested: check it with `omni doctor --gpu --device mps`. If an "
             "operation is missing, set the environment variable PYTORCH_ENABLE_MPS_FALLBACK=1"
@@ -202,12 +194,7 @@ def release_device_memory(device: "torch.device") -> None:
     import torch
 
     if device.type == "cuda":
-        try:
-            torch.cuda.empty_cache()
-        except RuntimeError as error:
-            # Before pytorch#180395, a failed graph capture leaves the allocator unable to do this.
-            if "captures_underway" not in str(error):
-                raise
+        torch.cuda.empty_cache()
     elif device.type == "mps":
         torch.mps.empty_cache()
 

@@ -58,7 +58,7 @@ class _ThreadModes(NamedTuple):
         import torch
 
         autocast = tuple(filter(torch.is_autocast_enabled, _AUTOCAST_DEVICES))
-        device = str(torch.empty(0).device)  # older versions of `get_default_device` miss `with`
+        device = str(torch.get_default_device())
         gradients = torch.is_grad_enabled()
         inference = torch.is_inference_mode_enabled()
         return cls(gradients, inference, autocast, device, np.geterr())

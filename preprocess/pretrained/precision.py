@@ -21,8 +21,6 @@ _BLOCK_SCORES = 1 << 19
 
 def has_bfloat16() -> bool:
     """Return whether the CPU has instructions for bfloat16 that PyTorch uses."""
-    if not hasattr(torch.cpu, "get_capabilities"):  # before PyTorch 2.11
-        return False
     capabilities = torch.cpu.get_capabilities()
     return bool(capabilities.get("avx512_bf16") or capabilities.get("amx_bf16"))
 

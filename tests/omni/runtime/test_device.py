@@ -4,7 +4,6 @@ from pathlib import Path
 
 import pytest
 import torch
-from torch.torch_version import TorchVersion
 
 from omni.errors import OmniError
 from omni.runtime.device import assign_gpus, choose_device, find_kernel_fault, has_unusable_gpu
@@ -58,14 +57,11 @@ def test_a_forked_process_avoids_or_explains_the_gpu_of_its_parent(monkeypatch, 
         isolate(torch.cuda.init)()  # torch does this before it puts a tensor on a GPU
 
 
-def test_an_apple_gpu_needs_a_recent_torch(monkeypatch):
+def test_an_apple_gpu_is_chosen_with_a_warning(monkeypatch):
+    warnings = []
     monkeypatch.setattr(torch.backends.mps, "is_available", lambda: True)
-    monkeypatch.setattr("omni.runtime.device._warn_once", lambda _: None)
-    monkeypatch.setattr(torch, "__version__", TorchVersion("2.9.1"))
-    with pytest.raises(OmniError, match="torch 2.13.*2.9.1.*device=cpu"):
-        choose_device("mps")
-    monkeypatch.setattr(torch, "__version__", TorchVersion("2.13.0"))
-    assert choose_device("mps").type == "mps"
+    monkeypatch.setattr("omni.runtime.device._warn_once", warnings.append)
+    assert choose_device("mps").type == "mps" and "untested" in warnings[0]
 
 
 def test_an_older_gpu_gets_the_documented_command(monkeypatch):

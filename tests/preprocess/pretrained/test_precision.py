@@ -17,7 +17,7 @@ CPU = torch.device("cpu")
     ],
 )
 def test_a_cpu_uses_bfloat16_only_with_instructions_for_it(monkeypatch, capabilities, dtype):
-    monkeypatch.setattr(torch.cpu, "get_capabilities", lambda: capabilities, raising=False)
+    monkeypatch.setattr(torch.cpu, "get_capabilities", lambda: capabilities)
     layer, inputs = torch.nn.Linear(16, 8), torch.rand(4, 16)
     expected = layer(inputs)
     with precision.reduce_precision(CPU):

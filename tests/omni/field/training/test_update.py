@@ -99,20 +99,15 @@ def test_a_broken_graph_falls_back_to_eager_mode(trainers, monkeypatch, caplog, 
 
 @pytest.mark.simulated
 @pytest.mark.parametrize("graphs", [True, False])
-def test_a_fit_survives_a_capture_that_breaks_the_allocator(
+def test_a_fit_survives_a_capture_that_stays_on_its_stream(
     small_store, tiny_config, tmp_path, caplog, graphs
 ):
-    """Older versions of torch also stay on the stream of the failed capture."""
-
-    def empty_cache():
-        raise RuntimeError("captures_underway.empty() INTERNAL ASSERT FAILED")
-
     def invalidate(graph, stream):
-        torch.cuda.empty_cache, STATE.stream = empty_cache, stream
+        STATE.stream = stream
         raise RuntimeError("operation failed due to a previous error during capture")
 
     config = replace(tiny_config, optim=replace(tiny_config.optim, cuda_graphs=graphs))
-    with simulated():  # it restores both functions
+    with simulated():  # it restores the function
         torch.cuda.graph = invalidate
         trainer = make_trainer(small_store, config, tmp_path / "c", torch.device("cuda:1"))
         assert trainer.train_step() and STATE.stream is None
