@@ -1,7 +1,7 @@
 """Render, degrade and preprocess the synthetic clips of the calibration scripts.
 
 Each clip gets a folder with its exact ground truth and a run. A script can be interrupted; the
-same command resumes. `manifest.json` records the settings and the commit that produced each clip.
+same command resumes. `manifest.json` records the settings and the release that produced each clip.
 No evaluation clip is used.
 """
 
@@ -20,7 +20,7 @@ import numpy as np
 import torch
 from tqdm import tqdm
 
-from benchmarks.record import code_revision
+from omni import __version__
 from omni.config import Config, load_config
 from omni.config.merging import to_dict
 from omni.errors import OmniError
@@ -148,7 +148,7 @@ def make_clips(
         }
         for job in tqdm(as_completed(jobs), desc="clips", total=len(jobs)):
             job.result()
-            record = {**vars(jobs[job]), "fitted": fitted, "commit": code_revision()}
+            record = {**vars(jobs[job]), "fitted": fitted, "version": __version__}
             manifest["clips"][jobs[job].name] = record
             write_atomic(path, json.dumps(manifest, indent=1).encode())
     finally:

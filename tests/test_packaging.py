@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import sys
 import tomllib
+from graphlib import TopologicalSorter
 from importlib.metadata import packages_distributions
 from importlib.util import find_spec
 from pathlib import Path
@@ -67,6 +68,25 @@ def list_imports():
                 yield from (alias.name for alias in node.names)
             elif isinstance(node, ast.ImportFrom):
                 yield node.module
+
+
+def test_no_module_imports_itself_through_others():
+    """Unlike import-linter, this sees the stubs, and circles through a package's own names."""
+    texts = {}
+    for path in [*REPO.glob("omni/**/*.py*"), *REPO.glob("preprocess/**/*.py*")]:
+        if path.suffix in (".py", ".pyi"):
+            name = ".".join(path.relative_to(REPO).with_suffix("").parts).removesuffix(".__init__")
+            name = re.sub("^preprocess", "omni.preprocess", name)
+            text = path.read_text(encoding="utf-8").replace("from .", f"from {name}.")
+            texts[name] = texts.get(name, "") + text
+    graph = TopologicalSorter()
+    for name, text in texts.items():
+        for source, names in re.findall(r"^ *from (omni\S*) import (\([^)]*|.*)", text, re.M):
+            # `omni.__version__` is set before its modules load; `import omni` serves only that.
+            for member in set(re.findall(r"\w+", names)) - {"__version__", "configs", "as"}:
+                graph.add(name, f"{source}.{member}" if f"{source}.{member}" in texts else source)
+        graph.add(name, *re.findall(r"^ *import (omni\.[\w.]+)", text, re.M))
+    assert {"omni", "omni.preprocess"} < set(graph.static_order())  # a circle raises CycleError
 
 
 def normalize(requirement):

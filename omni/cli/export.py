@@ -25,8 +25,9 @@ from omni.options import (
 if TYPE_CHECKING:
     import numpy as np
 
-    from omni import Run, Tracks
+    from omni.io.tracks.api import Tracks
     from omni.io.tracks.queries import Queries
+    from omni.pipeline.run import Run
 
 __all__ = ["convert", "export", "export_maps"]
 
