@@ -7,60 +7,41 @@ import cv2
 import numpy as np
 from PIL import Image, ImageDraw, ImageFont
 
+from omni.geometry.splines import piecewise_linear
+
 __all__ = ["depth_to_image", "draw_label", "error_to_image", "flow_to_image", "side_by_side"]
 
 _UNKNOWN_COLOR = (128, 128, 128)
 """RGB color of values that are not finite."""
 
+_WHEEL_COLORS = np.array(
+    [(1, 0, 0), (1, 1, 0), (0, 1, 0), (0, 1, 1), (0, 0, 1), (1, 0, 1), (1, 0, 0)]
+)
+"""The RGB colors between which the Middlebury wheel blends."""
+_WHEEL_STEPS = np.array([0, 15, 21, 25, 36, 49, 55])
+"""Their positions on the wheel."""
 
-def flow_to_image(flow: np.ndarray, max_motion: float | None = None) -> np.ndarray:
+
+def flow_to_image(flow: np.ndarray, max_motion: float) -> np.ndarray:
     """Color-code optical flow with the Middlebury wheel: hue is direction, white is no motion.
 
     Source: Baker et al., "A Database and Evaluation Methodology for Optical Flow", ICCV 2007.
 
     Args:
         flow: (h, w, 2) flow (x, y) in pixels. Non-finite values are drawn gray.
-        max_motion: Magnitude in pixels at full saturation. Defaults to the 99th percentile.
+        max_motion: Magnitude in pixels at full saturation.
 
     Returns:
         (h, w, 3) uint8 RGB image.
     """
     finite = np.isfinite(flow).all(-1)
     x, y = np.moveaxis(np.where(finite[..., None], flow, 0).astype(np.float32), -1, 0)
-    length = np.hypot(x, y)
-    if max_motion is None:
-        max_motion = np.percentile(length[finite], 99) if finite.any() else 1.0
-    length = np.minimum(length / max(float(max_motion), 1e-6), 1)[..., None]
-    wheel = _make_color_wheel()
-    wheel_position = (np.arctan2(-y, -x) / np.pi + 1) / 2 * (len(wheel) - 1)
-    below = np.floor(wheel_position).astype(np.int64)
-    fraction = (wheel_position - below)[..., None]
-    hue = wheel[below] * (1 - fraction) + wheel[(below + 1) % len(wheel)] * fraction
+    length = np.minimum(np.hypot(x, y) / max(max_motion, 1e-6), 1)[..., None]
+    wheel_position = (np.arctan2(-y, -x) / np.pi + 1) / 2 * (_WHEEL_STEPS[-1] - 1)
+    hue = piecewise_linear(wheel_position, _WHEEL_STEPS, _WHEEL_COLORS)
     image = np.rint(255 * (1 - length * (1 - hue))).astype(np.uint8)
     image[~finite] = _UNKNOWN_COLOR
     return image
-
-
-def _make_color_wheel() -> np.ndarray:
-    """Return the Middlebury color wheel as (55, 3) RGB values in [0, 1]."""
-    red, green, blue = range(3)
-    # Each arc: steps, channel that stays full, channel that ramps, up or down.
-    arcs = (
-        (15, red, green, 1),
-        (6, green, red, -1),
-        (4, green, blue, 1),
-        (11, blue, green, -1),
-        (13, blue, red, 1),
-        (6, red, blue, -1),
-    )
-    rows = []
-    for steps, full, ramp, sign in arcs:
-        arc = np.zeros((steps, 3), np.float32)
-        arc[:, full] = 1
-        rise = np.arange(steps, dtype=np.float32) / steps
-        arc[:, ramp] = rise if sign > 0 else 1 - rise
-        rows.append(arc)
-    return np.concatenate(rows)
 
 
 def depth_to_image(depth: np.ndarray) -> np.ndarray:
@@ -73,17 +54,14 @@ def depth_to_image(depth: np.ndarray) -> np.ndarray:
     return _apply_colormap((far - depth) / max(far - near, 1e-6), cv2.COLORMAP_INFERNO)
 
 
-def error_to_image(error: np.ndarray, max_error: float | None = None) -> np.ndarray:
+def error_to_image(error: np.ndarray, max_error: float) -> np.ndarray:
     """Convert an error map to (h, w, 3) uint8 RGB, with large errors bright.
 
     Args:
         error: (h, w) non-negative errors in any unit. Non-finite values are drawn gray.
-        max_error: Upper end of the color scale. Defaults to the 98th percentile.
+        max_error: Upper end of the color scale.
     """
-    finite = error[np.isfinite(error)]
-    if max_error is None:
-        max_error = np.percentile(finite, 98) if finite.size else 1.0
-    return _apply_colormap(error / max(float(max_error), 1e-6), cv2.COLORMAP_VIRIDIS)
+    return _apply_colormap(error / max_error, cv2.COLORMAP_VIRIDIS)
 
 
 def _apply_colormap(value: np.ndarray, colormap: int) -> np.ndarray:

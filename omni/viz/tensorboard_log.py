@@ -200,5 +200,6 @@ def remove_event_files(folder: Path, suffix: str = "") -> None:
 
 
 def has_event_files(folder: Path) -> bool:
-    """Test whether a folder or any of its subfolders contains TensorBoard event files."""
-    return next(folder.rglob("events.out.tfevents.*"), None) is not None
+    """Search a folder for event files as TensorBoard does, also through symbolic links."""
+    names = (name for _, _, files in os.walk(folder, followlinks=True) for name in files)
+    return any(name.startswith("events.out.tfevents.") for name in names)

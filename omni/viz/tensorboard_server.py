@@ -5,18 +5,14 @@ import contextlib
 import errno
 import io
 import logging
-import os
 import socket
-import tempfile
 import time
 import zipfile
-from collections.abc import Iterator
 from pathlib import Path
 
 from tensorboard import assets, program
 
 from omni.errors import OmniError
-from omni.storage.layout import RunPaths
 from omni.storage.lock import is_locked
 from omni.viz.poster import read_poster
 from omni.viz.tensorboard_log import has_event_files
@@ -43,31 +39,18 @@ def serve_tensorboard(run: Path | str, port: int = 6006, host: str = "127.0.0.1"
         host: Address to listen on. The default accepts local connections only.
 
     Raises:
-        OmniError: The folder is missing or has no event files, or the address is unavailable.
+        OmniError: The folder has no event files, or the address is unavailable.
     """
     folder = Path(run)
     _wait_for_event_files(folder)
     _check_address(host, port)
     # Silence the startup messages, which would bury the URL.
     logging.disable(logging.INFO)
-    with _name_after_run(folder.resolve()) as logs, contextlib.suppress(KeyboardInterrupt):
-        url = f"{_launch(logs, _pack_web_files(folder), host, port)}#omni_tracks"
+    with contextlib.suppress(KeyboardInterrupt):
+        url = f"{_launch(folder.resolve(), _pack_web_files(folder), host, port)}#omni_tracks"
         print(f"Serving TensorBoard for {run} at {url} (press Ctrl-C to stop)", flush=True)
         while True:
             time.sleep(1)  # Ctrl-C cannot interrupt an indefinite wait on Windows
-
-
-@contextlib.contextmanager
-def _name_after_run(folder: Path) -> Iterator[Path]:
-    """Yield a folder in which TensorBoard finds a single run under the name of its folder."""
-    paths = RunPaths(folder)
-    with tempfile.TemporaryDirectory(prefix="omni-board-") as parent:
-        logs = folder
-        if paths.is_run:
-            with contextlib.suppress(OSError):  # a system without links
-                Path(parent, folder.name).symlink_to(paths.tensorboard, target_is_directory=True)
-                logs = Path(parent)
-        yield logs
 
 
 def _pack_web_files(folder: Path) -> bytes:
@@ -131,23 +114,12 @@ def _check_address(host: str, port: int) -> None:
 
 def _wait_for_event_files(run: Path) -> None:
     """Check that a folder has event files, waiting for them while the run is being processed."""
-    if not run.is_dir():
-        raise OmniError(f"run folder {run} does not exist: create it with `omni optimize VIDEO`")
     if is_locked(run) and not has_event_files(run):
         print(f"{run} is being preprocessed: waiting for its fit to begin", flush=True)
         while not has_event_files(run) and is_locked(run):
             time.sleep(1)
-    if not _has_linked_event_files(run):
+    if not has_event_files(run):
         raise OmniError(
             f"{run} contains no TensorBoard files: run `omni fit` to create them, or view "
             f"the tracks with `omni view {run}`"
         )
-
-
-def _has_linked_event_files(folder: Path) -> bool:
-    """Search like `has_event_files`, but through symbolic links too, as TensorBoard does."""
-    return any(
-        name.startswith("events.out.tfevents.")
-        for _, _, names in os.walk(folder, followlinks=True)
-        for name in names
-    )

@@ -144,7 +144,6 @@ def test_board_command_accepts_a_folder_of_links(root, monkeypatch):
 
 
 def test_a_link_to_logs_that_lie_on_another_disk_leads_to_their_run(root):
-    """`omni board` makes such a link, to name the run after its folder."""
     (root / "board").mkdir()
     (root / "board/clip").symlink_to(root / "scratch/c/tensorboard")
     found = find_tensorboard_runs(load_tensorboard("--logdir ../board"))

@@ -18,15 +18,15 @@ def test_flow_colors_match_torchvision():
     assert np.abs(difference).max() <= 2
 
 
-def test_flow_outliers_do_not_change_the_color_scale():
+def test_unknown_flow_is_gray_and_no_motion_white():
     flow = np.full((50, 50, 2), 2.0)
-    clean = flow_to_image(flow)
+    clean = flow_to_image(flow, 4)
     flow[0, 0] = 1e4
     flow[0, 1] = np.nan
-    image = flow_to_image(flow)
+    image = flow_to_image(flow, 4)
     np.testing.assert_array_equal(image[1:], clean[1:])
     assert image[0, 1].tolist() == [128, 128, 128]
-    assert (flow_to_image(np.zeros((4, 4, 2))) == 255).all()
+    assert (flow_to_image(np.zeros((4, 4, 2)), 0) == 255).all()
 
 
 def test_near_is_bright_and_far_dark():
@@ -40,7 +40,7 @@ def test_near_is_bright_and_far_dark():
 @pytest.mark.parametrize("value", [1.0, np.nan])
 def test_constant_depth_and_error_maps_are_drawn(value):
     field = np.full((6, 8), value)
-    assert depth_to_image(field).shape == error_to_image(field).shape == (6, 8, 3)
+    assert depth_to_image(field).shape == error_to_image(field, 1).shape == (6, 8, 3)
 
 
 def test_max_error_sets_the_color_scale():

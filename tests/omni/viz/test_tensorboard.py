@@ -22,6 +22,7 @@ from fits import make_trainer
 from PIL import Image
 from tensorboard.backend.event_processing.plugin_event_accumulator import EventAccumulator
 
+from omni.cli.view import board
 from omni.config import Config, to_yaml
 from omni.errors import OmniError
 from omni.viz.summaries import Summaries, draw_depth_slice, format_summary_table
@@ -225,7 +226,7 @@ def test_folder_without_events_or_without_run_is_an_error(tmp_path):
     with pytest.raises(OmniError, match="no TensorBoard files"):
         serve_tensorboard(tmp_path)
     with pytest.raises(OmniError, match="does not exist"):
-        serve_tensorboard(tmp_path / "missing")
+        board(tmp_path / "missing")
 
 
 def test_port_in_use_is_an_error_naming_the_option(tmp_path):
