@@ -16,29 +16,6 @@ __all__ = ["read_arrays", "read_flag", "require_arrays", "stream_rows"]
 _BLOCK_BYTES = 1 << 22
 
 
-def _open_archive(path: Path, copies: int) -> zipfile.ZipFile:
-    """Open a zip file after checking that some copies of its contents fit in the available memory.
-
-    A member never unpacks to more than its size in the central directory, so the check holds even
-    if the member's own header is forged.
-
-    Raises:
-        OmniError: The contents are too large.
-        zipfile.BadZipFile: The file is not a zip archive.
-        OSError: The file cannot be read.
-    """
-    archive = zipfile.ZipFile(path)
-    try:
-        unpacked_bytes = sum(member.file_size for member in archive.infolist())
-        require_memory(
-            copies * unpacked_bytes, f"unpacking {path}", "use a smaller file or free some memory"
-        )
-    except BaseException:
-        archive.close()
-        raise
-    return archive
-
-
 def read_arrays(
     path: Path | str, required: tuple[str, ...], text: tuple[str, ...] = (), may_map: bool = False
 ) -> dict[str, np.ndarray]:
@@ -60,18 +37,27 @@ def read_arrays(
     if not path.is_file():
         raise OmniError(f"{path} does not exist: give the path of an .npz file")
     arrays = {}
-    with wrap_errors(
-        f"{path} is not a readable .npz of plain arrays",
-        "copy it again from its source, or write it with numpy.savez without object arrays",
+    with (
+        wrap_errors(
+            f"{path} is not a readable .npz of plain arrays",
+            "copy it again from its source, or write it with numpy.savez without object arrays",
+        ),
+        zipfile.ZipFile(path) as archive,
     ):
-        mapped = may_map and 4 * path.stat().st_size > available_memory() and _is_stored(path)
-        copies = 1 if may_map else 2  # arrays that may be maps are used as they are
-        with zipfile.ZipFile(path) if mapped else _open_archive(path, copies) as archive:
-            for member in archive.infolist():
-                name = member.filename.removesuffix(".npy")
-                array = _read_array(archive, member, path if mapped else None)
-                if array.dtype.kind not in "SU" or name in text:
-                    arrays[name] = array
+        members = archive.infolist()
+        is_stored = all(member.compress_type == zipfile.ZIP_STORED for member in members)
+        mapped = may_map and is_stored and 4 * path.stat().st_size > available_memory()
+        if not mapped:
+            # A member never unpacks to more than this size, even if its own header is forged.
+            unpacked_bytes = sum(member.file_size for member in members)
+            copies = 1 if may_map else 2  # arrays that may be maps are used as they are
+            advice = "use a smaller file or free some memory"
+            require_memory(copies * unpacked_bytes, f"unpacking {path}", advice)
+        for member in members:
+            name = member.filename.removesuffix(".npy")
+            array = _read_array(archive, member, path if mapped else None)
+            if array.dtype.kind not in "SU" or name in text:
+                arrays[name] = array
     require_arrays(path, arrays, required)
     return arrays
 
@@ -108,12 +94,6 @@ def require_arrays(path: Path | str, arrays: dict[str, np.ndarray], names: Seque
     if missing := [name for name in names if name not in arrays]:
         present = f"{', '.join(arrays)!r:.200}"
         raise OmniError(f"{path} lacks {', '.join(missing)} (it holds {present})")
-
-
-def _is_stored(path: Path) -> bool:
-    """Return whether all members of a zip file are uncompressed."""
-    with zipfile.ZipFile(path) as archive:
-        return all(member.compress_type == zipfile.ZIP_STORED for member in archive.infolist())
 
 
 def _read_array(archive: zipfile.ZipFile, member: zipfile.ZipInfo, path: Path | None) -> np.ndarray:

@@ -91,11 +91,10 @@ class Sam2:
         self,
         embedding: Embedding,
         points: Sequence[Sequence[float]] = (),
-        positive: Sequence[bool] | None = None,
         box: Sequence[float] | None = None,
     ) -> np.ndarray:
         """Return the best (H, W) bool mask for a prompt; see `propose` for the arguments."""
-        logits, quality = self.propose(embedding, points, positive, box)
+        logits, quality = self.propose(embedding, points, box)
         return cv2.resize(logits[quality.argmax()], embedding.size[::-1]) > 0
 
     @torch.inference_mode()
@@ -103,15 +102,13 @@ class Sam2:
         self,
         embedding: Embedding,
         points: Sequence[Sequence[float]] = (),
-        positive: Sequence[bool] | None = None,
         box: Sequence[float] | None = None,
     ) -> tuple[np.ndarray, np.ndarray]:
         """Predict candidate masks of one object from points, a box, or both.
 
         Args:
             embedding: The encoded image.
-            points: (x, y) positions in image pixels.
-            positive: Whether each point is on the object or off it. By default, all are on it.
+            points: (x, y) positions on the object, in image pixels.
             box: (x0, y0, x1, y1) around the object, in image pixels.
 
         Returns:
@@ -120,7 +117,7 @@ class Sam2:
         """
         network = self._network
         corners = [] if box is None else [box[:2], box[2:]]
-        kinds = [1] * len(points) if positive is None else list(map(int, positive))
+        kinds = [1] * len(points)
         xy = np.array([*corners, *points]) * self.side / embedding.size[::-1] - 0.5
         sparse, dense = network.get_prompt_embeddings(
             torch.from_numpy(xy).float()[None, None].to(self.device),

@@ -8,8 +8,8 @@ import numpy as np
 from omni.apps.paint.painted_frames import read_painted_frame
 from omni.apps.shared.masks.annotations import list_viewer_images
 from omni.errors import OmniError
+from omni.io.frame_matching import match_files_to_frames
 from omni.io.images.reading import list_images, read_layer
-from omni.io.masks import match_files_to_frames
 from omni.io.video.source import VideoSource
 from omni.pipeline import is_preprocessed
 from omni.storage.store import Store, assign_shots

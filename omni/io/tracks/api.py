@@ -11,7 +11,7 @@ from omni.io.tracks.data import TrackData
 from omni.io.tracks.metadata import iter_table_chunks
 from omni.io.tracks.naming import list_track_names
 from omni.io.tracks.reading import first_visible_queries, read_track_arrays
-from omni.io.tracks.registry import save_tracks
+from omni.io.tracks.saving import save_tracks
 from omni.runtime.archives import require_arrays
 from omni.runtime.arguments import validate_arguments
 
@@ -63,7 +63,7 @@ class Tracks(TrackData):
         Args:
             path: Output file, such as `tracks.npz`, `tracks.csv` or `tracks.nk`.
             **options: Any of `format`, `names`, `first_frame`, `fps`, `images`, `max_sigma`,
-                `visible_only` and `compress`; see `omni.io.tracks.registry.save_tracks`.
+                `visible_only` and `compress`; see `omni.io.tracks.saving.save_tracks`.
 
         Raises:
             OmniError: The format is unknown or lacks its library, the file cannot be written, or

@@ -1,42 +1,30 @@
-"""The registry of track formats, and atomic export to any of them."""
+"""The registry of track formats: their conventions, options and files."""
 
-import logging
-import os
 import re
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from importlib import import_module
 from importlib.metadata import EntryPoint, entry_points
 from pathlib import Path
 from typing import Any, Literal
 
-import numpy as np
 from pydantic import AliasPath, BaseModel, Field, ValidationError
 
 from omni.errors import OmniError, reject_options
-from omni.geometry.timeline import Timeline
 from omni.io.tracks.data import TrackData
 from omni.io.tracks.gaps import check_thresholds
-from omni.io.tracks.keyframes import warn_about_keyframes
-from omni.io.tracks.naming import list_track_names
-from omni.io.tracks.npz import write_compressed
 from omni.io.tracks.shape_of_motion import match_exported_files
-from omni.io.tracks.stored_pixels import Pixels, convert_pixels
+from omni.io.tracks.stored_pixels import Pixels
 from omni.runtime.arguments import validate_arguments
-from omni.runtime.files import atomic_path, make_folder, read_json, reject_folder
+from omni.runtime.files import read_json, reject_folder
 
-__all__ = ["FORMATS", "check_replaceable", "find_format", "save_tracks"]
-
-log = logging.getLogger(__name__)
+__all__ = ["FORMATS", "Format", "check_replaceable", "find_format"]
 
 TrackWriter = Callable[[TrackData, Sequence[str], Path], None]
 
 ENTRY_POINT_GROUP = "omni.tracks"
 """Entry point group of format plugins. Each entry names a function `write(tracks, names, path)`,
 whose optional attribute `suffixes` lists its file extensions."""
-
-_SURROGATE_ESCAPES = re.compile("[\udc80-\udcff]")
-"""Characters by which Python represents the undecodable bytes of a file name."""
 
 _UNSUPPORTED_OPTIONS = {
     "nuke": ("images",),
@@ -64,7 +52,6 @@ class Format:
     Attributes:
         name: Value of `--format` that selects the format.
         suffixes: File extensions that select the format. The first matching format is used.
-        applications: Programs that read the format.
         function: Writer of a plugin format. Built-in writers are imported from the module `name`.
         extra: Name of the pip extra that the writer requires, or empty.
         is_long_table: Whether each position has its own row, so occluded ones can be omitted.
@@ -74,7 +61,6 @@ class Format:
         counts_decoded_frames: Whether frames are numbered without gaps for dropped frames.
         read_as: What omni itself reads the files as: tracks wherever it accepts any, only ground
             truth, or nothing.
-        is_folder: Whether the output is a folder of files.
         dense_arrays: Arrays that a dense export needs: all, those of compact tracks, or the latter
             unless the user requests all.
         position_bytes: Size of a position in the output, if it exceeds that of those arrays.
@@ -82,7 +68,6 @@ class Format:
 
     name: str
     suffixes: tuple[str, ...]
-    applications: str
     function: TrackWriter | None = None
     extra: str = ""
     is_long_table: bool = False
@@ -91,7 +76,6 @@ class Format:
     pixels: Pixels = "displayed"
     counts_decoded_frames: bool = False
     read_as: Literal["tracks", "truth", ""] = ""
-    is_folder: bool = False
     dense_arrays: Literal["all", "compact", "either"] = "all"
     position_bytes: int = 0
 
@@ -134,68 +118,38 @@ class Format:
 
 
 FORMATS = (
-    Format("npz", (".npz",), "numpy, omni", read_as="tracks", dense_arrays="either"),
-    Format("csv", (".csv",), "pandas, napari, R, any spreadsheet", is_long_table=True),
-    Format("parquet", (".parquet",), "pandas, polars, DuckDB", extra="science", is_long_table=True),
-    Format("nuke", (".nk",), "Nuke: Tracker4", counts_movies_from_one=True, pixels="stored"),
-    Format(
-        "cornerpin",
-        (),
-        "Nuke: CornerPin2D, of four tracks",
-        counts_movies_from_one=True,
-        pixels="stored",
-    ),
-    Format("equalizer", (".txt",), "3DEqualizer, Syntheyes, PFTrack", first=1, pixels="stored"),
-    Format("aftereffects", (), "After Effects: keyframe data to paste", first=0, pixels="stored"),
-    Format("blender", (".py",), "Blender: run it in the text editor", first=1, pixels="stored"),
-    Format("colmap", (".db",), "COLMAP, GLOMAP, pycolmap", pixels="extracted"),
-    Format(
-        "deeplabcut",
-        (),
-        "DeepLabCut and compatible tools",
-        first=0,
-        pixels="stored",
-        counts_decoded_frames=True,
-    ),
+    Format("npz", (".npz",), read_as="tracks", dense_arrays="either"),
+    Format("csv", (".csv",), is_long_table=True),
+    Format("parquet", (".parquet",), extra="science", is_long_table=True),
+    Format("nuke", (".nk",), counts_movies_from_one=True, pixels="stored"),
+    Format("cornerpin", (), counts_movies_from_one=True, pixels="stored"),
+    Format("equalizer", (".txt",), first=1, pixels="stored"),
+    Format("aftereffects", (), first=0, pixels="stored"),
+    Format("blender", (".py",), first=1, pixels="stored"),
+    Format("colmap", (".db",), pixels="extracted"),
+    Format("deeplabcut", (), first=0, pixels="stored", counts_decoded_frames=True),
     Format(
         "deeplabcut_h5",
         (".h5",),
-        "DeepLabCut, napari",
         extra="science",
         first=0,
         pixels="stored",
         counts_decoded_frames=True,
     ),
-    Format("tapvid", (".pkl",), "TAP-Vid's evaluation", read_as="truth", dense_arrays="compact"),
-    Format(
-        "cotracker",
-        (),
-        "code written for CoTracker's output",
-        pixels="extracted",
-        read_as="tracks",
-        dense_arrays="compact",
-    ),
-    Format("mosca", (), "MoSca", pixels="extracted", read_as="tracks", dense_arrays="compact"),
+    Format("tapvid", (".pkl",), read_as="truth", dense_arrays="compact"),
+    Format("cotracker", (), pixels="extracted", read_as="tracks", dense_arrays="compact"),
+    Format("mosca", (), pixels="extracted", read_as="tracks", dense_arrays="compact"),
     Format(
         "shape_of_motion",
         (),
-        "Shape of Motion",
         first=1,
         pixels="extracted",
-        is_folder=True,
         dense_arrays="compact",
         position_bytes=16,
     ),
-    Format("rerun", (".rrd",), "rerun", extra="vfx"),
-    Format("usd", (".usdc", ".usda"), "Houdini, Maya, usdview", extra="vfx"),
-    Format(
-        "zarr",
-        (".zarr",),
-        "xarray, dask, napari",
-        extra="science",
-        is_folder=True,
-        dense_arrays="either",
-    ),
+    Format("rerun", (".rrd",), extra="vfx"),
+    Format("usd", (".usdc", ".usda"), extra="vfx"),
+    Format("zarr", (".zarr",), extra="science", dense_arrays="either"),
 )
 """Built-in formats. Those without an extension of their own are selected with `--format`.
 
@@ -214,8 +168,8 @@ def find_format(path: Path, name: str = "") -> Format:
         OmniError: No format matches, or its plugin cannot be imported.
 
     Examples:
-        >>> find_format(Path("tracks.nk")).applications
-        'Nuke: Tracker4'
+        >>> find_format(Path("tracks.nk")).name
+        'nuke'
     """
     suffix = path.suffix.lower()
     for candidate in FORMATS:
@@ -252,7 +206,7 @@ def _load_plugin_format(entry_point: EntryPoint) -> Format:
             f"the format {entry_point.name} ({entry_point.value}) could not be loaded "
             f"({type(error).__name__}: {error}): repair its package, or choose another format"
         ) from error
-    return Format(entry_point.name, tuple(getattr(write, "suffixes", ())), entry_point.value, write)
+    return Format(entry_point.name, tuple(getattr(write, "suffixes", ())), write)
 
 
 class _ZarrMetadata(BaseModel):
@@ -294,118 +248,3 @@ def check_replaceable(path: Path, format: str = "") -> None:
                 f"{name} elsewhere, or "
                 "choose another output with -o"
             )
-
-
-@validate_arguments
-def save_tracks(
-    tracks: TrackData,
-    path: Path | str,
-    format: str = "",
-    names: Sequence[str] | None = None,
-    first_frame: int | None = None,
-    fps: float | None = None,
-    images: Path | str | None = None,
-    max_sigma: float | None = None,
-    visible_only: bool = False,
-    compress: bool = False,
-) -> None:
-    """Export tracks, replacing any existing file atomically.
-
-    An export to a compositing program logs a warning that names its missing and doubtful keys.
-
-    Args:
-        tracks: Tracks to export.
-        path: Output file. Its extension selects the format unless `format` is given.
-        format: Name of a format in `FORMATS`, or of a plugin format.
-        names: Names of the N tracks. Defaults to their `point_names`. In formats other than
-            `.npz`, unnamed tracks are called `track_0`, `track_1`, ...
-        first_frame: Number of the video's first frame. Defaults to the convention of the target
-            program if it has one, and otherwise to the source frame number.
-        fps: Frame rate of the source video, overriding the recorded one.
-        images: Folder with one image per video frame, whose file names the export refers to.
-        max_sigma: Mark positions with a larger uncertainty, in pixels, as not visible.
-        visible_only: Omit the rows of positions that are not visible (`.csv` and `.parquet`).
-        compress: Round the positions to 1/64 px and sigma to within 7%, and deflate (`.npz`).
-
-    Raises:
-        OmniError: The format is unknown, lacks its library, or does not support an option or the
-            times; the number of names is wrong; or the file is protected or cannot be written.
-    """
-    path = Path(path)
-    if tracks.output_guard is not None:
-        tracks.output_guard(path)
-    file_format = find_format(path, format)
-    file_format.check_options(
-        fps,
-        max_sigma,
-        names=names,
-        first_frame=first_frame,
-        images=images,
-        visible_only=visible_only,
-        compress=compress,
-    )
-    write = write_compressed if compress else file_format.writer()
-    if names is not None:
-        tracks = tracks.with_names(names)
-    predicted = tracks
-    if max_sigma is not None:
-        if tracks.sigma.size and np.isnan(tracks.sigma).all():
-            reject_options("these tracks have no uncertainty", max_sigma=max_sigma)
-        tracks = replace(tracks, visible=tracks.visible & ~(tracks.sigma > np.float32(max_sigma)))
-    if visible_only:
-        visible = tracks.visible[..., None]
-        tracks = replace(tracks, tracks=np.where(visible, tracks.tracks, np.float32(np.nan)))
-    image_files = [] if images is None else _list_images(Path(images))
-    tracks = convert_pixels(tracks, file_format.pixels, *image_files[:1])
-    timeline = _attach_image_names(tracks.timeline, image_files) if image_files else tracks.timeline
-    timeline = timeline if fps is None else timeline.with_rate(fps)
-    if file_format.counts_decoded_frames:
-        timeline = replace(timeline, numbers=timeline.positions, first=0)
-    first = file_format.first if first_frame is None else first_frame
-    if first is not None:
-        timeline = timeline.renumber(first)
-    elif file_format.counts_movies_from_one:
-        timeline = timeline.count_movie_from_one()
-    files = _decode_non_utf8_names(timeline.names)
-    tracks = replace(tracks, timeline=replace(timeline, names=files))
-    if tracks.point_names is not None:
-        tracks = replace(tracks, point_names=_decode_non_utf8_names(tracks.point_names))
-    # The files that omni reads back hold only `point_names`, so that unnamed points stay so.
-    needs_names = file_format.supports("names") and file_format.read_as != "tracks"
-    check_replaceable(path, format)
-    make_folder(path.parent)
-    with atomic_path(path) as temporary:
-        write(tracks, list_track_names(tracks) if needs_names else [], temporary)
-    warn_about_keyframes(file_format.name, predicted, tracks.visible, tracks.timeline)
-    if tracks.point_names is not None and not file_format.supports("names"):
-        log.warning("the %s format has no place for the names of the points", file_format.name)
-
-
-def _decode_non_utf8_names(names: np.ndarray) -> np.ndarray:
-    """Reinterpret names that are not valid UTF-8 as Latin-1, so that they can be written."""
-    return np.array(
-        [
-            os.fsencode(name).decode("latin-1") if _SURROGATE_ESCAPES.search(name) else name
-            for name in names
-        ],
-        str,
-    )
-
-
-def _list_images(folder: Path) -> list[Path]:
-    from omni.io.images.reading import list_images
-
-    return list_images(folder)
-
-
-def _attach_image_names(timeline: Timeline, files: Sequence[Path]) -> Timeline:
-    """Return a timeline with the frame names taken from the images of a folder."""
-    # When extracting images, FFmpeg fills in dropped frames; other programs do not.
-    has_only_decoded_frames = len(files) == timeline.positions.max() + 1
-    indices = timeline.positions if has_only_decoded_frames else timeline.numbers - timeline.first
-    if indices.max() >= len(files):
-        raise OmniError(
-            f"{files[0].parent} holds {len(files)} images, but the tracks reach frame "
-            f"{timeline.numbers.max():g}: give a folder with all frames"
-        )
-    return replace(timeline, names=np.array([files[round(index)].name for index in indices]))

@@ -293,8 +293,4 @@ def _read_orientation_and_aspect(stream: VideoStream, frame: av.VideoFrame) -> D
     aspect = float(stream.sample_aspect_ratio or 1)
     if matrix := read_side_data(frame, "DISPLAYMATRIX"):
         return DisplayTransform.from_matrix(np.frombuffer(matrix, np.int32), aspect)
-    if angle := np.radians(frame.rotation):  # available even if the side data is unreadable
-        cos, sin = np.rint(2**16 * np.array([np.cos(angle), np.sin(angle)]))
-        entries = np.array([cos, -sin, 0, sin, cos, 0, 0, 0, 2**30], np.int32)
-        return DisplayTransform.from_matrix(entries, aspect)
     return DisplayTransform(aspect)

@@ -124,13 +124,10 @@ def _format_mastering(rationals: tuple[int, ...]) -> str:
 
 
 def read_side_data(frame: av.VideoFrame, name: str) -> bytes | None:
-    """Return a frame's side data of one type, or None if it is absent or unreadable."""
-    try:
-        # `frame.side_data` would form a reference cycle, which keeps the threads of the frame's
-        # color conversion alive. A forked process would hang when it collects that garbage.
-        data: Any = SideDataContainer(frame).get(name)  # type: ignore[call-arg]
-    except ValueError:  # PyAV reads none of it if one type is unknown to it, such as EXIF
-        return None
+    """Return a frame's side data of one type, or None if it is absent."""
+    # `frame.side_data` would form a reference cycle, which keeps the threads of the frame's
+    # color conversion alive. A forked process would hang when it collects that garbage.
+    data: Any = SideDataContainer(frame).get(name)  # type: ignore[call-arg]
     return None if data is None else bytes(data)
 
 

@@ -20,7 +20,8 @@ from omni.geometry.coords import grid_queries
 from omni.geometry.timeline import Timeline
 from omni.io.tracks.api import Tracks
 from omni.io.tracks.queries import read_queries
-from omni.io.tracks.registry import FORMATS, find_format, save_tracks
+from omni.io.tracks.registry import FORMATS, find_format
+from omni.io.tracks.saving import save_tracks
 
 TOLERANCE_PX = 1e-3
 NAMES = st.text(st.characters(exclude_categories=("Cs", "Cc")), min_size=1, max_size=12)
@@ -409,16 +410,47 @@ def test_round_trip_of_arbitrary_tracks(
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="requires byte-based file names")
-def test_non_utf8_names_are_exported(tmp_path):
+def test_names_that_are_not_utf8_are_kept_or_refused(tmp_path):
     """Python represents Latin-1 file names on Linux with surrogate escapes."""
-    pytest.importorskip("zarr", reason='needs zarr: pip install "omni-motion[science]"')
     tracks = make_tracks(2, 3)
-    files = np.array([f"\udce9.{t}.png" for t in range(3)])
-    tracks = replace(tracks, timeline=replace(tracks.timeline, names=files))
-    for name in ("csv", "colmap", "parquet", "zarr", "usd", "nuke"):
-        path = tmp_path / f"t{SUFFIX[name]}"
-        tracks.save(path, names=["\udce9", "b"] if find_format(path).supports("names") else None)
+    files = [f"\udce9.{t}.png" for t in range(3)]
+    tracks = replace(tracks, timeline=replace(tracks.timeline, names=np.array(files)))
+    for name in ("t.csv", "t.db"):
+        with pytest.raises(OmniError, match=r"udce9\.0\.png.*UTF-8.*--images"):
+            tracks.save(tmp_path / name)
+    for name in ("t.npz", "t.nk"):
+        with pytest.raises(OmniError, match="UTF-8.*--names"):
+            tracks.save(tmp_path / name, names=["\udce9", "b"])
+    assert not any(tmp_path.iterdir())
+
+    tracks.save(tmp_path / "t.nk")  # which names no files
+    tracks.save(tmp_path / "t.npz")
+    assert Tracks.load(tmp_path / "t.npz").timeline.names.tolist() == files
+    for t in range(3):
+        Image.new("L", (200, 120)).save(tmp_path / f"é.{t}.png")
+    tracks.save(tmp_path / "t.csv", images=tmp_path)
     assert "é.0.png" in (tmp_path / "t.csv").read_text(encoding="utf-8")
+
+
+@pytest.mark.parametrize(
+    ("numbers", "count", "expected", "is_assumed"),
+    [
+        ([0, 1, 2], 5, [0, 1, 2], False),
+        ([0, 1, 3], 3, [0, 1, 2], False),
+        ([0, 1, 3], 4, [0, 1, 3], True),
+    ],
+    ids=["no dropped frame", "an image per decoded frame", "an image per frame number"],
+)
+def test_images_of_a_video_with_dropped_frames(
+    tmp_path, caplog, numbers, count, expected, is_assumed
+):
+    tracks = make_tracks(2, 3)
+    timeline = replace(Timeline.uniform(3, 24.0), numbers=np.array(numbers, float))
+    for index in range(count):
+        Image.new("L", (200, 120)).save(tmp_path / f"{index}.png")
+    replace(tracks, timeline=timeline).save(tmp_path / "t.npz", images=tmp_path)
+    assert Tracks.load(tmp_path / "t.npz").timeline.names.tolist() == [f"{k}.png" for k in expected]
+    assert ("FFmpeg" in caplog.text) == is_assumed
 
 
 def test_frames_that_colmap_cannot_register_are_reported(tmp_path, caplog):
@@ -550,7 +582,9 @@ def test_max_sigma_and_visible_only_filter_rows(tmp_path):
     assert table.sigma.max() <= 2 and table.frame.min() >= 5 and set(table.name) <= set("abcdefg")
 
 
-@pytest.mark.parametrize("name", [f.name for f in FORMATS if not (f.extra or f.is_folder)])
+@pytest.mark.parametrize(
+    "name", [f.name for f in FORMATS if not (f.extra or f.name == "shape_of_motion")]
+)
 def test_every_option_changes_the_file_or_is_rejected(tmp_path, name):
     tracks, path = make_tracks(4 if name == "cornerpin" else 7), tmp_path / "tracks"
     unnamed = np.full_like(tracks.timeline.names, "")
