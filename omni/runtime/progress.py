@@ -66,7 +66,8 @@ class _Step(tqdm):
             desc=title, total=total, initial=done, unit=unit, delay=delay, file=io.StringIO()
         )
 
-    def display(self, *_: Any, **__: Any) -> Any:
+    def refresh(self, *_: Any, **__: Any) -> None:
+        """Draw nothing, and take no lock, which Ctrl-C could leave held."""
         self.is_due = True
 
     def __str__(self) -> str:
@@ -84,10 +85,10 @@ class LoggedBar(_Step):
     _last_logged = time.monotonic()
     _is_announced = False
 
-    def display(self, *_: Any, **__: Any) -> Any:
+    def refresh(self, *_: Any, **__: Any) -> None:
         """Log the count, unless a line of any bar is too recent."""
         interval = LOG_INTERVAL_SECONDS if self._is_announced else FIRST_LOG_INTERVAL_SECONDS
-        if not self.disable and time.monotonic() - LoggedBar._last_logged > interval:
+        if time.monotonic() - LoggedBar._last_logged > interval:
             LoggedBar._last_logged = time.monotonic()
             self._is_announced = True
             log.info("%s", str(self))
