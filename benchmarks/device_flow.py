@@ -43,7 +43,7 @@ def score_clip(clip: Clip, config: Config, options: argparse.Namespace) -> Itera
             ["flow.provider=dis", "flow.weights="] if flow == "dis" else ["flow.provider=raft"]
         )
         load = load_device_provider if flow == "raft-device" else resolve_provider
-        with patch("omni.preprocess.job.resolve_provider", load):
+        with patch("omni.pipeline.stages.flow.resolve_provider", load):
             folder = options.runs / flow / clip.name
             overrides = [*settings, "device=cpu"]
             run = preprocess_video(clip.frames, folder, config=config, overrides=overrides)

@@ -30,8 +30,7 @@ from omni.config import load_config
 from omni.errors import OmniError
 from omni.pipeline import method, optimize
 from omni.pipeline.optimize import preprocess_video
-from omni.pipeline.stages import preprocessing
-from omni.preprocess import stages
+from omni.pipeline.stages import appearance, consistency, descriptors, flow, objects
 from omni.runtime.threads import torch_threads
 from omni.storage.store import Store
 
@@ -39,12 +38,13 @@ sys.path.append(str(Path(__file__).resolve().parents[1] / "tests" / "simulated")
 import devices
 
 STAGES = {
-    "descriptors": (stages, "write_descriptors"),
-    "flow": (stages, "write_flow"),
-    "consistency": (stages, "write_consistency"),
-    "chaining": (stages, "write_chained"),
-    "segmentation": (stages, "write_objects"),
-    "appearance": (preprocessing, "write_appearance"),
+    "descriptors": (descriptors, "_write_descriptors"),
+    "flow": (flow, "_write_flow"),
+    "consistency": (consistency, "_write_consistency"),
+    "chaining": (consistency, "_write_chained"),
+    "surfaces": (objects, "write_surface_labels"),
+    "segmentation": (objects, "write_object_labels"),
+    "appearance": (appearance, "_write_appearance"),
     "long tracks": (method, "compute_long_tracks"),
     "fit": (method, "fit_field"),
     "export": (method, "write_tracks"),
@@ -154,7 +154,8 @@ def main(arguments: Sequence[str] | None = None) -> None:
         for stage, work in meter.stages.items()
     ]
     print(format_markdown(list(rows[0]), [list(row.values()) for row in rows]))
-    per_pair = round(sum(meter.stages[stage]["host"] for stage in PAIR_STAGES) / pairs, 3)
+    pair_work = [work for stage, work in meter.stages.items() if stage in PAIR_STAGES]
+    per_pair = round(sum(work["host"] for work in pair_work) / pairs, 3)
     print(f"\n{pairs} frame pairs, {per_pair} host seconds each")
     if options.out:
         write_record(

@@ -22,8 +22,9 @@ from omni.config import load_config
 from omni.evaluation.datasets import load_clips
 from omni.io.masks import load_masks
 from omni.io.video.source import open_video
-from omni.preprocess.pipeline import prepare
+from omni.pipeline.preprocessing import prepare
 from omni.runtime.threads import torch_threads
+from omni.storage.stage import OBJECTS
 from scripts.synthetic.clip import SCENES, make_clip
 
 MIN_AREA_FRACTION = 0.01
@@ -95,7 +96,7 @@ def score_clip(clip: Path, run: Path, preset: str) -> dict[str, object]:
     video, config = open_video(folder / "frames"), load_config(preset, ["objects.provider=sam2"])
     prepare(video, run, load_config(preset, ["flow.workers=1", "objects.provider=none"]))
     start = time.process_time()
-    labels = prepare(video, run, config, cutouts=False).objects
+    labels = prepare(video, run, config, last=OBJECTS).objects
     seconds, instances = time.process_time() - start, {}
     masks = load_masks(folder / "masks", video) if (folder / "masks").is_dir() else {}
     if is_synthetic:

@@ -1,7 +1,7 @@
 """Preprocessing: compute the frames, masks, descriptors, flow and consistency maps of a video.
 
-This folder is imported as `omni.preprocess`. The entry point is `omni.preprocess.pipeline.prepare`,
-which runs the `stages` in order. They write to the run's store, which all later stages read.
+This folder is imported as `omni.preprocess`. It holds the algorithms, which the stages in
+`omni.pipeline.stages` call. These write to the run's store, which all later stages read.
 """
 
 import lazy_loader

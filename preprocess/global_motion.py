@@ -4,12 +4,10 @@ import numpy as np
 
 from omni.geometry.coords import REFERENCE_SIDE_PX, normalize, pixel_centers
 from omni.storage.codec import decode_flow, unpack_consistency
+from omni.storage.stage import GLOBAL_MOTION
 from omni.storage.store import Store
 
 __all__ = ["compose_global_motion", "estimate_global_motion"]
-
-CACHE_VERSION = 1
-"""Increment when the algorithm changes, to invalidate the results cached in run folders."""
 
 MAX_ZOOM_FACTOR = 16.0
 """Limit on the accumulated scale change. A camera that moves forward zooms without bound, and would
@@ -32,9 +30,9 @@ def estimate_global_motion(store: Store, threshold: float) -> np.ndarray:
         `(T, 2, 3)` float32 matrices in normalized coordinates, one per frame.
     """
     shapes = {"maps": (store.num_frames, 2, 3)}
-    settings = CACHE_VERSION, threshold
+    settings = GLOBAL_MOTION.version, threshold
     return store.load_or_compute(
-        "motion", settings, shapes, lambda: [compose_global_motion(store, threshold)]
+        GLOBAL_MOTION.name, settings, shapes, lambda: [compose_global_motion(store, threshold)]
     )[0]
 
 

@@ -11,10 +11,7 @@ from omni.runtime.cores import count_usable_cores
 from omni.runtime.threads import count_threads, run_tasks, torch_threads
 from omni.storage.partial import PartialStage
 
-__all__ = ["NETWORK_THREAD_BYTES", "run_items", "worker_count"]
-
-NETWORK_THREAD_BYTES = 256 << 20
-"""Memory of a thread that runs SAM 2 or DINOv2 on one frame."""
+__all__ = ["run_items", "worker_count"]
 
 _FLUSH_INTERVAL_S = 10.0
 """Time after which a stage's finished items are flushed to disk."""

@@ -208,7 +208,7 @@ class Scene:
 
 
 def write_store(run, frames, pairs, flows, evidence=None):
-    """A finished store with the stages and notes that `omni.preprocess.pipeline.prepare` leaves.
+    """A finished store with the stages and notes that `omni.pipeline.preprocessing.prepare` leaves.
 
     The original video is twice the processing size. Without `evidence` (a dict by pair), the
     flows are checked against each other, as in the pipeline.

@@ -7,7 +7,7 @@ from footage import SIZE, pan
 from scipy.ndimage import shift
 
 from omni.config import load_config
-from omni.preprocess.pipeline import prepare
+from omni.pipeline.preprocessing import prepare
 
 NUM_FRAMES = 9
 SETTINGS = """

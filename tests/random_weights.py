@@ -33,5 +33,5 @@ def save_resnet(folder):
 @contextmanager
 def provide_resnet(weights):
     """Make preprocessing take some weights for the published ResNet-18."""
-    with patch("omni.preprocess.job.resnet_weights", return_value=weights):
+    with patch("omni.pipeline.stages.appearance.resnet_weights", return_value=weights):
         yield

@@ -1,6 +1,6 @@
 """Compute a run stage by stage, and read it through `Run`.
 
-Start at `method.run_stages`, which calls the `stages` in order. A `request` says what to compute,
+`runner` runs the stages that `omni.storage.stage` declares. A `request` says what to compute,
 `validation` checks it, and `optimize` carries it out. `run` tracks points with the results, and
 `outputs` writes files from them. `opening` completes the stages that an application needs.
 `prechecks` and `locating` report the mistakes that can be found before PyTorch is loaded.

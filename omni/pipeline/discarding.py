@@ -104,21 +104,21 @@ def _check_refinement(inputs: Inputs) -> None:
     """Refuse before any work what writing the tracks without the video would refuse after it."""
     paths = RunPaths(inputs.folder)
     config = inputs.config
-    has_fit = "fit" in inputs.stages
+    has_fit = stages.FIT in inputs.stages
     if not needs_original_frames(config, has_fit):
         return
     points = hash_queries(inputs.points, config)
     outputs = {
-        "tracks": (
+        stages.TRACKS: (
             (paths.tracks, stages.TRACKS, points)
             if has_fit
             else (paths.unfitted_tracks, stages.UNFITTED_TRACKS, points)
         ),
-        "dense tracks": (paths.dense, stages.DENSE, hash_pixels(inputs.request)),
+        stages.DENSE: (paths.dense, stages.DENSE, hash_pixels(inputs.request)),
     }
     keys = Store(inputs.folder).keys
-    for name, (path, stage, queries) in outputs.items():
-        if name in inputs.stages and name not in inputs.kept:
+    for writer, (path, stage, queries) in outputs.items():
+        if writer in inputs.stages and writer not in inputs.kept:
             recorded = read_key(path)
             if (recorded.stage, recorded.version) != (stage.key(keys, config), omni.__version__):
                 refuse_unrefined(path, queries)
@@ -177,9 +177,8 @@ def _find_override(request: Request, key: str) -> str:
 
 def _list_results(paths: RunPaths) -> list[tuple[Stage, str]]:
     """List the stages that have files, finished or not, with their names for messages."""
-    results = [
-        (stage, "the preprocessing") for stage in stages.PREPROCESSING if _has_stage(paths, stage)
-    ]
+    preprocessing = stages.list_preprocessing()
+    results = [(stage, "the preprocessing") for stage in preprocessing if _has_stage(paths, stage)]
     if any(paths.long_tracks.glob("*.npz")):
         results.append((stages.LONG_TRACKS, "the long tracks"))
     if paths.checkpoint.exists() or paths.warm_start.exists() or any(paths.windows.glob("*")):

@@ -8,11 +8,12 @@ import logging
 from dataclasses import replace
 
 from omni.config import DescriptorConfig, ObjectConfig
+from omni.pipeline.job import Job
+from omni.pipeline.preprocessing import Preprocessing
 from omni.pipeline.run import Run
 from omni.pipeline.saved_request import read_request
-from omni.preprocess.job import Job
-from omni.preprocess.pipeline import compute_flow
 from omni.storage.lock import lock_run, wait_for_turn
+from omni.storage.stage import EVIDENCE
 from omni.storage.store import Store
 
 __all__ = ["open_full_flow"]
@@ -41,9 +42,8 @@ def open_full_flow(run: Run, adjacent_only: bool = False) -> Store:
     saved = read_request(run.folder)
     provider = saved.flow_provider if saved else ""
     with wait_for_turn(folder), lock_run(folder):
-        job = Job(run.video, Store.create(folder), config, {}, True, flow_provider=provider)
-        if job.provider:
+        job = Job(run.video, Store.create(folder), config, flow_provider=provider)
+        preprocessing = Preprocessing(job, last=EVIDENCE)
+        if not job.store.has("flow", preprocessing.keys["flow"]):
             log.info("computing the full flow of every frame, which %s keeps", folder)
-        job.check_resources()
-        compute_flow(job)
-        return Store.open(folder)
+        return preprocessing.complete_all()

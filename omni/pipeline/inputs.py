@@ -9,10 +9,18 @@ from omni.cluster.api import Cluster
 from omni.config import Config
 from omni.errors import DamagedError
 from omni.io.video.source import VideoSource
+from omni.pipeline.job import hash_frames
 from omni.pipeline.request import Command, Request
 from omni.pipeline.saved_request import SavedRequest
-from omni.preprocess.job import hash_frames
 from omni.storage.layout import RunPaths
+from omni.storage.stage import (
+    CUTOUTS,
+    FIT,
+    FOR_TRACKING_ONLY,
+    Stage,
+    list_preprocessing,
+    list_stages,
+)
 from omni.storage.store import Store
 
 __all__ = ["Inputs"]
@@ -38,6 +46,7 @@ class Inputs:
         earlier_request: The options that the run had saved before this command.
         overwrite: Whether results may be discarded, or replaced by worse ones.
         kept: The `stages` that stay as an earlier release has made them.
+        needs: How much of the preprocessing the command needs; see `is_preprocessed`.
     """
 
     command: Command
@@ -54,7 +63,8 @@ class Inputs:
     keeps_matches: bool = False
     earlier_request: Request = field(default_factory=Request)
     overwrite: bool = False
-    kept: frozenset[str] = frozenset()
+    kept: frozenset[Stage] = frozenset()
+    needs: Stage = CUTOUTS
 
     @property
     def request(self) -> Request:
@@ -62,31 +72,23 @@ class Inputs:
         return self.saved.request
 
     @property
-    def stages(self) -> list[str]:
-        """Names of the stages of the command in the order of execution."""
-        command = self.command
-        request = self.request
-        stages = ["flow", "objects"]
-        if command != "preprocess" and request.imports_tracks:
-            stages.append("imported tracks")
-        if command != "preprocess":
-            stages.append("long tracks")
-        if command in ("fit", "optimize"):
-            stages.append("fit")
-        if command in ("track", "optimize"):
-            stages.append("tracks")
-            if request.previews:
-                stages.append("previews")
-        if command == "optimize" and request.dense:
-            stages.append("dense tracks")
-        return stages
+    def stages(self) -> list[Stage]:
+        """The stages of the command in the order of execution."""
+        skipped = () if self.needs == CUTOUTS else FOR_TRACKING_ONLY
+        return [stage for stage in list_preprocessing() if stage not in skipped] + [
+            stage
+            for stage in list_stages()
+            if stage.run
+            and self.command in stage.commands
+            and (not stage.option or getattr(self.request, stage.option))
+        ]
 
     @property
     def keeps_networks(self) -> bool:
         """Whether adding a network would outdate results that this command cannot renew."""
         paths = RunPaths(self.folder)
         has_fit = paths.checkpoint.exists() or any(paths.windows.glob("*"))
-        return self.video is None or (has_fit and "fit" not in self.stages)
+        return self.video is None or (has_fit and FIT not in self.stages)
 
     @property
     def frames_key(self) -> str:

@@ -1,12 +1,18 @@
-"""The method, from the frames of a video to its tracks. Start reading here."""
+"""The stages that follow preprocessing, from the long tracks to the tracks of every pixel.
+
+Each function is the `run` of a stage in `omni.storage.stage`. It receives the inputs of the
+command, the run, and what the functions of the earlier stages have returned. It leaves its result
+in the run folder, unless that is up to date.
+"""
 
 import logging
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Mapping
+from contextlib import nullcontext
+from typing import Any
 
 from omni.pipeline.inputs import Inputs
 from omni.pipeline.outputs.previews import update_dense_video, update_previews, write_plate
-from omni.pipeline.outputs.quality import log_quality, update_quality
+from omni.pipeline.outputs.quality import update_quality
 from omni.pipeline.outputs.track_files import (
     locate_tracks,
     select_dense_pixels,
@@ -14,94 +20,72 @@ from omni.pipeline.outputs.track_files import (
     write_tracks,
 )
 from omni.pipeline.run import Run
-from omni.pipeline.stages.correspondences import compute_long_tracks
+from omni.pipeline.stages.correspondences import LongTrackFiles, compute_long_tracks
 from omni.pipeline.stages.fitting import fit_field
 from omni.pipeline.stages.matches import import_matches, withdraw_failed_import
-from omni.pipeline.stages.preprocessing import Preprocessing
-from omni.runtime.progress import StageProgress
 from omni.runtime.threads import count_threads, run_alongside
+from omni.storage.stage import DENSE, FIT, LONG_TRACKS, PREVIEWS, QUALITY, TRACKS, Stage
 from omni.tracking.factory import needs_original_frames
-
-__all__ = ["run_stages"]
+from omni.tracking.predictor import Audit
 
 log = logging.getLogger(__name__)
 
-
-def run_stages(inputs: Inputs, preprocessing: Preprocessing) -> Run:
-    """Run the stages of a command in a locked run folder.
-
-    Each stage leaves its result in the folder, and is skipped if that is up to date.
-    """
-    request = inputs.request
-    config = inputs.config
-    cluster = inputs.cluster
-    stages = [name for name in inputs.stages if name not in inputs.kept]
-    progress = StageProgress(stages)
-
-    # Compute the optical flow between pairs of frames, and then that of each moving object.
-    with progress.show("flow"):
-        preprocessing.compute_flow()
-    with progress.show("objects"):
-        store = preprocessing.find_objects()
-
-    # Check another tracker's tracks against the flow.
-    if "imported tracks" in stages:
-        with progress.show("imported tracks"), withdraw_failed_import(inputs):
-            import_matches(store, config, request, inputs.video, inputs.keeps_matches)
-
-    # Chain the flow into long tracks, and fit the canonical volume and its bijections to them.
-    if "long tracks" in stages:
-        with progress.show("long tracks"):
-            long_tracks = compute_long_tracks(store, config, cluster)
-    run = Run(inputs.folder, inputs.saved_config, config.device, inputs.video)
-    if "dense tracks" in stages and request.label is not None:
-        select_dense_pixels(run, request)  # a wrong label must not cost the time of a fit
-    has_plate = False
-    if "fit" in stages:
-        with progress.show("fit"), _work_ahead(run, inputs, stages) as has_plate:
-            fit_field(store, config, long_tracks, cluster)
-
-    # The run can now track any point.
-    if "fit" not in inputs.stages:
-        run = run.without_fit()  # the folder may hold the fit of an earlier command
-    path, _ = locate_tracks(run)
-    quality = None
-    if "tracks" in stages:
-        with progress.show("tracks"):
-            quality = update_quality(run, write_tracks(run, inputs))
-        if stages[-1] != "tracks":  # the rest takes a while
-            log.info("the tracks are ready: %s", path)
-    if "previews" in stages:
-        with progress.show("previews"):
-            update_previews(run, inputs.video, path, has_plate)
-    if "dense tracks" in stages:
-        with progress.show("dense tracks"):
-            write_dense_tracks(run, inputs)
-            if request.previews:
-                update_dense_video(run, inputs.video)
-    if quality is not None:
-        log_quality(quality)
-    return run
+Results = Mapping[Stage, Any]
+"""What the function of each stage has returned that has run in this command."""
 
 
-@contextmanager
-def _work_ahead(run: Run, inputs: Inputs, stages: list[str]) -> Iterator[bool]:
-    """Prepare the frames for the outputs during a first fit, which leaves cores idle.
+def import_tracks(inputs: Inputs, run: Run, results: Results) -> None:
+    """Check another tracker's tracks against the flow, and store them."""
+    with withdraw_failed_import(inputs):
+        import_matches(run.store, inputs.config, inputs.request, inputs.video, inputs.keeps_matches)
 
-    Yields:
-        Whether that includes `write_plate`.
-    """
+
+def chain_flow(inputs: Inputs, run: Run, results: Results) -> LongTrackFiles:
+    """Chain the flow into long tracks."""
+    return compute_long_tracks(run.store, inputs.config, inputs.cluster)
+
+
+def fit(inputs: Inputs, run: Run, results: Results) -> bool:
+    """Fit the field to the long tracks; return whether `write_plate` was called meanwhile."""
+    stages = inputs.stages
     video = inputs.video
-    is_first = not run.paths.checkpoint.is_file()
-    if video is None or not is_first or "tracks" not in stages or count_threads() == 1:
-        yield False
-        return
+    if DENSE in stages and inputs.request.label is not None:
+        select_dense_pixels(run, inputs.request)  # a wrong label must not cost the time of a fit
 
-    def prepare() -> None:
+    def prepare_frames() -> None:
         if needs_original_frames(run.config, has_field=True):
             run.original_frames.preload()
-        if "previews" in stages:
+        if PREVIEWS in stages and video is not None:
             write_plate(run, video)
 
-    with run_alongside(prepare):
-        yield "previews" in stages
+    # A first fit leaves cores idle, which prepare the frames for the outputs.
+    is_first = not run.paths.checkpoint.is_file()
+    works_ahead = video is not None and is_first and TRACKS in stages and count_threads() > 1
+    with run_alongside(prepare_frames) if works_ahead else nullcontext():
+        fit_field(run.store, inputs.config, results[LONG_TRACKS], inputs.cluster)
+    return works_ahead and PREVIEWS in stages
+
+
+def track_queries(inputs: Inputs, run: Run, results: Results) -> Audit | None:
+    """Write the tracks of the queries, and return them if they are new."""
+    return write_tracks(run, inputs)
+
+
+def assess_tracks(inputs: Inputs, run: Run, results: Results) -> dict[str, Any]:
+    """Estimate how reliable the tracks are, and return that summary."""
+    quality = update_quality(run, results[TRACKS])
+    if inputs.stages[-1] != QUALITY:  # the rest takes a while
+        log.info("the tracks are ready: %s", locate_tracks(run)[0])
+    return quality
+
+
+def draw_previews(inputs: Inputs, run: Run, results: Results) -> None:
+    """Draw the tracks and the field in videos."""
+    update_previews(run, inputs.video, locate_tracks(run)[0], has_plate=results.get(FIT, False))
+
+
+def track_pixels(inputs: Inputs, run: Run, results: Results) -> None:
+    """Write the dense tracks, and their preview."""
+    write_dense_tracks(run, inputs)
+    if inputs.request.previews:
+        update_dense_video(run, inputs.video)

@@ -18,14 +18,13 @@ from omni.io.video.arrays import VideoData
 from omni.io.video.cache import cache_frames
 from omni.pipeline.discarding import check_discards, discard_unwanted
 from omni.pipeline.inputs import Inputs
-from omni.pipeline.method import run_stages
 from omni.pipeline.outputs.logs import update_logs
 from omni.pipeline.outputs.outdated import warn_about_outdated_outputs
 from omni.pipeline.prechecks import require_run
 from omni.pipeline.request import OPTIONS, Command, parse_key
 from omni.pipeline.run import Run
+from omni.pipeline.runner import plan_preprocessing, run_stages
 from omni.pipeline.saved_request import convert_options, write_request
-from omni.pipeline.stages.preprocessing import Preprocessing
 from omni.pipeline.upgrading import announce_upgrade, confirm_upgrade, find_kept_stages
 from omni.pipeline.validation import open_inputs
 from omni.pipeline.videos import locate_video
@@ -159,12 +158,12 @@ def execute(inputs: Inputs, *, overwrite: bool = False, needs: Stage = CUTOUTS) 
     folder = inputs.folder
     make_folder(folder)
     with lock_run(folder), cache_frames(inputs.video) as video:
-        inputs = replace(inputs, video=video, overwrite=overwrite)
+        inputs = replace(inputs, video=video, overwrite=overwrite, needs=needs)
         inputs = replace(inputs, kept=find_kept_stages(inputs))
         if not overwrite:
             check_discards(inputs)
         # This checks the weights and the disk space, without which the run must stay as it is.
-        preprocessing = Preprocessing(inputs, needs)
+        preprocessing = plan_preprocessing(inputs)
         announce_upgrade(inputs)
         discard_unwanted(inputs)
         save_settings(folder, inputs.saved_config)

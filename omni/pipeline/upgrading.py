@@ -22,31 +22,23 @@ from omni.pipeline.run import Run
 from omni.pipeline.stored import has_usable_fit
 from omni.storage.report import confirm_stages, describe_other_versions
 from omni.storage.settings import read_settings
-from omni.storage.stage import DENSE, FIT, LONG_TRACKS, PREVIEWS, QUALITY, Stage
+from omni.storage.stage import DENSE, FIT, LONG_TRACKS, MATCHES, PREVIEWS, QUALITY, TRACKS, Stage
 
 __all__ = ["announce_upgrade", "confirm_upgrade", "find_kept_stages"]
 
 log = logging.getLogger(__name__)
 
-_RECORDS = {
-    "flow": "preprocess",
-    "long tracks": LONG_TRACKS.name,
-    "fit": FIT.name,
-    "tracks": QUALITY.name,
-}
-"""Entry in `report.json` that tells which version has made a stage of `Inputs.stages`."""
 
-
-def find_kept_stages(inputs: Inputs) -> frozenset[str]:
-    """Return the names of the stages that a command must leave as an earlier release made them.
+def find_kept_stages(inputs: Inputs) -> frozenset[Stage]:
+    """Return the stages that a command must leave as an earlier release made them.
 
     Call this before the new settings are saved.
     """
-    imports_again = "imported tracks" in inputs.stages and not inputs.keeps_matches
+    imports_again = MATCHES in inputs.stages and not inputs.keeps_matches
     if inputs.video is not None or inputs.overwrite or imports_again:
         return frozenset()
     run = Run(inputs.folder, inputs.saved_config, inputs.config.device)
-    if "fit" not in inputs.stages:
+    if FIT not in inputs.stages:
         run = run.without_fit()
     if not run.long_tracks.are_earlier and not _describe_versions(inputs):
         return frozenset()
@@ -58,7 +50,7 @@ def announce_upgrade(inputs: Inputs) -> None:
     if not (versions := _describe_versions(inputs)):
         return
     if inputs.kept:
-        kept = ", ".join(name for name in inputs.stages if name in inputs.kept)
+        kept = ", ".join(s.title for s in inputs.stages if s.title and s in inputs.kept)
         outcome = (
             f"without the video they would come out worse, so they stay ({kept}). To renew them, "
             "restore the video, or add --overwrite"
@@ -82,26 +74,27 @@ def confirm_upgrade(inputs: Inputs) -> None:
     confirm_stages(inputs.folder, _list_records(_list_possible(inputs) - inputs.kept))
 
 
-def _list_records(stages: Collection[str]) -> list[str]:
-    return [record for name, record in _RECORDS.items() if name in stages]
+def _list_records(stages: Collection[Stage]) -> set[str]:
+    """Return the entries of `report.json` that tell which version has made some stages."""
+    return {"preprocess" if stage.plan else stage.name for stage in stages}
 
 
 def _describe_versions(inputs: Inputs) -> str:
     return describe_other_versions(inputs.folder, _list_records(_list_possible(inputs)))
 
 
-def _list_possible(inputs: Inputs) -> set[str]:
+def _list_possible(inputs: Inputs) -> set[Stage]:
     """Return the stages of a command, less the preprocessing if it lacks the video for that."""
-    return set(inputs.stages) - ({"flow"} if inputs.video is None else set())
+    return {stage for stage in inputs.stages if stage.run or inputs.video is not None}
 
 
-def _list_upgraded_only(run: Run, inputs: Inputs) -> Iterator[str]:
+def _list_upgraded_only(run: Run, inputs: Inputs) -> Iterator[Stage]:
     """Yield the stages whose stored results differ from the requested ones only by the release."""
     if not run.long_tracks.exist():
         return
-    if "fit" in inputs.stages and not has_usable_fit(run.store, run.config, run.long_tracks):
+    if FIT in inputs.stages and not has_usable_fit(run.store, run.config, run.long_tracks):
         return
-    yield from ("long tracks", "fit")
+    yield from (LONG_TRACKS, FIT)
 
     saved_config = read_settings(inputs.folder)
 
@@ -116,9 +109,9 @@ def _list_upgraded_only(run: Run, inputs: Inputs) -> Iterator[str]:
     path, stage = locate_tracks(run)
     key = read_key(path)
     if is_kept(key, stage) and key.queries == hash_queries(inputs.points, run.config):
-        yield "tracks"
+        yield from (TRACKS, QUALITY)
     if is_kept(read_key(run.paths.overlay), PREVIEWS):
-        yield "previews"
+        yield PREVIEWS
     key = read_key(run.paths.dense)
     if is_kept(key, DENSE) and key.queries == hash_pixels(inputs.request):
-        yield "dense tracks"
+        yield DENSE

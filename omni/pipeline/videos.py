@@ -25,14 +25,14 @@ from omni.storage.manifest import read_source_record
 from omni.storage.report import describe_other_versions
 from omni.storage.settings import read_settings, resolve_settings
 from omni.storage.stage import (
-    APPEARANCE,
     CUTOUTS,
     FIT,
     FLOW,
+    FOR_TRACKING_ONLY,
     LONG_TRACKS,
     OBJECTS,
-    PREPROCESSING,
     Stage,
+    list_preprocessing,
 )
 from omni.storage.store import Store
 
@@ -174,9 +174,8 @@ def is_preprocessed(folder: Path, video: VideoSource | None = None, needs: Stage
     Args:
         folder: Run folder, which need not exist.
         video: Video to compare the stored frames with.
-        needs: FLOW for all planned stages except the cutouts and the appearance, which only
-            tracking needs. CUTOUTS includes those, and OBJECTS requires object labels even if
-            they were not planned.
+        needs: FLOW for all planned stages except `FOR_TRACKING_ONLY`. CUTOUTS includes those, and
+            OBJECTS requires object labels even if they were not planned.
 
     Raises:
         OmniError: The run was written in an unsupported format.
@@ -186,7 +185,7 @@ def is_preprocessed(folder: Path, video: VideoSource | None = None, needs: Stage
         return False
     try:
         store = Store(folder)
-        if store.pending - (set() if needs == CUTOUTS else {CUTOUTS.name, APPEARANCE.name}):
+        if store.pending - {stage.name for stage in FOR_TRACKING_ONLY if needs != CUTOUTS}:
             return False
         store.check()
     except DamagedError:
@@ -211,7 +210,7 @@ def _list_preprocessing_settings(config: Config) -> list[object]:
     """List the values that the store depends on. Files of weights may have moved with the run."""
     values: list[object] = [config.data.fps]
     for key, value in flatten_settings(config).items():
-        if any(stage.depends_on(key) for stage in PREPROCESSING):
+        if any(stage.depends_on(key) for stage in list_preprocessing()):
             values.append(Path(value).name if key.endswith(".weights") else value)
     return values
 

@@ -83,10 +83,10 @@ class _KeyFrameStore(StoreView):
     ) -> Sequence[np.ndarray]:
         return self._parent.load_or_compute(f"key-{name}", settings, shapes, compute, is_valid)
 
-    def _load_array(self, name: str) -> np.ndarray:
-        return select_rows(self._parent._load_array(name), self._frames)
+    def read_array(self, name: str) -> np.ndarray:
+        return select_rows(self._parent.read_array(name), self._frames)
 
     def _load_pair_maps(self, name: str) -> PairMaps:
         if name not in self._maps:
-            self._maps[name] = PairMaps(self._parent._load_array(name), self.pairs, self.size)
+            self._maps[name] = PairMaps(self._parent.read_array(name), self.pairs, self.size)
         return self._maps[name]

@@ -4,6 +4,9 @@ A stage declares the stages that it reads, its settings and its version. Their h
 Every result is stored with its key, and is up to date if it is intact and its key is the current
 one. A change thus outdates exactly the stages that depend on it. File dates play no part.
 
+`omni.pipeline.runner` runs the stages in the order of their declarations. These name their
+functions rather than importing them, because a run is checked and read without that code.
+
 The key is kept next to the checksum of the result:
 
     arrays that are mapped into memory   manifest.json      `Store.stage`
@@ -33,6 +36,13 @@ class Stage:
         settings: Settings that it uses, such as "sampling.num_tracks", or whole sections.
         version: Version of its code. Raise it whenever the same inputs give another result.
         indirect: Settings that reach its key by way of the arguments, such as the selected frames.
+        plan: Function of a preprocessing stage, which every command runs; see
+            `omni.pipeline.job.Task`.
+        run: Function of a later stage; see `omni.pipeline.method`. A stage with neither function
+            is computed by the code that needs it.
+        title: Name of the progress bar that starts with it. Later stages without one share it.
+        commands: Commands that call `run`.
+        option: Attribute of the request that must be set for that, if any.
 
     Examples:
         >>> stage = Stage("brightness", inputs=(FRAMES,), settings=("seed",))
@@ -47,6 +57,11 @@ class Stage:
     settings: tuple[str, ...] = ()
     version: int = 1
     indirect: tuple[str, ...] = ()
+    plan: str = ""
+    run: str = ""
+    title: str = ""
+    commands: tuple[str, ...] = ("track", "optimize")
+    option: str = ""
 
     def key(self, keys: Mapping[str, str], config: Config | None, *arguments: object) -> str:
         """Hash everything that determines the result.
@@ -68,6 +83,16 @@ class Stage:
         names = *self.settings, *self.indirect
         uses_it = any(f"{setting}.".startswith(f"{name}.") for name in names)
         return uses_it or any(stage.depends_on(setting) for stage in self.inputs)
+
+
+def list_stages() -> list[Stage]:
+    """List the stages of this module in the order of their declarations."""
+    return [value for value in globals().values() if isinstance(value, Stage)]
+
+
+def list_preprocessing() -> list[Stage]:
+    """List the stages that have a `plan`, and whose results are in the store."""
+    return [stage for stage in list_stages() if stage.plan]
 
 
 def _read_setting(config: Config | None, name: str) -> object:
@@ -96,15 +121,24 @@ FRAMES = Stage(
     ("data.remove_fixed_pattern",),
     indirect=tuple(f"data.{name}" for name in _SELECTION),
     version=2,
+    plan="omni.pipeline.stages.frames:plan_frames",
+    title="flow",
 )
-MASKS = Stage("masks", (FRAMES,))
+MASKS = Stage("masks", (FRAMES,), plan="omni.pipeline.stages.frames:plan_masks")
 # Its result is an argument of the next two keys, so the same choice outdates nothing.
-KEY_FRAMES = Stage("key_frames", (FRAMES,), ("flow.key_frame_motion",), version=4)
+KEY_FRAMES = Stage(
+    "key_frames",
+    (FRAMES,),
+    ("flow.key_frame_motion",),
+    version=4,
+    plan="omni.pipeline.stages.key_frames:plan_key_frames",
+)
 DESCRIPTORS = Stage(
     "descriptors",
     (FIXED_PATTERN,),
     ("data.remove_fixed_pattern", "descriptors.stride"),
     indirect=("descriptors", *KEY_FRAMES.settings),
+    plan="omni.pipeline.stages.descriptors:plan_descriptors",
 )
 FLOW = Stage(
     "flow",
@@ -112,24 +146,73 @@ FLOW = Stage(
     tuple(f"flow.{name}" for name in ("pairs", "max_gap", *REPAIRS)),
     indirect=(*(f"flow.{name}" for name in _PROVIDER), *KEY_FRAMES.settings),
     version=4,
+    plan="omni.pipeline.stages.flow:plan_flow",
 )
-EVIDENCE = Stage("evidence", (FLOW, MASKS), ("flow.cycle_threshold", "flow.appearance_threshold"))
-CHAINED = Stage("chained", (EVIDENCE,), indirect=("flow.chain",))
-SURFACES = Stage("surfaces", (EVIDENCE,), indirect=("objects.provider", "objects.static_surfaces"))
+EVIDENCE = Stage(
+    "evidence",
+    (FLOW, MASKS),
+    ("flow.cycle_threshold", "flow.appearance_threshold"),
+    plan="omni.pipeline.stages.consistency:plan_consistency",
+)
+CHAINED = Stage(
+    "chained",
+    (EVIDENCE,),
+    indirect=("flow.chain",),
+    plan="omni.pipeline.stages.consistency:plan_chained",
+    title="objects",
+)
+SURFACES = Stage(
+    "surfaces",
+    (EVIDENCE,),
+    indirect=("objects.provider", "objects.static_surfaces"),
+    plan="omni.pipeline.stages.objects:plan_surfaces",
+)
 OBJECTS = Stage(
-    "objects", (EVIDENCE, SURFACES), ("objects.limit",), indirect=("objects.provider",), version=8
+    "objects",
+    (EVIDENCE, SURFACES),
+    ("objects.limit",),
+    indirect=("objects.provider",),
+    version=8,
+    plan="omni.pipeline.stages.objects:plan_objects",
 )
-GIVEN_OBJECTS = Stage("objects", (MASKS, FLOW))  # replaces OBJECTS if there are masks
-CUTOUTS = Stage("cutouts", (OBJECTS, EVIDENCE), ("objects.cutouts",), version=2)
-APPEARANCE = Stage("appearance", (DESCRIPTORS, EVIDENCE, OBJECTS), indirect=("sampling.tracker",))
-PREPROCESSING = (
+GIVEN_OBJECTS = Stage("objects", (MASKS, FLOW))  # the key of OBJECTS if there are masks
+CUTOUTS = Stage(
+    "cutouts",
+    (OBJECTS, EVIDENCE),
+    ("objects.cutouts",),
+    version=2,
+    plan="omni.pipeline.stages.cutouts:plan_cutout_flow",
+)
+APPEARANCE = Stage(
+    "appearance",
+    (DESCRIPTORS, EVIDENCE, OBJECTS),
+    indirect=("sampling.tracker",),
+    plan="omni.pipeline.stages.appearance:plan_appearance",
+)
+
+FOR_TRACKING_ONLY = CUTOUTS, APPEARANCE
+"""Stages that an application leaves pending if it tracks no points."""
+
+QUERY_INPUTS = (
     *(FRAMES, MASKS, DESCRIPTORS, FLOW, EVIDENCE, CHAINED),
     *(SURFACES, OBJECTS, CUTOUTS, APPEARANCE),
 )
+"""The preprocessing that queries read."""
+
+# Caches of `Store.load_or_compute`, which adds the keys of `QUERY_INPUTS`.
+GLOBAL_MOTION = Stage("motion")
+STRUCTURE = Stage("structure", version=5)
+VERIFICATION = Stage("verification")
 
 # Another tracker. Its tracks may also come from a file, so their key is their checksum.
 TRACKER = Stage("tracker", (FRAMES,), ("seed", "sampling.num_tracks"))
-MATCHES = Stage("matches")
+MATCHES = Stage(
+    "matches",
+    run="omni.pipeline.method:import_tracks",
+    title="imported tracks",
+    commands=("track", "fit", "optimize"),
+    option="imports_tracks",
+)
 
 # Optimization. `omni.pipeline.stages.fit_key` adds the frames of the windows.
 WINDOWS = Stage("windows", (EVIDENCE,), ("model.window",))
@@ -138,25 +221,52 @@ LONG_TRACKS = Stage(
     (WINDOWS, CHAINED, DESCRIPTORS, SURFACES, OBJECTS, CUTOUTS, APPEARANCE, MATCHES),
     ("seed", "sampling.num_tracks", "sampling.tracker", *(f"tracking.{n}" for n in _TRACKER)),
     version=16,
+    run="omni.pipeline.method:chain_flow",
+    title="long tracks",
+    commands=("track", "fit", "optimize"),
 )
 FIT = Stage(
     "fit",
     (LONG_TRACKS,),
     ("model", "sampling", "loss", "optim", "flow.cycle_threshold"),
     version=2,
+    run="omni.pipeline.method:fit",
+    title="fit",
+    commands=("fit", "optimize"),
 )
 
 # Tracks of queries, without and with the fit.
 UNFITTED_TRACKS = Stage(
     "chains",
-    (*PREPROCESSING, LONG_TRACKS),
+    (*QUERY_INPUTS, LONG_TRACKS),
     ("data.fps", *(f"tracking.{name}" for name in _QUERY)),
     indirect=("output.grid", "output.frame"),
     version=11,
 )
-TRACKS = Stage("tracks", (UNFITTED_TRACKS, FIT), ("output.source",))
-DENSE = Stage("dense", (TRACKS,), ("output.frame",), version=2)
-QUALITY = Stage("quality", (TRACKS,), version=5)
+TRACKS = Stage(
+    "tracks",
+    (UNFITTED_TRACKS, FIT),
+    ("output.source",),
+    run="omni.pipeline.method:track_queries",
+    title="tracks",
+)
+QUALITY = Stage("quality", (TRACKS,), version=5, run="omni.pipeline.method:assess_tracks")
 PREVIEWS = Stage(
-    "previews", (TRACKS,), ("output.grid", "output.render_side", "output.render_frames"), version=2
+    "previews",
+    (TRACKS,),
+    ("output.grid", "output.render_side", "output.render_frames"),
+    version=2,
+    run="omni.pipeline.method:draw_previews",
+    title="previews",
+    option="previews",
+)
+DENSE = Stage(
+    "dense",
+    (TRACKS,),
+    ("output.frame",),
+    version=2,
+    run="omni.pipeline.method:track_pixels",
+    title="dense tracks",
+    commands=("optimize",),
+    option="dense",
 )

@@ -49,7 +49,7 @@ from omni.storage.lock import require_lock
 from omni.storage.manifest import describes_arrays, parse_timeline, read_manifest, write_manifest
 from omni.storage.partial import PartialStage
 from omni.storage.results import ArrayFile
-from omni.storage.stage import MATCHES, PREPROCESSING, Stage
+from omni.storage.stage import MATCHES, QUERY_INPUTS, Stage, list_preprocessing
 
 __all__ = ["UNKNOWN_LABEL", "Store", "assign_shots"]
 
@@ -121,7 +121,7 @@ class Store:
                     f"{self.file(stage)} is missing or damaged (its checksum differs): "
                     f"run `omni optimize {run}` to rebuild it"
                 )
-        if not describes_arrays(self.manifest, self._load_array):
+        if not describes_arrays(self.manifest, self.read_array):
             raise DamagedError(
                 f"{run / 'manifest.json'} does not describe the arrays in {self.folder}: "
                 f"delete the manifest and run `omni optimize {run}` to rebuild the store"
@@ -163,7 +163,7 @@ class Store:
         """Keys of preprocessing and of the imported tracks by stage name; "" for absent ones."""
         finished = {name: record["key"] for name, record in self.manifest["stages"].items()}
         matches = describe_file(RunPaths(self.run).matches)
-        keys = {stage.name: finished.get(stage.name, "") for stage in PREPROCESSING}
+        keys = {stage.name: finished.get(stage.name, "") for stage in list_preprocessing()}
         if not self.tracks_objects:
             keys["objects"] = ""
         return keys | {MATCHES.name: digest(matches) if matches else ""}
@@ -281,7 +281,7 @@ class Store:
         The file `name` is ignored if a stage has changed, or `settings`: the other inputs of the
         computation, as a JSON-serializable value. See `ArrayFile.load_or_compute` for the rest.
         """
-        key = Stage(name, PREPROCESSING).key(self.keys, None, settings)
+        key = Stage(name, QUERY_INPUTS).key(self.keys, None, settings)
         file = ArrayFile(self.folder / f"{name}.npz", key)
         return file.load_or_compute(shapes, compute, is_valid)
 
@@ -308,7 +308,8 @@ class Store:
         require_lock(self.run)
         write_manifest(self.run, self.manifest)
 
-    def _load_array(self, name: str) -> np.ndarray:
+    def read_array(self, name: str) -> np.ndarray:
+        """Map the array of a finished stage; raise `DamagedError` if it is unreadable."""
         if name not in self._arrays:
             path = self.file(name)
             try:
@@ -323,17 +324,17 @@ class Store:
     @property
     def frames(self) -> np.ndarray:
         """RGB frames (T, h, w, 3), uint8."""
-        return self._load_array("frames")
+        return self.read_array("frames")
 
     @property
     def masks(self) -> np.ndarray | None:
         """Object labels (T, h, w), uint8, with 255 for unknown; None if no masks were given."""
-        return self._load_array("masks") if self.has("masks") else None
+        return self.read_array("masks") if self.has("masks") else None
 
     @property
     def objects(self) -> np.ndarray | None:
         """Segmented object labels (T, h, w), uint8, 0 for background; None without that stage."""
-        return self._load_array("objects") if "objects" in self.manifest["stages"] else None
+        return self.read_array("objects") if "objects" in self.manifest["stages"] else None
 
     @property
     def static_surface_labels(self) -> list[int]:
@@ -347,7 +348,7 @@ class Store:
             return np.zeros(self.size, np.uint8)
         table = np.zeros(256, np.uint8)
         table[static] = static
-        return table[self._load_array("surfaces")[t]]
+        return table[self.read_array("surfaces")[t]]
 
     @property
     def labels(self) -> np.ndarray | None:
@@ -398,25 +399,25 @@ class Store:
     def _load_pair_maps(self, name: str) -> PairMaps:
         if name not in self._maps:
             self._maps[name] = PairMaps(
-                self._load_array(name), self.key_frames.searchsorted(self.pairs), self.size
+                self.read_array(name), self.key_frames.searchsorted(self.pairs), self.size
             )
         return self._maps[name]
 
     @property
     def descriptors(self) -> np.ndarray | None:
         """Encoded features (T, C, r, c) of r x c patches, or None; see `decode_descriptors`."""
-        return self._load_array("descriptors") if "descriptors" in self.manifest["stages"] else None
+        return self.read_array("descriptors") if "descriptors" in self.manifest["stages"] else None
 
     @property
     def appearance_channels(self) -> int:
         """Length of the learned descriptors of the `described_frames`; 0 if there are none."""
         has_model = "appearance" in self.manifest["stages"]
-        return self._load_array("appearance").shape[1] if has_model else 0
+        return self.read_array("appearance").shape[1] if has_model else 0
 
     def read_appearance(self, t: int) -> np.ndarray:
         """Return the learned unit descriptors (C, r, c) of one of the `described_frames`."""
         row = self.described_frames.searchsorted(t)
-        return decode_descriptors(self._load_array("appearance")[row])
+        return decode_descriptors(self.read_array("appearance")[row])
 
     @property
     def pairs(self) -> np.ndarray:

@@ -65,8 +65,8 @@ class _StoreWindow(StoreView):
             name, [settings, len(self.span)], shapes, compute, is_valid
         )
 
-    def _load_array(self, name: str) -> np.ndarray:
-        values = self._parent._load_array(name)
+    def read_array(self, name: str) -> np.ndarray:
+        values = self._parent.read_array(name)
         if isinstance(self.span, range) and isinstance(values, np.ndarray):
             return values[self.span.start : self.span.stop]
         if name not in self._arrays:

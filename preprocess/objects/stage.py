@@ -1,11 +1,11 @@
 """Select the weights of the segmentation stage, and write its labels."""
 
 import math
-from collections.abc import Callable
+from functools import partial
 from itertools import chain
-from typing import TYPE_CHECKING
 
 import numpy as np
+import torch
 from tqdm import tqdm
 
 from omni.config import ObjectConfig
@@ -15,24 +15,13 @@ from omni.preprocess.objects.filling import fill_labels
 from omni.preprocess.objects.given import label_given_objects, list_annotated_frames
 from omni.preprocess.objects.progress import LabelingProgress
 from omni.preprocess.objects.segmenter import Segmenter
-from omni.preprocess.pretrained.weights import (
-    Weights,
-    find_weights,
-    optional_weights,
-)
+from omni.preprocess.pretrained.sam2 import Sam2
+from omni.preprocess.pretrained.weights import Weights, find_weights, optional_weights
 from omni.storage.key_frames import select_key_frames, select_rows
 from omni.storage.partial import PartialStage
 from omni.storage.store import Store
 
-if TYPE_CHECKING:
-    from omni.preprocess.pretrained.sam2 import Sam2
-
-__all__ = [
-    "load_segmentation_network",
-    "make_segmenter",
-    "segmentation_weights",
-    "write_object_labels",
-]
+__all__ = ["make_segmenter", "segmentation_weights", "write_object_labels"]
 
 CPU_INPUT_SIDE_PX = 448
 """Input size of SAM 2 on a CPU, for frames with a short side of 256 px or more. Its attention
@@ -53,25 +42,15 @@ def segmentation_weights(config: ObjectConfig) -> Weights | None:
     return None if config.provider == "none" else find_weights(config.provider)
 
 
-def load_segmentation_network(weights: Weights, device: str, size: tuple[int, int]) -> "Sam2":
-    """Load SAM 2 onto a torch device, for frames of `size` (h, w).
+def make_segmenter(store: Store, weights: Weights, device: str, threads: int) -> Segmenter:
+    """Return SAM 2 on the key frames and the frames with masks, `threads` of them at once.
 
-    Raises:
-        OmniError: The weights are unreadable or belong to another network.
+    Its first use loads the network, and raises `OmniError` if the weights are unreadable.
     """
-    import torch
-
-    from omni.preprocess.pretrained.sam2 import Sam2
-
-    scaled = 32 * math.ceil(CPU_INPUT_SIDE_PX * min(size) / REFERENCE_SIDE_PX / 32)
-    side = min(max(scaled, MIN_INPUT_SIDE_PX), CPU_INPUT_SIDE_PX)
-    return Sam2(weights.path, torch.device(device), side if device == "cpu" else None)
-
-
-def make_segmenter(store: Store, load_network: Callable[[], "Sam2"], threads: int) -> Segmenter:
-    """Return SAM 2 on the key frames and the frames with masks, `threads` of them at once."""
+    scaled = 32 * math.ceil(CPU_INPUT_SIDE_PX * min(store.size) / REFERENCE_SIDE_PX / 32)
+    side = min(max(scaled, MIN_INPUT_SIDE_PX), CPU_INPUT_SIDE_PX) if device == "cpu" else None
     frames = select_rows(store.frames, _list_segmented_frames(store))
-    return Segmenter(frames, load_network, threads)
+    return Segmenter(frames, partial(Sam2, weights.path, torch.device(device), side), threads)
 
 
 def _list_segmented_frames(store: Store) -> np.ndarray:

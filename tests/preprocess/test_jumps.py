@@ -7,10 +7,10 @@ import numpy as np
 import pytest
 
 from omni.config import Config, DataConfig, FlowConfig
+from omni.pipeline.preprocessing import prepare
 from omni.preprocess.flow.alignment import find_alignment, motion_to_flow
 from omni.preprocess.flow.jumps import Jumps
 from omni.preprocess.flow.warp import pixel_grid
-from omni.preprocess.pipeline import prepare
 from omni.preprocess.shots import find_discontinuities
 from omni.storage.codec import decode_flow
 

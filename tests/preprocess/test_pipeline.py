@@ -19,9 +19,9 @@ from torchvision.models.optical_flow import raft_small
 
 from omni.config import Config, DataConfig, DescriptorConfig, FlowConfig, ObjectConfig
 from omni.errors import OmniError
+from omni.pipeline.preprocessing import prepare
 from omni.preprocess.descriptors import descriptor_weights, load_feature_extractor
 from omni.preprocess.flow.registry import resolve_provider
-from omni.preprocess.pipeline import prepare
 from omni.preprocess.pretrained import weights as published
 from omni.preprocess.pretrained.dinov2 import DinoV2
 from omni.storage.codec import decode_descriptors, decode_flow, unpack_consistency
@@ -129,7 +129,7 @@ def test_killed_run_resumes_to_identical_bytes(clip, finished, tmp_path):
     run = tmp_path / "run"
     code = (
         "import sys, tests.preprocess.test_pipeline as t\n"
-        "from omni.preprocess.pipeline import prepare\n"
+        "from omni.pipeline.preprocessing import prepare\n"
         "import time; from omni.preprocess.flow.dis import DisFlow\n"
         "original = DisFlow.estimate\n"
         "def slow(*a, **k):\n    time.sleep(0.03); return original(*a, **k)\n"
@@ -329,7 +329,7 @@ def test_weights_are_downloaded_only_for_unfinished_work(
     config = replace(
         make_config(), descriptors=DescriptorConfig(provider), objects=ObjectConfig("none")
     )
-    # The full tracker would leave work unfinished: its appearance model, which `prepare` lacks.
+    # The full tracker would ask for the weights of its appearance model too.
     config = replace(config, sampling=replace(config.sampling, tracker="chains"))
     for _ in range(2):
         assert prepare(clip, tmp_path / "run", config, progress=False).descriptors is not None

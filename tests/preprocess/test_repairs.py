@@ -7,7 +7,7 @@ from footage import SIZE, pan
 from omni.config import load_config
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.geometry.coords import length, pixel_centers
-from omni.preprocess.pipeline import prepare
+from omni.pipeline.preprocessing import prepare
 
 SETTINGS = (
     "data.resolution=0 objects.provider=none descriptors.provider=none flow.workers=1".split()

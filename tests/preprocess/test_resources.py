@@ -2,12 +2,12 @@
 
 from omni.config import load_config
 from omni.io.video.writing import write_video
-from omni.preprocess.pipeline import prepare
+from omni.pipeline.preprocessing import prepare
 from scripts.synthetic.clip import make_clip
 
 
 def test_flow_threads_are_limited_by_memory(tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr("omni.preprocess.job.available_memory", lambda: 0)
+    monkeypatch.setattr("omni.pipeline.stages.flow.available_memory", lambda: 0)
     write_video(tmp_path / "clip.mp4", make_clip("demo", 2, (48, 64)).video, 24)
     config = load_config("draft", ["data.resolution=0", "flow.workers=2"])
     prepare(tmp_path / "clip.mp4", tmp_path / "run", config)

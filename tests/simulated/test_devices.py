@@ -36,10 +36,11 @@ from omni.field.model.encodings import GridEncoding, TcnnGridEncoding, make_grid
 from omni.field.training.loop import TrainingLoop
 from omni.field.training.update import CapturedUpdate
 from omni.io.video.source import open_video
+from omni.pipeline.job import Job
 from omni.pipeline.optimize import preprocess_video
+from omni.pipeline.stages.flow import select_provider
 from omni.preprocess.descriptors import load_feature_extractor
 from omni.preprocess.flow.registry import resolve_provider
-from omni.preprocess.job import Job
 from omni.preprocess.pretrained.weights import Weights
 from omni.runtime.device import _warn_once, choose_device
 from omni.storage.settings import resolve_settings
@@ -425,10 +426,8 @@ def test_the_jobs_of_a_cluster_decide_on_the_flow(gpus, weights, clip, tmp_path,
     monkeypatch.setattr(torch.cuda, "is_available", lambda: not gpus)
     monkeypatch.setattr("shutil.which", lambda name: name)
     (cluster := omni.Cluster("slurm", gpus_per_job=gpus)).connect(tmp_path, "auto")
-    job = Job(
-        open_video(clip), Store.create(tmp_path), load_config("default"), None, False, cluster
-    )
-    assert job.provider.name.startswith("raft" if gpus else "dis")
+    job = Job(open_video(clip), Store.create(tmp_path), load_config("default"), cluster=cluster)
+    assert select_provider(job, {}).name.startswith("raft" if gpus else "dis")
 
 
 def test_default_falls_back_to_dis_without_the_weights(caplog):

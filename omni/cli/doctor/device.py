@@ -32,6 +32,7 @@ from omni.field.training.sampling import RayBatch
 from omni.field.training.trainer import Trainer
 from omni.field.training.update import CapturedUpdate
 from omni.geometry.coords import length, processing_size
+from omni.pipeline.preprocessing import prepare
 from omni.pipeline.run import Run
 from omni.pipeline.stages.correspondences import compute_long_tracks
 from omni.pipeline.stages.fit_key import hash_fit
@@ -40,7 +41,6 @@ from omni.preprocess.descriptors import load_feature_extractor
 from omni.preprocess.flow.provider import ImagePair
 from omni.preprocess.flow.raft import GPU_BATCH_PAIRS, RaftFlow
 from omni.preprocess.flow.registry import resolve_provider
-from omni.preprocess.pipeline import prepare
 from omni.preprocess.pretrained.sam2 import Sam2
 from omni.preprocess.pretrained.weights import Weights, find_weights
 from omni.preprocess.windows import plan_windows

@@ -22,6 +22,7 @@ from omni.geometry.records import ArrayRecord
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.geometry.timeline import Timeline
 from omni.io.tracks.api import Tracks
+from omni.storage.stage import VERIFICATION
 from omni.storage.store import Store
 
 __all__ = [
@@ -33,9 +34,6 @@ __all__ = [
     "sample_patches",
     "verify_tracks",
 ]
-
-CACHE_VERSION = 1
-"""Increment this when the results change, to invalidate the verdicts cached in runs."""
 
 CONFIDENT_ERROR_PX = 0.5
 """Forward-backward error below which flow is confident."""
@@ -186,8 +184,8 @@ def verify_tracks(tracks: Tracks, store: Store) -> Verdict:
     rows = np.arange(num_rows, dtype=np.int32)[:, None]
     point_ids = number_points(tracks.sigma) * num_rows + rows
     rejected, statistics = store.load_or_compute(
-        "verification",
-        settings=(CACHE_VERSION, checksum.hexdigest()),
+        VERIFICATION.name,
+        settings=(VERIFICATION.version, checksum.hexdigest()),
         shapes={"rejected": point_ids.shape, "statistics": (3,)},
         compute=lambda: _judge_tracks(tracks, point_ids, store),
     )

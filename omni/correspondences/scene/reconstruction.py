@@ -34,12 +34,10 @@ from omni.geometry.affine_motion import GlobalAffineMotion
 from omni.geometry.coords import REFERENCE_SIDE_PX, locate_pixels, pixel_centers
 from omni.geometry.frame_weights import sample_weighted_frames
 from omni.preprocess.flow.texture import extract_texture, find_plain_pixels
+from omni.storage.stage import STRUCTURE
 from omni.storage.store import Store
 
 __all__ = ["Reconstruction", "reconstruct_scene"]
-
-CACHE_VERSION = 5
-"""Increment this when the results change, to invalidate the reconstructions cached in runs."""
 
 MAX_POINTS = 1500
 """Maximum number of flow chains in a reconstruction."""
@@ -177,7 +175,7 @@ def reconstruct_scene(
         return estimate_structure(observed, weight, motion, weights)
 
     shapes = {"cameras": (store.num_frames, 3, 4), "points": (-1, 4)}
-    cameras, points = store.load_or_compute("structure", CACHE_VERSION, shapes, reconstruct)
+    cameras, points = store.load_or_compute(STRUCTURE.name, STRUCTURE.version, shapes, reconstruct)
     return Reconstruction(cameras, points, store.size, weights)
 
 

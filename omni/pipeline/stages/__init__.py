@@ -1,6 +1,4 @@
-"""The stages that `omni.pipeline.method.run_stages` runs, one per module.
+"""The stages that leave their results in the run folder; `omni.storage.stage` declares them.
 
-In order: `preprocessing`, `matches`, `correspondences` and `fitting`. Each takes the results of
-earlier ones as values, writes its own to the run folder, and skips what is up to date; see
-`omni.storage.stage`. `workers` processes the windows of a stage in parallel.
+`additions` decides which networks a run may get, and `workers` processes windows in parallel.
 """

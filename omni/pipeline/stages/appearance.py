@@ -5,61 +5,80 @@ It is the last stage of preprocessing, so that no later one needs the video or a
 
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import closing
+from functools import partial
 
 import numpy as np
 from tqdm import tqdm
 
 from omni.correspondences.appearance.examples import Examples, choose_excerpts, track_examples
 from omni.correspondences.appearance.metric import Metric
-from omni.preprocess.features import Backbone, Features
-from omni.preprocess.job import Job
-from omni.preprocess.parallel import NETWORK_THREAD_BYTES
+from omni.pipeline.job import Job, Keys, Task
+from omni.pipeline.stages.additions import stays_without
+from omni.pipeline.stages.key_frames import estimate_key_frames
+from omni.preprocess.descriptors import descriptor_weights, resnet_weights
+from omni.preprocess.features import NUM_CHANNELS, Backbone, Features, plan_cells
+from omni.preprocess.pretrained.weights import Weights, published_name
 from omni.runtime.progress import progress_bar
-from omni.runtime.threads import as_task, count_cores, count_threads, run_tasks
+from omni.runtime.threads import as_task, count_cores, run_tasks
 from omni.storage.codec import encode_descriptors
 from omni.storage.key_frames import select_key_frames
 from omni.storage.partial import PartialStage
+from omni.storage.stage import APPEARANCE
 
-__all__ = ["write_appearance"]
+__all__ = ["plan_appearance"]
 
 
-def write_appearance(job: Job) -> None:
-    """Store the learned descriptors of each described frame, if the job has planned that.
+def plan_appearance(job: Job, keys: Keys) -> Task:
+    """Plan the learned descriptors, if there are features and a tracker that re-detects points."""
+    config = job.config
+    store = job.store
+    if not keys["descriptors"] or config.sampling.tracker != "full":
+        return Task(key="")
+    tracked = {**keys, "objects": ""} if config.objects.provider == "none" else keys
+    key = APPEARANCE.key(tracked, config, published_name("resnet18"))
+    if store.has("appearance", key):
+        return Task(key=key)
+    resnet = None if stays_without(job, keys, "appearance") else job.once(resnet_weights, config)
+    dinov2 = resnet and job.once(descriptor_weights, config.descriptors, None)
+    if not (resnet and dinov2):
+        return Task(key="", lacks_weights=True)
+    if store.has("descriptors", keys["descriptors"]):
+        count = len(store.described_frames)
+    else:
+        count = len(estimate_key_frames(job, keys)) // config.descriptors.stride
+    shape = count, NUM_CHANNELS, *plan_cells(job.region.extent)
+    return Task(partial(_write_appearance, job, dinov2, resnet), shape, np.int8, key)
+
+
+def _write_appearance(
+    job: Job, dinov2: Weights, resnet: Weights, stage: PartialStage, bar: tqdm
+) -> None:
+    """Store the learned descriptors of each described frame.
 
     An interrupted stage fits the same metric again, which takes a bounded time, and then describes
     the frames that are missing.
-
-    Raises:
-        OmniError: The weights are unreadable, or the run is not writable.
     """
-    if job.appearance_weights is None:
-        return
-    weights = job.appearance_weights
     frames = job.store.described_frames.tolist()
+    reader = _FeatureReader(job, Backbone(dinov2, resnet, job.device))
+    metric, known = _fit_metric(job, reader)
+    pending = [t for t, is_done in zip(frames, stage.done, strict=True) if not is_done]
+    rows = {t: row for row, t in enumerate(frames)}
 
-    def fill(stage: PartialStage, bar: tqdm) -> None:
-        reader = _FeatureReader(job, Backbone(*weights, job.device))
-        metric, known = _fit_metric(job, reader)
-        pending = [t for t, is_done in zip(frames, stage.done, strict=True) if not is_done]
-        rows = {t: row for row, t in enumerate(frames)}
+    def write(t: int, features: Features) -> None:
+        with as_task(1):
+            descriptors = metric.describe(features).cpu().numpy()
+        stage.arrays["appearance"][rows[t]] = encode_descriptors(descriptors)
+        stage.mark_done(rows[t])
+        stage.flush()
+        bar.update()
 
-        def write(t: int, features: Features) -> None:
-            with as_task(1):
-                descriptors = metric.describe(features).cpu().numpy()
-            stage.arrays["appearance"][rows[t]] = encode_descriptors(descriptors)
-            stage.mark_done(rows[t])
-            stage.flush()
-            bar.update()
-
-        others = [t for t in pending if t not in known]
-        for t in known.keys() & pending:
-            write(t, known[t])
-        known.clear()
-        with closing(reader.read(others)) as extracted:
-            for t, features in zip(others, extracted, strict=True):
-                write(t, features)
-
-    job.run_stage("appearance", len(frames), fill)
+    others = [t for t in pending if t not in known]
+    for t in known.keys() & pending:
+        write(t, known[t])
+    known.clear()
+    with closing(reader.read(others)) as extracted:
+        for t, features in zip(others, extracted, strict=True):
+            write(t, features)
 
 
 class _FeatureReader:
@@ -73,7 +92,7 @@ class _FeatureReader:
         """Yield the features of ascending frames."""
         job = self._job
         images = map(job.region.crop, job.enhanced_source.read(np.array(frames)) if frames else ())
-        threads = count_threads(NETWORK_THREAD_BYTES) if job.device == "cpu" else 1
+        threads = job.network_threads
         return run_tasks(self._backbone.extract, images, threads, 2 * threads)
 
 

@@ -15,7 +15,7 @@ from omni.correspondences.interface import FrameQueries, Selection
 from omni.correspondences.tracker import FlowTracker
 from omni.errors import DamagedError
 from omni.geometry.coords import length
-from omni.preprocess import pipeline
+from omni.pipeline.preprocessing import prepare
 from omni.storage.partial import PartialStage
 from omni.storage.store import Store
 from omni.tracking.edits.explanation import explain_track
@@ -57,7 +57,7 @@ def clip(tmp_path_factory):
 @pytest.fixture(scope="module")
 def run(clip, tmp_path_factory):
     folder = tmp_path_factory.mktemp("run")
-    pipeline.prepare(clip[0], folder, CONFIG, clip[1])
+    prepare(clip[0], folder, CONFIG, clip[1])
     return omni.Run(folder, CONFIG)
 
 
@@ -109,8 +109,8 @@ def test_interrupted_cutout_resumes_to_the_same_flow(run, clip, tmp_path, monkey
 
     monkeypatch.setattr(PartialStage, "mark_done", interrupt_once)
     with pytest.raises(KeyboardInterrupt):
-        pipeline.prepare(clip[0], tmp_path / "run", CONFIG, clip[1])
-    resumed = pipeline.prepare(clip[0], tmp_path / "run", CONFIG, clip[1]).open_cutouts()[0][1]
+        prepare(clip[0], tmp_path / "run", CONFIG, clip[1])
+    resumed = prepare(clip[0], tmp_path / "run", CONFIG, clip[1]).open_cutouts()[0][1]
     assert sorted(calls) == list(range(len(resumed.pairs)))
     np.testing.assert_array_equal(resumed.flow.values, run.store.open_cutouts()[0][1].flow.values)
 

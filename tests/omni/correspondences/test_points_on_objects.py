@@ -22,7 +22,7 @@ QUERIES = FrameQueries(np.zeros(3, int), np.float32([(30, 48), (24, 40), (34, 56
 @pytest.fixture(autouse=True)
 def one_shot(monkeypatch):
     """A large object that vanishes at once would look like a cut."""
-    monkeypatch.setattr("omni.preprocess.job.find_discontinuities", lambda frames: ([], []))
+    monkeypatch.setattr("omni.pipeline.stages.frames.find_discontinuities", lambda frames: ([], []))
 
 
 def open_tracker(folder, spin=0.0, bend=0.0, is_planned=True):

@@ -208,7 +208,7 @@ def test_a_value_in_a_settings_file_counts_even_if_it_is_the_default():
 def test_dissolves_follow_the_descriptors_that_find_them(weights_of_the_user, monkeypatch):
     if not (weights := weights_of_the_user["dinov2"]):
         pytest.skip("needs the published weights: omni weights get dinov2")
-    monkeypatch.setattr("omni.preprocess.stages.find_dissolves", lambda *_: [2])
+    monkeypatch.setattr("omni.pipeline.stages.descriptors.find_dissolves", lambda *_: [2])
     for setting, has_cut in (
         ("provider=none", False),
         (f"weights={weights.path}", True),

@@ -6,8 +6,8 @@ import pytest
 from omni.config import load_config
 from omni.geometry.coords import grid_queries, length
 from omni.io.images.writing import write_image
+from omni.pipeline.preprocessing import prepare
 from omni.pipeline.run import Run
-from omni.preprocess.pipeline import prepare
 from scripts.synthetic.clip import make_clip
 
 pytestmark = pytest.mark.slow

@@ -7,7 +7,8 @@ import torch
 from flow_images import FixedNetwork, make_texture, translate
 
 from omni.config import load_config
-from omni.preprocess import pipeline, stages
+from omni.pipeline.preprocessing import prepare
+from omni.pipeline.stages import consistency
 from omni.preprocess.flow import compute, tensors
 from omni.preprocess.flow.raft import RaftFlow
 from omni.storage.codec import decode_flow
@@ -85,9 +86,9 @@ def preprocess_pan(provider, folder, monkeypatch):
 
 def preprocess(frames, provider, folder, monkeypatch):
     np.save(folder / "clip.npy", frames)
-    monkeypatch.setattr("omni.preprocess.job.resolve_provider", lambda *_: provider)
+    monkeypatch.setattr("omni.pipeline.stages.flow.resolve_provider", lambda *_: provider)
     settings = ["data.resolution=64", "descriptors.provider=none", "objects.provider=none"]
-    return pipeline.prepare(folder / "clip.npy", folder / "run", load_config("cpu", settings))
+    return prepare(folder / "clip.npy", folder / "run", load_config("cpu", settings))
 
 
 def test_the_network_sees_both_frames_in_the_same_light(tmp_path, monkeypatch):
@@ -109,7 +110,9 @@ def test_the_network_sees_the_frames_at_its_own_resolution(tmp_path, monkeypatch
     )
 
 
-@pytest.mark.parametrize(("module", "step"), [(compute, "compose"), (stages, "check_consistency")])
+@pytest.mark.parametrize(
+    ("module", "step"), [(compute, "compose"), (consistency, "check_consistency")]
+)
 def test_batches_of_flows_shrink_when_memory_runs_out(module, step, tmp_path, monkeypatch, caplog):
     def preprocess_in_batches(name):
         provider = RaftFlow(PyramidNetwork(), workers=2)
@@ -126,7 +129,7 @@ def test_batches_of_flows_shrink_when_memory_runs_out(module, step, tmp_path, mo
         return unlimited(flows, *arguments)
 
     # Every device name but "cpu" gets the batches of a GPU.
-    monkeypatch.setattr("omni.preprocess.job.Job.device", "cpu:0")
+    monkeypatch.setattr("omni.pipeline.job.Job.device", "cpu:0")
     expected = preprocess_in_batches("ample")
     monkeypatch.setattr(module, step, limited)
     store = preprocess_in_batches("scarce")

@@ -11,10 +11,10 @@ from torchvision.models.optical_flow import raft_small
 
 from omni.config import FlowConfig, load_config
 from omni.errors import OmniError
+from omni.pipeline.preprocessing import prepare
 from omni.preprocess.flow.raft import RaftFlow, choose_input_size
 from omni.preprocess.flow.registry import can_reuse_flow, resolve_provider, settle_provider
 from omni.preprocess.flow.tensors import download, upload
-from omni.preprocess.pipeline import prepare
 from omni.preprocess.pretrained.weights import published_name
 
 
@@ -291,7 +291,7 @@ def test_each_frame_of_a_long_clip_is_encoded_once(weights, tmp_path, monkeypatc
     monkeypatch.setattr(raft._network, "forward", lambda features, *_: 0 * features[:, :2])
     monkeypatch.setattr("omni.preprocess.flow.raft.sharpen_flow", lambda a, b, flow, init: flow)
     # Of several workers, one that falls behind may find its frame evicted from the cache.
-    monkeypatch.setattr("omni.preprocess.job.resolve_provider", lambda *_: RaftFlow(raft, 1))
+    monkeypatch.setattr("omni.pipeline.stages.flow.resolve_provider", lambda *_: RaftFlow(raft, 1))
     texture = np.random.default_rng(0).integers(0, 150, (32, 32, 3), np.uint8)
     np.save(tmp_path / "clip.npy", [texture + t for t in range(100)])
     settings = "data.resolution=0 flow.key_frame_motion=0 descriptors.provider=none"

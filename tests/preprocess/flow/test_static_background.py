@@ -5,8 +5,8 @@ from flow_images import make_texture
 
 from omni.config import Config, DataConfig, DescriptorConfig, FlowConfig
 from omni.io.images.writing import write_image
+from omni.pipeline.preprocessing import prepare
 from omni.preprocess.flow.static_background import StaticBackground
-from omni.preprocess.pipeline import prepare
 from omni.preprocess.rest import RestTest
 from omni.storage.codec import decode_flow
 

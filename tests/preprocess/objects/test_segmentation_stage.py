@@ -11,10 +11,10 @@ from simulated.devices import simulated
 
 from omni import OmniError
 from omni.config import load_config
+from omni.pipeline.preprocessing import prepare
 from omni.preprocess.objects.discovery import discover_parts
 from omni.preprocess.objects.motion import MotionEvidence
 from omni.preprocess.objects.segmenter import Segmenter
-from omni.preprocess.pipeline import prepare
 from omni.preprocess.pretrained.sam2 import Sam2
 from omni.preprocess.pretrained.weights import Weights, find_weights
 from omni.runtime.threads import torch_threads
@@ -153,8 +153,10 @@ def test_an_object_has_its_label_before_it_moves_and_rests_without_the_network(t
 
 @pytest.mark.slow
 def test_each_shot_has_its_own_limited_objects(tmp_path, encoded, monkeypatch):
-    monkeypatch.setattr("omni.preprocess.job.find_discontinuities", lambda frames: ([4], []))
-    monkeypatch.setattr("omni.preprocess.stages.assign_shot_ids", lambda frames, cuts: [0, 1])
+    monkeypatch.setattr(
+        "omni.pipeline.stages.frames.find_discontinuities", lambda frames: ([4], [])
+    )
+    monkeypatch.setattr("omni.pipeline.stages.frames.assign_shot_ids", lambda frames, cuts: [0, 1])
     labels = segment(tmp_path, render_balls(18)[0][10:], "objects.limit=1")
     assert [np.unique(frame).tolist() for frame in labels] == 4 * [[0, 1]] + 4 * [[0, 2]]
 

@@ -6,7 +6,7 @@ import pytest
 
 from omni.config import load_config
 from omni.io.video.source import open_video
-from omni.preprocess.pipeline import prepare
+from omni.pipeline.preprocessing import prepare
 from omni.storage.store import Store
 from omni.storage.window import select_window
 from tests.footage import pan

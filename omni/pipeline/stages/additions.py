@@ -4,13 +4,25 @@ import logging
 
 from omni.config import Config
 from omni.errors import OmniError
+from omni.pipeline.job import Job, Keys
+from omni.pipeline.stages.flow import select_provider
 from omni.preprocess.descriptors import descriptor_network
 from omni.preprocess.pretrained.weights import find_weights, published_name
 from omni.storage.store import Store
 
-__all__ = ["can_add_network"]
+__all__ = ["can_add_network", "stays_without"]
 
 logger = logging.getLogger(__name__)
+
+
+def stays_without(job: Job, keys: Keys, stage: str) -> bool:
+    """Return whether a stage was skipped for lack of weights, and cannot safely be added."""
+    if select_provider(job, keys) or stage not in job.store.manifest.get("unavailable", ()):
+        return False
+    if job.keeps_networks:
+        return True
+    # No other stage of the preprocessing depends on the appearance model.
+    return stage != "appearance" and not job.once(can_add_network, job.store, job.config)
 
 
 def can_add_network(store: Store, config: Config) -> bool:

@@ -1,0 +1,106 @@
+"""The descriptors stage: generic features of the frames, with which dissolves are found too."""
+
+from collections.abc import Iterator
+from functools import partial
+from itertools import islice
+
+import numpy as np
+from tqdm import tqdm
+
+from omni.pipeline.job import Job, Keys, Task
+from omni.pipeline.stages.additions import stays_without
+from omni.pipeline.stages.key_frames import list_chosen_frames, list_hard_cuts
+from omni.preprocess.descriptors import (
+    FeatureExtractor,
+    descriptor_weights,
+    group_frames,
+    load_feature_extractor,
+)
+from omni.preprocess.pretrained.weights import published_name
+from omni.preprocess.shots import assign_shot_ids, find_dissolves
+from omni.runtime.threads import run_tasks
+from omni.storage.codec import encode_descriptors
+from omni.storage.partial import PartialStage
+from omni.storage.stage import DESCRIPTORS
+from omni.storage.store import Store
+
+__all__ = ["plan_descriptors"]
+
+
+def plan_descriptors(job: Job, keys: Keys) -> Task:
+    """Plan the descriptors. Finished ones of the requested network need no weights."""
+    config = job.config.descriptors
+    store = job.store
+    chosen = list_chosen_frames(job, keys)
+    finish = partial(_record_dissolves, store)
+
+    def hash_descriptors(network: str) -> str:
+        video = job.source.fingerprint, job.source.crop
+        return DESCRIPTORS.key(keys, job.config, video, network, *chosen)
+
+    if store.has("descriptors"):
+        stored = store.meta("descriptors")["network"]
+        finished = stored if store.has("descriptors", hash_descriptors(stored)) else None
+    else:
+        finished = "" if stays_without(job, keys, "descriptors") else None
+    weights = job.once(descriptor_weights, config, finished)
+    if weights is None:
+        is_wanted = config.provider != "none"
+        is_default = config.provider == "auto" and not config.weights
+        if not (is_wanted and finished) or (is_default and finished != published_name("dinov2")):
+            return Task(key="", lacks_weights=is_wanted, finish=finish)
+        return Task(key=hash_descriptors(finished), finish=finish)
+    key = hash_descriptors(weights.name)
+    if store.has("descriptors", key):
+        return Task(key=key, finish=finish)
+    extractor = job.once(load_feature_extractor, weights, job.device)
+    shape = job.source.num_frames, *extractor.shape(job.region.extent)
+    write = partial(_write_descriptors, job, extractor, chosen)
+    return Task(write, shape, np.int8, key, finish=finish)
+
+
+def _write_descriptors(
+    job: Job, extractor: FeatureExtractor, chosen: list[int], stage: PartialStage, bar: tqdm
+) -> None:
+    """Describe one frame of each group; see `group_frames`."""
+    cuts = list_hard_cuts(job.store)
+    stride = job.config.descriptors.stride
+    keys = np.array(chosen or job.store.span)
+    nearest = np.rint(np.interp(job.store.span, keys, np.arange(len(keys))))
+    groups = {
+        int(keys[k]): list(range(*nearest.searchsorted([group[0], group[-1] + 1])))
+        for k, group in group_frames(len(keys), keys.searchsorted(cuts).tolist(), stride).items()
+    }
+
+    def read_batches() -> Iterator[dict[int, np.ndarray]]:
+        images = zip(groups, job.enhanced_source.read(np.array([*groups])), strict=True)
+        while batch := dict(islice(images, extractor.batch)):
+            # A partly finished batch is repeated, because rounding can depend on its size.
+            if not all(stage.done[groups[t]].all() for t in batch):
+                yield batch
+
+    def describe(batch: dict[int, np.ndarray]) -> dict[int, np.ndarray]:
+        crops = list(map(job.region.crop, batch.values()))
+        return dict(zip(batch, extractor.extract_batch(crops), strict=True))
+
+    threads = job.network_threads
+    for batch in run_tasks(describe, read_batches(), threads, 2 * threads):
+        for described, descriptors in batch.items():
+            stage.arrays["descriptors"][groups[described]] = encode_descriptors(descriptors)
+            for t in groups[described]:
+                bar.update(not stage.done[t])
+                stage.mark_done(t)
+    stage.meta.update(network=extractor.name, frames=list(groups))
+
+
+def _record_dissolves(store: Store) -> None:
+    """Make dissolves shot boundaries, which no flow crosses."""
+    cuts = list_hard_cuts(store)
+    metadata = store.meta("frames")
+    dissolves = []
+    if store.descriptors is not None:
+        dissolves = find_dissolves(store.frames, store.descriptors, cuts)
+    if dissolves != metadata.get("dissolves", []):
+        cuts = sorted([*cuts, *dissolves])
+        metadata.update(dissolves=dissolves, cuts=cuts, shots=assign_shot_ids(store.frames, cuts))
+        store.update_manifest()

@@ -1,0 +1,87 @@
+"""The first two stages: the frames and the given masks, at the processing size."""
+
+import logging
+import zlib
+from functools import partial
+
+import numpy as np
+from tqdm import tqdm
+
+from omni.geometry.labels import resize_nearest
+from omni.pipeline.job import Job, Keys, Labels, Task, hash_frames
+from omni.preprocess.fixed_layer.detection import Layers
+from omni.preprocess.fixed_layer.fence import write_fence
+from omni.preprocess.fixed_layer.removal import leaves_residue
+from omni.preprocess.shots import assign_shot_ids, find_discontinuities
+from omni.runtime.threads import map_in_order
+from omni.storage.manifest import serialize_raster, serialize_timeline
+from omni.storage.partial import PartialStage
+from omni.storage.stage import MASKS
+from omni.storage.store import UNKNOWN_LABEL
+
+__all__ = ["plan_frames", "plan_masks"]
+
+log = logging.getLogger(__name__)
+
+
+def plan_frames(job: Job, keys: Keys) -> Task:
+    """Plan to decode, resize and store the frames, and to find the cuts and jumps between them."""
+    shape = job.source.num_frames, *job.size, 3
+    key = hash_frames(job.source, job.config)
+    return Task(partial(_write_frames, job), shape, key=key, finish=partial(_record_video, job))
+
+
+def _write_frames(job: Job, stage: PartialStage, bar: tqdm) -> None:
+    frames = stage.arrays["frames"]
+    resize = partial(job.crop_and_resize, size=job.size)
+    for t, image in enumerate(map_in_order(resize, job.enhanced_source)):
+        if not stage.done[t]:
+            frames[t] = image
+            stage.mark_done(t)
+            bar.update()
+    if curve := job.enhanced_source.curve:
+        stage.meta["curve"] = curve.to_record()
+    stage.meta["fixed_layer"] = job.removes_layer
+    if job.removes_layer:
+        stage.meta["two_layers"] = leaves_residue(job.with_contrast, job.store.folder)
+        log.info("removing a layer that is fixed in the image")
+        write_fence(job.store, stage.key, job.with_contrast)
+    else:
+        stage.meta["two_layers"] = job.layers is not Layers.ONE
+    # A cutout moves with its object.
+    cuts, jumps = ([], []) if job.parent else find_discontinuities(frames)
+    stage.meta.update(jumps=jumps, cuts=cuts, shots=assign_shot_ids(frames, cuts))
+
+
+def _record_video(job: Job) -> None:
+    """Describe the video in the manifest. Its frame rate can change without its frames."""
+    source = job.source
+    damaged = np.flatnonzero(source.damaged_frames).tolist()
+    job.update_manifest(
+        video={
+            "size": list(source.size),
+            **({"region": list(source.crop)} if source.crop else {}),
+            "num_frames": source.num_frames,
+            **({"damaged": damaged} if damaged else {}),
+            **serialize_timeline(source.timeline),
+            **serialize_raster(source.raster),
+        }
+    )
+
+
+def plan_masks(job: Job, keys: Keys) -> Task:
+    """Plan to store the given masks, if any, or keep the stored ones that stand in for them."""
+    if not (labels := job.labels):
+        return Task(key=job.store.keys["masks"] if labels is None else "")
+    checksums = [[t, zlib.crc32(np.ascontiguousarray(labels[t]).data)] for t in sorted(labels)]
+    key = MASKS.key(keys, job.config, checksums)
+    return Task(partial(_write_masks, job, labels), (job.source.num_frames, *job.size), key=key)
+
+
+def _write_masks(job: Job, labels: Labels, stage: PartialStage, bar: tqdm) -> None:
+    """Store the masks; frames without one are unknown everywhere."""
+    for t in range(job.source.num_frames):
+        mask = labels.get(t, np.full(job.source.size, UNKNOWN_LABEL, np.uint8))
+        stage.arrays["masks"][t] = resize_nearest(job.region.crop(mask), job.size)
+        stage.mark_done(t)
+        bar.update()
