@@ -24,7 +24,7 @@ from omni.runtime.threads import map_on_device
 from omni.storage.codec import decode_flow
 from omni.storage.store import Store
 from omni.viz.images import depth_to_image, error_to_image, flow_to_image, side_by_side
-from omni.viz.tensorboard_log import TensorBoardWriter, format_yaml_block
+from omni.viz.tensorboard_log import TensorBoardWriter
 
 __all__ = ["Summaries", "draw_depth_slice", "format_summary_table"]
 
@@ -132,7 +132,7 @@ class Summaries:
         settings = flatten_settings(self.config)
         self.writer.add_hparams(settings, f"{self._name} {digest(settings, scores):.6}")
         self.writer.add_scalars(scores, step)
-        self.writer.add_text("run/config", format_yaml_block(to_yaml(self.config)), step)
+        self.writer.add_text("run/config", f"```yaml\n{to_yaml(self.config)}```", step)
         self.writer.add_text("run/summary", format_summary_table(report), step)
 
     def _log_quality(self, step: int, quality: dict[str, Any]) -> None:

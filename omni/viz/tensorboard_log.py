@@ -25,7 +25,7 @@ from omni.io.images.encoding import encode_image
 from omni.runtime.files import make_write_error, remove_others
 from omni.viz.animation import encode_animation
 
-__all__ = ["TensorBoardWriter", "format_yaml_block", "has_event_files", "remove_event_files"]
+__all__ = ["TensorBoardWriter", "has_event_files", "remove_event_files"]
 
 _MAX_POINTS = 20_000
 """Number of points beyond which a point cloud is subsampled."""
@@ -186,11 +186,6 @@ def _choose_file(folder: Path, suffix: str) -> Path:
         if not any(folder.glob(f"{prefix}.*")):
             return folder / f"{prefix}.{socket.gethostname()}.{os.getpid()}{suffix}"
         time.sleep(0.05)
-
-
-def format_yaml_block(text: str) -> str:
-    """Wrap YAML text in a Markdown code block."""
-    return f"```yaml\n{text.rstrip()}\n```"
 
 
 def remove_event_files(folder: Path, suffix: str = "") -> None:

@@ -26,7 +26,7 @@ from omni.cli.view import board
 from omni.config import Config, to_yaml
 from omni.errors import OmniError
 from omni.viz.summaries import Summaries, draw_depth_slice, format_summary_table
-from omni.viz.tensorboard_log import TensorBoardWriter, format_yaml_block
+from omni.viz.tensorboard_log import TensorBoardWriter
 from omni.viz.tensorboard_server import serve_tensorboard
 
 REPORT = {"stages": {"fit": {"seconds": 1.23456, "peak_memory_mb": 3}}}
@@ -49,7 +49,7 @@ def write_run(run: Path) -> None:
         for step in range(15):
             writer.add_image("tracks/depth", np.full((30, 40, 3), step, np.uint8), step)
         writer.add_animation("tracks/animation", frames := make_moving_square(), len(frames), 9)
-        writer.add_text("run/config", format_yaml_block(to_yaml(Config())))
+        writer.add_text("run/config", f"```yaml\n{to_yaml(Config())}```")
         writer.add_text("run/summary", format_summary_table(REPORT), 9)
         vertices = np.random.default_rng(0).normal(size=(25_000, 3))
         vertices[0] = np.nan
