@@ -1,4 +1,3 @@
-from .descriptors import FeatureExtractor as FeatureExtractor
 from .descriptors import descriptor_weights as descriptor_weights
 from .descriptors import load_feature_extractor as load_feature_extractor
 from .fixed_layer.removal import enhance_video as enhance_video
@@ -11,6 +10,7 @@ from .objects.clicks import parse_clicks as parse_clicks
 from .objects.clicks import resolve_masks as resolve_masks
 from .objects.known import match_known_objects as match_known_objects
 from .objects.segmenter import Segmenter as Segmenter
+from .pretrained.dinov2 import DinoV2 as DinoV2
 from .pretrained.sam2 import Sam2 as Sam2
 from .pretrained.weights import find_weights as find_weights
 from .pretrained.weights import optional_weights as optional_weights

@@ -3,12 +3,12 @@
 import logging
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Protocol
 
 import numpy as np
 
 from omni.config import Config, DescriptorConfig
 from omni.errors import OmniError
+from omni.preprocess.pretrained.dinov2 import DinoV2
 from omni.preprocess.pretrained.weights import (
     Weights,
     find_weights,
@@ -17,7 +17,6 @@ from omni.preprocess.pretrained.weights import (
 )
 
 __all__ = [
-    "FeatureExtractor",
     "descriptor_network",
     "descriptor_weights",
     "group_frames",
@@ -26,32 +25,6 @@ __all__ = [
 ]
 
 logger = logging.getLogger(__name__)
-
-
-class FeatureExtractor(Protocol):
-    """Computes patch descriptors that match the same object part across frames.
-
-    Attributes:
-        name: Identifier of the network and its weights.
-        batch: Number of images that `extract_batch` should be given at once.
-    """
-
-    name: str
-    batch: int
-
-    def shape(self, size: tuple[int, int]) -> tuple[int, int, int]:
-        """Return the descriptor shape (channels, rows, columns) for frames of `size` (H, W)."""
-
-    def extract(self, image: np.ndarray, patches: tuple[int, int] | None = None) -> np.ndarray:
-        """Compute unit-length float16 descriptors of shape (channels, rows, columns).
-
-        Args:
-            image: `(H, W, 3)` uint8 RGB frame or crop.
-            patches: Rows and columns of the patch grid. Defaults to the grid given by `shape`.
-        """
-
-    def extract_batch(self, images: Sequence[np.ndarray]) -> np.ndarray:
-        """Like `extract` for B images of one size, giving (B, channels, rows, columns)."""
 
 
 def descriptor_network(config: DescriptorConfig) -> str:
@@ -114,14 +87,12 @@ def group_frames(num_frames: int, cuts: Sequence[int], stride: int) -> dict[int,
     return {int(group[len(group) // 2]): group.tolist() for group in groups}
 
 
-def load_feature_extractor(weights: Weights, device: str) -> FeatureExtractor:
+def load_feature_extractor(weights: Weights, device: str) -> DinoV2:
     """Load a DINOv2 feature extractor onto a torch device.
 
     Raises:
         OmniError: The weights are unreadable or belong to another network.
     """
-    from omni.preprocess.pretrained.dinov2 import DinoV2
-
     extractor = DinoV2(weights, device)
     logger.info("descriptors: DINOv2 (%s) on %s", weights.path, device)
     return extractor

@@ -20,7 +20,7 @@ import numpy as np
 from scipy.ndimage import binary_dilation, label, median_filter
 
 from omni.preprocess.flow.alignment import find_alignment, is_jump, make_thumbnail
-from omni.preprocess.flow.warp import sample
+from omni.preprocess.flow.warp import estimate_rough_flow, sample
 from omni.runtime.threads import single_threaded_opencv
 from omni.storage.codec import decode_descriptors
 
@@ -97,18 +97,17 @@ class Discontinuities(NamedTuple):
 @single_threaded_opencv()
 def find_discontinuities(frames: np.ndarray) -> Discontinuities:
     """Find the cuts and the jumps in `(T, h, w, 3)` uint8 RGB frames."""
-    dis = _create_dis()
     thumbnails = list(map(make_thumbnail, frames))
     cuts: list[int] = []
     jumps: list[list[int]] = []
-    for t in _find_sudden_changes(dis, thumbnails):
+    for t in _find_sudden_changes(thumbnails):
         if aligned := _align_across(frames, t):
             span, motion = aligned
             if is_jump(motion, frames.shape[1:3]) and span not in jumps:
                 jumps.append(span)
         elif (
             max(cuts, default=0) + _MIN_SHOT_FRAMES <= t <= len(frames) - _MIN_SHOT_FRAMES
-            and _stays_different(dis, thumbnails, t)
+            and _stays_different(thumbnails, t)
             and not _keeps_background(*thumbnails[t - 1 : t + 1])
         ):
             cuts.append(t)
@@ -120,9 +119,9 @@ def find_cuts(frames: np.ndarray) -> list[int]:
     return find_discontinuities(frames).cuts
 
 
-def _find_sudden_changes(dis: cv2.DISOpticalFlow, thumbnails: list[np.ndarray]) -> list[int]:
+def _find_sudden_changes(thumbnails: list[np.ndarray]) -> list[int]:
     """List the frames that differ from their predecessors far more than the frames nearby do."""
-    changes = np.array([_dissimilarity(dis, *pair) for pair in pairwise(thumbnails)])
+    changes = np.array([_dissimilarity(*pair) for pair in pairwise(thumbnails)])
     sudden = []
     for k in np.flatnonzero(changes > _MIN_JUMP_DISSIMILARITY).tolist():
         nearby = np.delete(changes, k)[
@@ -223,7 +222,6 @@ def assign_shot_ids(frames: np.ndarray, cuts: list[int]) -> list[int]:
     Returns:
         `len(cuts) + 1` shot IDs, starting at 0.
     """
-    dis = _create_dis()
     shot_ids = [0]
     previous_was_brief = False
     last_long_shot = 0
@@ -234,7 +232,7 @@ def assign_shot_ids(frames: np.ndarray, cuts: list[int]) -> list[int]:
         ]
         if start:
             distances = {
-                shot: min(_dissimilarity(dis, a, b) for a in tail for b in head)
+                shot: min(_dissimilarity(a, b) for a in tail for b in head)
                 for shot, tail in list(shot_tails.items())[-_MAX_RECENT_SHOTS:]
                 if shot != shot_ids[-1]
             }
@@ -258,15 +256,11 @@ def assign_shot_ids(frames: np.ndarray, cuts: list[int]) -> list[int]:
     return shot_ids
 
 
-def _create_dis() -> cv2.DISOpticalFlow:
-    return cv2.DISOpticalFlow.create(cv2.DISOPTICAL_FLOW_PRESET_ULTRAFAST)
-
-
-def _stays_different(dis: cv2.DISOpticalFlow, thumbnails: list[np.ndarray], t: int) -> bool:
+def _stays_different(thumbnails: list[np.ndarray], t: int) -> bool:
     """Check that all frames just before `t` differ from all frames just after the cut."""
     before = thumbnails[max(0, t - _CONTEXT_FRAMES) : t]
     after = thumbnails[t : t + _CONTEXT_FRAMES]
-    return all(_dissimilarity(dis, a, b) > _MIN_CUT_DISSIMILARITY for a in before for b in after)
+    return all(_dissimilarity(a, b) > _MIN_CUT_DISSIMILARITY for a in before for b in after)
 
 
 def _keeps_background(first: np.ndarray, second: np.ndarray) -> bool:
@@ -286,14 +280,11 @@ def _keeps_background(first: np.ndarray, second: np.ndarray) -> bool:
     return bool(1 - correlation < _MIN_CUT_DISSIMILARITY)
 
 
-def _dissimilarity(dis: cv2.DISOpticalFlow, first: np.ndarray, second: np.ndarray) -> float:
+def _dissimilarity(first: np.ndarray, second: np.ndarray) -> float:
     """Compute 1 minus the normalized cross-correlation of two motion-compensated thumbnails."""
     gray1 = cv2.cvtColor(first, cv2.COLOR_RGB2GRAY)
     gray2 = cv2.cvtColor(second, cv2.COLOR_RGB2GRAY)
-    # OpenCV accepts None, although its type stubs do not.
-    raw_flow = dis.calc(gray1, gray2, None)  # type: ignore[call-overload]
-    flow = np.nan_to_num(raw_flow)
-    warped = sample(second, flow)
+    warped = sample(second, estimate_rough_flow(gray1, gray2, finest_scale=2))
     source = first.astype(np.float32)
     a = source - source.mean((0, 1))
     b = warped - warped.mean((0, 1))

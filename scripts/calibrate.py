@@ -18,7 +18,7 @@ from scipy.optimize import minimize
 from omni.config import load_config
 from omni.correspondences.flow.graph import FlowGraph
 from omni.geometry.coords import inside
-from omni.preprocess.consistency.sigma import calibration_key, cycle_residuals, reload_sigma
+from omni.preprocess.consistency.sigma import calibration_key, cycle_residuals
 from omni.storage.store import Store
 from scripts.synthetic.clip import SyntheticClip
 from scripts.synthetic.scenes import SCENES
@@ -79,7 +79,6 @@ def write_sigma(folders: list[Path], clips: list[tuple[str, int]], made_by: str)
     table["made_by"][provider] = made_by
     table["providers"][provider] = coefficients
     SIGMA_PATH.write_text(json.dumps(table, indent=1) + "\n", encoding="utf-8")
-    reload_sigma()
 
 
 def measure_flow_errors(store: Store, scene: str, seed: int) -> np.ndarray:

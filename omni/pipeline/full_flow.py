@@ -5,11 +5,9 @@ result: for the baselines, and for exported motion vectors.
 """
 
 import logging
-from dataclasses import replace
 
-from omni.config import DescriptorConfig, ObjectConfig
 from omni.pipeline.job import Job
-from omni.pipeline.preprocessing import Preprocessing
+from omni.pipeline.preprocessing import Preprocessing, keep_only_flow
 from omni.pipeline.run import Run
 from omni.pipeline.saved_request import read_request
 from omni.storage.lock import lock_run, wait_for_turn
@@ -28,16 +26,10 @@ def open_full_flow(run: Run, adjacent_only: bool = False) -> Store:
         OmniError: The run has key frames, and its video is missing or its folder is not writable.
     """
     store = run.store
-    config = run.config
     if len(store.key_frames) == store.num_frames:
         return store
-    flow = replace(config.flow, key_frame_motion=0.0, chain=False, appearance_threshold=0.0)
-    config = replace(
-        config,
-        flow=replace(flow, pairs="sparse", max_gap=1) if adjacent_only else flow,
-        descriptors=DescriptorConfig(provider="none"),
-        objects=ObjectConfig(provider="none"),
-    )
+    pairs = {"pairs": "sparse", "max_gap": 1} if adjacent_only else {}
+    config = keep_only_flow(run.config, **pairs)
     folder = store.folder / ("full_adjacent_flow" if adjacent_only else "full_flow")
     saved = read_request(run.folder)
     provider = saved.flow_provider if saved else ""

@@ -1,12 +1,10 @@
 """Open runs without changing them."""
 
 import logging
-from collections.abc import Sequence
 from pathlib import Path
 
 import torch
 
-from omni.config import Config
 from omni.errors import OmniError
 from omni.field.checkpoint import load_checkpoint
 from omni.field.loading import load_windows
@@ -103,14 +101,12 @@ def as_run(run: Run | Path | str, device: str | None = None) -> Run:
     return run
 
 
-def open_preprocessed(
-    folder: Path, config: Config | str | None = None, overrides: Sequence[str] = ()
-) -> Run:
-    """Open a preprocessed run without loading its fit; see `resolve_settings` for the arguments.
+def open_preprocessed(folder: Path) -> Run:
+    """Open a preprocessed run without loading its fit.
 
     Raises:
         OmniError: The settings are invalid, or the run is missing, not preprocessed or damaged.
     """
-    run = Run(folder, resolve_settings(folder, config, overrides))
+    run = Run(folder, resolve_settings(folder))
     check_output_frame(run.config, run.store.num_frames)
     return run

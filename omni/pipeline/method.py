@@ -8,8 +8,10 @@ in the run folder, unless that is up to date.
 import logging
 from collections.abc import Mapping
 from contextlib import nullcontext
+from dataclasses import replace
 from typing import Any
 
+from omni.errors import OmniError
 from omni.pipeline.inputs import Inputs
 from omni.pipeline.outputs.previews import update_dense_video, update_previews, write_plate
 from omni.pipeline.outputs.quality import update_quality
@@ -19,10 +21,12 @@ from omni.pipeline.outputs.track_files import (
     write_dense_tracks,
     write_tracks,
 )
+from omni.pipeline.request import IMPORT_OPTIONS
 from omni.pipeline.run import Run
+from omni.pipeline.saved_request import read_request, write_request
 from omni.pipeline.stages.correspondences import LongTrackFiles, compute_long_tracks
 from omni.pipeline.stages.fitting import fit_field
-from omni.pipeline.stages.matches import import_matches, withdraw_failed_import
+from omni.pipeline.stages.matches import import_matches
 from omni.runtime.threads import count_threads, run_alongside
 from omni.storage.stage import DENSE, FIT, LONG_TRACKS, PREVIEWS, QUALITY, TRACKS, Stage
 from omni.tracking.factory import needs_original_frames
@@ -35,9 +39,26 @@ Results = Mapping[Stage, Any]
 
 
 def import_tracks(inputs: Inputs, run: Run, results: Results) -> None:
-    """Check another tracker's tracks against the flow, and store them."""
-    with withdraw_failed_import(inputs):
+    """Check another tracker's tracks against the flow, and store them.
+
+    A request is saved before its stages run, so that an interrupted command can be continued. If
+    the tracks fail this check, the run therefore gets its earlier `IMPORT_OPTIONS` back.
+    """
+    folder = inputs.folder
+    try:
         import_matches(run.store, inputs.config, inputs.request, inputs.video, inputs.keeps_matches)
+    except OmniError as error:
+        option = "--matches" if inputs.request.tracker is None else "--tracker"
+        earlier = inputs.earlier_request.select(IMPORT_OPTIONS)
+        if (saved := read_request(folder)) is None:
+            raise
+        if saved.request.select(IMPORT_OPTIONS) == earlier:
+            note = f"To drop the saved {option}, run `omni optimize VIDEO -o {folder} [options]`"
+        else:
+            write_request(folder, replace(saved, request=replace(saved.request, **earlier)))
+            note = f"The run has not saved this {option}"
+        error.args = (f"{error}. {note}",)
+        raise
 
 
 def chain_flow(inputs: Inputs, run: Run, results: Results) -> LongTrackFiles:

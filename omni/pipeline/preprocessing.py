@@ -1,12 +1,14 @@
 """Plan the preprocessing stages of a video, and run those that are not up to date."""
 
 import math
+from dataclasses import replace
 from pathlib import Path
 from pkgutil import resolve_name
+from typing import Any
 
 import numpy as np
 
-from omni.config import Config
+from omni.config import Config, DescriptorConfig, ObjectConfig
 from omni.errors import OmniError
 from omni.io.masks import load_masks
 from omni.io.video.source import VideoSource, open_configured_video
@@ -16,7 +18,7 @@ from omni.runtime.progress import progress_bar
 from omni.storage.stage import Stage, list_preprocessing
 from omni.storage.store import Store
 
-__all__ = ["Preprocessing", "prepare"]
+__all__ = ["Preprocessing", "keep_only_flow", "prepare"]
 
 
 def prepare(
@@ -44,6 +46,17 @@ def prepare(
     labels = load_masks(masks, source) if isinstance(masks, Path | str) else masks
     job = Job(source, Store.create(run), config, labels or {}, progress)
     return Preprocessing(job, last).complete_all()
+
+
+def keep_only_flow(config: Config, **flow: Any) -> Config:
+    """Return settings for plain flow in every frame, with changes to their section `flow`."""
+    plain = replace(config.flow, key_frame_motion=0.0, chain=False, appearance_threshold=0.0)
+    return replace(
+        config,
+        flow=replace(plain, **flow),
+        descriptors=DescriptorConfig(provider="none"),
+        objects=ObjectConfig(provider="none"),
+    )
 
 
 class Preprocessing:

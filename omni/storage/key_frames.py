@@ -4,7 +4,7 @@ The expensive stages see only this view, so their gaps and windows count key fra
 window, it copies nothing: the flows between key frames come first in the store's arrays.
 """
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any, cast
 
@@ -12,6 +12,7 @@ import numpy as np
 
 from omni.geometry.cutout import Cutout
 from omni.storage.codec import PairMaps
+from omni.storage.results import ArrayFile
 from omni.storage.store import Store
 from omni.storage.view import StoreView
 
@@ -73,15 +74,8 @@ class _KeyFrameStore(StoreView):
             for cutout, store in self._parent.open_cutouts()
         ]
 
-    def load_or_compute(
-        self,
-        name: str,
-        settings: object,
-        shapes: Mapping[str, tuple[int, ...]],
-        compute: Callable[[], Sequence[np.ndarray]],
-        is_valid: Callable[..., bool] = lambda *arrays: True,
-    ) -> Sequence[np.ndarray]:
-        return self._parent.load_or_compute(f"key-{name}", settings, shapes, compute, is_valid)
+    def _locate_cache(self, name: str, settings: object) -> ArrayFile:
+        return self._parent._locate_cache(f"key-{name}", settings)
 
     def read_array(self, name: str) -> np.ndarray:
         return select_rows(self._parent.read_array(name), self._frames)

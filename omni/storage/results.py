@@ -54,23 +54,18 @@ class ArrayFile:
             self.save(arrays)
 
     def load_or_compute(
-        self,
-        shapes: Mapping[str, tuple[int, ...]],
-        compute: Callable[[], Sequence[np.ndarray]],
-        is_valid: Callable[..., bool] = lambda *arrays: True,
+        self, shapes: Mapping[str, tuple[int, ...]], compute: Callable[[], Sequence[np.ndarray]]
     ) -> Sequence[np.ndarray]:
         """Load finite float arrays or, if the file has none, compute them and try to save them.
 
         Args:
             shapes: Expected shape of each array by name; -1 allows any length.
             compute: Function that returns the arrays in the order of `shapes`.
-            is_valid: Further check of the loaded arrays.
         """
         with suppress(KeyError, ValueError):
             cached = self.load()
             arrays = [cached[name].reshape(shape) for name, shape in shapes.items()]
-            finite = all(array.dtype.kind == "f" and np.isfinite(array).all() for array in arrays)
-            if finite and is_valid(*arrays):
+            if all(array.dtype.kind == "f" and np.isfinite(array).all() for array in arrays):
                 return arrays
         computed = compute()
         self.try_save(dict(zip(shapes, computed, strict=True)))

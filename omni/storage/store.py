@@ -274,16 +274,17 @@ class Store:
         settings: object,
         shapes: Mapping[str, tuple[int, ...]],
         compute: Callable[[], Sequence[np.ndarray]],
-        is_valid: Callable[..., bool] = lambda *arrays: True,
     ) -> Sequence[np.ndarray]:
         """Load float arrays derived from the stages, or compute and cache them.
 
         The file `name` is ignored if a stage has changed, or `settings`: the other inputs of the
         computation, as a JSON-serializable value. See `ArrayFile.load_or_compute` for the rest.
         """
+        return self._locate_cache(name, settings).load_or_compute(shapes, compute)
+
+    def _locate_cache(self, name: str, settings: object) -> ArrayFile:
         key = Stage(name, QUERY_INPUTS).key(self.keys, None, settings)
-        file = ArrayFile(self.folder / f"{name}.npz", key)
-        return file.load_or_compute(shapes, compute, is_valid)
+        return ArrayFile(self.folder / f"{name}.npz", key)
 
     def release(self) -> None:
         """Release the resident memory of the mapped arrays; see `release_pages`."""

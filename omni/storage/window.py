@@ -1,11 +1,12 @@
 """Some of a store's frames, presented as a video of its own."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Sequence
 
 import numpy as np
 
 from omni.geometry.cutout import Cutout
 from omni.storage.codec import COARSE_SPACING_PX, PairMaps
+from omni.storage.results import ArrayFile
 from omni.storage.store import Store
 from omni.storage.view import StoreView
 
@@ -52,18 +53,9 @@ class _StoreWindow(StoreView):
                 cutouts.append((part, select_window(store, kept.tolist())))
         return cutouts
 
-    def load_or_compute(
-        self,
-        name: str,
-        settings: object,
-        shapes: Mapping[str, tuple[int, ...]],
-        compute: Callable[[], Sequence[np.ndarray]],
-        is_valid: Callable[..., bool] = lambda *arrays: True,
-    ) -> Sequence[np.ndarray]:
+    def _locate_cache(self, name: str, settings: object) -> ArrayFile:
         name = f"window-{self.span[0]}-{self.span[-1] + 1}-{name}"
-        return self._parent.load_or_compute(
-            name, [settings, len(self.span)], shapes, compute, is_valid
-        )
+        return self._parent._locate_cache(name, [settings, len(self.span)])
 
     def read_array(self, name: str) -> np.ndarray:
         values = self._parent.read_array(name)

@@ -18,7 +18,7 @@ The result is saved in the store, and applied by `omni.correspondences.flow.grap
 
 import json
 from collections.abc import Iterator
-from functools import cache, partial
+from functools import partial
 from itertools import pairwise
 from pathlib import Path
 
@@ -31,13 +31,7 @@ from omni.runtime.threads import map_in_order
 from omni.storage.codec import Consistency, PairMaps, decode_flow, unpack_consistency
 from omni.storage.store import Store
 
-__all__ = [
-    "load_calibration",
-    "calibration_key",
-    "estimate_sigma_coefficients",
-    "cycle_residuals",
-    "reload_sigma",
-]
+__all__ = ["calibration_key", "cycle_residuals", "estimate_sigma_coefficients", "load_calibration"]
 
 MAX_CORRECTION_FACTOR = 2.0
 """Largest factor by which a video's coefficients may be scaled up or down."""
@@ -72,7 +66,7 @@ def load_calibration(provider: str, gaps: list[int]) -> dict[int, list[float]]:
 
     `cycle` is the median cycle residual in units of sigma on the calibration clips, 0 if unknown.
     """
-    table = _read_table()
+    table = json.loads(_CALIBRATION_PATH.read_text(encoding="utf-8"))["providers"]
     coefficients = table.get(calibration_key(provider), table[FALLBACK_PROVIDER])
     by_gap = {int(gap): gap_coefficients for gap, gap_coefficients in coefficients.items()}
     return {g: by_gap[min(by_gap, key=lambda k: abs(np.log2(k / g)))] for g in gaps}
@@ -184,13 +178,3 @@ def _sample_cycles(pairs: np.ndarray, gap: int) -> Iterator[list[int]]:
         np.linspace(0, len(cycles) - 1, min(len(cycles), _CYCLES_PER_GAP)).astype(int)
     ):
         yield cycles[i]
-
-
-def reload_sigma() -> None:
-    """Clear the cached calibration, so that the next lookup rereads `sigma.json`."""
-    _read_table.cache_clear()
-
-
-@cache
-def _read_table() -> dict[str, dict[str, list[float]]]:
-    return json.loads(_CALIBRATION_PATH.read_text(encoding="utf-8"))["providers"]

@@ -15,7 +15,7 @@ import cv2
 import numpy as np
 
 from omni.geometry.coords import inside, length
-from omni.preprocess.flow.warp import pixel_grid, resize_flow, sample
+from omni.preprocess.flow.warp import estimate_rough_flow, pixel_grid, resize_flow, sample
 
 __all__ = ["find_alignment", "is_jump", "make_thumbnail", "motion_to_flow"]
 
@@ -139,11 +139,7 @@ def _make_rotation(degrees: float, size: tuple[int, int]) -> np.ndarray:
 
 def _refine_flow(first: np.ndarray, second: np.ndarray, flow: np.ndarray) -> np.ndarray:
     """Add parallax and the motion of objects to the flow `(h, w, 2)` between two thumbnails."""
-    search = cv2.DISOpticalFlow.create(cv2.DISOPTICAL_FLOW_PRESET_ULTRAFAST)
-    search.setFinestScale(1)
-    reliefs = _make_relief(first), _make_relief(sample(second, flow))
-    # OpenCV accepts None, although its type stubs do not.
-    residual = np.nan_to_num(search.calc(*reliefs, None))  # type: ignore[call-overload]
+    residual = estimate_rough_flow(_make_relief(first), _make_relief(sample(second, flow)))
     return residual + sample(flow, residual)
 
 

@@ -20,7 +20,7 @@ from omni.geometry.coords import resize_frame
 from omni.preprocess.flow.blockmatch import block_match
 from omni.preprocess.flow.frame import Frame, Size
 from omni.preprocess.flow.photoconsistency import PhotoConsistency
-from omni.preprocess.flow.provider import ImagePair
+from omni.preprocess.flow.provider import FlowProvider
 from omni.preprocess.flow.smoothing import smooth_flow
 from omni.preprocess.flow.variational import refine_flow
 from omni.preprocess.flow.warp import median_filter_flow, resize_flow
@@ -85,7 +85,7 @@ NARROW_WINDOW_PENALTY = 1.0
 """Cost, in gray levels, by which a neighbor's flow must beat a pixel's own in a narrow window."""
 
 
-class DisFlow:
+class DisFlow(FlowProvider):
     """Flow provider that combines dense inverse search with variational refinement.
 
     Source: Kroeger et al., Fast Optical Flow using Dense Inverse Search, ECCV 2016.
@@ -135,12 +135,8 @@ class DisFlow:
             flow = _sharpen(frames, consistency, _search(frames, consistency, composed))
         return np.ascontiguousarray(flow[:height, :width])
 
-    def estimate_batch(self, pairs: Sequence[ImagePair]) -> list[np.ndarray]:
-        """Estimate the flow of each `(image1, image2, flow_init)` in turn."""
-        return [self.estimate(*pair) for pair in pairs]
 
-
-class SearchFlow:
+class SearchFlow(FlowProvider):
     """Fast flow provider for drafts: the initial search of `DisFlow` with light smoothing.
 
     Args:
@@ -161,10 +157,6 @@ class SearchFlow:
         frames, pad = _pad_frames(image1, image2)
         flow = _initialize_flow(frames, None if flow_init is None else _pad(flow_init, pad))
         return np.ascontiguousarray(_smooth_flow(frames, flow, *_DRAFT_SMOOTHING)[:height, :width])
-
-    def estimate_batch(self, pairs: Sequence[ImagePair]) -> list[np.ndarray]:
-        """Estimate the flow of each `(image1, image2, flow_init)` in turn."""
-        return [self.estimate(*pair) for pair in pairs]
 
 
 def estimate_small_motion(

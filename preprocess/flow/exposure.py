@@ -9,7 +9,7 @@ import cv2
 import numpy as np
 
 from omni.geometry.robust import geman_mcclure
-from omni.preprocess.flow.warp import pixel_grid, resize_flow, sample
+from omni.preprocess.flow.warp import estimate_rough_flow, pixel_grid, resize_flow, sample
 
 __all__ = ["THUMBNAIL_SIZE_PX", "fit_exposure", "make_thumbnail", "match_exposure"]
 
@@ -86,10 +86,8 @@ def _sample_color_pairs(
 ) -> np.ndarray:
     """Return the `(2, 3, N)` float64 colors of N corresponding, unclipped blocks in both images."""
     if flow is None:  # DIS subtracts patch means, so it tolerates illumination changes
-        search = cv2.DISOpticalFlow.create(cv2.DISOPTICAL_FLOW_PRESET_ULTRAFAST)
-        search.setFinestScale(1)
-        grays = (cv2.cvtColor(image, cv2.COLOR_RGB2GRAY) for image in (first, second))
-        flow = np.nan_to_num(search.calc(*grays, None))  # type: ignore[call-overload]
+        source, target = (cv2.cvtColor(image, cv2.COLOR_RGB2GRAY) for image in (first, second))
+        flow = estimate_rough_flow(source, target)
     flow = resize_flow(flow, THUMBNAIL_SIZE_PX)
     centers = np.s_[BLOCK_SIDE_PX // 2 :: BLOCK_SIDE_PX, BLOCK_SIDE_PX // 2 :: BLOCK_SIDE_PX]
     means = [

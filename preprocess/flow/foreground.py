@@ -7,12 +7,11 @@ off from its destination, or the edges of a plain object from its interior.
 `_PX` constants apply at a 256 px short side.
 """
 
-from collections.abc import Sequence
-
 import cv2
 import numpy as np
 
 from omni.geometry.coords import length, locate_pixels, pixel_centers, tolerance_scale
+from omni.geometry.labels import find_bounding_box
 from omni.preprocess.flat_regions import square_gradient
 from omni.preprocess.flow.dis import estimate_small_motion
 from omni.preprocess.flow.provider import FlowProvider, ImagePair
@@ -55,7 +54,7 @@ MAX_BOX_FRACTION = 0.8
 _Box = tuple[slice, slice]
 
 
-class ForegroundFlow:
+class ForegroundFlow(FlowProvider):
     """Flow provider for cutouts. Outside the box around the object, it repeats the box's border.
 
     Args:
@@ -73,17 +72,14 @@ class ForegroundFlow:
     ) -> np.ndarray:
         """Estimate `(h, w, 2)` float32 flow in pixels; see `FlowProvider.estimate`."""
         height, width = image1.shape[:2]
-        rows, columns = _find_box(_find_object(image1) | _find_object(image2), OBJECT_MARGIN)
+        covered = _find_object(image1) | _find_object(image2)
+        rows, columns = find_bounding_box(covered, OBJECT_MARGIN)
         flow = _estimate_in_box(self._provider, (image1, image2, flow_init), (rows, columns))
-        below = height - rows.stop
-        beside = width - columns.stop
+        below = max(0, height - rows.stop)
+        beside = max(0, width - columns.stop)
         return cv2.copyMakeBorder(
             flow, rows.start, below, columns.start, beside, cv2.BORDER_REPLICATE
         )
-
-    def estimate_batch(self, pairs: Sequence[ImagePair]) -> list[np.ndarray]:
-        """Estimate the flow of each `(image1, image2, flow_init)` in turn."""
-        return [self.estimate(*pair) for pair in pairs]
 
 
 def estimate_around_changes(provider: FlowProvider, pair: ImagePair) -> np.ndarray:
@@ -99,19 +95,19 @@ def estimate_around_changes(provider: FlowProvider, pair: ImagePair) -> np.ndarr
     image1, _, _ = pair
     side = round(CHANGE_MARGIN_PX * max(1, tolerance_scale(image1.shape[:2])))
     changed = _find_changes(*pair)
-    surroundings = image1[_find_box(changed, side)]
+    surroundings = image1[find_bounding_box(changed, side)]
     is_plain = find_plain_pixels(extract_texture(surroundings)).mean() > MAX_PLAIN_FRACTION
     margin = PLAIN_MARGIN_FACTOR * side if is_plain else side
-    if changed[_find_box(changed, margin)].size > MAX_BOX_FRACTION * changed.size:
+    if changed[find_bounding_box(changed, margin)].size > MAX_BOX_FRACTION * changed.size:
         return provider.estimate(*pair)
 
     flow = estimate_small_motion(*pair)
     if np.median(length(flow[::4, ::4])) > MAX_MEDIAN_MOTION:
         return provider.estimate(*pair)
 
-    changed |= _find_faint_motion(pair, flow, _find_box(changed, margin), side)
+    changed |= _find_faint_motion(pair, flow, find_bounding_box(changed, margin), side)
     if changed.any():
-        box = _find_box(changed, margin)
+        box = find_bounding_box(changed, margin)
         flow[box] = _estimate_in_box(provider, pair, box)
     return flow
 
@@ -120,15 +116,6 @@ def _estimate_in_box(provider: FlowProvider, pair: ImagePair, box: _Box) -> np.n
     image1, image2, flow_init = pair
     start = None if flow_init is None else flow_init[box].copy()
     return provider.estimate(image1[box].copy(), image2[box].copy(), start)
-
-
-def _find_box(mask: np.ndarray, margin: int) -> _Box:
-    """Return the rows and columns around a uint8 mask (h, w), with a margin in pixels."""
-    height, width = mask.shape
-    x, y, num_columns, num_rows = cv2.boundingRect(mask)
-    rows = slice(max(y - margin, 0), min(y + num_rows + margin, height))
-    columns = slice(max(x - margin, 0), min(x + num_columns + margin, width))
-    return rows, columns
 
 
 def _find_object(image: np.ndarray) -> np.ndarray:

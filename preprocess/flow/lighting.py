@@ -20,7 +20,7 @@ from omni.geometry.labels import resize_nearest
 from omni.preprocess.flat_regions import square_gradient
 from omni.preprocess.flow.texture import extract_texture
 from omni.preprocess.flow.variational import fit_affine_flow
-from omni.preprocess.flow.warp import pixel_grid, resize_flow, sample
+from omni.preprocess.flow.warp import estimate_rough_flow, pixel_grid, resize_flow, sample
 from omni.runtime.threads import locked_cache
 
 __all__ = ["MovingLight", "match_lighting"]
@@ -173,9 +173,7 @@ class _Pair:
             for image in (source, target)
         ]
         if flow is None:
-            search = cv2.DISOpticalFlow.create(cv2.DISOPTICAL_FLOW_PRESET_ULTRAFAST)
-            search.setFinestScale(1)
-            self.ordinary = np.nan_to_num(search.calc(*self.grays[::-1], None))  # type: ignore[call-overload]
+            self.ordinary = estimate_rough_flow(self.grays[1], self.grays[0])
         else:
             flow = resize_flow(flow, size)
             self.ordinary = -sample(flow, -sample(flow, -flow))

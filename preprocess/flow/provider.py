@@ -50,4 +50,4 @@ class FlowProvider(Protocol):
 
     def estimate_batch(self, pairs: Sequence[ImagePair]) -> list[np.ndarray]:
         """Estimate the flow of each `(image1, image2, flow_init)`; all images have one size."""
-        ...
+        return [self.estimate(*pair) for pair in pairs]

@@ -2,13 +2,11 @@
 
 import re
 from pathlib import Path
-from typing import TYPE_CHECKING
+
+from torch import Tensor
 
 from omni.errors import OmniError
 from omni.preprocess.pretrained.weights import read_weights, wrap_load_errors
-
-if TYPE_CHECKING:  # torch takes seconds to import, and DIS does not need it
-    from torch import Tensor
 
 __all__ = ["convert_raft_names", "detect_network"]
 
@@ -39,7 +37,7 @@ _SIGNATURES = {
 """For each variant, a parameter that the other does not have."""
 
 
-def convert_raft_names(state: "dict[str, Tensor]") -> "dict[str, Tensor]":
+def convert_raft_names(state: dict[str, Tensor]) -> dict[str, Tensor]:
     """Rename the parameters of a RAFT authors' checkpoint to torchvision's; keep other names.
 
     Both implementations use the same channel order, so the tensors do not change.

@@ -11,6 +11,7 @@ from omni.errors import OmniError
 from omni.preprocess.flow.dis import DisFlow, SearchFlow
 from omni.preprocess.flow.provider import FlowProvider
 from omni.preprocess.flow.raft import RaftFlow
+from omni.preprocess.flow.raft_inference import RaftInference
 from omni.preprocess.flow.raft_weights import detect_network
 from omni.preprocess.parallel import worker_count
 from omni.preprocess.pretrained.weights import (
@@ -24,7 +25,6 @@ from omni.preprocess.pretrained.weights import (
 __all__ = [
     "ENTRY_POINTS",
     "can_reuse_flow",
-    "describe_provider",
     "flow_weights",
     "resolve_provider",
     "settle_provider",
@@ -68,8 +68,6 @@ def resolve_provider(config: FlowConfig, device: str) -> FlowProvider:
         _reject_unused_weights(config)
         logger.info("flow: DIS%s", ", search only" if config.provider == "search" else "")
         return _CLASSICAL[config.provider](workers)
-    from omni.preprocess.flow.raft_inference import RaftInference  # imports torch
-
     label = weights.network.replace("raft", "RAFT")
     network = RaftInference(weights, device, config)
     logger.info("flow: %s, %s weights (%s) on %s", label, weights.origin, weights.path, device)
@@ -149,15 +147,6 @@ def settle_provider(config: FlowConfig, on_gpu: bool, chosen: str = "") -> FlowC
             "a CPU: set flow.provider=raft to use RAFT"
         )
     return replace(config, provider=provider)
-
-
-def describe_provider(config: FlowConfig, provider: FlowProvider) -> FlowConfig:
-    """Return settings that name a loaded provider, whatever `auto` or the weights have chosen."""
-    if raft := _RAFT_NAME.match(provider.name):
-        return replace(
-            config, provider="raft", raft="small" if raft["size"] == "small" else "large"
-        )
-    return replace(config, provider="dis") if isinstance(provider, DisFlow) else config
 
 
 def _load_plugin(config: FlowConfig, device: str) -> FlowProvider:

@@ -13,7 +13,7 @@ from omni.errors import OmniError
 from omni.preprocess.flow.dis import DisFlow, SearchFlow
 from omni.preprocess.flow.foreground import ForegroundFlow
 from omni.preprocess.flow.provider import FlowProvider
-from omni.preprocess.flow.registry import describe_provider, resolve_provider
+from omni.preprocess.flow.registry import resolve_provider
 from omni.runtime.device import choose_device
 from omni.runtime.memory import available_memory
 from omni.runtime.tasks import map_tasks
@@ -40,7 +40,8 @@ class RemoteFlow:
     Args:
         cluster: Connected cluster.
         provider: The provider that this machine would use.
-        config: Settings from which the workers load a network or a plugin.
+        config: Settings from which the workers load a network or a plugin. They must name the
+            provider, because `auto` could differ on a worker.
         size: (h, w) at which flow is computed.
 
     Attributes:
@@ -53,8 +54,7 @@ class RemoteFlow:
         self, cluster: Cluster, provider: FlowProvider, config: Config, size: tuple[int, int]
     ):
         gpu = not isinstance(provider, DisFlow | SearchFlow | ForegroundFlow)
-        flow = describe_provider(config.flow, provider)  # `auto` could differ on a worker
-        self._provider = (provider.name, flow, config.device) if gpu else provider
+        self._provider = (provider.name, config.flow, config.device) if gpu else provider
         self.executor = cluster.open_executor(gpu)
         pixels = QUEUED_TASK_PIXELS if cluster.queued else TASK_PIXELS
         self.batch = provider.batch * math.ceil(pixels / math.prod(size) / provider.batch)

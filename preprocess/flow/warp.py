@@ -1,4 +1,4 @@
-"""Warp images by flow, and resize and filter flows.
+"""Warp images by flow, resize and filter flows, and estimate a rough one.
 
 Flows are `(h, w, 2)` float32 displacements `(dx, dy)` in pixels, from a source to a target frame.
 Adding the flow to a source array index gives the target array index, with no half-pixel offset.
@@ -9,7 +9,18 @@ from functools import lru_cache
 import cv2
 import numpy as np
 
-__all__ = ["median_filter_flow", "pixel_grid", "resize_flow", "sample"]
+__all__ = ["estimate_rough_flow", "median_filter_flow", "pixel_grid", "resize_flow", "sample"]
+
+
+def estimate_rough_flow(first: np.ndarray, second: np.ndarray, finest_scale: int = 1) -> np.ndarray:
+    """Return the flow of OpenCV's fastest DIS between uint8 gray images `(h, w)`.
+
+    The search ends in images that are halved `finest_scale` times.
+    """
+    search = cv2.DISOpticalFlow.create(cv2.DISOPTICAL_FLOW_PRESET_ULTRAFAST)
+    search.setFinestScale(finest_scale)
+    # OpenCV accepts None, although its type stubs do not.
+    return np.nan_to_num(search.calc(first, second, None))  # type: ignore[call-overload]
 
 
 def sample(

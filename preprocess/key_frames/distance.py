@@ -18,14 +18,13 @@ from collections.abc import Sequence
 import cv2
 import numpy as np
 
-from omni.geometry.coords import inside, length, pixel_centers
+from omni.geometry.coords import inside, length, pixel_centers, remap_image
 from omni.preprocess.key_frames.steps import (
     COLOR_TOLERANCE,
     Step,
     compare_colors,
     count_neighbors,
     follow_dominant_motion,
-    sample,
 )
 
 __all__ = ["count_close_frames"]
@@ -58,7 +57,7 @@ def count_close_frames(steps: Sequence[Step], motion: float) -> int:
     """
     key = steps[0].source
     start = pixel_centers(key.shape[:2], GRID_SPACING_PX)
-    colors = sample(key, start)
+    colors = remap_image(key, start)
     xy = start
     is_reliable = np.ones(xy.shape[:2], bool)
     for count, step in enumerate(steps):
@@ -81,7 +80,7 @@ def _is_far(
     if np.median(length(xy - start)) > CAMERA_FACTOR * motion:
         return True
 
-    change = compare_colors(colors, sample(image, xy), GRID_SPACING_PX)
+    change = compare_colors(colors, remap_image(image, xy), GRID_SPACING_PX)
     is_in_view = inside(xy, image.shape[:2])
     is_same = change < COLOR_TOLERANCE
     if (is_in_view & ~is_same).mean() > CHANGED_FRACTION_PER_PX * motion:
@@ -89,7 +88,7 @@ def _is_far(
 
     is_tracked = is_in_view & is_same & is_reliable
     static = follow_dominant_motion(start, xy, is_tracked)
-    static_change = compare_colors(colors, sample(image, static), GRID_SPACING_PX)
+    static_change = compare_colors(colors, remap_image(image, static), GRID_SPACING_PX)
     is_evident = static_change - change > COLOR_TOLERANCE
     turn, strain = _measure_distortion((xy - static) / GRID_SPACING_PX)
     exceeds = (turn > TURN_PER_PX * motion) | (strain > STRAIN_PER_PX * motion)

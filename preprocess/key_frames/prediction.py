@@ -18,14 +18,13 @@ from typing import NamedTuple
 import cv2
 import numpy as np
 
-from omni.geometry.coords import inside, length, pixel_centers
+from omni.geometry.coords import inside, length, pixel_centers, remap_image
 from omni.preprocess.key_frames.steps import (
     COLOR_TOLERANCE,
     Step,
     compare_colors,
     count_neighbors,
     follow_dominant_motion,
-    sample,
 )
 
 __all__ = ["Departure", "measure_departure"]
@@ -105,7 +104,7 @@ def measure_departure(steps: Sequence[Step], index: int, motion: float) -> Depar
     """
     image = steps[index].source
     xy = pixel_centers(image.shape[:2], GRID_SPACING_PX)
-    colors = sample(image, xy)
+    colors = remap_image(image, xy)
     before = _match(xy, colors, [step.reverse() for step in reversed(steps[:index])])
     after = _match(xy, colors, steps[index:])
 
@@ -119,7 +118,9 @@ def measure_departure(steps: Sequence[Step], index: int, motion: float) -> Depar
     steady = before.xy + index / len(steps) * (after.xy - before.xy)
     predicted = follow_dominant_motion(steady, xy, is_tracked)
     # The flow of a plain surface or of a soft shadow is arbitrary, but changes no colors.
-    is_evident = compare_colors(sample(image, predicted), colors, GRID_SPACING_PX) > tolerance / 2
+    is_evident = (
+        compare_colors(remap_image(image, predicted), colors, GRID_SPACING_PX) > tolerance / 2
+    )
     offset = length(predicted - xy) * (is_tracked & is_evident)
 
     in_color = error / tolerance * is_in_view
@@ -128,7 +129,9 @@ def measure_departure(steps: Sequence[Step], index: int, motion: float) -> Depar
     min_travel = EMERGING_OFFSET_PER_PX * motion
     transient = _sum_regions(in_color * (np.minimum(before.travel, after.travel) > min_travel))
     # Flow that just misses a sharp highlight gives a large error too.
-    contrast = sample(cv2.morphologyEx(image, cv2.MORPH_GRADIENT, np.ones((5, 5), np.uint8)), xy)
+    contrast = remap_image(
+        cv2.morphologyEx(image, cv2.MORPH_GRADIENT, np.ones((5, 5), np.uint8)), xy
+    )
     strict_tolerance = np.maximum(tolerance, CONTRAST_FACTOR * contrast.mean(-1))
     for end, other in (before, after), (after, before):
         is_moving = end.is_reliable & (end.static_error > end.error + tolerance / 2)
@@ -162,7 +165,7 @@ def _match(xy: np.ndarray, colors: np.ndarray, steps: Sequence[Step]) -> _Match:
         travel=travel,
         speed=travel / len(steps),
         is_reliable=is_reliable,
-        error=compare_colors(sample(end, moved), colors, GRID_SPACING_PX),
-        static_error=compare_colors(sample(end, static), colors, GRID_SPACING_PX),
+        error=compare_colors(remap_image(end, moved), colors, GRID_SPACING_PX),
+        static_error=compare_colors(remap_image(end, static), colors, GRID_SPACING_PX),
         is_in_view=inside(static, end.shape[:2]),
     )

@@ -10,7 +10,13 @@ from typing import NamedTuple
 import cv2
 import numpy as np
 
-from omni.geometry.coords import REFERENCE_SIDE_PX, length, processing_size, resize_frame
+from omni.geometry.coords import (
+    REFERENCE_SIDE_PX,
+    length,
+    processing_size,
+    remap_image,
+    resize_frame,
+)
 
 __all__ = [
     "COLOR_TOLERANCE",
@@ -19,7 +25,6 @@ __all__ = [
     "count_neighbors",
     "follow_dominant_motion",
     "measure_step",
-    "sample",
 ]
 
 COLOR_TOLERANCE = 12.0
@@ -55,9 +60,9 @@ class Step(NamedTuple):
 
     def advect(self, xy: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Move points (r, c, 2) to the target; also return where (r, c) the flow is reliable."""
-        motion = sample(self.forward, xy)
+        motion = remap_image(self.forward, xy)
         moved = xy + motion
-        return moved, length(motion + sample(self.backward, moved)) < MAX_CYCLE_ERROR_PX
+        return moved, length(motion + remap_image(self.backward, moved)) < MAX_CYCLE_ERROR_PX
 
 
 def measure_step(source: np.ndarray, target: np.ndarray) -> Step:
@@ -74,11 +79,6 @@ def measure_step(source: np.ndarray, target: np.ndarray) -> Step:
     forward, backward = (np.nan_to_num(search.calc(*pair, None)) for pair in (gray, gray[::-1]))  # type: ignore[call-overload]
     source, target = (cv2.GaussianBlur(image, (3, 3), 0) for image in images)
     return Step(source, target, forward, backward)
-
-
-def sample(image: np.ndarray, xy: np.ndarray) -> np.ndarray:
-    """Interpolate an image (h, w, ...) at float32 points (r, c, 2), and repeat its border."""
-    return cv2.remap(image, xy - 0.5, None, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE)  # type: ignore[call-overload]
 
 
 def compare_colors(predicted: np.ndarray, seen: np.ndarray, spacing: int) -> np.ndarray:

@@ -9,7 +9,7 @@ Masks have the shape (r, c) of the grid of the motion evidence.
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, NamedTuple, Self
+from typing import NamedTuple, Self
 
 import cv2
 import numpy as np
@@ -23,9 +23,7 @@ from omni.preprocess.objects.segmenter import (
     FrameMask,
     Segmenter,
 )
-
-if TYPE_CHECKING:
-    from omni.preprocess.pretrained.sam2_memory import Memory
+from omni.preprocess.pretrained.sam2_memory import Memory
 
 __all__ = ["Part", "PartHistory", "follow_both_ways", "follow_parts"]
 
@@ -138,7 +136,7 @@ class _Claim(NamedTuple):
     """The logits (r, c) of a part in a frame, and SAM 2's memory of it unless the part rests."""
 
     logits: np.ndarray
-    memory: "Memory | None"
+    memory: Memory | None
 
     @property
     def mask(self) -> np.ndarray:
@@ -179,7 +177,7 @@ class _Follower:
         after = resize_frame(self._segmenter.frames[t], area.shape)
         return fraction_inside(area, cv2.absdiff(before, after).max(-1) > tolerance)
 
-    def recall(self) -> list["Memory"]:
+    def recall(self) -> list[Memory]:
         """Return the memories of its anchor and of its latest mask, unless they are the same."""
         masks = {seen.t: seen for seen in (self.history.anchor, self.history.latest)}
         self._memories = {

@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cache
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 
@@ -14,12 +14,10 @@ from omni.geometry.coords import resize_frame
 from omni.geometry.windows import split_into_windows
 from omni.preprocess.objects.regions import resize_mask
 from omni.preprocess.objects.skipping import MAX_STEP_FRAMES, Carry, Itinerary
+from omni.preprocess.pretrained.sam2 import Embedding, Sam2
+from omni.preprocess.pretrained.sam2_memory import Memory
 from omni.runtime.tasks import raise_if_canceled
 from omni.runtime.threads import count_threads, run_tasks, torch_threads
-
-if TYPE_CHECKING:  # torch takes seconds to import, and a static scene does not need it
-    from omni.preprocess.pretrained.sam2 import Embedding, Sam2
-    from omni.preprocess.pretrained.sam2_memory import Memory
 
 __all__ = [
     "GIVEN_LOGIT",
@@ -65,8 +63,8 @@ class Course(NamedTuple):
     """
 
     frames: Sequence[int]
-    anchors: Sequence["Memory"]
-    recent: Sequence["Memory"] = ()
+    anchors: Sequence[Memory]
+    recent: Sequence[Memory] = ()
 
 
 def split_shots(shots: np.ndarray) -> Iterator[list[list[int]]]:
@@ -118,7 +116,7 @@ class Segmenter:
     def __init__(
         self,
         frames: np.ndarray,
-        load_network: Callable[[], "Sam2"],
+        load_network: Callable[[], Sam2],
         threads: int = 1,
         recent_frames: int = 1,
     ):
@@ -131,7 +129,7 @@ class Segmenter:
         self._recent_frames = recent_frames
 
     @property
-    def _network(self) -> "Sam2":
+    def _network(self) -> Sam2:
         with self._lock:
             return self._load_network()
 
@@ -139,7 +137,7 @@ class Segmenter:
         """Apply a function that uses this segmenter to independent items, in parallel."""
         return list(run_tasks(work, list(items), min(self._threads, count_threads())))
 
-    def _embed(self, t: int) -> "Embedding":
+    def _embed(self, t: int) -> Embedding:
         if t not in self._embeddings:
             self._embeddings[t] = self._network.embed(self.frames[t])
         self.on_visit(t)
@@ -163,12 +161,12 @@ class Segmenter:
             return self._network.propose(embedding, xy.tolist())
         return self._network.propose(embedding, box=xy.ravel().tolist())
 
-    def memorize(self, seen: FrameMask) -> "Memory":
+    def memorize(self, seen: FrameMask) -> Memory:
         """Encode a known mask for `follow`."""
         with torch_threads(1):
             return self._network.memorize(self._embed(seen.t), seen.mask)
 
-    def step(self, t: int, objects: Sequence[list["Memory"]]) -> list[tuple[np.ndarray, "Memory"]]:
+    def step(self, t: int, objects: Sequence[list[Memory]]) -> list[tuple[np.ndarray, Memory]]:
         """Find objects in one frame, and return the mask logits (s, s) and the memory of each.
 
         Args:

@@ -10,7 +10,7 @@ from omni.errors import OmniError
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.io.tracks.api import Tracks
 from omni.pipeline import Run
-from omni.preprocess import FeatureExtractor, descriptor_weights, load_feature_extractor
+from omni.preprocess import DinoV2, descriptor_weights, load_feature_extractor
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.progress import progress_bar
 from omni.storage.codec import decode_descriptors
@@ -58,7 +58,7 @@ def track_named_points(run: Run) -> tuple[list[str], Tracks]:
     return names, run.tracks(np.array([named[name] for name in names], np.float32))
 
 
-def load_extractor(run: Run) -> FeatureExtractor:
+def load_extractor(run: Run) -> DinoV2:
     """Load the feature extractor of a run's descriptors, or raise `OmniError` if it has none."""
     weights = None if run.store.descriptors is None else descriptor_weights(run.config.descriptors)
     if weights is None:
@@ -91,16 +91,14 @@ def extract_keypoints(run: Run) -> KeypointSet:
     )
 
 
-def extract_point_features(
-    xy: np.ndarray, image: np.ndarray, extractor: FeatureExtractor
-) -> np.ndarray:
+def extract_point_features(xy: np.ndarray, image: np.ndarray, extractor: DinoV2) -> np.ndarray:
     """Extract (N, C) descriptors at (N, 2) points from a crop around them."""
     box = _find_padded_box(xy, image)
     return sample_descriptors(_extract_crop_features(image, box, extractor), box, xy)
 
 
 def locate_points(
-    points: KeypointSet, run: Run, frames: Sequence[int] | None, extractor: FeatureExtractor
+    points: KeypointSet, run: Run, frames: Sequence[int] | None, extractor: DinoV2
 ) -> tuple[int, KeypointMatch]:
     """Return the index of the frame that best matches the keypoints, and the matches in it."""
     store = run.store
@@ -138,7 +136,7 @@ def select_frames(video: Iterable[np.ndarray], frames: Iterable[int]) -> dict[in
     return {t: image for t, image in enumerate(islice(video, max(wanted) + 1)) if t in wanted}
 
 
-def _extract_crop_features(image: np.ndarray, box: Box, extractor: FeatureExtractor) -> np.ndarray:
+def _extract_crop_features(image: np.ndarray, box: Box, extractor: DinoV2) -> np.ndarray:
     """Extract a (C, h, w) feature map from a crop of an (H, W, 3) uint8 image."""
     left, top, right, bottom = box
     crop = np.ascontiguousarray(image[top:bottom, left:right])

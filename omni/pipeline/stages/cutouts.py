@@ -5,10 +5,10 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from omni.config import DataConfig, DescriptorConfig, ObjectConfig
+from omni.config import DataConfig
 from omni.io.video.source import VideoSource
 from omni.pipeline.job import Job, Keys, Task
-from omni.pipeline.preprocessing import Preprocessing
+from omni.pipeline.preprocessing import Preprocessing, keep_only_flow
 from omni.preprocess.objects.cutouts import (
     choose_cutout_side,
     hash_cutout,
@@ -53,14 +53,8 @@ def _write_cutouts(job: Job, key: str) -> None:
 
 def _make_job(parent: Job, video: VideoSource, folder: Path) -> Job:
     """Return the job of a cutout, which needs only its frames and their checked flow."""
-    flow = replace(parent.config.flow, key_frame_motion=0.0, chain=False, appearance_threshold=0.0)
-    config = replace(
-        parent.config,
-        data=DataConfig(resolution=0, remove_fixed_pattern=False),
-        flow=replace(flow, resolution=0),
-        descriptors=DescriptorConfig(provider="none"),
-        objects=ObjectConfig(provider="none"),
-    )
+    data = DataConfig(resolution=0, remove_fixed_pattern=False)
+    config = keep_only_flow(replace(parent.config, data=data), resolution=0)
     job = replace(parent, source=video, store=Store.create(folder), config=config, parent=parent)
     if parent.cluster and parent.cluster.queued:  # a cutout is too little work to wait in a queue
         job = replace(job, cluster=None, flow_provider="")

@@ -10,12 +10,8 @@ from tqdm import tqdm
 from omni.pipeline.job import Job, Keys, Task
 from omni.pipeline.stages.additions import stays_without
 from omni.pipeline.stages.key_frames import list_chosen_frames, list_hard_cuts
-from omni.preprocess.descriptors import (
-    FeatureExtractor,
-    descriptor_weights,
-    group_frames,
-    load_feature_extractor,
-)
+from omni.preprocess.descriptors import descriptor_weights, group_frames, load_feature_extractor
+from omni.preprocess.pretrained.dinov2 import DinoV2
 from omni.preprocess.pretrained.weights import published_name
 from omni.preprocess.shots import assign_shot_ids, find_dissolves
 from omni.runtime.threads import run_tasks
@@ -60,7 +56,7 @@ def plan_descriptors(job: Job, keys: Keys) -> Task:
 
 
 def _write_descriptors(
-    job: Job, extractor: FeatureExtractor, chosen: list[int], stage: PartialStage, bar: tqdm
+    job: Job, extractor: DinoV2, chosen: list[int], stage: PartialStage, bar: tqdm
 ) -> None:
     """Describe one frame of each group; see `group_frames`."""
     cuts = list_hard_cuts(job.store)

@@ -4,6 +4,7 @@ import logging
 import math
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from dataclasses import replace
 from functools import partial
 from tempfile import TemporaryFile
 
@@ -59,19 +60,23 @@ def plan_flow(job: Job, keys: Keys) -> Task:
 def select_provider(job: Job, keys: Keys) -> FlowProvider | None:
     """Load the flow provider, or return None if the stored flow can be reused."""
     store = job.store
-    has_remote_gpus = bool(job.cluster and job.cluster.has_gpus)
-    on_gpu = has_remote_gpus if job.cluster else job.device != "cpu"
-    config = (job.parent or job).config.flow  # so that the cutouts share the provider
-    config = job.once(settle_provider, config, on_gpu, job.flow_provider)
+    config = _settle_provider(job)
     if store.has("flow"):
         name = store.meta("flow")["provider"]
         is_reusable = job.once(can_reuse_flow, config, name)
         if is_reusable and store.has("flow", _hash_flow(job, keys, name)):
             return None
+    has_remote_gpus = bool(job.cluster and job.cluster.has_gpus)
     provider = job.once(_load_provider, config, job.device, has_remote_gpus)
     if job.parent and isinstance(provider, DisFlow):  # networks need batches of one size
         return ForegroundFlow(DisFlow(provider.workers, sharpen_distant=False))
     return provider
+
+
+def _settle_provider(job: Job) -> FlowConfig:
+    """Return the settings of the provider without `auto`. Cutouts share those of their video."""
+    on_gpu = job.cluster.has_gpus if job.cluster else job.device != "cpu"
+    return job.once(settle_provider, (job.parent or job).config.flow, on_gpu, job.flow_provider)
 
 
 def _load_provider(config: FlowConfig, device: str, has_remote_gpus: bool) -> FlowProvider:
@@ -167,7 +172,8 @@ def _write_flow(
         )
         remote = None
         if job.cluster:
-            remote = RemoteFlow(job.cluster, provider, job.config, sizes[0])
+            config = replace(job.config, flow=_settle_provider(job))
+            remote = RemoteFlow(job.cluster, provider, config, sizes[0])
             stack.enter_context(remote.executor)
         larger = next(iter(originals), None)
         writer.write(writer.key_levels, frames, provider, outlines, larger, remote)

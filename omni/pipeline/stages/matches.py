@@ -5,11 +5,8 @@ A run keeps them in `matches.npz`, in original pixels and with their source fram
 
 import logging
 import textwrap
-from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import numpy as np
 import torch
@@ -33,8 +30,8 @@ from omni.correspondences.imported.verification import verify_tracks
 from omni.errors import OmniError
 from omni.io.tracks.api import Tracks
 from omni.io.video.source import VideoSource
-from omni.pipeline.request import IMPORT_OPTIONS, Request
-from omni.pipeline.saved_request import IN_MEMORY, read_request, write_request
+from omni.pipeline.request import Request
+from omni.pipeline.saved_request import IN_MEMORY
 from omni.runtime.device import choose_device
 from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
@@ -42,16 +39,7 @@ from omni.storage.report import read_output_key, record_output, record_stage
 from omni.storage.stage import MATCHES, TRACKER
 from omni.storage.store import Store
 
-if TYPE_CHECKING:  # it imports all of preprocessing, which a query does not need
-    from omni.pipeline.inputs import Inputs
-
-__all__ = [
-    "check_matches",
-    "has_matches",
-    "import_matches",
-    "load_matches",
-    "withdraw_failed_import",
-]
+__all__ = ["check_matches", "has_matches", "import_matches", "load_matches"]
 
 log = logging.getLogger(__name__)
 
@@ -113,31 +101,6 @@ def import_matches(
             record_output(path, origin)
         with record_stage(folder, MATCHES.name) as record:
             record |= _report(Tracks.load(path), store)
-
-
-@contextmanager
-def withdraw_failed_import(inputs: "Inputs") -> Iterator[None]:
-    """Restore the run's earlier `IMPORT_OPTIONS` if the block raises `OmniError`.
-
-    A request is saved before its stages run, so that an interrupted command can be continued. But
-    imported tracks can only be checked once the flow exists.
-    """
-    try:
-        yield
-    except OmniError as error:
-        folder = inputs.folder
-        saved = read_request(folder)
-        if saved is None:
-            raise
-        option = "--matches" if inputs.request.tracker is None else "--tracker"
-        earlier = inputs.earlier_request.select(IMPORT_OPTIONS)
-        if saved.request.select(IMPORT_OPTIONS) == earlier:
-            note = f"To drop the saved {option}, run `omni optimize VIDEO -o {folder} [options]`"
-        else:
-            write_request(folder, replace(saved, request=replace(saved.request, **earlier)))
-            note = f"The run has not saved this {option}"
-        error.args = (f"{error}. {note}",)
-        raise
 
 
 def _get_layout(request: Request) -> Layout:

@@ -1,5 +1,8 @@
 """The RAFT provider, with stand-ins for the network that need no pretrained weights."""
 
+from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
+
 import cv2
 import numpy as np
 import pytest
@@ -7,11 +10,14 @@ import torch
 from flow_images import FixedNetwork, make_texture, translate
 
 from omni.config import load_config
-from omni.pipeline.preprocessing import prepare
+from omni.io.video.source import open_video
+from omni.pipeline.job import Job
+from omni.pipeline.preprocessing import Preprocessing, prepare
 from omni.pipeline.stages import consistency
 from omni.preprocess.flow import compute, tensors
 from omni.preprocess.flow.raft import RaftFlow
 from omni.storage.codec import decode_flow
+from omni.storage.store import Store
 
 
 class PyramidNetwork(FixedNetwork):
@@ -89,6 +95,28 @@ def preprocess(frames, provider, folder, monkeypatch):
     monkeypatch.setattr("omni.pipeline.stages.flow.resolve_provider", lambda *_: provider)
     settings = ["data.resolution=64", "descriptors.provider=none", "objects.provider=none"]
     return prepare(folder / "clip.npy", folder / "run", load_config("cpu", settings))
+
+
+def test_the_workers_of_a_cluster_load_the_provider_that_auto_stands_for(tmp_path, monkeypatch):
+    requested = []
+
+    def load(config, device):
+        requested.append(config.provider)
+        network = FixedNetwork(0, 0)
+        network.name = "raft-small-0123abcd-6updates-480px"
+        return RaftFlow(network)
+
+    for module in ("omni.pipeline.stages.flow", "omni.preprocess.flow.remote"):
+        monkeypatch.setattr(f"{module}.resolve_provider", load)
+    executor = ThreadPoolExecutor(1)
+    executor.jobs = 1
+    cluster = SimpleNamespace(has_gpus=True, queued=False, open_executor=lambda gpu: executor)
+    np.save(tmp_path / "clip.npy", 2 * [make_texture((32, 48))])
+    config = load_config("cpu", ["flow.provider=auto", "data.resolution=0", "flow.resolution=0"])
+    video = open_video(tmp_path / "clip.npy")
+    job = Job(video, Store.create(tmp_path / "run"), config, cluster=cluster, flow_provider="raft")
+    store = Preprocessing(job).complete_all()
+    assert requested == ["raft", "raft"] and np.abs(decode_flow(store.flow[0])).max() < 0.1
 
 
 def test_the_network_sees_both_frames_in_the_same_light(tmp_path, monkeypatch):
