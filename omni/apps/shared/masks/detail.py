@@ -12,8 +12,8 @@ import cv2
 import numpy as np
 
 from omni.apps.shared.masks.propagation import refine_labels
-from omni.apps.shared.regions import measure_distance
-from omni.geometry.labels import find_bounding_box
+from omni.apps.shared.regions import keep_connected, measure_distance
+from omni.geometry.labels import dilate_square, find_bounding_box
 from omni.io.video.source import VideoSource
 from omni.preprocess import Sam2, SelectionCache, optional_weights, published_name
 from omni.runtime.device import choose_device
@@ -24,7 +24,7 @@ from omni.storage.settings import inference_device, resolve_settings
 from omni.storage.stage import FRAMES, Stage
 from omni.storage.store import UNKNOWN_LABEL, Store
 
-__all__ = ["add_detail", "merge_close_up"]
+__all__ = ["add_detail", "merge_close_up", "threshold_close_up"]
 
 VIEW_MARGIN = 0.25
 """Margin of a close-up, relative to the long side of the mask's box."""
@@ -49,6 +49,15 @@ MIN_KEPT_FRACTION = 0.025
 
 MAX_ADDED_FRACTION = 0.15
 """Largest area of a part that it may add, relative to the mask. More is another object."""
+
+FAINT_LOGIT = -2.0
+"""Lowest logit of the end of a limb. SAM 2 doubts a blurred hoof that has the ground's color."""
+
+MAX_FAINT_FRACTION = 0.04
+"""Largest area of such an end, relative to the mask."""
+
+MAX_LIMB_RADIUS = 0.08
+"""Half the width of the thickest limb, relative to the square root of the mask's area."""
 
 
 def add_detail(
@@ -83,7 +92,7 @@ def add_detail(
         labels = coarse.copy()
         for label, mask, box in _list_close_ups(coarse):
             if (logits := close_ups.get(f"{t}-{label}")) is not None:
-                found = cv2.resize(logits.astype(np.float32), mask.shape[::-1]) > 0
+                found = threshold_close_up(logits.astype(np.float32), mask)
                 trim = MAX_TRIM_FRACTION * min(region.extent)
                 merged = merge_close_up(mask, found & (mask | ~is_taken[box]), trim)
                 labels[box][mask] = 0
@@ -91,6 +100,24 @@ def add_detail(
         return region.paste(refine_labels(labels, region.crop(frame), unknown))
 
     return map_in_order(refine_frame, enumerate(video))
+
+
+def threshold_close_up(logits: np.ndarray, mask: np.ndarray) -> np.ndarray:
+    """Convert the (s, s) float32 logits of an (h, w) bool mask's close-up to such a mask.
+
+    The faint ends of limbs are included. What is as faint beside the body is usually a neighbor.
+    """
+    size = mask.shape[::-1]
+    area = mask.sum()
+    found = cv2.resize(logits, size) > 0
+    # The threshold falls only where no logit nearby is high, so that clear outlines stay in place.
+    threshold = (cv2.dilate(logits, np.ones((5, 5), np.uint8)) + FAINT_LOGIT).clip(FAINT_LOGIT, 0)
+    faint = (cv2.resize(logits - threshold, size) > 0) & ~found
+    radius = MAX_LIMB_RADIUS * np.sqrt(area)
+    near_body = measure_distance(measure_distance(~found) > radius) <= radius + 2
+    is_stray = keep_connected(faint, near_body)
+    is_stray |= keep_connected(faint, faint, min_area=MAX_FAINT_FRACTION * area)
+    return found | (keep_connected(faint, dilate_square(found, 1)) & ~is_stray)
 
 
 def merge_close_up(mask: np.ndarray, found: np.ndarray, trim: float) -> np.ndarray:
