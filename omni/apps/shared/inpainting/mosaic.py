@@ -41,18 +41,26 @@ SELECTIVITY = 1.5
 MIN_WEIGHT = 0.1
 """Weight, relative to the best candidate, that is subtracted so that poor ones leave no ghosts."""
 
+CROSS_FADE_CELLS = 0.7
+"""Standard deviation of the transition between candidates, which hides the steps of the cells."""
+
 FLOW_PENALTY = 1.5
 """Factor on the error of flow, which knows nothing of the boundaries inside the hole."""
 
 
 @dataclass(frozen=True)
 class _Candidate:
-    """A frame (H, W, 3) with positions (R, C, 2), color offsets (R, C, 3) and errors (R, C)."""
+    """A frame (H, W, 3) with positions (R, C, 2), color offsets (R, C, 3) and errors (R, C).
+
+    The error is infinite where the candidate is not offered. It may still fade out there, in the
+    cells (R, C) that are `clean` of the masked object.
+    """
 
     frame: np.ndarray
     xy: np.ndarray
     offset: np.ndarray
     error: np.ndarray
+    clean: np.ndarray
     by_flow: bool
 
 
@@ -129,13 +137,17 @@ class Mosaic:
         by_flow = np.zeros(self.covered.shape, np.float32)
         total = hole.to_pixels(by_flow).copy()
         image = np.zeros((*total.shape, 3), np.float32)
+        offered = np.zeros_like(self.covered)
         for candidate, weight in zip(self._candidates, self._compute_weights(), strict=True):
             if weight[hole.cells].any():
                 by_flow += candidate.by_flow * weight
-                weight = hole.to_pixels(weight) * hole.to_pixels(np.isfinite(candidate.error))
+                offered |= np.isfinite(candidate.error)
+                weight = cv2.GaussianBlur(weight, (0, 0), CROSS_FADE_CELLS)
+                weight = hole.to_pixels(weight) * hole.to_pixels(candidate.clean)
                 cv2.accumulateProduct(self._fetch(candidate), cv2.merge([weight] * 3), image)
                 total += weight
-        return image / np.maximum(total, 1e-9)[..., None], total > 0, hole.to_pixels(by_flow > 0.5)
+        rendered = hole.to_pixels(offered) & (total > 1e-9)
+        return image / np.maximum(total, 1e-9)[..., None], rendered, hole.to_pixels(by_flow > 0.5)
 
     def _drop_misplaced(
         self, alignment: HoleAlignment, valid: np.ndarray, inpainted: bool = False
@@ -210,8 +222,9 @@ class Mosaic:
             (error + ERROR_PER_FRAME * gap) * gap**0.5 * (FLOW_PENALTY if alignment.by_flow else 1)
         )
         error[~offered] = np.inf
+        clean = offered | self.footage.is_unmasked(alignment.source, xy)
         self._candidates.append(
-            _Candidate(frame, xy, offset * self._contrast, error, alignment.by_flow)
+            _Candidate(frame, xy, offset * self._contrast, error, clean, alignment.by_flow)
         )
         self.covered |= offered
 
