@@ -162,15 +162,19 @@ def render_canonical_image(
         # Objects change their pose, so fading between frames would show them twice.
         shown = np.isin(labels[t], (0, surface.label)) if surface.label else feather.clip(0, 1)
         shown = remap_image(shown.astype(np.float32), xy, 0)
-        colors, alpha = np.dsplit(read_frame(t), [3])
-        view = remap_image(np.dstack([colors * alpha, alpha]), xy)
-        if surface.label and not _outlines_agree(canvas[..., 3], view[..., 3], total * shown > 0.5):
+        if not shown.any():
             continue
-        weight = (1 - total) * shown
-        canvas += weight[..., None] * view
-        total += weight
-    canvas /= np.maximum(total, 1e-6)[..., None]
-    canvas = canvas[find_bounding_box(canvas[..., 3] > 0, 1)]
+        box = find_bounding_box(shown > 0)
+        colors, alpha = np.dsplit(read_frame(t), [3])
+        view = remap_image(np.dstack([colors * alpha, alpha]), xy[box])
+        compared = total[box] * shown[box] > 0.5
+        if surface.label and not _outlines_agree(canvas[box][..., 3], view[..., 3], compared):
+            continue
+        weight = (1 - total[box]) * shown[box]
+        canvas[box] += weight[..., None] * view
+        total[box] += weight
+    box = find_bounding_box(canvas[..., 3] > 0, 1)
+    canvas = canvas[box] / np.maximum(total[box], 1e-6)[..., None]
     canvas[..., :3] /= np.maximum(canvas[..., 3:], 1e-6)
     return canvas
 

@@ -47,6 +47,9 @@ _HIGH_DEPTH_SUFFIXES = (*_FLOAT_SUFFIXES, ".png", ".dpx", ".jp2", ".ppm", ".pgm"
 _VIEWABLE_WHITE_RANGE = 0.1, 2.0
 """Range of white levels, relative to nominal white, that is viewable without rescaling."""
 
+_FAST_PNG: dict[str, float] = {"png:compressionLevel": 2, "png:filter": 128}
+"""Light compression with only the Paeth filter: a third of the time for a tenth more bytes."""
+
 _log = logging.getLogger(__name__)
 
 
@@ -178,6 +181,7 @@ class EditOutput:
                 image,
                 source_file,
                 premultiplied=self._premultiply,
+                attributes=_FAST_PNG if self._suffix == ".png" else None,
             )
         if not self._is_still:
             warn_about_leftovers(self._path, source.timeline.numbers)

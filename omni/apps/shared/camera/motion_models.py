@@ -94,11 +94,10 @@ def _solve_least_squares(
             [*row, -x * coordinate, -y * coordinate]
             for row, coordinate in zip(rows, (u, v), strict=True)
         ]
-    equations = np.concatenate([np.stack(row, -1) for row in rows])
-    sqrt_weight = np.sqrt(np.tile(weight, 2))
-    parameters, *_ = np.linalg.lstsq(
-        equations * sqrt_weight[:, None], np.r_[u, v] * sqrt_weight, rcond=None
-    )
+    # The normal equations are small, and far quicker to solve than the tall system.
+    equations = np.array(list(zip(*rows, strict=True))).reshape(len(rows[0]), -1)
+    weighted = equations * np.tile(weight, 2)
+    parameters, *_ = np.linalg.lstsq(weighted @ equations.T, weighted @ np.r_[u, v], rcond=None)
     if model in ("similarity", "warp"):
         a, b, p, q = parameters
         matrix = np.array([[a, -b, p], [b, a, q], [0, 0, 1]])

@@ -6,12 +6,16 @@ import cv2
 import numpy as np
 import patchmatch
 
+from omni.apps.shared.regions import measure_distance
 from omni.geometry.labels import dilate, find_bounding_box
 
 __all__ = ["inpaint_spatial", "spread", "synthesize_texture"]
 
 PATCH_RADIUS_PX = 3
 """Radius of the patches that texture is made of. Thinner gaps are interpolated."""
+
+TELEA_RADIUS_PX = 5
+"""Radius of the neighborhood from which a pixel is interpolated."""
 
 MAX_SYNTHESIS_PIXELS = 40_000
 """Larger regions are synthesized at a lower resolution, which bounds the time."""
@@ -88,7 +92,10 @@ def inpaint_spatial(image: np.ndarray, missing: np.ndarray, excluded: np.ndarray
     """
     quantized, restore = _quantize(image, missing, excluded)
     unknown = missing if (missing | excluded).all() else missing | excluded
-    filled = cv2.inpaint(quantized, unknown.astype(np.uint8), 5, cv2.INPAINT_TELEA)
+    # The fill advances evenly from all sides, so distant excluded pixels need none.
+    depth = measure_distance(~unknown, exact=False)[missing].max(initial=0)
+    unknown = unknown & (measure_distance(missing, exact=False) <= 2 * (depth + TELEA_RADIUS_PX))
+    filled = cv2.inpaint(quantized, unknown.astype(np.uint8), TELEA_RADIUS_PX, cv2.INPAINT_TELEA)
     return np.where(missing[..., None], restore(filled), image)
 
 
