@@ -20,13 +20,22 @@ from benchmarks.accuracy.report import format_value
 from benchmarks.accuracy.suites import select_suites
 from benchmarks.accuracy.variants import Checkout, Variant, Workspace, track_suites
 from benchmarks.record import REPO, code_revision, format_markdown, write_record
-from omni.config.merging import SWITCHES
+from omni.config.merging import SETTING_TYPES
+from omni.config.switches import Switch
 from omni.evaluation.scores import Row
 from omni.runtime.files import read_json, write_atomic
 
 STUDIES = REPO / "benchmarks" / "mechanisms.toml"
 RECORD = REPO / "benchmarks" / "results" / "mechanisms.json"
 DOCUMENT = RECORD.with_suffix(".md")
+
+SWITCHES = {
+    key: annotation
+    for key, kind in SETTING_TYPES.items()
+    for annotation in getattr(kind, "__metadata__", ())
+    if isinstance(annotation, Switch)
+}
+"""Switch of every mechanism, by dotted key."""
 
 FURTHER_MEASURES = "followed", "astray", "confidently wrong"
 """Measures that the table shows after the main one, if the suite reports them."""

@@ -2,14 +2,13 @@
 
 from benchmarks import mechanisms
 from benchmarks.accuracy.suites import select_suites
-from omni.config.merging import SWITCHES
 
 STUDIES = mechanisms.read_studies()
 ROWS = mechanisms.read_rows()
 
 
 def test_every_mechanism_has_evidence():
-    assert {study.switch for study in STUDIES} == set(SWITCHES)
+    assert {study.switch for study in STUDIES} == set(mechanisms.SWITCHES)
     planned = {(study.name, clip) for study in STUDIES for clip in (*study.real, *study.generated)}
     assert {(row["mechanism"], row["clip"]) for row in ROWS} == planned
     for study in STUDIES:
