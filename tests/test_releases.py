@@ -8,6 +8,7 @@ import logging
 import shutil
 import subprocess
 from pathlib import Path
+from typing import get_args
 
 import numpy as np
 import pandas
@@ -20,7 +21,7 @@ import omni
 from omni.apps.keypoints.transfer import KeypointSet
 from omni.pipeline.validation import open_inputs
 from omni.storage import stage as stages
-from omni.tracking.edits.edit import EDIT_KINDS
+from omni.tracking.edits.edit import EditKind
 from omni.viewer.app import Application
 
 ARCHIVES = sorted((Path(__file__).parent / "data" / "releases").glob("*.tar.xz"))
@@ -101,7 +102,7 @@ def test_queries_use_the_stored_tracks_fit_and_corrections(has_video, release, o
 
 def test_every_stored_file_opens(release, only_read):
     run = omni.load("run")
-    assert {edit.kind for edit in run.edits.active} == set(EDIT_KINDS)
+    assert {edit.kind for edit in run.edits.active} == set(get_args(EditKind))
     assert run.edits.history[-1].undone
     assert run.edits.read_masks()[0].sum() == 16 * 18 and list(run.edits.image_paths("paint")) == [
         0

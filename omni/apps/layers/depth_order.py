@@ -6,10 +6,10 @@ Where two objects touch, the one that is behind loses part of its area, and the 
 from collections.abc import Mapping, Sequence
 from itertools import permutations
 
-import cv2
 import numpy as np
 
 from omni.apps.shared.regions import list_labels
+from omni.geometry.labels import dilate_square
 
 __all__ = ["find_occlusions", "order_by_occlusion"]
 
@@ -32,8 +32,8 @@ def find_occlusions(labels: Mapping[int, np.ndarray]) -> set[tuple[int, int]]:
         image = labels[t]
         padded = np.pad(image.astype(np.uint16), 1, constant_values=_BORDER)
         for label in list_labels(image):
-            mask = (padded == label).view(np.uint8)
-            near = cv2.dilate(mask, np.ones((5, 5), np.uint8)) > mask
+            mask = padded == label
+            near = dilate_square(mask, 2) & ~mask
             areas.setdefault(label, {})[t] = int(np.count_nonzero(mask))
             contacts[label, t] = set(np.unique(padded[near]).tolist()) - {0}
 

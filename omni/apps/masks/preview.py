@@ -38,16 +38,9 @@ class MaskRenderer:
     def render(
         self, run: Run, frame: int, images: dict[int, Path], preview: bool
     ) -> tuple[np.ndarray, bool]:
-        """Propagate the drawn masks to a frame.
+        """Propagate the drawn masks to a frame; see `omni.viewer.renderers.LayerRenderer`.
 
-        Args:
-            run: Run that provides the motion.
-            frame: Zero-based index of the target frame.
-            images: Paths of the drawn masks by frame index.
-            preview: Skip the refinement of mask borders.
-
-        Returns:
-            The (H, W) uint8 labels, and whether background propagation has reached this frame.
+        A `preview` skips the refinement of their borders.
         """
         if frame in images:
             drawn = run.edits.read_masks()[frame]

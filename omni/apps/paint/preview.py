@@ -38,16 +38,9 @@ class PaintRenderer:
     def render(
         self, run: Run, frame: int, images: dict[int, Path], preview: bool
     ) -> tuple[np.ndarray, bool]:
-        """Warp the painted images to a frame.
+        """Warp the painted images to a frame; see `omni.viewer.renderers.LayerRenderer`.
 
-        Args:
-            run: Run that provides the motion.
-            frame: Zero-based index of the target frame.
-            images: Paths of the painted RGBA images by frame index.
-            preview: Ignored, because rendering is fast.
-
-        Returns:
-            The (H, W, 4) uint8 layer with straight alpha, and whether it is final.
+        Rendering is fast, so a `preview` is no different.
         """
         black = np.zeros((*run.store.video_size, 3), np.uint8)
         inputs = run, run.corrections.edits, tuple(images.items())

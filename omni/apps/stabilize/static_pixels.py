@@ -148,14 +148,7 @@ def _follow_camera(
 def _find_moving_pixels(
     t: int, flow_graph: FlowGraph, region: Region, camera: np.ndarray
 ) -> np.ndarray:
-    """Mark the processing pixels (h, w) whose flow deviates from that of the background.
-
-    Args:
-        t: Index of the frame.
-        flow_graph: Stored flows.
-        region: Part of the video that the flows cover.
-        camera: (T, 3, 3) matrices that align the background, in pixels of the video.
-    """
+    """Mark the processing pixels (h, w) whose flow deviates from that of the `camera`."""
     grid = pixel_centers(flow_graph.size, GRID_STEP_PX)
     points = grid.reshape(-1, 2)
     deviation = np.zeros(len(points))
@@ -167,10 +160,13 @@ def _find_moving_pixels(
             )
             deviation += length(region.to_original(moved) - expected)
     # Fit only the half that follows the camera best, or a large object could pass as background.
-    speed = _estimate_residual_speed(
-        t, flow_graph, (deviation > np.median(deviation)).reshape(grid.shape[:2])
-    )
-    return cv2.resize(speed, region.size[::-1]) >= MAX_STATIC_SPEED_PX
+    background = np.flatnonzero(~(deviation > np.median(deviation)))
+    speed = np.zeros(len(points), np.float32)
+    for gap, reliable, distance in iterate_residuals(t, flow_graph, points, background):
+        speed = np.where(reliable, np.maximum(speed, (distance - FLOW_TOLERANCE_PX) / gap), speed)
+    # Flow is unreliable at the boundaries of moving objects.
+    grown = cv2.dilate(speed.reshape(grid.shape[:2]), np.ones((3, 3), np.uint8))
+    return cv2.resize(grown, region.size[::-1]) >= MAX_STATIC_SPEED_PX
 
 
 def find_moving_objects(
@@ -195,28 +191,4 @@ def find_moving_objects(
         compared += np.bincount(own[found != UNKNOWN_LABEL], minlength=256)
     moves = same <= MIN_STATIC_OVERLAP * compared
     moves[[0, UNKNOWN_LABEL]] = False
-    return cv2.dilate(moves[own].view(np.uint8), np.ones((5, 5), np.uint8)) > 0
-
-
-def _estimate_residual_speed(t: int, flow_graph: FlowGraph, masked: np.ndarray) -> np.ndarray:
-    """Estimate the speed of each pixel relative to the background.
-
-    Args:
-        t: Index of the frame.
-        flow_graph: Stored flows.
-        masked: (H, W) bool mask of the pixels to exclude from the background fit.
-
-    Returns:
-        Speeds in processing pixels per frame, on a float32 grid with spacing `GRID_STEP_PX`; 0
-        where flow is unreliable.
-    """
-    grid = pixel_centers(flow_graph.size, GRID_STEP_PX)
-    size = grid.shape[:2]
-    unmasked = cv2.resize(masked.astype(np.uint8), size[::-1], interpolation=cv2.INTER_NEAREST) == 0
-    speed = np.zeros(unmasked.size, np.float32)
-    for gap, reliable, distance in iterate_residuals(
-        t, flow_graph, grid.reshape(-1, 2), np.flatnonzero(unmasked.ravel())
-    ):
-        speed = np.where(reliable, np.maximum(speed, (distance - FLOW_TOLERANCE_PX) / gap), speed)
-    # Flow is unreliable at the boundaries of moving objects.
-    return cv2.dilate(speed.reshape(size), np.ones((3, 3), np.uint8))
+    return dilate_square(moves[own], 2)

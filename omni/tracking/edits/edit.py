@@ -1,9 +1,9 @@
 """`Edit`, one manual correction. Recording and listing edits needs no tracker."""
 
 from dataclasses import dataclass
-from typing import Literal, get_args
+from typing import Literal
 
-__all__ = ["EDIT_KINDS", "MOTION_KINDS", "Edit", "EditKind", "Query", "format_point"]
+__all__ = ["MOTION_KINDS", "Edit", "EditKind", "Query", "format_point"]
 
 Query = tuple[float, float, float]
 """A point (t, y, x)."""
@@ -12,9 +12,6 @@ EditKind = Literal[
     "pin", "hide", "show", "split", "reject", "name", "group", "color", "paint", "mask"
 ]
 """Type of an edit; see `Edit`."""
-
-EDIT_KINDS: tuple[EditKind, ...] = get_args(EditKind)
-"""All kinds of edits."""
 
 MOTION_KINDS: tuple[EditKind, ...] = ("pin", "hide", "show", "split", "reject")
 """Kinds of edits that change the positions or the visibility of a track."""

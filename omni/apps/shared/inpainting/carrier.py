@@ -10,6 +10,7 @@ import numpy as np
 
 from omni.apps.shared.inpainting.flow_alignment import FlowAligner
 from omni.apps.shared.inpainting.hidden_outline import drop_slivers
+from omni.apps.shared.regions import keep_connected
 from omni.geometry.coords import length, remap_image
 from omni.geometry.labels import dilate, find_bounding_box
 
@@ -55,14 +56,10 @@ def find_carrier(
     masked = masked[box]
     along = _find_companions(flow, t, t - 1, box) | _find_companions(flow, t, t + 1, box)
     along = drop_slivers(~dilate(~dilate(along, MAX_GAP_CELLS), MAX_GAP_CELLS) & ~masked)
-    count, parts = cv2.connectedComponents(along.view(np.uint8))
-    area = np.bincount(parts[along], minlength=count)
-    is_carrier = area > MIN_AREA_RATIO * masked.sum()
-    is_carrier &= np.bincount(parts[dilate(masked, 1)], minlength=count) > 0
+    along = keep_connected(along, along, min_area=MIN_AREA_RATIO * masked.sum())
     for read in labeled:
-        known = np.bincount(parts[read(t)[box] > 0], minlength=count)
-        is_carrier &= known < MAX_LABELED_FRACTION * area
-    carrier[box] = is_carrier[parts]
+        along &= ~keep_connected(along, read(t)[box] > 0, min_fraction=MAX_LABELED_FRACTION)
+    carrier[box] = keep_connected(along, dilate(masked, 1))
     return carrier
 
 

@@ -91,7 +91,9 @@ class KnownObjects:
         self._get_labels = read_labels
         self._get_grown = lru_cache(CACHED_FRAMES)(self._grow_labels)
         self._get_guess = locked_cache(self._guess_labels, CACHED_FRAMES)
-        self._get_clearance = lru_cache(CACHED_FRAMES)(self._measure_clearance)
+        self._get_clearance = lru_cache(CACHED_FRAMES)(
+            lambda t: measure_distance(footage.get_masked(t), exact=False)
+        )
         self._get_completed = locked_cache(self._complete_labels, CACHED_FRAMES)
         self._get_motion = ObjectMotions(footage, graph, read_labels).get
 
@@ -190,10 +192,6 @@ class KnownObjects:
             votes = np.where(seen, max(1, abs(s - t)) ** -2.0, GUESS_WEIGHT) * (2 * is_object - 1)
             xy = cv2.transform(xy, motion.matrix[:2])
         return remap_image(np.dstack([votes, seen]).astype(np.float32), xy, 0)
-
-    def _measure_clearance(self, t: int) -> np.ndarray:
-        """Return the distance (h, w) of the cells of a frame from its masks."""
-        return measure_distance(self._footage.get_masked(t), exact=False)
 
     def _grow_labels(self, t: int, inpainted: bool) -> np.ndarray:
         """Extend the labels of a frame over the soft edges of the objects."""

@@ -127,17 +127,12 @@ def merge_close_up(mask: np.ndarray, found: np.ndarray, trim: float) -> np.ndarr
     Whatever else SAM 2 leaves out, such as the rider of a horse, is kept.
     """
     added = found & ~mask
-    count, parts = cv2.connectedComponents(added.view(np.uint8))
-    area = np.bincount(parts[added], minlength=count)
-    contact = np.bincount(
-        parts[added & (measure_distance(mask) <= max(1, trim / 2))], minlength=count
-    )
-    is_limb = (contact > 0) & (area <= MAX_ADDED_FRACTION * mask.sum())
+    limbs = keep_connected(added, measure_distance(mask) <= max(1, trim / 2))
+    limbs &= ~keep_connected(added, added, min_area=MAX_ADDED_FRACTION * mask.sum())
     omitted = mask & (measure_distance(found & mask) > trim)
     omitted = mask & ~found & (measure_distance(omitted) <= 1.5 * trim)
-    _, pieces, stats, _ = cv2.connectedComponentsWithStats(omitted.view(np.uint8))
-    is_part = stats[:, cv2.CC_STAT_AREA] >= MIN_KEPT_FRACTION * mask.sum()
-    return is_limb[parts] | (mask & found) | (omitted & is_part[pieces])
+    parts = keep_connected(omitted, omitted, min_area=MIN_KEPT_FRACTION * mask.sum())
+    return limbs | (mask & found) | parts
 
 
 def _list_close_ups(labels: np.ndarray) -> Iterator[tuple[int, np.ndarray, tuple[slice, slice]]]:
