@@ -17,6 +17,7 @@ from omni.io.images.reading import IMAGE_SUFFIXES
 from omni.io.video.relocation import find_input, has_fingerprint
 from omni.runtime.files import read_json
 from omni.storage.layout import FILE_OPTIONS, RUN_ENTRIES, RunPaths
+from omni.storage.manifest import read_source_record
 from omni.storage.report import read_report
 
 __all__ = ["ProtectedInputs"]
@@ -119,8 +120,7 @@ def _conflict(out: Path, problem: str) -> OmniError:
 
 def _find_run_inputs(run: Path, out: Path) -> Iterator[Path]:
     """Yield the existing video, the other input files and the weights of a run."""
-    source = _read_mapping(RunPaths(run).manifest).get("source")
-    video = source.get("path") if isinstance(source, dict) else None
+    video = read_source_record(run).get("path")
     options = _read_mapping(RunPaths(run).request).get("options")
     given = map(options.get, FILE_OPTIONS) if isinstance(options, dict) else ()
     for path in _select_paths([video, *given]):
@@ -138,7 +138,7 @@ def _find_run_inputs(run: Path, out: Path) -> Iterator[Path]:
 
 def _find_moved_video(run: Path, name: str, out: Path) -> Iterator[Path]:
     """Yield the videos and sequences at `out` that have the fingerprint of a run's video."""
-    record = _read_mapping(RunPaths(run).manifest)["source"]
+    record = read_source_record(run)
     candidates = [file for file in _match_files(out) if _fold(file.name) == _fold(out.name)]
     candidates += [out, out / name]
     candidates += [_resolve(out).parent, out.with_name(name)] if _is_image(out) else []

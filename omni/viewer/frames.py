@@ -1,5 +1,6 @@
 """Video frames for display in the viewer."""
 
+import io
 import threading
 from collections.abc import Iterator
 from contextlib import suppress
@@ -11,7 +12,7 @@ import numpy as np
 from PIL import Image
 
 from omni.errors import OmniError
-from omni.io.images.encoding import decode_image, encode_image
+from omni.io.images.encoding import encode_image
 from omni.io.video.previews import read_preview
 from omni.storage.layout import RunPaths
 from omni.storage.store import Store
@@ -61,7 +62,7 @@ class DisplayFrames:
 
     def get_array(self, index: int) -> np.ndarray:
         """Return a frame as (H, W, 3) uint8 RGB at the video's size."""
-        image = Image.fromarray(decode_image(self.get_jpeg(index), "RGB"))
+        image = Image.open(io.BytesIO(self.get_jpeg(index)))
         return np.array(image.resize(self._store.video_size[::-1]))
 
     def _encode_frames(self) -> Iterator[bytes]:

@@ -4,6 +4,7 @@ import numpy as np
 
 from omni.field.motion import MotionField
 from omni.geometry.coords import processing_size, resize_frame
+from omni.io.video.writing import write_video
 from omni.runtime.progress import progress_bar
 from omni.runtime.tasks import raise_if_canceled
 from omni.storage.layout import RunPaths
@@ -25,9 +26,6 @@ def render_field_video(field: MotionField, store: Store, side: int, max_frames: 
     Raises:
         OmniError: A file cannot be written.
     """
-    # Imported lazily so that TensorBoard logging works without the video encoders.
-    from omni.io.video.writing import write_video
-
     step = -(-store.num_frames // max_frames)
     size = processing_size(store.size, min(side, *store.size))
     colors = []

@@ -88,26 +88,15 @@ def draw_label(image: np.ndarray, text: str) -> np.ndarray:
     return np.array(canvas)
 
 
-def side_by_side(images: Sequence[np.ndarray], labels: Sequence[str] = ()) -> np.ndarray:
-    """Arrange images in a row with narrow gaps, scaling them to the height of the tallest.
+def side_by_side(images: Sequence[np.ndarray], labels: Sequence[str]) -> np.ndarray:
+    """Label (h, w, 3) uint8 RGB images of one height, and join them in a row with narrow gaps.
 
-    Args:
-        images: (h, w, 3) uint8 RGB images of any sizes.
-        labels: Optional caption for each image.
-
-    Returns:
-        The combined uint8 RGB image.
-
-    Examples:
-        >>> side_by_side([np.zeros((8, 8, 3), np.uint8)] * 2).shape
-        (8, 18, 3)
+    >>> side_by_side([np.zeros((8, 8, 3), np.uint8)] * 2, ["left", "right"]).shape
+    (8, 18, 3)
     """
-    height = max(len(image) for image in images)
+    height = len(images[0])
     gap = np.full((height, max(2, height // 120), 3), 24, np.uint8)
     row = []
-    for k, image in enumerate(images):
-        width = round(image.shape[1] * height / len(image))
-        if len(image) != height:
-            image = cv2.resize(image, (width, height), interpolation=cv2.INTER_CUBIC)
-        row += [draw_label(image, labels[k]) if labels else image, gap]
+    for image, label in zip(images, labels, strict=True):
+        row += [draw_label(image, label), gap]
     return np.concatenate(row[:-1], axis=1)

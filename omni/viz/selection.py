@@ -1,6 +1,5 @@
 """Show the user what a selection of objects covers."""
 
-import io
 import logging
 import math
 import tempfile
@@ -16,6 +15,7 @@ from PIL import Image, ImageDraw
 from omni.errors import OmniError
 from omni.geometry.labels import find_bounding_box, resize_nearest
 from omni.geometry.subsampling import evenly_spaced_indices
+from omni.io.images.encoding import encode_image
 from omni.io.video.source import VideoSource
 from omni.runtime.files import make_folder, write_atomic
 from omni.storage.layout import RunPaths
@@ -47,16 +47,15 @@ def save_selection(folder: Path, source: VideoSource, masks: Mapping[int, np.nda
     image = draw_selection(source, masks)
     if image is None:
         return
-    data = io.BytesIO()
-    image.save(data, "JPEG", quality=90)
+    data = encode_image(np.asarray(image), ".jpg", quality=90)
     path = RunPaths(folder).selection
     with suppress(OSError, OmniError):  # the command can do without it
         try:
             make_folder(folder)
-            write_atomic(path, data.getvalue())
+            write_atomic(path, data)
         except (OSError, OmniError):  # a run may be read-only
             path = Path(tempfile.mkdtemp(prefix="omni-")) / path.name
-            write_atomic(path, data.getvalue())
+            write_atomic(path, data)
         log.info("check the selection in %s", path)
 
 

@@ -7,7 +7,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-import cv2
 import numpy as np
 import torch
 
@@ -17,12 +16,13 @@ from omni.field.model.field import Field
 from omni.field.model.volume import activate
 from omni.field.motion import MotionField
 from omni.field.training.trainer import Trainer
-from omni.geometry.coords import normalize, pixel_centers, processing_size, rescale
+from omni.geometry.coords import normalize, pixel_centers, processing_size, rescale, resize_frame
 from omni.io.video.previews import read_preview
 from omni.runtime.hashing import digest
 from omni.runtime.threads import map_on_device
 from omni.storage.codec import decode_flow
 from omni.storage.store import Store
+from omni.viz.animation import encode_animation
 from omni.viz.images import depth_to_image, error_to_image, flow_to_image, side_by_side
 from omni.viz.tensorboard_log import TensorBoardWriter
 
@@ -85,7 +85,7 @@ class Summaries:
         color, depth_tensor = field.render(frame, size=size)
         depth = depth_tensor.cpu().numpy()
 
-        observed = _resize(store.frames[frame], size)
+        observed = resize_frame(store.frames[frame], size)
         rendered = (255 * color.cpu().numpy()).round().astype(np.uint8)
         error = np.abs(observed.astype(np.float32) - rendered).mean(-1)
         panels = [observed, rendered, error_to_image(error, 64.0)]
@@ -102,8 +102,8 @@ class Summaries:
             self.writer.add_image(f"volume/depth {knot:02d}", image, step)
 
         size = processing_size(size, min(FLOW_SIDE_PX // shrink, *size))
-        depth = _resize(depth, size)
-        rendered = _resize(rendered, size)
+        depth = resize_frame(depth, size)
+        rendered = resize_frame(rendered, size)
         self.writer.add_image("field/flow", _draw_flow_comparison(field, store, frame, size), step)
         pixels = pixel_centers(size) * (store.size[0] / size[0])
         vertices = np.dstack([pixels, depth / num_knots * DEPTH_EXTENT * min(store.size)])
@@ -115,7 +115,8 @@ class Summaries:
         """Log one of the run's preview videos as an animation."""
         tag = f"animation/{path.stem}"
         fps = store.timeline.playback_fps
-        self.writer.add_animation(tag, read_preview(path), store.num_frames, step, fps)
+        animation = encode_animation(read_preview(path), store.num_frames, fps)
+        self.writer.add_encoded_image(tag, animation, step)
 
     def log_results(self, step: int, report: dict[str, Any], quality: dict[str, Any]) -> None:
         """Log the settings and final scores of a run, and its quality record unless it is empty."""
@@ -174,15 +175,11 @@ def _draw_flow_comparison(
     xy = rescale(pixel_centers(size), size, store.size)
     moved = field(store.region.to_original(xy), source, target).cpu().numpy()
     rendered = store.region.to_processing(moved) - xy
-    measured = _resize(decode_flow(store.flow[k]), size)
+    measured = resize_frame(decode_flow(store.flow[k]), size)
     limit = float(np.percentile(np.linalg.norm(measured, axis=-1), 99)) + 1e-3
     panels = [flow_to_image(measured, limit), flow_to_image(rendered, limit)]
     first, second = store.timeline.numbers[pairs[k]]
     return side_by_side(panels, [f"measured {first:g} to {second:g}", "field"])
-
-
-def _resize(image: np.ndarray, size: tuple[int, int]) -> np.ndarray:
-    return cv2.resize(np.asarray(image), size[::-1], interpolation=cv2.INTER_AREA)
 
 
 @torch.no_grad()

@@ -7,7 +7,7 @@ import os
 import socket
 import sys
 import time
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from types import ModuleType
@@ -23,7 +23,6 @@ from tensorboard.compat.proto.summary_pb2 import Summary
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.io.images.encoding import encode_image
 from omni.runtime.files import make_write_error, remove_others
-from omni.viz.animation import encode_animation
 
 __all__ = ["TensorBoardWriter", "has_event_files", "remove_event_files"]
 
@@ -74,12 +73,6 @@ class TensorBoardWriter:
         if purge_step is not None:
             self._add_event(purge_step, session_log=SessionLog(status=SessionLog.START))
 
-    def __enter__(self) -> "TensorBoardWriter":
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
-
     def add_scalars(self, values: Mapping[str, float], step: int) -> None:
         """Log scalars by name. The name `a/b` puts curve `b` into group `a`."""
         for name, value in values.items():
@@ -92,15 +85,10 @@ class TensorBoardWriter:
             image = cv2.resize(image, (width, height), interpolation=cv2.INTER_AREA)
         # TensorBoard computes checksums in pure Python, which takes seconds for a run's PNGs.
         data = encode_image(image, ".jpg", quality=_JPEG_QUALITY, subsampling="4:4:4")
-        self._add_encoded_image(tag, data, step)
+        self.add_encoded_image(tag, data, step)
 
-    def add_animation(
-        self, tag: str, frames: Iterable[np.ndarray], count: int, step: int, fps: float = 12.0
-    ) -> None:
-        """Log `count` (h, w, 3) uint8 RGB frames as an animated image."""
-        self._add_encoded_image(tag, encode_animation(frames, count, fps), step)
-
-    def _add_encoded_image(self, tag: str, data: bytes, step: int) -> None:
+    def add_encoded_image(self, tag: str, data: bytes, step: int) -> None:
+        """Log the contents of an image file, which may be animated."""
         height, width = iio.improps(data, plugin="pillow", index=0).shape[:2]
         image = Summary.Image(encoded_image_string=data, height=height, width=width, colorspace=3)
         self._add_value(step, tag=tag, image=image)

@@ -5,13 +5,12 @@ x is drawn at the array index x - 0.5.
 """
 
 import math
-from collections.abc import Iterable, Iterator, Sized
+from collections.abc import Iterable, Iterator
 from typing import Literal
 
 import cv2
 import numpy as np
 
-from omni.errors import OmniError
 from omni.geometry.coords import length, rescale
 from omni.geometry.splines import piecewise_linear
 from omni.io.tracks.api import Tracks
@@ -113,51 +112,15 @@ def draw_tracks(
 
     Yields:
         T annotated uint8 RGB frames.
-
-    Raises:
-        OmniError: The frames and tracks differ in length. For an iterator, this is raised during
-            iteration.
     """
-    num_frames = tracks.tracks.shape[1]
-    if isinstance(frames, Sized):
-        _check_length(len(frames), num_frames)
     if colors is None:
         colors = track_colors(tracks.query_points, tracks.size)
-    return _render_overlay(frames, tracks, trail, np.asarray(colors), numbered, camera)
-
-
-def _check_length(actual: int, expected: int) -> None:
-    if actual != expected:
-        raise OmniError(
-            f"the video has {actual} frames but the tracks span {expected}: "
-            "use the video that was tracked"
-        )
-
-
-def _render_overlay(
-    frames: Iterable[np.ndarray],
-    tracks: Tracks,
-    trail: int,
-    colors: np.ndarray,
-    numbered: bool,
-    camera: np.ndarray | None,
-) -> Iterator[np.ndarray]:
-    """Yield the annotated frames for `draw_tracks`.
-
-    Trails accumulate in one premultiplied RGBA layer that is dimmed every frame, so the cost does
-    not depend on their length.
-    """
-    num_frames = tracks.tracks.shape[1]
-    count = 0
     max_visible = int(tracks.visible.sum(0).max(initial=0))
+    # Trails accumulate in one premultiplied RGBA layer that is dimmed every frame, so the cost does
+    # not depend on their length.
     layer: np.ndarray | None = None
     previous: _FixedPoints | None = None
-    for t, frame in enumerate(frames):
-        if t >= num_frames:
-            raise OmniError(
-                f"the video has more frames than the tracks ({num_frames}): use the video that "
-                "was tracked"
-            )
+    for t, frame in zip(range(tracks.tracks.shape[1]), frames, strict=True):
         canvas = _enlarge(frame)
         size = canvas.shape[:2]
         frame_colors = colors if colors.ndim == 2 else colors[t]
@@ -186,8 +149,6 @@ def _render_overlay(
             _draw_numbers(marks, current, tracks.visible[:, t], frame_colors, line_scale)
         yield _composite(canvas, marks)
         previous = current
-        count = t + 1
-    _check_length(count, num_frames)
 
 
 def _follow_camera(

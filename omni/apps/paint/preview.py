@@ -9,11 +9,11 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from pathlib import Path
 
+import imageio.v3 as iio
 import numpy as np
 
 from omni.apps.paint.painted_frames import PaintLayer
 from omni.apps.paint.painting import Painter
-from omni.io.images.encoding import decode_image
 from omni.pipeline import Run, load
 
 __all__ = ["PaintRenderer"]
@@ -48,7 +48,7 @@ class PaintRenderer:
             self._accurate.cancel()
             layers = []
             for index, path in images.items():
-                image = decode_image(path.read_bytes(), "RGBA")
+                image = iio.imread(path.read_bytes(), plugin="pillow", index=0, mode="RGBA")
                 alpha = image[..., 3].astype(np.float32) / 255
                 layers.append(PaintLayer.from_colors(index, image[..., :3], alpha, black))
             self._preview = Painter(run, layers, max_tracks=PREVIEW_TRACKS)

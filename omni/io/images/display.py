@@ -111,7 +111,7 @@ class DisplayTransform:
 
 
 def drop_alpha(image: np.ndarray) -> np.ndarray:
-    """Convert (h, w, 4) RGBA to RGB, setting fully transparent pixels to black.
+    """Convert (h, w, 3 or 4) RGB(A) to RGB, setting fully transparent pixels to black.
 
     Transparent pixels may store colors that no player shows. An all-zero alpha channel is ignored.
 

@@ -1,4 +1,4 @@
-"""Encode and decode ordinary 8-bit images with imageio, without color metadata.
+"""Encode ordinary 8-bit images with imageio, without color metadata.
 
 Use `omni.io.images.reading` for files that the user supplies, and `omni.io.images.writing` for
 high bit depths or to preserve a header.
@@ -12,7 +12,7 @@ import numpy as np
 
 from omni.runtime.files import write_atomic
 
-__all__ = ["decode_image", "encode_image", "write_png"]
+__all__ = ["encode_image", "write_png"]
 
 
 def encode_image(image: np.ndarray, extension: str, **options: Any) -> bytes:
@@ -24,19 +24,6 @@ def encode_image(image: np.ndarray, extension: str, **options: Any) -> bytes:
         **options: Encoder options, such as `quality` for JPEG or `compress_level` for PNG.
     """
     return iio.imwrite("<bytes>", image, plugin="pillow", extension=extension, **options)
-
-
-def decode_image(data: bytes, mode: str = "RGB") -> np.ndarray:
-    """Decode an image that omni encoded itself to (H, W, C) uint8.
-
-    Args:
-        data: Contents of an image file.
-        mode: Channels of the result, `RGB` or `RGBA`.
-
-    Raises:
-        OSError: The data is not a valid image.
-    """
-    return iio.imread(data, plugin="pillow", index=0, mode=mode)
 
 
 def write_png(path: Path, image: np.ndarray) -> None:

@@ -19,7 +19,6 @@ __all__ = [
     "list_sequence_files",
     "natural_key",
     "parse_frame_numbers",
-    "replace_numbers",
     "warn_about_leftovers",
 ]
 
@@ -59,16 +58,6 @@ def natural_key(path: Path) -> tuple[list, str]:
     return _tokenize(path.stem), path.name
 
 
-def replace_numbers(path: Path) -> str:
-    """Return the lowercase stem of a file name with each number replaced by `#`.
-
-    Examples:
-        >>> replace_numbers(Path("shot_010.1001.exr"))
-        'shot_#.#'
-    """
-    return "#".join(map(str, _tokenize(path.stem)[::2]))
-
-
 def infer_pattern(path: Path) -> str:
     """Return the pattern of the sequence that a file belongs to, for `list_sequence_files`.
 
@@ -99,16 +88,9 @@ def parse_frame_numbers(stems: Sequence[str]) -> list[int] | None:
     rows = [_tokenize(_TIMESTAMP.sub("", stem))[1::2] for stem in stems]
     if len({len(row) for row in rows}) != 1 or not rows[0]:
         return None
-    columns = [
-        [
-            number
-            for number in column
-            if isinstance(number, int) and abs(number) <= _MAX_FRAME_NUMBER
-        ]
-        for column in zip(*rows, strict=True)
-    ]
-    if any(len(column) < len(stems) for column in columns):
+    if not all(isinstance(n, int) and abs(n) <= _MAX_FRAME_NUMBER for row in rows for n in row):
         return None
+    columns: list[list] = list(map(list, zip(*rows, strict=True)))
     if len(stems) > 1:
         for column in reversed(columns):
             if all(before < after for before, after in pairwise(column)):

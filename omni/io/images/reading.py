@@ -19,7 +19,7 @@ from omni.errors import OmniError, wrap_errors
 from omni.geometry.raster import Raster
 from omni.io.images.display import DisplayTransform, drop_alpha
 from omni.io.images.levels import reduce_to_8bit, saturate_cast, white_level
-from omni.io.images.numbering import infer_pattern, natural_key, replace_numbers
+from omni.io.images.numbering import infer_pattern, natural_key
 from omni.io.images.profiles import Profile, convert_cmyk, parse_metadata
 from omni.runtime.memory import require_memory
 
@@ -40,7 +40,7 @@ __all__ = [
     "read_layer",
     "read_mask",
     "read_profile",
-    "read_rgba",
+    "read_stored",
     "require_single_sequence",
 ]
 
@@ -114,9 +114,10 @@ def require_single_sequence(files: list[Path], path: Path) -> list[Path]:
     Raises:
         OmniError: The files mix several sequences, such as frames and masks.
     """
-    patterns: dict[str, Path] = {}
+    patterns: dict[object, Path] = {}
     for file in files:
-        patterns.setdefault(replace_numbers(file), file)
+        texts = natural_key(file)[0][::2]  # between the numbers
+        patterns.setdefault(tuple(texts), file)
     by_stem: dict[str, Path] = {}
     for file in files:
         first_with_stem = by_stem.setdefault(f"{natural_key(file)[0]}", file)
@@ -280,11 +281,10 @@ def read_layer(path: Path) -> np.ndarray:
     Raises:
         OmniError: The file cannot be decoded.
     """
-    with _open_image(path) as image:
-        values = _decode(image)
-        premultiplied = _stores_premultiplied(image)
+    values = read_stored(path)
     if values.shape[2] == 3:
         return values
+    premultiplied = is_premultiplied(path)
     colors = values[..., :3]
     alpha = values[..., 3:] / np.float32(white_level(values.dtype))
     # Compositors write an alpha of zero for images that have none.
@@ -304,9 +304,7 @@ def read_image(path: Path) -> np.ndarray:
     Raises:
         OmniError: The file cannot be decoded.
     """
-    with _open_image(path) as image:
-        values = _decode(image)
-    return drop_alpha(values) if values.shape[2] == 4 else values
+    return drop_alpha(read_stored(path))
 
 
 def is_premultiplied(path: Path) -> bool:
@@ -316,37 +314,27 @@ def is_premultiplied(path: Path) -> bool:
         OmniError: The file is not an image.
     """
     with _open_image(path) as image:
-        return _stores_premultiplied(image)
+        if isinstance(image, Image.Image):
+            return False
+        kind = image.format_name()
+        spec = image.spec()
+        is_straight = spec.get_int_attribute("oiio:UnassociatedAlpha")
+        return kind == "openexr" or (kind == "tiff" and spec.alpha_channel >= 0 and not is_straight)
 
 
-def _stores_premultiplied(image: "Image.Image | oiio.ImageInput") -> bool:
-    if isinstance(image, Image.Image):
-        return False
-    kind = image.format_name()
-    spec = image.spec()
-    associated = spec.alpha_channel >= 0 and not spec.get_int_attribute("oiio:UnassociatedAlpha")
-    return kind == "openexr" or (kind == "tiff" and associated)
-
-
-def read_rgba(path: Path) -> np.ndarray | None:
-    """Decode to (H, W, 4) with the stored values, even where transparent; None without alpha.
+def read_stored(path: Path) -> np.ndarray:
+    """Decode the stored values, even where transparent: (H, W, 4) with alpha, else (H, W, 3).
 
     Raises:
         OmniError: The file cannot be decoded.
     """
     with _open_image(path) as image:
-        values = _decode(image)
-    return values if values.shape[2] == 4 else None
-
-
-def _decode(image: "Image.Image | oiio.ImageInput") -> np.ndarray:
-    """Return the stored values as displayed: (H, W, 4) if there is alpha, otherwise (H, W, 3)."""
-    if isinstance(image, Image.Image):
-        upright = convert_cmyk(ImageOps.exif_transpose(image))
-        return np.array(upright.convert("RGBA" if upright.has_transparency_data else "RGB"))
-    spec = image.spec()
-    alpha = [spec.alpha_channel] if spec.alpha_channel >= 0 else []
-    return _read_channels(image, _find_rgb_channels(spec) + alpha)
+        if isinstance(image, Image.Image):
+            upright = convert_cmyk(ImageOps.exif_transpose(image))
+            return np.array(upright.convert("RGBA" if upright.has_transparency_data else "RGB"))
+        spec = image.spec()
+        alpha = [spec.alpha_channel] if spec.alpha_channel >= 0 else []
+        return _read_channels(image, _find_rgb_channels(spec) + alpha)
 
 
 def _read_display_transform(spec: "oiio.ImageSpec") -> DisplayTransform:

@@ -90,7 +90,11 @@ def save_tracks(
     if visible_only:
         visible = tracks.visible[..., None]
         tracks = replace(tracks, tracks=np.where(visible, tracks.tracks, np.float32(np.nan)))
-    image_files = [] if images is None else _list_images(Path(images))
+    image_files = []
+    if images is not None:
+        from omni.io.images.reading import list_images
+
+        image_files = list_images(Path(images))
     tracks = convert_pixels(tracks, file_format.pixels, *image_files[:1])
     timeline = _attach_image_names(tracks.timeline, image_files) if image_files else tracks.timeline
     timeline = timeline if fps is None else timeline.with_rate(fps)
@@ -126,12 +130,6 @@ def _check_encoding(tracks: TrackData, file_format: Format) -> None:
             f"the name {name!a} is not valid UTF-8, which the {file_format.name} format needs: "
             "give a folder of renamed frames with --images, or name the tracks with --names"
         )
-
-
-def _list_images(folder: Path) -> list[Path]:
-    from omni.io.images.reading import list_images
-
-    return list_images(folder)
 
 
 def _attach_image_names(timeline: Timeline, files: Sequence[Path]) -> Timeline:

@@ -280,17 +280,12 @@ def _choose_decoder(stream: VideoStream) -> av.VideoCodecContext:
 
 def read_display_transform(stream: VideoStream, frame: av.VideoFrame) -> DisplayTransform:
     """Read how a frame is cropped, stretched and rotated for display."""
-    whole = _read_orientation_and_aspect(stream, frame)
+    whole = DisplayTransform(float(stream.sample_aspect_ratio or 1))
+    if matrix := read_side_data(frame, "DISPLAYMATRIX"):
+        whole = DisplayTransform.from_matrix(np.frombuffer(matrix, np.int32), whole.aspect)
     # QuickTime's `clap` atom and Matroska's `PixelCrop`. The decoder applies only the codec's own.
     if cropping := stream.codec_context.coded_side_data.get("frame_cropping"):
         cropped = replace(whole, border=struct.unpack_from("<4I", cropping))
         if min(cropped.crop_size((frame.height, frame.width))) > 0:
             return cropped
     return whole
-
-
-def _read_orientation_and_aspect(stream: VideoStream, frame: av.VideoFrame) -> DisplayTransform:
-    aspect = float(stream.sample_aspect_ratio or 1)
-    if matrix := read_side_data(frame, "DISPLAYMATRIX"):
-        return DisplayTransform.from_matrix(np.frombuffer(matrix, np.int32), aspect)
-    return DisplayTransform(aspect)

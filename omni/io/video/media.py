@@ -182,8 +182,7 @@ def _open_video(path: Path, info: "VideoInfo") -> Media:
 def _read_video(path: Path, info: "VideoInfo", frames: range) -> Iterator[np.ndarray]:
     from omni.io.video.decoding import decode_images
 
-    for image in decode_images(path, frames, info):
-        yield drop_alpha(image) if image.shape[2] == 4 else image
+    yield from map(drop_alpha, decode_images(path, frames, info))
 
 
 def _read_files(files: list[Path], frames: range) -> Iterator[np.ndarray]:

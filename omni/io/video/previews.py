@@ -45,7 +45,7 @@ def read_preview(path: Path) -> Iterator[np.ndarray]:
 
 
 def write_preview(
-    path: Path, frames: Iterable[np.ndarray], fps: float, numbers: np.ndarray | None = None
+    path: Path, frames: Iterable[np.ndarray], fps: float, numbers: np.ndarray
 ) -> None:
     """Write frames in the format given by the file extension, showing progress.
 
@@ -53,34 +53,26 @@ def write_preview(
         path: An `.mp4` video, a looping `.gif` or `.webp`, or a pattern `NAME.####.png`.
         frames: One or more (h, w, 3) uint8 RGB frames.
         fps: Frames per second.
-        numbers: (T,) frame numbers for the PNG file names. Defaults to counting from 0.
+        numbers: (T,) frame numbers for the PNG file names.
 
     Raises:
         OmniError: The format is unsupported, or a file cannot be written.
     """
     check_preview_path(path)
     make_folder(path.parent)
-    with progress_bar(path.name, None if numbers is None else len(numbers), unit="frames") as bar:
-        _write_frames(path, with_progress(frames, bar.update), fps, numbers)
-
-
-def _write_frames(
-    path: Path, frames: Iterable[np.ndarray], fps: float, numbers: np.ndarray | None
-) -> None:
     suffix = path.suffix.lower()
-    if suffix == ".mp4":
-        write_video(path, frames, fps, fast=True)
-    elif suffix in (".gif", ".webp"):
-        images = list(frames)
-        # GIF stores hundredths of a second. Round the end times, so that errors do not accumulate.
-        ends = np.rint(np.arange(len(images) + 1) * 100 / fps)
-        durations_ms = (10 * np.diff(ends)).astype(int).tolist()
-        with atomic_path(path) as temporary:
-            iio.imwrite(temporary, images, plugin="pillow", duration=durations_ms, loop=0)
-    else:
-        written = []
-        for index, frame in enumerate(frames):
-            number = index if numbers is None else numbers[index]
-            write_png(format_frame_path(path, number), frame)
-            written.append(number)
-        warn_about_leftovers(path, written)
+    with progress_bar(path.name, len(numbers), unit="frames") as bar:
+        frames = with_progress(frames, bar.update)
+        if suffix == ".mp4":
+            write_video(path, frames, fps, fast=True)
+        elif suffix == ".png":
+            for number, frame in zip(numbers, frames, strict=True):
+                write_png(format_frame_path(path, number), frame)
+            warn_about_leftovers(path, numbers)
+        else:
+            # GIF stores hundredths of a second. Rounding the end times keeps errors from adding up.
+            ends = np.rint(np.arange(len(numbers) + 1) * 100 / fps)
+            durations_ms = (10 * np.diff(ends)).astype(int).tolist()
+            images = list(frames)
+            with atomic_path(path) as temporary:
+                iio.imwrite(temporary, images, plugin="pillow", duration=durations_ms, loop=0)

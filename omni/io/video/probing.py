@@ -53,10 +53,7 @@ class _PacketIndex:
 
 
 def probe_video(
-    path: Path,
-    stop: int = 0,
-    is_seekable: bool = False,
-    count_needed: Callable[[Timeline], int] | None = None,
+    path: Path, stop: int, is_seekable: bool, count_needed: Callable[[Timeline], int] | None
 ) -> VideoInfo:
     """Decode the needed part of a video once to determine its size, timing and stream properties.
 
@@ -82,30 +79,25 @@ def probe_video(
         return probe.run(is_seekable)
 
 
+@dataclass
 class _Probe:
     """One pass of `probe_video` through an open stream."""
 
-    def __init__(
-        self,
-        path: Path,
-        container: InputContainer,
-        stream: VideoStream,
-        index: _PacketIndex,
-        stop: int,
-        count_needed: Callable[[Timeline], int] | None,
-    ):
-        self._path = path
-        self._container = container
-        self._stream = stream
-        self._index = index
-        self._stop = stop
-        self._count_needed = count_needed
+    _path: Path
+    _container: InputContainer
+    _stream: VideoStream
+    _index: _PacketIndex
+    _stop: int
+    _count_needed: Callable[[Timeline], int] | None
+
+    def __post_init__(self) -> None:
         # AVI stores no presentation times, so reordered frames carry those of other frames.
-        self._is_shuffled = container.format.name == "avi" and stream.codec_context.has_b_frames
+        is_avi = self._container.format.name == "avi"
+        self._is_shuffled = is_avi and self._stream.codec_context.has_b_frames
 
         self._damage = DamageLog()
         self._timestamps: list[int | None] = []
-        self._table = index.seek_table
+        self._table = self._index.seek_table
         self._last_entry: tuple[int, av.VideoFrame] | None = None
         self._may_split_fields = False
         self._reached_end = False

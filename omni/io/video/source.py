@@ -24,12 +24,7 @@ from omni.geometry.raster import Raster
 from omni.geometry.region import Region
 from omni.geometry.timeline import Timeline
 from omni.io.images.levels import Levels, normalize, reduce_to_8bit, white_level
-from omni.io.images.reading import (
-    read_image,
-    read_image_raster,
-    read_image_size,
-    read_rgba,
-)
+from omni.io.images.reading import read_image_raster, read_image_size, read_stored
 from omni.io.images.tone_curve import ToneCurve
 from omni.io.images.transfer_functions import HDR_TRANSFERS, ToneMap
 from omni.io.video.media import Media, open_media
@@ -66,11 +61,12 @@ class _FileVersion:
     def __init__(self, path: Path):
         self.path = path.absolute()
         self._status = self._read_status()
-        self.digest = self._hash()
+        self.digest = digest_file(self.path)
 
     def is_current(self) -> bool:
         try:
-            if (status := self._read_status()) != self._status and self._hash() != self.digest:
+            status = self._read_status()
+            if status != self._status and digest_file(self.path) != self.digest:
                 return False
         except OSError:
             return False
@@ -80,9 +76,6 @@ class _FileVersion:
     def _read_status(self) -> tuple[int, int]:
         status = self.path.stat()
         return status.st_size, status.st_mtime_ns
-
-    def _hash(self) -> bytes:
-        return bytes.fromhex(digest_file(self.path))
 
 
 @dataclass(frozen=True)
@@ -215,7 +208,7 @@ class VideoSource:
         if self.media.info is not None:
             return self.media.info.properties.pixels.alpha
         first = self.files[0]
-        return first is not None and read_rgba(first) is not None
+        return first is not None and read_stored(first).shape[2] == 4
 
     def native_rgba_frames(self) -> Iterator[np.ndarray]:
         """Yield the frames (H, W, 4) of a source with alpha, including transparent colors."""
@@ -224,9 +217,8 @@ class VideoSource:
 
             yield from decode_images(self.path, self.frames, self.media.info)
         for file in filter(None, self.files):
-            if (image := read_rgba(file)) is None:
-                colors = read_image(file)
-                image = np.dstack([colors, np.full_like(colors[..., 0], white_level(colors.dtype))])
+            if (image := read_stored(file)).shape[2] == 3:
+                image = np.dstack([image, np.full_like(image[..., 0], white_level(image.dtype))])
             yield image
 
     def split_alpha(self) -> tuple["VideoSource", "VideoSource"]:
@@ -495,7 +487,7 @@ def _compute_fingerprint(media: Media, frames: range) -> tuple[str, tuple[_FileV
     digest = hashlib.sha256(repr((frames, names)).encode())
     versions = tuple(map(_FileVersion, files))
     for version in versions:
-        digest.update(version.digest)
+        digest.update(bytes.fromhex(version.digest))
     return digest.hexdigest()[:16], versions
 
 

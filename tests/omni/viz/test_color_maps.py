@@ -51,10 +51,9 @@ def test_max_error_sets_the_color_scale():
     assert image[4].tolist() == [128, 128, 128]
 
 
-def test_side_by_side_equalizes_heights_and_adds_labels():
-    images = [np.full((240, 320, 3), 255, np.uint8), np.full((120, 100, 3), 255, np.uint8)]
-    plain = side_by_side(images)
-    assert plain.shape == (240, 320 + 2 + 200, 3)
+def test_side_by_side_adds_gaps_and_labels():
+    images = [np.full((240, width, 3), 255, np.uint8) for width in (320, 200)]
+    plain = np.hstack([images[0], np.full((240, 2, 3), 24), images[1]])
     labeled = side_by_side(images, ["flow", "depth"])
     differs = (plain != labeled).any(-1)
     assert differs[:40, :100].any() and differs[:40, 322:].any() and not differs[60:].any()

@@ -6,7 +6,6 @@ import numpy as np
 import pytest
 from PIL import Image
 
-from omni.errors import OmniError
 from omni.geometry.timeline import Timeline
 from omni.io.tracks.api import Tracks
 from omni.viz.animation import encode_animation
@@ -142,15 +141,6 @@ def test_small_frames_are_enlarged_by_a_whole_factor(size, drawn):
     rows, columns = np.nonzero(find_changes(image))
     # The tracks' video is scaled to the frame, whatever its aspect.
     np.testing.assert_allclose([rows.mean(), columns.mean()], np.array(drawn) / 2 - 0.5, atol=0.3)
-
-
-@pytest.mark.parametrize("given", [2, 4])
-def test_frame_count_mismatch_is_rejected(given):
-    tracks = make_tracks(np.zeros((1, 3, 2)))
-    with pytest.raises(OmniError, match="3"):
-        draw_tracks(make_gray_frames(given), tracks)
-    with pytest.raises(OmniError, match="3"):
-        list(draw_tracks(iter(make_gray_frames(given)), tracks))
 
 
 def test_input_frames_are_not_modified():

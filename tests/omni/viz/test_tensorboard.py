@@ -11,6 +11,7 @@ import urllib.error
 import urllib.parse
 import urllib.request
 from collections.abc import Iterator
+from contextlib import closing
 from copy import deepcopy
 from dataclasses import replace
 from pathlib import Path
@@ -25,6 +26,7 @@ from tensorboard.backend.event_processing.plugin_event_accumulator import EventA
 from omni.cli.view import board
 from omni.config import Config, to_yaml
 from omni.errors import OmniError
+from omni.viz.animation import encode_animation
 from omni.viz.summaries import Summaries, draw_depth_slice, format_summary_table
 from omni.viz.tensorboard_log import TensorBoardWriter
 from omni.viz.tensorboard_server import serve_tensorboard
@@ -43,12 +45,13 @@ def make_moving_square() -> np.ndarray:
 
 
 def write_run(run: Path) -> None:
-    with TensorBoardWriter(run / "tensorboard") as writer:
+    with closing(TensorBoardWriter(run / "tensorboard")) as writer:
         for step in range(10):
             writer.add_scalars({"loss/flow": 1 / (step + 1), "loss/total": step}, step)
         for step in range(15):
             writer.add_image("tracks/depth", np.full((30, 40, 3), step, np.uint8), step)
-        writer.add_animation("tracks/animation", frames := make_moving_square(), len(frames), 9)
+        frames = make_moving_square()
+        writer.add_encoded_image("tracks/animation", encode_animation(frames, len(frames)), 9)
         writer.add_text("run/config", f"```yaml\n{to_yaml(Config())}```")
         writer.add_text("run/summary", format_summary_table(REPORT), 9)
         vertices = np.random.default_rng(0).normal(size=(25_000, 3))
@@ -57,10 +60,10 @@ def write_run(run: Path) -> None:
 
 
 def resume_run(run: Path) -> None:
-    with TensorBoardWriter(run / "tensorboard", purge_step=5) as writer:
+    with closing(TensorBoardWriter(run / "tensorboard", purge_step=5)) as writer:
         for step in range(5, 8):
             writer.add_scalars({"loss/flow": -1.0, "loss/total": -1.0}, step)
-    with TensorBoardWriter(run / "tensorboard") as writer:
+    with closing(TensorBoardWriter(run / "tensorboard")) as writer:
         writer.add_scalars({"loss/flow": -2.0, "loss/total": -2.0}, 8)
 
 
@@ -253,7 +256,7 @@ def test_folder_that_cannot_be_written_is_an_error(tmp_path):
 
 
 def test_an_image_too_wide_for_jpeg_is_shrunk(tmp_path):
-    with TensorBoardWriter(tmp_path) as writer:
+    with closing(TensorBoardWriter(tmp_path)) as writer:
         writer.add_image("wide", np.zeros((4, 96_000, 3), np.uint8), 0)
     events = EventAccumulator(str(tmp_path))
     events.Reload()
@@ -263,7 +266,10 @@ def test_an_image_too_wide_for_jpeg_is_shrunk(tmp_path):
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="needs a device that is always full")
 @pytest.mark.filterwarnings("error")  # pytest reports the traceback of a thread as a warning
 def test_a_disk_that_fills_up_is_one_error(tmp_path):
-    with pytest.raises(OmniError, match="free some disk"), TensorBoardWriter(tmp_path) as writer:
+    with (
+        pytest.raises(OmniError, match="free some disk"),
+        closing(TensorBoardWriter(tmp_path)) as writer,
+    ):
         writer.add_scalars({"loss": 1}, 0)
         with open("/dev/full", "wb") as full:
             os.dup2(full.fileno(), writer._records._writer.fileno())

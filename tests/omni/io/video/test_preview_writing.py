@@ -24,7 +24,8 @@ def test_writing_reports_progress(name, tmp_path, caplog, monkeypatch):
 
 @pytest.mark.parametrize("name", ["preview.gif", "preview.webp"])
 def test_animation_loops_without_accumulating_rounding_errors(name, tmp_path):
-    write_preview(tmp_path / name, (np.full((8, 8, 3), 80 * t, np.uint8) for t in range(3)), 30.0)
+    frames = (np.full((8, 8, 3), 80 * t, np.uint8) for t in range(3))
+    write_preview(tmp_path / name, frames, 30.0, np.arange(3))
     with Image.open(tmp_path / name) as image:
         assert image.info["loop"] == 0
         frames = [frame.convert("L") for frame in ImageSequence.Iterator(image)]
