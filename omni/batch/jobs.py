@@ -14,7 +14,7 @@ import secrets
 from dataclasses import asdict, dataclass, field
 from functools import cached_property
 from pathlib import Path
-from typing import Any, Literal, get_args
+from typing import Any, Literal
 
 from pydantic import TypeAdapter, ValidationError
 
@@ -27,8 +27,6 @@ from omni.runtime.files import make_folder, read_json, write_atomic
 from omni.runtime.hashing import digest
 
 __all__ = ["BATCH_FILE", "Batch", "Task", "read_batch", "write_batch"]
-
-BatchCommand = Literal["track", "optimize", "benchmark"]
 
 BATCH_FILE = "batch.json"
 
@@ -70,7 +68,7 @@ class Batch:
     """
 
     clips: list[Task]
-    command: BatchCommand = "optimize"
+    command: Literal["track", "optimize", "benchmark"] = "optimize"
     options: dict[str, Any] = field(default_factory=dict)
     overwrite: bool = False
     keep: Literal["tracks", "all"] = "all"
@@ -79,8 +77,6 @@ class Batch:
     experiment: dict[str, Any] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        if self.command not in get_args(BatchCommand):
-            raise OmniError(f"invalid --command {self.command}: use track or optimize")
         if self.keep not in ("tracks", "all"):
             raise OmniError(f"invalid --keep {self.keep}: use tracks or all")
         if not isinstance(self.retries, int) or self.retries < 0:

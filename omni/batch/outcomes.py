@@ -1,11 +1,10 @@
 """Record the state of a batch's clip in its run folder, and read it back."""
 
 import json
-from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Literal
+from typing import Any, Literal
 
 from pydantic import BaseModel, ValidationError
 
@@ -19,6 +18,8 @@ from omni.storage.layout import FILE_OPTIONS, RunPaths
 from omni.storage.lock import is_locked
 
 __all__ = ["Outcome", "hash_files", "read_outcomes", "read_record", "write_record"]
+
+_State = Literal["waiting", "started", "done", "failed"]
 
 
 @dataclass(frozen=True)
@@ -51,7 +52,7 @@ class _Record(BaseModel):
 
     key: str
     token: str
-    state: Literal["waiting", "started", "done", "failed"]
+    state: _State
     tries: int
     message: str = ""
     seconds: float = 0.0
@@ -84,26 +85,11 @@ def read_record(batch: Batch, clip: Task) -> _Record:
     return _Record(key=key, token=batch.token, state="waiting", tries=0)
 
 
-def write_record(
-    batch: Batch,
-    clip: Task,
-    state: Literal["started", "done", "failed"],
-    tries: int,
-    message: str = "",
-    seconds: float = 0.0,
-    warnings: Sequence[str] = (),
-) -> None:
-    """Save the state of a clip; see `Outcome` for the arguments."""
-    record = _Record(
-        key=batch.hash_task(clip),
-        token=batch.token,
-        state=state,
-        tries=tries,
-        message=message,
-        seconds=round(seconds, 1),
-        warnings=tuple(warnings),
-        files=hash_files(batch, clip) if state == "done" else "",
-    )
+def write_record(batch: Batch, clip: Task, state: _State, tries: int, **details: Any) -> None:
+    """Save the state of a clip, with any `message`, `seconds` and `warnings` of `Outcome`."""
+    key = batch.hash_task(clip)
+    files = hash_files(batch, clip) if state == "done" else ""
+    record = _Record(key=key, token=batch.token, state=state, tries=tries, files=files, **details)
     # Unlike pydantic's encoder, json accepts the surrogates of undecodable file names.
     text = json.dumps(record.model_dump(), indent=1)
     write_atomic(RunPaths(Path(clip.run)).outcome, text.encode())

@@ -69,14 +69,10 @@ def plan_batch(videos: Sequence[Path], runs: Path, **settings: Any) -> Batch:
         OmniError: The settings or the list are invalid, two clips have the same run folder, or a
             clip needs `overwrite`.
     """
-    videos = [Path(video) for video in videos]
-    runs = Path(runs)
     if len(videos) == 1 and videos[0].suffix.lower() == ".csv":
         clips = read_task_list(videos[0], runs)
     else:
         clips = [Task(str(video), str(_locate_run(video, runs))) for video in videos]
-    if not clips:
-        raise OmniError("no videos given: pass video paths or a CSV list of videos")
     owners: dict[str, Task] = {}
     for clip in clips:
         other = owners.setdefault(clip.run, clip)
@@ -110,7 +106,7 @@ def _review_run(batch: Batch, clip: Task) -> None:
         if record.files == hash_files(batch, clip):
             return
         remove(paths.outcome)
-    if not paths.is_run or batch.overwrite or batch.command == "benchmark":
+    if not paths.is_run or batch.overwrite:
         return
     try:
         inputs = batch.open_clip(clip, "cpu")  # this machine need not have the jobs' device

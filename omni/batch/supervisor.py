@@ -41,7 +41,6 @@ def run_batch(runs: Path, cluster: Cluster | None = None) -> None:
         OmniError: The cluster cannot provide the resources, all workers have failed, or the engine
             or explicitly requested descriptor weights are unavailable.
     """
-    runs = Path(runs)
     cluster = cluster or Cluster()
     batch = read_batch(runs)
     cluster.connect(runs, _read_device(batch), max_jobs=len(batch.clips))

@@ -76,7 +76,7 @@ def _attempt_clip(batch: Batch, clip: Task, threads: int) -> bool:
             tries = read_record(batch, clip).tries + 1
             if tries > batch.retries + 1:
                 message = "the worker was killed, possibly for lack of memory: try fewer --jobs"
-                write_record(batch, clip, "failed", tries, message)
+                write_record(batch, clip, "failed", tries, message=message)
                 return True
             write_record(batch, clip, "started", tries)
             start = time.monotonic()
@@ -87,9 +87,9 @@ def _attempt_clip(batch: Batch, clip: Task, threads: int) -> bool:
                 raise
             if not message and batch.keep == "tracks":
                 _remove_intermediates(folder)
-            elapsed = time.monotonic() - start
+            details = {"seconds": round(time.monotonic() - start, 1), "warnings": log_file.warnings}
             state: Literal["done", "failed"] = "failed" if message else "done"
-            write_record(batch, clip, state, tries, message, elapsed, log_file.warnings)
+            write_record(batch, clip, state, tries, message=message, **details)
     except BusyError:
         return False
     return True

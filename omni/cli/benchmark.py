@@ -9,7 +9,6 @@ from omni.command import loading_libraries
 from omni.errors import OmniError
 from omni.evaluation.choices import METHODS, Method, Mode
 from omni.options import (
-    PRESETS_HELP,
     Arg,
     ClusterOptions,
     ConfigSource,
@@ -21,9 +20,6 @@ from omni.options import (
 
 __all__ = ["benchmark"]
 
-CONFIG_HELP = f"Preset or YAML file (default: a preset that suits the device). {PRESETS_HELP}"
-"""Help text of `--config`."""
-
 
 def benchmark(
     datasets: Annotated[list[Path], Arg(metavar="DATASET ...")],
@@ -33,7 +29,7 @@ def benchmark(
     clips: Names = (),
     methods: Annotated[tuple[Method, ...], Arg(metavar="METHOD ...")] = METHODS,
     modes: Annotated[tuple[Mode, ...], Arg(metavar="MODE ...")] = ("first", "strided"),
-    config: Annotated[ConfigSource, Arg(help=CONFIG_HELP)] = None,
+    config: ConfigSource = None,
     overrides: Overrides = (),
     masks: bool = False,
     resize: FrameSize = None,

@@ -34,6 +34,8 @@ def weights(
         find_weights,
     )
 
+    if unknown := [name for name in networks if name not in PUBLISHED]:
+        raise OmniError(f"unknown network {unknown[0]!r}: choose from {', '.join(PUBLISHED)}")
     if action == "get":
         if not networks:
             raise OmniError(f"name one or more networks to download: {', '.join(PUBLISHED)}")
@@ -42,8 +44,6 @@ def weights(
             if code := find_code(name):
                 print(code)
         return
-    if unknown := [name for name in networks if name not in PUBLISHED]:
-        raise OmniError(f"unknown network {unknown[0]!r}: choose from {', '.join(PUBLISHED)}")
     for name in networks or PUBLISHED:
         published = PUBLISHED[name]
         cached = cached_weights(name)

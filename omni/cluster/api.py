@@ -30,7 +30,7 @@ _ExecutorFactory = Callable[[bool], JobExecutor]
 
 
 @dataclass
-class Cluster:
+class Cluster(Resources):
     """Machines that compute the flow, the long tracks and the fit, or the videos of a batch.
 
     Pass it as `cluster` to `omni.optimize`, `omni.track` or `omni.fit`. The other stages run in the
@@ -56,18 +56,13 @@ class Cluster:
     _: KW_ONLY
     jobs: int = 0
     address: str | None = None
-    gpus_per_job: float | None = None
-    cpus_per_job: int | None = None
-    memory_per_job: str | None = None
-    time: str | None = None
-    partition: str | None = None
 
     def __post_init__(self) -> None:
+        super().__post_init__()
         gpus = self.gpus_per_job
         memory = self.memory_per_job
-        self._resources = Resources(gpus, self.cpus_per_job, memory, self.time, self.partition)
         self._connected: tuple[Path, str, int] | None = None
-        self._has_gpus = False
+        self.has_gpus = False  # whether its jobs get a GPU, after `connect`
         if self.engine not in get_args(Engine):
             raise OmniError(f"invalid --engine {self.engine}: use local, ray or slurm")
         if not isinstance(self.jobs, int) or self.jobs < 0:
@@ -89,11 +84,6 @@ class Cluster:
     def queued(self) -> bool:
         """Whether each task waits in a scheduler's queue, so that only long ones pay off."""
         return self.engine == "slurm"
-
-    @property
-    def has_gpus(self) -> bool:
-        """Whether its jobs get a GPU, after `connect`."""
-        return self._has_gpus
 
     def connect(self, folder: Path, device: str, max_jobs: int = 0) -> None:
         """Contact the cluster, and choose the number of jobs and the resources of each.
@@ -130,7 +120,7 @@ class Cluster:
         gpu_count = torch.cuda.device_count() if torch.cuda.is_available() else 0
         gpus = assign_gpus(device, self.jobs, cpu_jobs, gpu_count, visible)[: max_jobs or None]
         threads = self.cpus_per_job or max(1, cores // len(gpus))
-        self._has_gpus = any(gpus) or device not in ("auto", "cpu")
+        self.has_gpus = any(gpus) or device not in ("auto", "cpu")
         return lambda gpu: ProcessExecutor(gpus, threads, restarts=MAX_RESTARTS)
 
     def _plan_ray(self, folder: Path, device: str, max_jobs: int) -> _ExecutorFactory:
@@ -138,9 +128,9 @@ class Cluster:
         from omni.cluster.ray import RayExecutor, connect_ray
 
         limit = _apply_limit(self.jobs, max_jobs)
-        request, slots = connect_ray(self.address, self._resources, device, limit)
+        request, slots = connect_ray(self.address, self, device, limit)
         jobs = limit if self.jobs else slots  # a cluster may grow to run the jobs asked for
-        self._has_gpus = bool(request["GPU"])
+        self.has_gpus = bool(request["GPU"])
         return lambda gpu: RayExecutor(jobs, request if gpu else request | {"GPU": 0}, folder)
 
     def _plan_slurm(self, folder: Path, device: str, max_jobs: int) -> _ExecutorFactory:
@@ -161,9 +151,9 @@ class Cluster:
         from omni.cluster.slurm import SlurmExecutor, plan_slurm_jobs
 
         jobs = _apply_limit(self.jobs or SLURM_DEFAULT_JOBS, max_jobs)
-        with_gpu = plan_slurm_jobs(self._resources, device)
+        with_gpu = plan_slurm_jobs(self, device)
         without_gpu = with_gpu | {"gres": None}
-        self._has_gpus = bool(with_gpu["gres"])
+        self.has_gpus = bool(with_gpu["gres"])
         return lambda gpu: SlurmExecutor(jobs, with_gpu if gpu else without_gpu, folder)
 
 

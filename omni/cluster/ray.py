@@ -85,7 +85,8 @@ def connect_ray(
         ) from None
     nodes = _list_nodes()
     gpus = resources.count_gpus(device, any(node.get("GPU") for node in nodes))
-    request = {"CPU": resources.cpus or 1, "GPU": gpus, "memory": resources.memory_mib << 20}
+    cores = resources.cpus_per_job
+    request = {"CPU": cores or 1, "GPU": gpus, "memory": resources.memory_mib << 20}
     slots = sum(_count_slots(node, request) for node in nodes)
     if not slots:  # Ray would leave the tasks pending forever
         raise OmniError(
@@ -94,7 +95,7 @@ def connect_ray(
             "lower --cpus-per-job, --gpus-per-job or --memory-per-job"
         )
     slots = min(max_jobs or slots, slots)
-    if resources.cpus is None:  # as many cores as possible without running fewer jobs at once
+    if cores is None:  # as many cores as possible without running fewer jobs at once
         request["CPU"] = max(
             cpus
             for cpus in range(1, int(max(node.get("CPU", 0) for node in nodes)) + 1)

@@ -12,36 +12,30 @@ MIN_TIME_LIMIT_MINUTES = 5
 """Slurm stops a job up to 2.5 minutes before its limit, so a shorter job may make no progress."""
 
 
-@dataclass(frozen=True)
+@dataclass(kw_only=True)
 class Resources:
-    """Resources of one job. None selects the engine's default.
-
-    Attributes:
-        gpus: Number of GPUs. On Ray, a fraction below 1 lets jobs share a GPU.
-        cpus: Number of CPU cores, which is also the number of threads.
-        memory: Size such as `16G` or `500M`. Units are binary, and a plain number is in GiB.
-        time: Slurm time limit, as minutes, `90m`, `4h`, `2d` or `[D-]HH:MM:SS`.
-        partition: Slurm partition.
+    """The attributes of a `Cluster` that describe one job. None selects the engine's default.
 
     Raises:
         OmniError: A value is invalid.
     """
 
-    gpus: float | None = None
-    cpus: int | None = None
-    memory: str | None = None
+    gpus_per_job: float | None = None
+    cpus_per_job: int | None = None
+    memory_per_job: str | None = None
     time: str | None = None
     partition: str | None = None
 
     def __post_init__(self) -> None:
-        if self.gpus and not (self.gpus >= 0.01 and (self.gpus < 1 or self.gpus % 1 == 0)):
+        gpus = self.gpus_per_job
+        if gpus and not (gpus >= 0.01 and (gpus < 1 or gpus % 1 == 0)):
             raise OmniError(
-                f"invalid --gpus-per-job {self.gpus:g}: use 0, 1 or more, or a fraction such as 0.5"
+                f"invalid --gpus-per-job {gpus:g}: use 0, 1 or more, or a fraction such as 0.5"
             )
-        if self.cpus is not None and not (isinstance(self.cpus, int) and self.cpus > 0):
-            raise OmniError(f"invalid --cpus-per-job {self.cpus}: use a positive integer")
-        if self.memory is not None and not self.memory_mib:
-            raise OmniError(f"invalid --memory-per-job {self.memory}: use a size such as 16G")
+        if (cpus := self.cpus_per_job) is not None and not (isinstance(cpus, int) and cpus > 0):
+            raise OmniError(f"invalid --cpus-per-job {cpus}: use a positive integer")
+        if (memory := self.memory_per_job) is not None and not self.memory_mib:
+            raise OmniError(f"invalid --memory-per-job {memory}: use a size such as 16G")
         if self.time is not None and self.minutes < MIN_TIME_LIMIT_MINUTES:
             raise OmniError(
                 f"invalid --time {self.time}: use at least {MIN_TIME_LIMIT_MINUTES} minutes, "
@@ -50,19 +44,19 @@ class Resources:
 
     def count_gpus(self, device: str, available: bool) -> float:
         """Count the GPUs of a job, given the setting `device` and whether the cluster has any."""
-        if self.gpus is not None:
-            return self.gpus
+        if self.gpus_per_job is not None:
+            return self.gpus_per_job
         return int(available if device == "auto" else device.startswith("cuda"))
 
     @property
     def memory_mib(self) -> int:
-        """Memory in MiB; 0 if not set."""
-        match = re.fullmatch(r"(\d*\.?\d+) ?(?:([MGT])I?B?)?", str(self.memory).upper())
+        """Memory in MiB; 0 if not set. Units are binary, and a plain number is in GiB."""
+        match = re.fullmatch(r"(\d*\.?\d+) ?(?:([MGT])I?B?)?", str(self.memory_per_job).upper())
         return math.ceil(float(match[1]) * 1024 ** "MGT".index(match[2] or "G")) if match else 0
 
     @property
     def minutes(self) -> int:
-        """Time limit in minutes, rounded up; 0 if not set."""
+        """Time limit (minutes, `90m`, `4h`, `2d` or `[D-]HH:MM:SS`), rounded up; 0 if not set."""
         if match := re.fullmatch(r"(\d*\.?\d+)([mhd]?)", str(self.time)):
             return math.ceil(float(match[1]) * {"h": 60, "d": 1440}.get(match[2], 1))
         if match := re.fullmatch(r"(?:(\d+)-)?(\d+):(\d\d):(\d\d)", str(self.time)):

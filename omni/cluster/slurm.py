@@ -253,7 +253,7 @@ def plan_slurm_jobs(resources: Resources, device: str) -> dict[str, Any]:
     """Return the parameters of `submitit.SlurmExecutor`, given the setting `device`."""
     gpus = int(resources.count_gpus(device, available=False))
     minutes = resources.minutes or DEFAULT_MINUTES
-    threads = resources.cpus or DEFAULT_CPUS
+    threads = resources.cpus_per_job or DEFAULT_CPUS
     log.info("each Slurm job requests %d CPUs, %d GPUs, %d minutes", threads, gpus, minutes)
     return {
         "job_name": "omni",
@@ -262,6 +262,6 @@ def plan_slurm_jobs(resources: Resources, device: str) -> dict[str, Any]:
         "srun_args": [f"--cpus-per-task={threads}", "--export=ALL"],
         "time": minutes,
         "gres": f"gpu:{gpus}" if gpus else None,
-        "mem": f"{resources.memory_mib}M" if resources.memory else None,
+        "mem": f"{resources.memory_mib}M" if resources.memory_per_job else None,
         "partition": resources.partition or None,
     }

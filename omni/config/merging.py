@@ -10,11 +10,10 @@ from typing import Any
 from pydantic import TypeAdapter, ValidationError
 
 from omni.config.schema import Config, Term
-from omni.config.switches import find_switches
 from omni.config.validation import explain_error
 from omni.errors import OmniError, short_repr
 
-__all__ = ["SETTING_TYPES", "SWITCHES", "flatten_settings", "merge_settings", "to_dict"]
+__all__ = ["SETTING_TYPES", "flatten_settings", "merge_settings", "to_dict"]
 
 
 def _iter_setting_types(section: Any, prefix: str = "") -> Iterator[tuple[str, Any]]:
@@ -26,9 +25,6 @@ def _iter_setting_types(section: Any, prefix: str = "") -> Iterator[tuple[str, A
 
 SETTING_TYPES = dict(_iter_setting_types(Config))
 """Type of every section and setting, by dotted key."""
-
-SWITCHES = find_switches(SETTING_TYPES)
-"""Switch of every mechanism, by dotted key."""
 
 
 def to_dict(config: Any) -> dict:

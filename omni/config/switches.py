@@ -5,10 +5,9 @@ has exactly one switch: a setting whose type is annotated with `Switch`. Like an
 listed by the stages that read it, in `omni.storage.stage`.
 """
 
-from collections.abc import Mapping
 from dataclasses import dataclass
 
-__all__ = ["Switch", "find_switches"]
+__all__ = ["Switch"]
 
 
 @dataclass(frozen=True)
@@ -22,13 +21,3 @@ class Switch:
 
     mechanism: str
     off: str = "false"
-
-
-def find_switches(types: Mapping[str, object]) -> dict[str, Switch]:
-    """Return the switches among some settings, given their types by dotted key."""
-    return {
-        key: annotation
-        for key, kind in types.items()
-        for annotation in getattr(kind, "__metadata__", ())
-        if isinstance(annotation, Switch)
-    }

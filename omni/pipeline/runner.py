@@ -14,7 +14,7 @@ from omni.pipeline.preprocessing import Preprocessing
 from omni.pipeline.run import Run
 from omni.preprocess.objects.clicks import cache_clicked_masks
 from omni.runtime.files import remove
-from omni.runtime.progress import StageProgress
+from omni.runtime.progress import show_stage
 from omni.storage.layout import RunPaths
 from omni.storage.report import record_stage
 from omni.storage.stage import FIT, OBJECTS, QUALITY, Stage
@@ -50,12 +50,12 @@ def run_stages(inputs: Inputs, preprocessing: Preprocessing | None) -> Run:
     early = _group_by_title(stage for stage in inputs.stages if stage.plan)
     late = _group_by_title(s for s in inputs.stages if s.run and s not in inputs.kept)
     functions = {stage: resolve_name(stage.run) for stages in late.values() for stage in stages}
-    progress = StageProgress([*early, *late])
+    titles = [*early, *late]
 
     if preprocessing:
         _save_inputs(inputs, preprocessing)
     for title, stages in early.items():
-        with progress.show(title):
+        with show_stage(title, titles):
             if preprocessing:
                 _preprocess(preprocessing, stages)
     if preprocessing:
@@ -67,7 +67,7 @@ def run_stages(inputs: Inputs, preprocessing: Preprocessing | None) -> Run:
         run = run.without_fit()  # the folder may hold the fit of an earlier command
     results: dict[Stage, Any] = {}
     for title, stages in late.items():
-        with progress.show(title):
+        with show_stage(title, titles):
             for stage in stages:
                 results[stage] = functions[stage](inputs, run, results)
     if QUALITY in results:  # the summary comes last

@@ -14,9 +14,6 @@ __all__ = ["AdaptiveChunker"]
 
 log = logging.getLogger(__name__)
 
-MIN_CHUNK_POINTS = 16
-"""Default of `AdaptiveChunker.min_size`."""
-
 _Result = TypeVar("_Result")
 
 
@@ -32,7 +29,7 @@ class AdaptiveChunker:
 
     size: int
     device: torch.device
-    min_size: int = MIN_CHUNK_POINTS
+    min_size: int = 16
 
     def map(self, process: Callable[[slice], _Result], total: int) -> list[_Result]:
         """Apply `process` to consecutive slices of `range(total)`; it must be safe to retry."""

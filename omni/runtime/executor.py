@@ -88,10 +88,6 @@ class JobExecutor(ThreadExecutor, ABC):
         jobs: Number of tasks that run at once.
         threads: Number of cores of each.
         restarts: Number of times in a row that the crashed job of a task is replaced.
-
-    Attributes:
-        jobs: Number of tasks that run at once.
-        threads: Number of cores of each.
     """
 
     def __init__(self, jobs: int, threads: int, restarts: int = MAX_RESTARTS):

@@ -1,6 +1,6 @@
 """Progress reporting: a bar in terminals and notebooks, periodic log lines elsewhere.
 
-Each step of a command opens a `progress_bar`. Within `StageProgress.show`, the steps are not shown
+Each step of a command opens a `progress_bar`. Within `show_stage`, the steps are not shown
 on their own, but feed the one bar of their stage. Stages and worker processes both take over the
 bars with `redirect_progress`.
 """
@@ -22,13 +22,13 @@ from omni.runtime.periodic import call_periodically
 __all__ = [
     "LoggedBar",
     "Progress",
-    "StageProgress",
     "fractional_progress",
     "limit_progress",
     "no_progress",
     "progress_bar",
     "redirect_progress",
     "report_slow_decoding",
+    "show_stage",
     "with_progress",
 ]
 
@@ -126,30 +126,18 @@ class _StageStatus:
         return (unfinished or steps)[:2]
 
 
-class StageProgress:
-    """One numbered progress bar for each stage of a command, such as `3/6 long tracks`.
+@contextmanager
+def show_stage(name: str, names: Sequence[str]) -> Iterator[None]:
+    """Show a stage's bar, which every `progress_bar` of a thread or worker in the block feeds.
 
-    Args:
-        names: Stages in the order of execution.
+    Its label, such as `3/6 long tracks`, counts the `names` of all stages of the command. Without a
+    terminal or notebook, or within `redirect_progress`, a line is logged at the start and then
+    every `LOG_INTERVAL_SECONDS`.
     """
-
-    def __init__(self, names: Sequence[str]):
-        self._names = list(names)
-
-    @contextmanager
-    def show(self, name: str) -> Iterator[None]:
-        """Show a stage's bar, which every `progress_bar` of a thread or worker in the block feeds.
-
-        Without a terminal or notebook, or within `redirect_progress`, a line is logged at the start
-        and then every `LOG_INTERVAL_SECONDS`.
-
-        Raises:
-            ValueError: `name` is not one of the stages.
-        """
-        status = _StageStatus(f"{self._names.index(name) + 1}/{len(self._names)} {name}")
-        display = _draw_stage if _is_interactive() and not _factories else _log_stage
-        with display(status), redirect_progress(status.open_step):
-            yield
+    status = _StageStatus(f"{names.index(name) + 1}/{len(names)} {name}")
+    display = _draw_stage if _is_interactive() and not _factories else _log_stage
+    with display(status), redirect_progress(status.open_step):
+        yield
 
 
 @contextmanager

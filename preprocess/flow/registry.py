@@ -14,12 +14,12 @@ from omni.preprocess.flow.raft import RaftFlow
 from omni.preprocess.flow.raft_inference import RaftInference
 from omni.preprocess.flow.raft_weights import detect_network
 from omni.preprocess.parallel import worker_count
+from omni.preprocess.pretrained.sources import hash_file
 from omni.preprocess.pretrained.weights import (
     Weights,
     find_weights,
     optional_weights,
     published_name,
-    weights_digest,
 )
 
 __all__ = [
@@ -97,7 +97,7 @@ def can_reuse_flow(config: FlowConfig, name: str) -> bool:
             "flow.weights %s is missing: reusing the stored flow from %s", config.weights, name
         )
         return True
-    return stored["digest"] == weights_digest(config.weights)
+    return stored["digest"] == hash_file(Path(config.weights))
 
 
 def _reject_unused_weights(config: FlowConfig) -> None:

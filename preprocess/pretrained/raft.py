@@ -9,6 +9,7 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
 from torchvision.models import optical_flow
+from torchvision.models.optical_flow.raft import make_coords_grid
 
 from omni.runtime.isolation import without_cudnn
 from omni.runtime.seeding import PrivateGenerator
@@ -75,7 +76,7 @@ class FlowNetwork(nn.Module):
         hidden = torch.tanh(context[:, : self._hidden_channels])
         context = F.relu(context[:, self._hidden_channels :])
         flow = torch.zeros_like(context[:, :2]) if flow_init is None else flow_init
-        origin = _make_pixel_grid(context).repeat(len(context), 1, 1, 1)
+        origin = make_coords_grid(len(context), *context.shape[2:], device=context.device)
         hidden = _to_channels_last(hidden)
         cells = [_ConditionedGru(gru, context) for gru in update.recurrent_block.children()]
         for _ in range(updates):
@@ -129,14 +130,6 @@ class _ConditionedGru:
 def _to_channels_last(tensor: Tensor) -> Tensor:
     """Convert to the memory layout that convolutions use without reordering."""
     return tensor.contiguous(memory_format=torch.channels_last)
-
-
-def _make_pixel_grid(like: Tensor) -> Tensor:
-    """Return the `(2, H, W)` column and row indices of a `(..., H, W)` tensor, in its dtype."""
-    height, width = like.shape[-2:]
-    rows = torch.arange(height, device=like.device, dtype=like.dtype)
-    columns = torch.arange(width, device=like.device, dtype=like.dtype)
-    return torch.stack([columns.expand(height, width), rows[:, None].expand(height, width)])
 
 
 def _upsample_convex(flow: Tensor, logits: Tensor, factor: int) -> Tensor:

@@ -25,7 +25,7 @@ import torch
 from omni.geometry.coords import resize_frame
 from omni.preprocess.pretrained.common import standardize
 from omni.preprocess.pretrained.precision import choose_attention, prepare_network, reduce_precision
-from omni.preprocess.pretrained.sam2_memory import Memory, encode_masks, find_objects
+from omni.preprocess.pretrained.sam2_memory import Memory, encode_masks, find_objects, to_maps
 from omni.preprocess.pretrained.weights import read_weights, wrap_load_errors
 from omni.runtime.seeding import PrivateGenerator
 from omni.runtime.threads import chunk_slices
@@ -125,10 +125,7 @@ class Sam2:
         )
         levels = [level.float() for level in embedding.levels]
         levels[-1] = levels[-1] + network.no_memory_embedding
-        *fine, coarse = (
-            level.permute(1, 2, 0).unflatten(2, size)
-            for level, size in zip(levels, network.backbone_feature_sizes, strict=True)
-        )
+        *fine, coarse = to_maps(network, levels, 1)
         with self._autocast():
             logits, quality, *_ = network.mask_decoder(
                 image_embeddings=coarse,

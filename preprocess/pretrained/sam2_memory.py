@@ -15,7 +15,7 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor
 
-__all__ = ["Memory", "encode_masks", "find_objects"]
+__all__ = ["Memory", "encode_masks", "find_objects", "to_maps"]
 
 MEMORY_FRAMES = 16
 """Number of frames, including the current one, over which the ages of pointers are encoded."""
@@ -44,7 +44,7 @@ class Memory(NamedTuple):
 def encode_masks(network: Any, levels: Sequence[Tensor], masks: Tensor) -> list[Memory]:
     """Return the memories of given bool masks (L, S, S)."""
     masks = masks[:, None].float()
-    image = _to_maps(network, levels, len(masks))
+    image = to_maps(network, levels, len(masks))
     pointers = _decode(network, image, network.mask_downsample(masks))[2]
     visible = masks.flatten(1).any(1)
     pointers = torch.where(visible[:, None], pointers, network.no_object_pointer)
@@ -74,7 +74,7 @@ def find_objects(
     Returns:
         (L, S / 4, S / 4) float32 mask logits, and the L new memories if they were requested.
     """
-    *fine, coarse = _to_maps(network, levels, len(memories))
+    *fine, coarse = to_maps(network, levels, len(memories))
     tokens, encoding, num_pointer_tokens = _gather_tokens(network, memories, num_anchors)
     attended = network.memory_attention(
         levels[-1].expand(-1, len(memories), -1), tokens, positions, encoding, num_pointer_tokens
@@ -87,7 +87,7 @@ def find_objects(
     return logits, _remember(network, coarse, masks, visible, pointers)
 
 
-def _to_maps(network: Any, levels: Sequence[Tensor], count: int) -> list[Tensor]:
+def to_maps(network: Any, levels: Sequence[Tensor], count: int) -> list[Tensor]:
     """View each level as `count` equal (channels, rows, columns) maps."""
     return [
         level.permute(1, 2, 0).unflatten(2, size).expand(count, -1, -1, -1)

@@ -295,13 +295,11 @@ def _lock_download(path: Path, title: str) -> Iterator[None]:
     """Hold an inter-process lock, which the operating system releases if this process dies."""
     path.parent.mkdir(parents=True, exist_ok=True)
     lock = FileLock(path)
-    # Some cluster file systems have no locks. Downloads are atomic, so that only costs bandwidth.
-    with suppress(NotImplementedError):
-        try:
-            lock.acquire(timeout=0)
-        except Timeout:
-            logger.info("waiting for another process to download %s", title)
-            lock.acquire()
+    try:
+        lock.acquire(timeout=0)
+    except Timeout:
+        logger.info("waiting for another process to download %s", title)
+        lock.acquire()
     try:
         yield
     finally:

@@ -35,7 +35,6 @@ __all__ = [
     "published_name",
     "read_weights",
     "retry_downloads",
-    "weights_digest",
 ]
 
 logger = logging.getLogger(__name__)
@@ -68,7 +67,7 @@ class Weights:
         Raises:
             OmniError: The file does not exist.
         """
-        return f"{self.network}-{weights_digest(str(self.path))}"
+        return f"{self.network}-{hash_file(_require_file(str(self.path)))}"
 
 
 @dataclass(frozen=True)
@@ -92,15 +91,6 @@ class Published:
     fallback: str = ""
     setting: str = ""
     code: CodeSource | None = None
-
-
-def weights_digest(path: str) -> str:
-    """Return a short hash of a weights file, or an empty string for an empty path.
-
-    Raises:
-        OmniError: The file does not exist.
-    """
-    return hash_file(_require_file(path)) if path else ""
 
 
 def _require_file(path: str) -> Path:
@@ -154,12 +144,10 @@ def find_weights(network: str, path: str = "") -> Weights:
         path: A .pth or .safetensors file to use instead of the published weights. It is not opened.
 
     Raises:
-        OmniError: `path` does not exist, `network` is unknown, or the download failed.
+        OmniError: `path` does not exist, or the download failed.
     """
     if path:
         return Weights(_require_file(path), network, "given")
-    if network not in PUBLISHED:
-        raise OmniError(f"unknown network {network!r}: choose one of {', '.join(PUBLISHED)}")
     source = PUBLISHED[network].source
     return cached_weights(network) or Weights(_download(network, source), network, "cache")
 

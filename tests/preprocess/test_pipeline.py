@@ -24,6 +24,7 @@ from omni.preprocess.descriptors import descriptor_weights, load_feature_extract
 from omni.preprocess.flow.registry import resolve_provider
 from omni.preprocess.pretrained import weights as published
 from omni.preprocess.pretrained.dinov2 import DinoV2
+from omni.preprocess.pretrained.sources import hash_file
 from omni.storage.codec import decode_descriptors, decode_flow, unpack_consistency
 from omni.storage.store import Store
 
@@ -322,7 +323,7 @@ def test_weights_are_downloaded_only_for_unfinished_work(
     provider, clip, dinov2, tmp_path, monkeypatch
 ):
     entry, downloads = published.PUBLISHED["dinov2"], []
-    source = replace(entry.source, digest=published.weights_digest(str(dinov2)))
+    source = replace(entry.source, digest=hash_file(dinov2))
     monkeypatch.setitem(published.PUBLISHED, "dinov2", replace(entry, source=source))
     # The cache stays empty, as if each call ran on a new machine.
     monkeypatch.setattr(published, "download_once", lambda *_: downloads.append(1) or dinov2)

@@ -19,7 +19,7 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from omni.cli.doctor.findings import Finding
+from omni.cli.doctor.findings import Finding, judge
 from omni.cli.doctor.workload import make_batch, make_field
 from omni.config import Config, FlowConfig, ModelConfig, ObjectConfig, load_config
 from omni.errors import OmniError
@@ -112,6 +112,8 @@ ADVICE = "use --set device=cpu for now, and paste this output into a bug report"
 MEMORY_ADVICE = "a run halves the batches of RAFT and of the fit, but stops in the other networks"
 """Advice after a check has run out of memory."""
 
+_judge = partial(judge, advice=ADVICE)
+
 _CPU = torch.device("cpu")
 """Device that computes the reference results."""
 
@@ -145,6 +147,7 @@ def check_device(device: torch.device, overrides: Sequence[str] = ()) -> Iterato
         }
         for name, check in checks.items():
             try:
+                _reset_peak_memory(device)
                 for finding in check():
                     yield replace(finding, message=f"{name}: {finding.message}")
             except _MissingWeights as error:
@@ -245,7 +248,6 @@ class _Comparison:
 def _check_full_step(preset: str, device: torch.device) -> Iterator[Finding]:
     """Take one step on a whole window of a preset, because some kernels fail only at that size."""
     config = load_config(preset)
-    _reset_peak_memory(device)
     field = make_field(
         config, WINDOW_FRAMES, processing_size(VIDEO_SIZE, config.data.resolution), device
     )
@@ -261,7 +263,6 @@ def _check_flow(config: FlowConfig, device: torch.device) -> Iterator[Finding]:
     """Compare the last refined flow of a full batch of RAFT, which has an initial flow."""
     if not config.weights:
         _require_weights(f"raft-{config.raft}")
-    _reset_peak_memory(device)
     size = processing_size(VIDEO_SIZE, config.raft_resolution)
     video = render_example(GPU_BATCH_PAIRS, size)
     pairs: list[ImagePair] = [(first, second, None) for first, second in pairwise(video)]
@@ -290,7 +291,6 @@ def _check_flow(config: FlowConfig, device: torch.device) -> Iterator[Finding]:
 def _check_descriptors(device: torch.device) -> Iterator[Finding]:
     """Compare the last descriptors of a full batch of DINOv2."""
     weights = _require_weights("dinov2")
-    _reset_peak_memory(device)
     extractor = load_feature_extractor(weights, str(device))
     reference = load_feature_extractor(weights, "cpu")
     video = render_example(extractor.batch, VIDEO_SIZE)
@@ -304,7 +304,6 @@ def _check_descriptors(device: torch.device) -> Iterator[Finding]:
 def _check_segmentation(device: torch.device) -> Iterator[Finding]:
     """Score the masks of SAM 2 for a click on the clip's disk, and for a full batch of objects."""
     weights = _require_weights("sam2")
-    _reset_peak_memory(device)
     network = Sam2(weights.path, device)
     truth = mask_example(CLIP_FRAMES, VIDEO_SIZE)[:2]
     first, second = map(network.embed, render_example(CLIP_FRAMES, VIDEO_SIZE)[:2])
@@ -381,10 +380,6 @@ def _compare_tracks(subject: str, actual: np.ndarray, expected: np.ndarray) -> F
         f"{subject} differ by {error:.2g} px at the {TRACK_PERCENTILE}th percentile "
         f"(limit {MAX_TRACK_ERROR_PX}), at most by {distance.max():.2g} px",
     )
-
-
-def _judge(agrees: bool, message: str) -> Finding:
-    return Finding("ok", message) if agrees else Finding("problem", message, ADVICE)
 
 
 def _measure_speed(trainer: Trainer) -> float:

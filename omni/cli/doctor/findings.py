@@ -6,7 +6,7 @@ from typing import Literal
 
 from omni.errors import OmniError
 
-__all__ = ["Finding", "run_check"]
+__all__ = ["Finding", "judge", "run_check"]
 
 
 @dataclass(frozen=True)
@@ -26,6 +26,11 @@ class Finding:
     def __str__(self) -> str:
         line = f"{self.status:8} {self.message}"
         return f"{line}\n         -> {self.advice}" if self.advice else line
+
+
+def judge(is_correct: bool, message: str, advice: str) -> Finding:
+    """Return a finding that is `ok`, or else a `problem` with the advice."""
+    return Finding("ok", message) if is_correct else Finding("problem", message, advice)
 
 
 def run_check(message: str, check: Callable[[], object], advice: str = "") -> Finding:

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import numpy as np
 import torch
 
-from omni.cli.doctor.findings import Finding
+from omni.cli.doctor.findings import Finding, judge
 from omni.correspondences.imported.external_tracker import (
     call_tracker,
     describe_tracker,
@@ -82,7 +82,7 @@ def check_tracker(name: str, device: torch.device) -> Iterator[Finding]:
     )
     truth = track_example(queries, CLIP_FRAMES, CLIP_SIZE)
     findings = list(_compare(tracks, truth))
-    yield _judge(
+    yield judge(
         all(finding.status != "problem" for finding in findings),
         f"{describe_tracker(tracker)} scores {100 * evaluate(tracks, truth, 'given')['AJ']:.1f} AJ "
         f"on {len(queries)} queries in {CLIP_FRAMES} generated frames ({seconds:.1f} s)",
@@ -101,21 +101,17 @@ def _compare(tracks: Tracks, truth: Truth) -> Iterator[Finding]:
     ):
         close = (length(error[truth.visible & frames]) < MAX_ERROR_PX).mean()
         message = f"{close:.0%} of the positions {side} the query are within {MAX_ERROR_PX:g} px"
-        yield _judge(close >= MIN_CORRECT_FRACTION, message, cause)
+        yield judge(close >= MIN_CORRECT_FRACTION, message, cause)
         if close < MIN_CORRECT_FRACTION:
             return  # the later checks would fail too, and name wrong causes
     x, y = np.median(error[truth.visible & (gap != 0)], axis=0)
     message = f"the median offset is {x:+.2f} px in x and {y:+.2f} px in y"
     cause = "the center of the top-left pixel must be (0.5, 0.5)"
-    yield _judge(max(abs(x), abs(y)) <= MAX_OFFSET_PX, message, cause)
+    yield judge(max(abs(x), abs(y)) <= MAX_OFFSET_PX, message, cause)
     seen = tracks.visible[truth.visible & (gap != 0)].mean()
     hidden = 1 - tracks.visible[~truth.visible].mean()
     message = f"{seen:.0%} of the visible and {hidden:.0%} of the hidden positions are flagged so"
     if seen >= MIN_CORRECT_FRACTION and hidden < MIN_HIDDEN_FRACTION:
         yield Finding("note", message, "omni trusts these flags, so occlusions may mislead it")
     else:
-        yield _judge(seen >= MIN_CORRECT_FRACTION, message, "check the threshold of the visibility")
-
-
-def _judge(is_correct: bool, message: str, cause: str) -> Finding:
-    return Finding("ok", message) if is_correct else Finding("problem", message, cause)
+        yield judge(seen >= MIN_CORRECT_FRACTION, message, "check the threshold of the visibility")

@@ -129,9 +129,8 @@ def test_invalid_options_leave_the_previous_batch_unchanged(runs, capsys, option
 def test_the_api_rejects_unknown_choices(runs):
     with pytest.raises(OmniError, match="--engine"):
         Cluster("Ray")
-    for name in "command", "keep":
-        with pytest.raises(OmniError, match=f"--{name}"):
-            plan_batch([Path("a.mp4")], runs, **{name: "other"})
+    with pytest.raises(OmniError, match="--keep"):
+        plan_batch([Path("a.mp4")], runs, keep="other")
 
 
 def crash(runs, threads):

@@ -2,8 +2,8 @@
 
 import pytest
 
+from benchmarks.mechanisms import SWITCHES
 from omni.config import Config, load_config
-from omni.config.merging import SWITCHES
 from omni.storage import stage
 
 STAGES = """

@@ -32,7 +32,7 @@ def clock(monkeypatch):
     return clock
 
 
-STAGES = progress.StageProgress(["flow", "fit"])
+STAGES = ["flow", "fit"]
 
 
 def open_terminal(monkeypatch):
@@ -63,7 +63,7 @@ def wait_until(condition):
 
 def test_steps_of_all_threads_share_one_bar_that_follows_the_oldest(monkeypatch):
     terminal = open_terminal(monkeypatch)
-    with STAGES.show("fit"), progress.progress_bar("windows", 4, 2, "windows"):
+    with progress.show_stage("fit", STAGES), progress.progress_bar("windows", 4, 2, "windows"):
         with ThreadPoolExecutor() as pool:
             pool.submit(progress.progress_bar, "warm start", 9, 1, "steps").result()
         wait_until(lambda: "2 of 4 windows, warm start: 1 of 9 steps" in terminal.getvalue())
@@ -76,7 +76,7 @@ def test_messages_appear_above_the_bar_and_a_failed_stage_is_not_done(monkeypatc
     terminal = open_terminal(monkeypatch)
     handler = logging.StreamHandler()
     monkeypatch.setattr(logging.getLogger(), "handlers", [handler])
-    with pytest.raises(KeyboardInterrupt), STAGES.show("flow"):
+    with pytest.raises(KeyboardInterrupt), progress.show_stage("flow", STAGES):
         logging.getLogger("omni").warning("logged")
         raise KeyboardInterrupt
     *messages, bar = read_screen(terminal)
@@ -88,7 +88,7 @@ def test_messages_appear_above_the_bar_and_a_failed_stage_is_not_done(monkeypatc
 def test_without_a_terminal_a_short_stage_logs_one_line(caplog, capsys):
     caplog.set_level(logging.INFO, "omni")
     for name in "flow", "fit":
-        with STAGES.show(name), progress.progress_bar("step", 3) as bar:
+        with progress.show_stage(name, STAGES), progress.progress_bar("step", 3) as bar:
             bar.update(3)
     assert caplog.messages == ["1/2 flow", "2/2 fit"] and "\r" not in capsys.readouterr().err
 
@@ -96,7 +96,10 @@ def test_without_a_terminal_a_short_stage_logs_one_line(caplog, capsys):
 def test_time_left_of_a_resumed_step_follows_from_its_new_items(clock, caplog, monkeypatch):
     caplog.set_level(logging.INFO, "omni")
     monkeypatch.setattr(progress, "LOG_INTERVAL_SECONDS", 0.001)
-    with STAGES.show("flow"), progress.progress_bar("evidence", 20, 10, "pairs") as bar:
+    with (
+        progress.show_stage("flow", STAGES),
+        progress.progress_bar("evidence", 20, 10, "pairs") as bar,
+    ):
         clock.now = 30
         bar.update(2)
         expected = "1/2 flow: 00:30 so far, evidence: 12 of 20 pairs (02:00 left)"
@@ -107,7 +110,7 @@ def test_a_finished_step_gives_way_to_one_that_is_unfinished(clock, caplog, monk
     caplog.set_level(logging.INFO, "omni")
     monkeypatch.setattr(progress, "LOG_INTERVAL_SECONDS", 0.001)
     with (
-        STAGES.show("fit"),
+        progress.show_stage("fit", STAGES),
         progress.progress_bar("frames", 5, 5),
         progress.progress_bar("windows", 2, unit="windows") as bar,
     ):
@@ -120,7 +123,7 @@ def test_a_finished_step_gives_way_to_one_that_is_unfinished(clock, caplog, monk
 def test_a_stage_of_a_batch_stays_off_the_terminal(caplog, monkeypatch):
     caplog.set_level(logging.INFO, "omni")
     terminal = open_terminal(monkeypatch)
-    with progress.redirect_progress(progress.LoggedBar), STAGES.show("fit"):
+    with progress.redirect_progress(progress.LoggedBar), progress.show_stage("fit", STAGES):
         pass
     assert caplog.messages == ["2/2 fit"] and not terminal.getvalue()
 
@@ -149,7 +152,10 @@ def test_only_slow_decoding_is_shown(clock, monkeypatch, seconds):
 def test_a_stage_lists_a_delayed_step_only_after_its_delay(clock, caplog, monkeypatch):
     caplog.set_level(logging.INFO, "omni")
     monkeypatch.setattr(progress, "LOG_INTERVAL_SECONDS", 0.001)
-    with STAGES.show("flow"), progress.progress_bar("reading", None, delay=2) as bar:
+    with (
+        progress.show_stage("flow", STAGES),
+        progress.progress_bar("reading", None, delay=2) as bar,
+    ):
         wait_until(lambda: "1/2 flow: 00:00 so far" in caplog.messages)
         clock.now = 3
         bar.update()
