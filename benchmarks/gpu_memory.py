@@ -41,8 +41,8 @@ from omni.field.training.objective import make_update, term_weights
 from omni.geometry.coords import processing_size
 from omni.preprocess.descriptors import load_feature_extractor
 from omni.preprocess.flow.pairs import CACHED_FRAMES, schedule_pairs
-from omni.preprocess.flow.raft import RaftFlow, choose_input_size
-from omni.preprocess.flow.raft_inference import RaftInference
+from omni.preprocess.flow.raft import RaftFlow
+from omni.preprocess.flow.raft_inference import RaftInference, choose_input_size
 from omni.preprocess.flow.registry import wants_raft
 from omni.preprocess.objects.segmenter import MAX_WINDOW_FRAMES
 from omni.preprocess.pretrained.sam2 import Sam2

@@ -107,13 +107,21 @@ def warp_layer(layer: np.ndarray, xy: np.ndarray, visible: np.ndarray) -> np.nda
     return remap_image(layer, np.nan_to_num(xy, nan=-1e4)) * visible[..., None]
 
 
+def chain_adjacent_flow(graph: FlowGraph, source: int, target: int, xy: np.ndarray) -> np.ndarray:
+    """Move points (N, 2) to another frame of their shot, one frame at a time."""
+    step = 1 if target > source else -1
+    for t in range(source, target, step):
+        xy, _ = graph.follow(t, t + step, xy)
+    return xy
+
+
 def propagate_by_homography(t: int, graph: FlowGraph, painting: PaintLayer) -> np.ndarray:
     """Propagate a layer to frame t with a homography fitted to chained adjacent flow."""
     size = painting.plate.shape[:2]
     y, x = np.nonzero(painting.layer[..., 3])
     indices = np.linspace(0, len(x) - 1, NUM_HOMOGRAPHY_POINTS).astype(int)
     source_xy = np.stack([x[indices], y[indices]], -1).astype(np.float32) + np.float32(0.5)
-    target_xy, _ = graph.compose(painting.frame, t, rescale(source_xy, size, graph.size), longest=1)
+    target_xy = chain_adjacent_flow(graph, painting.frame, t, rescale(source_xy, size, graph.size))
     homography, _ = cv2.findHomography(
         source_xy, rescale(target_xy, graph.size, size), cv2.RANSAC, 2.0
     )
@@ -128,7 +136,7 @@ def propagate_by_flow(t: int, graph: FlowGraph, painting: PaintLayer) -> np.ndar
     """Propagate a layer by chaining adjacent flow from frame t back to the painted frame."""
     size = painting.plate.shape[:2]
     points = rescale(pixel_centers(size).reshape(-1, 2), size, graph.size)
-    source_xy, _ = graph.compose(t, painting.frame, points, longest=1)
+    source_xy = chain_adjacent_flow(graph, t, painting.frame, points)
     xy = rescale(source_xy, graph.size, size).reshape(*size, 2)
     return warp_layer(painting.layer, xy, inside(xy, size))
 

@@ -16,7 +16,7 @@ from scipy.ndimage import gaussian_filter1d
 from omni.correspondences.flow.graph import FlowGraph
 from omni.correspondences.interface import AGREEMENT_RADIUS_PX, FrameQueries, Selection
 from omni.correspondences.sources import CUTOUT, Trait, has_trait
-from omni.geometry.coords import REFERENCE_SIDE_PX, inside, length
+from omni.geometry.coords import REFERENCE_SIDE_PX, inside, length, locate_pixels
 from omni.geometry.cutout import Cutout
 from omni.geometry.gaps import bridge_gaps
 
@@ -61,13 +61,11 @@ class ObjectTracker:
 
     def measure_coverage(self, frames: int | np.ndarray, xy: np.ndarray) -> np.ndarray:
         """Return the fraction (...) of the neighborhood of points (..., 2) that is on the mask."""
-        height, width = self.labels.shape[1:]
+        size = self.labels.shape[1:]
         hits = np.zeros(xy.shape[:-1], np.float32)
         for offset in _PROBE_OFFSETS * max(1.0, MASK_TOLERANCE_PX * self.scale):
-            probe = np.nan_to_num(xy + offset).clip(0, (width - 1, height - 1)).astype(int)
-            x, y = probe[..., 0], probe[..., 1]
-            hits += self.labels[frames, y, x] == self.cutout.label
-        return hits * inside(xy, (height, width)) / len(_PROBE_OFFSETS)
+            hits += self.labels[frames, *locate_pixels(xy + offset, size)] == self.cutout.label
+        return hits * inside(xy, size) / len(_PROBE_OFFSETS)
 
     def contains(self, frames: np.ndarray, xy: np.ndarray) -> np.ndarray:
         """Return an (N,) mask of the points whose frame and position are inside the crop."""

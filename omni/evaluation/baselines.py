@@ -27,7 +27,7 @@ from omni.geometry.queries import check_queries
 from omni.io.tracks.api import Tracks
 from omni.storage.store import Store
 
-__all__ = ["make_tracks", "predict_baseline"]
+__all__ = ["predict_baseline"]
 
 _MAX_ERROR_PX = 1.5
 """Maximum forward-backward error of a visible point, in processing pixels."""
@@ -73,41 +73,17 @@ def predict_baseline(store: Store, query_points: np.ndarray, method: Baseline) -
     chains = Chains.start(store.num_frames, frames, xy)
     selector = _LinkSelector(chains, graph, frames, method)
     sweep_chains(chains, graph, frames, selector.advance, OUTWARD_SWEEPS)
-    xy = chains.xy.swapaxes(0, 1)
-    sigma = chains.sigma.T
-    visible = chains.level.T == STRICT
-    return make_tracks(store, xy, sigma, visible, frames, query_points)
-
-
-def make_tracks(
-    store: Store,
-    xy: np.ndarray,
-    sigma: np.ndarray,
-    visible: np.ndarray,
-    frames: np.ndarray,
-    query_points: np.ndarray,
-) -> Tracks:
-    """Convert the estimates of a flow tracker to `Tracks` in original pixels.
-
-    Args:
-        store: Preprocessed video.
-        xy: (N, T, 2) positions in processing pixels.
-        sigma: (N, T) their standard deviations.
-        visible: (N, T) visibility mask.
-        frames: (N,) query frames.
-        query_points: (N, 3) t, y, x in original pixels.
-    """
-    source = store.size
-    target = store.region.extent
-    xy = store.region.to_original(xy)
+    xy = store.region.to_original(chains.xy.swapaxes(0, 1))
     xy[np.arange(len(xy)), frames] = query_points[:, :0:-1]
-    scale = np.float32(np.sqrt(target[0] * target[1] / (source[0] * source[1])))
+    visible = chains.level.T == STRICT
+    extent = store.region.extent
+    scale = np.float32(np.sqrt(np.prod(extent) / np.prod(store.size)))
     return Tracks(
         tracks=xy,
         visible=visible,
         visibility=visible.astype(np.float32),
         confidence=visible.astype(np.float32),
-        sigma=np.minimum(sigma * scale, np.float32(max(target))),
+        sigma=np.minimum(chains.sigma.T * scale, np.float32(max(extent))),
         query_points=query_points,
         size=store.video_size,
         timeline=store.timeline,

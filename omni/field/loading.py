@@ -29,7 +29,6 @@ from omni.storage.store import Store
 
 __all__ = [
     "LoadedFit",
-    "LoadedWindows",
     "load_fit",
     "load_windows",
     "read_fit_progress",
@@ -46,7 +45,7 @@ class LoadedFit(NamedTuple):
     """A fit as it is stored.
 
     Attributes:
-        field: The fitted field.
+        field: Field of the windows that have been saved so far.
         step: Number of training steps, summed over the windows.
         key: Key that it was stored with.
         config: Settings that it was trained with.
@@ -57,22 +56,6 @@ class LoadedFit(NamedTuple):
     step: int
     key: str
     config: Config
-    finished: bool
-
-
-class LoadedWindows(NamedTuple):
-    """The windows of a fit that have been saved so far.
-
-    Attributes:
-        field: Field of these windows.
-        config: Settings that the field was trained with.
-        step: Number of training steps, summed over the windows.
-        finished: Whether all windows of the video are saved and fully trained.
-    """
-
-    field: MotionField
-    config: Config
-    step: int
     finished: bool
 
 
@@ -153,21 +136,21 @@ def load_fit(checkpoint: Path, store: Store, device: torch.device) -> LoadedFit 
         warn("belongs to other frames and is not used")
         return None
 
-    field, config, step, finished = load_windows(checkpoint, state, store, device)
-    if not finished:
-        total_steps = config.optim.steps * len(state["windows"])
-        problem = f"is unfinished (step {step} of {total_steps})"
+    fit = load_windows(checkpoint, state, store, device)
+    if not fit.finished:
+        total_steps = fit.config.optim.steps * len(state["windows"])
+        problem = f"is unfinished (step {fit.step} of {total_steps})"
         _, planned_stop = state["windows"][-1]
-        if field.frames.stop < planned_stop:
-            last_number = store.timeline.numbers[field.frames[-1]]
+        if fit.field.frames.stop < planned_stop:
+            last_number = store.timeline.numbers[fit.field.frames[-1]]
             problem += f" and has no field after frame {last_number:g}"
         warn(problem)
-    return LoadedFit(field, step, state["key"], config, finished)
+    return fit
 
 
 def load_windows(
     checkpoint: Path, state: dict[str, Any], store: Store, device: torch.device
-) -> LoadedWindows:
+) -> LoadedFit:
     """Open the windows that have been saved so far, up to the first missing or damaged one.
 
     Args:
@@ -204,7 +187,7 @@ def load_windows(
         _load_window, checkpoint.absolute(), key, spans, store.size, device, {0: first_field}
     )
     field = MotionField(store, spans[:num_saved], load, device)
-    return LoadedWindows(field, config, step, finished)
+    return LoadedFit(field, step, key, config, finished)
 
 
 def _load_window(

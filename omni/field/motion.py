@@ -336,7 +336,7 @@ class MotionField(nn.Module):
 
     def list_volumes(self) -> list[float]:
         """List one time for each canonical volume, by which `select_volume` selects it."""
-        return self.window_fields.windows.list_centers()
+        return [(span[0] + span[-1]) / 2 for span in self.window_fields.windows.spans]
 
     def list_bands(self, time: float) -> list[Band]:
         """List the depth bands at a time, from front to back.
@@ -421,8 +421,7 @@ class MotionField(nn.Module):
             ) from None
 
         for time in host_times:
-            if time.numel():
-                check_times(time.detach().numpy().ravel(), self._store.num_frames)
+            check_times(time.detach().numpy().ravel(), self._store.num_frames)
 
         points = self._store.region.to_processing(points).expand(*shape, 2).reshape(-1, 2)
         return shape, points, *(part.expand(shape).flatten() for part in values)

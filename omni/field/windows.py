@@ -180,10 +180,6 @@ class Windows:
         num_fitting = sum(total <= MAX_LOADED_FRAMES for total in accumulate(longest_first))
         return max(MIN_LOADED_WINDOWS, num_fitting)
 
-    def list_centers(self) -> list[float]:
-        """List the time at the middle of each window."""
-        return [(span[0] + span[-1]) / 2 for span in self.spans]
-
 
 def _break_ties(times: np.ndarray | float) -> np.ndarray:
     """Move times that lie halfway between two frames toward the one that they are rounded to."""

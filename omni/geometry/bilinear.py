@@ -122,33 +122,27 @@ def sample_colors(image: np.ndarray, xy: np.ndarray, offsets: np.ndarray) -> np.
     Args:
         image: (h, w, 3) uint8 image.
         xy: (..., 2) patch centers.
-        offsets: (P, 2) sample offsets, or (N, P, 2) if they vary along the first axis of `xy`.
+        offsets: (P, 2) sample offsets.
 
     Returns:
         (..., P, 3) uint8 colors.
     """
     assert image.shape[2] == 3
-    count = offsets.shape[-2]
-    colors = np.empty((*xy.shape[:-1], count, 3), np.uint8)
-    if colors.size:
-        offsets = as_input(offsets, np.float32).reshape(-1, count, 2)
-        centers = as_input(xy, np.float32).reshape(len(offsets), -1, 2)
-        _fill_colors(as_input(image), centers, offsets, colors.reshape(len(offsets), -1, count, 3))
-    return colors
+    centers = as_input(xy, np.float32).reshape(-1, 2)
+    colors = np.empty((len(centers), len(offsets), 3), np.uint8)
+    _fill_colors(as_input(image), centers, as_input(offsets, np.float32), colors)
+    return colors.reshape(*xy.shape[:-1], len(offsets), 3)
 
 
 @kernel
 def _fill_colors(
     image: np.ndarray, xy: np.ndarray, offsets: np.ndarray, colors: np.ndarray
 ) -> None:
-    for n in range(xy.shape[0]):
-        for k in range(xy.shape[1]):
-            for p in range(offsets.shape[1]):
-                x = xy[n, k, 0] + offsets[n, p, 0]
-                y = xy[n, k, 1] + offsets[n, p, 1]
-                color = sample_color(image, x, y)
-                for c in range(3):
-                    colors[n, k, p, c] = np.rint(color[c])
+    for n in range(len(xy)):
+        for p in range(len(offsets)):
+            color = sample_color(image, xy[n, 0] + offsets[p, 0], xy[n, 1] + offsets[p, 1])
+            for c in range(3):
+                colors[n, p, c] = np.rint(color[c])
 
 
 def sample_video(video: Tensor, xy: Tensor, frames: Tensor) -> Tensor:

@@ -42,7 +42,6 @@ __all__ = [
     "remap_image",
     "rescale",
     "resize_frame",
-    "rotate_and_scale",
     "tolerance_scale",
     "transform_points",
 ]
@@ -164,16 +163,6 @@ def as_complex(xy: np.ndarray) -> np.ndarray:
     [(1+2j)]
     """
     return np.ascontiguousarray(xy, np.float32).view(np.complex64)[..., 0]
-
-
-def rotate_and_scale(offset: np.ndarray, similarity: np.ndarray) -> np.ndarray:
-    """Multiply offsets (..., C, 2) by complex factors (...) that encode rotation and scale.
-
-    >>> rotate_and_scale(np.array([[1, 2]]), np.array(1j)).tolist()
-    [[-2.0, 1.0]]
-    """
-    product = as_complex(offset) * similarity[..., None]
-    return np.stack([product.real, product.imag], -1)
 
 
 def transform_points(matrices: np.ndarray, xy: np.ndarray) -> np.ndarray:

@@ -52,15 +52,11 @@ def bridge_gaps(xy: np.ndarray, known: np.ndarray) -> np.ndarray:
     Returns:
         (N, T, 2) float32 positions.
     """
-    return np.where(known[..., None], xy, _interpolate_gaps(xy, known)).astype(np.float32)
-
-
-def _interpolate_gaps(values: np.ndarray, known: np.ndarray) -> np.ndarray:
-    """Interpolate values (N, T, 2) linearly between known frames, holding the end values."""
     times = np.arange(known.shape[1])
     before, after = find_known_neighbors(known)
     first = np.where(before < 0, after, before)
     last = np.where(after == NO_FRAME, before, after)
     fraction = (times - first) / np.maximum(last - first, 1)
     rows = np.arange(len(known))[:, None]
-    return values[rows, first] + fraction[..., None] * (values[rows, last] - values[rows, first])
+    bridged = xy[rows, first] + fraction[..., None] * (xy[rows, last] - xy[rows, first])
+    return np.where(known[..., None], xy, bridged).astype(np.float32)

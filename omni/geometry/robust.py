@@ -1,19 +1,8 @@
-"""Weighting kernels for distances and residuals."""
+"""The weighting kernel of robust fits."""
 
 import numpy as np
-import torch
-from torch import Tensor
 
-__all__ = ["gaussian", "geman_mcclure"]
-
-_MIN_EXPONENT = -60.0
-"""e^-60 is negligible in float32 sums but avoids subnormal numbers (below e^-87), which slow CPU
-arithmetic by a factor of 40 to 80."""
-
-
-def gaussian(squared_distance: Tensor, width: float) -> Tensor:
-    """Compute `exp(-d^2 / (2 width^2))`, clamped to a tiny positive minimum."""
-    return torch.exp((squared_distance * (-0.5 / width**2)).clamp(min=_MIN_EXPONENT))
+__all__ = ["geman_mcclure"]
 
 
 def geman_mcclure(residual: np.ndarray, scale: float) -> np.ndarray:

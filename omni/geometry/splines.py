@@ -14,21 +14,11 @@ __all__ = [
     "evaluate_spline",
     "interpolate_rows",
     "locate_cells",
-    "num_control_points",
     "piecewise_linear",
 ]
 
 
-def num_control_points(num_frames: int, spacing: float) -> int:
-    """Count the control points of a uniform cubic B-spline with knots `spacing` frames apart.
-
-    >>> num_control_points(10, 3.0)
-    6
-    """
-    return int(-(-(num_frames - 1) // spacing)) + 3
-
-
-def bspline_weights(times: Tensor, spacing: float, count: int) -> tuple[Tensor, Tensor]:
+def bspline_weights(times: Tensor, count: int) -> tuple[Tensor, Tensor]:
     """Compute the four control point indices and weights of a cubic B-spline at each time.
 
     The curve is C2 continuous. Weights are non-negative and sum to 1.
@@ -37,13 +27,12 @@ def bspline_weights(times: Tensor, spacing: float, count: int) -> tuple[Tensor, 
 
     Args:
         times: (B,) times in frames, which are clamped to the range of the spline.
-        spacing: Frames between control points.
-        count: Number of control points, C.
+        count: Number of control points, C = T + 2, which lie one frame apart.
 
     Returns:
         (B, 4) int64 indices and (B, 4) weights for `evaluate_spline`.
     """
-    u = clamp_inclusive(times / spacing, count - 3)
+    u = clamp_inclusive(times, count - 3)
     first = u.floor().clamp(max=count - 4)
     f = u - first
     weights = torch.stack(

@@ -58,7 +58,7 @@ def load(
     store = Store.open(folder)
     if paths.checkpoint.is_file() and not paths.config.is_file():
         state = load_checkpoint(paths.checkpoint)
-        config = load_windows(paths.checkpoint, state, store, torch.device("cpu"))[1]
+        config = load_windows(paths.checkpoint, state, store, torch.device("cpu")).config
     else:
         config = resolve_settings(folder)
     if isinstance(video, Path | str):

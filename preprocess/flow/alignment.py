@@ -15,6 +15,7 @@ import cv2
 import numpy as np
 
 from omni.geometry.coords import inside, length
+from omni.preprocess.flow.frame import compute_gradients
 from omni.preprocess.flow.warp import estimate_rough_flow, pixel_grid, resize_flow, sample
 
 __all__ = ["find_alignment", "is_jump", "make_thumbnail", "motion_to_flow"]
@@ -80,7 +81,7 @@ def find_alignment(source: np.ndarray, target: np.ndarray) -> np.ndarray | None:
     is_confirmed, texture = _compare_edges(first, aligned, in_view)
     if texture[is_confirmed].sum() <= _MIN_CONFIRMED_FRACTION * texture.sum():
         return None
-    contrasts = ((_differentiate(image) ** 2).mean(-1) * in_view for image in (first, aligned))
+    contrasts = ((compute_gradients(image) ** 2).mean(-1) * in_view for image in (first, aligned))
     if all(c[is_confirmed].sum() < _MIN_KEPT_CONTRAST_FRACTION * c.sum() for c in contrasts):
         return None
     refined, _ = cv2.estimateAffine2D(start[is_confirmed], end[is_confirmed], method=cv2.LMEDS)
@@ -168,15 +169,8 @@ def _compare_edges(
 
 def _normalize_gradients(image: np.ndarray) -> np.ndarray:
     """Return the gradients `(h, w, 2 C)` of C channels, scaled to an RMS of 1 above the noise."""
-    gradients = _differentiate(image)
+    gradients = compute_gradients(image)
     return gradients / np.sqrt((gradients**2).mean(-1, keepdims=True) + _NOISE_GRADIENT**2)
-
-
-def _differentiate(image: np.ndarray) -> np.ndarray:
-    """Return the gradients `(h, w, 2 C)` of C channels, in gray levels per pixel."""
-    return np.dstack(
-        [cv2.Sobel(image, cv2.CV_32F, dx, dy, scale=1 / 8) for dx, dy in ((1, 0), (0, 1))]
-    )
 
 
 def _to_gray(image: np.ndarray) -> np.ndarray:

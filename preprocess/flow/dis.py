@@ -18,7 +18,7 @@ import numpy as np
 
 from omni.geometry.coords import resize_frame
 from omni.preprocess.flow.blockmatch import block_match
-from omni.preprocess.flow.frame import Frame, Size
+from omni.preprocess.flow.frame import Frame
 from omni.preprocess.flow.photoconsistency import PhotoConsistency
 from omni.preprocess.flow.provider import FlowProvider
 from omni.preprocess.flow.smoothing import smooth_flow
@@ -123,9 +123,9 @@ class DisFlow(FlowProvider):
             flow_init: `(h, w, 2)` initial flow for distant frames, or None for adjacent frames.
         """
         height, width = image1.shape[:2]
-        frames, pad = _pad_frames(image1, image2)
+        frames = Frame(_pad(image1)), Frame(_pad(image2))
         consistency = PhotoConsistency(*frames)
-        composed = None if flow_init is None else _pad(flow_init, pad)
+        composed = None if flow_init is None else _pad(flow_init)
         if composed is not None and not self._sharpen_distant:
             flow = _search(frames, consistency, composed)
             flow = refine_flow(*frames, median_filter_flow(flow, 3))
@@ -154,8 +154,8 @@ class SearchFlow(FlowProvider):
     ) -> np.ndarray:
         """Estimate `(h, w, 2)` float32 flow in pixels; see `FlowProvider.estimate`."""
         height, width = image1.shape[:2]
-        frames, pad = _pad_frames(image1, image2)
-        flow = _initialize_flow(frames, None if flow_init is None else _pad(flow_init, pad))
+        frames = Frame(_pad(image1)), Frame(_pad(image2))
+        flow = _initialize_flow(frames, None if flow_init is None else _pad(flow_init))
         return np.ascontiguousarray(_smooth_flow(frames, flow, *_DRAFT_SMOOTHING)[:height, :width])
 
 
@@ -167,9 +167,9 @@ def estimate_small_motion(
     See `FlowProvider.estimate` for the arguments and the result.
     """
     height, width = image1.shape[:2]
-    frames, pad = _pad_frames(image1, image2)
+    frames = Frame(_pad(image1)), Frame(_pad(image2))
     start = np.zeros((height, width, 2), np.float32) if flow_init is None else flow_init
-    flow = _run_dis(frames, _pad(start, pad), *_SPARSE_SEARCH)
+    flow = _run_dis(frames, _pad(start), *_SPARSE_SEARCH)
     # DIS alone overestimates creep by about 15%.
     refined = refine_flow(*frames, _rescale_flow(frames[0], flow, _SMALL_MOTION_SCALE))
     flow = _rescale_flow(frames[0], refined, 1)
@@ -191,11 +191,11 @@ def sharpen_flow(
         Refined flow of the same shape, with motion boundaries aligned to image edges.
     """
     height, width = image1.shape[:2]
-    frames, pad = _pad_frames(image1, image2)
+    frames = Frame(_pad(image1)), Frame(_pad(image2))
     consistency = PhotoConsistency(*frames)
-    flow = _pad(flow, pad)
+    flow = _pad(flow)
     if flow_init is not None:
-        flow = consistency.choose([flow, _pad(flow_init, pad)], [0, 0])
+        flow = consistency.choose(flow, _pad(flow_init))
     flow = _sharpen(frames, consistency, flow)
     return np.ascontiguousarray(flow[:height, :width])
 
@@ -211,7 +211,7 @@ def _search(
         alternative = composed
         penalty = 0.0
     found = _smooth_flow(frames, _initialize_flow(frames, composed), *_LIGHT_SMOOTHING)
-    return consistency.choose([found, alternative], [0, penalty])
+    return consistency.choose(found, alternative, penalty)
 
 
 def _estimate_coarsely(
@@ -223,7 +223,7 @@ def _estimate_coarsely(
     source, target = (Frame(resize_frame(frame.image, start.shape[:2])) for frame in frames)
     coarse = PhotoConsistency(source, target)
     flow = _correct((source, target), coarse, _search((source, target), coarse, start))
-    flow = consistency.choose([_rescale_flow(frames[0], flow, 1), composed], [0, 0])
+    flow = consistency.choose(_rescale_flow(frames[0], flow, 1), composed)
     return _finish(frames, consistency, flow)
 
 
@@ -253,7 +253,7 @@ def _initialize_flow(frames: FramePair, flow_init: np.ndarray | None) -> np.ndar
     flow = _run_dis(frames, None, *_THOROUGH_SEARCH)
     smooth = _smooth_multiscale(frames, flow, _INITIAL_SCALES, _FILLING_SMOOTHING)
     smooth = _rescale_flow(frames[0], smooth, 1)
-    return PhotoConsistency(*frames).choose([flow, smooth], [0, _SMOOTHED_FLOW_PENALTY])
+    return PhotoConsistency(*frames).choose(flow, smooth, _SMOOTHED_FLOW_PENALTY)
 
 
 def _run_dis(
@@ -321,18 +321,12 @@ def _smooth_flow(
     return _zero_nonfinite(smoothed)
 
 
-def _pad_frames(image1: np.ndarray, image2: np.ndarray) -> tuple[FramePair, Size]:
-    """Pad both images to the minimum size for DIS; return them and the added (rows, columns)."""
-    height, width = image1.shape[:2]
-    pad = max(0, _MIN_SIDE_PX - height), max(0, _MIN_SIDE_PX - width)
-    return (Frame(_pad(image1, pad)), Frame(_pad(image2, pad))), pad
-
-
-def _pad(array: np.ndarray, pad: Size) -> np.ndarray:
-    """Add `pad` (rows, columns) at the bottom and right by replicating the border."""
-    if pad == (0, 0):
+def _pad(array: np.ndarray) -> np.ndarray:
+    """Replicate the bottom and the right border of an image or a flow up to the size for DIS."""
+    rows, columns = (max(0, _MIN_SIDE_PX - side) for side in array.shape[:2])
+    if not (rows or columns):
         return array
-    return cv2.copyMakeBorder(array, 0, pad[0], 0, pad[1], cv2.BORDER_REPLICATE)
+    return cv2.copyMakeBorder(array, 0, rows, 0, columns, cv2.BORDER_REPLICATE)
 
 
 def _zero_nonfinite(flow: np.ndarray) -> np.ndarray:

@@ -93,7 +93,7 @@ def estimate_around_changes(provider: FlowProvider, pair: ImagePair) -> np.ndarr
         `(h, w, 2)` float32 flow in pixels. It keeps creep and vibration outside the changes too.
     """
     image1, _, _ = pair
-    side = round(CHANGE_MARGIN_PX * max(1, tolerance_scale(image1.shape[:2])))
+    side = round(CHANGE_MARGIN_PX * tolerance_scale(image1.shape[:2]))
     changed = _find_changes(*pair)
     surroundings = image1[find_bounding_box(changed, side)]
     is_plain = find_plain_pixels(extract_texture(surroundings)).mean() > MAX_PLAIN_FRACTION

@@ -5,7 +5,7 @@ from functools import cached_property
 import cv2
 import numpy as np
 
-__all__ = ["Frame", "Size", "matching_features"]
+__all__ = ["Frame", "Size", "compute_gradients", "matching_features"]
 
 Size = tuple[int, int]
 
@@ -17,6 +17,10 @@ _NORMAL_CONTRAST_GRAY_LEVELS = 20.0
 
 _MAX_CLEAN_NOISE_GRAY_LEVELS = 3.3
 """Noise estimate up to which a frame counts as clean, since fine texture may be its cause."""
+
+_MAX_NOISE_FACTOR = 4.0
+"""Limit on `Frame.noise_factor`. Fine texture is unreliable in noisy images, and absent in soft
+objects such as cells."""
 
 RGB_TO_OPPONENT = np.array([[0.299, 0.587, 0.114], [0.45, 0, -0.45], [-0.225, 0.45, -0.225]])
 """Matrix that converts RGB to luma, red-blue and green-magenta channels."""
@@ -61,9 +65,10 @@ class Frame:
         return float(np.sqrt(np.quantile(noisy, 0.1))) if noisy.size else 0.0
 
     @property
-    def noise_ratio(self) -> float:
-        """Noise relative to the limit for a clean image of this contrast; above 1 means noisy."""
-        return self.noise / (_MAX_CLEAN_NOISE_GRAY_LEVELS * self.contrast)
+    def noise_factor(self) -> float:
+        """Scale of the noise-dependent parameters, which is 1 for a clean image."""
+        ratio = self.noise / (_MAX_CLEAN_NOISE_GRAY_LEVELS * self.contrast)
+        return min(max(ratio, 1) ** 2, _MAX_NOISE_FACTOR)
 
     def smoothed_gray(self, size: Size) -> np.ndarray:
         """Return the blurred float32 grayscale image in [0, 1], resized to `size` (w, h)."""
@@ -88,6 +93,11 @@ class Frame:
     def _opponents(self) -> np.ndarray:
         colors = cv2.transform(self.image.astype(np.float32), RGB_TO_OPPONENT)
         return cv2.GaussianBlur(colors, (0, 0), BLUR_SIGMA_PX)
+
+
+def compute_gradients(image: np.ndarray) -> np.ndarray:
+    """Return the float32 gradients `(h, w, 2 C)` of C channels, in gray levels per pixel."""
+    return np.dstack([cv2.Sobel(image, cv2.CV_32F, *xy, scale=1 / 8) for xy in ((1, 0), (0, 1))])
 
 
 def matching_features(image: np.ndarray) -> np.ndarray:

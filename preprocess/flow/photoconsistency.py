@@ -66,17 +66,14 @@ class PhotoConsistency:
         """
         return self._filter.apply(compute_warped_cost(self._source, self._target, flow))
 
-    def choose(self, flows: Sequence[np.ndarray], penalties: Sequence[float]) -> np.ndarray:
-        """Select the lowest-cost flow for each pixel; ties go to the earlier candidate.
+    def choose(self, flow: np.ndarray, alternative: np.ndarray, penalty: float = 0) -> np.ndarray:
+        """Return a copy of an `(h, w, 2)` float32 flow, with the alternative where that costs less.
 
-        Args:
-            flows: Candidate flows, each `(h, w, 2)` float32 in pixels.
-            penalties: Cost added to each candidate, in gray levels.
+        `penalty` is added to the cost of the alternative, in gray levels.
         """
-        chosen = flows[0].copy()
-        min_cost = self.cost(flows[0]) + penalties[0]
-        for flow, penalty in zip(flows[1:], penalties[1:], strict=True):
-            _keep_lower_cost(chosen, min_cost, as_input(flow), self.cost(flow) + penalty)
+        chosen = flow.copy()
+        cost = self.cost(alternative) + penalty
+        _keep_lower_cost(chosen, self.cost(flow), as_input(alternative), cost)
         return chosen
 
     def propagate(self, flow: np.ndarray, margin: float = 0.5) -> np.ndarray:

@@ -18,7 +18,7 @@ import math
 from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass, field
 from threading import Lock
-from typing import Protocol, TypeVar
+from typing import TypeVar
 
 import cv2
 import numpy as np
@@ -42,16 +42,16 @@ from omni.preprocess.flow.exposure import (
 from omni.preprocess.flow.frame import Frame
 from omni.preprocess.flow.photoconsistency import FILTER_RADIUS_PX
 from omni.preprocess.flow.provider import ImagePair
+from omni.preprocess.flow.raft_inference import RaftInference
 from omni.preprocess.flow.tensor_propagation import TensorPhotoConsistency
 from omni.preprocess.flow.tensor_variational import TensorRefinement
 from omni.preprocess.flow.tensors import download, median_filter, resize_flow, upload, warp
-from omni.preprocess.flow.variational import compute_noise_factor
 from omni.runtime.device import release_device_memory
 from omni.runtime.isolation import without_cudnn
 from omni.runtime.memory import is_out_of_memory
 from omni.runtime.threads import chunk_slices, locked_property, torch_threads
 
-__all__ = ["Network", "RaftFlow", "RaftFrame", "choose_input_size"]
+__all__ = ["RaftFlow", "RaftFrame"]
 
 logger = logging.getLogger(__name__)
 
@@ -61,13 +61,6 @@ because RAFT hardly departs from the flow of a warp, and so cannot correct its g
 
 DISTANT_QUANTILE = 0.99
 """Quantile of the initial flow that is compared, because its maximum is usually an outlier."""
-
-MAX_ENLARGEMENT = 2.0
-"""Largest factor by which images are enlarged. RAFT matches features at 1/8 resolution, which is
-too coarse for the objects in a small image."""
-
-MAX_ASPECT_RATIO = 2.5
-"""Aspect ratio above which images get fewer rows, as memory grows with the square of the area."""
 
 GPU_BATCH_PAIRS = 16
 """Initial batch size on a GPU, which is halved whenever memory runs out. The refinement of a batch
@@ -83,53 +76,6 @@ _Item = TypeVar("_Item")
 _Result = TypeVar("_Result")
 
 
-def choose_input_size(size: tuple[int, int], resolution: int) -> tuple[int, int]:
-    """Return the (h, w) at which RAFT sees images of `size`, for a short side of `resolution`.
-
-    >>> [choose_input_size(size, 480) for size in [(1080, 1920), (256, 256), (100, 150)]]
-    [(480, 853), (480, 480), (200, 300)]
-    """
-    side = max(min(size), math.sqrt(math.prod(size) / MAX_ASPECT_RATIO))
-    scale = min(resolution / side, MAX_ENLARGEMENT)
-    return max(1, round(scale * size[0])), max(1, round(scale * size[1]))
-
-
-class Network(Protocol):
-    """A flow network, which one thread at a time may call.
-
-    Attributes:
-        name: Identifier of the network, its weights and its settings.
-        device: Device of its inputs and outputs.
-        resolution: Short side of its input in pixels.
-    """
-
-    name: str
-    device: torch.device
-    resolution: int
-
-    def predict(
-        self,
-        sources: Tensor,
-        targets: Tensor,
-        flow_init: Tensor,
-        keys: Sequence[tuple[Hashable, Hashable]],
-    ) -> Tensor:
-        """Predict the finite `(B, 2, h, w)` flow between images, in their pixels.
-
-        Args:
-            sources: `(B, 3, h, w)` RGB images in gray levels.
-            targets: Images of the same shape.
-            flow_init: `(B, 2, h, w)` initial flow.
-            keys: Identifiers of each source and target, under which their features are cached.
-                That of a target is None if it does not recur.
-        """
-        ...
-
-    def clear_cache(self) -> int:
-        """Drop the cached features, and return the number of their images."""
-        ...
-
-
 @dataclass(eq=False)
 class RaftFrame:
     """A frame with what all of its pairs share.
@@ -138,7 +84,7 @@ class RaftFrame:
         image: `(h, w, 3)` uint8 RGB image at the resolution of the refinement and of the result.
         original: The same at the resolution of the network.
         device: Device of the network.
-        key: Identifier of its features; see `Network.predict`.
+        key: Identifier of its features; see `RaftInference.predict`.
     """
 
     image: np.ndarray
@@ -163,7 +109,7 @@ class RaftFrame:
     def statistics(self) -> tuple[float, float]:
         """Its noise factor and its contrast."""
         frame = Frame(self.image)
-        return compute_noise_factor(frame), frame.contrast
+        return frame.noise_factor, frame.contrast
 
 
 @dataclass(frozen=True)
@@ -201,7 +147,7 @@ class RaftFlow:
 
     handles_exposure = True  # RAFT is trained with color jitter, and unchanged frames hit its cache
 
-    def __init__(self, network: Network, workers: int = 1):
+    def __init__(self, network: RaftInference, workers: int = 1):
         self.network = network
         self.workers = workers
         self.name = network.name

@@ -1,6 +1,7 @@
 """Run the RAFT network on batches of image pairs, at its own resolution."""
 
 import logging
+import math
 from collections import OrderedDict
 from collections.abc import Hashable, Sequence
 
@@ -11,19 +12,36 @@ from torch import Tensor
 from omni.config import FlowConfig
 from omni.errors import OmniError
 from omni.preprocess.flow.pairs import CACHED_FRAMES
-from omni.preprocess.flow.raft import choose_input_size
 from omni.preprocess.flow.raft_weights import convert_raft_names
 from omni.preprocess.flow.tensors import resize, resize_flow
 from omni.preprocess.pretrained.raft import MIN_SIDE_PX, FlowNetwork
 from omni.preprocess.pretrained.weights import Weights, read_weights, wrap_load_errors
 
-__all__ = ["RaftInference"]
+__all__ = ["RaftInference", "choose_input_size"]
 
 logger = logging.getLogger(__name__)
 
+MAX_ENLARGEMENT = 2.0
+"""Largest factor by which images are enlarged. RAFT matches features at 1/8 resolution, which is
+too coarse for the objects in a small image."""
+
+MAX_ASPECT_RATIO = 2.5
+"""Aspect ratio above which images get fewer rows, as memory grows with the square of the area."""
+
+
+def choose_input_size(size: tuple[int, int], resolution: int) -> tuple[int, int]:
+    """Return the (h, w) at which RAFT sees images of `size`, for a short side of `resolution`.
+
+    >>> [choose_input_size(size, 480) for size in [(1080, 1920), (256, 256), (100, 150)]]
+    [(480, 853), (480, 480), (200, 300)]
+    """
+    side = max(min(size), math.sqrt(math.prod(size) / MAX_ASPECT_RATIO))
+    scale = min(resolution / side, MAX_ENLARGEMENT)
+    return max(1, round(scale * size[0])), max(1, round(scale * size[1]))
+
 
 class RaftInference:
-    """RAFT on a device. Implements `raft.Network`.
+    """RAFT on a device, which one thread at a time may call.
 
     It keeps the features of `CACHED_FRAMES`: 0.8 GB for RAFT-large at 480 x 854.
 
@@ -31,6 +49,10 @@ class RaftInference:
         weights: Checkpoint from torchvision or from RAFT's authors.
         device: Torch device. CUDA uses half precision until it overflows.
         config: Provides `updates` and `raft_resolution`.
+
+    Attributes:
+        name: Identifier of the network, its weights and its settings.
+        resolution: Short side of its input in pixels.
 
     Raises:
         OmniError: The weights are missing, unreadable or belong to another network.
@@ -58,7 +80,14 @@ class RaftInference:
         flow_init: Tensor,
         keys: Sequence[tuple[Hashable, Hashable]],
     ) -> Tensor:
-        """Predict `(B, 2, h, w)` flow in pixels of the images; see `raft.Network.predict`.
+        """Predict `(B, 2, h, w)` flow in pixels of the images.
+
+        Args:
+            sources: `(B, 3, h, w)` RGB images in gray levels.
+            targets: Images of the same shape.
+            flow_init: `(B, 2, h, w)` initial flow.
+            keys: Identifiers of each source and target, under which their features are cached.
+                That of a target is None if it does not recur.
 
         Raises:
             OmniError: The flow is not finite even in single precision.

@@ -12,6 +12,8 @@ import cv2
 import numpy as np
 
 from omni.geometry.coords import length
+from omni.geometry.labels import dilate_square, erode_square
+from omni.preprocess.flow.frame import compute_gradients
 from omni.preprocess.flow.pairs import CACHED_FRAMES
 from omni.preprocess.flow.warp import sample
 from omni.preprocess.rest import RestTest
@@ -124,7 +126,7 @@ class StaticBackground:
             moves = self._rest.find_motion(source) | self._rest.find_motion(target)
             moves |= _find_moving_regions(before, after, flow)
             static = static | (before.background & ~subpixel & ~moves)
-        return cv2.copyTo(flow, _as_uint8(~static), np.zeros_like(flow))
+        return cv2.copyTo(flow, (~static).view(np.uint8), np.zeros_like(flow))
 
 
 @dataclass(frozen=True)
@@ -145,7 +147,7 @@ def _find_moving_regions(
     matching the background has either been occluded or has moved. It has moved if the flow explains
     the image change at its destination.
     """
-    _, labels = cv2.connectedComponents(_as_uint8(before.background & ~after.background))
+    _, labels = cv2.connectedComponents((before.background & ~after.background).view(np.uint8))
     changed = labels > 0
     warped = sample(after.gray, flow)
 
@@ -163,10 +165,10 @@ class _BackgroundModel:
 
     def __init__(self, frames: Sequence[np.ndarray]):
         grays = list(map(_blur_to_gray, frames))
-        gradients = list(map(_compute_gradients, grays))
+        gradients = list(map(compute_gradients, grays))
         self._gray = np.median(grays, axis=0)
         self._gradients = np.median(gradients, axis=0)
-        self._high_pass_gradients = _compute_gradients(_high_pass(self._gray))
+        self._high_pass_gradients = compute_gradients(_high_pass(self._gray))
         # These gradients are too strong for a textureless occluder to pass the gradient test.
         self._distinctive = length(self._gradients) > _GRADIENT_ABS_TOLERANCE / (
             1 - _GRADIENT_REL_TOLERANCE
@@ -185,7 +187,7 @@ class _BackgroundModel:
     def segment(self, frame: np.ndarray) -> _Segmentation | None:
         """Find the background in a uint8 RGB frame; return None if the camera has moved."""
         gray = _blur_to_gray(frame)
-        gradients = _compute_gradients(gray)
+        gradients = compute_gradients(gray)
         is_background = self._match_background(gray, gradients)
         textured = _is_textured(gradients)
         enough_texture = (
@@ -197,9 +199,7 @@ class _BackgroundModel:
             or self._estimate_drift(gray, is_background) > _SINGLE_FRAME_TOLERANCE * _MAX_DRIFT_PX
         ):
             return None
-        return _Segmentation(
-            gray, cv2.dilate(_as_uint8(textured), np.ones((5, 5), np.uint8)) > 0, is_background
-        )
+        return _Segmentation(gray, dilate_square(textured, 2), is_background)
 
     def _estimate_drift(self, gray: np.ndarray, is_background: np.ndarray) -> float:
         """Estimate the global shift of the background in pixels, with one Lucas-Kanade step.
@@ -207,7 +207,7 @@ class _BackgroundModel:
         Faint texture and edges parallel to the motion pass the per-pixel tests even while the
         camera drifts. Pooling all pixels reveals the shift.
         """
-        inner = cv2.erode(_as_uint8(is_background), np.ones((9, 9), np.uint8)) > 0
+        inner = erode_square(is_background, 4)
         gradients = self._high_pass_gradients[inner]
         change = _high_pass(self._gray - gray)[inner].clip(-_NOISE_GRAY_LEVELS, _NOISE_GRAY_LEVELS)
         return float(
@@ -231,8 +231,8 @@ class _BackgroundModel:
         uneven = matches & (
             np.abs(change - _local_mean(change * matches) / match_fraction) > _NOISE_GRAY_LEVELS
         )
-        matches &= cv2.medianBlur(_as_uint8(uneven), 5) == 0
-        areas = cv2.erode(_as_uint8(matches), np.ones((3, 3), np.uint8))
+        matches &= cv2.medianBlur(uneven.view(np.uint8), 5) == 0
+        areas = erode_square(matches, 1).view(np.uint8)
         count, labels = cv2.connectedComponents(areas, connectivity=4)
         static = np.bincount(labels[self._distinctive], minlength=count) > _MIN_TEXTURED_PIXELS
         static[0] = False
@@ -243,11 +243,6 @@ def _blur_to_gray(image: np.ndarray) -> np.ndarray:
     """Convert an RGB image to denoised `(h, w)` float32 gray levels."""
     gray = cv2.cvtColor(np.asarray(image), cv2.COLOR_RGB2GRAY).astype(np.float32)
     return cv2.GaussianBlur(gray, (0, 0), _BLUR_SIGMA_PX)
-
-
-def _compute_gradients(gray: np.ndarray) -> np.ndarray:
-    """Compute the `(h, w, 2)` image gradient in gray levels per pixel."""
-    return cv2.merge([cv2.Sobel(gray, cv2.CV_32F, *axes, scale=1 / 8) for axes in ((1, 0), (0, 1))])
 
 
 def _high_pass(gray: np.ndarray) -> np.ndarray:
@@ -261,7 +256,3 @@ def _local_mean(values: np.ndarray) -> np.ndarray:
 
 def _is_textured(gradients: np.ndarray) -> np.ndarray:
     return length(gradients) > _MIN_TEXTURE_GRADIENT
-
-
-def _as_uint8(mask: np.ndarray) -> np.ndarray:
-    return mask.view(np.uint8)

@@ -44,7 +44,7 @@ class TensorRefinement:
     Args:
         source: `(B, 3, h, w)` RGB source frames in gray levels.
         target: Target frames of the same shape.
-        statistics: `compute_noise_factor` and `Frame.contrast` of each source frame.
+        statistics: `Frame.noise_factor` and `Frame.contrast` of each source frame.
     """
 
     def __init__(self, source: Tensor, target: Tensor, statistics: Sequence[tuple[float, float]]):

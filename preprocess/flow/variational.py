@@ -20,7 +20,6 @@ from omni.preprocess.flow.warp import pixel_grid, sample
 from omni.runtime.kernels import as_input, kernel
 
 __all__ = [
-    "compute_noise_factor",
     "fit_affine_flow",
     "fit_affine_motion",
     "refine_flow",
@@ -49,7 +48,7 @@ DATA_EPSILON_GRAY_LEVELS = 0.25
 """Photometric residual below which the data penalty is quadratic."""
 
 OUTLIER_GRAY_LEVELS = 3.0
-"""Photometric residual above which the data penalty levels off."""
+"""Photometric residual above which the data penalty levels off, times `Frame.noise_factor`."""
 
 GRADIENT_SATURATION = 6.0
 """Gradient, in gray levels per pixel, above which the data term is normalized (Zimmer et al.,
@@ -57,7 +56,7 @@ GRADIENT_SATURATION = 6.0
 """
 
 ILLUMINATION_SIGMA_PX = 2.0
-"""Standard deviation of the blur that estimates local illumination."""
+"""Standard deviation of the blur that estimates local illumination, times that factor."""
 
 ILLUMINATION_FRACTION = 0.88
 """Fraction of the estimated illumination that is subtracted."""
@@ -65,11 +64,6 @@ ILLUMINATION_FRACTION = 0.88
 EXPOSURE_WINDOW_PX = 31
 """Size of the window whose mean brightness change is removed. On a shaded wall, even a small
 exposure change would look like motion along the shading.
-"""
-
-MAX_NOISE_FACTOR = 4.0
-"""Limit on the factor by which noise increases `OUTLIER_GRAY_LEVELS` and `ILLUMINATION_SIGMA_PX`.
-Fine texture is unreliable in noisy images, and absent in soft objects such as cells.
 """
 
 DAMPING_WEIGHT = 0.01
@@ -102,7 +96,7 @@ def refine_flow(
     height, width = flow.shape[:2]
     first = list(cv2.split(source.opponent_colors((width, height))))
     colors = target.opponent_colors((width, height))
-    noise_factor = compute_noise_factor(source)
+    noise_factor = source.noise_factor
     textures = [_extract_texture(channel, noise_factor) for channel in first]
     edges = _compute_edge_strength(first)
     # Penalize only non-affine motion, so that camera zoom and roll extend into textureless areas.
@@ -122,11 +116,6 @@ def refine_flow(
         update = system.solve(-system.add_laplacian(local_flow, tensor[3:5]), CG_ITERATIONS)
         flow = flow + cv2.merge(list(update.reshape(2, height, width)))
     return flow
-
-
-def compute_noise_factor(frame: Frame) -> float:
-    """Return the scale of the noise-dependent parameters, which is 1 for a clean image."""
-    return min(max(frame.noise_ratio, 1) ** 2, MAX_NOISE_FACTOR)
 
 
 def fit_affine_flow(flow: np.ndarray) -> np.ndarray:

@@ -40,7 +40,7 @@ NUM_COLORS = 500
 
 def complete_labels(labels: np.ndarray, image: np.ndarray, comparison: Comparison) -> np.ndarray:
     """Return the labels (h, w) of a uint8 RGB frame, with the limbs that they have missed."""
-    scale = max(1, tolerance_scale(labels.shape))
+    scale = tolerance_scale(labels.shape)
     disk = _make_disk(round(MIN_RADIUS_PX * scale))
     gap = round(MAX_GAP_PX * scale)
     changed = cv2.morphologyEx(comparison.is_changed.view(np.uint8), cv2.MORPH_CLOSE, disk)

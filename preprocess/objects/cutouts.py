@@ -13,7 +13,14 @@ import cv2
 import numpy as np
 from scipy.ndimage import find_objects, gaussian_filter1d
 
-from omni.geometry.coords import REFERENCE_SIDE_PX, inside, pixel_centers, rescale, tolerance_scale
+from omni.geometry.coords import (
+    REFERENCE_SIDE_PX,
+    inside,
+    pixel_centers,
+    remap_image,
+    rescale,
+    tolerance_scale,
+)
 from omni.geometry.cutout import Cutout
 from omni.storage.codec import decode_flow, unpack_consistency
 from omni.storage.stage import FRAMES, Stage
@@ -198,13 +205,14 @@ def make_cutout_renderer(cutout: Cutout, store: Store) -> Callable[[int, np.ndar
         t = cutout.frames[index]
         mask = cv2.dilate((store.objects[t] == cutout.label).astype(np.float32), kernel)
         xy = cutout.to_processing(pixel_centers((side, side)), index)
-        alpha = _resample(cv2.GaussianBlur(mask, (0, 0), margin / 2), xy, cv2.INTER_LINEAR)
+        alpha = remap_image(cv2.GaussianBlur(mask, (0, 0), margin / 2), xy)
         alpha = (alpha * inside(xy, store.size))[..., None]
         crop = store.region.crop(image)
         scale = cutout.zoom[index] * store.region.scale
         if scale < 1:  # interpolation alone would alias
             crop = cv2.GaussianBlur(crop, (0, 0), 0.5 * np.sqrt(scale**-2 - 1))
-        colors = _resample(crop, rescale(xy, store.size, store.region.extent), cv2.INTER_CUBIC)
+        in_crop = rescale(xy, store.size, store.region.extent)
+        colors = remap_image(crop, in_crop, interpolation=cv2.INTER_CUBIC)
         if changes_light:
             radius = TEXTURE_RADIUS_PX * tolerance_scale(store.size) * cutout.zoom[index]
             colors = _remove_shading(colors, round(radius), background)
@@ -239,8 +247,3 @@ def _average_colors(cutout: Cutout, store: Store) -> np.ndarray:
         colors.append(store.frames[t][store.objects[t] == cutout.label].mean(0))
         store.release()
     return np.array(colors)
-
-
-def _resample(image: np.ndarray, xy: np.ndarray, interpolation: int) -> np.ndarray:
-    x, y = np.moveaxis((xy - 0.5).astype(np.float32), -1, 0)
-    return cv2.remap(image, x, y, interpolation, borderMode=cv2.BORDER_REPLICATE)

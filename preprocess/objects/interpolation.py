@@ -12,6 +12,7 @@ import cv2
 import numpy as np
 
 from omni.geometry.labels import dilate_square
+from omni.preprocess.flow.warp import sample
 from omni.preprocess.objects.regions import fraction_inside, split_regions
 from omni.preprocess.objects.segmenter import Course, FrameMask, Segmenter
 from omni.storage.codec import decode_flow, upsample_map
@@ -83,10 +84,8 @@ class MaskInterpolator:
     def _warp(self, scores: np.ndarray, path: Sequence[int]) -> np.ndarray:
         """Carry an (r, c) map from the first frame of `path` to the last."""
         store = self._store
-        y, x = np.indices(self._size, np.float32)
         for source, target in pairwise(path):
             flow = decode_flow(store.flow[self._pair_index[target, source]])
             flow = cv2.resize(upsample_map(flow, store.size), self._size[::-1])
-            u, v = cv2.split(flow * (self._size[0] / store.size[0]))
-            scores = cv2.remap(scores, x + u, y + v, cv2.INTER_LINEAR, None, cv2.BORDER_REPLICATE)
+            scores = sample(scores, flow * (self._size[0] / store.size[0]))
         return scores

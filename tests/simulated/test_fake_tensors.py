@@ -17,7 +17,8 @@ from omni.config import load_config
 from omni.field.model.encodings import _frequencies
 from omni.field.training.objective import compute_losses
 from omni.geometry.coords import _cached_tensor, processing_size
-from omni.preprocess.flow.raft import NETWORK_BATCH_PAIRS, choose_input_size
+from omni.preprocess.flow.raft import NETWORK_BATCH_PAIRS
+from omni.preprocess.flow.raft_inference import choose_input_size
 from omni.preprocess.pretrained.raft import FlowNetwork
 
 pytestmark = [

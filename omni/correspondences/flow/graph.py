@@ -143,27 +143,22 @@ class FlowGraph:
                     moved[rows] = xy[rows] - fraction * motion
         return moved
 
-    def compose(
-        self, source: int, target: int, xy: np.ndarray, longest: int | None = None
-    ) -> tuple[np.ndarray, np.ndarray]:
+    def compose(self, source: int, target: int, xy: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Move points between any two frames by composing stored flows, longest gap first.
 
         Args:
             source: Index of the frame that contains the points.
             target: Index of the frame to move them to.
             xy: (N, 2) positions in the source frame.
-            longest: Longest frame gap to use. Defaults to no limit.
 
         Returns:
             (N, 2) positions in the target frame and their (N,) confidence in [0, 1]. The confidence
             is 0 if no flows connect the frames, as across a cut.
         """
-        xy, error = self.follow(source, target, xy, longest)
+        xy, error = self.follow(source, target, xy)
         return xy, np.exp(-(error**2) / CONFIDENCE_DECAY_PX2)
 
-    def follow(
-        self, source: int, target: int, xy: np.ndarray, longest: int | None = None
-    ) -> tuple[np.ndarray, np.ndarray]:
+    def follow(self, source: int, target: int, xy: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Move points (N, 2) as `compose` does, but return errors instead of confidences.
 
         Returns:
@@ -174,8 +169,7 @@ class FlowGraph:
         squared_error = np.zeros(len(xy), np.float32)
         step = 1 if target > source else -1
         while source != target:
-            max_gap = min(longest or self.num_frames, abs(target - source))
-            ahead = [source + step * gap for gap in self.gaps if gap <= max_gap]
+            ahead = [source + step * gap for gap in self.gaps if gap <= abs(target - source)]
             stored = [frame for frame in ahead if self.has_pair(source, frame)]
             if not stored:
                 return xy, squared_error + np.inf
@@ -196,7 +190,7 @@ class FlowGraph:
         gaps = (abs(self._times[target] - self._times[source]) or 1 for source in sources)
         _fill_links(
             as_input(self._flow.values),
-            _get_unit(self._flow.values),
+            1 / FLOW_SCALE,
             as_input(self._consistency.values),
             CONSISTENCY_BY_CODE.occluded,
             np.array([self._locate_pair(source, target) for source in sources]),
@@ -287,7 +281,7 @@ def sample_flow(flow: np.ndarray, xy: np.ndarray, spacing: int = 1) -> np.ndarra
     """Sample a flow bilinearly, reading only the needed pixels of a memory-mapped array.
 
     Args:
-        flow: (h, w, 2) flow, either encoded as int16 (see `decode_flow`) or in float32 pixels.
+        flow: (h, w, 2) int16 result of `encode_flow`.
         xy: (N, 2) positions. The border is replicated beyond the outermost pixel centers.
         spacing: Distance in pixels between adjacent samples of `flow`.
 
@@ -297,12 +291,7 @@ def sample_flow(flow: np.ndarray, xy: np.ndarray, spacing: int = 1) -> np.ndarra
     samples = np.empty(xy.shape, np.float32)
     points = as_input(xy, np.float32).reshape(-1, 2)
     _fill_samples(as_input(flow), spacing, points, samples.reshape(-1, 2))
-    return samples * _get_unit(flow)
-
-
-def _get_unit(flow: np.ndarray) -> float:
-    """Return the pixels per unit of a flow, which is either encoded as int16 or in pixels."""
-    return 1 / FLOW_SCALE if flow.dtype == np.int16 else 1.0
+    return samples * (1 / FLOW_SCALE)
 
 
 @kernel

@@ -123,7 +123,8 @@ def read_matches(
             f"the positions in {name} are normalized, not in pixels: if they range from 0 to 1, "
             "add --matches-size 1 1"
         )
-    outside = _measure_outside(tracks)
+    within = visible & inside(tracks.tracks, tracks.size)
+    outside = 1 - within.any(1).sum() / visible.any(1).sum()
     if outside > MAX_OUTSIDE_FRACTION:
         height, width = size
         raise OmniError(
@@ -201,13 +202,6 @@ def _convert(
             f"frames are processed: {advice}"
         )
     return replace(tracks, timeline=timeline)
-
-
-def _measure_outside(tracks: Tracks) -> float:
-    """Return the fraction of the visible tracks that are never visible inside the frame."""
-    visible = tracks.visible & np.isfinite(tracks.tracks).all(-1)
-    within = visible & inside(tracks.tracks, tracks.size)
-    return float(1 - within.any(1).sum() / max(1, visible.any(1).sum()))
 
 
 def require_agreement(verdict: Verdict, name: str, advice: str) -> None:

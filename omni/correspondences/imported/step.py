@@ -34,7 +34,7 @@ from omni.correspondences.interface import (
     estimate_inlier_probability,
 )
 from omni.correspondences.sources import IMPORTED
-from omni.geometry.coords import REFERENCE_SIDE_PX, inside, length, tolerance_scale
+from omni.geometry.coords import REFERENCE_SIDE_PX, inside, length, locate_pixels, tolerance_scale
 from omni.io.tracks.api import Tracks
 from omni.runtime.threads import chunk_slices
 from omni.storage.store import Store
@@ -178,11 +178,10 @@ class ImportedStep:
             batch_size = max(1, MAX_BATCH_POSITIONS // len(times))
             for batch in chunk_slices(len(group), batch_size):
                 index = np.ix_(rows[group[batch]], times)
-                flow = Selection(*(values[index] for values in vars(tracks).values()))
+                flow = tracks.subset(index)
                 combined, covered = self._combine(flow, frame, xy[group[batch]])
                 flow.update(np.arange(len(covered)), covered & pending[index], combined)
-                for name, values in vars(tracks).items():
-                    values[index] = getattr(flow, name)
+                tracks.assign(index, flow)
                 pending[index] &= ~covered
 
     def _build_index(self, frame: int) -> _FrameIndex:
@@ -221,8 +220,7 @@ class ImportedStep:
         patches = sample_patches(self._frames[frame], points)
         weight *= _match_probability(compare_patches(patches[:, 1:], patches[:, :1]))
         if self._labels is not None:
-            pixels = points.clip(0, np.subtract(self._size[::-1], 1)).astype(int)
-            labels = self._labels[frame, pixels[..., 1], pixels[..., 0]]
+            labels = self._labels[frame, *locate_pixels(points, self._size)]
             weight *= np.where(labels[:, 1:] == labels[:, :1], 1, OTHER_OBJECT_WEIGHT)
         return neighbors, weight
 

@@ -13,12 +13,9 @@ from omni.config import ModelConfig
 from omni.field.model.axes import DEPTH_AXIS, X_AXIS
 from omni.field.model.bands import DepthBands
 from omni.field.model.encodings import encoded_width, positional_encoding
-from omni.geometry.splines import bspline_weights, evaluate_spline, num_control_points
+from omni.geometry.splines import bspline_weights, evaluate_spline
 
 __all__ = ["MlpCoupling"]
-
-CONTROL_POINT_SPACING_FRAMES = 1.0
-"""Frames per control point of the frame code."""
 
 MAX_LOG_SCALE = 0.5
 """Bound on the absolute log scale of a layer, which keeps its inverse accurate in float32."""
@@ -42,8 +39,7 @@ class MlpCoupling(nn.Module):
         self.axis = axis
         self.octaves = model.octaves
 
-        count = num_control_points(num_frames, CONTROL_POINT_SPACING_FRAMES)
-        self.code = nn.Parameter(torch.empty(count, model.code_dim))
+        self.code = nn.Parameter(torch.empty(num_frames + 2, model.code_dim))
         self.embedding = nn.Linear(model.code_dim, model.hidden, bias=False)
 
         num_inputs = 3 if axis == DEPTH_AXIS else 2  # x, y and the band, or the other two axes
@@ -83,7 +79,7 @@ class MlpCoupling(nn.Module):
 
         # The new spline passes through these codes. That leaves two control points free, so it is
         # also made straight at both ends.
-        identity = torch.eye(num_control_points(len(times), CONTROL_POINT_SPACING_FRAMES))
+        identity = torch.eye(len(times) + 2)
         basis = _evaluate_code(identity, torch.arange(len(times)))
         end_curvatures = identity.diff(n=2, dim=0)[[0, -1]]
         system = torch.cat([basis, end_curvatures])
@@ -103,7 +99,7 @@ class MlpCoupling(nn.Module):
 
 def _evaluate_code(control_points: Tensor, times: Tensor) -> Tensor:
     """Evaluate the spline with control points (C, D) at times (M,), giving codes (M, D)."""
-    spline = bspline_weights(times, CONTROL_POINT_SPACING_FRAMES, len(control_points))
+    spline = bspline_weights(times, len(control_points))
     return evaluate_spline(control_points, *spline)
 
 

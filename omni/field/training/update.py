@@ -179,7 +179,7 @@ class CapturedUpdate:
         try:
             # A graph keeps its memory, so eager updates after it would need twice as much.
             eager_loss, eager_deltas = self._update_twice(self.update, before, batch, scalars)
-            self._capture(batch, scalars, rate=1.0)
+            self._capture(batch, scalars)
             graph_loss, graph_deltas = self._update_twice(self._replay, before, batch, scalars)
         except RuntimeError as error:  # some operation does not support capture
             torch.cuda.synchronize()
@@ -220,14 +220,14 @@ class CapturedUpdate:
         loss = float(update(batch, scalars, rate=1.0).terms["total"])
         return loss, self._compute_deltas(start)
 
-    def _capture(self, batch: Any, scalars: Mapping[str, float], rate: float) -> None:
+    def _capture(self, batch: Any, scalars: Mapping[str, float]) -> None:
         """Allocate static inputs, warm up on a side stream, and capture one update."""
         optimizer = self.update.optimizer
         device = self._device
         self._batch = replace(batch, **{name: value.clone() for name, value in vars(batch).items()})
         self._scalars = {name: torch.tensor(float(v), device=device) for name, v in scalars.items()}
         for group in optimizer.param_groups:
-            group["lr"] = torch.tensor(float(group["base"] * rate), device=device)
+            group["lr"] = torch.tensor(float(group["base"]), device=device)
 
         stream = _get_capture_stream(device)
         stream.wait_stream(torch.cuda.current_stream())

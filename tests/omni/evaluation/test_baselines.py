@@ -63,14 +63,13 @@ def rotation(angle):
     return (lambda s, t: move(grid, s, t) - grid), move
 
 
-@pytest.mark.parametrize("dtype", [np.int16, np.float32])
-def test_sampled_flow_equals_bilinear_interpolation_also_beyond_the_border(dtype):
+def test_sampled_flow_equals_bilinear_interpolation_also_beyond_the_border():
     rng = np.random.default_rng(0)
     code = rng.integers(-3000, 3000, (7, 9, 2)).astype(np.int16)
     pixels = code.astype(np.float32) / 32
     xy = rng.uniform(-3, 12, (500, 2)).astype(np.float32)
     expected = sample_image(pixels, xy)
-    result = sample_flow(code if dtype == np.int16 else pixels, xy)
+    result = sample_flow(code, xy)
     assert result.dtype == np.float32
     np.testing.assert_allclose(result, expected, atol=1e-3)
 

@@ -6,7 +6,6 @@ from omni.geometry.splines import (
     catmull_rom_weights,
     evaluate_spline,
     locate_cells,
-    num_control_points,
 )
 
 
@@ -22,24 +21,22 @@ def second_difference_jump(function, end):
     return float(second.diff(dim=0).abs().max() / second.abs().max())
 
 
-@pytest.mark.parametrize(
-    "num_frames, spacing", [(2, 3.0), (7, 3.0), (10, 3.0), (11, 1.0), (6, 2.5)]
-)
-def test_bspline_reproduces_a_line_over_every_frame(num_frames, spacing):
-    count = num_control_points(num_frames, spacing)
+@pytest.mark.parametrize("num_frames", [2, 7, 11])
+def test_bspline_reproduces_a_line_over_every_frame(num_frames):
+    count = num_frames + 2
     times = torch.linspace(0, num_frames - 1, 41, dtype=torch.float64)
-    index, weights = bspline_weights(times, spacing, count)
+    index, weights = bspline_weights(times, count)
     assert 0 <= index.min() and index.max() < count
     assert (weights >= 0).all() and torch.allclose(weights.sum(1), torch.ones(41).double())
     line = evaluate_spline(torch.arange(count, dtype=torch.float64), index, weights)
-    assert torch.allclose(line, times / spacing + 1)
+    assert torch.allclose(line, times + 1)
 
 
 def test_only_bspline_has_continuous_second_derivative():
     table = torch.randn(9, 2, dtype=torch.float64, generator=torch.Generator().manual_seed(0))
-    bspline = make_curve(lambda t: bspline_weights(t, 3.0, 9), table)
+    bspline = make_curve(lambda t: bspline_weights(t, 9), table)
     catmull_rom = make_curve(lambda t: catmull_rom_weights(t, 9), table)
-    assert second_difference_jump(bspline, 18.0) < 0.01
+    assert second_difference_jump(bspline, 6.0) < 0.01
     assert second_difference_jump(catmull_rom, 8.0) > 0.1
 
 

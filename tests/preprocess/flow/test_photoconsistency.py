@@ -97,9 +97,9 @@ def test_selection_applies_penalties_and_prefers_the_first_on_ties(scene):
     consistency = make_consistency(first, second)
     wrong = truth + np.float32([3, 0])
     inner = mask & ~boundary_band(mask, 7)
-    assert (consistency.choose([wrong, truth], [0, 0]) == truth)[inner].all()
-    assert (consistency.choose([truth, truth + 0], [0, 0]) == truth).all()
-    assert (consistency.choose([wrong, truth], [0, 1000]) == wrong).all()
+    assert (consistency.choose(wrong, truth) == truth)[inner].all()
+    assert (consistency.choose(truth, truth + 0) == truth).all()
+    assert (consistency.choose(wrong, truth, 1000) == wrong).all()
 
 
 def test_propagation_changes_nothing_without_texture():
@@ -160,10 +160,10 @@ def test_propagation_and_selection_match_a_reference_and_preserve_their_input(pa
             expected = np.where((cost < min_cost)[..., None], candidate, expected)
             min_cost = np.minimum(cost, min_cost)
     np.testing.assert_array_equal(consistency.propagate(flow), expected)
-    candidates = [flow, flow + 1, flow * 2]
-    costs = [consistency.cost(f) + e for f, e in zip(candidates, (0, 0.5, -0.3), strict=True)]
-    best = np.choose(np.argmin(costs, axis=0)[..., None], candidates)
-    np.testing.assert_array_equal(consistency.choose(candidates, [0, 0.5, -0.3]), best)
+    for other, penalty in (flow + 1, 0.5), (flow * 2, -0.3):
+        is_better = consistency.cost(other) + penalty < consistency.cost(flow)
+        best = np.where(is_better[..., None], other, flow)
+        np.testing.assert_array_equal(consistency.choose(flow, other, penalty), best)
     np.testing.assert_array_equal(flow, original)
 
 

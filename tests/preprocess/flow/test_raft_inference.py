@@ -12,7 +12,8 @@ from torchvision.models.optical_flow import raft_small
 from omni.config import FlowConfig, load_config
 from omni.errors import OmniError
 from omni.pipeline.preprocessing import prepare
-from omni.preprocess.flow.raft import RaftFlow, choose_input_size
+from omni.preprocess.flow.raft import RaftFlow
+from omni.preprocess.flow.raft_inference import choose_input_size
 from omni.preprocess.flow.registry import can_reuse_flow, resolve_provider, settle_provider
 from omni.preprocess.flow.tensors import download, upload
 from omni.preprocess.pretrained.weights import published_name

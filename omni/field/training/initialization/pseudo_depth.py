@@ -16,7 +16,7 @@ from scipy.spatial import cKDTree
 from omni.config import Config
 from omni.correspondences.long_tracks import LongTracks
 from omni.field.training.initialization.grouping import MotionGroup, group_tracks
-from omni.geometry.coords import inside, pixel_centers, tolerance_scale
+from omni.geometry.coords import inside, locate_pixels, pixel_centers, tolerance_scale
 
 __all__ = ["PseudoDepth", "estimate_pseudo_depth"]
 
@@ -93,9 +93,7 @@ def estimate_pseudo_depth(
     precise = tracks.compute_weights(size) ** 4 * tracks.is_confident
     weight = np.ascontiguousarray(precise.numpy().T)
 
-    height, width = size
-    pixel_indices = pixels.clip(0, (width - 1, height - 1)).astype(int)
-    column, row = np.moveaxis(pixel_indices, -1, 0)
+    row, column = locate_pixels(pixels, size)
     time = np.arange(len(frames))[:, None]
     labels = np.zeros(len(tracks.xy), int)
     if objects is not None:

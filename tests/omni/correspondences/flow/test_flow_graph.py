@@ -135,8 +135,7 @@ def test_stretch_responds_to_zoom_but_not_rotation(write_store, tmp_path):
 
 
 @pytest.mark.parametrize("shape", [(7, 9), (1, 9), (7, 1), (1, 1), (2, 2)])
-@pytest.mark.parametrize("stored", [True, False])
-def test_sampling_is_bilinear_with_replicated_border(shape, stored):
+def test_sampling_is_bilinear_with_replicated_border(shape):
     rng = np.random.default_rng(2)
     flow = rng.uniform(-30, 30, (*shape, 2)).astype(np.float32)
     flow = decode_flow(encode_flow(flow))
@@ -144,14 +143,12 @@ def test_sampling_is_bilinear_with_replicated_border(shape, stored):
     xy = np.concatenate([xy, pixel_centers(shape).reshape(-1, 2), [[0, 0], [shape[1], shape[0]]]])
     xy = xy.astype(np.float32)
     expected = sample_image(flow, xy)
-    given = encode_flow(flow) if stored else flow
-    np.testing.assert_allclose(sample_flow(given, xy), expected, atol=1e-4)
+    np.testing.assert_allclose(sample_flow(encode_flow(flow), xy), expected, atol=1e-4)
 
 
-@pytest.mark.parametrize("stored", [True, False])
-def test_sampling_reads_views_that_are_not_contiguous(stored):
+def test_sampling_reads_views_that_are_not_contiguous():
     flow = np.random.default_rng(3).uniform(-9, 9, (8, 10, 2)).astype(np.float32)
-    flow = encode_flow(flow) if stored else flow
+    flow = encode_flow(flow)
     view, xy = flow[::2, ::-1], np.array([[1.7, 2.2], [9.5, 0.5]], np.float32)
     assert np.array_equal(sample_flow(view, xy), sample_flow(view.copy(), xy))
 
