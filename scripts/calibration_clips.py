@@ -1,45 +1,23 @@
-"""Render, degrade and preprocess the synthetic clips of the calibration scripts.
+"""Render, degrade and preprocess the synthetic clips of `scripts/calibrate.py`.
 
 Each clip gets a folder with its exact ground truth and a run. A script can be interrupted; the
-same command resumes. `manifest.json` records the settings and the release that produced each clip.
-No evaluation clip is used.
+same command resumes. No evaluation clip is used.
 """
 
-import argparse
-import json
-import multiprocessing
-from collections.abc import Sequence
-from concurrent.futures import ProcessPoolExecutor, as_completed
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any
 
 import cv2
 import imageio.v3 as iio
 import numpy as np
-import torch
-from tqdm import tqdm
 
-from omni import __version__
-from omni.config import Config, load_config
-from omni.config.merging import to_dict
-from omni.errors import OmniError
+from omni.config import Config
 from omni.io.video.writing import write_video
-from omni.pipeline.optimize import fit, preprocess_video
-from omni.runtime.cores import count_usable_cores
-from omni.runtime.files import read_json, write_atomic
+from omni.pipeline.optimize import preprocess_video
 from scripts.synthetic.clip import make_clip
 from scripts.synthetic.degradation import degrade_clip
 
-__all__ = [
-    "FIELD_CLIPS",
-    "LINK_CLIPS",
-    "Recipe",
-    "add_arguments",
-    "make_clips",
-    "prepare_clip",
-    "read_truth",
-]
+__all__ = ["Recipe", "prepare_clip", "read_truth"]
 
 FRAME_SIZE = (256, 256)
 NUM_QUERIES = 512
@@ -84,84 +62,6 @@ class Recipe:
         return "-".join(
             map(str, (self.scene, self.frames, self.stride, self.seed, look, self.flow))
         )
-
-
-def _make_alternating(scenes: str, seed: int, **options: Any) -> list[Recipe]:
-    """Create recipes with consecutive seeds, degrading every second one."""
-    numbered = enumerate(scenes.split())
-    return [Recipe(scene, seed + k, degraded=k % 2 == 1, **options) for k, scene in numbered]
-
-
-FIELD_CLIPS = [
-    *_make_alternating("bars outdoors blocks mixed cloth desk blank shake", 500, frames=24),
-    *_make_alternating("walk outdoors mixed wheels", 510, frames=24, stride=2),
-]
-"""Clips for calibrating the sigma of the tracks."""
-
-LINK_CLIPS = _make_alternating("gallop mixed walk outdoors", 520, frames=32, flow="search")
-"""Clips for checking the sigma of re-detections, which hardly depends on the flow."""
-
-
-def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the options shared by all calibration scripts."""
-    parser.add_argument(
-        "--work",
-        type=Path,
-        default=Path("runs/calibration"),
-        help="Folder for clips and checkpoints.",
-    )
-    parser.add_argument(
-        "--workers", type=int, default=count_usable_cores(), help="Number of processes."
-    )
-    parser.add_argument(
-        "--set", action="append", default=[], metavar="KEY=VALUE", help="Override a setting."
-    )
-
-
-def make_clips(
-    recipes: Sequence[Recipe], options: argparse.Namespace, fitted: bool = False
-) -> list[Path]:
-    """Build the missing clips in parallel with the cpu preset; return the folders of all recipes.
-
-    Args:
-        recipes: Clips to build.
-        options: Options defined by `add_arguments`.
-        fitted: Whether to also fit a field to each clip.
-
-    Raises:
-        OmniError: The folder has clips with other settings, or a clip cannot be built.
-    """
-    config = load_config("cpu", [*options.set, "threads=1", "flow.workers=1"])
-    path = options.work / "manifest.json"
-    options.work.mkdir(parents=True, exist_ok=True)
-    manifest = read_json(path) or {"settings": to_dict(config), "clips": {}}
-    if manifest["settings"] != to_dict(config):
-        raise OmniError(f"--work {options.work} has clips with other settings: use another folder")
-    finished = {name for name, clip in manifest["clips"].items() if clip["fitted"] or not fitted}
-    missing = [recipe for recipe in recipes if recipe.name not in finished]
-    # Use spawn, because the thread pools of torch do not survive a fork.
-    pool = ProcessPoolExecutor(options.workers, multiprocessing.get_context("spawn"))
-    try:
-        jobs = {
-            pool.submit(build_clip, recipe, options.work, config, fitted): recipe
-            for recipe in missing
-        }
-        for job in tqdm(as_completed(jobs), desc="clips", total=len(jobs)):
-            job.result()
-            record = {**vars(jobs[job]), "fitted": fitted, "version": __version__}
-            manifest["clips"][jobs[job].name] = record
-            write_atomic(path, json.dumps(manifest, indent=1).encode())
-    finally:
-        pool.shutdown(cancel_futures=True)
-    return [options.work / recipe.name for recipe in recipes]
-
-
-def build_clip(recipe: Recipe, work: Path, config: Config, fitted: bool) -> None:
-    """Render, preprocess and optionally fit one clip, resuming any earlier work."""
-    torch.set_num_threads(1)
-    folder = prepare_clip(recipe, work, config)
-    if fitted:
-        fit(folder / "run", config=config)
 
 
 def prepare_clip(recipe: Recipe, work: Path, config: Config) -> Path:

@@ -8,7 +8,17 @@ from typing import NamedTuple
 
 import numpy as np
 
-from benchmarks.accuracy.measures import ERRORS, FAULTS, LENGTHS, Prediction, Ratio, Scores, pool
+from benchmarks.accuracy.measures import (
+    ERRORS,
+    FAULTS,
+    RELATIVE,
+    Median,
+    Prediction,
+    Ratio,
+    Score,
+    Scores,
+    pool,
+)
 from benchmarks.accuracy.suites import Gate, Suite
 from benchmarks.accuracy.variants import Job
 from omni.io.tracks.api import Tracks
@@ -39,7 +49,7 @@ class Key(NamedTuple):
     measure: str
 
 
-Figures = Mapping[Key, Mapping[str, Ratio]]
+Figures = Mapping[Key, Mapping[str, Score]]
 """The scores of each figure of a suite, by clip."""
 
 
@@ -83,13 +93,13 @@ class Comparison:
         if figure is None:
             return True
         loss = figure.change if gate.measure in ERRORS else -figure.change
-        limit = gate.tolerance * figure.before / 100 if gate.measure in LENGTHS else gate.tolerance
+        limit = gate.tolerance * figure.before / 100 if gate.measure in RELATIVE else gate.tolerance
         return not loss <= limit
 
 
 def score_jobs(jobs: Iterable[Job], fault: str | None = None) -> Figures:
     """Score the finished jobs of one suite and variant, optionally after one of `FAULTS`."""
-    figures: dict[Key, dict[str, Ratio]] = defaultdict(dict)
+    figures: dict[Key, dict[str, Score]] = defaultdict(dict)
     for job in jobs:
         suite = job.suite
         for row in job.read_rows():
@@ -108,12 +118,19 @@ def score_jobs(jobs: Iterable[Job], fault: str | None = None) -> Figures:
     return dict(figures)
 
 
-def _weigh_parts(scores: Scores, measure: str, pools_positions: bool) -> dict[str, Ratio]:
-    """Return the parts that have a measure, weighted by their positions or else equally."""
+def _weigh_parts(scores: Scores, measure: str, pools_positions: bool) -> dict[str, Score]:
+    """Return the parts that have a measure, weighted by their positions or else equally.
+
+    A median is always that of all positions.
+    """
     parts = {part: own[measure] for part, own in scores.items() if measure in own}
     if pools_positions:
         return parts
-    return {part: Ratio(ratio.value) for part, ratio in parts.items() if np.all(ratio.denominator)}
+    return {
+        part: score if isinstance(score, Median) else Ratio(score.value)
+        for part, score in parts.items()
+        if not math.isnan(score.value)
+    }
 
 
 def compare_figures(before: Figures, after: Figures) -> dict[Key, Difference]:
@@ -121,8 +138,8 @@ def compare_figures(before: Figures, after: Figures) -> dict[Key, Difference]:
     return {key: _compare(key.measure, before.get(key, {}), own) for key, own in after.items()}
 
 
-def _compare(measure: str, before: Mapping[str, Ratio], after: Mapping[str, Ratio]) -> Difference:
-    def evaluate(scores: Mapping[str, Ratio], clips: Iterable[str]) -> float:
+def _compare(measure: str, before: Mapping[str, Score], after: Mapping[str, Score]) -> Difference:
+    def evaluate(scores: Mapping[str, Score], clips: Iterable[str]) -> float:
         return pool([scores[clip] for clip in clips]).value
 
     def measure_change(clips: Sequence[str]) -> float:

@@ -1,6 +1,6 @@
 """Score the tracks of one clip. docs/benchmark.md defines the measures.
 
-Every score is a ratio, so that those of several clips or objects can be pooled.
+Every score consists of sums, so that those of several clips or objects can be pooled.
 
 Shapes: N queries, T frames.
 """
@@ -15,7 +15,13 @@ import numpy as np
 
 from benchmarks.accuracy.clips import Clip, locate_truth
 from omni.evaluation.choices import Mode
-from omni.evaluation.metrics import THRESHOLDS_PX, evaluate, sample_queries, scored_frames
+from omni.evaluation.metrics import (
+    THRESHOLDS_PX,
+    compute_sigma_loss,
+    evaluate,
+    sample_queries,
+    scored_frames,
+)
 from omni.evaluation.truth import Truth, load_truth
 from omni.geometry.coords import rescale
 from omni.io.tracks.api import Tracks
@@ -24,14 +30,19 @@ __all__ = [
     "ERRORS",
     "FAULTS",
     "LENGTHS",
+    "RELATIVE",
+    "SIGMA_MEASURES",
+    "Median",
     "Prediction",
     "Ratio",
+    "Score",
     "Scorer",
     "Scores",
     "find_confidently_wrong",
     "pool",
     "score_keypoints",
     "score_last_frame",
+    "score_sigma",
     "score_tracks",
 ]
 
@@ -45,9 +56,18 @@ TOLERANCE_SIGMAS = 4
 """Error that is never confidently wrong, in multiples of the reported sigma."""
 
 LENGTHS = "TC", "median px", "p90 px", "median sigma"
-"""The measures in pixels. All others are percentages."""
+"""The measures in pixels. Except for the loss of sigma, all others are percentages."""
 
-ERRORS = *LENGTHS, "confidently wrong", "astray", "hidden ends", "visible while covered"
+RELATIVE = *LENGTHS, "sigma loss"
+"""The measures whose tolerances are percentages of their values."""
+
+SIGMA_MEASURES = "sigma loss", "within 2 sigma", "confidently wrong", "median sigma"
+"""The measures of `score_sigma`, which every suite reports."""
+
+MEDIAN_BINS = np.geomspace(1e-3, 1e3, 4000)
+"""Edges of the bins in which lengths are counted, which are 0.35% apart."""
+
+ERRORS = *RELATIVE, "confidently wrong", "astray", "hidden ends", "visible while covered"
 """The measures for which lower is better."""
 
 _FRACTIONS = "AJ", "delta_avg", "OA", "delta_reappeared", "delta_occluded", "delta_3px"
@@ -65,12 +85,6 @@ class Ratio(NamedTuple):
         """Return the percentage of true flags."""
         return cls(100.0 * flags.sum(), flags.size)
 
-    @classmethod
-    def from_median(cls, values: np.ndarray) -> "Ratio":
-        """Return the median of the finite values, which has no weight if there are none."""
-        finite = values[np.isfinite(values)]
-        return cls(float(np.median(finite))) if finite.size else cls(0, 0)
-
     @property
     def value(self) -> float:
         """The quotient, averaged over the thresholds; NaN if nothing was scored."""
@@ -79,9 +93,30 @@ class Ratio(NamedTuple):
         return float(np.mean(np.divide(self.numerator, self.denominator)))
 
 
-def pool(ratios: Sequence[Ratio]) -> Ratio:
+class Median(NamedTuple):
+    """A median, as the `counts` of the lengths in `MEDIAN_BINS`, which can be pooled."""
+
+    counts: np.ndarray
+
+    @classmethod
+    def from_values(cls, values: np.ndarray) -> "Median":
+        """Count the finite ones among some lengths in pixels."""
+        finite = values[np.isfinite(values)].clip(MEDIAN_BINS[0], MEDIAN_BINS[-1])
+        return cls(np.histogram(finite, MEDIAN_BINS)[0])
+
+    @property
+    def value(self) -> float:
+        """The median; NaN if nothing was counted."""
+        totals = self.counts.cumsum()
+        return float(MEDIAN_BINS[totals.searchsorted(totals[-1] / 2)]) if totals[-1] else math.nan
+
+
+Score = Ratio | Median
+
+
+def pool(scores: Sequence[Score]) -> Score:
     """Return the score of several clips or objects together."""
-    return Ratio(sum(r.numerator for r in ratios), sum(r.denominator for r in ratios))
+    return type(scores[0])(*map(sum, zip(*scores, strict=True))) if scores else Ratio(0, 0)
 
 
 @dataclass(frozen=True)
@@ -98,7 +133,7 @@ class Prediction:
         return load_truth(locate_truth(self.dataset))
 
 
-Scores = dict[str, dict[str, Ratio]]
+Scores = dict[str, dict[str, Score]]
 """The scores of a clip by part and measure. A clip that has no parts is its own only part."""
 
 Scorer = Callable[[Prediction], Scores]
@@ -114,12 +149,41 @@ def find_confidently_wrong(
     return visible & (error >= tolerance) & (error > TOLERANCE_SIGMAS * sigma)
 
 
+def score_sigma(
+    error: np.ndarray,
+    sigma: np.ndarray,
+    is_claimed: np.ndarray,
+    is_seen: np.ndarray,
+    is_lost: np.ndarray,
+    tolerance: float | np.ndarray = TOLERANCE_PX,
+) -> dict[str, Score]:
+    """Score the size and the honesty of sigma at K positions, unless a method has none.
+
+    Args:
+        error: (K,) distances from the truth, at `REFERENCE_ROWS`.
+        sigma: (K,) reported sigmas, likewise.
+        is_claimed: (K,) reported visibility.
+        is_seen: (K,) true visibility.
+        is_lost: (K,) mask of the positions that are reported as lost, which the median leaves out.
+        tolerance: Error that is never confidently wrong.
+    """
+    if np.isnan(sigma).all():
+        return {}
+    is_wrong = find_confidently_wrong(is_claimed, error, sigma, tolerance)
+    loss = compute_sigma_loss(error[is_seen], sigma[is_seen])
+    return {
+        "sigma loss": Ratio(loss.sum(), loss.size),
+        "within 2 sigma": Ratio.from_flags((error < 2 * sigma)[is_seen]),
+        "confidently wrong": Ratio.from_flags(is_wrong),
+        "median sigma": Median.from_values(sigma[is_seen & ~is_lost]),
+    }
+
+
 def score_tracks(prediction: Prediction) -> Scores:
     """Score all frames with the metrics of TAP-Vid."""
     whole_truth = prediction.load_truth()
     metrics = evaluate(prediction.tracks, whole_truth, prediction.mode)
     fractions = {name: metrics[name] for name in _FRACTIONS}
-    fractions["within 2 sigma"] = metrics["sigma"]["within_2"]
     lengths = {"TC": metrics["TC"], "median px": metrics["median_px"], "p90 px": metrics["p90_px"]}
     scores = {name: Ratio(100 * value) for name, value in fractions.items() if value is not None}
     scores |= {name: Ratio(value) for name, value in lengths.items() if value is not None}
@@ -172,10 +236,8 @@ def score_keypoints(prediction: Prediction) -> Scores:
         "within": within,
         "followed": within & tracks.visible,
         "astray": ~within & tracks.visible,
-        "confidently wrong": find_confidently_wrong(tracks.visible, error, tracks.sigma, tolerance),
         "delta_3px": error < 3,
     }
-    sigma = tracks.sigma * (REFERENCE_ROWS / truth.size[0])
     scored = truth.known & scored_frames(truth.query_points, error.shape[1], "given")
 
     parts = {f"{clip.name} {name}": rows for name, rows in clip.parts.items()}
@@ -183,21 +245,20 @@ def score_keypoints(prediction: Prediction) -> Scores:
     for part, rows in (parts or {clip.name: range(len(error))}).items():
         own = scored & np.isin(np.arange(len(error)), rows)[:, None]
         scores[part] = {name: Ratio.from_flags(values[own]) for name, values in flags.items()}
-        scores[part]["median sigma"] = Ratio.from_median(sigma[own])
+        scores[part] |= _score_sigma(tracks, truth, own, tolerance)
     return scores
 
 
-def _score_sigma(tracks: Tracks, truth: Truth, scored: np.ndarray) -> dict[str, Ratio]:
-    """Score the size and the honesty of sigma in the positions `scored` (N, T)."""
+def _score_sigma(
+    tracks: Tracks, truth: Truth, scored: np.ndarray, tolerance_px: float | np.ndarray | None = None
+) -> dict[str, Score]:
+    """Apply `score_sigma` to the positions `scored` (N, T), with a tolerance in their pixels."""
     scale = REFERENCE_ROWS / truth.size[0]
     error = scale * np.linalg.norm(tracks.tracks - truth.tracks, axis=-1)
-    sigma = scale * tracks.sigma.astype(float)
     located = scored & truth.annotated & np.isfinite(error)
-    is_wrong = find_confidently_wrong(tracks.visible, error, sigma)
-    return {
-        "confidently wrong": Ratio.from_flags(is_wrong[located]),
-        "median sigma": Ratio.from_median(sigma[located & truth.visible]),
-    }
+    tolerance = TOLERANCE_PX if tolerance_px is None else scale * tolerance_px
+    arrays = error, scale * tracks.sigma.astype(float), tracks.visible, truth.visible, tracks.lost
+    return score_sigma(*(values[located] for values in np.broadcast_arrays(*arrays, tolerance)))
 
 
 def _shift(tracks: Tracks, distance_px: float) -> Tracks:
@@ -210,6 +271,6 @@ def _shift(tracks: Tracks, distance_px: float) -> Tracks:
 FAULTS: dict[str, Callable[[Tracks], Tracks]] = {
     "shift by 4 px": lambda tracks: _shift(tracks, 4),
     "shift by 32 px": lambda tracks: _shift(tracks, 32),
-    "doubled sigma": lambda tracks: replace(tracks, sigma=2 * tracks.sigma),
+    "tenfold sigma": lambda tracks: replace(tracks, sigma=10 * tracks.sigma),
 }
 """Ways to damage saved tracks, by which a gate proves that it can fail."""

@@ -4,7 +4,7 @@ import math
 from collections.abc import Iterator, Sequence
 
 from benchmarks.accuracy.comparison import Comparison, Difference, Key
-from benchmarks.accuracy.measures import LENGTHS
+from benchmarks.accuracy.measures import LENGTHS, RELATIVE
 
 __all__ = ["METHOD_NAMES", "format_comparison", "format_value"]
 
@@ -80,7 +80,7 @@ def _list_details(comparison: Comparison, details_all: bool) -> Iterator[list[st
             line.append("")
         if gate := gates.get(key):
             verdict = "FAILED" if comparison.fails(gate) else "passed"
-            line.append(f"{verdict}: may lose {gate.tolerance:g}{'%' * (measure in LENGTHS)}")
+            line.append(f"{verdict}: may lose {gate.tolerance:g}{'%' * (measure in RELATIVE)}")
         else:
             line.append("")
         yield line

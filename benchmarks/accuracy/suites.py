@@ -13,7 +13,13 @@ from benchmarks.accuracy.clips import (
     LabeledVideo,
     StoredClip,
 )
-from benchmarks.accuracy.measures import Scorer, score_keypoints, score_last_frame, score_tracks
+from benchmarks.accuracy.measures import (
+    SIGMA_MEASURES,
+    Scorer,
+    score_keypoints,
+    score_last_frame,
+    score_tracks,
+)
 from benchmarks.accuracy.tabletop import score_tabletop
 from omni.errors import OmniError
 from omni.evaluation.choices import FITTED_METHODS, Mode
@@ -28,7 +34,7 @@ class Gate:
 
     Attributes:
         measure: Name of the measure.
-        tolerance: Largest loss: in points for a percentage, and in percent for a length.
+        tolerance: Largest loss: in points for a percentage, and in percent for the others.
         method: Method of `omni benchmark`.
         fault: Key of `measures.FAULTS` that makes the gate fail.
     """
@@ -74,7 +80,7 @@ class Suite:
     @property
     def measures(self) -> list[str]:
         """All measures that it reports."""
-        return [*self.own_measures, "confidently wrong", "median sigma"]
+        return [*self.own_measures, *SIGMA_MEASURES]
 
 
 _JUMP = "shift by 32 px"
@@ -102,7 +108,7 @@ def _make_case(name: str, num_frames: int) -> GeneratedClip:
     return GeneratedClip(name, num_frames=num_frames, size=size, num_queries=64, queried="objects")
 
 
-SUITES = (
+_SUITES = (
     Suite(
         "demo",
         "Demo, one window",
@@ -201,9 +207,8 @@ SUITES = (
             Gate("AJ", 1.5, "field"),
             Gate("AJ", 1, "track"),
             Gate("confidently wrong", 1, fault=_JUMP),
-            Gate("median sigma", 20, fault="doubled sigma"),
         ],
-        own_measures=("AJ", "delta_avg", "OA", "TC", "delta_reappeared", "within 2 sigma"),
+        own_measures=("AJ", "delta_avg", "OA", "TC", "delta_reappeared"),
         methods=(*_WITH_UNFITTED, "mft"),
         modes=("strided", "first"),
     ),
@@ -222,7 +227,6 @@ SUITES = (
         "Synthetic",
         [StoredClip(name, "synthetic/dev", ".npz") for name in _SYNTHETIC_CLIPS],
         [Gate("AJ", 1)],
-        own_measures=(*Suite.own_measures, "within 2 sigma"),
         methods=(*_WITH_UNFITTED, "mft"),
     ),
     Suite(
@@ -306,6 +310,15 @@ SUITES = (
         lists_parts=True,
     ),
 )
+
+
+def _gate_sigma(suite: Suite) -> Suite:
+    """Add the gate of sigma. That of the short form allows for another processor."""
+    gate = Gate("sigma loss", 25 if suite.form == "short" else 10, fault="tenfold sigma")
+    return replace(suite, gates=[*suite.gates, gate])
+
+
+SUITES = tuple(map(_gate_sigma, _SUITES))
 
 
 def select_suites(names: Sequence[str]) -> list[Suite]:

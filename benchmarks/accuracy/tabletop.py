@@ -13,7 +13,7 @@ from zipfile import BadZipFile
 import numpy as np
 from scipy.ndimage import distance_transform_edt
 
-from benchmarks.accuracy.measures import Prediction, Ratio, Scores, find_confidently_wrong
+from benchmarks.accuracy.measures import Prediction, Ratio, Score, Scores, score_sigma
 from omni.errors import OmniError
 from omni.geometry.coords import locate_pixels
 
@@ -63,11 +63,12 @@ class LabelMaps(NamedTuple):
 
 
 class _Samples(NamedTuple):
-    """Positions (S, N, 2), visibility (S, N) and sigma (S, N) in the labeled frames."""
+    """Positions (S, N, 2), and visibility, sigma and `lost` (S, N) in the labeled frames."""
 
     xy: np.ndarray
     visible: np.ndarray
     sigma: np.ndarray
+    lost: np.ndarray
 
 
 def score_tabletop(prediction: Prediction) -> Scores:
@@ -79,6 +80,7 @@ def score_tabletop(prediction: Prediction) -> Scores:
         xy=tracks.tracks[:, maps.times].swapaxes(0, 1) * (scale_x, scale_y),
         visible=tracks.visible[:, maps.times].T,
         sigma=tracks.sigma[:, maps.times].T.astype(float) * scale_y,
+        lost=tracks.lost[:, maps.times].T,
     )
 
     scores = {}
@@ -95,7 +97,7 @@ def score_tabletop(prediction: Prediction) -> Scores:
     return scores
 
 
-def _score_table(samples: _Samples, masks: np.ndarray, swept: np.ndarray) -> dict[str, Ratio]:
+def _score_table(samples: _Samples, masks: np.ndarray, swept: np.ndarray) -> dict[str, Score]:
     """Score the second half of a clip, given the area (h, w) that the objects ever cover."""
     start = samples.xy[0]
     late = slice(len(masks) // 2, None)
@@ -106,12 +108,11 @@ def _score_table(samples: _Samples, masks: np.ndarray, swept: np.ndarray) -> dic
     visible = samples.visible[late]
     error = np.linalg.norm(samples.xy[late] - start, axis=-1)
     is_right = visible & (error < 1)
-    is_wrong = find_confidently_wrong(visible, error, samples.sigma[late])
+    arrays = error, samples.sigma[late], visible, shown, samples.lost[late]
     scores = {
         "right": Ratio.from_flags(is_right[shown]),
         "right near objects": Ratio.from_flags(is_right[shown & near]),
-        "confidently wrong": Ratio.from_flags(is_wrong[shown]),
-        "median sigma": Ratio.from_median(samples.sigma[late][shown]),
+        **score_sigma(*(values[shown] for values in arrays)),
     }
     if covered.sum() > TOO_FEW_COVERED:
         scores["visible while covered"] = Ratio.from_flags(visible[covered])

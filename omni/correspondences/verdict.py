@@ -1,7 +1,7 @@
 """Turn the evidence against the positions of long tracks into their visibility and confidence.
 
 A check only reports what it has found. `weigh_visibility` gives that evidence its effect, here and
-for the tracks of queries in `omni.tracking.visibility.verdict`.
+for the tracks of queries in `omni.tracking.errors.verdict`.
 
 Shapes: N points, T frames.
 """

@@ -19,12 +19,13 @@ import numpy as np
 from omni.errors import OmniError
 from omni.evaluation.choices import Mode
 from omni.evaluation.truth import Truth
-from omni.geometry.coords import inside, rescale
-from omni.geometry.covariance import standard_deviations
+from omni.geometry.coords import REFERENCE_SIDE_PX, inside, rescale
 from omni.io.tracks.api import Tracks
 
 __all__ = [
+    "SIGMA_COVERAGE",
     "THRESHOLDS_PX",
+    "compute_sigma_loss",
     "compute_tapvid_metrics",
     "evaluate",
     "format_scores",
@@ -41,6 +42,12 @@ __all__ = [
 
 THRESHOLDS_PX = (1, 2, 4, 8, 16)
 """Distance thresholds of TAP-Vid, in pixels at 256 x 256."""
+
+SIGMA_COVERAGE = 0.9
+"""Fraction of the Euclidean errors that 2 sigma should cover."""
+
+_ANNOTATION_ERROR_PX = 0.5
+"""Added to errors and to their bounds in the loss of sigma, because no annotation is better."""
 
 _EVALUATION_SIZE = (256, 256)
 """Frame size at which TAP-Vid measures distances."""
@@ -109,12 +116,11 @@ def evaluate(prediction: Tracks, truth: Truth, mode: Mode) -> dict[str, Any]:
     errors = np.linalg.norm(native - true, axis=-1)[truth.visible & scored]
     for name, percent in (("median_px", 50), ("p90_px", 90)):
         result[name] = float(np.percentile(errors, percent)) if len(errors) else None
-    true_at_prediction_size = rescale(true, truth.size, prediction.size)
+    scale = REFERENCE_SIDE_PX / min(prediction.size)
+    offsets = prediction.tracks - rescale(true, truth.size, prediction.size)
+    seen = scored & truth.visible
     result["sigma"] = sigma_calibration(
-        prediction.tracks,
-        standard_deviations(prediction.covariance),
-        true_at_prediction_size,
-        scored & truth.visible,
+        scale * np.linalg.norm(offsets[seen], axis=-1), scale * prediction.sigma[seen].astype(float)
     )
     result["visibility"] = None
     if not prediction.compact:
@@ -171,8 +177,9 @@ def format_scores(scores: dict[str, Any]) -> str:
     visibility = scores["visibility"] or {"brier": None, "ece": None}
     brier = _format_value(visibility["brier"], 3)
     ece = _format_value(visibility["ece"], 3)
-    coverage = [_format_value(_to_percent(sigma[name])) for name in ("within_1", "within_2")]
-    lines.append(f"sigma: {coverage[0]} % within 1 (68 expected), {coverage[1]} % within 2 (95)")
+    coverage = _format_value(_to_percent(sigma["within_2"]))
+    loss = _format_value(sigma["loss"])
+    lines.append(f"sigma: {coverage} % within 2 ({100 * SIGMA_COVERAGE:.0f} expected), loss {loss}")
     lines.append(f"visibility: Brier {brier}, ECE {ece}")
     return "\n".join(lines)
 
@@ -286,29 +293,36 @@ def segment_delta(
     )
 
 
-def sigma_calibration(
-    predicted: np.ndarray, sigma: np.ndarray, true: np.ndarray, scored: np.ndarray
-) -> dict[str, float | None]:
-    """Compare position errors with their predicted standard deviations, per axis.
+def sigma_calibration(error: np.ndarray, sigma: np.ndarray) -> dict[str, float | None]:
+    """Compare Euclidean errors (K,) with their sigmas (K,), in pixels at a 256 px short side.
 
-    Args:
-        predicted: (N, T, 2) predicted positions.
-        sigma: (N, T, 2) standard deviations along x and y. Non-finite entries are ignored.
-        true: (N, T, 2) ground-truth positions.
-        scored: (N, T) mask of the entries to evaluate.
+    Sigmas that are not finite are ignored.
 
     Returns:
-        The fractions of errors within one and two sigma, and the mean of `|error| / sigma`. A
-            calibrated Gaussian gives 0.68, 0.95 and 0.80.
+        The fractions of the errors within one and two sigma, the mean of `error / sigma`, and the
+            mean of `compute_sigma_loss`.
     """
-    scored = scored & np.isfinite(sigma).all(-1)
-    error = np.abs(predicted[scored] - true[scored])
-    ratio = error / np.maximum(sigma[scored], 1e-6)
+    is_known = np.isfinite(sigma)
+    ratio = error[is_known] / np.maximum(sigma[is_known], 1e-6)
     return {
         "within_1": _mean_or_none(ratio < 1),
         "within_2": _mean_or_none(ratio < 2),
         "mean_standardized_error": _mean_or_none(ratio),
+        "loss": _mean_or_none(compute_sigma_loss(error[is_known], sigma[is_known])),
     }
+
+
+def compute_sigma_loss(error: np.ndarray, sigma: np.ndarray) -> np.ndarray:
+    """Return 100 times the quantile loss (K,) of the claim that an error is within 2 sigma.
+
+    Its mean is least if that holds for `SIGMA_COVERAGE` of any kind of position, so it punishes too
+    large a sigma as well as too small a one. See `sigma_calibration` for the arguments.
+
+    >>> compute_sigma_loss(np.array([0.5, 1.5, 3.5]), np.full(3, 0.75)).round(1).tolist()
+    [6.9, 0.0, 62.4]
+    """
+    excess = np.log((error + _ANNOTATION_ERROR_PX) / (2 * sigma + _ANNOTATION_ERROR_PX))
+    return 100 * np.abs(excess) * np.where(excess > 0, SIGMA_COVERAGE, 1 - SIGMA_COVERAGE)
 
 
 def visibility_calibration(

@@ -46,6 +46,11 @@ class GlobalAffineMotion:
         maps = evaluate_spline(torch.from_numpy(self.maps), *weights).numpy()
         return self._apply_maps(xy, np.linalg.inv(_to_homogeneous(maps))[:, :2]).astype(np.float32)
 
+    def carry(self, xy: np.ndarray, starts: np.ndarray, times: np.ndarray) -> np.ndarray:
+        """Return the paths (N, M, 2) at times (M,) of static points (N, 2) in frames (N,)."""
+        on_plane = self._apply_maps(xy[None], self.maps[starts])
+        return self.restore(on_plane.swapaxes(0, 1), times)
+
     def maps_to(self, frame: int, corner: tuple[int, int], extent: tuple[int, int]) -> np.ndarray:
         """Return transforms (T, 2, 3) in original pixels that align each frame with `frame`.
 

@@ -37,6 +37,10 @@ class ArrayRecord:
             *(None if field is None else select(field) for field in vars(self).values())
         )
 
+    def select_times(self, columns: slice | torch.Tensor) -> Self:
+        """Select columns of a record whose fields are all (N, M, ...)."""
+        return self.subset((slice(None), columns))
+
     def assign(self, index: _Index, other: Self) -> None:
         """Overwrite in place the rows that `subset` would select."""
         for values, new in zip(vars(self).values(), vars(other).values(), strict=True):

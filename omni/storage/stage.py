@@ -241,7 +241,7 @@ UNFITTED_TRACKS = Stage(
     (*QUERY_INPUTS, LONG_TRACKS),
     ("data.fps", *(f"tracking.{name}" for name in _QUERY)),
     indirect=("output.grid", "output.frame"),
-    version=11,
+    version=12,
 )
 TRACKS = Stage(
     "tracks",
@@ -250,7 +250,7 @@ TRACKS = Stage(
     run="omni.pipeline.method:track_queries",
     title="tracks",
 )
-QUALITY = Stage("quality", (TRACKS,), version=5, run="omni.pipeline.method:assess_tracks")
+QUALITY = Stage("quality", (TRACKS,), version=6, run="omni.pipeline.method:assess_tracks")
 PREVIEWS = Stage(
     "previews",
     (TRACKS,),

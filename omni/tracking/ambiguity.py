@@ -1,14 +1,14 @@
-"""The uncertainty of a query in a plain area, which any motion leaves as it is.
+"""Measure how far the possible motions of a query in a plain area differ, for the error model.
 
 The images show only the motion of the *marks*, which are the long tracks on corners of the
 background's texture. The nearest one in each direction is a possible motion of the query.
 
 - If most of these rest, so does the camera. Rest is then certain, but following a shadow is not.
   Before a resting background, a mark that sways belongs to an object, and counts as resting.
-- Otherwise, sigma covers each of them, and the affine motion of all marks. In a pan, these agree.
-  If the camera travels, they differ by their depths, of which the query may have any.
+- Otherwise, the result covers each of them, and the affine motion of all marks. In a pan, these
+  agree. If the camera travels, they differ by their depths, of which the query may have any.
 - Rest is what flow reports where it sees nothing. A track that has moved far has seen something, so
-  its sigma only has to reach the most similar mark.
+  the result only has to reach the most similar mark.
 - Outside all marks, a floor or a wall along the direction of travel is nearer than any of them.
 
 On a plain part of an object, the other possible motion is that of the object's mask.
@@ -36,7 +36,6 @@ from omni.geometry.records import ArrayRecord
 from omni.runtime.threads import chunk_slices, locked_cache
 from omni.storage.store import UNKNOWN_LABEL, Store
 from omni.tracking.extrapolation import (
-    MAX_RELATIVE_ERROR,
     MAX_RESTING_PX,
     Extrapolation,
     TextureSupport,
@@ -49,6 +48,9 @@ __all__ = ["AmbiguityCheck"]
 NUM_SECTORS = 8
 """Number of directions in which a query has a mark. One passing object cannot fill most of them."""
 
+MAX_RELATIVE_ERROR = 0.5
+"""Ambiguity of a motion that no mark confirms, as a fraction of its displacement."""
+
 MARK_SPACING_PX = 8
 """Spacing to which the marks are thinned out, and their least distance from an object."""
 
@@ -60,10 +62,6 @@ EXCUSED_FRACTION = 0.5
 
 NUM_REWEIGHTINGS = 5
 """Iterations of reweighted least squares in the fit of the affine motion."""
-
-MAX_ALIGNED_SIGMA = 0.5
-"""Sigma of an aligned patch, in processing pixels, below which it shows texture at the point. The
-soft edge of a shadow aligns too, but less precisely."""
 
 BATCH_QUERIES = 1024
 """Number of queries that are compared with all marks at once."""
@@ -157,9 +155,8 @@ class AmbiguityCheck:
         span: range,
         frames: np.ndarray,
         tracks: TrackEstimate,
-        is_aligned: Tensor,
     ) -> Tensor:
-        """Return the sigma (N, F) that covers the motions which the images cannot tell apart.
+        """Return the distance (N, F) between the motions which the images cannot tell apart.
 
         Args:
             origins: Where the tracks start.
@@ -167,7 +164,6 @@ class AmbiguityCheck:
             span: Frames of the window that they have reached.
             frames: (F,) frames of the tracks.
             tracks: Refined tracks.
-            is_aligned: (N, F) mask of the positions at which the query's patch was aligned.
         """
         starts = origins.frame.cpu().numpy()
         points = origins.xy.cpu().numpy()
@@ -176,28 +172,24 @@ class AmbiguityCheck:
         labels = extrapolation.label.cpu().numpy()
         spin_sigma = extrapolation.spin_sigma.cpu().numpy()
 
-        sigma = np.zeros(xy.shape[:2], np.float32)
-        background_plainness = plainness * (labels == 0)
+        ambiguity = np.zeros(xy.shape[:2], np.float32)
+        shows_shadows = extrapolation.shows_shadows.cpu().numpy()
+        background_plainness = np.maximum(plainness * (labels == 0), shows_shadows)
         for t, rows in _group_by_frame(starts, (background_plainness > 0) | (spin_sigma > 0)):
             marks = self._get_marks(t)
             spread = self._compare_with_marks(marks, points[rows], span, frames, xy[rows])
             by_spin = np.minimum(spread, spin_sigma[rows, None])
-            sigma[rows] = np.maximum(by_spin, background_plainness[rows, None] * spread)
+            ambiguity[rows] = np.maximum(by_spin, background_plainness[rows, None] * spread)
         for t, rows in _group_by_frame(starts, (plainness > 0) & (labels > 0)):
             spread = self._compare_with_masks(t, labels[rows], points[rows], frames, xy[rows])
-            sigma[rows] = np.maximum(sigma[rows], plainness[rows, None] * spread)
+            ambiguity[rows] = np.maximum(ambiguity[rows], plainness[rows, None] * spread)
         # The paths of marks diverge once they pass the camera.
-        sigma = sigma.clip(max=min(self._size))
-
-        is_measured = is_aligned & (tracks.sigma < MAX_ALIGNED_SIGMA)
-        is_measured &= extrapolation.is_on_corner[:, None]
-        is_measured |= has_trait(tracks.source, Trait.INDEPENDENT).any(-1)
-        return torch.from_numpy(sigma).to(tracks.sigma) * ~is_measured
+        return torch.from_numpy(ambiguity.clip(max=min(self._size))).to(tracks.sigma)
 
     def _compare_with_masks(
         self, t: int, labels: np.ndarray, points: np.ndarray, frames: np.ndarray, xy: np.ndarray
     ) -> np.ndarray:
-        """Return sigma (N, F) of the tracks (N, F, 2) of points (N, 2) on objects (N,) at t."""
+        """Return the ambiguity (N, F) of tracks (N, F, 2) from (N, 2) on objects (N,) at t."""
         centroids = np.stack([self._get_centroids(frame)[labels] for frame in frames.tolist()], 1)
         carried = centroids + (points - self._get_centroids(t)[labels])[:, None]
         return np.nan_to_num(length(xy - carried))
@@ -205,11 +197,11 @@ class AmbiguityCheck:
     def _compare_with_marks(
         self, marks: _Marks, points: np.ndarray, span: range, frames: np.ndarray, xy: np.ndarray
     ) -> np.ndarray:
-        """Return sigma (N, F) of the tracks (N, F, 2) of points (N, 2) in the frame of marks."""
+        """Return the ambiguity (N, F) of tracks (N, F, 2) from (N, 2) in the frame of marks."""
         displacement = length(xy - points[:, None])
-        sigma = MAX_RELATIVE_ERROR * displacement
+        ambiguity = MAX_RELATIVE_ERROR * displacement
         if not len(marks):
-            return sigma
+            return ambiguity
 
         tracks = self._read_long_tracks(span)
         index = np.searchsorted(tracks.ids.numpy()[:-1], marks.ids)
@@ -226,9 +218,9 @@ class AmbiguityCheck:
         exists = nearest >= 0
         rows = np.flatnonzero(2 * (moves[nearest] & exists).sum(1) >= exists.sum(1))
         if not len(rows):
-            return sigma
+            return ambiguity
         if has_ended.all():
-            return np.full_like(sigma, min(self._size))
+            return np.full_like(ambiguity, min(self._size))
 
         paths = paths[:, frames - span.start]
         affine = _AffineMotion.fit(marks.xy[~has_ended], paths[~has_ended], scale)
@@ -243,8 +235,8 @@ class AmbiguityCheck:
             np.minimum(smallest, difference, out=smallest, where=is_present[:, None])
 
         among_marks = np.maximum(smallest, largest - EXCUSED_FRACTION * displacement[rows])
-        sigma[rows] = among_marks + affine.estimate_unseen_parallax(points[rows])
-        return sigma
+        ambiguity[rows] = among_marks + affine.estimate_unseen_parallax(points[rows])
+        return ambiguity
 
 
 def _group_by_frame(starts: np.ndarray, mask: np.ndarray) -> Iterator[tuple[int, np.ndarray]]:

@@ -1,12 +1,14 @@
 """Find how far queries are from any texture that measures their motion.
 
-All sources of such a track agree only because they share a guess, so sigma must cover that guess:
+All sources of such a track agree only because they share a guess:
 
 - Outside the convex hull of a frame's texture, as on a green screen or in a clear sky, even the
   camera's motion is extrapolated. The error is a fraction of the whole displacement.
 - In a large plain area, flow follows shadows and whatever passes, or else stays at rest. An edge or
   a line says nothing along itself, so it belongs to such an area. `omni.tracking.ambiguity` finds
-  the error there, unless the area is a flat region, whose outline the flow follows.
+  the error there, unless the area is a flat region, whose outline the flow follows. That does not
+  help with a shadow, or with the ground under it.
+- If the area surrounds one island of texture, such as an actor, either of them may have moved.
 - A round outline says nothing along itself either, so a flat region within it may have turned.
 
 Shapes: N queries, M times, E edges of a hull. Positions are in processing pixels.
@@ -26,8 +28,9 @@ from torch import Tensor
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.geometry.bilinear import sample_image
 from omni.geometry.coords import length, locate_pixels, pixel_centers, tolerance_scale
+from omni.geometry.labels import dilate_square
 from omni.geometry.records import ArrayRecord
-from omni.preprocess.flat_regions import find_flat_regions, square_gradient
+from omni.preprocess.flat_regions import RIM_PX, FlatRegion, find_flat_regions, square_gradient
 from omni.preprocess.flow.texture import (
     extract_texture,
     find_corner_pixels,
@@ -37,10 +40,8 @@ from omni.preprocess.flow.texture import (
 )
 from omni.runtime.threads import locked_cache
 from omni.storage.store import UNKNOWN_LABEL
-from omni.tracking.interface import TrackEstimate
-from omni.tracking.visibility.rules import Origins
 
-__all__ = ["MAX_RELATIVE_ERROR", "MAX_RESTING_PX", "Extrapolation", "TextureSupport"]
+__all__ = ["MAX_RESTING_PX", "Extrapolation", "TextureSupport"]
 
 BLUR_SIGMA_PX = 1.5
 """Smoothing that removes the noise, at a 256 px short side."""
@@ -50,9 +51,6 @@ MIN_GRADIENT = 1.0
 
 WINDOW_RADIUS_PX = 4
 """Radius over which the squared gradient is averaged, so that no peak of the noise counts."""
-
-MAX_RELATIVE_ERROR = 0.5
-"""Limit on sigma as a fraction of the displacement, which puts zero motion at two sigmas."""
 
 MAX_RESTING_PX = 1.0
 """Displacement below which a track is static, at a 256 px short side."""
@@ -77,8 +75,23 @@ a rectangle."""
 SPIN_SIGMA = 0.25
 """Sigma of a point of a round, flat region, relative to its distance from the center."""
 
+MIN_GROUND_AREA = 0.25
+"""Part of the frame from which a flat region is the ground or a wall, rather than a thing."""
+
+SHADOW_LIGHT = 0.2, 0.95
+"""Range of the part of the light that a shadow leaves."""
+
+MAX_SHADOW_TINT = 0.15
+"""Largest difference between these parts in the color channels. Skylight turns a shadow blue."""
+
+CORNER_SIGMA_PX = 1.5
+"""Gaussian window in which the texture at a query is rated, at a 256 px short side."""
+
+MAX_CORNERNESS = 8.0
+"""Rating beyond which more texture does not help."""
+
 CACHED_PIXELS = 2**23
-"""Number of pixels whose ratings are kept, at 10 bytes each."""
+"""Number of pixels whose ratings are kept, at 15 bytes each."""
 
 
 @dataclass
@@ -89,15 +102,21 @@ class Extrapolation(ArrayRecord):
         hull_distance: (N,) distances outside the hull of the texture, in radii of the hull.
         plainness: (N,) from 0 near texture or in an unlabeled flat region, to 1 in a plain area.
         label: (N,) objects under the queries, or 0.
-        is_on_corner: (N,) mask of the queries on a corner of texture, even in a plain area.
+        cornerness: (N,) gradient along the least textured direction, in gray levels per pixel at a
+            256 px short side.
         spin_sigma: (N,) standard deviations that cover the unseen turn of a round, flat region.
+        shows_shadows: (N,) mask of the queries in unlabeled flat regions that may be shadows, or
+            the ground on which these fall.
+        isolation: (N,) from 0 to 1 in a plain area that surrounds a single island of texture.
     """
 
     hull_distance: Tensor
     plainness: Tensor
     label: Tensor
-    is_on_corner: Tensor
+    cornerness: Tensor
     spin_sigma: Tensor
+    shows_shadows: Tensor
+    isolation: Tensor
 
     @property
     def is_plain(self) -> Tensor:
@@ -109,9 +128,12 @@ class _TextureMaps(NamedTuple):
     """The ratings of `Extrapolation` that depend on texture, at each pixel (h, w) of a frame."""
 
     corners: np.ndarray
+    cornerness: np.ndarray
     plainness: np.ndarray
     labels: np.ndarray
     spin_sigma: np.ndarray
+    shows_shadows: np.ndarray
+    isolation: np.ndarray
 
 
 class TextureSupport:
@@ -138,8 +160,10 @@ class TextureSupport:
         distance = np.zeros(len(points), np.float32)
         plainness = np.zeros(len(points), np.float32)
         label = np.zeros(len(points), np.uint8)
-        is_on_corner = np.ones(len(points), bool)
+        cornerness = np.full(len(points), MAX_CORNERNESS, np.float32)
         spin_sigma = np.zeros(len(points), np.float32)
+        shows_shadows = np.zeros(len(points), bool)
+        isolation = np.zeros(len(points), np.float32)
         for t in np.unique(frames).tolist() if self._is_enabled else ():
             rows = frames == t
             x, y = points[rows].T[..., None]
@@ -149,22 +173,16 @@ class TextureSupport:
             plainness[rows] = sample_image(maps.plainness, points[rows])
             pixels = locate_pixels(points[rows], self._scene.store.size)
             label[rows] = maps.labels[pixels]
-            is_on_corner[rows] = maps.corners[pixels]
+            cornerness[rows] = maps.cornerness[pixels]
             spin_sigma[rows] = maps.spin_sigma[pixels]
-        ratings = distance, plainness, label, is_on_corner, spin_sigma
+            shows_shadows[rows] = maps.shows_shadows[pixels]
+            isolation[rows] = maps.isolation[pixels]
+        ratings = distance, plainness, label, cornerness, spin_sigma, shows_shadows, isolation
         return Extrapolation(*(torch.from_numpy(values).to(xy.device) for values in ratings))
 
     def get_corners(self, t: int) -> np.ndarray:
         """Return the pixels (h, w) of a frame whose texture measures motion in both directions."""
         return self._get_maps(t).corners
-
-    def raise_sigma_outside_hull(
-        self, origins: Origins, extrapolation: Extrapolation, tracks: TrackEstimate
-    ) -> TrackEstimate:
-        """Return tracks whose sigma covers the motion that is extrapolated beyond all texture."""
-        displacement = (tracks.xy - origins.xy[:, None]).norm(dim=-1)
-        relative_error = extrapolation.hull_distance.clamp(max=MAX_RELATIVE_ERROR)
-        return tracks.raise_sigma(relative_error[:, None] * displacement)
 
 
 def _map_texture(scene: SceneAnalysis, t: int) -> _TextureMaps:
@@ -183,7 +201,8 @@ def _map_texture(scene: SceneAnalysis, t: int) -> _TextureMaps:
     textured &= ~find_oriented_pixels(texture)
 
     is_border = _find_black_borders(store.frames[t], scene.overlay)
-    plainness = _measure_plainness(store.frames[t], plain=~textured & ~is_border) * ~is_border
+    plainness, isolation = _find_plain_areas(store.frames[t], plain=~textured & ~is_border)
+    plainness *= ~is_border
 
     labels = np.zeros(store.size, np.uint8)
     if store.tracked_labels is not None:
@@ -194,13 +213,31 @@ def _map_texture(scene: SceneAnalysis, t: int) -> _TextureMaps:
     corners = textured & find_corner_pixels(store.frames[t]) & ~scene.overlay
 
     spin_sigma = np.zeros_like(plainness)
+    is_shadow, is_ground = np.zeros((2, *store.size), bool)
     follows_outlines = "fill_flat_regions" not in store.meta("flow").get("skipped_repairs", ())
     if follows_outlines and plainness.any():
         for region in find_flat_regions(store.frames[t]):
             x, y = region.pixels.T
             plainness[y, x] = labels[y, x] > 0  # a mask is a second opinion on the outline
             spin_sigma[y, x] = _estimate_spin_sigma(region.pixels)
-    return _TextureMaps(corners, plainness, labels, spin_sigma)
+            is_shadow[y, x] = _may_be_shadow(region, store.frames[t])
+            is_ground[y, x] = len(x) > MIN_GROUND_AREA * is_ground.size
+    shows_shadows = (dilate_square(is_shadow, RIM_PX) | is_ground) & (labels == 0)
+    cornerness = _measure_cornerness(store.frames[t])
+    return _TextureMaps(
+        corners, cornerness, plainness, labels, spin_sigma, shows_shadows, isolation
+    )
+
+
+def _measure_cornerness(frame: np.ndarray) -> np.ndarray:
+    """Return `Extrapolation.cornerness` (h, w), from the structure tensor of a frame."""
+    scale = tolerance_scale(frame.shape[:2])
+    gray = cv2.GaussianBlur(cv2.cvtColor(frame.astype(np.float32), cv2.COLOR_RGB2GRAY), (0, 0), 1)
+    dx, dy = (cv2.Sobel(gray, -1, *order, scale=scale / 8) for order in ((1, 0), (0, 1)))
+    tensor = cv2.merge([dx * dx, dy * dy, dx * dy])
+    xx, yy, xy = cv2.split(cv2.GaussianBlur(tensor, (0, 0), CORNER_SIGMA_PX * scale))
+    least = (xx + yy) / 2 - cv2.magnitude((xx - yy) / 2, xy)
+    return np.sqrt(least.clip(0, MAX_CORNERNESS**2)).astype(np.float16)
 
 
 def _find_black_borders(frame: np.ndarray, overlay: np.ndarray) -> np.ndarray:
@@ -218,6 +255,16 @@ def _find_black_borders(frame: np.ndarray, overlay: np.ndarray) -> np.ndarray:
     return is_dark & (votes[regions] > 0)
 
 
+def _may_be_shadow(region: FlatRegion, frame: np.ndarray) -> bool:
+    """Return whether a region has the color of what lies along most of its outline, but darker."""
+    x, y = region.pixels.T
+    around = locate_pixels(region.outline + RIM_PX * region.normals + 0.5, frame.shape[:2])
+    light = (np.median(frame[y, x], 0) + 1) / (frame[around] + 1.0)
+    least, most = SHADOW_LIGHT
+    is_shaded = (light.min(1) > least) & (light.max(1) < most)
+    return bool((is_shaded & (np.ptp(light, axis=1) < MAX_SHADOW_TINT)).mean() > 0.5)
+
+
 def _estimate_spin_sigma(pixels: np.ndarray) -> np.ndarray:
     """Return `Extrapolation.spin_sigma` (P,) at the pixels (P, 2) of a flat region."""
     offsets = pixels - pixels.mean(0)
@@ -226,25 +273,39 @@ def _estimate_spin_sigma(pixels: np.ndarray) -> np.ndarray:
     return is_round * SPIN_SIGMA * length(offsets)
 
 
-def _measure_plainness(frame: np.ndarray, plain: np.ndarray) -> np.ndarray:
-    """Return the plainness (h, w) of a frame, given its plain pixels (h, w)."""
+def _find_plain_areas(frame: np.ndarray, plain: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    """Return the plainness and the isolation (h, w) of a frame, given its plain pixels (h, w)."""
     side = round(PLAIN_WINDOW_PX * max(1, tolerance_scale(plain.shape)))
     fraction = cv2.blur(plain.astype(np.float32), (side, side))
     plainness = np.interp(fraction, PLAIN_FRACTIONS, (0, 1)).astype(np.float32)
-    return _spread_to_edges(plainness, frame, side)
-
-
-def _spread_to_edges(plainness: np.ndarray, frame: np.ndarray, distance: int) -> np.ndarray:
-    """Extend plain areas (h, w) up to the objects next to them, whose texture is not theirs."""
     if not plainness.any():
-        return plainness
+        return plainness, np.zeros(plain.shape, np.float16)
+
+    # Extend the areas up to the objects next to them, whose texture is not theirs.
     neighborhood = np.ones((3, 3), np.uint8)
     contrast = cv2.morphologyEx(cv2.blur(frame, (3, 3)), cv2.MORPH_GRADIENT, neighborhood)
     is_open = contrast.max(-1) < EDGE_GRAY_LEVELS
     spread = plainness * is_open
-    for _ in range(distance):
+    for _ in range(side):
         spread = cv2.dilate(spread, neighborhood) * is_open
-    return np.maximum(plainness, spread)
+
+    return np.maximum(plainness, spread), _measure_isolation(spread > 0)
+
+
+def _measure_isolation(is_plain: np.ndarray) -> np.ndarray:
+    """Return `Extrapolation.isolation` (h, w), given the pixels (h, w) of the plain areas.
+
+    The backdrop is the area that holds most of the frame's border. Several islands that move alike
+    would show the motion of the camera, and one alone cannot.
+    """
+    _, areas = cv2.connectedComponents(is_plain.view(np.uint8), connectivity=4)
+    border = np.concatenate([areas[0], areas[-1], areas[:, 0], areas[:, -1]])
+    lengths = np.bincount(border[border > 0], minlength=2)
+    is_backdrop = areas == 1 + lengths[1:].argmax()
+    *_, stats, _ = cv2.connectedComponentsWithStats((~is_backdrop).view(np.uint8))
+    islands = stats[1:, cv2.CC_STAT_AREA]
+    dominance = islands.max() / islands.sum() if len(islands) else 1
+    return dilate_square(is_backdrop, 2) * np.float16(dominance * lengths.max() / len(border))
 
 
 def _find_textureless(frame: np.ndarray, overlay: np.ndarray) -> np.ndarray:

@@ -85,12 +85,23 @@ class PredictorFactory:
             grid_stride: Spacing in original pixels, if all queries will be points of
                 `Region.grid_queries`. Fine grids are then interpolated, which is much faster.
         """
+        steps = self.build_steps(config, field)
+        sparse = SparseRunner(steps, config.output.chunk)
+
+        region = self._scene.store.region
+        if grid_stride is None or (side_px := choose_cell_side(region, grid_stride)) is None:
+            return TrackPredictor(sparse, self._output_guard, self._raster)
+        lattice = Lattice(region, grid_stride, side_px, steps.tracker.device)
+        return TrackPredictor(DenseRunner(sparse, lattice), self._output_guard, self._raster)
+
+    def build_steps(self, config: Config, field: MotionField | None) -> QuerySteps:
+        """Choose the parts of a query; see `build` for the arguments."""
         refiner = self.load_refiner(config, field)
         small_objects = None
         if refiner is not None and config.tracking.small_objects:
             small_objects = SmallObjectTracker(self._original_frames)
         texture_support = self._get_texture_support(config.tracking.extrapolation)
-        steps = QuerySteps(
+        return QuerySteps(
             store=self._scene.store,
             settings=config.tracking,
             tracker=self.get_tracker(config, field),
@@ -103,13 +114,6 @@ class PredictorFactory:
             rules=self._rules,
             strays=self._strays if config.tracking.membership else None,
         )
-        sparse = SparseRunner(steps, config.output.chunk)
-
-        region = self._scene.store.region
-        if grid_stride is None or (side_px := choose_cell_side(region, grid_stride)) is None:
-            return TrackPredictor(sparse, self._output_guard, self._raster)
-        lattice = Lattice(region, grid_stride, side_px, steps.tracker.device)
-        return TrackPredictor(DenseRunner(sparse, lattice), self._output_guard, self._raster)
 
     def load_refiner(self, config: Config, field: MotionField | None) -> Refiner | None:
         """Open the video and return its refiner, or None if it is not needed or is missing."""

@@ -9,7 +9,6 @@ Shapes: N queries, M times. Queries are (t, y, x) in original pixels.
 import numpy as np
 import torch
 
-from omni.correspondences.interface import MIN_SIGMA_PX
 from omni.geometry.coords import locate_pixels
 from omni.tracking.interface import TrackEstimate
 from omni.tracking.visibility.rules import Origins, VisibilityRules
@@ -39,7 +38,7 @@ def hold_on_fence(
     )
     ones = origins.xy.new_ones(len(origins), len(times))
     xy = origins.xy[:, None] * ones[..., None]
-    held = TrackEstimate.from_positions(xy, visibility=ones, sigma=MIN_SIGMA_PX * ones)
+    held = TrackEstimate.from_positions(xy, visibility=ones, sigma=0 * ones)
     held = rules.apply(origins, times, held)
 
     rows = (torch.from_numpy(np.flatnonzero(is_held)).to(xy.device),)

@@ -4,7 +4,7 @@ Shapes: N queries, F frames. Positions are in processing pixels. Frames are thos
 and stay on the host, whereas everything else is on the tracker's device.
 """
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, fields
 from typing import Protocol, Self, TypeVar
 
 import numpy as np
@@ -15,7 +15,14 @@ from omni.correspondences.sources import STATIC
 from omni.field.windows import Windows
 from omni.geometry.records import ArrayRecord
 
-__all__ = ["VISIBLE_PROBABILITY", "TrackEstimate", "TrackerState", "WindowTracker"]
+__all__ = [
+    "VISIBLE_PROBABILITY",
+    "Located",
+    "SourceEvidence",
+    "TrackEstimate",
+    "TrackerState",
+    "WindowTracker",
+]
 
 VISIBLE_PROBABILITY = 0.5
 """Visibility above which a point counts as visible."""
@@ -27,12 +34,16 @@ TrackerState = TypeVar("TrackerState", bound=ArrayRecord)
 class TrackEstimate(ArrayRecord):
     """Tracks on their way from a tracker to `omni.tracking.result.finish_tracks`.
 
+    Until `omni.tracking.errors.verdict.judge_tracks` has seen them, visibility, confidence, `lost`
+    and sigma are provisional: they only weight the later steps.
+
     Attributes:
         xy: (N, F, 2) positions.
         jacobian: (N, F, 2, 2) their derivatives by the position of the query.
         visibility: (N, F) probability that nothing covers these positions.
+        confidence: (N, F) probability that, moreover, they are right.
         lost: (N, F) mask of the positions that probably do not belong to the point at all.
-        sigma: (N, F) size of the error ellipse if they do; see `omni.geometry.covariance`.
+        sigma: (N, F) size of the error ellipse; see `omni.geometry.covariance`.
         aspect: (N, F) its aspect ratio.
         correlation: (N, F) its correlation.
         source: (N, F, 2) uint8 indices into `SOURCES` of the position and its runner-up.
@@ -43,6 +54,7 @@ class TrackEstimate(ArrayRecord):
     xy: Tensor
     jacobian: Tensor
     visibility: Tensor
+    confidence: Tensor
     lost: Tensor
     sigma: Tensor
     aspect: Tensor
@@ -56,20 +68,6 @@ class TrackEstimate(ArrayRecord):
         """(N, F) mask of the positions at which the point is seen."""
         return (self.visibility > VISIBLE_PROBABILITY) & ~self.lost
 
-    def raise_sigma(self, floor: Tensor) -> Self:
-        """Return tracks with a sigma of at least `floor` (N, M), which is round where raised."""
-        is_raised = floor > self.sigma
-        return replace(
-            self,
-            sigma=self.sigma.maximum(floor),
-            aspect=self.aspect.masked_fill(is_raised, 1),
-            correlation=self.correlation.masked_fill(is_raised, 0),
-        )
-
-    def select_times(self, columns: Tensor | slice) -> Self:
-        """Select times by their index."""
-        return type(self)(*(values[:, columns] for values in vars(self).values()))
-
     @classmethod
     def from_positions(cls, xy: Tensor, visibility: Tensor, sigma: Tensor) -> Self:
         """Create tracks (N, F, 2) that do not turn, have circular errors and are never lost."""
@@ -77,6 +75,7 @@ class TrackEstimate(ArrayRecord):
             xy=xy,
             jacobian=torch.eye(2, device=xy.device).expand(*sigma.shape, 2, 2),
             visibility=visibility,
+            confidence=visibility.clone(),
             lost=torch.zeros_like(sigma, dtype=torch.bool),
             sigma=sigma,
             aspect=torch.ones_like(sigma),
@@ -85,6 +84,53 @@ class TrackEstimate(ArrayRecord):
             unverified=torch.zeros_like(sigma, dtype=torch.bool),
             mismatched=torch.zeros_like(sigma, dtype=torch.bool),
         )
+
+
+@dataclass
+class SourceEvidence(ArrayRecord):
+    """What the long tracks and the field say about positions (N, F). A missing source leaves zeros.
+
+    Attributes:
+        chain_confidence: Mean confidence of the inliers among the long tracks around the query.
+        chain_visibility: Their mean visibility.
+        chain_sigma: Their mean sigma since the query.
+        link_sigma: Error of the re-detections that link the position to its query.
+        inlier_scatter: Root mean square distance of the inliers' proposals from the position.
+        rejected_share: Share of the votes whose proposals lie elsewhere.
+        returning_share: Share of the long tracks at the position that lead back to the query.
+        speed: Distance per frame of the most influential long track.
+        acceleration: Change of its velocity per frame.
+        field_distance: Distance between the positions by the field and by the long tracks.
+        field_visibility: Visibility according to the field.
+        field_error: Rendering error along the field's track, in noise levels.
+    """
+
+    chain_confidence: Tensor
+    chain_visibility: Tensor
+    chain_sigma: Tensor
+    link_sigma: Tensor
+    inlier_scatter: Tensor
+    rejected_share: Tensor
+    returning_share: Tensor
+    speed: Tensor
+    acceleration: Tensor
+    field_distance: Tensor
+    field_visibility: Tensor
+    field_error: Tensor
+
+    @classmethod
+    def from_known(cls, **known: Tensor) -> Self:
+        """Create evidence of which some arrays (N, F) are known."""
+        zeros = torch.zeros_like(next(iter(known.values())))
+        return cls(**{entry.name: zeros for entry in fields(cls)} | known)
+
+
+@dataclass
+class Located(ArrayRecord):
+    """The `tracks` that a `WindowTracker` gives, and the `evidence` of their sources."""
+
+    tracks: TrackEstimate
+    evidence: SourceEvidence
 
 
 class WindowTracker(Protocol[TrackerState]):
@@ -107,5 +153,8 @@ class WindowTracker(Protocol[TrackerState]):
     def hand_over(self, state: TrackerState, window: int, successor: int) -> TrackerState:
         """Continue the tracks of a window in the one that `Windows.find_next` gives."""
 
-    def track(self, state: TrackerState, window: int, frames: np.ndarray) -> TrackEstimate:
+    def track(self, state: TrackerState, window: int, frames: np.ndarray) -> Located:
         """Track queries to frames (F,) of the window that they have reached."""
+
+    def get_video(self, window: int) -> Tensor:
+        """Return the uint8 frames (T, h, w, 3) of a window on the device."""

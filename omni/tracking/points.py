@@ -61,6 +61,7 @@ class Points(ArrayRecord, Generic[TrackerState]):
             query lies between two frames; see `omni.tracking.subframe`.
         origin_sigma: (N,) standard deviations of the origins, which are 0 in the same case.
         extrapolation: How far the origins are from any texture that measures their motion.
+        patch: (N, P, 3) colors around the origins; see `omni.tracking.errors.appearance`.
         state: State of the `WindowTracker` in this window.
         forward_exit: State of the refinement in the window's last frame.
         backward_exit: State of the refinement in its first frame.
@@ -73,6 +74,7 @@ class Points(ArrayRecord, Generic[TrackerState]):
     miss: Tensor
     origin_sigma: Tensor
     extrapolation: Extrapolation
+    patch: Tensor
     state: TrackerState
     forward_exit: Exit
     backward_exit: Exit

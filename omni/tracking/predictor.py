@@ -209,7 +209,7 @@ class TrackPredictor:
     def _finish(
         self, queries: np.ndarray, times: np.ndarray, tracks: TrackEstimate
     ) -> TrackResult[Tensor]:
-        """Derive the reported confidence and sigma of the tracks of queries (N, 3)."""
+        """Return the tracks of queries (N, 3) as they are reported."""
         if self._fence is not None:
             tracks = hold_on_fence(self._fence, self.rules, queries, times, tracks)
         query_times = queries[:, 0]

@@ -1,7 +1,7 @@
-"""Derive the reported visibility, confidence and sigma from the estimate of a track.
+"""The tracks as they are reported.
 
-A lost point is not visible and has a large sigma. Its confidence is 0 although its visibility is
-not, because it may well be in view somewhere else.
+A lost point is not visible. Its confidence is 0 although its visibility is not, because it may well
+be in view somewhere else.
 
 Shapes: N queries, M times. Positions are in processing pixels.
 """
@@ -12,16 +12,12 @@ from typing import Generic
 import torch
 from torch import Tensor
 
-from omni.correspondences.interface import MIN_SIGMA_PX, estimate_inlier_probability
+from omni.correspondences.interface import MIN_SIGMA_PX
 from omni.correspondences.sources import Trait, has_trait
 from omni.geometry.coords import Array
 from omni.tracking.interface import VISIBLE_PROBABILITY, TrackEstimate
 
-__all__ = ["TrackResult", "compute_lost_sigma", "finish_tracks"]
-
-LOST_SIGMA_FRACTION = 0.15
-"""Standard deviation of a lost point, as a fraction of the short side, per square root of the
-number of frames since the query."""
+__all__ = ["TrackResult", "finish_tracks", "limit_sigma"]
 
 
 @dataclass
@@ -33,6 +29,7 @@ class TrackResult(Generic[Array]):
         visible: (N, M) mask of the positions at which the point is seen.
         visibility: (N, M) probability that the point is visible.
         confidence: (N, M) probability that the point is visible and located correctly.
+        lost: (N, M) mask of the positions that could be observed, but belong to another point.
         sigma: (N, M) size of the error ellipse; see `omni.geometry.covariance`.
         aspect: (N, M) aspect ratio of the ellipse.
         correlation: (N, M) correlation of the errors along x and y.
@@ -44,6 +41,7 @@ class TrackResult(Generic[Array]):
     visible: Array
     visibility: Array
     confidence: Array
+    lost: Array
     sigma: Array
     aspect: Array
     correlation: Array
@@ -59,7 +57,7 @@ class TrackResult(Generic[Array]):
 def finish_tracks(
     tracks: TrackEstimate, elapsed: Tensor, size: tuple[int, int]
 ) -> TrackResult[Tensor]:
-    """Compute the confidence of tracks, and the visibility and sigma of their lost positions.
+    """Make the arrays of judged or interpolated tracks agree with each other and with the queries.
 
     Args:
         tracks: Estimates at M times.
@@ -67,20 +65,18 @@ def finish_tracks(
         size: Processing size (h, w).
     """
     lost = tracks.lost
-    visibility = tracks.visibility
     at_query = elapsed == 0
-
-    variance = lost * compute_lost_sigma(elapsed, size) ** 2
-    variance.addcmul_(tracks.sigma, tracks.sigma)
-    sigma = variance.sqrt_().masked_fill_(at_query, 0)
     is_round = at_query | lost
-
+    visibility = torch.where(
+        lost, tracks.visibility.clamp(max=VISIBLE_PROBABILITY), tracks.visibility
+    )
     return TrackResult(
         xy=tracks.xy,
         visible=tracks.visible,
-        visibility=torch.where(lost, visibility.clamp(max=VISIBLE_PROBABILITY), visibility),
-        confidence=~lost * visibility * estimate_inlier_probability(sigma, size),
-        sigma=sigma.clamp(min=MIN_SIGMA_PX),
+        visibility=visibility,
+        confidence=~lost * tracks.confidence.masked_fill(at_query, 1).minimum(visibility),
+        lost=lost & (visibility > 0),
+        sigma=tracks.sigma.masked_fill(at_query, 0).clamp_(MIN_SIGMA_PX, limit_sigma(size)),
         aspect=tracks.aspect.masked_fill(is_round, 1),
         correlation=tracks.correlation.masked_fill(is_round, 0),
         source=tracks.source,
@@ -88,6 +84,6 @@ def finish_tracks(
     )
 
 
-def compute_lost_sigma(elapsed: Array, size: tuple[int, int]) -> Array:
-    """Return sigma (...) of points that are lost for some frames (...), in pixels at `size`."""
-    return LOST_SIGMA_FRACTION * min(size) * elapsed**0.5
+def limit_sigma(size: tuple[int, int]) -> float:
+    """Return the sigma of a point that may be anywhere in frames of `size` (h, w)."""
+    return max(size) / 2

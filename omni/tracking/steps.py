@@ -15,8 +15,8 @@ it in `omni.tracking.factory`. If it needs data per query, add a field to `Point
 `start`.
 
 A step that proposes positions comes before step 4, and declares a source in
-`omni.correspondences.sources`. One that only doubts them is a check: it returns `Evidence` in step
-4, and leaves visibility, sigma and `lost` to the verdict.
+`omni.correspondences.sources`. One that only doubts them is a check: it adds to `Checks` in step 4
+and to `list_features`, and leaves sigma and confidence to the error model.
 
 The origin of a query is its position in the nearest frame. A pin is a position that the user has
 set, which is tracked like a query. For exits and pursuits, see `omni.tracking.points`.
@@ -33,21 +33,36 @@ import torch
 from torch import Tensor
 
 from omni.config import TrackingConfig
+from omni.correspondences.sources import Trait, has_trait
+from omni.geometry.bilinear import sample_video
+from omni.geometry.coords import tolerance_scale
 from omni.storage.store import Store
 from omni.tracking.ambiguity import AmbiguityCheck
+from omni.tracking.errors.appearance import compare_patches, make_patch_offsets
+from omni.tracking.errors.evidence import Checks, Evidence, list_features
+from omni.tracking.errors.model import load_error_model
+from omni.tracking.errors.verdict import apply_checks, judge_tracks
 from omni.tracking.extrapolation import TextureSupport
-from omni.tracking.interface import TrackerState, TrackEstimate, WindowTracker
+from omni.tracking.interface import SourceEvidence, TrackerState, TrackEstimate, WindowTracker
 from omni.tracking.points import Exit, Points
-from omni.tracking.refinement.refiner import Refinement, Refiner, Templates, list_waypoints
+from omni.tracking.refinement.refiner import (
+    AlignmentEvidence,
+    Refinement,
+    Refiner,
+    Templates,
+    list_waypoints,
+)
 from omni.tracking.resampling import Resampler
 from omni.tracking.small_objects.silhouettes import Silhouette
 from omni.tracking.small_objects.tracker import SmallObjectTracker
 from omni.tracking.strays import StrayReturn
 from omni.tracking.visibility.details import check_details
 from omni.tracking.visibility.rules import Origins, VisibilityRules, measure_elapsed
-from omni.tracking.visibility.verdict import Evidence, judge_estimate
 
 __all__ = ["QuerySteps"]
+
+JUDGED_POSITIONS = {"cpu": 2**13, "cuda": 2**18, "mps": 2**18}
+"""Number of positions that the error model sees at once, by device type. Each takes about 1 kB."""
 
 
 @dataclass(frozen=True)
@@ -61,7 +76,7 @@ class QuerySteps(Generic[TrackerState]):
         settings: Switches of the checks.
         tracker: Locates the queries by the long tracks, the field, or both.
         texture_support: Parts of each frame in which motion can be measured.
-        ambiguity: Finds the uncertainty in the other parts.
+        ambiguity: Compares the possible motions in the other parts.
         refiner: Aligns patches in the original frames. None if refinement is off or the video is
             missing.
         small_objects: Tracks the objects that optical flow misses. None if that is off, or without
@@ -89,35 +104,31 @@ class QuerySteps(Generic[TrackerState]):
             points: Result of `start` or `hand_over`. Their exits and pursuits advance in place.
             window: Index of the window.
             times: (M,) times in frames, which may be fractional and in any order.
-            check_appearance: Whether to reject positions by their colors, in step 4. It is off in
+            check_appearance: Whether to reject positions by their colors. It is off in
                 auxiliary passes, such as those for pins and handovers.
 
         Returns:
-            Tracks (N, M). Dense tracks are interpolated between them. `finish_tracks` then derives
-            the reported confidence and sigma, and manual corrections apply last.
+            Tracks (N, M). Dense tracks are interpolated between them, and manual corrections apply
+            last.
         """
         span = self.tracker.windows.spans[window]
         resampler = Resampler(span, times, self.tracker.device)
         frames = resampler.frames  # steps 1 to 5 know only whole frames
 
-        # 1. Locate the points by the long tracks and the field.
-        route = self._plan_route(points, span, frames)
-        tracks = self._locate(points, window, route)
+        # 1 to 4. Find the positions, and the evidence about them.
+        evidence = self.gather_evidence(points, window, frames, check_appearance)
 
-        # 2. Align the patch of each query in the original frames.
-        tracks, is_aligned, last_templates = self._refine(points, tracks, route, frames)
+        # 5. Turn it into sigma, confidence and visibility.
+        model = load_error_model(self.tracker.device)
+        may_hide = check_appearance and self.settings.color_check
 
-        # 3. Measure the small objects under the points, and combine that with their tracks.
-        tracks = self._track_small_objects(points, window, frames, tracks)
-        _record_exits(points, span, frames, last_templates)
+        def judge(batch: Evidence) -> TrackEstimate:
+            prediction = model(model.stack(self.describe(batch, window, frames)))
+            return judge_tracks(prediction, batch.tracks, batch.checks, self._scale, may_hide)
 
-        # 4. Gather the evidence against the positions.
-        evidence = self._run_checks(points, span, frames, tracks, is_aligned, check_appearance)
-
-        # 5. Turn it into visibility, sigma and `lost`, and keep lost points with their objects.
-        tracks = judge_estimate(tracks, evidence)
-        if self.strays is not None:
-            tracks = self.strays.apply(points.origins, frames, tracks)
+        tracks = evidence.map_batches(
+            judge, JUDGED_POSITIONS[self.tracker.device.type] // len(frames)
+        )
 
         # 6. Interpolate the times between frames.
         tracks = resampler.resample(tracks)
@@ -125,6 +136,63 @@ class QuerySteps(Generic[TrackerState]):
 
         # 7. Hide the positions that cannot be observed, such as those outside the frame.
         return self.rules.apply(points.origins, times, tracks)
+
+    def gather_evidence(
+        self, points: Points[TrackerState], window: int, frames: np.ndarray, check_appearance: bool
+    ) -> Evidence:
+        """Take points through the steps 1 to 4 of `track`, in ascending frames (F,)."""
+        span = self.tracker.windows.spans[window]
+        origins = points.origins
+
+        # 1. Locate the points by the long tracks and the field.
+        route = self._plan_route(points, span, frames)
+        located = self.tracker.track(points.state, window, route)
+        sources = located.evidence.select_times(self._find_columns(frames, among=route))
+
+        # 2. Align the patch of each query in the original frames.
+        tracks, alignment, last_templates = self._refine(points, located.tracks, route, frames)
+
+        # 3. Measure the small objects under the points, and combine that with their tracks.
+        tracks = self._track_small_objects(points, window, frames, tracks)
+        _record_exits(points, span, frames, last_templates)
+        has_silhouette = np.zeros(len(points), bool)
+        if points.pursuits is not None:
+            has_silhouette = points.pursuits.forward.astype(bool)
+        if has_silhouette.any():  # where it replaces the track, the evidence about that is void
+            is_kept = ~has_trait(tracks.source[..., 0], Trait.LOCAL)
+            sources = SourceEvidence(*(is_kept * values for values in vars(sources).values()))
+            alignment = AlignmentEvidence(
+                *(is_kept * values for values in vars(alignment).values())
+            )
+
+        # 4. Check the positions, and keep lost points with their objects.
+        checks = self._run_checks(points, span, frames, tracks, check_appearance)
+        tracks = apply_checks(tracks, checks)
+        if self.strays is not None:
+            tracks = self.strays.apply(origins, frames, tracks, checks.ambiguity)
+
+        return Evidence(
+            tracks=tracks,
+            query_xy=origins.xy,
+            query_patch=points.patch,
+            has_silhouette=self._upload(has_silhouette),
+            texture=points.extrapolation,
+            sources=sources,
+            alignment=alignment,
+            checks=checks,
+        )
+
+    def describe(self, evidence: Evidence, window: int, frames: np.ndarray) -> dict[str, Tensor]:
+        """Return the error model's features, given the result of `gather_evidence`."""
+        patches = compare_patches(
+            video=self.tracker.get_video(window),
+            columns=self._upload(frames - self.tracker.windows.spans[window].start),
+            offsets=self._upload(make_patch_offsets(self._scale)),
+            query_patch=evidence.query_patch,
+            xy=evidence.tracks.xy,
+            jacobian=evidence.tracks.jacobian,
+        )
+        return list_features(evidence, patches, self.store.size, self._scale)
 
     def start(self, xy: Tensor, times: np.ndarray, home: int) -> Points[TrackerState]:
         """Prepare queries for `track` in their home window.
@@ -137,11 +205,14 @@ class QuerySteps(Generic[TrackerState]):
         """
         frames = np.rint(times).astype(int)
         origins = Origins(torch.from_numpy(times).to(xy.device), xy)
+        columns = self._upload(frames - self.tracker.windows.spans[home].start)
+        samples = xy[:, None] + self._upload(make_patch_offsets(self._scale))
         return Points(
             origins=origins,
             miss=torch.zeros_like(xy),
             origin_sigma=torch.zeros_like(xy[:, 0]),
             extrapolation=self.texture_support.measure(frames, xy),
+            patch=sample_video(self.tracker.get_video(home), samples, columns[:, None]),
             state=self.tracker.start(home, xy, frames),
             forward_exit=Exit.make_pending(origins),
             backward_exit=Exit.make_pending(origins),
@@ -188,7 +259,7 @@ class QuerySteps(Generic[TrackerState]):
             times: (M,) times in frames.
 
         Returns:
-            Lost tracks (N, M) that stay at their queries.
+            Lost tracks (N, M) that stay at their queries, and of whose errors nothing is known.
         """
         device = self.tracker.device
         origins = Origins(
@@ -197,7 +268,7 @@ class QuerySteps(Generic[TrackerState]):
         )
         zeros = origins.xy.new_zeros(len(queries), len(times))
         xy = origins.xy[:, None] + zeros[..., None]
-        tracks = TrackEstimate.from_positions(xy, visibility=zeros, sigma=zeros)
+        tracks = TrackEstimate.from_positions(xy, visibility=zeros, sigma=zeros + torch.inf)
         tracks.lost.fill_(True)
         return self.rules.apply(origins, times, tracks)
 
@@ -215,15 +286,6 @@ class QuerySteps(Generic[TrackerState]):
         ends = np.concatenate([frames, entries.cpu().numpy()]).clip(span[0], span[-1])
         return np.union1d(frames, list_waypoints(ends.min(), ends.max()))
 
-    def _locate(
-        self, points: Points[TrackerState], window: int, frames: np.ndarray
-    ) -> TrackEstimate:
-        """Track points to frames (F,), at the processing resolution."""
-        tracks = self.tracker.track(points.state, window, frames)
-        return self.texture_support.raise_sigma_outside_hull(
-            points.origins, points.extrapolation, tracks
-        )
-
     def _refine(
         self,
         points: Points[TrackerState],
@@ -233,12 +295,12 @@ class QuerySteps(Generic[TrackerState]):
     ) -> Refinement:
         """Refine tracks in the frames of a route, and keep only its requested frames (F,)."""
         if self.refiner is None:
-            return Refinement(tracks, is_aligned=torch.zeros_like(tracks.lost), templates={})
+            return Refinement(tracks, AlignmentEvidence.make_empty(tracks), templates={})
         at_queries = Templates.at_queries(points.origins.frame, points.origins.xy)
         latest = at_queries if points.entry_templates is None else points.entry_templates
-        tracks, is_aligned, last_templates = self.refiner.refine(at_queries, latest, route, tracks)
+        tracks, evidence, templates = self.refiner.refine(at_queries, latest, route, tracks)
         columns = self._find_columns(frames, among=route)
-        return Refinement(tracks.select_times(columns), is_aligned[:, columns], last_templates)
+        return Refinement(tracks.select_times(columns), evidence.select_times(columns), templates)
 
     def _track_small_objects(
         self, points: Points[TrackerState], window: int, frames: np.ndarray, tracks: TrackEstimate
@@ -254,7 +316,7 @@ class QuerySteps(Generic[TrackerState]):
             # A pursuit examines every frame, so repeat steps 1 and 2 in those not requested.
             pursued = points.subset(rows)
             route = self._plan_route(pursued, span, needed)
-            located = self._locate(pursued, window, route)
+            located = self.tracker.track(pursued.state, window, route).tracks
             return self._refine(pursued, located, route, needed).tracks
 
         self.small_objects.advance(points.pursuits, span, frames, get_refined_tracks)
@@ -266,22 +328,25 @@ class QuerySteps(Generic[TrackerState]):
         span: range,
         frames: np.ndarray,
         tracks: TrackEstimate,
-        is_aligned: Tensor,
         check_appearance: bool,
-    ) -> Evidence:
+    ) -> Checks:
         """Return the results of the checks on tracks in frames (F,) of a window."""
         origins = points.origins
         settings = self.settings
-        evidence = Evidence.make_empty(tracks)
-        evidence.ambiguity = self.ambiguity.measure(
-            origins, points.extrapolation, span, frames, tracks, is_aligned
+        checks = Checks.make_empty(tracks)
+        checks.ambiguity = self.ambiguity.measure(
+            origins, points.extrapolation, span, frames, tracks
         )
+        with_camera = self.rules.scene.camera.carry(
+            origins.xy.cpu().numpy(), origins.frame.cpu().numpy(), frames
+        )
+        checks.camera_distance = (tracks.xy - self._upload(with_camera)).norm(dim=-1)
         if settings.membership:
-            evidence.is_off_object = self.rules.check_membership(origins, frames, tracks)
+            checks.is_off_object = self.rules.check_membership(origins, frames, tracks)
         if check_appearance and settings.color_check:
-            evidence.is_contradicted = self.rules.check_colors(origins, frames, tracks)
+            checks.is_contradicted = self.rules.check_colors(origins, frames, tracks)
             if self.refiner is not None:
-                evidence.is_missing = check_details(
+                checks.is_missing = check_details(
                     self.refiner.frames,
                     self.rules.colors,
                     origins.frame,
@@ -289,7 +354,7 @@ class QuerySteps(Generic[TrackerState]):
                     frames,
                     tracks,
                 )
-        return evidence
+        return checks
 
     def _reach_exit(self, points: Points[TrackerState], window: int, is_forward: bool) -> Templates:
         """Track points to an end of a window unless that is done, and return their templates."""
@@ -297,12 +362,19 @@ class QuerySteps(Generic[TrackerState]):
         if not window_exit.is_reached.all():
             span = self.tracker.windows.spans[window]
             end = span[-1] if is_forward else span[0]
-            self.track(points, window, np.array([end], float), check_appearance=False)
+            self.gather_evidence(points, window, np.array([end]), check_appearance=False)
         return window_exit.templates
 
     def _find_columns(self, frames: np.ndarray, among: np.ndarray) -> Tensor:
         """Return the indices (F,) of frames (F,) within a longer, ascending list of frames."""
-        return torch.from_numpy(among.searchsorted(frames)).to(self.tracker.device)
+        return self._upload(among.searchsorted(frames))
+
+    def _upload(self, values: np.ndarray) -> Tensor:
+        return torch.from_numpy(values).to(self.tracker.device)
+
+    @property
+    def _scale(self) -> float:
+        return tolerance_scale(self.store.size)
 
 
 def _record_exits(

@@ -35,6 +35,8 @@ LIGHT_DIRECTION = np.array([-0.45, -0.7, -0.55]) / np.linalg.norm([-0.45, -0.7, 
 """Unit vector toward the light, which is above, to the left of and behind the camera."""
 AMBIENT_BRIGHTNESS = 0.45
 """Brightness of surfaces that receive no direct light."""
+SHININESS = 60
+"""Exponent of the highlights."""
 
 
 @dataclass(frozen=True)
@@ -84,20 +86,24 @@ class SyntheticClip:
                 points that are inside the frame and not occluded.
         """
         query_points = np.asarray(query_points, np.float64)
-        times = np.arange(len(self.video))
-        tracks = np.full((len(query_points), len(times), 2), np.nan)
+        tracks = np.full((len(query_points), len(self.video), 2), np.nan)
         visible = np.zeros(tracks.shape[:2], bool)
         for t in np.unique(query_points[:, 0]):
             rows = np.flatnonzero(query_points[:, 0] == t)
-            hits = _cast_rays(self.scene, query_points[rows, :0:-1], t)
-            for time in times.tolist():
-                tracks[rows, time], visible[rows, time] = _project_hits(self.scene, hits, time)
+            hits = _cast_rays(self.scene, query_points[rows, :0:-1], t * self.scene.speed)
+            for column, time in enumerate(self._times):
+                tracks[rows, column], visible[rows, column] = _project_hits(self.scene, hits, time)
         return tracks, visible
+
+    @property
+    def _times(self) -> list[float]:
+        """Time of each frame in the scene."""
+        return [t * self.scene.speed for t in range(len(self.video))]
 
     @cached_property
     def _hits(self) -> list[Hits]:
         """Ray intersections at all pixel centers of each frame."""
-        return [_cast_rays(self.scene, self._centers, t) for t in range(len(self.video))]
+        return [_cast_rays(self.scene, self._centers, t) for t in self._times]
 
     def warp(self, target: int, source: int) -> tuple[np.ndarray, np.ndarray]:
         """Locate every pixel center of frame `target` in frame `source`.
@@ -105,7 +111,7 @@ class SyntheticClip:
         Returns:
             Positions (H, W, 2) in pixels, which are NaN behind the camera, and visibility (H, W).
         """
-        xy, visible = _project_hits(self.scene, self._hits[target], source)
+        xy, visible = _project_hits(self.scene, self._hits[target], self._times[source])
         return xy.reshape(*self.size, 2), visible.reshape(self.size)
 
     def without(self, label: int) -> "SyntheticClip":
@@ -224,7 +230,7 @@ def make_clip(
 def render(scene: Scene, frames: int, name: str = "scene", seed: int = 0) -> SyntheticClip:
     """Render the first `frames` frames of a scene."""
     noise_rng = np.random.default_rng((seed, 2))
-    video = np.stack([_render_frame(scene, t, noise_rng) for t in range(frames)])
+    video = np.stack([_render_frame(scene, t * scene.speed, noise_rng) for t in range(frames)])
     return SyntheticClip(name, seed, scene, video)
 
 
@@ -304,7 +310,19 @@ def _shade_hits(scene: Scene, hits: Hits, t: float) -> np.ndarray:
         if scene.shading:
             light = 1 - scene.shading * (1 - _compute_lighting(scene, solids, surface, material, t))
         colors[rows] = color * np.reshape(light, (-1, 1))
+        if scene.gloss:
+            colors[rows] += scene.gloss * _compute_highlights(scene, surface, material, t)[:, None]
     return colors
+
+
+def _compute_highlights(
+    scene: Scene, surface: Surface, material: np.ndarray, t: float
+) -> np.ndarray:
+    """Compute the Blinn-Phong term (N,) of material points, from 0 to 1."""
+    view = scene.camera.position(t) - surface.to_world(material, t)
+    halfway = view / np.sqrt(dot(view, view))[:, None] + LIGHT_DIRECTION
+    cosine = dot(halfway, surface.normal(material, t)) / np.sqrt(dot(halfway, halfway))
+    return np.abs(cosine) ** SHININESS
 
 
 def _compute_lighting(

@@ -43,6 +43,8 @@ class Scene:
         lamps: Lights that replace the default light. Their shadows fall only on `objects`.
         noise: Standard deviation of the sensor noise, in gray levels.
         fixed_noise: The same for the offsets of its pixels, which all frames share.
+        gloss: Brightness of the highlights of the default light, which slide over curved surfaces.
+        speed: Time that passes in the scene from one frame of a clip to the next.
     """
 
     camera: Camera
@@ -55,6 +57,8 @@ class Scene:
     lamps: tuple[Lamp, ...] = ()
     noise: float = 0.0
     fixed_noise: float = 0.0
+    gloss: float = 0.0
+    speed: float = 1.0
 
     @property
     def object_labels(self) -> tuple[int, ...]:

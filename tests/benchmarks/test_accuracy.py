@@ -11,7 +11,7 @@ import pytest
 from benchmarks.accuracy import __main__ as command
 from benchmarks.accuracy import documents, variants
 from benchmarks.accuracy.comparison import Comparison, Difference, Key, compare_figures
-from benchmarks.accuracy.measures import FAULTS, LENGTHS, Ratio
+from benchmarks.accuracy.measures import FAULTS, RELATIVE, Ratio
 from benchmarks.accuracy.suites import SUITES, Gate, select_suites
 from omni.errors import OmniError
 
@@ -69,12 +69,12 @@ def test_only_a_loss_beyond_the_tolerance_fails(gate, passing, failing):
 
 
 def test_the_gates_are_few_and_tight():
-    assert sum(len(suite.gates) for suite in SUITES) <= 30
+    assert sum(len(suite.gates) - 1 for suite in SUITES) <= 30
     for suite in SUITES:
-        assert suite.gates
+        assert "sigma loss" in [gate.measure for gate in suite.gates]
         for gate in suite.gates:
             is_noisy = suite.name == "full_length" or (suite.name, gate.measure) == ("cups", "kept")
-            assert gate.measure in LENGTHS or gate.tolerance <= (6 if is_noisy else 3)
+            assert gate.measure in RELATIVE or gate.tolerance <= (6 if is_noisy else 3)
             assert gate.measure in suite.measures
             assert gate.method in suite.methods
             assert gate.fault in FAULTS

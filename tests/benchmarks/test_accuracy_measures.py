@@ -57,7 +57,8 @@ def test_confidently_wrong_is_visible_and_beyond_both_tolerances(tmp_path):
     truth = write_truth(tmp_path, np.ones((5, 2)))
     tracks = make_tracks(truth, *(np.c_[list(column)] for column in zip(*points, strict=True)))
     scores = score_tracks(Prediction(tracks, CLIP, tmp_path, "given"))["clip"]
-    assert read_values(scores, "confidently wrong", "median sigma") == pytest.approx([20, 0.6])
+    found = read_values(scores, "confidently wrong", "median sigma")
+    assert found == pytest.approx([20, 0.6], 0.004)
 
 
 def test_the_ends_of_full_length_clips_are_pooled(tmp_path):

@@ -71,9 +71,12 @@ def test_each_measure_counts_its_own_points(clip):
             "table right near objects": 50,
             "table confidently wrong": 20,
             "table median sigma": 0.1,
+            "table within 2 sigma": 20,
+            "table sigma loss": 52.2,
             "table visible while covered": 10,
             "mug kept": 50,
             "mug astray": 25,
             "mug in place": 25,
-        }
+        },
+        rel=0.004,
     )

@@ -47,16 +47,17 @@ ARRAY_DTYPES = {
     "sigma": "<f4",
     "aspect": "<f4",
     "correlation": "<f4",
+    "lost": "|b1",
 }
 """Names and file dtypes of the arrays that have an entry per point and time."""
 
-COMPACT_DTYPES = {"tracks": "<f4", "visible": "|b1", "sigma": "<f2"}
-"""Names and file dtypes of the arrays that compact tracks keep: 11 bytes per position."""
+COMPACT_DTYPES = {"tracks": "<f4", "visible": "|b1", "sigma": "<f2", "lost": "|b1"}
+"""Names and file dtypes of the arrays that compact tracks keep: 12 bytes per position."""
 
 _OMITTED_VALUES = {"visibility": np.nan, "confidence": np.nan, "aspect": 1, "correlation": 0}
 """Constants that take the place of the other arrays in compact tracks."""
 
-ENTRY_BYTES = 28
+ENTRY_BYTES = 30
 """Memory needed per point and frame to load a tracks file, regardless of its dtypes."""
 
 _MAX_SUMMARIZED_TRACKS = 10_000
@@ -78,8 +79,8 @@ class TrackData:
         visibility: (N, T) float32 probability that the point is visible.
         confidence: (N, T) float32 probability that the point is visible and its error is below 6
             px, measured at a short side of 256 px.
-        sigma: (N, T) float32 position uncertainty in pixels: the root mean square of the standard
-            deviations along x and y.
+        sigma: (N, T) float32 position uncertainty in pixels: 90% of the errors are within 2 sigma.
+            It serves as the root mean square of the standard deviations along x and y.
         query_points: (N, 3) float32 queries (t, y, x).
         size: (H, W) of the original video.
         timeline: The T times with their source frame numbers and timestamps.
@@ -87,15 +88,17 @@ class TrackData:
         correlation: (N, T) float32 correlation of the errors along x and y; 0 by default.
         output_guard: Called with the path before saving; raises `OmniError` to refuse it. Tracks
             from a run use it to protect the run's inputs and internal files.
-        compact: Whether only `tracks`, `visible` and `sigma` are known, as in a dense file, where
-            `sigma` is float16. The other arrays are then read-only constants that take no memory
-            and are never saved: NaN for the probabilities, and the defaults for the error's shape.
+        compact: Whether only `tracks`, `visible`, `sigma` and `lost` are known, as in a dense
+            file, where `sigma` is float16. The other arrays are then read-only constants that are
+            never saved: NaN for the probabilities, and the defaults for the error's shape.
         refined: Whether the tracks were refined in the frames of the original video. They are not
             if `tracking.refinement` is off, the video is missing, or the source is the field alone.
         raster: How the video stores its pixels, if it is anamorphic or has a clean aperture.
             Exports for programs that count stored pixels convert the positions with it.
         point_names: (N,) text: the name of each point, which is empty for an unnamed one. None if
             no point has a name; see `with_names`.
+        lost: (N, T) bool mask of the positions at which a point is lost, rather than occluded or
+            unseen; none by default.
     """
 
     tracks: np.ndarray
@@ -113,12 +116,13 @@ class TrackData:
     refined: bool = False
     raster: Raster | None = None
     point_names: np.ndarray | None = None
+    lost: np.ndarray = field(default_factory=lambda: np.zeros((), bool))
 
     def __post_init__(self) -> None:
         if self.compact:
             for name, value in _OMITTED_VALUES.items():
                 object.__setattr__(self, name, np.broadcast_to(np.float32(value), self.sigma.shape))
-        for name in ("aspect", "correlation"):
+        for name in ("aspect", "correlation", "lost"):
             values = getattr(self, name)
             if np.shape(values) != self.sigma.shape:
                 object.__setattr__(self, name, np.broadcast_to(values, self.sigma.shape))
@@ -146,11 +150,6 @@ class TrackData:
     @property
     def _dtypes(self) -> dict[str, str]:
         return COMPACT_DTYPES if self.compact else ARRAY_DTYPES
-
-    @property
-    def lost(self) -> np.ndarray:
-        """(N, T) mask of the positions at which a point is lost, rather than occluded or unseen."""
-        return ~self.visible & (self.confidence == 0) & (self.visibility > 0)
 
     def to_arrays(self) -> dict[str, Any]:
         """Return the arrays of the `.npz` format by name."""
@@ -374,8 +373,9 @@ class TrackData:
         visible = data["visible"]
         points = data["query_points"]
         stored = {name: data[name].dtype for name in ARRAY_DTYPES if name in data}
-        dtypes = COMPACT_DTYPES if stored == COMPACT_DTYPES else ARRAY_DTYPES
-        if stored != dtypes:
+        layout = {"lost": ARRAY_DTYPES["lost"]} | stored  # files of 0.1.0 lack that array
+        dtypes = COMPACT_DTYPES if layout == COMPACT_DTYPES else ARRAY_DTYPES
+        if layout != dtypes:
             advice = "use fewer tracks at once"
             require_memory(ENTRY_BYTES * visible.size, f"unpacking {path}", advice)
         arrays: dict[str, Any] = {"visibility": visible}
@@ -390,6 +390,9 @@ class TrackData:
                 f"{path}: tracks must be (N, T, 2), {other_names} (N, T), query_points (N, 3); "
                 f"got tracks {tracks.shape}, visible {visible.shape}, query_points {points.shape}"
             )
+        if "lost" not in data and "confidence" in data:  # 0.1.0 marked it by these values
+            is_unseen = ~arrays["visible"].astype(bool)
+            arrays["lost"] = is_unseen & (arrays["confidence"] == 0) & (arrays["visibility"] > 0)
         loaded = cls.from_fields(
             **{
                 name: values.astype(dtypes[name], copy=False)

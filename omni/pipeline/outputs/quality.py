@@ -27,7 +27,8 @@ from omni.pipeline.outputs.probes import (
 from omni.pipeline.outputs.shares import (
     States,
     classify,
-    find_last_frames,
+    count_shares,
+    find_frames_in_view,
     is_lost_in_view,
     measure_uncertain_area,
     weight_by_area,
@@ -165,11 +166,11 @@ def summarize_quality(
     unmatched = _find_unmatched(run, usable)
     states = classify(probes, store)
     areas = measure_areas(store)
-    last_frames = find_last_frames(probes, store, areas, usable)
-    at_end = States(*(mask[np.arange(len(mask)), last_frames] for mask in states))
+    in_view = find_frames_in_view(probes, store, areas, usable)
+    last_frames = np.maximum((np.arange(store.num_frames) * in_view).max(1), probes.starts)
     weights = weight_by_area(probes, areas)
-    shares = _count_shares(at_end, weights * ~at_end.out_of_frame)
-    objects = _describe_objects(probes, store, at_end, last_frames)
+    shares = count_shares(states, weights[:, None] * in_view)
+    objects = _describe_objects(probes, states, in_view)
     frames = _rate_frames(probes, states, weights, store) * (usable & ~unmatched)
 
     fit = run.report.get("stages", {}).get("fit", {}) if run.fitted else {}
@@ -179,7 +180,7 @@ def summarize_quality(
     remedies.update(_judge_fit(run, fit))
 
     lines = [
-        f"{_format_shares(shares)}, of the pixels that stay in the frame",
+        "shares of the points, on average while they are in view",
         *_state_facts(objects, store),
         *_describe_fit(fit, store),
     ]
@@ -206,32 +207,20 @@ def _rate_frames(probes: Probes, states: States, weights: np.ndarray, store: Sto
     return weights @ states.tracked / (weights @ in_frame + 1e-9)
 
 
-def _count_shares(at_end: States, weights: np.ndarray) -> dict[str, float]:
-    """Return the share of each state within the frame, given masks and weights (N,)."""
-    return {
-        name: round(float(weights[getattr(at_end, name)].sum() / (weights.sum() + 1e-9)), 3)
-        for name in ("tracked", "uncertain", "hidden_or_lost")
-    }
-
-
 def _format_shares(shares: dict[str, float]) -> str:
-    names = [name for name in States._fields if name in shares]
-    return ", ".join(f"{shares[name]:.0%} {name.replace('_', ' ')}" for name in names)
+    return ", ".join(f"{shares[name]:.0%} {name}" for name in States._fields if name in shares)
 
 
 def _describe_objects(
-    probes: Probes, store: Store, at_end: States, last_frames: np.ndarray
+    probes: Probes, states: States, in_view: np.ndarray
 ) -> dict[int, dict[str, float]]:
-    """Return by label the shares of the states and of wrong tracks, and the frame of the states."""
+    """Return the shares of the states and of wrong tracks by label, with the background last."""
     is_wrong = _find_wrong_tracks(probes.claimed, probes.contradicted)
     objects = {}
-    for label in np.unique(probes.labels).tolist():
+    for label in sorted(set(probes.labels.tolist()), key=lambda label: (label == 0, label)):
         rows = probes.labels == label
-        objects[label] = _count_shares(at_end, rows) | {
-            "out_of_frame": round(float(at_end.out_of_frame[rows].mean()), 3),
-            "contradicted": round(float(is_wrong[rows].mean()), 3),
-            "frame": round(store.timeline.numbers[last_frames[rows].max()]),
-        }
+        objects[label] = count_shares(states, in_view & rows[:, None])
+        objects[label]["contradicted"] = round(float(is_wrong[rows].mean()), 3)
     return objects
 
 
@@ -269,10 +258,13 @@ def _judge_small_objects(run: Run, wrong: int, count: int) -> Iterator[tuple[str
 
 
 def _state_facts(objects: dict[int, dict[str, float]], store: Store) -> Iterator[str]:
-    for label, fate in list(objects.items())[:MAX_LISTED]:
-        yield f"{_name(label)} in frame {fate['frame']}: {_format_shares(fate)}"
-    if len(objects) > MAX_LISTED:
-        yield f"{len(objects) - MAX_LISTED} more objects are in report.json"
+    labels = [label for label in objects if label]
+    for label in labels[:MAX_LISTED]:
+        yield f"{_name(label)}: {_format_shares(objects[label])}"
+    if len(labels) > MAX_LISTED:
+        yield f"{len(labels) - MAX_LISTED} more objects are in report.json"
+    if 0 in objects:
+        yield f"{_name(0)}: {_format_shares(objects[0])}"
     if store.labels is None:
         yield "objects were not segmented, so a lost one shows only as a part of the background"
     if cuts := store.meta("frames")["cuts"]:

@@ -1,4 +1,4 @@
-"""Count which shares of the probes are tracked, uncertain, and hidden or lost.
+"""Count which shares of the probes are tracked, uncertain, hidden and lost.
 
 Shapes: N points, T frames. `_PX` constants apply at a 256 px short side.
 """
@@ -21,14 +21,18 @@ from omni.tracking.extrapolation import TextureSupport
 __all__ = [
     "States",
     "classify",
-    "find_last_frames",
+    "count_shares",
+    "find_frames_in_view",
     "is_lost_in_view",
     "measure_uncertain_area",
     "weight_by_area",
 ]
 
-MAX_TRACKED_SIGMA_PX = 4.0
-"""Sigma beyond which a visible position is uncertain."""
+MIN_TRACKED_CONFIDENCE = 0.5
+"""Confidence above which a visible position is tracked."""
+
+MAX_HIDDEN_SIGMA_PX = 16.0
+"""Sigma beyond which a position that is not visible is lost."""
 
 MIN_SHOWN_AREA = 0.7
 """Area of an object, relative to its median, from which a frame shows enough of it."""
@@ -48,31 +52,48 @@ class States(NamedTuple):
 
     tracked: np.ndarray
     uncertain: np.ndarray
-    hidden_or_lost: np.ndarray
+    hidden: np.ndarray
+    lost: np.ndarray
     out_of_frame: np.ndarray
 
 
 def classify(probes: Probes, store: Store) -> States:
-    """Return the states. A visible position is uncertain if it is imprecise or contradicted."""
+    """Return the states, as the confidence and the sigma of each position give them."""
     tracks = probes.tracks
-    is_precise = _scale_sigma(probes, store) <= MAX_TRACKED_SIGMA_PX
-    tracked = tracks.visible & is_precise & ~probes.contradicted
+    is_doubtful = (tracks.confidence <= MIN_TRACKED_CONFIDENCE) | probes.contradicted
     is_outside = ~tracks.visible & ~store.region.contains(tracks.tracks)
-    return States(tracked, tracks.visible & ~tracked, ~tracks.visible & ~is_outside, is_outside)
+    is_unseen = ~tracks.visible & ~is_outside
+    sigma = tracks.sigma * (store.region.scale / tolerance_scale(store.size))
+    is_lost = tracks.lost | (sigma > MAX_HIDDEN_SIGMA_PX)
+    return States(
+        tracked=tracks.visible & ~is_doubtful,
+        uncertain=tracks.visible & is_doubtful,
+        hidden=is_unseen & ~is_lost,
+        lost=is_unseen & is_lost,
+        out_of_frame=is_outside,
+    )
 
 
-def find_last_frames(
+def find_frames_in_view(
     probes: Probes, store: Store, areas: np.ndarray, usable: np.ndarray
 ) -> np.ndarray:
-    """Return the last usable frame (N,) of each point's shot that shows most of its object.
+    """Return a mask (N, T) of the usable frames of each point's shot that show most of its object.
 
-    `areas` (T, 256) is the result of `measure_areas`.
+    The frame of its query is not among them. `areas` (T, 256) is the result of `measure_areas`.
     """
-    is_judged = usable & (store.shots == store.shots[probes.starts, None])
+    in_view = usable & (store.shots == store.shots[probes.starts, None])
     for label in set(probes.labels.tolist()) - {0}:
         area = areas[:, label]
-        is_judged[probes.labels == label] &= area >= MIN_SHOWN_AREA * np.median(area[area > 0])
-    return np.maximum((np.arange(store.num_frames) * is_judged).max(1), probes.starts)
+        in_view[probes.labels == label] &= area >= MIN_SHOWN_AREA * np.median(area[area > 0])
+    return in_view & (np.arange(store.num_frames) != probes.starts[:, None])
+
+
+def count_shares(states: States, weights: np.ndarray) -> dict[str, float]:
+    """Return the share of each state within the frame, given the weights (N, T) of positions."""
+    totals = {name: weights[mask].sum() for name, mask in states._asdict().items()}
+    del totals["out_of_frame"]
+    in_frame = sum(totals.values()) + 1e-9
+    return {name: round(float(total / in_frame), 3) for name, total in totals.items()}
 
 
 def weight_by_area(probes: Probes, areas: np.ndarray) -> np.ndarray:
@@ -123,10 +144,6 @@ def measure_uncertain_area(probes: Probes, scene: SceneAnalysis, states: States)
     last_seen = (np.arange(scene.store.num_frames) * tracks.visible[rows]).argmax(1)
     is_uncertain = is_plain & states.uncertain[rows, last_seen]
     return float(max((is_uncertain[starts == t].mean() for t in np.unique(starts)), default=0))
-
-
-def _scale_sigma(probes: Probes, store: Store) -> np.ndarray:
-    return probes.tracks.sigma * (store.region.scale / tolerance_scale(store.size))
 
 
 def _normalize(mask: np.ndarray, degrees: float) -> np.ndarray:

@@ -183,7 +183,7 @@ class StripBuilder:
         frames = np.r_[costs.frames, spread_frames]
 
         def locate_chunk(rows: slice) -> TrackEstimate:
-            return self._tracker.track(nodes.state.subset(rows), home, frames)
+            return self._tracker.track(nodes.state.subset(rows), home, frames).tracks
 
         return self._sparse.map_chunks(locate_chunk, len(nodes))
 

@@ -27,9 +27,9 @@ from omni.geometry.records import ArrayRecord
 from omni.tracking.interface import TrackEstimate
 from omni.tracking.original_frames import OriginalFrames
 from omni.tracking.refinement.alignment import PatchPose
-from omni.tracking.refinement.patch_search import MIN_CORRELATION, PatchSearch
+from omni.tracking.refinement.patch_search import PatchSearch
 
-__all__ = ["Refinement", "Refiner", "Templates", "list_waypoints"]
+__all__ = ["AlignmentEvidence", "Refinement", "Refiner", "Templates", "list_waypoints"]
 
 TYPICAL_ERROR = 0.5
 """Error of most positions, in sigmas. Sigma is larger, because it also covers the heavy tails."""
@@ -106,17 +106,37 @@ class _Alignments(ArrayRecord):
     correlation: Tensor
 
 
+@dataclass
+class AlignmentEvidence(ArrayRecord):
+    """What the alignment says about positions (N, F). It is 0 where none was tried.
+
+    Attributes:
+        correlation: Highest correlation with the template on any level.
+        gain: Fraction of the prior variance that the alignment has removed.
+        shift: Distance by which it has moved the position, in processing pixels.
+    """
+
+    correlation: Tensor
+    gain: Tensor
+    shift: Tensor
+
+    @classmethod
+    def make_empty(cls, tracks: TrackEstimate) -> Self:
+        """Create the evidence about tracks that were not aligned."""
+        return cls(*(torch.zeros_like(tracks.sigma) for _ in range(3)))
+
+
 class Refinement(NamedTuple):
     """The result of `Refiner.refine`.
 
     Attributes:
         tracks: The refined tracks.
-        is_aligned: (N, F) mask of the positions at which a template matches on some level.
+        evidence: How well the templates have matched.
         templates: The final templates, by direction of time: 1 is forward and -1 is backward.
     """
 
     tracks: TrackEstimate
-    is_aligned: Tensor
+    evidence: AlignmentEvidence
     templates: dict[int, Templates]
 
 
@@ -159,7 +179,7 @@ class Refiner:
         usable = tracks.visible & inside(xy, self.frames.region.size)
         is_carried = has_trait(tracks.source, Trait.SHARES_ERROR).any(-1)
 
-        is_aligned = torch.zeros_like(usable)
+        evidence = AlignmentEvidence.make_empty(tracks)
         final_templates = {}
         for direction in (1, -1):
             templates = latest.subset(torch.arange(len(xy), device=xy.device))  # a copy
@@ -172,7 +192,9 @@ class Refiner:
                 is_weak = is_carried[rows, columns] & (aligned.gain < MIN_CARRIED_GAIN)
                 aligned.pose.assign(is_weak, track.subset(is_weak))
                 poses.assign((rows, columns), aligned.pose)
-                is_aligned[rows, columns] = (aligned.correlation > MIN_CORRELATION) & ~is_weak
+                shift = (aligned.pose.xy - track.xy).norm(dim=-1)
+                found = AlignmentEvidence(aligned.correlation, aligned.gain, shift)
+                evidence.assign((rows, columns), found)
             final_templates[direction] = templates
 
         sigma, aspect, correlation = decompose_covariance(poses.covariance)
@@ -184,7 +206,7 @@ class Refiner:
             aspect=aspect,
             correlation=correlation,
         )
-        return Refinement(refined, is_aligned, final_templates)
+        return Refinement(refined, evidence, final_templates)
 
     def _refine_batch(
         self,

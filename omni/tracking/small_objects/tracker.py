@@ -166,7 +166,7 @@ class SmallObjectTracker:
 
         Returns:
             The corrected tracks. Where an object has left its track and was not found, the point is
-            lost, lies on the extrapolated path, and keeps the sigma of the track.
+            lost, lies on the extrapolated path, and keeps the provisional sigma of the track.
         """
         sightings = _collect_sightings(pursuits, frames, tracks.xy.device)
         if sightings is None:

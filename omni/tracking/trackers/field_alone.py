@@ -16,7 +16,7 @@ from omni.field.motion import predict_sigma
 from omni.field.reader import Seeds
 from omni.geometry.coords import tolerance_scale
 from omni.geometry.records import ArrayRecord
-from omni.tracking.interface import TrackEstimate
+from omni.tracking.interface import Located, SourceEvidence, TrackEstimate
 
 __all__ = ["FieldAloneTracker"]
 
@@ -60,7 +60,7 @@ class FieldAloneTracker:
         """Continue the points in the field of the adjacent window."""
         return replace(state, points=self._fields.hand_over(state.points, window, successor))
 
-    def track(self, state: _State, window: int, frames: np.ndarray) -> TrackEstimate:
+    def track(self, state: _State, window: int, frames: np.ndarray) -> Located:
         """Track the points to frames (F,)."""
         home = int(state.home[0])
         tracks = self._fields.track(state.points, window, home, frames)
@@ -73,7 +73,13 @@ class FieldAloneTracker:
         estimate.source.fill_(FIELD)
         # A point that no surface covers is invisible only because of its appearance.
         estimate.unverified = estimate.visible | tracks.occluder.isnan()
-        return estimate
+        error = state.points.error[:, None].expand_as(sigma)
+        evidence = SourceEvidence.from_known(field_visibility=tracks.visibility, field_error=error)
+        return Located(estimate, evidence)
+
+    def get_video(self, window: int) -> Tensor:
+        """Return the uint8 frames (T, h, w, 3) of a window on the device."""
+        return self._fields.get_reader(window).frames
 
     def move_pixels(
         self,

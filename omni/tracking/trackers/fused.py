@@ -30,7 +30,7 @@ from omni.geometry.subsampling import evenly_spaced_indices
 from omni.runtime.threads import locked_cache
 from omni.storage.store import Store
 from omni.tracking.extrapolation import MAX_RESTING_PX, TextureSupport
-from omni.tracking.interface import VISIBLE_PROBABILITY, TrackEstimate
+from omni.tracking.interface import VISIBLE_PROBABILITY, Located, TrackEstimate
 from omni.tracking.trackers.anchoring import add_key_frames, anchor_field
 from omni.tracking.trackers.fusion import Estimate, Fused, Fusion
 from omni.tracking.trackers.interpolation import Interpolation, Neighbors, TrackInterpolator
@@ -165,7 +165,7 @@ class FusedTracker:
         return self._probe_field(self._fields, entered, successor)
 
     @torch.no_grad()
-    def track(self, state: _State, window: int, frames: np.ndarray) -> TrackEstimate:
+    def track(self, state: _State, window: int, frames: np.ndarray) -> Located:
         """Track queries to frames (F,). They are lost where nothing leads from their own frame."""
         needed = add_key_frames(frames, self._key_frames)
         size = BATCH_POSITIONS[self.device.type] // max(len(needed), MIN_QUERY_POSITIONS)
@@ -173,6 +173,10 @@ class FusedTracker:
         if np.array_equal(needed, frames):
             return tracks
         return tracks.select_times(torch.from_numpy(needed.searchsorted(frames)).to(self.device))
+
+    def get_video(self, window: int) -> Tensor:
+        """Return the uint8 frames (T, h, w, 3) of a window on the device."""
+        return self._get_interpolator(window).video
 
     @torch.no_grad()
     def fuse(self, state: _State, window: int, frames: np.ndarray) -> tuple[Interpolation, Fused]:
@@ -186,9 +190,10 @@ class FusedTracker:
         if state.points is None:
             return tracks, self.fusion.without_field(tracks.estimate, scatter, elapsed)
 
+        field = self._read_field(state, window, frames, elapsed, tracks.estimate)
         fused = self.fusion.combine(
             tracks=tracks.estimate,
-            field=self._read_field(state, window, frames, elapsed, tracks.estimate),
+            field=field,
             error=state.points.error[:, None],
             disagreement=state.disagreement[:, None],
             source=tracks.source,
@@ -196,9 +201,15 @@ class FusedTracker:
             scatter=scatter,
             elapsed=elapsed,
         )
-        return tracks, self._continue_from_entry(state, frames, fused)
+        evidence = replace(
+            tracks.evidence,
+            field_distance=(field.xy - tracks.estimate.xy).norm(dim=-1),
+            field_visibility=field.support,
+            field_error=state.points.error[:, None].expand_as(elapsed),
+        )
+        return tracks._replace(evidence=evidence), self._continue_from_entry(state, frames, fused)
 
-    def _track_batch(self, state: _State, window: int, frames: np.ndarray) -> TrackEstimate:
+    def _track_batch(self, state: _State, window: int, frames: np.ndarray) -> Located:
         """Fuse the sources in frames (F,), and add the error ellipses and flags of the tracks."""
         tracks, fused = self.fuse(state, window, frames)
         at_query = measure_elapsed(state.neighbors.frame.float(), frames) == 0
@@ -206,10 +217,11 @@ class FusedTracker:
         sigma = _add_shared_errors(fused.sigma, tracks).masked_fill(at_query, 0)
         aspect, correlation = _compute_ellipse_shape(tracks.scatter, self.fusion.min_term_px)
         is_refutable = has_trait(tracks.source, Trait.REFUTABLE)
-        return TrackEstimate(
+        estimate = TrackEstimate(
             xy=fused.xy,
             jacobian=tracks.jacobian,
             visibility=visibility,
+            confidence=visibility,
             lost=~self._find_reached(state, frames, tracks),
             sigma=sigma + MIN_SIGMA_PX,
             aspect=aspect,
@@ -218,6 +230,7 @@ class FusedTracker:
             unverified=(visibility > VISIBLE_PROBABILITY) & is_refutable,
             mismatched=torch.zeros_like(at_query),
         )
+        return Located(estimate, tracks.evidence)
 
     def _read_field(
         self, state: _State, window: int, frames: np.ndarray, elapsed: Tensor, tracks: Estimate
@@ -328,7 +341,7 @@ def _read_used_surfaces(store: Store, tracks: LongTracks, span: range) -> np.nda
 
 
 def _add_shared_errors(sigma: Tensor, tracks: Interpolation) -> Tensor:
-    """Widen sigma (N, F) by the errors that do not show in the scatter of the long tracks."""
+    """Widen the provisional sigma (N, F) by the errors that the long tracks' scatter lacks."""
     shared_sigma = tracks.estimate.variance.sqrt() * has_trait(tracks.source, Trait.SHARES_ERROR)
     return sigma.maximum(shared_sigma).hypot(tracks.link_variance.sqrt())
 

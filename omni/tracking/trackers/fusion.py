@@ -49,19 +49,15 @@ class Fused(NamedTuple):
 
     Attributes:
         xy: (N, M, 2) positions.
-        visibility: (N, M) probability that the point is visible.
+        visibility: (N, M) provisional probability that the point is visible.
         field_weight: (N, M) weight of the field in the positions.
-        sigma: (N, M) standard deviations.
-        sigma_terms: (4 or 5, N, M) values in which the log of sigma is linear: the logs of the long
-            tracks' sigma, their scatter, the distance to the field if there is one and the elapsed
-            time, and the probability of occlusion.
+        sigma: (N, M) provisional sigma, which limits how far the alignment searches.
     """
 
     xy: Tensor
     visibility: Tensor
     field_weight: Tensor
     sigma: Tensor
-    sigma_terms: Tensor
 
 
 @dataclass(frozen=True)
@@ -80,9 +76,8 @@ class Fusion:
         support_softness: Scale of the logistic function that turns support into a probability.
         min_term_px: Length that is added to the terms of sigma, none of which can vouch for a
             position alone.
-        sigma_coefficients: Factor and exponents of sigma as a product of its terms. They are fitted
-            to generated clips by `scripts/calibrate_field.py`.
-        unfitted_sigma_coefficients: Factor and exponents of sigma in a run without a field.
+        sigma_coefficients: Factor of the provisional sigma, its exponents of the long tracks'
+            sigma, of their scatter and of the elapsed time, and the log of its factor when hidden.
     """
 
     scale: float
@@ -93,8 +88,7 @@ class Fusion:
     visible_support: float = 0.5
     support_softness: float = 0.12
     min_term_px: float = 0.02
-    sigma_coefficients: tuple[float, ...] = (2.37, 0.32, 0.55, 0.33, 0.02, 0.51)
-    unfitted_sigma_coefficients: tuple[float, ...] = (1.44, 0.39, 0.68, 0.05, 0.5)
+    sigma_coefficients: tuple[float, ...] = (1.44, 0.39, 0.68, 0.05, 0.5)
 
     def measure_disagreement(self, tracks: Estimate, field_xy: Tensor) -> Tensor:
         """Return the fraction (N,) of well-supported positions that the field (N, M, 2) misses."""
@@ -157,31 +151,23 @@ class Fusion:
         lengths = torch.stack([tracks_sigma, scatter.sqrt()]) / self.scale
         seen_by_field = field_wins & (visibility > 0.5)
         lengths = torch.where(seen_by_field, lengths.clamp(max=self.agreement_px), lengths)
-        lengths = torch.cat([lengths, distance.clamp(max=self.agreement_px)[None]])
-        sigma, terms = self._predict_sigma(self.sigma_coefficients, lengths, elapsed, visibility)
-        return Fused(xy, visibility, field_weight, sigma, terms)
+        return Fused(
+            xy, visibility, field_weight, self._predict_sigma(lengths, elapsed, visibility)
+        )
 
     def without_field(self, tracks: Estimate, scatter: Tensor, elapsed: Tensor) -> Fused:
         """Rate the estimate of the long tracks alone; see `combine` for the arguments."""
         visibility = self._to_probability(tracks.support)
         lengths = torch.stack([tracks.variance, scatter]).sqrt() / self.scale
-        sigma, terms = self._predict_sigma(
-            self.unfitted_sigma_coefficients, lengths, elapsed, visibility
-        )
-        field_weight = torch.zeros_like(visibility)
-        return Fused(tracks.xy, visibility, field_weight, sigma, terms)
+        sigma = self._predict_sigma(lengths, elapsed, visibility)
+        return Fused(tracks.xy, visibility, torch.zeros_like(visibility), sigma)
 
     def _to_probability(self, support: Tensor) -> Tensor:
         return ((support - self.visible_support) / self.support_softness).sigmoid()
 
-    def _predict_sigma(
-        self, coefficients: tuple[float, ...], lengths: Tensor, elapsed: Tensor, visibility: Tensor
-    ) -> tuple[Tensor, Tensor]:
-        """Return `Fused.sigma` and `Fused.sigma_terms`, given the lengths (2 or 3, N, M)."""
-        factor, *exponents = coefficients
-        log_lengths = (lengths + self.min_term_px).log()
-        log_elapsed = elapsed.clamp(min=1).log()
-        terms = [*log_lengths, log_elapsed, 1 - visibility]
+    def _predict_sigma(self, lengths: Tensor, elapsed: Tensor, visibility: Tensor) -> Tensor:
+        """Return `Fused.sigma`, given the long tracks' sigma and their scatter (2, N, M)."""
+        factor, *exponents = self.sigma_coefficients
+        terms = [*(lengths + self.min_term_px).log(), elapsed.clamp(min=1).log(), 1 - visibility]
         weighted = [exponent * term for exponent, term in zip(exponents, terms, strict=True)]
-        sigma = factor * self.scale * torch.stack(weighted).sum(0).exp()
-        return sigma, torch.stack(terms)
+        return factor * self.scale * torch.stack(weighted).sum(0).exp()

@@ -35,6 +35,7 @@ from omni.geometry.bilinear import sample_video
 from omni.geometry.coords import locate_pixels, pixel_centers, tolerance_scale
 from omni.geometry.nearest import NearestPoints
 from omni.geometry.records import ArrayRecord
+from omni.tracking.interface import SourceEvidence
 from omni.tracking.trackers.fusion import Estimate
 from omni.tracking.trackers.local_motion import MIN_SEEN_CONFIDENCE, replace_degenerate
 
@@ -170,6 +171,7 @@ class Interpolation(NamedTuple):
         scatter: (3, N, M) second moments xx, yy and xy of the proposals around the position.
         link_variance: (N, M) variance that re-detections have added since the query.
         source: (N, M) source of the position of the most influential long track.
+        evidence: What the long tracks say about the positions.
     """
 
     estimate: Estimate
@@ -177,6 +179,7 @@ class Interpolation(NamedTuple):
     scatter: Tensor
     link_variance: Tensor
     source: Tensor
+    evidence: SourceEvidence
 
     @property
     def is_linked(self) -> Tensor:
@@ -255,6 +258,9 @@ class TrackInterpolator:
         labels: (T, h, w) uint8 object labels of the window, or None.
         static: (T, h, w) bool masks of its plain, static surfaces, or None.
         is_missed: (L,) mask of the tracks that the field has failed to fit, or None.
+
+    Attributes:
+        video: The images of the window.
     """
 
     @torch.no_grad()
@@ -272,7 +278,7 @@ class TrackInterpolator:
         device = video.device
         size = (video.shape[1], video.shape[2])
         self._span = span
-        self._video = video
+        self.video = video
         self._noise = noise.to(device)
         self._labels = None if labels is None else torch.from_numpy(labels).to(device)
         self._static = None if static is None else torch.from_numpy(static).to(device)
@@ -289,6 +295,7 @@ class TrackInterpolator:
         xy = append_ended(tracks.xy)
         self._xy = xy.permute(2, 0, 1).contiguous()
         self._confidence = append_ended(tracks.confidence)
+        self._visibility = append_ended(tracks.visibility)
         self._source = append_ended(tracks.source)
         self._link_variance = append_ended(tracks.link_variance)
         self._sigma = append_ended(tracks.sigma)
@@ -330,7 +337,7 @@ class TrackInterpolator:
         return Neighbors(
             frame=frame,
             xy=xy,
-            color=sample_video(self._video, xy, column),
+            color=sample_video(self.video, xy, column),
             is_static=is_static,
             index=index,
             weight=score.softmax(1),
@@ -431,7 +438,8 @@ class TrackInterpolator:
         slack = link_variance.sqrt().clamp(max=CONSENSUS_RADIUS_PX * self._scale)
         returning = self._check_return(queries, xy, columns, home, slack)
         color_votes = self._rate_colors(queries, xy, columns)
-        support = _measure_support(inliers, confidence, returning, color_votes)
+        mean_confidence = (inliers * confidence).sum(0)
+        support = _measure_support(inliers, confidence, mean_confidence, returning, color_votes)
         residual = paths - xy[:, None]
         support *= self._measure_consensus(residual, weight, confidence, slack)
         if self._static is not None:
@@ -447,19 +455,41 @@ class TrackInterpolator:
         # Uncertainty.
         scatter = _measure_scatter(residual, votes)
         sigma = (gather(self._sigma).square_() - queries.inherited.T[..., None]).abs_().sqrt_()
-        variance = (inliers * sigma).sum(0).square()
+        sigma = (inliers * sigma).sum(0)
+        squared_distance = residual.square_().sum(0)
+        is_rejected = squared_distance > (MODE_RADIUS_PX * self._scale) ** 2
+        speed, acceleration = self._differentiate(leader_rows, columns)
+        evidence = SourceEvidence.from_known(
+            chain_confidence=mean_confidence,
+            chain_visibility=(inliers * gather(self._visibility)).sum(0),
+            chain_sigma=sigma,
+            link_sigma=link_variance.sqrt(),
+            inlier_scatter=(inliers * squared_distance).sum(0).sqrt_(),
+            rejected_share=(votes * is_rejected).sum(0) / votes.sum(0),
+            returning_share=returning,
+            speed=speed,
+            acceleration=acceleration,
+        )
 
         return Interpolation(
-            estimate=Estimate(xy.movedim(0, -1), variance, support),
+            estimate=Estimate(xy.movedim(0, -1), sigma.square(), support),
             jacobian=jacobian,
             scatter=scatter,
             link_variance=link_variance,
             source=source,
+            evidence=evidence,
         )
+
+    def _differentiate(self, rows: Tensor, columns: Tensor) -> tuple[Tensor, Tensor]:
+        """Return the speed and the acceleration (N, M) of tracks (N, M) around columns (M,)."""
+        last = len(self._span) - 1
+        middle = columns.clamp(min(1, last), max(last - 1, 0))
+        before, at, after = (self._xy[:, rows, (middle + k).clamp(0, last)] for k in (-1, 0, 1))
+        return torch.hypot(*(after - before)) / 2, torch.hypot(*(after - 2 * at + before))
 
     def _look_up_labels(self, columns: Tensor, xy: Tensor) -> Tensor:
         """Return the labels (...) of the objects and static surfaces at positions (..., 2)."""
-        y, x = locate_pixels(xy, (self._video.shape[1], self._video.shape[2]))
+        y, x = locate_pixels(xy, (self.video.shape[1], self.video.shape[2]))
         labels = torch.zeros_like(x) if self._labels is None else self._labels[columns, y, x].long()
         if self._static is None:
             return labels
@@ -503,9 +533,9 @@ class TrackInterpolator:
         Only the better direction in time counts, because the point may be occluded in the other.
         """
         targets = (column + self._gaps[..., None])[..., None]  # (directions, gaps, N, 1)
-        exists = (targets >= 0) & (targets < len(self._video))
+        exists = (targets >= 0) & (targets < len(self.video))
         directions = exists.flatten(1).any(1)  # nothing precedes the first frame
-        targets = targets[directions].clamp(0, len(self._video) - 1)
+        targets = targets[directions].clamp(0, len(self.video) - 1)
         exists = exists[directions]
 
         paths = _propose(
@@ -515,11 +545,11 @@ class TrackInterpolator:
         paths = paths.movedim(0, -1).contiguous()
 
         # Pixels that differ from the center count less, because they may lie on another surface.
-        patch = sample_video(self._video, xy + self._patch[:, None], column)
+        patch = sample_video(self.video, xy + self._patch[:, None], column)
         center = patch[0]
         pixel_weights = ((patch - center).abs().mean(-1) / -PATCH_COLOR_SCALE).softmax(0)
         for offset, color, weight in zip(self._patch, patch, pixel_weights, strict=True):
-            difference = sample_video(self._video, paths + offset, targets) - color[:, None]
+            difference = sample_video(self.video, paths + offset, targets) - color[:, None]
             red, green, blue = difference.abs_().unbind(-1)
             error += weight[:, None] * ((red + green + blue) / 3).clamp_(max=MAX_COLOR_ERROR)
 
@@ -548,7 +578,7 @@ class TrackInterpolator:
 
     def _rate_colors(self, queries: Neighbors, xy: Tensor, columns: Tensor) -> Tensor:
         """Return the votes (N, M) of the colors at positions (2, N, M) for their visibility."""
-        difference = sample_video(self._video, xy.movedim(0, -1), columns) - queries.color[:, None]
+        difference = sample_video(self.video, xy.movedim(0, -1), columns) - queries.color[:, None]
         red, green, blue = difference.abs_().unbind(-1)
         error = (red + green + blue) / (3 * MATCHING_ERROR * self._noise[columns])
         return MISMATCH_VOTE + (MATCH_VOTE - MISMATCH_VOTE) / (1 + error.square_())
@@ -669,17 +699,21 @@ def _combine_jacobians(weighted: Tensor, axes: Tensor, slope: Tensor) -> Tensor:
 
 
 def _measure_support(
-    inliers: Tensor, confidence: Tensor, returning: Tensor, color_votes: Tensor
+    inliers: Tensor,
+    confidence: Tensor,
+    mean_confidence: Tensor,
+    returning: Tensor,
+    color_votes: Tensor,
 ) -> Tensor:
     """Return the evidence (N, M), from 0 to 1, that queries are visible at their positions.
 
     Args:
         inliers: (K, N, M) weights of the neighbors.
         confidence: (K, N, M) confidences of the neighbors.
+        mean_confidence: (N, M) their weighted mean.
         returning: (N, M) fractions of the witnesses that lead back to the queries.
         color_votes: (N, M) votes of the colors at the positions.
     """
-    mean_confidence = (inliers * confidence).sum(0)
     support = torch.lerp(mean_confidence, returning, RETURN_WEIGHT)
 
     # The color matters only where some neighbors are seen and others are not.

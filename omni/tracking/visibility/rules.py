@@ -4,7 +4,7 @@ The rules apply in this order:
 
 1. The tracker gives a probability, and flags the points that it has lost.
 2. Two checks find the positions that are off their object, or whose colors contradict the query.
-   `verdict` decides what follows. At its query, a point is visible.
+   The error model then shows or hides the others where it is sure. At its query, a point is visible.
 3. A point is unobservable in another shot, outside the frame, in a blank frame and under a static
    overlay. Its visibility and confidence are exactly 0 there.
 4. Manual edits override all of this.
@@ -31,7 +31,7 @@ from omni.geometry.region import Region
 from omni.io.tracks.api import Tracks
 from omni.runtime.threads import locked_property
 from omni.tracking.interface import VISIBLE_PROBABILITY, TrackEstimate
-from omni.tracking.result import compute_lost_sigma
+from omni.tracking.result import limit_sigma
 
 __all__ = ["Origins", "VisibilityRules", "hide_outside", "measure_elapsed", "set_visible"]
 
@@ -114,10 +114,8 @@ class VisibilityRules:
         tested = track.visible.repeat(len(keypoints), axis=0)
         lost = self.find_contradicted(keypoints, times, xy, tested).all(0)
 
-        keypoint_times = keypoints[:, :1]
-        elapsed = np.abs(times[lost] - keypoint_times).min(0)
-        drift = compute_lost_sigma(elapsed, self._region.size) / self._region.scale
-        track.sigma[0, lost] = np.hypot(track.sigma[0, lost], drift)
+        track.lost[0, lost] = True
+        track.sigma[0, lost] = limit_sigma(self._region.extent)
         track.visibility[0, lost] = np.minimum(track.visibility[0, lost], VISIBLE_PROBABILITY)
         track.visible[0, lost] = False
         track.confidence[0, lost] = 0
@@ -266,6 +264,7 @@ def set_visible(tracks: Tracks, mask: np.ndarray, visible: bool) -> None:
     tracks.visible[mask] = visible
     tracks.visibility[mask] = visible
     tracks.confidence[mask] = visible
+    tracks.lost[mask] = False
 
 
 def hide_outside(tracks: Tracks, region: Region) -> None:

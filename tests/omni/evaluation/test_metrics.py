@@ -1,6 +1,7 @@
 """Test the metrics against TAP-Vid's reference implementation and manually computed cases."""
 
 import json
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
@@ -233,7 +234,7 @@ def test_joints_are_scored_in_native_pixels_and_never_on_visibility():
     assert evaluate(make_prediction(make_truth()), make_truth(), "given")["delta_seg"] is None
 
 
-def test_sigma_is_evaluated_per_axis_in_the_predictions_own_pixels():
+def test_sigma_is_evaluated_by_distances_in_the_predictions_own_pixels():
     truth = make_truth(points=300, frames=40, size=(100, 100))
     truth.visible[:] = True
     rng = np.random.default_rng(4)
@@ -247,9 +248,12 @@ def test_sigma_is_evaluated_per_axis_in_the_predictions_own_pixels():
         query_points=truth.query_points * np.float32([1, 2, 2]),
     )
     scores = evaluate(doubled, truth, "given")["sigma"]
-    assert scores["within_1"] == pytest.approx(0.683, abs=0.01)
-    assert scores["within_2"] == pytest.approx(0.954, abs=0.01)
-    assert scores["mean_standardized_error"] == pytest.approx(np.sqrt(2 / np.pi), abs=0.01)
+    assert scores["within_1"] == pytest.approx(1 - np.exp(-1 / 2), abs=0.01)
+    assert scores["within_2"] == pytest.approx(1 - np.exp(-2), abs=0.01)
+    assert scores["mean_standardized_error"] == pytest.approx(np.sqrt(np.pi / 2), abs=0.02)
+    for factor in (0.5, 2):
+        other = evaluate(replace(doubled, sigma=factor * sigma), truth, "given")["sigma"]
+        assert other["loss"] > 1.3 * scores["loss"], "too large a sigma loses as well"
     unknown = make_prediction(truth, sigma=sigma * np.nan)
     assert set(evaluate(unknown, truth, "given")["sigma"].values()) == {None}
 

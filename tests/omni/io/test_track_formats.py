@@ -642,6 +642,7 @@ def test_compact_tracks_gain_no_arrays(compact_file, tmp_path):
             "tracks",
             "visible",
             "sigma",
+            "lost",
         }
     tracks.save(tmp_path / "t.csv")
     header, *rows = (line.split(",") for line in (tmp_path / "t.csv").read_text().splitlines()[1:])

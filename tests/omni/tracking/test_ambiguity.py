@@ -29,7 +29,7 @@ def check(write_store, tmp_path_factory):
     store = write_store(tmp_path_factory.mktemp("marks"), frames, [*flows], flows)
     support = TextureSupport(SceneAnalysis(store))
 
-    def check(first, second, third, xy, sigma=0.1, is_aligned=False, is_on_corner=False):
+    def check(first, second, third, xy):
         ones = torch.ones(len(first), 3)
         paths = torch.stack([first, second, third], 1)
         tracks = LongTracks(
@@ -39,11 +39,10 @@ def check(write_store, tmp_path_factory):
         zero = torch.zeros(1)
         return ambiguity.measure(
             Origins(zero.long(), QUERY),
-            Extrapolation(zero, zero + 1, zero.byte(), torch.tensor([is_on_corner]), zero),
+            Extrapolation(zero, zero + 1, zero.byte(), zero, zero, zero.bool(), zero),
             span=range(3),
             frames=np.array([2]),
-            tracks=TrackEstimate.from_positions(xy[:, None], ones[:1, :1], sigma * ones[:1, :1]),
-            is_aligned=torch.tensor([[is_aligned]]),
+            tracks=TrackEstimate.from_positions(xy[:, None], ones[:1, :1], ones[:1, :1]),
         ).item()
 
     return check
@@ -53,9 +52,9 @@ def check(write_store, tmp_path_factory):
 def measure(check):
     """Return a function of the shifts along x of the marks left and right, and of a plain query."""
 
-    def measure(left, right, shift, **options):
+    def measure(left, right, shift):
         motion = torch.where(MARKS[:, :1] < QUERY[0, 0], left, right) * RIGHT
-        return check(MARKS, MARKS + motion / 2, MARKS + motion, QUERY + shift * RIGHT, **options)
+        return check(MARKS, MARKS + motion / 2, MARKS + motion, QUERY + shift * RIGHT)
 
     return measure
 
@@ -87,12 +86,6 @@ def test_a_wall_may_be_nearer_than_all_marks_even_if_it_expands_like_them(check)
     on_wall = 48 / (1 - 3 * (1 - 1 / 1.2))
     error = on_wall - 48 * 1.2
     assert error / 4 < check(far_end, second, third, focus + 48 * 1.2 * RIGHT) < error
-
-
-def test_only_a_corner_that_is_aligned_precisely_overrules_the_marks(measure):
-    assert measure(10, 10, 0, is_aligned=True, is_on_corner=True) == 0
-    assert measure(10, 10, 0, is_aligned=True, is_on_corner=False) > 9, "a line"
-    assert measure(10, 10, 0, sigma=1.0, is_aligned=True, is_on_corner=True) > 9, "a soft shadow"
 
 
 def test_a_plain_box_that_flow_leaves_at_the_edge_of_a_shadow_is_uncertain(tmp_path):

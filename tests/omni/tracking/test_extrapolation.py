@@ -71,3 +71,33 @@ def test_a_flat_region_may_have_turned_only_if_it_is_round(write_store, tmp_path
     points = torch.tensor([(48.0, 48), (68, 48), (164, 48)])
     center, rim, on_rectangle = TextureSupport(scene).measure(np.zeros(3, int), points).spin_sigma
     assert center < 0.5 and rim > 4 and on_rectangle == 0
+
+
+@pytest.fixture
+def rate(write_store, tmp_path):
+    """Return a function that rates points (N, 2) of a still image (h, w, 3)."""
+
+    def rate(image, points):
+        flows = dict.fromkeys([(0, 1), (1, 0)], np.zeros((*image.shape[:2], 2), np.float32))
+        store = write_store(tmp_path, add_noise(np.stack([image] * 2), 0.7), [*flows], flows)
+        frames = np.zeros(len(points), int)
+        return TextureSupport(SceneAnalysis(store)).measure(frames, torch.tensor(points))
+
+    return rate
+
+
+def test_a_flat_region_is_a_shadow_only_if_it_is_a_darker_shade_of_its_surroundings(rate):
+    image = np.full((96, 256, 3), (220.0, 200, 180))
+    for k, light in enumerate([0.5, (0.9, 0.4, 0.4), 0.1, 1.15]):
+        image[34:62, 16 + 60 * k : 56 + 60 * k] *= light
+    found = rate(image, [(36.0 + 60 * k, 48) for k in range(4)])
+    assert found.shows_shadows.tolist() == [True, False, False, False]
+
+
+@pytest.mark.parametrize(("corners", "expected"), [([20], 1), ([10, 70, 130, 190], 0.25)])
+def test_a_backdrop_is_isolated_only_around_a_single_island(rate, corners, expected):
+    image = np.full((96, 240, 3), (60.0, 180, 70))
+    for x in corners:
+        image[32:64, x : x + 32] = pan(1)[0, :32, :32, None]
+    backdrop, island = rate(image, [(120.0, 10), (corners[0] + 16, 48)]).isolation
+    assert backdrop == pytest.approx(expected, abs=0.05) and island == 0

@@ -169,9 +169,9 @@ def test_resumed_export_applies_only_its_own_transform(run, tmp_path, monkeypatc
 @pytest.mark.parametrize(
     ("options", "size", "needed"),
     [
-        ({}, 0.2, 0.5),
-        ({"all_arrays": True}, 0.6, 1.1),
-        ({"format": "shape_of_motion", "every": 1}, 1.8, 3.2),
+        ({}, 0.3, 0.5),
+        ({"all_arrays": True}, 0.6, 1.2),
+        ({"format": "shape_of_motion", "every": 1}, 1.8, 3.3),
     ],
 )
 def test_export_that_does_not_fit_on_the_disk_is_refused(
@@ -191,7 +191,7 @@ def test_file_is_compact_unless_all_arrays_are_requested(run):
     assert run_cli(*command, "compact.npz", "--dense") == run_cli(*command, "sparse.npz") == 0
     assert run_cli(*command, "all.npz", "--dense", "--all-arrays") == 0
     assert run_cli("convert", "compact.npz", "-o", "copy.npz") == 0
-    for name, size in {"compact": 11, "copy": 11, "all": 29, "sparse": 29}.items():
+    for name, size in {"compact": 12, "copy": 12, "all": 30, "sparse": 30}.items():
         arrays = [a for a in np.load(f"{name}.npz").values() if a.shape[:2] == (48, 6)]
         assert sum(array.nbytes for array in arrays) == 48 * 6 * size, name
     np.testing.assert_allclose(

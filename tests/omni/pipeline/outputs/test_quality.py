@@ -87,10 +87,8 @@ def test_true_tracks_do_not_warn_unless_an_object_is_left_behind(tmp_path, has_m
     assert not record["warnings"] and record["suggestion"] is None
     if has_masks:  # the ball turns, and rolls out of the frame
         fate = record["objects"]["2"]
-        end = ball, fate["frame"]
-        outside = ((xy[end] < 0) | (xy[end] > (96, 72))).any(1).mean()
-        assert fate["tracked"] + fate["uncertain"] == pytest.approx(visible[end].mean(), abs=0.002)
-        assert fate["out_of_frame"] == round(outside, 3)
+        assert fate["tracked"] > 0.3 and fate["hidden"] > 0
+        assert fate["uncertain"] == fate["lost"] == 0, "a point that has turned away is not lost"
     tracks.tracks[ball], tracks.visible[ball] = queries[ball, None, :0:-1], True
     assert "another appearance" in summarize_quality(run, tracks)["warnings"][0]
 
@@ -123,20 +121,27 @@ def test_a_lost_object_in_plain_view_warns_unless_it_may_have_turned(assess, tmp
     tracks = run.tracks([(0, 48, x) for x in range(44, 76, 4)])
     assert not summarize_quality(run, tracks)["warnings"]
     tracks.visible[:6, 4:] = False
-    tracks.sigma[6, 4:] = 30
+    tracks.sigma[:4, 4:] = 40
+    tracks.confidence[6, 4:] = 0.3
     record = summarize_quality(run, tracks)
-    assert record["shares"] == {"tracked": 0.125, "uncertain": 0.125, "hidden_or_lost": 0.75}
+    counts = {"tracked": 8 * 3 + 8, "uncertain": 8, "hidden": 2 * 8, "lost": 4 * 8}
+    assert record["shares"] == {name: round(count / 88, 3) for name, count in counts.items()}
     assert ("object 1 is in plain view" in str(record["warnings"])) != is_ball
 
 
-def test_the_first_line_weights_an_object_by_its_area(assess, tmp_path):
+def test_an_object_comes_first_and_counts_by_its_area(assess, tmp_path):
     labels = np.zeros((12, 48, 64), np.uint8)
     labels[:, :24, :16] = 1
     assess(labels=labels)
     run = Run(tmp_path, Config(device="cpu")).unrefined()
     tracks = run.tracks([(0, 10, 10), (0, 20, 20), (0, 70, 90)])
-    tracks.visible[:2, 4:] = False
-    assert summarize_quality(run, tracks)["shares"]["hidden_or_lost"] == 1 / 8
+    tracks.visible[:2, 1:] = False
+    record = summarize_quality(run, tracks)
+    assert record["shares"]["hidden"] == 1 / 8
+    assert record["summary"][1:3] == [
+        "object 1: 0% tracked, 0% uncertain, 100% hidden, 0% lost",
+        "background: 100% tracked, 0% uncertain, 0% hidden, 0% lost",
+    ]
 
 
 def test_a_truncated_fit_gets_advice_that_helps(tmp_path):

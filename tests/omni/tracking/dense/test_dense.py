@@ -8,13 +8,12 @@ import pytest
 import torch
 from fits import make_factory, make_query_config
 
-from omni.config import load_config
 from omni.geometry.coords import grid_queries, length
 from omni.tracking.dense.node_motion import NodeMotion
 from omni.tracking.edits.corrections import Corrections
 from omni.tracking.edits.edit import Edit
 from omni.tracking.edits.predictor import CorrectedPredictor
-from omni.tracking.interface import TrackEstimate
+from omni.tracking.interface import Located, TrackEstimate
 
 TIMES = np.arange(6)
 FRAME = 2
@@ -130,10 +129,11 @@ def test_a_labeled_pixel_between_the_corners_is_tracked_itself(predictor, build,
 def test_pixels_share_neither_visibility_nor_sigma_across_an_edge(
     factory, field, monkeypatch, lost
 ):
-    # Points that rest while the camera moves would be uncertain for that reason.
-    config = load_config(make_query_config(), ["tracking.extrapolation=false"])
+    monkeypatch.setattr("omni.tracking.steps.judge_tracks", lambda prediction, tracks, *_: tracks)
+    config = make_query_config()
     build = partial(factory.build, config, field)
     tracker = factory.get_tracker(config, field)
+    locate = tracker.track
 
     def track(state, window, frames):
         """Leave the points in place, and hide or lose those to the right of an edge."""
@@ -141,7 +141,8 @@ def test_pixels_share_neither_visibility_nor_sigma_across_an_edge(
         beyond = xy[..., 0] >= edge / 2
         visibility = 0.9 - 0.8 * (beyond & (not lost))
         tracks = TrackEstimate.from_positions(xy, visibility, xy.new_full(beyond.shape, 0.1))
-        return replace(tracks, lost=beyond & lost)
+        evidence = locate(state, window, frames).evidence
+        return Located(replace(tracks, lost=beyond & lost), evidence)
 
     monkeypatch.setattr(tracker, "track", track)
     queries = np.array([(FRAME, 20.5, x + 0.5) for x in range(40)])

@@ -11,13 +11,14 @@ from omni.correspondences.contradiction import ColorCheck
 from omni.correspondences.sources import FIELD, RIGID
 from omni.geometry.coords import length, pixel_centers, resize_frame
 from omni.io.video.source import open_video
+from omni.tracking.errors.evidence import Checks
+from omni.tracking.errors.verdict import apply_checks
 from omni.tracking.interface import TrackEstimate
 from omni.tracking.original_frames import OriginalFrames
 from omni.tracking.refinement.alignment import PatchPose
 from omni.tracking.refinement.patch_search import PatchSearch
 from omni.tracking.refinement.refiner import Refiner, Templates
 from omni.tracking.visibility.details import check_details
-from omni.tracking.visibility.verdict import Evidence, judge_estimate
 
 SIZE, SCALE, CENTER = (192, 256), 0.25, np.array([128, 96])
 PIXELS, RNG = pixel_centers(SIZE), np.random.default_rng(0)
@@ -60,12 +61,12 @@ def refine(tmp_path):
         queries = Templates.at_queries(starts, origins)
         found, _, _ = refiner.refine(queries, queries, np.array([1]), tracks)
         if verify:
-            evidence = Evidence.make_empty(found)
+            checks = Checks.make_empty(found)
             small = np.stack([resize_frame(image, frames.region.size) for image in video])
-            evidence.is_missing = check_details(
+            checks.is_missing = check_details(
                 frames, ColorCheck(small), starts, origins, np.array([1]), found
             )
-            found = judge_estimate(found, evidence)
+            found = apply_checks(found, checks)
         return found.xy[:, 0].numpy() / SCALE, found
 
     return refine

@@ -1,0 +1,128 @@
+"""The model that predicts the error of a position from its features.
+
+An error has two parts. A perceptron predicts the first from the evidence of the tracker. The second
+is that of a *guess* in a plain area, which no evidence can reveal, because all sources share it.
+Only texture at the query reduces that part. If the perceptron could, it would learn from incidental
+traits in which of the training clips the guess happens to be right.
+
+Shapes: C features, K positions. Lengths apply at a 256 px short side.
+"""
+
+from collections.abc import Mapping, Sequence
+from functools import cache
+from pathlib import Path
+from typing import NamedTuple, Self
+
+import numpy as np
+import torch
+from torch import Tensor, nn
+
+from omni.correspondences.interface import CONFIDENCE_RADIUS_PX
+
+__all__ = ["TEXTURE_FEATURES", "WEIGHTS_PATH", "ErrorModel", "Prediction", "load_error_model"]
+
+WEIGHTS_PATH = Path(__file__).with_name("weights.npz")
+"""The shipped weights: the arrays of `ErrorModel.state_dict`, and the `names` of the features."""
+
+HIDDEN_UNITS = 64, 32
+"""Widths of the hidden layers."""
+
+TEXTURE_FEATURES = "texture", "aligned_texture"
+"""The features that can show that a motion is measured."""
+
+
+class Prediction(NamedTuple):
+    """What the model says about positions (K,).
+
+    Attributes:
+        sigma: Sigma of the tracker's error.
+        confidence: Probability that the point is visible and that this error is small.
+        guess_sigma: Sigma of the guess.
+    """
+
+    sigma: Tensor
+    confidence: Tensor
+    guess_sigma: Tensor
+
+    @property
+    def total_sigma(self) -> Tensor:
+        """Sigma of both parts."""
+        return self.sigma.hypot(self.guess_sigma)
+
+    @property
+    def total_confidence(self) -> Tensor:
+        """Probability that the guess is right too. Its tails are heavy, because it often is."""
+        return self.confidence / (1 + (self.guess_sigma / CONFIDENCE_RADIUS_PX).square())
+
+
+class ErrorModel(nn.Module):
+    """A perceptron with two hidden layers, and the rates at which texture removes a guess.
+
+    Args:
+        names: The features of `list_features`.
+
+    Attributes:
+        names: The features.
+        low: (C,) least value of each in training. Beyond these limits, a network would guess.
+        high: (C,) largest value of each.
+    """
+
+    low: Tensor
+    high: Tensor
+
+    def __init__(self, names: Sequence[str]):
+        super().__init__()
+        self.names = list(names)
+        self.register_buffer("low", torch.zeros(len(names)))
+        self.register_buffer("high", torch.ones(len(names)))
+        self.log_rates = nn.Parameter(torch.zeros(len(TEXTURE_FEATURES)))
+        first, second = HIDDEN_UNITS
+        self.layers = nn.Sequential(
+            nn.Linear(len(names), first),
+            nn.ReLU(inplace=True),
+            nn.Linear(first, second),
+            nn.ReLU(inplace=True),
+            nn.Linear(second, 2),
+        )
+
+    def forward(self, features: Tensor, noise: Tensor | None = None) -> Prediction:
+        """Judge features (K, C). Training adds `noise` (K, C) to them, relative to their ranges."""
+        inputs = (features - self.low).div_(self.high - self.low).clamp_(0, 1).sub_(0.5)
+        log_factor, logit = self.layers(4 * (inputs if noise is None else inputs + noise)).T
+        sigma = (self.select(features, "provisional_sigma") + log_factor).exp()
+        return Prediction(sigma, logit.sigmoid(), self.predict_guess_sigma(features))
+
+    def predict_guess_sigma(self, features: Tensor) -> Tensor:
+        """Return `Prediction.guess_sigma` (K,), given features (K, C)."""
+        texture = torch.stack([self.select(features, name) for name in TEXTURE_FEATURES])
+        return self.select(features, "guess_sigma") * (-self.log_rates.exp() @ texture).exp()
+
+    def select(self, features: Tensor, name: str) -> Tensor:
+        """Return one (K,) of the features (K, C)."""
+        return features[:, self.names.index(name)]
+
+    def stack(self, features: Mapping[str, Tensor]) -> Tensor:
+        """Arrange the result of `list_features` as the input (K, C), in row-major order."""
+        columns = torch.broadcast_tensors(*(features[name].float() for name in self.names))
+        return torch.stack(columns).flatten(1).T
+
+    def save(self, path: Path) -> None:
+        """Write the weights as plain arrays."""
+        arrays = {name: values.numpy() for name, values in self.state_dict().items()}
+        np.savez(path, allow_pickle=False, names=self.names, **arrays)
+
+    @classmethod
+    def load(cls, path: Path) -> Self:
+        """Read the file that `save` has written."""
+        with np.load(path) as file:
+            arrays = dict(file)
+        with torch.device("meta"):  # random weights would advance the user's generator
+            model = cls(arrays.pop("names").tolist())
+        model.load_state_dict({k: torch.from_numpy(v) for k, v in arrays.items()}, assign=True)
+        return model.requires_grad_(False)
+
+
+@cache
+def load_error_model(device: torch.device) -> ErrorModel:
+    """Return the shipped model on a device."""
+    return ErrorModel.load(WEIGHTS_PATH).to(device)

@@ -1,0 +1,91 @@
+"""Turn the evidence about the positions of a query into their sigma, confidence and visibility.
+
+Sigma has one meaning: 90% of the Euclidean errors are within 2 sigma.
+
+Visibility is first decided without the model, by the tracker's support and the checks. The model
+overrules that only where it is sure, because alone it hides much of any footage that is unlike its
+training clips.
+
+Shapes: N queries, F frames. Lengths are in processing pixels.
+"""
+
+from dataclasses import replace
+
+import torch
+
+from omni.correspondences.interface import UNKNOWN_SIGMA_PX
+from omni.correspondences.sources import Trait, has_trait
+from omni.correspondences.verdict import weigh_visibility
+from omni.tracking.errors.evidence import Checks
+from omni.tracking.errors.model import Prediction
+from omni.tracking.interface import VISIBLE_PROBABILITY, TrackEstimate
+
+__all__ = ["apply_checks", "judge_tracks"]
+
+MIN_VISIBLE_CONFIDENCE = 0.03
+"""Confidence below which the model hides a position. Above `VISIBLE_PROBABILITY`, it shows one."""
+
+REAL_SIGMA_FACTOR = 1.2
+"""Factor on the predicted sigma. Real surfaces change as generated ones do not."""
+
+REAL_SIGMA_EXPONENT = 0.95
+"""Exponent of the predictions above 1 px. A real track that is in doubt has less often left its
+point than a generated one."""
+
+MIN_VISIBILITY = 1e-4
+"""Least visibility that the model gives, because 0 marks what cannot be observed at all."""
+
+
+def apply_checks(tracks: TrackEstimate, checks: Checks) -> TrackEstimate:
+    """Return tracks (N, F) that are provisionally hidden or lost where a check objects."""
+    source = tracks.source[..., 0]
+    is_contradicted = checks.is_contradicted | checks.is_missing
+    factor = weigh_visibility(source, checks.is_off_object, is_contradicted)
+
+    # A measurement that has reached another surface has lost the point.
+    is_measured = ~has_trait(source, Trait.ASSUMED)
+    return replace(
+        tracks,
+        visibility=factor * tracks.visibility,
+        lost=tracks.lost | (is_contradicted & is_measured),
+        mismatched=tracks.mismatched | (checks.is_missing & is_measured),
+    )
+
+
+def judge_tracks(
+    prediction: Prediction, tracks: TrackEstimate, checks: Checks, scale: float, may_hide: bool
+) -> TrackEstimate:
+    """Return tracks (N, F) with the sigma and the confidence that omni reports.
+
+    Args:
+        prediction: What the error model says about their positions, in row-major order.
+        tracks: Result of `apply_checks`.
+        checks: The results of these checks.
+        scale: Result of `tolerance_scale`.
+        may_hide: Whether the model may hide a position that is provisionally visible.
+    """
+    prediction = Prediction(*(values.view_as(tracks.sigma) for values in prediction))
+    damping = prediction.sigma.clamp(min=1) ** (REAL_SIGMA_EXPONENT - 1)
+    prediction = prediction._replace(sigma=REAL_SIGMA_FACTOR * damping * prediction.sigma)
+    is_contradicted = checks.is_contradicted | checks.is_missing
+    is_unreached = tracks.lost & ~is_contradicted & ~tracks.mismatched  # and thus without evidence
+    sigma = scale * prediction.total_sigma.masked_fill(is_unreached, UNKNOWN_SIGMA_PX)
+    confidence = prediction.total_confidence.clamp(min=MIN_VISIBILITY)
+
+    # A check knows more than the model's features. And a guess is no reason to hide a point.
+    is_refuted = tracks.lost | checks.is_off_object | is_contradicted
+    visibility = torch.maximum(tracks.visibility, confidence * ~is_refuted)
+    if may_hide:
+        limit = prediction.confidence * (VISIBLE_PROBABILITY / MIN_VISIBLE_CONFIDENCE)
+        visibility = visibility.minimum(limit.clamp(min=MIN_VISIBILITY))
+
+    # The ellipse has the shape of the measured error, and is round where others outweigh that.
+    measured_share = (tracks.sigma / sigma).clamp(max=1)
+    return replace(
+        tracks,
+        visibility=visibility,
+        confidence=confidence,
+        sigma=sigma,
+        aspect=tracks.aspect**measured_share,
+        correlation=tracks.correlation * measured_share,
+    )
