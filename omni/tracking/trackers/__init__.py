@@ -2,8 +2,9 @@
 
 Two trackers implement `omni.tracking.interface.WindowTracker`:
 
-- `fused` is the default. It interpolates the long tracks at the query (`interpolation`, with the
-  Jacobians of `local_motion`), and fuses the result with the field if there is one (`fusion`).
+- `fused` is the default. It chooses `neighbors` from a `table` of the long tracks, with the
+  Jacobians of `local_motion`, interpolates them at the query (`interpolation`), and fuses the
+  result with the field if there is one (`fusion`).
   `anchoring` keeps the field from erasing the motion between key frames.
 - `field_alone` maps the query through the canonical volume of the field.
 """

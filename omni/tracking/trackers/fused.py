@@ -33,8 +33,10 @@ from omni.tracking.extrapolation import MAX_RESTING_PX, TextureSupport
 from omni.tracking.interface import VISIBLE_PROBABILITY, Located, TrackEstimate
 from omni.tracking.trackers.anchoring import add_key_frames, anchor_field
 from omni.tracking.trackers.fusion import Estimate, Fused, Fusion
-from omni.tracking.trackers.interpolation import Interpolation, Neighbors, TrackInterpolator
+from omni.tracking.trackers.interpolation import Interpolation, TrackInterpolator
 from omni.tracking.trackers.local_motion import attach_to_field, estimate_jacobians
+from omni.tracking.trackers.neighbors import Neighbors, NeighborSearch, hand_over_neighbors
+from omni.tracking.trackers.table import TrackTable
 from omni.tracking.visibility.rules import measure_elapsed
 
 __all__ = ["FusedTracker"]
@@ -118,10 +120,10 @@ class FusedTracker:
     @torch.no_grad()
     def start(self, window: int, xy: Tensor, frames: np.ndarray) -> _State:
         """Find the long tracks and the surface of queries (N, 2) in frames (N,)."""
-        interpolator = self._get_interpolator(window)
+        find = partial(NeighborSearch().find, self._get_table(window))
         frame = torch.from_numpy(frames).to(self.device)
         batch_size = BATCH_POSITIONS[self.device.type] // SEARCH_POSITIONS
-        batches = map(interpolator.find_neighbors, frame.split(batch_size), xy.split(batch_size))
+        batches = map(find, frame.split(batch_size), xy.split(batch_size))
         state = _State(
             home=torch.full_like(frame, window),
             neighbors=Neighbors.concatenate(list(batches)),
@@ -139,9 +141,8 @@ class FusedTracker:
     @torch.no_grad()
     def hand_over(self, state: _State, window: int, successor: int) -> _State:
         """Continue both sources in the next window."""
-        previous = self._get_interpolator(window)
-        neighbors = self._get_interpolator(successor).adopt(state.neighbors, previous)
-        entered = replace(state, neighbors=neighbors)
+        tables = map(self._get_table, (window, successor))
+        entered = replace(state, neighbors=hand_over_neighbors(state.neighbors, *tables))
         if self._fields is None or state.points is None:
             return entered
 
@@ -176,7 +177,7 @@ class FusedTracker:
 
     def get_video(self, window: int) -> Tensor:
         """Return the uint8 frames (T, h, w, 3) of a window on the device."""
-        return self._get_interpolator(window).video
+        return self._get_table(window).video
 
     @torch.no_grad()
     def fuse(self, state: _State, window: int, frames: np.ndarray) -> tuple[Interpolation, Fused]:
@@ -277,16 +278,20 @@ class FusedTracker:
             field_xy = reader.move(seeds, columns)[..., :2]
             disagreement = self.fusion.measure_disagreement(tracks.estimate, field_xy)
             # A limb that the field has left behind may still be rendered well, as the background.
-            is_missed = self._get_interpolator(window).find_missed(batch.neighbors)
-            disagreement = disagreement.masked_fill(is_missed, torch.inf)
+            is_missed = self._get_table(window).is_missed[batch.neighbors.index]
+            missed_share = (batch.neighbors.weight * is_missed).sum(1)
+            disagreement = disagreement.masked_fill(missed_share > 0.5, torch.inf)
             return replace(batch, disagreement=disagreement.maximum(batch.disagreement))
 
         return state.map_batches(probe_batch, BATCH_POSITIONS[self.device.type] // len(probes))
 
+    def _get_table(self, window: int) -> TrackTable:
+        return self._get_interpolator(window).table
+
     def _interpolate(self, state: _State, window: int, frames: np.ndarray) -> Interpolation:
         interpolator = self._get_interpolator(window)
         home_span = self.windows.spans[int(state.home[0])]
-        home = interpolator.locate_tracks(home_span, self._read)
+        home = interpolator.table.locate_tracks(home_span, self._read)
         return interpolator.interpolate(state.neighbors, frames, home)
 
 
@@ -317,16 +322,8 @@ def _load_interpolator(
     labels = store.tracked_labels
     labels = None if labels is None else labels[frames]
     static = _read_used_surfaces(store, tracks, span)
-    return TrackInterpolator(
-        tracks,
-        jacobians,
-        span,
-        video,
-        noise=255 * noise,
-        labels=labels,
-        static=static,
-        is_missed=is_missed,
-    )
+    table = TrackTable(tracks, jacobians, span, video, 255 * noise, labels, static, is_missed)
+    return TrackInterpolator(table)
 
 
 def _read_used_surfaces(store: Store, tracks: LongTracks, span: range) -> np.ndarray | None:

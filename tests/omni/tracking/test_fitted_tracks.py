@@ -225,9 +225,9 @@ def test_each_window_is_loaded_at_most_twice(long_run, read, tmp_path, monkeypat
         loads[path] += 1
         return load_field(path, *arguments)
 
-    def count_tracks(tracks, jacobians, span, video, **options):
-        loads[span] += 1
-        return load_tracks(tracks, jacobians, span, video, **options)
+    def count_tracks(table):
+        loads[table.span] += 1
+        return load_tracks(table)
 
     monkeypatch.setattr(loading, "load_field", count_field)
     monkeypatch.setattr(fused_tracker, "TrackInterpolator", count_tracks)

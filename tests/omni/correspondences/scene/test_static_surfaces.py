@@ -19,7 +19,8 @@ from omni.correspondences.long_tracks import LongTracks
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.correspondences.selection import select_tracks
 from omni.correspondences.sources import SURFACE
-from omni.tracking.trackers.interpolation import TrackInterpolator
+from omni.tracking.trackers.neighbors import NeighborSearch
+from omni.tracking.trackers.table import TrackTable
 
 IN_SHADOW = np.array([(34, 62), (48, 62), (44, 70)], np.float32)
 
@@ -132,8 +133,8 @@ def test_a_query_that_is_about_to_be_covered_does_not_flee_with_the_object():
     jacobians = torch.eye(2).view(4, 1, 1) * ones
 
     def find_leader(static):
-        interpolator = TrackInterpolator(tracks, jacobians, range(3), video, ones[0], None, static)
-        neighbors = interpolator.find_neighbors(torch.tensor([0]), torch.tensor([[21.0, 16]]))
+        table = TrackTable(tracks, jacobians, range(3), video, ones[0], None, static)
+        neighbors = NeighborSearch().find(table, torch.tensor([0]), torch.tensor([[21.0, 16]]))
         return neighbors.index[0, neighbors.weight.argmax()]
 
     assert find_leader(static=None) == 1
