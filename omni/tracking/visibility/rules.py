@@ -4,7 +4,7 @@ The rules apply in this order:
 
 1. The tracker gives a probability, and flags the points that it has lost.
 2. Two checks find the positions that are off their object, or whose colors contradict the query.
-   The error model then shows or hides the others where it is sure. At its query, a point is visible.
+   The error model shows or hides others where it is sure. At its query, a point is visible.
 3. A point is unobservable in another shot, outside the frame, in a blank frame and under a static
    overlay. Its visibility and confidence are exactly 0 there.
 4. Manual edits override all of this.
