@@ -52,7 +52,7 @@ class TrackOptions:
         dense: Track every pixel, or every Nth pixel with --grid N. The size is printed first, and
             an interrupted export resumes.
         all_arrays: With --dense, also write the probabilities and error ellipses to .npz and .zarr
-            files, and sigma in single precision: 29 bytes per position instead of 11.
+            files, and sigma in single precision: 30 bytes per position instead of 12.
         compress: With --dense, round the positions to 1/64 px and sigma to within 7 percent, and
             compress the .npz file to under a half. numpy.load still reads it.
         exact: With --dense or .flo files, track each pixel on its own instead of interpolating

@@ -70,4 +70,4 @@ def config(
     from omni.config import describe, load_config
 
     for name, value, description in describe(load_config(config or "", overrides)):
-        print(f"{name:<32}{value:<24}{description}")
+        print(f"{name:<31} {value:<23} {description}")

@@ -77,12 +77,12 @@ class Request:
         region: Process only this rectangle, in pixels. Results still use full-frame coordinates
             (default: `all`).
         colorspace: Encoding of input with more than 8 bits. Linear input is converted to display
-            values before tracking (default: auto).
+            values before tracking, and HLG or PQ video is tone-mapped (default: auto).
         masks: Object masks that keep tracks on their objects: a folder, a video or one image
             (default: automatic objects). A single image belongs to the frame numbered in its file
             name, or to the first processed frame if the name has no number.
-        previews: Write the preview videos and TensorBoard's animation of the tracks, which take
-            about 0.1 s per frame of 1080p (default). `omni visualize` can also write them later.
+        previews: Write the preview videos and TensorBoard's animation of the tracks
+            (default). `omni visualize` can also write them later.
         tracker: Correct the tracks and supervise the fit with a trained point tracker: bootstapir
             (recommended), tapir or cotracker3 (non-commercial), which are downloaded on first use;
             a Python function of video and queries; or an entry point of omni.trackers.
@@ -101,7 +101,7 @@ class Request:
         label: With --dense, track only the pixels of the object with this label, such as 1 for
             binary --masks or the first --object.
         all_arrays: With --dense, also write the probabilities and error ellipses, and sigma in
-            single precision: 29 bytes per position instead of 11.
+            single precision: 30 bytes per position instead of 12.
         compress: With --dense, round the positions to 1/64 px and sigma to within 7 percent, and
             compress the .npz file to under a half. numpy.load still reads it.
     """

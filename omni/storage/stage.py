@@ -31,7 +31,7 @@ class Stage:
     """The declaration of a step whose result is stored in the run folder.
 
     Attributes:
-        name: Name of its files, and of its entry in `report.json`.
+        name: Name of its files, and of its entry in `report.json` if it has one.
         inputs: Stages whose results it reads.
         settings: Settings that it uses, such as "sampling.num_tracks", or whole sections.
         version: Version of its code. Raise it whenever the same inputs give another result.

@@ -32,19 +32,20 @@ def project(tmp_path, monkeypatch):
 
 
 @pytest.fixture
-def add_sharpness(monkeypatch):
-    """Return a function that installs the two code blocks of the recipe, and returns its stage."""
+def add_stage(monkeypatch):
+    """Return a function that installs the two code blocks of a recipe, and returns its stage."""
     recipe = ARCHITECTURE.read_text(encoding="utf-8").split("## Add a stage")[1]
-    code, declaration = re.findall(r"```python\n(.*?)```", recipe, re.DOTALL)[:2]
+    blocks = re.findall(r"```python\n(.*?)```", recipe, re.DOTALL)
 
-    def install():
+    def install(name):
+        code, declaration = (block for block in blocks if name.lower() in block)
+        names = dict(vars(declarations))
+        exec(declaration, names)
+        monkeypatch.setattr(declarations, name, names[name], raising=False)
         module = ModuleType(re.match(r"# (\S+)\.py", code)[1].replace("/", "."))
         exec(code, vars(module))
         monkeypatch.setitem(sys.modules, module.__name__, module)
-        names = dict(vars(declarations))
-        exec(declaration, names)
-        monkeypatch.setattr(declarations, "SHARPNESS", names["SHARPNESS"], raising=False)
-        return names["SHARPNESS"]
+        return names[name]
 
     return install
 
@@ -70,10 +71,10 @@ def test_every_function_exists_and_follows_its_inputs():
             assert callable(resolve_name(function))
 
 
-def test_an_added_stage_runs_only_when_it_is_out_of_date(add_sharpness, monkeypatch):
+def test_an_added_stage_runs_only_when_it_is_out_of_date(add_stage, monkeypatch):
     assert preprocess() == {"frames", "flow", "evidence"}
     tracks_key = declarations.TRACKS.key(Store("run").keys, omni.Config())
-    stage = add_sharpness()
+    stage = add_stage("SHARPNESS")
     assert preprocess() == {"sharpness"}
     run = omni.load("run")
     sharpness = run.store.read_array("sharpness")
@@ -88,9 +89,9 @@ def test_an_added_stage_runs_only_when_it_is_out_of_date(add_sharpness, monkeypa
     assert preprocess("flow.cycle_threshold=1", "data.resolution=16") == {"sharpness"}
 
 
-def test_an_added_stage_resumes(add_sharpness, monkeypatch):
+def test_an_added_stage_resumes(add_stage, monkeypatch):
     preprocess()
-    add_sharpness()
+    add_stage("SHARPNESS")
     mark_done = PartialStage.mark_done
     marked = []
 
@@ -120,3 +121,14 @@ def test_an_added_later_stage_receives_the_results_of_earlier_ones(monkeypatch, 
     run = omni.track("run", previews=False)
     assert np.load("run/count.npz")["count"] == len(run.long_tracks.read(run.store.span).xy) > 0
     assert "5/5 counting" in caplog.text
+
+
+def test_an_added_stage_follows_the_queries_and_the_corrections(add_stage):
+    add_stage("REACH")
+    preprocess()
+    omni.track("run", previews=False)
+    omni.track("run", queries=[(0, 10, 20)], previews=False)
+    assert np.load("run/store/reach.npz")["reach"].shape == (1,)
+    assert run_cli("edit", "run", "--pin", "0,20,30:2,20,28") == 0
+    omni.track("run", previews=False)
+    assert np.load("run/store/reach.npz")["reach"].shape == (2,)
