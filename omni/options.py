@@ -209,6 +209,7 @@ class FormatOptions:
             file name.
         max_sigma: Mark a position as not visible if its estimated standard deviation exceeds this
             many pixels.
+        min_confidence: Likewise if it is right with a lower probability than this.
         visible_only: Omit the rows of positions that are not visible from .csv and .parquet files,
             or mark them as unknown in the .flo files of `omni export`.
     """
@@ -219,6 +220,7 @@ class FormatOptions:
     fps: Rate = None
     images: Path | None = None
     max_sigma: Annotated[float | None, Arg(metavar="PIXELS")] = None
+    min_confidence: Annotated[float | None, Arg(metavar="PROBABILITY")] = None
     visible_only: bool = False
 
     def to_arguments(self) -> dict[str, Any]:

@@ -178,7 +178,9 @@ NEED_WEIGHTS = {"find_points": "dinov2", "save_points": "dinov2", "segment": "sa
 
 ONLY_CALLED_BY_STAGES = {
     "Cluster.connect",
-    "Cluster.has_gpus",
+    "Cluster.count_gpus",
+    "Cluster.memory_mib",
+    "Cluster.minutes",
     "Cluster.open_executor",
     "Cluster.queued",
 }

@@ -4,11 +4,13 @@ The standard interface can only cancel a task that has not started. A task of a 
 can also see that it `is_canceled` while it runs, and so save its state and end early.
 """
 
+import time
 from collections import deque
 from collections.abc import Callable, Generator, Iterable
 from concurrent.futures import CancelledError, Executor, Future, ThreadPoolExecutor, wait
 from contextvars import ContextVar, copy_context
 from itertools import islice
+from pathlib import Path
 from typing import Any, Self
 
 __all__ = [
@@ -103,6 +105,16 @@ class ThreadExecutor(ThreadPoolExecutor):
     def submit(self, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future:
         """Schedule `function(*args, **kwargs)`."""
         return super().submit(copy_context().run, function, *args, **kwargs)
+
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
+        """End the threads, also as far as Linux is concerned if `wait` is set.
+
+        A thread that Python has joined still frees the buffers of MKL, under a lock. A process
+        that was forked meanwhile would wait for that lock forever, in its first matrix product.
+        """
+        super().shutdown(wait, cancel_futures=cancel_futures)
+        while wait and any(Path(f"/proc/self/task/{t.native_id}").exists() for t in self._threads):
+            time.sleep(1e-4)
 
 
 def is_canceled() -> bool:

@@ -33,6 +33,7 @@ import torch
 from torch import Tensor
 
 from omni.config import TrackingConfig
+from omni.correspondences.interface import AGREEMENT_RADIUS_PX
 from omni.correspondences.sources import Trait, has_trait
 from omni.geometry.bilinear import sample_video
 from omni.geometry.coords import tolerance_scale
@@ -43,9 +44,16 @@ from omni.tracking.errors.evidence import Checks, Evidence, list_features
 from omni.tracking.errors.model import load_error_model
 from omni.tracking.errors.verdict import apply_checks, judge_tracks
 from omni.tracking.extrapolation import TextureSupport
-from omni.tracking.interface import SourceEvidence, TrackerState, TrackEstimate, WindowTracker
+from omni.tracking.interface import (
+    Located,
+    SourceEvidence,
+    TrackerState,
+    TrackEstimate,
+    WindowTracker,
+)
 from omni.tracking.points import Exit, Points
 from omni.tracking.refinement.refiner import (
+    TYPICAL_ERROR,
     AlignmentEvidence,
     Refinement,
     Refiner,
@@ -120,7 +128,8 @@ class QuerySteps(Generic[TrackerState]):
 
         # 5. Turn it into sigma, confidence and visibility.
         model = load_error_model(self.tracker.device)
-        may_hide = check_appearance and self.settings.color_check
+        # The model does not know that another tracker may have confirmed a change of appearance.
+        may_hide = check_appearance and self.settings.color_check and self.rules.matches is None
 
         def judge(batch: Evidence) -> TrackEstimate:
             prediction = model(model.stack(self.describe(batch, window, frames)))
@@ -150,7 +159,7 @@ class QuerySteps(Generic[TrackerState]):
         sources = located.evidence.select_times(self._find_columns(frames, among=route))
 
         # 2. Align the patch of each query in the original frames.
-        tracks, alignment, last_templates = self._refine(points, located.tracks, route, frames)
+        tracks, alignment, last_templates = self._refine(points, located, route, frames)
 
         # 3. Measure the small objects under the points, and combine that with their tracks.
         tracks = self._track_small_objects(points, window, frames, tracks)
@@ -289,16 +298,24 @@ class QuerySteps(Generic[TrackerState]):
     def _refine(
         self,
         points: Points[TrackerState],
-        tracks: TrackEstimate,
+        located: Located,
         route: np.ndarray,
         frames: np.ndarray,
     ) -> Refinement:
         """Refine tracks in the frames of a route, and keep only its requested frames (F,)."""
+        tracks = located.tracks
         if self.refiner is None:
             return Refinement(tracks, AlignmentEvidence.make_empty(tracks), templates={})
         at_queries = Templates.at_queries(points.origins.frame, points.origins.xy)
         latest = at_queries if points.entry_templates is None else points.entry_templates
-        tracks, evidence, templates = self.refiner.refine(at_queries, latest, route, tracks)
+
+        # The field smooths faint motion, so the search must reach back to the long tracks.
+        pull = located.evidence.field_distance.clamp(max=AGREEMENT_RADIUS_PX * self._scale)
+        pull *= has_trait(tracks.source[..., 0], Trait.IN_VOLUME)
+        prior = replace(tracks, sigma=tracks.sigma.hypot(pull / TYPICAL_ERROR))
+        refined, evidence, templates = self.refiner.refine(at_queries, latest, route, prior)
+        tracks = replace(refined, sigma=refined.sigma.minimum(tracks.sigma.hypot(evidence.shift)))
+
         columns = self._find_columns(frames, among=route)
         return Refinement(tracks.select_times(columns), evidence.select_times(columns), templates)
 
@@ -316,7 +333,7 @@ class QuerySteps(Generic[TrackerState]):
             # A pursuit examines every frame, so repeat steps 1 and 2 in those not requested.
             pursued = points.subset(rows)
             route = self._plan_route(pursued, span, needed)
-            located = self.tracker.track(pursued.state, window, route).tracks
+            located = self.tracker.track(pursued.state, window, route)
             return self._refine(pursued, located, route, needed).tracks
 
         self.small_objects.advance(points.pursuits, span, frames, get_refined_tracks)

@@ -2,7 +2,6 @@
 
 import cv2
 import numpy as np
-from scipy.ndimage import distance_transform_edt
 
 __all__ = ["DETAIL_SIDE_PX", "extend_values", "keep_connected", "list_labels", "measure_distance"]
 
@@ -27,6 +26,8 @@ def measure_distance(mask: np.ndarray, exact: bool = True) -> np.ndarray:
 
 def extend_values(values: np.ndarray, known: np.ndarray) -> np.ndarray:
     """Give each pixel of (H, W, ...) the value of the nearest one in the (H, W) mask `known`."""
+    from scipy.ndimage import distance_transform_edt  # commands check their inputs without SciPy
+
     return values[*distance_transform_edt(~known, return_distances=False, return_indices=True)]
 
 

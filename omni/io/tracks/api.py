@@ -63,7 +63,8 @@ class Tracks(TrackData):
         Args:
             path: Output file, such as `tracks.npz`, `tracks.csv` or `tracks.nk`.
             **options: Any of `format`, `names`, `first_frame`, `fps`, `images`, `max_sigma`,
-                `visible_only` and `compress`; see `omni.io.tracks.saving.save_tracks`.
+                `min_confidence`, `visible_only` and `compress`; see
+                `omni.io.tracks.saving.save_tracks`.
 
         Raises:
             OmniError: The format is unknown or lacks its library, the file cannot be written, or

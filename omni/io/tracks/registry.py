@@ -28,7 +28,7 @@ whose optional attribute `suffixes` lists its file extensions."""
 
 _UNSUPPORTED_OPTIONS = {
     "nuke": ("images",),
-    "cornerpin": ("names", "images", "max_sigma"),
+    "cornerpin": ("names", "images", "max_sigma", "min_confidence"),
     "equalizer": ("fps", "images"),
     "aftereffects": ("names", "images"),
     "blender": ("images",),
@@ -89,13 +89,17 @@ class Format:
 
     @validate_arguments
     def check_options(
-        self, fps: float | None = None, max_sigma: float | None = None, **others: Any
+        self,
+        fps: float | None = None,
+        max_sigma: float | None = None,
+        min_confidence: float | None = None,
+        **others: Any,
     ) -> None:
         """Raise `OmniError` if an option of `save_tracks` is out of range or unsupported."""
         if fps is not None and not 0 < fps < 1e6:
             raise OmniError(f"invalid --fps {fps:g}: give a positive frame rate")
-        check_thresholds(max_sigma=max_sigma)
-        options = {"fps": fps, "max_sigma": max_sigma, **others}
+        check_thresholds(min_confidence, max_sigma)
+        options = {"fps": fps, "max_sigma": max_sigma, "min_confidence": min_confidence, **others}
         unsupported = {name: value for name, value in options.items() if not self.supports(name)}
         reject_options(f"not supported by the {self.name} format", **unsupported)
 

@@ -40,6 +40,7 @@ def save_tracks(
     max_sigma: float | None = None,
     visible_only: bool = False,
     compress: bool = False,
+    min_confidence: float | None = None,
 ) -> None:
     """Export tracks, replacing any existing file atomically.
 
@@ -58,6 +59,7 @@ def save_tracks(
         max_sigma: Mark positions with a larger uncertainty, in pixels, as not visible.
         visible_only: Omit the rows of positions that are not visible (`.csv` and `.parquet`).
         compress: Round the positions to 1/64 px and sigma to within 7%, and deflate (`.npz`).
+        min_confidence: Mark positions with a lower confidence as not visible.
 
     Raises:
         OmniError: The format is unknown, lacks its library, or does not support an option or the
@@ -71,6 +73,7 @@ def save_tracks(
     file_format.check_options(
         fps,
         max_sigma,
+        min_confidence,
         names=names,
         first_frame=first_frame,
         images=images,
@@ -81,12 +84,12 @@ def save_tracks(
     if names is not None:
         tracks = tracks.with_names(names)
     predicted = tracks
-    if max_sigma is not None:
+    if max_sigma is not None or min_confidence is not None:
         if tracks.sigma.size and np.isnan(tracks.sigma).all():
             reject_options("these tracks have no uncertainty", max_sigma=max_sigma)
-        tracks = replace(
-            tracks, visible=find_believed(tracks, min_confidence=0, max_sigma=max_sigma)
-        )
+        if tracks.sigma.size and np.isnan(tracks.confidence).all():
+            reject_options("these tracks have no confidence", min_confidence=min_confidence)
+        tracks = replace(tracks, visible=find_believed(tracks, min_confidence or 0, max_sigma))
     if visible_only:
         visible = tracks.visible[..., None]
         tracks = replace(tracks, tracks=np.where(visible, tracks.tracks, np.float32(np.nan)))

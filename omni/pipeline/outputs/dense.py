@@ -75,6 +75,7 @@ def write_dense(
     predictor = run.pixel_predictor(grid.stride, exact=exact)
     times = check_times(store.timeline.times if times is None else times, store.num_frames)
     file_format = find_format(path, options.get("format", ""))
+    all_arrays = all_arrays or options.get("min_confidence") is not None
     dtypes = ARRAY_DTYPES if all_arrays or file_format.dense_arrays == "all" else COMPACT_DTYPES
     steps: list[Callable[[Tracks], Tracks]] = []
     staged_times = times

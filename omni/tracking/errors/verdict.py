@@ -74,7 +74,9 @@ def judge_tracks(
 
     # A check knows more than the model's features. And a guess is no reason to hide a point.
     is_refuted = tracks.lost | checks.is_off_object | is_contradicted
-    visibility = torch.maximum(tracks.visibility, confidence * ~is_refuted)
+    # A match was chosen for its likeness, which therefore cannot tell it from a look-alike.
+    may_show = ~is_refuted & ~has_trait(tracks.source[..., 0], Trait.MATCHED)
+    visibility = torch.maximum(tracks.visibility, confidence * may_show)
     if may_hide:
         limit = prediction.confidence * (VISIBLE_PROBABILITY / MIN_VISIBLE_CONFIDENCE)
         visibility = visibility.minimum(limit.clamp(min=MIN_VISIBILITY))

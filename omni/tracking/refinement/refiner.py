@@ -29,7 +29,14 @@ from omni.tracking.original_frames import OriginalFrames
 from omni.tracking.refinement.alignment import PatchPose
 from omni.tracking.refinement.patch_search import PatchSearch
 
-__all__ = ["AlignmentEvidence", "Refinement", "Refiner", "Templates", "list_waypoints"]
+__all__ = [
+    "TYPICAL_ERROR",
+    "AlignmentEvidence",
+    "Refinement",
+    "Refiner",
+    "Templates",
+    "list_waypoints",
+]
 
 TYPICAL_ERROR = 0.5
 """Error of most positions, in sigmas. Sigma is larger, because it also covers the heavy tails."""

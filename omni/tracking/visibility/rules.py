@@ -67,6 +67,7 @@ class VisibilityRules:
 
     Attributes:
         scene: Properties of the video.
+        matches: The other tracker's tracks, if any.
         colors: The color check of the processed frames.
     """
 
@@ -74,7 +75,7 @@ class VisibilityRules:
         self.scene = scene
         self.colors = ColorCheck(scene.store.frames, device)
         self._region = scene.store.region
-        self._matches = matches
+        self.matches = matches
         self._device = device
 
     def check_membership(
@@ -249,7 +250,7 @@ class VisibilityRules:
 
     @locked_property
     def _verified_matches(self) -> Tracks | None:
-        matches = self._matches
+        matches = self.matches
         return None if matches is None else verify_tracks(matches, self.scene.store).tracks
 
 

@@ -582,6 +582,16 @@ def test_max_sigma_and_visible_only_filter_rows(tmp_path):
     assert table.sigma.max() <= 2 and table.frame.min() >= 5 and set(table.name) <= set("abcdefg")
 
 
+def test_min_confidence_hides_positions_and_needs_a_confidence(compact_file, tmp_path):
+    tracks = make_tracks()
+    tracks.save(tmp_path / "t.npz", min_confidence=0.6)
+    visible = Tracks.load(tmp_path / "t.npz").visible
+    assert (visible == (tracks.visible & (tracks.confidence >= 0.6))).all()
+    assert 0 < visible.sum() < tracks.visible.sum()
+    with pytest.raises(OmniError, match="no confidence"):
+        Tracks.load(compact_file).save(tmp_path / "t.npz", min_confidence=0.6)
+
+
 @pytest.mark.parametrize(
     "name", [f.name for f in FORMATS if not (f.extra or f.name == "shape_of_motion")]
 )

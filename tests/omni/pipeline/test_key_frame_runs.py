@@ -206,7 +206,7 @@ def test_a_setting_that_chooses_the_same_frames_repeats_nothing(run, folder, cap
     caplog.set_level(logging.INFO)
     omni.fit(folder, overrides=["flow.key_frame_motion=12.001"])
     assert "the fit is up to date" in caplog.text
-    assert f"key frames: {len(run.store.key_frames)} of 40" in caplog.text
+    assert omni.load(folder).store.key_frames.tolist() == run.store.key_frames.tolist()
 
 
 def test_inconsistent_key_frames_are_rejected(folder):

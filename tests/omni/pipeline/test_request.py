@@ -267,7 +267,7 @@ def test_track_drops_imported_tracks_that_it_is_not_given(refused):
 
 def test_a_batch_follows_its_list(refused):
     def run_batch(video, **arguments):
-        plan_batch([video], Path("runs"), command="track", **arguments)
+        plan_batch([Path(video)], Path("runs"), command="track", **arguments)
         run_worker(Path("runs"), 1)
         return omni.load("runs/clip").store.has("masks")
 

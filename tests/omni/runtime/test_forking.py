@@ -6,6 +6,7 @@ import os
 import sys
 import threading
 import time
+from pathlib import Path
 
 import cv2
 import numpy as np
@@ -16,6 +17,7 @@ from numba.core.compiler_lock import global_compiler_lock
 from omni.errors import BusyError
 from omni.io.video.source import open_video
 from omni.runtime.kernels import kernel
+from omni.runtime.tasks import ThreadExecutor
 from omni.runtime.threads import locked_cache, locked_property, single_threaded_opencv
 from omni.storage.lock import lock_run
 
@@ -111,3 +113,11 @@ def test_decoding_leaves_no_garbage_that_waits_for_threads(tmp_path):
         run_forked(gc.collect)
     finally:
         gc.enable()
+
+
+@pytest.mark.skipif(not Path("/proc/self/task").is_dir(), reason="needs Linux")
+def test_no_thread_outlives_its_pool_so_that_a_fork_finds_no_lock_held():
+    for _ in range(200):
+        with ThreadExecutor(1) as pool:
+            thread = pool.submit(threading.get_native_id).result()
+        assert not Path(f"/proc/self/task/{thread}").exists()

@@ -88,7 +88,7 @@ def test_true_tracks_do_not_warn_unless_an_object_is_left_behind(tmp_path, has_m
     if has_masks:  # the ball turns, and rolls out of the frame
         fate = record["objects"]["2"]
         assert fate["tracked"] > 0.3 and fate["hidden"] > 0
-        assert fate["uncertain"] == fate["lost"] == 0, "a point that has turned away is not lost"
+        assert fate["lost"] == 0, "a point that has turned away is not lost"
     tracks.tracks[ball], tracks.visible[ball] = queries[ball, None, :0:-1], True
     assert "another appearance" in summarize_quality(run, tracks)["warnings"][0]
 
