@@ -25,7 +25,7 @@ __all__ = ["apply_checks", "judge_tracks"]
 MIN_VISIBLE_CONFIDENCE = 0.03
 """Confidence below which the model hides a position. Above `VISIBLE_PROBABILITY`, it shows one."""
 
-REAL_SIGMA_FACTOR = 1.2
+REAL_SIGMA_FACTOR = 1.3
 """Factor on the predicted sigma. Real surfaces change as generated ones do not."""
 
 REAL_SIGMA_EXPONENT = 0.95

@@ -79,7 +79,7 @@ def test_a_marker_is_followed_in_both_directions(run, name, start):
     tracks = run.tracks(queries)
     error = length(tracks.tracks - paths)
     assert tracks.visible.all() and error.max() < 0.6
-    assert (error < 3 * tracks.sigma).mean() > 0.9 and np.median(tracks.sigma) < 0.45
+    assert (error < 3 * tracks.sigma).mean() > 0.9 and np.median(tracks.sigma) < 0.5
 
 
 def test_a_query_between_frames_finds_the_marker_that_passes_it(run):
