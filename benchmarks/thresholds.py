@@ -74,7 +74,7 @@ def cross_validate(clips: Sequence[Positions]) -> dict[str, float]:
     """Return the mean loss and coverage of clips, each calibrated on the others."""
 
     def score(clip: Positions, factor: float, exponent: float) -> tuple[float, float]:
-        sigma = factor * clip.sigma * clip.sigma.clip(min=1) ** (exponent - 1)
+        sigma = factor * clip.sigma**exponent
         return compute_sigma_loss(clip.error, sigma).mean(), 100 * np.mean(clip.error < 2 * sigma)
 
     choices = list(itertools.product(FACTORS, EXPONENTS))

@@ -25,12 +25,12 @@ __all__ = ["apply_checks", "judge_tracks"]
 MIN_VISIBLE_CONFIDENCE = 0.03
 """Confidence below which the model hides a position. Above `VISIBLE_PROBABILITY`, it shows one."""
 
-REAL_SIGMA_FACTOR = 1.3
-"""Factor on the predicted sigma. Real surfaces change as generated ones do not."""
+REAL_SIGMA_FACTOR = 1.15
+"""Sigma on real footage where the model predicts 1 px, at a 256 px short side."""
 
-REAL_SIGMA_EXPONENT = 0.95
-"""Exponent of the predictions above 1 px. A real track that is in doubt has less often left its
-point than a generated one."""
+REAL_SIGMA_EXPONENT = 0.93
+"""Exponent of that prediction. Real surfaces change as generated ones do not, which adds most to
+the smallest errors, and a real track that is in doubt has less often left its point."""
 
 MIN_VISIBILITY = 1e-4
 """Least visibility that the model gives, because 0 marks what cannot be observed at all."""
@@ -65,8 +65,8 @@ def judge_tracks(
         may_hide: Whether the model may hide a position that is provisionally visible.
     """
     prediction = Prediction(*(values.view_as(tracks.sigma) for values in prediction))
-    damping = prediction.sigma.clamp(min=1) ** (REAL_SIGMA_EXPONENT - 1)
-    prediction = prediction._replace(sigma=REAL_SIGMA_FACTOR * damping * prediction.sigma)
+    real_sigma = REAL_SIGMA_FACTOR * prediction.sigma**REAL_SIGMA_EXPONENT
+    prediction = prediction._replace(sigma=real_sigma)
     is_contradicted = checks.is_contradicted | checks.is_missing
     is_unreached = tracks.lost & ~is_contradicted & ~tracks.mismatched  # and thus without evidence
     sigma = scale * prediction.total_sigma.masked_fill(is_unreached, UNKNOWN_SIGMA_PX)
