@@ -1,4 +1,4 @@
-"""What a preprocessing stage is given, a `Job`, and what it answers with, a `Task`."""
+"""The input of a preprocessing stage, `Job`, and its plan, `Task`."""
 
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext

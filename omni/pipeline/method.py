@@ -35,7 +35,7 @@ from omni.tracking.predictor import Audit
 log = logging.getLogger(__name__)
 
 Results = Mapping[Stage, Any]
-"""What the function of each stage has returned that has run in this command."""
+"""Return value of each stage that has run in this command."""
 
 
 def import_tracks(inputs: Inputs, run: Run, results: Results) -> None:

@@ -76,7 +76,7 @@ SPIN_SIGMA = 0.25
 """Sigma of a point of a round, flat region, relative to its distance from the center."""
 
 MIN_GROUND_AREA = 0.25
-"""Part of the frame from which a flat region is the ground or a wall, rather than a thing."""
+"""Fraction of the frame above which a flat region is the ground or a wall, and not an object."""
 
 SHADOW_LIGHT = 0.2, 0.95
 """Range of the part of the light that a shadow leaves."""
@@ -256,7 +256,7 @@ def _find_black_borders(frame: np.ndarray, overlay: np.ndarray) -> np.ndarray:
 
 
 def _may_be_shadow(region: FlatRegion, frame: np.ndarray) -> bool:
-    """Return whether a region has the color of what lies along most of its outline, but darker."""
+    """Return whether a region is a darker shade of its surroundings, along most of its outline."""
     x, y = region.pixels.T
     around = locate_pixels(region.outline + RIM_PX * region.normals + 0.5, frame.shape[:2])
     light = (np.median(frame[y, x], 0) + 1) / (frame[around] + 1.0)
@@ -275,7 +275,7 @@ def _estimate_spin_sigma(pixels: np.ndarray) -> np.ndarray:
 
 def _find_plain_areas(frame: np.ndarray, plain: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     """Return the plainness and the isolation (h, w) of a frame, given its plain pixels (h, w)."""
-    side = round(PLAIN_WINDOW_PX * max(1, tolerance_scale(plain.shape)))
+    side = round(PLAIN_WINDOW_PX * tolerance_scale(plain.shape))
     fraction = cv2.blur(plain.astype(np.float32), (side, side))
     plainness = np.interp(fraction, PLAIN_FRACTIONS, (0, 1)).astype(np.float32)
     if not plainness.any():

@@ -88,7 +88,7 @@ class TrackEstimate(ArrayRecord):
 
 @dataclass
 class SourceEvidence(ArrayRecord):
-    """What the long tracks and the field say about positions (N, F). A missing source leaves zeros.
+    """Evidence about positions (N, F) from the long tracks and the field; 0 for a missing source.
 
     Attributes:
         chain_confidence: Mean confidence of the inliers among the long tracks around the query.

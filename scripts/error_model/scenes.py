@@ -114,7 +114,7 @@ def _make_throw_scene(size: tuple[int, int], rng: np.random.Generator) -> Scene:
 
 
 def _make_backdrop_scene(size: tuple[int, int], rng: np.random.Generator) -> Scene:
-    """Create a wall whose motion only other things suggest: a textured band, or a passing shape.
+    """Create a plain wall with a textured band or a passing object, its only cues of motion.
 
     The camera moves along the band, so its edge stays in place either way.
     """

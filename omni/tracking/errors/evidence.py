@@ -42,6 +42,11 @@ class Checks(ArrayRecord):
     is_contradicted: Tensor
     is_missing: Tensor
 
+    @property
+    def has_other_appearance(self) -> Tensor:
+        """(N, F) mask of the positions whose colors or detail contradict their query."""
+        return self.is_contradicted | self.is_missing
+
     @classmethod
     def make_empty(cls, tracks: TrackEstimate) -> Self:
         """Create the results of checks that have found nothing against some tracks."""
@@ -59,9 +64,9 @@ class Evidence(ArrayRecord):
         query_patch: (N, P, 3) colors around them; see `omni.tracking.errors.appearance`.
         has_silhouette: (N,) mask of the queries on small objects.
         texture: The texture at the queries.
-        sources: What the long tracks and the field say.
-        alignment: What the alignment in the original frames says.
-        checks: What the checks say.
+        sources: Evidence from the long tracks and the field.
+        alignment: Evidence from the alignment in the original frames.
+        checks: Results of the checks.
     """
 
     tracks: TrackEstimate
@@ -80,7 +85,7 @@ def list_features(
     """Return the model's features (N, F) or (N, 1) by name.
 
     Args:
-        evidence: What the steps have found.
+        evidence: Results of the steps of the query.
         patches: Comparison of the positions with their queries.
         size: Processing size (h, w).
         scale: Result of `tolerance_scale` for it.
@@ -153,7 +158,7 @@ def list_features(
         "ambiguity": length(checks.ambiguity),
         "camera_distance": length(checks.camera_distance),
         "is_off_object": checks.is_off_object,
-        "is_contradicted": checks.is_contradicted | checks.is_missing,
+        "is_contradicted": checks.has_other_appearance,
     }
 
 

@@ -32,7 +32,7 @@ TEXTURE_FEATURES = "texture", "aligned_texture"
 
 
 class Prediction(NamedTuple):
-    """What the model says about positions (K,).
+    """The predicted errors of positions (K,).
 
     Attributes:
         sigma: Sigma of the tracker's error.

@@ -39,7 +39,7 @@ MIN_VISIBILITY = 1e-4
 def apply_checks(tracks: TrackEstimate, checks: Checks) -> TrackEstimate:
     """Return tracks (N, F) that are provisionally hidden or lost where a check objects."""
     source = tracks.source[..., 0]
-    is_contradicted = checks.is_contradicted | checks.is_missing
+    is_contradicted = checks.has_other_appearance
     factor = weigh_visibility(source, checks.is_off_object, is_contradicted)
 
     # A measurement that has reached another surface has lost the point.
@@ -58,7 +58,7 @@ def judge_tracks(
     """Return tracks (N, F) with the sigma and the confidence that omni reports.
 
     Args:
-        prediction: What the error model says about their positions, in row-major order.
+        prediction: Output of the error model for their positions, in row-major order.
         tracks: Result of `apply_checks`.
         checks: The results of these checks.
         scale: Result of `tolerance_scale`.
@@ -67,7 +67,7 @@ def judge_tracks(
     prediction = Prediction(*(values.view_as(tracks.sigma) for values in prediction))
     real_sigma = REAL_SIGMA_FACTOR * prediction.sigma**REAL_SIGMA_EXPONENT
     prediction = prediction._replace(sigma=real_sigma)
-    is_contradicted = checks.is_contradicted | checks.is_missing
+    is_contradicted = checks.has_other_appearance
     is_unreached = tracks.lost & ~is_contradicted & ~tracks.mismatched  # and thus without evidence
     sigma = scale * prediction.total_sigma.masked_fill(is_unreached, UNKNOWN_SIGMA_PX)
     confidence = prediction.total_confidence.clamp(min=MIN_VISIBILITY)

@@ -115,7 +115,7 @@ class _Alignments(ArrayRecord):
 
 @dataclass
 class AlignmentEvidence(ArrayRecord):
-    """What the alignment says about positions (N, F). It is 0 where none was tried.
+    """Results of the alignment of positions (N, F), which are 0 where none was tried.
 
     Attributes:
         correlation: Highest correlation with the template on any level.

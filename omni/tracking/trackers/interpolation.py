@@ -44,7 +44,7 @@ class Interpolation(NamedTuple):
         scatter: (3, N, M) second moments xx, yy and xy of the proposals around the position.
         link_variance: (N, M) variance that re-detections have added since the query.
         source: (N, M) source of the position of the most influential long track.
-        evidence: What the long tracks say about the positions.
+        evidence: Evidence about the positions from the long tracks.
     """
 
     estimate: Estimate
