@@ -9,14 +9,9 @@ from omni.geometry.coords import rescale
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.pipeline.run import Run
 from omni.storage.store import UNKNOWN_LABEL
-from omni.tracking.grid import get_labels
+from omni.tracking.grid import get_labels, select_label
 
-__all__ = [
-    "lookup_labels",
-    "object_queries",
-    "require_label",
-    "select_object_masks",
-]
+__all__ = ["lookup_labels", "object_queries", "require_label"]
 
 MAX_SEED_FRAMES = 6
 """Maximum number of evenly spaced frames in which points are added to cover a video or object."""
@@ -62,11 +57,9 @@ def object_queries(
     store = run.store
     region = run.store.region
     if masks is None:
-        object_masks = select_object_masks(dict(enumerate(get_labels(store))), label)
+        object_masks = {t: select_label(ids, label) for t, ids in enumerate(get_labels(store))}
     else:
-        object_masks = {
-            t: region.crop(mask) for t, mask in select_object_masks(masks, label).items()
-        }
+        object_masks = {t: select_label(region.crop(ids), label) for t, ids in masks.items()}
     masked_frames = [t for t, mask in object_masks.items() if mask.any()]
     reference = masked_frames[0] if masked_frames and frame is None else frame
     if reference not in masked_frames:
@@ -90,13 +83,3 @@ def object_queries(
         xy = rescale(xy, object_masks[t].shape, region.extent) + region.corner
         queries.append(np.insert(xy[:, ::-1], 0, t, axis=1))
     return np.concatenate(queries).astype(np.float32)
-
-
-def select_object_masks(
-    masks: Mapping[int, np.ndarray], label: int | None
-) -> dict[int, np.ndarray]:
-    """Convert (H, W) labels to boolean masks of one object, or of all if `label` is None."""
-    return {
-        t: (labels > 0) & (labels < UNKNOWN_LABEL) if label is None else labels == label
-        for t, labels in masks.items()
-    }

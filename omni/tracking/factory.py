@@ -72,7 +72,7 @@ class PredictorFactory:
         self._device = device
         self._output_guard = output_guard
         self._raster = find_raster(scene.store)
-        self._fused_trackers: dict[tuple[MotionField | None, bool], FusedTracker] = {}
+        self._fused_trackers: dict[MotionField | None, FusedTracker] = {}
 
     def build(
         self, config: Config, field: MotionField | None, grid_stride: int | None = None
@@ -125,24 +125,18 @@ class PredictorFactory:
         """Return the tracker that the setting `output.source` selects."""
         if field is not None and config.output.source == "field":
             return FieldAloneTracker(field.window_fields, self._scene.store.size)
-        key = field, config.tracking.extrapolation
-        if key not in self._fused_trackers:
-            self._fused_trackers[key] = self._make_fused_tracker(*key)
-        return self._fused_trackers[key]
+        if field not in self._fused_trackers:
+            self._fused_trackers[field] = self._make_fused_tracker(field)
+        return self._fused_trackers[field]
 
-    def _make_fused_tracker(self, field: MotionField | None, extrapolation: bool) -> FusedTracker:
+    def _make_fused_tracker(self, field: MotionField | None) -> FusedTracker:
         fields = None if field is None else field.window_fields
         if fields is not None and list(fields.windows.spans) != list(self._windows.spans):
             folder = self._scene.store.run
             log.warning("the fit of %s lacks some windows, so tracks do without it", folder)
             fields = None
         return FusedTracker(
-            self._scene,
-            self._get_texture_support(extrapolation),
-            self._windows,
-            self._read_long_tracks,
-            self._device,
-            fields,
+            self._scene, self._windows, self._read_long_tracks, self._device, fields
         )
 
 

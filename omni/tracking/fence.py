@@ -11,7 +11,7 @@ import torch
 
 from omni.geometry.coords import locate_pixels
 from omni.tracking.interface import TrackEstimate
-from omni.tracking.visibility.rules import Origins, VisibilityRules
+from omni.tracking.visibility.rules import VisibilityRules
 
 __all__ = ["hold_on_fence"]
 
@@ -32,10 +32,7 @@ def hold_on_fence(
     if not is_held.any():
         return tracks
 
-    origins = Origins(
-        time=torch.tensor(queries[is_held, 0]).to(tracks.xy),
-        xy=torch.tensor(region.query_positions(queries[is_held])).to(tracks.xy),
-    )
+    origins = rules.locate_origins(queries[is_held])
     ones = origins.xy.new_ones(len(origins), len(times))
     xy = origins.xy[:, None] * ones[..., None]
     held = TrackEstimate.from_positions(xy, visibility=ones, sigma=0 * ones)

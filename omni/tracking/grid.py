@@ -29,6 +29,7 @@ __all__ = [
     "get_labels",
     "make_default_queries",
     "select_grid",
+    "select_label",
 ]
 
 Frames = float | Sequence[float] | None
@@ -169,8 +170,7 @@ def _make_masked_grid(
             xy = rescale(xy - store.region.corner, store.region.extent, image.shape)
         last_pixel = np.subtract(image.shape, 1)
         rows, columns = np.minimum(xy[:, ::-1].astype(int), last_pixel).T
-        values = image[rows, columns]
-        return (values > 0) & (values < UNKNOWN_LABEL) if label is None else values == label
+        return select_label(image[rows, columns], label)
 
     grid = Grid(store.region, stride, frames, contains)
     if next(iter(grid), None) is None:
@@ -182,6 +182,11 @@ def _make_masked_grid(
             "or a smaller --grid"
         )
     return grid
+
+
+def select_label(labels: np.ndarray, label: int | None) -> np.ndarray:
+    """Return the mask of one object in uint8 labels, or that of all objects for None."""
+    return (labels > 0) & (labels < UNKNOWN_LABEL) if label is None else labels == label
 
 
 def check_every(every: int | None, num_frames: int) -> None:

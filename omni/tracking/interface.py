@@ -147,8 +147,8 @@ class WindowTracker(Protocol[TrackerState]):
     windows: Windows
     device: torch.device
 
-    def start(self, window: int, xy: Tensor, frames: np.ndarray) -> TrackerState:
-        """Return the state of queries (N, 2) in frames (N,) of a window."""
+    def start(self, window: int, xy: Tensor, frames: np.ndarray, is_plain: Tensor) -> TrackerState:
+        """Return the state of queries (N, 2) in frames (N,), some (N,) of them in plain areas."""
 
     def hand_over(self, state: TrackerState, window: int, successor: int) -> TrackerState:
         """Continue the tracks of a window in the one that `Windows.find_next` gives."""

@@ -216,13 +216,14 @@ class QuerySteps(Generic[TrackerState]):
         origins = Origins(torch.from_numpy(times).to(xy.device), xy)
         columns = self._upload(frames - self.tracker.windows.spans[home].start)
         samples = xy[:, None] + self._upload(make_patch_offsets(self._scale))
+        extrapolation = self.texture_support.measure(frames, xy)
         return Points(
             origins=origins,
             miss=torch.zeros_like(xy),
             origin_sigma=torch.zeros_like(xy[:, 0]),
-            extrapolation=self.texture_support.measure(frames, xy),
+            extrapolation=extrapolation,
             patch=sample_video(self.tracker.get_video(home), samples, columns[:, None]),
-            state=self.tracker.start(home, xy, frames),
+            state=self.tracker.start(home, xy, frames, extrapolation.is_plain),
             forward_exit=Exit.make_pending(origins),
             backward_exit=Exit.make_pending(origins),
         )
@@ -270,11 +271,7 @@ class QuerySteps(Generic[TrackerState]):
         Returns:
             Lost tracks (N, M) that stay at their queries, and of whose errors nothing is known.
         """
-        device = self.tracker.device
-        origins = Origins(
-            time=torch.tensor(queries[:, 0]).to(device),
-            xy=torch.tensor(self.store.region.query_positions(queries)).to(device),
-        )
+        origins = self.rules.locate_origins(queries)
         zeros = origins.xy.new_zeros(len(queries), len(times))
         xy = origins.xy[:, None] + zeros[..., None]
         tracks = TrackEstimate.from_positions(xy, visibility=zeros, sigma=zeros + torch.inf)

@@ -59,8 +59,8 @@ def _write_appearance(
     the frames that are missing.
     """
     frames = job.store.described_frames.tolist()
-    reader = _FeatureReader(job, Backbone(dinov2, resnet, job.device))
-    metric, known = _fit_metric(job, reader)
+    backbone = Backbone(dinov2, resnet, job.device)
+    metric, known = _fit_metric(job, backbone)
     pending = [t for t, is_done in zip(frames, stage.done, strict=True) if not is_done]
     rows = {t: row for row, t in enumerate(frames)}
 
@@ -76,34 +76,28 @@ def _write_appearance(
     for t in known.keys() & pending:
         write(t, known[t])
     known.clear()
-    with closing(reader.read(others)) as extracted:
+    with closing(_extract_features(job, backbone, others)) as extracted:
         for t, features in zip(others, extracted, strict=True):
             write(t, features)
 
 
-class _FeatureReader:
-    """Extracts the features of a job's original frames, on all cores or on its GPU."""
-
-    def __init__(self, job: Job, backbone: Backbone):
-        self._job = job
-        self._backbone = backbone
-
-    def read(self, frames: Sequence[int]) -> Generator[Features, None, None]:
-        """Yield the features of ascending frames."""
-        job = self._job
-        images = map(job.region.crop, job.enhanced_source.read(np.array(frames)) if frames else ())
-        threads = job.network_threads
-        return run_tasks(self._backbone.extract, images, threads, 2 * threads)
+def _extract_features(
+    job: Job, backbone: Backbone, frames: Sequence[int]
+) -> Generator[Features, None, None]:
+    """Yield the features of ascending original frames, on all cores or on the job's GPU."""
+    images = map(job.region.crop, job.enhanced_source.read(np.array(frames)) if frames else ())
+    threads = job.network_threads
+    return run_tasks(backbone.extract, images, threads, 2 * threads)
 
 
-def _fit_metric(job: Job, reader: _FeatureReader) -> tuple[Metric, dict[int, Features]]:
+def _fit_metric(job: Job, backbone: Backbone) -> tuple[Metric, dict[int, Features]]:
     """Return the metric, and by frame the features that it was fitted to."""
     store = select_key_frames(job.store)
     excerpts = choose_excerpts(store.described_frames, store.shots)
     frames = job.store.key_frames[np.concatenate(excerpts)].tolist()
     known = {}
     with progress_bar("learning appearance", len(frames), unit="frames", show=job.progress) as bar:
-        for t, features in zip(frames, reader.read(frames), strict=True):
+        for t, features in zip(frames, _extract_features(job, backbone, frames), strict=True):
             known[t] = features
             bar.update()
 

@@ -50,7 +50,7 @@ class FieldAloneTracker:
         self.windows = fields.windows
         self.device = fields.device
 
-    def start(self, window: int, xy: Tensor, frames: np.ndarray) -> _State:
+    def start(self, window: int, xy: Tensor, frames: np.ndarray, is_plain: Tensor) -> _State:
         """Locate queries (N, 2) in frames (N,) on the surfaces that they show."""
         points = self._fields.start(window, xy, torch.from_numpy(frames))
         frame = torch.from_numpy(frames).to(self.device)

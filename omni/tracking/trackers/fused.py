@@ -29,7 +29,7 @@ from omni.geometry.records import ArrayRecord
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.runtime.threads import locked_cache
 from omni.storage.store import Store
-from omni.tracking.extrapolation import MAX_RESTING_PX, TextureSupport
+from omni.tracking.extrapolation import MAX_RESTING_PX
 from omni.tracking.interface import VISIBLE_PROBABILITY, Located, TrackEstimate
 from omni.tracking.trackers.anchoring import add_key_frames, anchor_field
 from omni.tracking.trackers.fusion import Estimate, Fused, Fusion
@@ -83,7 +83,6 @@ class FusedTracker:
 
     Args:
         scene: Properties of the video.
-        texture_support: Parts of each frame in which motion can be measured.
         windows: Frames of each window.
         read_long_tracks: Returns the long tracks in a range of frames, from a cache.
         device: Device to compute on.
@@ -96,14 +95,12 @@ class FusedTracker:
     def __init__(
         self,
         scene: SceneAnalysis,
-        texture_support: TextureSupport,
         windows: Windows,
         read_long_tracks: Callable[[range], LongTracks],
         device: torch.device,
         fields: WindowFields | None = None,
     ):
         self._scene = scene
-        self._texture_support = texture_support
         self._fields = fields
         self.device = device
 
@@ -118,7 +115,7 @@ class FusedTracker:
         self._get_interpolator = locked_cache(load, self.windows.count_cached())
 
     @torch.no_grad()
-    def start(self, window: int, xy: Tensor, frames: np.ndarray) -> _State:
+    def start(self, window: int, xy: Tensor, frames: np.ndarray, is_plain: Tensor) -> _State:
         """Find the long tracks and the surface of queries (N, 2) in frames (N,)."""
         find = partial(NeighborSearch().find, self._get_table(window))
         frame = torch.from_numpy(frames).to(self.device)
@@ -130,7 +127,7 @@ class FusedTracker:
             entry_frame=frame,
             entry_xy=xy,
             disagreement=torch.zeros_like(xy[:, 0]),
-            is_plain=self._texture_support.measure(frames, xy).is_plain,
+            is_plain=is_plain,
         )
         if self._fields is None:
             return state

@@ -83,7 +83,7 @@ def combine_jacobians(weighted: Tensor, axes: Tensor, slope: Tensor) -> Tensor:
     Args:
         weighted: (4, K, N, M) Jacobians of the neighbors, times weights that sum to 1.
         axes: (N, K, 2, 2) `Neighbors.axes`.
-        slope: (2, 2, N, M) slope of `_fit_affine`, per processing pixel.
+        slope: (2, 2, N, M) slope of `fit_affine`, per processing pixel.
     """
     axes = axes.permute(3, 2, 1, 0)[..., None]
     mean = torch.stack([transform(weighted, axis).sum(1) for axis in axes], 1)

@@ -4,7 +4,6 @@ A tracker estimates whether a point is *occluded*. A point can also be *lost*, i
 probably belongs to another surface, or *unobservable*, for example outside the frame.
 
 - `rules` checks the masks and the colors of the processed frames, and hides what is unobservable.
-- `verification` checks refined tracks in the original frames, which show smaller details.
-- `verdict` turns the evidence of all checks into visibility, sigma and `lost`.
+- `details` checks refined tracks in the original frames, which show smaller details.
 - `lost_tracks` warns the user about finished tracks that are lost.
 """

@@ -78,6 +78,11 @@ class VisibilityRules:
         self.matches = matches
         self._device = device
 
+    def locate_origins(self, queries: np.ndarray) -> Origins:
+        """Convert queries (N, 3) to origins on the device, as if they lay in whole frames."""
+        time = self._upload(queries[:, 0].astype(np.float32))
+        return Origins(time, self._upload(self._region.query_positions(queries).astype(np.float32)))
+
     def check_membership(
         self, origins: Origins, frames: np.ndarray, tracks: TrackEstimate
     ) -> Tensor:
@@ -240,10 +245,8 @@ class VisibilityRules:
 
     def _to_device(self, queries: np.ndarray, xy: np.ndarray) -> tuple[Origins, Tensor]:
         """Convert queries (N, 3) and their positions (N, M, 2) from original pixels."""
-        time = self._upload(queries[:, 0].astype(np.float32))
-        origin = self._upload(self._region.query_positions(queries).astype(np.float32))
         positions = self._upload(self._region.to_processing(xy).astype(np.float32))
-        return Origins(time, origin), positions
+        return self.locate_origins(queries), positions
 
     def _upload(self, values: np.ndarray) -> Tensor:
         return torch.from_numpy(np.array(values)).to(self._device)
