@@ -20,7 +20,7 @@ from omni.config import Config, ModelConfig, OptimConfig, SamplingConfig
 from omni.field.training.trainer import Trainer
 from omni.geometry.coords import pixel_centers
 from omni.geometry.timeline import Timeline
-from omni.preprocess.consistency.cycle import check_consistency, gap_statistics
+from omni.preprocess.consistency.cycle import check_consistency
 from omni.preprocess.flow.pairs import schedule_pairs
 from omni.preprocess.flow.tensors import upload
 from omni.preprocess.pretrained import weights as published
@@ -238,9 +238,8 @@ def write_store(run, frames, pairs, flows, evidence=None):
                 codes[k] = pack_consistency(checks)[0]
             else:
                 codes[k] = pack_consistency(evidence[i, j])
-        gaps = gap_statistics(codes, np.asarray(pairs), THRESHOLD)
-        sigma = {str(entry["gap"]): list(SIGMA) for entry in gaps}
-        stage.meta.update(threshold=THRESHOLD, sigma=sigma, gaps=gaps)
+        gaps = np.unique(np.abs(np.diff(pairs))).tolist()
+        stage.meta.update(threshold=THRESHOLD, sigma={str(gap): list(SIGMA) for gap in gaps})
     return Store.open(run)
 
 

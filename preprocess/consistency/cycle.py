@@ -3,15 +3,14 @@
 The checks run on batches of B frame pairs on any torch device; see `omni.preprocess.flow.tensors`.
 """
 
-import numpy as np
 from torch import Tensor
 
 from omni.geometry.coords import inside
 from omni.preprocess.flow.tensors import centers_like, length, sample
-from omni.storage.codec import CONSISTENCY_BY_CODE, Consistency, PairMaps
+from omni.storage.codec import Consistency
 from omni.storage.store import UNKNOWN_LABEL
 
-__all__ = ["check_consistency", "gap_statistics"]
+__all__ = ["check_consistency"]
 
 _MIN_OCCLUSION_ERROR_RATIO = 1.5
 """Minimum cycle error of an occluded pixel, as a multiple of the reliability threshold."""
@@ -60,43 +59,3 @@ def check_consistency(
         target = sample(labels[1], end, "nearest")[:, 0]
         valid &= (target == source) | (target == UNKNOWN_LABEL) | (source == UNKNOWN_LABEL)
     return Consistency(error, occluded, valid)
-
-
-def gap_statistics(consistency: PairMaps, pairs: np.ndarray, threshold: float) -> list[dict]:
-    """Summarize flow consistency for each frame gap.
-
-    Args:
-        consistency: Packed consistency maps, as stored.
-        pairs: `(K, 2)` source and target frame of each map.
-        threshold: Maximum cycle error of a reliable correspondence, in pixels.
-
-    Returns:
-        One dict per `gap`, with the fractions of `reliable` and `occluded` pixels and the
-        `median_error` of valid pixels.
-    """
-    gaps = np.abs(pairs[:, 1] - pairs[:, 0])
-    reliable = CONSISTENCY_BY_CODE.valid & (CONSISTENCY_BY_CODE.error <= threshold)
-    statistics = []
-    for gap in np.unique(gaps):
-        counts = np.zeros(256, np.int64)
-        for k in np.flatnonzero(gaps == gap).tolist():
-            counts += np.bincount(consistency[k].ravel(), minlength=256)
-        statistics.append(
-            {
-                "gap": int(gap),
-                "reliable": float(counts[reliable].sum() / counts.sum()),
-                "occluded": float(counts[CONSISTENCY_BY_CODE.occluded].sum() / counts.sum()),
-                "median_error": _weighted_median(
-                    CONSISTENCY_BY_CODE.error, counts * CONSISTENCY_BY_CODE.valid
-                ),
-            }
-        )
-    return statistics
-
-
-def _weighted_median(values: np.ndarray, counts: np.ndarray) -> float:
-    """Return the median of `values` (N,) weighted by `counts` (N,), or 0 if all counts are 0."""
-    order = np.argsort(values, kind="stable")
-    total = np.cumsum(counts[order])
-    middle = np.searchsorted(total, total[-1] / 2)
-    return float(values[order][middle]) if total[-1] else 0.0

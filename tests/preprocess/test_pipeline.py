@@ -101,11 +101,12 @@ def test_flow_measures_the_motion_of_every_gap(finished):
         np.testing.assert_allclose(np.median(flow, axis=(0, 1)), [expected, 0], atol=0.15)
 
 
-def test_consistency_maps_and_statistics_report_reliable_flow(finished):
+def test_consistency_maps_report_reliable_flow(finished):
     store = Store.open(finished)
     meta = store.meta("evidence")
-    assert [s["gap"] for s in meta["gaps"]] == [1, 2, 4]
-    assert all(s["reliable"] > 0.8 and s["median_error"] < 0.2 for s in meta["gaps"])
+    for checks in map(unpack_consistency, store.consistency):
+        assert np.mean(checks.valid & (checks.error <= meta["threshold"])) > 0.8
+        assert np.median(checks.error[checks.valid]) < 0.2
     assert list(meta["sigma"]) == ["1", "2", "4"]
     assert all(0.005 < floor < 0.3 and 0.4 < slope < 3 for floor, slope in meta["sigma"].values())
     far = unpack_consistency(store.consistency[store.pairs.tolist().index([0, 4])])

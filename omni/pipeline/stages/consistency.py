@@ -11,7 +11,7 @@ from tqdm import tqdm
 from omni.pipeline.job import Job, Keys, Task
 from omni.pipeline.stages.flow import list_pair_offsets, name_provider
 from omni.preprocess.consistency.appearance import MIN_FILTERED_GAP, feature_similarity
-from omni.preprocess.consistency.cycle import check_consistency, gap_statistics
+from omni.preprocess.consistency.cycle import check_consistency
 from omni.preprocess.consistency.replacement import FlowReplacer
 from omni.preprocess.consistency.sigma import (
     SENSOR_NOISE_PX,
@@ -83,13 +83,9 @@ def _write_consistency(job: Job, stage: PartialStage, bar: tqdm) -> None:
             consistency[k][:] = code
 
     _run_pair_batches(job, counted, stage, bar, check)
-    key_store = select_key_frames(job.store)
-    sigma = estimate_sigma_coefficients(key_store, consistency, threshold)
-    stage.meta.update(
-        threshold=threshold,
-        sigma={str(g): coefficients for g, coefficients in sigma.items()},
-        gaps=gap_statistics(consistency, key_store.pairs, threshold),
-    )
+    sigma = estimate_sigma_coefficients(select_key_frames(job.store), consistency, threshold)
+    stage.meta["threshold"] = threshold
+    stage.meta["sigma"] = {str(gap): coefficients for gap, coefficients in sigma.items()}
 
 
 def plan_chained(job: Job, keys: Keys) -> Task:

@@ -2,9 +2,9 @@ import numpy as np
 import pytest
 from scipy.ndimage import map_coordinates
 
-from omni.preprocess.consistency.cycle import check_consistency, gap_statistics
+from omni.preprocess.consistency.cycle import check_consistency
 from omni.preprocess.flow.tensors import upload
-from omni.storage.codec import Consistency, pack_consistency, upsample_map
+from omni.storage.codec import Consistency, upsample_map
 from omni.storage.store import UNKNOWN_LABEL
 
 SIZE = 24, 32
@@ -84,20 +84,6 @@ def test_labels_agree_where_the_landing_label_is_the_same_or_unknown():
     coarse = constant_flow(0)[::2, ::2]
     valid = check(coarse, coarse, labels=(source, target), spacing=2).valid
     np.testing.assert_array_equal(valid, ~disagree[::2, ::2])
-
-
-def test_statistics_per_gap_count_pixels():
-    error = np.array([0, 0, 1, 8.0])
-    items = [
-        Consistency(error, np.array([0, 0, 0, 1], bool), np.array([1, 1, 1, 1], bool)),
-        Consistency(error + 4, np.zeros(4, bool), np.array([1, 1, 0, 0], bool)),
-    ]
-    packed = np.stack([pack_consistency(item)[None] for item in items])
-    near, far = gap_statistics(packed, np.array([[0, 1], [2, 0]]), 1.5)
-    assert (near["gap"], near["reliable"], near["occluded"]) == (1, 0.75, 0.25)
-    assert near["median_error"] == 0
-    assert (far["gap"], far["reliable"]) == (2, 0)
-    assert abs(far["median_error"] - 4) < 0.2
 
 
 @pytest.mark.parametrize("spacing", [1, 2])
