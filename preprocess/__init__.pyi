@@ -16,4 +16,4 @@ from .pretrained.weights import find_weights as find_weights
 from .pretrained.weights import optional_weights as optional_weights
 from .pretrained.weights import published_name as published_name
 from .shots import assign_shot_ids as assign_shot_ids
-from .shots import find_cuts as find_cuts
+from .shots import find_discontinuities as find_discontinuities

@@ -27,7 +27,6 @@ from omni.storage.codec import decode_descriptors
 __all__ = [
     "Discontinuities",
     "assign_shot_ids",
-    "find_cuts",
     "find_discontinuities",
     "find_dissolves",
 ]
@@ -114,11 +113,6 @@ def find_discontinuities(frames: np.ndarray) -> Discontinuities:
     return Discontinuities(cuts, jumps)
 
 
-def find_cuts(frames: np.ndarray) -> list[int]:
-    """Return the index of the first frame after each cut in `(T, h, w, 3)` uint8 RGB frames."""
-    return find_discontinuities(frames).cuts
-
-
 def _find_sudden_changes(thumbnails: list[np.ndarray]) -> list[int]:
     """List the frames that differ from their predecessors far more than the frames nearby do."""
     changes = np.array([_dissimilarity(*pair) for pair in pairwise(thumbnails)])
@@ -151,7 +145,7 @@ def find_dissolves(frames: np.ndarray, descriptors: np.ndarray, cuts: list[int])
     Args:
         frames: (T, h, w, 3) uint8 RGB frames.
         descriptors: (T, C, rows, columns) int8 patch descriptors, as stored.
-        cuts: Known cuts, as returned by `find_cuts`.
+        cuts: Known cuts, as returned by `find_discontinuities`.
     """
     contrast = np.array([frame[::4, ::4].std() for frame in frames])
     usable = np.flatnonzero(contrast >= _MIN_CONTRAST_RATIO * np.median(contrast))

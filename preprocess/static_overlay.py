@@ -38,18 +38,17 @@ EDGE_REACH_PX = 2
 """Distance from a region's boundary to the other side of its edge."""
 
 
-def find_overlay(rest: RestTest) -> np.ndarray | None:
+def find_overlay(rest: RestTest) -> np.ndarray:
     """Find uniform regions that never change and are bounded by stationary edges.
 
     Args:
         rest: Test of the frames to examine.
 
     Returns:
-        An (h, w) bool mask, or None if there is no overlay.
+        Their (h, w) bool mask.
     """
     frames = rest.frames
     samples = np.asarray(frames[:: max(1, len(frames) // NUM_SAMPLED_FRAMES)])
-    kernel = np.ones((3, 3), np.uint8)
     darkest = samples[0].copy()
     brightest = samples[0].copy()
     for frame in frames:  # use every frame, because an object may pass between two samples
@@ -62,10 +61,8 @@ def find_overlay(rest: RestTest) -> np.ndarray | None:
     # Split regions at edges, so that a bar does not merge with an adjacent constant wall. A square
     # kernel would erode diagonal edges beyond the reach of the edge test.
     cross = cv2.getStructuringElement(cv2.MORPH_CROSS, (3, 3))
-    uniform = (cv2.dilate(samples[0], cross) - cv2.erode(samples[0], cross)).max(
-        -1
-    ) <= MIN_EDGE_GRAY_LEVELS
-    areas = (constant & uniform).astype(np.uint8)
+    variation = cv2.morphologyEx(samples[0], cv2.MORPH_GRADIENT, cross).max(-1)
+    areas = (constant & (variation <= MIN_EDGE_GRAY_LEVELS)).astype(np.uint8)
     count, labels, stats, _ = cv2.connectedComponentsWithStats(areas, connectivity=4)
     sizes = stats[:, cv2.CC_STAT_AREA]
     brightness = np.bincount(labels.ravel(), samples[0].max(-1).ravel(), count)
@@ -84,40 +81,25 @@ def find_overlay(rest: RestTest) -> np.ndarray | None:
         if (is_overlay & ~is_black).any():
             moving = np.bincount(labels[rest.find_motion(t)], minlength=count)
             is_overlay &= is_black | (moving <= MAX_MOVING_FRACTION * sizes)
-    if not is_overlay.any():
-        return None
-    return (cv2.dilate(is_overlay[labels].astype(np.uint8), kernel) > 0) & constant
+    return dilate_square(is_overlay[labels], 1) & constant
 
 
 def _count_edges(
     samples: np.ndarray, labels: np.ndarray, count: int, reach: int
 ) -> tuple[np.ndarray, np.ndarray]:
-    """Count the boundary pixels (4, count) of regions in each direction: at edges, and in all."""
+    """Count the boundary pixels (4, count) of regions in each direction: at edges, and in all.
+
+    A pixel is at an edge if it differs from the one `reach` steps outside, which must be in view.
+    """
     edges, lengths = np.zeros((2, 4, count))
-    for direction, (inner, outer) in enumerate(_find_boundary_pairs(labels > 0, reach)):
+    for direction, step in enumerate(np.array([(1, 0), (-1, 0), (0, 1), (0, -1)])):
+        boundary = np.argwhere((labels > 0) & (np.roll(labels, -step, (0, 1)) == 0))
+        outside = boundary + reach * step
+        is_in_view = ((outside >= 0) & (outside < labels.shape)).all(1)
+        inner, outer = (tuple(pixels[is_in_view].T) for pixels in (boundary, outside))
         label = labels[inner]
         for frame in samples:
             contrast = np.abs(frame[inner].astype(np.int16) - frame[outer]).max(-1)
             edges[direction] += np.bincount(label, contrast > MIN_EDGE_GRAY_LEVELS, count)
         lengths[direction] = len(samples) * np.bincount(label, minlength=count)
     return edges, lengths
-
-
-def _find_boundary_pairs(area: np.ndarray, reach: int) -> list[tuple[tuple, tuple]]:
-    """Index the boundary pixels of an `(h, w)` mask and the pixels `reach` steps outside them.
-
-    Returns:
-        An `(inner, outer)` pair of index tuples for each of the four directions.
-    """
-    pairs = []
-    for axis in range(2):
-        length = area.shape[axis]
-        for step in (1, -1):
-            positions = np.arange(length - reach) + reach * (step < 0)
-            inner = area.take(positions, axis)
-            neighbor = area.take(positions + step, axis)
-            edge = np.nonzero(inner & ~neighbor)
-            first = tuple(positions[index] if a == axis else index for a, index in enumerate(edge))
-            second = tuple(index + reach * step * (a == axis) for a, index in enumerate(first))
-            pairs.append((first, second))
-    return pairs

@@ -17,7 +17,6 @@ The result is saved in the store, and applied by `omni.correspondences.flow.grap
 """
 
 import json
-from collections.abc import Iterator
 from functools import partial
 from itertools import pairwise
 from pathlib import Path
@@ -162,19 +161,12 @@ def _predict_variance(gap_coefficients: list[float], error: np.ndarray) -> np.nd
     return (gap_coefficients[0] + gap_coefficients[1] * error) ** 2
 
 
-def _sample_cycles(pairs: np.ndarray, gap: int) -> Iterator[list[int]]:
-    """Yield pair indices `[direct, *chain]` for evenly spaced flows that span `gap` frames."""
+def _sample_cycles(pairs: np.ndarray, gap: int) -> list[list[int]]:
+    """List pair indices `[direct, *chain]` for evenly spaced flows that span `gap` frames."""
     index = {tuple(pair): k for k, pair in enumerate(pairs.tolist())}
     cycles = []
-    for source, target in index:
-        steps = (
-            list(pairwise(composition_path(source, target, index)))
-            if target - source == gap
-            else []
-        )
-        if len(steps) > 1:
-            cycles.append([index[source, target], *(index[step] for step in steps)])
-    for i in np.unique(
-        np.linspace(0, len(cycles) - 1, min(len(cycles), _CYCLES_PER_GAP)).astype(int)
-    ):
-        yield cycles[i]
+    for (source, target), direct in index.items():
+        if target - source == gap and len(path := composition_path(source, target, index)) > 2:
+            cycles.append([direct, *(index[step] for step in pairwise(path))])
+    chosen = np.linspace(0, len(cycles) - 1, min(len(cycles), _CYCLES_PER_GAP)).astype(int)
+    return [cycles[k] for k in chosen]

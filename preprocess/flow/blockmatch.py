@@ -8,6 +8,7 @@ downscaled image, which is close enough to initialize variational refinement.
 import cv2
 import numpy as np
 
+from omni.geometry.coords import rescale
 from omni.preprocess.flow.frame import matching_features
 from omni.preprocess.flow.matching import find_best_displacements
 
@@ -45,7 +46,5 @@ def block_match(image1: np.ndarray, image2: np.ndarray) -> np.ndarray:
     source = matching_features(cv2.resize(image1, small_size, interpolation=cv2.INTER_AREA))
     target = matching_features(cv2.resize(image2, small_size, interpolation=cv2.INTER_AREA))
     indices = find_best_displacements(source, target, _DISPLACEMENTS)
-    flow = _DISPLACEMENTS[indices].astype(np.float32) * (np.array(size) / small_size).astype(
-        np.float32
-    )
+    flow = rescale(_DISPLACEMENTS[indices].astype(np.float32), source.shape[:2], image1.shape[:2])
     return cv2.resize(flow, size, interpolation=cv2.INTER_NEAREST)

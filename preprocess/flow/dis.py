@@ -124,15 +124,14 @@ class DisFlow(FlowProvider):
         """
         height, width = image1.shape[:2]
         frames = Frame(_pad(image1)), Frame(_pad(image2))
-        consistency = PhotoConsistency(*frames)
         composed = None if flow_init is None else _pad(flow_init)
         if composed is not None and not self._sharpen_distant:
-            flow = _search(frames, consistency, composed)
+            flow = _search(frames, composed)
             flow = refine_flow(*frames, median_filter_flow(flow, 3))
         elif composed is not None and self._is_coarse and min(height, width) > MIN_COARSE_SIDE_PX:
-            flow = _estimate_coarsely(frames, consistency, composed)
+            flow = _estimate_coarsely(frames, composed)
         else:
-            flow = _sharpen(frames, consistency, _search(frames, consistency, composed))
+            flow = _sharpen(frames, _search(frames, composed))
         return np.ascontiguousarray(flow[:height, :width])
 
 
@@ -192,17 +191,14 @@ def sharpen_flow(
     """
     height, width = image1.shape[:2]
     frames = Frame(_pad(image1)), Frame(_pad(image2))
-    consistency = PhotoConsistency(*frames)
     flow = _pad(flow)
     if flow_init is not None:
-        flow = consistency.choose(flow, _pad(flow_init))
-    flow = _sharpen(frames, consistency, flow)
+        flow = PhotoConsistency(*frames).choose(flow, _pad(flow_init))
+    flow = _sharpen(frames, flow)
     return np.ascontiguousarray(flow[:height, :width])
 
 
-def _search(
-    frames: FramePair, consistency: PhotoConsistency, composed: np.ndarray | None
-) -> np.ndarray:
+def _search(frames: FramePair, composed: np.ndarray | None) -> np.ndarray:
     """Give each pixel the flow of DIS, or the `composed` one, or else that of block matching."""
     if composed is None:
         alternative = block_match(*(frame.image for frame in frames))
@@ -211,35 +207,32 @@ def _search(
         alternative = composed
         penalty = 0.0
     found = _smooth_flow(frames, _initialize_flow(frames, composed), *_LIGHT_SMOOTHING)
-    return consistency.choose(found, alternative, penalty)
+    return PhotoConsistency(*frames).choose(found, alternative, penalty)
 
 
-def _estimate_coarsely(
-    frames: FramePair, consistency: PhotoConsistency, composed: np.ndarray
-) -> np.ndarray:
+def _estimate_coarsely(frames: FramePair, composed: np.ndarray) -> np.ndarray:
     """Correct a composed flow `(h, w, 2)` in reduced frames, and finish it in the given ones."""
     scale = max(COARSE_SCALE, MIN_COARSE_SIDE_PX / min(frames[0].size))
     start = _rescale_flow(frames[0], composed, scale)
     source, target = (Frame(resize_frame(frame.image, start.shape[:2])) for frame in frames)
-    coarse = PhotoConsistency(source, target)
-    flow = _correct((source, target), coarse, _search((source, target), coarse, start))
-    flow = consistency.choose(_rescale_flow(frames[0], flow, 1), composed)
-    return _finish(frames, consistency, flow)
+    flow = _correct((source, target), _search((source, target), start))
+    flow = PhotoConsistency(*frames).choose(_rescale_flow(frames[0], flow, 1), composed)
+    return _finish(frames, flow)
 
 
-def _sharpen(frames: FramePair, consistency: PhotoConsistency, flow: np.ndarray) -> np.ndarray:
+def _sharpen(frames: FramePair, flow: np.ndarray) -> np.ndarray:
     """Align the motion boundaries of a flow `(h, w, 2)` to image edges, and refine it."""
-    return _finish(frames, consistency, _correct(frames, consistency, flow))
+    return _finish(frames, _correct(frames, flow))
 
 
-def _correct(frames: FramePair, consistency: PhotoConsistency, flow: np.ndarray) -> np.ndarray:
+def _correct(frames: FramePair, flow: np.ndarray) -> np.ndarray:
     """Refine from coarse to fine, and propagate flow up to motion boundaries."""
-    return consistency.propagate(_refine_coarse_to_fine(frames, flow))
+    return PhotoConsistency(*frames).propagate(_refine_coarse_to_fine(frames, flow))
 
 
-def _finish(frames: FramePair, consistency: PhotoConsistency, flow: np.ndarray) -> np.ndarray:
+def _finish(frames: FramePair, flow: np.ndarray) -> np.ndarray:
     """Propagate flow into thin structures, and refine it to a fraction of a pixel."""
-    flow = consistency.with_radius(1).propagate(flow, NARROW_WINDOW_PENALTY)
+    flow = PhotoConsistency(*frames, radius=1).propagate(flow, NARROW_WINDOW_PENALTY)
     return refine_flow(*frames, median_filter_flow(flow, 3))
 
 

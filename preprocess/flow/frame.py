@@ -40,7 +40,6 @@ class Frame:
         self.gray = cv2.cvtColor(image, cv2.COLOR_RGB2GRAY)
         self.size = self.gray.shape[1], self.gray.shape[0]
         self._guide = self.gray.astype(np.float32)
-        self._smoothed_by_size: dict[Size, np.ndarray] = {}
 
     @cached_property
     def contrast(self) -> float:
@@ -70,24 +69,22 @@ class Frame:
         ratio = self.noise / (_MAX_CLEAN_NOISE_GRAY_LEVELS * self.contrast)
         return min(max(ratio, 1) ** 2, _MAX_NOISE_FACTOR)
 
+    @cached_property
+    def features(self) -> np.ndarray:
+        """Its `matching_features` (h, w, 4)."""
+        return matching_features(self.image)
+
     def smoothed_gray(self, size: Size) -> np.ndarray:
         """Return the blurred float32 grayscale image in [0, 1], resized to `size` (w, h)."""
-        if self.size not in self._smoothed_by_size:
-            self._smoothed_by_size[self.size] = cv2.GaussianBlur(
-                self._guide / 255, (0, 0), BLUR_SIGMA_PX
-            )
-        if size not in self._smoothed_by_size:
-            level = cv2.resize(
-                self._smoothed_by_size[self.size], size, interpolation=cv2.INTER_AREA
-            )
-            self._smoothed_by_size[size] = level
-        return self._smoothed_by_size[size]
+        return cv2.resize(self._smoothed, size, interpolation=cv2.INTER_AREA)
 
     def opponent_colors(self, size: Size) -> np.ndarray:
         """Return blurred luma and two opponent colors (h, w, 3) at `size` (w, h), as float32."""
-        if size == self.size:
-            return self._opponents
         return cv2.resize(self._opponents, size, interpolation=cv2.INTER_AREA)
+
+    @cached_property
+    def _smoothed(self) -> np.ndarray:
+        return cv2.GaussianBlur(self._guide / 255, (0, 0), BLUR_SIGMA_PX)
 
     @cached_property
     def _opponents(self) -> np.ndarray:

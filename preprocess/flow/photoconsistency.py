@@ -6,12 +6,11 @@ that lowers a matching cost that is aggregated without crossing image edges.
 """
 
 from collections.abc import Iterator, Sequence
-from copy import copy
 
 import cv2
 import numpy as np
 
-from omni.preprocess.flow.frame import Frame, matching_features
+from omni.preprocess.flow.frame import Frame
 from omni.preprocess.flow.guided_filter import GuidedFilter
 from omni.preprocess.flow.matching import compute_warped_cost
 from omni.preprocess.flow.warp import median_filter_flow
@@ -39,22 +38,14 @@ class PhotoConsistency:
     Args:
         source: Source frame of the flow.
         target: Target frame of the same size.
+        radius: Radius of the windows over which the cost is aggregated, in pixels. Wide windows
+            are robust, narrow ones resolve structures as thin as wires and spokes.
     """
 
-    def __init__(self, source: Frame, target: Frame):
-        self._frame = source
-        self._source = matching_features(source.image)
-        self._target = matching_features(target.image)
-        self._filter = GuidedFilter(source.gray, FILTER_RADIUS_PX)
-
-    def with_radius(self, radius: int) -> "PhotoConsistency":
-        """Return a copy that aggregates the cost over windows of `radius` pixels.
-
-        Wide windows are robust, narrow ones resolve structures as thin as wires and spokes.
-        """
-        clone = copy(self)
-        clone._filter = GuidedFilter(self._frame.gray, radius)
-        return clone
+    def __init__(self, source: Frame, target: Frame, radius: int = FILTER_RADIUS_PX):
+        self._source = source.features
+        self._target = target.features
+        self._filter = GuidedFilter(source.gray, radius)
 
     def cost(self, flow: np.ndarray) -> np.ndarray:
         """Compute the locally averaged `(h, w)` matching cost of a flow, in gray levels.

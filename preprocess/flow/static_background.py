@@ -84,7 +84,7 @@ class StaticBackground:
         self, rest: RestTest, shots: np.ndarray, scenery: bool = True, overlays: bool = True
     ):
         frames = rest.frames
-        self._overlay = find_overlay(rest) if overlays else None
+        self._overlay = find_overlay(rest) if overlays else np.zeros(frames.shape[1:3], bool)
         backgrounds: dict[int, _BackgroundModel] = {}
         for shot in np.unique(shots).tolist() if scenery else ():
             shot_frames = np.flatnonzero(shots == shot)
@@ -118,7 +118,7 @@ class StaticBackground:
             target: Index of the target frame.
             flow: `(h, w, 2)` flow between these frames, in pixels.
         """
-        static = np.zeros(flow.shape[:2], bool) if self._overlay is None else self._overlay
+        static = self._overlay
         before = self._segment_frame(source)
         after = self._segment_frame(target)
         if before and after:

@@ -1,10 +1,8 @@
 """Apply SAM 2 to the frames of a video, encoding each frame once for all objects and prompts."""
 
 import math
-import threading
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from functools import cache
 from itertools import pairwise
 from typing import Any, NamedTuple
 
@@ -17,7 +15,7 @@ from omni.preprocess.objects.skipping import MAX_STEP_FRAMES, Carry, Itinerary
 from omni.preprocess.pretrained.sam2 import Embedding, Sam2
 from omni.preprocess.pretrained.sam2_memory import Memory
 from omni.runtime.tasks import raise_if_canceled
-from omni.runtime.threads import count_threads, run_tasks, torch_threads
+from omni.runtime.threads import count_threads, locked_property, run_tasks, torch_threads
 
 __all__ = [
     "GIVEN_LOGIT",
@@ -121,17 +119,15 @@ class Segmenter:
         recent_frames: int = 1,
     ):
         self.frames = frames
-        self._load_network = cache(load_network)
+        self._load_network = load_network
         self.on_visit: Callable[[int], None] = lambda t: None
         self._embeddings: dict[int, Embedding] = {}
         self._threads = threads
-        self._lock = threading.Lock()
         self._recent_frames = recent_frames
 
-    @property
+    @locked_property
     def _network(self) -> Sam2:
-        with self._lock:
-            return self._load_network()
+        return self._load_network()
 
     def map(self, work: Callable[[Any], Any], items: Iterable[Any]) -> list[Any]:
         """Apply a function that uses this segmenter to independent items, in parallel."""

@@ -52,12 +52,7 @@ class FlowNetwork(nn.Module):
         return self.raft.context_encoder(images).float()
 
     def forward(
-        self,
-        features1: Tensor,
-        features2: Tensor,
-        context: Tensor,
-        flow_init: Tensor | None = None,
-        updates: int = 12,
+        self, features1: Tensor, features2: Tensor, context: Tensor, flow: Tensor, updates: int
     ) -> Tensor:
         """Estimate flow (B, 2, H, W) in image pixels.
 
@@ -65,7 +60,7 @@ class FlowNetwork(nn.Module):
             features1: (B, C, h, w) matching features of the source images.
             features2: (B, C, h, w) matching features of the target images.
             context: (B, C, h, w) context features of the source images.
-            flow_init: (B, 2, h, w) initial flow in feature map pixels. Defaults to zero.
+            flow: (B, 2, h, w) initial flow in feature map pixels.
             updates: Number of recurrent updates, at least 1.
         """
         raft = self.raft
@@ -75,7 +70,6 @@ class FlowNetwork(nn.Module):
             raft.corr_block.build_pyramid(features1, features2)
         hidden = torch.tanh(context[:, : self._hidden_channels])
         context = F.relu(context[:, self._hidden_channels :])
-        flow = torch.zeros_like(context[:, :2]) if flow_init is None else flow_init
         origin = make_coords_grid(len(context), *context.shape[2:], device=context.device)
         hidden = _to_channels_last(hidden)
         cells = [_ConditionedGru(gru, context) for gru in update.recurrent_block.children()]

@@ -11,8 +11,8 @@ import os
 import sys
 import zipfile
 import zipimport
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable
+from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -150,14 +150,13 @@ class UrlSource:
         return Path(torch.hub.get_dir()) / "checkpoints" / self.url.rpartition("/")[2]
 
     def find(self) -> Path | None:
-        """Return the cached checkpoint, or None if it is missing or corrupt.
-
-        As in torchvision, an intact checkpoint that the user put in its place is accepted.
-        """
+        """Return the cached file, or None if it is missing or unusable."""
         path = self._path
-        if path.is_file() and (self._has_digest(path) or _is_intact_archive(path)):
+        if path.is_file() and self._is_usable(path):
             return path
-        _warn_if_present(path)
+        if path.is_file() and path not in _reported:
+            _reported.add(path)
+            logger.warning("%s is damaged or incomplete, and is not used", path)
         return None
 
     def connect(self) -> Transfer:
@@ -170,6 +169,10 @@ class UrlSource:
         """Download and verify the checkpoint, and return its path."""
         _download_file(transfer, self.url, self._path, self._has_digest)
         return self._path
+
+    def _is_usable(self, path: Path) -> bool:
+        """As in torchvision, also accept an intact checkpoint that the user put in its place."""
+        return self._has_digest(path) or _is_intact_archive(path)
 
     def _has_digest(self, path: Path) -> bool:
         return hash_file(path) == self.digest
@@ -193,13 +196,6 @@ class CodeSource(UrlSource):
         path = super()._path
         return path.with_name(f"{self.package}-{path.name}")
 
-    def find(self) -> Path | None:
-        """Return the cached archive, or None if it is missing or holds other code."""
-        if self._has_digest(self._path):
-            return self._path
-        _warn_if_present(self._path)
-        return None
-
     def import_module(self, name: str) -> ModuleType:
         """Import a module of the package from the cached archive, which `find` has verified.
 
@@ -221,6 +217,10 @@ class CodeSource(UrlSource):
     def _unload(self) -> dict[str, ModuleType]:
         names = [name for name in list(sys.modules) if name.partition(".")[0] == self.package]
         return {name: sys.modules.pop(name) for name in names}
+
+    def _is_usable(self, path: Path) -> bool:
+        """Accept only the published code, because it is executed."""
+        return self._has_digest(path)
 
     def _has_digest(self, path: Path) -> bool:
         checksum = hashlib.sha256()
@@ -250,12 +250,6 @@ def _download_file(
         if not is_intact(temporary):
             raise OSError("the downloaded file has the wrong checksum")
         replace(temporary, path)
-
-
-def _warn_if_present(path: Path) -> None:
-    if path.is_file() and path not in _reported:
-        _reported.add(path)
-        logger.warning("%s is damaged or incomplete, and is not used", path)
 
 
 def _get_root(archive: zipfile.ZipFile) -> str:
@@ -290,20 +284,15 @@ def download_once(source: HubSource | UrlSource, title: str) -> Path:
         return source.download(transfer)
 
 
-@contextmanager
-def _lock_download(path: Path, title: str) -> Iterator[None]:
+def _lock_download(path: Path, title: str) -> AbstractContextManager[object]:
     """Hold an inter-process lock, which the operating system releases if this process dies."""
     path.parent.mkdir(parents=True, exist_ok=True)
     lock = FileLock(path)
     try:
-        lock.acquire(timeout=0)
+        return lock.acquire(timeout=0)
     except Timeout:
         logger.info("waiting for another process to download %s", title)
-        lock.acquire()
-    try:
-        yield
-    finally:
-        lock.release()
+        return lock.acquire()
 
 
 def _is_intact_archive(path: Path) -> bool:

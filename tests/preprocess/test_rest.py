@@ -61,4 +61,4 @@ def test_tiny_videos_rest(shape):
 def test_a_dark_band_is_an_overlay_unless_it_slides_with_the_scene(amplitude, is_overlay):
     frames = np.where(Y < 48, 20 + amplitude * slide(2), 150 + 30 * slide(2))
     overlay = find_overlay(RestTest(record(frames, 0.7)))
-    assert (overlay is not None and overlay[:44].mean() > 0.9) == is_overlay
+    assert (overlay[:44].mean() > 0.9) == is_overlay

@@ -2,9 +2,13 @@ import cv2
 import numpy as np
 import pytest
 
-from omni.preprocess.shots import assign_shot_ids, find_cuts, find_dissolves
+from omni.preprocess.shots import assign_shot_ids, find_discontinuities, find_dissolves
 from omni.storage.codec import encode_descriptors
 from scripts.synthetic.clip import make_clip
+
+
+def find_cuts(frames):
+    return find_discontinuities(frames).cuts
 
 
 def make_scene(seed, size=(200, 300)):

@@ -25,7 +25,7 @@ def test_bars_borders_and_logos_are_segmented_accurately(video):
         truth[region] = True
         frames[:, truth] = 10
         overlay = find_overlay(RestTest(frames))
-        assert overlay is not None and (overlay ^ truth).mean() < 0.01
+        assert (overlay ^ truth).mean() < 0.01
 
 
 def test_black_bars_are_found_in_a_compressed_video(video, tmp_path):
@@ -33,12 +33,12 @@ def test_black_bars_are_found_in_a_compressed_video(video, tmp_path):
     frames[:, :12] = frames[:, 76:] = 0
     write_video(tmp_path / "bars.mp4", frames, 24, crf=23)
     overlay = find_overlay(RestTest(np.array(list(open_video(tmp_path / "bars.mp4")))))
-    assert overlay is not None and overlay[:8].all() and overlay[80:].all()
+    assert overlay[:8].all() and overlay[80:].all()
     assert not overlay[14:74].any()
 
 
 def test_textureless_wall_is_not_an_overlay(video):
-    assert find_overlay(RestTest(video)) is None
+    assert not find_overlay(RestTest(video)).any()
 
 
 def test_the_plain_parts_of_a_resting_scene_get_no_tolerance_for_ringing():
@@ -47,7 +47,7 @@ def test_the_plain_parts_of_a_resting_scene_get_no_tolerance_for_ringing():
     for t in range(12):
         frames[t, 18:22, 8 * t : 8 * t + 4] = 135  # a faint speck
     overlay = find_overlay(RestTest(frames))
-    assert overlay is None or not overlay[18:22, :4].any()
+    assert not overlay[18:22, :4].any()
 
 
 def test_moving_objects_are_not_overlays():
@@ -60,10 +60,10 @@ def test_moving_objects_are_not_overlays():
         x = 4 * (t - 101)
         panel[t, 20:32, x : min(x + 12, 72)] = ball[:, : 72 - x]
     overlay = find_overlay(RestTest(panel))
-    assert overlay is None or not overlay[20:32, 12:60].any()
+    assert not overlay[20:32, 12:60].any()
     bar = np.kron(rng.integers(60, 120, (12, 24, 3), np.uint8), np.ones((8, 8, 1), np.uint8))
     frames = np.repeat(bar[None], 6, axis=0)
     for t in range(6):
         frames[t, 30:55, 20 + 4 * t : 130 + 4 * t] = 220
     overlay = find_overlay(RestTest(frames))
-    assert overlay is None or not overlay[32:53, 45:125].any()
+    assert not overlay[32:53, 45:125].any()

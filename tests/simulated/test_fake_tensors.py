@@ -75,7 +75,8 @@ def test_raft_keeps_large_batches_from_cudnn(video_size):
     with make_fake(network, CUDA, autocast=True) as inputs, torch.no_grad():
         images = torch.empty(NETWORK_BATCH_PAIRS, 3, *size, device=CUDA)
         features, context = network.encode(images), network.encode_context(images)
-        flow = network(features, features, context, None, CONFIG.flow.updates)
+        start = torch.zeros_like(context[:, :2])
+        flow = network(features, features, context, start, CONFIG.flow.updates)
     assert flow.shape == (NETWORK_BATCH_PAIRS, 2, *size) and flow.dtype == torch.float32
     assert {tensor.dtype for tensor in inputs["convolution"]} == {torch.float16}
     assert "cudnn_grid_sampler" not in inputs

@@ -42,10 +42,10 @@ def check_shots(painted: Collection[int], folder: Path, source: VideoSource) -> 
     if is_preprocessed(folder, source):
         shots = Store.open(folder).shots
     else:
-        from omni.preprocess import assign_shot_ids, find_cuts, make_thumbnail
+        from omni.preprocess import assign_shot_ids, find_discontinuities, make_thumbnail
 
         thumbnails = np.stack([make_thumbnail(frame) for frame in source])
-        cuts = find_cuts(thumbnails)
+        cuts = find_discontinuities(thumbnails).cuts
         shots = assign_shots(cuts, assign_shot_ids(thumbnails, cuts), len(source))
     unpainted = np.flatnonzero(~np.isin(shots, shots[list(painted)]))
     if len(unpainted):

@@ -107,9 +107,9 @@ class SceneAnalysis:
     @locked_property
     def overlay(self) -> np.ndarray:
         """(h, w) mask of static overlays: letterbox bars, borders and logos."""
-        is_off = "detect_overlays" in self.store.meta("flow").get("skipped_repairs", ())
-        mask = None if is_off else find_overlay(RestTest(self.store.frames))
-        return np.zeros(self.store.size, bool) if mask is None else mask
+        if "detect_overlays" in self.store.meta("flow").get("skipped_repairs", ()):
+            return np.zeros(self.store.size, bool)
+        return find_overlay(RestTest(self.store.frames))
 
     @locked_property
     def _contrast(self) -> np.ndarray:

@@ -103,7 +103,7 @@ def test_frame_cache_is_order_independent_and_preserves_the_image():
     in_reverse = {size: second.smoothed_gray(size) for size in sizes[::-1]}
     for size in sizes:
         np.testing.assert_array_equal(in_order[size], in_reverse[size])
-        assert in_order[size].shape == size[::-1] and first.smoothed_gray(size) is in_order[size]
+        assert in_order[size].shape == size[::-1]
     np.testing.assert_array_equal(image, original)
 
 

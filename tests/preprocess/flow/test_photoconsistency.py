@@ -136,7 +136,7 @@ def test_cost_equals_the_guided_filter(pair, radius):
     variance = mean(guide**2) - mean(guide) ** 2 + 25
     slope = (mean(cost * guide) - mean(guide) * mean(cost)) / variance
     expected = mean(slope) * guide + mean(mean(cost) - slope * mean(guide))
-    actual = make_consistency(*pair).with_radius(radius).cost(flow)
+    actual = PhotoConsistency(*map(Frame, pair), radius).cost(flow)
     np.testing.assert_allclose(actual, expected, atol=1e-3)
 
 

@@ -37,7 +37,8 @@ def make_images(count=2, size=(128, 128)):
 
 def predict(network, first, second, updates=2):
     source, target = network.encode(torch.cat([first, second])).chunk(2)
-    return network(source, target, network.encode_context(first), updates=updates)
+    start = torch.zeros_like(source[:, :2])
+    return network(source, target, network.encode_context(first), start, updates)
 
 
 @pytest.fixture(scope="module", params=["small", "large"])
