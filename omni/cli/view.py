@@ -216,10 +216,11 @@ def edit(
             )
         ((t, y, x),) = parse_points([query]).tolist()
         added.append(Edit("name", (t, y, x), text=label))
-    if undo and not edits.undo():
-        print("there is nothing to undo")
-    if redo and not edits.redo():
-        print("there is nothing to redo")
+    if undo or redo:
+        if change := edits.undo() if undo else edits.redo():
+            print("undone:" if undo else "redone:", ", ".join(map(str, change.edits)))
+        else:
+            print("there is nothing to", "undo" if undo else "redo")
     edits.add(*added)
     if history:
         print("\n".join(map(str, edits.history)))

@@ -202,16 +202,16 @@ class EditLog:
                 endings += [edit] if edit.kind == "split" else []
             self._save([*applied, Change(edits, timestamp)])
 
-    def undo(self) -> bool:
-        """Undo the last active change, and return whether there was one.
+    def undo(self) -> Change | None:
+        """Undo the last active change and return it, or None if there is none.
 
         Raises:
             OmniError: The log is damaged, locked or not writable.
         """
         return self._move_in_history(undone=True)
 
-    def redo(self) -> bool:
-        """Restore the most recently undone change, and return whether there was one.
+    def redo(self) -> Change | None:
+        """Restore the most recently undone change and return it, or None if there is none.
 
         Raises:
             OmniError: The log is damaged, locked or not writable.
@@ -271,21 +271,21 @@ class EditLog:
                 masks[t] = np.where(masks[t] == 0, np.uint8(UNKNOWN_LABEL), masks[t])
         return masks
 
-    def _move_in_history(self, undone: bool) -> bool:
-        """Undo one change, or redo one if `undone` is False; return whether there was one."""
+    def _move_in_history(self, undone: bool) -> Change | None:
+        """Undo one change, or redo one if `undone` is False; return it if there was one."""
         if not self._path.exists():
-            return False
+            return None
         with lock_run(self._image_folder):
             changes = self.history
             applied = [k for k, change in enumerate(changes) if not change.undone]
             last_applied = applied[-1] if applied else -1
             index = last_applied if undone else last_applied + 1
             if not 0 <= index < len(changes):
-                return False
+                return None
 
             changes[index] = replace(changes[index], undone=undone)
             self._save(changes)
-            return True
+            return changes[index]
 
     def _save(self, changes: Sequence[Change]) -> None:
         if sum(len(change.edits) for change in changes) > MAX_EDITS:

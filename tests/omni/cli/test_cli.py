@@ -179,3 +179,20 @@ def test_inapplicable_options_are_rejected_before_anything_is_written(
         main(line.split())
     assert message in capsys.readouterr().err
     assert set(tmp_path.rglob("*")) == before
+
+
+def test_undo_and_redo_name_their_change(small_store, tmp_path, capsys):
+    run = str(shutil.copytree(small_store.run, tmp_path / "run"))
+    main(["edit", run, "--name", "0,20,20:nose"])
+    main(["edit", run, "--pin", "0,20,20:1,21,22", "--reject", "0,10,10"])
+    for option, expected in (
+        ("--undo", "undone: pin 0,20,20 at 1,21,22, reject 0,10,10"),
+        ("--undo", "undone: name 0,20,20 nose"),
+        ("--undo", "there is nothing to undo"),
+        ("--redo", "redone: name 0,20,20 nose"),
+        ("--redo", "redone: pin 0,20,20 at 1,21,22, reject 0,10,10"),
+        ("--redo", "there is nothing to redo"),
+    ):
+        capsys.readouterr()
+        main(["edit", run, option])
+        assert expected in capsys.readouterr().out.splitlines()
