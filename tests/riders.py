@@ -34,5 +34,8 @@ def make_scene(rider_speed=3):
         shift = (s - t) * speed[t][locate_pixels(xy, SIZE)]
         return xy + np.outer(shift, (1, 0)).astype(np.float32), np.ones(len(xy), np.float32)
 
-    flow = SimpleNamespace(size=SIZE, compose=compose, has_pair=lambda t, s: 0 <= s < NUM_FRAMES)
+    def has_pair(t, s):
+        return 0 <= t < NUM_FRAMES and 0 <= s < NUM_FRAMES
+
+    flow = SimpleNamespace(size=SIZE, compose=compose, has_pair=has_pair)
     return frames.astype(np.uint8), masks[0] & ~masks[1], masks[1], flow

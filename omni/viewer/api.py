@@ -6,6 +6,7 @@ import subprocess
 import sys
 import threading
 from contextlib import suppress
+from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
@@ -28,7 +29,7 @@ from omni.tracking.edits.explanation import explain_track
 from omni.tracking.edits.log import parse_edit
 from omni.viewer.downloads import DOWNLOAD_FORMATS, export_download
 from omni.viewer.frames import DisplayFrames, encode_jpeg
-from omni.viewer.renderers import LayerKind, LayerRenderer, load_renderer
+from omni.viewer.renderers import LayerKind, load_renderer
 from omni.viewer.selection import ObjectSelector
 from omni.viewer.track_sources import StoredTracks, limit_tracks, list_user_queries
 from omni.viz.contact_sheet import draw_contact_sheet
@@ -69,7 +70,7 @@ class RunApi:
         self._is_warm = False
         self._fit_mtimes: tuple[float, ...] = ()
         self._stored = StoredTracks()
-        self._renderers: dict[LayerKind, LayerRenderer] = {}
+        self._get_renderer = cache(partial(load_renderer, read_frame=self.frames.get_array))
         self._selector = ObjectSelector(self.frames)
         self._save_processes: dict[str, subprocess.Popen] = {}
 
@@ -301,11 +302,6 @@ class RunApi:
             last_line = process.stderr.read().strip().rpartition("\n")[2]
             return {"done": True, "text": last_line or f"Could not write {name}"}
         return {"done": True, "text": f"Saved {self.folder.name}/{name}"}
-
-    def _get_renderer(self, kind: LayerKind) -> LayerRenderer:
-        if kind not in self._renderers:
-            self._renderers[kind] = load_renderer(kind, self.frames.get_array)
-        return self._renderers[kind]
 
     def _list_sources(self) -> list[str]:
         run = self.run

@@ -15,10 +15,11 @@ import numpy as np
 import torch
 import torch.nn.functional as F
 from pydantic import BaseModel, ConfigDict, Field, ValidationError, model_validator
+from scipy.special import softmax
 
 from omni.errors import OmniError
 from omni.geometry.bilinear import sample_map
-from omni.geometry.coords import length
+from omni.geometry.coords import length, pixel_centers
 from omni.runtime.files import read_json, write_atomic
 from omni.runtime.limits import MAX_NAME_CHARACTERS
 
@@ -138,8 +139,7 @@ class KeypointSet:
         flat = descriptors.reshape(len(descriptors), -1).astype(np.float32)
         flat = flat / np.maximum(np.linalg.norm(flat, axis=0), 1e-6)
         similarity = self.descriptors @ flat
-        cells = np.stack(np.meshgrid(np.arange(columns), np.arange(rows)), -1).reshape(-1, 2)
-        centers = (cells + 0.5) * patch + corner
+        centers = pixel_centers((rows, columns)).reshape(-1, 2) * patch + corner
         size = float(np.linalg.norm(np.ptp(self.xy, axis=0)))
 
         expected = self._sample_layouts(similarity, centers)
@@ -151,15 +151,11 @@ class KeypointSet:
 
         distance = length(centers - expected[:, None]) / (LAYOUT_SIGMA_FRACTION * size)
         logits = similarity / SIMILARITY_TEMPERATURE - 0.5 * distance**2
-        weight = np.exp(logits - logits.max(1, keepdims=True))
-        weight /= weight.sum(1, keepdims=True)
+        weight = softmax(logits, 1)
         xy = weight @ centers
         near = length(centers - xy[:, None]) < MATCH_RADIUS_FRACTION * size
         # The layout may be wrong, so ambiguity is judged by appearance alone.
-        likelihood = np.exp(
-            (similarity - similarity.max(1, keepdims=True)) / SIMILARITY_TEMPERATURE
-        )
-        probability = (likelihood * near).sum(1) / likelihood.sum(1)
+        probability = (softmax(similarity / SIMILARITY_TEMPERATURE, 1) * near).sum(1)
         return KeypointMatch(xy, (weight * similarity).sum(1), probability < MIN_MATCH_PROBABILITY)
 
     def _sample_layouts(self, similarity: np.ndarray, centers: np.ndarray) -> np.ndarray:

@@ -54,34 +54,33 @@ def low_pass(
     """Filter each segment of a track between occlusions and long gaps in the recording.
 
     Args:
-        positions: (N, T, 2), NaN where a point is occluded.
+        positions: (T, 2), NaN where the point is occluded.
         times: (T,) increasing timestamps.
         cutoff: Cutoff frequency in cycles per unit of time; 0 disables the filter.
 
     Returns:
-        The positions (N, T, 2), and a mask (N, T) of those that were filtered.
+        The positions (T, 2), and a mask (T,) of those that were filtered.
     """
     result = positions.copy()
-    applied = np.zeros(positions.shape[:2], bool)
+    applied = np.zeros(len(positions), bool)
     interval = frame_interval(times)
     if not 0 < cutoff * interval < MAX_CUTOFF_PER_FRAME:
         return result, applied
-    for track, mask in zip(result, applied, strict=True):
-        visible = np.flatnonzero(np.isfinite(track[:, 0]))
-        gaps = (np.diff(visible) > 1) | (np.diff(times[visible]) > MAX_GAP_INTERVALS * interval)
-        for segment in np.split(visible, np.flatnonzero(gaps) + 1):
-            if len(segment) >= MIN_SEGMENT_FRAMES:
-                track[segment] = _filter_segment(track[segment], times[segment], cutoff, interval)
-                mask[segment] = True
+    visible = np.flatnonzero(np.isfinite(positions[:, 0]))
+    gaps = (np.diff(visible) > 1) | (np.diff(times[visible]) > MAX_GAP_INTERVALS * interval)
+    for segment in np.split(visible, np.flatnonzero(gaps) + 1):
+        if len(segment) >= MIN_SEGMENT_FRAMES:
+            result[segment] = _filter_segment(positions[segment], times[segment], cutoff, interval)
+            applied[segment] = True
     return result, applied
 
 
 def impulse_response(cutoff: float) -> np.ndarray:
     """Return the filter's weights on evenly spaced frames, for a cutoff in cycles per frame."""
     radius = 8 if cutoff <= 0 else round(3 / cutoff) + 8
-    impulse = np.zeros((1, 2 * radius + 1, 2))
-    impulse[0, radius] = 1
-    return low_pass(impulse, np.arange(2 * radius + 1), cutoff)[0][0, :, 0]
+    impulse = np.zeros((2 * radius + 1, 2))
+    impulse[radius] = 1
+    return low_pass(impulse, np.arange(2 * radius + 1), cutoff)[0][:, 0]
 
 
 def _filter_segment(

@@ -205,7 +205,7 @@ def _estimate_motions(
         own = (
             CUTOFF_HEADROOM * find_lowest_cutoff(xy[k], sigma, times) if cutoff is None else cutoff
         )
-        (positions[k],), (filtered,) = low_pass(xy[k, None], times, own)
+        positions[k], filtered = low_pass(xy[k], times, own)
         cutoffs[k, filtered] = own
     roots = compute_covariance_roots(covariances, np.isfinite(xy[..., 0]))
     errors = propagate_errors(xy, roots, times, cutoffs, interpolated)

@@ -1,10 +1,8 @@
 """The `omni measure --strain` task: full-field displacement and strain of a surface."""
 
-import io
 import json
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import cv2
 import numpy as np
@@ -28,7 +26,7 @@ from omni.io.video.selection import parse_region
 from omni.pipeline import Run, locate_run, open_run, protect_inputs
 from omni.preprocess import enhance_video
 from omni.runtime.arguments import validate_arguments
-from omni.runtime.files import write_atomic
+from omni.runtime.files import atomic_path
 from omni.runtime.progress import progress_bar, with_progress
 from omni.runtime.threads import map_in_order
 
@@ -85,14 +83,9 @@ def measure_strain(
         "axes": "x to the right, y up; positions from the upper left corner",
     }
     if suffix == ".npz":
-        buffer = io.BytesIO()
-        arrays: dict[str, Any] = {
-            "points": points,
-            "frames": numbers,
-            "facts": json.dumps(metadata),
-        }
-        np.savez_compressed(buffer, **(arrays | maps))
-        write_atomic(out, buffer.getvalue())
+        arrays = {"points": points, "frames": numbers, "facts": json.dumps(metadata), **maps}
+        with atomic_path(out) as temporary, open(temporary, "xb") as file:
+            np.savez_compressed(file, **arrays)  # type: ignore[arg-type]
     elif suffix in TABLE_SUFFIXES:
         write_table(out, _tabulate_maps(points, numbers, maps), metadata)
     elif suffix == ".exr":

@@ -194,7 +194,7 @@ def find_lowest_cutoff(raw: np.ndarray, sigma: np.ndarray, times: np.ndarray) ->
     error = (error * _measure_jitter_ratio(raw, error, times))[:, None]
     for candidate in CANDIDATE_CUTOFFS.tolist():
         cutoff = candidate / frame_interval(times)
-        (positions,), (filtered,) = low_pass(raw[None], times, cutoff)
+        positions, filtered = low_pass(raw, times, cutoff)
         if not filtered.any():
             break
         residuals = ((raw - positions) / error)[filtered]

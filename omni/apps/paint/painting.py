@@ -17,7 +17,7 @@ from omni.apps.paint.painted_frames import PaintLayer, extract_paint_layers
 from omni.apps.paint.shutter import choose_shutter
 from omni.apps.paint.surface_warp import SurfaceWarp, SurfaceWarper
 from omni.apps.paint.surfaces import MAX_TRACKS, track_surfaces
-from omni.apps.shared.messages import describe_frames
+from omni.apps.shared.messages import warn_about_frames
 from omni.errors import OmniError
 from omni.geometry.coords import inside, length, locate_pixels, remap_image
 from omni.io.images.levels import saturate_cast
@@ -143,12 +143,8 @@ class Painter:
             warped, doubtful_fraction = self._render(t, frame, keep_light)
             return warped if layer else composite_over(warped, frame), doubtful_fraction
 
-        if by_flow := self.find_flow_frames():
-            log.warning(
-                "optical flow moves the parts of the paint that the field explains badly; "
-                "check these frames: %s",
-                describe_frames(video, by_flow),
-            )
+        problem = "optical flow moves the parts of the paint that the field explains badly"
+        warn_about_frames(problem, video, self.find_flow_frames())
         return self._report_doubt(map_in_order(render_frame, enumerate(video.native_frames())))
 
     def _report_doubt(self, results: Iterable[tuple[np.ndarray, float]]) -> Iterator[np.ndarray]:

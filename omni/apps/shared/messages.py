@@ -1,5 +1,6 @@
 """Lines that several commands print."""
 
+import logging
 from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -9,7 +10,9 @@ from omni.command import print_result
 if TYPE_CHECKING:
     from omni.io.video.source import VideoSource
 
-__all__ = ["describe_frames", "format_percent", "print_unseen"]
+__all__ = ["format_percent", "print_unseen", "warn_about_frames"]
+
+log = logging.getLogger(__name__)
 
 
 def format_percent(fraction: float) -> str:
@@ -29,9 +32,12 @@ def print_unseen(out: Path, fraction: float) -> None:
     )
 
 
-def describe_frames(video: "VideoSource", fractions: Mapping[int, float]) -> str:
-    """List frames and name the worst one, given the affected fraction by frame index."""
+def warn_about_frames(problem: str, video: "VideoSource", fractions: Mapping[int, float]) -> None:
+    """Warn of the frames that have a problem, if any, given the affected fraction by index."""
+    if not fractions:
+        return
     worst = max(fractions, key=fractions.__getitem__)
     format_frames = video.timeline.format_frames
     where = f"worst in frame {format_frames([worst])}: " if len(fractions) > 1 else ""
-    return f"{format_frames(list(fractions))} ({where}{fractions[worst]:.0%})"
+    frames = f"{format_frames(list(fractions))} ({where}{fractions[worst]:.0%})"
+    log.warning("%s; check these frames: %s", problem, frames)

@@ -65,5 +65,4 @@ def _write_parquet(path: Path, columns: Mapping[str, np.ndarray], metadata_json:
         import pyarrow.parquet as pq
     except ImportError:
         raise OmniError('.parquet needs pyarrow: pip install "omni-motion[science]"') from None
-    table = pa.table({name: pa.array(column) for name, column in columns.items()})
-    pq.write_table(table.replace_schema_metadata({"omni": metadata_json}), path)
+    pq.write_table(pa.table(dict(columns), metadata={"omni": metadata_json}), path)

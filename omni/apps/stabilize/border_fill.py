@@ -107,8 +107,8 @@ class BorderFiller:
             np.linalg.inv(self._transforms.views[t] @ self._transforms.matrices[t]),
             pixel_centers(self._size),
         )
-        image, own = sample_image(frame, source_xy)
-        own &= facing
+        image = sample_image(frame, source_xy)
+        own = inside(source_xy, self._size) & facing
         copied, guessed = np.zeros((2, *self._size), bool)
         if self._camera is not None and not own.all():
             fill, copied, covered = self._copy_background(t, source_xy, facing, ~own)
@@ -164,7 +164,7 @@ class BorderFiller:
             distance = np.minimum(margin + 0.5, self._sample_clearance(s, xy))
             opacity = np.minimum(distance / (FEATHER_FRACTION * min(self._size)), 1) ** 2
             weight = np.where(seen, transmittance[rows] * opacity, 0)
-            sampled = sample_image(self._frames[s], xy)[0]
+            sampled = sample_image(self._frames[s], xy)
             colors[rows] += np.nan_to_num(sampled, False, 0, 0, 0) * gain * weight[..., None]
             total[rows] += weight
             transmittance[rows] -= weight
@@ -219,8 +219,8 @@ class BorderFiller:
         grid = np.floor(pixel_centers(self._size, spacing)) + np.float32(0.5)
         xy = cv2.perspectiveTransform(grid, self._map_frames(source, target))
         overlap = inside(xy, self._size)
-        before, _ = sample_image(self._frames[source], grid)
-        after, _ = sample_image(self._frames[target], xy)
+        before = sample_image(self._frames[source], grid)
+        after = sample_image(self._frames[target], xy)
         return estimate_gain(before[overlap], after[overlap])
 
     def _sample_clearance(self, t: int, xy: np.ndarray) -> np.ndarray:

@@ -12,7 +12,6 @@ from omni.apps.stabilize.estimation import estimate_transforms
 from omni.apps.stabilize.parallax import Parallax
 from omni.apps.stabilize.static_pixels import find_background
 from omni.apps.stabilize.transforms import Transforms
-from omni.correspondences import FlowGraph
 from omni.errors import OmniError
 from omni.geometry.coords import inside
 from omni.io.images.levels import white_level
@@ -68,7 +67,7 @@ def render_frames(
     camera = background = parallax = None
     if fill:
         store = run.store
-        flow_graph = FlowGraph(store)
+        flow_graph = run.scene.flow_graph
         camera = estimate_alignment(run)
         find = partial(find_background, store, flow_graph, camera.matrices)
         background = locked_cache(find, CACHED_BACKGROUNDS)

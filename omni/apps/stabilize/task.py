@@ -1,13 +1,12 @@
 """The steps of `omni stabilize`: find the target, and write the video or its transforms."""
 
-import logging
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
 import numpy as np
 
-from omni.apps.shared.messages import describe_frames, format_percent
+from omni.apps.shared.messages import format_percent, warn_about_frames
 from omni.apps.shared.output import EditOutput
 from omni.apps.shared.tables import write_table
 from omni.apps.stabilize.rendering import render_frames
@@ -33,8 +32,6 @@ __all__ = [
 
 MIN_REPORTED_FRACTION = 0.02
 """Fraction of a frame that must be guessed for it to be reported."""
-
-log = logging.getLogger(__name__)
 
 
 class BorderShares(NamedTuple):
@@ -93,12 +90,8 @@ def write_frames(output: EditOutput, run: Run, transforms: Transforms, fill: boo
     with progress_bar("stabilizing", len(source), unit="frames") as bar:
         output.write(with_progress(count_pixels(), bar.update))
     guessed = {t: share for t, share in enumerate(shares[:, 1]) if share > MIN_REPORTED_FRACTION}
-    if guessed:
-        log.warning(
-            "no frame shows the background of parts of the border, which were guessed; "
-            "check these frames: %s",
-            describe_frames(source, guessed),
-        )
+    problem = "no frame shows the background of parts of the border, which were guessed"
+    warn_about_frames(problem, source, guessed)
     return BorderShares(*shares.mean(0).tolist())
 
 
@@ -128,9 +121,7 @@ def write_transforms(out: Path, transforms: Transforms, source: VideoSource) -> 
     timeline = source.timeline
     if out.suffix.lower() == ".nk":
         corners = np.array([[0, height], [width, height], [width, 0], [0, 0]], np.float64)
-        output_corners = transform_points(
-            transforms.output_matrices, np.repeat(corners[:, None], len(timeline.times), 1)
-        )
+        output_corners = transform_points(transforms.output_matrices, corners[:, None])
         if raster := source.raster:
             corners = raster.to_stored(corners)
             output_corners = raster.to_stored(output_corners)

@@ -110,7 +110,8 @@ class Transforms(Alignment):
             The warped image and an (H, W) bool mask of the covered pixels.
         """
         source_xy = self.compute_source_xy(t, frame.shape[:2])
-        image, covered = sample_image(frame, source_xy)
+        image = sample_image(frame, source_xy)
+        covered = inside(source_xy, frame.shape[:2])
         return saturate_cast(np.where(covered[..., None], image, 0), frame.dtype), covered
 
     @validate_arguments
@@ -166,11 +167,6 @@ class Transforms(Alignment):
         return fit_displacement_field(self.anchors, self.displacements[:, t])
 
 
-def sample_image(image: np.ndarray, source_xy: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """Sample an image bicubically at (H, W, 2) positions in pixels.
-
-    Returns:
-        The float32 samples and an (H, W) bool mask of the positions inside the image.
-    """
-    samples = remap_image(image, source_xy, interpolation=cv2.INTER_CUBIC)
-    return samples.astype(np.float32), inside(source_xy, image.shape[:2])
+def sample_image(image: np.ndarray, source_xy: np.ndarray) -> np.ndarray:
+    """Return float32 bicubic samples of an image at (H, W, 2) positions in pixels."""
+    return remap_image(image, source_xy, interpolation=cv2.INTER_CUBIC).astype(np.float32)

@@ -9,7 +9,7 @@ from omni.apps.shared.camera.alignment import ShotTracks
 from omni.apps.shared.camera.dominant_motion import weigh_dominant_motion
 from omni.correspondences import STRICT, FlowGraph, chain_flows
 from omni.geometry.affine_motion import GlobalAffineMotion
-from omni.geometry.coords import pixel_centers
+from omni.geometry.coords import locate_pixels, pixel_centers
 from omni.pipeline import Run
 from omni.runtime.progress import fractional_progress, progress_bar
 from omni.runtime.threads import chunk_slices
@@ -59,10 +59,8 @@ def _track_shots(run: Run, refiner: Refiner | None) -> dict[int, ShotTracks]:
     starts, xy, visible, sigma = _chain_grids(
         store, np.concatenate([segment[::SEED_STRIDE_FRAMES] for segment in segments])
     )
-    overlay = run.scene.overlay
-    if overlay.any():  # Overlays show no camera motion.
-        x, y = xy[np.arange(len(xy)), visible.argmax(1)].astype(int).T
-        visible[overlay[y.clip(0, store.size[0] - 1), x.clip(0, store.size[1] - 1)]] = False
+    first = locate_pixels(xy[np.arange(len(xy)), visible.argmax(1)], store.size)
+    visible[run.scene.overlay[first]] = False  # Overlays show no camera motion.
     scene = {}
     for shot in np.unique(shots).tolist():
         rows = np.flatnonzero(visible[:, shots == shot].sum(1) > 1)

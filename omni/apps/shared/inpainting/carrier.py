@@ -67,11 +67,10 @@ def _find_companions(flow: FlowAligner, t: int, s: int, box: tuple[slice, slice]
     """Mark the cells (R, C) that move from frame `t` to `s` like the masked ones."""
     footage = flow.footage
     masked = footage.get_masked(t)[box]
-    if not flow.graph.has_pair(t, s) or (plane := flow.get_plane(t, s)) is None:
+    if not footage.graph.has_pair(t, s) or (plane := flow.get_plane(t, s)) is None:
         return np.zeros_like(masked)
     grid = np.ascontiguousarray(footage.grid[box])
-    moved, _ = flow.graph.compose(t, s, footage.to_processing(grid).reshape(-1, 2))
-    moved = footage.from_processing(moved).reshape(grid.shape)
+    moved, _ = footage.compose(t, s, grid)
     static = cv2.perspectiveTransform(grid, plane)
     velocity = np.median((moved - static)[masked], 0)
     if (speed := length(velocity)) < MIN_SPEED_CELLS:

@@ -10,7 +10,6 @@ import numpy as np
 
 from omni.apps.shared.inpainting.footage import CACHED_FRAMES, Footage, Hole, HoleAlignment
 from omni.apps.shared.inpainting.spatial import spread
-from omni.correspondences import FlowGraph
 from omni.geometry.coords import inside, length, pixel_centers, remap_image
 from omni.geometry.labels import dilate
 from omni.runtime.threads import locked_cache
@@ -43,9 +42,8 @@ class FlowAligner:
         get_plane: Function of two frames; see `_fit_plane`.
     """
 
-    def __init__(self, footage: Footage, graph: FlowGraph):
+    def __init__(self, footage: Footage):
         self.footage = footage
-        self.graph = graph
         self._grid = pixel_centers(footage.size, FLOW_SPACING_CELLS)
         self._get_flow = locked_cache(self._complete_flow, 2 * CACHED_FRAMES)
         self._get_static = locked_cache(self._find_static, CACHED_FRAMES)
@@ -59,7 +57,7 @@ class FlowAligner:
         for source in sources:
             while t != source:
                 s = t + (1 if source > t else -1)
-                if not (self.graph.has_pair(t, s) and (visible & hole.cells).any()):
+                if not (self.footage.graph.has_pair(t, s) and (visible & hole.cells).any()):
                     return
                 motion = remap_image(self._get_flow(t, s), xy / FLOW_SPACING_CELLS)
                 xy = xy + motion
@@ -79,10 +77,9 @@ class FlowAligner:
     def _track(self, t: int, s: int, grid: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Return the positions of a grid (R, C, 2) in frame `s`, and their confidence (R, C)."""
         footage = self.footage
-        start = self.footage.to_processing(grid)
-        end, confidence = self.graph.compose(t, s, start.reshape(-1, 2))
-        xy = footage.from_processing(end).reshape(grid.shape)
-        confidence = confidence.reshape(grid.shape[:2]) * inside(start, self.graph.size)
+        xy, confidence = footage.compose(t, s, grid)
+        start = footage.region.to_processing(grid * footage.cell_px)
+        confidence *= inside(start, footage.region.size)
         for frame, points in ((t, grid), (s, xy)):
             near = dilate(footage.get_masked(frame), FLOW_MARGIN_CELLS)
             confidence *= remap_image(near.view(np.uint8), points) == 0
@@ -112,7 +109,7 @@ class FlowAligner:
         """Return a uint8 mask of the points of the flow grid that follow the dominant motion."""
         static = np.ones(self._grid.shape[:2], bool)
         for s in (t - 1, t + 1):
-            if self.graph.has_pair(t, s) and (homography := self.get_plane(t, s)) is not None:
-                expected = cv2.perspectiveTransform(self._grid, homography) - self._grid
+            if self.footage.graph.has_pair(t, s) and (plane := self.get_plane(t, s)) is not None:
+                expected = cv2.perspectiveTransform(self._grid, plane) - self._grid
                 static &= length(self._get_flow(t, s) - expected) < PLANE_TOLERANCE_CELLS
         return static.view(np.uint8)

@@ -14,6 +14,7 @@ import cv2
 import numpy as np
 
 from omni.apps.shared.regions import DETAIL_SIDE_PX
+from omni.correspondences import FlowGraph
 from omni.geometry.coords import pixel_centers, remap_image, tolerance_scale
 from omni.geometry.labels import dilate
 from omni.geometry.region import Region
@@ -47,7 +48,7 @@ class HoleAlignment:
 
 
 class Footage:
-    """Frames (H, W, 3) and binary masks (H, W) of a video whose `region` has been processed.
+    """Frames (H, W, 3) and binary masks (H, W) of a video, and the flow `graph` of its `region`.
 
     Attributes:
         cell_px: Side length of a cell.
@@ -57,10 +58,11 @@ class Footage:
         get_colors: Function that returns the mean colors (h, w, 3) of a frame's cells.
     """
 
-    def __init__(self, frames: Images, masks: Images, region: Region):
+    def __init__(self, frames: Images, masks: Images, region: Region, graph: FlowGraph):
         self.frames = frames
         self.masks = masks
         self.region = region
+        self.graph = graph
         height, width = region.video
         self.cell_px = round(tolerance_scale(region.video))
         self.margin_px = max(1, round(MASK_MARGIN_PX * height / DETAIL_SIDE_PX))
@@ -85,13 +87,12 @@ class Footage:
         cells[~np.isfinite(cells)] = 0
         return cells
 
-    def to_processing(self, xy: np.ndarray) -> np.ndarray:
-        """Convert positions (..., 2) from cells to processing pixels."""
-        return self.region.to_processing(xy * self.cell_px)
-
-    def from_processing(self, xy: np.ndarray) -> np.ndarray:
-        """Convert positions (..., 2) from processing pixels to cells."""
-        return self.region.to_original(xy) / self.cell_px
+    def compose(self, t: int, s: int, xy: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+        """Do `FlowGraph.compose` from frame `t` to frame `s` for positions (..., 2) in cells."""
+        start = self.region.to_processing(xy * self.cell_px)
+        end, confidence = self.graph.compose(t, s, start.reshape(-1, 2))
+        end = self.region.to_original(end) / self.cell_px
+        return end.reshape(xy.shape), confidence.reshape(xy.shape[:-1])
 
     def is_unmasked(self, t: int, xy: np.ndarray) -> np.ndarray:
         """Test whether positions (R, C, 2) are inside frame `t` and outside its dilated mask."""

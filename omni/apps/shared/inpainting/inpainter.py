@@ -84,14 +84,12 @@ class Inpainter:
         shots: np.ndarray,
         objects: Sequence[Callable[[int], np.ndarray]] = (),
     ):
-        self._footage = Footage(frames, masks, region)
+        self._footage = Footage(frames, masks, region, flow_graph)
         self._shots = shots
-        self._flow = FlowAligner(self._footage, flow_graph)
+        self._flow = FlowAligner(self._footage)
         labeled = [lru_cache(CACHED_FRAMES)(partial(self._sample_labels, read)) for read in objects]
         carrier = lru_cache(CACHED_FRAMES)(partial(find_carrier, self._flow, labeled))
-        self._objects = [
-            KnownObjects(self._footage, flow_graph, read) for read in (*labeled, carrier)
-        ]
+        self._objects = [KnownObjects(self._footage, read) for read in (*labeled, carrier)]
         self._views = None if field is None else BandViews(self._footage, field)
         # Adjacent frames share their parents, which one thread renders while the others wait.
         self._get_frame = locked_cache(self._render_frame, 4 * len(frames).bit_length())

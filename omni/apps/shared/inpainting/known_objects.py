@@ -23,7 +23,6 @@ from omni.apps.shared.inpainting.hidden_outline import (
 )
 from omni.apps.shared.inpainting.object_motion import TOLERANCE_CELLS, ObjectMotions
 from omni.apps.shared.regions import list_labels, measure_distance
-from omni.correspondences import FlowGraph
 from omni.geometry.coords import length, remap_image
 from omni.geometry.labels import dilate, find_bounding_box, resize_nearest
 from omni.runtime.threads import locked_cache
@@ -78,16 +77,12 @@ class KnownObjects:
 
     Args:
         footage: The masked video.
-        graph: Stored flows.
         read_labels: Returns the uint8 labels (h, w) of a frame, which are 0 outside the objects.
             It should cache them.
     """
 
-    def __init__(
-        self, footage: Footage, graph: FlowGraph, read_labels: Callable[[int], np.ndarray]
-    ):
+    def __init__(self, footage: Footage, read_labels: Callable[[int], np.ndarray]):
         self._footage = footage
-        self._graph = graph
         self._get_labels = read_labels
         self._get_grown = lru_cache(CACHED_FRAMES)(self._grow_labels)
         self._get_guess = locked_cache(self._guess_labels, CACHED_FRAMES)
@@ -95,7 +90,7 @@ class KnownObjects:
             lambda t: measure_distance(footage.get_masked(t), exact=False)
         )
         self._get_completed = locked_cache(self._complete_labels, CACHED_FRAMES)
-        self._get_motion = ObjectMotions(footage, graph, read_labels).get
+        self._get_motion = ObjectMotions(footage, read_labels).get
 
     def find_misplaced(self, hole: Hole, alignment: HoleAlignment, inpainted: bool) -> np.ndarray:
         """Mark the cells (R, C) that an alignment takes from another surface than theirs.
@@ -175,9 +170,7 @@ class KnownObjects:
 
     def _is_continuous(self, t: int, s: int) -> bool:
         """Test whether frame `s` exists, and no cut separates it from frame `t`."""
-        return 0 <= s < len(self._footage.frames) and all(
-            self._graph.has_pair(k, k + 1) for k in range(min(t, s), max(t, s))
-        )
+        return all(self._footage.graph.has_pair(k, k + 1) for k in range(min(t, s), max(t, s)))
 
     def _vote(self, label: int, t: int, s: int, xy: np.ndarray) -> np.ndarray:
         """Ask frame `s` whether positions (R, C, 2) of frame `t` lie on an object.

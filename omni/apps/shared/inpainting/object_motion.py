@@ -8,7 +8,6 @@ import cv2
 import numpy as np
 
 from omni.apps.shared.inpainting.footage import CACHED_FRAMES, Footage
-from omni.correspondences import FlowGraph
 from omni.geometry.coords import length, remap_image, transform_points
 
 __all__ = ["TOLERANCE_CELLS", "ObjectMotion", "ObjectMotions"]
@@ -49,11 +48,8 @@ class ObjectMotions:
         get: Function of a label and two frames; see `_follow`.
     """
 
-    def __init__(
-        self, footage: Footage, graph: FlowGraph, read_labels: Callable[[int], np.ndarray]
-    ):
+    def __init__(self, footage: Footage, read_labels: Callable[[int], np.ndarray]):
         self._footage = footage
-        self._graph = graph
         self._get_labels = read_labels
         self._get_step = cache(self._fit_step)
         # All alignments of a hole ask for the same.
@@ -82,8 +78,7 @@ class ObjectMotions:
 
         Flow tends to miss small, fast objects, whereas an occlusion displaces the centroid.
         """
-        frames = range(len(self._footage.frames))
-        if not (t in frames and s in frames and self._graph.has_pair(t, s)):
+        if not self._footage.graph.has_pair(t, s):
             return None
         before = self._footage.grid[self._get_labels(t) == label]
         after = self._footage.grid[self._get_labels(s) == label]
@@ -108,9 +103,7 @@ class ObjectMotions:
 
     def _fit_flow(self, label: int, t: int, s: int, start: np.ndarray) -> ObjectMotion | None:
         """Fit a similarity to the reliable flow of points (N, 2) that stay on an object."""
-        footage = self._footage
-        end, confidence = self._graph.compose(t, s, footage.to_processing(start))
-        end = footage.from_processing(end)
+        end, confidence = self._footage.compose(t, s, start)
         valid = (confidence > 0.5) & self._is_on(label, s, end)
         if valid.sum() < MIN_MOTION_POINTS:
             return None

@@ -1,13 +1,12 @@
 """Inpaint the frames of a run's video, and report those that need checking."""
 
-import logging
 from collections.abc import Iterator, Mapping, Sequence
 
 import numpy as np
 
 from omni.apps.shared.inpainting.inpainter import InpaintedFrame, Inpainter
 from omni.apps.shared.inpainting.known_objects import find_other_objects
-from omni.apps.shared.messages import describe_frames
+from omni.apps.shared.messages import warn_about_frames
 from omni.geometry.labels import PackedLabels, resize_nearest
 from omni.pipeline import Run
 from omni.runtime.spooling import spool_frames
@@ -18,8 +17,6 @@ __all__ = ["Removal"]
 
 MIN_REPORTED_FRACTION = 0.2
 """Fraction of a mask that must be synthesized, or filled by flow, for its frame to be reported."""
-
-log = logging.getLogger(__name__)
 
 
 class Removal:
@@ -77,18 +74,11 @@ class Removal:
                 if (num_by_flow := result.by_flow[hole].sum()) > MIN_REPORTED_FRACTION * area:
                     by_flow[t] = num_by_flow / area
                 yield result
-        if unseen:
-            log.warning(
-                "much of the mask is not visible in any frame and was synthesized; "
-                "check these frames: %s",
-                describe_frames(video, unseen),
-            )
-        if by_flow and field is not None:
-            log.warning(
-                "optical flow filled the parts of the mask that the field explains badly; "
-                "check these frames: %s",
-                describe_frames(video, by_flow),
-            )
+        problem = "much of the mask is not visible in any frame and was synthesized"
+        warn_about_frames(problem, video, unseen)
+        if field is not None:
+            problem = "optical flow filled the parts of the mask that the field explains badly"
+            warn_about_frames(problem, video, by_flow)
 
     def _read_given_objects(self, t: int) -> np.ndarray:
         labels = self._others.get(t, self._empty)

@@ -56,9 +56,9 @@ def synthesize_texture(image: np.ndarray, missing: np.ndarray, excluded: np.ndar
     """
     thick = ~dilate(~missing, PATCH_RADIUS_PX)
     excluded = excluded & ~missing
-    if not thick.any() or (missing | excluded).all() or not patchmatch.patchmatch_available:
-        return inpaint_spatial(image, missing, excluded)
     image = inpaint_spatial(image, missing, excluded)
+    if not thick.any() or (missing | excluded).all() or not patchmatch.patchmatch_available:
+        return image
     box = find_bounding_box(thick, 8 * PATCH_RADIUS_PX + round(np.sqrt(thick.sum()) / 2))
     crop = image[box]
     missing = (missing & dilate(thick, 2 * PATCH_RADIUS_PX))[box]

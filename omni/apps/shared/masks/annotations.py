@@ -71,17 +71,6 @@ def describe_origin(masks: MaskSource, folder: Path) -> str:
     return f"in {origin}" if isinstance(origin, Path | str) else "in the given arrays"
 
 
-def _open_labeled_run(path: Path | str, video: VideoSource, label: int, device: str | None) -> Run:
-    """Preprocess a run without fitting it, and check that it has an object with this label.
-
-    Raises:
-        OmniError: The run cannot be opened, or it has no such object.
-    """
-    run = open_run(path, video, FLOW, device)
-    require_label(get_labels(run.store), label)
-    return run
-
-
 def select_objects(
     run: Path | str,
     folder: Path,
@@ -116,7 +105,13 @@ def select_objects(
     is_sparse = len(label_maps) <= 1 or bool(objects)
     is_unmasked = not label_maps and not EditLog(folder).image_paths("mask")
     if is_unmasked and (default_to_all or label is not None):
-        label_maps, is_sparse = _read_run_objects(run, source, label, device)
+        label_maps = _read_run_objects(run, source, label, device)
+        if not any(labels.any() for labels in label_maps.values()):
+            raise OmniError(
+                f"no moving objects were found in {source.path}: "
+                "select one with --object or --masks"
+            )
+        is_sparse = len(label_maps) < len(source)
         if not is_sparse:
             selection = Selection(known=_keep_selected(label_maps, label))
     label_maps = label_maps or read_viewer_masks(folder)
@@ -192,11 +187,9 @@ def select_target(
         OmniError: The masks or clicks are invalid, or the label does not exist.
     """
     label_maps = resolve_selection(run, folder, source, masks, objects, device).combine()
-    shown = label_maps
-    if not label_maps:
-        if label is None:
-            return None
-        shown = PackedLabels(read_run_labels(_open_labeled_run(run, source, label, device).store))
+    if not label_maps and label is None:
+        return None
+    shown = label_maps or _read_run_objects(run, source, label, device)
     require_label(shown.values(), label)
     save_selection(folder, source, _keep_selected(shown, label))
     return label_maps or None
@@ -204,20 +197,18 @@ def select_target(
 
 def _read_run_objects(
     run: Path | str, source: VideoSource, label: int | None, device: str | None
-) -> tuple[PackedLabels, bool]:
-    """Return the labels (H, W) of a run's objects by frame, and whether some frames lack them."""
+) -> PackedLabels:
+    """Preprocess a run without fitting it, and return the labels (H, W) of its objects by frame.
+
+    Raises:
+        OmniError: The run cannot be opened, or it has no object with the given `label`.
+    """
+    store = open_run(run, source, FLOW, device).store
     if label is not None:
-        store = _open_labeled_run(run, source, label, device).store
-    else:
-        store = open_run(run, source, FLOW, device).store
-        if store.labels is None:
-            store = open_run(run, source, OBJECTS, device).store
-    label_maps = PackedLabels(read_run_labels(store))
-    if not any(labels.any() for labels in label_maps.values()):
-        raise OmniError(
-            f"no moving objects were found in {source.path}: select one with --object or --masks"
-        )
-    return label_maps, len(label_maps) < len(source)
+        require_label(get_labels(store), label)
+    elif store.labels is None:
+        store = open_run(run, source, OBJECTS, device).store
+    return PackedLabels(read_run_labels(store))
 
 
 def _keep_selected(label_maps: Mapping[int, np.ndarray], label: int | None) -> PackedLabels:

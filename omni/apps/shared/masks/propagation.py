@@ -17,7 +17,7 @@ from omni.apps.shared.masks.refinement import refine_logits
 from omni.apps.shared.regions import DETAIL_SIDE_PX
 from omni.correspondences import FlowGraph
 from omni.geometry.coords import inside, pixel_centers, remap_image, rescale
-from omni.geometry.labels import erode_square
+from omni.geometry.labels import erode_square, find_bounding_box
 from omni.io.masks import is_partial
 from omni.storage.store import UNKNOWN_LABEL
 from omni.tracking import ControlPoints
@@ -202,11 +202,8 @@ def _find_distractors(region: np.ndarray, motion: np.ndarray) -> np.ndarray:
 def _find_padded_box(mask: np.ndarray) -> tuple[slice, slice]:
     """Return the padded bounding box of the large components of an (H, W) mask."""
     _, components, stats, _ = cv2.connectedComponentsWithStats(mask.astype(np.uint8))
-    stats = stats[1:][stats[1:, cv2.CC_STAT_AREA] >= MIN_COMPONENT_FRACTION * mask.sum()]
-    if not len(stats):
+    large = mask & (stats[:, cv2.CC_STAT_AREA] >= MIN_COMPONENT_FRACTION * mask.sum())[components]
+    if not large.any():
         return np.s_[:, :]
-    left, top, width, height = stats[:, :4].T
-    right, bottom = (left + width).max(), (top + height).max()
-    left, top = left.min(), top.min()
-    margin = round(BOX_MARGIN_FRACTION * np.sqrt((right - left) * (bottom - top)) + BOX_MARGIN_PX)
-    return np.s_[max(0, top - margin) : bottom + margin, max(0, left - margin) : right + margin]
+    size = np.sqrt(large[find_bounding_box(large)].size)
+    return find_bounding_box(large, round(BOX_MARGIN_FRACTION * size + BOX_MARGIN_PX))

@@ -32,7 +32,7 @@ class Selection:
 
     Attributes:
         annotated: Labels that were given or segmented, often of only a few frames.
-        known: Labels of the run's objects, which need no tracking. Clicked frames come first.
+        known: Labels of the run's objects in all frames, starting with the clicked ones.
     """
 
     annotated: Mapping[int, np.ndarray] = field(default_factory=dict)
@@ -43,9 +43,7 @@ class Selection:
         if not (self.annotated and self.known):
             return self.annotated or self.known
         frames = dict.fromkeys([*self.annotated, *self.known])
-        return PackedLabels(
-            (t, stack_labels(self.annotated.get(t), self.known.get(t))) for t in frames
-        )
+        return PackedLabels((t, stack_labels(self.annotated.get(t), self.known[t])) for t in frames)
 
 
 def resolve_selection(
@@ -110,15 +108,13 @@ def read_run_labels(store: Store, first: Iterable[int] = ()) -> Iterator[tuple[i
             yield t, store.labels_to_video_size(store.labels[t])
 
 
-def stack_labels(first: np.ndarray | None, second: np.ndarray | None) -> np.ndarray:
-    """Merge the (H, W) uint8 labels of different objects, of which one image may be missing.
+def stack_labels(first: np.ndarray | None, second: np.ndarray) -> np.ndarray:
+    """Merge the (H, W) uint8 labels of different objects, of which `first` may be missing.
 
     Smaller objects go on top, so that a ball is not lost in the mask of the hand that holds it.
     """
-    if first is None or second is None:
-        labels = second if first is None else first
-        assert labels is not None
-        return labels
+    if first is None:
+        return second
     area = np.bincount(first.ravel(), minlength=256) + np.bincount(second.ravel(), minlength=256)
     area[[UNKNOWN_LABEL, 0]] = area.max() + np.array([1, 2])
     return np.where(area[second] < area[first], second, first)

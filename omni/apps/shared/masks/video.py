@@ -100,7 +100,7 @@ def propagate_labels(
 def make_flow_propagator(run: Run, masks: Mapping[int, np.ndarray]) -> MaskPropagator:
     """Build a propagator of (H, W) uint8 labels that can do without SAM 2, by flow and pins."""
     cropped = {t: run.store.region.crop(labels) for t, labels in masks.items()}
-    return MaskPropagator(cropped, FlowGraph(run.store), run.control_points())
+    return MaskPropagator(cropped, run.scene.flow_graph, run.control_points())
 
 
 def load_logits(

@@ -15,7 +15,7 @@ def test_candidates_fade_into_each_other_without_showing_the_masked_object():
     frames[2, 15:45, 15:45] = 140
     masks[0, 36:45, 30:45] = 1
     frames[0, 36:45, 30:45] = 255
-    footage = Footage(frames, masks, Region((60, 60), (0, 0), (60, 60), (60, 60)))
+    footage = Footage(frames, masks, Region((60, 60), (0, 0), (60, 60), (60, 60)), None)
     hole = Hole(footage, 1, np.s_[0:60, 0:60], footage.get_masked(1))
     mosaic = Mosaic(hole)
     is_left = hole.grid[..., 0] < 29
