@@ -4,7 +4,8 @@ The images show only the motion of the *marks*, which are the long tracks on cor
 background's texture. The nearest one in each direction is a possible motion of the query.
 
 - If most of these rest, so does the camera. Rest is then certain, but following a shadow is not.
-  Before a resting background, a mark that sways belongs to an object, and counts as resting.
+  Before a resting background, a mark that sways belongs to an object, and counts as resting. Such
+  an object may have most of the marks, but the resting ones then surround it.
 - Otherwise, the result covers each of them, and the affine motion of all marks. In a pan, these
   agree. If the camera travels, they differ by their depths, of which the query may have any.
 - Rest is what flow reports where it sees nothing. A track that has moved far has seen something, so
@@ -210,7 +211,7 @@ class AmbiguityCheck:
         scale = tolerance_scale(self._size)
         # A long track ends once it has long been out of view, so the camera has moved on.
         moves = has_ended | (length(paths - marks.xy[:, None]).max(1) > MAX_RESTING_PX * scale)
-        if moves.mean() < 0.5:
+        if _has_resting_background(marks.xy, moves):
             # The camera is fixed, unless it travels straight before a distant scene.
             moves &= has_ended | _is_straight(paths)
 
@@ -287,6 +288,15 @@ def _find_marks(
 def _lift(xy: np.ndarray) -> np.ndarray:
     """Return the homogeneous coordinates (N, 3) of points (N, 2), in double precision."""
     return np.insert(np.float64(xy), 2, values=1, axis=1)
+
+
+def _has_resting_background(xy: np.ndarray, moves: np.ndarray) -> bool:
+    """Return whether most marks (L, 2) rest, or lie among those that do, given a mask (L,)."""
+    if (~moves).sum() < NUM_SECTORS:  # so few may be stuck, and surround the others by chance
+        return bool(moves.mean() < 0.5)
+    hull = cv2.convexHull(xy[~moves])
+    is_outside = [cv2.pointPolygonTest(hull, point, False) < 0 for point in xy[moves].tolist()]
+    return sum(is_outside) < len(xy) / 2
 
 
 def _is_straight(paths: np.ndarray) -> np.ndarray:

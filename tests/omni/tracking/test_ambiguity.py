@@ -78,6 +78,18 @@ def test_a_person_who_sways_is_not_a_road_before_a_resting_skyline(check):
     assert check(MARKS, MARKS + 3 * step, MARKS + 6 * step, QUERY) > 5
 
 
+def test_a_person_with_most_of_the_marks_sways_if_resting_ones_surround_them(check):
+    def sway(moves):
+        step = moves[:, None] * RIGHT
+        return check(MARKS, MARKS + 12 * step, MARKS + 6 * step, QUERY)
+
+    distance = (MARKS - QUERY).norm(dim=1)
+    assert (distance < 55).float().mean() > 0.6
+    assert sway(distance < 55) == 0
+    assert sway(MARKS[:, 1] < 70) > 5, "the camera shakes with a dashboard at the bottom"
+    assert sway(distance < distance.max()) > 5, "the camera shakes, and the corners are stuck"
+
+
 def test_a_wall_may_be_nearer_than_all_marks_even_if_it_expands_like_them(check):
     focus = QUERY - 48 * RIGHT
     far_end = MARKS[(MARKS - focus).norm(dim=1) < 16]
