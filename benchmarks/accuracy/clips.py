@@ -10,6 +10,7 @@ from pathlib import Path
 import cv2
 import numpy as np
 
+from omni.config import DataConfig
 from omni.evaluation.truth import load_truth
 from omni.io.images.encoding import write_png
 from omni.io.video.source import VideoSource, open_video
@@ -178,7 +179,8 @@ class AnnotatedVideo(_CachedClip):
 
     def _write(self, inputs: list[Path], folder: Path) -> None:
         video_path, truth_path = inputs
-        _write_frames(folder, open_video(video_path, self.frames.start, self.frames.stop))
+        excerpt = DataConfig(start=self.frames.start, stop=self.frames.stop)
+        _write_frames(folder, open_video(video_path, excerpt))
 
         truth = load_truth(truth_path)
         xy = truth.tracks[:, self.frames]
@@ -209,7 +211,7 @@ class LabeledVideo(_CachedClip):
 
     def _write(self, inputs: list[Path], folder: Path) -> None:
         video_path, labels_path = inputs
-        video = open_video(video_path, self.frames.start, self.frames.stop)
+        video = open_video(video_path, DataConfig(start=self.frames.start, stop=self.frames.stop))
         _write_frames(folder, video)
         shutil.copyfile(labels_path, folder / "labels.npz")
 

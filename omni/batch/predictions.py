@@ -30,7 +30,7 @@ from omni.evaluation.truth import Truth, load_truth
 from omni.geometry.coords import rescale
 from omni.io.masks import load_masks
 from omni.io.tracks.api import Tracks
-from omni.io.video.source import VideoSource, open_configured_video
+from omni.io.video.source import VideoSource, open_video
 from omni.pipeline.full_flow import open_full_flow
 from omni.pipeline.optimize import fit, preprocess_video
 from omni.pipeline.run import Run
@@ -126,7 +126,7 @@ class PredictionCache:
         self.experiment = experiment
         self.folder = folder
         self.truth = load_truth(truth)
-        source = open_configured_video(video, experiment.config.data)
+        source = open_video(video, experiment.config.data)
         length = self.truth.tracks.shape[1]
         if len(source) != length:
             raise OmniError(
@@ -261,7 +261,7 @@ def _preprocess_clip(
     device = choose_device(config.device)
     config = replace(config, flow=settle_provider(config.flow, device.type != "cpu"))
     if masks:  # unlike a user's masks, the ground truth may have no objects
-        has_objects = _shows_objects(masks, open_configured_video(video, config.data))
+        has_objects = _shows_objects(masks, open_video(video, config.data))
     else:
         has_objects = experiment.resolved["objects"] != "none"
     if not has_objects:

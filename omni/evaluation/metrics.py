@@ -4,6 +4,7 @@ Accuracies are fractions in [0, 1]. A metric with no entries to average is None,
 queries and T frames, the common arguments are:
 
 - `predicted`, `true`: (N, T, 2) positions (x, y), in the same unit as the distance threshold.
+- `squared_error`: (N, T) squared distances between them, and NaN where the truth is unknown.
 - `predicted_visible`, `visible`: (N, T) predicted and ground-truth visibility.
 - `scored`: (N, T) mask of the entries to evaluate.
 
@@ -12,12 +13,14 @@ al. 2023) for temporal coherence, BADJA (Biggs et al. 2018) as evaluated by PIPs
 """
 
 import dataclasses
+from collections.abc import Collection
 from typing import Any, get_args
 
 import numpy as np
 
 from omni.errors import OmniError
 from omni.evaluation.choices import Mode
+from omni.evaluation.scores import format_metric
 from omni.evaluation.truth import Truth
 from omni.geometry.coords import REFERENCE_SIDE_PX, inside, rescale
 from omni.io.tracks.api import Tracks
@@ -104,21 +107,19 @@ def evaluate(prediction: Tracks, truth: Truth, mode: Mode) -> dict[str, Any]:
         "delta_reappeared": _find_reappeared(truth),
         "delta_occluded": ~truth.visible & inside(true, truth.size),
     }
+    scaled_squared = _square_errors(scaled, scaled_true)
     for name, subset in subsets.items():
-        result[name] = _average_scores(
-            {
-                str(d): position_accuracy(scaled, scaled_true, subset, scored, d)
-                for d in THRESHOLDS_PX
-            }
-        )
-    result["delta_3px"] = position_accuracy(native, true, truth.visible, scored, 3.0)
-    result["delta_seg"] = segment_delta(native, true, truth.visible, scored, truth.mask_area)
-    errors = np.linalg.norm(native - true, axis=-1)[truth.visible & scored]
+        deltas = [position_accuracy(scaled_squared, scored & subset, d) for d in THRESHOLDS_PX]
+        result[name] = _average_scores(deltas)
+    seen = scored & truth.visible
+    native_squared = _square_errors(native, true)
+    result["delta_3px"] = position_accuracy(native_squared, seen, 3.0)
+    result["delta_seg"] = segment_delta(native_squared, seen, truth.mask_area)
+    errors = np.sqrt(native_squared[seen])
     for name, percent in (("median_px", 50), ("p90_px", 90)):
         result[name] = float(np.percentile(errors, percent)) if len(errors) else None
     scale = REFERENCE_SIDE_PX / min(prediction.size)
     offsets = prediction.tracks - rescale(true, truth.size, prediction.size)
-    seen = scored & truth.visible
     result["sigma"] = sigma_calibration(
         scale * np.linalg.norm(offsets[seen], axis=-1), scale * prediction.sigma[seen].astype(float)
     )
@@ -162,23 +163,18 @@ def sample_queries(truth: Truth, mode: Mode) -> Truth:
 def format_scores(scores: dict[str, Any]) -> str:
     """Format the output of `evaluate` as a text table, in percent except for TC (pixels)."""
     names = ("AJ", "delta_avg", "OA", "TC", "delta_seg", "delta_3px")
-    values: list[float | str | None] = [_to_percent(scores[name]) for name in names]
-    values[3] = _format_value(scores["TC"], 2)
-    rows: list[list[float | str | None]] = [
-        ["", *names],
-        ["", *values],
-        ["within px", *THRESHOLDS_PX],
-    ]
-    for metric in ("delta", "jaccard"):
-        rows.append([metric, *(_to_percent(scores[f"{metric}_{d}"]) for d in THRESHOLDS_PX)])
+    values = [format_metric(name, scores[name]) for name in names]
+    rows = [["", *names], ["", *values], ["within px", *map(str, THRESHOLDS_PX)]]
+    for name in ("delta", "jaccard"):
+        rows.append([name, *(format_metric(name, scores[f"{name}_{d}"]) for d in THRESHOLDS_PX)])
     lines = [f"mode {scores['mode']}: {scores['queries']} queries, {scores['scored']} entries"]
-    lines += ["".join(f"{_format_value(cell):>11}" for cell in row).rstrip() for row in rows]
+    lines += ["".join(f"{cell:>11}" for cell in row) for row in rows]
     sigma = scores["sigma"]
     visibility = scores["visibility"] or {"brier": None, "ece": None}
-    brier = _format_value(visibility["brier"], 3)
-    ece = _format_value(visibility["ece"], 3)
-    coverage = _format_value(_to_percent(sigma["within_2"]))
-    loss = _format_value(sigma["loss"])
+    brier = format_metric("brier", visibility["brier"])
+    ece = format_metric("ece", visibility["ece"])
+    coverage = format_metric("within_2", sigma["within_2"])
+    loss = format_metric("loss", sigma["loss"])
     lines.append(f"sigma: {coverage} % within 2 ({100 * SIGMA_COVERAGE:.0f} expected), loss {loss}")
     lines.append(f"visibility: Brier {brier}, ECE {ece}")
     return "\n".join(lines)
@@ -199,16 +195,17 @@ def compute_tapvid_metrics(
     scored: np.ndarray,
 ) -> dict[str, float | None]:
     """Compute AJ, delta_avg, OA and the per-threshold scores from positions at 256 x 256."""
+    squared_error = _square_errors(predicted, true)
     deltas = {
-        f"delta_{d}": position_accuracy(predicted, true, visible, scored, d) for d in THRESHOLDS_PX
+        f"delta_{d}": position_accuracy(squared_error, scored & visible, d) for d in THRESHOLDS_PX
     }
     jaccards = {
-        f"jaccard_{d}": jaccard(predicted, predicted_visible, true, visible, scored, d)
+        f"jaccard_{d}": jaccard(squared_error < d**2, predicted_visible, visible, scored)
         for d in THRESHOLDS_PX
     }
     return {
-        "AJ": _average_scores(jaccards),
-        "delta_avg": _average_scores(deltas),
+        "AJ": _average_scores(jaccards.values()),
+        "delta_avg": _average_scores(deltas.values()),
         "OA": occlusion_accuracy(predicted_visible, visible, scored),
         **deltas,
         **jaccards,
@@ -219,42 +216,31 @@ def occlusion_accuracy(
     predicted_visible: np.ndarray, visible: np.ndarray, scored: np.ndarray
 ) -> float | None:
     """Compute the fraction of scored entries whose visibility is predicted correctly."""
-    return _masked_mean(predicted_visible == visible, scored)
+    return _mean_or_none((predicted_visible == visible)[scored])
 
 
 def position_accuracy(
-    predicted: np.ndarray,
-    true: np.ndarray,
-    visible: np.ndarray,
-    scored: np.ndarray,
-    distance: float | np.ndarray,
+    squared_error: np.ndarray, scored: np.ndarray, distance: float | np.ndarray
 ) -> float | None:
-    """Compute the fraction of truly visible entries with an error below `distance`.
+    """Compute the fraction of scored entries with an error below `distance`.
 
     `distance` may be an array that broadcasts to (N, T).
 
-    >>> true = np.zeros((1, 2, 2))
-    >>> visible = np.ones((1, 2), bool)
-    >>> position_accuracy(true + [0.0, 3.0], true, visible, visible, 4.0)
-    1.0
+    >>> position_accuracy(np.array([[9.0, 16.0]]), np.ones((1, 2), bool), 4.0)
+    0.5
     """
-    return _masked_mean(_is_within(predicted, true, distance), scored & visible)
+    return _mean_or_none((squared_error < np.square(distance))[scored])
 
 
 def jaccard(
-    predicted: np.ndarray,
-    predicted_visible: np.ndarray,
-    true: np.ndarray,
-    visible: np.ndarray,
-    scored: np.ndarray,
-    distance: float | np.ndarray,
+    is_close: np.ndarray, predicted_visible: np.ndarray, visible: np.ndarray, scored: np.ndarray
 ) -> float | None:
     """Compute the Jaccard index: true positives / (visible entries + false positives).
 
-    A true positive is visible, predicted so and within `distance`; any other entry predicted
-    visible is a false positive, so that a visible but misplaced one is charged twice.
+    A true positive is visible, predicted so and in the (N, T) mask `is_close`; any other entry
+    predicted visible is a false positive, so that a visible but misplaced one is charged twice.
     """
-    correct = _is_within(predicted, true, distance) & visible
+    correct = is_close & visible
     positive = scored & predicted_visible
     total = (scored & visible).sum() + (positive & ~correct).sum()
     return float((positive & correct).sum() / total) if total else None
@@ -274,11 +260,7 @@ def temporal_coherence(
 
 
 def segment_delta(
-    predicted: np.ndarray,
-    true: np.ndarray,
-    visible: np.ndarray,
-    scored: np.ndarray,
-    mask_area: np.ndarray | None,
+    squared_error: np.ndarray, scored: np.ndarray, mask_area: np.ndarray | None
 ) -> float | None:
     """Compute BADJA's delta_seg: the fraction of errors below `0.2 * sqrt(mask_area)`.
 
@@ -288,9 +270,7 @@ def segment_delta(
     if mask_area is None:
         return None
     usable = scored & (mask_area > 0)
-    return position_accuracy(
-        predicted, true, visible, usable, 0.2 * np.sqrt(np.maximum(mask_area, 0))
-    )
+    return position_accuracy(squared_error, usable, 0.2 * np.sqrt(np.maximum(mask_area, 0)))
 
 
 def sigma_calibration(error: np.ndarray, sigma: np.ndarray) -> dict[str, float | None]:
@@ -397,29 +377,15 @@ def _check_prediction(prediction: Tracks, truth: Truth, mode: str) -> None:
         )
 
 
-def _is_within(predicted: np.ndarray, true: np.ndarray, distance: float | np.ndarray) -> np.ndarray:
+def _square_errors(predicted: np.ndarray, true: np.ndarray) -> np.ndarray:
     # NaN (not annotated) compares as False, which `scored` leaves out.
-    return np.square(predicted - true).sum(axis=-1) < np.square(distance)
-
-
-def _masked_mean(values: np.ndarray, mask: np.ndarray) -> float | None:
-    return _mean_or_none(values[mask])
+    return np.square(predicted - true).sum(axis=-1)
 
 
 def _mean_or_none(values: np.ndarray) -> float | None:
     return float(np.mean(values)) if np.size(values) else None
 
 
-def _average_scores(scores: dict[str, float | None]) -> float | None:
-    values = [value for value in scores.values() if value is not None]
+def _average_scores(scores: Collection[float | None]) -> float | None:
+    values = [value for value in scores if value is not None]
     return None if len(values) < len(scores) else float(np.mean(values))
-
-
-def _to_percent(fraction: float | None) -> float | None:
-    return None if fraction is None else 100 * fraction
-
-
-def _format_value(value: float | str | None, digits: int = 1) -> str:
-    if value is None:
-        return "-"
-    return f"{value:.{digits}f}" if isinstance(value, float) else str(value)

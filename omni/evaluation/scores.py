@@ -4,7 +4,7 @@ from collections.abc import Iterable, Sequence
 from statistics import fmean
 from typing import Any
 
-__all__ = ["Row", "average_rows", "format_results"]
+__all__ = ["Row", "average_rows", "format_metric", "format_results"]
 
 Row = dict[str, Any]
 """Scores and times of one method in one query mode."""
@@ -20,6 +20,9 @@ _METRICS = (
     "delta_3px",
 )
 """Scores that are averaged and tabulated, in the order of the columns."""
+
+_DECIMAL_PLACES = {"TC": 2, "brier": 3, "ece": 3, "loss": 1}
+"""Precision of the scores that are not shown in percent."""
 
 
 def average_rows(rows: Sequence[Row]) -> list[Row]:
@@ -72,17 +75,18 @@ def _format_table(rows: Sequence[Row], labels: Sequence[str], metrics: Sequence[
     for row in rows:
         times = row["cpu_seconds"].values()
         cells = [str(row[label]) for label in labels]
-        cells += [_format_metric(name, row[name]) for name in metrics]
+        cells += [format_metric(name, row[name]) for name in metrics]
         lines.append([*cells, "-" if None in times else f"{sum(times):.0f}"])
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
     lines.insert(1, ["-" * width for width in widths])
     return "\n".join(f"| {' | '.join(map(str.ljust, line, widths))} |" for line in lines)
 
 
-def _format_metric(name: str, value: float | None) -> str:
+def format_metric(name: str, value: float | None) -> str:
+    """Format a score, with a dash if it is undefined."""
     if value is None:
         return "-"
-    return f"{value:.2f}" if name == "TC" else f"{100 * value:.1f}"
+    return f"{value:.{_DECIMAL_PLACES[name]}f}" if name in _DECIMAL_PLACES else f"{100 * value:.1f}"
 
 
 def _average(values: Iterable[float | None]) -> float | None:

@@ -14,7 +14,7 @@ from typing import Any, ClassVar, Literal
 
 import numpy as np
 
-from omni.errors import OmniError, short_reason
+from omni.errors import OmniError, wrap_errors
 from omni.runtime.memory import require_memory
 
 __all__ = ["PickledClip", "read_tapvid"]
@@ -208,15 +208,9 @@ class _Unpickler(pickle._Unpickler):
 def _load_pickle(path: Path) -> Any:
     if not path.is_file():
         raise OmniError(f"{path} cannot be read (no such file): check the path")
-    try:
-        require_memory(3 * path.stat().st_size, f"{path}", "use a smaller file, or more memory")
-        return _Unpickler(path.read_bytes()).load()
-    except OmniError:
-        raise
-    except OSError as error:
-        raise OmniError(f"{path} cannot be read ({error.strerror}): check the path") from None
-    except Exception as error:  # a damaged or hostile pickle can raise anything
-        raise OmniError(
-            f"{path} is not a TAP-Vid pickle of plain arrays ({short_reason(error)}): "
-            "download it again"
-        ) from None
+    with wrap_errors(f"{path} is not a TAP-Vid pickle of plain arrays", "download it again"):
+        try:
+            require_memory(3 * path.stat().st_size, f"{path}", "use a smaller file, or more memory")
+            return _Unpickler(path.read_bytes()).load()
+        except OSError as error:
+            raise OmniError(f"{path} cannot be read ({error.strerror}): check the path") from None

@@ -1,6 +1,5 @@
 """Read object masks for the frames of a video as labels, and write labels."""
 
-import io
 import logging
 from collections.abc import Iterable
 from pathlib import Path
@@ -24,7 +23,7 @@ from omni.io.images.reading import (
 from omni.io.images.stacks import ANIMATED_SUFFIXES, read_animation, read_tiff_shape
 from omni.io.video.media import open_media
 from omni.io.video.source import VideoSource, select_frames
-from omni.runtime.files import write_atomic
+from omni.runtime.files import atomic_path
 from omni.runtime.memory import require_memory
 from omni.storage.store import UNKNOWN_LABEL
 
@@ -148,10 +147,9 @@ def write_labels(path: Path, labels: np.ndarray) -> None:
         OmniError: The file cannot be written.
     """
     image = Image.fromarray(labels)
-    buffer = io.BytesIO()
     image.putpalette(PALETTE.tobytes())
-    image.save(buffer, "PNG")
-    write_atomic(path, buffer.getvalue())
+    with atomic_path(path) as temporary:
+        image.save(temporary, "PNG")
 
 
 def _require_mask_memory(

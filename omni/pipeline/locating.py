@@ -9,7 +9,7 @@ from omni.config import DataConfig
 from omni.errors import OmniError
 from omni.io.protection import ProtectedInputs
 from omni.io.video.media import expand_video_glob, require_media
-from omni.io.video.source import VideoSource, open_configured_video
+from omni.io.video.source import VideoSource, open_video
 from omni.pipeline.videos import default_folder, find_other_video, open_source_video
 from omni.storage.layout import RunPaths
 from omni.storage.manifest import read_source_record
@@ -67,7 +67,7 @@ def locate_run(path: Path | str, video: Path | str | None) -> tuple[Path, VideoS
     folder = default_folder(first, None)
     data = resolve_settings(folder).data
     fingerprint = read_source_record(folder).get("fingerprint")
-    source = open_configured_video(first, data, fingerprint=fingerprint)
+    source = open_video(first, data, fingerprint=fingerprint)
     if other := find_other_video(source, folder):
         raise OmniError(
             f"{folder} holds the run of another video, {other}: run `omni optimize {first} -o RUN` "

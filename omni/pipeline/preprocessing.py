@@ -11,7 +11,7 @@ import numpy as np
 from omni.config import Config, DescriptorConfig, ObjectConfig
 from omni.errors import OmniError
 from omni.io.masks import load_masks
-from omni.io.video.source import VideoSource, open_configured_video
+from omni.io.video.source import VideoSource, open_video
 from omni.pipeline.job import Job, Labels, Task
 from omni.runtime.files import record_path, require_disk_space
 from omni.runtime.progress import progress_bar
@@ -42,7 +42,7 @@ def prepare(
     Raises:
         OmniError: The video or masks are unreadable, or `Preprocessing` raises it.
     """
-    source = video if isinstance(video, VideoSource) else open_configured_video(video, config.data)
+    source = video if isinstance(video, VideoSource) else open_video(video, config.data)
     labels = load_masks(masks, source) if isinstance(masks, Path | str) else masks
     job = Job(source, Store.create(run), config, labels or {}, progress)
     return Preprocessing(job, last).complete_all()

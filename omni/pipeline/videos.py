@@ -18,7 +18,7 @@ from omni.errors import DamagedError, OmniError
 from omni.io.images.numbering import list_sequence_files
 from omni.io.images.tone_curve import ToneCurve
 from omni.io.video.relocation import find_input
-from omni.io.video.source import VideoSource, open_configured_video, select_frames, select_region
+from omni.io.video.source import VideoSource, open_video, select_frames, select_region
 from omni.runtime.files import atomic_path, find_recorded, make_folder, read_json, remove
 from omni.storage.layout import RunPaths
 from omni.storage.manifest import read_source_record
@@ -142,7 +142,7 @@ def _open_in_run_coordinates(path: Path, folder: Path, data: DataConfig) -> Vide
     Raises:
         OmniError: The video is unreadable.
     """
-    source = open_configured_video(path, replace(data, region=""))
+    source = open_video(path, replace(data, region=""))
     stored = source
     if (source.is_cropped or source.tone_map) and "fingerprint" in read_source_record(folder):
         with suppress(OmniError):  # the run is of another video
@@ -257,7 +257,7 @@ def open_source_video(
     try:
         is_seekable = record.get("seekable") is True and "fingerprint" in record
         data = resolve_settings(folder).data
-        source = open_configured_video(path, data, is_seekable, record.get("fingerprint"))
+        source = open_video(path, data, is_seekable, record.get("fingerprint"))
     except OmniError:
         if video:
             raise

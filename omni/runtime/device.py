@@ -2,7 +2,6 @@
 
 import logging
 import re
-import shutil
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -203,7 +202,7 @@ def has_unusable_gpu() -> bool:
     """Return whether an NVIDIA GPU is present that the installed PyTorch build cannot use."""
     import torch
 
-    if torch.cuda.is_available() or shutil.which("nvidia-smi") is None:
+    if torch.cuda.is_available():
         return False
     try:
         result = subprocess.run(["nvidia-smi", "-L"], capture_output=True, timeout=60)

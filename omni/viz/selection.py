@@ -5,14 +5,13 @@ import math
 import tempfile
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import replace
 from pathlib import Path
 
-import cv2
 import numpy as np
 from PIL import Image, ImageDraw
 
 from omni.errors import OmniError
+from omni.geometry.coords import resize_frame
 from omni.geometry.labels import find_bounding_box, resize_nearest
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.io.images.encoding import encode_image
@@ -85,7 +84,7 @@ def _drop_unknown(labels: np.ndarray) -> np.ndarray:
 
 def _draw_tile(source: VideoSource, t: int, labels: np.ndarray) -> Image.Image:
     """Draw a view of frame `t`, with the frame's aspect ratio, that holds all (H, W) labels."""
-    (frame,) = replace(source, frames=source.frames[t : t + 1])
+    (frame,) = source.read(np.array([t]))
     size = np.array(labels.shape)
     low, high = np.array([(side.start, side.stop) for side in find_bounding_box(labels > 0)]).T
     fraction = np.clip(VIEW_MARGIN * ((high - low) / size).max(), MIN_VIEW_FRACTION, 1)
@@ -93,8 +92,7 @@ def _draw_tile(source: VideoSource, t: int, labels: np.ndarray) -> Image.Image:
     top, left = np.clip((low + high - extent) // 2, 0, size - extent)
     view = np.s_[top : top + extent[0], left : left + extent[1]]
     height, width = np.ceil(size * TILE_SIDE_PX / size.max()).astype(int).tolist()
-    interpolation = cv2.INTER_AREA if height < extent[0] else cv2.INTER_CUBIC
-    resized = cv2.resize(frame[view], (width, height), interpolation=interpolation)
+    resized = resize_frame(frame[view], (height, width))
     tile = Image.fromarray(draw_objects(resized, resize_nearest(labels[view], (height, width))))
     ImageDraw.Draw(tile).text((6, 4), f"T = {t}", font_size=14, stroke_width=2, stroke_fill="black")
     return tile

@@ -358,18 +358,14 @@ def _read_channels(source: "oiio.ImageInput", channels: list[int]) -> np.ndarray
     pixels = source.read_image(0, 0, 0, spec.nchannels, sample_type)
     if pixels is None:
         raise ValueError(source.geterror())
-    pixels = pixels.reshape(spec.height, spec.width, -1)[..., channels]
-    window = (spec.full_x, spec.full_y, spec.full_width, spec.full_height)
-    if window != (spec.x, spec.y, spec.width, spec.height):
+    if spec.roi_full != spec.roi:
         # Renderers store only the part of the frame that is not empty, or some overscan.
-        canvas = np.zeros((spec.full_height, spec.full_width, len(channels)), pixels.dtype)
-        x, y = spec.x - spec.full_x, spec.y - spec.full_y
-        overlap = pixels[max(0, -y) :, max(0, -x) :]
-        overlap = overlap[
-            : max(0, spec.full_height - max(0, y)), : max(0, spec.full_width - max(0, x))
-        ]
-        canvas[max(0, y) :, max(0, x) :][: overlap.shape[0], : overlap.shape[1]] = overlap
-        pixels = canvas
+        import OpenImageIO as oiio
+
+        stored = oiio.ImageBuf(pixels)
+        stored.set_origin(spec.x, spec.y)
+        pixels = stored.get_pixels(sample_type, spec.roi_full)
+    pixels = pixels.reshape(spec.full_height, spec.full_width, -1)[..., channels]
     return _read_display_transform(spec).apply(pixels)
 
 

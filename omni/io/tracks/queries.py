@@ -36,9 +36,7 @@ def apply_order(queries: Queries, order: QueryOrder) -> Queries:
     return queries
 
 
-def read_queries(
-    path: Path | str, timeline: Timeline | None = None, size: tuple[int, int] | None = None
-) -> tuple[np.ndarray, list[str] | None]:
+def read_queries(path: Path | str) -> tuple[np.ndarray, list[str] | None]:
     """Read query points and their optional names.
 
     Args:
@@ -46,18 +44,16 @@ def read_queries(
             `point_names` (N,); a table with the columns `t`, `y`, `x` and optionally `name`; or a
             point table saved by napari or ImageJ. Tables may use commas, semicolons, tabs or spaces
             as separators, and decimal commas.
-        timeline: Processed frames, to which t is converted if the file states frame numbers.
-        size: Frame size (H, W), to which y and x are converted if the file states its own.
 
     Returns:
         (N, 3) float32 queries (t, y, x), and their names, or None if no query has one. The name of
         an unnamed query is empty.
 
     Raises:
-        OmniError: The file is missing, unreadable, empty or malformed, a value is not finite, or a
-            query lies in a frame that is not processed.
+        OmniError: The file is missing, unreadable, empty or malformed, or a value is not finite.
     """
-    return _read_file(Path(path), timeline, size)[:2]
+    data, names, _ = _read_file(Path(path))
+    return data["query_points"], names
 
 
 def read_valid_queries(
@@ -65,10 +61,21 @@ def read_valid_queries(
 ) -> tuple[np.ndarray, list[str] | None]:
     """Do `read_queries` for the processed frames and region of a video, and check the points.
 
+    The points are converted if the file states its own frame numbers or frame size.
+
     Raises:
-        OmniError: `read_queries` or `check_queries` does. It names the point's row and name.
+        OmniError: `read_queries` or `check_queries` does, which names the point's row and name, or
+            a query lies in a frame that is not processed.
     """
-    points, names, rows = _read_file(Path(path), timeline, region.video)
+    path = Path(path)
+    data, names, rows = _read_file(path)
+    points = data["query_points"]
+    if np.size(data.get("frame_numbers", ())):
+        stated = read_timeline(path, data, data["frame_numbers"].size)
+        points[:, 0] = _convert_times(path, points[:, 0], stated.numbered_like(timeline), timeline)
+    if "size" in data:
+        size = parse_frame_size(path, data["size"])
+        points[:, :0:-1] = rescale(points[:, :0:-1], size, region.video)
 
     def describe(index: int) -> str:
         query = f"{path}, row {rows[index]}: the point" if rows else f"{path}: query {index}"
@@ -77,25 +84,13 @@ def read_valid_queries(
     return check_queries(points, len(timeline.times), region, describe), names
 
 
-def _read_file(
-    path: Path, timeline: Timeline | None, size: tuple[int, int] | None
-) -> tuple[np.ndarray, list[str] | None, list[int]]:
-    """Return the results of `read_queries`, and the row of each query if the file is a table."""
+def _read_file(path: Path) -> tuple[dict[str, np.ndarray], list[str] | None, list[int]]:
+    """Return the arrays of a file, the names, and the row of each query if the file is a table."""
     read = read_query_table if path.suffix.lower() in _TABLE_SUFFIXES else _read_npz
     data, names, rows = read(path)
-    points = data["query_points"]
-    if len(points) == 0:
+    if len(data["query_points"]) == 0:
         raise OmniError(f"{path} holds no queries: add at least one point")
-    if timeline is not None and np.size(data.get("frame_numbers", ())):
-        stated = read_timeline(path, data, data["frame_numbers"].size)
-        points[:, 0] = _convert_times(path, points[:, 0], stated.numbered_like(timeline), timeline)
-    if (
-        size is not None
-        and "size" in data
-        and (own := parse_frame_size(path, data["size"])) != size
-    ):
-        points[:, :0:-1] = rescale(points[:, :0:-1], own, size)
-    return points, names, rows
+    return data, names, rows
 
 
 def _convert_times(path: Path, t: np.ndarray, stated: Timeline, timeline: Timeline) -> np.ndarray:

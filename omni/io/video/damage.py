@@ -13,7 +13,10 @@ from typing import cast
 import av
 import numpy as np
 
-__all__ = ["DamageLog", "make_packet_check"]
+__all__ = ["MAX_REORDERED_FRAMES", "DamageLog", "make_packet_check"]
+
+MAX_REORDERED_FRAMES = 16
+"""Largest assumed distance between a frame's positions in decoding and display order."""
 
 _START_CODE = b"\0\0\1"
 """Separator of the NAL units in an H.264 or HEVC byte stream."""
@@ -57,22 +60,17 @@ class DamageLog:
             self._incomplete_packets.discard(packet - 1)
         self._dependencies.append((min(self._key_packet, packet), packet))
 
-    def is_settled(self, count: int, reach: int) -> bool:
-        """Return whether the first `count` frames and all frames that they refer to are recorded.
-
-        Args:
-            count: Number of frames in display order, at least 1.
-            reach: Number of frames by which the decoding order may differ from the display order.
-        """
+    def is_settled(self, count: int) -> bool:
+        """Return whether the first `count` > 0 frames and all that they refer to are recorded."""
         if len(self._dependencies) < count:
             return False
-        if len(self._dependencies) >= count + reach:
+        if len(self._dependencies) >= count + MAX_REORDERED_FRAMES:
             return True
         packets = [packet for _, packet in self._dependencies]
         last = max(packets[:count])
         if last in self._incomplete_packets:  # the next frame tells a loss from a join
             last += 1
-        awaited = set(range(max(packets[0], last - reach), last + 1))
+        awaited = set(range(max(packets[0], last - MAX_REORDERED_FRAMES), last + 1))
         return awaited <= {*packets, *self._damaged_packets}
 
     def find_damaged_frames(self, codec: av.VideoCodecContext) -> np.ndarray:

@@ -34,7 +34,6 @@ __all__ = [
     "differs_after_seek",
     "open_video_stream",
     "read_display_transform",
-    "read_geometry",
     "read_packets",
 ]
 
@@ -60,7 +59,6 @@ class VideoInfo:
     """Properties of a video file, determined by `probe_video`.
 
     Attributes:
-        size: Displayed frame size (H, W).
         timeline: Timing of the frames, except those found to be undecodable. Frame numbers skip
             dropped frames, and the frame rate excludes pauses.
         properties: Codec, pixel format and metadata of the stream.
@@ -73,7 +71,6 @@ class VideoInfo:
         is_partial: Whether the file may have more frames than the timeline.
     """
 
-    size: tuple[int, int]
     timeline: Timeline
     properties: StreamProperties
     display: DisplayTransform
@@ -83,11 +80,6 @@ class VideoInfo:
     damaged: np.ndarray
     seek_table: SeekTable | None = None
     is_partial: bool = False
-
-    def keep_border(self) -> "VideoInfo":
-        """Describe the same video with the pixels outside its clean aperture."""
-        display = self.display.keep_border()
-        return replace(self, display=display, size=display.size(self.properties.size))
 
 
 def decode_frames(
@@ -123,17 +115,6 @@ def decode_images(path: Path, selected: range, info: VideoInfo) -> Iterator[np.n
     """
     for frame, display in decode_frames(path, selected, info.seek_table):
         yield replace(display, border=info.display.border).apply(frame_to_image(frame))
-
-
-def read_geometry(path: Path) -> tuple[DisplayTransform, tuple[int, int]]:
-    """Read how the first frame of a video is displayed, and its stored size (h, w).
-
-    Raises:
-        OmniError: The file is not a readable video.
-    """
-    for frame, display in decode_frames(path, range(1)):
-        return display, (frame.height, frame.width)
-    raise OmniError(f"{path} is not a readable video: no frame can be decoded")
 
 
 @contextmanager

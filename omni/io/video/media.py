@@ -75,7 +75,8 @@ class Media:
         """Return the same input with the pixels outside the clean aperture of a video file."""
         if self.info is None or not any(self.info.display.border):
             return self
-        return replace(_open_video(self.path, self.info.keep_border()), timeline=self.timeline)
+        info = replace(self.info, display=self.info.display.keep_border())
+        return replace(_open_video(self.path, info), timeline=self.timeline)
 
     def __len__(self) -> int:
         return len(self.timeline.times)
@@ -160,17 +161,18 @@ def read_raster(path: Path, size: tuple[int, int]) -> Raster | None:
         files = list_images(path) if path.is_dir() else list_sequence_files(path)
         rasters = [read_image_raster(file) for file in files[:1]]
     elif path.suffix.lower() not in (*IMAGE_SUFFIXES, ".npy", ".npz"):
-        from omni.io.video.decoding import read_geometry
+        from omni.io.video.decoding import decode_frames
 
-        display, stored = read_geometry(path)
-        rasters = [display.to_raster(stored), display.keep_border().to_raster(stored)]
+        for frame, display in decode_frames(path, range(1)):
+            stored = frame.height, frame.width
+            rasters = [display.to_raster(stored), display.keep_border().to_raster(stored)]
     return next((raster for raster in rasters if raster and raster.displayed_size == size), None)
 
 
 def _open_video(path: Path, info: "VideoInfo") -> Media:
     return Media(
         path,
-        info.size,
+        info.display.size(info.properties.size),
         info.timeline,
         partial(_read_video, path.absolute(), info),
         [path],

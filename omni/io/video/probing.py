@@ -14,7 +14,7 @@ from av.video.stream import VideoStream
 
 from omni.errors import OmniError
 from omni.geometry.timeline import Timeline
-from omni.io.video.damage import DamageLog, make_packet_check
+from omni.io.video.damage import MAX_REORDERED_FRAMES, DamageLog, make_packet_check
 from omni.io.video.decoding import (
     SeekTable,
     VideoInfo,
@@ -29,9 +29,6 @@ from omni.io.video.timestamps import infer_timeline
 from omni.runtime.progress import report_slow_decoding
 
 __all__ = ["probe_video"]
-
-_MAX_REORDERED_FRAMES = 16
-"""Largest assumed distance between a frame's positions in decoding and display order."""
 
 _log = logging.getLogger(__name__)
 
@@ -136,7 +133,6 @@ class _Probe:
 
         has_free_clock = container.format.flags & av.format.Flags.ts_discont.value
         return VideoInfo(
-            size,
             timeline,
             properties,
             display,
@@ -164,9 +160,9 @@ class _Probe:
                     f"to {width}x{height}: re-encode it at a constant size"
                 )
 
-            if self._damage.is_settled(needed, _MAX_REORDERED_FRAMES):
+            if self._damage.is_settled(needed):
                 needed = self._estimate_needed()  # it changes if some packets held no frame
-                if self._damage.is_settled(needed, _MAX_REORDERED_FRAMES):
+                if self._damage.is_settled(needed):
                     return
         self._reached_end = True
 
@@ -282,7 +278,7 @@ def _index_packets(path: Path, stop: int) -> _PacketIndex:
     with open_video_stream(path) as (container, stream):
         packets = filter(None, read_packets(container, stream, log))
         shown = (packet for packet in packets if not packet.is_discard)  # by an edit list
-        for packet in islice(shown, stop + 2 * _MAX_REORDERED_FRAMES if stop else None):
+        for packet in islice(shown, stop + 2 * MAX_REORDERED_FRAMES if stop else None):
             num_shown += 1
             if packet.pts is None:
                 continue

@@ -12,7 +12,7 @@ from typing import Any
 from omni.config import load_config
 from omni.errors import OmniError
 from omni.io.images.numbering import list_sequence_files
-from omni.io.video.source import open_configured_video
+from omni.io.video.source import open_video
 from omni.runtime.files import find_recorded
 from omni.runtime.hashing import digest_path
 from omni.storage.layout import RunPaths
@@ -57,9 +57,7 @@ def has_fingerprint(path: Path, run: Path, record: dict[str, Any]) -> bool:
     with suppress(OmniError, OSError):
         if fingerprint and _exists(path):
             data = load_config(str(RunPaths(run).config)).data
-            return bool(
-                open_configured_video(path, data, False, fingerprint).fingerprint == fingerprint
-            )
+            return bool(open_video(path, data, False, fingerprint).fingerprint == fingerprint)
     return False
 
 

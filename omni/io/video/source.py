@@ -41,7 +41,6 @@ from omni.runtime.threads import map_in_order
 __all__ = [
     "VideoSource",
     "check_size",
-    "open_configured_video",
     "open_video",
     "select_frames",
     "select_region",
@@ -51,6 +50,7 @@ _LINEAR_SUFFIXES = {".exr", ".hdr"}
 """Formats that store linear light by convention."""
 _LEVEL_SAMPLE_FRAMES = 16
 """Maximum number of frames sampled to estimate the black and white levels."""
+_WHOLE_VIDEO = DataConfig()
 
 _log = logging.getLogger(__name__)
 
@@ -311,13 +311,9 @@ class VideoSource:
 
 def open_video(
     path: Path | str,
-    start: int = 0,
-    stop: int = 0,
-    stride: int = 1,
-    numbers: str = "",
-    colorspace: str = "auto",
-    fps: float = 0,
+    data: DataConfig = _WHOLE_VIDEO,
     is_seekable: bool = False,
+    fingerprint: str | None = None,
 ) -> VideoSource:
     """Open a video file, an image sequence or a stack, and select a range of frames.
 
@@ -327,46 +323,47 @@ def open_video(
     Args:
         path: A video file, a folder of images, a pattern such as `plate.####.exr`, `plate.%04d.exr`
             or `plate.*.exr`, a TIFF stack, or an `.npy` or `.npz` array.
-        start: Zero-based position of the first frame.
-        stop: Position to stop before; 0 reads to the end.
-        stride: Step between selected frames. The frame rate is divided by it.
-        numbers: Inclusive range of frame numbers, such as `1001-1096` or `1001-1096x2`; empty for
-            all frames. `start`, `stop` and `stride` apply within this range.
-        colorspace: Interpretation of high-bit-depth values: `linear` light, `display`-encoded, or
-            `auto`, which treats only EXR and HDR files as linear, and tone-maps HLG and PQ video.
-        fps: Frame rate of the input; 0 reads it from the file, if available.
+        data: Frame selection, color space, frame rate and region. `start`, `stop` and `stride`
+            apply within the range `frames`.
         is_seekable: `VideoSource.is_seekable` of an earlier result, which saves the decoding. The
             caller must check that both have the same fingerprint.
+        fingerprint: That of a run's frames. If they were stored without the clean aperture or the
+            tone mapping, the video is read in the same way.
 
     Raises:
         OmniError: The input is missing or unreadable, mixes sequences or frame sizes, or the
-            selection is out of range or has fewer than two frames.
+            selection or the region is out of range, or there are fewer than two frames.
     """
     path = Path(path)
-    if start < 0 or 0 != stop <= start or stride < 1:
+    if 0 != data.stop <= data.start:
         raise OmniError(
-            f"invalid frame selection {start}:{stop}:{stride} for {path}: data.start must not be "
-            "negative, data.stop must be after start (or 0 for the end), and data.stride must be "
-            "at least 1"
+            f"invalid frame selection {data.start}:{data.stop}:{data.stride} for {path}: "
+            "data.start must not be negative, data.stop must be after start (or 0 for the end), "
+            "and data.stride must be at least 1"
         )
-    if numbers:
-        count_needed = partial(count_needed_frames, parse_frame_range(numbers), stop)
+    if data.frames:
+        count_needed = partial(count_needed_frames, parse_frame_range(data.frames), data.stop)
         media = open_media(path, 0, is_seekable, count_needed)
     else:
-        media = open_media(path, stop, is_seekable)
-    if fps:
-        media = replace(media, timeline=media.timeline.with_rate(fps))
-    selection = select_by_number(media, numbers) if numbers else range(len(media))
-    frames = selection[select_by_position(path, len(selection), start, stop, stride)]
-    return select_frames(media, frames, colorspace)
+        media = open_media(path, data.stop, is_seekable)
+    if data.fps:
+        media = replace(media, timeline=media.timeline.with_rate(data.fps))
+    selection = select_by_number(media, data.frames) if data.frames else range(len(media))
+    frames = selection[select_by_position(path, len(selection), data.start, data.stop, data.stride)]
+    source = select_frames(media, frames, data.colorspace)
+    if fingerprint is not None:
+        readings = _list_readings(source, data.colorspace)
+        source = next((other for other in readings if other.fingerprint == fingerprint), source)
+    return select_region(source, data.region)
 
 
 def select_frames(
     media: Media, frames: range, colorspace: str = "auto", maps_tones: bool = True
 ) -> VideoSource:
-    """Return the frames at some positions of an open input. See `open_video` for `colorspace`.
+    """Return the frames at some positions of an open input.
 
-    Without `maps_tones`, the signal of HDR video is shown as it is.
+    With the `colorspace` `auto`, only EXR and HDR files are linear, and HLG and PQ video is
+    tone-mapped. Without `maps_tones`, its signal is shown as it is.
 
     Raises:
         OmniError: The frames are unreadable or differ in size.
@@ -391,40 +388,6 @@ def _extend_fingerprint(source: VideoSource, conversion: str) -> VideoSource:
     """Add the description of a conversion, which changes the frames, to their fingerprint."""
     fingerprint = hashlib.sha256(f"{source.fingerprint} {conversion}".encode()).hexdigest()[:16]
     return replace(source, fingerprint=fingerprint)
-
-
-def open_configured_video(
-    path: Path | str,
-    data: DataConfig,
-    is_seekable: bool = False,
-    fingerprint: str | None = None,
-) -> VideoSource:
-    """Open a video with the frame selection, color space and region of the `data` settings.
-
-    Args:
-        path: See `open_video`.
-        data: The settings.
-        is_seekable: See `open_video`.
-        fingerprint: That of a run's frames. If they were stored without the clean aperture or the
-            tone mapping, the video is read in the same way.
-
-    Raises:
-        OmniError: `open_video` fails, or the region is not inside the frame.
-    """
-    source = open_video(
-        path,
-        start=data.start,
-        stop=data.stop,
-        stride=data.stride,
-        numbers=data.frames,
-        colorspace=data.colorspace,
-        fps=data.fps,
-        is_seekable=is_seekable,
-    )
-    if fingerprint is not None:
-        readings = _list_readings(source, data.colorspace)
-        source = next((other for other in readings if other.fingerprint == fingerprint), source)
-    return select_region(source, data.region)
 
 
 def select_region(source: VideoSource, region: str) -> VideoSource:

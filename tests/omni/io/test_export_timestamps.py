@@ -13,6 +13,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
+from omni.config import DataConfig
 from omni.geometry.timeline import Timeline
 from omni.io.tracks.api import Tracks
 from omni.io.video.source import open_video
@@ -110,7 +111,7 @@ def test_exported_frame_numbers_and_seconds_match_the_video(
     ticks = [tick for tick in range(count) if tick not in lost]
     encode_video(folder / f"a.{suffix}", ticks, rate)
     seconds, decoded = read_ffmpeg_timestamps(folder / f"a.{suffix}"), np.arange(len(ticks))
-    timeline = open_video(folder / f"a.{suffix}", start, 0, stride).timeline
+    timeline = open_video(folder / f"a.{suffix}", DataConfig(start=start, stride=stride)).timeline
     expected, ticks = seconds[start::stride], np.array(ticks)[start::stride]
     exported = export_and_read_times(make_static_tracks(timeline), folder)
     rounding = 1.01e-3  # containers round timestamps to milliseconds

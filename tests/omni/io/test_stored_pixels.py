@@ -14,13 +14,15 @@ import pytest
 import omni
 from omni.apps.stabilize.task import write_transforms
 from omni.apps.stabilize.transforms import Transforms
+from omni.config import DataConfig
 from omni.errors import OmniError
 from omni.geometry.coords import grid_queries, pixel_centers
 from omni.geometry.raster import Raster
+from omni.geometry.region import Region
 from omni.geometry.timeline import Timeline
 from omni.io.exr_maps import convert_to_stored
 from omni.io.tracks.api import Tracks
-from omni.io.tracks.queries import read_queries
+from omni.io.tracks.queries import read_valid_queries
 from omni.io.video.source import open_video
 from omni.storage.manifest import parse_raster, serialize_raster
 from tests.commands import FAST_OPTIONS, run_cli
@@ -118,7 +120,8 @@ def test_files_come_back_in_displayed_pixels(tmp_path, kind):
     assert (loaded.size, loaded.raster) == (tracks.size, RASTER)
     np.testing.assert_allclose(loaded.tracks, tracks.tracks)
     np.testing.assert_allclose(loaded.query_points, tracks.query_points)
-    np.testing.assert_allclose(read_queries(path, MOVIE, tracks.size)[0], tracks.query_points)
+    region = Region(tracks.size, (0, 0), tracks.size, tracks.size)
+    np.testing.assert_allclose(read_valid_queries(path, MOVIE, region)[0], tracks.query_points)
 
 
 def test_invalid_raster_is_refused(tmp_path):
@@ -164,7 +167,10 @@ def test_shape_of_motion_gets_one_track_per_stored_pixel(tmp_path):
 
 def test_stabilization_of_a_movie_moves_its_stored_pixels(tmp_path):
     frames = np.zeros((6, 96, 128, 3), np.uint8)
-    video = open_video(write_movie(tmp_path / "a.mov", frames, 2, 0, RASTER.aperture), 2, stride=2)
+    video = open_video(
+        write_movie(tmp_path / "a.mov", frames, 2, 0, RASTER.aperture),
+        DataConfig(start=2, stride=2),
+    )
     transforms = Transforms.identity(2)
     transforms = replace(transforms, views=np.array([np.eye(3), [[1, 0, 8], [0, 1, 3], [0, 0, 1]]]))
     write_transforms(tmp_path / "a.nk", transforms, video)

@@ -10,10 +10,12 @@ import omni
 from omni.cli.view import visualize
 from omni.evaluation.metrics import evaluate
 from omni.evaluation.truth import load_truth
+from omni.geometry.region import Region
 from omni.geometry.timeline import Timeline
-from omni.io.tracks.queries import read_queries
+from omni.io.tracks.queries import read_valid_queries
 
 SIZE = (48, 64)
+REGION = Region(SIZE, (0, 0), SIZE, SIZE)
 
 
 def video(*frames):
@@ -49,9 +51,9 @@ def test_queries_keep_their_source_frame_and_place(tmp_path, suffix, stated, pro
     make_tracks(stated, (24, 128)).save(path := tmp_path / f"q{suffix}")
     if expected is None:
         with pytest.raises(omni.OmniError, match="such as 4"):
-            read_queries(path, processed, SIZE)
+            read_valid_queries(path, processed, REGION)
     else:
-        points = read_queries(path, processed, SIZE)[0]
+        points = read_valid_queries(path, processed, REGION)[0]
         assert points[2 if suffix == ".csv" else 0].tolist() == [expected, 20, 10]
 
 

@@ -17,6 +17,7 @@ from omni.apps.remove import inpaint
 from omni.apps.shared.output import EditOutput
 from omni.apps.stabilize import stabilize
 from omni.cli import main
+from omni.config import DataConfig
 from omni.errors import OmniError
 from omni.io.video.media import expand_video_glob
 from omni.io.video.properties import shift_timecode
@@ -45,7 +46,7 @@ def create_video(name, options="", size="64x48", rate="25"):
 
 
 def rewrite(name, out, numbers="", content="edited", **options):
-    source = open_video(name, numbers=numbers)
+    source = open_video(name, DataConfig(frames=numbers))
     EditOutput(source.path.with_name(out), source, content, **options).write(source.native_frames())
 
 

@@ -7,16 +7,18 @@ import numpy as np
 import pytest
 
 from omni.errors import OmniError
-from omni.io.tracks.queries import read_queries
+from omni.geometry.region import Region
+from omni.geometry.timeline import Timeline
+from omni.io.tracks.queries import read_queries, read_valid_queries
 
 POINTS = [[0, 72.5, 1052.25], [3, 20, 100]]
 
 
 @pytest.fixture
 def read(tmp_path):
-    def read_text(text, encoding="utf-8", **options):
+    def read_text(text, encoding="utf-8"):
         (tmp_path / "q.csv").write_bytes(text.encode(encoding))
-        points, names = read_queries(tmp_path / "q.csv", **options)
+        points, names = read_queries(tmp_path / "q.csv")
         return points.tolist(), names
 
     return read_text
@@ -122,11 +124,14 @@ def test_decimals_and_sums_that_leave_no_doubt_are_read(read, text, expected):
     assert read(text)[0][-1] == expected
 
 
-def test_the_stated_frame_size_survives_a_spreadsheet(read):
+def test_the_stated_frame_size_survives_a_spreadsheet(tmp_path):
     text = '# {"made_by": "omni", "format_version": 1, "width": 64, "height": 48}\ntime,x,y\n0,8,6'
     csv.writer(saved := io.StringIO(), delimiter=";").writerows(csv.reader(text.splitlines()))
     for form in (text, saved.getvalue()):
-        assert read(form, size=(96, 128))[0] == [[0, 12, 16]]
+        (tmp_path / "q.csv").write_bytes(form.encode())
+        region = Region((96, 128), (0, 0), (96, 128), (96, 128))
+        points, _ = read_valid_queries(tmp_path / "q.csv", Timeline.uniform(2), region)
+        assert points.tolist() == [[0, 12, 16]]
 
 
 @pytest.mark.parametrize(

@@ -6,6 +6,7 @@ from PIL import Image
 
 from omni.apps.paint.painted_frames import extract_paint_layers
 from omni.apps.shared.output import EditOutput
+from omni.config import DataConfig
 from omni.io.images.transfer_functions import ToneMap, compress_highlights, from_linear, to_linear
 from omni.io.masks import load_masks
 from omni.io.video.source import open_video
@@ -27,7 +28,9 @@ def test_aperture_is_cropped_before_the_rotation(tmp_path, rotation):
         video.raster.crop(np.rot90(whole[0], rotation // 90)), expected[0]
     )
     assert video.is_seekable
-    np.testing.assert_array_equal(list(open_video(path, 5, is_seekable=True)), expected[5:])
+    np.testing.assert_array_equal(
+        list(open_video(path, DataConfig(start=5), is_seekable=True)), expected[5:]
+    )
 
 
 def test_aspect_stretches_only_the_aperture(tmp_path):
@@ -89,7 +92,7 @@ def test_tables_give_the_tone_mapping_of_edited_images(transfer, dtype):
 @pytest.mark.parametrize("transfer, colorspace", [("bt2020-10", "auto"), ("smpte2084", "display")])
 def test_other_deep_video_is_not_tone_mapped(tmp_path, transfer, colorspace):
     path = write_movie(tmp_path / "clip.mov", FRAMES[:2], hdr=transfer)
-    video = open_video(path, colorspace=colorspace)
+    video = open_video(path, DataConfig(colorspace=colorspace))
     np.testing.assert_array_equal(list(video), np.stack(list(video.native_frames())) >> 8)
 
 

@@ -4,7 +4,7 @@ import av
 import numpy as np
 import pytest
 
-from omni.config import load_config
+from omni.config import DataConfig, load_config
 from omni.io.video.source import open_video
 from omni.pipeline.preprocessing import prepare
 from omni.storage.store import Store
@@ -77,8 +77,8 @@ def test_transport_streams_are_damaged_by_a_loss_but_not_by_a_join(tmp_path, cap
 
 def test_damage_after_the_selection_counts_only_if_it_is_inherited(tmp_path, caplog):
     _, damaged = write_clips(tmp_path, "mp4", MPEG4_OPEN_GOP, 6)
-    assert not open_video(damaged, stop=4).damaged_frames.any() and not caplog.records
-    assert open_video(damaged, stop=5).damaged_frames.tolist() == [False] * 4 + [True]
+    assert not open_video(damaged, DataConfig(stop=4)).damaged_frames.any() and not caplog.records
+    assert open_video(damaged, DataConfig(stop=5)).damaged_frames.tolist() == [False] * 4 + [True]
 
 
 @pytest.mark.slow

@@ -11,6 +11,7 @@ from PIL import Image
 
 import omni
 from omni.cli.main import main
+from omni.config import DataConfig
 from omni.errors import OmniError
 from omni.io.masks import load_masks
 from omni.io.video import decoding
@@ -82,8 +83,8 @@ def test_an_excerpt_equals_that_of_the_whole_video(tmp_path, decoded, suffix, ti
     numbers = f"{expected.timeline.numbers[0]:g}-{expected.timeline.numbers[-1]:g}"
     decoded.clear()
 
-    first = open_video(path, numbers=numbers)
-    reopened = open_video(path, numbers=numbers, is_seekable=first.is_seekable)
+    first = open_video(path, DataConfig(frames=numbers))
+    reopened = open_video(path, DataConfig(frames=numbers), is_seekable=first.is_seekable)
     for excerpt in first, reopened:
         assert excerpt.fingerprint == expected.fingerprint
         np.testing.assert_equal(vars(excerpt.media.timeline), vars(whole.media.timeline))
@@ -92,7 +93,9 @@ def test_an_excerpt_equals_that_of_the_whole_video(tmp_path, decoded, suffix, ti
 
 
 def test_a_stop_within_the_range_ends_the_decoding(tmp_path, decoded):
-    assert open_video(record(tmp_path / "clip.mp4"), stop=3, numbers="2-50").frames == range(2, 5)
+    assert open_video(
+        record(tmp_path / "clip.mp4"), DataConfig(stop=3, frames="2-50")
+    ).frames == range(2, 5)
     assert max(decoded) == 5
 
 
@@ -101,17 +104,17 @@ def test_a_later_change_of_size_is_ignored(tmp_path, caplog, b_frames):
     path = record(tmp_path / "joined.ts", b_frames=b_frames)
     smaller = record(tmp_path / "smaller.ts", frames=[frame[:32] for frame in FRAMES])
     path.write_bytes(path.read_bytes() + smaller.read_bytes())
-    assert len(list(open_video(path, numbers="50-59"))) == 10
+    assert len(list(open_video(path, DataConfig(frames="50-59")))) == 10
     assert "damaged" not in caplog.text
     with pytest.raises(OmniError, match="changes its size at frame 60"):
-        open_video(path, numbers="50-60")
+        open_video(path, DataConfig(frames="50-60"))
 
 
-@pytest.mark.parametrize("selection", [{"numbers": "2-5"}, {"start": 2, "stop": 6}])
+@pytest.mark.parametrize("selection", [{"frames": "2-5"}, {"start": 2, "stop": 6}])
 def test_later_masks_are_not_decoded(tmp_path, decoded, selection):
     mattes = np.zeros((60, 64, 64, 3), np.uint8)
     mattes[3, :32] = 255
-    source = open_video(record(tmp_path / "clip.mp4"), **selection)
+    source = open_video(record(tmp_path / "clip.mp4"), DataConfig(**selection))
     masks = load_masks(record(tmp_path / "masks.mp4", frames=mattes), source)
     assert [mask.mean() for mask in masks.values()] == [0, 0.5, 0, 0]
     assert max(decoded) == 6
@@ -132,7 +135,7 @@ def test_animations_are_timed_without_decoding(tmp_path, monkeypatch, suffix):
         seek(image, position)
 
     monkeypatch.setattr(plugin, "seek", record_seek)
-    source = open_video(path, numbers="1-2")
+    source = open_video(path, DataConfig(frames="1-2"))
     assert len(list(source)) == 2
     assert max(visited) == 2
     np.testing.assert_allclose(source.media.timeline.seconds, [0, 0.04, 0.11, 0.15, 0.5])
@@ -146,14 +149,14 @@ def test_later_images_and_pages_may_be_unreadable(tmp_path):
     tifffile.imwrite(stack, np.stack(FRAMES[:5]), compression="zlib")
     stack.write_bytes(stack.read_bytes()[:-100])
     for path in tmp_path / "#.png", stack:
-        np.testing.assert_array_equal(list(open_video(path, numbers="0-3")), FRAMES[:4])
+        np.testing.assert_array_equal(list(open_video(path, DataConfig(frames="0-3"))), FRAMES[:4])
 
 
 def test_a_long_way_to_the_first_frame_shows_progress(tmp_path, monkeypatch, caplog):
     monkeypatch.setattr("omni.runtime.progress.QUIET_DECODING_SECONDS", 0)
     monkeypatch.setattr("omni.runtime.progress.FIRST_LOG_INTERVAL_SECONDS", 0)
     caplog.set_level(logging.INFO, "omni")
-    source = open_video(record(tmp_path / "unseekable.h264"), numbers="50-53")
+    source = open_video(record(tmp_path / "unseekable.h264"), DataConfig(frames="50-53"))
     assert "of 53 frames" in caplog.text
     list(source)
     assert "of 50 frames" in caplog.text

@@ -11,6 +11,7 @@ import pytest
 import tifffile
 from PIL import Image
 
+from omni.config import DataConfig
 from omni.errors import OmniError
 from omni.io.masks import load_masks
 from omni.io.video.source import open_video
@@ -69,7 +70,7 @@ def test_tiff_stacks_are_read(tmp_path, kind):
         options = {"imagej": {"imagej": True, "metadata": {"axes": "TYX"}}}
         options["zlib"] = {"compression": "zlib"}
         tifffile.imwrite(path, (truth * 3 + 90).astype(np.uint16), **options.get(kind, {}))
-    source = open_video(path, 1, 8, 2)
+    source = open_video(path, DataConfig(start=1, stop=8, stride=2))
     assert source.size == SIZE and source.num_frames == 4
     assert_same_content(source, truth[1:8:2])
 
@@ -109,14 +110,14 @@ def test_exr_sequence_is_gamma_encoded_and_keeps_frame_numbers(tmp_path):
         assert source.timeline.numbers.tolist() == list(range(1001, 1009)), pattern
         assert source.timeline.names.tolist()[0] == "plate.1001.exr"
         assert_same_content(source, truth)
-    part = open_video(tmp_path, numbers="1003-1007x2", fps=24)
+    part = open_video(tmp_path, DataConfig(frames="1003-1007x2", fps=24))
     assert part.timeline.numbers.tolist() == [1003, 1005, 1007] and part.timeline.fps == 12
-    raw = decode_gray(open_video(tmp_path, colorspace="display"))
+    raw = decode_gray(open_video(tmp_path, DataConfig(colorspace="display")))
     assert raw.mean() < decode_gray(source).mean() - 20, "the sRGB curve should brighten the image"
     with pytest.raises(OmniError, match="1-5 .* 1001 to 1008"):
-        open_video(tmp_path, numbers="1-5")
+        open_video(tmp_path, DataConfig(frames="1-5"))
     with pytest.raises(OmniError, match="invalid frame range"):
-        open_video(tmp_path, numbers="first ten")
+        open_video(tmp_path, DataConfig(frames="first ten"))
 
 
 def test_frame_rate_is_read_from_image_metadata(tmp_path):
@@ -143,7 +144,7 @@ def test_frame_rate_is_read_from_image_metadata(tmp_path):
     for name in ("#.hdr", "plain.tif"):
         timeline = open_video(tmp_path / name).timeline
         assert np.isnan(timeline.fps) and np.isnan(timeline.seconds).all(), name
-        assert open_video(tmp_path / name, fps=50).timeline.seconds[1] == 0.02
+        assert open_video(tmp_path / name, DataConfig(fps=50)).timeline.seconds[1] == 0.02
 
 
 @pytest.mark.parametrize("suffix", ["webp", "png", "avif"])

@@ -7,6 +7,7 @@ import av
 import numpy as np
 import pytest
 
+from omni.config import DataConfig
 from omni.io.video import decoding
 from omni.io.video.cache import cache_frames
 from omni.io.video.source import open_video
@@ -60,15 +61,15 @@ def test_a_wrong_table_only_costs_time(tmp_path):
 @pytest.mark.parametrize("stop", [0, 13, 45])
 @pytest.mark.parametrize("name", ["open.mp4", "open.mkv", "stream.ts", "shuffled.avi"])
 def test_reopening_from_the_packets_gives_the_same_video(tmp_path, name, stop):
-    first = open_video(encode(tmp_path, name), 3, stop)
-    second = open_video(first.path, 3, stop, is_seekable=first.is_seekable)
+    first = open_video(encode(tmp_path, name), DataConfig(start=3, stop=stop))
+    second = open_video(first.path, DataConfig(start=3, stop=stop), is_seekable=first.is_seekable)
     assert second.fingerprint == first.fingerprint and not second.damaged_frames.any()
     np.testing.assert_equal(vars(second.timeline), vars(first.timeline))
 
 
 @pytest.mark.parametrize("capacity, passes", [(100, 1), (5, 3), (0, 3)])
 def test_the_cache_decodes_again_only_what_does_not_fit(tmp_path, monkeypatch, capacity, passes):
-    video, calls = open_video(encode(tmp_path), 4, stride=2), []
+    video, calls = open_video(encode(tmp_path), DataConfig(start=4, stride=2)), []
     frames, decode = list(video), decoding.decode_images
     monkeypatch.setattr(decoding, "decode_images", lambda *a: calls.append(a) or decode(*a))
     monkeypatch.setattr("omni.io.video.cache.MAX_BYTES", capacity * frames[0].nbytes)
@@ -87,4 +88,8 @@ def test_a_palette_that_only_the_first_packet_holds_is_not_lost(tmp_path):
         for t in range(6):
             image = np.full((16, 16), 10 * t, np.uint8), palette
             container.mux(stream.encode(av.VideoFrame.from_ndarray(image, "pal8")))
-    assert next(iter(open_video(tmp_path / "indexed.avi", 4)))[0, 0].tolist() == [40, 120, 200]
+    assert next(iter(open_video(tmp_path / "indexed.avi", DataConfig(start=4))))[0, 0].tolist() == [
+        40,
+        120,
+        200,
+    ]

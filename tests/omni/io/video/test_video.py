@@ -12,6 +12,7 @@ import numpy as np
 import pytest
 from PIL import Image
 
+from omni.config import DataConfig
 from omni.errors import OmniError
 from omni.io.images.reading import read_mask
 from omni.io.masks import load_masks
@@ -79,9 +80,13 @@ def test_every_container_yields_all_frames_in_order_twice(tmp_path, name, codec,
 
 
 def test_range_and_stride_select_the_same_frames_of_file_and_folder(tmp_path):
-    file = open_video(write_av(tmp_path / "a.mp4", "libx264", range(12)), 2, 11, 3)
+    file = open_video(
+        write_av(tmp_path / "a.mp4", "libx264", range(12)), DataConfig(start=2, stop=11, stride=3)
+    )
     names = [f"{number}.png" for number in range(12)]
-    folder = open_video(write_folder(tmp_path / "a", names), 2, 11, 3, fps=24)
+    folder = open_video(
+        write_folder(tmp_path / "a", names), DataConfig(start=2, stop=11, stride=3, fps=24)
+    )
     for source, fps in ((file, 25), (folder, 24)):
         assert [decode_frame_number(frame) for frame in source] == [2, 5, 8]
         assert source.num_frames == 3 and source.timeline.fps == pytest.approx(fps / 3)
@@ -154,8 +159,14 @@ def test_fingerprint_depends_only_on_content_and_selection(tmp_path):
     copy = tmp_path / "moved" / "b.mp4"
     copy.write_bytes(first.read_bytes())
     other = write_av(tmp_path / "c.mp4", "libx264", range(1, 7))
-    fingerprints = [open_video(first, 0, 6).fingerprint, open_video(first, 0, 6, 2).fingerprint]
-    fingerprints += [open_video(first, 1, 6).fingerprint, open_video(other).fingerprint]
+    fingerprints = [
+        open_video(first, DataConfig(stop=6)).fingerprint,
+        open_video(first, DataConfig(stop=6, stride=2)).fingerprint,
+    ]
+    fingerprints += [
+        open_video(first, DataConfig(start=1, stop=6)).fingerprint,
+        open_video(other).fingerprint,
+    ]
     assert len(set(fingerprints)) == 4
     assert open_video(copy).fingerprint == fingerprints[0]
     folder = write_folder(tmp_path / "f", ["0.png", "1.png"])
@@ -193,21 +204,22 @@ def test_truncated_video_yields_intact_frames_and_warns(tmp_path, caplog, suffix
 @pytest.mark.parametrize(
     "selection, message",
     [
-        ((-1, 0, 1), "negative"),
+        ((-1, 0, 1), "data.start"),
         ((0, 0, 0), "stride"),
         ((6, 0, 1), "has 6 frames"),
         ((0, 7, 1), "has 6 frames"),
         ((4, 5, 1), "fewer than 2"),
         ((4, 2, 1), "after start"),
-        ((0, -2, 1), "after start"),
+        ((0, -2, 1), "data.stop"),
         ((0, 0, 6), "fewer than 2"),
     ],
 )
 def test_invalid_ranges_raise_clear_errors(tmp_path, selection, message):
     path = write_av(tmp_path / "a.mp4", "libx264", range(6))
     folder = write_folder(tmp_path / "f", [f"{number}.png" for number in range(6)])
+    data = dict(zip(("start", "stop", "stride"), selection, strict=True))
     for source in (path, folder):
-        check_error(lambda source=source: open_video(source, *selection), message)
+        check_error(lambda source=source: open_video(source, DataConfig(**data)), message)
 
 
 def check_error(action, *parts):
@@ -258,7 +270,7 @@ def test_frames_of_different_sizes_name_the_file_and_both_sizes(tmp_path):
     folder = write_folder(tmp_path / "f", ["0.png", "1.png", "2.png"])
     Image.fromarray(make_numbered_frame(0, (20, 30))).save(folder / "1.png")
     check_error(lambda: open_video(folder), "1.png", "30x20", "96x64")
-    assert len(open_video(folder, stride=2)) == 2, "unselected frames must be ignored"
+    assert len(open_video(folder, DataConfig(stride=2))) == 2, "unselected frames must be ignored"
 
 
 def test_undecodable_frame_is_named(tmp_path):
@@ -290,7 +302,7 @@ def test_indexed_masks_are_matched_by_frame_name(tmp_path):
     masks.mkdir()
     for number in (1, 2, 5, 7):
         save_indexed(masks / f"x{number}.png", make_labels(number))
-    loaded = load_masks(masks, open_video(folder, 1, 8, 2))
+    loaded = load_masks(masks, open_video(folder, DataConfig(start=1, stop=8, stride=2)))
     assert sorted(loaded) == [0, 2, 3]
     for index, number in ((0, 1), (2, 5), (3, 7)):
         np.testing.assert_array_equal(loaded[index], make_labels(number))
@@ -298,7 +310,9 @@ def test_indexed_masks_are_matched_by_frame_name(tmp_path):
 
 
 def test_masks_of_video_file_are_matched_by_number_or_order(tmp_path):
-    source = open_video(write_av(tmp_path / "a.mp4", "libx264", range(6)), 2, 6, 2)
+    source = open_video(
+        write_av(tmp_path / "a.mp4", "libx264", range(6)), DataConfig(start=2, stop=6, stride=2)
+    )
     cases = {
         "numbers": {f"{number:05d}": number for number in range(6)},
         "sparse": {"mask_4": 4},
@@ -325,7 +339,7 @@ def test_mask_matching_is_independent_of_stop(tmp_path):
         for number in range(0, 12, step):
             save_indexed(masks / f"{number + first:05d}.png", make_labels(number))
         for stop in (0, 4, 6, 12):
-            loaded = load_masks(masks, open_video(video, stop=stop))
+            loaded = load_masks(masks, open_video(video, DataConfig(stop=stop)))
             assert list(loaded) == list(range(0, stop or 12, step)), (case, stop)
             for number, labels in loaded.items():
                 np.testing.assert_array_equal(labels, make_labels(number), f"{case} {stop}")
@@ -359,7 +373,7 @@ def test_sparse_masks_use_ffmpeg_or_opencv_numbering(tmp_path, caplog):
 def test_single_mask_belongs_to_the_frame_of_its_name_or_the_first(tmp_path, name, index):
     folder = write_folder(tmp_path / "f", [f"x{number}.png" for number in range(6)])
     save_indexed(tmp_path / f"{name}.png", make_labels(1))
-    loaded = load_masks(tmp_path / f"{name}.png", open_video(folder, stride=2))
+    loaded = load_masks(tmp_path / f"{name}.png", open_video(folder, DataConfig(stride=2)))
     assert list(loaded) == [index]
 
 
