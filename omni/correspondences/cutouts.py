@@ -13,7 +13,6 @@ from dataclasses import dataclass
 import numpy as np
 from scipy.ndimage import gaussian_filter1d
 
-from omni.correspondences.flow.graph import FlowGraph
 from omni.correspondences.interface import AGREEMENT_RADIUS_PX, FrameQueries, Selection
 from omni.correspondences.sources import CUTOUT, Trait, has_trait
 from omni.geometry.coords import REFERENCE_SIDE_PX, inside, length, locate_pixels
@@ -45,13 +44,13 @@ class ObjectTracker:
     Attributes:
         cutout: Geometry of the cutout.
         labels: (T, h, w) object labels of the video.
-        flow_graph: Flows between the cutout's frames.
+        size: (h, w) of the cutout's frames.
         select: Returns the smoothed tracks of queries, in the cutout's own frames and pixels.
     """
 
     cutout: Cutout
     labels: np.ndarray
-    flow_graph: FlowGraph
+    size: tuple[int, int]
     select: Callable[[FrameQueries], Selection]
 
     @property
@@ -70,7 +69,7 @@ class ObjectTracker:
     def contains(self, frames: np.ndarray, xy: np.ndarray) -> np.ndarray:
         """Return an (N,) mask of the points whose frame and position are inside the crop."""
         index = np.searchsorted(self.cutout.frames[:-1], frames)
-        in_crop = inside(self.cutout.to_cutout(xy, index), self.flow_graph.size)
+        in_crop = inside(self.cutout.to_cutout(xy, index), self.size)
         return (self.cutout.frames[index] == frames) & in_crop
 
     def track(self, queries: FrameQueries) -> Selection:

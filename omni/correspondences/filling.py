@@ -252,13 +252,12 @@ def _follow_imported(
     rows = np.flatnonzero(tracks.is_confident.any(1))
     own = {name: getattr(tracks, name).numpy() for name in ("xy", "sigma", "confidence", "source")}
     queries = FrameQueries(starts[rows], own["xy"][rows, starts[rows]])
-    refined = Selection(**own, visibility=own["confidence"]).subset(rows)
+    view = Selection(**own, visibility=own["confidence"].copy())
+    refined = view.subset(rows)
     step.refine(queries, refined)
     refined.sigma = refined.sigma.clip(MIN_SIGMA_PX)
     refined.confidence = refined.confidence.clip(0, MAX_TRACKED_CONFIDENCE)
 
     usable = length(refined.xy) + refined.sigma < MAX_VALUE_PX
     usable[:, key_columns] = False
-    row, column = usable.nonzero()
-    for name, values in own.items():
-        values[rows[row], column] = getattr(refined, name)[usable]
+    view.update(rows, usable, refined)

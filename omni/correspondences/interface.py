@@ -9,7 +9,6 @@ from typing import Protocol, Self
 import numpy as np
 
 from omni.correspondences.sources import CAMERA
-from omni.geometry.coords import REFERENCE_SIDE_PX, Array
 from omni.geometry.records import ArrayRecord
 
 __all__ = [
@@ -20,7 +19,6 @@ __all__ = [
     "FrameQueries",
     "Selection",
     "Step",
-    "estimate_inlier_probability",
 ]
 
 AGREEMENT_RADIUS_PX = 3.0
@@ -34,9 +32,6 @@ UNKNOWN_SIGMA_PX = 100.0
 
 MIN_SIGMA_PX = 0.002
 """Smallest standard deviation, reached at the query and for static points in noise-free video."""
-
-_SIGMA_PER_T_SCALE = 1.32
-"""Half-width of the central 68% of a Student's t distribution with two degrees of freedom."""
 
 
 @dataclass(frozen=True)
@@ -103,13 +98,3 @@ class Step(Protocol):
 
         A track must depend on its own query alone, so that queries can be batched in any way.
         """
-
-
-def estimate_inlier_probability(sigma: Array, size: tuple[int, int]) -> Array:
-    """Convert sigma, in pixels at `size` (h, w), to the probability of a correct position.
-
-    Tracking errors have heavy tails, so they are modeled by a bivariate Student's t distribution
-    with two degrees of freedom, of which 68% lie within one sigma per axis.
-    """
-    radius = CONFIDENCE_RADIUS_PX * min(size) / REFERENCE_SIDE_PX
-    return (sigma * sigma * (2 / (_SIGMA_PER_T_SCALE * radius) ** 2) + 1) ** -1

@@ -44,16 +44,14 @@ def check_membership(
     """Return an (N, M) mask of the positions that the labels put off their object or surface.
 
     Args:
-        store: The preprocessed video. Without labels, nothing is rejected.
+        store: The preprocessed video, which must have `tracked_labels`.
         queries: Starts of the tracks.
         frames: (M,) frames of the positions.
         xy: (N, M, 2) positions.
         source: (N, M) their sources.
     """
     labels = store.tracked_labels
-    if labels is None:
-        return np.zeros(source.shape, bool)
-
+    assert labels is not None
     reached = labels[frames, *locate_pixels(xy, store.size)]
     is_off = has_trait(source, Trait.STATIONARY) & (reached != 0) & (reached != UNKNOWN_LABEL)
     is_off |= find_on_other_object(labels, queries, frames, xy)

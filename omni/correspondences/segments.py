@@ -183,14 +183,8 @@ class SegmentTracks(ArrayRecord):
         """
         tracks = decode_long_tracks(arrays)
         _check_dtypes(arrays, _CONTINUATION_DTYPES)
-        entry = Entries(
-            frames=arrays["entry_frames"],
-            xy=arrays["entry_xy"],
-            confidence=arrays["entry_confidence"],
-            sigma=arrays["entry_sigma"],
-            link_variance=arrays["entry_link_variance"],
-        )
-        templates = arrays["templates"]
+        *entry_fields, templates = (arrays[name] for name in _CONTINUATION_DTYPES)
+        entry = Entries(*entry_fields)
         if not entry.is_plausible(len(tracks)):
             raise ValueError("the long tracks have invalid entries")
         if templates.shape[:-1] != (len(tracks),) or not np.isfinite(templates).all():

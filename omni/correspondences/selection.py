@@ -24,7 +24,6 @@ from omni.correspondences.flow.chaining import (
     chain_flows,
     complete_chains,
 )
-from omni.correspondences.flow.graph import sample_flow
 from omni.correspondences.interface import MIN_SIGMA_PX, FrameQueries, Selection
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.correspondences.scene.surfaces import SurfacePaths
@@ -157,9 +156,6 @@ def select_tracks(
         xy = chain.copy()
 
     rows, surface = _find_surface_paths(scene, queries, chain, strict)
-    if not len(rows):
-        return _rate_paths(scene, queries, chains, xy, source)
-
     xy[rows] += bridge_gaps(surface.xy - xy[rows], surface.is_valid)
     source[rows] = np.where(surface.is_fixed, STATIC, CAMERA)
     tracks = _rate_paths(scene, queries, chains, xy, source)
@@ -372,8 +368,7 @@ def _find_opposing_flow(scene: SceneAnalysis, xy: np.ndarray) -> np.ndarray:
         for other in (t - 1, t + 1):
             if not graph.has_pair(t, other):
                 continue
-            flow, _ = graph.load_pair(t, other)
-            moved = xy[:, t] + sample_flow(flow, xy[:, t])
+            moved, _ = graph.advect(t, other, xy[:, t])
             deviation[:, t] = np.fmin(deviation[:, t], length(moved - xy[:, other]))
     return deviation > AGREEMENT_PX * tolerance_scale(graph.size)
 

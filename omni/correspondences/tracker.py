@@ -122,7 +122,7 @@ class FlowTracker:
         objects = []
         for cutout, store in self.store.open_cutouts():  # a cutout is a video of its own
             tracker = FlowTracker(store, self.config, is_cutout=True)
-            objects.append(ObjectTracker(cutout, labels, tracker.scene.flow_graph, tracker.track))
+            objects.append(ObjectTracker(cutout, labels, store.size, tracker.track))
         steps: list[Step] = [CutoutStep(objects)] if objects else []
 
         settings = self.config.tracking

@@ -9,14 +9,14 @@ import zlib
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Annotated, Any, NamedTuple
+from typing import Annotated, Any
 
 import pydantic
 import safetensors.torch
 import torch
 from torch import Tensor
 
-from omni.config import Config, parse_config
+from omni.config import parse_config
 from omni.errors import DamagedError, OmniError
 from omni.field.model.field import Field
 from omni.runtime.files import write_atomic
@@ -25,7 +25,6 @@ from omni.runtime.seeding import PrivateGenerator
 
 __all__ = [
     "FORMAT_VERSION",
-    "LoadedField",
     "load_checkpoint",
     "load_field",
     "reject_inconsistent",
@@ -42,14 +41,6 @@ HEADER_START_BYTES = 8
 _Count = Annotated[int, pydantic.Field(strict=True, ge=0, lt=1 << 40)]
 # A strict float could still be a tensor.
 _Float = Annotated[pydantic.InstanceOf[float], pydantic.Field(allow_inf_nan=False)]
-
-
-class LoadedField(NamedTuple):
-    """The field of a checkpoint, the settings that it was trained with, and its training step."""
-
-    field: Field
-    config: Config
-    step: int
 
 
 class _Evaluation(pydantic.BaseModel, extra="allow"):
@@ -108,15 +99,10 @@ def load_checkpoint(path: Path) -> dict[str, Any]:
     if not path.is_file():
         raise OmniError(f"{path} does not exist: run `omni optimize` or `omni fit` first")
 
-    try:
+    require_memory(2 * path.stat().st_size, f"reading {path}", "free some memory")
+    with reject_inconsistent(path, "damaged"):
         state, tensors = _read_file(path)
         version = state["format_version"]
-    except OmniError:
-        raise
-    except Exception as error:  # parsing a corrupt file can raise any exception
-        if is_out_of_memory(error):
-            raise
-        raise DamagedError(f"{path} is damaged: delete it and run `omni fit` again") from None
 
     if version != FORMAT_VERSION:
         raise OmniError(
@@ -131,7 +117,7 @@ def load_checkpoint(path: Path) -> dict[str, Any]:
 
 
 @contextmanager
-def reject_inconsistent(path: Path) -> Iterator[None]:
+def reject_inconsistent(path: Path, fault: str = "inconsistent") -> Iterator[None]:
     """Blame the checkpoint at `path` for any failure of the block, except a lack of memory.
 
     Raises:
@@ -139,10 +125,10 @@ def reject_inconsistent(path: Path) -> Iterator[None]:
     """
     try:
         yield
-    except Exception as error:  # a malformed state can raise any exception
+    except Exception as error:  # a corrupt file or a malformed state can raise any exception
         if is_out_of_memory(error):
             raise
-        raise DamagedError(f"{path} is inconsistent: delete it and run `omni fit` again") from None
+        raise DamagedError(f"{path} is {fault}: delete it and run `omni fit` again") from None
 
 
 def load_field(
@@ -151,7 +137,7 @@ def load_field(
     size: tuple[int, int],
     device: torch.device,
     state: dict[str, Any] | None = None,
-) -> LoadedField:
+) -> Field:
     """Load the field of a checkpoint, with frozen parameters.
 
     Args:
@@ -160,9 +146,6 @@ def load_field(
         size: Processing size (h, w).
         device: Device to move the field to.
         state: Result of `load_checkpoint(path)`, if it has already been read.
-
-    Returns:
-        The field, the settings it was trained with, and the training step.
 
     Raises:
         OmniError: The file cannot be loaded, is inconsistent, or has a different number of frames.
@@ -189,7 +172,7 @@ def load_field(
             field = Field.like(weights, num_frames, size, config.model, device)
         field.load_state_dict(weights)
         field.validate()
-    return LoadedField(field.to(device).requires_grad_(False), config, state["step"])
+    return field.to(device).requires_grad_(False)
 
 
 def restore_optimizer(
@@ -226,7 +209,6 @@ def _has_same_layout(a: Tensor, b: Tensor) -> bool:
 
 def _read_file(path: Path) -> tuple[Any, dict[str, Tensor]]:
     """Return the JSON values and the tensors of a file; raise any exception if it is corrupt."""
-    require_memory(2 * path.stat().st_size, f"reading {path}", "free some memory")
     # `safe_open` would map the file, and Windows cannot replace a file that is mapped.
     data = path.read_bytes()
     tensors = safetensors.torch.load(data)

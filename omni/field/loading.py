@@ -11,16 +11,16 @@ The content of a file is a training state. Its `key` is the hash of the fit's in
 import logging
 from collections.abc import Iterator
 from functools import partial
-from itertools import islice, pairwise
+from itertools import pairwise
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import numpy as np
 import torch
 
-from omni.config import Config
+from omni.config import Config, parse_config
 from omni.errors import DamagedError
-from omni.field.checkpoint import LoadedField, load_checkpoint, load_field, reject_inconsistent
+from omni.field.checkpoint import load_checkpoint, load_field, reject_inconsistent
 from omni.field.filling import interpolate_field
 from omni.field.model.field import Field
 from omni.field.motion import MotionField
@@ -29,9 +29,9 @@ from omni.storage.store import Store
 
 __all__ = [
     "LoadedFit",
+    "is_fit_finished",
     "load_fit",
     "load_windows",
-    "read_fit_progress",
     "read_window",
     "read_windows",
     "warm_start_path",
@@ -105,17 +105,9 @@ def read_windows(
         yield read_window(window_path(checkpoint, index), key, index)
 
 
-def read_fit_progress(checkpoint: Path, key: str) -> tuple[int, bool]:
-    """Return the step of a fit, counted over all windows, and whether the fit is finished.
-
-    The result is (0, False) if the checkpoint is missing, is damaged, or has another key.
-    """
-    step = 0
-    finished = True
-    for state in read_windows(checkpoint, key):
-        step += state["step"] if state else 0
-        finished = finished and state is not None and state["finished"]
-    return step, finished
+def is_fit_finished(checkpoint: Path, key: str) -> bool:
+    """Return whether every window of a fit is intact, has the key `key`, and is fully trained."""
+    return all(state and state["finished"] for state in read_windows(checkpoint, key))
 
 
 def load_fit(checkpoint: Path, store: Store, device: torch.device) -> LoadedFit | None:
@@ -169,18 +161,20 @@ def load_windows(
         if state["window"] != 0 or not (spans and ordered and inside):
             raise ValueError("the windows do not match the video")
 
-    first_field, config, step = _load_filled(checkpoint, spans[0], store.size, device, state)
+    first_field = _load_filled(checkpoint, spans[0], store.size, device, state)
+    config = parse_config(state["config"], str(checkpoint))
 
     key = state["key"]
-    finished = state["finished"]
-    num_saved = 1
-    for later_state in islice(read_windows(checkpoint, key, state), 1, None):
-        if later_state is None:
+    step = 0
+    finished = True
+    num_saved = 0
+    for saved in read_windows(checkpoint, key, state):
+        if saved is None:
             finished = False
             break
         num_saved += 1
-        step += later_state["step"]
-        finished = finished and later_state["finished"]
+        step += saved["step"]
+        finished = finished and saved["finished"]
 
     # Later windows are loaded on demand, when the working directory may have changed.
     load = partial(
@@ -204,25 +198,25 @@ def _load_window(
         return preloaded.pop(index)
     path = window_path(checkpoint, index)
     if saved := read_window(path, key, index):
-        return _load_filled(path, spans[index], size, device, saved).field
+        return _load_filled(path, spans[index], size, device, saved)
     raise DamagedError(f"{path} is missing, damaged or from another fit: run `omni fit` again")
 
 
 def _load_filled(
     path: Path, span: range, size: tuple[int, int], device: torch.device, state: dict[str, Any]
-) -> LoadedField:
+) -> Field:
     """Load the field of a window, and add the frames between its key frames."""
     # Only the key frames are trained. If the state lists none, every frame is one.
     key_frames = np.array(state.get("key_frames") or span) - span.start
-    loaded = load_field(path, len(key_frames), size, device, state)
+    field = load_field(path, len(key_frames), size, device, state)
     if len(key_frames) == len(span):
-        return loaded
+        return field
 
     with reject_inconsistent(path):
         if key_frames[0] != 0 or key_frames[-1] != len(span) - 1 or np.diff(key_frames).min() < 1:
             raise ValueError("the key frames do not match the window")
-        field = interpolate_field(loaded.field, key_frames)
+        field = interpolate_field(field, key_frames)
         # Only a finished window holds the corrections of `fill_field` to this interpolation.
         field.load_state_dict(state.get("filling", {}), strict=False)
         field.validate()
-    return loaded._replace(field=field)
+    return field

@@ -18,7 +18,7 @@ from omni.correspondences.long_tracks import LongTracks
 from omni.correspondences.segments import decode_long_tracks
 from omni.errors import DamagedError, OmniError
 from omni.field.checkpoint import load_checkpoint
-from omni.field.loading import LoadedFit, load_fit, read_fit_progress
+from omni.field.loading import LoadedFit, is_fit_finished, load_fit
 from omni.pipeline.stages.correspondences import (
     LongTrackFiles,
     assemble_files,
@@ -170,7 +170,7 @@ def has_usable_fit(store: Store, config: Config, long_tracks: LongTrackReader) -
     key = state["key"]
     return (
         state["frames_key"] == store.keys["frames"]
-        and read_fit_progress(checkpoint, key)[1]
+        and is_fit_finished(checkpoint, key)
         and _is_usable(key, trained_with, store, config, long_tracks)
     )
 

@@ -96,7 +96,7 @@ class CheckpointReader(Reader):
 
         from omni.field.checkpoint import load_field
 
-        field = load_field(self.path, 4, (8, 12), torch.device("cpu"))[0]
+        field = load_field(self.path, 4, (8, 12), torch.device("cpu"))
         field.cast(torch.tensor([[-5.0, 3.0], [99.0, 99.0]]), torch.tensor(3))
 
 

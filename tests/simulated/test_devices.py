@@ -535,7 +535,7 @@ def test_tiny_cuda_nn_training_rolls_back_resumes_and_loads(small_store, tmp_pat
     assert resumed.step == 4
     assert not trainer.update.capture_failed and len(FakeTcnnEncoding.arenas) == 2
     encodings = [
-        load_field(path, small_store.num_frames, small_store.size, device)[0].volume.encoding
+        load_field(path, small_store.num_frames, small_store.size, device).volume.encoding
         for device in map(torch.device, ("cuda", "cpu"))
     ]
     assert [type(encoding) for encoding in encodings] == [TcnnGridEncoding, GridEncoding]

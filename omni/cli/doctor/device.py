@@ -232,7 +232,7 @@ class _Comparison:
         gradients = []
         tracks = []
         for device in (self.device, _CPU):
-            field = load_field(trainer.path, store.num_frames, store.size, device)[0]
+            field = load_field(trainer.path, store.num_frames, store.size, device)
             tracks.append(MotionField.single(store, field).track(self.queries).xy)
             update = make_update(field.requires_grad_(), config.optim)
             moved = RayBatch(*(value.to(device) for value in vars(batch).values()))

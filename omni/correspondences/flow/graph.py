@@ -105,19 +105,14 @@ class FlowGraph:
         """Return whether the flow between two frames is stored in both directions."""
         return (source, target) in self._index and (target, source) in self._index
 
-    def load_pair(self, source: int, target: int) -> tuple[np.ndarray, np.ndarray]:
-        """Return the forward and backward flow of a stored pair, in the format of `sample_flow`."""
-        forward = self._index[source, target]
-        backward = self._index[target, source]
-        return self._flow[forward], self._flow[backward]
-
     def advect(self, source: int, target: int, xy: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Move points (N, 2) along the stored flow from frame `source` to frame `target`.
 
         Returns:
             (N, 2) positions in the target frame and (N,) forward-backward errors in pixels.
         """
-        forward, backward = self.load_pair(source, target)
+        forward = self._flow[self._index[source, target]]
+        backward = self._flow[self._index[target, source]]
         motion = sample_flow(forward, xy, self._get_spacing(forward))
         target_xy = xy + motion
         cycle = motion + sample_flow(backward, target_xy, self._get_spacing(backward))

@@ -27,14 +27,9 @@ from omni.correspondences.imported.verification import (
     sample_patches,
     verify_tracks,
 )
-from omni.correspondences.interface import (
-    CONFIDENCE_RADIUS_PX,
-    FrameQueries,
-    Selection,
-    estimate_inlier_probability,
-)
+from omni.correspondences.interface import CONFIDENCE_RADIUS_PX, FrameQueries, Selection
 from omni.correspondences.sources import IMPORTED
-from omni.geometry.coords import REFERENCE_SIDE_PX, inside, length, locate_pixels, tolerance_scale
+from omni.geometry.coords import inside, length, locate_pixels, tolerance_scale
 from omni.io.tracks.api import Tracks
 from omni.runtime.threads import chunk_slices
 from omni.storage.store import Store
@@ -71,8 +66,8 @@ MAX_BATCH_POSITIONS = 2**13
 MAX_INDEXED_FRAMES = 64
 """Number of frames whose search trees are cached."""
 
-_REFERENCE_SIZE = REFERENCE_SIDE_PX, REFERENCE_SIDE_PX
-"""Frame size to which the lengths of `regress_motion` refer."""
+_SIGMA_PER_T_SCALE = 1.32
+"""Half-width of the central 68% of a Student's t distribution with two degrees of freedom."""
 
 
 class _FrameIndex(NamedTuple):
@@ -267,7 +262,7 @@ def _combine_estimates(
     """
     unit = tolerance_scale(size)
     sigma = regressed.sigma * unit
-    correct = regressed.support * estimate_inlier_probability(regressed.sigma, _REFERENCE_SIZE)
+    correct = regressed.support * _estimate_inlier_probability(regressed.sigma)
     flow_correct = flow.confidence / np.maximum(flow.visibility, MIN_PROBABILITY)
     # Flow that has lost a point reports it as occluded, and then says nothing about its position.
     flow_correct = np.minimum(flow_correct, np.maximum(flow.confidence, 1 - regressed.visibility))
@@ -302,6 +297,15 @@ def _combine_estimates(
         sigma=np.where(agree, averaged_sigma, winning_sigma),
         source=np.where(weight > 0.5, IMPORTED, flow.source),
     )
+
+
+def _estimate_inlier_probability(sigma: np.ndarray) -> np.ndarray:
+    """Convert sigma, in pixels at a 256 px short side, to the probability of a correct position.
+
+    Tracking errors have heavy tails, so they are modeled by a bivariate Student's t distribution
+    with two degrees of freedom, of which 68% lie within one sigma per axis.
+    """
+    return (sigma * sigma * (2 / (_SIGMA_PER_T_SCALE * CONFIDENCE_RADIUS_PX) ** 2) + 1) ** -1
 
 
 def _match_probability(color_error: np.ndarray) -> np.ndarray:

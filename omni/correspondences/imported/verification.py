@@ -102,7 +102,7 @@ class _ImportedLinks(ArrayRecord):
         row: (L,) index of each link's track.
         source: (L,) earlier frame.
         target: (L,) later frame.
-        deviation: (L, 2) offset from the flow's position, in pixels at a 256 px short side.
+        distance: (L,) distance from the flow's position, in pixels at a 256 px short side.
         confident: (L,) whether the flow is cycle consistent.
         flow_is_better: (L,) whether the flow preserves the colors clearly better than the track.
         track_is_better: (L,) whether the track preserves them clearly better than the flow.
@@ -111,7 +111,7 @@ class _ImportedLinks(ArrayRecord):
     row: np.ndarray
     source: np.ndarray
     target: np.ndarray
-    deviation: np.ndarray
+    distance: np.ndarray
     confident: np.ndarray
     flow_is_better: np.ndarray
     track_is_better: np.ndarray
@@ -121,7 +121,7 @@ class _ImportedLinks(ArrayRecord):
         """Create a record without links."""
         indices = np.zeros(0, np.int32)
         flags = np.zeros(0, bool)
-        return cls(indices, indices, indices, np.zeros((0, 2), np.float32), flags, flags, flags)
+        return cls(indices, indices, indices, np.zeros(0, np.float32), flags, flags, flags)
 
 
 def number_points(sigma: np.ndarray) -> np.ndarray:
@@ -216,13 +216,12 @@ def _judge_tracks(tracks: Tracks, point_ids: np.ndarray, store: Store) -> list[n
         agreeing points and the noise at a 256 px short side, which is 0 if it is unknown.
     """
     links = _measure_links(tracks, store)
-    distance = length(links.deviation)
-    noise_by_gap = _estimate_noise_by_gap(links, distance)
+    noise_by_gap = _estimate_noise_by_gap(links)
     # The largest estimate includes the drift that only longer flows reveal.
     noise = max(*noise_by_gap, MIN_SIGMA_PX) if noise_by_gap else 0
     tolerance = TOLERANCE_SIGMAS * noise_by_gap[0] if noise_by_gap else 0
 
-    close = distance < np.clip(tolerance, *TOLERANCE_RANGE_PX)
+    close = links.distance < np.clip(tolerance, *TOLERANCE_RANGE_PX)
     agrees = links.confident & close
     contradicted = links.confident & ~close & links.flow_is_better
     votes = np.where(contradicted, -1, close | links.track_is_better)
@@ -243,8 +242,8 @@ def _judge_tracks(tracks: Tracks, point_ids: np.ndarray, store: Store) -> list[n
     return [rejected_positions.astype(np.float16), statistics]
 
 
-def _estimate_noise_by_gap(links: _ImportedLinks, distance: np.ndarray) -> list[float]:
-    """Estimate sigma from the links' distances (L,) to the flow, for each ascending frame gap.
+def _estimate_noise_by_gap(links: _ImportedLinks) -> list[float]:
+    """Estimate sigma from the links' distances to the flow, for each ascending frame gap.
 
     Gaps with fewer than `MIN_LINKS` links of trustworthy flow are left out.
     """
@@ -254,7 +253,7 @@ def _estimate_noise_by_gap(links: _ImportedLinks, distance: np.ndarray) -> list[
     for gap in np.unique(gaps):
         usable = trustworthy & (gaps == gap)
         if usable.sum() >= MIN_LINKS:
-            estimates.append(float(np.median(distance[usable])) / _MEDIAN_LINK_SIGMAS)
+            estimates.append(float(np.median(links.distance[usable])) / _MEDIAN_LINK_SIGMAS)
     return estimates
 
 
@@ -323,7 +322,7 @@ def _measure_links(tracks: Tracks, store: Store) -> _ImportedLinks:
             row=rows.astype(np.int32),
             source=np.full(len(rows), source, np.int32),
             target=np.full(len(rows), target, np.int32),
-            deviation=(end - moved) / unit,
+            distance=length((end - moved) / unit),
             confident=cycle_error < CONFIDENT_ERROR_PX * unit,
             flow_is_better=_is_clearly_lower(flow_error, track_error),
             track_is_better=_is_clearly_lower(track_error, flow_error),

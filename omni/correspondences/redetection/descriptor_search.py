@@ -131,7 +131,7 @@ class DescriptorSearch:
             - DETOUR_ODDS * np.log1p(distance.clip(max=MAX_DETOUR_PX))
         )
         odds += TIME_ODDS * np.log1p(unseen_frames.clip(max=MAX_UNSEEN_FRAMES))
-        odds -= OBJECTION_ODDS * self._find_foreign(entry, peaks.xy, is_rated, witnesses)
+        odds -= OBJECTION_ODDS * witnesses.find_foreign(entry, probes.columns, peaks.xy, is_rated)
         if (labels := self._store.tracked_labels) is not None:
             odds -= OBJECTION_ODDS * find_on_other_label(labels, entry, probes.frames, peaks.xy)
         probability = expit(odds).astype(np.float32) * is_rated
@@ -243,17 +243,6 @@ class DescriptorSearch:
 
         list(map_on_device(search, np.unique(home.frames[rows]).tolist(), self._device))
         return similarity
-
-    def _find_foreign(
-        self, entry: FrameQueries, xy: np.ndarray, tested: np.ndarray, witnesses: Witnesses
-    ) -> np.ndarray:
-        """Do `Witnesses.find_foreign` for positions (N, P, 2) in the probe frames."""
-        columns = self._probes.columns
-        all_tested = np.zeros((len(xy), len(self._probes.span)), bool)
-        all_xy = np.zeros((*all_tested.shape, 2), np.float32)
-        all_tested[:, columns] = tested
-        all_xy[:, columns] = xy
-        return witnesses.find_foreign(entry, all_xy, all_tested)[:, columns]
 
     def _load(self, t: int) -> DescriptorMap:
         return DescriptorMap(self._store, t, self._device)

@@ -180,7 +180,8 @@ class Linker:
     ) -> np.ndarray:
         """Return which tracklets (N,) most witnesses reject, in the frames `taken` (N, T)."""
         shown = taken & (tracklets.confidence > 0.5)
-        votes = self.witnesses.find_foreign(entry, tracklets.xy, shown).sum(1)
+        columns = np.arange(len(self.probes.span))
+        votes = self.witnesses.find_foreign(entry, columns, tracklets.xy, shown).sum(1)
         return votes > shown[:, self.witnesses.columns].sum(1) / 2
 
     def _rate(

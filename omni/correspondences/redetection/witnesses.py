@@ -2,7 +2,7 @@
 
 If these tracks were elsewhere while the point was seen, their surface is not the point's.
 
-Shapes: N points, T frames. Positions are in processing pixels.
+Shapes: N points, T frames, M tested frames. Positions are in processing pixels.
 """
 
 from collections.abc import Callable
@@ -36,13 +36,17 @@ class Witnesses:
     recall: Callable[[int], LongTracks | None]
     size: tuple[int, int]
 
-    def find_foreign(self, entry: FrameQueries, xy: np.ndarray, tested: np.ndarray) -> np.ndarray:
-        """Return a mask (N, T) of the positions on surfaces that were elsewhere at their entry.
+    def find_foreign(
+        self, entry: FrameQueries, columns: np.ndarray, xy: np.ndarray, tested: np.ndarray
+    ) -> np.ndarray:
+        """Return a mask (N, M) of the positions on surfaces that were elsewhere at their entry.
 
-        At each position (N, T, 2) that is `tested` (N, T), the nearest confident track decides.
+        The positions (N, M, 2) lie in some `columns` (M,) of the T frames. At each that is `tested`
+        (N, M), the nearest confident track decides.
         """
-        own = slice(self.columns.start, self.columns.stop)
-        ids, distance = self._find_nearest(xy[:, own], tested[:, own])
+        own = np.isin(columns, self.columns)
+        tracks = self.tracks.select_frames(columns[own] - self.columns.start)
+        ids, distance = _find_nearest(tracks, xy[:, own], tested[:, own])
         # The offset from a witness on the same surface may have doubled or rotated.
         radius = SAME_POINT_PX * tolerance_scale(self.size) + 2 * distance
         is_foreign = np.zeros_like(tested)
@@ -58,27 +62,30 @@ class Witnesses:
             index = np.searchsorted(past_ids[:-1], ids[rows])
             known = (past_ids[index] == ids[rows]) & was_confident[index]
             far = length(past_xy[index] - entry.xy[rows, None]) > radius[rows]
-            is_foreign[rows, own] = known & far
+            is_foreign[np.ix_(rows, own)] = known & far
 
         entry_frames = np.unique(entry.frames[tested[:, own].any(1)]).tolist()
         list(map_in_order(consult, entry_frames))
         return is_foreign
 
-    def _find_nearest(self, xy: np.ndarray, shown: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-        """Return the ID and distance of the confident track nearest to each shown position.
 
-        All arrays cover only the frames of the witnesses. The ID is -1 where there is none.
-        """
-        ids = np.full(shown.shape, -1)
-        distance = np.zeros(shown.shape)
-        seen = self.tracks.is_confident.numpy()
-        positions = self.tracks.xy.numpy()
+def _find_nearest(
+    tracks: LongTracks, xy: np.ndarray, shown: np.ndarray
+) -> tuple[np.ndarray, np.ndarray]:
+    """Return the ID and distance of the confident track nearest to each shown position.
 
-        def search_frame(t: int) -> None:
-            tree = cKDTree(positions[seen[:, t], t])
-            rows = shown[:, t]
-            distance[rows, t], nearest = tree.query(xy[rows, t])
-            ids[rows, t] = self.tracks.ids.numpy()[seen[:, t]][nearest]
+    All arrays cover the frames of `tracks`. The ID is -1 where there is none.
+    """
+    ids = np.full(shown.shape, -1)
+    distance = np.zeros(shown.shape)
+    seen = tracks.is_confident.numpy()
+    positions = tracks.xy.numpy()
 
-        list(map_in_order(search_frame, np.flatnonzero(shown.any(0) & seen.any(0))))
-        return ids, distance
+    def search_frame(t: int) -> None:
+        tree = cKDTree(positions[seen[:, t], t])
+        rows = shown[:, t]
+        distance[rows, t], nearest = tree.query(xy[rows, t])
+        ids[rows, t] = tracks.ids.numpy()[seen[:, t]][nearest]
+
+    list(map_in_order(search_frame, np.flatnonzero(shown.any(0) & seen.any(0))))
+    return ids, distance

@@ -108,11 +108,9 @@ class Landmarks:
 
         self.is_compared = self.points.frames[:, None] != np.arange(len(masks))
         self.is_compared &= masks.any((1, 2))
-        self._chains = np.empty((0, len(masks), 2), np.float32)
-        if len(on_corners):
-            chains = chain_flows(graph, on_corners.frames, on_corners.xy)
-            self._chains = chains.xy.swapaxes(0, 1)
-            self.is_compared[len(on_outline) :] &= chains.level.T == STRICT
+        chains = chain_flows(graph, on_corners.frames, on_corners.xy)
+        self._chains = chains.xy.swapaxes(0, 1)
+        self.is_compared[len(on_outline) :] &= chains.level.T == STRICT
 
     def measure_residuals(self, paths: np.ndarray, frames: np.ndarray) -> np.ndarray:
         """Return residuals (..., L, M) of paths in frames (M,); 0 unless `is_compared`.

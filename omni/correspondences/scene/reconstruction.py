@@ -187,17 +187,13 @@ def _collect_observations(store: Store, frame_weights: np.ndarray) -> tuple[np.n
     points_per_frame = MAX_POINTS / len(starts)
     stride = int(np.ceil(np.sqrt(np.prod(size) / points_per_frame)))
     grid = pixel_centers(size, stride).reshape(-1, 2)
-
-    frames = np.repeat(starts, len(grid))
-    xy = np.tile(grid, (len(starts), 1))
+    points = FrameQueries.from_frames(dict.fromkeys(starts.tolist(), grid))
 
     # Flow on a plain surface is a guess, which would bend the cameras.
     pixels = locate_pixels(grid, size)
     is_measured = np.concatenate([~_find_plain_surfaces(store, t)[pixels] for t in starts])
     if is_measured.mean() >= MIN_MEASURED_FRACTION:
-        frames = frames[is_measured]
-        xy = xy[is_measured]
-    points = FrameQueries(frames, xy)
+        points = points.subset(is_measured)
     if store.static_surface_labels:  # the grid misses the few marks on them
         masks = {t: store.read_static_surfaces(t) > 0 for t in starts.tolist()}
         points = FrameQueries.concatenate([points, find_marks(store, masks)])

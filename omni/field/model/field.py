@@ -19,6 +19,7 @@ from omni.config import ModelConfig
 from omni.field.model import rendering
 from omni.field.model.bijection import Bijection
 from omni.field.model.volume import HashVolume, VoxelGrid, activate
+from omni.geometry.coords import locate_pixels
 
 __all__ = ["MIN_TRAINED_WEIGHT", "OCCUPANCY_CELL_PX", "Field", "Rays"]
 
@@ -150,9 +151,7 @@ class Field(nn.Module):
     def _find_occupied(self, xy: Tensor, frames: Tensor) -> Tensor:
         """Look up the knots (S, ...) that may be occupied at positions (..., 2) of frames (...)."""
         samples, _, rows, columns = self.occupancy.shape
-        x, y = (xy.detach().nan_to_num() / OCCUPANCY_CELL_PX).unbind(-1)
-        row = y.clamp(0, rows - 1).long()
-        column = x.clamp(0, columns - 1).long()
+        row, column = locate_pixels(xy.detach() / OCCUPANCY_CELL_PX, (rows, columns))
         cell = (frames * rows + row) * columns + column
         knots = self.occupancy.flatten(1).gather(1, cell.flatten().expand(samples, -1))
         return knots.view(samples, *cell.shape)

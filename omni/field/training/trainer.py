@@ -179,7 +179,7 @@ class Trainer(TrainingLoop[RaySampler]):
         store = self.store
         header = checkpoint.header
         if state := read_window(self.path, header["key"], header["window"]):
-            field, _, _ = load_field(self.path, store.num_frames, store.size, device, state)
+            field = load_field(self.path, store.num_frames, store.size, device, state)
             return field.requires_grad_(), None
 
         objects = store.tracked_objects

@@ -16,12 +16,7 @@ from omni.correspondences.flow.graph import FlowGraph
 from omni.correspondences.supervision import build_supervision
 from omni.errors import OmniError
 from omni.field.filling import FILLED_BUFFERS, fill_field
-from omni.field.loading import (
-    read_fit_progress,
-    read_window,
-    warm_start_path,
-    window_path,
-)
+from omni.field.loading import is_fit_finished, read_window, warm_start_path, window_path
 from omni.field.reader import FieldReader
 from omni.field.training.held_out import evaluate_held_out, read_held_out_errors
 from omni.field.training.loop import MAX_ROLLBACKS
@@ -67,7 +62,7 @@ def fit_field(
     """
     checkpoint = RunPaths(store.run.absolute()).checkpoint
     key = hash_fit(store, config)
-    if read_fit_progress(checkpoint, key)[1]:
+    if is_fit_finished(checkpoint, key):
         log.info("the fit is up to date")
         return
     fit = Fit(config, checkpoint, plan_windows(store, config), long_tracks, key)

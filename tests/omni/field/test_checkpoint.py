@@ -124,7 +124,7 @@ def test_a_field_loads_unless_its_weights_contradict_its_settings(
     state = make_cpu_trainer(small_store, tiny_config, path).state()
     weights, shape = state["field"], (small_store.num_frames, small_store.size)
     save_checkpoint(path, state)
-    torch.testing.assert_close(load_field(path, *shape, cpu)[0].state_dict(), weights)
+    torch.testing.assert_close(load_field(path, *shape, cpu).state_dict(), weights)
     with pytest.raises(OmniError, match="belongs to a video of 6 frames"):
         load_field(path, 7, small_store.size, cpu)
     huge = state["config"]["model"] | {"grid_nodes": 256, "hidden": 4096}

@@ -18,7 +18,7 @@ from omni.cli.doctor.pipeline import diagnose_pipeline
 from omni.config import load_config
 from omni.errors import DamagedError
 from omni.field.checkpoint import load_checkpoint, save_checkpoint
-from omni.field.loading import load_windows, read_fit_progress
+from omni.field.loading import is_fit_finished, load_windows, read_windows
 from omni.field.training.held_out import read_held_out_errors
 from omni.field.windows import Windows
 from omni.geometry.coords import grid_queries, length, pixel_centers
@@ -204,9 +204,16 @@ def open_windows(store, folder, **changes):
     return load_windows(path, load_checkpoint(path) | changes, store, CPU)[0]
 
 
+def read_progress(store, folder):
+    """Return the steps of all windows, and whether the fit is finished."""
+    arguments = folder / FILES[0], hash_fit(store, CONFIG)
+    steps = sum(state["step"] for state in read_windows(*arguments) if state)
+    return steps, is_fit_finished(*arguments)
+
+
 def assert_same_fit(store, folder):
     assert sorted(p.relative_to(folder).as_posix() for p in folder.rglob("*.safetensors")) == FILES
-    assert read_fit_progress(folder / FILES[0], hash_fit(store, CONFIG)) == (12, True)
+    assert read_progress(store, folder) == (12, True)
     for name in FILES:
         assert diff_states(load_checkpoint(folder / name), load_checkpoint(store.run / name)) == []
 
@@ -290,7 +297,7 @@ def test_every_window_reports_its_own_held_out_error(store):
 def test_windows_resume_exactly_in_any_order_and_repeat_no_step(store, tmp_path):
     with pytest.raises(KeyboardInterrupt):
         fit(store, tmp_path, windows=(2, 0), stop_at=(0, 2))
-    assert read_fit_progress(tmp_path / FILES[0], hash_fit(store, CONFIG)) == (6, False)
+    assert read_progress(store, tmp_path) == (6, False)
     assert open_windows(store, tmp_path).frames == range(8)
     assert fit(store, tmp_path) == [(0, 3), (0, 4), *((1, step) for step in range(1, 5))]
     assert_same_fit(store, tmp_path)
@@ -341,7 +348,7 @@ def test_a_damaged_window_is_reported_and_only_its_window_is_refitted(store, tmp
     assert open_windows(store, run).frames == range(8)
     *_, finding = diagnose_pipeline(run)
     assert finding.status == "problem" and "0001.safetensors" in str(finding)
-    assert not read_fit_progress(run / FILES[0], hash_fit(store, CONFIG))[1]
+    assert not is_fit_finished(run / FILES[0], hash_fit(store, CONFIG))
     assert fit(store, run) == [(1, step) for step in range(1, 5)]
     assert_same_fit(store, run)
 

@@ -19,7 +19,7 @@ import omni
 from omni.cli import main
 from omni.config import to_yaml
 from omni.errors import OmniError
-from omni.field.loading import read_fit_progress
+from omni.field.loading import is_fit_finished
 from omni.io.video.arrays import convert_frames
 from omni.io.video.source import open_video
 from omni.io.video.writing import write_video
@@ -134,7 +134,7 @@ def read_status():
     if not is_preprocessed(RUN, open_video("clip")):
         return False, False
     key = hash_fit(Store(RUN), resolve_settings(RUN))
-    return True, read_fit_progress(RunPaths(RUN).checkpoint, key)[1]
+    return True, is_fit_finished(RunPaths(RUN).checkpoint, key)
 
 
 def list_interruption_cases():

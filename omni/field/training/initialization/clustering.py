@@ -17,10 +17,7 @@ from omni.field.training.initialization.homography import (
 )
 from omni.runtime.kernels import as_input, kernel
 
-__all__ = ["UNASSIGNED", "cluster_tracks"]
-
-UNASSIGNED = -1
-"""Cluster index of the tracks that no cluster explains."""
+__all__ = ["cluster_tracks"]
 
 HYPOTHESES_PER_CLUSTER = 5
 """Number of motion hypotheses, relative to the maximum number of clusters."""
@@ -82,7 +79,7 @@ MIN_SEED_WEIGHT = 0.1
 
 def cluster_tracks(
     xy: np.ndarray, weight: np.ndarray, objects: np.ndarray, max_clusters: int, seed: int
-) -> np.ndarray:
+) -> list[np.ndarray]:
     """Assign tracks to clusters.
 
     Args:
@@ -93,8 +90,8 @@ def cluster_tracks(
         seed: Seed of the random search.
 
     Returns:
-        (N,) cluster indices, consecutive from 0, or `UNASSIGNED`. If no motion is found, all tracks
-        form one cluster.
+        The ascending indices of the tracks of each cluster. Tracks that no cluster explains are
+        left out. If no motion is found, all tracks form one cluster.
     """
     search = _MotionSearch(xy, weight, objects, np.random.default_rng(seed))
     scores = search.propose(HYPOTHESES_PER_CLUSTER * max_clusters)
@@ -102,11 +99,7 @@ def cluster_tracks(
     for _ in range(REFINEMENTS):
         scores = [search.score(members, iterations=5) for members in search.assign(scores)]
 
-    groups = search.assign(scores)
-    cluster = np.full(len(objects), UNASSIGNED if groups else 0)
-    for index, members in enumerate(groups):
-        cluster[members] = index
-    return cluster
+    return search.assign(scores) or [np.arange(len(objects))]
 
 
 class _MotionSearch:

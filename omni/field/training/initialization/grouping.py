@@ -10,7 +10,7 @@ from typing import NamedTuple
 import numpy as np
 from scipy.spatial import cKDTree
 
-from omni.field.training.initialization.clustering import UNASSIGNED, cluster_tracks
+from omni.field.training.initialization.clustering import cluster_tracks
 from omni.field.training.initialization.homography import (
     apply_homographies,
     fit_homographies,
@@ -93,9 +93,9 @@ def group_tracks(
     stride = math.ceil(len(xy) / MAX_CLUSTERED_FRAMES)
     sparse_xy = np.ascontiguousarray(xy[::stride])
     sparse_weight = np.ascontiguousarray(weight[::stride])
-    cluster = cluster_tracks(sparse_xy, sparse_weight, labels, max_groups, seed)
+    clusters = cluster_tracks(sparse_xy, sparse_weight, labels, max_groups, seed)
 
-    cores = _find_cores(cluster, labels)
+    cores = _find_cores(clusters, labels)
     motions = [_fit_motion(xy[..., core.members], weight[:, core.members]) for core in cores]
 
     # The tracks of a core stay in its group, and every other track joins the nearest group.
@@ -113,16 +113,15 @@ def group_tracks(
     ]
 
 
-def _find_cores(cluster: np.ndarray, labels: np.ndarray) -> list[_Core]:
+def _find_cores(clusters: list[np.ndarray], labels: np.ndarray) -> list[_Core]:
     """Make a core of each cluster, and of the unassigned tracks of each object without a cluster.
 
     Args:
-        cluster: (N,) cluster of each track, or `UNASSIGNED`.
+        clusters: Indices of the tracks of each cluster.
         labels: (N,) object label of each track, or 0.
     """
     cores = []
-    for k in range(cluster.max() + 1):
-        members = np.flatnonzero(cluster == k)
+    for members in clusters:
         majority_label = int(np.bincount(labels[members]).argmax())
         cores.append(_Core(members, majority_label))
 
@@ -130,7 +129,7 @@ def _find_cores(cluster: np.ndarray, labels: np.ndarray) -> list[_Core]:
     for label in np.flatnonzero(np.bincount(labels) >= MIN_OBJECT_TRACKS).tolist():
         if label == 0 or label in clustered_labels:
             continue
-        members = np.flatnonzero((labels == label) & (cluster == UNASSIGNED))
+        members = np.setdiff1d(np.flatnonzero(labels == label), np.concatenate(clusters))
         if len(members) >= MIN_OBJECT_TRACKS and len(cores) < MAX_GROUPS:
             cores.append(_Core(members, label))
     return cores

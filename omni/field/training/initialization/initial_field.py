@@ -89,8 +89,8 @@ def initialize_field(
         depth_maps = _estimate_all_depth_maps(video, objects, bijection, depth_tracks, bar)
         voxels = voxelize_depth_maps(bijection, video, depth_maps, depth_tracks)
         field = Field(size, config.model.samples, bijection, voxels)
-        samples = len(field.occupancy)
-        field.occupancy.copy_(find_occupied_knots(bijection, voxels, depth_maps, samples))
+        knots = find_occupied_knots(bijection, voxels, depth_maps, field.occupancy.shape)
+        field.occupancy.copy_(knots)
     field.to(device)
 
     if config.model.volume == "hash":

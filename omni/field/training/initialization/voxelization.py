@@ -7,7 +7,6 @@ Shapes: T frames, K depth knots, S samples per ray, h x w processing pixels, H x
 slice of one knot, r x c lattice nodes.
 """
 
-import math
 from functools import partial
 
 import cv2
@@ -102,7 +101,7 @@ def voxelize_depth_maps(
 
 @torch.no_grad()
 def find_occupied_knots(
-    bijection: Bijection, volume: VoxelGrid, depth_maps: Tensor, samples: int
+    bijection: Bijection, volume: VoxelGrid, depth_maps: Tensor, shape: tuple[int, ...]
 ) -> Tensor:
     """Choose the knots (S, T, rows, columns) at which each cell of each frame is sampled.
 
@@ -113,11 +112,11 @@ def find_occupied_knots(
         bijection: Warm-started motion.
         volume: Result of `voxelize_depth_maps`.
         depth_maps: (T, h, w) uint8 knot of the surface that each pixel shows.
-        samples: Number S of knots per cell.
+        shape: Shape of `Field.occupancy`, and of the result.
     """
     device = bijection.device
-    num_frames, height, width = depth_maps.shape
-    rows, columns = _count_cells(height), _count_cells(width)
+    _, height, width = depth_maps.shape
+    samples, num_frames, rows, columns = shape
     num_optional = len(bijection.bands) - 1  # all knots but the last
 
     centers = torch.from_numpy(pixel_centers((rows, columns)) * OCCUPANCY_CELL_PX)
@@ -126,8 +125,8 @@ def find_occupied_knots(
 
     logits = (_view_slice(volume, knot)[..., 0] * DENSITY_GAIN for knot in range(num_optional))
     grown_opacities = [_dilate(logit.sigmoid()) for logit in logits]
-    row_means = _make_window_means(height).to(device)
-    column_means = _make_window_means(width).to(device)
+    row_means = _make_window_means(height, rows).to(device)
+    column_means = _make_window_means(width, columns).to(device)
 
     def average_nearby(masks: Tensor) -> Tensor:
         return row_means @ masks.view(torch.uint8).float() @ column_means.T
@@ -150,11 +149,6 @@ def find_occupied_knots(
     return torch.cat(list(map_on_device(choose, batches, device))).movedim(-1, 0)
 
 
-def _count_cells(side: int) -> int:
-    """Return the number of occupancy cells along a side of a frame."""
-    return math.ceil(side / OCCUPANCY_CELL_PX)
-
-
 def _sample_slice(values: Tensor, box: Tensor, canonical: Tensor) -> Tensor:
     """Interpolate one value per voxel of a slice, giving 0 outside the slice.
 
@@ -170,10 +164,10 @@ def _sample_slice(values: Tensor, box: Tensor, canonical: Tensor) -> Tensor:
     return F.grid_sample(images, grid, align_corners=False)[:, 0]
 
 
-def _make_window_means(side: int) -> Tensor:
+def _make_window_means(side: int, cells: int) -> Tensor:
     """Return the matrix (cells, side) that averages the pixels around each cell along one axis."""
     around_pixels = cv2.blur(np.eye(side, dtype=np.float32), (1, NEARBY_PX))
-    around_cells = cv2.resize(around_pixels, (side, _count_cells(side)))
+    around_cells = cv2.resize(around_pixels, (side, cells))
     return torch.from_numpy(around_cells).clamp(min=0)
 
 

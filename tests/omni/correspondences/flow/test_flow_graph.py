@@ -62,12 +62,6 @@ def test_cycle_error_of_an_occluded_point_is_the_relative_motion(graph, scene):
     np.testing.assert_allclose(error, distance, atol=4 * QUANTIZATION_PX)
 
 
-def test_load_pair_returns_forward_and_backward_flow(graph, small_store):
-    index = {tuple(pair): k for k, pair in enumerate(small_store.pairs.tolist())}
-    for field, pair in zip(graph.load_pair(4, 2), ((4, 2), (2, 4)), strict=True):
-        assert np.array_equal(field, small_store.flow[index[pair]])
-
-
 def test_has_pair_requires_both_directions(write_store, scene, tmp_path):
     pairs = [(0, 1), (1, 0), (1, 2), (0, 2), (2, 0)]
     frames = np.stack([scene.frame(t) for t in range(3)])

@@ -12,7 +12,7 @@ from training_helpers import at_step, both_models, diff_states, make_cpu_trainer
 
 from omni.config import LossConfig, Term, load_config
 from omni.field.checkpoint import load_checkpoint, save_checkpoint
-from omni.field.loading import read_fit_progress
+from omni.field.loading import is_fit_finished
 from omni.field.training.loop import MAX_ROLLBACKS
 from omni.geometry.coords import grid_queries, inside
 from omni.pipeline.stages.fit_key import hash_fit
@@ -140,14 +140,14 @@ def test_a_fit_is_identified_by_the_settings_that_affect_its_result(
     make_cpu_trainer(small_store, tiny_config, path, steps=3).run()
     config = replace(tiny_config, optim=replace(tiny_config.optim, steps=3))
     same = replace(config, threads=3, optim=replace(config.optim, checkpoint_seconds=7.0))
-    assert read_fit_progress(path, hash_fit(small_store, same)) == (3, True)
+    assert is_fit_finished(path, hash_fit(small_store, same))
     for other in (
         replace(config, seed=1),
         replace(config, model=replace(config.model, bands=3)),
         replace(config, flow=replace(config.flow, cycle_threshold=2.0)),
     ):
-        assert read_fit_progress(path, hash_fit(small_store, other)) == (0, False)
-    assert read_fit_progress(path, FIT.key(small_store.keys, config, "other tracks")) == (0, False)
+        assert not is_fit_finished(path, hash_fit(small_store, other))
+    assert not is_fit_finished(path, FIT.key(small_store.keys, config, "other tracks"))
 
 
 @pytest.mark.parametrize(
@@ -156,9 +156,9 @@ def test_a_fit_is_identified_by_the_settings_that_affect_its_result(
 )
 def test_a_crafted_checkpoint_gives_no_progress(uninterrupted, tmp_path, changes):
     path = tmp_path / "checkpoint.safetensors"
-    for state, expected in ((uninterrupted, (10, True)), (uninterrupted | changes, (0, False))):
+    for state, expected in ((uninterrupted, True), (uninterrupted | changes, False)):
         save_checkpoint(path, state)
-        assert read_fit_progress(path, uninterrupted["key"]) == expected
+        assert is_fit_finished(path, uninterrupted["key"]) == expected
 
 
 def test_a_damaged_checkpoint_is_replaced_by_a_new_fit(small_store, tiny_config, tmp_path, caplog):

@@ -4,7 +4,7 @@ import cv2
 import numpy as np
 import pytest
 
-from omni.field.training.initialization.clustering import UNASSIGNED, cluster_tracks
+from omni.field.training.initialization.clustering import cluster_tracks
 from omni.field.training.initialization.grouping import group_tracks
 from omni.field.training.initialization.homography import fit_homographies, to_matrices
 from omni.geometry.coords import length
@@ -33,8 +33,13 @@ def test_homographies_are_recovered_despite_noise_outliers_and_occlusion(hidden)
 
 
 def cluster(xy, objects=None, max_clusters=6):
+    """Return the index of each track's cluster, or -1."""
     objects = np.zeros(xy.shape[1], int) if objects is None else objects
-    return cluster_tracks(np.float32(xy.mT), np.ones(xy.shape[:2]), objects, max_clusters, 0)
+    clusters = cluster_tracks(np.float32(xy.mT), np.ones(xy.shape[:2]), objects, max_clusters, 0)
+    indices = np.full(len(objects), -1)
+    for index, members in enumerate(clusters):
+        indices[members] = index
+    return indices
 
 
 def test_tracks_are_clustered_by_motion_even_if_they_are_interleaved():
@@ -47,7 +52,7 @@ def test_tracks_are_clustered_by_motion_even_if_they_are_interleaved():
     ]
     xy = np.concatenate(groups, 1) + rng.normal(0, 0.1, (FRAMES, 520, 2))
     *planes, noise = (np.unique(part).tolist() for part in np.split(cluster(xy), [300, 450, 500]))
-    assert sorted(planes) == [[0], [1], [2]] and noise == [UNASSIGNED]
+    assert sorted(planes) == [[0], [1], [2]] and noise == [-1]
     assert cluster(xy, max_clusters=2).max() == 1
 
 
@@ -75,7 +80,7 @@ def test_the_knots_of_many_objects_can_be_counted_in_a_byte(monkeypatch):
     """Each object moves erratically, so no cluster explains it."""
     rng, labels = np.random.default_rng(0), np.repeat(np.arange(50), 30)
     xy = np.float32(rng.uniform(0, 256, (3, 2, len(labels))))
-    clusters = np.where(labels == 0, 0, UNASSIGNED)
+    clusters = [np.flatnonzero(labels == 0)]
     monkeypatch.setattr(
         "omni.field.training.initialization.grouping.cluster_tracks", lambda *_: clusters
     )
