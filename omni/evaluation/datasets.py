@@ -246,4 +246,5 @@ def _write_jpegs(folder: Path, frames: Iterable[bytes], context: str) -> tuple[i
 
 def _write_truth(folder: Path, truth: Truth) -> None:
     arrays = {name: value for name, value in asdict(truth).items() if value is not None}
+    arrays.pop("timeline", None)  # the frames in the folder are numbered from 0
     np.savez(folder / "truth.npz", **arrays)

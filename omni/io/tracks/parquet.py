@@ -27,4 +27,4 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
     schema = schema.with_metadata({"omni": format_metadata(tracks)})
     with pq.ParquetWriter(path, schema) as writer:
         for columns in iter_table_chunks(tracks, names):
-            writer.write_table(pa.table(columns, schema))
+            writer.write_table(pa.table(columns, schema=schema))

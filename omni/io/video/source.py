@@ -338,8 +338,7 @@ def open_video(
     if 0 != data.stop <= data.start:
         raise OmniError(
             f"invalid frame selection {data.start}:{data.stop}:{data.stride} for {path}: "
-            "data.start must not be negative, data.stop must be after start (or 0 for the end), "
-            "and data.stride must be at least 1"
+            "data.stop must be after start (or 0 for the end)"
         )
     if data.frames:
         count_needed = partial(count_needed_frames, parse_frame_range(data.frames), data.stop)

@@ -83,3 +83,12 @@ def test_empty_selection_is_an_error(tmp_path):
         load_clips([tmp_path], tmp_path)
     with pytest.raises(OmniError, match="'gaot'.* goat"):
         load_pickle(tmp_path, {"goat": make_entry()}, "gaot")
+
+
+def test_an_unpacked_clip_numbers_its_truth_like_its_frames(tmp_path):
+    tracks, visible = np.full((1, 3, 2), 12.0), np.ones((1, 3), bool)
+    arrays = {"video": make_entry()["video"], "frame_numbers": [101, 102, 103]}
+    np.savez(tmp_path / "shot.npz", tracks=tracks, visible=visible, **arrays)
+    (clip,) = load_clips([tmp_path / "shot.npz"], tmp_path / "cache")
+    np.testing.assert_array_equal(clip.truth.tracks, tracks)
+    assert clip.truth.timeline is None and open_video(clip.frames).timeline.numbers[0] == 0
