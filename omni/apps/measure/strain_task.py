@@ -26,7 +26,7 @@ from omni.io.video.selection import parse_region
 from omni.pipeline import Run, locate_run, open_run, protect_inputs
 from omni.preprocess import enhance_video
 from omni.runtime.arguments import validate_arguments
-from omni.runtime.files import atomic_path
+from omni.runtime.files import atomic_path, make_folder
 from omni.runtime.progress import progress_bar, with_progress
 from omni.runtime.threads import map_in_order
 
@@ -62,6 +62,7 @@ def measure_strain(
     points = _make_grid(region, source.size, step)
     if len(source) < 2:
         raise OmniError(f"{source.path} has one frame: measuring strain needs at least two")
+    make_folder(out.parent)
     opened = open_run(run, source, device=device)
     with progress_bar("strain", len(source), unit="frames") as bar:
         per_frame = list(

@@ -189,6 +189,12 @@ def test_unsupported_extension_is_rejected(plate_run, tmp_path):
         measure(plate_run.folder, tmp_path / "s.txt", strain=True)
 
 
+@pytest.mark.parametrize("name", ["strain.npz", "strain.####.exr"])
+def test_strain_is_written_into_a_new_folder(plate_run, tmp_path, name):
+    measure(plate_run.folder, tmp_path / "new" / name, strain=True, step=16)
+    assert len(list((tmp_path / "new").iterdir())) == (8 if "#" in name else 1)
+
+
 def test_the_api_rejects_invalid_options(plate_run, tmp_path):
     with pytest.raises(OmniError, match="tensor"):
         measure(plate_run.folder, tmp_path / "s.npz", strain=True, tensor="linear")
