@@ -45,6 +45,9 @@ _Value = TypeVar("_Value")
 PythonOnly = Annotated[_Value, Arg(hidden=True)]
 Repeated = Annotated[tuple[str, ...], Arg(repeatable=True)]
 
+MapKind = Literal["stmap", "stmap_back", "motion", "smartvector", "sigma", "visibility"]
+"""The per-pixel maps that can be exported."""
+
 PRESETS_HELP = (
     "Presets: default (for a GPU), cpu (lower resolution), draft (fastest, less accurate), "
     "omnimotion (exhaustive RAFT flow and networks, closest to Wang et al., 2023; for a GPU), "

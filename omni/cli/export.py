@@ -15,6 +15,7 @@ from omni.options import (
     FormatOptions,
     FrameNumbers,
     FrameSize,
+    MapKind,
     OutputFile,
     PythonOnly,
     QueryOptions,
@@ -30,8 +31,6 @@ if TYPE_CHECKING:
     from omni.pipeline.run import Run
 
 __all__ = ["convert", "export", "export_maps"]
-
-MapKind = Literal["stmap", "stmap_back", "motion", "smartvector", "sigma", "visibility"]
 
 
 @dataclass(frozen=True)

@@ -5,7 +5,6 @@ The vertical axis points up, as Nuke's STMap, IDistort and VectorBlur nodes expe
 """
 
 from collections.abc import Iterator
-from typing import Literal
 
 import cv2
 import numpy as np
@@ -17,21 +16,18 @@ from omni.geometry.coords import inside, length, pixel_centers, rescale
 from omni.geometry.rasterization import rasterize_mesh
 from omni.geometry.region import Region
 from omni.io.tracks.data import TrackData
+from omni.options import MapKind
 from omni.runtime.threads import map_in_order
 from omni.storage.codec import decode_flow
 from omni.storage.store import Store
 from omni.tracking.edits.control_points import ControlPoints
 
 __all__ = [
-    "MapKind",
     "compute_dense_maps",
     "compute_inverse_stmaps",
     "compute_motion_vectors",
     "compute_smart_vectors",
 ]
-
-MapKind = Literal["stmap", "stmap_back", "motion", "smartvector", "sigma", "visibility"]
-"""The per-pixel maps that can be exported."""
 
 SMART_VECTOR_GAPS_FRAMES = (1, 2, 4, 8, 16, 32, 64)
 """Frame gap spanned by each level of a smart vector."""

@@ -22,7 +22,7 @@ MIN_DISTANCE_STRIDES = 0.9
 """Distance of an added long track from the other points that are shown."""
 
 
-def cover_video(run: Run, stride: int, initial: Tracks | None = None) -> Tracks:
+def cover_video(run: Run, stride: int, tracks: Tracks) -> Tracks:
     """Track enough points to cover areas that appear during the video.
 
     In several evenly spaced frames, a point is added to each grid cell without a visible track.
@@ -30,17 +30,11 @@ def cover_video(run: Run, stride: int, initial: Tracks | None = None) -> Tracks:
     Args:
         run: Preprocessed run.
         stride: Grid spacing in original pixels.
-        initial: Tracks to extend. Defaults to those of a grid in the first frame.
+        tracks: Tracks to extend.
     """
     region = run.store.region
     frames = evenly_spaced_indices(run.store.num_frames, MAX_SEED_FRAMES).tolist()
     with progress_bar("covering the video", None, unit="tracks") as bar:
-
-        def track_points(points: np.ndarray) -> Tracks:
-            bar.total = (bar.total or 0) + len(points)
-            return run.predictor.tracks(points, None, bar.update)
-
-        tracks = initial if initial is not None else track_points(region.grid_queries(0, stride))
         for frame in frames:
             points = region.grid_queries(frame, stride)
             visible_xy = tracks.tracks[tracks.visible[:, frame], frame]
@@ -48,7 +42,9 @@ def cover_video(run: Run, stride: int, initial: Tracks | None = None) -> Tracks:
             cells = (points[:, :0:-1] // stride).astype(int).tolist()
             is_empty = np.array([tuple(cell) not in occupied for cell in cells])
             if is_empty.any():
-                tracks = Tracks.concatenate([tracks, track_points(points[is_empty])])
+                bar.total = (bar.total or 0) + int(is_empty.sum())
+                added = run.predictor.tracks(points[is_empty], None, bar.update)
+                tracks = Tracks.concatenate([tracks, added])
     return tracks
 
 

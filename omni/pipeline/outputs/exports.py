@@ -23,6 +23,7 @@ from omni.io.tracks.api import Tracks
 from omni.io.tracks.naming import check_name_count
 from omni.io.tracks.queries import Queries, read_valid_queries
 from omni.io.video.stored_raster import find_raster
+from omni.options import MapKind
 from omni.pipeline.loading import as_run, open_preprocessed
 from omni.pipeline.outputs.covering import cover_video
 from omni.pipeline.outputs.dense import write_dense
@@ -34,7 +35,6 @@ from omni.storage.report import record_stage
 from omni.storage.store import Store
 from omni.tracking.grid import Frames, Grid, select_grid
 from omni.tracking.motion_maps import (
-    MapKind,
     compute_dense_maps,
     compute_inverse_stmaps,
     compute_motion_vectors,

@@ -101,7 +101,7 @@ def test_queries_from_text_table_mask_and_cover(plate_run, tmp_path):
     assert len(on_object.tracks) == 25 and np.abs(np.median(motion, 0) - [21, 7]).max() < 1
     with pytest.raises(OmniError, match=r"has label 9 \(the mask has 0, 1\)"):
         export(plate_run.folder, tmp_path / "no.npz", label=9)
-    covering = cover_video(plate_run, 12)
+    covering = cover_video(plate_run, 12, plate_run.tracks(plate_run.queries(stride=12)))
     points = np.stack(np.meshgrid(np.arange(6, 128, 12), np.arange(6, 96, 12)), -1)
     points = points.reshape(-1, 1, 2)
     for t in range(8):
