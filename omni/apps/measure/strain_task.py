@@ -85,8 +85,8 @@ def measure_strain(
     }
     if suffix == ".npz":
         arrays = {"points": points, "frames": numbers, "facts": json.dumps(metadata), **maps}
-        with atomic_path(out) as temporary, open(temporary, "xb") as file:
-            np.savez_compressed(file, **arrays)  # type: ignore[arg-type]
+        with atomic_path(out) as temporary, open(temporary, "xb") as stream:
+            np.savez_compressed(stream, **arrays)  # type: ignore[arg-type]
     elif suffix in TABLE_SUFFIXES:
         write_table(out, _tabulate_maps(points, numbers, maps), metadata)
     elif suffix == ".exr":

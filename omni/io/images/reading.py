@@ -364,7 +364,7 @@ def _read_channels(source: "oiio.ImageInput", channels: list[int]) -> np.ndarray
 
         stored = oiio.ImageBuf(pixels)
         stored.set_origin(spec.x, spec.y)
-        pixels = stored.get_pixels(sample_type, spec.roi_full)
+        pixels = np.asarray(stored.get_pixels(sample_type, spec.roi_full))
     pixels = pixels.reshape(spec.full_height, spec.full_width, -1)[..., channels]
     return _read_display_transform(spec).apply(pixels)
 
