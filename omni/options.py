@@ -210,8 +210,8 @@ class FormatOptions:
         fps: Frame rate to record in the output (default: the video's).
         images: Folder of the video's frames, for programs such as COLMAP that identify frames by
             file name.
-        max_sigma: Mark a position as not visible if its estimated standard deviation exceeds this
-            many pixels.
+        max_sigma: Mark a position as not visible if its uncertainty, sigma, exceeds this many
+            pixels.
         min_confidence: Likewise if it is right with a lower probability than this.
         visible_only: Omit the rows of positions that are not visible from .csv and .parquet files,
             or mark them as unknown in the .flo files of `omni export`.

@@ -60,8 +60,7 @@ class KinematicsOptions:
             point from its tracking noise).
         min_confidence: Leave out the positions that are right with a lower probability than this. 0
             keeps all that are visible (default: 0.5).
-        max_sigma: Leave out the positions whose estimated standard deviation exceeds this many
-            pixels.
+        max_sigma: Leave out the positions whose uncertainty, sigma, exceeds this many pixels.
         fill_gaps: Interpolate gaps of up to this many frames, and flag them in the column
             NAME_interpolated (default: none).
     """

@@ -142,17 +142,15 @@ def _attach_image_names(timeline: Timeline, files: Sequence[Path]) -> Timeline:
     ends with the last decoded frame is taken to have an image for each of those.
     """
     indices = timeline.numbers - timeline.first
+    has_dropped_frames = not np.allclose(indices, timeline.positions)
+    reading = "repeats an image for each, as FFmpeg does. If not, extract the frames with FFmpeg"
     if len(files) == timeline.positions.max() + 1:
-        indices = timeline.positions
-    elif indices.max() < len(files) and not np.allclose(indices, timeline.positions):
-        log.warning(
-            "the video has dropped frames: assuming that %s repeats an image for each, as FFmpeg "
-            "does. If it does not, extract the frames with FFmpeg",
-            files[0].parent,
-        )
+        indices, reading = timeline.positions, "leaves them out, as OpenCV does"
     if indices.max() >= len(files):
         raise OmniError(
             f"{files[0].parent} holds {len(files)} images, but the tracks reach frame "
             f"{timeline.numbers.max():g}: give a folder with all frames"
         )
+    if has_dropped_frames:
+        log.warning("the video has dropped frames: assuming that %s %s", files[0].parent, reading)
     return replace(timeline, names=np.array([files[round(index)].name for index in indices]))

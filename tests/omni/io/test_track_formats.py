@@ -396,11 +396,9 @@ def test_round_trip_of_arbitrary_tracks(
         else tracks.visible & False,
     )
     path = tmp_path_factory.mktemp("any") / f"tracks{SUFFIX[name]}"
-    tracks.save(
-        path,
-        format=name,
-        names=names[:points] if find_format(path, name).supports("names") else None,
-    )
+    if find_format(path, name).supports("names"):
+        tracks = tracks.with_names(names[:points])
+    tracks.save(path, format=name)
     if name == "deeplabcut" and not points:
         return  # pandas cannot read a table without columns
     assert_same_positions(
@@ -433,16 +431,16 @@ def test_names_that_are_not_utf8_are_kept_or_refused(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("numbers", "count", "expected", "is_assumed"),
+    ("numbers", "count", "expected", "programs"),
     [
-        ([0, 1, 2], 5, [0, 1, 2], False),
-        ([0, 1, 3], 3, [0, 1, 2], False),
-        ([0, 1, 3], 4, [0, 1, 3], True),
+        ([0, 1, 2], 5, [0, 1, 2], []),
+        ([0, 1, 3], 3, [0, 1, 2], ["OpenCV"]),
+        ([0, 1, 3], 4, [0, 1, 3], ["FFmpeg"]),
     ],
     ids=["no dropped frame", "an image per decoded frame", "an image per frame number"],
 )
 def test_images_of_a_video_with_dropped_frames(
-    tmp_path, caplog, numbers, count, expected, is_assumed
+    tmp_path, caplog, numbers, count, expected, programs
 ):
     tracks = make_tracks(2, 3)
     timeline = replace(Timeline.uniform(3, 24.0), numbers=np.array(numbers, float))
@@ -450,7 +448,7 @@ def test_images_of_a_video_with_dropped_frames(
         Image.new("L", (200, 120)).save(tmp_path / f"{index}.png")
     replace(tracks, timeline=timeline).save(tmp_path / "t.npz", images=tmp_path)
     assert Tracks.load(tmp_path / "t.npz").timeline.names.tolist() == [f"{k}.png" for k in expected]
-    assert ("FFmpeg" in caplog.text) == is_assumed
+    assert [name for name in ("OpenCV", "FFmpeg") if name in caplog.text] == programs
 
 
 def test_frames_that_colmap_cannot_register_are_reported(tmp_path, caplog):
