@@ -111,7 +111,7 @@ def test_board_serves_scalars_images_and_an_animation(finished):
         names = {name for run in json.loads(scalars).values() for name in run}
         expected = {"loss/flow", "loss/photometric", "validation/median", "lr/bijection"}
         assert expected <= names
-        clip = omni.load(finished).video.path.stem
+        clip = "tensorboard"  # TensorBoard names a run after the folder of its event files
         images = json.loads(fetch(port, "images/tags"))[clip]
         assert {"field/reconstruction", "field/depth", "field/flow"} <= set(images)
         query = urllib.parse.urlencode({"run": clip, "tag": "animation/overlay", "sample": 0})
