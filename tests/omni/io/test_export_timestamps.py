@@ -118,8 +118,9 @@ def test_exported_frame_numbers_and_seconds_match_the_video(
     np.testing.assert_allclose(exported["csv"][1], expected, atol=rounding)
     np.testing.assert_allclose(exported["csv"][1], ticks / float(rate), atol=1e-5)
     np.testing.assert_allclose(exported["aftereffects"][1], ticks / float(rate), atol=1e-4)
-    assert exported["csv"][0] == exported["nuke"][0] == ticks.tolist()
-    assert exported["equalizer"][0] == exported["blender"][0] == (ticks + 1).tolist()
+    assert exported["csv"][0] == ticks.tolist()
+    for program in ("nuke", "equalizer", "blender"):
+        assert exported[program][0] == (ticks + 1).tolist(), program
     assert exported["deeplabcut"][0] == decoded[start::stride].tolist()
 
 

@@ -239,7 +239,8 @@ def test_each_window_is_loaded_at_most_twice(long_run, read, tmp_path, monkeypat
 
 @pytest.mark.slow
 def test_an_interrupted_export_resumes_to_identical_arrays(long_run, tmp_path, monkeypatch):
-    monkeypatch.setattr("omni.tracking.dense.lattice.CELL_PX", 32.0)  # interpolates this grid
+    for name in ("FINE_CELL_PX", "COARSE_CELL_PX"):  # cells that interpolate this grid
+        monkeypatch.setattr(f"omni.tracking.dense.lattice.{name}", 64.0)
     options = {"dense": True, "grid": 16, "every": 7, "all_arrays": True}
     omni.export(long_run, tmp_path / "whole.npz", **options)
     convert, calls = TrackPredictor.to_arrays, []

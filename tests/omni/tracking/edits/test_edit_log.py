@@ -252,7 +252,8 @@ def test_undo_and_redo_agree_with_a_two_stack_model(small_store, tmp_path):
                 done, undone = [*done, change], []
             else:
                 source, target = (done, undone) if action == "undo" else (undone, done)
-                assert getattr(edits, action)() == bool(source)
+                change = getattr(edits, action)()
+                assert (change and list(change.edits)) == (source[-1] if source else None)
                 if source:
                     target.append(source.pop())
             assert edits.active == [edit for change in done for edit in change]
