@@ -111,6 +111,8 @@ def measure_kinematics(
     Raises:
         OmniError: Invalid names, timestamps or cutoff, or a point is never visible.
     """
+    if not len(points.names):
+        raise OmniError("there are no points to measure: give at least one")
     check_names(points.names, distances, angles, frequencies)
     check_cutoff(cutoff, points.times, points.time_unit)
     check_max_gap(max_gap)
@@ -149,7 +151,7 @@ def measure_kinematics(
         estimate = estimate_frequency(motions[name].raw, times)
         for column, value in zip(("frequency", "frequency_se"), estimate, strict=True):
             columns[f"{name}_{column}_{name_rate_unit(time_unit)}"] = np.full(len(times), value)
-    return columns, max((float(motion.cutoffs.max()) for motion in motions.values()), default=0.0)
+    return columns, max(float(motion.cutoffs.max()) for motion in motions.values())
 
 
 def name_rate_unit(time_unit: str) -> str:

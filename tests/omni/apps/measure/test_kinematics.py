@@ -168,6 +168,7 @@ def test_rectangle_calibrates_a_plane_in_perspective():
         ),
         (lambda p: measure_kinematics(p, PLANE, angles=[["a", "b", "knee"]]), "knee"),
         (lambda p: measure_kinematics(p, PLANE, distances=[["a"]]), "1 points, not 2"),
+        (lambda p: measure_kinematics(make_tracks(p.xy[:0], 30), PLANE), "no points"),
         (
             lambda p: measure_kinematics(
                 NamedTracks(p.names, p.xy, ~p.visible, p.sigma, p.times), PLANE
