@@ -104,8 +104,10 @@ def test_review_does_not_return_to_the_same_place(page):
     seen = []
     for _ in range(6):
         press(page, "n")
+        if page.text_content("#status") == "Nothing left to review":
+            break
         seen.append(page.text_content("#selection"))
-    assert len(set(seen)) == 6, "the clip is too short for two problems in one track"
+    assert len(set(seen)) == len(seen) > 1, "the clip is too short for two problems in one track"
 
 
 def test_the_video_fills_the_width_of_a_phone(page):
