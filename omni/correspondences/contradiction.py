@@ -159,6 +159,8 @@ class ColorCheck:
             has_changed |= _has_other_hue(queries.patch[rows], seen)
             remaining = has_changed.nonzero()[:, 0]
             rows = rows[remaining]
+            if not len(rows):
+                continue
 
             # The rest must match their query either as it is, or at the exposure of this frame.
             suspects = queries.subset(rows)

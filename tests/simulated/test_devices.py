@@ -596,7 +596,8 @@ def test_mps_is_only_used_on_request_and_warns_once(monkeypatch, caplog):
     assert caplog.text.count("mps is untested") == 1
 
 
-def test_a_batch_of_descriptors_is_copied_once(weights, clip):
+def test_a_batch_of_descriptors_is_copied_once(weights, clip, monkeypatch):
+    monkeypatch.setattr("omni.preprocess.pretrained.precision.has_bfloat16", lambda: False)
     frames = [cv2.imread(str(clip / f"{t}.png")) for t in range(3)]
     on_gpu, on_cpu = (load_feature_extractor(weights["dinov2"], name) for name in ("cuda", "cpu"))
     assert count_waits(lambda: on_gpu.extract_batch(frames))["to host"] == 1
