@@ -61,8 +61,10 @@ def test_a_moving_object_behind_the_mask_is_completed(plate_run, truth, dtype, s
 def test_a_known_object_behind_the_mask_is_completed(plate_run, truth, box):
     mask = make_masks([3], box)[3]
     (result,) = inpaint_frames(plate_run, {3: mask}, frames=[3])
-    square = mask & (plate_run.store.labels[3] > 0)
-    assert measure_error(result.image, truth[3], square) < 4
+    square = plate_run.store.labels[3] > 0
+    assert measure_error(result.image, truth[3], mask & ~dilate(~square, 3)) < 2.5
+    # The outline fades into the background, which itself differs from the square by 28 levels.
+    assert measure_error(result.image, truth[3], mask & square) < 7
 
 
 @pytest.mark.parametrize("fill", [inpaint_spatial, synthesize_texture])
