@@ -7,6 +7,7 @@ import numpy as np
 from omni.apps.measure.plane import Plane
 from omni.apps.shared.camera.alignment import Alignment
 from omni.errors import OmniError
+from omni.geometry.coords import inside
 from omni.geometry.queries import parse_points
 
 __all__ = ["calibrate"]
@@ -38,24 +39,26 @@ def calibrate(
         axis: The origin and a point on the positive x axis, or an empty string.
 
     Raises:
-        OmniError: A text is malformed, its points are degenerate or lie in no frame, or both
+        OmniError: A text is malformed, its points are degenerate or outside the video, or both
             `scale` and `rectangle` are given.
     """
     if scale and rectangle:
         raise OmniError("--scale and --plane both define the unit of length: use only one")
     plane = Plane.from_image_size(size)
     if scale:
-        ends, (distance,), unit = _parse("--scale", scale, alignment)
+        ends, (distance,), unit = _parse("--scale", scale, size, alignment)
         plane = plane.with_scale(ends, distance, unit)
     if rectangle:
-        corners, (width, height), unit = _parse("--plane", rectangle, alignment)
+        corners, (width, height), unit = _parse("--plane", rectangle, size, alignment)
         plane = Plane.from_rectangle(corners, (width, height), unit)
     if axis:
-        plane = plane.with_axis(*_parse("--axis", axis, alignment)[0])
+        plane = plane.with_axis(*_parse("--axis", axis, size, alignment)[0])
     return plane
 
 
-def _parse(option: str, text: str, alignment: Alignment) -> tuple[np.ndarray, list[float], str]:
+def _parse(
+    option: str, text: str, size: tuple[int, int], alignment: Alignment
+) -> tuple[np.ndarray, list[float], str]:
     """Return the aligned positions (N, 2), the lengths and the unit that an option gives."""
     num_points, num_lengths, example = _FORMATS[option]
     match = _CALIBRATION_PATTERN.fullmatch(text)
@@ -64,8 +67,13 @@ def _parse(option: str, text: str, alignment: Alignment) -> tuple[np.ndarray, li
         raise OmniError(f"invalid {option} {text!r:.80}: use the format {example}")
     points = parse_points(match[1].split(":"))
     last = len(alignment.matrices) - 1
-    for t in points[:, 0]:
+    for t, y, x in points:
         if not 0 <= t <= last:
             raise OmniError(f"invalid frame {t:g} in {option}: use 0 to {last}")
+        if not inside(np.array([x, y]), size):
+            raise OmniError(
+                f"the point {t:g},{y:g},{x:g} of {option} lies outside the frame: give T,Y,X "
+                f"with Y from 0 to {size[0]} and X from 0 to {size[1]}"
+            )
     xy = alignment.apply(points[:, :0:-1].astype(np.float64), points[:, 0])
     return xy, lengths, match[3] or ""

@@ -61,6 +61,12 @@ def test_motion_is_relative_to_a_masked_object_in_a_calibrated_plane(plate_run, 
     np.testing.assert_allclose(velocity, [4, 10], atol=0.5)  # (-5, -2) px; x points up, y left
 
 
+def test_a_scale_may_span_the_whole_frame(plate_run, tmp_path):
+    scale = "0,96,0:0,96,128=256mm"
+    columns = measure(plate_run.folder, tmp_path / "m.csv", queries=[[0, 80, 20]], scale=scale)
+    assert columns["point0_raw_x_mm"][0] == pytest.approx(40, abs=0.1)
+
+
 @pytest.fixture
 def doubted(monkeypatch):
     """Make the first point uncertain in the frames 3 and 4, and imprecise in frame 6."""
@@ -160,6 +166,9 @@ def test_pure_translation_has_no_strain(plate_run, tmp_path):
         ([*POINTS[:4], "a", "a"], "name 'a'"),
         ([*POINTS, "--scale", "0,8,1:0,8,9=1.2.3mm"], "--scale"),
         ([*POINTS, "--scale", "0,8,1:99,8,9=1mm"], "frame 99"),
+        ([*POINTS, "--scale", "0,8,1:0,8,129=1mm"], "0,8,129 of --scale lies outside"),
+        ([*POINTS, "--axis", "0,110,10:0,10,10"], "0,110,10 of --axis lies outside"),
+        ([*POINTS, "--plane", "0,1,1:0,1,9:0,9,9:0,9,-1=1x1m"], "0,9,-1 of --plane lies outside"),
         ([*POINTS, "--scale", "x", "--plane", "x"], "--scale and --plane"),
         (["--strain", "--reference", "3"], "1001 to 1008"),
         ([*POINTS, "--fps", "0"], "--fps"),
