@@ -26,7 +26,7 @@ VideoOrRun = Annotated[
     ),
 ]
 NewRunFolder = Annotated[
-    OptionalOutput, Arg(help="Run folder for all results (default: runs/VIDEO_NAME).")
+    OptionalOutput, Arg(help="Run folder for all results (default: runs/FOLDER-NAME).")
 ]
 
 

@@ -65,7 +65,7 @@ def optimize(
         video: Video file, folder of frames or pattern; or a NumPy array or torch tensor of shape
             (T, H, W, 3), (T, 3, H, W) or (T, H, W), which is saved in the run folder; or a `Run`
             or run folder to continue.
-        run: Run folder or open run of the video. Defaults to `runs/VIDEO_NAME`.
+        run: Run folder or open run of the video. Default: `runs/shots-clip` for `shots/clip.mp4`.
         overwrite: Whether to discard results that were made with an option that is now left out,
             and manual corrections that were made on other frames; and to replace results by worse
             ones, because the video or a network is unavailable.
