@@ -3,7 +3,7 @@ ifeq ($(OS),Windows_NT)
 PYTHON ?= python
 SCRIPTS := Scripts
 else
-PYTHON ?= python3
+PYTHON ?= $(or $(shell command -v python$$(cat .python-version)),python3)
 SCRIPTS := bin
 endif
 BIN := .venv/$(SCRIPTS)
@@ -148,21 +148,21 @@ weights: .venv/dev.stamp
 links: | .venv/pyvenv.cfg
 	@$(BIN)/python scripts/link_packages.py
 
-.venv/pyvenv.cfg:
-	$(PYTHON) -m venv .venv
+.venv/pyvenv.cfg: .python-version
+	$(PYTHON) -m venv --clear .venv
 
-.venv/runtime.stamp: pyproject.toml constraints.txt | .venv/pyvenv.cfg
+.venv/runtime.stamp: pyproject.toml constraints.txt .venv/pyvenv.cfg
 	$(INSTALL) -e .
 	$(BIN)/python scripts/repair_opencv.py
 	touch $@
 
 # Each extra includes the smaller ones.
-.venv/docs.stamp: pyproject.toml constraints.txt | .venv/pyvenv.cfg
+.venv/docs.stamp: pyproject.toml constraints.txt .venv/pyvenv.cfg
 	$(INSTALL) -e ".[docs]"
 	$(BIN)/python scripts/repair_opencv.py
 	touch .venv/runtime.stamp $@
 
-.venv/dev.stamp: pyproject.toml constraints.txt | .venv/pyvenv.cfg links
+.venv/dev.stamp: pyproject.toml constraints.txt .venv/pyvenv.cfg | links
 	$(INSTALL) -e ".[dev]"
 	$(BIN)/python scripts/repair_opencv.py
 	touch .venv/runtime.stamp .venv/docs.stamp $@

@@ -3,7 +3,7 @@
 name: omni
 channels: [conda-forge, nodefaults]
 dependencies:
-  - python =3.11  # the version for which constraints.txt was resolved
+  - python =3.14  # the version for which constraints.txt was resolved
   - pip
   - pip:
       - -c constraints.txt

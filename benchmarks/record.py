@@ -24,7 +24,7 @@ def code_revision() -> str:
         result = subprocess.run(
             command, cwd=REPO, capture_output=True, encoding="utf-8", check=True
         )
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return __version__
     return result.stdout.strip()
 

@@ -12,20 +12,19 @@ from contextvars import ContextVar
 from dataclasses import fields, is_dataclass
 from inspect import Parameter
 from pathlib import Path
-from typing import Annotated, Any, TypeVar, get_args, get_origin
+from typing import Annotated, Any, get_args, get_origin
 
 from omni.runtime.memory import pause_garbage_collection
 
 __all__ = ["loading_libraries", "print_result", "printing_results", "public_command"]
 
-R = TypeVar("R")
 
 _is_printing = ContextVar("is_printing", default=False)
 _command_scope: ContextVar[ExitStack | None] = ContextVar("command_scope", default=None)
 """The contexts that end with the current `public_command`."""
 
 
-def public_command(function: Callable[..., R]) -> Callable[..., R]:
+def public_command[R](function: Callable[..., R]) -> Callable[..., R]:
     """Decorate a command so that Python calls it with one keyword for each option.
 
     A group of options is replaced by its fields. The arguments are converted and the call is

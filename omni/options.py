@@ -8,7 +8,7 @@ shows the fields of a dataclass apart if it has the class variable `heading`. A 
 type `PythonOnly[...]` has no option.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal, NamedTuple, TypeVar
 
@@ -136,7 +136,7 @@ class QueryOptions:
     queries: QueriesFile = None
     points: Points = ()
 
-    def select(self) -> "np.ndarray | Path | None":
+    def select(self) -> np.ndarray | Path | None:
         """Return the parsed `--points`, the `--queries` file, or None if neither is given.
 
         Raises:
@@ -177,7 +177,7 @@ class ClusterOptions:
     time: Annotated[str | None, Arg(metavar="DURATION")] = None
     partition: Annotated[str | None, Arg(metavar="NAME")] = None
 
-    def to_cluster(self) -> "Cluster":
+    def to_cluster(self) -> Cluster:
         """Return the cluster that the options describe.
 
         Raises:
@@ -185,9 +185,9 @@ class ClusterOptions:
         """
         from omni.cluster.api import Cluster
 
-        return Cluster(**vars(self) | {"engine": self.engine or "local", "jobs": self.jobs or 0})
+        return Cluster(**vars(replace(self, engine=self.engine or "local", jobs=self.jobs or 0)))
 
-    def to_remote_cluster(self) -> "Cluster | None":
+    def to_remote_cluster(self) -> Cluster | None:
         """Like `to_cluster`, but return None for this machine, whose cores a video uses anyway."""
         if self.engine in ("ray", "slurm"):
             return self.to_cluster()

@@ -13,6 +13,7 @@ import numpy as np
 from scipy.ndimage import gaussian_filter1d
 
 from omni.geometry.coords import length
+from omni.geometry.labels import label_components, measure_components
 
 __all__ = ["FlatRegion", "find_flat_regions", "square_gradient"]
 
@@ -93,7 +94,7 @@ def find_flat_regions(frame: np.ndarray) -> list[FlatRegion]:
     image = cv2.medianBlur(cv2.cvtColor(np.asarray(frame), cv2.COLOR_RGB2YCrCb), 3)
     smooth = cv2.GaussianBlur(image.astype(np.float32), (0, 0), 1.2)
     flat = cv2.inRange(square_gradient(smooth), np.zeros(3), np.full(3, MAX_GRADIENT**2))
-    _, labels, stats, _ = cv2.connectedComponentsWithStats(flat, connectivity=4)
+    _, labels, stats = measure_components(flat, connectivity=4)
     coarse = cv2.blur(smooth[..., 0], (5, 5))
     areas = stats[:, cv2.CC_STAT_AREA]
     seen = np.zeros(flat.shape, bool)
@@ -153,7 +154,7 @@ def _grow(
         similar = cv2.inRange(image[rows, columns], darkest, brightest)
         # Opening cuts the thin bridges to similar colors in the background.
         similar = cv2.morphologyEx(similar, cv2.MORPH_OPEN, np.ones((3, 3), np.uint8))
-        _, labels = cv2.connectedComponents(similar, connectivity=4)
+        _, labels = label_components(similar, connectivity=4)
         label = int(np.bincount(labels[core[0] - rows.start, core[1] - columns.start]).argmax())
         mask = (labels == (label or -1)).view(np.uint8)
         if np.count_nonzero(mask[2:-2, 2:-2]) == np.count_nonzero(mask):

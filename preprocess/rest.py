@@ -20,7 +20,7 @@ import numpy as np
 from numpy.lib.stride_tricks import sliding_window_view
 from scipy import fft
 
-from omni.geometry.labels import dilate_square, erode_square
+from omni.geometry.labels import dilate_square, erode_square, measure_components
 from omni.runtime.threads import locked_cache
 
 __all__ = ["RestTest"]
@@ -114,7 +114,7 @@ def _find_moving_grain(images: Sequence[np.ndarray]) -> np.ndarray:
     square = np.ones((3, 3), np.uint8)
     contrast = cv2.morphologyEx(_median(denoised), cv2.MORPH_GRADIENT, square)
     plain = erode_square((contrast < EDGE_CONTRAST) & (is_calm.mean(0) > 0.5), RIM)
-    count, labels, boxes, _ = cv2.connectedComponentsWithStats(plain.view(np.uint8), connectivity=4)
+    count, labels, boxes = measure_components(plain, connectivity=4)
     for label, (x, y, width, height, size) in enumerate(boxes.tolist()):
         if label and size >= MIN_AREA:  # which spares the test of many specks
             box = np.s_[y : y + height, x : x + width]

@@ -8,7 +8,7 @@ test separates it from most walls and skies, and `RestTest` from those that slid
 import cv2
 import numpy as np
 
-from omni.geometry.labels import dilate_square
+from omni.geometry.labels import dilate_square, measure_components
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.preprocess.rest import RestTest
 
@@ -63,7 +63,7 @@ def find_overlay(rest: RestTest) -> np.ndarray:
     cross = cv2.getStructuringElement(cv2.MORPH_CROSS, (3, 3))
     variation = cv2.morphologyEx(samples[0], cv2.MORPH_GRADIENT, cross).max(-1)
     areas = (constant & (variation <= MIN_EDGE_GRAY_LEVELS)).astype(np.uint8)
-    count, labels, stats, _ = cv2.connectedComponentsWithStats(areas, connectivity=4)
+    count, labels, stats = measure_components(areas, connectivity=4)
     sizes = stats[:, cv2.CC_STAT_AREA]
     brightness = np.bincount(labels.ravel(), samples[0].max(-1).ravel(), count)
     at_border = np.isin(range(count), np.r_[labels[[0, -1]].ravel(), labels[:, [0, -1]].ravel()])

@@ -13,15 +13,6 @@ PACKAGES = ("preprocess", "configs")
 """Top-level folders that are imported as subpackages of `omni`."""
 
 
-def is_link(path: Path) -> bool:
-    """Return whether a path is a symbolic link or a Windows junction, even a broken one."""
-    try:
-        path.readlink()
-    except (OSError, ValueError):
-        return False
-    return True
-
-
 def link_package(name: str) -> None:
     """Link a top-level folder into `omni/`, in place of any link that leads elsewhere.
 
@@ -30,7 +21,7 @@ def link_package(name: str) -> None:
     """
     link = REPO / "omni" / name
     target = REPO / name
-    if is_link(link):
+    if link.is_symlink() or link.is_junction():
         if link.exists() and link.samefile(target):
             return
         link.unlink()

@@ -108,7 +108,7 @@ def illustrate_segment() -> Frames:
     clicked = Image.fromarray(frames[0])
     ImageDraw.Draw(clicked).circle((x, y), 5, "cyan", "black")
     masks = (np.array(Image.open(path)) for path in sorted(Path("selected").glob("*.png")))
-    selected = list(map(draw_objects, frames, masks))
+    selected = list(map(draw_objects, frames, masks, strict=True))
     return join_panels([np.array(clicked)], selected, read_frames("objects/preview.mp4"))
 
 

@@ -134,7 +134,7 @@ def fetch(port, route):
             data = urllib.request.urlopen(url, timeout=10).read()
             if data.strip() != b"{}":
                 return data
-        except (urllib.error.URLError, ConnectionError):
+        except urllib.error.URLError, ConnectionError:
             pass
         time.sleep(0.2)
     raise AssertionError(f"no response from {url}")

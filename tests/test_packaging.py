@@ -1,6 +1,7 @@
 """Import behavior and declared dependencies. `make lint` checks the layers with import-linter."""
 
 import ast
+import inspect
 import os
 import re
 import shutil
@@ -38,6 +39,16 @@ def test_other_folders_are_not_subpackages(name):
 def test_public_names_resolve():
     assert all(getattr(omni, name).__name__ == name and name in dir(omni) for name in omni.__all__)
     assert not hasattr(omni, "missing")
+
+
+def test_public_signatures_can_be_inspected():
+    """An unquoted type that only type checkers import would raise a NameError."""
+    members = [getattr(omni, name) for name in omni.__all__]
+    for owner in list(filter(inspect.isclass, members)):
+        members += [value for name, value in inspect.getmembers(owner) if name[0] != "_"]
+    functions = [item for item in members if inspect.isfunction(item) or inspect.ismethod(item)]
+    assert {omni.optimize, omni.Run.tracks} < set(functions)
+    assert all(isinstance(inspect.signature(item), inspect.Signature) for item in functions)
 
 
 @pytest.mark.parametrize(
@@ -98,7 +109,6 @@ def test_every_imported_package_is_declared():
     optional = [item for name in extras.keys() - {"dev", "docs"} for item in extras[name]]
     declared = set(map(normalize, PROJECT["dependencies"] + optional))
     declared |= {"tinycudann", "opencv-python-headless"}  # see docs/installation.md
-    declared |= {"typing-extensions"}  # imported only by type checkers, which include it
     providers = packages_distributions() | {"rerun": ["rerun-sdk"]}  # installed via a .pth file
     imported = {name.split(".")[0] for name in list_imports()} - {"omni", *sys.stdlib_module_names}
     for name in imported:
@@ -119,6 +129,13 @@ def test_an_extra_has_what_the_trackers_need():
 def test_the_conda_environment_has_no_extras():
     *_, packages = yaml.safe_load((REPO / "environment.yml").read_text())["dependencies"]
     assert "-e ." in packages["pip"]
+
+
+def test_every_environment_has_the_same_python():
+    version = (REPO / ".python-version").read_text().strip()
+    assert PROJECT["requires-python"] == f">={version}"
+    assert f"python ={version} " in (REPO / "environment.yml").read_text()
+    assert f"python:{version}-" in (REPO / ".github/workflows/ci.yml").read_text()
 
 
 def run_python(folder, *arguments):

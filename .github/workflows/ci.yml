@@ -26,7 +26,7 @@ jobs:
           && '[".ci/run", "make test-all", "make fresh", "make oldest"]' || '[".ci/run"]') }}
     runs-on: ubuntu-latest
     container:
-      image: python:3.11-bookworm
+      image: python:3.14-bookworm
       options: --privileged --init --shm-size=2g
     timeout-minutes: 240
     steps:
@@ -56,7 +56,7 @@ jobs:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
           cache: pip
           cache-dependency-path: constraints.txt
       - name: Cache pretrained weights

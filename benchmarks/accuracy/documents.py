@@ -58,7 +58,7 @@ def read_record(path: Path) -> list[Entry]:
         return []
     try:
         return TypeAdapter(list[Entry]).validate_python(read_json(path)["results"])
-    except (KeyError, TypeError, ValidationError):
+    except KeyError, TypeError, ValidationError:
         raise OmniError(f"{path} is damaged: restore it from version control") from None
 
 

@@ -81,7 +81,7 @@ class Ratio(NamedTuple):
     denominator: float | np.ndarray = 1.0
 
     @classmethod
-    def from_flags(cls, flags: np.ndarray) -> "Ratio":
+    def from_flags(cls, flags: np.ndarray) -> Ratio:
         """Return the percentage of true flags."""
         return cls(100.0 * flags.sum(), flags.size)
 
@@ -99,7 +99,7 @@ class Median(NamedTuple):
     counts: np.ndarray
 
     @classmethod
-    def from_values(cls, values: np.ndarray) -> "Median":
+    def from_values(cls, values: np.ndarray) -> Median:
         """Count the finite ones among some lengths in pixels."""
         finite = values[np.isfinite(values)].clip(MEDIAN_BINS[0], MEDIAN_BINS[-1])
         return cls(np.histogram(finite, MEDIAN_BINS)[0])

@@ -49,7 +49,7 @@ def _list_overview(comparison: Comparison) -> Iterator[list[str]]:
     keys = sorted(comparison.differences, key=lambda key: _rank(comparison, key))
     for row in dict.fromkeys(key._replace(measure="") for key in keys):
         figures = (comparison.differences.get(row._replace(measure=name)) for name in measures)
-        yield [_describe(comparison, row), *map(_format_cell, measures, figures)]
+        yield [_describe(comparison, row), *map(_format_cell, measures, figures, strict=True)]
 
 
 def _format_cell(measure: str, figure: Difference | None) -> str:
@@ -98,4 +98,6 @@ def _describe(comparison: Comparison, key: Key) -> str:
 
 def _align(lines: Sequence[Sequence[str]]) -> str:
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
-    return "\n".join("  ".join(map(str.ljust, line, widths)).rstrip() for line in lines)
+    return "\n".join(
+        "  ".join(map(str.ljust, line, widths, strict=True)).rstrip() for line in lines
+    )

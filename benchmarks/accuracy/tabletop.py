@@ -49,7 +49,7 @@ class LabelMaps(NamedTuple):
     upright: np.ndarray
 
     @classmethod
-    def load(cls, path: Path) -> "LabelMaps":
+    def load(cls, path: Path) -> LabelMaps:
         """Read an `.npz` file with one array per attribute.
 
         Raises:

@@ -66,12 +66,12 @@ class Checkout(NamedTuple):
     code: str
 
     @classmethod
-    def open_current(cls) -> "Checkout":
+    def open_current(cls) -> Checkout:
         """Return this checkout, with any uncommitted changes."""
         return cls("current", REPO, cache.hash_sources(REPO))
 
     @classmethod
-    def open_commit(cls, revision: str, work: Path) -> "Checkout":
+    def open_commit(cls, revision: str, work: Path) -> Checkout:
         """Return a commit of this repository, which is unpacked into `work` on first use.
 
         Raises:
@@ -91,7 +91,7 @@ def run_git(*arguments: str) -> bytes:
     """Return the output of Git in this repository, or raise `OmniError`."""
     try:
         return subprocess.run(["git", *arguments], cwd=REPO, capture_output=True, check=True).stdout
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         raise OmniError(
             f"`git {' '.join(arguments)}` failed in {REPO}: give one of its commits with --base"
         ) from None
@@ -145,8 +145,8 @@ class Job:
     variant: Variant
     workspace: Workspace
     dataset: Path
-    original: "Job | None" = None
-    waits_for: list["Job"] = field(default_factory=list)
+    original: Job | None = None
+    waits_for: list[Job] = field(default_factory=list)
 
     def __str__(self) -> str:
         return f"{self.suite.name}/{self.clip.name} of {self.variant}"

@@ -67,4 +67,4 @@ def measure(folder: str, statements: str) -> tuple[float, float, float]:
 if __name__ == "__main__":
     logging.basicConfig()
     logging.getLogger("omni").setLevel(logging.INFO)  # tells of the compilation of kernels
-    print(json.dumps(list(map(measure, sys.argv[1::2], sys.argv[2::2]))))
+    print(json.dumps(list(map(measure, sys.argv[1::2], sys.argv[2::2], strict=True))))

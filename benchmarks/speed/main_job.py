@@ -55,7 +55,7 @@ def time_peer(command: str) -> Cost:
         raise OmniError(f"the peer does not start ({error}): check --peer") from None
     try:
         seconds = float(outcome.output.split()[-1])
-    except (IndexError, ValueError):
+    except IndexError, ValueError:
         seconds = 0.0
     if not 0 < seconds < float("inf"):
         raise OmniError(f"the peer's output ends with {outcome.output[-40:]!r}: print its seconds")

@@ -5,7 +5,6 @@ assigns the words to them; their values are converted here, so that each error n
 """
 
 import argparse
-import re
 import textwrap
 from collections.abc import Callable, Collection, Sequence
 from typing import Any, Literal, NoReturn, get_args, get_origin
@@ -23,11 +22,10 @@ _TYPE_NAMES = {int: "an integer", float: "a number"}
 
 
 class _Parser(argparse.ArgumentParser):
-    """Raises `OmniError`, and takes words such as `-1,5,5` for values."""
+    """Raises `OmniError` instead of exiting."""
 
     def __init__(self, **settings: Any):
         super().__init__(allow_abbrev=False, formatter_class=_Formatter, **settings)
-        self._negative_number_matcher = re.compile(r"-\.?\d")  # the default since Python 3.14
 
     def error(self, message: str) -> NoReturn:
         raise OmniError(f"{message}: see `{self.prog} --help`")

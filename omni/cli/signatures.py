@@ -4,7 +4,7 @@ import inspect
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, is_dataclass, replace
-from types import NoneType, UnionType
+from types import NoneType
 from typing import Annotated, Any, ForwardRef, Literal, Union, cast, get_args, get_origin
 
 from omni.options import Arg
@@ -121,7 +121,7 @@ def _read_option(parameter: inspect.Parameter, description: str | None, heading:
             parameter = parameter.replace(annotation=on_command_line)
     hint = parameter.annotation
     kind, *metadata = get_args(hint) if get_origin(hint) is Annotated else (hint,)
-    if get_origin(kind) in (Union, UnionType):
+    if get_origin(kind) is Union:
         kind = next(member for member in get_args(kind) if member is not NoneType)
     settings = {
         key: value

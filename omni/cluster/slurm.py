@@ -114,7 +114,7 @@ class _Job:
             raise
         self._checked = time.monotonic()
 
-    def __enter__(self) -> "_Job":
+    def __enter__(self) -> _Job:
         return self
 
     def __exit__(self, *_: object) -> None:

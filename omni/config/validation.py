@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import field
 from numbers import Real
-from typing import Annotated, Any, TypeVar, dataclass_transform
+from typing import Annotated, Any, dataclass_transform
 
 from pydantic import BeforeValidator, ConfigDict, ValidationError
 from pydantic.dataclasses import dataclass
@@ -15,8 +15,6 @@ from omni.errors import OmniError
 from omni.runtime.arguments import describe_problems
 
 __all__ = ["Float", "Int", "explain_error", "settings_section"]
-
-T = TypeVar("T")
 
 
 def _parse_number(value: Any) -> Any:
@@ -41,7 +39,7 @@ def explain_error(error: ValidationError) -> tuple[str, str]:
 
 
 @dataclass_transform(frozen_default=True, field_specifiers=(field,))
-def settings_section(prefix: str = "") -> Callable[[type[T]], type[T]]:
+def settings_section[T](prefix: str = "") -> Callable[[type[T]], type[T]]:
     """Return a decorator that turns a class into a frozen pydantic dataclass.
 
     Attribute docstrings become the field descriptions. The constructor and `dataclasses.replace`

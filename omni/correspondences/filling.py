@@ -58,7 +58,7 @@ class _Chain(NamedTuple):
     weight: np.ndarray
     confidence: np.ndarray
 
-    def reverse(self) -> "_Chain":
+    def reverse(self) -> _Chain:
         """Return a view with the frames in the opposite order."""
         return _Chain(self.xy[:, ::-1], self.weight[:, ::-1], self.confidence[:, ::-1])
 

@@ -47,7 +47,7 @@ class FrameQueries(ArrayRecord):
     xy: np.ndarray
 
     @staticmethod
-    def from_frames(points: dict[int, np.ndarray]) -> "FrameQueries":
+    def from_frames(points: dict[int, np.ndarray]) -> FrameQueries:
         """Concatenate positions (n, 2), which are given by frame."""
         frames = np.repeat(list(points), [len(xy) for xy in points.values()])
         return FrameQueries(frames, np.vstack(list(points.values()), dtype=np.float32))
@@ -83,7 +83,7 @@ class Selection(ArrayRecord):
             source=np.full(shape, CAMERA, np.uint8),
         )
 
-    def update(self, rows: np.ndarray, mask: np.ndarray, other: "Selection") -> None:
+    def update(self, rows: np.ndarray, mask: np.ndarray, other: Selection) -> None:
         """Overwrite the tracks `rows` (n,) with the n tracks `other` where `mask` (n, T) is set."""
         point, frame = np.nonzero(mask)
         for name, values in vars(self).items():

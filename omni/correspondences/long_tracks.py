@@ -139,7 +139,7 @@ class LongTracks(ArrayRecord):
         deviation = (1 + variance / tolerance_scale(size) ** 2).sqrt()
         return (usable * self.confidence / deviation).sqrt()
 
-    def hold_out(self, fraction: float, seed: int) -> "Supervision":
+    def hold_out(self, fraction: float, seed: int) -> Supervision:
         """Set a random fraction of the tracks aside, but never all of them."""
         generator = torch.Generator().manual_seed(seed)
         order = torch.randperm(len(self.xy), generator=generator).numpy()

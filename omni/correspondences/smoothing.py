@@ -161,7 +161,8 @@ def _roughness_stencil(timestamps: np.ndarray | None) -> np.ndarray:
 def _apply_stencil(stencil: np.ndarray, control: np.ndarray) -> np.ndarray:
     """Apply a three-tap stencil along control points (N, T + 2, 2), giving (N, T, 2)."""
     frames = control.shape[1] - 2
-    return sum(coefficient * control[:, k : k + frames] for k, coefficient in enumerate(stencil))
+    before, center, after = (control[:, k : k + frames] for k in range(3))
+    return stencil[0] * before + stencil[1] * center + stencil[2] * after
 
 
 def _build_normal_bands(weight: np.ndarray, stencil: np.ndarray) -> np.ndarray:

@@ -236,7 +236,7 @@ def _write_jpegs(folder: Path, frames: Iterable[bytes], context: str) -> tuple[i
     for t, data in enumerate(frames):
         try:
             width, height = Image.open(io.BytesIO(data), formats=["JPEG"]).size
-        except (OSError, ValueError, Image.DecompressionBombError):
+        except OSError, ValueError, Image.DecompressionBombError:
             raise OmniError(
                 f"{context}: frame {t} is not a valid JPEG image; recreate the file"
             ) from None

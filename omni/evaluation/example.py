@@ -61,7 +61,7 @@ def track_example(queries: np.ndarray, frames: int, size: tuple[int, int]) -> Tr
     start = queries[:, 0].astype(int)
     xy = queries[:, :0:-1]
     on_disk = length(xy - centers[start]) < radius
-    motion = np.where(on_disk[:, None, None, None], rolls, pans)
+    motion = np.stack([pans, rolls])[on_disk.astype(int)]
     points = np.column_stack([xy - 0.5, np.ones(len(xy))])[..., None]
     origins = np.linalg.solve(motion[np.arange(len(xy)), start], points)
     tracks = (motion @ origins[:, None])[..., :2, 0] + 0.5

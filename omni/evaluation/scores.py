@@ -79,7 +79,9 @@ def _format_table(rows: Sequence[Row], labels: Sequence[str], metrics: Sequence[
         lines.append([*cells, "-" if None in times else f"{sum(times):.0f}"])
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
     lines.insert(1, ["-" * width for width in widths])
-    return "\n".join(f"| {' | '.join(map(str.ljust, line, widths))} |" for line in lines)
+    return "\n".join(
+        f"| {' | '.join(map(str.ljust, line, widths, strict=True))} |" for line in lines
+    )
 
 
 def format_metric(name: str, value: float | None) -> str:

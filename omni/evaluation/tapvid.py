@@ -108,7 +108,7 @@ class _Array:
 
     def fill(
         self, data: Any, dtype: _Dtype, shape: tuple[int, ...], order: Literal["C", "F"]
-    ) -> "_Array":
+    ) -> _Array:
         """Set the contents; an array of objects stays the list that was pickled."""
         if dtype.value.hasobject:
             self.value = data if isinstance(data, list) else None

@@ -211,7 +211,7 @@ class MotionField(nn.Module):
             reader = self.window_fields.get_reader(window)
             xy_batches = points[rows].split(batch_size)
             time_batches = self.window_fields.to_window(times[rows], window).split(batch_size)
-            depth[rows] = torch.cat(list(map(reader.locate, xy_batches, time_batches)))
+            depth[rows] = torch.cat(list(map(reader.locate, xy_batches, time_batches, strict=True)))
         return depth.view(shape)
 
     def cast(self, xy: ArrayLike | Tensor, time: float) -> Surfaces:
@@ -318,7 +318,7 @@ class MotionField(nn.Module):
         nearest = int(windows.find(time))
         return bool(windows.covers(nearest, time))
 
-    def select_volume(self, time: float) -> "MotionField":
+    def select_volume(self, time: float) -> MotionField:
         """Restrict the field to the frames that share the canonical volume of a time.
 
         Raises:

@@ -80,11 +80,11 @@ class Seeds(NamedTuple):
     time: Tensor
     depth: Tensor
 
-    def select(self, rows: Tensor | np.ndarray) -> "Seeds":
+    def select(self, rows: Tensor | np.ndarray) -> Seeds:
         """Return the points with the given indices."""
         return Seeds(self.xy[rows], self.time[rows], self.depth[rows])
 
-    def add_time_axis(self) -> "Seeds":
+    def add_time_axis(self) -> Seeds:
         """Reshape points (...) to (..., 1), so that they broadcast against times (M,)."""
         return Seeds(self.xy[..., None, :], self.time[..., None], self.depth[..., None])
 

@@ -7,7 +7,7 @@ to window in a direction: -1 toward earlier frames, or 1 toward later frames.
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import accumulate, pairwise
-from typing import NamedTuple, Self, TypeVar
+from typing import NamedTuple, Self
 
 import numpy as np
 
@@ -21,8 +21,6 @@ MAX_LOADED_FRAMES = 512
 
 MIN_LOADED_WINDOWS = 2
 """Windows that stay in memory whatever their length. A handover uses two for every batch."""
-
-_Points = TypeVar("_Points")
 
 
 class Route(NamedTuple):
@@ -103,12 +101,12 @@ class Windows:
                 window = self.find_next(window, direction)
         return assigned
 
-    def sweep(
+    def sweep[Points](
         self,
         routes: Sequence[tuple[int, Collection[int]]],
-        start: Callable[[int], _Points],
-        hand_over: Callable[[_Points, int, int], _Points],
-    ) -> Iterator[tuple[int, int, _Points]]:
+        start: Callable[[int], Points],
+        hand_over: Callable[[Points, int, int], Points],
+    ) -> Iterator[tuple[int, int, Points]]:
         """Lead batches of points through the windows, in one forward and one backward pass.
 
         All batches visit a window together, so it is loaded at most twice however many there are.
@@ -123,7 +121,7 @@ class Windows:
             The index of a batch, a window in which it is needed, and its points in that window.
         """
         # By batch and direction: the last window that the batch has visited, and its points there.
-        waiting: dict[tuple[int, int], tuple[int, _Points]] = {}
+        waiting: dict[tuple[int, int], tuple[int, Points]] = {}
         forward = [(1, window) for window in range(len(self.spans))]
         backward = [(-1, window) for window in reversed(range(len(self.spans)))]
 

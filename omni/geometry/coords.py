@@ -13,7 +13,7 @@ Sizes are (height, width). Queries are (t, y, x) as in TAP-Vid, with t in frames
 import sys
 from collections.abc import Callable
 from functools import lru_cache
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, TypeIs, TypeVar
 
 import cv2
 import numpy as np
@@ -21,7 +21,6 @@ import numpy as np
 if TYPE_CHECKING:  # Reading videos, runs and tracks does not need to load PyTorch.
     import torch
     from torch import Tensor
-    from typing_extensions import TypeIs
 
 __all__ = [
     "REFERENCE_SIDE_PX",
@@ -237,10 +236,10 @@ def remap_image(
     """
     border = cv2.BORDER_REPLICATE if fill is None else cv2.BORDER_CONSTANT
     indices = np.subtract(xy, 0.5, dtype=np.float32, order="C")
-    return cv2.remap(image, indices, None, interpolation, None, border, (fill or 0,) * 4)  # type: ignore[call-overload]
+    return cv2.remap(image, indices, None, interpolation, None, border, (fill or 0,) * 4)
 
 
-def is_tensor(value: object) -> "TypeIs[Tensor]":
+def is_tensor(value: object) -> TypeIs[Tensor]:
     """Return whether a value is a tensor, without importing PyTorch."""
     # The class is also missing while another thread imports PyTorch.
     return isinstance(value, getattr(sys.modules.get("torch"), "Tensor", ()))
@@ -254,9 +253,7 @@ def constant_like(array: Array, values: tuple[float, float]) -> Array:
 
 
 @lru_cache(maxsize=64)
-def _cached_tensor(
-    values: tuple[float, float], dtype: "torch.dtype", device: "torch.device"
-) -> "Tensor":
+def _cached_tensor(values: tuple[float, float], dtype: torch.dtype, device: torch.device) -> Tensor:
     """Return a cached constant, because each copy to a GPU would synchronize with it."""
     import torch
 

@@ -12,6 +12,8 @@ __all__ = [
     "dilate_square",
     "erode_square",
     "find_bounding_box",
+    "label_components",
+    "measure_components",
     "resize_labels",
     "resize_nearest",
     "touches_border",
@@ -98,3 +100,15 @@ def dilate_square(mask: np.ndarray, radius: int) -> np.ndarray:
 def erode_square(mask: np.ndarray, radius: int) -> np.ndarray:
     """Shrink a bool mask by `radius` pixels along both axes."""
     return ~dilate_square(~mask, radius)
+
+
+def label_components(mask: np.ndarray, connectivity: int = 8) -> tuple[int, np.ndarray]:
+    """Return the number of labels, with 0 for the background, and the int32 labels of a mask."""
+    return cv2.connectedComponents(mask.view(np.uint8), connectivity=connectivity)
+
+
+def measure_components(
+    mask: np.ndarray, connectivity: int = 8
+) -> tuple[int, np.ndarray, np.ndarray]:
+    """Like `label_components`, with each label's (left, top, width, height, area) in pixels."""
+    return cv2.connectedComponentsWithStats(mask.view(np.uint8), connectivity=connectivity)[:3]

@@ -50,7 +50,7 @@ class Raster:
         """Size of the aperture in stored pixels."""
         return self.aperture[3], self.aperture[2]
 
-    def drop_border(self) -> "Raster":
+    def drop_border(self) -> Raster:
         """Return the raster of the aperture alone, which is that of frames extracted by FFmpeg."""
         return replace(self, stored_size=self.aperture_size, aperture=(0, 0, *self.aperture[2:]))
 

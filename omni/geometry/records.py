@@ -1,7 +1,7 @@
 """Base class for records of parallel arrays."""
 
 from collections.abc import Callable, Sequence
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 import numpy as np
 import torch
@@ -9,7 +9,6 @@ import torch
 __all__ = ["ArrayRecord"]
 
 _Index = slice | np.ndarray | torch.Tensor | tuple[Any, ...]
-_Record = TypeVar("_Record", bound="ArrayRecord")
 
 
 class ArrayRecord:
@@ -62,7 +61,9 @@ class ArrayRecord:
 
         return cls(*map(join, zip(*(vars(part).values() for part in parts), strict=True)))
 
-    def map_batches(self, process: Callable[[Self], _Record], size: int) -> _Record:
+    def map_batches[Record: ArrayRecord](
+        self, process: Callable[[Self], Record], size: int
+    ) -> Record:
         """Apply a function to batches of at most `size` rows, and concatenate its results."""
         size = max(1, size)
         if len(self) <= size:

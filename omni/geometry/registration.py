@@ -226,7 +226,7 @@ class _Template:
         is_covered = occluders & ~dilate(mask, 1)
         return float(np.mean(is_covered[locate_pixels(xy, mask.shape)] & inside(xy, mask.shape)))
 
-    def _refine(self, target: "_Target", start: _Pose, matches: _Matches) -> _Pose:
+    def _refine(self, target: _Target, start: _Pose, matches: _Matches) -> _Pose:
         """Run ICP. Each track counts as two points, with normals along x and along y."""
         points, normals = self._outline
         num_tracks = len(matches.in_frame)

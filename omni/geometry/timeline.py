@@ -41,7 +41,7 @@ class Timeline:
     numbered: bool = True
 
     @classmethod
-    def uniform(cls, count: int, fps: float = np.nan) -> "Timeline":
+    def uniform(cls, count: int, fps: float = np.nan) -> Timeline:
         """Create a timeline of `count` frames numbered from 0 at a constant rate.
 
         >>> Timeline.uniform(3, fps=50).seconds
@@ -51,7 +51,7 @@ class Timeline:
         return cls(times, times, times, times / fps, np.full(count, ""), fps)
 
     @classmethod
-    def from_files(cls, numbers: Sequence[int], names: Sequence[str]) -> "Timeline":
+    def from_files(cls, numbers: Sequence[int], names: Sequence[str]) -> Timeline:
         """Create the timeline of an image sequence with an unknown frame rate."""
         times = np.arange(len(names), dtype=np.float64)
         unknown = np.full(len(names), np.nan)
@@ -106,7 +106,7 @@ class Timeline:
         regular = np.allclose(steps, steps[0])
         return f"{text} in steps of {steps[0]:g}" if regular else f"{text} with gaps"
 
-    def numbered_like(self, other: "Timeline") -> "Timeline":
+    def numbered_like(self, other: Timeline) -> Timeline:
         """Return this timeline in the numbering of another copy of its footage.
 
         Videos and ground truth count from 0, and image sequences often from 1 or 1001. In that
@@ -118,7 +118,7 @@ class Timeline:
             return self.renumber(other.first)
         return self
 
-    def contradicts(self, other: "Timeline") -> bool:
+    def contradicts(self, other: Timeline) -> bool:
         """Return whether two timelines of the same length are known to hold different frames."""
         offsets = self.numbered_like(other).numbers - other.numbers
         return self.numbered and other.numbered and not np.allclose(offsets, 0, atol=1e-3)
@@ -133,17 +133,17 @@ class Timeline:
         runs = np.split(self.numbers[ordered], np.flatnonzero(np.diff(ordered) > 1) + 1)
         return ", ".join("-".join(f"{n:.0f}" for n in sorted({run[0], run[-1]})) for run in runs)
 
-    def select_range(self, frames: range) -> "Timeline":
+    def select_range(self, frames: range) -> Timeline:
         """Select a range of source frames, restarting `times` at 0 and adjusting `fps`."""
         times = np.arange(len(frames), dtype=np.float64)
         return replace(self.subset(np.asarray(frames)), times=times, fps=self.fps / frames.step)
 
-    def subset(self, index: np.ndarray) -> "Timeline":
+    def subset(self, index: np.ndarray) -> Timeline:
         """Select samples by index, preserving their `times`."""
         arrays = ("times", "numbers", "positions", "seconds", "names")
         return replace(self, **{name: getattr(self, name)[index] for name in arrays})
 
-    def at(self, times: np.ndarray) -> "Timeline":
+    def at(self, times: np.ndarray) -> Timeline:
         """Resample the timeline.
 
         Args:
@@ -161,11 +161,11 @@ class Timeline:
             names=np.where(exact, self.names[nearest], ""),
         )
 
-    def renumber(self, first: float) -> "Timeline":
+    def renumber(self, first: float) -> Timeline:
         """Return a copy in which the source frame numbers start at `first`."""
         return replace(self, numbers=self.numbers - self.first + first, first=first)
 
-    def count_movie_from_one(self) -> "Timeline":
+    def count_movie_from_one(self) -> Timeline:
         """Return Nuke's numbering: a movie starts at 1, and image files keep their numbers.
 
         So does a timeline that has been renumbered.
@@ -175,7 +175,7 @@ class Timeline:
         """
         return self.renumber(1) if self.first == 0 and not any(self.names) else self
 
-    def with_rate(self, rate: float) -> "Timeline":
+    def with_rate(self, rate: float) -> Timeline:
         """Return a copy retimed to `rate` source frame numbers per second."""
         seconds = (self.time_based_numbers - self.first) / rate
         return replace(self, seconds=seconds, fps=rate / self._stride)

@@ -4,7 +4,7 @@ from collections.abc import Callable, Hashable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 from numpy.typing import DTypeLike
@@ -34,8 +34,6 @@ Keys = Mapping[str, str]
 
 NETWORK_THREAD_BYTES = 256 << 20
 """Memory of a thread that runs SAM 2 or DINOv2 on one frame."""
-
-_Value = TypeVar("_Value")
 
 
 @dataclass(frozen=True)
@@ -105,10 +103,10 @@ class Job:
     is_timed: bool = False
     keeps_networks: bool = False
     may_lose_networks: bool = False
-    parent: "Job | None" = None
+    parent: Job | None = None
     memo: dict[Callable, dict[tuple, Any]] = field(default_factory=dict)
 
-    def once(self, function: Callable[..., _Value], *arguments: Hashable) -> _Value:
+    def once[Value](self, function: Callable[..., Value], *arguments: Hashable) -> Value:
         """Call a function that loads a network or warns, which repeated plans must not repeat."""
         results = self.memo.setdefault(function, {})
         if arguments not in results:

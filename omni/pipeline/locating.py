@@ -23,7 +23,7 @@ __all__ = ["locate_run", "protect_inputs", "unpack_run"]
 log = logging.getLogger(__name__)
 
 
-def protect_inputs(out: Path | str, run: "Run | Path | str", *inputs: object) -> None:
+def protect_inputs(out: Path | str, run: Run | Path | str, *inputs: object) -> None:
     """Check the output of a command that takes a run, its folder or its video.
 
     Raises:
@@ -37,7 +37,7 @@ def protect_inputs(out: Path | str, run: "Run | Path | str", *inputs: object) ->
 
 
 def unpack_run(
-    run: "Run | Path | str", video: Path | str | None, device: str | None
+    run: Run | Path | str, video: Path | str | None, device: str | None
 ) -> tuple[Path | str, Path | str | None, str | None]:
     """Replace an open run by its folder, and default to its video and device."""
     if isinstance(run, str | os.PathLike):

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any
 
 import torch
 
@@ -41,7 +41,7 @@ __all__ = ["Video", "execute", "fit", "optimize", "preprocess_video", "track"]
 
 log = logging.getLogger(__name__)
 
-Video: TypeAlias = VideoData | Run
+Video = VideoData | Run
 """A video file, folder of frames or pattern, frames in memory, or a run or its folder."""
 
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import Any, Literal, TypeVar, cast
+from typing import Any, Literal, cast
 from weakref import WeakSet
 
 import numpy as np
@@ -61,8 +61,6 @@ log = logging.getLogger(__name__)
 
 _VELOCITY_STEP_FRAMES = 0.05
 """Half-width of the central difference that gives velocities."""
-
-_Value = TypeVar("_Value")
 
 
 @dataclass(frozen=True)
@@ -147,7 +145,7 @@ class Run:
         """
         self._follow_folder()
 
-    def adopt(self, newer: "Run") -> None:
+    def adopt(self, newer: Run) -> None:
         """Take over the settings and the video with which a command has continued this run."""
         self._reset(newer.saved_config, newer._video, newer._settings_file)
 
@@ -189,12 +187,12 @@ class Run:
         except OSError:
             return None
 
-    def _cached(self, key: object, compute: Callable[[], _Value]) -> _Value:
+    def _cached[Value](self, key: object, compute: Callable[[], Value]) -> Value:
         if key not in self._cache:
             self._cache[key] = compute()
-        return cast(_Value, self._cache[key])
+        return cast(Value, self._cache[key])
 
-    def _make_view(self, view: _View) -> "Run":
+    def _make_view(self, view: _View) -> Run:
         """Return a run with other restrictions that shares this run's cache."""
         run = object.__new__(Run)
         vars(run).update(vars(self))
@@ -362,7 +360,7 @@ class Run:
     def original_frames(self, frames: OriginalFrames) -> None:
         self._cache["originals"] = frames
 
-    def with_source(self, source: TrackSource | Literal["auto"]) -> "Run":
+    def with_source(self, source: TrackSource | Literal["auto"]) -> Run:
         """Return a view of this run whose tracks come from the given source.
 
         Args:
@@ -386,21 +384,21 @@ class Run:
             return self
         return self._make_view(replace(self._view, source=source))
 
-    def uncorrected(self) -> "Run":
+    def uncorrected(self) -> Run:
         """Return a view of this run without manual corrections."""
         if self._view.edits == () or not self.edits.active:
             return self
         return self._make_view(replace(self._view, edits=()))
 
-    def freeze_edits(self) -> "Run":
+    def freeze_edits(self) -> Run:
         """Return a view of this run that keeps the current corrections while others are made."""
         return self._make_view(replace(self._view, edits=tuple(self.corrections.edits)))
 
-    def unrefined(self) -> "Run":
+    def unrefined(self) -> Run:
         """Return a view of this run whose tracks are not refined, and need no video."""
         return self._make_view(replace(self._view, refined=False))
 
-    def without_fit(self) -> "Run":
+    def without_fit(self) -> Run:
         """Return a view of this run whose tracks come from the long tracks alone."""
         return self._make_view(replace(self._view, uses_fit=False))
 

@@ -65,7 +65,7 @@ def read_request(folder: Path) -> SavedRequest | None:
     try:
         saved = _Schema.model_validate(read_json(RunPaths(folder).request))
         options = convert_options(saved.options)
-    except (ValidationError, OmniError):
+    except ValidationError, OmniError:
         return None
     options = _map_paths(options, lambda path: str(find_input(path, folder)))
     video = find_input(saved.video, folder)

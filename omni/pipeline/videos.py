@@ -75,7 +75,7 @@ def default_folder(video: Path | str, run: Path | str | None) -> Path:
 
 
 @contextmanager
-def locate_video(video: "VideoData", run: Path | str | None) -> Iterator[tuple[Path, Path]]:
+def locate_video(video: VideoData, run: Path | str | None) -> Iterator[tuple[Path, Path]]:
     """Yield the path of a video and its run folder; save frames as `RUN/array-HASH.npy`.
 
     Validate the remaining inputs inside the block: if it fails, a newly saved copy is removed.

@@ -3,12 +3,13 @@
 import functools
 import inspect
 import os
+from annotationlib import Format
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from numbers import Real
 from pathlib import Path
-from types import GenericAlias, NoneType, UnionType
-from typing import Annotated, Any, Literal, ParamSpec, TypeVar, Union, get_args, get_origin
+from types import GenericAlias, NoneType
+from typing import Annotated, Any, Literal, Union, get_args, get_origin
 
 import numpy as np
 from pydantic import BeforeValidator, FiniteFloat, PlainValidator, TypeAdapter, ValidationError
@@ -18,8 +19,6 @@ from omni.runtime.isolation import isolate
 
 __all__ = ["convert_argument", "describe_problems", "validate_arguments"]
 
-P = ParamSpec("P")
-R = TypeVar("R")
 
 _REQUIREMENT_BY_ERROR_TYPE = {
     "int_from_float": "must be an integer",
@@ -37,7 +36,7 @@ _REQUIREMENT_BY_ERROR_TYPE = {
 }
 
 
-def validate_arguments(
+def validate_arguments[**P, R](
     function: Callable[P, R], *, signature: inspect.Signature | None = None
 ) -> Callable[P, R]:
     """Convert the arguments of a public function to their annotated types, and `isolate` it.
@@ -47,7 +46,7 @@ def validate_arguments(
     Shapes and ranges are left to the function, as are arguments with quoted annotations.
     `signature` replaces that of a function that takes `*args` and `**kwargs`.
     """
-    declared = signature or inspect.signature(function)
+    declared = signature or inspect.signature(function, annotation_format=Format.FORWARDREF)
 
     @functools.wraps(function)
     def validated(*args: P.args, **kwargs: P.kwargs) -> R:
@@ -143,7 +142,7 @@ def _translate_hint(hint: Any) -> Any:
     """Return the annotation with which pydantic converts values to the plain type `hint`."""
     origin = get_origin(hint)
     members = get_args(hint)
-    if origin in (Union, UnionType):
+    if origin is Union:
         # Pydantic stops at the first member that matches exactly, as a converted value does. With
         # strings and arrays last, a path stays a path, and a list of frames is not stacked.
         ordered = sorted(members, key=lambda member: (member is np.ndarray, member is str))

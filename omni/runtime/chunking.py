@@ -3,7 +3,6 @@
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TypeVar
 
 import torch
 
@@ -13,8 +12,6 @@ from omni.runtime.memory import is_out_of_memory
 __all__ = ["AdaptiveChunker"]
 
 log = logging.getLogger(__name__)
-
-_Result = TypeVar("_Result")
 
 
 @dataclass
@@ -31,7 +28,7 @@ class AdaptiveChunker:
     device: torch.device
     min_size: int = 16
 
-    def map(self, process: Callable[[slice], _Result], total: int) -> list[_Result]:
+    def map[Result](self, process: Callable[[slice], Result], total: int) -> list[Result]:
         """Apply `process` to consecutive slices of `range(total)`; it must be safe to retry."""
         start = 0
         results = []

@@ -11,9 +11,7 @@ __all__ = ["count_usable_cores"]
 
 def count_usable_cores() -> int:
     """Count the cores that this process's affinity and its container's quota allow."""
-    get_affinity = getattr(os, "sched_getaffinity", None)
-    cores = len(get_affinity(0)) if get_affinity else os.cpu_count() or 1
-    return min([cores, *_read_quotas()])
+    return min([os.process_cpu_count() or 1, *_read_quotas()])
 
 
 @cache

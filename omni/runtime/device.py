@@ -45,7 +45,7 @@ def check_device_name(name: str) -> None:
         raise OmniError(f"device {name!r} is not one of auto, cpu, cuda, cuda:N, mps")
 
 
-def choose_device(name: str, cpu_option: str = "--set device=cpu") -> "torch.device":
+def choose_device(name: str, cpu_option: str = "--set device=cpu") -> torch.device:
     """Return the torch device called `name`; a GPU includes its index.
 
     Args:
@@ -85,7 +85,7 @@ def choose_device(name: str, cpu_option: str = "--set device=cpu") -> "torch.dev
     return torch.device("cuda", index)
 
 
-def _choose_working_device() -> "torch.device":
+def _choose_working_device() -> torch.device:
     """Return the current GPU, or another one, or the CPU. Warn about each GPU that is skipped."""
     import torch
 
@@ -178,7 +178,7 @@ def assign_gpus(
     return [names[job % gpu_count].strip() for job in range(jobs or gpu_count)]
 
 
-def free_device_memory(device: "torch.device") -> int:
+def free_device_memory(device: torch.device) -> int:
     """Return the number of bytes that can still be allocated on a GPU."""
     import torch
 
@@ -188,7 +188,7 @@ def free_device_memory(device: "torch.device") -> int:
     return torch.cuda.mem_get_info(device)[0]
 
 
-def release_device_memory(device: "torch.device") -> None:
+def release_device_memory(device: torch.device) -> None:
     """Return the unused blocks of PyTorch's allocator to a GPU. On a CPU, do nothing."""
     import torch
 
@@ -206,6 +206,6 @@ def has_unusable_gpu() -> bool:
         return False
     try:
         result = subprocess.run(["nvidia-smi", "-L"], capture_output=True, timeout=60)
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return False
     return result.returncode == 0 and b"GPU" in result.stdout

@@ -11,7 +11,7 @@ import zlib
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from omni.errors import OmniError
 from omni.runtime.limits import MAX_JSON_BYTES
@@ -37,7 +37,6 @@ __all__ = [
     "write_atomic",
 ]
 
-_Item = TypeVar("_Item")
 
 _DISK_FULL_ERRNOS = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 _BLOCK_BYTES = 1 << 22
@@ -176,7 +175,7 @@ def make_write_error(path: Path, error: OSError) -> OmniError:
     return OmniError(f"cannot write {path} ({error.strerror or error}): {advice}")
 
 
-def report_read_errors(items: Iterable[_Item], *kinds: type[Exception]) -> Iterator[_Item]:
+def report_read_errors[Item](items: Iterable[Item], *kinds: type[Exception]) -> Iterator[Item]:
     """Yield items that are produced lazily, so that their writer is not blamed for their failure.
 
     Raises:
@@ -201,7 +200,7 @@ def read_json(path: Path) -> Any:
         if not path.is_file() or path.stat().st_size > MAX_JSON_BYTES:
             return None
         return json.loads(path.read_text(encoding="utf-8"))
-    except (OSError, ValueError, RecursionError, MemoryError):
+    except OSError, ValueError, RecursionError, MemoryError:
         return None
 
 
@@ -230,7 +229,7 @@ def describe_file(path: Path) -> dict[str, int] | None:
         version = path, status.st_ino, status.st_size, status.st_mtime_ns
         if version not in _checksums:
             _checksums[version] = file_crc32(path)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return {"bytes": status.st_size, "crc32": _checksums[version]}
 

@@ -8,7 +8,6 @@ import os
 import threading
 from collections.abc import Callable
 from functools import cache
-from typing import Generic, TypeVar
 
 from omni.runtime.cgroups import read_system_file
 
@@ -20,21 +19,18 @@ _FORKED_WITHOUT_EXEC = 0x40
 _IMPORTING_PROCESS = os.getpid()
 
 
-_Value = TypeVar("_Value")
-
-
-class PerProcess(Generic[_Value]):
+class PerProcess[Value]:
     """A value that each process creates for itself, on first use.
 
     Args:
         create: Returns a new value. If threads call it at once, all get the first result.
     """
 
-    def __init__(self, create: Callable[[], _Value]):
+    def __init__(self, create: Callable[[], Value]):
         self._create = create
-        self._values: dict[int, _Value] = {}
+        self._values: dict[int, Value] = {}
 
-    def get(self) -> _Value:
+    def get(self) -> Value:
         """Return the value of this process."""
         process = os.getpid()
         if process not in self._values:

@@ -12,7 +12,7 @@ import threading
 from collections.abc import Callable, Generator, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from contextvars import ContextVar
-from typing import Any, NamedTuple, ParamSpec, TypeVar, cast
+from typing import Any, NamedTuple, cast
 
 import numpy as np
 
@@ -23,9 +23,6 @@ from omni.runtime.threads import no_background_tasks, torch_threads
 
 __all__ = ["as_caller", "isolate", "isolate_methods", "isolated", "without_cudnn"]
 
-P = ParamSpec("P")
-R = TypeVar("R")
-_Class = TypeVar("_Class", bound=type)
 
 _AUTOCAST_DEVICES = "cpu", "cuda", "mps"
 
@@ -54,7 +51,7 @@ class _ThreadModes(NamedTuple):
     float_errors: Any = {"divide": "warn", "over": "warn", "under": "ignore", "invalid": "warn"}
 
     @classmethod
-    def read(cls) -> "_ThreadModes":
+    def read(cls) -> _ThreadModes:
         import torch
 
         autocast = tuple(filter(torch.is_autocast_enabled, _AUTOCAST_DEVICES))
@@ -151,7 +148,7 @@ _caller: ContextVar[_ThreadModes | None] = ContextVar("caller", default=None)
 """The modes of the caller of the outermost public call, or None outside of one."""
 
 
-def isolate(function: Callable[P, R], differentiable: bool = False) -> Callable[P, R]:
+def isolate[**P, R](function: Callable[P, R], differentiable: bool = False) -> Callable[P, R]:
     """Decorate a public function so that it neither depends on nor changes global state.
 
     The call uses the `max_threads` of an argument that has them, as a `Run` does. Otherwise it uses
@@ -181,10 +178,10 @@ def isolated() -> AbstractContextManager[None]:
     return _own_state(0) if _caller.get() is None and "torch" in sys.modules else nullcontext()
 
 
-def isolate_methods(differentiable: bool = False) -> Callable[[_Class], _Class]:
+def isolate_methods[Class: type](differentiable: bool = False) -> Callable[[Class], Class]:
     """Return a decorator that applies `isolate` to the public methods and properties of a class."""
 
-    def decorate(cls: _Class) -> _Class:
+    def decorate(cls: Class) -> Class:
         for name, member in list(vars(cls).items()):
             if name.startswith("_"):
                 continue
@@ -242,7 +239,7 @@ def _isolate_iterators(result: object, threads: int) -> object:
     return _iterate(result, threads) if isinstance(result, Iterator) else result
 
 
-def _iterate(items: Iterator[R], threads: int) -> Iterator[R]:
+def _iterate[R](items: Iterator[R], threads: int) -> Iterator[R]:
     """Compute each item in omni's state, and yield it in that of the consumer."""
     try:
         while True:

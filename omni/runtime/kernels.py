@@ -13,7 +13,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import cache
 from itertools import pairwise
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import numba
 import numpy as np
@@ -31,7 +31,6 @@ log = logging.getLogger(__name__)
 WAKING_OPERATIONS = 2**10
 """Number of interpolations, or the like, that take as long as waking a thread."""
 
-_Function = TypeVar("_Function", bound=Callable[..., Any])
 
 _kernel_pool = PerProcess(ThreadExecutor)
 
@@ -62,7 +61,7 @@ class _CompilationListener(event.Listener):
 event.register("numba:compile", _CompilationListener())  # not sent for a cached kernel
 
 
-def kernel(function: _Function) -> _Function:
+def kernel[Function: Callable[..., Any]](function: Function) -> Function:
     """Compile a function on its first call. It releases the GIL and divides by zero like NumPy.
 
     The machine code is cached beside the source file, or else in the user's cache folder. If
@@ -71,12 +70,12 @@ def kernel(function: _Function) -> _Function:
     return _compile(function, fastmath=False)
 
 
-def fma_kernel(function: _Function) -> _Function:
+def fma_kernel[Function: Callable[..., Any]](function: Function) -> Function:
     """Compile a `kernel` that fuses each multiplication with its addition, as OpenCV does."""
     return _compile(function, fastmath={"contract"})
 
 
-def reduction_kernel(function: _Function) -> _Function:
+def reduction_kernel[Function: Callable[..., Any]](function: Function) -> Function:
     """Compile a `kernel` that may reorder its sums, which lets them be vectorized.
 
     It is inlined into the kernels that call it. Otherwise, the process that compiles them would
@@ -85,12 +84,12 @@ def reduction_kernel(function: _Function) -> _Function:
     return _compile(function, fastmath={"reassoc", "contract", "nsz"}, forceinline=True)
 
 
-def inline_kernel(function: _Function) -> _Function:
+def inline_kernel[Function: Callable[..., Any]](function: Function) -> Function:
     """Compile a small function into the kernels that call it, which saves passing its arrays.
 
     After changing it, delete the `__pycache__` folders of the other modules that call it.
     """
-    return cast(_Function, numba.njit(forceinline=True, error_model="numpy")(function))
+    return cast(Function, numba.njit(forceinline=True, error_model="numpy")(function))
 
 
 def as_input(values: np.ndarray, dtype: type | None = None) -> np.ndarray:
@@ -114,9 +113,9 @@ def run_kernel(work: Callable[[int, int], Any], count: int, operations: int) -> 
         future.result()
 
 
-def _compile(function: _Function, **options: Any) -> _Function:
+def _compile[Function: Callable[..., Any]](function: Function, **options: Any) -> Function:
     compiled: Any = numba.njit(nogil=True, error_model="numpy", **options)(function)
     if compiled is not function:  # NUMBA_DISABLE_JIT=1 runs kernels in Python, for debugging
         with suppress(RuntimeError):
             compiled.enable_caching()
-    return cast(_Function, compiled)
+    return cast(Function, compiled)

@@ -55,7 +55,7 @@ def available_memory() -> int:
     return min([psutil.virtual_memory().available, *_iter_cgroup_headroom()])
 
 
-def release_pages(arrays: Iterable["np.ndarray"]) -> None:
+def release_pages(arrays: Iterable[np.ndarray]) -> None:
     """Release the resident pages of memory-mapped arrays; they are reloaded on access.
 
     Otherwise every page ever touched counts toward this process's memory. Copy-on-write changes are

@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import islice
-from typing import Any, TypeVar
+from typing import Any
 
 from tqdm import auto, tqdm
 from tqdm.contrib.logging import logging_redirect_tqdm
@@ -37,7 +37,6 @@ Progress = Callable[[int], object]
 
 _BarFactory = Callable[[str, int | None, int, str, float], tqdm]
 
-Item = TypeVar("Item")
 
 LOG_INTERVAL_SECONDS = 20.0
 """Minimum time between progress lines in the log, shared by all bars."""
@@ -181,14 +180,14 @@ def no_progress(count: float) -> None:
     """Ignore a progress update; the default `Progress` callback."""
 
 
-def with_progress(items: Iterable[Item], progress: Progress) -> Iterator[Item]:
+def with_progress[Item](items: Iterable[Item], progress: Progress) -> Iterator[Item]:
     """Yield `items`, reporting each as finished when the next one is requested."""
     for item in items:
         yield item
         progress(1)
 
 
-def report_slow_decoding(frames: Iterable[Item], count: int) -> Iterator[Item]:
+def report_slow_decoding[Item](frames: Iterable[Item], count: int) -> Iterator[Item]:
     """Yield all frames, and show progress through the first `count` if they take long."""
     remaining = iter(frames)
     if count > 0:

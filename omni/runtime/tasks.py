@@ -25,13 +25,13 @@ __all__ = [
 POLL_SECONDS = 0.2
 """Longest uninterrupted wait for a task. On Windows, Ctrl-C does not interrupt waiting."""
 
-_groups: ContextVar[tuple["TaskGroup", ...]] = ContextVar("groups", default=())
+_groups: ContextVar[tuple[TaskGroup, ...]] = ContextVar("groups", default=())
 """The group of the current task, and those of the tasks that started it."""
 
 
 def map_tasks(
     executor: Executor, work: Callable[[Any], Any], items: Iterable[Any], ahead: int | None = None
-) -> Generator[Any, None, None]:
+) -> Generator[Any]:
     """Yield `work(item)` for each item in order.
 
     As soon as any task fails, or the consumer stops or is interrupted, the other tasks are

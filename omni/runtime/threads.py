@@ -14,8 +14,8 @@ from concurrent.futures import wait
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import lru_cache
-from itertools import islice
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from itertools import batched
+from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
 from omni.runtime.forking import ForkSafeLock, is_forked
@@ -53,22 +53,17 @@ _opencv_lock = threading.RLock()  # a forked process never takes it
 _opencv_limits: list[int] = []
 """OpenCV's thread count before each open `single_threaded_opencv` block."""
 
-_Value = TypeVar("_Value")
 
+class locked_property[Value]:
+    """Like `functools.cached_property`, but other threads wait while one computes the value."""
 
-class locked_property(Generic[_Value]):
-    """A cached property that is computed once, while other threads that need it wait.
-
-    `functools.cached_property` locks all instances together in Python 3.11, and none after that.
-    """
-
-    def __init__(self, compute: Callable[[Any], _Value]):
+    def __init__(self, compute: Callable[[Any], Value]):
         self._compute = compute
         self.__doc__ = compute.__doc__
         # An instance that held its own lock could not be copied or pickled.
         self._locks: WeakKeyDictionary[object, ForkSafeLock] = WeakKeyDictionary()
 
-    def __get__(self, instance: object, owner: type | None = None) -> _Value:
+    def __get__(self, instance: object, owner: type | None = None) -> Value:
         """Compute the value and store it in the instance, where later lookups find it."""
         if instance is None:
             return self  # type: ignore[return-value]
@@ -80,15 +75,15 @@ class locked_property(Generic[_Value]):
         return values[name]
 
 
-def locked_cache(function: Callable[..., _Value], size: int) -> Callable[..., _Value]:
+def locked_cache[Value](function: Callable[..., Value], size: int) -> Callable[..., Value]:
     """Return an `lru_cache` of a function, whose threads wait for a value that one computes."""
     guard = ForkSafeLock()
 
     @lru_cache(size)
-    def get_entry(key: Any) -> tuple[ForkSafeLock, list[_Value]]:
+    def get_entry(key: Any) -> tuple[ForkSafeLock, list[Value]]:
         return ForkSafeLock(), []
 
-    def look_up(*key: Any) -> _Value:
+    def look_up(*key: Any) -> Value:
         with guard:
             lock, values = get_entry(key)
         with lock:
@@ -137,7 +132,7 @@ def run_in_slices(
         parts = min(count, parts + parts % 2)
         threads = min(count_threads(bytes_per_slice), count // MIN_ITEMS_PER_THREAD)
     bounds = [count * k // parts for k in range(parts + 1)]
-    return list(run_tasks(work, list(map(slice, bounds[:-1], bounds[1:])), threads))
+    return list(run_tasks(work, list(map(slice, bounds[:-1], bounds[1:], strict=True)), threads))
 
 
 @contextmanager
@@ -164,13 +159,12 @@ def map_in_order(work: Callable[[Any], Any], items: Iterable[Any]) -> Iterator[A
     if cores == 1 or _may_work_ahead.get():
         yield from run_tasks(work, items, cores, 2 * cores)
         return
-    remaining = iter(items)
-    while group := list(islice(remaining, 2 * cores)):
+    for group in batched(items, 2 * cores, strict=False):
         yield from list(run_tasks(work, group, cores))
 
 
 def map_on_device(
-    work: Callable[[Any], Any], items: Iterable[Any], device: "torch.device"
+    work: Callable[[Any], Any], items: Iterable[Any], device: torch.device
 ) -> Iterator[Any]:
     """Do `map_in_order` on a CPU. Each batch fills a GPU, which therefore takes one at a time."""
     return map_in_order(work, items) if device.type == "cpu" else map(work, items)
@@ -191,7 +185,7 @@ def no_background_tasks() -> Iterator[None]:
 
 def run_tasks(
     work: Callable[[Any], Any], items: Iterable[Any], threads: int, ahead: int | None = None
-) -> Generator[Any, None, None]:
+) -> Generator[Any]:
     """Yield `work(item)` for each item in order, computing up to `threads` of them at once.
 
     See `map_tasks` for failures and interruptions.

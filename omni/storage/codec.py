@@ -43,7 +43,7 @@ _VALID_BIT = 0x80
 
 def encode_flow(flow: Array) -> Array:
     """Quantize flow in pixels to int16 fixed point, saturating just below 1024 pixels."""
-    code = (flow * FLOW_SCALE).round().clip(-32767, 32767)
+    code: Array = (flow * FLOW_SCALE).round().clip(-32767, 32767)
     return code.short() if is_tensor(code) else code.astype(np.int16)
 
 

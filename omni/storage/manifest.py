@@ -333,7 +333,7 @@ def describes_arrays(manifest: dict[str, Any], load_array: Callable[[str], np.nd
             and (load_array(name).shape, load_array(name).dtype) == expected[name]
             for name in expected.keys() & stages.keys()
         )
-    except (ValueError, AttributeError, KeyError, TypeError):
+    except ValueError, AttributeError, KeyError, TypeError:
         # np.load returns no array if the file is an archive, and the metadata is untrusted.
         return False
     gaps = np.unique(np.abs(np.diff(keys.searchsorted(pairs))).clip(1)).tolist()

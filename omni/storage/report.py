@@ -110,7 +110,7 @@ def record_stage(
         with _record_peak_memory(record):
             yield record
     finally:
-        report = {"stages": {}} | read_report(run)
+        report: dict[str, Any] = {"stages": {}} | read_report(run)
         stages = report.setdefault(section, {})
         previous = stages.get(stage, {})
         if not key or previous.get("key") != key:
@@ -169,7 +169,7 @@ def record_output(path: Path, key: str, **entries: Any) -> None:
     Raises:
         OmniError: The report cannot be written.
     """
-    report = {"stages": {}, "outputs": {}} | read_report(path.parent)
+    report: dict[str, Any] = {"stages": {}, "outputs": {}} | read_report(path.parent)
     report["outputs"][path.name] = {"key": key, **entries, "file": describe_file(path)}
     _write_report(path.parent, report)
 

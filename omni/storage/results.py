@@ -8,7 +8,6 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Generic, TypeVar
 
 import numpy as np
 
@@ -23,8 +22,6 @@ Arrays = Mapping[str, np.ndarray]
 """Numeric or boolean arrays by name. The names `key` and `times` are reserved."""
 
 _WINDOW_FILES = "[0-9]" * 4 + ".npz"
-
-_Result = TypeVar("_Result")
 
 
 @dataclass(frozen=True)
@@ -73,7 +70,7 @@ class ArrayFile:
 
 
 @dataclass(frozen=True)
-class WindowResults(Generic[_Result]):
+class WindowResults[Result]:
     """The files `0000.npz`, `0001.npz`, ... of a stage that has one result for each window.
 
     Attributes:
@@ -87,12 +84,12 @@ class WindowResults(Generic[_Result]):
     folder: Path
     windows: Sequence[Sequence[int]]
     key: str
-    decode: Callable[[Arrays], _Result]
+    decode: Callable[[Arrays], Result]
 
     @classmethod
     def find(
-        cls, folder: Path, keys: Collection[str], decode: Callable[[Arrays], _Result]
-    ) -> "WindowResults[_Result] | None":
+        cls, folder: Path, keys: Collection[str], decode: Callable[[Arrays], Result]
+    ) -> WindowResults[Result] | None:
         """Return the files that exist, whatever their frames, if all are valid and share a key.
 
         Args:
@@ -116,7 +113,7 @@ class WindowResults(Generic[_Result]):
         results = cls(folder, windows, key, decode)
         return None if results.list_missing() else results
 
-    def read(self, index: int) -> _Result:
+    def read(self, index: int) -> Result:
         """Load the result of a window.
 
         Raises:
@@ -157,7 +154,7 @@ class WindowResults(Generic[_Result]):
     def _locate(self, index: int) -> ArrayFile:
         return ArrayFile(self.folder / f"{index:04d}.npz", self.key)
 
-    def _load(self, index: int) -> _Result | None:
+    def _load(self, index: int) -> Result | None:
         arrays = self._locate(index).load()
         with suppress(KeyError, ValueError):
             if np.array_equal(arrays["times"], self.windows[index]):

@@ -53,7 +53,7 @@ class Stage:
     """
 
     name: str
-    inputs: tuple["Stage", ...] = ()
+    inputs: tuple[Stage, ...] = ()
     settings: tuple[str, ...] = ()
     version: int = 1
     indirect: tuple[str, ...] = ()

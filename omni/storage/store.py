@@ -90,7 +90,7 @@ class Store:
         return vars(self) | paths | {"_arrays": {}, "_maps": {}}
 
     @classmethod
-    def open(cls, run: Path | str) -> "Store":
+    def open(cls, run: Path | str) -> Store:
         """Open and validate the store of a preprocessed run.
 
         Raises:
@@ -128,7 +128,7 @@ class Store:
             )
 
     @classmethod
-    def create(cls, run: Path | str) -> "Store":
+    def create(cls, run: Path | str) -> Store:
         """Open a store for writing, starting from scratch if its manifest is damaged.
 
         Raises:
@@ -198,7 +198,7 @@ class Store:
             return False
         return True
 
-    def open_cutouts(self) -> list[tuple[Cutout, "Store"]]:
+    def open_cutouts(self) -> list[tuple[Cutout, Store]]:
         """Return the geometry and the store of each object cutout."""
         records = self.meta("cutouts")["cutouts"] if "cutouts" in self.manifest["stages"] else []
         return [

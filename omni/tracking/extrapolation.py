@@ -28,7 +28,7 @@ from torch import Tensor
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.geometry.bilinear import sample_image
 from omni.geometry.coords import length, locate_pixels, pixel_centers, tolerance_scale
-from omni.geometry.labels import dilate_square
+from omni.geometry.labels import dilate_square, label_components, measure_components
 from omni.geometry.records import ArrayRecord
 from omni.preprocess.flat_regions import RIM_PX, FlatRegion, find_flat_regions, square_gradient
 from omni.preprocess.flow.texture import (
@@ -250,7 +250,7 @@ def _find_black_borders(frame: np.ndarray, overlay: np.ndarray) -> np.ndarray:
     if not is_dark.any():
         return is_dark
     variation = cv2.morphologyEx(frame, cv2.MORPH_GRADIENT, np.ones((3, 3), np.uint8)).max(-1)
-    _, regions = cv2.connectedComponents(is_dark.view(np.uint8))
+    _, regions = label_components(is_dark)
     votes = np.bincount(regions.ravel(), np.where(variation.ravel() <= 1, 1, -1))
     return is_dark & (votes[regions] > 0)
 
@@ -298,11 +298,11 @@ def _measure_isolation(is_plain: np.ndarray) -> np.ndarray:
     The backdrop is the area that holds most of the frame's border. Several islands that move alike
     would show the motion of the camera, and one alone cannot.
     """
-    _, areas = cv2.connectedComponents(is_plain.view(np.uint8), connectivity=4)
+    _, areas = label_components(is_plain, connectivity=4)
     border = np.concatenate([areas[0], areas[-1], areas[:, 0], areas[:, -1]])
     lengths = np.bincount(border[border > 0], minlength=2)
     is_backdrop = areas == 1 + lengths[1:].argmax()
-    *_, stats, _ = cv2.connectedComponentsWithStats((~is_backdrop).view(np.uint8))
+    *_, stats = measure_components(~is_backdrop)
     islands = stats[1:, cv2.CC_STAT_AREA]
     dominance = islands.max() / islands.sum() if len(islands) else 1
     return dilate_square(is_backdrop, 2) * np.float16(dominance * lengths.max() / len(border))

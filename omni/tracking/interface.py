@@ -5,7 +5,7 @@ and stay on the host, whereas everything else is on the tracker's device.
 """
 
 from dataclasses import dataclass, fields
-from typing import Protocol, Self, TypeVar
+from typing import Protocol, Self
 
 import numpy as np
 import torch
@@ -20,14 +20,11 @@ __all__ = [
     "Located",
     "SourceEvidence",
     "TrackEstimate",
-    "TrackerState",
     "WindowTracker",
 ]
 
 VISIBLE_PROBABILITY = 0.5
 """Visibility above which a point counts as visible."""
-
-TrackerState = TypeVar("TrackerState", bound=ArrayRecord)
 
 
 @dataclass
@@ -133,7 +130,7 @@ class Located(ArrayRecord):
     evidence: SourceEvidence
 
 
-class WindowTracker(Protocol[TrackerState]):
+class WindowTracker[TrackerState: ArrayRecord](Protocol):
     """Locates queries in other frames, one window at a time. It knows only whole frames.
 
     A track must depend on its own query alone, and not on which other frames are requested. What a

@@ -4,14 +4,13 @@ Shapes: N queries. Positions are in processing pixels.
 """
 
 from dataclasses import dataclass
-from typing import Generic, Self
+from typing import Self
 
 import torch
 from torch import Tensor
 
 from omni.geometry.records import ArrayRecord
 from omni.tracking.extrapolation import Extrapolation
-from omni.tracking.interface import TrackerState
 from omni.tracking.refinement.refiner import Templates
 from omni.tracking.small_objects.tracker import Pursuits
 from omni.tracking.visibility.rules import Origins
@@ -49,7 +48,7 @@ class Exit(ArrayRecord):
 
 
 @dataclass
-class Points(ArrayRecord, Generic[TrackerState]):
+class Points[TrackerState: ArrayRecord](ArrayRecord):
     """Queries that have reached a window.
 
     A `subset` by a slice shares the exits of the whole batch. Any other index copies them, so that

@@ -16,7 +16,7 @@ import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from itertools import groupby
-from typing import Generic, NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 import numpy as np
 
@@ -36,8 +36,6 @@ MAX_SWEEP_QUERIES = 2**23
 
 START_PROGRESS_FRACTION = 0.3
 """Fraction of the progress of a batch that is reported once it has been started."""
-
-BatchState = TypeVar("BatchState")
 
 
 class Block(NamedTuple):
@@ -68,7 +66,7 @@ class Block(NamedTuple):
         return slice(self.rows.start - self.batch.start, self.rows.stop - self.batch.start)
 
 
-class BatchRunner(Protocol[BatchState]):
+class BatchRunner[BatchState](Protocol):
     """Takes batches through the steps: `SparseRunner` every query, `DenseRunner` only a lattice.
 
     Attributes:
@@ -114,7 +112,7 @@ class _BatchJob:
 
 
 @dataclass(frozen=True)
-class Scheduler(Generic[BatchState]):
+class Scheduler[BatchState]:
     """Plans and computes the blocks of a request.
 
     Attributes:

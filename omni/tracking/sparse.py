@@ -5,7 +5,6 @@ Shapes: N queries, M times.
 
 from collections.abc import Callable, Iterator, Sequence
 from itertools import pairwise
-from typing import Generic, TypeVar
 
 import numpy as np
 import torch
@@ -15,7 +14,7 @@ from omni.field.windows import UNREACHED
 from omni.geometry.records import ArrayRecord
 from omni.runtime.chunking import AdaptiveChunker
 from omni.runtime.threads import run_in_slices
-from omni.tracking.interface import TrackerState, TrackEstimate
+from omni.tracking.interface import TrackEstimate
 from omni.tracking.points import Points
 from omni.tracking.schedule import Block
 from omni.tracking.small_objects.silhouettes import Silhouette
@@ -30,10 +29,8 @@ TASK_POINTS = 2048
 TASK_BYTES = 2**27
 """Memory that such a thread needs."""
 
-_Record = TypeVar("_Record", bound=ArrayRecord)
 
-
-class SparseRunner(Generic[TrackerState]):
+class SparseRunner[TrackerState: ArrayRecord]:
     """The `BatchRunner` of arbitrary queries. The state of a batch is its `Points`.
 
     Args:
@@ -126,14 +123,16 @@ class SparseRunner(Generic[TrackerState]):
 
         return self.map_chunks(track_chunk, len(points))
 
-    def map_chunks(self, process: Callable[[slice], _Record], num_rows: int) -> _Record:
+    def map_chunks[Record: ArrayRecord](
+        self, process: Callable[[slice], Record], num_rows: int
+    ) -> Record:
         """Apply a function to slices of rows that fit in memory, and concatenate its results."""
 
-        def process_chunk(chunk: slice) -> list[_Record]:
+        def process_chunk(chunk: slice) -> list[Record]:
             if self.steps.tracker.device.type != "cpu":
                 return [process(chunk)]
 
-            def process_task(rows: slice) -> _Record:
+            def process_task(rows: slice) -> Record:
                 return process(slice(chunk.start + rows.start, chunk.start + rows.stop))
 
             return run_in_slices(process_task, chunk.stop - chunk.start, TASK_POINTS, TASK_BYTES)

@@ -26,7 +26,6 @@ Shapes: N queries, F frames, M times. Positions are in processing pixels, those 
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import Generic
 
 import numpy as np
 import torch
@@ -37,6 +36,7 @@ from omni.correspondences.interface import AGREEMENT_RADIUS_PX
 from omni.correspondences.sources import Trait, has_trait
 from omni.geometry.bilinear import sample_video
 from omni.geometry.coords import tolerance_scale
+from omni.geometry.records import ArrayRecord
 from omni.storage.store import Store
 from omni.tracking.ambiguity import AmbiguityCheck
 from omni.tracking.errors.appearance import compare_patches, make_patch_offsets
@@ -44,13 +44,7 @@ from omni.tracking.errors.evidence import Checks, Evidence, list_features
 from omni.tracking.errors.model import load_error_model
 from omni.tracking.errors.verdict import apply_checks, judge_tracks
 from omni.tracking.extrapolation import TextureSupport
-from omni.tracking.interface import (
-    Located,
-    SourceEvidence,
-    TrackerState,
-    TrackEstimate,
-    WindowTracker,
-)
+from omni.tracking.interface import Located, SourceEvidence, TrackEstimate, WindowTracker
 from omni.tracking.points import Exit, Points
 from omni.tracking.refinement.refiner import (
     TYPICAL_ERROR,
@@ -74,7 +68,7 @@ JUDGED_POSITIONS = {"cpu": 2**13, "cuda": 2**18, "mps": 2**18}
 
 
 @dataclass(frozen=True)
-class QuerySteps(Generic[TrackerState]):
+class QuerySteps[TrackerState: ArrayRecord]:
     """Tracks as many queries as fit in memory, through one window at a time.
 
     Its methods may be called from several threads at once, and again after running out of memory.
@@ -391,7 +385,7 @@ class QuerySteps(Generic[TrackerState]):
         return tolerance_scale(self.store.size)
 
 
-def _record_exits(
+def _record_exits[TrackerState: ArrayRecord](
     points: Points[TrackerState], span: range, frames: np.ndarray, templates: dict[int, Templates]
 ) -> None:
     """Keep the templates, given by direction, at the ends of the window that frames (F,) reach."""
@@ -403,7 +397,7 @@ def _record_exits(
         points.backward_exit.record(templates[-1])
 
 
-def _pass_through_queries(
+def _pass_through_queries[TrackerState: ArrayRecord](
     points: Points[TrackerState], times: np.ndarray, tracks: TrackEstimate
 ) -> TrackEstimate:
     """Make tracks at times (M,) exact at queries between frames, instead of at their origins."""

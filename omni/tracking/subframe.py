@@ -9,14 +9,14 @@ Shapes: N queries, K small objects. Positions are in processing pixels.
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from typing import Generic
 
 import numpy as np
 import torch
 from torch import Tensor
 
 from omni.correspondences.sources import Trait, has_trait
-from omni.tracking.interface import TrackerState, TrackEstimate
+from omni.geometry.records import ArrayRecord
+from omni.tracking.interface import TrackEstimate
 from omni.tracking.points import Points
 from omni.tracking.small_objects.details import detect_details
 from omni.tracking.steps import QuerySteps
@@ -28,7 +28,7 @@ MAX_CANDIDATE_OBJECTS = 32
 
 
 @dataclass(frozen=True)
-class OriginSearch(Generic[TrackerState]):
+class OriginSearch[TrackerState: ArrayRecord]:
     """Finds the origins of queries in one window.
 
     Attributes:

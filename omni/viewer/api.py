@@ -219,7 +219,7 @@ class RunApi:
         try:
             with Image.open(io.BytesIO(png), formats=("PNG",)) as image:
                 rgba = np.array(image.convert("RGBA"))
-        except (OSError, ValueError, Image.DecompressionBombError):
+        except OSError, ValueError, Image.DecompressionBombError:
             raise OmniError("the uploaded layer is not a valid PNG: reload the viewer") from None
         self.run.edits.add_image(kind, frame, rgba if kind == "paint" else rgba[..., 0])
         return {"edits": self._list_edits()}

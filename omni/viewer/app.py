@@ -103,7 +103,7 @@ class Application:
             response = self._dispatch(request)
         except OmniError as error:
             response = _error_response(str(error), 400)
-        except (ValueError, KeyError):
+        except ValueError, KeyError:
             response = _error_response("malformed request: reload the viewer", 400)
         except HTTPException as error:
             response = _error_response(str(error.description), error.code or 400)
@@ -146,11 +146,11 @@ class Application:
             response.call_on_close(partial(self._warm_up, api))
         return response
 
-    def _warm_up(self, api: "RunApi") -> None:
+    def _warm_up(self, api: RunApi) -> None:
         with self._compute_lock:
             api.warm_up()
 
-    def _open_run(self, folder: Path) -> "RunApi":
+    def _open_run(self, folder: Path) -> RunApi:
         """Return the cached run, reopening it if preprocessing has replaced its frames."""
         from omni.viewer.api import RunApi  # imports torch, which would slow TensorBoard's start
 
@@ -176,7 +176,7 @@ def _describe_changes(folder: Path) -> dict[str, Any]:
     return {"edits": edits, "revision": digest(edits, mtimes)}
 
 
-def _handle_write(route: str, request: Request, api: "RunApi") -> Response:
+def _handle_write(route: str, request: Request, api: RunApi) -> Response:
     body = request.get_data()
     if route == "draw":
         frame = int(request.args["frame"])
@@ -190,7 +190,7 @@ def _handle_write(route: str, request: Request, api: "RunApi") -> Response:
     return _json_response(api.start_save(json.loads(body)))
 
 
-def _handle_read(route: str, request: Request, api: "RunApi") -> Response:
+def _handle_read(route: str, request: Request, api: RunApi) -> Response:
     args = request.args
     source = args.get("source", "auto")
     if route == "info":
@@ -221,7 +221,7 @@ def _handle_read(route: str, request: Request, api: "RunApi") -> Response:
     return response
 
 
-def _parse_layer_kind(request: Request) -> "LayerKind":
+def _parse_layer_kind(request: Request) -> LayerKind:
     kind = request.args["kind"]
     if kind not in ("paint", "mask"):
         raise OmniError(f"invalid layer kind {kind!r:.40}: use paint or mask")

@@ -47,7 +47,7 @@ def find_runs(folder: Path, limit: int = _MAX_RUNS) -> dict[str, Path]:
     return runs
 
 
-def find_tensorboard_runs(context: "TBContext") -> dict[str, Path]:
+def find_tensorboard_runs(context: TBContext) -> dict[str, Path]:
     """Return the folders of the omni runs that TensorBoard lists now, by its names for them."""
     from tensorboard.context import RequestContext
 

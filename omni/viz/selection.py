@@ -52,7 +52,7 @@ def save_selection(folder: Path, source: VideoSource, masks: Mapping[int, np.nda
         try:
             make_folder(folder)
             write_atomic(path, data)
-        except (OSError, OmniError):  # a run may be read-only
+        except OSError, OmniError:  # a run may be read-only
             path = Path(tempfile.mkdtemp(prefix="omni-")) / path.name
             write_atomic(path, data)
         log.info("check the selection in %s", path)

@@ -59,7 +59,7 @@ class Summaries:
         self.config = config
         self._name = folder.resolve().parent.name
 
-    def __enter__(self) -> "Summaries":
+    def __enter__(self) -> Summaries:
         return self
 
     def __exit__(self, *_: object) -> None:

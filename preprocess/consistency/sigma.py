@@ -141,8 +141,7 @@ def _advect_points(store: Store, k: int, position: np.ndarray) -> np.ndarray:
     """Move `(r, c, 2)` float32 positions, given as (column, row) indices, along flow `k`."""
     flow = decode_flow(store.flow[k])
     nodes = position / int(store.flow.spacing[k])
-    # OpenCV accepts None, although its type stubs do not.
-    return position + cv2.remap(  # type: ignore[call-overload]
+    return position + cv2.remap(
         flow, nodes, None, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REPLICATE
     )
 

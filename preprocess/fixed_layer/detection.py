@@ -144,7 +144,7 @@ class _Bands(NamedTuple):
     coarse: np.ndarray
 
     @classmethod
-    def split(cls, gray: np.ndarray) -> "_Bands":
+    def split(cls, gray: np.ndarray) -> _Bands:
         scene = remove_specks(gray)  # even blurred, bright dots would outweigh a soft scene
         logarithm, of_scene = (cv2.log(image + BLACK_OFFSET_GRAY_LEVELS) for image in (gray, scene))
         narrow, wide = (blur(of_scene, sigma) for sigma in COARSE_SIGMAS_PX)

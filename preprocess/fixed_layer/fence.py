@@ -10,7 +10,7 @@ import cv2
 import numpy as np
 from scipy import ndimage
 
-from omni.geometry.labels import resize_nearest
+from omni.geometry.labels import label_components, resize_nearest
 from omni.io.video.source import VideoSource
 from omni.preprocess.fixed_layer.regular import find_regular_pattern
 from omni.preprocess.fixed_layer.samples import (
@@ -77,7 +77,7 @@ def find_wires(images: Sequence[np.ndarray]) -> np.ndarray:
 
     # An edge of the scene that runs along its motion stands out too, but it changes.
     is_still = change < scene_change + 1
-    _, pieces = cv2.connectedComponents((stands_out & is_still).view(np.uint8))
+    _, pieces = label_components(stands_out & is_still)
     area, own, usual, opened = (
         np.bincount(pieces.ravel(), values.ravel())
         for values in (np.ones_like(mean), change, scene_change, openness)

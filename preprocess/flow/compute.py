@@ -146,9 +146,11 @@ class FlowWriter:
 
         def estimate(group: Sequence[int], initial: list[Tensor | None]) -> list[np.ndarray]:
             if remote is None and isinstance(provider, RaftFlow):
-                return provider.estimate_frames(list(map(share_pair, group, initial)), initial)
+                return provider.estimate_frames(
+                    list(map(share_pair, group, initial, strict=True)), initial
+                )
             with torch_threads(1):
-                prepared = list(map(prepare_pair, group, initial))
+                prepared = list(map(prepare_pair, group, initial, strict=True))
             static = [self._background.has_static_camera(*pairs[k].tolist()) for k in group]
             coarse = [bool(flow.spacing[k] > 1) for k in group]
             if remote is None:
@@ -156,7 +158,7 @@ class FlowWriter:
             images = []
             if originals is not None:
                 read = partial(read_pair, originals)
-                images = [np.array(pair[:2]) for pair in map(read, group, initial)]
+                images = [np.array(pair[:2]) for pair in map(read, group, initial, strict=True)]
             batches = [
                 (prepared[k], images[k], static[k], coarse[k])
                 for k in chunk_slices(len(group), provider.batch)

@@ -105,7 +105,7 @@ class DisFlow(FlowProvider):
         self._sharpen_distant = sharpen_distant
         self._is_coarse = is_coarse
 
-    def make_coarse(self) -> "DisFlow":
+    def make_coarse(self) -> DisFlow:
         """Return the provider for the pairs whose flow is stored at half the size."""
         return DisFlow(self.workers, self._sharpen_distant, is_coarse=True)
 

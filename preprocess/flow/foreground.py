@@ -11,7 +11,7 @@ import cv2
 import numpy as np
 
 from omni.geometry.coords import length, locate_pixels, pixel_centers, tolerance_scale
-from omni.geometry.labels import find_bounding_box
+from omni.geometry.labels import find_bounding_box, measure_components
 from omni.preprocess.flat_regions import square_gradient
 from omni.preprocess.flow.dis import estimate_small_motion
 from omni.preprocess.flow.provider import FlowProvider, ImagePair
@@ -136,7 +136,7 @@ def _find_changes(
     gradient = np.sqrt(square_gradient(cv2.cvtColor(first, cv2.COLOR_RGB2GRAY)))
     changed = difference > NOISE_GRAY_LEVELS + SMALL_MOTION * gradient
 
-    _, regions, statistics, _ = cv2.connectedComponentsWithStats(changed.view(np.uint8))
+    _, regions, statistics = measure_components(changed)
     area = statistics[:, cv2.CC_STAT_AREA]
     counts = area >= MIN_CHANGED_PIXELS
     if flow_init is not None:

@@ -115,7 +115,7 @@ def match_lighting(source: np.ndarray, target: np.ndarray, flow: np.ndarray | No
     return np.rint(relit).clip(0, 255).astype(np.uint8)
 
 
-def _find_strangers(target: np.ndarray, pair: "_Pair") -> np.ndarray:
+def _find_strangers(target: np.ndarray, pair: _Pair) -> np.ndarray:
     """Return the reduced pixels (h, w) of the target whose clear texture follows neither motion."""
     texture = extract_texture(resize_frame(target, pair.by_ground.shape))
     variance = cv2.blur(texture * texture, (WINDOW_SIDE, WINDOW_SIDE))

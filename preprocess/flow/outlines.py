@@ -207,8 +207,8 @@ def _register(
 
 
 def _fit_rigid(
-    registration: "_Registration", guess: np.ndarray, shifts: np.ndarray, own: np.ndarray
-) -> "_OutlineFit":
+    registration: _Registration, guess: np.ndarray, shifts: np.ndarray, own: np.ndarray
+) -> _OutlineFit:
     """Fit a rigid motion, starting from the flow, the nearest of (K, 2) shifts, and rest.
 
     The (M,) edges that are the region's `own` count more than those that may be an occluder's.

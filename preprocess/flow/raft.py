@@ -18,7 +18,6 @@ import math
 from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass, field
 from threading import Lock
-from typing import TypeVar
 
 import cv2
 import numpy as np
@@ -71,9 +70,6 @@ GPU_BATCH_PIXELS = 2**22
 
 NETWORK_BATCH_PAIRS = 8
 """Number of these pairs that RAFT sees at once, because its correlation pyramids are large."""
-
-_Item = TypeVar("_Item")
-_Result = TypeVar("_Result")
 
 
 @dataclass(eq=False)
@@ -183,7 +179,7 @@ class RaftFlow:
             return RaftFrame(image, original, self.network.device, key)
 
         frames = [
-            list(map(identify, pair[:2], originals[row] if originals else pair[:2]))
+            list(map(identify, pair[:2], originals[row] if originals else pair[:2], strict=True))
             for row, pair in enumerate(pairs)
         ]
         host = torch.device("cpu")
@@ -213,9 +209,9 @@ class RaftFlow:
             for pair, flow in zip(prepared, flows, strict=True)
         ]
 
-    def map_batches(
-        self, work: Callable[[Sequence[_Item]], list[_Result]], pairs: Sequence[_Item]
-    ) -> list[_Result]:
+    def map_batches[Item, Result](
+        self, work: Callable[[Sequence[Item]], list[Result]], pairs: Sequence[Item]
+    ) -> list[Result]:
         """Take a turn on the device, and process frame pairs in batches that fit in its memory.
 
         Args:
@@ -223,16 +219,16 @@ class RaftFlow:
                 results must be on the host, since a retry cannot free what other workers hold.
             pairs: Frame pairs, in any form that `work` accepts.
         """
-        results: list[_Result] = []
+        results: list[Result] = []
         with self._lock:
             while len(results) < len(pairs):
                 remaining = pairs[len(results) :]
                 results += self._try_batch(work, remaining[: self.batch])
         return results
 
-    def _try_batch(
-        self, work: Callable[[Sequence[_Item]], list[_Result]], pairs: Sequence[_Item]
-    ) -> list[_Result]:
+    def _try_batch[Item, Result](
+        self, work: Callable[[Sequence[Item]], list[Result]], pairs: Sequence[Item]
+    ) -> list[Result]:
         """Return the results of a batch, or none if memory ran out and the caller should retry.
 
         The feature cache is then cleared and the batch size halved. The error propagates when

@@ -12,7 +12,7 @@ import cv2
 import numpy as np
 
 from omni.geometry.coords import length
-from omni.geometry.labels import dilate_square, erode_square
+from omni.geometry.labels import dilate_square, erode_square, label_components
 from omni.preprocess.flow.frame import compute_gradients
 from omni.preprocess.flow.pairs import CACHED_FRAMES
 from omni.preprocess.flow.warp import sample
@@ -147,7 +147,7 @@ def _find_moving_regions(
     matching the background has either been occluded or has moved. It has moved if the flow explains
     the image change at its destination.
     """
-    _, labels = cv2.connectedComponents((before.background & ~after.background).view(np.uint8))
+    _, labels = label_components(before.background & ~after.background)
     changed = labels > 0
     warped = sample(after.gray, flow)
 
@@ -174,13 +174,15 @@ class _BackgroundModel:
             1 - _GRADIENT_REL_TOLERANCE
         )
         textured = list(map(_is_textured, gradients))
-        is_background = list(map(self._match_background, grays, gradients))
+        is_background = list(map(self._match_background, grays, gradients, strict=True))
         enough_texture = np.logical_and(
             is_background, textured
         ).sum() > _MIN_STATIC_TEXTURE_FRACTION * np.sum(textured)
         self.camera_is_static = bool(
             enough_texture
-            and np.quantile(list(map(self._estimate_drift, grays, is_background)), 0.75)
+            and np.quantile(
+                list(map(self._estimate_drift, grays, is_background, strict=True)), 0.75
+            )
             < _MAX_DRIFT_PX
         )
 
@@ -233,7 +235,7 @@ class _BackgroundModel:
         )
         matches &= cv2.medianBlur(uneven.view(np.uint8), 5) == 0
         areas = erode_square(matches, 1).view(np.uint8)
-        count, labels = cv2.connectedComponents(areas, connectivity=4)
+        count, labels = label_components(areas, connectivity=4)
         static = np.bincount(labels[self._distinctive], minlength=count) > _MIN_TEXTURED_PIXELS
         static[0] = False
         return static[labels]

@@ -27,8 +27,7 @@ def sample(
     image: np.ndarray, flow: np.ndarray, interpolation: int = cv2.INTER_LINEAR
 ) -> np.ndarray:
     """Backward-warp an `(h, w)` or `(h, w, C)` image by `flow`, replicating its border."""
-    # OpenCV accepts None, although its type stubs do not.
-    return cv2.remap(  # type: ignore[call-overload]
+    return cv2.remap(
         image,
         flow + pixel_grid(flow.shape[:2]),
         None,

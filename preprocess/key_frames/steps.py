@@ -54,7 +54,7 @@ class Step(NamedTuple):
     forward: np.ndarray
     backward: np.ndarray
 
-    def reverse(self) -> "Step":
+    def reverse(self) -> Step:
         """Return the step in the opposite direction."""
         return Step(self.target, self.source, self.backward, self.forward)
 

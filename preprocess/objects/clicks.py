@@ -57,7 +57,7 @@ class Click:
     yx: tuple[float, ...]
 
     @classmethod
-    def parse(cls, value: str | Sequence[float]) -> "Click":
+    def parse(cls, value: str | Sequence[float]) -> Click:
         """Read an item of `Objects`.
 
         Raises:

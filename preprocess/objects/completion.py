@@ -10,7 +10,7 @@ import numpy as np
 from scipy.spatial import KDTree
 
 from omni.geometry.coords import tolerance_scale
-from omni.geometry.labels import dilate_square, erode_square, find_bounding_box
+from omni.geometry.labels import dilate_square, erode_square, find_bounding_box, label_components
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.preprocess.flat_regions import square_gradient
 from omni.preprocess.objects.background import Comparison
@@ -44,9 +44,7 @@ def complete_labels(labels: np.ndarray, image: np.ndarray, comparison: Compariso
     disk = _make_disk(round(MIN_RADIUS_PX * scale))
     gap = round(MAX_GAP_PX * scale)
     changed = cv2.morphologyEx(comparison.is_changed.view(np.uint8), cv2.MORPH_CLOSE, disk)
-    _, regions = cv2.connectedComponents(
-        cv2.morphologyEx(changed & (labels == 0), cv2.MORPH_OPEN, disk)
-    )
+    _, regions = label_components(cv2.morphologyEx(changed & (labels == 0), cv2.MORPH_OPEN, disk))
 
     completed = labels.copy()
     for index in np.unique(regions[dilate_square(labels > 0, gap) & (regions > 0)]).tolist():

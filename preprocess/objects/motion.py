@@ -196,7 +196,9 @@ class MotionDetector:
         gap = abs(target - source)
         flow = self._reduce(upsample_map(decode_flow(store.flow[k]), store.size))
         end = self._grid + flow * self._scale
-        codes = cv2.resize(store.consistency[k], self.size[::-1], interpolation=cv2.INTER_NEAREST)
+        codes: np.ndarray = cv2.resize(
+            store.consistency[k], self.size[::-1], interpolation=cv2.INTER_NEAREST
+        )
         valid = CONSISTENCY_BY_CODE.valid[codes]
         cycle_error = CONSISTENCY_BY_CODE.error[codes] * self._scale
         reliable = valid & (cycle_error < MAX_CYCLE_ERROR_PX)

@@ -5,6 +5,8 @@ from collections.abc import Mapping
 import cv2
 import numpy as np
 
+from omni.geometry.labels import measure_components
+
 __all__ = [
     "find_innermost",
     "fraction_inside",
@@ -20,7 +22,7 @@ MIN_AREA_FRACTION = 0.002
 
 def split_regions(mask: np.ndarray) -> list[np.ndarray]:
     """Return the connected regions of a bool mask that are large enough, largest first."""
-    _, labels, statistics, _ = cv2.connectedComponentsWithStats(mask.astype(np.uint8))
+    _, labels, statistics = measure_components(mask.astype(np.uint8))
     areas = statistics[1:, cv2.CC_STAT_AREA]
     order = np.argsort(-areas, kind="stable")
     return [labels == k + 1 for k in order if areas[k] >= MIN_AREA_FRACTION * mask.size]

@@ -99,7 +99,7 @@ def _require_file(path: str) -> Path:
     return Path(path)
 
 
-def read_weights(path: Path) -> "dict[str, Tensor]":
+def read_weights(path: Path) -> dict[str, Tensor]:
     """Read a state dict from a .safetensors or .pth file without executing code from it.
 
     Raises:

@@ -114,7 +114,7 @@ class SyntheticClip:
         xy, visible = _project_hits(self.scene, self._hits[target], self._times[source])
         return xy.reshape(*self.size, 2), visible.reshape(self.size)
 
-    def without(self, label: int) -> "SyntheticClip":
+    def without(self, label: int) -> SyntheticClip:
         """Render the clip again without the object that has this segmentation label."""
         labeled = zip(self.scene.object_labels, self.scene.objects, strict=True)
         objects = tuple(surface for other, surface in labeled if other != label)

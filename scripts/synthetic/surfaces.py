@@ -72,7 +72,7 @@ class Joint:
         arm: (3,) offset from the pivot, in the body frame.
     """
 
-    base: "Motion | Joint"
+    base: Motion | Joint
     rotation: Motion
     arm: tuple
 
@@ -262,7 +262,7 @@ class Cone(Surface):
     @classmethod
     def between(
         cls, texture: Texture, start: Trajectory, end: Trajectory, end_radii: tuple[float, float]
-    ) -> "Cone":
+    ) -> Cone:
         """Create a limb between two moving points, whose distance must be constant."""
 
         def position(t: float) -> np.ndarray:

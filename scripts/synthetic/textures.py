@@ -37,7 +37,7 @@ class Texture:
     levels: tuple[np.ndarray, ...]
 
     @classmethod
-    def from_image(cls, image: np.ndarray) -> "Texture":
+    def from_image(cls, image: np.ndarray) -> Texture:
         """Build the pyramid of a seamless (S, S, 3) float image."""
         levels = [np.clip(image, 0, 1).astype(np.float32)]
         while len(levels[-1]) > 16:

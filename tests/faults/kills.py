@@ -56,7 +56,7 @@ def write_clip(folder, frames=8):
 def is_fitted(run):
     try:
         return "fit" in json.loads((run / "report.json").read_text())["stages"]
-    except (OSError, ValueError, KeyError):
+    except OSError, ValueError, KeyError:
         return False
 
 

@@ -197,7 +197,7 @@ class ManifestReader(Reader):
             rest = {name: value for name, value in tree.items() if name != "crc32"}
             tree["crc32"] = zlib.crc32(json.dumps(rest, sort_keys=True).encode())
             return json.dumps(tree).encode()
-        except (ValueError, AttributeError, RecursionError):
+        except ValueError, AttributeError, RecursionError:
             return data
 
     def read(self):

@@ -379,7 +379,9 @@ def test_a_fit_resumes_exactly_on_the_device(small_store, tmp_path, tinycudann, 
     resumed = make_trainer(small_store, config, first.path, device)
     resumed.run()
     assert (first.step, resumed.step) == (2, 4)
-    assert all(map(torch.equal, uninterrupted.field.parameters(), resumed.field.parameters()))
+    assert all(
+        map(torch.equal, uninterrupted.field.parameters(), resumed.field.parameters(), strict=True)
+    )
 
 
 def test_flow_stays_on_the_host_if_device_memory_is_short(

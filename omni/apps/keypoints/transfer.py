@@ -137,7 +137,7 @@ class KeypointSet:
         corner = np.array(box[:2], np.float64)
         patch = (np.array(box[2:]) - corner) / (columns, rows)
         flat = descriptors.reshape(len(descriptors), -1).astype(np.float32)
-        flat = flat / np.maximum(np.linalg.norm(flat, axis=0), 1e-6)
+        flat /= np.maximum(np.linalg.norm(flat, axis=0), 1e-6)
         similarity = self.descriptors @ flat
         centers = pixel_centers((rows, columns)).reshape(-1, 2) * patch + corner
         size = float(np.linalg.norm(np.ptp(self.xy, axis=0)))

@@ -24,7 +24,7 @@ class Plane:
     unit: str = "px"
 
     @classmethod
-    def from_image_size(cls, size: tuple[int, int]) -> "Plane":
+    def from_image_size(cls, size: tuple[int, int]) -> Plane:
         """Create the plane of an (H, W) image, in pixels from its bottom-left corner.
 
         >>> Plane.from_image_size((100, 200)).locate(np.array([30.0, 80.0])).tolist()
@@ -32,7 +32,7 @@ class Plane:
         """
         return cls(np.array([[1.0, 0, 0], [0, -1, size[0]], [0, 0, 1]]))
 
-    def with_scale(self, ends: np.ndarray, distance: float, unit: str) -> "Plane":
+    def with_scale(self, ends: np.ndarray, distance: float, unit: str) -> Plane:
         """Return a copy scaled so that the (2, 2) image points `ends` are `distance` apart.
 
         Raises:
@@ -49,7 +49,7 @@ class Plane:
         return Plane(np.diag([factor, factor, 1]) @ self.matrix, unit)
 
     @classmethod
-    def from_rectangle(cls, corners: np.ndarray, sides: tuple[float, float], unit: str) -> "Plane":
+    def from_rectangle(cls, corners: np.ndarray, sides: tuple[float, float], unit: str) -> Plane:
         """Calibrate a plane seen in perspective from a rectangle of known size.
 
         Args:
@@ -74,7 +74,7 @@ class Plane:
         plane_corners = np.array([[0, height], [width, height], [width, 0], [0, 0]], np.float32)
         return cls(cv2.getPerspectiveTransform(image_corners, plane_corners), unit)
 
-    def with_axis(self, origin: np.ndarray, axis_point: np.ndarray) -> "Plane":
+    def with_axis(self, origin: np.ndarray, axis_point: np.ndarray) -> Plane:
         """Return a copy whose x axis runs from `origin` to `axis_point`, both (2,) in pixels.
 
         Raises:

@@ -57,7 +57,7 @@ def plot_measurements(
 
 
 def _plot_trajectories(
-    axis: "Axes", columns: Columns, x_curves: Sequence[Curve], y_curves: Sequence[Curve]
+    axis: Axes, columns: Columns, x_curves: Sequence[Curve], y_curves: Sequence[Curve]
 ) -> None:
     """Draw the path of each point to scale, with a square at its start. Its legend serves all."""
     for k, (x_curve, y_curve) in enumerate(zip(x_curves, y_curves, strict=True)):
@@ -77,7 +77,7 @@ def _plot_trajectories(
 
 
 def _plot_over_time(
-    axis: "Axes", columns: Columns, curves: Sequence[Curve], times: np.ndarray, time_unit: str
+    axis: Axes, columns: Columns, curves: Sequence[Curve], times: np.ndarray, time_unit: str
 ) -> None:
     """Draw the curves of one quantity with their error bands."""
     for k, curve in enumerate(curves):
@@ -94,7 +94,7 @@ def _plot_over_time(
 
 
 def _plot_line(
-    axis: "Axes", x: np.ndarray, y: np.ndarray, columns: Columns, curve: Curve, index: int
+    axis: Axes, x: np.ndarray, y: np.ndarray, columns: Columns, curve: Curve, index: int
 ) -> None:
     """Draw values (T,) with a dot each, so that one between two gaps shows, or else a ring."""
     color = _get_color(index)

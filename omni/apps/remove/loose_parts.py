@@ -18,7 +18,13 @@ from omni.apps.shared.inpainting.transients import View, find_transients, list_n
 from omni.apps.shared.regions import measure_distance
 from omni.correspondences import FlowGraph
 from omni.geometry.coords import pixel_centers, remap_image, tolerance_scale
-from omni.geometry.labels import PackedLabels, dilate, find_bounding_box, resize_nearest
+from omni.geometry.labels import (
+    PackedLabels,
+    dilate,
+    find_bounding_box,
+    label_components,
+    resize_nearest,
+)
 from omni.runtime.threads import map_in_order
 from omni.storage.store import Store
 
@@ -102,7 +108,7 @@ class _PartFinder:
         transients = find_transients(image, views)
         # The object's soft edge would join all parts.
         transients = (transients | others[box]) & (distance > margin / 2)
-        count, parts = cv2.connectedComponents(dilate(transients, margin / 2).view(np.uint8))
+        count, parts = label_components(dilate(transients, margin / 2))
 
         def count_pixels(selected: np.ndarray) -> np.ndarray:
             return np.bincount(parts[transients & selected], minlength=count)

@@ -32,7 +32,7 @@ def print_unseen(out: Path, fraction: float) -> None:
     )
 
 
-def warn_about_frames(problem: str, video: "VideoSource", fractions: Mapping[int, float]) -> None:
+def warn_about_frames(problem: str, video: VideoSource, fractions: Mapping[int, float]) -> None:
     """Warn of the frames that have a problem, if any, given the affected fraction by index."""
     if not fractions:
         return

@@ -3,6 +3,8 @@
 import cv2
 import numpy as np
 
+from omni.geometry.labels import label_components
+
 __all__ = ["DETAIL_SIDE_PX", "extend_values", "keep_connected", "list_labels", "measure_distance"]
 
 DETAIL_SIDE_PX = 480
@@ -38,7 +40,7 @@ def keep_connected(
 
     These must cover more than `min_area` pixels, and more than `min_fraction` of the component.
     """
-    count, parts = cv2.connectedComponents(region.view(np.uint8))
+    count, parts = label_components(region)
     limit = min_fraction * np.bincount(parts[region], minlength=count) if min_fraction else 0
     found = np.bincount(parts[seeds & region], minlength=count)
     return (found > np.maximum(min_area, limit))[parts]

@@ -84,14 +84,14 @@ def render_frames(
 
     if not (alpha and video.has_alpha):
         return render(video)
-    return map(add_alpha, *map(render, video.split_alpha()))
+    return map(add_alpha, *map(render, video.split_alpha()), strict=True)
 
 
 @validate_arguments
 def stabilize_preview(
     run: Run,
     tracks: Tracks,
-    frames: "Iterable[np.ndarray]",  # quoted, so that it stays lazy
+    frames: "Iterable[np.ndarray]",  # noqa: UP037 - quoted, so that it stays lazy
 ) -> tuple[Tracks, Iterator[np.ndarray]]:
     """Align tracks and (H, W, 3) frames to the background of the middle frame, for drawing.
 

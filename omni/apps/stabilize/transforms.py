@@ -44,13 +44,13 @@ class Transforms(Alignment):
     displacements: np.ndarray
 
     @classmethod
-    def identity(cls, count: int) -> "Transforms":
+    def identity(cls, count: int) -> Transforms:
         """Create identity transforms for `count` frames."""
         eye = np.tile(np.eye(3), (count, 1, 1))
         return cls(eye, np.zeros(count, int), eye, np.empty((0, 2)), np.empty((0, count, 2)))
 
     @classmethod
-    def join(cls, parts: Mapping[int, "Transforms"], shots: np.ndarray) -> "Transforms":
+    def join(cls, parts: Mapping[int, Transforms], shots: np.ndarray) -> Transforms:
         """Combine the transforms of individual shots, given the (T,) shot of each frame.
 
         Shots that are missing from `parts` get the identity.
@@ -117,7 +117,7 @@ class Transforms(Alignment):
     @validate_arguments
     def smooth(
         self, frames: float, size: tuple[int, int], *, times: np.ndarray | None = None
-    ) -> "Transforms":
+    ) -> Transforms:
         """Return transforms that follow a smoothed camera path between cuts.
 
         Args:
@@ -138,7 +138,7 @@ class Transforms(Alignment):
         return replace(self, views=np.linalg.inv(np.concatenate(paths)))
 
     @validate_arguments
-    def crop(self, size: tuple[int, int]) -> "Transforms":
+    def crop(self, size: tuple[int, int]) -> Transforms:
         """Return transforms that enlarge each shot until no border shows in frames of size (H, W).
 
         Raises:

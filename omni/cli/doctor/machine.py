@@ -128,7 +128,7 @@ def _check_tiny_cuda_nn() -> Finding:
 def _command_succeeds(*command: str) -> bool:
     try:
         return subprocess.run(command, capture_output=True, timeout=60).returncode == 0
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return False
 
 

@@ -99,7 +99,7 @@ def _compare(tracks: Tracks, truth: Truth) -> Iterator[Finding]:
         ("after", gap > 0, "check the weights, the range of the colors and the order of the axes"),
         ("before", gap < 0, "the tracker must also track backward in time"),
     ):
-        close = (length(error[truth.visible & frames]) < MAX_ERROR_PX).mean()
+        close = float((length(error[truth.visible & frames]) < MAX_ERROR_PX).mean())
         message = f"{close:.0%} of the positions {side} the query are within {MAX_ERROR_PX:g} px"
         yield judge(close >= MIN_CORRECT_FRACTION, message, cause)
         if close < MIN_CORRECT_FRACTION:

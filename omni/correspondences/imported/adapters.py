@@ -8,6 +8,7 @@ Shapes: N queries, T frames.
 
 import hashlib
 import inspect
+from annotationlib import Format
 from dataclasses import KW_ONLY, dataclass
 from typing import Any
 
@@ -110,9 +111,10 @@ class CoTrackerAdapter(_Adapter):
     """
 
     def __post_init__(self) -> None:
+        forward = getattr(self.model, "forward", self.model)
         try:
-            parameters = inspect.signature(getattr(self.model, "forward", self.model)).parameters
-        except (TypeError, ValueError):  # a compiled model may have no signature
+            parameters = inspect.signature(forward, annotation_format=Format.STRING).parameters
+        except TypeError, ValueError:  # a compiled model may have no signature
             return
         if "is_first_step" in parameters:
             raise OmniError(

@@ -311,7 +311,7 @@ def _unpack_result(
         raw_tracks, raw_visibility = pair
         tracks = _to_float_array(raw_tracks)
         visibility = _to_float_array(raw_visibility)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise OmniError(f"{name} returned {short_repr(result)}: {_CONTRACT}") from None
 
     shape = num_queries, num_frames

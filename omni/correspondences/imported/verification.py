@@ -117,7 +117,7 @@ class _ImportedLinks(ArrayRecord):
     track_is_better: np.ndarray
 
     @classmethod
-    def empty(cls) -> "_ImportedLinks":
+    def empty(cls) -> _ImportedLinks:
         """Create a record without links."""
         indices = np.zeros(0, np.int32)
         flags = np.zeros(0, bool)

@@ -74,7 +74,7 @@ class Landmarks:
         self._inlier_radius = max(1, INLIER_PX * scale)
         shown = np.flatnonzero(masks.any((1, 2)))
         self.frames = shown[evenly_spaced_indices(len(shown), NUM_COMPARED_FRAMES)]
-        sharp_masks = list(map(sharpen_outline, store.frames, masks))
+        sharp_masks = list(map(sharpen_outline, store.frames, masks, strict=True))
         self._distances = np.stack([_measure_signed_distance(mask) for mask in sharp_masks])
 
         outlines = {}

@@ -9,7 +9,7 @@ Brightness is the natural logarithm of a gray level. Lengths are in processing p
 import cv2
 import numpy as np
 
-from omni.geometry.labels import dilate_square, erode_square
+from omni.geometry.labels import dilate_square, erode_square, label_components
 from omni.preprocess.surfaces.trimming import to_logarithm
 from omni.storage.store import Store
 
@@ -59,7 +59,7 @@ def _find_sharp_patches(image: np.ndarray, mask: np.ndarray, objects: np.ndarray
     near_casters = dilate_square(casters, 2 * RIM)
 
     uneven = dilate_square(erode_square(mask & ~surface, RIM), RIM)
-    count, labels = cv2.connectedComponents(uneven.view(np.uint8))
+    count, labels = label_components(uneven)
     found = np.zeros_like(mask)
     for label in range(1, count):
         patch = labels == label
@@ -80,6 +80,6 @@ def _measure_change(brightness: np.ndarray, radius: int) -> np.ndarray:
 
 def _select_large_regions(mask: np.ndarray) -> np.ndarray:
     """Return the connected regions of a mask (h, w) that are not far smaller than its largest."""
-    _, labels = cv2.connectedComponents(mask.view(np.uint8), connectivity=4)
+    _, labels = label_components(mask, connectivity=4)
     areas = np.bincount(labels[mask], minlength=labels.max() + 1)
     return mask & (areas >= MIN_EVEN_AREA * areas.max())[labels]

@@ -10,7 +10,7 @@ import math
 import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import torch
 from torch import Tensor, nn
@@ -44,8 +44,6 @@ MAX_ROLLBACKS = 3
 LOG_INTERVAL_STEPS = 10
 """Steps between scalar summaries."""
 
-_Sampler = TypeVar("_Sampler", bound=Sampler)
-
 
 class CheckpointFile(NamedTuple):
     """Where a loop saves its state.
@@ -62,7 +60,7 @@ class CheckpointFile(NamedTuple):
     run: Path
 
 
-class TrainingLoop(Generic[_Sampler]):
+class TrainingLoop[SamplerType: Sampler]:
     """Minimizes a loss over the batches of a sampler.
 
     Args:
@@ -88,7 +86,7 @@ class TrainingLoop(Generic[_Sampler]):
         title: str,
         steps: int,
         model: nn.Module,
-        sampler: _Sampler,
+        sampler: SamplerType,
         update: Update,
         schedule: Callable[[float], Mapping[str, float]],
         optim: OptimConfig,

@@ -34,21 +34,21 @@ class DisplayTransform:
             object.__setattr__(self, "aspect", 1.0)
 
     @classmethod
-    def from_orientation(cls, orientation: int, aspect: float = 1.0) -> "DisplayTransform":
+    def from_orientation(cls, orientation: int, aspect: float = 1.0) -> DisplayTransform:
         """Create the transform for an EXIF or TIFF `Orientation` tag (1 to 8)."""
         mirrored = {2: (1, 0), 3: (1, 1), 4: (0, 1), 6: (1, 0), 7: (1, 1), 8: (0, 1)}
         x, y = mirrored.get(orientation, (0, 0))
         return cls(aspect, 5 <= orientation <= 8, (bool(x), bool(y)))
 
     @classmethod
-    def from_matrix(cls, matrix: np.ndarray, aspect: float = 1.0) -> "DisplayTransform":
+    def from_matrix(cls, matrix: np.ndarray, aspect: float = 1.0) -> DisplayTransform:
         """Create the transform for a video's 3x3 display matrix, rounded to 90-degree steps."""
         (a, b, _), (c, d, _), _ = matrix.reshape(3, 3).tolist()
         if abs(b) > abs(a):
             return cls(aspect, True, (c < 0, b < 0))
         return cls(aspect, False, (a < 0, d < 0))
 
-    def keep_border(self) -> "DisplayTransform":
+    def keep_border(self) -> DisplayTransform:
         """Return the same transform without the cropping."""
         return replace(self, border=(0, 0, 0, 0))
 

@@ -41,7 +41,7 @@ class Levels:
     linear: bool
 
     @classmethod
-    def estimate(cls, images: Iterable[np.ndarray], linear: bool) -> "Levels":
+    def estimate(cls, images: Iterable[np.ndarray], linear: bool) -> Levels:
         """Estimate the levels of a clip from the percentiles of sample frames.
 
         Args:

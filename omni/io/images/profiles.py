@@ -45,7 +45,7 @@ class Profile:
     to_xyz: np.ndarray
     curves: Sequence[np.ndarray]
 
-    def convert(self, image: np.ndarray, target: "Profile") -> np.ndarray:
+    def convert(self, image: np.ndarray, target: Profile) -> np.ndarray:
         """Convert an image (H, W, 3) to another space, keeping its type and clipping the gamut."""
         matrix = np.linalg.solve(target.to_xyz, self.to_xyz)
         same_curves = np.allclose(np.array(self.curves), np.array(target.curves), atol=1e-3)

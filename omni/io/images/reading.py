@@ -144,7 +144,7 @@ def _is_pillow_format(path: Path) -> bool:
 
 
 @contextmanager
-def _open_image(path: Path) -> Iterator["Image.Image | oiio.ImageInput"]:
+def _open_image(path: Path) -> Iterator[Image.Image | oiio.ImageInput]:
     """Open an untrusted image with Pillow or OpenImageIO.
 
     Raises:
@@ -337,12 +337,12 @@ def read_stored(path: Path) -> np.ndarray:
         return _read_channels(image, _find_rgb_channels(spec) + alpha)
 
 
-def _read_display_transform(spec: "oiio.ImageSpec") -> DisplayTransform:
+def _read_display_transform(spec: oiio.ImageSpec) -> DisplayTransform:
     aspect = spec.get_float_attribute("PixelAspectRatio", 1.0)
     return DisplayTransform.from_orientation(spec.get_int_attribute("Orientation", 1), aspect)
 
 
-def _find_rgb_channels(spec: "oiio.ImageSpec") -> list[int]:
+def _find_rgb_channels(spec: oiio.ImageSpec) -> list[int]:
     """Return the indices of the R, G and B channels; the first channel three times for gray."""
     names = [name.rpartition(".")[2].upper() for name in spec.channelnames]
     if {"R", "G", "B"} <= set(names):
@@ -350,7 +350,7 @@ def _find_rgb_channels(spec: "oiio.ImageSpec") -> list[int]:
     return [0, 1, 2] if spec.nchannels >= 3 else [0, 0, 0]
 
 
-def _read_channels(source: "oiio.ImageInput", channels: list[int]) -> np.ndarray:
+def _read_channels(source: oiio.ImageInput, channels: list[int]) -> np.ndarray:
     """Read channels at their full bit depth, cropped or padded to the display window."""
     spec = source.spec()
     sample_type = str(spec.format)

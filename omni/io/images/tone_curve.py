@@ -57,7 +57,7 @@ class ToneCurve:
     noise: float | None = None
 
     @classmethod
-    def estimate(cls, images: Iterable[np.ndarray], levels: Levels | None) -> "ToneCurve":
+    def estimate(cls, images: Iterable[np.ndarray], levels: Levels | None) -> ToneCurve:
         """Fit a curve to the processed region (h, w, 3) of sample frames, in native values."""
         counts = np.zeros(256, int)
         samples = []
@@ -69,7 +69,7 @@ class ToneCurve:
         return _fit_to_samples(np.array(samples)) if samples else _fit_to_histogram(counts)
 
     @classmethod
-    def from_record(cls, record: dict[str, Any]) -> "ToneCurve":
+    def from_record(cls, record: dict[str, Any]) -> ToneCurve:
         """Invert `to_record`."""
         knots, heights = zip(*record["points"], strict=True)
         return cls(knots, heights, record["lifts_shadows"], record["noise"])

@@ -54,7 +54,12 @@ ARRAY_DTYPES = {
 COMPACT_DTYPES = {"tracks": "<f4", "visible": "|b1", "sigma": "<f2", "lost": "|b1"}
 """Names and file dtypes of the arrays that compact tracks keep: 12 bytes per position."""
 
-_OMITTED_VALUES = {"visibility": np.nan, "confidence": np.nan, "aspect": 1, "correlation": 0}
+_OMITTED_VALUES: dict[str, Any] = {
+    "visibility": np.nan,
+    "confidence": np.nan,
+    "aspect": 1,
+    "correlation": 0,
+}
 """Constants that take the place of the other arrays in compact tracks."""
 
 ENTRY_BYTES = 30

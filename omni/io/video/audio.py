@@ -225,6 +225,6 @@ def _write_sample(track: AudioTrack, muxer: str) -> bytes:
             packets = track.add_to(output)
             output.start_encoding()
             output.mux(list(islice(packets, 2)))
-    except (av.FFmpegError, ValueError, ZeroDivisionError):
+    except av.FFmpegError, ValueError, ZeroDivisionError:
         return b""
     return buffer.getvalue()

@@ -54,5 +54,5 @@ def _apply_filter(graph: Graph, frame: av.VideoFrame | None) -> Iterator[av.Vide
     while True:
         try:
             yield graph.vpull()
-        except (av.BlockingIOError, av.EOFError):
+        except av.BlockingIOError, av.EOFError:
             return

@@ -64,14 +64,14 @@ class Media:
     read: Callable[[range], Iterator[np.ndarray]]
     files: list[Path]
     is_partial: bool = False
-    info: "VideoInfo | None" = None
+    info: VideoInfo | None = None
 
     @property
     def is_sequence(self) -> bool:
         """Whether each frame is a file."""
         return self.size is None
 
-    def keep_border(self) -> "Media":
+    def keep_border(self) -> Media:
         """Return the same input with the pixels outside the clean aperture of a video file."""
         if self.info is None or not any(self.info.display.border):
             return self
@@ -169,7 +169,7 @@ def read_raster(path: Path, size: tuple[int, int]) -> Raster | None:
     return next((raster for raster in rasters if raster and raster.displayed_size == size), None)
 
 
-def _open_video(path: Path, info: "VideoInfo") -> Media:
+def _open_video(path: Path, info: VideoInfo) -> Media:
     return Media(
         path,
         info.display.size(info.properties.size),
@@ -181,7 +181,7 @@ def _open_video(path: Path, info: "VideoInfo") -> Media:
     )
 
 
-def _read_video(path: Path, info: "VideoInfo", frames: range) -> Iterator[np.ndarray]:
+def _read_video(path: Path, info: VideoInfo, frames: range) -> Iterator[np.ndarray]:
     from omni.io.video.decoding import decode_images
 
     yield from map(drop_alpha, decode_images(path, frames, info))

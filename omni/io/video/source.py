@@ -221,7 +221,7 @@ class VideoSource:
                 image = np.dstack([image, np.full_like(image[..., 0], white_level(image.dtype))])
             yield image
 
-    def split_alpha(self) -> tuple["VideoSource", "VideoSource"]:
+    def split_alpha(self) -> tuple[VideoSource, VideoSource]:
         """Split a source with alpha into a video of its colors and a gray video of its alpha."""
 
         def select(channels: list[int]) -> VideoSource:
@@ -239,7 +239,7 @@ class VideoSource:
         size: tuple[int, int],
         render: Callable[[int, np.ndarray], np.ndarray],
         fingerprint: str,
-    ) -> "VideoSource":
+    ) -> VideoSource:
         """Return a video that is rendered on demand from some frames of this one.
 
         Args:
@@ -290,7 +290,7 @@ class VideoSource:
             return self.levels.to_native(converted)
         return converted.astype(np.float32) * (257 if like.dtype == np.uint16 else 1)
 
-    def with_all_frames(self) -> "VideoSource":
+    def with_all_frames(self) -> VideoSource:
         """Return the same selection, with a `media` that lists all frames of the file."""
         media = self.media
         if media.is_partial:
@@ -299,7 +299,7 @@ class VideoSource:
             media = open_media(self.path, 0)
         return replace(self, media=media if self.is_cropped else media.keep_border())
 
-    def contrast_enhanced(self) -> "VideoSource":
+    def contrast_enhanced(self) -> VideoSource:
         """Return a copy with the `ToneCurve` in which its processed region is best tracked."""
         samples = self.media.read(self.frames[:: -(-len(self.frames) // _LEVEL_SAMPLE_FRAMES)])
         crops = map(self.region(0).crop, samples)

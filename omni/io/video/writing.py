@@ -63,7 +63,7 @@ class VideoWriter:
         try:
             with av.open(io.BytesIO(), "w", format=self.muxer) as output:
                 self._add_stream(output).codec_context.open()
-        except (av.FFmpegError, ValueError):
+        except av.FFmpegError, ValueError:
             height, width = self.target.size
             raise OmniError(
                 f"cannot write {self.path}: {self.target.codec} cannot encode {width}x{height} "
@@ -140,7 +140,7 @@ class VideoWriter:
             stream.metadata["timecode"] = target.timecode
         return stream
 
-    def _tag_colors(self, item: "av.VideoFrame | av.VideoCodecContext") -> None:
+    def _tag_colors(self, item: av.VideoFrame | av.VideoCodecContext) -> None:
         item.colorspace = self.target.colorspace
         item.color_range = self.target.color_range
         item.color_primaries = self.target.primaries

@@ -62,7 +62,7 @@ class OutputKey(NamedTuple):
         """Whether the points are the default grid, rather than chosen ones."""
         return self.queries.startswith("grid")
 
-    def outranks(self, other: "OutputKey") -> bool:
+    def outranks(self, other: OutputKey) -> bool:
         """Return whether this is a valid result of the fit, and the other one would do without."""
         return self.stage == other.stage and bool(self.fit) and not other.fit
 

@@ -81,9 +81,7 @@ def _write_appearance(
             write(t, features)
 
 
-def _extract_features(
-    job: Job, backbone: Backbone, frames: Sequence[int]
-) -> Generator[Features, None, None]:
+def _extract_features(job: Job, backbone: Backbone, frames: Sequence[int]) -> Generator[Features]:
     """Yield the features of ascending original frames, on all cores or on the job's GPU."""
     images = map(job.region.crop, job.enhanced_source.read(np.array(frames)) if frames else ())
     threads = job.network_threads

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 from functools import partial
-from itertools import islice
+from itertools import batched
 
 import numpy as np
 from tqdm import tqdm
@@ -70,7 +70,7 @@ def _write_descriptors(
 
     def read_batches() -> Iterator[dict[int, np.ndarray]]:
         images = zip(groups, job.enhanced_source.read(np.array([*groups])), strict=True)
-        while batch := dict(islice(images, extractor.batch)):
+        for batch in map(dict, batched(images, extractor.batch, strict=False)):
             # A partly finished batch is repeated, because rounding can depend on its size.
             if not all(stage.done[groups[t]].all() for t in batch):
                 yield batch

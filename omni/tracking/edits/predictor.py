@@ -44,7 +44,7 @@ class CorrectedPredictor:
         sparse: TrackPredictor,
         corrections: Corrections | None = None,
         dense: TrackPredictor | None = None,
-        reopen: "Callable[[], CorrectedPredictor] | None" = None,
+        reopen: Callable[[], CorrectedPredictor] | None = None,
     ):
         self._sparse = sparse
         self.corrections = corrections or Corrections()
@@ -53,7 +53,7 @@ class CorrectedPredictor:
         self._solver = partial(track_through_pins, sparse)
         self._reopen = reopen
 
-    def __copy__(self) -> "CorrectedPredictor":
+    def __copy__(self) -> CorrectedPredictor:
         """Share what is loaded. `__reduce__` would return the same object for every copy."""
         other = object.__new__(type(self))
         vars(other).update(vars(self))
@@ -65,7 +65,7 @@ class CorrectedPredictor:
             return super().__reduce__()
         return _restore, (self._reopen, self.corrections.edits)
 
-    def with_corrections(self, edits: Sequence[Edit]) -> "CorrectedPredictor":
+    def with_corrections(self, edits: Sequence[Edit]) -> CorrectedPredictor:
         """Return a predictor with other edits, which reuses the pinned tracks that remain."""
         if tuple(edits) == self.corrections.edits:
             return self
@@ -73,8 +73,8 @@ class CorrectedPredictor:
         return CorrectedPredictor(self._sparse, corrections, self._dense, self._reopen)
 
     def with_grid_predictor(
-        self, dense: TrackPredictor, reopen: "Callable[[], CorrectedPredictor]"
-    ) -> "CorrectedPredictor":
+        self, dense: TrackPredictor, reopen: Callable[[], CorrectedPredictor]
+    ) -> CorrectedPredictor:
         """Return a predictor that applies the same corrections to the tracks of `dense`."""
         return CorrectedPredictor(self._sparse, self.corrections, dense, reopen)
 

@@ -105,7 +105,7 @@ class _Fit(NamedTuple):
     error: Tensor
     template_variance: Tensor
 
-    def where(self, mask: Tensor, other: "_Fit") -> "_Fit":
+    def where(self, mask: Tensor, other: _Fit) -> _Fit:
         """Return this fit where a mask (N, 1, 1) is set, and the other fit elsewhere."""
         return _Fit(*(new.where(mask, old) for new, old in zip(self, other, strict=True)))
 

@@ -168,7 +168,7 @@ class Silhouette:
         offsets = 0.75 * self.reach / self.spacing * _CIRCLE  # on the next level, to forgive drift
         return self.video.sample_colors(frame, self.level + 1, xy[None], offsets)[0]
 
-    def renew(self, frame: int, xy: np.ndarray) -> "Silhouette | None":
+    def renew(self, frame: int, xy: np.ndarray) -> Silhouette | None:
         """Segment the object again at a position (2,) in another frame.
 
         Returns None if its color, size or shape differs too much, as under a partial occlusion.

@@ -120,7 +120,7 @@ class FusedTracker:
         find = partial(NeighborSearch().find, self._get_table(window))
         frame = torch.from_numpy(frames).to(self.device)
         batch_size = BATCH_POSITIONS[self.device.type] // SEARCH_POSITIONS
-        batches = map(find, frame.split(batch_size), xy.split(batch_size))
+        batches = map(find, frame.split(batch_size), xy.split(batch_size), strict=True)
         state = _State(
             home=torch.full_like(frame, window),
             neighbors=Neighbors.concatenate(list(batches)),

@@ -23,8 +23,7 @@ V1, V2 = "/sys/fs/cgroup/cpu/cpu.cfs_", "/sys/fs/cgroup"
 )
 def test_affinity_and_quotas_limit_the_cores(monkeypatch, group, files, expected):
     files = {"/proc/self/cgroup": group, **files}
-    monkeypatch.setattr(os, "cpu_count", lambda: 64)
-    monkeypatch.setattr(os, "sched_getaffinity", lambda _: set(range(6)), raising=False)
+    monkeypatch.setattr(os, "process_cpu_count", lambda: 6)
     monkeypatch.setattr(Path, "read_text", lambda path, **_: files.get(path.as_posix(), ""))
     monkeypatch.setattr(cores, "_read_quotas", cores._read_quotas.__wrapped__)
     assert cores.count_usable_cores() == expected

@@ -147,7 +147,7 @@ def test_an_object_has_its_label_before_it_moves_and_rests_without_the_network(t
     for frame, mask in zip(frames, truth, strict=True):
         frame[mask] = (170, 10, 0) + pan(1)[0][truth[0], None] / 3
     labels = segment(tmp_path, frames)
-    assert min(map(iou, labels == 1, truth)) > 0.8
+    assert min(map(iou, labels == 1, truth, strict=True)) > 0.8
     assert encoded.count(frames[0].astype(np.uint8).tobytes()) <= 1
 
 

@@ -6,7 +6,7 @@ from scipy.sparse import coo_array, diags_array
 from scipy.sparse.linalg import spsolve
 
 from omni.geometry.coords import pixel_centers, remap_image
-from omni.geometry.labels import dilate, find_bounding_box
+from omni.geometry.labels import dilate, find_bounding_box, label_components
 
 __all__ = ["SLIVER_RADIUS_CELLS", "continue_outline", "drop_slivers"]
 
@@ -35,8 +35,8 @@ def continue_outline(visible: np.ndarray, hidden: np.ndarray) -> np.ndarray:
     outline only bridges gaps: an object that merely touches a hole does not grow into it.
     """
     guess = np.zeros_like(hidden)
-    count, holes = cv2.connectedComponents(hidden.view(np.uint8))
-    _, pieces = cv2.connectedComponents(visible.view(np.uint8))
+    count, holes = label_components(hidden)
+    _, pieces = label_components(visible)
     touching = np.bincount(holes[dilate(visible, 1)], minlength=count)
     for k in np.flatnonzero(touching[1:]) + 1:
         box = find_bounding_box(holes == k, 2)

@@ -21,7 +21,7 @@ from omni.apps.shared.regions import list_labels
 from omni.correspondences import FlowGraph
 from omni.field import MotionField
 from omni.geometry.coords import remap_image
-from omni.geometry.labels import dilate, find_bounding_box
+from omni.geometry.labels import dilate, find_bounding_box, label_components
 from omni.geometry.region import Region
 from omni.io.images.levels import saturate_cast
 from omni.runtime.threads import locked_cache
@@ -157,7 +157,7 @@ class Inpainter:
     def _find_holes(self, t: int) -> Iterator[Hole]:
         """Split the mask of a frame into parts that are far enough apart to be filled alone."""
         masked = self._footage.get_masked(t)
-        count, groups = cv2.connectedComponents(dilate(masked, CONTEXT_CELLS // 2).view(np.uint8))
+        count, groups = label_components(dilate(masked, CONTEXT_CELLS // 2))
         for group in range(1, count):
             cells = masked & (groups == group)
             box = find_bounding_box(cells, CONTEXT_CELLS)

@@ -163,7 +163,7 @@ def label_selection(
     if not selection.annotated:
         return known
     tracked = propagate_labels(run, enhanced, selection.annotated, unknown, device)
-    return map(stack_labels, tracked, known) if selection.known else tracked
+    return map(stack_labels, tracked, known, strict=True) if selection.known else tracked
 
 
 def select_target(

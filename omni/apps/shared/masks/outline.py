@@ -7,7 +7,14 @@ import numpy as np
 
 from omni.apps.shared.regions import extend_values, measure_distance
 from omni.errors import OmniError
-from omni.geometry.labels import PackedLabels, dilate, dilate_square, find_bounding_box
+from omni.geometry.labels import (
+    PackedLabels,
+    dilate,
+    dilate_square,
+    find_bounding_box,
+    label_components,
+    measure_components,
+)
 from omni.storage.store import UNKNOWN_LABEL
 
 __all__ = [
@@ -33,8 +40,8 @@ def find_bridges(kept: np.ndarray, mask: np.ndarray, limbs: np.ndarray, scale: f
     bridges = np.zeros_like(mask)
     lost = mask & ~kept & dilate(limbs & ~dilate(kept, max(1, scale)), 3 * max(1, scale))
     if lost.any():
-        _, parts = cv2.connectedComponents(kept.view(np.uint8))
-        count, gaps, stats, _ = cv2.connectedComponentsWithStats(lost.view(np.uint8))
+        _, parts = label_components(kept)
+        count, gaps, stats = measure_components(lost)
         for label in range(1, count):
             left, top, width, height = stats[label, :4] + (-1, -1, 2, 2)
             near = np.s_[max(0, top) : top + height, max(0, left) : left + width]

@@ -52,7 +52,8 @@ def refine_logits(image: np.ndarray, logits: np.ndarray) -> np.ndarray:
     """
     unary = logits + _compute_color_logits(image, logits)
     lab = cv2.cvtColor(image, cv2.COLOR_RGB2LAB).astype(np.float32)
-    channels = np.ones(3, np.float32)  # a product sums a short last axis much faster than `sum`
+    # A product sums a short last axis much faster than `sum`.
+    channels: np.ndarray = np.ones(3, np.float32)
     horizontal = np.square(np.diff(lab, axis=1)) @ channels
     vertical = np.square(np.diff(lab, axis=0)) @ channels
     scale = EDGE_SENSITIVITY / max(1.0, float(horizontal.mean() + vertical.mean()))

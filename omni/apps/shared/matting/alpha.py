@@ -13,7 +13,7 @@ from omni.apps.shared.matting.color_models import LEVELS, compute_likelihood, fi
 from omni.apps.shared.matting.prior import AlphaPrior
 from omni.apps.shared.matting.smoothing import Smoother
 from omni.apps.shared.regions import keep_connected
-from omni.geometry.labels import dilate
+from omni.geometry.labels import dilate, measure_components
 
 __all__ = ["solve_alpha"]
 
@@ -97,7 +97,7 @@ def solve_alpha(
     for _ in range(NUM_ROUNDS):
         fronts = fit_color_models(image, front, band.pixels)
         backs = fit_color_models(image, back, band.pixels)
-        likelihood = sum(map(compute_likelihood, (colors, colors), fronts, backs))
+        likelihood = sum(map(compute_likelihood, (colors, colors), fronts, backs, strict=True))
         if backdrop is not None:
             behind = _model_backdrop(image, backdrop, back * ~excluded, band)
             revealed = sum(compute_likelihood(colors, model, behind) for model in fronts)
@@ -198,9 +198,7 @@ def _reopen_gaps(
 
     The gap between an arm and the body is too small to have a color model of its own.
     """
-    count, holes, stats, _ = cv2.connectedComponentsWithStats(
-        (~mask).view(np.uint8), connectivity=4
-    )
+    count, holes, stats = measure_components(~mask, connectivity=4)
     area = stats[:, cv2.CC_STAT_AREA]
     is_closed = np.bincount(holes[alpha < 0.5], minlength=count) < 0.25 * area
     for label in 1 + np.flatnonzero((is_closed & (area >= MIN_GAP_AREA_PX * scale**2))[1:]):
@@ -212,6 +210,6 @@ def _reopen_gaps(
 
 def _find_small(region: np.ndarray, max_area: float) -> np.ndarray:
     """Return the small components of an (h, w) bool mask, except for the largest of all."""
-    count, parts, stats, _ = cv2.connectedComponentsWithStats(region.view(np.uint8))
+    count, parts, stats = measure_components(region)
     area = stats[:, cv2.CC_STAT_AREA]
     return region & ((area <= max_area) & (area < area[1:].max(initial=0)))[parts]

@@ -8,6 +8,7 @@ import numpy as np
 from omni.apps.shared.matting.backdrop import Backdrop
 from omni.apps.shared.matting.color_models import Pixels, fit_color_models
 from omni.apps.shared.regions import keep_connected, measure_distance
+from omni.geometry.labels import measure_components
 
 __all__ = ["INNER_PX", "OUTER_PX", "Band", "find_darkened", "make_band"]
 
@@ -82,7 +83,7 @@ def make_band(
     )
     depth = distance * SAMPLE_DEPTH_PX / thickness.clip(max=SAMPLE_DEPTH_PX)
     front = depth >= 0.8 * SAMPLE_DEPTH_PX
-    _, parts, stats, _ = cv2.connectedComponentsWithStats(mask.view(np.uint8))
+    _, parts, stats = measure_components(mask)
     area = stats[:, cv2.CC_STAT_AREA]
     is_large = area >= min(MIN_PART_AREA_PX * scale**2, area[1:].max())
     is_thin = measure_distance(distance > INNER_PX) > (INNER_PX + 2) * scale

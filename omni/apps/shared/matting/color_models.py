@@ -47,7 +47,8 @@ def fit_color_models(
     planes = cv2.split(image)
     weighted = [weight * plane for plane in planes]
     products = (weighted[a] * planes[b] for a, b in combinations_with_replacement(range(3), 2))
-    pyramid = [cv2.merge([cv2.pyrDown(plane) for plane in (weight, *weighted, *products)])]
+    moments = cv2.merge([cv2.pyrDown(plane) for plane in (weight, *weighted, *products)])
+    pyramid: list[np.ndarray] = [moments]
     while max(pyramid[-1].shape[:2]) > 2 or len(pyramid) <= WIDE_LEVEL:
         pyramid.append(cv2.pyrDown(pyramid[-1]))
     for level in reversed(range(len(pyramid) - 1)):

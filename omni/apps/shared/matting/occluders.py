@@ -11,7 +11,7 @@ import cv2
 import numpy as np
 
 from omni.apps.shared.regions import extend_values, measure_distance
-from omni.geometry.labels import dilate, dilate_square
+from omni.geometry.labels import dilate, dilate_square, measure_components
 from omni.runtime.kernels import as_input, kernel
 
 __all__ = ["find_occluders"]
@@ -100,12 +100,12 @@ def _list_patches(
     tolerance: np.ndarray,
     box: tuple[slice, slice],
     scale: float,
-) -> Iterator[tuple[tuple[slice, slice], np.ndarray, "_Patch"]]:
+) -> Iterator[tuple[tuple[slice, slice], np.ndarray, _Patch]]:
     """Yield each patch that the object surrounds: a box in the crop, its area there, and itself.
 
     The arrays are the crop `box` of a frame. `depth` is the distance from outside the mask.
     """
-    _, patches, stats, _ = cv2.connectedComponentsWithStats(is_even.view(np.uint8), connectivity=4)
+    _, patches, stats = measure_components(is_even, connectivity=4)
     reach = max(RING_PX, round(RING_PX * scale))
     for label in 1 + np.flatnonzero(stats[1:, cv2.CC_STAT_AREA] >= MIN_AREA_PX * scale**2):
         left, top, width, height = stats[label, :4] + reach * np.array([-1, -1, 2, 2])

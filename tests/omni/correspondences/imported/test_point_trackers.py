@@ -48,7 +48,8 @@ def test_adapters_convert_both_ways(tracker):
 
 def test_models_that_would_give_wrong_tracks_are_refused():
     class Online(torch.nn.Module):
-        def forward(self, video_chunk, is_first_step=False, queries=None): ...
+        # A user's model may name types that it imports only for type checkers.
+        def forward(self, video_chunk: Video, is_first_step=False, queries=None): ...  # noqa: F821
 
     with pytest.raises(OmniError, match="cotracker3_offline"):
         CoTrackerAdapter(Online())
