@@ -6,6 +6,7 @@ DeepLabCut places pixel centers at integer coordinates, 0.5 px less than omni's.
 
 import json
 import re
+import warnings
 from collections.abc import Mapping, Sequence
 from pathlib import Path, PureWindowsPath
 
@@ -72,7 +73,7 @@ def write_labeled_frames(
     """
     try:
         import pandas as pd
-        import tables  # noqa: F401 - pandas needs it to write .h5
+        from tables import PickleSecurityWarning  # the format of pandas has pickled attributes
     except ImportError:
         raise OmniError(
             'writing DeepLabCut labels needs pandas: pip install "omni-motion[science]"'
@@ -94,7 +95,8 @@ def write_labeled_frames(
         header = build_header(scorer, names, ("x", "y"), num_index_columns=3)
         write_csv(temporary, header, [[*np.array(rows).T, *values.T]])
     with atomic_path(path.with_suffix(".h5")) as temporary:
-        table.to_hdf(temporary, key="df_with_missing", mode="w")
+        with warnings.catch_warnings(action="ignore", category=PickleSecurityWarning):
+            table.to_hdf(temporary, key="df_with_missing", mode="w")
     checksums = [file_crc32(path), file_crc32(path.with_suffix(".h5"))]
     write_atomic(folder / _CHECKSUM_FILE, json.dumps(checksums).encode())
     return folder

@@ -1,10 +1,11 @@
 """Export tracks as a DeepLabCut prediction table in HDF5."""
 
+import warnings
 from collections.abc import Sequence
 from pathlib import Path
 
 import pandas as pd
-import tables  # noqa: F401 - fail early if the HDF5 backend of pandas is missing
+from tables import PickleSecurityWarning
 
 from omni.io.tracks.data import TrackData
 from omni.io.tracks.deeplabcut import SCORER, build_prediction_table
@@ -23,6 +24,8 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
     )
     # Built in memory, because HDF5 reports a full disk without its cause.
     with pd.HDFStore(path, "w", driver="H5FD_CORE", driver_core_backing_store=0) as store:
-        store.put("df_with_missing", table, track_times=False)
+        # The format of pandas, which DeepLabCut reads, has pickled attributes.
+        with warnings.catch_warnings(action="ignore", category=PickleSecurityWarning):
+            store.put("df_with_missing", table, track_times=False)
         store.flush()
         path.write_bytes(store.root._v_file.get_file_image())

@@ -627,7 +627,9 @@ def test_half_precision_keeps_sigma_positive_and_finite(tmp_path):
     )
 
 
-def test_compact_file_is_mapped_and_copied_without_expanding(compact_file, tmp_path, monkeypatch):
+def test_compact_file_is_mapped_and_copied_without_expanding(tmp_path, monkeypatch):
+    compact_file = tmp_path / "compact.npz"
+    replace(make_tracks(2000, 250), compact=True).save(compact_file)  # far above the read buffers
     for module in ("memory", "archives"):
         monkeypatch.setattr(f"omni.runtime.{module}.available_memory", lambda: 1000)
     monkeypatch.setattr("omni.runtime.archives._BLOCK_BYTES", 1000)
@@ -635,8 +637,8 @@ def test_compact_file_is_mapped_and_copied_without_expanding(compact_file, tmp_p
     tracks = Tracks.load(compact_file)
     peak = tracemalloc.get_traced_memory()[1]
     tracemalloc.stop()
-    assert peak < 2000 * 50, "less than a byte per position"
-    assert tracks.confidence.shape == (2000, 50) and np.isnan(tracks.visibility).all()
+    assert peak < 2000 * 250, "less than a byte per position"
+    assert tracks.confidence.shape == (2000, 250) and np.isnan(tracks.visibility).all()
     tracks.save(tmp_path / "copy.npz")
     assert (tmp_path / "copy.npz").read_bytes() == compact_file.read_bytes()
 
