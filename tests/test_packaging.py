@@ -8,6 +8,7 @@ import shutil
 import subprocess
 import sys
 import tomllib
+from collections import Counter
 from graphlib import TopologicalSorter
 from importlib.metadata import packages_distributions
 from importlib.util import find_spec
@@ -136,6 +137,12 @@ def test_every_environment_has_the_same_python():
     assert PROJECT["requires-python"] == f">={version}"
     assert f"python ={version} " in (REPO / "environment.yml").read_text()
     assert f"python:{version}-" in (REPO / ".github/workflows/ci.yml").read_text()
+
+
+def test_the_names_of_test_modules_are_unique():
+    """Pytest cannot collect two of one name, which `make test` may run in different halves."""
+    counts = Counter(path.name for path in (REPO / "tests").rglob("test_*.py"))
+    assert [name for name, count in counts.items() if count > 1] == []
 
 
 def run_python(folder, *arguments):
