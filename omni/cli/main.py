@@ -81,6 +81,9 @@ def _dispatch(args: list[str]) -> None:
         hint = suggest_name(name, commands, "omni ") or "see `omni --help`"
         raise OmniError(f"unknown command {name!r}: {hint}")
     values = parse_options(commands[name], options)
+    from omni.runtime.progress import use_thread_lock  # the help does not wait for tqdm
+
+    use_thread_lock()
     retain_freed_memory()
     call_command(commands[name], values)
 

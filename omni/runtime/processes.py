@@ -26,7 +26,7 @@ import loky
 from tqdm import tqdm
 
 from omni.runtime.executor import Call, JobExecutor, LostJobError, Outcome
-from omni.runtime.progress import progress_bar, redirect_progress
+from omni.runtime.progress import progress_bar, redirect_progress, use_thread_lock
 from omni.runtime.tasks import POLL_SECONDS, is_canceled, raise_if_canceled
 from omni.runtime.threads import torch_threads
 
@@ -161,6 +161,7 @@ def _connect_to_parent(pipe: Any) -> None:
     """Prepare a new worker process."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # between tasks; Ctrl-C reaches the parent too
     atexit.register(os._exit, 0)  # the parent would wait seconds for torch to be unloaded
+    use_thread_lock()
     lock = threading.RLock()
 
     def send(*message: object) -> None:

@@ -8,6 +8,7 @@ bars with `redirect_progress`.
 import io
 import logging
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
@@ -29,6 +30,7 @@ __all__ = [
     "redirect_progress",
     "report_slow_decoding",
     "show_stage",
+    "use_thread_lock",
     "with_progress",
 ]
 
@@ -147,6 +149,11 @@ def redirect_progress(factory: _BarFactory) -> Iterator[None]:
         yield
     finally:
         _factories.remove(factory)
+
+
+def use_thread_lock() -> None:
+    """Replace tqdm's semaphore, of which Python warns as leaked if the process ends abruptly."""
+    tqdm.set_lock(threading.RLock())
 
 
 def progress_bar(

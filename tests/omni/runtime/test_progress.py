@@ -1,6 +1,8 @@
 import io
 import logging
 import math
+import subprocess
+import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
@@ -160,3 +162,20 @@ def test_a_stage_lists_a_delayed_step_only_after_its_delay(clock, caplog, monkey
         clock.now = 3
         bar.update()
         wait_until(lambda: "1/2 flow: 00:03 so far, reading: 1 items" in caplog.messages)
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "with ProcessExecutor([None], 1) as pool: pool.submit(tqdm.write, 'text').result()",
+        "with suppress(SystemExit): main(['edit', 'missing'])\ntqdm.get_lock(); os._exit(0)",
+    ],
+    ids=["worker", "command"],
+)
+def test_a_process_that_ends_abruptly_leaks_no_semaphore(code):
+    imports = (
+        "import os; from contextlib import suppress; from tqdm import tqdm\n"
+        "from omni.cli import main; from omni.runtime.processes import ProcessExecutor\n"
+    )
+    result = subprocess.run([sys.executable, "-c", imports + code], capture_output=True, text=True)
+    assert result.returncode == 0 and "leaked" not in result.stderr, result.stderr
