@@ -18,6 +18,7 @@ import torch
 from torch import Tensor, nn
 
 from omni.correspondences.interface import CONFIDENCE_RADIUS_PX
+from omni.runtime.seeding import PrivateGenerator
 
 __all__ = ["TEXTURE_FEATURES", "WEIGHTS_PATH", "ErrorModel", "Prediction", "load_error_model"]
 
@@ -116,7 +117,7 @@ class ErrorModel(nn.Module):
         """Read the file that `save` has written."""
         with np.load(path) as file:
             arrays = dict(file)
-        with torch.device("meta"):  # random weights would advance the user's generator
+        with PrivateGenerator():  # random weights would advance the user's generator
             model = cls(arrays.pop("names").tolist())
         model.load_state_dict({k: torch.from_numpy(v) for k, v in arrays.items()}, assign=True)
         return model.requires_grad_(False)
