@@ -16,7 +16,7 @@ from omni._checkout import register_sibling_packages
 from omni._namespace import SharedPath
 from omni.runtime.opencv import explain_opencv_errors
 
-__version__ = "0.2.0"
+__version__ = "0.3.0"
 
 register_sibling_packages()
 __path__ = SharedPath(__name__, __path__)

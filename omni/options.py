@@ -59,9 +59,9 @@ PRESETS_HELP = (
 Overwrite = Annotated[
     bool,
     Arg(
-        help="Discard results that were made with an option that is now left out, and manual "
-        "corrections that were made on other frames. Replace results by worse ones if the video "
-        "or a network is unavailable. Stages that are up to date are still reused."
+        help="Discard results that were made with an option that is now left out. Go on without "
+        "the manual corrections if the video has changed. Replace results by worse ones if the "
+        "video or a network is unavailable. Stages that are up to date are still reused."
     ),
 ]
 RunFolder = Annotated[

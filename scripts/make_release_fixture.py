@@ -7,7 +7,9 @@ It needs the pretrained weights. `tests/test_releases.py` opens every archive in
 
     clip.mp4       the generated video
     run/           its run, with key frames, objects, two windows, dense tracks and corrections
+    queries.csv    its saved queries (since 0.2.0)
     points.json    its keypoint file
+    export.npz     its plain export (since 0.2.0)
     answers.npz    what the release has answered and read
 """
 
@@ -42,7 +44,7 @@ QUERIES = (0, 24, 30), (0, 10, 50), (0, 38, 12), (12, 30, 44), (31, 14, 20)
 
 def add_corrections(run: omni.Run) -> None:
     """Make one correction of every kind, and leave one that is undone."""
-    pinned, hidden, split, rejected, _ = QUERIES
+    pinned, hidden, split, rejected, named = QUERIES
     for query, name in zip(QUERIES[:3], ("nose", "Schnäuzchen", "=tail"), strict=True):
         run.edits.add(Edit("name", query, text=name))
     run.edits.add(Edit("group", pinned, text="head"), Edit("color", pinned, text="#ff8000"))
@@ -50,6 +52,8 @@ def add_corrections(run: omni.Run) -> None:
     run.edits.add(Edit("hide", hidden, first=15, last=31), Edit("show", hidden, first=20, last=31))
     run.edits.add(Edit("split", split, first=18, x=16, y=36))
     run.edits.add(Edit("reject", rejected))
+    run.edits.add(Edit("pin", named, first=24, x=23, y=17))
+    run.edits.add(Edit("pin", (0, 6.25, 10.25), first=8, x=14, y=9))  # none of the queries
     mask = np.zeros(SIZE, np.uint8)
     mask[16:32, 22:40] = 1
     run.edits.add_image("mask", 0, mask)
@@ -61,10 +65,16 @@ def add_corrections(run: omni.Run) -> None:
 def write_files() -> None:
     """Write the contents of the archive into the working directory."""
     write_video(Path("clip.mp4"), make_clip("slow", NUM_FRAMES, SIZE).video, 24.0, crf=12)
-    run = omni.optimize("clip.mp4", "run", config="cpu", overrides=SETTINGS, dense=True, grid=4)
-    for name in ("overlay", "dense"):  # these animations would take 2 MB
-        next(run.paths.tensorboard.glob(f"events.*.{name}-*")).unlink()
+    rows = [f"{t},{y},{x},{'paw' if t == 31 else ''}\n" for t, y, x in QUERIES]
+    Path("queries.csv").write_text("".join(["t,y,x,name\n", *rows]))
+    options = {"queries": "queries.csv", "dense": True, "grid": 4}
+    run = omni.optimize("clip.mp4", "run", config="cpu", overrides=SETTINGS, **options)
     add_corrections(run)
+    run = omni.optimize(run)  # writes the corrections into its files
+    for name in ("overlay", "dense"):  # these animations would take 2 MB
+        for path in run.paths.tensorboard.glob(f"events.*.{name}-*"):
+            path.unlink()
+    omni.export(run, "export.npz")
     save_points(run, "points.json")
     long_tracks = run.long_tracks.read(range(NUM_FRAMES))
     corrected = run.tracks(QUERIES)

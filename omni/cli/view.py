@@ -3,12 +3,16 @@
 import logging
 import os
 from pathlib import Path
-from typing import Annotated, Literal, NoReturn
+from typing import TYPE_CHECKING, Annotated, Literal, NoReturn
 
 from omni.command import loading_libraries, print_result, public_command
 from omni.errors import OmniError, reject_options
 from omni.options import Arg, Device, MovedVideo, OptionalOutput, Repeated, RunFolder
 from omni.storage.layout import RunPaths
+
+if TYPE_CHECKING:
+    from omni.tracking.edits.edit import Edit
+    from omni.tracking.edits.lookup import KnownTracks
 
 __all__ = ["board", "edit", "view", "visualize"]
 
@@ -151,36 +155,35 @@ def board(run: RunFolder, /, port: int = 6006, host: Host = "127.0.0.1") -> None
 def edit(
     run: RunFolder,
     /,
-    pin: Annotated[Repeated, Arg(metavar="T,Y,X:T,Y,X")] = (),
-    reject: Annotated[Repeated, Arg(metavar="T,Y,X")] = (),
-    name: Annotated[Repeated, Arg(metavar="T,Y,X:NAME")] = (),
+    pin: Annotated[Repeated, Arg(metavar="TRACK:T,Y,X")] = (),
+    reject: Annotated[Repeated, Arg(metavar="TRACK")] = (),
+    name: Annotated[Repeated, Arg(metavar="TRACK:NAME")] = (),
     undo: bool = False,
     redo: bool = False,
     history: bool = False,
 ) -> None:
     """Correct, reject or name tracks, with undo and redo.
 
-    A track is identified by the point at which it was started, T,Y,X: frame index (0 is the first
-    processed frame), then y and x in pixels. Corrections apply to all later exports, edits and
-    measurements.
+    A TRACK is given by its name, or by the point at which it was started, T,Y,X: frame index (0 is
+    the first processed frame), then y and x in pixels. Corrections apply to all later exports,
+    edits and measurements, and stay in their source frames if you select other --frames.
 
     Args:
-        pin: Correct a track, as START:TARGET. The track started at the point START is forced to
-            pass through the point TARGET. Other tracks do not change.
-        reject: Exclude the track of this point from exports.
-        name: Name the track of this point.
+        pin: Force a track to pass through the point T,Y,X. Other tracks do not change.
+        reject: Exclude a track from exports.
+        name: Name a track.
         undo: Undo the last change.
         redo: Redo the last undone change.
         history: List all changes.
 
     Examples:
         omni edit runs/clip --pin 0,240,320:35,260,410 --name 0,240,320:nose
+        omni edit runs/clip --pin nose:40,262,415
         omni edit runs/clip --undo
     """
-    from omni.geometry.queries import parse_points
     from omni.pipeline.outputs.track_loading import list_outdated_files
-    from omni.tracking.edits.edit import Edit
     from omni.tracking.edits.log import EditLog
+    from omni.tracking.edits.lookup import KnownTracks
 
     if undo or redo:
         reject_options(
@@ -193,41 +196,58 @@ def edit(
     if not RunPaths(run).manifest.is_file():
         raise OmniError(f"{run} is not a run folder: create one with `omni optimize VIDEO`")
     edits = EditLog(run)
-    added: list[Edit] = []
-    for text in pin:
-        query, _, target = text.partition(":")
-        if not target:
-            raise OmniError(
-                f"--pin {text} has no target: write T,Y,X:T,Y,X, with the track's "
-                "starting point before the colon and the corrected position after the colon"
-            )
-        (t, y, x), (frame, target_y, target_x) = parse_points([query, target]).tolist()
-        if not frame.is_integer():
-            raise OmniError(f"--pin {text} lies between two frames: use an integer frame index")
-        added.append(Edit("pin", (t, y, x), int(frame), x=target_x, y=target_y))
-    for text in reject:
-        ((t, y, x),) = parse_points([text]).tolist()
-        added.append(Edit("reject", (t, y, x)))
-    for text in name:
-        query, _, label = text.partition(":")
-        if not label.strip():
-            raise OmniError(
-                f"--name {text} has no name: write T,Y,X:NAME, where T,Y,X starts the track"
-            )
-        ((t, y, x),) = parse_points([query]).tolist()
-        added.append(Edit("name", (t, y, x), text=label))
     if undo or redo:
         if change := edits.undo() if undo else edits.redo():
             print("undone:" if undo else "redone:", ", ".join(map(str, change.edits)))
         else:
             print("there is nothing to", "undo" if undo else "redo")
-    edits.add(*added)
+    if pin or reject or name:
+        known = KnownTracks(run)
+        added = _parse_edits(known, pin, reject, name)
+        edits.add(*added)
+        for query in dict.fromkeys(edit.query for edit in added):
+            known.warn_if_unknown(query)
     if history:
         print("\n".join(map(str, edits.history)))
     for path in list_outdated_files(run):
         command = "track" if path == RunPaths(run).unfitted_tracks else "optimize"
         log.info("%s lacks the change: `omni %s %s` writes it again", path, command, run)
+    edits.warn_about_unusual_edits()
     print(f"{len(edits.active)} corrections in {RunPaths(run).edit_log}")
+
+
+def _parse_edits(
+    known: KnownTracks, pins: Repeated, rejections: Repeated, names: Repeated
+) -> list[Edit]:
+    """Convert the options of `edit`. A new name can be used in the same command."""
+    from omni.geometry.queries import parse_points
+    from omni.tracking.edits.edit import Edit
+
+    named = []
+    for text in names:
+        # A name may contain colons.
+        prefixes = [text[:end] for end, character in enumerate(text) if character == ":"]
+        track = next((p for p in reversed(prefixes) if p in known), text.partition(":")[0])
+        label = text[len(track) + 1 :]
+        if not label.strip():
+            raise OmniError(
+                f"--name {text} has no name: write T,Y,X:NAME, where T,Y,X starts the track"
+            )
+        named.append(Edit("name", known.find(track), text=label))
+        known.add_name(named[-1].query, label)
+    pinned = []
+    for text in pins:
+        track, _, target = text.rpartition(":")
+        if not track or not target:
+            raise OmniError(
+                f"--pin {text} has no target: write TRACK:T,Y,X, with the track's name or "
+                "starting point before the colon and the corrected position after the colon"
+            )
+        ((frame, y, x),) = parse_points([target]).tolist()
+        if not frame.is_integer():
+            raise OmniError(f"--pin {text} lies between two frames: use an integer frame index")
+        pinned.append(Edit("pin", known.find(track), int(frame), x=x, y=y))
+    return [*pinned, *(Edit("reject", known.find(text)) for text in rejections), *named]
 
 
 def _exit_immediately() -> NoReturn:

@@ -1,13 +1,12 @@
 """Refuse a command that would discard finished work by accident.
 
 An option that is given says what the user wants. One that is left out may just be forgotten, so it
-must not cost anything without `--overwrite`. Nor must manual corrections, or a missing video.
+must not cost anything without `--overwrite`. Nor must a missing video.
 """
 
 import logging
 from collections.abc import Iterator
 from dataclasses import replace
-from itertools import count
 from pathlib import Path
 
 import omni
@@ -26,7 +25,6 @@ from omni.pipeline.request import (
     parse_key,
 )
 from omni.pipeline.saved_request import IN_MEMORY, SavedRequest, read_request
-from omni.pipeline.videos import open_source_video
 from omni.runtime import files
 from omni.storage import stage as stages
 from omni.storage.layout import RunPaths
@@ -35,7 +33,6 @@ from omni.storage.report import read_output_key, reset_timing
 from omni.storage.settings import read_settings
 from omni.storage.stage import Stage
 from omni.storage.store import Store
-from omni.tracking.edits.log import EditLog, check_edits
 from omni.tracking.factory import needs_original_frames
 
 __all__ = ["check_discards", "discard_unwanted"]
@@ -70,12 +67,6 @@ def check_discards(inputs: Inputs) -> None:
             )
     if inputs.video is None:
         _check_refinement(inputs)
-    if _outdates_corrections(inputs):
-        raise OmniError(
-            f"the manual corrections of {folder} do not fit the new video, frames or region: start "
-            "another run with `omni optimize VIDEO -o NEW_RUN`, or discard them with "
-            f"`omni {inputs.command} ... --overwrite`"
-        )
 
 
 def discard_unwanted(inputs: Inputs) -> None:
@@ -85,11 +76,6 @@ def discard_unwanted(inputs: Inputs) -> None:
     """
     paths = RunPaths(inputs.folder)
     request = inputs.request
-    if _outdates_corrections(inputs):
-        backups = (paths.folder / f"edits-discarded-{number}.json" for number in count(1))
-        backup = next(path for path in backups if not path.exists())
-        files.replace(paths.edit_log, backup)
-        log.warning("the manual corrections no longer fit the run: moved them to %s", backup)
     if paths.matches.exists() and (not request.imports_tracks or _changes_video(inputs)):
         files.remove(paths.matches)
         reset_timing(paths.folder, stages.MATCHES.name)
@@ -221,20 +207,3 @@ def _changes_video(inputs: Inputs) -> bool:
     """Return whether the content or the selection of the frames differs from the run's."""
     recorded = read_source_record(inputs.folder).get("fingerprint")
     return inputs.video is not None and recorded not in (None, inputs.video.fingerprint)
-
-
-def _outdates_corrections(inputs: Inputs) -> bool:
-    """Return whether a manual correction would refer to another frame, or lie outside the run."""
-    video = inputs.video
-    if video is None or inputs.keeps_frames:
-        return False
-    if not (edits := EditLog(inputs.folder).active):
-        return False
-    try:
-        check_edits(edits, len(video), video.region(0))
-        old = open_source_video(inputs.folder, video.path) if _changes_video(inputs) else video
-    except OmniError:  # a correction lies outside, or the content has changed
-        return True
-    # Corrections count frames from the first, so frames can be added or dropped at the end.
-    shared = min(len(old), len(video))
-    return old.frames[:shared] != video.frames[:shared]

@@ -16,6 +16,7 @@ from omni.geometry.queries import QueryOrder
 from omni.io.tracks.queries import apply_order
 from omni.io.video.arrays import VideoData
 from omni.io.video.cache import cache_frames
+from omni.pipeline.corrections import prepare_corrections, settle_corrections
 from omni.pipeline.discarding import check_discards, discard_unwanted
 from omni.pipeline.inputs import Inputs
 from omni.pipeline.outputs.logs import update_logs
@@ -66,9 +67,9 @@ def optimize(
             (T, H, W, 3), (T, 3, H, W) or (T, H, W), which is saved in the run folder; or a `Run`
             or run folder to continue.
         run: Run folder or open run of the video. Default: `runs/shots-clip` for `shots/clip.mp4`.
-        overwrite: Whether to discard results that were made with an option that is now left out,
-            and manual corrections that were made on other frames; and to replace results by worse
-            ones, because the video or a network is unavailable.
+        overwrite: Whether to discard results that were made with an option that is now left out;
+            to go on without the manual corrections if the video has changed; and to replace results
+            by worse ones, because the video or a network is unavailable.
         order: Convention of an array of queries; see `Run.tracks`.
         cluster: An `omni.Cluster` that computes the optical flow, the long tracks and the fit.
         **options: Attributes of `omni.Request`, such as `config="cpu"`, `overrides=["seed=1"]`,
@@ -162,6 +163,7 @@ def execute(inputs: Inputs, *, overwrite: bool = False, needs: Stage = CUTOUTS) 
         inputs = replace(inputs, kept=find_kept_stages(inputs))
         if not overwrite:
             check_discards(inputs)
+        prepare_corrections(inputs)
         # This checks the weights and the disk space, without which the run must stay as it is.
         preprocessing = plan_preprocessing(inputs)
         announce_upgrade(inputs)
@@ -170,6 +172,7 @@ def execute(inputs: Inputs, *, overwrite: bool = False, needs: Stage = CUTOUTS) 
         write_request(folder, inputs.saved)
         run = run_stages(inputs, preprocessing)
         confirm_upgrade(inputs)
+        settle_corrections(inputs)
         if not inputs.kept:  # both would take the kept results for outdated ones
             if inputs.command != "preprocess":
                 update_logs(run)

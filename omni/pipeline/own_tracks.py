@@ -3,31 +3,17 @@
 These are what the run's `tracks.npz` holds, what a plain export writes, and what the viewer lists.
 """
 
-import logging
 from collections.abc import Sequence
-from pathlib import Path
-from typing import NamedTuple
+from contextlib import suppress
 
 import numpy as np
 
 from omni.errors import OmniError
-from omni.geometry.queries import check_queries, parse_points
-from omni.io.tracks.api import Tracks
-from omni.io.tracks.queries import read_valid_queries
 from omni.pipeline.run import Run
-from omni.pipeline.saved_request import read_request
-from omni.storage.report import read_output_record
+from omni.tracking.edits import saved_queries
+from omni.tracking.edits.saved_queries import NamedQueries
 
-__all__ = ["NamedQueries", "add_edited_queries", "read_saved_queries"]
-
-log = logging.getLogger(__name__)
-
-
-class NamedQueries(NamedTuple):
-    """(N, 3) queries (t, y, x) and their N names, which are empty for unnamed points."""
-
-    points: np.ndarray
-    names: list[str]
+__all__ = ["NamedQueries", "add_edited_queries", "name_queries", "read_saved_queries"]
 
 
 def read_saved_queries(run: Run) -> NamedQueries | None:
@@ -36,21 +22,7 @@ def read_saved_queries(run: Run) -> NamedQueries | None:
     Raises:
         OmniError: The points are invalid, or their file is gone and the run has not tracked them.
     """
-    saved = read_request(run.folder)
-    if saved is None:
-        return None
-    request = saved.request
-    store = run.store
-    given = parse_points(request.points) if request.points else request.queries
-    if given is None:
-        return None
-    if isinstance(given, np.ndarray):
-        points = check_queries(given, store.num_frames, store.region)
-        return NamedQueries(points, [""] * len(points))
-    if not Path(given).exists():
-        return _read_tracked_queries(run, given)
-    points, names = read_valid_queries(given, store.timeline, store.region)
-    return NamedQueries(points, names or [""] * len(points))
+    return saved_queries.read_saved_queries(run.folder, run.edits.frames)
 
 
 def add_edited_queries(
@@ -68,15 +40,12 @@ def add_edited_queries(
     return NamedQueries(complete, [new or old for new, old in zip(edited, given, strict=True)])
 
 
-def _read_tracked_queries(run: Run, missing: Path | str) -> NamedQueries:
-    """Take the saved queries from the run's file of tracks, because their own file is gone."""
-    for path in filter(Path.is_file, (run.paths.tracks, run.paths.unfitted_tracks)):
-        log.info("%s no longer exists: using the queries in %s", missing, path)
-        tracks = Tracks.load(path)
-        count = len(tracks.tracks) - read_output_record(path).num_added
-        names = [""] * count if tracks.point_names is None else tracks.point_names.tolist()
-        return NamedQueries(tracks.query_points[:count], names[:count])
-    raise OmniError(
-        f"the saved --queries of {run.folder} is no longer at {missing}: put it back, or give "
-        "other points"
-    )
+def name_queries(run: Run, points: np.ndarray) -> list[str]:
+    """Return the name that each query (N, 3) has among the run's own tracks, or else ""."""
+    names = run.corrections.get_labels("name", points)
+    with suppress(OmniError):  # these points do not depend on the saved ones
+        if (saved := read_saved_queries(run)) and saved.by_name:
+            rows = {query: name for name, query in saved.by_name.items()}
+            queries = map(tuple, np.asarray(points, np.float32).tolist())
+            names = [name or rows.get(q, "") for name, q in zip(names, queries, strict=True)]
+    return names

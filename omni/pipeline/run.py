@@ -43,8 +43,10 @@ from omni.storage.store import Store
 from omni.tracking.edits.control_points import ControlPoints
 from omni.tracking.edits.corrections import Corrections
 from omni.tracking.edits.edit import Edit
-from omni.tracking.edits.log import EditLog, check_edits
+from omni.tracking.edits.frames import RunFrames
+from omni.tracking.edits.log import EditLog
 from omni.tracking.edits.predictor import CorrectedPredictor
+from omni.tracking.edits.saved_queries import NamedQueries
 from omni.tracking.factory import PredictorFactory
 from omni.tracking.grid import Frames, check_stride, make_default_queries, select_grid
 from omni.tracking.original_frames import OriginalFrames
@@ -104,7 +106,6 @@ class Run:
         config: Settings of the run.
         saved_config: The settings without those that apply only to a view of the run.
         paths: Locations of the run's files.
-        edits: Manual corrections, which apply to everything that is read from the run.
         max_threads: The setting `threads`, which applies during each call that is given this run.
     """
 
@@ -118,7 +119,6 @@ class Run:
     ):
         self.folder = folder
         self.paths = RunPaths(folder)
-        self.edits = EditLog(folder)
         self._device = config.device if device is None else device
         self._view = _View()
         self._cache: dict[object, Any] = {}
@@ -128,7 +128,7 @@ class Run:
     def __getstate__(self) -> dict[str, Any]:
         """Leave out what has been loaded, and make the paths valid in any working directory."""
         folder = self.folder.absolute()
-        located = {"folder": folder, "paths": RunPaths(folder), "edits": EditLog(folder)}
+        located = {"folder": folder, "paths": RunPaths(folder)}
         return vars(self) | located | {"_cache": {}, "_family": None}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
@@ -294,16 +294,23 @@ class Run:
         return self._cached("rules", make_rules)
 
     @property
+    def edits(self) -> EditLog:
+        """The manual corrections, which apply to everything that is read from the run."""
+        return EditLog(self.folder, self._list_frames())
+
+    def _list_frames(self) -> RunFrames | None:
+        # An open run counts the frames that it has loaded, even if the folder has other ones now.
+        store = self._cache.get("store")
+        return store and self._cached("frames", lambda: RunFrames.from_manifest(store.manifest))
+
+    @property
     def corrections(self) -> Corrections:
         """The manual edits that currently apply to tracks.
 
         Raises:
-            OmniError: An edit lies outside the video.
+            OmniError: The file of the edits is damaged.
         """
-        edits = self.edits.track_edits if self._view.edits is None else self._view.edits
-        if edits:
-            check_edits(edits, self.store.num_frames, self.store.region)
-        return Corrections(edits)
+        return Corrections(self.edits.track_edits if self._view.edits is None else self._view.edits)
 
     def control_points(self) -> ControlPoints:
         """Return the pinned tracks as control points for warps, in processing pixels."""
@@ -386,13 +393,23 @@ class Run:
 
     def uncorrected(self) -> Run:
         """Return a view of this run without manual corrections."""
-        if self._view.edits == () or not self.edits.active:
+        if self._view.edits == ():
             return self
         return self._make_view(replace(self._view, edits=()))
 
-    def freeze_edits(self) -> Run:
-        """Return a view of this run that keeps the current corrections while others are made."""
-        return self._make_view(replace(self._view, edits=tuple(self.corrections.edits)))
+    def freeze_edits(self, queries: NamedQueries | None = None, warn: bool = False) -> Run:
+        """Return a view of this run that keeps the current corrections while others are made.
+
+        Args:
+            queries: Points that each get the corrections of the track with their name.
+            warn: Whether to call `EditLog.warn_about_unusual_edits`.
+        """
+        if self._view.edits is not None:
+            return self
+        edit_log = EditLog(self.folder, self._list_frames(), queries)
+        if warn:
+            edit_log.warn_about_unusual_edits()
+        return self._make_view(replace(self._view, edits=edit_log.track_edits))
 
     def unrefined(self) -> Run:
         """Return a view of this run whose tracks are not refined, and need no video."""
@@ -544,11 +561,12 @@ class Run:
             OmniError: The stride is not positive.
         """
         check_stride(stride)
-        if exact:
-            return self.predictor
-        dense = self.get_predictor_factory().build(self.config, self.optional_field, stride)
-        reopen = partial(Run.pixel_predictor, copy.copy(self), stride)
-        return self.predictor.with_grid_predictor(dense, reopen)
+        predictor = self.predictor
+        dense = predictor.uncorrected
+        if not exact:
+            dense = self.get_predictor_factory().build(self.config, self.optional_field, stride)
+        reopen = partial(Run.pixel_predictor, copy.copy(self), stride, exact=exact)
+        return predictor.with_grid_predictor(dense, reopen)
 
     @property
     def video(self) -> VideoSource:

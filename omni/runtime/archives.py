@@ -11,13 +11,17 @@ import numpy as np
 from omni.errors import OmniError, wrap_errors
 from omni.runtime.memory import available_memory, require_memory
 
-__all__ = ["read_arrays", "read_flag", "require_arrays", "stream_rows"]
+__all__ = ["append_array", "read_arrays", "read_flag", "require_arrays", "stream_rows"]
 
 _BLOCK_BYTES = 1 << 22
 
 
 def read_arrays(
-    path: Path | str, required: tuple[str, ...], text: tuple[str, ...] = (), may_map: bool = False
+    path: Path | str,
+    required: tuple[str, ...],
+    text: tuple[str, ...] = (),
+    may_map: bool = False,
+    only: tuple[str, ...] = (),
 ) -> dict[str, np.ndarray]:
     """Read the numeric and boolean arrays of an untrusted `.npz` file.
 
@@ -29,6 +33,7 @@ def read_arrays(
         text: Names of the string arrays to include. Other string arrays are skipped.
         may_map: Whether to return read-only memory maps if the file is uncompressed and would fill
             more than a quarter of the available memory.
+        only: Names of the arrays to read. Defaults to all.
 
     Raises:
         OmniError: The file is missing, invalid or too large, or lacks a required array.
@@ -45,6 +50,8 @@ def read_arrays(
         zipfile.ZipFile(path) as archive,
     ):
         members = archive.infolist()
+        if only:
+            members = [member for member in members if member.filename.removesuffix(".npy") in only]
         is_stored = all(member.compress_type == zipfile.ZIP_STORED for member in members)
         mapped = may_map and is_stored and 4 * path.stat().st_size > available_memory()
         if not mapped:
@@ -60,6 +67,12 @@ def read_arrays(
                 arrays[name] = array
     require_arrays(path, arrays, required)
     return arrays
+
+
+def append_array(path: Path, name: str, array: np.ndarray) -> None:
+    """Add an array to an `.npz` file in place, or raise `OSError`."""
+    with zipfile.ZipFile(path, "a") as archive, archive.open(f"{name}.npy", "w") as file:
+        np.save(file, array)
 
 
 def read_flag(path: Path, name: str) -> bool:

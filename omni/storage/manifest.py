@@ -17,6 +17,7 @@ from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, model_validator
 
 from omni.errors import DamagedError, OmniError
 from omni.geometry.raster import Raster
+from omni.geometry.region import Region
 from omni.geometry.timeline import Timeline
 from omni.runtime.files import read_json, write_atomic
 from omni.runtime.limits import MAX_FRAME_PIXELS
@@ -27,9 +28,11 @@ __all__ = [
     "FORMAT_VERSION",
     "describes_arrays",
     "parse_raster",
+    "parse_region",
     "parse_timeline",
     "read_manifest",
     "read_source_record",
+    "read_video_record",
     "serialize_raster",
     "serialize_timeline",
     "write_manifest",
@@ -167,6 +170,11 @@ class _TimelineRecord(_Record):
     first: _Number
 
 
+class _IdentityRecord(_Record):
+    video: str
+    images: list[str]
+
+
 class _VideoRecord(_Record):
     """The manifest's `video` entry, which is written once the frames are stored.
 
@@ -178,6 +186,7 @@ class _VideoRecord(_Record):
         fps: Stored frames per second; None if unknown.
         frames: Source numbering of the stored frames; see `Timeline`.
         raster: The fields of the video's `Raster`; None if it has none, and absent if unknown.
+        identity: Hashes by which corrections recognize their frames; absent up to omni 0.2.
     """
 
     size: Annotated[list[_Side], Field(min_length=2, max_length=2)]
@@ -187,6 +196,7 @@ class _VideoRecord(_Record):
     fps: _Positive | None
     frames: _TimelineRecord
     raster: dict[str, Any] | None = None
+    identity: _IdentityRecord = _IdentityRecord(video="", images=[])
 
     @model_validator(mode="after")
     def _check_sizes(self) -> Self:
@@ -202,6 +212,8 @@ class _VideoRecord(_Record):
         columns = self.frames.numbers, self.frames.positions, self.frames.seconds, self.frames.names
         if any(column is not None and len(column) != self.num_frames for column in columns):
             raise ValueError("expected one timeline entry per frame")
+        if len(self.identity.images) not in (0, self.num_frames):
+            raise ValueError("expected one hash per image")
         if any(index >= self.num_frames for index in self.damaged):
             raise ValueError("a damaged frame is outside the video")
         return self
@@ -238,6 +250,15 @@ def read_source_record(run: Path) -> dict[str, Any]:
     manifest = read_json(RunPaths(run).manifest)
     source = manifest.get("source") if isinstance(manifest, dict) else None
     return source if isinstance(source, dict) else {}
+
+
+def read_video_record(manifest: dict[str, Any]) -> dict[str, Any] | None:
+    """Return the entry `video` of `read_manifest`, or None if it is invalid or has no frames."""
+    try:
+        _VideoRecord.model_validate(manifest.get("video"))
+    except ValueError:
+        return None
+    return manifest["video"] if "frames" in manifest["stages"] else None
 
 
 def write_manifest(run: Path, manifest: dict[str, Any]) -> None:
@@ -286,6 +307,14 @@ def parse_timeline(video: dict[str, Any], count: int) -> Timeline:
         fps,
         frames["first"],
     )
+
+
+def parse_region(video: dict[str, Any], size: tuple[int, int] | None = None) -> Region:
+    """Return the region of the manifest's `video` entry, resized to `size` (h, w) if given."""
+    height, width = video["size"]
+    x, y, *sides = video.get("region") or (0, 0, width, height)
+    extent = sides[1], sides[0]
+    return Region((height, width), (x, y), extent, size or extent)
 
 
 def serialize_raster(raster: Raster | None) -> dict[str, Any]:

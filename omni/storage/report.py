@@ -2,6 +2,7 @@
 
 import json
 import logging
+import os
 import time
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
@@ -67,9 +68,10 @@ class OutputRecord(_Record):
 
     Attributes:
         key: Everything that determines the file; see `omni.pipeline.outputs.keys`.
-        edits: Hash of the manual corrections in a file of tracks; empty if it has none.
-        corrected: Queries (t, y, x) at which these have changed its positions or visibility.
-        num_added: Number of tracks at its end that it holds only because they have an edit.
+        edits: Hash of the manual corrections in the dense video; empty if it has none. Up to omni
+            0.2, a file of tracks has it too, with the next two; see `HeldEdits`.
+        corrected: Queries (t, y, x) at which the corrections have changed the tracks.
+        num_added: Number of tracks that the corrections have added.
     """
 
     key: str = ""
@@ -98,7 +100,7 @@ def record_stage(
 
     The CPU time includes local worker processes, and the memory does not. Entries added to the
     yielded dict are stored too. A resumable stage gives its `key`: its times accumulate until the
-    key changes. A write failure is only logged, so that read-only runs remain usable. The parts of
+    key changes. A read-only run records nothing, and any other failure is only logged. The parts of
     the stage `preprocess` are recorded in the `section` "preprocessing".
     """
     import torch
@@ -124,7 +126,7 @@ def record_stage(
             peaks = map(torch.cuda.max_memory_allocated, range(torch.cuda.device_count()))
             record["peak_gpu_memory_mb"] = round(max(peaks) / 2**20)
         stages[stage] = (previous if key else stages.get(stage, {})) | record
-        if run.is_dir():
+        if os.access(run, os.W_OK):
             try:
                 _write_report(run, report)
             except OmniError as error:

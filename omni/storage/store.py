@@ -46,7 +46,13 @@ from omni.runtime.memory import release_pages
 from omni.storage.codec import PairMaps, decode_descriptors
 from omni.storage.layout import RunPaths
 from omni.storage.lock import require_lock
-from omni.storage.manifest import describes_arrays, parse_timeline, read_manifest, write_manifest
+from omni.storage.manifest import (
+    describes_arrays,
+    parse_region,
+    parse_timeline,
+    read_manifest,
+    write_manifest,
+)
 from omni.storage.partial import PartialStage
 from omni.storage.results import ArrayFile
 from omni.storage.stage import MATCHES, QUERY_INPUTS, Stage, list_preprocessing
@@ -456,9 +462,7 @@ class Store:
     @property
     def region(self) -> Region:
         """Processed region of the video; the full frame by default."""
-        height, width = self.video_size
-        x, y, *sides = self.manifest["video"].get("region", (0, 0, width, height))
-        return Region((height, width), (x, y), (sides[1], sides[0]), self.size)
+        return parse_region(self.manifest["video"], self.size)
 
     def to_video_size(self, frame: np.ndarray) -> np.ndarray:
         """Resize a processed frame to the original size, with black outside the region."""

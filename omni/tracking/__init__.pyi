@@ -1,6 +1,8 @@
 from .edits.control_points import ControlPoints as ControlPoints
 from .edits.edit import Edit as Edit
 from .edits.log import EditLog as EditLog
+from .edits.lookup import KnownTracks as KnownTracks
+from .edits.saved_queries import NamedQueries as NamedQueries
 from .grid import check_label as check_label
 from .grid import get_labels as get_labels
 from .interface import TrackEstimate as TrackEstimate

@@ -4,6 +4,7 @@ import logging
 import re
 import shlex
 import textwrap
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -38,7 +39,8 @@ from omni.io.tracks.gaps import MIN_CONFIDENCE, check_thresholds, describe_gaps,
 from omni.io.tracks.queries import read_valid_queries
 from omni.io.video.previews import check_preview_path, write_preview
 from omni.io.video.source import VideoSource
-from omni.pipeline import locate_run, object_queries, open_run, protect_inputs
+from omni.pipeline import is_preprocessed, locate_run, object_queries, open_run, protect_inputs
+from omni.tracking import KnownTracks, NamedQueries
 
 __all__ = ["measure_points"]
 
@@ -84,7 +86,9 @@ def measure_points(
         raise OmniError(
             f"{source.path} has {len(source)} frames: measuring motion needs at least 3"
         )
-    points, point_names = _read_points(queries, source)
+    table = _read_points(queries, source)
+    points = table.points
+    point_names = _name_points(table, folder, source)
     distances = [text.split(",") for text in options.distance]
     angles = [text.split(",") for text in options.angle]
     # Validate the names, cutoff and calibration before the slow tracking.
@@ -112,7 +116,12 @@ def measure_points(
         masks = select_target(run, folder, source, still, (), None, device)
     by_label = track_centers(run, folder, source, centers, device)
     names = name_all(list(by_label))
-    opened = open_run(run, source, device=device)
+    opened = open_run(run, source, device=device).freeze_edits(table, warn=True)
+    if (is_rejected := opened.corrections.is_rejected(points)).any():
+        raise OmniError(
+            f"the track of {names[is_rejected.argmax()]} was rejected: leave that point out, or "
+            f"undo the rejection with `omni edit {folder} --undo`"
+        )
     # `Run.tracks` would add a warning of its own about some of the gaps that are named below.
     point_tracks = [opened.predictor.tracks(points)] if len(points) else []
     predicted = Tracks.concatenate([*point_tracks, *by_label.values()])
@@ -164,12 +173,10 @@ def measure_points(
     return columns
 
 
-def _read_points(
-    queries: Path | str | np.ndarray | None, source: VideoSource
-) -> tuple[np.ndarray, list[str]]:
-    """Return (N, 3) valid queries and their names: those in the file, or defaults."""
+def _read_points(queries: Path | str | np.ndarray | None, source: VideoSource) -> NamedQueries:
+    """Return valid queries, with the names that their file gives them."""
     if queries is None:
-        return np.empty((0, 3), np.float32), []
+        return NamedQueries.of()
     region = source.region(min(source.size))
     points, names = (
         read_valid_queries(queries, source.timeline, region)
@@ -178,7 +185,19 @@ def _read_points(
     )
     if not len(points):
         raise OmniError("there are no points to measure: pass at least one with --points")
-    return points, [name or f"point{k}" for k, name in enumerate(names or [""] * len(points))]
+    return NamedQueries.of(points, names)
+
+
+def _name_points(table: NamedQueries, folder: Path, source: VideoSource) -> list[str]:
+    """Return each point's own name, or else that of its track in the run, or else a default."""
+    known = [""] * len(table.names)
+    if not all(table.names) and is_preprocessed(folder, source):
+        known = KnownTracks(folder).list_names(table.points.tolist())
+    uses = Counter(own or name for own, name in zip(table.names, known, strict=True))
+    return [
+        own or (name if name and uses[name] == 1 else f"point{k}")
+        for k, (own, name) in enumerate(zip(table.names, known, strict=True))
+    ]
 
 
 def _choose_names(given: Sequence[str], defaults: Sequence[str]) -> list[str]:

@@ -42,7 +42,7 @@ class KinematicsOptions:
 
     Attributes:
         names: One name for each point and then each object, for use in --distance, --angle and
-            --frequency.
+            --frequency (default: the names in --queries, or those of the run's tracks).
         distance: Measure the distance between two named points, such as hip,knee.
         angle: Measure the angle at the middle of three named points, such as hip,knee,ankle.
         frequency: Measure the oscillation frequency of these named points.

@@ -15,12 +15,13 @@ from omni.errors import OmniError
 from omni.geometry.coords import transform_points
 from omni.geometry.timeline import Timeline
 from omni.io.tracks.cornerpin import format_corner_pin
-from omni.io.tracks.queries import Queries
+from omni.io.tracks.queries import Queries, read_valid_queries
 from omni.io.video.source import VideoSource
 from omni.pipeline import Run, object_queries, open_run
 from omni.runtime.files import make_folder, write_atomic
 from omni.runtime.progress import progress_bar, with_progress
 from omni.storage.stage import FIT, FLOW
+from omni.tracking import NamedQueries
 
 __all__ = [
     "BorderShares",
@@ -72,6 +73,10 @@ def open_target(
     if label_maps is None and label is None and queries is None:
         return open_run(run, source, FLOW, device=device), None
     opened = open_run(run, source, FIT, device=device)
+    if isinstance(queries, Path | str):
+        store = opened.store
+        table = NamedQueries.of(*read_valid_queries(queries, store.timeline, store.region))
+        return opened.freeze_edits(table, warn=True), table.points
     if queries is not None:
         return opened, opened.queries(queries)
     return opened, object_queries(opened, label_maps, label, frame)

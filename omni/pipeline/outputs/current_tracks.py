@@ -6,13 +6,14 @@ from typing import Any
 
 import numpy as np
 
+from omni.errors import OmniError
 from omni.io.tracks.api import Tracks
 from omni.io.tracks.data import cast_array
 from omni.pipeline.own_tracks import add_edited_queries, read_saved_queries
 from omni.pipeline.run import Run
 from omni.runtime.memory import require_memory
-from omni.storage.report import read_output_record
-from omni.tracking.edits.identity import match_query
+from omni.tracking.edits.held import read_held_edits
+from omni.tracking.edits.identity import list_changed_queries, match_query, snap_to_pixels
 
 __all__ = ["read_current_tracks"]
 
@@ -24,23 +25,35 @@ def read_current_tracks(run: Run, path: Path) -> Tracks:
 
     Args:
         run: The run, or a view of it such as `run.uncorrected()`.
-        path: One of its files of tracks.
+        path: One of its files of tracks, for which `has_run_frames` holds.
 
     Raises:
-        OmniError: The file is unreadable, or too large to be corrected in memory.
+        OmniError: The file is unreadable, or too large to be corrected.
     """
-    record = read_output_record(path)
+    held = read_held_edits(path)
+    is_dense = path.name == run.paths.dense.name
+    if held is None and is_dense:
+        raise OmniError(
+            f"{path} does not record which manual corrections it holds: write it again with "
+            f"`omni optimize {run.folder}`"
+        )
     tracks = Tracks.load(path)
-    tracks = tracks.subset(slice(len(tracks.tracks) - record.num_added))
+    tracks = tracks.subset(slice(len(tracks.tracks) - (held.num_added if held else 0)))
     if path.name == run.paths.unfitted_tracks.name:
         run = run.without_fit()
 
-    is_outdated = np.zeros(len(tracks.tracks), bool)
-    for t, y, x in [*record.corrected, *run.corrections.list_changed_queries().tolist()]:
+    edits = run.corrections.edits
+    changed = list_changed_queries(
+        snap_to_pixels(edits, tracks.query_points) if is_dense else edits
+    )
+    is_outdated = np.full(len(tracks.tracks), held is None)
+    for t, y, x in [*(held.corrected if held else ()), *changed]:
         is_outdated |= match_query(tracks.query_points, (t, y, x))
     if is_outdated.any():
-        tracks = _track_again(run, tracks, is_outdated, path)
-    if path.name == run.paths.dense.name:  # it holds a grid of pixels, and nothing else
+        predictor = run.pixel_predictor(exact=True) if is_dense else run.predictor
+        new = predictor.tracks(tracks.query_points[is_outdated])
+        tracks = _replace_rows(tracks, is_outdated, new, path)
+    if is_dense:  # it holds a grid of pixels, and nothing else
         return tracks
 
     points, names = add_edited_queries(run, tracks.query_points, _list_given_names(run, tracks))
@@ -49,12 +62,11 @@ def read_current_tracks(run: Run, path: Path) -> Tracks:
     return tracks.with_names(names)
 
 
-def _track_again(run: Run, tracks: Tracks, rows: np.ndarray, path: Path) -> Tracks:
-    """Return a copy of tracks in which those of an (N,) mask are recomputed."""
+def _replace_rows(tracks: Tracks, rows: np.ndarray, new: Tracks, path: Path) -> Tracks:
+    """Return a copy of the tracks of a file in which those of an (N,) mask are new."""
     num_bytes = sum(values.nbytes for values in tracks.arrays.values())
-    advice = f"write it again with `omni optimize {run.folder}`"
+    advice = f"write it again with `omni optimize {path.parent}`"
     require_memory(num_bytes, f"correcting {path}", advice)
-    new = run.predictor.tracks(tracks.query_points[rows])
     arrays: dict[str, Any] = {name: np.array(values) for name, values in tracks.arrays.items()}
     for name, values in arrays.items():
         values[rows] = cast_array(new.arrays[name], values.dtype)

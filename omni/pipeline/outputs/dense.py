@@ -61,12 +61,13 @@ def write_dense(
     times: np.ndarray | None = None,
     transform: Callable[[Tracks], Tracks] | None = None,
     all_arrays: bool = False,
+    finish: Callable[[Path], None] = lambda _: None,
     **options: Any,
 ) -> None:
     """Track the points of a grid and save them; see `omni.export` for the arguments.
 
     Logs the size first. The blocks of an interrupted call are reused if nothing that determines
-    them has changed.
+    them has changed. `finish` is called with the complete file, before it gets its name.
 
     Raises:
         OmniError: The file cannot be written, the disk is full, or another process is writing it.
@@ -139,6 +140,7 @@ def write_dense(
                         dtypes,
                         folder,
                     ).save(temporary, **options)
+                    finish(temporary)
             finally:
                 stage.release()
             stage.remove_resume_files()

@@ -27,7 +27,12 @@ from omni.options import MapKind
 from omni.pipeline.loading import as_run, open_preprocessed
 from omni.pipeline.outputs.covering import cover_video
 from omni.pipeline.outputs.dense import write_dense
-from omni.pipeline.own_tracks import NamedQueries, add_edited_queries, read_saved_queries
+from omni.pipeline.own_tracks import (
+    NamedQueries,
+    add_edited_queries,
+    name_queries,
+    read_saved_queries,
+)
 from omni.pipeline.run import Run
 from omni.runtime.files import make_folder
 from omni.runtime.progress import progress_bar, with_progress
@@ -79,14 +84,17 @@ def export_tracks(
     Raises:
         OmniError: All the points were rejected, or the file cannot be written.
     """
-    run = run.freeze_edits()
+    table = None
+    if isinstance(queries, Path | str):
+        table = NamedQueries.of(*read_valid_queries(queries, run.store.timeline, run.store.region))
+    run = run.freeze_edits(table, warn=True)
     is_grid = queries is None or isinstance(queries, Grid)
     names = options.pop("names", None)
     make_folder(path.parent)
     with record_stage(run.folder, "export") as record:
-        if isinstance(queries, Path | str):
-            points, file_names = read_valid_queries(queries, run.store.timeline, run.store.region)
-            names = names or file_names
+        if table:
+            points = table.points
+            names = names or table.names
         elif isinstance(queries, Grid):
             points = np.concatenate([frame_points for _, frame_points in queries])
         elif queries is None and stride is None:
@@ -146,8 +154,8 @@ def _track_corrected(run: Run, points: np.ndarray, times: np.ndarray | None) -> 
 def _assign_names(
     run: Run, points: np.ndarray, names: Sequence[str] | None, tracks: Tracks
 ) -> list[str]:
-    """Return each track's name among those of (N, 3) queries, or else from the edits, or ""."""
-    assigned = run.corrections.get_labels("name", tracks.query_points)
+    """Return each track's name among those of (N, 3) queries, or else in the run, or ""."""
+    assigned = name_queries(run, tracks.query_points)
     if names:
         names_by_query: dict[tuple[float, ...], list[str]] = {}
         for point, name in zip(np.asarray(points, np.float32).tolist(), names, strict=True):

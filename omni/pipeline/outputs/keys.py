@@ -10,20 +10,17 @@ from omni.config import Config
 from omni.pipeline.request import DENSE_OPTIONS, Request
 from omni.pipeline.run import Run
 from omni.runtime.hashing import digest
-from omni.storage.report import read_output_key, read_output_record, record_output
+from omni.storage.report import read_output_key
 from omni.storage.stage import Stage
-from omni.tracking.edits.corrections import Corrections
-from omni.tracking.edits.log import hash_edits
+from omni.tracking.edits.held import holds_edits
 from omni.tracking.factory import needs_original_frames
 
 __all__ = [
     "OutputKey",
-    "has_current_edits",
     "has_tracks",
     "hash_output",
     "hash_queries",
     "read_key",
-    "record_tracks",
     "hash_shown_edits",
     "hash_pixels",
     "hash_tracked_output",
@@ -109,26 +106,9 @@ def is_up_to_date(key: OutputKey, run: Run, stage: Stage, queries: str = "") -> 
 
 
 def has_tracks(run: Run, path: Path, stage: Stage, queries: str) -> bool:
-    """Return whether a file is as `record_tracks` left it, and would not come out better now."""
-    return has_current_edits(run, path) and is_up_to_date(read_key(path), run, stage, queries)
-
-
-def has_current_edits(run: Run, path: Path) -> bool:
-    """Return whether a file of tracks was written with the corrections that the run has now."""
-    return read_output_record(path).edits == hash_edits(run.corrections.edits)
-
-
-def record_tracks(path: Path, key: OutputKey, corrections: Corrections, num_added: int = 0) -> None:
-    """Record the key of a file of tracks, and the corrections in it; see `OutputRecord`.
-
-    Raises:
-        OmniError: The report cannot be written.
-    """
-    if not corrections.edits:
-        return record_output(path, str(key))
-    edits = hash_edits(corrections.edits)
-    corrected = corrections.list_changed_queries().tolist()
-    record_output(path, str(key), edits=edits, corrected=corrected, num_added=num_added)
+    """Return whether a file has the run's corrections, and would not come out better now."""
+    is_current = is_up_to_date(read_key(path), run, stage, queries)
+    return is_current and holds_edits(path, run.corrections.edits)
 
 
 def misses_video(run: Run) -> bool:

@@ -6,7 +6,6 @@ from pathlib import Path
 from omni.pipeline.inputs import Inputs
 from omni.pipeline.outputs.keys import (
     OutputKey,
-    has_current_edits,
     hash_output,
     hash_pixels,
     hash_queries,
@@ -15,6 +14,7 @@ from omni.pipeline.outputs.keys import (
 )
 from omni.pipeline.run import Run
 from omni.storage.stage import DENSE, PREVIEWS, TRACKS, UNFITTED_TRACKS, Stage
+from omni.tracking.edits.held import holds_edits
 
 __all__ = ["warn_about_outdated_outputs"]
 
@@ -48,7 +48,7 @@ def _is_current(path: Path, stage: Stage, run: Run, inputs: Inputs) -> bool:
     expected = hash_output(run, stage, details=hash_shown_edits(run))
     if (key.stage, key.version) != (expected.stage, expected.version):
         return False
-    if path.suffix == ".npz" and not has_current_edits(run, path):
+    if path.suffix == ".npz" and not holds_edits(path, run.corrections.edits):
         return False
     if stage is DENSE:
         return key.queries == hash_pixels(inputs.request) and key == read_key(run.paths.dense)

@@ -27,6 +27,7 @@ from omni.runtime.threads import count_threads, run_tasks
 from omni.storage.lock import lock_run
 from omni.storage.report import read_output_record, record_output, record_stage
 from omni.storage.stage import DENSE, PREVIEWS
+from omni.tracking.edits.held import read_held_edits
 from omni.tracking.grid import choose_grid_stride
 from omni.viz.dense import draw_dense_tracks
 from omni.viz.field_video import render_field_video
@@ -114,7 +115,8 @@ def update_dense_video(run: Run, video: VideoSource | None = None) -> None:
     paths = run.paths
     store = run.store
     key = read_key(paths.dense)
-    edits = read_output_record(paths.dense).edits
+    held = read_held_edits(paths.dense)
+    edits = held.digest if held else ""
     video_record = read_output_record(paths.dense_video)
     is_drawn = (video_record.key, video_record.edits) == (str(key), edits)
     if key.stage != hash_output(run, DENSE).stage or is_drawn:

@@ -2,6 +2,7 @@
 
 import logging
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from omni.errors import OmniError
@@ -15,17 +16,17 @@ from omni.pipeline.outputs.keys import (
     hash_tracked_output,
     misses_video,
     read_key,
-    record_tracks,
 )
-from omni.pipeline.own_tracks import add_edited_queries
+from omni.pipeline.own_tracks import NamedQueries, add_edited_queries
 from omni.pipeline.request import Request
 from omni.pipeline.run import Run
 from omni.runtime.archives import read_flag
+from omni.runtime.files import atomic_path
 from omni.runtime.progress import progress_bar
-from omni.storage.report import record_stage
+from omni.storage.report import record_output, record_stage
 from omni.storage.settings import apply_thread_limit
 from omni.storage.stage import DENSE, TRACKS, UNFITTED_TRACKS, Stage
-from omni.tracking.edits.corrections import Corrections
+from omni.tracking.edits.held import record_edits
 from omni.tracking.grid import Grid
 from omni.tracking.predictor import Audit
 from omni.tracking.visibility.lost_tracks import warn_about_lost_tracks
@@ -53,9 +54,8 @@ def write_tracks(run: Run, inputs: Inputs) -> Audit | None:
     Raises:
         OmniError: `refuse_unrefined` does.
     """
-    run = run.freeze_edits()
-    corrections = run.corrections
     points = inputs.points
+    run = run.freeze_edits(NamedQueries.of(points, inputs.point_names))
     key = hash_queries(points, run.config)
     path, stage = locate_tracks(run)
     apply_thread_limit(run.config)
@@ -63,7 +63,7 @@ def write_tracks(run: Run, inputs: Inputs) -> Audit | None:
     queries, names = add_edited_queries(run, given, inputs.point_names)
     num_added = len(queries) - len(given)
     if has_tracks(run, path, stage, key):
-        if points is not None and _rename_points(path, names, corrections, num_added):
+        if points is not None and _rename_points(run, path, names, num_added):
             log.info("updated the names of the points in %s", path)
         else:
             log.info("%s is up to date", path)
@@ -74,21 +74,31 @@ def write_tracks(run: Run, inputs: Inputs) -> Audit | None:
         with progress_bar("export", len(queries), unit="tracks") as bar:
             audit = run.predictor.audit(queries, bar.update)
         tracks = run.predictor.apply_corrections(audit.tracks).with_names(names)
-        replace(tracks, output_guard=None).save(path)  # the guard protects this very file
+        _save_tracks(run, path, tracks, num_added)
         lost = [] if points is None else warn_about_lost_tracks(tracks, run.scene)
         record["lost_tracks"] = lost
-    record_tracks(path, hash_tracked_output(run, stage, key), corrections, num_added)
+    record_output(path, str(hash_tracked_output(run, stage, key)))
     return audit
 
 
-def _rename_points(path: Path, names: list[str], corrections: Corrections, num_added: int) -> bool:
+def _save_tracks(run: Run, path: Path, tracks: Tracks, num_added: int) -> None:
+    with atomic_path(path) as temporary:
+        replace(tracks, output_guard=None).save(temporary)  # the guard protects this very file
+        _record_edits(run, path, temporary, num_added)
+
+
+def _record_edits(run: Run, path: Path, temporary: Path, num_added: int = 0) -> None:
+    record_edits(temporary, path, run.corrections.edits, run.edits.frames.selection, num_added)
+
+
+def _rename_points(run: Run, path: Path, names: list[str], num_added: int) -> bool:
     """Give stored tracks these names, which are no part of their key; return whether any is new."""
     tracks = Tracks.load(path)
     if names == ([""] * len(names) if tracks.point_names is None else tracks.point_names.tolist()):
         return False
     key = read_key(path)
-    tracks.with_names(names).save(path)
-    record_tracks(path, key, corrections, num_added)
+    _save_tracks(run, path, tracks.with_names(names), num_added)
+    record_output(path, str(key))
     return True
 
 
@@ -104,8 +114,9 @@ def write_dense_tracks(run: Run, inputs: Inputs) -> None:
     if not inputs.overwrite and misses_video(run):
         refuse_unrefined(path, key)
     grid = select_dense_pixels(run, request)
-    export_dense(run, path, grid, all_arrays=request.all_arrays, compress=request.compress)
-    record_tracks(path, hash_tracked_output(run, DENSE, key), run.corrections)
+    options = request.select(("all_arrays", "compress"))
+    export_dense(run, path, grid, finish=partial(_record_edits, run, path), **options)
+    record_output(path, str(hash_tracked_output(run, DENSE, key)))
 
 
 def refuse_unrefined(path: Path, queries: str) -> None:

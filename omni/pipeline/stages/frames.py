@@ -18,6 +18,7 @@ from omni.storage.manifest import serialize_raster, serialize_timeline
 from omni.storage.partial import PartialStage
 from omni.storage.stage import MASKS
 from omni.storage.store import UNKNOWN_LABEL
+from omni.tracking.edits.frames import identify_video
 
 __all__ = ["plan_frames", "plan_masks"]
 
@@ -65,6 +66,8 @@ def _record_video(job: Job) -> None:
             **({"damaged": damaged} if damaged else {}),
             **serialize_timeline(source.timeline),
             **serialize_raster(source.raster),
+            # A cutout, which is rendered, has no files.
+            **({"identity": identify_video(source)} if source.media.files else {}),
         }
     )
 

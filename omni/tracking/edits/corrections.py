@@ -16,8 +16,8 @@ from scipy.ndimage import gaussian_filter1d
 
 from omni.io.tracks.api import Tracks
 from omni.storage.store import Store
-from omni.tracking.edits.edit import MOTION_KINDS, Edit, EditKind, Query
-from omni.tracking.edits.identity import is_split, list_edited_queries, match_query
+from omni.tracking.edits.edit import Edit, EditKind, Query
+from omni.tracking.edits.identity import is_split, is_split_off, list_edited_queries, match_query
 from omni.tracking.edits.pins import PinnedTrack
 from omni.tracking.visibility.rules import set_visible
 
@@ -100,10 +100,13 @@ class Corrections:
     def update_queries(self, query_points: np.ndarray) -> np.ndarray:
         """Return the queries (N, 3) with split-off tracks appended and rejected ones removed."""
         points = np.asarray(query_points, np.float32)
-        for edit in self.edits:
-            is_new = is_split(edit) and not match_query(points, edit.target).any()
-            if is_new and match_query(points, edit.query).any():
-                points = np.concatenate([points, np.array([edit.target], np.float32)])
+        pending = list(filter(is_split, self.edits))
+        # A split may belong to the half that a later one has started.
+        while reached := [edit for edit in pending if match_query(points, edit.query).any()]:
+            for edit in reached:
+                pending.remove(edit)
+                if not match_query(points, edit.target).any():
+                    points = np.concatenate([points, np.array([edit.target], np.float32)])
         return points[~self.is_rejected(points)]
 
     def list_other_queries(self, query_points: np.ndarray) -> np.ndarray:
@@ -111,10 +114,6 @@ class Corrections:
         edited = list_edited_queries(self.edits)
         is_given = np.array([match_query(query_points, query).any() for query in edited], bool)
         return edited[~is_given & ~self.is_rejected(edited)]
-
-    def list_changed_queries(self) -> np.ndarray:
-        """Return the queries (M, 3) at which an edit changes positions or visibility."""
-        return list_edited_queries(edit for edit in self.edits if edit.kind in MOTION_KINDS)
 
     def get_labels(self, kind: EditKind, query_points: np.ndarray) -> list[str]:
         """Return the name, group or color of each query (N, 3), or "" where none was set."""
@@ -194,7 +193,7 @@ def _apply_endings(tracks: Tracks, edits: Sequence[Edit]) -> None:
         if edit.kind == "reject":
             set_visible(tracks, match_query(tracks.query_points, edit.query), False)
         elif is_split(edit):
-            # The new track is hidden before the split, and the old one from then on.
+            # Each half is hidden in the frames of the other.
             old = match_query(tracks.query_points, edit.query)[:, None]
             new = match_query(tracks.query_points, edit.target)[:, None]
-            set_visible(tracks, np.where(times < edit.first, new, old), False)
+            set_visible(tracks, np.where(is_split_off(edit, times), old, new), False)

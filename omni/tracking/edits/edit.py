@@ -3,7 +3,16 @@
 from dataclasses import dataclass
 from typing import Literal
 
-__all__ = ["MOTION_KINDS", "Edit", "EditKind", "Query", "format_point"]
+__all__ = [
+    "IMAGE_KINDS",
+    "MOTION_KINDS",
+    "POINT_KINDS",
+    "RANGE_KINDS",
+    "Edit",
+    "EditKind",
+    "Query",
+    "format_point",
+]
 
 Query = tuple[float, float, float]
 """A point (t, y, x)."""
@@ -16,17 +25,27 @@ EditKind = Literal[
 MOTION_KINDS: tuple[EditKind, ...] = ("pin", "hide", "show", "split", "reject")
 """Kinds of edits that change the positions or the visibility of a track."""
 
+POINT_KINDS: tuple[EditKind, ...] = ("pin", "split")
+"""Kinds of edits that have a position in one frame."""
+
+RANGE_KINDS: tuple[EditKind, ...] = ("hide", "show")
+"""Kinds of edits that cover a range of frames."""
+
+IMAGE_KINDS: tuple[EditKind, ...] = ("paint", "mask")
+"""Kinds of edits that attach an image to a frame instead of changing a track."""
+
 
 @dataclass(frozen=True)
 class Edit:
-    """One manual correction.
+    """One manual correction, in the frames that a run has now.
 
     The kinds of edit are:
 
     - `pin`: the point is at (`x`, `y`) in frame `first`. This ends an earlier `hide` there.
     - `hide`, `show`: the point is invisible or visible from frame `first` to `last`. It is never
       shown outside the frame, or beyond a cut.
-    - `split`: the track ends before frame `first`, and a new one starts there at (`x`, `y`).
+    - `split`: a new track at (`x`, `y`) takes over frame `first`, and all frames that lie beyond it
+      as seen from the query.
     - `reject`: the whole track is wrong.
     - `name`, `group`, `color`: the track is labeled with `text`.
     - `paint`, `mask`: the image file named `text` belongs to frame `first`.

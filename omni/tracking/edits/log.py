@@ -5,86 +5,43 @@ The log has its own lock, so it can be changed while another process fits the ru
 
 import hashlib
 import json
-import re
+import logging
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Annotated, Literal, Self
+from typing import Literal
 
 import numpy as np
-from pydantic import BaseModel, BeforeValidator, Field, StrictBool, ValidationError, model_validator
 
 from omni.errors import OmniError
 from omni.geometry.queries import check_queries
-from omni.geometry.region import Region
 from omni.io.images.encoding import write_png
 from omni.io.images.reading import read_mask
 from omni.io.masks import write_labels
 from omni.io.video.source import check_size
 from omni.runtime.files import make_folder, read_json, write_atomic
-from omni.runtime.hashing import digest
-from omni.runtime.limits import MAX_EDITS, MAX_NAME_CHARACTERS
+from omni.runtime.limits import MAX_EDITS
 from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
-from omni.storage.store import UNKNOWN_LABEL, Store
-from omni.tracking.edits.edit import Edit, EditKind
+from omni.storage.manifest import read_manifest
+from omni.storage.store import UNKNOWN_LABEL
+from omni.tracking.edits.edit import IMAGE_KINDS, POINT_KINDS, Edit
+from omni.tracking.edits.frames import RunFrames
 from omni.tracking.edits.identity import check_effect
+from omni.tracking.edits.placement import EditEncoder, Placement, complete_changes
+from omni.tracking.edits.saved_queries import (
+    NamedQueries,
+    find_track_file,
+    read_saved_queries,
+    read_tracked_queries,
+)
+from omni.tracking.edits.stored import IndexedLog, StoredChange, StoredLog, parse_edit, parse_log
 
-__all__ = ["Change", "EditLog", "check_edits", "hash_edits", "parse_edit"]
+__all__ = ["Change", "EditLog", "parse_edit"]
 
-FORMAT_VERSION = 2
-"""Version of the layout of `edits.json`. Files of any other version are refused."""
-
-IMAGE_KINDS = ("paint", "mask")
-"""Kinds of edits that attach an image to a frame instead of changing a track."""
-
-_Number = Annotated[float, Field(strict=True, gt=-(2**31), lt=2**31, allow_inf_nan=False)]
-"""A finite JSON number within the range of a 32-bit integer."""
-
-
-class _EditSchema(BaseModel, extra="forbid"):
-    """The JSON form of an `Edit`."""
-
-    kind: EditKind
-    query: tuple[_Number, _Number, _Number] | None = None
-    first: _Number = 0
-    last: _Number = 0
-    x: _Number = 0.0
-    y: _Number = 0.0
-    text: str = Field("", max_length=MAX_NAME_CHARACTERS)
-
-    @model_validator(mode="after")
-    def _check_fields(self) -> Self:
-        if not self.text.isprintable():
-            raise ValueError("text must be one line of printable characters")
-        if self.kind == "color" and not re.fullmatch(r"#[0-9a-f]{6}|", self.text):
-            raise ValueError(f"color {self.text!r} must have the form #rrggbb")
-        if self.kind in IMAGE_KINDS:
-            # The name becomes part of a path, so it must not lead out of the folder.
-            if not re.fullmatch(r"[0-9a-f]{20}\.png", self.text):
-                raise ValueError(f"{self.text!r} is not the name of a stored image")
-        elif self.query is None:
-            raise ValueError(f"a {self.kind} edit needs a query (t, y, x)")
-        return self
-
-
-def parse_edit(values: object) -> Edit:
-    """Validate untrusted JSON data and convert it to an edit.
-
-    Raises:
-        OmniError: A field is missing, unknown or invalid.
-    """
-    try:
-        edit = _EditSchema.model_validate(values)
-    except ValidationError as error:
-        problem = error.errors()[0]
-        message = problem["msg"].removeprefix("Value error, ")
-        field = f" ({problem['loc'][0]})" if problem["loc"] else ""
-        raise OmniError(f"invalid edit{field}: {message}") from None
-
-    query = edit.query or (0.0, 0.0, 0.0)
-    return Edit(edit.kind, query, int(edit.first), int(edit.last), edit.x, edit.y, edit.text)
+log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True)
@@ -92,14 +49,16 @@ class Change:
     """A group of edits that is undone and redone as a unit.
 
     Attributes:
-        edits: One or more edits.
+        edits: The edits that have an effect on the run's present frames while it is not undone.
         made: ISO 8601 timestamp in UTC, or empty if none was recorded.
         undone: Whether the change is currently undone.
+        kept: Description of a change that has no such edits.
     """
 
-    edits: Annotated[tuple[Annotated[Edit, BeforeValidator(parse_edit)], ...], Field(min_length=1)]
-    made: Annotated[str, Field(max_length=40)] = ""
-    undone: StrictBool = False
+    edits: tuple[Edit, ...]
+    made: str = ""
+    undone: bool = False
+    kept: str = ""
 
     def __str__(self) -> str:
         """Format the change as a line of `omni edit --history`.
@@ -107,28 +66,20 @@ class Change:
         >>> print(Change((Edit("pin", (0, 35, 55), 6, x=80, y=60),), "2026-12-23T07:00:00+00:00"))
         2026-12-23T07:00:00+00:00 pin 0,35,55 at 6,60,80
         """
-        texts = [self.made, "(undone)" if self.undone else "", ", ".join(map(str, self.edits))]
-        return " ".join(filter(None, texts))
-
-
-class _LogSchema(BaseModel):
-    """Contents of `edits.json`."""
-
-    version: int = Field(ge=FORMAT_VERSION, le=FORMAT_VERSION)
-    changes: list[Change]
-
-    @model_validator(mode="after")
-    def _check_length(self) -> Self:
-        if sum(len(change.edits) for change in self.changes) > MAX_EDITS:
-            raise ValueError("too many edits")
-        return self
+        edits = ", ".join(map(str, self.edits)) or f"(no effect) {self.kept}"
+        return " ".join(filter(None, [self.made, "(undone)" if self.undone else "", edits]))
 
 
 class EditLog:
     """The manual corrections of a run. Every access reads the file again.
 
+    Edits are given and returned in the run's present frames and queries; see `Placement`. All
+    methods raise `OmniError` if the file is damaged, or if the run has edits but no frames.
+
     Args:
         run: Run folder.
+        frames: The frames that the indices count. Defaults to those that the run has now.
+        queries: Points whose names take precedence over those of the run's saved queries.
 
     Examples:
         >>> edits = EditLog(Path("runs/clip"))  # doctest: +SKIP
@@ -136,38 +87,67 @@ class EditLog:
         >>> edits.undo()  # doctest: +SKIP
     """
 
-    def __init__(self, run: Path):
+    def __init__(
+        self, run: Path, frames: RunFrames | None = None, queries: NamedQueries | None = None
+    ):
         paths = RunPaths(run)
         self._run = run
+        self._frames = frames
+        self._queries = queries
         self._path = paths.edit_log
         self._image_folder = paths.edit_images
 
     @property
-    def history(self) -> list[Change]:
-        """All changes in chronological order, including undone ones.
+    def frames(self) -> RunFrames:
+        """The frames that the indices count."""
+        if frames := self._frames or RunFrames.from_manifest(read_manifest(self._run)):
+            return frames
+        raise OmniError(
+            f"{self._run} holds no finished preprocessing: run `omni preprocess {self._run}` first"
+        )
 
-        Raises:
-            OmniError: The file is damaged or has an unsupported format.
-        """
-        if not self._path.exists():
-            return []
-        try:
-            return _LogSchema.model_validate(read_json(self._path)).changes
-        except ValidationError:
-            raise OmniError(
-                f"{self._path} is damaged or has an unsupported format: restore it, or delete it "
-                "to discard the manual corrections"
-            ) from None
+    @property
+    def history(self) -> list[Change]:
+        """All changes in chronological order, including undone ones and those without effect."""
+        changes = self.read_changes()
+        edits: list[list[Edit]] = [[] for _ in changes]
+        for undone in {bool(change.undone) for change in changes}:
+            for index, edit in self._place(changes, with_undone=undone).edits:
+                if bool(changes[index].undone) == undone:
+                    edits[index].append(edit)
+        return [
+            Change(tuple(placed), c.made, bool(c.undone), ", ".join(map(str, c.edits)))
+            for c, placed in zip(changes, edits, strict=True)
+        ]
 
     @property
     def active(self) -> list[Edit]:
-        """Edits that have not been undone, in chronological order."""
-        return [edit for change in self.history if not change.undone for edit in change.edits]
+        """Edits that have an effect, in chronological order."""
+        changes = self.read_changes()
+        return [edit for _, edit in self._place(changes).edits] if changes else []
 
     @property
     def track_edits(self) -> tuple[Edit, ...]:
         """Active edits that affect tracks, which excludes paint and masks."""
         return tuple(edit for edit in self.active if edit.kind not in IMAGE_KINDS)
+
+    def warn_about_unusual_edits(self) -> None:
+        """Name the edits that have no effect, and those that a name has taken elsewhere."""
+        if not (changes := self.read_changes()):
+            return
+        placement = self._place(changes)
+        if placement.num_kept:
+            log.warning(
+                "%d of the manual corrections are of other frames, another region or another "
+                "video: they are kept, but have no effect until the run has those again",
+                placement.num_kept,
+            )
+        if placement.displaced:
+            log.warning(
+                "the queries of %.200s have moved, and keep their manual corrections: if one is "
+                "now another point, give it another name",
+                ", ".join(dict.fromkeys(placement.displaced)),
+            )
 
     def add(self, *edits: Edit) -> None:
         """Add corrections as one change, discarding the changes that could have been redone.
@@ -186,37 +166,63 @@ class EditLog:
             raise OmniError(f"invalid edit: {error}") from None
         edits = tuple(map(parse_edit, json.loads(serialized)))
 
-        store = Store.open(self._run)
-        check_edits(edits, store.num_frames, store.region)
+        frames = self.frames
+        _check_edits(edits, frames)
         for edit in edits:
             if edit.kind in IMAGE_KINDS and not (self._image_folder / edit.text).is_file():
                 raise OmniError(f"{self._image_folder / edit.text} is missing: draw it again")
 
         with lock_run(self._image_folder):
             timestamp = datetime.now(UTC).isoformat(timespec="seconds")
-            applied = [change for change in self.history if not change.undone]
-            earlier = [edit for change in applied for edit in change.edits]
-            endings = [edit for edit in earlier if edit.kind in ("split", "reject")]
+            applied = [change for change in self.read_changes() if not change.undone]
+            saved = self._read_saved_queries(frames)
+            earlier = Placement(enumerate(applied), frames, [saved])
+            endings = [edit for _, edit in earlier.edits if edit.kind in ("split", "reject")]
             for edit in edits:
                 check_effect(edit, endings)
                 endings += [edit] if edit.kind == "split" else []
-            self._save([*applied, Change(edits, timestamp)])
+            encoded = tuple(map(EditEncoder(frames, earlier.queries).encode, edits))
+            changes = [*applied, StoredChange(encoded, timestamp)]
+            self._save(complete_changes(changes, frames, saved))
 
     def undo(self) -> Change | None:
-        """Undo the last active change and return it, or None if there is none.
+        """Undo the last change that has an effect and return it, or None if there is none.
 
         Raises:
-            OmniError: The log is damaged, locked or not writable.
+            OmniError: The log is locked or not writable.
         """
         return self._move_in_history(undone=True)
 
     def redo(self) -> Change | None:
-        """Restore the most recently undone change and return it, or None if there is none.
+        """Restore the last undone change that would have an effect, and return it or else None.
 
         Raises:
-            OmniError: The log is damaged, locked or not writable.
+            OmniError: The log is locked or not writable.
         """
         return self._move_in_history(undone=False)
+
+    def complete(self) -> None:
+        """Store all that is known of the edited frames and tracks, before either changes.
+
+        Raises:
+            OmniError: The log is locked or not writable.
+        """
+        if not self._path.exists():
+            return
+        frames = self.frames
+        saved = self._read_saved_queries(frames)
+        stored = self._parse()
+        changes = stored.changes if isinstance(stored, StoredLog) else None
+        if changes is None or complete_changes(changes, frames, saved) != changes:
+            with lock_run(self._image_folder):
+                self._save(complete_changes(self.read_changes(), frames, saved))
+
+    def read_changes(self) -> list[StoredChange]:
+        """Return the history in terms of the source video."""
+        if not self._path.exists():
+            return []
+        stored = self._parse()
+        return stored.changes if isinstance(stored, StoredLog) else self._migrate(stored)
 
     def add_image(self, kind: Literal["paint", "mask"], frame: int, image: np.ndarray) -> None:
         """Attach a paint layer or a mask to a frame, as one change.
@@ -230,7 +236,7 @@ class EditLog:
         Raises:
             OmniError: The image does not have the video's size, or the edit cannot be saved.
         """
-        size = Store.open(self._run).video_size
+        size = self.frames.region.video
         check_size(f"the {kind} of frame {frame}", image.shape[:2], size)
 
         name = f"{hashlib.sha256(image.tobytes()).hexdigest()[:20]}.png"
@@ -271,44 +277,85 @@ class EditLog:
                 masks[t] = np.where(masks[t] == 0, np.uint8(UNKNOWN_LABEL), masks[t])
         return masks
 
+    def _parse(self) -> StoredLog | IndexedLog:
+        try:
+            return parse_log(read_json(self._path))
+        except ValueError:
+            raise OmniError(
+                f"{self._path} is damaged or has an unsupported format: restore it, or delete it "
+                "to discard the manual corrections"
+            ) from None
+
+    def _migrate(self, indexed: IndexedLog) -> list[StoredChange]:
+        """Convert edits that count the run's frames. The file stays as it is until a change."""
+        if not indexed.changes:
+            return []
+        frames = self.frames
+        encoder = EditEncoder(frames, {})
+        changes = []
+        for index, change in enumerate(indexed.changes):
+            try:
+                _check_edits(change.edits, frames)
+            except OmniError:
+                if not change.undone:
+                    raise
+                continue  # it was made on other frames, and does not say on which
+            undone = change.undone * (len(indexed.changes) - index)
+            edits = tuple(map(encoder.encode, change.edits))
+            changes.append(StoredChange(edits, change.made, undone))
+
+        saved = self._read_saved_queries(frames)
+        changes = complete_changes(changes, frames, saved)
+        if saved.by_name and (file := find_track_file(self._run)):
+            with suppress(OmniError):  # it knows the names of the queries that have moved since
+                changes = complete_changes(changes, frames, saved, read_tracked_queries(file))
+        return changes
+
+    def _read_saved_queries(self, frames: RunFrames) -> NamedQueries:
+        with suppress(OmniError):  # whatever needs these points reports it
+            return read_saved_queries(self._run, frames) or NamedQueries.of()
+        return NamedQueries.of()
+
+    def _place(self, changes: Sequence[StoredChange], with_undone: bool = False) -> Placement:
+        frames = self.frames
+        tables = filter(None, [self._queries, self._read_saved_queries(frames)])
+        selected = [item for item in enumerate(changes) if with_undone or not item[1].undone]
+        return Placement(selected, frames, list(tables))
+
     def _move_in_history(self, undone: bool) -> Change | None:
         """Undo one change, or redo one if `undone` is False; return it if there was one."""
         if not self._path.exists():
             return None
         with lock_run(self._image_folder):
-            changes = self.history
-            applied = [k for k, change in enumerate(changes) if not change.undone]
-            last_applied = applied[-1] if applied else -1
-            index = last_applied if undone else last_applied + 1
-            if not 0 <= index < len(changes):
+            changes = self.read_changes()
+            history = self.history
+            movable = [k for k, c in enumerate(history) if c.edits and c.undone != undone]
+            if not movable:
                 return None
 
-            changes[index] = replace(changes[index], undone=undone)
+            index = max(movable, key=lambda k: (changes[k].undone, k))
+            rank = 1 + max(change.undone for change in changes)
+            changes[index] = replace(changes[index], undone=rank if undone else 0)
             self._save(changes)
-            return changes[index]
+            return replace(history[index], undone=undone)
 
-    def _save(self, changes: Sequence[Change]) -> None:
+    def _save(self, changes: list[StoredChange]) -> None:
         if sum(len(change.edits) for change in changes) > MAX_EDITS:
             raise OmniError(
                 f"a run can have at most {MAX_EDITS} edits: undo some, or delete {self._path} to "
                 "discard all of them"
             )
-        data = {"version": FORMAT_VERSION, "changes": [asdict(change) for change in changes]}
+        data = StoredLog(version=3, changes=changes).model_dump(exclude_defaults=True)
         write_atomic(self._path, json.dumps(data, indent=1).encode())
 
 
-def hash_edits(edits: Sequence[Edit]) -> str:
-    """Hash edits, or return "" if there are none."""
-    return digest(list(map(vars, edits))) if edits else ""
-
-
-def check_edits(edits: Sequence[Edit], num_frames: int, region: Region) -> None:
+def _check_edits(edits: Sequence[Edit], frames: RunFrames) -> None:
     """Raise `OmniError` if an edit is outside the video, as when copied from another run."""
-    last = num_frames - 1
+    last = len(frames) - 1
     if not all(0 <= edit.first <= last and edit.last >= 0 for edit in edits):
         raise OmniError(f"a correction is outside the video: use frame indices 0 to {last}")
 
     points = [("the track", edit.query) for edit in edits if edit.kind not in IMAGE_KINDS]
-    points += [(f"the {e.kind} at", e.target) for e in edits if e.kind in ("pin", "split")]
+    points += [(f"the {e.kind} at", e.target) for e in edits if e.kind in POINT_KINDS]
     queries = np.array([point for _, point in points]).reshape(-1, 3)
-    check_queries(queries, num_frames, region, lambda index: points[index][0])
+    check_queries(queries, len(frames), frames.region, lambda index: points[index][0])

@@ -16,6 +16,7 @@ from omni.runtime.isolation import isolate_methods
 from omni.runtime.progress import Progress, no_progress
 from omni.tracking.edits.corrections import Corrections
 from omni.tracking.edits.edit import Edit
+from omni.tracking.edits.identity import snap_to_pixels
 from omni.tracking.edits.pins import PinnedTrack, track_through_pins
 from omni.tracking.predictor import Audit, TrackPredictor
 from omni.tracking.result import TrackResult
@@ -30,7 +31,8 @@ class CorrectedPredictor:
     Args:
         sparse: Predictor of uncorrected tracks, which also tracks the pins.
         corrections: The edits. Defaults to none.
-        dense: Predictor that `tracks` calls in place of `sparse`, for the pixels of grids.
+        dense: Predictor that `tracks` calls in place of `sparse`, for the pixels of grids. An edit
+            then corrects the pixel that contains its query.
         reopen: Picklable function that makes this predictor again. A pickle or a copy consists of
             it and the edits, and not of the files that the trackers have loaded.
 
@@ -97,7 +99,11 @@ class CorrectedPredictor:
 
     def apply_corrections(self, tracks: Tracks) -> Tracks:
         """Return a corrected copy of uncorrected tracks, which must include every frame."""
-        return self.corrections.apply(tracks, self._solver, self._sparse.store)
+        corrections = self.corrections
+        if self._dense is not None:
+            edits = snap_to_pixels(corrections.edits, tracks.query_points)
+            corrections = replace(corrections, edits=edits)
+        return corrections.apply(tracks, self._solver, self._sparse.store)
 
     def track_pinned(self, query_points: np.ndarray | None = None) -> list[PinnedTrack]:
         """Return the pinned tracks among queries (N, 3), or all of them, in every frame."""

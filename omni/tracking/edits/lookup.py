@@ -1,0 +1,104 @@
+"""Find the track that a user means by a name or by a typed point."""
+
+import logging
+from collections.abc import Iterable
+from difflib import get_close_matches
+from pathlib import Path
+
+import numpy as np
+
+from omni.errors import OmniError, short_repr
+from omni.geometry.queries import parse_points
+from omni.tracking.edits.edit import Query, format_point
+from omni.tracking.edits.held import has_run_frames
+from omni.tracking.edits.identity import list_edited_queries, match_query
+from omni.tracking.edits.log import EditLog
+from omni.tracking.edits.saved_queries import (
+    NamedQueries,
+    find_track_file,
+    read_saved_queries,
+    read_tracked_queries,
+)
+
+__all__ = ["KnownTracks"]
+
+log = logging.getLogger(__name__)
+
+
+class KnownTracks:
+    """The saved and the edited tracks of a run, by their queries and their names.
+
+    Args:
+        folder: Run folder.
+    """
+
+    def __init__(self, folder: Path):
+        edit_log = EditLog(folder)
+        edits = edit_log.track_edits
+        saved = None
+        try:
+            saved = read_saved_queries(folder, edit_log.frames)
+            if saved is None and (file := find_track_file(folder)) and has_run_frames(file):
+                saved = NamedQueries.of(read_tracked_queries(file).points)  # the grid
+        except OmniError as error:  # the edited tracks must remain within reach
+            log.warning("%s", error)
+        points, names = saved or NamedQueries.of()
+        self._points = np.concatenate([points, list_edited_queries(edits)])
+        labels = {edit.query: edit.text for edit in edits if edit.kind == "name"}
+        rows = zip(map(tuple, points.tolist()), names, strict=True)
+        self._named = [(query, name) for query, name in [*labels.items(), *rows] if name]
+
+    def __contains__(self, name: str) -> bool:
+        return any(name == other for _, other in self._named)
+
+    def add_name(self, query: Query, name: str) -> None:
+        """Make a name known that is about to be given."""
+        self._named.insert(0, (query, name))
+
+    def find(self, text: str) -> Query:
+        """Return the query (t, y, x) of a name or of a text `T,Y,X`.
+
+        Raises:
+            OmniError: The text is neither a point nor the name of exactly one track.
+        """
+        queries = [query for query, name in self._named if name == text]
+        if not queries and "," in text:
+            return tuple(parse_points([text])[0].tolist())
+        if not queries:
+            names = list(dict.fromkeys(name for _, name in self._named))
+            hint = ", ".join(get_close_matches(text, names) or names) or "none"
+            raise OmniError(
+                f"no track is named {short_repr(text)} (names: {hint:.200}): give a name, or the "
+                "track's starting point as T,Y,X"
+            )
+        if not match_query(np.array(queries), queries[0]).all():
+            points = " and ".join(dict.fromkeys(map(format_point, queries)))
+            raise OmniError(
+                f"several tracks are named {short_repr(text)}: give one of {points:.200} instead"
+            )
+        return queries[0]
+
+    def warn_if_unknown(self, query: Query) -> None:
+        """Log a warning, with the nearest track, if a query is none of these tracks."""
+        if match_query(self._points, query).any():
+            return
+        t, y, x = query
+        message = f"{format_point(query)} is not among the run's saved or edited tracks"
+        if len(self._points):
+            offsets = self._points - query
+            distances = np.hypot(offsets[:, 1], offsets[:, 2])
+            nearest = self._points[np.lexsort([distances, np.abs(offsets[:, 0])])[0]]
+            message += f", of which {self._describe(tuple(nearest.tolist()))} is the nearest"
+        if match_query(self._points, (t, x, y)).any():
+            message += f". With y before x, {self._describe((t, x, y))} is one"
+        log.warning("%s: the edit applies to a new track, and --undo takes it back", message)
+
+    def list_names(self, queries: Iterable[Query]) -> list[str]:
+        """Return the name of each query, or "" if it has none."""
+        named = np.array([point for point, _ in self._named]).reshape(-1, 3)
+        rows = (np.flatnonzero(match_query(named, query)) for query in queries)
+        return [self._named[row[0]][1] if len(row) else "" for row in rows]
+
+    def _describe(self, query: Query) -> str:
+        (name,) = self.list_names([query])
+        return f"{name} ({format_point(query)})" if name else format_point(query)
