@@ -19,15 +19,20 @@ from werkzeug.test import Client
 
 import omni
 from omni.apps.keypoints.transfer import KeypointSet
+from omni.io.video.source import open_video
 from omni.pipeline.validation import open_inputs
 from omni.storage import stage as stages
 from omni.tracking.edits.edit import EditKind
+from omni.tracking.edits.frames import RunFrames
+from omni.tracking.edits.log import EditLog
 from omni.viewer.app import Application
 
 ARCHIVES = sorted((Path(__file__).parent / "data" / "releases").glob("*.tar.xz"))
 NAMES = ["nose", "Schnäuzchen", "=tail"]
 TOLERANCE_PX = 0.25
 """Mean distance from the release's answers. The code of a query may have improved since."""
+
+since_0_2 = pytest.mark.parametrize("unpacked", ARCHIVES[1:], indirect=True, ids=lambda p: p.name)
 
 
 @pytest.fixture(scope="module", params=ARCHIVES, ids=lambda path: path.name)
@@ -72,8 +77,8 @@ def only_read():
     assert read_results() == before
 
 
-def test_there_is_a_small_archive_of_the_first_release():
-    assert ARCHIVES[0].name == "0.1.0.tar.xz"
+def test_there_is_a_small_archive_of_each_release():
+    assert [path.name for path in ARCHIVES] == ["0.1.0.tar.xz", "0.2.0.tar.xz"]
     assert all(path.stat().st_size < 3e6 for path in ARCHIVES)
 
 
@@ -127,6 +132,50 @@ def test_exports_need_no_video(release, only_read):
     assert np.median(np.linalg.norm(distance, axis=-1)) < TOLERANCE_PX
 
 
+@since_0_2
+def test_exports_are_those_of_the_release(only_read):
+    assert run_cli("export", "run", "-o", "out.npz") == 0
+    old, new = map(omni.Tracks.load, ("export.npz", "out.npz"))
+    np.testing.assert_array_equal(new.query_points, old.query_points)
+    np.testing.assert_array_equal(new.point_names, old.point_names)
+    assert np.linalg.norm(new.tracks - old.tracks, axis=-1).mean() < TOLERANCE_PX
+    assert (new.visible == old.visible).mean() > 0.95
+    assert run_cli("convert", "run/tracks.npz", "-o", "out.npz") == 0
+    np.testing.assert_array_equal(np.load("out.npz")["tracks"], np.load("run/tracks.npz")["tracks"])
+
+
+@since_0_2
+@pytest.mark.parametrize("has_report", [True, False])
+def test_corrections_can_be_taken_out_of_a_file_of_the_release(has_report):
+    if not has_report:
+        Path("run/report.json").unlink()
+    assert run_cli("convert", "run/tracks.npz", "-o", "out.npz", "--no-edits") == 0
+    assert np.linalg.norm(np.load("out.npz")["tracks"][0, 10] - [36, 28]) > 1
+    code = run_cli("convert", "run/dense.npz", "-o", "out.npz", "--no-edits")
+    assert code == (0 if has_report else 2)
+
+
+@since_0_2
+def test_a_query_that_has_moved_since_the_release_keeps_its_pin():
+    table = Path("queries.csv")
+    table.write_text(table.read_text().replace("31,14,20,paw", "31,15,21,paw"))
+    pins = [edit.query for edit in EditLog(Path("run")).active if edit.first == 24]
+    assert pins == [(31, 15, 21)]
+
+
+@pytest.mark.parametrize("has_manifest", [True, False])
+def test_corrections_keep_their_source_frames_when_others_are_selected(has_manifest):
+    before = EditLog(Path("run")).active
+    if not has_manifest:
+        Path("run/manifest.json").write_text("")
+    light = "--config draft --set data.resolution=24 --overwrite".split()
+    assert run_cli("preprocess", "run", "--frames", "0-10x2", *light) == 0
+    pins = [edit for edit in EditLog(Path("run")).active if edit.kind == "pin"]
+    assert (pins[0].query, pins[0].target) == ((0, 24, 30), (5, 28, 36))
+    everything = RunFrames.from_video(open_video("clip.mp4"))
+    assert EditLog(Path("run"), everything).active == before
+
+
 def test_the_viewer_shows_the_run_without_its_video(release, only_read):
     Path("clip.mp4").unlink()
     client = Client(Application(Path("run")))
@@ -158,6 +207,7 @@ def test_processing_without_the_video_keeps_every_result(release, caplog):
     assert "omni version 0." in caplog.text and "--overwrite" in caplog.text
 
 
+@pytest.mark.parametrize("unpacked", ARCHIVES[:1], indirect=True, ids=["0.1.0"])
 def test_a_run_looks_for_a_fixed_layer_only_on_request_if_its_release_did_not(release):
     def read_setting(*overrides):
         options = {"overrides": overrides}
@@ -176,7 +226,6 @@ def test_read_only_storage_answers_queries():
     for cache in Path("run/store").glob("*.npz"):
         cache.unlink()
     export = [*OMNI, "export", "run", "-o", "out.npz", "--points", "0,24,30"]
-    subprocess.run(
-        ["unshare", "-rm", "sh", "-c", f'{mount} && exec "$@"', "-", *export], check=True
-    )
+    command = ["unshare", "-rm", "sh", "-c", f'{mount} && exec "$@"', "-", *export]
+    assert b"cannot write" not in subprocess.run(command, check=True, capture_output=True).stderr
     assert omni.Tracks.load("out.npz").tracks[0, 10].tolist() == pytest.approx([36, 28], abs=0.01)

@@ -3,8 +3,7 @@
 Such a result has another key than this release would give it, but queries still read it. A key that
 the earlier declaration reproduces proves that only the code has changed since.
 
-Raising the `version` of a stage needs nothing here. Before you change the inputs or the settings of
-`LONG_TRACKS` after a release, add the released declaration to `_EARLIER_LONG_TRACKS`.
+At each release, bring `_EARLIER_LONG_TRACKS` up to date with the declaration of `LONG_TRACKS`.
 """
 
 from collections.abc import Mapping
@@ -34,11 +33,11 @@ _EARLIER_LONG_TRACKS = (
         "smoothing redetection reconstruction",
         version=10,
     ),
-    _declare(  # 0.1.0
+    _declare(  # 0.1.0 and 0.2.0
         "chained descriptors surfaces objects cutouts appearance matches",
         "smoothing static_scene reconstruction small_motion membership rigid_objects redetection "
         "imported_tracks",
-        version=14,
+        version=16,
     ),
 )
 

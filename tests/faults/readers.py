@@ -302,19 +302,26 @@ class ReportReader(Reader):
 
 class EditsReader(Reader):
     def make(self):
+        from omni.geometry.region import Region
+        from omni.geometry.timeline import Timeline
         from omni.tracking.edits.edit import Edit
+        from omni.tracking.edits.frames import RunFrames
+        from omni.tracking.edits.log import EditLog
 
         query = (0.0, 3.0, 4.0)
-        edits = Edit("pin", query, 2, 0, 5.0, 6.0), Edit("reject", query)
+        edits = Edit("pin", query, 2, 0, 5.0, 6.0), Edit("hide", query, 1, 3)
+        edits += Edit("split", query, 1, 0, 5.0, 6.0), Edit("reject", query)
         change = {"edits": [vars(edit) for edit in edits], "made": "", "undone": False}
         self.path = self.folder / "edits.json"
         self.path.write_text(json.dumps({"version": 2, "changes": [change]}, indent=1))
-        return [self.path.read_bytes()]
+        indexed = self.path.read_bytes()
+        region = Region((8, 8), (0, 0), (8, 8), (8, 8))
+        self.log = EditLog(self.folder, RunFrames(Timeline.uniform(4), region, "frames", "video"))
+        self.log.complete()
+        return [indexed, self.path.read_bytes()]
 
     def read(self):
-        from omni.tracking.edits.log import EditLog
-
-        print(*EditLog(self.folder).history)
+        print(*self.log.history)
 
 
 class PointsReader(Reader):

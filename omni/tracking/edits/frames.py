@@ -2,9 +2,10 @@
 
 from dataclasses import dataclass, replace
 from functools import cached_property
-from typing import Any, Self
+from typing import Annotated, Any, Self
 
 import numpy as np
+from pydantic import Field
 
 from omni.geometry.region import Region
 from omni.geometry.timeline import Timeline
@@ -12,7 +13,9 @@ from omni.io.video.source import VideoSource
 from omni.runtime.hashing import digest, digest_file
 from omni.storage.manifest import parse_region, parse_timeline, read_video_record
 
-__all__ = ["RunFrames", "SourceFrame", "identify_video"]
+__all__ = ["FrameNumber", "RunFrames", "SourceFrame", "identify_video"]
+
+FrameNumber = Annotated[int, Field(strict=True, gt=-(2**53), lt=2**53)]
 
 
 @dataclass(frozen=True)
@@ -26,7 +29,7 @@ class SourceFrame:
         selection: Fingerprint of the frames that were selected, which every run has recorded.
     """
 
-    number: int
+    number: FrameNumber
     video: str = ""
     image: str = ""
     selection: str = ""

@@ -2,7 +2,7 @@
 
 import logging
 from collections import Counter
-from functools import cached_property
+from functools import cached_property, lru_cache
 from pathlib import Path
 from typing import NamedTuple
 
@@ -15,7 +15,7 @@ from omni.io.tracks.data import read_point_names
 from omni.io.tracks.queries import read_valid_queries
 from omni.io.video.relocation import find_input
 from omni.runtime.archives import read_arrays
-from omni.runtime.files import describe_file, read_json
+from omni.runtime.files import describe_file, find_recorded, read_json
 from omni.storage.layout import RunPaths
 from omni.tracking.edits.edit import Query
 from omni.tracking.edits.frames import RunFrames
@@ -72,6 +72,8 @@ class _Request(BaseModel):
 _latest: dict[tuple, NamedQueries] = {}
 """The file of queries that was read last, because every use of the edits asks for it."""
 
+_search_input = lru_cache(maxsize=1)(find_input)  # it may have to decode the video
+
 
 def read_saved_queries(folder: Path, frames: RunFrames) -> NamedQueries | None:
     """Return the points that a run was asked to track, or None if it tracks its default grid.
@@ -91,7 +93,9 @@ def read_saved_queries(folder: Path, frames: RunFrames) -> NamedQueries | None:
             check_queries(np.reshape(given, (-1, 3)), len(frames), frames.region)
         )
 
-    path = find_input(given, folder)
+    path = find_recorded(given, folder)
+    if not path.exists():
+        path = _search_input(given, folder.absolute())
     file = path if path.exists() else find_track_file(folder)
     if file is None:
         raise OmniError(

@@ -18,7 +18,7 @@ from pydantic import (
 from omni.errors import OmniError
 from omni.runtime.limits import MAX_EDITS, MAX_NAME_CHARACTERS
 from omni.tracking.edits.edit import IMAGE_KINDS, POINT_KINDS, RANGE_KINDS, Edit, EditKind
-from omni.tracking.edits.frames import SourceFrame
+from omni.tracking.edits.frames import FrameNumber, SourceFrame
 
 __all__ = [
     "IndexedLog",
@@ -120,7 +120,7 @@ class StoredEdit:
     track: SourcePoint | None = None
     name: str = ""
     frame: SourceFrame | None = None
-    last: int = 0
+    last: FrameNumber = 0
     x: _Number = 0.0
     y: _Number = 0.0
     text: _Text = ""

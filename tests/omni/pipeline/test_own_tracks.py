@@ -127,3 +127,89 @@ def test_an_export_of_rejected_tracks_only_is_refused(edits, points, capsys):
     edits.add(Edit("reject", NOSE), Edit("reject", TAIL))
     assert run_cli("export", "run", "-o", "out.csv", *points) == 2
     assert "rejected" in capsys.readouterr().err and not Path("out.csv").exists()
+
+
+def test_a_track_is_edited_and_measured_by_its_name(edits, caplog, capsys):
+    assert run_cli("edit", "run", "--pin", "a:b:3,5,40", "--name", "nose:a:b") == 0
+    assert edits.active == [PIN, Edit("name", NOSE, text="a:b")] and "not among" not in caplog.text
+    assert run_cli("edit", "run", "--name", "a:b:snout") == 0
+    points = "--points", "0,16.5,30.5", "0,10.5,20.5", "0,20,20", "--min-confidence", "0"
+    assert run_cli("measure", "run", "-o", "out.csv", *points) == 0
+    header = Path("out.csv").read_text().splitlines()[0]
+    assert all(f"{name}_x_px" in header for name in ("snout", "tail", "point2"))
+    assert write("export run --points 0,10.5,20.5").point_names.tolist() == ["tail"]
+
+    assert run_cli("edit", "run", "--reject", "tial") == 2
+    assert "names: tail" in capsys.readouterr().err
+    assert run_cli("edit", "run", "--reject", "tail", "--name", "1,25,25:snout") == 0
+    assert run_cli("edit", "run", "--reject", "snout") == 2
+    assert "several tracks" in capsys.readouterr().err
+    assert run_cli("measure", "run", "-o", "out.csv", *points) == 2
+    assert "tail was rejected" in capsys.readouterr().err
+
+
+def test_an_edit_of_an_unknown_track_succeeds_and_names_the_nearest(edits, caplog):
+    assert run_cli("edit", "run", "--reject", "0,11.5,20.5") == 0
+    assert "tail (0,10.5,20.5) is the nearest" in caplog.text and len(edits.active) == 1
+    assert run_cli("edit", "run", "--reject", "0,30.5,16.5") == 0
+    assert "y before x, nose" in caplog.text
+    caplog.clear()
+    assert run_cli("edit", "run", "--name", "0,11.5,20.5:known") == 0
+    assert "not among" not in caplog.text
+
+
+def test_a_moved_query_keeps_its_corrections_in_every_output(edits):
+    edits.add(PIN, Edit("reject", TAIL))
+    Path("other.csv").write_text("name,t,y,x\nnose,0,15.5,29.5\n")
+    assert holds_pin(write("export run --queries other.csv"))
+    Path("q.csv").write_text("name,t,y,x\ntail,0,11.5,20.5\nnose,0,17.5,31.5\n")
+    exported = write("export run")
+    assert exported.point_names.tolist() == ["nose"] and holds_pin(exported)
+    converted = write("convert run/tracks.npz")
+    assert converted.visible.any(1).tolist() == [True, False] and holds_pin(converted)
+
+
+@pytest.mark.parametrize(("query", "pixel"), [((16, 30), (16, 30)), ((15.99, 30.99), (15, 30))])
+def test_a_pin_corrects_the_dense_pixel_that_contains_its_query(edits, query, pixel):
+    before = omni.Tracks.load("run/dense.npz").to_images()["tracks"]
+    edits.add(Edit("pin", (0, *query), 3, x=PIN.x, y=PIN.y))
+    run = omni.optimize("run")
+    after = omni.Tracks.load("run/dense.npz").to_images()["tracks"]
+    assert np.argwhere((before != after).any((2, 3))).tolist() == [list(pixel)]
+    center = np.add(pixel[::-1], 0.5)
+    np.testing.assert_allclose(after[pixel][[0, 3]], [center, (PIN.x, PIN.y)], atol=0.01)
+    for exact in (False, True):
+        flow, _ = run.flow(0, 3, exact=exact)
+        np.testing.assert_allclose(center + flow[pixel], (PIN.x, PIN.y), atol=0.01)
+
+
+def test_an_edit_that_changes_no_dense_pixel_does_not_outdate_them(caplog):
+    modified = Path("run/dense.npz").stat().st_mtime_ns
+    assert run_cli("edit", "run", "--name", "nose:snout", "--pin", "1,25,25:3,5,40") == 0
+    assert "tracks.npz lacks" in caplog.text and "dense.npz lacks" not in caplog.text
+    omni.optimize("run")
+    assert Path("run/dense.npz").stat().st_mtime_ns == modified
+
+
+@pytest.mark.parametrize("name", ["tracks.npz", "dense.npz"])
+def test_a_file_knows_its_edits_without_the_report(edits, name):
+    edits.add(PIN, Edit("name", OTHER, text="paw"))
+    omni.optimize("run")
+    Path("run/report.json").unlink()
+    assert holds_pin(write(f"convert run/{name}")) and "edits" not in np.load("out.npz")
+    uncorrected = write(f"convert run/{name} --no-edits")
+    assert not holds_pin(uncorrected) and OTHER not in map(tuple, uncorrected.query_points)
+
+
+def test_an_open_run_edits_the_frames_that_it_has_loaded(edits):
+    run = omni.load("run")
+    assert run_cli("preprocess", "run", "--frames", "1-3") == 0
+    run.edits.add(PIN)
+    assert [edit.first for edit in edits.active] == [2]
+
+
+def test_corrections_outlast_a_damaged_manifest(edits):
+    edits.add(PIN)
+    Path("run/manifest.json").write_text("")
+    assert run_cli("preprocess", "run", "--frames", "1-3") == 0
+    assert [edit.first for edit in edits.active] == [2]

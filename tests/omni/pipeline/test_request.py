@@ -432,16 +432,18 @@ def test_a_damaged_request_loses_no_work(options, refused):
     assert list_versions() == before
 
 
-def test_corrections_are_kept_while_their_frames_are_and_need_overwrite_otherwise(refused):
+def test_corrections_outlast_other_frames_and_another_video(refused, caplog):
     sh("edit run --pin 0,16,30:2,14,27")
-    edits = Path("run/edits.json").read_bytes()
-    sh("preprocess run --frames 1-4 --set data.resolution=24 --overwrite")
-    assert Path("run/edits.json").read_bytes() == edits
-    for options in ("--frames all", "--frames 1-2", "--region 0,0,28,32"):
-        assert "--overwrite" in refused(f"preprocess run {options}")
-    sh("preprocess run --frames all --overwrite")
+    (pin,) = omni.load("run").edits.active
+    sh("preprocess run --frames 1-2")
+    assert not omni.load("run").edits.active and "no effect" in caplog.text
+    np.save("clip.npy", FRAMES[::-1])
+    assert "--overwrite" in refused("preprocess run --frames 1-3")
+    sh("preprocess run --frames 1-3 --overwrite")
     assert not omni.load("run").edits.active
-    assert Path("run/edits-discarded-1.json").read_bytes() == edits
+    np.save("clip.npy", FRAMES)
+    sh("preprocess run")
+    assert omni.load("run").edits.active == [pin]
 
 
 @pytest.mark.parametrize(

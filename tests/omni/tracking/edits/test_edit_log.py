@@ -98,6 +98,25 @@ def test_tracks_are_rejected_hidden_shown_and_split(run_copy, tmp_path):
     assert kept == [0, 5], "the rejected track is omitted, but its split-off part remains"
 
 
+def test_a_split_before_the_query_leaves_it_the_later_frames(run_copy):
+    query, start = (5.0, 40.0, 70.0), (3.0, 38.0, 64.0)
+    run_copy.edits.add(Edit("pin", query, 1, x=50, y=30), Edit("pin", query, 7, x=80, y=45))
+    run_copy.edits.add(Edit("split", query, 3, x=64, y=38))
+    halves = track_points(run_copy, query, start)
+    assert halves.visible[0, 5] and not halves.visible[0, :4].any()
+    assert halves.visible[1, 3] and not halves.visible[1, 4:].any()
+    np.testing.assert_allclose(halves.tracks[[0, 1], [7, 1]], [(80, 45), (50, 30)], atol=0.01)
+    with pytest.raises(OmniError, match="correct the track 3,38,64"):
+        run_copy.edits.add(Edit("pin", query, 2, x=50, y=30))
+
+
+def test_an_export_has_every_part_of_a_track_that_was_split_twice(run_copy, tmp_path):
+    for frame in (6, 3):
+        run_copy.edits.add(Edit("split", ON_SQUARE, frame, x=55 + 3 * frame, y=35 + frame))
+    export(run_copy, tmp_path / "parts.npz", queries=np.array([ON_SQUARE], np.float32))
+    assert Tracks.load(tmp_path / "parts.npz").visible.sum(1).tolist() == [3, 3, 2]
+
+
 def test_a_pin_ends_only_the_occlusion_that_it_lies_in(run_copy):
     run_copy.edits.add(Edit("hide", ON_SQUARE, 1, 3), Edit("hide", ON_SQUARE, 6, 7))
     run_copy.edits.add(Edit("pin", ON_SQUARE, 2, x=61, y=37))
@@ -303,7 +322,7 @@ def test_invalid_edit_is_rejected(broken, tmp_path):
         print(EditLog(tmp_path).history)
 
 
-@pytest.mark.parametrize("version", [1, 3])
+@pytest.mark.parametrize("version", [1, 4])
 def test_other_format_versions_are_rejected(tmp_path, version):
     (tmp_path / "edits.json").write_text(json.dumps({"version": version, "changes": []}))
     with pytest.raises(OmniError, match="unsupported format"):
