@@ -49,11 +49,11 @@ _held_locks: PerProcess[dict[Path, tuple[int, dict]]] = PerProcess(dict)
 
 
 @contextmanager
-def lock_run(run: Path) -> Iterator[None]:
+def lock_run(run: Path, wait: float = WAIT_SECONDS) -> Iterator[None]:
     """Lock a run folder, creating it if necessary. The lock is reentrant within a thread.
 
     Raises:
-        BusyError: Another process or thread holds the lock.
+        BusyError: Another process or thread still holds the lock after `wait` seconds.
         OmniError: The folder is not writable.
     """
     folder = run.resolve()
@@ -66,7 +66,7 @@ def lock_run(run: Path) -> Iterator[None]:
     with ExitStack() as stack:
         try:
             folder.mkdir(parents=True, exist_ok=True)
-            lock = _acquire(paths.lock, WAIT_SECONDS)
+            lock = _acquire(paths.lock, wait)
             stack.callback(lock.release)
             owner = stack.enter_context(_record_owner(paths))
         except Timeout:

@@ -43,6 +43,9 @@ __all__ = ["Change", "EditLog", "parse_edit"]
 
 log = logging.getLogger(__name__)
 
+WAIT_SECONDS = 30.0
+"""Time for which a change waits for those of other processes, rather than being refused."""
+
 
 @dataclass(frozen=True)
 class Change:
@@ -172,7 +175,7 @@ class EditLog:
             if edit.kind in IMAGE_KINDS and not (self._image_folder / edit.text).is_file():
                 raise OmniError(f"{self._image_folder / edit.text} is missing: draw it again")
 
-        with lock_run(self._image_folder):
+        with lock_run(self._image_folder, WAIT_SECONDS):
             timestamp = datetime.now(UTC).isoformat(timespec="seconds")
             applied = [change for change in self.read_changes() if not change.undone]
             saved = self._read_saved_queries(frames)
@@ -214,7 +217,7 @@ class EditLog:
         stored = self._parse()
         changes = stored.changes if isinstance(stored, StoredLog) else None
         if changes is None or complete_changes(changes, frames, saved) != changes:
-            with lock_run(self._image_folder):
+            with lock_run(self._image_folder, WAIT_SECONDS):
                 self._save(complete_changes(self.read_changes(), frames, saved))
 
     def read_changes(self) -> list[StoredChange]:
@@ -326,7 +329,7 @@ class EditLog:
         """Undo one change, or redo one if `undone` is False; return it if there was one."""
         if not self._path.exists():
             return None
-        with lock_run(self._image_folder):
+        with lock_run(self._image_folder, WAIT_SECONDS):
             changes = self.read_changes()
             history = self.history
             movable = [k for k, c in enumerate(history) if c.edits and c.undone != undone]

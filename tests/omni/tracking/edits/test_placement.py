@@ -2,6 +2,8 @@
 
 import json
 import logging
+import time
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
 
@@ -12,6 +14,7 @@ from PIL import Image
 from omni.config import DataConfig
 from omni.errors import OmniError
 from omni.io.video.source import open_video
+from omni.tracking.edits import log
 from omni.tracking.edits.edit import Edit
 from omni.tracking.edits.frames import RunFrames
 from omni.tracking.edits.log import EditLog
@@ -196,6 +199,14 @@ def test_a_split_does_not_revive_an_occlusion_that_a_pin_has_ended(query):
 def test_the_new_half_of_a_split_outlasts_the_old_one():
     open_log().add(PIN, Edit("split", TAIL, 4, x=5, y=6))
     assert {edit.query for edit in open_log("3-9").active} == {(1, 6, 5)}
+
+
+def test_simultaneous_edits_wait_for_each_other(monkeypatch):
+    write = log.write_atomic
+    monkeypatch.setattr(log, "write_atomic", lambda *both: (time.sleep(0.15), write(*both)))
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(open_log().add, [replace(PIN, first=frame) for frame in (1, 2, 3)]))
+    assert sorted(edit.first for edit in open_log().active) == [1, 2, 3]
 
 
 def write_indexed_log(*changes):
