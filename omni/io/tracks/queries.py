@@ -1,6 +1,8 @@
 """Read query points from `.npz` files and text tables."""
 
+from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import numpy as np
 
@@ -10,17 +12,21 @@ from omni.geometry.queries import QueryOrder, check_queries, convert_queries
 from omni.geometry.region import Region
 from omni.geometry.timeline import Timeline
 from omni.io.tracks.data import parse_frame_size, read_point_names, read_timeline
-from omni.io.tracks.query_tables import read_query_table
+from omni.io.tracks.query_formats import is_table
+from omni.io.tracks.query_tables.frames import locate_frames
+from omni.io.tracks.query_tables.reading import read_query_table
 from omni.io.tracks.reading import first_visible_queries, read_track_arrays
 from omni.runtime.archives import require_arrays
+
+if TYPE_CHECKING:
+    from omni.io.calibration import Calibration
+    from omni.io.video.source import VideoSource
+    from omni.storage.store import Store
 
 __all__ = ["Queries", "apply_order", "read_queries", "read_valid_queries"]
 
 Queries = Path | str | np.ndarray | None
 """(N, 3) or (1, N, 3) points in original pixels, a file of points, or None for a grid."""
-
-_TABLE_SUFFIXES = (".csv", ".tsv", ".txt")
-"""Extensions of the query files that are read as text tables."""
 
 
 def apply_order(queries: Queries, order: QueryOrder) -> Queries:
@@ -42,33 +48,35 @@ def read_queries(path: Path | str) -> tuple[np.ndarray, list[str] | None]:
     Args:
         path: An `.npz` file with `query_points` (N, 3) or with tracks, and optionally
             `point_names` (N,); a table with the columns `t`, `y`, `x` and optionally `name`; or a
-            point table saved by napari or ImageJ. Tables may use commas, semicolons, tabs or spaces
-            as separators, and decimal commas.
+            point table saved by napari, ImageJ or TrackMate. Tables may use commas, semicolons,
+            tabs or spaces as separators, and decimal commas.
 
     Returns:
         (N, 3) float32 queries (t, y, x), and their names, or None if no query has one. The name of
         an unnamed query is empty.
 
     Raises:
-        OmniError: The file is missing, unreadable, empty or malformed, or a value is not finite.
+        OmniError: The file is missing, unreadable, empty or malformed, a value is not finite, or
+            its units need the video.
     """
     data, names, _ = _read_file(Path(path))
     return data["query_points"], names
 
 
 def read_valid_queries(
-    path: Path | str, timeline: Timeline, region: Region
+    path: Path | str, timeline: Timeline, region: Region, video: VideoSource | Store | None = None
 ) -> tuple[np.ndarray, list[str] | None]:
     """Do `read_queries` for the processed frames and region of a video, and check the points.
 
-    The points are converted if the file states its own frame numbers or frame size.
+    The points are converted if the file states its own frame numbers, frame size or units.
+    `video`, or the store of its run, supplies the size of a pixel for tables in physical units.
 
     Raises:
         OmniError: `read_queries` or `check_queries` does, which names the point's row and name, or
             a query lies in a frame that is not processed.
     """
     path = Path(path)
-    data, names, rows = _read_file(path)
+    data, names, rows = _read_file(path, timeline, region.video, video)
     points = data["query_points"]
     if np.size(data.get("frame_numbers", ())):
         stated = read_timeline(path, data, data["frame_numbers"].size)
@@ -84,13 +92,28 @@ def read_valid_queries(
     return check_queries(points, len(timeline.times), region, describe), names
 
 
-def _read_file(path: Path) -> tuple[dict[str, np.ndarray], list[str] | None, list[int]]:
+def _read_file(
+    path: Path,
+    timeline: Timeline | None = None,
+    size: tuple[int, int] | None = None,
+    video: VideoSource | Store | None = None,
+) -> tuple[dict[str, np.ndarray], list[str] | None, list[int]]:
     """Return the arrays of a file, the names, and the row of each query if the file is a table."""
-    read = read_query_table if path.suffix.lower() in _TABLE_SUFFIXES else _read_npz
-    data, names, rows = read(path)
+    if is_table(path):
+        data, names, rows = read_query_table(
+            path, timeline, size, partial(_find_calibration, video)
+        )
+    else:
+        data, names, rows = _read_npz(path)
     if len(data["query_points"]) == 0:
         raise OmniError(f"{path} holds no queries: add at least one point")
     return data, names, rows
+
+
+def _find_calibration(video: VideoSource | Store | None) -> Calibration | None:
+    from omni.io.calibration import find_calibration  # loads the image libraries
+
+    return None if video is None else find_calibration(video)
 
 
 def _convert_times(path: Path, t: np.ndarray, stated: Timeline, timeline: Timeline) -> np.ndarray:
@@ -104,9 +127,8 @@ def _convert_times(path: Path, t: np.ndarray, stated: Timeline, timeline: Timeli
             f"{path} is of other frames than the processed ones, and does not state those of its "
             "queries: export it without --times"
         )
-    times = np.interp(numbers, timeline.numbers, timeline.times, np.nan, np.nan)
-    missing = np.isnan(times) | ((t % 1 == 0) & (times % 1 != 0))
-    if missing.any():
+    times = locate_frames(numbers, timeline.numbers, timeline)
+    if (missing := np.isnan(times)).any():
         raise OmniError(
             f"{path} has {missing.sum()} queries in frames that are not processed, such as "
             f"{numbers[missing][0]:g}: the run has the frames {timeline.describe()}. Change "

@@ -8,6 +8,7 @@ import numpy as np
 from tqdm import tqdm
 
 from omni.geometry.labels import resize_nearest
+from omni.io.calibration import serialize_calibration
 from omni.pipeline.job import Job, Keys, Labels, Task, hash_frames
 from omni.preprocess.fixed_layer.detection import Layers
 from omni.preprocess.fixed_layer.fence import write_fence
@@ -68,6 +69,7 @@ def _record_video(job: Job) -> None:
             **serialize_raster(source.raster),
             # A cutout, which is rendered, has no files.
             **({"identity": identify_video(source)} if source.media.files else {}),
+            **serialize_calibration(source),
         }
     )
 
