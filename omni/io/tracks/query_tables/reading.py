@@ -89,7 +89,8 @@ def read_query_table(
 
 
 def _is_header(header: list[str]) -> bool:
-    return find_layout(describe_columns(header)) is not None
+    has_x = "x" in "".join(header)  # a file without a header has thousands of lines to rule out
+    return has_x and find_layout(describe_columns(header)) is not None
 
 
 def _is_comment(header: list[str], cells: list[str]) -> bool:
