@@ -122,6 +122,7 @@ def read_table(
     is_header: Callable[[list[str]], bool],
     expected: str,
     is_comment: Callable[[list[str], list[str]], bool] = lambda header, cells: False,
+    advice: str = "",
 ) -> Table:
     """Read the rows below a table's header, except for empty ones. Short rows get empty cells.
 
@@ -130,6 +131,7 @@ def read_table(
         is_header: Tells whether column names, in the form of `Table.header`, are the header.
         expected: Description of the header for error messages, such as `the columns a and b`.
         is_comment: Given the header, tells whether cells that start with `#` are a comment.
+        advice: Sentence that ends the message about a missing header.
 
     Returns:
         The table. That of an empty file has no columns.
@@ -145,7 +147,7 @@ def read_table(
     top = _split_lines(text[: MAX_HEADER_CHARACTERS + 1])
     if len(text) > MAX_HEADER_CHARACTERS:
         top.pop()  # it may be cut short
-    start, separator, header = _find_header(path, top, is_header, expected)
+    start, separator, header = _find_header(path, top, is_header, expected, advice)
     width = len(header)
     num_separators = text.count(separator)
     if separator == " " and num_separators > MAX_TABLE_CELLS:  # a run of spaces is one separator
@@ -199,7 +201,7 @@ def _count_numbers(cells: Sequence[str]) -> int:
 
 
 def _find_header(
-    path: Path, lines: list[str], is_header: Callable[[list[str]], bool], expected: str
+    path: Path, lines: list[str], is_header: Callable[[list[str]], bool], expected: str, advice: str
 ) -> tuple[int, str, list[str]]:
     """Return the index of the header among the first lines, the separator and the column names."""
     stated = re.match(r'"?sep=([^\w"\r\n])', lines[0], re.IGNORECASE) if lines else None
@@ -215,7 +217,8 @@ def _find_header(
             if found is None or found[1:] != split:
                 found = index, *split
     if found is None:
-        raise OmniError(f"{path} needs a header with {expected}; {_describe_header(lines)}")
+        problem = f"{path} needs a header with {expected}; {_describe_header(lines)}"
+        raise OmniError(f"{problem}. {advice}" if advice else problem)
     start, separator, header = found
     if _is_marked(lines[start]):
         # NumPy writes the header as it is given, whatever separates the numbers.

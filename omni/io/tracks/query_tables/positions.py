@@ -60,8 +60,9 @@ def convert_positions(
     """
     program = layout.program
     unit = _find_unit(table, axes)
+    as_pixels = xy.astype(np.float32) + np.float32(program.center)
     if unit == PIXELS:
-        return xy + program.center
+        return as_pixels
     _check_transforms(table, layout)
     has_unit = bool(unit) or program.is_calibrated
     if (pixel_size := _read_pixel_size(table, layout, unit, has_unit)) is not None:
@@ -74,7 +75,7 @@ def convert_positions(
             "the positions in pixels"
         )
     if calibration is None or size is None:
-        return xy + program.center
+        return as_pixels
 
     scale = np.multiply(
         calibration.pixel_size, METERS[calibration.unit] / METERS[unit] if unit else 1
@@ -82,7 +83,7 @@ def convert_positions(
     stored = xy / scale + program.center + (calibration.origin if program == IMAGEJ else 0)
     fits = inside(stored, calibration.size)
     if not unit and calibration.unit in _PRINT_UNITS and not fits.any():
-        return xy + program.center
+        return as_pixels
     reading = f"{scale[0]:g} {unit or calibration.unit or 'units'} per pixel"
     if not unit:
         reading += f", because {program.name} measures in the unit of the image"
@@ -92,7 +93,7 @@ def convert_positions(
             f"the point lies outside the frame with the video's calibration of {reading}. "
             f"{_IN_PIXELS}",
         )
-    if not np.allclose(stored, xy + program.center):
+    if not np.allclose(stored, as_pixels):
         log.info("reading %s with the video's calibration of %s", table.path.name, reading)
     return rescale(stored, calibration.size, size)
 

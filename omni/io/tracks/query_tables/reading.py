@@ -39,6 +39,11 @@ _SPREADSHEET_ERROR = re.compile(r"#(N/A|NV|[A-Z/0]+[!?])")
 
 _TOTAL = re.compile(r"(grand |sub)?totals?:?|sum(me)?:?", re.IGNORECASE)
 
+_HEADER_ADVICE = (
+    "t counts frames from 0, which other names leave open. A table of napari, ImageJ or TrackMate "
+    "needs a frame column, and its header as it was saved"
+)
+
 _IMAGEJ_SUMMARY = ["Mean", "SD", "Min", "Max"]
 """Labels of the rows that ImageJ's command Summarize appends."""
 
@@ -64,7 +69,7 @@ def read_query_table(
     Raises:
         OmniError: The table is unreadable, malformed or ambiguous.
     """
-    table = read_table(path, _is_header, "the columns t, y and x", _is_comment)
+    table = read_table(path, _is_header, "the columns t, y and x", _is_comment, _HEADER_ADVICE)
     table, units = extract_units(table)
     if not table.rows:
         return {"query_points": np.empty((0, 3), np.float32)}, None, []
@@ -76,14 +81,17 @@ def read_query_table(
     _check_total(table, values)
     check_title(table, layout, (x, y))
     check_single_plane(table, layout)
+    if size:
+        _check_frame_size(table, layout, size)
     t = convert_frames(table, layout, values[:, 0], timeline)
-    if not is_export(table, layout, values[:, 0]):  # its files may be those of --images
-        check_single_video(table, layout, t, timeline)
+    # The files in an export may be those of --images.
+    exempt = ("name", "file") if is_export(table, layout, values[:, 0]) else ("name",)
+    check_single_video(table, layout, t, timeline, exempt)
     xy = convert_positions(table, layout, (x, y), values[:, :0:-1], size, find_calibration)
     with np.errstate(over="ignore"):  # the caller refuses points that are not finite
         data = {"query_points": np.column_stack([t, xy[:, ::-1]]).astype(np.float32)}
-    if (stated_size := _read_frame_size(table, layout, size)) is not None:
-        data["size"] = stated_size
+    if sides := _STATED_SIZE.match(table.preamble):
+        data["size"] = np.array(sides.groups()[::-1], float)
     names = table.read_texts(table.find_column("name")) if "name" in table.header else []
     return data, names if any(names) else None, table.rows
 
@@ -118,15 +126,9 @@ def _check_summary(table: Table, layout: Layout) -> None:
         raise table.error(-count, "ImageJ's summary starts here: delete these four rows")
 
 
-def _read_frame_size(
-    table: Table, layout: Layout, size: tuple[int, int] | None
-) -> np.ndarray | None:
-    """Return the (H, W) that omni's metadata states, and check that of any columns.
-
-    Raises:
-        OmniError: A column states another size than the video's.
-    """
-    for column in layout.select(Role.HEIGHT, Role.WIDTH) if size else ():
+def _check_frame_size(table: Table, layout: Layout, size: tuple[int, int]) -> None:
+    """Refuse a column that states another frame size than the video's (H, W)."""
+    for column in layout.select(Role.HEIGHT, Role.WIDTH):
         sides = table.read_numbers({column.title: column.place}, optional=True)[:, 0]
         for row in np.flatnonzero(np.abs(sides - size[column.role == Role.WIDTH]) > 0)[:1]:
             raise table.error(
@@ -134,5 +136,3 @@ def _read_frame_size(
                 f"{column.title} is {sides[row]:g}, but the video is {size[1]}x{size[0]}: give the "
                 "positions in its pixels, and delete that column",
             )
-    stated = _STATED_SIZE.match(table.preamble)
-    return np.array(stated.groups()[::-1], float) if stated else None

@@ -2,7 +2,7 @@
 
 import math
 import re
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from pathlib import PureWindowsPath
 
 import numpy as np
@@ -37,14 +37,17 @@ def check_single_plane(table: Table, layout: Layout) -> None:
 
 
 def check_single_video(
-    table: Table, layout: Layout, t: np.ndarray, timeline: Timeline | None
+    table: Table, layout: Layout, t: np.ndarray, timeline: Timeline | None, exempt: Collection[str]
 ) -> None:
-    """Raise `OmniError` if a column names several videos, or other frames than the (N,) `t`."""
+    """Raise `OmniError` if a column names several videos, or other frames than the (N,) `t`.
+
+    The columns with the `exempt` titles are not checked.
+    """
     for column in layout.select(Role.VIDEO, Role.OTHER):
         cells = table.columns[column.place]
         is_label = layout.program == IMAGEJ and column.title == "label" and ":" in cells[0]
-        is_file = column.title != "name" and _FOOTAGE.match(cells[0].strip())
-        if column.role == Role.OTHER and not (is_label or is_file):
+        is_file = _FOOTAGE.match(cells[0].strip())
+        if column.title in exempt or not (column.role == Role.VIDEO or is_label or is_file):
             continue
         videos = _list_distinct(_name_video(cell, is_label) for cell in _list_distinct(cells))
         if not _names_frames(table, column, videos, t, timeline) and len(videos) > 1:

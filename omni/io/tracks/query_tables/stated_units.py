@@ -18,10 +18,11 @@ _POSITIONS = Role.X, Role.Y
 _TIMES = Role.INDEX, Role.CLOCK
 
 _TITLE_UNIT = re.compile(
-    r"\b(?:units?|coordinates?|positions?|times?|[xyt])(?: are| is)?(?: in |\s*[:=(\[]\s*)(\w+)",
+    r"\b(?:units?|coordinates?|positions?|times?|[xyt])(?: are| is)?(?: in |\s*[:=(\[]\s*)(\w+)\b"
+    r"(?![)\]]?\s*[:=,;\t]\s*\d)",
     re.IGNORECASE,
 )
-"""A phrase such as `Units: mm` or `t in seconds`."""
+"""A phrase such as `Units: mm` or `t in seconds`, but not `Exposure time (ms): 20`."""
 
 
 def extract_units(table: Table) -> tuple[Table, list[str]]:

@@ -158,6 +158,7 @@ def test_a_column_that_contradicts_the_plain_reading_is_refused(read, column, me
         "seconds,frame,y,x\n0,1,20,60\n0.083,3,50,32\n",
         "t,y,x\nms,um,um\n0,5,15\n80,12.5,8\n",
         "t,y,x,time_unit\n0,20,60,ms\n80,50,32,ms\n",
+        "Exposure time (ms): 20\nt,y,x\n0,20,60\n2,50,32\n",
         "Positions in pixels, 0.25 µm each\nt,y,x\n0,20,60\n2,50,32\n",
     ],
 )
@@ -194,6 +195,7 @@ def test_other_layouts_and_units_give_the_same_points(read, text):
         ("t (s),frame,y,x\n0.08,5,20,60\n", TIMED, "not the same frame"),
         ("time,y,x\n0.5,20,60\n", {}, r"row 2: time is 0.5.*time \(s\)"),
         ("t,y,x\n0,20,60\n0.08,50,32\n", TIMED, r"row 3: t is 0.08.*t \(frames\)"),
+        ("track,frame,x,y,time,video\n0,0,9,9,0,a\n0,0,9,9,0,b\n", TIMED, "several videos"),
         ("time,frame,y,x\n0,0,20,60\n0,2,50,32\n", TIMED, "not the same frame"),
     ],
 )
