@@ -1,7 +1,7 @@
 """Export tracks as a COLMAP database of keypoints and pairwise matches.
 
 COLMAP uses the same pixel convention as omni. To estimate cameras and poses from the database, run
-`colmap mapper --database_path ...`.
+`colmap mapper --database_path ...`, or `view_graph_calibrator` and then `global_mapper`.
 """
 
 import errno
@@ -11,11 +11,15 @@ from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from itertools import combinations
 from pathlib import Path
+from typing import NamedTuple
 
+import cv2
 import numpy as np
 
+from omni.geometry.subsampling import evenly_spaced_indices
 from omni.io.tracks.data import TrackData
 from omni.io.tracks.metadata import require_integer_frames
+from omni.runtime.threads import map_in_order
 
 __all__ = ["write"]
 
@@ -48,12 +52,30 @@ _OPENCV_MODEL_ID = 4
 """COLMAP's code for a camera with a focal length per axis, as non-square pixels need."""
 _UNCALIBRATED_GEOMETRY_ID = 3
 """COLMAP's code for a two-view geometry with unknown intrinsics."""
+_PLANAR_GEOMETRY_ID = 6
+"""COLMAP's code for two views that a homography relates, so that they tell no focal length."""
+_DEGENERATE_GEOMETRY_ID = 1
+"""COLMAP's code for matches that fit no geometry."""
 _MAX_IMAGE_ID = 2147483647
 """Factor with which COLMAP packs two image IDs into the ID of their pair."""
 _FOCAL_LENGTH_FACTOR = 1.2
 """Initial focal length as a multiple of the longer image side (COLMAP's default)."""
 _MIN_MATCHES = 15
 """COLMAP ignores image pairs with fewer matches."""
+_MAX_FITTED_MATCHES = 256
+"""Number of a pair's matches to which its geometry is fitted. Every pair of frames needs a fit."""
+_MAX_ERROR_PX = 1.0
+"""Inlier threshold of that fit: the one with which COLMAP estimates poses after calibrating."""
+_MIN_PLANAR_INLIER_RATIO = 0.8
+"""Share of the epipolar inliers that a homography must reach for a planar pair, as in COLMAP."""
+
+
+class _Geometry(NamedTuple):
+    """COLMAP's code for the geometry of a pair, and its matrices as row-major float64."""
+
+    config: int
+    fundamental: bytes | None
+    homography: bytes | None
 
 
 def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
@@ -79,6 +101,16 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
     visible = tracks.visible.T
     keypoint_index = np.cumsum(visible, axis=1) - 1  # (T, N) row among the keypoints of each frame
     is_matched = np.zeros(len(image_names), bool)
+
+    def match(pair: tuple[int, int]) -> tuple[int, int, np.ndarray, _Geometry | None]:
+        first, second = pair
+        covisible = np.flatnonzero(visible[first] & visible[second])
+        if len(covisible) < _MIN_MATCHES:
+            return first, second, covisible, None
+        sample = covisible[evenly_spaced_indices(len(covisible), _MAX_FITTED_MATCHES)]
+        geometry = _fit_geometry(tracks.tracks[sample, first], tracks.tracks[sample, second])
+        return first, second, covisible, geometry
+
     with _open_database(path) as database:
         database.executescript(_SCHEMA_SQL)
         camera_row = (1, model, width, height, camera.tobytes(), 0)
@@ -91,9 +123,9 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
             )
             row = (t + 1, len(points), 2, points.tobytes())
             database.execute("INSERT INTO keypoints VALUES (?, ?, ?, ?)", row)
-        for first, second in combinations(range(len(image_names)), 2):
-            covisible = visible[first] & visible[second]
-            if covisible.sum() < _MIN_MATCHES:
+        pairs = combinations(range(len(image_names)), 2)
+        for first, second, covisible, geometry in map_in_order(match, pairs):
+            if geometry is None:
                 continue
             is_matched[[first, second]] = True
             matched = np.stack(
@@ -101,9 +133,11 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
             ).astype(np.uint32)
             row = (_MAX_IMAGE_ID * (first + 1) + second + 1, len(matched), 2, matched.tobytes())
             database.execute("INSERT INTO matches VALUES (?, ?, ?, ?)", row)
-            geometry = (*row, _UNCALIBRATED_GEOMETRY_ID, None, None, None, None, None)
-            placeholders = ", ".join("?" * len(geometry))
-            database.execute(f"INSERT INTO two_view_geometries VALUES ({placeholders})", geometry)
+            database.execute(
+                "INSERT INTO two_view_geometries (pair_id, rows, cols, data, config, F, H) "
+                "VALUES (?, ?, ?, ?, ?, ?, ?)",
+                (*row, *geometry),
+            )
     if not is_matched.all():
         _log.warning(
             "COLMAP cannot register %d of the %d frames, which share fewer than %d visible tracks "
@@ -112,6 +146,24 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
             len(is_matched),
             _MIN_MATCHES,
         )
+
+
+def _fit_geometry(first: np.ndarray, second: np.ndarray) -> _Geometry:
+    """Fit the geometry of two views to their matched positions (M, 2), despite moving objects."""
+    fundamental, inliers = cv2.findFundamentalMat(
+        first, second, cv2.USAC_FAST, _MAX_ERROR_PX, confidence=0.999, maxIters=500
+    )
+    # Its error has two dimensions and lies in one image. A dominant plane needs few samples.
+    homography, planar = cv2.findHomography(
+        first, second, cv2.USAC_FAST, 2 * _MAX_ERROR_PX, maxIters=50
+    )
+    num_inliers = 0 if fundamental is None else inliers.sum()
+    if homography is not None and planar.sum() > _MIN_PLANAR_INLIER_RATIO * num_inliers:
+        config = _PLANAR_GEOMETRY_ID
+    else:
+        config = _DEGENERATE_GEOMETRY_ID if fundamental is None else _UNCALIBRATED_GEOMETRY_ID
+    blobs = [None if matrix is None else matrix.tobytes() for matrix in (fundamental, homography)]
+    return _Geometry(config, *blobs)
 
 
 @contextmanager

@@ -85,6 +85,23 @@ def test_pycolmap_recovers_the_cameras(tracks):
     assert_has_true_cameras(pycolmap.incremental_mapping("tracks.db", ".", ".")[0])
 
 
+@pytest.mark.parametrize("num_resting", [0, 20])
+def test_pycolmap_calibrates_the_camera_for_its_global_mapper(tracks, num_resting):
+    """Frames of a resting camera, moving objects and noise must not distort the focal length."""
+    pycolmap = pytest.importorskip("pycolmap", reason="needs pycolmap: pip install pycolmap")
+    tracks.tracks[:40] += np.arange(NUM_FRAMES, dtype=np.float32)[:, None] * (1, 3)
+    count = NUM_FRAMES + num_resting
+    tracks = tracks.select_times(np.arange(count).clip(max=NUM_FRAMES - 1))
+    tracks.tracks[:] += np.random.default_rng(1).normal(0, 0.1, tracks.tracks.shape)
+    names = np.array([f"{t:02d}.png" for t in range(count)])
+    replace(tracks, timeline=replace(Timeline.uniform(count), names=names)).save("tracks.db")
+    assert pycolmap.calibrate_view_graph("tracks.db")
+    with pycolmap.Database.open("tracks.db") as database:
+        assert database.read_camera(1).params[0] == pytest.approx(350, rel=0.03)
+    if not num_resting:
+        assert_has_true_cameras(pycolmap.global_mapping("tracks.db", ".", ".")[0])
+
+
 def test_blender_asks_for_a_clip_if_none_is_open(tracks, tmp_path, require_program):
     require_program("blender", "blender")
     tracks.save("tracks.py")
