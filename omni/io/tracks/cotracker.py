@@ -6,6 +6,7 @@ from pathlib import Path
 import numpy as np
 
 from omni.io.tracks.data import TrackData, optional_arrays
+from omni.io.tracks.rows import index_queries_by_row, warn_about_skipped_frames
 
 __all__ = ["to_cotracker", "write"]
 
@@ -23,7 +24,8 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
     x, y).
     """
     positions, visible = to_cotracker(tracks)
-    queries = tracks.query_points[:, [0, 2, 1]] - np.array([0, 0.5, 0.5], np.float32)
+    warn_about_skipped_frames(tracks, "CoTracker")
+    queries = index_queries_by_row(tracks)[:, [0, 2, 1]] - np.array([0, 0.5, 0.5], np.float32)
     with open(path, "wb") as file:
         np.savez(
             file,

@@ -12,6 +12,7 @@ import numpy as np
 from omni.errors import OmniError
 from omni.io.tracks.data import TrackData, optional_arrays
 from omni.io.tracks.metadata import require_integer_frames
+from omni.io.tracks.rows import warn_about_skipped_frames
 
 __all__ = ["write"]
 
@@ -27,6 +28,7 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
     require_integer_frames(tracks)
     if not np.array_equal(tracks.timeline.times, np.arange(len(tracks.timeline.times))):
         raise OmniError("MoSca's file holds every frame in order, without times: omit --times")
+    warn_about_skipped_frames(tracks, "MoSca")
     with open(path, "wb") as file:
         np.savez(
             file,

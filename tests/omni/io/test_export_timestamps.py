@@ -77,7 +77,8 @@ def export_and_read_times(tracks, folder):
             data = json.loads(re.search(r'json.loads\(r"""\n(.*)\n"""\)', text, re.S)[1])
             exported[name] = data[0][1], None
         else:
-            exported[name] = [int(row.split(",")[0]) for row in text.splitlines()[3:]], None
+            rows = enumerate(text.splitlines()[3:])
+            exported[name] = [t for t, row in rows if row.split(",")[1]], None
     return exported
 
 

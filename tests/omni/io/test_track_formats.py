@@ -6,6 +6,7 @@ import re
 import sqlite3
 import sys
 import tracemalloc
+from contextlib import closing
 from dataclasses import replace
 
 import numpy as np
@@ -199,11 +200,13 @@ def read_deeplabcut_h5(path, tracks):
 
 
 def read_bodyparts(frame):
+    """Take row t for frame t, as DeepLabCut does."""
+    assert frame.index.tolist() == list(range(len(frame)))
     assert [str(level) for level in frame.columns.names][:1] == ["scorer"]
     values = frame.to_numpy(float).reshape(len(frame), -1, 3)
     return {
-        (n, int(number)): tuple(values[t, n, :2] + 0.5)
-        for t, number in enumerate(frame.index)
+        (n, t): tuple(values[t, n, :2] + 0.5)
+        for t in range(len(frame))
         for n in range(values.shape[1])
         if np.isfinite(values[t, n, 0])
     }
@@ -701,7 +704,9 @@ def resample_tracks(tracks, times):
 
 
 @pytest.mark.parametrize("times", [[0, 2, 4], [3, 4, 7], [5], [4, 3, 0]])
-@pytest.mark.parametrize("name", ["nuke", "equalizer", "blender", "aftereffects"])
+@pytest.mark.parametrize(
+    "name", ["nuke", "equalizer", "blender", "aftereffects", "deeplabcut", "deeplabcut_h5"]
+)
 def test_frame_subset_keeps_source_numbers(tmp_path, name, times):
     tracks, path = make_tracks(), tmp_path / "tracks"
     resample_tracks(tracks, times).save(path, format=name)
@@ -723,6 +728,46 @@ def test_integer_frame_formats_reject_fractional_and_repeated_times(tmp_path, na
         with pytest.raises(OmniError, match=message):
             resample_tracks(make_tracks(4), times).save(tmp_path / "tracks", format=name)
     assert not list(tmp_path.iterdir())
+
+
+def test_deeplabcut_gets_empty_rows_for_skipped_frames(tmp_path):
+    tracks = replace(make_tracks(1, 2), timeline=Timeline.uniform(9).select_range(range(2, 5, 2)))
+    tracks.save(tmp_path / "t.csv", format="deeplabcut")
+    rows = (tmp_path / "t.csv").read_text().splitlines()[3:]
+    assert [row for row in rows if row.endswith(",,,0.0")] == [f"{t},,,0.0" for t in (0, 1, 3)]
+    assert len(rows) == 5
+    with pytest.raises(OmniError, match="no frame -1"):
+        tracks.save(tmp_path / "t.csv", format="deeplabcut", first_frame=-3)
+
+
+@pytest.mark.parametrize("name", ["cotracker", "tapvid"])
+def test_queries_count_the_rows_of_formats_without_frame_numbers(tmp_path, caplog, name):
+    tracks = replace(make_tracks(2), visible=np.ones((2, 9), bool))
+    tracks.query_points[0] = 4, *tracks.tracks[0, 4, ::-1]
+    tracks.save(path := tmp_path / f"t{SUFFIX[name]}", format=name)
+    assert not caplog.text
+    tracks.select_times([2, 4, 6]).save(path, format=name)
+    assert "frames 1003 to 1007 in steps of 2" in caplog.text
+    expected = [[1, *tracks.tracks[0, 4, ::-1]], [0, *tracks.tracks[1, 2, ::-1]]]
+    np.testing.assert_allclose(load_truth(path).query_points, expected, atol=TOLERANCE_PX)
+
+
+def test_colmap_gets_the_geometry_of_each_pair(tmp_path):
+    """A camera moves sideways past points at several depths, then rests, and then all coincide."""
+    tracks = replace(make_tracks(60, 4), visible=np.ones((60, 4), bool))
+    xy = tracks.tracks
+    xy[:, 1] = xy[:, 2] = 1.1 * xy[:, 0] + np.linspace(0, 30, 60)[:, None] * (1, 0.5)
+    xy[:, 3] = 7
+    tracks.save(tmp_path / "t.db")
+    with closing(sqlite3.connect(tmp_path / "t.db")) as database:
+        pairs = database.execute("SELECT config, F, H FROM two_view_geometries").fetchall()
+    assert [pairs[k][0] for k in (0, 3)] == [3, 6]
+    assert all(fundamental for config, fundamental, _ in pairs if config == 3)
+    first, second = (np.c_[xy[:, t], np.ones(60)] for t in (0, 1))
+    lines = first @ np.frombuffer(pairs[0][1]).reshape(3, 3).T
+    assert np.abs((lines * second).sum(1) / np.hypot(*lines.T[:2])).max() < 0.01
+    homography = np.frombuffer(pairs[3][2]).reshape(3, 3)
+    np.testing.assert_allclose(homography / homography[2, 2], np.eye(3), atol=1e-3)
 
 
 def test_npz_csv_and_usd_keep_fractional_times(tmp_path):
