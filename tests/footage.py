@@ -54,7 +54,7 @@ def ffmpeg(*arguments):
     return subprocess.check_output([*command, *map(str, arguments)])
 
 
-def write_movie(path, frames, aspect=1, rotation=0, aperture=None, hdr=""):
+def write_movie(path, frames, aspect=1, rotation=0, aperture=None, hdr="", chroma=420):
     """Write RGB frames (T, h, w, 3) of uint8 or uint16 as a lossless H.264 movie.
 
     Args:
@@ -62,6 +62,7 @@ def write_movie(path, frames, aspect=1, rotation=0, aperture=None, hdr=""):
         rotation: Counterclockwise rotation for display, in degrees.
         aperture: Clean aperture (x, y, width, height) in stored pixels.
         hdr: FFmpeg's name of the HDR transfer function that the frames are encoded with.
+        chroma: Chroma subsampling.
     """
     frames = np.asarray(frames)
     height, width = frames.shape[1:3]
@@ -74,7 +75,7 @@ def write_movie(path, frames, aspect=1, rotation=0, aperture=None, hdr=""):
         filters += f":color_primaries=bt2020:color_trc={hdr}"
     upright = path.with_stem("upright")
     source = "-f", "rawvideo", "-pix_fmt", layout, "-s", f"{width}x{height}", "-i", raw
-    encoding = "-qp", 0, "-g", 4, "-pix_fmt", "yuv420p10le" if hdr else "yuv420p"
+    encoding = "-qp", 0, "-g", 4, "-pix_fmt", f"yuv{chroma}p10le" if hdr else f"yuv{chroma}p"
     ffmpeg(*source, "-vf", filters, *encoding, upright)
     ffmpeg("-display_rotation", rotation, "-i", upright, "-c", "copy", path)
     if aperture:

@@ -51,6 +51,6 @@ class Flow(NamedTuple):
 
 def convert_flow(flow: Flow, raster: Raster) -> Flow:
     """Convert a flow from displayed pixels to those of the frames that FFmpeg extracts."""
-    raster = raster.drop_border()
     visible = raster.resample(flow.visible.astype(np.uint8), cv2.INTER_NEAREST_EXACT) > 0
-    return Flow(raster.scale_vectors(raster.resample(flow.flow)), visible)
+    vectors = raster.crop(raster.resample(flow.flow, border=np.nan), raster.extracted)
+    return Flow(raster.scale_vectors(vectors), raster.crop(visible, raster.extracted))

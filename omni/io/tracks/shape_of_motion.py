@@ -109,6 +109,9 @@ def _sort_by_pixel(tracks: TrackData, source: int) -> np.ndarray:
     """Return the indices of the tracks that start in a frame, in the row-major order of pixels."""
     rows = np.flatnonzero(tracks.query_points[:, 0] == tracks.timeline.times[source])
     yx = np.floor(tracks.query_points[rows, 1:])
+    if tracks.raster and any(tracks.raster.aperture_rounding):  # FFmpeg cuts off a row or a column
+        shown = inside(yx[:, ::-1] + 0.5, tracks.size)
+        rows, yx = rows[shown], yx[shown]
     if inside(yx[:, ::-1] + 0.5, tracks.size).all():
         pixels = np.ravel_multi_index(tuple(yx.astype(int).T), tracks.size)
         order = np.unique(pixels, return_index=True)[1]

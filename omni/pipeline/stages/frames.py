@@ -9,6 +9,7 @@ from tqdm import tqdm
 
 from omni.geometry.labels import resize_nearest
 from omni.io.calibration import serialize_calibration
+from omni.io.video.stored_raster import add_aperture_rounding
 from omni.pipeline.job import Job, Keys, Labels, Task, hash_frames
 from omni.preprocess.fixed_layer.detection import Layers
 from omni.preprocess.fixed_layer.fence import write_fence
@@ -66,7 +67,7 @@ def _record_video(job: Job) -> None:
             "num_frames": source.num_frames,
             **({"damaged": damaged} if damaged else {}),
             **serialize_timeline(source.timeline),
-            **serialize_raster(source.raster),
+            **serialize_raster(add_aperture_rounding(source.raster, source.path)),
             # A cutout, which is rendered, has no files.
             **({"identity": identify_video(source)} if source.media.files else {}),
             **serialize_calibration(source),

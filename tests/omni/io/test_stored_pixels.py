@@ -21,14 +21,18 @@ from omni.geometry.raster import Raster
 from omni.geometry.region import Region
 from omni.geometry.timeline import Timeline
 from omni.io.exr_maps import convert_to_stored
+from omni.io.flo import Flow, convert_flow
 from omni.io.tracks.api import Tracks
 from omni.io.tracks.queries import read_valid_queries
 from omni.io.video.source import open_video
+from omni.io.video.stored_raster import add_aperture_rounding, find_raster
 from omni.storage.manifest import parse_raster, serialize_raster
 from tests.commands import FAST_OPTIONS, run_cli
 from tests.footage import ffmpeg, pan, write_movie, write_plate
 
 RASTER = Raster((80, 224), (96, 128), (10, 4, 112, 80), 2.0)
+ROUNDED = Raster((79, 111), (96, 128), (9, 3, 111, 79), 1.0, (-1, -1, -1, -1))
+SHIFTED = Raster((80, 112), (96, 128), (9, 3, 112, 80), 1.0, (-1, -1, 0, 0))
 CORNERS = [(41, 20.5), (181, 20.5), (41, 60.5), (181, 60.5)]
 """Displayed positions. The first is at (30.5, 24.5) in the stored frame, or 71.5 from below."""
 MOVIE = Timeline.uniform(3, 24)
@@ -112,12 +116,62 @@ def test_exports_hit_a_dot_in_the_frames_of_opencv_and_ffmpeg(tmp_path, rotation
     np.testing.assert_allclose(xy, locate(cv2.imread(str(tmp_path / "1.png"))), atol=0.01)
 
 
+@pytest.mark.parametrize(
+    "chroma, rotation, aperture",
+    [
+        (420, 0, (9, 3, 112, 80)),
+        (420, 90, (9, 3, 111, 79)),
+        (420, 180, (8, 2, 111, 79)),
+        (422, 0, (9, 3, 111, 79)),
+        (422, 270, (9, 3, 111, 79)),
+        (444, 0, (9, 3, 111, 79)),
+    ],
+)
+def test_exports_hit_a_dot_where_ffmpeg_rounds_the_aperture(tmp_path, chroma, rotation, aperture):
+    frames = np.zeros((3, 96, 128, 3), np.uint8)
+    frames[:, 20, 30] = 255
+    path = write_movie(tmp_path / "clip.mov", frames, 1, rotation, aperture, chroma=chroma)
+    (images := tmp_path / "images").mkdir()
+    ffmpeg("-i", path, images / "%d.png")
+    extracted = cv2.imread(str(images / "1.png"))[..., 1] > 128
+    video = open_video(path)
+    shown = next(iter(video))[..., 1] > 128
+    raster = add_aperture_rounding(video.raster, path)
+    tracks = make_tracks(np.argwhere(shown)[:, ::-1] + 0.5, raster)
+    dot = np.argwhere(extracted)[0, ::-1].tolist()
+
+    tracks.save(tmp_path / "a.npz", format="cotracker")
+    assert np.load(tmp_path / "a.npz")["pred_tracks"][0, 0, 0].tolist() == dot
+    tracks.save(tmp_path / "out", format="shape_of_motion", images=images)
+    assert np.load(tmp_path / "out/1_2.npy")[0, :2].tolist() == dot
+    flow = convert_flow(Flow(np.zeros((*video.size, 2), np.float32), shown), raster)
+    np.testing.assert_array_equal(flow.visible, extracted)
+
+
+def test_pixels_that_ffmpeg_adds_or_cuts_off_have_no_tracks(tmp_path):
+    tracks = make_tracks([(0.5, 0.5), (110.5, 78.5)], ROUNDED)
+    tracks.save(tmp_path / "a.npz", format="mosca")
+    assert np.load(tmp_path / "a.npz")["visibility"][0].tolist() == [True, False]
+    tracks.save(tmp_path / "out", format="shape_of_motion")
+    assert np.load(tmp_path / "out/00001_00002.npy")[:, :2].tolist() == [[1, 1]]
+    flow = convert_flow(Flow(np.ones((79, 111, 2), np.float32), np.ones((79, 111), bool)), ROUNDED)
+    assert np.isnan(flow.flow[0]).all() and (flow.flow[1:, 1:] == 1).all()
+
+
+def test_files_without_the_rounding_keep_their_raster(tmp_path):
+    arrays = make_tracks().to_arrays()
+    del arrays["aperture_rounding"]
+    np.savez(tmp_path / "a.npz", **arrays)
+    assert Tracks.load(tmp_path / "a.npz").raster == RASTER
+
+
 @pytest.mark.parametrize("kind", ["npz", "cotracker", "mosca"])
-def test_files_come_back_in_displayed_pixels(tmp_path, kind):
-    tracks = make_tracks()
+@pytest.mark.parametrize("raster", [RASTER, ROUNDED, SHIFTED])
+def test_files_come_back_in_displayed_pixels(tmp_path, kind, raster):
+    tracks = make_tracks(CORNERS[::2], raster)
     path = convert(tracks, tmp_path / "out.npz", "--format", kind)
     loaded = Tracks.load(path)
-    assert (loaded.size, loaded.raster) == (tracks.size, RASTER)
+    assert (loaded.size, loaded.raster) == (tracks.size, raster)
     np.testing.assert_allclose(loaded.tracks, tracks.tracks)
     np.testing.assert_allclose(loaded.query_points, tracks.query_points)
     region = Region(tracks.size, (0, 0), tracks.size, tracks.size)
@@ -194,6 +248,18 @@ def test_stmap_stays_exact_beside_hidden_pixels():
     assert visible[4:84, 10:61].all() and visible.sum() == 80 * 51
     xy = np.dstack([128 * stored["R"], 96 * (1 - stored["G"])])
     np.testing.assert_allclose(xy[visible], pixel_centers((96, 128))[visible] + (4, 3), atol=1e-3)
+
+
+def test_a_run_knows_the_rounding_or_finds_it_in_its_video(tmp_path):
+    frames = np.uint8(pan(3)[..., None].repeat(3, -1))
+    clip = write_movie(tmp_path / "clip.mov", frames, 1, 0, ROUNDED.aperture)
+    assert run_cli("preprocess", clip, "-o", tmp_path / "run", *FAST_OPTIONS) == 0
+    store = omni.load(tmp_path / "run").store
+    assert parse_raster(store.manifest["video"]) == ROUNDED
+    del store.manifest["video"]["raster"]["aperture_rounding"]
+    assert find_raster(store) == ROUNDED
+    clip.unlink()
+    assert find_raster(store) == replace(ROUNDED, aperture_rounding=(0, 0, 0, 0))
 
 
 def test_all_exports_of_a_run_use_stored_pixels(tmp_path, monkeypatch):
