@@ -144,7 +144,7 @@ def test_a_column_that_contradicts_the_plain_reading_is_refused(read, column, me
         " ,X,Y,t\n1,15,5,0\n2,8,12.5,2\n",
         " ,X,Y,Slice,pixel_size\n1,30,10,1,0.5\n2,16,25,3,0.5\n",
         TRACKMATE,
-        TRACKMATE.replace(",", ";"),
+        TRACKMATE.replace(",", "\t"),
         TRACKMATE.partition("\n")[2],
         "\n".join(TRACKMATE.splitlines()[k] for k in (0, 4, 5)),  # before version 7
         "t [frames],y [px],x [px]\n0,20,60\n2,50,32\n",
