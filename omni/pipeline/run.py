@@ -454,7 +454,7 @@ class Run:
         if (points := apply_order(points, order)) is not None:
             if isinstance(points, np.ndarray):
                 return points
-            return read_valid_queries(points, self.store.timeline, self.store.region)[0]
+            return read_valid_queries(points, self.store.timeline, self.store.region, self.store)[0]
         return make_default_queries(self.store, self.config.output, stride)
 
     @validate_arguments

@@ -185,7 +185,7 @@ def _read_points(
         _check_substitute("queries", points, inputs.folder, is_stored=False)
     with _name_saved_option({"queries", "points"}.intersection(inherited), inputs.folder):
         if isinstance(points, Path | str):
-            return read_valid_queries(points, timeline, region)
+            return read_valid_queries(points, timeline, region, video or Store(inputs.folder))
         return check_queries(points, len(timeline.times), region), None
 
 

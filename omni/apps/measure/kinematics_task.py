@@ -33,6 +33,7 @@ from omni.apps.shared.masks.annotations import select_target
 from omni.apps.shared.tables import TABLE_SUFFIXES, list_table_files, write_table
 from omni.errors import OmniError, reject_options
 from omni.geometry.queries import check_queries
+from omni.geometry.timeline import Timeline
 from omni.io.images.numbering import format_frame_path
 from omni.io.tracks.api import Tracks
 from omni.io.tracks.gaps import MIN_CONFIDENCE, check_thresholds, describe_gaps, find_believed
@@ -86,7 +87,8 @@ def measure_points(
         raise OmniError(
             f"{source.path} has {len(source)} frames: measuring motion needs at least 3"
         )
-    table = _read_points(queries, source)
+    timeline = source.timeline if fps is None else source.timeline.with_rate(fps)
+    table = _read_points(queries, source, timeline)
     points = table.points
     point_names = _name_points(table, folder, source)
     distances = [text.split(",") for text in options.distance]
@@ -100,7 +102,6 @@ def measure_points(
 
     if (labels := centers.list_labels()) is not None:
         name_all(labels)
-    timeline = source.timeline if fps is None else source.timeline.with_rate(fps)
     has_rate = bool(np.isfinite(timeline.seconds).all())
     # Frame numbers, unlike indices, account for files that are missing from a sequence.
     times = timeline.seconds if has_rate else timeline.numbers
@@ -173,13 +174,15 @@ def measure_points(
     return columns
 
 
-def _read_points(queries: Path | str | np.ndarray | None, source: VideoSource) -> NamedQueries:
+def _read_points(
+    queries: Path | str | np.ndarray | None, source: VideoSource, timeline: Timeline
+) -> NamedQueries:
     """Return valid queries, with the names that their file gives them."""
     if queries is None:
         return NamedQueries.of()
     region = source.region(min(source.size))
     points, names = (
-        read_valid_queries(queries, source.timeline, region)
+        read_valid_queries(queries, timeline, region, source)
         if isinstance(queries, Path | str)
         else (check_queries(queries, len(source), region), None)
     )

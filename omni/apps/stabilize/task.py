@@ -75,7 +75,7 @@ def open_target(
     opened = open_run(run, source, FIT, device=device)
     if isinstance(queries, Path | str):
         store = opened.store
-        table = NamedQueries.of(*read_valid_queries(queries, store.timeline, store.region))
+        table = NamedQueries.of(*read_valid_queries(queries, store.timeline, store.region, store))
         return opened.freeze_edits(table, warn=True), table.points
     if queries is not None:
         return opened, opened.queries(queries)

@@ -6,6 +6,7 @@ COLMAP uses the same pixel convention as omni. To estimate cameras and poses fro
 
 import errno
 import logging
+import math
 import sqlite3
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
@@ -19,6 +20,7 @@ import numpy as np
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.io.tracks.data import TrackData
 from omni.io.tracks.metadata import require_integer_frames
+from omni.runtime.progress import progress_bar
 from omni.runtime.threads import map_in_order
 
 __all__ = ["write"]
@@ -111,7 +113,11 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
         geometry = _fit_geometry(tracks.tracks[sample, first], tracks.tracks[sample, second])
         return first, second, covisible, geometry
 
-    with _open_database(path) as database:
+    num_pairs = math.comb(len(image_names), 2)
+    with (
+        _open_database(path) as database,
+        progress_bar("matching", num_pairs, unit="pairs", delay=2) as bar,
+    ):
         database.executescript(_SCHEMA_SQL)
         camera_row = (1, model, width, height, camera.tobytes(), 0)
         database.execute("INSERT INTO cameras VALUES (?, ?, ?, ?, ?, ?)", camera_row)
@@ -125,6 +131,7 @@ def write(tracks: TrackData, names: Sequence[str], path: Path) -> None:
             database.execute("INSERT INTO keypoints VALUES (?, ?, ?, ?)", row)
         pairs = combinations(range(len(image_names)), 2)
         for first, second, covisible, geometry in map_in_order(match, pairs):
+            bar.update()
             if geometry is None:
                 continue
             is_matched[[first, second]] = True

@@ -6,7 +6,7 @@ Shapes: N points, T times. Positions are (x, y) in original pixels; queries are 
 import html
 import io
 from collections.abc import Callable, Sequence
-from dataclasses import asdict, dataclass, field, fields, replace
+from dataclasses import MISSING, asdict, dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any, Self
 
@@ -452,9 +452,9 @@ def read_point_names(
 
 def _read_raster(path: Path | str, data: dict[str, np.ndarray]) -> Raster | None:
     """Read the raster of `optional_arrays`, untrusted; raise `OmniError` if they are invalid."""
-    names = [entry.name for entry in fields(Raster)]
-    if not data.keys() >= set(names):
+    if any(entry.name not in data for entry in fields(Raster) if entry.default is MISSING):
         return None
+    names = [entry.name for entry in fields(Raster) if entry.name in data]
     try:
         return TypeAdapter(Raster).validate_python({name: data[name].tolist() for name in names})
     except ValueError:

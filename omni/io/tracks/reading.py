@@ -10,6 +10,7 @@ import numpy as np
 from omni.errors import OmniError
 from omni.geometry.queries import convert_queries
 from omni.io.tracks.registry import FORMATS
+from omni.io.tracks.stored_pixels import undo_aperture_rounding
 from omni.runtime.archives import read_arrays, require_arrays
 
 __all__ = ["first_visible_queries", "read_track_arrays"]
@@ -40,7 +41,7 @@ def read_track_arrays(path: Path | str) -> dict[str, np.ndarray]:
         data["visible"] = data["occluded"] <= 0.5
     elif "visible" not in data and "visibility" in data and data["visibility"].dtype == bool:
         data |= _convert_mosca(path, data)
-    return data
+    return undo_aperture_rounding(data)
 
 
 def first_visible_queries(tracks: np.ndarray, visible: np.ndarray) -> np.ndarray:

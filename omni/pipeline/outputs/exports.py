@@ -86,7 +86,8 @@ def export_tracks(
     """
     table = None
     if isinstance(queries, Path | str):
-        table = NamedQueries.of(*read_valid_queries(queries, run.store.timeline, run.store.region))
+        store = run.store
+        table = NamedQueries.of(*read_valid_queries(queries, store.timeline, store.region, store))
     run = run.freeze_edits(table, warn=True)
     is_grid = queries is None or isinstance(queries, Grid)
     names = options.pop("names", None)

@@ -17,6 +17,7 @@ from omni.io.video.relocation import find_input
 from omni.runtime.archives import read_arrays
 from omni.runtime.files import describe_file, find_recorded, read_json
 from omni.storage.layout import RunPaths
+from omni.storage.store import Store
 from omni.tracking.edits.edit import Query
 from omni.tracking.edits.frames import RunFrames
 from omni.tracking.edits.held import read_held_edits
@@ -105,7 +106,8 @@ def read_saved_queries(folder: Path, frames: RunFrames) -> NamedQueries | None:
     version = file, str(describe_file(file)), frames.selection, frames.region
     if (saved := _latest.get(version)) is None:
         if file == path:
-            saved = NamedQueries.of(*read_valid_queries(path, frames.timeline, frames.region))
+            table = read_valid_queries(path, frames.timeline, frames.region, Store(folder))
+            saved = NamedQueries.of(*table)
         else:
             log.info("%s no longer exists: using the queries in %s", path, file)
             saved = read_tracked_queries(file)
