@@ -1,6 +1,5 @@
 """Run the RAFT network on batches of image pairs, at its own resolution."""
 
-import logging
 import math
 from collections import OrderedDict
 from collections.abc import Hashable, Sequence
@@ -10,16 +9,14 @@ import torch.nn.functional as F
 from torch import Tensor
 
 from omni.config import FlowConfig
-from omni.errors import OmniError
 from omni.preprocess.flow.pairs import CACHED_FRAMES
 from omni.preprocess.flow.raft_weights import convert_raft_names
 from omni.preprocess.flow.tensors import resize, resize_flow
+from omni.preprocess.pretrained.precision import Precision
 from omni.preprocess.pretrained.raft import MIN_SIDE_PX, FlowNetwork
 from omni.preprocess.pretrained.weights import Weights, read_weights, wrap_load_errors
 
 __all__ = ["RaftInference", "choose_input_size"]
-
-logger = logging.getLogger(__name__)
 
 MAX_ENLARGEMENT = 2.0
 """Largest factor by which images are enlarged. RAFT matches features at 1/8 resolution, which is
@@ -47,7 +44,7 @@ class RaftInference:
 
     Args:
         weights: Checkpoint from torchvision or from RAFT's authors.
-        device: Torch device. CUDA uses half precision until it overflows.
+        device: Torch device. CUDA uses half precision; see `Precision`.
         config: Provides `updates` and `raft_resolution`.
 
     Attributes:
@@ -68,8 +65,9 @@ class RaftInference:
         self._network = network.to(device).eval()
         self.device = torch.device(device)
         self._updates = config.updates
-        self._path = weights.path
-        self._half_precision = self.device.type == "cuda"
+        dtype = torch.float16 if self.device.type == "cuda" else torch.float32
+        remedy = f"replace {weights.path} by setting flow.weights, or use flow.provider=dis"
+        self._precision = Precision(network, dtype, self.device, "RAFT", remedy)
         self._cache: OrderedDict[Hashable, tuple[Tensor, Tensor]] = OrderedDict()
 
     @torch.inference_mode()
@@ -95,40 +93,25 @@ class RaftInference:
         size = sources.shape[-2], sources.shape[-1]
         height, width = choose_input_size(size, self.resolution)
         start = F.avg_pool2d(_pad(resize_flow(flow_init, (height, width))), 8) / 8
-        while True:
-            with torch.autocast("cuda", torch.float16, self._half_precision):
-                encoded = [
-                    (
-                        *self._encode_source(source, source_key),
-                        self._encode_target(target, target_key),
-                    )
-                    for source, target, (source_key, target_key) in zip(
-                        sources, targets, keys, strict=True
-                    )
-                ]
-                features, context, target_features = map(torch.cat, zip(*encoded, strict=True))
-                flow = self._network(features, target_features, context, start, self._updates)
-            flow = flow[..., :height, :width].float().contiguous()
-            if not (~flow.isfinite()).any():
-                return resize_flow(flow, size)
-            self._use_single_precision()
+
+        def compute_flow() -> Tensor:
+            encoded = [
+                (*self._encode_source(source, source_key), self._encode_target(target, target_key))
+                for source, target, (source_key, target_key) in zip(
+                    sources, targets, keys, strict=True
+                )
+            ]
+            features, context, target_features = map(torch.cat, zip(*encoded, strict=True))
+            flow = self._network(features, target_features, context, start, self._updates)
+            return flow[..., :height, :width].float().contiguous()
+
+        return resize_flow(self._precision.run(compute_flow, reset=self.clear_cache), size)
 
     def clear_cache(self) -> int:
         """Drop the cached features, and return the number of their images."""
         count = len(self._cache)
         self._cache.clear()
         return count
-
-    def _use_single_precision(self) -> None:
-        """Recover from an overflow, or raise `OmniError` if half precision did not cause it."""
-        if not self._half_precision:
-            raise OmniError(
-                f"RAFT gives flow that is not finite with {self._path} on {self.device}: set "
-                "flow.weights to another file, or clear it and use flow.provider=dis"
-            )
-        logger.warning("RAFT overflowed in half precision: continuing in single precision")
-        self._half_precision = False
-        self._cache.clear()
 
     def _encode_source(self, image: Tensor, key: Hashable) -> tuple[Tensor, Tensor]:
         """Encode one frame, with caching. Batching would make rounding depend on other frames."""

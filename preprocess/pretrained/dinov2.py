@@ -17,7 +17,12 @@ from torch import Tensor
 
 from omni.geometry.coords import resize_frame
 from omni.preprocess.pretrained.common import standardize
-from omni.preprocess.pretrained.precision import choose_attention, prepare_network, reduce_precision
+from omni.preprocess.pretrained.precision import (
+    Precision,
+    choose_attention,
+    choose_dtype,
+    prepare_network,
+)
 from omni.preprocess.pretrained.weights import Weights, read_weights, wrap_load_errors
 from omni.runtime.memory import pause_garbage_collection
 
@@ -71,6 +76,8 @@ class DinoV2:
             self.channels = state["embeddings.cls_token"].shape[-1]
             network = _build_network(state, self._device)
         self._network = prepare_network(network, self._device)
+        dtype = choose_dtype(self._device)
+        self._precision = Precision(self._network, dtype, self._device, "DINOv2", remedy)
         self.batch = 1 if self._device.type == "cpu" else GPU_BATCH_IMAGES
 
     def shape(self, size: tuple[int, int]) -> tuple[int, int, int]:
@@ -114,14 +121,17 @@ class DinoV2:
         batch = standardize(np.stack([resize_frame(image, size) for image in images]), self._device)
         layers = self._network.encoder.layer
         depths = [math.ceil(fraction * len(layers)) for fraction in fractions]
-        features = {}
-        with reduce_precision(self._device):
+
+        def compute_features() -> list[Tensor]:
+            features = {}
             tokens = self._network.embeddings(batch)
             for depth, layer in enumerate(layers, 1):
                 tokens = layer(tokens)
                 if depth in depths:
                     features[depth] = F.normalize(tokens[:, 1:], dim=-1)  # 0 is the class token
-        return torch.cat([features[depth] for depth in depths], -1).mT.unflatten(2, patches)
+            return [features[depth] for depth in depths]
+
+        return torch.cat(self._precision.run(compute_features), -1).mT.unflatten(2, patches)
 
 
 def _build_network(state: dict[str, Tensor], device: torch.device) -> Any:

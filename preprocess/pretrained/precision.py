@@ -4,13 +4,20 @@ The networks spend most of their time in matrix products. A CPU with instruction
 computes them several times as fast as in float32, and any other would emulate them.
 """
 
-from contextlib import AbstractContextManager
+import logging
+from collections.abc import Callable, Iterator
+from contextlib import nullcontext
 from typing import Any
 
 import torch
 from torch import Tensor, nn
 
-__all__ = ["choose_attention", "prepare_network", "reduce_precision"]
+from omni.errors import OmniError
+from omni.runtime.forking import ForkSafeLock
+
+__all__ = ["Precision", "choose_attention", "choose_dtype", "prepare_network"]
+
+log = logging.getLogger(__name__)
 
 _CPU_ATTENTION = "omni_bfloat16"
 """Name under which transformers knows `_attend`."""
@@ -29,17 +36,89 @@ def _uses_bfloat16(device: torch.device) -> bool:
     return device.type == "cpu" and has_bfloat16()
 
 
-def reduce_precision(
-    device: torch.device, cuda_dtype: torch.dtype = torch.float16
-) -> AbstractContextManager[object]:
-    """Return the context in which a network of `prepare_network` must run."""
+def choose_dtype(device: torch.device, cuda_dtype: torch.dtype = torch.float16) -> torch.dtype:
+    """Return the number format in which a network of `prepare_network` must start."""
     if device.type == "cuda":
-        return torch.autocast("cuda", cuda_dtype)
-    return torch.autocast("cpu", torch.bfloat16, enabled=_uses_bfloat16(device))
+        return cuda_dtype
+    return torch.bfloat16 if _uses_bfloat16(device) else torch.float32
+
+
+class Precision:
+    """Runs a network in half precision until a result is not finite, and from then on in float32.
+
+    Float16 overflows at 65504, and the convolutions of some GPUs give NaN in it for any input.
+
+    Args:
+        network: The network, which threads may share.
+        dtype: Number format to start with.
+        device: Device of the network.
+        name: Name of the network in messages.
+        remedy: Advice for the case that float32 fails too.
+    """
+
+    def __init__(
+        self,
+        network: nn.Module,
+        dtype: torch.dtype,
+        device: torch.device,
+        name: str,
+        remedy: str = "report the output of `omni doctor --gpu`",
+    ):
+        self.dtype = dtype
+        self._network = network
+        self._device = device
+        self._name = name
+        self._remedy = remedy
+        self._lock = ForkSafeLock()
+
+    def run[Result](
+        self, compute: Callable[[], Result], reset: Callable[[], object] = lambda: None
+    ) -> Result:
+        """Return the result of a function that calls the network. This waits for a GPU once.
+
+        Args:
+            compute: Returns a tensor, or nested tuples and lists of tensors. It may be repeated.
+            reset: Discards what `compute` has cached, before it is repeated.
+
+        Raises:
+            OmniError: The result is not finite even in float32.
+        """
+        while True:
+            dtype = self.dtype
+            is_half = dtype != torch.float32
+            with torch.autocast(self._device.type, dtype) if is_half else nullcontext():
+                result = compute()
+            if not torch.stack([(~part.isfinite()).any() for part in _iter_tensors(result)]).any():
+                return result
+            if not is_half:
+                raise OmniError(
+                    f"{self._name} gives values that are not finite on {self._device}: "
+                    f"{self._remedy}"
+                )
+            self._use_float32()
+            reset()
+
+    def _use_float32(self) -> None:
+        with self._lock:
+            if self.dtype != torch.float32:
+                log.warning(
+                    "%s gave values that are not finite in half precision: continuing in float32",
+                    self._name,
+                )
+                self._network.float()  # first, because a thread without autocast needs all of it
+                self.dtype = torch.float32
+
+
+def _iter_tensors(result: Any) -> Iterator[Tensor]:
+    if isinstance(result, Tensor):
+        yield result
+    else:
+        for part in result:
+            yield from _iter_tensors(part)
 
 
 def prepare_network(network: nn.Module, device: torch.device) -> Any:
-    """Move a float32 network to a device, for inference within `reduce_precision`."""
+    """Move a float32 network to a device, for inference in the format of `choose_dtype`."""
     uses_bfloat16 = _uses_bfloat16(device)
     for layer in network.modules():
         if uses_bfloat16 and isinstance(layer, nn.Linear | nn.Conv2d | nn.ConvTranspose2d):

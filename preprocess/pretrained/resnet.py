@@ -11,7 +11,7 @@ from torch import Tensor
 
 from omni.geometry.coords import resize_frame
 from omni.preprocess.pretrained.common import standardize
-from omni.preprocess.pretrained.precision import prepare_network, reduce_precision
+from omni.preprocess.pretrained.precision import Precision, choose_dtype, prepare_network
 from omni.preprocess.pretrained.weights import Weights, read_weights, wrap_load_errors
 
 __all__ = ["CELL_SIDE_PX", "ResNet"]
@@ -42,6 +42,7 @@ class ResNet:
         stem = network.conv1, network.bn1, network.relu, network.maxpool
         stages = torch.nn.ModuleList([torch.nn.Sequential(*stem, network.layer1), network.layer2])
         self._stages = prepare_network(stages, self._device)
+        self._precision = Precision(stages, choose_dtype(self._device), self._device, "ResNet-18")
 
     @torch.no_grad()
     def extract_layers(self, image: np.ndarray, cells: tuple[int, int]) -> Tensor:
@@ -55,8 +56,11 @@ class ResNet:
         # A strided convolution is centered on the first pixel of its cell, not on the middle.
         margin = (CELL_SIDE_PX - 1) // 2
         batch = standardize(resized[None], self._device)[..., margin:, margin:]
-        with reduce_precision(self._device):
+
+        def compute_stages() -> tuple[Tensor, Tensor]:
             first = self._stages[0](batch)
-            second = self._stages[1](first)
+            return first, self._stages[1](first)
+
+        first, second = self._precision.run(compute_stages)
         first = F.avg_pool2d(first.float(), kernel_size=3, stride=2, padding=1)
         return torch.cat([F.normalize(first[0], dim=0), F.normalize(second[0].float(), dim=0)])

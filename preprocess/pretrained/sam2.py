@@ -12,9 +12,8 @@ Shapes: L objects, S x S network input size.
 import json
 from collections import defaultdict
 from collections.abc import Sequence
-from contextlib import AbstractContextManager
 from dataclasses import dataclass
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
@@ -24,7 +23,12 @@ import torch
 
 from omni.geometry.coords import resize_frame
 from omni.preprocess.pretrained.common import standardize
-from omni.preprocess.pretrained.precision import choose_attention, prepare_network, reduce_precision
+from omni.preprocess.pretrained.precision import (
+    Precision,
+    choose_attention,
+    choose_dtype,
+    prepare_network,
+)
 from omni.preprocess.pretrained.sam2_memory import Memory, encode_masks, find_objects, to_maps
 from omni.preprocess.pretrained.weights import read_weights, wrap_load_errors
 from omni.runtime.seeding import PrivateGenerator
@@ -74,6 +78,7 @@ class Sam2:
         self.device = device
         self.side = side or (CPU_INPUT_SIDE_PX if device.type == "cpu" else GPU_INPUT_SIDE_PX)
         self._network = _load_network(weights, self.side, device)
+        self._precision = Precision(self._network, _choose_dtype(device), device, "SAM 2")
         self._batch_size = 1 if device.type == "cpu" else GPU_BATCH_OBJECTS
         self._positions = torch.empty(0)
 
@@ -81,11 +86,13 @@ class Sam2:
     def embed(self, image: np.ndarray) -> Embedding:
         """Encode an (H, W, 3) uint8 RGB image in float16. This takes far longer than a prompt."""
         pixels = _normalize(resize_frame(image, (self.side, self.side)))[None].to(self.device)
-        with self._autocast():
+
+        def encode_image() -> tuple[torch.Tensor, ...]:
             output = self._network.get_image_features(pixels, return_dict=True)
-        self._positions = output.fpn_position_encoding[-1]  # the same for all images
-        levels = tuple(level.half() for level in output.fpn_hidden_states)
-        return Embedding(levels, image.shape[:2])
+            self._positions = output.fpn_position_encoding[-1]  # the same for all images
+            return tuple(level.half() for level in output.fpn_hidden_states)
+
+        return Embedding(self._precision.run(encode_image), image.shape[:2])
 
     def segment(
         self,
@@ -126,8 +133,8 @@ class Sam2:
         levels = [level.float() for level in embedding.levels]
         levels[-1] = levels[-1] + network.no_memory_embedding
         *fine, coarse = to_maps(network, levels, 1)
-        with self._autocast():
-            logits, quality, *_ = network.mask_decoder(
+        logits, quality, *_ = self._precision.run(
+            lambda: network.mask_decoder(
                 image_embeddings=coarse,
                 image_positional_embeddings=network.get_image_wide_positional_embeddings(),
                 sparse_prompt_embeddings=sparse,
@@ -135,6 +142,7 @@ class Sam2:
                 multimask_output=len(points) + (box is not None) == 1,
                 high_resolution_features=fine,
             )
+        )
         return logits[0, 0].float().cpu().numpy(), quality[0, 0].float().cpu().numpy()
 
     @torch.inference_mode()
@@ -143,8 +151,7 @@ class Sam2:
         levels = [level.float() for level in embedding.levels]
         resized = resize_frame(mask.astype(np.float32), (self.side, self.side)) >= 0.5
         masks = torch.from_numpy(resized[None]).to(self.device)
-        with self._autocast():
-            return encode_masks(self._network, levels, masks)[0]
+        return self._precision.run(partial(encode_masks, self._network, levels, masks))[0]
 
     @torch.inference_mode()
     def track(
@@ -172,26 +179,24 @@ class Sam2:
         for k in range(len(anchors)):
             groups[len(anchors[k]), len(recent[k])].append(k)
         levels = [level.float() for level in embedding.levels]
+        find = partial(find_objects, self._network, levels, self._positions)
         logits: dict[int, torch.Tensor] = {}
         encoded: dict[int, Memory] = {}
         for (num_anchors, _), group in groups.items():
             for rows in chunk_slices(len(group), self._batch_size):
                 batch = [[*anchors[k], *recent[k]] for k in group[rows]]
-                with self._autocast():
-                    found, new = find_objects(
-                        self._network, levels, self._positions, batch, num_anchors, remember
-                    )
+                found, new = self._precision.run(partial(find, batch, num_anchors, remember))
                 logits.update(zip(group[rows], found, strict=True))
                 encoded.update(zip(group[rows], new, strict=remember))
         stacked = torch.stack([logits[k] for k in sorted(logits)])
         return stacked.cpu().numpy(), [encoded[k] for k in sorted(encoded)]
 
-    def _autocast(self) -> AbstractContextManager[object]:
-        """Enable half precision: bfloat16, as in training, unless it would be emulated."""
-        device = self.device
-        if device.type == "cuda" and torch.cuda.get_device_capability(device) >= (8, 0):
-            return reduce_precision(device, torch.bfloat16)
-        return reduce_precision(device)
+
+def _choose_dtype(device: torch.device) -> torch.dtype:
+    """Choose bfloat16, as in training, unless it would be emulated."""
+    if device.type == "cuda" and torch.cuda.get_device_capability(device) >= (8, 0):
+        return choose_dtype(device, torch.bfloat16)
+    return choose_dtype(device)
 
 
 def _normalize(image: np.ndarray) -> torch.Tensor:

@@ -150,7 +150,11 @@ def _decode(
     visible = presence.flatten() > 0
     logits = logits[rows, 0, best].float().masked_fill(~visible[:, None, None], HIDDEN_LOGIT)
     pointers = network.object_pointer_proj(tokens[rows, 0, best]).float()
-    return logits, visible, torch.where(visible[:, None], pointers, network.no_object_pointer)
+    pointers = torch.where(visible[:, None], pointers, network.no_object_pointer)
+    # The choices above would pass a failure of half precision off as a hidden object.
+    failed = ~(presence.flatten().isfinite() & quality[:, 0].isfinite().all(1))[:, None]
+    logits = logits.masked_fill(failed[:, None], torch.nan)
+    return logits, visible, pointers.masked_fill(failed, torch.nan)
 
 
 def _remember(

@@ -637,8 +637,8 @@ def test_doctor_accepts_a_correct_device(doctor, tinycudann, weights, sam2):
     assert count_lines(lines, "ok .*: gradients differ by") == 3  # two fits and tiny-cuda-nn
     assert count_lines(lines, "ok .*: CUDA graph captured") == 2
     assert count_lines(lines, "ok RAFT: flows differ by") == 1
-    assert count_lines(lines, "ok (preset default|preset omnimotion|DINOv2|SAM 2):") == 4
-    assert count_lines(lines, "ok .*peak memory 1 MB") == 7
+    assert count_lines(lines, "ok (preset default|preset omnimotion|DINOv2|ResNet-18|SAM 2):") == 5
+    assert count_lines(lines, "ok .*peak memory 1 MB") == 8
 
 
 def test_doctor_finds_wrong_values_and_continues_after_a_crash(doctor, monkeypatch):

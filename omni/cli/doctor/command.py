@@ -26,8 +26,8 @@ def doctor(
 
     Args:
         run: Run folder to check in addition to the installation.
-        gpu: Also run short fits, and real batches of the field, RAFT, DINOv2 and SAM 2 on the GPU.
-            Reports their agreement with the CPU, their speed and their memory.
+        gpu: Also run short fits, and real batches of the field, RAFT, DINOv2, ResNet-18 and SAM 2
+            on the GPU. Reports their agreement with the CPU, their speed and their memory.
         tracker: Also score a tracker, such as bootstapir, on a generated clip with ground truth.
             This downloads it if necessary.
         device: Device of --gpu and --tracker: cuda, cuda:N, mps or cpu (default: cuda, or for

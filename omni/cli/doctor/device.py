@@ -38,9 +38,11 @@ from omni.pipeline.stages.correspondences import compute_long_tracks
 from omni.pipeline.stages.fit_key import hash_fit
 from omni.pipeline.stages.fitting import Fit
 from omni.preprocess.descriptors import load_feature_extractor
+from omni.preprocess.features import plan_cells
 from omni.preprocess.flow.provider import ImagePair
 from omni.preprocess.flow.raft import GPU_BATCH_PAIRS, RaftFlow
 from omni.preprocess.flow.registry import resolve_provider
+from omni.preprocess.pretrained.resnet import ResNet
 from omni.preprocess.pretrained.sam2 import Sam2
 from omni.preprocess.pretrained.weights import Weights, find_weights
 from omni.preprocess.windows import plan_windows
@@ -143,6 +145,7 @@ def check_device(device: torch.device, overrides: Sequence[str] = ()) -> Iterato
             **{f"preset {name}": partial(_check_full_step, name, device) for name in PRESETS},
             "RAFT": partial(_check_flow, flow, device),
             "DINOv2": partial(_check_descriptors, device),
+            "ResNet-18": partial(_check_fine_features, device),
             "SAM 2": partial(_check_segmentation, device),
         }
         for name, check in checks.items():
@@ -296,10 +299,27 @@ def _check_descriptors(device: torch.device) -> Iterator[Finding]:
     video = render_example(extractor.batch, VIDEO_SIZE)
     actual = extractor.extract_batch(list(video))[-1]
     expected = reference.extract(video[-1])
+    yield _compare_descriptors(actual, expected, device)
+
+
+def _check_fine_features(device: torch.device) -> Iterator[Finding]:
+    """Compare the features of ResNet-18 in one frame."""
+    weights = _require_weights("resnet18")
+    frame = render_example(2, VIDEO_SIZE)[0]
+    actual, expected = (
+        ResNet(weights, name).extract_layers(frame, plan_cells(VIDEO_SIZE)).cpu().numpy()
+        for name in (str(device), "cpu")
+    )
+    yield _compare_descriptors(actual, expected, device)
+
+
+def _compare_descriptors(actual: np.ndarray, expected: np.ndarray, device: torch.device) -> Finding:
+    """Judge two maps (channels, rows, columns), whose descriptors all have the same length."""
     # The CPU may compute in bfloat16, which moves a few descriptors of plain areas far.
-    similarity = (actual.astype(np.float32) * expected).sum(0).mean()
+    expected = expected.astype(np.float32)
+    similarity = (actual * expected).sum() / np.square(expected).sum()
     message = f"the mean cosine of two descriptors is {similarity:.4f} (limit {MIN_COSINE})"
-    yield _judge(similarity >= MIN_COSINE, message + _describe_memory(device))
+    return _judge(similarity >= MIN_COSINE, message + _describe_memory(device))
 
 
 def _check_segmentation(device: torch.device) -> Iterator[Finding]:

@@ -1,6 +1,5 @@
 """Loading RAFT and running it in batches, with random weights."""
 
-import warnings
 from dataclasses import replace
 
 import numpy as np
@@ -254,14 +253,15 @@ def test_one_pair_too_large_for_memory_fails_after_dropping_the_cached_frames(we
 
 def test_an_overflow_in_half_precision_is_repeated_in_single_precision(weights, caplog):
     raft, images = load_small_raft(weights), make_images((64, 64))
-    expected, raft._half_precision = predict(raft, *images), True
-    raft._network.register_forward_hook(
-        lambda _, inputs, flow: flow * torch.inf if raft._half_precision else flow
+    expected = predict(raft, *images)
+    raft.clear_cache()
+    raft._precision.dtype = torch.bfloat16  # as on a GPU
+    raft._network.raft.feature_encoder.register_forward_hook(
+        lambda _, inputs, features: features * torch.inf if features.itemsize == 2 else features
     )
-    with warnings.catch_warnings(action="ignore"):  # autocast needs a CUDA device
-        for _ in range(2):
-            np.testing.assert_array_equal(predict(raft, *images), expected)
-    assert caplog.text.count("continuing in single precision") == 1
+    for _ in range(2):
+        np.testing.assert_array_equal(predict(raft, *images), expected)
+    assert caplog.text.count("continuing in float32") == 1
 
 
 def test_weights_that_give_no_finite_flow_are_refused(network, tmp_path):

@@ -66,7 +66,8 @@ def test_batched_propagation_equals_that_of_transformers(weights):
     for (t, k), values in logits.items():
         np.testing.assert_allclose(values, expected[t][k], atol=0.02, rtol=2e-3)
     reads = [reason for reason, _ in WAITS.elements() if not reason.endswith("to device")]
-    assert reads == ["to host"] * 3
+    # One check for finite values per encoded frame, given mask and tracked frame.
+    assert sorted(reads) == ["to host"] * 3 + ["value"] * (4 + 3 + 3)
 
 
 def test_objects_are_propagated_from_each_of_their_masks(weights):
@@ -110,8 +111,8 @@ def test_cuda_uses_the_half_precision_that_it_supports(weights, monkeypatch, maj
     frames, _ = render_balls()
     requested = set()
     with simulated(), monkeypatch.context() as patch:
-        network = Sam2(weights, GPU)
         patch.setattr(torch.cuda, "get_device_capability", lambda device: (major, 0))
+        network = Sam2(weights, GPU)
         patch.setattr(torch, "autocast", lambda *args: requested.add(args) or nullcontext())
         network.embed(frames[0])
     assert requested == {("cuda", dtype)}
@@ -126,3 +127,29 @@ def test_half_precision_finds_the_objects(weights, monkeypatch):
     found, truth = logits[2] > 0, masks[2, 0, 2::4, 2::4]
     assert (found & truth).sum() / (found | truth).sum() > 0.7
     assert segmenter.propose(0, np.array([[0.25, 0.17]]))[0].dtype == np.float32
+
+
+@pytest.mark.parametrize(
+    "part",
+    [
+        "vision_encoder.neck.convs.0",
+        "mask_decoder.upscale_conv1",
+        "mask_decoder.pred_obj_score_head",
+        "mask_downsample",
+        "memory_encoder.projection",
+        "memory_attention.layers.0.linear2",
+    ],
+)
+def test_a_part_that_fails_in_half_precision_is_repeated(weights, monkeypatch, caplog, part):
+    monkeypatch.setattr("omni.preprocess.pretrained.precision.has_bfloat16", lambda: True)
+    frames, masks = render_balls()
+    network = Sam2(weights, CPU)
+    network._network.get_submodule(part).register_forward_hook(
+        lambda _, inputs, output: output * torch.nan if output.itemsize == 2 else output
+    )
+    first, second = map(network.embed, frames[:2])
+    assert np.isfinite(network.propose(first, [(30, 22)])[0]).all()
+    logits, _ = network.track(second, [[network.memorize(first, masks[0, 0])]], [[]])
+    found, truth = logits[0] > 0, masks[1, 0, 2::4, 2::4]
+    assert (found & truth).sum() / (found | truth).sum() > 0.7
+    assert caplog.text.count("continuing in float32") == 1
