@@ -5,9 +5,10 @@ thread held would never be released, and a thread pool would wait for threads th
 """
 
 import os
+import re
 import threading
 from collections.abc import Callable
-from functools import cache
+from typing import NamedTuple
 
 from omni.runtime.cgroups import read_system_file
 
@@ -15,6 +16,9 @@ __all__ = ["ForkSafeLock", "PerProcess", "is_forked"]
 
 _FORKED_WITHOUT_EXEC = 0x40
 """`PF_FORKNOEXEC` among the flags of a Linux process; see proc_pid_stat(5)."""
+
+_POOL_LIBRARIES = r"/(lib[gi]?omp|libtorch|libopencv|cv2)"
+"""Files of the libraries whose thread pools omni uses: OpenMP, PyTorch and OpenCV."""
 
 _IMPORTING_PROCESS = os.getpid()
 
@@ -60,14 +64,48 @@ class ForkSafeLock:
 
 
 def is_forked() -> bool:
-    """Return whether this process is a copy of its parent, as the worker of a `DataLoader` is.
+    """Return whether this process is a copy of a parent that may have had other threads.
 
-    It then has the thread pools of the parent's libraries, but none of their threads.
+    It then has the thread pools of the parent's libraries, but none of their threads. The forked
+    worker of a `DataLoader` is such a copy, while that of a fork server usually is not.
     """
-    return os.getpid() != _IMPORTING_PROCESS or _was_forked_before_import()
+    return _is_forked.get()
 
 
-@cache
-def _was_forked_before_import() -> bool:
-    fields = read_system_file("/proc/self/stat").rpartition(")")[2].split()
-    return len(fields) > 6 and bool(int(fields[6]) & _FORKED_WITHOUT_EXEC)
+def _examine_process() -> bool:
+    is_copy = os.getpid() != _IMPORTING_PROCESS or _read_status("self").is_copy
+    return is_copy and not _is_bare_fork_server(os.getppid())
+
+
+def _is_bare_fork_server(process: int) -> bool:
+    """Return whether a process is the fork server of Python, without a pool that omni uses.
+
+    The server imports the main module, which may start pools, and from then on only forks. Its
+    workers have its command line too, but they are copies.
+    """
+    status = _read_status(process)
+    command = read_system_file(f"/proc/{process}/cmdline")
+    if status.is_copy or "multiprocessing.forkserver" not in command:
+        return False
+    if status.threads == 1:
+        return True
+    libraries = read_system_file(f"/proc/{process}/maps")  # pandas, for one, starts threads too
+    return bool(libraries) and not re.search(_POOL_LIBRARIES, libraries)
+
+
+class _Status(NamedTuple):
+    """Whether a process was forked without `exec`, and its number of threads, or 0 if unknown."""
+
+    is_copy: bool = False
+    threads: int = 0
+
+
+def _read_status(process: int | str) -> _Status:
+    """Read the status of a Linux process; see proc_pid_stat(5)."""
+    fields = read_system_file(f"/proc/{process}/stat").rpartition(")")[2].split()
+    if len(fields) < 18:
+        return _Status()
+    return _Status(bool(int(fields[6]) & _FORKED_WITHOUT_EXEC), int(fields[17]))
+
+
+_is_forked = PerProcess(_examine_process)

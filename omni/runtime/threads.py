@@ -294,7 +294,7 @@ def _abandon_opencv_threads() -> None:
     possible right after the fork, when there is no other thread.
     """
     cv2: Any = sys.modules.get("cv2")
-    if hasattr(cv2, "setNumThreads") and cv2.getNumThreads() > 1:
+    if hasattr(cv2, "setNumThreads") and cv2.getNumThreads() > 1 and is_forked():
         cv2.setNumThreads(0)
 
 

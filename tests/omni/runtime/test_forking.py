@@ -3,6 +3,7 @@
 import gc
 import multiprocessing
 import os
+import subprocess
 import sys
 import threading
 import time
@@ -121,3 +122,62 @@ def test_no_thread_outlives_its_pool_so_that_a_fork_finds_no_lock_held():
         with ThreadExecutor(1) as pool:
             thread = pool.submit(threading.get_native_id).result()
         assert not Path(f"/proc/self/task/{thread}").exists()
+
+
+FORK_SERVER = """
+import multiprocessing, os, sys, threading, time
+
+def use_threads():
+    import cv2, numpy as np, torch
+
+    torch.ones(1 << 20).exp()
+    cv2.cvtColor(np.zeros((480, 640, 3), np.uint8), cv2.COLOR_RGB2GRAY)
+    return torch.get_num_threads(), cv2.getNumThreads()
+
+def report_threads(forks):
+    from omni.runtime.threads import single_threaded_opencv, torch_threads
+
+    with single_threaded_opencv():
+        pass
+    with torch_threads(2):
+        print(*use_threads(), flush=True)
+    if forks:
+        run_worker("fork", False)
+
+def run_worker(method, forks):
+    worker = multiprocessing.get_context(method).Process(target=report_threads, args=[forks])
+    worker.start()
+    worker.join(60)
+    worker.kill()
+
+if __name__ == "__main__":
+    os.environ |= {"OMP_NUM_THREADS": "2", "OPENCV_FOR_THREADS_NUM": "2"}
+    run_worker("forkserver", True)
+else:
+    exec(sys.argv[1])  # in the server
+"""
+
+
+@pytest.mark.parametrize(
+    ("in_server", "threads"),
+    [
+        ("import cv2, torch, omni.runtime.threads", 2),
+        *(
+            pytest.param(*case, marks=pytest.mark.slow)
+            for case in [
+                ("pass", 2),
+                ("threading.Thread(target=time.sleep, args=[300], daemon=True).start()", 2),
+                ("use_threads()", 1),
+                ("import omni.runtime.threads; use_threads()", 1),
+            ]
+        ),
+    ],
+)
+def test_a_worker_of_a_fork_server_has_threads_unless_it_inherits_a_pool(
+    tmp_path, in_server, threads
+):
+    """The second line is that of a process which the worker forks."""
+    (tmp_path / "main.py").write_text(FORK_SERVER, encoding="utf-8")
+    command = [sys.executable, tmp_path / "main.py", in_server]
+    result = subprocess.run(command, capture_output=True, text=True, timeout=300)
+    assert result.stdout.splitlines() == [f"{threads} {threads}", "1 1"], result.stderr
