@@ -8,8 +8,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-import torch
-
 from omni.cluster.api import Cluster
 from omni.errors import OmniError
 from omni.geometry.queries import QueryOrder
@@ -31,7 +29,7 @@ from omni.pipeline.validation import open_inputs
 from omni.pipeline.videos import locate_video
 from omni.preprocess.pretrained.weights import retry_downloads
 from omni.runtime.arguments import validate_arguments
-from omni.runtime.device import has_unusable_gpu
+from omni.runtime.cuda_builds import find_driver_fault
 from omni.runtime.files import make_folder
 from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
@@ -151,11 +149,8 @@ def execute(inputs: Inputs, *, overwrite: bool = False, needs: Stage = CUTOUTS) 
         OmniError: The run is locked or not writable, a resource is unavailable, a stage fails, or
             the command needs `overwrite`.
     """
-    if inputs.config.device == "auto" and has_unusable_gpu():
-        log.warning(
-            "found an NVIDIA GPU, but torch %s cannot use it: get a CUDA build from pytorch.org",
-            torch.__version__,
-        )
+    if inputs.config.device == "auto" and (fault := find_driver_fault()):
+        log.warning("%s: %s. Continuing on the CPU", *fault)
     folder = inputs.folder
     make_folder(folder)
     with lock_run(folder), cache_frames(inputs.video) as video:

@@ -2,13 +2,13 @@
 
 import logging
 import re
-import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import cache
 from typing import TYPE_CHECKING
 
 from omni.errors import OmniError
+from omni.runtime.cuda_builds import advise_build, find_driver_fault
 from omni.runtime.memory import is_out_of_memory
 
 if TYPE_CHECKING:
@@ -21,7 +21,6 @@ __all__ = [
     "explain_forked_cuda",
     "find_kernel_fault",
     "free_device_memory",
-    "has_unusable_gpu",
     "release_device_memory",
 ]
 
@@ -31,12 +30,6 @@ _FORKED_CUDA = (
     "a forked process cannot use CUDA after its parent has: start the workers with "
     'multiprocessing_context="spawn", or open the run with omni.load(folder, device="cpu")'
 )
-
-_INSTALL_FOR_OLDER_GPUS = (
-    'pip install --force-reinstall "torch<2.15" torchvision '
-    "--index-url https://download.pytorch.org/whl/cu126"
-)
-"""Installs the last build with kernels for GPUs before sm_75, also over another of its version."""
 
 
 def check_device_name(name: str) -> None:
@@ -72,6 +65,8 @@ def choose_device(name: str, cpu_option: str = "--set device=cpu") -> torch.devi
             "operation is missing, set the environment variable PYTORCH_ENABLE_MPS_FALLBACK=1"
         )
         return torch.device("mps", 0)
+    if fault := find_driver_fault():
+        raise OmniError(f"{': '.join(fault)}; or use {cpu_option}")
     if not torch.cuda.is_available():
         raise OmniError(f"no CUDA device is available: use {cpu_option}, or a CUDA build of torch")
     if _has_forked_cuda():
@@ -133,11 +128,7 @@ def find_kernel_fault(index: int) -> tuple[str, str] | None:
         remedy = "check it with nvidia-smi"
         if "kernel image" in reason:
             major, minor = torch.cuda.get_device_capability(index)
-            remedy = f"for sm_{major}{minor}, "
-            if (major, minor) < (7, 5):
-                remedy += f"run `{_INSTALL_FOR_OLDER_GPUS}`"
-            else:
-                remedy += "install the build for the newest CUDA from pytorch.org"
+            remedy = f"for sm_{major}{minor}, {advise_build((major, minor))}"
         gpu = f"cuda:{index}, {torch.cuda.get_device_name(index)}"
         return f"torch {torch.__version__} cannot use {gpu} ({reason})", remedy
     return None
@@ -196,16 +187,3 @@ def release_device_memory(device: torch.device) -> None:
         torch.cuda.empty_cache()
     elif device.type == "mps":
         torch.mps.empty_cache()
-
-
-def has_unusable_gpu() -> bool:
-    """Return whether an NVIDIA GPU is present that the installed PyTorch build cannot use."""
-    import torch
-
-    if torch.cuda.is_available():
-        return False
-    try:
-        result = subprocess.run(["nvidia-smi", "-L"], capture_output=True, timeout=60)
-    except OSError, subprocess.TimeoutExpired:
-        return False
-    return result.returncode == 0 and b"GPU" in result.stdout

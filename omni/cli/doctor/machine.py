@@ -13,7 +13,8 @@ from pathlib import Path
 from omni.cli.doctor.findings import Finding
 from omni.errors import short_reason
 from omni.runtime.cores import count_usable_cores
-from omni.runtime.device import find_kernel_fault, has_unusable_gpu
+from omni.runtime.cuda_builds import find_driver_fault
+from omni.runtime.device import find_kernel_fault
 from omni.runtime.memory import available_memory
 from omni.runtime.opencv import find_opencv_packages, format_repair
 
@@ -57,7 +58,7 @@ def _check_versions() -> Finding:
     versions = [f"{name} {_installed_version(name) or 'missing'}" for name in _PACKAGES.split()]
     message = f"Python {platform.python_version()} on {platform.platform()}; {', '.join(versions)}"
     if any(name.endswith("missing") for name in versions):
-        return Finding("problem", message, "reinstall omni-motion to restore the missing packages")
+        return Finding("problem", message, "run `pip install .` in omni's checkout")
     return Finding("ok", message)
 
 
@@ -92,11 +93,8 @@ def _check_gpus() -> Iterator[Finding]:
     import torch
 
     if not torch.cuda.is_available():
-        if has_unusable_gpu():
-            message = f"an NVIDIA GPU is present, but torch {torch.__version__} cannot use it"
-            yield Finding(
-                "problem", message, "install the torch build for this driver: pytorch.org"
-            )
+        if fault := find_driver_fault():
+            yield Finding("problem", *fault)
         else:
             yield Finding("note", "no CUDA device", "the cpu preset is used")
         return

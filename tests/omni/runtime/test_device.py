@@ -1,12 +1,10 @@
-import os
-import sys
 from pathlib import Path
 
 import pytest
 import torch
 
 from omni.errors import OmniError
-from omni.runtime.device import assign_gpus, choose_device, find_kernel_fault, has_unusable_gpu
+from omni.runtime.device import assign_gpus, choose_device, find_kernel_fault
 from omni.runtime.isolation import isolate
 
 
@@ -30,20 +28,6 @@ from omni.runtime.isolation import isolate
 )
 def test_jobs_are_spread_over_the_visible_gpus(device, jobs, gpu_count, visible, expected):
     assert assign_gpus(device, jobs, 16, gpu_count, visible) == expected
-
-
-@pytest.mark.skipif(torch.cuda.is_available(), reason="this torch uses the GPU")
-@pytest.mark.skipif(sys.platform == "win32", reason="needs an executable script")
-@pytest.mark.parametrize(
-    "output, expected", [("GPU 0: NVIDIA RTX 4090", True), ("No devices", False)]
-)
-def test_unusable_gpu_is_detected(tmp_path, monkeypatch, output, expected):
-    """Replace nvidia-smi with a script that prints `output`."""
-    program = tmp_path / "nvidia-smi"
-    program.write_text(f"#!{sys.executable}\nprint({output!r})\n", encoding="utf-8")
-    program.chmod(0o755)
-    monkeypatch.setenv("PATH", f"{tmp_path}{os.pathsep}{os.environ['PATH']}")
-    assert has_unusable_gpu() == expected
 
 
 def test_a_forked_process_avoids_or_explains_the_gpu_of_its_parent(monkeypatch, caplog):
@@ -71,7 +55,7 @@ def test_an_older_gpu_gets_the_documented_command(monkeypatch):
     monkeypatch.setattr(torch, "ones", fail)
     monkeypatch.setattr(torch.cuda, "get_device_name", lambda _: "GPU")
     monkeypatch.setattr(torch.cuda, "get_device_capability", lambda _: (7, 0))
-    command = find_kernel_fault(0)[1].split("`")[1]
+    command = find_kernel_fault(0)[1].split("`")[1].split(" && ")[-1]
     guide = (Path(__file__).parents[3] / "docs/installation.md").read_text(encoding="utf-8")
     assert "torch<2.15" in command and command in guide
     monkeypatch.setattr(torch.cuda, "get_device_capability", lambda _: (12, 0))
