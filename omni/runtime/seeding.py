@@ -1,4 +1,4 @@
-"""Initialize networks without torch's global generator, which belongs to the calling program."""
+"""Build and run networks without torch's global generator, which belongs to the calling program."""
 
 from collections.abc import Callable
 from typing import Any
@@ -8,11 +8,11 @@ from torch.overrides import TorchFunctionMode
 
 __all__ = ["PrivateGenerator"]
 
-_RANDOM_FUNCTIONS = {"kaiming_uniform_", "normal_", "rand", "randn", "uniform_"}
+_RANDOM_FUNCTIONS = {"kaiming_uniform_", "normal_", "rand", "randn", "randperm", "uniform_"}
 
 
 class PrivateGenerator(TorchFunctionMode):
-    """Context in which this thread's new layers draw their weights on the CPU from their own seed.
+    """Context in which this thread draws weights and permutations on the CPU from its own seed.
 
     Layers take no generator. Saving and restoring the global one instead would repeat the random
     numbers of other threads.

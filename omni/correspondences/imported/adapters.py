@@ -17,6 +17,7 @@ import torch
 
 from omni.errors import OmniError
 from omni.geometry.coords import rescale, resize_frame
+from omni.runtime.seeding import PrivateGenerator
 
 __all__ = ["CoTrackerAdapter", "TapirAdapter"]
 
@@ -91,7 +92,9 @@ class TapirAdapter(_Adapter):
         points[:, [2, 1]] = rescale(query_xy, original, self.size)
 
         # TAPIR takes colors from -1 to 1, and returns logits of occlusion and of a large error.
-        output = self.model(self._to_batch(frames) / 127.5 - 1, self._to_batch(points))
+        inputs = self._to_batch(frames) / 127.5 - 1, self._to_batch(points)
+        with torch.device("cpu"), PrivateGenerator():  # it shuffles the queries
+            output = self.model(*inputs)
         tracks = output["tracks"][0].float().cpu()
         occlusion = output["occlusion"][0].float().cpu()
         distance = output["expected_dist"][0].float().cpu()
