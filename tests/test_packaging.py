@@ -123,7 +123,7 @@ def test_the_metadata_suits_a_package_index():
 
 
 def test_an_extra_has_what_the_trackers_need():
-    needed = {name for recipe in NAMED_TRACKERS.values() for name in recipe.requirements.values()}
+    needed = {name for recipe in NAMED_TRACKERS.values() for name in recipe.requirements}
     assert needed == set(map(normalize, PROJECT["optional-dependencies"]["trackers"]))
 
 
@@ -137,6 +137,12 @@ def test_every_environment_has_the_same_python():
     assert PROJECT["requires-python"] == f">={version}"
     assert f"python ={version} " in (REPO / "environment.yml").read_text()
     assert f"python:{version}-" in (REPO / ".github/workflows/ci.yml").read_text()
+
+
+def test_the_readme_is_checked_on_the_newest_supported_python():
+    newest = max(re.findall(r"Python :: (3\.\d+)", " ".join(PROJECT["classifiers"])))
+    assert f"PYENV_VERSION={newest} python{newest}\n" in (REPO / "Makefile").read_text()
+    assert f"python install {newest}\n" in (REPO / ".github/workflows/ci.yml").read_text()
 
 
 def test_the_names_of_test_modules_are_unique():

@@ -1,6 +1,5 @@
 """`Cluster`: where the jobs of a video or of a batch run, and the resources of each."""
 
-import importlib.util
 import logging
 import os
 import shutil
@@ -14,6 +13,7 @@ from omni.errors import OmniError, reject_options
 from omni.runtime.cores import count_usable_cores
 from omni.runtime.device import assign_gpus
 from omni.runtime.executor import MAX_RESTARTS, JobExecutor
+from omni.runtime.packages import explain_missing_packages
 from omni.runtime.processes import ProcessExecutor
 
 __all__ = ["Cluster"]
@@ -124,8 +124,8 @@ class Cluster(Resources):
         return lambda gpu: ProcessExecutor(gpus, threads, restarts=MAX_RESTARTS)
 
     def _plan_ray(self, folder: Path, device: str, max_jobs: int) -> _ExecutorFactory:
-        _require_package("ray")
-        from omni.cluster.ray import RayExecutor, connect_ray
+        with explain_missing_packages("--engine ray", "cluster"):
+            from omni.cluster.ray import RayExecutor, connect_ray
 
         limit = _apply_limit(self.jobs, max_jobs)
         request, slots = connect_ray(self.address, self, device, limit)
@@ -147,8 +147,8 @@ class Cluster(Resources):
 
         if "%" in str(folder):
             raise OmniError(f"Slurm would replace the % in {folder}: choose another folder with -o")
-        _require_package("submitit")
-        from omni.cluster.slurm import SlurmExecutor, plan_slurm_jobs
+        with explain_missing_packages("--engine slurm", "cluster"):
+            from omni.cluster.slurm import SlurmExecutor, plan_slurm_jobs
 
         jobs = _apply_limit(self.jobs or SLURM_DEFAULT_JOBS, max_jobs)
         with_gpu = plan_slurm_jobs(self, device)
@@ -160,8 +160,3 @@ class Cluster(Resources):
 def _apply_limit(jobs: int, max_jobs: int) -> int:
     """Return the smaller of two limits, of which 0 means none."""
     return min(filter(None, (jobs, max_jobs)), default=0)
-
-
-def _require_package(name: str) -> None:
-    if importlib.util.find_spec(name) is None:
-        raise OmniError(f'{name} is not installed: pip install "omni-motion[cluster]"')

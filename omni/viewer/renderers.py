@@ -50,7 +50,7 @@ def load_renderer(kind: LayerKind, read_frame: Callable[[int], np.ndarray]) -> L
         OmniError: No such renderer is installed, or it cannot be imported.
     """
     problem = f"the viewer cannot show {kind} layers"
-    advice = "reinstall omni-motion with pip"
+    advice = "run `pip install .` in omni's checkout"
     plugins = entry_points(group=ENTRY_POINT_GROUP)
     if kind not in plugins.names:
         raise OmniError(f"{problem}, because {ENTRY_POINT_GROUP} has no such entry point: {advice}")

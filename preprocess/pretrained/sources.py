@@ -11,7 +11,7 @@ import os
 import sys
 import zipfile
 import zipimport
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -196,23 +196,31 @@ class CodeSource(UrlSource):
         path = super()._path
         return path.with_name(f"{self.package}-{path.name}")
 
-    def import_module(self, name: str) -> ModuleType:
+    def import_module(self, name: str, unused: Sequence[str] = ()) -> ModuleType:
         """Import a module of the package from the cached archive, which `find` has verified.
 
         An installed version of the package is neither used nor replaced.
+
+        Args:
+            name: Name of the module within the package.
+            unused: Top-level modules that need not be installed. The package gets empty ones.
         """
         with zipfile.ZipFile(self._path) as archive:
             importer = zipimport.zipimporter(str(self._path / _get_root(archive)))
         spec = importer.find_spec(self.package)
         assert spec is not None and spec.loader is not None
         installed = self._unload()
+        empty = {module: ModuleType(module) for module in unused if module not in sys.modules}
         try:
+            sys.modules.update(empty)
             sys.modules[self.package] = importlib.util.module_from_spec(spec)
             spec.loader.exec_module(sys.modules[self.package])
             return importlib.import_module(f"{self.package}.{name}")
         finally:
             self._unload()
             sys.modules.update(installed)
+            for module in empty:
+                sys.modules.pop(module, None)
 
     def _unload(self) -> dict[str, ModuleType]:
         names = [name for name in list(sys.modules) if name.partition(".")[0] == self.package]

@@ -22,6 +22,7 @@ from omni.io.tables.reading import Table, read_table
 from omni.io.tables.writing import write_csv
 from omni.io.tracks.deeplabcut import build_header
 from omni.runtime.files import atomic_path, file_crc32, make_folder, read_json, write_atomic
+from omni.runtime.packages import explain_missing_packages
 
 __all__ = ["check_labels_unedited", "read_best_labeled_frame", "write_labeled_frames"]
 
@@ -71,13 +72,9 @@ def write_labeled_frames(
     Raises:
         OmniError: pandas or PyTables is not installed, or a file cannot be written.
     """
-    try:
+    with explain_missing_packages("writing DeepLabCut labels", "science"):
         import pandas as pd
         from tables import PickleSecurityWarning  # the format of pandas has pickled attributes
-    except ImportError:
-        raise OmniError(
-            'writing DeepLabCut labels needs pandas: pip install "omni-motion[science]"'
-        ) from None
     scorer = _read_scorer(project)
     folder = project / "labeled-data" / video
     rows = []

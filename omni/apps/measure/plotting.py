@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from omni.apps.measure.curves import POINT_COLORS, Columns, Curve
-from omni.errors import OmniError
 from omni.runtime.files import atomic_path, make_folder
+from omni.runtime.packages import explain_missing_packages
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -34,10 +34,8 @@ def plot_measurements(
     Raises:
         OmniError: matplotlib is not installed, or the file cannot be written.
     """
-    try:
+    with explain_missing_packages("a plot", "science"):
         from matplotlib.figure import Figure
-    except ImportError:
-        raise OmniError('plots need matplotlib: pip install "omni-motion[science]"') from None
     panels: dict[str, list[Curve]] = {}
     for curve in curves:
         panels.setdefault(curve.quantity, []).append(curve)

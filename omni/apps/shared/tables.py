@@ -7,9 +7,9 @@ from typing import Any
 
 import numpy as np
 
-from omni.errors import OmniError
 from omni.io.tables.writing import write_csv
 from omni.runtime.files import atomic_path, make_folder, write_atomic
+from omni.runtime.packages import explain_missing_packages
 
 __all__ = ["TABLE_SUFFIXES", "list_table_files", "write_table"]
 
@@ -60,9 +60,7 @@ def write_table(
 
 
 def _write_parquet(path: Path, columns: Mapping[str, np.ndarray], metadata_json: str) -> None:
-    try:
+    with explain_missing_packages(".parquet", "science"):
         import pyarrow as pa
         import pyarrow.parquet as pq
-    except ImportError:
-        raise OmniError('.parquet needs pyarrow: pip install "omni-motion[science]"') from None
     pq.write_table(pa.table(dict(columns), metadata={"omni": metadata_json}), path)

@@ -3,10 +3,10 @@
 Their code and weights come from the authors, through the cache of `omni.preprocess.pretrained`.
 """
 
-import importlib.util
+import importlib
 import logging
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Callable
+from dataclasses import dataclass
 from functools import cache, cached_property
 from types import ModuleType
 from typing import Any
@@ -15,7 +15,6 @@ import numpy as np
 import torch
 
 from omni.correspondences.imported.adapters import CoTrackerAdapter, TapirAdapter
-from omni.errors import OmniError
 from omni.preprocess.pretrained.weights import (
     PUBLISHED,
     find_code,
@@ -24,6 +23,7 @@ from omni.preprocess.pretrained.weights import (
     wrap_load_errors,
 )
 from omni.runtime.isolation import isolate
+from omni.runtime.packages import explain_missing_packages
 from omni.runtime.seeding import PrivateGenerator
 
 __all__ = ["NAMED_TRACKERS", "NamedTracker"]
@@ -40,14 +40,16 @@ class _Recipe:
         build: Returns the model, given that module.
         adapter: Turns the model into a tracker.
         submodule: Part of the model that the weights belong to; by default, all of it.
-        requirements: PyPI names of the further packages that the code imports, by module.
+        requirements: Modules of the extra `trackers` that the code needs.
+        unused_imports: Modules that it imports only for functions that omni never calls.
     """
 
     module: str
     build: Callable[[ModuleType], Any]
     adapter: type[TapirAdapter | CoTrackerAdapter]
     submodule: str = ""
-    requirements: Mapping[str, str] = field(default_factory=dict)
+    requirements: tuple[str, ...] = ()
+    unused_imports: tuple[str, ...] = ()
 
 
 def _define_tapir(**options: object) -> _Recipe:
@@ -55,7 +57,8 @@ def _define_tapir(**options: object) -> _Recipe:
         module="torch.tapir_model",
         build=lambda module: module.TAPIR(**options),
         adapter=TapirAdapter,
-        requirements={"einshape": "einshape", "tree": "dm-tree"},
+        requirements=("einshape",),
+        unused_imports=("tree",),  # dm-tree, for online tracking
     )
 
 
@@ -91,23 +94,16 @@ class NamedTracker:
         self._device = device
         self._recipe = NAMED_TRACKERS[name]
 
-        missing = [
-            package
-            for module, package in self._recipe.requirements.items()
-            if importlib.util.find_spec(module) is None
-        ]
-        if missing:
-            raise OmniError(
-                f"--tracker {name} needs {' and '.join(missing)}: "
-                f"run `pip install {' '.join(missing)}`, or install omni with its extra `trackers`"
-            )
+        with explain_missing_packages(f"--tracker {name}", "trackers"):
+            for module in self._recipe.requirements:
+                importlib.import_module(module)
 
         _warn_about_license(name)
         find_code(name)
         code = PUBLISHED[name].code
         self._weights = find_weights(name)
         assert code is not None
-        self._module = code.import_module(self._recipe.module)
+        self._module = code.import_module(self._recipe.module, self._recipe.unused_imports)
         self.cache_key = f"{self._weights.name}-{code.digest}"
 
     @isolate  # unlike a user's function, it must not depend on the caller's modes of torch

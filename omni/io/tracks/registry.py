@@ -17,6 +17,7 @@ from omni.io.tracks.shape_of_motion import match_exported_files
 from omni.io.tracks.stored_pixels import Pixels
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.files import read_json, reject_folder
+from omni.runtime.packages import explain_missing_packages
 
 __all__ = ["FORMATS", "Format", "check_replaceable", "find_format"]
 
@@ -111,13 +112,8 @@ class Format:
         """
         if self.function:
             return self.function
-        try:
+        with explain_missing_packages(f"the format {self.name}", self.extra):
             write: TrackWriter = import_module(f"omni.io.tracks.{self.name}").write
-        except ImportError as error:
-            raise OmniError(
-                f"the format {self.name} needs {error.name}: "
-                f'pip install "omni-motion[{self.extra}]"'
-            ) from None
         return write
 
 

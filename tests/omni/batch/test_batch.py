@@ -232,7 +232,7 @@ def test_clip_of_a_killed_worker_is_waiting(tmp_path, videos):
 
 @pytest.mark.slow
 def test_a_ray_cluster_finishes_all_clips_when_a_node_is_lost(videos, tmp_path):
-    pytest.importorskip("ray", reason='needs ray: pip install "omni-motion[cluster]"')
+    pytest.importorskip("ray", reason='needs ray: pip install ".[cluster]"')
     script = f"""
 import subprocess, sys, threading, time
 from ray.cluster_utils import Cluster

@@ -66,7 +66,7 @@ def test_names_follow_their_tracks():
 
 @pytest.mark.parametrize("library", ["pandas", "xarray"])
 def test_names_reach_data_frames(library):
-    pytest.importorskip(library, reason='needs pip install "omni-motion[science]"')
+    pytest.importorskip(library, reason='needs pip install ".[science]"')
     assert getattr(make_tracks(NAMES), f"to_{library}")()["name"].values.tolist() == FILLED
 
 
@@ -114,7 +114,7 @@ def test_names_stay_distinct(format, names, expected):
 
 
 def test_body_parts_stay_distinct_in_hdf5():
-    pytest.importorskip("tables", reason='needs pip install "omni-motion[science]"')
+    pytest.importorskip("tables", reason='needs pip install ".[science]"')
     import pandas as pd
 
     make_tracks(["paw", "paw"]).save("t.h5")

@@ -74,16 +74,14 @@ def read_table(frame):
 
 
 def read_csv(path, tracks):
-    pd = pytest.importorskip("pandas", reason='needs pandas: pip install "omni-motion[science]"')
+    pd = pytest.importorskip("pandas", reason='needs pandas: pip install ".[science]"')
     metadata = json.loads(path.read_text(encoding="utf-8").splitlines()[0].removeprefix("# "))
     assert (metadata["height"], metadata["width"]) == tracks.size and metadata["fps"] == tracks.fps
     return read_table(pd.read_csv(path, skiprows=1, keep_default_na=False))
 
 
 def read_parquet(path, tracks):
-    pq = pytest.importorskip(
-        "pyarrow.parquet", reason='needs pyarrow: pip install "omni-motion[science]"'
-    )
+    pq = pytest.importorskip("pyarrow.parquet", reason='needs pyarrow: pip install ".[science]"')
     table = pq.read_table(path)
     assert json.loads(table.schema.metadata[b"omni"])["width"] == tracks.size[1]
     return read_table(table.to_pandas())
@@ -189,13 +187,13 @@ def read_colmap(path, tracks):
 
 
 def read_deeplabcut(path, tracks):
-    pd = pytest.importorskip("pandas", reason='needs pandas: pip install "omni-motion[science]"')
+    pd = pytest.importorskip("pandas", reason='needs pandas: pip install ".[science]"')
     return read_bodyparts(pd.read_csv(path, header=[0, 1, 2], index_col=0))
 
 
 def read_deeplabcut_h5(path, tracks):
-    pd = pytest.importorskip("pandas", reason='needs pandas: pip install "omni-motion[science]"')
-    pytest.importorskip("tables", reason='needs tables: pip install "omni-motion[science]"')
+    pd = pytest.importorskip("pandas", reason='needs pandas: pip install ".[science]"')
+    pytest.importorskip("tables", reason='needs tables: pip install ".[science]"')
     return read_bodyparts(pd.read_hdf(path, "df_with_missing"))
 
 
@@ -249,7 +247,7 @@ def read_arrays(coordinates, visible, tracks):
 
 
 def read_rerun(path, tracks):
-    rr = pytest.importorskip("rerun", reason='needs rerun-sdk: pip install "omni-motion[vfx]"')
+    rr = pytest.importorskip("rerun", reason='needs rerun-sdk: pip install ".[vfx]"')
     pytest.importorskip("datafusion", reason='needs datafusion: pip install "rerun-sdk[catalog]"')
     positions = {}
     with rr.server.Server(datasets={"tracks": [path]}) as server:
@@ -264,7 +262,7 @@ def read_rerun(path, tracks):
 
 
 def read_usd(path, tracks):
-    pxr = pytest.importorskip("pxr", reason='needs usd-core: pip install "omni-motion[vfx]"')
+    pxr = pytest.importorskip("pxr", reason='needs usd-core: pip install ".[vfx]"')
     from pxr import Usd, UsdGeom
 
     assert pxr
@@ -281,7 +279,7 @@ def read_usd(path, tracks):
 
 
 def read_zarr(path, tracks):
-    zarr = pytest.importorskip("zarr", reason='needs zarr: pip install "omni-motion[science]"')
+    zarr = pytest.importorskip("zarr", reason='needs zarr: pip install ".[science]"')
     group = zarr.open_group(str(path), mode="r")
     assert group["frame"][...].tolist() == tracks.timeline.numbers.tolist()
     return read_arrays(group["tracks"][...], group["visible"][...], tracks)
@@ -573,7 +571,7 @@ def test_pycolmap_reads_matches(tmp_path):
 
 
 def test_max_sigma_and_visible_only_filter_rows(tmp_path):
-    pd = pytest.importorskip("pandas", reason='needs pandas: pip install "omni-motion[science]"')
+    pd = pytest.importorskip("pandas", reason='needs pandas: pip install ".[science]"')
     tracks = make_tracks()
     tracks.save(
         tmp_path / "t.csv", max_sigma=2.0, visible_only=True, first_frame=5, names=list("abcdefg")
@@ -776,7 +774,7 @@ def test_npz_csv_and_usd_keep_fractional_times(tmp_path):
     assert Tracks.load(tmp_path / "t.npz").timeline.numbers.tolist() == [1001, 1001.5, 1002]
     tracks.save(tmp_path / "t.csv")
     assert "\n0,1001.5," in (tmp_path / "t.csv").read_text()
-    pytest.importorskip("pxr", reason='needs usd-core: pip install "omni-motion[vfx]"')
+    pytest.importorskip("pxr", reason='needs usd-core: pip install ".[vfx]"')
     from pxr import Usd, UsdGeom
 
     tracks.save(tmp_path / "t.usdc")
@@ -812,8 +810,8 @@ def test_broken_plugin_does_not_affect_other_formats(tmp_path, monkeypatch):
 
 
 def test_pandas_and_xarray_conversions(tmp_path):
-    pytest.importorskip("pandas", reason='needs pandas: pip install "omni-motion[science]"')
-    pytest.importorskip("xarray", reason='needs xarray: pip install "omni-motion[science]"')
+    pytest.importorskip("pandas", reason='needs pandas: pip install ".[science]"')
+    pytest.importorskip("xarray", reason='needs xarray: pip install ".[science]"')
     tracks = make_tracks()
     assert_same_positions(read_table(tracks.to_pandas()), visible_positions(tracks))
     data = tracks.to_xarray()
@@ -833,7 +831,7 @@ def test_invalid_export_fails_before_creating_files(tmp_path, monkeypatch):
             tracks.save(tmp_path / path, **options)
     monkeypatch.setitem(sys.modules, "pyarrow", None)
     monkeypatch.delitem(sys.modules, "omni.io.tracks.parquet", raising=False)
-    with pytest.raises(OmniError, match=r'pyarrow.* "omni-motion\[science\]"'):
+    with pytest.raises(OmniError, match=r'pyarrow.* "\.\[science\]"'):
         tracks.save(tmp_path / "t.parquet")
     assert not list(tmp_path.iterdir())
 

@@ -39,6 +39,7 @@ class Motion(torch.nn.Module):
         return xy[:, :, None] + gap[..., None] * self.speed * torch.tensor([width, 0])
 """
 TAPIR = """
+import tree
 from tapnet.motion import Motion, torch
 
 class TAPIR(Motion):
@@ -46,6 +47,7 @@ class TAPIR(Motion):
         super().__init__()
 
     def forward(self, video, queries):
+        torch.randperm(100)
         tracks = self.move(queries[..., 0], queries[..., [2, 1]], video.shape[1], video.shape[3])
         logits = torch.full(tracks.shape[:-1], -9.0)
         return {"tracks": tracks, "occlusion": logits, "expected_dist": logits}
@@ -101,7 +103,7 @@ def host(tmp_path, monkeypatch):
             digest = write_archive(folder / f"{package}.zip", package)
             code = replace(entry.code, url=f"{url}/{package}.zip", digest=digest)
             monkeypatch.setitem(PUBLISHED, name, replace(entry, source=source, code=code))
-            monkeypatch.setitem(NAMED_TRACKERS, name, replace(recipe, requirements={}))
+            monkeypatch.setitem(NAMED_TRACKERS, name, replace(recipe, requirements=()))
         threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
         yield folder
         server.shutdown()
@@ -161,12 +163,27 @@ def test_an_installed_version_is_neither_used_nor_replaced(host, monkeypatch):
     assert sys.modules["tapnet"] is installed and "tapnet.motion" not in sys.modules
 
 
+def test_tapir_needs_no_dm_tree_and_leaves_an_imported_one_alone(host, monkeypatch):
+    monkeypatch.delitem(sys.modules, "tree", raising=False)
+    NamedTracker("tapir", CPU)
+    assert "tree" not in sys.modules
+    monkeypatch.setitem(sys.modules, "tree", installed := ModuleType("tree"))
+    NamedTracker("tapir", CPU)
+    assert sys.modules["tree"] is installed
+
+
+@pytest.mark.parametrize("name", NAMED_TRACKERS)
+def test_a_call_leaves_the_random_numbers_alone(name, host):
+    before = torch.get_rng_state()
+    NamedTracker(name, CPU)(VIDEO, QUERIES)
+    assert torch.equal(torch.get_rng_state(), before)
+
+
 def test_missing_packages_are_named_before_any_work(tmp_path, monkeypatch, capsys):
-    for module in ("einshape", "tree"):
-        monkeypatch.setitem(sys.modules, module, None)
+    monkeypatch.setitem(sys.modules, "einshape", None)
     clip, run = write_clip(tmp_path / "clip.mp4"), tmp_path / "run"
     assert run_cli("optimize", clip, "-o", run, "--tracker", "bootstapir") == 2
-    assert "`pip install einshape dm-tree`" in capsys.readouterr().err and not run.exists()
+    assert "`pip install einshape`" in capsys.readouterr().err and not run.exists()
 
 
 def test_a_reopened_run_reuses_the_tracks(host, tmp_path, caplog):

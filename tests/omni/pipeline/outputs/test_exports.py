@@ -190,7 +190,7 @@ def test_quickstart_notebook_runs(tmp_path):
     nbformat = pytest.importorskip("nbformat", reason="needs nbformat and nbclient")
     nbclient = pytest.importorskip("nbclient", reason="needs nbformat and nbclient")
     pytest.importorskip("ipykernel", reason="needs ipykernel")
-    pytest.importorskip("matplotlib", reason='needs matplotlib: pip install "omni-motion[science]"')
+    pytest.importorskip("matplotlib", reason='needs matplotlib: pip install ".[science]"')
     source = omni.__path__[0] + "/../docs/quickstart.ipynb"
     notebook = nbformat.read(source, as_version=4)
     resources = {"metadata": {"path": tmp_path}}
