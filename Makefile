@@ -1,9 +1,13 @@
-# Every target installs what it needs into .venv.
+# Every target installs what it needs into .venv, with the Python of .python-version.
+# `readme` and `fresh` check the Python that users have.
 ifeq ($(OS),Windows_NT)
 PYTHON ?= python
+NEWEST_PYTHON ?= py -3.15
 SCRIPTS := Scripts
 else
 PYTHON ?= $(or $(shell command -v python$$(cat .python-version)),python3)
+# A shim of pyenv would refuse any version but that of .python-version.
+NEWEST_PYTHON ?= PYENV_VERSION=3.15 python3.15
 SCRIPTS := bin
 endif
 BIN := .venv/$(SCRIPTS)
@@ -102,36 +106,32 @@ wheel: .venv/dev.stamp
 # and without constraints.txt, which would hide a dependency that has changed.
 USER_PYTHON = build/$@/$(SCRIPTS)/python
 USER_INSTALL = $(USER_PYTHON) $(PIP) install --no-compile
-NEW_ENVIRONMENT = rm -rf build/$@ && $(PYTHON) -m venv build/$@
+NEW_ENVIRONMENT = rm -rf build/$@ && $(1) -m venv build/$@
 RUN_EXAMPLES = $(USER_PYTHON) scripts/repair_opencv.py && \
 	$(USER_PYTHON) scripts/documented_commands.py --folder build/$@/work README.md
 GUIDES := docs/tutorial.md docs/how-to/*.md
-SITE_PACKAGES := -c "import sysconfig; print(sysconfig.get_path('purelib'))"
+EXTRAS := ".[cluster,science,trackers,vfx]"
 
-# Run the commands of the README with the newest dependencies. PyTorch takes gigabytes, so it is
-# linked from .venv, in a folder outside the environment, where pip removes nothing.
-readme: weights
-	$(NEW_ENVIRONMENT)
-	rm -rf build/torch && mkdir build/torch
-	find "$$($(BIN)/python $(SITE_PACKAGES))" -maxdepth 1 \( -name "*torch*" -o -name "triton*" \
-		-o -name "nvidia*" -o -name "cuda*" \) -exec ln -s {} build/torch \;
-	echo "$(abspath build/torch)" > "$$($(USER_PYTHON) $(SITE_PACKAGES))/torch.pth"
+# Run the commands of the README with the newest Python and dependencies, and check that the extras
+# would install there without a compiler.
+readme:
+	$(call NEW_ENVIRONMENT,$(NEWEST_PYTHON))
 	$(USER_INSTALL) .
-	build/$@/$(SCRIPTS)/omni doctor
 	$(RUN_EXAMPLES)
+	build/$@/$(SCRIPTS)/omni doctor
+	$(USER_INSTALL) --dry-run --only-binary :all: $(EXTRAS)
 
-# Run every documented command with the newest dependencies, PyTorch among them.
+# Run every documented command with them.
 fresh:
-	$(NEW_ENVIRONMENT)
+	$(call NEW_ENVIRONMENT,$(NEWEST_PYTHON))
 	$(USER_INSTALL) .
 	$(RUN_EXAMPLES) $(GUIDES)
 
 # Do the same with the minimum versions of pyproject.toml, and write and read every export format.
 oldest:
-	$(NEW_ENVIRONMENT)
+	$(call NEW_ENVIRONMENT,$(PYTHON))
 	$(USER_PYTHON) scripts/minimum_versions.py > build/$@/minimum.txt
-	$(USER_INSTALL) -c build/$@/minimum.txt ".[cluster,science,trackers,vfx]" \
-		pytest hypothesis imageio-ffmpeg
+	$(USER_INSTALL) -c build/$@/minimum.txt $(EXTRAS) pytest hypothesis imageio-ffmpeg
 	$(RUN_EXAMPLES) $(GUIDES)
 	$(USER_PYTHON) -m pytest -q tests/omni/io/test_track_formats.py tests/preprocess/pretrained
 

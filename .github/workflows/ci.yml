@@ -33,6 +33,10 @@ jobs:
       - uses: actions/checkout@v5
       - name: Trust the checkout, which belongs to another user
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - name: Install the Python of `make readme` and `make fresh`
+        run: |
+          python -m pip install --quiet uv
+          UV_PYTHON_BIN_DIR=/usr/local/bin uv python install 3.15
       - name: Install the libraries of OpenCV
         run: scripts/install_programs.sh libgl1 libglib2.0-0
       - name: Cache pretrained weights
