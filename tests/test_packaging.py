@@ -110,7 +110,8 @@ def test_every_imported_package_is_declared():
     optional = [item for name in extras.keys() - {"dev", "docs"} for item in extras[name]]
     declared = set(map(normalize, PROJECT["dependencies"] + optional))
     declared |= {"tinycudann", "opencv-python-headless"}  # see docs/installation.md
-    providers = packages_distributions() | {"rerun": ["rerun-sdk"]}  # installed via a .pth file
+    # The first is installed via a .pth file, and the second not on every Python.
+    providers = packages_distributions() | {"rerun": ["rerun-sdk"], "pxr": ["usd-core"]}
     imported = {name.split(".")[0] for name in list_imports()} - {"omni", *sys.stdlib_module_names}
     for name in imported:
         assert declared & set(map(normalize, providers.get(name, [name]))), name

@@ -49,7 +49,8 @@ def explain_missing_packages(feature: str, extra: str) -> Iterator[None]:
 def _describe_failure(error: ImportError, extra: str) -> str:
     install_extra = f'`pip install ".[{extra}]"` in omni\'s checkout'
     package = _PACKAGES.get((error.name or "").partition(".")[0])
-    if package is None or not isinstance(error, ModuleNotFoundError):
+    # A user's folder, such as `tables`, imports as an empty package, which has no path.
+    if package is None or error.path:
         return f"cannot load a package ({short_reason(error)}): run {install_extra}"
     if package in _REMEDIES_WITHOUT_BUILD and sys.version_info[:2] > (3, 14):
         version = "{}.{}".format(*sys.version_info)

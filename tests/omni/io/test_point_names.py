@@ -114,7 +114,7 @@ def test_names_stay_distinct(format, names, expected):
 
 
 def test_body_parts_stay_distinct_in_hdf5():
-    pytest.importorskip("tables", reason='needs pip install ".[science]"')
+    pytest.importorskip("tables.file", reason='needs pip install ".[science]"')
     import pandas as pd
 
     make_tracks(["paw", "paw"]).save("t.h5")

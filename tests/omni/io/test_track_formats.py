@@ -193,7 +193,6 @@ def read_deeplabcut(path, tracks):
 
 def read_deeplabcut_h5(path, tracks):
     pd = pytest.importorskip("pandas", reason='needs pandas: pip install ".[science]"')
-    pytest.importorskip("tables", reason='needs tables: pip install ".[science]"')
     return read_bodyparts(pd.read_hdf(path, "df_with_missing"))
 
 
@@ -261,6 +260,11 @@ def read_rerun(path, tracks):
     return positions
 
 
+def skip_without_build(name):
+    if module := {"deeplabcut_h5": "tables.file", "usd": "pxr"}.get(name):
+        pytest.importorskip(module, reason="needs Python 3.14")
+
+
 def read_usd(path, tracks):
     pxr = pytest.importorskip("pxr", reason='needs usd-core: pip install ".[vfx]"')
     from pxr import Usd, UsdGeom
@@ -300,6 +304,7 @@ ROUND_TRIP_FORMATS = [
 
 @pytest.mark.parametrize("name", ROUND_TRIP_FORMATS)
 def test_round_trip_preserves_positions_frames_and_visibility(tmp_path, name):
+    skip_without_build(name)
     tracks, path = make_tracks(), tmp_path / f"tracks{SUFFIX[name]}"
     tracks.save(path, format=name)
     truth = visible_positions(tracks, FIRST_FRAME_NUMBER.get(name))
@@ -663,6 +668,7 @@ def test_compact_tracks_gain_no_arrays(compact_file, tmp_path):
 
 @pytest.mark.parametrize("name", ROUND_TRIP_FORMATS)
 def test_compact_tracks_convert_to_every_format(compact_file, tmp_path, name):
+    skip_without_build(name)
     tracks, path = Tracks.load(compact_file).subset(slice(7)), tmp_path / f"t{SUFFIX[name]}"
     tracks.save(path, format=name)
     truth = visible_positions(tracks, FIRST_FRAME_NUMBER.get(name))

@@ -4,6 +4,7 @@ import re
 import sys
 import tomllib
 from pathlib import Path
+from types import ModuleType
 
 import pytest
 from packaging.requirements import Requirement
@@ -44,11 +45,18 @@ def test_only_a_package_that_its_extra_leaves_out_asks_for_another_python(
 
 @pytest.mark.parametrize(
     "error",
-    [ModuleNotFoundError("No module 'yaml'", name="yaml"), ImportError("bad build", name="pandas")],
+    [ModuleNotFoundError("No yaml", name="yaml"), ImportError("bad", name="pandas", path="a.so")],
 )
 def test_another_failure_gives_its_reason_and_guesses_no_package(error):
     message = explain(error, "science")
     assert str(error) in message and f"install {error.name}" not in message
+
+
+def test_a_folder_with_the_name_of_a_package_counts_as_missing(monkeypatch):
+    monkeypatch.setitem(sys.modules, "tables", ModuleType("tables"))
+    with pytest.raises(OmniError, match="needs tables"):
+        with packages.explain_missing_packages("this", "science"):
+            from tables import File  # noqa: F401
 
 
 def test_a_missing_engine_is_named(tmp_path, monkeypatch):
