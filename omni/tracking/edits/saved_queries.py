@@ -103,7 +103,12 @@ def read_saved_queries(folder: Path, frames: RunFrames) -> NamedQueries | None:
             f"the saved --queries of {folder} is no longer at {path}: put it back, or give other "
             "points"
         )
-    version = file, str(describe_file(file)), frames.selection, frames.region
+    version = (
+        file,
+        repr((describe_file(file), frames.timeline.fps)),
+        frames.selection,
+        frames.region,
+    )
     if (saved := _latest.get(version)) is None:
         if file == path:
             table = read_valid_queries(path, frames.timeline, frames.region, Store(folder))
