@@ -47,6 +47,7 @@ class Inputs:
         overwrite: Whether results may be discarded, or replaced by worse ones.
         kept: The `stages` that stay as an earlier release has made them.
         needs: How much of the preprocessing the command needs; see `is_preprocessed`.
+        is_temporary: Whether the run is deleted afterward, so that advice about it is of no use.
     """
 
     command: Command
@@ -65,6 +66,7 @@ class Inputs:
     overwrite: bool = False
     kept: frozenset[Stage] = frozenset()
     needs: Stage = CUTOUTS
+    is_temporary: bool = False
 
     @property
     def request(self) -> Request:

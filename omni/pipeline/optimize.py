@@ -169,7 +169,7 @@ def execute(inputs: Inputs, *, overwrite: bool = False, needs: Stage = CUTOUTS) 
         confirm_upgrade(inputs)
         settle_corrections(inputs)
         if not inputs.kept:  # both would take the kept results for outdated ones
-            if inputs.command != "preprocess":
+            if inputs.command != "preprocess" and not inputs.is_temporary:
                 update_logs(run)
             warn_about_outdated_outputs(run, inputs)
     return (

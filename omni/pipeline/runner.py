@@ -71,7 +71,7 @@ def run_stages(inputs: Inputs, preprocessing: Preprocessing | None) -> Run:
             for stage in stages:
                 results[stage] = functions[stage](inputs, run, results)
     if QUALITY in results:  # the summary comes last
-        log_quality(results[QUALITY])
+        log_quality(results[QUALITY], is_brief=inputs.is_temporary)
     return run
 
 

@@ -12,6 +12,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from contextvars import ContextVar
 from itertools import islice
 from typing import Any
 
@@ -23,12 +24,14 @@ from omni.runtime.periodic import call_periodically
 __all__ = [
     "LoggedBar",
     "Progress",
+    "StageProgress",
     "fractional_progress",
     "limit_progress",
     "no_progress",
     "progress_bar",
     "redirect_progress",
     "report_slow_decoding",
+    "report_stages",
     "show_stage",
     "use_thread_lock",
     "with_progress",
@@ -36,6 +39,9 @@ __all__ = [
 
 Progress = Callable[[int], object]
 """Callback that receives the number of items finished since the last call, like `tqdm.update`."""
+
+StageProgress = Callable[[float, str], object]
+"""Callback that receives the finished fraction of all stages, and the name of the current one."""
 
 _BarFactory = Callable[[str, int | None, int, str, float], tqdm]
 
@@ -54,6 +60,9 @@ log = logging.getLogger(__name__)
 
 _factories: list[_BarFactory] = []
 """The argument of each open `redirect_progress` block, innermost last."""
+
+_listener: ContextVar[StageProgress | None] = ContextVar("listener", default=None)
+"""The argument of `report_stages`."""
 
 
 class _Step(tqdm):
@@ -100,6 +109,7 @@ class _StageStatus:
 
     def __init__(self, label: str):
         self.label = label
+        self._fraction = 0.0
         self._started_at = time.monotonic()
         self._steps: list[_Step] = []
 
@@ -108,12 +118,16 @@ class _StageStatus:
         self._steps.append(step)
         return step
 
-    def draw(self, bar: tqdm) -> None:
-        """Fill the bar by the oldest open step, so that it does not jump between steps."""
+    def measure_fraction(self) -> float:
+        """Return how much of the oldest open step is done, which does not jump between steps."""
         if steps := self._list_open_steps():
             oldest = steps[0]
-            bar.n = min(1, oldest.n / oldest.total) if oldest.total else 0
-        bar.set_postfix_str(", ".join(map(str, steps)))
+            self._fraction = min(1, oldest.n / oldest.total) if oldest.total else 0
+        return self._fraction
+
+    def draw(self, bar: tqdm) -> None:
+        bar.n = self.measure_fraction()
+        bar.set_postfix_str(", ".join(map(str, self._list_open_steps())))
 
     def write_line(self) -> None:
         elapsed = tqdm.format_interval(time.monotonic() - self._started_at)
@@ -136,9 +150,27 @@ def show_stage(name: str, names: Sequence[str]) -> Iterator[None]:
     every `LOG_INTERVAL_SECONDS`.
     """
     status = _StageStatus(f"{names.index(name) + 1}/{len(names)} {name}")
-    display = _draw_stage if _is_interactive() and not _factories else _log_stage
-    with display(status), redirect_progress(status.open_step):
+    if listener := _listener.get():
+        index = names.index(name)
+        display = _report_stage(status, lambda done: listener((index + done) / len(names), name))
+    else:
+        display = (_draw_stage if _is_interactive() and not _factories else _log_stage)(status)
+    with display, redirect_progress(status.open_step):
         yield
+
+
+@contextmanager
+def report_stages(listener: StageProgress | None) -> Iterator[None]:
+    """Let each `show_stage` in the block call a function, if one is given, instead of drawing.
+
+    It is called at the start of the stage, and then periodically from another thread. A stage has
+    several steps, so its fraction can fall. An error in that thread is raised when the stage ends.
+    """
+    token = _listener.set(listener)
+    try:
+        yield
+    finally:
+        _listener.reset(token)
 
 
 @contextmanager
@@ -256,6 +288,24 @@ def _draw_stage(status: _StageStatus) -> Iterator[None]:
             yield
         bar.n = 1
         bar.set_postfix_str("done")
+
+
+@contextmanager
+def _report_stage(status: _StageStatus, report: Callable[[float], object]) -> Iterator[None]:
+    errors: list[Exception] = []
+
+    def poll() -> None:
+        try:
+            if not errors:
+                report(status.measure_fraction())
+        except Exception as error:
+            errors.append(error)
+
+    report(0)
+    with call_periodically(poll, REFRESH_INTERVAL_SECONDS):
+        yield
+    if errors:
+        raise errors[0]
 
 
 @contextmanager

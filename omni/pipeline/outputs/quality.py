@@ -139,10 +139,14 @@ def _complete_audit(run: Run, queries: np.ndarray, known: Audit | None) -> Audit
     return Audit(tracks.subset(order), np.r_[new.mismatched, known.mismatched[reused]][order])
 
 
-def log_quality(record: dict[str, Any]) -> None:
-    """Log the summary of `update_quality`, as a warning if it has any."""
-    level = logging.WARNING if record.get("warnings") else logging.INFO
-    log.log(level, "quality: %s", "\n  ".join(record["summary"]))
+def log_quality(record: dict[str, Any], is_brief: bool = False) -> None:
+    """Log the summary of `update_quality`, as a warning if it has any, or briefly only those."""
+    warnings = record.get("warnings")
+    if warnings and is_brief:
+        log.warning("%s", "; ".join(warnings))
+    else:
+        level = logging.WARNING if warnings else logging.INFO
+        log.log(level, "quality: %s", "\n  ".join(record["summary"]))
 
 
 def summarize_quality(

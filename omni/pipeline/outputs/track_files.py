@@ -75,7 +75,8 @@ def write_tracks(run: Run, inputs: Inputs) -> Audit | None:
             audit = run.predictor.audit(queries, bar.update)
         tracks = run.predictor.apply_corrections(audit.tracks).with_names(names)
         _save_tracks(run, path, tracks, num_added)
-        lost = [] if points is None else warn_about_lost_tracks(tracks, run.scene)
+        advises = not inputs.is_temporary
+        lost = [] if points is None else warn_about_lost_tracks(tracks, run.scene, advises)
         record["lost_tracks"] = lost
     record_output(path, str(hash_tracked_output(run, stage, key)))
     return audit

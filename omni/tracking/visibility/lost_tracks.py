@@ -25,7 +25,7 @@ MAX_DESCRIBED_TRACKS = 1000
 """Number of tracks that are described for the report."""
 
 
-def warn_about_lost_tracks(tracks: Tracks, scene: SceneAnalysis) -> list[str]:
+def warn_about_lost_tracks(tracks: Tracks, scene: SceneAnalysis, advises: bool = True) -> list[str]:
     """Log one warning if any tracks contradict their query or vanish right after it.
 
     Returns:
@@ -46,10 +46,11 @@ def warn_about_lost_tracks(tracks: Tracks, scene: SceneAnalysis) -> list[str]:
         names.append("...")
     log.warning(
         "%d of %d tracks (%s) are hidden or lost: their appearance contradicts the query, or "
-        "they vanish right after it. `omni view` shows and corrects them",
+        "they vanish right after it%s",
         len(rows),
         len(queries),
         ", ".join(names),
+        ". `omni view` shows and corrects them" if advises else "",
     )
 
     descriptions = []

@@ -10,6 +10,7 @@ import torch
 from footage import pan
 
 import omni
+from omni.pipeline import points
 
 SETTINGS = ["data.resolution=32", "threads=1", "flow.workers=1", "flow.max_gap=1"]
 SETTINGS += ["optim.steps=2", "optim.warm_start_steps=2"]
@@ -84,13 +85,13 @@ def test_stages_accept_and_return_runs(tmp_path):
 
 
 def test_track_points_refuses_options_that_it_cannot_honor():
-    with pytest.raises(omni.OmniError, match="dense"):
+    with pytest.raises(omni.OmniError, match="dense: give grid=1"):
         omni.track_points(VIDEO, fit=False, dense=True)
 
 
-def track_quickly(video, queries):
+def track_quickly(video, queries, **options):
     return omni.track_points(
-        video, queries, order="txy", fit=False, config="draft", overrides=SETTINGS
+        video, queries, order="txy", fit=False, config="draft", overrides=SETTINGS, **options
     )
 
 
@@ -105,14 +106,75 @@ def test_a_batch_gives_the_tracks_of_each_video():
 
 
 @pytest.mark.slow
-def test_the_videos_of_a_list_may_differ_in_length_and_queries(tmp_path):
-    np.save(tmp_path / "short.npy", VIDEO[:2])
+def test_the_videos_of_a_list_may_differ_in_length_and_queries():
     batch = track_quickly([VIDEO, VIDEO[:2]], [[[0, 40, 30]], [[0, 40, 30], [1, 60, 50]]])
     assert [tracks.visible.shape for tracks in batch] == [(1, 3), (2, 2)]
     with pytest.raises(omni.OmniError, match="each item"):
         batch.to_torch()
-    with pytest.raises(omni.OmniError, match="video 1 of the batch: .*missing.mp4"):
-        track_quickly([tmp_path / "short.npy", "missing.mp4"], [[0, 40, 30]])
+
+
+@pytest.mark.parametrize(
+    ("second", "queries", "fact"),
+    [("missing.mp4", [[0, 40, 30]], "does not exist"), ("short.npy", [[2, 40, 30]], "time range")],
+)
+def test_every_video_of_a_batch_is_checked_before_any_work(
+    tmp_path, monkeypatch, second, queries, fact
+):
+    monkeypatch.chdir(tmp_path)
+    np.save("long.npy", VIDEO)
+    np.save("short.npy", VIDEO[:2])
+    monkeypatch.setattr(points, "execute", lambda _: pytest.fail("the first video was tracked"))
+    with pytest.raises(omni.OmniError, match=f"video 1 of the batch .{second}.*{fact}"):
+        track_quickly(["long.npy", second], queries)
+
+
+def test_a_batch_reports_its_progress_and_names_the_video_in_each_warning(caplog):
+    noise = np.random.default_rng(0).integers(0, 255, VIDEO.shape, np.uint8)
+    noise[0] = VIDEO[0]
+    calls = []
+    batch = track_quickly(
+        [VIDEO, noise], None, grid_size=3, grid_query_frame=1, progress=lambda *c: calls.append(c)
+    )
+    first = batch[0].query_points
+    assert first.tolist()[:4] == [[1, 2, 2], [1, 2, 64], [1, 2, 126], [1, 48, 2]]
+    np.testing.assert_allclose(batch[0].tracks[4, 2], [62, 47], atol=0.5)
+    fractions, stages = zip(*calls, strict=True)
+    assert list(fractions) == sorted(fractions) and {0, 0.5, 1} <= set(fractions)
+    assert "long tracks" in stages
+    warnings = [r.getMessage() for r in caplog.records if r.levelno == logging.WARNING]
+    assert warnings and all(text.startswith("video 1 of the batch: ") for text in warnings)
+    assert "omni view" not in "".join(warnings) and not logging.getLogger("omni").handlers
+
+
+def test_an_error_of_the_progress_function_ends_the_call():
+    def cancel(fraction, stage):
+        raise TimeoutError
+
+    with pytest.raises(TimeoutError):
+        track_quickly(VIDEO, QUERIES, progress=cancel)
+
+
+def test_a_grid_of_pixels_gives_dense_tracks_on_the_given_device():
+    tracks = track_quickly(VIDEO, None, grid=2, device=torch.device("cpu"))
+    images = tracks.to_images()["tracks"]
+    assert images.shape == (48, 64, 3, 2)
+    np.testing.assert_allclose(np.median(images[:, :, 2] - images[:, :, 0], (0, 1)), [-4, -2], 0.1)
+
+
+@pytest.mark.parametrize(
+    ("options", "fact"),
+    [
+        ({"queries": QUERIES, "grid_size": 2}, "cannot be combined"),
+        ({"grid": 2, "grid_size": 2}, "cannot be combined"),
+        ({"grid_size": 0}, "positive"),
+        ({"grid_query_frame": 1}, "no effect"),
+        ({"grid": 4, "grid_query_frame": 3}, "no frame 3"),
+        ({"device": "tpu"}, "tpu"),
+    ],
+)
+def test_an_invalid_grid_or_device_is_refused(options, fact):
+    with pytest.raises(omni.OmniError, match=fact):
+        omni.track_points(VIDEO, **options)
 
 
 def test_a_cluster_is_not_given_a_temporary_folder():
