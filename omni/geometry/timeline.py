@@ -9,8 +9,12 @@ from omni.errors import OmniError
 
 __all__ = ["Timeline"]
 
-_DEFAULT_PLAYBACK_FPS = 24.0
-"""Playback rate for sources with an unknown frame rate."""
+_DEFAULT_FPS = 24.0
+"""Rate of a movie whose source has none, or one that no screen can show."""
+_MIN_PLAYBACK_FPS = 5.0
+"""Slowest playback that is still seen as motion."""
+_MAX_PLAYBACK_FPS = 61.0
+"""Fastest playback of which an ordinary screen shows every frame, with a margin for clocks."""
 
 
 @dataclass(frozen=True)
@@ -61,9 +65,18 @@ class Timeline:
         )
 
     @property
+    def nominal_fps(self) -> float:
+        """Frame rate for a file that must state one: `fps`, or 24 if it is unknown."""
+        return _DEFAULT_FPS if np.isnan(self.fps) else self.fps
+
+    @property
     def playback_fps(self) -> float:
-        """Frame rate for playback: `fps`, or 24 if it is unknown."""
-        return _DEFAULT_PLAYBACK_FPS if np.isnan(self.fps) else self.fps
+        """Frame rate for watching: `fps`, unless that is unknown, a time-lapse or high-speed.
+
+        >>> [Timeline.uniform(2, fps).playback_fps for fps in (1 / 3600, 30.0, 4000.0, np.nan)]
+        [5.0, 30.0, 24.0, 24.0]
+        """
+        return max(self.fps, _MIN_PLAYBACK_FPS) if self.fps <= _MAX_PLAYBACK_FPS else _DEFAULT_FPS
 
     @property
     def rate(self) -> float:

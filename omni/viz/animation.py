@@ -9,12 +9,18 @@ import cv2
 import numpy as np
 from PIL import Image
 
+from omni.io.video.previews import MAX_ANIMATION_FPS
+
 __all__ = ["encode_animation"]
+
 MAX_WIDTH_PX = 480
 """Width to which larger frames are shrunk."""
 
 MAX_FRAMES = 30
 """Number of frames beyond which a video is subsampled."""
+
+MAX_FRAME_MS = 1000
+"""Longest time for which a frame is shown."""
 
 MAX_BYTES = 2_000_000
 """File size beyond which an animation is encoded as a GIF, and then shrunk."""
@@ -24,7 +30,7 @@ def encode_animation(frames: Iterable[np.ndarray], count: int, fps: float = 12.0
     """Encode frames as an APNG, or as a GIF if the APNG would exceed 2 MB.
 
     The result has at most 30 frames and is at most 480 px wide. Longer input is subsampled and
-    keeps its duration. A GIF is downscaled until it fits the size limit.
+    keeps its duration, up to 30 s. A GIF is downscaled until it fits the size limit.
 
     Args:
         frames: (h, w, 3) uint8 RGB frames. Only the subsampled frames are kept in memory.
@@ -33,7 +39,7 @@ def encode_animation(frames: Iterable[np.ndarray], count: int, fps: float = 12.0
     """
     step = math.ceil(count / MAX_FRAMES)
     frames = list(islice(frames, 0, None, step))
-    duration_ms = 1000 * step / fps
+    duration_ms = min(max(1000 * step / fps, 1000 / MAX_ANIMATION_FPS), MAX_FRAME_MS)
     images = [_shrink(frame, MAX_WIDTH_PX) for frame in frames]
     if _estimate_apng_bytes(images) <= MAX_BYTES:
         return _encode(images, "PNG", duration_ms)

@@ -300,7 +300,7 @@ def _describe_export(source: VideoSource, format: str) -> dict[str, Any]:
     return {
         "width": source.size[1],
         "height": source.size[0],
-        "fps": float(source.timeline.playback_fps),
+        "fps": float(source.timeline.nominal_fps),
         "first_frame": int(source.timeline.numbers[0]),
         "last_frame": int(source.timeline.numbers[-1]),
         "alpha": "premultiplied" if format == "exr" else "straight",

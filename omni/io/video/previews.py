@@ -15,7 +15,10 @@ from omni.io.video.writing import write_video
 from omni.runtime.files import atomic_path, make_folder
 from omni.runtime.progress import progress_bar, with_progress
 
-__all__ = ["check_preview_path", "read_preview", "write_preview"]
+__all__ = ["MAX_ANIMATION_FPS", "check_preview_path", "read_preview", "write_preview"]
+
+MAX_ANIMATION_FPS = 50
+"""Browsers slow an animated image down to 10 fps if it is any faster."""
 
 
 def check_preview_path(path: Path) -> None:
@@ -71,7 +74,7 @@ def write_preview(
             warn_about_leftovers(path, numbers)
         else:
             # GIF stores hundredths of a second. Rounding the end times keeps errors from adding up.
-            ends = np.rint(np.arange(len(numbers) + 1) * 100 / fps)
+            ends = np.rint(np.arange(len(numbers) + 1) * 100 / min(fps, MAX_ANIMATION_FPS))
             durations_ms = (10 * np.diff(ends)).astype(int).tolist()
             images = list(frames)
             with atomic_path(path) as temporary:

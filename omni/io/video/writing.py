@@ -24,10 +24,16 @@ from omni.io.video.properties import StreamProperties
 from omni.io.video.source import check_size, open_video
 from omni.runtime.files import atomic_path, make_folder, report_read_errors
 
-__all__ = ["VideoWriter", "check_codecs", "write_video"]
+__all__ = ["VideoWriter", "check_codecs", "holds_rate", "write_video"]
 
 _MAX_H264_SIDE_PX = 16_384
 """Longest side that x264 encodes."""
+_MIN_FPS = 1 / 600
+"""Slowest rate at which the 32-bit times of reordered frames do not overflow."""
+_MOVIE_TICKS_PER_SECOND = 48_000
+"""Resolution of the edit list of an MP4 or QuickTime file."""
+_MATROSKA_TICKS_PER_SECOND = 1000
+"""Resolution of the timestamps of a Matroska or WebM file."""
 
 
 @dataclass(frozen=True)
@@ -84,7 +90,7 @@ class VideoWriter:
         # By default, Matroska delays the video to make room for the audio's priming samples.
         options = {"avoid_negative_ts": "disabled"}
         if self.muxer in ("mp4", "mov"):
-            options = {"movflags": "+faststart", "movie_timescale": "48000"}
+            options = {"movflags": "+faststart", "movie_timescale": str(_MOVIE_TICKS_PER_SECOND)}
         try:
             with (
                 atomic_path(path) as file,
@@ -98,7 +104,9 @@ class VideoWriter:
                     output.mux(packet)
         except av.FFmpegError as error:
             reason = error.strerror or error
-            raise OmniError(f"cannot write {path} ({reason}): check the free disk space") from None
+            is_disk = isinstance(error, OSError)
+            remedy = "check the free disk space" if is_disk else "choose another format or --codec"
+            raise OmniError(f"cannot write {path} ({reason}): {remedy}") from None
 
     @property
     def _rate(self) -> Fraction:
@@ -175,6 +183,12 @@ class VideoWriter:
             if t < 2:
                 packet.dts = packet.pts
             yield packet
+
+
+def holds_rate(muxer: str, fps: float) -> bool:
+    """Return whether a container can store the timestamps of a frame rate."""
+    is_movie = muxer in ("mp4", "mov")
+    return _MIN_FPS <= fps <= (_MOVIE_TICKS_PER_SECOND if is_movie else _MATROSKA_TICKS_PER_SECOND)
 
 
 def write_video(
