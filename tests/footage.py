@@ -54,6 +54,18 @@ def ffmpeg(*arguments):
     return subprocess.check_output([*command, *map(str, arguments)])
 
 
+def convert_colors(path, frames, space, pixels="yuv444p10le"):
+    """Write sRGB frames (T, h, w, 3) as a lossless video in a color space of FFmpeg's zscale."""
+    raw = path.with_suffix(".rgb")
+    raw.write_bytes(np.uint8(frames).tobytes())
+    size = "{1}x{0}".format(*frames[0].shape)
+    srgb = "setparams=color_primaries=bt709:color_trc=iec61966-2-1,format=gbrp"
+    filters = f"{srgb},zscale={space},format={pixels}"
+    inputs = "-f", "rawvideo", "-pix_fmt", "rgb24", "-s", size, "-i", raw
+    ffmpeg(*inputs, "-vf", filters, "-c:v", "ffv1", path)
+    return path
+
+
 def write_movie(path, frames, aspect=1, rotation=0, aperture=None, hdr="", chroma=420):
     """Write RGB frames (T, h, w, 3) of uint8 or uint16 as a lossless H.264 movie.
 

@@ -66,7 +66,7 @@ class DataConfig:
     """Crop to process, as x,y,width,height in pixels. Empty processes the full frame."""
     colorspace: ColorSpace = "auto"
     """Encoding of input with more than 8 bits: display (gamma-encoded) or linear (scene-linear).
-    auto treats EXR and HDR images as linear."""
+    auto treats EXR and HDR images as linear, and converts HDR and wide-gamut video to sRGB."""
     fps: Annotated[Float, Field(ge=0, le=1e6)] = 0.0
     """Capture rate in frames per second, for image sequences or slow motion; 0 uses the rate stored
     in the video."""

@@ -6,7 +6,7 @@ from pathlib import Path
 import numpy as np
 
 from omni.errors import OmniError
-from omni.io.images.numbering import parse_frame_numbers
+from omni.io.images.numbering import frame_stem, parse_frame_numbers
 from omni.io.video.source import VideoSource
 
 __all__ = ["match_files_to_frames", "select_mask_files"]
@@ -54,8 +54,8 @@ def match_files_to_frames(files: list[Path], source: VideoSource) -> list[int]:
 def _match_positions(files: list[Path], source: VideoSource) -> list[int]:
     """Return the zero-based position of each file's frame in the whole video, or -1 if none."""
     media = source.media
-    stems = [file.stem for file in files]
-    frame_stems = [file.stem for file in media.files] if media.is_sequence else []
+    stems = [frame_stem(file) for file in files]
+    frame_stems = [frame_stem(file) for file in media.files] if media.is_sequence else []
     by_name = {stem: position for position, stem in enumerate(frame_stems)}
     numbers = parse_frame_numbers(stems)
     positions = [by_name.get(stem, -1) for stem in stems]

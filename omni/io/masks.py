@@ -13,14 +13,10 @@ from omni.geometry.labels import resize_labels
 from omni.io.color_masks import PALETTE, convert_colors
 from omni.io.frame_matching import select_mask_files
 from omni.io.images.levels import reduce_to_8bit
-from omni.io.images.reading import (
-    IMAGE_SUFFIXES,
-    count_frames,
-    extract_mask,
-    list_images,
-    read_mask,
-)
-from omni.io.images.stacks import ANIMATED_SUFFIXES, read_animation, read_tiff_shape
+from omni.io.images.listing import IMAGE_SUFFIXES, find_images, is_still, require_single_sequence
+from omni.io.images.numbering import frame_stem
+from omni.io.images.opening import is_lossy
+from omni.io.images.reading import extract_mask, read_image_shape, read_mask, require_still
 from omni.io.video.media import open_media
 from omni.io.video.source import VideoSource, select_frames
 from omni.runtime.files import atomic_path
@@ -42,12 +38,8 @@ _MIN_BINARY_FOREGROUND_LEVEL = 128
 """Gray masks whose maximum is below this level hold object labels, not a binary mask."""
 _ASPECT_TOLERANCE_RANGE = 0.01, 0.05
 """Bounds on the relative difference of aspect ratios that is attributed to rounding."""
-_LOSSY_SUFFIXES = {".jpg", ".jpeg", ".webp", ".avif"}
-"""Image formats in which masks may have compression artifacts."""
 _COMPRESSION_ERROR_FRACTION = 0.1
 """Error that lossy compression causes in uniform areas, as a fraction of the maximum value."""
-_LOSSLESS_STACK_SUFFIXES = {".npy", ".npz", ".png", ".tif", ".tiff"}
-"""Multi-frame formats in which masks have no compression artifacts."""
 
 _log = logging.getLogger(__name__)
 
@@ -78,19 +70,23 @@ def load_masks(path: Path | str, source: VideoSource) -> dict[int, np.ndarray]:
     path = Path(path)
     if not (path.is_dir() or path.is_file()):
         raise OmniError(f"{path} does not exist: give a mask or a folder of masks")
-    if path.is_file() and _has_multiple_frames(path):
-        raw = _read_mask_video(path, source)
-        lossy = path.suffix.lower() not in _LOSSLESS_STACK_SUFFIXES
+    images = find_images(path) if path.is_dir() else [path]
+    if _has_multiple_frames(images[0]):
+        mask_video = _open_mask_video(path, source)
+        raw = _read_mask_video(mask_video, source)
+        is_array = path.suffix.lower() in (".npy", ".npz")
+        lossy = mask_video.media.info is not None or (not is_array and is_lossy(images[0]))
     else:
-        files = select_mask_files(path, list_images(path) if path.is_dir() else [path], source)
+        files = select_mask_files(path, require_single_sequence(images, path), source)
         raw = {}
         for index, file in files.items():
+            require_still(file)
             raw[index] = read_mask(file)
             if not _is_stored_size(raw[index][0].shape[:2], source):
                 check_mask_size(f"mask {file}", raw[index][0].shape[:2], source.size)
             if len(raw) == 1:
                 _require_mask_memory(path, len(files), raw[index][0].shape, source)
-        lossy = any(file.suffix.lower() in _LOSSY_SUFFIXES for file in files.values())
+        lossy = any(map(is_lossy, files.values()))
     masks = _convert_to_labels(path, raw, _COMPRESSION_ERROR_FRACTION if lossy else 0.0)
     if (raster := source.raster) and raster.stored_size != source.size:
         for index, labels in masks.items():
@@ -135,7 +131,7 @@ def list_mask_names(source: VideoSource) -> list[str]:
     """Return a file stem for each selected frame, which `load_masks` matches to that frame."""
     timeline = source.timeline
     return [
-        Path(name).stem if name else f"{position:05.0f}"
+        frame_stem(Path(name)) if name else f"{position:05.0f}"
         for name, position in zip(timeline.names.tolist(), timeline.positions, strict=True)
     ]
 
@@ -163,12 +159,8 @@ def _require_mask_memory(
 
 def _has_multiple_frames(path: Path) -> bool:
     """Return whether a file is a video, an animation or a stack rather than a single image."""
-    suffix = path.suffix.lower()
-    if suffix in ANIMATED_SUFFIXES:
-        return count_frames(path) > 1
-    return suffix not in IMAGE_SUFFIXES or (
-        suffix in (".tif", ".tiff") and read_tiff_shape(path)[0] > 1
-    )
+    is_image = path.suffix.lower() in IMAGE_SUFFIXES or is_still(path)
+    return not is_image or read_image_shape(path)[0] > 1
 
 
 def _open_mask_video(path: Path, source: VideoSource) -> VideoSource:
@@ -189,14 +181,16 @@ def _open_mask_video(path: Path, source: VideoSource) -> VideoSource:
     return select_frames(masks, range(len(masks)) if len(masks) == len(source) else source.frames)
 
 
-def _read_mask_video(path: Path, source: VideoSource) -> dict[int, tuple[np.ndarray, bool]]:
+def _read_mask_video(
+    mask_video: VideoSource, source: VideoSource
+) -> dict[int, tuple[np.ndarray, bool]]:
     """Read the alpha or gray values of a mask video by selected index, as `read_mask` does."""
-    mask_video = _open_mask_video(path, source)
+    path = mask_video.path
     if not _is_stored_size(mask_video.size, source):
         check_mask_size(f"{path}: a mask", mask_video.size, source.size)
     _require_mask_memory(path, len(source), mask_video.size, source)
-    if path.suffix.lower() in ANIMATED_SUFFIXES:
-        frames = read_animation(path, mask_video.frames, alpha=True)
+    if mask_video.media.read_masks:
+        frames = mask_video.media.read_masks(mask_video.frames)
     else:
         frames = (
             mask_video.native_rgba_frames() if mask_video.has_alpha else mask_video.native_frames()

@@ -12,8 +12,8 @@ from pathlib import Path
 
 from omni.config import load_config, to_yaml
 from omni.errors import OmniError
+from omni.io.images.listing import IMAGE_SUFFIXES, list_files, select_images
 from omni.io.images.numbering import compile_pattern, format_frame_path
-from omni.io.images.reading import IMAGE_SUFFIXES
 from omni.io.video.relocation import find_input, has_fingerprint
 from omni.runtime.files import read_json
 from omni.storage.layout import FILE_OPTIONS, RUN_ENTRIES, RunPaths
@@ -179,7 +179,9 @@ def _joins_sequence(out: Path, sequence: Path) -> bool:
 def _list_files(path: Path) -> list[Path]:
     """List the existing files of an input file, image folder or pattern."""
     if path.is_dir():
-        return list(filter(_is_image, _list_folder(path)))
+        with suppress(OmniError):
+            return select_images(list_files(path))
+        return []
     return [path] if path.exists() else _match_files(path)
 
 

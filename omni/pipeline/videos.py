@@ -137,24 +137,28 @@ def _open_in_run_coordinates(path: Path, folder: Path, data: DataConfig) -> Vide
     """Open a video to be processed in a run folder, which need not exist.
 
     A run that has stored the border around the clean aperture keeps it, because its points, region,
-    masks and corrections refer to those coordinates. The upgrade to tone mapping is announced.
+    masks and corrections refer to those coordinates. Other changes of the reading are announced.
 
     Raises:
-        OmniError: The video is unreadable.
+        OmniError: The video is unreadable, or the run's frame indices would change their meaning.
     """
     source = open_video(path, replace(data, region=""))
     stored = source
-    if (source.is_cropped or source.tone_map) and "fingerprint" in read_source_record(folder):
+    if read_source_record(folder).get("fingerprint") not in (None, source.fingerprint):
         with suppress(OmniError):  # the run is of another video
             stored = open_source_video(folder, path)
-    if (
-        source.tone_map
-        and not stored.tone_map
-        and resolve_settings(folder).data.colorspace == "auto"
-    ):
+    if stored.media.is_sequence and not source.media.is_sequence:
+        raise OmniError(
+            f"{folder} holds only the first page of each stack in {path}, as an earlier omni read "
+            "them: to track all pages, choose a new folder with -o"
+        )
+    has_other_colors = stored.tone_map != source.tone_map or source.media.conversion
+    has_more_frames = not source.media.info and len(stored.media) != len(source.media)
+    if stored.media.is_as_before and (has_other_colors or has_more_frames):
         log.warning(
-            "since the upgrade of omni, HDR video is tracked as it looks, so the results in %s are "
-            "out of date",
+            "since the upgrade of omni, all frames of %s are tracked as they look, also in HDR and "
+            "other color spaces, so the results in %s are out of date",
+            path,
             folder,
         )
     if source.is_cropped and not stored.is_cropped:

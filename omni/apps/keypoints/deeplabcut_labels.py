@@ -16,7 +16,8 @@ from pydantic import TypeAdapter, ValidationError
 from omni.config.yaml_files import read_yaml_text
 from omni.errors import OmniError, short_repr
 from omni.io.images.encoding import write_png
-from omni.io.images.reading import IMAGE_SUFFIXES, read_image
+from omni.io.images.listing import IMAGE_SUFFIXES
+from omni.io.images.reading import read_image
 from omni.io.tables.escaping import unescape_text
 from omni.io.tables.reading import Table, read_table
 from omni.io.tables.writing import write_csv

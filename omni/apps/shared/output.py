@@ -12,22 +12,23 @@ import numpy as np
 from omni.errors import OmniError
 from omni.io.images.display import DisplayTransform
 from omni.io.images.levels import saturate_cast, white_level
+from omni.io.images.listing import IMAGE_SUFFIXES
 from omni.io.images.numbering import format_frame_path, warn_about_leftovers
-from omni.io.images.reading import IMAGE_SUFFIXES, is_premultiplied
+from omni.io.images.reading import describe_channels, is_premultiplied
 from omni.io.images.transfer_functions import (
     HDR_TRANSFERS,
     compress_highlights,
     from_linear,
     to_linear,
 )
-from omni.io.images.writing import describe_header, write_image
+from omni.io.images.writing import write_image
 from omni.io.video.audio import AudioTrack, Excerpt, plan_audio
 from omni.io.video.decoding import VideoInfo, decode_frames
 from omni.io.video.encoders import CONTAINERS, adapt_properties, list_candidate_codecs
 from omni.io.video.pixels import BT709, PixelFormat
 from omni.io.video.properties import StreamProperties, shift_timecode
 from omni.io.video.source import VideoSource
-from omni.io.video.writing import VideoWriter
+from omni.io.video.writing import VideoWriter, holds_rate
 from omni.runtime.files import make_folder
 
 __all__ = ["EditOutput", "check_output_format"]
@@ -46,6 +47,9 @@ _HIGH_DEPTH_SUFFIXES = (*_FLOAT_SUFFIXES, ".png", ".dpx", ".jp2", ".ppm", ".pgm"
 
 _VIEWABLE_WHITE_RANGE = 0.1, 2.0
 """Range of white levels, relative to nominal white, that is viewable without rescaling."""
+
+_IMAGE_FPS_RANGE = 1, 240
+"""Rates of images and stacks that a movie keeps. Players are of no use at others."""
 
 _FAST_PNG: dict[str, float] = {"png:compressionLevel": 2, "png:filter": 128}
 """Light compression with only the Paeth filter: a third of the time for a tenth more bytes."""
@@ -205,21 +209,29 @@ class EditOutput:
         timeline = info.timeline.select_range(source.frames) if info else source.timeline
         seconds = timeline.seconds
         step = source.frames.step
-        if not (np.diff(seconds) > 0).all():
-            seconds = np.arange(len(source)) / timeline.playback_fps
-        seconds = np.append(seconds, seconds[-1] + 1 / timeline.playback_fps)
+        fps = timeline.nominal_fps
+        slowest, fastest = _IMAGE_FPS_RANGE
+        is_retimed = not holds_rate(muxer, fps) or not (info or slowest <= fps <= fastest)
+        if is_retimed:
+            fps = timeline.playback_fps
+            notes.append(f"plays at {fps:g} fps instead of the recording's {timeline.fps:g}")
+            notes += ["audio not kept"] if info and info.has_audio else []
+        if is_retimed or not (np.diff(seconds) > 0).all():
+            seconds = np.arange(len(source)) / fps
+        seconds = np.append(seconds, seconds[-1] + 1 / fps)
         audio: list[AudioTrack] = []
-        if info is None:
+        if info is None or is_retimed:
             seconds -= seconds[0]
+            target = replace(target, timecode="")
         else:
-            rate = timeline.playback_fps * step
+            rate = fps * step
             timecode = shift_timecode(target.timecode, round(seconds[0] * rate), rate, step)
             target = replace(target, timecode=timecode)
             seconds, excerpt = _trim_timeline(source, info, seconds)
             if self._content != "matted":
                 audio, conversions = plan_audio(excerpt, muxer)
                 notes += conversions
-        writer = VideoWriter(self._path, muxer, target, timeline.playback_fps, crf, seconds, audio)
+        writer = VideoWriter(self._path, muxer, target, fps, crf, seconds, audio)
         writer.check()
         self._notes += notes
         return writer
@@ -251,11 +263,13 @@ class EditOutput:
             self._range = levels.black, levels.white
             self._notes.append(str(levels))
         is_hdr = self._stream.transfer in HDR_TRANSFERS
-        self._tone_map = is_hdr and self._writer is None and not wants_linear
-        self._decode = self._tone_map or (wants_linear and not is_linear and not is_float)
-        self._encode = self._tone_map or (is_linear and loses_depth)
-        if self._tone_map:
-            self._notes.append("HDR tone-mapped to sRGB")
+        is_converted = is_hdr or bool(self._source.media.info and self._source.tone_map)
+        to_srgb = is_converted and self._writer is None and not wants_linear
+        self._tone_map = to_srgb and is_hdr
+        self._decode = to_srgb or (wants_linear and not is_linear and not is_float)
+        self._encode = to_srgb or (is_linear and loses_depth)
+        if to_srgb:
+            self._notes.append(f"{'HDR tone-mapped' if is_hdr else 'colors converted'} to sRGB")
         elif self._decode:
             self._notes.append("colors converted to linear light")
         elif self._encode:
@@ -362,8 +376,8 @@ def _describe_source(source: VideoSource, dtype: np.dtype) -> StreamProperties:
         size = info.display.crop_size(stream.size)
         return replace(stream, size=size, extras=stream.extras + border)
     if files := [file for file in source.files if file is not None]:
-        is_gray = all(describe_header(file)[0] for file in files)
-        extras = describe_header(files[0])[1]
+        is_gray = all(describe_channels(file)[0] for file in files)
+        extras = describe_channels(files[0])[1]
     else:
         is_gray = all((frame == frame[..., :1]).all() for frame in source.native_frames())
         extras = ()

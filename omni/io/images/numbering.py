@@ -15,6 +15,7 @@ from pathlib import Path
 __all__ = [
     "compile_pattern",
     "format_frame_path",
+    "frame_stem",
     "infer_pattern",
     "list_sequence_files",
     "natural_key",
@@ -48,6 +49,16 @@ def _tokenize(stem: str) -> list[str | int | Decimal]:
     return [int(part) if index % 2 else part.lower() for index, part in enumerate(parts)]
 
 
+def frame_stem(path: Path) -> str:
+    """Return the name of a frame's file without its extension, unless that is a number.
+
+    Examples:
+        >>> frame_stem(Path("cam1.10001.tif")), frame_stem(Path("cam1.10001"))
+        ('cam1.10001', 'cam1.10001')
+    """
+    return path.name if path.suffix[1:].isdecimal() else path.stem
+
+
 def natural_key(path: Path) -> tuple[list, str]:
     """Return a sort key that compares the numbers in file names numerically.
 
@@ -55,7 +66,7 @@ def natural_key(path: Path) -> tuple[list, str]:
         >>> [p.name for p in sorted([Path("f10.png"), Path("f2.png")], key=natural_key)]
         ['f2.png', 'f10.png']
     """
-    return _tokenize(path.stem), path.name
+    return _tokenize(frame_stem(path)), path.name
 
 
 def infer_pattern(path: Path) -> str:
@@ -65,11 +76,11 @@ def infer_pattern(path: Path) -> str:
         >>> infer_pattern(Path("shot_010.1001.exr"))
         'shot_010.####.exr'
     """
-    matches = list(_NUMBER.finditer(path.stem))
+    matches = list(_NUMBER.finditer(frame_stem(path)))
     if not matches:
         return path.name
     start, end = matches[-1].span()
-    return path.stem[:start] + "#" * (end - start) + path.stem[end:] + path.suffix
+    return path.name[:start] + "#" * (end - start) + path.name[end:]
 
 
 def parse_frame_numbers(stems: Sequence[str]) -> list[int] | None:

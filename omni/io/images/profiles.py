@@ -10,27 +10,13 @@ import numpy as np
 from PIL import Image, ImageCms
 
 from omni.io.images.levels import saturate_cast, white_level
-from omni.io.images.transfer_functions import to_linear
+from omni.io.images.primaries import build_xyz_matrix, get_chromaticities
+from omni.io.images.transfer_functions import LINEAR_TRANSFER, to_linear
 
 __all__ = ["SRGB", "Profile", "convert_cmyk", "parse_cicp", "parse_metadata"]
 
 _ENCODED_VALUES = np.linspace(0, 1, 4096)
 """Values at which transfer functions are tabulated."""
-_D50_XYZ = np.array([0.9642, 1.0, 0.8249])
-"""White point of the ICC profile connection space."""
-_BRADFORD = np.array(
-    [[0.8951, 0.2664, -0.1614], [-0.7502, 1.7135, 0.0367], [0.0389, -0.0685, 1.0296]]
-)
-"""Matrix from XYZ to the cone responses of Bradford chromatic adaptation."""
-_CHROMATICITIES = {
-    1: (0.3127, 0.329, 0.64, 0.33, 0.3, 0.6, 0.15, 0.06),
-    9: (0.3127, 0.329, 0.708, 0.292, 0.17, 0.797, 0.131, 0.046),
-    11: (0.314, 0.351, 0.68, 0.32, 0.265, 0.69, 0.15, 0.06),
-    12: (0.3127, 0.329, 0.68, 0.32, 0.265, 0.69, 0.15, 0.06),
-}
-"""(x, y) of white, red, green and blue by H.273 code: BT.709, BT.2020, DCI-P3, Display P3."""
-_LINEAR_TRANSFER = 8
-"""H.273 transfer characteristic."""
 
 
 @dataclass(frozen=True)
@@ -66,12 +52,12 @@ class Profile:
 def parse_cicp(primaries: int, transfer: int) -> Profile:
     """Build the profile for ITU-T H.273 codes, as in video streams and PNG's cICP chunk.
 
-    SDR video curves count as sRGB, since frame grabbers and browsers pass such values unchanged.
-    HDR curves (BT.2100) have their diffuse white where BT.2408 puts it.
+    The curves are those of `to_linear`.
     """
     gray = np.stack([_ENCODED_VALUES] * 3, -1)
-    curve = _ENCODED_VALUES if transfer == _LINEAR_TRANSFER else to_linear(gray, transfer)[:, 0]
-    return Profile(_build_matrix(_CHROMATICITIES.get(primaries, _CHROMATICITIES[1])), [curve] * 3)
+    curve = to_linear(gray, transfer, primaries)[:, 0]
+    curve = _ENCODED_VALUES if transfer == LINEAR_TRANSFER else curve
+    return Profile(build_xyz_matrix(get_chromaticities(primaries)), [curve] * 3)
 
 
 def parse_metadata(metadata: Mapping[str, Any]) -> Profile | None:
@@ -96,7 +82,7 @@ def parse_metadata(metadata: Mapping[str, Any]) -> Profile | None:
             exponent = 1 / metadata.get("gamma", 1 / 2.2)
             # Encoders write 2.2 for sRGB and 1.96 for BT.709.
             curve = SRGB.curves[0] if 1.9 < exponent < 2.3 else _ENCODED_VALUES**exponent
-            matrix = _build_matrix(metadata.get("chromaticity", _CHROMATICITIES[1]))
+            matrix = build_xyz_matrix(metadata.get("chromaticity", get_chromaticities(1)))
             return Profile(matrix, [curve] * 3)
     except (ArithmeticError, LookupError, struct.error) as error:
         raise ValueError("unsupported color profile") from error
@@ -118,17 +104,6 @@ def convert_cmyk(image: Image.Image) -> Image.Image:
     except ImageCms.PyCMSError:  # such as an RGB profile left over from a conversion
         return image
     return converted or image
-
-
-def _build_matrix(chromaticities: Sequence[float]) -> np.ndarray:
-    """Build `Profile.to_xyz` from (x, y) of white, red, green and blue."""
-    x, y = np.reshape(chromaticities, (4, 2)).T
-    xyz = np.stack([x, y, 1 - x - y])
-    white = xyz[:, 0] / y[0]
-    primaries = xyz[:, 1:]
-    gain = (_BRADFORD @ _D50_XYZ) / (_BRADFORD @ white)
-    adaptation = np.linalg.solve(_BRADFORD, gain[:, None] * _BRADFORD)
-    return adaptation @ (primaries * np.linalg.solve(primaries, white))
 
 
 def _parse_icc(data: bytes) -> Profile:

@@ -1,73 +1,58 @@
 """Read images and masks of any bit depth, palette, orientation or data window.
 
-Pillow reads the common 8-bit formats, and OpenImageIO reads the others (EXR, DPX, TIFF, 16-bit
-PNG). Both are used directly for their access to color metadata and palettes. Sizes are (height,
-width) as displayed.
+Sizes are (height, width) as displayed.
 """
 
 import logging
-import math
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
 from PIL import Image, ImageOps
+from tifffile import EXTRASAMPLE, PHOTOMETRIC, TiffPage
 
-from omni.errors import OmniError, wrap_errors
+from omni.errors import OmniError
 from omni.geometry.raster import Raster
 from omni.io.images.display import DisplayTransform, drop_alpha
 from omni.io.images.levels import reduce_to_8bit, saturate_cast, white_level
-from omni.io.images.numbering import infer_pattern, natural_key
+from omni.io.images.listing import find_images, require_single_sequence
+from omni.io.images.opening import OpenImage, open_image
 from omni.io.images.profiles import Profile, convert_cmyk, parse_metadata
-from omni.runtime.memory import require_memory
+from omni.io.images.tiff_pages import (
+    count_colors,
+    decode_still,
+    find_alpha,
+    read_still_geometry,
+)
+from omni.io.images.tiff_stacks import count_images
+from omni.io.images.tiff_times import Timing, read_timing
 
 if TYPE_CHECKING:
     # Imported lazily, because most commands do not need it.
     import OpenImageIO as oiio
 
 __all__ = [
-    "IMAGE_SUFFIXES",
-    "count_frames",
+    "describe_channels",
     "extract_mask",
     "is_premultiplied",
     "list_images",
+    "read_cicp",
     "read_image",
-    "read_image_fps",
     "read_image_raster",
+    "read_image_shape",
     "read_image_size",
+    "read_image_timing",
     "read_layer",
     "read_mask",
     "read_profile",
     "read_stored",
-    "require_single_sequence",
+    "require_still",
 ]
-
-_PILLOW_SUFFIXES = {".jpg", ".jpeg", ".png", ".webp", ".bmp", ".avif"}
-"""Extensions of the formats that Pillow reads, except for 16-bit PNG."""
-IMAGE_SUFFIXES = _PILLOW_SUFFIXES | {
-    ".tif",
-    ".tiff",
-    ".exr",
-    ".dpx",
-    ".cin",
-    ".hdr",
-    ".tga",
-    ".jp2",
-    ".ppm",
-    ".pgm",
-}
-"""Extensions, in lower case, of files that count as images."""
 
 _MAX_PLAUSIBLE_FPS = 1e6
 """Unset fields of a DPX header can contain arbitrary values."""
 _ORIENTATION_TAG = 0x0112
 """EXIF tag of an image's rotation and mirroring."""
-_ALLOWED_PILLOW_FORMATS = ("JPEG", "PNG", "WEBP", "BMP", "AVIF")
-"""Pillow detects formats by content and runs external programs for some, so it is restricted."""
-_PNG_BIT_DEPTH_OFFSET_BYTES = 24
-"""Position of the bit depth in a PNG file."""
 _MAX_TINT_FRACTION = 0.1
 """Difference between the channels of a gray mask that compression may cause, relative to white."""
 _MAX_PALETTE_LABELS = 32
@@ -77,100 +62,12 @@ _log = logging.getLogger(__name__)
 
 
 def list_images(path: Path) -> list[Path]:
-    """List the image files of a folder in natural order (2 before 10), skipping hidden files.
+    """List the images of a folder or pattern in natural order (2 before 10), as `find_images` does.
 
     Raises:
         OmniError: The folder is unreadable, has no images, or contains several sequences.
     """
-    try:
-        # Only regular files: opening a pipe would wait forever.
-        files = [
-            file
-            for file in path.iterdir()
-            if file.suffix.lower() in IMAGE_SUFFIXES and file.name[0] != "." and file.is_file()
-        ]
-    except OSError as error:
-        raise OmniError(
-            f"folder {path} cannot be read ({error.strerror}): check the path and its permissions"
-        ) from None
-    if not files:
-        subfolders = [
-            file.parent for file in path.glob("*/*") if file.suffix.lower() in IMAGE_SUFFIXES
-        ]
-        example = f", such as {min(subfolders)}" if subfolders else " (jpg, png, exr, ...)"
-        raise OmniError(f"folder {path} holds no images: give a folder of frames{example}")
-    return require_single_sequence(sorted(files, key=natural_key), path)
-
-
-def require_single_sequence(files: list[Path], path: Path) -> list[Path]:
-    """Check that files form a single sequence, and return them.
-
-    The names must either differ only in their numbers or all be unrelated.
-
-    Args:
-        files: Image files in natural order.
-        path: Folder or pattern that they came from, for the error message.
-
-    Raises:
-        OmniError: The files mix several sequences, such as frames and masks.
-    """
-    patterns: dict[object, Path] = {}
-    for file in files:
-        texts = natural_key(file)[0][::2]  # between the numbers
-        patterns.setdefault(tuple(texts), file)
-    by_stem: dict[str, Path] = {}
-    for file in files:
-        first_with_stem = by_stem.setdefault(f"{natural_key(file)[0]}", file)
-        if first_with_stem.suffix != file.suffix:
-            patterns = {first_with_stem.suffix: first_with_stem, file.suffix: file}
-            break
-    if 1 < len(patterns) < len(files) or len(patterns) == 2 == len(files) and len(by_stem) == 1:
-        names = sorted({infer_pattern(file) for file in patterns.values()})
-        raise OmniError(
-            f"{path} holds several sequences ({', '.join(names[:4])}): give one of them, such as "
-            f"{path / names[0] if path.is_dir() else names[0]}"
-        )
-    return files
-
-
-def _is_16bit_png(path: Path) -> bool:
-    with open(path, "rb") as file:
-        header = file.read(_PNG_BIT_DEPTH_OFFSET_BYTES + 1)
-    return header.startswith(b"\x89PNG") and header[_PNG_BIT_DEPTH_OFFSET_BYTES:] == bytes([16])
-
-
-def _is_pillow_format(path: Path) -> bool:
-    return path.suffix.lower() in _PILLOW_SUFFIXES and not _is_16bit_png(path)
-
-
-@contextmanager
-def _open_image(path: Path) -> Iterator[Image.Image | oiio.ImageInput]:
-    """Open an untrusted image with Pillow or OpenImageIO.
-
-    Raises:
-        OmniError: The image cannot be decoded or does not fit in memory.
-    """
-    remedy = "use a smaller image"
-    with wrap_errors(f"image {path} cannot be read", "replace or remove it"):
-        if _is_pillow_format(path):
-            with Image.open(path, formats=_ALLOWED_PILLOW_FORMATS) as image:
-                require_memory(12 * image.width * image.height, f"image {path}", remedy)
-                yield image
-            return
-        import OpenImageIO as oiio
-
-        settings = oiio.ImageSpec()
-        settings["oiio:UnassociatedAlpha"] = 1  # do not premultiply the colors
-        source = oiio.ImageInput.open(str(path), settings)
-        if source is None:
-            raise ValueError(oiio.geterror())
-        spec = source.spec()
-        pixels = max(spec.width * spec.height, spec.full_width * spec.full_height)
-        require_memory(8 * (spec.nchannels + 3) * pixels, f"image {path}", remedy)
-        try:
-            yield source
-        finally:
-            source.close()
+    return require_single_sequence(find_images(path), path)
 
 
 def read_image_size(path: Path) -> tuple[int, int]:
@@ -179,8 +76,41 @@ def read_image_size(path: Path) -> tuple[int, int]:
     Raises:
         OmniError: The file is not an image.
     """
-    display, stored = _read_geometry(path)
+    with open_image(path) as image:
+        display, stored = _read_geometry(image)
     return display.size(stored)
+
+
+def read_image_shape(path: Path) -> tuple[int, tuple[int, int]]:
+    """Read the number of frames, which is 1 for a still, and the displayed size (H, W).
+
+    Raises:
+        OmniError: The file is not an image.
+    """
+    with open_image(path) as image:
+        display, stored = _read_geometry(image)
+        if isinstance(image, TiffPage):
+            count = count_images(image.parent)
+        elif isinstance(image, Image.Image):  # a photograph's further images are previews or maps
+            count = 1 if image.format == "MPO" else getattr(image, "n_frames", 1)
+        else:
+            count = image.spec().depth
+    return count, display.size(stored)
+
+
+def require_still(path: Path) -> tuple[int, int]:
+    """Do `read_image_size` for a file that must hold a single frame.
+
+    Raises:
+        OmniError: The file is not an image, or has several frames.
+    """
+    count, size = read_image_shape(path)
+    if count > 1:
+        raise OmniError(
+            f"{path} holds {count} frames or pages, but each file of a sequence must be one image: "
+            "give that file alone, or leave it out"
+        )
+    return size
 
 
 def read_image_raster(path: Path) -> Raster | None:
@@ -189,39 +119,55 @@ def read_image_raster(path: Path) -> Raster | None:
     Raises:
         OmniError: The file is not an image.
     """
-    display, stored = _read_geometry(path)
+    with open_image(path) as image:
+        display, stored = _read_geometry(image)
     return display.to_raster(stored)
 
 
-def _read_geometry(path: Path) -> tuple[DisplayTransform, tuple[int, int]]:
+def _read_geometry(image: OpenImage) -> tuple[DisplayTransform, tuple[int, int]]:
     """Read how an image is displayed, and its stored size (h, w)."""
-    with _open_image(path) as image:
-        if isinstance(image, Image.Image):
-            orientation = image.getexif().get(_ORIENTATION_TAG, 1)
-            return DisplayTransform.from_orientation(orientation), (image.height, image.width)
-        spec = image.spec()
-        return _read_display_transform(spec), (spec.full_height, spec.full_width)
+    if isinstance(image, TiffPage):
+        return read_still_geometry(image)
+    if isinstance(image, Image.Image):
+        orientation = image.getexif().get(_ORIENTATION_TAG, 1)
+        return DisplayTransform.from_orientation(orientation), (image.height, image.width)
+    spec = image.spec()
+    return _read_display_transform(spec), (spec.full_height, spec.full_width)
 
 
-def count_frames(path: Path) -> int:
-    """Count the frames of an animated PNG, WebP or AVIF; a still has one.
-
-    Raises:
-        OmniError: The file is not an image.
-    """
-    with _open_image(path) as image:
-        return getattr(image, "n_frames", 1)
-
-
-def read_image_fps(path: Path) -> float:
-    """Read the frame rate from the header of an EXR or DPX file; NaN if there is none.
+def describe_channels(path: Path) -> tuple[bool, tuple[str, ...]]:
+    """Return whether an image is grayscale, and what an edited copy of it does not preserve.
 
     Raises:
         OmniError: The file is not an image.
     """
-    with _open_image(path) as image:
+    with open_image(path) as image:
+        if isinstance(image, TiffPage):
+            is_gray = image.samplesperpixel == 1 and image.photometric != PHOTOMETRIC.PALETTE
+            has_more = count_colors(image) > 3 + (image.photometric == PHOTOMETRIC.SEPARATED)
+        elif isinstance(image, Image.Image):
+            is_gray = image.mode in ("1", "L") and not image.has_transparency_data
+            has_more = False
+        else:
+            spec = image.spec()
+            is_gray = spec.nchannels == 1
+            has_more = spec.nchannels > 3 + (spec.alpha_channel >= 0)
+        aspect = _read_geometry(image)[0].aspect
+    extras = {"channels other than RGBA": has_more, "non-square pixels": aspect != 1}
+    return is_gray, tuple(name for name, present in extras.items() if present)
+
+
+def read_image_timing(path: Path) -> Timing:
+    """Read the frame rate from the header of an EXR, DPX or TIFF file, if it has one.
+
+    Raises:
+        OmniError: The file is not an image.
+    """
+    with open_image(path) as image:
+        if isinstance(image, TiffPage):
+            return read_timing(image.parent, None, 1)
         if isinstance(image, Image.Image):
-            return math.nan
+            return Timing()
         spec = image.spec()
         numerator, denominator = spec.getattribute("FramesPerSecond") or (0, 1)  # EXR: a fraction
         film_fps = spec.get_float_attribute("dpx:FrameRate")
@@ -231,7 +177,7 @@ def read_image_fps(path: Path) -> float:
             for rate in (numerator / (denominator or 1), film_fps, video_fps)
             if 0 < rate < _MAX_PLAUSIBLE_FPS
         ]
-        return rates[0] if rates else math.nan
+        return Timing(*rates[:1])
 
 
 def read_profile(path: Path) -> Profile | None:
@@ -241,9 +187,11 @@ def read_profile(path: Path) -> Profile | None:
         OmniError: The file is not an image.
     """
     metadata: dict[Any, Any] = {}
-    with _open_image(path) as image:
+    with open_image(path) as image:
         if isinstance(image, Image.Image):
             metadata |= image.info
+        elif isinstance(image, TiffPage):
+            metadata["icc_profile"] = image.iccprofile
         elif image.format_name() == "png":
             with Image.open(path, formats=["PNG"]) as header:
                 metadata |= header.info
@@ -253,7 +201,7 @@ def read_profile(path: Path) -> Profile | None:
                 metadata["chromaticity"] = (*xy[6:], *xy[:6])
         elif (icc := image.spec().getattribute("ICCProfile")) is not None:
             metadata["icc_profile"] = bytes(icc)
-        metadata["cicp"] = _read_cicp(path)
+        metadata["cicp"] = read_cicp(path)
     try:
         return parse_metadata(metadata)
     except ValueError:
@@ -261,8 +209,8 @@ def read_profile(path: Path) -> Profile | None:
         return None
 
 
-def _read_cicp(path: Path) -> bytes | None:
-    """Read the cICP chunk of a PNG file, which Pillow skips."""
+def read_cicp(path: Path) -> bytes | None:
+    """Read the H.273 codes in the cICP chunk of a PNG file, which Pillow skips, if there is one."""
     with open(path, "rb") as file:
         if file.read(8).startswith(b"\x89PNG"):
             while len(header := file.read(8)) == 8 and header[4:] != b"IDAT":
@@ -272,8 +220,10 @@ def _read_cicp(path: Path) -> bytes | None:
     return None
 
 
-def read_layer(path: Path) -> np.ndarray:
+def read_layer(path: Path, keeps_labels: bool = False) -> np.ndarray:
     """Decode an image to `(H, W, 3)` RGB, or to `(H, W, 4)` with straight alpha if it has any.
+
+    See `decode_still` for `keeps_labels`.
 
     Returns:
         uint8, uint16 or float32 values in the file's color space, oriented as displayed.
@@ -281,7 +231,7 @@ def read_layer(path: Path) -> np.ndarray:
     Raises:
         OmniError: The file cannot be decoded.
     """
-    values = read_stored(path)
+    values = read_stored(path, keeps_labels)
     if values.shape[2] == 3:
         return values
     premultiplied = is_premultiplied(path)
@@ -313,22 +263,24 @@ def is_premultiplied(path: Path) -> bool:
     Raises:
         OmniError: The file is not an image.
     """
-    with _open_image(path) as image:
+    with open_image(path) as image:
         if isinstance(image, Image.Image):
             return False
-        kind = image.format_name()
-        spec = image.spec()
-        is_straight = spec.get_int_attribute("oiio:UnassociatedAlpha")
-        return kind == "openexr" or (kind == "tiff" and spec.alpha_channel >= 0 and not is_straight)
+        if isinstance(image, TiffPage):
+            has_alpha = find_alpha(image) is not None
+            return has_alpha and EXTRASAMPLE.UNASSALPHA not in image.extrasamples
+        return bool(image.format_name() == "openexr")
 
 
-def read_stored(path: Path) -> np.ndarray:
+def read_stored(path: Path, keeps_labels: bool = False) -> np.ndarray:
     """Decode the stored values, even where transparent: (H, W, 4) with alpha, else (H, W, 3).
 
     Raises:
         OmniError: The file cannot be decoded.
     """
-    with _open_image(path) as image:
+    with open_image(path) as image:
+        if isinstance(image, TiffPage):
+            return decode_still(image, keeps_labels)
         if isinstance(image, Image.Image):
             upright = convert_cmyk(ImageOps.exif_transpose(image))
             return np.array(upright.convert("RGBA" if upright.has_transparency_data else "RGB"))
@@ -379,10 +331,10 @@ def read_mask(path: Path) -> tuple[np.ndarray, bool]:
     Raises:
         OmniError: The file cannot be decoded.
     """
-    with _open_image(path) as image:
+    with open_image(path) as image:
         if isinstance(image, Image.Image) and image.mode == "P" and _holds_labels(image):
             return np.array(ImageOps.exif_transpose(image)), True
-    values = read_layer(path)
+    values = read_layer(path, keeps_labels=True)
     if values.dtype == np.float32:
         values = saturate_cast(np.nan_to_num(values).clip(0, 1) * 255, np.dtype(np.uint8))
     return extract_mask(values), False

@@ -1,16 +1,13 @@
-"""Read multi-frame image files: TIFF stacks, NumPy arrays and animated images."""
+"""Read the frames of NumPy arrays and animated images."""
 
-import math
-import re
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
 import numpy as np
-import tifffile
 from PIL import Image
 
-from omni.errors import OmniError, short_reason, wrap_errors
+from omni.errors import OmniError, wrap_errors
 from omni.io.images.display import drop_alpha
 from omni.io.images.durations import read_durations_ms
 from omni.runtime.archives import read_arrays
@@ -19,123 +16,15 @@ from omni.runtime.progress import report_slow_decoding
 
 __all__ = [
     "ANIMATED_SUFFIXES",
+    "convert_to_rgb",
     "read_animation",
     "read_animation_times",
     "read_array",
     "read_array_shape",
-    "read_tiff",
-    "read_tiff_fps",
-    "read_tiff_shape",
 ]
 
 ANIMATED_SUFFIXES = (".avif", ".png", ".webp")
-"""Extensions of the image formats that may hold an animation."""
-
-_SECONDS_PER_UNIT = {"ms": 1e-3, "msec": 1e-3, "min": 60, "h": 3600, "hour": 3600}
-"""Time units used in microscopy metadata. Other units are treated as seconds."""
-_AXIS_NAMES = {"C": "channels", "Z": "z-slices", "T": "time points", "S": "samples"}
-"""Words for tifffile's axis codes in messages."""
-
-
-def read_tiff_shape(path: Path) -> tuple[int, tuple[int, int]]:
-    """Read the frame count and frame size (H, W) of a TIFF stack.
-
-    Raises:
-        OmniError: The file is unreadable, or has several channels or more than one stack axis.
-    """
-    with _open_series(path) as series:
-        count = _count_tiff_frames(path, series)
-        return count, _get_frame_size(series)
-
-
-def read_tiff_fps(path: Path) -> float:
-    """Read the frame rate from the ImageJ or OME metadata of a TIFF file; NaN if there is none.
-
-    Raises:
-        OmniError: The file cannot be read.
-    """
-    with _open_tiff(path) as file:
-        metadata = dict(file.imagej_metadata or {})
-        for name, value in re.findall(
-            r'(TimeIncrement|TimeIncrementUnit)="([^"]*)"', file.ome_metadata or ""
-        ):
-            metadata[{"TimeIncrement": "finterval"}.get(name, "tunit")] = value
-        interval = float(metadata.get("finterval", 0)) * _SECONDS_PER_UNIT.get(
-            str(metadata.get("tunit")), 1
-        )
-        # ImageJ's `fps` is the playback speed, so it is only a fallback for the frame interval.
-        rate = 1 / interval if interval else float(metadata.get("fps", 0))
-        return rate if 0 < rate < math.inf else math.nan
-
-
-def read_tiff(path: Path, positions: Sequence[int]) -> Iterator[np.ndarray]:
-    """Yield the (H, W, 3) frames at the given positions of a TIFF stack, in native values.
-
-    Raises:
-        OmniError: The file is unreadable, or has several channels or more than one stack axis.
-    """
-    with _open_series(path) as series:
-        count = _count_tiff_frames(path, series)
-        size = _get_frame_size(series)
-        stack: np.ndarray | None = None
-        if len(series.pages) != count:
-            # ImageJ writes stacks beyond 4 GB as one page, never compressed.
-            stack = tifffile.memmap(path, series=0, mode="r").reshape(count, *size, -1)
-        for position in positions:
-            frame = _read_page(series, position) if stack is None else stack[position]
-            planar = frame.ndim == 3 and frame.shape[:2] != size
-            yield _convert_to_rgb(np.moveaxis(frame, 0, -1) if planar else frame)
-
-
-def _read_page(series: tifffile.TiffPageSeries, position: int) -> np.ndarray:
-    page = series.pages[position]
-    if page is None:
-        raise ValueError(f"page {position} is missing")
-    return page.asarray()
-
-
-@contextmanager
-def _open_series(path: Path) -> Iterator[tifffile.TiffPageSeries]:
-    with _open_tiff(path) as file:
-        series = file.series[0]
-        height, width = _get_frame_size(series)
-        require_memory(12 * height * width, f"a frame of {path}", "use a lower resolution")
-        yield series
-
-
-@contextmanager
-def _open_tiff(path: Path) -> Iterator[tifffile.TiffFile]:
-    try:
-        with tifffile.TiffFile(path) as file:
-            yield file
-    except OmniError:
-        raise
-    except Exception as error:  # a damaged or hostile file can fail anywhere in its decoder
-        reason = short_reason(error)
-        remedy = (
-            "pip install imagecodecs"
-            if "imagecodecs" in reason
-            else "the file may be damaged; copy it again from its source, or re-export it as a TIFF"
-        )
-        raise OmniError(f"{path} cannot be read ({reason}): {remedy}") from None
-
-
-def _get_frame_size(series: tifffile.TiffPageSeries) -> tuple[int, int]:
-    return series.shape[series.axes.index("Y")], series.shape[series.axes.index("X")]
-
-
-def _count_tiff_frames(path: Path, series: tifffile.TiffPageSeries) -> int:
-    """Return the length of the single stack axis, which is interpreted as time."""
-    sizes = zip(series.axes, series.shape, strict=True)
-    stack_axes = {axis: size for axis, size in sizes if axis not in "YXS" and size > 1}
-    if len(stack_axes) > 1 or "C" in stack_axes:
-        contents = " and ".join(
-            f"{size} {_AXIS_NAMES.get(axis, axis)}" for axis, size in stack_axes.items()
-        )
-        raise OmniError(
-            f"{path} holds {contents}: save a time series of a single channel and z-slice"
-        )
-    return max(stack_axes.values(), default=1)
+"""Extensions of the image formats that may hold an animation. FFmpeg reads animated GIFs."""
 
 
 def read_array_shape(path: Path) -> tuple[int, tuple[int, int]]:
@@ -156,7 +45,7 @@ def read_array(path: Path, positions: Sequence[int]) -> Iterator[np.ndarray]:
     """
     frames = _load_frame_array(path)
     for position in positions:
-        yield _convert_to_rgb(frames[position])
+        yield convert_to_rgb(frames[position])
 
 
 def _load_frame_array(path: Path) -> np.ndarray:
@@ -184,7 +73,7 @@ def _holds_frames(array: np.ndarray) -> bool:
     return array.dtype.kind in "buif" and (array.ndim == 3 or has_channels) and 0 not in array.shape
 
 
-def _convert_to_rgb(frame: np.ndarray) -> np.ndarray:
+def convert_to_rgb(frame: np.ndarray) -> np.ndarray:
     """Convert a gray or color frame to (H, W, 3) uint8, uint16 or float32."""
     frame = frame[..., None] if frame.ndim == 2 else frame
     frame = frame[..., :3] if frame.shape[2] >= 3 else np.repeat(frame[..., :1], 3, axis=2)

@@ -8,7 +8,7 @@ import numpy as np
 from omni.errors import OmniError
 from omni.runtime.files import atomic_path
 
-__all__ = ["describe_header", "write_image"]
+__all__ = ["write_image"]
 
 _PRESERVED_ATTRIBUTES = (
     "compression",
@@ -23,23 +23,6 @@ _PRESERVED_ATTRIBUTES = (
     "smpte:TimeCode",
 )
 """Header attributes for color, compression and timing that are copied from the source frame."""
-
-
-def describe_header(path: Path) -> tuple[bool, tuple[str, ...]]:
-    """Return whether an image is grayscale, and what an edited copy of it does not preserve."""
-    import OpenImageIO as oiio
-
-    image = oiio.ImageInput.open(str(path))
-    if image is None:
-        oiio.geterror()  # otherwise it is printed at exit
-        return False, ()
-    spec = image.spec()
-    image.close()
-    extras = {
-        "channels other than RGBA": spec.nchannels > 3 + (spec.alpha_channel >= 0),
-        "non-square pixels": spec.get_float_attribute("PixelAspectRatio", 1.0) != 1,
-    }
-    return spec.nchannels == 1, tuple(name for name, present in extras.items() if present)
 
 
 def write_image(

@@ -69,6 +69,7 @@ class VideoInfo:
         damaged: (T,) bool mask of the needed frames that are damaged, or may refer to damage.
         seek_table: None unless each packet holds one intact, progressive frame with its own time.
         is_partial: Whether the file may have more frames than the timeline.
+        only_common_matrix: Whether an uncommon color matrix is replaced, as in omni 0.2.
     """
 
     timeline: Timeline
@@ -80,6 +81,7 @@ class VideoInfo:
     damaged: np.ndarray
     seek_table: SeekTable | None = None
     is_partial: bool = False
+    only_common_matrix: bool = False
 
 
 def decode_frames(
@@ -114,7 +116,8 @@ def decode_images(path: Path, selected: range, info: VideoInfo) -> Iterator[np.n
         OmniError: The file is not a readable video.
     """
     for frame, display in decode_frames(path, selected, info.seek_table):
-        yield replace(display, border=info.display.border).apply(frame_to_image(frame))
+        image = frame_to_image(frame, info.only_common_matrix)
+        yield replace(display, border=info.display.border).apply(image)
 
 
 @contextmanager

@@ -7,7 +7,9 @@ from pathlib import Path
 import av
 
 from omni.errors import OmniError
-from omni.io.video.pixels import PixelFormat
+from omni.io.images.primaries import BT2020
+from omni.io.video.matrices import COMMON_MATRICES
+from omni.io.video.pixels import BT709, PixelFormat
 from omni.io.video.properties import StreamProperties
 
 __all__ = ["CONTAINERS", "adapt_properties", "build_encoder_settings", "list_candidate_codecs"]
@@ -100,6 +102,11 @@ def adapt_properties(
         target = replace(target, color_range=2 if pixels.full_range else 1)
     elif pixels.layout == "rgb":
         target = replace(target, colorspace=0, color_range=2)
+    if pixels.matrix not in COMMON_MATRICES:  # few codecs and players know the others
+        matrix = BT2020 if source.primaries == BT2020 else BT709
+        pixels = replace(pixels, matrix=matrix)
+        target = replace(target, pixels=pixels, colorspace=matrix)
+        notes.append(f"color matrix converted to {'BT.2020' if matrix == BT2020 else 'BT.709'}")
     if codec not in ("h264", "hevc"):  # PyAV can store the following only in these bitstreams
         if source.mastering_display or source.light_level:
             notes.append("HDR mastering metadata omitted")

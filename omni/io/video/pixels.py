@@ -13,6 +13,14 @@ import cv2
 import numpy as np
 
 from omni.io.images.levels import saturate_cast, white_level
+from omni.io.images.primaries import BT2020
+from omni.io.video.matrices import (
+    COMMON_MATRICES,
+    NONLINEAR_MATRICES,
+    SUPPORTED_MATRICES,
+    build_matrix,
+    decode_nonlinear,
+)
 
 __all__ = ["BT709", "PixelFormat", "frame_to_image"]
 
@@ -21,16 +29,6 @@ BT709 = 1
 _BT601 = 6
 """ITU-T H.273 code of the color matrix of standard-definition video."""
 
-_RED_BLUE_WEIGHTS = {
-    1: (0.2126, 0.0722),
-    4: (0.30, 0.11),
-    5: (0.299, 0.114),
-    6: (0.299, 0.114),
-    7: (0.212, 0.087),
-    9: (0.2627, 0.0593),
-    10: (0.2627, 0.0593),
-}
-"""Weights of red and blue in the luma, by the code of the color matrix."""
 _CHROMA_STEPS = {"420": (2, 2), "422": (2, 1), "444": (1, 1)}
 """Spacing (x, y) of the chroma samples in pixels, by YUV layout."""
 
@@ -44,7 +42,9 @@ class PixelFormat:
         bits: Bits per sample: 8, 10, 12 or 16.
         alpha: Whether there is an alpha plane.
         full_range: Whether YUV uses all code values instead of 16 to 235.
-        matrix: H.273 code point of the YUV matrix.
+        matrix: H.273 code point of the YUV matrix. `to_planes` needs a linear one.
+        primaries: H.273 color primaries, on which some uncommon matrices depend.
+        transfer: H.273 transfer characteristic, on which the nonlinear matrices depend.
     """
 
     layout: str = "420"
@@ -52,10 +52,15 @@ class PixelFormat:
     alpha: bool = False
     full_range: bool = False
     matrix: int = BT709
+    primaries: int = BT709
+    transfer: int = BT709
 
     @classmethod
-    def from_frame(cls, frame: av.VideoFrame) -> Self:
-        """Return the smallest format that holds a decoded frame. Untagged HD is BT.709."""
+    def from_frame(cls, frame: av.VideoFrame, only_common: bool = False) -> Self:
+        """Return the smallest format that holds a decoded frame. Untagged HD is BT.709.
+
+        With `only_common`, an uncommon matrix is replaced as in omni 0.2.
+        """
         stored = frame.format
         depth = max(part.bits for part in stored.components)
         bits = next((bits for bits in (8, 10, 12) if depth <= bits), 16)
@@ -67,9 +72,12 @@ class PixelFormat:
         layout = "420" if stored.chroma_height(4) < 4 else "422"
         layout = "444" if stored.chroma_width(4) == 4 else layout
         matrix = int(frame.colorspace)
-        if matrix not in _RED_BLUE_WEIGHTS:
+        matrix = BT2020 if only_common and matrix == 10 else matrix  # its constant luminance
+        if matrix not in (COMMON_MATRICES if only_common else SUPPORTED_MATRICES):
             matrix = BT709 if frame.width >= 1280 or frame.height > 576 else _BT601
-        return cls(layout, bits, alpha, frame.color_range == 2 or "yuvj" in stored.name, matrix)
+        tags = () if matrix in COMMON_MATRICES else (frame.color_primaries, frame.color_trc)
+        full_range = frame.color_range == 2 or "yuvj" in stored.name
+        return cls(layout, bits, alpha, full_range, matrix, *map(int, tags))
 
     @property
     def is_yuv(self) -> bool:
@@ -97,7 +105,16 @@ class PixelFormat:
         """Return the planes (h, w) of a frame; they are views if it already has this format."""
         if frame.format.name.replace("yuvj", "yuv") != self.name:
             levels = "JPEG" if self.full_range or not self.is_yuv else "MPEG"
-            frame = frame.reformat(format=self.name, src_color_range=levels, dst_color_range=levels)
+            # The scaler refuses an uncommon matrix, although it only has to copy the samples.
+            is_uncommon = frame.colorspace not in (*COMMON_MATRICES, 0, 2)
+            matrix = "ITU709" if self.is_yuv and is_uncommon else None
+            frame = frame.reformat(
+                format=self.name,
+                src_colorspace=matrix,
+                dst_colorspace=matrix,
+                src_color_range=levels,
+                dst_color_range=levels,
+            )
         return [
             np.frombuffer(memoryview(plane), self.dtype).reshape(plane.height, -1)[:, : plane.width]
             for plane in frame.planes
@@ -121,7 +138,12 @@ class PixelFormat:
         ]
         white = white_level(self.dtype)
         inverse = np.linalg.inv(np.vstack([self._from_rgb(), [0, 0, 0, 1]]))[:3]
-        image = cv2.transform(cv2.merge(colors), inverse * white)
+        if self.matrix in NONLINEAR_MATRICES:
+            signal = cv2.transform(cv2.merge(colors).astype(np.float32), inverse)
+            rgb = decode_nonlinear(signal, self.matrix, self.primaries, self.transfer)
+            image = saturate_cast(rgb * white, self.dtype)
+        else:
+            image = cv2.transform(cv2.merge(colors), inverse * white)
         if not self.alpha:
             return image
         return np.dstack(
@@ -153,22 +175,27 @@ class PixelFormat:
         return [np.rint(plane).clip(0, max_code).astype(self.dtype) for plane in planes]
 
     def _from_rgb(self) -> np.ndarray:
-        """Return the affine map (3, 4) from RGB in [0, 1] to code values."""
+        """Return the affine map (3, 4) from RGB in [0, 1] to code values.
+
+        For a nonlinear matrix, it starts from luma and chroma instead.
+        """
         max_code = 2**self.bits - 1
         unit = 2 ** (self.bits - 8)
         if not self.is_yuv:
             return max_code * np.eye(4)[[1, 2, 0]]
-        red, blue = _RED_BLUE_WEIGHTS[self.matrix]
-        luma = np.array([red, 1 - red - blue, blue])
-        chroma = (np.eye(3)[[2, 0]] - luma) / [[2 - 2 * blue], [2 - 2 * red]]
+        is_linear = self.matrix not in NONLINEAR_MATRICES
+        matrix = build_matrix(self.matrix, self.primaries) if is_linear else np.eye(3)
         if self.full_range:
-            return np.c_[max_code * np.vstack([luma, chroma]), [0, 128 * unit, 128 * unit]]
-        return unit * np.c_[np.vstack([219 * luma, 224 * chroma]), [16, 128, 128]]
+            return np.c_[max_code * matrix, [0, 128 * unit, 128 * unit]]
+        return unit * np.c_[[[219], [224], [224]] * matrix, [16, 128, 128]]
 
 
-def frame_to_image(frame: av.VideoFrame) -> np.ndarray:
-    """Convert a frame to RGB(A) (H, W, 3 or 4): uint8, or uint16 if it has more than 8 bits."""
-    pixels = PixelFormat.from_frame(frame)
+def frame_to_image(frame: av.VideoFrame, only_common: bool = False) -> np.ndarray:
+    """Convert a frame to RGB(A) (H, W, 3 or 4): uint8, or uint16 if it has more than 8 bits.
+
+    See `PixelFormat.from_frame` for `only_common`.
+    """
+    pixels = PixelFormat.from_frame(frame, only_common)
     if not pixels.is_yuv and pixels.bits == 8:
         return frame.to_ndarray(format="rgba" if pixels.alpha else "rgb24")
     return pixels.to_image(pixels.read_planes(frame))

@@ -91,6 +91,10 @@ class _Probe:
         # AVI stores no presentation times, so reordered frames carry those of other frames.
         is_avi = self._container.format.name == "avi"
         self._is_shuffled = is_avi and self._stream.codec_context.has_b_frames
+        # Without a container that holds times, FFmpeg's `average_rate` is only its default.
+        demuxer = self._container.format
+        has_no_clock = demuxer.flags & av.format.Flags.no_timestamps.value
+        self._is_raw = bool(has_no_clock) or demuxer.name.endswith(("_pipe", "mpjpeg"))
 
         self._damage = DamageLog()
         self._timestamps: list[int | None] = []
@@ -215,19 +219,25 @@ class _Probe:
     def _list_seconds(self) -> list[float | None]:
         """List the presentation times of the timeline's frames; None where the file has none."""
         tick_seconds = float(self._stream.time_base or 0)
-        seconds = [None if pts is None else pts * tick_seconds for pts in self._list_timestamps()]
+        timestamps = self._list_timestamps()
+        if self._is_raw and not self._read_stated_fps():  # FFmpeg has made them up
+            timestamps = [None] * len(timestamps)
+        seconds = [None if pts is None else pts * tick_seconds for pts in timestamps]
         if self._is_shuffled and None not in seconds:
             ordered = sorted(second or 0.0 for second in seconds)
             seconds = [second - ordered[0] for second in ordered]
         return seconds[: self._stop or None]
 
+    def _read_stated_fps(self) -> float:
+        """Return the rate in the container or else in the stream itself; 0 if there is none."""
+        stream = self._stream
+        return float((stream.codec_context.framerate if self._is_raw else stream.average_rate) or 0)
+
     def _build_timeline(self) -> Timeline:
         """Return the timeline according to the frames decoded so far and the later packets."""
         stream = self._stream
         seconds = self._list_seconds()
-        timeline = infer_timeline(
-            seconds, float(stream.time_base or 0), float(stream.average_rate or 0)
-        )
+        timeline = infer_timeline(seconds, float(stream.time_base or 0), self._read_stated_fps())
         if self._damage.first_position is None or len(seconds) == self._stop:
             return timeline
 

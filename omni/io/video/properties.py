@@ -90,6 +90,7 @@ class StreamProperties:
             ),
         }
         aspect = stream.sample_aspect_ratio
+        is_xyz = frame.format.name.startswith("xyz")  # FFmpeg converts it to BT.709 on reading
         return cls(
             size=(frame.height, frame.width),
             codec=stream.codec_context.codec.canonical_name,
@@ -97,8 +98,8 @@ class StreamProperties:
             pixels=PixelFormat.from_frame(frame),
             colorspace=int(frame.colorspace),
             color_range=int(frame.color_range),
-            primaries=int(frame.color_primaries),
-            transfer=int(frame.color_trc),
+            primaries=BT709 if is_xyz else int(frame.color_primaries),
+            transfer=BT709 if is_xyz else int(frame.color_trc),
             mastering_display=_format_mastering(unpack("MASTERING_DISPLAY_METADATA", "20i")),
             light_level=",".join(map(str, unpack("CONTENT_LIGHT_LEVEL", "2I"))),
             aspect=Fraction(aspect.num, aspect.den) if aspect else Fraction(1),

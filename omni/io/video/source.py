@@ -9,6 +9,7 @@ is the input's own label (`shot.1001.exr` is frame 1001). An *index* counts the 
 import hashlib
 import logging
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import compress
@@ -24,10 +25,18 @@ from omni.geometry.raster import Raster
 from omni.geometry.region import Region
 from omni.geometry.timeline import Timeline
 from omni.io.images.levels import Levels, normalize, reduce_to_8bit, white_level
-from omni.io.images.reading import read_image_raster, read_image_size, read_stored
+from omni.io.images.primaries import BT2020, WIDE_GAMUTS
+from omni.io.images.reading import (
+    read_cicp,
+    read_image_raster,
+    read_image_size,
+    read_stored,
+    require_still,
+)
 from omni.io.images.tone_curve import ToneCurve
-from omni.io.images.transfer_functions import HDR_TRANSFERS, ToneMap
-from omni.io.video.media import Media, open_media
+from omni.io.images.transfer_functions import ToneMap, needs_conversion
+from omni.io.video.matrices import UNSUPPORTED_MATRICES
+from omni.io.video.media import Media, open_media, open_media_as_before
 from omni.io.video.selection import (
     count_needed_frames,
     parse_frame_range,
@@ -91,7 +100,7 @@ class VideoSource:
         curve: Tone curve for tracking, which `contrast_enhanced` sets.
         crop: Region to process as (x, y, width, height) in pixels; None for the whole frame.
         versions: The files behind the fingerprint.
-        tone_map: Conversion of HDR video to what is shown and tracked; None for other input.
+        tone_map: Conversion of HDR or wide-gamut input to what is shown and tracked; else None.
     """
 
     media: Media
@@ -327,8 +336,8 @@ def open_video(
             apply within the range `frames`.
         is_seekable: `VideoSource.is_seekable` of an earlier result, which saves the decoding. The
             caller must check that both have the same fingerprint.
-        fingerprint: That of a run's frames. If they were stored without the clean aperture or the
-            tone mapping, the video is read in the same way.
+        fingerprint: That of a run's frames. If an earlier release has read them in another way,
+            such as without the clean aperture, the video is read in that way.
 
     Raises:
         OmniError: The input is missing or unreadable, mixes sequences or frame sizes, or the
@@ -340,20 +349,47 @@ def open_video(
             f"invalid frame selection {data.start}:{data.stop}:{data.stride} for {path}: "
             "data.stop must be after start (or 0 for the end)"
         )
-    if data.frames:
-        count_needed = partial(count_needed_frames, parse_frame_range(data.frames), data.stop)
-        media = open_media(path, 0, is_seekable, count_needed)
-    else:
-        media = open_media(path, data.stop, is_seekable)
+    media = None
+    try:
+        if data.frames:
+            count_needed = partial(count_needed_frames, parse_frame_range(data.frames), data.stop)
+            media = open_media(path, 0, is_seekable, count_needed)
+        else:
+            media = open_media(path, data.stop, is_seekable)
+        source = _select_data(media, data)
+    except OmniError:
+        if not (earlier := _find_earlier_reading(path, media, data, fingerprint)):
+            raise
+        return select_region(earlier, data.region)
+    if fingerprint != source.fingerprint:
+        source = _find_earlier_reading(path, media, data, fingerprint) or source
+    if media.rate_problem and not data.fps:
+        _log.warning(
+            "%s %s, so times are unknown: give the frames per second with --set data.fps=RATE",
+            path,
+            media.rate_problem,
+        )
+    return select_region(source, data.region)
+
+
+def _select_data(media: Media, data: DataConfig) -> VideoSource:
+    """Apply the frame rate, the frame selection and the color space of the settings."""
     if data.fps:
         media = replace(media, timeline=media.timeline.with_rate(data.fps))
     selection = select_by_number(media, data.frames) if data.frames else range(len(media))
-    frames = selection[select_by_position(path, len(selection), data.start, data.stop, data.stride)]
-    source = select_frames(media, frames, data.colorspace)
-    if fingerprint is not None:
-        readings = _list_readings(source, data.colorspace)
-        source = next((other for other in readings if other.fingerprint == fingerprint), source)
-    return select_region(source, data.region)
+    part = select_by_position(media.path, len(selection), data.start, data.stop, data.stride)
+    return select_frames(media, selection[part], data.colorspace)
+
+
+def _find_earlier_reading(
+    path: Path, media: Media | None, data: DataConfig, fingerprint: str | None
+) -> VideoSource | None:
+    """Return the input as an earlier release read it, if that gives the `fingerprint` of a run."""
+    with suppress(OmniError, OSError):
+        if fingerprint and (earlier := open_media_as_before(path, media)):
+            readings = _list_readings(_select_data(earlier, data), data.colorspace)
+            return next((other for other in readings if other.fingerprint == fingerprint), None)
+    return None
 
 
 def select_frames(
@@ -361,26 +397,61 @@ def select_frames(
 ) -> VideoSource:
     """Return the frames at some positions of an open input.
 
-    With the `colorspace` `auto`, only EXR and HDR files are linear, and HLG and PQ video is
-    tone-mapped. Without `maps_tones`, its signal is shown as it is.
+    With the `colorspace` `auto`, only EXR and HDR files are linear, and HDR and wide-gamut video is
+    converted to sRGB. Without `maps_tones`, its signal is shown as it is.
 
     Raises:
-        OmniError: The frames are unreadable or differ in size.
+        OmniError: The frames are unreadable, differ in size, or have an unsupported color matrix.
     """
     size = media.size or _read_common_size(media, frames)
     fingerprint, versions = _compute_fingerprint(media, frames)
     source = VideoSource(media, size, frames, fingerprint, None, versions=versions)
     if media.info and source.is_cropped:
         source = _extend_fingerprint(source, f"border {media.info.display.border}")
-    stream = media.info.properties if media.info else None
-    if maps_tones and colorspace == "auto" and stream and stream.transfer in HDR_TRANSFERS:
-        source = replace(source, tone_map=ToneMap(stream.transfer, stream.primaries))
-        return _extend_fingerprint(source, "tone-mapped")
+    if media.conversion:
+        source = _extend_fingerprint(source, media.conversion)
+    if maps_tones and colorspace == "auto" and (tone_map := _choose_tone_map(source)):
+        gamut = tone_map.primaries
+        is_usual = tone_map.is_hdr and gamut not in WIDE_GAMUTS - {BT2020}
+        conversion = "tone-mapped" if is_usual else f"tone-mapped {tone_map.transfer} {gamut}"
+        return _extend_fingerprint(replace(source, tone_map=tone_map), conversion)
     levels = _estimate_levels(source, colorspace)
     if levels is None:
         return source
     _log.info("%s: %s", media.path.name, levels)
     return _extend_fingerprint(replace(source, levels=levels), str(levels))
+
+
+def _choose_tone_map(source: VideoSource) -> ToneMap | None:
+    """Return the conversion to sRGB that the tags of a video or of PNG frames call for, if any.
+
+    Raises:
+        OmniError: The color matrix is unsupported.
+    """
+    media = source.media
+    if media.info is None:
+        first = source.files[0]
+        codes = None if first is None or media.is_as_before else read_cicp(first)
+        return (
+            ToneMap(codes[1], codes[0]) if codes and needs_conversion(codes[1], codes[0]) else None
+        )
+    stream = media.info.properties
+    tone_map = ToneMap(stream.transfer, stream.primaries)
+    if media.is_as_before:
+        primaries = BT2020 if stream.primaries == BT2020 else 1
+        return replace(tone_map, primaries=primaries) if tone_map.is_hdr else None
+    if stream.pixels.is_yuv and (name := UNSUPPORTED_MATRICES.get(stream.colorspace)):
+        raise OmniError(
+            f"{media.path} has the color matrix {name}, which omni cannot convert: export it in "
+            "BT.709, or track it in false colors with --colorspace display"
+        )
+    # Gray video holds measurements, such as depth, whose range `Levels` finds.
+    is_measured = stream.pixels.layout == "gray" and not tone_map.is_hdr
+    return (
+        tone_map
+        if needs_conversion(stream.transfer, stream.primaries) and not is_measured
+        else None
+    )
 
 
 def _extend_fingerprint(source: VideoSource, conversion: str) -> VideoSource:
@@ -432,10 +503,11 @@ def check_size(description: str, size: tuple[int, ...], expected: tuple[int, int
 
 def _read_common_size(media: Media, frames: range) -> tuple[int, int]:
     """Read the frame size (H, W) of a sequence, checking that all selected images share it."""
-    size = read_image_size(media.files[frames[0]])
+    read_size = read_image_size if media.is_as_before else require_still
+    size = read_size(media.files[frames[0]])
     for position in frames:
         file = media.files[position]
-        check_size(f"{media.path}: frame {file.name}", read_image_size(file), size)
+        check_size(f"{media.path}: frame {file.name}", read_size(file), size)
     return size
 
 

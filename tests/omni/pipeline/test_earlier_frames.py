@@ -1,15 +1,16 @@
-"""Runs whose frames were stored without the clean aperture or the tone mapping."""
+"""Runs whose frames were stored as an earlier release read their input."""
 
 import numpy as np
 import pytest
+import tifffile
 
 import omni
-from omni.io.video import source
+from omni.io.video import media, source
 from omni.pipeline import locate_run, open_run
 from omni.storage.stage import FLOW
 from omni.storage.store import Store
 from tests.commands import FAST_OPTIONS, run_cli
-from tests.footage import encode_hdr, linear, pan, write_movie
+from tests.footage import convert_colors, encode_hdr, linear, pan, write_movie
 
 HLG = "arib-std-b67"
 APERTURE = 8, 8, 112, 80
@@ -73,3 +74,36 @@ def test_applications_use_the_stored_frames(tmp_path, monkeypatch, is_complete):
 def test_ordinary_video_keeps_its_fingerprint(tmp_path):
     video = source.open_video(write_movie(tmp_path / "clip.mov", np.uint8(FRAMES), aspect=2))
     assert video.fingerprint == source._compute_fingerprint(video.media, video.frames)[0]
+
+
+def write_misread_input(folder, kind):
+    """Write an input that omni 0.2 read in another way, and return it with its length then."""
+    frames = np.uint8(pan(6))
+    if kind == "colors":
+        space = "m=ycgco:p=bt2020:t=bt2020-10"
+        return convert_colors(folder / "a.mkv", frames[..., None].repeat(3, -1), space), 6
+    if kind == "folder":
+        (folder / "parts").mkdir()
+        for number, block in enumerate(np.split(frames, 3)):
+            tifffile.imwrite(folder / f"parts/{number}.tif", block)
+        return folder / "parts", 3
+    for block in frames[:2], frames[2:] if kind == "blocks" else frames[2:, 1:]:
+        tifffile.imwrite(folder / "a.tif", block, append=True, photometric="minisblack")
+    return folder / "a.tif", 2
+
+
+@pytest.mark.parametrize("kind", ["blocks", "sizes", "folder", "colors"])
+def test_a_misread_input_is_read_again_as_its_run_shows_it(tmp_path, monkeypatch, caplog, kind):
+    path, count = write_misread_input(tmp_path, kind)
+    folder = tmp_path / "run"
+    opened = media.open_media(path, 0) if kind == "colors" else None
+    with monkeypatch.context() as patch:
+        patch.setattr(source, "open_media", lambda *_: media.open_media_as_before(path, opened))
+        assert run_cli("preprocess", path, "-o", folder, *FAST_OPTIONS) == 0
+    video = omni.load(folder).video
+    assert len(video) == count and video.tone_map is None
+    assert video.fingerprint == source._compute_fingerprint(video.media, range(count))[0]
+    caplog.clear()
+    assert run_cli("preprocess", folder) == (2 if kind in ("sizes", "folder") else 0)
+    assert ("out of date" in caplog.text) == (kind in ("blocks", "colors"))
+    assert Store(folder).num_frames == (6 if kind == "blocks" else count)

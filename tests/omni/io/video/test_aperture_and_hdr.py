@@ -89,10 +89,10 @@ def test_tables_give_the_tone_mapping_of_edited_images(transfer, dtype):
     np.testing.assert_allclose(ToneMap(transfer, 9)(image) / 65535, expected, atol=1e-3)
 
 
-@pytest.mark.parametrize("transfer, colorspace", [("bt2020-10", "auto"), ("smpte2084", "display")])
-def test_other_deep_video_is_not_tone_mapped(tmp_path, transfer, colorspace):
+@pytest.mark.parametrize("transfer", ["bt2020-10", "smpte2084"])
+def test_the_colorspace_display_shows_the_signal(tmp_path, transfer):
     path = write_movie(tmp_path / "clip.mov", FRAMES[:2], hdr=transfer)
-    video = open_video(path, DataConfig(colorspace=colorspace))
+    video = open_video(path, DataConfig(colorspace="display"))
     np.testing.assert_array_equal(list(video), np.stack(list(video.native_frames())) >> 8)
 
 
