@@ -62,7 +62,8 @@ def convert_colors(path, frames, space, pixels="yuv444p10le"):
     srgb = "setparams=color_primaries=bt709:color_trc=iec61966-2-1,format=gbrp"
     filters = f"{srgb},zscale={space},format={pixels}"
     inputs = "-f", "rawvideo", "-pix_fmt", "rgb24", "-s", size, "-i", raw
-    ffmpeg(*inputs, "-vf", filters, "-c:v", "ffv1", path)
+    levels = "pc" if "r=full" in space else "tv"
+    ffmpeg(*inputs, "-vf", filters, "-color_range", levels, "-c:v", "ffv1", path)
     return path
 
 

@@ -152,15 +152,10 @@ def _open_in_run_coordinates(path: Path, folder: Path, data: DataConfig) -> Vide
             f"{folder} holds only the first page of each stack in {path}, as an earlier omni read "
             "them: to track all pages, choose a new folder with -o"
         )
-    has_other_colors = stored.tone_map != source.tone_map or source.media.conversion
-    has_more_frames = not source.media.info and len(stored.media) != len(source.media)
-    if stored.media.is_as_before and (has_other_colors or has_more_frames):
-        log.warning(
-            "since the upgrade of omni, all frames of %s are tracked as they look, also in HDR and "
-            "other color spaces, so the results in %s are out of date",
-            path,
-            folder,
-        )
+    if stored.media.is_as_before:
+        _warn_about_new_reading(folder, stored, source)
+    elif stored is source and not data.fps:
+        _warn_about_new_rate(folder, source)
     if source.is_cropped and not stored.is_cropped:
         log.warning(
             "%s keeps its coordinates, which include the border around the clean aperture of %s: "
@@ -170,6 +165,35 @@ def _open_in_run_coordinates(path: Path, folder: Path, data: DataConfig) -> Vide
         )
         source = select_frames(source.media.keep_border(), source.frames, data.colorspace)
     return select_region(source, data.region)
+
+
+def _warn_about_new_reading(folder: Path, stored: VideoSource, source: VideoSource) -> None:
+    """Say why the frames that an earlier release has stored are replaced."""
+    if stored.tone_map != source.tone_map or source.media.conversion:
+        change = "HDR and other color spaces are tracked as they look"
+    elif not source.media.info and len(stored.media) != len(source.media):
+        change = f"all frames of {source.path} are read"
+    else:
+        return
+    log.warning(
+        "since the upgrade of omni, %s, so the results in %s are out of date", change, folder
+    )
+
+
+def _warn_about_new_rate(folder: Path, source: VideoSource) -> None:
+    """Warn if a run's tracks, which are up to date, hold the times of a misread frame rate."""
+    with suppress(OmniError):  # there are no results
+        is_same = read_source_record(folder).get("fingerprint") == source.fingerprint
+        if is_same and not resolve_settings(folder).data.fps:
+            rates = Store.open(folder).timeline.rate, source.timeline.rate
+            if not np.isclose(*rates, rtol=1e-3, atol=0, equal_nan=True):
+                log.warning(
+                    "an earlier omni has misread the frame rate of %s: to correct the times of the "
+                    "tracks in %s, add --set data.fps=%s",
+                    source.path,
+                    folder,
+                    "RATE" if np.isnan(rates[1]) else f"{rates[1]:.9g}",
+                )
 
 
 def is_preprocessed(folder: Path, video: VideoSource | None = None, needs: Stage = FLOW) -> bool:

@@ -177,7 +177,7 @@ def read_image_timing(path: Path) -> Timing:
             for rate in (numerator / (denominator or 1), film_fps, video_fps)
             if 0 < rate < _MAX_PLAUSIBLE_FPS
         ]
-        return Timing(*rates[:1])
+        return Timing(rates[0]) if rates else Timing()
 
 
 def read_profile(path: Path) -> Profile | None:

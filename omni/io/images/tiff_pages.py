@@ -81,13 +81,7 @@ def count_colors(page: TiffPage) -> int:
 
 
 def decode_samples(page: TiffPage) -> np.ndarray:
-    """Decode the values (depth, h, w, samples) of a page. Luma and chroma become RGB.
-
-    Raises:
-        OmniError: The page does not fit in memory.
-    """
-    name = f"an image of {page.parent.filehandle.path}"
-    require_memory(12 * page.size, name, "use a lower resolution")
+    """Decode the values (depth, h, w, samples) of a page. Luma and chroma become RGB."""
     if page.photometric in _CONVERTED_BY_CODEC and page.compression != COMPRESSION.JPEG:
         # FFmpeg writes subsampled chroma, which tifffile leaves to this codec.
         import imagecodecs
@@ -150,7 +144,9 @@ def decode_still(page: TiffPage, keeps_labels: bool = False) -> np.ndarray:
         OmniError: The image is too large, or its colors cannot be interpreted.
     """
     display, size = read_still_geometry(page)
-    require_memory(48 * math.prod(size), page.parent.filehandle.path, "use a smaller image")
+    pixels = max(math.prod(size), page.size // page.samplesperpixel)
+    name = f"image {page.parent.filehandle.path}"
+    require_memory(8 * (page.samplesperpixel + 3) * pixels, name, "use a smaller image")
     samples = decode_samples(page)[0]
     if keeps_labels and samples.dtype.kind in "iu" and samples.dtype not in (np.uint8, np.uint16):
         samples = saturate_cast(samples.astype(np.float64), np.dtype(np.uint16))

@@ -90,4 +90,4 @@ def _join_timings(parts: list[TiffStack]) -> Timing:
     rates = [part.timing.fps for part in parts if not math.isnan(part.timing.fps)]
     if not all(math.isclose(rate, rates[0], rel_tol=0.01) for rate in rates):
         return Timing(problem="holds stacks of different frame rates")
-    return Timing(*rates[:1])
+    return Timing(rates[0]) if rates else Timing()

@@ -101,8 +101,8 @@ def _read_ome(xml: str | None) -> tuple[float, np.ndarray]:
     """Return the first image's interval or 0, and the times (T,) of its planes, in seconds."""
     try:
         pixels = ElementTree.fromstring(xml).find(".//{*}Pixels") if xml else None
-    except ElementTree.ParseError:
-        raise ValueError(xml) from None
+    except ElementTree.ParseError:  # tifffile ignores such metadata too
+        pixels = None
     if pixels is None:
         return 0.0, np.zeros(0)
 
@@ -111,7 +111,7 @@ def _read_ome(xml: str | None) -> tuple[float, np.ndarray]:
         return value and value * parse_time_unit(element.get(f"{name}Unit", "s"))
 
     planes = {
-        int(plane.get("TheT", 0)): read_seconds(plane, "DeltaT")
+        int(plane.get("TheT", 0)): read_seconds(plane, "DeltaT")  # codespell:ignore
         for plane in pixels.iterfind("{*}Plane[@DeltaT]")
     }
     return read_seconds(pixels, "TimeIncrement"), np.array([planes[t] for t in sorted(planes)])

@@ -44,8 +44,9 @@ from omni.io.images.stacks import (
     read_array_shape,
 )
 from omni.io.images.tiff_pages import is_tiff
+from omni.io.images.tiff_planes import Plane, read_planes
 from omni.io.images.tiff_sets import open_stacks
-from omni.io.images.tiff_stacks import Plane, TiffStack, list_first_series, open_stack, read_planes
+from omni.io.images.tiff_stacks import TiffStack, list_first_series, open_stack
 from omni.io.video.matrices import COMMON_MATRICES
 
 if TYPE_CHECKING:  # Reading the tracks of a run does not need to load FFmpeg.

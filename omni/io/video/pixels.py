@@ -187,7 +187,7 @@ class PixelFormat:
         matrix = build_matrix(self.matrix, self.primaries) if is_linear else np.eye(3)
         if self.full_range:
             return np.c_[max_code * matrix, [0, 128 * unit, 128 * unit]]
-        return unit * np.c_[[[219], [224], [224]] * matrix, [16, 128, 128]]
+        return unit * np.c_[np.diag([219, 224, 224]) @ matrix, [16, 128, 128]]
 
 
 def frame_to_image(frame: av.VideoFrame, only_common: bool = False) -> np.ndarray:

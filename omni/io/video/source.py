@@ -25,17 +25,15 @@ from omni.geometry.raster import Raster
 from omni.geometry.region import Region
 from omni.geometry.timeline import Timeline
 from omni.io.images.levels import Levels, normalize, reduce_to_8bit, white_level
-from omni.io.images.primaries import BT2020, WIDE_GAMUTS
 from omni.io.images.reading import (
-    read_cicp,
     read_image_raster,
     read_image_size,
     read_stored,
     require_still,
 )
 from omni.io.images.tone_curve import ToneCurve
-from omni.io.images.transfer_functions import ToneMap, needs_conversion
-from omni.io.video.matrices import UNSUPPORTED_MATRICES
+from omni.io.images.transfer_functions import ToneMap
+from omni.io.video.colors import choose_tone_map, name_conversion
 from omni.io.video.media import Media, open_media, open_media_as_before
 from omni.io.video.selection import (
     count_needed_frames,
@@ -410,48 +408,13 @@ def select_frames(
         source = _extend_fingerprint(source, f"border {media.info.display.border}")
     if media.conversion:
         source = _extend_fingerprint(source, media.conversion)
-    if maps_tones and colorspace == "auto" and (tone_map := _choose_tone_map(source)):
-        gamut = tone_map.primaries
-        is_usual = tone_map.is_hdr and gamut not in WIDE_GAMUTS - {BT2020}
-        conversion = "tone-mapped" if is_usual else f"tone-mapped {tone_map.transfer} {gamut}"
-        return _extend_fingerprint(replace(source, tone_map=tone_map), conversion)
+    if maps_tones and colorspace == "auto" and (tone_map := choose_tone_map(media, frames[0])):
+        return _extend_fingerprint(replace(source, tone_map=tone_map), name_conversion(tone_map))
     levels = _estimate_levels(source, colorspace)
     if levels is None:
         return source
     _log.info("%s: %s", media.path.name, levels)
     return _extend_fingerprint(replace(source, levels=levels), str(levels))
-
-
-def _choose_tone_map(source: VideoSource) -> ToneMap | None:
-    """Return the conversion to sRGB that the tags of a video or of PNG frames call for, if any.
-
-    Raises:
-        OmniError: The color matrix is unsupported.
-    """
-    media = source.media
-    if media.info is None:
-        first = source.files[0]
-        codes = None if first is None or media.is_as_before else read_cicp(first)
-        return (
-            ToneMap(codes[1], codes[0]) if codes and needs_conversion(codes[1], codes[0]) else None
-        )
-    stream = media.info.properties
-    tone_map = ToneMap(stream.transfer, stream.primaries)
-    if media.is_as_before:
-        primaries = BT2020 if stream.primaries == BT2020 else 1
-        return replace(tone_map, primaries=primaries) if tone_map.is_hdr else None
-    if stream.pixels.is_yuv and (name := UNSUPPORTED_MATRICES.get(stream.colorspace)):
-        raise OmniError(
-            f"{media.path} has the color matrix {name}, which omni cannot convert: export it in "
-            "BT.709, or track it in false colors with --colorspace display"
-        )
-    # Gray video holds measurements, such as depth, whose range `Levels` finds.
-    is_measured = stream.pixels.layout == "gray" and not tone_map.is_hdr
-    return (
-        tone_map
-        if needs_conversion(stream.transfer, stream.primaries) and not is_measured
-        else None
-    )
 
 
 def _extend_fingerprint(source: VideoSource, conversion: str) -> VideoSource:

@@ -107,3 +107,15 @@ def test_a_misread_input_is_read_again_as_its_run_shows_it(tmp_path, monkeypatch
     assert run_cli("preprocess", folder) == (2 if kind in ("sizes", "folder") else 0)
     assert ("out of date" in caplog.text) == (kind in ("blocks", "colors"))
     assert Store(folder).num_frames == (6 if kind == "blocks" else count)
+
+
+def test_a_misread_rate_names_the_setting_that_corrects_it(tmp_path, monkeypatch, caplog):
+    path, metadata = tmp_path / "a.tif", {"axes": "TYX", "finterval": 250, "tunit": "us"}
+    tifffile.imwrite(path, np.uint8(pan(2)), imagej=True, metadata=metadata)
+    with monkeypatch.context() as patch:
+        patch.setattr("omni.io.images.tiff_times.parse_time_unit", lambda _: 1)
+        assert run_cli("preprocess", path, "-o", tmp_path / "run", *FAST_OPTIONS) == 0
+    for is_misread in True, False:
+        caplog.clear()
+        assert run_cli("preprocess", tmp_path / "run") == 0
+        assert ("--set data.fps=4000" in caplog.text) == is_misread

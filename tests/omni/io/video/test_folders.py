@@ -8,6 +8,7 @@ from PIL import Image
 from omni.errors import OmniError
 from omni.io.images import listing
 from omni.io.masks import list_mask_names, load_masks
+from omni.io.protection import ProtectedInputs
 from omni.io.video.media import expand_video_glob
 from omni.io.video.source import open_video
 from tests.footage import ffmpeg, pan
@@ -134,3 +135,9 @@ def test_masks_are_matched_to_numbers_as_extensions(tmp_path):
     for t, name in enumerate(list_mask_names(video)):
         Image.new("L", (128, 96), t + 1).save(tmp_path / "masks" / f"{name}.png")
     assert [mask.max() for mask in load_masks(tmp_path / "masks", video).values()] == [1, 2, 3, 4]
+
+
+def test_frames_of_any_format_are_not_overwritten(tmp_path):
+    save_frames(tmp_path, "{}.gif")
+    with pytest.raises(OmniError, match="10008.gif"):
+        ProtectedInputs(tmp_path).check_output(tmp_path / "10008.gif")

@@ -320,3 +320,11 @@ def test_masks_are_read_from_any_stack(tmp_path, kind):
         for number, block in enumerate(np.split(masks, 3) if kind == "parts" else np.int32(masks)):
             tifffile.imwrite(path / f"{number}.tif", block)
     np.testing.assert_array_equal(list(load_masks(path, video).values()), masks)
+
+
+def test_a_truncated_hyperstack_is_not_offered_in_part(tmp_path):
+    path = tmp_path / "a.tif"
+    tifffile.imwrite(path, FRAMES.reshape(3, 2, 96, 128), imagej=True, metadata={"axes": "TCYX"})
+    path.write_bytes(path.read_bytes()[:-600])
+    with pytest.raises(OmniError, match="2 channels"):
+        open_video(path, DataConfig(frames="0-1"))
