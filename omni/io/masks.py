@@ -17,6 +17,8 @@ from omni.io.images.listing import IMAGE_SUFFIXES, find_images, is_still, requir
 from omni.io.images.numbering import frame_stem
 from omni.io.images.opening import is_lossy
 from omni.io.images.reading import extract_mask, read_image_shape, read_mask, require_still
+from omni.io.images.tiff_pages import is_tiff
+from omni.io.images.tiff_stacks import open_stack
 from omni.io.video.media import open_media
 from omni.io.video.source import VideoSource, select_frames
 from omni.runtime.files import atomic_path
@@ -71,7 +73,7 @@ def load_masks(path: Path | str, source: VideoSource) -> dict[int, np.ndarray]:
     if not (path.is_dir() or path.is_file()):
         raise OmniError(f"{path} does not exist: give a mask or a folder of masks")
     images = find_images(path) if path.is_dir() else [path]
-    if _has_multiple_frames(images[0]):
+    if _has_multiple_frames(images[0]) or _is_cut_off(path):
         mask_video = _open_mask_video(path, source)
         raw = _read_mask_video(mask_video, source)
         is_array = path.suffix.lower() in (".npy", ".npz")
@@ -161,6 +163,11 @@ def _has_multiple_frames(path: Path) -> bool:
     """Return whether a file is a video, an animation or a stack rather than a single image."""
     is_image = path.suffix.lower() in IMAGE_SUFFIXES or is_still(path)
     return not is_image or read_image_shape(path)[0] > 1
+
+
+def _is_cut_off(path: Path) -> bool:
+    """Return whether a TIFF file that seems to be a single image is the start of a stack."""
+    return path.is_file() and is_tiff(path) and bool(open_stack(path).defect)
 
 
 def _open_mask_video(path: Path, source: VideoSource) -> VideoSource:

@@ -328,3 +328,12 @@ def test_a_truncated_hyperstack_is_not_offered_in_part(tmp_path):
     path.write_bytes(path.read_bytes()[:-600])
     with pytest.raises(OmniError, match="2 channels"):
         open_video(path, DataConfig(frames="0-1"))
+
+
+def test_a_truncated_stack_of_masks_is_not_a_single_mask(tmp_path):
+    video = open_video(append(tmp_path / "video.tif", [FRAMES]))
+    path = tmp_path / "masks.tif"
+    tifffile.imwrite(path, FRAMES // 128, imagej=True, metadata={"axes": "TYX"})
+    path.write_bytes(path.read_bytes()[:30_000])
+    with pytest.raises(OmniError, match="truncated"):
+        load_masks(path, video)
