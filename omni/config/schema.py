@@ -7,6 +7,7 @@ from pydantic import BeforeValidator, Field, StrictBool
 
 from omni.config.switches import Switch
 from omni.config.validation import Float, Int, settings_section
+from omni.runtime.limits import MAX_FPS
 
 __all__ = [
     "ColorSpace",
@@ -67,7 +68,7 @@ class DataConfig:
     colorspace: ColorSpace = "auto"
     """Encoding of input with more than 8 bits: display (gamma-encoded) or linear (scene-linear).
     auto treats EXR and HDR images as linear, and converts HDR and wide-gamut video to sRGB."""
-    fps: Annotated[Float, Field(ge=0, le=1e6)] = 0.0
+    fps: Annotated[Float, Field(ge=0, lt=MAX_FPS)] = 0.0
     """Capture rate in frames per second, for image sequences or slow motion; 0 uses the rate stored
     in the video."""
     remove_fixed_pattern: Annotated[Literal["auto", True, False], Switch("Fixed layer")] = "auto"

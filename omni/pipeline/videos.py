@@ -154,8 +154,6 @@ def _open_in_run_coordinates(path: Path, folder: Path, data: DataConfig) -> Vide
         )
     if stored.media.is_as_before:
         _warn_about_new_reading(folder, stored, source)
-    elif stored is source and not data.fps:
-        _warn_about_new_rate(folder, source)
     if source.is_cropped and not stored.is_cropped:
         log.warning(
             "%s keeps its coordinates, which include the border around the clean aperture of %s: "
@@ -178,22 +176,6 @@ def _warn_about_new_reading(folder: Path, stored: VideoSource, source: VideoSour
     log.warning(
         "since the upgrade of omni, %s, so the results in %s are out of date", change, folder
     )
-
-
-def _warn_about_new_rate(folder: Path, source: VideoSource) -> None:
-    """Warn if a run's tracks, which are up to date, hold the times of a misread frame rate."""
-    with suppress(OmniError):  # there are no results
-        is_same = read_source_record(folder).get("fingerprint") == source.fingerprint
-        if is_same and not resolve_settings(folder).data.fps:
-            rates = Store.open(folder).timeline.rate, source.timeline.rate
-            if not np.isclose(*rates, rtol=1e-3, atol=0, equal_nan=True):
-                log.warning(
-                    "an earlier omni has misread the frame rate of %s: to correct the times of the "
-                    "tracks in %s, add --set data.fps=%s",
-                    source.path,
-                    folder,
-                    "RATE" if np.isnan(rates[1]) else f"{rates[1]:.9g}",
-                )
 
 
 def is_preprocessed(folder: Path, video: VideoSource | None = None, needs: Stage = FLOW) -> bool:

@@ -20,7 +20,7 @@ from omni.geometry.raster import Raster
 from omni.geometry.region import Region
 from omni.geometry.timeline import Timeline
 from omni.runtime.files import read_json, write_atomic
-from omni.runtime.limits import MAX_FRAME_PIXELS
+from omni.runtime.limits import MAX_FPS, MAX_FRAME_PIXELS
 from omni.storage.codec import PairMaps, list_filling_pairs
 from omni.storage.layout import RunPaths
 
@@ -193,7 +193,7 @@ class _VideoRecord(_Record):
     region: Annotated[list[_Index], Field(min_length=4, max_length=4)] = []
     num_frames: Annotated[int, Field(ge=2)]
     damaged: list[_Index] = []
-    fps: _Positive | None
+    fps: Annotated[float, Field(gt=0, lt=MAX_FPS)] | None
     frames: _TimelineRecord
     raster: dict[str, Any] | None = None
     identity: _IdentityRecord = _IdentityRecord(video="", images=[])

@@ -12,7 +12,7 @@ from omni.errors import OmniError
 from omni.geometry.coords import rescale
 from omni.geometry.queries import check_frames
 from omni.geometry.region import Region
-from omni.io.images.numbering import parse_frame_numbers
+from omni.io.images.numbering import frame_stem, parse_frame_numbers
 from omni.io.mask_arrays import MaskSource, prepare_mask_arrays
 from omni.io.masks import load_masks
 from omni.io.video.source import VideoSource
@@ -216,7 +216,9 @@ def _read_masks(
     labels: Mapping[int, np.ndarray]
     if isinstance(masks, Path | str):
         labels = load_masks(masks, open_video())
-        names_frame = Path(masks).is_dir() or parse_frame_numbers([Path(masks).stem]) is not None
+        names_frame = (
+            Path(masks).is_dir() or parse_frame_numbers([frame_stem(Path(masks))]) is not None
+        )
     else:
         labels = prepare_mask_arrays(masks, store)
         names_frame = isinstance(masks, Mapping)

@@ -22,6 +22,7 @@ from omni.geometry.subsampling import evenly_spaced_indices
 from omni.geometry.timeline import Timeline
 from omni.runtime.archives import require_arrays
 from omni.runtime.arguments import validate_arguments
+from omni.runtime.limits import MAX_FPS
 from omni.runtime.memory import require_memory
 
 __all__ = [
@@ -499,7 +500,7 @@ def read_timeline(path: Path | str, data: dict[str, np.ndarray], count: int) -> 
         OmniError: An array has the wrong shape, or the frame rate is invalid.
     """
     fps = np.ravel(data.get("fps", np.nan))
-    if len(fps) != 1 or not (np.isnan(fps[0]) or 0 < fps[0] < 1e6):
+    if len(fps) != 1 or not (np.isnan(fps[0]) or 0 < fps[0] < MAX_FPS):
         raise OmniError(f"{path}: fps must be a positive number, not {short_repr(fps.tolist())}")
     defaults = _timeline_arrays(Timeline.uniform(count, float(fps[0])))
     keys = ("times", "frame_numbers", "source_indices", "seconds", "names")

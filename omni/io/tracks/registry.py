@@ -17,6 +17,7 @@ from omni.io.tracks.shape_of_motion import match_exported_files
 from omni.io.tracks.stored_pixels import Pixels
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.files import read_json, reject_folder
+from omni.runtime.limits import MAX_FPS
 from omni.runtime.packages import explain_missing_packages
 
 __all__ = ["FORMATS", "Format", "check_replaceable", "find_format"]
@@ -97,7 +98,7 @@ class Format:
         **others: Any,
     ) -> None:
         """Raise `OmniError` if an option of `save_tracks` is out of range or unsupported."""
-        if fps is not None and not 0 < fps < 1e6:
+        if fps is not None and not 0 < fps < MAX_FPS:
             raise OmniError(f"invalid --fps {fps:g}: give a positive frame rate")
         check_thresholds(min_confidence, max_sigma)
         options = {"fps": fps, "max_sigma": max_sigma, "min_confidence": min_confidence, **others}

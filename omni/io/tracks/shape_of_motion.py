@@ -19,6 +19,7 @@ import numpy as np
 
 from omni.errors import OmniError
 from omni.geometry.coords import inside
+from omni.io.images.numbering import frame_stem
 from omni.io.tracks.data import TrackData
 from omni.io.tracks.metadata import require_integer_frames
 from omni.runtime.files import read_json
@@ -102,7 +103,7 @@ def _name_frames(tracks: TrackData) -> list[str]:
         )
         return [f"{number:05d}" for number in numbers]
     # The names may come from an untrusted file, and must not lead out of the folder.
-    return [Path(name.replace("\0", "")).stem for name in names.tolist()]
+    return [frame_stem(Path(name.replace("\0", ""))) for name in names.tolist()]
 
 
 def _sort_by_pixel(tracks: TrackData, source: int) -> np.ndarray:

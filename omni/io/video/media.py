@@ -82,6 +82,7 @@ class Media:
         rate_problem: Why the stated frame rate cannot be used, to follow the path; else empty.
         conversion: Name of an uncommon step by which `read` gets RGB, for the fingerprint.
         is_as_before: Whether it comes from `open_media_as_before`.
+        planes: Where each frame of TIFF stacks is stored; empty for other inputs.
     """
 
     path: Path
@@ -95,6 +96,7 @@ class Media:
     rate_problem: str = ""
     conversion: str = ""
     is_as_before: bool = False
+    planes: Sequence[Plane] = ()
 
     @property
     def is_sequence(self) -> bool:
@@ -331,7 +333,14 @@ def _open_planes(path: Path, planes: list[Plane], timeline: Timeline, files: lis
     masks = partial(read, for_masks=True)
     conversion = "interpreted" if any(plane.is_converted for plane in planes) else ""
     return Media(
-        path, planes[0].size, timeline, read, files, read_masks=masks, conversion=conversion
+        path,
+        planes[0].size,
+        timeline,
+        read,
+        files,
+        read_masks=masks,
+        conversion=conversion,
+        planes=planes,
     )
 
 

@@ -1,7 +1,7 @@
 """Name the frames of a run in a way that outlasts a change of its selected frames."""
 
 from dataclasses import dataclass, replace
-from functools import cached_property
+from functools import cache, cached_property
 from typing import Annotated, Any, Self
 
 import numpy as np
@@ -25,7 +25,7 @@ class SourceFrame:
     Attributes:
         number: Its number in an image sequence, or else its position in the file.
         video: Hash of the video; see `identify_video`. Empty if the run has not recorded it.
-        image: Hash of its file, in an image sequence.
+        image: Hash of its image, in a sequence or a TIFF stack.
         selection: Fingerprint of the frames that were selected, which every run has recorded.
     """
 
@@ -38,14 +38,16 @@ class SourceFrame:
 def identify_video(source: VideoSource) -> dict[str, Any]:
     """Return the `identity` of the manifest's `video` entry.
 
-    The hash of a whole video covers only its first file, so that a sequence can grow. Each image
-    has a hash of its own.
+    The hash of a whole video covers only its first file, so that a folder can grow. Each image of a
+    sequence or of TIFF stacks has a hash of its own.
     """
-    first = source.media.files[0]
-    digests = {version.path: version.digest for version in source.versions}
-    video = digest(digests.get(first.absolute()) or digest_file(first), source.size)
-    images = [digests[file.absolute()][:16] for file in source.files if file]
-    return {"video": video, "images": images}
+    known = {version.path: version.digest for version in source.versions}
+    hash_file = cache(lambda path: known.get(path.absolute()) or digest_file(path))
+    media = source.media
+    images = [hash_file(file)[:16] for file in source.files if file]
+    for plane in (media.planes[position] for position in source.frames if media.planes):
+        images.append(digest(hash_file(plane.path), int(plane.segments[0][0]), plane.depth))
+    return {"video": digest(hash_file(media.files[0]), source.size), "images": images}
 
 
 @dataclass(frozen=True, eq=False)
@@ -57,7 +59,7 @@ class RunFrames:
         region: Processed region, at the original resolution.
         selection: See `SourceFrame`.
         video: See `SourceFrame`.
-        images: T hashes if the video is an image sequence, and none otherwise.
+        images: T hashes if the video is an image sequence or TIFF stacks, and none otherwise.
     """
 
     timeline: Timeline

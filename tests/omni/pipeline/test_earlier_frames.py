@@ -109,13 +109,14 @@ def test_a_misread_input_is_read_again_as_its_run_shows_it(tmp_path, monkeypatch
     assert Store(folder).num_frames == (6 if kind == "blocks" else count)
 
 
-def test_a_misread_rate_names_the_setting_that_corrects_it(tmp_path, monkeypatch, caplog):
-    path, metadata = tmp_path / "a.tif", {"axes": "TYX", "finterval": 250, "tunit": "us"}
+def test_an_upgrade_corrects_the_times_of_a_misread_rate(tmp_path, monkeypatch):
+    path, metadata = tmp_path / "a.tif", {"axes": "TYX", "finterval": 0.25, "tunit": "us"}
     tifffile.imwrite(path, np.uint8(pan(2)), imagej=True, metadata=metadata)
+    options = "--no-previews", "--points", "0,20,20", *FAST_OPTIONS
     with monkeypatch.context() as patch:
+        patch.setattr(omni, "__version__", "0.2.0")
         patch.setattr("omni.io.images.tiff_times.parse_time_unit", lambda _: 1)
-        assert run_cli("preprocess", path, "-o", tmp_path / "run", *FAST_OPTIONS) == 0
-    for is_misread in True, False:
-        caplog.clear()
-        assert run_cli("preprocess", tmp_path / "run") == 0
-        assert ("--set data.fps=4000" in caplog.text) == is_misread
+        assert run_cli("track", path, "-o", tmp_path / "run", *options) == 0
+    assert omni.Tracks.load(tmp_path / "run/chains.npz").fps == 4
+    assert run_cli("track", tmp_path / "run") == 0
+    assert omni.Tracks.load(tmp_path / "run/chains.npz").fps == pytest.approx(4e6)

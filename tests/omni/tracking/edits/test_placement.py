@@ -9,6 +9,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+import tifffile
 from PIL import Image
 
 from omni.config import DataConfig
@@ -117,6 +118,18 @@ def test_a_sequence_loses_only_the_edits_of_a_replaced_image():
     write_footage(numbers=[10, 11])
     write_footage(seed=1, numbers=[3, 5])
     assert open_log(video="frames").active == [PIN]
+
+
+def test_a_recording_in_stacks_loses_only_the_edits_of_a_replaced_stack():
+    frames = np.load("clip.npy")
+    Path("stacks").mkdir()
+    for part in range(2):
+        tifffile.imwrite(f"stacks/{part}.tif", frames[5 * part :][:5])
+    open_log(video="stacks").add(PIN, replace(PIN, first=3))
+    tifffile.imwrite("stacks/2.tif", frames[:5])
+    assert len(open_log(video="stacks").active) == 2
+    tifffile.imwrite("stacks/1.tif", frames[:5])
+    assert open_log(video="stacks").active == [replace(PIN, first=3)]
 
 
 def test_undo_and_redo_pass_over_the_changes_of_other_frames():
