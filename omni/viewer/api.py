@@ -2,8 +2,6 @@
 
 import io
 import json
-import subprocess
-import sys
 import threading
 from contextlib import suppress
 from functools import cache, partial
@@ -29,7 +27,15 @@ from omni.tracking.edits.explanation import explain_track
 from omni.tracking.edits.log import parse_edit
 from omni.viewer.downloads import DOWNLOAD_FORMATS, export_download
 from omni.viewer.frames import DisplayFrames, encode_jpeg
+from omni.viewer.freshness import (
+    check_frames_id,
+    describe_changes,
+    identify_frames,
+    read_frames_id,
+)
+from omni.viewer.messages import collect_warnings
 from omni.viewer.renderers import LayerKind, load_renderer
+from omni.viewer.saving import SaveJob
 from omni.viewer.selection import ObjectSelector
 from omni.viewer.track_sources import StoredTracks, limit_tracks, list_user_queries
 from omni.viz.contact_sheet import draw_contact_sheet
@@ -42,12 +48,6 @@ _NO_TRACKS = b"[] \n"
 """An empty result in the format of `RunApi._encode_tracks`."""
 _PREVIEW_STRIDE_PX = 4
 """Subsampling of the preview of a layer."""
-_SAVE_COMMANDS = {
-    "paint": ("paint", "painted.mp4"),
-    "inpaint": ("inpaint", "clean.mp4"),
-    "mask": ("propagate", "masks"),
-}
-"""CLI command and output name for each kind of output that the viewer can save."""
 
 
 class RunApi:
@@ -60,19 +60,25 @@ class RunApi:
 
     Args:
         folder: Run folder.
+
+    Attributes:
+        frames_id: Identity of the frames that were opened; see `identify_frames`.
     """
 
     def __init__(self, folder: Path):
         self.folder = folder
         self.store = Store.open(folder)
         self.frames = DisplayFrames(folder, self.store)
+        self.frames_id = identify_frames(self.store.manifest)
+        self._fit_warnings: list[str] = []
+        self._video_warnings: list[str] = []
         self._run: Run | None = None
         self._is_warm = False
         self._fit_mtimes: tuple[float, ...] = ()
         self._stored = StoredTracks()
         self._get_renderer = cache(partial(load_renderer, read_frame=self.frames.get_array))
         self._selector = ObjectSelector(self.frames)
-        self._save_processes: dict[str, subprocess.Popen] = {}
+        self._save_jobs: dict[str, SaveJob] = {}
 
     @property
     def run(self) -> Run:
@@ -82,15 +88,22 @@ class RunApi:
         mtimes = tuple(file.stat().st_mtime if file.exists() else 0.0 for file in files)
         if self._run is None or mtimes != self._fit_mtimes:
             previous = self._run
-            self._run = load(self.folder)
+            self._fit_warnings.clear()
+            with collect_warnings(self._fit_warnings, all_threads=False):
+                self._run = load(self.folder)
             self._fit_mtimes = mtimes
             self._unrefined = self._run.unrefined()
             self._stored = StoredTracks()
             if previous is not None:
                 self._run.original_frames = previous.original_frames
             elif self._run.config.tracking.refinement:  # no click should wait for this
-                threading.Thread(target=self._run.original_frames.preload, daemon=True).start()
+                threading.Thread(target=self._preload, args=(self._run,), daemon=True).start()
         return self._run if self._run.original_frames.settled else self._unrefined
+
+    @property
+    def warnings(self) -> list[str]:
+        """The warnings of opening the run and its video, which hold for every later result."""
+        return self._fit_warnings + self._video_warnings
 
     def info(self) -> dict[str, Any]:
         """Return the run's metadata.
@@ -110,6 +123,7 @@ class RunApi:
             "width": width,
             "region": [*map(int, (*store.region.corner, *store.region.extent[::-1]))],
             "frames": store.num_frames,
+            "framesId": self.frames_id,
             "fps": store.timeline.playback_fps,
             "numbers": store.timeline.numbers.tolist(),
             "sources": self._list_sources(),
@@ -145,7 +159,8 @@ class RunApi:
         # Computing missing long tracks would lock the run before anything has been asked of it.
         if not self._is_warm and self.run.long_tracks.exist():
             self._is_warm = True
-            with suppress(OmniError):  # a real query will report it
+            # A real query will report an error, but a warning may be logged only once.
+            with suppress(OmniError), collect_warnings(self._fit_warnings, all_threads=False):
                 self.run.predictor.tracks(self.run.queries()[:1])
 
     def load_imported_tracks(self) -> bytes:
@@ -165,7 +180,8 @@ class RunApi:
         run = self._select_source(source)
         queries = _to_queries(points)
         rejected = run.corrections.is_rejected(queries)
-        return self._encode_tracks(run.tracks(queries[~rejected]))
+        # `Run.tracks` would warn of a lost track with the advice to open the viewer.
+        return self._encode_tracks(run.predictor.tracks(queries[~rejected]))
 
     def explain(self, point: list[float], source: str) -> dict[str, Any]:
         """Report for each frame how the position of a (t, y, x) query was chosen."""
@@ -190,7 +206,7 @@ class RunApi:
     ) -> tuple[str, bytes]:
         """Export the tracks of (t, y, x) queries, and return the file's name and content."""
         if self.run.saved_config.tracking.refinement:
-            self.run.original_frames.preload()  # unlike a click, a file is worth the wait
+            self._preload(self.run)  # unlike a click, a file is worth the wait
         queries = _to_queries(points)
         listed, listed_names = list_user_queries(self.run)
         names_by_query = dict(zip(map(tuple, listed.tolist()), listed_names, strict=True))
@@ -198,15 +214,22 @@ class RunApi:
         return export_download(self._select_source(source), queries, names, format)
 
     def apply_change(self, change: Any) -> dict[str, Any]:
-        """Apply a list of edits, `"undo"` or `"redo"`, and return the active edits."""
+        """Apply a list of edits, `"undo"` or `"redo"`.
+
+        Returns:
+            The active `edits`, and as `changed` those that were undone or redone.
+        """
         edits = self.run.edits
+        self._check_frames()
+        moved = None
         if change == "undo":
-            edits.undo()
+            moved = edits.undo()
         elif change == "redo":
-            edits.redo()
+            moved = edits.redo()
         else:
             edits.add(*map(parse_edit, change))
-        return {"edits": self._list_edits()}
+        changed = [vars(edit) for edit in moved.edits] if moved else []
+        return {"edits": self._list_edits(), "changed": changed}
 
     def store_layer(self, kind: LayerKind, frame: int, png: bytes) -> dict[str, Any]:
         """Store a drawn layer as an edit, and return the active edits.
@@ -221,8 +244,7 @@ class RunApi:
                 rgba = np.array(image.convert("RGBA"))
         except OSError, ValueError, Image.DecompressionBombError:
             raise OmniError("the uploaded layer is not a valid PNG: reload the viewer") from None
-        self.run.edits.add_image(kind, frame, rgba if kind == "paint" else rgba[..., 0])
-        return {"edits": self._list_edits()}
+        return self._add_image(kind, frame, rgba if kind == "paint" else rgba[..., 0])
 
     def select_object(self, position: str, label: int, remove: bool) -> dict[str, Any]:
         """Change a frame's mask with a click, store it as an edit, and return the active edits.
@@ -250,8 +272,7 @@ class RunApi:
         background = UNKNOWN_LABEL if is_partial(labels) else 0
         labels[labels == label] = background
         labels[mask] = label
-        edits.add_image("mask", click.frame, labels)
-        return {"edits": self._list_edits()}
+        return self._add_image("mask", click.frame, labels)
 
     def render_layer(self, kind: LayerKind, frame: int, preview: bool) -> tuple[bytes, bool]:
         """Propagate the drawn paint or masks to a frame.
@@ -280,28 +301,29 @@ class RunApi:
 
     def start_save(self, kind: str) -> dict[str, Any]:
         """Start writing the `paint`, `mask` or `inpaint` output, and return its status."""
-        command, name = _SAVE_COMMANDS[kind]
-        arguments = [command, str(self.folder), "-o", str(self.folder / name)]
-        if kind not in self._save_processes or self._save_processes[kind].poll() is not None:
-            self._save_processes[kind] = subprocess.Popen(
-                [sys.executable, "-m", "omni.cli", *arguments],
-                stdout=subprocess.DEVNULL,
-                stderr=subprocess.PIPE,
-                text=True,
-            )
+        job = self._save_jobs.get(kind)
+        revision = describe_changes(self.folder)["revision"]
+        if job is None or job.status["done"] or job.revision != revision:
+            self._save_jobs[kind] = SaveJob(self.folder, kind, revision, job)
         return self.poll_save(kind)
 
     def poll_save(self, kind: str) -> dict[str, Any]:
-        """Return whether an output started by `start_save` is `done`, and a status `text`."""
-        process = self._save_processes[kind]
-        _, name = _SAVE_COMMANDS[kind]
-        if process.poll() is None:
-            return {"done": False, "text": f"Writing {name}…"}
-        if process.returncode:
-            assert process.stderr is not None
-            last_line = process.stderr.read().strip().rpartition("\n")[2]
-            return {"done": True, "text": last_line or f"Could not write {name}"}
-        return {"done": True, "text": f"Saved {self.folder.name}/{name}"}
+        """Return the status of an output that `start_save` has started; see `SaveJob`."""
+        return self._save_jobs[kind].status
+
+    def _preload(self, run: Run) -> None:
+        with collect_warnings(self._video_warnings, all_threads=False):
+            run.original_frames.preload()
+
+    def _check_frames(self) -> None:
+        """Call this just before a write, because loading the run or SAM 2 can take long."""
+        check_frames_id(self.frames_id, read_frames_id(self.folder))
+
+    def _add_image(self, kind: LayerKind, frame: int, image: np.ndarray) -> dict[str, Any]:
+        edits = self.run.edits
+        self._check_frames()
+        edits.add_image(kind, frame, image)
+        return {"edits": self._list_edits()}
 
     def _list_sources(self) -> list[str]:
         run = self.run

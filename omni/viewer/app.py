@@ -3,20 +3,28 @@
 import json
 import socket
 import threading
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
-from werkzeug.exceptions import HTTPException
+from werkzeug.exceptions import HTTPException, ServiceUnavailable
 from werkzeug.wrappers import Request, Response
 
 from omni.errors import OmniError
-from omni.runtime.hashing import digest
 from omni.storage.layout import RunPaths
+from omni.storage.lock import is_locked
 from omni.viewer.discovery import find_runs
+from omni.viewer.freshness import (
+    FramesChangedError,
+    check_frames_id,
+    describe_changes,
+    read_frames_id,
+)
+from omni.viewer.messages import collect_warnings
 from omni.viz.poster import read_poster
 
 if TYPE_CHECKING:
@@ -75,6 +83,10 @@ def _is_loopback(host: str) -> bool:
 class Application:
     """WSGI application that serves the viewer.
 
+    A page sends the `framesId` of `info` as `frames_id`, which a write or an export requires. Once
+    the run has other frames, such a request gets status 409. The header `X-Warnings` of a response
+    holds JSON with the warnings of the `request`, and the lasting ones of its `run` if it was read.
+
     Args:
         runs: A run folder, a folder that contains runs, or a function that returns the current run
             folders by name. No other run is served.
@@ -99,19 +111,23 @@ class Application:
         """Handle a request, reporting errors as JSON."""
         request = Request(environ)
         request.max_content_length = _MAX_REQUEST_BYTES
+        warnings: dict[str, list[str]] = {"request": []}
         try:
-            response = self._dispatch(request)
+            response = self._dispatch(request, warnings)
+        except FramesChangedError as error:
+            response = _error_response(str(error), 409)
         except OmniError as error:
             response = _error_response(str(error), 400)
         except ValueError, KeyError:
             response = _error_response("malformed request: reload the viewer", 400)
         except HTTPException as error:
             response = _error_response(str(error.description), error.code or 400)
+        response.headers["X-Warnings"] = json.dumps(warnings)
         response.headers["X-Content-Type-Options"] = "nosniff"
         response.headers["Cache-Control"] = "no-store"
         return response(environ, start_response)
 
-    def _dispatch(self, request: Request) -> Response:
+    def _dispatch(self, request: Request, warnings: dict[str, list[str]]) -> Response:
         route = request.path.rstrip("/").rpartition("/")[2] or "index.html"
         # Prevent DNS rebinding, in which a hostile site points its own name at this machine.
         trusted = self._hosts is None or urlsplit(f"//{request.host}").hostname in self._hosts
@@ -129,19 +145,26 @@ class Application:
             return _json_response({"runs": list(runs)})
         if (name := request.args["run"]) not in runs:
             raise OmniError(f"unknown run {name!r:.100}: choose one from the list of runs")
+        folder = runs[name]
         if route == "poster":
-            return Response(read_poster(runs[name]), mimetype="image/jpeg")
+            return Response(read_poster(folder), mimetype="image/jpeg")
         if route == "changes":  # every page polls this, so it must not open the run
-            return _json_response(_describe_changes(runs[name]))
+            with _same_frames(route, request, folder):
+                return _json_response(describe_changes(folder))
         if route in _WRITE_ROUTES and not _is_same_origin_post(request):
             return _error_response("only the viewer's own page may change a run", 403)
-        with self._open_lock:
-            api = self._open_run(runs[name])
         if route == "frame":  # frames must not wait for tracking
+            api = self._open_run(folder)
+            check_frames_id(request.args.get("frames_id", api.frames_id), api.frames_id)
             return Response(api.frames.get_jpeg(int(request.args["frame"])), mimetype="image/jpeg")
-        with self._compute_lock:  # a single request already uses all cores
+        logged = warnings["request"]
+        # A single request already uses all cores.
+        with self._compute_lock, collect_warnings(logged), _same_frames(route, request, folder):
+            api = self._open_run(folder)
             handle = _handle_write if route in _WRITE_ROUTES else _handle_read
             response = handle(route, request, api)
+            warnings["run"] = lasting = api.warnings
+        warnings["request"] = [text for text in logged if text not in lasting]
         if route == "tracks":  # the page is now complete
             response.call_on_close(partial(self._warm_up, api))
         return response
@@ -155,25 +178,40 @@ class Application:
         from omni.viewer.api import RunApi  # imports torch, which would slow TensorBoard's start
 
         files = RunPaths(folder).manifest, RunPaths(folder).plate
-        mtimes = [file.stat().st_mtime_ns if file.is_file() else 0 for file in files]
-        opened_mtimes, api = self._open_runs.pop(folder, (None, None))
-        if api is None or mtimes != opened_mtimes:
-            api = RunApi(folder)
-        self._open_runs[folder] = mtimes, api
-        if len(self._open_runs) > _MAX_OPEN_RUNS:
-            del self._open_runs[next(iter(self._open_runs))]
+        with self._open_lock:
+            mtimes = [file.stat().st_mtime_ns if file.is_file() else 0 for file in files]
+            opened_mtimes, api = self._open_runs.pop(folder, (None, None))
+            if api is None or mtimes != opened_mtimes:
+                with _explain_preprocessing(folder):
+                    api = RunApi(folder)
+            self._open_runs[folder] = mtimes, api
+            if len(self._open_runs) > _MAX_OPEN_RUNS:
+                del self._open_runs[next(iter(self._open_runs))]
         return api
 
 
-def _describe_changes(folder: Path) -> dict[str, Any]:
-    """Return a run's active edits, and a `revision` that changes with them or its stored tracks."""
-    from omni.tracking.edits.log import EditLog  # would slow TensorBoard's start
+@contextmanager
+def _same_frames(route: str, request: Request, folder: Path) -> Iterator[None]:
+    """Raise `FramesChangedError` unless the run has the page's frames throughout a request."""
+    shown = request.args.get("frames_id")
+    if shown is None and route not in (*_WRITE_ROUTES, "export"):
+        yield
+        return
+    check_frames_id(shown or "", read_frames_id(folder))
+    yield
+    if route not in _WRITE_ROUTES:  # `RunApi` checks these just before it writes
+        check_frames_id(shown or "", read_frames_id(folder))
 
-    paths = RunPaths(folder)
-    files = paths.request, paths.tracks, paths.unfitted_tracks
-    mtimes = [file.stat().st_mtime_ns if file.is_file() else 0 for file in files]
-    edits = [vars(edit) for edit in EditLog(folder).active]
-    return {"edits": edits, "revision": digest(edits, mtimes)}
+
+@contextmanager
+def _explain_preprocessing(folder: Path) -> Iterator[None]:
+    """Replace an error with status 503 while a command writes the run, so that the page waits."""
+    try:
+        yield
+    except OmniError:
+        if is_locked(folder):
+            raise ServiceUnavailable("The run is being preprocessed…") from None
+        raise
 
 
 def _handle_write(route: str, request: Request, api: RunApi) -> Response:

@@ -7,7 +7,8 @@ import { clampToFrame } from "./geometry.js";
 import { bindKeyboard } from "./keyboard.js";
 import { saveOutput } from "./layer_editor.js";
 import { seek, setPlaybackRate, shuttle } from "./playback.js";
-import { listTracks, trackPoints } from "./queries.js";
+import { cancelDrag } from "./pointer.js";
+import { clearPoints, restorePoints, trackPoints } from "./queries.js";
 import { reviewNext } from "./review.js";
 import { requestRedraw, state } from "./state.js";
 import { fitToWindow, zoom } from "./viewport.js";
@@ -28,8 +29,8 @@ const COMMON_COMMANDS = [
   { keys: ["+"], run: () => zoom(ZOOM_STEP) },
   { keys: ["-"], run: () => zoom(1 / ZOOM_STEP) },
   { keys: ["0"], run: fitToWindow },
-  { keys: ["ctrl+z", "u"], button: "undo", run: () => corrections.applyChange("undo") },
-  { keys: ["ctrl+y", "ctrl+shift+z"], button: "redo", run: () => corrections.applyChange("redo") },
+  { keys: ["ctrl+z", "u"], button: "undo", run: () => corrections.moveInHistory("undo") },
+  { keys: ["ctrl+y", "ctrl+shift+z"], button: "redo", run: () => corrections.moveInHistory("redo") },
   { button: "save", run: () => saveOutput(state.mode) },
   { button: "inpaint", run: () => saveOutput("inpaint") },
 ];
@@ -39,12 +40,13 @@ const TRACK_COMMANDS = [
   { keys: ["m"], run: toggleMarkers },
   { keys: ["enter"], run: () => state.cursor && trackPoints([state.cursor]) },
   { keys: ["escape"], button: "clear", run: clearList },
+  { keys: ["r"], button: "restore", run: restorePoints },
   { keys: ["p"], run: () => state.cursor && corrections.pinSelected(state.cursor) },
   { keys: ["n"], button: "review", run: reviewNext },
   { keys: ["s"], button: "split", run: corrections.splitSelected },
   { keys: ["h"], button: "hide", run: () => corrections.setVisibleFromHere(false) },
   { keys: ["v"], button: "show", run: () => corrections.setVisibleFromHere(true) },
-  { keys: ["delete"], button: "reject", run: () => corrections.editSelected("reject") },
+  { keys: ["delete", "backspace"], button: "reject", run: corrections.rejectSelected },
   { button: "export", run: exportTracks },
 ];
 
@@ -60,8 +62,12 @@ export function bindCommands() {
 /** Run the command of a key, and return whether it has one. */
 function runShortcut(event) {
   if (!state.info) return false;
+  if (state.drag && state.drag.kind !== "pan") { // it must end with the frame and selection that it began with
+    if (event.key === "Escape") cancelDrag();
+    return true;
+  }
   if (event.shiftKey && event.key in ARROWS) {
-    moveCursor(ARROWS[event.key], event.ctrlKey ? 1 : CURSOR_STEP_PX);
+    moveCursor(ARROWS[event.key], hasCommandKey(event) ? 1 : CURSOR_STEP_PX);
     return true;
   }
   const commands = state.mode === "tracks" ? ALL_COMMANDS : COMMON_COMMANDS;
@@ -89,5 +95,5 @@ function toggleMarkers() {
 
 function clearList() {
   state.cursor = null;
-  listTracks([]);
+  clearPoints();
 }

@@ -1,10 +1,12 @@
 // The second pane, which tracks the user's points with another run or source.
 
+import { getJson } from "./api.js";
 import { byId, setOptions } from "./dom.js";
 import { isInRegion } from "./geometry.js";
 import { drawGraph } from "./graph.js";
-import { downloadFrames, openPane, showSources } from "./panes.js";
-import { seek, seekFrame } from "./playback.js";
+import { showRunWarnings } from "./messages.js";
+import { downloadFrames, openPane, showOptions } from "./panes.js";
+import { seekFrame, seekLink } from "./playback.js";
 import { initialPaneState, requestRedraw, state } from "./state.js";
 import { buildTimeline, mapFrame, mapPoint } from "./timeline.js";
 import { fetchStoredTracks, fetchTracks, formatQuery } from "./track.js";
@@ -13,25 +15,29 @@ import { updateUrl } from "./url.js";
 let lastSource; // of the pane that was open last
 
 /** Close the pane or reopen it as it was, after the mode has changed. */
-export const followMode = () => openComparison(state.comparison?.source ?? lastSource);
+export const followMode = () => openComparison(state.comparison?.preferredSource ?? lastSource);
 
 /** Open the run selected under "Compare with", or close the pane if there is none. */
-export async function openComparison(source, step) {
+export async function openComparison(source, link) {
   const run = state.info && state.mode === "tracks" ? byId("compare-run").value : "";
   const pane = run ? { ...initialPaneState(), run, remark: "", tracksByQuery: new Map() } : null;
   state.comparison?.images?.cancel();
-  if (state.comparison?.info) lastSource = state.comparison.source;
+  if (state.comparison && state.comparison.run !== state.run) showRunWarnings(state.comparison.run, []);
+  if (state.comparison?.info) lastSource = state.comparison.preferredSource;
   state.comparison = pane;
   byId("compare-pane").hidden = !pane;
   byId("compare-source").disabled = !pane;
   setOptions("compare-source", []);
   if (state.info) realign();
+  const { frame } = state;
   if (!pane || !await openPane(pane, source)) return;
   if (!source && run === state.run) {
-    showSources(pane, pane.info.sources.find((other) => other !== state.source));
+    pane.preferredSource = pane.info.sources.find((other) => other !== state.source);
+    showOptions(pane);
   }
   realign();
-  if (step !== undefined) seek(step);
+  // Only this pane may have the link's frame. The user may have gone to another one meanwhile.
+  if (link && frame === state.frame) seekLink(link);
   downloadFrames(pane);
   await reloadComparedTracks();
 }
@@ -43,7 +49,7 @@ function realign() {
 }
 
 export function setComparedSource(source) {
-  Object.assign(state.comparison, { source, storedTracks: [] });
+  Object.assign(state.comparison, { source, preferredSource: source, storedTracks: [] });
   updateUrl();
   reloadComparedTracks();
 }
@@ -54,6 +60,7 @@ export async function reloadComparedTracks() {
   if (!pane?.info) return;
   const tracksByQuery = new Map();
   pane.tracksByQuery = tracksByQuery;
+  enqueue(pane, async () => { pane.revision = (await getJson("changes", {}, pane)).revision; });
   updateComparedTracks();
   await enqueue(pane, async () => {
     const tracks = await fetchStoredTracks(byId("stored").value, pane);

@@ -1,7 +1,7 @@
 // The toolbar's display options: which tracks are shown, and in what color.
 
 import { byId } from "./dom.js";
-import { clamp, distance } from "./geometry.js";
+import { clamp, distance, isInFrame } from "./geometry.js";
 import { state } from "./state.js";
 import { hasPosition } from "./track.js";
 
@@ -31,17 +31,32 @@ export function trackColor(track, { frame, info } = state) {
   return track.color || COLOR_SCHEMES[byId("color-by").value](track, track.at(frame), info);
 }
 
-/** Return the tracks that pass the toolbar's filters in the current frame. */
-export function filterTracks(tracks, { frame, info } = state) {
+const colorParser = new OffscreenCanvas(1, 1).getContext("2d");
+
+/** Convert an opaque CSS color to "#rrggbb". */
+export function toHexColor(color) {
+  colorParser.fillStyle = color;
+  return colorParser.fillStyle;
+}
+
+/** Return a function that checks whether a track has a marker at one of its samples. */
+export function createMarkerTest({ info, selected }) {
   const slider = byId("max-sigma");
   const maxSigma = slider.value === slider.max ? Infinity : slider.valueAsNumber;
   const minVisibleFraction = byId("min-visible").valueAsNumber / 100;
   const label = byId("object-filter").value;
-  return tracks.filter((track) => {
-    const sample = track.at(frame);
-    return hasPosition(sample, info)
-      && sample.sigma <= maxSigma
-      && track.visibleFraction >= minVisibleFraction
-      && (label === "all" || track.label === Number(label));
-  });
+  const showsOccluded = byId("show-occluded").checked;
+  const passesFilters = (track, sample) => sample.sigma <= maxSigma
+    && track.visibleFraction >= minVisibleFraction
+    && (label === "all" || track.label === Number(label))
+    && (sample.visible || showsOccluded && isInFrame(sample, info));
+  // Keys act on the selected tracks, so no filter hides them.
+  const exempt = new Set(selected);
+  return (track, sample) => hasPosition(sample, info) && (exempt.has(track) || passesFilters(track, sample));
+}
+
+/** Return the tracks that have a marker in a pane's current frame. */
+export function filterTracks(tracks, pane = state) {
+  const hasMarker = createMarkerTest(pane);
+  return state.showMarkers ? tracks.filter((track) => hasMarker(track, track.at(pane.frame))) : [];
 }

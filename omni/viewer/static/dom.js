@@ -4,6 +4,8 @@ export const byId = (id) => document.getElementById(id);
 
 export const hasCommandKey = (event) => event.ctrlKey || event.metaKey;
 
+export const sleep = (ms) => new Promise((resolve) => { setTimeout(resolve, ms); });
+
 /** Replace the options of a select element. Keep its value if that is still among them. */
 export function setOptions(id, values, labels = {}) {
   const element = byId(id);
@@ -42,7 +44,7 @@ export async function reportErrors(task) {
   try {
     return await task();
   } catch (error) {
-    showError(error.message);
+    if (!error.isOutdated) showError(error.message); // the run is being opened again otherwise
     return undefined;
   }
 }

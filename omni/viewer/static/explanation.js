@@ -1,7 +1,7 @@
 // The sidebar's explanation of how the selected track's position was chosen.
 
 import { get, getJson } from "./api.js";
-import { byId, withStatus } from "./dom.js";
+import { byId, sleep, withStatus } from "./dom.js";
 import { state } from "./state.js";
 import { formatQuery } from "./track.js";
 
@@ -15,7 +15,7 @@ const isOnlySelection = (track) => state.selected.length === 1 && state.selected
 export async function showExplanation() {
   const [track] = state.selected;
   byId("explanation").textContent = "";
-  if (!explanations.has(track)) await new Promise((resolve) => setTimeout(resolve, DEBOUNCE_MS));
+  if (!explanations.has(track)) await sleep(DEBOUNCE_MS);
   if (!isOnlySelection(track)) return;
   if (!explanations.has(track)) {
     explanations.set(track, getJson("explain", { points: formatQuery(track.query) }));

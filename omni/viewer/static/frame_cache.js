@@ -11,17 +11,17 @@ export class FrameCache {
   #bitmaps = new Map(); // least recently used first
   #decoding = new Set();
   #canceled = false;
-  #run;
+  #pane;
 
-  constructor(run) {
-    this.#run = run;
+  constructor({ run, source, info }) {
+    this.#pane = { run, source, info };
   }
 
   /** Download all frames, starting at firstFrame and wrapping around. */
   async download(firstFrame, count) {
     for (let offset = 0; offset < count && !this.#canceled; offset++) {
       const frame = (firstFrame + offset) % count;
-      this.#jpegs.set(frame, await (await get("frame", { frame, run: this.#run })).blob());
+      this.#jpegs.set(frame, await (await get("frame", { frame }, this.#pane)).blob());
       requestRedraw();
     }
   }

@@ -6,12 +6,15 @@
 import { byId, releaseError } from "./dom.js";
 
 const TEXT_FIELDS = "textarea, input:not([type=range], [type=checkbox], [type=color])";
-const CONTROLS = "input, select, button, summary, a, [role]";
+const CONTROLS = "input, select, button, summary, a";
 const CONTROL_KEYS = /^( |Enter|Home|End|Arrow.*)$/;
 
 let usesTab = false;
 let textAtFocus = "";
 let runShortcut = () => false;
+let isShown = () => true;
+
+export const isUsingTab = () => usesTab;
 
 /** Pass keys to a function that returns whether it has taken one as a shortcut. */
 export function bindKeyboard(onShortcut) {
@@ -26,22 +29,33 @@ export function bindKeyboard(onShortcut) {
   }, true);
 }
 
-/** Take shortcuts from a window, which may be the one around the viewer. */
-export function listenForKeys(source, isActive = () => true) {
+/** Also take shortcuts from the window around the viewer, and from either only while a test holds. */
+export function shareKeyboard(outer, test) {
+  isShown = test;
+  listenForKeys(outer);
+}
+
+function listenForKeys(source) {
   source.addEventListener("pointerdown", () => { usesTab = false; }, true);
-  source.addEventListener("keydown", (event) => isActive() && onKeyDown(event));
+  source.addEventListener("keydown", (event) => isShown() && onKeyDown(event));
 }
 
 function onKeyDown(event) {
   const { key } = event;
   const [target] = event.composedPath();
   if (key === "Tab") usesTab = true;
-  if (target.matches?.(TEXT_FIELDS)) return onTextKey(target, event);
-  if (usesTab && target.matches?.(CONTROLS) && CONTROL_KEYS.test(key) && !event.shiftKey) return;
+  if (target.matches?.(TEXT_FIELDS)) {
+    onTextKey(target, event);
+    return;
+  }
+  if (event.defaultPrevented || event.altKey) return; // Alt+Left is the browser's Back
+  const isOuterControl = target.ownerDocument !== document && target.matches?.("[role]");
+  if (usesTab && (isOuterControl || target.matches?.(CONTROLS)) && CONTROL_KEYS.test(key) && !event.shiftKey) return;
   releaseError();
   if (!runShortcut(event)) return;
   event.preventDefault();
-  if (!usesTab) focusVideo(); // or releasing Space would still press a button
+  // Releasing Space would still press a button. A row keeps the focus for Up and Down.
+  if (!usesTab && target.role !== "option") focusVideo();
 }
 
 /** Enter accepts the text and Escape discards it. Both give the keys back to the video. */

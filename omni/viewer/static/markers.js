@@ -2,7 +2,7 @@
 
 import { filterTracks, trackColor } from "./display.js";
 import { byId, traceCircle, tracePolyline } from "./dom.js";
-import { affineMatrix, clamp, distance, errorEllipse, isInFrame } from "./geometry.js";
+import { affineMatrix, clamp, distance, errorEllipse } from "./geometry.js";
 import { toVideoLength } from "./viewport.js";
 
 export const MARKER_RADIUS_PX = 2.4;
@@ -19,7 +19,6 @@ export function drawMarkers(context, pane) {
 
 function drawTracks(context, pane, tracks, selected, maxRadius) {
   const pixel = toVideoLength(1, pane);
-  const showOccluded = byId("show-occluded").checked;
   const showEllipses = byId("show-ellipses").checked;
   const transforms = trailTransforms(pane);
   const radius = (pixels) => clamp(maxRadius, pixel, pixels * pixel);
@@ -27,8 +26,6 @@ function drawTracks(context, pane, tracks, selected, maxRadius) {
     const sample = track.at(pane.frame);
     const isSelected = selected.has(track);
     const isProminent = isSelected || sample.visible;
-    if (!isProminent && !(showOccluded && isInFrame(sample, pane.info))) continue;
-
     const isDimmed = !isSelected && pane.selected.length > 0;
     context.globalAlpha = isDimmed ? UNSELECTED_OPACITY : 1;
     context.strokeStyle = context.fillStyle = trackColor(track, pane);

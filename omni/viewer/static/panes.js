@@ -1,9 +1,11 @@
 // Opening a run in a pane: the main pane, which is the state itself, or state.comparison.
 
 import { getJson } from "./api.js";
-import { byId, chooseOption, setOptions } from "./dom.js";
+import { byId, chooseOption, setOptions, sleep } from "./dom.js";
 import { FrameCache } from "./frame_cache.js";
 import { requestRedraw, state } from "./state.js";
+
+const RETRY_INTERVAL_MS = 2000;
 
 export const SOURCE_LABELS = { fused: "fused", field: "field", flow: "long tracks", uncorrected: "uncorrected" };
 
@@ -18,22 +20,33 @@ export function setNotice(pane, kind, text) {
   requestRedraw();
 }
 
-/** Load the metadata of pane.run. Return false if that fails or another run is opened meanwhile. */
+/**
+ * Load the metadata of pane.run, waiting while it is being preprocessed. Return false if that fails
+ * or another run is opened meanwhile.
+ */
 export async function openPane(pane, preferredSource) {
+  pane.preferredSource = preferredSource ?? "auto";
   setNotice(pane, "loading", "Opening run…");
   const { notice } = pane;
   const isCurrent = () => pane.notice === notice && (pane === state || pane === state.comparison);
-  try {
-    await showPoster(pane);
-    const info = await getJson("info", {}, pane);
-    if (!isCurrent()) return false;
-    Object.assign(pane, { info, images: new FrameCache(pane.run), notice: null });
-    showSources(pane, preferredSource);
-    return true;
-  } catch (error) {
-    if (isCurrent()) setNotice(pane, "error", error.message);
-    return false;
+  await showPoster(pane);
+  while (isCurrent()) {
+    try {
+      const info = await getJson("info", {}, pane);
+      if (!isCurrent()) break;
+      Object.assign(pane, { info, notice: null });
+      if (pane.preferredSource === "auto") [pane.preferredSource] = info.sources;
+      showOptions(pane);
+      pane.images = new FrameCache(pane);
+      return true;
+    } catch (error) {
+      Object.assign(notice, { kind: error.isTemporary ? "loading" : "error", text: error.message });
+      requestRedraw();
+      if (!error.isTemporary) break;
+      await sleep(RETRY_INTERVAL_MS);
+    }
   }
+  return false;
 }
 
 /** Show a run's first frame behind the notice, before the server gets busy with opening the run. */
@@ -44,13 +57,18 @@ async function showPoster(pane) {
   poster.hidden = await poster.decode().then(() => false, () => true);
 }
 
-/** List a pane's sources in the toolbar, and use the preferred one or else the run's default. */
-export function showSources(pane, preferred) {
+/** List in the toolbar what a pane's run offers, and use the preferred source or else the default. */
+export function showOptions(pane) {
   const id = pane === state ? "source" : "compare-source";
-  const { sources } = pane.info;
-  pane.source = sources.includes(preferred) ? preferred : sources[0];
+  const { sources, imported, labels, formats } = pane.info;
+  pane.source = sources.includes(pane.preferredSource) ? pane.preferredSource : sources[0];
   setOptions(id, sources, SOURCE_LABELS);
   chooseOption(id, pane.source);
+  requestRedraw();
+  if (pane !== state) return;
+  setOptions("stored", ["stored", ...imported ? ["imported"] : [], "clicked only"]);
+  setOptions("object-filter", ["all", ...labels]);
+  setOptions("format", formats);
 }
 
 export async function downloadFrames(pane) {

@@ -7,7 +7,7 @@ import { drawGraph, drawPlayhead } from "./graph.js";
 import { layerEditor } from "./layer_editor.js";
 import { requestRedraw, state } from "./state.js";
 import { coversCurrentTime, setStep } from "./timeline.js";
-import { formatQuery } from "./track.js";
+import { formatQuery, roundPoint } from "./track.js";
 import { updateUrl } from "./url.js";
 
 const MAX_LAG_MS = 100; // playback does not try to catch up on longer stalls
@@ -16,6 +16,11 @@ let nextFrameDueMs = 0;
 
 /** Show a frame of the main pane's run. */
 export const seekFrame = (frame) => seek(state.timeline.indexOf(state.times[frame]));
+
+/** Show the frame of a link, or else the nearest one before it. */
+export function seekLink({ step, time }) {
+  seek(Number.isNaN(time) ? step : state.timeline.findLastIndex((other) => other <= time));
+}
 
 /** Move all panes to a step of the timeline. */
 export function seek(step) {
@@ -26,9 +31,12 @@ export function seek(step) {
   requestRedraw();
   layerEditor.showCurrentFrame();
   showExplanation();
-  if (state.playbackRate) return drawPlayhead();
-  updateUrl();
-  drawGraph();
+  if (state.playbackRate) {
+    drawPlayhead();
+  } else {
+    drawGraph();
+    updateUrl();
+  }
 }
 
 /** Show the source frame number, and the mouse position in the format of --points. */
@@ -37,7 +45,8 @@ export function showPosition() {
   const pane = coversCurrentTime(state) ? state : state.comparison;
   let text = `Frame ${pane.info.numbers[pane.frame]}`;
   if (pane === state && pointer && isInFrame(pointer, info)) {
-    text += `, t,y,x ${formatQuery([frame, pointer.y, pointer.x])}`;
+    const { x, y } = roundPoint(pointer);
+    text += `, t,y,x ${formatQuery([frame, y, x])}`;
   }
   byId("number").textContent = text;
 }
@@ -47,6 +56,13 @@ export function setPlaybackRate(rate) {
   nextFrameDueMs = performance.now();
   byId("play").textContent = rate ? "❚❚" : "▶";
   if (!rate) seek(state.step);
+}
+
+/** Stop any playback at the frame that is on screen. */
+export function pause() {
+  if (!state.playbackRate) return;
+  setStep(state.drawnStep);
+  setPlaybackRate(0);
 }
 
 /** Play forward (1) or in reverse (-1), doubling the speed if already playing that way. */

@@ -1,59 +1,46 @@
-// The track list. It holds the run's own tracks, which only the server decides on, and the points
-// that the user has clicked. A clicked point becomes one of the run's with its first edit.
+// The listed tracks: the run's own, which only the server decides on, and those of the points that
+// the user has clicked. A clicked point becomes one of the run's with its first edit.
 
 import { getJson } from "./api.js";
 import { reloadComparedTracks, updateComparedTracks } from "./comparison.js";
-import { byId, releaseError, reportErrors, setStatus, showError, withStatus } from "./dom.js";
-import { keepSelection, select } from "./selection.js";
+import { byId, showError } from "./dom.js";
+import { isInRegion } from "./geometry.js";
+import { showNote } from "./messages.js";
+import { afterActions, enqueue } from "./queue.js";
+import { select, showSelection } from "./selection.js";
 import { requestRedraw, state } from "./state.js";
 import { coversCurrentTime, mapFrame } from "./timeline.js";
-import { fetchRunTracks, fetchStoredTracks, fetchTracks, formatQuery, isSameQuery } from "./track.js";
-import { updateUrl } from "./url.js";
+import { fetchRunTracks, fetchStoredTracks, fetchTracks, isSameQuery, roundPoint } from "./track.js";
 
-let lastTask = Promise.resolve();
-
-/** Run a task after all earlier ones, so that no old response can replace a newer one. */
-export function enqueue(status, task) {
-  const { info } = state;
-  const previous = lastTask;
-  const run = async () => {
-    await previous;
-    return info === state.info ? task() : undefined;
-  };
-  lastTask = status ? withStatus(status, run) : reportErrors(run);
-  return lastTask;
-}
-
-const isStillOpen = ({ info, source }) => info === state.info && source === state.source;
-
-export const findListed = (query) => state.userTracks.find((track) => track.hasQuery(query));
+const isRunTrack = ({ query }, tracks = state.runTracks) => tracks.some((track) => track.hasQuery(query));
 
 /** Rebuild the list from the run's tracks and the clicked ones. */
 function updateList() {
-  const clicked = state.queries.filter((query) => !state.runTracks.some((track) => track.hasQuery(query)))
-    .map((query) => state.clickedTracks.get(formatQuery(query)));
-  state.userTracks = [...state.runTracks, ...clicked.filter(Boolean)];
-  updateUrl();
-  keepSelection();
+  const clicked = state.points.filter((point) => point.track && !isRunTrack(point));
+  state.userTracks = [...state.runTracks, ...clicked.map(({ track }) => track)];
+  showSelection();
   updateComparedTracks();
 }
 
-/** Fetch the edits and all tracks again. Call this from a task of enqueue. */
-export async function fetchEverything() {
+function assignTracks(points, tracks) {
+  for (const point of points) point.track = tracks.find((track) => track.hasQuery(point.query)) ?? null;
+}
+
+/** Fetch the edits and all tracks again. Call this from a task of the queue. */
+async function fetchEverything() {
   const pane = { ...state };
-  state.revision = null; // if a request fails, followRun tries again
+  state.revision = null; // if a request fails, the next poll or change tries again
   const { edits, revision } = await getJson("changes", {}, pane);
   const runTracks = await fetchRunTracks(pane);
-  const queries = state.queries.filter((query) => !runTracks.some((track) => track.hasQuery(query)));
-  const tracks = await fetchTracks(queries, pane);
-  if (!isStillOpen(pane)) return;
+  const points = state.points.filter((point) => !isRunTrack(point, runTracks));
+  const tracks = await fetchTracks(points.map(({ query }) => query), pane);
+  if (pane.info !== state.info) return;
   state.info.edits = edits;
   state.runTracks = runTracks;
-  for (const query of queries) state.clickedTracks.delete(formatQuery(query)); // it may be rejected
-  for (const track of tracks) state.clickedTracks.set(formatQuery(track.query), track);
+  assignTracks(points, tracks);
   updateList();
   await fetchStored();
-  if (isStillOpen(pane)) state.revision = revision;
+  if (pane.info === state.info) state.revision = revision;
 }
 
 /** Do fetchEverything after the run has changed, also for a second pane that shows it. */
@@ -66,7 +53,7 @@ async function fetchStored() {
   const pane = { ...state };
   const kind = byId("stored").value;
   const tracks = await fetchStoredTracks(kind, pane);
-  if (!isStillOpen(pane) || kind !== byId("stored").value) return;
+  if (pane.info !== state.info || pane.source !== state.source || kind !== byId("stored").value) return;
   state.storedTracks = tracks;
   requestRedraw();
 }
@@ -75,61 +62,77 @@ export const loadStoredTracks = () => enqueue("Loading tracks…", fetchStored);
 
 export const reloadTracks = () => enqueue("Loading tracks…", fetchEverything);
 
-export const showEditCount = () => setStatus(`Corrections: ${state.info.edits.length}`);
-
-/** Take over what another tab or a command has changed, or what a failed request has missed. */
-export function followRun() {
-  return enqueue("", async () => {
-    const { info, revision: shown } = state;
-    state.revision = null;
-    const { revision } = await getJson("changes");
-    if (info !== state.info) return;
-    state.revision = shown;
-    if (revision === shown) return;
-    await fetchChangedRun();
-    if (shown !== null || info !== state.info) return;
-    releaseError();
-    showEditCount();
-  });
-}
-
 /** Track points, in the main pane's coordinates, from the frame that a pane displays. */
-export function trackPoints(points, { pane = state, append = false } = {}) {
+export function trackPoints(points, { pane = state, ...options } = {}) {
   const time = coversCurrentTime(pane) ? mapFrame(pane.frame, pane, state) : null;
-  if (time === null) return showError("Points must start in a frame of the run on the left");
-  if (!append) select([]); // until the new tracks arrive, keys must not edit the old ones
-  const { selectionCount } = state;
-  return enqueue("Tracking…", async () => {
-    const opened = { ...state };
-    const tracks = await fetchTracks(points.map(({ x, y }) => [time, y, x]), opened);
-    if (!isStillOpen(opened)) return;
-    if (!tracks.length) {
-      throw new Error("The track of this point was rejected: undo that, or click beside it");
-    }
-    if (append || selectionCount === state.selectionCount) listTracks(tracks, { append });
-    else addClicked(tracks); // the user has selected something else meanwhile
+  const inside = points.map(roundPoint).filter((point) => isInRegion(point, state.info));
+  if (time === null) showError("Points must start in a frame of the run on the left");
+  else if (!inside.length) showError("Points must start inside the processed frame");
+  else trackQueries(inside.map(({ x, y }) => [time, y, x]), options);
+}
+
+/** Select queries at once, so that the next key applies to them, and list them once they are tracked. */
+function trackQueries(queries, options) {
+  const points = listPoints(queries.map((query) => ({ query })), options);
+  enqueue("Tracking…", async ({ info }) => {
+    const tracks = await fetchTracks(points.map(({ query }) => query), state).catch((error) => {
+      // They would also fail every later reload of the list.
+      state.points = state.points.filter((point) => point.track !== undefined || !points.includes(point));
+      throw error;
+    });
+    if (info !== state.info) return;
+    assignTracks(points, tracks);
+    updateList();
+    if (!tracks.length) throw new Error("The track of this point was rejected: undo that, or click beside it");
   });
 }
 
-function addClicked(tracks) {
-  for (const track of tracks) {
-    if (state.queries.some((query) => isSameQuery(query, track.query))) continue;
-    state.queries.push(track.query);
-    state.clickedTracks.set(formatQuery(track.query), track);
+/** Add and select points, and return their entries. Without append, they replace the clicked ones. */
+function listPoints(added, { append = false, isBox = false } = {}) {
+  const points = added.map((point) => state.points.find(({ query }) => isSameQuery(query, point.query)) ?? point);
+  const others = new Set(state.points).difference(new Set(points));
+  state.points = [...new Set([...state.points, ...points])];
+  select(points, { append, isBox });
+  updateList();
+  if (!append) afterActions(() => unlist(others, 2)); // a single point is clicked again as quickly
+  return points;
+}
+
+/** Remove a set of clicked points. If at least minRestorable leave the list, they can be restored. */
+function unlist(points, minRestorable) {
+  const isSelected = ({ query }) => state.selection.queries.some((other) => isSameQuery(query, other));
+  const removed = new Set(state.points.filter((point) => points.has(point) && !isSelected(point)));
+  if (!removed.size) return;
+  state.points = state.points.filter((point) => !removed.has(point));
+  const lost = [...removed].filter((point) => point.track !== null && !isRunTrack(point));
+  if (lost.length >= minRestorable) {
+    state.unlisted.push(lost.map(({ query }) => query));
+    showNote(`Cleared ${lost.length === 1 ? "1 point: R restores it" : `${lost.length} points: R restores them`}`);
   }
   updateList();
 }
 
-/** List and select tracks. They replace the other clicked ones unless append is set. */
-export function listTracks(tracks, { append = false } = {}) {
-  if (!append) Object.assign(state, { queries: [], clickedTracks: new Map() });
-  addClicked(tracks);
-  const listed = tracks.map(({ query }) => findListed(query)).filter(Boolean);
-  select(append ? [...state.selected, ...listed] : listed);
+export function clearPoints() {
+  const points = new Set(state.points);
+  select([]);
+  afterActions(() => unlist(points, 1));
 }
 
-/** Do listTracks for stored tracks. Imported ones give way to omni's, which is what gets edited. */
+/** List the points again that were cleared or replaced last. */
+export function restorePoints() {
+  const { info } = state;
+  afterActions(() => {
+    if (info !== state.info) return;
+    const queries = state.unlisted.pop();
+    showNote(queries ? "" : "No points to restore");
+    if (!queries) return;
+    select([]);
+    trackQueries(queries, { append: true, isBox: true });
+  });
+}
+
+/** List and select stored tracks. Imported ones give way to omni's, which is what gets edited. */
 export function listStoredTracks(tracks, options) {
-  listTracks(tracks, options);
+  listPoints(tracks.map((track) => ({ query: track.query, track })), options);
   if (byId("stored").value === "imported") reloadTracks();
 }

@@ -18,7 +18,8 @@ export function drawScene() {
     showCaption(pane);
     const notice = pane.notice ?? findFrameNotice(pane);
     showNotice(pane, notice);
-    if (!notice) drawPane(pane);
+    const isShown = notice || drawPane(pane);
+    if (isShown && pane === state) state.drawnStep = state.step;
   }
 }
 
@@ -40,7 +41,8 @@ function showNotice(pane, notice) {
 }
 
 function showCaption(pane) {
-  const { info, source, frame, remark } = pane;
+  const { info, source, frame } = pane;
+  const remark = pane === state ? layerEditor.progress : pane.remark;
   // TensorBoard names a run after its log folder, which can leave just "tensorboard" or ".".
   const name = pane.run.replace(/(^|[\\/])(tensorboard|\.)$/, "") || info?.name;
   paneElement(pane, ".title").textContent = info ? `${name} · ${SOURCE_LABELS[source]}` : "";
@@ -50,13 +52,14 @@ function showCaption(pane) {
   detail.title = detail.textContent = [remark, position].filter(Boolean).join(" · ");
 }
 
+/** Return false if the pane keeps its previous frame, because this one is not decoded yet. */
 function drawPane(pane) {
   const { images, frame, info } = pane;
   const bitmap = images.bitmap(frame);
   if (state.playbackRate) {
     for (let i = 1; i <= DECODE_AHEAD_FRAMES; i++) images.bitmap((frame + i) % info.frames);
   }
-  if (!bitmap) return; // the previous frame stays until this one is decoded
+  if (!bitmap) return false;
   const canvas = paneElement(pane, "canvas");
   const context = canvas.getContext("2d");
   const { scale, x, y } = paneTransform(pane);
@@ -64,16 +67,17 @@ function drawPane(pane) {
   context.clearRect(0, 0, canvas.width, canvas.height);
   context.setTransform(scale, 0, 0, scale, x, y);
   context.drawImage(bitmap, 0, 0, info.width, info.height);
-  if (state.mode !== "tracks") layerEditor.draw(context);
-  else if (state.showMarkers) drawMarkers(context, pane);
-
   const pixel = devicePixelRatio / scale;
+  if (state.mode !== "tracks") layerEditor.draw(context, pixel);
+  else drawMarkers(context, pane);
+
   const toPane = (point) => mapPoint(point, state, pane);
   const { drag, cursor } = state;
   context.lineWidth = pixel;
   context.strokeStyle = "white";
   if (drag?.end) drawDrag(context, drag.kind, toPane(drag.start), toPane(drag.end), pixel);
   if (cursor) drawCursor(context, toPane(cursor), CURSOR_RADIUS_PX * pixel);
+  return true;
 }
 
 function drawDrag(context, kind, start, end, pixel) {

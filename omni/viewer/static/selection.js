@@ -1,40 +1,53 @@
-// The selection and the sidebar's track list.
+// The selection, and the sidebar's fields that describe it.
+//
+// A selection holds queries, because tracks are replaced by every edit and may not have arrived yet.
+// Each choice of the user makes a new one, so a waiting action keeps the one that it was meant for.
 
 import { updateComparedSelection } from "./comparison.js";
-import { trackColor } from "./display.js";
-import { byId, hasCommandKey } from "./dom.js";
+import { toHexColor, trackColor } from "./display.js";
+import { byId } from "./dom.js";
 import { showExplanation } from "./explanation.js";
 import { drawGraph } from "./graph.js";
 import { requestRedraw, state } from "./state.js";
-import { formatQuery } from "./track.js";
+import { findListed, formatQuery } from "./track.js";
+import { showList } from "./track_list.js";
+import { updateUrl } from "./url.js";
 
-/** Replace the selection. */
-export function select(tracks) {
-  state.selectionCount++;
-  showSelection(tracks);
+/** Select tracks, or anything else that has a query. isBox tells that a box has selected them. */
+export function select(tracks, { append = false, isBox = false } = {}) {
+  const queries = tracks.map(({ query }) => query);
+  state.selection = { queries: append ? [...state.selection.queries, ...queries] : queries, isBox };
+  showSelection();
 }
 
-/** Select the same points again after the listed tracks have been replaced. */
-export function keepSelection() {
-  const findSame = ({ query }) => state.userTracks.find((track) => track.hasQuery(query));
-  showSelection(state.selected.map(findSame).filter(Boolean));
-}
+/** Return the listed tracks of a selection. */
+export const findSelected = ({ queries }) => [...new Set(queries.map(findListed).filter(Boolean))];
 
-function showSelection(tracks) {
-  state.selected = [...new Set(tracks)];
+/** Update the page after the selection or the listed tracks have changed. */
+export function showSelection() {
+  state.selected = findSelected(state.selection);
   const [first] = state.selected;
   const isSingle = state.selected.length === 1;
   byId("selection").textContent = summarize(state.selected);
   showLabel("name", isSingle ? first.name : null);
   showLabel("group", first ? first.group : null);
+  byId("restore").disabled = !state.unlisted.length;
   byId("contact-sheet").open = false;
   byId("contact-sheet").hidden = !isSingle;
-  const byPriority = [...state.userTracks].sort((a, b) => b.maxPriority - a.maxPriority);
-  byId("list").replaceChildren(...byPriority.map(createRow));
+  showColors();
   updateComparedSelection();
   drawGraph();
   showExplanation();
   requestRedraw();
+  updateUrl();
+}
+
+/** Show the colors of the tracks in the list and the color field. */
+export function showColors() {
+  const [first] = state.selected;
+  byId("color").value = toHexColor(first ? trackColor(first) : "gray");
+  byId("color").disabled = !first || state.source === "uncorrected";
+  showList();
 }
 
 /** Show a label, or disable its field for null. Text that is being typed stays. */
@@ -50,27 +63,4 @@ function summarize(tracks) {
   const [{ query }] = tracks;
   const [time] = query;
   return `Frame ${state.info.numbers[Math.round(time)]}, t,y,x ${formatQuery(query)}`;
-}
-
-function createRow(track) {
-  const swatch = document.createElement("span");
-  swatch.className = "swatch";
-  swatch.style.background = trackColor(track);
-
-  const isSelected = state.selected.includes(track);
-  const row = document.createElement("li");
-  row.role = "option";
-  row.ariaSelected = isSelected;
-  row.append(
-    swatch,
-    track.name || formatQuery(track.query),
-    track.group ? ` (${track.group})` : "",
-    ` · review priority ${Math.round(100 * Math.min(1, track.maxPriority))}%`,
-  );
-  row.addEventListener("click", (event) => {
-    if (!hasCommandKey(event)) select([track]);
-    else if (isSelected) select(state.selected.filter((other) => other !== track));
-    else select([...state.selected, track]);
-  });
-  return row;
 }

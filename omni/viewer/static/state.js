@@ -7,6 +7,8 @@ export function initialPaneState() {
   return {
     run: "", // name of the open run
     source: "auto", // one of info.sources
+    preferredSource: "auto", // the source that the user has chosen, which the run may lack for now
+    revision: null, // state of the run that the tracks show, or null if they may be out of date
     info: null, // run metadata; see RunApi.info in api.py
     images: null, // FrameCache of the run
     notice: null, // { kind: "loading", "empty" or "error", text }, shown instead of the video
@@ -14,7 +16,7 @@ export function initialPaneState() {
     frame: 0, // index of the displayed frame
     storedTracks: [], // tracks of the queries that were saved with the run
     userTracks: [], // the listed tracks; see queries.js
-    selected: [], // subset of userTracks
+    selected: [], // the userTracks of the selection
   };
 }
 
@@ -26,9 +28,12 @@ export function initialRunState() {
     step: 0, // index into timeline
     playbackRate: 0, // 0 is paused; negative rates play in reverse
     runTracks: [], // tracks of the run's saved queries, and those with an edit
-    queries: [], // the clicked points, including rejected ones, which undo can restore
-    clickedTracks: new Map(), // their tracks, by formatted query
-    revision: null, // state of the run that the tracks show, or null if they may be out of date
+    // The clicked points, as { query, track }. The track is undefined until it has arrived, and null
+    // while it is rejected.
+    points: [],
+    unlisted: [], // lists of the queries that were cleared or replaced, oldest first
+    selection: { queries: [], isBox: false }, // see selection.js
+    drawnStep: 0, // the step on screen, which can lag behind during playback
     reviewed: new Map(), // ranges of frames that "Review next" has shown, by formatted query
   };
 }
@@ -38,7 +43,6 @@ export const state = {
   ...initialRunState(),
   comparison: null, // second pane; see comparison.js
   mode: "tracks", // "tracks", "paint" or "mask"
-  selectionCount: 0, // grows whenever the user selects, so that a late response can tell
   showMarkers: true,
   pointer: null, // position of the mouse
   cursor: null, // position of the keyboard cursor

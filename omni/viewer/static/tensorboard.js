@@ -1,6 +1,6 @@
 // Entry point of the TensorBoard tab. TensorBoard calls render() in an empty iframe.
 
-import { listenForKeys } from "./keyboard.js";
+import { shareKeyboard } from "./keyboard.js";
 import { start } from "./main.js";
 
 /** Copy the standalone page into the iframe and start the viewer. */
@@ -15,9 +15,15 @@ export async function render() {
   });
   document.body.replaceChildren(...page.body.children);
   parent.document.getElementById("omni_tracks")?.remove(); // the first frame, from `omni board`
-  // TensorBoard has the focus until the user clicks into the tab, which stays loaded when hidden.
-  listenForKeys(parent, () => frameElement?.getBoundingClientRect().width > 0);
+  shareKeyboard(parent, isShown); // TensorBoard has the focus until the user clicks into the tab
   await start();
+}
+
+/** The tab stays loaded behind TensorBoard's other tabs, and behind its menus and dialogs. */
+function isShown() {
+  if (!frameElement) return false;
+  const { left, top, width, height } = frameElement.getBoundingClientRect();
+  return frameElement.getRootNode().elementFromPoint(left + width / 2, top + height / 2) === frameElement;
 }
 
 /** Use TensorBoard's theme, which can differ from the system's and change at any time. */

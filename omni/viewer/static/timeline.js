@@ -32,12 +32,18 @@ export function coversCurrentTime({ times }) {
 }
 
 /** Map a frame index, which may be fractional, to another pane. Return null outside its run. */
-export function mapFrame(frame, from, to) {
+export const mapFrame = (frame, from, to) => frameAtTime(to.times, timeAtFrame(from.times, frame));
+
+export function timeAtFrame(times, frame) {
   const whole = Math.floor(frame);
-  const time = from.times[whole] + (frame - whole) * spacingAfter(from.times, whole);
-  const before = to.times.findLastIndex((other) => other <= time);
-  if (before < 0 || time > to.times.at(-1)) return null;
-  return before + (time - to.times[before]) / spacingAfter(to.times, before);
+  return times[whole] + (frame - whole) * spacingAfter(times, whole);
+}
+
+/** Invert timeAtFrame. Return null outside the times. */
+export function frameAtTime(times, time) {
+  const before = times.findLastIndex((other) => other <= time);
+  if (before < 0 || time > times.at(-1)) return null;
+  return before + (time - times[before]) / spacingAfter(times, before);
 }
 
 const spacingAfter = (times, frame) => times[frame + 1] - times[frame] || 1;

@@ -1,6 +1,7 @@
 // Tracks, queries and their wire formats.
 
 import { get } from "./api.js";
+import { state } from "./state.js";
 
 const VALUES_PER_SAMPLE = 8;
 const NEWLINE = 10;
@@ -40,6 +41,8 @@ export function isSameQuery(a, b) {
   return Math.abs(a[0] - b[0]) < 0.5 && (a[1] - b[1]) ** 2 + (a[2] - b[2]) ** 2 < 0.5 ** 2;
 }
 
+export const findListed = (query) => state.userTracks.find((track) => track.hasQuery(query));
+
 /** Decode a response that holds one line of JSON followed by float32 samples. */
 async function decodeTracks(response) {
   const buffer = await response.arrayBuffer();
@@ -74,8 +77,11 @@ export function hasPosition(sample, { width, height }) {
   return sample.visible || sample.sigma <= Math.min(width, height) / 4;
 }
 
-/** Format a query as "t,y,x". All requests round alike, so that the text identifies a track. */
-export const formatQuery = (query) => query.map((value) => Number(value.toFixed(2))).join(",");
+/** Round a position that the user has chosen, so that it is short to read and to type. */
+export const roundPoint = ({ x, y }) => ({ x: Number(x.toFixed(2)), y: Number(y.toFixed(2)) });
+
+/** Format a query as "t,y,x", with the six digits of the server's messages. The text identifies a track. */
+export const formatQuery = (query) => query.map((value) => Number(value.toPrecision(6))).join(",");
 
 export const formatQueries = (queries) => queries.map(formatQuery).join(";");
 

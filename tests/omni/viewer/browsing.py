@@ -2,11 +2,16 @@
 
 import re
 
+import numpy as np
 import pytest
 
 from omni.tracking.edits.log import EditLog
 
 standalone_and_in_tensorboard = pytest.mark.parametrize("page", ["view", "board"], indirect=True)
+
+SQUARE = 55, 30
+"""Position (x, y) in frame 0 of a point that moves by (3, 1) per frame."""
+GROUND = 100, 75
 
 
 def find_viewer(tab, is_embedded=False):
@@ -102,6 +107,15 @@ def download(page, format):
     with page.tab.expect_download() as result:
         page.click("#export")
     return result.value
+
+
+def export_arrays(page):
+    return np.load(download(page, "npz").path())
+
+
+def stop_polling(page):
+    """Keep the page from noticing a change of the run by itself, as between two polls."""
+    page.evaluate("Object.defineProperty(document, 'hidden', {value: true})")
 
 
 def hold_requests(page, route):

@@ -21,11 +21,15 @@ from omni.io.tracks.api import Tracks
 from omni.io.video.source import open_video
 from omni.io.video.writing import write_video
 from omni.pipeline.optimize import preprocess_video
+from omni.storage.lock import lock_run
+from omni.storage.manifest import read_manifest, write_manifest
 from omni.storage.store import Store
 from omni.tracking.edits.log import EditLog
 from omni.viewer import server
 from omni.viewer.app import Application
 from omni.viewer.frames import DisplayFrames
+from omni.viewer.freshness import read_frames_id
+from omni.viewer.selection import ObjectSelector
 
 SAME_ORIGIN_HEADERS = {"Origin": "http://localhost", "Content-Type": "application/json"}
 
@@ -37,6 +41,7 @@ def client(plate_run, tmp_path_factory):
     (folder / "secret.txt").write_text("secret")
     client = Client(Application(folder))
     client.folder = folder / "a" / "run"
+    client.frames = f"frames_id={read_frames_id(client.folder)}"
     return client
 
 
@@ -65,7 +70,7 @@ def test_serves_stored_tracks_frames_and_exports(client):
     assert len(header) == len(exported.tracks)
     np.testing.assert_allclose(samples[..., :2], exported.tracks)
     assert client.get("/frame?run=a/run&frame=7").data.startswith(b"\xff\xd8")
-    response = client.get("/export?run=a/run&points=0,35,55&format=nuke")
+    response = client.get(f"/export?run=a/run&{client.frames}&points=0,35,55&format=nuke")
     assert b"Tracker4" in response.data and "tracks.nk" in response.headers["Content-Disposition"]
 
 
@@ -79,7 +84,7 @@ def test_clicked_stored_and_exported_tracks_come_from_the_chosen_source(client, 
     row = [difference.argmax()]
     (query,) = fused.query_points[row]
     assert difference.max() > 2e-3, "the sources must differ"
-    parameters = f"run=a/run&source={source}&points={','.join(map(str, query))}"
+    parameters = f"run=a/run&{client.frames}&source={source}&points={','.join(map(str, query))}"
     _, stored = decode_tracks(client.get(f"/tracks?{parameters}"))
     _, clicked = decode_tracks(client.get(f"/query?{parameters}"))
     exported = np.load(io.BytesIO(client.get(f"/export?{parameters}&format=npz").data))["tracks"]
@@ -90,7 +95,7 @@ def test_clicked_stored_and_exported_tracks_come_from_the_chosen_source(client, 
 
 def test_two_runs_stay_open_for_a_comparison(client, monkeypatch):
     opened = []
-    monkeypatch.setattr(Store, "open", lambda folder: opened.append(folder.name))
+    monkeypatch.setattr(Store, "open", lambda folder: opened.append(folder.name) or Store(folder))
     monkeypatch.setattr(DisplayFrames, "get_jpeg", lambda *_: b"")
     viewer = Client(Application(lambda: {name: client.folder / name for name in "abc"}))
     for name in "ababacab":
@@ -137,7 +142,7 @@ def test_unfitted_run_is_tracked_by_flow(client, tmp_path):
 
 
 def test_edits_are_saved_applied_and_undone(client):
-    url = "/edit?run=a/run"
+    url = f"/edit?run=a/run&{client.frames}"
     pin = {"kind": "pin", "query": [0, 35, 55], "first": 6, "x": 80, "y": 60}
     response = client.post(url, headers=SAME_ORIGIN_HEADERS, data=json.dumps([pin]))
     assert len(response.json["edits"]) == 1
@@ -148,6 +153,97 @@ def test_edits_are_saved_applied_and_undone(client):
     for change, count in (("undo", 0), ("redo", 1), ("undo", 0)):
         response = client.post(url, headers=SAME_ORIGIN_HEADERS, data=json.dumps(change))
         assert len(response.json["edits"]) == count
+        assert [edit["first"] for edit in response.json["changed"]] == [6]
+
+
+def change_video(folder, **entries):
+    """Record another video in the manifest, as preprocessing does first."""
+    manifest = read_manifest(folder)
+    manifest["source"] |= entries
+    write_manifest(folder, manifest)
+
+
+@pytest.fixture
+def viewer(client, tmp_path):
+    """A client for a run of its own, named `run`."""
+    viewer = Client(Application(shutil.copytree(client.folder, tmp_path / "run")))
+    viewer.folder = tmp_path / "run"
+    viewer.run = f"run=run&frames_id={viewer.get('/info?run=run').json['framesId']}"
+    return viewer
+
+
+def test_a_page_with_other_frames_can_neither_write_nor_export(viewer):
+    def post(route, body, run=viewer.run):
+        url = f"/{route}?{run}&kind=mask&frame=0&label=1&format=csv&points=0,35,55"
+        return viewer.post(url, headers=SAME_ORIGIN_HEADERS, data=json.dumps(body)).status_code
+
+    change_video(viewer.folder, path="../moved")
+    pin = {"kind": "pin", "query": [0, 35, 55], "first": 6, "x": 80, "y": 60}
+    assert post("edit", [pin]) == 200, "a video that has moved has the same frames"
+    before = (viewer.folder / "edits.json").read_bytes()
+    requests = [("edit", [pin]), ("edit", "undo"), ("edit", "redo"), ("select", "0,35,55")]
+    requests += [("draw", ""), ("save", "mask"), ("export", "")]
+    assert {post(route, body, "run=run") for route, body in requests} == {409}
+    change_video(viewer.folder, fingerprint="other")
+    requests += [("changes", ""), ("frame", ""), ("listed", "")]
+    assert {post(route, body) for route, body in requests} == {409}
+    assert (viewer.folder / "edits.json").read_bytes() == before
+
+
+def test_frames_that_change_during_a_slow_request_get_no_mask(viewer, monkeypatch):
+    def segment(self, run, click, mask, remove):
+        change_video(viewer.folder, fingerprint="other")
+        return ~mask
+
+    monkeypatch.setattr(ObjectSelector, "apply_click", segment)
+    url = f"/select?{viewer.run}&label=1"
+    assert viewer.post(url, headers=SAME_ORIGIN_HEADERS, data='"0,35,55"').status_code == 409
+    assert not EditLog(viewer.folder).image_paths("mask")
+
+
+def test_a_run_that_is_being_preprocessed_is_waited_for(viewer):
+    write_manifest(viewer.folder, read_manifest(viewer.folder) | {"stages": {}})
+    assert viewer.get("/info?run=run").status_code == 400
+    with lock_run(viewer.folder):
+        assert viewer.get("/info?run=run").status_code == 503
+
+
+def test_stored_tracks_of_other_frames_are_not_shown(viewer):
+    path = viewer.folder / "tracks.npz"
+    path.write_bytes(Tracks.load(path).select_times(np.arange(5)).to_bytes())
+    (viewer.folder / "report.json").unlink()
+    assert viewer.get(f"/tracks?{viewer.run}").data.split() == [b"[]"]
+
+
+def test_responses_carry_their_own_warnings_and_those_of_the_run(viewer):
+    def read_warnings(format):
+        response = viewer.get(f"/export?{viewer.run}&points=0,35,55&format={format}")
+        return json.loads(response.headers["X-Warnings"])
+
+    assert "frame rate" in read_warnings("aftereffects")["request"][0]
+    assert not read_warnings("npz")["request"]
+    (viewer.folder / "checkpoint.safetensors").unlink()
+    for _ in range(2):
+        warnings = read_warnings("npz")
+        assert "has no fit" in warnings["run"][0] and not warnings["request"]
+
+
+@pytest.mark.slow
+def test_a_save_reports_its_warnings_and_its_failure(viewer, plate_run):
+    def save():
+        viewer.post(f"/save?{viewer.run}", headers=SAME_ORIGIN_HEADERS, data='"paint"')
+        while not (status := viewer.get(f"/save_status?{viewer.run}&kind=paint").json)["done"]:
+            time.sleep(0.1)
+        return status
+
+    EditLog(viewer.folder).add_image("paint", 0, np.full((96, 128, 4), 255, np.uint8))
+    status = save()
+    assert status["failed"] and status["text"].startswith("Could not write painted.mp4: the video")
+    shutil.copytree(plate_run.folder.parent / "plate", viewer.folder.parent / "plate")
+    (viewer.folder / "checkpoint.safetensors").unlink()
+    status = save()
+    assert not status["failed"] and status["text"] == "Saved run/painted.mp4"
+    assert any("has no fit" in text for text in status["warnings"])
 
 
 @pytest.mark.parametrize(
@@ -161,7 +257,9 @@ def test_edits_are_saved_applied_and_undone(client):
 )
 def test_cross_origin_edits_are_rejected(client, headers):
     reject = [{"kind": "reject", "query": [0, 35, 55]}]
-    response = client.post("/edit?run=a/run", headers=headers, data=json.dumps(reject))
+    response = client.post(
+        f"/edit?run=a/run&{client.frames}", headers=headers, data=json.dumps(reject)
+    )
     assert response.status_code == 403 and EditLog(client.folder).active == []
 
 
@@ -212,7 +310,7 @@ def test_local_server_accepts_only_local_host_names(client, monkeypatch, host, n
     ],
 )
 def test_bad_requests_return_json_errors(client, url):
-    response = client.get(url)
+    response = client.get(f"{url}&{client.frames}" if "?" in url else url)
     assert response.status_code in (400, 404) and response.json["error"]
     assert b"secret\n" not in response.data
 
@@ -280,7 +378,7 @@ def test_drawn_layer_moves_with_the_object(client, tmp_path, kind, red):
     layer.paste((red, 0, 0, 255), (42, 22, 68, 48))
     layer.save(png, "PNG")
     headers = SAME_ORIGIN_HEADERS | {"Content-Type": "image/png"}
-    url = f"/draw?run=run&kind={kind}&frame=0"
+    url = f"/draw?run=run&{client.frames}&kind={kind}&frame=0"
     assert viewer.post(url, headers=headers, data=b"not a PNG").status_code == 400
     assert len(viewer.post(url, headers=headers, data=png.getvalue()).json["edits"]) == 1
 

@@ -11,6 +11,7 @@ from urllib.parse import urljoin
 import numpy as np
 import pytest
 from browsing import (
+    hold_requests,
     standalone_and_in_tensorboard,
     to_screen,
     url_queries,
@@ -39,15 +40,6 @@ ATTACK = """async ([base, run, method, mode, kind]) => {
     } catch (error) { return "refused"; }
 }"""
 """Script that tries to read a run's metadata (GET) or to reject a track (POST)."""
-
-DELAY_UPLOADS = """() => {
-    const send = window.fetch;
-    window.fetch = async (url, options) => {
-        if (String(url).includes("draw?")) await new Promise((done) => setTimeout(done, 1000));
-        return send(url, options);
-    };
-}"""
-"""Script that delays layer uploads by one second, as on a busy machine."""
 
 
 @standalone_and_in_tensorboard
@@ -213,11 +205,10 @@ def test_draw_propagate_and_save_paint_and_masks(page):
         for position in positions[1:]:
             mouse.move(*to_screen(page, *position), steps=3)
         mouse.up()
-        page.wait_for_function("document.getElementById('status').textContent === ''")
 
     def color(x, y):
         """Return the canvas color at a video position."""
-        page.wait_for_timeout(100)
+        page.evaluate("new Promise(requestAnimationFrame)")
         x, y = to_screen(page, x, y)
         box = page.locator("#view").bounding_box()
         return page.evaluate(
@@ -226,38 +217,45 @@ def test_draw_propagate_and_save_paint_and_masks(page):
             [int(x - box["x"]), int(y - box["y"])],
         )
 
-    def is_red(x, y, wait=10):
-        for _ in range(1 + 10 * wait):
-            red, green, blue = color(x, y)
-            if red > 1.5 * max(green, blue, 1):
-                return True
-        return False
+    def is_red(x, y):
+        red, green, blue = color(x, y)
+        return red > 1.5 * max(green, blue, 1)
 
-    page.evaluate(DELAY_UPLOADS)
-    page.locator("#mode").select_option("paint")
-    page.locator("#size").fill("8")
-    drag((48, 28), (62, 28))
-    page.wait_for_timeout(2000)
-    assert is_red(55, 28, 0), "a stale layer must not replace the new stroke"
+    def wait_for_layer(number):
+        wait_for_text(page, "#main-pane .detail", f"^(Refining.*)?Frame {number}")
+
+    release = hold_requests(page.tab, "draw")
+    with page.tab.expect_response(re.compile(r"layer\?.*preview=0")):
+        page.locator("#mode").select_option("paint")
+        page.locator("#size").fill("8")
+        drag((48, 28), (62, 28))
+    assert is_red(55, 28), "a stale layer must not replace the new stroke"
+    release()
+    wait_until_idle(page)
+    assert is_red(55, 28)
     page.locator("#view").focus()
     keys.press("End")
+    wait_for_layer(1008)
     assert is_red(55 + 21, 28 + 7), "the square moves by (3, 1) pixels per frame"
-    assert not is_red(55, 28, 0)
+    assert not is_red(55, 28)
     page.locator("#save").click()
     wait_for_status(page, "Saved run/painted.mp4")
     assert (page.run / "painted.mp4").stat().st_size > 1000
     keys.press("Control+z")
     wait_for_status(page, "Corrections: 0")
-    assert not is_red(55 + 21, 28 + 7, 1)
+    wait_for_layer(1008)
+    assert not is_red(55 + 21, 28 + 7)
 
     page.locator("#mode").select_option("mask")
     page.locator("#view").focus()
     keys.press("Home")
     page.locator("#tool").select_option("outline")
     drag((42, 22), (68, 22), (68, 48), (42, 48))
+    wait_until_idle(page)
     assert is_red(55, 35)
     keys.press("End")
-    assert is_red(55 + 21, 35 + 7) and not is_red(30, 70, 0)
+    wait_for_layer(1008)
+    assert is_red(55 + 21, 35 + 7) and not is_red(30, 70)
     page.locator("#save").click()
     wait_for_status(page, "Saved run/masks")
     masks = sorted((page.run / "masks").glob("*.png"))

@@ -6,6 +6,8 @@ import shutil
 import numpy as np
 import pytest
 from browsing import (
+    GROUND,
+    SQUARE,
     click,
     drag,
     find_viewer,
@@ -25,10 +27,6 @@ from omni.tracking.edits.edit import Edit
 from omni.tracking.edits.log import EditLog
 
 pytestmark = pytest.mark.slow
-
-SQUARE = 55, 30
-"""Position (x, y) in frame 0 of a point that moves by (3, 1) per frame."""
-GROUND = 100, 75
 
 MEASURE_RING = """([x, y]) => {
     const context = document.getElementById("view").getContext("2d");

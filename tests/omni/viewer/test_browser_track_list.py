@@ -7,13 +7,17 @@ import zipfile
 import numpy as np
 import pytest
 from browsing import (
+    GROUND,
+    SQUARE,
     click,
     download,
     drag,
+    export_arrays,
     find_viewer,
     hold_requests,
     open_link,
     press,
+    stop_polling,
     url_queries,
     wait_for_rows,
     wait_for_status,
@@ -26,14 +30,6 @@ from omni.tracking.edits.edit import Edit
 from omni.tracking.edits.log import EditLog
 
 pytestmark = pytest.mark.slow
-
-SQUARE = 55, 30
-"""Position (x, y) in frame 0 of a point that moves by (3, 1) per frame."""
-GROUND = 100, 75
-
-
-def export_arrays(page):
-    return np.load(download(page, "npz").path())
 
 
 def fail_requests(page, route):
@@ -233,7 +229,7 @@ def test_no_edit_is_made_where_it_cannot_be_seen(page):
 
 def test_a_track_that_was_rejected_elsewhere_is_not_exported_silently(page):
     click(page, *SQUARE)
-    page.evaluate("Object.defineProperty(document, 'hidden', {value: true})")  # it does not poll
+    stop_polling(page)
     EditLog(page.run).add(Edit("reject", url_queries(page)[0]))
     page.click("#export")
     wait_for_text(page, "#status.error", "changed elsewhere")
