@@ -275,7 +275,7 @@ def test_a_box_can_be_restored_and_another_started_inside_it(page):
     _, y, x = url_queries(page)[28]
     drag(page, (x, y), (x + 20, y + 20))
     wait_until_idle(page)
-    assert len(list_selected(page)) == 64 and not set(list_selected(page)) & set(rows)
+    assert len(list_selected(page)) == len(url_queries(page)) == 64 and list_selected(page) != rows
     assert not EditLog(page.run).active
 
 

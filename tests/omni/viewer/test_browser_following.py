@@ -58,7 +58,7 @@ def test_a_page_and_its_link_keep_their_source_frames(page):
 @pytest.mark.parametrize("action", ["pin", "export"])
 def test_an_action_between_two_polls_is_refused(page, action):
     open_link(page, LINK)
-    find_viewer(page)
+    wait_for_text(page, "#explanation", "Source")  # the last request, which would notice too
     stop_polling(page)
     trim(page.run)
     if action == "pin":
