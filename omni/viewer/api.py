@@ -91,6 +91,7 @@ class RunApi:
             self._fit_warnings.clear()
             with collect_warnings(self._fit_warnings, all_threads=False):
                 self._run = load(self.folder)
+                self._run.edits.warn_about_unusual_edits()
             self._fit_mtimes = mtimes
             self._unrefined = self._run.unrefined()
             self._stored = StoredTracks()

@@ -149,7 +149,7 @@ class Application:
         if route == "poster":
             return Response(read_poster(folder), mimetype="image/jpeg")
         if route == "changes":  # every page polls this, so it must not open the run
-            with _same_frames(route, request, folder):
+            with _same_frames(route, request, folder), _explain_preprocessing(folder):
                 return _json_response(describe_changes(folder))
         if route in _WRITE_ROUTES and not _is_same_origin_post(request):
             return _error_response("only the viewer's own page may change a run", 403)

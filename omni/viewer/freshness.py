@@ -23,7 +23,9 @@ class FramesChangedError(OmniError):
 
 def identify_frames(manifest: dict[str, Any]) -> str:
     """Hash what gives indices and positions their meaning: the video, its frames and its region."""
-    return digest(manifest.get("source", {}).get("fingerprint"), manifest.get("video"))
+    video = manifest.get("video") or {}
+    geometry = [video.get(key) for key in ("size", "region", "frames")]
+    return digest(manifest.get("source", {}).get("fingerprint"), geometry)
 
 
 def read_frames_id(folder: Path) -> str:

@@ -5,16 +5,14 @@ from pathlib import Path
 
 import numpy as np
 
-import omni
 from omni.errors import OmniError
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.io.tracks.api import Tracks
 from omni.pipeline.outputs.current_tracks import read_current_tracks
-from omni.pipeline.outputs.keys import read_key
 from omni.pipeline.own_tracks import NamedQueries, add_edited_queries, read_saved_queries
 from omni.pipeline.run import Run
 from omni.runtime.files import describe_file
-from omni.storage.stage import TRACKS, UNFITTED_TRACKS, Stage
+from omni.tracking.edits.held import has_run_frames
 
 __all__ = ["StoredTracks", "limit_tracks", "list_user_queries"]
 
@@ -53,7 +51,7 @@ class StoredTracks:
     """
 
     def __init__(self) -> None:
-        self._cache: dict[str, tuple[object, Tracks | None]] = {}
+        self._cache: dict[str, tuple[object, Tracks]] = {}
 
     def read(self, view: Run, source: str, default: str) -> Tracks | None:
         """Read the tracks if this source wrote the file, or else track its queries again.
@@ -67,26 +65,22 @@ class StoredTracks:
             Up to `MAX_STORED_TRACKS` tracks, or None if the run has no file of tracks in its
             present frames.
         """
-        files = (
-            (default, view.paths.tracks, TRACKS),
-            ("flow", view.paths.unfitted_tracks, UNFITTED_TRACKS),
-        )
-        version = [describe_file(path) for _, path, _ in files]
-        if source not in self._cache or self._cache[source][0] != version:
-            read = (
-                _read_file(view, path, stage, source == writer)
-                for writer, path, stage in files
-                if path.is_file()
-            )
-            self._cache[source] = version, next((one for one in read if one is not None), None)
-        return self._cache[source][1]
+        files = (default, view.paths.tracks), ("flow", view.paths.unfitted_tracks)
+        for writer, path in files:
+            # A command that changes the frames replaces this file last, which can be hours later.
+            if path.is_file() and has_run_frames(path):
+                version = path, describe_file(path)
+                if source not in self._cache or self._cache[source][0] != version:
+                    self._cache[source] = version, _read_file(view, path, source == writer)
+                return self._cache[source][1]
+        return None
 
     def track(self, view: Run, source: str, queries: np.ndarray) -> Tracks:
         """Return uncorrected tracks of (N, 3) queries, reusing those that `read` has cached."""
         predictor = view.uncorrected().predictor
-        _, stored = self._cache.get(source, (None, None))
-        if stored is None:
+        if source not in self._cache:
             return predictor.tracks(queries)
+        _, stored = self._cache[source]
         rows = {tuple(query): row for row, query in enumerate(stored.query_points.tolist())}
         index = np.array([rows.get(tuple(query), -1) for query in queries.tolist()], int)
         if (is_new := index < 0).any():
@@ -95,17 +89,7 @@ class StoredTracks:
         return stored.subset(index)
 
 
-def _read_file(view: Run, path: Path, stage: Stage, is_writer: bool) -> Tracks | None:
-    """Return the uncorrected tracks of a file's queries, or None if it is of other frames."""
-    # A command that changes the run replaces this file last, which can be hours later.
-    key = read_key(path)
-    if key.stage != stage.key(view.store.keys, view.saved_config):
-        old, store = Tracks.load(path), view.store
-        has_frames = np.array_equal(old.timeline.numbers, store.timeline.numbers)
-        in_region = store.region.contains(old.query_points[:, :0:-1]).all()
-        if not (has_frames and tuple(old.size) == tuple(store.video_size) and in_region):
-            return None
-        is_writer &= key.version != omni.__version__  # other releases have other keys
+def _read_file(view: Run, path: Path, is_writer: bool) -> Tracks:
     uncorrected = view.uncorrected()
     tracks = limit_tracks(read_current_tracks(uncorrected, path))
     return tracks if is_writer else uncorrected.predictor.tracks(tracks.query_points)

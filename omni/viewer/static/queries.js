@@ -78,6 +78,7 @@ function trackQueries(queries, options) {
     const tracks = await fetchTracks(points.map(({ query }) => query), state).catch((error) => {
       // They would also fail every later reload of the list.
       state.points = state.points.filter((point) => point.track !== undefined || !points.includes(point));
+      updateList();
       throw error;
     });
     if (info !== state.info) return;
