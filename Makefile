@@ -28,7 +28,7 @@ SLURM := slurm-wlm munge iproute2
 WHEEL := build/installed
 TYPES := types-linux types-win32 types-darwin
 
-.PHONY: demo test test-core test-others test-smoke test-all accuracy docs lint style imports \
+.PHONY: demo test test-core test-others test-smoke test-all accuracy docs lint style javascript imports \
 	$(TYPES) wheel readme fresh oldest faults weights links clean
 
 # Render a clip with known motion, track it, and print the accuracy.
@@ -84,12 +84,18 @@ accuracy: .venv/runtime.stamp
 docs: .venv/docs.stamp
 	$(BIN)/mkdocs build --strict
 
-lint: style imports $(TYPES)
+lint: style javascript imports $(TYPES)
 
 style: .venv/dev.stamp
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/codespell
+
+javascript: node_modules/.package-lock.json
+	npm run --silent lint
+
+node_modules/.package-lock.json: package.json package-lock.json
+	npm ci --no-audit --no-fund
 
 imports: wheel
 	cd $(WHEEL) && ../../$(BIN)/lint-imports ../../pyproject.toml --no-cache
@@ -168,4 +174,4 @@ links: | .venv/pyvenv.cfg
 	touch .venv/runtime.stamp .venv/docs.stamp $@
 
 clean:
-	rm -rf .venv build $(DEMO)
+	rm -rf .venv node_modules build $(DEMO)

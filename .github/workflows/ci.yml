@@ -37,6 +37,9 @@ jobs:
         run: |
           python -m pip install --quiet uv
           UV_PYTHON_BIN_DIR=/usr/local/bin uv python install 3.15
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 26
       - name: Install the libraries of OpenCV
         run: scripts/install_programs.sh libgl1 libglib2.0-0
       - name: Cache pretrained weights

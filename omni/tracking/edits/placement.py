@@ -58,7 +58,7 @@ class Placement:
                 by_track.setdefault(edit.target, [])
         located = {track: self._locate_track(track, edits) for track, edits in by_track.items()}
         self.queries = {track: query for track, query in located.items() if query}
-        self.edits = [(k, edit) for k, stored in entries if (edit := self._place(stored))]
+        self.edits = [(k, placed) for k, stored in entries if (placed := self._place(stored))]
         self.num_kept = len(entries) - len(self.edits)
 
     def _locate_track(self, track: SourcePoint, edits: Sequence[StoredEdit]) -> Query | None:
