@@ -54,6 +54,7 @@ test-smoke: weights
 	$(PYTEST) $(PARALLEL) -rs --require-programs \
 		tests/faults/test_interruption.py::test_killed_moved_and_corrupted_run_resumes_to_identical_tracks \
 		"tests/omni/viewer/test_browser.py::test_click_scrub_pin_and_undo[view]" \
+		tests/omni/viewer/test_browser_actions.py::test_tensorboard_keeps_its_keys_while_the_tab_is_not_shown \
 		tests/omni/cluster/test_engines.py::test_one_video_on_ray_gives_the_local_tracks \
 		"tests/omni/cluster/test_slurm.py::test_a_killed_job_is_replaced[no_accounting-optimize]"
 	$(PYTEST) $(PARALLEL) -rs \
