@@ -69,8 +69,8 @@ class DataConfig:
     """Encoding of input with more than 8 bits: display (gamma-encoded) or linear (scene-linear).
     auto treats EXR and HDR images as linear, and converts HDR and wide-gamut video to sRGB."""
     fps: Annotated[Float, Field(ge=0, lt=MAX_FPS)] = 0.0
-    """Capture rate in frames per second, for image sequences or slow motion; 0 uses the rate stored
-    in the video."""
+    """Capture rate in frames per second, for image sequences or slow motion, such as 240 or 1/3600;
+    0 uses the rate stored in the video."""
     remove_fixed_pattern: Annotated[Literal["auto", True, False], Switch("Fixed layer")] = "auto"
     """Remove detail that stays in place while the image moves, such as a sensor's pattern,
     projected dots or a fine fence. auto spares what may be static ground under moving light or

@@ -18,9 +18,12 @@ __all__ = ["Float", "Int", "explain_error", "settings_section"]
 
 
 def _parse_number(value: Any) -> Any:
-    """Accept a finite number or a numeric string, because PyYAML reads `3e-5` as a string."""
-    with suppress(ValueError):
-        number = float(value) if isinstance(value, str) else value
+    """Accept a finite number or a text such as `30000/1001` or `3e-5`, which PyYAML leaves one."""
+    with suppress(ValueError, ZeroDivisionError):
+        number = value
+        if isinstance(value, str):
+            numerator, slash, denominator = value.partition("/")
+            number = float(numerator) / float(denominator if slash else 1)
         is_number = isinstance(number, Real) and type(value) is not bool
         if is_number and abs(number) <= sys.float_info.max:
             return number

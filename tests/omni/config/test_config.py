@@ -152,3 +152,10 @@ def test_omitted_settings_keep_defaults(tmp_path):
         str(tmp_path / "config.yaml"), ["optim.patience=0", "sampling.flow_rays=9"]
     )
     assert (config.model.hidden, config.optim.patience, config.sampling.flow_rays) == (64, 0, 9)
+
+
+def test_a_rate_may_be_a_fraction():
+    assert load_config(None, ["data.fps=1/3600"]).data.fps == 1 / 3600
+    for text in "1/0", "1/", "1/2/3":
+        with pytest.raises(OmniError, match="finite number"):
+            load_config(None, [f"data.fps={text}"])

@@ -38,6 +38,7 @@ class Role(Enum):
     FACTOR = auto()
     OFFSET = auto()
     TIME_OFFSET = auto()
+    CONVENTION = auto()  # where positions count from, or whether they are fractions of the frame
     WIDTH = auto()
     HEIGHT = auto()
     OTHER = auto()
@@ -50,7 +51,7 @@ _NAMES = {
     Role.X: "x",
     Role.Y: "y",
     Role.INDEX: "t|time",
-    Role.FRAME: f"((source|video) )?(frames?|time ?point|time ?step|t){_ID}",
+    Role.FRAME: f"((source|video) )?(frames?|time ?point|time ?step){_ID}|t ?(idx|index)",
     Role.SLICE: f"slice{_ID}",
     Role.CLOCK: "time ?stamp|position t",
     Role.PLANE: (
@@ -63,11 +64,12 @@ _NAMES = {
     Role.UNIT: "((x|y|xy|t|time|length|space|spatial|position|coordinate) ?)?units?",
     Role.PIXEL_SIZE: "(pixel|px) ?(size|spacing|pitch)",
     Role.FACTOR: (
-        r"(scale|scaling|zoom|resize|downscale|downsample)( factor)?|binning|calibration"
+        r"(scale|scaling|zoom|resize|downscale|downsample)( factor)?|binning|calibration|mpp"
         r"|(nm|[uµμ]m|microns?|mm|cm|m)( per |/)(px|pixel)|(px|pixels?)( per |/)\w+"
     ),
-    Role.OFFSET: "[xy] ?(offset|origin)|(offset|origin|crop) ?[xy]",
-    Role.TIME_OFFSET: "(t|time|frame) ?offset",
+    Role.OFFSET: "[xy] ?(offset|origin)|(offset|origin|crop|roi) ?[xy]0?",
+    Role.TIME_OFFSET: "(t|time|frame) ?offset|(start|first) ?frame|frame ?start",
+    Role.CONVENTION: "origin|normali[sz]ed|relative|(flip(ped)?|invert(ed)?) ?[xy]?|y ?(up|axis)",
     Role.WIDTH: f"{_IMAGE} ?w(idth)?",
     Role.HEIGHT: f"{_IMAGE} ?h(eight)?",
 }

@@ -32,7 +32,8 @@ def convert_frames(
     if is_export(table, layout, values):
         return _convert_export(table, values, timeline)
     for offset in layout.select(Role.TIME_OFFSET):
-        if np.nan_to_num(parse_numbers(table.columns[offset.place])).any():
+        offsets = np.nan_to_num(parse_numbers(table.columns[offset.place]))
+        if offsets.any() and not np.array_equal(offsets, values):
             raise OmniError(
                 f"{table.path}: omni cannot tell whether {offset.title} has been added to "
                 f"{column.title}: add it if necessary, and delete that column"

@@ -1,12 +1,13 @@
 """Convert the positions of a query table to omni's pixels. Shapes: N queries."""
 
 import logging
+import re
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 import numpy as np
 
-from omni.errors import OmniError
+from omni.errors import OmniError, short_repr
 from omni.geometry.coords import inside, rescale
 from omni.io.tables.numbers import parse_numbers
 from omni.io.tables.reading import Table
@@ -24,6 +25,9 @@ _PRINT_UNITS = ("inch", "cm", "")
 """Units of the resolution that image editors write without knowing any scale."""
 
 _IN_PIXELS = "If the positions are in pixels, name the columns X (px) and Y (px)"
+
+_OTHER_CONVENTION = re.compile(r"\s*(true|yes|1|up|.*(bottom|lower|right|cent(er|re)).*)\s*", re.I)
+"""A cell of a `Role.CONVENTION` column which says that the positions do not count as omni's."""
 
 
 def choose_axis(table: Table, layout: Layout, role: Role) -> Column:
@@ -61,6 +65,7 @@ def convert_positions(
     program = layout.program
     unit = _find_unit(table, axes)
     as_pixels = xy.astype(np.float32) + np.float32(program.center)
+    _check_conventions(table, layout)
     if unit == PIXELS:
         return as_pixels
     _check_transforms(table, layout)
@@ -132,6 +137,15 @@ def _check_transforms(table: Table, layout: Layout) -> None:
         values = parse_numbers(table.columns[column.place])
         if (values[np.isfinite(values)] != int(column.role == Role.FACTOR)).any():
             raise _refuse_ambiguity(table, column)
+
+
+def _check_conventions(table: Table, layout: Layout) -> None:
+    for column in layout.select(Role.CONVENTION):
+        for cell in filter(_OTHER_CONVENTION.fullmatch, set(table.columns[column.place])):
+            raise OmniError(
+                f"{table.path} has {short_repr(cell)} in the column {column.title}: give positions "
+                "in pixels from the top left corner, and delete that column"
+            )
 
 
 def _refuse_ambiguity(table: Table, column: Column) -> OmniError:

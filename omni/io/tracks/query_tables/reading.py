@@ -40,8 +40,8 @@ _SPREADSHEET_ERROR = re.compile(r"#(N/A|NV|[A-Z/0]+[!?])")
 _TOTAL = re.compile(r"(grand |sub)?totals?:?|sum(me)?:?", re.IGNORECASE)
 
 _HEADER_ADVICE = (
-    "t counts frames from 0, which other names leave open. A table of napari, ImageJ or TrackMate "
-    "needs a frame column, and its header as it was saved"
+    "If a column such as frame counts from 0, rename it to t. A table of napari, ImageJ or "
+    "TrackMate needs its header as it was saved, with a frame column and ImageJ's row numbers"
 )
 
 _IMAGEJ_SUMMARY = ["Mean", "SD", "Min", "Max"]

@@ -52,7 +52,30 @@ def extract_units(table: Table) -> tuple[Table, list[str]]:
         for unit in sorted(set(map(parse_unit, set(table.columns[source.place])))):
             for column in _find_subjects(source, unit, columns):
                 _state_unit(table, units, column, unit)
+    _check_other_units(table, columns, units)
     return table, units
+
+
+def _check_other_units(table: Table, columns: list[Column], units: list[str]) -> None:
+    """Refuse a column of units, whatever its title, that may be of x and y or of the time."""
+    names = {column.name for column in columns if column.role == Role.OTHER}
+    for source in columns if table.rows else ():
+        subject = re.sub(r"[\s_.-]*units?$", "", source.name)
+        if source.role != Role.OTHER or source.name == "name" or subject in names - {source.name}:
+            continue  # such as radius_unit beside radius
+        cells = table.columns[source.place]
+        unit = parse_unit(cells[0])
+        # Many other words are spelled like a unit of time, and like one of a single letter.
+        is_named = subject != source.name
+        is_length = unit in METERS and (is_named or len(unit) > 1)
+        roles = _POSITIONS if is_length else _TIMES if is_named and unit in SECONDS else ()
+        bare = [c for c in columns if c.role in roles and not units[c.place]]
+        if bare and all(is_unit(parse_unit(cell)) for cell in set(cells) if cell.strip()):
+            name, default = bare[0].name, PIXELS if is_length else FRAMES
+            raise OmniError(
+                f"{table.path} has the unit {unit} in its column {source.title}: state the units "
+                f"in the header, as in {name} ({unit}) or {name} ({default})"
+            )
 
 
 def _find_subjects(source: Column, unit: str, columns: list[Column]) -> list[Column]:
