@@ -150,7 +150,8 @@ def test_corrections_can_be_taken_out_of_a_file_of_the_release(has_report):
     if not has_report:
         Path("run/report.json").unlink()
     assert run_cli("convert", "run/tracks.npz", "-o", "out.npz", "--no-edits") == 0
-    assert np.linalg.norm(np.load("out.npz")["tracks"][0, 10] - [36, 28]) > 1
+    tracks = np.load("out.npz")["tracks"]
+    assert len(tracks) == 5 and np.linalg.norm(tracks[0, 10] - [36, 28]) > 1
     code = run_cli("convert", "run/dense.npz", "-o", "out.npz", "--no-edits")
     assert code == (0 if has_report else 2)
 
@@ -163,12 +164,14 @@ def test_a_query_that_has_moved_since_the_release_keeps_its_pin():
     assert pins == [(31, 15, 21)]
 
 
-@pytest.mark.parametrize("has_manifest", [True, False])
-def test_corrections_keep_their_source_frames_when_others_are_selected(has_manifest):
+@pytest.mark.parametrize("state", ["as stored", "edited since", "without its manifest"])
+def test_corrections_keep_their_source_frames_when_others_are_selected(state):
+    if state == "edited since":
+        assert run_cli("edit", "run", "--pin", "nose:3,25,31") == 0
     before = EditLog(Path("run")).active
-    if not has_manifest:
+    if state == "without its manifest":
         Path("run/manifest.json").write_text("")
-    light = "--config draft --set data.resolution=24 --overwrite".split()
+    light = "--config draft --set data.resolution=24".split()
     assert run_cli("preprocess", "run", "--frames", "0-10x2", *light) == 0
     pins = [edit for edit in EditLog(Path("run")).active if edit.kind == "pin"]
     assert (pins[0].query, pins[0].target) == ((0, 24, 30), (5, 28, 36))

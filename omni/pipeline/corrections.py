@@ -46,19 +46,15 @@ def prepare_corrections(inputs: Inputs) -> None:
         return _move_aside(folder)
 
     frames = RunFrames.from_video(inputs.video)
-    left_behind = [
-        edit
-        for change in changes
-        for edit in change.edits
-        if not change.undone
-        and not frames.is_same_video(edit.source_frame)
-        and (earlier is None or earlier.is_same_video(edit.source_frame))
-    ]
+    made_on = [edit.source_frame for c in changes if not c.undone for edit in c.edits]
+    if earlier is not None:
+        made_on = [earlier.complete(frame) for frame in made_on if earlier.is_same_video(frame)]
+    left_behind = sum(not frames.is_same_video(frame) for frame in made_on)
     if left_behind and not inputs.overwrite:
         raise OmniError(
-            f"the video has changed since {len(left_behind)} manual corrections of {folder} were "
-            "made: restore it, start another run with `omni optimize VIDEO -o NEW_RUN`, or go on "
-            f"without them by `omni {inputs.command} ... --overwrite`"
+            f"the video has changed since {left_behind} of the manual corrections of {folder} "
+            "were made: restore it, start another run with `omni optimize VIDEO -o NEW_RUN`, or "
+            f"go on without them by `omni {inputs.command} ... --overwrite`"
         )
     if earlier is not None:
         edits.complete()

@@ -120,8 +120,8 @@ def measure_points(
     opened = open_run(run, source, device=device).freeze_edits(table, warn=True)
     if (is_rejected := opened.corrections.is_rejected(points)).any():
         raise OmniError(
-            f"the track of {names[is_rejected.argmax()]} was rejected: leave that point out, or "
-            f"undo the rejection with `omni edit {folder} --undo`"
+            f"the track of {names[is_rejected.argmax()]} was rejected: leave that point out, "
+            "measure one beside it, or undo the changes back to that rejection"
         )
     # `Run.tracks` would add a warning of its own about some of the gaps that are named below.
     point_tracks = [opened.predictor.tracks(points)] if len(points) else []

@@ -38,7 +38,8 @@ def read_current_tracks(run: Run, path: Path) -> Tracks:
             f"`omni optimize {run.folder}`"
         )
     tracks = Tracks.load(path)
-    tracks = tracks.subset(slice(len(tracks.tracks) - (held.num_added if held else 0)))
+    count = len(tracks.tracks) - held.num_added if held else _count_given(run, tracks)
+    tracks = tracks.subset(slice(count))
     if path.name == run.paths.unfitted_tracks.name:
         run = run.without_fit()
 
@@ -60,6 +61,14 @@ def read_current_tracks(run: Run, path: Path) -> Tracks:
     if len(added := points[len(tracks.tracks) :]):
         tracks = Tracks.concatenate([tracks, run.predictor.tracks(added)])
     return tracks.with_names(names)
+
+
+def _count_given(run: Run, tracks: Tracks) -> int:
+    """Count the tracks that no edit has added, in a file that has no record of it."""
+    saved = read_saved_queries(run)
+    given = run.queries() if saved is None else saved.points
+    is_same = np.array_equal(given, tracks.query_points[: len(given)])
+    return len(given if is_same else tracks.tracks)
 
 
 def _replace_rows(tracks: Tracks, rows: np.ndarray, new: Tracks, path: Path) -> Tracks:

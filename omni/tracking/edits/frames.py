@@ -1,6 +1,6 @@
 """Name the frames of a run in a way that outlasts a change of its selected frames."""
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import cache, cached_property
 from typing import Annotated, Any, Self
 
@@ -129,4 +129,4 @@ class RunFrames:
     def complete(self, frame: SourceFrame) -> SourceFrame:
         """Add the hashes that a frame lacks if it was named in a run without them."""
         index = None if frame.video else self.find(frame)
-        return frame if index is None else replace(self.name(index), selection=frame.selection)
+        return frame if index is None else self.name(index)

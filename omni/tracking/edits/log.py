@@ -135,25 +135,22 @@ class EditLog:
         return tuple(edit for edit in self.active if edit.kind not in IMAGE_KINDS)
 
     def warn_about_unusual_edits(self) -> None:
-        """Name the edits that have no effect, and those that a name has taken elsewhere."""
+        """Name the edits that have no effect, and those whose name has moved far or is gone."""
         if not (changes := self.read_changes()):
             return
         placement = self._place(changes)
         if placement.num_kept:
             log.warning(
-                "%d of the manual corrections are of other frames, another region or another "
-                "video: they are kept, but have no effect until the run has those again",
+                "manual corrections of other frames, another region or another video are kept, "
+                "but have no effect until the run has those again (%d of them)",
                 placement.num_kept,
             )
-        if placement.displaced:
-            log.warning(
-                "the queries of %.200s have moved, and keep their manual corrections: if one is "
-                "now another point, give it another name",
-                ", ".join(dict.fromkeys(placement.displaced)),
-            )
+        if notes := placement.notes:
+            more = f" (and {len(notes) - 1} more tracks like it)" if notes[1:] else ""
+            log.warning("%s%s", notes[0], more)
 
     def add(self, *edits: Edit) -> None:
-        """Add corrections as one change, discarding the changes that could have been redone.
+        """Add corrections as one change, discarding the changes that `redo` could restore now.
 
         Raises:
             OmniError: An edit is invalid, outside the video or without effect, there are too many,
@@ -177,16 +174,18 @@ class EditLog:
 
         with lock_run(self._image_folder, WAIT_SECONDS):
             timestamp = datetime.now(UTC).isoformat(timespec="seconds")
-            applied = [change for change in self.read_changes() if not change.undone]
-            saved = self._read_saved_queries(frames)
-            earlier = Placement(enumerate(applied), frames, [saved])
+            changes = self.read_changes()
+            if any(change.undone for change in changes):
+                pairs = zip(changes, self.history, strict=True)
+                changes = [stored for stored, now in pairs if not (now.undone and now.edits)]
+            earlier = self._place(changes)
             endings = [edit for _, edit in earlier.edits if edit.kind in ("split", "reject")]
             for edit in edits:
                 check_effect(edit, endings)
                 endings += [edit] if edit.kind == "split" else []
             encoded = tuple(map(EditEncoder(frames, earlier.queries).encode, edits))
-            changes = [*applied, StoredChange(encoded, timestamp)]
-            self._save(complete_changes(changes, frames, saved))
+            changes.append(StoredChange(encoded, timestamp))
+            self._save(complete_changes(changes, frames, self._read_saved_queries(frames)))
 
     def undo(self) -> Change | None:
         """Undo the last change that has an effect and return it, or None if there is none.

@@ -9,7 +9,7 @@ import numpy as np
 
 from omni.errors import OmniError, short_repr
 from omni.geometry.queries import parse_points
-from omni.tracking.edits.edit import Query, format_point
+from omni.tracking.edits.edit import IMAGE_KINDS, Edit, Query, format_point
 from omni.tracking.edits.held import has_run_frames
 from omni.tracking.edits.identity import list_edited_queries, match_query
 from omni.tracking.edits.log import EditLog
@@ -44,16 +44,22 @@ class KnownTracks:
             log.warning("%s", error)
         points, names = saved or NamedQueries.of()
         self._points = np.concatenate([points, list_edited_queries(edits)])
+        self._rejected = list_edited_queries(edit for edit in edits if edit.kind == "reject")
         labels = {edit.query: edit.text for edit in edits if edit.kind == "name"}
         rows = zip(map(tuple, points.tolist()), names, strict=True)
         self._named = [(query, name) for query, name in [*labels.items(), *rows] if name]
+        self._named_points = np.array([point for point, _ in self._named]).reshape(-1, 3)
 
     def __contains__(self, name: str) -> bool:
         return any(name == other for _, other in self._named)
 
     def add_name(self, query: Query, name: str) -> None:
-        """Make a name known that is about to be given."""
+        """Make a name known that is about to be given, and warn if another track has it too."""
+        for other in self._find_all(name)[:1]:
+            if not match_query(np.array([other]), query)[0] and not self._is_rejected(other):
+                log.warning("%s is already the name of %s: rename one", name, format_point(other))
         self._named.insert(0, (query, name))
+        self._named_points = np.vstack([query, self._named_points])
 
     def find(self, text: str) -> Query:
         """Return the query (t, y, x) of a name or of a text `T,Y,X`.
@@ -61,12 +67,12 @@ class KnownTracks:
         Raises:
             OmniError: The text is neither a point nor the name of exactly one track.
         """
-        queries = [query for query, name in self._named if name == text]
+        queries = self._find_all(text)
         if not queries and "," in text:
             return tuple(parse_points([text])[0].tolist())
         if not queries:
             names = list(dict.fromkeys(name for _, name in self._named))
-            hint = ", ".join(get_close_matches(text, names) or names) or "none"
+            hint = ", ".join(dict.fromkeys([*get_close_matches(text, names), *names])) or "none"
             raise OmniError(
                 f"no track is named {short_repr(text)} (names: {hint:.200}): give a name, or the "
                 "track's starting point as T,Y,X"
@@ -95,9 +101,22 @@ class KnownTracks:
 
     def list_names(self, queries: Iterable[Query]) -> list[str]:
         """Return the name of each query, or "" if it has none."""
-        named = np.array([point for point, _ in self._named]).reshape(-1, 3)
-        rows = (np.flatnonzero(match_query(named, query)) for query in queries)
+        rows = (np.flatnonzero(match_query(self._named_points, query)) for query in queries)
         return [self._named[row[0]][1] if len(row) else "" for row in rows]
+
+    def describe_tracks(self, edits: Iterable[Edit]) -> str:
+        """Return the names of the edited tracks as text to append to the edits, if any has one."""
+        queries = (edit.query for edit in edits if edit.kind not in (*IMAGE_KINDS, "name"))
+        names = [name for name in dict.fromkeys(self.list_names(queries)) if name]
+        return f" ({', '.join(names)})" if names else ""
+
+    def _find_all(self, name: str) -> list[Query]:
+        """List the queries of a name. A rejected track yields it to any other."""
+        queries = [query for query, other in self._named if other == name]
+        return [query for query in queries if not self._is_rejected(query)] or queries
+
+    def _is_rejected(self, query: Query) -> bool:
+        return bool(match_query(self._rejected, query).any())
 
     def _describe(self, query: Query) -> str:
         (name,) = self.list_names([query])

@@ -7,7 +7,14 @@ from functools import cache
 
 import numpy as np
 
-from omni.tracking.edits.edit import IMAGE_KINDS, POINT_KINDS, RANGE_KINDS, Edit, Query
+from omni.tracking.edits.edit import (
+    IMAGE_KINDS,
+    POINT_KINDS,
+    RANGE_KINDS,
+    Edit,
+    Query,
+    format_point,
+)
 from omni.tracking.edits.frames import RunFrames
 from omni.tracking.edits.identity import match_query
 from omni.tracking.edits.saved_queries import NamedQueries
@@ -37,7 +44,9 @@ class Placement:
         edits: The edits that have an effect, in chronological order, each with the index of its
             change.
         num_kept: Number of edits without effect.
-        displaced: The names that have taken edits to a query far from where they were made.
+        notes: For each name that has taken edits far from where they were made, or has left them
+            behind, a message that says so.
+        nudged: The tracks whose names have taken them to a query nearby.
     """
 
     def __init__(
@@ -48,7 +57,8 @@ class Placement:
     ):
         self._frames = frames
         self._tables = tables
-        self.displaced: list[str] = []
+        self.notes: list[str] = []
+        self.nudged: set[SourcePoint] = set()
         entries = divide_at_splits(Entry(k, edit) for k, change in changes for edit in change.edits)
         by_track: dict[SourcePoint, list[StoredEdit]] = defaultdict(list)
         for _, edit in entries:
@@ -71,13 +81,24 @@ class Placement:
         label = next((edit.text for edit in reversed(edits) if edit.kind == "name"), "")
         for table in self._tables:
             # A label may repeat the name of another query, so it counts only nearby.
-            if _is_near(query := table.by_name.get(label), start):
+            for query in table.by_name.get(label), table.by_name.get(name):
+                if _is_near(query, start):
+                    self.nudged.add(track)
+                    return query
+            if query:
+                self.notes.append(
+                    f"the corrections of {name} follow its query from {track} to "
+                    f"{_encode_point(query, self._frames)}. If that is another point, move the "
+                    "query to the corrected one, or rename it"
+                )
                 return query
-            if query := table.by_name.get(name):
-                if not _is_near(query, start):
-                    self.displaced.append(name)
-                return query
-        return start or pin
+        query = start or pin
+        if name and query and not any(match_query(t.points, query).any() for t in self._tables):
+            self.notes.append(
+                f"no query is named {name} any more, so its corrections apply to a track of its "
+                f"own, {format_point(query)}"
+            )
+        return query
 
     def _locate(self, point: SourcePoint) -> Query | None:
         """Return a point as (t, y, x), or None if it is outside the frames or the region."""
@@ -144,12 +165,7 @@ class EditEncoder:
     def _identify(self, query: Query) -> SourcePoint:
         if (matches := match_query(self._queries, query)).any():
             return self._tracks[matches.argmax()]
-        t, y, x = query
-        frames = self._frames
-        point = SourcePoint(frames.name(int(t)), y, x)
-        if t % 1:
-            step = frames.numbers[int(t) + 1] - point.frame.number
-            point = replace(point, delay=t % 1 * step)
+        point = _encode_point(query, self._frames)
         self._add(point, query)
         return point
 
@@ -166,19 +182,26 @@ def complete_changes(
 ) -> list[StoredChange]:
     """Add the hashes of their frames and the names of their tracks to the edits that lack them.
 
+    A track whose query has been nudged also gets its new start, so that it can be renamed there.
+
     Args:
         changes: Changes of a run.
         frames: Its frames.
         saved: Its saved queries.
         earlier: An earlier version of these, in which to look the tracks up instead.
     """
-    queries = Placement(enumerate(changes), frames, [saved]).queries if saved.by_name else {}
+    placement = Placement(enumerate(changes) if saved.by_name else (), frames, [saved])
+    queries = placement.queries
+    halves = {edit.target for change in changes for edit in change.edits if edit.kind == "split"}
+    starts = {track: _encode_point(queries[track], frames) for track in placement.nudged - halves}
     find_name = cache((earlier or saved).find_name)
 
     def complete(edit: StoredEdit) -> StoredEdit:
         query = edit.track and not edit.name and queries.get(edit.track)
         if query and (name := find_name(query)) in saved.by_name:
             edit = replace(edit, name=name)
+        if edit.track in starts:
+            edit = replace(edit, track=starts[edit.track])
         if edit.track and not edit.track.frame.video:
             edit = replace(edit, track=replace(edit.track, frame=frames.complete(edit.track.frame)))
         if edit.frame and not edit.frame.video:
@@ -186,6 +209,13 @@ def complete_changes(
         return edit
 
     return [replace(change, edits=tuple(map(complete, change.edits))) for change in changes]
+
+
+def _encode_point(query: Query, frames: RunFrames) -> SourcePoint:
+    t, y, x = query
+    frame = frames.name(int(t))
+    delay = t % 1 and t % 1 * (frames.numbers[int(t) + 1] - frame.number)
+    return SourcePoint(frame, y, x, delay)
 
 
 def _is_near(first: Query | None, second: Query | None) -> bool:

@@ -100,6 +100,9 @@ class SourcePoint:
     x: _Number
     delay: Annotated[_Number, Field(ge=0)] = 0.0
 
+    def __str__(self) -> str:
+        return f"y={self.y:g} x={self.x:g} of source frame {self.frame.number}"
+
 
 @dataclass(frozen=True)
 class StoredEdit:
@@ -146,11 +149,7 @@ class StoredEdit:
 
     def __str__(self) -> str:
         """Describe the edit without frame indices, which it may have none of."""
-        track = self.name
-        if self.track and not track:
-            track = (
-                f"y={self.track.y:g} x={self.track.x:g} of source frame {self.track.frame.number}"
-            )
+        track = self.name or str(self.track or "")
         place = f"in source frame {self.frame.number}" if self.frame else self.text
         return " ".join(filter(None, [self.kind, track, place]))
 

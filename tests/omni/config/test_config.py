@@ -155,7 +155,7 @@ def test_omitted_settings_keep_defaults(tmp_path):
 
 
 def test_a_rate_may_be_a_fraction():
-    assert load_config(None, ["data.fps=1/3600"]).data.fps == 1 / 3600
+    assert load_config("cpu", ["data.fps=1/3600"]).data.fps == 1 / 3600
     for text in "1/0", "1/", "1/2/3":
         with pytest.raises(OmniError, match="finite number"):
-            load_config(None, [f"data.fps={text}"])
+            load_config("cpu", [f"data.fps={text}"])

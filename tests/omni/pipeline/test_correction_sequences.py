@@ -73,7 +73,7 @@ class User:
         pin = Pin(track, self.random.choice(frames), 1.25 + step % 20, 22.25 + step // 20)
         target = f"{frames.index(pin.frame)},{pin.y},{pin.x}"
         assert run_cli("edit", "run", "--pin", f"{query}:{target}") == 0
-        self.pins = [*(other for other in self.pins if not other.undone_at), pin]
+        self.pins = [*(p for p in self.pins if not (p.undone_at and p.frame in frames)), pin]
         self.is_written = False
 
     def undo(self):

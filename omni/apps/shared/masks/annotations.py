@@ -50,8 +50,9 @@ def list_viewer_images(folder: Path, kind: Literal["paint", "mask"]) -> dict[int
     Raises:
         OmniError: The run has no image of this kind.
     """
-    paths = EditLog(folder).image_paths(kind)
-    if not paths:
+    edits = EditLog(folder)
+    if not (paths := edits.image_paths(kind)):
+        edits.warn_about_unusual_edits()
         option = "--image" if kind == "paint" else "--masks or --object"
         raise OmniError(
             f"no {kind} is saved in {folder}: pass {option}, or draw in `omni view {folder}`"

@@ -94,7 +94,7 @@ def test_edits_outside_the_region_are_kept_without_effect(caplog):
     cropped = open_log(region="16,0,32,32")
     assert [edit.first for edit in cropped.active] == [3]
     cropped.warn_about_unusual_edits()
-    assert "1 of the manual corrections" in caplog.text
+    assert "(1 of them)" in caplog.text
     assert len(open_log().active) == 2
 
 
@@ -155,7 +155,7 @@ def test_a_named_track_keeps_its_edits_wherever_its_query_moves(caplog):
         save_queries(f"tail,{row}", "nose,0,20,30")
         assert open_log().active == [replace(PIN, query=query)]
         open_log().warn_about_unusual_edits()
-        assert ("tail have moved" in caplog.text) == is_announced
+        assert ("to y=9 x=9 of source frame 2" in caplog.text) == is_announced
 
 
 @pytest.mark.parametrize("rows", [["tip,0,20,30"], ["tail,0,1,1", "tail,0,2,2"], ["tail,x,y,z"]])
@@ -164,6 +164,28 @@ def test_without_its_name_a_track_stays_where_it_was(rows):
     open_log().add(PIN)
     save_queries(*rows)
     assert open_log().active == [PIN]
+
+
+def test_a_nudged_query_can_be_renamed_and_a_lost_name_is_announced(caplog):
+    save_queries("tail,0,20,30")
+    open_log().add(PIN)
+    save_queries("tail,0,21,30")
+    open_log().complete()
+    save_queries("tip,0,21,30")
+    open_log().warn_about_unusual_edits()
+    assert list_active() == ["pin 0,21,30 at 6,8,9"] and not caplog.text
+    save_queries("tip,0,23,30")
+    open_log().warn_about_unusual_edits()
+    assert list_active() == ["pin 0,21,30 at 6,8,9"] and "no query is named tail" in caplog.text
+
+
+def test_a_new_edit_discards_only_what_could_have_been_redone():
+    for frame in (8, 2):
+        open_log().add(replace(PIN, first=frame))
+    assert open_log().undo() and open_log().undo()
+    open_log("0-5").add(replace(PIN, first=3))
+    assert open_log().redo() and not open_log().redo()
+    assert [edit.first for edit in open_log().active] == [8, 3]
 
 
 def test_a_track_learns_the_name_that_its_query_gets_later():
