@@ -80,16 +80,26 @@ def count_colors(page: TiffPage) -> int:
     return page.samplesperpixel - (find_alpha(page) is not None)
 
 
-def decode_samples(page: TiffPage) -> np.ndarray:
-    """Decode the values (depth, h, w, samples) of a page. Luma and chroma become RGB."""
-    if page.photometric in _CONVERTED_BY_CODEC and page.compression != COMPRESSION.JPEG:
-        # FFmpeg writes subsampled chroma, which tifffile leaves to this codec.
-        import imagecodecs
-
-        data = np.memmap(page.parent.filehandle.path, mode="r")
-        return imagecodecs.tiff_decode(data, page.index, asrgb=True)[None, ..., :3]
+def decode_samples(page: TiffPage, converts: bool = True) -> np.ndarray:
+    """Decode a page's values (depth, h, w, samples). If it `converts`, luma and chroma give RGB."""
+    needs_codec = page.photometric in _CONVERTED_BY_CODEC and page.compression != COMPRESSION.JPEG
+    if converts and needs_codec:
+        return _decode_with_libtiff(page)[None, ..., :3]
     samples = np.moveaxis(page.asarray(squeeze=False), 0, -1)
     return samples.reshape(*samples.shape[:3], -1)
+
+
+def _decode_with_libtiff(page: TiffPage) -> np.ndarray:
+    """Decode a page to RGBA (h, w, 4), also from the subsampled chroma that FFmpeg writes."""
+    import imagecodecs
+
+    listed = page.tags.valueof("TileOffsets" if page.is_tiled else "StripOffsets")
+    shares_header = tuple(listed) != tuple(page.dataoffsets)
+    data = np.memmap(page.parent.filehandle.path, mode="c" if shares_header else "r")
+    if shares_header:  # libtiff reads where the header points, so move the pixels there in memory
+        for target, source, size in zip(listed, page.dataoffsets, page.databytecounts, strict=True):
+            data[target : target + size] = data[source : source + size]
+    return imagecodecs.tiff_decode(data, page.index, asrgb=True)
 
 
 def interpret_colors(page: TiffPage, samples: np.ndarray) -> np.ndarray:

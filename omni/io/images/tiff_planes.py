@@ -120,7 +120,7 @@ def read_planes(
                 if page.size > checked:  # the check takes longer than a small frame
                     require_memory(12 * page.size, f"a frame of {path}", "use a lower resolution")
                     checked = page.size
-                samples = decode_samples(page)
+                samples = decode_samples(page, volume[0].is_converted)
                 for plane in volume:
                     yield _convert(page, samples[plane.depth], plane.is_converted, for_masks)
 

@@ -16,6 +16,7 @@ from omni.config import DataConfig
 from omni.errors import OmniError
 from omni.io.images.reading import read_stored
 from omni.io.masks import load_masks
+from omni.io.video.media import open_media_as_before
 from omni.io.video.source import open_video
 from tests.footage import ffmpeg, pan
 
@@ -127,6 +128,38 @@ def test_a_stack_has_the_colors_of_its_pages(tmp_path, mode):
     options = {"compression": "jpeg", "quality": 95} if mode in ("L", "RGB") else {}
     video = open_video(save_pages(tmp_path / "a.tif", pages, **options))
     assert np.abs(np.int16(list(video)) - [page.convert("RGB") for page in pages]).mean() < 1.5
+
+
+@pytest.mark.parametrize(
+    "layout", [{}, {"truncate": True}, {"rowsperstrip": 7}, {"tile": (32, 32)}], ids=str
+)
+@pytest.mark.parametrize(
+    "samples, options",
+    [
+        (3, {"photometric": "ycbcr", "subsampling": (1, 1)}),
+        (3, {"photometric": "ycbcr", "subsampling": (1, 1), "planarconfig": "separate"}),
+        (3, {"photometric": "cielab"}),
+        (3, {"photometric": "rgb", "planarconfig": "separate"}),
+        (4, {"photometric": "separated"}),
+        (1, {"photometric": "miniswhite"}),
+        (1, {"colormap": np.arange(768, dtype="u2").reshape(3, 256) * 85}),
+    ],
+)
+def test_converted_frames_of_one_block_equal_the_single_images(tmp_path, samples, options, layout):
+    data = np.uint8(FRAMES[..., None] * [1, 0.7, 0.4, 0.2][:samples]).squeeze()
+    data = np.moveaxis(data, -1, 1) if "planarconfig" in options else data
+    tifffile.imwrite(tmp_path / "a.tif", data, **options, **layout)
+    frames = open_video(tmp_path / "a.tif").native_frames()
+    for frame, stored in zip(frames, data, strict=True):
+        tifffile.imwrite(tmp_path / "one.tif", stored, **options)
+        np.testing.assert_array_equal(frame, read_stored(tmp_path / "one.tif"))
+
+
+def test_an_earlier_run_keeps_its_luma_and_chroma(tmp_path):
+    data = np.uint8(FRAMES[..., None] * [1, 0.7, 0.4])
+    tifffile.imwrite(tmp_path / "a.tif", data, photometric="ycbcr", subsampling=(1, 1))
+    earlier = open_media_as_before(tmp_path / "a.tif", None)
+    np.testing.assert_array_equal(list(earlier.read(range(6))), data)
 
 
 def test_the_lookup_table_of_imagej_is_not_applied(tmp_path):
