@@ -16,7 +16,13 @@ from omni.io.images.levels import reduce_to_8bit
 from omni.io.images.listing import IMAGE_SUFFIXES, find_images, is_still, require_single_sequence
 from omni.io.images.numbering import frame_stem
 from omni.io.images.opening import is_lossy
-from omni.io.images.reading import extract_mask, read_image_shape, read_mask, require_still
+from omni.io.images.reading import (
+    extract_mask,
+    read_image_shape,
+    read_mask,
+    require_no_blocks,
+    require_still,
+)
 from omni.io.images.tiff_pages import is_tiff
 from omni.io.images.tiff_stacks import open_stack
 from omni.io.video.media import open_media
@@ -79,7 +85,8 @@ def load_masks(path: Path | str, source: VideoSource) -> dict[int, np.ndarray]:
         is_array = path.suffix.lower() in (".npy", ".npz")
         lossy = mask_video.media.info is not None or (not is_array and is_lossy(images[0]))
     else:
-        files = select_mask_files(path, require_single_sequence(images, path), source)
+        images = require_no_blocks(require_single_sequence(images, path), path)
+        files = select_mask_files(path, images, source)
         raw = {}
         for index, file in files.items():
             require_still(file)

@@ -18,6 +18,7 @@ from omni.io.images.levels import reduce_to_8bit, saturate_cast, white_level
 from omni.io.images.listing import find_images, require_single_sequence
 from omni.io.images.opening import OpenImage, open_image
 from omni.io.images.profiles import Profile, convert_cmyk, parse_metadata
+from omni.io.images.tiff_blocks import BLOCK_DOUBT, may_hold_frames, require_colors
 from omni.io.images.tiff_pages import (
     count_colors,
     decode_still,
@@ -46,6 +47,7 @@ __all__ = [
     "read_mask",
     "read_profile",
     "read_stored",
+    "require_no_blocks",
     "require_still",
 ]
 
@@ -111,6 +113,20 @@ def require_still(path: Path) -> tuple[int, int]:
             "give that file alone, or leave it out"
         )
     return size
+
+
+def require_no_blocks(files: list[Path], path: Path) -> list[Path]:
+    """Check that the images of the folder or pattern `path` are one frame each, and return them.
+
+    Raises:
+        OmniError: Their color planes may be gray frames, or a file is not an image.
+    """
+    with open_image(files[0]) as image:
+        is_doubtful = isinstance(image, TiffPage) and may_hold_frames(image)
+    if is_doubtful:
+        require_colors(path, files, read_stored)
+        _log.warning("%s %s", path, BLOCK_DOUBT)
+    return files
 
 
 def read_image_raster(path: Path) -> Raster | None:

@@ -53,8 +53,9 @@ def open_stacks(path: Path, files: list[Path]) -> tuple[TiffStack, list[Path]]:
     joined = TiffStack([], timing=_join_timings(list(parts.values())))
     for file, part in parts.items():
         joined.planes.extend(part.planes)
-        if part.doubts and not joined.doubts:
-            joined.doubts.extend(f"holds {file.name}, which {doubt}" for doubt in part.doubts)
+        for doubt in part.doubts:
+            if not any(known.endswith(doubt) for known in joined.doubts):
+                joined.doubts.append(f"holds {file.name}, which {doubt}")
         if part.defect:
             joined = replace(joined, defect=f"holds {file.name}, which {part.defect}")
             break

@@ -13,6 +13,7 @@ from xml.etree import ElementTree
 from tifffile import TIFF, TiffFile, TiffFrame, TiffPage
 
 from omni.errors import OmniError
+from omni.io.images.tiff_blocks import BLOCK_DOUBT, may_hold_frames
 from omni.io.images.tiff_pages import (
     count_colors,
     open_tiff,
@@ -172,7 +173,7 @@ def _list_pages(path: Path, file: TiffFile) -> TiffStack:
     planes: list[Plane] = []
     expected = 0
     volumes = 0
-    doubts: list[str] = []
+    is_block = False
     for index in range(len(file.pages)):
         try:
             page = file.pages.get(index).aspage()
@@ -194,11 +195,9 @@ def _list_pages(path: Path, file: TiffFile) -> TiffStack:
             if not index and 1 < pages == len(file.pages) and file.series[0].dataoffset:
                 planes = locate_page(page, pages)  # one block, whose other headers need not be read
                 break
-            if page.axes == "SYX" and len(shape) == 3 and "axes" not in array and not doubts:
-                doubts.append(
-                    f"stores arrays of shape {tuple(shape)} as color images: if they are gray "
-                    'frames, write them with photometric="minisblack"'
-                )
+        # Only the first page of an array has a description.
+        if text or len(planes) >= expected:
+            is_block = is_block or may_hold_frames(page)
         planes += locate_page(page, count)
     if volumes > 1:
         _check_axes(path, "TZ", (volumes, len(planes) // volumes))
@@ -208,7 +207,7 @@ def _list_pages(path: Path, file: TiffFile) -> TiffStack:
     first = file.pages.first
     if count_colors(first) == 2 or count_colors(first) > 4:
         _check_axes(path, "TC", (len(planes), count_colors(first)))
-    return TiffStack(planes, defect, doubts, is_volume=volumes > 0)
+    return TiffStack(planes, defect, [BLOCK_DOUBT] * is_block, is_volume=volumes > 0)
 
 
 def _check_axes(path: Path, axes: str, shape: Sequence[int]) -> None:

@@ -35,6 +35,7 @@ from omni.io.images.reading import (
     read_image_raster,
     read_image_shape,
     read_image_timing,
+    require_no_blocks,
 )
 from omni.io.images.stacks import (
     ANIMATED_SUFFIXES,
@@ -43,6 +44,7 @@ from omni.io.images.stacks import (
     read_array,
     read_array_shape,
 )
+from omni.io.images.tiff_blocks import BLOCK_DOUBT, require_colors
 from omni.io.images.tiff_pages import is_tiff
 from omni.io.images.tiff_planes import Plane, read_planes
 from omni.io.images.tiff_sets import open_stacks
@@ -160,7 +162,7 @@ def open_media(
         files = find_images(path)
         if _starts_with_stack(files):
             return _open_tiff(path, *open_stacks(path, files), stop, count_needed)
-        return _open_sequence(path, require_single_sequence(files, path))
+        return _open_sequence(path, require_no_blocks(require_single_sequence(files, path), path))
     if not path.is_file():
         raise OmniError(f"{path} is neither a file nor a folder: give a video file")
     suffix = path.suffix.lower()
@@ -319,6 +321,11 @@ def _open_tiff(
     if stack.timing.seconds is not None:
         timeline = replace(timeline, seconds=stack.timing.seconds)
     needed = count_needed(timeline) if count_needed else stop or math.inf
+    if any(doubt.endswith(BLOCK_DOUBT) for doubt in stack.doubts):
+        if count > 1 and stack.planes[0].layout[2] > 1:
+            require_colors(path, stack.planes, lambda plane: next(read_planes([plane], [0], True)))
+        elif needed > count:  # the block lies beside gray frames
+            raise OmniError(f"{path} {BLOCK_DOUBT}")
     if stack.defect and needed > count:
         start = f", or track the frames before that with --frames 0-{count - 1}" * (count > 1)
         raise OmniError(f"{path} {stack.defect}: use a complete recording of uniform frames{start}")

@@ -87,12 +87,18 @@ def write_misread_input(folder, kind):
         for number, block in enumerate(np.split(frames, 3)):
             tifffile.imwrite(folder / f"parts/{number}.tif", block)
         return folder / "parts", 3
+    if kind == "planes":
+        (folder / "parts").mkdir()
+        for number, block in enumerate(np.split(frames, 2)):
+            options = {"photometric": "rgb", "planarconfig": "separate"}
+            tifffile.imwrite(folder / f"parts/{number}.tif", block, **options)
+        return folder / "parts", 2
     for block in frames[:2], frames[2:] if kind == "blocks" else frames[2:, 1:]:
         tifffile.imwrite(folder / "a.tif", block, append=True, photometric="minisblack")
     return folder / "a.tif", 2
 
 
-@pytest.mark.parametrize("kind", ["blocks", "sizes", "folder", "colors"])
+@pytest.mark.parametrize("kind", ["blocks", "sizes", "folder", "planes", "colors"])
 def test_a_misread_input_is_read_again_as_its_run_shows_it(tmp_path, monkeypatch, caplog, kind):
     path, count = write_misread_input(tmp_path, kind)
     folder = tmp_path / "run"
@@ -104,7 +110,7 @@ def test_a_misread_input_is_read_again_as_its_run_shows_it(tmp_path, monkeypatch
     assert len(video) == count and video.tone_map is None
     assert video.fingerprint == source._compute_fingerprint(video.media, range(count))[0]
     caplog.clear()
-    assert run_cli("preprocess", folder) == (2 if kind in ("sizes", "folder") else 0)
+    assert run_cli("preprocess", folder) == (0 if kind in ("blocks", "colors") else 2)
     assert ("out of date" in caplog.text) == (kind in ("blocks", "colors"))
     assert Store(folder).num_frames == (6 if kind == "blocks" else count)
 

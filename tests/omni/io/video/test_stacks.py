@@ -244,10 +244,39 @@ def test_stage_positions_are_not_joined(tmp_path):
         open_video(tmp_path / "a.ome.tif")
 
 
-def test_three_frames_that_were_stored_as_colors_are_announced(tmp_path, caplog):
-    options = {"photometric": "rgb", "planarconfig": "separate"}
-    assert len(open_video(append(tmp_path / "a.tif", np.split(FRAMES, 2), **options))) == 2
-    assert "minisblack" in caplog.text
+def write_blocks(folder, blocks, is_appended, **options):
+    """Write arrays as tifffile does by default, which makes colors of 3 or 4 planes."""
+    for number, block in enumerate(blocks):
+        kind = {"photometric": "rgb", "planarconfig": "separate"} if len(block) in (3, 4) else {}
+        name = "a.tif" if is_appended else f"p{number}.tif"
+        tifffile.imwrite(folder / name, block, append=True, **kind, **options)
+    return folder / "a.tif" if is_appended else folder
+
+
+@pytest.mark.parametrize("is_appended", [False, True])
+@pytest.mark.parametrize("options", [{}, {"metadata": None}], ids=str)
+@pytest.mark.parametrize("cuts", [[4, 8], [3, 6, 9], [4, 8, 10], [5, 9], [3]], ids=str)
+@pytest.mark.parametrize("scene", ["pan", "noise"])
+def test_gray_frames_that_were_stored_as_colors_are_refused(
+    tmp_path, scene, cuts, options, is_appended
+):
+    frames = pan(12) * 200 if scene == "pan" else np.random.default_rng(0).poisson(9, (12, 32, 32))
+    path = write_blocks(tmp_path, np.split(np.uint16(frames), cuts), is_appended, **options)
+    with pytest.raises(OmniError, match="minisblack.*SYX"):
+        open_video(path)
+    with pytest.raises(OmniError, match="minisblack.*SYX"):
+        load_masks(path, open_video(append(tmp_path / ".video.tif", [frames])))
+
+
+@pytest.mark.parametrize("is_appended", [False, True])
+@pytest.mark.parametrize("tint", [(1, 0.7, 0.4), (0, 1, 0), (1, 1, 1), (1, 0.95, 0.9), "labeled"])
+def test_planar_color_images_are_read(tmp_path, tint, is_appended):
+    if tint == "labeled":
+        images, options = FRAMES.reshape(2, 3, 96, 128), {"metadata": {"axes": "SYX"}}
+    else:
+        images, options = np.uint8(FRAMES[:, None] * np.reshape(tint, (3, 1, 1))), {}
+    video = open_video(write_blocks(tmp_path, images, is_appended, **options))
+    np.testing.assert_array_equal(list(video), np.moveaxis(images, 1, -1))
 
 
 @pytest.mark.parametrize("fraction", [0.1, 0.45, 0.7, 0.95])
