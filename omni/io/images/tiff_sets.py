@@ -6,11 +6,13 @@ from dataclasses import replace
 from itertools import pairwise
 from pathlib import Path
 
+import numpy as np
+
 from omni.errors import OmniError
 from omni.io.images.numbering import frame_stem, natural_key, parse_frame_numbers
 from omni.io.images.tiff_pages import is_tiff
 from omni.io.images.tiff_stacks import TiffStack, end_at_defect, open_stack
-from omni.io.images.tiff_times import Timing
+from omni.io.images.tiff_times import Timing, fit_timing
 
 __all__ = ["open_stacks"]
 
@@ -43,14 +45,18 @@ def open_stacks(path: Path, files: list[Path]) -> tuple[TiffStack, list[Path]]:
             covered |= parts[file].files
     if len(parts) == 1:
         return parts[files[0]], files
-    _check_names(path, list(parts))
+    numbers = _number_parts(path, list(parts))
+    parts = {file: parts[file] for file in numbers}
     if any(part.is_volume for part in parts.values()):
         raise OmniError(
             f"{path} holds stacks of z-slices: save a time series of a single slice. If the pages "
             "are time points, label them as frames, or join the stacks in one file"
         )
 
-    joined = TiffStack([], timing=_join_timings(list(parts.values())))
+    gap = _describe_gap(parts, numbers)
+    joined = TiffStack(
+        [], doubts=[f"{gap}: their frames are numbered without a gap"] if gap else []
+    )
     for file, part in parts.items():
         joined.planes.extend(part.planes)
         for doubt in part.doubts:
@@ -60,35 +66,59 @@ def open_stacks(path: Path, files: list[Path]) -> tuple[TiffStack, list[Path]]:
             joined = replace(joined, defect=f"holds {file.name}, which {part.defect}")
             break
     _log.info("%s: joining %d stacks to %d frames", path, len(parts), len(joined.planes))
-    return end_at_defect(joined), files
+    joined = end_at_defect(joined)
+    return replace(joined, timing=_join_timings([*parts.values()], len(joined.planes), gap)), files
 
 
-def _check_names(path: Path, files: list[Path]) -> None:
-    """Raise `OmniError` unless the names differ in a single number, which leaves out no part."""
-    tokens = [natural_key(file)[0] for file in files]
-    numbers = parse_frame_numbers([frame_stem(file) for file in files])
-    varying = sum(len(set(column)) > 1 for column in zip(*tokens, strict=False))
-    if numbers is None or varying != 1 or len(set(numbers)) < len(files):
+def _number_parts(path: Path, files: list[Path]) -> dict[Path, int]:
+    """Return the number of each stack, in their order.
+
+    Raises:
+        OmniError: The names do not differ in a single number.
+    """
+    numbers = _parse_part_numbers(files)
+    if numbers is None:
         raise OmniError(
             f"{path} holds stacks that are not numbered as the parts of one recording, such as "
             f"{files[0].name} and {files[1].name}: give one of them, or a pattern such as "
             "part_###.tif"
         )
-    if len({after - before for before, after in pairwise(numbers)}) > 1:
-        _log.warning(
-            "the stacks in %s are numbered unevenly, so one may be missing: treating them as "
-            "consecutive",
-            path,
-        )
+    return dict(zip(files, numbers, strict=True))
 
 
-def _join_timings(parts: list[TiffStack]) -> Timing:
-    """Return the rate of the stacks that state one. Some programs write it only in the first."""
-    if problem := next((part.timing.problem for part in parts if part.timing.problem), ""):
+def _parse_part_numbers(files: list[Path]) -> list[int] | None:
+    tokens = [natural_key(file)[0] for file in files]
+    numbers = parse_frame_numbers([frame_stem(file) for file in files])
+    varying = sum(len(set(column)) > 1 for column in zip(*tokens, strict=False))
+    return numbers if numbers and varying <= 1 and len(set(numbers)) == len(files) else None
+
+
+def _describe_gap(parts: dict[Path, TiffStack], numbers: dict[Path, int]) -> str:
+    """Say where a stack may be missing, unless their numbers count either stacks or frames."""
+    steps = {(a, b): numbers[b] - numbers[a] for a, b in pairwise(parts)}
+    if len(steps) > 1 and all(step == len(parts[a].planes) for (a, _), step in steps.items()):
+        return ""
+    gaps = (f"{a.name} and {b.name}" for (a, b), step in steps.items() if step != 1)
+    return next((f"may lack a stack between {names}" for names in gaps), "")
+
+
+def _join_timings(parts: list[TiffStack], count: int, gap: str) -> Timing:
+    """Return the times of the first `count` frames, given the result of `_describe_gap`."""
+    timings = [part.timing for part in parts]
+    if problem := next((timing.problem for timing in timings if timing.problem), ""):
         return Timing(problem=problem)
-    if any(part.timing.seconds is not None for part in parts):
+    # Some programs write the rate only in the first stack.
+    rates = [timing.fps for timing in timings if not math.isnan(timing.fps)]
+    interval = 1 / rates[0] if rates else 0.0
+    stamps = [timing.stamps for timing in timings if timing.stamps is not None]
+    if len(stamps) == len(parts) and (timing := fit_timing(np.hstack(stamps)[:count], interval)):
+        return timing
+    if any(times[0] - stamps[0][0] and abs(times[0]) > interval for times in stamps):
+        return Timing(problem="holds stacks whose stated times do not follow each other")
+    if any(timing.seconds is not None for timing in timings):
         return Timing(problem="holds stacks with uneven times, each by its own clock")
-    rates = [part.timing.fps for part in parts if not math.isnan(part.timing.fps)]
     if not all(math.isclose(rate, rates[0], rel_tol=0.01) for rate in rates):
         return Timing(problem="holds stacks of different frame rates")
-    return Timing(rates[0]) if rates else Timing()
+    if not rates:
+        return Timing()
+    return Timing(problem=gap) if gap else Timing(rates[0])

@@ -3,7 +3,7 @@
 import math
 import re
 import unicodedata
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from xml.etree import ElementTree
 
 import numpy as np
@@ -11,7 +11,7 @@ from tifffile import TiffFile, TiffPageSeries
 
 from omni.errors import short_repr
 
-__all__ = ["Timing", "parse_time_unit", "read_timing"]
+__all__ = ["Timing", "fit_timing", "parse_time_unit", "read_timing"]
 
 _SI_EXPONENTS = dict(zip("yzafpnμm", range(-24, 0, 3), strict=True)) | {"u": -6, "c": -2, "d": -1}
 """Powers of ten of the prefixes that mean the same in either case."""
@@ -38,11 +38,13 @@ class Timing:
         fps: Frames per second; NaN if unknown.
         seconds: (T,) time of each frame since the first, if the file states uneven ones.
         problem: Why a stated rate cannot be used, to follow the file's name; else empty.
+        stamps: (T,) time of each frame in seconds since the acquisition began, if OME states it.
     """
 
     fps: float = math.nan
     seconds: np.ndarray | None = None
     problem: str = ""
+    stamps: np.ndarray | None = None
 
 
 class _UnknownUnitError(ValueError):
@@ -75,6 +77,7 @@ def read_timing(file: TiffFile, series: TiffPageSeries | None, count: int) -> Ti
     imagej = file.imagej_metadata or {}
     try:
         interval, seconds = _read_ome(file.ome_metadata)
+        stamps = seconds[:count] if len(seconds) >= count else None
         if not interval and (frame_interval := float(imagej.get("finterval", 0))):
             interval = frame_interval * parse_time_unit(str(imagej.get("tunit") or "s"))
         if not interval and not len(seconds) and series and series.kind != "imagej":
@@ -85,16 +88,29 @@ def read_timing(file: TiffFile, series: TiffPageSeries | None, count: int) -> Ti
         return Timing(problem=f"states its times in the unknown unit {short_repr(error.args[0])}")
     except ValueError:
         return Timing(problem="states times that are not numbers")
-    seconds = seconds[:count] - seconds[:1]
-    steps = np.diff(seconds)
-    if len(seconds) == count > 1 and np.isfinite(seconds).all() and (steps > 0).all():
-        # A camera that cannot keep up misses the interval that it was set to.
-        if not np.abs(seconds - interval * np.arange(count)).max() < interval / 2:
-            is_even = np.allclose(steps, steps[0], rtol=1e-6, atol=0)
-            return Timing(1 / float(np.median(steps)), None if is_even else seconds)
+    if len(seconds) >= count and (timing := fit_timing(seconds[:count], interval)):
+        return replace(timing, stamps=stamps)
     if interval and not 0 < fps < math.inf:
         return Timing(problem=f"states {interval:g} s between its frames")
-    return Timing(fps if 0 < fps < math.inf else math.nan)
+    return Timing(fps if 0 < fps < math.inf else math.nan, stamps=stamps)
+
+
+def fit_timing(seconds: np.ndarray, interval: float) -> Timing | None:
+    """Return the timing of frames at the stated times (T,), or None unless these increase.
+
+    Args:
+        seconds: The times, from any origin.
+        interval: Seconds between frames that the camera was set to; 0 or NaN if unknown.
+    """
+    seconds = seconds - seconds[:1]
+    steps = np.diff(seconds)
+    if not (len(steps) and np.isfinite(seconds).all() and (steps > 0).all()):
+        return None
+    # A camera that cannot keep up misses the interval that it was set to.
+    if np.abs(seconds - interval * np.arange(len(seconds))).max() < interval / 2:
+        return Timing(1 / interval)
+    is_even = np.allclose(steps, steps[0], rtol=1e-6, atol=0)
+    return Timing(1 / float(np.median(steps)), None if is_even else seconds)
 
 
 def _read_ome(xml: str | None) -> tuple[float, np.ndarray]:

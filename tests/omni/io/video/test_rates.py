@@ -159,3 +159,30 @@ def test_edited_videos_keep_any_rate_that_their_format_holds(tmp_path, fps, suff
     video = open_video(path)
     EditOutput(tmp_path / f"out.{suffix}", video, codec="h264").write(video.native_frames())
     assert read_rate(tmp_path / f"out.{suffix}") == pytest.approx(rate, rel=0.01)
+
+
+@pytest.mark.parametrize(
+    "numbers, is_whole",
+    [((0, 2), False), ((1, 2, 4), False), ((0, 2, 4), False), ((1, 2), True), ((0, 5, 10), True)],
+)
+def test_times_do_not_run_on_across_a_missing_stack(tmp_path, caplog, numbers, is_whole):
+    for number in numbers:
+        write_stack(tmp_path / f"r_{number}.tif", finterval=1)
+    seconds = open_video(tmp_path).timeline.seconds
+    np.testing.assert_array_equal(seconds, np.arange(len(seconds)) if is_whole else np.nan)
+    for words in "may lack a stack between", "data.fps":
+        assert (words in caplog.text) != is_whole
+
+
+@pytest.mark.parametrize("interval", [{}, {"TimeIncrement": 1}], ids=str)
+@pytest.mark.parametrize(
+    "starts, expected",
+    [((3, 13, 23), (0, 10, 20)), ((0, 5, 10),) * 2, ((0, 0, 0), (0, 5, 10)), ((0, 20, 10), None)],
+)
+def test_joined_stacks_keep_their_stated_times(tmp_path, caplog, starts, expected, interval):
+    for number, start in enumerate(starts):
+        planes = {"DeltaT": list(range(start, start + 5))}
+        write_stack(tmp_path / f"r_{number}.ome.tif", Plane=planes, **interval)
+    seconds = np.add.outer(expected, range(5)).ravel() if expected else np.nan
+    np.testing.assert_array_equal(open_video(tmp_path).timeline.seconds, seconds)
+    assert ("times are unknown" in caplog.text) == (expected is None)
