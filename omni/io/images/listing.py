@@ -2,7 +2,7 @@
 
 import re
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from itertools import islice
 from pathlib import Path
 
@@ -12,6 +12,8 @@ from omni.io.images.numbering import (
     infer_pattern,
     list_sequence_files,
     natural_key,
+    parse_frame_numbers,
+    split_by_labels,
 )
 from omni.io.images.opening import open_image
 from omni.io.images.tiff_pages import is_tiff
@@ -22,6 +24,7 @@ __all__ = [
     "is_still",
     "is_video",
     "list_files",
+    "refuse_sequences",
     "require_single_sequence",
     "select_by_content",
     "select_images",
@@ -148,12 +151,25 @@ def require_single_sequence(files: list[Path], path: Path) -> list[Path]:
             patterns = {first_with_stem.suffix: first_with_stem, file.suffix: file}
             break
     if 1 < len(patterns) < len(files) or len(patterns) == 2 == len(files) and len(by_stem) == 1:
-        names = sorted({infer_pattern(file) for file in patterns.values()})
-        raise OmniError(
-            f"{path} holds several sequences ({', '.join(names[:4])}): give one of them, such as "
-            f"{path / names[0] if path.is_dir() else names[0]}"
+        counts = Counter(map(_list_texts, files))
+        raise refuse_sequences(
+            path, {infer_pattern(file): counts[_list_texts(file)] for file in patterns.values()}
         )
+    # A labeled number may also count the frames, as in `z001.tif`, or change beside their number.
+    if len(patterns) == 1 and 1 < len(labeled := split_by_labels(files)) < len(files):
+        numbers = parse_frame_numbers(list(map(frame_stem, files))) or []
+        if len(set(numbers)) < len(files):
+            raise refuse_sequences(path, labeled)
     return files
+
+
+def refuse_sequences(path: Path, counts: Mapping[str, int]) -> OmniError:
+    """Return the error for a folder or pattern of several sequences, given their lengths."""
+    longest = sorted(counts, key=lambda name: (-counts[name], name))[:4]
+    return OmniError(
+        f"{path} holds several sequences ({', '.join(sorted(longest))}): give one of them, such as "
+        f"{(path if path.is_dir() else path.parent) / longest[0]}"
+    )
 
 
 def _list_texts(file: Path) -> tuple[str, ...]:

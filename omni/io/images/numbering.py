@@ -7,6 +7,7 @@ the one that changes from file to file.
 
 import logging
 import re
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from decimal import Decimal
 from itertools import pairwise
@@ -20,6 +21,7 @@ __all__ = [
     "list_sequence_files",
     "natural_key",
     "parse_frame_numbers",
+    "split_by_labels",
     "warn_about_leftovers",
 ]
 
@@ -33,6 +35,11 @@ _TIMESTAMP = re.compile(
     re.ASCII,
 )
 """A date with an optional time of day, whose digits are not frame numbers."""
+_LABEL = re.compile(
+    r"(?:(?<![A-Za-z])(?i:c|ch|chan|channel|w|z|slice|well|pos|position|xy|site|field|fov|tile"
+    r"|scene|series|cam|camera|view)[-_ ]?|(?<![A-Za-z0-9])[A-Hs])\Z"
+)
+"""Text before a number that counts channels, slices, positions, wells (`B02`) or cameras."""
 _MAX_FRAME_NUMBER = (1 << 31) - 1
 """Largest magnitude of a number that can be a frame number."""
 _PLACEHOLDER = r"(?:#+|%0?\d*d)(?!.*(?:#|%0?\d*d))"
@@ -81,6 +88,29 @@ def infer_pattern(path: Path) -> str:
         return path.name
     start, end = matches[-1].span()
     return path.name[:start] + "#" * (end - start) + path.name[end:]
+
+
+def split_by_labels(files: Sequence[Path]) -> Counter[str]:
+    """Count the files of each channel, position or camera, by a pattern that selects them.
+
+    Examples:
+        >>> split_by_labels([Path(f"t{t}_c{c}.tif") for t in range(3) for c in (1, 2)])
+        Counter({'t#_c1.tif': 3, 't#_c2.tif': 3})
+    """
+    rows = [_NUMBER.split(frame_stem(file)) for file in files]
+    if len({tuple(row[::2]) for row in rows}) > 1:
+        return Counter()
+    wildcards = {
+        index: "#" * min(len(row[index].lstrip("-")) for row in rows)
+        for index in range(1, len(rows[0]), 2)
+        if not _LABEL.search("".join(rows[0][:index])) and len({row[index] for row in rows}) > 1
+    }
+    wildcards |= dict.fromkeys(list(wildcards)[:-1], "*")  # only one stands for the frame number
+    suffix = files[0].name.removeprefix(frame_stem(files[0]))
+    return Counter(
+        "".join(wildcards.get(index, part) for index, part in enumerate(row)) + suffix
+        for row in rows
+    )
 
 
 def parse_frame_numbers(stems: Sequence[str]) -> list[int] | None:

@@ -9,7 +9,8 @@ from pathlib import Path
 import numpy as np
 
 from omni.errors import OmniError
-from omni.io.images.numbering import frame_stem, natural_key, parse_frame_numbers
+from omni.io.images.listing import refuse_sequences
+from omni.io.images.numbering import frame_stem, natural_key, parse_frame_numbers, split_by_labels
 from omni.io.images.tiff_pages import is_tiff
 from omni.io.images.tiff_stacks import TiffStack, end_at_defect, open_stack
 from omni.io.images.tiff_times import Timing, fit_timing
@@ -74,8 +75,10 @@ def _number_parts(path: Path, files: list[Path]) -> dict[Path, int]:
     """Return the number of each stack, in their order.
 
     Raises:
-        OmniError: The names do not differ in a single number.
+        OmniError: The names do not differ in a single number, or that counts something else.
     """
+    if len(labeled := split_by_labels(files)) > 1:
+        raise refuse_sequences(path, labeled)
     numbers = _parse_part_numbers(files)
     if numbers is None:
         raise OmniError(

@@ -9,7 +9,7 @@ from omni.errors import OmniError
 from omni.io.images import listing
 from omni.io.masks import list_mask_names, load_masks
 from omni.io.protection import ProtectedInputs
-from omni.io.video.media import expand_video_glob
+from omni.io.video.media import expand_video_glob, open_media_as_before
 from omni.io.video.source import open_video
 from tests.footage import ffmpeg, pan
 
@@ -141,3 +141,58 @@ def test_frames_of_any_format_are_not_overwritten(tmp_path):
     save_frames(tmp_path, "{}.gif")
     with pytest.raises(OmniError, match="10008.gif"):
         ProtectedInputs(tmp_path).check_output(tmp_path / "10008.gif")
+
+
+def save_named(folder, names):
+    """Save images whose gray value is their place in `names`."""
+    for value, name in enumerate(names):
+        Image.new("L", (16, 16), value).save(folder / f"{name}.png")
+
+
+@pytest.mark.parametrize(
+    "template, pattern",
+    [
+        ("img_t00{t}_c{n}", "img_t###_c1.png"),
+        ("img_ch{n}_{t}", "img_ch1_#.png"),
+        ("t0{t}z00{n}", "t##z001.png"),
+        ("plate_B0{n}_T{t}", "plate_B01_T#.png"),
+        ("cam{n}_2024-05-0{t}_{t}", "cam1_2024-05-*_#.png"),
+    ],
+)
+def test_channels_and_positions_are_not_interleaved(tmp_path, template, pattern):
+    save_named(tmp_path, [template.format(t=t, n=n) for n in (1, 2) for t in (1, 2, 3)])
+    with pytest.raises(OmniError, match="several sequences") as error:
+        open_video(tmp_path)
+    assert str(error.value).endswith(str(tmp_path / pattern))
+    assert read_gray(tmp_path / pattern)[:, 0, 0].tolist() == [0, 1, 2]
+
+
+@pytest.mark.parametrize(
+    "names",
+    [
+        "shot_v2.999 shot_v2.1000 shot_v2.1001",
+        "shot_v2.8 shot_v2.9 shot_v2.11",
+        "cam0.5 cam0.15 cam0.25",
+        "take0.9 take0.11 take0.12 take1.1",
+        "z001 z002 z003",
+        "img_t0_c1 img_t1_c1 img_t2_c1",
+        "scene1_001 scene1_002 scene2_003",
+        "08h59m59s500 09h00m00s000 09h00m00s500",
+        "2024_01_29_2030 2024_01_30_1930 2024_02_01_2000",
+        "cam1_2024-01-31_23-59-59 cam1_2024-02-01_00-00-00",
+        "1305031102.05 1305031102.175 1305031102.2",
+        "t_0.00s t_0.25s t_0.50s t_1.00s",
+        "01.02.2024 02.02.2024 03.02.2024",
+    ],
+)
+def test_ordinary_names_keep_their_order_and_fingerprint(tmp_path, names):
+    save_named(tmp_path, names.split())
+    assert read_gray(tmp_path)[:, 0, 0].tolist() == list(range(len(names.split())))
+    earlier = open_media_as_before(tmp_path, None)
+    assert open_video(tmp_path).media.files == earlier.files
+
+
+def test_the_longest_sequence_is_suggested(tmp_path):
+    save_named(tmp_path, ["background", "f00", "f01"])
+    with pytest.raises(OmniError, match=r"such as .*f##\.png$"):
+        open_video(tmp_path)

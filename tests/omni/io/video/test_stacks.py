@@ -317,7 +317,11 @@ def test_numbered_stacks_are_joined(tmp_path, caplog, pattern):
     "names, axes, message",
     [
         (["control", "treated"], "TYX", "not numbered as the parts"),
-        (["t0_c0", "t0_c1", "t1_c0"], "TYX", "not numbered as the parts"),
+        (["a0_b0", "a0_b1", "a1_b0"], "TYX", "not numbered as the parts"),
+        (["t0_c0", "t0_c1", "t1_c0"], "TYX", "several sequences .*such as .*t#_c0.tif"),
+        (["cell_ch1", "cell_ch2"], "TYX", "several sequences .*such as .*cell_ch1.tif"),
+        (["well_A01", "well_A02"], "TYX", "several sequences .*such as .*well_A01.tif"),
+        (["run_Pos0", "run_Pos1"], "TYX", "several sequences"),
         (["t0", "t1"], "ZYX", "z-slices"),
     ],
 )
