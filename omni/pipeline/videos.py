@@ -152,6 +152,11 @@ def _open_in_run_coordinates(path: Path, folder: Path, data: DataConfig) -> Vide
             f"{folder} holds only the first page of each stack in {path}, as an earlier omni read "
             "them: to track all pages, choose a new folder with -o"
         )
+    if stored.media.files != source.media.files and {*stored.media.files} == {*source.media.files}:
+        raise OmniError(
+            f"{folder} holds the frames of {path} in the wrong order, as an earlier omni read "
+            "their names: choose a new folder with -o"
+        )
     if stored.media.is_as_before:
         _warn_about_new_reading(folder, stored, source)
     if source.is_cropped and not stored.is_cropped:

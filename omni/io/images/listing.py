@@ -16,6 +16,7 @@ from omni.io.images.numbering import (
     split_by_labels,
 )
 from omni.io.images.opening import open_image
+from omni.io.images.ordering import order_by_time
 from omni.io.images.tiff_pages import is_tiff
 
 __all__ = [
@@ -55,14 +56,14 @@ def list_files(path: Path) -> list[Path]:
 
 
 def find_images(path: Path) -> list[Path]:
-    """List the images of a folder or pattern in natural order.
+    """List the images of a folder or pattern in natural order, or by the times in their names.
 
     Raises:
-        OmniError: The folder is unreadable or has no images.
+        OmniError: The folder is unreadable or has no images, or their order is ambiguous.
     """
     files = list_files(path)
     if images := select_images(files):
-        return images
+        return order_by_time(images, path)
     remedy = "give a folder of frames (jpg, png, exr, ...)"
     if subfolders := [f.parent for f in path.glob("*/*") if f.suffix.lower() in IMAGE_SUFFIXES]:
         remedy = f"give a folder of frames, such as {min(subfolders)}"

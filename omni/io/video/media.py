@@ -296,7 +296,9 @@ def _open_sequence(path: Path, files: list[Path]) -> Media:
         steps = set(np.diff(numbers).tolist())
         if len(steps) > 1:
             _log.warning(
-                "%s lacks %d frames: treating the frames on both sides of each gap as adjacent",
+                "the numbers in %s skip %d frames: tracks step over each gap, and times count "
+                "the skipped frames. If the numbers are not frame numbers, such as times of day, "
+                "number the files consecutively",
                 path,
                 gaps,
             )

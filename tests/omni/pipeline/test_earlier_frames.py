@@ -87,6 +87,11 @@ def write_misread_input(folder, kind):
         for number, block in enumerate(np.split(frames, 3)):
             tifffile.imwrite(folder / f"parts/{number}.tif", block)
         return folder / "parts", 3
+    if kind == "dates":
+        (folder / "days").mkdir()
+        for name, frame in zip(("30.01", "31.01", "01.02"), frames, strict=False):
+            tifffile.imwrite(folder / f"days/{name}.2024.tif", frame)
+        return folder / "days", 3
     if kind == "planes":
         (folder / "parts").mkdir()
         for number, block in enumerate(np.split(frames, 2)):
@@ -98,7 +103,7 @@ def write_misread_input(folder, kind):
     return folder / "a.tif", 2
 
 
-@pytest.mark.parametrize("kind", ["blocks", "sizes", "folder", "planes", "colors"])
+@pytest.mark.parametrize("kind", ["blocks", "sizes", "folder", "planes", "dates", "colors"])
 def test_a_misread_input_is_read_again_as_its_run_shows_it(tmp_path, monkeypatch, caplog, kind):
     path, count = write_misread_input(tmp_path, kind)
     folder = tmp_path / "run"

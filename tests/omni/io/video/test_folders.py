@@ -5,6 +5,7 @@ import pytest
 import tifffile
 from PIL import Image
 
+from omni.config import DataConfig
 from omni.errors import OmniError
 from omni.io.images import listing
 from omni.io.masks import list_mask_names, load_masks
@@ -196,3 +197,33 @@ def test_the_longest_sequence_is_suggested(tmp_path):
     save_named(tmp_path, ["background", "f00", "f01"])
     with pytest.raises(OmniError, match=r"such as .*f##\.png$"):
         open_video(tmp_path)
+
+
+@pytest.mark.parametrize(
+    "names",
+    [
+        "30.01.2024 31.01.2024 01.02.2024 02.02.2024",
+        "plant_12-31-2023 plant_1-1-2024 plant_1-2-2024",
+        "31012024_0800 31012024_2000 01022024_0800",
+        "t_0.0s t_0.25s t_0.5s",
+        "t_0.5s t_0.75s t_1.0s t_1.25s",
+        "t_-0.5s t_-0.25s t_0.0s",
+        "t0.0 t0.033 t0.1 t0.133",
+    ],
+)
+def test_dates_and_decimal_times_are_put_in_order(tmp_path, names):
+    save_named(tmp_path, names.split())
+    assert read_gray(tmp_path)[:, 0, 0].tolist() == list(range(len(names.split())))
+
+
+@pytest.mark.parametrize("names", ["01-01-2024 02-01-2024 01-02-2024", "t0.13 t0.4 t1.27"])
+def test_names_that_allow_two_orders_are_refused(tmp_path, names):
+    save_named(tmp_path, names.split())
+    with pytest.raises(OmniError, match="do not tell whether .* comes first"):
+        open_video(tmp_path)
+
+
+def test_the_warning_about_gaps_says_what_the_times_are(tmp_path, caplog):
+    save_named(tmp_path, ["plant_0840", "plant_0850", "plant_0900"])
+    assert open_video(tmp_path, DataConfig(fps=1)).timeline.seconds.tolist() == [0, 10, 60]
+    assert "skip 58 frames" in caplog.text and "times count the skipped" in caplog.text
