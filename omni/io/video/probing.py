@@ -220,7 +220,9 @@ class _Probe:
         """List the presentation times of the timeline's frames; None where the file has none."""
         tick_seconds = float(self._stream.time_base or 0)
         timestamps = self._list_timestamps()
-        if self._is_raw and not self._read_stated_fps():  # FFmpeg has made them up
+        # FFmpeg makes up the times of a raw stream, and doubles the first interval of MPEG-1.
+        is_mpeg1 = self._stream.codec_context.name == "mpeg1video"
+        if self._is_raw and (is_mpeg1 or not self._read_stated_fps()):
             timestamps = [None] * len(timestamps)
         seconds = [None if pts is None else pts * tick_seconds for pts in timestamps]
         if self._is_shuffled and None not in seconds:

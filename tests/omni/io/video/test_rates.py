@@ -186,3 +186,12 @@ def test_joined_stacks_keep_their_stated_times(tmp_path, caplog, starts, expecte
     seconds = np.add.outer(expected, range(5)).ravel() if expected else np.nan
     np.testing.assert_array_equal(open_video(tmp_path).timeline.seconds, seconds)
     assert ("times are unknown" in caplog.text) == (expected is None)
+
+
+@pytest.mark.parametrize("suffix", ["m1v", "mpg"])
+def test_mpeg1_has_even_times(tmp_path, caplog, suffix):
+    path = tmp_path / f"a.{suffix}"
+    ffmpeg("-f", "lavfi", "-i", "testsrc2=s=64x48:r=25", "-frames:v", 6, "-c:v", "mpeg1video", path)
+    timeline = open_video(path).timeline
+    np.testing.assert_allclose(timeline.seconds, np.arange(6) / 25)
+    assert timeline.numbers.tolist() == list(range(6)) and not caplog.records
