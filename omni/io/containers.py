@@ -7,7 +7,14 @@ from av.container import InputContainer
 
 from omni.errors import OmniError
 
-__all__ = ["open_container"]
+__all__ = ["UNREADABLE_REMEDY", "open_container"]
+
+UNREADABLE_REMEDY = (
+    "if it holds arrays or bare pixels, as HDF5, .raw and .yuv files do, save the frames as an "
+    ".npy array (T, H, W) or a TIFF stack. If it plays in a video player, convert it with "
+    "`ffmpeg -i INPUT output.mp4`"
+)
+"""What to do with a file in which FFmpeg finds no frames."""
 
 
 def open_container(path: Path) -> InputContainer:
@@ -21,7 +28,4 @@ def open_container(path: Path) -> InputContainer:
         return av.open(str(path.absolute()), options={"protocol_whitelist": "file"})
     except (av.FFmpegError, OSError, ValueError) as error:
         reason = getattr(error, "strerror", None) or error
-        raise OmniError(
-            f"{path} is not a readable video ({reason}): check that it plays in a "
-            "video player, then convert it with `ffmpeg -i INPUT output.mp4`"
-        ) from None
+        raise OmniError(f"{path} is not a readable video ({reason}): {UNREADABLE_REMEDY}") from None

@@ -2,6 +2,7 @@
 
 import logging
 import math
+import re
 from dataclasses import replace
 from itertools import pairwise
 from pathlib import Path
@@ -16,6 +17,9 @@ from omni.io.images.tiff_stacks import TiffStack, end_at_defect, open_stack
 from omni.io.images.tiff_times import Timing, fit_timing
 
 __all__ = ["open_stacks"]
+
+_PART_NUMBER = re.compile(r"[-_@ ](\d+)(?=(?:\.[A-Za-z]+)+$)", re.ASCII)
+"""A number between a name and its extensions."""
 
 _log = logging.getLogger(__name__)
 
@@ -77,6 +81,11 @@ def _number_parts(path: Path, files: list[Path]) -> dict[Path, int]:
     Raises:
         OmniError: The names do not differ in a single number, or that counts something else.
     """
+    # A camera that splits a recording numbers only the later parts: rec.tif, rec_1.tif.
+    first = min(files, key=lambda file: len(file.name))
+    later = [file for file in files if file != first]
+    if all(_PART_NUMBER.sub("", file.name) == first.name for file in later):
+        return {first: 0} | {file: int(_PART_NUMBER.findall(file.name)[0]) for file in later}
     if len(labeled := split_by_labels(files)) > 1:
         raise refuse_sequences(path, labeled)
     numbers = _parse_part_numbers(files)

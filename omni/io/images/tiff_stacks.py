@@ -219,8 +219,12 @@ def _check_axes(path: Path, axes: str, shape: Sequence[int]) -> None:
         contents = " and ".join(
             f"{size} {_AXIS_NAMES.get(axis, 'steps of an unnamed axis')}" for axis, size in sizes
         )
+        relabel = (
+            '. If they are time points, label them as frames: with metadata={"axes": "TYX"} in '
+            "tifffile, or under Image > Properties in ImageJ"
+        ) * (len(sizes) == 1)
         raise OmniError(
-            f"{path} holds {contents}: save a time series of a single channel and z-slice"
+            f"{path} holds {contents}: save a time series of a single channel and z-slice{relabel}"
         )
 
 

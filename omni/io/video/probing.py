@@ -14,6 +14,7 @@ from av.video.stream import VideoStream
 
 from omni.errors import OmniError
 from omni.geometry.timeline import Timeline
+from omni.io.containers import UNREADABLE_REMEDY
 from omni.io.video.damage import MAX_REORDERED_FRAMES, DamageLog, make_packet_check
 from omni.io.video.decoding import (
     SeekTable,
@@ -113,8 +114,8 @@ class _Probe:
         first = next(frames, None)
         if first is None:
             raise OmniError(
-                f"{self._path} is not a readable video (no frame can be decoded): check that it "
-                "plays in a video player, then convert it with `ffmpeg -i INPUT output.mp4`"
+                f"{self._path} is not a readable video (no frame can be decoded): "
+                f"{UNREADABLE_REMEDY}"
             )
         display = read_display_transform(stream, first)
         size = display.size((first.height, first.width))

@@ -314,6 +314,31 @@ def test_numbered_stacks_are_joined(tmp_path, caplog, pattern):
 
 
 @pytest.mark.parametrize(
+    "names", ["rec rec_1 rec_2", "rec rec_1", "cam1.raw cam1-1.raw cam1-2.raw", "a7 a7@0001"]
+)
+def test_the_first_part_of_a_split_recording_needs_no_number(tmp_path, caplog, names):
+    for name, block in zip(names.split(), np.split(FRAMES, len(names.split())), strict=True):
+        append(tmp_path / f"{name}.tif", [block])
+    assert_frames(tmp_path)
+    assert not caplog.records
+
+
+def test_frames_that_are_labeled_as_channels_get_a_remedy(tmp_path):
+    tifffile.imwrite(tmp_path / "a.tif", FRAMES, imagej=True)
+    with pytest.raises(OmniError, match='6 channels.*"axes": "TYX"'):
+        open_video(tmp_path / "a.tif")
+
+
+@pytest.mark.parametrize(
+    "suffix, header", [("h5", b"\x89HDF\r\n\x1a\n"), ("raw", b""), ("yuv", b"")]
+)
+def test_bare_pixels_are_to_be_saved_as_a_stack(tmp_path, suffix, header):
+    (tmp_path / f"a.{suffix}").write_bytes(header + FRAMES.tobytes())
+    with pytest.raises(OmniError, match=r"\.npy array .* or a TIFF stack"):
+        open_video(tmp_path / f"a.{suffix}")
+
+
+@pytest.mark.parametrize(
     "names, axes, message",
     [
         (["control", "treated"], "TYX", "not numbered as the parts"),
