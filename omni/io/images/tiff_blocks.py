@@ -23,7 +23,7 @@ BLOCK_DOUBT = (
 _SAMPLED_PAIRS = 5
 """Largest number of pairs of consecutive images that are compared."""
 _MAX_RATIO = 0.7
-"""A squared difference is clearly smaller than another below this ratio, which noise stays above."""
+"""Below this ratio, a squared difference is clearly smaller than another. Noise stays above it."""
 
 
 def may_hold_frames(page: TiffPage) -> bool:

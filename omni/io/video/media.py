@@ -326,7 +326,7 @@ def _open_tiff(
     if any(doubt.endswith(BLOCK_DOUBT) for doubt in stack.doubts):
         if count > 1 and stack.planes[0].layout[2] > 1:
             require_colors(path, stack.planes, lambda plane: next(read_planes([plane], [0], True)))
-        elif needed > count:  # the block lies beside gray frames
+        elif stack.defect and needed > count:  # the block lies beside gray frames
             raise OmniError(f"{path} {BLOCK_DOUBT}")
     if stack.defect and needed > count:
         start = f", or track the frames before that with --frames 0-{count - 1}" * (count > 1)
