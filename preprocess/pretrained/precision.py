@@ -5,15 +5,16 @@ computes them several times as fast as in float32, and any other would emulate t
 """
 
 import logging
+import threading
 from collections.abc import Callable, Iterator
-from contextlib import nullcontext
+from contextlib import contextmanager
 from typing import Any
 
 import torch
 from torch import Tensor, nn
 
 from omni.errors import OmniError
-from omni.runtime.forking import ForkSafeLock
+from omni.runtime.forking import PerProcess
 
 __all__ = ["Precision", "choose_attention", "choose_dtype", "prepare_network"]
 
@@ -69,7 +70,10 @@ class Precision:
         self._device = device
         self._name = name
         self._remedy = remedy
-        self._lock = ForkSafeLock()
+        self._is_converted = dtype == torch.float32
+        self._half_calls: PerProcess[tuple[threading.Condition, set[int]]] = PerProcess(
+            lambda: (threading.Condition(), set())
+        )
 
     def run[Result](
         self, compute: Callable[[], Result], reset: Callable[[], object] = lambda: None
@@ -84,9 +88,7 @@ class Precision:
             OmniError: The result is not finite even in float32.
         """
         while True:
-            dtype = self.dtype
-            is_half = dtype != torch.float32
-            with torch.autocast(self._device.type, dtype) if is_half else nullcontext():
+            with self._use_dtype() as is_half:
                 result = compute()
             if not torch.stack([(~part.isfinite()).any() for part in _iter_tensors(result)]).any():
                 return result
@@ -98,14 +100,38 @@ class Precision:
             self._use_float32()
             reset()
 
+    @contextmanager
+    def _use_dtype(self) -> Iterator[bool]:
+        """Run a block in the present number format, and yield whether that is half precision."""
+        condition, threads = self._half_calls.get()
+        with condition:
+            dtype = self.dtype
+            if dtype != torch.float32:
+                threads.add(threading.get_ident())
+            elif not self._is_converted:
+                condition.wait_for(lambda: not threads)  # they still read the weights
+                if not self._is_converted:
+                    self._network.float()
+                    self._is_converted = True
+        if dtype == torch.float32:
+            yield False
+            return
+        try:
+            with torch.autocast(self._device.type, dtype):
+                yield True
+        finally:
+            with condition:
+                threads.discard(threading.get_ident())
+                condition.notify_all()
+
     def _use_float32(self) -> None:
-        with self._lock:
+        condition, _ = self._half_calls.get()
+        with condition:
             if self.dtype != torch.float32:
                 log.warning(
                     "%s gave values that are not finite in half precision: continuing in float32",
                     self._name,
                 )
-                self._network.float()  # first, because a thread without autocast needs all of it
                 self.dtype = torch.float32
 
 
