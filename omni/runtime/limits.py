@@ -36,7 +36,7 @@ MAX_NAME_CHARACTERS = 100
 MAX_EDITS = 10_000
 """Number of edits of a run, including undone ones."""
 
-MAX_FPS = 1e15
+MAX_FPS = 10**15
 """Frame rate, above that of the fastest cameras."""
 
 MAX_FRAME_PIXELS = 1 << 27

@@ -209,7 +209,7 @@ def test_optimize_and_load_return_equivalent_runs(optimized):
     assert loaded.config == opened.config and loaded.fitted.step == opened.fitted.step == 2
     queries = opened.queries()
     for tracks in (opened.tracks(queries), loaded.tracks(queries)):
-        assert tracks.to_bytes() == (opened.folder / "tracks.npz").read_bytes()
+        assert tracks.to_bytes() == omni.Tracks.load(opened.paths.tracks).to_bytes()
     assert opened.report == loaded.report
     assert not is_locked(opened.folder)
 
@@ -299,7 +299,7 @@ def test_export_reads_the_run_and_changes_nothing_in_it(optimized, tmp_path):
     before = snapshot_files(run)
     export(run, tmp_path / "out.npz")
     assert snapshot_files(run) == before
-    assert (tmp_path / "out.npz").read_bytes() == (run / "tracks.npz").read_bytes()
+    assert (tmp_path / "out.npz").read_bytes() == omni.Tracks.load(run / "tracks.npz").to_bytes()
 
 
 def test_export_succeeds_if_the_report_is_not_writable(optimized, tmp_path, caplog):
@@ -308,7 +308,7 @@ def test_export_succeeds_if_the_report_is_not_writable(optimized, tmp_path, capl
     (run / "report.json").unlink()
     (run / "report.json").mkdir()
     export(run, tmp_path / "out.npz")
-    assert (tmp_path / "out.npz").read_bytes() == (run / "tracks.npz").read_bytes()
+    assert (tmp_path / "out.npz").read_bytes() == omni.Tracks.load(run / "tracks.npz").to_bytes()
     assert "cannot write" in caplog.text and "report.json" in caplog.text
 
 
