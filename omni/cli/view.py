@@ -196,19 +196,19 @@ def edit(
     if not RunPaths(run).manifest.is_file():
         raise OmniError(f"{run} is not a run folder: create one with `omni optimize VIDEO`")
     edits = EditLog(run)
-    known = KnownTracks(run)
     if undo or redo:
         if change := edits.undo() if undo else edits.redo():
-            text = ", ".join(map(str, change.edits)) + known.describe_tracks(change.edits)
-            print("undone:" if undo else "redone:", text)
+            print("undone:" if undo else "redone:", ", ".join(map(str, change.edits)))
         else:
             print("there is nothing to", "undo" if undo else "redo")
     if pin or reject or name:
+        known = KnownTracks(run)
         added = _parse_edits(known, pin, reject, name)
         edits.add(*added)
         for query in dict.fromkeys(edit.query for edit in added):
             known.warn_if_unknown(query)
     if history:
+        known = KnownTracks(run)
         print("\n".join(f"{one}{known.describe_tracks(one.edits)}" for one in edits.history))
     for path in list_outdated_files(run):
         command = "track" if path == RunPaths(run).unfitted_tracks else "optimize"

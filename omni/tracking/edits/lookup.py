@@ -105,10 +105,11 @@ class KnownTracks:
         return [self._named[row[0]][1] if len(row) else "" for row in rows]
 
     def describe_tracks(self, edits: Iterable[Edit]) -> str:
-        """Return the names of the edited tracks as text to append to the edits, if any has one."""
-        queries = (edit.query for edit in edits if edit.kind not in (*IMAGE_KINDS, "name"))
-        names = [name for name in dict.fromkeys(self.list_names(queries)) if name]
-        return f" ({', '.join(names)})" if names else ""
+        """Return text to append to some edits, with the name of each track that has one."""
+        kept = (edit for edit in edits if edit.kind not in (*IMAGE_KINDS, "name"))
+        queries = list(dict.fromkeys(edit.query for edit in kept))
+        named = zip(queries, self.list_names(queries), strict=True)
+        return "".join(f" ({format_point(query)} is {name})" for query, name in named if name)
 
     def _find_all(self, name: str) -> list[Query]:
         """List the queries of a name. A rejected track yields it to any other."""

@@ -133,7 +133,8 @@ def test_a_track_is_edited_and_measured_by_its_name(edits, caplog, capsys):
     assert run_cli("edit", "run", "--pin", "a:b:3,5,40", "--name", "nose:a:b") == 0
     assert edits.active == [PIN, Edit("name", NOSE, text="a:b")] and "not among" not in caplog.text
     assert run_cli("edit", "run", "--name", "a:b:snout") == 0
-    assert run_cli("edit", "run", "--history") == 0 and "a:b (snout)" in capsys.readouterr().out
+    assert run_cli("edit", "run", "--history") == 0
+    assert "(0,16.5,30.5 is snout)" in capsys.readouterr().out
     points = "--points", "0,16.5,30.5", "0,10.5,20.5", "0,20,20", "--min-confidence", "0"
     assert run_cli("measure", "run", "-o", "out.csv", *points) == 0
     header = Path("out.csv").read_text().splitlines()[0]
