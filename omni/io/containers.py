@@ -14,7 +14,7 @@ UNREADABLE_REMEDY = (
     ".npy array (T, H, W) or a TIFF stack. If it plays in a video player, convert it with "
     "`ffmpeg -i INPUT output.mp4`"
 )
-"""What to do with a file in which FFmpeg finds no frames."""
+"""Advice for a file in which FFmpeg finds no frames."""
 
 
 def open_container(path: Path) -> InputContainer:

@@ -22,7 +22,7 @@ _DATE = re.compile(
 )
 """A day and a month in either order, and then a year."""
 _DECIMAL = re.compile(r"(?<!\d)(?<!\d\.)((?:(?<![0-9A-Za-z])-)?\d+\.\d+)(?!\.?\d)", re.ASCII)
-"""What may be a decimal number, or else a version and a frame number, as in `v2.1001`."""
+"""A decimal number, or else a version and a frame number, as in `v2.1001`."""
 
 
 def order_by_time(files: list[Path], path: Path) -> list[Path]:

@@ -19,7 +19,7 @@ BLOCK_DOUBT = (
     "stores arrays of 3 or 4 planes as color images: if they are gray frames, write them with "
     'photometric="minisblack", and if they are colors, with metadata={"axes": "SYX"}'
 )
-"""What may have been misunderstood, to follow a file's name."""
+"""Warning about a possible misreading, to follow a file's name."""
 _SAMPLED_PAIRS = 5
 """Largest number of pairs of consecutive images that are compared."""
 _MAX_RATIO = 0.7

@@ -34,7 +34,7 @@ _OTHER_FORMATS = {
     rb"PK\x03\x04": ("a ZIP archive", "unpack it"),
     rb"[^\xff\xfe\0][^\0]*\0[\0-\x08]": ("not text", _WRITE_TABLE),
 }
-"""What a file is and how to convert it, by a pattern of its first bytes."""
+"""A file's format and the way to convert it, by a pattern of its first bytes."""
 
 _SIGNATURE_BYTES = 256
 

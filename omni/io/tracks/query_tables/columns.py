@@ -23,7 +23,7 @@ __all__ = [
 
 
 class Role(Enum):
-    """What a column says about a point."""
+    """The property of a point that a column states."""
 
     X = auto()
     Y = auto()
@@ -166,7 +166,7 @@ def _parse_title(title: str) -> tuple[str, str, Role]:
     """Return the name, the unit and the role of a column."""
     if (role := _find_role(title)) != Role.OTHER:
         return title, "", role
-    # The short names also stand for other things, such as the minimum of an intensity.
+    # The short names also have other meanings, such as the minimum of an intensity.
     if (
         title.startswith(("sec", "millisec", "msec", "minute", "hour"))
         and parse_unit(title) in SECONDS
