@@ -40,7 +40,9 @@ def test_descriptors_are_the_normalized_tokens_of_layer_10_of_12(tmp_path, capfd
     np.testing.assert_allclose(extractor.extract(image, (3, 7)), expected.numpy(), atol=3e-4)
 
 
-def test_bfloat16_keeps_the_published_descriptors(published_weights, tmp_path, monkeypatch):
+def test_bfloat16_keeps_the_published_descriptors(
+    published_weights, tmp_path, monkeypatch, float32
+):
     image = cv2.resize(np.random.default_rng(0).integers(0, 256, (9, 9, 3), np.uint8), (84, 56))
     descriptors = []
     for has_bfloat16 in (False, True):

@@ -7,7 +7,8 @@ import pytest
 import torch
 from simulated.devices import WAITS, simulated
 
-from omni.preprocess.objects.segmenter import Course, FrameMask, Segmenter
+from omni.preprocess.objects.regions import FrameMask
+from omni.preprocess.objects.segmenter import Course, Segmenter
 from omni.preprocess.pretrained.sam2 import Sam2, _load_network, _normalize
 from omni.preprocess.pretrained.sam2_memory import MEMORY_FRAMES
 from omni.preprocess.pretrained.weights import find_weights
