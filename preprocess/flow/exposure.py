@@ -2,7 +2,8 @@
 
 Lamps flicker, and cameras adjust exposure, white balance and black level between frames. On a
 textureless surface, a few gray levels are enough to cause a false match. These changes are modeled
-as one affine color transform, fitted to colors paired by a coarse flow.
+as one affine color transform, fitted to colors paired by a coarse flow. A flash or a lamp nearby
+lights only a part of the frame, which takes a smooth map of gains.
 """
 
 import cv2
@@ -11,7 +12,13 @@ import numpy as np
 from omni.geometry.robust import geman_mcclure
 from omni.preprocess.flow.warp import estimate_rough_flow, pixel_grid, resize_flow, sample
 
-__all__ = ["THUMBNAIL_SIZE_PX", "fit_exposure", "make_thumbnail", "match_exposure"]
+__all__ = [
+    "THUMBNAIL_SIZE_PX",
+    "fit_exposure",
+    "make_thumbnail",
+    "match_exposure",
+    "match_local_light",
+]
 
 THUMBNAIL_SIZE_PX = (128, 128)
 """Size at which the images are compared."""
@@ -43,6 +50,19 @@ NOISE_GRAY_LEVELS = 0.5
 RIDGE_VARIANCE = 4.0
 """Ridge penalty in squared gray levels. Color directions with less variance stay unchanged."""
 
+LIGHT_CELL_PX = 12
+"""Side of the cells in which the local gain is measured. Their median over 5 x 5 cells leaves out
+the objects that a coarse flow has missed, which are smaller."""
+
+LIGHT_OFFSET_GRAY_LEVELS = 16.0
+"""Added to the colors before their ratio is taken, so that a glow on black is a finite gain."""
+
+MIN_LIGHT_CHANGE = 0.12
+"""Logarithm of a gain that can mislead a comparison of colors."""
+
+MIN_RELIT_FRACTION = 0.1
+"""Part of the frame that must have such a gain. A smaller one may be an occlusion."""
+
 
 def match_exposure(source: np.ndarray, target: np.ndarray, flow: np.ndarray | None) -> np.ndarray:
     """Match the exposure and white balance of `target` to `source`.
@@ -59,6 +79,31 @@ def match_exposure(source: np.ndarray, target: np.ndarray, flow: np.ndarray | No
     """
     transform = fit_exposure(make_thumbnail(source), make_thumbnail(target), flow)
     return target if transform is None else cv2.transform(target, transform)
+
+
+def match_local_light(source: np.ndarray, target: np.ndarray, flow: np.ndarray) -> np.ndarray:
+    """Return `source` in the light that `target` has along a flow, or itself if that is the same.
+
+    Without this, a comparison of colors prefers any place that happens to be as bright. The
+    frames must be close in time, or else what covers a surface would pass for light.
+
+    Args:
+        source: `(h, w, 3)` uint8 RGB frame.
+        target: Another of the same shape.
+        flow: `(h, w, 2)` flow from source to target, by a method that tolerates changes of light.
+    """
+    height, width = source.shape[:2]
+    cells = -(-width // LIGHT_CELL_PX), -(-height // LIGHT_CELL_PX)
+    offset = np.float32(LIGHT_OFFSET_GRAY_LEVELS)
+    before, after = (
+        cv2.resize(image, cells, interpolation=cv2.INTER_AREA) + offset
+        for image in (source, sample(target, flow))
+    )
+    gain = cv2.medianBlur(after / before, 5)
+    if (np.abs(np.log(gain)).max(-1) > MIN_LIGHT_CHANGE).mean() < MIN_RELIT_FRACTION:
+        return source
+    relit = (source + offset) * cv2.resize(gain, (width, height)) - offset
+    return cv2.convertScaleAbs(relit.clip(0))
 
 
 def make_thumbnail(image: np.ndarray) -> np.ndarray:

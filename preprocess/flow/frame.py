@@ -41,6 +41,13 @@ class Frame:
         self.size = self.gray.shape[1], self.gray.shape[0]
         self._guide = self.gray.astype(np.float32)
 
+    def crop(self, start: np.ndarray, stop: np.ndarray) -> Frame:
+        """Return the part between two corners (x, y), with the contrast and noise of the whole."""
+        part = Frame(self.image[start[1] : stop[1], start[0] : stop[0]].copy())
+        part.contrast = self.contrast
+        part.noise = self.noise
+        return part
+
     @cached_property
     def contrast(self) -> float:
         """Relative contrast, from 0.1 (faint images, as in microscopy) to 1 (normal images).

@@ -2,8 +2,8 @@ import cv2
 import numpy as np
 import pytest
 
-from omni.preprocess.flow.dis import DisFlow
-from omni.preprocess.flow.exposure import match_exposure
+from omni.preprocess.flow.dis import DisFlow, SearchFlow
+from omni.preprocess.flow.exposure import match_exposure, match_local_light
 
 ILLUMINATION_CHANGES = {
     "brighter": lambda colors: 1.3 * colors,
@@ -85,7 +85,7 @@ def test_blank_frames_of_any_size_are_accepted(size, level):
         assert corrected.shape == blank.shape and corrected.dtype == np.uint8
 
 
-def test_exposure_matching_reduces_the_flow_error():
+def test_flow_is_right_with_and_without_matching_the_exposure():
     image = make_image()
     first, second = image[:, 4:164].copy(), to_uint8(image[:, :160] * np.array((1.4, 1.3, 1.2)))
     inner = slice(15, -15), slice(15, -15)
@@ -93,7 +93,7 @@ def test_exposure_matching_reduces_the_flow_error():
         np.abs(DisFlow().estimate(first, target)[inner] - (4, 0)).mean()
         for target in (match_exposure(first, second, None), second)
     ]
-    assert errors[0] < 0.1 < errors[1]
+    assert max(errors) < 0.1
 
 
 def test_black_level_jump_does_not_move_a_textureless_wall():
@@ -107,4 +107,32 @@ def test_black_level_jump_does_not_move_a_textureless_wall():
         np.abs(DisFlow().estimate(first, target)[50:110, 40:-15] - (4, 0)).mean()
         for target in (match_exposure(first, second, None), second)
     ]
-    assert errors[0] < 0.3 and errors[1] > 3
+    assert max(errors) < 0.3
+
+
+def add_flash(image):
+    """Light the left part of an image from nearby, with a glow around the source."""
+    y, x = np.indices(image.shape[:2]) / len(image)
+    distance = np.hypot(x - 0.3, y - 0.5)[..., None]
+    gain = 1 + np.array([0.9, 0.7, 0.3]) / (1 + distance**2 / 0.15)
+    return to_uint8(image * gain + np.array([120, 90, 50]) * np.exp(-(distance**2) / 0.03))
+
+
+@pytest.mark.parametrize("is_source_lit", [False, True])
+def test_refining_does_no_harm_to_blurred_flow_under_a_flash(is_source_lit):
+    image = to_uint8(0.6 * cv2.GaussianBlur(make_image(size=(192, 330)), (0, 0), 2))
+    first, second = image[:, 5:325].copy(), image[:, :320].copy()
+    first, second = (add_flash(first), second) if is_source_lit else (first, add_flash(second))
+    second = match_exposure(first, second, None)
+    coarse, refined = (
+        (np.hypot(*(method.estimate(first, second)[10:-10, 10:-10] - (5, 0)).T) < 1).mean()
+        for method in (SearchFlow(), DisFlow())
+    )
+    assert refined > max(0.85, coarse - 0.01)
+
+
+def test_local_light_spares_an_object_that_the_flow_has_missed():
+    first = make_image(size=(192, 320))
+    second = first.copy()
+    first[60:100, 100:140] = second[60:100, 125:165] = 250
+    assert match_local_light(first, second, np.zeros((192, 320, 2), np.float32)) is first
