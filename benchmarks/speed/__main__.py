@@ -1,6 +1,7 @@
 """The command line of the speed benchmark."""
 
 import argparse
+import shlex
 import sys
 from collections.abc import Callable, Sequence
 from dataclasses import asdict
@@ -43,9 +44,9 @@ def main(arguments: Sequence[str] | None = None) -> None:
     part.add_argument("--again", action="store_true", help="replace the saved timings")
     part.set_defaults(run=run_commands)
 
-    part = parts.add_parser("main-job", parents=[shared], help="time omni optimize on a clip")
-    part.add_argument("clip", type=Path, help="video file or folder of frames")
-    part.add_argument("--peer", help="command whose output ends with its seconds for the clip")
+    part = parts.add_parser("main-job", parents=[shared], help="time omni optimize on clips")
+    part.add_argument("clips", type=Path, nargs="+", help="video files or folders of frames")
+    part.add_argument("--peer", help="command whose output ends with its seconds for the {clip}")
     part.add_argument("--peer-name", default="peer", help="its name in the table")
     part.add_argument("--rounds", type=int, default=3, help="number of runs of each job")
     part.set_defaults(run=run_main_job)
@@ -122,27 +123,42 @@ def _measure(bench: Bench, case: Case, interface: str, again: bool) -> Timing | 
 
 def run_main_job(options: argparse.Namespace, checkouts: Sequence[Checkout]) -> None:
     """Time the main job and the peer on the same core, and the main job on several."""
-    frames = count_frames(options.clip)
+    lengths = {clip: count_frames(clip) for clip in options.clips}
+    shows_wall = options.cores > 1
+    rounds = "1 round" if options.rounds == 1 else f"{options.rounds} rounds"
+    parts = [f"{describe_processor()}, {rounds}."]
+    print(parts[0])
+    rows = []
+    for clip, frames in lengths.items():
+        costs = alternate(_list_main_jobs(options, checkouts, clip), options.rounds)
+        folder = clip.resolve()
+        name = folder.parent.name if folder.name == "frames" else folder.name
+        caption = f"`{name}`, {frames} frames:"
+        print(f"\n{caption}", format_main_job(costs, frames, shows_wall), sep="\n\n", flush=True)
+        costs.pop("base, 1 core", None)  # the documentation describes one version
+        parts += [caption, format_main_job(costs, frames, shows_wall)]
+        rows += [
+            {"clip": name, "frames": frames, "job": job, "costs": _round_costs(own)}
+            for job, own in costs.items()
+        ]
+    if options.record:
+        record("main-job", rows)
+        write_table("\n\n".join(parts))
+
+
+def _list_main_jobs(
+    options: argparse.Namespace, checkouts: Sequence[Checkout], clip: Path
+) -> dict[str, Callable[[], Cost]]:
     current, *bases = checkouts
-    time_job = partial(time_main_job, clip=options.clip, folder=options.work / "main-job")
+    time_job = partial(time_main_job, clip=clip, folder=options.work / "main-job")
     jobs: dict[str, Callable[[], Cost]] = {"omni, 1 core": partial(time_job, current, cores=1)}
     if options.peer:
-        jobs[f"{options.peer_name}, 1 core"] = partial(time_peer, options.peer)
+        command = options.peer.replace("{clip}", shlex.quote(str(clip)))
+        jobs[f"{options.peer_name}, 1 core"] = partial(time_peer, command)
     for base in bases:
         jobs["base, 1 core"] = partial(time_job, base, cores=1)
     jobs[f"omni, {_name_cores(options.cores)}"] = partial(time_job, current, cores=options.cores)
-    costs = alternate(jobs, options.rounds)
-
-    clip = options.clip.resolve()
-    name = clip.parent.name if clip.name == "frames" else clip.name
-    caption = f"{describe_processor()}. `{name}`, {frames} frames, {options.rounds} rounds."
-    shows_wall = options.cores > 1
-    print(caption, format_main_job(costs, frames, shows_wall), sep="\n\n")
-    if options.record:
-        costs.pop("base, 1 core", None)  # the documentation describes one version
-        rows = [{"job": job, "costs": _round_costs(rounds)} for job, rounds in costs.items()]
-        record("main-job", rows, clip=name, frames=frames)
-        write_table(f"{caption}\n\n{format_main_job(costs, frames, shows_wall)}")
+    return jobs
 
 
 def _name_cores(count: int) -> str:
