@@ -68,6 +68,7 @@ nav:
       - Stages:
           - method/key_frames.md
           - method/flow.md
+          - method/effort.md
           - method/objects.md
           - method/long_tracks.md
           - method/field.md

@@ -12,6 +12,7 @@ alone, on one thread. Stored flow is reused.
 
 import argparse
 import time
+from dataclasses import replace
 from pathlib import Path
 
 import cv2
@@ -96,7 +97,7 @@ def score_clip(clip: Path, run: Path, preset: str) -> dict[str, object]:
     video, config = open_video(folder / "frames"), load_config(preset, ["objects.provider=sam2"])
     prepare(video, run, load_config(preset, ["flow.workers=1", "objects.provider=none"]))
     start = time.process_time()
-    labels = prepare(video, run, config, last=OBJECTS).objects
+    labels = prepare(video, run, replace(config, effort="full"), last=OBJECTS).objects
     seconds, instances = time.process_time() - start, {}
     masks = load_masks(folder / "masks", video) if (folder / "masks").is_dir() else {}
     if is_synthetic:

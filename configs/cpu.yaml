@@ -1,5 +1,6 @@
-# Default without a GPU: a lower processing resolution, features of fewer frames, a shorter fit and a
-# smaller video of it.
+# Default without a GPU: networks only where they are needed, a lower processing resolution, features
+# of fewer frames, a shorter fit and a smaller video of it.
+effort: auto
 data: {resolution: 256}
 flow: {raft_resolution: 256}
 descriptors: {stride: 4}

@@ -29,6 +29,7 @@ __all__ = [
     "assign_shot_ids",
     "find_discontinuities",
     "find_dissolves",
+    "may_dissolve",
 ]
 
 _MIN_CUT_DISSIMILARITY = 0.35
@@ -170,7 +171,7 @@ def find_dissolves(frames: np.ndarray, descriptors: np.ndarray, cuts: list[int])
             if _descriptor_similarity(descriptors[t], descriptors[after])
             >= _descriptor_similarity(descriptors[t], descriptors[before])
         )
-        if _is_blend(frames, start):
+        if _is_blend(_measure_detail(frames), start):
             dissolves.append(start)
         disjoint = (pairs[:, 0] >= after) | (pairs[:, 1] <= before)
         pairs = pairs[disjoint]
@@ -178,19 +179,31 @@ def find_dissolves(frames: np.ndarray, descriptors: np.ndarray, cuts: list[int])
     return dissolves
 
 
-def _is_blend(frames: np.ndarray, center: int) -> bool:
-    """Return whether the detail energy dips near frame `center`, as it does in a dissolve.
+def may_dissolve(frames: np.ndarray) -> bool:
+    """Return whether `find_dissolves` could find any in (T, h, w, 3) frames, but cheaply."""
+    energy = _measure_detail(frames)
+    return len(frames) > _DISSOLVE_GAP_FRAMES and any(
+        _is_blend(energy, t) for t in range(len(frames))
+    )
+
+
+def _measure_detail(frames: np.ndarray) -> np.ndarray:
+    """Return the energy (T,) of the details of each frame."""
+    return np.array([cv2.Laplacian(make_thumbnail(f), cv2.CV_32F).var() + 1e-6 for f in frames])
+
+
+def _is_blend(details: np.ndarray, center: int) -> bool:
+    """Return whether the detail energy (T,) dips near frame `center`, as it does in a dissolve.
 
     Blending uncorrelated images with energies a and b reaches a minimum of ab / (a + b). The energy
     must fall at least halfway from min(a, b) to that value.
     """
     first = max(0, center - _DISSOLVE_GAP_FRAMES)
-    window = frames[first : center + _DISSOLVE_GAP_FRAMES + 1]
-    energy = np.array([cv2.Laplacian(make_thumbnail(f), cv2.CV_32F).var() + 1e-6 for f in window])
+    energy = details[first : center + _DISSOLVE_GAP_FRAMES + 1]
     before = np.maximum.accumulate(energy)
     after = np.maximum.accumulate(energy[::-1])[::-1]
     threshold = (np.minimum(before, after) + before * after / (before + after)) / 2
-    nearby = np.abs(first + np.arange(len(window)) - center) <= _CONTEXT_FRAMES
+    nearby = np.abs(first + np.arange(len(energy)) - center) <= _CONTEXT_FRAMES
     return bool((energy < threshold)[nearby].any())
 
 

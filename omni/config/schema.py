@@ -337,6 +337,9 @@ class Config:
     """Compute device: auto, cpu, cuda, cuda:N or mps."""
     threads: Annotated[Int, Field(ge=0, le=1024)] = 0
     """CPU cores for fitting and track prediction; 0 uses as many as PyTorch does by default."""
+    effort: Literal["auto", "full"] = "full"
+    """Where the expensive work is done. auto sharpens DIS flow where it is rough, and runs the
+    networks where and when flow loses a subject. full does all of it in every frame."""
     data: DataConfig = field(default_factory=DataConfig)
     flow: FlowConfig = field(default_factory=FlowConfig)
     descriptors: DescriptorConfig = field(default_factory=DescriptorConfig)

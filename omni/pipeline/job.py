@@ -24,7 +24,7 @@ from omni.storage.report import record_stage
 from omni.storage.stage import FRAMES
 from omni.storage.store import Store
 
-__all__ = ["Job", "Keys", "Labels", "Task", "hash_frames"]
+__all__ = ["Job", "Keys", "Labels", "Task", "count_network_threads", "hash_frames"]
 
 Labels = dict[int, np.ndarray]
 """`(H, W)` uint8 object labels by frame index."""
@@ -66,6 +66,11 @@ class Task:
     finish: Callable[[], None] = lambda: None
 
 
+def count_network_threads(device: str) -> int:
+    """Return the number of frames that a network may process at once on a device."""
+    return count_threads(NETWORK_THREAD_BYTES) if device == "cpu" else 1
+
+
 def hash_frames(source: VideoSource, config: Config) -> str:
     """Return the key of the stored frames of a video."""
     size = source.region(config.data.resolution).size
@@ -84,7 +89,6 @@ class Job:
         progress: Whether to show progress bars.
         cluster: Connected cluster that estimates the flow, if any.
         flow_provider: What `flow.provider=auto` stands for, if that has already been chosen.
-        needs_objects: Whether to label the objects even if the settings could do without them.
         is_timed: Whether to record the time of each stage in the run's report.
         keeps_networks: Whether a run that went on without a network must stay without it.
         may_lose_networks: Whether to drop an outdated stage whose weights are unavailable.
@@ -99,7 +103,6 @@ class Job:
     progress: bool = True
     cluster: Cluster | None = None
     flow_provider: str = ""
-    needs_objects: bool = False
     is_timed: bool = False
     keeps_networks: bool = False
     may_lose_networks: bool = False
@@ -131,7 +134,7 @@ class Job:
     @property
     def network_threads(self) -> int:
         """Number of frames that a network may process at once."""
-        return count_threads(NETWORK_THREAD_BYTES) if self.device == "cpu" else 1
+        return count_network_threads(self.device)
 
     @cached_property
     def enhanced_source(self) -> VideoSource:

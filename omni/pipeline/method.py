@@ -83,7 +83,9 @@ def fit(inputs: Inputs, run: Run, results: Results) -> bool:
     is_first = not run.paths.checkpoint.is_file()
     works_ahead = video is not None and is_first and TRACKS in stages and count_threads() > 1
     with run_alongside(prepare_frames) if works_ahead else nullcontext():
-        fit_field(run.store, inputs.config, results[LONG_TRACKS], inputs.cluster)
+        fit_field(
+            run.store, inputs.config, results[LONG_TRACKS], inputs.cluster, inputs.request.previews
+        )
     return works_ahead and PREVIEWS in stages
 
 

@@ -37,7 +37,7 @@ def open_run(
     Args:
         path: The run folder or video that was passed to `locate_run`.
         source: The video that `locate_run` returned.
-        needs: FLOW, OBJECTS or FIT, which is completed with the stages before it.
+        needs: FLOW or FIT, which is completed with the stages before it.
         device: auto, cpu, cuda, cuda:N or mps. Defaults to the run's setting, which is not changed.
 
     Raises:

@@ -15,7 +15,7 @@ from omni.io.video.source import VideoSource, open_video
 from omni.pipeline.job import Job, Labels, Task
 from omni.runtime.files import record_path, require_disk_space
 from omni.runtime.progress import progress_bar
-from omni.storage.stage import Stage, list_preprocessing
+from omni.storage.stage import LABELS, Stage, list_preprocessing
 from omni.storage.store import Store
 
 __all__ = ["Preprocessing", "keep_only_flow", "prepare"]
@@ -53,6 +53,7 @@ def keep_only_flow(config: Config, **flow: Any) -> Config:
     plain = replace(config.flow, key_frame_motion=0.0, chain=False, appearance_threshold=0.0)
     return replace(
         config,
+        effort="full",
         flow=replace(plain, **flow),
         descriptors=DescriptorConfig(provider="none"),
         objects=ObjectConfig(provider="none"),
@@ -178,8 +179,7 @@ class Preprocessing:
         job = self.job
         source = job.source
         planned = {name for name, key in self.keys.items() if key}
-        if job.config.objects.provider == "none":  # see `Store.tracks_objects`
-            planned.discard("objects")
+        planned.discard(LABELS.name)  # no command has to resume them
         job.update_manifest(
             unavailable=self._list_unavailable(),
             planned=sorted(planned),

@@ -57,6 +57,7 @@ def object_queries(
     store = run.store
     region = run.store.region
     if masks is None:
+        run.find_objects()
         object_masks = {t: select_label(ids, label) for t, ids in enumerate(get_labels(store))}
     else:
         object_masks = {t: select_label(region.crop(ids), label) for t, ids in masks.items()}

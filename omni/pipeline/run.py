@@ -28,6 +28,7 @@ from omni.io.protection import ProtectedInputs
 from omni.io.tracks.api import Tracks
 from omni.io.tracks.queries import Queries, apply_order, read_valid_queries
 from omni.io.video.source import VideoSource
+from omni.pipeline.labeling import complete_objects
 from omni.pipeline.stages.matches import load_matches
 from omni.pipeline.stored import LongTrackReader, open_fit
 from omni.pipeline.videos import open_source_video, open_tracked_video
@@ -433,6 +434,23 @@ class Run:
         return read_report(self.folder)
 
     @validate_arguments
+    def find_objects(self, required: bool = False) -> np.ndarray | None:
+        """Return the labels (T, h, w) of the run's objects, at the processing size.
+
+        Those that tracking has done without are segmented first, and stored. No track changes.
+
+        Args:
+            required: Whether to segment them even with `objects.provider=none`, and to raise an
+                error if that fails. Otherwise, the result has those that are known, or is None.
+
+        Raises:
+            OmniError: They are required, but SAM 2 is unavailable, or the run is in use or not
+                writable.
+        """
+        complete_objects(self.store, self.config, str(self.device), required)
+        return self.store.labels
+
+    @validate_arguments
     def queries(
         self, points: Queries = None, *, stride: int | None = None, order: QueryOrder = "tyx"
     ) -> np.ndarray:
@@ -522,6 +540,8 @@ class Run:
                 is selected, or the result would not fit in memory.
         """
         first = self.config.output.frame
+        if label is not None and masks is None:
+            self.find_objects()
         grid = select_grid(
             self.store, lambda: self.video, stride, frame, first, every, masks, label
         )

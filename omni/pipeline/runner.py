@@ -17,7 +17,7 @@ from omni.runtime.files import remove
 from omni.runtime.progress import show_stage
 from omni.storage.layout import RunPaths
 from omni.storage.report import record_stage
-from omni.storage.stage import FIT, OBJECTS, QUALITY, Stage
+from omni.storage.stage import FIT, QUALITY, Stage
 from omni.storage.store import Store
 from omni.viz.selection import save_selection
 
@@ -37,7 +37,6 @@ def plan_preprocessing(inputs: Inputs) -> Preprocessing | None:
         inputs.masks,
         cluster=inputs.cluster,
         flow_provider=inputs.saved.flow_provider,
-        needs_objects=inputs.needs == OBJECTS,
         is_timed=True,
         keeps_networks=inputs.keeps_networks,
         may_lose_networks=inputs.overwrite,

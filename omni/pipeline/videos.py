@@ -30,7 +30,6 @@ from omni.storage.stage import (
     FLOW,
     FOR_TRACKING_ONLY,
     LONG_TRACKS,
-    OBJECTS,
     Stage,
     list_preprocessing,
 )
@@ -189,8 +188,7 @@ def is_preprocessed(folder: Path, video: VideoSource | None = None, needs: Stage
     Args:
         folder: Run folder, which need not exist.
         video: Video to compare the stored frames with.
-        needs: FLOW for all planned stages except `FOR_TRACKING_ONLY`. CUTOUTS includes those, and
-            OBJECTS requires object labels even if they were not planned.
+        needs: FLOW for all planned stages except `FOR_TRACKING_ONLY`. CUTOUTS includes those.
 
     Raises:
         OmniError: The run was written in an unsupported format.
@@ -205,7 +203,7 @@ def is_preprocessed(folder: Path, video: VideoSource | None = None, needs: Stage
         store.check()
     except DamagedError:
         return False
-    return needs != OBJECTS or store.has(OBJECTS.name)
+    return True
 
 
 def _can_resume_without_video(video: Path, folder: Path, config: Config) -> bool:
@@ -214,6 +212,8 @@ def _can_resume_without_video(video: Path, folder: Path, config: Config) -> bool
         return False
     if saved.sampling.tracker == "full":  # any other tracker needs only less of the preprocessing
         config = replace(config, sampling=saved.sampling)
+    if saved.effort == "full":  # and so does any other effort
+        config = replace(config, effort=saved.effort)
     return (
         _list_preprocessing_settings(saved) == _list_preprocessing_settings(config)
         and read_source_record(folder).get("name") == video.name

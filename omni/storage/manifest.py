@@ -22,11 +22,13 @@ from omni.geometry.timeline import Timeline
 from omni.runtime.files import read_json, write_atomic
 from omni.runtime.limits import MAX_FPS, MAX_FRAME_PIXELS
 from omni.storage.codec import PairMaps, list_filling_pairs
+from omni.storage.effort import plan_need_cells
 from omni.storage.layout import RunPaths
 
 __all__ = [
     "FORMAT_VERSION",
     "describes_arrays",
+    "list_learned_frames",
     "parse_raster",
     "parse_region",
     "parse_timeline",
@@ -93,6 +95,11 @@ class _ConsistencyMeta(_Record):
     sigma: dict[_FrameGap, Annotated[list[_Positive], Field(min_length=2, max_length=2)]]
 
 
+class _AppearanceMeta(_Record):
+    network: str = ""
+    frames: list[_Index] = []
+
+
 class _DescriptorsMeta(_Record):
     network: str
 
@@ -127,6 +134,7 @@ _META_BY_STAGE: dict[str, type[_Record]] = {
     "evidence": _ConsistencyMeta,
     "descriptors": _DescriptorsMeta,
     "surfaces": _SurfacesMeta,
+    "appearance": _AppearanceMeta,
     "cutouts": _CutoutsMeta,
 }
 
@@ -329,6 +337,14 @@ def parse_raster(video: dict[str, Any]) -> Raster | None:
     return None if record is None else TypeAdapter(Raster).validate_python(record)
 
 
+def list_learned_frames(manifest: dict[str, Any]) -> list[int]:
+    """List the frames of the stage `appearance`. Up to 0.2, they were those of `descriptors`."""
+    stages = manifest["stages"]
+    if "appearance" not in stages:
+        return []
+    return (stages["appearance"]["meta"] or stages["descriptors"]["meta"])["frames"]
+
+
 def describes_arrays(manifest: dict[str, Any], load_array: Callable[[str], np.ndarray]) -> bool:
     """Return whether the arrays, frame pairs and video description of a store agree.
 
@@ -348,6 +364,8 @@ def describes_arrays(manifest: dict[str, Any], load_array: Callable[[str], np.nd
             "masks": ((count, *size), np.uint8),
             "surfaces": ((count, *size), np.uint8),
             "objects": ((count, *size), np.uint8),
+            "labels": ((count, *size), np.uint8),
+            "effort": ((count, *plan_need_cells(size)), np.uint8),
             "flow": ((num_pixels, 2), np.int16),
             "chained": ((num_pixels, 2), np.int16),
             "evidence": ((num_pixels,), np.uint8),
@@ -355,8 +373,11 @@ def describes_arrays(manifest: dict[str, Any], load_array: Callable[[str], np.nd
         if "descriptors" in stages:
             expected["descriptors"] = (count, *load_array("descriptors").shape[1:4]), np.int8
         if "appearance" in stages:
-            described = len(stages["descriptors"]["meta"]["frames"])
-            expected["appearance"] = (described, *load_array("appearance").shape[1:4]), np.int8
+            described = list_learned_frames(manifest)
+            if described != sorted({t for t in described if 0 <= t < count}):
+                return False
+            rows = len(described)
+            expected["appearance"] = (rows, *load_array("appearance").shape[1:4]), np.int8
         arrays_match = all(
             any(file.partition(".")[0] == name for file in stages[name]["files"])
             and (load_array(name).shape, load_array(name).dtype) == expected[name]

@@ -137,15 +137,16 @@ DESCRIPTORS = Stage(
     "descriptors",
     (FIXED_PATTERN,),
     ("data.remove_fixed_pattern", "descriptors.stride"),
-    indirect=("descriptors", *KEY_FRAMES.settings),
+    indirect=("descriptors", *KEY_FRAMES.settings, "effort"),
+    version=2,
     plan="omni.pipeline.stages.descriptors:plan_descriptors",
 )
 FLOW = Stage(
     "flow",
     (FRAMES,),
     tuple(f"flow.{name}" for name in ("pairs", "max_gap", *REPAIRS)),
-    indirect=(*(f"flow.{name}" for name in _PROVIDER), *KEY_FRAMES.settings),
-    version=4,
+    indirect=(*(f"flow.{name}" for name in _PROVIDER), *KEY_FRAMES.settings, "effort"),
+    version=5,
     plan="omni.pipeline.stages.flow:plan_flow",
 )
 EVIDENCE = Stage(
@@ -161,21 +162,32 @@ CHAINED = Stage(
     plan="omni.pipeline.stages.consistency:plan_chained",
     title="objects",
 )
+EFFORT = Stage(
+    "effort", (EVIDENCE,), indirect=("effort",), plan="omni.pipeline.stages.effort:plan_effort"
+)
 SURFACES = Stage(
     "surfaces",
-    (EVIDENCE,),
+    (EVIDENCE, EFFORT),
     indirect=("objects.provider", "objects.static_surfaces"),
+    version=2,
     plan="omni.pipeline.stages.objects:plan_surfaces",
 )
 OBJECTS = Stage(
     "objects",
-    (EVIDENCE, SURFACES),
+    (EVIDENCE, EFFORT, SURFACES),
     ("objects.limit",),
     indirect=("objects.provider",),
-    version=8,
+    version=9,
     plan="omni.pipeline.stages.objects:plan_objects",
 )
-GIVEN_OBJECTS = Stage("objects", (MASKS, FLOW))  # the key of OBJECTS if there are masks
+GIVEN_OBJECTS = Stage("objects", (MASKS, FLOW), version=2)  # the key of OBJECTS if there are masks
+# The objects with those that tracking can do without. They are computed when a command needs them.
+LABELS = Stage(
+    "labels",
+    (EVIDENCE, SURFACES, OBJECTS),
+    ("objects.limit",),
+    plan="omni.pipeline.stages.objects:plan_labels",
+)
 CUTOUTS = Stage(
     "cutouts",
     (OBJECTS, EVIDENCE),
@@ -185,8 +197,10 @@ CUTOUTS = Stage(
 )
 APPEARANCE = Stage(
     "appearance",
-    (DESCRIPTORS, EVIDENCE, OBJECTS),
-    indirect=("sampling.tracker",),
+    (EVIDENCE, EFFORT, OBJECTS),
+    ("descriptors.stride",),
+    indirect=("descriptors", "sampling.tracker"),
+    version=2,
     plan="omni.pipeline.stages.appearance:plan_appearance",
 )
 
@@ -250,7 +264,7 @@ TRACKS = Stage(
     run="omni.pipeline.method:track_queries",
     title="tracks",
 )
-QUALITY = Stage("quality", (TRACKS,), version=6, run="omni.pipeline.method:assess_tracks")
+QUALITY = Stage("quality", (TRACKS,), version=7, run="omni.pipeline.method:assess_tracks")
 PREVIEWS = Stage(
     "previews",
     (TRACKS,),

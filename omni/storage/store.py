@@ -8,8 +8,10 @@
     RUN/store/evidence.npy     (P,) uint8 consistency maps; see `pack_consistency`
     RUN/store/chained.npy      (P, 2) int16 reliable direct or chained flow (optional)
     RUN/store/descriptors.npy  (T, C, r, c) int8 generic features (optional)
+    RUN/store/effort.npy       (T, r, c) uint8 bits of `Need` (optional)
     RUN/store/surfaces.npy     (T, h, w) uint8 labels of the plain surfaces (optional)
-    RUN/store/objects.npy      (T, h, w) uint8 labels of the segmented objects (optional)
+    RUN/store/objects.npy      (T, h, w) uint8 labels of the objects that guide tracking (optional)
+    RUN/store/labels.npy       (T, h, w) uint8 labels of those and the other objects (optional)
     RUN/store/appearance.npy   (D, C, r, c) int8 learned descriptors of D frames (optional)
     RUN/store/cutouts/KEY/     manifest and store of one object's cutout; see `Cutout`
     RUN/store/motion.npz       global affine motion, cached on first use
@@ -37,17 +39,19 @@ import numpy as np
 
 from omni.errors import DamagedError, OmniError, short_reason
 from omni.geometry.cutout import Cutout
-from omni.geometry.labels import resize_labels
+from omni.geometry.labels import resize_labels, resize_nearest
 from omni.geometry.region import Region
 from omni.geometry.timeline import Timeline
 from omni.runtime.files import describe_file, is_intact, make_write_error, remove
 from omni.runtime.hashing import digest
 from omni.runtime.memory import release_pages
 from omni.storage.codec import PairMaps, decode_descriptors
+from omni.storage.effort import Need
 from omni.storage.layout import RunPaths
 from omni.storage.lock import require_lock
 from omni.storage.manifest import (
     describes_arrays,
+    list_learned_frames,
     parse_region,
     parse_timeline,
     read_manifest,
@@ -192,7 +196,7 @@ class Store:
             for cutout, store in self.open_cutouts():
                 if "flow" not in self.manifest["stages"]:
                     return False
-                if self.objects is None or "cutouts" in store.manifest["stages"]:
+                if self.tracked_objects is None or "cutouts" in store.manifest["stages"]:
                     return False
                 store.check()
                 if (
@@ -340,8 +344,29 @@ class Store:
 
     @property
     def objects(self) -> np.ndarray | None:
-        """Segmented object labels (T, h, w), uint8, 0 for background; None without that stage."""
-        return self.read_array("objects") if "objects" in self.manifest["stages"] else None
+        """Labels (T, h, w), uint8, of the objects segmented so far, 0 for background; or None.
+
+        They can lack those that tracking does without; see `omni.pipeline.labeling`.
+        """
+        names = [name for name in ("labels", "objects") if name in self.manifest["stages"]]
+        return self.read_array(names[0]) if names else None
+
+    @property
+    def has_effort_map(self) -> bool:
+        """Whether the networks have run only where the stage `effort` has found a need."""
+        return "effort" in self.manifest["stages"]
+
+    def read_needs(self, t: int, need: Need) -> np.ndarray:
+        """Return the mask (h, w) of a frame's pixels with some needs; all at the full effort."""
+        if not self.has_effort_map:
+            return np.ones(self.size, bool)
+        return resize_nearest(self.read_array("effort")[t] & need, self.size) > 0
+
+    def find_needy_frames(self, need: Need) -> np.ndarray:
+        """Return the mask (T,) of the frames in which `read_needs` finds any pixel."""
+        if not self.has_effort_map:
+            return np.ones(self.num_frames, bool)
+        return np.array([(needs & need).any() for needs in self.read_array("effort")])
 
     @property
     def static_surface_labels(self) -> list[int]:
@@ -364,18 +389,20 @@ class Store:
 
     @property
     def tracks_objects(self) -> bool:
-        """Whether `objects` guide the tracking, rather than only serving the applications."""
+        """Whether the stage `objects` guides the tracking. Up to 0.2 it could be unplanned."""
         return "objects" in self.manifest.get("planned", ["objects"])
 
     @property
     def tracked_objects(self) -> np.ndarray | None:
-        """The `objects` if they guide the tracking, or else None."""
-        return self.objects if self.tracks_objects else None
+        """The `objects` that guide the tracking; None if there are none."""
+        record = self.manifest["stages"].get("objects")
+        is_used = record and self.tracks_objects and record["meta"].get("count") != 0
+        return self.read_array("objects") if is_used else None
 
     @property
     def tracked_labels(self) -> np.ndarray | None:
         """The `labels` that guide the tracking."""
-        return self.labels if self.tracks_objects else self.masks
+        return self.masks if self.tracked_objects is None else self.tracked_objects
 
     def has_removed_layer(self, setting: bool | str) -> bool:
         """Return whether the frames lack a fixed layer, given `data.remove_fixed_pattern`."""
@@ -383,10 +410,8 @@ class Store:
 
     @property
     def described_frames(self) -> np.ndarray:
-        """Indices of the frames with `descriptors` of their own; the others repeat nearby ones."""
-        frames = [] if self.descriptors is None else self.meta("descriptors").get("frames")
-        listed = [t for t in frames if type(t) is int] if isinstance(frames, list) else self.span
-        return np.flatnonzero(np.isin(self.span, listed) & (self.descriptors is not None))
+        """Indices of the frames with learned descriptors."""
+        return np.array(list_learned_frames(self.manifest), int)
 
     @property
     def flow(self) -> PairMaps:
@@ -412,7 +437,10 @@ class Store:
 
     @property
     def descriptors(self) -> np.ndarray | None:
-        """Encoded features (T, C, r, c) of r x c patches, or None; see `decode_descriptors`."""
+        """Encoded features (T, C, r, c) of r x c patches, or None; see `decode_descriptors`.
+
+        The frames that are not among the `frames` of their metadata repeat nearby ones.
+        """
         return self.read_array("descriptors") if "descriptors" in self.manifest["stages"] else None
 
     @property

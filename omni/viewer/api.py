@@ -16,6 +16,7 @@ from omni.errors import OmniError
 from omni.io.images.encoding import encode_image
 from omni.io.masks import is_partial
 from omni.io.tracks.api import Tracks
+from omni.pipeline.labeling import lacks_objects
 from omni.pipeline.loading import load
 from omni.pipeline.queries import lookup_labels
 from omni.pipeline.run import Run
@@ -130,6 +131,7 @@ class RunApi:
             "sources": self._list_sources(),
             "imported": self.run.paths.matches.is_file(),
             "labels": [] if masks is None else np.unique(masks[:, ::4, ::4]).tolist(),
+            "lacksObjects": lacks_objects(store),
             "formats": DOWNLOAD_FORMATS,
             "camera": camera.reshape(-1, 6).tolist(),
             "edits": self._list_edits(),
@@ -274,6 +276,10 @@ class RunApi:
         labels[labels == label] = background
         labels[mask] = label
         return self._add_image("mask", click.frame, labels)
+
+    def find_objects(self) -> None:
+        """Segment the objects that tracking has done without."""
+        self.run.find_objects(required=True)  # which changes the manifest, so the run is reopened
 
     def render_layer(self, kind: LayerKind, frame: int, preview: bool) -> tuple[bytes, bool]:
         """Propagate the drawn paint or masks to a frame.

@@ -56,7 +56,7 @@ _READ_ROUTES = (
     "save_status",
 )
 """Routes that query a run."""
-_WRITE_ROUTES = ("edit", "draw", "select", "save")
+_WRITE_ROUTES = ("edit", "draw", "select", "save", "objects")
 """Routes that write files, and are only open to trusted requests."""
 ROUTES = (*_STATIC_FILES, "markup", "runs", "poster", "changes", *_READ_ROUTES, *_WRITE_ROUTES)
 """All routes that the viewer serves."""
@@ -223,6 +223,9 @@ def _handle_write(route: str, request: Request, api: RunApi) -> Response:
         label = int(request.args["label"])
         remove = request.args.get("remove") == "1"
         return _json_response(api.select_object(str(json.loads(body)), label, remove))
+    if route == "objects":
+        api.find_objects()
+        return _json_response({})
     if route == "edit":
         return _json_response(api.apply_change(json.loads(body)))
     return _json_response(api.start_save(json.loads(body)))

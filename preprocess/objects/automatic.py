@@ -8,18 +8,21 @@
 
 from collections.abc import Iterator
 from contextlib import closing
-from functools import cache
+from dataclasses import replace
+from functools import cache, partial
 from itertools import chain
 
 import numpy as np
 
 from omni.geometry.affine_motion import GlobalAffineMotion
+from omni.geometry.labels import resize_nearest
 from omni.preprocess.global_motion import compose_global_motion
 from omni.preprocess.objects.background import Plate
 from omni.preprocess.objects.completion import complete_labels
+from omni.preprocess.objects.crops import plan_crop
 from omni.preprocess.objects.grouping import group_parts
 from omni.preprocess.objects.interpolation import MaskInterpolator
-from omni.preprocess.objects.motion import MotionDetector
+from omni.preprocess.objects.motion import MotionDetector, MotionEvidence
 from omni.preprocess.objects.parts import PartLabels, label_parts
 from omni.preprocess.objects.proposals import rate_mask
 from omni.preprocess.objects.regions import merge_labels
@@ -31,13 +34,20 @@ from omni.preprocess.objects.segmenter import (
 )
 from omni.runtime.progress import progress_bar
 from omni.runtime.threads import locked_cache
+from omni.storage.effort import Need
 from omni.storage.store import UNKNOWN_LABEL, Store
 
 __all__ = ["label_moving_objects"]
 
 
 def label_moving_objects(
-    store: Store, segmenter: Segmenter, limit: int, key: str, labels: np.ndarray, done: np.ndarray
+    store: Store,
+    segmenter: Segmenter,
+    limit: int,
+    key: str,
+    labels: np.ndarray,
+    done: np.ndarray,
+    is_selective: bool = False,
 ) -> Iterator[list[int]]:
     """Find and label moving objects. Each label from 1 to 254 is used in at most one shot.
 
@@ -48,21 +58,38 @@ def label_moving_objects(
         key: Key of the stage, which identifies the temporary files of an earlier attempt.
         labels: (T, h, w) uint8 output.
         done: (T,) bool frames of `labels` that an earlier attempt has finished.
+        is_selective: Whether to label only what tracking needs, by the store's effort map. A search
+            then starts only on unstable subjects, and SAM 2 fills in masks on a crop.
 
     Yields:
         The frames of each window, once their labels are complete.
     """
     if done.all():
         return
+    if is_selective and not store.find_needy_frames(Need.UNSTABLE).any():
+        yield list(store.span)
+        return
     detector = MotionDetector(store)
-    measure = locked_cache(detector.measure, MAX_RETAINED_FRAMES)
+
+    def measure_frame(t: int) -> MotionEvidence:
+        evidence = detector.measure(t)
+        if not is_selective:
+            return evidence
+        # Distinct parts tell apart what passes a static camera. A subject that the camera follows
+        # is tracked as well without its shirt being a part of its own.
+        wanted = resize_nearest(store.read_needs(t, Need.UNSTABLE), detector.size) > 0
+        return replace(evidence, wanted=wanted, wants_distinct=evidence.has_static_camera)
+
+    measure = locked_cache(measure_frame, MAX_RETAINED_FRAMES)
     interpolator = MaskInterpolator(store, segmenter, detector.size)
     shots = list(split_shots(store.shots))
     all_segmented = [t for window in chain(*shots) for t in choose_segmented_frames(window)]
     free_labels = iter(range(1, UNKNOWN_LABEL))
+    # Discovery also visits frames between the segmented ones, which the interpolation needs again.
+    retain = partial(segmenter.retain, store.span, preferred=set(all_segmented))
 
     def rate(t: int, mask: np.ndarray) -> float:
-        segmenter.retain(all_segmented)
+        retain()
         return rate_mask(segmenter, t, mask)
 
     @cache
@@ -76,7 +103,7 @@ def label_moving_objects(
         for windows in shots:
             segmented = list(map(choose_segmented_frames, windows))
             for _ in label_parts(segmenter, measure, segmented, limit, forward, parts):
-                segmenter.retain(all_segmented)
+                retain()
                 store.release()
 
             groups = group_parts(
@@ -88,10 +115,13 @@ def label_moving_objects(
                 for frames, known in zip(windows, segmented, strict=True):
                     if not done[frames].all():
                         masks = _assemble_objects(objects, parts.read(known))
+                        if is_selective:
+                            segmenter.crop = plan_crop(list(masks.values()), frames, store.size)
                         _write_window(store, interpolator, masks, frames, labels)
+                        segmenter.crop = None
                         if masks:
                             _complete_window(store.frames, get_camera(), frames, labels)
-                        segmenter.retain(all_segmented)
+                        retain()
                     bar.update()
                     yield frames
     forward.remove()

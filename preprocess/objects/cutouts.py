@@ -83,6 +83,8 @@ def plan_cutouts(store: Store, max_per_frame: int) -> list[Cutout]:
     Returns:
         At most one cutout per object and shot, in order of decreasing expected benefit.
     """
+    if store.tracked_objects is None:
+        return []
     unreliable, probed = _count_unreliable_pixels(store)
     candidates = []
     for (label, _), boxes in _find_boxes(store).items():
@@ -116,9 +118,9 @@ def _select_frames(frames: np.ndarray, hard: np.ndarray) -> np.ndarray:
 
 def _find_boxes(store: Store) -> dict[tuple[int, int], dict[int, list[float]]]:
     """Return bounding boxes (x0, y0, x1, y1), indexed by (label, shot) and then by frame."""
-    assert store.objects is not None
+    assert store.tracked_objects is not None
     boxes: dict[tuple[int, int], dict[int, list[float]]] = {}
-    for t, (labels, shot) in enumerate(zip(store.objects, store.shots, strict=True)):
+    for t, (labels, shot) in enumerate(zip(store.tracked_objects, store.shots, strict=True)):
         for label, box in enumerate(find_objects(labels), 1):
             if box and np.count_nonzero(labels[box] == label) >= MIN_AREA_PX:
                 y, x = box
@@ -133,7 +135,7 @@ def _count_unreliable_pixels(store: Store) -> np.ndarray:
     Returns:
         (2, T, 256) both counts by source frame and label.
     """
-    objects = store.objects
+    objects = store.tracked_objects
     pairs = store.pairs
     assert objects is not None
     gaps = np.abs(pairs[:, 1] - pairs[:, 0])
@@ -172,10 +174,10 @@ def _fit_crop(label: int, frames: np.ndarray, boxes: np.ndarray, side: int) -> C
 
 def hash_cutout(cutout: Cutout, store: Store) -> str:
     """Hash a cutout's frames, crops and masks, so that changes to other objects keep its flow."""
-    assert store.objects is not None
+    assert store.tracked_objects is not None
     checksum = 0
     for t in cutout.frames:
-        checksum = zlib.crc32((store.objects[t] == cutout.label).tobytes(), checksum)
+        checksum = zlib.crc32((store.tracked_objects[t] == cutout.label).tobytes(), checksum)
         store.release()
     filters = ["texture"] if _changes_light(_average_colors(cutout, store)) else []
     return Stage("cutout", (FRAMES,)).key(store.keys, None, cutout.to_json(), checksum, *filters)
@@ -201,9 +203,9 @@ def make_cutout_renderer(cutout: Cutout, store: Store) -> Callable[[int, np.ndar
     kernel = np.ones((2 * margin + 1,) * 2, np.uint8)
 
     def render(index: int, image: np.ndarray) -> np.ndarray:
-        assert store.objects is not None
+        assert store.tracked_objects is not None
         t = cutout.frames[index]
-        mask = cv2.dilate((store.objects[t] == cutout.label).astype(np.float32), kernel)
+        mask = cv2.dilate((store.tracked_objects[t] == cutout.label).astype(np.float32), kernel)
         xy = cutout.to_processing(pixel_centers((side, side)), index)
         alpha = remap_image(cv2.GaussianBlur(mask, (0, 0), margin / 2), xy)
         alpha = (alpha * inside(xy, store.size))[..., None]
@@ -241,9 +243,9 @@ def _remove_shading(image: np.ndarray, radius: int, color: np.ndarray) -> np.nda
 
 def _average_colors(cutout: Cutout, store: Store) -> np.ndarray:
     """Return the object's mean RGB color (S, 3) in each frame of its cutout."""
-    assert store.objects is not None
+    assert store.tracked_objects is not None
     colors = []
     for t in cutout.frames:
-        colors.append(store.frames[t][store.objects[t] == cutout.label].mean(0))
+        colors.append(store.frames[t][store.tracked_objects[t] == cutout.label].mean(0))
         store.release()
     return np.array(colors)

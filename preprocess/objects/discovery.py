@@ -20,8 +20,8 @@ from omni.preprocess.objects.proposals import (
     propose_distinct_parts,
     propose_objects,
 )
-from omni.preprocess.objects.regions import fraction_inside, split_regions
-from omni.preprocess.objects.segmenter import FrameMask, Segmenter
+from omni.preprocess.objects.regions import FrameMask, fraction_inside, split_regions
+from omni.preprocess.objects.segmenter import Segmenter
 
 __all__ = ["discover_parts"]
 
@@ -79,7 +79,8 @@ def discover_parts(
     """
     distinct = [part for part in known if part.is_distinct]
     prompted = [part for part in known if not part.is_distinct]
-    new = _find_distinct_parts(segmenter, evidence, distinct, limit)
+    seeks_distinct = any(frame.wants_distinct for frame in evidence.values())
+    new = _find_distinct_parts(segmenter, evidence, distinct, limit) if seeks_distinct else []
     new += _find_prompted_parts(segmenter, evidence, prompted, distinct + new, limit)
 
     parts = [*known, *new]
@@ -186,12 +187,13 @@ def _unite(parts: Sequence[Part], t: int, margin: int = 0) -> np.ndarray:
 def _find_unexplained_regions(
     evidence: _Evidence, known: Sequence[Part]
 ) -> dict[int, list[np.ndarray]]:
-    """Return the moving regions outside `known` by segmented frame; none without lasting motion."""
+    """Return the wanted regions outside `known` by segmented frame, if their motion lasts."""
     regions = {}
     is_decisive = []
     for t, frame in evidence.items():
         moving = frame.moving & ~_unite(known, t, margin=2)
         found = split_regions(dilate_square(erode_square(moving, 1), 1))
+        found = [region for region in found if (region & frame.wanted).any()]
         if found:
             regions[t] = sorted(found, key=frame.prominence, reverse=True)
         is_decisive.append(any(frame.decisive[r].mean() >= MIN_DECISIVE_FRACTION for r in found))

@@ -16,13 +16,8 @@ import numpy as np
 
 from omni.geometry.coords import resize_frame
 from omni.geometry.labels import dilate_square
-from omni.preprocess.objects.regions import fraction_inside, measure_iou
-from omni.preprocess.objects.segmenter import (
-    GIVEN_LOGIT,
-    SEGMENTED_SPACING_FRAMES,
-    FrameMask,
-    Segmenter,
-)
+from omni.preprocess.objects.regions import FrameMask, fraction_inside, measure_iou
+from omni.preprocess.objects.segmenter import GIVEN_LOGIT, SEGMENTED_SPACING_FRAMES, Segmenter
 from omni.preprocess.pretrained.sam2_memory import Memory
 
 __all__ = ["Part", "PartHistory", "follow_both_ways", "follow_parts"]

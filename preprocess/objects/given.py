@@ -6,8 +6,8 @@ from collections.abc import Iterator
 import numpy as np
 
 from omni.io.masks import is_partial
-from omni.preprocess.objects.regions import merge_labels
-from omni.preprocess.objects.segmenter import Course, FrameMask, Segmenter, split_shots
+from omni.preprocess.objects.regions import FrameMask, merge_labels
+from omni.preprocess.objects.segmenter import Course, Segmenter, split_shots
 from omni.storage.key_frames import select_rows
 from omni.storage.store import UNKNOWN_LABEL, Store
 

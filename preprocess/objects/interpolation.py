@@ -13,8 +13,8 @@ import numpy as np
 
 from omni.geometry.labels import dilate_square
 from omni.preprocess.flow.warp import sample
-from omni.preprocess.objects.regions import fraction_inside, split_regions
-from omni.preprocess.objects.segmenter import Course, FrameMask, Segmenter
+from omni.preprocess.objects.regions import FrameMask, fraction_inside, split_regions
+from omni.preprocess.objects.segmenter import Course, Segmenter
 from omni.storage.codec import decode_flow, upsample_map
 from omni.storage.store import Store
 

@@ -82,6 +82,8 @@ class MotionEvidence:
         one_sided: (r, c) bool pixels whose motion at least one flow confirms. It suffices
             for a mask that does not come from the flow, such as a cup about to pass behind another.
         smooth: (r, c) bool pixels that are not at an edge of the image.
+        wanted: (r, c) bool pixels at which an object is worth seeking.
+        wants_distinct: Whether distinct parts are too, which takes most of the search.
     """
 
     moving: np.ndarray
@@ -91,6 +93,8 @@ class MotionEvidence:
     has_static_camera: bool = False
     one_sided: np.ndarray | np.bool_ = np.False_
     smooth: np.ndarray | np.bool_ = np.False_
+    wanted: np.ndarray | np.bool_ = np.True_
+    wants_distinct: bool = True
 
     def prominence(self, mask: np.ndarray) -> float:
         """Return the area that the moving part of a mask sweeps per frame: size times speed."""

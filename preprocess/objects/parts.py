@@ -18,7 +18,8 @@ from omni.geometry.labels import dilate_square, erode_square
 from omni.preprocess.objects.discovery import discover_parts
 from omni.preprocess.objects.following import Part, PartHistory, follow_parts
 from omni.preprocess.objects.motion import MotionEvidence
-from omni.preprocess.objects.segmenter import FrameMask, Segmenter
+from omni.preprocess.objects.regions import FrameMask
+from omni.preprocess.objects.segmenter import Segmenter
 from omni.runtime.progress import progress_bar
 from omni.runtime.threads import map_in_order
 from omni.storage.partial import PartialStage

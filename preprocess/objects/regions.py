@@ -1,15 +1,20 @@
 """Operations on masks."""
 
 from collections.abc import Mapping
+from typing import NamedTuple
 
 import cv2
 import numpy as np
 
 from omni.geometry.labels import measure_components
+from omni.runtime.memory import release_pages
+from omni.storage.store import UNKNOWN_LABEL
 
 __all__ = [
+    "FrameMask",
     "find_innermost",
     "fraction_inside",
+    "list_objects",
     "measure_iou",
     "merge_labels",
     "resize_mask",
@@ -18,6 +23,13 @@ __all__ = [
 
 MIN_AREA_FRACTION = 0.002
 """Smallest region that is worth segmenting, as a fraction of the frame."""
+
+
+class FrameMask(NamedTuple):
+    """The bool mask of an object in frame `t`, at any resolution."""
+
+    t: int
+    mask: np.ndarray
 
 
 def split_regions(mask: np.ndarray) -> list[np.ndarray]:
@@ -49,6 +61,15 @@ def measure_iou(first: np.ndarray, second: np.ndarray) -> float:
 def resize_mask(logits: np.ndarray, size: tuple[int, ...]) -> np.ndarray:
     """Convert float32 mask logits to a bool mask of `size` (h, w)."""
     return cv2.resize(logits, size[::-1]) > 0
+
+
+def list_objects(video: np.ndarray) -> list[int]:
+    """List the objects in uint8 labels (T, h, w), which may be mapped from a file."""
+    counts = np.zeros(UNKNOWN_LABEL + 1, int)
+    for labels in video:
+        counts += np.bincount(labels.ravel(), minlength=len(counts))
+        release_pages([video])
+    return (1 + np.flatnonzero(counts[1:UNKNOWN_LABEL])).tolist()
 
 
 def merge_labels(logits: Mapping[int, np.ndarray], size: tuple[int, ...]) -> np.ndarray:

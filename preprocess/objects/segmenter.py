@@ -10,18 +10,18 @@ import numpy as np
 
 from omni.geometry.coords import resize_frame
 from omni.geometry.windows import split_into_windows
-from omni.preprocess.objects.regions import resize_mask
+from omni.preprocess.objects.crops import CROP_SIDE_PX, Crop
+from omni.preprocess.objects.regions import FrameMask, resize_mask
 from omni.preprocess.objects.skipping import MAX_STEP_FRAMES, Carry, Itinerary
 from omni.preprocess.pretrained.sam2 import Embedding, Sam2
 from omni.preprocess.pretrained.sam2_memory import Memory
 from omni.runtime.tasks import raise_if_canceled
-from omni.runtime.threads import count_threads, locked_property, run_tasks, torch_threads
+from omni.runtime.threads import count_threads, locked_cache, run_tasks, torch_threads
 
 __all__ = [
     "GIVEN_LOGIT",
     "MAX_RETAINED_FRAMES",
     "Course",
-    "FrameMask",
     "Segmenter",
     "choose_segmented_frames",
     "find_stable",
@@ -42,13 +42,6 @@ SEGMENTED_SPACING_FRAMES = 4
 
 GIVEN_LOGIT = 10.0
 """Magnitude of the logits that stand for a given mask."""
-
-
-class FrameMask(NamedTuple):
-    """The bool mask of an object in frame `t`, at any resolution."""
-
-    t: int
-    mask: np.ndarray
 
 
 class Course(NamedTuple):
@@ -93,6 +86,10 @@ def find_stable(logits: np.ndarray) -> np.ndarray:
     return (logits > 1).sum((1, 2)) > MIN_STABILITY * (logits > -1).sum((1, 2))
 
 
+_View = tuple[int, tuple[int, ...]]
+"""A frame, with the box of its crop if it has one."""
+
+
 class Segmenter:
     """SAM 2 with a cache of encoded frames.
 
@@ -101,7 +98,8 @@ class Segmenter:
 
     Args:
         frames: (T, h, w, 3) uint8 RGB frames.
-        load_network: Function that loads SAM 2. It is called on first use, if at all.
+        load_network: Function that loads SAM 2. It is called on first use, if at all, and with the
+            argument `side` for a crop.
         threads: Number of calls that `map` runs at once.
         recent_frames: Number of the latest frames showing an object that SAM 2 attends to, besides
             the anchors. The time per frame grows with the first six.
@@ -109,40 +107,54 @@ class Segmenter:
     Attributes:
         frames: The frames.
         on_visit: Called with the index of a frame whenever the network works on it.
+        crop: The part of the frames that `memorize` and `follow` see, which are the only methods
+            that allow one. Their masks still cover whole frames.
     """
 
     def __init__(
         self,
         frames: np.ndarray,
-        load_network: Callable[[], Sam2],
+        load_network: Callable[..., Sam2],
         threads: int = 1,
         recent_frames: int = 1,
     ):
         self.frames = frames
-        self._load_network = load_network
+        self._get_network = locked_cache(
+            lambda crops: load_network(side=CROP_SIDE_PX) if crops else load_network(), 2
+        )
+        self.crop: Crop | None = None
         self.on_visit: Callable[[int], None] = lambda t: None
-        self._embeddings: dict[int, Embedding] = {}
+        self._embeddings: dict[_View, Embedding] = {}
         self._threads = threads
         self._recent_frames = recent_frames
 
-    @locked_property
+    @property
     def _network(self) -> Sam2:
-        return self._load_network()
+        return self._get_network(self.crop is not None)
 
     def map(self, work: Callable[[Any], Any], items: Iterable[Any]) -> list[Any]:
         """Apply a function that uses this segmenter to independent items, in parallel."""
         return list(run_tasks(work, list(items), min(self._threads, count_threads())))
 
-    def _embed(self, t: int) -> Embedding:
-        if t not in self._embeddings:
-            self._embeddings[t] = self._network.embed(self.frames[t])
-        self.on_visit(t)
-        return self._embeddings[t]
+    def _get_view(self, t: int) -> _View:
+        return t, self.crop.locate(t) if self.crop else ()
 
-    def retain(self, frames: Collection[int]) -> None:
-        """Free the embeddings of all other frames, and the oldest beyond `MAX_RETAINED_FRAMES`."""
-        kept = [t for t in self._embeddings if t in frames][-MAX_RETAINED_FRAMES:]
-        self._embeddings = {t: self._embeddings[t] for t in kept}
+    def _embed(self, t: int) -> Embedding:
+        view = self._get_view(t)
+        if view not in self._embeddings:
+            image = self.crop.cut(t, self.frames[t]) if self.crop else self.frames[t]
+            self._embeddings[view] = self._network.embed(image)
+        self.on_visit(t)
+        return self._embeddings[view]
+
+    def retain(self, frames: Collection[int], preferred: Collection[int] = ()) -> None:
+        """Free the embeddings of all other frames, and the oldest beyond `MAX_RETAINED_FRAMES`.
+
+        Those of the `preferred` frames go last.
+        """
+        kept = [view for view in self._embeddings if view[0] in frames]
+        kept.sort(key=lambda view: view[0] in preferred)
+        self._embeddings = {view: self._embeddings[view] for view in kept[-MAX_RETAINED_FRAMES:]}
 
     def propose(self, t: int, prompt: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Return candidate mask logits (3, s, s) in frame `t` and their predicted IoU (3,).
@@ -159,8 +171,9 @@ class Segmenter:
 
     def memorize(self, seen: FrameMask) -> Memory:
         """Encode a known mask for `follow`."""
+        mask = self.crop.cut_mask(seen) if self.crop else seen.mask
         with torch_threads(1):
-            return self._network.memorize(self._embed(seen.t), seen.mask)
+            return self._network.memorize(self._embed(seen.t), mask)
 
     def step(self, t: int, objects: Sequence[list[Memory]]) -> list[tuple[np.ndarray, Memory]]:
         """Find objects in one frame, and return the mask logits (s, s) and the memory of each.
@@ -187,7 +200,9 @@ class Segmenter:
         The frames are encoded in parallel, and stay in the cache.
         """
         visited = {t for course in courses for t in course.frames}
-        self.map(self._embed, sorted(visited - set(self._embeddings.copy())))
+        self.map(
+            self._embed, [t for t in sorted(visited) if self._get_view(t) not in self._embeddings]
+        )
         if len(courses) > 1 and self._threads > 1:  # a CPU gains nothing from batches
             return self.map(lambda course: self.follow([course])[0], courses)
         results: list[dict[int, np.ndarray]] = [{} for _ in courses]
@@ -265,6 +280,7 @@ class Segmenter:
                 [recent[k] for k in batch],
                 remember=any(t != courses[k].frames[-1] for k in batch),
             )
+            logits = self.crop.paste(t, logits) if self.crop else logits
             for index, k in enumerate(batch):
                 masks = itineraries[k].advance(logits[index])
                 if masks and itineraries[k] and (logits[index] > 0).any():

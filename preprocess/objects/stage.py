@@ -1,34 +1,29 @@
 """Select the weights of the segmentation stage, and write its labels."""
 
-import math
 from functools import partial
 from itertools import chain
 
 import numpy as np
 import torch
+from scipy.optimize import linear_sum_assignment
 from tqdm import tqdm
 
 from omni.config import ObjectConfig
-from omni.geometry.coords import REFERENCE_SIDE_PX
 from omni.preprocess.objects.automatic import label_moving_objects
+from omni.preprocess.objects.crops import choose_input_side
 from omni.preprocess.objects.filling import fill_labels
 from omni.preprocess.objects.given import label_given_objects, list_annotated_frames
 from omni.preprocess.objects.progress import LabelingProgress
+from omni.preprocess.objects.regions import list_objects
 from omni.preprocess.objects.segmenter import Segmenter
 from omni.preprocess.pretrained.sam2 import Sam2
 from omni.preprocess.pretrained.weights import Weights, find_weights, optional_weights
+from omni.runtime.memory import release_pages
 from omni.storage.key_frames import select_key_frames, select_rows
 from omni.storage.partial import PartialStage
-from omni.storage.store import Store
+from omni.storage.store import UNKNOWN_LABEL, Store
 
-__all__ = ["make_segmenter", "segmentation_weights", "write_object_labels"]
-
-CPU_INPUT_SIDE_PX = 448
-"""Input size of SAM 2 on a CPU, for frames with a short side of 256 px or more. Its attention
-windows tile this size without padding."""
-
-MIN_INPUT_SIDE_PX = 352
-"""Size down to which that input shrinks with smaller frames, which have less detail to resolve."""
+__all__ = ["make_segmenter", "match_numbers", "segmentation_weights", "write_object_labels"]
 
 
 def segmentation_weights(config: ObjectConfig) -> Weights | None:
@@ -47,10 +42,9 @@ def make_segmenter(store: Store, weights: Weights, device: str, threads: int) ->
 
     Its first use loads the network, and raises `OmniError` if the weights are unreadable.
     """
-    scaled = 32 * math.ceil(CPU_INPUT_SIDE_PX * min(store.size) / REFERENCE_SIDE_PX / 32)
-    side = min(max(scaled, MIN_INPUT_SIDE_PX), CPU_INPUT_SIDE_PX) if device == "cpu" else None
     frames = select_rows(store.frames, _list_segmented_frames(store))
-    return Segmenter(frames, partial(Sam2, weights.path, torch.device(device), side), threads)
+    side = choose_input_side(store.size) if device == "cpu" else None
+    return Segmenter(frames, partial(Sam2, weights.path, torch.device(device), side=side), threads)
 
 
 def _list_segmented_frames(store: Store) -> np.ndarray:
@@ -63,8 +57,9 @@ def write_object_labels(
     limit: int,
     stage: PartialStage,
     bar: tqdm,
+    completes: bool = False,
 ) -> None:
-    """Write or resume the labels of the given objects, or else those of the moving ones.
+    """Write or resume the labels of the given objects or else the moving ones, and their `count`.
 
     Only the key frames and those with masks are segmented. The others are filled in.
 
@@ -72,10 +67,11 @@ def write_object_labels(
         store: Store with finished masks, flow and consistency maps.
         segmenter: Result of `make_segmenter`; None if the store has complete masks.
         limit: Largest number of simultaneous automatic objects.
-        stage: Stage with the (T, h, w) uint8 array `objects` and one item per frame.
+        stage: Stage with one (T, h, w) uint8 array, and one item per frame.
         bar: Progress bar over the frames.
+        completes: Whether to label all moving objects. Otherwise, the effort map selects them.
     """
-    labels = stage.arrays["objects"]
+    (labels,) = stage.arrays.values()
     progress = LabelingProgress(store, stage, bar)
     known = _list_segmented_frames(store)
     output = select_rows(labels, known)
@@ -84,8 +80,11 @@ def write_object_labels(
     if segmenter is None or store.masks is not None:
         windows = label_given_objects(store, known, segmenter, output, stage.done[known])
     else:
+        key_store = select_key_frames(store)
+        done = stage.done[known]
+        is_selective = store.has_effort_map and not completes
         windows = label_moving_objects(
-            select_key_frames(store), segmenter, limit, stage.key, output, stage.done[known]
+            key_store, segmenter, limit, stage.key, output, done, is_selective
         )
     segmented = (known[window].tolist() for window in windows)
     for finished in chain(segmented, fill_labels(store, known, labels, stage.done)):
@@ -93,3 +92,23 @@ def write_object_labels(
         for t in finished:
             labels[t][store.read_static_surfaces(t) > 0] = 0
         progress.finish(finished)
+    stage.meta["count"] = len(list_objects(labels))
+
+
+def match_numbers(labels: np.ndarray, other: np.ndarray) -> np.ndarray:
+    """Return new numbers (256,) for labels (T, h, w), which are those of their match in `other`."""
+    overlap = np.zeros((UNKNOWN_LABEL + 1,) * 2, int)
+    for own, theirs in zip(labels, other, strict=True):
+        pairs = np.ravel_multi_index((own, theirs), overlap.shape)
+        overlap += np.bincount(pairs.ravel(), minlength=overlap.size).reshape(overlap.shape)
+        release_pages([labels, other])
+    # Without any overlap, the low numbers stay in order, and those of `other` stay unused.
+    numbers = np.arange(1, UNKNOWN_LABEL)
+    table = np.arange(UNKNOWN_LABEL + 1, dtype=np.uint8)
+    shared = overlap[1:-1, 1:-1]
+    rows, columns = linear_sum_assignment(shared, maximize=True)
+    is_match = shared[rows, columns] > 0
+    unused = numbers[np.argsort(overlap[:, 1:-1].any(0), kind="stable")]
+    table[numbers[rows[~is_match]]] = unused[~np.isin(unused, numbers[columns[is_match]])]
+    table[numbers[rows[is_match]]] = numbers[columns[is_match]]
+    return table

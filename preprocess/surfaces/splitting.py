@@ -1,12 +1,16 @@
-"""Split the plain parts of a frame into surfaces by their appearance, without regard to motion."""
+"""Find the plain parts of a frame, and split them into surfaces by their appearance alone."""
 
 import cv2
 import numpy as np
 
+from omni.geometry.coords import length, tolerance_scale
+from omni.preprocess.flow.texture import extract_texture, find_plain_pixels
 from omni.preprocess.objects.regions import find_innermost, fraction_inside, resize_mask
 from omni.preprocess.objects.segmenter import Segmenter, find_stable
+from omni.storage.codec import decode_flow, upsample_map
+from omni.storage.store import Store
 
-__all__ = ["MIN_PLAIN_FRACTION", "split_plain_area"]
+__all__ = ["MIN_PLAIN_FRACTION", "find_disturbed_area", "split_plain_area"]
 
 MAX_PROMPTS = 12
 """Number of points that are tried in a frame."""
@@ -19,6 +23,26 @@ MIN_QUALITY = 0.7
 
 MIN_PLAIN_FRACTION = 0.03
 """Plain area of a surface, as a fraction of the frame. Optical flow spans smaller ones."""
+
+MIN_FLOW_PX = 1.0
+"""Flow, at a 256 px short side, without which a plain pixel is already tracked as static."""
+
+MIN_DISTURBED_FRACTION = 0.002
+"""Part of a frame that must be plain and have such flow, for SAM 2 to be run."""
+
+
+def find_disturbed_area(
+    store: Store, t: int, known: np.ndarray | np.bool_ = np.False_
+) -> np.ndarray:
+    """Return a frame's plain area (h, w) outside `known`; none if it is small or has no flow."""
+    plain = find_plain_pixels(extract_texture(store.frames[t])) & ~known
+    if plain.mean() >= MIN_PLAIN_FRACTION:
+        threshold = MIN_FLOW_PX * tolerance_scale(store.size)
+        for k in np.flatnonzero(store.pairs[:, 0] == t).tolist():
+            flow = upsample_map(decode_flow(store.flow[k]), store.size)
+            if (plain & (length(flow) > threshold)).mean() >= MIN_DISTURBED_FRACTION:
+                return plain
+    return np.zeros_like(plain)
 
 
 def split_plain_area(segmenter: Segmenter, t: int, plain: np.ndarray) -> list[np.ndarray]:

@@ -12,25 +12,26 @@ from itertools import chain
 import numpy as np
 from tqdm import tqdm
 
-from omni.geometry.coords import length, tolerance_scale
 from omni.geometry.subsampling import evenly_spaced_indices
-from omni.preprocess.flow.texture import extract_texture, find_plain_pixels
 from omni.preprocess.objects.filling import fill_labels
 from omni.preprocess.objects.motion import MotionDetector
 from omni.preprocess.objects.progress import LabelingProgress
-from omni.preprocess.objects.regions import fraction_inside, resize_mask
+from omni.preprocess.objects.regions import FrameMask, fraction_inside, resize_mask
 from omni.preprocess.objects.segmenter import (
     Course,
-    FrameMask,
     Segmenter,
     choose_segmented_frames,
     split_shots,
 )
 from omni.preprocess.rest import RestTest
 from omni.preprocess.surfaces.judgment import SurfaceJudge
-from omni.preprocess.surfaces.splitting import MIN_PLAIN_FRACTION, split_plain_area
+from omni.preprocess.surfaces.splitting import (
+    MIN_PLAIN_FRACTION,
+    find_disturbed_area,
+    split_plain_area,
+)
 from omni.preprocess.surfaces.trimming import trim_mask
-from omni.storage.codec import decode_flow, upsample_map
+from omni.storage.effort import Need
 from omni.storage.key_frames import select_key_frames, select_rows
 from omni.storage.partial import PartialStage
 from omni.storage.store import UNKNOWN_LABEL, Store
@@ -46,12 +47,6 @@ MAX_SURFACES = 3
 MIN_MOVING_FRAMES = 2
 """Number of consecutive segmented frames that must show a surface to move. Each sees the flow to
 its neighbors, so even a brief motion appears in two."""
-
-MIN_FLOW_PX = 1.0
-"""Flow, at a 256 px short side, without which a plain pixel is already tracked as static."""
-
-MIN_DISTURBED_FRACTION = 0.002
-"""Part of a frame that must be plain and have such flow, for SAM 2 to be run."""
 
 _Masks = dict[int, np.ndarray]
 """(h, w) bool masks of one surface by segmented frame."""
@@ -155,11 +150,11 @@ class _Labeler:
         candidates: list[FrameMask] = []
         for index in evenly_spaced_indices(len(segmented), NUM_SPLIT_FRAMES):
             t = segmented[index]
-            image = self._store.frames[t]
-            plain = find_plain_pixels(extract_texture(image))
-            plain &= ~np.any([masks[t] for masks in surfaces.values()], 0)
-            if plain.mean() < MIN_PLAIN_FRACTION or not self._has_flow(t, plain):
+            if not self._store.read_needs(t, Need.PLAIN).any():
                 continue
+            image = self._store.frames[t]
+            known = np.any([masks[t] for masks in surfaces.values()], 0)
+            plain = find_disturbed_area(self._store, t, known)
             for mask in split_plain_area(self._segmenter, t, plain):
                 if not get_judge(t).is_moving(trim_mask(image, mask)):
                     candidates.append(FrameMask(t, mask))
@@ -171,16 +166,6 @@ class _Labeler:
             known = np.any([masks[candidate.t] for masks in surfaces.values()], 0)
             if fraction_inside(candidate.mask, known) < 0.5:
                 surfaces[label] = self._segmenter.follow_both_ways(candidate, segmented)
-
-    def _has_flow(self, t: int, area: np.ndarray) -> bool:
-        """Return whether any flow from a frame moves a part of an area (h, w)."""
-        store = self._store
-        threshold = MIN_FLOW_PX * tolerance_scale(store.size)
-        for k in np.flatnonzero(store.pairs[:, 0] == t).tolist():
-            flow = upsample_map(decode_flow(store.flow[k]), store.size)
-            if (area & (length(flow) > threshold)).mean() >= MIN_DISTURBED_FRACTION:
-                return True
-        return False
 
     def _write(
         self, surfaces: Mapping[int, _Masks], segmented: list[int], frames: list[int]

@@ -132,7 +132,7 @@ def test_a_shared_stage_counts_once_for_each_side(track):
     for job in track.jobs:
         stages = read_report(job.run)["preprocessing"]
         (row,) = job.read_rows()
-        assert stages.keys() == {"frames", "flow", "evidence"}
+        assert stages.keys() == {"frames", "flow", "evidence", "effort"}
         totals.append(
             sum(s["cpu_seconds"] for s in stages.values()) + row["cpu_seconds"]["predict"]
         )

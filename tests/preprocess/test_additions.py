@@ -17,7 +17,7 @@ from omni.storage.store import Store
 
 SETTINGS = """
     device=cpu data.resolution=48 flow.resolution=0 flow.workers=1 flow.max_gap=1 objects.cutouts=0
-    objects.static_surfaces=false flow.raft_resolution=128
+    objects.static_surfaces=false flow.raft_resolution=128 effort=full
 """.split()
 STAGES = {"descriptors", "appearance", "objects"}
 

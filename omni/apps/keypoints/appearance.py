@@ -59,8 +59,8 @@ def track_named_points(run: Run) -> tuple[list[str], Tracks]:
 
 
 def load_extractor(run: Run) -> DinoV2:
-    """Load the feature extractor of a run's descriptors, or raise `OmniError` if it has none."""
-    weights = None if run.store.descriptors is None else descriptor_weights(run.config.descriptors)
+    """Load the feature extractor that a run's settings name, or raise `OmniError` without one."""
+    weights = descriptor_weights(run.config.descriptors)
     if weights is None:
         raise OmniError(
             "finding points requires DINOv2 descriptors: run `omni weights get dinov2`, then "
@@ -102,20 +102,22 @@ def locate_points(
 ) -> tuple[int, KeypointMatch]:
     """Return the index of the frame that best matches the keypoints, and the matches in it."""
     store = run.store
-    assert store.descriptors is not None
     left, top = store.region.corner
     height, width = store.region.extent
     full_box = left, top, left + width, top + height
-    described = store.described_frames
-    candidates = described if frames is None else np.asarray(frames)
+    stored = store.descriptors
+    described = [] if stored is None else store.meta("descriptors").get("frames") or store.span
+    usual = described or store.key_frames[:: run.config.descriptors.stride]
+    candidates = np.asarray(usual if frames is None else frames)
+    patches = extractor.shape(store.region.extent)[1:]
     sampled = evenly_spaced_indices(len(candidates), MAX_SEARCH_FRAMES)
     coarse_results = []
     with progress_bar("looking for points", len(sampled), unit="frames") as bar:
         for t in candidates[sampled].tolist():
-            if t in described:
-                features = decode_descriptors(store.descriptors[t])
-            else:  # the stored ones are those of another frame
-                features = extractor.extract(np.array(store.frames[t]), store.descriptors.shape[2:])
+            if stored is not None and t in described:  # the others repeat another frame
+                features = decode_descriptors(stored[t])
+            else:
+                features = extractor.extract(np.array(store.frames[t]), patches)
             matches = points.find(features, full_box)
             coarse_results.append((matches.similarity.mean(), t, matches))
             bar.update()

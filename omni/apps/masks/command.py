@@ -37,7 +37,7 @@ def segment(
     """
     from omni.apps.masks.segmentation import PREVIEW_NAME, write_objects
     from omni.pipeline import check_inputs, locate_run, protect_inputs
-    from omni.storage.stage import OBJECTS
+    from omni.storage.stage import FLOW
 
     for name in ("*.png", PREVIEW_NAME):
         protect_inputs(out / name, run, video)
@@ -46,9 +46,14 @@ def segment(
     folder, source = locate_run(run, video)
     check_inputs(device=device)
     with loading_libraries():
-        from omni.pipeline import open_run
+        from omni.pipeline import is_preprocessed, open_run
+        from omni.preprocess import find_segmenter_weights
 
-    store = open_run(run, source, OBJECTS, device).store
+    if not is_preprocessed(folder, source):
+        find_segmenter_weights()  # before any work
+    opened = open_run(run, source, FLOW, device)
+    opened.find_objects(required=True)
+    store = opened.store
     if store.masks is not None:
         log.info("writing the objects that were selected for %s with --masks or --object", folder)
     labels = write_objects(out, store, source)

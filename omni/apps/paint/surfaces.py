@@ -127,6 +127,7 @@ def track_surfaces(
     index = np.full(covered.shape, -1)
     index[tracked] = np.arange(len(queries))
 
+    run.find_objects()
     objects = np.zeros(size, np.uint8) if store.objects is None else store.objects[frame]
     labels = remap_image(objects, nodes, interpolation=cv2.INTER_NEAREST)
     groups = _group_nodes(tracks, index, labels, frame, spacing)

@@ -71,7 +71,9 @@ def open_target(
         OmniError: The object is not in the frame of index `frame`.
     """
     if label_maps is None and label is None and queries is None:
-        return open_run(run, source, FLOW, device=device), None
+        opened = open_run(run, source, FLOW, device=device)
+        opened.find_objects()
+        return opened, None
     opened = open_run(run, source, FIT, device=device)
     if isinstance(queries, Path | str):
         store = opened.store

@@ -62,6 +62,8 @@ log = logging.getLogger(__name__)
 def place_grid(run: Run, stride: int, *, frame: Frames = None, **selection: Any) -> Grid:
     """Place a grid in the frames of these indices; `select_grid` takes the `selection`."""
     default_frame = run.config.output.frame
+    if selection.get("label") is not None and selection.get("masks") is None:
+        run.find_objects()
     return select_grid(run.store, lambda: run.video, stride, frame, default_frame, **selection)
 
 

@@ -15,13 +15,25 @@ from scipy.ndimage import binary_erosion
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.geometry.bilinear import sample_colors
 from omni.geometry.coords import length, pixel_centers, tolerance_scale
+from omni.geometry.labels import dilate_square
 from omni.io.tracks.api import Tracks
+from omni.storage.effort import Need
 from omni.storage.store import UNKNOWN_LABEL, Store
 from omni.tracking.original_frames import OriginalFrames
 from omni.tracking.small_objects.details import detect_details
 from omni.tracking.visibility.rules import VisibilityRules
 
-__all__ = ["Probes", "judge_tracks", "measure_areas", "place_probes", "place_small_object_probes"]
+__all__ = [
+    "MOVING_LABEL",
+    "Probes",
+    "judge_tracks",
+    "measure_areas",
+    "place_probes",
+    "place_small_object_probes",
+]
+
+MOVING_LABEL = UNKNOWN_LABEL + 1
+"""Label of all that moves against the scene, but has no mask because flow can track it."""
 
 NUM_OBJECT_POINTS = 64
 """Number of points that start together on an object."""
@@ -64,7 +76,7 @@ class Probes:
 
     Attributes:
         tracks: The tracks in every frame.
-        labels: (N,) object on which each starts, or 0 for the background.
+        labels: (N,) object on which each starts, `MOVING_LABEL`, or 0 for the background.
         claimed: (N, T) positions that the tracker took for visible, without the queries. This
             includes those that were then hidden because of their appearance.
         contradicted: (N, T) those among them whose appearance contradicts the query.
@@ -90,7 +102,8 @@ def place_probes(store: Store, usable: np.ndarray, grid: np.ndarray) -> np.ndarr
     areas = measure_areas(store) * usable[:, None]
     parts = [np.empty((0, 3), np.float32)]
     areas[:, 0] += areas[:, UNKNOWN_LABEL]
-    for label in np.flatnonzero(areas[:, :UNKNOWN_LABEL].any(0)).tolist():
+    areas[:, UNKNOWN_LABEL] = 0
+    for label in np.flatnonzero(areas.any(0)).tolist():
         area = areas[:, label]
         frames = np.flatnonzero(area >= np.median(area[area > 0]) / 2)
         firsts = np.unique(store.shots[frames], return_index=True)[1]
@@ -130,7 +143,7 @@ def judge_tracks(tracks: Tracks, rules: VisibilityRules, mismatched: np.ndarray 
     patches = np.zeros((len(queries), 9, 3), np.float32)
     for t in np.unique(starts).tolist():
         rows = starts == t
-        labels[rows] = _load_labels(store, t)[locate(origins[rows])] % UNKNOWN_LABEL
+        labels[rows] = _load_known_labels(store, t)[locate(origins[rows])]
         patches[rows] = _sample_patches(store.frames[t], origins[rows])
         # On a static surface, the flow finds the shadow that has moved on, and not the point.
         rows &= store.read_static_surfaces(t)[locate(origins)] == 0
@@ -141,7 +154,7 @@ def judge_tracks(tracks: Tracks, rules: VisibilityRules, mismatched: np.ndarray 
     side = 2 * round(MASK_TOLERANCE_PX * tolerance_scale(store.size)) + 1
     kernel = np.ones((side, side), np.uint8)
     for t in store.span:
-        shown = _load_labels(store, t)
+        shown = _load_labels(store, t) % MOVING_LABEL  # which is too rough to contradict a point
         for label in set(labels[visible[:, t]].tolist()) - {0}:
             if label in shown:  # or else segmentation has lost the object
                 rows = np.flatnonzero(visible[:, t] & (labels == label))
@@ -180,17 +193,17 @@ def _find_better_matches(
 
 
 def measure_areas(store: Store) -> np.ndarray:
-    """Count the pixels (T, 256) of each label in each frame."""
-    areas = np.zeros((store.num_frames, UNKNOWN_LABEL + 1), int)
+    """Count the pixels (T, 257) of each label in each frame."""
+    areas = np.zeros((store.num_frames, MOVING_LABEL + 1), int)
     for t in store.span:
-        areas[t] = np.bincount(_load_labels(store, t).ravel(), minlength=UNKNOWN_LABEL + 1)
+        areas[t] = np.bincount(_load_labels(store, t).ravel(), minlength=MOVING_LABEL + 1)
         store.release()
     return areas
 
 
 def _spread_queries(store: Store, label: int, t: int, grid: np.ndarray) -> np.ndarray:
     """Return queries (N, 3) on an object or on the background of a frame."""
-    mask = _load_labels(store, t) % UNKNOWN_LABEL == label
+    mask = _load_known_labels(store, t) == label
     interior = binary_erosion(mask, iterations=MASK_MARGIN_PX)
     xy = pixel_centers(store.size)[interior if interior.any() else mask]
     count = min(NUM_OBJECT_POINTS if label else NUM_BACKGROUND_POINTS, len(xy))
@@ -207,6 +220,20 @@ def _sample_patches(frame: np.ndarray, xy: np.ndarray) -> np.ndarray:
     return sample_colors(frame, xy, pixel_centers((3, 3)).reshape(-1, 2) - 1.5).astype(np.float32)
 
 
+def _load_known_labels(store: Store, t: int) -> np.ndarray:
+    labels = _load_labels(store, t)
+    return labels * (labels != UNKNOWN_LABEL)
+
+
 def _load_labels(store: Store, t: int) -> np.ndarray:
-    """Return the labels (h, w) of a frame, which are 0 in a run without objects."""
-    return np.zeros(store.size, np.uint8) if store.labels is None else store.labels[t]
+    """Return the int16 labels (h, w) of a frame: those of its masks, and `MOVING_LABEL`."""
+    masks = store.tracked_labels
+    labels = np.zeros(store.size, np.int16) if masks is None else masks[t].astype(np.int16)
+    if store.has_effort_map:
+        radius = round(MASK_TOLERANCE_PX * tolerance_scale(store.size))
+        is_apart = ~dilate_square(labels % UNKNOWN_LABEL > 0, radius)
+        moving = store.read_needs(t, Need.MOVING) & is_apart
+        if masks is not None:  # what such a subject has beside its mask is dragged flow
+            moving &= ~store.read_needs(t, Need.UNSTABLE)
+        labels[moving] = MOVING_LABEL
+    return labels

@@ -15,9 +15,11 @@ from omni.config import OptimConfig, OutputConfig
 from omni.geometry.bilinear import sample_colors
 from omni.geometry.coords import REFERENCE_SIDE_PX, pixel_centers, tolerance_scale
 from omni.io.tracks.api import Tracks
+from omni.pipeline.outputs.effort import describe_effort, measure_effort
 from omni.pipeline.outputs.interleaving import count_channels
 from omni.pipeline.outputs.keys import OutputKey, hash_output, hash_tracked_output, is_up_to_date
 from omni.pipeline.outputs.probes import (
+    MOVING_LABEL,
     Probes,
     judge_tracks,
     measure_areas,
@@ -35,6 +37,7 @@ from omni.pipeline.outputs.shares import (
 )
 from omni.pipeline.run import Run
 from omni.runtime.progress import progress_bar
+from omni.storage.effort import Need
 from omni.storage.report import record_stage
 from omni.storage.stage import QUALITY
 from omni.storage.store import Store
@@ -51,6 +54,9 @@ an occlusion."""
 
 MAX_WRONG_OBJECT = 0.4
 """Fraction of wrong tracks on an object above which there is a warning."""
+
+MAX_WRONG_MOVING = 0.25
+"""The same for the moving subjects without a mask, of which a lost one may be only a part."""
 
 MAX_WRONG_BACKGROUND = 0.04
 """Fraction of wrong tracks on the background above which there is a warning. It is low, because an
@@ -183,9 +189,11 @@ def summarize_quality(
     remedies.update(_judge_small_objects(run, *small_objects))
     remedies.update(_judge_fit(run, fit))
 
+    effort = measure_effort(store)
     lines = [
         "shares of the points, on average while they are in view",
         *_state_facts(objects, store),
+        *describe_effort(effort),
         *_describe_fit(fit, store),
     ]
     for remedy in dict.fromkeys(remedies.values()):
@@ -198,7 +206,8 @@ def summarize_quality(
         "warnings": list(remedies),
         "suggestion": "; ".join(dict.fromkeys(remedies.values())) or None,
         "frames": dict(zip(map(str, numbers), frames.round(3).tolist(), strict=True)),
-        "objects": {str(label): fate for label, fate in objects.items()},
+        "objects": {"moving" if k == MOVING_LABEL else str(k): v for k, v in objects.items()},
+        "effort": effort,
         **{f"{name}_frames": numbers[mask].tolist() for name, mask in faults.items()},
         "small_objects": dict(zip(("contradicted", "tracked"), small_objects, strict=True)),
         "summary": lines,
@@ -232,7 +241,7 @@ def _find_untracked_areas(
     run: Run, probes: Probes, states: States, last_frames: np.ndarray
 ) -> Iterator[tuple[str, str]]:
     """Yield a warning with its remedy for each lost object, and for a large uncertain area."""
-    for label in sorted(set(probes.labels.tolist()) - {0}):
+    for label in sorted(set(probes.labels.tolist()) - {0, MOVING_LABEL}):
         if is_lost_in_view(probes, run.store, label, last_frames[probes.labels == label].max()):
             warning = f"{_name(label)} is in plain view, but most of its points are lost"
             yield warning, _suggest_for_tracks(run)
@@ -262,14 +271,15 @@ def _judge_small_objects(run: Run, wrong: int, count: int) -> Iterator[tuple[str
 
 
 def _state_facts(objects: dict[int, dict[str, float]], store: Store) -> Iterator[str]:
-    labels = [label for label in objects if label]
+    labels = [label for label in objects if 0 < label < MOVING_LABEL]
     for label in labels[:MAX_LISTED]:
         yield f"{_name(label)}: {_format_shares(objects[label])}"
     if len(labels) > MAX_LISTED:
         yield f"{len(labels) - MAX_LISTED} more objects are in report.json"
-    if 0 in objects:
-        yield f"{_name(0)}: {_format_shares(objects[0])}"
-    if store.labels is None:
+    for label in (MOVING_LABEL, 0):
+        if label in objects:
+            yield f"{_name(label)}: {_format_shares(objects[label])}"
+    if not (store.has_effort_map or store.tracks_objects or store.masks is not None):
         yield "objects were not segmented, so a lost one shows only as a part of the background"
     if cuts := store.meta("frames")["cuts"]:
         numbers = _join([f"{number:.0f}" for number in store.timeline.numbers[cuts]])
@@ -308,10 +318,11 @@ def _find_problems(
             "if the detail belongs to the sensor, the optics or a fence, add --set "
             "data.remove_fixed_pattern=true; if it is ground under moving light or haze, do not",
         )
+    limits = {0: MAX_WRONG_BACKGROUND, MOVING_LABEL: MAX_WRONG_MOVING}
     wrong = {
         label: f"{fate['contradicted']:.0%} on {_name(label)}"
         for label, fate in objects.items()
-        if fate["contradicted"] > (MAX_WRONG_OBJECT if label else MAX_WRONG_BACKGROUND)
+        if fate["contradicted"] > limits.get(label, MAX_WRONG_OBJECT)
     }
     if wrong:
         warning = f"tracks lead to surfaces of another appearance: {_join(list(wrong.values()))}"
@@ -349,7 +360,7 @@ def _find_unmatched(run: Run, usable: np.ndarray) -> np.ndarray:
 
 
 def _name(label: int) -> str:
-    return f"object {label}" if label else "background"
+    return {0: "background", MOVING_LABEL: "moving subjects"}.get(label, f"object {label}")
 
 
 def _find_breaks(run: Run) -> np.ndarray:
@@ -421,4 +432,6 @@ def _suggest_for_tracks(run: Run) -> str:
     config = run.config
     if config.flow.provider == "search" and config.data.resolution < REFERENCE_SIDE_PX:
         return "these settings favor speed: try --config cpu, or --config default with a GPU"
-    return "check and pin the tracks that matter in `omni view`"
+    remedy = "check and pin the tracks that matter in `omni view`"
+    is_spared = not run.store.find_needy_frames(Need.UNSTABLE).all()
+    return f"try --set effort=full, or {remedy}" if is_spared else remedy

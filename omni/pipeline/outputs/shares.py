@@ -79,7 +79,7 @@ def find_frames_in_view(
 ) -> np.ndarray:
     """Return a mask (N, T) of the usable frames of each point's shot that show most of its object.
 
-    The frame of its query is not among them. `areas` (T, 256) is the result of `measure_areas`.
+    The frame of its query is not among them. `areas` (T, 257) is the result of `measure_areas`.
     """
     in_view = usable & (store.shots == store.shots[probes.starts, None])
     for label in set(probes.labels.tolist()) - {0}:
@@ -99,7 +99,7 @@ def count_shares(states: States, weights: np.ndarray) -> dict[str, float]:
 def weight_by_area(probes: Probes, areas: np.ndarray) -> np.ndarray:
     """Return the pixels (N,) that each point stands for, as objects have more than their share.
 
-    `areas` (T, 256) is the result of `measure_areas`.
+    `areas` (T, 257) is the result of `measure_areas`.
     """
     mean_areas = areas.mean(0)
     mean_areas[0] += mean_areas[UNKNOWN_LABEL]
@@ -111,17 +111,19 @@ def is_lost_in_view(probes: Probes, store: Store, label: int, last: int) -> bool
 
     That must hold in most of the second half of its frames, which end at `last`.
     """
-    assert store.labels is not None
+    assert store.tracked_labels is not None
     rows = probes.labels == label
     start = probes.starts[rows].min()
-    first_views = [_normalize(store.labels[start] == label, angle) for angle in range(0, 360, 10)]
+    first_views = [
+        _normalize(store.tracked_labels[start] == label, angle) for angle in range(0, 360, 10)
+    ]
     if min(measure_iou(first_views[0], view) for view in first_views) >= MIN_ROUND_IOU:
         return False  # a ball may have turned its points away
 
     late = np.arange((start + last + 1) // 2, last + 1)
     is_lost = []
     for t in late[evenly_spaced_indices(len(late), NUM_COMPARED_FRAMES)]:
-        mask = store.labels[t] == label
+        mask = store.tracked_labels[t] == label
         outline = _normalize(mask, 0)
         if max(measure_iou(outline, view) for view in first_views) >= MIN_SAME_OUTLINE_IOU:
             is_seen = probes.tracks.visible[rows, t] & ~probes.contradicted[rows, t]

@@ -14,53 +14,77 @@ from omni.correspondences.appearance.examples import Examples, choose_excerpts, 
 from omni.correspondences.appearance.metric import Metric
 from omni.pipeline.job import Job, Keys, Task
 from omni.pipeline.stages.additions import stays_without
-from omni.pipeline.stages.key_frames import estimate_key_frames
-from omni.preprocess.descriptors import descriptor_weights, resnet_weights
+from omni.pipeline.stages.descriptors import group_described_frames, resolve_extractor
+from omni.pipeline.stages.key_frames import estimate_key_frames, list_chosen_frames
+from omni.preprocess.descriptors import resnet_weights
 from omni.preprocess.features import NUM_CHANNELS, Backbone, Features, plan_cells
 from omni.preprocess.pretrained.weights import Weights, published_name
 from omni.runtime.progress import progress_bar
 from omni.runtime.threads import as_task, count_cores, run_tasks
 from omni.storage.codec import encode_descriptors
+from omni.storage.effort import Need
 from omni.storage.key_frames import select_key_frames
 from omni.storage.partial import PartialStage
 from omni.storage.stage import APPEARANCE
 
 __all__ = ["plan_appearance"]
 
+CONTEXT_FRAMES = 16
+"""Key frames before and after any trouble that are described too, because a point is sought by
+its appearance while it was still tracked."""
+
 
 def plan_appearance(job: Job, keys: Keys) -> Task:
-    """Plan the learned descriptors, if there are features and a tracker that re-detects points."""
+    """Plan the learned descriptors, if a tracker re-detects points and some frames need that."""
     config = job.config
     store = job.store
-    if not keys["descriptors"] or config.sampling.tracker != "full":
+    if config.descriptors.provider == "none" or config.sampling.tracker != "full":
         return Task(key="")
-    tracked = {**keys, "objects": ""} if config.objects.provider == "none" else keys
-    key = APPEARANCE.key(tracked, config, published_name("resnet18"))
-    if store.has("appearance", key):
-        return Task(key=key)
-    resnet = None if stays_without(job, keys, "appearance") else job.once(resnet_weights, config)
-    dinov2 = resnet and job.once(descriptor_weights, config.descriptors, None)
-    if not (resnet and dinov2):
-        return Task(key="", lacks_weights=True)
-    if store.has("descriptors", keys["descriptors"]):
-        count = len(store.described_frames)
+    chosen = list_chosen_frames(job, keys)
+    if all(store.has(name, keys[name]) for name in ("evidence", "effort") if keys[name]):
+        count = len(_choose_frames(job, chosen))
+        if not count:
+            return Task(key="")
     else:
         count = len(estimate_key_frames(job, keys)) // config.descriptors.stride
+
+    def hash_appearance(network: str) -> str:
+        return APPEARANCE.key(keys, config, network, published_name("resnet18"))
+
+    stored = store.meta("appearance").get("network", "") if store.has("appearance") else ""
+    is_new = not store.has("appearance", hash_appearance(stored))
+    if is_new and (stays_without(job, keys, "appearance") or not job.once(resnet_weights, config)):
+        return Task(key="", lacks_weights=True)
+    key, dinov2 = resolve_extractor(job, keys, "appearance", hash_appearance)
+    if not dinov2:
+        return Task(key=key, lacks_weights=not key)
+    if not (resnet := job.once(resnet_weights, config)):
+        return Task(key="", lacks_weights=True)
     shape = count, NUM_CHANNELS, *plan_cells(job.region.extent)
-    return Task(partial(_write_appearance, job, dinov2, resnet), shape, np.int8, key)
+    return Task(partial(_write_appearance, job, chosen, dinov2, resnet), shape, np.int8, key)
+
+
+def _choose_frames(job: Job, chosen: list[int]) -> list[int]:
+    """Return the frames to describe: those near trouble in their shot."""
+    store = job.store
+    frames = np.array(list(group_described_frames(job, chosen)))
+    times = store.flow_times + (store.num_frames + CONTEXT_FRAMES) * store.shots  # shots lie apart
+    troubled = np.sort(times[store.find_needy_frames(Need.TROUBLED)])
+    first = troubled.searchsorted(times[frames] - CONTEXT_FRAMES)
+    return frames[first < troubled.searchsorted(times[frames] + CONTEXT_FRAMES, "right")].tolist()
 
 
 def _write_appearance(
-    job: Job, dinov2: Weights, resnet: Weights, stage: PartialStage, bar: tqdm
+    job: Job, chosen: list[int], dinov2: Weights, resnet: Weights, stage: PartialStage, bar: tqdm
 ) -> None:
     """Store the learned descriptors of each described frame.
 
     An interrupted stage fits the same metric again, which takes a bounded time, and then describes
     the frames that are missing.
     """
-    frames = job.store.described_frames.tolist()
+    frames = _choose_frames(job, chosen)
     backbone = Backbone(dinov2, resnet, job.device)
-    metric, known = _fit_metric(job, backbone)
+    metric, known = _fit_metric(job, backbone, frames)
     pending = [t for t, is_done in zip(frames, stage.done, strict=True) if not is_done]
     rows = {t: row for row, t in enumerate(frames)}
 
@@ -79,6 +103,7 @@ def _write_appearance(
     with closing(_extract_features(job, backbone, others)) as extracted:
         for t, features in zip(others, extracted, strict=True):
             write(t, features)
+    stage.meta.update(network=dinov2.name, frames=frames)
 
 
 def _extract_features(job: Job, backbone: Backbone, frames: Sequence[int]) -> Generator[Features]:
@@ -88,10 +113,12 @@ def _extract_features(job: Job, backbone: Backbone, frames: Sequence[int]) -> Ge
     return run_tasks(backbone.extract, images, threads, 2 * threads)
 
 
-def _fit_metric(job: Job, backbone: Backbone) -> tuple[Metric, dict[int, Features]]:
+def _fit_metric(
+    job: Job, backbone: Backbone, described: list[int]
+) -> tuple[Metric, dict[int, Features]]:
     """Return the metric, and by frame the features that it was fitted to."""
     store = select_key_frames(job.store)
-    excerpts = choose_excerpts(store.described_frames, store.shots)
+    excerpts = choose_excerpts(job.store.key_frames.searchsorted(described), store.shots)
     frames = job.store.key_frames[np.concatenate(excerpts)].tolist()
     known = {}
     with progress_bar("learning appearance", len(frames), unit="frames", show=job.progress) as bar:

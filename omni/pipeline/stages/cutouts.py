@@ -26,8 +26,7 @@ log = logging.getLogger(__name__)
 
 def plan_cutout_flow(job: Job, keys: Keys) -> Task:
     """Plan the stage, whose result is no array but a folder of stores."""
-    config = job.config.objects
-    if not keys["objects"] or config.provider == "none" or not config.cutouts:
+    if not (keys["objects"] and job.config.objects.cutouts):
         return Task(key="")
     key = CUTOUTS.key(keys, job.config)
     return Task(key=key, finish=partial(_write_cutouts, job, key))

@@ -1,6 +1,6 @@
 """The descriptors stage: generic features of the frames, with which dissolves are found too."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import batched
 
@@ -12,7 +12,7 @@ from omni.pipeline.stages.additions import stays_without
 from omni.pipeline.stages.key_frames import list_chosen_frames, list_hard_cuts
 from omni.preprocess.descriptors import descriptor_weights, group_frames, load_feature_extractor
 from omni.preprocess.pretrained.dinov2 import DinoV2
-from omni.preprocess.pretrained.weights import published_name
+from omni.preprocess.pretrained.weights import Weights, published_name
 from omni.preprocess.shots import assign_shot_ids, find_dissolves
 from omni.runtime.threads import run_tasks
 from omni.storage.codec import encode_descriptors
@@ -20,12 +20,11 @@ from omni.storage.partial import PartialStage
 from omni.storage.stage import DESCRIPTORS
 from omni.storage.store import Store
 
-__all__ = ["plan_descriptors"]
+__all__ = ["group_described_frames", "plan_descriptors", "resolve_extractor"]
 
 
 def plan_descriptors(job: Job, keys: Keys) -> Task:
-    """Plan the descriptors. Finished ones of the requested network need no weights."""
-    config = job.config.descriptors
+    """Plan the descriptors, unless nothing would read them."""
     store = job.store
     chosen = list_chosen_frames(job, keys)
     finish = partial(_record_dissolves, store)
@@ -34,39 +33,68 @@ def plan_descriptors(job: Job, keys: Keys) -> Task:
         video = job.source.fingerprint, job.source.crop
         return DESCRIPTORS.key(keys, job.config, video, network, *chosen)
 
-    if store.has("descriptors"):
-        stored = store.meta("descriptors")["network"]
-        finished = stored if store.has("descriptors", hash_descriptors(stored)) else None
-    else:
-        finished = "" if stays_without(job, keys, "descriptors") else None
-    weights = job.once(descriptor_weights, config, finished)
+    if job.config.effort == "auto" and not job.config.flow.appearance_threshold:
+        has_frames = store.has("frames", keys["frames"])
+        if not (has_frames and store.meta("frames").get("may_dissolve", True)):
+            return Task(key="", finish=finish)
+    key, weights = resolve_extractor(job, keys, "descriptors", hash_descriptors)
     if weights is None:
-        is_wanted = config.provider != "none"
-        is_default = config.provider == "auto" and not config.weights
-        if not (is_wanted and finished) or (is_default and finished != published_name("dinov2")):
-            return Task(key="", lacks_weights=is_wanted, finish=finish)
-        return Task(key=hash_descriptors(finished), finish=finish)
-    key = hash_descriptors(weights.name)
-    if store.has("descriptors", key):
-        return Task(key=key, finish=finish)
+        lacks_weights = not key and job.config.descriptors.provider != "none"
+        return Task(key=key, lacks_weights=lacks_weights, finish=finish)
     extractor = job.once(load_feature_extractor, weights, job.device)
     shape = job.source.num_frames, *extractor.shape(job.region.extent)
     write = partial(_write_descriptors, job, extractor, chosen)
     return Task(write, shape, np.int8, key, finish=finish)
 
 
+def resolve_extractor(
+    job: Job, keys: Keys, stage: str, hash_stage: Callable[[str], str]
+) -> tuple[str, Weights | None]:
+    """Return the key of a stage that runs DINOv2, and the weights if it has yet to be computed.
+
+    A finished stage of the requested network needs no weights. The key is empty to skip the stage.
+
+    Args:
+        job: The inputs.
+        keys: Keys of the earlier stages.
+        stage: Name of the stage, whose metadata names the `network`.
+        hash_stage: Returns its key, given the name of a network.
+    """
+    config = job.config.descriptors
+    store = job.store
+    if store.has(stage):
+        stored = store.meta(stage).get("network", "")
+        finished = stored if store.has(stage, hash_stage(stored)) else None
+    else:
+        finished = "" if stays_without(job, keys, stage) else None
+    weights = job.once(descriptor_weights, config, finished)
+    if weights is not None:
+        key = hash_stage(weights.name)
+        return key, None if store.has(stage, key) else weights
+    is_default = config.provider == "auto" and not config.weights
+    is_other = is_default and finished != published_name("dinov2")
+    if config.provider == "none" or not finished or is_other:
+        return "", None
+    return hash_stage(finished), None
+
+
+def group_described_frames(job: Job, chosen: list[int]) -> dict[int, list[int]]:
+    """Return the frames that each described one stands for, given `list_chosen_frames`."""
+    span = job.store.span
+    keys = np.array(chosen or span)
+    cuts = keys.searchsorted(list_hard_cuts(job.store)).tolist()
+    nearest = np.rint(np.interp(span, keys, np.arange(len(keys))))
+    return {
+        int(keys[k]): list(range(*nearest.searchsorted([group[0], group[-1] + 1])))
+        for k, group in group_frames(len(keys), cuts, job.config.descriptors.stride).items()
+    }
+
+
 def _write_descriptors(
     job: Job, extractor: DinoV2, chosen: list[int], stage: PartialStage, bar: tqdm
 ) -> None:
     """Describe one frame of each group; see `group_frames`."""
-    cuts = list_hard_cuts(job.store)
-    stride = job.config.descriptors.stride
-    keys = np.array(chosen or job.store.span)
-    nearest = np.rint(np.interp(job.store.span, keys, np.arange(len(keys))))
-    groups = {
-        int(keys[k]): list(range(*nearest.searchsorted([group[0], group[-1] + 1])))
-        for k, group in group_frames(len(keys), keys.searchsorted(cuts).tolist(), stride).items()
-    }
+    groups = group_described_frames(job, chosen)
 
     def read_batches() -> Iterator[dict[int, np.ndarray]]:
         images = zip(groups, job.enhanced_source.read(np.array([*groups])), strict=True)

@@ -47,6 +47,7 @@ def fit_field(
     config: Config,
     long_tracks: LongTrackFiles,
     cluster: Cluster | None = None,
+    logs_images: bool = True,
 ) -> None:
     """Complete the fit of a run unless it is up to date, and record the stage in its report.
 
@@ -55,6 +56,7 @@ def fit_field(
         config: Settings of the run.
         long_tracks: Result of `compute_long_tracks`.
         cluster: Cluster to use instead of this machine.
+        logs_images: Whether TensorBoard gets images of the field, besides its curves.
 
     Raises:
         Interrupted: A stop signal was received. Every window in training is saved first.
@@ -65,7 +67,7 @@ def fit_field(
     if is_fit_finished(checkpoint, key):
         log.info("the fit is up to date")
         return
-    fit = Fit(config, checkpoint, plan_windows(store, config), long_tracks, key)
+    fit = Fit(config, checkpoint, plan_windows(store, config), long_tracks, key, logs_images)
     device = choose_device(config.device)
     with lock_run(store.run), record_stage(store.run, FIT.name, key) as record:
         reset_timing(store.run, QUALITY.name)  # It describes the previous fit.
@@ -82,6 +84,7 @@ class Fit:
         windows: Frames of each window.
         long_tracks: Stored long tracks of the video.
         key: Key of the fit.
+        logs_images: Whether TensorBoard gets images of the field.
     """
 
     config: Config
@@ -89,6 +92,7 @@ class Fit:
     windows: Sequence[range]
     long_tracks: LongTrackFiles
     key: str
+    logs_images: bool = True
 
     def make_trainer(self, store: Store, device: torch.device, index: int = 0) -> Trainer:
         """Read the long tracks of a window, and initialize its field unless it is saved.
@@ -163,7 +167,8 @@ class Fit:
         with Summaries(self._get_log_folder(index), self.config, step) as summaries:
             trainer = self.make_trainer(store, device, index)
             trainer.on_scalars = summaries.log_scalars
-            trainer.on_images = summaries.log_images
+            if self.logs_images:
+                trainer.on_images = summaries.log_images
             trainer.run()
 
     def _get_log_folder(self, index: int) -> Path:

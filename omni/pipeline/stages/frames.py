@@ -14,7 +14,7 @@ from omni.pipeline.job import Job, Keys, Labels, Task, hash_frames
 from omni.preprocess.fixed_layer.detection import Layers
 from omni.preprocess.fixed_layer.fence import write_fence
 from omni.preprocess.fixed_layer.removal import leaves_residue
-from omni.preprocess.shots import assign_shot_ids, find_discontinuities
+from omni.preprocess.shots import assign_shot_ids, find_discontinuities, may_dissolve
 from omni.runtime.threads import map_in_order
 from omni.storage.manifest import serialize_raster, serialize_timeline
 from omni.storage.partial import PartialStage
@@ -54,6 +54,7 @@ def _write_frames(job: Job, stage: PartialStage, bar: tqdm) -> None:
     # A cutout moves with its object.
     cuts, jumps = ([], []) if job.parent else find_discontinuities(frames)
     stage.meta.update(jumps=jumps, cuts=cuts, shots=assign_shot_ids(frames, cuts))
+    stage.meta["may_dissolve"] = not job.parent and may_dissolve(frames)
 
 
 def _record_video(job: Job) -> None:

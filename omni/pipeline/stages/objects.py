@@ -1,9 +1,7 @@
 """The stages of SAM 2: the plain surfaces, and the given objects or else the moving ones."""
 
 import logging
-from dataclasses import replace
 
-import numpy as np
 from tqdm import tqdm
 
 from omni.io.masks import is_partial
@@ -13,12 +11,10 @@ from omni.preprocess.objects.segmenter import Segmenter
 from omni.preprocess.objects.stage import make_segmenter, segmentation_weights, write_object_labels
 from omni.preprocess.pretrained.weights import Weights, published_name
 from omni.preprocess.surfaces.stage import write_surface_labels
-from omni.runtime.memory import release_pages
 from omni.storage.partial import PartialStage
-from omni.storage.stage import GIVEN_OBJECTS, OBJECTS, SURFACES
-from omni.storage.store import UNKNOWN_LABEL
+from omni.storage.stage import GIVEN_OBJECTS, LABELS, OBJECTS, SURFACES
 
-__all__ = ["plan_objects", "plan_surfaces"]
+__all__ = ["plan_labels", "plan_objects", "plan_surfaces"]
 
 log = logging.getLogger(__name__)
 
@@ -37,7 +33,7 @@ def plan_surfaces(job: Job, keys: Keys) -> Task:
 
 
 def plan_objects(job: Job, keys: Keys) -> Task:
-    """Plan the labels of the objects in every frame."""
+    """Plan the labels of the objects that guide the tracking, in every frame."""
     key, weights = _plan_segmentation(job, keys)
     if not key:
         return Task(key="", lacks_weights=job.config.objects.provider != "none")
@@ -45,17 +41,22 @@ def plan_objects(job: Job, keys: Keys) -> Task:
     def write(stage: PartialStage, bar: tqdm) -> None:
         segmenter = job.once(_load_segmenter, job, weights) if weights else None
         write_object_labels(job.store, segmenter, job.config.objects.limit, stage, bar)
-        found: set[int] = set()
-        for labels in stage.arrays["objects"]:
-            found.update(np.unique(labels).tolist())
-            release_pages(stage.arrays.values())
-        kind = "selected" if keys["masks"] else "moving"
-        log.info("%s objects found: %d", kind, len(found - {0, UNKNOWN_LABEL}))
+        if keys["masks"] or not keys["effort"]:
+            kind = "selected" if keys["masks"] else "moving"
+            log.info("%s objects found: %d", kind, stage.meta["count"])
+        else:
+            log.info("moving objects that need a mask: %d", stage.meta["count"])
 
     def release_network() -> None:
         job.memo.pop(_load_segmenter, None)
 
     return Task(write, (job.source.num_frames, *job.size), key=key, finish=release_network)
+
+
+def plan_labels(job: Job, keys: Keys) -> Task:
+    """Keep the result of `omni.pipeline.labeling` while it is up to date."""
+    key = LABELS.key(keys, job.config)
+    return Task(key=key if job.store.has(LABELS.name, key) else "")
 
 
 def _load_segmenter(job: Job, weights: Weights) -> Segmenter:
@@ -64,8 +65,7 @@ def _load_segmenter(job: Job, weights: Weights) -> Segmenter:
 
 
 def _hash_surfaces(job: Job, keys: Keys) -> str:
-    config = job.config.objects
-    if keys["masks"] or config.provider == "none" or not config.static_surfaces:
+    if keys["masks"] or not job.config.objects.static_surfaces:
         return ""
     return SURFACES.key(keys, job.config, published_name("sam2"))
 
@@ -74,14 +74,11 @@ def _plan_segmentation(job: Job, keys: Keys) -> tuple[str, Weights | None]:
     """Return the key of the objects, and SAM 2's weights if they or the surfaces need them."""
     store = job.store
     config = job.config.objects
-    if job.needs_objects:
-        config = replace(config, provider="sam2")
+    if config.provider == "none":
+        return "", None
     surfaces = _hash_surfaces(job, keys)
     stage = GIVEN_OBJECTS if keys["masks"] else OBJECTS
     key = stage.key({**keys, "surfaces": surfaces}, job.config, published_name("sam2"))
-    if config.provider == "none":  # keep the labels that an application has asked for
-        is_kept = store.has("objects", key) and not store.tracks_objects
-        return key if is_kept else "", None
     is_finished = store.has("objects", key) and (not surfaces or store.has("surfaces", surfaces))
     if is_finished or (keys["masks"] and job.once(_has_complete_masks, job)):
         return key, None

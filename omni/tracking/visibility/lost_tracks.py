@@ -91,7 +91,7 @@ def _is_under_other_object(
     scene: SceneAnalysis, queries: np.ndarray, times: np.ndarray, xy: np.ndarray
 ) -> np.ndarray:
     """Return a mask of the positions (N, M, 2) on another labeled object than their query's."""
-    labels = scene.store.labels
+    labels = scene.store.tracked_labels
     if labels is None or not len(queries):
         return np.zeros(xy.shape[:2], bool)
 

@@ -3,6 +3,7 @@
 import * as corrections from "./corrections.js";
 import { byId, hasCommandKey } from "./dom.js";
 import { exportTracks } from "./export.js";
+import { findObjects } from "./following.js";
 import { clampToFrame } from "./geometry.js";
 import { bindKeyboard } from "./keyboard.js";
 import { saveOutput } from "./layer_editor.js";
@@ -47,6 +48,7 @@ const TRACK_COMMANDS = [
   { keys: ["h"], button: "hide", run: () => corrections.setVisibleFromHere(false) },
   { keys: ["v"], button: "show", run: () => corrections.setVisibleFromHere(true) },
   { keys: ["delete", "backspace"], button: "reject", run: corrections.rejectSelected },
+  { button: "find-objects", run: findObjects },
   { button: "export", run: exportTracks },
 ];
 

@@ -2,14 +2,14 @@
 //
 // If a run has other frames, the server refuses these requests, and runs.js opens it again.
 
-import { getJson } from "./api.js";
+import { getJson, send } from "./api.js";
 import { reloadComparedTracks } from "./comparison.js";
 import { showEditCount } from "./corrections.js";
 import { releaseError, reportErrors } from "./dom.js";
 import { layerEditor } from "./layer_editor.js";
 import { showOptions } from "./panes.js";
 import { fetchChangedRun } from "./queries.js";
-import { enqueue } from "./queue.js";
+import { enqueue, enqueueAction } from "./queue.js";
 import { state } from "./state.js";
 
 export async function followChanges() {
@@ -33,6 +33,15 @@ export async function followRun({ info }) {
   showEditCount();
 }
 
+/** Segment the objects that tracking has done without, and offer them in the filter. */
+export function findObjects() {
+  return enqueueAction("Finding objects…", async () => {
+    await send("objects", null);
+    await updateInfo(state, true);
+    await fetchChangedRun();
+  }, "Objects not found");
+}
+
 async function followLayers({ info }) {
   const { edits } = await getJson("changes");
   if (info !== state.info || JSON.stringify(edits) === JSON.stringify(info.edits)) return;
@@ -53,10 +62,10 @@ async function followComparison() {
 async function updateInfo(pane, hasChanged) {
   const { info } = pane;
   if (!info || !hasChanged && info.sources.includes("field")) return false;
-  const { sources, imported, labels, draft } = await getJson("info", {}, pane);
+  const { sources, imported, labels, lacksObjects, draft } = await getJson("info", {}, pane);
   if (info !== pane.info || pane !== state && pane !== state.comparison) return false;
   const hasOtherSources = String(sources) !== String(info.sources);
-  Object.assign(info, { sources, imported, labels, draft });
+  Object.assign(info, { sources, imported, labels, lacksObjects, draft });
   showOptions(pane);
   return hasOtherSources;
 }

@@ -60,7 +60,7 @@ async function showPoster(pane) {
 /** List in the toolbar what a pane's run offers, and use the preferred source or else the default. */
 export function showOptions(pane) {
   const id = pane === state ? "source" : "compare-source";
-  const { sources, imported, labels, formats } = pane.info;
+  const { sources, imported, labels, lacksObjects, formats } = pane.info;
   pane.source = sources.includes(pane.preferredSource) ? pane.preferredSource : sources[0];
   setOptions(id, sources, SOURCE_LABELS);
   chooseOption(id, pane.source);
@@ -68,6 +68,7 @@ export function showOptions(pane) {
   if (pane !== state) return;
   setOptions("stored", ["stored", ...imported ? ["imported"] : [], "clicked only"]);
   setOptions("object-filter", ["all", ...labels]);
+  byId("find-objects").hidden = !lacksObjects;
   setOptions("format", formats);
 }
 

@@ -20,7 +20,7 @@ from omni.preprocess.pretrained.resnet import ResNet
 from scripts.synthetic.clip import make_clip
 
 CELLS = 20, 30
-SETTINGS = "threads=1 flow.workers=1 objects.provider=none descriptors.stride=2".split()
+SETTINGS = "threads=1 flow.workers=1 objects.provider=none descriptors.stride=2 effort=full".split()
 
 
 def test_the_metric_ignores_the_channels_that_change_along_a_track():

@@ -189,7 +189,7 @@ def test_segment_labels_a_draft_run_and_keeps_its_tracks(sam2, capsys):
     assert all(iou(masks[t] > 0, true_labels(t) > 0) > 0.8 for t in range(6))
     assert len(open_video("out/preview.mp4")) == 6
     run, label = omni.load("run"), masks[0][28, 30]
-    assert run.store.has("objects") and not run.store.pending
+    assert run.store.has("labels") and not run.store.pending
     np.testing.assert_array_equal(run.tracks([[0, 28, 30]]).tracks, before.tracks)
 
     assert RunApi(run.folder).info()["labels"] == [0, 1, 2]

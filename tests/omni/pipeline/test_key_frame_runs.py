@@ -189,7 +189,7 @@ def test_interrupted_preprocessing_resumes_with_the_same_result(run, tmp_path, m
         preprocess_video(run.video.path, tmp_path / "run", config="cpu", overrides=NO_OBJECTS)
     store = preprocess_video(tmp_path / "run").store
     np.testing.assert_array_equal(store.flow.values, run.store.flow.values)
-    assert len(calls) <= 2 * (CLIP.num_frames + len(store.pairs)) + 10
+    assert len(calls) <= 3 * CLIP.num_frames + 2 * len(store.pairs) + 10
 
 
 @pytest.mark.parametrize("index", [0, -1])

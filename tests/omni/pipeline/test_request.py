@@ -209,6 +209,7 @@ def test_dissolves_follow_the_descriptors_that_find_them(weights_of_the_user, mo
     if not (weights := weights_of_the_user["dinov2"]):
         pytest.skip("needs the published weights: omni weights get dinov2")
     monkeypatch.setattr("omni.pipeline.stages.descriptors.find_dissolves", lambda *_: [2])
+    monkeypatch.setattr("omni.pipeline.stages.frames.may_dissolve", lambda _: True)
     for setting, has_cut in (
         ("provider=none", False),
         (f"weights={weights.path}", True),

@@ -72,7 +72,7 @@ def test_every_function_exists_and_follows_its_inputs():
 
 
 def test_an_added_stage_runs_only_when_it_is_out_of_date(add_stage, monkeypatch):
-    assert preprocess() == {"frames", "flow", "evidence"}
+    assert preprocess() == {"frames", "flow", "evidence", "effort"}
     tracks_key = declarations.TRACKS.key(Store("run").keys, omni.Config())
     stage = add_stage("SHARPNESS")
     assert preprocess() == {"sharpness"}
@@ -83,7 +83,7 @@ def test_an_added_stage_runs_only_when_it_is_out_of_date(add_stage, monkeypatch)
     assert declarations.TRACKS.key(run.store.keys, omni.Config()) == tracks_key
 
     assert preprocess() == set()
-    assert preprocess("flow.cycle_threshold=1") == {"evidence"}
+    assert preprocess("flow.cycle_threshold=1") == {"evidence", "effort"}
     assert "sharpness" in preprocess("flow.cycle_threshold=1", "data.resolution=16")
     monkeypatch.setitem(vars(stage), "version", 2)
     assert preprocess("flow.cycle_threshold=1", "data.resolution=16") == {"sharpness"}

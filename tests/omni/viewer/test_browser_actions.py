@@ -202,6 +202,15 @@ def test_the_warnings_of_an_export_are_shown_beside_it(page):
     assert page.is_hidden("#export-warnings") and page.is_hidden("#warnings")
 
 
+def test_objects_that_the_run_lacks_are_found_on_request(page):
+    open_points(page, "0,21,41;0,10,2")
+    assert page.is_visible("#find-objects")
+    page.click("#find-objects")
+    page.wait_for_selector("#find-objects", state="hidden")
+    assert omni.load(page.run, device="cpu").store.has("labels")
+    assert page.locator("#object-filter option").all_text_contents() == ["all", "0", "1"]
+
+
 def test_review_stays_within_the_filters(page):
     labels = omni.load(page.run, device="cpu").store.labels
     open_points(page, "0,21,41;0,49,41;0,49,69;0,10,2;0,85,126", selected="")

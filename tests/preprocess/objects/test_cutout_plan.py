@@ -20,7 +20,7 @@ def plan(write_store, tmp_path, monkeypatch):
         pairs = [(t + k, t + 1 - k) for t in range(NUM_FRAMES - 1) for k in (0, 1)]
         flows = {p: np.full((24, 24, 2), 10 * (p[0] in unreliable), np.float32) for p in pairs}
         store = write_store(tmp_path, np.zeros((*labels.shape, 3), np.uint8), pairs, flows)
-        monkeypatch.setattr(type(store), "objects", labels)
+        monkeypatch.setattr(type(store), "tracked_objects", labels)
         return [(cutout.frames[0], cutout.frames[-1]) for cutout in plan_cutouts(store, 2)]
 
     return plan
@@ -43,7 +43,7 @@ def test_only_a_deep_shadow_is_removed_from_a_cutout(write_store, tmp_path, monk
     frames = np.uint8(texture * np.where(is_shaded, shade, 1))
     pairs = [(t + k, t + 1 - k) for t in range(6) for k in (0, 1)]
     store = write_store(tmp_path, frames, pairs, {p: np.zeros((48, 48, 2), "f4") for p in pairs})
-    monkeypatch.setattr(type(store), "objects", np.ones(frames.shape[:3], np.uint8))
+    monkeypatch.setattr(type(store), "tracked_objects", np.ones(frames.shape[:3], np.uint8))
     render = make_cutout_renderer(Cutout(1, np.arange(7), np.zeros((7, 2)), np.ones(7)), store)
     lit, half_lit, dark = (render(t, frames[t].repeat(2, 0).repeat(2, 1)) for t in (0, 3, 6))
 

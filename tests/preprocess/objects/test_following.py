@@ -5,7 +5,8 @@ import torch
 from footage import SIZE, pan
 
 from omni.preprocess.objects.following import PartHistory, follow_parts
-from omni.preprocess.objects.segmenter import FrameMask, Segmenter
+from omni.preprocess.objects.regions import FrameMask
+from omni.preprocess.objects.segmenter import Segmenter
 from omni.preprocess.pretrained.sam2 import Sam2
 from omni.preprocess.pretrained.weights import find_weights
 

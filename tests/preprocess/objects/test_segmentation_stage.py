@@ -22,7 +22,7 @@ from omni.storage.partial import PartialStage
 
 SETTINGS = """
     data.resolution=0 flow.provider=dis flow.workers=1 flow.max_gap=1 descriptors.provider=none
-    objects.cutouts=0
+    objects.cutouts=0 effort=full
 """.split()
 
 SIDE_PX = 224
@@ -57,7 +57,7 @@ def iou(first, second):
 @pytest.fixture
 def encoded(sam2, monkeypatch):
     """Use a small SAM 2 input and short windows; return a growing list of the encoded images."""
-    monkeypatch.setattr("omni.preprocess.objects.stage.CPU_INPUT_SIDE_PX", SIDE_PX)
+    monkeypatch.setattr("omni.preprocess.objects.crops.CPU_INPUT_SIDE_PX", SIDE_PX)
     monkeypatch.setattr("omni.preprocess.pretrained.sam2.GPU_INPUT_SIDE_PX", SIDE_PX)
     monkeypatch.setattr("omni.preprocess.objects.segmenter.MAX_WINDOW_FRAMES", 6)
     images, embed = [], Sam2.embed

@@ -56,7 +56,7 @@ class Removal:
         field = self._run.optional_field
         store = self._store
         objects = [self._read_given_objects] if self._others else []
-        objects += [] if store.labels is None else [self._read_run_objects]
+        objects += [] if self._run.find_objects() is None else [self._read_run_objects]
         by_flow = {}
         unseen = {}
         with spool_frames(video.native_frames(), len(video)) as frames:

@@ -24,7 +24,7 @@ from omni.io.mask_arrays import MaskSource
 from omni.io.video.source import VideoSource
 from omni.pipeline import Run, open_run, require_label
 from omni.preprocess import Objects, resolve_masks
-from omni.storage.stage import FLOW, OBJECTS
+from omni.storage.stage import FLOW
 from omni.storage.store import UNKNOWN_LABEL
 from omni.tracking import EditLog, get_labels
 from omni.viz.selection import save_selection
@@ -204,12 +204,11 @@ def _read_run_objects(
     Raises:
         OmniError: The run cannot be opened, or it has no object with the given `label`.
     """
-    store = open_run(run, source, FLOW, device).store
+    opened = open_run(run, source, FLOW, device)
+    opened.find_objects(required=label is None and opened.store.labels is None)
     if label is not None:
-        require_label(get_labels(store), label)
-    elif store.labels is None:
-        store = open_run(run, source, OBJECTS, device).store
-    return PackedLabels(read_run_labels(store))
+        require_label(get_labels(opened.store), label)
+    return PackedLabels(read_run_labels(opened.store))
 
 
 def _keep_selected(label_maps: Mapping[int, np.ndarray], label: int | None) -> PackedLabels:

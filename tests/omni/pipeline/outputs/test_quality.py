@@ -36,7 +36,7 @@ def assess(write_store, tmp_path, monkeypatch):
             flows[pair][region] = 3 * bool(set(pair) & set(broken))
         store = write_store(tmp_path, frames, pairs, flows)
         store.manifest["video"]["frames"]["numbers"] = list(range(1001, 1013))
-        monkeypatch.setattr(type(store), "labels", labels)
+        monkeypatch.setattr(type(store), "tracked_labels", labels)
         monkeypatch.setattr(type(store), "damaged_frames", np.isin(range(12), damaged))
         monkeypatch.setattr(Run, "store", store)
         (tmp_path / "report.json").unlink(missing_ok=True)  # these stores share their keys

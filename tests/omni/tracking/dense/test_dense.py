@@ -120,7 +120,7 @@ def test_a_labeled_pixel_between_the_corners_is_tracked_itself(predictor, build,
     labels = np.zeros((store.num_frames, *store.size), np.uint8)
     labels[FRAME, 1, 1] = 1
     predictor.tracks(query)  # loads the long tracks without the labels
-    monkeypatch.setattr(type(store), "labels", labels)
+    monkeypatch.setattr(type(store), "tracked_labels", labels)
     dense = build(grid_stride=1).tracks(query)
     np.testing.assert_allclose(dense.sigma, build().tracks(query).sigma, rtol=1e-4)
 

@@ -88,7 +88,7 @@ def test_point_that_vanishes_at_once_is_reported(store, predictor, caplog, monke
     tracks.tracks[0, 1:] += 1000 * (reason == "leaves")
     labels = np.zeros(store.frames.shape[:3], np.uint8)
     labels[1:] = 2 if reason == "covered" else 255
-    monkeypatch.setattr(type(store), "labels", labels)
+    monkeypatch.setattr(type(store), "tracked_labels", labels)
     lost = warn_about_lost_tracks(
         tracks.select_times(np.arange(3)) if reason == "few times" else tracks,
         predictor.rules.scene,
