@@ -202,7 +202,9 @@ def test_the_warnings_of_an_export_are_shown_beside_it(page):
     assert page.is_hidden("#export-warnings") and page.is_hidden("#warnings")
 
 
-def test_objects_that_the_run_lacks_are_found_on_request(page):
+def test_objects_that_the_run_lacks_are_found_on_request(page, monkeypatch):
+    for module in "omni.viewer.api", "omni.pipeline.labeling":  # its masks leave nothing to find
+        monkeypatch.setattr(f"{module}.lacks_objects", lambda store: not store.has("labels"))
     open_points(page, "0,21,41;0,10,2")
     assert page.is_visible("#find-objects")
     page.click("#find-objects")
