@@ -36,7 +36,7 @@ export async function followRun({ info }) {
 /** Segment the objects that tracking has done without, and offer them in the filter. */
 export function findObjects() {
   return enqueueAction("Finding objects…", async () => {
-    await send("objects", null);
+    await send("objects", null, {}, state);
     await updateInfo(state, true);
     await fetchChangedRun();
   }, "Objects not found");
