@@ -12,6 +12,7 @@ of more distant frames. Fast camera motion also changes the content, but only a 
 loses detail and then regains it.
 """
 
+from functools import cache
 from itertools import pairwise
 from typing import NamedTuple
 
@@ -158,6 +159,7 @@ def find_dissolves(frames: np.ndarray, descriptors: np.ndarray, cuts: list[int])
         _FLASH_FILTER_FRAMES,
     )
     dissolves: list[int] = []
+    get_details = cache(lambda: _measure_detail(frames))
     threshold = (
         min(_MAX_DISSOLVE_SIMILARITY, _MAX_DISSOLVE_SIMILARITY_RATIO * np.quantile(similarity, 0.9))
         if len(similarity)
@@ -171,7 +173,7 @@ def find_dissolves(frames: np.ndarray, descriptors: np.ndarray, cuts: list[int])
             if _descriptor_similarity(descriptors[t], descriptors[after])
             >= _descriptor_similarity(descriptors[t], descriptors[before])
         )
-        if _is_blend(_measure_detail(frames), start):
+        if _is_blend(get_details(), start):
             dissolves.append(start)
         disjoint = (pairs[:, 0] >= after) | (pairs[:, 1] <= before)
         pairs = pairs[disjoint]

@@ -60,7 +60,7 @@ MAX_CYCLE_ERROR_PX = 1.0
 """Forward-backward error beyond which a point has no match."""
 
 MIN_SUBJECT_CELLS = 16
-"""Area of a subject. Smaller things get no mask, and are followed in the original frames."""
+"""Area of a subject. Smaller objects get no mask, and are followed in the original frames."""
 
 MIN_RELATIVE_AREA = 0.15
 """Its area relative to the largest one of the frame. It excludes shadows and errors of the flow."""

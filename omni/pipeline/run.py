@@ -28,7 +28,6 @@ from omni.io.protection import ProtectedInputs
 from omni.io.tracks.api import Tracks
 from omni.io.tracks.queries import Queries, apply_order, read_valid_queries
 from omni.io.video.source import VideoSource
-from omni.pipeline.labeling import complete_objects
 from omni.pipeline.stages.matches import load_matches
 from omni.pipeline.stored import LongTrackReader, open_fit
 from omni.pipeline.videos import open_source_video, open_tracked_video
@@ -447,6 +446,8 @@ class Run:
             OmniError: They are required, but SAM 2 is unavailable, or the run is in use or not
                 writable.
         """
+        from omni.pipeline.labeling import complete_objects  # which queries can do without
+
         complete_objects(self.store, self.config, str(self.device), required)
         return self.store.labels
 

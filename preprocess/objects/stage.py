@@ -14,7 +14,6 @@ from omni.preprocess.objects.crops import choose_input_side
 from omni.preprocess.objects.filling import fill_labels
 from omni.preprocess.objects.given import label_given_objects, list_annotated_frames
 from omni.preprocess.objects.progress import LabelingProgress
-from omni.preprocess.objects.regions import list_objects
 from omni.preprocess.objects.segmenter import Segmenter
 from omni.preprocess.pretrained.sam2 import Sam2
 from omni.preprocess.pretrained.weights import Weights, find_weights, optional_weights
@@ -59,7 +58,7 @@ def write_object_labels(
     bar: tqdm,
     completes: bool = False,
 ) -> None:
-    """Write or resume the labels of the given objects or else the moving ones, and their `count`.
+    """Write or resume the labels of the given objects, or else those of the moving ones.
 
     Only the key frames and those with masks are segmented. The others are filled in.
 
@@ -92,7 +91,6 @@ def write_object_labels(
         for t in finished:
             labels[t][store.read_static_surfaces(t) > 0] = 0
         progress.finish(finished)
-    stage.meta["count"] = len(list_objects(labels))
 
 
 def match_numbers(labels: np.ndarray, other: np.ndarray) -> np.ndarray:

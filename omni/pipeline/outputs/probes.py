@@ -154,7 +154,7 @@ def judge_tracks(tracks: Tracks, rules: VisibilityRules, mismatched: np.ndarray 
     side = 2 * round(MASK_TOLERANCE_PX * tolerance_scale(store.size)) + 1
     kernel = np.ones((side, side), np.uint8)
     for t in store.span:
-        shown = _load_labels(store, t) % MOVING_LABEL  # which is too rough to contradict a point
+        shown = _load_masks(store, t)  # `MOVING_LABEL` is too rough to contradict a point
         for label in set(labels[visible[:, t]].tolist()) - {0}:
             if label in shown:  # or else segmentation has lost the object
                 rows = np.flatnonzero(visible[:, t] & (labels == label))
@@ -220,6 +220,12 @@ def _sample_patches(frame: np.ndarray, xy: np.ndarray) -> np.ndarray:
     return sample_colors(frame, xy, pixel_centers((3, 3)).reshape(-1, 2) - 1.5).astype(np.float32)
 
 
+def _load_masks(store: Store, t: int) -> np.ndarray:
+    """Return the tracked labels (h, w) of a frame, which are 0 in a run without any."""
+    masks = store.tracked_labels
+    return np.zeros(store.size, np.uint8) if masks is None else masks[t]
+
+
 def _load_known_labels(store: Store, t: int) -> np.ndarray:
     labels = _load_labels(store, t)
     return labels * (labels != UNKNOWN_LABEL)
@@ -227,13 +233,12 @@ def _load_known_labels(store: Store, t: int) -> np.ndarray:
 
 def _load_labels(store: Store, t: int) -> np.ndarray:
     """Return the int16 labels (h, w) of a frame: those of its masks, and `MOVING_LABEL`."""
-    masks = store.tracked_labels
-    labels = np.zeros(store.size, np.int16) if masks is None else masks[t].astype(np.int16)
+    labels = _load_masks(store, t).astype(np.int16)
     if store.has_effort_map:
         radius = round(MASK_TOLERANCE_PX * tolerance_scale(store.size))
         is_apart = ~dilate_square(labels % UNKNOWN_LABEL > 0, radius)
         moving = store.read_needs(t, Need.MOVING) & is_apart
-        if masks is not None:  # what such a subject has beside its mask is dragged flow
+        if store.tracked_labels is not None:  # beside its mask, such a subject only drags flow
             moving &= ~store.read_needs(t, Need.UNSTABLE)
         labels[moving] = MOVING_LABEL
     return labels

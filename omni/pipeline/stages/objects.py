@@ -7,6 +7,7 @@ from tqdm import tqdm
 from omni.io.masks import is_partial
 from omni.pipeline.job import Job, Keys, Task
 from omni.pipeline.stages.additions import stays_without
+from omni.preprocess.objects.regions import list_objects
 from omni.preprocess.objects.segmenter import Segmenter
 from omni.preprocess.objects.stage import make_segmenter, segmentation_weights, write_object_labels
 from omni.preprocess.pretrained.weights import Weights, published_name
@@ -41,6 +42,7 @@ def plan_objects(job: Job, keys: Keys) -> Task:
     def write(stage: PartialStage, bar: tqdm) -> None:
         segmenter = job.once(_load_segmenter, job, weights) if weights else None
         write_object_labels(job.store, segmenter, job.config.objects.limit, stage, bar)
+        stage.meta["count"] = len(list_objects(stage.arrays["objects"]))
         if keys["masks"] or not keys["effort"]:
             kind = "selected" if keys["masks"] else "moving"
             log.info("%s objects found: %d", kind, stage.meta["count"])

@@ -7,6 +7,7 @@ import pytest
 from footage import SIZE, pan
 from locks import lock_in_other_process
 from plain_table import preprocess_table, render_table
+from stopping import interrupted_at
 
 import omni
 from omni.config import load_config, presets
@@ -20,7 +21,6 @@ from omni.preprocess.pretrained.dinov2 import DinoV2
 from omni.preprocess.pretrained.sam2 import Sam2
 from omni.preprocess.pretrained.weights import Weights
 from omni.storage.effort import Need, plan_need_cells
-from omni.storage.partial import PartialStage
 
 SETTINGS = """
     data.resolution=0 flow.provider=dis flow.workers=1 flow.max_gap=4 flow.key_frame_motion=0
@@ -102,18 +102,10 @@ def test_the_decision_and_the_appearance_model_stay_near_the_trouble(tmp_path, e
     assert np.array_equal(start.read_array("effort")[:4], store.read_array("effort")[:4])
 
 
-def test_an_interrupted_decision_resumes_to_the_same_map(tmp_path, monkeypatch):
+def test_an_interrupted_decision_resumes_to_the_same_map(tmp_path):
     frames, _ = render(10, boiling=range(10))
     expected = preprocess(tmp_path / "whole", frames, *NO_NETWORKS).read_array("effort")
-    mark_done = PartialStage.mark_done
-
-    def interrupt(stage, item):
-        if "effort" in stage.arrays and item == 5:
-            raise KeyboardInterrupt
-        mark_done(stage, item)
-
-    with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
-        patch.setattr(PartialStage, "mark_done", interrupt)
+    with interrupted_at("effort", 5):
         preprocess(tmp_path / "parts", frames, *NO_NETWORKS)
     assert np.array_equal(
         preprocess(tmp_path / "parts", frames, *NO_NETWORKS).read_array("effort"), expected

@@ -3,13 +3,13 @@
 import numpy as np
 import pytest
 from plain_table import NUM_FRAMES, SETTINGS, Table, preprocess_table, render_table
+from stopping import interrupted_at
 
 import omni
 from omni.preprocess.objects.motion import MotionDetector
 from omni.preprocess.rest import RestTest
 from omni.preprocess.surfaces.judgment import SurfaceJudge
 from omni.preprocess.surfaces.trimming import trim_mask
-from omni.storage.partial import PartialStage
 
 
 @pytest.fixture
@@ -76,20 +76,12 @@ def test_a_surface_that_moves_later_is_never_static(tmp_path, short_windows, spe
 
 
 @pytest.mark.slow
-def test_an_interrupted_stage_resumes_to_the_same_labels(tmp_path, short_windows, monkeypatch):
+def test_an_interrupted_stage_resumes_to_the_same_labels(tmp_path, short_windows):
     def find_labels(name):
         store = preprocess_table(tmp_path / name, render_table(), "objects.provider=sam2")
         return [store.read_static_surfaces(t) for t in store.span]
 
-    mark_done = PartialStage.mark_done
-
-    def interrupt(stage, item):
-        if "surfaces" in stage.arrays and item == 7:
-            raise KeyboardInterrupt
-        mark_done(stage, item)
-
-    with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
-        patch.setattr(PartialStage, "mark_done", interrupt)
+    with interrupted_at("surfaces", 7):
         find_labels("resumed")
     expected = find_labels("whole")
     assert np.any(expected)

@@ -72,16 +72,16 @@ def resolve_selection(
     """
     clicks = parse_clicks(objects, source, masks)
     store = None
-    has_point = any(click.is_point for click in clicks)
-    if has_point and is_preprocessed(folder, source):
-        run = folder
-    elif has_point and run is not None:
-        find_segmenter_weights()
-        on_validated()
-    if has_point and run is not None:
-        opened = open_run(run, source, FLOW, device)
-        opened.find_objects()
-        store = opened.store
+    if any(click.is_point for click in clicks):
+        if is_preprocessed(folder, source):
+            run = folder
+        elif run is not None:
+            find_segmenter_weights()
+            on_validated()
+        if run is not None:
+            opened = open_run(run, source, FLOW, device)
+            opened.find_objects()
+            store = opened.store
     matches = {} if store is None else match_known_objects(store, clicks)
     if store is None or not matches:
         return Selection(resolve_masks(masks, objects, source, folder, device) or {})
