@@ -41,13 +41,12 @@ CHAIN_FRAMES = 8
 REACH_FRAMES = 2 * CHAIN_FRAMES
 """Distance from a frame to the farthest one that its decision reads."""
 
-MAX_LOST_FRACTION = 0.22
+MAX_LOST_FRACTION = 0.25
 """Share of a subject's chains that may end without strict consistency. It is low, because the legs
 of a walking animal are a small part of it."""
 
-MAX_UNMASKED_FRACTION = 0.6
-"""That share, up to which the appearance model gives most of their gain. Above it, a mask adds up
-to twenty points."""
+MAX_UNMASKED_FRACTION = 0.3
+"""That share, above which lost points need a mask to stay with their subject."""
 
 MAX_LOST_SCENE_FRACTION = 0.3
 """Share of the static scene's chains that may end without any consistency, as in a blurred pan or

@@ -15,7 +15,7 @@ class Need(IntFlag):
     Attributes:
         MOVING: Something moves against the scene. It needs nothing yet.
         TROUBLED: Flow loses many of the points here. They need the appearance model.
-        UNSTABLE: It loses most points of a subject, or cannot be trusted on it. That needs a mask.
+        UNSTABLE: It loses yet more of a subject, or cannot be trusted on it. That needs a mask.
         PLAIN: Flow moves a plain area that may be at rest. It needs the masks of the surfaces.
     """
 
