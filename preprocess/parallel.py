@@ -1,4 +1,4 @@
-"""Process the items of a stage on a thread pool, recording progress so that it can resume."""
+"""Process the items of a stage in parallel, recording progress so that it can resume."""
 
 import time
 from collections.abc import Callable, Sequence
@@ -7,8 +7,7 @@ from contextlib import closing
 import numpy as np
 from tqdm import tqdm
 
-from omni.runtime.cores import count_usable_cores
-from omni.runtime.threads import count_threads, run_tasks, torch_threads
+from omni.runtime.threads import count_cores, run_tasks
 from omni.storage.partial import PartialStage
 
 __all__ = ["run_items", "worker_count"]
@@ -18,8 +17,8 @@ _FLUSH_INTERVAL_S = 10.0
 
 
 def worker_count(workers: int) -> int:
-    """Return `workers` if positive, otherwise the number of cores available to this process."""
-    return workers if workers > 0 else count_usable_cores()
+    """Return `workers` if positive, otherwise the number of cores."""
+    return workers if workers > 0 else count_cores()
 
 
 def run_items(
@@ -46,11 +45,9 @@ def run_items(
     """
     _raise_mmap_threshold()
     last_flush = time.monotonic()
-    cores = count_threads()
 
     def run(group: Sequence[int]) -> Sequence[int]:
-        with torch_threads(cores):  # the workers take turns in a network, which can use all cores
-            work(group)
+        work(group)
         return group
 
     for level in levels:

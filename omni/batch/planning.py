@@ -13,11 +13,12 @@ from omni.correspondences.imported.external_tracker import resolve_tracker
 from omni.errors import OmniError
 from omni.io.protection import ProtectedInputs
 from omni.io.tables.reading import read_table
-from omni.pipeline.discarding import check_discards
+from omni.pipeline.notices import leaves_out_options, refuse_accidental_loss
+from omni.pipeline.runner import plan_command
 from omni.pipeline.videos import default_folder
 from omni.preprocess.objects.clicks import Click
 from omni.runtime.files import remove
-from omni.storage.layout import RunPaths
+from omni.storage.layout import RunPaths, see_work_in_progress
 
 __all__ = ["plan_batch", "read_task_list"]
 
@@ -108,11 +109,14 @@ def _review_run(batch: Batch, clip: Task) -> None:
         remove(paths.outcome)
     if not paths.is_run or batch.overwrite:
         return
-    try:
-        inputs = batch.open_clip(clip, "cpu")  # this machine need not have the jobs' device
-    except OmniError:  # its job reports that, without stopping the others
-        return
-    check_discards(inputs)
+    with see_work_in_progress():
+        try:
+            inputs = batch.open_clip(clip, "cpu")  # this machine need not have the jobs' device
+            plan = plan_command(inputs) if leaves_out_options(inputs) else None
+        except OmniError:  # its job reports that, without stopping the others
+            return
+        if plan:
+            refuse_accidental_loss(plan)
 
 
 def _locate_run(video: Path, runs: Path, frames: str = "") -> Path:

@@ -3,7 +3,7 @@
     RUN/predictions/METHOD-MODE-KEY.npz    tracks
     RUN/predictions/METHOD-MODE-KEY.json   time per stage
 
-KEY hashes the inputs, the settings, the weights, and the versions of the stages and of omni. It
+KEY hashes the inputs, the weights, and the declarations of all stages that lead to the tracks. It
 needs no stored stage, so a prediction stays valid after the flow and the fit are deleted.
 """
 
@@ -16,7 +16,6 @@ from pathlib import Path
 from typing import Any, cast, get_args
 
 import numpy as np
-import torch
 
 import omni
 from omni.config import Config, parse_config
@@ -38,7 +37,7 @@ from omni.pipeline.stages.correspondences import compute_long_tracks
 from omni.runtime.device import choose_device
 from omni.runtime.files import make_folder, read_json, write_atomic
 from omni.runtime.hashing import digest, digest_files
-from omni.runtime.threads import torch_threads
+from omni.runtime.threads import limit_cores
 from omni.storage.layout import RunPaths
 from omni.storage.stage import DENSE, UNFITTED_TRACKS
 from omni.storage.store import UNKNOWN_LABEL, Store
@@ -51,9 +50,6 @@ __all__ = [
     "predict_queries",
     "predict_tracks",
 ]
-
-_FIT_SETTINGS = ("seed", "model", "sampling", "loss", "optim")
-"""Settings that the keys of the stages cover, as far as they affect a method."""
 
 
 @dataclass(frozen=True)
@@ -133,19 +129,18 @@ class PredictionCache:
                 f"{len(source)} frames are read from {video}, but its ground truth has {length}: "
                 "use the whole clip, without data.start, data.stop, data.stride or data.frames"
             )
-        ignored = "threads", "device", *_FIT_SETTINGS
-        settings = {k: v for k, v in experiment.settings.items() if k not in ignored}
-        settings["flow"] = settings["flow"] | {"workers": 0, "provider": ""}  # see `resolved`
         files = sorted(Path(masks).iterdir()) if masks else []
         labels = [file.name for file in files], digest_files(*files)
-        self._input_key = digest(source.fingerprint, settings, experiment.resolved, labels)
+        self._input_key = digest(source.fingerprint, experiment.resolved, labels)
 
     def locate(self, method: str, mode: Mode) -> Path:
         """Return the path of a prediction, which may not exist yet."""
         points = sample_queries(self.truth, mode).query_points.tolist()
         stage = DENSE if method in FITTED_METHODS else UNFITTED_TRACKS
         config = self.experiment.config
-        key = stage.key({}, config, omni.__version__, self._input_key, points, self.truth.size)
+        config = replace(config, flow=replace(config.flow, provider="auto"))  # see `resolved`
+        inputs = omni.__version__, self._input_key, points, self.truth.size
+        key = stage.hash_declarations(config, inputs)
         return RunPaths(self.folder).predictions / f"{method}-{mode}-{key}.npz"
 
     def load(self, method: str, mode: Mode) -> tuple[Tracks, dict[str, Any]] | None:
@@ -236,10 +231,8 @@ def predict_clip(experiment: Experiment, video: str, truth: str, masks: str, fol
     config = experiment.config
     if RunPaths(folder).matches.exists():
         raise OmniError(f"{folder} holds another tracker's matches: choose another folder with -o")
-    threads = config.threads or torch.get_num_threads()
-    config = replace(config, flow=replace(config.flow, workers=config.flow.workers or threads))
     missing = cache.list_missing()
-    with torch_threads(threads):
+    with limit_cores(config.threads):
         run = _preprocess_clip(experiment, config, video, masks, folder).uncorrected()
         if any(method == "track" for method, _ in missing):
             compute_long_tracks(run.store, run.config)  # outside the time of a prediction

@@ -3,7 +3,6 @@
 import logging
 import time
 import traceback
-from dataclasses import replace
 from pathlib import Path
 from typing import Literal
 
@@ -16,7 +15,7 @@ from omni.pipeline.optimize import execute
 from omni.runtime.files import remove
 from omni.runtime.isolation import isolate
 from omni.runtime.memory import available_memory
-from omni.runtime.threads import torch_threads
+from omni.runtime.threads import limit_cores
 from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run
 from omni.storage.store import Store
@@ -98,16 +97,12 @@ def _attempt_clip(batch: Batch, clip: Task, threads: int) -> bool:
 def _run_command(batch: Batch, clip: Task, threads: int) -> str:
     """Run the batch's command on a clip; return the error message, or "" on success."""
     try:
-        with torch_threads(threads):
+        with limit_cores(threads):
             if batch.command == "benchmark":
                 experiment = Experiment(**batch.experiment)
                 predict_clip(experiment, clip.video, clip.queries, clip.masks, Path(clip.run))
             else:
-                inputs = batch.open_clip(clip)
-                # The share of the cores belongs to this job, and not to the saved request.
-                flow = replace(inputs.config.flow, workers=inputs.config.flow.workers or threads)
-                inputs = replace(inputs, config=replace(inputs.config, flow=flow))
-                isolate(execute)(inputs, overwrite=batch.overwrite)
+                isolate(execute)(batch.open_clip(clip), overwrite=batch.overwrite)
     except OmniError as error:
         return str(error)
     except Exception as error:  # one clip must not stop the others

@@ -34,6 +34,9 @@ def main(args: list[str] | None = None) -> None:
     logging.getLogger("omni").setLevel(logging.INFO)  # Libraries stay at WARNING.
     # Keep idle OpenMP threads from spinning. This must be set before torch is imported.
     os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")
+    # Public calls limit BLAS to one thread, but can neither save starting its threads nor reach
+    # Apple's Accelerate.
+    os.environ |= {"OPENBLAS_NUM_THREADS": "1", "VECLIB_MAXIMUM_THREADS": "1"}
     # Run operations that Apple GPUs lack on the CPU. Torch also reads this on import.
     os.environ.setdefault("PYTORCH_ENABLE_MPS_FALLBACK", "1")
     if isinstance(sys.stdout, io.TextIOWrapper):

@@ -102,13 +102,11 @@ def visualize(
     with loading_libraries():
         from omni.apps import stabilize as stabilization
         from omni.pipeline.loading import load
-        from omni.pipeline.outputs import previews
+        from omni.pipeline.outputs import preview_files, previews
         from omni.viz.tracks import draw_tracks, value_colors
 
     if out is None:
-        loaded = load(run, device=device, video=video)
-        previews.write_previews(loaded)
-        previews.update_dense_video(loaded)
+        preview_files.renew_previews(load(run, device=device, video=video))
         print_result(RunPaths(run).overlay)
         return
     trail = 12 if trail is None else trail

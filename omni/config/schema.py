@@ -107,7 +107,7 @@ class FlowConfig:
     max_gap: Annotated[Int, Field(ge=1, le=1 << 20)] = 32
     """Longest gap between paired frames, in key frames. Ignored if flow.pairs is exhaustive."""
     workers: Annotated[Int, Field(ge=0, le=1024)] = 0
-    """Number of threads for DIS and flow refinement; 0 uses one per core."""
+    """Largest number of frame pairs that are computed at once; 0 allows one per core."""
     cycle_threshold: Annotated[Float, Field(ge=1e-3, le=1e3)] = 1.5
     """Largest forward-backward error of a reliable correspondence, in processing pixels."""
     appearance_threshold: Annotated[Float, Field(ge=0, le=0.99)] = 0.0
@@ -336,7 +336,7 @@ class Config:
     device: str = "auto"
     """Compute device: auto, cpu, cuda, cuda:N or mps."""
     threads: Annotated[Int, Field(ge=0, le=1024)] = 0
-    """CPU cores for fitting and track prediction; 0 uses as many as PyTorch does by default."""
+    """CPU cores for all stages and queries; 0 uses as many as PyTorch does by default."""
     effort: Literal["auto", "full"] = "full"
     """Where the expensive work is done. auto sharpens DIS flow where it is rough, and runs the
     networks where and when flow loses a subject. full does all of it in every frame."""

@@ -7,8 +7,7 @@ from pathlib import Path
 
 from omni.errors import DamagedError, OmniError
 from omni.io.video.source import VideoSource, open_video, select_frames, select_region
-from omni.pipeline.inputs import Inputs
-from omni.pipeline.job import hash_frames
+from omni.pipeline.inputs import Inputs, hash_frames
 from omni.runtime import files
 from omni.storage.layout import RunPaths
 from omni.storage.manifest import read_manifest, read_source_record

@@ -7,11 +7,12 @@ result: for the baselines, and for exported motion vectors.
 import logging
 
 from omni.pipeline.job import Job
-from omni.pipeline.preprocessing import Preprocessing, keep_only_flow
+from omni.pipeline.plan import Plan
+from omni.pipeline.preprocessing import complete_store, keep_only_flow, list_stages_up_to
 from omni.pipeline.run import Run
 from omni.pipeline.saved_request import read_request
 from omni.storage.lock import lock_run, wait_for_turn
-from omni.storage.stage import EVIDENCE
+from omni.storage.stage import EVIDENCE, FLOW
 from omni.storage.store import Store
 
 __all__ = ["open_full_flow"]
@@ -34,8 +35,8 @@ def open_full_flow(run: Run, adjacent_only: bool = False) -> Store:
     saved = read_request(run.folder)
     provider = saved.flow_provider if saved else ""
     with wait_for_turn(folder), lock_run(folder):
-        job = Job(run.video, Store.create(folder), config, flow_provider=provider)
-        preprocessing = Preprocessing(job, last=EVIDENCE)
-        if not job.store.has("flow", preprocessing.keys["flow"]):
+        stages = list_stages_up_to(EVIDENCE)
+        plan = Plan(Job(run.video, Store.create(folder), config, stages, flow_provider=provider))
+        if plan.steps[FLOW].is_written:
             log.info("computing the full flow of every frame, which %s keeps", folder)
-        return preprocessing.complete_all()
+        return complete_store(plan)

@@ -9,21 +9,20 @@ from omni.cluster.api import Cluster
 from omni.config import Config
 from omni.errors import DamagedError
 from omni.io.video.source import VideoSource
-from omni.pipeline.job import hash_frames
 from omni.pipeline.request import Command, Request
 from omni.pipeline.saved_request import SavedRequest
 from omni.storage.layout import RunPaths
-from omni.storage.stage import (
-    CUTOUTS,
-    FIT,
-    FOR_TRACKING_ONLY,
-    Stage,
-    list_preprocessing,
-    list_stages,
-)
+from omni.storage.recipe import Stage
+from omni.storage.stage import CUTOUTS, FIT, FOR_TRACKING_ONLY, FRAMES, list_stages
 from omni.storage.store import Store
 
-__all__ = ["Inputs"]
+__all__ = ["Inputs", "hash_frames"]
+
+
+def hash_frames(source: VideoSource, config: Config) -> str:
+    """Return the key of the stored frames of a video."""
+    size = source.region(config.data.resolution).size
+    return FRAMES.key({}, config, source.fingerprint, source.crop, size)
 
 
 @dataclass(frozen=True)
@@ -45,7 +44,6 @@ class Inputs:
         keeps_matches: Whether the stored imported tracks stand in for their file or tracker.
         earlier_request: The options that the run had saved before this command.
         overwrite: Whether results may be discarded, or replaced by worse ones.
-        kept: The `stages` that stay as an earlier release has made them.
         needs: How much of the preprocessing the command needs; see `is_preprocessed`.
         is_temporary: Whether the run is deleted afterward, so that advice about it is of no use.
     """
@@ -64,7 +62,6 @@ class Inputs:
     keeps_matches: bool = False
     earlier_request: Request = field(default_factory=Request)
     overwrite: bool = False
-    kept: frozenset[Stage] = frozenset()
     needs: Stage = CUTOUTS
     is_temporary: bool = False
 
@@ -75,14 +72,14 @@ class Inputs:
 
     @property
     def stages(self) -> list[Stage]:
-        """The stages of the command in the order of execution."""
+        """The stages of the command, each after its inputs."""
         skipped = () if self.needs == CUTOUTS else FOR_TRACKING_ONLY
-        return [stage for stage in list_preprocessing() if stage not in skipped] + [
+        return [
             stage
             for stage in list_stages()
-            if stage.run
-            and self.command in stage.commands
-            and (not stage.option or getattr(self.request, stage.option))
+            if self.command in stage.commands
+            and stage not in skipped
+            and all(getattr(self.request, name) for name in stage.requires)
         ]
 
     @property

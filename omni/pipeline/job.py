@@ -1,69 +1,39 @@
-"""The input of a preprocessing stage, `Job`, and its plan, `Task`."""
+"""`Job`, the inputs and the shared state of the stages of one video."""
 
-from collections.abc import Callable, Hashable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
-from functools import cached_property
 from typing import Any
 
 import numpy as np
-from numpy.typing import DTypeLike
-from tqdm import tqdm
 
 from omni.cluster.api import Cluster
 from omni.config import Config
 from omni.geometry.coords import resize_frame
 from omni.geometry.region import Region
 from omni.io.video.source import VideoSource
+from omni.pipeline.inputs import Inputs, hash_frames
+from omni.pipeline.run import Run
+from omni.pipeline.task import Result
 from omni.preprocess.fixed_layer.detection import Layers, detect_layers
 from omni.preprocess.fixed_layer.removal import remove_fixed_layer
+from omni.preprocess.windows import plan_windows
 from omni.runtime.device import choose_device
-from omni.runtime.threads import count_threads
-from omni.storage.partial import PartialStage
+from omni.runtime.threads import LockedMemo, count_threads, locked_property
+from omni.storage.layout import RunPaths
+from omni.storage.recipe import Stage
 from omni.storage.report import record_stage
-from omni.storage.stage import FRAMES
+from omni.storage.settings import read_settings
+from omni.storage.stage import FIT
 from omni.storage.store import Store
 
-__all__ = ["Job", "Keys", "Labels", "Task", "count_network_threads", "hash_frames"]
+__all__ = ["Job", "Labels", "count_network_threads"]
 
 Labels = dict[int, np.ndarray]
 """`(H, W)` uint8 object labels by frame index."""
 
-Keys = Mapping[str, str]
-"""Key of each earlier stage by name; empty if the stage is skipped."""
-
 NETWORK_THREAD_BYTES = 256 << 20
 """Memory of a thread that runs SAM 2 or DINOv2 on one frame."""
-
-
-@dataclass(frozen=True)
-class Task:
-    """The result of `Stage.plan(job, keys)`: the array of a stage, and how to write it.
-
-    That function changes nothing. It is called before any stage runs, so that missing weights or
-    disk space are reported at once, and again whenever an earlier stage has changed the store. Its
-    last task is carried out. Until then, the earlier results may be missing, and `shape` a guess.
-
-    Attributes:
-        write: Function that fills the array, advances the progress bar, and marks each finished
-            item. It is called unless the stage is up to date, which is when it may be None.
-        shape: Shape of the array.
-        dtype: Its type.
-        key: Key of the stage, or "" to skip it. By default, the declaration alone determines it.
-        offsets: First row of each frame pair and the total, if the items are pairs instead of rows.
-        scratch_bytes: Disk space that `write` needs besides the array.
-        lacks_weights: Whether the settings ask for the stage, but its weights are unavailable.
-        finish: Function that is called afterward, even if the stage is skipped or up to date.
-    """
-
-    write: Callable[[PartialStage, tqdm], None] | None = None
-    shape: tuple[int, ...] = ()
-    dtype: DTypeLike = np.uint8
-    key: str | None = None
-    offsets: Sequence[int] | None = None
-    scratch_bytes: int = 0
-    lacks_weights: bool = False
-    finish: Callable[[], None] = lambda: None
 
 
 def count_network_threads(device: str) -> int:
@@ -71,52 +41,98 @@ def count_network_threads(device: str) -> int:
     return count_threads(NETWORK_THREAD_BYTES) if device == "cpu" else 1
 
 
-def hash_frames(source: VideoSource, config: Config) -> str:
-    """Return the key of the stored frames of a video."""
-    size = source.region(config.data.resolution).size
-    return FRAMES.key({}, config, source.fingerprint, source.crop, size)
-
-
 @dataclass(frozen=True, eq=False)
 class Job:
-    """The inputs of the preprocessing of one video.
+    """The inputs of some stages of a video, which several threads may use at once.
 
     Attributes:
-        source: Video to preprocess.
+        video: The video, or None if it is gone but fully preprocessed.
         store: Store to write, which has the results of the earlier stages.
         config: Settings of the run.
+        stages: The stages to complete, each after its inputs.
         labels: Given masks, which may be empty. None stands for the stored masks of these frames.
         progress: Whether to show progress bars.
-        cluster: Connected cluster that estimates the flow, if any.
+        cluster: Connected cluster, if any.
         flow_provider: What `flow.provider=auto` stands for, if that has already been chosen.
-        is_timed: Whether to record the time of each stage in the run's report.
         keeps_networks: Whether a run that went on without a network must stay without it.
-        may_lose_networks: Whether to drop an outdated stage whose weights are unavailable.
+        overwrite: Whether a result may be replaced by a worse one.
+        command: The command, which the stages after the preprocessing need; see `inputs`.
         parent: Job of the whole video if this is a cutout, which is a single enhanced shot.
-        memo: Results of `once` by function and arguments.
+        memo: Results of `once`, which cutouts share.
+        results: Where each planned stage is stored.
+        completed: The stages that have run, or have been found to need no work.
+        byproducts: Values that a stage leaves in memory, to save a later one time.
     """
 
-    source: VideoSource
+    video: VideoSource | None
     store: Store
     config: Config
+    stages: Sequence[Stage] = ()
     labels: Labels | None = field(default_factory=dict)
     progress: bool = True
     cluster: Cluster | None = None
     flow_provider: str = ""
-    is_timed: bool = False
     keeps_networks: bool = False
-    may_lose_networks: bool = False
+    overwrite: bool = False
+    command: Inputs | None = None
     parent: Job | None = None
-    memo: dict[Callable, dict[tuple, Any]] = field(default_factory=dict)
+    memo: LockedMemo = field(default_factory=LockedMemo)
+    results: dict[Stage, Result] = field(default_factory=dict, init=False)
+    completed: set[Stage] = field(default_factory=set, init=False)
+    byproducts: dict[Stage, Any] = field(default_factory=dict, init=False)
 
     def once[Value](self, function: Callable[..., Value], *arguments: Hashable) -> Value:
         """Call a function that loads a network or warns, which repeated plans must not repeat."""
-        results = self.memo.setdefault(function, {})
-        if arguments not in results:
-            results[arguments] = function(*arguments)
-        return results[arguments]
+        return self.memo.get((function, *arguments), lambda: function(*arguments))
 
-    @cached_property
+    def read(self, stage: Stage) -> Any:
+        """Load the result of an input, such as an array, `Tracks` or the path of another file."""
+        return self.results[stage].read(self, stage)
+
+    def is_ready(self, stage: Stage) -> bool:
+        """Return whether the inputs of a stage are complete, as far as this job completes them."""
+        return all(each in self.completed or each not in self.stages for each in stage.sources)
+
+    def keeps_settings(self, stage: Stage) -> bool:
+        """Return whether the run has saved the same settings for a stage as the job has."""
+        saved = read_settings(self.store.run)
+        keys = self.store.keys
+        return saved is not None and stage.key(keys, saved) == stage.key(keys, self.config)
+
+    def has_several_windows(self, stage: Stage) -> bool:
+        """Return whether two stages that track queries would evict each other's cached window."""
+        is_known = stage in self.stages and self.is_ready(stage)
+        return is_known and len(plan_windows(self.store, self.config)) > 1
+
+    @property
+    def source(self) -> VideoSource:
+        """The video, which the preprocessing always has."""
+        assert self.video is not None
+        return self.video
+
+    @property
+    def inputs(self) -> Inputs:
+        """The inputs of the command, which the later stages always have."""
+        assert self.command is not None
+        return self.command
+
+    @property
+    def paths(self) -> RunPaths:
+        """Locations of the run's files."""
+        return RunPaths(self.store.run)
+
+    @locked_property
+    def run(self) -> Run:
+        """The run, for the stages after the preprocessing. It has a fit only if the job has."""
+        self.memo.clear()  # which holds the networks
+        self.store.release()
+        self.store.check()
+        inputs = self.inputs
+        run = Run(inputs.folder, inputs.saved_config, self.config.device, self.video)
+        run.adopt_store(self.store)
+        return run if FIT in self.stages else run.without_fit()
+
+    @locked_property
     def region(self) -> Region:
         """Processed region of the video."""
         return self.source.region(self.config.data.resolution)
@@ -126,7 +142,7 @@ class Job:
         """Processing size (h, w)."""
         return self.region.size
 
-    @cached_property
+    @locked_property
     def device(self) -> str:
         """Device for the networks."""
         return str(choose_device(self.config.device))
@@ -136,23 +152,23 @@ class Job:
         """Number of frames that a network may process at once."""
         return count_network_threads(self.device)
 
-    @cached_property
+    @locked_property
     def enhanced_source(self) -> VideoSource:
         """The video `with_contrast`, and without any fixed layer that is removed."""
         video = self.with_contrast
         return remove_fixed_layer(video, self.store.folder) if self.removes_layer else video
 
-    @cached_property
+    @locked_property
     def with_contrast(self) -> VideoSource:
         """The video with its contrast enhanced if needed."""
         return self.source if self.parent else self.source.contrast_enhanced()
 
-    @cached_property
+    @locked_property
     def layers(self) -> Layers:
         """Whether the video seems to have a fixed layer."""
         return Layers.ONE if self.parent else detect_layers(self.with_contrast)
 
-    @cached_property
+    @locked_property
     def removes_layer(self) -> bool:
         """Whether a layer that is fixed in the image is removed from the frames."""
         if (setting := self.config.data.remove_fixed_pattern) != "auto":
@@ -171,7 +187,7 @@ class Job:
             self.store.update_manifest(**entries)
 
     def time_stage(self, name: str, key: str) -> AbstractContextManager[object]:
-        """Record the time of a block that works on a stage, if the job `is_timed`."""
-        if not self.is_timed:
+        """Record the time of a block that works on a stage of a command's preprocessing."""
+        if self.command is None:
             return nullcontext()
         return record_stage(self.store.run, name, key, section="preprocessing")

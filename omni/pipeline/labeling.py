@@ -69,7 +69,7 @@ def _write_labels(store: Store, config: Config, device: str) -> None:
             raise OmniError(f"another command has changed {store.run}: run this one again")
         if not current.has(LABELS.name, key):
             _segment(current, config, device, key)
-    store.manifest.update(current.manifest)
+    store.manifest = current.manifest
 
 
 def _segment(store: Store, config: Config, device: str, key: str) -> None:

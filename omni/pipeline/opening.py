@@ -16,8 +16,9 @@ from omni.pipeline.videos import (
 )
 from omni.runtime.device import choose_device
 from omni.storage.layout import RunPaths
+from omni.storage.recipe import Stage
 from omni.storage.settings import apply_thread_limit, inference_device, resolve_settings
-from omni.storage.stage import CUTOUTS, FIT, Stage
+from omni.storage.stage import CUTOUTS, FIT
 from omni.storage.store import Store
 
 __all__ = ["open_run"]
@@ -63,7 +64,9 @@ def open_run(
             device=device,
         )
         # An application adds stages to the stored frames, even if omni would now read them anew.
-        config = execute(replace(inputs, video=source), needs=preprocessing).config
+        if not RunPaths(folder).has_previous:
+            inputs = replace(inputs, video=source)
+        config = execute(inputs, needs=preprocessing).config
     if needs == FIT:
         return load(folder, device=device, video=source)
     apply_thread_limit(config)

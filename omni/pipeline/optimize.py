@@ -15,26 +15,32 @@ from omni.io.tracks.queries import apply_order
 from omni.io.video.arrays import VideoData
 from omni.io.video.cache import cache_frames
 from omni.pipeline.corrections import prepare_corrections, settle_corrections
-from omni.pipeline.discarding import check_discards, discard_unwanted
 from omni.pipeline.inputs import Inputs
+from omni.pipeline.notices import (
+    announce_upgrade,
+    confirm_upgrade,
+    refuse_accidental_loss,
+    warn_about_outdated_outputs,
+)
 from omni.pipeline.outputs.logs import update_logs
-from omni.pipeline.outputs.outdated import warn_about_outdated_outputs
+from omni.pipeline.outputs.quality import log_quality
+from omni.pipeline.plan import Plan, Verdict
 from omni.pipeline.prechecks import require_run
 from omni.pipeline.request import OPTIONS, Command, parse_key
 from omni.pipeline.run import Run
-from omni.pipeline.runner import plan_preprocessing, run_stages
-from omni.pipeline.saved_request import convert_options, write_request
-from omni.pipeline.upgrading import announce_upgrade, confirm_upgrade, find_kept_stages
+from omni.pipeline.runner import plan_command, run_stages
+from omni.pipeline.saved_request import convert_options
 from omni.pipeline.validation import open_inputs
 from omni.pipeline.videos import locate_video
 from omni.preprocess.pretrained.weights import retry_downloads
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.cuda_builds import find_driver_fault
 from omni.runtime.files import make_folder
-from omni.storage.layout import RunPaths
+from omni.runtime.threads import limit_cores
+from omni.storage.layout import RunPaths, see_work_in_progress
 from omni.storage.lock import lock_run
-from omni.storage.settings import save_settings
-from omni.storage.stage import CUTOUTS, Stage
+from omni.storage.recipe import Stage
+from omni.storage.stage import CUTOUTS, QUALITY
 
 __all__ = ["Video", "execute", "fit", "optimize", "preprocess_video", "track"]
 
@@ -153,28 +159,40 @@ def execute(inputs: Inputs, *, overwrite: bool = False, needs: Stage = CUTOUTS) 
         log.warning("%s: %s. Continuing on the CPU", *fault)
     folder = inputs.folder
     make_folder(folder)
-    with lock_run(folder), cache_frames(inputs.video) as video:
+    with (
+        lock_run(folder),
+        see_work_in_progress(),
+        limit_cores(inputs.config.threads),
+        cache_frames(inputs.video) as video,
+    ):
         inputs = replace(inputs, video=video, overwrite=overwrite, needs=needs)
-        inputs = replace(inputs, kept=find_kept_stages(inputs))
+        plan = plan_command(inputs)
         if not overwrite:
-            check_discards(inputs)
+            refuse_accidental_loss(plan)
+        plan.check()
         prepare_corrections(inputs)
-        # This checks the weights and the disk space, without which the run must stay as it is.
-        preprocessing = plan_preprocessing(inputs)
-        announce_upgrade(inputs)
-        discard_unwanted(inputs)
-        save_settings(folder, inputs.saved_config)
-        write_request(folder, inputs.saved)
-        run = run_stages(inputs, preprocessing)
-        confirm_upgrade(inputs)
-        settle_corrections(inputs)
-        if not inputs.kept:  # both would take the kept results for outdated ones
-            if inputs.command != "preprocess" and not inputs.is_temporary:
-                update_logs(run)
-            warn_about_outdated_outputs(run, inputs)
+        announce_upgrade(plan)
+        run_stages(plan)
+        run = plan.job.run
+        _report(plan)
     return (
         run if run.fitted else Run(folder, inputs.saved_config, inputs.config.device, inputs.video)
     )
+
+
+def _report(plan: Plan) -> None:
+    """Conclude a command whose stages are complete."""
+    job = plan.job
+    inputs = job.inputs
+    spared = plan.select(Verdict.SPARED)
+    if QUALITY in job.stages and QUALITY not in spared:
+        log_quality(job.read(QUALITY), is_brief=inputs.is_temporary)
+    confirm_upgrade(plan)
+    settle_corrections(inputs)
+    if not spared:  # both would take these results for outdated ones
+        if inputs.command != "preprocess" and not inputs.is_temporary:
+            update_logs(job.run)
+        warn_about_outdated_outputs(plan)
 
 
 def _run_command(

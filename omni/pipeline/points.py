@@ -251,6 +251,6 @@ def _track_video(inputs: Inputs, placement: _Placement, meter: _Meter, index: in
     with report_stages(meter.follow(index, 1 - share)):
         run = execute(inputs)
     if placement.spacing is None:
-        return Tracks.load(locate_tracks(run)[0])
+        return Tracks.load(locate_tracks(run))
     with report_stages(meter.follow(index + 1 - share, share)), show_stage("dense", ["dense"]):
         return replace(run.dense(placement.frame, stride=placement.spacing), output_guard=None)

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal, Self
 
 from omni import options
 from omni.errors import OmniError, reject_options
+from omni.storage.stage import DENSE_OPTIONS, LAYOUT_OPTIONS
 
 if TYPE_CHECKING:
     from omni.config import Config
@@ -21,9 +22,6 @@ if TYPE_CHECKING:
 
 __all__ = [
     "DATA_OPTIONS",
-    "DENSE_OPTIONS",
-    "IMPORT_OPTIONS",
-    "LAYOUT_OPTIONS",
     "OPTIONS",
     "Command",
     "Request",
@@ -35,15 +33,6 @@ Command = Literal["preprocess", "track", "fit", "optimize"]
 
 DATA_OPTIONS = "frames", "region", "colorspace"
 """Options that stand for the setting of the same name in the section `data`."""
-
-LAYOUT_OPTIONS = "matches_size", "matches_order", "matches_frames"
-"""Options that only qualify `matches`."""
-
-IMPORT_OPTIONS = "tracker", "matches", *LAYOUT_OPTIONS
-"""Options that select the imported tracks."""
-
-DENSE_OPTIONS = "frame", "every", "grid", "label", "all_arrays", "compress"
-"""Options that only qualify `dense`."""
 
 _EXCLUDED_OPTIONS = {
     "masks": ("objects",),

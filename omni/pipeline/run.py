@@ -6,11 +6,11 @@
 
 import copy
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import Any, Literal, cast
+from typing import Any, Literal
 from weakref import WeakSet
 
 import numpy as np
@@ -34,11 +34,14 @@ from omni.pipeline.videos import open_source_video, open_tracked_video
 from omni.preprocess.windows import plan_windows
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.device import choose_device
+from omni.runtime.hashing import digest
 from omni.runtime.isolation import isolate_methods
+from omni.runtime.threads import LockedMemo
 from omni.storage.layout import RunPaths
 from omni.storage.manifest import read_source_record
 from omni.storage.report import read_report
 from omni.storage.settings import resolve_settings
+from omni.storage.stage import FIT
 from omni.storage.store import Store
 from omni.tracking.edits.control_points import ControlPoints
 from omni.tracking.edits.corrections import Corrections
@@ -121,19 +124,18 @@ class Run:
         self.paths = RunPaths(folder)
         self._device = config.device if device is None else device
         self._view = _View()
-        self._cache: dict[object, Any] = {}
+        self._cache = LockedMemo()
         self._family = WeakSet([self])  # the run and its views, which share the cache
         self._configure(config, video, self._read_settings_file())
 
     def __getstate__(self) -> dict[str, Any]:
         """Leave out what has been loaded, and make the paths valid in any working directory."""
-        folder = self.folder.absolute()
-        located = {"folder": folder, "paths": RunPaths(folder)}
-        return vars(self) | located | {"_cache": {}, "_family": None}
+        return vars(self) | {"folder": self.folder.absolute(), "_cache": None, "_family": None}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         """Restore a run, whose folder may have changed since it was pickled."""
         vars(self).update(state)
+        self._cache = LockedMemo()
         self._family = WeakSet([self])
         self._follow_folder()
 
@@ -149,8 +151,13 @@ class Run:
         """Take over the settings and the video with which a command has continued this run."""
         self._reset(newer.saved_config, newer._video, newer._settings_file)
 
+    def adopt_store(self, store: Store) -> None:
+        """Read the store that a command is completing, instead of opening it again."""
+        self._cache.put("store", store)
+
     def _follow_folder(self) -> None:
         """Empty the cache, and drop the settings and the video if the folder has other ones."""
+        self.paths = RunPaths(self.folder)
         config = self.saved_config
         video = self._video
         settings_file = self._read_settings_file()
@@ -174,6 +181,7 @@ class Run:
     def _configure(
         self, config: Config, video: VideoSource | None, settings_file: bytes | None
     ) -> None:
+        self.paths = RunPaths(self.folder)
         self.saved_config = config
         self.config = self._view.restrict(config)
         self.max_threads = config.threads
@@ -186,11 +194,6 @@ class Run:
             return self.paths.config.read_bytes()
         except OSError:
             return None
-
-    def _cached[Value](self, key: object, compute: Callable[[], Value]) -> Value:
-        if key not in self._cache:
-            self._cache[key] = compute()
-        return cast(Value, self._cache[key])
 
     def _make_view(self, view: _View) -> Run:
         """Return a run with other restrictions that shares this run's cache."""
@@ -208,15 +211,22 @@ class Run:
         Raises:
             OmniError: The device is unknown or unavailable.
         """
-        return self._cached("device", lambda: choose_device(self._device))
+        return self._cache.get("device", lambda: choose_device(self._device))
 
     @property
     def store(self) -> Store:
         """Frames, flows and consistency maps."""
-        return self._cached("store", self._open_store)
+        return self._cache.get("store", self._open_store)
 
     def _open_store(self) -> Store:
         store = Store.open(self.folder)
+        if self.paths.has_previous:
+            log.warning(
+                "a command is replacing the results of %s, or was interrupted: using the finished "
+                "ones until `omni optimize %s` has completed",
+                self.folder,
+                self.folder,
+            )
         if store.pending - {"cutouts"}:
             log.warning(
                 "preprocessing is unfinished (%s): run `omni preprocess %s`",
@@ -228,13 +238,13 @@ class Run:
     @property
     def matches(self) -> Tracks | None:
         """The tracks imported from another tracker, if there are any."""
-        return self._cached("matches", lambda: load_matches(self.folder))
+        return self._cache.get("matches", lambda: load_matches(self.folder))
 
     @property
     def long_tracks(self) -> LongTrackReader:
         """The long tracks, which are computed when they are first read if they are missing."""
         config = replace(self.config, device=self._device)
-        return self._cached("long_tracks", lambda: LongTrackReader(self.store, config))
+        return self._cache.get("long_tracks", lambda: LongTrackReader(self.store, config))
 
     @property
     def fitted(self) -> LoadedFit | None:
@@ -243,11 +253,18 @@ class Run:
 
     def _open_fit(self) -> LoadedFit | None:
         path = self.paths.checkpoint
-        if path not in self._cache and not path.is_file():
+        if self._cache.peek(path) is None and not path.is_file():
             return None
-        return self._cached(
+        return self._cache.get(
             path, lambda: open_fit(self.store, self.config, self.device, self.long_tracks)
         )
+
+    @property
+    def keys(self) -> dict[str, str]:
+        """The keys of the stored results by stage, from which those of the outputs follow."""
+        fit = self.fitted
+        key = "" if fit is None else fit.key if fit.finished else digest(fit.key, fit.step)
+        return self.store.keys | {FIT.name: key}
 
     def _list_windows(self) -> Sequence[range]:
         """Return the frames of each window, which an earlier release may have planned otherwise."""
@@ -281,7 +298,7 @@ class Run:
     @property
     def scene(self) -> SceneAnalysis:
         """Properties of the video: its flow graph, camera motion, overlays and blank frames."""
-        return self._cached("scene", lambda: SceneAnalysis(self.store))
+        return self._cache.get("scene", lambda: SceneAnalysis(self.store))
 
     @property
     def visibility_rules(self) -> VisibilityRules:
@@ -291,7 +308,7 @@ class Run:
             matches = self.matches if self.config.tracking.imported_tracks else None
             return VisibilityRules(self.scene, matches, self.device)
 
-        return self._cached("rules", make_rules)
+        return self._cache.get("rules", make_rules)
 
     @property
     def edits(self) -> EditLog:
@@ -300,8 +317,8 @@ class Run:
 
     def _list_frames(self) -> RunFrames | None:
         # An open run counts the frames that it has loaded, even if the folder has other ones now.
-        store = self._cache.get("store")
-        return store and self._cached("frames", lambda: RunFrames.from_manifest(store.manifest))
+        store = self._cache.peek("store")
+        return store and self._cache.get("frames", lambda: RunFrames.from_manifest(store.manifest))
 
     @property
     def corrections(self) -> Corrections:
@@ -332,7 +349,7 @@ class Run:
             return CorrectedPredictor(sparse, reopen=reopen)
 
         key = self.config.output.source, field, self.config.tracking
-        return self._cached(key, build).with_corrections(edits)
+        return self._cache.get(key, build).with_corrections(edits)
 
     def get_predictor_factory(self) -> PredictorFactory:
         """Return the factory behind `predictor`, which also accepts other settings and fields."""
@@ -349,7 +366,7 @@ class Run:
                 output_guard=ProtectedInputs(run=self.folder.absolute()).check_output,
             )
 
-        return self._cached("factory", make_factory)
+        return self._cache.get("factory", make_factory)
 
     def load_refiner(self) -> Refiner | None:
         """Open the video and return its refiner, or None if this run's tracks are not refined."""
@@ -361,11 +378,11 @@ class Run:
         opener = partial(
             _open_stored_video, self.folder.absolute(), self.store, self.config.data, self._video
         )
-        return self._cached("originals", lambda: OriginalFrames(opener, self.store.region))
+        return self._cache.get("originals", lambda: OriginalFrames(opener, self.store.region))
 
     @original_frames.setter
     def original_frames(self, frames: OriginalFrames) -> None:
-        self._cache["originals"] = frames
+        self._cache.put("originals", frames)
 
     def with_source(self, source: TrackSource | Literal["auto"]) -> Run:
         """Return a view of this run whose tracks come from the given source.
@@ -598,9 +615,9 @@ class Run:
         """
         if self._video is not None:
             return self._video
-        if "store" in self._cache and "video" not in self._cache:
+        if self._cache.peek("store") and self._cache.peek("video") is None:
             _check_same_frames(self.folder, self.store)
-        return self._cached("video", lambda: open_source_video(self.folder))
+        return self._cache.get("video", lambda: open_source_video(self.folder))
 
     @validate_arguments
     def velocity(

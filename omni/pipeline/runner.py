@@ -1,77 +1,67 @@
-"""Run the stages of a command, as `omni.storage.stage` declares them."""
+"""Carry out the plan of a command, with a progress bar for each group of stages."""
 
 import logging
-from collections.abc import Iterable
-from pkgutil import resolve_name
-from typing import Any
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager
 
 import numpy as np
 
 from omni.pipeline.inputs import Inputs
 from omni.pipeline.job import Job
-from omni.pipeline.outputs.quality import log_quality
-from omni.pipeline.preprocessing import Preprocessing
-from omni.pipeline.run import Run
+from omni.pipeline.plan import Plan
+from omni.pipeline.saved_request import write_request
+from omni.pipeline.scheduler import schedule
+from omni.pipeline.videos import is_preprocessed
 from omni.preprocess.objects.clicks import cache_clicked_masks
-from omni.runtime.files import remove
-from omni.runtime.progress import show_stage
-from omni.storage.layout import RunPaths
+from omni.runtime.progress import collect_steps, show_stage
+from omni.storage.previous import preserve_results
+from omni.storage.recipe import Stage
 from omni.storage.report import record_stage
-from omni.storage.stage import FIT, QUALITY, Stage
+from omni.storage.settings import save_settings
+from omni.storage.stage import FLOW, MASKS, list_stages
 from omni.storage.store import Store
 from omni.viz.selection import save_selection
 
-__all__ = ["plan_preprocessing", "run_stages"]
+__all__ = ["plan_command", "run_stages"]
 
 log = logging.getLogger(__name__)
 
 
-def plan_preprocessing(inputs: Inputs) -> Preprocessing | None:
-    """Return the `Preprocessing` of a command in a locked run, or None if the video is gone."""
-    if inputs.video is None:
-        return None
+def plan_command(inputs: Inputs) -> Plan:
+    """Judge every result that a run has or that a command wants. Nothing is written."""
     job = Job(
         inputs.video,
         Store.create(inputs.folder),
         inputs.config,
+        inputs.stages,
         inputs.masks,
         cluster=inputs.cluster,
         flow_provider=inputs.saved.flow_provider,
-        is_timed=True,
         keeps_networks=inputs.keeps_networks,
-        may_lose_networks=inputs.overwrite,
+        overwrite=inputs.overwrite,
+        command=inputs,
     )
-    return Preprocessing(job)
+    return Plan(job, list_stages())
 
 
-def run_stages(inputs: Inputs, preprocessing: Preprocessing | None) -> Run:
-    """Run the stages of a command in a locked run folder, and pass on their results."""
-    early = _group_by_title(stage for stage in inputs.stages if stage.plan)
-    late = _group_by_title(s for s in inputs.stages if s.run and s not in inputs.kept)
-    functions = {stage: resolve_name(stage.run) for stages in late.values() for stage in stages}
-    titles = [*early, *late]
-
-    if preprocessing:
-        _save_inputs(inputs, preprocessing)
-    for title, stages in early.items():
-        with show_stage(title, titles):
-            if preprocessing:
-                _preprocess(preprocessing, stages)
-    if preprocessing:
-        preprocessing.release()
-    Store.open(inputs.folder)  # validates it
-
-    run = Run(inputs.folder, inputs.saved_config, inputs.config.device, inputs.video)
-    if FIT not in inputs.stages:
-        run = run.without_fit()  # the folder may hold the fit of an earlier command
-    results: dict[Stage, Any] = {}
-    for title, stages in late.items():
-        with show_stage(title, titles):
-            for stage in stages:
-                results[stage] = functions[stage](inputs, run, results)
-    if QUALITY in results:  # the summary comes last
-        log_quality(results[QUALITY], is_brief=inputs.is_temporary)
-    return run
+def run_stages(plan: Plan) -> None:
+    """Save the request of a command in its locked run folder, and complete its stages."""
+    job = plan.job
+    folder = job.inputs.folder
+    groups = _group_by_title(job.stages)
+    *_, last_result = (stage for stage in job.stages if job.results[stage].is_read_by_queries)
+    is_at_risk = plan.replaces_results and is_preprocessed(folder)
+    with ExitStack() as replacing:
+        replacing.enter_context(preserve_results(folder, is_at_risk))
+        _save_inputs(plan)
+        with collect_steps(), schedule(plan) as complete:
+            for title, stages in groups.items():
+                with show_stage(title, [*groups]), _time_preprocessing(plan, stages[0]):
+                    for stage in stages:
+                        complete(stage)
+                        if stage is last_result:  # readers need not wait for the outputs
+                            replacing.close()
+    plan.conclude()
 
 
 def _group_by_title(stages: Iterable[Stage]) -> dict[str, list[Stage]]:
@@ -84,34 +74,38 @@ def _group_by_title(stages: Iterable[Stage]) -> dict[str, list[Stage]]:
     return groups
 
 
-def _save_inputs(inputs: Inputs, preprocessing: Preprocessing) -> None:
-    """Update the files that show or cache the video and the masks, before any stage runs."""
-    job = preprocessing.job
-    if np.isnan(job.source.timeline.fps):
+def _save_inputs(plan: Plan) -> None:
+    """Save the request first, so that an interrupted command can be continued."""
+    inputs = plan.job.inputs
+    save_settings(inputs.folder, inputs.saved_config)
+    write_request(inputs.folder, inputs.saved)
+    if (video := plan.job.video) is None:
+        return
+    if np.isnan(video.timeline.fps):
         log.info(
             "the frame rate is unknown: to get times in seconds, add --set data.fps=24 with "
             "the actual rate"
         )
     if inputs.request.objects and inputs.masks:
-        cache_clicked_masks(inputs.masks, inputs.request.objects, job.source, inputs.folder)
-    has_masks = job.store.has("masks", preprocessing.keys["masks"])
-    if inputs.masks and not (inputs.continues and has_masks):
-        save_selection(inputs.folder, job.source, inputs.masks)
-    if not inputs.keeps_frames:
-        remove(RunPaths(inputs.folder).plate)  # the viewer's copy of the frames
+        cache_clicked_masks(inputs.masks, inputs.request.objects, video, inputs.folder)
+    if inputs.masks and (plan.steps[MASKS].is_changed or not inputs.continues):
+        save_selection(inputs.folder, video, inputs.masks)
 
 
-def _preprocess(preprocessing: Preprocessing, stages: list[Stage]) -> None:
-    """Complete some stages, and add them to the entry `preprocess` of the report."""
-    store = preprocessing.job.store
-    with record_stage(store.run, "preprocess", preprocessing.keys["flow"]) as record:
+@contextmanager
+def _time_preprocessing(plan: Plan, stage: Stage) -> Iterator[None]:
+    """Add the block to the entry `preprocess` of the report, if its stage belongs there."""
+    if not stage.is_preprocessing or plan.job.video is None:
+        yield
+        return
+    store = plan.job.store
+    with record_stage(store.run, "preprocess", plan.steps[FLOW].key) as record:
         try:
-            for stage in stages:
-                preprocessing.complete(stage)
+            yield
         finally:
-            record["key"] = preprocessing.keys["flow"]  # the choice of key frames changes it
+            record["key"] = plan.steps[FLOW].key  # the choice of key frames changes it
         if store.has("flow"):
             record["num_frames"] = store.num_frames
             record["num_key_frames"] = len(store.key_frames)
             record["pairs"] = len(store.pairs)
-            record["store_bytes"] = sum(path.stat().st_size for path in store.folder.iterdir())
+            record["store_bytes"] = store.count_bytes()

@@ -1,6 +1,6 @@
 """Read the long tracks and the fit that a run has stored, whichever release has made them.
 
-An upgrade alone never makes a reader compute or rewrite them. `omni.pipeline.upgrading` has the
+An upgrade alone never makes a reader compute or rewrite them. `omni.pipeline.plan` has the
 rules for the commands that process a run.
 """
 

@@ -26,7 +26,7 @@ from omni.pipeline.videos import advise_on_missing_video, open_run_video
 from omni.preprocess.flow.registry import flow_weights, settle_provider
 from omni.preprocess.objects.clicks import resolve_masks
 from omni.runtime.device import choose_device
-from omni.storage.layout import RunPaths
+from omni.storage.layout import RunPaths, see_work_in_progress
 from omni.storage.settings import read_settings
 from omni.storage.store import Store
 from omni.tracking.grid import check_every, check_label, check_output_frame, check_stride
@@ -38,6 +38,7 @@ log = logging.getLogger(__name__)
 _LAYER_SETTING = "data.remove_fixed_pattern"
 
 
+@see_work_in_progress()
 def open_inputs(
     command: Command,
     video: Path | None,

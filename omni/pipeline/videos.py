@@ -22,6 +22,7 @@ from omni.io.video.source import VideoSource, open_video, select_frames, select_
 from omni.runtime.files import atomic_path, find_recorded, make_folder, read_json, remove
 from omni.storage.layout import RunPaths
 from omni.storage.manifest import read_source_record
+from omni.storage.recipe import Stage
 from omni.storage.report import describe_other_versions
 from omni.storage.settings import read_settings, resolve_settings
 from omni.storage.stage import (
@@ -30,7 +31,6 @@ from omni.storage.stage import (
     FLOW,
     FOR_TRACKING_ONLY,
     LONG_TRACKS,
-    Stage,
     list_preprocessing,
 )
 from omni.storage.store import Store

@@ -16,10 +16,11 @@ from pathlib import Path
 from typing import Any
 
 from omni.errors import OmniError
+from omni.runtime.isolation import single_threaded_blas
 from omni.runtime.memory import retain_freed_memory
 from omni.runtime.signals import Interrupted, interruptible
 from omni.runtime.tasks import POLL_SECONDS, ThreadExecutor, raise_if_canceled
-from omni.runtime.threads import torch_threads
+from omni.runtime.threads import limit_cores
 
 __all__ = [
     "MAX_RESTARTS",
@@ -70,8 +71,10 @@ class Call:
         # With absolute paths, the nodes need not share the working directory.
         directory = self.directory if self.directory.is_dir() else Path.cwd()
         try:
-            with interruptible(once=True), chdir(directory), torch_threads(self.threads):
-                return pickle.dumps(pickle.loads(self.function)())
+            with interruptible(once=True), chdir(directory), limit_cores(self.threads):
+                function = pickle.loads(self.function)
+                with single_threaded_blas():
+                    return pickle.dumps(function())
         except (Exception, KeyboardInterrupt) as error:
             error.add_note(f"In a job:\n{traceback.format_exc()}")
             return error

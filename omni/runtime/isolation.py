@@ -1,11 +1,12 @@
 """The boundary of the public API, at which omni's global state replaces that of its caller.
 
-Within a public call, torch and NumPy have their default modes. After it, and between the items of
-an iterator that it returns, the caller has its own modes and thread count back.
+Within a public call, torch and NumPy have their default modes, and BLAS has one thread. After it,
+and between the items of an iterator that it returns, the caller has its own state back.
 Only the outermost call does this, so public functions can call each other cheaply.
 """
 
 import functools
+import importlib
 import inspect
 import sys
 import threading
@@ -15,13 +16,21 @@ from contextvars import ContextVar
 from typing import Any, NamedTuple, cast
 
 import numpy as np
+from threadpoolctl import ThreadpoolController
 
 from omni.runtime.cores import count_usable_cores
 from omni.runtime.device import explain_forked_cuda
 from omni.runtime.forking import PerProcess
 from omni.runtime.threads import no_background_tasks, torch_threads
 
-__all__ = ["as_caller", "isolate", "isolate_methods", "isolated", "without_cudnn"]
+__all__ = [
+    "as_caller",
+    "isolate",
+    "isolate_methods",
+    "isolated",
+    "single_threaded_blas",
+    "without_cudnn",
+]
 
 
 _AUTOCAST_DEVICES = "cpu", "cuda", "mps"
@@ -117,6 +126,23 @@ def _set_defaults(restore: ExitStack) -> None:
             restore.callback(change, current)
             change(default)
     _set_default_precision(restore)
+    restore.enter_context(single_threaded_blas())
+
+
+def single_threaded_blas() -> AbstractContextManager[object]:
+    """Return a context in which matrix products have one thread, on which their rounding depends.
+
+    The limit applies to the whole process.
+    """
+    return _find_blas().limit(limits=1)
+
+
+@functools.cache
+def _find_blas() -> ThreadpoolController:
+    """Search the loaded libraries, which takes too long for every call."""
+    for module in "cv2", "scipy.linalg":  # like NumPy, each brings its own
+        importlib.import_module(module)
+    return ThreadpoolController().select(user_api="blas")
 
 
 def _set_default_precision(restore: ExitStack) -> None:

@@ -20,19 +20,16 @@ import numpy as np
 from numba.core import event
 from numba.core.compiler_lock import global_compiler_lock
 
-from omni.runtime.forking import PerProcess
-from omni.runtime.tasks import ThreadExecutor
+from omni.runtime.pool import Cores, Lane, current_cores
+from omni.runtime.tasks import wait_for
 from omni.runtime.threads import count_cores
 
 __all__ = ["as_input", "fma_kernel", "inline_kernel", "kernel", "reduction_kernel", "run_kernel"]
 
 log = logging.getLogger(__name__)
 
-WAKING_OPERATIONS = 2**10
-"""Number of interpolations, or the like, that take as long as waking a thread."""
-
-
-_kernel_pool = PerProcess(ThreadExecutor)
+WAKING_OPERATIONS = 2**12
+"""Number of interpolations, or the like, that take as long as handing work to a thread."""
 
 if hasattr(os, "register_at_fork"):
     # A fork waits while another thread compiles or loads a kernel. Otherwise, the child would
@@ -102,15 +99,21 @@ def as_input(values: np.ndarray, dtype: type | None = None) -> np.ndarray:
 def run_kernel(work: Callable[[int, int], Any], count: int, operations: int) -> None:
     """Call a kernel with the start and the stop of parts of `count` items, in parallel.
 
-    The threads outlast the call, so that this pays off for milliseconds of work. The results must
-    not depend on the parts, whose number grows with that of the `operations`.
+    This pays off for milliseconds of work. The results must not depend on the parts, whose number
+    grows with those of the `operations` and of the idle cores.
     """
-    parts = max(1, min(count_cores(), count, math.isqrt(operations // WAKING_OPERATIONS)))
+    cores = current_cores.get() or Cores(count_cores())
+    parts = min(1 + cores.count_idle(), count, math.isqrt(operations // WAKING_OPERATIONS))
+    if parts <= 1:
+        work(0, count)
+        return
     own, *others = pairwise(count * k // parts for k in range(parts + 1))
-    futures = [_kernel_pool.get().submit(work, *bounds) for bounds in others]
+    lane = Lane(cores, parts)
+    futures = [lane.submit(work, *bounds) for bounds in others]
     work(*own)
-    for future in futures:
-        future.result()
+    for future in reversed(futures):  # the last ones are the likeliest not to have begun
+        if error := wait_for(future):
+            raise error
 
 
 def _compile[Function: Callable[..., Any]](function: Function, **options: Any) -> Function:

@@ -28,7 +28,7 @@ from tqdm import tqdm
 from omni.runtime.executor import Call, JobExecutor, LostJobError, Outcome
 from omni.runtime.progress import progress_bar, redirect_progress, use_thread_lock
 from omni.runtime.tasks import POLL_SECONDS, is_canceled, raise_if_canceled
-from omni.runtime.threads import torch_threads
+from omni.runtime.threads import limit_cores
 
 __all__ = ["ProcessExecutor", "can_start_workers"]
 
@@ -76,7 +76,7 @@ class ProcessExecutor(JobExecutor):
             return super()._attend(function)
         try:
             raise_if_canceled()
-            with torch_threads(self.threads):
+            with limit_cores(self.threads):
                 return function()
         finally:
             self._own_turn.release()

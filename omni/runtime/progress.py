@@ -25,6 +25,7 @@ __all__ = [
     "LoggedBar",
     "Progress",
     "StageProgress",
+    "collect_steps",
     "fractional_progress",
     "limit_progress",
     "no_progress",
@@ -60,6 +61,9 @@ log = logging.getLogger(__name__)
 
 _factories: list[_BarFactory] = []
 """The argument of each open `redirect_progress` block, innermost last."""
+
+_steps: list[_Step] = []
+"""The steps within `collect_steps`, oldest first. One can begin before its stage is shown."""
 
 _listener: ContextVar[StageProgress | None] = ContextVar("listener", default=None)
 """The argument of `report_stages`."""
@@ -105,18 +109,12 @@ class LoggedBar(_Step):
 
 
 class _StageStatus:
-    """The steps of a running stage, which any thread may open."""
+    """The state of a running stage, as told by the open steps."""
 
     def __init__(self, label: str):
         self.label = label
         self._fraction = 0.0
         self._started_at = time.monotonic()
-        self._steps: list[_Step] = []
-
-    def open_step(self, title: str, total: int | None, done: int, unit: str, delay: float) -> _Step:
-        step = _Step(title, total, done, unit, delay)
-        self._steps.append(step)
-        return step
 
     def measure_fraction(self) -> float:
         """Return how much of the oldest open step is done, which does not jump between steps."""
@@ -136,7 +134,7 @@ class _StageStatus:
 
     def _list_open_steps(self) -> list[_Step]:
         """List the two oldest, preferably unfinished ones. More would not fit on a line."""
-        steps = [step for step in self._steps if step.is_due and not step.disable]
+        steps = [step for step in _steps.copy() if step.is_due and not step.disable]
         unfinished = [step for step in steps if step.n != step.total]
         return (unfinished or steps)[:2]
 
@@ -154,9 +152,27 @@ def show_stage(name: str, names: Sequence[str]) -> Iterator[None]:
         index = names.index(name)
         display = _report_stage(status, lambda done: listener((index + done) / len(names), name))
     else:
-        display = (_draw_stage if _is_interactive() and not _factories else _log_stage)(status)
-    with display, redirect_progress(status.open_step):
+        is_drawn = _is_interactive() and set(_factories) <= {_open_step}
+        display = (_draw_stage if is_drawn else _log_stage)(status)
+    with display, collect_steps():
         yield
+
+
+@contextmanager
+def collect_steps() -> Iterator[None]:
+    """Keep every `progress_bar` in the block for `show_stage`, also between two stages."""
+    try:
+        with redirect_progress(_open_step):
+            yield
+    finally:
+        if _open_step not in _factories:
+            _steps.clear()
+
+
+def _open_step(title: str, total: int | None, done: int, unit: str, delay: float) -> _Step:
+    step = _Step(title, total, done, unit, delay)
+    _steps.append(step)
+    return step
 
 
 @contextmanager

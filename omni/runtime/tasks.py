@@ -1,6 +1,6 @@
 """Run tasks on any `concurrent.futures.Executor`, and stop them when their results are not needed.
 
-The standard interface can only cancel a task that has not started. A task of a `ThreadExecutor`
+The standard interface can only cancel a task that has not started. A task in a thread
 can also see that it `is_canceled` while it runs, and so save its state and end early.
 """
 
@@ -13,6 +13,8 @@ from itertools import islice
 from pathlib import Path
 from typing import Any, Self
 
+from omni.runtime.pool import PoolFuture, lend_core
+
 __all__ = [
     "POLL_SECONDS",
     "TaskGroup",
@@ -20,6 +22,7 @@ __all__ = [
     "is_canceled",
     "map_tasks",
     "raise_if_canceled",
+    "wait_for",
 ]
 
 POLL_SECONDS = 0.2
@@ -49,27 +52,45 @@ def map_tasks(
     """
     remaining = iter(items)
     pending: deque[Future] = deque()
-    with TaskGroup(executor) as group:
+    with TaskGroup(executor, ends_at_error=True) as group:
         while True:
             for item in islice(remaining, ahead and ahead - len(pending)):
                 pending.append(group.submit(work, item))
             if not pending:
                 return
-            while not wait([pending[0]], POLL_SECONDS).done:
-                if group.first_error:
-                    raise group.first_error
+            if error := wait_for(pending[0], lambda: group.first_error):
+                raise group.first_error or error  # the later ones may be mere cancellations
             yield pending.popleft().result()
+
+
+def wait_for(
+    future: Future, find_error: Callable[[], BaseException | None] = lambda: None
+) -> BaseException | None:
+    """Wait for a task without idling a core, and return its exception or that of `find_error`."""
+    if isinstance(future, PoolFuture):
+        future.lane.cores.run_here(future)
+    if not future.done():
+        with future.lane.cores.lend() if isinstance(future, PoolFuture) else lend_core():
+            while not wait([future], POLL_SECONDS).done:
+                if error := find_error():
+                    return error
+    return future.exception()
 
 
 class TaskGroup:
     """Tasks that are canceled and awaited at the end of a `with` block.
 
+    Args:
+        executor: Executor that runs the tasks.
+        ends_at_error: Whether the failure of one task cancels the others too.
+
     Attributes:
-        canceled: Whether the block has ended.
+        canceled: Whether their results are no longer wanted.
         first_error: Exception of the first task that failed, if any.
     """
 
-    def __init__(self, executor: Executor):
+    def __init__(self, executor: Executor, ends_at_error: bool = False):
+        self._ends_at_error = ends_at_error
         self.canceled = False
         self.first_error: BaseException | None = None
         self._executor = executor
@@ -88,15 +109,17 @@ class TaskGroup:
 
     def _record_end(self, future: Future) -> None:
         self._unfinished.discard(future)
-        if not future.cancelled() and self.first_error is None:
-            self.first_error = future.exception()
+        if not future.cancelled() and (error := future.exception()) and not self.first_error:
+            self.first_error = error
+            self.canceled |= self._ends_at_error
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
         self.canceled = True
-        wait([future for future in self._unfinished.copy() if not future.cancel()])
+        for future in [future for future in self._unfinished.copy() if not future.cancel()]:
+            wait_for(future)
 
 
 class ThreadExecutor(ThreadPoolExecutor):

@@ -3,14 +3,13 @@
 NumPy, OpenCV, PyTorch and the kernels release the GIL, so tasks run in parallel. Within a task,
 PyTorch and OpenCV use one thread, because their rounding depends on the number of threads.
 
-Tasks may start tasks of their own, for which each has an equal share of the cores.
+All tasks of a call, and those that they start, share its cores; see `omni.runtime.pool`.
 """
 
 import os
 import sys
 import threading
-from collections.abc import Callable, Generator, Iterable, Iterator, Sized
-from concurrent.futures import wait
+from collections.abc import Callable, Generator, Hashable, Iterable, Iterator, Sized
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import lru_cache
@@ -20,22 +19,25 @@ from weakref import WeakKeyDictionary
 
 from omni.runtime.forking import ForkSafeLock, is_forked
 from omni.runtime.memory import available_memory
-from omni.runtime.tasks import POLL_SECONDS, TaskGroup, ThreadExecutor, map_tasks, raise_if_canceled
+from omni.runtime.pool import Cores, Lane, current_cores, is_pool_thread
+from omni.runtime.tasks import map_tasks, raise_if_canceled
 
 if TYPE_CHECKING:
     import torch
 
 __all__ = [
+    "LockedMemo",
     "as_task",
     "chunk_slices",
     "count_cores",
     "count_threads",
+    "limit_cores",
     "locked_cache",
     "locked_property",
     "map_in_order",
     "map_on_device",
     "no_background_tasks",
-    "run_alongside",
+    "open_lane",
     "run_in_slices",
     "run_tasks",
     "set_torch_threads",
@@ -46,8 +48,6 @@ __all__ = [
 MIN_ITEMS_PER_THREAD = 256
 """With fewer items per thread, contention for the GIL outweighs the gain from parallelism."""
 
-_task_cores = ContextVar("task_cores", default=0)
-"""Number of cores of the current task, or 0 outside of one."""
 _may_work_ahead = ContextVar("may_work_ahead", default=True)
 _opencv_lock = threading.RLock()  # a forked process never takes it
 _opencv_limits: list[int] = []
@@ -75,6 +75,41 @@ class locked_property[Value]:
         return values[name]
 
 
+class LockedMemo:
+    """Values that are each computed once, while other threads that need the same one wait."""
+
+    def __init__(self) -> None:
+        self._values: dict[Hashable, Any] = {}
+        self._locks: dict[Hashable, ForkSafeLock] = {}
+
+    def get[Value](self, key: Hashable, compute: Callable[[], Value]) -> Value:
+        """Return the value of a key, which is computed if it is missing."""
+        values = self._values
+        if key not in values:
+            with self._locks.setdefault(key, ForkSafeLock()):
+                if key not in values:
+                    values[key] = compute()
+        return values[key]
+
+    def peek(self, key: Hashable) -> Any:
+        """Return the value of a key, or None if it is missing."""
+        return self._values.get(key)
+
+    def put(self, key: Hashable, value: object) -> None:
+        """Set the value of a key."""
+        self._values[key] = value
+
+    def forget(self, key: Hashable) -> None:
+        """Free the value of a key that no thread is asking for, if there is one."""
+        self._values.pop(key, None)
+        self._locks.pop(key, None)
+
+    def clear(self) -> None:
+        """Free all values."""
+        self._values = {}
+        self._locks = {}
+
+
 def locked_cache[Value](function: Callable[..., Value], size: int) -> Callable[..., Value]:
     """Return an `lru_cache` of a function, whose threads wait for a value that one computes."""
     guard = ForkSafeLock()
@@ -100,15 +135,16 @@ def chunk_slices(count: int, size: int) -> list[slice]:
 
 
 def count_threads(bytes_per_task: int = 1) -> int:
-    """Count the tasks that can run at once: one per thread of torch, as far as memory allows."""
+    """Count the tasks that can run at once: one per core, as far as memory allows."""
     return max(1, min(count_cores(), available_memory() // bytes_per_task))
 
 
 def count_cores() -> int:
-    """Count the cores of the current task, or else the threads of torch."""
+    """Count the cores that the current task shares, or else the threads of torch."""
     import torch
 
-    return _task_cores.get() or torch.get_num_threads()
+    cores = current_cores.get()
+    return cores.count if cores else torch.get_num_threads()
 
 
 def run_in_slices(
@@ -135,22 +171,8 @@ def run_in_slices(
     return list(run_tasks(work, list(map(slice, bounds[:-1], bounds[1:], strict=True)), threads))
 
 
-@contextmanager
-def run_alongside(work: Callable[[], None]) -> Iterator[None]:
-    """Run a task in another thread during the block, and wait for it unless the block fails."""
-    import torch
-
-    with ThreadExecutor(1) as pool, TaskGroup(pool) as group:
-        future = group.submit(as_task(1)(work))
-        yield
-        while not wait([future], POLL_SECONDS).done:
-            pass
-        future.result()
-    torch.set_num_threads(torch.get_num_threads())  # as in `run_tasks`
-
-
 def map_in_order(work: Callable[[Any], Any], items: Iterable[Any]) -> Iterator[Any]:
-    """Yield `work(item)` for each item in order, using as many threads as torch may use.
+    """Yield `work(item)` for each item in order, using all cores.
 
     At most two items per thread are taken ahead of the consumer, which bounds memory. See
     `run_tasks` for the rest.
@@ -197,44 +219,61 @@ def run_tasks(
             work, because there may be no memory for another stack.
         ahead: Maximum number of items taken but not yielded. None takes all of them at once.
     """
-    import torch
-
-    threads = max(1, min(threads, len(items))) if isinstance(items, Sized) else threads
-    cores = max(1, count_cores() // threads)
+    threads = min(threads, len(items)) if isinstance(items, Sized) else threads
 
     def run(item: Any) -> Any:
         raise_if_canceled()
-        with as_task(cores):
+        with as_task():
             return work(item)
 
-    if threads == 1:
-        for item in items:
-            yield run(item)
+    if threads <= 1:
+        yield from map(run, items)
         return
-    try:
-        with single_threaded_opencv(), ThreadExecutor(threads, initializer=_limit_thread) as pool:
-            yield from map_tasks(pool, run, items, ahead)
-    finally:
-        # The threads have also changed the count that new threads start with.
-        torch.set_num_threads(torch.get_num_threads())
+    with open_lane(threads) as lane:
+        yield from map_tasks(lane, run, items, ahead)
 
 
 @contextmanager
-def as_task(cores: int) -> Iterator[None]:
-    """Run the block with one thread of PyTorch and OpenCV, and `cores` cores for its own tasks."""
-    token = _task_cores.set(cores)
+def open_lane(width: int) -> Iterator[Lane]:
+    """Yield an executor for `width` tasks at once, each of which must run `as_task`."""
+    import torch
+
+    cores = current_cores.get()
     try:
+        with single_threaded_opencv():
+            yield Lane(cores or Cores(torch.get_num_threads()), width)
+    finally:
+        if not cores:  # the tasks have also changed the count that new threads start with
+            torch.set_num_threads(torch.get_num_threads())
+
+
+@contextmanager
+def as_task() -> Iterator[None]:
+    """Run the block with one thread of PyTorch and OpenCV. Its own tasks can use all cores."""
+    token = current_cores.set(current_cores.get() or Cores(count_cores()))
+    try:
+        if is_pool_thread():
+            set_torch_threads(1)  # for good, since every change empties the caches of oneDNN
         with torch_threads(1), single_threaded_opencv():
             yield
     finally:
-        _task_cores.reset(token)
+        current_cores.reset(token)
 
 
-def _limit_thread() -> None:
-    import torch
+@contextmanager
+def limit_cores(count: int) -> Iterator[None]:
+    """Give the block `count` cores, and as many threads of PyTorch. 0 stands for all it has.
 
-    torch.get_num_threads()  # otherwise the first operation would reset the thread's count
-    torch.set_num_threads(1)
+    Within a task, it goes on sharing them with the other tasks unless their number changes.
+    """
+    cores = current_cores.get()
+    count = count or count_cores()
+    token = current_cores.set(cores if cores and cores.count == count else None)
+    try:
+        with torch_threads(count):
+            yield
+    finally:
+        current_cores.reset(token)
 
 
 def set_torch_threads(count: int) -> None:
@@ -244,7 +283,8 @@ def set_torch_threads(count: int) -> None:
     """
     import torch
 
-    torch.set_num_threads(1 if is_forked() else count)
+    if (count := 1 if is_forked() else count) != torch.get_num_threads():
+        torch.set_num_threads(count)
 
 
 @contextmanager
@@ -257,7 +297,8 @@ def torch_threads(count: int) -> Iterator[None]:
     try:
         yield
     finally:
-        torch.set_num_threads(previous)
+        if torch.get_num_threads() != previous:
+            torch.set_num_threads(previous)
 
 
 @contextmanager

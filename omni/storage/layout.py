@@ -1,15 +1,35 @@
 """Paths of the files in a run folder."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from os.path import isfile
 from pathlib import Path
 
-__all__ = ["FILE_OPTIONS", "RUN_ENTRIES", "RunPaths"]
+__all__ = ["FILE_OPTIONS", "RESULT_ENTRIES", "RUN_ENTRIES", "RunPaths", "see_work_in_progress"]
+
+_is_writer = ContextVar("is_writer", default=False)
+
+
+@contextmanager
+def see_work_in_progress() -> Iterator[None]:
+    """Let `RunPaths` name the results that a command is writing, instead of the finished ones."""
+    token = _is_writer.set(True)
+    try:
+        yield
+    finally:
+        _is_writer.reset(token)
 
 
 class RunPaths:
     """Locations of the files of a run. The folder need not exist.
 
+    While a command is replacing finished results, and after it was interrupted, the
+    `RESULT_ENTRIES` are those in `previous`, except within `see_work_in_progress`.
+
     Attributes:
         folder: The run folder.
+        previous: Folder of those finished results; see `omni.storage.previous`.
         config: Resolved settings.
         manifest: Source video and preprocessing stages; see `omni.storage.manifest`.
         store: Folder of the frames, flows and consistency maps.
@@ -44,18 +64,20 @@ class RunPaths:
 
     def __init__(self, folder: Path):
         self.folder = folder
-        self.config = folder / "config.yaml"
-        self.manifest = folder / "manifest.json"
-        self.store = folder / "store"
-        self.matches = folder / "matches.npz"
+        self.previous = folder / ".previous"
+        results = self.previous if not _is_writer.get() and self.has_previous else folder
+        self.config = results / "config.yaml"
+        self.manifest = results / "manifest.json"
+        self.store = results / "store"
+        self.matches = results / "matches.npz"
         self.unfitted_tracks = folder / "chains.npz"
-        self.long_tracks = folder / "long_tracks"
-        self.checkpoint = folder / "checkpoint.safetensors"
+        self.long_tracks = results / "long_tracks"
+        self.checkpoint = results / "checkpoint.safetensors"
         self.warm_start = folder / "checkpoint.warm.safetensors"
-        self.windows = folder / "windows"
+        self.windows = results / "windows"
         self.tracks = folder / "tracks.npz"
         self.dense = folder / "dense.npz"
-        self.plate = folder / "plate.mp4"
+        self.plate = results / "plate.mp4"
         self.request = folder / "request.json"
         self.report = folder / "report.json"
         self.lock = folder / "lock"
@@ -76,6 +98,11 @@ class RunPaths:
         self.predictions = folder / "predictions"
 
     @property
+    def has_previous(self) -> bool:
+        """Whether a command has begun to replace finished results, and has not completed."""
+        return isfile(self.previous / "manifest.json")
+
+    @property
     def is_run(self) -> bool:
         """Whether the folder holds a run, finished or not."""
         # A folder of frames may have an unrelated manifest.json.
@@ -85,6 +112,12 @@ class RunPaths:
 
 RUN_ENTRIES = tuple(path.name for key, path in vars(RunPaths(Path())).items() if key != "folder")
 """Names of the files and folders of a run that omni may replace or delete."""
+
+RESULT_ENTRIES = (
+    *("config.yaml", "manifest.json", "store", "matches.npz", "long_tracks"),
+    *("checkpoint.safetensors", "windows", "plate.mp4"),
+)
+"""Names of those that an open run reads, and that must match each other."""
 
 FILE_OPTIONS = "config", "masks", "queries", "matches"
 """Options in `request.json` that can name an input, by its path relative to the run."""

@@ -15,9 +15,9 @@ import os
 import re
 import secrets
 import socket
-import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from contextvars import ContextVar
 from functools import cache
 from pathlib import Path
 
@@ -44,13 +44,16 @@ _TEMPORARY_NAME = re.compile(r"\..+\.(\d{1,9})\.tmp(\.(?!txt$)\w+)?")
 """Matches the temporary files of `atomic_path` and captures the process ID. Text files are
 excluded, because they may be the user's notes."""
 
-_held_locks: PerProcess[dict[Path, tuple[int, dict]]] = PerProcess(dict)
-"""Thread ID and owner record of each lock held by this process, by resolved folder."""
+_held_locks: PerProcess[dict[Path, dict]] = PerProcess(dict)
+"""Owner record of each lock held by this process, by resolved folder."""
+
+_own_locks: ContextVar[tuple[dict, ...]] = ContextVar("own_locks", default=())
+"""Those of them that the current thread has taken, or the one that has started its task."""
 
 
 @contextmanager
 def lock_run(run: Path, wait: float = WAIT_SECONDS) -> Iterator[None]:
-    """Lock a run folder, creating it if necessary. The lock is reentrant within a thread.
+    """Lock a run folder, creating it if necessary. It is reentrant for a thread and its tasks.
 
     Raises:
         BusyError: Another process or thread still holds the lock after `wait` seconds.
@@ -58,8 +61,7 @@ def lock_run(run: Path, wait: float = WAIT_SECONDS) -> Iterator[None]:
     """
     folder = run.resolve()
     held = _held_locks.get()
-    thread = threading.get_ident()
-    if folder in held and held[folder][0] == thread:
+    if held.get(folder) in _own_locks.get():
         yield
         return
     paths = RunPaths(folder)
@@ -76,8 +78,9 @@ def lock_run(run: Path, wait: float = WAIT_SECONDS) -> Iterator[None]:
             ) from None
         except OSError as error:
             raise make_write_error(run, error) from None
-        held[folder] = thread, owner
+        held[folder] = owner
         stack.callback(held.pop, folder)
+        stack.callback(_own_locks.reset, _own_locks.set((*_own_locks.get(), owner)))
         _remove_orphaned_files(paths)
         yield
 
@@ -129,7 +132,7 @@ def is_locked(run: Path) -> bool:
 
 def read_lock(run: Path) -> dict | None:
     """Return the owner record of this process's lock on a run folder, or None if it has none."""
-    return _held_locks.get().get(run.resolve(), (0, None))[1]
+    return _held_locks.get().get(run.resolve())
 
 
 @contextmanager
@@ -140,7 +143,7 @@ def borrow_lock(run: Path, owner: dict | None) -> Iterator[None]:
     if owner is None or folder in held:
         yield
         return
-    held[folder] = 0, owner
+    held[folder] = owner
     try:
         yield
     finally:

@@ -7,21 +7,21 @@ At each release, bring `_EARLIER_LONG_TRACKS` up to date with the declaration of
 """
 
 from collections.abc import Mapping
-from dataclasses import replace
 
 from omni.config import Config
-from omni.storage.stage import LONG_TRACKS, Stage
+from omni.storage.recipe import Recipe
+from omni.storage.stage import LONG_TRACKS
 
 __all__ = ["list_earlier_long_track_keys"]
 
 
-def _declare(inputs: str, tracking: str, version: int) -> Stage:
+def _declare(inputs: str, tracking: str, version: int) -> Recipe:
     """Declare the long tracks by names alone, so that no later change to a stage reaches them."""
-    windows = Stage("windows", (Stage("evidence"),), ("model.window",))
+    windows = Recipe("windows", (Recipe("evidence"),), ("model.window",))
     settings = "seed", "sampling.num_tracks", "sampling.tracker"
-    return Stage(
+    return Recipe(
         "long_tracks",
-        (windows, *map(Stage, inputs.split())),
+        (windows, *map(Recipe, inputs.split())),
         (*settings, *(f"tracking.{name}" for name in tracking.split())),
         version,
     )
@@ -43,9 +43,9 @@ _EARLIER_LONG_TRACKS = (
 
 
 def list_earlier_long_track_keys(keys: Mapping[str, str], config: Config) -> set[str]:
-    """Return the keys that earlier code gave the long tracks; see `Stage.key` for the arguments."""
+    """Return the keys that earlier code gave the long tracks; see `Recipe.key`."""
     return {
-        replace(stage, version=version).key(keys, config)
+        Recipe(stage.name, stage.inputs, stage.settings, version).key(keys, config)
         for stage in (*_EARLIER_LONG_TRACKS, LONG_TRACKS)
         for version in range(1, stage.version + 1)
     } - {LONG_TRACKS.key(keys, config)}

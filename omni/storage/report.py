@@ -7,14 +7,15 @@ import time
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, Any, Self
 
 import psutil
-from pydantic import BaseModel, ConfigDict, Field, ValidationError
+from pydantic import BaseModel, ConfigDict, Field, ValidationError, model_validator
 
 import omni
 from omni.errors import OmniError
 from omni.runtime.files import describe_file, read_json, write_atomic
+from omni.runtime.forking import ForkSafeLock, PerProcess
 from omni.runtime.periodic import call_periodically
 from omni.storage.layout import RunPaths
 
@@ -34,6 +35,9 @@ log = logging.getLogger(__name__)
 
 _MEMORY_POLL_SECONDS = 0.2
 """Interval between memory samples; psutil reports peak memory only on Windows."""
+
+_report_lock = ForkSafeLock()
+"""Held while a thread changes a report, or a `_CpuShare`."""
 
 
 class _Record(BaseModel):
@@ -67,17 +71,30 @@ class OutputRecord(_Record):
     """The record of one output file of a run.
 
     Attributes:
-        key: Everything that determines the file; see `omni.pipeline.outputs.keys`.
-        edits: Hash of the manual corrections in the dense video; empty if it has none. Up to omni
-            0.2, a file of tracks has it too, with the next two; see `HeldEdits`.
+        key: Key of the file. `omni.pipeline.outputs.files` describes its arguments, the next four.
+        queries: Hash of its points.
+        is_unrefined: Whether it was made without the original frames.
+        release: Version of omni.
+        edits: Hash of its manual corrections. Up to omni 0.2, a file of tracks has the next two
+            with it; see `HeldEdits`.
         corrected: Queries (t, y, x) at which the corrections have changed the tracks.
         num_added: Number of tracks that the corrections have added.
     """
 
     key: str = ""
+    queries: str = ""
+    is_unrefined: bool = False
+    release: str = ""
     edits: str = ""
     corrected: list[Annotated[list[float], Field(min_length=3, max_length=3)]] = []
     num_added: Annotated[int, Field(ge=0)] = 0
+
+    @model_validator(mode="after")
+    def _split_earlier_key(self) -> Self:
+        """Up to omni 0.2, the key had five parts, with the queries and the release among them."""
+        if len(parts := self.key.split("-", 4)) == 5:
+            self.queries, self.release = parts[2], parts[4]
+        return self
 
 
 class _Output(OutputRecord):
@@ -98,7 +115,8 @@ def record_stage(
 ) -> Iterator[dict[str, Any]]:
     """Record the block's wall time, CPU time and peak memory under `stage` in `report.json`.
 
-    The CPU time includes local worker processes, and the memory does not. Entries added to the
+    The CPU time includes local worker processes, and the memory does not. Stages of one section
+    that run at once share the CPU time evenly. Entries added to the
     yielded dict are stored too. A resumable stage gives its `key`: its times accumulate until the
     key changes. A read-only run records nothing, and any other failure is only logged. The parts of
     the stage `preprocess` are recorded in the `section` "preprocessing".
@@ -106,31 +124,61 @@ def record_stage(
     import torch
 
     start = time.monotonic()
-    cpu_start = _measure_cpu_seconds()
+    clock = _CpuShare(section)
     record: dict[str, Any] = {"key": key} if key else {}
     try:
         with _record_peak_memory(record):
             yield record
     finally:
-        report: dict[str, Any] = {"stages": {}} | read_report(run)
-        stages = report.setdefault(section, {})
-        previous = stages.get(stage, {})
-        if not key or previous.get("key") != key:
-            previous = {}
-        record["version"] = previous.get("version", "") if previous else omni.__version__
-        record["peak_memory_mb"] = max(record["peak_memory_mb"], previous.get("peak_memory_mb", 0))
-        record["seconds"] = round(previous.get("seconds", 0) + time.monotonic() - start, 2)
-        cpu_seconds = previous.get("cpu_seconds", 0) + max(0, _measure_cpu_seconds() - cpu_start)
-        record["cpu_seconds"] = round(cpu_seconds, 2)
+        record["seconds"] = time.monotonic() - start
+        record["cpu_seconds"] = clock.stop()
         if torch.cuda.is_available():
             peaks = map(torch.cuda.max_memory_allocated, range(torch.cuda.device_count()))
             record["peak_gpu_memory_mb"] = round(max(peaks) / 2**20)
-        stages[stage] = (previous if key else stages.get(stage, {})) | record
-        if os.access(run, os.W_OK):
-            try:
-                _write_report(run, report)
-            except OmniError as error:
-                log.warning("%s", error)
+        try:
+            if os.access(run, os.W_OK):
+                with _edit_report(run) as report:
+                    stages = report.setdefault(section, {})
+                    stages[stage] = _merge_records(stages.get(stage, {}), record, key)
+        except OmniError as error:
+            log.warning("%s", error)
+
+
+def _merge_records(stored: dict[str, Any], new: dict[str, Any], key: str) -> dict[str, Any]:
+    """Add the entry of a stage that has just run with a key, if it has one, to the stored one."""
+    resumed = stored if key and stored.get("key") == key else {}
+    totals = {
+        name: round(resumed.get(name, 0) + new[name], 2) for name in ("seconds", "cpu_seconds")
+    }
+    totals["peak_memory_mb"] = max(new["peak_memory_mb"], resumed.get("peak_memory_mb", 0))
+    totals["version"] = resumed.get("version", "") if resumed else omni.__version__
+    return (resumed if key else stored) | new | totals
+
+
+class _CpuShare:
+    """The CPU time of a stage, which it shares with the other running ones of a section."""
+
+    _running: PerProcess[dict[str, list[_CpuShare]]] = PerProcess(dict)
+
+    def __init__(self, section: str):
+        self._seconds = 0.0
+        with _report_lock:
+            self._group = self._running.get().setdefault(section, [])
+            self._since = self._settle()
+            self._group.append(self)
+
+    def stop(self) -> float:
+        with _report_lock:
+            self._settle()
+            self._group.remove(self)
+        return self._seconds
+
+    def _settle(self) -> float:
+        now = _measure_cpu_seconds()
+        for share in self._group:
+            share._seconds += max(0, now - share._since) / len(self._group)
+            share._since = now
+        return now
 
 
 def describe_other_versions(run: Path, stages: Collection[str]) -> str:
@@ -153,10 +201,9 @@ def confirm_stages(run: Path, stages: Collection[str]) -> None:
         OmniError: The report cannot be written.
     """
     if describe_other_versions(run, stages):
-        report = read_report(run)
-        for name in report["stages"].keys() & stages:
-            report["stages"][name]["confirmed_by"] = omni.__version__
-        _write_report(run, report)
+        with _edit_report(run) as report:
+            for name in report["stages"].keys() & stages:
+                report["stages"][name]["confirmed_by"] = omni.__version__
 
 
 def _is_of_this_version(record: dict[str, Any]) -> bool:
@@ -171,9 +218,9 @@ def record_output(path: Path, key: str, **entries: Any) -> None:
     Raises:
         OmniError: The report cannot be written.
     """
-    report: dict[str, Any] = {"stages": {}, "outputs": {}} | read_report(path.parent)
-    report["outputs"][path.name] = {"key": key, **entries, "file": describe_file(path)}
-    _write_report(path.parent, report)
+    entry = {"key": key, **entries, "file": describe_file(path)}
+    with _edit_report(path.parent) as report:
+        report.setdefault("outputs", {})[path.name] = entry
 
 
 def read_output_key(path: Path) -> str:
@@ -194,9 +241,9 @@ def reset_timing(run: Path, stage: str) -> None:
     Raises:
         OmniError: The report cannot be written.
     """
-    report = read_report(run)
-    if report and report["stages"].pop(stage, None):
-        _write_report(run, report)
+    if stage in read_report(run).get("stages", {}):
+        with _edit_report(run) as report:
+            report["stages"].pop(stage, None)
 
 
 def _measure_cpu_seconds() -> float:
@@ -238,5 +285,9 @@ def read_report(run: Path) -> dict[str, Any]:
     return report
 
 
-def _write_report(run: Path, report: dict[str, Any]) -> None:
-    write_atomic(RunPaths(run).report, json.dumps(report, indent=1).encode())
+@contextmanager
+def _edit_report(run: Path) -> Iterator[dict[str, Any]]:
+    with _report_lock:
+        report: dict[str, Any] = {"stages": {}} | read_report(run)
+        yield report
+        write_atomic(RunPaths(run).report, json.dumps(report, indent=1).encode())

@@ -16,7 +16,7 @@ from omni.runtime.archives import read_arrays
 from omni.runtime.files import make_folder, remove_others, write_atomic
 from omni.storage.lock import require_lock
 
-__all__ = ["ArrayFile", "Arrays", "WindowResults"]
+__all__ = ["ArrayFile", "Arrays", "WindowResults", "read_first_key"]
 
 Arrays = Mapping[str, np.ndarray]
 """Numeric or boolean arrays by name. The names `key` and `times` are reserved."""
@@ -67,6 +67,16 @@ class ArrayFile:
         computed = compute()
         self.try_save(dict(zip(shapes, computed, strict=True)))
         return computed
+
+
+def read_first_key(folder: Path) -> str | None:
+    """Return the key of the first file of `WindowResults`, "" if it is damaged, or else None."""
+    if (path := min(folder.glob(_WINDOW_FILES), default=None)) is None:
+        return None
+    try:
+        return str(read_arrays(path, ("key",), text=("key",), only=("key",))["key"])
+    except OmniError:
+        return ""
 
 
 @dataclass(frozen=True)

@@ -20,7 +20,7 @@
 Shapes: T frames, K ordered frame pairs, h x w processing size, P stored pixels of all pairs.
 
 A stage writes `NAME.partial.npy` and can resume after an interruption. When it finishes, the file
-is renamed and recorded in the manifest with its key; see `omni.storage.stage`. Files are never
+is renamed and recorded in the manifest with its key; see `omni.storage.recipe`. Files are never
 overwritten in place. If Windows refuses to replace a file that another process has mapped, the new
 one is named `NAME.XXXXXXXX.npy`. The contents are untrusted: `Store.open` validates checksums,
 shapes and ranges.
@@ -43,6 +43,7 @@ from omni.geometry.labels import resize_labels, resize_nearest
 from omni.geometry.region import Region
 from omni.geometry.timeline import Timeline
 from omni.runtime.files import describe_file, is_intact, make_write_error, remove
+from omni.runtime.forking import ForkSafeLock
 from omni.runtime.hashing import digest
 from omni.runtime.memory import release_pages
 from omni.storage.codec import PairMaps, decode_descriptors
@@ -50,6 +51,7 @@ from omni.storage.effort import Need
 from omni.storage.layout import RunPaths
 from omni.storage.lock import require_lock
 from omni.storage.manifest import (
+    FORMAT_VERSION,
     describes_arrays,
     list_learned_frames,
     parse_region,
@@ -58,8 +60,9 @@ from omni.storage.manifest import (
     write_manifest,
 )
 from omni.storage.partial import PartialStage
+from omni.storage.recipe import Recipe
 from omni.storage.results import ArrayFile
-from omni.storage.stage import MATCHES, QUERY_INPUTS, Stage, list_preprocessing
+from omni.storage.stage import MATCHES, QUERY_INPUTS, list_preprocessing
 
 __all__ = ["UNKNOWN_LABEL", "Store", "assign_shots"]
 
@@ -71,6 +74,8 @@ UNKNOWN_LABEL = 255
 
 _REQUIRED_STAGES = {"frames", "flow", "evidence"}
 
+_manifest_lock = ForkSafeLock()
+
 
 class Store:
     """Access to the preprocessing results in a run folder.
@@ -78,21 +83,25 @@ class Store:
     Arrays are memory-mapped on first use. They are copy-on-write, because PyTorch does not support
     read-only memory; modifying one never changes its file.
 
+    Args:
+        run: The run folder.
+        manifest: Replaces the one that is stored.
+
     Attributes:
         run: The run folder.
         folder: Subfolder that holds the arrays.
-        manifest: Contents of `manifest.json`.
+        manifest: Contents of `manifest.json`. A change replaces it, since other threads read it.
 
     Raises:
         OmniError: The manifest is damaged or has another format version.
     """
 
-    def __init__(self, run: Path | str):
+    def __init__(self, run: Path | str, manifest: dict[str, Any] | None = None):
         self.run = Path(run)
         self.folder = RunPaths(self.run).store
         self._arrays: dict[str, np.ndarray] = {}
         self._maps: dict[str, PairMaps] = {}
-        self.manifest = read_manifest(self.run)
+        self.manifest = manifest or read_manifest(self.run)
 
     def __getstate__(self) -> dict[str, Any]:
         """Leave out the mapped arrays, and make the paths valid in any working directory."""
@@ -145,16 +154,12 @@ class Store:
             OmniError: The run has another format version.
         """
         try:
-            store = cls(run)
+            return cls(run)
         except DamagedError:
-            path = RunPaths(Path(run)).manifest
-            log.warning("%s is damaged: restarting preprocessing", path)
-            path.unlink()
-            store = cls(run)
-        store._remove_replaced()
-        return store
+            log.warning("%s is damaged: restarting preprocessing", RunPaths(Path(run)).manifest)
+            return cls(run, {"format_version": FORMAT_VERSION, "stages": {}})
 
-    def _remove_replaced(self) -> None:
+    def remove_replaced(self) -> None:
         """Delete superseded arrays that could not be replaced while a process had them mapped."""
         for path in self.folder.glob("*.npy"):
             record = self.manifest["stages"].get(path.name.partition(".")[0])
@@ -262,7 +267,7 @@ class Store:
             log.warning("%s in %s is damaged: computing it again", name, self.folder)
         try:
             self.folder.mkdir(parents=True, exist_ok=True)
-            self._invalidate_stage(name)
+            self.drop_stage(name)
             rows = items if isinstance(items, int) else [slice(*ends) for ends in pairwise(items)]
             stage = PartialStage(self.folder, key, arrays, rows)
         except OSError as error:
@@ -293,7 +298,7 @@ class Store:
         return self._locate_cache(name, settings).load_or_compute(shapes, compute)
 
     def _locate_cache(self, name: str, settings: object) -> ArrayFile:
-        key = Stage(name, QUERY_INPUTS).key(self.keys, None, settings)
+        key = Recipe(name, QUERY_INPUTS).key(self.keys, None, settings)
         return ArrayFile(self.folder / f"{name}.npz", key)
 
     def release(self) -> None:
@@ -302,35 +307,51 @@ class Store:
 
     def update_manifest(self, **values: Any) -> None:
         """Set top-level manifest entries, such as `source` or `video`, and write the manifest."""
-        self.manifest.update(values)
-        self._write_manifest()
+        with _manifest_lock:
+            self._write_manifest(values)
 
-    def _invalidate_stage(self, name: str) -> None:
-        self._arrays.clear()
-        self._maps.clear()
-        if self.manifest["stages"].pop(name, None) is not None:
-            self._write_manifest()
+    def update_meta(self, stage: str, **values: Any) -> None:
+        """Set entries of the metadata of a finished stage, and write the manifest."""
+        record = self.manifest["stages"][stage]
+        self._record_stage(stage, record["key"], record["files"], record["meta"] | values)
+
+    def drop_stage(self, name: str) -> None:
+        """Take a stage out of the manifest, and unmap its array."""
+        self._arrays.pop(name, None)
+        self._maps.pop(name, None)
+        with _manifest_lock:
+            if name in (stages := self.manifest["stages"]):
+                self._write_manifest({"stages": {k: v for k, v in stages.items() if k != name}})
 
     def _record_stage(self, name: str, key: str, files: dict, meta: dict) -> None:
-        self.manifest["stages"][name] = {"key": key, "files": files, "meta": meta}
-        self._write_manifest()
+        with _manifest_lock:
+            stages = {**self.manifest["stages"], name: {"key": key, "files": files, "meta": meta}}
+            # The order in which stages finish depends on the cores.
+            self._write_manifest({"stages": dict(sorted(stages.items()))})
 
-    def _write_manifest(self) -> None:
+    def _write_manifest(self, values: Mapping[str, Any]) -> None:
         require_lock(self.run)
-        write_manifest(self.run, self.manifest)
+        manifest = {**self.manifest, **values}
+        write_manifest(self.run, manifest)
+        self.manifest = manifest
+
+    def count_bytes(self) -> int:
+        """Add up the sizes of the finished arrays."""
+        records = self.manifest["stages"].values()
+        return sum(file["bytes"] for record in records for file in record["files"].values())
 
     def read_array(self, name: str) -> np.ndarray:
         """Map the array of a finished stage; raise `DamagedError` if it is unreadable."""
-        if name not in self._arrays:
+        if (array := self._arrays.get(name)) is None:
             path = self.file(name)
             try:
-                self._arrays[name] = np.load(path, mmap_mode="c", allow_pickle=False)
+                array = np.load(path, mmap_mode="c", allow_pickle=False)
             except Exception as error:  # a hostile header can fail anywhere in numpy's parser
                 reason = short_reason(error)
                 raise DamagedError(
                     f"{path} cannot be read ({reason}): run `omni preprocess` again"
                 ) from None
-        return self._arrays[name]
+        return self._arrays.setdefault(name, array)
 
     @property
     def frames(self) -> np.ndarray:

@@ -31,7 +31,7 @@ from omni.preprocess.flow.tensors import compose, download, upload
 from omni.preprocess.flow.warp import resize_flow
 from omni.preprocess.parallel import run_items
 from omni.runtime.memory import release_pages
-from omni.runtime.threads import chunk_slices, locked_cache, torch_threads
+from omni.runtime.threads import chunk_slices, locked_cache
 from omni.storage.codec import FLOW_SCALE, PairMaps, encode_flow
 from omni.storage.partial import PartialStage
 
@@ -149,8 +149,7 @@ class FlowWriter:
                 return provider.estimate_frames(
                     list(map(share_pair, group, initial, strict=True)), initial
                 )
-            with torch_threads(1):
-                prepared = list(map(prepare_pair, group, initial, strict=True))
+            prepared = list(map(prepare_pair, group, initial, strict=True))
             static = [self._background.has_static_camera(*pairs[k].tolist()) for k in group]
             coarse = [bool(flow.spacing[k] > 1) for k in group]
             if remote is None:
@@ -192,7 +191,6 @@ class FlowWriter:
         source = remote or provider
         run_items(self._stage, levels, compute_group, source.workers, self._bar, source.batch)
 
-    @torch_threads(1)  # each worker has one core
     def _compose_shorter_flows(
         self, group: Sequence[int], size: tuple[int, int], device: torch.device
     ) -> list[Tensor | None]:

@@ -17,7 +17,7 @@ import logging
 import math
 from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass, field
-from threading import Lock
+from threading import Semaphore
 
 import cv2
 import numpy as np
@@ -48,7 +48,7 @@ from omni.preprocess.flow.tensors import download, median_filter, resize_flow, u
 from omni.runtime.device import release_device_memory
 from omni.runtime.isolation import without_cudnn
 from omni.runtime.memory import is_out_of_memory
-from omni.runtime.threads import chunk_slices, locked_property, torch_threads
+from omni.runtime.threads import chunk_slices, count_threads, locked_property
 
 __all__ = ["RaftFlow", "RaftFrame"]
 
@@ -130,8 +130,8 @@ class _Pair:
 class RaftFlow:
     """Flow provider that refines the predictions of RAFT.
 
-    The workers take turns on the device, in `map_batches`, and prepare or store their batches in
-    between.
+    The workers take turns on a GPU, in `map_batches`, and prepare or store their batches in
+    between. On a CPU, each has a core, as far as the memory allows.
 
     Args:
         network: RAFT on its device.
@@ -148,7 +148,7 @@ class RaftFlow:
         self.workers = workers
         self.name = network.name
         self.refines_on_host = network.device.type == "cpu"
-        self._lock = Lock()
+        self._turns = Semaphore(count_threads(network.pair_bytes) if self.refines_on_host else 1)
         self.batch = 1 if self.refines_on_host else GPU_BATCH_PAIRS
         self._max_batch = 1 if self.refines_on_host else 4 * GPU_BATCH_PAIRS
 
@@ -220,7 +220,7 @@ class RaftFlow:
             pairs: Frame pairs, in any form that `work` accepts.
         """
         results: list[Result] = []
-        with self._lock:
+        with self._turns:
             while len(results) < len(pairs):
                 remaining = pairs[len(results) :]
                 results += self._try_batch(work, remaining[: self.batch])
@@ -279,8 +279,7 @@ def _prepare(
     """Do the host's work for a batch, which needs only thumbnails of the initial flows."""
     given = [flow for flow in initial if flow is not None]
     pairs = []
-    with torch_threads(1):  # each worker has one core
-        small = iter(download(resize_flow(torch.stack(given), THUMBNAIL_SIZE_PX)) if given else ())
+    small = iter(download(resize_flow(torch.stack(given), THUMBNAIL_SIZE_PX)) if given else ())
     for (source, target), flow_init in zip(frames, initial, strict=True):
         flow = None if flow_init is None else next(small)
         exposure = fit_exposure(source.thumbnail, target.thumbnail, flow)

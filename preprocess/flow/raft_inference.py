@@ -3,6 +3,7 @@
 import math
 from collections import OrderedDict
 from collections.abc import Hashable, Sequence
+from threading import Lock
 
 import torch
 import torch.nn.functional as F
@@ -38,7 +39,7 @@ def choose_input_size(size: tuple[int, int], resolution: int) -> tuple[int, int]
 
 
 class RaftInference:
-    """RAFT on a device, which one thread at a time may call.
+    """RAFT on a device, which threads may call at once.
 
     It keeps the features of `CACHED_FRAMES`: 0.8 GB for RAFT-large at 480 x 854.
 
@@ -69,6 +70,12 @@ class RaftInference:
         remedy = f"replace {weights.path} by setting flow.weights, or use flow.provider=dis"
         self._precision = Precision(network, dtype, self.device, "RAFT", remedy)
         self._cache: OrderedDict[Hashable, tuple[Tensor, Tensor]] = OrderedDict()
+        self._lock = Lock()
+
+    @property
+    def pair_bytes(self) -> int:
+        """Peak memory of the correlation pyramid of the largest pair."""
+        return round(12 * (MAX_ASPECT_RATIO * (self.resolution / 8) ** 2) ** 2)
 
     @torch.inference_mode()
     def predict(
@@ -109,19 +116,22 @@ class RaftInference:
 
     def clear_cache(self) -> int:
         """Drop the cached features, and return the number of their images."""
-        count = len(self._cache)
-        self._cache.clear()
+        with self._lock:
+            count = len(self._cache)
+            self._cache.clear()
         return count
 
     def _encode_source(self, image: Tensor, key: Hashable) -> tuple[Tensor, Tensor]:
         """Encode one frame, with caching. Batching would make rounding depend on other frames."""
-        if key not in self._cache:
+        if (features := self._cache.get(key)) is None:
             batch = self._normalize(image)
-            self._cache[key] = self._network.encode(batch), self._network.encode_context(batch)
-        self._cache.move_to_end(key)
-        if len(self._cache) > CACHED_FRAMES:
-            self._cache.popitem(last=False)
-        return self._cache[key]
+            features = self._network.encode(batch), self._network.encode_context(batch)
+        with self._lock:
+            self._cache[key] = features
+            self._cache.move_to_end(key)
+            if len(self._cache) > CACHED_FRAMES:
+                self._cache.popitem(last=False)
+        return features
 
     def _encode_target(self, image: Tensor, key: Hashable) -> Tensor:
         """Return the matching features. A target with a key is the source of another pair."""

@@ -17,7 +17,7 @@ from omni.preprocess.flow.registry import resolve_provider
 from omni.runtime.device import choose_device
 from omni.runtime.memory import available_memory
 from omni.runtime.tasks import map_tasks
-from omni.runtime.threads import count_threads, run_tasks, torch_threads
+from omni.runtime.threads import run_tasks
 
 __all__ = ["RemoteFlow"]
 
@@ -80,13 +80,7 @@ def _run_task(
 ) -> list[list[np.ndarray]]:
     """Run a task with a provider, or with the arguments of `_load_provider`."""
     loaded = _load_provider(*provider) if isinstance(provider, tuple) else provider
-    cores = count_threads()
-
-    def run(batch: tuple) -> list[np.ndarray]:
-        with torch_threads(cores):  # as in `run_items`
-            return estimate(loaded, *batch)
-
-    return list(run_tasks(run, batches, min(loaded.workers, cores)))
+    return list(run_tasks(lambda batch: estimate(loaded, *batch), batches, loaded.workers))
 
 
 @lru_cache(1)  # Ray reuses its processes

@@ -18,8 +18,8 @@ from omni.preprocess.pretrained.sam2 import Embedding, Sam2
 from omni.preprocess.pretrained.weights import Weights
 from omni.runtime.memory import pause_garbage_collection
 from omni.storage.layout import RunPaths
+from omni.storage.recipe import Recipe
 from omni.storage.results import ArrayFile
-from omni.storage.stage import Stage
 
 __all__ = ["CachingSam2", "SelectionCache"]
 
@@ -108,7 +108,7 @@ class CachingSam2(Sam2):
             return super().embed(image)
         resized = resize_frame(image, (self.side, self.side))
         pixels = hashlib.sha256(resized.tobytes()).hexdigest()
-        key = Stage("embedding").key({}, None, self._name, pixels)
+        key = Recipe("embedding").key({}, None, self._name, pixels)
         arrays = self._cache.load(key)
         if not self._is_embedding(arrays):
             tensors = *super().embed(resized).levels, self._positions.half()

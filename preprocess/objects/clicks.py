@@ -20,9 +20,9 @@ from omni.preprocess.pretrained.sam2_image import select_object
 from omni.preprocess.pretrained.weights import Weights, find_weights, published_name
 from omni.runtime.device import choose_device
 from omni.storage.layout import RunPaths
+from omni.storage.recipe import Recipe
 from omni.storage.results import ArrayFile
 from omni.storage.settings import inference_device, resolve_settings
-from omni.storage.stage import Stage
 from omni.storage.store import UNKNOWN_LABEL
 
 __all__ = [
@@ -152,7 +152,7 @@ def resolve_masks(
     frames = sorted({click.frame for click in clicks.values()})
     own = _locate_cache(objects, source, folder)
     cache = SelectionCache(folder, "masks")
-    key = Stage("selection").key({}, None, own.key, published_name("sam2"), *sorted(skipped))
+    key = Recipe("selection").key({}, None, own.key, published_name("sam2"), *sorted(skipped))
     labels = ((not skipped and own.load()) or cache.load(key)).get("labels", np.empty(0))
     if labels.shape != (len(frames), *source.size) or labels.dtype != np.uint8:
         device = device or inference_device(resolve_settings(folder))
@@ -218,7 +218,7 @@ def _load_object_masks(
 
 def _locate_cache(objects: Objects, source: VideoSource, folder: Path) -> ArrayFile:
     clicks = [str(Click.parse(value)) for value in objects]
-    key = Stage("clicks").key({}, None, clicks, source.fingerprint, source.crop)
+    key = Recipe("clicks").key({}, None, clicks, source.fingerprint, source.crop)
     return ArrayFile(RunPaths(folder).clicked_masks, key)
 
 

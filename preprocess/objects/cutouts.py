@@ -23,7 +23,8 @@ from omni.geometry.coords import (
 )
 from omni.geometry.cutout import Cutout
 from omni.storage.codec import decode_flow, unpack_consistency
-from omni.storage.stage import FRAMES, Stage
+from omni.storage.recipe import Recipe
+from omni.storage.stage import FRAMES
 from omni.storage.store import Store
 
 __all__ = ["choose_cutout_side", "hash_cutout", "plan_cutouts", "make_cutout_renderer"]
@@ -180,7 +181,7 @@ def hash_cutout(cutout: Cutout, store: Store) -> str:
         checksum = zlib.crc32((store.tracked_objects[t] == cutout.label).tobytes(), checksum)
         store.release()
     filters = ["texture"] if _changes_light(_average_colors(cutout, store)) else []
-    return Stage("cutout", (FRAMES,)).key(store.keys, None, cutout.to_json(), checksum, *filters)
+    return Recipe("cutout", (FRAMES,)).key(store.keys, None, cutout.to_json(), checksum, *filters)
 
 
 def make_cutout_renderer(cutout: Cutout, store: Store) -> Callable[[int, np.ndarray], np.ndarray]:

@@ -147,6 +147,10 @@ class Segmenter:
         self.on_visit(t)
         return self._embeddings[view]
 
+    def encode(self, frames: Iterable[int]) -> None:
+        """Encode in parallel those of some frames that are not in the cache."""
+        self.map(self._embed, [t for t in frames if self._get_view(t) not in self._embeddings])
+
     def retain(self, frames: Collection[int], preferred: Collection[int] = ()) -> None:
         """Free the embeddings of all other frames, and the oldest beyond `MAX_RETAINED_FRAMES`.
 
@@ -199,10 +203,7 @@ class Segmenter:
 
         The frames are encoded in parallel, and stay in the cache.
         """
-        visited = {t for course in courses for t in course.frames}
-        self.map(
-            self._embed, [t for t in sorted(visited) if self._get_view(t) not in self._embeddings]
-        )
+        self.encode(sorted({t for course in courses for t in course.frames}))
         if len(courses) > 1 and self._threads > 1:  # a CPU gains nothing from batches
             return self.map(lambda course: self.follow([course])[0], courses)
         results: list[dict[int, np.ndarray]] = [{} for _ in courses]

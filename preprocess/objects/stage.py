@@ -36,18 +36,18 @@ def segmentation_weights(config: ObjectConfig) -> Weights | None:
     return None if config.provider == "none" else find_weights(config.provider)
 
 
-def make_segmenter(store: Store, weights: Weights, device: str, threads: int) -> Segmenter:
+def make_segmenter(
+    store: Store, weights: Weights, device: str, threads: int, key_frames: np.ndarray | None = None
+) -> Segmenter:
     """Return SAM 2 on the key frames and the frames with masks, `threads` of them at once.
 
-    Its first use loads the network, and raises `OmniError` if the weights are unreadable.
+    Its first use loads the network, and raises `OmniError` if the weights are unreadable. Given
+    the `key_frames`, the store needs no flow yet.
     """
-    frames = select_rows(store.frames, _list_segmented_frames(store))
+    keys = store.key_frames if key_frames is None else key_frames
+    frames = select_rows(store.frames, np.union1d(keys, list_annotated_frames(store)))
     side = choose_input_side(store.size) if device == "cpu" else None
     return Segmenter(frames, partial(Sam2, weights.path, torch.device(device), side=side), threads)
-
-
-def _list_segmented_frames(store: Store) -> np.ndarray:
-    return np.union1d(store.key_frames, list_annotated_frames(store))
 
 
 def write_object_labels(
@@ -72,7 +72,7 @@ def write_object_labels(
     """
     (labels,) = stage.arrays.values()
     progress = LabelingProgress(store, stage, bar)
-    known = _list_segmented_frames(store)
+    known = np.union1d(store.key_frames, list_annotated_frames(store))
     output = select_rows(labels, known)
     if segmenter is not None:
         progress.watch(segmenter, known)

@@ -3,13 +3,12 @@
 Shapes: B image pairs, C channels, H x W image size, h x w feature map size (1/8 resolution).
 """
 
+from copy import copy
 from typing import Any
 
 import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
-from torchvision.models import optical_flow
-from torchvision.models.optical_flow.raft import make_coords_grid
 
 from omni.runtime.isolation import without_cudnn
 from omni.runtime.seeding import PrivateGenerator
@@ -37,6 +36,8 @@ class FlowNetwork(nn.Module):
     """
 
     def __init__(self, state: dict[str, Tensor], variant: str):
+        from torchvision.models import optical_flow  # takes seconds to import
+
         super().__init__()
         with PrivateGenerator():
             self.raft = getattr(optical_flow, f"raft_{variant}")(weights=None)
@@ -63,11 +64,13 @@ class FlowNetwork(nn.Module):
             flow: (B, 2, h, w) initial flow in feature map pixels.
             updates: Number of recurrent updates, at least 1.
         """
+        from torchvision.models.optical_flow.raft import make_coords_grid
+
         raft = self.raft
         update = self.raft.update_block
-        raft.corr_block.corr_pyramid = []  # a call that ran out of memory leaves one behind
+        pyramid = copy(raft.corr_block)  # each thread has its own
         with torch.autocast(context.device.type, enabled=False):  # subpixel peaks need float32
-            raft.corr_block.build_pyramid(features1, features2)
+            pyramid.build_pyramid(features1, features2)
         hidden = torch.tanh(context[:, : self._hidden_channels])
         context = F.relu(context[:, self._hidden_channels :])
         origin = make_coords_grid(len(context), *context.shape[2:], device=context.device)
@@ -76,12 +79,12 @@ class FlowNetwork(nn.Module):
         for _ in range(updates):
             # This samples one image per pair and cell, and cuDNN rejects more than 65,535.
             with without_cudnn():
-                correlation = raft.corr_block.index_pyramid(origin + flow)
+                correlation = pyramid.index_pyramid(origin + flow)
             motion = update.motion_encoder(_to_channels_last(flow), _to_channels_last(correlation))
             for cell in cells:
                 hidden = cell.step(hidden, motion)
             flow = flow + update.flow_head(hidden).float()
-        raft.corr_block.corr_pyramid = []  # the refinement needs its memory
+        del pyramid  # the refinement needs its memory
         stride = _FEATURE_STRIDE_PX
         if raft.mask_predictor is None:
             return stride * F.interpolate(

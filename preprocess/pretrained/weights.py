@@ -19,6 +19,7 @@ from omni.preprocess.pretrained.sources import (
     hash_file,
 )
 from omni.preprocess.pretrained.transfer import BusyHostError, HostError
+from omni.runtime.forking import ForkSafeLock
 
 if TYPE_CHECKING:  # torch takes seconds to import, and DIS does not need it
     from torch import Tensor
@@ -115,9 +116,14 @@ def read_weights(path: Path) -> dict[str, Tensor]:
     return {name.removeprefix("module."): value for name, value in state.items()}
 
 
+_loading_lock = ForkSafeLock()
+
+
 @contextmanager
 def wrap_load_errors(path: Path, kind: str, remedy: str) -> Iterator[None]:
     """Convert any error raised while loading a network into an `OmniError`.
+
+    Threads take turns in the block, because transformers changes global state meanwhile.
 
     Args:
         path: Weights file being loaded.
@@ -128,7 +134,8 @@ def wrap_load_errors(path: Path, kind: str, remedy: str) -> Iterator[None]:
         OmniError: The file is corrupt or belongs to another network.
     """
     try:
-        yield
+        with _loading_lock:
+            yield
     except Exception as error:  # corrupt files raise many different types
         reason = short_reason(error)
         if "weights_only" in str(error):  # do not repeat torch's advice to disable safe loading

@@ -111,10 +111,9 @@ def write_dense(
         format_bytes(output_bytes),
         " before compression" if options.get("compress") else "",
     )
-    fit = run.fitted and (run.fitted.key, run.fitted.step)  # it may be unfinished
     refined = predictor.uncorrected.is_refined
     request = checksums, staged_times.tolist(), grid.stride, exact, refined, run.config.output.chunk
-    key = DENSE.key(store.keys, run.config, omni.__version__, str(fit), request)
+    key = DENSE.key(run.keys, run.config, omni.__version__, request)
     folder = path.with_name(f".{path.name}.partial")
     try:
         with lock_run(folder):

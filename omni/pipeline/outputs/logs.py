@@ -5,13 +5,16 @@ Events cannot be replaced, so each of these parts has an event file of its own, 
 
 from collections.abc import Callable
 from functools import partial
+from pathlib import Path
 
 from omni.config import to_yaml
-from omni.pipeline.outputs.keys import hash_output, read_key
-from omni.pipeline.outputs.quality import read_quality
+from omni.pipeline.outputs.files import OutputFile
+from omni.pipeline.outputs.summary import read_quality
 from omni.pipeline.run import Run
 from omni.runtime.hashing import digest
-from omni.storage.stage import DENSE, PREVIEWS, TRACKS
+from omni.storage.recipe import Stage
+from omni.storage.report import read_output_key
+from omni.storage.stage import DENSE, DENSE_VIDEO, FITTED_QUERIES, OVERLAY
 from omni.viz.summaries import Summaries
 from omni.viz.tensorboard_log import remove_event_files
 
@@ -45,14 +48,24 @@ def update_logs(run: Run) -> None:
 
     # The release is no part of these keys, because `omni fit` could not replace what it removes.
     step = fitted.step if fitted else 0
-    output = hash_output(run, TRACKS)
-    state = output.stage, output.fit
-    key = digest(state, to_yaml(run.config), quality.get("summary"))
+    key = digest(
+        FITTED_QUERIES.key(run.keys, run.config), to_yaml(run.config), quality.get("summary")
+    )
     update("results", key, lambda summaries: summaries.log_results(step, run.report, quality))
-    for path, stage in (run.paths.overlay, PREVIEWS), (run.paths.dense_video, DENSE):
-        written = read_key(path)
-        if fitted and (written.stage, written.fit) == (hash_output(run, stage).stage, output.fit):
+
+    def is_of_fit(path: Path, stage: Stage) -> bool:
+        keys = {**run.keys, DENSE.name: read_output_key(paths.dense)}
+        return bool(fitted) and OutputFile.as_recorded(path).is_stored(stage, keys, run.config)
+
+    paths = run.paths
+    videos = {
+        paths.overlay: is_of_fit(paths.overlay, OVERLAY),
+        paths.dense_video: is_of_fit(paths.dense, DENSE)
+        and is_of_fit(paths.dense_video, DENSE_VIDEO),
+    }
+    for path, is_shown in videos.items():
+        if is_shown:
             animate = partial(Summaries.log_video, step=step, path=path, store=run.store)
-            update(path.stem, digest(written), animate)
+            update(path.stem, read_output_key(path), animate)
         else:
             remove_event_files(folder, f".{path.stem}-*")

@@ -3,31 +3,21 @@
 import logging
 import math
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
-from functools import partial
-from operator import call
 from pathlib import Path
 
 import numpy as np
 
 from omni.errors import OmniError
 from omni.io.tracks.api import Tracks
-from omni.io.video.cache import cache_frames
 from omni.io.video.previews import write_preview
 from omni.io.video.source import VideoSource
 from omni.io.video.writing import write_video
 from omni.pipeline.outputs.covering import cover_video, cover_with_long_tracks, join_neighbors
-from omni.pipeline.outputs.keys import OutputKey, hash_output, hash_shown_edits, read_key
-from omni.pipeline.outputs.logs import update_logs
 from omni.pipeline.outputs.track_loading import load_corrected_tracks
 from omni.pipeline.run import Run
 from omni.runtime.progress import progress_bar, with_progress
 from omni.runtime.tasks import raise_if_canceled
-from omni.runtime.threads import count_threads, run_tasks
-from omni.storage.lock import lock_run
-from omni.storage.report import read_output_record, record_output, record_stage
-from omni.storage.stage import DENSE, PREVIEWS
-from omni.tracking.edits.held import read_held_edits
+from omni.storage.report import record_stage
 from omni.tracking.grid import choose_grid_stride
 from omni.viz.dense import draw_dense_tracks
 from omni.viz.field_video import render_field_video
@@ -36,10 +26,10 @@ from omni.viz.tracks import draw_tracks
 __all__ = [
     "read_display_frames",
     "select_drawn_tracks",
-    "update_dense_video",
-    "update_previews",
+    "write_dense_video",
+    "write_field_video",
+    "write_overlay",
     "write_plate",
-    "write_previews",
 ]
 
 NUM_OVERLAY_TRACKS = 800
@@ -54,125 +44,51 @@ MAX_DRAWN_TRACKS = 5000
 log = logging.getLogger(__name__)
 
 
-def write_previews(
-    run: Run, video: VideoSource | None = None, file: Path | None = None, has_plate: bool = False
+def write_overlay(
+    run: Run, video: VideoSource | None = None, file: Path | None = None, is_chosen: bool = False
 ) -> None:
-    """Write `overlay.mp4`, TensorBoard logs and, for a fitted run, `field.mp4`.
+    """Write `overlay.mp4`.
 
     Args:
         run: The run.
-        video: Source video, which is also copied to `plate.mp4` for the viewer. By default, that
-            happens only if the copy is missing. The stored frames stand in for a missing video.
-        file: File of tracks in the run. Without a fit, its chosen points are drawn instead of a
-            grid. Otherwise it only saves time, if it holds the default grid.
-        has_plate: Whether `write_plate` has just been called.
-
-    Raises:
-        OmniError: The run is locked or not writable.
+        video: Source video, if it is open; see `read_display_frames`.
+        file: File of tracks in the run, which saves time if it holds the default grid.
+        is_chosen: Whether to draw the points of that file instead of a grid.
     """
-    with lock_run(run.folder):
-        if video is None and not run.paths.plate.is_file():
-            with suppress(OmniError):
-                video = run.video
-        key = _hash_previews(run, file)
+    store = run.store
+    with record_stage(run.folder, "visualize"):
         tracks = Tracks.load(file) if file else None
-        with record_stage(run.folder, "visualize"):
-            if tracks is not None and key.queries:
-                tracks = _thin(tracks)
-            else:
-                tracks = _compute_overlay_tracks(run, NUM_OVERLAY_TRACKS, tracks, True)
-            with cache_frames(video) as cached:  # both videos are made in one pass
-                _write_files(run, cached, tracks, has_plate)
-        for path in filter(Path.is_file, _list_videos(run, video)):
-            record_output(path, str(key))
-        update_logs(run)
+        if tracks is not None and is_chosen:
+            tracks = _thin(tracks)
+        else:
+            tracks = _compute_overlay_tracks(run, NUM_OVERLAY_TRACKS, tracks, True)
+        camera = run.scene.camera.maps_to(0, store.region.corner, store.region.extent)
+        drawn = draw_tracks(_until_canceled(read_display_frames(run, video)), tracks, camera=camera)
+        write_preview(run.paths.overlay, drawn, store.timeline.playback_fps, store.timeline.numbers)
 
 
-def update_previews(
-    run: Run, video: VideoSource | None, file: Path, has_plate: bool = False
-) -> None:
-    """Call `write_previews`, unless its results are up to date, or show the run's valid fit."""
-    key = _hash_previews(run, file)
-    if read_key(run.paths.overlay).outranks(key):
-        log.info(
-            "%s shows the fit: draw these tracks with `omni visualize %s --tracks %s -o FILE`",
-            run.paths.overlay,
-            run.folder,
-            file,
-        )
-    elif all(read_key(path) == key for path in _list_videos(run, video)):
-        log.info("the previews are up to date")
-    else:
-        write_previews(run, video, file, has_plate)
+def write_field_video(run: Run) -> None:
+    """Write `field.mp4` of a fitted run."""
+    output = run.config.output
+    with record_stage(run.folder, "field_video"):
+        render_field_video(run.field, run.store, output.render_side, output.render_frames)
 
 
-def update_dense_video(run: Run, video: VideoSource | None = None) -> None:
-    """Draw the run's `dense.npz`, if it has one, in `dense.mp4` and in TensorBoard.
-
-    Raises:
-        OmniError: The run is locked or not writable, or the tracks are damaged.
-    """
+def write_dense_video(run: Run, video: VideoSource | None = None) -> None:
+    """Draw the run's `dense.npz` in `dense.mp4`; raise `OmniError` if it is damaged."""
     paths = run.paths
     store = run.store
-    key = read_key(paths.dense)
-    held = read_held_edits(paths.dense)
-    edits = held.digest if held else ""
-    video_record = read_output_record(paths.dense_video)
-    is_drawn = (video_record.key, video_record.edits) == (str(key), edits)
-    if key.stage != hash_output(run, DENSE).stage or is_drawn:
-        return
-    with lock_run(run.folder), record_stage(run.folder, "dense_video"):
+    with record_stage(run.folder, "dense_video"):
         frames = _until_canceled(read_display_frames(run, video))
         drawn = draw_dense_tracks(frames, paths.dense, store.video_size, store.num_frames)
         write_preview(paths.dense_video, drawn, store.timeline.playback_fps, store.timeline.numbers)
-        record_output(paths.dense_video, str(key), edits=edits)
-        update_logs(run)
 
 
-def write_plate(run: Run, video: VideoSource) -> None:
+def write_plate(path: Path, video: VideoSource) -> None:
     """Write a copy of the video that browsers can play, for the viewer."""
     with progress_bar("plate.mp4", len(video), unit="frames") as bar:
         copied = with_progress(_until_canceled(video), bar.update)
-        write_video(run.paths.plate, copied, run.store.timeline.playback_fps, fast=True)
-
-
-def _hash_previews(run: Run, file: Path | None) -> OutputKey:
-    """Return the key of the videos, which has queries if the points of `file` are drawn."""
-    tracks = read_key(file) if file and not run.fitted else OutputKey()
-    queries = "" if tracks.is_grid else tracks.queries
-    return hash_output(run, PREVIEWS, queries, hash_shown_edits(run))
-
-
-def _list_videos(run: Run, video: VideoSource | None) -> list[Path]:
-    videos = [run.paths.overlay]
-    if video is not None:
-        videos.append(run.paths.plate)
-    if run.fitted:
-        videos.append(run.paths.field_video)
-    return videos
-
-
-def _write_files(run: Run, video: VideoSource | None, tracks: Tracks, has_plate: bool) -> None:
-    """Write the independent files of `write_previews` in parallel."""
-    store = run.store
-    output = run.config.output
-    fitted = run.fitted
-    fps = store.timeline.playback_fps
-    frames = read_display_frames(run, video)
-    camera = run.scene.camera.maps_to(0, store.region.corner, store.region.extent)
-
-    def write_overlay() -> None:
-        overlay = draw_tracks(_until_canceled(frames), tracks, camera=camera)
-        write_preview(run.paths.overlay, overlay, fps, store.timeline.numbers)
-
-    def write_field_video() -> None:
-        if fitted:
-            render_field_video(fitted.field, store, output.render_side, output.render_frames)
-
-    tasks = [write_overlay, write_field_video]
-    if video is not None and not has_plate:
-        tasks.append(partial(write_plate, run, video))
-    list(run_tasks(call, tasks, min(len(tasks), count_threads())))
+        write_video(path, copied, video.timeline.playback_fps, fast=True)
 
 
 def _until_canceled(frames: Iterable[np.ndarray]) -> Iterator[np.ndarray]:

@@ -17,7 +17,6 @@ from omni.geometry.coords import REFERENCE_SIDE_PX, pixel_centers, tolerance_sca
 from omni.io.tracks.api import Tracks
 from omni.pipeline.outputs.effort import describe_effort, measure_effort
 from omni.pipeline.outputs.interleaving import count_channels
-from omni.pipeline.outputs.keys import OutputKey, hash_output, hash_tracked_output, is_up_to_date
 from omni.pipeline.outputs.probes import (
     MOVING_LABEL,
     Probes,
@@ -38,13 +37,11 @@ from omni.pipeline.outputs.shares import (
 from omni.pipeline.run import Run
 from omni.runtime.progress import progress_bar
 from omni.storage.effort import Need
-from omni.storage.report import record_stage
-from omni.storage.stage import QUALITY
 from omni.storage.store import Store
 from omni.tracking.grid import make_default_queries
 from omni.tracking.predictor import Audit
 
-__all__ = ["log_quality", "read_quality", "summarize_quality", "update_quality"]
+__all__ = ["assess_quality", "log_quality", "summarize_quality"]
 
 log = logging.getLogger(__name__)
 
@@ -85,36 +82,11 @@ MAX_LISTED = 9
 """Number of objects, frame ranges or cuts that the summary names."""
 
 
-def update_quality(run: Run, known: Audit | None = None) -> dict[str, Any]:
-    """Assess a run unless that is up to date, and return `stages.quality` of `report.json`.
+def assess_quality(run: Run, known: Audit | None = None) -> dict[str, Any]:
+    """Return the entries of `stages.quality` in `report.json`.
 
-    A view without the run's fit is assessed too, but does not replace the record of that fit.
     Uncorrected tracks that are `known` save time, but do not change the result.
     """
-    recorded, record = _read_record(run)
-    if is_up_to_date(recorded, run, QUALITY):
-        return record
-    key = hash_tracked_output(run, QUALITY)
-    if recorded.outranks(key):
-        return _assess(run, known)
-    with record_stage(run.folder, QUALITY.name, str(key)) as record:
-        record |= _assess(run, known)
-    return record
-
-
-def read_quality(run: Run) -> dict[str, Any]:
-    """Return the recorded summary if it describes the run and its fit, or else an empty dict."""
-    key = hash_output(run, QUALITY)
-    recorded, record = _read_record(run)
-    return record if (recorded.stage, recorded.fit) == (key.stage, key.fit) else {}
-
-
-def _read_record(run: Run) -> tuple[OutputKey, dict[str, Any]]:
-    record = run.report.get("stages", {}).get(QUALITY.name, {})
-    return OutputKey.parse(record.get("key") if "summary" in record else ""), record
-
-
-def _assess(run: Run, known: Audit | None) -> dict[str, Any]:
     usable = ~run.scene.blank_frames
     queries = place_probes(run.store, usable, make_default_queries(run.store, OutputConfig()))
     spread = slice(len(queries))
@@ -146,7 +118,7 @@ def _complete_audit(run: Run, queries: np.ndarray, known: Audit | None) -> Audit
 
 
 def log_quality(record: dict[str, Any], is_brief: bool = False) -> None:
-    """Log the summary of `update_quality`, as a warning if it has any, or briefly only those."""
+    """Log the summary of `assess_quality`, as a warning if it has any, or briefly only those."""
     warnings = record.get("warnings")
     if warnings and is_brief:
         log.warning("%s", "; ".join(warnings))

@@ -1,85 +1,160 @@
 """The files of tracks in the run folder, which include the manual corrections."""
 
 import logging
-from dataclasses import replace
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
+import numpy as np
+
 from omni.errors import OmniError
 from omni.io.tracks.api import Tracks
-from omni.pipeline.inputs import Inputs
+from omni.pipeline.job import Job
 from omni.pipeline.outputs.exports import export_dense, place_grid
-from omni.pipeline.outputs.keys import (
-    has_tracks,
-    hash_pixels,
-    hash_queries,
-    hash_tracked_output,
-    misses_video,
-    read_key,
-)
+from omni.pipeline.outputs.files import OutputFile, misses_video
 from omni.pipeline.own_tracks import NamedQueries, add_edited_queries
 from omni.pipeline.request import Request
 from omni.pipeline.run import Run
+from omni.pipeline.task import UNKNOWN_KEY, Keys, Stored, Task
 from omni.runtime.archives import read_flag
 from omni.runtime.files import atomic_path
+from omni.runtime.hashing import digest
 from omni.runtime.progress import progress_bar
-from omni.storage.report import record_output, record_stage
-from omni.storage.settings import apply_thread_limit
-from omni.storage.stage import DENSE, TRACKS, UNFITTED_TRACKS, Stage
-from omni.tracking.edits.held import record_edits
+from omni.storage.recipe import Stage
+from omni.storage.report import read_output_key, read_output_record, record_stage
+from omni.storage.stage import DENSE, DENSE_OPTIONS, TRACKS, UNFITTED_TRACKS
+from omni.tracking.edits.held import hash_edits, holds_edits, record_edits
+from omni.tracking.edits.log import EditLog
+from omni.tracking.factory import needs_original_frames
 from omni.tracking.grid import Grid
-from omni.tracking.predictor import Audit
 from omni.tracking.visibility.lost_tracks import warn_about_lost_tracks
 
 __all__ = [
+    "hash_queries",
+    "hash_run_edits",
     "locate_tracks",
-    "refuse_unrefined",
+    "plan_dense_tracks",
+    "plan_tracks",
+    "plan_unfitted_tracks",
     "select_dense_pixels",
-    "write_dense_tracks",
-    "write_tracks",
 ]
 
 log = logging.getLogger(__name__)
 
 
-def locate_tracks(run: Run) -> tuple[Path, Stage]:
-    """Return `tracks.npz` or, without a fit, `chains.npz`, with its stage."""
-    paths = run.paths
-    return (paths.tracks, TRACKS) if run.fitted else (paths.unfitted_tracks, UNFITTED_TRACKS)
+@dataclass(frozen=True)
+class _TrackFile(OutputFile):
+    def read(self, job: Job, stage: Stage) -> Tracks:
+        return Tracks.load(self.path)
+
+    def describe_kept(self, job: Job) -> str:
+        return "" if self.path != job.paths.dense else super().describe_kept(job)
 
 
-def write_tracks(run: Run, inputs: Inputs) -> Audit | None:
-    """Update the file of `locate_tracks`; return its uncorrected tracks if they are new.
+@dataclass(frozen=True)
+class _DenseFile(_TrackFile):
+    """Its corrections are no part of its key, because only those of its own pixels concern it."""
 
-    Raises:
-        OmniError: `refuse_unrefined` does.
-    """
-    points = inputs.points
-    run = run.freeze_edits(NamedQueries.of(points, inputs.point_names))
-    key = hash_queries(points, run.config)
-    path, stage = locate_tracks(run)
-    apply_thread_limit(run.config)
-    given = run.queries(points)
+    def inspect(self, job: Job, stage: Stage, key: str) -> Stored:
+        stored = super().inspect(job, stage, key)
+        if not stored.key:
+            has_begun = any(self.path.parent.glob(f".{self.path.name}.partial/*.npy"))
+            return Stored(UNKNOWN_KEY if has_begun else "")
+        with suppress(OmniError):  # whatever needs the corrections reports it
+            if stored.key != key or holds_edits(self.path, EditLog(job.store.run).track_edits):
+                return stored
+        return Stored(UNKNOWN_KEY, is_finished=True)
+
+
+def locate_tracks(run: Run) -> Path:
+    """Return `tracks.npz` or, without a fit, `chains.npz`."""
+    return run.paths.tracks if run.fitted else run.paths.unfitted_tracks
+
+
+def hash_queries(job: Job, path: Path) -> str:
+    """Hash the points of a command. One that has not read them accepts those of the file `path`."""
+    inputs = job.inputs
+    if inputs.points is not None:
+        return digest(inputs.points.astype(np.float32).tolist())
+    if {"queries", "points"} & inputs.request.given.keys():
+        return read_output_record(path).queries
+    return "grid" + digest(job.config.output.grid, job.config.output.frame)
+
+
+def hash_run_edits(job: Job) -> str:
+    """Hash the manual corrections, as they apply to the points of a command."""
+    inputs = job.inputs
+    queries = NamedQueries.of(inputs.points, inputs.point_names)
+    try:
+        return hash_edits(EditLog(inputs.folder, queries=queries).track_edits)
+    except OmniError:  # whatever needs the corrections reports it
+        return UNKNOWN_KEY
+
+
+def plan_tracks(job: Job, keys: Keys) -> Task:
+    """Plan `tracks.npz`."""
+    return _plan_queries(job, keys, TRACKS, job.paths.tracks)
+
+
+def plan_unfitted_tracks(job: Job, keys: Keys) -> Task:
+    """Plan `chains.npz`."""
+    return _plan_queries(job, keys, UNFITTED_TRACKS, job.paths.unfitted_tracks)
+
+
+def _plan_queries(job: Job, keys: Keys, stage: Stage, path: Path) -> Task:
+    file = _TrackFile(path, hash_queries(job, path), hash_run_edits(job))
+    task = _plan_file(job, keys, stage, file, partial(_write_tracks, job))
+    if job.video is not None and needs_original_frames(job.config, has_field=stage is TRACKS):
+        task = replace(task, prepare=lambda: job.run.original_frames.preload())
+    return replace(task, finish=partial(_update_names, job, path))
+
+
+def _plan_file(
+    job: Job, keys: Keys, stage: Stage, file: OutputFile, write: Callable[[], None]
+) -> Task:
+    """Plan refined tracks if they are stored or can be made, and otherwise unrefined ones."""
+    if file.is_stored(stage, keys, job.config):
+        return Task(file, write)
+    if stage not in job.stages:
+        is_unrefined = True
+    elif job.is_ready(stage):
+        is_unrefined = misses_video(job.run)
+    else:
+        has_field = stage is not UNFITTED_TRACKS
+        is_unrefined = job.video is None and needs_original_frames(job.config, has_field)
+    loss = ""
+    has_same_points = read_output_record(file.path).queries in ("", file.queries)
+    if is_unrefined and has_same_points and read_flag(file.path, "refined"):
+        loss = (
+            f"{file.path} holds refined tracks, and without the frames of the video this command "
+            "would replace them by unrefined ones: restore the video"
+        )
+    return Task(replace(file, is_unrefined=is_unrefined), write, loss=loss)
+
+
+def _list_queries(job: Job) -> tuple[Run, np.ndarray, list[str], int]:
+    """Return the run with fixed edits, its queries and their names, and how many the edits add."""
+    inputs = job.inputs
+    run = job.run.freeze_edits(NamedQueries.of(inputs.points, inputs.point_names))
+    given = run.queries(inputs.points)
     queries, names = add_edited_queries(run, given, inputs.point_names)
-    num_added = len(queries) - len(given)
-    if has_tracks(run, path, stage, key):
-        if points is not None and _rename_points(run, path, names, num_added):
-            log.info("updated the names of the points in %s", path)
-        else:
-            log.info("%s is up to date", path)
-        return None
-    if not inputs.overwrite and misses_video(run):
-        refuse_unrefined(path, key)
+    return run, queries, names, len(queries) - len(given)
+
+
+def _write_tracks(job: Job) -> None:
+    inputs = job.inputs
+    run, queries, names, num_added = _list_queries(job)
     with record_stage(run.folder, "export" if run.fitted else "chains") as record:
         with progress_bar("export", len(queries), unit="tracks") as bar:
             audit = run.predictor.audit(queries, bar.update)
         tracks = run.predictor.apply_corrections(audit.tracks).with_names(names)
-        _save_tracks(run, path, tracks, num_added)
+        _save_tracks(run, locate_tracks(run), tracks, num_added)
         advises = not inputs.is_temporary
-        lost = [] if points is None else warn_about_lost_tracks(tracks, run.scene, advises)
+        lost = [] if inputs.points is None else warn_about_lost_tracks(tracks, run.scene, advises)
         record["lost_tracks"] = lost
-    record_output(path, str(hash_tracked_output(run, stage, key)))
-    return audit
+    job.byproducts[TRACKS] = audit
 
 
 def _save_tracks(run: Run, path: Path, tracks: Tracks, num_added: int) -> None:
@@ -92,47 +167,41 @@ def _record_edits(run: Run, path: Path, temporary: Path, num_added: int = 0) -> 
     record_edits(temporary, path, run.corrections.edits, run.edits.frames.selection, num_added)
 
 
-def _rename_points(run: Run, path: Path, names: list[str], num_added: int) -> bool:
-    """Give stored tracks these names, which are no part of their key; return whether any is new."""
-    tracks = Tracks.load(path)
-    if names == ([""] * len(names) if tracks.point_names is None else tracks.point_names.tolist()):
-        return False
-    key = read_key(path)
-    _save_tracks(run, path, tracks.with_names(names), num_added)
-    record_output(path, str(key))
-    return True
-
-
-def write_dense_tracks(run: Run, inputs: Inputs) -> None:
-    """Update `dense.npz` with the requested pixels; raise `OmniError` as `write_tracks` does."""
-    run = run.freeze_edits()
-    request = inputs.request
-    path = run.paths.dense
-    key = hash_pixels(request)
-    if has_tracks(run, path, DENSE, key):
-        log.info("%s is up to date", path)
+def _update_names(job: Job, path: Path) -> None:
+    """Give tracks that were up to date their present names, which are no part of their key."""
+    if TRACKS in job.byproducts:
         return
-    if not inputs.overwrite and misses_video(run):
-        refuse_unrefined(path, key)
+    if job.inputs.points is not None:
+        run, _, names, num_added = _list_queries(job)
+        tracks = Tracks.load(path)
+        if names != ([""] * len(names) if tracks.point_names is None else [*tracks.point_names]):
+            file = OutputFile.as_recorded(path)
+            key = read_output_key(path)
+            _save_tracks(run, path, tracks.with_names(names), num_added)
+            file.record(key)
+            log.info("updated the names of the points in %s", path)
+            return
+    log.info("%s is up to date", path)
+
+
+def plan_dense_tracks(job: Job, keys: Keys) -> Task:
+    """Plan `dense.npz`, if the request has such tracks."""
+    request = job.inputs.request
+    file = _DenseFile(job.paths.dense, digest(request.select(DENSE_OPTIONS)))
+    if not request.dense:
+        return Task(file, key="")
+    task = _plan_file(job, keys, DENSE, file, partial(_write_dense_tracks, job))
+    # A label can add objects to the store.
+    return replace(task, runs_alone=request.label is not None or job.has_several_windows(DENSE))
+
+
+def _write_dense_tracks(job: Job) -> None:
+    run = job.run.freeze_edits()
+    request = job.inputs.request
+    path = run.paths.dense
     grid = select_dense_pixels(run, request)
     options = request.select(("all_arrays", "compress"))
     export_dense(run, path, grid, finish=partial(_record_edits, run, path), **options)
-    record_output(path, str(hash_tracked_output(run, DENSE, key)))
-
-
-def refuse_unrefined(path: Path, queries: str) -> None:
-    """Raise `OmniError` if a file that is to get unrefined tracks has refined ones of these points.
-
-    Args:
-        path: File of tracks in the run folder, which need not exist.
-        queries: Result of `hash_queries` or `hash_pixels`.
-    """
-    if read_key(path).queries in ("", queries) and read_flag(path, "refined"):
-        raise OmniError(
-            f"{path} holds refined tracks, and without the frames of the video this command would "
-            "replace them by unrefined ones: restore the video, or add --overwrite "
-            "(overwrite=True in Python)"
-        )
 
 
 def select_dense_pixels(run: Run, request: Request) -> Grid:

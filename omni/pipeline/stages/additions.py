@@ -4,8 +4,9 @@ import logging
 
 from omni.config import Config
 from omni.errors import OmniError
-from omni.pipeline.job import Job, Keys
+from omni.pipeline.job import Job
 from omni.pipeline.stages.flow import select_provider
+from omni.pipeline.task import Keys
 from omni.preprocess.descriptors import descriptor_network
 from omni.preprocess.pretrained.weights import find_weights, published_name
 from omni.storage.store import Store

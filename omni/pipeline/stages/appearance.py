@@ -3,24 +3,27 @@
 It is the last stage of preprocessing, so that no later one needs the video or a network.
 """
 
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Sequence
 from contextlib import closing
 from functools import partial
+from typing import NamedTuple
 
 import numpy as np
 from tqdm import tqdm
 
-from omni.correspondences.appearance.examples import Examples, choose_excerpts, track_examples
+from omni.correspondences.appearance.examples import choose_excerpts, track_examples
 from omni.correspondences.appearance.metric import Metric
-from omni.pipeline.job import Job, Keys, Task
+from omni.pipeline.arrays import SKIPPED, StoreArray
+from omni.pipeline.job import Job
 from omni.pipeline.stages.additions import stays_without
 from omni.pipeline.stages.descriptors import group_described_frames, resolve_extractor
 from omni.pipeline.stages.key_frames import estimate_key_frames, list_chosen_frames
+from omni.pipeline.task import Keys, Task
 from omni.preprocess.descriptors import resnet_weights
 from omni.preprocess.features import NUM_CHANNELS, Backbone, Features, plan_cells
 from omni.preprocess.pretrained.weights import Weights, published_name
-from omni.runtime.progress import progress_bar
-from omni.runtime.threads import as_task, count_cores, run_tasks
+from omni.runtime.progress import progress_bar, with_progress
+from omni.runtime.threads import run_tasks
 from omni.storage.codec import encode_descriptors
 from omni.storage.effort import Need
 from omni.storage.key_frames import select_key_frames
@@ -34,17 +37,33 @@ CONTEXT_FRAMES = 16
 its appearance while it was still tracked."""
 
 
+class _Excerpts(NamedTuple):
+    """The inputs of the metric that need no objects.
+
+    Attributes:
+        backbone: The networks.
+        network: Name of DINOv2's weights.
+        keys: The frames of each excerpt, counted in key frames.
+        features: Their features by frame of the video.
+    """
+
+    backbone: Backbone
+    network: str
+    keys: list[np.ndarray]
+    features: dict[int, Features]
+
+
 def plan_appearance(job: Job, keys: Keys) -> Task:
     """Plan the learned descriptors, if a tracker re-detects points and some frames need that."""
     config = job.config
     store = job.store
     if config.descriptors.provider == "none" or config.sampling.tracker != "full":
-        return Task(key="")
+        return SKIPPED
     chosen = list_chosen_frames(job, keys)
     if all(store.has(name, keys[name]) for name in ("evidence", "effort") if keys[name]):
         count = len(_choose_frames(job, chosen))
         if not count:
-            return Task(key="")
+            return SKIPPED
     else:
         count = len(estimate_key_frames(job, keys)) // config.descriptors.stride
 
@@ -54,14 +73,18 @@ def plan_appearance(job: Job, keys: Keys) -> Task:
     stored = store.meta("appearance").get("network", "") if store.has("appearance") else ""
     is_new = not store.has("appearance", hash_appearance(stored))
     if is_new and (stays_without(job, keys, "appearance") or not job.once(resnet_weights, config)):
-        return Task(key="", lacks_weights=True)
+        return Task(StoreArray(), key="", lacks_weights=True)
     key, dinov2 = resolve_extractor(job, keys, "appearance", hash_appearance)
     if not dinov2:
-        return Task(key=key, lacks_weights=not key)
+        return Task(StoreArray(), key=key, lacks_weights=not key)
     if not (resnet := job.once(resnet_weights, config)):
-        return Task(key="", lacks_weights=True)
+        return Task(StoreArray(), key="", lacks_weights=True)
     shape = count, NUM_CHANNELS, *plan_cells(job.region.extent)
-    return Task(partial(_write_appearance, job, chosen, dinov2, resnet), shape, np.int8, key)
+    load = partial(_load_excerpts, job, chosen, dinov2, resnet)
+    get_excerpts = partial(job.memo.get, _Excerpts, load)
+    write = partial(_write_appearance, job, chosen, get_excerpts)
+    prepare = get_excerpts if job.device == "cpu" else None
+    return Task(StoreArray(shape, np.int8), write, key, prepare)
 
 
 def _choose_frames(job: Job, chosen: list[int]) -> list[int]:
@@ -74,8 +97,24 @@ def _choose_frames(job: Job, chosen: list[int]) -> list[int]:
     return frames[first < troubled.searchsorted(times[frames] + CONTEXT_FRAMES, "right")].tolist()
 
 
+def _load_excerpts(job: Job, chosen: list[int], dinov2: Weights, resnet: Weights) -> _Excerpts:
+    store = job.store
+    backbone = Backbone(dinov2, resnet, job.device)
+    described = store.key_frames.searchsorted(_choose_frames(job, chosen))
+    keys = choose_excerpts(described, select_key_frames(store).shots)
+    frames = store.key_frames[np.concatenate(keys)].tolist()
+    extracted = _extract_features(job, backbone, frames)
+    with progress_bar("learning appearance", len(frames), unit="frames", show=job.progress) as bar:
+        features = dict(zip(frames, with_progress(extracted, bar.update), strict=True))
+    return _Excerpts(backbone, dinov2.name, keys, features)
+
+
 def _write_appearance(
-    job: Job, chosen: list[int], dinov2: Weights, resnet: Weights, stage: PartialStage, bar: tqdm
+    job: Job,
+    chosen: list[int],
+    get_excerpts: Callable[[], _Excerpts],
+    stage: PartialStage,
+    bar: tqdm,
 ) -> None:
     """Store the learned descriptors of each described frame.
 
@@ -83,27 +122,34 @@ def _write_appearance(
     the frames that are missing.
     """
     frames = _choose_frames(job, chosen)
-    backbone = Backbone(dinov2, resnet, job.device)
-    metric, known = _fit_metric(job, backbone, frames)
-    pending = [t for t, is_done in zip(frames, stage.done, strict=True) if not is_done]
-    rows = {t: row for row, t in enumerate(frames)}
+    backbone, network, excerpts, known = get_excerpts()
+    job.memo.forget(_Excerpts)
+    store = job.store
+    key_store = select_key_frames(store)
+    metric = Metric.fit(
+        (track_examples(key_store, keys), [known[t] for t in store.key_frames[keys]])
+        for keys in excerpts
+    )
 
-    def write(t: int, features: Features) -> None:
-        with as_task(1):
-            descriptors = metric.describe(features).cpu().numpy()
-        stage.arrays["appearance"][rows[t]] = encode_descriptors(descriptors)
-        stage.mark_done(rows[t])
-        stage.flush()
-        bar.update()
+    def describe(features: Features) -> np.ndarray:
+        return encode_descriptors(metric.describe(features).cpu().numpy())
 
-    others = [t for t in pending if t not in known]
-    for t in known.keys() & pending:
-        write(t, known[t])
+    def write(times: list[int], features: Iterable[Features]) -> None:
+        threads = job.network_threads
+        with closing(run_tasks(describe, features, threads, threads)) as described:
+            for t, descriptors in zip(times, described, strict=True):
+                stage.arrays["appearance"][rows[t]] = descriptors
+                stage.mark_done(rows[t])
+                stage.flush()
+                bar.update()
+
+    rows = {t: row for row, t in enumerate(frames) if not stage.done[row]}
+    others = [t for t in rows if t not in known]
+    write([t for t in rows if t in known], [known[t] for t in rows if t in known])
     known.clear()
     with closing(_extract_features(job, backbone, others)) as extracted:
-        for t, features in zip(others, extracted, strict=True):
-            write(t, features)
-    stage.meta.update(network=dinov2.name, frames=frames)
+        write(others, extracted)
+    stage.meta.update(network=network, frames=frames)
 
 
 def _extract_features(job: Job, backbone: Backbone, frames: Sequence[int]) -> Generator[Features]:
@@ -111,24 +157,3 @@ def _extract_features(job: Job, backbone: Backbone, frames: Sequence[int]) -> Ge
     images = map(job.region.crop, job.enhanced_source.read(np.array(frames)) if frames else ())
     threads = job.network_threads
     return run_tasks(backbone.extract, images, threads, 2 * threads)
-
-
-def _fit_metric(
-    job: Job, backbone: Backbone, described: list[int]
-) -> tuple[Metric, dict[int, Features]]:
-    """Return the metric, and by frame the features that it was fitted to."""
-    store = select_key_frames(job.store)
-    excerpts = choose_excerpts(job.store.key_frames.searchsorted(described), store.shots)
-    frames = job.store.key_frames[np.concatenate(excerpts)].tolist()
-    known = {}
-    with progress_bar("learning appearance", len(frames), unit="frames", show=job.progress) as bar:
-        for t, features in zip(frames, _extract_features(job, backbone, frames), strict=True):
-            known[t] = features
-            bar.update()
-
-    def read_excerpts() -> Iterator[tuple[Examples, list[Features]]]:
-        for keys in excerpts:
-            yield track_examples(store, keys), [known[t] for t in job.store.key_frames[keys]]
-
-    with as_task(count_cores()):  # rounding must not depend on the number of threads
-        return Metric.fit(read_excerpts()), known

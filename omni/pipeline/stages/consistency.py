@@ -8,8 +8,10 @@ import numpy as np
 import torch
 from tqdm import tqdm
 
-from omni.pipeline.job import Job, Keys, Task
+from omni.pipeline.arrays import SKIPPED, StoreArray
+from omni.pipeline.job import Job
 from omni.pipeline.stages.flow import list_pair_offsets, name_provider
+from omni.pipeline.task import Keys, Task
 from omni.preprocess.consistency.appearance import MIN_FILTERED_GAP, feature_similarity
 from omni.preprocess.consistency.cycle import check_consistency
 from omni.preprocess.consistency.replacement import FlowReplacer
@@ -22,7 +24,6 @@ from omni.preprocess.flow.pairs import levels_by_gap
 from omni.preprocess.flow.tensors import centers_like, upload
 from omni.preprocess.parallel import run_items, worker_count
 from omni.runtime.chunking import AdaptiveChunker
-from omni.runtime.threads import torch_threads
 from omni.storage.codec import FLOW_SCALE, PairMaps, pack_consistency
 from omni.storage.key_frames import select_key_frames
 from omni.storage.partial import PartialStage
@@ -43,7 +44,9 @@ def plan_consistency(job: Job, keys: Keys) -> Task:
     descriptors = keys["descriptors"] if job.config.flow.appearance_threshold else ""
     key = EVIDENCE.key(keys, job.config, sigma, descriptors)
     offsets = list_pair_offsets(job, keys)
-    return Task(partial(_write_consistency, job), (offsets[-1],), np.uint8, key, offsets)
+    return Task(
+        StoreArray((offsets[-1],), np.uint8, offsets), partial(_write_consistency, job), key
+    )
 
 
 def _write_consistency(job: Job, stage: PartialStage, bar: tqdm) -> None:
@@ -91,9 +94,9 @@ def _write_consistency(job: Job, stage: PartialStage, bar: tqdm) -> None:
 def plan_chained(job: Job, keys: Keys) -> Task:
     """Plan to chain adjacent flow where direct flow is unreliable, if the settings request it."""
     if not job.config.flow.chain:
-        return Task(key="")
+        return SKIPPED
     offsets = list_pair_offsets(job, keys)
-    return Task(partial(_write_chained, job), (offsets[-1], 2), np.int16, offsets=offsets)
+    return Task(StoreArray((offsets[-1], 2), np.int16, offsets), partial(_write_chained, job))
 
 
 def _write_chained(job: Job, stage: PartialStage, bar: tqdm) -> None:
@@ -120,8 +123,7 @@ def _run_pair_batches(
     chunker = AdaptiveChunker(min(count, _GROUP_PAIRS), torch.device(job.device), min_size=1)
 
     def run(group: Sequence[int]) -> None:
-        with torch_threads(1):  # each worker has one core
-            chunker.map(lambda part: work(group[part]), len(group))
+        chunker.map(lambda part: work(group[part]), len(group))
         job.store.release()
 
     workers = worker_count(job.config.flow.workers) if on_cpu else 1

@@ -7,9 +7,11 @@ from itertools import batched
 import numpy as np
 from tqdm import tqdm
 
-from omni.pipeline.job import Job, Keys, Task
+from omni.pipeline.arrays import StoreArray
+from omni.pipeline.job import Job
 from omni.pipeline.stages.additions import stays_without
 from omni.pipeline.stages.key_frames import list_chosen_frames, list_hard_cuts
+from omni.pipeline.task import Keys, Task
 from omni.preprocess.descriptors import descriptor_weights, group_frames, load_feature_extractor
 from omni.preprocess.pretrained.dinov2 import DinoV2
 from omni.preprocess.pretrained.weights import Weights, published_name
@@ -36,15 +38,21 @@ def plan_descriptors(job: Job, keys: Keys) -> Task:
     if job.config.effort == "auto" and not job.config.flow.appearance_threshold:
         has_frames = store.has("frames", keys["frames"])
         if not (has_frames and store.meta("frames").get("may_dissolve", True)):
-            return Task(key="", finish=finish)
+            return Task(StoreArray(), key="", finish=finish)
     key, weights = resolve_extractor(job, keys, "descriptors", hash_descriptors)
     if weights is None:
         lacks_weights = not key and job.config.descriptors.provider != "none"
-        return Task(key=key, lacks_weights=lacks_weights, finish=finish)
-    extractor = job.once(load_feature_extractor, weights, job.device)
-    shape = job.source.num_frames, *extractor.shape(job.region.extent)
-    write = partial(_write_descriptors, job, extractor, chosen)
-    return Task(write, shape, np.int8, key, finish=finish)
+        return Task(StoreArray(), key=key, lacks_weights=lacks_weights, finish=finish)
+    load = partial(job.once, load_feature_extractor, weights, job.device)
+    shape: tuple[int, ...] = (job.source.num_frames,)
+    # The network takes seconds to import, but the user's own weights are checked at once.
+    if job.is_ready(DESCRIPTORS) or job.config.descriptors.weights:
+        shape += load().shape(job.region.extent)
+
+    def write(stage: PartialStage, bar: tqdm) -> None:
+        _write_descriptors(job, load(), chosen, stage, bar)
+
+    return Task(StoreArray(shape, np.int8), write, key, prepare=load, finish=finish)
 
 
 def resolve_extractor(
@@ -126,5 +134,5 @@ def _record_dissolves(store: Store) -> None:
         dissolves = find_dissolves(store.frames, store.descriptors, cuts)
     if dissolves != metadata.get("dissolves", []):
         cuts = sorted([*cuts, *dissolves])
-        metadata.update(dissolves=dissolves, cuts=cuts, shots=assign_shot_ids(store.frames, cuts))
-        store.update_manifest()
+        shots = assign_shot_ids(store.frames, cuts)
+        store.update_meta("frames", dissolves=dissolves, cuts=cuts, shots=shots)

@@ -6,7 +6,9 @@ import numpy as np
 from tqdm import tqdm
 
 from omni.correspondences.trouble import find_needs
-from omni.pipeline.job import Job, Keys, Task
+from omni.pipeline.arrays import SKIPPED, StoreArray
+from omni.pipeline.job import Job
+from omni.pipeline.task import Keys, Task
 from omni.storage.effort import plan_need_cells
 from omni.storage.key_frames import select_key_frames
 from omni.storage.partial import PartialStage
@@ -17,8 +19,9 @@ __all__ = ["plan_effort"]
 def plan_effort(job: Job, keys: Keys) -> Task:
     """Plan the map, unless the full effort is spent everywhere."""
     if job.config.effort == "full":
-        return Task(key="")
-    return Task(partial(_write_effort, job), (job.source.num_frames, *plan_need_cells(job.size)))
+        return SKIPPED
+    array = StoreArray((job.source.num_frames, *plan_need_cells(job.size)))
+    return Task(array, partial(_write_effort, job))
 
 
 def _write_effort(job: Job, stage: PartialStage, bar: tqdm) -> None:

@@ -10,7 +10,10 @@ from tqdm import tqdm
 from omni.geometry.labels import resize_nearest
 from omni.io.calibration import serialize_calibration
 from omni.io.video.stored_raster import add_aperture_rounding
-from omni.pipeline.job import Job, Keys, Labels, Task, hash_frames
+from omni.pipeline.arrays import StoreArray
+from omni.pipeline.inputs import hash_frames
+from omni.pipeline.job import Job, Labels
+from omni.pipeline.task import Keys, Task
 from omni.preprocess.fixed_layer.detection import Layers
 from omni.preprocess.fixed_layer.fence import write_fence
 from omni.preprocess.fixed_layer.removal import leaves_residue
@@ -31,7 +34,9 @@ def plan_frames(job: Job, keys: Keys) -> Task:
     """Plan to decode, resize and store the frames, and to find the cuts and jumps between them."""
     shape = job.source.num_frames, *job.size, 3
     key = hash_frames(job.source, job.config)
-    return Task(partial(_write_frames, job), shape, key=key, finish=partial(_record_video, job))
+    return Task(
+        StoreArray(shape), partial(_write_frames, job), key, finish=partial(_record_video, job)
+    )
 
 
 def _write_frames(job: Job, stage: PartialStage, bar: tqdm) -> None:
@@ -79,10 +84,11 @@ def _record_video(job: Job) -> None:
 def plan_masks(job: Job, keys: Keys) -> Task:
     """Plan to store the given masks, if any, or keep the stored ones that stand in for them."""
     if not (labels := job.labels):
-        return Task(key=job.store.keys["masks"] if labels is None else "")
+        return Task(StoreArray(), key=job.store.keys["masks"] if labels is None else "")
     checksums = [[t, zlib.crc32(np.ascontiguousarray(labels[t]).data)] for t in sorted(labels)]
     key = MASKS.key(keys, job.config, checksums)
-    return Task(partial(_write_masks, job, labels), (job.source.num_frames, *job.size), key=key)
+    array = StoreArray((job.source.num_frames, *job.size))
+    return Task(array, partial(_write_masks, job, labels), key)
 
 
 def _write_masks(job: Job, labels: Labels, stage: PartialStage, bar: tqdm) -> None:

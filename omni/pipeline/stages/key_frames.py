@@ -7,7 +7,9 @@ from itertools import pairwise
 import numpy as np
 from tqdm import tqdm
 
-from omni.pipeline.job import Job, Keys, Task
+from omni.pipeline.arrays import SKIPPED, StoreArray
+from omni.pipeline.job import Job
+from omni.pipeline.task import Keys, Task
 from omni.preprocess.key_frames.choice import (
     MAX_GAP_FRAMES,
     MAX_KEY_FRACTION,
@@ -24,8 +26,8 @@ def plan_key_frames(job: Job, keys: Keys) -> Task:
     """Plan the choice, unless the settings or the length of the video keep every frame."""
     count = job.source.num_frames
     if not job.config.flow.key_frame_motion or count < MIN_FRAMES:
-        return Task(key="")
-    return Task(partial(_write_key_frames, job), (count,), np.bool_)
+        return SKIPPED
+    return Task(StoreArray((count,), np.bool_), partial(_write_key_frames, job))
 
 
 def _write_key_frames(job: Job, stage: PartialStage, bar: tqdm) -> None:

@@ -1,19 +1,23 @@
 """The stages of SAM 2: the plain surfaces, and the given objects or else the moving ones."""
 
 import logging
+from functools import partial
 
 from tqdm import tqdm
 
 from omni.io.masks import is_partial
-from omni.pipeline.job import Job, Keys, Task
+from omni.pipeline.arrays import StoreArray
+from omni.pipeline.job import Job
 from omni.pipeline.stages.additions import stays_without
+from omni.pipeline.stages.key_frames import estimate_key_frames
+from omni.pipeline.task import Keys, Task
 from omni.preprocess.objects.regions import list_objects
-from omni.preprocess.objects.segmenter import Segmenter
+from omni.preprocess.objects.segmenter import Segmenter, choose_segmented_frames, split_shots
 from omni.preprocess.objects.stage import make_segmenter, segmentation_weights, write_object_labels
 from omni.preprocess.pretrained.weights import Weights, published_name
 from omni.preprocess.surfaces.stage import write_surface_labels
 from omni.storage.partial import PartialStage
-from omni.storage.stage import GIVEN_OBJECTS, LABELS, OBJECTS, SURFACES
+from omni.storage.stage import FLOW, GIVEN_OBJECTS, OBJECTS, SURFACES
 
 __all__ = ["plan_labels", "plan_objects", "plan_surfaces"]
 
@@ -24,23 +28,24 @@ def plan_surfaces(job: Job, keys: Keys) -> Task:
     """Plan the labels of the plain surfaces, which only automatic segmentation finds."""
     objects_key, weights = _plan_segmentation(job, keys)
     key = _hash_surfaces(job, keys) if objects_key else ""
+    prepare = partial(_encode_frames, job, keys, weights) if weights else None
     if not (key and weights):
-        return Task(key=key)
+        return Task(StoreArray(), key=key, prepare=prepare)
 
     def write(stage: PartialStage, bar: tqdm) -> None:
-        write_surface_labels(job.store, job.once(_load_segmenter, job, weights), stage, bar)
+        write_surface_labels(job.store, _get_segmenter(job, keys, weights), stage, bar)
 
-    return Task(write, (job.source.num_frames, *job.size), key=key)
+    return Task(StoreArray((job.source.num_frames, *job.size)), write, key, prepare)
 
 
 def plan_objects(job: Job, keys: Keys) -> Task:
     """Plan the labels of the objects that guide the tracking, in every frame."""
     key, weights = _plan_segmentation(job, keys)
     if not key:
-        return Task(key="", lacks_weights=job.config.objects.provider != "none")
+        return Task(StoreArray(), key="", lacks_weights=job.config.objects.provider != "none")
 
     def write(stage: PartialStage, bar: tqdm) -> None:
-        segmenter = job.once(_load_segmenter, job, weights) if weights else None
+        segmenter = _get_segmenter(job, keys, weights) if weights else None
         write_object_labels(job.store, segmenter, job.config.objects.limit, stage, bar)
         stage.meta["count"] = len(list_objects(stage.arrays["objects"]))
         if keys["masks"] or not keys["effort"]:
@@ -49,21 +54,28 @@ def plan_objects(job: Job, keys: Keys) -> Task:
         else:
             log.info("moving objects that need a mask: %d", stage.meta["count"])
 
-    def release_network() -> None:
-        job.memo.pop(_load_segmenter, None)
-
-    return Task(write, (job.source.num_frames, *job.size), key=key, finish=release_network)
+    array = StoreArray((job.source.num_frames, *job.size))
+    return Task(array, write, key, finish=partial(job.memo.forget, Segmenter))
 
 
 def plan_labels(job: Job, keys: Keys) -> Task:
     """Keep the result of `omni.pipeline.labeling` while it is up to date."""
-    key = LABELS.key(keys, job.config)
-    return Task(key=key if job.store.has(LABELS.name, key) else "")
+    return Task(StoreArray())
 
 
-def _load_segmenter(job: Job, weights: Weights) -> Segmenter:
+def _get_segmenter(job: Job, keys: Keys, weights: Weights) -> Segmenter:
     """Return the segmenter, which both stages share for the frames that it has encoded."""
-    return make_segmenter(job.store, weights, job.device, job.network_threads)
+    store = job.store
+    key_frames = store.key_frames if FLOW in job.completed else estimate_key_frames(job, keys)
+    make = partial(make_segmenter, store, weights, job.device, job.network_threads, key_frames)
+    return job.memo.get(Segmenter, make)
+
+
+def _encode_frames(job: Job, keys: Keys, weights: Weights) -> None:
+    """Encode the frames with which the search for objects begins, if that is sure to run."""
+    if job.device == "cpu" and not (keys["effort"] or keys["masks"]):
+        first_shot = next(split_shots(job.store.shots[estimate_key_frames(job, keys)]))
+        _get_segmenter(job, keys, weights).encode(choose_segmented_frames(first_shot[0]))
 
 
 def _hash_surfaces(job: Job, keys: Keys) -> str:

@@ -18,8 +18,9 @@ from omni.runtime.memory import available_memory
 from omni.runtime.processes import ProcessExecutor, can_start_workers
 from omni.runtime.progress import progress_bar
 from omni.runtime.tasks import map_tasks
-from omni.runtime.threads import as_task, count_threads, torch_threads
+from omni.runtime.threads import as_task, count_threads, limit_cores
 from omni.storage.codec import PairMaps
+from omni.storage.layout import see_work_in_progress
 from omni.storage.lock import borrow_lock, read_lock
 from omni.storage.store import Store
 
@@ -74,7 +75,7 @@ def run_windows(
     )
     show = bool(cluster) or count > 1
     with (
-        torch_threads(config.threads or torch.get_num_threads()),
+        limit_cores(config.threads),
         progress_bar(unit, count, count - len(pending), unit, show) as bar,
     ):
         if cluster:
@@ -115,7 +116,7 @@ def _process_window(
     task: WindowTask, run: Path, device: str, folder: Path, owner: Any, index: int
 ) -> None:
     """Run a task in any process, under the lock that `owner` holds on `folder`."""
-    with borrow_lock(folder, owner), as_task(count_threads()):
+    with borrow_lock(folder, owner), see_work_in_progress(), as_task():
         task(Store(run), choose_device(device), index)
 
 

@@ -20,6 +20,7 @@ from omni.tracking.edits.identity import list_changed_queries, snap_to_pixels
 __all__ = [
     "HeldEdits",
     "has_run_frames",
+    "hash_edits",
     "holds_edits",
     "read_held_edits",
     "record_edits",
@@ -33,7 +34,7 @@ class HeldEdits(NamedTuple):
     """The effect of the edits on a file of tracks.
 
     Attributes:
-        digest: Result of `_hash_edits`.
+        digest: Result of `hash_edits`.
         corrected: (M, 3) queries (t, y, x) at which positions or visibility have changed.
         num_added: Number of tracks at its end that it holds only because they have an edit.
         selection: Fingerprint of its frames; empty in a file of omni 0.2 or earlier.
@@ -51,7 +52,7 @@ class _Record(BaseModel):
     selection: str
 
 
-def _hash_edits(edits: Sequence[Edit]) -> str:
+def hash_edits(edits: Sequence[Edit]) -> str:
     """Hash edits, or return "" if there are none."""
     return digest(list(map(vars, edits))) if edits else ""
 
@@ -82,7 +83,7 @@ def read_held_edits(path: Path) -> HeldEdits | None:
         return None
     if record is not None:
         corrected = list_changed_queries(record.edits)
-        return HeldEdits(_hash_edits(record.edits), corrected, record.num_added, record.selection)
+        return HeldEdits(hash_edits(record.edits), corrected, record.num_added, record.selection)
     if (output := read_output_record(path)).key:  # omni 0.2 kept the record in the report
         return HeldEdits(output.edits, np.reshape(output.corrected, (-1, 3)), output.num_added)
     return None if RunPaths(path.parent).edit_log.exists() else HeldEdits()
@@ -95,7 +96,7 @@ def holds_edits(path: Path, edits: Sequence[Edit]) -> bool:
         OmniError: The file is damaged.
     """
     held = read_held_edits(path)
-    return held is not None and held.digest == _hash_edits(_select_edits(edits, path, path))
+    return held is not None and held.digest == hash_edits(_select_edits(edits, path, path))
 
 
 def has_run_frames(path: Path) -> bool:

@@ -19,6 +19,7 @@ from PIL import Image
 
 import omni
 from omni.pipeline import is_preprocessed
+from omni.storage.layout import RunPaths
 
 SETTINGS = """threads=1 flow.workers=1 data.resolution=24 sampling.num_tracks=50 optim.steps=1
 optim.warm_start_steps=1 tracking.refinement=false tracking.small_objects=false""".split()
@@ -48,7 +49,7 @@ class User:
     @property
     def frames(self):
         """The run's source frames, of which an interrupted command may have left none."""
-        manifest = json.loads(Path("run/manifest.json").read_text())
+        manifest = json.loads(RunPaths(Path("run")).manifest.read_text())
         numbers = manifest["video"]["frames"]["numbers"] if "frames" in manifest["stages"] else []
         return list(map(int, numbers))
 

@@ -162,7 +162,7 @@ def test_objects_on_demand_keep_their_numbers_and_change_no_track(
     with caplog.at_level(logging.INFO, "omni"):
         run = omni.track(tmp_path / "run")
     assert "chains.npz is up to date" in caplog.text
-    assert run.store.keys | {"labels": ""} == keys and np.array_equal(run.store.objects, found)
+    assert run.store.keys == keys and np.array_equal(run.store.objects, found)
     after = run.tracks(queries)
     assert np.array_equal(after.tracks, before.tracks) and np.array_equal(
         after.visible, before.visible

@@ -7,19 +7,21 @@ from scipy.spatial.distance import cdist, pdist
 
 import omni
 from omni.io.tracks.api import Tracks
+from omni.pipeline.outputs import previews
 from omni.pipeline.outputs.covering import cover_with_long_tracks
 from scripts.synthetic.clip import make_clip
 
 
 def test_tracks_are_announced_before_the_previews(tmp_path, monkeypatch, caplog):
     announced = []
+    write = previews.write_overlay
     monkeypatch.setattr(
-        "omni.pipeline.method.update_previews", lambda *_, **__: announced.append(caplog.text)
+        previews, "write_overlay", lambda *a: announced.append(caplog.text) or write(*a)
     )
     caplog.set_level(logging.INFO, "omni")
     settings = ["data.resolution=0", "objects.provider=none", "output.grid=8"]
     settings += ["optim.warm_start_steps=3", "optim.steps=3", "flow.max_gap=1"]
-    settings += ["sampling.num_tracks=200"]
+    settings += ["sampling.num_tracks=200", "threads=1"]
     run = omni.optimize(
         make_clip("demo", 5, (48, 64)).video, tmp_path / "run", config="cpu", overrides=settings
     )

@@ -13,8 +13,7 @@ from omni.field import loading
 from omni.io.video import decoding
 from omni.io.video.damage import DamageLog
 from omni.io.video.writing import write_video
-from omni.pipeline.outputs.quality import update_quality
-from omni.storage.report import reset_timing
+from omni.pipeline.outputs.quality import assess_quality
 from omni.tracking.predictor import TrackPredictor
 from omni.tracking.refinement.refiner import Refiner
 from omni.tracking.trackers import fused as fused_tracker
@@ -89,8 +88,7 @@ def test_known_tracks_save_the_summary_work_without_changing_it(run, monkeypatch
     known, summaries = run.predictor.audit(run.queries()), []
     audits = record_calls(monkeypatch, TrackPredictor, "audit")
     for tracks in (None, known):
-        reset_timing(run.folder, "quality")
-        summaries.append(update_quality(run, tracks)["objects"])
+        summaries.append(assess_quality(run, tracks)["objects"])
     assert summaries[0] == summaries[1] and len(audits[0][1]) - len(audits[1][1]) == 128
 
 

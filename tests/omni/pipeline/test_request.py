@@ -23,9 +23,9 @@ from omni.cli.main import main
 from omni.config.merging import flatten_settings
 from omni.pipeline.optimize import preprocess_video
 from omni.pipeline.outputs.logs import update_logs
-from omni.pipeline.request import DENSE_OPTIONS, OPTIONS, Request, format_option
+from omni.pipeline.request import OPTIONS, Request, format_option
 from omni.pipeline.saved_request import read_request
-from omni.storage.stage import FIT, FLOW, PREVIEWS
+from omni.storage.stage import DENSE_OPTIONS, FIT, FLOW, list_stages
 
 SETTINGS = (
     "threads=1 flow.workers=1 data.resolution=32 sampling.num_tracks=100 optim.steps=2 "
@@ -151,7 +151,8 @@ def test_a_used_folder_gives_the_arrays_of_a_new_one_or_refuses(name, refused, r
 
 
 def test_every_setting_that_changes_a_result_belongs_to_a_stage():
-    free = {key for key in flatten_settings(omni.Config()) if not PREVIEWS.depends_on(key)}
+    keys = flatten_settings(omni.Config())
+    free = {key for key in keys if not any(stage.depends_on(key) for stage in list_stages())}
     assert free == {
         *("device", "threads", "flow.workers", "output.chunk"),
         *("optim.checkpoint_seconds", "optim.cuda_graphs"),
@@ -450,8 +451,8 @@ def test_corrections_outlast_other_frames_and_another_video(refused, caplog):
 @pytest.mark.parametrize(
     ("command", "outdated"),
     [
-        ("preprocess run --frames 1-2", "chains tracks dense overlay field dense"),
-        ("fit run --set optim.steps=3", "tracks dense overlay field dense"),
+        ("preprocess run --frames 1-2", "chains tracks overlay field dense dense"),
+        ("fit run --set optim.steps=3", "tracks overlay field dense dense"),
         ("optimize run --set optim.steps=3 --no-previews", "overlay field dense"),
         ("optimize run --points 0,9,9", "chains"),
     ],

@@ -26,7 +26,7 @@ from omni.io.tracks.api import Tracks
 from omni.io.video.source import open_video
 from omni.pipeline.loading import load
 from omni.pipeline.optimize import fit, track
-from omni.pipeline.outputs.previews import write_previews
+from omni.pipeline.outputs.previews import write_overlay
 from omni.storage.lock import is_locked
 from omni.storage.store import Store
 
@@ -345,7 +345,7 @@ def test_overlay_is_independent_of_precomputed_tracks(run):
     ):
         if tracks:
             tracks.save(run / "other.npz")
-        write_previews(opened, file=tracks and run / "other.npz")
+        write_overlay(opened, file=tracks and run / "other.npz")
         overlays.add((run / "overlay.mp4").read_bytes())
     assert len(overlays) == 1
 

@@ -1,8 +1,9 @@
 """The declarations drive the stages, and the recipe of `docs/architecture.md` adds one."""
 
-import logging
 import re
 import sys
+import threading
+from contextvars import ContextVar
 from pathlib import Path
 from pkgutil import resolve_name
 from types import ModuleType
@@ -13,10 +14,14 @@ from commands import run_cli
 from footage import pan
 
 import omni
+from omni.pipeline import preprocess_video
+from omni.pipeline.arrays import StoreArray
+from omni.pipeline.plan import Plan
+from omni.pipeline.task import Task
 from omni.storage import stage as declarations
 from omni.storage.partial import PartialStage
-from omni.storage.results import ArrayFile
-from omni.storage.stage import LONG_TRACKS, Stage, list_stages
+from omni.storage.recipe import Stage
+from omni.storage.stage import list_stages
 from omni.storage.store import Store
 
 ARCHITECTURE = Path(__file__).parents[3] / "docs" / "architecture.md"
@@ -62,13 +67,40 @@ def preprocess(*settings):
     return {name for name, _ in list_times() - before}
 
 
-def test_every_function_exists_and_follows_its_inputs():
+def optimize(overrides=(), **options):
+    steps = "optim.steps=2", "optim.warm_start_steps=2", "output.render_side=16"
+    overrides = [*SETTINGS, *steps, *overrides]
+    return omni.optimize("clip.npy", "run", config="draft", overrides=overrides, **options)
+
+
+def test_every_stage_has_a_plan_and_follows_its_inputs():
     stages = list_stages()
     for index, stage in enumerate(stages):
-        assert not set(stage.inputs) - set(stages[:index])
-        assert not (stage.plan and (stage.run or any(other.run for other in stage.inputs)))
-        if function := stage.plan or stage.run:
-            assert callable(resolve_name(function))
+        assert set(stage.prepared_after) <= set(stage.sources) <= set(stages[:index])
+        assert callable(resolve_name(stage.plan))
+
+
+def test_a_stage_reads_no_array_that_it_has_not_declared(monkeypatch):
+    reading, reads = ContextVar("reading", default=None), set()
+    fill, read_array = Plan.complete, Store.read_array
+
+    def complete(plan, stage, **options):
+        token = reading.set(stage)
+        fill(plan, stage, **options)
+        reading.reset(token)
+
+    monkeypatch.setattr(Plan, "complete", complete)
+    monkeypatch.setattr(Store, "check", lambda store: None)
+    monkeypatch.setattr(
+        Store, "read_array", lambda s, name: reads.add((reading.get(), name)) or read_array(s, name)
+    )
+    optimize(dense=True, overrides=["flow.chain=true", "flow.pairs=exhaustive"])
+    undeclared = {
+        (stage.name, name)
+        for stage, name in reads
+        if stage and name not in {each.name for each in (stage, *stage.sources)}
+    }
+    assert len(reads) > 20 and not undeclared
 
 
 def test_an_added_stage_runs_only_when_it_is_out_of_date(add_stage, monkeypatch):
@@ -106,29 +138,50 @@ def test_an_added_stage_resumes(add_stage, monkeypatch):
     assert preprocess() == {"sharpness"} and marked == [0, 1, 2, 2, 3]
 
 
-def test_an_added_later_stage_receives_the_results_of_earlier_ones(monkeypatch, caplog):
-    def count_tracks(inputs, run, results):
-        file = ArrayFile(run.folder / "count.npz", stage.key(run.store.keys, run.config))
-        file.save({"count": np.array(len(results[LONG_TRACKS].read(run.store.span).xy))})
-
-    stage = Stage("count", (LONG_TRACKS,), run="counting:count_tracks", title="counting")
-    monkeypatch.setitem(sys.modules, "counting", module := ModuleType("counting"))
-    module.count_tracks = count_tracks
-    monkeypatch.setattr(declarations, "COUNT", stage, raising=False)
-    preprocess()
-    assert not Path("run/count.npz").exists()
-    caplog.set_level(logging.INFO, "omni")
-    run = omni.track("run", previews=False)
-    assert np.load("run/count.npz")["count"] == len(run.long_tracks.read(run.store.span).xy) > 0
-    assert "5/5 counting" in caplog.text
-
-
-def test_an_added_stage_follows_the_queries_and_the_corrections(add_stage):
+def test_an_added_output_follows_the_queries_and_the_corrections(add_stage, caplog):
     add_stage("REACH")
     preprocess()
-    omni.track("run", previews=False)
-    omni.track("run", queries=[(0, 10, 20)], previews=False)
-    assert np.load("run/store/reach.npz")["reach"].shape == (1,)
+    assert not Path("run/reach.txt").exists()
+    optimize(queries=[(0, 10, 20)], previews=False)
+    assert np.loadtxt("run/reach.txt", ndmin=1).shape == (1,)
+    written = Path("run/reach.txt").stat().st_mtime_ns
+    omni.optimize("run")
+    assert Path("run/reach.txt").stat().st_mtime_ns == written
     assert run_cli("edit", "run", "--pin", "0,20,30:2,20,28") == 0
-    omni.track("run", previews=False)
-    assert np.load("run/store/reach.npz")["reach"].shape == (2,)
+    omni.fit("run")
+    assert "reach.txt is out of date" in caplog.text
+    omni.optimize("run")
+    assert np.loadtxt("run/reach.txt").shape == (2,)
+
+
+@pytest.fixture
+def add_probe(monkeypatch):
+    """Return a function that declares a stage on the frames, whose `write` only calls `work`."""
+    monkeypatch.setitem(sys.modules, "probes", module := ModuleType("probes"))
+
+    def add(name, work):
+        setattr(module, name, lambda job, keys: Task(StoreArray((1,)), lambda *_: work()))
+        stage = Stage(name, (declarations.FRAMES,), plan=f"probes:{name}")
+        monkeypatch.setattr(declarations, name.upper(), stage, raising=False)
+
+    return add
+
+
+def test_stages_that_are_ready_run_at_once(add_probe):
+    barrier = threading.Barrier(2, timeout=30)
+    add_probe("first", barrier.wait)
+    add_probe("second", barrier.wait)
+    assert {"first", "second"} <= preprocess("threads=3")
+
+
+@pytest.mark.parametrize("threads", [1, 3])
+def test_the_error_of_an_early_stage_comes_in_its_turn(add_probe, threads):
+    def fail():
+        raise omni.OmniError("broken")
+
+    add_probe("broken", fail)
+    with pytest.raises(omni.OmniError, match="broken"):
+        preprocess_video(
+            "clip.npy", "run", config="draft", overrides=[*SETTINGS, f"threads={threads}"]
+        )
+    assert Store("run").pending == {"broken"}

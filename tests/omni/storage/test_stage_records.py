@@ -5,12 +5,13 @@ import sys
 from subprocess import PIPE
 
 from omni.config import load_config
+from omni.storage.recipe import Recipe
 from omni.storage.report import read_report, record_stage
-from omni.storage.stage import FIT, FRAMES, Stage
+from omni.storage.stage import FIT, FRAMES
 
 
 def test_a_change_reaches_every_later_stage_and_no_other():
-    stages = Stage("early", inputs=(FRAMES,)), Stage("late", inputs=(FIT,))
+    stages = Recipe("early", inputs=(FRAMES,)), Recipe("late", inputs=(FIT,))
 
     def list_outdated(*settings, **keys):
         before, after = load_config("cpu"), load_config("cpu", settings)

@@ -12,7 +12,8 @@ from flow_images import FixedNetwork, make_texture, translate
 from omni.config import load_config
 from omni.io.video.source import open_video
 from omni.pipeline.job import Job
-from omni.pipeline.preprocessing import Preprocessing, prepare
+from omni.pipeline.plan import Plan
+from omni.pipeline.preprocessing import complete_store, list_stages_up_to, prepare
 from omni.pipeline.stages import consistency
 from omni.preprocess.flow import compute, tensors
 from omni.preprocess.flow.raft import RaftFlow
@@ -114,8 +115,15 @@ def test_the_workers_of_a_cluster_load_the_provider_that_auto_stands_for(tmp_pat
     np.save(tmp_path / "clip.npy", 2 * [make_texture((32, 48))])
     config = load_config("cpu", ["flow.provider=auto", "data.resolution=0", "flow.resolution=0"])
     video = open_video(tmp_path / "clip.npy")
-    job = Job(video, Store.create(tmp_path / "run"), config, cluster=cluster, flow_provider="raft")
-    store = Preprocessing(job).complete_all()
+    job = Job(
+        video,
+        Store.create(tmp_path / "run"),
+        config,
+        list_stages_up_to(None),
+        cluster=cluster,
+        flow_provider="raft",
+    )
+    store = complete_store(Plan(job))
     assert requested == ["raft", "raft"] and np.abs(decode_flow(store.flow[0])).max() < 0.1
 
 

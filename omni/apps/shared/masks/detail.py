@@ -20,8 +20,9 @@ from omni.runtime.device import choose_device
 from omni.runtime.memory import pause_garbage_collection
 from omni.runtime.progress import progress_bar, with_progress
 from omni.runtime.threads import map_in_order
+from omni.storage.recipe import Recipe
 from omni.storage.settings import inference_device, resolve_settings
-from omni.storage.stage import FRAMES, Stage
+from omni.storage.stage import FRAMES
 from omni.storage.store import UNKNOWN_LABEL, Store
 
 __all__ = ["add_detail", "merge_close_up", "threshold_close_up"]
@@ -160,7 +161,7 @@ def _segment_close_ups(
     for t in range(len(video)):
         masks.update(known[t].data)
     settings = masks.hexdigest(), published_name("sam2"), target.type
-    key = Stage("close_ups", (FRAMES,)).key(store.keys, None, *settings)
+    key = Recipe("close_ups", (FRAMES,)).key(store.keys, None, *settings)
     stored = SelectionCache(store.run, "masks")
     logits = stored.load(key)
     if logits and all(values.shape == (LOGIT_SIDE,) * 2 for values in logits.values()):

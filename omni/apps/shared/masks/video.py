@@ -29,8 +29,9 @@ from omni.runtime.device import choose_device
 from omni.runtime.progress import progress_bar
 from omni.runtime.spooling import spool_frames
 from omni.runtime.threads import map_in_order
+from omni.storage.recipe import Recipe
 from omni.storage.settings import inference_device, resolve_settings
-from omni.storage.stage import FLOW, FRAMES, Stage
+from omni.storage.stage import FLOW, FRAMES
 from omni.storage.store import Store
 
 __all__ = ["compute_logits", "load_logits", "make_flow_propagator", "propagate_labels"]
@@ -172,6 +173,6 @@ def _make_key(propagator: MaskPropagator, device: torch.device, run: Path) -> st
         {t: hashlib.sha256(np.packbits(mask).data).hexdigest() for t, mask in masks.items()}
         for masks in propagator.list_object_masks()
     ]
-    stage = Stage("mask_logits", (FRAMES,))
+    stage = Recipe("mask_logits", (FRAMES,))
     keys = Store(run).keys
     return stage.key(keys, None, keys[FLOW.name], published_name("sam2"), device.type, objects)

@@ -9,7 +9,7 @@ from omni.field.model import grid_coupling
 from omni.field.model.bands import DepthBands
 from omni.field.model.grid_coupling import GridCoupling, couple, limit_slopes, smoothness_gradient
 from omni.field.model.volume import VoxelGrid, sample_voxels
-from omni.runtime.threads import as_task
+from omni.runtime.threads import as_task, limit_cores
 
 FRAMES, KNOTS, NODES = 3, 5, 7
 
@@ -145,7 +145,7 @@ def test_the_kernels_give_the_same_bits_on_any_number_of_cores(bands):
         torch.manual_seed(0)
         layer, points = GridCoupling(0, 40, len(bands), 64), torch.rand(20000, 3).requires_grad_()
         layer.shifts.detach().normal_()
-        with as_task(cores):
+        with limit_cores(cores), as_task():
             layer.project(bands)
             moved = layer(points, torch.randint(40, (20000,)), bands, True)
             (moved.square().sum() + layer.measure_roughness(bands)).backward()

@@ -12,7 +12,7 @@ from tensorboard.backend.event_processing.event_accumulator import EventAccumula
 import omni
 from omni.config import Config, load_config
 from omni.pipeline.outputs.probes import place_probes
-from omni.pipeline.outputs.quality import log_quality, summarize_quality, update_quality
+from omni.pipeline.outputs.quality import assess_quality, log_quality, summarize_quality
 from omni.pipeline.run import Run
 from scripts.synthetic.clip import make_clip
 
@@ -39,8 +39,7 @@ def assess(write_store, tmp_path, monkeypatch):
         monkeypatch.setattr(type(store), "tracked_labels", labels)
         monkeypatch.setattr(type(store), "damaged_frames", np.isin(range(12), damaged))
         monkeypatch.setattr(Run, "store", store)
-        (tmp_path / "report.json").unlink(missing_ok=True)  # these stores share their keys
-        return update_quality(Run(tmp_path, Config(device="cpu")).unrefined())
+        return assess_quality(Run(tmp_path, Config(device="cpu")).unrefined())
 
     return assess
 
@@ -50,10 +49,10 @@ def test_good_result_gives_no_warning(assess, caplog):
     assert record["shares"]["tracked"] == 1 and record["suggestion"] is None and not caplog.messages
 
 
-def test_a_background_that_flow_loses_for_good_is_reported(assess, caplog, tmp_path):
+def test_a_background_that_flow_loses_for_good_is_reported(assess, caplog):
     log_quality(record := assess(broken=range(5, 12)))
     assert record["objects"]["0"]["tracked"] < 0.5 and "optical flow fails" in record["warnings"][0]
-    assert json.loads((tmp_path / "report.json").read_text())["stages"]["quality"] == record
+    assert json.loads(json.dumps(record)) == record
 
 
 def test_a_frame_at_which_all_tracks_end_is_named(assess, caplog):
@@ -188,7 +187,7 @@ def test_a_table_under_a_shadow_warns_only_if_it_drifts(tmp_path, monkeypatch, i
     if is_held:
         label_as_static(store, table.masks)
     monkeypatch.setattr(Run, "store", store)
-    record = update_quality(Run(tmp_path / "run", load_config("cpu", SETTINGS)).unrefined())
+    record = assess_quality(Run(tmp_path / "run", load_config("cpu", SETTINGS)).unrefined())
     assert bool(record["warnings"]) != is_held
     assert ("moves without evidence" in str(record["warnings"])) != is_held
 

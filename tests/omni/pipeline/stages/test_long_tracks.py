@@ -11,7 +11,7 @@ from sliding_square import make_video
 import omni
 from omni.correspondences.flow.chain_tracks import track_chains
 from omni.errors import BusyError, DamagedError, OmniError
-from omni.pipeline.outputs.quality import update_quality
+from omni.pipeline.outputs.quality import assess_quality
 from omni.pipeline.stages import correspondences
 from omni.pipeline.stages.fitting import fit_field
 from omni.storage.settings import save_settings
@@ -150,7 +150,7 @@ def test_a_fit_computes_missing_tracks_and_keeps_its_checkpoint(run):
         fit_field(run.store, run.config, locate(run))
     fit_store(run.folder, run.config)
     np.testing.assert_equal(read_files(run), expected)
-    assert update_quality(run)["shares"]["tracked"] > 0.5
+    assert assess_quality(run)["shares"]["tracked"] > 0.5
     shutil.rmtree(run.paths.long_tracks)
     checkpoint = run.paths.checkpoint.read_bytes()
     fit_store(run.folder, run.config)

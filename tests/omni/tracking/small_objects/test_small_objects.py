@@ -14,7 +14,7 @@ from simulated.devices import simulated
 import omni
 from omni.correspondences.sources import SILHOUETTE
 from omni.geometry.coords import length, pixel_centers
-from omni.pipeline.outputs.quality import update_quality
+from omni.pipeline.outputs.quality import assess_quality
 
 SIZE, TIMES, PAN = (216, 320), np.arange(20)[:, None], np.array([0.5, 0.25])
 RED, YELLOW, BLUE, GREEN = (220, 40, 40), (240, 230, 20), (20, 40, 230), (30, 220, 40)
@@ -118,7 +118,7 @@ def test_dense_tracks_follow_markers_and_leave_the_ground_behind(run):
 
 
 def test_markers_that_are_not_followed_are_uncertain_and_reported(run):
-    assert not update_quality(run)["warnings"]
+    assert not assess_quality(run)["warnings"]
     tracking = replace(run.config.tracking, small_objects=False)
     run = omni.Run(run.folder, replace(run.config, tracking=tracking))
     queries, paths = query(0, "slow", "late", "thrown", "passing")
@@ -126,7 +126,7 @@ def test_markers_that_are_not_followed_are_uncertain_and_reported(run):
         error = length(tracks.tracks - paths)
         assert (error[:, -1] > 10).all()
         assert (tracks.visible & (error > np.maximum(2, 4 * tracks.sigma))).mean() < 0.05
-    assert "tracking.small_objects=true" in update_quality(run)["suggestion"]
+    assert "tracking.small_objects=true" in assess_quality(run)["suggestion"]
 
 
 def test_the_color_check_catches_markers_that_are_not_followed(run):
