@@ -58,6 +58,10 @@ MIN_OPACITY = 0.5
 MIN_DETAIL_OPACITY = 0.3
 """That fraction for a detail that is finer than the processed frames."""
 
+BATCH_SUSPECTS = 4096
+"""Number of positions, of several frames, that are examined at once. Every operation has a fixed
+cost, and lets go of the GIL."""
+
 _CORE = slice(1 + NUM_DIRECTIONS)
 """Samples of a patch at its center, which comes first, and on its innermost ring."""
 
@@ -85,9 +89,30 @@ class _Queries(ArrayRecord):
     noise: Tensor
 
     def match_exposure(self, mean: Tensor, deviation: Tensor) -> Tensor:
-        """Return the patches (N, P, 3) as in a frame with another mean and deviation (3,)."""
+        """Return the patches (N, P, 3) as in frames of other means and deviations (N, 1, 3)."""
         gain = deviation / self.frame_deviation
         return ((self.patch - self.frame_mean) * gain + mean).clamp(0, 255)
+
+
+@dataclass
+class _Suspects(ArrayRecord):
+    """K positions whose centers lack the color of their query.
+
+    Attributes:
+        row: (K,) index of the query.
+        column: (K,) index of the frame.
+        patch: (K, P, 3) colors around the positions.
+        noise: (K,) larger noise level of both frames.
+        frame_mean: (K, 1, 3) mean colors of their frames.
+        frame_deviation: (K, 1, 3) standard deviations of the colors of their frames.
+    """
+
+    row: Tensor
+    column: Tensor
+    patch: Tensor
+    noise: Tensor
+    frame_mean: Tensor
+    frame_deviation: Tensor
 
 
 class ColorCheck:
@@ -136,6 +161,7 @@ class ColorCheck:
 
         queries = self._describe_queries(query_frames, query_xy)
         query_colors = queries.patch[:, 0].contiguous()
+        pending: list[_Suspects] = []
         for column, t in enumerate(frames.tolist()):
             frame = self._load(t)
             mean, deviation, frame_noise = self._describe_frame(t)
@@ -145,30 +171,15 @@ class ColorCheck:
             change = _max_norm(_sample(frame, xy[:, column]) - query_colors)
             suspect = (change > STRICT_TOLERANCE * noise) & tested[:, column] & (query_frames != t)
             rows = suspect.nonzero()[:, 0]
-            if not len(rows):
-                continue
-
-            # Most of the others have only moved a little.
             seen = _sample(frame, xy[rows, column, None] + self._offsets)
-            tolerance = _choose_tolerance(queries.patch[rows], seen, noise[rows])
-            change = seen[:, _INSIDE] - query_colors[rows, None]
-            if is_assumed is not None:
-                unshaded = _subtract_shading(seen[:, _INSIDE], query_colors[rows, None])
-                change = unshaded.where(is_assumed[rows, column, None, None], change)
-            has_changed = _max_norm(change).amin(1) > tolerance
-            has_changed |= _has_other_hue(queries.patch[rows], seen)
-            remaining = has_changed.nonzero()[:, 0]
-            rows = rows[remaining]
-            if not len(rows):
-                continue
-
-            # The rest must match their query either as it is, or at the exposure of this frame.
-            suspects = queries.subset(rows)
-            variants = torch.cat([suspects.patch, suspects.match_exposure(mean, deviation)])
-            seen = seen[remaining].repeat(2, 1, 1)
-            differs = _compare(variants, seen) > tolerance[remaining].repeat(2)
-            differs |= _has_other_hue(variants, seen)
-            contradicted[rows, column] = differs.view(2, len(rows)).all(0)
+            exposure = (values.expand(len(rows), 1, 3) for values in (mean, deviation))
+            pending.append(
+                _Suspects(rows, torch.full_like(rows, column), seen, noise[rows], *exposure)
+            )
+            if sum(map(len, pending)) >= BATCH_SUSPECTS or column == len(frames) - 1:
+                found = _confirm(_Suspects.concatenate(pending), queries, is_assumed)
+                contradicted[found.row, found.column] = True
+                pending.clear()
         return contradicted
 
     def _describe_queries(self, frames: Tensor, xy: Tensor) -> _Queries:
@@ -199,6 +210,30 @@ class ColorCheck:
             self._statistics[t] = torch.from_numpy(values).to(self._device)
         mean, deviation, channel_noise = self._statistics[t]
         return mean, deviation, channel_noise[0]
+
+
+def _confirm(suspects: _Suspects, queries: _Queries, is_assumed: Tensor | None) -> _Suspects:
+    """Return the suspects that are contradicted; see `ColorCheck.find_contradictions`."""
+    # Most of them have only moved a little.
+    patch = queries.patch[suspects.row]
+    seen = suspects.patch
+    tolerance = _choose_tolerance(patch, seen, suspects.noise)
+    change = seen[:, _INSIDE] - patch[:, :1]
+    if is_assumed is not None:
+        unshaded = _subtract_shading(seen[:, _INSIDE], patch[:, :1])
+        change = unshaded.where(is_assumed[suspects.row, suspects.column, None, None], change)
+    has_changed = (_max_norm(change).amin(1) > tolerance) | _has_other_hue(patch, seen)
+    remaining = has_changed.nonzero()[:, 0]
+    suspects = suspects.subset(remaining)
+
+    # The rest must match their query either as it is, or at the exposure of their frame.
+    own = queries.subset(suspects.row)
+    exposed = own.match_exposure(suspects.frame_mean, suspects.frame_deviation)
+    variants = torch.cat([own.patch, exposed])
+    seen = suspects.patch.repeat(2, 1, 1)
+    differs = _compare(variants, seen) > tolerance[remaining].repeat(2)
+    differs |= _has_other_hue(variants, seen)
+    return suspects.subset(differs.view(2, len(suspects)).all(0).nonzero()[:, 0])
 
 
 def make_patch_offsets() -> np.ndarray:

@@ -6,8 +6,9 @@ to window in a direction: -1 toward earlier frames, or 1 toward later frames.
 
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import accumulate, pairwise
-from typing import NamedTuple, Self
+from typing import Any, NamedTuple, Self
 
 import numpy as np
 
@@ -106,7 +107,9 @@ class Windows:
         routes: Sequence[tuple[int, Collection[int]]],
         start: Callable[[int], Points],
         hand_over: Callable[[Points, int, int], Points],
-    ) -> Iterator[tuple[int, int, Points]]:
+        visit: Callable[[int, int, Points], Any] = lambda batch, window, points: points,
+        map_batches: Callable[..., Iterator[Any]] = map,
+    ) -> Iterator[tuple[int, int, Any]]:
         """Lead batches of points through the windows, in one forward and one backward pass.
 
         All batches visit a window together, so it is loaded at most twice however many there are.
@@ -116,35 +119,37 @@ class Windows:
             start: Returns the points of a batch in its home window, given the batch's index.
             hand_over: Called as `hand_over(points, window, successor)`. Returns the points in the
                 successor.
+            visit: Called as `visit(batch, window, points)` in each window that a batch needs.
+            map_batches: Replaces `map` for the batches of one window, which are independent.
 
         Yields:
-            The index of a batch, a window in which it is needed, and its points in that window.
+            The index of a batch, a window in which it is needed, and the result of `visit`.
         """
         # By batch and direction: the last window that the batch has visited, and its points there.
         waiting: dict[tuple[int, int], tuple[int, Points]] = {}
         forward = [(1, window) for window in range(len(self.spans))]
         backward = [(-1, window) for window in reversed(range(len(self.spans)))]
 
-        for direction, window in forward + backward:
-            for batch, (home, needed) in enumerate(routes):
-                if home == window and direction > 0 and needed:
-                    points = start(batch)
-                    onward = [1, -1]
-                elif (batch, direction) in waiting:
-                    previous, points = waiting[batch, direction]
-                    if self.find_next(previous, direction) != window:
-                        continue
-                    del waiting[batch, direction]
-                    points = hand_over(points, previous, window)
-                    onward = [direction]
-                else:
-                    continue
+        def arrives(direction: int, window: int, batch: int) -> bool:
+            if entry := waiting.get((batch, direction)):
+                return self.find_next(entry[0], direction) == window
+            home, needed = routes[batch]
+            return home == window and direction > 0 and bool(needed)
 
-                for way in onward:
-                    if any((other - window) * way > 0 for other in needed):
-                        waiting[batch, way] = window, points
-                if window in needed:
-                    yield batch, window, points
+        def enter(direction: int, window: int, batch: int) -> list[Any]:
+            entry = waiting.pop((batch, direction), None)
+            points = hand_over(entry[1], entry[0], window) if entry else start(batch)
+            _, needed = routes[batch]
+            for way in [direction] if entry else [1, -1]:
+                if any((other - window) * way > 0 for other in needed):
+                    waiting[batch, way] = window, points
+            return [visit(batch, window, points)] if window in needed else []
+
+        for direction, window in forward + backward:
+            batches = [k for k in range(len(routes)) if arrives(direction, window, k)]
+            visits = map_batches(partial(enter, direction, window), batches)
+            for batch, found in zip(batches, visits, strict=True):
+                yield from ((batch, window, each) for each in found)
 
     def find_seam(self, index: int, home: int) -> tuple[int, int] | None:
         """Return the two frames between which a window takes over the points from `home`, if any.

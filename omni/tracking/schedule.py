@@ -15,6 +15,7 @@ Shapes: N queries, M times. Queries are (t, y, x) in original pixels.
 import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import groupby
 from typing import NamedTuple, Protocol
 
@@ -22,7 +23,7 @@ import numpy as np
 
 from omni.field.windows import UNREACHED, Route
 from omni.runtime.progress import Progress, fractional_progress
-from omni.runtime.threads import chunk_slices
+from omni.runtime.threads import chunk_slices, map_on_device
 from omni.tracking.interface import TrackEstimate
 from omni.tracking.steps import QuerySteps
 
@@ -35,7 +36,7 @@ MAX_SWEEP_QUERIES = 2**23
 """Number of queries that pass through the windows together, about one frame of 4K video."""
 
 START_PROGRESS_FRACTION = 0.3
-"""Fraction of the progress of a batch that is reported once it has been started."""
+"""Fraction of the progress of a batch that is reported once it has reached a window."""
 
 
 class Block(NamedTuple):
@@ -87,7 +88,10 @@ class BatchRunner[BatchState](Protocol):
     def track(
         self, batch: BatchState, blocks: Sequence[Block], times: np.ndarray, check_appearance: bool
     ) -> Iterator[TrackEstimate]:
-        """Yield the tracks of blocks in the window that a batch has reached, at times (m,)."""
+        """Return the tracks of blocks in the window that a batch has reached, at times (m,).
+
+        Work that all blocks share is done at once, and the rest as the iterator advances.
+        """
 
 
 class _BatchJob:
@@ -214,19 +218,22 @@ class Scheduler[BatchState]:
             job = jobs[job_index]
             # The queries of an export are mapped from a read-only file, which torch cannot wrap.
             own_queries = np.array(queries[job.rows.start : job.rows.stop])
-            batch = runner.start(own_queries, job.home)
-            num_positions = sum(block.size for block in job.reached_blocks)
-            job.report_progress(START_PROGRESS_FRACTION * num_positions)
-            return batch
+            return runner.start(own_queries, job.home)
+
+        def track(job_index: int, window: int, batch: BatchState) -> Iterator[TrackEstimate]:
+            blocks = list(jobs[job_index].select_blocks(window).values())
+            window_times = times[blocks[0].columns]  # these blocks differ only in their rows
+            return runner.track(batch, blocks, window_times, check_appearance)
 
         routes = [Route(job.home, {block.window for block in job.reached_blocks}) for job in jobs]
-        windows = runner.steps.tracker.windows
-        for job_index, window, batch in windows.sweep(routes, start, runner.hand_over):
+        tracker = runner.steps.tracker
+        map_batches = partial(map_on_device, device=tracker.device)
+        visits = tracker.windows.sweep(routes, start, runner.hand_over, track, map_batches)
+        for job_index, window, results in visits:
             job = jobs[job_index]
             by_index = job.select_blocks(window)
-            blocks = list(by_index.values())
-            window_times = times[blocks[0].columns]  # these blocks differ only in their rows
-            results = runner.track(batch, blocks, window_times, check_appearance)
+            num_positions = sum(block.size for block in by_index.values())
+            job.report_progress(START_PROGRESS_FRACTION * num_positions)
             for index, tracks in zip(by_index, results, strict=True):
                 yield index, tracks
                 job.report_progress((1 - START_PROGRESS_FRACTION) * by_index[index].size)

@@ -74,11 +74,31 @@ def find_best_displacements(
     originals = mirrored[cells != mirrored]
     min_cost, best = np.full((2, height * stride), 2**16 - 1, np.uint16)
     column_sums = np.empty(len(best) + _BLOCK_SIDE_PX, np.uint16)
-    for index, offset in enumerate(((displacements + radius) @ (1, stride)).tolist()):
-        _fill_shifted_cost(first, second, offset, cost[margin * stride + margin :])
-        _copy_cells(cost, originals, border)
-        _keep_best_blocks(cost, stride, index, column_sums, min_cost, best)
+    offsets = as_input((displacements + radius) @ (1, stride), np.int64)
+    _try_offsets(
+        first, second, offsets, stride, (originals, border), cost, column_sums, min_cost, best
+    )
     return best.reshape(height, stride)[:, :width]
+
+
+@kernel
+def _try_offsets(
+    source: np.ndarray,
+    target: np.ndarray,
+    offsets: np.ndarray,
+    stride: int,
+    mirror: tuple[np.ndarray, np.ndarray],
+    cost: np.ndarray,
+    column_sums: np.ndarray,
+    min_cost: np.ndarray,
+    best: np.ndarray,
+) -> None:
+    """Rate each offset in the flat arrays, whose border repeats the cells that `mirror` lists."""
+    margin = _BLOCK_SIDE_PX // 2
+    for index in range(len(offsets)):
+        _fill_shifted_cost(source, target, offsets[index], cost[margin * stride + margin :])
+        _copy_cells(cost, mirror[0], mirror[1])
+        _keep_best_blocks(cost, stride, index, column_sums, min_cost, best)
 
 
 @kernel

@@ -14,6 +14,7 @@ import zipimport
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass
+from functools import lru_cache
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from types import ModuleType
@@ -266,6 +267,15 @@ def _get_root(archive: zipfile.ZipFile) -> str:
 
 def hash_file(path: Path) -> str:
     """Return the first eight hex digits of a file's SHA-256."""
+    status = path.stat()
+    return _hash_version(
+        path, status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
+    )
+
+
+@lru_cache(16)
+def _hash_version(path: Path, *version: int) -> str:
+    """Hash a file once, although every plan asks for the names of the weights."""
     return digest_file(path)[:8]
 
 

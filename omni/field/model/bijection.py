@@ -14,7 +14,7 @@ from torch import Tensor, nn
 from omni.config import ModelConfig
 from omni.field.model.axes import DEPTH_AXIS, X_AXIS, Y_AXIS
 from omni.field.model.bands import DepthBands
-from omni.field.model.grid_coupling import GridCoupling
+from omni.field.model.grid_coupling import GridCoupling, apply_grids
 from omni.field.model.mlp_coupling import MlpCoupling
 from omni.field.model.plane_coupling import PlaneCoupling
 
@@ -74,9 +74,7 @@ class Bijection(nn.Module):
     def forward(self, points: Tensor, times: Tensor) -> Tensor:
         """Map local points (..., 3) at times (...) to canonical points (..., 3)."""
         points = points.expand(*np.broadcast_shapes(points.shape[:-1], times.shape), 3)
-        for layer in (self.planes, *self.couplings):
-            points = layer(points, times, self.bands, inverse=False)
-        return points
+        return self._couple(self.planes(points, times, self.bands, inverse=False), times, False)
 
     def inverse(self, points: Tensor, times: Tensor) -> Tensor:
         """Map canonical points (..., 3) to local points (..., 3) at times (...)."""
@@ -85,8 +83,14 @@ class Bijection(nn.Module):
     def deform(self, points: Tensor, times: Tensor) -> Tensor:
         """Apply the inverse of the trained layers only, leaving points (..., 3) in the square."""
         points = points.expand(*np.broadcast_shapes(points.shape[:-1], times.shape), 3)
-        for layer in reversed(self.couplings):
-            points = layer(points, times, self.bands, inverse=True)
+        return self._couple(points, times, inverse=True)
+
+    def _couple(self, points: Tensor, times: Tensor, inverse: bool) -> Tensor:
+        order = -1 if inverse else 1
+        if grids := self._list_grids():  # one call has enough work to share among the cores
+            return apply_grids(grids[::order], points, times, inverse)
+        for layer in list(self.couplings)[::order]:
+            points = layer(points, times, self.bands, inverse=inverse)
         return points
 
     def project(self) -> None:

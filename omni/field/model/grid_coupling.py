@@ -8,6 +8,7 @@ Shapes: T frames, K depth knots, G nodes per side. Points have x and y in the un
 in knots. Outside the grid, the displacement is that of its border.
 """
 
+from collections.abc import Sequence
 from typing import Any
 
 import numpy as np
@@ -21,7 +22,7 @@ from omni.field.model.bands import DepthBands
 from omni.field.model.kernels import to_array
 from omni.geometry.splines import clamp_inclusive, interpolate_rows, locate_cells
 
-__all__ = ["GridCoupling", "couple", "limit_slopes", "smoothness_gradient"]
+__all__ = ["GridCoupling", "apply_grids", "couple", "limit_slopes", "smoothness_gradient"]
 
 MIN_SLOPE = 0.2
 """Lower bound on the derivative of a coupling, which keeps it invertible."""
@@ -47,11 +48,7 @@ class GridCoupling(nn.Module):
 
     def forward(self, points: Tensor, times: Tensor, bands: DepthBands, inverse: bool) -> Tensor:
         """Transform points (..., 3) at times (...), which may be fractional, or undo that."""
-        if points.device.type == "cpu" and not times.is_floating_point():
-            frames = times.expand(points.shape[:-1]).reshape(-1)
-            flat = _Couple.apply(self.shifts, points.reshape(-1, 3), frames, self.axis, inverse)
-            return flat.view(points.shape)
-        return couple(self.shifts, self.axis, times, points, inverse)
+        return apply_grids([self], points, times, inverse)
 
     def resample(self, times: Tensor) -> None:
         """Interpolate the grids at times (M,), which become the layer's frames, and freeze them."""
@@ -98,6 +95,22 @@ class GridCoupling(nn.Module):
         # form takes far fewer passes over the grid.
         doubled = torch.dot(gradient.flatten(), self.shifts.flatten())
         return doubled - doubled.detach() / 2
+
+
+def apply_grids(
+    layers: Sequence[GridCoupling], points: Tensor, times: Tensor, inverse: bool
+) -> Tensor:
+    """Apply layers, or their inverses, in the given order; see `GridCoupling.forward`."""
+    if points.device.type == "cpu" and not times.is_floating_point():
+        frames = times.expand(points.shape[:-1]).reshape(-1)
+        axes = tuple(layer.axis for layer in layers)
+        grids = [layer.shifts for layer in layers]
+        has_grad = torch.is_grad_enabled() and any(x.requires_grad for x in (points, *grids))
+        flat = _Couple.apply(points.reshape(-1, 3), frames, axes, inverse, has_grad, *grids)
+        return flat.view(points.shape)
+    for layer in layers:
+        points = couple(layer.shifts, layer.axis, times, points, inverse)
+    return points
 
 
 def couple(shifts: Tensor, axis: int, times: Tensor, points: Tensor, inverse: bool) -> Tensor:
@@ -183,26 +196,35 @@ def smoothness_gradient(shifts: Tensor, weights: Tensor) -> Tensor:
 
 
 class _Couple(torch.autograd.Function):
-    """`couple` for points (N, 3) in whole frames (N,) on a CPU."""
+    """`couple` with several grids in turn, for points (N, 3) in whole frames (N,) on a CPU."""
 
     @staticmethod
     def forward(
-        ctx: Any, shifts: Tensor, points: Tensor, frames: Tensor, axis: int, inverse: bool
+        ctx: Any,
+        points: Tensor,
+        frames: Tensor,
+        axes: tuple[int, ...],
+        inverse: bool,
+        has_grad: bool,
+        *grids: Tensor,
     ) -> Tensor:
-        moved = kernels.couple(to_array(shifts), axis, to_array(frames), to_array(points), inverse)
-        result = torch.from_numpy(moved)
-        # Both directions are differentiated at the input of the forward map.
-        ctx.save_for_backward(shifts, frames, result if inverse else points)
-        ctx.axis = axis
-        ctx.inverse = inverse
-        return result
+        flat = to_array(points)
+        inputs = np.empty((has_grad * len(grids), *flat.shape), flat.dtype)
+        moved = kernels.couple(
+            tuple(map(to_array, grids)), axes, to_array(frames), flat, inverse, inputs
+        )
+        ctx.save_for_backward(frames, *grids)
+        ctx.arguments = axes, inputs, inverse
+        return torch.from_numpy(moved)
 
     @staticmethod
     @once_differentiable
     def backward(ctx: Any, grad: Tensor) -> tuple[Tensor | None, ...]:
-        shifts, frames, points = map(to_array, ctx.saved_tensors)
-        grad_shifts = torch.empty(shifts.shape, dtype=grad.dtype)
+        frames, *grids = map(to_array, ctx.saved_tensors)
+        axes, inputs, inverse = ctx.arguments
+        grad_grids = [torch.empty(shifts.shape, dtype=grad.dtype) for shifts in grids]
+        outputs = tuple(values.numpy() for values in grad_grids)
         grad_points = kernels.couple_backward(
-            shifts, ctx.axis, frames, points, ctx.inverse, to_array(grad), grad_shifts.numpy()
+            tuple(grids), axes, frames, inputs, inverse, to_array(grad), outputs
         )
-        return grad_shifts, torch.from_numpy(grad_points), None, None, None
+        return torch.from_numpy(grad_points), None, None, None, None, *grad_grids

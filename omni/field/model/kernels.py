@@ -35,10 +35,12 @@ _ZERO = np.float32(0)
 _ONE = np.float32(1)
 """One in single precision."""
 
+Grids = tuple[np.ndarray, ...]
+
 
 def to_array(tensor: Tensor) -> np.ndarray:
     """Return a tensor on the CPU as a contiguous array."""
-    return tensor.detach().contiguous().numpy()
+    return np.asarray(tensor.numpy(force=True), order="C")  # this never lets go of the GIL
 
 
 @kernel
@@ -73,13 +75,51 @@ def _describe_axis(shifts: np.ndarray, axis: int) -> tuple[int, int, np.float32]
 
 
 def couple(
-    shifts: np.ndarray, axis: int, frames: np.ndarray, points: np.ndarray, inverse: bool
+    grids: Grids,
+    axes: tuple[int, ...],
+    frames: np.ndarray,
+    points: np.ndarray,
+    inverse: bool,
+    inputs: np.ndarray,
 ) -> np.ndarray:
-    """Apply the coupling `shifts` (T, K, G, G), or its inverse, to points (N, 3) of frames (N,)."""
+    """Apply L couplings in turn, or their inverses, to points (N, 3) of frames (N,).
+
+    Args:
+        grids: The shifts (T, K, G, G) of each coupling.
+        axes: The axis that each transforms.
+        frames: Frames of the points.
+        points: The points.
+        inverse: Whether to apply the inverses.
+        inputs: (L, N, 3) output for the input of each forward map, which is the output of its
+            inverse; or (0, N, 3).
+    """
     result = points.copy()
-    work = partial(_couple, shifts, axis, frames, points, inverse, result)
-    run_kernel(work, len(points), operations=len(points))
+    work = partial(_couple_all, grids, axes, frames, inverse, result, inputs)
+    run_kernel(work, len(points), operations=len(grids) * len(points))
     return result
+
+
+@kernel
+def _couple_all(
+    grids: Grids,
+    axes: tuple[int, ...],
+    frames: np.ndarray,
+    inverse: bool,
+    points: np.ndarray,
+    inputs: np.ndarray,
+    start: int,
+    stop: int,
+) -> None:
+    flat = points.ravel()
+    for k in range(len(grids)):
+        if inverse:
+            _couple(grids[k], axes[k], frames, inverse, points, start, stop)
+        if len(inputs):
+            saved = inputs[k].ravel()
+            for i in range(np.uint64(3 * start), np.uint64(3 * stop)):
+                saved[i] = flat[i]
+        if not inverse:
+            _couple(grids[k], axes[k], frames, inverse, points, start, stop)
 
 
 @kernel
@@ -87,13 +127,12 @@ def _couple(
     shifts: np.ndarray,
     axis: int,
     frames: np.ndarray,
-    points: np.ndarray,
     inverse: bool,
-    result: np.ndarray,
+    points: np.ndarray,
     start: int,
     stop: int,
 ) -> None:
-    """Add the shifts to the points from `start` to `stop` in `result`, or subtract them."""
+    """Add the shifts to the points from `start` to `stop`, or subtract them."""
     axis_b = (axis + 1) % 3
     axis_c = (axis + 2) % 3
     count, step, scale = _describe_axis(shifts, axis)
@@ -122,30 +161,44 @@ def _couple(
                 before = after
                 after = _bilinear(values, line + (i + 1) * step, step_b, step_c, b, c)
             a = min(max((position - np.float32(i) - before) / (_ONE + after - before), _ZERO), _ONE)
-            result[n, axis] -= (before + a * (after - before)) / scale
+            points[n, axis] -= (before + a * (after - before)) / scale
         else:
-            result[n, axis] += (before + a * (after - before)) / scale
+            points[n, axis] += (before + a * (after - before)) / scale
 
 
 def couple_backward(
-    shifts: np.ndarray,
-    axis: int,
+    grids: Grids,
+    axes: tuple[int, ...],
     frames: np.ndarray,
-    points: np.ndarray,
+    inputs: np.ndarray,
     inverse: bool,
     grad: np.ndarray,
-    grad_shifts: np.ndarray,
+    grad_grids: Grids,
 ) -> np.ndarray:
-    """Write the gradient of `couple` to `grad_shifts`, and return the points' gradient (N, 3).
-
-    `points` are the input of the forward map, which is the output of the inverse.
-    """
+    """Write the gradients of `couple` to `grad_grids`, and return the points' gradient (N, 3)."""
     result = grad.copy()
-    work = partial(
-        _couple_backward, shifts, axis, frames, points, inverse, grad, grad_shifts, result
-    )
-    run_kernel(work, len(shifts), operations=len(points) + shifts.size // 128)
+    work = partial(_couple_all_backward, grids, axes, frames, inputs, inverse, grad_grids, result)
+    operations = sum(len(grad) + shifts.size // 128 for shifts in grids)
+    run_kernel(work, len(grids[0]), operations)
     return result
+
+
+@kernel
+def _couple_all_backward(
+    grids: Grids,
+    axes: tuple[int, ...],
+    frames: np.ndarray,
+    inputs: np.ndarray,
+    inverse: bool,
+    grad_grids: Grids,
+    grad: np.ndarray,
+    start: int,
+    stop: int,
+) -> None:
+    for k in range(len(grids) - 1, -1, -1):
+        _couple_backward(
+            grids[k], axes[k], frames, inputs[k], inverse, grad_grids[k], grad, start, stop
+        )
 
 
 @kernel
@@ -155,13 +208,12 @@ def _couple_backward(
     frames: np.ndarray,
     points: np.ndarray,
     inverse: bool,
-    grad: np.ndarray,
     grad_shifts: np.ndarray,
-    result: np.ndarray,
+    grad: np.ndarray,
     start: int,
     stop: int,
 ) -> None:
-    """Compute the gradients in the frames from `start` to `stop`.
+    """Compute the gradients in the frames from `start` to `stop`, and pass `grad` (N, 3) back.
 
     The work is divided by frames, not by points, so that each sum has one thread and a fixed order.
     """
@@ -178,11 +230,11 @@ def _couple_backward(
         grad_values[node] = 0
 
     for n in range(len(points)):
-        grad_shift = grad[n, axis] / scale
         t = min(max(frames[n], 0), len(shifts) - 1)
-        if grad_shift == 0 or not start <= t < stop:
+        if not start <= t < stop or grad[n, axis] == 0:
             continue
 
+        grad_shift = grad[n, axis] / scale
         i, a, inside_a = _locate(points[n, axis] * scale, count)
         j, b, inside_b = _locate(points[n, axis_b] * scale_b, count_b)
         k, c, inside_c = _locate(points[n, axis_c] * scale_c, count_c)
@@ -208,9 +260,9 @@ def _couple_backward(
                 grad_values[before] += grad_shift * weight_b * weight_c * (_ONE - a)
                 grad_values[after] += grad_shift * weight_b * weight_c * a
 
-        result[n, axis] += grad_shift * slope * scale
-        result[n, axis_b] += grad_shift * slope_b * scale_b * inside_b
-        result[n, axis_c] += grad_shift * slope_c * scale_c * inside_c
+        grad[n, axis] += grad_shift * slope * scale
+        grad[n, axis_b] += grad_shift * slope_b * scale_b * inside_b
+        grad[n, axis_c] += grad_shift * slope_c * scale_c * inside_c
 
 
 @kernel

@@ -74,7 +74,7 @@ class DenseRunner:
     def track(
         self, batch: Strip, blocks: Sequence[Block], times: np.ndarray, check_appearance: bool
     ) -> Iterator[TrackEstimate]:
-        """Track the nodes of a strip to times (M,), and yield the pixels' tracks of each block."""
+        """Track the nodes of a strip to times (M,), and return the pixels' tracks by block."""
         tracker = self.steps.tracker
         window = blocks[0].window
         node_tracks = self._sparse.track_points(batch.nodes, window, times, check_appearance)
@@ -90,7 +90,7 @@ class DenseRunner:
                 xy = blend.interpolate_positions()
             return blend.make_tracks(xy)
 
-        yield from map_on_device(interpolate, blocks, tracker.device)
+        return map_on_device(interpolate, blocks, tracker.device)
 
 
 def _map_through_field(

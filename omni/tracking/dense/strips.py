@@ -13,7 +13,6 @@ its node is its index in row-major order. A cell has `side` x `side` samples.
 """
 
 from dataclasses import dataclass, replace
-from functools import lru_cache
 from typing import NamedTuple
 
 import numpy as np
@@ -22,6 +21,7 @@ from torch import Tensor
 
 from omni.geometry.coords import locate_pixels
 from omni.geometry.subsampling import evenly_spaced_indices
+from omni.runtime.threads import locked_cache
 from omni.tracking.dense.lattice import Lattice, find_unique
 from omni.tracking.dense.node_motion import NodeMotion
 from omni.tracking.dense.surface_choice import SurfaceCosts
@@ -113,7 +113,7 @@ class StripBuilder:
         refiner = sparse.steps.refiner
         self._video = None if refiner is None else refiner.frames
         self._neighbor_offsets = _make_offsets(_NEIGHBORHOOD_CELLS, self._device).flatten(0, 1)
-        self._detect_details = lru_cache(1)(detect_details)  # once for all strips of a frame
+        self._detect_details = locked_cache(detect_details, 1)  # once for all strips of a frame
 
     def build(self, queries: np.ndarray, home: int) -> Strip:
         """Build the strip of pixels (N, 3), given as (t, y, x) at one time of the window `home`."""

@@ -156,13 +156,11 @@ class Matcher:
     def _align(self, frame: int, xy: np.ndarray, angles: list[float]) -> list[Match]:
         silhouette = self.silhouette
         seen = silhouette.read_likelihood(frame, xy, margin=len(silhouette.image) // 3)
-        matches = []
-        for start in angles:
-            *shift, angle, bend, score = _fit(
-                seen, self._offsets, self._bending, self._values, self._solver, start
-            )
-            matches.append(Match(xy + silhouette.spacing * np.array(shift), angle, bend, score))
-        return matches
+        fits = _fit_all(
+            seen, self._offsets, self._bending, self._values, self._solver, np.array(angles, float)
+        )
+        centroids = xy + silhouette.spacing * fits[:, :2]
+        return list(map(Match, centroids, *fits[:, 2:].T.tolist(), strict=True))
 
 
 def make_rotation(angle: float) -> np.ndarray:
@@ -170,6 +168,23 @@ def make_rotation(angle: float) -> np.ndarray:
     cos = math.cos(angle)
     sin = math.sin(angle)
     return np.array([[cos, -sin], [sin, cos]])
+
+
+@kernel
+def _fit_all(
+    seen: np.ndarray,
+    offsets: np.ndarray,
+    bending: np.ndarray,
+    values: np.ndarray,
+    solver: np.ndarray,
+    angles: np.ndarray,
+) -> np.ndarray:
+    """Return the results (A, 5) of `_fit` from several angles (A,)."""
+    fits = np.empty((len(angles), 5))
+    for k in range(len(angles)):
+        x, y, angle, bend, score = _fit(seen, offsets, bending, values, solver, angles[k])
+        fits[k, 0], fits[k, 1], fits[k, 2], fits[k, 3], fits[k, 4] = x, y, angle, bend, score
+    return fits
 
 
 @kernel

@@ -24,6 +24,7 @@ from torch import Tensor
 from omni.correspondences.sources import SILHOUETTE, Trait, has_trait
 from omni.geometry.coords import rescale
 from omni.geometry.records import ArrayRecord
+from omni.runtime.threads import count_cores, run_tasks
 from omni.tracking.interface import TrackEstimate
 from omni.tracking.original_frames import OriginalFrames
 from omni.tracking.small_objects.matching import Matcher
@@ -31,6 +32,9 @@ from omni.tracking.small_objects.pursuit import Pursuit
 from omni.tracking.small_objects.silhouettes import Silhouette, find_silhouettes
 
 __all__ = ["Pursuits", "SmallObjectTracker"]
+
+MAX_THREADS = 3
+"""Pursuits hold the GIL for over a third of their time, so more threads would only queue."""
 
 
 @dataclass
@@ -152,9 +156,15 @@ class SmallObjectTracker:
         xy = self._to_original(tracks.xy)
         jacobian = tracks.jacobian.cpu().numpy()
 
-        for visit in visits:
-            cell = (visit.track_index, visited_frames.searchsorted(visit.frame))
-            visit.pursuit.advance(visit.frame, xy[cell], jacobian[cell])
+        count = min(count_cores(), MAX_THREADS, len(rows))
+
+        def pursue(part: int) -> None:
+            for visit in visits:
+                if visit.track_index % count == part:
+                    cell = (visit.track_index, visited_frames.searchsorted(visit.frame))
+                    visit.pursuit.advance(visit.frame, xy[cell], jacobian[cell])
+
+        list(run_tasks(pursue, range(count), count))  # pursuits are independent of each other
 
     def apply(self, pursuits: Pursuits, frames: np.ndarray, tracks: TrackEstimate) -> TrackEstimate:
         """Combine tracks with the measurements of their small objects.

@@ -137,12 +137,8 @@ def estimate_depth_maps(
     lowest_cost = torch.full_like(images[0], _EXCLUDED_COST)
     for area, path in zip(areas, paths, strict=True):
         colors = images[..., *area.box]
-        earlier_error, later_error = (
-            _measure_color_error(video, colors, nodes, frames, weight)
-            for nodes, frames, weight in zip(path, targets, target_weights, strict=True)
-        )
         # A pixel that is about to be occluded still matches the earlier frames, and vice versa.
-        cost = torch.minimum(earlier_error, later_error)
+        cost = _measure_color_error(video, colors, path, targets, target_weights).amin(0)
         cost = cost + interpolate_nodes(area.cost[..., None], colors.shape[-2:])[..., 0]
         if pixel_labels is not None:
             is_other_object = pixel_labels[:, *area.box] != knot_labels[area.knot]
@@ -266,28 +262,28 @@ def _measure_color_error(
     Args:
         video: (T, h, w, 3) uint8 frames.
         colors: (3, B, rows, columns) colors of the box.
-        nodes: (G, B, r, c, 2) positions of the box's nodes in the other frames.
-        frames: (G, B) indices of the other frames.
-        weight: (G, B) weights of the other frames, which sum to 1 over G.
+        nodes: (2, G, B, r, c, 2) positions of the box's nodes in earlier and in later frames.
+        frames: (2, G, B) indices of these frames.
+        weight: (2, G, B) their weights, which sum to 1 over G.
 
     Returns:
-        (B, rows, columns) truncated, averaged and blurred differences, in gray levels.
+        (2, B, rows, columns) truncated, averaged and blurred differences, in gray levels.
     """
     xy = interpolate_nodes(nodes, colors.shape[-2:])
     warped = sample_video(video, xy, frames[..., None, None]).movedim(-1, 0)
-    red, green, blue = warped.sub_(colors[:, None]).abs_()
+    red, green, blue = warped.sub_(colors[:, None, None]).abs_()
 
     red_weight, green_weight, blue_weight = LUMA_WEIGHTS
     error = red.mul_(red_weight).add_(green, alpha=green_weight).add_(blue, alpha=blue_weight)
     error.clamp_(max=MAX_COLOR_ERROR)
-    return _blur(error.mul_(weight[..., None, None]).sum(0))
+    return _blur(error.mul_(weight[..., None, None]).sum(1))
 
 
 def _blur(images: Tensor) -> Tensor:
-    """Filter images (B, rows, columns) with `BLUR_TAPS` along both axes, replicating the border."""
+    """Filter images (2, B, h, w) with `BLUR_TAPS` along both axes, replicating the border."""
     radius = len(BLUR_TAPS) // 2
     images = F.pad(images, (radius, radius, radius, radius), mode="replicate")
-    for axis in (1, 2):
+    for axis in (2, 3):
         first, *others = images.unfold(axis, len(BLUR_TAPS), 1).unbind(-1)
         images = BLUR_TAPS[0] * first
         for shifted, tap in zip(others, BLUR_TAPS[1:], strict=True):

@@ -8,6 +8,7 @@ memory, and are in pixels at a 256 px short side.
 """
 
 import math
+from functools import lru_cache
 
 import numpy as np
 from scipy.linalg import solveh_banded
@@ -26,9 +27,6 @@ NUM_PARAMETERS = 8
 _AFFINE = slice(0, 6)
 """Parameters that form the 2 x 3 matrix [A | b], row by row."""
 
-_TRANSLATION = [2, 5]
-"""Parameters that form the translation b."""
-
 _PERSPECTIVE = slice(6, 8)
 """Parameters that form the perspective g."""
 
@@ -40,6 +38,9 @@ VELOCITY_PENALTY = np.array([4.5, 4.5, 1e-4, 4.5, 4.5, 1e-4, 2e6, 2e6])
 
 PERSPECTIVE_PENALTY = np.array([0, 0, 0, 0, 0, 0, 3e5, 3e5])
 """Weights of the squared parameters, which keep the motion of small groups affine."""
+
+_PENALTIES = np.array([PERSPECTIVE_PENALTY, VELOCITY_PENALTY, ACCELERATION_PENALTY])
+"""Those three by the order of their differences."""
 
 DAMPING = 1e-4 * ACCELERATION_PENALTY
 """Levenberg damping, which keeps the normal equations regular without any tracks."""
@@ -86,87 +87,127 @@ def fit_homographies(xy: np.ndarray, weight: np.ndarray, iterations: int) -> np.
         plane to each frame. That plane is the frame with the most weight, with its origin at the
         centroid of the tracks.
     """
-    xy = xy.astype(np.float64)
-    affine = _initialize_affine(xy, weight)
+    xy = as_input(xy, np.float64)
+    weight = as_input(weight, np.float64)
+    frame_weight = gaussian_filter1d(weight.sum(1), REFERENCE_SMOOTHING_FRAMES, mode="constant")
     parameters = np.zeros((len(xy), NUM_PARAMETERS))
-    parameters[:, _AFFINE] = affine.reshape(len(xy), -1)
+    parameters[:, _AFFINE] = _initialize_affine(xy, weight, frame_weight.argmax()).reshape(-1, 6)
 
     robust_weight = weight + 1e-9
     for _ in range(iterations):
         homographies = to_matrices(parameters)
-        on_plane = apply_homographies(np.linalg.inv(homographies), xy)
-        canonical = np.einsum("tcn,tn->cn", on_plane, robust_weight) / robust_weight.sum(0)
+        canonical = _average_on_plane(np.linalg.inv(homographies), xy, robust_weight)
+        system = _linearize(parameters, homographies, canonical, xy, weight, robust_weight)
+        parameters += _solve_step(system[..., :-1], system[..., -1], parameters)
 
-        predicted = apply_homographies(homographies, canonical)
-        residual = xy - predicted
-        robust_weight = weight / (1 + np.square(residual).sum(1)) + 1e-9  # Cauchy, at 1 px
-
-        jacobian = _compute_jacobian(parameters, canonical, predicted)
-        weighted_jacobian = jacobian * np.tile(robust_weight, 2)[:, None]
-        gradient = (weighted_jacobian @ residual.reshape(len(xy), -1, 1))[..., 0]
-        hessian = weighted_jacobian @ jacobian.mT
-        parameters += _solve_step(hessian, gradient, parameters)
-
-    affine = parameters[:, _AFFINE].reshape(-1, 2, 3)
-    affine[..., :2] = _limit_scale(affine[..., :2])
+    affine = parameters[:, _AFFINE].reshape(-1, 2, 3).copy()
+    _limit_scales(affine)
     return np.column_stack([affine.reshape(len(xy), -1), parameters[:, _PERSPECTIVE]])
 
 
-def _initialize_affine(xy: np.ndarray, weight: np.ndarray) -> np.ndarray:
-    """Estimate affine transforms (T, 2, 3) frame by frame, outward from the best-observed frame.
+@kernel
+def _initialize_affine(xy: np.ndarray, weight: np.ndarray, reference: int) -> np.ndarray:
+    """Estimate affine transforms (T, 2, 3) frame by frame, outward from the frame `reference`.
 
     The canonical point of a track is its weighted mean position on the plane in the frames so far.
     """
-    frame_weight = gaussian_filter1d(weight.sum(1), REFERENCE_SMOOTHING_FRAMES, mode="constant")
-    reference = int(frame_weight.argmax())
+    num_frames, _, count = xy.shape
+    transforms = np.zeros((num_frames, 2, 3))
+    canonical = np.empty((2, count))
+    motion = np.empty((2, count))
+    observed = np.empty((2, count))
+    support = np.empty(count)
+    shift = np.empty(2)
     weight_sum = weight[reference] + 1e-9
-    centroid = np.average(xy[reference], axis=1, weights=weight_sum)
-    position_sum = (xy[reference] - centroid[:, None]) * weight_sum
-    transforms = np.tile(np.eye(2, 3), (len(xy), 1, 1))
-    transforms[reference, :, 2] = centroid
+    for axis in range(2):
+        centroid = (xy[reference, axis] * weight_sum).sum() / weight_sum.sum()
+        transforms[reference, axis, axis] = 1
+        transforms[reference, axis, 2] = centroid
+        for n in range(count):
+            canonical[axis, n] = xy[reference, axis, n] - centroid
 
-    for t in [*range(reference + 1, len(xy)), *reversed(range(reference))]:
-        neighbor = t - 1 if t > reference else t + 1
-        transform = transforms[neighbor].copy()
-        # These views follow the in-place changes of the transform.
-        linear = transform[:, :2]
-        translation = transform[:, 2:]
+    for step in range(reference + 1, num_frames + reference):
+        t = step if step < num_frames else num_frames + reference - 1 - step
+        m = transforms[t - 1 if t > reference else t + 1].copy()
+        num_observed = 0
+        for n in range(count):
+            support[n] = weight[t, n] * min(weight_sum[n], 1)
+            for axis in range(2):
+                moved = m[axis, 0] * canonical[0, n] + m[axis, 1] * canonical[1, n] + m[axis, 2]
+                motion[axis, n] = observed[axis, num_observed] = xy[t, axis, n] - moved
+            num_observed += support[n] > MIN_SUPPORT
+        if num_observed >= MIN_AFFINE_TRACKS:
+            for axis in range(2):
+                middle = num_observed // 2
+                shift[axis] = np.partition(observed[axis, :num_observed], middle)[middle]
+            m += _fit_affine_step(canonical, motion, support, shift)
+        _limit_scale(m)
+        for k in range(6):
+            transforms[t, k // 3, k % 3] = m[k // 3, k % 3]
 
-        support = weight[t] * np.minimum(weight_sum, 1)
-        is_observed = support > MIN_SUPPORT
-        count = np.count_nonzero(is_observed)
-        if count >= MIN_AFFINE_TRACKS:
-            canonical = position_sum / weight_sum
-            motion = xy[t] - linear @ canonical - translation
-            median_motion = np.partition(motion[:, is_observed], count // 2)[:, count // 2]
-            transform += _fit_affine_step(
-                as_input(canonical, np.float64),
-                as_input(motion, np.float64),
-                as_input(support, np.float64),
-                as_input(median_motion, np.float64),
-            )
-        if _has_extreme_scale(linear):
-            linear[:] = _limit_scale(linear)
-        transforms[t] = transform
-
-        position_sum += weight[t] * (_invert_2x2(linear) @ (xy[t] - translation))
-        weight_sum = weight_sum + weight[t]
+        determinant = m[0, 0] * m[1, 1] - m[0, 1] * m[1, 0]
+        for n in range(count):
+            x, y = (xy[t, 0, n] - m[0, 2]) / determinant, (xy[t, 1, n] - m[1, 2]) / determinant
+            weight_sum[n] += weight[t, n]
+            share = weight[t, n] / weight_sum[n]
+            canonical[0, n] += share * (m[1, 1] * x - m[0, 1] * y - canonical[0, n])
+            canonical[1, n] += share * (m[0, 0] * y - m[1, 0] * x - canonical[1, n])
     return transforms
 
 
-def _has_extreme_scale(linear: np.ndarray) -> bool:
-    """Return whether a singular value of a matrix (2, 2) is out of bounds, without an SVD."""
-    (a, b), (c, d) = linear.tolist()
-    conformal = math.hypot(a + d, b - c) / 2
-    shear = math.hypot(a - d, b + c) / 2
-    smallest = abs(conformal - shear)
-    largest = conformal + shear
-    return smallest < MIN_SCALE or largest > MAX_SCALE
+@kernel
+def _map_point(m: np.ndarray, x: float, y: float) -> tuple[float, float]:
+    """Apply one homography (3, 3) as `apply_homographies` does."""
+    divisor = max(m[2, 0] * x + m[2, 1] * y + m[2, 2], MIN_HOMOGENEOUS_SCALE)
+    mapped_x = m[0, 0] * x + m[0, 1] * y + m[0, 2]
+    return mapped_x / divisor, (m[1, 0] * x + m[1, 1] * y + m[1, 2]) / divisor
 
 
-def _invert_2x2(linear: np.ndarray) -> np.ndarray:
-    (a, b), (c, d) = linear.tolist()
-    return np.array([[d, -b], [-c, a]]) / (a * d - b * c)
+@kernel
+def _average_on_plane(to_plane: np.ndarray, xy: np.ndarray, weight: np.ndarray) -> np.ndarray:
+    """Return the weighted mean (2, N) of each track's positions, mapped by (T, 3, 3)."""
+    canonical = np.empty(xy.shape[1:])
+    for n in range(xy.shape[2]):
+        sum_x = sum_y = total = 0.0
+        for t in range(len(xy)):
+            x, y = _map_point(to_plane[t], xy[t, 0, n], xy[t, 1, n])
+            sum_x += weight[t, n] * x
+            sum_y += weight[t, n] * y
+            total += weight[t, n]
+        canonical[0, n] = sum_x / total
+        canonical[1, n] = sum_y / total
+    return canonical
+
+
+@kernel
+def _linearize(
+    parameters: np.ndarray,
+    homographies: np.ndarray,
+    canonical: np.ndarray,
+    xy: np.ndarray,
+    weight: np.ndarray,
+    robust_weight: np.ndarray,
+) -> np.ndarray:
+    """Update `robust_weight` (T, N), and return the normal equations (T, 8, 9) of each frame."""
+    system = np.zeros((len(xy), NUM_PARAMETERS, NUM_PARAMETERS + 1))
+    for t in range(len(xy)):
+        for n in range(xy.shape[2]):
+            u, v = canonical[0, n], canonical[1, n]
+            predicted = _map_point(homographies[t], u, v)
+            residual = xy[t, 0, n] - predicted[0], xy[t, 1, n] - predicted[1]
+            robust = weight[t, n] / (1 + residual[0] ** 2 + residual[1] ** 2) + 1e-9  # Cauchy, 1 px
+            robust_weight[t, n] = robust
+            divisor = max(1 + parameters[t, 6] * u + parameters[t, 7] * v, MIN_HOMOGENEOUS_SCALE)
+            u, v = u / divisor, v / divisor
+            for axis in range(2):
+                # A coordinate depends on its own row of [A | b], and on the perspective.
+                columns = 3 * axis, 3 * axis + 1, 3 * axis + 2, 6, 7, 8
+                offset = parameters[t, 3 * axis + 2] - predicted[axis]
+                row = u, v, 1.0, u * offset, v * offset, residual[axis]
+                for i in range(5):
+                    for j in range(6):
+                        system[t, columns[i], columns[j]] += robust * row[i] * row[j]
+    return system
 
 
 @kernel
@@ -203,38 +244,45 @@ def _fit_affine_step(
     return step
 
 
-def _limit_scale(linear: np.ndarray) -> np.ndarray:
-    """Clip the singular values of matrices (..., 2, 2), so that a plane never collapses."""
-    left, scales, right = np.linalg.svd(linear)
-    return left * scales.clip(MIN_SCALE, MAX_SCALE)[..., None, :] @ right
+@kernel
+def _limit_scale(m: np.ndarray) -> None:
+    """Clip in place the singular values of `m[:2, :2]`, so that a plane never collapses.
+
+    The matrix is a scaled rotation plus a scaled reflection, whose scales add up to its larger
+    singular value, and differ by its smaller one.
+    """
+    rotation = math.atan2(m[1, 0] - m[0, 1], m[0, 0] + m[1, 1])
+    reflection = math.atan2(m[1, 0] + m[0, 1], m[0, 0] - m[1, 1])
+    conformal = math.hypot(m[1, 0] - m[0, 1], m[0, 0] + m[1, 1]) / 2
+    shear = math.hypot(m[1, 0] + m[0, 1], m[0, 0] - m[1, 1]) / 2
+    if abs(conformal - shear) >= MIN_SCALE and conformal + shear <= MAX_SCALE:
+        return
+    largest = min(max(conformal + shear, MIN_SCALE), MAX_SCALE)
+    smallest = math.copysign(
+        min(max(abs(conformal - shear), MIN_SCALE), MAX_SCALE), conformal - shear
+    )
+    conformal, shear = (largest + smallest) / 2, (largest - smallest) / 2
+    m[0, 0] = shear * math.cos(reflection) + conformal * math.cos(rotation)
+    m[0, 1] = shear * math.sin(reflection) - conformal * math.sin(rotation)
+    m[1, 0] = shear * math.sin(reflection) + conformal * math.sin(rotation)
+    m[1, 1] = conformal * math.cos(rotation) - shear * math.cos(reflection)
+
+
+@kernel
+def _limit_scales(matrices: np.ndarray) -> None:
+    for t in range(len(matrices)):
+        _limit_scale(matrices[t])
 
 
 def to_matrices(parameters: np.ndarray) -> np.ndarray:
     """Convert parameters (T, 8) to homographies (T, 3, 3)."""
-    matrices = np.column_stack([parameters, np.ones(len(parameters))]).reshape(-1, 3, 3)
-    linear = matrices[:, :2, :2]
-    translation = matrices[:, :2, 2:]
-    perspective = matrices[:, 2:, :2]
+    matrices = np.ones((len(parameters), NUM_PARAMETERS + 1))
+    matrices[:, :-1] = parameters
+    matrices = matrices.reshape(-1, 3, 3)
+    _limit_scales(matrices)
     # Over a common divisor, the numerator of `b + A u / (1 + g . u)` is `(A + b g^T) u + b`.
-    linear[:] = _limit_scale(linear) + translation * perspective
+    matrices[:, :2, :2] += matrices[:, :2, 2:] * matrices[:, 2:, :2]
     return matrices
-
-
-def _compute_jacobian(
-    parameters: np.ndarray, canonical: np.ndarray, predicted: np.ndarray
-) -> np.ndarray:
-    """Differentiate the predicted positions (T, 2, N) by the parameters, giving (T, 8, 2N)."""
-    divisor = np.maximum(1 + parameters[:, _PERSPECTIVE] @ canonical, MIN_HOMOGENEOUS_SCALE)
-    scaled = canonical / divisor[:, None]
-    translation = parameters[:, _TRANSLATION, None]
-
-    jacobian = np.zeros((len(parameters), NUM_PARAMETERS, *canonical.shape))
-    jacobian[:, 0:2, 0] = scaled  # x by a11 and a12
-    jacobian[:, 2, 0] = 1  # x by b1
-    jacobian[:, 3:5, 1] = scaled  # y by a21 and a22
-    jacobian[:, 5, 1] = 1  # y by b2
-    jacobian[:, _PERSPECTIVE] = scaled[:, :, None] * (translation - predicted)[:, None]
-    return jacobian.reshape(len(parameters), NUM_PARAMETERS, -1)
 
 
 def _solve_step(hessian: np.ndarray, gradient: np.ndarray, parameters: np.ndarray) -> np.ndarray:
@@ -247,18 +295,26 @@ def _solve_step(hessian: np.ndarray, gradient: np.ndarray, parameters: np.ndarra
     """
     # The matrix is banded, because the penalties couple frames that are at most two apart.
     num_frames = len(parameters)
-    diagonals = np.zeros((2 * NUM_PARAMETERS + 1, num_frames, NUM_PARAMETERS))
+    grams, penalty_diagonals = _make_penalties(num_frames)
+    diagonals = np.zeros_like(penalty_diagonals)
     for offset in range(NUM_PARAMETERS):
         diagonals[offset, :, : NUM_PARAMETERS - offset] = hessian.diagonal(offset, axis1=1, axis2=2)
     diagonals[0] += DAMPING + 1e-9 * diagonals[0]
-
-    for order, penalty in enumerate([PERSPECTIVE_PENALTY, VELOCITY_PENALTY, ACCELERATION_PENALTY]):
-        difference = np.diff(np.eye(num_frames), order, axis=0)
-        gram = difference.T @ difference
-        gradient = gradient - gram @ parameters * penalty
-        for gap in range(min(order + 1, num_frames)):
-            coupling = np.outer(gram.diagonal(gap), penalty)
-            diagonals[NUM_PARAMETERS * gap, : num_frames - gap] += coupling
+    diagonals += penalty_diagonals
+    gradient = gradient - (grams @ parameters * _PENALTIES[:, None]).sum(0)
 
     step = solveh_banded(diagonals.reshape(len(diagonals), -1), gradient.ravel(), lower=True)
     return step.reshape(num_frames, NUM_PARAMETERS)
+
+
+@lru_cache(4)
+def _make_penalties(num_frames: int) -> tuple[np.ndarray, np.ndarray]:
+    """Return the Gram matrices (3, T, T) of the differences, and their penalties' diagonals."""
+    differences = [np.diff(np.eye(num_frames), order, axis=0) for order in range(len(_PENALTIES))]
+    grams = np.array([difference.T @ difference for difference in differences])
+    diagonals = np.zeros((2 * NUM_PARAMETERS + 1, num_frames, NUM_PARAMETERS))
+    for gap in range(min(len(_PENALTIES), num_frames)):
+        diagonals[NUM_PARAMETERS * gap, : num_frames - gap] = (
+            grams.diagonal(gap, 1, 2).T @ _PENALTIES
+        )
+    return grams, diagonals

@@ -14,7 +14,7 @@ CELL_PX = 8
 MAX_NODES = 2**18
 """Number of nodes that a bijection maps at once. More would take gigabytes in a wide MLP."""
 
-BATCH_PIXELS = {"cpu": 2**17, "cuda": 2**20, "mps": 2**20}
+BATCH_PIXELS = {"cpu": 2**18, "cuda": 2**20, "mps": 2**20}
 """Area of the images that are processed at once, by device type. A pixel takes up to 1 kB."""
 
 
