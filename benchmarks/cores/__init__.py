@@ -1,0 +1,1 @@
+"""Predict how much faster omni runs on more cores than this machine has."""
