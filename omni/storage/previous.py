@@ -33,7 +33,9 @@ def preserve_results(folder: Path, is_needed: bool) -> Iterator[None]:
         OmniError: The folder is not writable, or the disk is full.
     """
     paths = RunPaths(folder)
-    if is_needed and not paths.has_previous:
+    # A link may lead to files that are not the run's, and must not be copied into it.
+    has_links = any((folder / name).is_symlink() for name in RESULT_ENTRIES)
+    if is_needed and not (paths.has_previous or has_links):
         with atomic_path(paths.previous) as temporary:
             temporary.mkdir()
             for name in RESULT_ENTRIES:
@@ -51,7 +53,7 @@ def preserve_results(folder: Path, is_needed: bool) -> Iterator[None]:
 def _link_entry(source: Path, target: Path) -> None:
     if source.is_dir():
         ignore = shutil.ignore_patterns(*_UNFINISHED_FILES)
-        shutil.copytree(source, target, ignore=ignore, copy_function=_link_file)
+        shutil.copytree(source, target, symlinks=True, ignore=ignore, copy_function=_link_file)
     elif source.is_file():
         _link_file(source, target)
 

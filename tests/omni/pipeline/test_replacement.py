@@ -112,3 +112,13 @@ def test_nothing_is_set_aside_unless_a_finished_result_is_replaced(before):
     Path("bad.npz").write_bytes(Path("run/tracks.npz").read_bytes())
     interrupt(FLOW, "--matches", "bad.npz")
     assert not PREVIOUS.exists()
+
+
+@pytest.mark.parametrize("link", ["run/store/other", "run/windows"])
+def test_no_file_is_copied_from_behind_a_link(before, link):
+    Path("private").mkdir()
+    Path("private/secret.txt").touch()
+    shutil.rmtree(link, ignore_errors=True)
+    Path(link).symlink_to(Path("private").absolute())
+    interrupt(EVIDENCE, "--set", "flow.max_gap=1")
+    assert not list(PREVIOUS.rglob("secret.txt")) and Path("private/secret.txt").stat().st_nlink == 1
