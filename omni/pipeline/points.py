@@ -173,7 +173,7 @@ class _Meter:
     def report(self, done: float, stage: str) -> None:
         self.done = max(self.done, done)
         if self.callback:
-            with as_caller():
+            with as_caller(is_alone=False):
                 self.callback(self.done / self.count, stage)
 
     def follow(self, start: float, share: float) -> StageProgress | None:

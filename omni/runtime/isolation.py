@@ -223,14 +223,18 @@ def isolate_methods[Class: type](differentiable: bool = False) -> Callable[[Clas
 
 
 @contextmanager
-def as_caller() -> Iterator[None]:
-    """Return to the caller's state within the block, to run code that the caller has passed in."""
+def as_caller(is_alone: bool = True) -> Iterator[None]:
+    """Return to the caller's state within the block, to run code that the caller has passed in.
+
+    The state that threads share returns too, if the block `is_alone`: no other stage computes.
+    """
     with ExitStack() as stack:
         if (modes := _caller.get()) is not None:
             stack.callback(_caller.reset, _caller.set(None))
-            state = _process_state.get()
-            state.__exit__()
-            stack.callback(state.__enter__)
+            if is_alone:
+                state = _process_state.get()
+                state.__exit__()
+                stack.callback(state.__enter__)
             stack.enter_context(modes.applied())
         yield
 
