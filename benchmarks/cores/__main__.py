@@ -2,9 +2,9 @@
 
     python -m benchmarks.cores CLIP [--cores 1 2 8] [--set KEY=VALUE ...] [--serial 20]
 
-A number of cores that the machine has is timed, so it must be idle. Every number above one is also
-recorded and replayed, which needs Linux and a C compiler. The speed-up of a replay is relative to
-the CPU time on one core, so that extra parallel work gains nothing.
+A number of cores that the machine has is timed, so it must be idle, and the kernels compiled. Every
+number above one is also recorded and replayed, which needs Linux and a C compiler. The speed-up of
+a replay is relative to the CPU time on one core, so that extra parallel work gains nothing.
 """
 
 import argparse
@@ -23,27 +23,34 @@ from benchmarks.record import REPO
 from benchmarks.speed.timing import Cost, run_process
 from omni.errors import OmniError
 from omni.runtime.files import remove
+from omni.runtime.isolation import SWITCH_SECONDS
 
 JOB = "--config", "cpu", "--dense", "--no-previews"
+
+AS_INSTALLED = {"PYTHONDONTWRITEBYTECODE": ""}
+"""An installed package has its modules compiled."""
 
 
 def time_job(arguments: Sequence[str], cores: int) -> Cost:
     """Run omni on some cores, without any variable that limits its threads."""
     command = [sys.executable, "-m", "omni.cli", *arguments]
-    return run_process(command, REPO, cores, {}).cost
+    return run_process(command, REPO, cores, AS_INSTALLED).cost
 
 
 def predict_job(arguments: Sequence[str], cores: int, work: Path) -> Replay:
-    """Record omni while it believes that it has some cores, and replay that."""
+    """Record omni while it believes that it has some cores, and replay that.
+
+    It runs on one core, so that the costs of contention are modeled, and not recorded as well.
+    """
     probe = work / "probe.so"
     source = Path(__file__).with_name("probe.c")
-    subprocess.run(["cc", "-O2", "-shared", "-fPIC", "-o", probe, source], check=True)
+    flags = "-O2", "-shared", "-fPIC", f"-DSWITCH={SWITCH_SECONDS}"
+    subprocess.run(["cc", *flags, "-o", probe, source], check=True)
     counts = "PYTHON_CPU_COUNT", "OMP_NUM_THREADS", "MKL_NUM_THREADS", "OPENCV_FOR_THREADS_NUM"
-    variables = dict.fromkeys(counts, str(cores)) | {"MKL_DYNAMIC": "FALSE"}
+    variables = dict.fromkeys(counts, str(cores)) | {"MKL_DYNAMIC": "FALSE"} | AS_INSTALLED
     trace = work / f"{cores}.trace"
     command = [sys.executable, "-m", "benchmarks.cores.recording", str(cores), str(trace)]
-    available = min(cores, len(os.sched_getaffinity(0)))
-    run_process([*command, *arguments], REPO, available, variables | {"LD_PRELOAD": str(probe)})
+    run_process([*command, *arguments], REPO, 1, variables | {"LD_PRELOAD": str(probe)})
     return replay(pickle.loads(trace.read_bytes()))
 
 
@@ -67,6 +74,7 @@ def main() -> None:
     add("clip", type=Path, help="video file or folder of frames")
     add("--cores", type=int, nargs="+", default=[1, 2, 8], help="the first is the reference")
     add("--set", action="append", default=[], metavar="KEY=VALUE", help="setting of omni")
+    add("--untimed", action="store_true", help="only predict, which needs no idle machine")
     add("--serial", type=int, default=0, help="list this many places at which only one core works")
     add("--work", type=Path, default=REPO / "runs" / "cores", help="folder of the runs")
     options = parser.parse_args()
@@ -82,7 +90,7 @@ def main() -> None:
 
     reference = None
     for cores in options.cores:
-        if cores <= len(os.sched_getaffinity(0)):
+        if cores <= len(os.sched_getaffinity(0)) and not options.untimed:
             cost = time_job(start_run(f"timed-{cores}"), cores)
             reference = reference or cost
             print(

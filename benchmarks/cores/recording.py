@@ -190,6 +190,7 @@ PATCHES: dict[str, Callable[[Any], None]] = {
 def main() -> None:
     """Run omni's command line, and save the trace."""
     cores, path, *arguments = sys.argv[1:]
+    os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))  # a woken thread waits its turn
     ctypes.CDLL(os.environ["LD_PRELOAD"]).learn_drop()
     probe.learn_take()
 

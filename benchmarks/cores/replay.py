@@ -11,11 +11,9 @@ from collections import Counter, defaultdict, deque
 from typing import NamedTuple
 
 from benchmarks.cores.trace import MAIN_STRAND, Signal, Submit, Trace, Wait, Work
+from omni.runtime.isolation import SWITCH_SECONDS
 
 __all__ = ["Replay", "replay"]
-
-SWITCH_SECONDS = 5e-3
-"""Longest wait for a thread that does not release the GIL."""
 
 WAKING_SECONDS = 20e-6
 """Assumed time to wake a thread."""
