@@ -28,9 +28,18 @@ from record import format_markdown, write_record
 
 from omni.config import load_config
 from omni.errors import OmniError
-from omni.pipeline import method, optimize
+from omni.pipeline import optimize
 from omni.pipeline.optimize import preprocess_video
-from omni.pipeline.stages import appearance, consistency, descriptors, flow, objects
+from omni.pipeline.outputs import previews, track_files
+from omni.pipeline.stages import (
+    appearance,
+    consistency,
+    descriptors,
+    fitting,
+    flow,
+    objects,
+    optimization,
+)
 from omni.runtime.threads import torch_threads
 from omni.storage.store import Store
 
@@ -45,10 +54,11 @@ STAGES = {
     "surfaces": (objects, "write_surface_labels"),
     "segmentation": (objects, "write_object_labels"),
     "appearance": (appearance, "_write_appearance"),
-    "long tracks": (method, "compute_long_tracks"),
-    "fit": (method, "fit_field"),
-    "export": (method, "write_tracks"),
-    "previews": (method, "update_previews"),
+    "long tracks": (optimization, "compute_long_tracks"),
+    "fit": (fitting, "fit_field"),
+    "export": (track_files, "_write_tracks"),
+    "previews": (previews, "write_overlay"),
+    "field video": (previews, "write_field_video"),
     "whole run": (optimize, "run_stages"),
 }
 """The function that performs each stage. Flow and consistency include those of the cutouts."""

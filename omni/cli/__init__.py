@@ -4,6 +4,6 @@ A command imports its implementation when it is called and has checked its optio
 `--help` nor a mistake waits for torch.
 """
 
-from omni.cli.main import main
+from omni.cli.main import main, run_program
 
-__all__ = ["main"]
+__all__ = ["main", "run_program"]

@@ -1,5 +1,5 @@
 """Entry point of `python -m omni.cli`."""
 
-from omni.cli import main
+from omni.cli import run_program
 
-main()
+run_program()

@@ -1,5 +1,6 @@
 """Dispatch commands and report failures as one-line messages."""
 
+import atexit
 import io
 import logging
 import os
@@ -18,7 +19,27 @@ from omni.runtime.memory import is_out_of_memory, retain_freed_memory
 from omni.runtime.opencv import explain_opencv_errors
 from omni.runtime.signals import interruptible
 
-__all__ = ["main"]
+__all__ = ["main", "run_program"]
+
+
+def run_program() -> None:
+    """Call `main` as the whole of a process, which then ends without unloading its libraries.
+
+    That would take PyTorch two seconds. All other exit handlers are registered later, so they run
+    before this one.
+    """
+    has_succeeded = False
+
+    def leave() -> None:
+        if has_succeeded:
+            logging.shutdown()
+            for stream in filter(None, (sys.stdout, sys.stderr)):
+                stream.flush()
+            os._exit(0)
+
+    atexit.register(leave)
+    main()
+    has_succeeded = True
 
 
 def main(args: list[str] | None = None) -> None:

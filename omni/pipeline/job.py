@@ -14,7 +14,6 @@ from omni.geometry.region import Region
 from omni.io.video.source import VideoSource
 from omni.pipeline.inputs import Inputs, hash_frames
 from omni.pipeline.run import Run
-from omni.pipeline.task import Result
 from omni.preprocess.fixed_layer.detection import Layers, detect_layers
 from omni.preprocess.fixed_layer.removal import remove_fixed_layer
 from omni.preprocess.windows import plan_windows
@@ -59,7 +58,7 @@ class Job:
         command: The command, which the stages after the preprocessing need; see `inputs`.
         parent: Job of the whole video if this is a cutout, which is a single enhanced shot.
         memo: Results of `once`, which cutouts share.
-        results: Where each planned stage is stored.
+        readers: The function that loads the result of each planned stage.
         completed: The stages that have run, or have been found to need no work.
         byproducts: Values that a stage leaves in memory, to save a later one time.
     """
@@ -77,7 +76,7 @@ class Job:
     command: Inputs | None = None
     parent: Job | None = None
     memo: LockedMemo = field(default_factory=LockedMemo)
-    results: dict[Stage, Result] = field(default_factory=dict, init=False)
+    readers: dict[Stage, Callable[[], Any]] = field(default_factory=dict, init=False)
     completed: set[Stage] = field(default_factory=set, init=False)
     byproducts: dict[Stage, Any] = field(default_factory=dict, init=False)
 
@@ -87,7 +86,7 @@ class Job:
 
     def read(self, stage: Stage) -> Any:
         """Load the result of an input, such as an array, `Tracks` or the path of another file."""
-        return self.results[stage].read(self, stage)
+        return self.readers[stage]()
 
     def is_ready(self, stage: Stage) -> bool:
         """Return whether the inputs of a stage are complete, as far as this job completes them."""
@@ -129,7 +128,7 @@ class Job:
         self.store.check()
         inputs = self.inputs
         run = Run(inputs.folder, inputs.saved_config, self.config.device, self.video)
-        run.adopt_store(self.store)
+        run.store = self.store
         return run if FIT in self.stages else run.without_fit()
 
     @locked_property

@@ -7,6 +7,7 @@ list: those that only a command has are in `omni.pipeline.notices`.
 import logging
 from collections.abc import Iterable, Sequence
 from enum import Enum, auto
+from functools import partial
 from pkgutil import resolve_name
 from typing import NamedTuple
 
@@ -175,7 +176,7 @@ class Plan:
 
     def _update(self, stage: Stage) -> None:
         self.steps[stage] = self._judge(stage)
-        self.job.results[stage] = self.steps[stage].task.result
+        self.job.readers[stage] = partial(self.steps[stage].task.result.read, self.job, stage)
 
     def _judge(self, stage: Stage) -> Step:
         job = self.job

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal, Self
 
 from omni import options
 from omni.errors import OmniError, reject_options
-from omni.storage.stage import DENSE_OPTIONS, LAYOUT_OPTIONS
+from omni.storage.layout import DENSE_OPTIONS, LAYOUT_OPTIONS
 
 if TYPE_CHECKING:
     from omni.config import Config

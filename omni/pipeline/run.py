@@ -151,10 +151,6 @@ class Run:
         """Take over the settings and the video with which a command has continued this run."""
         self._reset(newer.saved_config, newer._video, newer._settings_file)
 
-    def adopt_store(self, store: Store) -> None:
-        """Read the store that a command is completing, instead of opening it again."""
-        self._cache.put("store", store)
-
     def _follow_folder(self) -> None:
         """Empty the cache, and drop the settings and the video if the folder has other ones."""
         self.paths = RunPaths(self.folder)
@@ -217,6 +213,10 @@ class Run:
     def store(self) -> Store:
         """Frames, flows and consistency maps."""
         return self._cache.get("store", self._open_store)
+
+    @store.setter
+    def store(self, store: Store) -> None:
+        self._cache.put("store", store)
 
     def _open_store(self) -> Store:
         store = Store.open(self.folder)

@@ -49,7 +49,7 @@ def run_stages(plan: Plan) -> None:
     job = plan.job
     folder = job.inputs.folder
     groups = _group_by_title(job.stages)
-    *_, last_result = (stage for stage in job.stages if job.results[stage].is_read_by_queries)
+    *_, last_result = (s for s in job.stages if plan.steps[s].task.result.is_read_by_queries)
     is_at_risk = plan.replaces_results and is_preprocessed(folder)
     with ExitStack() as replacing:
         replacing.enter_context(preserve_results(folder, is_at_risk))

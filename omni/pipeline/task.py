@@ -3,13 +3,11 @@
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from omni.config import Config
+from omni.pipeline.job import Job
 from omni.storage.recipe import Stage
-
-if TYPE_CHECKING:
-    from omni.pipeline.job import Job
 
 __all__ = ["UNKNOWN_KEY", "Keys", "Result", "Stored", "Task"]
 

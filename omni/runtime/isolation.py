@@ -24,6 +24,7 @@ from omni.runtime.forking import PerProcess
 from omni.runtime.threads import no_background_tasks, torch_threads
 
 __all__ = [
+    "SWITCH_SECONDS",
     "as_caller",
     "isolate",
     "isolate_methods",
@@ -32,6 +33,10 @@ __all__ = [
     "without_cudnn",
 ]
 
+
+SWITCH_SECONDS = 5e-4
+"""Longest wait for a thread that does not let go of the GIL, as in an import. A task needs the GIL
+back after each array operation, so Python's 5 ms would stall it."""
 
 _AUTOCAST_DEVICES = "cpu", "cuda", "mps"
 
@@ -117,6 +122,7 @@ def _set_defaults(restore: ExitStack) -> None:
     import torch
 
     settings: list[tuple[Callable[[Any], None], object, object]] = [
+        (sys.setswitchinterval, sys.getswitchinterval(), SWITCH_SECONDS),
         (torch.set_default_dtype, torch.get_default_dtype(), torch.float32),
         # On a GPU, the gradient of `grid_sample` has no deterministic algorithm.
         (torch.set_deterministic_debug_mode, torch.get_deterministic_debug_mode(), 0),

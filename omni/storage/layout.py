@@ -1,4 +1,4 @@
-"""Paths of the files in a run folder."""
+"""Paths of the files in a run folder, and the groups of the options that it saves."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -6,7 +6,16 @@ from contextvars import ContextVar
 from os.path import isfile
 from pathlib import Path
 
-__all__ = ["FILE_OPTIONS", "RESULT_ENTRIES", "RUN_ENTRIES", "RunPaths", "see_work_in_progress"]
+__all__ = [
+    "DENSE_OPTIONS",
+    "FILE_OPTIONS",
+    "IMPORT_OPTIONS",
+    "LAYOUT_OPTIONS",
+    "RESULT_ENTRIES",
+    "RUN_ENTRIES",
+    "RunPaths",
+    "see_work_in_progress",
+]
 
 _is_writer = ContextVar("is_writer", default=False)
 
@@ -121,3 +130,12 @@ RESULT_ENTRIES = (
 
 FILE_OPTIONS = "config", "masks", "queries", "matches"
 """Options in `request.json` that can name an input, by its path relative to the run."""
+
+DENSE_OPTIONS = "frame", "every", "grid", "label", "all_arrays", "compress"
+"""Options that only qualify `dense`."""
+
+LAYOUT_OPTIONS = "matches_size", "matches_order", "matches_frames"
+"""Options that only qualify `matches`."""
+
+IMPORT_OPTIONS = "tracker", "matches", *LAYOUT_OPTIONS
+"""Options that select the imported tracks."""

@@ -1,5 +1,6 @@
 """The stages of a run, from the frames to the outputs; see `omni.storage.recipe`."""
 
+from omni.storage.layout import DENSE_OPTIONS, IMPORT_OPTIONS
 from omni.storage.recipe import Recipe, Stage
 
 
@@ -17,15 +18,6 @@ def list_preprocessing() -> list[Stage]:
 
 REPAIRS = "fill_flat_regions", "zero_static_background", "detect_overlays"
 """Settings of the section `flow` that switch its automatic repairs."""
-
-DENSE_OPTIONS = "frame", "every", "grid", "label", "all_arrays", "compress"
-"""Options that only qualify `dense`."""
-
-LAYOUT_OPTIONS = "matches_size", "matches_order", "matches_frames"
-"""Options that only qualify `matches`."""
-
-IMPORT_OPTIONS = "tracker", "matches", *LAYOUT_OPTIONS
-"""Options that select the imported tracks."""
 
 _SELECTION = "resolution", "start", "stop", "stride", "frames", "region", "colorspace"
 _TRACKER = (

@@ -31,6 +31,7 @@ from omni.preprocess.fixed_layer.samples import (
 )
 from omni.preprocess.flow.variational import fit_affine_flow
 from omni.preprocess.flow.warp import pixel_grid, sample
+from omni.runtime.threads import map_in_order
 
 __all__ = ["Layers", "detect_layers"]
 
@@ -112,16 +113,18 @@ def detect_layers(video: VideoSource) -> Layers:
         return Layers.ONE
     grays = list(map(to_gray, images))
     mean = np.mean(grays, axis=0)
-    bands = list(map(_Bands.split, grays))
+    bands = list(map_in_order(_Bands.split, grays))
 
-    found = []
-    for i, j in pairs:
+    def measure(pair: tuple[int, int]) -> _Measures | None:
+        i, j = pair
         # Unlike a dense flow, one motion cannot follow both layers.
         flow = fit_affine_flow(estimate_coarse_flow(bands[i].blurred, bands[j].blurred))
         moving = (length(flow) > MIN_MOTION_PX) & inside(flow + pixel_grid(mean.shape), mean.shape)
-        if moving.mean() >= MIN_MOVING_FRACTION:
-            found.append(_measure_pair(bands[i], bands[j], mean, flow, moving))
-    if not found:
+        if moving.mean() < MIN_MOVING_FRACTION:
+            return None
+        return _measure_pair(bands[i], bands[j], mean, flow, moving)
+
+    if not (found := list(filter(None, map_in_order(measure, pairs)))):
         return Layers.ONE
 
     fixed_fraction, unexplained_change, coarse_ratio, modulation = np.median(found, 0)

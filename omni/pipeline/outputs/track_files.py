@@ -22,9 +22,10 @@ from omni.runtime.archives import read_flag
 from omni.runtime.files import atomic_path
 from omni.runtime.hashing import digest
 from omni.runtime.progress import progress_bar
+from omni.storage.layout import DENSE_OPTIONS
 from omni.storage.recipe import Stage
 from omni.storage.report import read_output_key, read_output_record, record_stage
-from omni.storage.stage import DENSE, DENSE_OPTIONS, TRACKS, UNFITTED_TRACKS
+from omni.storage.stage import DENSE, TRACKS, UNFITTED_TRACKS
 from omni.tracking.edits.held import hash_edits, holds_edits, record_edits
 from omni.tracking.edits.log import EditLog
 from omni.tracking.factory import needs_original_frames

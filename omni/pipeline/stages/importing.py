@@ -12,9 +12,10 @@ from omni.pipeline.stages.matches import import_matches, load_matches
 from omni.pipeline.task import UNKNOWN_KEY, Keys, Result, Stored, Task
 from omni.runtime.files import remove
 from omni.runtime.threads import limit_cores
+from omni.storage.layout import IMPORT_OPTIONS
 from omni.storage.recipe import Stage
 from omni.storage.report import reset_timing
-from omni.storage.stage import IMPORT_OPTIONS, MATCHES
+from omni.storage.stage import MATCHES
 
 __all__ = ["plan_matches"]
 

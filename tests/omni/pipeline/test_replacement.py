@@ -121,4 +121,6 @@ def test_no_file_is_copied_from_behind_a_link(before, link):
     shutil.rmtree(link, ignore_errors=True)
     Path(link).symlink_to(Path("private").absolute())
     interrupt(EVIDENCE, "--set", "flow.max_gap=1")
-    assert not list(PREVIOUS.rglob("secret.txt")) and Path("private/secret.txt").stat().st_nlink == 1
+    assert (
+        not list(PREVIOUS.rglob("secret.txt")) and Path("private/secret.txt").stat().st_nlink == 1
+    )

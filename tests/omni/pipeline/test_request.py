@@ -25,7 +25,8 @@ from omni.pipeline.optimize import preprocess_video
 from omni.pipeline.outputs.logs import update_logs
 from omni.pipeline.request import OPTIONS, Request, format_option
 from omni.pipeline.saved_request import read_request
-from omni.storage.stage import DENSE_OPTIONS, FIT, FLOW, list_stages
+from omni.storage.layout import DENSE_OPTIONS
+from omni.storage.stage import FIT, FLOW, list_stages
 
 SETTINGS = (
     "threads=1 flow.workers=1 data.resolution=32 sampling.num_tracks=100 optim.steps=2 "

@@ -69,7 +69,7 @@ def preprocess(*settings):
 
 def optimize(overrides=(), **options):
     steps = "optim.steps=2", "optim.warm_start_steps=2", "output.render_side=16"
-    overrides = [*SETTINGS, *steps, *overrides]
+    overrides = [*(overrides or SETTINGS), *steps]
     return omni.optimize("clip.npy", "run", config="draft", overrides=overrides, **options)
 
 
@@ -94,7 +94,9 @@ def test_a_stage_reads_no_array_that_it_has_not_declared(monkeypatch):
     monkeypatch.setattr(
         Store, "read_array", lambda s, name: reads.add((reading.get(), name)) or read_array(s, name)
     )
-    optimize(dense=True, overrides=["flow.chain=true", "flow.pairs=exhaustive"])
+    optimize(
+        dense=True, overrides=["data.resolution=24", "flow.chain=true", "flow.pairs=exhaustive"]
+    )
     undeclared = {
         (stage.name, name)
         for stage, name in reads

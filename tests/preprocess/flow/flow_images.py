@@ -51,7 +51,7 @@ def compute_reference_cost(source: np.ndarray, target: np.ndarray) -> np.ndarray
 class FixedNetwork:
     """Stand-in for RAFT that predicts a fixed flow and records its inputs."""
 
-    name, resolution = "raft-fixed", 480
+    name, resolution, pair_bytes = "raft-fixed", 480, 1
 
     def __init__(self, *flow, device="cpu"):
         self.flow, self.inputs, self.device = np.float32(flow), [], torch.device(device)
