@@ -18,7 +18,7 @@ from omni.preprocess.fixed_layer.detection import Layers, detect_layers
 from omni.preprocess.fixed_layer.removal import remove_fixed_layer
 from omni.preprocess.windows import plan_windows
 from omni.runtime.device import choose_device
-from omni.runtime.threads import LockedMemo, count_threads, locked_property
+from omni.runtime.threads import LockedMemo, count_network_threads, locked_property
 from omni.storage.layout import RunPaths
 from omni.storage.recipe import Stage
 from omni.storage.report import record_stage
@@ -26,18 +26,10 @@ from omni.storage.settings import read_settings
 from omni.storage.stage import FIT
 from omni.storage.store import Store
 
-__all__ = ["Job", "Labels", "count_network_threads"]
+__all__ = ["Job", "Labels"]
 
 Labels = dict[int, np.ndarray]
 """`(H, W)` uint8 object labels by frame index."""
-
-NETWORK_THREAD_BYTES = 256 << 20
-"""Memory of a thread that runs SAM 2 or DINOv2 on one frame."""
-
-
-def count_network_threads(device: str) -> int:
-    """Return the number of frames that a network may process at once on a device."""
-    return count_threads(NETWORK_THREAD_BYTES) if device == "cpu" else 1
 
 
 @dataclass(frozen=True, eq=False)

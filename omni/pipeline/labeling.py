@@ -12,19 +12,19 @@ import numpy as np
 from omni.config import Config
 from omni.errors import OmniError
 from omni.io.masks import is_partial
-from omni.pipeline.job import count_network_threads
 from omni.preprocess.objects.stage import make_segmenter, match_numbers, write_object_labels
 from omni.preprocess.pretrained.weights import find_weights, optional_weights
 from omni.runtime.files import require_disk_space
 from omni.runtime.memory import release_pages
 from omni.runtime.progress import progress_bar
+from omni.runtime.threads import count_network_threads
 from omni.storage.lock import lock_run, wait_for_turn
 from omni.storage.partial import PartialStage
 from omni.storage.report import record_stage
 from omni.storage.stage import LABELS
 from omni.storage.store import Store
 
-__all__ = ["complete_objects", "lacks_objects"]
+__all__ = ["complete_objects", "lacks_objects", "write_all_labels"]
 
 log = logging.getLogger(__name__)
 
@@ -73,29 +73,37 @@ def _write_labels(store: Store, config: Config, device: str) -> None:
 
 
 def _segment(store: Store, config: Config, device: str, key: str) -> None:
-    """Label the objects in a temporary file, because their numbers are known only at the end."""
     name = LABELS.name
-    count = store.num_frames
-    layout = (count, *store.size), np.uint8
-    segmenter = None
-    if store.masks is None or any(map(is_partial, store.masks)):
-        segmenter = make_segmenter(
-            store, find_weights("sam2"), device, count_network_threads(device)
-        )
-    require_disk_space(store.folder, 2 * math.prod(layout[0]), "the objects", "free some space")
+    shape = store.num_frames, *store.size
+    require_disk_space(store.folder, 2 * math.prod(shape), "the objects", "free some space")
     log.info("segmenting the objects, which %s keeps", store.run)
     with (
         record_stage(store.run, name, key, section="preprocessing"),
-        store.stage(name, key, {name: layout}, count) as stage,
+        store.stage(name, key, {name: (shape, np.uint8)}, store.num_frames) as stage,
     ):
-        found = PartialStage(store.folder, key, {"found_labels": layout}, count)
-        try:
-            with progress_bar("objects", count, int(found.done.sum()), "frames") as bar:
-                write_object_labels(store, segmenter, config.objects.limit, found, bar, True)
-            _copy_renumbered(found.arrays["found_labels"], store.tracked_objects, stage)
-        finally:
-            found.release()
-        found.discard()
+        write_all_labels(store, config, device, stage)
+
+
+def write_all_labels(store: Store, config: Config, device: str, stage: PartialStage) -> None:
+    """Fill the stage `labels` through a temporary file, since the numbers are known only last.
+
+    Raises:
+        OmniError: The weights are needed, and unavailable.
+    """
+    count = store.num_frames
+    segmenter = None
+    if store.masks is None or any(map(is_partial, store.masks)):
+        threads = count_network_threads(device)
+        segmenter = make_segmenter(store, find_weights("sam2"), device, threads)
+    layout = {"found_labels": ((count, *store.size), np.uint8)}
+    found = PartialStage(store.folder, stage.key, layout, count)
+    try:
+        with progress_bar("objects", count, int(found.done.sum()), "frames") as bar:
+            write_object_labels(store, segmenter, config.objects.limit, found, bar, True)
+        _copy_renumbered(found.arrays["found_labels"], store.tracked_objects, stage)
+    finally:
+        found.release()
+    found.discard()
 
 
 def _copy_renumbered(labels: np.ndarray, tracked: np.ndarray | None, stage: PartialStage) -> None:

@@ -60,6 +60,11 @@ class Step(NamedTuple):
         return self.verdict in (Verdict.COMPUTED, Verdict.REPEATED)
 
     @property
+    def is_planned(self) -> bool:
+        """Whether the run is incomplete without the result."""
+        return bool(self.key) and (self.task.write is not None or self.verdict is Verdict.KEPT)
+
+    @property
     def is_lost(self) -> bool:
         """Whether stored work ceases to count."""
         return self.verdict in (Verdict.REPEATED, Verdict.DISCARDED, Verdict.OUTDATED)
@@ -256,7 +261,7 @@ class Plan:
             steps = {s.name: step for s, step in self.steps.items() if s.is_preprocessing}
             job.update_manifest(
                 unavailable=[name for name, step in steps.items() if step.task.lacks_weights],
-                planned=sorted(name for name, step in steps.items() if step.key),
+                planned=sorted(name for name, step in steps.items() if step.is_planned),
                 source={
                     "name": source.path.name,
                     "place": source.path_hash,

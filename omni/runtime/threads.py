@@ -30,6 +30,7 @@ __all__ = [
     "as_task",
     "chunk_slices",
     "count_cores",
+    "count_network_threads",
     "count_threads",
     "limit_cores",
     "locked_cache",
@@ -47,6 +48,9 @@ __all__ = [
 
 MIN_ITEMS_PER_THREAD = 256
 """With fewer items per thread, contention for the GIL outweighs the gain from parallelism."""
+
+NETWORK_THREAD_BYTES = 256 << 20
+"""Memory of a thread that runs SAM 2 or DINOv2 on one frame."""
 
 _may_work_ahead = ContextVar("may_work_ahead", default=True)
 _opencv_lock = threading.RLock()  # a forked process never takes it
@@ -137,6 +141,11 @@ def chunk_slices(count: int, size: int) -> list[slice]:
 def count_threads(bytes_per_task: int = 1) -> int:
     """Count the tasks that can run at once: one per core, as far as memory allows."""
     return max(1, min(count_cores(), available_memory() // bytes_per_task))
+
+
+def count_network_threads(device: str) -> int:
+    """Count the frames that a network may process at once on a device."""
+    return count_threads(NETWORK_THREAD_BYTES) if device == "cpu" else 1
 
 
 def count_cores() -> int:

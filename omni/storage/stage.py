@@ -107,13 +107,12 @@ OBJECTS = Stage(
     plan="omni.pipeline.stages.objects:plan_objects",
 )
 GIVEN_OBJECTS = Recipe("objects", (MASKS, FLOW), version=2)  # the key of OBJECTS if there are masks
-# The objects with those that tracking can do without. They are computed when a command needs them.
+# The objects with those that tracking can do without.
 LABELS = Stage(
     "labels",
     (EVIDENCE, SURFACES, OBJECTS),
     ("objects.limit",),
     plan="omni.pipeline.stages.objects:plan_labels",
-    only_in=(),
 )
 CUTOUTS = Stage(
     "cutouts",
@@ -174,6 +173,7 @@ FIT = Stage(
     (LONG_TRACKS,),
     ("model", "sampling", "loss", "optim", "flow.cycle_threshold"),
     version=3,
+    indirect_inputs=(LABELS,),  # a label of the dense tracks is checked first
     plan="omni.pipeline.stages.optimization:plan_fit",
     title="fit",
     only_in=("fit", "optimize"),

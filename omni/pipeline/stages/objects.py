@@ -1,6 +1,7 @@
 """The stages of SAM 2: the plain surfaces, and the given objects or else the moving ones."""
 
 import logging
+import math
 from functools import partial
 
 from tqdm import tqdm
@@ -8,6 +9,7 @@ from tqdm import tqdm
 from omni.io.masks import is_partial
 from omni.pipeline.arrays import StoreArray
 from omni.pipeline.job import Job
+from omni.pipeline.labeling import write_all_labels
 from omni.pipeline.stages.additions import stays_without
 from omni.pipeline.stages.key_frames import estimate_key_frames
 from omni.pipeline.task import Keys, Task
@@ -59,8 +61,15 @@ def plan_objects(job: Job, keys: Keys) -> Task:
 
 
 def plan_labels(job: Job, keys: Keys) -> Task:
-    """Keep the result of `omni.pipeline.labeling` while it is up to date."""
-    return Task(StoreArray())
+    """Plan all objects if the settings name SAM 2. Otherwise, a command that needs them asks."""
+    if job.config.objects.provider != "sam2" or not keys["effort"] or keys["masks"]:
+        return Task(StoreArray())
+
+    def write(stage: PartialStage, bar: tqdm) -> None:
+        write_all_labels(job.store, job.config, job.device, stage)
+
+    shape = job.source.num_frames, *job.size
+    return Task(StoreArray(shape, scratch_bytes=math.prod(shape)), write)
 
 
 def _get_segmenter(job: Job, keys: Keys, weights: Weights) -> Segmenter:

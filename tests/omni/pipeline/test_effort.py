@@ -162,13 +162,19 @@ def test_objects_on_demand_keep_their_numbers_and_change_no_track(
     with caplog.at_level(logging.INFO, "omni"):
         run = omni.track(tmp_path / "run")
     assert "chains.npz is up to date" in caplog.text
-    assert run.store.keys == keys and np.array_equal(run.store.objects, found)
+    assert run.store.keys | {"labels": ""} == keys and np.array_equal(run.store.objects, found)
     after = run.tracks(queries)
     assert np.array_equal(after.tracks, before.tracks) and np.array_equal(
         after.visible, before.visible
     )
 
     assert not omni.track(tmp_path / "run", overrides=["objects.limit=1"]).store.has("labels")
+
+
+def test_naming_the_segmenter_stores_the_objects_that_tracking_does_without(tmp_path, small_sam2):
+    frames, labels = render(6)
+    store = preprocess(tmp_path, frames, "objects.provider=sam2", "descriptors.provider=none")
+    assert store.tracked_objects is None and measure_iou(store.objects == 1, labels == 1) > 0.7
 
 
 def test_a_label_selects_an_object_that_tracking_did_without(tmp_path, small_sam2):
