@@ -29,17 +29,10 @@ from record import format_markdown, write_record
 from omni.config import load_config
 from omni.errors import OmniError
 from omni.pipeline import optimize
+from omni.pipeline.motion import fitting
 from omni.pipeline.optimize import preprocess_video
 from omni.pipeline.outputs import previews, track_files
-from omni.pipeline.stages import (
-    appearance,
-    consistency,
-    descriptors,
-    fitting,
-    flow,
-    objects,
-    optimization,
-)
+from omni.pipeline.stages import appearance, consistency, descriptors, flow, objects, optimization
 from omni.runtime.threads import torch_threads
 from omni.storage.store import Store
 

@@ -10,13 +10,13 @@ from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.correspondences.segments import open_segment, plan_segments, track_segment
 from omni.field.motion import MotionField
 from omni.pipeline.loading import open_preprocessed
+from omni.pipeline.motion.correspondences import compute_long_tracks
+from omni.pipeline.motion.fit_key import hash_fit
+from omni.pipeline.motion.fitting import Fit, fit_field
+from omni.pipeline.motion.matches import import_matches
 from omni.pipeline.request import Request
 from omni.pipeline.run import Run
 from omni.pipeline.saved_request import SavedRequest, write_request
-from omni.pipeline.stages.correspondences import compute_long_tracks
-from omni.pipeline.stages.fit_key import hash_fit
-from omni.pipeline.stages.fitting import Fit, fit_field
-from omni.pipeline.stages.matches import import_matches
 from omni.preprocess.windows import plan_windows
 from omni.storage.settings import save_settings
 from omni.storage.store import Store

@@ -31,9 +31,9 @@ from omni.io.masks import load_masks
 from omni.io.tracks.api import Tracks
 from omni.io.video.source import VideoSource, open_video
 from omni.pipeline.full_flow import open_full_flow
+from omni.pipeline.motion.correspondences import compute_long_tracks
 from omni.pipeline.optimize import fit, preprocess_video
 from omni.pipeline.run import Run
-from omni.pipeline.stages.correspondences import compute_long_tracks
 from omni.runtime.device import choose_device
 from omni.runtime.files import make_folder, read_json, write_atomic
 from omni.runtime.hashing import digest, digest_files

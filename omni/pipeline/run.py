@@ -28,7 +28,7 @@ from omni.io.protection import ProtectedInputs
 from omni.io.tracks.api import Tracks
 from omni.io.tracks.queries import Queries, apply_order, read_valid_queries
 from omni.io.video.source import VideoSource
-from omni.pipeline.stages.matches import load_matches
+from omni.pipeline.motion.matches import load_matches
 from omni.pipeline.stored import LongTrackReader, open_fit
 from omni.pipeline.videos import open_source_video, open_tracked_video
 from omni.preprocess.windows import plan_windows

@@ -19,13 +19,13 @@ from omni.correspondences.segments import decode_long_tracks
 from omni.errors import DamagedError, OmniError
 from omni.field.checkpoint import load_checkpoint
 from omni.field.loading import LoadedFit, is_fit_finished, load_fit
-from omni.pipeline.stages.correspondences import (
+from omni.pipeline.motion.correspondences import (
     LongTrackFiles,
     assemble_files,
     compute_long_tracks,
     locate_long_tracks,
 )
-from omni.pipeline.stages.fit_key import hash_fit
+from omni.pipeline.motion.fit_key import hash_fit
 from omni.runtime.threads import locked_property
 from omni.storage.layout import RunPaths
 from omni.storage.lock import lock_run, wait_for_turn

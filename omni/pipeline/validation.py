@@ -18,10 +18,10 @@ from omni.io.images.numbering import list_sequence_files
 from omni.io.protection import ProtectedInputs
 from omni.io.tracks.queries import read_valid_queries
 from omni.pipeline.inputs import Inputs
+from omni.pipeline.motion.matches import check_matches, has_matches
 from omni.pipeline.request import OPTIONS, Command, Request, format_option, parse_key
 from omni.pipeline.saved_request import IN_MEMORY, SavedRequest, read_request
 from omni.pipeline.stages.additions import can_add_network
-from omni.pipeline.stages.matches import check_matches, has_matches
 from omni.pipeline.videos import advise_on_missing_video, open_run_video
 from omni.preprocess.flow.registry import flow_weights, settle_provider
 from omni.preprocess.objects.clicks import resolve_masks

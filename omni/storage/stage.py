@@ -157,7 +157,7 @@ MATCHES = Stage(
     options=IMPORT_OPTIONS,
 )
 
-# Optimization. `omni.pipeline.stages.fit_key` adds the frames of the windows.
+# Optimization. `omni.pipeline.motion.fit_key` adds the frames of the windows.
 WINDOWS = Recipe("windows", (EVIDENCE,), ("model.window",))
 LONG_TRACKS = Stage(
     "long_tracks",

@@ -110,8 +110,8 @@ class ResumeReader(Reader):
 
         from omni.config import Config, ModelConfig, OptimConfig, SamplingConfig
         from omni.field.checkpoint import load_checkpoint
-        from omni.pipeline.stages.correspondences import compute_long_tracks
-        from omni.pipeline.stages.fitting import Fit
+        from omni.pipeline.motion.correspondences import compute_long_tracks
+        from omni.pipeline.motion.fitting import Fit
         from omni.storage.store import Store
 
         torch.set_num_threads(1)

@@ -235,8 +235,8 @@ from pathlib import Path
 from omni.config import load_config
 from omni.geometry.coords import grid_queries
 from omni.field.motion import MotionField
-from omni.pipeline.stages.fitting import Fit
-from omni.pipeline.stages.correspondences import compute_long_tracks
+from omni.pipeline.motion.fitting import Fit
+from omni.pipeline.motion.correspondences import compute_long_tracks
 from omni.storage.store import Store
 from omni.pipeline.run import Run
 logging.basicConfig(level=logging.INFO, format="%(message)s")

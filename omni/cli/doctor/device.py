@@ -32,11 +32,11 @@ from omni.field.training.sampling import RayBatch
 from omni.field.training.trainer import Trainer
 from omni.field.training.update import CapturedUpdate
 from omni.geometry.coords import length, processing_size
+from omni.pipeline.motion.correspondences import compute_long_tracks
+from omni.pipeline.motion.fit_key import hash_fit
+from omni.pipeline.motion.fitting import Fit
 from omni.pipeline.preprocessing import prepare
 from omni.pipeline.run import Run
-from omni.pipeline.stages.correspondences import compute_long_tracks
-from omni.pipeline.stages.fit_key import hash_fit
-from omni.pipeline.stages.fitting import Fit
 from omni.preprocess.descriptors import load_feature_extractor
 from omni.preprocess.features import plan_cells
 from omni.preprocess.flow.provider import ImagePair

@@ -1,4 +1,4 @@
 """The stages that leave their results in the run folder; `omni.storage.stage` declares them.
 
-`additions` decides which networks a run may get, and `workers` processes windows in parallel.
+`additions` decides which networks a run may get.
 """

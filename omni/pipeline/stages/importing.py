@@ -1,4 +1,4 @@
-"""The stage of the imported tracks; `omni.pipeline.stages.matches` reads and checks them."""
+"""The stage of the imported tracks; `omni.pipeline.motion.matches` reads and checks them."""
 
 import logging
 from dataclasses import dataclass, replace
@@ -7,8 +7,8 @@ from functools import partial
 from omni.errors import OmniError
 from omni.io.tracks.api import Tracks
 from omni.pipeline.job import Job
+from omni.pipeline.motion.matches import import_matches, load_matches
 from omni.pipeline.saved_request import read_request, write_request
-from omni.pipeline.stages.matches import import_matches, load_matches
 from omni.pipeline.task import UNKNOWN_KEY, Keys, Result, Stored, Task
 from omni.runtime.files import remove
 from omni.runtime.threads import limit_cores

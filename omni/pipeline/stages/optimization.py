@@ -7,9 +7,9 @@ from omni.errors import OmniError
 from omni.field.checkpoint import load_checkpoint
 from omni.field.loading import LoadedFit, is_fit_finished
 from omni.pipeline.job import Job
+from omni.pipeline.motion.correspondences import compute_long_tracks, locate_long_tracks
+from omni.pipeline.motion.fit_key import hash_fit
 from omni.pipeline.outputs.track_files import select_dense_pixels
-from omni.pipeline.stages.correspondences import compute_long_tracks, locate_long_tracks
-from omni.pipeline.stages.fit_key import hash_fit
 from omni.pipeline.stored import LongTrackReader, has_usable_fit
 from omni.pipeline.task import UNKNOWN_KEY, Keys, Result, Stored, Task
 from omni.storage.recipe import Stage
@@ -91,7 +91,7 @@ def plan_fit(job: Job, keys: Keys) -> Task:
 
 
 def _write_fit(job: Job) -> None:
-    from omni.pipeline.stages.fitting import fit_field  # which the other commands can do without
+    from omni.pipeline.motion.fitting import fit_field  # which the other commands can do without
 
     request = job.inputs.request
     if DENSE in job.stages and request.label is not None:

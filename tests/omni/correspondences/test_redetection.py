@@ -10,7 +10,7 @@ from fits import fit_run, make_predictor, track_samples
 from omni.config import load_config
 from omni.correspondences.sources import REDETECTED
 from omni.geometry.coords import length, pixel_centers
-from omni.pipeline.stages.correspondences import compute_long_tracks
+from omni.pipeline.motion.correspondences import compute_long_tracks
 from omni.storage.codec import encode_descriptors
 from omni.storage.store import UNKNOWN_LABEL, Store
 from omni.tracking.trackers import local_motion

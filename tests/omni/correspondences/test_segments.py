@@ -8,7 +8,7 @@ from sliding_square import compute_truth, make_video
 from omni.config import load_config
 from omni.correspondences.scene import reconstruction
 from omni.geometry.coords import length
-from omni.pipeline.stages.correspondences import compute_long_tracks
+from omni.pipeline.motion.correspondences import compute_long_tracks
 from omni.preprocess.flow.pairs import schedule_pairs
 
 SETTINGS = "threads=1 device=cpu sampling.num_tracks=300 model.window=8".split()
@@ -17,7 +17,7 @@ SETTINGS = "threads=1 device=cpu sampling.num_tracks=300 model.window=8".split()
 def compute(store, *settings, margin=8):
     """Compute the long tracks, by default with a margin that suits a short video."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("omni.pipeline.stages.correspondences.MARGIN_FRAMES", margin)
+        patch.setattr("omni.pipeline.motion.correspondences.MARGIN_FRAMES", margin)
         return compute_long_tracks(store, load_config("default", [*SETTINGS, *settings]))
 
 

@@ -22,8 +22,8 @@ from omni.field.loading import is_fit_finished, load_windows, read_windows
 from omni.field.training.held_out import read_held_out_errors
 from omni.field.windows import Windows
 from omni.geometry.coords import grid_queries, length, pixel_centers
-from omni.pipeline.stages.fit_key import hash_fit
-from omni.pipeline.stages.fitting import Fit
+from omni.pipeline.motion.fit_key import hash_fit
+from omni.pipeline.motion.fitting import Fit
 from omni.preprocess.windows import measure_change, plan_windows
 from omni.runtime.threads import torch_threads
 from omni.storage.window import select_window
@@ -317,7 +317,7 @@ def test_a_worker_process_fits_the_same_windows(store, tmp_path, monkeypatch, ca
         return make_trainer(self, store, device, index)
 
     monkeypatch.setattr(Fit, "make_trainer", wait_for_worker)
-    monkeypatch.setattr("omni.pipeline.stages.workers._count_jobs", lambda *_: 2)
+    monkeypatch.setattr("omni.pipeline.motion.workers._count_jobs", lambda *_: 2)
     caplog.set_level("INFO", "omni")
     (tmp_path / "windows").mkdir()
     (tmp_path / "windows" / "0003.safetensors").touch()  # from an earlier fit

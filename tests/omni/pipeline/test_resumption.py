@@ -24,9 +24,9 @@ from omni.io.video.arrays import convert_frames
 from omni.io.video.source import open_video
 from omni.io.video.writing import write_video
 from omni.pipeline.locating import locate_run
+from omni.pipeline.motion.fit_key import hash_fit
 from omni.pipeline.opening import open_run
 from omni.pipeline.optimize import execute, preprocess_video
-from omni.pipeline.stages.fit_key import hash_fit
 from omni.pipeline.validation import open_inputs
 from omni.pipeline.videos import is_preprocessed
 from omni.storage.layout import RunPaths

@@ -15,7 +15,7 @@ from omni.field.checkpoint import load_checkpoint, save_checkpoint
 from omni.field.loading import is_fit_finished
 from omni.field.training.loop import MAX_ROLLBACKS
 from omni.geometry.coords import grid_queries, inside
-from omni.pipeline.stages.fit_key import hash_fit
+from omni.pipeline.motion.fit_key import hash_fit
 from omni.preprocess.flow.pairs import schedule_pairs
 from omni.runtime.signals import Interrupted
 from omni.storage.stage import FIT

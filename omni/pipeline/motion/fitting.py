@@ -21,9 +21,9 @@ from omni.field.reader import FieldReader
 from omni.field.training.held_out import evaluate_held_out, read_held_out_errors
 from omni.field.training.loop import MAX_ROLLBACKS
 from omni.field.training.trainer import Trainer
-from omni.pipeline.stages.correspondences import LongTrackFiles
-from omni.pipeline.stages.fit_key import hash_fit
-from omni.pipeline.stages.workers import run_windows
+from omni.pipeline.motion.correspondences import LongTrackFiles
+from omni.pipeline.motion.fit_key import hash_fit
+from omni.pipeline.motion.workers import run_windows
 from omni.preprocess.windows import count_in_key_frames, plan_windows
 from omni.runtime.device import choose_device
 from omni.runtime.files import make_folder, remove_others

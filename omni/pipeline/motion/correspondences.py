@@ -29,8 +29,8 @@ from omni.correspondences.segments import (
     track_segment,
 )
 from omni.io.tracks.api import Tracks
-from omni.pipeline.stages.matches import load_matches
-from omni.pipeline.stages.workers import estimate_window_memory, run_windows
+from omni.pipeline.motion.matches import load_matches
+from omni.pipeline.motion.workers import estimate_window_memory, run_windows
 from omni.preprocess.windows import count_in_key_frames, plan_windows
 from omni.runtime.device import choose_device
 from omni.runtime.progress import limit_progress, progress_bar

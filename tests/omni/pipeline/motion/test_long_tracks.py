@@ -11,9 +11,9 @@ from sliding_square import make_video
 import omni
 from omni.correspondences.flow.chain_tracks import track_chains
 from omni.errors import BusyError, DamagedError, OmniError
+from omni.pipeline.motion import correspondences
+from omni.pipeline.motion.fitting import fit_field
 from omni.pipeline.outputs.quality import assess_quality
-from omni.pipeline.stages import correspondences
-from omni.pipeline.stages.fitting import fit_field
 from omni.storage.settings import save_settings
 
 SETTINGS = """model.window=4 optim.steps=1 optim.warm_start_steps=0
