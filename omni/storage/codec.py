@@ -73,8 +73,9 @@ class PairMaps:
         spacing: (K,) grid spacing of each map in pixels.
 
     >>> pairs = np.array([[0, 1], [0, 4]])
-    >>> [values.shape for values in PairMaps(np.zeros(5 * 7 + 3 * 4), pairs, (5, 7))]
-    [(5, 7), (3, 4)]
+    >>> maps = PairMaps(np.zeros(5 * 7 + 3 * 4), pairs, (5, 7))
+    >>> [values.shape for values in maps], maps[-1].shape
+    ([(5, 7), (3, 4)], (3, 4))
     """
 
     def __init__(self, values: np.ndarray, pairs: np.ndarray, size: tuple[int, int]):
@@ -97,6 +98,7 @@ class PairMaps:
 
     def __getitem__(self, k: int) -> np.ndarray:
         """Return a view of map k: (h, w, ...) or (ceil(h / 2), ceil(w / 2), ...)."""
+        k = range(len(self))[k]  # `starts` is longer, so it cannot take a negative index
         flat = self.values[self.starts[k] : self.starts[k + 1]]
         return flat.reshape(*self._shapes[k], *flat.shape[1:])
 

@@ -105,6 +105,25 @@ def test_a_stage_reads_no_array_that_it_has_not_declared(monkeypatch):
     assert len(reads) > 20 and not undeclared
 
 
+def test_the_shape_of_a_stage_may_follow_from_an_input(monkeypatch):
+    def plan(job, keys):
+        def write(stage, bar):
+            for k, (source, target) in enumerate(job.store.pairs):
+                stage.arrays["gaps"][k] = target - source
+                stage.mark_done(k)
+
+        count = len(job.store.pairs) if job.store.has("flow") else 0
+        return Task(StoreArray((count,), np.int8), write)
+
+    monkeypatch.setattr(declarations, "plan_gaps", plan, raising=False)
+    stage = Stage("gaps", (declarations.FLOW,), plan="omni.storage.stage:plan_gaps")
+    monkeypatch.setattr(declarations, "GAPS", stage, raising=False)
+    for max_gap, count in (1, 6), (4, 10):
+        assert "gaps" in preprocess(f"flow.max_gap={max_gap}", "flow.key_frame_motion=0")
+        gaps = Store("run").read_array("gaps")
+        assert len(gaps) == count and np.array_equal(gaps, np.diff(Store("run").pairs)[:, 0])
+
+
 def test_an_added_stage_runs_only_when_it_is_out_of_date(add_stage, monkeypatch):
     assert preprocess() == {"frames", "flow", "evidence", "effort"}
     tracks_key = declarations.TRACKS.key(Store("run").keys, omni.Config())
