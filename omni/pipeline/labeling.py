@@ -76,7 +76,7 @@ def _segment(store: Store, config: Config, device: str, key: str) -> None:
     name = LABELS.name
     shape = store.num_frames, *store.size
     require_disk_space(store.folder, 2 * math.prod(shape), "the objects", "free some space")
-    log.info("segmenting the objects, which %s keeps", store.run)
+    log.info("segmenting all objects, and storing them in %s", store.run)
     with (
         record_stage(store.run, name, key, section="preprocessing"),
         store.stage(name, key, {name: (shape, np.uint8)}, store.num_frames) as stage,

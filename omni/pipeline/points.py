@@ -3,7 +3,7 @@
 import gc
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, fields, replace
 from pathlib import Path
 from shutil import rmtree
 from tempfile import TemporaryDirectory
@@ -12,6 +12,7 @@ from typing import Any
 import numpy as np
 import torch
 
+from omni.config import Config
 from omni.errors import OmniError
 from omni.geometry.queries import QueryOrder, check_frames
 from omni.geometry.region import Region
@@ -27,6 +28,7 @@ from omni.pipeline.validation import open_inputs
 from omni.pipeline.videos import locate_video
 from omni.preprocess.pretrained.weights import retry_downloads
 from omni.runtime.arguments import validate_arguments
+from omni.runtime.device import choose_device
 from omni.runtime.isolation import as_caller
 from omni.runtime.log_labels import label_messages
 from omni.runtime.progress import StageProgress, report_stages, show_stage
@@ -63,8 +65,9 @@ def track_points(
 
     Args:
         video: Array or tensor of shape (T, H, W, 3), (T, 3, H, W) or (T, H, W), with values from 0
-            to 255 or from 0 to 1. Also a video file, folder of frames or pattern. A batch is
-            (B, T, H, W, 3), (B, T, 3, H, W), or a list of color videos or of paths.
+            to 255 or from 0 to 1; any other range is read like a high bit depth. Also a video
+            file, folder of frames or pattern. A batch is (B, T, H, W, 3), (B, T, 3, H, W), or a
+            list of paths, or a list of arrays of which any has an axis for the color.
         queries: (N, 3) or (1, N, 3) points, or a CSV or .npz file of points. A batch shares them,
             or has (B, N, 3) points or a list of B arrays (N, 3). Defaults to a grid of 16 px.
         order: "tyx" for queries (t, y, x) with the top-left pixel center at (0.5, 0.5), or "txy"
@@ -94,6 +97,10 @@ def track_points(
         >>> pred_tracks, pred_visibility = tracks.to_torch()  # doctest: +SKIP
         >>> batch = omni.track_points(["a.mp4", "b.mp4"], grid_size=30)  # doctest: +SKIP
     """
+    if not (progress is None or callable(progress)):
+        raise OmniError("progress must be a function of the finished fraction and the stage's name")
+    if device is not None:  # its error is not that of a video
+        choose_device(str(device), 'device="cpu"')
     batch = _split_videos(video)
     options = _check_options(options, is_batch=batch is not None)
     placement = _Placement(grid_size, grid, grid_query_frame)
@@ -192,6 +199,8 @@ def _check_options(options: dict[str, Any], is_batch: bool) -> dict[str, Any]:
         )
     if unknown := options.keys() - (set(OPTIONS["track"]) - {"previews"}):
         advice = "give grid=1" if "dense" in unknown else "see help(omni.track_points)"
+        if settings := sorted(unknown & {field.name for field in fields(Config)}):
+            advice = f'give a setting as overrides=["{settings[0]}={options[settings[0]]}"]'
         raise OmniError(f"track_points does not take {', '.join(sorted(unknown))}: {advice}")
     options = convert_options(options | {"previews": False})
     if is_batch and (given := [n for n in ("masks", "objects", "matches") if n in options]):
@@ -215,7 +224,7 @@ def _split_videos(video: Any) -> list[Any] | None:
     if isinstance(video, np.ndarray | torch.Tensor):
         return list(video) if video.ndim == 5 and len(video) > 1 else None
     if isinstance(video, list) and video:
-        return video if all(isinstance(v, Path | str) or v.ndim >= 4 for v in video) else None
+        return video if any(isinstance(v, Path | str) or v.ndim >= 4 for v in video) else None
     return None
 
 

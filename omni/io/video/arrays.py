@@ -51,9 +51,9 @@ def convert_frames(video: object) -> np.ndarray:
         _check_time_axis(shape)
         frames = np.moveaxis(frames, 1, 3)
     has_layout = frames.ndim == 3 or (frames.ndim == 4 and frames.shape[3] in _CHANNEL_COUNTS)
-    # The minimum size also rejects a single (H, W, 3) image.
-    if not has_layout or len(frames) < 2 or min(frames.shape[1:3]) <= max(_CHANNEL_COUNTS):
-        raise OmniError(f"invalid video shape {shape}: {expected}")
+    min_side = max(_CHANNEL_COUNTS) + 1  # this also rejects a single (H, W, 3) image
+    if not has_layout or len(frames) < 2 or min(frames.shape[1:3]) < min_side:
+        raise OmniError(f"invalid video shape {shape}: {expected}, with H, W >= {min_side}")
     if frames.dtype not in (np.uint8, np.uint16):
         frames = _restore_8_bits(frames)
     return np.ascontiguousarray(frames)

@@ -110,9 +110,10 @@ def select_by_position(path: Path, total: int, start: int, stop: int, stride: in
             "choose a range within the video"
         )
     if len(range(start, stop or total, stride)) < 2:
+        advice = "select more frames with a wider range or a smaller stride"
         raise OmniError(
             f"{path}: fewer than 2 frames are selected (start {start}, stop {stop or total}, "
-            f"stride {stride}): select more frames with a wider range or a smaller stride"
+            f"stride {stride}): {advice if total > 1 else 'the video has only one'}"
         )
     return slice(start, stop or total, stride)
 

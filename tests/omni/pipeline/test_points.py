@@ -170,11 +170,24 @@ def test_a_grid_of_pixels_gives_dense_tracks_on_the_given_device():
         ({"grid_query_frame": 1}, "no effect"),
         ({"grid": 4, "grid_query_frame": 3}, "no frame 3"),
         ({"device": "tpu"}, "tpu"),
+        ({"progress": True}, "must be a function"),
+        ({"effort": "full"}, r'overrides=\["effort=full"\]'),
     ],
 )
-def test_an_invalid_grid_or_device_is_refused(options, fact):
+def test_an_invalid_option_is_refused(options, fact):
     with pytest.raises(omni.OmniError, match=fact):
         omni.track_points(VIDEO, **options)
+
+
+def test_a_missing_device_is_not_blamed_on_a_video(monkeypatch):
+    monkeypatch.setattr(torch.cuda, "is_available", lambda: False)
+    with pytest.raises(omni.OmniError, match='^no CUDA device.*device="cpu"'):
+        omni.track_points([VIDEO, VIDEO], device="cuda")
+
+
+def test_a_list_may_mix_gray_and_color_videos(monkeypatch):
+    monkeypatch.setattr(points, "_track_video", lambda inputs, *_: len(inputs.video))
+    assert list(track_quickly([VIDEO, VIDEO[:2, :, :, 0]], QUERIES[:, :0])) == [3, 2]
 
 
 def test_a_cluster_is_not_given_a_temporary_folder():
