@@ -91,7 +91,8 @@ def fit_homographies(xy: np.ndarray, weight: np.ndarray, iterations: int) -> np.
     weight = as_input(weight, np.float64)
     frame_weight = gaussian_filter1d(weight.sum(1), REFERENCE_SMOOTHING_FRAMES, mode="constant")
     parameters = np.zeros((len(xy), NUM_PARAMETERS))
-    parameters[:, _AFFINE] = _initialize_affine(xy, weight, frame_weight.argmax()).reshape(-1, 6)
+    reference = int(frame_weight.argmax())
+    parameters[:, _AFFINE] = _initialize_affine(xy, weight, reference).reshape(-1, 6)
 
     robust_weight = weight + 1e-9
     for _ in range(iterations):
@@ -276,9 +277,8 @@ def _limit_scales(matrices: np.ndarray) -> None:
 
 def to_matrices(parameters: np.ndarray) -> np.ndarray:
     """Convert parameters (T, 8) to homographies (T, 3, 3)."""
-    matrices = np.ones((len(parameters), NUM_PARAMETERS + 1))
-    matrices[:, :-1] = parameters
-    matrices = matrices.reshape(-1, 3, 3)
+    matrices = np.ones((len(parameters), 3, 3))
+    matrices.reshape(-1, NUM_PARAMETERS + 1)[:, :-1] = parameters
     _limit_scales(matrices)
     # Over a common divisor, the numerator of `b + A u / (1 + g . u)` is `(A + b g^T) u + b`.
     matrices[:, :2, :2] += matrices[:, :2, 2:] * matrices[:, 2:, :2]
