@@ -20,7 +20,7 @@ def estimate_global_motion(store: Store, threshold: float) -> np.ndarray:
 
     Iteratively reweighted least squares finds the dominant motion, usually the background's, in
     each adjacent flow. These transforms are composed outward from the middle frame. The result is
-    cached in the store.
+    cached in the store. That of a long video continues the result of its first span.
 
     Args:
         store: Store with finished preprocessing.
@@ -29,6 +29,8 @@ def estimate_global_motion(store: Store, threshold: float) -> np.ndarray:
     Returns:
         `(T, 2, 3)` float32 matrices in normalized coordinates, one per frame.
     """
+    if store.spans:
+        return _join_spans([estimate_global_motion(s, threshold) for s in store.spans.values()])
     shapes = {"maps": (store.num_frames, 2, 3)}
     settings = GLOBAL_MOTION.version, threshold
     return store.load_or_compute(
@@ -45,10 +47,25 @@ def compose_global_motion(store: Store, threshold: float) -> np.ndarray:
         neighbor = frame + 1 if frame < middle else frame - 1
         k = pair_index.get((frame, neighbor))
         step = np.eye(3) if k is None else _fit_affine(store, k, threshold)
-        transforms[frame] = transforms[neighbor] @ step
-        left, scales, right = np.linalg.svd(transforms[frame, :2, :2])
-        transforms[frame, :2, :2] = left * scales.clip(1 / MAX_ZOOM_FACTOR, MAX_ZOOM_FACTOR) @ right
+        transforms[frame] = _limit_zoom(transforms[neighbor] @ step)
     return transforms[:, :2].astype(np.float32)
+
+
+def _limit_zoom(transforms: np.ndarray) -> np.ndarray:
+    """Limit the scale of transforms (..., 2 or 3, 3) in place, and return them."""
+    left, scales, right = np.linalg.svd(transforms[..., :2, :2])
+    scales = scales.clip(1 / MAX_ZOOM_FACTOR, MAX_ZOOM_FACTOR)[..., None, :]
+    transforms[..., :2, :2] = left * scales @ right
+    return transforms
+
+
+def _join_spans(parts: list[np.ndarray]) -> np.ndarray:
+    """Chain the transforms (T, 2, 3) of spans through the frames that they share."""
+    joined = parts[:1]
+    for part in parts[1:]:
+        square = np.concatenate([part, np.tile([[[0.0, 0.0, 1.0]]], (len(part), 1, 1))], axis=1)
+        joined.append(_limit_zoom(joined[-1][-1] @ np.linalg.inv(square[0]) @ square[1:]))
+    return np.concatenate(joined).astype(np.float32)
 
 
 def _fit_affine(store: Store, k: int, threshold: float) -> np.ndarray:

@@ -12,7 +12,7 @@ import numpy as np
 
 from omni.config import Config
 from omni.geometry.coords import length, tolerance_scale
-from omni.geometry.windows import split_into_windows
+from omni.geometry.windows import count_shared_frames, split_into_windows
 from omni.preprocess.global_motion import estimate_global_motion
 from omni.storage.codec import decode_flow, unpack_consistency
 from omni.storage.key_frames import select_key_frames
@@ -45,25 +45,49 @@ CHANGE_SPACING_PX = 8
 def plan_windows(store: Store, config: Config) -> list[range]:
     """List the frames of each window in temporal order. Shots of a single frame get no window.
 
-    A window starts and ends with a key frame, and its length counts key frames.
+    A window starts and ends with a key frame, and its length counts key frames. In a long video,
+    each span ends with a window, and its first one reaches back into the previous span.
     """
     keys = store.key_frames
+    windows: list[range] = []
+    for frames, span in (store.spans or {range(store.num_frames): store}).items():
+        windows += _plan_span(
+            span, config, keys, int(keys.searchsorted(frames.start)), windows[-2:]
+        )
+    return [range(keys[w[0]], keys[w[-1]] + 1) for w in windows] or [range(store.num_frames)]
+
+
+def _plan_span(
+    store: Store, config: Config, keys: np.ndarray, first: int, earlier: Sequence[range]
+) -> list[range]:
+    """List the windows of a span in the key frames `keys` of the video, of which it has `first`."""
     key_store = select_key_frames(store)
-    windows = []
     motion = estimate_global_motion(key_store, config.flow.cycle_threshold)
     change = measure_change(key_store)
     longest = config.model.window
 
     def count_frames(start: int, stop: int) -> int:
         reach = int(keys.searchsorted(keys[start] + max(longest, MAX_FILLED_FRAMES)))
-        frames = slice(start, min(start + longest, stop, reach))
-        return _count_coverable_frames(motion[frames], change[frames])
+        rows = np.arange(start, min(start + longest, stop, reach)) - first
+        return _count_coverable_frames(motion[rows.clip(0)], change[rows.clip(0)])
 
-    cuts = keys.searchsorted(store.meta("frames")["cuts"]).tolist()
-    for start, stop in pairwise([0, *cuts, len(keys)]):
-        if stop - start > 1:
-            windows += split_into_windows(range(start, stop), partial(count_frames, stop=stop))
-    return [range(keys[w[0]], keys[w[-1]] + 1) for w in windows] or [range(store.num_frames)]
+    windows = []
+    cuts = store.key_frames.searchsorted(store.meta("frames")["cuts"]) + first
+    for start, stop in pairwise([first, *cuts.tolist(), first + key_store.num_frames]):
+        if stop - start < 2:
+            continue
+        limit = partial(count_frames, stop=stop)
+        shared = 0
+        if earlier and earlier[-1][-1] == start:
+            unshared = set(earlier[-1]).difference(*earlier[:-1])
+            shared = min(count_shared_frames(len(earlier[-1])), len(unshared))
+            while shared > 1 and limit(start + 1 - shared) < min(
+                2 * shared, shared + stop - start - 1
+            ):
+                shared -= 1
+            start -= shared - 1
+        windows += split_into_windows(range(start, stop), limit, covered=shared)
+    return windows
 
 
 def count_in_key_frames(store: Store, windows: Sequence[range]) -> list[range]:

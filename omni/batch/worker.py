@@ -114,9 +114,12 @@ def _run_command(batch: Batch, clip: Task, threads: int) -> str:
 def _remove_intermediates(folder: Path) -> None:
     """Delete the large intermediate files of a finished run."""
     paths = RunPaths(folder)
-    Store(folder).update_manifest(stages={})  # otherwise, they would count as damaged
+    store = Store(folder)
+    # Otherwise, they would count as damaged.
+    store.update_manifest(stages={}, **({"spans": []} if store.spans else {}))
     for path in (
         paths.store,
+        paths.spans,
         paths.long_tracks,
         paths.tensorboard,
         paths.checkpoint,

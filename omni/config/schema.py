@@ -71,6 +71,9 @@ class DataConfig:
     fps: Annotated[Float, Field(ge=0, lt=MAX_FPS)] = 0.0
     """Capture rate in frames per second, for image sequences or slow motion, such as 240 or 1/3600;
     0 uses the rate stored in the video."""
+    span: Annotated[Int, Field(ge=8, le=1 << 20)] = 240
+    """Number of frames in a span, the unit in which a long video is computed, stored and finished.
+    A video of up to 1.5 times as many frames is not divided."""
     remove_fixed_pattern: Annotated[Literal["auto", True, False], Switch("Fixed layer")] = "auto"
     """Remove detail that stays in place while the image moves, such as a sensor's pattern,
     projected dots or a fine fence. auto spares what may be static ground under moving light or
@@ -337,6 +340,9 @@ class Config:
     """Compute device: auto, cpu, cuda, cuda:N or mps."""
     threads: Annotated[Int, Field(ge=0, le=1024)] = 0
     """CPU cores for all stages and queries; 0 uses as many as PyTorch does by default."""
+    disk_gb: Annotated[Float, Field(ge=0, le=1e9)] = 0.0
+    """Disk budget of a long video's run in GB; 0 sets none. Beyond it, the oldest frames and flow
+    are deleted, and computed again from the video when they are needed. Results are never deleted."""
     effort: Literal["auto", "full"] = "full"
     """Where the expensive work is done. auto sharpens DIS flow where it is rough, and runs the
     networks where and when flow loses a subject. full does all of it in every frame."""

@@ -238,18 +238,26 @@ History = Callable[[Sequence[int]], LongTracks | None]
 
 
 def plan_segments(
-    shot: Sequence[int], windows: Sequence[range], first: int, margin: int = MARGIN_FRAMES
+    shot: Sequence[int],
+    windows: Sequence[range],
+    first: int,
+    margin: int = MARGIN_FRAMES,
+    previous: Segment | None = None,
+    is_long: bool = False,
 ) -> list[Segment]:
     """List the segments of both passes through a shot. Each depends only on earlier ones.
 
     Args:
-        shot: Indices in the video of the frames of the shot.
-        windows: Indices in the video of the frames of each of the shot's windows.
+        shot: Indices in the video of the frames of the shot, up to the end of the windows' span.
+        windows: Indices in the video of the frames of each of the shot's windows in one span.
         first: Index that the first segment has in the plan of the whole video.
         margin: Number of frames on each side of a segment that are tracked too.
+        previous: The last segment of the forward pass through earlier spans, if there is one.
+        is_long: Whether the shot may go on in other spans.
     """
     middles = [(earlier.stop + later.start) // 2 for earlier, later in pairwise(windows)]
-    bounds = [0, *np.searchsorted(shot, middles).tolist(), len(shot)]
+    begin = previous.own.stop if previous else 0
+    bounds = [begin, *np.searchsorted(shot, middles).tolist(), len(shot)]
     plan = [
         Segment(
             index=index,
@@ -257,18 +265,23 @@ def plan_segments(
             own=range(start, stop),
             span=range(max(0, start - margin), min(len(shot), stop + margin)),
             direction=1,
-            inputs=(index - 1,) if start else (),
-            num_windows=len(windows),
+            inputs=(index - 1,) if start > begin else (previous.index,) if previous else (),
+            num_windows=len(windows) + is_long * MAX_UNTHINNED_WINDOWS,
         )
         for index, (start, stop) in enumerate(pairwise(bounds), first)
     ]
 
     # A backward segment continues both passes of the next window. The last window has only one.
+    # In the previous span, the pass ends with the margin, so later frames never change the rest.
+    earlier = plan[:-1]
+    if previous:
+        own = range(max(plan[0].span.start, previous.own.start), begin)
+        earlier.insert(0, replace(plan[0], own=own))
     next_backward: tuple[int, ...] = ()
-    for window in reversed(range(len(windows) - 1)):
+    for segment, later in zip(earlier[::-1], plan[::-1], strict=False):
         index = first + len(plan)
-        inputs = (plan[window + 1].index, *next_backward)
-        plan.append(replace(plan[window], index=index, direction=-1, inputs=inputs))
+        inputs = (later.index, *next_backward)
+        plan.append(replace(segment, index=index, direction=-1, inputs=inputs))
         next_backward = (index,)
     return plan
 

@@ -67,6 +67,7 @@ class _Checkpoint(_TrainingState):
     """The plain values of a checkpoint, on which all users of `load_checkpoint` can rely."""
 
     key: str
+    follows: str = ""
     frames_key: str
     num_frames: _Count
     windows: list[Annotated[list[_Count], pydantic.Field(min_length=2, max_length=2)]]

@@ -6,6 +6,7 @@ trained in any order. All of these files are untrusted.
 
 The content of a file is a training state. Its `key` is the hash of the fit's inputs and settings,
 `window` is its own index, and `windows` lists the (start, stop) frames of all planned windows.
+In a long video, both end with the window's span, and `follows` is the key of the previous span.
 """
 
 import logging
@@ -76,38 +77,51 @@ def warm_start_path(path: Path) -> Path:
 
 def read_window(path: Path, key: str, index: int) -> dict[str, Any] | None:
     """Load a training state if it is intact, has the fit key `key`, and is of window `index`."""
+    state = _read_state(path, index)
+    return state if state and state["key"] == key else None
+
+
+def _read_state(path: Path, index: int) -> dict[str, Any] | None:
     if not path.is_file():
         return None
     try:
         state = load_checkpoint(path)
     except DamagedError:
         return None
-    return state if state["key"] == key and state["window"] == index else None
+    return state if state["window"] == index else None
 
 
 def read_windows(
-    checkpoint: Path, key: str, first: dict[str, Any] | None = None
+    checkpoint: Path, first: dict[str, Any] | None = None
 ) -> Iterator[dict[str, Any] | None]:
-    """Yield the training state of each window, or None where `read_window` finds no usable one.
-
-    The first state lists the windows, so nothing follows if it is None.
+    """Yield the training state of each window, and end with None at one that is not usable.
 
     Args:
         checkpoint: Checkpoint file.
-        key: Fit key that the states must have.
         first: Content of the checkpoint, if it has already been read.
     """
-    first = first or read_window(checkpoint, key, 0)
-    yield first
-    if first is None:
-        return
-    for index in range(1, len(first["windows"])):
-        yield read_window(window_path(checkpoint, index), key, index)
+    state = first or _read_state(checkpoint, 0)
+    yield state
+    while state:
+        index = state["window"] + 1
+        following = _read_state(window_path(checkpoint, index), index)
+        if index < len(state["windows"]):
+            state = following if following and following["key"] == state["key"] else None
+        elif following and following.get("follows") == state["key"]:
+            state = following
+        else:
+            return
+        yield state
 
 
 def is_fit_finished(checkpoint: Path, key: str) -> bool:
-    """Return whether every window of a fit is intact, has the key `key`, and is fully trained."""
-    return all(state and state["finished"] for state in read_windows(checkpoint, key))
+    """Return whether all windows up to the last with the key `key` are intact and fully trained."""
+    for state in read_windows(checkpoint):
+        if not (state and state["finished"]):
+            return False
+        if state["key"] == key and state["window"] == len(state["windows"]) - 1:
+            return True
+    return False
 
 
 def load_fit(checkpoint: Path, store: Store, device: torch.device) -> LoadedFit | None:
@@ -124,15 +138,15 @@ def load_fit(checkpoint: Path, store: Store, device: torch.device) -> LoadedFit 
     def warn(problem: str) -> None:
         log.warning("the fit of %s %s: run `omni fit %s`", store.run, problem, store.run)
 
-    if state["frames_key"] != store.keys["frames"]:
+    if state["frames_key"] != store.hash_up_to(0)["frames"]:
         warn("belongs to other frames and is not used")
         return None
 
     fit = load_windows(checkpoint, state, store, device)
     if not fit.finished:
         total_steps = fit.config.optim.steps * len(state["windows"])
-        problem = f"is unfinished (step {fit.step} of {total_steps})"
-        _, planned_stop = state["windows"][-1]
+        problem = "is unfinished" + ("" if store.spans else f" (step {fit.step} of {total_steps})")
+        planned_stop = store.num_frames if store.spans else state["windows"][-1][1]
         if fit.field.frames.stop < planned_stop:
             last_number = store.timeline.numbers[fit.field.frames[-1]]
             problem += f" and has no field after frame {last_number:g}"
@@ -154,39 +168,47 @@ def load_windows(
     Raises:
         OmniError: The checkpoint is inconsistent, or does not match the video.
     """
+    spans = _list_windows(checkpoint, state, store, 0)
+    first_field = _load_filled(checkpoint, spans[0], store.size, device, state)
+    config = parse_config(state["config"], str(checkpoint))
+
+    keys: list[str] = []
+    step = 0
+    finished = True
+    for saved in read_windows(checkpoint, state):
+        if saved and saved["key"] != (keys or [state["key"]])[-1]:  # the next span, or a former one
+            last = min(saved["windows"][-1][1], store.num_frames) - 1
+            if saved["frames_key"] != store.hash_up_to(last)["frames"]:
+                break
+            spans = _list_windows(checkpoint, saved, store, len(keys))
+        finished = finished and bool(saved and saved["finished"])
+        if saved:
+            keys.append(saved["key"])
+            step += saved["step"]
+    # A last shot of one frame has no window.
+    finished = finished and not (store.spans and spans[-1].stop < store.num_frames - 1)
+
+    # Later windows are loaded on demand, when the working directory may have changed.
+    load = partial(
+        _load_window, checkpoint.absolute(), keys, spans, store.size, device, {0: first_field}
+    )
+    field = MotionField(store, spans[: len(keys)], load, device)
+    return LoadedFit(field, step, keys[-1], config, finished)
+
+
+def _list_windows(checkpoint: Path, state: dict[str, Any], store: Store, index: int) -> list[range]:
     spans = [range(start, stop) for start, stop in state["windows"]]
     with reject_inconsistent(checkpoint):
         ordered = all(earlier.start < later.start for earlier, later in pairwise(spans))
         inside = all(span and span.stop <= store.num_frames for span in spans)
-        if state["window"] != 0 or not (spans and ordered and inside):
+        if state["window"] != index or not (len(spans) > index and ordered and inside):
             raise ValueError("the windows do not match the video")
-
-    first_field = _load_filled(checkpoint, spans[0], store.size, device, state)
-    config = parse_config(state["config"], str(checkpoint))
-
-    key = state["key"]
-    step = 0
-    finished = True
-    num_saved = 0
-    for saved in read_windows(checkpoint, key, state):
-        if saved is None:
-            finished = False
-            break
-        num_saved += 1
-        step += saved["step"]
-        finished = finished and saved["finished"]
-
-    # Later windows are loaded on demand, when the working directory may have changed.
-    load = partial(
-        _load_window, checkpoint.absolute(), key, spans, store.size, device, {0: first_field}
-    )
-    field = MotionField(store, spans[:num_saved], load, device)
-    return LoadedFit(field, step, key, config, finished)
+    return spans
 
 
 def _load_window(
     checkpoint: Path,
-    key: str,
+    keys: list[str],
     spans: list[range],
     size: tuple[int, int],
     device: torch.device,
@@ -197,7 +219,7 @@ def _load_window(
     if index in preloaded:
         return preloaded.pop(index)
     path = window_path(checkpoint, index)
-    if saved := read_window(path, key, index):
+    if saved := read_window(path, keys[index], index):
         return _load_filled(path, spans[index], size, device, saved)
     raise DamagedError(f"{path} is missing, damaged or from another fit: run `omni fit` again")
 

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from math import ceil
 
-__all__ = ["split_into_windows"]
+__all__ = ["count_shared_frames", "split_into_windows"]
 
 OVERLAP_FRACTION = 0.2
 """Fraction of a window that it shares with the next one."""
@@ -14,7 +14,7 @@ needs several, to see a point that is occluded in some, or else the motion of it
 
 
 def split_into_windows(
-    frames: range, max_frames: int | Callable[[int], int], overlap: bool = True
+    frames: range, max_frames: int | Callable[[int], int], overlap: bool = True, covered: int = 0
 ) -> list[range]:
     """List the frames of each window in temporal order.
 
@@ -24,7 +24,8 @@ def split_into_windows(
         frames: Consecutive frames to cover.
         max_frames: Largest length of a window, or a function that returns it given the window's
             first frame.
-        overlap: Whether adjacent windows share frames; see `_count_shared_frames`.
+        overlap: Whether adjacent windows share frames; see `count_shared_frames`.
+        covered: Number of leading frames that an earlier window has too.
 
     Examples:
         >>> split_into_windows(range(100), 50)
@@ -38,7 +39,6 @@ def split_into_windows(
 
     windows = []
     start = frames.start
-    covered = 0
     while start < frames.stop:
         remaining = frames.stop - start
         longest = get_limit(start)
@@ -47,7 +47,7 @@ def split_into_windows(
             break
 
         # Equal lengths avoid a short last window.
-        shared = _count_shared_frames(longest) if overlap else 0
+        shared = count_shared_frames(longest) if overlap else 0
         count = ceil((remaining - shared) / (longest - shared))
         stop = start + max(covered, shared, ceil((remaining - shared) / count)) + shared
         windows.append(range(start, stop))
@@ -59,6 +59,6 @@ def split_into_windows(
     return windows
 
 
-def _count_shared_frames(num_frames: int) -> int:
+def count_shared_frames(num_frames: int) -> int:
     """Return how many frames a window of up to `num_frames` shares with the next one."""
     return max(round(OVERLAP_FRACTION * num_frames), min(MIN_OVERLAP_FRAMES, num_frames // 2))

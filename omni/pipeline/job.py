@@ -3,6 +3,7 @@
 from collections.abc import Callable, Hashable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -96,6 +97,24 @@ class Job:
         return is_known and len(plan_windows(self.store, self.config)) > 1
 
     @property
+    def neighbor(self) -> Store | None:
+        """The adjacent span of a long video whose objects this one continues."""
+        return None
+
+    @property
+    def is_backward(self) -> bool:
+        """Whether the `neighbor` is the next span."""
+        return False
+
+    def find_earliest(self, stage: Stage) -> Store | None:
+        """Return the first other span that has completed a stage before this one, if any."""
+        return None
+
+    def read_margins(self) -> tuple[list[np.ndarray], list[np.ndarray]]:
+        """Return some frames (h, w, 3) before and after a span, which tell its cuts."""
+        return [], []
+
+    @property
     def source(self) -> VideoSource:
         """The video, which the preprocessing always has."""
         assert self.video is not None
@@ -146,8 +165,12 @@ class Job:
     @locked_property
     def enhanced_source(self) -> VideoSource:
         """The video `with_contrast`, and without any fixed layer that is removed."""
-        video = self.with_contrast
-        return remove_fixed_layer(video, self.store.folder) if self.removes_layer else video
+        return remove_fixed_layer(*self.layer_inputs) if self.removes_layer else self.with_contrast
+
+    @property
+    def layer_inputs(self) -> tuple[VideoSource, Path]:
+        """The video from which a fixed layer is estimated, and the folder that keeps the result."""
+        return self.with_contrast, self.store.folder
 
     @locked_property
     def with_contrast(self) -> VideoSource:

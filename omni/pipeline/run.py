@@ -220,6 +220,16 @@ class Run:
 
     def _open_store(self) -> Store:
         store = Store.open(self.folder)
+        if self._video is not None and store.spans:  # more may have been finished since
+            store = store.shorten(sum(span.stop <= len(self._video) for span in store.spans))
+        if store.num_frames < store.total_frames:
+            log.warning(
+                "%s is finished up to frame %g, which are %d of its %d frames: using those",
+                self.folder,
+                store.timeline.numbers[-1],
+                store.num_frames,
+                store.total_frames,
+            )
         if self.paths.has_previous:
             log.warning(
                 "a command is replacing the results of %s, or was interrupted: using the finished "
@@ -613,11 +623,11 @@ class Run:
         Raises:
             OmniError: The video has moved or its contents have changed.
         """
-        if self._video is not None:
-            return self._video
-        if self._cache.peek("store") and self._cache.peek("video") is None:
-            _check_same_frames(self.folder, self.store)
-        return self._cache.get("video", lambda: open_source_video(self.folder))
+        store = self._cache.peek("store")
+        if store and self._video is None and self._cache.peek("video") is None:
+            _check_same_frames(self.folder, store)
+        video = self._video or self._cache.get("video", lambda: open_source_video(self.folder))
+        return _limit_frames(video, store) if store else video
 
     @validate_arguments
     def velocity(
@@ -663,7 +673,13 @@ def _open_stored_video(
 ) -> VideoSource:
     """Call `open_tracked_video`, provided that it gives the frames of an open store."""
     _check_same_frames(folder, store)
-    return open_tracked_video(folder, data, video)
+    return _limit_frames(open_tracked_video(folder, data, video), store)
+
+
+def _limit_frames(video: VideoSource, store: Store) -> VideoSource:
+    """Leave out the frames of a long video that were unfinished when its store was opened."""
+    is_longer = store.spans and len(video) > store.num_frames
+    return replace(video, frames=video.frames[: store.num_frames]) if is_longer else video
 
 
 def _check_same_frames(folder: Path, store: Store) -> None:

@@ -13,12 +13,15 @@ from omni.pipeline.saved_request import write_request
 from omni.pipeline.scheduler import schedule
 from omni.pipeline.videos import is_preprocessed
 from omni.preprocess.objects.clicks import cache_clicked_masks
+from omni.runtime.files import remove_others
 from omni.runtime.progress import collect_steps, show_stage
+from omni.storage.manifest import FORMAT_VERSION
 from omni.storage.previous import preserve_results
 from omni.storage.recipe import Stage
 from omni.storage.report import record_stage
 from omni.storage.settings import save_settings
-from omni.storage.stage import FLOW, MASKS, list_stages
+from omni.storage.spans import plan_spans
+from omni.storage.stage import FIT, FLOW, LONG_TRACKS, MASKS, MATCHES, list_stages
 from omni.storage.store import Store
 from omni.viz.selection import save_selection
 
@@ -41,6 +44,10 @@ def plan_command(inputs: Inputs) -> Plan:
         overwrite=inputs.overwrite,
         command=inputs,
     )
+    if job.video and (spans := plan_spans(len(job.video), job.config.data.span)):
+        from omni.pipeline.spans.plan import LongPlan  # which short videos can do without
+
+        return LongPlan(job, list_stages(), spans)
     return Plan(job, list_stages())
 
 
@@ -48,20 +55,36 @@ def run_stages(plan: Plan) -> None:
     """Save the request of a command in its locked run folder, and complete its stages."""
     job = plan.job
     folder = job.inputs.folder
-    groups = _group_by_title(job.stages)
+    is_long = type(plan) is not Plan
+    by_span = () if MATCHES in job.stages else (LONG_TRACKS, FIT)
+    remaining = [s for s in job.stages if not (is_long and (s.is_preprocessing or s in by_span))]
+    groups = _group_by_title(remaining)
+    titles = ["spans"] * is_long + [*groups]
     *_, last_result = (s for s in job.stages if plan.steps[s].task.result.is_read_by_queries)
     is_at_risk = plan.replaces_results and is_preprocessed(folder)
     with ExitStack() as replacing:
         replacing.enter_context(preserve_results(folder, is_at_risk))
         _save_inputs(plan)
+        if is_long:
+            from omni.pipeline.spans.running import run_spans
+
+            plan.begin()
+            with show_stage("spans", titles):
+                run_spans(plan)
+            if last_result not in remaining:
+                replacing.close()
+        elif job.video and job.store.manifest["format_version"] != FORMAT_VERSION:
+            job.store.publish([], None)
         with collect_steps(), schedule(plan) as complete:
             for title, stages in groups.items():
-                with show_stage(title, [*groups]), _time_preprocessing(plan, stages[0]):
+                with show_stage(title, titles), _time_preprocessing(plan, stages[0]):
                     for stage in stages:
                         complete(stage)
                         if stage is last_result:  # readers need not wait for the outputs
                             replacing.close()
     plan.conclude()
+    if job.video and not is_long:
+        remove_others(folder, job.paths.spans.name, ())
 
 
 def _group_by_title(stages: Iterable[Stage]) -> dict[str, list[Stage]]:

@@ -49,7 +49,8 @@ class _EarlierLongTracks:
     indices: range
 
     def read(self, span: range) -> LongTracks:
-        tracks = assemble_files(self.files.windows, self.indices, self.files.read, span)
+        frames = {index: self.files.windows[index] for index in self.indices}
+        tracks = assemble_files(frames, self.files.read, span)
         assert tracks is not None
         return tracks
 
@@ -86,10 +87,12 @@ class LongTrackReader:
 
     @locked_property
     def _earlier(self) -> _EarlierLongTracks | None:
-        return _find_earlier_long_tracks(self._store, self._config)
+        return None if self._store.spans else _find_earlier_long_tracks(self._store, self._config)
 
     @locked_property
     def _files(self) -> LongTrackFiles | _EarlierLongTracks:
+        if self._store.spans:  # checking all files would cost more than most queries
+            return locate_long_tracks(self._store, self._config)
         return self._earlier or self._complete()
 
     def _complete(self) -> LongTrackFiles:
@@ -167,9 +170,9 @@ def has_usable_fit(store: Store, config: Config, long_tracks: LongTrackReader) -
         trained_with = parse_config(state.get("config"), str(checkpoint))
     except OmniError:
         return False
-    key = state["key"]
+    key = hash_fit(store, config) if store.spans else state["key"]
     return (
-        state["frames_key"] == store.keys["frames"]
+        state["frames_key"] == store.hash_up_to(0)["frames"]
         and is_fit_finished(checkpoint, key)
         and _is_usable(key, trained_with, store, config, long_tracks)
     )

@@ -21,7 +21,7 @@ from omni.io.video.relocation import find_input
 from omni.io.video.source import VideoSource, open_video, select_frames, select_region
 from omni.runtime.files import atomic_path, find_recorded, make_folder, read_json, remove
 from omni.storage.layout import RunPaths
-from omni.storage.manifest import read_source_record
+from omni.storage.manifest import read_manifest, read_source_record
 from omni.storage.recipe import Stage
 from omni.storage.report import describe_other_versions
 from omni.storage.settings import read_settings, resolve_settings
@@ -45,6 +45,7 @@ __all__ = [
     "is_preprocessed",
     "locate_video",
     "open_run_video",
+    "open_selected_video",
     "open_source_video",
     "open_tracked_video",
 ]
@@ -218,6 +219,7 @@ def _can_resume_without_video(video: Path, folder: Path, config: Config) -> bool
         _list_preprocessing_settings(saved) == _list_preprocessing_settings(config)
         and read_source_record(folder).get("name") == video.name
         and is_preprocessed(folder, needs=CUTOUTS)
+        and (store := Store(folder)).num_frames == store.total_frames
     )
 
 
@@ -253,6 +255,19 @@ def find_other_video(source: VideoSource, folder: Path) -> str | None:
 
 
 def open_source_video(
+    folder: Path,
+    video: Path | str | None = None,
+    remedy: str = "give the path of that video with --video",
+) -> VideoSource:
+    """Call `open_selected_video`, and leave out the frames that the run has not finished."""
+    source = open_selected_video(folder, video, remedy)
+    with suppress(OmniError):
+        if spans := read_manifest(folder).get("spans"):
+            return replace(source, frames=source.frames[: spans[-1][1] + 1])
+    return source
+
+
+def open_selected_video(
     folder: Path,
     video: Path | str | None = None,
     remedy: str = "give the path of that video with --video",

@@ -99,6 +99,10 @@ class LockedMemo:
         """Return the value of a key, or None if it is missing."""
         return self._values.get(key)
 
+    def list_keys(self, value: object) -> list[Hashable]:
+        """List the keys that have a value, such as None."""
+        return [key for key, own in self._values.copy().items() if own is value]
+
     def put(self, key: Hashable, value: object) -> None:
         """Set the value of a key."""
         self._values[key] = value

@@ -1,6 +1,6 @@
 """Compact on-disk encodings of flow, consistency maps and descriptors."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Generic
 
@@ -15,6 +15,7 @@ __all__ = [
     "FLOW_SCALE",
     "NO_FLOW",
     "Consistency",
+    "LazyPairMaps",
     "PairMaps",
     "decode_descriptors",
     "decode_flow",
@@ -102,6 +103,10 @@ class PairMaps:
         flat = self.values[self.starts[k] : self.starts[k + 1]]
         return flat.reshape(*self._shapes[k], *flat.shape[1:])
 
+    def gather(self, indices: list[int]) -> tuple[np.ndarray, list[int]]:
+        """Return a flat array that holds some maps, and the offset of each in it."""
+        return self.values, [self.starts[k] for k in indices]
+
     def locate(self, k: np.ndarray) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
         """Return the offsets (...), shapes (2, ...) and spacings (...) of the maps `k` (...)."""
         return self._starts_array[k], self._shapes.T[:, k], self.spacing[k]
@@ -109,6 +114,29 @@ class PairMaps:
     def __setitem__(self, k: int, values: np.ndarray) -> None:
         """Store full-resolution values (h, w, ...) as map k, subsampling them if necessary."""
         self[k][:] = values[:: self.spacing[k], :: self.spacing[k]]
+
+
+class LazyPairMaps(PairMaps):
+    """Maps that `load` returns by their index and their rows and columns. `values` is empty."""
+
+    def __init__(
+        self,
+        like: np.ndarray,
+        pairs: np.ndarray,
+        size: tuple[int, int],
+        load: Callable[[int, tuple[int, int]], np.ndarray],
+    ):
+        super().__init__(like[:0], pairs, size)
+        self._load = load
+
+    def __getitem__(self, k: int) -> np.ndarray:
+        """Load map k."""
+        return self._load(range(len(self))[k], tuple(self._shapes[k].tolist()))
+
+    def gather(self, indices: list[int]) -> tuple[np.ndarray, list[int]]:
+        """Return a flat copy of some maps, and the offset of each in it."""
+        maps = [self[k].reshape(-1, *self.values.shape[1:]) for k in indices]
+        return np.concatenate(maps), np.cumsum([0, *map(len, maps[:-1])]).tolist()
 
 
 def list_filling_pairs(key_frames: np.ndarray) -> np.ndarray:

@@ -4,14 +4,14 @@ The expensive stages see only this view, so their gaps and windows count key fra
 window, it copies nothing: the flows between key frames come first in the store's arrays.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Any, cast
 
 import numpy as np
 
 from omni.geometry.cutout import Cutout
-from omni.storage.codec import PairMaps
+from omni.storage.codec import LazyPairMaps, PairMaps
 from omni.storage.results import ArrayFile
 from omni.storage.store import Store
 from omni.storage.view import StoreView
@@ -68,19 +68,25 @@ class _KeyFrameStore(StoreView):
     def durations(self) -> np.ndarray:
         return np.diff(self._frames, append=self._parent.num_frames)
 
-    def open_cutouts(self) -> list[tuple[Cutout, Store]]:
+    def open_cutouts(self, frames: Sequence[int] | None = None) -> list[tuple[Cutout, Store]]:
+        wanted = None if frames is None else self._frames[frames].tolist()
         return [
             (replace(cutout, frames=self._frames.searchsorted(cutout.frames)), store)
-            for cutout, store in self._parent.open_cutouts()
+            for cutout, store in self._parent.open_cutouts(wanted)
         ]
 
-    def _locate_cache(self, name: str, settings: object) -> ArrayFile:
-        return self._parent._locate_cache(f"key-{name}", settings)
+    def _locate_cache(self, name: str, settings: object, last: int) -> ArrayFile:
+        return self._parent._locate_cache(f"key-{name}", settings, self._frames[last])
 
     def read_array(self, name: str) -> np.ndarray:
         return select_rows(self._parent.read_array(name), self._frames)
 
-    def _load_pair_maps(self, name: str) -> PairMaps:
+    def read_pair_maps(self, name: str) -> PairMaps:
         if name not in self._maps:
-            self._maps[name] = PairMaps(self._parent.read_array(name), self.pairs, self.size)
+            maps = self._parent.read_pair_maps(name)
+            self._maps[name] = (
+                LazyPairMaps(maps.values, self.pairs, self.size, lambda k, _: maps[k])
+                if isinstance(maps, LazyPairMaps)
+                else PairMaps(maps.values, self.pairs, self.size)
+            )
         return self._maps[name]

@@ -42,6 +42,7 @@ class RunPaths:
         config: Resolved settings.
         manifest: Source video and preprocessing stages; see `omni.storage.manifest`.
         store: Folder of the frames, flows and consistency maps.
+        spans: Folder that has one such manifest and store for each span of a long video.
         matches: Tracks imported from another tracker.
         unfitted_tracks: Tracks without the fit.
         long_tracks: Folder of the long tracks, with one file per segment and pass.
@@ -78,6 +79,7 @@ class RunPaths:
         self.config = results / "config.yaml"
         self.manifest = results / "manifest.json"
         self.store = results / "store"
+        self.spans = results / "spans"
         self.matches = results / "matches.npz"
         self.unfitted_tracks = folder / "chains.npz"
         self.long_tracks = results / "long_tracks"
@@ -123,7 +125,7 @@ RUN_ENTRIES = tuple(path.name for key, path in vars(RunPaths(Path())).items() if
 """Names of the files and folders of a run that omni may replace or delete."""
 
 RESULT_ENTRIES = (
-    *("config.yaml", "manifest.json", "store", "matches.npz", "long_tracks"),
+    *("config.yaml", "manifest.json", "store", "spans", "matches.npz", "long_tracks"),
     *("checkpoint.safetensors", "windows", "plate.mp4"),
 )
 """Names of those that an open run reads, and that must match each other."""

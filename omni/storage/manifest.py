@@ -9,8 +9,9 @@ import math
 import zlib
 from collections.abc import Callable
 from dataclasses import asdict
+from itertools import pairwise
 from pathlib import Path
-from typing import Annotated, Any, Self
+from typing import Annotated, Any, Literal, Self
 
 import numpy as np
 from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, model_validator
@@ -27,6 +28,8 @@ from omni.storage.layout import RunPaths
 
 __all__ = [
     "FORMAT_VERSION",
+    "JOINED_FORMAT_VERSION",
+    "crop_video_record",
     "describes_arrays",
     "list_learned_frames",
     "parse_raster",
@@ -41,9 +44,13 @@ __all__ = [
 ]
 
 FORMAT_VERSION = 2
-"""Version of the run folder format. Runs in any other format are rejected."""
+"""Version of the manifest of one store."""
+
+JOINED_FORMAT_VERSION = 3
+"""Version of a manifest that lists `spans`. Runs in any other format are rejected."""
 
 _Index = Annotated[int, Field(ge=0, lt=1 << 31)]
+_Offset = Annotated[int, Field(gt=-(1 << 31), lt=1 << 31)]
 _IndexPair = Annotated[list[_Index], Field(min_length=2, max_length=2)]
 _Side = Annotated[int, Field(gt=0, lt=1 << 16)]
 _Number = Annotated[float, Field(gt=-(1 << 53), lt=1 << 53)]
@@ -127,6 +134,11 @@ class _SurfacesMeta(_Record):
     static: list[Annotated[int, Field(ge=1, le=254)]]
 
 
+class _SeamMeta(_ConsistencyMeta):
+    pairs: list[Annotated[list[_Offset], Field(min_length=2, max_length=2)]]
+    shots: list[_IndexPair]
+
+
 _META_BY_STAGE: dict[str, type[_Record]] = {
     "frames": _FramesMeta,
     "key_frames": _KeyFramesMeta,
@@ -136,6 +148,7 @@ _META_BY_STAGE: dict[str, type[_Record]] = {
     "surfaces": _SurfacesMeta,
     "appearance": _AppearanceMeta,
     "cutouts": _CutoutsMeta,
+    "seam": _SeamMeta,
 }
 
 
@@ -148,6 +161,8 @@ class _StageRecord(_Record):
     key: str
     files: dict[str, _FileRecord]
     meta: dict[str, Any]
+    shape: list[_Index] = []
+    dtype: Literal["bool", "int8", "uint8", "int16"] = "uint8"
 
     @model_validator(mode="after")
     def _check_file_names(self) -> Self:
@@ -162,6 +177,16 @@ class _Manifest(_Record):
     stages: dict[str, _StageRecord]
     planned: list[str] = []
     unavailable: list[str] = []
+    spans: list[_IndexPair] = []
+    total_frames: _Index = 0
+    first_mask: _Index = 0
+
+    @model_validator(mode="after")
+    def _check_spans(self) -> Self:
+        ends = [0, *(last for _, last in self.spans)]
+        if self.spans != [[first, last] for first, last in pairwise(ends) if first < last]:
+            raise ValueError("expected each span to start where the previous one ends")
+        return self
 
     @model_validator(mode="after")
     def _check_stage_metadata(self) -> Self:
@@ -239,10 +264,11 @@ def read_manifest(run: Path) -> dict[str, Any]:
         return {"format_version": FORMAT_VERSION, "stages": {}}
     manifest = read_json(path)
     version = manifest.get("format_version") if isinstance(manifest, dict) else None
-    if type(version) is int and version != FORMAT_VERSION:
+    if type(version) is int and version not in (FORMAT_VERSION, JOINED_FORMAT_VERSION):
         raise OmniError(
-            f"{run} was written in format {version}, but this version of omni reads only format "
-            f"{FORMAT_VERSION}: process the video again into a new run folder (-o)"
+            f"{run} was written in format {version}, but this version of omni reads only formats "
+            f"{FORMAT_VERSION} and {JOINED_FORMAT_VERSION}: process the video again into a new run "
+            "folder (-o)"
         )
     try:
         valid = _Manifest.model_validate(manifest).crc32 == _compute_checksum(manifest)
@@ -266,7 +292,18 @@ def read_video_record(manifest: dict[str, Any]) -> dict[str, Any] | None:
         _VideoRecord.model_validate(manifest.get("video"))
     except ValueError:
         return None
-    return manifest["video"] if "frames" in manifest["stages"] else None
+    return manifest["video"] if "frames" in manifest["stages"] or manifest.get("spans") else None
+
+
+def crop_video_record(video: dict[str, Any], count: int) -> dict[str, Any]:
+    """Return the entry `video` of the first `count` frames."""
+    frames = {k: v[:count] if isinstance(v, list) else v for k, v in video["frames"].items()}
+    return video | {
+        "num_frames": count,
+        "frames": frames,
+        "damaged": [t for t in video.get("damaged", []) if t < count],
+        "identity": video["identity"] | {"images": video["identity"]["images"][:count]},
+    }
 
 
 def write_manifest(run: Path, manifest: dict[str, Any]) -> None:

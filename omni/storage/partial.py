@@ -14,7 +14,15 @@ from typing import Any
 import numpy as np
 
 from omni.errors import DamagedError
-from omni.runtime.files import file_crc32, read_json, remove, replace, sync_folder, write_atomic
+from omni.runtime.files import (
+    describe_file,
+    file_crc32,
+    read_json,
+    remove,
+    replace,
+    sync_folder,
+    write_atomic,
+)
 from omni.runtime.memory import release_pages
 
 __all__ = ["PartialStage"]
@@ -40,6 +48,7 @@ class PartialStage:
         arrays: Writable memory maps by name.
         done: Boolean mask of the finished items, including those of an interrupted attempt.
         meta: JSON-serializable metadata to store in the manifest.
+        attachments: Other files in the folder that are part of the result, if they exist.
     """
 
     def __init__(
@@ -66,6 +75,7 @@ class PartialStage:
             self._checksums_path, dtype=np.uint64, mode="r+", shape=(items,)
         )
         self.meta: dict[str, Any] = {}
+        self.attachments: list[Path] = []
         self.done = self._checksums > 0
         for item in np.flatnonzero(self.done).tolist():
             self.done[item] = self._is_intact(item)
@@ -155,7 +165,7 @@ class PartialStage:
         files = map(self._rename_to_final, self._names)
         records = dict(zip(files, file_records, strict=True))
         sync_folder(self._folder)
-        return records
+        return records | {p.name: file for p in self.attachments if (file := describe_file(p))}
 
     def _rename_to_final(self, name: str) -> str:
         """Rename a finished array and return its file name.

@@ -15,7 +15,7 @@ from omni.errors import OmniError
 from omni.runtime.files import atomic_path, read_json, remove
 from omni.storage.layout import RESULT_ENTRIES, RunPaths
 
-__all__ = ["preserve_results"]
+__all__ = ["preserve_results", "release_results"]
 
 _UNFINISHED_FILES = ".*", "*.partial.*", "*.done", "*.warm.safetensors", "lock*"
 
@@ -50,6 +50,14 @@ def preserve_results(folder: Path, is_needed: bool) -> Iterator[None]:
     _forget(paths)
 
 
+def release_results(folder: Path, num_frames: int) -> None:
+    """Let readers see the new results, if these have as many finished frames as the preserved."""
+    paths = RunPaths(folder)
+    with suppress(TypeError, KeyError):
+        if read_json(paths.previous / paths.manifest.name)["video"]["num_frames"] <= num_frames:
+            _forget(paths)
+
+
 def _link_entry(source: Path, target: Path) -> None:
     if source.is_dir():
         ignore = shutil.ignore_patterns(*_UNFINISHED_FILES)
@@ -70,7 +78,7 @@ def _is_unchanged(paths: RunPaths) -> bool:
     if read_json(paths.manifest) != read_json(paths.previous / paths.manifest.name):
         return False
     files = (path.relative_to(paths.previous) for path in paths.previous.rglob("*.*"))
-    names = {file for file in files if file.parts[0] != paths.store.name}
+    names = {file for file in files if file.parts[0] not in (paths.store.name, paths.spans.name)}
     names |= {Path(paths.matches.name)} if paths.matches.exists() else set()
     return all(filecmp.cmp(paths.folder / name, paths.previous / name) for name in names)
 

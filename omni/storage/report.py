@@ -130,8 +130,8 @@ def record_stage(
         with _record_peak_memory(record):
             yield record
     finally:
-        record["seconds"] = time.monotonic() - start
-        record["cpu_seconds"] = clock.stop()
+        record.setdefault("seconds", time.monotonic() - start)
+        record.setdefault("cpu_seconds", clock.stop())
         if torch.cuda.is_available():
             peaks = map(torch.cuda.max_memory_allocated, range(torch.cuda.device_count()))
             record["peak_gpu_memory_mb"] = round(max(peaks) / 2**20)

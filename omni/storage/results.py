@@ -4,7 +4,7 @@ The files are untrusted. One that is damaged or has another key counts as missin
 """
 
 import io
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -86,15 +86,20 @@ class WindowResults[Result]:
     Attributes:
         folder: Folder of the files, inside the run folder. It need not exist.
         windows: Frames of each window.
-        key: Key that the files must have.
+        keys: Key that each file must have.
         decode: Function that makes the result from the arrays of a file, among which `times` lists
             its frames. It raises `KeyError` or `ValueError` if they are invalid.
     """
 
     folder: Path
     windows: Sequence[Sequence[int]]
-    key: str
+    keys: Sequence[str]
     decode: Callable[[Arrays], Result]
+
+    @property
+    def key(self) -> str:
+        """Key of the stage, which the last file has."""
+        return self.keys[-1]
 
     @classmethod
     def find(
@@ -120,7 +125,7 @@ class WindowResults[Result]:
             return None
         if not windows:
             return None
-        results = cls(folder, windows, key, decode)
+        results = cls(folder, windows, [key] * len(windows), decode)
         return None if results.list_missing() else results
 
     def read(self, index: int) -> Result:
@@ -146,9 +151,10 @@ class WindowResults[Result]:
         make_folder(self.folder)
         self._locate(index).save({**arrays, "times": np.array(self.windows[index])})
 
-    def list_missing(self) -> list[int]:
-        """List the indices of the windows that `read` would refuse."""
-        return [index for index in range(len(self.windows)) if self._load(index) is None]
+    def list_missing(self, indices: Iterable[int] | None = None) -> list[int]:
+        """List the windows, among all or some, that `read` would refuse."""
+        indices = range(len(self.windows)) if indices is None else indices
+        return [index for index in indices if self._load(index) is None]
 
     def remove_other_windows(self, outdated: Collection[int] = ()) -> None:
         """Delete the files that an earlier plan with more windows has left, and the `outdated`.
@@ -162,7 +168,7 @@ class WindowResults[Result]:
         remove_others(self.folder, _WINDOW_FILES, planned)
 
     def _locate(self, index: int) -> ArrayFile:
-        return ArrayFile(self.folder / f"{index:04d}.npz", self.key)
+        return ArrayFile(self.folder / f"{index:04d}.npz", self.keys[index])
 
     def _load(self, index: int) -> Result | None:
         arrays = self._locate(index).load()

@@ -19,7 +19,7 @@ def list_preprocessing() -> list[Stage]:
 REPAIRS = "fill_flat_regions", "zero_static_background", "detect_overlays"
 """Settings of the section `flow` that switch its automatic repairs."""
 
-_SELECTION = "resolution", "start", "stop", "stride", "frames", "region", "colorspace"
+_SELECTION = "resolution", "start", "stop", "stride", "frames", "region", "colorspace", "span"
 _TRACKER = (
     *("smoothing", "static_scene", "reconstruction", "small_motion"),
     *("membership", "rigid_objects", "redetection", "imported_tracks"),
@@ -130,6 +130,9 @@ APPEARANCE = Stage(
     plan="omni.pipeline.stages.appearance:plan_appearance",
     prepared_after=(EFFORT,),
 )
+
+# The flow across the start of a span. Later keys follow it through EVIDENCE, so raise that version.
+SEAM = Stage("seam", (EVIDENCE, CHAINED), plan="omni.pipeline.spans.seams:plan_seam")
 
 FOR_TRACKING_ONLY = CUTOUTS, APPEARANCE
 """Stages that an application leaves pending if it tracks no points."""

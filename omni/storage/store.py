@@ -16,6 +16,10 @@
     RUN/store/cutouts/KEY/     manifest and store of one object's cutout; see `Cutout`
     RUN/store/motion.npz       global affine motion, cached on first use
     RUN/store/structure-*.npz  reconstructions of the static scene, cached on first use
+    RUN/spans/FIRST-LAST/      manifest and store of one span of a long video
+
+A long video has its arrays in its spans, where each is packed into `NAME.KEY.pack`; see
+`omni.storage.spans` and `omni.storage.packing`. Its own store joins them row by row.
 
 Shapes: T frames, K ordered frame pairs, h x w processing size, P stored pixels of all pairs.
 
@@ -28,11 +32,17 @@ shapes and ranges.
 
 import logging
 import traceback
+from bisect import bisect_left
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from itertools import pairwise
+from copy import copy
+from dataclasses import replace
+from functools import cached_property, partial
+from itertools import islice, pairwise
+from operator import itemgetter
 from pathlib import Path
-from typing import Any
+from pkgutil import resolve_name
+from typing import Any, cast
 
 import cv2
 import numpy as np
@@ -46,31 +56,51 @@ from omni.runtime.files import describe_file, is_intact, make_write_error, remov
 from omni.runtime.forking import ForkSafeLock
 from omni.runtime.hashing import digest
 from omni.runtime.memory import release_pages
-from omni.storage.codec import PairMaps, decode_descriptors
+from omni.storage.codec import LazyPairMaps, PairMaps, decode_descriptors
 from omni.storage.effort import Need
 from omni.storage.layout import RunPaths
-from omni.storage.lock import require_lock
+from omni.storage.lock import is_locked, require_lock
 from omni.storage.manifest import (
     FORMAT_VERSION,
+    JOINED_FORMAT_VERSION,
+    crop_video_record,
     describes_arrays,
     list_learned_frames,
     parse_region,
     parse_timeline,
     read_manifest,
+    read_video_record,
     write_manifest,
 )
+from omni.storage.packing import ItemCache, LazyRows, read_item, write_items
 from omni.storage.partial import PartialStage
 from omni.storage.recipe import Recipe
 from omni.storage.results import ArrayFile
+from omni.storage.spans import join_keys, join_pairs, join_stages, name_span
 from omni.storage.stage import MATCHES, QUERY_INPUTS, list_preprocessing
 
-__all__ = ["UNKNOWN_LABEL", "Store", "assign_shots"]
+__all__ = ["EVICTABLE", "PAIR_STAGES", "UNKNOWN_LABEL", "Store", "assign_shots"]
 
 log = logging.getLogger(__name__)
 
 
 UNKNOWN_LABEL = 255
 """Mask label of pixels that the user did not annotate."""
+
+PAIR_STAGES = "flow", "evidence", "chained"
+"""The stages whose items are frame pairs."""
+
+EVICTABLE = ("cutouts",), ("frames",), ("seam",), PAIR_STAGES
+"""The stages of a span whose packed files may be missing, in the order in which they are deleted.
+Each group is computed again from the video when it is read."""
+
+_RESTORE = "omni.pipeline.spans.restoring:restore"
+"""The function that does so. It is not imported, because most readers do without it."""
+
+_PREPROCESSING = [stage.name for stage in list_preprocessing()]
+
+_KEPT_ENTRIES = "source", "planned", "unavailable", "first_mask"
+"""Entries of a long video's manifest that do not change as its spans are finished."""
 
 _REQUIRED_STAGES = {"frames", "flow", "evidence"}
 
@@ -86,22 +116,117 @@ class Store:
     Args:
         run: The run folder.
         manifest: Replaces the one that is stored.
+        owner: The folder of the run that this is a span of.
 
     Attributes:
         run: The run folder.
         folder: Subfolder that holds the arrays.
         manifest: Contents of `manifest.json`. A change replaces it, since other threads read it.
+            That of a long video also has the joined stages of its spans.
+        spans: The store of each finished span by its frames. Empty unless the video is long.
 
     Raises:
         OmniError: The manifest is damaged or has another format version.
     """
 
-    def __init__(self, run: Path | str, manifest: dict[str, Any] | None = None):
+    def __init__(
+        self, run: Path | str, manifest: dict[str, Any] | None = None, owner: Path | None = None
+    ):
         self.run = Path(run)
         self.folder = RunPaths(self.run).store
+        self.owner = owner
+        self._items = ItemCache()
+        self._adopt(manifest or read_manifest(self.run))
+
+    def _adopt(self, manifest: dict[str, Any]) -> None:
         self._arrays: dict[str, np.ndarray] = {}
         self._maps: dict[str, PairMaps] = {}
-        self.manifest = manifest or read_manifest(self.run)
+        vars(self).pop("_pair_table", None)
+        self.spans: dict[range, Store] = {}
+        for first, last in manifest.get("spans", ()):
+            self.spans[range(first, last + 1)] = self._open_span(range(first, last + 1))
+        if self.spans:
+            joined = join_stages([*self.spans], self._list_span_stages())
+            manifest = manifest | {"stages": joined | manifest["stages"]}
+        self.manifest = manifest
+
+    def _open_span(self, frames: range) -> Store:
+        span = Store(
+            RunPaths(self.run).spans.absolute() / name_span(frames), owner=self.run.absolute()
+        )
+        span._items = self._items
+        stages = span.manifest["stages"]
+        is_whole = _REQUIRED_STAGES <= stages.keys() and ("seam" in stages) == bool(frames.start)
+        if span.spans or not (is_whole and span._is_described() and span.num_frames == len(frames)):
+            raise DamagedError(
+                f"{span.run} is missing or damaged: run `omni optimize {self.run}` to rebuild it"
+            )
+        return span
+
+    def _list_span_stages(self) -> list[dict[str, Any]]:
+        return [span.manifest["stages"] for span in self.spans.values()]
+
+    @classmethod
+    def from_arrays(cls, folder: Path, arrays: dict[str, np.ndarray], frames_meta: dict) -> Store:
+        """Return a new store whose first stages are in memory."""
+        stages = {name: {"key": name, "files": {}, "meta": {}} for name in arrays}
+        stages["frames"]["meta"] = frames_meta
+        store = cls(folder, {"format_version": FORMAT_VERSION, "stages": stages})
+        store._arrays |= arrays
+        return store
+
+    @classmethod
+    def join(cls, run: Path, spans: Sequence[range], video: dict[str, Any]) -> Store:
+        """Open the first spans of a run as a video, given the entry `video` of all its frames."""
+        return cls(run, {"stages": {}} | _describe_spans(spans, video))
+
+    def shorten(self, count: int) -> Store:
+        """Return the video of the first `count` spans, for reading."""
+        if count == len(self.spans):
+            return self
+        short = copy(self)
+        short.spans = dict(islice(self.spans.items(), count))
+        short._arrays, short._maps = {}, {}
+        vars(short).pop("_pair_table", None)
+        entries = _describe_spans([*short.spans], self.manifest["video"])
+        entries["stages"] = join_stages([*short.spans], short._list_span_stages())
+        short.manifest = self.manifest | entries | {"total_frames": self.total_frames}
+        return short
+
+    def publish(self, spans: Sequence[range], video: dict[str, Any] | None) -> None:
+        """Let readers see some first spans, if any, of a long `video`. None makes it a short one."""
+        kept = {k: v for k, v in self.manifest.items() if k in _KEPT_ENTRIES}
+        entries = _describe_spans(spans, video) if video else {"format_version": FORMAT_VERSION}
+        earlier = self.manifest, self.keys
+        with _manifest_lock:
+            self._adopt(kept | {"stages": {}} | entries)
+            if (
+                spans
+                and "labels" in earlier[0]["stages"]
+                and self.keys | {"labels": earlier[1]["labels"]} == earlier[1]
+            ):
+                self.manifest["stages"]["labels"] = earlier[0]["stages"]["labels"]
+            self._write_manifest({})
+
+    @property
+    def total_frames(self) -> int:
+        """Number of frames of the video, which exceeds `num_frames` until all are finished."""
+        return self.manifest.get("total_frames") or self.num_frames
+
+    def hash_up_to(self, t: int) -> dict[str, str]:
+        """Return the `keys` that the store would have if it ended with the span of a frame."""
+        if not self.spans:
+            return self.keys
+        spans = islice(self.spans.values(), self._find_span(t) + 1)
+        return self.keys | join_keys([span._list_own_keys() for span in spans])
+
+    def _find_span(self, t: int) -> int:
+        """Return the index of the earliest span that has a frame."""
+        return bisect_left(self.manifest["spans"], t, key=itemgetter(1))
+
+    def _locate_frame(self, t: int) -> tuple[Store, int]:
+        first, last = self.manifest["spans"][self._find_span(t)]
+        return self.spans[range(first, last + 1)], t - first
 
     def __getstate__(self) -> dict[str, Any]:
         """Leave out the mapped arrays, and make the paths valid in any working directory."""
@@ -130,6 +255,8 @@ class Store:
         """
         run = self.run
         if not _REQUIRED_STAGES <= self.manifest["stages"].keys():
+            if is_locked(run):
+                raise OmniError(f"{run} is being processed, and has no finished frames yet: wait")
             operands = run if RunPaths(run).is_run else f"VIDEO -o {run}"
             raise OmniError(
                 f"{run} holds no finished preprocessing: run `omni preprocess {operands}` first"
@@ -140,28 +267,42 @@ class Store:
                     f"{self.file(stage)} is missing or damaged (its checksum differs): "
                     f"run `omni optimize {run}` to rebuild it"
                 )
-        if not describes_arrays(self.manifest, self.read_array):
+        if not self._is_described():
             raise DamagedError(
                 f"{run / 'manifest.json'} does not describe the arrays in {self.folder}: "
                 f"delete the manifest and run `omni optimize {run}` to rebuild the store"
             )
 
+    def _is_described(self) -> bool:
+        if not self.spans:
+            return describes_arrays(self.manifest, self._describe_array)
+        video = read_video_record(self.manifest)
+        has_one_size = len({span.size for span in self.spans.values()}) == 1
+        return bool(video and has_one_size) and self.num_frames == [*self.spans][-1].stop
+
+    def _describe_array(self, name: str) -> np.ndarray:
+        """Return an array, or a stand-in with the shape and the type of one that is packed."""
+        record = self.manifest["stages"][name]
+        if "shape" not in record:
+            return self.read_array(name)
+        return np.broadcast_to(np.zeros((), record["dtype"]), record["shape"])
+
     @classmethod
-    def create(cls, run: Path | str) -> Store:
+    def create(cls, run: Path | str, owner: Path | None = None) -> Store:
         """Open a store for writing, starting from scratch if its manifest is damaged.
 
         Raises:
             OmniError: The run has another format version.
         """
         try:
-            return cls(run)
+            return cls(run, owner=owner)
         except DamagedError:
             log.warning("%s is damaged: restarting preprocessing", RunPaths(Path(run)).manifest)
-            return cls(run, {"format_version": FORMAT_VERSION, "stages": {}})
+            return cls(run, {"format_version": FORMAT_VERSION, "stages": {}}, owner)
 
     def remove_replaced(self) -> None:
-        """Delete superseded arrays that could not be replaced while a process had them mapped."""
-        for path in self.folder.glob("*.npy"):
+        """Delete superseded arrays: packed ones, and those that another process had mapped."""
+        for path in [*self.folder.glob("*.npy"), *self.folder.glob("*.pack")]:
             record = self.manifest["stages"].get(path.name.partition(".")[0])
             if record is not None and path.name not in record["files"]:
                 with suppress(OSError):
@@ -171,29 +312,42 @@ class Store:
     def pending(self) -> set[str]:
         """Names of the stages that are required or were planned, but are not finished."""
         planned = self.manifest.get("planned", ())
+        if self.spans:  # not all need the same stages
+            return set().union(*(span.pending for span in self.spans.values()))
         return _REQUIRED_STAGES.union(planned).difference(self.manifest["stages"])
 
     @property
     def keys(self) -> dict[str, str]:
         """Keys of preprocessing and of the imported tracks by stage name; "" for absent ones."""
-        finished = {name: record["key"] for name, record in self.manifest["stages"].items()}
         matches = describe_file(RunPaths(self.run).matches)
-        keys = {stage.name: finished.get(stage.name, "") for stage in list_preprocessing()}
+        keys = self._list_own_keys() | join_keys([s._list_own_keys() for s in self.spans.values()])
         if not self.tracks_objects:
             keys["objects"] = ""
         return keys | {MATCHES.name: digest(matches) if matches else ""}
+
+    def _list_own_keys(self) -> dict[str, str]:
+        stages = self.manifest["stages"]
+        return {name: stages[name]["key"] if name in stages else "" for name in _PREPROCESSING}
 
     def has(self, stage: str, key: str | None = None) -> bool:
         """Return whether `stage` is finished, has intact files, and matches `key` if given."""
         record = self.manifest["stages"].get(stage)
         if record is None or (key is not None and record["key"] != key):
             return False
+        if self._is_evictable(stage) and ("shape" in record or self._lacks_cutouts(stage)):
+            return True
         if stage == "cutouts":
-            return self._has_intact_cutouts()
+            return bool(self.spans) or self._has_intact_cutouts()
         return all(
             is_intact(self.folder / name, file["bytes"], file["crc32"])
             for name, file in record["files"].items()
         )
+
+    def _is_evictable(self, stage: str) -> bool:
+        return self.owner is not None and any(stage in group for group in EVICTABLE)
+
+    def _lacks_cutouts(self, stage: str = "cutouts") -> bool:
+        return stage == "cutouts" and bool(self.owner) and not self.file(stage).exists()
 
     def _has_intact_cutouts(self) -> bool:
         """Return whether every recorded cutout has a valid store that matches its frames."""
@@ -213,21 +367,30 @@ class Store:
             return False
         return True
 
-    def open_cutouts(self) -> list[tuple[Cutout, Store]]:
-        """Return the geometry and the store of each object cutout."""
+    def list_cutouts(self) -> dict[str, Cutout]:
+        """Return the geometry of each cutout in this store, by the name of its folder."""
         records = self.meta("cutouts")["cutouts"] if "cutouts" in self.manifest["stages"] else []
-        return [
-            (
-                Cutout(r["label"], *(np.array(r[name]) for name in ("frames", "corners", "zoom"))),
-                Store(self.file("cutouts") / r["key"]),
-            )
-            for r in records
-        ]
+        arrays = "frames", "corners", "zoom"
+        return {r["key"]: Cutout(r["label"], *(np.array(r[k]) for k in arrays)) for r in records}
+
+    def open_cutouts(self, frames: Sequence[int] | None = None) -> list[tuple[Cutout, Store]]:
+        """Return the geometry and the store of each cutout, or at least of those in some frames."""
+        if self.spans:
+            return [
+                (replace(cutout, frames=cutout.frames + span.start), store)
+                for span, own in self.spans.items()
+                if frames is None or (span.start < frames[-1] and frames[0] < span[-1])
+                for cutout, store in own.open_cutouts()
+            ]
+        cutouts = self.list_cutouts()
+        if cutouts and self._lacks_cutouts():
+            resolve_name(_RESTORE)(self, "cutouts", self.file("cutouts").exists)
+        return [(cutout, Store(self.file("cutouts") / name)) for name, cutout in cutouts.items()]
 
     def record_cutouts(self, key: str, cutouts: Mapping[str, Cutout]) -> None:
         """Finish the stage `cutouts`, given the cutouts by the name of their finished folder."""
         records = [{"key": name, **cutout.to_json()} for name, cutout in cutouts.items()]
-        self._record_stage("cutouts", key, {}, {"cutouts": records})
+        self.record_stage("cutouts", key, {}, {"cutouts": records})
         for path in self.file("cutouts").glob("*"):
             if path.name not in cutouts and not path.parent.is_symlink():
                 with suppress(OSError, OmniError):  # on Windows, a viewer may have it mapped
@@ -279,9 +442,53 @@ class Store:
             # Notebooks retain the last traceback, whose frames would keep the files mapped.
             traceback.clear_frames(error.__traceback__)
             raise
-        require_lock(self.run)
-        self._record_stage(name, key, stage.close(), stage.meta)
+        require_lock(self.owner or self.run)
+        self.record_stage(name, key, stage.close(), stage.meta)
         stage.remove_resume_files()
+
+    def pack(self) -> None:
+        """Compress the finished arrays, also those of the cutouts; raise `OmniError` on failure."""
+        for name, record in self.manifest["stages"].items():
+            if name == "cutouts" and not self._lacks_cutouts():
+                for _, store in self.open_cutouts():
+                    store.pack()
+            elif name != "cutouts" and "shape" not in record:
+                array = self.read_array(name)
+                items = self.read_pair_maps(name) if name in PAIR_STAGES else array
+                path = self.locate_packed(name, record["key"])
+                write_items(path, cast(Sequence[np.ndarray], items))
+                attached = {k: v for k, v in record["files"].items() if not k.endswith(".npy")}
+                layout = {"shape": list(array.shape), "dtype": array.dtype.name}
+                files = {path.name: describe_file(path), **attached}
+                self.record_stage(name, record["key"], files, record["meta"], **layout)
+                self.release()
+                del array, items  # Windows cannot delete a mapped file
+        self._arrays, self._maps = {}, {}
+        self.remove_replaced()
+
+    def locate_packed(self, name: str, key: str = "") -> Path:
+        """Return the packed file of a stage, or of a part such as `seam.flow`."""
+        key = key or self.manifest["stages"][name.partition(".")[0]]["key"]
+        return self.folder / f"{name}.{digest(key)[:8]}.pack"
+
+    def _read_packed(self, name: str, index: int, shape: Sequence[int], dtype: Any) -> np.ndarray:
+        stage = name.partition(".")[0]
+
+        def load() -> np.ndarray:
+            read = partial(read_item, self.locate_packed(name), index, shape, dtype)
+            if (item := read()) is None and self._is_evictable(stage):
+                resolve_name(_RESTORE)(self, stage, lambda: read() is not None)
+                item = read()
+            if item is None:
+                raise DamagedError(
+                    f"{self.locate_packed(name)} is missing or damaged: run `omni optimize "
+                    f"{self.owner or 'RUN'}` to rebuild it"
+                )
+            return item
+
+        return self._items.get(
+            (self.folder, name, self.manifest["stages"][stage]["key"], index), load
+        )
 
     def load_or_compute(
         self,
@@ -295,10 +502,11 @@ class Store:
         The file `name` is ignored if a stage has changed, or `settings`: the other inputs of the
         computation, as a JSON-serializable value. See `ArrayFile.load_or_compute` for the rest.
         """
-        return self._locate_cache(name, settings).load_or_compute(shapes, compute)
+        return self._locate_cache(name, settings, -1).load_or_compute(shapes, compute)
 
-    def _locate_cache(self, name: str, settings: object) -> ArrayFile:
-        key = Recipe(name, QUERY_INPUTS).key(self.keys, None, settings)
+    def _locate_cache(self, name: str, settings: object, last: int) -> ArrayFile:
+        """Return the file of a cache that depends on the frames up to `last`."""
+        key = Recipe(name, QUERY_INPUTS).key(self.hash_up_to(self.span[last]), None, settings)
         return ArrayFile(self.folder / f"{name}.npz", key)
 
     def release(self) -> None:
@@ -312,8 +520,9 @@ class Store:
 
     def update_meta(self, stage: str, **values: Any) -> None:
         """Set entries of the metadata of a finished stage, and write the manifest."""
-        record = self.manifest["stages"][stage]
-        self._record_stage(stage, record["key"], record["files"], record["meta"] | values)
+        self.record_stage(
+            stage, **self.manifest["stages"][stage] | {"meta": self.meta(stage) | values}
+        )
 
     def drop_stage(self, name: str) -> None:
         """Take a stage out of the manifest, and unmap its array."""
@@ -323,26 +532,36 @@ class Store:
             if name in (stages := self.manifest["stages"]):
                 self._write_manifest({"stages": {k: v for k, v in stages.items() if k != name}})
 
-    def _record_stage(self, name: str, key: str, files: dict, meta: dict) -> None:
+    def record_stage(self, name: str, key: str, files: dict, meta: dict, **layout: Any) -> None:
+        """List a finished stage in the manifest, with the `shape` and `dtype` of a packed one."""
+        record = {"key": key, "files": files, "meta": meta, **layout}
         with _manifest_lock:
-            stages = {**self.manifest["stages"], name: {"key": key, "files": files, "meta": meta}}
+            stages = {**self.manifest["stages"], name: record}
             # The order in which stages finish depends on the cores.
             self._write_manifest({"stages": dict(sorted(stages.items()))})
 
     def _write_manifest(self, values: Mapping[str, Any]) -> None:
-        require_lock(self.run)
+        require_lock(self.owner or self.run)
         manifest = {**self.manifest, **values}
-        write_manifest(self.run, manifest)
+        own = {k: v for k, v in manifest["stages"].items() if v["files"] or not self.spans}
+        write_manifest(self.run, manifest | {"stages": own})
         self.manifest = manifest
 
     def count_bytes(self) -> int:
         """Add up the sizes of the finished arrays."""
         records = self.manifest["stages"].values()
-        return sum(file["bytes"] for record in records for file in record["files"].values())
+        own = sum(file["bytes"] for record in records for file in record["files"].values())
+        return own + sum(span.count_bytes() for span in self.spans.values())
 
     def read_array(self, name: str) -> np.ndarray:
-        """Map the array of a finished stage; raise `DamagedError` if it is unreadable."""
-        if (array := self._arrays.get(name)) is None:
+        """Map the array of a finished stage; raise `DamagedError` if it is unreadable.
+
+        If it is packed or joined, the result is `LazyRows`.
+        """
+        array = self._arrays.get(name)
+        if array is None and (rows := self._open_rows(name)) is not None:
+            array = cast(np.ndarray, rows)
+        if array is None:
             path = self.file(name)
             try:
                 array = np.load(path, mmap_mode="c", allow_pickle=False)
@@ -352,6 +571,32 @@ class Store:
                     f"{path} cannot be read ({reason}): run `omni preprocess` again"
                 ) from None
         return self._arrays.setdefault(name, array)
+
+    def _open_rows(self, name: str) -> LazyRows | None:
+        record = self.manifest["stages"].get(name, {})
+        if shape := record.get("shape"):
+            load = partial(self._read_packed, name, shape=shape[1:], dtype=record["dtype"])
+            return LazyRows(shape, record["dtype"], load)
+        if not self.spans or record.get("files", True):
+            return None
+
+        def read_row(row: int) -> np.ndarray:
+            if name == "appearance":
+                span, t = origins[row]
+                return span.read_array(name)[t]
+            span, t = self._locate_frame(row)
+            # Each span has its own verdict on a surface.
+            return span.read_static_surfaces(t) if name == "surfaces" else span.read_array(name)[t]
+
+        described = {  # the earlier span has a frame that two describe
+            frames.start + t: (span, row)
+            for frames, span in reversed(self.spans.items())
+            for row, t in enumerate(list_learned_frames(span.manifest) * (name == "appearance"))
+        }
+        origins = [described[t] for t in sorted(described)]
+        like = (origins[0][0] if origins else self._locate_frame(0)[0]).read_array(name)
+        count = len(origins) or self.manifest["video"]["num_frames"]
+        return LazyRows((count, *like.shape[1:]), like.dtype, read_row)
 
     @property
     def frames(self) -> np.ndarray:
@@ -437,24 +682,46 @@ class Store:
     @property
     def flow(self) -> PairMaps:
         """Encoded int16 flow of each frame pair; see `decode_flow`."""
-        return self._load_pair_maps("flow")
+        return self.read_pair_maps("flow")
 
     @property
     def consistency(self) -> PairMaps:
         """Packed uint8 consistency map of each frame pair; see `unpack_consistency`."""
-        return self._load_pair_maps("evidence")
+        return self.read_pair_maps("evidence")
 
     @property
     def chained(self) -> PairMaps | None:
         """Reliable direct or chained flow, NO_FLOW elsewhere; None unless `flow.chain` is set."""
-        return self._load_pair_maps("chained") if "chained" in self.manifest["stages"] else None
+        return self.read_pair_maps("chained") if "chained" in self.manifest["stages"] else None
 
-    def _load_pair_maps(self, name: str) -> PairMaps:
+    def read_pair_maps(self, name: str) -> PairMaps:
+        """Return the maps of one of `PAIR_STAGES`."""
         if name not in self._maps:
-            self._maps[name] = PairMaps(
-                self.read_array(name), self.key_frames.searchsorted(self.pairs), self.size
+            stores = [*self.spans.values()] or [self]
+            like = stores[0]._describe_array(name)
+            counted = self.key_frames.searchsorted(self.pairs)
+
+            def load(k: int, size: tuple[int, int]) -> np.ndarray:
+                index, is_seam, row = self._pair_table[1][k].tolist() if self.spans else (0, 0, k)
+                part = f"seam.{name}" if is_seam else name
+                return stores[index]._read_packed(part, row, size + like.shape[1:], like.dtype)
+
+            is_lazy = "shape" in stores[0].manifest["stages"][name]
+            self._maps[name] = (
+                LazyPairMaps(like, counted, self.size, load)
+                if is_lazy
+                else PairMaps(like, counted, self.size)
             )
         return self._maps[name]
+
+    @cached_property
+    def _pair_table(self) -> tuple[np.ndarray, np.ndarray]:
+        return join_pairs([*self.spans], self._list_span_stages(), self.key_frames)
+
+    def read_sigma(self, t: int) -> dict[int, list[float]]:
+        """Return the floor and the slope of the flow's sigma around a frame, by the gap."""
+        lines = {int(gap): line for gap, line in self.meta("evidence")["sigma"].items()}
+        return lines | self._locate_frame(t)[0].read_sigma(0) if self.spans else lines
 
     @property
     def descriptors(self) -> np.ndarray | None:
@@ -478,6 +745,8 @@ class Store:
     @property
     def pairs(self) -> np.ndarray:
         """(K, 2) int64 source and target frame of each flow."""
+        if self.spans:
+            return self._pair_table[0]
         return np.asarray(self.meta("flow")["pairs"], dtype=np.int64).reshape(-1, 2)
 
     @property
@@ -547,6 +816,16 @@ class Store:
     def timeline(self) -> Timeline:
         """Source frame numbers, timestamps and file names of the stored frames."""
         return parse_timeline(self.manifest["video"], self.num_frames)
+
+
+def _describe_spans(spans: Sequence[range], video: dict[str, Any]) -> dict[str, Any]:
+    """Return the entries of the manifest of a long video, of which some spans are finished."""
+    return {
+        "format_version": JOINED_FORMAT_VERSION,
+        "spans": [[span[0], span[-1]] for span in spans],
+        "total_frames": video["num_frames"],
+        "video": crop_video_record(video, spans[-1].stop) if spans else video,
+    }
 
 
 def assign_shots(cuts: Sequence[int], shot_ids: Sequence[int], num_frames: int) -> np.ndarray:

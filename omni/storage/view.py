@@ -18,6 +18,7 @@ class StoreView(Store):
         self.run = parent.run
         self.folder = parent.folder
         self.manifest = parent.manifest
+        self.spans = {}
         self._parent = parent
         self._frames = np.array(frames)
         self._arrays = {}
@@ -30,6 +31,10 @@ class StoreView(Store):
     def pairs(self) -> np.ndarray:
         """(K, 2) pairs whose frames are both in the view."""
         return self._pairs
+
+    def read_sigma(self, t: int) -> dict[int, list[float]]:
+        """Return the parent's error model of the flow around a frame."""
+        return self._parent.read_sigma(int(self._frames[t]))
 
     @property
     def key_frames(self) -> np.ndarray:

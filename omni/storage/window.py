@@ -43,9 +43,9 @@ class _StoreWindow(StoreView):
     def durations(self) -> np.ndarray:
         return self._parent.durations[self.span]
 
-    def open_cutouts(self) -> list[tuple[Cutout, Store]]:
+    def open_cutouts(self, frames: Sequence[int] | None = None) -> list[tuple[Cutout, Store]]:
         cutouts = []
-        for cutout, store in self._parent.open_cutouts():
+        for cutout, store in self._parent.open_cutouts(self.span):
             kept = np.flatnonzero(np.isin(cutout.frames, self.span))
             if len(kept) > 1:
                 frames = np.searchsorted(self.span, cutout.frames[kept])
@@ -53,9 +53,9 @@ class _StoreWindow(StoreView):
                 cutouts.append((part, select_window(store, kept.tolist())))
         return cutouts
 
-    def _locate_cache(self, name: str, settings: object) -> ArrayFile:
+    def _locate_cache(self, name: str, settings: object, last: int) -> ArrayFile:
         name = f"window-{self.span[0]}-{self.span[-1] + 1}-{name}"
-        return self._parent._locate_cache(name, [settings, len(self.span)])
+        return self._parent._locate_cache(name, [settings, len(self.span)], self.span[-1])
 
     def read_array(self, name: str) -> np.ndarray:
         values = self._parent.read_array(name)
@@ -65,9 +65,9 @@ class _StoreWindow(StoreView):
             self._arrays[name] = values[self.span]
         return self._arrays[name]
 
-    def _load_pair_maps(self, name: str) -> PairMaps:
+    def read_pair_maps(self, name: str) -> PairMaps:
         if name not in self._maps:
-            maps = self._parent._load_pair_maps(name)
+            maps = self._parent.read_pair_maps(name)
             height, width = self.size
             pairs = self.key_frames.searchsorted(self.pairs)
             values = np.empty_like(

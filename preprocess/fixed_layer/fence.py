@@ -116,6 +116,7 @@ def read_fence(store: Store) -> np.ndarray | None:
     """Return the mask (H, W) of a run's fence at the resolution of its region, if it has one."""
     if not store.meta("frames").get("fixed_layer"):
         return None
+    store = next(iter(store.spans.values()), store)
     mask = _locate(store, store.keys["frames"]).load().get("mask")
     if mask is None or mask.ndim != 2 or not mask.any():
         return None

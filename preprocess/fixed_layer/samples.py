@@ -6,7 +6,7 @@ from dataclasses import replace
 import cv2
 import numpy as np
 
-from omni.io.video.source import VideoSource
+from omni.io.video.source import LEAD_FRAMES, VideoSource
 
 __all__ = [
     "BLUR_SIGMA_PX",
@@ -27,7 +27,7 @@ BURST_OFFSETS = (0, 1, 2, 4, 7, 12)
 """Frames of a burst that are sampled. Their varied gaps reveal both fast and slow motion."""
 
 NUM_BURSTS = 3
-"""Number of bursts, which are spread over the video."""
+"""Number of bursts, which are spread over the first `LEAD_FRAMES` of the video."""
 
 MAX_SIDE_PX = 540
 """Short side up to which the layer is estimated. Finer detail is removed altogether."""
@@ -47,6 +47,7 @@ Pairs = Sequence[tuple[int, int]]
 
 def read_samples(video: VideoSource, side: int) -> tuple[list[np.ndarray], Pairs]:
     """Return uint8 RGB samples of the processed region, with a short side of at most `side`."""
+    video = replace(video, frames=video.frames[:LEAD_FRAMES])
     span = BURST_OFFSETS[-1] + 1
     region = video.region(0)
     count = int(np.clip(len(video) // span, 1, NUM_BURSTS))

@@ -57,6 +57,7 @@ class FlowWriter:
         light: Tells which pairs need the same light.
         in_blocks: Whether to order the pairs for the caches of this machine. A cluster needs larger
             levels.
+        num_known: Number of leading pairs that the stage holds already.
 
     Attributes:
         filling_levels: Indices of the other pairs, which must be written first; see `run_items`.
@@ -75,6 +76,7 @@ class FlowWriter:
         background: StaticBackground,
         light: MovingLight,
         in_blocks: bool,
+        num_known: int = 0,
     ):
         self._stage = stage
         self._bar = bar
@@ -88,7 +90,8 @@ class FlowWriter:
         self._index = {(int(i), int(j)): k for k, (i, j) in enumerate(pairs)}
         self._key_shots = np.where(np.isin(np.arange(len(shots)), key_frames), shots, -1)
         count = int(np.isin(pairs, key_frames).all(1).sum())
-        self.key_levels = (levels_by_block if in_blocks else levels_by_gap)(counted[:count])
+        levels = (levels_by_block if in_blocks else levels_by_gap)(counted[num_known:count])
+        self.key_levels = [[num_known + k for k in level] for level in levels]
         self.filling_levels = [list(range(count, len(pairs)))]
 
     def write(

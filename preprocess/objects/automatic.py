@@ -6,7 +6,8 @@
 4. `completion` adds the limbs that they have missed, where the background is known.
 """
 
-from collections.abc import Iterator
+from collections import deque
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from dataclasses import replace
 from functools import cache, partial
@@ -21,6 +22,7 @@ from omni.preprocess.objects.background import Plate
 from omni.preprocess.objects.completion import complete_labels
 from omni.preprocess.objects.crops import plan_crop
 from omni.preprocess.objects.grouping import group_parts
+from omni.preprocess.objects.inheritance import Heir, Inheritance, list_free_labels
 from omni.preprocess.objects.interpolation import MaskInterpolator
 from omni.preprocess.objects.motion import MotionDetector, MotionEvidence
 from omni.preprocess.objects.parts import PartLabels, label_parts
@@ -35,7 +37,7 @@ from omni.preprocess.objects.segmenter import (
 from omni.runtime.progress import progress_bar
 from omni.runtime.threads import locked_cache
 from omni.storage.effort import Need
-from omni.storage.store import UNKNOWN_LABEL, Store
+from omni.storage.store import Store
 
 __all__ = ["label_moving_objects"]
 
@@ -48,6 +50,8 @@ def label_moving_objects(
     labels: np.ndarray,
     done: np.ndarray,
     is_selective: bool = False,
+    inherited: Inheritance | None = None,
+    bequeath: Callable[[dict[int, Heir], int], None] = lambda heirs, next_label: None,
 ) -> Iterator[list[int]]:
     """Find and label moving objects. Each label from 1 to 254 is used in at most one shot.
 
@@ -60,13 +64,18 @@ def label_moving_objects(
         done: (T,) bool frames of `labels` that an earlier attempt has finished.
         is_selective: Whether to label only what tracking needs, by the store's effort map. A search
             then starts only on unstable subjects, and SAM 2 fills in masks on a crop.
+        inherited: The parts that the previous span of a long video has followed up to this one.
+        bequeath: Receives those that reach the last frame, and the next free label.
 
     Yields:
         The frames of each window, once their labels are complete.
     """
     if done.all():
         return
-    if is_selective and not store.find_needy_frames(Need.UNSTABLE).any():
+    inherited = inherited or Inheritance()
+    owners = {part: heir.label for part, heir in inherited.heirs.items() if heir.label}
+    if is_selective and not (owners or store.find_needy_frames(Need.UNSTABLE).any()):
+        bequeath({}, inherited.next_label)
         yield list(store.span)
         return
     detector = MotionDetector(store)
@@ -84,7 +93,8 @@ def label_moving_objects(
     interpolator = MaskInterpolator(store, segmenter, detector.size)
     shots = list(split_shots(store.shots))
     all_segmented = [t for window in chain(*shots) for t in choose_segmented_frames(window)]
-    free_labels = iter(range(1, UNKNOWN_LABEL))
+    free_labels = deque(list_free_labels(inherited.next_label, owners.values()))
+    last_heirs: dict[int, Heir] = {}
     # Discovery also visits frames between the segmented ones, which the interpolation needs again.
     retain = partial(segmenter.retain, store.span, preferred=set(all_segmented))
 
@@ -102,14 +112,20 @@ def label_moving_objects(
     with closing(forward), closing(parts):
         for windows in shots:
             segmented = list(map(choose_segmented_frames, windows))
-            for _ in label_parts(segmenter, measure, segmented, limit, forward, parts):
+            heirs = dict(inherited.heirs) if windows[0][0] == 0 else {}
+            known_owners = {part: owners[part] for part in heirs if part in owners}
+            for _ in label_parts(segmenter, measure, segmented, limit, forward, parts, heirs):
                 retain()
                 store.release()
 
             groups = group_parts(
                 [*chain(*segmented)], lambda t: parts.read([t])[t], measure, limit, rate
             )
-            objects = {label: group for group, label in zip(groups, free_labels, strict=False)}
+            objects = _number_objects(groups, known_owners, free_labels)
+            if windows[-1][-1] == store.num_frames - 1:
+                found = {part: label for label, group in objects.items() for part in group}
+                last_heirs = {k: heir._replace(label=found.get(k, 0)) for k, heir in heirs.items()}
+            bequeath(last_heirs, free_labels[0] if free_labels else 1)
 
             with progress_bar("masks", len(windows), unit="windows") as bar:
                 for frames, known in zip(windows, segmented, strict=True):
@@ -126,6 +142,26 @@ def label_moving_objects(
                     yield frames
     forward.remove()
     parts.remove()
+
+
+def _number_objects(
+    groups: list[list[int]], owners: dict[int, int], free_labels: deque[int]
+) -> dict[int, list[int]]:
+    """Return the parts of each object by its label. Inherited parts stay with their `owners`.
+
+    >>> _number_objects([[1, 2, 3], [4]], {1: 7, 2: 5}, deque([8, 9]))
+    {7: [1, 3], 5: [2], 8: [4]}
+    """
+    objects: dict[int, list[int]] = {}
+    for part, label in owners.items():
+        objects.setdefault(label, []).append(part)
+    for group in groups:
+        new = [part for part in group if part not in owners]
+        if hosts := [owners[part] for part in group if part in owners]:
+            objects[hosts[0]] += new
+        elif free_labels:
+            objects[free_labels.popleft()] = new
+    return objects
 
 
 def _assemble_objects(

@@ -17,6 +17,7 @@ import numpy as np
 from omni.geometry.labels import dilate_square, erode_square
 from omni.preprocess.objects.discovery import discover_parts
 from omni.preprocess.objects.following import Part, PartHistory, follow_parts
+from omni.preprocess.objects.inheritance import Heir
 from omni.preprocess.objects.motion import MotionEvidence
 from omni.preprocess.objects.regions import FrameMask
 from omni.preprocess.objects.segmenter import Segmenter
@@ -95,6 +96,7 @@ def label_parts(
     limit: int,
     forward: PartLabels,
     backward: PartLabels,
+    heirs: dict[int, Heir],
 ) -> Iterator[None]:
     """Write or resume both passes through a shot, and yield after each window.
 
@@ -105,9 +107,11 @@ def label_parts(
         limit: Largest number of parts of each kind that a pass follows at once.
         forward: Receives the labels of the forward pass.
         backward: Receives the final labels.
+        heirs: The parts that enter the shot from the previous span. They are replaced by those that
+            leave it, with the label 0.
     """
-    first_window: dict[int, int] = {}
-    active = _ActiveParts(segmenter, limit)
+    first_window = dict.fromkeys(heirs, -1)
+    active = _ActiveParts(segmenter, limit, heirs)
     for index, frames in enumerate(windows):
         if not forward.has(frames):
             evidence = dict(zip(frames, map_in_order(measure, frames), strict=True))
@@ -120,8 +124,10 @@ def label_parts(
             first_window.setdefault(label, index)
         active.update(maps, first_window)
         yield
+    heirs.clear()
+    heirs.update(active.list_heirs())
 
-    active = _ActiveParts(segmenter, limit)
+    active = _ActiveParts(segmenter, limit, {})
     with progress_bar("following back", len(windows), unit="windows") as bar:
         for index in reversed(range(len(windows))):
             frames = windows[index][::-1]
@@ -139,11 +145,21 @@ def label_parts(
 class _ActiveParts:
     """The parts that continue into the next window of a pass, up to `limit` of each kind."""
 
-    def __init__(self, segmenter: Segmenter, limit: int):
+    def __init__(self, segmenter: Segmenter, limit: int, heirs: Mapping[int, Heir]):
         self._segmenter = segmenter
         self._limit = limit
-        self._histories: dict[int, PartHistory] = {}
-        self._hidden_windows: dict[int, int] = {}
+        self._histories = {
+            label: PartHistory(is_distinct(label), heir.anchor, heir.latest)
+            for label, heir in heirs.items()
+        }
+        self._hidden_windows = {label: heir.hidden_windows for label, heir in heirs.items()}
+
+    def list_heirs(self) -> dict[int, Heir]:
+        """Return their state by their labels."""
+        return {
+            label: Heir(0, history.anchor, history.latest, self._hidden_windows[label])
+            for label, history in self._histories.items()
+        }
 
     def follow(self, frames: list[int], known: Mapping[int, Part]) -> dict[int, Part]:
         """Follow them through a window, around `known` parts; return the visible ones by label."""

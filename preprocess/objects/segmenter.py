@@ -4,7 +4,7 @@ import math
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 import numpy as np
 
@@ -90,6 +90,18 @@ _View = tuple[int, tuple[int, ...]]
 """A frame, with the box of its crop if it has one."""
 
 
+class _Extended:
+    def __init__(self, frames: np.ndarray, others: dict[int, np.ndarray]):
+        self._frames = frames
+        self._others = others
+
+    def __len__(self) -> int:
+        return len(self._frames)
+
+    def __getitem__(self, t: int) -> np.ndarray:
+        return self._others[t] if t < 0 else self._frames[t]
+
+
 class Segmenter:
     """SAM 2 with a cache of encoded frames.
 
@@ -132,6 +144,18 @@ class Segmenter:
     def _network(self) -> Sam2:
         return self._get_network(self.crop is not None)
 
+    def add_frames(self, images: np.ndarray) -> np.ndarray:
+        """Add images (n, h, w, 3) of other spans, and return their negative indices (n,).
+
+        They lie so far before the first frame that no step leads through the frames between.
+        """
+        times = -1 - SEGMENTED_SPACING_FRAMES - np.arange(len(images))
+        own = self.frames
+        self.frames = cast(
+            np.ndarray, _Extended(own, dict(zip(times.tolist(), images, strict=True)))
+        )
+        return times
+
     def map(self, work: Callable[[Any], Any], items: Iterable[Any]) -> list[Any]:
         """Apply a function that uses this segmenter to independent items, in parallel."""
         return list(run_tasks(work, list(items), min(self._threads, count_threads())))
@@ -144,7 +168,7 @@ class Segmenter:
         if view not in self._embeddings:
             image = self.crop.cut(t, self.frames[t]) if self.crop else self.frames[t]
             self._embeddings[view] = self._network.embed(image)
-        self.on_visit(t)
+        self.on_visit(max(t, 0))
         return self._embeddings[view]
 
     def encode(self, frames: Iterable[int]) -> None:

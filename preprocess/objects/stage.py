@@ -13,6 +13,7 @@ from omni.preprocess.objects.automatic import label_moving_objects
 from omni.preprocess.objects.crops import choose_input_side
 from omni.preprocess.objects.filling import fill_labels
 from omni.preprocess.objects.given import label_given_objects, list_annotated_frames
+from omni.preprocess.objects.inheritance import attach_bequests, bequeath, inherit
 from omni.preprocess.objects.progress import LabelingProgress
 from omni.preprocess.objects.segmenter import Segmenter
 from omni.preprocess.pretrained.sam2 import Sam2
@@ -57,6 +58,8 @@ def write_object_labels(
     stage: PartialStage,
     bar: tqdm,
     completes: bool = False,
+    neighbor: Store | None = None,
+    is_backward: bool = False,
 ) -> None:
     """Write or resume the labels of the given objects, or else those of the moving ones.
 
@@ -69,21 +72,28 @@ def write_object_labels(
         stage: Stage with one (T, h, w) uint8 array, and one item per frame.
         bar: Progress bar over the frames.
         completes: Whether to label all moving objects. Otherwise, the effort map selects them.
+        neighbor: The adjacent span of a long video whose objects this one continues.
+        is_backward: Whether that is the next one, as it is before the first given mask.
     """
     (labels,) = stage.arrays.values()
     progress = LabelingProgress(store, stage, bar)
     known = np.union1d(store.key_frames, list_annotated_frames(store))
     output = select_rows(labels, known)
+    done = stage.done[known]
+    inherited = None
     if segmenter is not None:
         progress.watch(segmenter, known)
+        inherited = inherit(neighbor, is_backward, segmenter)
+    save = partial(bequeath, store, stage, segmenter.frames if segmenter else output)
     if segmenter is None or store.masks is not None:
-        windows = label_given_objects(store, known, segmenter, output, stage.done[known])
+        windows = label_given_objects(
+            store, known, segmenter, output, done, inherited, lambda heirs, way: save(heirs, 1, way)
+        )
     else:
         key_store = select_key_frames(store)
-        done = stage.done[known]
         is_selective = store.has_effort_map and not completes
         windows = label_moving_objects(
-            key_store, segmenter, limit, stage.key, output, done, is_selective
+            key_store, segmenter, limit, stage.key, output, done, is_selective, inherited, save
         )
     segmented = (known[window].tolist() for window in windows)
     for finished in chain(segmented, fill_labels(store, known, labels, stage.done)):
@@ -91,6 +101,7 @@ def write_object_labels(
         for t in finished:
             labels[t][store.read_static_surfaces(t) > 0] = 0
         progress.finish(finished)
+    attach_bequests(store, stage)
 
 
 def match_numbers(labels: np.ndarray, other: np.ndarray) -> np.ndarray:

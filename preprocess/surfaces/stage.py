@@ -5,15 +5,15 @@ moved, which would otherwise be re-detected once it stops. All that passes from 
 next is derived from the labels that were written, so a resumed run gives the same result.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import cache, partial
-from itertools import chain
 
 import numpy as np
 from tqdm import tqdm
 
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.preprocess.objects.filling import fill_labels
+from omni.preprocess.objects.inheritance import list_free_labels
 from omni.preprocess.objects.motion import MotionDetector
 from omni.preprocess.objects.progress import LabelingProgress
 from omni.preprocess.objects.regions import FrameMask, fraction_inside, resize_mask
@@ -34,7 +34,7 @@ from omni.preprocess.surfaces.trimming import trim_mask
 from omni.storage.effort import Need
 from omni.storage.key_frames import select_key_frames, select_rows
 from omni.storage.partial import PartialStage
-from omni.storage.store import UNKNOWN_LABEL, Store
+from omni.storage.store import Store
 
 __all__ = ["write_surface_labels"]
 
@@ -55,7 +55,7 @@ _Judges = Callable[[int], SurfaceJudge]
 
 
 def write_surface_labels(
-    store: Store, segmenter: Segmenter, stage: PartialStage, bar: tqdm
+    store: Store, segmenter: Segmenter, stage: PartialStage, bar: tqdm, earlier: Store | None = None
 ) -> None:
     """Write or resume the labels of the plain surfaces, and the metadata `static`.
 
@@ -64,23 +64,28 @@ def write_surface_labels(
         segmenter: SAM 2 on its key frames.
         stage: Stage with the (T, h, w) uint8 array `surfaces` and one item per frame.
         bar: Progress bar over the frames.
+        earlier: The previous span of a long video, whose last surfaces keep their labels.
     """
     labels = stage.arrays["surfaces"]
     keys = store.key_frames
     key_store = select_key_frames(store)
-    labeler = _Labeler(key_store, segmenter, select_rows(labels, keys))
+    shared = earlier.read_array("surfaces")[-1] if earlier else np.zeros(store.size, np.uint8)
+    inherited = {k: FrameMask(0, shared == k) for k in np.unique(shared[shared > 0]).tolist()}
+    first = earlier.meta("surfaces").get("next_label", 1) if earlier else 1
+    free = list_free_labels(first, inherited)
+    labeler = _Labeler(key_store, segmenter, select_rows(labels, keys), free)
     progress = LabelingProgress(store, stage, bar)
     progress.watch(segmenter, keys)
 
     for windows in split_shots(key_store.shots):
-        labeler.start_shot()
+        labeler.start_shot(inherited if windows[0][0] == 0 else {})
         for frames in windows:
             labeler.advance(frames, is_written=bool(stage.done[keys[frames]].all()))
             progress.finish(keys[frames])
     for between in fill_labels(store, keys, labels, stage.done):
         _trim_labels(store, labels, between)
         progress.finish(between)
-    stage.meta["static"] = labeler.list_static()
+    stage.meta.update(static=labeler.list_static(), next_label=labeler.choose_label() or 1)
 
 
 def _trim_labels(store: Store, labels: np.ndarray, frames: list[int]) -> None:
@@ -101,7 +106,8 @@ def _combine_masks(image: np.ndarray, masks: Mapping[int, np.ndarray]) -> np.nda
 class _Labeler:
     """Labels the windows of a video in order. Each label is used in at most one shot."""
 
-    def __init__(self, store: Store, segmenter: Segmenter, labels: np.ndarray):
+    def __init__(self, store: Store, segmenter: Segmenter, labels: np.ndarray, free: list[int]):
+        self._free = free
         self._store = store
         self._segmenter = segmenter
         self._labels = labels
@@ -112,9 +118,15 @@ class _Labeler:
         self._moving_streak: dict[int, int] = {}  # of all labels so far
         self._moved: set[int] = set()
 
-    def start_shot(self) -> None:
-        """End all surfaces."""
-        self._latest = {}
+    def start_shot(self, inherited: dict[int, FrameMask]) -> None:
+        """End all surfaces, and continue others."""
+        self._latest = inherited
+
+    def choose_label(self, unwritten: Iterable[int] = ()) -> int | None:
+        """Return the free label that follows all used ones, if there is any."""
+        used = {*self._moving_streak, *unwritten}
+        last = max((k for k, label in enumerate(self._free) if label in used), default=-1)
+        return next(iter(self._free[last + 1 :]), None)
 
     def advance(self, frames: list[int], is_written: bool) -> None:
         """Label the frames of the next window unless that is done, and judge its surfaces."""
@@ -160,8 +172,8 @@ class _Labeler:
                     candidates.append(FrameMask(t, mask))
 
         for candidate in sorted(candidates, key=lambda seen: -seen.mask.sum()):
-            label = 1 + max(chain(self._moving_streak, surfaces), default=0)
-            if len(surfaces) >= MAX_SURFACES or label == UNKNOWN_LABEL:
+            label = self.choose_label(surfaces)
+            if len(surfaces) >= MAX_SURFACES or label is None:
                 break
             known = np.any([masks[candidate.t] for masks in surfaces.values()], 0)
             if fraction_inside(candidate.mask, known) < 0.5:

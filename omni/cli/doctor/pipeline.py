@@ -44,7 +44,7 @@ def diagnose_pipeline(run: Path | None = None) -> Iterator[Finding]:
 def _check_fit(checkpoint: Path) -> None:
     """Raise `OmniError` unless the files of all windows of a fit are intact."""
     first = load_checkpoint(checkpoint)
-    for index, state in enumerate(read_windows(checkpoint, first["key"], first)):
+    for index, state in enumerate(read_windows(checkpoint, first)):
         if state is None:
             path = window_path(checkpoint, index)
             raise DamagedError(

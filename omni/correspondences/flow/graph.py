@@ -97,7 +97,7 @@ class FlowGraph:
         self._index = {tuple(pair): k for k, pair in enumerate(store.pairs.tolist())}
         self.gaps = sorted({abs(target - source) for source, target in self._index})
         # For each gap in key frames, (floor, slope) of sigma over the forward-backward error.
-        self._sigma = {int(gap): line for gap, line in store.meta("evidence")["sigma"].items()}
+        self._sigma = store.read_sigma(store.num_frames // 2)
         self._times = store.flow_times.tolist()
         self.typical_gaps = sorted(self._sigma)
 
@@ -183,31 +183,32 @@ class FlowGraph:
         links = FlowLinks(moved, error, sigma, stretch, occluded)
         # The model of sigma counts gaps in key frames. Shorter flows use that of a gap of 1.
         gaps = (abs(self._times[target] - self._times[source]) or 1 for source in sources)
+        forward = [self._index[source, target] for source in sources]
+        both = forward + [self._index[target, source] for source in sources]
+        flow, starts = self._flow.gather(both)
+        _, shapes, spacing = self._flow.locate(np.array(forward))
         _fill_links(
-            as_input(self._flow.values),
+            as_input(flow),
             1 / FLOW_SCALE,
-            as_input(self._consistency.values),
+            as_input(self._consistency.gather(both)[0]),
             CONSISTENCY_BY_CODE.occluded,
-            np.array([self._locate_pair(source, target) for source in sources]),
+            np.column_stack([*np.reshape(starts, (2, -1)), *shapes, spacing]),
             np.array([self._sigma[gap] for gap in gaps], np.float32),
             as_input(xy, np.float32),
             *links,
         )
         return links
 
-    def _locate_pair(self, source: int, target: int) -> tuple[int, ...]:
-        """Return the offsets of both flows in the flat array, their height, width and spacing."""
-        forward = self._index[source, target]
-        backward = self._index[target, source]
-        start, shape, spacing = self._flow.locate(np.array(forward))
-        return int(start), self._flow.starts[backward], *shape, int(spacing)
-
     def is_continuous(self, source: int, target: int) -> bool:
         """Return whether reliable flow connects all adjacent frames from one frame to another."""
         first, last = sorted((source, target))
         return all(self._is_reliable(t, t + 1) for t in range(first, last))
 
-    def find_components(self, skipped: np.ndarray) -> np.ndarray:
+    def find_breaks(self) -> np.ndarray:
+        """Return the mask (T,) of the frames to which no reliable flow leads from the previous."""
+        return np.array([not self._is_reliable(t - 1, t) for t in range(self.num_frames)])
+
+    def find_components(self, breaks: np.ndarray, skipped: np.ndarray) -> np.ndarray:
         """Group the frames into components within which points can be tracked.
 
         Adjacent frames are connected if enough of their flow is cycle consistent, so a typical
@@ -216,13 +217,13 @@ class FlowGraph:
         may only look alike because of a repetitive texture.
 
         Args:
+            breaks: Result of `find_breaks`.
             skipped: (T,) mask of low-contrast frames, as in a fade or flash.
 
         Returns:
             (T,) integer component labels.
         """
-        starts_component = [not self._is_reliable(t - 1, t) for t in range(self.num_frames)]
-        labels = np.cumsum(starts_component)
+        labels = np.cumsum(breaks)
         # The second round also skips the brief components that the first one has left.
         for _ in range(2):
             for shot in np.unique(self._shots):
@@ -314,7 +315,10 @@ def _fill_links(
     stretch: np.ndarray,
     occluded: np.ndarray,
 ) -> None:
-    """Fill the arrays of `FlowLinks`, given `_locate_pair` (K, 5) and the model of sigma (K, 2)."""
+    """Fill the arrays of `FlowLinks`, given the model of sigma (K, 2).
+
+    `pairs` (K, 5) has the offsets of both flows in the flat array, their height, width and spacing.
+    """
     step = JACOBIAN_STEP_PX
     gradient_scale = unit / (2 * JACOBIAN_STEP_PX)
     for k in range(start.shape[0]):

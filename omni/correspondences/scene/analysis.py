@@ -1,7 +1,11 @@
 """Properties of a video that the tracker needs for every query.
 
+Those of a long video are joined from its spans, which keep them in a cache.
+
 Shapes: T frames, h x w processing pixels.
 """
+
+from typing import NamedTuple
 
 import numpy as np
 
@@ -19,7 +23,7 @@ from omni.preprocess.static_overlay import find_overlay
 from omni.runtime.threads import locked_property
 from omni.storage.store import Store
 
-__all__ = ["SceneAnalysis"]
+__all__ = ["SceneAnalysis", "summarize_span"]
 
 BLANK_CONTRAST_GRAY_LEVELS = 2.0
 """Contrast below which a frame contains only noise and compression artifacts."""
@@ -29,6 +33,30 @@ LOW_CONTRAST_FRACTION = 0.75
 
 CONTRAST_STRIDE_PX = 4
 """Spacing of the pixels from which the contrast of a frame is measured."""
+
+
+class _Summary(NamedTuple):
+    """The attributes of a span's `SceneAnalysis` that need all of its frames, as float32."""
+
+    gain: np.ndarray
+    noise: np.ndarray
+    contrast: np.ndarray
+    breaks: np.ndarray
+    overlay: np.ndarray
+
+
+def summarize_span(store: Store) -> _Summary:
+    """Load or compute what the analysis of a long video needs of one of its spans."""
+
+    def compute() -> list[np.ndarray]:
+        scene = SceneAnalysis(store)
+        colors = scene.colors
+        arrays = colors.gain, colors.noise, scene._contrast, scene._breaks, scene.overlay
+        return [values.astype(np.float32) for values in arrays]
+
+    count = store.num_frames
+    shapes = _Summary._fields, [(count, 3), (count,), (count,), (count,), store.size]
+    return _Summary(*store.load_or_compute("scene", 1, dict(zip(*shapes, strict=True)), compute))
 
 
 class SceneAnalysis:
@@ -84,13 +112,18 @@ class SceneAnalysis:
     @locked_property
     def colors(self) -> ColorModel:
         """Frames with their exposure and noise."""
-        return ColorModel.measure(self.store.frames, self.flow_graph)
+        if not self.store.spans:
+            return ColorModel.measure(self.store.frames, self.flow_graph)
+        gains = [self._summaries[0].gain]
+        for summary in self._summaries[1:]:
+            gains.append(gains[-1][-1] * summary.gain[1:])
+        return ColorModel(self.store.frames, np.concatenate(gains), self._join("noise"))
 
     @locked_property
     def components(self) -> np.ndarray:
         """(T,) connected component of each frame; see `FlowGraph.find_components`."""
         threshold = LOW_CONTRAST_FRACTION * np.median(self._contrast)
-        return self.flow_graph.find_components(self._contrast < threshold)
+        return self.flow_graph.find_components(self._breaks, self._contrast < threshold)
 
     def are_connected(self, starts: np.ndarray, times: np.ndarray) -> np.ndarray:
         """Return an (N, M) mask of the times (M,) that reliable flow connects to starts (N,)."""
@@ -109,10 +142,27 @@ class SceneAnalysis:
         """(h, w) mask of static overlays: letterbox bars, borders and logos."""
         if "detect_overlays" in self.store.meta("flow").get("skipped_repairs", ()):
             return np.zeros(self.store.size, bool)
+        if self.store.spans:
+            return np.all([summary.overlay for summary in self._summaries], 0)
         return find_overlay(RestTest(self.store.frames))
 
     @locked_property
     def _contrast(self) -> np.ndarray:
         """(T,) largest standard deviation of a channel of each frame, in gray levels."""
+        if self.store.spans:
+            return self._join("contrast")
         samples = (frame[::CONTRAST_STRIDE_PX, ::CONTRAST_STRIDE_PX] for frame in self.store.frames)
         return np.array([colors.std(axis=(0, 1)).max() for colors in samples])
+
+    @locked_property
+    def _breaks(self) -> np.ndarray:
+        return self._join("breaks") > 0 if self.store.spans else self.flow_graph.find_breaks()
+
+    @locked_property
+    def _summaries(self) -> list[_Summary]:
+        return list(map(summarize_span, self.store.spans.values()))
+
+    def _join(self, name: str) -> np.ndarray:
+        """Return an array (T,) of the summaries."""
+        first, *others = (getattr(summary, name) for summary in self._summaries)
+        return np.concatenate([first, *(values[1:] for values in others)])

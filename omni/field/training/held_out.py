@@ -53,14 +53,14 @@ def evaluate_held_out(reader: FieldReader, tracks: LongTracks) -> dict[str, floa
     }
 
 
-def read_held_out_errors(checkpoint: Path, key: str) -> list[dict[str, float]]:
+def read_held_out_errors(checkpoint: Path) -> list[dict[str, float]]:
     """Return the last evaluation of each window that has one, with the index as `window`.
 
     That of a finished window includes the frames between its key frames. `trend` is the latest
     growth of `within_3px` per step, or 0 if the median error has not fallen with it.
     """
     errors = []
-    for state in read_windows(checkpoint, key):
+    for state in read_windows(checkpoint):
         if state and state["history"]:
             latest = state["history"][-1] | state.get("held_out", {})
             metrics = {name: value for name, value in latest.items() if name != "step"}

@@ -70,6 +70,7 @@ class Trainer(TrainingLoop[RaySampler]):
         key: str,
         windows: Sequence[range] = (),
         key_frames: Sequence[int] = (),
+        follows: str = "",
     ):
         self.store = store
         self.config = config
@@ -90,6 +91,7 @@ class Trainer(TrainingLoop[RaySampler]):
             "windows": [[span.start, span.stop] for span in windows],
             "window": window,
             "key_frames": list(key_frames),
+            **({"follows": follows} if follows else {}),
         }
         run_folder = path.parent if window == 0 else path.parents[1]  # see `window_path`
         checkpoint = CheckpointFile(path, header, run_folder)

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
-from itertools import compress
+from itertools import chain, compress
 from pathlib import Path
 
 import cv2
@@ -42,10 +42,11 @@ from omni.io.video.selection import (
     select_by_number,
     select_by_position,
 )
-from omni.runtime.hashing import digest_file, digest_path
+from omni.runtime.hashing import digest, digest_file, digest_path
 from omni.runtime.threads import map_in_order
 
 __all__ = [
+    "LEAD_FRAMES",
     "VideoSource",
     "check_size",
     "open_video",
@@ -53,6 +54,12 @@ __all__ = [
     "select_region",
 ]
 
+LEAD_FRAMES = 360
+"""Number of first frames by which a video is judged, so that more frames change no earlier one."""
+_LEVEL_CHECK_FRAMES = 240
+"""Spacing of the later frames that are checked for values far beyond the levels."""
+_MAX_LEVEL_EXCESS = 0.25
+"""Part of the range of values by which they may exceed it, as when a lamp is switched on."""
 _LINEAR_SUFFIXES = {".exr", ".hdr"}
 """Formats that store linear light by convention."""
 _LEVEL_SAMPLE_FRAMES = 16
@@ -306,10 +313,51 @@ class VideoSource:
             media = open_media(self.path, 0)
         return replace(self, media=media if self.is_cropped else media.keep_border())
 
+    def excerpt(self, indices: range) -> VideoSource:
+        """Return some consecutive frames, with a fingerprint that does not depend on the others."""
+        frames = self.frames[indices.start : indices.stop]
+        media = self.media
+        files = {plane.path for plane in media.planes[frames.start : frames.stop]} or media.files
+        if media.is_sequence:
+            files = [media.files[position] for position in frames]
+        paths = {path.absolute() for path in files}
+        versions = tuple(version for version in self.versions if version.path in paths)
+        tones = (
+            self.tone_map and name_conversion(self.tone_map),
+            self.curve and self.curve.to_record(),
+        )
+        fingerprint = digest(
+            [version.digest for version in versions],
+            [frames[0], frames[-1], frames.step, self.size, self.is_cropped],
+            [media.conversion, str(self.levels), *tones],
+        )
+        return replace(self, frames=frames, fingerprint=fingerprint, versions=versions)
+
+    def sample_levels(self, lead: int = LEAD_FRAMES) -> Iterator[np.ndarray]:
+        """Yield native frames that span the values: of the `lead`, and up to any far beyond it."""
+
+        def sample(frames: range) -> Iterator[np.ndarray]:
+            return self.media.read(frames[:: -(-len(frames) // _LEVEL_SAMPLE_FRAMES)])
+
+        end = None
+        if len(self) > lead:
+            known = Levels.estimate(map(self.region(0).crop, sample(self.frames[:lead])), False)
+            low, high = known.black, known.white
+            later = self.frames[lead::_LEVEL_CHECK_FRAMES]
+            reads = [range(t, t + 1) for t in later] if self.is_seekable else [later]
+            for position, image in zip(later, chain(*map(self.media.read, reads)), strict=False):
+                own = Levels.estimate([self.region(0).crop(image)], False)
+                if max(low - own.black, own.white - high) > _MAX_LEVEL_EXCESS * (high - low):
+                    low, high, end = min(low, own.black), max(high, own.white), position
+        if end is None:
+            yield from sample(self.frames[:lead])
+        else:
+            yield from sample(self.frames[: self.frames.index(end)])
+            yield from self.media.read(range(end, end + 1))
+
     def contrast_enhanced(self) -> VideoSource:
         """Return a copy with the `ToneCurve` in which its processed region is best tracked."""
-        samples = self.media.read(self.frames[:: -(-len(self.frames) // _LEVEL_SAMPLE_FRAMES)])
-        crops = map(self.region(0).crop, samples)
+        crops = map(self.region(0).crop, self.sample_levels())
         curve = ToneCurve.estimate(map(self._map_tones, crops), self.levels)
         if not curve.is_identity:
             _log.info("%s is dark or low in contrast: enhancing it for tracking", self.path.name)
@@ -384,19 +432,24 @@ def _find_earlier_reading(
 ) -> VideoSource | None:
     """Return the input as an earlier release read it, if that gives the `fingerprint` of a run."""
     with suppress(OmniError, OSError):
-        if fingerprint and (earlier := open_media_as_before(path, media)):
+        if fingerprint and (earlier := open_media_as_before(path, media) or media):
             readings = _list_readings(_select_data(earlier, data), data.colorspace)
             return next((other for other in readings if other.fingerprint == fingerprint), None)
     return None
 
 
 def select_frames(
-    media: Media, frames: range, colorspace: str = "auto", maps_tones: bool = True
+    media: Media,
+    frames: range,
+    colorspace: str = "auto",
+    maps_tones: bool = True,
+    lead: int = LEAD_FRAMES,
 ) -> VideoSource:
     """Return the frames at some positions of an open input.
 
     With the `colorspace` `auto`, only EXR and HDR files are linear, and HDR and wide-gamut video is
-    converted to sRGB. Without `maps_tones`, its signal is shown as it is.
+    converted to sRGB. Without `maps_tones`, its signal is shown as it is. The levels follow
+    the first `lead` frames.
 
     Raises:
         OmniError: The frames are unreadable, differ in size, or have an unsupported color matrix.
@@ -410,7 +463,7 @@ def select_frames(
         source = _extend_fingerprint(source, media.conversion)
     if maps_tones and colorspace == "auto" and (tone_map := choose_tone_map(media, frames[0])):
         return _extend_fingerprint(replace(source, tone_map=tone_map), name_conversion(tone_map))
-    levels = _estimate_levels(source, colorspace)
+    levels = _estimate_levels(source, colorspace, lead)
     if levels is None:
         return source
     _log.info("%s: %s", media.path.name, levels)
@@ -443,12 +496,13 @@ def select_region(source: VideoSource, region: str) -> VideoSource:
 
 
 def _list_readings(source: VideoSource, colorspace: str) -> Iterator[VideoSource]:
-    """Yield a video, then also without its clean aperture, then also without its tone mapping."""
-    yield source
+    """Yield a video with the levels of all its frames, then without its aperture or tone map too."""
+    select = partial(select_frames, frames=source.frames, colorspace=colorspace, lead=len(source))
+    yield select(source.media) if source.levels and len(source) > LEAD_FRAMES else source
     if source.is_cropped:
-        yield select_frames(source.media.keep_border(), source.frames, colorspace)
+        yield select(source.media.keep_border())
     if source.tone_map:
-        yield select_frames(source.media.keep_border(), source.frames, colorspace, maps_tones=False)
+        yield select(source.media.keep_border(), maps_tones=False)
 
 
 def check_size(description: str, size: tuple[int, ...], expected: tuple[int, int]) -> None:
@@ -481,14 +535,14 @@ def _compute_fingerprint(media: Media, frames: range) -> tuple[str, tuple[_FileV
     if media.is_sequence:
         files = [media.files[position] for position in frames]
         names = tuple(file.name for file in files)
-    digest = hashlib.sha256(repr((frames, names)).encode())
+    checksum = hashlib.sha256(repr((frames, names)).encode())
     versions = tuple(map(_FileVersion, files))
     for version in versions:
-        digest.update(bytes.fromhex(version.digest))
-    return digest.hexdigest()[:16], versions
+        checksum.update(bytes.fromhex(version.digest))
+    return checksum.hexdigest()[:16], versions
 
 
-def _estimate_levels(source: VideoSource, colorspace: str) -> Levels | None:
+def _estimate_levels(source: VideoSource, colorspace: str, lead: int) -> Levels | None:
     """Estimate the black and white levels of a high-bit-depth clip; None if it needs none."""
     media = source.media
     frames = source.frames
@@ -500,4 +554,4 @@ def _estimate_levels(source: VideoSource, colorspace: str) -> Levels | None:
     first_file = media.files[frames[0] if media.is_sequence else 0]
     is_linear_format = first_file.suffix.lower() in _LINEAR_SUFFIXES
     linear = colorspace == "linear" or (colorspace == "auto" and is_linear_format)
-    return Levels.estimate(media.read(frames[:: -(-len(frames) // _LEVEL_SAMPLE_FRAMES)]), linear)
+    return Levels.estimate(source.sample_levels(lead), linear)

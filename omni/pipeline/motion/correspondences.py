@@ -4,11 +4,12 @@ The fit learns from these tracks, and every query is interpolated between them.
 """
 
 import logging
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from functools import lru_cache, partial
 from itertools import groupby
+from typing import NamedTuple
 
 import numpy as np
 import torch
@@ -43,7 +44,13 @@ from omni.storage.results import WindowResults
 from omni.storage.stage import LONG_TRACKS, MATCHES
 from omni.storage.store import Store
 
-__all__ = ["LongTrackFiles", "assemble_files", "compute_long_tracks", "locate_long_tracks"]
+__all__ = [
+    "LongTrackFiles",
+    "assemble_files",
+    "complete_last_span",
+    "compute_long_tracks",
+    "locate_long_tracks",
+]
 
 log = logging.getLogger(__name__)
 
@@ -51,20 +58,30 @@ CACHED_SEGMENTS = 4
 """Number of finished segments that stay in memory while a shot is tracked."""
 
 
+class _Filling(NamedTuple):
+    """Consecutive `keys` of one shot, whose tracks in some `sources` get the frames between them."""
+
+    keys: range
+    sources: list[int]
+
+
 @dataclass(frozen=True)
 class LongTrackFiles:
-    """The stored long tracks of a video, which need not exist.
+    """The stored long tracks of a video, which need not exist. Dictionaries are by file index.
 
     Attributes:
-        plan: Segments of both passes through the key frames of each shot, which they count.
-        files: The file of each of them, and then that of each of `fillings`.
-        fillings: By the index of its file, the key frames of each part that has the frames between
-            them too. There are none if every frame is a key frame.
+        segments: Those of both passes through the key frames of each shot, which they count.
+        fillings: The parts that have the other frames too, unless all are key frames.
+        shown: The frames of each file that `read` joins.
+        spans: The files of each span of a long video, or else all. None depends on a later one.
+        files: The files.
     """
 
-    plan: Sequence[Segment]
+    segments: dict[int, Segment]
+    fillings: dict[int, _Filling]
+    shown: dict[int, Sequence[int]]
+    spans: list[range]
     files: WindowResults[SegmentTracks]
-    fillings: dict[int, range]
 
     def read(self, span: range) -> LongTracks:
         """Load the tracks that exist in any of some consecutive frames of one shot.
@@ -72,29 +89,32 @@ class LongTrackFiles:
         Raises:
             DamagedError: A file is missing, damaged or out of date.
         """
-        return self._read(self.fillings or range(len(self.plan)), span)
+        return self._read(self.shown, span)
 
-    def read_key_frames(self, span: range) -> LongTracks:
-        """Do the same in the frames of `select_key_frames`."""
-        return self._read(range(len(self.plan)), span)
+    def read_key_frames(self, span: range, indices: Iterable[int] | None = None) -> LongTracks:
+        """Do the same in the frames of `select_key_frames`, with all segments or some."""
+        return self._read({k: self.files.windows[k] for k in indices or self.segments}, span)
 
-    def list_missing(self) -> list[int]:
-        """List the files that are not up to date, or are computed from one that is not."""
-        missing = set(self.files.list_missing())
-        stale: set[int] = set()
-        for index, segment in enumerate(self.plan):
-            if missing.intersection([index, *segment.inputs]):
+    def list_missing(self, indices: Sequence[int] | None = None) -> list[int]:
+        """List the files, among all or some, that are outdated or computed from one that is."""
+        missing = set(self.files.list_missing(indices))
+        for index in range(len(self.files.windows)) if indices is None else indices:
+            segment = self.segments.get(index)
+            if missing.intersection(segment.inputs if segment else self.fillings[index].sources):
                 missing.add(index)
-                stale.update(segment.frames)
-        return sorted(missing.union(k for k, keys in self.fillings.items() if stale & {*keys}))
+        return sorted(missing)
 
-    def _read(self, indices: Iterable[int], span: range) -> LongTracks:
-        tracks = assemble_files(self.files.windows, indices, self._read_tracks, span)
+    def split_passes(self, span: int) -> tuple[list[int], list[int]]:
+        """List the files of a span's forward pass, which the next span needs, and the others."""
+        forward = [
+            k for k in self.spans[span] if k in self.segments and self.segments[k].direction > 0
+        ]
+        return forward, [k for k in self.spans[span] if k not in forward]
+
+    def _read(self, frames: Mapping[int, Sequence[int]], span: range) -> LongTracks:
+        tracks = assemble_files(frames, lambda index: self.files.read(index).tracks, span)
         assert tracks is not None
         return tracks
-
-    def _read_tracks(self, index: int) -> LongTracks:
-        return self.files.read(index).tracks
 
 
 def compute_long_tracks(
@@ -102,7 +122,7 @@ def compute_long_tracks(
 ) -> LongTrackFiles:
     """Complete the long tracks of a preprocessed video, and record the stage in the report.
 
-    Shots are tracked in parallel, on this machine or on a cluster.
+    The shots of a short video are tracked in parallel, on this machine or on a cluster.
 
     Raises:
         Interrupted: A stop signal was received. The finished segments are kept.
@@ -112,63 +132,110 @@ def compute_long_tracks(
     if not (missing := tracks.list_missing()):
         log.info("the long tracks stage is up to date")
         return tracks
-    plan = tracks.plan
     device = choose_device(config.device)
-    segments = [index for index in missing if index < len(plan)]
-    shots = [list(group) for _, group in groupby(segments, lambda index: plan[index].shot[0])]
-    spans = [max((plan[index].span for index in shot), key=len) for shot in shots]
     with lock_run(store.run), record_stage(store.run, LONG_TRACKS.name, tracks.files.key) as record:
         tracks.files.remove_other_windows(missing)
-        if shots:
-            task = partial(_track_shot, tracks, config, shots)
-            pending = range(len(shots))
-            run_windows(task, spans, pending, store, config, device, cluster, store.run, "shots")
-        if fillings := missing[len(segments) :]:
-            _fill_parts(tracks, fillings, store, config)
-        ends = [[s.frames[0], s.frames[-1]] for s in plan if s.direction > 0]
+        for count in range(1, len(store.spans) + 1):
+            complete_last_span(store.shorten(count), config, device)
+        if not store.spans:
+            segments = [tracks.segments[k] for k in missing if k in tracks.segments]
+            if shots := [list(group) for _, group in groupby(segments, lambda s: s.shot[0])]:
+                spans = [max((segment.span for segment in shot), key=len) for shot in shots]
+                task = partial(_track_shot, tracks, config, shots)
+                pending = range(len(shots))
+                run_windows(
+                    task, spans, pending, store, config, device, cluster, store.run, "shots"
+                )
+            _fill_parts(tracks, missing[len(segments) :], store, config)
+        ends = [[s.frames[0], s.frames[-1]] for s in tracks.segments.values() if s.direction > 0]
         record["segments"] = store.key_frames[ends].tolist()
     return tracks
+
+
+def complete_last_span(
+    store: Store, config: Config, device: torch.device, is_forward_only: bool = False
+) -> None:
+    """Compute the missing long tracks of a long video's last span, given those of the others."""
+    tracks = locate_long_tracks(store, config)
+    forward, others = tracks.split_passes(-1)
+    missing = tracks.list_missing(forward if is_forward_only else forward + others)
+    if segments := [tracks.segments[k] for k in missing if k in tracks.segments]:
+        _track_shot(tracks, config, [segments], store, device, 0)
+    _fill_parts(tracks, missing[len(segments) :], store, config)
 
 
 def locate_long_tracks(store: Store, config: Config) -> LongTrackFiles:
     """Return the files of the long tracks, without computing the missing ones."""
     keys = store.key_frames
-    windows = count_in_key_frames(store, plan_windows(store, config))
     shots = store.shots[keys]
-    plan: list[Segment] = []
-    # Another tracker may follow a point through any occlusion.
+    all_windows = count_in_key_frames(store, plan_windows(store, config))
     has_matches = store.keys[MATCHES.name] and config.tracking.imported_tracks
-    margin = max(MARGIN_FRAMES, *map(len, windows)) if has_matches else MARGIN_FRAMES
-    for shot in dict.fromkeys(shots[window.start] for window in windows):
-        own = [window for window in windows if shots[window.start] == shot]
-        # If every shot is a single frame, one window holds them all.
-        frames = np.union1d(np.flatnonzero(shots == shot), own[0]).tolist()
-        plan += plan_segments(frames, own, len(plan), margin)
+    segments: dict[int, Segment] = {}
+    fillings: dict[int, _Filling] = {}
+    shown: dict[int, Sequence[int]] = {}
+    times: list[Sequence[int]] = []
+    spans: list[range] = []
+    file_keys: list[str] = []
+    latest: dict[int, Segment] = {}  # of the forward pass, by shot
+    for frames in store.spans or [range(store.num_frames)]:
+        first, last = keys.searchsorted([frames[0], frames[-1]]).tolist()
+        windows = [window for window in all_windows if first < window[-1] <= last]
+        # Another tracker may follow a point through any occlusion.
+        margin = max([MARGIN_FRAMES, *map(len, windows)]) if has_matches else MARGIN_FRAMES
+        begin = len(times)
+        sources = [segment.index for segment in latest.values()]
+        for shot in dict.fromkeys(shots[window.start] for window in windows):
+            own = [window for window in windows if shots[window.start] == shot]
+            # If every shot is a single frame, one window holds them all.
+            members = np.union1d(np.flatnonzero(shots[: last + 1] == shot), own[0]).tolist()
+            is_long = bool(store.spans) and (shot in latest or shot == shots[last])
+            for segment in plan_segments(
+                members, own, len(times), margin, latest.get(shot), is_long
+            ):
+                segments[segment.index] = segment
+                times.append(segment.frames)
+                if segment.direction > 0:
+                    latest[shot] = segment
+        new = [segments[k] for k in range(begin, len(times))]
+        sources += [segment.index for segment in new]
 
-    frames = [segment.frames for segment in plan]
-    fillings: dict[int, range] = {}
-    for window in windows if len(keys) < store.num_frames else ():
-        previous = fillings.get(len(frames) - 1)  # windows overlap, but parts share only a frame
-        first = max(window.start, previous[-1] if previous else 0)
-        fillings[len(frames)] = range(first, window.stop)
-        frames.append(range(keys[first], keys[window[-1]] + 1))
+        # Windows overlap, but the parts that are filled in share only a frame.
+        parts = []
+        for window in windows:
+            start = max(window.start, parts[-1].keys[-1] if parts else first)
+            parts.append(_Filling(range(start, window.stop), sources))
+        is_filled = last - first < len(frames) - 1
+        parts = parts if is_filled else []
+        for segment in new:
+            real = keys[segment.frames]
+            is_earlier = segment.direction < 0 and segment.frames[-1] <= first
+            if is_earlier and real[-1] - real[0] >= len(real):
+                runs = np.split(segment.frames, np.flatnonzero(np.diff(segment.frames) > 1) + 1)
+                parts += [_Filling(range(run[0], run[-1] + 1), [segment.index]) for run in runs]
+            elif is_earlier or not is_filled:
+                shown[segment.index] = real.tolist()
+        for part in parts:
+            fillings[len(times)] = part
+            shown[len(times)] = range(keys[part.keys[0]], keys[part.keys[-1]] + 1)
+            times.append(shown[len(times)])
+        spans.append(range(begin, len(times)))
+        file_keys += [LONG_TRACKS.key(store.hash_up_to(frames[-1]), config)] * len(spans[-1])
 
     folder = RunPaths(store.run.absolute()).long_tracks
-    key = LONG_TRACKS.key(store.keys, config)
-    files = WindowResults(folder, frames, key, SegmentTracks.from_arrays)
-    return LongTrackFiles(plan, files, fillings)
+    files = WindowResults(folder, times, file_keys, SegmentTracks.from_arrays)
+    return LongTrackFiles(segments, fillings, shown, spans, files)
 
 
 def _track_shot(
     tracks: LongTrackFiles,
     config: Config,
-    shots: Sequence[Sequence[int]],
+    shots: Sequence[Sequence[Segment]],
     store: Store,
     device: torch.device,
     shot: int,
 ) -> None:
-    """Track and save the missing segments of a shot in order, while the next ones are opened."""
-    segments = [tracks.plan[index] for index in shots[shot]]
+    """Track and save some segments of the last span in order, while the next ones are opened."""
+    segments = shots[shot]
     matches = _load_matches(store, config)
     store = select_key_frames(store)
     counts = {segment.index: count_tracks(segment, store.size, config) for segment in segments}
@@ -185,9 +252,17 @@ def _track_shot(
             for opened in prepared:
                 index = opened.segment.index
                 inputs = list(map(read, opened.segment.inputs))
-                history = partial(
-                    assemble_files, tracks.files.windows, range(index), lambda k: read(k).tracks
-                )
+                # Other backward passes may be running meanwhile.
+                earlier = {
+                    k: other.frames
+                    for k, other in tracks.segments.items()
+                    if k < index
+                    and (
+                        other.direction > 0
+                        or (k in tracks.spans[-1] and opened.segment.direction < 0)
+                    )
+                }
+                history = partial(assemble_files, earlier, lambda k: read(k).tracks)
                 tracks.files.write(index, track_segment(opened, store, inputs, history).to_arrays())
                 store.release()
                 advance[index](counts[index])
@@ -197,15 +272,16 @@ def _fill_parts(
     tracks: LongTrackFiles, indices: Sequence[int], store: Store, config: Config
 ) -> None:
     """Compute and save some of `LongTrackFiles.fillings`."""
+    if not indices:
+        return
     scene = SceneAnalysis(store)
     matches = _load_matches(store, config)
     spans = tracks.files.windows
     with progress_bar("filling in", sum(len(spans[k]) for k in indices), unit="frames") as bar:
         for index in indices:
-            keys = tracks.fillings[index]
-            filled = fill_tracks(
-                tracks.read_key_frames(keys), store.key_frames[keys], scene, matches
-            )
+            keys, sources = tracks.fillings[index]
+            known = tracks.read_key_frames(keys, sources)
+            filled = fill_tracks(known, store.key_frames[keys], scene, matches)
             tracks.files.write(index, SegmentTracks.from_tracks(filled, spans[index]).to_arrays())
             bar.update(len(spans[index]))
 
@@ -216,14 +292,13 @@ def _load_matches(store: Store, config: Config) -> Tracks | None:
 
 
 def assemble_files(
-    spans: Sequence[Sequence[int]],
-    indices: Iterable[int],
+    spans: Mapping[int, Sequence[int]],
     read: Callable[[int], LongTracks],
     frames: Sequence[int],
 ) -> LongTracks | None:
-    """Join the tracks that some files have in ascending frames; None if their spans have none."""
+    """Join the tracks in ascending frames, given the frames of some files; None without any."""
     parts = []
-    for index in indices:
+    for index in spans:
         if spans[index][-1] < frames[0] or spans[index][0] > frames[-1]:
             continue
         _, own, columns = np.intersect1d(spans[index], frames, return_indices=True)

@@ -4,6 +4,7 @@ import logging
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
@@ -16,12 +17,18 @@ from omni.correspondences.flow.graph import FlowGraph
 from omni.correspondences.supervision import build_supervision
 from omni.errors import OmniError
 from omni.field.filling import FILLED_BUFFERS, fill_field
-from omni.field.loading import is_fit_finished, read_window, warm_start_path, window_path
+from omni.field.loading import (
+    is_fit_finished,
+    read_window,
+    read_windows,
+    warm_start_path,
+    window_path,
+)
 from omni.field.reader import FieldReader
 from omni.field.training.held_out import evaluate_held_out, read_held_out_errors
 from omni.field.training.loop import MAX_ROLLBACKS
 from omni.field.training.trainer import Trainer
-from omni.pipeline.motion.correspondences import LongTrackFiles
+from omni.pipeline.motion.correspondences import LongTrackFiles, locate_long_tracks
 from omni.pipeline.motion.fit_key import hash_fit
 from omni.pipeline.motion.workers import run_windows
 from omni.preprocess.windows import count_in_key_frames, plan_windows
@@ -37,7 +44,7 @@ from omni.storage.window import select_window
 from omni.viz.summaries import Summaries
 from omni.viz.tensorboard_log import remove_event_files
 
-__all__ = ["Fit", "fit_field"]
+__all__ = ["Fit", "fit_field", "fit_last_span", "plan_last_span"]
 
 log = logging.getLogger(__name__)
 
@@ -71,7 +78,28 @@ def fit_field(
     device = choose_device(config.device)
     with lock_run(store.run), record_stage(store.run, FIT.name, key) as record:
         reset_timing(store.run, QUALITY.name)  # It describes the previous fit.
-        record.update(fit.run(store, device, cluster))
+        for count in range(1, len(store.spans) + 1):
+            fit_last_span(store.shorten(count), config, device, logs_images)
+        record.update(fit.conclude() if store.spans else fit.run(store, device, cluster))
+
+
+def plan_last_span(store: Store, config: Config, logs_images: bool = True) -> tuple[Fit, list[int]]:
+    """Return the fit of a long video, and the unfinished windows of its last span."""
+    checkpoint = RunPaths(store.run.absolute()).checkpoint
+    windows = plan_windows(store, config)
+    count = len(store.spans)
+    follows = hash_fit(store.shorten(count - 1), config) if count > 1 else ""
+    tracks = locate_long_tracks(store, config)
+    fit = Fit(config, checkpoint, windows, tracks, hash_fit(store, config), logs_images, follows)
+    own = (k for k, window in enumerate(windows) if window[-1] > [*store.spans][-1].start)
+    return fit, [k for k in own if fit._read_step(k) is not None]
+
+
+def fit_last_span(store: Store, config: Config, device: torch.device, logs_images: bool) -> None:
+    """Train the unfinished windows of a long video's last span."""
+    fit, pending = plan_last_span(store, config, logs_images)
+    for index in pending:
+        fit._train_window(store, device, index)
 
 
 @dataclass(frozen=True)
@@ -85,6 +113,7 @@ class Fit:
         long_tracks: Stored long tracks of the video.
         key: Key of the fit.
         logs_images: Whether TensorBoard gets images of the field.
+        follows: Key of the fit without the last span of a long video.
     """
 
     config: Config
@@ -93,6 +122,7 @@ class Fit:
     long_tracks: LongTrackFiles
     key: str
     logs_images: bool = True
+    follows: str = ""
 
     def make_trainer(self, store: Store, device: torch.device, index: int = 0) -> Trainer:
         """Read the long tracks of a window, and initialize its field unless it is saved.
@@ -110,7 +140,15 @@ class Fit:
         if index:
             make_folder(path.parent)
         trainer = Trainer(
-            window, config, path, device, supervision, self.key, self.windows, keys.tolist()
+            window,
+            config,
+            path,
+            device,
+            supervision,
+            self.key,
+            self.windows,
+            keys.tolist(),
+            self.follows,
         )
         if len(keys) < len(span):
             trainer.fill = partial(self._fill_window, store, keys, supervision.held_out.ids)
@@ -134,7 +172,7 @@ class Fit:
         self._remove_other_windows()
         counted = count_in_key_frames(store, self.windows)
         run_windows(self._train_window, counted, pending, store, config, device, cluster, folder)
-        return self._summarize()
+        return self.conclude()
 
     def _fill_window(
         self, store: Store, keys: np.ndarray, held_out_ids: torch.Tensor, reader: FieldReader
@@ -184,14 +222,15 @@ class Fit:
         remove_others(paths.windows, "*.safetensors", [*files, *map(warm_start_path, files)])
         remove_others(paths.tensorboard, "window-*", map(self._get_log_folder, indices))
 
-    def _summarize(self) -> dict[str, Any]:
+    def conclude(self) -> dict[str, Any]:
         """Collect the statistics of the finished windows, and warn about those that diverged."""
+        self._remove_other_windows()
         steps = 0
         rollbacks = 0
         diverged = False
-        for index in range(len(self.windows)):
-            state = read_window(window_path(self.checkpoint, index), self.key, index)
-            if state is None:
+        states = chain(read_windows(self.checkpoint), [None])
+        for index, state in zip(range(len(self.windows)), states, strict=False):
+            if state is None or (index == len(self.windows) - 1 and state["key"] != self.key):
                 raise OmniError(
                     f"{window_path(self.checkpoint, index)} was not written: check that all nodes "
                     "share the run folder, then run the same command again"
@@ -205,7 +244,7 @@ class Fit:
         return {
             "steps": steps,
             "windows": [[span[0], span[-1]] for span in self.windows],
-            "held_out": read_held_out_errors(self.checkpoint, self.key),
+            "held_out": read_held_out_errors(self.checkpoint),
             "rollbacks": rollbacks,
             "diverged": diverged,
         }

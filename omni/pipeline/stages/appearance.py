@@ -9,6 +9,7 @@ from functools import partial
 from typing import NamedTuple
 
 import numpy as np
+import torch
 from tqdm import tqdm
 
 from omni.correspondences.appearance.examples import choose_excerpts, track_examples
@@ -28,7 +29,9 @@ from omni.storage.codec import encode_descriptors
 from omni.storage.effort import Need
 from omni.storage.key_frames import select_key_frames
 from omni.storage.partial import PartialStage
+from omni.storage.results import ArrayFile
 from omni.storage.stage import APPEARANCE
+from omni.storage.store import Store
 
 __all__ = ["plan_appearance"]
 
@@ -67,8 +70,12 @@ def plan_appearance(job: Job, keys: Keys) -> Task:
     else:
         count = len(estimate_key_frames(job, keys)) // config.descriptors.stride
 
+    # Descriptors must be comparable, so the first span that needs a metric learns it for all.
+    teacher = job.find_earliest(APPEARANCE)
+
     def hash_appearance(network: str) -> str:
-        return APPEARANCE.key(keys, config, network, published_name("resnet18"))
+        inherited = [teacher.keys["appearance"]] if teacher else []
+        return APPEARANCE.key(keys, config, network, published_name("resnet18"), *inherited)
 
     stored = store.meta("appearance").get("network", "") if store.has("appearance") else ""
     is_new = not store.has("appearance", hash_appearance(stored))
@@ -101,6 +108,8 @@ def _load_excerpts(job: Job, chosen: list[int], dinov2: Weights, resnet: Weights
     store = job.store
     backbone = Backbone(dinov2, resnet, job.device)
     described = store.key_frames.searchsorted(_choose_frames(job, chosen))
+    if job.find_earliest(APPEARANCE):
+        return _Excerpts(backbone, dinov2.name, [], {})
     keys = choose_excerpts(described, select_key_frames(store).shots)
     frames = store.key_frames[np.concatenate(keys)].tolist()
     extracted = _extract_features(job, backbone, frames)
@@ -126,10 +135,18 @@ def _write_appearance(
     job.memo.forget(_Excerpts)
     store = job.store
     key_store = select_key_frames(store)
-    metric = Metric.fit(
-        (track_examples(key_store, keys), [known[t] for t in store.key_frames[keys]])
-        for keys in excerpts
-    )
+    if teacher := job.find_earliest(APPEARANCE):
+        arrays = _locate_metric(teacher, teacher.keys["appearance"]).load()
+        metric = Metric(*(torch.from_numpy(arrays[name]) for name in Metric._fields))
+    else:
+        metric = Metric.fit(
+            (track_examples(key_store, keys), [known[t] for t in store.key_frames[keys]])
+            for keys in excerpts
+        )
+        if store.owner:
+            file = _locate_metric(store, stage.key)
+            file.save({name: values.numpy() for name, values in metric._asdict().items()})
+            stage.attachments.append(file.path)
 
     def describe(features: Features) -> np.ndarray:
         return encode_descriptors(metric.describe(features).cpu().numpy())
@@ -150,6 +167,10 @@ def _write_appearance(
     with closing(_extract_features(job, backbone, others)) as extracted:
         write(others, extracted)
     stage.meta.update(network=network, frames=frames)
+
+
+def _locate_metric(store: Store, key: str) -> ArrayFile:
+    return ArrayFile(store.folder / "appearance.metric.npz", key)
 
 
 def _extract_features(job: Job, backbone: Backbone, frames: Sequence[int]) -> Generator[Features]:

@@ -29,7 +29,7 @@ from omni.storage.key_frames import select_key_frames
 from omni.storage.partial import PartialStage
 from omni.storage.stage import EVIDENCE
 
-__all__ = ["plan_chained", "plan_consistency"]
+__all__ = ["plan_chained", "plan_consistency", "write_chained", "write_consistency"]
 
 _GPU_BATCH_PIXELS = 1 << 22
 """Total area of the frame pairs that a GPU checks at once, with about 100 bytes per pixel."""
@@ -44,12 +44,11 @@ def plan_consistency(job: Job, keys: Keys) -> Task:
     descriptors = keys["descriptors"] if job.config.flow.appearance_threshold else ""
     key = EVIDENCE.key(keys, job.config, sigma, descriptors)
     offsets = list_pair_offsets(job, keys)
-    return Task(
-        StoreArray((offsets[-1],), np.uint8, offsets), partial(_write_consistency, job), key
-    )
+    return Task(StoreArray((offsets[-1],), np.uint8, offsets), partial(write_consistency, job), key)
 
 
-def _write_consistency(job: Job, stage: PartialStage, bar: tqdm) -> None:
+def write_consistency(job: Job, stage: PartialStage, bar: tqdm) -> None:
+    """Fill the stage `evidence`."""
     pairs = job.store.pairs
     flow = job.store.flow
     masks = job.store.masks
@@ -96,10 +95,11 @@ def plan_chained(job: Job, keys: Keys) -> Task:
     if not job.config.flow.chain:
         return SKIPPED
     offsets = list_pair_offsets(job, keys)
-    return Task(StoreArray((offsets[-1], 2), np.int16, offsets), partial(_write_chained, job))
+    return Task(StoreArray((offsets[-1], 2), np.int16, offsets), partial(write_chained, job))
 
 
-def _write_chained(job: Job, stage: PartialStage, bar: tqdm) -> None:
+def write_chained(job: Job, stage: PartialStage, bar: tqdm) -> None:
+    """Fill the stage `chained`."""
     store = select_key_frames(job.store)
     output = PairMaps(stage.arrays["chained"], store.pairs, job.size)
     replacer = FlowReplacer(store, job.config.flow, output, torch.device(job.device))

@@ -25,7 +25,7 @@ from omni.storage.recipe import Stage
 from omni.storage.stage import EVIDENCE
 from omni.storage.store import Store
 
-__all__ = ["plan_cutout_flow"]
+__all__ = ["compute_cutouts", "plan_cutout_flow"]
 
 log = logging.getLogger(__name__)
 
@@ -53,20 +53,28 @@ def _write_cutouts(job: Job, key: str) -> None:
     planned = plan_cutouts(select_key_frames(store), job.config.objects.cutouts)
     planned = [replace(cutout, frames=store.key_frames[cutout.frames]) for cutout in planned]
     cutouts = {hash_cutout(cutout, store): cutout for cutout in planned}
+    compute_cutouts(job, cutouts, store.file("cutouts"))
+    store.record_cutouts(key, cutouts)
+
+
+def compute_cutouts(job: Job, cutouts: dict[str, Cutout], folder: Path) -> None:
+    """Complete the store of each cutout in the subfolder with its name."""
+    store = job.store
     side = choose_cutout_side(store.size)
     for number, (name, cutout) in enumerate(cutouts.items(), 1):
         log.info("cutout %d of %d: object %d", number, len(cutouts), cutout.label)
         render = make_cutout_renderer(cutout, store)
         video = job.enhanced_source.derive(cutout.frames, (side, side), render, name)
-        complete_store(Plan(_make_job(job, video, store.file("cutouts") / name)))
-    store.record_cutouts(key, cutouts)
+        complete_store(Plan(_make_job(job, video, folder / name)))
 
 
 def _make_job(parent: Job, video: VideoSource, folder: Path) -> Job:
     """Return the job of a cutout, which needs only its frames and their checked flow."""
     data = DataConfig(resolution=0, remove_fixed_pattern=False)
     config = keep_only_flow(replace(parent.config, data=data), resolution=0)
-    job = replace(parent, video=video, store=Store.create(folder), config=config, parent=parent)
+    stages = list_stages_up_to(EVIDENCE)
+    shared = {k: getattr(parent, k) for k in ("progress", "cluster", "flow_provider", "memo")}
+    job = Job(video, Store.create(folder), config, stages, parent=parent, **shared)
     if parent.cluster and parent.cluster.queued:  # a cutout is too little work to wait in a queue
         job = replace(job, cluster=None, flow_provider="")
-    return replace(job, stages=list_stages_up_to(EVIDENCE), labels={}, command=None)
+    return job

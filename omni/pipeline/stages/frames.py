@@ -3,12 +3,14 @@
 import logging
 import zlib
 from functools import partial
+from typing import Any
 
 import numpy as np
 from tqdm import tqdm
 
 from omni.geometry.labels import resize_nearest
 from omni.io.calibration import serialize_calibration
+from omni.io.video.source import VideoSource
 from omni.io.video.stored_raster import add_aperture_rounding
 from omni.pipeline.arrays import StoreArray
 from omni.pipeline.inputs import hash_frames
@@ -25,7 +27,7 @@ from omni.storage.stage import MASKS
 from omni.storage.store import UNKNOWN_LABEL
 from omni.tracking.edits.frames import identify_video
 
-__all__ = ["plan_frames", "plan_masks"]
+__all__ = ["describe_video", "plan_frames", "plan_masks"]
 
 log = logging.getLogger(__name__)
 
@@ -34,9 +36,11 @@ def plan_frames(job: Job, keys: Keys) -> Task:
     """Plan to decode, resize and store the frames, and to find the cuts and jumps between them."""
     shape = job.source.num_frames, *job.size, 3
     key = hash_frames(job.source, job.config)
-    return Task(
-        StoreArray(shape), partial(_write_frames, job), key, finish=partial(_record_video, job)
-    )
+
+    def finish() -> None:
+        job.update_manifest(video=describe_video(job.source))
+
+    return Task(StoreArray(shape), partial(_write_frames, job), key, finish=finish)
 
 
 def _write_frames(job: Job, stage: PartialStage, bar: tqdm) -> None:
@@ -51,34 +55,43 @@ def _write_frames(job: Job, stage: PartialStage, bar: tqdm) -> None:
         stage.meta["curve"] = curve.to_record()
     stage.meta["fixed_layer"] = job.removes_layer
     if job.removes_layer:
-        stage.meta["two_layers"] = leaves_residue(job.with_contrast, job.store.folder)
+        stage.meta["two_layers"] = leaves_residue(*job.layer_inputs)
         log.info("removing a layer that is fixed in the image")
-        write_fence(job.store, stage.key, job.with_contrast)
+        write_fence(job.store, stage.key, job.layer_inputs[0])
     else:
         stage.meta["two_layers"] = job.layers is not Layers.ONE
     # A cutout moves with its object.
-    cuts, jumps = ([], []) if job.parent else find_discontinuities(frames)
+    cuts, jumps = ([], []) if job.parent else _find_discontinuities(job, frames)
     stage.meta.update(jumps=jumps, cuts=cuts, shots=assign_shot_ids(frames, cuts))
     stage.meta["may_dissolve"] = not job.parent and may_dissolve(frames)
 
 
-def _record_video(job: Job) -> None:
-    """Describe the video in the manifest. Its frame rate can change without its frames."""
-    source = job.source
-    damaged = np.flatnonzero(source.damaged_frames).tolist()
-    job.update_manifest(
-        video={
-            "size": list(source.size),
-            **({"region": list(source.crop)} if source.crop else {}),
-            "num_frames": source.num_frames,
-            **({"damaged": damaged} if damaged else {}),
-            **serialize_timeline(source.timeline),
-            **serialize_raster(add_aperture_rounding(source.raster, source.path)),
-            # A cutout, which is rendered, has no files.
-            **({"identity": identify_video(source)} if source.media.files else {}),
-            **serialize_calibration(source),
-        }
+def _find_discontinuities(job: Job, frames: np.ndarray) -> tuple[list[int], list[list[int]]]:
+    before, after = job.read_margins()
+    cuts, jumps = find_discontinuities(
+        np.array([*before, *frames, *after]) if before or after else frames
     )
+    own = range(len(before), len(before) + len(frames))
+    return (
+        [t - own.start for t in cuts if t in own[1:]],
+        [[t - own.start for t in jump] for jump in jumps if jump[0] in own and jump[1] in own],
+    )
+
+
+def describe_video(source: VideoSource) -> dict[str, Any]:
+    """Return the manifest's entry `video`. The frame rate can change without the frames."""
+    damaged = np.flatnonzero(source.damaged_frames).tolist()
+    return {
+        "size": list(source.size),
+        **({"region": list(source.crop)} if source.crop else {}),
+        "num_frames": source.num_frames,
+        **({"damaged": damaged} if damaged else {}),
+        **serialize_timeline(source.timeline),
+        **serialize_raster(add_aperture_rounding(source.raster, source.path)),
+        # A cutout, which is rendered, has no files.
+        **({"identity": identify_video(source)} if source.media.files else {}),
+        **serialize_calibration(source),
+    }
 
 
 def plan_masks(job: Job, keys: Keys) -> Task:

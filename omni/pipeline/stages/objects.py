@@ -35,7 +35,8 @@ def plan_surfaces(job: Job, keys: Keys) -> Task:
         return Task(StoreArray(), key=key, prepare=prepare)
 
     def write(stage: PartialStage, bar: tqdm) -> None:
-        write_surface_labels(job.store, _get_segmenter(job, keys, weights), stage, bar)
+        earlier = job.neighbor if job.neighbor and job.neighbor.keys["surfaces"] else None
+        write_surface_labels(job.store, _get_segmenter(job, keys, weights), stage, bar, earlier)
 
     return Task(StoreArray((job.source.num_frames, *job.size)), write, key, prepare)
 
@@ -48,7 +49,10 @@ def plan_objects(job: Job, keys: Keys) -> Task:
 
     def write(stage: PartialStage, bar: tqdm) -> None:
         segmenter = _get_segmenter(job, keys, weights) if weights else None
-        write_object_labels(job.store, segmenter, job.config.objects.limit, stage, bar)
+        limit = job.config.objects.limit
+        write_object_labels(
+            job.store, segmenter, limit, stage, bar, False, job.neighbor, job.is_backward
+        )
         stage.meta["count"] = len(list_objects(stage.arrays["objects"]))
         if keys["masks"] or not keys["effort"]:
             kind = "selected" if keys["masks"] else "moving"
@@ -90,7 +94,12 @@ def _encode_frames(job: Job, keys: Keys, weights: Weights) -> None:
 def _hash_surfaces(job: Job, keys: Keys) -> str:
     if keys["masks"] or not job.config.objects.static_surfaces:
         return ""
-    return SURFACES.key(keys, job.config, published_name("sam2"))
+    return SURFACES.key(keys, job.config, *_list_arguments(job, "surfaces"))
+
+
+def _list_arguments(job: Job, stage: str) -> list[str]:
+    """List the network, and the key of the stage in the span that this one continues."""
+    return [published_name("sam2"), *([job.neighbor.keys[stage]] if job.neighbor else [])]
 
 
 def _plan_segmentation(job: Job, keys: Keys) -> tuple[str, Weights | None]:
@@ -101,7 +110,7 @@ def _plan_segmentation(job: Job, keys: Keys) -> tuple[str, Weights | None]:
         return "", None
     surfaces = _hash_surfaces(job, keys)
     stage = GIVEN_OBJECTS if keys["masks"] else OBJECTS
-    key = stage.key({**keys, "surfaces": surfaces}, job.config, published_name("sam2"))
+    key = stage.key({**keys, "surfaces": surfaces}, job.config, *_list_arguments(job, "objects"))
     is_finished = store.has("objects", key) and (not surfaces or store.has("surfaces", surfaces))
     if is_finished or (keys["masks"] and job.once(_has_complete_masks, job)):
         return key, None

@@ -27,6 +27,8 @@ class _LongTracks(Result):
     def inspect(self, job: Job, stage: Stage, key: str) -> Stored:
         if (stored := read_first_key(job.paths.long_tracks)) is None:
             return Stored()
+        if job.store.spans and stored == stage.key(job.store.hash_up_to(0), job.config):
+            stored = stage.key(job.store.keys, job.config)  # which the last file should have
         if stored != key:
             return Stored(stored or UNKNOWN_KEY, is_finished=bool(stored))
         is_listed = stage.key(job.store.keys, job.config) == key and job.store.has("evidence")
@@ -59,6 +61,8 @@ class _Fit(Result):
             return Stored(UNKNOWN_KEY if has_begun else "")
         with suppress(OmniError):
             state = load_checkpoint(paths.checkpoint)
+            if job.store.spans and is_fit_finished(paths.checkpoint, key):
+                return Stored(key, is_finished=True)
             if state["key"] != key:
                 return Stored(state["key"], state["finished"])
             return Stored(key, FIT not in job.stages or is_fit_finished(paths.checkpoint, key))

@@ -1,0 +1,1 @@
+"""Process a long video span by span; `omni.storage.spans` has the layout."""

@@ -1,0 +1,130 @@
+"""Keep a long video's run within its disk budget, and compute again what that has deleted."""
+
+import logging
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+
+import numpy as np
+
+from omni.errors import OmniError
+from omni.io.images.tone_curve import ToneCurve
+from omni.pipeline.saved_request import read_request
+from omni.pipeline.spans.job import Recording, SpanJob
+from omni.pipeline.spans.seams import compute_pairs, write_seam
+from omni.pipeline.stages.cutouts import compute_cutouts
+from omni.pipeline.videos import open_selected_video
+from omni.runtime.files import atomic_path, remove
+from omni.runtime.files import replace as rename
+from omni.runtime.threads import as_task
+from omni.storage.layout import RunPaths
+from omni.storage.lock import wait_for_turn
+from omni.storage.packing import write_items
+from omni.storage.settings import inference_device, resolve_settings
+from omni.storage.spans import parse_span, plan_spans
+from omni.storage.store import EVICTABLE, PAIR_STAGES, Store
+
+__all__ = ["evict", "measure_folder", "restore"]
+
+log = logging.getLogger(__name__)
+
+SPANS_IN_USE = 3
+"""Number of the newest files of each stage that stay while work is under way."""
+
+
+def measure_folder(folder: Path) -> int:
+    """Add up the sizes of the files in a folder, which may be changing."""
+    total = 0
+    for parent, _, names in os.walk(folder):
+        for name in names:
+            with suppress(OSError):
+                total += os.lstat(os.path.join(parent, name)).st_size
+    return total
+
+
+def evict(folder: Path, budget_gb: float, in_use: int = SPANS_IN_USE) -> int:
+    """Delete `EVICTABLE` files, the oldest first, and return the bytes that remain over budget."""
+    spans = RunPaths(folder).spans
+    if not budget_gb or spans.is_symlink():
+        return 0
+    excess = measure_folder(folder) - round(1e9 * budget_gb)
+    for stages in EVICTABLE:
+        found = []
+        for store in spans.glob("*/store") if excess > 0 else ():
+            with suppress(OSError):  # another process is doing the same
+                if paths := _list_packed(store, stages):
+                    found.append((paths[0].stat().st_mtime, paths))
+        for _, paths in sorted(found, reverse=True)[in_use:][::-1]:
+            for path in paths if excess > 0 else ():
+                with suppress(OSError):
+                    size = measure_folder(path) if path.is_dir() else path.stat().st_size
+                    rename(path, doomed := path.with_name(f".{path.name}.evicted"))
+                    remove(doomed)  # a part of a folder would pass for damaged
+                    excess -= size
+    return max(0, excess)
+
+
+def _list_packed(store: Path, stages: tuple[str, ...]) -> list[Path]:
+    """List the files of some stages in the store of a span, unless that is still being written."""
+    if store.resolve() != store.parents[1].resolve() / store.parent.name / store.name:
+        return []  # a link may lead to files that are not the run's
+    if any(store.glob("*.npy")):
+        return []
+    return [path for name in stages for path in (*store.glob(f"{name}.*.pack"), *store.glob(name))]
+
+
+def restore(store: Store, stage: str, is_restored: Callable[[], bool]) -> None:
+    """Write the missing or damaged files of a span's stage again. Its manifest stays as it is.
+
+    Raises:
+        OmniError: The video is missing, or the run is not writable.
+    """
+    folder = store.owner
+    assert folder is not None
+    # Each of them may wait for a turn at an earlier one.
+    rank = next(k for k, stages in enumerate(EVICTABLE) if stage in stages)
+    with wait_for_turn(store.folder / f"restoring-{rank}"), as_task():
+        if is_restored():
+            return
+        frames = parse_span(store.run.name)
+        log.info("computing the %s of frames %d to %d again", stage, frames[0], frames[-1])
+        job = _make_job(store, folder, frames, stage)
+        if stage == "frames":
+            images = [job.crop_and_resize(image, job.size) for image in job.enhanced_source]
+            write_items(store.locate_packed(stage), images)
+        elif stage == "seam":
+            write_seam(job, store.keys[stage])
+        elif stage == "cutouts":
+            with atomic_path(store.file(stage)) as temporary:
+                compute_cutouts(job, store.list_cutouts(), temporary)
+                for path in temporary.iterdir():
+                    Store(path).pack()
+        else:
+            names = filter(store.keys.get, ("frames", "masks", "descriptors"))
+            arrays = {name: np.asarray(store.read_array(name)) for name in names}
+            meta = store.meta("frames")
+            with compute_pairs(job, arrays, meta, store.key_frames, store.pairs, []) as new:
+                for name in filter(store.keys.get, PAIR_STAGES):
+                    write_items(store.locate_packed(name), new.read_pair_maps(name))
+    evict(folder, job.config.disk_gb)
+
+
+def _make_job(store: Store, folder: Path, frames: range, stage: str) -> SpanJob:
+    """Return the job that has computed a span, as far as its frames and its flow need it."""
+    config = resolve_settings(folder)
+    config = replace(config, device=inference_device(config))
+    remedy = f"its {stage} were deleted to save disk space, so put the video back"
+    meta = store.meta("frames")
+    curve = meta.get("curve") and ToneCurve.from_record(meta["curve"])
+    video = replace(open_selected_video(folder, remedy=remedy), curve=curve)
+    spans = plan_spans(len(video), config.data.span)
+    if frames not in spans:
+        raise OmniError(f"another command has changed the frames of {folder}: open it again")
+    saved = read_request(folder)
+    options = {"flow_provider": saved.flow_provider if saved else ""}
+    recording = Recording(
+        folder, video, config, spans, removes_layer=meta["fixed_layer"], options=options
+    )
+    return replace(recording.make_job(spans.index(frames), (), None, None), store=store)

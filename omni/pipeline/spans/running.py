@@ -1,0 +1,249 @@
+"""Run the tasks of a long video on one pool of processes, and publish each finished span."""
+
+import logging
+import math
+import time
+from collections.abc import Iterator
+from concurrent.futures import FIRST_COMPLETED, Future, wait
+from contextlib import ExitStack, contextmanager
+
+from tqdm import tqdm
+
+from omni.pipeline.motion.correspondences import locate_long_tracks
+from omni.pipeline.motion.workers import estimate_window_memory
+from omni.pipeline.spans.plan import LongPlan
+from omni.pipeline.spans.restoring import evict, measure_folder
+from omni.pipeline.spans.tasks import SpanTask, Work, list_tasks
+from omni.runtime.executor import JobExecutor
+from omni.runtime.files import format_bytes
+from omni.runtime.memory import available_memory
+from omni.runtime.processes import ProcessExecutor, can_start_workers
+from omni.runtime.progress import progress_bar
+from omni.runtime.tasks import POLL_SECONDS, TaskGroup, raise_if_canceled
+from omni.runtime.threads import count_cores
+from omni.storage.lock import read_lock
+from omni.storage.previous import release_results
+from omni.storage.report import record_stage
+from omni.storage.stage import FIT, LONG_TRACKS, MATCHES
+
+__all__ = ["run_spans"]
+
+log = logging.getLogger(__name__)
+
+_REPORTED = {
+    "preprocess": ("flow", "objects", "seam"),
+    "long_tracks": ("forward", "backward"),
+    "fit": ("fit",),
+}
+"""The kinds of tasks behind each stage of the report."""
+
+_QUIET_LOGGERS = "omni.pipeline.stages", "omni.pipeline.motion", "omni.preprocess", "omni.field"
+"""These would repeat themselves in each span, and count its own frames."""
+
+
+def run_spans(plan: LongPlan) -> None:
+    """Complete the preprocessing of a plan that has begun, and its long tracks and fit if possible.
+
+    Raises:
+        Interrupted: A stop signal was received. The running tasks save their state first.
+        OmniError: A task raised it, or its job failed.
+    """
+    job = plan.job
+    folder = job.store.run
+    # Imported tracks are checked against the flow of the whole video first.
+    later = () if MATCHES in job.stages else (LONG_TRACKS, FIT)
+    names = ["preprocess", *(stage.name for stage in later if stage in job.stages)]
+    stages = [stage.name for stage in job.stages]
+    work = Work(plan.recording, stages, plan.video, read_lock(folder), job.inputs.request.previews)
+    if job.removes_layer:
+        job.enhanced_source  # noqa: B018 - stores the pattern for the tasks
+    run = _Run(plan, work, [kind for name in names for kind in _REPORTED[name]])
+    with ExitStack() as stack:
+        written = {
+            "preprocess" if s.is_preprocessing else s.name
+            for s in job.stages
+            if plan.may_have_work(s)
+        }
+        key = FIT.hash_declarations(
+            job.config, job.source.fingerprint
+        )  # times add up until it changes
+        records = {
+            n: stack.enter_context(record_stage(folder, n, key)) for n in names if n in written
+        }
+        try:
+            with _silence(_QUIET_LOGGERS):
+                run.complete()
+        finally:
+            for name, record in records.items():
+                times = [run.seconds[task] for task in run.seconds if task.kind in _REPORTED[name]]
+                record["seconds"], record["cpu_seconds"] = map(
+                    sum, zip((0, 0), *times, strict=True)
+                )
+                record["tasks"] = {
+                    f"{t.kind} {t.index}": round(s, 2)
+                    for t, (s, _) in run.seconds.items()
+                    if t.kind in _REPORTED[name]
+                }
+        store = job.store
+        if "preprocess" in records:
+            records["preprocess"] |= {
+                "num_frames": store.num_frames,
+                "num_key_frames": len(store.key_frames),
+                "pairs": len(store.pairs),
+                "store_bytes": store.count_bytes(),
+            }
+        if "long_tracks" in records:
+            locate_long_tracks(store, job.config).files.remove_other_windows()
+        if "fit" in records:
+            from omni.pipeline.motion.fitting import plan_last_span
+
+            records["fit"] |= plan_last_span(store, job.config)[0].conclude()
+    plan.refresh()
+
+
+class _Run:
+    """The state of the tasks.
+
+    Attributes:
+        seconds: The wall and CPU time of each task that has run.
+    """
+
+    def __init__(self, plan: LongPlan, work: Work, kinds: list[str]):
+        self._job = plan.job
+        self._work = work
+        self._kinds = kinds
+        self._spans = work.recording.spans
+        self._done: set[SpanTask] = set()
+        self._is_estimated = False
+        self._started = time.monotonic()
+        store = plan.job.store
+        self._adds_long_tracks = (
+            bool(store.spans)
+            and "forward" in kinds
+            and work.is_needed(SpanTask("backward", len(store.spans) - 1), None, plan.job.memo)
+        )
+        self.seconds: dict[SpanTask, tuple[float, float]] = {}
+
+    def complete(self) -> None:
+        with (
+            self._open_executor() as executor,
+            progress_bar("frames", self._spans[-1].stop, unit="frames") as self._bar,
+            TaskGroup(executor, ends_at_error=True) as group,  # type: ignore[arg-type]
+        ):
+            self._jobs = executor.jobs if executor else 1
+            waiting = list_tasks(self._work.recording.order, self._kinds, self._jobs)
+            ready: list[SpanTask] = []
+            running: dict[Future, SpanTask] = {}
+            rank = {task: k for k, task in enumerate(waiting)}
+            while waiting or ready or running:
+                raise_if_canceled()
+                free = [task for task, needs in waiting.items() if self._done.issuperset(needs)]
+                for task in free:
+                    del waiting[task]
+                    is_needed = self._work.is_needed(
+                        task, self._select_labels(task), self._job.memo
+                    )
+                    (ready.append if is_needed else self._done.add)(task)
+                if self._done.intersection(free):
+                    continue
+                self._publish()
+                ready.sort(key=rank.__getitem__, reverse=True)
+                busy = min(self._jobs, len(running) + len(ready))
+                while ready and len(running) < self._jobs:
+                    task = ready.pop()
+                    arguments = task, self._select_labels(task), self._count_threads(task, busy)
+                    if executor is None:
+                        self._finish(task, self._work.run(*arguments))
+                        break
+                    running[group.submit(self._work.run, *arguments)] = task
+                while running and not (ended := wait(running, POLL_SECONDS, FIRST_COMPLETED).done):
+                    raise_if_canceled()
+                for future in ended if running else ():
+                    if error := future.exception():
+                        raise group.first_error or error
+                    self._finish(running.pop(future), future.result())
+            self._publish()
+
+    @contextmanager
+    def _open_executor(self) -> Iterator[JobExecutor | None]:
+        """Yield the pool, or None to run one task after the other in this thread."""
+        job = self._job
+        if job.cluster:
+            with job.cluster.open_executor() as executor:
+                yield executor
+            return
+        task_bytes = estimate_window_memory(job.config, job.config.model.window, job.size)
+        jobs = min(count_cores(), len(self._spans), available_memory() // task_bytes)
+        if jobs < 2 or job.device != "cpu" or not can_start_workers():
+            yield None
+            return
+        with ProcessExecutor([None] * (jobs - 1), count_cores(), take_part=True) as executor:
+            yield executor
+
+    def _count_threads(self, task: SpanTask, busy: int) -> int:
+        """Share the cores among the `busy` jobs, but give all to a task that many others await."""
+        if self._job.cluster:
+            return 0
+        is_urgent = task.is_serial and self._jobs > 2
+        return count_cores() if is_urgent else math.ceil(count_cores() / busy)
+
+    def _select_labels(self, task: SpanTask) -> dict | None:
+        return self._work.recording.select_labels(task.index, self._job.labels)
+
+    def _finish(self, task: SpanTask, seconds: tuple[float, float]) -> None:
+        self._done.add(task)
+        self.seconds[task] = seconds
+
+    def _publish(self) -> None:
+        """Let readers see the leading spans whose tasks are all done."""
+        job = self._job
+        store = job.store
+        count = 0
+        while all(SpanTask(kind, count) in self._done for kind in self._kinds):
+            count += 1
+        if not count or (stop := self._spans[count - 1].stop) == self._bar.n:
+            return
+        self._bar.update(stop - self._bar.n)
+        # What an earlier command has finished stays, unless it lacks long tracks that this one adds.
+        if count >= len(store.spans) or self._adds_long_tracks:
+            store.publish(self._spans[:count], self._work.video)
+        release_results(store.run, store.num_frames)
+        evict(store.run, job.config.disk_gb)
+        if count < len(self._spans) and SpanTask("flow", count - 1) in self.seconds:
+            self._estimate(count)
+
+    def _estimate(self, count: int) -> None:
+        """Say once what the whole command will take, given the first `count` finished spans."""
+        if self._is_estimated:
+            return
+        self._is_estimated = True
+        job = self._job
+        last, total = self._spans[count - 1], self._spans[-1].stop
+        seconds = sum(own for task, (own, _) in self.seconds.items() if task.index == count - 1)
+        remaining = seconds * (total - last.stop) / len(last) / self._jobs
+        paths = job.paths
+        stored = measure_folder(job.store.spans[last].run) / len(last)
+        results = measure_folder(paths.long_tracks) + measure_folder(paths.windows)
+        results += paths.checkpoint.stat().st_size if paths.checkpoint.exists() else 0
+        size = total * (stored + results / last.stop)
+        budget = 1e9 * job.config.disk_gb
+        log.info(
+            "frames up to %g are finished, and `omni view %s` shows them. All %d will take about "
+            "%s in total, and %s of disk%s",
+            job.store.timeline.numbers[last[-1]],
+            job.store.run,
+            total,
+            tqdm.format_interval(time.monotonic() - self._started + remaining),
+            format_bytes(size),
+            f" before the budget of {format_bytes(budget)} applies" if 0 < budget < size else "",
+        )
+
+
+@contextmanager
+def _silence(names: tuple[str, ...]) -> Iterator[None]:
+    """Let only warnings pass some loggers."""
+    with ExitStack() as stack:
+        for logger in map(logging.getLogger, names):
+            stack.callback(logger.setLevel, logger.level)
+            logger.setLevel(max(logging.WARNING, logger.getEffectiveLevel()))
+        yield

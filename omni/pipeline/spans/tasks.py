@@ -1,0 +1,151 @@
+"""The tasks of a long video: a few stages of one span each, which any process can carry out."""
+
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+from omni.correspondences.scene.analysis import summarize_span
+from omni.pipeline.job import Labels
+from omni.pipeline.motion.correspondences import complete_last_span, locate_long_tracks
+from omni.pipeline.plan import Plan
+from omni.pipeline.scheduler import schedule
+from omni.pipeline.spans.job import Recording
+from omni.preprocess.global_motion import estimate_global_motion
+from omni.preprocess.windows import plan_windows
+from omni.runtime.device import choose_device
+from omni.runtime.threads import LockedMemo, as_task, limit_cores
+from omni.storage.layout import see_work_in_progress
+from omni.storage.lock import borrow_lock
+from omni.storage.stage import APPEARANCE, EFFORT, LABELS, SEAM, list_preprocessing
+from omni.storage.store import Store
+
+__all__ = ["SPAN_STAGES", "SpanTask", "Work", "list_tasks"]
+
+SPAN_STAGES = [stage for stage in list_preprocessing() if stage is not LABELS]
+"""The stages that each span has in its own store."""
+
+_LAST_STAGES = {"flow": EFFORT, "objects": APPEARANCE, "seam": SEAM}
+"""The tasks of the preprocessing, each with the stage at which it ends."""
+
+
+class SpanTask(NamedTuple):
+    """A `kind` of work on the span `index`."""
+
+    kind: str
+    index: int
+
+    @property
+    def is_serial(self) -> bool:
+        """Whether the same task of the next span has to wait for it."""
+        return self.kind in ("objects", "forward")
+
+
+def list_tasks(
+    order: Sequence[int], kinds: Sequence[str], jobs: int
+) -> dict[SpanTask, list[SpanTask]]:
+    """Return the tasks of some kinds with those that each needs, the most urgent first.
+
+    Args:
+        order: See `Recording.order`.
+        kinds: Those of `Work`.
+        jobs: Number of tasks that run at once. Only about as many spans are unpacked at a time.
+    """
+    tasks = {}
+    for rank, k in enumerate(order):
+        needs = {
+            "flow": [("objects", earlier) for earlier in order[: max(0, rank - jobs)][-1:]],
+            "objects": [("flow", k), *(("objects", earlier) for earlier in order[:rank][-1:])],
+            "seam": [("objects", k), ("objects", k - 1)],
+            "forward": [("seam", k), ("forward", k - 1)],
+            "backward": [("forward", k)],
+            "fit": [("backward", k), ("backward", k - 1)],
+            "quality": [("backward", k), ("backward", k - 1)],
+        }
+        for kind in kinds:
+            tasks[SpanTask(kind, k)] = [SpanTask(*need) for need in needs[kind] if need[1] >= 0]
+    return tasks
+
+
+@dataclass(frozen=True)
+class Work:
+    """Carries out the tasks of a command.
+
+    Attributes:
+        recording: The video and the settings.
+        stages: Names of the command's stages.
+        video: The manifest's entry `video` of all frames.
+        lock: The owner of the lock on the run; see `borrow_lock`.
+        logs_images: Whether TensorBoard gets images of the field.
+    """
+
+    recording: Recording
+    stages: list[str]
+    video: dict[str, Any]
+    lock: dict | None
+    logs_images: bool
+
+    def is_needed(self, task: SpanTask, labels: Labels | None, memo: LockedMemo) -> bool:
+        """Return whether a task, whose inputs are complete, has anything to do."""
+        config = self.recording.config
+        if task.kind in _LAST_STAGES:
+            plan = self._plan(task, labels, memo)
+            is_unpacked = task.kind == "objects" and any(plan.job.store.folder.glob("*.npy"))
+            return is_unpacked or any(step.is_changed for step in plan.steps.values())
+        store = self.open_video(task.index)
+        if task.kind == "fit":
+            from omni.pipeline.motion.fitting import plan_last_span
+
+            return bool(plan_last_span(store, config)[1])
+        tracks = locate_long_tracks(store, config)
+        forward, others = tracks.split_passes(-1)
+        return bool(tracks.list_missing(forward if task.kind == "forward" else others))
+
+    def run(self, task: SpanTask, labels: Labels | None, threads: int) -> tuple[float, float]:
+        """Complete a task with some threads, or all for 0, and return its wall and CPU seconds."""
+        started = time.monotonic(), time.process_time()
+        config = self.recording.config
+        with (
+            borrow_lock(self.recording.folder, self.lock),
+            see_work_in_progress(),
+            limit_cores(threads),
+            as_task(),
+        ):
+            if task.kind in _LAST_STAGES:
+                self._preprocess(task, labels)
+            elif task.kind == "fit":
+                from omni.pipeline.motion.fitting import fit_last_span
+
+                device = choose_device(config.device)
+                fit_last_span(self.open_video(task.index), config, device, self.logs_images)
+            else:
+                device = choose_device(config.device)
+                complete_last_span(
+                    self.open_video(task.index), config, device, task.kind == "forward"
+                )
+        return time.monotonic() - started[0], time.process_time() - started[1]
+
+    def open_video(self, index: int) -> Store:
+        """Return the video that ends with a span. No task can thus depend on a later one."""
+        return Store.join(self.recording.folder, self.recording.spans[: index + 1], self.video)
+
+    def _plan(self, task: SpanTask, labels: Labels | None, memo: LockedMemo | None = None) -> Plan:
+        known = SPAN_STAGES[: SPAN_STAGES.index(_LAST_STAGES[task.kind]) + 1]
+        stages = [stage for stage in known if stage.name in self.stages]
+        return Plan(self.recording.make_job(task.index, stages, labels, memo), known)
+
+    def _preprocess(self, task: SpanTask, labels: Labels | None) -> None:
+        plan = self._plan(task, labels)
+        plan.check()
+        with schedule(plan) as complete:
+            for stage in plan.job.stages:
+                complete(stage)
+        plan.conclude()
+        if task.kind == "objects":
+            store = plan.job.store
+            config = self.recording.config
+            # These fill caches that outlast the flow.
+            summarize_span(store)
+            estimate_global_motion(store, config.flow.cycle_threshold)
+            plan_windows(store, config)
+            store.pack()
