@@ -1,0 +1,259 @@
+"""A long video is computed span by span, can be used meanwhile, and is continued at little cost."""
+
+import logging
+import shutil
+
+import imageio.v3 as iio
+import numpy as np
+import pytest
+from commands import run_cli
+from long_clip import COUNT, QUERIES, SPANS, list_differences, make_frames, measure_errors, process
+
+import omni
+from omni.errors import OmniError
+from omni.pipeline.spans.restoring import measure_folder
+from omni.pipeline.spans.tasks import SpanTask, Work
+from omni.preprocess.flow.pairs import schedule_pairs
+from omni.preprocess.windows import plan_windows
+from omni.storage.codec import decode_flow, list_filling_pairs
+from omni.storage.store import Store
+
+
+@pytest.fixture(scope="module")
+def video(tmp_path_factory):
+    path = tmp_path_factory.mktemp("long") / "clip.npy"
+    np.save(path, make_frames())
+    return path
+
+
+@pytest.fixture(scope="module")
+def whole(video):
+    return process(video, video.parent / "whole").folder
+
+
+@pytest.fixture
+def copied(whole, tmp_path):
+    shutil.copy(whole.parent / "clip.npy", tmp_path)
+    return shutil.copytree(whole, tmp_path / "run")
+
+
+@pytest.fixture
+def tasks(monkeypatch):
+    """Return the tasks that run. One that is in their list already is interrupted instead."""
+    started = []
+    run = Work.run
+
+    def record(work, task, *arguments):
+        if task in started:
+            started.clear()
+            raise KeyboardInterrupt
+        started.append(task)
+        return run(work, task, *arguments)
+
+    monkeypatch.setattr(Work, "run", record)
+    return started
+
+
+def stop_at(tasks, task, *arguments, **options):
+    tasks[:] = [SpanTask(*task)]
+    with pytest.raises(KeyboardInterrupt):
+        process(*arguments, **options)
+
+
+def test_points_are_tracked_through_all_spans_in_both_directions(whole):
+    assert [*Store.open(whole).spans] == SPANS
+    tracks = omni.Tracks.load(whole / "chains.npz")
+    assert tracks.visible.all() and measure_errors(tracks).max() < 0.5
+    late = omni.load(whole).tracks(np.array([[COUNT - 1, 30.5, 10.5]]))
+    assert late.visible.all() and measure_errors(late).max() < 0.5
+
+
+def test_the_store_reads_like_that_of_a_short_video(whole):
+    store = Store.open(whole)
+    np.testing.assert_array_equal(store.frames, make_frames())
+    np.testing.assert_array_equal(store.frames[[40, 3], [1, 2], 5], make_frames()[[40, 3], [1, 2], 5])
+    assert store.timeline.numbers.tolist() == [*range(COUNT)] and not store.shots.any()
+    keys = store.key_frames
+    expected = np.r_[keys[schedule_pairs(len(keys), "sparse", 4)], list_filling_pairs(keys)]
+    np.testing.assert_array_equal(store.pairs, expected)
+    for (source, target), code in zip(store.pairs, store.flow, strict=True):
+        assert np.median(decode_flow(code), (0, 1)) == pytest.approx([source - target, 0], abs=0.2)
+    assert not list(whole.rglob("*.npy"))
+
+
+@pytest.mark.parametrize("window", [4, 5, 9, 100])
+def test_windows_cover_all_frames_at_most_twice_and_end_with_each_span(whole, window):
+    run = omni.load(whole)
+    windows = plan_windows(run.store, omni.load_config("draft", [f"model.window={window}"]))
+    assert set(np.bincount(np.concatenate(windows), minlength=COUNT)) == {1, 2}
+    assert {span.stop for span in SPANS} <= {each.stop for each in windows}
+    assert max(map(len, windows)) <= window
+
+
+def test_two_workers_give_the_same_arrays(video, whole, tmp_path):
+    assert list_differences(whole, process(video, tmp_path, "threads=2").folder) == []
+
+
+def test_a_finished_run_repeats_nothing(copied, tasks):
+    before = (copied / "chains.npz").stat().st_mtime_ns
+    omni.track(copied, queries=QUERIES)
+    assert tasks == [] and (copied / "chains.npz").stat().st_mtime_ns == before
+
+
+def test_a_stopped_run_has_its_first_frames_and_goes_on(video, whole, tmp_path, tasks, caplog):
+    folder = tmp_path / "run"
+    stop_at(tasks, ("forward", 0), video, folder)
+    with pytest.raises(OmniError, match="no finished"):
+        omni.load(folder)
+
+    stop_at(tasks, ("forward", 3), video, folder)
+    run = omni.load(folder)
+    assert (run.store.num_frames, run.store.total_frames, len(run.video)) == (41, COUNT, 41)
+    assert "finished up to frame 40" in caplog.text
+    early = run.tracks(QUERIES)
+    final = omni.Tracks.load(whole / "chains.npz")
+    np.testing.assert_array_equal(early.tracks[:2, :25], final.tracks[:2, :25])
+    assert measure_errors(early).max() < 0.5
+
+    process(video, folder)
+    assert {task.index for task in tasks} == {3}
+    assert list_differences(whole, folder) == []
+    assert len(run.video) == run.store.num_frames == 41  # an open run stays as it is
+
+
+def test_commands_work_on_a_stopped_run(video, tmp_path, tasks, capsys):
+    points = tmp_path / "points.csv"
+    points.write_text("name,t,y,x\nearly,0,20.5,85.5\nlate,50,40.5,50.5\n")
+    stop_at(tasks, ("flow", 2), video, tmp_path / "run", "data.fps=10", queries=points)
+    assert run_cli("export", tmp_path / "run", "-o", tmp_path / "tracks.npz") == 0
+    tracks = omni.Tracks.load(tmp_path / "tracks.npz")
+    assert tracks.tracks.shape == (1, 25, 2) and tracks.point_names.tolist() == ["early"]
+    assert measure_errors(tracks).max() < 0.5
+    assert run_cli("measure", tmp_path / "run", "-o", tmp_path / "speed.csv") == 0
+    assert capsys.readouterr().err.count("finished up to frame 24") == 2
+
+
+def test_a_later_end_computes_only_the_new_spans(video, whole, tmp_path, tasks):
+    process(video, tmp_path, frames="0-44")
+    stop_at(tasks, ("seam", 2), video, tmp_path, frames=f"0-{COUNT - 1}")
+    assert omni.load(tmp_path).tracks(QUERIES).tracks.shape[1] == 45  # the shorter run stays
+    process(video, tmp_path, frames=f"0-{COUNT - 1}")
+    assert {task.index for task in tasks} == {2, 3}
+    assert list_differences(whole, tmp_path) == []
+    assert not (tmp_path / ".previous").exists()
+
+
+def test_appended_images_keep_names_and_corrections(tmp_path, tasks, caplog):
+    def append(frames):
+        for t in frames:
+            iio.imwrite(tmp_path / "images" / f"{t:04d}.png", make_frames()[t])
+
+    (tmp_path / "images").mkdir()
+    append(range(45))
+    run = process(tmp_path / "images", tmp_path / "run")
+    run.edits.add(omni.Edit.pin(QUERIES[0], 12, (74.5, 23.5)))
+    append(range(45, COUNT))
+    tasks.clear()
+    with caplog.at_level(logging.WARNING):
+        tracks = omni.Tracks.load(omni.track(run.folder, queries=QUERIES).paths.unfitted_tracks)
+    assert {task.index for task in tasks} == {2, 3} and "changed" not in caplog.text
+    assert tracks.tracks.shape[1] == COUNT and tracks.tracks[0, 12].tolist() == [74.5, 23.5]
+
+
+def test_a_new_setting_repeats_only_its_stages(copied, tasks):
+    omni.track(copied, queries=QUERIES, overrides=["sampling.num_tracks=300"])
+    assert {task.kind for task in tasks} == {"forward", "backward", "quality"}
+    assert {task.index for task in tasks} == {0, 1, 2, 3}
+
+
+def test_a_run_becomes_short_and_long_again(copied, whole):
+    short = omni.track(copied, queries=QUERIES[:2], frames="0-19")
+    assert not short.store.spans and not (copied / "spans").exists()
+    omni.track(copied, queries=QUERIES, frames="all")
+    assert list_differences(whole, copied) == [] and not list(copied.rglob("*.npy"))
+
+
+def test_a_budget_deletes_only_what_is_computed_again(video, whole, tmp_path):
+    run = process(video, tmp_path / "run", "disk_gb=1e-6")
+    differences = list_differences(whole, run.folder)
+    assert {name.split("/")[-1].split(".")[0] for name in differences} == {"frames", "flow", "evidence", "seam"}
+    assert measure_folder(run.folder) < 0.8 * measure_folder(whole)
+    omni.track(run.folder, queries=QUERIES, overrides=["disk_gb=0"])
+    assert list_differences(whole, run.folder) == differences
+
+    store = Store.open(run.folder)
+    for expected, restored in zip(Store.open(whole).flow, store.flow, strict=True):
+        np.testing.assert_array_equal(restored, expected)
+    assert list_differences(whole, run.folder) == []
+
+
+def test_damaged_flow_is_computed_again_unless_the_video_is_gone(copied, whole):
+    (path,) = copied.glob("spans/000008-000024/store/flow.*.pack")
+    intact = path.read_bytes()
+    path.write_bytes(intact[:-50] + bytes(50))
+    list(Store.open(copied).flow)
+    assert path.read_bytes() == intact
+    path.unlink()
+    (copied.parent / "clip.npy").unlink()
+    with pytest.raises(OmniError, match="put the video back"):
+        list(Store.open(copied).flow)
+
+
+def test_a_damaged_span_is_named_and_rebuilt(copied, whole, tasks):
+    (copied / "spans" / "000024-000040" / "manifest.json").write_text("{")
+    with pytest.raises(OmniError, match="000024-000040"):
+        omni.load(copied)
+    omni.track(copied, queries=QUERIES)
+    assert {task.index for task in tasks if task.kind == "flow"} == {2}
+    assert list_differences(whole, copied) == []
+
+
+def test_the_fit_grows_with_the_spans(video, tmp_path, tasks):
+    stop_at(tasks, ("flow", 2), video, tmp_path, command=omni.optimize, frames="0-44")
+    partial = omni.load(tmp_path).fitted
+    assert partial.finished and partial.field.frames == range(25)
+    process(video, tmp_path, command=omni.optimize, frames="0-44")
+    tasks.clear()
+    run = process(video, tmp_path, command=omni.optimize, frames="all")
+    assert {task.index for task in tasks} == {2, 3}
+    assert run.fitted.finished and omni.load(tmp_path).field.frames == range(COUNT)
+    moved = run.field([[85.5, 20.5]], source=0, target=COUNT - 1)
+    assert np.ravel(moved.xy) == pytest.approx([85.5 - (COUNT - 1), 20.5], abs=2)
+    assert measure_errors(omni.Tracks.load(run.paths.tracks)).max() < 0.5
+    tasks.clear()
+    omni.optimize(run, queries=QUERIES)
+    assert tasks == []
+
+
+def test_queries_compute_the_long_tracks_after_preprocessing(video, whole, tmp_path):
+    run = omni.preprocess_video(video, tmp_path, config=str(whole / "config.yaml"))
+    np.testing.assert_array_equal(run.tracks(QUERIES).tracks, np.load(whole / "chains.npz")["tracks"])
+
+
+@pytest.mark.parametrize("start, stop", [(23, 28), (24, 30), (25, 31), (18, 24), (19, 25)])
+def test_a_shot_resumes_after_a_cutaway_at_the_end_of_a_span(tmp_path, start, stop):
+    frames = make_frames(41)
+    other = np.random.default_rng(0).integers(0, 255, (8, 12, 3), np.uint8).repeat(8, 0).repeat(8, 1)
+    frames[start:stop] = other
+    run = process(frames, tmp_path, queries=QUERIES[:2])
+    assert run.store.meta("frames")["cuts"] == [start, stop]
+    is_cutaway = np.isin(range(41), range(start, stop))
+    assert run.store.shots.tolist() == is_cutaway.tolist()
+    tracks = omni.Tracks.load(run.paths.unfitted_tracks)
+    assert (tracks.visible == ~is_cutaway).all() and measure_errors(tracks)[:, ~is_cutaway].max() < 1
+
+
+def test_points_that_are_hidden_at_the_end_of_a_span_return(tmp_path):
+    frames = make_frames(41)
+    frames[23:26, :32] = 128
+    tracks = process(frames, tmp_path, "flow.key_frame_motion=0").tracks(QUERIES[:1])
+    assert not tracks.visible[0, 24] and tracks.visible[0, 27:].all()
+    assert measure_errors(tracks)[0, 27:].max() < 0.5
+
+
+def test_the_summary_and_the_estimate_cover_all_frames(video, tmp_path, caplog):
+    with caplog.at_level(logging.INFO):
+        quality = process(video, tmp_path).report["stages"]["quality"]
+    assert list(quality["frames"]) == [str(t) for t in range(COUNT)]
+    assert quality["shares"]["tracked"] > 0.9 and not quality["warnings"]
+    assert caplog.text.count(f"All {COUNT} will take about") == 1
