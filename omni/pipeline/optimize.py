@@ -24,6 +24,7 @@ from omni.pipeline.notices import (
 )
 from omni.pipeline.outputs.logs import update_logs
 from omni.pipeline.outputs.quality import log_quality
+from omni.pipeline.outputs.track_files import report_points
 from omni.pipeline.plan import Plan, Verdict
 from omni.pipeline.prechecks import require_run
 from omni.pipeline.request import OPTIONS, Command, parse_key
@@ -187,6 +188,7 @@ def _report(plan: Plan) -> None:
     spared = plan.select(Verdict.SPARED)
     if QUALITY in job.stages and QUALITY not in spared:
         log_quality(job.read(QUALITY), is_brief=inputs.is_temporary)
+        report_points(job)
     confirm_upgrade(plan)
     settle_corrections(inputs)
     if not spared:  # both would take these results for outdated ones

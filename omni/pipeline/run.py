@@ -49,8 +49,9 @@ from omni.tracking.edits.edit import Edit
 from omni.tracking.edits.frames import RunFrames
 from omni.tracking.edits.log import EditLog
 from omni.tracking.edits.predictor import CorrectedPredictor
+from omni.tracking.edits.reuse import locate_known_tracks
 from omni.tracking.edits.saved_queries import NamedQueries
-from omni.tracking.factory import PredictorFactory
+from omni.tracking.factory import PredictorFactory, needs_original_frames
 from omni.tracking.grid import Frames, check_stride, make_default_queries, select_grid
 from omni.tracking.original_frames import OriginalFrames
 from omni.tracking.pixel_flow import iter_pixel_flows
@@ -337,7 +338,8 @@ class Run:
         Raises:
             OmniError: The file of the edits is damaged.
         """
-        return Corrections(self.edits.track_edits if self._view.edits is None else self._view.edits)
+        edits = self.edits.track_edits if self._view.edits is None else self._view.edits
+        return Corrections(edits).within(self.store.num_frames)
 
     def control_points(self) -> ControlPoints:
         """Return the pinned tracks as control points for warps, in processing pixels."""
@@ -356,7 +358,12 @@ class Run:
             sparse = self.get_predictor_factory().build(self.config, field)
             # The copy has an empty cache, so that the predictor does not refer to itself.
             reopen = partial(getattr, copy.copy(self), "predictor")
-            return CorrectedPredictor(sparse, reopen=reopen)
+            misses = needs_original_frames(self.config, field is not None) and not sparse.is_refined
+            variant = self.device.type, self.long_tracks.are_earlier
+            stored, cache = locate_known_tracks(
+                self.folder, self.keys, self.config, misses, variant
+            )
+            return CorrectedPredictor(sparse, reopen=reopen, stored=stored, cache=cache)
 
         key = self.config.output.source, field, self.config.tracking
         return self._cache.get(key, build).with_corrections(edits)

@@ -61,6 +61,7 @@ class RunPaths:
         tensorboard: Folder of the TensorBoard event files.
         edit_log: History of the manual corrections.
         edit_images: Folder of the paint layers and masks drawn in the viewer.
+        track_cache: Folder of what has been computed for the edited tracks.
         selections: Folder of the frames that SAM 2 has encoded, and of its masks.
         clicked_masks: Cached masks of the objects that the run was given as clicks.
         selection: Image of the objects that the latest command selected.
@@ -98,6 +99,7 @@ class RunPaths:
         self.tensorboard = folder / "tensorboard"
         self.edit_log = folder / "edits.json"
         self.edit_images = folder / "edits"
+        self.track_cache = folder / "track_cache"
         self.selections = folder / "sam2_cache"
         self.clicked_masks = folder / "clicks.npz"
         self.selection = folder / "selection.jpg"

@@ -26,6 +26,7 @@ __all__ = [
     "read_output_key",
     "read_output_record",
     "read_report",
+    "record_entry",
     "record_output",
     "record_stage",
     "reset_timing",
@@ -208,6 +209,13 @@ def confirm_stages(run: Path, stages: Collection[str]) -> None:
 
 def _is_of_this_version(record: dict[str, Any]) -> bool:
     return omni.__version__ in (record.get("version"), record.get("confirmed_by"))
+
+
+def record_entry(run: Path, name: str, value: object) -> None:
+    """Set an entry at the top of `report.json`; raise `OmniError` if that cannot be written."""
+    if read_report(run).get(name) != value:
+        with _edit_report(run) as report:
+            report[name] = value
 
 
 def record_output(path: Path, key: str, **entries: Any) -> None:

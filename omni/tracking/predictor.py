@@ -102,22 +102,25 @@ class TrackPredictor:
         Raises:
             OmniError: A query or time is outside the video, or the result would not fit in memory.
         """
-        queries, times = self._validate(query_points, times)
+        queries, times = self.validate(query_points, times)
         arrays = self._collect(queries, times, self.to_arrays, progress, check_appearance)
-        return self._to_tracks(queries, times, arrays)
+        return self.to_tracks(queries, times, arrays)
 
     def audit(self, query_points: np.ndarray, progress: Progress = no_progress) -> Audit:
         """Return `tracks` in every frame, with the evidence against them."""
-        queries, times = self._validate(query_points)
+        queries, times = self.validate(query_points)
         convert = partial(self.to_arrays, names=[*ARRAY_DTYPES, "mismatched"])
         arrays = self._collect(queries, times, convert, progress, check_appearance=True)
         mismatched = arrays.pop("mismatched")
-        return Audit(self._to_tracks(queries, times, arrays), mismatched)
+        return Audit(self.to_tracks(queries, times, arrays), mismatched)
 
     def select(
-        self, query_points: np.ndarray, progress: Progress = no_progress
+        self,
+        query_points: np.ndarray,
+        progress: Progress = no_progress,
+        times: np.ndarray | None = None,
     ) -> TrackResult[np.ndarray]:
-        """Return tracks in every frame and in processing pixels, with the source of each position.
+        """Return tracks in processing pixels, with the source of each position.
 
         Their appearance is not checked. See `tracks` for the arguments and errors.
         """
@@ -125,7 +128,7 @@ class TrackPredictor:
         def convert(tracks: TrackResult[Tensor]) -> dict[str, np.ndarray]:
             return {name: values.cpu().numpy() for name, values in vars(tracks).items()}
 
-        queries, times = self._validate(query_points)
+        queries, times = self.validate(query_points, times)
         arrays = self._collect(queries, times, convert, progress, check_appearance=False)
         return TrackResult(**arrays)
 
@@ -162,7 +165,7 @@ class TrackPredictor:
         values = vars(tracks) | converted
         return {name: values[name].cpu().numpy() for name in names}
 
-    def _validate(
+    def validate(
         self, query_points: np.ndarray, times: np.ndarray | None = None
     ) -> tuple[np.ndarray, np.ndarray]:
         """Return the queries (N, 3) and the times (M,) of a request, or raise `OmniError`."""
@@ -218,7 +221,8 @@ class TrackPredictor:
         starts = torch.tensor(query_times).to(self._steps.tracker.device)
         return finish_tracks(tracks, measure_elapsed(starts, times), self.store.size)
 
-    def _to_tracks(self, queries: np.ndarray, times: np.ndarray, arrays: dict[str, Any]) -> Tracks:
+    def to_tracks(self, queries: np.ndarray, times: np.ndarray, arrays: dict[str, Any]) -> Tracks:
+        """Return arrays (N, M, ...) as the tracks of valid queries (N, 3) at times (M,)."""
         return Tracks(
             **arrays,
             query_points=queries,

@@ -6,7 +6,7 @@ one step that is a multiple of the steps before and after it, or none at all.
 
 import logging
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
@@ -45,6 +45,12 @@ SAMPLE_STRIDE_PX = 4
 MIN_DIRECTION_COSINE = 0.97
 """Cosine of the largest turn of a long step. A track that jumps does so in any direction."""
 
+VERSION = 1
+"""Part of the key of the cached `_judge_steps`. Raise it whenever they would differ."""
+
+type Cache = Callable[..., Sequence[np.ndarray]]
+"""`Store.load_or_compute` of the run that the frames belong to."""
+
 
 class _Step(NamedTuple):
     """The flow (h, w, 2) from a frame to the next, and the mean change of their gray levels."""
@@ -54,7 +60,7 @@ class _Step(NamedTuple):
 
 
 def warn_about_dropped_frames(
-    frames: Iterable[np.ndarray], times: np.ndarray, tracks: Tracks
+    frames: Iterable[np.ndarray], times: np.ndarray, tracks: Tracks, cache: Cache | None = None
 ) -> None:
     """Warn if frames are missing by their timestamps, or by the motion of the video.
 
@@ -62,6 +68,7 @@ def warn_about_dropped_frames(
         frames: T frames (h, w, 3), uint8 RGB.
         times: (T,) increasing timestamps.
         tracks: The measured points, which are `visible` where they are believed.
+        cache: Keeps what the frames show for the next call.
     """
     format_frames = tracks.timeline.format_frames
     skips = np.flatnonzero(np.diff(times) > MIN_DROPPED_RATIO * frame_interval(times))
@@ -71,7 +78,8 @@ def warn_about_dropped_frames(
             format_frames(skips.tolist()),
         )
     xy = np.where(tracks.visible[..., None], tracks.tracks, np.nan)
-    dropped, repeated = find_uneven_steps(frames, times, xy * REFERENCE_SIDE_PX / min(tracks.size))
+    xy = xy * REFERENCE_SIDE_PX / min(tracks.size)
+    dropped, repeated = find_uneven_steps(frames, times, xy, cache)
     faults = [
         f"{fault} frames after frame {format_frames(steps)}"
         for fault, steps in (("dropped", dropped), ("repeated", repeated))
@@ -87,7 +95,7 @@ def warn_about_dropped_frames(
 
 
 def find_uneven_steps(
-    frames: Iterable[np.ndarray], times: np.ndarray, xy: np.ndarray
+    frames: Iterable[np.ndarray], times: np.ndarray, xy: np.ndarray, cache: Cache | None = None
 ) -> tuple[list[int], list[int]]:
     """Compare each step of a video with the steps before and after it.
 
@@ -96,31 +104,56 @@ def find_uneven_steps(
         times: (T,) increasing timestamps.
         xy: (N, T, 2) tracks at `REFERENCE_SIDE_PX`, NaN where unknown. They stand in for objects
             that are too small or too fast for the flow.
+        cache: Keeps what the frames show for the next call.
 
     Returns:
         The indices of the frames after which a frame seems to be dropped, and to be repeated.
     """
     intervals = np.diff(times) / frame_interval(times)
-    steps: deque[_Step] = deque(maxlen=3)
+
+    def judge() -> list[np.ndarray]:
+        return [_judge_steps(frames, intervals)]
+
+    # The flow takes longer than all the rest of a measurement, and is the same for any points.
+    settings = VERSION, intervals.round(6).tolist()
+    shapes = {"steps": (len(intervals), 2)}
+    (verdicts,) = cache("uneven_steps", settings, shapes, judge) if cache else judge()
     dropped = []
     repeated = []
+    for t in range(1, len(intervals) - 1):
+        long_share, is_repeated = verdicts[t]
+        if long_share < 0:
+            velocities = np.diff(xy[:, t - 1 : t + 3], axis=1) / intervals[t - 1 : t + 2, None]
+            if not len(is_long := _find_long_steps(velocities)):
+                continue
+            long_share = is_long.mean()
+        if is_repeated:
+            repeated.append(t)
+        elif long_share > MIN_AGREEMENT:
+            dropped.append(t)
+    return dropped, repeated
+
+
+def _judge_steps(frames: Iterable[np.ndarray], intervals: np.ndarray) -> np.ndarray:
+    """Compare the steps of T frames with their neighbors, given their relative durations (T - 1,).
+
+    Returns:
+        (T - 1, 2) share of the steadily moving pixels that take a long step, or -1 if too few move
+        steadily; and 1 where the frame hardly changes, or else 0.
+    """
+    verdicts = np.zeros((len(intervals), 2))
+    steps: deque[_Step] = deque(maxlen=3)
     for last, step in enumerate(_measure_steps(frames)):
         steps.append(step)
         if len(steps) < 3:
             continue
         t = last - 1
-        durations = intervals[t - 1 : t + 2, None]
-        motion = _follow_pixels([step.flow for step in steps]) / durations
+        motion = _follow_pixels([step.flow for step in steps]) / intervals[t - 1 : t + 2, None]
         is_long = _find_long_steps(motion)
-        if len(is_long) < MIN_STEADY_FRACTION * len(motion):
-            is_long = _find_long_steps(np.diff(xy[:, t - 1 : t + 3], axis=1) / durations)
-        if not len(is_long):
-            continue
-        if steps[1].change < MAX_REPEATED_RATIO * min(steps[0].change, steps[2].change):
-            repeated.append(t)
-        elif is_long.mean() > MIN_AGREEMENT:
-            dropped.append(t)
-    return dropped, repeated
+        is_steady = len(is_long) >= MIN_STEADY_FRACTION * len(motion)
+        is_repeated = steps[1].change < MAX_REPEATED_RATIO * min(steps[0].change, steps[2].change)
+        verdicts[t] = is_long.mean() if is_steady else -1, is_repeated
+    return verdicts
 
 
 def _measure_steps(frames: Iterable[np.ndarray]) -> Iterator[_Step]:

@@ -168,7 +168,7 @@ def measure_points(
         shown = replace(tracks, tracks=fill_gaps(xy, tracks.covariance, times, max_gap).xy)
         drawn = draw_measurements(iter(source), shown, names, columns, curves)
         write_preview(out, drawn, timeline.playback_fps, timeline.numbers)
-    warn_about_dropped_frames(opened.store.frames, times, tracks)
+    warn_about_dropped_frames(opened.store.frames, times, tracks, opened.store.load_or_compute)
     _report_filter(columns, cutoffs, tracks.visible, options.cutoff, time_unit)
     _warn_about_gaps(predicted, tracks.visible, names, columns, folder)
     return columns

@@ -24,13 +24,18 @@ from omni.runtime.hashing import digest
 from omni.runtime.progress import progress_bar
 from omni.storage.layout import DENSE_OPTIONS
 from omni.storage.recipe import Stage
-from omni.storage.report import read_output_key, read_output_record, record_stage
+from omni.storage.report import read_output_key, read_output_record, record_entry, record_stage
 from omni.storage.stage import DENSE, TRACKS, UNFITTED_TRACKS
 from omni.tracking.edits.held import hash_edits, holds_edits, record_edits
 from omni.tracking.edits.log import EditLog
 from omni.tracking.factory import needs_original_frames
 from omni.tracking.grid import Grid
-from omni.tracking.visibility.lost_tracks import warn_about_lost_tracks
+from omni.tracking.visibility.lost_tracks import (
+    judge_points,
+    list_lost_tracks,
+    log_points,
+    warn_about_lost_tracks,
+)
 
 __all__ = [
     "hash_queries",
@@ -39,6 +44,7 @@ __all__ = [
     "plan_dense_tracks",
     "plan_tracks",
     "plan_unfitted_tracks",
+    "report_points",
     "select_dense_pixels",
 ]
 
@@ -106,8 +112,12 @@ def plan_unfitted_tracks(job: Job, keys: Keys) -> Task:
 
 def _plan_queries(job: Job, keys: Keys, stage: Stage, path: Path) -> Task:
     file = _TrackFile(path, hash_queries(job, path), hash_run_edits(job))
-    task = _plan_file(job, keys, stage, file, partial(_write_tracks, job))
-    if job.video is not None and needs_original_frames(job.config, has_field=stage is TRACKS):
+    # If only the corrections differ, all other tracks are read from the file.
+    recorded = replace(file, edits=read_output_record(path).edits)
+    is_reused = recorded.is_stored(stage, keys, job.config)
+    task = _plan_file(job, keys, stage, file, partial(_write_tracks, job, is_reused))
+    is_refined = needs_original_frames(job.config, has_field=stage is TRACKS)
+    if job.video is not None and is_refined and not is_reused:
         task = replace(task, prepare=lambda: job.run.original_frames.preload())
     return replace(task, finish=partial(_update_names, job, path))
 
@@ -135,27 +145,55 @@ def _plan_file(
     return Task(replace(file, is_unrefined=is_unrefined), write, loss=loss)
 
 
+def _freeze_edits(job: Job) -> Run:
+    return job.run.freeze_edits(NamedQueries.of(job.inputs.points, job.inputs.point_names))
+
+
 def _list_queries(job: Job) -> tuple[Run, np.ndarray, list[str], int]:
     """Return the run with fixed edits, its queries and their names, and how many the edits add."""
     inputs = job.inputs
-    run = job.run.freeze_edits(NamedQueries.of(inputs.points, inputs.point_names))
+    run = _freeze_edits(job)
     given = run.queries(inputs.points)
     queries, names = add_edited_queries(run, given, inputs.point_names)
     return run, queries, names, len(queries) - len(given)
 
 
-def _write_tracks(job: Job) -> None:
-    inputs = job.inputs
+def _write_tracks(job: Job, is_reused: bool) -> None:
     run, queries, names, num_added = _list_queries(job)
+    predictor = run.predictor
     with record_stage(run.folder, "export" if run.fitted else "chains") as record:
         with progress_bar("export", len(queries), unit="tracks") as bar:
-            audit = run.predictor.audit(queries, bar.update)
-        tracks = run.predictor.apply_corrections(audit.tracks).with_names(names)
-        _save_tracks(run, locate_tracks(run), tracks, num_added)
-        advises = not inputs.is_temporary
-        lost = [] if inputs.points is None else warn_about_lost_tracks(tracks, run.scene, advises)
-        record["lost_tracks"] = lost
+            audit = None if is_reused else predictor.audit(queries, bar.update)
+            if audit is None:
+                tracks = predictor.tracks(queries, None, bar.update)
+            else:
+                tracks = predictor.apply_corrections(audit.tracks)
+        _save_tracks(run, locate_tracks(run), tracks.with_names(names), num_added)
+        is_grid = job.inputs.points is None
+        record["lost_tracks"] = [] if is_grid else list_lost_tracks(tracks, run.scene)
     job.byproducts[TRACKS] = audit
+
+
+def report_points(job: Job) -> None:
+    """Log and record which of the user's points are doubtful: the given and the edited ones."""
+    inputs = job.inputs
+    run = job.run
+    path = locate_tracks(run)
+    if inputs.is_temporary:  # there will be no run in which to correct them
+        if inputs.points is not None:
+            warn_about_lost_tracks(Tracks.load(path), run.scene, advises=False)
+        return
+    summary = None
+    with suppress(OmniError):  # whatever needs the file or the corrections reports it
+        corrections = _freeze_edits(job).corrections
+        if inputs.points is not None or corrections.edits:
+            tracks = Tracks.load(path)
+            is_own = corrections.is_edited(tracks.query_points) | (inputs.points is not None)
+            is_own &= ~corrections.is_rejected(tracks.query_points)
+            if is_own.any():
+                summary = judge_points(tracks.subset(is_own), run.scene)
+                log_points(summary, run.folder)
+    record_entry(run.folder, "points", summary)
 
 
 def _save_tracks(run: Run, path: Path, tracks: Tracks, num_added: int) -> None:

@@ -7,5 +7,6 @@ split tracks. `identity` matches them with queries, and `held` records them in f
 
 `predictor` wraps a predictor with the edits of `corrections`. `pins` leads a track through its
 pins, and `control_points` makes the warps of paint, masks and motion vectors follow that track.
-`explanation` shows the viewer how a track came about.
+`reuse` finds what the run has already computed. `explanation` shows the viewer how a track came
+about.
 """

@@ -44,7 +44,7 @@ class ControlPoints:
     def from_pinned(cls, pinned: Collection[PinnedTrack], region: Region, num_frames: int) -> Self:
         """Create control points from pinned tracks that have one position per frame."""
         corrected = np.array([track.corrected.tracks for track in pinned], np.float32)
-        original = np.array([track.original.tracks for track in pinned], np.float32)
+        original = np.array([track.track_original().tracks for track in pinned], np.float32)
         visible = np.array([track.corrected.visible for track in pinned], bool)
         return cls(
             xy=region.to_processing(corrected.reshape(-1, num_frames, 2)),

@@ -6,10 +6,9 @@ another frame, and changes no other track; see `omni.tracking.edits.pins`.
 Shapes: N points, T times, S keypoints. Positions are in original pixels.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from copy import deepcopy
-from dataclasses import dataclass, field
-from typing import NamedTuple
+from dataclasses import dataclass
 
 import numpy as np
 from scipy.ndimage import gaussian_filter1d
@@ -30,25 +29,21 @@ PinSolver = Callable[[np.ndarray, np.ndarray], PinnedTrack]
 """Computes the track through keypoints (S, 3), the first of which is the query, at times (T,)."""
 
 
-class _CachedTrack(NamedTuple):
-    """A pinned track, with the bytes of the keypoints and times for which it was computed."""
-
-    inputs: tuple[bytes, bytes]
-    track: PinnedTrack
-
-
 @dataclass(frozen=True)
 class Corrections:
     """A sequence of edits that can be applied to tracks.
 
     Attributes:
         edits: Edits in chronological order.
-        cache: The latest result for each pinned query, with its keypoints and times. It avoids
-            recomputing a pinned track for every request and after unrelated edits.
     """
 
     edits: Sequence[Edit] = ()
-    cache: dict[Query, _CachedTrack] = field(default_factory=dict)
+
+    def within(self, num_frames: int) -> Corrections:
+        """Leave out the edits, and the tracks, that begin after the last frame of a video."""
+        last = num_frames - 1
+        kept = tuple(edit for edit in self.edits if max(edit.query[0], edit.first) <= last)
+        return Corrections(kept)
 
     def apply(self, tracks: Tracks, solver: PinSolver, store: Store) -> Tracks:
         """Return corrected tracks without modifying the input; rejected ones become invisible.
@@ -76,26 +71,23 @@ class Corrections:
         self, times: np.ndarray, solver: PinSolver, query_points: np.ndarray | None = None
     ) -> dict[Query, PinnedTrack]:
         """Compute the pinned tracks among queries (N, 3), or all of them, at times (T,)."""
-        pinned = {}
-        for query, keypoints in self._group_pins().items():
-            if query_points is not None and not match_query(query_points, query).any():
-                continue
+        return {
+            query: solver(keypoints, times)
+            for query, keypoints in self._group_pins().items()
+            if query_points is None or match_query(query_points, query).any()
+        }
 
-            inputs = keypoints.tobytes(), times.tobytes()
-            cached = self.cache.get(query)
-            if cached is None or cached.inputs != inputs:
-                cached = _CachedTrack(inputs, solver(keypoints, times))
-                self.cache[query] = cached
-            pinned[query] = cached.track
-        return pinned
+    def is_edited(self, query_points: np.ndarray) -> np.ndarray:
+        """Return an (N,) mask of the queries (N, 3) that have any edit, or were split off."""
+        return _match_any(query_points, list_edited_queries(self.edits).tolist())
+
+    def is_pinned(self, query_points: np.ndarray) -> np.ndarray:
+        """Return an (N,) mask of the queries (N, 3) whose tracks `solve_pins` replaces."""
+        return _match_any(query_points, self._group_pins())
 
     def is_rejected(self, query_points: np.ndarray) -> np.ndarray:
         """Return an (N,) mask of the queries (N, 3) whose tracks were rejected."""
-        rejected = np.zeros(len(query_points), bool)
-        for edit in self.edits:
-            if edit.kind == "reject":
-                rejected |= match_query(query_points, edit.query)
-        return rejected
+        return _match_any(query_points, (e.query for e in self.edits if e.kind == "reject"))
 
     def update_queries(self, query_points: np.ndarray) -> np.ndarray:
         """Return the queries (N, 3) with split-off tracks appended and rejected ones removed."""
@@ -154,6 +146,14 @@ def compute_review_priority(tracks: Tracks) -> np.ndarray:
     mislocated = (tracks.visibility - tracks.confidence).clip(0)
     smoothed = gaussian_filter1d(mislocated, PIN_INFLUENCE_FRAMES, axis=1, mode="constant")
     return smoothed * (mislocated > 0)
+
+
+def _match_any(query_points: np.ndarray, queries: Iterable[Query]) -> np.ndarray:
+    """Return an (N,) mask of the points (N, 3) that match any of some queries."""
+    mask = np.zeros(len(query_points), bool)
+    for query in queries:
+        mask |= match_query(query_points, query)
+    return mask
 
 
 def _apply_visibility_edits(tracks: Tracks, edits: Sequence[Edit], store: Store) -> None:

@@ -15,6 +15,7 @@ from omni.geometry.coords import length
 from omni.geometry.subsampling import evenly_spaced_indices
 from omni.io.tracks.api import Tracks
 from omni.tracking.edits.identity import match_query
+from omni.tracking.edits.pins import PinnedTrack, map_stretches
 from omni.tracking.edits.predictor import CorrectedPredictor
 
 __all__ = ["Explanation", "explain_track"]
@@ -72,18 +73,20 @@ class Explanation:
 
 
 class _Decisions(NamedTuple):
-    """The tracker's decisions for S keypoints, before any colors were compared.
+    """The tracker's decisions in each frame, before any colors were compared.
 
     Attributes:
-        source: (S, T) name of the source of each position.
-        runner_up: (S, T) name of the second-best source.
-        visibility: (S, T) probability that the point is visible.
-        occluder: (S, T) depth of the surface that covers the point, or NaN.
+        source: (T,) index into `SOURCES` of each position.
+        runner_up: (T,) that of the second-best source.
+        visibility: (T,) probability that the point is visible.
+        depth: (T,) depth of the point in the field, or NaN if the position is not the field's.
+        occluder: (T,) depth of the surface that covers the point, or NaN.
     """
 
     source: np.ndarray
     runner_up: np.ndarray
     visibility: np.ndarray
+    depth: np.ndarray
     occluder: np.ndarray
 
 
@@ -103,47 +106,58 @@ def explain_track(
     track = predictor.tracks(np.array([query]))
     points = track.query_points
     frames = np.arange(track.tracks.shape[1])
-
-    # Each frame of a pinned track comes from one of its keypoints: the query or a pin.
+    edits = [edit for edit in predictor.corrections.edits if match_query(points, edit.query)[0]]
     if pinned := predictor.track_pinned(points):
         unedited = pinned[0].corrected
         uses_supporters = pinned[0].uses_supporters
-        keypoints = pinned[0].keypoints
-        keypoint_of_frame = pinned[0].keypoint_index
+        decisions = _trace_pinned(predictor, field, pinned[0])
     else:
-        unedited = predictor.uncorrected.tracks(points)
+        unedited = predictor.with_corrections(()).tracks(points) if edits else track
         uses_supporters = np.zeros(len(frames), bool)
-        keypoints = points
-        keypoint_of_frame = np.zeros_like(frames)
-    decisions = _trace_decisions(predictor, field, keypoints)
-    used = keypoint_of_frame, frames
+        decisions = _Decisions(*_trace_decisions(predictor, field, points, frames)[0].T)
 
-    reasons = predictor.uncorrected.rules.name_reasons(
-        track, unedited, decisions.visibility[used], decisions.occluder[used]
-    )
-    edits = [edit for edit in predictor.corrections.edits if match_query(points, edit.query)[0]]
+    names = np.array([source.name for source in SOURCES])
+    in_field = np.char.mod("field at depth %.0f", decisions.depth)
+    source = np.where(np.isfinite(decisions.depth), in_field, names[decisions.source.astype(int)])
+    second = decisions.runner_up.astype(np.uint8)
+    runner_up = np.where(has_trait(second, Trait.IN_VOLUME), "", names[second])
     return Explanation(
         track=track,
-        source=np.where(uses_supporters, "supporters", decisions.source[used]),
-        runner_up=np.where(uses_supporters, decisions.source[used], decisions.runner_up[used]),
-        invisible_reason=reasons,
+        source=np.where(uses_supporters, "supporters", source),
+        runner_up=np.where(uses_supporters, source, runner_up),
+        invisible_reason=predictor.uncorrected.rules.name_reasons(
+            track, unedited, decisions.visibility, decisions.occluder
+        ),
         pins=np.isin(frames, [edit.first for edit in edits if edit.kind == "pin"]),
     )
 
 
-def _trace_decisions(
-    predictor: CorrectedPredictor, field: MotionField | None, keypoints: np.ndarray
+def _trace_pinned(
+    predictor: CorrectedPredictor, field: MotionField | None, pinned: PinnedTrack
 ) -> _Decisions:
-    """Track keypoints (S, 3), and name the sources of their positions."""
-    selected = predictor.select(keypoints)
-    names = np.array([source.name for source in SOURCES])[selected.source]
-    source, runner_up = np.moveaxis(names, -1, 0)
-    runner_up = np.where(has_trait(selected.source[..., 1], Trait.IN_VOLUME), "", runner_up)
+    """Return the decisions about the keypoint from which each frame of a pinned track comes."""
 
-    occluder = np.full(selected.visibility.shape, np.nan)
+    def trace(ends: np.ndarray, times: np.ndarray) -> np.ndarray:
+        return np.hstack(list(_trace_decisions(predictor, field, ends, times)[[0, -1]]))
+
+    count = len(_Decisions._fields)
+    times = pinned.corrected.timeline.times
+    table, ends = map_stretches(
+        predictor.cache, "decisions", trace, 2 * count, pinned.keypoints, times
+    )
+    is_by_later = pinned.keypoint_index == ends[:, 1]
+    return _Decisions(*np.where(is_by_later, table.T[count:], table.T[:count]))
+
+
+def _trace_decisions(
+    predictor: CorrectedPredictor, field: MotionField | None, queries: np.ndarray, times: np.ndarray
+) -> np.ndarray:
+    """Track queries (S, 3) at times (M,), and return the `_Decisions` as an array (S, M, 5)."""
+    selected = predictor.uncorrected.select(queries, times=times)
+    depth = occluder = np.full(selected.visibility.shape, np.nan)
     if field is not None:
-        tracks = field.track(keypoints)
+        tracks = field.track(queries, times)
         in_field = selected.by_field & np.isfinite(tracks.depth)
-        source = np.where(in_field, np.char.mod("field at depth %.0f", tracks.depth), source)
+        depth = np.where(in_field, tracks.depth, np.nan)
         occluder = np.where(in_field, tracks.occluder, np.nan)
-    return _Decisions(source, runner_up, selected.visibility, occluder)
+    return np.dstack([selected.source, selected.visibility, depth, occluder])

@@ -5,5 +5,5 @@ probably belongs to another surface, or *unobservable*, for example outside the 
 
 - `rules` checks the masks and the colors of the processed frames, and hides what is unobservable.
 - `details` checks refined tracks in the original frames, which show smaller details.
-- `lost_tracks` warns the user about finished tracks that are lost.
+- `lost_tracks` tells the user which finished tracks are lost or doubtful.
 """

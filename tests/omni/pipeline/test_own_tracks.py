@@ -109,7 +109,7 @@ def test_paint_outdates_no_tracks_and_other_files_are_converted_as_they_are(edit
 
 def test_an_edit_that_is_made_while_the_tracks_are_written_is_not_lost(edits, monkeypatch):
     edits.add(Edit("hide", TAIL, 1, 1))
-    monkeypatch.setattr(track_files, "warn_about_lost_tracks", lambda *_: edits.add(PIN) or [])
+    monkeypatch.setattr(track_files, "list_lost_tracks", lambda *_: edits.add(PIN) or [])
     omni.optimize("run", dense=False)
     assert holds_pin(write("convert run/tracks.npz"))
 
