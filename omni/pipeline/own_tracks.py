@@ -5,7 +5,6 @@ These are what the run's `tracks.npz` holds, what a plain export writes, and wha
 
 from collections.abc import Sequence
 from contextlib import suppress
-from itertools import compress
 
 import numpy as np
 
@@ -23,10 +22,7 @@ def read_saved_queries(run: Run) -> NamedQueries | None:
     Raises:
         OmniError: The points are invalid, or their file is gone and the run has not tracked them.
     """
-    if (saved := saved_queries.read_saved_queries(run.folder, run.edits.frames)) is None:
-        return None
-    kept = saved.points[:, 0] <= run.store.num_frames - 1  # a run may be unfinished
-    return saved if kept.all() else NamedQueries(saved.points[kept], [*compress(saved.names, kept)])
+    return saved_queries.read_saved_queries(run.folder, run.edits.frames)
 
 
 def add_edited_queries(

@@ -338,8 +338,7 @@ class Run:
         Raises:
             OmniError: The file of the edits is damaged.
         """
-        edits = self.edits.track_edits if self._view.edits is None else self._view.edits
-        return Corrections(edits).within(self.store.num_frames)
+        return Corrections(self.edits.track_edits if self._view.edits is None else self._view.edits)
 
     def control_points(self) -> ControlPoints:
         """Return the pinned tracks as control points for warps, in processing pixels."""

@@ -139,6 +139,7 @@ class RunApi:
 
     def load_tracks(self, source: str) -> bytes:
         """Return the encoded tracks of the run's stored queries, or a subset if they are many."""
+        self._wait_if_pinned()
         run = self._select_source(source)
         stored = self._read_stored(run, source)
         if stored is None:
@@ -149,6 +150,7 @@ class RunApi:
 
     def load_listed_tracks(self, source: str) -> bytes:
         """Return the encoded tracks that the page always lists: saved queries and edited tracks."""
+        self._wait_if_pinned()
         run = self._select_source(source)
         queries, names = list_user_queries(self.run)
         if not len(queries):
@@ -321,6 +323,13 @@ class RunApi:
     def _preload(self, run: Run) -> None:
         with collect_warnings(self._video_warnings, all_threads=False):
             run.original_frames.preload()
+
+    def _wait_if_pinned(self) -> None:
+        """Open the video, or else the stored stretches would all be solved again, unrefined."""
+        run = self.run
+        has_pins = any(edit.kind == "pin" for edit in run.corrections.edits)
+        if has_pins and run.saved_config.tracking.refinement:
+            self._preload(run)
 
     def _check_frames(self) -> None:
         """Call this just before a write, because loading the run or SAM 2 can take long."""

@@ -57,7 +57,11 @@ def read_current_tracks(run: Run, path: Path) -> Tracks:
     if is_dense:  # it holds a grid of pixels, and nothing else
         return tracks
 
-    points, names = add_edited_queries(run, tracks.query_points, _list_given_names(run, tracks))
+    names = None  # those that the tracks have without any edit
+    if tracks.point_names is not None and (saved := read_saved_queries(run)):
+        is_same = np.array_equal(saved.points, tracks.query_points)
+        names = saved.names if is_same else tracks.point_names.tolist()
+    points, names = add_edited_queries(run, tracks.query_points, names)
     if len(added := points[len(tracks.tracks) :]):
         tracks = Tracks.concatenate([tracks, run.predictor.tracks(added)])
     return tracks.with_names(names)
@@ -80,14 +84,3 @@ def _replace_rows(tracks: Tracks, rows: np.ndarray, new: Tracks, path: Path) -> 
     for name, values in arrays.items():
         values[rows] = cast_array(new.arrays[name], values.dtype)
     return replace(tracks, refined=tracks.refined and new.refined, **arrays)
-
-
-def _list_given_names(run: Run, tracks: Tracks) -> list[str] | None:
-    """Return the names that stored tracks have without any edit."""
-    if tracks.point_names is None:
-        return None
-    saved = read_saved_queries(run)
-    if saved is None:
-        return None
-    is_same = np.array_equal(saved.points, tracks.query_points)
-    return saved.names if is_same else list(tracks.point_names.tolist())

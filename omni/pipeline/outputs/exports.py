@@ -6,7 +6,6 @@
 import logging
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
-from itertools import compress
 from pathlib import Path
 from typing import Any, Literal
 
@@ -103,11 +102,21 @@ def export_tracks(
         elif queries is None and stride is None:
             saved = read_saved_queries(run)
             is_grid = saved is None
-            points, names = _list_own_queries(run, saved, names)
+            points, own_names = add_edited_queries(run, *(saved or (run.queries(), None)))
+            if names and not (is_rejected := run.corrections.is_rejected(points)).all():
+                points = points[~is_rejected]
+            names = names or own_names
         else:
             points = run.queries(queries, stride=stride)
+        active_points = run.corrections.update_queries(points)
+        if len(points) and not len(active_points):
+            raise OmniError(
+                f"all {len(points)} tracks to export were rejected: undo that with `omni edit "
+                f"{run.folder} --undo`, or add --no-edits"
+            )
         check_name_count(names or (), len(points))
-        tracks = _track_corrected(run, points, times)
+        with progress_bar("export", len(active_points), unit="tracks") as bar:
+            tracks = run.predictor.tracks(active_points, times, bar.update)
         record["lost_tracks"] = [] if is_grid else warn_about_lost_tracks(tracks, run.scene)
         if cover:
             tracks = cover_video(run, stride or run.config.output.grid, tracks)
@@ -123,35 +132,6 @@ def export_dense(run: Run, path: Path, grid: Grid, **options: Any) -> None:
     make_folder(path.parent)
     with record_stage(run.folder, "export"):
         write_dense(run, grid, path, **options)
-
-
-def _list_own_queries(
-    run: Run, saved: NamedQueries | None, names: Sequence[str] | None
-) -> NamedQueries:
-    """Return the run's own tracks without the rejected ones, under other `names` if given."""
-    points, own_names = add_edited_queries(run, *(saved or (run.queries(), None)))
-    kept = _require_tracks(run, points)
-    return NamedQueries(points[kept], list(names or compress(own_names, kept)))
-
-
-def _require_tracks(run: Run, points: np.ndarray) -> np.ndarray:
-    """Return the (N,) mask of the queries that are not rejected; raise `OmniError` if all are."""
-    kept = ~run.corrections.is_rejected(points)
-    if len(points) and not kept.any():
-        raise OmniError(
-            f"all {len(points)} tracks to export were rejected: undo that with `omni edit "
-            f"{run.folder} --undo`, or add --no-edits"
-        )
-    return kept
-
-
-def _track_corrected(run: Run, points: np.ndarray, times: np.ndarray | None) -> Tracks:
-    """Track (N, 3) queries without the rejected ones, and with those that a split adds."""
-    active_points = run.corrections.update_queries(points)
-    if not len(active_points):
-        _require_tracks(run, points)
-    with progress_bar("export", len(active_points), unit="tracks") as bar:
-        return run.predictor.tracks(active_points, times, bar.update)
 
 
 def _assign_names(

@@ -160,14 +160,13 @@ def _list_queries(job: Job) -> tuple[Run, np.ndarray, list[str], int]:
 
 def _write_tracks(job: Job, is_reused: bool) -> None:
     run, queries, names, num_added = _list_queries(job)
-    predictor = run.predictor
     with record_stage(run.folder, "export" if run.fitted else "chains") as record:
         with progress_bar("export", len(queries), unit="tracks") as bar:
-            audit = None if is_reused else predictor.audit(queries, bar.update)
+            audit = None if is_reused else run.predictor.audit(queries, bar.update)
             if audit is None:
-                tracks = predictor.tracks(queries, None, bar.update)
+                tracks = run.predictor.tracks(queries, None, bar.update)
             else:
-                tracks = predictor.apply_corrections(audit.tracks)
+                tracks = run.predictor.apply_corrections(audit.tracks)
         _save_tracks(run, locate_tracks(run), tracks.with_names(names), num_added)
         is_grid = job.inputs.points is None
         record["lost_tracks"] = [] if is_grid else list_lost_tracks(tracks, run.scene)

@@ -39,12 +39,6 @@ class Corrections:
 
     edits: Sequence[Edit] = ()
 
-    def within(self, num_frames: int) -> Corrections:
-        """Leave out the edits, and the tracks, that begin after the last frame of a video."""
-        last = num_frames - 1
-        kept = tuple(edit for edit in self.edits if max(edit.query[0], edit.first) <= last)
-        return Corrections(kept)
-
     def apply(self, tracks: Tracks, solver: PinSolver, store: Store) -> Tracks:
         """Return corrected tracks without modifying the input; rejected ones become invisible.
 

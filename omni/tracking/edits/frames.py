@@ -60,6 +60,7 @@ class RunFrames:
         selection: See `SourceFrame`.
         video: See `SourceFrame`.
         images: T hashes if the video is an image sequence or TIFF stacks, and none otherwise.
+        num_unfinished: Number of later frames, which a run that is going on has yet to finish.
     """
 
     timeline: Timeline
@@ -67,6 +68,7 @@ class RunFrames:
     selection: str
     video: str = ""
     images: tuple[str, ...] = ()
+    num_unfinished: int = 0
 
     @classmethod
     def from_manifest(cls, manifest: dict[str, Any]) -> Self | None:
@@ -80,6 +82,7 @@ class RunFrames:
             str(manifest.get("source", {}).get("fingerprint", "")),
             identity.get("video", ""),
             tuple(identity.get("images", ())),
+            max(0, manifest.get("total_frames", 0) - record["num_frames"]),
         )
 
     @classmethod

@@ -3,6 +3,7 @@
 import logging
 from collections import Counter
 from functools import cached_property, lru_cache
+from itertools import compress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -11,6 +12,7 @@ from pydantic import BaseModel, ValidationError
 
 from omni.errors import OmniError
 from omni.geometry.queries import check_queries, parse_points
+from omni.geometry.timeline import Timeline
 from omni.io.tracks.data import read_point_names
 from omni.io.tracks.queries import read_valid_queries
 from omni.io.video.relocation import find_input
@@ -79,9 +81,22 @@ _search_input = lru_cache(maxsize=1)(find_input)  # it may have to decode the vi
 def read_saved_queries(folder: Path, frames: RunFrames) -> NamedQueries | None:
     """Return the points that a run was asked to track, or None if it tracks its default grid.
 
+    Those that start in unfinished frames are left out.
+
     Raises:
         OmniError: The points are invalid, or their file is gone and the run has not tracked them.
     """
+    if not frames.num_unfinished:
+        return _read_requested(folder, frames, frames.timeline)
+    timeline = frames.timeline.at(np.arange(len(frames) + frames.num_unfinished))
+    if (saved := _read_requested(folder, frames, timeline)) is None:
+        return None
+    kept = saved.points[:, 0] <= len(frames) - 1
+    return NamedQueries(saved.points[kept], [*compress(saved.names, kept)])
+
+
+def _read_requested(folder: Path, frames: RunFrames, timeline: Timeline) -> NamedQueries | None:
+    """Do `read_saved_queries` for all frames, given their timeline."""
     try:
         options = _Request.model_validate(read_json(RunPaths(folder).request)).options
     except ValidationError:
@@ -91,7 +106,7 @@ def read_saved_queries(folder: Path, frames: RunFrames) -> NamedQueries | None:
         return None
     if not isinstance(given, str):
         return NamedQueries.of(
-            check_queries(np.reshape(given, (-1, 3)), len(frames), frames.region)
+            check_queries(np.reshape(given, (-1, 3)), len(timeline.times), frames.region)
         )
 
     path = find_recorded(given, folder)
@@ -105,13 +120,14 @@ def read_saved_queries(folder: Path, frames: RunFrames) -> NamedQueries | None:
         )
     version = (
         file,
-        repr((describe_file(file), frames.timeline.fps)),
+        repr((describe_file(file), timeline.fps)),
+        len(frames),
         frames.selection,
         frames.region,
     )
     if (saved := _latest.get(version)) is None:
         if file == path:
-            table = read_valid_queries(path, frames.timeline, frames.region, Store(folder))
+            table = read_valid_queries(path, timeline, frames.region, Store(folder))
             saved = NamedQueries.of(*table)
         else:
             log.info("%s no longer exists: using the queries in %s", path, file)

@@ -2,6 +2,7 @@
 
 import shutil
 from contextlib import chdir
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
@@ -10,9 +11,15 @@ from commands import run_cli
 from footage import pan
 
 import omni
+from omni.apps.measure import dropped_frames
+from omni.correspondences.scene.analysis import SceneAnalysis
+from omni.io.video.source import VideoSource
 from omni.pipeline.outputs import track_files
 from omni.tracking.edits.edit import Edit
 from omni.tracking.edits.log import EditLog
+from omni.tracking.edits.saved_queries import read_saved_queries
+from omni.tracking.steps import QuerySteps
+from omni.viewer.api import RunApi
 
 SETTINGS = """threads=1 flow.workers=1 data.resolution=32 sampling.num_tracks=100
 optim.steps=2 optim.warm_start_steps=2""".split()
@@ -45,6 +52,101 @@ def write(command):
 
 def holds_pin(tracks):
     return bool(np.isclose(tracks.tracks[:, 3], (PIN.x, PIN.y), atol=0.01).all(1).any())
+
+
+@pytest.fixture
+def tracked(monkeypatch):
+    """The number of points and the times of every pass of the tracker."""
+    calls, track = [], QuerySteps.track
+
+    def record(self, points, window, times, check_appearance):
+        calls.append((len(points), times.tolist()))
+        return track(self, points, window, times, check_appearance)
+
+    monkeypatch.setattr(QuerySteps, "track", record)
+    return calls
+
+
+@pytest.mark.parametrize("name", ["tracks.npz", "chains.npz"])
+def test_stored_tracks_are_read_without_a_pass_through_the_video(tracked, monkeypatch, name):
+    if name == "chains.npz":
+        omni.track("run")
+        Path("run/checkpoint.safetensors").unlink()
+    stored = omni.Tracks.load(Path("run", name))
+    measure = "measure run -o out.csv --queries q.csv --min-confidence 0".split()
+    tracked.clear()
+    assert run_cli(*measure) == 0
+    monkeypatch.delattr(dropped_frames, "_measure_steps")
+    monkeypatch.delattr(VideoSource, "native_frames")
+    for statistic in ("components", "blank_frames", "overlay", "camera"):
+        monkeypatch.delattr(SceneAnalysis, statistic)
+    assert run_cli(*measure) == 0
+    assert write("export run").to_bytes() == stored.to_bytes()
+    some = omni.load("run").tracks([TAIL, NOSE, TAIL], [3, 1])
+    np.testing.assert_equal(some.tracks, stored.tracks[[1, 0, 1]][:, [3, 1]])
+    assert not tracked
+
+
+@pytest.mark.parametrize("cause", ["point", "time", "source", "setting", "video", "file"])
+def test_what_the_file_cannot_answer_is_tracked(tracked, cause):
+    if cause == "setting":
+        config = Path("run/config.yaml")
+        config.write_text(config.read_text().replace("color_check: true", "color_check: false"))
+    elif cause == "video":
+        Path("clip.npy").unlink()
+    elif cause == "file":
+        other = omni.Tracks.load("run/tracks.npz")
+        replace(other, tracks=other.tracks + 9).save("run/tracks.npz")
+    run = omni.load("run").with_source("field" if cause == "source" else "auto")
+    queries = np.array([OTHER if cause == "point" else TAIL, NOSE])
+    times = np.array([0, 2.5 if cause == "time" else 2])
+    tracks = run.tracks(queries, times)
+    assert sum(count for count, _ in tracked) == (1 if cause == "point" else 2)
+    expected = run.predictor.uncorrected.tracks(queries, times)
+    np.testing.assert_allclose(tracks.tracks, expected.tracks, atol=1e-3)
+    assert tracks.refined == expected.refined
+
+
+def test_a_correction_costs_only_its_own_stretches_in_any_reader(edits, tracked):
+    _, y, x = NOSE
+    edits.add(Edit("pin", NOSE, 2, x=x + 1, y=y), Edit("hide", TAIL, 1, 1))
+    edits.add(Edit("name", OTHER, text="paw"))
+    write("export run")
+    tracked.clear()
+    edits.add(Edit("pin", NOSE, 1, x=x, y=y + 1))
+    exported = write("export run")
+    assert tracked == [(2, [0, 1]), (2, [1, 2])]
+
+    tracked.clear()
+    omni.optimize("run", dense=False)
+    for tracks in (omni.Tracks.load("run/tracks.npz"), write("export run")):
+        assert tracks.to_bytes() == exported.to_bytes()
+    viewer = RunApi(Path("run"))
+    viewer.load_listed_tracks("auto")
+    viewer.track_points([list(NOSE)], "auto")
+    assert write("export run --no-edits").visible[1, 1] and not exported.visible[1, 1]
+    assert not tracked
+
+    shutil.rmtree("run/track_cache")
+    again = write("export run")
+    np.testing.assert_equal(again.subset(0).arrays, exported.subset(0).arrays)
+    np.testing.assert_allclose(again.tracks, exported.tracks, atol=1e-3)
+
+
+def test_the_summary_reports_the_points_as_they_are_now(edits, caplog):
+    assert omni.load("run").report["points"]["count"] == 2
+    edits.add(Edit("reject", TAIL), Edit("pin", NOSE, 1, x=47, y=1), PIN)
+    assert run_cli("optimize", "run") == 0
+    points = omni.load("run").report["points"]
+    assert points["count"] == 1 and [point["name"] for point in points["doubtful"]] == ["nose"]
+    assert "your points: 1 of 1 is doubtful" in caplog.text
+
+
+@pytest.mark.parametrize("table", ["t,y,x\n9,5,5\n3,6,7\n", "frame,y,x\n9,5,5\n3,6,7\n"])
+def test_saved_queries_in_unfinished_frames_are_left_out(edits, table):
+    Path("q.csv").write_text(table)
+    saved = read_saved_queries(Path("run"), replace(edits.frames, num_unfinished=6))
+    assert saved.points.tolist() == [[3, 6, 7]] and saved.names == [""]
 
 
 def test_a_plain_export_has_the_saved_queries_and_every_edited_track(edits):

@@ -1,5 +1,8 @@
 """Tracks whose appearance contradicts their query are reported as lost."""
 
+from pathlib import Path
+from types import SimpleNamespace
+
 import cv2
 import numpy as np
 import pytest
@@ -9,10 +12,13 @@ from footage import pan
 
 from omni.config import load_config
 from omni.correspondences.contradiction import ColorCheck
+from omni.geometry.region import Region
+from omni.geometry.timeline import Timeline
+from omni.io.tracks.api import Tracks
 from omni.tracking.edits.edit import Edit
 from omni.tracking.edits.explanation import explain_track
 from omni.tracking.edits.predictor import CorrectedPredictor
-from omni.tracking.visibility.lost_tracks import warn_about_lost_tracks
+from omni.tracking.visibility.lost_tracks import judge_points, log_points, warn_about_lost_tracks
 
 BALL = np.array([(20.5 + 14 * t, 40.5 + 3 * t) for t in range(5)])
 """Centers (x, y) of the ball in processing pixels, which are two original pixels."""
@@ -94,6 +100,62 @@ def test_point_that_vanishes_at_once_is_reported(store, predictor, caplog, monke
         predictor.rules.scene,
     )
     assert ("0,150,200 in frames 1-4" in lost[0]) if reason is None else not caplog.messages
+
+
+def summarize(count, change):
+    """Judge points that start in frame 1130 of 1100-1159 in 1080p, after changing their tracks."""
+    shape = count, 60
+    timeline = Timeline.uniform(60).renumber(1100)
+    tracks = Tracks(
+        np.full((*shape, 2), 99.0),
+        *(np.ones(shape, kind) for kind in (bool, float, float, float)),
+        query_points=np.float32([(30, 99, 99)] * count),
+        size=(1080, 1920),
+        timeline=timeline,
+        lost=np.zeros(shape, bool),
+    ).with_names([f"leg{k}" for k in range(count)])
+    change(tracks)
+    region = Region((1080, 1920), (0, 0), (1080, 1920), (144, 256))
+    store = SimpleNamespace(region=region, timeline=timeline, tracked_labels=None)
+    summary = judge_points(tracks, SimpleNamespace(store=store))
+    log_points(summary, Path("my run"))
+    return summary
+
+
+def test_the_summary_names_the_doubtful_points_and_their_source_frames(caplog):
+    def change(tracks):
+        tracks.sigma[0, 40:] = 27  # left behind on a plain floor, with all confidence
+        tracks.confidence[1, :12] = tracks.confidence[1, 45:] = 0.3
+        tracks.lost[2, 33:35] = True
+        tracks.sigma[3, 35:42] = 99  # it recovers soon
+        tracks.sigma[4] = 24  # under 6 px at a short side of 256 px
+        tracks.visible[5:, 40:] = False
+        tracks.confidence[5:, 40:] = 0
+        tracks.visibility[5, 40:] = 0.1  # covered, but its position is known
+        tracks.visibility[6, 40:], tracks.sigma[6, 40:] = 0, 99  # out of the frame
+
+    summary = summarize(7, change)
+    assert summary["doubtful"][0] == {
+        "name": "leg1",
+        "query": "30,99,99",
+        "from_frame": 1145,
+        "until_frame": 1111,
+        "frames": "1100-1111, 1145-1159",
+        "share": 0.45,
+    }
+    assert caplog.messages[0].splitlines() == [
+        "your points: 3 of 7 are doubtful. Check and pin them in `omni view 'my run'`",
+        "  leg1: until frame 1111 and from frame 1145, in 45% of the frames",
+        "  leg0: from frame 1140, in 33% of the frames",
+        "  leg2: from frame 1133, in 3% of the frames",
+    ]
+
+
+def test_the_summary_stays_short_however_many_points_are_doubtful(caplog):
+    summary = summarize(1200, lambda tracks: tracks.sigma.fill(99))
+    assert (summary["num_doubtful"], len(summary["doubtful"])) == (1200, 1000)
+    lines = caplog.messages[0].splitlines()
+    assert len(lines) == 8 and "and 1194 more" in lines[-1]
 
 
 def test_pins_restore_the_frames_in_which_they_bring_the_track_back(predictor):
