@@ -64,7 +64,7 @@ class ColorModel:
     """A video with the statistics that make the colors of its frames comparable.
 
     Attributes:
-        video: (T, h, w, 3) uint8 frames.
+        video: (T, h, w, 3) uint8 frames, of which a comparison reads only those that it names.
         gain: (T, 3) exposure of each channel, relative to the first frame.
         noise: (T,) result of `estimate_noise` in gray levels.
     """
@@ -93,17 +93,10 @@ class ColorModel:
         support = softmax(-difference, axis=1)
 
         errors = np.empty(paths.shape[:3], np.float32)
-        _fill_errors(
-            as_input(self.video),
-            self.gain,
-            self.noise,
-            templates,
-            support,
-            offsets,
-            as_input(paths, np.float32),
-            as_input(times, np.int64),
-            errors,
-        )
+        paths = as_input(paths, np.float32)
+        for column, t in enumerate(times.tolist()):
+            frame = as_input(self.video[t]), self.gain[t], self.noise[t]
+            _fill_errors(*frame, templates, support, offsets, paths, column, errors)
         return errors
 
     def measure_misalignment(
@@ -114,15 +107,12 @@ class ColorModel:
         It is measured at the positions (N, T, 2) that the mask `compared` selects, and 0 elsewhere.
         """
         variance = np.zeros(compared.shape, np.float32)
-        _fill_variances(
-            as_input(self.video),
-            self.gain,
-            self._cut_templates(queries, WIDE_OFFSETS_PX),
-            WIDE_OFFSETS_PX,
-            as_input(xy, np.float32),
-            as_input(compared),
-            variance,
-        )
+        templates = self._cut_templates(queries, WIDE_OFFSETS_PX)
+        xy = as_input(xy, np.float32)
+        compared = as_input(compared)
+        for t in np.flatnonzero(compared.any(0)).tolist():
+            frame = as_input(self.video[t]), self.gain[t]
+            _fill_variances(*frame, templates, WIDE_OFFSETS_PX, xy, compared, t, variance)
         return variance
 
     def _cut_templates(self, queries: FrameQueries, offsets: np.ndarray) -> np.ndarray:
@@ -180,39 +170,37 @@ def _estimate_gain(video: np.ndarray, graph: FlowGraph) -> np.ndarray:
 
 @kernel
 def _fill_errors(
-    video: np.ndarray,
+    image: np.ndarray,
     gain: np.ndarray,
-    noise: np.ndarray,
+    noise: float,
     templates: np.ndarray,
     support: np.ndarray,
     offsets: np.ndarray,
     paths: np.ndarray,
-    times: np.ndarray,
+    m: int,
     errors: np.ndarray,
 ) -> None:
-    """Fill the `errors` of `ColorModel.compare`, given the weights `support` (N, P) of samples."""
+    """Fill the frame `m` of `ColorModel.compare`, given the weights `support` (N, P) of samples."""
     expected = np.empty((len(offsets), 3), np.float32)
     seen = np.empty_like(expected)
-    for m, t in enumerate(times):
-        image = video[t]
-        for n in range(paths.shape[0]):
+    for n in range(paths.shape[0]):
+        for p in range(len(offsets)):
+            for c in range(3):
+                expected[p, c] = min(gain[c] * templates[n, p, c], 255)
+        weight = support[n]
+        brightness = _measure_brightness(expected, weight)
+        for k in range(paths.shape[1]):
             for p in range(len(offsets)):
-                for c in range(3):
-                    expected[p, c] = min(gain[t, c] * templates[n, p, c], 255)
-            weight = support[n]
-            brightness = _measure_brightness(expected, weight)
-            for k in range(paths.shape[1]):
-                for p in range(len(offsets)):
-                    x = paths[n, k, m, 0] + offsets[p, 0]
-                    y = paths[n, k, m, 1] + offsets[p, 1]
-                    seen[p, 0], seen[p, 1], seen[p, 2] = sample_color(image, x, y)
-                error = _measure_error(seen, expected, weight, 1.0, noise[t])
-                if error > SHADOW_ERROR:  # otherwise, assuming a shadow cannot lower it
-                    light = _measure_brightness(seen, weight) / brightness
-                    light = min(max(light, 1 / MAX_SHADOW), MAX_SHADOW)
-                    shaded_error = _measure_error(seen, expected, weight, light, noise[t])
-                    error = min(error, SHADOW_ERROR + SHADED_WEIGHT * shaded_error)
-                errors[n, k, m] = error
+                x = paths[n, k, m, 0] + offsets[p, 0]
+                y = paths[n, k, m, 1] + offsets[p, 1]
+                seen[p, 0], seen[p, 1], seen[p, 2] = sample_color(image, x, y)
+            error = _measure_error(seen, expected, weight, 1.0, noise)
+            if error > SHADOW_ERROR:  # otherwise, assuming a shadow cannot lower it
+                light = _measure_brightness(seen, weight) / brightness
+                light = min(max(light, 1 / MAX_SHADOW), MAX_SHADOW)
+                shaded_error = _measure_error(seen, expected, weight, light, noise)
+                error = min(error, SHADOW_ERROR + SHADED_WEIGHT * shaded_error)
+            errors[n, k, m] = error
 
 
 @inline_kernel
@@ -240,30 +228,29 @@ def _measure_error(
 
 @kernel
 def _fill_variances(
-    video: np.ndarray,
+    image: np.ndarray,
     gain: np.ndarray,
     templates: np.ndarray,
     offsets: np.ndarray,
     xy: np.ndarray,
     compared: np.ndarray,
+    t: int,
     variance: np.ndarray,
 ) -> None:
-    """Fill the `variance` of `ColorModel.measure_misalignment`."""
-    for t in range(len(video)):
-        image = video[t]
-        for n in range(len(xy)):
-            if not compared[n, t]:
-                continue
-            x = xy[n, t, 0]
-            y = xy[n, t, 1]
-            total = 0.0
-            squares = 0.0
-            for p in range(len(offsets)):
-                color = sample_color(image, x + offsets[p, 0], y + offsets[p, 1])
-                error = 0.0
-                for c in range(3):
-                    error += color[c] - gain[t, c] * templates[n, p, c]
-                total += error
-                squares += error * error
-            # Dividing by 3 squared turns the sum of the channels into their mean.
-            variance[n, t] = (squares / len(offsets) - (total / len(offsets)) ** 2) / 9
+    """Fill the frame `t` of `ColorModel.measure_misalignment`."""
+    for n in range(len(xy)):
+        if not compared[n, t]:
+            continue
+        x = xy[n, t, 0]
+        y = xy[n, t, 1]
+        total = 0.0
+        squares = 0.0
+        for p in range(len(offsets)):
+            color = sample_color(image, x + offsets[p, 0], y + offsets[p, 1])
+            error = 0.0
+            for c in range(3):
+                error += color[c] - gain[c] * templates[n, p, c]
+            total += error
+            squares += error * error
+        # Dividing by 3 squared turns the sum of the channels into their mean.
+        variance[n, t] = (squares / len(offsets) - (total / len(offsets)) ** 2) / 9

@@ -204,8 +204,9 @@ class ColorCheck:
     def _describe_frame(self, t: int) -> tuple[Tensor, Tensor, Tensor]:
         """Return a frame's mean color (3,), its standard deviation (3,) and its noise level ()."""
         if t not in self._statistics:
-            colors = self._frames[t, ::4, ::4].reshape(-1, 3).astype(np.float32)
-            noise = np.full(3, 255 * estimate_noise(self._frames[t]))
+            frame = self._frames[t]
+            colors = frame[::4, ::4].reshape(-1, 3).astype(np.float32)
+            noise = np.full(3, 255 * estimate_noise(frame))
             values = np.array([colors.mean(0), colors.std(0) + 1, noise], np.float32)
             self._statistics[t] = torch.from_numpy(values).to(self._device)
         mean, deviation, channel_noise = self._statistics[t]

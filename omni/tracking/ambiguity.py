@@ -20,7 +20,7 @@ apply at a 256 px short side.
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from functools import cache, partial
+from functools import lru_cache, partial
 from typing import Self
 
 import cv2
@@ -63,6 +63,9 @@ EXCUSED_FRACTION = 0.5
 
 NUM_REWEIGHTINGS = 5
 """Iterations of reweighted least squares in the fit of the affine motion."""
+
+CACHED_CENTROID_FRAMES = 1024
+"""Number of frames whose objects' centroids are kept, which is more than a window has."""
 
 BATCH_QUERIES = 1024
 """Number of queries that are compared with all marks at once."""
@@ -144,7 +147,7 @@ class AmbiguityCheck:
         read_long_tracks: Callable[[range], LongTracks],
     ):
         self._size = store.size
-        self._get_centroids = cache(partial(_measure_centroids, store))
+        self._get_centroids = lru_cache(CACHED_CENTROID_FRAMES)(partial(_measure_centroids, store))
         self._read_long_tracks = read_long_tracks
         find_marks = partial(_find_marks, store, texture_support, windows, read_long_tracks)
         self._get_marks = locked_cache(find_marks, texture_support.num_cached_frames)

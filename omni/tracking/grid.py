@@ -156,9 +156,9 @@ def _make_masked_grid(
     Raises:
         OmniError: A frame has no mask, or no grid point is left.
     """
-    labels = dict(enumerate(get_labels(store))) if user_masks is None else user_masks
+    labels = get_labels(store) if user_masks is None else user_masks
     indices = [round(t) for t in frames]
-    if unmasked := [t for t in indices if t not in labels]:
+    if user_masks is not None and (unmasked := [t for t in indices if t not in user_masks]):
         raise OmniError(
             f"there is no mask for frame {store.timeline.format_frames(unmasked)}: add one, or "
             "choose another --frame"

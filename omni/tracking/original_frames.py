@@ -1,8 +1,8 @@
-"""The processed region of the original video, decoded on demand and at most once.
+"""The processed region of the original video, decoded on demand.
 
-Each frame is kept in a temporary file as a Gaussian pyramid of its luma, and one of its chroma
-without the first level. That takes 2 bytes per pixel, or 4 if the video has more than 8 bits.
-Memory therefore does not grow with the number of frames.
+A frame is packed as a Gaussian pyramid of its luma, and one of its chroma without the first level.
+That takes 2 bytes per pixel, or 4 if the video has more than 8 bits. A bounded number of frames is
+kept in a temporary file, so neither that nor the memory grows with the length of the video.
 
 Positions are in original pixels from the corner of the region. The pixel `i` of the level `l` is
 centered at `0.5 + i * 2**l`.
@@ -10,8 +10,8 @@ centered at `0.5 + i * 2**l`.
 
 import logging
 import math
-from collections.abc import Callable
-from dataclasses import replace
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
@@ -22,13 +22,10 @@ from omni.errors import OmniError
 from omni.geometry.bilinear import bracket, sample_plane
 from omni.geometry.region import Region
 from omni.io.video.source import VideoSource
-from omni.runtime.files import report_read_errors
-from omni.runtime.forking import ForkSafeLock
+from omni.runtime.forking import ForkSafeLock, PerProcess
 from omni.runtime.kernels import as_input, inline_kernel, kernel
-from omni.runtime.memory import release_pages
-from omni.runtime.progress import progress_bar, with_progress
-from omni.runtime.spooling import FrameSpool
-from omni.runtime.threads import map_in_order
+from omni.runtime.threads import chunk_slices
+from omni.tracking.frame_cache import FrameCache
 
 __all__ = ["OriginalFrames"]
 
@@ -43,17 +40,11 @@ NUM_EXTRA_LEVELS = 2
 MIN_NOISE_GRAY_LEVELS = 1 / 32
 """Noise that a video with more than 8 bits is assumed to have, at least."""
 
-READ_AHEAD_FRAMES = 14
-"""Least number of frames by which a decoded range grows, because every seek takes time."""
-
-MAX_RESIDENT_BYTES = 2**26
-"""Size of the frames that may be read before their pages are released."""
-
 
 class OriginalFrames:
     """Random access to a video, whose frames are decoded when they are first read.
 
-    `load` must succeed before anything is read. Reading raises the errors of `decode`.
+    `load` must succeed before anything is read. Reading raises the errors of `prefetch`.
 
     Args:
         open_video: Returns the video, or raises `OmniError` with advice.
@@ -63,10 +54,12 @@ class OriginalFrames:
         region: Processed region of the video.
         processing_level: Level that is about as large as the processed frames.
         num_levels: Number of levels.
-        layout: (levels, 4) first index in a row of `access`, height, width and number of each level
-            of the luma.
+        layout: (levels, 4) first index in a packed frame, height, width and number of each level of
+            the luma.
         unit: Factor that converts the luma to gray levels or, for a video with more than 8 bits, to
             multiples of its smaller noise.
+        num_frames: Length of the loaded video.
+        max_held: Number of frames that `hold` takes at once.
     """
 
     def __init__(self, open_video: Callable[[], VideoSource], region: Region):
@@ -85,9 +78,9 @@ class OriginalFrames:
         self._was_opened = False
         self._codes_per_gray_level = 1
         self.unit = 1.0
-        self._is_decoded = np.zeros(0, bool)
+        self.num_frames = 0
+        self.max_held = 0
         self._lock = ForkSafeLock()
-        self._resident: set[int] = set()
 
     def __reduce__(self) -> tuple[type, tuple]:
         """Let a copy decode the video again."""
@@ -108,68 +101,48 @@ class OriginalFrames:
         return self.num_frames > 0
 
     def preload(self) -> None:
-        """Call `load`, and `decode` every frame. A failure is only logged."""
+        """Call `load`, and decode a video that is kept as a whole. A failure is only logged."""
         try:
             if self.load():
-                self.decode(0, self.num_frames - 1)
+                self.prefetch(range(self.num_frames))
         except OmniError as error:
             log.warning("tracks cannot be refined, because %s", error)
 
     @property
     def settled(self) -> bool:
-        """Whether nothing is left to wait for."""
-        return self._was_opened and bool(self._is_decoded.all())
+        """Whether `preload` has nothing left to do."""
+        is_kept_whole = 0 < self.num_frames == self.max_held
+        return self._was_opened and (not is_kept_whole or self._get_cache().is_complete)
 
-    @property
-    def num_frames(self) -> int:
-        """Length of the loaded video."""
-        return len(self._is_decoded)
+    def prefetch(self, frames: Sequence[int]) -> None:
+        """Announce distinct, ascending frames, which is faster than decoding them one by one.
 
-    def decode(self, first: int, last: int) -> None:
-        """Decode the missing frames from `first` to `last`, which is faster than one by one.
+        Nothing is done if there are more than `max_held`.
 
         Raises:
             OmniError: The video has changed since `load`, or the temporary folder is full.
             IndexError: The frames are outside the video.
         """
-        # Every read passes here first, and the kernels do not check their indices.
-        if first < 0 or last >= self.num_frames:
-            raise IndexError(f"frames {first} to {last} of a video of {self.num_frames} frames")
-        if self._is_decoded[first : last + 1].all():
-            return
-        with self._lock:
-            # Each row has the start and the stop of a run of missing frames.
-            gaps = np.flatnonzero(np.diff(np.r_[1, self._is_decoded, 1])).reshape(-1, 2)
-            for start, stop in gaps:
-                low = max(start, first)
-                high = min(stop, last + 1)
-                if low >= high:
-                    continue
-                # A request next to decoded frames will probably go on in the same direction.
-                if 0 < start == low:
-                    high = min(max(high, low + READ_AHEAD_FRAMES), stop)
-                elif high == stop < self.num_frames:
-                    low = max(min(low, high - READ_AHEAD_FRAMES), start)
-                self._decode_range(int(low), int(high))
+        self._get_cache().prefetch(frames)
 
-    def access(self, frames: list[int]) -> np.ndarray:
-        """Return the packed video (T, size), of which only these frames may be read."""
-        if not self._resident.issuperset(frames):
-            for t in frames:
-                self.decode(t, t)
-            self._resident = self._resident.union(frames)
-            if len(self._resident) > max(2, MAX_RESIDENT_BYTES // self._frames[0].nbytes):
-                release_pages([self._spool.frames])
-                self._resident = set(frames)
-        return self._frames
+    @contextmanager
+    def hold(self, frames: Sequence[int]) -> Iterator[tuple[np.ndarray, np.ndarray]]:
+        """Yield packed frames (slots, size), and the rows (F,) of distinct, ascending frames (F,).
+
+        Only these rows may be read, and only within the block, which must read no other frames.
+        """
+        cache = self._get_cache()
+        with cache.hold(frames) as rows:
+            yield cache.slots, np.array(rows, np.int64)
 
     def read_colors(self, frame: int) -> np.ndarray:
         """Return the (H, W, 3) uint8 RGB colors of the region in a loaded frame."""
         start, stop = self._starts[self.num_levels : self.num_levels + 2]
-        chroma = self._read(frame)[start:stop].reshape(*self._sizes[1], 2)
-        enlarged = cv2.pyrUp(chroma, dstsize=self.region.extent[::-1])
-        luma = self._read_level(frame, 0)
-        colors = cv2.cvtColor(cv2.merge([luma, enlarged]), cv2.COLOR_YCrCb2RGB)
+        with self.hold([frame]) as (video, (row,)):
+            chroma = video[row, start:stop].reshape(*self._sizes[1], 2)
+            enlarged = cv2.pyrUp(chroma, dstsize=self.region.extent[::-1])
+            luma = video[row, : self._starts[1]].reshape(self._sizes[0])
+            colors = cv2.cvtColor(cv2.merge([luma, enlarged]), cv2.COLOR_YCrCb2RGB)
         return cv2.convertScaleAbs(colors, alpha=1 / self._codes_per_gray_level)
 
     def sample_colors(
@@ -190,27 +163,33 @@ class OriginalFrames:
         Returns:
             (N, P, 3) float32 RGB colors in gray levels.
         """
-        used = np.unique(frames).tolist() if isinstance(frames, np.ndarray) else [frames]
-        return _sample_colors(
-            self.access(used),
-            self._starts,
-            self._sizes,
-            self._codes_per_gray_level,
-            np.full(len(xy), frames, np.int64),
-            np.full(len(xy), levels, np.int64),
-            as_input(xy, np.float32),
-            as_input(offsets.reshape(-1, *offsets.shape[-2:]), np.float32),
-        )
+        levels = np.full(len(xy), levels, np.int64)
+        xy = as_input(xy, np.float32)
+        offsets = as_input(offsets.reshape(-1, *offsets.shape[-2:]), np.float32)
+        if isinstance(frames, np.ndarray):
+            used, index = np.unique(frames, return_inverse=True)
+        else:
+            used, index = np.array([frames]), np.zeros(len(xy), np.int64)
+
+        colors = np.empty((len(xy), offsets.shape[1], 3), np.float32)
+        layout = self._starts, self._sizes, self._codes_per_gray_level
+        for part in chunk_slices(len(used), self.max_held):
+            with self.hold(used[part].tolist()) as (video, held):
+                rows = np.full(len(used), -1)
+                rows[part] = held
+                _sample_colors(video, *layout, rows[index], levels, xy, offsets, colors)
+        return colors
 
     def read_patch(self, frame: int, level: int, xy: np.ndarray, radius: int) -> np.ndarray:
         """Return `sample_colors` (S, S, 3) within `radius` pixels of a level around a point (2,).
 
         All rows of a square share their interpolation, which makes this several times as fast.
         """
-        packed = self._read(frame)
         x, y = xy.tolist()
-        codes = self._codes_per_gray_level
-        return _read_patch(packed, self._starts, self._sizes, codes, level, x, y, radius)
+        layout = self._starts, self._sizes, self._codes_per_gray_level
+        cache = self._get_cache()
+        with cache.hold([frame]) as (row,):
+            return _read_patch(cache.slots[row], *layout, level, x, y, radius)
 
     def _open(self, video: VideoSource) -> None:
         video.check_unchanged()
@@ -219,46 +198,35 @@ class OriginalFrames:
             self._codes_per_gray_level = 256
             dtype = np.dtype(np.uint16)
             self.unit = 1 / (256 * min(max(video.curve.noise, MIN_NOISE_GRAY_LEVELS), 1))
-        self._video = video
-        self._spool = FrameSpool((len(video), int(self._starts[-1])), dtype)
-        self._frames = np.asarray(self._spool.frames)
-        self._is_decoded = np.zeros(len(video), bool)
+        # The cache does not refer to this object, so that deleting it frees the file at once.
+        pack = partial(_pack, video, self.region, self.num_levels, self._codes_per_gray_level)
+        caches = PerProcess(partial(FrameCache, video, pack, int(self._starts[-1]), dtype))
+        first = caches.get()
+        self.max_held = len(first.slots)
+        # In a long video, a forked process would overwrite the frames that its parent reads.
+        self._get_cache = (lambda: first) if self.max_held == len(video) else caches.get
+        self.num_frames = len(video)
 
-    def _decode_range(self, start: int, stop: int) -> None:
-        self._video.check_unchanged()
-        video = replace(self._video, frames=self._video.frames[start:stop])
-        packed = map_in_order(partial(self._pack, video), report_read_errors(video.native_frames()))
-        is_long = len(video) > READ_AHEAD_FRAMES
-        with progress_bar("reading the video", len(video), 0, "frames", is_long) as bar:
-            for t, frame in enumerate(with_progress(packed, bar.update), start):
-                self._spool.write(t, frame)
-                self._is_decoded[t] = True
 
-    def _pack(self, video: VideoSource, image: np.ndarray) -> np.ndarray:
-        """Concatenate the levels of the luma and of the chroma of a native frame."""
-        image = self.region.crop(image)
-        codes = self._codes_per_gray_level
-        if codes == 1:
-            image = video.to_uint8(image)
-        else:
-            image = np.rint(codes * video.to_gray_levels(image)).astype(np.uint16)
-        luma, *chroma = cv2.split(cv2.cvtColor(image, cv2.COLOR_RGB2YCrCb))
-        luma = luma.astype(np.float32)
-        lumas = []
-        chromas = [cv2.merge(chroma)]
-        for _ in range(self.num_levels):
-            smooth = cv2.GaussianBlur(luma, (3, 3), BLUR_SIGMA_PX)
-            lumas.append(np.rint(smooth, out=smooth).astype(image.dtype))
-            luma = cv2.pyrDown(luma)
-            chromas.append(cv2.pyrDown(chromas[-1]))
-        return np.concatenate([*lumas, *chromas[1:-1]], axis=None)
-
-    def _read_level(self, frame: int, level: int) -> np.ndarray:
-        start, stop = self._starts[level : level + 2]
-        return self._read(frame)[start:stop].reshape(self._sizes[level])
-
-    def _read(self, frame: int) -> np.ndarray:
-        return self.access([frame])[frame]
+def _pack(
+    video: VideoSource, region: Region, num_levels: int, codes: int, image: np.ndarray
+) -> np.ndarray:
+    """Concatenate the levels of a native frame's luma and chroma, with `codes` per gray level."""
+    image = region.crop(image)
+    if codes == 1:
+        image = video.to_uint8(image)
+    else:
+        image = np.rint(codes * video.to_gray_levels(image)).astype(np.uint16)
+    luma, *chroma = cv2.split(cv2.cvtColor(image, cv2.COLOR_RGB2YCrCb))
+    luma = luma.astype(np.float32)
+    lumas = []
+    chromas = [cv2.merge(chroma)]
+    for _ in range(num_levels):
+        smooth = cv2.GaussianBlur(luma, (3, 3), BLUR_SIGMA_PX)
+        lumas.append(np.rint(smooth, out=smooth).astype(image.dtype))
+        luma = cv2.pyrDown(luma)
+        chromas.append(cv2.pyrDown(chromas[-1]))
+    return np.concatenate([*lumas, *chromas[1:-1]], axis=None)
 
 
 @kernel
@@ -267,18 +235,23 @@ def _sample_colors(
     starts: np.ndarray,
     sizes: np.ndarray,
     codes: int,
-    frames: np.ndarray,
+    slots: np.ndarray,
     levels: np.ndarray,
     xy: np.ndarray,
     offsets: np.ndarray,
-) -> np.ndarray:
-    """Do `OriginalFrames.sample_colors` in the packed video, with offsets (N or 1, P, 2)."""
-    colors = np.empty((len(xy), offsets.shape[1], 3), np.float32)
+    colors: np.ndarray,
+) -> None:
+    """Fill in `OriginalFrames.sample_colors`, given offsets (N or 1, P, 2).
+
+    `slots` (N,) are the rows of the packed video, or -1 for the points to skip.
+    """
     unit = np.float32(1 / codes)
     flat = video.reshape(-1)
     neutral = np.float32(128)
     for n in range(len(xy)):
-        first = frames[n] * video.shape[1]
+        if slots[n] < 0:
+            continue
+        first = slots[n] * video.shape[1]
         row = min(n, len(offsets) - 1)
         level = levels[n]
         coarse = max(levels[n], 1)  # the chroma has no first level
@@ -300,7 +273,6 @@ def _sample_colors(
                 - neutral
             )
             colors[n, p, 0], colors[n, p, 1], colors[n, p, 2] = _to_rgb(luma, red, blue)
-    return colors
 
 
 @kernel

@@ -188,7 +188,10 @@ class Scheduler[BatchState]:
     def _decode_frames(
         self, queries: np.ndarray, times: np.ndarray, blocks: Sequence[Block]
     ) -> None:
-        """Decode the original frames that the blocks need in one pass, which saves seeks."""
+        """Decode the original frames that the blocks need in one pass, which saves seeks.
+
+        If they are too many to keep, refinement decodes them window by window instead.
+        """
         refiner = self.runner.steps.refiner
         reached = [block for block in blocks if block.window != UNREACHED]
         if refiner is None or not reached:
@@ -196,7 +199,7 @@ class Scheduler[BatchState]:
         requested_times = [times[block.columns] for block in reached]
         query_times = [queries[[block.batch[0], block.batch[-1]], 0] for block in reached]
         needed = np.concatenate(requested_times + query_times)
-        refiner.frames.decode(math.floor(needed.min()), math.ceil(needed.max()))
+        refiner.frames.prefetch(range(math.floor(needed.min()), math.ceil(needed.max()) + 1))
 
     def _fill_unreached(
         self, queries: np.ndarray, times: np.ndarray, jobs: list[_BatchJob]

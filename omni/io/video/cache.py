@@ -1,4 +1,4 @@
-"""Decode a video once for the several passes that a command makes through it."""
+"""Decode a short video once for the several passes that a command makes through it."""
 
 import shutil
 import tempfile
@@ -15,8 +15,11 @@ from omni.runtime.forking import ForkSafeLock
 
 __all__ = ["cache_frames"]
 
+MAX_FRAMES = 640
+"""Length of the longest video that is cached. Keeping a part of a longer one saves little."""
+
 MAX_BYTES = 2**32
-"""Size of the temporary file, which holds 690 frames of 8-bit 1080p."""
+"""Size of the temporary file, which holds that many frames of 8-bit 1080p."""
 
 MAX_DISK_FRACTION = 0.25
 """Part of the free space that it may take. Results need the rest."""
@@ -26,13 +29,18 @@ MAX_DISK_FRACTION = 0.25
 def cache_frames(video: VideoSource | None) -> Iterator[VideoSource | None]:
     """Yield a video that keeps its decoded frames in a temporary file until the block ends.
 
-    Frames that do not fit are decoded in every pass, and so are all after the block.
+    Frames that do not fit are decoded in every pass, and so are all after the block. A video of
+    more than `MAX_FRAMES` is yielded as it is.
     """
-    if video is None or (isinstance(video.media.read, _Cache) and video.media.read.is_open):
+    if video is None or len(video) > MAX_FRAMES or _is_cached(video):
         yield video
         return
     with closing(_Cache(video.media.read, video.frames)) as cache:
         yield replace(video, media=replace(video.media, read=cache))
+
+
+def _is_cached(video: VideoSource) -> bool:
+    return isinstance(video.media.read, _Cache) and video.media.read.is_open
 
 
 class _Cache:

@@ -7,7 +7,8 @@ Shapes: N patches. Positions are in original pixels from the corner of the proce
 """
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import lru_cache, partial
 
@@ -83,10 +84,10 @@ class PatchSearch:
         """
         device = self._device
         used = np.flatnonzero(np.bincount(frames.cpu().numpy().ravel())).tolist()
-        if len(used) > self._max_frames and device.type != "cpu":
+        if len(used) > (self._video.max_held if device.type == "cpu" else self._max_frames):
             return self._locate_in_halves(frames, origins, prior)
 
-        pose, correlation = self._search_levels(
+        pose, correlation = self._search(
             used, frames.to(device), origins.to(device), prior.to(device)
         )
         return pose.to(origins.device), correlation.to(origins.device)
@@ -94,7 +95,7 @@ class PatchSearch:
     def _locate_in_halves(
         self, frames: Tensor, origins: Tensor, prior: PatchPose
     ) -> tuple[PatchPose, Tensor]:
-        """Split a call of `locate` whose frames do not fit on the GPU together."""
+        """Split a call of `locate` whose frames cannot be held together."""
         source_frames = frames[:, 0]
         halves = source_frames.argsort(stable=True).chunk(2)
         results = [self.locate(frames[rows], origins[rows], prior.subset(rows)) for rows in halves]
@@ -102,7 +103,7 @@ class PatchSearch:
         order = torch.cat(halves).argsort()
         return PatchPose.concatenate(poses).subset(order), torch.cat(correlations)[order]
 
-    def _search_levels(
+    def _search(
         self, used: list[int], frames: Tensor, origins: Tensor, pose: PatchPose
     ) -> tuple[PatchPose, Tensor]:
         """Run `locate` on the device, given the distinct frames `used` in ascending order."""
@@ -110,8 +111,13 @@ class PatchSearch:
         template_keys = torch.column_stack([origins, frames[:, 0], octaves[:, 0]])
         is_new = F.pad(template_keys.diff(dim=0).any(1), (1, 0), value=True)
         prepare = self._prepare_kernel if self._device.type == "cpu" else self._prepare_tensors
-        align = prepare(used, frames, octaves, is_new)
+        with prepare(used, frames, octaves, is_new) as align:
+            return self._search_levels(align, origins, octaves, pose)
 
+    def _search_levels(
+        self, align: _Align, origins: Tensor, octaves: Tensor, pose: PatchPose
+    ) -> tuple[PatchPose, Tensor]:
+        """Align a prepared batch on each level, from the coarsest."""
         coarsest = self._video.processing_level
         identity = torch.eye(2, device=self._device)
         best_correlation = torch.zeros_like(origins[:, 0])
@@ -131,10 +137,11 @@ class PatchSearch:
             best_correlation = best_correlation.fmax(correlation)
         return pose, best_correlation
 
+    @contextmanager
     def _prepare_tensors(
         self, used: list[int], frames: Tensor, octaves: Tensor, is_new: Tensor
-    ) -> _Align:
-        """Copy the frames of a batch to the device, and return a function that aligns the batch.
+    ) -> Iterator[_Align]:
+        """Copy the frames of a batch to the device, and yield a function that aligns the batch.
 
         Args:
             used: The distinct values of `frames`, in ascending order.
@@ -162,14 +169,13 @@ class PatchSearch:
             templates = self._aligner.cut(sample_source, xy=maps[..., 2], spacing=maps[:, 0, 0])
             return self._aligner.align(templates[template_index], sample_target, prior, steps)
 
-        return align
+        yield align
 
+    @contextmanager
     def _prepare_kernel(
         self, used: list[int], frames: Tensor, octaves: Tensor, is_new: Tensor
-    ) -> _Align:
+    ) -> Iterator[_Align]:
         """Replace `_prepare_tensors` on a CPU, where a kernel reads the frames in place."""
-        video = self._video.access(used)
-        frame_starts = video.shape[1] * frames.numpy()
         workspace = make_workspace(self._aligner, self._video.unit)
 
         def align(
@@ -197,7 +203,9 @@ class PatchSearch:
             posterior = PatchPose(xy=maps[..., 2], jacobian=maps[..., :2], covariance=covariance)
             return posterior, correlation
 
-        return align
+        with self._video.hold(used) as (video, rows):
+            frame_starts = video.shape[1] * rows[np.searchsorted(used, frames.numpy())]
+            yield align
 
 
 def _choose_octaves(jacobian: Tensor) -> Tensor:
@@ -214,8 +222,9 @@ def _upload_luma(video: OriginalFrames, device: torch.device, frame: int) -> Ten
     """Copy the levels of a frame to a device. PyTorch cannot index uint16, so it becomes int16."""
     first, height, width, _ = video.layout[-1]
     stop = first + (height + 1) * width + 1  # interpolation reads one more row and column
-    luma = video.access([frame])[frame, :stop]
-    return torch.from_numpy(luma.astype(np.int16 if luma.itemsize > 1 else np.uint8)).to(device)
+    with video.hold([frame]) as (packed, (row,)):
+        luma = packed[row, :stop].astype(np.int16 if packed.itemsize > 1 else np.uint8)
+    return torch.from_numpy(luma).to(device)
 
 
 def _make_sampler(video: Tensor, unit: float, images: Tensor) -> Sampler:

@@ -175,9 +175,11 @@ class Refiner:
             tracks: (N, F) tracks in these frames, in processing pixels. They are not modified.
 
         Raises:
-            OmniError: The frames cannot be decoded; see `OriginalFrames.decode`.
+            OmniError: The frames cannot be decoded; see `OriginalFrames.prefetch`.
         """
-        self.frames.decode(frames[0], frames[-1])
+        # Naming the frames of the templates first keeps them, however far away they are.
+        self.frames.prefetch(torch.cat([queries.frame, latest.frame]).unique().tolist())
+        self.frames.prefetch(range(frames[0], frames[-1] + 1))
         targets = torch.from_numpy(frames).to(queries.frame)
         elapsed = targets - queries.frame[:, None]
         xy = queries.pose.xy[:, None].where(elapsed[..., None] == 0, tracks.xy)

@@ -306,9 +306,10 @@ def _load_interpolator(
     frames = slice(span.start, span.stop)
 
     if fields is None:
-        video = torch.tensor(store.frames[frames], device=device)
+        images = store.frames[frames]
+        video = torch.tensor(images, device=device)
         jacobians = estimate_jacobians(tracks, store.size).to(device)
-        noise = torch.tensor(list(map(estimate_noise, store.frames[frames])))
+        noise = torch.tensor(list(map(estimate_noise, images)))
         is_missed = None
     else:
         reader = fields.get_reader(window)

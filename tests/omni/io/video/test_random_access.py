@@ -81,6 +81,13 @@ def test_the_cache_decodes_again_only_what_does_not_fit(tmp_path, monkeypatch, c
     np.testing.assert_array_equal(list(cached), frames)
 
 
+def test_a_long_video_is_not_cached(tmp_path, monkeypatch):
+    video = open_video(encode(tmp_path))
+    monkeypatch.setattr("omni.io.video.cache.MAX_FRAMES", len(video) - 1)
+    with cache_frames(video) as cached:
+        assert cached is video
+
+
 def test_a_palette_that_only_the_first_packet_holds_is_not_lost(tmp_path):
     palette = np.c_[np.full(256, 255), np.arange(256)[:, None] * (1, 3, 5)].astype(np.uint8)
     with av.open(tmp_path / "indexed.avi", "w") as container:
