@@ -6,7 +6,7 @@
 
 import copy
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -17,6 +17,7 @@ import numpy as np
 import torch
 
 from omni.config import Config, DataConfig, TrackSource
+from omni.correspondences.long_tracks import LongTracks
 from omni.correspondences.scene.analysis import SceneAnalysis
 from omni.errors import OmniError
 from omni.field.loading import LoadedFit
@@ -283,6 +284,9 @@ class Run:
             return fit.field.window_fields.windows.spans
         return plan_windows(self.store, self.config)
 
+    def _get_track_reader(self) -> Callable[[range], LongTracks]:
+        return self.long_tracks.read
+
     @property
     def field(self) -> MotionField:
         """The fitted field, which maps points between any two times and renders color and depth.
@@ -374,7 +378,7 @@ class Run:
             return PredictorFactory(
                 scene=self.scene,
                 spans=self._list_windows(),
-                read_long_tracks=self.long_tracks.read,
+                read_long_tracks=self._get_track_reader(),
                 original_frames=self.original_frames,
                 rules=self.visibility_rules,
                 device=self.device,

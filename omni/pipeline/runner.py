@@ -11,6 +11,8 @@ from omni.pipeline.job import Job
 from omni.pipeline.plan import Plan
 from omni.pipeline.saved_request import write_request
 from omni.pipeline.scheduler import schedule
+from omni.pipeline.spans.plan import LongPlan
+from omni.pipeline.spans.running import run_spans
 from omni.pipeline.videos import is_preprocessed
 from omni.preprocess.objects.clicks import cache_clicked_masks
 from omni.runtime.files import remove_others
@@ -45,8 +47,6 @@ def plan_command(inputs: Inputs) -> Plan:
         command=inputs,
     )
     if job.video and (spans := plan_spans(len(job.video), job.config.data.span)):
-        from omni.pipeline.spans.plan import LongPlan  # which short videos can do without
-
         return LongPlan(job, list_stages(), spans)
     return Plan(job, list_stages())
 
@@ -55,7 +55,7 @@ def run_stages(plan: Plan) -> None:
     """Save the request of a command in its locked run folder, and complete its stages."""
     job = plan.job
     folder = job.inputs.folder
-    is_long = type(plan) is not Plan
+    is_long = isinstance(plan, LongPlan)
     by_span = () if MATCHES in job.stages else (LONG_TRACKS, FIT)
     remaining = [s for s in job.stages if not (is_long and (s.is_preprocessing or s in by_span))]
     groups = _group_by_title(remaining)
@@ -65,9 +65,7 @@ def run_stages(plan: Plan) -> None:
     with ExitStack() as replacing:
         replacing.enter_context(preserve_results(folder, is_at_risk))
         _save_inputs(plan)
-        if is_long:
-            from omni.pipeline.spans.running import run_spans
-
+        if isinstance(plan, LongPlan):
             plan.begin()
             with show_stage("spans", titles):
                 run_spans(plan)
@@ -128,7 +126,4 @@ def _time_preprocessing(plan: Plan, stage: Stage) -> Iterator[None]:
         finally:
             record["key"] = plan.steps[FLOW].key  # the choice of key frames changes it
         if store.has("flow"):
-            record["num_frames"] = store.num_frames
-            record["num_key_frames"] = len(store.key_frames)
-            record["pairs"] = len(store.pairs)
-            record["store_bytes"] = store.count_bytes()
+            record |= store.summarize()

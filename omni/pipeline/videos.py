@@ -34,6 +34,7 @@ from omni.storage.stage import (
     list_preprocessing,
 )
 from omni.storage.store import Store
+from omni.tracking.edits.frames import RunFrames
 
 if TYPE_CHECKING:  # The command line looks for a video before it loads PyTorch and SciPy.
     from omni.io.video.arrays import VideoData
@@ -250,8 +251,20 @@ def find_other_video(source: VideoSource, folder: Path) -> str | None:
     beside = os.path.realpath(find_recorded(recorded.get("path"), folder))
     if os.path.realpath(source.path) != beside and recorded.get("place") != source.path_hash:
         return name
-    log.warning("%s has changed on disk, so the results in %s are out of date", source.path, folder)
+    if not _has_only_grown(source, folder):
+        log.warning(
+            "%s has changed on disk, so the results in %s are out of date", source.path, folder
+        )
     return None
+
+
+def _has_only_grown(source: VideoSource, folder: Path) -> bool:
+    """Return whether images have been appended to those of a run."""
+    with suppress(OmniError):
+        if (frames := RunFrames.from_manifest(read_manifest(folder))) and frames.images:
+            images = RunFrames.from_video(source).images
+            return len(images) > len(frames) and images[: len(frames)] == frames.images
+    return False
 
 
 def open_source_video(

@@ -171,30 +171,6 @@ class _StageRecord(_Record):
         return self
 
 
-class _Manifest(_Record):
-    format_version: int
-    crc32: int
-    stages: dict[str, _StageRecord]
-    planned: list[str] = []
-    unavailable: list[str] = []
-    spans: list[_IndexPair] = []
-    total_frames: _Index = 0
-    first_mask: _Index = 0
-
-    @model_validator(mode="after")
-    def _check_spans(self) -> Self:
-        ends = [0, *(last for _, last in self.spans)]
-        if self.spans != [[first, last] for first, last in pairwise(ends) if first < last]:
-            raise ValueError("expected each span to start where the previous one ends")
-        return self
-
-    @model_validator(mode="after")
-    def _check_stage_metadata(self) -> Self:
-        for name in self.stages.keys() & _META_BY_STAGE.keys():
-            _META_BY_STAGE[name].model_validate(self.stages[name].meta)
-        return self
-
-
 class _TimelineRecord(_Record):
     numbers: list[_Number]
     positions: list[_Number]
@@ -249,6 +225,30 @@ class _VideoRecord(_Record):
             raise ValueError("expected one hash per image")
         if any(index >= self.num_frames for index in self.damaged):
             raise ValueError("a damaged frame is outside the video")
+        return self
+
+
+class _Manifest(_Record):
+    format_version: int
+    crc32: int
+    stages: dict[str, _StageRecord]
+    planned: list[str] = []
+    unavailable: list[str] = []
+    spans: list[_IndexPair] = []
+    whole_video: _VideoRecord | None = None
+    first_mask: _Index = 0
+
+    @model_validator(mode="after")
+    def _check_spans(self) -> Self:
+        ends = [0, *(last for _, last in self.spans)]
+        if self.spans != [[first, last] for first, last in pairwise(ends) if first < last]:
+            raise ValueError("expected each span to start where the previous one ends")
+        return self
+
+    @model_validator(mode="after")
+    def _check_stage_metadata(self) -> Self:
+        for name in self.stages.keys() & _META_BY_STAGE.keys():
+            _META_BY_STAGE[name].model_validate(self.stages[name].meta)
         return self
 
 

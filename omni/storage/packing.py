@@ -17,16 +17,17 @@ from numpy.typing import DTypeLike
 from omni.runtime.files import atomic_path
 from omni.runtime.forking import ForkSafeLock
 from omni.runtime.threads import map_in_order
+from omni.storage.codec import PairMaps
 
 __all__ = ["ItemCache", "LazyRows", "read_item", "write_items"]
 
 CACHE_BYTES = 1 << 28
 """Size of the unpacked items that an open run keeps: the frames and labels of a window."""
 
-_OPTIONS = {zstd.CompressionParameter.checksum_flag: 1}
+_OPTIONS: dict[int, int] = {zstd.CompressionParameter.checksum_flag: 1}
 
 
-def write_items(path: Path, items: Sequence[np.ndarray]) -> None:
+def write_items(path: Path, items: Sequence[np.ndarray] | np.ndarray | PairMaps) -> None:
     """Write a file atomically; raise `OmniError` if that fails."""
 
     def compress(item: np.ndarray) -> bytes:
@@ -101,7 +102,7 @@ class LazyRows:
     def __iter__(self) -> Iterator[np.ndarray]:
         return map(self._load, range(len(self)))
 
-    def __array__(self, dtype: DTypeLike = None, copy: bool | None = None) -> np.ndarray:
+    def __array__(self, dtype: DTypeLike | None = None, copy: bool | None = None) -> np.ndarray:
         return np.asarray(self[:], dtype)
 
     def __getitem__(self, index: Any) -> np.ndarray:

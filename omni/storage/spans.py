@@ -58,7 +58,7 @@ def join_stages(spans: Sequence[range], stages: Sequence[_Stages]) -> dict[str, 
     names = set.intersection(*map(set, stages)) | {"appearance", "seam"} & set().union(*stages)
     joined = {}
     for name in sorted(names):
-        metas = [own[name]["meta"] if name in own else {} for own in stages]
+        metas: list[dict[str, Any]] = [own[name]["meta"] if name in own else {} for own in stages]
         key = digest([own[name]["key"] if name in own else "" for own in stages])
         meta = _join_metadata(name, spans, metas, stages)
         joined[name] = {"key": key, "files": {}, "meta": meta}

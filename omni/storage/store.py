@@ -69,6 +69,7 @@ from omni.storage.manifest import (
     parse_region,
     parse_timeline,
     read_manifest,
+    read_source_record,
     read_video_record,
     write_manifest,
 )
@@ -178,7 +179,8 @@ class Store:
     @classmethod
     def join(cls, run: Path, spans: Sequence[range], video: dict[str, Any]) -> Store:
         """Open the first spans of a run as a video, given the entry `video` of all its frames."""
-        return cls(run, {"stages": {}} | _describe_spans(spans, video))
+        known = {"stages": {}, "source": read_source_record(run)}
+        return cls(run, known | _describe_spans(spans, video))
 
     def shorten(self, count: int) -> Store:
         """Return the video of the first `count` spans, for reading."""
@@ -188,9 +190,11 @@ class Store:
         short.spans = dict(islice(self.spans.items(), count))
         short._arrays, short._maps = {}, {}
         vars(short).pop("_pair_table", None)
-        entries = _describe_spans([*short.spans], self.manifest["video"])
+        entries = _describe_spans(
+            [*short.spans], self.manifest["whole_video"] or self.manifest["video"]
+        )
         entries["stages"] = join_stages([*short.spans], short._list_span_stages())
-        short.manifest = self.manifest | entries | {"total_frames": self.total_frames}
+        short.manifest = self.manifest | entries
         return short
 
     def publish(self, spans: Sequence[range], video: dict[str, Any] | None) -> None:
@@ -211,7 +215,7 @@ class Store:
     @property
     def total_frames(self) -> int:
         """Number of frames of the video, which exceeds `num_frames` until all are finished."""
-        return self.manifest.get("total_frames") or self.num_frames
+        return (self.manifest.get("whole_video") or {}).get("num_frames", self.num_frames)
 
     def hash_up_to(self, t: int) -> dict[str, str]:
         """Return the `keys` that the store would have if it ended with the span of a frame."""
@@ -456,7 +460,7 @@ class Store:
                 array = self.read_array(name)
                 items = self.read_pair_maps(name) if name in PAIR_STAGES else array
                 path = self.locate_packed(name, record["key"])
-                write_items(path, cast(Sequence[np.ndarray], items))
+                write_items(path, items)
                 attached = {k: v for k, v in record["files"].items() if not k.endswith(".npy")}
                 layout = {"shape": list(array.shape), "dtype": array.dtype.name}
                 files = {path.name: describe_file(path), **attached}
@@ -546,6 +550,11 @@ class Store:
         own = {k: v for k, v in manifest["stages"].items() if v["files"] or not self.spans}
         write_manifest(self.run, manifest | {"stages": own})
         self.manifest = manifest
+
+    def summarize(self) -> dict[str, int]:
+        """Return the sizes that a run's report states."""
+        counts = {"num_frames": self.num_frames, "num_key_frames": len(self.key_frames)}
+        return counts | {"pairs": len(self.pairs), "store_bytes": self.count_bytes()}
 
     def count_bytes(self) -> int:
         """Add up the sizes of the finished arrays."""
@@ -820,11 +829,12 @@ class Store:
 
 def _describe_spans(spans: Sequence[range], video: dict[str, Any]) -> dict[str, Any]:
     """Return the entries of the manifest of a long video, of which some spans are finished."""
+    count = spans[-1].stop if spans else video["num_frames"]
     return {
         "format_version": JOINED_FORMAT_VERSION,
         "spans": [[span[0], span[-1]] for span in spans],
-        "total_frames": video["num_frames"],
-        "video": crop_video_record(video, spans[-1].stop) if spans else video,
+        "video": crop_video_record(video, count),
+        "whole_video": video if count < video["num_frames"] else None,
     }
 
 

@@ -48,8 +48,8 @@ class _StoreWindow(StoreView):
         for cutout, store in self._parent.open_cutouts(self.span):
             kept = np.flatnonzero(np.isin(cutout.frames, self.span))
             if len(kept) > 1:
-                frames = np.searchsorted(self.span, cutout.frames[kept])
-                part = Cutout(cutout.label, frames, cutout.corners[kept], cutout.zoom[kept])
+                own = np.searchsorted(self.span, cutout.frames[kept])
+                part = Cutout(cutout.label, own, cutout.corners[kept], cutout.zoom[kept])
                 cutouts.append((part, select_window(store, kept.tolist())))
         return cutouts
 

@@ -51,6 +51,7 @@ class OriginalFrames:
         region: Processed region of the video.
 
     Attributes:
+        open_video: That function.
         region: Processed region of the video.
         processing_level: Level that is about as large as the processed frames.
         num_levels: Number of levels.
@@ -63,7 +64,7 @@ class OriginalFrames:
     """
 
     def __init__(self, open_video: Callable[[], VideoSource], region: Region):
-        self._open_video = open_video
+        self.open_video = open_video
         self.region = region
         self.processing_level = max(0, round(-math.log2(region.scale)))
         self.num_levels = self.processing_level + 1 + NUM_EXTRA_LEVELS
@@ -84,7 +85,7 @@ class OriginalFrames:
 
     def __reduce__(self) -> tuple[type, tuple]:
         """Let a copy decode the video again."""
-        return OriginalFrames, (self._open_video, self.region)
+        return OriginalFrames, (self.open_video, self.region)
 
     def load(self) -> bool:
         """Open the video unless that was tried before, and return whether it is available.
@@ -94,7 +95,7 @@ class OriginalFrames:
         with self._lock:
             if not self._was_opened:
                 try:
-                    self._open(self._open_video())
+                    self._open(self.open_video())
                 except OmniError as error:
                     log.warning("the tracks are not refined, because %s", error)
                 self._was_opened = True

@@ -111,6 +111,11 @@ class LongTrackFiles:
         ]
         return forward, [k for k in self.spans[span] if k not in forward]
 
+    def summarize(self, store: Store) -> dict[str, list]:
+        """Return the entries of the report."""
+        ends = [[s.frames[0], s.frames[-1]] for s in self.segments.values() if s.direction > 0]
+        return {"segments": store.key_frames[ends].tolist()}
+
     def _read(self, frames: Mapping[int, Sequence[int]], span: range) -> LongTracks:
         tracks = assemble_files(frames, lambda index: self.files.read(index).tracks, span)
         assert tracks is not None
@@ -147,8 +152,7 @@ def compute_long_tracks(
                     task, spans, pending, store, config, device, cluster, store.run, "shots"
                 )
             _fill_parts(tracks, missing[len(segments) :], store, config)
-        ends = [[s.frames[0], s.frames[-1]] for s in tracks.segments.values() if s.direction > 0]
-        record["segments"] = store.key_frames[ends].tolist()
+        record |= tracks.summarize(store)
     return tracks
 
 
@@ -200,7 +204,7 @@ def locate_long_tracks(store: Store, config: Config) -> LongTrackFiles:
         sources += [segment.index for segment in new]
 
         # Windows overlap, but the parts that are filled in share only a frame.
-        parts = []
+        parts: list[_Filling] = []
         for window in windows:
             start = max(window.start, parts[-1].keys[-1] if parts else first)
             parts.append(_Filling(range(start, window.stop), sources))

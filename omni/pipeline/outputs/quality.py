@@ -41,7 +41,7 @@ from omni.storage.store import Store
 from omni.tracking.grid import make_default_queries
 from omni.tracking.predictor import Audit
 
-__all__ = ["assess_quality", "log_quality", "summarize_quality"]
+__all__ = ["assess_quality", "compose_quality", "log_quality", "summarize_quality"]
 
 log = logging.getLogger(__name__)
 
@@ -143,8 +143,7 @@ def summarize_quality(
     """
     store = run.store
     probes = judge_tracks(tracks, run.visibility_rules, mismatched)
-    faults = {"blank": run.scene.blank_frames, "damaged": store.damaged_frames}
-    usable = ~(faults["blank"] | faults["damaged"])
+    usable = ~(run.scene.blank_frames | store.damaged_frames)
     unmatched = _find_unmatched(run, usable)
     states = classify(probes, store)
     areas = measure_areas(store)
@@ -155,15 +154,35 @@ def summarize_quality(
     objects = _describe_objects(probes, states, in_view)
     frames = _rate_frames(probes, states, weights, store) * (usable & ~unmatched)
 
-    fit = run.report.get("stages", {}).get("fit", {}) if run.fitted else {}
     remedies = dict(_find_untracked_areas(run, probes, states, last_frames))
-    remedies.update(_find_problems(run, objects, faults, unmatched))
+    remedies.update(_find_track_problems(run, objects, unmatched))
     remedies.update(_judge_small_objects(run, *small_objects))
-    remedies.update(_judge_fit(run, fit))
+    numbers = np.rint(store.timeline.numbers).astype(int)
+    measured = {
+        "shares": shares,
+        "frames": dict(zip(map(str, numbers), frames.round(3).tolist(), strict=True)),
+        "objects": {"moving" if k == MOVING_LABEL else str(k): v for k, v in objects.items()},
+        "small_objects": dict(zip(("contradicted", "tracked"), small_objects, strict=True)),
+    }
+    # The summary of a long video adds what concerns all of its spans.
+    return (
+        measured | {"remedies": remedies}
+        if store.owner
+        else compose_quality(run, measured, remedies)
+    )
 
+
+def compose_quality(run: Run, measured: dict[str, Any], found: dict[str, str]) -> dict[str, Any]:
+    """Complete the entries that the tracks have given, and their warnings with their remedies."""
+    store = run.store
+    faults = {"blank": run.scene.blank_frames, "damaged": store.damaged_frames}
+    fit = run.report.get("stages", {}).get("fit", {}) if run.fitted else {}
+    remedies = dict(_find_video_problems(store, faults)) | found | dict(_judge_fit(run, fit))
+    objects = {MOVING_LABEL if k == "moving" else int(k): v for k, v in measured["objects"].items()}
     effort = measure_effort(store)
     lines = [
-        "shares of the points, on average while they are in view",
+        "shares of the points, on average while they are in view"
+        + " within a span" * bool(store.spans),
         *_state_facts(objects, store),
         *describe_effort(effort),
         *_describe_fit(fit, store),
@@ -172,16 +191,12 @@ def summarize_quality(
         lines += [f"warning: {warning}" for warning in remedies if remedies[warning] == remedy]
         lines.append(f"suggestion: {remedy}")
     numbers = np.rint(store.timeline.numbers).astype(int)
-    return {
-        "shares": shares,
-        "reliable": round(float(frames.mean()), 3),
+    return measured | {
+        "reliable": round(float(np.mean([*measured["frames"].values()])), 3),
         "warnings": list(remedies),
         "suggestion": "; ".join(dict.fromkeys(remedies.values())) or None,
-        "frames": dict(zip(map(str, numbers), frames.round(3).tolist(), strict=True)),
-        "objects": {"moving" if k == MOVING_LABEL else str(k): v for k, v in objects.items()},
         "effort": effort,
         **{f"{name}_frames": numbers[mask].tolist() for name, mask in faults.items()},
-        "small_objects": dict(zip(("contradicted", "tracked"), small_objects, strict=True)),
         "summary": lines,
     }
 
@@ -260,14 +275,8 @@ def _state_facts(objects: dict[int, dict[str, float]], store: Store) -> Iterator
         yield f"tracks end at the cuts before frames {numbers}{resume}"
 
 
-def _find_problems(
-    run: Run,
-    objects: dict[int, dict[str, float]],
-    faults: dict[str, np.ndarray],
-    unmatched: np.ndarray,
-) -> Iterator[tuple[str, str]]:
-    """Yield each warning about the video or its tracks with a remedy, given masks (T,)."""
-    store = run.store
+def _find_video_problems(store: Store, faults: dict[str, np.ndarray]) -> Iterator[tuple[str, str]]:
+    """Yield each warning about the video with a remedy, given masks (T,) of faulty frames."""
     remedies = {
         "blank": "nothing is tracked in blank frames: choose a range without them with --frames",
         "damaged": "use an intact copy of the video, or leave the damaged frames out with --frames",
@@ -290,6 +299,13 @@ def _find_problems(
             "if the detail belongs to the sensor, the optics or a fence, add --set "
             "data.remove_fixed_pattern=true; if it is ground under moving light or haze, do not",
         )
+
+
+def _find_track_problems(
+    run: Run, objects: dict[int, dict[str, float]], unmatched: np.ndarray
+) -> Iterator[tuple[str, str]]:
+    """Yield each warning about the tracks with a remedy, given `_find_unmatched`."""
+    store = run.store
     limits = {0: MAX_WRONG_BACKGROUND, MOVING_LABEL: MAX_WRONG_MOVING}
     wrong = {
         label: f"{fate['contradicted']:.0%} on {_name(label)}"

@@ -9,6 +9,7 @@ from omni.config import Config
 from omni.pipeline.job import Job
 from omni.pipeline.outputs.files import misses_video
 from omni.pipeline.outputs.quality import assess_quality
+from omni.pipeline.outputs.span_quality import assess_spans
 from omni.pipeline.outputs.track_files import locate_tracks
 from omni.pipeline.run import Run
 from omni.pipeline.task import Keys, Result, Stored, Task
@@ -57,7 +58,8 @@ def plan_summary(job: Job, keys: Keys) -> Task:
     """Plan to estimate how reliable the tracks are."""
 
     def write(entry: dict[str, Any]) -> None:
-        entry |= assess_quality(job.run, job.byproducts.pop(TRACKS, None))
+        known = job.byproducts.pop(TRACKS, None)
+        entry |= assess_spans(job.run) if job.store.spans else assess_quality(job.run, known)
 
     def announce() -> None:
         if job.stages[-1] is not QUALITY:  # the rest takes a while

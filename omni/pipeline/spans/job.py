@@ -109,17 +109,17 @@ class SpanJob(Job):
         return range(start, start + len(self.source))
 
     @property
-    def with_contrast(self) -> VideoSource:  # type: ignore[override]
+    def with_contrast(self) -> VideoSource:
         """Its source, which has the tone curve of the whole video."""
         return self.source
 
     @property
-    def layers(self) -> Layers:  # type: ignore[override]
+    def layers(self) -> Layers:
         """The verdict on the whole video."""
         return self.recording.layers
 
     @property
-    def removes_layer(self) -> bool:  # type: ignore[override]
+    def removes_layer(self) -> bool:
         """The decision for the whole video."""
         return self.recording.removes_layer
 
@@ -157,7 +157,7 @@ class SpanJob(Job):
         return self.index < self.recording.first_masked
 
     @locked_property
-    def neighbor(self) -> Store | None:  # type: ignore[override]
+    def neighbor(self) -> Store | None:
         """The adjacent span on the side of the first one whose objects are labeled."""
         if self.index == self.recording.first_masked:
             return None

@@ -3,9 +3,10 @@
 import logging
 import math
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Collection, Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from contextlib import ExitStack, contextmanager
+from functools import partial
 
 from tqdm import tqdm
 
@@ -13,7 +14,8 @@ from omni.pipeline.motion.correspondences import locate_long_tracks
 from omni.pipeline.motion.workers import estimate_window_memory
 from omni.pipeline.spans.plan import LongPlan
 from omni.pipeline.spans.restoring import evict, measure_folder
-from omni.pipeline.spans.tasks import SpanTask, Work, list_tasks
+from omni.pipeline.spans.tasks import PREPROCESSING, SpanTask, Work, list_tasks
+from omni.preprocess.fixed_layer.removal import remove_fixed_layer
 from omni.runtime.executor import JobExecutor
 from omni.runtime.files import format_bytes
 from omni.runtime.memory import available_memory
@@ -24,18 +26,14 @@ from omni.runtime.threads import count_cores
 from omni.storage.lock import read_lock
 from omni.storage.previous import release_results
 from omni.storage.report import record_stage
-from omni.storage.stage import FIT, LONG_TRACKS, MATCHES
+from omni.storage.stage import FIT, LONG_TRACKS, MATCHES, QUALITY
 
 __all__ = ["run_spans"]
 
 log = logging.getLogger(__name__)
 
-_REPORTED = {
-    "preprocess": ("flow", "objects", "seam"),
-    "long_tracks": ("forward", "backward"),
-    "fit": ("fit",),
-}
-"""The kinds of tasks behind each stage of the report."""
+_KINDS = {LONG_TRACKS: ("forward", "backward"), FIT: ("fit",), QUALITY: ("quality",)}
+"""The kinds of tasks of each stage after the preprocessing."""
 
 _QUIET_LOGGERS = "omni.pipeline.stages", "omni.pipeline.motion", "omni.preprocess", "omni.field"
 """These would repeat themselves in each span, and count its own frames."""
@@ -49,55 +47,36 @@ def run_spans(plan: LongPlan) -> None:
         OmniError: A task raised it, or its job failed.
     """
     job = plan.job
-    folder = job.store.run
+    store = job.store
     # Imported tracks are checked against the flow of the whole video first.
-    later = () if MATCHES in job.stages else (LONG_TRACKS, FIT)
-    names = ["preprocess", *(stage.name for stage in later if stage in job.stages)]
-    stages = [stage.name for stage in job.stages]
-    work = Work(plan.recording, stages, plan.video, read_lock(folder), job.inputs.request.previews)
+    later = [] if MATCHES in job.stages else [s for s in _KINDS if s in job.stages]
+    kinds = [*PREPROCESSING, *(kind for stage in later for kind in _KINDS[stage])]
+    names = [stage.name for stage in job.stages]
+    work = Work(
+        plan.recording, names, plan.video, read_lock(store.run), job.inputs.request.previews
+    )
     if job.removes_layer:
-        job.enhanced_source  # noqa: B018 - stores the pattern for the tasks
-    run = _Run(plan, work, [kind for name in names for kind in _REPORTED[name]])
-    with ExitStack() as stack:
-        written = {
-            "preprocess" if s.is_preprocessing else s.name
-            for s in job.stages
-            if plan.may_have_work(s)
-        }
-        key = FIT.hash_declarations(
-            job.config, job.source.fingerprint
-        )  # times add up until it changes
-        records = {
-            n: stack.enter_context(record_stage(folder, n, key)) for n in names if n in written
-        }
-        try:
-            with _silence(_QUIET_LOGGERS):
-                run.complete()
-        finally:
-            for name, record in records.items():
-                times = [run.seconds[task] for task in run.seconds if task.kind in _REPORTED[name]]
-                record["seconds"], record["cpu_seconds"] = map(
-                    sum, zip((0, 0), *times, strict=True)
-                )
-                record["tasks"] = {
-                    f"{t.kind} {t.index}": round(s, 2)
-                    for t, (s, _) in run.seconds.items()
-                    if t.kind in _REPORTED[name]
-                }
-        store = job.store
-        if "preprocess" in records:
-            records["preprocess"] |= {
-                "num_frames": store.num_frames,
-                "num_key_frames": len(store.key_frames),
-                "pairs": len(store.pairs),
-                "store_bytes": store.count_bytes(),
-            }
-        if "long_tracks" in records:
-            locate_long_tracks(store, job.config).files.remove_other_windows()
-        if "fit" in records:
-            from omni.pipeline.motion.fitting import plan_last_span
+        remove_fixed_layer(*job.layer_inputs)  # stores the pattern for all tasks
+    run = _Run(plan, work, kinds)
+    with record_stage(store.run, "spans") as record, _silence(_QUIET_LOGGERS):
+        run.complete()
+        record["tasks"] = {f"{kind} {span}": times for (kind, span), times in run.seconds.items()}
 
-            records["fit"] |= plan_last_span(store, job.config)[0].conclude()
+    def report(name: str, kinds: Collection[str], summarize: Callable[[], dict]) -> None:
+        if times := [own for task, own in run.seconds.items() if task.kind in kinds]:
+            with record_stage(store.run, name) as entry:
+                entry["seconds"], entry["cpu_seconds"] = map(sum, zip(*times, strict=True))
+                entry |= summarize()
+
+    report("preprocess", PREPROCESSING, store.summarize)
+    if later:
+        tracks = locate_long_tracks(store, job.config)
+        tracks.files.remove_other_windows()
+        report(LONG_TRACKS.name, _KINDS[LONG_TRACKS], partial(tracks.summarize, store))
+    if FIT in later:
+        from omni.pipeline.motion.fitting import plan_last_span
+
+        report(FIT.name, _KINDS[FIT], plan_last_span(store, job.config)[0].conclude)
     plan.refresh()
 
 
@@ -188,7 +167,7 @@ class _Run:
         return count_cores() if is_urgent else math.ceil(count_cores() / busy)
 
     def _select_labels(self, task: SpanTask) -> dict | None:
-        return self._work.recording.select_labels(task.index, self._job.labels)
+        return self._work.recording.select_labels(task.span, self._job.labels)
 
     def _finish(self, task: SpanTask, seconds: tuple[float, float]) -> None:
         self._done.add(task)
@@ -219,7 +198,7 @@ class _Run:
         self._is_estimated = True
         job = self._job
         last, total = self._spans[count - 1], self._spans[-1].stop
-        seconds = sum(own for task, (own, _) in self.seconds.items() if task.index == count - 1)
+        seconds = sum(own for task, (own, _) in self.seconds.items() if task.span == count - 1)
         remaining = seconds * (total - last.stop) / len(last) / self._jobs
         paths = job.paths
         stored = measure_folder(job.store.spans[last].run) / len(last)

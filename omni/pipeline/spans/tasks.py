@@ -2,13 +2,15 @@
 
 import time
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, NamedTuple
 
 from omni.correspondences.scene.analysis import summarize_span
 from omni.pipeline.job import Labels
 from omni.pipeline.motion.correspondences import complete_last_span, locate_long_tracks
+from omni.pipeline.outputs.span_quality import assess_last_span, read_span_quality
 from omni.pipeline.plan import Plan
+from omni.pipeline.run import Run
 from omni.pipeline.scheduler import schedule
 from omni.pipeline.spans.job import Recording
 from omni.preprocess.global_motion import estimate_global_motion
@@ -20,20 +22,20 @@ from omni.storage.lock import borrow_lock
 from omni.storage.stage import APPEARANCE, EFFORT, LABELS, SEAM, list_preprocessing
 from omni.storage.store import Store
 
-__all__ = ["SPAN_STAGES", "SpanTask", "Work", "list_tasks"]
+__all__ = ["PREPROCESSING", "SPAN_STAGES", "SpanTask", "Work", "list_tasks"]
 
 SPAN_STAGES = [stage for stage in list_preprocessing() if stage is not LABELS]
 """The stages that each span has in its own store."""
 
-_LAST_STAGES = {"flow": EFFORT, "objects": APPEARANCE, "seam": SEAM}
+PREPROCESSING = {"flow": EFFORT, "objects": APPEARANCE, "seam": SEAM}
 """The tasks of the preprocessing, each with the stage at which it ends."""
 
 
 class SpanTask(NamedTuple):
-    """A `kind` of work on the span `index`."""
+    """A `kind` of work on the `span` with some index."""
 
     kind: str
-    index: int
+    span: int
 
     @property
     def is_serial(self) -> bool:
@@ -88,11 +90,13 @@ class Work:
     def is_needed(self, task: SpanTask, labels: Labels | None, memo: LockedMemo) -> bool:
         """Return whether a task, whose inputs are complete, has anything to do."""
         config = self.recording.config
-        if task.kind in _LAST_STAGES:
+        if task.kind in PREPROCESSING:
             plan = self._plan(task, labels, memo)
             is_unpacked = task.kind == "objects" and any(plan.job.store.folder.glob("*.npy"))
             return is_unpacked or any(step.is_changed for step in plan.steps.values())
-        store = self.open_video(task.index)
+        store = self.open_video(task.span)
+        if task.kind == "quality":
+            return read_span_quality(self._open_run(task.span)) is None
         if task.kind == "fit":
             from omni.pipeline.motion.fitting import plan_last_span
 
@@ -111,28 +115,36 @@ class Work:
             limit_cores(threads),
             as_task(),
         ):
-            if task.kind in _LAST_STAGES:
+            if task.kind in PREPROCESSING:
                 self._preprocess(task, labels)
+            elif task.kind == "quality":
+                assess_last_span(self._open_run(task.span))
             elif task.kind == "fit":
                 from omni.pipeline.motion.fitting import fit_last_span
 
                 device = choose_device(config.device)
-                fit_last_span(self.open_video(task.index), config, device, self.logs_images)
+                fit_last_span(self.open_video(task.span), config, device, self.logs_images)
             else:
                 device = choose_device(config.device)
                 complete_last_span(
-                    self.open_video(task.index), config, device, task.kind == "forward"
+                    self.open_video(task.span), config, device, task.kind == "forward"
                 )
-        return time.monotonic() - started[0], time.process_time() - started[1]
+        return round(time.monotonic() - started[0], 2), round(time.process_time() - started[1], 2)
 
     def open_video(self, index: int) -> Store:
         """Return the video that ends with a span. No task can thus depend on a later one."""
         return Store.join(self.recording.folder, self.recording.spans[: index + 1], self.video)
 
+    def _open_run(self, index: int) -> Run:
+        video = replace(self.recording.video, curve=None)
+        run = Run(self.recording.folder, self.recording.config, video=video)
+        run.store = self.open_video(index)
+        return run
+
     def _plan(self, task: SpanTask, labels: Labels | None, memo: LockedMemo | None = None) -> Plan:
-        known = SPAN_STAGES[: SPAN_STAGES.index(_LAST_STAGES[task.kind]) + 1]
+        known = SPAN_STAGES[: SPAN_STAGES.index(PREPROCESSING[task.kind]) + 1]
         stages = [stage for stage in known if stage.name in self.stages]
-        return Plan(self.recording.make_job(task.index, stages, labels, memo), known)
+        return Plan(self.recording.make_job(task.span, stages, labels, memo), known)
 
     def _preprocess(self, task: SpanTask, labels: Labels | None) -> None:
         plan = self._plan(task, labels)

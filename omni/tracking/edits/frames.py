@@ -60,7 +60,7 @@ class RunFrames:
         selection: See `SourceFrame`.
         video: See `SourceFrame`.
         images: T hashes if the video is an image sequence or TIFF stacks, and none otherwise.
-        num_unfinished: Number of later frames, which a run that is going on has yet to finish.
+        whole: The numbering of all selected frames, if only the first T are finished.
     """
 
     timeline: Timeline
@@ -68,7 +68,7 @@ class RunFrames:
     selection: str
     video: str = ""
     images: tuple[str, ...] = ()
-    num_unfinished: int = 0
+    whole: Timeline | None = None
 
     @classmethod
     def from_manifest(cls, manifest: dict[str, Any]) -> Self | None:
@@ -76,13 +76,14 @@ class RunFrames:
         if (record := read_video_record(manifest)) is None:
             return None
         identity = record.get("identity", {})
+        whole = manifest.get("whole_video")
         return cls(
             parse_timeline(record, record["num_frames"]),
             parse_region(record),
             str(manifest.get("source", {}).get("fingerprint", "")),
             identity.get("video", ""),
             tuple(identity.get("images", ())),
-            max(0, manifest.get("total_frames", 0) - record["num_frames"]),
+            parse_timeline(whole, whole["num_frames"]) if whole else None,
         )
 
     @classmethod
@@ -94,6 +95,11 @@ class RunFrames:
 
     def __len__(self) -> int:
         return len(self.numbers)
+
+    @property
+    def num_unfinished(self) -> int:
+        """Number of later frames, which a run that is going on has yet to finish."""
+        return len(self.whole.times) - len(self) if self.whole else 0
 
     @cached_property
     def numbers(self) -> list[int]:

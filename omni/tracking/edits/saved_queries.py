@@ -86,11 +86,9 @@ def read_saved_queries(folder: Path, frames: RunFrames) -> NamedQueries | None:
     Raises:
         OmniError: The points are invalid, or their file is gone and the run has not tracked them.
     """
-    if not frames.num_unfinished:
-        return _read_requested(folder, frames, frames.timeline)
-    timeline = frames.timeline.at(np.arange(len(frames) + frames.num_unfinished))
-    if (saved := _read_requested(folder, frames, timeline)) is None:
-        return None
+    saved = _read_requested(folder, frames, frames.whole or frames.timeline)
+    if saved is None or frames.whole is None:
+        return saved
     kept = saved.points[:, 0] <= len(frames) - 1
     return NamedQueries(saved.points[kept], [*compress(saved.names, kept)])
 

@@ -17,6 +17,7 @@ from omni.preprocess.flow.pairs import schedule_pairs
 from omni.preprocess.windows import plan_windows
 from omni.storage.codec import decode_flow, list_filling_pairs
 from omni.storage.store import Store
+from omni.tracking.edits.edit import Edit
 
 
 @pytest.fixture(scope="module")
@@ -71,7 +72,9 @@ def test_points_are_tracked_through_all_spans_in_both_directions(whole):
 def test_the_store_reads_like_that_of_a_short_video(whole):
     store = Store.open(whole)
     np.testing.assert_array_equal(store.frames, make_frames())
-    np.testing.assert_array_equal(store.frames[[40, 3], [1, 2], 5], make_frames()[[40, 3], [1, 2], 5])
+    np.testing.assert_array_equal(
+        store.frames[[40, 3], [1, 2], 5], make_frames()[[40, 3], [1, 2], 5]
+    )
     assert store.timeline.numbers.tolist() == [*range(COUNT)] and not store.shots.any()
     keys = store.key_frames
     expected = np.r_[keys[schedule_pairs(len(keys), "sparse", 4)], list_filling_pairs(keys)]
@@ -116,7 +119,7 @@ def test_a_stopped_run_has_its_first_frames_and_goes_on(video, whole, tmp_path, 
     assert measure_errors(early).max() < 0.5
 
     process(video, folder)
-    assert {task.index for task in tasks} == {3}
+    assert {task.span for task in tasks} == {3}
     assert list_differences(whole, folder) == []
     assert len(run.video) == run.store.num_frames == 41  # an open run stays as it is
 
@@ -138,7 +141,7 @@ def test_a_later_end_computes_only_the_new_spans(video, whole, tmp_path, tasks):
     stop_at(tasks, ("seam", 2), video, tmp_path, frames=f"0-{COUNT - 1}")
     assert omni.load(tmp_path).tracks(QUERIES).tracks.shape[1] == 45  # the shorter run stays
     process(video, tmp_path, frames=f"0-{COUNT - 1}")
-    assert {task.index for task in tasks} == {2, 3}
+    assert {task.span for task in tasks} == {2, 3}
     assert list_differences(whole, tmp_path) == []
     assert not (tmp_path / ".previous").exists()
 
@@ -151,19 +154,19 @@ def test_appended_images_keep_names_and_corrections(tmp_path, tasks, caplog):
     (tmp_path / "images").mkdir()
     append(range(45))
     run = process(tmp_path / "images", tmp_path / "run")
-    run.edits.add(omni.Edit.pin(QUERIES[0], 12, (74.5, 23.5)))
+    run.edits.add(Edit("pin", tuple(QUERIES[0].tolist()), 12, x=74.5, y=23.5))
     append(range(45, COUNT))
     tasks.clear()
     with caplog.at_level(logging.WARNING):
         tracks = omni.Tracks.load(omni.track(run.folder, queries=QUERIES).paths.unfitted_tracks)
-    assert {task.index for task in tasks} == {2, 3} and "changed" not in caplog.text
+    assert {task.span for task in tasks} == {2, 3} and "changed" not in caplog.text
     assert tracks.tracks.shape[1] == COUNT and tracks.tracks[0, 12].tolist() == [74.5, 23.5]
 
 
 def test_a_new_setting_repeats_only_its_stages(copied, tasks):
     omni.track(copied, queries=QUERIES, overrides=["sampling.num_tracks=300"])
     assert {task.kind for task in tasks} == {"forward", "backward", "quality"}
-    assert {task.index for task in tasks} == {0, 1, 2, 3}
+    assert {task.span for task in tasks} == {0, 1, 2, 3}
 
 
 def test_a_run_becomes_short_and_long_again(copied, whole):
@@ -176,7 +179,12 @@ def test_a_run_becomes_short_and_long_again(copied, whole):
 def test_a_budget_deletes_only_what_is_computed_again(video, whole, tmp_path):
     run = process(video, tmp_path / "run", "disk_gb=1e-6")
     differences = list_differences(whole, run.folder)
-    assert {name.split("/")[-1].split(".")[0] for name in differences} == {"frames", "flow", "evidence", "seam"}
+    assert {name.split("/")[-1].split(".")[0] for name in differences} == {
+        "frames",
+        "flow",
+        "evidence",
+        "seam",
+    }
     assert measure_folder(run.folder) < 0.8 * measure_folder(whole)
     omni.track(run.folder, queries=QUERIES, overrides=["disk_gb=0"])
     assert list_differences(whole, run.folder) == differences
@@ -204,7 +212,7 @@ def test_a_damaged_span_is_named_and_rebuilt(copied, whole, tasks):
     with pytest.raises(OmniError, match="000024-000040"):
         omni.load(copied)
     omni.track(copied, queries=QUERIES)
-    assert {task.index for task in tasks if task.kind == "flow"} == {2}
+    assert {task.span for task in tasks if task.kind == "flow"} == {2}
     assert list_differences(whole, copied) == []
 
 
@@ -215,7 +223,7 @@ def test_the_fit_grows_with_the_spans(video, tmp_path, tasks):
     process(video, tmp_path, command=omni.optimize, frames="0-44")
     tasks.clear()
     run = process(video, tmp_path, command=omni.optimize, frames="all")
-    assert {task.index for task in tasks} == {2, 3}
+    assert {task.span for task in tasks} == {2, 3}
     assert run.fitted.finished and omni.load(tmp_path).field.frames == range(COUNT)
     moved = run.field([[85.5, 20.5]], source=0, target=COUNT - 1)
     assert np.ravel(moved.xy) == pytest.approx([85.5 - (COUNT - 1), 20.5], abs=2)
@@ -227,20 +235,26 @@ def test_the_fit_grows_with_the_spans(video, tmp_path, tasks):
 
 def test_queries_compute_the_long_tracks_after_preprocessing(video, whole, tmp_path):
     run = omni.preprocess_video(video, tmp_path, config=str(whole / "config.yaml"))
-    np.testing.assert_array_equal(run.tracks(QUERIES).tracks, np.load(whole / "chains.npz")["tracks"])
+    np.testing.assert_array_equal(
+        run.tracks(QUERIES).tracks, np.load(whole / "chains.npz")["tracks"]
+    )
 
 
 @pytest.mark.parametrize("start, stop", [(23, 28), (24, 30), (25, 31), (18, 24), (19, 25)])
 def test_a_shot_resumes_after_a_cutaway_at_the_end_of_a_span(tmp_path, start, stop):
     frames = make_frames(41)
-    other = np.random.default_rng(0).integers(0, 255, (8, 12, 3), np.uint8).repeat(8, 0).repeat(8, 1)
+    other = (
+        np.random.default_rng(0).integers(0, 255, (8, 12, 3), np.uint8).repeat(8, 0).repeat(8, 1)
+    )
     frames[start:stop] = other
     run = process(frames, tmp_path, queries=QUERIES[:2])
     assert run.store.meta("frames")["cuts"] == [start, stop]
     is_cutaway = np.isin(range(41), range(start, stop))
     assert run.store.shots.tolist() == is_cutaway.tolist()
     tracks = omni.Tracks.load(run.paths.unfitted_tracks)
-    assert (tracks.visible == ~is_cutaway).all() and measure_errors(tracks)[:, ~is_cutaway].max() < 1
+    assert (tracks.visible == ~is_cutaway).all() and measure_errors(tracks)[
+        :, ~is_cutaway
+    ].max() < 1
 
 
 def test_points_that_are_hidden_at_the_end_of_a_span_return(tmp_path):

@@ -1,10 +1,10 @@
-"""The quality summary of a long video: each span is judged as a short one, and the results add up."""
+"""The quality summary of a long video, which adds up those of its spans."""
 
 import json
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from copy import copy
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +12,7 @@ import numpy as np
 
 import omni
 from omni.correspondences.long_tracks import LongTracks
+from omni.io.video.source import VideoSource
 from omni.pipeline.outputs.files import misses_video
 from omni.pipeline.outputs.quality import assess_quality, compose_quality
 from omni.pipeline.run import Run
@@ -31,16 +32,20 @@ class _SpanRun(Run):
         self._view = replace(self._view, uses_fit=False, edits=())
         self._whole = whole
         self._frames, self.store = [*whole.store.spans.items()][-1]
-        self.original_frames = OriginalFrames(partial(whole.open_tracked_video, self._frames), self.store.region)
+        self.original_frames = OriginalFrames(self._open_video, self.store.region)
+
+    def _open_video(self) -> VideoSource:
+        video = self._whole.original_frames.open_video()
+        return replace(video, frames=video.frames[self._frames.start : self._frames.stop])
 
     def _list_windows(self) -> Sequence[range]:
         start = self._frames.start
         own = (window for window in self._whole._list_windows() if window[-1] > start)
         return [range(max(0, window.start - start), window.stop - start) for window in own]
 
-    def _read_long_tracks(self, frames: range) -> LongTracks:
+    def _get_track_reader(self) -> Callable[[range], LongTracks]:
         start = self._frames.start
-        return self._whole.long_tracks.read(range(frames.start + start, frames.stop + start))
+        return lambda own: self._whole.long_tracks.read(range(own.start + start, own.stop + start))
 
 
 def read_span_quality(run: Run) -> dict[str, Any] | None:
@@ -70,7 +75,7 @@ def assess_spans(run: Run) -> dict[str, Any]:
     """Return the entries of `assess_quality` for a long video."""
     entries = []
     for count in range(1, len(run.store.spans) + 1):
-        short = Run(run.folder, run.saved_config, str(run.device), run.known_video)
+        short = copy(run)
         short.store = run.store.shorten(count)
         entries.append(read_span_quality(short) or assess_last_span(short))
     lengths = list(map(len, run.store.spans))
@@ -84,7 +89,9 @@ def assess_spans(run: Run) -> dict[str, Any]:
     found: dict[str, tuple[str, str, list[int]]] = {}
     for span, entry in zip(run.store.spans, entries, strict=True):
         for warning, remedy in entry["remedies"].items():
-            found.setdefault(re.sub(r"[\d,%-]+ ?", "", warning), (warning, remedy, []))[2].extend(span)
+            found.setdefault(re.sub(r"[\d,%-]+ ?", "", warning), (warning, remedy, []))[2].extend(
+                span
+            )
     remedies = {}
     for warning, remedy, frames in found.values():
         ranges = run.store.timeline.format_frames(sorted(set(frames))).split(", ")
