@@ -18,5 +18,6 @@ from .pipeline.optimize import track as track
 from .pipeline.points import track_points as track_points
 from .pipeline.request import Request as Request
 from .pipeline.run import Run as Run
+from .pipeline.streaming import iter_tracks as iter_tracks
 
 __version__: str

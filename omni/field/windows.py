@@ -4,7 +4,7 @@ The home of a point is the window in which it is queried. From there, it is hand
 to window in a direction: -1 toward earlier frames, or 1 toward later frames.
 """
 
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import accumulate, pairwise
@@ -109,6 +109,7 @@ class Windows:
         hand_over: Callable[[Points, int, int], Points],
         visit: Callable[[int, int, Points], Any] = lambda batch, window, points: points,
         map_batches: Callable[..., Iterator[Any]] = map,
+        resumed: Mapping[int, tuple[int, Points]] = {},
     ) -> Iterator[tuple[int, int, Any]]:
         """Lead batches of points through the windows, in one forward and one backward pass.
 
@@ -121,12 +122,14 @@ class Windows:
                 successor.
             visit: Called as `visit(batch, window, points)` in each window that a batch needs.
             map_batches: Replaces `map` for the batches of one window, which are independent.
+            resumed: By batch, a window before all that it needs, and its points there.
 
         Yields:
             The index of a batch, a window in which it is needed, and the result of `visit`.
         """
         # By batch and direction: the last window that the batch has visited, and its points there.
         waiting: dict[tuple[int, int], tuple[int, Points]] = {}
+        waiting |= {(batch, 1): entry for batch, entry in resumed.items()}
         forward = [(1, window) for window in range(len(self.spans))]
         backward = [(-1, window) for window in reversed(range(len(self.spans)))]
 

@@ -31,12 +31,13 @@ from omni.pipeline.request import OPTIONS, Command, parse_key
 from omni.pipeline.run import Run
 from omni.pipeline.runner import plan_command, run_stages
 from omni.pipeline.saved_request import convert_options
+from omni.pipeline.spans.restoring import evict
 from omni.pipeline.validation import open_inputs
 from omni.pipeline.videos import locate_video
 from omni.preprocess.pretrained.weights import retry_downloads
 from omni.runtime.arguments import validate_arguments
 from omni.runtime.cuda_builds import find_driver_fault
-from omni.runtime.files import make_folder
+from omni.runtime.files import format_bytes, make_folder
 from omni.runtime.threads import limit_cores
 from omni.storage.layout import RunPaths, see_work_in_progress
 from omni.storage.lock import lock_run
@@ -176,6 +177,8 @@ def execute(inputs: Inputs, *, overwrite: bool = False, needs: Stage = CUTOUTS) 
         run_stages(plan)
         run = plan.job.run
         _report(plan)
+        if run.store.spans and (excess := evict(folder, inputs.config.disk_gb, in_use=0)):
+            log.warning("the results alone exceed disk_gb by %s", format_bytes(excess))
     return (
         run if run.fitted else Run(folder, inputs.saved_config, inputs.config.device, inputs.video)
     )

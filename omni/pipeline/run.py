@@ -683,7 +683,7 @@ def _open_stored_video(
 ) -> VideoSource:
     """Call `open_tracked_video`, provided that it gives the frames of an open store."""
     _check_same_frames(folder, store)
-    return _limit_frames(open_tracked_video(folder, data, video), store)
+    return _limit_frames(open_tracked_video(folder, data, video, store), store)
 
 
 def _limit_frames(video: VideoSource, store: Store) -> VideoSource:

@@ -323,7 +323,7 @@ def advise_on_missing_video(folder: Path) -> str:
 
 
 def open_tracked_video(
-    folder: Path, data: DataConfig, video: VideoSource | None = None
+    folder: Path, data: DataConfig, video: VideoSource | None = None, store: Store | None = None
 ) -> VideoSource:
     """Open a run's video, unless it is given, without any pattern that preprocessing removed.
 
@@ -333,12 +333,13 @@ def open_tracked_video(
         OmniError: The video is missing, or differs from the one that was preprocessed.
     """
     video = video or open_source_video(folder, remedy=advise_on_missing_video(folder))
-    store = Store(folder)
-    if store.has_removed_layer(data.remove_fixed_pattern):
-        from omni.preprocess import enhance_video
-
-        return enhance_video(video, folder, removes_layer=True)
+    store = store or Store(folder)
     record = store.meta("frames").get("curve")
+    if store.has_removed_layer(data.remove_fixed_pattern):
+        from omni.preprocess.fixed_layer.removal import remove_fixed_layer
+
+        curve = ToneCurve.from_record(record) if record else video.contrast_enhanced().curve
+        return remove_fixed_layer(replace(video, curve=curve), RunPaths(folder).store)
     if not record or record["noise"] is None:
         return video
     return replace(video, curve=ToneCurve.from_record(record))

@@ -1,11 +1,11 @@
-"""Say in each of omni's log messages which of several inputs it is about."""
+"""Keep the log readable when work repeats: say which input a message is about, or leave it out."""
 
 import logging
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
 
-__all__ = ["label_messages"]
+__all__ = ["label_messages", "silence_loggers"]
 
 _label: ContextVar[_Labeler | None] = ContextVar("label", default=None)
 """The handler of the calling code, because other threads may work on other inputs."""
@@ -41,3 +41,13 @@ def label_messages(label: str) -> Iterator[None]:
     finally:
         logger.removeHandler(handler)
         _label.reset(token)
+
+
+@contextmanager
+def silence_loggers(names: Iterable[str], level: int) -> Iterator[None]:
+    """Let only the messages of at least a level pass some loggers within the block."""
+    with ExitStack() as stack:
+        for logger in map(logging.getLogger, names):
+            stack.callback(logger.setLevel, logger.level)
+            logger.setLevel(max(level, logger.getEffectiveLevel()))
+        yield

@@ -6,6 +6,8 @@ Shapes: N queries, M requested times, T frames. Queries are (t, y, x) in origina
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from copy import copy
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -104,6 +106,24 @@ class TrackPredictor:
         """
         queries, times = self.validate(query_points, times)
         arrays = self._collect(queries, times, self.to_arrays, progress, check_appearance)
+        return self.to_tracks(queries, times, arrays)
+
+    def resume(self, states: dict) -> TrackPredictor:
+        """Return a predictor that goes on from where it has left the same queries.
+
+        Args:
+            states: Receives their states. It starts empty, and is valid for a run that grows.
+        """
+        other = copy(self)
+        other._scheduler = replace(self._scheduler, states=states)
+        return other
+
+    def await_queries(self, queries: np.ndarray, times: np.ndarray) -> Tracks:
+        """Return invisible tracks at times (M,) of queries (N, 3) in frames that are to come."""
+        last = np.insert(queries[:, 1:], 0, self.store.num_frames - 1, axis=1)
+        lost = self._steps.report_lost(last, times)
+        elapsed = torch.ones_like(lost.sigma)
+        arrays = self.to_arrays(finish_tracks(lost, elapsed, self.store.size))
         return self.to_tracks(queries, times, arrays)
 
     def audit(self, query_points: np.ndarray, progress: Progress = no_progress) -> Audit:

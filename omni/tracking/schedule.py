@@ -121,9 +121,12 @@ class Scheduler[BatchState]:
 
     Attributes:
         runner: Computes the batches.
+        states: If given, it keeps the last window that the queries of each batch have reached,
+            with their state there. A request for later windows starts from that.
     """
 
     runner: BatchRunner[BatchState]
+    states: dict[bytes, tuple[int, BatchState]] | None = None
 
     def plan(self, queries: np.ndarray, times: np.ndarray, first_row: int = 0) -> list[Block]:
         """Divide the tracks of valid queries (N, 3), sorted by time, at times (M,) into blocks.
@@ -223,7 +226,12 @@ class Scheduler[BatchState]:
             own_queries = np.array(queries[job.rows.start : job.rows.stop])
             return runner.start(own_queries, job.home)
 
+        def name(job: _BatchJob) -> bytes:
+            return queries[job.rows.start : job.rows.stop].tobytes()
+
         def track(job_index: int, window: int, batch: BatchState) -> Iterator[TrackEstimate]:
+            if self.states is not None and window >= jobs[job_index].home:
+                self.states[name(jobs[job_index])] = window, batch
             blocks = list(jobs[job_index].select_blocks(window).values())
             window_times = times[blocks[0].columns]  # these blocks differ only in their rows
             return runner.track(batch, blocks, window_times, check_appearance)
@@ -231,7 +239,9 @@ class Scheduler[BatchState]:
         routes = [Route(job.home, {block.window for block in job.reached_blocks}) for job in jobs]
         tracker = runner.steps.tracker
         map_batches = partial(map_on_device, device=tracker.device)
-        visits = tracker.windows.sweep(routes, start, runner.hand_over, track, map_batches)
+        known = {k: self.states.get(name(job)) for k, job in enumerate(jobs)} if self.states else {}
+        resumed = {k: s for k, s in known.items() if s and s[0] < min(routes[k].needed, default=0)}
+        visits = tracker.windows.sweep(routes, start, runner.hand_over, track, map_batches, resumed)
         for job_index, window, results in visits:
             job = jobs[job_index]
             by_index = job.select_blocks(window)

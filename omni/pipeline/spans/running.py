@@ -5,7 +5,7 @@ import math
 import time
 from collections.abc import Callable, Collection, Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, wait
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from functools import partial
 
 from tqdm import tqdm
@@ -18,6 +18,7 @@ from omni.pipeline.spans.tasks import PREPROCESSING, SpanTask, Work, list_tasks
 from omni.preprocess.fixed_layer.removal import remove_fixed_layer
 from omni.runtime.executor import JobExecutor
 from omni.runtime.files import format_bytes
+from omni.runtime.log_labels import silence_loggers
 from omni.runtime.memory import available_memory
 from omni.runtime.processes import ProcessExecutor, can_start_workers
 from omni.runtime.progress import progress_bar
@@ -58,7 +59,10 @@ def run_spans(plan: LongPlan) -> None:
     if job.removes_layer:
         remove_fixed_layer(*job.layer_inputs)  # stores the pattern for all tasks
     run = _Run(plan, work, kinds)
-    with record_stage(store.run, "spans") as record, _silence(_QUIET_LOGGERS):
+    with (
+        record_stage(store.run, "spans") as record,
+        silence_loggers(_QUIET_LOGGERS, logging.WARNING),
+    ):
         run.complete()
         record["tasks"] = {f"{kind} {span}": times for (kind, span), times in run.seconds.items()}
 
@@ -216,13 +220,3 @@ class _Run:
             format_bytes(size),
             f" before the budget of {format_bytes(budget)} applies" if 0 < budget < size else "",
         )
-
-
-@contextmanager
-def _silence(names: tuple[str, ...]) -> Iterator[None]:
-    """Let only warnings pass some loggers."""
-    with ExitStack() as stack:
-        for logger in map(logging.getLogger, names):
-            stack.callback(logger.setLevel, logger.level)
-            logger.setLevel(max(logging.WARNING, logger.getEffectiveLevel()))
-        yield

@@ -25,7 +25,13 @@ from omni.tracking.edits.frames import RunFrames
 from omni.tracking.edits.held import read_held_edits
 from omni.tracking.edits.identity import match_query
 
-__all__ = ["NamedQueries", "find_track_file", "read_saved_queries", "read_tracked_queries"]
+__all__ = [
+    "NamedQueries",
+    "find_track_file",
+    "read_requested_queries",
+    "read_saved_queries",
+    "read_tracked_queries",
+]
 
 
 log = logging.getLogger(__name__)
@@ -86,14 +92,16 @@ def read_saved_queries(folder: Path, frames: RunFrames) -> NamedQueries | None:
     Raises:
         OmniError: The points are invalid, or their file is gone and the run has not tracked them.
     """
-    saved = _read_requested(folder, frames, frames.whole or frames.timeline)
+    saved = read_requested_queries(folder, frames, frames.whole or frames.timeline)
     if saved is None or frames.whole is None:
         return saved
     kept = saved.points[:, 0] <= len(frames) - 1
     return NamedQueries(saved.points[kept], [*compress(saved.names, kept)])
 
 
-def _read_requested(folder: Path, frames: RunFrames, timeline: Timeline) -> NamedQueries | None:
+def read_requested_queries(
+    folder: Path, frames: RunFrames, timeline: Timeline
+) -> NamedQueries | None:
     """Do `read_saved_queries` for all frames, given their timeline."""
     try:
         options = _Request.model_validate(read_json(RunPaths(folder).request)).options

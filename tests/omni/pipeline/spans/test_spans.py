@@ -11,6 +11,7 @@ from long_clip import COUNT, QUERIES, SPANS, list_differences, make_frames, meas
 
 import omni
 from omni.errors import OmniError
+from omni.pipeline import preprocess_video
 from omni.pipeline.spans.restoring import measure_folder
 from omni.pipeline.spans.tasks import SpanTask, Work
 from omni.preprocess.flow.pairs import schedule_pairs
@@ -226,7 +227,7 @@ def test_the_fit_grows_with_the_spans(video, tmp_path, tasks):
     assert {task.span for task in tasks} == {2, 3}
     assert run.fitted.finished and omni.load(tmp_path).field.frames == range(COUNT)
     moved = run.field([[85.5, 20.5]], source=0, target=COUNT - 1)
-    assert np.ravel(moved.xy) == pytest.approx([85.5 - (COUNT - 1), 20.5], abs=2)
+    assert np.ravel(moved) == pytest.approx([85.5 - (COUNT - 1), 20.5], abs=2)
     assert measure_errors(omni.Tracks.load(run.paths.tracks)).max() < 0.5
     tasks.clear()
     omni.optimize(run, queries=QUERIES)
@@ -234,7 +235,7 @@ def test_the_fit_grows_with_the_spans(video, tmp_path, tasks):
 
 
 def test_queries_compute_the_long_tracks_after_preprocessing(video, whole, tmp_path):
-    run = omni.preprocess_video(video, tmp_path, config=str(whole / "config.yaml"))
+    run = preprocess_video(video, tmp_path, config=str(whole / "config.yaml"))
     np.testing.assert_array_equal(
         run.tracks(QUERIES).tracks, np.load(whole / "chains.npz")["tracks"]
     )
