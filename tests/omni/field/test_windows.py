@@ -207,7 +207,7 @@ def open_windows(store, folder, **changes):
 def read_progress(store, folder):
     """Return the steps of all windows, and whether the fit is finished."""
     arguments = folder / FILES[0], hash_fit(store, CONFIG)
-    steps = sum(state["step"] for state in read_windows(*arguments) if state)
+    steps = sum(state["step"] for state in read_windows(arguments[0]) if state)
     return steps, is_fit_finished(*arguments)
 
 
@@ -287,7 +287,7 @@ def test_derivatives_of_derivatives_are_right_across_windows(store):
 
 
 def test_every_window_reports_its_own_held_out_error(store):
-    errors = read_held_out_errors(store.run / FILES[0], hash_fit(store, CONFIG))
+    errors = read_held_out_errors(store.run / FILES[0])
     histories = [load_checkpoint(store.run / name)["history"] for name in FILES]
     assert [entry["window"] for entry in errors] == [0, 1, 2]
     assert [entry["mean"] for entry in errors] == [history[-1]["mean"] for history in histories]

@@ -173,6 +173,7 @@ def test_long_flows_connect_frames_across_brief_interruptions(
         is_blocked = 1 in gaps and set(pair) & set(blocked)
         consistency[pair].valid[:] = abs(pair[1] - pair[0]) in gaps and not is_blocked
     store = write_store(tmp_path, np.zeros((12, 8, 8, 3), np.uint8), pairs, flows, consistency)
-    result = FlowGraph(store).find_components(np.zeros(12, bool))
+    graph = FlowGraph(store)
+    result = graph.find_components(graph.find_breaks(), np.zeros(12, bool))
     components = [np.flatnonzero(result == group).tolist() for group in np.unique(result)]
     assert [group for group in components if len(group) > 1] == list(map(list, groups))

@@ -125,7 +125,7 @@ def test_a_stopped_run_has_its_first_frames_and_goes_on(video, whole, tmp_path, 
     assert len(run.video) == run.store.num_frames == 41  # an open run stays as it is
 
 
-def test_commands_work_on_a_stopped_run(video, tmp_path, tasks, capsys):
+def test_commands_work_on_a_stopped_run(video, tmp_path, tasks, caplog):
     points = tmp_path / "points.csv"
     points.write_text("name,t,y,x\nearly,0,20.5,85.5\nlate,50,40.5,50.5\n")
     stop_at(tasks, ("flow", 2), video, tmp_path / "run", "data.fps=10", queries=points)
@@ -133,8 +133,13 @@ def test_commands_work_on_a_stopped_run(video, tmp_path, tasks, capsys):
     tracks = omni.Tracks.load(tmp_path / "tracks.npz")
     assert tracks.tracks.shape == (1, 25, 2) and tracks.point_names.tolist() == ["early"]
     assert measure_errors(tracks).max() < 0.5
-    assert run_cli("measure", tmp_path / "run", "-o", tmp_path / "speed.csv") == 0
-    assert capsys.readouterr().err.count("finished up to frame 24") == 2
+    assert (
+        run_cli(
+            "measure", tmp_path / "run", "--points", "0,20.5,85.5", "-o", tmp_path / "speed.csv"
+        )
+        == 0
+    )
+    assert caplog.text.count("finished up to frame 24") == 2
 
 
 def test_a_later_end_computes_only_the_new_spans(video, whole, tmp_path, tasks):
@@ -260,7 +265,7 @@ def test_a_shot_resumes_after_a_cutaway_at_the_end_of_a_span(tmp_path, start, st
 
 def test_points_that_are_hidden_at_the_end_of_a_span_return(tmp_path):
     frames = make_frames(41)
-    frames[23:26, :32] = 128
+    frames[23:26, 12:30, 52:72] = 128
     tracks = process(frames, tmp_path, "flow.key_frame_motion=0").tracks(QUERIES[:1])
     assert not tracks.visible[0, 24] and tracks.visible[0, 27:].all()
     assert measure_errors(tracks)[0, 27:].max() < 0.5
@@ -272,3 +277,16 @@ def test_the_summary_and_the_estimate_cover_all_frames(video, tmp_path, caplog):
     assert list(quality["frames"]) == [str(t) for t in range(COUNT)]
     assert quality["shares"]["tracked"] > 0.9 and not quality["warnings"]
     assert caplog.text.count(f"All {COUNT} will take about") == 1
+
+
+def test_spans_with_and_without_key_frames_are_joined(tmp_path):
+    queries = np.r_[QUERIES[:2], [[65, 40.5, 20.5]]]
+    run = process(make_frames(66), tmp_path, "data.span=32", queries=queries)
+    first, *others = run.store.spans.values()
+    assert len(first.key_frames) == 17 and len(others[0].key_frames) < 17
+    tracks = omni.Tracks.load(run.paths.unfitted_tracks)
+    assert tracks.visible.all() and measure_errors(tracks).max() < 0.5
+    long_tracks = run.long_tracks.read(range(66))
+    steps = long_tracks.xy.diff(dim=1)[long_tracks.is_confident.unfold(1, 2, 1).all(-1)]
+    assert (steps - steps.new_tensor([-1, 0])).norm(dim=-1).quantile(0.95) < 0.3
+    assert long_tracks.is_confident.sum(0).min() > 100
