@@ -23,7 +23,7 @@ from omni.storage.stage import FIT, LONG_TRACKS
 from omni.storage.store import Store
 from omni.tracking.grid import check_output_frame
 
-__all__ = ["as_run", "load", "open_preprocessed"]
+__all__ = ["as_run", "load", "load_store", "open_preprocessed"]
 
 log = logging.getLogger(__name__)
 
@@ -52,10 +52,16 @@ def load(
         OmniError: The run is missing, not preprocessed or damaged, the device is unavailable, or
             `video` is not its video.
     """
-    device = None if device is None else str(device)
-    folder = run.folder if isinstance(run, Run) else Path(run)
+    store = Store.open(run.folder if isinstance(run, Run) else run)
+    return load_store(store, None if device is None else str(device), video)
+
+
+def load_store(
+    store: Store, device: str | None = None, video: VideoSource | Path | str | None = None
+) -> Run:
+    """Do `load` with the frames of an open store, although more may have been finished since."""
+    folder = store.run
     paths = RunPaths(folder)
-    store = Store.open(folder)
     if paths.checkpoint.is_file() and not paths.config.is_file():
         state = load_checkpoint(paths.checkpoint)
         config = load_windows(paths.checkpoint, state, store, torch.device("cpu")).config
@@ -71,6 +77,7 @@ def load(
                 "the run's video instead"
             )
     opened = Run(folder, config, inference_device(config, device), video)
+    opened.use_store(store)
     if versions := describe_other_versions(folder, [LONG_TRACKS.name, FIT.name]):
         log.info("%s was made by %s: using the results that it has stored", folder, versions)
     if opened.fitted is None:

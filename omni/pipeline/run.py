@@ -214,14 +214,17 @@ class Run:
     @property
     def store(self) -> Store:
         """Frames, flows and consistency maps."""
-        return self._cache.get("store", self._open_store)
+        return self._cache.get("store", lambda: self._review(Store.open(self.folder)))
 
     @store.setter
     def store(self, store: Store) -> None:
         self._cache.put("store", store)
 
-    def _open_store(self) -> Store:
-        store = Store.open(self.folder)
+    def use_store(self, store: Store) -> None:
+        """Set the `store`, with the warnings of opening it."""
+        self.store = self._review(store)
+
+    def _review(self, store: Store) -> Store:
         if self._video is not None and store.spans:  # more may have been finished since
             store = store.shorten(sum(span.stop <= len(self._video) for span in store.spans))
         if store.num_frames < store.total_frames:

@@ -17,7 +17,7 @@ from omni.io.images.encoding import encode_image
 from omni.io.masks import is_partial
 from omni.io.tracks.api import Tracks
 from omni.pipeline.labeling import lacks_objects
-from omni.pipeline.loading import load
+from omni.pipeline.loading import load, load_store
 from omni.pipeline.queries import lookup_labels
 from omni.pipeline.run import Run
 from omni.preprocess.objects.clicks import Click
@@ -87,11 +87,12 @@ class RunApi:
         paths = RunPaths(self.folder)
         files = paths.checkpoint, paths.windows
         mtimes = tuple(file.stat().st_mtime if file.exists() else 0.0 for file in files)
-        if self._run is None or mtimes != self._fit_mtimes:
+        is_growing = self.store.num_frames < self.store.total_frames
+        if self._run is None or (mtimes != self._fit_mtimes and not is_growing):
             previous = self._run
             self._fit_warnings.clear()
             with collect_warnings(self._fit_warnings, all_threads=False):
-                self._run = load(self.folder)
+                self._run = load_store(self.store) if is_growing else load(self.folder)
                 self._run.edits.warn_about_unusual_edits()
             self._fit_mtimes = mtimes
             self._unrefined = self._run.unrefined()

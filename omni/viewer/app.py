@@ -22,6 +22,7 @@ from omni.viewer.freshness import (
     FramesChangedError,
     check_frames_id,
     describe_changes,
+    has_grown,
     read_frames_id,
 )
 from omni.viewer.messages import collect_warnings
@@ -154,13 +155,13 @@ class Application:
         if route in _WRITE_ROUTES and not _is_same_origin_post(request):
             return _error_response("only the viewer's own page may change a run", 403)
         if route == "frame":  # frames must not wait for tracking
-            api = self._open_run(folder)
-            check_frames_id(request.args.get("frames_id", api.frames_id), api.frames_id)
+            api = self._open_run(folder, route == "info")
+            check_frames_id(request.args.get("frames_id", api.frames_id), api.frames_id, False)
             return Response(api.frames.get_jpeg(int(request.args["frame"])), mimetype="image/jpeg")
         logged = warnings["request"]
         # A single request already uses all cores.
         with self._compute_lock, collect_warnings(logged), _same_frames(route, request, folder):
-            api = self._open_run(folder)
+            api = self._open_run(folder, route == "info")
             handle = _handle_write if route in _WRITE_ROUTES else _handle_read
             response = handle(route, request, api)
             warnings["run"] = lasting = api.warnings
@@ -173,15 +174,20 @@ class Application:
         with self._compute_lock:
             api.warm_up()
 
-    def _open_run(self, folder: Path) -> RunApi:
-        """Return the cached run, reopening it if preprocessing has replaced its frames."""
+    def _open_run(self, folder: Path, is_page_load: bool) -> RunApi:
+        """Return the cached run, reopening it if preprocessing has replaced its frames.
+
+        A page keeps the frames of an unfinished run that it has, until it is loaded again.
+        """
         from omni.viewer.api import RunApi  # imports torch, which would slow TensorBoard's start
 
         files = RunPaths(folder).manifest, RunPaths(folder).plate
         with self._open_lock:
             mtimes = [file.stat().st_mtime_ns if file.is_file() else 0 for file in files]
             opened_mtimes, api = self._open_runs.pop(folder, (None, None))
-            if api is None or mtimes != opened_mtimes:
+            if api and not is_page_load and has_grown(api.frames_id, read_frames_id(folder)):
+                mtimes = opened_mtimes or mtimes
+            elif api is None or mtimes != opened_mtimes:
                 with _explain_preprocessing(folder):
                     api = RunApi(folder)
             self._open_runs[folder] = mtimes, api

@@ -12,6 +12,7 @@ __all__ = [
     "FramesChangedError",
     "check_frames_id",
     "describe_changes",
+    "has_grown",
     "identify_frames",
     "read_frames_id",
 ]
@@ -22,10 +23,14 @@ class FramesChangedError(OmniError):
 
 
 def identify_frames(manifest: dict[str, Any]) -> str:
-    """Hash what gives indices and positions their meaning: the video, its frames and its region."""
-    video = manifest.get("video") or {}
+    """Hash what gives indices and positions their meaning: the video, its frames and its region.
+
+    If only some of the frames are finished, their number follows a hyphen.
+    """
+    video = manifest.get("whole_video") or manifest.get("video") or {}
+    finished = f"-{manifest['video']['num_frames']}" if manifest.get("whole_video") else ""
     geometry = [video.get(key) for key in ("size", "region", "frames")]
-    return digest(manifest.get("source", {}).get("fingerprint"), geometry)
+    return digest(manifest.get("source", {}).get("fingerprint"), geometry) + finished
 
 
 def read_frames_id(folder: Path) -> str:
@@ -33,9 +38,14 @@ def read_frames_id(folder: Path) -> str:
     return identify_frames(read_manifest(folder))
 
 
-def check_frames_id(shown: str, current: str) -> None:
+def has_grown(shown: str, current: str) -> bool:
+    """Return whether an unfinished run is still of the same frames, given `identify_frames`."""
+    return "-" in shown and shown.partition("-")[0] == current.partition("-")[0]
+
+
+def check_frames_id(shown: str, current: str, may_grow: bool = True) -> None:
     """Raise `FramesChangedError` if two results of `identify_frames` differ."""
-    if shown != current:
+    if shown != current and not (may_grow and has_grown(shown, current)):
         raise FramesChangedError("the run's frames have changed: reload the viewer")
 
 
