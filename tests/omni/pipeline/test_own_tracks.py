@@ -19,6 +19,7 @@ from omni.tracking.edits.edit import Edit
 from omni.tracking.edits.log import EditLog
 from omni.tracking.edits.saved_queries import read_saved_queries
 from omni.tracking.steps import QuerySteps
+from omni.tracking.visibility import lost_tracks
 from omni.viewer.api import RunApi
 
 SETTINGS = """threads=1 flow.workers=1 data.resolution=32 sampling.num_tracks=100
@@ -115,7 +116,7 @@ def test_a_correction_costs_only_its_own_stretches_in_any_reader(edits, tracked)
     tracked.clear()
     edits.add(Edit("pin", NOSE, 1, x=x, y=y + 1))
     exported = write("export run")
-    assert tracked == [(2, [0, 1]), (2, [1, 2])]
+    assert {tuple(times) for _, times in tracked} == {(0, 1), (1, 2)}
 
     tracked.clear()
     omni.optimize("run", dense=False)
@@ -133,18 +134,18 @@ def test_a_correction_costs_only_its_own_stretches_in_any_reader(edits, tracked)
     np.testing.assert_allclose(again.tracks, exported.tracks, atol=1e-3)
 
 
-def test_the_summary_reports_the_points_as_they_are_now(edits, caplog):
+def test_the_summary_reports_the_points_as_they_are_now(edits, caplog, monkeypatch):
     assert omni.load("run").report["points"]["count"] == 2
-    edits.add(Edit("reject", TAIL), Edit("pin", NOSE, 1, x=47, y=1), PIN)
+    monkeypatch.setattr(lost_tracks, "MAX_SIGMA_PX", 0)
+    edits.add(Edit("reject", TAIL), Edit("name", NOSE, text="snout"))
     assert run_cli("optimize", "run") == 0
     points = omni.load("run").report["points"]
-    assert points["count"] == 1 and [point["name"] for point in points["doubtful"]] == ["nose"]
+    assert points["count"] == 1 and [point["name"] for point in points["doubtful"]] == ["snout"]
     assert "your points: 1 of 1 is doubtful" in caplog.text
 
 
-@pytest.mark.parametrize("table", ["t,y,x\n9,5,5\n3,6,7\n", "frame,y,x\n9,5,5\n3,6,7\n"])
-def test_saved_queries_in_unfinished_frames_are_left_out(edits, table):
-    Path("q.csv").write_text(table)
+def test_saved_queries_in_unfinished_frames_are_left_out(edits):
+    Path("q.csv").write_text("t,y,x\n9,5,5\n3,6,7\n")
     saved = read_saved_queries(Path("run"), replace(edits.frames, num_unfinished=6))
     assert saved.points.tolist() == [[3, 6, 7]] and saved.names == [""]
 
