@@ -2,15 +2,18 @@
 
 import logging
 import shutil
+from pathlib import Path
 
 import imageio.v3 as iio
 import numpy as np
 import pytest
 from commands import run_cli
 from long_clip import COUNT, QUERIES, SPANS, list_differences, make_frames, measure_errors, process
+from werkzeug.test import Client
 
 import omni
 from omni.errors import OmniError
+from omni.io.video.source import open_video
 from omni.pipeline import preprocess_video
 from omni.pipeline.spans.restoring import measure_folder
 from omni.pipeline.spans.tasks import SpanTask, Work
@@ -19,6 +22,7 @@ from omni.preprocess.windows import plan_windows
 from omni.storage.codec import decode_flow, list_filling_pairs
 from omni.storage.store import Store
 from omni.tracking.edits.edit import Edit
+from omni.viewer.app import Application
 
 
 @pytest.fixture(scope="module")
@@ -290,3 +294,49 @@ def test_spans_with_and_without_key_frames_are_joined(tmp_path):
     steps = long_tracks.xy.diff(dim=1)[long_tracks.is_confident.unfold(1, 2, 1).all(-1)]
     assert (steps - steps.new_tensor([-1, 0])).norm(dim=-1).quantile(0.95) < 0.3
     assert long_tracks.is_confident.sum(0).min() > 100
+
+
+def test_a_page_of_the_viewer_keeps_its_frames_while_more_are_finished(video, tmp_path, tasks):
+    def read(route, **arguments):
+        response = client.get(f"/{route}", query_string={"run": "run", **arguments})
+        assert response.status_code == 200, response.data
+        return response
+
+    stop_at(tasks, ("flow", 2), video, tmp_path / "run")
+    client = Client(Application(tmp_path))
+    page = read("info").json
+    assert page["frames"] == 25
+    process(video, tmp_path / "run")
+    data = read("query", points="0,20.5,85.5", frames_id=page["framesId"]).data.partition(b"\n")[2]
+    assert np.frombuffer(data, "<f4").reshape(25, 8)[24, :2] == pytest.approx([61.5, 20.5], abs=0.5)
+    assert read("info").json["frames"] == COUNT
+    image = iio.imread(read("frame", frame=COUNT - 1).data)
+    assert np.abs(image.astype(int) - make_frames()[-1]).mean() < 5  # JPEG
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "export RUN --dense --grid 8 -o dense.npz",
+        "stabilize RUN -o stable.mp4",
+        pytest.param("export RUN --map stmap -o st.####.exr", marks=pytest.mark.slow),
+        pytest.param("paint RUN --image edit.png --frame 0 -o painted.mp4", marks=pytest.mark.slow),
+        pytest.param("inpaint RUN --masks mask.png -o clean.mp4", marks=pytest.mark.slow),
+        pytest.param("propagate RUN --masks mask.png -o labels", marks=pytest.mark.slow),
+        pytest.param("layers RUN --masks mask.png -o rgba", marks=pytest.mark.slow),
+        pytest.param("measure RUN --strain 20,20,60,30 -o strain.npz", marks=pytest.mark.slow),
+        pytest.param("visualize RUN", marks=pytest.mark.slow),
+    ],
+)
+def test_applications_work_across_spans(copied, command, monkeypatch):
+    monkeypatch.chdir(copied.parent)
+    mask = np.zeros((64, 96), np.uint8)
+    mask[20:40, 70:90] = 1
+    iio.imwrite("mask.png", mask)
+    iio.imwrite("edit.png", np.where(mask[..., None], 255, make_frames()[0]).astype(np.uint8))
+    assert run_cli(*command.replace("RUN", "run").split()) == 0
+    for path in Path().glob("*.mp4"):
+        assert len(open_video(path)) == COUNT
+    if "--dense" in command:
+        tracks = omni.Tracks.load("dense.npz")
+        assert np.median(measure_errors(tracks)[:, -1][tracks.visible[:, -1]]) < 0.3
