@@ -48,6 +48,7 @@ nav:
       - tutorial.md
   - How-to guides:
       - how-to/track.md
+      - how-to/long.md
       - how-to/dense.md
       - how-to/trackers.md
       - how-to/correct.md
@@ -71,6 +72,7 @@ nav:
           - method/effort.md
           - method/objects.md
           - method/long_tracks.md
+          - method/spans.md
           - method/field.md
           - method/queries.md
           - method/refinement.md

@@ -31,10 +31,10 @@ _ExecutorFactory = Callable[[bool], JobExecutor]
 
 @dataclass
 class Cluster(Resources):
-    """Machines that compute the flow, the long tracks and the fit, or the videos of a batch.
+    """Machines that compute the spans of a long video, or the videos of a batch.
 
-    Pass it as `cluster` to `omni.optimize`, `omni.track` or `omni.fit`. The other stages run in the
-    calling process. All nodes need omni and access to the run folder.
+    Pass it as `cluster` to `omni.optimize`, `omni.track` or `omni.fit`. Of a short video, it gets
+    the flow, the long tracks and the fit. All nodes need omni, the run folder and a long video.
 
     Attributes:
         engine: Worker processes on this machine, an existing Ray cluster, or Slurm.
