@@ -342,7 +342,7 @@ class Config:
     """CPU cores for all stages and queries; 0 uses as many as PyTorch does by default."""
     disk_gb: Annotated[Float, Field(ge=0, le=1e9)] = 0.0
     """Disk budget of a long video's run in GB; 0 sets none. Beyond it, the oldest frames and flow
-    are deleted, and computed again from the video when they are needed. Results are never deleted."""
+    are deleted, and computed again from the video when they are needed. All results stay."""
     effort: Literal["auto", "full"] = "full"
     """Where the expensive work is done. auto sharpens DIS flow where it is rough, and runs the
     networks where and when flow loses a subject. full does all of it in every frame."""

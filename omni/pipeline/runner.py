@@ -19,6 +19,7 @@ from omni.runtime.files import remove_others
 from omni.runtime.progress import collect_steps, show_stage
 from omni.storage.manifest import FORMAT_VERSION
 from omni.storage.previous import preserve_results
+from omni.storage.publishing import publish_spans
 from omni.storage.recipe import Stage
 from omni.storage.report import record_stage
 from omni.storage.settings import save_settings
@@ -72,7 +73,7 @@ def run_stages(plan: Plan) -> None:
             if last_result not in remaining:
                 replacing.close()
         elif job.video and job.store.manifest["format_version"] != FORMAT_VERSION:
-            job.store.publish([], None)
+            publish_spans(job.store, [], None)
         with collect_steps(), schedule(plan) as complete:
             for title, stages in groups.items():
                 with show_stage(title, titles), _time_preprocessing(plan, stages[0]):

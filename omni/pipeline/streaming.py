@@ -80,7 +80,7 @@ def iter_tracks(
 
 
 def _process(command: Callable[[], Run], folder: Path) -> Iterator[Tracks]:
-    """Run a command in another process, where it cannot disturb the caller's loop, and follow it."""
+    """Run a command in another process, where it cannot disturb the loop, and follow it."""
     if not can_start_workers():
         command()
         yield from _follow(folder, None, lambda: False)

@@ -225,7 +225,7 @@ def _describe_owner(paths: RunPaths) -> str:
 
 def _remove_orphaned_files(paths: RunPaths) -> None:
     """Remove the temporary files of processes that no longer exist."""
-    for folder in (paths.folder, paths.store, paths.long_tracks):
+    for folder in (paths.folder, paths.store, paths.long_tracks, *paths.spans.glob("*/store")):
         for path in folder.glob(".*"):
             match = _TEMPORARY_NAME.fullmatch(path.name)
             if match and not psutil.pid_exists(int(match[1])):

@@ -7,7 +7,7 @@ input: the models below validate the entries that its users rely on, and ignore 
 import json
 import math
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import asdict
 from itertools import pairwise
 from pathlib import Path
@@ -28,8 +28,7 @@ from omni.storage.layout import RunPaths
 
 __all__ = [
     "FORMAT_VERSION",
-    "JOINED_FORMAT_VERSION",
-    "crop_video_record",
+    "describe_spans",
     "describes_arrays",
     "list_learned_frames",
     "parse_raster",
@@ -295,8 +294,18 @@ def read_video_record(manifest: dict[str, Any]) -> dict[str, Any] | None:
     return manifest["video"] if "frames" in manifest["stages"] or manifest.get("spans") else None
 
 
-def crop_video_record(video: dict[str, Any], count: int) -> dict[str, Any]:
-    """Return the entry `video` of the first `count` frames."""
+def describe_spans(spans: Sequence[range], video: dict[str, Any]) -> dict[str, Any]:
+    """Return the entries of the manifest of a long video, of which some spans are finished."""
+    count = spans[-1].stop if spans else video["num_frames"]
+    return {
+        "format_version": JOINED_FORMAT_VERSION,
+        "spans": [[span[0], span[-1]] for span in spans],
+        "video": _crop_video_record(video, count),
+        "whole_video": video if count < video["num_frames"] else None,
+    }
+
+
+def _crop_video_record(video: dict[str, Any], count: int) -> dict[str, Any]:
     frames = {k: v[:count] if isinstance(v, list) else v for k, v in video["frames"].items()}
     return video | {
         "num_frames": count,

@@ -8,18 +8,32 @@ import operator
 from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from compression import zstd
+from functools import partial
 from pathlib import Path
+from pkgutil import resolve_name
 from typing import Any
 
 import numpy as np
 from numpy.typing import DTypeLike
 
+from omni.errors import DamagedError
 from omni.runtime.files import atomic_path
 from omni.runtime.forking import ForkSafeLock
+from omni.runtime.hashing import digest
 from omni.runtime.threads import map_in_order
 from omni.storage.codec import PairMaps
 
-__all__ = ["ItemCache", "LazyRows", "read_item", "write_items"]
+__all__ = ["EVICTABLE", "PAIR_STAGES", "LazyRows", "PackedFiles", "write_items"]
+
+PAIR_STAGES = "flow", "evidence", "chained"
+"""The stages whose items are frame pairs."""
+
+EVICTABLE = ("cutouts",), ("frames",), ("seam",), PAIR_STAGES
+"""The stages of a span whose packed files may be missing, in the order in which they are deleted.
+Each group is computed again from the video when it is read."""
+
+_RESTORE = "omni.pipeline.spans.restoring:restore"
+"""The function that does so. It is not imported, because most readers do without it."""
 
 CACHE_BYTES = 1 << 28
 """Size of the unpacked items that an open run keeps: the frames and labels of a window."""
@@ -40,7 +54,7 @@ def write_items(path: Path, items: Sequence[np.ndarray] | np.ndarray | PairMaps)
         file.write(np.array(offsets, "<i8").tobytes())
 
 
-def read_item(path: Path, index: int, shape: Sequence[int], dtype: DTypeLike) -> np.ndarray | None:
+def _read_item(path: Path, index: int, shape: Sequence[int], dtype: DTypeLike) -> np.ndarray | None:
     """Return an item of an untrusted file, or None if that is missing or damaged."""
     size = np.dtype(dtype).itemsize * int(np.prod(shape))
     try:
@@ -56,7 +70,51 @@ def read_item(path: Path, index: int, shape: Sequence[int], dtype: DTypeLike) ->
         return None
 
 
-class ItemCache:
+class PackedFiles:
+    """The packed files in the `folder` of a store, which may be a span of the run `owner`.
+
+    Attributes:
+        cache: The items that were read last, which the spans of a run share.
+    """
+
+    def __init__(self, folder: Path, owner: Path | None):
+        self._folder = folder
+        self._owner = owner
+        self.cache = _ItemCache()
+
+    def locate(self, name: str, key: str) -> Path:
+        """Return the file of a stage with some key, or of a part such as `seam.flow`."""
+        return self._folder / f"{name}.{digest(key)[:8]}.pack"
+
+    def can_restore(self, stage: str) -> bool:
+        """Return whether the files of a stage are computed again if they are missing."""
+        return self._owner is not None and any(stage in group for group in EVICTABLE)
+
+    def restore(self, stage: str, is_restored: Callable[[], bool]) -> None:
+        """Do so, unless another reader has been faster; raise `OmniError` if that fails."""
+        resolve_name(_RESTORE)(self._folder.parent, self._owner, stage, is_restored)
+
+    def read(
+        self, name: str, key: str, index: int, shape: Sequence[int], dtype: DTypeLike
+    ) -> np.ndarray:
+        """Return an item; raise `OmniError` if it is damaged or missing, and cannot be restored."""
+
+        def load() -> np.ndarray:
+            path = self.locate(name, key)
+            read = partial(_read_item, path, index, shape, dtype)
+            stage = name.partition(".")[0]
+            if (item := read()) is None and self.can_restore(stage):
+                self.restore(stage, lambda: read() is not None)
+                item = read()
+            if item is None:
+                run = self._owner or "RUN"
+                raise DamagedError(f"{path} is missing or damaged: run `omni optimize {run}`")
+            return item
+
+        return self.cache.get((self._folder, name, key, index), load)
+
+
+class _ItemCache:
     """The most recently read arrays, up to `CACHE_BYTES`. A copy is empty."""
 
     def __init__(self) -> None:
@@ -66,7 +124,7 @@ class ItemCache:
 
     def __reduce__(self) -> tuple[type, tuple]:
         """Leave out the arrays."""
-        return ItemCache, ()
+        return _ItemCache, ()
 
     def get(self, key: Hashable, load: Callable[[], np.ndarray]) -> np.ndarray:
         """Return the array of a key, which is loaded if it is missing."""

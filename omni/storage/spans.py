@@ -46,10 +46,9 @@ def parse_span(name: str) -> range:
 
 
 def join_keys(spans: Sequence[Mapping[str, str]]) -> dict[str, str]:
-    """Return the keys of the stages, given those of each span, which are empty for absent ones."""
-    # All objects are labeled on demand, in the whole video at once.
-    keys = {name: [own[name] for own in spans] for name in (spans[0] if spans else ())}
-    return {name: digest(own) if any(own) else "" for name, own in keys.items() if name != "labels"}
+    """Return the keys of the stages, given those of each span, where some may be absent."""
+    names = {name for own in spans for name, key in own.items() if key}
+    return {name: digest([own.get(name, "") for own in spans]) for name in names}
 
 
 def join_stages(spans: Sequence[range], stages: Sequence[_Stages]) -> dict[str, dict[str, Any]]:

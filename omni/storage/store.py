@@ -32,16 +32,13 @@ shapes and ranges.
 
 import logging
 import traceback
-from bisect import bisect_left
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from copy import copy
 from dataclasses import replace
-from functools import cached_property, partial
-from itertools import islice, pairwise
-from operator import itemgetter
+from functools import partial
+from itertools import pairwise
 from pathlib import Path
-from pkgutil import resolve_name
 from typing import Any, cast
 
 import cv2
@@ -58,50 +55,34 @@ from omni.runtime.hashing import digest
 from omni.runtime.memory import release_pages
 from omni.storage.codec import LazyPairMaps, PairMaps, decode_descriptors
 from omni.storage.effort import Need
+from omni.storage.joining import Spans
 from omni.storage.layout import RunPaths
 from omni.storage.lock import is_locked, require_lock
 from omni.storage.manifest import (
     FORMAT_VERSION,
-    JOINED_FORMAT_VERSION,
-    crop_video_record,
+    describe_spans,
     describes_arrays,
     list_learned_frames,
     parse_region,
     parse_timeline,
     read_manifest,
-    read_source_record,
     read_video_record,
     write_manifest,
 )
-from omni.storage.packing import ItemCache, LazyRows, read_item, write_items
+from omni.storage.packing import LazyRows, PackedFiles
 from omni.storage.partial import PartialStage
 from omni.storage.recipe import Recipe
 from omni.storage.results import ArrayFile
-from omni.storage.spans import join_keys, join_pairs, join_stages, name_span
+from omni.storage.spans import name_span
 from omni.storage.stage import MATCHES, QUERY_INPUTS, list_preprocessing
 
-__all__ = ["EVICTABLE", "PAIR_STAGES", "UNKNOWN_LABEL", "Store", "assign_shots"]
+__all__ = ["UNKNOWN_LABEL", "Store", "assign_shots"]
 
 log = logging.getLogger(__name__)
 
 
 UNKNOWN_LABEL = 255
 """Mask label of pixels that the user did not annotate."""
-
-PAIR_STAGES = "flow", "evidence", "chained"
-"""The stages whose items are frame pairs."""
-
-EVICTABLE = ("cutouts",), ("frames",), ("seam",), PAIR_STAGES
-"""The stages of a span whose packed files may be missing, in the order in which they are deleted.
-Each group is computed again from the video when it is read."""
-
-_RESTORE = "omni.pipeline.spans.restoring:restore"
-"""The function that does so. It is not imported, because most readers do without it."""
-
-_PREPROCESSING = [stage.name for stage in list_preprocessing()]
-
-_KEPT_ENTRIES = "source", "planned", "unavailable", "first_mask"
-"""Entries of a long video's manifest that do not change as its spans are finished."""
 
 _REQUIRED_STAGES = {"frames", "flow", "evidence"}
 
@@ -124,6 +105,7 @@ class Store:
         folder: Subfolder that holds the arrays.
         manifest: Contents of `manifest.json`. A change replaces it, since other threads read it.
             That of a long video also has the joined stages of its spans.
+        packed: Its compressed files.
         spans: The store of each finished span by its frames. Empty unless the video is long.
 
     Raises:
@@ -136,36 +118,33 @@ class Store:
         self.run = Path(run)
         self.folder = RunPaths(self.run).store
         self.owner = owner
-        self._items = ItemCache()
-        self._adopt(manifest or read_manifest(self.run))
+        self.packed = PackedFiles(self.folder.absolute(), owner)
+        self.spans: Spans[Store] = Spans()
+        self.adopt(manifest or read_manifest(self.run))
 
-    def _adopt(self, manifest: dict[str, Any]) -> None:
+    def adopt(self, manifest: dict[str, Any]) -> None:
+        """Replace the manifest in memory, and open the spans that it adds.
+
+        Raises:
+            DamagedError: One of them is damaged or unfinished.
+        """
         self._arrays: dict[str, np.ndarray] = {}
         self._maps: dict[str, PairMaps] = {}
-        vars(self).pop("_pair_table", None)
-        self.spans: dict[range, Store] = {}
-        for first, last in manifest.get("spans", ()):
-            self.spans[range(first, last + 1)] = self._open_span(range(first, last + 1))
-        if self.spans:
-            joined = join_stages([*self.spans], self._list_span_stages())
-            manifest = manifest | {"stages": joined | manifest["stages"]}
-        self.manifest = manifest
+        listed = (range(first, last + 1) for first, last in manifest.get("spans", ()))
+        self.spans = Spans({each: self.spans.get(each) or self._open_span(each) for each in listed})
+        self.manifest = manifest | {"stages": self.spans.stages | manifest["stages"]}
 
     def _open_span(self, frames: range) -> Store:
-        span = Store(
-            RunPaths(self.run).spans.absolute() / name_span(frames), owner=self.run.absolute()
-        )
-        span._items = self._items
+        folder = RunPaths(self.run).spans.absolute() / name_span(frames)
+        span = Store(folder, owner=self.run.absolute())
+        span.packed.cache = self.packed.cache
         stages = span.manifest["stages"]
         is_whole = _REQUIRED_STAGES <= stages.keys() and ("seam" in stages) == bool(frames.start)
         if span.spans or not (is_whole and span._is_described() and span.num_frames == len(frames)):
             raise DamagedError(
-                f"{span.run} is missing or damaged: run `omni optimize {self.run}` to rebuild it"
+                f"{folder} is missing or damaged: run `omni optimize {self.run}` to rebuild it"
             )
         return span
-
-    def _list_span_stages(self) -> list[dict[str, Any]]:
-        return [span.manifest["stages"] for span in self.spans.values()]
 
     @classmethod
     def from_arrays(cls, folder: Path, arrays: dict[str, np.ndarray], frames_meta: dict) -> Store:
@@ -176,41 +155,14 @@ class Store:
         store._arrays |= arrays
         return store
 
-    @classmethod
-    def join(cls, run: Path, spans: Sequence[range], video: dict[str, Any]) -> Store:
-        """Open the first spans of a run as a video, given the entry `video` of all its frames."""
-        known = {"stages": {}, "source": read_source_record(run)}
-        return cls(run, known | _describe_spans(spans, video))
-
     def shorten(self, count: int) -> Store:
         """Return the video of the first `count` spans, for reading."""
         if count == len(self.spans):
             return self
+        video = self.manifest["whole_video"] or self.manifest["video"]
         short = copy(self)
-        short.spans = dict(islice(self.spans.items(), count))
-        short._arrays, short._maps = {}, {}
-        vars(short).pop("_pair_table", None)
-        entries = _describe_spans(
-            [*short.spans], self.manifest["whole_video"] or self.manifest["video"]
-        )
-        entries["stages"] = join_stages([*short.spans], short._list_span_stages())
-        short.manifest = self.manifest | entries
+        short.adopt(self.manifest | describe_spans([*self.spans][:count], video) | {"stages": {}})
         return short
-
-    def publish(self, spans: Sequence[range], video: dict[str, Any] | None) -> None:
-        """Let readers see some first spans, if any, of a long `video`. None makes it a short one."""
-        kept = {k: v for k, v in self.manifest.items() if k in _KEPT_ENTRIES}
-        entries = _describe_spans(spans, video) if video else {"format_version": FORMAT_VERSION}
-        earlier = self.manifest, self.keys
-        with _manifest_lock:
-            self._adopt(kept | {"stages": {}} | entries)
-            if (
-                spans
-                and "labels" in earlier[0]["stages"]
-                and self.keys | {"labels": earlier[1]["labels"]} == earlier[1]
-            ):
-                self.manifest["stages"]["labels"] = earlier[0]["stages"]["labels"]
-            self._write_manifest({})
 
     @property
     def total_frames(self) -> int:
@@ -221,16 +173,8 @@ class Store:
         """Return the `keys` that the store would have if it ended with the span of a frame."""
         if not self.spans:
             return self.keys
-        spans = islice(self.spans.values(), self._find_span(t) + 1)
-        return self.keys | join_keys([span._list_own_keys() for span in spans])
-
-    def _find_span(self, t: int) -> int:
-        """Return the index of the earliest span that has a frame."""
-        return bisect_left(self.manifest["spans"], t, key=itemgetter(1))
-
-    def _locate_frame(self, t: int) -> tuple[Store, int]:
-        first, last = self.manifest["spans"][self._find_span(t)]
-        return self.spans[range(first, last + 1)], t - first
+        absent = dict.fromkeys(self.spans.join_keys(len(self.spans)), "")
+        return self.keys | absent | self.spans.join_keys(self.spans.find(t) + 1)
 
     def __getstate__(self) -> dict[str, Any]:
         """Leave out the mapped arrays, and make the paths valid in any working directory."""
@@ -279,17 +223,10 @@ class Store:
 
     def _is_described(self) -> bool:
         if not self.spans:
-            return describes_arrays(self.manifest, self._describe_array)
+            return describes_arrays(self.manifest, self.read_array)
         video = read_video_record(self.manifest)
         has_one_size = len({span.size for span in self.spans.values()}) == 1
         return bool(video and has_one_size) and self.num_frames == [*self.spans][-1].stop
-
-    def _describe_array(self, name: str) -> np.ndarray:
-        """Return an array, or a stand-in with the shape and the type of one that is packed."""
-        record = self.manifest["stages"][name]
-        if "shape" not in record:
-            return self.read_array(name)
-        return np.broadcast_to(np.zeros((), record["dtype"]), record["shape"])
 
     @classmethod
     def create(cls, run: Path | str, owner: Path | None = None) -> Store:
@@ -324,34 +261,29 @@ class Store:
     def keys(self) -> dict[str, str]:
         """Keys of preprocessing and of the imported tracks by stage name; "" for absent ones."""
         matches = describe_file(RunPaths(self.run).matches)
-        keys = self._list_own_keys() | join_keys([s._list_own_keys() for s in self.spans.values()])
+        finished = {name: record["key"] for name, record in self.manifest["stages"].items()}
+        keys = {stage.name: finished.get(stage.name, "") for stage in list_preprocessing()}
+        keys |= self.spans.join_keys(len(self.spans))
         if not self.tracks_objects:
             keys["objects"] = ""
         return keys | {MATCHES.name: digest(matches) if matches else ""}
-
-    def _list_own_keys(self) -> dict[str, str]:
-        stages = self.manifest["stages"]
-        return {name: stages[name]["key"] if name in stages else "" for name in _PREPROCESSING}
 
     def has(self, stage: str, key: str | None = None) -> bool:
         """Return whether `stage` is finished, has intact files, and matches `key` if given."""
         record = self.manifest["stages"].get(stage)
         if record is None or (key is not None and record["key"] != key):
             return False
-        if self._is_evictable(stage) and ("shape" in record or self._lacks_cutouts(stage)):
-            return True
         if stage == "cutouts":
-            return bool(self.spans) or self._has_intact_cutouts()
+            return bool(self.spans) or self._lacks_cutouts() or self._has_intact_cutouts()
+        if "shape" in record and self.packed.can_restore(stage):
+            return True
         return all(
             is_intact(self.folder / name, file["bytes"], file["crc32"])
             for name, file in record["files"].items()
         )
 
-    def _is_evictable(self, stage: str) -> bool:
-        return self.owner is not None and any(stage in group for group in EVICTABLE)
-
-    def _lacks_cutouts(self, stage: str = "cutouts") -> bool:
-        return stage == "cutouts" and bool(self.owner) and not self.file(stage).exists()
+    def _lacks_cutouts(self) -> bool:
+        return self.packed.can_restore("cutouts") and not self.file("cutouts").exists()
 
     def _has_intact_cutouts(self) -> bool:
         """Return whether every recorded cutout has a valid store that matches its frames."""
@@ -388,7 +320,7 @@ class Store:
             ]
         cutouts = self.list_cutouts()
         if cutouts and self._lacks_cutouts():
-            resolve_name(_RESTORE)(self, "cutouts", self.file("cutouts").exists)
+            self.packed.restore("cutouts", self.file("cutouts").exists)
         return [(cutout, Store(self.file("cutouts") / name)) for name, cutout in cutouts.items()]
 
     def record_cutouts(self, key: str, cutouts: Mapping[str, Cutout]) -> None:
@@ -450,50 +382,6 @@ class Store:
         self.record_stage(name, key, stage.close(), stage.meta)
         stage.remove_resume_files()
 
-    def pack(self) -> None:
-        """Compress the finished arrays, also those of the cutouts; raise `OmniError` on failure."""
-        for name, record in self.manifest["stages"].items():
-            if name == "cutouts" and not self._lacks_cutouts():
-                for _, store in self.open_cutouts():
-                    store.pack()
-            elif name != "cutouts" and "shape" not in record:
-                array = self.read_array(name)
-                items = self.read_pair_maps(name) if name in PAIR_STAGES else array
-                path = self.locate_packed(name, record["key"])
-                write_items(path, items)
-                attached = {k: v for k, v in record["files"].items() if not k.endswith(".npy")}
-                layout = {"shape": list(array.shape), "dtype": array.dtype.name}
-                files = {path.name: describe_file(path), **attached}
-                self.record_stage(name, record["key"], files, record["meta"], **layout)
-                self.release()
-                del array, items  # Windows cannot delete a mapped file
-        self._arrays, self._maps = {}, {}
-        self.remove_replaced()
-
-    def locate_packed(self, name: str, key: str = "") -> Path:
-        """Return the packed file of a stage, or of a part such as `seam.flow`."""
-        key = key or self.manifest["stages"][name.partition(".")[0]]["key"]
-        return self.folder / f"{name}.{digest(key)[:8]}.pack"
-
-    def _read_packed(self, name: str, index: int, shape: Sequence[int], dtype: Any) -> np.ndarray:
-        stage = name.partition(".")[0]
-
-        def load() -> np.ndarray:
-            read = partial(read_item, self.locate_packed(name), index, shape, dtype)
-            if (item := read()) is None and self._is_evictable(stage):
-                resolve_name(_RESTORE)(self, stage, lambda: read() is not None)
-                item = read()
-            if item is None:
-                raise DamagedError(
-                    f"{self.locate_packed(name)} is missing or damaged: run `omni optimize "
-                    f"{self.owner or 'RUN'}` to rebuild it"
-                )
-            return item
-
-        return self._items.get(
-            (self.folder, name, self.manifest["stages"][stage]["key"], index), load
-        )
-
     def load_or_compute(
         self,
         name: str,
@@ -539,6 +427,9 @@ class Store:
     def record_stage(self, name: str, key: str, files: dict, meta: dict, **layout: Any) -> None:
         """List a finished stage in the manifest, with the `shape` and `dtype` of a packed one."""
         record = {"key": key, "files": files, "meta": meta, **layout}
+        if layout:  # Windows cannot delete a mapped file
+            self._arrays.pop(name, None)
+            self._maps.pop(name, None)
         with _manifest_lock:
             stages = {**self.manifest["stages"], name: record}
             # The order in which stages finish depends on the cores.
@@ -584,28 +475,10 @@ class Store:
     def _open_rows(self, name: str) -> LazyRows | None:
         record = self.manifest["stages"].get(name, {})
         if shape := record.get("shape"):
-            load = partial(self._read_packed, name, shape=shape[1:], dtype=record["dtype"])
-            return LazyRows(shape, record["dtype"], load)
-        if not self.spans or record.get("files", True):
-            return None
-
-        def read_row(row: int) -> np.ndarray:
-            if name == "appearance":
-                span, t = origins[row]
-                return span.read_array(name)[t]
-            span, t = self._locate_frame(row)
-            # Each span has its own verdict on a surface.
-            return span.read_static_surfaces(t) if name == "surfaces" else span.read_array(name)[t]
-
-        described = {  # the earlier span has a frame that two describe
-            frames.start + t: (span, row)
-            for frames, span in reversed(self.spans.items())
-            for row, t in enumerate(list_learned_frames(span.manifest) * (name == "appearance"))
-        }
-        origins = [described[t] for t in sorted(described)]
-        like = (origins[0][0] if origins else self._locate_frame(0)[0]).read_array(name)
-        count = len(origins) or self.manifest["video"]["num_frames"]
-        return LazyRows((count, *like.shape[1:]), like.dtype, read_row)
+            dtype = record["dtype"]
+            load = partial(self.packed.read, name, record["key"], shape=shape[1:], dtype=dtype)
+            return LazyRows(shape, dtype, load)
+        return self.spans.open_rows(name) if name in self.spans.stages else None
 
     @property
     def frames(self) -> np.ndarray:
@@ -706,31 +579,26 @@ class Store:
     def read_pair_maps(self, name: str) -> PairMaps:
         """Return the maps of one of `PAIR_STAGES`."""
         if name not in self._maps:
-            stores = [*self.spans.values()] or [self]
-            like = stores[0]._describe_array(name)
-            counted = self.key_frames.searchsorted(self.pairs)
-
-            def load(k: int, size: tuple[int, int]) -> np.ndarray:
-                index, is_seam, row = self._pair_table[1][k].tolist() if self.spans else (0, 0, k)
-                part = f"seam.{name}" if is_seam else name
-                return stores[index]._read_packed(part, row, size + like.shape[1:], like.dtype)
-
-            is_lazy = "shape" in stores[0].manifest["stages"][name]
-            self._maps[name] = (
-                LazyPairMaps(like, counted, self.size, load)
-                if is_lazy
-                else PairMaps(like, counted, self.size)
-            )
+            self._maps[name] = self._open_pair_maps(name, self.key_frames.searchsorted(self.pairs))
         return self._maps[name]
 
-    @cached_property
-    def _pair_table(self) -> tuple[np.ndarray, np.ndarray]:
-        return join_pairs([*self.spans], self._list_span_stages(), self.key_frames)
+    def _open_pair_maps(self, name: str, counted: np.ndarray) -> PairMaps:
+        if self.spans:
+            return self.spans.open_pair_maps(name, counted, self.size)
+        values = self.read_array(name)
+        record = self.manifest["stages"][name]
+        if "shape" not in record:
+            return PairMaps(values, counted, self.size)
+        read = partial(self.packed.read, name, record["key"], dtype=values.dtype)
+        like = np.empty((0, *values.shape[1:]), values.dtype)
+        return LazyPairMaps(
+            like, counted, self.size, lambda k, grid: read(k, grid + like.shape[1:])
+        )
 
     def read_sigma(self, t: int) -> dict[int, list[float]]:
         """Return the floor and the slope of the flow's sigma around a frame, by the gap."""
         lines = {int(gap): line for gap, line in self.meta("evidence")["sigma"].items()}
-        return lines | self._locate_frame(t)[0].read_sigma(0) if self.spans else lines
+        return lines | self.spans.locate(t)[0].read_sigma(0) if self.spans else lines
 
     @property
     def descriptors(self) -> np.ndarray | None:
@@ -755,7 +623,7 @@ class Store:
     def pairs(self) -> np.ndarray:
         """(K, 2) int64 source and target frame of each flow."""
         if self.spans:
-            return self._pair_table[0]
+            return self.spans.pairs
         return np.asarray(self.meta("flow")["pairs"], dtype=np.int64).reshape(-1, 2)
 
     @property
@@ -825,17 +693,6 @@ class Store:
     def timeline(self) -> Timeline:
         """Source frame numbers, timestamps and file names of the stored frames."""
         return parse_timeline(self.manifest["video"], self.num_frames)
-
-
-def _describe_spans(spans: Sequence[range], video: dict[str, Any]) -> dict[str, Any]:
-    """Return the entries of the manifest of a long video, of which some spans are finished."""
-    count = spans[-1].stop if spans else video["num_frames"]
-    return {
-        "format_version": JOINED_FORMAT_VERSION,
-        "spans": [[span[0], span[-1]] for span in spans],
-        "video": crop_video_record(video, count),
-        "whole_video": video if count < video["num_frames"] else None,
-    }
 
 
 def assign_shots(cuts: Sequence[int], shot_ids: Sequence[int], num_frames: int) -> np.ndarray:

@@ -6,6 +6,7 @@ from dataclasses import replace
 import numpy as np
 
 from omni.geometry.timeline import Timeline
+from omni.storage.joining import Spans
 from omni.storage.store import Store
 
 __all__ = ["StoreView"]
@@ -18,7 +19,7 @@ class StoreView(Store):
         self.run = parent.run
         self.folder = parent.folder
         self.manifest = parent.manifest
-        self.spans = {}
+        self.spans = Spans()
         self._parent = parent
         self._frames = np.array(frames)
         self._arrays = {}

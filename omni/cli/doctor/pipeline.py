@@ -31,7 +31,7 @@ def diagnose_pipeline(run: Path | None = None) -> Iterator[Finding]:
     if run is None:
         return
     complete = "is complete, every checksum matches"
-    yield run_check(f"store of {run} {complete}", lambda: Store.open(run))
+    yield run_check(f"store of {run} {complete}", lambda: _check_store(run))
     checkpoint = RunPaths(run).checkpoint
     if checkpoint.exists():
         yield run_check(f"checkpoint of {run} {complete}", lambda: _check_fit(checkpoint))
@@ -39,6 +39,11 @@ def diagnose_pipeline(run: Path | None = None) -> Iterator[Finding]:
         yield Finding("note", f"{run} is not fitted yet", "run `omni optimize` or `omni fit`")
     if is_locked(run):
         yield Finding("note", f"{run} is in use by another process", "check again when it ends")
+
+
+def _check_store(run: Path) -> None:
+    for span in Store.open(run).spans.values():
+        span.check()
 
 
 def _check_fit(checkpoint: Path) -> None:

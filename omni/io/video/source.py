@@ -496,7 +496,7 @@ def select_region(source: VideoSource, region: str) -> VideoSource:
 
 
 def _list_readings(source: VideoSource, colorspace: str) -> Iterator[VideoSource]:
-    """Yield a video with the levels of all its frames, then without its aperture or tone map too."""
+    """Yield a video with the levels of all frames, then without its aperture or tone map too."""
     select = partial(select_frames, frames=source.frames, colorspace=colorspace, lead=len(source))
     yield select(source.media) if source.levels and len(source) > LEAD_FRAMES else source
     if source.is_cropped:

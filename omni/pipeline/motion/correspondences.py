@@ -59,7 +59,7 @@ CACHED_SEGMENTS = 4
 
 
 class _Filling(NamedTuple):
-    """Consecutive `keys` of one shot, whose tracks in some `sources` get the frames between them."""
+    """Consecutive `keys` of a shot, whose tracks in some `sources` get the frames between them."""
 
     keys: range
     sources: list[int]

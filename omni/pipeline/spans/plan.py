@@ -13,6 +13,7 @@ from omni.pipeline.spans.tasks import SPAN_STAGES
 from omni.pipeline.stages.frames import describe_video
 from omni.pipeline.task import UNKNOWN_KEY, Stored, Task
 from omni.runtime.files import make_folder, remove_others
+from omni.storage.publishing import publish_spans
 from omni.storage.recipe import Stage
 from omni.storage.spans import join_keys, name_span
 from omni.storage.stage import FIT, LABELS, LONG_TRACKS
@@ -94,7 +95,7 @@ class LongPlan(Plan):
             return step._replace(stored=Stored(step.key), verdict=verdict) if is_begun else step
 
         steps = [plan.steps[stage] for plan in self.spans]
-        key = self._keys[stage.name]
+        key = self._keys.get(stage.name, "")
         is_other = [*store.spans] != self.recording.spans[: len(store.spans)] or not store.spans
         is_lost = any(step.is_lost for step in steps) or (is_other and bool(store.keys[stage.name]))
         is_written = any(step.is_written for step in steps)
@@ -132,7 +133,7 @@ class LongPlan(Plan):
         if not store.spans or any(
             self.steps[stage].is_lost for stage in (*SPAN_STAGES, LONG_TRACKS)
         ):
-            store.publish([], self.video)
+            publish_spans(store, [], self.video)
         super().begin()
         self.job.update_manifest(first_mask=self.first_mask)
 

@@ -21,10 +21,11 @@ from omni.runtime.files import replace as rename
 from omni.runtime.threads import as_task
 from omni.storage.layout import RunPaths
 from omni.storage.lock import wait_for_turn
-from omni.storage.packing import write_items
+from omni.storage.packing import EVICTABLE, PAIR_STAGES, write_items
+from omni.storage.publishing import pack_store
 from omni.storage.settings import inference_device, resolve_settings
 from omni.storage.spans import parse_span, plan_spans
-from omni.storage.store import EVICTABLE, PAIR_STAGES, Store
+from omni.storage.store import Store
 
 __all__ = ["evict", "measure_folder", "restore"]
 
@@ -75,14 +76,15 @@ def _list_packed(store: Path, stages: tuple[str, ...]) -> list[Path]:
     return [path for name in stages for path in (*store.glob(f"{name}.*.pack"), *store.glob(name))]
 
 
-def restore(store: Store, stage: str, is_restored: Callable[[], bool]) -> None:
-    """Write the missing or damaged files of a span's stage again. Its manifest stays as it is.
+def restore(span: Path, folder: Path, stage: str, is_restored: Callable[[], bool]) -> None:
+    """Write a stage's files in the `span` of a run `folder` again. Its manifest stays as it is.
 
     Raises:
         OmniError: The video is missing, or the run is not writable.
     """
-    folder = store.owner
-    assert folder is not None
+    store = Store(span, owner=folder)
+    if stage not in store.manifest["stages"]:
+        raise OmniError(f"another command has changed {folder}: open it again")
     # Each of them may wait for a turn at an earlier one.
     rank = next(k for k, stages in enumerate(EVICTABLE) if stage in stages)
     with wait_for_turn(store.folder / f"restoring-{rank}"), as_task():
@@ -93,21 +95,23 @@ def restore(store: Store, stage: str, is_restored: Callable[[], bool]) -> None:
         job = _make_job(store, folder, frames, stage)
         if stage == "frames":
             images = [job.crop_and_resize(image, job.size) for image in job.enhanced_source]
-            write_items(store.locate_packed(stage), images)
+            write_items(store.packed.locate(stage, store.keys[stage]), images)
         elif stage == "seam":
             write_seam(job, store.keys[stage])
         elif stage == "cutouts":
             with atomic_path(store.file(stage)) as temporary:
                 compute_cutouts(job, store.list_cutouts(), temporary)
                 for path in temporary.iterdir():
-                    Store(path).pack()
+                    pack_store(Store(path))
         else:
             names = filter(store.keys.get, ("frames", "masks", "descriptors"))
             arrays = {name: np.asarray(store.read_array(name)) for name in names}
             meta = store.meta("frames")
             with compute_pairs(job, arrays, meta, store.key_frames, store.pairs, []) as new:
                 for name in filter(store.keys.get, PAIR_STAGES):
-                    write_items(store.locate_packed(name), new.read_pair_maps(name))
+                    write_items(
+                        store.packed.locate(name, store.keys[name]), new.read_pair_maps(name)
+                    )
     evict(folder, job.config.disk_gb)
 
 

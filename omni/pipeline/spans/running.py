@@ -26,6 +26,7 @@ from omni.runtime.tasks import POLL_SECONDS, TaskGroup, raise_if_canceled
 from omni.runtime.threads import count_cores
 from omni.storage.lock import read_lock
 from omni.storage.previous import release_results
+from omni.storage.publishing import publish_spans
 from omni.storage.report import record_stage
 from omni.storage.stage import FIT, LONG_TRACKS, MATCHES, QUALITY
 
@@ -187,9 +188,9 @@ class _Run:
         if not count or (stop := self._spans[count - 1].stop) == self._bar.n:
             return
         self._bar.update(stop - self._bar.n)
-        # What an earlier command has finished stays, unless it lacks long tracks that this one adds.
+        # The spans of an earlier command stay, unless they lack long tracks that this one adds.
         if count >= len(store.spans) or self._adds_long_tracks:
-            store.publish(self._spans[:count], self._work.video)
+            publish_spans(store, self._spans[:count], self._work.video)
         release_results(store.run, store.num_frames)
         evict(store.run, job.config.disk_gb)
         if count < len(self._spans) and SpanTask("flow", count - 1) in self.seconds:

@@ -3,6 +3,7 @@
 It carries the points that are hidden there. Each pair starts from the shorter flows that it spans.
 """
 
+import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
@@ -23,10 +24,10 @@ from omni.preprocess.shots import assign_shot_ids
 from omni.runtime.files import describe_file
 from omni.runtime.progress import progress_bar
 from omni.storage.codec import PairMaps
-from omni.storage.packing import write_items
+from omni.storage.packing import PAIR_STAGES, write_items
 from omni.storage.recipe import Stage
 from omni.storage.stage import SEAM
-from omni.storage.store import PAIR_STAGES, Store, assign_shots
+from omni.storage.store import Store, assign_shots
 
 __all__ = ["compute_pairs", "plan_seam", "write_seam"]
 
@@ -95,7 +96,7 @@ def write_seam(job: SpanJob, key: str) -> tuple[dict, list[Path]]:
     ) as store:
         for name in store.manifest["stages"].keys() & PAIR_STAGES:
             maps = store.read_pair_maps(name)
-            paths.append(own.locate_packed(f"{SEAM.name}.{name}", key))
+            paths.append(own.packed.locate(f"{SEAM.name}.{name}", key))
             write_items(paths[-1], [maps[k] for k in range(len(known), len(maps))])
         return meta | store.meta("evidence"), sorted(paths)
 
@@ -147,7 +148,7 @@ def compute_pairs(
     counted = key_frames.searchsorted(pairs)
     offsets = PairMaps.layout(counted, job.size)
     with TemporaryDirectory(
-        ".tmp", ".pairs.", job.store.folder, ignore_cleanup_errors=True
+        f".{os.getpid()}.tmp", ".pairs.", job.store.folder, ignore_cleanup_errors=True
     ) as folder:
         store = Store.from_arrays(Path(folder), arrays, frames_meta)
         job = replace(job, store=store)

@@ -1,5 +1,6 @@
 """The tasks of a long video: a few stages of one span each, which any process can carry out."""
 
+import gc
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -19,6 +20,7 @@ from omni.runtime.device import choose_device
 from omni.runtime.threads import LockedMemo, as_task, limit_cores
 from omni.storage.layout import see_work_in_progress
 from omni.storage.lock import borrow_lock
+from omni.storage.publishing import join_spans, pack_store
 from omni.storage.stage import APPEARANCE, EFFORT, LABELS, SEAM, list_preprocessing
 from omni.storage.store import Store
 
@@ -129,11 +131,12 @@ class Work:
                 complete_last_span(
                     self.open_video(task.span), config, device, task.kind == "forward"
                 )
+        gc.collect()  # frees the arrays of the task before those of the next are made
         return round(time.monotonic() - started[0], 2), round(time.process_time() - started[1], 2)
 
     def open_video(self, index: int) -> Store:
         """Return the video that ends with a span. No task can thus depend on a later one."""
-        return Store.join(self.recording.folder, self.recording.spans[: index + 1], self.video)
+        return join_spans(self.recording.folder, self.recording.spans[: index + 1], self.video)
 
     def _open_run(self, index: int) -> Run:
         video = replace(self.recording.video, curve=None)
@@ -160,4 +163,4 @@ class Work:
             summarize_span(store)
             estimate_global_motion(store, config.flow.cycle_threshold)
             plan_windows(store, config)
-            store.pack()
+            pack_store(store)

@@ -324,7 +324,7 @@ def test_a_page_of_the_viewer_keeps_its_frames_while_more_are_finished(video, tm
         pytest.param("inpaint RUN --masks mask.png -o clean.mp4", marks=pytest.mark.slow),
         pytest.param("propagate RUN --masks mask.png -o labels", marks=pytest.mark.slow),
         pytest.param("layers RUN --masks mask.png -o rgba", marks=pytest.mark.slow),
-        pytest.param("measure RUN --strain --region 30,8,64,48 -o strain.mp4", marks=pytest.mark.slow),
+        pytest.param("measure RUN --strain --region 30,8,64,48 -o e.mp4", marks=pytest.mark.slow),
         pytest.param("visualize RUN", marks=pytest.mark.slow),
     ],
 )
