@@ -22,6 +22,7 @@ from omni.field.reader import FieldReader, Seeds
 from omni.geometry.coords import as_complex, tolerance_scale
 from omni.geometry.gaps import bridge_gaps
 from omni.geometry.subsampling import evenly_spaced_indices
+from omni.runtime.threads import chunk_slices
 
 __all__ = [
     "MIN_SEEN_CONFIDENCE",
@@ -51,6 +52,9 @@ MAX_POINTS = {"cpu": 2**15, "cuda": 2**18, "mps": 2**18}
 
 NUM_NEIGHBORS = 11
 """Number of tracks whose offsets from a track show its rotation and scale."""
+
+BATCH_POSITIONS = 2**12
+"""Number of positions whose rotation and scale are fitted at once. Each takes about 1 kB."""
 
 NEIGHBOR_SPACING_PX = 4.0
 """Spacing to which these tracks are thinned out. On a small object, the nearest ones are closer to
@@ -105,9 +109,10 @@ def estimate_jacobians(tracks: LongTracks, size: tuple[int, int]) -> Tensor:
         features = describe_motion(xy, t)
         ranks = range(2, NUM_NEIGHBORS + 2)  # the nearest is the track itself, or too close to it
         _, nearest = cKDTree(features[candidates]).query(features[rows], ranks)
-        neighbors = candidates[nearest]
-        offset = paths[neighbors] - paths[rows, None]
-        factor[rows] = _fit_similarity(offset[..., t, None], offset, confidence[neighbors])
+        for batch in chunk_slices(len(rows), max(1, BATCH_POSITIONS // paths.shape[1])):
+            own, neighbors = rows[batch], candidates[nearest[batch]]
+            offset = paths[neighbors] - paths[own, None]
+            factor[own] = _fit_similarity(offset[..., t, None], offset, confidence[neighbors])
 
     entries = np.stack([factor.real, -factor.imag, factor.imag, factor.real])
     return replace_degenerate(torch.from_numpy(entries))

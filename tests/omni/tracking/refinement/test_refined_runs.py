@@ -130,7 +130,7 @@ def test_a_click_does_not_wait_for_the_video(run, monkeypatch):
     early = api.track_points([[0, 100, 120]], "auto")
     assert not api.run.original_frames.settled
     allowed.set()
-    assert api.run.original_frames.load()
+    api.run.original_frames.preload()
     assert api.track_points([[0, 100, 120]], "auto") != early
 
 

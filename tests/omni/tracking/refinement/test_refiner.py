@@ -231,6 +231,25 @@ def test_shared_templates_and_early_stops_give_the_results_of_single_patches(
     assert (found - truth).norm(dim=1).median() < 0.05
 
 
+def test_patches_of_more_frames_than_are_kept_are_found_alike(tmp_path, monkeypatch):
+    shift = np.float32([0.4, -0.3])
+    frames = [texture(PIXELS - t * shift).clip(0, 255) for t in range(12)]
+    np.save(tmp_path / "frames.npy", np.array(frames, np.uint8))
+    source = open_video(tmp_path / "frames.npy")
+    pairs = torch.tensor([[5 * k % 12, (5 * k + 1) % 12] for k in range(20)])
+    origins, identity = torch.tensor(POINTS[:20]).float(), torch.eye(2).repeat(20, 1, 1)
+    truth = origins + pairs.diff() * torch.tensor(shift)
+    found = []
+    for slots in 4, 12:
+        monkeypatch.setattr("omni.tracking.frame_cache.MAX_SLOTS", slots)
+        video = OriginalFrames(lambda: source, source.region(0))
+        assert video.load()
+        prior = PatchPose(truth + 0.5, identity, identity)
+        found.append(PatchSearch(video, origins.device).locate(pairs, origins, prior)[0].xy)
+    np.testing.assert_array_equal(*found)
+    assert (found[0] - truth).norm(dim=1).quantile(0.9) < 0.1
+
+
 @pytest.mark.slow
 @pytest.mark.simulated
 def test_gpu_with_room_for_few_frames_returns_the_patches_in_order(tmp_path, monkeypatch):
