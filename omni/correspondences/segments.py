@@ -7,9 +7,11 @@ a segment of its own, with a margin.
 2. A forward pass continues the tracks of each segment in the next, and keeps the new ones where
    they leave gaps. A backward pass continues these toward the start. Cutaways are skipped.
 
-A track continues from its last sighting, whose confidence and variance it inherits. If that lies
-beyond the margin, the track moves with the camera until it is re-detected. If there are too many
-tracks, those that have been unseen for longest are retired. The work per frame is thus bounded.
+A track continues from its anchor, its most precise sighting in the margin, whose confidence and
+variance it inherits. Any later one would make the error of a single, possibly blurred frame
+permanent, which the longer flows from the anchor pass over. If even its last sighting lies beyond
+the margin, the track moves with the camera until it is re-detected. If there are too many tracks,
+those that have been unseen for longest are retired. The work per frame is thus bounded.
 
 The video here consists of the key frames; `omni.correspondences.filling` adds the others.
 
@@ -26,6 +28,7 @@ import torch
 
 from omni.config import Config
 from omni.correspondences.interface import (
+    AGREEMENT_RADIUS_PX,
     MIN_SIGMA_PX,
     UNKNOWN_SIGMA_PX,
     FrameQueries,
@@ -33,11 +36,11 @@ from omni.correspondences.interface import (
 )
 from omni.correspondences.long_tracks import MAX_TRACKED_CONFIDENCE, MAX_VALUE_PX, LongTracks
 from omni.correspondences.redetection.redetector import Redetector
-from omni.correspondences.redetection.sightings import find_last_sightings
+from omni.correspondences.redetection.sightings import SIGHTING_FRACTION, find_last_sightings
 from omni.correspondences.redetection.witnesses import Witnesses
 from omni.correspondences.seeding import count_seeds, find_uncovered, seed_tracks
 from omni.correspondences.tracker import FlowTracker
-from omni.geometry.coords import length
+from omni.geometry.coords import length, tolerance_scale
 from omni.geometry.records import ArrayRecord
 from omni.io.tracks.api import Tracks
 from omni.runtime.progress import Progress, no_progress
@@ -359,7 +362,8 @@ def track_segment(
     if redetects and len(old):
         # A new track has no past, so it is a witness only where there is no other.
         redetect(old, history(segment.frames) or _pack(keep_uncovered(new), segment).tracks)
-    if segment.num_windows > MAX_UNTHINNED_WINDOWS:
+    is_crowded = len(old) + len(new) > config.sampling.num_tracks
+    if is_crowded and segment.num_windows > MAX_UNTHINNED_WINDOWS:
         new = keep_uncovered(new)
     if redetects and len(new):
         redetect(new, _pack(new, segment).tracks)
@@ -410,16 +414,17 @@ def _continue_tracks(
     # A track that the adjacent segment never saw keeps its earlier entry.
     columns, found = find_last_sightings(old.confidence.numpy())
     columns = columns[found]
-    frames = np.take(segment.shot, boundary - step * (num_frames - 1 - columns))
-    previous.entry.assign(found, Entries.from_cells(old, found, columns, frames))
+    frames = np.take(segment.shot, boundary - step * np.arange(num_frames)[::-1])
+    last = previous.entry.subset(np.arange(len(old)))  # a copy
+    last.assign(found, Entries.from_cells(old, found, columns, frames[columns]))
 
-    start = np.searchsorted(segment.shot[:-1], previous.entry.frames)
+    start = np.searchsorted(segment.shot[:-1], last.frames)
     frames_unseen = np.abs(boundary - start)
     most_recent_first = np.argsort(frames_unseen, kind="stable")
     alive = np.sort(most_recent_first[: tracker.config.sampling.num_tracks])
     old = old.subset(alive)
-    entry = previous.entry.subset(alive)
-    start = start[alive] - span.start
+    entry = last.subset(alive)
+    anchors = _choose_anchors(old, frames, previous.entry.subset(alive), entry, tracker.store.span)
 
     camera = tracker.scene.camera
     side = max(tracker.store.size)
@@ -427,12 +432,67 @@ def _continue_tracks(
     expected = camera.restore(stabilized, np.arange(len(span))).clip(-side, 2 * side)
     tracks = Selection.lost(expected)
 
-    in_span = (start >= 0) & (start < len(span))
-    queries = FrameQueries(start, entry.xy).subset(in_span)
-    tracks.assign(in_span, tracker.track(queries))
+    in_span = np.isin(entry.frames, tracker.store.span)
+    followed, entered = _track_from_anchors(tracker, anchors.subset(in_span), entry.subset(in_span))
+    tracks.assign(in_span, followed)
+    entry.assign(in_span, entered)
     link_variance = entry.link_variance[:, None].repeat(len(span), axis=1)
     templates = previous.templates[alive].astype(np.float32)
     return _SpanTracks(tracks, entry, old.ids.numpy(), link_variance, templates)
+
+
+def _choose_anchors(
+    tracks: LongTracks, frames: np.ndarray, entry: Entries, last: Entries, span: Sequence[int]
+) -> Entries:
+    """Return the most precise sighting that each track has in a span, or else its last one.
+
+    Args:
+        tracks: Tracks of the adjacent segment.
+        frames: (T,) their frames in the video, in the order of the pass.
+        entry: The points that they were tracked from, which may lie in other frames.
+        last: Their last sightings.
+        span: Frames of the video from which the new segment can track.
+    """
+    anchors = last.subset(np.arange(len(last)))  # a copy
+
+    def consider(other: Entries) -> None:
+        is_better = np.isin(other.frames, span) & (other.sigma < anchors.sigma)
+        is_better &= other.confidence >= SIGHTING_FRACTION * last.confidence
+        is_better &= other.link_variance == last.link_variance  # no flow crosses a re-detection
+        anchors.assign(is_better, other.subset(is_better))
+
+    consider(entry)
+    rows = np.arange(len(tracks))
+    for column in np.flatnonzero(np.isin(frames, span))[::-1]:  # a tie goes to the later frame
+        columns = np.full(len(tracks), column)
+        consider(Entries.from_cells(tracks, rows, columns, frames[columns]))
+    return anchors
+
+
+def _track_from_anchors(
+    tracker: FlowTracker, anchors: Entries, last: Entries
+) -> tuple[Selection, Entries]:
+    """Track points from their anchors, or from their last sightings if that misses them.
+
+    Returns:
+        The tracks in the span of the tracker, and the points that they were tracked from.
+    """
+    span = tracker.store.span
+    tracks = tracker.track(FrameQueries(np.searchsorted(span, anchors.frames), anchors.xy))
+
+    columns = np.searchsorted(span, last.frames)
+    cells = np.arange(len(last)), columns
+    radius = AGREEMENT_RADIUS_PX * tolerance_scale(tracker.store.size)
+    arrives = (length(tracks.xy[cells] - last.xy) < radius) & (tracks.confidence[cells] > 0.5)
+    misses = ~arrives & (anchors.frames != last.frames)
+
+    # Drift grows faster than independent errors add up, and must not shrink at the boundary.
+    excess = np.sqrt((last.sigma**2 - tracks.sigma[cells] ** 2).clip(0))
+    anchors = replace(anchors, sigma=np.maximum(anchors.sigma, excess))
+
+    tracks.assign(misses, tracker.track(FrameQueries(columns, last.xy).subset(misses)))
+    anchors.assign(misses, last.subset(misses))
+    return tracks, anchors
 
 
 def _pack(part: _SpanTracks, segment: Segment) -> SegmentTracks:

@@ -101,6 +101,29 @@ def test_a_doubtful_track_stays_doubtful_across_a_boundary(
     assert (tracks.sigma[:, 1:] > 0.9 * tracks.sigma[:, :-1]).all()
 
 
+@pytest.mark.parametrize("step", [1, -1])
+def test_an_error_at_a_boundary_does_not_stay_with_a_track(write_store, tmp_path, step):
+    """Flow into some frames of a still image is off, as in a blur. Longer flows pass over them."""
+    frames, times = np.uint8(pan(40, 0, 0))[:, :32, :48, None].repeat(3, -1), np.arange(40)[::step]
+    offset = np.zeros(40)
+    offset[times[14:20]] = 0.3, 0.6, 0.9, 0.9, 0.6, 0.3
+    pairs = [tuple(pair) for pair in schedule_pairs(40, "log", 16).tolist()]
+    errors = {(i, j): (offset[j] - offset[i]) * (abs(j - times[0]) < 20) for i, j in pairs}
+    flows = {pair: np.full((32, 48, 2), (errors[pair], 0), np.float32) for pair in pairs}
+    store = write_store(tmp_path, frames, pairs, flows)
+    settings = "tracking.static_scene=false", "model.window=23"
+    tracks = compute(store, *settings, margin=20).read(range(40)).select_frames(times.copy())
+    xy = tracks.xy[tracks.starts < 12].numpy()
+    assert len(xy) > 50 and np.median(length(xy[:, -1] - xy[:, 0])) < 0.1
+
+
+def test_a_shot_with_room_for_all_its_seeds_keeps_them(write_store, tmp_path):
+    store = write_pan(write_store, tmp_path, 20, 0)
+    files = compute(store, "sampling.tracker=chains", "sampling.num_tracks=6000")
+    seeds = np.bincount(files.read(range(20)).ids >> 32)
+    assert len(seeds) > 2 and seeds.min() >= seeds[0] / 2
+
+
 def test_each_window_is_reconstructed_once_and_threads_change_nothing(
     write_store, tmp_path, monkeypatch
 ):
